@@ -32,17 +32,22 @@ func startPipeline(ctx context.Context, t *testing.T, middle ...string) *pipelin
 // startAround starts a program that starts another one, which has the name "middle" among its arguments.
 func startAround(ctx context.Context, t *testing.T, args ...string) *pipeline {
 	t.Helper()
-	whole := start(ctx, t, "host-a", args...)
+	return middleOf(ctx, t, start(ctx, t, "host-a", args...))
+}
+
+// middleOf finds that one: the oldest, if it has started others.
+func middleOf(ctx context.Context, t *testing.T, whole *testbed.Process) *pipeline {
+	t.Helper()
 	p := &pipeline{whole: whole, dir: filepath.Dir(whole.Ask)}
 	q := *whole
 	q.Ask = filepath.Join(p.dir, "middle")
 	p.Process = &q
 	err := testbed.Await(ctx, "the program in the middle", func() (bool, error) {
 		copies, err := q.Copies()
-		if err != nil || len(copies) != 1 {
+		if err != nil || len(copies) == 0 {
 			return false, err
 		}
-		q.PID = copies[0].PID
+		q.PID = slices.MinFunc(copies, func(a, b testbed.Copy) int { return a.PID - b.PID }).PID
 		return true, nil
 	})
 	if err != nil {
@@ -133,6 +138,30 @@ func TestStarter(t *testing.T) {
 	if err != nil || string(result) != "ok" {
 		t.Errorf("%s, %v%s", result, err, bed.Logs("host-a", "host-b", "host-c"))
 	}
+}
+
+// TestJob moves jobs that somebody has started at a shell, in the foreground and in the background. What he types, Ctrl-C
+// and Ctrl-D reach who they are meant for, and the shell hears how a job ends.
+func TestJob(t *testing.T) {
+	need(t, "python3")
+	ctx := limit(t, 2*time.Minute)
+	p := startAround(ctx, t, "python3", script(t, "job.py"), "$ASK", "typist")
+	r := moved(ctx, t, p.Process, "host-b")
+	for _, code := range []migrate.Code{migrate.CodeRelayed, migrate.CodeLost} {
+		if !slices.ContainsFunc(r.Warnings, func(f migrate.Finding) bool { return f.Code == code && strings.Contains(f.Detail, "terminal") }) {
+			t.Errorf("no %s among %v", code, r.Warnings)
+		}
+	}
+	content(ctx, t, p.whole)
+	moved(ctx, t, p.Process, "host-c")
+	if err := host(t, "host-a").Daemon("agent").Kill(ctx); err != nil {
+		t.Fatal(err)
+	}
+	agentAnswers(ctx, t, "host-a")
+	content(ctx, t, p.whole)
+	content(ctx, t, p.whole) // which ends it, and starts another one
+	moved(ctx, t, middleOf(ctx, t, p.whole).Process, "host-b")
+	content(ctx, t, p.whole)
 }
 
 // awaitStreams waits until a migration tells that host-a relays so many.

@@ -53,6 +53,7 @@ const (
 	CodePrivilege    Code = "needs-cap-sys-resource"
 	CodeProcessState Code = "process-state"  // some other state of the process that cannot move
 	CodeDegraded     Code = "degraded"       // would be restored differently; --allow-degraded accepts it
+	CodeLost         Code = "lost"           // it goes on without
 	CodeAddressInUse Code = "address-in-use" // a service address that would go along is in use by another process, or in another migration
 	CodeForwarded    Code = "forwarded"      // connections at an address that stays: its host passes on what comes for them
 	CodeSupervised   Code = "supervised"     // somebody starts it again when it has gone

@@ -19,7 +19,7 @@ const (
 	CompressZstd Compression = "zstd"
 )
 
-// Stdio says what becomes of standard streams that lead to somebody who does not move: through a pipe.
+// Stdio says what becomes of standard streams that lead to somebody who does not move: through a pipe, or a terminal.
 type Stdio string
 
 const (

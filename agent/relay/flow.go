@@ -14,15 +14,18 @@ import (
 var errNoReader = errors.New("nobody reads any more")
 
 // take moves what comes out of a pipe into the empty store, and waits for it. io.EOF: nobody writes
-// to the pipe any more.
-func (s *store) take(ctx context.Context, from *os.File) error {
+// to the pipe any more. An error of may, which is asked just before, ends it.
+func (s *store) take(ctx context.Context, from *os.File, may func() error) error {
 	return s.fill(func() (n int, err error) {
 		err = waiting(ctx, from.SetReadDeadline, func() error {
 			return untilReady(from, reading, func(fd int) error {
+				if err := may(); err != nil {
+					return err
+				}
 				n, err = s.splice(func(store int) (int64, error) {
 					return unix.Splice(fd, nil, store, nil, chunkBytes, unix.SPLICE_F_NONBLOCK)
 				})
-				if err == nil && n == 0 {
+				if err == nil && n == 0 || errors.Is(err, unix.EIO) { // of a terminal that was hung up
 					err = io.EOF
 				}
 				return err
@@ -46,7 +49,7 @@ func (s *store) move(ctx context.Context, to *os.File) error {
 				})
 				return err
 			})
-			if errors.Is(err, unix.EPIPE) {
+			if errors.Is(err, unix.EPIPE) || errors.Is(err, unix.EIO) {
 				return errNoReader
 			}
 			if err != nil {

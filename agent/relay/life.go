@@ -162,7 +162,11 @@ func (s *stream) obey() error {
 			return err
 		}
 		if signal := unix.Signal(info.Signal()); signal > 0 && signal != unix.SIGCHLD && s.record.there() == nil {
-			_ = unix.Kill(s.record.PID, signal) // it may have ended
+			to := s.record.PID
+			if fromTerminal(&info) {
+				to = -to // who has moved leads a process group
+			}
+			_ = unix.Kill(to, signal) // it may have ended
 		}
 	}
 }

@@ -101,7 +101,7 @@ func (s *stream) send(ctx context.Context, l *link, places <-chan []byte) error 
 		}
 		held, err := s.store.held()
 		if err == nil && held == 0 {
-			err = s.store.take(ctx, s.pipe)
+			err = s.take(ctx)
 		}
 		if errors.Is(err, io.EOF) {
 			if err := l.write(end, nil); err != nil {

@@ -78,8 +78,9 @@ func (s *stream) takeOver() (err error) {
 func (s *stream) begin() error {
 	if s.record.Keeper.PID == 0 { // else an earlier agent has taken it
 		err := s.takeLeft()
-		if err != nil && errors.Is(s.record.there(), errGone) {
-			s.host.config.Logger.Warn("a stream has ended, as the process that has left was ended before its end could be taken", keyStream, s.record.ID, keyMigration, s.record.Migration, keyError, err)
+		// A terminal that was hung up cannot be opened, nor one that has gone since.
+		if errors.Is(err, unix.EIO) || errors.Is(err, unix.ENXIO) || err != nil && errors.Is(s.record.there(), errGone) {
+			s.host.config.Logger.Warn("a stream has ended, as the process that has left, or its terminal, was ended before its end could be taken", keyStream, s.record.ID, keyMigration, s.record.Migration, keyError, err)
 			s.finish()
 			return nil
 		}

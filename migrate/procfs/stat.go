@@ -14,6 +14,7 @@ type Stat struct {
 	PGID       int
 	SID        int
 	TTY        int
+	Foreground int    // the process group that is, in that terminal; -1 without one
 	Flags      uint64 // PF_* of include/linux/sched.h
 	StartTime  uint64 // clock ticks since boot
 	StartCode  uint64
@@ -35,6 +36,9 @@ func (s *Stat) Exiting() bool {
 	const exiting = 0x00000004 // PF_EXITING
 	return s.Flags&exiting != 0 || s.State == 'Z' || s.State == 'X'
 }
+
+// InForeground reports whether the process may read from its controlling terminal.
+func (s *Stat) InForeground() bool { return s.TTY != 0 && s.Foreground == s.PGID }
 
 // KernelThread reports whether it is a thread of the kernel's.
 func (s *Stat) KernelThread() bool {
@@ -79,6 +83,7 @@ func ParseStat(data []byte) (Stat, error) {
 	s.PGID = int(field(5))
 	s.SID = int(field(6))
 	s.TTY = int(field(7))
+	s.Foreground = int(field(8))
 	s.Flags = field(9)
 	s.StartTime = field(22)
 	s.StartCode = field(26)

@@ -213,7 +213,7 @@ func (d *TreeDump) refusePipe(found *pipeFound, standard bool) bool {
 }
 
 // relayPipe has the tree's end relayed.
-func (d *TreeDump) relayPipe(p *image.Pipe, found *pipeFound, at Place) (err error) {
+func (d *TreeDump) relayPipe(p *image.Pipe, found *pipeFound, at Place) error {
 	input := found.reads != nil
 	if input {
 		if h, ok := found.reader(); ok {
@@ -221,6 +221,11 @@ func (d *TreeDump) relayPipe(p *image.Pipe, found *pipeFound, at Place) (err err
 				"%v, %s, is also read by process %d, which would lack what is sent ahead to the other host", found.reads, found.reads.link, h.pid)
 		}
 	}
+	return d.leave(p, at, input)
+}
+
+// leave has what the tree has at a place stay here, and a pipe lead there.
+func (d *TreeDump) leave(p *image.Pipe, at Place, input bool) (err error) {
 	p.Content, p.Left = nil, false // that stays here
 	d.leaves = true
 	if d.Inspect {
@@ -267,21 +272,26 @@ func (d *TreeDump) detachPipe(index image.Index, found *pipeFound) {
 		d.Warn(migrate.CodeDegraded, "", "%v, %s, has nothing more to read there", found.reads, found.reads.link)
 		return
 	}
+	d.detach(found.writes, unix.O_WRONLY, func(f *image.File) bool { return f.Kind == image.FilePipe && f.Pipe == index })
+}
+
+// detach has files of the image lead to a log instead. o is one of them.
+func (d *TreeDump) detach(o *openFile, access int, which func(*image.File) bool) {
 	first := &d.image.Processes[0]
 	path := filepath.Join(LogDirectory, fmt.Sprintf("%s-%d.log", logName(first), first.PID))
 	for i := range d.image.Files {
 		f := &d.image.Files[i]
-		if f.Kind != image.FilePipe || f.Pipe != index {
+		if !which(f) {
 			continue
 		}
 		if slices.ContainsFunc(d.image.Files, func(e image.File) bool {
 			return slices.ContainsFunc(e.Epoll, func(w image.Watch) bool { return w.File == i })
 		}) {
-			d.Block(migrate.CodeDescriptor, "have it relayed (--stdio relay)", "%v, %s, is in an epoll set, which takes no log", found.writes, found.writes.link)
+			d.Block(migrate.CodeDescriptor, "have it relayed (--stdio relay)", "%v, %s, is in an epoll set, which takes no log", o, o.link)
 		}
-		*f = image.File{Kind: image.FileLog, Flags: f.Flags&unix.O_NONBLOCK | unix.O_WRONLY | unix.O_APPEND, Path: path, Object: image.None, Pipe: image.None, Socket: image.None}
+		*f = image.File{Kind: image.FileLog, Flags: f.Flags&unix.O_NONBLOCK | access | unix.O_APPEND, Path: path, Object: image.None, Pipe: image.None, Socket: image.None}
 	}
-	d.Warn(migrate.CodeDegraded, "", "%v, %s, leads to %s there", found.writes, found.writes.link, path)
+	d.Warn(migrate.CodeDegraded, "", "%v, %s, leads to %s there", o, o.link, path)
 }
 
 // logName is the name of a process as part of a file's.
@@ -321,6 +331,9 @@ var logFile = fileKind{
 		if err = unix.Fstat(fd, &st); err == nil && st.Uid != owner.UIDs[0] {
 			err = fmt.Errorf("%s belongs to user %d: remove it", f.Path, st.Uid)
 		}
+		if err == nil {
+			_, err = unix.Seek(fd, 0, unix.SEEK_END) // where a terminal was, there is nothing to read
+		}
 		if err != nil {
 			return 0, errors.Join(err, unix.Close(fd))
 		}
@@ -328,10 +341,8 @@ var logFile = fileKind{
 	},
 }
 
-// isLog reports a file that a detached process writes to.
-func isLog(path string, flags int) bool {
-	return filepath.Dir(path) == LogDirectory && flags&unix.O_ACCMODE == unix.O_WRONLY
-}
+// isLog reports a file that a detached process has.
+func isLog(path string) bool { return filepath.Dir(path) == LogDirectory }
 
 // newLogs are those of an image that this host does not have yet.
 func newLogs(m *image.Image) (all []string) {

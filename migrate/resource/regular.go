@@ -34,7 +34,7 @@ var regularFile = fileKind{
 		f.Removed, f.Path = removedDirectory(o.link, &o.st)
 		writes := f.Flags&unix.O_ACCMODE != unix.O_RDONLY
 		switch {
-		case f.Kind == image.FileRegular && isLog(o.link, f.Flags):
+		case f.Kind == image.FileRegular && isLog(o.link):
 			f.Kind = image.FileLog
 			return nil
 		case regular:

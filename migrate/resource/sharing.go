@@ -52,7 +52,7 @@ func (d *TreeDump) NoteHolders(tree []int, joined func(pid int) bool) error {
 			}
 		}
 	}
-	d.sharing = s
+	d.sharing, d.leftTerminals = s, outsideTerminals(tree)
 	for _, pid := range tree {
 		s.compare(procfs.Process{PID: pid})
 		if err := d.checkObjects(procfs.Process{PID: pid}); err != nil && !isGone(err) {
@@ -179,8 +179,15 @@ func (s *sharing) check(findings *Findings, o *openFile, f *image.File) {
 	case image.FileDevice, image.FilePath, image.FileDirectory, image.FileNamespace, image.FileHungUp:
 		return
 	}
-	if f.Kind == image.FilePipe && f.Path == "" {
+	if f.Kind == image.FilePipe && f.Path == "" || f.Kind == image.FileTerminal && !f.Master {
 		return // it is settled when all that the tree has is known
+	}
+	s.checkHolders(findings, o, f)
+}
+
+func (s *sharing) checkHolders(findings *Findings, o *openFile, f *image.File) {
+	if s == nil {
+		return
 	}
 	candidates := s.fds[o.link]
 	if strings.HasPrefix(o.link, "anon_inode:") && o.in == nil {

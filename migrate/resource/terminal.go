@@ -154,17 +154,22 @@ func (d *ProcessDump) dumpTerminal(o *openFile, fd int, t *image.Terminal) error
 	return err
 }
 
-const withoutTerminal = "start it with its standard streams in files, or detached from the terminal"
-
-// checkTerminals looks at both ends of the terminals that were found, and who else has them.
+// checkTerminals looks at both ends of the terminals whose masters were found, and who else has them.
 func (d *TreeDump) checkTerminals() {
 	for _, o := range d.slaves {
 		f := &d.image.Files[o.index]
+		if f.Kind != image.FileTerminal {
+			continue // something else stands in its place
+		}
 		number := d.image.Terminals[f.Terminal].Number
-		switch {
-		case d.masters[number] == nil:
-			d.blockFile(o)
-		case f.Path != "" && !slices.ContainsFunc(d.image.Processes, func(p image.Process) bool { return controls(&p, number) }):
+		if d.masters[number] == nil {
+			if o.in != nil {
+				d.blockAlone(o)
+			}
+			continue
+		}
+		d.sharing.checkHolders(d.Findings, o, f)
+		if f.Path != "" && !slices.ContainsFunc(d.image.Processes, func(p image.Process) bool { return controls(&p, number) }) {
 			d.Warn(migrate.CodeDegraded, "", "%v, %s, will be called %s: no process has it as controlling terminal any more", o, f.Path, slavePath(number))
 		}
 	}
@@ -179,14 +184,6 @@ func (d *TreeDump) checkTerminals() {
 		}
 		if others := d.sharing.fds[path]; slices.ContainsFunc(others, func(h holder) bool { return h.holds(&st) }) {
 			d.Block(migrate.CodeOutsideEnd, "end it first", "process %d has %s open, the other end of %v", others[0].pid, path, o)
-		}
-	}
-	for i := range d.image.Processes {
-		p := &d.image.Processes[i]
-		if p.TTY != 0 && !slices.ContainsFunc(d.image.Terminals, func(t image.Terminal) bool {
-			return d.masters[t.Number] != nil && t.Session == p.SID && controls(p, t.Number)
-		}) {
-			d.Block(migrate.CodeProcessState, "start it with setsid, or in the background without a terminal", "process %d has a controlling terminal", p.PID)
 		}
 	}
 }

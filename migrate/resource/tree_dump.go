@@ -42,48 +42,49 @@ type TreeDump struct {
 	readers Readers
 	digests *Digests
 
-	image       *image.Image // being taken
-	mapped      []image.File // behind mappings, at the beginning of image.Files
-	mappedIndex map[mappedKey]image.Index
-	flags       map[int]map[uint64]procfs.VMFlags // of mappings by their start, as last read, by process
-	spaces      map[int]uint32                    // of processes
-	noticed     map[string]sysvNotice             // who has used System V objects while the tree ran
-	nextSpace   uint32
-	objects     []image.Object
-	objectFiles []*os.File // an open file of each object, to read it
-	objectIndex map[fileID]image.Index
-	objectHeld  map[image.Index]bool // by what the present layout, or the image, consists of
-	objectsSent int                  // how many the layouts had
-	written     map[image.Index]bool // objects that the tree has, or had, open for writing
-	asked       map[askedFile]bool   // whether the destination lacks them
-	needed      map[string]bool      // directories and links that what goes along needs, of the present look
-	listed      []listedFile         // what is in Directories, likewise
-	looksAt     []int                // the processes, likewise
-	askedAhead  bool                 // about what is new, likewise
-	frozen      bool                 // the tree stands still
-	summedUp    map[string]bool      // files that were open, by their links
-	sharing     *sharing
-	streams     Streams
-	pipesFound  []*pipeFound       // of the image being taken; nil: a named one
-	leaves      bool               // a stream of that is to be at home here
-	standsIn    bool               // and a process is to stay
-	settings    tcprepair.Settings // of the image being taken
-	early       sentEarly
-	network     uint64 // the cookie of our network namespace; 0: not asked yet
-	waits       waits
-	outsiders   outsiders
-	clocksRead  time.Time              // when the image's clocks were read
-	pipes       map[uint64]image.Index // of the image being taken, by inode
-	sockets     map[uint32]unixEnd     // likewise
-	masters     map[int]*openFile      // of the terminals of the image being taken, by number
-	slaves      []*openFile            // their other ends
-	unixEnds    []unixSocketFound      // those that were not connected with their other ends yet
-	last        []func() error         // what is to be done when all processes have been read
-	disarmed    []*openFile            // timers of the image being taken that seem to be
-	passing     bool                   // something is on its way in unix sockets of the image being taken
-	loose       []unixSocketFound      // connections of it whose other ends seem to be
-	unowned     bool                   // sockets at addresses that go along seem to be on their way in the tree, as nobody has them open
-	open        map[string][]*openFile // descriptions of the image being taken, each once, by what /proc says they are
+	image         *image.Image // being taken
+	mapped        []image.File // behind mappings, at the beginning of image.Files
+	mappedIndex   map[mappedKey]image.Index
+	flags         map[int]map[uint64]procfs.VMFlags // of mappings by their start, as last read, by process
+	spaces        map[int]uint32                    // of processes
+	noticed       map[string]sysvNotice             // who has used System V objects while the tree ran
+	nextSpace     uint32
+	objects       []image.Object
+	objectFiles   []*os.File // an open file of each object, to read it
+	objectIndex   map[fileID]image.Index
+	objectHeld    map[image.Index]bool // by what the present layout, or the image, consists of
+	objectsSent   int                  // how many the layouts had
+	written       map[image.Index]bool // objects that the tree has, or had, open for writing
+	asked         map[askedFile]bool   // whether the destination lacks them
+	needed        map[string]bool      // directories and links that what goes along needs, of the present look
+	listed        []listedFile         // what is in Directories, likewise
+	looksAt       []int                // the processes, likewise
+	askedAhead    bool                 // about what is new, likewise
+	frozen        bool                 // the tree stands still
+	summedUp      map[string]bool      // files that were open, by their links
+	sharing       *sharing
+	streams       Streams
+	pipesFound    []*pipeFound       // of the image being taken; nil: a named one
+	leaves        bool               // a stream of that is to be at home here
+	standsIn      bool               // and a process is to stay
+	settings      tcprepair.Settings // of the image being taken
+	early         sentEarly
+	network       uint64 // the cookie of our network namespace; 0: not asked yet
+	waits         waits
+	outsiders     outsiders
+	clocksRead    time.Time              // when the image's clocks were read
+	pipes         map[uint64]image.Index // of the image being taken, by inode
+	sockets       map[uint32]unixEnd     // likewise
+	leftTerminals map[int]bool           // controlling terminals that stay behind, by their devices
+	masters       map[int]*openFile      // of the terminals of the image being taken, by number
+	slaves        []*openFile            // their other ends
+	unixEnds      []unixSocketFound      // those that were not connected with their other ends yet
+	last          []func() error         // what is to be done when all processes have been read
+	disarmed      []*openFile            // timers of the image being taken that seem to be
+	passing       bool                   // something is on its way in unix sockets of the image being taken
+	loose         []unixSocketFound      // connections of it whose other ends seem to be
+	unowned       bool                   // sockets at addresses that go along seem to be on their way in the tree, as nobody has them open
+	open          map[string][]*openFile // descriptions of the image being taken, each once, by what /proc says they are
 }
 
 // fileID identifies a file on this host.
@@ -276,6 +277,9 @@ func (d *TreeDump) state(ctx context.Context, p procfs.Process) (image.ProcessSt
 		return s, err
 	}
 	s.PPID, s.SID, s.TTY, s.ExitSignal = stat.PPID, stat.SID, stat.TTY, stat.ExitSignal
+	if d.leftTerminals[s.TTY] {
+		s.TTY = 0
+	}
 	if s.Mappings, err = d.mappings(p); err != nil {
 		return s, err
 	}
@@ -357,7 +361,7 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 		return nil, err
 	}
 	d.checkTerminals()
-	if err := errors.Join(d.settlePipes(), d.settleStandIn()); err != nil {
+	if err := errors.Join(d.settlePipes(), d.settleTerminals(), d.settleStandIn()); err != nil {
 		return nil, err
 	}
 	if err := errors.Join(d.findListed(), d.dropObjects()); err != nil {

@@ -1,6 +1,7 @@
 package target_test
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
@@ -15,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/agent/relay"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -148,13 +151,59 @@ func TestMoveStreams(t *testing.T) {
 	}
 }
 
+// TestMoveFromTerminal moves a program that somebody has started in a terminal, which stays.
+func TestMoveFromTerminal(t *testing.T) {
+	host := newSource(t)
+	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer master.Close()
+	number, err := unix.IoctlGetInt(int(master.Fd()), unix.TIOCGPTN)
+	if err == nil {
+		err = unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	terminal, err := os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|unix.O_NOCTTY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer terminal.Close()
+	cmd := exec.Command("sh", "-c", "while :; do echo on and on; sleep 0.05; done | cat; read line || echo over")
+	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.SysProcAttr = terminal, terminal, terminal, "/", &syscall.SysProcAttr{Setsid: true, Setctty: true}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		_ = unix.Kill(-cmd.Process.Pid, unix.SIGKILL) // it may have moved
+		_ = cmd.Wait()
+	})
+	if line, err := bufio.NewReader(master).ReadString('\n'); err != nil || line != "on and on\r\n" {
+		t.Fatalf("in the terminal there is %q, %v", line, err)
+	}
+	log := filepath.Join(resource.LogDirectory, fmt.Sprintf("sh-%d.log", cmd.Process.Pid))
+	t.Cleanup(func() { removeLogAt(t, log) })
+	move(t, host, cmd.Process.Pid, migrate.Options{Stdio: migrate.StdioDetach}.WithDefaults())
+	await(t, func() bool {
+		said, err := os.ReadFile(log)
+		return err == nil && bytes.Count(said, []byte("on and on\n")) > 3
+	})
+}
+
 func logOf(pid int) string {
 	return filepath.Join(resource.LogDirectory, fmt.Sprintf("cat-%d.log", pid))
 }
 
 func removeLog(t *testing.T, pid int) {
 	t.Helper()
-	if err := os.Remove(logOf(pid)); err != nil {
+	removeLogAt(t, logOf(pid))
+}
+
+func removeLogAt(t *testing.T, path string) {
+	t.Helper()
+	if err := os.Remove(path); err != nil {
 		t.Error(err)
 	}
 	for dir := resource.LogDirectory; dir != "/var/log"; dir = filepath.Dir(dir) {

@@ -1,0 +1,189 @@
+package resource
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
+)
+
+// A terminal whose master is outside of the tree stays, as that of the shell at which somebody has started a job. What
+// becomes of the tree's descriptors of it the user says (migrate.Stdio), as of pipes (outside.go):
+//
+//	relay    they are pipes there, as those of a command that ssh(1) runs: what is written appears in the terminal, and
+//	         the lines that are typed while the job is in the foreground arrive. The terminal's signals reach it by
+//	         who stands in for it (standin.go).
+//	detach   they lead to a log there
+//	refuse   it does not move
+//
+// It is nobody's controlling terminal there.
+
+const withoutTerminal = "start it with its standard streams in files, or detached from the terminal"
+
+// outsideTerminals are the devices of the controlling terminals of running processes whose masters none of them has.
+func outsideTerminals(pids []int) map[int]bool {
+	all := make(map[int]bool)
+	for _, pid := range pids {
+		if stat, err := (procfs.Process{PID: pid}).Stat(); err == nil && stat.TTY != 0 {
+			all[stat.TTY] = true
+		}
+	}
+	for i := 0; i < len(pids) && len(all) > 0; i++ {
+		p := procfs.Process{PID: pids[i]}
+		fds, _ := p.FDs() // who has ended has none
+		for _, fd := range fds {
+			info, _ := p.FDInfo(fd)
+			index, _ := info.Value("tty-index")
+			if number, err := strconv.Atoi(index); err == nil {
+				delete(all, int(unix.Mkdev(slaveMajor, uint32(number))))
+			}
+		}
+	}
+	return all
+}
+
+// leavesTerminals reports whether the tree may go on without terminals of others.
+func (s *Streams) leavesTerminals() bool {
+	return s.Stdio == migrate.StdioDetach || s.Stdio == migrate.StdioRelay && s.Relays != nil
+}
+
+// terminalHint is what to do if it may not.
+func (s *Streams) terminalHint() string {
+	if s.Stdio == migrate.StdioRefuse && s.Relays != nil {
+		return "--stdio relay has the agents relay what is written and typed, --stdio detach has a log there instead"
+	}
+	return "--stdio detach has a log there instead"
+}
+
+// settleTerminals says what becomes of those whose masters the tree does not have. It comes after settlePipes.
+func (d *TreeDump) settleTerminals() error {
+	for index := range d.image.Terminals {
+		number := d.image.Terminals[index].Number
+		if d.masters[number] != nil {
+			continue
+		}
+		var relayed []*openFile
+		for _, o := range d.slaves {
+			switch f := &d.image.Files[o.index]; {
+			case f.Kind != image.FileTerminal || f.Terminal != index:
+			case d.streams.Stdio == migrate.StdioDetach:
+				d.detach(o, f.Flags&unix.O_ACCMODE, func(other *image.File) bool { return other == f })
+			case !d.streams.leavesTerminals():
+				d.Block(migrate.CodeDescriptor, d.streams.terminalHint(), "%v is %s, a terminal of another process", o, o.link)
+			case o.st.Rdev == ownTerminal:
+				d.Block(migrate.CodeDescriptor, moveTheTerminal, "%v is %s, by which the program controls a terminal of another process", o, o.link)
+			default:
+				relayed = append(relayed, o)
+			}
+		}
+		if len(relayed) > 0 {
+			if err := d.relayTerminal(number, relayed); err != nil {
+				return fmt.Errorf("relaying %s: %w", slavePath(number), err)
+			}
+		}
+	}
+	for i := range d.image.Processes {
+		p := &d.image.Processes[i]
+		switch {
+		case p.TTY == 0 || slices.ContainsFunc(d.image.Terminals, func(t image.Terminal) bool {
+			return d.masters[t.Number] != nil && t.Session == p.SID && controls(p, t.Number)
+		}):
+		case d.streams.leavesTerminals():
+			d.Warn(migrate.CodeLost, "", "process %d has no controlling terminal any more there", p.PID)
+			p.TTY = 0
+		default:
+			d.Block(migrate.CodeProcessState, d.streams.terminalHint(), "process %d has a controlling terminal", p.PID)
+		}
+	}
+	return nil
+}
+
+const moveTheTerminal = "run it in tmux and move that, or have a log there instead (--stdio detach)"
+
+// relayTerminal puts two pipes in the place of a terminal, of which the tree has these descriptions. One description is
+// all three standard streams as a rule, so its number tells what a descriptor is for.
+func (d *TreeDump) relayTerminal(number int, slaves []*openFile) error {
+	first := &d.image.Processes[0]
+	if controls(first, number) {
+		if err := d.checkLines(slaves[0]); err != nil {
+			return err
+		}
+	}
+	type use struct {
+		slave image.Index
+		input bool
+	}
+	pipes, ends := make(map[bool]image.Index), make(map[use]image.Index)
+	// replace finds what is to stand where a descriptor with that number leads to a file.
+	replace := func(file *image.Index, fd int) (u use, is bool) {
+		if !slices.ContainsFunc(slaves, func(o *openFile) bool { return o.index == *file }) {
+			return u, false
+		}
+		flags := d.image.Files[*file].Flags
+		u = use{*file, flags&unix.O_ACCMODE == unix.O_RDONLY || flags&unix.O_ACCMODE == unix.O_RDWR && fd == unix.Stdin}
+		if _, ok := pipes[u.input]; !ok {
+			pipes[u.input] = len(d.image.Pipes)
+			d.image.Pipes, d.pipesFound = append(d.image.Pipes, image.Pipe{Bytes: image.MaxUnsent}), append(d.pipesFound, nil)
+		}
+		if _, ok := ends[u]; !ok {
+			end := image.File{Kind: image.FilePipe, Flags: flags & unix.O_NONBLOCK, Pipe: pipes[u.input], Object: image.None, Socket: image.None}
+			if !u.input {
+				end.Flags |= unix.O_WRONLY
+			}
+			ends[u], d.image.Files = len(d.image.Files), append(d.image.Files, end)
+		}
+		*file = ends[u]
+		return u, true
+	}
+	for i := range d.image.Processes {
+		p := &d.image.Processes[i]
+		for j := range p.Descriptors {
+			at := &p.Descriptors[j]
+			u, is := replace(&at.File, at.FD)
+			if !is || d.image.Pipes[pipes[u.input]].Relay != nil {
+				continue
+			}
+			// Whether what is typed is meant for the tree only who stands in for it can tell.
+			if u.input && (p != first || !controls(first, number)) {
+				d.Warn(migrate.CodeDegraded, "", "%v, %s, has nothing more to read there", Place{PID: p.PID, FD: at.FD}, slavePath(number))
+			} else if err := d.leave(&d.image.Pipes[pipes[u.input]], Place{PID: p.PID, FD: at.FD}, u.input); err != nil {
+				return err
+			}
+		}
+	}
+	for i := range d.image.Files {
+		watches := d.image.Files[i].Epoll
+		for j := range watches {
+			replace(&watches[j].File, watches[j].FD)
+		}
+	}
+	for _, o := range slaves { // for who has one on its way in a socket
+		f := &d.image.Files[o.index]
+		*f = image.File{Kind: image.FileHungUp, Flags: f.Flags, Object: image.None, Pipe: image.None, Socket: image.None}
+	}
+	d.Warn(migrate.CodeRelayed, "--stdio detach has a log instead", "terminal %s stays on %s: the program has pipes in its place, which the agents relay as long as both hosts run", slavePath(number), d.streams.Relays.Here().Host)
+	return nil
+}
+
+// checkLines reports a job that has its terminal hand over each key, as editors do: by a pipe it cannot put that back.
+func (d *TreeDump) checkLines(o *openFile) error {
+	stat, err := procfs.Process{PID: d.image.Processes[0].PID}.Stat()
+	if err != nil || !stat.InForeground() { // then the settings are somebody else's
+		return err
+	}
+	fd, err := o.borrow()
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	settings, err := unix.IoctlGetTermios(fd, unix.TCGETS)
+	if err == nil && settings.Lflag&unix.ICANON == 0 {
+		d.Degrade(d.AllowDegraded, migrate.CodeDegraded, moveTheTerminal, "%v is %s, a terminal of another process that the program reads key by key, and could not control any more", o, o.link)
+	}
+	return err
+}
