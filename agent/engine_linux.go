@@ -183,7 +183,7 @@ func (s sourceEngine) Recover(ctx context.Context, plan json.RawMessage, save fu
 func (s sourceEngine) Sweep(leaving []json.RawMessage, arriving []string) error {
 	var keep []string
 	for _, migration := range arriving {
-		keep = append(keep, target.StrayName(migration))
+		keep = append(keep, target.HoldName(migration))
 	}
 	for _, plan := range leaving {
 		p, err := planOf[source.Plan](plan)

@@ -20,6 +20,7 @@ const (
 	holdPromising  = "promising"  // source: PREPARED, nothing is promised
 	holdPromised   = "promised"   // source: PREPARED and promised, which nobody else knows
 	holdCommitting = "committing" // destination: COMMITTED, it does not run yet
+	holdArriving   = "arriving"   // destination: likewise, but the service addresses are here
 	holdDisposing  = "disposing"  // source: COMMITTED, it runs at the destination
 )
 

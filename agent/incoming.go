@@ -170,6 +170,7 @@ func (i *incoming) commit() {
 	var here []netip.Prefix
 	if addresses := i.is().Addresses; len(addresses) > 0 {
 		here = i.agent.addresses.arrive(i.heardUpTo(), addresses)
+		i.agent.journal.hold(holdArriving)
 	}
 	announce := sync.OnceFunc(func() { i.agent.addresses.announce(here) })
 	var ran Ran

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -14,6 +15,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/e2e/testbed"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -193,6 +195,56 @@ func TestEdges(t *testing.T) {
 	}
 }
 
+// TestEarlyClient: who asks where the address is when the destination has just got it is led there before the process runs. What he
+// sends is held there, too: nothing acknowledges it, and it is answered without having been sent again.
+func TestEarlyClient(t *testing.T) {
+	awaitAnswers(t)
+	e := edge{
+		before: func(k *talk) error { return errors.Join(k.dial(nil), k.ask("one", 1)) },
+		during: func(k *talk) error {
+			if err := k.forgetNeighbour(); err != nil {
+				return err
+			}
+			const question = 1000 // bytes: more than all else that comes
+			_, err := fmt.Fprintln(k, strings.Repeat("?", question))
+			return errors.Join(err, k.await("the destination to hold it", func(i *unix.TCPInfo) bool { return i.Unacked == 1 && k.heldAt("host-b") > 2*question }))
+		},
+		after: func(k *talk) error {
+			err := k.hear(strings.Repeat("?", 1000), 2)
+			if n := k.sentAgain(); n > 0 {
+				err = errors.Join(err, fmt.Errorf("%d segments were sent again", n))
+			}
+			return errors.Join(err, k.CloseWrite(), k.readEnd())
+		},
+	}
+	e.move(t, "host-b", "arriving", migrate.StateDone)
+}
+
+// forgetNeighbour has the client ask anew who has the server's address.
+func (k *talk) forgetNeighbour() error {
+	return within(k.f.t, "client", func() error {
+		link, err := netlink.LinkByName("eth0")
+		if err != nil {
+			return err
+		}
+		return netlink.NeighDel(&netlink.Neigh{LinkIndex: link.Attrs().Index, IP: k.at.Addr().AsSlice()})
+	})
+}
+
+// heldAt is how many bytes of packets have gone into the newest hold of a host.
+func (k *talk) heldAt(host string) (bytes uint64) {
+	_ = within(k.f.t, host, func() error { // devices come and go: it is asked again
+		links, err := netlink.LinkList()
+		for _, l := range links {
+			if testbed.IsPassing(l.Attrs().Name) {
+				bytes = l.Attrs().Statistics.TxBytes
+			}
+		}
+		return err
+	})
+	return bytes
+}
+
 // move has it happen while an agent is held at a point of a migration.
 func (e *edge) move(t *testing.T, held, point string, outcome migrate.State) {
 	at4, at6 := netip.AddrPortFrom(alongFault.Addr(), 7351), netip.AddrPortFrom(alongFault6.Addr(), 7351)
@@ -282,11 +334,16 @@ func TestClosedBefore(t *testing.T) {
 			}
 			readAll := func(conn net.Conn) {
 				t.Helper()
-				if n, err := io.Copy(io.Discard, conn); err != nil || n != bytes {
-					t.Errorf("%d bytes arrive instead of %d, %v%s", n, bytes, err, bed.Logs("host-a", "host-b"))
+				var want []byte
+				for n := range bytes / 10 {
+					want = fmt.Appendf(want, "%9d\n", n)
+				}
+				if got, err := io.ReadAll(conn); err != nil || string(got) != string(want) {
+					t.Errorf("%d bytes arrive, which are not the %d that were sent, %v%s", len(got), bytes, err, bed.Logs("host-a", "host-b"))
 				}
 			}
 			slowest := ask() // who reads when the process is back, and has left again
+			moved(ctx, t, server, "host-b", "--rehearse")
 			for _, to := range []string{"host-b", "host-a", "host-b"} {
 				wire, slow, reading := newTap(t, at), ask(), ask()
 				var read sync.WaitGroup

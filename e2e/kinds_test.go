@@ -22,6 +22,7 @@ func TestKinds(t *testing.T) {
 		{name: "processes"},
 		{name: "kernel"},
 		{name: "netlink"},
+		{name: "ended"},
 		{name: "namespaces", script: "descriptors.py"},
 		{name: "leases", script: "descriptors.py"},
 		{name: "clock", script: "descriptors.py"},

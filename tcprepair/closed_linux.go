@@ -14,7 +14,7 @@ import (
 // copy of its socket and a later Clock. How many bytes wait to be sent, or to be acknowledged, is told; they are to be read from
 // elsewhere. It is nil for another socket, or one that has something special.
 func (l *Layout) Closed(sock []byte, clock uint32) (s *Socket, bytes int) {
-	g := l.Glance(sock, 0, 0)
+	g := l.Glance(sock, uint32(l.user.Number(sock)), 0)
 	q := &l.quiet
 	if g == nil || !g.Socket.State.Shut() || !l.owner.IsZero(sock) || !q.microseconds.IsZero(sock) {
 		return nil, 0
@@ -29,6 +29,9 @@ func (l *Layout) Closed(sock []byte, clock uint32) (s *Socket, bytes int) {
 		if o.value != 0 && (o.level != unix.SOL_IP || !s.IPv6) {
 			s.Options = append(s.Options, inet.Option{Level: o.level, Name: o.name, Value: binary.NativeEndian.AppendUint32(nil, o.value)})
 		}
+	}
+	if s.Local.Addr().Is4In6() { // whatever net.ipv6.bindv6only is there
+		s.Options = append(s.Options, inet.Option{Level: unix.SOL_IPV6, Name: unix.IPV6_V6ONLY, Value: encode(0)})
 	}
 	written, sent, acknowledged, received := number(q.written), number(q.sent), number(q.acknowledged), number(q.received)
 	if s.State.receivedFIN() {
@@ -56,11 +59,12 @@ func (l *Layout) Closed(sock []byte, clock uint32) (s *Socket, bytes int) {
 // was not sent, and again what was not acknowledged. Its packets need not be held. What is told of Restore holds, too. If the host has a connection of these ends, that is left alone: ErrConnected.
 func (r *Restorer) RestoreClosed(s *Socket) error {
 	fd, err := r.Restore(s, false)
-	if errors.Is(err, unix.EADDRNOTAVAIL) {
-		return ErrConnected
-	}
 	if err != nil {
 		return err
 	}
-	return errors.Join(r.Activate(fd, s), unix.Close(fd))
+	// Should this process die half way, the peer is reset: he must not take what he has got for all.
+	if err = unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1}); err == nil {
+		err = errors.Join(r.Activate(fd, s), unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{}))
+	}
+	return errors.Join(err, unix.Close(fd))
 }

@@ -30,6 +30,7 @@ type Layout struct {
 	sendBuffer, receiveBuffer, locks      kernel.Field
 	clamp, cpu, shut, hops                kernel.Field
 	owner, reuse, reusePort, mark, tos    kernel.Field // of those that no program has any more
+	user                                  kernel.Field // likewise
 	negotiated                            negotiatedLayout
 	quiet                                 quietLayout
 	plain, plain6                         []kernel.Field // zero, in sockets that are nothing special; the others in those of AF_INET6
@@ -58,6 +59,7 @@ func NewLayout() (*Layout, error) {
 	}
 	l.negotiated, l.quiet = r.negotiated(), r.quiet()
 	l.owner, _ = kernel.Find(r.structure("sock"), "sk_socket")
+	l.user, _ = kernel.Find(r.structure("sock"), "sk_uid")
 	l.reuse, _ = kernel.Find(r.structure("sock_common"), "skc_reuse")
 	l.reusePort, _ = kernel.Find(r.structure("sock_common"), "skc_reuseport")
 	l.mark, _ = kernel.Find(r.structure("sock"), "sk_mark")

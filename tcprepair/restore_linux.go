@@ -287,7 +287,9 @@ func (s *Socket) establish(fd int) error {
 	if err := inet.SetInt(fd, unix.SOL_TCP, unix.TCP_MAXSEG, min(max(s.Negotiated.MSS, minUserMSS), maxUserMSS)); err != nil {
 		return fmt.Errorf("setting TCP_MAXSEG: %w", err)
 	}
-	if err := unix.Connect(fd, remote); err != nil {
+	if err := unix.Connect(fd, remote); errors.Is(err, unix.EADDRNOTAVAIL) {
+		return fmt.Errorf("%w: %w", ErrConnected, err)
+	} else if err != nil {
 		return fmt.Errorf("connecting: %w", err)
 	}
 	if err := inet.SetInt(fd, unix.SOL_TCP, unix.TCP_MAXSEG, 0); err != nil {

@@ -20,7 +20,7 @@ import (
 //	    └──FIN──▶ CLOSING ──acknowledgement──▶ time-wait socket in TIME-WAIT
 //
 // The kernel answers that FIN, and nothing else (tcp_fin, net/ipv4/tcp_input.c). The answer has Mute for
-// its priority: who calls has such packets dropped (hold.DropStrays does). It is the only one that would leave
+// its priority: who calls has such packets dropped (hold.Arrival does). It is the only one that would leave
 // the host.
 //
 // The caller needs CAP_NET_ADMIN and CAP_NET_RAW.
@@ -30,9 +30,6 @@ func (r *Restorer) RestoreTimeWait(w *TimeWait) (err error) {
 	}
 	s := w.before()
 	fd, err := r.Restore(s, true)
-	if errors.Is(err, unix.EADDRNOTAVAIL) {
-		return ErrConnected
-	}
 	if err != nil {
 		return err
 	}

@@ -474,6 +474,34 @@ def netlink():
                 pass  # it has queues, too
 
 
+def ended():
+    """Connections at the host's own addresses that were reset, refused or finished, and that the program has not closed yet."""
+    while True:
+        with socket.socket(type=socket.SOCK_DGRAM) as probe:
+            probe.connect(("10.77.0.250", 9))
+            own = probe.getsockname()[0]
+        all = []
+        for address, family in ((own, socket.AF_INET), ("127.0.0.1", socket.AF_INET), ("::1", socket.AF_INET6)):
+            with socket.create_server((address, 0), family=family) as server:
+                at = server.getsockname()[:2]
+                reset, finished = socket.create_connection(at), socket.create_connection(at)
+                for linger in (1, 0):
+                    with server.accept()[0] as peer:
+                        peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", linger, 0))
+                        peer.send(b"last words")
+            finished.shutdown(socket.SHUT_WR)
+            refused = socket.socket(family)
+            refused.setblocking(False)
+            refused.connect_ex(at)
+            all.append((reset, finished, refused))
+        yield
+        for reset, finished, refused in all:
+            same((finished.recv(100), finished.recv(100)), (b"last words", b""))
+            same((reset.recv(100), reset.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)), (b"last words", errno.ECONNRESET))
+            same(events(refused) & select.POLLERR, select.POLLERR)
+            reset.close(), finished.close(), refused.close()
+
+
 def run(kinds):
     """Takes a step of the kind whenever somebody asks, and answers what has come of it."""
     ask, kind = sys.argv[1:]

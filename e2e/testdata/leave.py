@@ -7,9 +7,10 @@ import os, socket, sys
 
 server = socket.create_server((sys.argv[1], int(sys.argv[2])), family=socket.AF_INET6 if ":" in sys.argv[1] else socket.AF_INET)
 server.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 << 20)
+answer = b"".join(b"%9d\n" % n for n in range(int(sys.argv[3]) // 10))
 print("ready leave", os.getpid(), flush=True)
 while True:
     connection, _ = server.accept()
     connection.recv(1)
-    connection.sendall(b"x" * int(sys.argv[3]))
+    connection.sendall(answer)
     connection.close()

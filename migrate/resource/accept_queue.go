@@ -33,7 +33,7 @@ var CanFillListeners = sync.OnceValue(acceptqueue.Supported)
 
 // canWait reports an address of a listener of which what waits can be handed over.
 func (d *TreeDump) canWait(a netip.Addr) bool {
-	return (d.isAlong(a) || a.IsUnspecified()) && CanFillListeners() == nil
+	return d.isAlong(a) || a.IsUnspecified()
 }
 
 // Doors are the ends at addresses that do not go along by which connections from other hosts come to

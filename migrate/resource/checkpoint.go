@@ -3,7 +3,6 @@ package resource
 import (
 	"errors"
 	"fmt"
-	"net/netip"
 	"os"
 	"slices"
 
@@ -13,7 +12,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
-	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
 // An image for a file (image.Checkpoint) is of a tree that goes on by itself. The peers of its TCP
@@ -36,22 +34,12 @@ func (d *TreeDump) cutConnections() error {
 	return nil
 }
 
-// resetOf is what is left of a socket when its connection was reset. Its address is one that every host has.
+// resetOf is what is left of a socket when its connection was reset.
 func resetOf(s *tcprepair.Socket) *tcprepair.Socket {
-	local := netip.AddrFrom4([4]byte{127, 0, 0, 1})
-	switch a := s.Local.Addr(); {
-	case a.Is4In6():
-		local = netip.AddrFrom16(local.As16())
-	case a.Is6():
-		local = netip.IPv6Loopback()
-	}
-	return &tcprepair.Socket{
-		State: tcprepair.Closed, IPv6: s.IPv6, Local: netip.AddrPortFrom(local, s.Local.Port()), UID: s.UID, GID: s.GID,
-		Ended: true, Failed: true, Buffers: s.Buffers, Filter: s.Filter,
-		Options: slices.DeleteFunc(slices.Concat(s.Options, s.Own), func(o inet.Option) bool {
-			return o.Level == unix.SOL_SOCKET && o.Name == unix.SO_BINDTODEVICE
-		}),
-	}
+	return atLoopback(tcprepair.Socket{
+		State: tcprepair.Closed, IPv6: s.IPv6, Local: s.Local, UID: s.UID, GID: s.GID,
+		Ended: true, Failed: true, Buffers: s.Buffers, Filter: s.Filter, Options: slices.Concat(s.Options, s.Own),
+	})
 }
 
 // warnCut tells of them.

@@ -142,8 +142,29 @@ func (d *TreeDump) DumpConnections() error {
 		if stays(m, c.File) && !here.has(c.TCP.Local.Addr()) {
 			hideTransparency(c.TCP)
 		}
+		if c.TCP.Ended && !comesAlong(m, c.File) {
+			c.TCP = atLoopback(*c.TCP)
+		}
 		return nil
 	})
+}
+
+// atLoopback gives a socket whose connection has ended an address that every host has: nothing comes for it any more.
+func atLoopback(s tcprepair.Socket) *tcprepair.Socket {
+	local := netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	switch a := s.Local.Addr(); {
+	case a.Unmap().IsLoopback():
+		local = a
+	case a.Is4In6():
+		local = netip.AddrFrom16(local.As16())
+	case a.Is6():
+		local = netip.IPv6Loopback()
+	}
+	s.Local = netip.AddrPortFrom(local, s.Local.Port())
+	s.Options = slices.DeleteFunc(slices.Clone(s.Options), func(o inet.Option) bool {
+		return o.Level == unix.SOL_SOCKET && o.Name == unix.SO_BINDTODEVICE
+	})
+	return &s
 }
 
 // dumpQuiet reads those that have nothing in their queues at once, if they are many, and

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -193,18 +194,23 @@ func dumpTCP(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(wha
 	switch {
 	case errors.Is(err, tcprepair.ErrConnecting) && !d.Inspect: // it passes
 		return fmt.Errorf("%w: %v is %w", ErrTryAgain, o, err)
+	case errors.Is(err, tcprepair.ErrConnecting):
+		d.Warn(migrate.CodeDescriptor, "nothing has to be done if its peer answers", "%v is just connecting: the freeze is tried again while one is", o)
+		f.Kind, f.Path = image.FileDevice, os.DevNull // so that reading can go on
+		return nil
 	case errors.Is(err, tcprepair.ErrUnsupported):
 		refuse(err.Error(), "close it before the move")
 		return nil
 	case err != nil:
 		return fmt.Errorf("reading a TCP socket: %w", err)
 	case d.Checkpoint: // what it has with others stays here
-	case s.Ended && !d.isAlong(s.Local.Addr()) && !d.Inspect: // likewise, when the program closes it
-		return fmt.Errorf("%w: %v had a connection at %v, which is no service address", ErrTryAgain, o, s.Local)
-	case s.Ended && !d.isAlong(s.Local.Addr()):
-		refuse(fmt.Sprintf("a TCP socket at %v, which is no service address, whose connection has ended", s.Local),
-			"have the clients connect to a service address, which goes along (migratectl address), or close it before the move")
+	case s.Ended && s.Local.Port() == 0:
+		refuse("a TCP socket that was shut down without ever having had a connection", "close it before the move")
 		return nil
+	case s.Ended && !d.isAlong(s.Local.Addr()) && !s.Local.Addr().Unmap().IsLoopback():
+		d.Warn(migrate.CodeDegraded, "nothing has to be done", "%v had a connection at %v, which has ended: its address is %v there", o, s.Local, atLoopback(*s).Local)
+	case waiting > 0 && d.Inspect && CanFillListeners() != nil:
+		d.Block(migrate.CodeDescriptor, "try again when the program has accepted them, or have Linux 6.8 or later", "%d connections wait in %v, which listens at %v: %v", waiting, o, s.Local, CanFillListeners())
 	case waiting > 0 && o.in != nil: // nobody could hand them over
 		return fmt.Errorf("%w: %d connections wait for the process to accept them, at %v, in %v", ErrTryAgain, waiting, s.Local, o)
 	case waiting > 0 && d.Inspect && !d.canWait(s.Local.Addr()): // they may have been accepted by the time of the freeze

@@ -18,6 +18,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
 // holder is what every program of TestBlockers begins and ends with: it says
@@ -106,6 +107,13 @@ func listening(t *testing.T, c *exec.Cmd) {
 	}
 	t.Cleanup(func() { _ = l.Close() })
 	c.Env = append(c.Environ(), fmt.Sprintf("LISTENS=%d", l.Addr().(*net.TCPAddr).Port))
+}
+
+// cannotFill has this kernel look like one before Linux 6.8.
+func cannotFill(t *testing.T, _ *exec.Cmd) {
+	before := resource.CanFillListeners
+	resource.CanFillListeners = func() error { return errors.ErrUnsupported }
+	t.Cleanup(func() { resource.CanFillListeners = before })
 }
 
 // listeningAbstract accepts connections of a unix socket with an abstract name.
@@ -367,7 +375,8 @@ while not signal.sigpending(): pass`, nil, "timer_getoverrun(2)"},
 		{"connection", listening, `c = socket.create_connection(("127.0.0.1", int(os.environ["LISTENS"])))`, []blocker{{migrate.CodeDescriptor, "whose other end is on this host"}}, ""},
 		{"listener", nil, `s = socket.create_server(("127.0.0.1", 0))`, nil, "who is just connecting does that again"},
 		{"connection with itself", nil, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept()`, nil, ""},
-		{"connection that has ended", nil, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept(); a.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)); a.close(); s.close()`, []blocker{{migrate.CodeDescriptor, "whose connection has ended"}}, ""},
+		{"connection that has ended", nil, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept(); a.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)); a.close(); s.close()`, nil, ""},
+		{"clients that wait, on an old kernel", cannotFill, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); c.close()`, []blocker{{migrate.CodeDescriptor, "1 connections wait in"}}, ""},
 		{"file of the kernel's", nil, `m = open("/proc/self/mem", "rb"); i = open("/proc/meminfo")` + leftBehindWithout(`m.close(); i.close(); i = open("/proc/meminfo")`), nil, "/proc/meminfo, tells of the new host"},
 		{"file of the kernel's, for writing", nil, `m = open("/proc/self/mem", "rb+", 0)`, []blocker{{migrate.CodeDescriptor, "/mem"}}, ""},
 		{"file of the kernel's about another process", nil, `m = open("/proc/%d/stat" % os.getppid())`, []blocker{{migrate.CodeDescriptor, "/stat"}}, ""},
@@ -429,7 +438,7 @@ while not signal.sigpending(): pass`, nil, "timer_getoverrun(2)"},
 				if f.Code == migrate.CodeRecreated && (tt.warning == "" || ofMachine) {
 					continue
 				}
-				if f.Code != migrate.CodeDegraded && f.Code != migrate.CodeRecreated || !strings.Contains(f.Detail, tt.warning) || tt.warning == "" {
+				if f.Code != migrate.CodeDegraded && f.Code != migrate.CodeLost && f.Code != migrate.CodeRecreated || !strings.Contains(f.Detail, tt.warning) || tt.warning == "" {
 					t.Errorf("a warning: %v", f)
 				}
 			}

@@ -32,6 +32,7 @@ func (m *Migration) Dispose(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
+	m.endOrphans() // while the resets of that are dropped for certain
 	m.forwardHeld()
 	if err := m.forwardStaying(ctx); err != nil { // to be tried again
 		return fmt.Errorf("disposing of the source's copy: %w", err)

@@ -32,8 +32,7 @@ type Ran struct {
 
 // Commit lets the process run. It may be called again after an error, and then
 // says the same. The addresses that go along are the host's by now; announce tells the
-// network so. Until connections that nobody has accepted are in their listeners, nothing can take
-// what their clients send: the source holds it that long.
+// network so, which is when all sockets live.
 func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	if s.gone {
 		return s.cleared(), nil
@@ -58,15 +57,12 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 			return Ran{}, err
 		}
 	}
-	waits := s.arrival.Waiting > 0 || len(s.arrival.Orphans) > 0
-	if !waits {
-		announce()
-	}
 	lost, err := s.activate()
-	if waits {
-		announce()
+	if err == nil {
+		err = s.admit()
 	}
 	if err == nil {
+		announce()
 		err = s.group.Thaw()
 	}
 	if err != nil {
@@ -137,9 +133,7 @@ func (s *Shell) tidy() {
 		_ = s.filler.Close() // that was all
 		s.filler = nil
 	}
-	if s.plan.Addresses {
-		s.host.answerStrays(s.strayName())
-	}
+	s.endHold()
 }
 
 // arrivalFile keeps what has to be known of sockets until they live.

@@ -165,7 +165,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	if err := s.save(); err != nil {
 		return nil, nil, warnings, err
 	}
-	if err = s.dropStrays(c.Inventory.Addresses); err == nil {
+	if err = s.prepareHold(c.Inventory.Addresses); err == nil {
 		if life := c.Inventory.Life; life != nil && c.Entrance != nil {
 			c.Entrance.GiveWay(ctx, life, c.Inventory.Processes[0].PID)
 		}

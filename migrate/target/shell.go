@@ -19,6 +19,7 @@ import (
 	"github.com/pagurus-project/pagurus/pageserver"
 	"github.com/pagurus-project/pagurus/parasite"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
+	"github.com/pagurus-project/pagurus/tcprepair/hold"
 )
 
 // A Shell is an empty, stopped process tree that a process moves into.
@@ -44,6 +45,7 @@ type Shell struct {
 
 	early   resource.EarlyConnections // connections that may be what the state will say
 	arrival resource.Arrival          // what is done at Commit
+	held    *hold.Arrival             // nil: no address comes along, or another agent has made it
 	filler  *acceptqueue.Filler       // nil: nothing waits in the source's listeners
 	queues  chan *image.AcceptQueues  // takes what does
 

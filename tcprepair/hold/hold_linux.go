@@ -309,27 +309,6 @@ func (h *Hold) await(ctx context.Context, held int) error {
 	}
 }
 
-// DropStrays keeps this host from answering segments without a socket at these addresses,
-// until Remove with the name. It is for the host that has the addresses when another one
-// has held their packets: those may come when the connections have ended, as later ones
-// overtake them. It drops segments from there with the priority tcprepair.Mute, too. It outlives the process.
-func DropStrays(name string, addresses []netip.Addr) error {
-	c := Config{Name: name}
-	for _, a := range addresses {
-		c.Flows = append(c.Flows, Flow{Local: netip.AddrPortFrom(a, 0)})
-	}
-	if err := c.validate(); err != nil {
-		return err
-	}
-	if err := install(&c, 0); err != nil {
-		return err
-	}
-	if err := letOut(&c); err != nil {
-		return errors.Join(err, Remove(name))
-	}
-	return nil
-}
-
 // Close lets new packets through and forgets what is held. It takes about a tenth of a
 // second, most of which the kernel takes for the rules (synchronize_rcu).
 func (h *Hold) Close() error {

@@ -117,6 +117,11 @@ func testMove(t *testing.T, at string, bytes int, half bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	abroad := *all[0]
+	abroad.IPv6, abroad.Options, abroad.Local, abroad.Remote = true, nil, netip.MustParseAddrPort("[fd00::1]:1"), netip.MustParseAddrPort("[fd00::2]:2")
+	if err := restorer.RestoreClosed(&abroad); !errors.Is(err, unix.EADDRNOTAVAIL) || errors.Is(err, tcprepair.ErrConnected) {
+		t.Errorf("restored where its address is not: %v", err)
+	}
 	if err := restorer.RestoreClosed(all[0]); err != nil {
 		t.Fatal(err)
 	}

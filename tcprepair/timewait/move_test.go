@@ -182,8 +182,11 @@ func testMove(t *testing.T, k kind, timestamps, half bool) {
 	w.cut()
 
 	// As a move does it.
-	const strays = "strays"
-	w.to.do(func() error { return hold.DropStrays(strays, []netip.Addr{at.Addr()}) })
+	var arrival *hold.Arrival
+	w.to.do(func() (err error) {
+		arrival, err = hold.PrepareArrival(hold.Config{Name: "strays", Devices: []string{"lo"}, Flows: []hold.Flow{{Local: netip.AddrPortFrom(at.Addr(), 0)}}})
+		return err
+	})
 	out := w.to.tap("out")
 	w.to.do(func() error {
 		r, err := tcprepair.NewRestorer()
@@ -195,7 +198,7 @@ func testMove(t *testing.T, k kind, timestamps, half bool) {
 	if packets := out.drain(); len(packets) != 0 {
 		t.Errorf("making it has sent %+v", packets)
 	}
-	w.to.do(func() error { return hold.Remove(strays) })
+	w.to.do(arrival.Close)
 	there, _ := w.to.list(lister, k, 10)
 	vague := cmpopts.IgnoreFields(tcprepair.TimeWait{}, "Left", "Timestamp", "Window")
 	addresses := cmp.Comparer(func(a, b netip.AddrPort) bool { return a == b })

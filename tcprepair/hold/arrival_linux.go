@@ -1,0 +1,106 @@
+package hold
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/google/nftables"
+)
+
+// An Arrival holds packets on the host that addresses come to, until their sockets are ready there. The host sends as it
+// likes, but for two things until Close. It does not answer segments without a socket: those that another host has held
+// may come when their connections have ended, as later ones overtake them. And what has the priority tcprepair.Mute is dropped.
+//
+// Its rules outlive the process, as those of a Hold do. One goroutine at a time uses it.
+type Arrival struct {
+	hold   *Hold
+	rules  *nftables.Conn // kept open: who closes one after a set was emptied waits for all processors (nft_rcv_nl_event)
+	sender sender
+
+	admitted bool
+	closed   chan struct{}
+	late     sync.WaitGroup
+}
+
+// PrepareArrival makes a place to hold packets, as Prepare does.
+func PrepareArrival(c Config) (*Arrival, error) {
+	h, err := Prepare(c)
+	if err != nil {
+		return nil, err
+	}
+	a := &Arrival{hold: h, closed: make(chan struct{})}
+	if a.sender, err = newSender(); err != nil {
+		return nil, errors.Join(err, h.Close())
+	}
+	if a.rules, err = nftables.New(nftables.AsLasting()); err == nil {
+		err = h.LetOut()
+	}
+	if err != nil {
+		return nil, errors.Join(err, a.Close())
+	}
+	return a, nil
+}
+
+// Begin holds all that comes in from now on. It is to be called before the host has the addresses.
+func (a *Arrival) Begin() error {
+	c := &a.hold.config
+	for f, width := range c.kinds() {
+		if err := add(a.rules, f.set(table(c.Name, incoming), width, everything), f.elements(c.Flows, width, incoming)); err != nil {
+			return err
+		}
+	}
+	if err := a.rules.Flush(); err != nil {
+		return fmt.Errorf("filling the firewall's sets: %w", err)
+	}
+	return nil
+}
+
+// Admit gives what is held to the host's sockets, in order, and lets new packets through. It waits for nothing: those
+// that were just being captured follow in the background. After an error packets are still held, and it may be repeated.
+func (a *Arrival) Admit() error {
+	if a.admitted {
+		return nil
+	}
+	c := &a.hold.config
+	a.deliver()
+	for f, width := range c.kinds() {
+		a.rules.FlushSet(f.set(table(c.Name, incoming), width, everything))
+	}
+	if err := a.rules.Flush(); err != nil {
+		return fmt.Errorf("letting packets through: %w", err)
+	}
+	a.admitted = true
+	a.late.Go(func() {
+		for {
+			more := a.hold.awaited()
+			a.deliver()
+			select {
+			case <-more:
+			case <-a.closed:
+				return
+			}
+		}
+	})
+	return nil
+}
+
+func (a *Arrival) deliver() {
+	_ = a.sender.deliver(a.hold.take, time.Now()) // what is lost, is as in a network
+}
+
+// Admit has the Arrival of this name, of a process that died, hold nothing any more. What it has held is lost.
+func Admit(name string) error { return letThrough(name, incoming) }
+
+// Close takes it away, as that of a Hold does. It is called once.
+func (a *Arrival) Close() error {
+	close(a.closed)
+	a.late.Wait()
+	a.sender.close()
+	err := a.hold.Close()
+	if a.rules != nil {
+		err = errors.Join(err, a.rules.CloseLasting())
+	}
+	return err
+}
