@@ -3,7 +3,6 @@ package resource
 import (
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -98,23 +97,17 @@ func (r *ProcessRestore) connectPassed(index image.Index, f *image.File) error {
 	if err := r.raiseDescriptorLimit(fd + 1); err != nil {
 		return err
 	}
-	call := func(nr uintptr, args ...uintptr) (uintptr, error) { return r.leader().Syscall(r.Ctx, nr, args...) }
-	ours, err := call(unix.SYS_PIDFD_OPEN, uintptr(os.Getpid()), 0)
-	if err != nil {
-		return err
-	}
-	got, err := call(unix.SYS_PIDFD_GETFD, ours, uintptr(r.files[index]), 0)
+	got, err := give(r.Ctx, r.Shell, r.files[index])
 	if err != nil {
 		return err
 	}
 	s := r.script()
 	s.call(unix.SYS_DUP3, got, uintptr(fd), 0)
 	s.call(unix.SYS_CLOSE, got)
-	s.call(unix.SYS_CLOSE, ours)
 	if err := s.run(); err != nil {
 		return err
 	}
 	err = fileKinds[f.Kind].connect(r, f, fd)
-	_, closing := call(unix.SYS_CLOSE, uintptr(fd))
+	_, closing := r.leader().Syscall(r.Ctx, unix.SYS_CLOSE, uintptr(fd))
 	return errors.Join(err, closing)
 }

@@ -250,6 +250,7 @@ func takeReports(pid, fd, count int) error {
 // A registrar makes registrations in an epoll set of the shell.
 type registrar struct {
 	*script
+	r        *ProcessRestore
 	set      int
 	numbers  map[image.Index]int      // of the shell's files
 	occupant map[int]image.Descriptor // by its number
@@ -257,7 +258,7 @@ type registrar struct {
 }
 
 func (r *ProcessRestore) registrar(set int) *registrar {
-	s := &registrar{script: r.script(), set: set, numbers: make(map[image.Index]int), occupant: make(map[int]image.Descriptor)}
+	s := &registrar{script: r.script(), r: r, set: set, numbers: make(map[image.Index]int), occupant: make(map[int]image.Descriptor)}
 	for _, d := range r.Process.Descriptors {
 		s.numbers[d.File] = d.FD
 		s.occupant[d.FD] = d

@@ -2,9 +2,9 @@ package resource
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"structs"
 
@@ -13,6 +13,45 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/parasite"
 )
+
+// A chute is a pair of unix sockets by which a shell gets descriptors of this process. The shell makes it: one in a PID
+// namespace of its own could not name this process to take anything from it.
+type chute struct {
+	ours   int
+	theirs uintptr
+	spare  uintptr // the shell's descriptor of our end, which it is to close
+}
+
+func openChute(ctx context.Context, shell *parasite.Process) (chute, error) {
+	var ends [2]int32
+	b := shell.Thread(shell.PID()).Batch(ctx)
+	at := parasite.Struct(b, &ends)
+	b.Call(unix.SYS_SOCKETPAIR, unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0, at)
+	if err := b.RunAll(ctx); err != nil {
+		return chute{}, fmt.Errorf("making a way for descriptors to the shell: %w", err)
+	}
+	parasite.Into(b, at, &ends)
+	ours, err := borrow(shell.PID(), int(ends[1]))
+	return chute{ours, uintptr(ends[0]), uintptr(ends[1])}, err
+}
+
+// give gives the shell duplicates of a few descriptors of this process, and returns the number of the first. A shell that has
+// no others has them as 1, 2 and so on.
+func give(ctx context.Context, shell *parasite.Process, own ...int) (uintptr, error) {
+	c, err := openChute(ctx, shell)
+	if err != nil {
+		return 0, err
+	}
+	defer unix.Close(c.ours)
+	p := parcel{script: &script{ctx: ctx, shell: shell}, from: c.ours, to: c.theirs, files: own, cloexec: true}
+	p.script.call(unix.SYS_CLOSE, c.spare) // which is the lowest number that is free then
+	p.send()
+	p.script.call(unix.SYS_CLOSE, c.theirs)
+	if err := p.script.run(); err != nil {
+		return 0, fmt.Errorf("handing a descriptor to the shell: %w", err)
+	}
+	return c.spare, nil
+}
 
 // handOver gives the shell, which has no descriptors yet, its table, which is not empty. They come by messages of a unix
 // socket, many at a time, and take the lowest numbers that are free: so the lower ones come first, and small gaps
@@ -24,18 +63,16 @@ func (r *ProcessRestore) handOver() (err error) {
 	if err := r.raiseDescriptorLimit(int(theirs) + 1); err != nil {
 		return err
 	}
-	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
+	c, err := openChute(r.Ctx, r.Shell)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, unix.Close(ends[0]), unix.Close(ends[1])) }()
+	defer func() { err = errors.Join(err, unix.Close(c.ours)) }()
 	s := r.script()
-	s.call(unix.SYS_PIDFD_OPEN, uintptr(os.Getpid()), 0) // becomes 0
-	s.call(unix.SYS_PIDFD_GETFD, 0, uintptr(ends[1]), 0) // becomes 1
-	s.call(unix.SYS_DUP3, 1, theirs, unix.O_CLOEXEC)
-	s.call(unix.SYS_CLOSE_RANGE, 0, 1, 0)
+	s.call(unix.SYS_DUP3, c.theirs, theirs, unix.O_CLOEXEC)
+	s.call(unix.SYS_CLOSE_RANGE, c.theirs, c.spare, 0)
 
-	p := parcel{script: s, from: ends[0], to: theirs}
+	p := parcel{script: s, from: c.ours, to: theirs}
 	free := 0
 	var gaps [][2]int
 	there := make(map[image.Index]int) // a number that a file has

@@ -335,20 +335,3 @@ func lend(ctx context.Context, shell *parasite.Process, file *os.File, write boo
 	}
 	return give(ctx, shell, own)
 }
-
-// give gives the shell a duplicate of a descriptor of this process.
-func give(ctx context.Context, shell *parasite.Process, own int) (uintptr, error) {
-	open := shell.Thread(shell.PID()).Batch(ctx)
-	call := open.Call(unix.SYS_PIDFD_OPEN, uintptr(os.Getpid()), 0)
-	if err := open.RunAll(ctx); err != nil {
-		return 0, fmt.Errorf("opening the agent in the shell: %w", err)
-	}
-	pidfd, _ := open.Result(call)
-	get := shell.Thread(shell.PID()).Batch(ctx)
-	call = get.Call(unix.SYS_PIDFD_GETFD, pidfd, uintptr(own), 0)
-	get.Call(unix.SYS_CLOSE, pidfd)
-	if err := get.RunAll(ctx); err != nil {
-		return 0, fmt.Errorf("handing a descriptor to the shell: %w", err)
-	}
-	return get.Result(call)
-}

@@ -1,17 +1,22 @@
 package resource
 
-import "github.com/pagurus-project/pagurus/parasite"
+import (
+	"context"
+
+	"github.com/pagurus-project/pagurus/parasite"
+)
 
 // A script is a sequence of remote calls of any length, of which each must
 // succeed; it is run in as many batches as it takes.
 type script struct {
-	r     *ProcessRestore
+	ctx   context.Context
+	shell *parasite.Process
 	batch *parasite.Batch
 	after []func() error
 	err   error
 }
 
-func (r *ProcessRestore) script() *script { return &script{r: r} }
+func (r *ProcessRestore) script() *script { return &script{ctx: r.Ctx, shell: r.Shell} }
 
 // call adds one call without memory.
 func (s *script) call(nr uintptr, args ...uintptr) {
@@ -25,7 +30,7 @@ func (s *script) add(f func(*parasite.Batch)) {
 	}
 	if s.batch == nil || s.batch.Room() < scriptRoom {
 		s.flush()
-		s.batch = s.r.batch()
+		s.batch = s.shell.Thread(s.shell.PID()).Batch(s.ctx)
 	}
 	f(s.batch)
 }
@@ -44,7 +49,7 @@ func (s *script) fail(err error) {
 
 func (s *script) flush() {
 	if s.batch != nil && s.err == nil {
-		s.err = s.batch.RunAll(s.r.Ctx)
+		s.err = s.batch.RunAll(s.ctx)
 	}
 	for _, f := range s.after {
 		if s.err == nil {

@@ -74,11 +74,10 @@ func (p peer) as(b *parasite.Batch, call func()) {
 // callAs has a peer make a call on files of ours, which its shell has as 1, 2 and so on: it has no others yet.
 func (r *TreeRestore) callAs(p peer, files []int, call func(*parasite.Batch)) error {
 	maker := r.makerOf(p)
-	b := maker.batch()
-	b.Call(unix.SYS_PIDFD_OPEN, uintptr(os.Getpid()), 0) // becomes 0
-	for _, fd := range files {
-		b.Call(unix.SYS_PIDFD_GETFD, 0, uintptr(fd), 0)
+	if _, err := give(maker.Ctx, maker.Shell, files...); err != nil {
+		return err
 	}
+	b := maker.batch()
 	p.as(b, func() { call(b) })
 	b.Call(unix.SYS_CLOSE_RANGE, 0, uintptr(len(files)), 0)
 	return b.RunAll(maker.Ctx)
