@@ -131,6 +131,8 @@ type TargetConfig struct {
 
 // An Incoming is a shell. One goroutine at a time calls it.
 type Incoming interface {
+	// PID is the id by which this host knows the process that was named. One that was recovered is not asked.
+	PID() int
 	// Receive takes the process in from a connection whose greeting has been
 	// read. It calls prepared when everything is built, announces it to the
 	// source after that, and returns nil then; signals that the source

@@ -24,12 +24,15 @@ import (
 type Engines struct {
 	source *source.Host
 	target *target.Host
-	stop   func() // sweeping
+	stops  []func() // of sweeping
 }
 
-// sweepInterval is how often the control groups of processes that arrived and
-// are no longer here are removed.
-const sweepInterval = 2 * time.Second
+// How often is removed what is left of processes that arrived and are no longer here: their control groups, which costs
+// a look at a directory, and the firewall's knowledge of their connections.
+const (
+	sweepGroupsEvery = 250 * time.Millisecond
+	sweepGuestsEvery = 2 * time.Second
+)
 
 // NewEngines looks at the machine; its error says what the machine lacks.
 // groups is the directory below which arrived processes get control groups, state one
@@ -43,9 +46,7 @@ func NewEngines(ctx context.Context, groups, state string) (*Engines, error) {
 	if err != nil {
 		return nil, errors.Join(err, from.Close())
 	}
-	e := &Engines{source: from, target: to}
-	e.stop = repeatedly(sweepInterval, to.Sweep)
-	return e, nil
+	return &Engines{source: from, target: to, stops: []func(){repeatedly(sweepGroupsEvery, to.Sweep), repeatedly(sweepGuestsEvery, to.SweepGuests)}}, nil
 }
 
 // Probe says what this machine lacks for the half of migrations that needs
@@ -94,7 +95,9 @@ func (e *Engines) Slow() error { return e.source.Slow }
 
 // Close lets go of what migrations share.
 func (e *Engines) Close() error {
-	e.stop()
+	for _, stop := range e.stops {
+		stop()
+	}
 	e.target.Close()
 	return e.source.Close()
 }

@@ -484,6 +484,8 @@ func (i *fakeIncoming) Receive(ctx context.Context, conn net.Conn, prepared func
 	return wire.WriteReply(conn, wire.Reply{Kind: wire.Prepared})
 }
 
+func (*fakeIncoming) PID() int { return 0 }
+
 func (i *fakeIncoming) Commit(ctx context.Context, announce func()) (Ran, error) {
 	if err := i.step(ctx, "commit"); err != nil {
 		return Ran{}, err

@@ -74,7 +74,7 @@ func (i *incoming) reserve() bool {
 		close(i.reserved)
 		return false
 	}
-	i.shell, i.warnings = shell, warnings
+	i.shell, i.pid, i.warnings = shell, shell.PID(), warnings
 	i.logger.Info("reserved")
 	close(i.reserved)
 	return true

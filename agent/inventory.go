@@ -40,9 +40,11 @@ func ownDaemon(pid int) (program string, own bool) {
 }
 
 // standsIn reports a process in whose place there is nothing of it any more, as it has moved.
-func standsIn(pid int) bool {
+func standsIn(pid int) bool { return isCalled(pid, resource.StandInName) }
+
+func isCalled(pid int, name string) bool {
 	stat, err := procfs.Process{PID: pid}.Stat()
-	return err == nil && stat.Command == resource.StandInName
+	return err == nil && stat.Command == name
 }
 
 // processes lists what could be moved from here. Whether a process can be in
@@ -54,7 +56,7 @@ func (a *Agent) processes() ([]migrate.Process, error) {
 	}
 	var list []migrate.Process
 	for _, pid := range pids {
-		if pid == 1 || OwnDaemon(pid) {
+		if pid == 1 || OwnDaemon(pid) || isCalled(pid, resource.InitName) {
 			continue
 		}
 		p, kernel, err := process(pid)

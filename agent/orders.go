@@ -246,7 +246,7 @@ func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*mi
 		return nil, status.Errorf(codes.InvalidArgument, "a token of %d bytes is shorter than %d", len(req.GetToken()), minTokenBytes)
 	}
 	s := a.newSession(entry{
-		Migration: ref.GetMigration(), Epoch: ref.GetEpoch(), Side: migrate.SideTarget, PIDs: pidsOf(inventory),
+		Migration: ref.GetMigration(), Epoch: ref.GetEpoch(), Side: migrate.SideTarget, PIDs: pidsOf(inventory, options),
 		Peer: req.GetSourceHost(), Phase: phaseReserved, Addresses: inventory.Addresses,
 	})
 	s.token = req.GetToken()
@@ -270,11 +270,15 @@ func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*mi
 		return nil, status.Error(codes.Internal, s.failed.Error())
 	}
 	return &migratev1.ReserveResponse{
-		Blockers: findingsToProto(s.blockers), Warnings: findingsToProto(s.warnings), PageAddress: a.pageAddress,
+		Blockers: findingsToProto(s.blockers), Warnings: findingsToProto(s.warnings), PageAddress: a.pageAddress, Pid: int32(s.pid),
 	}, nil
 }
 
-func pidsOf(m *image.Image) []int {
+// pidsOf are those of this host that a tree needs.
+func pidsOf(m *image.Image, o migrate.Options) []int {
+	if o.PIDs == migrate.PIDsPrivate {
+		return nil
+	}
 	var pids []int
 	for _, p := range m.Processes {
 		pids = append(pids, p.PID)

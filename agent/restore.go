@@ -18,9 +18,9 @@ import (
 // was read to its end, nothing runs, and whoever wants it may go.
 func (a *Agent) restore(ctx context.Context, talk *checkpoint.Talk, order *checkpoint.Bring) migrate.Report {
 	r := newReport("restore")
-	r.To, r.Options.AllowDegraded = a.config.Host, order.AllowDegraded
+	r.To, r.Options = a.config.Host, migrate.Options{AllowDegraded: order.AllowDegraded, PIDs: order.PIDs}
 	file, err := checkpoint.NewReader(talk.Data())
-	if err != nil {
+	if err = errors.Join(err, r.Options.Validate()); err != nil {
 		abort(&r, err.Error())
 		return r
 	}
@@ -92,7 +92,7 @@ func connectionText(c image.Cut) string {
 func (a *Agent) reserveAlone(ctx context.Context, r *migrate.Report, inventory *image.Image, o migrate.Options) (*incoming, error) {
 	inventory.Clocks.Realtime = time.Now().UnixNano() // for the process no time has passed since
 	s := a.newSession(entry{
-		Migration: r.ID, Epoch: 1, Side: migrate.SideTarget, PIDs: pidsOf(inventory), Phase: phaseReserved, Alone: true,
+		Migration: r.ID, Epoch: 1, Side: migrate.SideTarget, PIDs: pidsOf(inventory, o), Phase: phaseReserved, Alone: true,
 	})
 	i := &incoming{session: s, config: TargetConfig{
 		Migration: r.ID, Epoch: 1, Inventory: inventory, InventoryRead: time.Now(), Options: o, Save: s.save,
@@ -112,6 +112,9 @@ func (a *Agent) reserveAlone(ctx context.Context, r *migrate.Report, inventory *
 	if len(s.blockers) > 0 {
 		refuse(r, s.blockers...)
 		return nil, nil
+	}
+	if s.pid != r.PID {
+		r.ToPID = s.pid
 	}
 	return i, nil
 }

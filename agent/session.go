@@ -46,7 +46,8 @@ type session struct {
 
 	// Of a destination.
 	token       []byte
-	reserved    chan struct{} // closed once the next three are set
+	reserved    chan struct{} // closed once the next four are set
+	pid         int           // by which this host knows the process
 	blockers    []migrate.Finding
 	warnings    []migrate.Finding
 	failed      error

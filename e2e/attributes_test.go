@@ -12,12 +12,7 @@ func TestAttributes(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			ctx := limit(t, 2*time.Minute)
 			p := start(ctx, t, "host-a", "python3", script(t, "attributes.py"), "$ASK", kind)
-			for range 3 {
-				for _, to := range []string{"host-b", "host-a"} {
-					moved(ctx, t, p, to)
-					content(ctx, t, p)
-				}
-			}
+			tour(ctx, t, p, func() { content(ctx, t, p) })
 		})
 	}
 }

@@ -285,7 +285,7 @@ func (f *fault) judge(outcomes []migrate.State) {
 		f.t.Errorf("the migration is %s (%s), and should be one of %v%s", r.State, r.Reason, outcomes, bed.Logs("host-a", "host-b"))
 	}
 	if r.State == migrate.StateDone {
-		f.process.Host = "host-b"
+		f.process.Arrived(r)
 	}
 	alone(f.t, f.process)
 	content(f.ctx, f.t, f.process)

@@ -43,12 +43,7 @@ func TestKinds(t *testing.T) {
 				}
 			}
 			p := start(ctx, t, "host-a", "python3", script(t, cmp.Or(k.script, "kinds.py")), "$ASK", k.name)
-			for range 3 {
-				for _, to := range []string{"host-b", "host-a"} {
-					moved(ctx, t, p, to)
-					content(ctx, t, p)
-				}
-			}
+			tour(ctx, t, p, func() { content(ctx, t, p) })
 		})
 	}
 }

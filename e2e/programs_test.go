@@ -146,6 +146,15 @@ func moved(ctx context.Context, t *testing.T, p *testbed.Process, to string, fla
 	return r.Report
 }
 
+// tour moves a process from host-a to and fro, into a PID namespace of its own, from there to another one, and out again.
+func tour(ctx context.Context, t *testing.T, p *testbed.Process, after func()) {
+	t.Helper()
+	for i, pids := range []string{"host", "host", "private", "private", "host", "host"} {
+		moved(ctx, t, p, []string{"host-b", "host-a"}[i%2], "--pids", pids)
+		after()
+	}
+}
+
 func phases(r migrate.Report) string {
 	var text strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(r.PhasesMS)) {
@@ -175,7 +184,7 @@ func content(ctx context.Context, t *testing.T, p *testbed.Process) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !v.OK || v.Host != p.Host || v.PID != p.PID {
+	if !v.OK || v.Host != p.Host || v.PID != p.OwnPID() {
 		t.Errorf("process %d on %s says of itself, as %d on %s: %q and %d more", p.PID, p.Host, v.PID, v.Host, v.Problems, v.Unlisted)
 	}
 	t.Logf("it has counted %v", v.Counts)

@@ -51,20 +51,7 @@ func TestRefusals(t *testing.T) {
 		})
 	}
 	t.Run("PID taken there", func(t *testing.T) {
-		need(t, "python3")
-		// clone3(2) with set_tid. To count PIDs from another place would let the
-		// host's own threads take the number, or those of its neighbours.
-		const squat = "import ctypes, struct, sys, time\n" +
-			"number = ctypes.c_int(int(sys.argv[1]))\n" +
-			"args = struct.pack('11Q', 0, 0, 0, 0, 17, 0, 0, 0, ctypes.addressof(number), 1, 0)\n" + // SIGCHLD
-			"if ctypes.CDLL(None).syscall(435, args, len(args)) > 0: print('ready', flush=True)\n" +
-			"time.sleep(1000)"
-		parent, err := bed.Start(ctx, "host-b", "python3", "-c", squat, fmt.Sprint(p.PID), "$ASK")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer end(ctx, t, "host-b", p.PID)
-		defer end(ctx, t, "host-b", parent.PID) // first: it does not wait for its child
+		defer squat(ctx, t, "host-b", p.PID)()
 		refused(ctx, t, p, "host-b", migrate.CodePIDTaken)
 	})
 	t.Run("no memory there", func(t *testing.T) {

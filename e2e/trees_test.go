@@ -110,9 +110,9 @@ func TestTrees(t *testing.T) {
 			process := start(ctx, t, "host-a", p.args...)
 			dir := filepath.Dir(process.Ask)
 			moved(ctx, t, process, "host-b", "--rehearse")
-			for range 2 {
+			for _, pids := range []string{"host", "private"} {
 				for _, to := range []string{"host-b", "host-a"} {
-					moved(ctx, t, process, to)
+					moved(ctx, t, process, to, "--pids", pids)
 				}
 			}
 			if err := os.WriteFile(filepath.Join(dir, "end"), nil, 0o666); err != nil {

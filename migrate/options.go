@@ -37,6 +37,14 @@ const (
 	CarryOverwrite CarryFiles = "overwrite" // those that it has otherwise, too, in their place
 )
 
+// PIDs says among which others a tree has its process ids at the destination. It keeps them in any case.
+type PIDs string
+
+const (
+	PIDsHost    PIDs = "host"    // they have to be free there
+	PIDsPrivate PIDs = "private" // in a PID namespace of its own, with a /proc of that; the host knows it by others
+)
+
 // Defaults and bounds of Options.
 const (
 	DefaultMaxDowntime = 50 * time.Millisecond
@@ -67,6 +75,8 @@ type Options struct {
 	AllowDegraded bool `json:"allow_degraded,omitempty"`
 	// Stdio: StdioRelay if it is empty.
 	Stdio Stdio `json:"stdio,omitempty"`
+	// PIDs: PIDsHost if it is empty.
+	PIDs PIDs `json:"pids,omitempty"`
 	// CarryFiles has what the process has open or mapped go along where the destination lacks it.
 	CarryFiles CarryFiles `json:"carry_files,omitempty"`
 	// CarryDirectories go along with all that is in them, as CarryFiles says; at most 20.
@@ -122,6 +132,11 @@ func (o Options) Validate() error {
 	case "", StdioRelay, StdioDetach, StdioRefuse:
 	default:
 		errs = append(errs, fmt.Errorf("standard streams %q are none of relay, detach, refuse", o.Stdio))
+	}
+	switch o.PIDs {
+	case "", PIDsHost, PIDsPrivate:
+	default:
+		errs = append(errs, fmt.Errorf("process ids %q are neither host nor private", o.PIDs))
 	}
 	if len(o.CarryDirectories) > maxDirectories || len(o.CarryDirectories) > 0 && o.CarryFiles == CarryNone {
 		errs = append(errs, fmt.Errorf("%d directories to go along are more than %d, or files are not to", len(o.CarryDirectories), maxDirectories))

@@ -35,6 +35,7 @@ type Record struct {
 
 	State    State
 	Epoch    uint64 // of the attempt that preflight allowed; zero before
+	ToPID    int    // by which the destination knows the process; 0: it is PID
 	Command  string
 	Reason   string
 	Blockers []Finding
@@ -124,7 +125,7 @@ func (r Record) HoldsAddress(a netip.Addr) bool {
 // leader.
 func (r Record) Report() Report {
 	report := Report{
-		ID: r.ID, PID: r.PID, Command: r.Command, From: r.From, To: r.To,
+		ID: r.ID, PID: r.PID, Command: r.Command, From: r.From, To: r.To, ToPID: r.ToPID,
 		State: r.State, Settled: r.Settled(), Reason: r.Reason, Ended: r.Source == OutcomeKilled || r.Source == OutcomeEnded,
 		Blockers:   orEmpty(r.Blockers),
 		Warnings:   orEmpty(r.Warnings),

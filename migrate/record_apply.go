@@ -65,7 +65,7 @@ func (e PreflightDone) apply(r Record) (Record, error) {
 	if len(e.Blockers) == 0 && e.Epoch == 0 {
 		return r, fmt.Errorf("%w: an attempt without an epoch", ErrOutOfPlace)
 	}
-	r.Command = e.Command
+	r.Command, r.ToPID = e.Command, e.ToPID
 	r.Blockers = slices.Clone(e.Blockers)
 	r.Warnings = slices.Clone(e.Warnings)
 	r.Measured.PhasesMS = maps.Clone(e.PhasesMS)

@@ -30,6 +30,7 @@ type Created struct {
 // that epoch begins.
 type PreflightDone struct {
 	Epoch    uint64
+	ToPID    int // as of a Record
 	Command  string
 	Blockers []Finding
 	Warnings []Finding

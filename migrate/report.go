@@ -14,6 +14,7 @@ type Report struct {
 	Command    string             `json:"command,omitempty"`
 	From       string             `json:"from"`
 	To         string             `json:"to"`
+	ToPID      int                `json:"to_pid,omitempty"` // by which the destination knows the process; 0: it is PID
 	State      State              `json:"state"`
 	Settled    bool               `json:"settled"` // nothing is left to do or undo on either side
 	Reason     string             `json:"reason"`

@@ -1,6 +1,7 @@
 package parasite
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -173,8 +174,8 @@ func (t *Thread) runReadOnly(ctx context.Context, calls []Call) error {
 // CloneArgs says what a launched process clones (clone3(2)).
 type CloneArgs struct {
 	Flags uint64
-	// TID is the id that the child must get, in the PID namespace of its
-	// parent; 0 leaves the choice to the kernel. EEXIST if it is taken.
+	// TID is the id that the child must get, as the caller sees it; 0 leaves the
+	// choice to the kernel, but below CloneInit. EEXIST if it is taken.
 	TID        int
 	ExitSignal unix.Signal
 }
@@ -201,7 +202,7 @@ func (p *Process) CloneThread(ctx context.Context, tid int) (*Thread, error) {
 		unix.CLONE_THREAD | unix.CLONE_SYSVSEM
 	var thread *Thread
 	err := p.tracer.Do(func() error {
-		child, err := p.clone(ctx, CloneArgs{Flags: flags, TID: tid})
+		child, err := p.clone(ctx, CloneArgs{Flags: flags, TID: tid}, p.inner)
 		if err != nil {
 			return fmt.Errorf("making thread %d of process %d: %w", tid, p.pid, err)
 		}
@@ -217,9 +218,13 @@ func (p *Process) CloneThread(ctx context.Context, tid int) (*Thread, error) {
 // CloneProcess makes a copy of a launched process, stopped, that is traced by
 // the same tracer and just as launched.
 func (p *Process) CloneProcess(ctx context.Context, args CloneArgs) (*Process, error) {
+	return p.cloneProcess(ctx, args, p.inner)
+}
+
+func (p *Process) cloneProcess(ctx context.Context, args CloneArgs, inner func(int) int) (*Process, error) {
 	var copied *Process
 	err := p.tracer.Do(func() error {
-		child, err := p.clone(ctx, args)
+		child, err := p.clone(ctx, args, inner)
 		if err != nil {
 			return fmt.Errorf("making process %d: %w", args.TID, err)
 		}
@@ -227,7 +232,7 @@ func (p *Process) CloneProcess(ctx context.Context, args CloneArgs) (*Process, e
 		if err != nil {
 			return errors.Join(err, unix.Kill(child, unix.SIGKILL))
 		}
-		copied.scratch = p.scratch
+		copied.scratch, copied.inner = p.scratch, inner
 		if err := copied.awaitStop(ctx, child); err != nil {
 			return errors.Join(err, copied.memory.Close())
 		}
@@ -239,21 +244,22 @@ func (p *Process) CloneProcess(ctx context.Context, args CloneArgs) (*Process, e
 
 // clone has the leader call clone3 and returns the child's id, which the
 // kernel has already made a tracee of this thread.
-func (p *Process) clone(ctx context.Context, args CloneArgs) (int, error) {
+func (p *Process) clone(ctx context.Context, args CloneArgs, inner func(int) int) (int, error) {
 	t := p.threads[p.pid]
 	b := t.Batch(ctx)
 	abi := cloneABI{flags: args.Flags, exitSignal: uint64(args.ExitSignal)}
-	if args.TID != 0 {
-		tid := uint64(args.TID)
-		abi.setTID = uint64(Struct(b, &tid))
-		abi.setTIDSize = 1
+	switch {
+	case inner != nil: // the innermost first
+		abi.setTID, abi.setTIDSize = uint64(Struct(b, &[2]int32{int32(inner(args.TID)), int32(args.TID)})), 2
+	case args.TID != 0:
+		abi.setTID, abi.setTIDSize = uint64(Struct(b, new(int32(args.TID)))), 1
 	}
 	clone3 := b.Call(unix.SYS_CLONE3, Struct(b, &abi), unsafe.Sizeof(abi))
 	if err := b.Run(ctx); err != nil {
 		return 0, err
 	}
 	child, err := b.Result(clone3)
-	return int(child), err
+	return cmp.Or(args.TID, int(child)), err
 }
 
 // imageHeaderBytes are an Elf64_Ehdr and one Elf64_Phdr (elf(5)).

@@ -25,6 +25,7 @@ type Process struct {
 	seesTracer bool
 	room       room // where the executor can stand before anything is mapped
 	scratch    Scratch
+	inner      func(tid int) int // of a launched one in a PID namespace of its own (CloneInit)
 }
 
 // A Thread is one stopped thread of a process. Its methods, like those of its

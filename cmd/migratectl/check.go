@@ -59,6 +59,7 @@ Exit code 0 means that it can move, 2 that it cannot.`,
 	addCarryFiles(cmd, &req.Options)
 	addWithAddress(cmd, &req.Options)
 	addStdio(cmd, &req.Options)
+	addPIDs(cmd, &req.Options.PIDs)
 	flags.BoolVar(&req.Options.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was")
 	return cmd
 }

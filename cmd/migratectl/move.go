@@ -43,7 +43,11 @@ Until the destination can run the process nothing is lost if anything fails: it
 runs on where it was, and the exit code is 3. What could not move at all is found
 before anything is touched: exit code 2, with everything that stands in the way.
 
-A standard stream may lead through a pipe to a program that does not move, as in
+The process keeps its PID, which has to be free there. With --pids private it need not
+be: the process gets a PID namespace of its own, and the host knows it by another
+number, which is printed.
+
+A standard stream may lead to a terminal, or through a pipe to a program that does not move, as in
 "job | tee log", or to a supervisor that reads it. It goes on doing so: the agents of
 both hosts relay it, as long as both run (--stdio relay). With --stdio detach output goes to
 a log on the new host, ` + logs + `, and there is nothing more to read.
@@ -56,6 +60,7 @@ it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.
   migratectl move 4711 --to host-b --bandwidth 1Gbit
   migratectl move 4711 --to host-b --with-address 10.0.0.100
   migratectl move 4711 --to host-b --stdio detach
+  migratectl move 4711 --to host-b --pids private      if 4711 is taken there
   migratectl move 4711 --to host-b --carry-files       with its program, libraries and data
   migratectl move 4711 --to host-b --carry-directory /srv/app   and all that is there
   id=$(migratectl move 4711 --to host-b --detach); migratectl watch $id`,
@@ -100,6 +105,7 @@ it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.
 	addCarryFiles(cmd, o)
 	addWithAddress(cmd, o)
 	addStdio(cmd, o)
+	addPIDs(cmd, &o.PIDs)
 	flags.BoolVar(&detach, "detach", false, "do not wait: print the migration's id and end")
 	_ = cmd.MarkFlagRequired("to")
 	return cmd
@@ -116,6 +122,11 @@ const logs = "/var/log/pagurus/stdio/NAME-PID.log"
 // addStdio adds the flag about standard streams.
 func addStdio(cmd *cobra.Command, o *migrate.Options) {
 	cmd.Flags().StringVar((*string)(&o.Stdio), "stdio", string(migrate.StdioRelay), "`HOW` standard streams go on that lead to who does not move: relay, detach or refuse")
+}
+
+// addPIDs adds the flag about process ids.
+func addPIDs(cmd *cobra.Command, pids *migrate.PIDs) {
+	cmd.Flags().StringVar((*string)(pids), "pids", "", "`WHERE` the processes keep their PIDs: host, where they have to be free (default), or private, in a namespace of their own")
 }
 
 // addCarryFiles adds the flag that has files go along.

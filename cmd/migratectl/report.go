@@ -70,6 +70,9 @@ func summarize(w io.Writer, r migrate.Report) {
 	default:
 		fmt.Fprintf(w, "Moving %s from %s to %s: %s.\n", name(r), r.From, r.To, r.State)
 	}
+	if r.State == migrate.StateDone && r.ToPID != 0 {
+		fmt.Fprintf(w, "On %s it is process %d.\n", r.To, r.ToPID)
+	}
 	if r.State == migrate.StateDone && len(r.Addresses) > 0 {
 		var texts []string
 		for _, p := range r.Addresses {

@@ -29,8 +29,9 @@ func newRestore(s *settings) *cobra.Command {
 		Long: `Makes processes of a checkpoint, with the PIDs, memory, threads and open files that
 they had, and has them go on from there. It prints the PID of the first one.
 
-The file stays, and can be restored again, on any host whose processor and kernel
-are the same; the PIDs have to be free there. End the original first if both would
+The file stays, and can be restored again, on any host with the same kind of processor.
+The PIDs have to be free there, unless --pids private gives it a namespace of its own:
+so several copies run side by side, and what is printed is the host's PID of this one. End the original first if both would
 write to the same files. Files that the process had open must be there, as they were; a log may have grown. TCP connections with
 others are not restored: with --drop-connections the process finds them reset.
 
@@ -42,6 +43,9 @@ later, and nothing is left.`,
   pid=$(migratectl restore server.checkpoint --drop-connections)`,
 		Args: one("FILE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := (migrate.Options{PIDs: bring.PIDs}).Validate(); err != nil {
+				return err
+			}
 			file, err := os.Open(args[0])
 			if err != nil {
 				return err
@@ -81,6 +85,7 @@ later, and nothing is left.`,
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&host, "host", "", "the `HOST` to run it on (default this host; needed outside of it)")
+	addPIDs(cmd, &bring.PIDs)
 	flags.BoolVar(&bring.DropConnections, "drop-connections", false, "have the process find its TCP connections with others reset")
 	flags.BoolVar(&bring.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was, and files that it writes and that have changed")
 	return cmd
@@ -181,7 +186,7 @@ func (s *settings) finishRestore(cmd *cobra.Command, r migrate.Report) error {
 	}
 	err := s.output(cmd).write(r, func(w io.Writer) {
 		if r.State == migrate.StateDone {
-			fmt.Fprintln(w, r.PID)
+			fmt.Fprintln(w, cmp.Or(r.ToPID, r.PID))
 		}
 	})
 	switch {

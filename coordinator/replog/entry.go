@@ -27,7 +27,7 @@ func encodeEntry(id string, event migrate.Event) ([]byte, error) {
 	case migrate.PreflightDone:
 		entry.At = timestamp(e.At)
 		entry.Event = &raftlogv1.Entry_PreflightDone{PreflightDone: &raftlogv1.PreflightDone{
-			Epoch: e.Epoch, Command: e.Command, Blockers: findingsToProto(e.Blockers),
+			Epoch: e.Epoch, ToPid: int64(e.ToPID), Command: e.Command, Blockers: findingsToProto(e.Blockers),
 			Warnings: findingsToProto(e.Warnings), PhasesMs: e.PhasesMS, Reserved: e.Reserved, Addresses: prefixesToProto(e.Addresses),
 		}}
 	case migrate.Decided:
@@ -98,7 +98,7 @@ func decodeEvent(entry *raftlogv1.Entry) (migrate.Event, error) {
 		m := e.PreflightDone
 		addresses, err := prefixesFromProto(m.GetAddresses())
 		return migrate.PreflightDone{
-			Epoch: m.GetEpoch(), Command: m.GetCommand(), Blockers: findingsFromProto(m.GetBlockers()),
+			Epoch: m.GetEpoch(), ToPID: int(m.GetToPid()), Command: m.GetCommand(), Blockers: findingsFromProto(m.GetBlockers()),
 			Warnings: findingsFromProto(m.GetWarnings()), PhasesMS: m.GetPhasesMs(), Reserved: m.GetReserved(),
 			Addresses: addresses, At: at,
 		}, err

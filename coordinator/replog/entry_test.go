@@ -28,7 +28,7 @@ var (
 	options  = migrate.Options{
 		MaxDowntime: time.Second, BandwidthBytes: 1, Compress: "s2", MaxRounds: 2,
 		Strict: true, Rehearse: true, Verify: true, AllowDegraded: true, WithAddresses: []netip.Addr{prefix.Addr()}, Stdio: "detach",
-		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"},
+		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate,
 	}
 	measured = migrate.Measured{
 		Rounds:   []migrate.Round{{N: 1, Pages: 2, Bytes: 3, WireBytes: 4, MS: 5, Frozen: true}},
@@ -38,7 +38,7 @@ var (
 	events = []migrate.Event{
 		migrate.Created{ID: "m1", Key: "k", PID: 7, From: "a", To: "b", Options: options, Blockers: findings, At: at},
 		migrate.PreflightDone{
-			Epoch: 3, Command: "sleep", Blockers: findings, Warnings: findings, PhasesMS: phases, Reserved: true, At: at,
+			Epoch: 3, ToPID: 9, Command: "sleep", Blockers: findings, Warnings: findings, PhasesMS: phases, Reserved: true, At: at,
 			Addresses: []netip.Prefix{prefix},
 		},
 		migrate.Decided{
@@ -53,7 +53,7 @@ var (
 		migrate.Forgotten{},
 	}
 	record = migrate.Record{
-		ID: "m1", Key: "k", PID: 7, From: "a", To: "b", Options: options, State: migrate.StateAborted, Epoch: 3,
+		ID: "m1", Key: "k", PID: 7, From: "a", To: "b", Options: options, State: migrate.StateAborted, Epoch: 3, ToPID: 9,
 		Command: "sleep", Reason: "r", Blockers: findings, Warnings: findings, Source: migrate.OutcomeResumed,
 		Target: migrate.OutcomeReleased, Forgotten: true, Measured: measured, Created: at, Ended: at.Add(time.Second),
 		Addresses: []netip.Prefix{prefix},
@@ -134,7 +134,7 @@ func TestFilesOfEarlierReleases(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := record
-	before.Addresses, before.Options = nil, withoutLaterOptions(before.Options)
+	before.Addresses, before.ToPID, before.Options = nil, 0, withoutLaterOptions(before.Options)
 	if diff := cmp.Diff([]migrate.Record{before}, f.records(), addrs); diff != "" {
 		t.Error(diff)
 	}
@@ -143,6 +143,7 @@ func TestFilesOfEarlierReleases(t *testing.T) {
 // withoutLaterOptions are options without those that earlier releases did not have.
 func withoutLaterOptions(o migrate.Options) migrate.Options {
 	o.WithAddresses, o.Stdio, o.CarryFiles, o.CarryDirectories = nil, "", migrate.CarryNone, nil
+	o.PIDs = ""
 	return o
 }
 
@@ -153,7 +154,7 @@ func withoutLater(event migrate.Event) migrate.Event {
 		e.Options = withoutLaterOptions(e.Options)
 		return e
 	case migrate.PreflightDone:
-		e.Addresses = nil
+		e.Addresses, e.ToPID = nil, 0
 		return e
 	case migrate.Decided:
 		e.Lost = ""

@@ -19,7 +19,7 @@ func recordToProto(r migrate.Record) *raftlogv1.Record {
 		Blockers: findingsToProto(r.Blockers), Warnings: findingsToProto(r.Warnings),
 		Source: string(r.Source), Target: string(r.Target), Forgotten: r.Forgotten,
 		Measured: measuredToProto(r.Measured), Created: timestamp(r.Created), Ended: timestamp(r.Ended),
-		Addresses: prefixesToProto(r.Addresses),
+		Addresses: prefixesToProto(r.Addresses), ToPid: int64(r.ToPID),
 	}
 }
 
@@ -30,7 +30,7 @@ func recordFromProto(m *raftlogv1.Record) (migrate.Record, error) {
 	}
 	addresses, err := prefixesFromProto(m.GetAddresses())
 	r := migrate.Record{
-		ID: m.GetId(), Key: m.GetKey(), PID: int(m.GetPid()), From: m.GetFrom(), To: m.GetTo(),
+		ID: m.GetId(), Key: m.GetKey(), PID: int(m.GetPid()), From: m.GetFrom(), To: m.GetTo(), ToPID: int(m.GetToPid()),
 		Options: options, Addresses: addresses, State: migrate.State(m.GetState()), Epoch: m.GetEpoch(),
 		Command: m.GetCommand(), Reason: m.GetReason(),
 		Blockers: findingsFromProto(m.GetBlockers()), Warnings: findingsFromProto(m.GetWarnings()),
@@ -52,7 +52,7 @@ func optionsToProto(o migrate.Options) *raftlogv1.Options {
 		MaxDowntime: durationpb.New(o.MaxDowntime), BandwidthBytes: o.BandwidthBytes, Compress: string(o.Compress),
 		MaxRounds: int64(o.MaxRounds), Strict: o.Strict, Rehearse: o.Rehearse, Verify: o.Verify,
 		AllowDegraded: o.AllowDegraded, WithAddresses: with, Stdio: string(o.Stdio), CarryFiles: string(o.CarryFiles),
-		CarryDirectories: o.CarryDirectories,
+		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs),
 	}
 }
 
@@ -69,7 +69,7 @@ func optionsFromProto(m *raftlogv1.Options) (migrate.Options, error) {
 		MaxDowntime: m.GetMaxDowntime().AsDuration(), BandwidthBytes: m.GetBandwidthBytes(),
 		Compress: migrate.Compression(m.GetCompress()), MaxRounds: int(m.GetMaxRounds()), Strict: m.GetStrict(),
 		Rehearse: m.GetRehearse(), Verify: m.GetVerify(), AllowDegraded: m.GetAllowDegraded(), WithAddresses: with,
-		Stdio:      migrate.Stdio(m.GetStdio()),
+		Stdio: migrate.Stdio(m.GetStdio()), PIDs: migrate.PIDs(m.GetPids()),
 		CarryFiles: migrate.CarryFiles(m.GetCarryFiles()), CarryDirectories: m.GetCarryDirectories(),
 	}, nil
 }

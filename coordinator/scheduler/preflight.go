@@ -36,6 +36,7 @@ type found struct {
 	// reserved says that the destination may have made a reservation.
 	reserved    bool
 	pageAddress string
+	toPID       int // as of a record
 }
 
 // preflight looks at both sides and writes down what it found.
@@ -52,7 +53,7 @@ func (w *worker) preflight(ctx context.Context, r migrate.Record) error {
 	}
 	w.reservation = &reservation{pageAddress: f.pageAddress, token: token}
 	event := migrate.PreflightDone{
-		Epoch: w.epoch, Command: f.command(r.PID), Blockers: f.blockers, Warnings: f.warnings,
+		Epoch: w.epoch, ToPID: f.toPID, Command: f.command(r.PID), Blockers: f.blockers, Warnings: f.warnings,
 		PhasesMS:  map[string]float64{migrate.PhasePreflight: migrate.Milliseconds(time.Since(began))},
 		Addresses: f.addresses, Reserved: f.reserved, At: now(),
 	}
@@ -166,6 +167,9 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 			f.reserved = false
 		}
 		f.pageAddress = resp.GetPageAddress()
+		if pid := int(resp.GetPid()); pid != l.pid {
+			f.toPID = pid
+		}
 		f.blockers = append(f.blockers, findings(resp.GetBlockers())...)
 		f.warnings = append(f.warnings, findings(resp.GetWarnings())...)
 		return nil

@@ -104,7 +104,7 @@ func (b *Bed) Move(ctx context.Context, p *Process, to string, flags ...string) 
 	var err error
 	r.Code, r.Stderr, err = b.Run(ctx, &r.Report, args...)
 	if err == nil && r.State == migrate.StateDone {
-		p.Host = to
+		p.Arrived(r.Report)
 	}
 	return r, err
 }

@@ -2,6 +2,7 @@ package testbed
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,17 +20,29 @@ import (
 
 	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/workload/verdict"
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // A Process is one that is moved about.
 type Process struct {
-	PID  int
+	PID  int    // as its host knows it
 	Host string // that it runs on
 	Log  string // its output, on all hosts
 	Ask  string // path of questions to it, unique to it and part of its command line
 
+	own int // the PID that it knows itself, if that has ever been another one
 	bed *Bed
 }
+
+// Arrived notes where a migration that is done has taken it.
+func (p *Process) Arrived(r migrate.Report) {
+	if p.Host = r.To; r.ToPID != 0 {
+		p.own, p.PID = p.OwnPID(), r.ToPID
+	}
+}
+
+// OwnPID is the one that it knows itself.
+func (p *Process) OwnPID() int { return cmp.Or(p.own, p.PID) }
 
 // pollInterval is how often something is looked at that tells nobody when it changes.
 const pollInterval = time.Millisecond

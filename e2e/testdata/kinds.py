@@ -474,6 +474,28 @@ def netlink():
                 pass  # it has queues, too
 
 
+def numbers():
+    """What tells a process its own ids, and directories, which have to be those of the mounts that it sees."""
+    pid, here = os.getpid(), os.getcwd()
+    own, proc, directory = (os.open(path, os.O_RDONLY) for path in ("/proc/self/stat", "/proc", here))
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1})
+    while True:
+        child = os.fork()
+        if child == 0:
+            os.setpgid(0, 0)
+            os.kill(pid, signal.SIGUSR1)
+            os._exit(3)
+        os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)
+        yield
+        same((os.getpid(), os.getsid(0), os.getppid(), os.getpgid(child)), (pid, pid, 1, child))
+        same([int(n) for n in (os.readlink("/proc/self"), os.readlink("self", dir_fd=proc), os.pread(own, 20, 0).split()[0])], [pid] * 3)
+        same((signal.sigtimedwait({signal.SIGUSR1}, 0).si_pid, os.wait()), (child, (child, 3 << 8)))
+        os.fchdir(directory)
+        same(os.getcwd(), here)
+        open("one", "w").close()
+        os.rename(here + "/one", "other", dst_dir_fd=directory)
+
+
 def ended():
     """Connections at the host's own addresses that were reset, refused or finished, and that the program has not closed yet."""
     while True:
@@ -493,12 +515,13 @@ def ended():
             refused = socket.socket(family)
             refused.setblocking(False)
             refused.connect_ex(at)
+            select.select([refused], [], [])
             all.append((reset, finished, refused))
         yield
         for reset, finished, refused in all:
             same((finished.recv(100), finished.recv(100)), (b"last words", b""))
             same((reset.recv(100), reset.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)), (b"last words", errno.ECONNRESET))
-            same(events(refused) & select.POLLERR, select.POLLERR)
+            same(events(refused.fileno()) & select.POLLERR, select.POLLERR)
             reset.close(), finished.close(), refused.close()
 
 

@@ -47,7 +47,8 @@ type Take struct {
 
 // Bring asks for a restore.
 type Bring struct {
-	AllowDegraded bool `json:"allow_degraded,omitempty"`
+	AllowDegraded bool         `json:"allow_degraded,omitempty"`
+	PIDs          migrate.PIDs `json:"pids,omitempty"`
 	// DropConnections accepts that the copy finds its TCP connections with others reset.
 	DropConnections bool `json:"drop_connections,omitempty"`
 }

@@ -16,6 +16,8 @@ type Status struct {
 	PPID       int
 	TracerPID  int
 	NSPIDs     []int // in each PID namespace from the reader's inwards
+	NSPGIDs    []int // likewise
+	NSSIDs     []int
 	UIDs       [4]uint32
 	GIDs       [4]uint32
 	Groups     []uint32
@@ -53,6 +55,12 @@ func ParseStatus(data []byte) (Status, error) {
 		}
 		return all
 	}
+	ids := func(text string) (all []int) {
+		for _, n := range list(text) {
+			all = append(all, int(n))
+		}
+		return all
+	}
 	for line := range strings.Lines(string(data)) {
 		name, value, ok := strings.Cut(strings.TrimSuffix(line, "\n"), ":")
 		if !ok {
@@ -76,9 +84,11 @@ func ParseStatus(data []byte) (Status, error) {
 		case "TracerPid":
 			s.TracerPID = int(number(value, 10, 31))
 		case "NSpid":
-			for _, n := range list(value) {
-				s.NSPIDs = append(s.NSPIDs, int(n))
-			}
+			s.NSPIDs = ids(value)
+		case "NSpgid":
+			s.NSPGIDs = ids(value)
+		case "NSsid":
+			s.NSSIDs = ids(value)
 		case "Uid":
 			copy(s.UIDs[:], list(value))
 		case "Gid":

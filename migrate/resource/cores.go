@@ -50,7 +50,7 @@ var cores = processKind{
 			if from == 0 {
 				command, r.coreCookies[t.CoreCookie] = unix.PR_SCHED_CORE_CREATE, t.TID
 			}
-			if _, err := r.Shell.Thread(t.TID).Syscall(r.Ctx, unix.SYS_PRCTL, unix.PR_SCHED_CORE, command, uintptr(from), unix.PR_SCHED_CORE_SCOPE_THREAD, 0); err != nil {
+			if _, err := r.Shell.Thread(t.TID).Syscall(r.Ctx, unix.SYS_PRCTL, unix.PR_SCHED_CORE, command, uintptr(r.Shell.Inner(from)), unix.PR_SCHED_CORE_SCOPE_THREAD, 0); err != nil {
 				return err
 			}
 		}

@@ -65,6 +65,7 @@ func dumpEnded(d *ProcessDump) error {
 		if err != nil {
 			return err
 		}
+		d.noteOwn(pid)
 		d.Process.Ended = append(d.Process.Ended, image.Ended{PID: pid, PGID: stat.PGID, SID: stat.SID, UID: status.UIDs[0], Status: stat.ExitStatus})
 	}
 	return nil

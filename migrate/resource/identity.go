@@ -42,7 +42,7 @@ var namespaces = processKind{
 // ownNamespaces are the names of those that this process is in. It stays there.
 var ownNamespaces = sync.OnceValues(func() (map[string]string, error) {
 	all := make(map[string]string)
-	for _, ns := range []string{"cgroup", "ipc", "mnt", "net", "pid", "pid_for_children", "user", "uts"} {
+	for _, ns := range append([]string{"pid_for_children"}, image.Namespaces...) {
 		name, err := os.Readlink("/proc/self/ns/" + ns)
 		if errors.Is(err, os.ErrNotExist) {
 			continue // not in this kernel
@@ -57,13 +57,12 @@ var ownNamespaces = sync.OnceValues(func() (map[string]string, error) {
 
 // checkNamespaces compares those of a process or a thread with this process's.
 func (d *ProcessDump) checkNamespaces(who, dir string, names ...string) error {
-	own, err := ownNamespaces()
-	if err != nil {
-		return err
-	}
 	for _, ns := range names {
-		ours, ok := own[ns]
-		if !ok {
+		ours, err := d.hostNamespace(ns)
+		if err != nil {
+			return err
+		}
+		if ours == "" {
 			continue
 		}
 		theirs, err := d.Proc.Link(dir + ns)
@@ -173,7 +172,7 @@ func (r *ProcessRestore) enter(call uintptr, path string, removed *image.Removed
 	case removed != nil:
 		own, err = r.removedDirectory(path, removed)
 	case r.Stage.Has(path):
-		if own, err = r.Stage.Open(path, unix.O_PATH|unix.O_DIRECTORY); err == nil {
+		if own, err = r.openNamed(&image.File{Path: path}, unix.O_PATH|unix.O_DIRECTORY); err == nil {
 			defer unix.Close(own)
 		}
 	}

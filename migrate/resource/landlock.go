@@ -52,7 +52,8 @@ var landlock = processKind{
 // are made before the tree is stopped, and only for ids that are new after.
 type outsiders struct {
 	tracer *parasite.Tracer
-	pids   map[idPair]int
+	pids   map[idPair]int // as the tree sees them
+	beside int            // a process in whose PID namespace they are to be; 0: ours
 }
 
 type idPair struct{ uid, gid uint32 }
@@ -91,7 +92,7 @@ func (o *outsiders) launch(ctx context.Context, of idPair) (int, error) {
 	if o.tracer == nil {
 		o.tracer, o.pids = parasite.NewTracer(), make(map[idPair]int)
 	}
-	p, err := o.tracer.Launch(ctx)
+	p, err := launchBeside(ctx, o.tracer, o.beside)
 	if err != nil {
 		return 0, err
 	}
@@ -100,11 +101,13 @@ func (o *outsiders) launch(ctx context.Context, of idPair) (int, error) {
 	b.Call(unix.SYS_SETRESUID, uintptr(of.uid), uintptr(of.uid), uintptr(of.uid))
 	capset(b, 0, 0, 0)
 	b.Call(unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 1, 0, 0, 0)
+	ask := b.Call(unix.SYS_GETPID)
 	if err := b.RunAll(ctx); err != nil {
 		return 0, err
 	}
-	o.pids[of] = p.PID()
-	return p.PID(), nil
+	pid, err := b.Result(ask)
+	o.pids[of] = int(pid)
+	return int(pid), err
 }
 
 // close ends them.

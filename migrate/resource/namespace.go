@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"strings"
@@ -20,11 +21,8 @@ var namespaceFile = fileKind{
 			c.Block(migrate.CodeFileMissing, "have the program close it, or choose a host with such a kernel", "%s namespaces", f.Path)
 		}
 	},
-	open: func(_ *TreeRestore, f *image.File) (int, error) {
-		pid := f.Of
-		if pid == 0 {
-			pid = os.Getpid()
-		}
+	open: func(r *TreeRestore, f *image.File) (int, error) {
+		pid := cmp.Or(f.Of, r.Init, os.Getpid())
 		return unix.Open(procfs.Process{PID: pid}.Path("ns/"+f.Path), f.Flags|unix.O_CLOEXEC, 0)
 	},
 }
@@ -37,7 +35,7 @@ func (d *ProcessDump) dumpNamespace(o *openFile, f *image.File) error {
 		f.Of = d.Proc.PID
 		return nil
 	}
-	ours, err := os.Readlink("/proc/self/ns/" + f.Path)
+	ours, err := d.hostNamespace(f.Path)
 	if err != nil {
 		return fmt.Errorf("reading the namespaces of this host: %w", err)
 	}

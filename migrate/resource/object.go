@@ -150,8 +150,8 @@ func (d *TreeDump) findObjects(p procfs.Process) error {
 }
 
 // MakeObject makes an empty object at the destination and returns a file by
-// which it is written. Seals come later (FinishObject).
-func MakeObject(o *image.Object) (*os.File, error) {
+// which it is written. Seals come later (FinishObject). init is as of a TreeRestore.
+func MakeObject(init int, o *image.Object) (*os.File, error) {
 	var file *os.File
 	switch o.Kind {
 	case image.ObjectMemfd:
@@ -167,7 +167,7 @@ func MakeObject(o *image.Object) (*os.File, error) {
 		file = os.NewFile(uintptr(fd), "memfd:"+o.Name)
 	case image.ObjectDeletedFile:
 		var err error
-		if file, err = unnamedFile(o.Name, o.Mode); err != nil {
+		if file, err = unnamedFile(seenBy(init, o.Name), o.Mode); err != nil {
 			return nil, fmt.Errorf("making a file in place of the deleted %s: %w", o.Name, err)
 		}
 	case image.ObjectSharedAnonymous:

@@ -38,7 +38,7 @@ var processFile = fileKind{
 	},
 	open: func(r *TreeRestore, f *image.File) (int, error) {
 		if f.Of == 0 {
-			fd, err := openDead(r.all[0].Ctx, f.Flags&pidfdFlags, f.Status)
+			fd, err := openDead(r.all[0].Ctx, r.Init, f.Flags&pidfdFlags, f.Status)
 			return flagged(f, fd, err)
 		}
 		fd, err := unix.PidfdOpen(f.Of, f.Flags&pidfdFlags)
@@ -78,11 +78,11 @@ const (
 	pidfdGetInfo  = 0xc040ff0b // PIDFD_GET_INFO
 )
 
-// openDead returns the descriptor of a process that has ended in this way.
-func openDead(ctx context.Context, flags, status int) (fd int, err error) {
+// openDead returns the descriptor of a process that has ended in this way, in the PID namespace of init; 0: in ours.
+func openDead(ctx context.Context, init, flags, status int) (fd int, err error) {
 	tracer := parasite.NewTracer()
 	defer func() { err = errors.Join(err, tracer.Close()) }() // which ends it, if need be
-	p, err := tracer.Launch(ctx)
+	p, err := launchBeside(ctx, tracer, init)
 	if err != nil {
 		return -1, err
 	}

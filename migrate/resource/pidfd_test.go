@@ -17,13 +17,13 @@ func TestOpenDead(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if fd, err := openDead(ctx, 0, int(unix.SIGSTOP)); !errors.Is(err, context.DeadlineExceeded) {
+	if fd, err := openDead(ctx, 0, 0, int(unix.SIGSTOP)); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("descriptor %d, %v", fd, err)
 	}
 	if pid, err := unix.Wait4(-1, nil, unix.WALL|unix.WNOHANG, nil); !errors.Is(err, unix.ECHILD) {
 		t.Errorf("process %d is left, %v", pid, err)
 	}
-	fd, err := openDead(t.Context(), 0, int(unix.SIGTERM))
+	fd, err := openDead(t.Context(), 0, 0, int(unix.SIGTERM))
 	if err != nil {
 		t.Fatal(err)
 	}

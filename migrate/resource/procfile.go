@@ -25,8 +25,8 @@ var procFile = fileKind{
 			c.Block(migrate.CodeFileMissing, "have the program close it, or choose a host with such a kernel", "%s", f.Path)
 		}
 	},
-	open: func(_ *TreeRestore, f *image.File) (int, error) {
-		fd, err := unix.Open(f.Path, f.Flags|unix.O_CLOEXEC, 0)
+	open: func(r *TreeRestore, f *image.File) (int, error) {
+		fd, err := unix.Open(seenBy(r.Init, f.Path), f.Flags|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return 0, err
 		}
@@ -82,7 +82,7 @@ func isGroupFile(fs int64) bool {
 func (d *ProcessDump) dumpKernelFile(o *openFile, f *image.File, fs int64) error {
 	path, _ := procfs.CutDeleted(o.link)
 	pid := processOf(path)
-	foreign := pid != 0 && memberOf(d.image, pid) == nil
+	foreign := pid != 0 && !d.knowsThread(pid)
 	if f.Flags&unix.O_ACCMODE != unix.O_RDONLY || foreign {
 		d.Block(migrate.CodeDescriptor, "have the program close it: it belongs to the kernel of this host", "%v is %s", o, o.link)
 		f.Kind, f.Path = image.FileDevice, os.DevNull // so that reading can go on

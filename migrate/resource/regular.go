@@ -1,8 +1,10 @@
 package resource
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"os"
 
 	"golang.org/x/sys/unix"
 
@@ -23,9 +25,9 @@ var regularFile = fileKind{
 		switch {
 		case fs.Type == unix.NSFS_MAGIC:
 			return d.dumpNamespace(o, f)
-		case isKernelFile(fs.Type) && (f.Kind == image.FileRegular || processOf(o.link) != 0 && !linked):
+		case isKernelFile(fs.Type) && (f.Kind == image.FileRegular || fs.Type == unix.PROC_SUPER_MAGIC && !linked):
 			return d.dumpKernelFile(o, f, fs.Type)
-		case fs.Type == unix.SECRETMEM_MAGIC, fs.Type == unix.HUGETLBFS_MAGIC && regular, o.link == "/" && !isMounted(o.info.MountID):
+		case fs.Type == unix.SECRETMEM_MAGIC, fs.Type == unix.HUGETLBFS_MAGIC && regular, o.link == "/" && !isMounted(cmp.Or(d.init, os.Getpid()), o.info.MountID):
 			d.passOver(o, f)
 			return nil
 		case regular && fs.Type == mqueueMagic:
@@ -93,11 +95,16 @@ var regularFile = fileKind{
 }
 
 // openNamed opens what this host has at the path of a file, or will have.
-func (r *TreeRestore) openNamed(f *image.File, flags int) (int, error) {
+func (r *TreeRestore) openNamed(f *image.File, flags int) (fd int, err error) {
 	if r.Stage.Has(f.Path) {
-		return r.Stage.Open(f.Path, flags)
+		fd, err = r.Stage.Open(f.Path, flags)
+	} else {
+		fd, err = r.Seen.Open(f, flags)
 	}
-	return r.Seen.Open(f, flags)
+	if err != nil {
+		return -1, err
+	}
+	return r.inTheirMounts(fd, flags)
 }
 
 // goOn has a file that was opened go on where it was.

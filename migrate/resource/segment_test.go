@@ -50,7 +50,7 @@ func TestObjectsChange(t *testing.T) {
 	ownSegments(t)
 	d := NewTreeDump(image.Host{}, Readers{}, nil)
 	defer d.Close()
-	memfd, err := MakeObject(&image.Object{Kind: image.ObjectMemfd, Name: "same", Bytes: 1})
+	memfd, err := MakeObject(0, &image.Object{Kind: image.ObjectMemfd, Name: "same", Bytes: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,7 +61,7 @@ func TestObjectsChange(t *testing.T) {
 	}
 	lookAt(t, d, memfd)
 	for _, id := range []int{int(st.Ino), 0} {
-		file, err := MakeObject(&image.Object{Kind: image.ObjectSegment, ID: id, Key: int32(id + 1), Bytes: 1})
+		file, err := MakeObject(0, &image.Object{Kind: image.ObjectSegment, ID: id, Key: int32(id + 1), Bytes: 1})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -128,7 +128,7 @@ func TestSegmentsArrive(t *testing.T) {
 		Processes: []image.Process{{Memory: image.Memory{Mappings: []image.Mapping{{Backing: image.BackingObject}}}}},
 	}
 	for i := range m.Objects {
-		file, err := MakeObject(&m.Objects[i])
+		file, err := MakeObject(0, &m.Objects[i])
 		if err != nil {
 			t.Fatal(err)
 		}

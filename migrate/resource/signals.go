@@ -169,7 +169,7 @@ func signalBytes(infos []parasite.SigInfo) [][]byte {
 func QueueSignals(r *ProcessRestore, infos [][]byte) error {
 	b := r.batch()
 	for _, info := range infos {
-		b.Call(unix.SYS_RT_SIGQUEUEINFO, uintptr(r.Process.PID), signalNumber(info), b.Bytes(info))
+		b.Call(unix.SYS_RT_SIGQUEUEINFO, uintptr(r.Shell.Inner(r.Process.PID)), signalNumber(info), b.Bytes(info))
 	}
 	return b.RunAll(r.Ctx)
 }
@@ -177,7 +177,7 @@ func QueueSignals(r *ProcessRestore, infos [][]byte) error {
 func queueThreadSignals(r *ProcessRestore, t *image.Thread) error {
 	b := r.Shell.Thread(t.TID).Batch(r.Ctx)
 	for _, info := range t.Pending {
-		b.Call(unix.SYS_RT_TGSIGQUEUEINFO, uintptr(r.Process.PID), uintptr(t.TID), signalNumber(info), b.Bytes(info))
+		b.Call(unix.SYS_RT_TGSIGQUEUEINFO, uintptr(r.Shell.Inner(r.Process.PID)), uintptr(r.Shell.Inner(t.TID)), signalNumber(info), b.Bytes(info))
 	}
 	if err := b.RunAll(r.Ctx); err != nil {
 		return fmt.Errorf("thread %d: %w", t.TID, err)

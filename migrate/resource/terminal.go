@@ -206,7 +206,7 @@ var controllingTerminal = processKind{
 			if err != nil {
 				return err
 			}
-			err = onTerminal(r.Ctx, r.Shell, ends.slave, unix.TIOCSPGRP, int32(t.Foreground))
+			err = onTerminal(r.Ctx, r.Shell, ends.slave, unix.TIOCSPGRP, int32(r.Shell.Inner(t.Foreground)))
 			if err != nil && !errors.Is(err, unix.ESRCH) { // nobody is in it any more
 				return fmt.Errorf("putting process group %d into the foreground: %w", t.Foreground, err)
 			}

@@ -74,7 +74,7 @@ func dumpPOSIXTimers(d *ProcessDump) error {
 	b := d.batch(d.Proc.PID)
 	for _, p := range all {
 		t := image.Timer{ID: p.ID, Clock: p.Clock, Notify: p.Notify, Signal: p.Signal, SigVal: p.SigVal, Thread: p.Thread}
-		if t.Clock < 0 && clockOwner(t.Clock) != 0 && !d.hasThread(clockOwner(t.Clock)) {
+		if t.Clock < 0 && clockOwner(t.Clock) != 0 && !d.knowsThread(clockOwner(t.Clock)) {
 			d.Block(migrate.CodeOutsideEnd, "have the program delete it first", "timer %d of process %d runs on the processor time of process %d", t.ID, d.Proc.PID, clockOwner(t.Clock))
 		}
 		var abi itimerspecABI
@@ -162,7 +162,7 @@ func createTimers(r *ProcessRestore) error {
 	}
 	for _, t := range r.Process.Timers {
 		b := r.timerMaker(&t).Batch(r.Ctx)
-		addTimerCreate(b, &t, uint64(t.ID))
+		r.addTimerCreate(b, &t, uint64(t.ID))
 		if err := b.RunAll(r.Ctx); err != nil {
 			return fmt.Errorf("timer %d: %w", t.ID, err)
 		}
@@ -186,10 +186,10 @@ func (r *ProcessRestore) timerMaker(t *image.Timer) *parasite.Thread {
 
 // addTimerCreate adds the call that makes a timer and returns where it leaves
 // the timer's id; before, id stands there.
-func addTimerCreate(b *parasite.Batch, t *image.Timer, id uint64) (out uintptr) {
+func (r *ProcessRestore) addTimerCreate(b *parasite.Batch, t *image.Timer, id uint64) (out uintptr) {
 	event := sigeventABI{value: t.SigVal, signo: int32(t.Signal), notify: int32(t.Notify)}
 	if t.Notify&sigevThreadID != 0 {
-		event.tid = int32(t.Thread)
+		event.tid = int32(r.Shell.Inner(t.Thread))
 	}
 	out = parasite.Struct(b, &id)
 	b.Call(unix.SYS_TIMER_CREATE, uintptr(t.Clock), parasite.Struct(b, &event), out)
@@ -207,7 +207,7 @@ func createTimersInTurn(r *ProcessRestore) error {
 		}
 		for ; next <= t.ID; next++ {
 			b := r.timerMaker(&t).Batch(r.Ctx)
-			out := addTimerCreate(b, &t, 0)
+			out := r.addTimerCreate(b, &t, 0)
 			if err := b.RunAll(r.Ctx); err != nil {
 				return fmt.Errorf("timer %d: %w", t.ID, err)
 			}

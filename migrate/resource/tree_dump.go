@@ -41,6 +41,8 @@ type TreeDump struct {
 	host    image.Host
 	readers Readers
 	digests *Digests
+	init    int         // the first process of a namespace of ours that the tree is in; 0: it is in none
+	ownIDs  map[int]int // there, by this host's
 
 	image         *image.Image // being taken
 	mapped        []image.File // behind mappings, at the beginning of image.Files
@@ -286,7 +288,9 @@ func (d *TreeDump) state(ctx context.Context, p procfs.Process) (image.ProcessSt
 	if s.Threads, err = p.Threads(); err != nil {
 		return s, err
 	}
-	s.Threads = leaderFirst(p.PID, s.Threads)
+	if s.Threads = leaderFirst(p.PID, d.noteOwn(s.Threads...)); len(s.Threads) == 0 || s.Threads[0] != p.PID {
+		return s, procfs.ErrGone
+	}
 	if err := errors.Join(d.findObjects(p), d.findCarried(p)); err != nil {
 		return s, err
 	}
@@ -323,6 +327,7 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 		d.image.Processes = append(d.image.Processes, image.Process{PID: target.PID()})
 		p := &d.image.Processes[i]
 		p.Memory.Space, p.Memory.Exe = d.space(target.PID()), image.None
+		d.noteOwn(target.ThreadIDs()...)
 		for _, tid := range leaderFirst(target.PID(), target.ThreadIDs()) {
 			p.Threads = append(p.Threads, image.Thread{TID: tid})
 		}

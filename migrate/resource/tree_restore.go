@@ -22,6 +22,7 @@ type TreeRestore struct {
 	Image   *image.Image
 	Seen    *Seen  // what this host had at the paths of files when they were checked
 	Stage   *Stage // what comes along; nil: nothing does
+	Init    int    // the first process of the PID namespace that the shells have for themselves; 0: they have none
 	arrival *Arrival
 	all     []*ProcessRestore
 	ended   []*ProcessRestore // their children that have, until they do
@@ -110,7 +111,7 @@ func (r *TreeRestore) Processes(ctx context.Context, shells []*parasite.Process)
 		if err := r.makeEnded(ctx); err != nil {
 			return fmt.Errorf("making children that have ended: %w", err)
 		}
-		if err := r.joinGroups(ctx); err != nil {
+		if err := errors.Join(r.joinGroups(ctx), r.countOn()); err != nil {
 			return err
 		}
 		// While they have all privileges.

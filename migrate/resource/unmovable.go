@@ -9,6 +9,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // An unmovable kind of descriptor is one whose state belongs to the kernel or the devices of one host.
@@ -102,9 +103,9 @@ func (d *TreeDump) passOver(o *openFile, f *image.File) {
 	f.Kind, f.Path = image.FileDevice, os.DevNull
 }
 
-// isMounted reports a mount of this process's mount namespace (proc_pid_mountinfo(5)).
-func isMounted(id int) bool {
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+// isMounted reports a mount of a process's mount namespace (proc_pid_mountinfo(5)).
+func isMounted(pid, id int) bool {
+	mounts, err := procfs.Process{PID: pid}.Read("mountinfo")
 	if err != nil {
 		return true
 	}

@@ -45,10 +45,10 @@ func (d *TreeDump) NoteWaits(pids []int) error {
 	d.waits = waits{make(map[int]procfs.Sleep), make(map[int]int)}
 	for _, pid := range pids {
 		p := procfs.Process{PID: pid}
-		err := d.noteSleeps(p)
-		var tids []int
+		tids, err := p.Threads()
 		if err == nil {
-			tids, err = p.Threads()
+			tids = d.noteOwn(tids...)
+			err = d.noteSleeps(p, tids)
 		}
 		if err != nil && !isGone(err) {
 			return err
@@ -66,13 +66,13 @@ func (d *TreeDump) NoteWaits(pids []int) error {
 	return nil
 }
 
-func (d *TreeDump) noteSleeps(p procfs.Process) error {
+func (d *TreeDump) noteSleeps(p procfs.Process, tids []int) error {
 	sleeps, err := d.readers.Sleeps.Sleeps(p)
 	if err != nil {
 		return err
 	}
-	for tid, s := range sleeps {
-		if s.Timed {
+	for _, tid := range tids {
+		if s := sleeps[d.Own().Of(tid)]; s.Timed {
 			d.waits.sleeps[tid] = s
 		}
 	}
@@ -96,7 +96,7 @@ func (d *TreeDump) ContinueWaits(stopped []*parasite.Process, frozen time.Time) 
 			noted, ok := d.waits.sleeps[tid]
 			switch {
 			case !ok:
-			case !stillSleeps(noted, now[tid], frozen):
+			case !stillSleeps(noted, now[d.Own().Of(tid)], frozen):
 				delete(d.waits.sleeps, tid) // perhaps it has gone to sleep again
 			default:
 				if err := continueWait(target.Thread(tid), time.Until(noted.Until)); err != nil {

@@ -374,7 +374,7 @@ func (m *Migration) handOverWaiting() {
 		return
 	}
 	m.waiting = resource.DrainListeners(m.image, m.guests, m.host.deferred)
-	payload, err := m.waiting.Encode()
+	payload, err := m.waiting.Renumbered(m.dump.Own()).Encode()
 	if err == nil {
 		err = m.forwardWaiting()
 	}

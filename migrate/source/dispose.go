@@ -131,7 +131,7 @@ func (m *Migration) lateSignals() (*wire.Signals, error) {
 		if err != nil {
 			return nil, err
 		}
-		signals := wire.ProcessSignals{PID: p.pid, Shared: lateOf(shared, known.Pending)}
+		signals := wire.ProcessSignals{PID: m.dump.Own().Of(p.pid), Shared: lateOf(shared, known.Pending)}
 		for j := range known.Threads {
 			t := &known.Threads[j]
 			own, err := p.stopped.Thread(t.TID).PendingSignals(false)
@@ -139,7 +139,7 @@ func (m *Migration) lateSignals() (*wire.Signals, error) {
 				return nil, err
 			}
 			if l := lateOf(own, t.Pending); len(l) > 0 {
-				signals.Threads = append(signals.Threads, wire.ThreadSignals{TID: t.TID, Pending: l})
+				signals.Threads = append(signals.Threads, wire.ThreadSignals{TID: m.dump.Own().Of(t.TID), Pending: l})
 			}
 		}
 		late.Processes = append(late.Processes, signals)

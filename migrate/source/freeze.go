@@ -288,7 +288,7 @@ func (m *Migration) sendState(ctx context.Context) error {
 	if err := resource.NoteMissed(m.image); err != nil {
 		return err
 	}
-	encoded, err := m.image.Encode()
+	encoded, err := m.image.Renumbered(m.dump.Own()).Encode()
 	if err != nil {
 		return fmt.Errorf("encoding the image: %w", err)
 	}

@@ -122,7 +122,8 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := m.dump.AddListed(inventory); err != nil {
 		return nil, err
 	}
-	return inventory, m.dump.AddDigests(ctx, inventory.Files)
+	err = m.dump.AddDigests(ctx, inventory.Files)
+	return inventory.Renumbered(m.dump.Own()), err
 }
 
 func distinct(findings []migrate.Finding) []migrate.Finding {
@@ -156,6 +157,8 @@ func (h *Host) refuse(pid int) []migrate.Finding {
 		return one(migrate.CodeProcessState, "try again", "process %d: %v", pid, err)
 	case pid == 1:
 		return one(migrate.CodeInit, "name another process", "process 1 is its host's first process")
+	case stat.Command == resource.InitName:
+		return one(migrate.CodeInit, "name its child", "process %d is the first process of a PID namespace", pid)
 	case stat.KernelThread():
 		return one(migrate.CodeKernelThread, "name another process", "process %d is the kernel thread %s", pid, stat.Command)
 	case stat.Command == resource.StandInName:

@@ -391,7 +391,7 @@ func (m *Migration) send(ctx context.Context, s *survey, n uint32, last bool) (p
 	m.gauges.mu.Lock()
 	m.gauges.round, m.gauges.stream, m.gauges.pages = n, stream, s.pages
 	m.gauges.mu.Unlock()
-	layout, err := s.layout.Encode()
+	layout, err := s.layout.Renumbered(m.dump.Own()).Encode()
 	if err != nil {
 		return pageserver.RoundStats{}, fmt.Errorf("encoding the layout: %w", err)
 	}

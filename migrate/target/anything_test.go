@@ -52,7 +52,7 @@ func TestAnything(t *testing.T) {
 				}
 			})
 			before := describe(t, dir, 0, all)
-			options := migrate.Options{Verify: true}.WithDefaults()
+			options := migrate.Options{Verify: true, PIDs: []migrate.PIDs{migrate.PIDsHost, migrate.PIDsPrivate}[seed%2]}.WithDefaults()
 			d := startDestination(t, syscall.CLONE_NEWPID|syscall.CLONE_NEWNS|syscall.CLONE_NEWIPC)
 			d.reserve(inventoryOf(t, host, root, options), options)
 			d.take(host, root, options, func() {})

@@ -62,7 +62,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		return err
 	}
 	r := resource.NewTreeRestore(m, &s.arrival, s.objects, &s.early, s.terminals)
-	r.Entrance, r.Seen, r.Stage = s.config.Entrance, s.seen, s.stage
+	r.Entrance, r.Seen, r.Stage, r.Init = s.config.Entrance, s.seen, s.stage, s.plan.Init
 	if err := s.restore(ctx, r); err != nil {
 		s.plan.IPC = r.Made() // what was in the way is somebody else's
 		return errors.Join(err, s.save())

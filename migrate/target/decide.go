@@ -41,11 +41,11 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 		return Ran{}, errors.New("the shell is not prepared")
 	}
 	start := time.Now()
-	pids, err := s.group.Processes()
+	killed, err := s.wasKilled()
 	if err != nil {
 		return Ran{}, err
 	}
-	if len(pids) == 0 {
+	if killed {
 		// Somebody killed it. Unless the plan says otherwise it was never thawed.
 		s.gone = true
 		return s.cleared(), nil
@@ -82,6 +82,15 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 		}
 	}
 	return r, nil
+}
+
+// wasKilled reports whether nobody of the tree is left. The first process of its namespace, which may be frozen, goes then, too.
+func (s *Shell) wasKilled() (bool, error) {
+	pids, err := s.group.Processes()
+	if err == nil && slices.Equal(pids, []int{s.plan.Init}) {
+		return true, s.group.Thaw()
+	}
+	return len(pids) == 0, err
 }
 
 // activate lets the sockets live, as long as the shell stands still: once it runs

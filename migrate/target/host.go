@@ -68,13 +68,15 @@ func (h *Host) Check(ctx context.Context, inventory *image.Image, o migrate.Opti
 
 func (h *Host) check(c *resource.Check, o migrate.Options) {
 	c.CheckImage()
+	if o.PIDs == migrate.PIDsPrivate {
+		return
+	}
 	inventory := c.Image
 	free := func(tid, pid int) {
-		_, err := os.Stat(fmt.Sprintf("/proc/%d", tid))
 		switch {
-		case err != nil:
+		case !inUse(tid):
 		case inventory.Life == nil || tid != inventory.Processes[0].PID:
-			c.Block(migrate.CodePIDTaken, "end the process there, or choose another host", "%s", taken(tid, pid))
+			c.Block(migrate.CodePIDTaken, privateHint, "%s", taken(tid, pid))
 		case o.Rehearse:
 			c.Block(migrate.CodePIDTaken, "move it without a rehearsal", "to rehearse that process %d comes back, who has started it there would have to hear that it was killed", pid)
 		default:
@@ -90,6 +92,8 @@ func (h *Host) check(c *resource.Check, o migrate.Options) {
 		free(pid, pid)
 	}
 }
+
+const privateHint = "--pids private has it keep its numbers in a PID namespace of its own"
 
 func (h *Host) newCheck(ctx context.Context, inventory *image.Image, o migrate.Options) *resource.Check {
 	return &resource.Check{
@@ -133,6 +137,8 @@ type Plan struct {
 	Prepared  bool   `json:"prepared"`  // everything is built, frozen, and does not depend on the agent
 	Committed bool   `json:"committed"` // it may have run
 	Addresses bool   `json:"addresses"` // some come along
+	// Init is the first process of the PID namespace that is made for it; 0: none is.
+	Init int `json:"init,omitempty"`
 	// Segments are those of System V shared memory that are made for it.
 	Segments []int `json:"segments,omitempty"`
 	// IPC are semaphores and message queues, likewise.
@@ -154,7 +160,14 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	if blockers, warnings = check.Blockers, check.Warnings; len(blockers) > 0 {
 		return nil, blockers, warnings, nil
 	}
-	s = &Shell{host: h, config: c, group: h.groups.Child(c.Migration), seen: seen, checked: make(map[checkedFile]bool), finished: make(map[int]image.Object)}
+	var ids *privateIDs
+	if c.Options.PIDs == migrate.PIDsPrivate {
+		if ids, err = newPrivateIDs(); err != nil {
+			return nil, nil, warnings, err
+		}
+		c.Inventory = c.Inventory.Renumbered(ids.numbering())
+	}
+	s = &Shell{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), seen: seen, checked: make(map[checkedFile]bool), finished: make(map[int]image.Object)}
 	s.plan = Plan{Migration: c.Migration, Group: s.group.Dir(), Staging: resource.NewStaging(c.Migration, c.Options.CarryFiles == migrate.CarryOverwrite)}
 	s.stage = resource.NewStage(&s.plan.Staging, check.Expected(c.Options.CarryDirectories), s.saveStaging)
 	for i := range c.Inventory.Processes {
@@ -166,7 +179,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 		return nil, nil, warnings, err
 	}
 	if err = s.prepareHold(c.Inventory.Addresses); err == nil {
-		if life := c.Inventory.Life; life != nil && c.Entrance != nil {
+		if life := c.Inventory.Life; life != nil && c.Entrance != nil && ids == nil {
 			c.Entrance.GiveWay(ctx, life, c.Inventory.Processes[0].PID)
 		}
 		err = s.make(ctx)
@@ -174,7 +187,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	if err != nil {
 		err = errors.Join(err, s.Release(context.WithoutCancel(ctx)))
 		if conflict, ok := errors.AsType[*pidTakenError](err); ok {
-			return nil, []migrate.Finding{migrate.Findingf(migrate.CodePIDTaken, "try again, or choose another host", "%s", conflict)}, warnings, nil
+			return nil, []migrate.Finding{migrate.Findingf(migrate.CodePIDTaken, "try again; "+privateHint, "%s", conflict)}, warnings, nil
 		}
 		return nil, nil, warnings, err
 	}
@@ -182,20 +195,19 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 }
 
 // enter puts a process into the group of its migration.
-func (h *Host) enter(g freezer.Group, pid int) error {
-	h.entry.Lock()
-	defer h.entry.Unlock()
-	if err := g.Make(); err != nil {
+func (s *Shell) enter(pid int) error {
+	s.host.entry.Lock()
+	defer s.host.entry.Unlock()
+	if err := s.group.Make(); err != nil {
 		return err
 	}
-	return g.Add(pid)
+	return s.group.Add(pid)
 }
 
 // Sweep removes the groups of processes that arrived and have ended or moved on
 // since. The kernel refuses to remove the others, and those that it refuses
 // otherwise are for the next time.
 func (h *Host) Sweep() {
-	_, _ = resource.SweepGuests() // what fails is for the next time
 	h.entry.Lock()
 	defer h.entry.Unlock()
 	entries, err := os.ReadDir(h.groups.Dir())
@@ -209,11 +221,14 @@ func (h *Host) Sweep() {
 	}
 }
 
+// SweepGuests forgets connections at other hosts' addresses that have ended. What fails is for the next time.
+func (h *Host) SweepGuests() { _, _ = resource.SweepGuests() }
+
 // Recover takes up what an agent that died has left of a shell, by the plan
 // that was saved last. One that was not prepared is removed.
 func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*Shell, error) {
 	s := &Shell{host: h, config: Config{Migration: plan.Migration, Save: save}, plan: plan, group: freezer.At(plan.Group)}
-	pids, err := s.group.Processes()
+	killed, err := s.wasKilled()
 	if err != nil {
 		return nil, err
 	}
@@ -225,7 +240,7 @@ func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*
 			return nil, fmt.Errorf("removing an unfinished shell: %w", err)
 		}
 	}
-	s.gone = len(pids) == 0 || !plan.Prepared
+	s.gone = killed || !plan.Prepared
 	return s, nil
 }
 

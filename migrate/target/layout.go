@@ -84,7 +84,7 @@ func (s *Shell) makeObject(o *image.Object) (*os.File, error) {
 		return s.stage.Make(len(s.objects), o)
 	}
 	if o.Kind != image.ObjectSegment {
-		return resource.MakeObject(o)
+		return resource.MakeObject(s.plan.Init, o)
 	}
 	if err := resource.SegmentFree(o); err != nil {
 		return nil, fmt.Errorf("making System V shared memory %d: %w", o.ID, err)
@@ -94,7 +94,7 @@ func (s *Shell) makeObject(o *image.Object) (*os.File, error) {
 	if err := s.save(); err != nil {
 		return nil, err
 	}
-	file, err := resource.MakeObject(o)
+	file, err := resource.MakeObject(s.plan.Init, o)
 	if err != nil { // somebody else was faster, whose it is
 		s.plan.Segments = before
 		err = errors.Join(err, s.save())

@@ -64,7 +64,7 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 			if err != nil {
 				return err
 			}
-			if err := s.applyLayout(ctx, l); err != nil {
+			if err := s.applyLayout(ctx, l.Renumbered(s.ids.numbering())); err != nil {
 				return fmt.Errorf("making the mappings of round %d: %w", l.Round, err)
 			}
 		case wire.KindBarrier:
@@ -113,6 +113,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	if err != nil {
 		return false, err
 	}
+	m = m.Renumbered(s.ids.numbering())
 	if verify != nil {
 		differing, err := verify.Differing(ctx, s.memory)
 		if err != nil {
@@ -183,7 +184,7 @@ func (s *Shell) takeLate(receiver *pageserver.Receiver) {
 				return
 			}
 			select {
-			case s.queues <- queues:
+			case s.queues <- queues.Renumbered(s.ids.numbering()):
 			case <-s.ran: // nobody waits for them any more
 			}
 		case wire.KindSignals:
@@ -203,16 +204,18 @@ func (s *Shell) takeLate(receiver *pageserver.Receiver) {
 }
 
 func (s *Shell) deliver(signals *wire.Signals) {
+	here := s.ids.numbering()
 	for _, p := range signals.Processes {
-		if !slices.Contains(s.plan.PIDs, p.PID) {
+		pid := here.Of(p.PID)
+		if !slices.Contains(s.plan.PIDs, pid) {
 			continue
 		}
 		for _, info := range p.Shared {
-			deliver(p.PID, 0, info)
+			deliver(pid, 0, info)
 		}
 		for _, t := range p.Threads {
 			for _, info := range t.Pending {
-				deliver(p.PID, t.TID, info)
+				deliver(pid, here.Of(t.TID), info)
 			}
 		}
 	}

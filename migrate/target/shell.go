@@ -28,7 +28,8 @@ type Shell struct {
 	config Config
 	plan   Plan
 	group  freezer.Group
-	gone   bool // nothing is left of it, and it never ran unless the plan says otherwise
+	ids    *privateIDs // nil: the tree's are this host's
+	gone   bool        // nothing is left of it, and it never ran unless the plan says otherwise
 
 	// Until it is prepared.
 	tracer    *parasite.Tracer
@@ -285,8 +286,8 @@ func (s *Shell) cloneProcess(ctx context.Context, parent *process, state *image.
 			return nil, err
 		}
 	}
-	if len(s.processes) == 1 { // the others are born in the group
-		return made, s.host.enter(s.group, state.PID)
+	if len(s.processes) == 1 && s.ids == nil { // the others are born in the group
+		return made, s.enter(state.PID)
 	}
 	return made, nil
 }
@@ -316,9 +317,14 @@ func (p *process) cloneEmpty(ctx context.Context, args parasite.CloneArgs) (*pro
 func (s *Shell) makeFirst(ctx context.Context, state *image.ProcessState) (*process, error) {
 	if len(s.processes) == 0 {
 		first, err := s.launch(ctx)
+		if err == nil && s.ids != nil {
+			if first, err = s.seclude(ctx, first); err != nil {
+				err = fmt.Errorf("making a PID namespace: %w", err)
+			}
+		}
 		return &process{Process: first}, err
 	}
-	from, args := s.processes[0], parasite.CloneArgs{ExitSignal: unix.SIGCHLD}
+	from, args := s.processes[0], parasite.CloneArgs{TID: s.ids.spare(), ExitSignal: unix.SIGCHLD}
 	if at := slices.IndexFunc(s.processes, func(p *process) bool { return p.session == state.SID }); at >= 0 {
 		from = s.processes[at]
 	} else if state.SID != state.PID {
@@ -326,7 +332,7 @@ func (s *Shell) makeFirst(ctx context.Context, state *image.ProcessState) (*proc
 		s.awaitForgotten(ctx, []int{state.SID})
 	}
 	first, err := from.cloneEmpty(ctx, args)
-	if err != nil || args.TID == 0 {
+	if err != nil || args.TID != state.SID {
 		return first, pidTaken(err, args.TID, args.TID)
 	}
 	if err := first.lead(ctx); err != nil {

@@ -274,6 +274,7 @@ type Options struct {
 	Stdio            string                 `protobuf:"bytes,10,opt,name=stdio,proto3" json:"stdio,omitempty"`
 	CarryFiles       string                 `protobuf:"bytes,11,opt,name=carry_files,json=carryFiles,proto3" json:"carry_files,omitempty"`
 	CarryDirectories []string               `protobuf:"bytes,12,rep,name=carry_directories,json=carryDirectories,proto3" json:"carry_directories,omitempty"`
+	Pids             string                 `protobuf:"bytes,13,opt,name=pids,proto3" json:"pids,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -390,6 +391,13 @@ func (x *Options) GetCarryDirectories() []string {
 		return x.CarryDirectories
 	}
 	return nil
+}
+
+func (x *Options) GetPids() string {
+	if x != nil {
+		return x.Pids
+	}
+	return ""
 }
 
 type Process struct {
@@ -974,7 +982,9 @@ type ReserveResponse struct {
 	Blockers []*Finding             `protobuf:"bytes,1,rep,name=blockers,proto3" json:"blockers,omitempty"`
 	Warnings []*Finding             `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// Where the page stream of this migration is to be sent: host:port.
-	PageAddress   string `protobuf:"bytes,3,opt,name=page_address,json=pageAddress,proto3" json:"page_address,omitempty"`
+	PageAddress string `protobuf:"bytes,3,opt,name=page_address,json=pageAddress,proto3" json:"page_address,omitempty"`
+	// By which this host knows the process that was named.
+	Pid           int32 `protobuf:"varint,4,opt,name=pid,proto3" json:"pid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1028,6 +1038,13 @@ func (x *ReserveResponse) GetPageAddress() string {
 		return x.PageAddress
 	}
 	return ""
+}
+
+func (x *ReserveResponse) GetPid() int32 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
 }
 
 type StartRequest struct {
@@ -2960,7 +2977,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
-	"\x04hint\x18\x03 \x01(\tR\x04hint\"\xa9\x03\n" +
+	"\x04hint\x18\x03 \x01(\tR\x04hint\"\xbd\x03\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -2976,7 +2993,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	" \x01(\tR\x05stdio\x12\x1f\n" +
 	"\vcarry_files\x18\v \x01(\tR\n" +
 	"carryFiles\x12+\n" +
-	"\x11carry_directories\x18\f \x03(\tR\x10carryDirectories\"\xea\x01\n" +
+	"\x11carry_directories\x18\f \x03(\tR\x10carryDirectories\x12\x12\n" +
+	"\x04pids\x18\r \x01(\tR\x04pids\"\xea\x01\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +
@@ -3024,11 +3042,12 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12\x1d\n" +
 	"\n" +
 	"check_only\x18\x06 \x01(\bR\tcheckOnly\x12(\n" +
-	"\x10inventory_age_ns\x18\a \x01(\x03R\x0einventoryAgeNs\"\xa6\x01\n" +
+	"\x10inventory_age_ns\x18\a \x01(\x03R\x0einventoryAgeNs\"\xb8\x01\n" +
 	"\x0fReserveResponse\x127\n" +
 	"\bblockers\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x127\n" +
 	"\bwarnings\x18\x02 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bwarnings\x12!\n" +
-	"\fpage_address\x18\x03 \x01(\tR\vpageAddress\"\x84\x02\n" +
+	"\fpage_address\x18\x03 \x01(\tR\vpageAddress\x12\x10\n" +
+	"\x03pid\x18\x04 \x01(\x05R\x03pid\"\x84\x02\n" +
 	"\fStartRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x125\n" +

@@ -384,7 +384,9 @@ type PreflightDone struct {
 	PhasesMs map[string]float64     `protobuf:"bytes,5,rep,name=phases_ms,json=phasesMs,proto3" json:"phases_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"`
 	Reserved bool                   `protobuf:"varint,6,opt,name=reserved,proto3" json:"reserved,omitempty"`
 	// Service addresses that go along, with the lengths of their networks' prefixes.
-	Addresses     []string `protobuf:"bytes,7,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	Addresses []string `protobuf:"bytes,7,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// By which the destination knows the process; 0: as the source does.
+	ToPid         int64 `protobuf:"varint,8,opt,name=to_pid,json=toPid,proto3" json:"to_pid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -466,6 +468,13 @@ func (x *PreflightDone) GetAddresses() []string {
 		return x.Addresses
 	}
 	return nil
+}
+
+func (x *PreflightDone) GetToPid() int64 {
+	if x != nil {
+		return x.ToPid
+	}
+	return 0
 }
 
 type Decided struct {
@@ -1032,6 +1041,7 @@ type Options struct {
 	Stdio            string                 `protobuf:"bytes,10,opt,name=stdio,proto3" json:"stdio,omitempty"`
 	CarryFiles       string                 `protobuf:"bytes,11,opt,name=carry_files,json=carryFiles,proto3" json:"carry_files,omitempty"`
 	CarryDirectories []string               `protobuf:"bytes,12,rep,name=carry_directories,json=carryDirectories,proto3" json:"carry_directories,omitempty"`
+	Pids             string                 `protobuf:"bytes,13,opt,name=pids,proto3" json:"pids,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -1148,6 +1158,13 @@ func (x *Options) GetCarryDirectories() []string {
 		return x.CarryDirectories
 	}
 	return nil
+}
+
+func (x *Options) GetPids() string {
+	if x != nil {
+		return x.Pids
+	}
+	return ""
 }
 
 type Finding struct {
@@ -1531,7 +1548,8 @@ type Record struct {
 	Measured      *Measured              `protobuf:"bytes,16,opt,name=measured,proto3" json:"measured,omitempty"`
 	Created       *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=created,proto3" json:"created,omitempty"`
 	Ended         *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=ended,proto3" json:"ended,omitempty"`
-	Addresses     []string               `protobuf:"bytes,19,rep,name=addresses,proto3" json:"addresses,omitempty"` // as in PreflightDone
+	Addresses     []string               `protobuf:"bytes,19,rep,name=addresses,proto3" json:"addresses,omitempty"`       // as in PreflightDone
+	ToPid         int64                  `protobuf:"varint,20,opt,name=to_pid,json=toPid,proto3" json:"to_pid,omitempty"` // likewise
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1699,6 +1717,13 @@ func (x *Record) GetAddresses() []string {
 	return nil
 }
 
+func (x *Record) GetToPid() int64 {
+	if x != nil {
+		return x.ToPid
+	}
+	return 0
+}
+
 var File_raftlog_v1_raftlog_proto protoreflect.FileDescriptor
 
 const file_raftlog_v1_raftlog_proto_rawDesc = "" +
@@ -1727,7 +1752,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x04from\x18\x03 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\tR\x02to\x125\n" +
 	"\aoptions\x18\x05 \x01(\v2\x1b.pagurus.raftlog.v1.OptionsR\aoptions\x127\n" +
-	"\bblockers\x18\x06 \x03(\v2\x1b.pagurus.raftlog.v1.FindingR\bblockers\"\xf6\x02\n" +
+	"\bblockers\x18\x06 \x03(\v2\x1b.pagurus.raftlog.v1.FindingR\bblockers\"\x8d\x03\n" +
 	"\rPreflightDone\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\acommand\x18\x02 \x01(\tR\acommand\x127\n" +
@@ -1735,7 +1760,8 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\bwarnings\x18\x04 \x03(\v2\x1b.pagurus.raftlog.v1.FindingR\bwarnings\x12L\n" +
 	"\tphases_ms\x18\x05 \x03(\v2/.pagurus.raftlog.v1.PreflightDone.PhasesMsEntryR\bphasesMs\x12\x1a\n" +
 	"\breserved\x18\x06 \x01(\bR\breserved\x12\x1c\n" +
-	"\taddresses\x18\a \x03(\tR\taddresses\x1a;\n" +
+	"\taddresses\x18\a \x03(\tR\taddresses\x12\x15\n" +
+	"\x06to_pid\x18\b \x01(\x03R\x05toPid\x1a;\n" +
 	"\rPhasesMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\xb2\x02\n" +
@@ -1779,7 +1805,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\xa9\x03\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\xbd\x03\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -1795,7 +1821,8 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	" \x01(\tR\x05stdio\x12\x1f\n" +
 	"\vcarry_files\x18\v \x01(\tR\n" +
 	"carryFiles\x12+\n" +
-	"\x11carry_directories\x18\f \x03(\tR\x10carryDirectories\"I\n" +
+	"\x11carry_directories\x18\f \x03(\tR\x10carryDirectories\x12\x12\n" +
+	"\x04pids\x18\r \x01(\tR\x04pids\"I\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -1828,7 +1855,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x18\n" +
-	"\aleaving\x18\x04 \x01(\bR\aleaving\"\xf5\x04\n" +
+	"\aleaving\x18\x04 \x01(\bR\aleaving\"\x8c\x05\n" +
 	"\x06Record\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x10\n" +
@@ -1849,7 +1876,8 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\bmeasured\x18\x10 \x01(\v2\x1c.pagurus.raftlog.v1.MeasuredR\bmeasured\x124\n" +
 	"\acreated\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x120\n" +
 	"\x05ended\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\x12\x1c\n" +
-	"\taddresses\x18\x13 \x03(\tR\taddressesB?Z=github.com/pagurus-project/pagurus/proto/raftlog/v1;raftlogv1b\x06proto3"
+	"\taddresses\x18\x13 \x03(\tR\taddresses\x12\x15\n" +
+	"\x06to_pid\x18\x14 \x01(\x03R\x05toPidB?Z=github.com/pagurus-project/pagurus/proto/raftlog/v1;raftlogv1b\x06proto3"
 
 var (
 	file_raftlog_v1_raftlog_proto_rawDescOnce sync.Once
