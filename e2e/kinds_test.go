@@ -34,6 +34,12 @@ func TestKinds(t *testing.T) {
 		{name: "epolls", script: "descriptors.py"},
 		{name: "pipes", script: "descriptors.py"},
 		{name: "threads", script: "descriptors.py"},
+		{name: "tables", script: "families.py"},
+		{name: "memory", script: "families.py"},
+		{name: "adopted", script: "families.py"},
+		{name: "groups", script: "families.py"},
+		{name: "upgraded", script: "families.py"},
+		{name: "deadline", script: "families.py"},
 	} {
 		t.Run(k.name, func(t *testing.T) {
 			ctx := limit(t, 2*time.Minute)

@@ -102,14 +102,14 @@ func (t *Tracer) newLaunched(pid int) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Process{tracer: t, pid: pid, launched: true, threads: make(map[int]*Thread), memory: memory}, nil
+	return &Process{tracer: t, pid: pid, launched: true, threads: make(map[int]*Thread), memory: memory, scratch: new(Scratch)}, nil
 }
 
 // makeScratch maps the scratch memory of a fresh image, whose own page holds
 // the executor and, behind it, the calls to be made first.
 func (p *Process) makeScratch(ctx context.Context) error {
 	t := p.threads[p.pid]
-	p.scratch = Scratch{Code: launchBase + imageHeaderBytes, Data: launchBase + imageHeaderBytes + 1024}
+	*p.scratch = Scratch{Code: launchBase + imageHeaderBytes, Data: launchBase + imageHeaderBytes + 1024}
 	return p.moveScratch(ctx, t, launchBase+pageSize)
 }
 
@@ -117,7 +117,7 @@ func (p *Process) makeScratch(ctx context.Context) error {
 // must be free there for [ScratchBytes] bytes.
 func (p *Process) MoveScratch(ctx context.Context, addr uintptr) error {
 	return p.tracer.Do(func() error {
-		old := p.scratch
+		old := *p.scratch
 		t := p.threads[p.pid]
 		if err := p.moveScratch(ctx, t, addr); err != nil {
 			return err
@@ -147,7 +147,7 @@ func (p *Process) moveScratch(ctx context.Context, t *Thread, addr uintptr) erro
 	if err := errors.Join(calls[0].Err(), calls[1].Err()); err != nil {
 		return fmt.Errorf("mapping scratch memory at %#x: %w", addr, err)
 	}
-	p.scratch = Scratch{Code: addr, Data: addr + pageSize}
+	*p.scratch = Scratch{Code: addr, Data: addr + pageSize}
 	return p.WriteMemory(p.scratch.Code, executorCode())
 }
 
@@ -232,7 +232,10 @@ func (p *Process) cloneProcess(ctx context.Context, args CloneArgs, inner func(i
 		if err != nil {
 			return errors.Join(err, unix.Kill(child, unix.SIGKILL))
 		}
-		copied.scratch, copied.inner = p.scratch, inner
+		*copied.scratch, copied.inner = *p.scratch, inner
+		if args.Flags&unix.CLONE_VM != 0 {
+			copied.scratch = p.scratch
+		}
 		if err := copied.awaitStop(ctx, child); err != nil {
 			return errors.Join(err, copied.memory.Close())
 		}

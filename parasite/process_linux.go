@@ -23,8 +23,8 @@ type Process struct {
 	// seesTracer: our threads have the same ids for it, so that it can notice the
 	// tracer's end.
 	seesTracer bool
-	room       room // where the executor can stand before anything is mapped
-	scratch    Scratch
+	room       room              // where the executor can stand before anything is mapped
+	scratch    *Scratch          // launched ones with one address space have one
 	inner      func(tid int) int // of a launched one in a PID namespace of its own (CloneInit)
 }
 
@@ -52,7 +52,7 @@ func (t *Tracer) Seize(pid int) (*Process, error) {
 		}
 		return nil, err
 	}
-	p := &Process{tracer: t, pid: pid, threads: make(map[int]*Thread), memory: memory, seesTracer: sharesPIDs(pid)}
+	p := &Process{tracer: t, pid: pid, threads: make(map[int]*Thread), memory: memory, scratch: new(Scratch), seesTracer: sharesPIDs(pid)}
 	return p, t.Do(func() error {
 		t.processes[pid] = p
 		return nil

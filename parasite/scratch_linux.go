@@ -21,7 +21,7 @@ const scratchBytes = 256 << 10
 func (s Scratch) mapped() bool { return s.Data != 0 }
 
 // Scratch is where the memory of ours is; zero if there is none.
-func (p *Process) Scratch() Scratch { return p.scratch }
+func (p *Process) Scratch() Scratch { return *p.scratch }
 
 // needScratch maps memory in a seized process. Code and data are two mappings
 // because a process may have forbidden itself memory that is both writable and
@@ -67,7 +67,7 @@ func (t *Thread) mapScratch(ctx context.Context, at Scratch, fixed uintptr) erro
 	}
 	codeErr, dataErr := calls[0].Err(), calls[1].Err()
 	if codeErr == nil && dataErr == nil {
-		p.scratch = Scratch{Code: calls[0].Result, Data: calls[1].Result}
+		*p.scratch = Scratch{Code: calls[0].Result, Data: calls[1].Result}
 		err := p.WriteMemory(p.scratch.Code, executorCode())
 		return err
 	}
@@ -104,7 +104,7 @@ func (p *Process) dropScratch(ctx context.Context) error {
 		if err := t.callInRoom(ctx, calls); err != nil {
 			return fmt.Errorf("unmapping scratch memory: %w", err)
 		}
-		p.scratch = Scratch{}
+		*p.scratch = Scratch{}
 		return errors.Join(calls[0].Err(), calls[1].Err())
 	}
 	return fmt.Errorf("unmapping scratch memory: %w", ErrGone)

@@ -15,11 +15,14 @@ import (
 // Detach.
 func (p *Process) Strip(ctx context.Context) error {
 	return p.tracer.Do(func() error {
+		if !p.scratch.mapped() { // by another one with the same memory
+			return nil
+		}
 		call := unmap(p.scratch.Code, ScratchBytes)
 		if err := p.threads[p.pid].callPlainly(ctx, &call); err != nil {
 			return err
 		}
-		p.scratch = Scratch{}
+		*p.scratch = Scratch{}
 		return call.Err()
 	})
 }

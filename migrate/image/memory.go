@@ -162,7 +162,8 @@ type ProcessState struct {
 	SID        int    `cbor:"sid"`
 	TTY        int    `cbor:"tty"`
 	ExitSignal int    `cbor:"exit_signal"`
-	Space      uint32 `cbor:"space"` // 0: its memory comes with a later round
+	Shares     Shares `cbor:"shares,omitempty"`
+	Space      uint32 `cbor:"space"` // 0: its memory comes with a later round, or is its parent's
 	// Forked, of one whose space is new, says that it begins with its parent's mappings and pages as they are when the layout
 	// arrives. Else it begins empty.
 	Forked   bool      `cbor:"forked,omitempty"`
@@ -211,7 +212,7 @@ func (m *Image) Layout(round int) *Layout {
 	files := 0
 	for i := range m.Processes {
 		p := &m.Processes[i]
-		state := ProcessState{PID: p.PID, PPID: p.PPID, SID: p.SID, TTY: p.TTY, ExitSignal: p.ExitSignal, Space: p.Memory.Space}
+		state := ProcessState{PID: p.PID, PPID: p.PPID, SID: p.SID, TTY: p.TTY, ExitSignal: p.ExitSignal, Shares: p.Shares, Space: p.Memory.Space}
 		state.Mappings = append(state.Mappings, p.Memory.Mappings...)
 		for j := range p.Threads {
 			state.Threads = append(state.Threads, p.Threads[j].TID)

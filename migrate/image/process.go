@@ -10,7 +10,8 @@ type Process struct {
 	SID         int          `cbor:"sid"`
 	TTY         int          `cbor:"tty"`         // the device of its controlling terminal; 0: none
 	ExitSignal  int          `cbor:"exit_signal"` // that its parent gets when it ends
-	Ended       []Ended      `cbor:"ended"`       // children
+	Shares      Shares       `cbor:"shares,omitempty"`
+	Ended       []Ended      `cbor:"ended"` // children
 	Memory      Memory       `cbor:"memory"`
 	Descriptors []Descriptor `cbor:"descriptors"` // by number
 	Locks       []Lock       `cbor:"locks"`       // POSIX record locks, which belong to the process
@@ -38,6 +39,19 @@ type Process struct {
 	SharedFilters bool     `cbor:"shared_filters"`
 	Threads       []Thread `cbor:"threads"` // the leader first
 }
+
+// Shares is what a process has in common with its parent, as flags of clone(2).
+type Shares uint64
+
+const (
+	SharesMemory      Shares = 0x100 // CLONE_VM: it has no space, and no mappings
+	SharesDirectories Shares = 0x200 // CLONE_FS
+	SharesFiles       Shares = 0x400 // CLONE_FILES
+	SharesHandlers    Shares = 0x800 // CLONE_SIGHAND
+)
+
+// Memory reports SharesMemory.
+func (s Shares) Memory() bool { return s&SharesMemory != 0 }
 
 // NoLogin is what the kernel says of processes that no login has started.
 const NoLogin = 1<<32 - 1

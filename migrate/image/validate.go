@@ -195,6 +195,9 @@ func (l *Layout) Validate() error {
 		if err := claimParent(outside, ids, p.PID, p.PPID); err != nil {
 			return err
 		}
+		if err := p.Shares.validate(ids[p.PPID], p.Space); err != nil {
+			return fmt.Errorf("process %d: %w", p.PID, err)
+		}
 		if p.Space == 0 && (p.Forked || len(p.Mappings) > 0) {
 			return invalid("process %d has memory without a space", p.PID)
 		}
@@ -242,6 +245,14 @@ func validateObjects(objects []Object, spaces map[uint32]bool) error {
 		if err := claimSpace(spaces, o.Space); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// validate wants no other flag of clone(2), and somebody to share with.
+func (s Shares) validate(hasParent bool, space uint32) error {
+	if s&^(SharesMemory|SharesDirectories|SharesFiles|SharesHandlers) != 0 || s != 0 && !hasParent || s.Memory() && space != 0 {
+		return invalid("it shares %#x with its parent", s)
 	}
 	return nil
 }
@@ -413,8 +424,13 @@ func (p *Process) validate(m *Image, spaces map[uint32]bool, ids map[int]bool) e
 	if err := claimIDs(ids, p.PID, tids); err != nil {
 		return err
 	}
-	if err := claimSpace(spaces, p.Memory.Space); err != nil {
+	if err := p.Shares.validate(ids[p.PPID], p.Memory.Space); err != nil {
 		return err
+	}
+	if !p.Shares.Memory() || len(p.Memory.Mappings) > 0 {
+		if err := claimSpace(spaces, p.Memory.Space); err != nil {
+			return err
+		}
 	}
 	if err := p.Memory.validate(m); err != nil {
 		return err

@@ -137,6 +137,7 @@ func TestValidate(t *testing.T) {
 		{"too many switches", func(b in) { b.p.Switches = make([]Switch, 65) }},
 
 		{"executable that is not there", func(b in) { b.mem.Exe = len(b.m.Files) }},
+		{"shares with nobody", func(b in) { b.p.Shares = SharesFiles }},
 		{"executable -2", func(b in) { b.mem.Exe = -2 }},
 		{"guard of half a page", func(b in) { b.mem.Guards[0].End-- }},
 		{"long auxiliary vector", func(b in) { b.mem.Auxv = make([]byte, 16*64+1) }},

@@ -140,6 +140,7 @@ func (o *openFile) classify() (image.FileKind, bool) {
 // descriptors: the table of descriptors, and all that it refers to.
 var descriptors = processKind{
 	name:    "descriptors",
+	partOf:  image.SharesFiles,
 	dump:    dumpDescriptors,
 	restore: restoreDescriptors,
 }

@@ -108,7 +108,8 @@ func (d *ProcessDump) checkTables(tid int) error {
 
 // directories: working directory, root (which comes later) and umask.
 var directories = processKind{
-	name: "directories",
+	name:   "directories",
+	partOf: image.SharesDirectories,
 	dump: func(d *ProcessDump) error {
 		status, err := d.status(d.Proc.PID)
 		if err != nil {
@@ -197,7 +198,8 @@ func (r *ProcessRestore) enter(call uintptr, path string, removed *image.Removed
 // root: what the process takes for it. It is restored when no path has to be looked up any more, and by who may still
 // change it (chroot(2)).
 var root = processKind{
-	name: "root",
+	name:   "root",
+	partOf: image.SharesDirectories,
 	restore: func(r *ProcessRestore) error {
 		if r.Process.Root == "/" {
 			return nil

@@ -15,6 +15,8 @@ import (
 // Each of its parts may be nil.
 type processKind struct {
 	name string
+	// partOf is what it belongs to, if a process can have that in common with its parent. Then it is restored for the parent alone.
+	partOf image.Shares
 	// dump reads the state of a stopped process into its image, or reports why
 	// it cannot be moved.
 	dump func(*ProcessDump) error
@@ -30,7 +32,6 @@ type processKind struct {
 var processKinds = []processKind{
 	namespaces,
 	controlGroups,
-	session,
 	memoryMarks,
 	directories,
 	descriptors,
@@ -112,7 +113,7 @@ func (d *ProcessDump) then(f func() error) { d.after = append(d.after, f) }
 func (d *ProcessDump) run() error {
 	d.batches, d.statuses = make(map[int]*parasite.Batch), make(map[int]procfs.Status)
 	for _, k := range processKinds {
-		if k.dump == nil {
+		if k.dump == nil || (d.Process.Shares & k.partOf).Memory() {
 			continue
 		}
 		done := len(d.after)
@@ -222,7 +223,7 @@ func (r *ProcessRestore) write(name, content string) error {
 // run rebuilds all kinds.
 func (r *ProcessRestore) run() error {
 	for _, k := range processKinds {
-		if k.restore == nil {
+		if k.restore == nil || r.Process.Shares&k.partOf != 0 {
 			continue
 		}
 		if err := k.restore(r); err != nil {

@@ -24,7 +24,8 @@ import (
 // the freeze and the destination takes them before it is prepared; if it
 // cannot, the migration aborts and the source takes them back.
 var recordLocks = processKind{
-	name: "record locks",
+	name:   "record locks",
+	partOf: image.SharesFiles,
 	restore: func(r *ProcessRestore) error {
 		return errors.Join(setRecordLocks(r.Ctx, r.Process, r.Image.Files, r.Shell, false)...)
 	},

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -17,7 +18,8 @@ import (
 // memoryMarks: what the kernel remembers of an address space beside its
 // mappings. The mappings themselves are read when all remote calls are done.
 var memoryMarks = processKind{
-	name: "memory marks",
+	name:   "memory marks",
+	partOf: image.SharesMemory,
 	dump: func(d *ProcessDump) error {
 		stat, err := d.Proc.Stat()
 		if err != nil {
@@ -88,7 +90,11 @@ func (d *TreeDump) executable(p procfs.Process) (image.Index, error) {
 		return index, nil
 	}
 	if c := d.objects[object].Carried; c == nil || !slices.Contains(c.Paths, path) {
-		d.Block(migrate.CodeFileGone, "restart it: its program was removed or replaced on disk", "executable %s of process %d", path, p.PID)
+		// It was removed or replaced, as by an upgrade, or has never had a name.
+		if index = slices.IndexFunc(d.mapped, func(f image.File) bool { return f.Object == object }); index == image.None {
+			index = len(d.mapped)
+			d.mapped = append(d.mapped, image.File{Kind: image.FileObject, Path: filepath.Clean(path), Object: object, Pipe: image.None, Socket: image.None})
+		}
 		return index, nil
 	}
 	var st unix.Stat_t

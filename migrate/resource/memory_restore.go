@@ -82,7 +82,7 @@ func restoreMarks(r *ProcessRestore) error {
 	m := &r.Process.Memory
 	exe := ^uintptr(0)
 	if m.Exe != image.None {
-		own, err := r.openNamed(&r.Image.Files[m.Exe], unix.O_RDONLY)
+		own, err := r.openProgram(&r.Image.Files[m.Exe])
 		if err != nil {
 			return err
 		}
@@ -105,6 +105,13 @@ func restoreMarks(r *ProcessRestore) error {
 		b.Call(unix.SYS_CLOSE, exe)
 	}
 	return b.RunAll(r.Ctx)
+}
+
+func (r *TreeRestore) openProgram(f *image.File) (int, error) {
+	if f.Kind == image.FileObject {
+		return objectFile.open(r, f)
+	}
+	return r.openNamed(f, unix.O_RDONLY)
 }
 
 // protection: what is done to mappings when their content is in its place:

@@ -7,12 +7,15 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
 // protectionKeys: those that a program has, by which each thread shuts itself out of some of its memory (pkeys(7)). Their
 // rights are in a register, with the vector state; which mapping has which is restored with its protection.
 var protectionKeys = processKind{
-	name: "protection keys",
+	name:   "protection keys",
+	partOf: image.SharesMemory,
 	dump: func(d *ProcessDump) error {
 		if _, has := slices.BinarySearch(d.host.CPU.Flags, "ospke"); !has {
 			return nil

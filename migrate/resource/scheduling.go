@@ -91,9 +91,6 @@ func dumpScheduling(d *ProcessDump, t *image.Thread) error {
 		Runtime: ownRuntime(attr), Deadline: attr.Deadline, Period: attr.Period,
 	}
 	noteClamps(&t.Scheduling, attr, clampsUtilization())
-	if attr.Policy == unix.SCHED_DEADLINE {
-		d.Block(migrate.CodeProcessState, "give it another policy with chrt", "thread %d is scheduled by SCHED_DEADLINE", t.TID)
-	}
 	var set unix.CPUSet
 	if err := unix.SchedGetaffinity(t.TID, &set); err != nil {
 		return fmt.Errorf("sched_getaffinity: %w", err)
@@ -110,10 +107,13 @@ func dumpScheduling(d *ProcessDump, t *image.Thread) error {
 	return err
 }
 
-func restoreScheduling(t *image.Thread) error {
+// setPolicy gives a thread its policy. With SCHED_DEADLINE it would wait for its next period in the middle of being built, so it
+// gets that last (putThread); the kernel refuses it if the host's processors are promised to others (EBUSY).
+func setPolicy(t *image.Thread) error {
+	const flags = unix.SCHED_FLAG_RESET_ON_FORK | unix.SCHED_FLAG_RECLAIM | unix.SCHED_FLAG_DL_OVERRUN
 	attr := unix.SchedAttr{
-		Size: unix.SizeofSchedAttr, Policy: t.Scheduling.Policy, Flags: t.Scheduling.Flags & unix.SCHED_FLAG_RESET_ON_FORK,
-		Nice: t.Scheduling.Nice, Priority: t.Scheduling.Priority, Runtime: t.Scheduling.Runtime,
+		Size: unix.SizeofSchedAttr, Policy: t.Scheduling.Policy, Flags: t.Scheduling.Flags & flags,
+		Nice: t.Scheduling.Nice, Priority: t.Scheduling.Priority, Runtime: t.Scheduling.Runtime, Deadline: t.Scheduling.Deadline, Period: t.Scheduling.Period,
 	}
 	if t.Scheduling.Clamps && clampsUtilization() {
 		attr.Flags |= unix.SCHED_FLAG_UTIL_CLAMP
@@ -121,6 +121,15 @@ func restoreScheduling(t *image.Thread) error {
 	}
 	if err := unix.SchedSetAttr(t.TID, &attr, 0); err != nil {
 		return fmt.Errorf("sched_setattr: %w", err)
+	}
+	return nil
+}
+
+func restoreScheduling(t *image.Thread) error {
+	if t.Scheduling.Policy != unix.SCHED_DEADLINE {
+		if err := setPolicy(t); err != nil {
+			return err
+		}
 	}
 	// A thread that may run everywhere may do so here, on however many.
 	if set := affinitySet(t.Affinity); set != nil {

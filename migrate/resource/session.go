@@ -12,20 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// session: parents, process groups and sessions. Sessions are entered by birth alone: the shells are made in them.
-var session = processKind{
-	name: "session",
-	dump: func(d *ProcessDump) error {
-		stat, err := d.Proc.Stat()
-		if err != nil {
-			return err
-		}
-		p := d.Process
-		p.PPID, p.PGID, p.SID, p.TTY, p.ExitSignal = stat.PPID, stat.PGID, stat.SID, stat.TTY, stat.ExitSignal
-		p.JobStopped = d.leader().JobStopped()
-		return nil
-	},
-}
+// Sessions are entered by birth alone: the shells are made in them. Process groups are joined when all are there.
 
 // A behind is what the first process of a tree leaves behind if it does not lead them: its session and its process
 // group. At the destination it leads both, and who is in them is there with it.
@@ -59,11 +46,12 @@ func (d *TreeDump) settleSessions() {
 	}
 	for i := range all {
 		p := &all[i]
-		if parent := memberOf(d.image, p.PPID); parent != nil && p.SID != p.PID && p.SID != parent.SID {
+		if parent := memberOf(d.image, p.PPID); parent != nil && p.SID != p.PID && p.SID != parent.SID && !allBelow(d.image, p.SID, parent) {
 			d.Block(migrate.CodeProcessState, "restart it", "process %d is in session %d, and its parent, process %d, in another", p.PID, p.SID, parent.PID)
 		}
-		if left(p.PGID) {
-			d.Block(migrate.CodeProcessState, "restart it", "process %d is in process group %d, which its leader has left", p.PID, p.PGID)
+		// Somebody has to be in a group while its leader leaves it.
+		if left(p.PGID) && !slices.ContainsFunc(all, func(o image.Process) bool { return o.PGID == p.PGID && !hasLeft(all, &o) }) {
+			d.Block(migrate.CodeProcessState, "restart it", "process %d has left the process group that it has led for group %d, whose leader has done the same", p.PID, p.PGID)
 		}
 		for j := range p.Ended {
 			e := &p.Ended[j]
@@ -95,6 +83,22 @@ func (d *TreeDump) settleSessions() {
 	}
 }
 
+// allBelow reports whether all processes of a session are descendants of one, which can adopt what they start.
+func allBelow(m *image.Image, session int, ancestor *image.Process) bool {
+	return !slices.ContainsFunc(m.Processes, func(member image.Process) bool {
+		p := &member
+		for p != nil && p != ancestor {
+			p = memberOf(m, p.PPID)
+		}
+		return member.SID == session && p == nil
+	})
+}
+
+// hasLeft reports a process that has led a group in which others are still.
+func hasLeft(all []image.Process, p *image.Process) bool {
+	return p.PGID != p.PID && slices.ContainsFunc(all, func(o image.Process) bool { return o.PGID == p.PID })
+}
+
 func memberOf(m *image.Image, pid int) *image.Process {
 	if i := slices.IndexFunc(m.Processes, func(p image.Process) bool { return p.PID == pid }); i >= 0 {
 		return &m.Processes[i]
@@ -106,33 +110,36 @@ func memberOf(m *image.Image, pid int) *image.Process {
 // has led one and is gone is there again for that moment.
 func (r *TreeRestore) joinGroups(ctx context.Context) error {
 	all := slices.Concat(r.all, r.ended)
-	founded := make(map[int]bool)
+	shells := make(map[int]*parasite.Process)
 	for _, p := range all {
-		founded[p.Process.PID] = true
+		shells[p.Process.PID] = p.Shell
 	}
+	founded := make(map[int]bool)
 	var brief []*parasite.Process
 	for _, p := range all {
-		founder, group := p.Shell, p.Process.PGID
-		if group == p.Process.SID {
+		group := p.Process.PGID
+		if group == p.Process.SID || founded[group] {
 			continue
 		}
-		if !founded[group] {
+		founder := shells[group]
+		if founder == nil {
 			var err error
 			if founder, err = cloneBrief(ctx, p.Shell, group); err != nil {
 				return err
 			}
-			brief, founded[group] = append(brief, founder), true
+			brief = append(brief, founder)
 		}
-		if group == founder.PID() {
-			if err := joinGroup(ctx, founder, group); err != nil {
-				return err
-			}
+		if err := joinGroup(ctx, founder, group); err != nil {
+			return err
 		}
+		founded[group] = true
 	}
-	for _, p := range all {
-		if group := p.Process.PGID; group != p.Process.SID && group != p.Process.PID {
-			if err := joinGroup(ctx, p.Shell, group); err != nil {
-				return err
+	for _, founders := range []bool{false, true} { // who leaves the group that he has founded does so last
+		for _, p := range all {
+			if group := p.Process.PGID; founded[p.Process.PID] == founders && group != p.Process.PID && (founders || group != p.Process.SID) {
+				if err := joinGroup(ctx, p.Shell, group); err != nil {
+					return err
+				}
 			}
 		}
 	}

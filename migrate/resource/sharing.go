@@ -35,21 +35,16 @@ func (d *TreeDump) NoteHolders(tree []int, joined func(pid int) bool) error {
 		return err
 	}
 	for _, pid := range pids {
-		inside := slices.Contains(tree, pid)
-		if !inside && joined(pid) {
+		if slices.Contains(tree, pid) || joined(pid) {
 			continue
 		}
 		// What is gone by then holds nothing, and what we hold is not for long, or relayed.
-		if !inside && pid != os.Getpid() && (d.streams.Relays == nil || !d.streams.Relays.Holds(pid)) {
+		if pid != os.Getpid() && (d.streams.Relays == nil || !d.streams.Relays.Holds(pid)) {
 			s.look(procfs.Process{PID: pid})
 		}
-		if !inside {
-			d.checkTraced(tree, procfs.Process{PID: pid})
-		}
+		d.checkTraced(tree, procfs.Process{PID: pid})
 		for _, member := range tree {
-			if !inside || member < pid {
-				d.checkShared(member, pid)
-			}
+			d.checkShared(member, pid)
 		}
 	}
 	d.sharing, d.leftTerminals = s, outsideTerminals(tree)
@@ -129,43 +124,6 @@ func (d *TreeDump) checkTraced(tree []int, p procfs.Process) {
 	if tracer, err := (procfs.Process{PID: traced.TracerPID}).Status(); err == nil && slices.Contains(tree, tracer.TGID) {
 		d.Block(migrate.CodeTraced, "have the debugger let go of it", "process %d traces process %d", tracer.TGID, p.PID)
 	}
-}
-
-// checkShared reports what a process of the tree has in common with another one,
-// as clone(2) makes it: threads that are processes, in a way.
-func (d *TreeDump) checkShared(pid, other int) {
-	for _, k := range []struct {
-		kind int
-		name string
-	}{{kcmpVM, "its memory"}, {kcmpFiles, "its descriptors"}, {kcmpFS, "its working directory"}, {kcmpSighand, "its signal handlers"}} {
-		if order, err := kcmp(pid, other, k.kind, 0, 0); err == nil && order == 0 {
-			// One that ends has nothing by then, and has that in common with kernel threads.
-			if stat, err := (procfs.Process{PID: pid}).Stat(); err != nil || stat.Exiting() {
-				return
-			}
-			d.Block(migrate.CodeSharedKernel, "start it without sharing (clone(2))", "process %d shares %s with process %d", pid, k.name, other)
-		}
-	}
-}
-
-// NoteBorn looks at a process that the tree has started since NoteHolders.
-func (d *TreeDump) NoteBorn(pid int) {
-	if d.sharing == nil {
-		return
-	}
-	if stat, err := (procfs.Process{PID: pid}).Stat(); err == nil {
-		d.checkShared(pid, stat.PPID)
-	}
-}
-
-// SharesMemory reports whether a process has the memory of its parent.
-func SharesMemory(pid int) (parent int, shares bool) {
-	stat, err := procfs.Process{PID: pid}.Stat()
-	if err != nil || stat.Exiting() {
-		return 0, false
-	}
-	order, err := kcmp(pid, stat.PPID, kcmpVM, 0, 0)
-	return stat.PPID, err == nil && order == 0
 }
 
 // check reports what of a description is in other hands. Files and devices

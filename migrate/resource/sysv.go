@@ -146,7 +146,7 @@ func (d *sysvDump) findUndone() {
 			continue
 		}
 		if other, ok := d.undoes[owner]; ok {
-			d.Block(migrate.CodeSharedKernel, "start it without sharing (clone(2))", "process %d shares what is undone at its end (SEM_UNDO) with process %d", pid, other)
+			d.Block(migrate.CodeSharedKernel, withoutSharing, "process %d shares what is undone at its end (SEM_UNDO) with process %d", pid, other)
 		}
 		d.undoes[owner] = pid
 		for _, set := range sets {

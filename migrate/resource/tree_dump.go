@@ -218,7 +218,7 @@ func (d *TreeDump) Layout(ctx context.Context, round int, pids, young []int) (*i
 			continue
 		}
 		objects = len(d.objects)
-		if err == nil && slices.ContainsFunc(state.Mappings, func(m image.Mapping) bool { return m.Backing == image.BackingKernel }) {
+		if err == nil && (state.Shares.Memory() || slices.ContainsFunc(state.Mappings, func(m image.Mapping) bool { return m.Backing == image.BackingKernel })) {
 			l.Processes = append(l.Processes, state)
 		}
 	}
@@ -273,7 +273,7 @@ func clearUnmapped(files []image.File, mapped map[image.Index]bool) {
 
 // state reads what a round has to know of a process.
 func (d *TreeDump) state(ctx context.Context, p procfs.Process) (image.ProcessState, error) {
-	s := image.ProcessState{PID: p.PID, Space: d.space(p.PID)}
+	s := image.ProcessState{PID: p.PID}
 	stat, err := p.Stat()
 	if err != nil {
 		return s, err
@@ -282,8 +282,11 @@ func (d *TreeDump) state(ctx context.Context, p procfs.Process) (image.ProcessSt
 	if d.leftTerminals[s.TTY] {
 		s.TTY = 0
 	}
-	if s.Mappings, err = d.mappings(p); err != nil {
-		return s, err
+	if s.Shares = d.sharesWithParent(p.PID, s.PPID); !s.Shares.Memory() {
+		s.Space = d.space(p.PID)
+		if s.Mappings, err = d.mappings(p); err != nil {
+			return s, err
+		}
 	}
 	if s.Threads, err = p.Threads(); err != nil {
 		return s, err
@@ -326,7 +329,12 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 	for i, target := range stopped {
 		d.image.Processes = append(d.image.Processes, image.Process{PID: target.PID()})
 		p := &d.image.Processes[i]
-		p.Memory.Space, p.Memory.Exe = d.space(target.PID()), image.None
+		stat, err := procfs.Process{PID: p.PID}.Stat()
+		if err != nil {
+			return nil, err
+		}
+		p.PPID, p.PGID, p.SID, p.TTY, p.ExitSignal = stat.PPID, stat.PGID, stat.SID, stat.TTY, stat.ExitSignal
+		p.Shares, p.JobStopped, p.Memory.Exe = d.sharesWithParent(p.PID, p.PPID), target.Thread(p.PID).JobStopped(), image.None
 		d.noteOwn(target.ThreadIDs()...)
 		for _, tid := range leaderFirst(target.PID(), target.ThreadIDs()) {
 			p.Threads = append(p.Threads, image.Thread{TID: tid})
@@ -335,6 +343,10 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 	// The mappings come first: later ours are among them.
 	for i, target := range stopped {
 		p, mem := procfs.Process{PID: target.PID()}, &d.image.Processes[i].Memory
+		if d.image.Processes[i].Shares.Memory() {
+			continue
+		}
+		mem.Space = d.space(p.PID)
 		var err error
 		if mem.Mappings, err = d.mappings(p); err != nil {
 			return nil, err
@@ -361,6 +373,7 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 			return nil, err
 		}
 	}
+	d.checkInherited()
 	d.settleSessions()
 	if err := d.runLast(); err != nil {
 		return nil, err

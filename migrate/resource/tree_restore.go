@@ -221,5 +221,10 @@ func (r *TreeRestore) putThread(t *image.Thread, thread *parasite.Thread) error 
 	if err := thread.SetRegisters(regs); err != nil {
 		return err
 	}
+	if t.Scheduling.Policy == unix.SCHED_DEADLINE {
+		if err := setPolicy(t); err != nil {
+			return fmt.Errorf("reserving processor time (SCHED_DEADLINE): %w", err)
+		}
+	}
 	return thread.SetSignalMask(t.SignalMask)
 }

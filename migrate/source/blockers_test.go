@@ -401,7 +401,13 @@ while not signal.sigpending(): pass`, nil, "timer_getoverrun(2)"},
 		{"common memfd", nil, `f = must(libc.memfd_create(b"m", 0)); os.ftruncate(f, 4096); must(libc.mmap(None, 4096, 3, 1, f, 0)); os.close(f)` + leftBehind, []blocker{{migrate.CodeOutsideEnd, "memory /memfd:m (deleted) at "}}, ""},
 		{"eventfd from outside", nil, `e = os.eventfd(0)` + leftBehind, []blocker{{migrate.CodeOutsideEnd, "is also held by process"}}, ""},
 		{"memfd from outside", nil, `f = must(libc.memfd_create(b"m", 0)); os.ftruncate(f, 4096)` + leftBehind, []blocker{{migrate.CodeOutsideEnd, "is also held by process"}}, ""},
-		{"deadline", nil, `must(libc.syscall(314, 0, struct.pack("IIQiIQQQ", 48, 6, 0, 0, 0, 10**6, 10**8, 10**8), 0))`, []blocker{{migrate.CodeProcessState, "SCHED_DEADLINE"}}, ""},
+		{"deadline", nil, `must(libc.syscall(314, 0, struct.pack("IIQiIQQQ", 48, 6, 0, 0, 0, 10**6, 10**8, 10**8), 0))`, nil, ""},
+		{"children that share what their parent does not", nil, `
+for _ in range(2):
+    child = must(libc.syscall(56, 0x200 | 17, 0, 0, 0, 0)) # CLONE_FS
+    if child == 0:
+        libc.prctl(1, 9), os.close(3), signal.pause() # PR_SET_PDEATHSIG
+must(libc.unshare(0x200))`, []blocker{{migrate.CodeSharedKernel, "and not with its parent"}}, ""},
 		{"terminal", nil, `m, s = os.openpty(); fcntl.ioctl(s, 0x540E, 0)`, nil, ""},
 		{"terminal of another process", outsideTerminal, `fcntl.ioctl(4, 0x540E, 0); t = open("/dev/tty")`, []blocker{{migrate.CodeProcessState, "controlling terminal"}, {migrate.CodeDescriptor, " is /dev/pts/"}, {migrate.CodeDescriptor, " is /dev/tty"}}, ""},
 		{"terminal for another process", nil, `m, s = os.openpty()` + leftBehindWithout("os.close(m)") + `os.close(s)`, []blocker{{migrate.CodeOutsideEnd, "the other end of descriptor "}}, ""},

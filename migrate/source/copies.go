@@ -28,7 +28,7 @@ import (
 // nobody's memory, or in a tree that goes on starting processes there were always some that wait.
 func (m *Migration) waits(p *process) bool {
 	parent, leader := m.process(p.parent), m.process(p.session)
-	return p.young() && (parent != nil && (p.early && p.forked && parent.young() || m.waits(parent)) ||
+	return p.layout == nil && (parent != nil && (p.early && p.forked && parent.young() || m.waits(parent)) ||
 		leader != nil && leader != p && m.waits(leader))
 }
 

@@ -109,7 +109,7 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if len(inventory.Processes) > 1 && !m.config.Checkpoint { // what they have in common since fork(2) counts once
 		for i := range inventory.Processes {
 			p := &inventory.Processes[i]
-			if rollup, err := (procfs.Process{PID: p.PID}).Rollup(); err == nil { // who has ended keeps what he had
+			if rollup, err := (procfs.Process{PID: p.PID}).Rollup(); err == nil && !p.Shares.Memory() { // who has ended keeps what he had
 				p.Memory.Resident = rollup.Share
 			}
 		}

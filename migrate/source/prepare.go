@@ -98,7 +98,7 @@ func (m *Migration) freezeTree(ctx context.Context) error {
 		}
 		var executing []int
 		for _, pid := range members {
-			if parent, shares := resource.SharesMemory(pid); shares && slices.Contains(members, parent) {
+			if parent, is := resource.Executing(pid, true); is && slices.Contains(members, parent) {
 				executing = append(executing, pid)
 			}
 		}
@@ -112,7 +112,7 @@ func (m *Migration) freezeTree(ctx context.Context) error {
 		if err := m.thaw(); err != nil {
 			return err
 		}
-		if err := m.awaitExecuted(ctx, executing); err != nil {
+		if err := awaitExecuted(ctx, executing); err != nil {
 			return err
 		}
 	}
@@ -184,7 +184,7 @@ func (m *Migration) standing(ctx context.Context, f func() error) error {
 func (m *Migration) track(ctx context.Context) error {
 	var untracked []*process
 	for _, p := range m.processes {
-		if p.tracker == nil {
+		if p.untracked() {
 			untracked = append(untracked, p)
 		}
 	}

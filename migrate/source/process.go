@@ -19,13 +19,15 @@ import (
 // A process is one process of the tree that is to be moved.
 type process struct {
 	pid     int
-	below   bool   // a descendant of the one that was named
-	early   bool   // it was there when the tree was enclosed
-	forked  bool   // neither it nor its parent has executed another program since fork(2): they may have memory in common
-	kin     bool   // it has such a parent, or such children
-	parent  int    // when it was met
-	session int    // likewise
-	start   uint64 // when it was started, in clock ticks since boot
+	below   bool         // a descendant of the one that was named
+	early   bool         // it was there when the tree was enclosed
+	forked  bool         // neither it nor its parent has executed another program since fork(2): they may have memory in common
+	kin     bool         // it has such a parent, or such children
+	parent  int          // when it was met
+	session int          // likewise
+	shares  image.Shares // with its parent, likewise
+	lends   bool         // a child has, or had, its memory
+	start   uint64       // when it was started, in clock ticks since boot
 	pidfd   *os.File
 	memory  *os.File // /proc/PID/mem of the address space that it had when it was met
 	pagemap *os.File
@@ -62,7 +64,8 @@ func openProcess(pid int) (_ *process, err error) {
 	}
 	p.parent, p.session, p.start, p.probe = stat.PPID, stat.SID, stat.StartTime, stat.StartStack
 	if parent, err := (procfs.Process{PID: p.parent}).Stat(); err == nil {
-		p.forked = p.probe == parent.StartStack // the kernel puts the stack of each program elsewhere
+		// The kernel puts the stack of each program elsewhere. A shell cannot be forked into another one's session.
+		p.forked = p.probe == parent.StartStack && (p.session == parent.SID || p.session == pid)
 	}
 	if p.memory, err = os.OpenFile(proc.Path("mem"), os.O_RDONLY, 0); err != nil {
 		return p, err
@@ -94,7 +97,10 @@ func (p *process) close() error {
 }
 
 // young reports whether the destination does not know the process's memory yet.
-func (p *process) young() bool { return p.layout == nil }
+func (p *process) young() bool { return p.layout == nil && !p.shares.Memory() }
+
+// untracked reports whether it has memory of its own that nothing tells the changes of yet.
+func (p *process) untracked() bool { return p.tracker == nil && !p.shares.Memory() }
 
 // check reports that the process has exited or runs another program. The
 // descriptor is of the address space that the process had at first: of one that
@@ -111,6 +117,11 @@ func (p *process) check() error {
 
 // leftMemory reports whether the address space that it had at first is gone.
 func (p *process) leftMemory() bool {
+	if p.lends { // then it is not, as long as the child has it
+		if stat, err := (procfs.Process{PID: p.pid}).Stat(); err != nil || stat.StartStack != p.probe {
+			return true
+		}
+	}
 	_, err := p.memory.ReadAt(make([]byte, 1), int64(p.probe))
 	return errors.Is(err, io.EOF)
 }

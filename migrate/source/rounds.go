@@ -271,7 +271,7 @@ func (m *Migration) sendEarly(ctx context.Context, heard *replies, n uint32) (so
 
 // round carries what has changed while the process runs.
 func (m *Migration) round(ctx context.Context, heard *replies, n uint32) error {
-	if slices.ContainsFunc(m.processes, func(p *process) bool { return p.tracker == nil && !p.hasEnded() }) {
+	if slices.ContainsFunc(m.processes, func(p *process) bool { return p.untracked() && !p.hasEnded() }) {
 		if err := m.track(ctx); err != nil {
 			return errors.Join(m.checkTree(), err)
 		}
@@ -355,7 +355,7 @@ func (m *Migration) look(ctx context.Context, n uint32) (*image.Layout, error) {
 	}
 	var tracked, young []int
 	for _, p := range m.processes {
-		if p.tracker == nil {
+		if p.untracked() || p.shares.Memory() && slices.Contains(young, p.parent) { // who needs no tracker comes with his parent
 			young = append(young, p.pid)
 		} else {
 			tracked = append(tracked, p.pid)
@@ -370,7 +370,7 @@ func (m *Migration) look(ctx context.Context, n uint32) (*image.Layout, error) {
 	}
 	left := func(p *process) bool {
 		state := stateOf(layout, p)
-		return p.tracker != nil && (state == nil || state.PPID != p.parent)
+		return slices.Contains(tracked, p.pid) && (state == nil || state.PPID != p.parent || state.Shares != p.shares)
 	}
 	if slices.ContainsFunc(m.processes, left) {
 		m.drop(left)
@@ -378,8 +378,8 @@ func (m *Migration) look(ctx context.Context, n uint32) (*image.Layout, error) {
 		err = m.replan()
 	}
 	for _, p := range m.processes {
-		if p.tracker != nil && m.waits(p) {
-			stateOf(layout, p).Postpone()
+		if state := stateOf(layout, p); state != nil && m.waits(p) {
+			state.Postpone()
 		}
 	}
 	return layout, err

@@ -3,6 +3,7 @@ package source
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
@@ -12,6 +13,7 @@ import (
 // mapScratch maps memory for remote calls in the stopped processes, where the
 // plan says that it may be: so it does not stay there if we die.
 func (m *Migration) mapScratch(ctx context.Context) error {
+	ours := make(map[*process][]image.AddressRange)
 	for i, p := range m.processes {
 		vmas, err := procfs.Process{PID: p.pid}.Maps()
 		if err != nil {
@@ -21,12 +23,13 @@ func (m *Migration) mapScratch(ctx context.Context) error {
 		for j := range vmas {
 			occupied[j] = image.AddressRange{Start: vmas[j].Start, End: vmas[j].End}
 		}
-		at, err := image.Hole(parasite.ScratchBytes, occupied)
+		at, err := image.Hole(parasite.ScratchBytes, union(occupied, ours[m.ownerOf(p)]))
 		if err != nil {
 			return fmt.Errorf("mapping memory for remote calls in process %d: %w", p.pid, err)
 		}
 		scratch := parasite.ScratchAt(uintptr(at))
 		m.plan.Processes[i].Scratch = &scratch
+		ours[m.ownerOf(p)] = append(ours[m.ownerOf(p)], scratchRanges(&scratch)...)
 	}
 	if err := m.save(); err != nil {
 		return err
@@ -39,10 +42,18 @@ func (m *Migration) mapScratch(ctx context.Context) error {
 	return nil
 }
 
+// ownerOf is the process in whose name the memory of one crosses.
+func (m *Migration) ownerOf(p *process) *process {
+	if parent := m.process(p.parent); parent != nil && p.shares.Memory() {
+		return m.ownerOf(parent)
+	}
+	return p
+}
+
 // withoutScratch takes memory of ours out of an image.
 func (m *Migration) withoutScratch(taken *image.Image) {
-	for i := range taken.Processes {
-		mem := &taken.Processes[i].Memory
+	for i, p := range m.processes {
+		mem := &taken.Processes[slices.Index(m.processes, m.ownerOf(p))].Memory
 		mem.Mappings = withoutScratch(mem.Mappings, m.plan.Processes[i].Scratch)
 	}
 }

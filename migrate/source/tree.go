@@ -185,24 +185,17 @@ func (m *Migration) awaitEnded(ctx context.Context) error {
 
 const endTimeout = 10 * time.Second
 
-// awaitExecuted waits until none of the processes has the memory of its parent, as it is about to execute a program.
-// Its parent waits for that in a way that ptrace cannot interrupt (vfork(2)). Who never does is a blocker.
-func (m *Migration) awaitExecuted(ctx context.Context, pids []int) error {
+// awaitExecuted waits until none of the processes is about to execute a program (resource.Executing).
+func awaitExecuted(ctx context.Context, pids []int) error {
 	for _, pid := range pids {
 		for {
-			parent, shares := resource.SharesMemory(pid)
-			if !shares {
+			parent, is := resource.Executing(pid, false)
+			if !is {
 				break
 			}
 			select {
 			case <-ctx.Done():
-				if m.dump != nil {
-					m.dump.NoteBorn(pid)
-					if err := m.blocked(); err != nil {
-						return err
-					}
-				}
-				return fmt.Errorf("%w: process %d has the memory of its parent, process %d", resource.ErrTryAgain, pid, parent)
+				return fmt.Errorf("%w: process %d waits for its child, process %d, to execute a program (vfork(2))", resource.ErrTryAgain, parent, pid)
 			case <-time.After(time.Millisecond):
 			}
 		}
@@ -282,7 +275,7 @@ func (m *Migration) take(pids []int) error {
 		if slices.Contains(known, pid) {
 			continue
 		}
-		if _, shares := resource.SharesMemory(pid); shares {
+		if _, is := resource.Executing(pid, true); is {
 			continue
 		}
 		p, err := m.meet(pid)
@@ -296,8 +289,10 @@ func (m *Migration) take(pids []int) error {
 	m.sort()
 	for _, p := range m.processes {
 		p.kin = p.kin || p.forked
-		if parent := m.process(p.parent); parent != nil && p.forked {
-			parent.kin = true
+		if parent := m.process(p.parent); parent != nil {
+			owner := m.ownerOf(parent)
+			owner.kin, owner.lends = owner.kin || p.forked, owner.lends || p.shares.Memory()
+			p.forked = p.forked && parent == owner && !p.shares.Memory()
 		}
 	}
 	if slices.EqualFunc(m.processes, m.plan.Processes, func(p *process, planned PlanProcess) bool {
@@ -324,7 +319,6 @@ func (m *Migration) meet(pid int) (*process, error) {
 		}
 		m.dump.Blockers = append(m.dump.Blockers, f)
 	}
-	m.dump.NoteBorn(pid)
 	if err := m.blocked(); err != nil {
 		return nil, err
 	}
@@ -335,7 +329,7 @@ func (m *Migration) meet(pid int) (*process, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.below = true
+	p.below, p.shares = true, resource.Shares(pid, p.parent)
 	return p, nil
 }
 
@@ -388,10 +382,10 @@ func (m *Migration) checkTree() error { return m.processes[0].check() }
 // hasEnded reports whether a process is gone that may end without harm to the migration.
 func (p *process) hasEnded() bool { return p.below && p.check() != nil }
 
-// orphaned reports whether a process has another parent than when it was met.
+// orphaned reports whether a process has another parent than when it was met, or less in common with that.
 func (p *process) orphaned() bool {
 	stat, err := procfs.Process{PID: p.pid}.Stat()
-	return err != nil || stat.PPID != p.parent
+	return err != nil || stat.PPID != p.parent || p.shares != 0 && p.shares != resource.Shares(p.pid, p.parent)
 }
 
 // lives changes when something may have written to shared memory of which no tracker tells.

@@ -61,7 +61,7 @@ func (s *spawner) begin() (child int) {
 		}
 		if len(children) == 1 {
 			s.t.Cleanup(func() { _ = unix.Kill(children[0], unix.SIGKILL) })
-			if _, shares := resource.SharesMemory(children[0]); shares {
+			if _, shares := resource.Executing(children[0], false); shares {
 				return children[0]
 			}
 		}

@@ -21,7 +21,7 @@ func (m *Migration) leaveVDSO(ctx context.Context) error {
 	}
 	for _, p := range m.processes {
 		known := p.layout
-		if p.young() {
+		if known == nil {
 			var err error
 			if known, err = resource.KernelMappings(p.pid); err != nil {
 				return err

@@ -42,7 +42,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		if err := p.setThreads(ctx, tids); err != nil {
 			return err
 		}
-		if s.otherKernel() {
+		if s.otherKernel() && !p.shares.Memory() {
 			if err := s.redirect(ctx, p, &m.Processes[i].Memory); err != nil {
 				return fmt.Errorf("leading process %d to this kernel's vDSO: %w", p.PID(), err)
 			}
@@ -117,7 +117,7 @@ func (s *Shell) agrees(m *image.Image) error {
 	}
 	for i, p := range s.processes {
 		from := &m.Processes[i]
-		if from.PID != p.PID() || from.Memory.Space != p.space {
+		if from.PID != p.PID() || from.Memory.Space != p.space || from.Shares != p.shares {
 			return fmt.Errorf("process %d of the state is %d in the shell", from.PID, p.PID())
 		}
 		wanted := slices.DeleteFunc(slices.Clone(from.Memory.Mappings), func(m image.Mapping) bool { return m.Backing == image.BackingKernel })

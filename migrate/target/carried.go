@@ -107,13 +107,13 @@ func (s *Shell) placeFiles(m *image.Image) error {
 	return s.closeForWriting(m.Objects)
 }
 
-// closeForWriting leaves files that come along open for reading alone: who has one open for writing keeps it from being a
+// closeForWriting leaves files that come along, and deleted ones, open for reading alone: who has one open for writing keeps it from being a
 // process's program. So does who is being started, until he executes: he has copies of our descriptors.
 func (s *Shell) closeForWriting(objects []image.Object) error {
 	syscall.ForkLock.Lock()
 	defer syscall.ForkLock.Unlock()
 	for i, file := range s.objects {
-		if objects[i].Kind != image.ObjectCarried {
+		if objects[i].Kind != image.ObjectCarried && objects[i].Kind != image.ObjectDeletedFile {
 			continue
 		}
 		own, err := unix.Open(fmt.Sprintf("/proc/self/fd/%d", file.Fd()), unix.O_RDONLY|unix.O_CLOEXEC, 0)

@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -61,7 +62,8 @@ type Shell struct {
 // A process is one process of the shell.
 type process struct {
 	*parasite.Process
-	parent   *process // nil: it stays behind
+	parent   *process     // nil: it stays behind
+	shares   image.Shares // with that
 	space    uint32
 	session  int
 	tty      int             // its controlling terminal at the source
@@ -126,7 +128,7 @@ func (s *Shell) follow(ctx context.Context, states []image.ProcessState) error {
 func (s *Shell) followOne(ctx context.Context, parent *process, state *image.ProcessState) (*process, error) {
 	p := processOf(s.processes, state.PID)
 	known := p != nil && p.space == state.Space && state.Space != 0
-	moved := p != nil && (p.parent != parent || p.session != state.SID && state.SID != state.PID)
+	moved := p != nil && (p.parent != parent || p.shares != state.Shares || p.session != state.SID && state.SID != state.PID)
 	switch {
 	case known && moved:
 		return nil, fmt.Errorf("process %d has another parent, or is in another session, than when its memory began to arrive", state.PID)
@@ -249,36 +251,22 @@ func (s *Shell) makeProcess(ctx context.Context, p, parent *process, state *imag
 	return p, s.furnish(ctx, p, state)
 }
 
-// cloneProcess makes a process as its parent's child. One whose parent stays behind is made by
-// another one that ends then.
-func (s *Shell) cloneProcess(ctx context.Context, parent *process, state *image.ProcessState) (*process, error) {
-	args := parasite.CloneArgs{TID: state.PID, ExitSignal: unix.Signal(state.ExitSignal)}
+// cloneProcess makes a process as its parent's child, or as an orphan if that stays behind or is in another session.
+func (s *Shell) cloneProcess(ctx context.Context, parent *process, state *image.ProcessState) (made *process, err error) {
+	args := parasite.CloneArgs{Flags: uint64(state.Shares), TID: state.PID, ExitSignal: unix.Signal(state.ExitSignal)}
 	s.awaitForgotten(ctx, []int{state.PID}) // who had the id may just have been ended
-	from := parent
-	var err error
-	if parent == nil {
-		args.ExitSignal = unix.SIGCHLD
-		if from, err = s.makeFirst(ctx, state); err != nil {
-			return nil, err
-		}
-	} else if parent.session != state.SID && state.SID != state.PID {
-		return nil, fmt.Errorf("it is in session %d, and its parent in session %d", state.SID, parent.session)
-	}
-	clone := from.cloneEmpty
-	if state.Forked {
-		if parent == nil {
-			return nil, errors.New("it begins as a copy of a parent that is not there")
-		}
-		clone = from.cloneWhole
-	}
-	made, err := clone(ctx, args)
-	if parent == nil {
-		err = errors.Join(err, from.Kill())
+	switch {
+	case parent == nil || parent.session != state.SID && state.SID != state.PID:
+		made, err = s.cloneOrphan(ctx, parent, state)
+	case state.Forked:
+		made, err = parent.cloneWhole(ctx, args)
+	default:
+		made, err = parent.cloneEmpty(ctx, args)
 	}
 	if err != nil {
 		return nil, pidTaken(err, state.PID, state.PID)
 	}
-	made.parent = parent
+	made.parent, made.shares = parent, state.Shares
 	s.processes = append(s.processes, made)
 	if !slices.Contains(s.plan.PIDs, state.PID) {
 		s.plan.PIDs = append(s.plan.PIDs, state.PID)
@@ -290,6 +278,37 @@ func (s *Shell) cloneProcess(ctx context.Context, parent *process, state *image.
 		return made, s.enter(state.PID)
 	}
 	return made, nil
+}
+
+// cloneOrphan has a process made by another one that ends then. Its parent adopts it (PR_SET_CHILD_SUBREAPER); if that is nil, the
+// first process of the namespace does.
+func (s *Shell) cloneOrphan(ctx context.Context, parent *process, state *image.ProcessState) (_ *process, err error) {
+	if state.Forked || state.Shares != 0 {
+		return nil, errors.New("it has something in common with a parent that is not there, or is in another session")
+	}
+	if parent != nil {
+		adopts := func(does uintptr) error {
+			_, err := parent.Thread(parent.PID()).Syscall(ctx, unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, does)
+			return err
+		}
+		if err := adopts(1); err != nil {
+			return nil, err
+		}
+		defer func() { err = errors.Join(err, adopts(0)) }()
+	}
+	first, err := s.makeFirst(ctx, parent, state)
+	if err != nil {
+		return nil, err
+	}
+	made, err := first.cloneEmpty(ctx, parasite.CloneArgs{TID: state.PID, ExitSignal: unix.SIGCHLD})
+	if err = errors.Join(err, first.Kill()); err != nil || parent == nil {
+		return made, err
+	}
+	stat, err := procfs.Process{PID: state.PID}.Stat()
+	if err == nil && stat.PPID != parent.PID() {
+		err = fmt.Errorf("it is in session %d, of which not all is below its parent", state.SID)
+	}
+	return made, err
 }
 
 // cloneWhole makes a child with the memory that has arrived for its parent: the kernel keeps it once, until one of them is written
@@ -312,9 +331,9 @@ func (p *process) cloneEmpty(ctx context.Context, args parasite.CloneArgs) (*pro
 	return &process{Process: child, session: p.session, tty: p.tty}, errors.Join(err, p.each(ctx, filled, unix.SYS_MADVISE, unix.MADV_DOFORK))
 }
 
-// makeFirst makes the process whose child one becomes that has no parent in the tree. It is in the session that this one
+// makeFirst makes the process whose child an orphan is at first. It is in the session that this one
 // is to be in, unless it is to lead it. If who led that has ended, the first process here has its id.
-func (s *Shell) makeFirst(ctx context.Context, state *image.ProcessState) (*process, error) {
+func (s *Shell) makeFirst(ctx context.Context, parent *process, state *image.ProcessState) (*process, error) {
 	if len(s.processes) == 0 {
 		first, err := s.launch(ctx)
 		if err == nil && s.ids != nil {
@@ -324,7 +343,7 @@ func (s *Shell) makeFirst(ctx context.Context, state *image.ProcessState) (*proc
 		}
 		return &process{Process: first}, err
 	}
-	from, args := s.processes[0], parasite.CloneArgs{TID: s.ids.spare(), ExitSignal: unix.SIGCHLD}
+	from, args := cmp.Or(parent, s.processes[0]), parasite.CloneArgs{TID: s.ids.spare(), ExitSignal: unix.SIGCHLD}
 	if at := slices.IndexFunc(s.processes, func(p *process) bool { return p.session == state.SID }); at >= 0 {
 		from = s.processes[at]
 	} else if state.SID != state.PID {
@@ -477,14 +496,6 @@ func (p *process) occupied(wanted, kernels []image.Mapping) []image.AddressRange
 			all = append(all, list[i].AddressRange)
 		}
 	}
-	slices.SortFunc(all, func(a, b image.AddressRange) int {
-		switch {
-		case a.Start < b.Start:
-			return -1
-		case a.Start > b.Start:
-			return 1
-		}
-		return 0
-	})
+	slices.SortFunc(all, func(a, b image.AddressRange) int { return cmp.Compare(a.Start, b.Start) })
 	return all
 }
