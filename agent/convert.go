@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -50,7 +51,21 @@ func prefixesOf(list []string) ([]netip.Prefix, error) {
 func findingsToProto(list []migrate.Finding) []*migratev1.Finding {
 	var out []*migratev1.Finding
 	for _, f := range list {
-		out = append(out, &migratev1.Finding{Code: string(f.Code), Detail: f.Detail, Hint: f.Hint})
+		out = append(out, &migratev1.Finding{Code: string(f.Code), Detail: text(f.Detail), Hint: text(f.Hint), Subject: f.Subject})
+	}
+	return out
+}
+
+// text is what a message can carry of words with names in them, which need not be UTF-8.
+func text(words string) string { return strings.ToValidUTF8(words, "\uFFFD") }
+
+func objectsToProto(list []migrate.Object) []*migratev1.Object {
+	out := make([]*migratev1.Object, len(list))
+	for i, o := range list {
+		out[i] = &migratev1.Object{Kind: o.Kind, Pid: int32(o.PID), Name: text(o.Name), Subject: o.Subject}
+		if o.FD != nil {
+			out[i].Fd = new(int32(*o.FD))
+		}
 	}
 	return out
 }
@@ -59,7 +74,7 @@ func processesToProto(list []migrate.Process) []*migratev1.Process {
 	var out []*migratev1.Process
 	for _, p := range list {
 		out = append(out, &migratev1.Process{
-			Pid: int32(p.PID), Ppid: int32(p.PPID), Command: p.Command, Uid: uint32(p.UID), State: p.State,
+			Pid: int32(p.PID), Ppid: int32(p.PPID), Command: text(p.Command), Uid: uint32(p.UID), State: p.State,
 			Threads: uint32(p.Threads), ResidentBytes: p.ResidentBytes, Sockets: uint32(p.Sockets), Migration: p.Migration,
 		})
 	}

@@ -32,6 +32,7 @@ type Inspection struct {
 	Tree     []migrate.Process
 	Blockers []migrate.Finding
 	Warnings []migrate.Finding
+	Objects  []migrate.Object // without their classes
 	// Inventory is what the destination has to offer; nil if it is not known.
 	Inventory *image.Image
 }

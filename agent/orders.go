@@ -198,6 +198,9 @@ func (o orders) Inspect(ctx context.Context, req *migratev1.InspectRequest) (*mi
 	resp := &migratev1.InspectResponse{
 		Tree: processesToProto(look.Tree), Blockers: findingsToProto(look.Blockers), Warnings: findingsToProto(look.Warnings),
 	}
+	if req.GetRef().GetMigration() == "" {
+		resp.Objects = objectsToProto(look.Objects)
+	}
 	if look.Inventory != nil {
 		for _, p := range look.Inventory.Addresses {
 			resp.Addresses = append(resp.Addresses, p.String())

@@ -101,6 +101,7 @@ type Check struct {
 	Blockers []Finding `json:"blockers"`
 	Warnings []Finding `json:"warnings"`
 	Tree     []Process `json:"tree"`
+	Objects  []Object  `json:"objects"`
 }
 
 // A Host is one host as `hosts` shows it.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -12,7 +13,10 @@ import (
 )
 
 func newCheck(s *settings) *cobra.Command {
-	var req api.CheckRequest
+	var (
+		req api.CheckRequest
+		all bool
+	)
 	cmd := &cobra.Command{
 		Use:   "check PID",
 		Short: "Find out whether a process can move, and what stands in the way",
@@ -20,9 +24,19 @@ func newCheck(s *settings) *cobra.Command {
 everything that stands in the way of a move. Nothing is changed: the process is
 stopped for a moment, as a debugger would, to look at it.
 
+With --all, and in --json, every thread, mapping and descriptor of the tree is
+listed with what a move makes of it:
+
+  moved      it is there as it was
+  recreated  it begins anew
+  degraded   it is there, but otherwise
+  lost       the tree goes on without
+  blocker    the tree does not move with it
+
 Exit code 0 means that it can move, 2 that it cannot.`,
 		Example: `  migratectl check 4711
   migratectl check 4711 --to host-b
+  migratectl check 4711 --to host-b --all
   migratectl check 4711 --to host-b --json | jq .blockers`,
 		Args: one("PID"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
@@ -44,7 +58,7 @@ Exit code 0 means that it can move, 2 that it cannot.`,
 			if err != nil {
 				return refused(err)
 			}
-			if err := s.output(cmd).write(c, func(w io.Writer) { explainCheck(w, req, c) }); err != nil {
+			if err := s.output(cmd).write(c, func(w io.Writer) { explainCheck(w, req, c, all) }); err != nil {
 				return err
 			}
 			if !c.Movable {
@@ -56,6 +70,7 @@ Exit code 0 means that it can move, 2 that it cannot.`,
 	addFrom(cmd, &req.From)
 	flags := cmd.Flags()
 	flags.StringVar(&req.To, "to", "", "the `HOST` that it would move to (default: look at the source only)")
+	flags.BoolVar(&all, "all", false, "list everything that the tree consists of, also what moves as it is")
 	addCarryFiles(cmd, &req.Options)
 	addWithAddress(cmd, &req.Options)
 	addStdio(cmd, &req.Options)
@@ -69,7 +84,10 @@ func addFrom(cmd *cobra.Command, from *string) {
 	cmd.Flags().StringVar(from, "from", "", "the `HOST` that the process is on (default this host; needed outside of it)")
 }
 
-func explainCheck(w io.Writer, req api.CheckRequest, c migrate.Check) {
+func explainCheck(w io.Writer, req api.CheckRequest, c migrate.Check, all bool) {
+	if all {
+		listObjects(w, c.Objects)
+	}
 	for _, f := range c.Warnings {
 		fmt.Fprintln(w, "warning:", oneLine(f.String()))
 	}
@@ -84,4 +102,21 @@ func explainCheck(w io.Writer, req api.CheckRequest, c migrate.Check) {
 		where = "to " + req.To
 	}
 	fmt.Fprintf(w, "Process %d can move %s.\n", req.PID, strings.TrimSpace(where))
+}
+
+// listObjects writes a table of them. Why one has its class is among the warnings and blockers that follow.
+func listObjects(w io.Writer, objects []migrate.Object) {
+	var rows [][]string
+	for _, o := range objects {
+		pid, fd := "-", "-"
+		if o.PID != 0 {
+			pid = fmt.Sprint(o.PID)
+		}
+		if o.FD != nil {
+			fd = fmt.Sprint(*o.FD)
+		}
+		rows = append(rows, []string{string(o.Class), pid, fd, oneLine(o.Kind), oneLine(cmp.Or(o.Name, o.Why))})
+	}
+	table(w, []string{"CLASS", "PID", "FD", "KIND", "WHAT"}, rows)
+	fmt.Fprintln(w)
 }

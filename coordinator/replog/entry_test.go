@@ -75,7 +75,9 @@ func complete(t *testing.T, name string, v reflect.Value) {
 	case slices.Contains([]reflect.Type{reflect.TypeFor[time.Time](), reflect.TypeFor[netip.Addr](), reflect.TypeFor[netip.Prefix]()}, v.Type()):
 	case v.Kind() == reflect.Struct:
 		for i := range v.NumField() {
-			complete(t, name+"."+v.Type().Field(i).Name, v.Field(i))
+			if field := v.Type().Field(i); field.Tag.Get("json") != "-" { // which nobody is ever shown
+				complete(t, name+"."+field.Name, v.Field(i))
+			}
 		}
 		return
 	case v.Kind() == reflect.Slice && v.Len() > 0:

@@ -34,7 +34,19 @@ func clip(s string) string {
 func findings(list []*migratev1.Finding) []migrate.Finding {
 	var out []migrate.Finding
 	for _, f := range first(list, maxFindings) {
-		out = append(out, migrate.Finding{Code: migrate.Code(clip(f.GetCode())), Detail: clip(f.GetDetail()), Hint: clip(f.GetHint())})
+		out = append(out, migrate.Finding{Code: migrate.Code(clip(f.GetCode())), Detail: clip(f.GetDetail()), Hint: clip(f.GetHint()), Subject: clip(f.GetSubject())})
+	}
+	return out
+}
+
+// objects are passed on, and not remembered: the size of a message bounds them.
+func objects(list []*migratev1.Object) []migrate.Object {
+	out := make([]migrate.Object, len(list))
+	for i, o := range list {
+		out[i] = migrate.Object{Kind: clip(o.GetKind()), PID: int(o.GetPid()), Name: clip(o.GetName()), Subject: clip(o.GetSubject())}
+		if o.Fd != nil {
+			out[i].FD = new(int(o.GetFd()))
+		}
 	}
 	return out
 }

@@ -30,6 +30,7 @@ type look struct {
 // found is its answer.
 type found struct {
 	tree      []migrate.Process
+	objects   []migrate.Object // of a check
 	blockers  []migrate.Finding
 	warnings  []migrate.Finding
 	addresses []netip.Prefix // that go along
@@ -122,7 +123,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 		if f.addresses, err = prefixes(resp.GetAddresses()); err != nil {
 			return err
 		}
-		f.tree = Processes(resp.GetTree(), l.from)
+		f.tree, f.objects = Processes(resp.GetTree(), l.from), objects(resp.GetObjects())
 		f.blockers = append(f.blockers, findings(resp.GetBlockers())...)
 		f.warnings = append(f.warnings, findings(resp.GetWarnings())...)
 		inv = inventory{resp.GetInventory(), time.Now().Add(-time.Duration(resp.GetInventoryAgeNs()))}
@@ -238,5 +239,6 @@ func (s *Scheduler) Check(ctx context.Context, pid int, from, to string, options
 		Blockers: append([]migrate.Finding{}, f.blockers...),
 		Warnings: append([]migrate.Finding{}, f.warnings...),
 		Tree:     append([]migrate.Process{}, f.tree...),
+		Objects:  migrate.Classify(f.objects, f.blockers, f.warnings),
 	}, nil
 }

@@ -80,6 +80,8 @@ func (o *openFile) String() string {
 	return fmt.Sprintf("descriptor %d of process %d", o.fd, o.pid)
 }
 
+func (o *openFile) subject() string { return Place{PID: o.pid, FD: o.fd}.subject() }
+
 // path leads to the file itself.
 func (o *openFile) path() string {
 	return procfs.Process{PID: o.pid}.Path(fmt.Sprintf("fd/%d", o.fd))

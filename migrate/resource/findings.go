@@ -8,16 +8,37 @@ import (
 type Findings struct {
 	Blockers []migrate.Finding
 	Warnings []migrate.Finding
+	subject  string // of those that are being found
+}
+
+// about has what is found be about something, until the function that it returns is called.
+func (f *Findings) about(subject string) (end func()) {
+	before := f.subject
+	f.subject = subject
+	return func() { f.subject = before }
+}
+
+// finding makes one. If it names a descriptor, it is about that.
+func (f *Findings) finding(code migrate.Code, hint, format string, args ...any) migrate.Finding {
+	made := migrate.Findingf(code, hint, format, args...)
+	made.Subject = f.subject
+	for _, arg := range args {
+		if named, ok := arg.(interface{ subject() string }); ok {
+			made.Subject = named.subject()
+			break
+		}
+	}
+	return made
 }
 
 // Block records a blocker.
 func (f *Findings) Block(code migrate.Code, hint, format string, args ...any) {
-	f.Blockers = append(f.Blockers, migrate.Findingf(code, hint, format, args...))
+	f.Blockers = append(f.Blockers, f.finding(code, hint, format, args...))
 }
 
 // Warn records a warning.
 func (f *Findings) Warn(code migrate.Code, hint, format string, args ...any) {
-	f.Warnings = append(f.Warnings, migrate.Findingf(code, hint, format, args...))
+	f.Warnings = append(f.Warnings, f.finding(code, hint, format, args...))
 }
 
 // Degrade records that something would be restored with less than it had: a

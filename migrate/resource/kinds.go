@@ -173,17 +173,21 @@ func (c *Check) CheckImage() {
 	checkMemory(c)
 	checkCongestionControl(c)
 	for i := range c.Image.Processes {
+		end := c.about(processSubject(i))
 		for _, k := range processKinds {
 			if k.check != nil {
 				k.check(c, &c.Image.Processes[i])
 			}
 		}
+		end()
 	}
 	c.readAhead()
 	for _, known := range []bool{true, false} { // others look at what these are
 		for i := range c.Image.Files {
 			if f := &c.Image.Files[i]; known == (f.Identity != nil) {
+				end := c.about(fileSubject(i))
 				c.CheckFile(f)
+				end()
 			}
 		}
 	}

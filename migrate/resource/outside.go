@@ -130,7 +130,6 @@ func (f *pipeFound) outside() bool {
 // settlePipes says what becomes of those that others have an end of.
 func (d *TreeDump) settlePipes() error {
 	std := d.standardStreams()
-	relayed := make(map[string][]string) // by hosts
 	for i := range d.image.Pipes {
 		p, found := &d.image.Pipes[i], d.pipesFound[i]
 		if found == nil {
@@ -154,10 +153,7 @@ func (d *TreeDump) settlePipes() error {
 				return err
 			}
 		}
-		relayed[p.Relay.Host] = append(relayed[p.Relay.Host], found.end().String())
-	}
-	for host, ends := range relayed {
-		d.Warn(migrate.CodeRelayed, "--stdio detach has a log instead", "others on %s go on with what %s leads to: the agents relay it, as long as both hosts run", host, strings.Join(ends, ", "))
+		d.Warn(migrate.CodeRelayed, "--stdio detach has a log instead", "others on %s go on with what %v leads to: the agents relay it, as long as both hosts run", p.Relay.Host, found.end())
 	}
 	return nil
 }

@@ -28,6 +28,8 @@ func (p Place) String() string {
 	return fmt.Sprintf("descriptor %d of process %d", p.FD, p.PID)
 }
 
+func (p Place) subject() string { return p.String() }
+
 // borrow gets this process a descriptor of what is there.
 func (p Place) borrow() (int, error) {
 	l := newLender()

@@ -148,12 +148,16 @@ func (d *TreeDump) relayTerminal(number int, slaves []*openFile) error {
 			if !is || d.image.Pipes[pipes[u.input]].Relay != nil {
 				continue
 			}
+			place := Place{PID: p.PID, FD: at.FD}
 			// Whether what is typed is meant for the tree only who stands in for it can tell.
 			if u.input && (p != first || !controls(first, number)) {
-				d.Warn(migrate.CodeDegraded, "", "%v, %s, has nothing more to read there", Place{PID: p.PID, FD: at.FD}, slavePath(number))
-			} else if err := d.leave(&d.image.Pipes[pipes[u.input]], Place{PID: p.PID, FD: at.FD}, u.input); err != nil {
+				d.Warn(migrate.CodeDegraded, "", "%v, %s, has nothing more to read there", place, slavePath(number))
+				continue
+			}
+			if err := d.leave(&d.image.Pipes[pipes[u.input]], place, u.input); err != nil {
 				return err
 			}
+			d.Warn(migrate.CodeRelayed, "--stdio detach has a log instead", "%v, terminal %s, is a pipe there: the agents relay it, as long as both hosts run", place, slavePath(number))
 		}
 	}
 	for i := range d.image.Files {
@@ -166,7 +170,6 @@ func (d *TreeDump) relayTerminal(number int, slaves []*openFile) error {
 		f := &d.image.Files[o.index]
 		*f = image.File{Kind: image.FileHungUp, Flags: f.Flags, Object: image.None, Pipe: image.None, Socket: image.None}
 	}
-	d.Warn(migrate.CodeRelayed, "--stdio detach has a log instead", "terminal %s stays on %s: the program has pipes in its place, which the agents relay as long as both hosts run", slavePath(number), d.streams.Relays.Here().Host)
 	return nil
 }
 

@@ -368,7 +368,9 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 	}
 	for i, target := range stopped {
 		pd := &ProcessDump{TreeDump: d, Ctx: ctx, Proc: procfs.Process{PID: target.PID()}, Target: target, Process: &d.image.Processes[i]}
+		end := d.about(processSubject(i))
 		err := target.Tracer().Do(pd.run)
+		end()
 		if err = errors.Join(err, target.ReleaseScratch(ctx)); err != nil {
 			return nil, err
 		}

@@ -23,6 +23,7 @@ type Inspection struct {
 	Tree     []migrate.Process
 	Blockers []migrate.Finding
 	Warnings []migrate.Finding
+	Objects  []migrate.Object // without their classes
 	// Inventory is what the destination must offer; nil if it is not known.
 	Inventory *image.Image
 }
@@ -46,7 +47,9 @@ func (h *Host) Inspect(ctx context.Context, c Config) (*Inspection, error) {
 	m, err := h.Start(ctx, c)
 	if err == nil {
 		m.dump.Inspect = true
-		in.Inventory, err = m.inspect(ctx)
+		if in.Inventory, err = m.inspect(ctx); err == nil {
+			in.Objects = m.dump.List()
+		}
 		for _, p := range m.processes[1:] {
 			describe(p.pid)
 		}

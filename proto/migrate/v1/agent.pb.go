@@ -201,10 +201,12 @@ func (x *Ref) GetEpoch() uint64 {
 }
 
 type Finding struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
-	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
-	Hint          string                 `protobuf:"bytes,3,opt,name=hint,proto3" json:"hint,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Code   string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
+	Detail string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Hint   string                 `protobuf:"bytes,3,opt,name=hint,proto3" json:"hint,omitempty"`
+	// That of the objects that it is about; may be empty.
+	Subject       string `protobuf:"bytes,4,opt,name=subject,proto3" json:"subject,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -260,6 +262,90 @@ func (x *Finding) GetHint() string {
 	return ""
 }
 
+func (x *Finding) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+// Object is one thing that a tree consists of.
+type Object struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Pid           int32                  `protobuf:"varint,2,opt,name=pid,proto3" json:"pid,omitempty"`
+	Fd            *int32                 `protobuf:"varint,3,opt,name=fd,proto3,oneof" json:"fd,omitempty"`
+	Name          string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	Subject       string                 `protobuf:"bytes,5,opt,name=subject,proto3" json:"subject,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Object) Reset() {
+	*x = Object{}
+	mi := &file_migrate_v1_agent_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Object) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Object) ProtoMessage() {}
+
+func (x *Object) ProtoReflect() protoreflect.Message {
+	mi := &file_migrate_v1_agent_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Object.ProtoReflect.Descriptor instead.
+func (*Object) Descriptor() ([]byte, []int) {
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Object) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Object) GetPid() int32 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
+}
+
+func (x *Object) GetFd() int32 {
+	if x != nil && x.Fd != nil {
+		return *x.Fd
+	}
+	return 0
+}
+
+func (x *Object) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Object) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
 type Options struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	MaxDowntime      *durationpb.Duration   `protobuf:"bytes,1,opt,name=max_downtime,json=maxDowntime,proto3" json:"max_downtime,omitempty"`
@@ -281,7 +367,7 @@ type Options struct {
 
 func (x *Options) Reset() {
 	*x = Options{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[2]
+	mi := &file_migrate_v1_agent_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -293,7 +379,7 @@ func (x *Options) String() string {
 func (*Options) ProtoMessage() {}
 
 func (x *Options) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[2]
+	mi := &file_migrate_v1_agent_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -306,7 +392,7 @@ func (x *Options) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Options.ProtoReflect.Descriptor instead.
 func (*Options) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{2}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Options) GetMaxDowntime() *durationpb.Duration {
@@ -417,7 +503,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[3]
+	mi := &file_migrate_v1_agent_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -429,7 +515,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[3]
+	mi := &file_migrate_v1_agent_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -442,7 +528,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{3}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Process) GetPid() int32 {
@@ -516,7 +602,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[4]
+	mi := &file_migrate_v1_agent_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -528,7 +614,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[4]
+	mi := &file_migrate_v1_agent_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -541,7 +627,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{4}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{5}
 }
 
 type DescribeResponse struct {
@@ -560,7 +646,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[5]
+	mi := &file_migrate_v1_agent_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -572,7 +658,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[5]
+	mi := &file_migrate_v1_agent_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -585,7 +671,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{5}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DescribeResponse) GetHost() string {
@@ -652,7 +738,7 @@ type ListProcessesRequest struct {
 
 func (x *ListProcessesRequest) Reset() {
 	*x = ListProcessesRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[6]
+	mi := &file_migrate_v1_agent_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -664,7 +750,7 @@ func (x *ListProcessesRequest) String() string {
 func (*ListProcessesRequest) ProtoMessage() {}
 
 func (x *ListProcessesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[6]
+	mi := &file_migrate_v1_agent_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -677,7 +763,7 @@ func (x *ListProcessesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProcessesRequest.ProtoReflect.Descriptor instead.
 func (*ListProcessesRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{6}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{7}
 }
 
 type ListProcessesResponse struct {
@@ -689,7 +775,7 @@ type ListProcessesResponse struct {
 
 func (x *ListProcessesResponse) Reset() {
 	*x = ListProcessesResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[7]
+	mi := &file_migrate_v1_agent_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -701,7 +787,7 @@ func (x *ListProcessesResponse) String() string {
 func (*ListProcessesResponse) ProtoMessage() {}
 
 func (x *ListProcessesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[7]
+	mi := &file_migrate_v1_agent_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -714,7 +800,7 @@ func (x *ListProcessesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProcessesResponse.ProtoReflect.Descriptor instead.
 func (*ListProcessesResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{7}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListProcessesResponse) GetProcesses() []*Process {
@@ -738,7 +824,7 @@ type InspectRequest struct {
 
 func (x *InspectRequest) Reset() {
 	*x = InspectRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[8]
+	mi := &file_migrate_v1_agent_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -750,7 +836,7 @@ func (x *InspectRequest) String() string {
 func (*InspectRequest) ProtoMessage() {}
 
 func (x *InspectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[8]
+	mi := &file_migrate_v1_agent_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -763,7 +849,7 @@ func (x *InspectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectRequest.ProtoReflect.Descriptor instead.
 func (*InspectRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{8}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *InspectRequest) GetRef() *Ref {
@@ -805,14 +891,16 @@ type InspectResponse struct {
 	// How long before this answer its clocks were read, in nanoseconds.
 	InventoryAgeNs int64 `protobuf:"varint,5,opt,name=inventory_age_ns,json=inventoryAgeNs,proto3" json:"inventory_age_ns,omitempty"`
 	// Of the service addresses, those that go along. The inventory has them too.
-	Addresses     []string `protobuf:"bytes,6,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	Addresses []string `protobuf:"bytes,6,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// For a mere check alone.
+	Objects       []*Object `protobuf:"bytes,7,rep,name=objects,proto3" json:"objects,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InspectResponse) Reset() {
 	*x = InspectResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[9]
+	mi := &file_migrate_v1_agent_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -824,7 +912,7 @@ func (x *InspectResponse) String() string {
 func (*InspectResponse) ProtoMessage() {}
 
 func (x *InspectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[9]
+	mi := &file_migrate_v1_agent_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -837,7 +925,7 @@ func (x *InspectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectResponse.ProtoReflect.Descriptor instead.
 func (*InspectResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{9}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *InspectResponse) GetTree() []*Process {
@@ -882,6 +970,13 @@ func (x *InspectResponse) GetAddresses() []string {
 	return nil
 }
 
+func (x *InspectResponse) GetObjects() []*Object {
+	if x != nil {
+		return x.Objects
+	}
+	return nil
+}
+
 type ReserveRequest struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Ref        *Ref                   `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
@@ -900,7 +995,7 @@ type ReserveRequest struct {
 
 func (x *ReserveRequest) Reset() {
 	*x = ReserveRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[10]
+	mi := &file_migrate_v1_agent_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -912,7 +1007,7 @@ func (x *ReserveRequest) String() string {
 func (*ReserveRequest) ProtoMessage() {}
 
 func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[10]
+	mi := &file_migrate_v1_agent_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -925,7 +1020,7 @@ func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveRequest.ProtoReflect.Descriptor instead.
 func (*ReserveRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{10}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReserveRequest) GetRef() *Ref {
@@ -991,7 +1086,7 @@ type ReserveResponse struct {
 
 func (x *ReserveResponse) Reset() {
 	*x = ReserveResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[11]
+	mi := &file_migrate_v1_agent_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1003,7 +1098,7 @@ func (x *ReserveResponse) String() string {
 func (*ReserveResponse) ProtoMessage() {}
 
 func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[11]
+	mi := &file_migrate_v1_agent_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1016,7 +1111,7 @@ func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveResponse.ProtoReflect.Descriptor instead.
 func (*ReserveResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{11}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReserveResponse) GetBlockers() []*Finding {
@@ -1063,7 +1158,7 @@ type StartRequest struct {
 
 func (x *StartRequest) Reset() {
 	*x = StartRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[12]
+	mi := &file_migrate_v1_agent_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1075,7 +1170,7 @@ func (x *StartRequest) String() string {
 func (*StartRequest) ProtoMessage() {}
 
 func (x *StartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[12]
+	mi := &file_migrate_v1_agent_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1088,7 +1183,7 @@ func (x *StartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRequest.ProtoReflect.Descriptor instead.
 func (*StartRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{12}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StartRequest) GetRef() *Ref {
@@ -1148,7 +1243,7 @@ type StartResponse struct {
 
 func (x *StartResponse) Reset() {
 	*x = StartResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[13]
+	mi := &file_migrate_v1_agent_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1160,7 +1255,7 @@ func (x *StartResponse) String() string {
 func (*StartResponse) ProtoMessage() {}
 
 func (x *StartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[13]
+	mi := &file_migrate_v1_agent_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1173,7 +1268,7 @@ func (x *StartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartResponse.ProtoReflect.Descriptor instead.
 func (*StartResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{13}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{14}
 }
 
 type DecideRequest struct {
@@ -1189,7 +1284,7 @@ type DecideRequest struct {
 
 func (x *DecideRequest) Reset() {
 	*x = DecideRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[14]
+	mi := &file_migrate_v1_agent_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1201,7 +1296,7 @@ func (x *DecideRequest) String() string {
 func (*DecideRequest) ProtoMessage() {}
 
 func (x *DecideRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[14]
+	mi := &file_migrate_v1_agent_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1214,7 +1309,7 @@ func (x *DecideRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideRequest.ProtoReflect.Descriptor instead.
 func (*DecideRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{14}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DecideRequest) GetRef() *Ref {
@@ -1263,7 +1358,7 @@ type DecideResponse struct {
 
 func (x *DecideResponse) Reset() {
 	*x = DecideResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[15]
+	mi := &file_migrate_v1_agent_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1275,7 +1370,7 @@ func (x *DecideResponse) String() string {
 func (*DecideResponse) ProtoMessage() {}
 
 func (x *DecideResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[15]
+	mi := &file_migrate_v1_agent_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1288,7 +1383,7 @@ func (x *DecideResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideResponse.ProtoReflect.Descriptor instead.
 func (*DecideResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{15}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DecideResponse) GetOutcome() Outcome {
@@ -1336,7 +1431,7 @@ type DisposeRequest struct {
 
 func (x *DisposeRequest) Reset() {
 	*x = DisposeRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[16]
+	mi := &file_migrate_v1_agent_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1348,7 +1443,7 @@ func (x *DisposeRequest) String() string {
 func (*DisposeRequest) ProtoMessage() {}
 
 func (x *DisposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[16]
+	mi := &file_migrate_v1_agent_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1361,7 +1456,7 @@ func (x *DisposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisposeRequest.ProtoReflect.Descriptor instead.
 func (*DisposeRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{16}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DisposeRequest) GetRef() *Ref {
@@ -1386,7 +1481,7 @@ type DisposeResponse struct {
 
 func (x *DisposeResponse) Reset() {
 	*x = DisposeResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[17]
+	mi := &file_migrate_v1_agent_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +1493,7 @@ func (x *DisposeResponse) String() string {
 func (*DisposeResponse) ProtoMessage() {}
 
 func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[17]
+	mi := &file_migrate_v1_agent_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +1506,7 @@ func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisposeResponse.ProtoReflect.Descriptor instead.
 func (*DisposeResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{17}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{18}
 }
 
 type ForgetRequest struct {
@@ -1423,7 +1518,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[18]
+	mi := &file_migrate_v1_agent_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1435,7 +1530,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[18]
+	mi := &file_migrate_v1_agent_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1448,7 +1543,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{18}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ForgetRequest) GetRef() *Ref {
@@ -1466,7 +1561,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[19]
+	mi := &file_migrate_v1_agent_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1478,7 +1573,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[19]
+	mi := &file_migrate_v1_agent_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1491,7 +1586,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{19}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{20}
 }
 
 type Round struct {
@@ -1508,7 +1603,7 @@ type Round struct {
 
 func (x *Round) Reset() {
 	*x = Round{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[20]
+	mi := &file_migrate_v1_agent_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1520,7 +1615,7 @@ func (x *Round) String() string {
 func (*Round) ProtoMessage() {}
 
 func (x *Round) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[20]
+	mi := &file_migrate_v1_agent_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1533,7 +1628,7 @@ func (x *Round) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Round.ProtoReflect.Descriptor instead.
 func (*Round) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{20}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Round) GetN() uint32 {
@@ -1595,7 +1690,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[21]
+	mi := &file_migrate_v1_agent_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1607,7 +1702,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[21]
+	mi := &file_migrate_v1_agent_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1620,7 +1715,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{21}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Progress) GetRound() uint32 {
@@ -1695,7 +1790,7 @@ type Frozen struct {
 
 func (x *Frozen) Reset() {
 	*x = Frozen{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[22]
+	mi := &file_migrate_v1_agent_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1707,7 +1802,7 @@ func (x *Frozen) String() string {
 func (*Frozen) ProtoMessage() {}
 
 func (x *Frozen) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[22]
+	mi := &file_migrate_v1_agent_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1720,7 +1815,7 @@ func (x *Frozen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Frozen.ProtoReflect.Descriptor instead.
 func (*Frozen) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{22}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{23}
 }
 
 // The destination has built everything and could resume it.
@@ -1732,7 +1827,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[23]
+	mi := &file_migrate_v1_agent_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1744,7 +1839,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[23]
+	mi := &file_migrate_v1_agent_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1757,7 +1852,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{23}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{24}
 }
 
 // The source will not resume without the log's word. Carries what the source
@@ -1777,7 +1872,7 @@ type Promised struct {
 
 func (x *Promised) Reset() {
 	*x = Promised{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[24]
+	mi := &file_migrate_v1_agent_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1789,7 +1884,7 @@ func (x *Promised) String() string {
 func (*Promised) ProtoMessage() {}
 
 func (x *Promised) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[24]
+	mi := &file_migrate_v1_agent_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1802,7 +1897,7 @@ func (x *Promised) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Promised.ProtoReflect.Descriptor instead.
 func (*Promised) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{24}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Promised) GetRounds() []*Round {
@@ -1858,7 +1953,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[25]
+	mi := &file_migrate_v1_agent_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1870,7 +1965,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[25]
+	mi := &file_migrate_v1_agent_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1883,7 +1978,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{25}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Ended) GetRehearsed() bool {
@@ -1946,7 +2041,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[26]
+	mi := &file_migrate_v1_agent_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1958,7 +2053,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[26]
+	mi := &file_migrate_v1_agent_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1971,7 +2066,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{26}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReportRequest) GetRef() *Ref {
@@ -2086,7 +2181,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[27]
+	mi := &file_migrate_v1_agent_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2098,7 +2193,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[27]
+	mi := &file_migrate_v1_agent_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2111,7 +2206,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{27}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReportResponse) GetDecision() Decision {
@@ -2145,7 +2240,7 @@ type DecisionRequest struct {
 
 func (x *DecisionRequest) Reset() {
 	*x = DecisionRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[28]
+	mi := &file_migrate_v1_agent_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2157,7 +2252,7 @@ func (x *DecisionRequest) String() string {
 func (*DecisionRequest) ProtoMessage() {}
 
 func (x *DecisionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[28]
+	mi := &file_migrate_v1_agent_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2170,7 +2265,7 @@ func (x *DecisionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionRequest.ProtoReflect.Descriptor instead.
 func (*DecisionRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{28}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DecisionRequest) GetRef() *Ref {
@@ -2203,7 +2298,7 @@ type DecisionResponse struct {
 
 func (x *DecisionResponse) Reset() {
 	*x = DecisionResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	mi := &file_migrate_v1_agent_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2215,7 +2310,7 @@ func (x *DecisionResponse) String() string {
 func (*DecisionResponse) ProtoMessage() {}
 
 func (x *DecisionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	mi := &file_migrate_v1_agent_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2228,7 +2323,7 @@ func (x *DecisionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionResponse.ProtoReflect.Descriptor instead.
 func (*DecisionResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DecisionResponse) GetDecision() Decision {
@@ -2283,7 +2378,7 @@ type CheckAddressRequest struct {
 
 func (x *CheckAddressRequest) Reset() {
 	*x = CheckAddressRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	mi := &file_migrate_v1_agent_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2295,7 +2390,7 @@ func (x *CheckAddressRequest) String() string {
 func (*CheckAddressRequest) ProtoMessage() {}
 
 func (x *CheckAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	mi := &file_migrate_v1_agent_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2308,7 +2403,7 @@ func (x *CheckAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAddressRequest.ProtoReflect.Descriptor instead.
 func (*CheckAddressRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CheckAddressRequest) GetPrefix() string {
@@ -2326,7 +2421,7 @@ type CheckAddressResponse struct {
 
 func (x *CheckAddressResponse) Reset() {
 	*x = CheckAddressResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[31]
+	mi := &file_migrate_v1_agent_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2338,7 +2433,7 @@ func (x *CheckAddressResponse) String() string {
 func (*CheckAddressResponse) ProtoMessage() {}
 
 func (x *CheckAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[31]
+	mi := &file_migrate_v1_agent_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2351,7 +2446,7 @@ func (x *CheckAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAddressResponse.ProtoReflect.Descriptor instead.
 func (*CheckAddressResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{31}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{32}
 }
 
 type SetAddressesRequest struct {
@@ -2366,7 +2461,7 @@ type SetAddressesRequest struct {
 
 func (x *SetAddressesRequest) Reset() {
 	*x = SetAddressesRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[32]
+	mi := &file_migrate_v1_agent_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2378,7 +2473,7 @@ func (x *SetAddressesRequest) String() string {
 func (*SetAddressesRequest) ProtoMessage() {}
 
 func (x *SetAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[32]
+	mi := &file_migrate_v1_agent_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2391,7 +2486,7 @@ func (x *SetAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressesRequest.ProtoReflect.Descriptor instead.
 func (*SetAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{32}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SetAddressesRequest) GetIndex() uint64 {
@@ -2418,7 +2513,7 @@ type SetAddressesResponse struct {
 
 func (x *SetAddressesResponse) Reset() {
 	*x = SetAddressesResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[33]
+	mi := &file_migrate_v1_agent_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2430,7 +2525,7 @@ func (x *SetAddressesResponse) String() string {
 func (*SetAddressesResponse) ProtoMessage() {}
 
 func (x *SetAddressesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[33]
+	mi := &file_migrate_v1_agent_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2443,7 +2538,7 @@ func (x *SetAddressesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressesResponse.ProtoReflect.Descriptor instead.
 func (*SetAddressesResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{33}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SetAddressesResponse) GetFailures() []*AddressFailure {
@@ -2464,7 +2559,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[34]
+	mi := &file_migrate_v1_agent_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2476,7 +2571,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[34]
+	mi := &file_migrate_v1_agent_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2489,7 +2584,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{34}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Connection) GetLocal() string {
@@ -2514,7 +2609,7 @@ type ListGuestsRequest struct {
 
 func (x *ListGuestsRequest) Reset() {
 	*x = ListGuestsRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[35]
+	mi := &file_migrate_v1_agent_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2526,7 +2621,7 @@ func (x *ListGuestsRequest) String() string {
 func (*ListGuestsRequest) ProtoMessage() {}
 
 func (x *ListGuestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[35]
+	mi := &file_migrate_v1_agent_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2539,7 +2634,7 @@ func (x *ListGuestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGuestsRequest.ProtoReflect.Descriptor instead.
 func (*ListGuestsRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{35}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{36}
 }
 
 type ListGuestsResponse struct {
@@ -2556,7 +2651,7 @@ type ListGuestsResponse struct {
 
 func (x *ListGuestsResponse) Reset() {
 	*x = ListGuestsResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[36]
+	mi := &file_migrate_v1_agent_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2663,7 @@ func (x *ListGuestsResponse) String() string {
 func (*ListGuestsResponse) ProtoMessage() {}
 
 func (x *ListGuestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[36]
+	mi := &file_migrate_v1_agent_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2676,7 @@ func (x *ListGuestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGuestsResponse.ProtoReflect.Descriptor instead.
 func (*ListGuestsResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{36}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListGuestsResponse) GetPassed() []*Passed {
@@ -2625,7 +2720,7 @@ type Relayed struct {
 
 func (x *Relayed) Reset() {
 	*x = Relayed{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[37]
+	mi := &file_migrate_v1_agent_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2637,7 +2732,7 @@ func (x *Relayed) String() string {
 func (*Relayed) ProtoMessage() {}
 
 func (x *Relayed) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[37]
+	mi := &file_migrate_v1_agent_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2650,7 +2745,7 @@ func (x *Relayed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relayed.ProtoReflect.Descriptor instead.
 func (*Relayed) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{37}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Relayed) GetMigration() string {
@@ -2687,7 +2782,7 @@ type Passed struct {
 
 func (x *Passed) Reset() {
 	*x = Passed{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[38]
+	mi := &file_migrate_v1_agent_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2699,7 +2794,7 @@ func (x *Passed) String() string {
 func (*Passed) ProtoMessage() {}
 
 func (x *Passed) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[38]
+	mi := &file_migrate_v1_agent_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2712,7 +2807,7 @@ func (x *Passed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Passed.ProtoReflect.Descriptor instead.
 func (*Passed) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{38}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Passed) GetMigration() string {
@@ -2747,7 +2842,7 @@ type PassOnRequest struct {
 
 func (x *PassOnRequest) Reset() {
 	*x = PassOnRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[39]
+	mi := &file_migrate_v1_agent_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2759,7 +2854,7 @@ func (x *PassOnRequest) String() string {
 func (*PassOnRequest) ProtoMessage() {}
 
 func (x *PassOnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[39]
+	mi := &file_migrate_v1_agent_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2772,7 +2867,7 @@ func (x *PassOnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassOnRequest.ProtoReflect.Descriptor instead.
 func (*PassOnRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{39}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PassOnRequest) GetConnections() []*Connection {
@@ -2797,7 +2892,7 @@ type PassOnResponse struct {
 
 func (x *PassOnResponse) Reset() {
 	*x = PassOnResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[40]
+	mi := &file_migrate_v1_agent_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2809,7 +2904,7 @@ func (x *PassOnResponse) String() string {
 func (*PassOnResponse) ProtoMessage() {}
 
 func (x *PassOnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[40]
+	mi := &file_migrate_v1_agent_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2822,7 +2917,7 @@ func (x *PassOnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassOnResponse.ProtoReflect.Descriptor instead.
 func (*PassOnResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{40}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{41}
 }
 
 type AddressFailure struct {
@@ -2836,7 +2931,7 @@ type AddressFailure struct {
 
 func (x *AddressFailure) Reset() {
 	*x = AddressFailure{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[41]
+	mi := &file_migrate_v1_agent_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2848,7 +2943,7 @@ func (x *AddressFailure) String() string {
 func (*AddressFailure) ProtoMessage() {}
 
 func (x *AddressFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[41]
+	mi := &file_migrate_v1_agent_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2861,7 +2956,7 @@ func (x *AddressFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressFailure.ProtoReflect.Descriptor instead.
 func (*AddressFailure) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{41}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *AddressFailure) GetAddress() string {
@@ -2887,7 +2982,7 @@ type TalkRequest struct {
 
 func (x *TalkRequest) Reset() {
 	*x = TalkRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[42]
+	mi := &file_migrate_v1_agent_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2899,7 +2994,7 @@ func (x *TalkRequest) String() string {
 func (*TalkRequest) ProtoMessage() {}
 
 func (x *TalkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[42]
+	mi := &file_migrate_v1_agent_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2912,7 +3007,7 @@ func (x *TalkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TalkRequest.ProtoReflect.Descriptor instead.
 func (*TalkRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{42}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *TalkRequest) GetData() []byte {
@@ -2931,7 +3026,7 @@ type TalkResponse struct {
 
 func (x *TalkResponse) Reset() {
 	*x = TalkResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[43]
+	mi := &file_migrate_v1_agent_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2943,7 +3038,7 @@ func (x *TalkResponse) String() string {
 func (*TalkResponse) ProtoMessage() {}
 
 func (x *TalkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[43]
+	mi := &file_migrate_v1_agent_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2956,7 +3051,7 @@ func (x *TalkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TalkResponse.ProtoReflect.Descriptor instead.
 func (*TalkResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{43}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *TalkResponse) GetData() []byte {
@@ -2973,11 +3068,19 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x16migrate/v1/agent.proto\x12\x12pagurus.migrate.v1\x1a\x1egoogle/protobuf/duration.proto\"9\n" +
 	"\x03Ref\x12\x1c\n" +
 	"\tmigration\x18\x01 \x01(\tR\tmigration\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"I\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"c\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
-	"\x04hint\x18\x03 \x01(\tR\x04hint\"\xbd\x03\n" +
+	"\x04hint\x18\x03 \x01(\tR\x04hint\x12\x18\n" +
+	"\asubject\x18\x04 \x01(\tR\asubject\"x\n" +
+	"\x06Object\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x10\n" +
+	"\x03pid\x18\x02 \x01(\x05R\x03pid\x12\x13\n" +
+	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
+	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
+	"\x03_fd\"\xbd\x03\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -3025,14 +3128,15 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x125\n" +
 	"\aoptions\x18\x03 \x01(\v2\x1b.pagurus.migrate.v1.OptionsR\aoptions\x12+\n" +
-	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\x9a\x02\n" +
+	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\xd0\x02\n" +
 	"\x0fInspectResponse\x12/\n" +
 	"\x04tree\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.ProcessR\x04tree\x127\n" +
 	"\bblockers\x18\x02 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x127\n" +
 	"\bwarnings\x18\x03 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bwarnings\x12\x1c\n" +
 	"\tinventory\x18\x04 \x01(\fR\tinventory\x12(\n" +
 	"\x10inventory_age_ns\x18\x05 \x01(\x03R\x0einventoryAgeNs\x12\x1c\n" +
-	"\taddresses\x18\x06 \x03(\tR\taddresses\"\x90\x02\n" +
+	"\taddresses\x18\x06 \x03(\tR\taddresses\x124\n" +
+	"\aobjects\x18\a \x03(\v2\x1a.pagurus.migrate.v1.ObjectR\aobjects\"\x90\x02\n" +
 	"\x0eReserveRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x1f\n" +
 	"\vsource_host\x18\x02 \x01(\tR\n" +
@@ -3228,134 +3332,136 @@ func file_migrate_v1_agent_proto_rawDescGZIP() []byte {
 }
 
 var file_migrate_v1_agent_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_migrate_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_migrate_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_migrate_v1_agent_proto_goTypes = []any{
 	(Decision)(0),                 // 0: pagurus.migrate.v1.Decision
 	(Outcome)(0),                  // 1: pagurus.migrate.v1.Outcome
 	(*Ref)(nil),                   // 2: pagurus.migrate.v1.Ref
 	(*Finding)(nil),               // 3: pagurus.migrate.v1.Finding
-	(*Options)(nil),               // 4: pagurus.migrate.v1.Options
-	(*Process)(nil),               // 5: pagurus.migrate.v1.Process
-	(*DescribeRequest)(nil),       // 6: pagurus.migrate.v1.DescribeRequest
-	(*DescribeResponse)(nil),      // 7: pagurus.migrate.v1.DescribeResponse
-	(*ListProcessesRequest)(nil),  // 8: pagurus.migrate.v1.ListProcessesRequest
-	(*ListProcessesResponse)(nil), // 9: pagurus.migrate.v1.ListProcessesResponse
-	(*InspectRequest)(nil),        // 10: pagurus.migrate.v1.InspectRequest
-	(*InspectResponse)(nil),       // 11: pagurus.migrate.v1.InspectResponse
-	(*ReserveRequest)(nil),        // 12: pagurus.migrate.v1.ReserveRequest
-	(*ReserveResponse)(nil),       // 13: pagurus.migrate.v1.ReserveResponse
-	(*StartRequest)(nil),          // 14: pagurus.migrate.v1.StartRequest
-	(*StartResponse)(nil),         // 15: pagurus.migrate.v1.StartResponse
-	(*DecideRequest)(nil),         // 16: pagurus.migrate.v1.DecideRequest
-	(*DecideResponse)(nil),        // 17: pagurus.migrate.v1.DecideResponse
-	(*DisposeRequest)(nil),        // 18: pagurus.migrate.v1.DisposeRequest
-	(*DisposeResponse)(nil),       // 19: pagurus.migrate.v1.DisposeResponse
-	(*ForgetRequest)(nil),         // 20: pagurus.migrate.v1.ForgetRequest
-	(*ForgetResponse)(nil),        // 21: pagurus.migrate.v1.ForgetResponse
-	(*Round)(nil),                 // 22: pagurus.migrate.v1.Round
-	(*Progress)(nil),              // 23: pagurus.migrate.v1.Progress
-	(*Frozen)(nil),                // 24: pagurus.migrate.v1.Frozen
-	(*Prepared)(nil),              // 25: pagurus.migrate.v1.Prepared
-	(*Promised)(nil),              // 26: pagurus.migrate.v1.Promised
-	(*Ended)(nil),                 // 27: pagurus.migrate.v1.Ended
-	(*ReportRequest)(nil),         // 28: pagurus.migrate.v1.ReportRequest
-	(*ReportResponse)(nil),        // 29: pagurus.migrate.v1.ReportResponse
-	(*DecisionRequest)(nil),       // 30: pagurus.migrate.v1.DecisionRequest
-	(*DecisionResponse)(nil),      // 31: pagurus.migrate.v1.DecisionResponse
-	(*CheckAddressRequest)(nil),   // 32: pagurus.migrate.v1.CheckAddressRequest
-	(*CheckAddressResponse)(nil),  // 33: pagurus.migrate.v1.CheckAddressResponse
-	(*SetAddressesRequest)(nil),   // 34: pagurus.migrate.v1.SetAddressesRequest
-	(*SetAddressesResponse)(nil),  // 35: pagurus.migrate.v1.SetAddressesResponse
-	(*Connection)(nil),            // 36: pagurus.migrate.v1.Connection
-	(*ListGuestsRequest)(nil),     // 37: pagurus.migrate.v1.ListGuestsRequest
-	(*ListGuestsResponse)(nil),    // 38: pagurus.migrate.v1.ListGuestsResponse
-	(*Relayed)(nil),               // 39: pagurus.migrate.v1.Relayed
-	(*Passed)(nil),                // 40: pagurus.migrate.v1.Passed
-	(*PassOnRequest)(nil),         // 41: pagurus.migrate.v1.PassOnRequest
-	(*PassOnResponse)(nil),        // 42: pagurus.migrate.v1.PassOnResponse
-	(*AddressFailure)(nil),        // 43: pagurus.migrate.v1.AddressFailure
-	(*TalkRequest)(nil),           // 44: pagurus.migrate.v1.TalkRequest
-	(*TalkResponse)(nil),          // 45: pagurus.migrate.v1.TalkResponse
-	nil,                           // 46: pagurus.migrate.v1.DecideResponse.PhasesMsEntry
-	nil,                           // 47: pagurus.migrate.v1.Promised.PhasesMsEntry
-	(*durationpb.Duration)(nil),   // 48: google.protobuf.Duration
+	(*Object)(nil),                // 4: pagurus.migrate.v1.Object
+	(*Options)(nil),               // 5: pagurus.migrate.v1.Options
+	(*Process)(nil),               // 6: pagurus.migrate.v1.Process
+	(*DescribeRequest)(nil),       // 7: pagurus.migrate.v1.DescribeRequest
+	(*DescribeResponse)(nil),      // 8: pagurus.migrate.v1.DescribeResponse
+	(*ListProcessesRequest)(nil),  // 9: pagurus.migrate.v1.ListProcessesRequest
+	(*ListProcessesResponse)(nil), // 10: pagurus.migrate.v1.ListProcessesResponse
+	(*InspectRequest)(nil),        // 11: pagurus.migrate.v1.InspectRequest
+	(*InspectResponse)(nil),       // 12: pagurus.migrate.v1.InspectResponse
+	(*ReserveRequest)(nil),        // 13: pagurus.migrate.v1.ReserveRequest
+	(*ReserveResponse)(nil),       // 14: pagurus.migrate.v1.ReserveResponse
+	(*StartRequest)(nil),          // 15: pagurus.migrate.v1.StartRequest
+	(*StartResponse)(nil),         // 16: pagurus.migrate.v1.StartResponse
+	(*DecideRequest)(nil),         // 17: pagurus.migrate.v1.DecideRequest
+	(*DecideResponse)(nil),        // 18: pagurus.migrate.v1.DecideResponse
+	(*DisposeRequest)(nil),        // 19: pagurus.migrate.v1.DisposeRequest
+	(*DisposeResponse)(nil),       // 20: pagurus.migrate.v1.DisposeResponse
+	(*ForgetRequest)(nil),         // 21: pagurus.migrate.v1.ForgetRequest
+	(*ForgetResponse)(nil),        // 22: pagurus.migrate.v1.ForgetResponse
+	(*Round)(nil),                 // 23: pagurus.migrate.v1.Round
+	(*Progress)(nil),              // 24: pagurus.migrate.v1.Progress
+	(*Frozen)(nil),                // 25: pagurus.migrate.v1.Frozen
+	(*Prepared)(nil),              // 26: pagurus.migrate.v1.Prepared
+	(*Promised)(nil),              // 27: pagurus.migrate.v1.Promised
+	(*Ended)(nil),                 // 28: pagurus.migrate.v1.Ended
+	(*ReportRequest)(nil),         // 29: pagurus.migrate.v1.ReportRequest
+	(*ReportResponse)(nil),        // 30: pagurus.migrate.v1.ReportResponse
+	(*DecisionRequest)(nil),       // 31: pagurus.migrate.v1.DecisionRequest
+	(*DecisionResponse)(nil),      // 32: pagurus.migrate.v1.DecisionResponse
+	(*CheckAddressRequest)(nil),   // 33: pagurus.migrate.v1.CheckAddressRequest
+	(*CheckAddressResponse)(nil),  // 34: pagurus.migrate.v1.CheckAddressResponse
+	(*SetAddressesRequest)(nil),   // 35: pagurus.migrate.v1.SetAddressesRequest
+	(*SetAddressesResponse)(nil),  // 36: pagurus.migrate.v1.SetAddressesResponse
+	(*Connection)(nil),            // 37: pagurus.migrate.v1.Connection
+	(*ListGuestsRequest)(nil),     // 38: pagurus.migrate.v1.ListGuestsRequest
+	(*ListGuestsResponse)(nil),    // 39: pagurus.migrate.v1.ListGuestsResponse
+	(*Relayed)(nil),               // 40: pagurus.migrate.v1.Relayed
+	(*Passed)(nil),                // 41: pagurus.migrate.v1.Passed
+	(*PassOnRequest)(nil),         // 42: pagurus.migrate.v1.PassOnRequest
+	(*PassOnResponse)(nil),        // 43: pagurus.migrate.v1.PassOnResponse
+	(*AddressFailure)(nil),        // 44: pagurus.migrate.v1.AddressFailure
+	(*TalkRequest)(nil),           // 45: pagurus.migrate.v1.TalkRequest
+	(*TalkResponse)(nil),          // 46: pagurus.migrate.v1.TalkResponse
+	nil,                           // 47: pagurus.migrate.v1.DecideResponse.PhasesMsEntry
+	nil,                           // 48: pagurus.migrate.v1.Promised.PhasesMsEntry
+	(*durationpb.Duration)(nil),   // 49: google.protobuf.Duration
 }
 var file_migrate_v1_agent_proto_depIdxs = []int32{
-	48, // 0: pagurus.migrate.v1.Options.max_downtime:type_name -> google.protobuf.Duration
-	5,  // 1: pagurus.migrate.v1.ListProcessesResponse.processes:type_name -> pagurus.migrate.v1.Process
+	49, // 0: pagurus.migrate.v1.Options.max_downtime:type_name -> google.protobuf.Duration
+	6,  // 1: pagurus.migrate.v1.ListProcessesResponse.processes:type_name -> pagurus.migrate.v1.Process
 	2,  // 2: pagurus.migrate.v1.InspectRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	4,  // 3: pagurus.migrate.v1.InspectRequest.options:type_name -> pagurus.migrate.v1.Options
-	5,  // 4: pagurus.migrate.v1.InspectResponse.tree:type_name -> pagurus.migrate.v1.Process
+	5,  // 3: pagurus.migrate.v1.InspectRequest.options:type_name -> pagurus.migrate.v1.Options
+	6,  // 4: pagurus.migrate.v1.InspectResponse.tree:type_name -> pagurus.migrate.v1.Process
 	3,  // 5: pagurus.migrate.v1.InspectResponse.blockers:type_name -> pagurus.migrate.v1.Finding
 	3,  // 6: pagurus.migrate.v1.InspectResponse.warnings:type_name -> pagurus.migrate.v1.Finding
-	2,  // 7: pagurus.migrate.v1.ReserveRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	4,  // 8: pagurus.migrate.v1.ReserveRequest.options:type_name -> pagurus.migrate.v1.Options
-	3,  // 9: pagurus.migrate.v1.ReserveResponse.blockers:type_name -> pagurus.migrate.v1.Finding
-	3,  // 10: pagurus.migrate.v1.ReserveResponse.warnings:type_name -> pagurus.migrate.v1.Finding
-	2,  // 11: pagurus.migrate.v1.StartRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	4,  // 12: pagurus.migrate.v1.StartRequest.options:type_name -> pagurus.migrate.v1.Options
-	2,  // 13: pagurus.migrate.v1.DecideRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	0,  // 14: pagurus.migrate.v1.DecideRequest.decision:type_name -> pagurus.migrate.v1.Decision
-	1,  // 15: pagurus.migrate.v1.DecideResponse.outcome:type_name -> pagurus.migrate.v1.Outcome
-	46, // 16: pagurus.migrate.v1.DecideResponse.phases_ms:type_name -> pagurus.migrate.v1.DecideResponse.PhasesMsEntry
-	2,  // 17: pagurus.migrate.v1.DisposeRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	2,  // 18: pagurus.migrate.v1.ForgetRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	22, // 19: pagurus.migrate.v1.Progress.rounds:type_name -> pagurus.migrate.v1.Round
-	22, // 20: pagurus.migrate.v1.Promised.rounds:type_name -> pagurus.migrate.v1.Round
-	47, // 21: pagurus.migrate.v1.Promised.phases_ms:type_name -> pagurus.migrate.v1.Promised.PhasesMsEntry
-	3,  // 22: pagurus.migrate.v1.Ended.blockers:type_name -> pagurus.migrate.v1.Finding
-	26, // 23: pagurus.migrate.v1.Ended.measured:type_name -> pagurus.migrate.v1.Promised
-	1,  // 24: pagurus.migrate.v1.Ended.outcome:type_name -> pagurus.migrate.v1.Outcome
-	2,  // 25: pagurus.migrate.v1.ReportRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	23, // 26: pagurus.migrate.v1.ReportRequest.progress:type_name -> pagurus.migrate.v1.Progress
-	24, // 27: pagurus.migrate.v1.ReportRequest.frozen:type_name -> pagurus.migrate.v1.Frozen
-	25, // 28: pagurus.migrate.v1.ReportRequest.prepared:type_name -> pagurus.migrate.v1.Prepared
-	26, // 29: pagurus.migrate.v1.ReportRequest.promised:type_name -> pagurus.migrate.v1.Promised
-	27, // 30: pagurus.migrate.v1.ReportRequest.ended:type_name -> pagurus.migrate.v1.Ended
-	0,  // 31: pagurus.migrate.v1.ReportResponse.decision:type_name -> pagurus.migrate.v1.Decision
-	2,  // 32: pagurus.migrate.v1.DecisionRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	0,  // 33: pagurus.migrate.v1.DecisionResponse.decision:type_name -> pagurus.migrate.v1.Decision
-	43, // 34: pagurus.migrate.v1.SetAddressesResponse.failures:type_name -> pagurus.migrate.v1.AddressFailure
-	40, // 35: pagurus.migrate.v1.ListGuestsResponse.passed:type_name -> pagurus.migrate.v1.Passed
-	36, // 36: pagurus.migrate.v1.ListGuestsResponse.guests:type_name -> pagurus.migrate.v1.Connection
-	39, // 37: pagurus.migrate.v1.ListGuestsResponse.relayed:type_name -> pagurus.migrate.v1.Relayed
-	36, // 38: pagurus.migrate.v1.Passed.connections:type_name -> pagurus.migrate.v1.Connection
-	36, // 39: pagurus.migrate.v1.PassOnRequest.connections:type_name -> pagurus.migrate.v1.Connection
-	6,  // 40: pagurus.migrate.v1.Agent.Describe:input_type -> pagurus.migrate.v1.DescribeRequest
-	8,  // 41: pagurus.migrate.v1.Agent.ListProcesses:input_type -> pagurus.migrate.v1.ListProcessesRequest
-	10, // 42: pagurus.migrate.v1.Agent.Inspect:input_type -> pagurus.migrate.v1.InspectRequest
-	12, // 43: pagurus.migrate.v1.Agent.Reserve:input_type -> pagurus.migrate.v1.ReserveRequest
-	14, // 44: pagurus.migrate.v1.Agent.Start:input_type -> pagurus.migrate.v1.StartRequest
-	16, // 45: pagurus.migrate.v1.Agent.Decide:input_type -> pagurus.migrate.v1.DecideRequest
-	18, // 46: pagurus.migrate.v1.Agent.Dispose:input_type -> pagurus.migrate.v1.DisposeRequest
-	20, // 47: pagurus.migrate.v1.Agent.Forget:input_type -> pagurus.migrate.v1.ForgetRequest
-	32, // 48: pagurus.migrate.v1.Agent.CheckAddress:input_type -> pagurus.migrate.v1.CheckAddressRequest
-	34, // 49: pagurus.migrate.v1.Agent.SetAddresses:input_type -> pagurus.migrate.v1.SetAddressesRequest
-	37, // 50: pagurus.migrate.v1.Agent.ListGuests:input_type -> pagurus.migrate.v1.ListGuestsRequest
-	41, // 51: pagurus.migrate.v1.Agent.PassOn:input_type -> pagurus.migrate.v1.PassOnRequest
-	44, // 52: pagurus.migrate.v1.Agent.Talk:input_type -> pagurus.migrate.v1.TalkRequest
-	28, // 53: pagurus.migrate.v1.Coordinator.Report:input_type -> pagurus.migrate.v1.ReportRequest
-	30, // 54: pagurus.migrate.v1.Coordinator.Decision:input_type -> pagurus.migrate.v1.DecisionRequest
-	7,  // 55: pagurus.migrate.v1.Agent.Describe:output_type -> pagurus.migrate.v1.DescribeResponse
-	9,  // 56: pagurus.migrate.v1.Agent.ListProcesses:output_type -> pagurus.migrate.v1.ListProcessesResponse
-	11, // 57: pagurus.migrate.v1.Agent.Inspect:output_type -> pagurus.migrate.v1.InspectResponse
-	13, // 58: pagurus.migrate.v1.Agent.Reserve:output_type -> pagurus.migrate.v1.ReserveResponse
-	15, // 59: pagurus.migrate.v1.Agent.Start:output_type -> pagurus.migrate.v1.StartResponse
-	17, // 60: pagurus.migrate.v1.Agent.Decide:output_type -> pagurus.migrate.v1.DecideResponse
-	19, // 61: pagurus.migrate.v1.Agent.Dispose:output_type -> pagurus.migrate.v1.DisposeResponse
-	21, // 62: pagurus.migrate.v1.Agent.Forget:output_type -> pagurus.migrate.v1.ForgetResponse
-	33, // 63: pagurus.migrate.v1.Agent.CheckAddress:output_type -> pagurus.migrate.v1.CheckAddressResponse
-	35, // 64: pagurus.migrate.v1.Agent.SetAddresses:output_type -> pagurus.migrate.v1.SetAddressesResponse
-	38, // 65: pagurus.migrate.v1.Agent.ListGuests:output_type -> pagurus.migrate.v1.ListGuestsResponse
-	42, // 66: pagurus.migrate.v1.Agent.PassOn:output_type -> pagurus.migrate.v1.PassOnResponse
-	45, // 67: pagurus.migrate.v1.Agent.Talk:output_type -> pagurus.migrate.v1.TalkResponse
-	29, // 68: pagurus.migrate.v1.Coordinator.Report:output_type -> pagurus.migrate.v1.ReportResponse
-	31, // 69: pagurus.migrate.v1.Coordinator.Decision:output_type -> pagurus.migrate.v1.DecisionResponse
-	55, // [55:70] is the sub-list for method output_type
-	40, // [40:55] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	4,  // 7: pagurus.migrate.v1.InspectResponse.objects:type_name -> pagurus.migrate.v1.Object
+	2,  // 8: pagurus.migrate.v1.ReserveRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	5,  // 9: pagurus.migrate.v1.ReserveRequest.options:type_name -> pagurus.migrate.v1.Options
+	3,  // 10: pagurus.migrate.v1.ReserveResponse.blockers:type_name -> pagurus.migrate.v1.Finding
+	3,  // 11: pagurus.migrate.v1.ReserveResponse.warnings:type_name -> pagurus.migrate.v1.Finding
+	2,  // 12: pagurus.migrate.v1.StartRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	5,  // 13: pagurus.migrate.v1.StartRequest.options:type_name -> pagurus.migrate.v1.Options
+	2,  // 14: pagurus.migrate.v1.DecideRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	0,  // 15: pagurus.migrate.v1.DecideRequest.decision:type_name -> pagurus.migrate.v1.Decision
+	1,  // 16: pagurus.migrate.v1.DecideResponse.outcome:type_name -> pagurus.migrate.v1.Outcome
+	47, // 17: pagurus.migrate.v1.DecideResponse.phases_ms:type_name -> pagurus.migrate.v1.DecideResponse.PhasesMsEntry
+	2,  // 18: pagurus.migrate.v1.DisposeRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	2,  // 19: pagurus.migrate.v1.ForgetRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	23, // 20: pagurus.migrate.v1.Progress.rounds:type_name -> pagurus.migrate.v1.Round
+	23, // 21: pagurus.migrate.v1.Promised.rounds:type_name -> pagurus.migrate.v1.Round
+	48, // 22: pagurus.migrate.v1.Promised.phases_ms:type_name -> pagurus.migrate.v1.Promised.PhasesMsEntry
+	3,  // 23: pagurus.migrate.v1.Ended.blockers:type_name -> pagurus.migrate.v1.Finding
+	27, // 24: pagurus.migrate.v1.Ended.measured:type_name -> pagurus.migrate.v1.Promised
+	1,  // 25: pagurus.migrate.v1.Ended.outcome:type_name -> pagurus.migrate.v1.Outcome
+	2,  // 26: pagurus.migrate.v1.ReportRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	24, // 27: pagurus.migrate.v1.ReportRequest.progress:type_name -> pagurus.migrate.v1.Progress
+	25, // 28: pagurus.migrate.v1.ReportRequest.frozen:type_name -> pagurus.migrate.v1.Frozen
+	26, // 29: pagurus.migrate.v1.ReportRequest.prepared:type_name -> pagurus.migrate.v1.Prepared
+	27, // 30: pagurus.migrate.v1.ReportRequest.promised:type_name -> pagurus.migrate.v1.Promised
+	28, // 31: pagurus.migrate.v1.ReportRequest.ended:type_name -> pagurus.migrate.v1.Ended
+	0,  // 32: pagurus.migrate.v1.ReportResponse.decision:type_name -> pagurus.migrate.v1.Decision
+	2,  // 33: pagurus.migrate.v1.DecisionRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	0,  // 34: pagurus.migrate.v1.DecisionResponse.decision:type_name -> pagurus.migrate.v1.Decision
+	44, // 35: pagurus.migrate.v1.SetAddressesResponse.failures:type_name -> pagurus.migrate.v1.AddressFailure
+	41, // 36: pagurus.migrate.v1.ListGuestsResponse.passed:type_name -> pagurus.migrate.v1.Passed
+	37, // 37: pagurus.migrate.v1.ListGuestsResponse.guests:type_name -> pagurus.migrate.v1.Connection
+	40, // 38: pagurus.migrate.v1.ListGuestsResponse.relayed:type_name -> pagurus.migrate.v1.Relayed
+	37, // 39: pagurus.migrate.v1.Passed.connections:type_name -> pagurus.migrate.v1.Connection
+	37, // 40: pagurus.migrate.v1.PassOnRequest.connections:type_name -> pagurus.migrate.v1.Connection
+	7,  // 41: pagurus.migrate.v1.Agent.Describe:input_type -> pagurus.migrate.v1.DescribeRequest
+	9,  // 42: pagurus.migrate.v1.Agent.ListProcesses:input_type -> pagurus.migrate.v1.ListProcessesRequest
+	11, // 43: pagurus.migrate.v1.Agent.Inspect:input_type -> pagurus.migrate.v1.InspectRequest
+	13, // 44: pagurus.migrate.v1.Agent.Reserve:input_type -> pagurus.migrate.v1.ReserveRequest
+	15, // 45: pagurus.migrate.v1.Agent.Start:input_type -> pagurus.migrate.v1.StartRequest
+	17, // 46: pagurus.migrate.v1.Agent.Decide:input_type -> pagurus.migrate.v1.DecideRequest
+	19, // 47: pagurus.migrate.v1.Agent.Dispose:input_type -> pagurus.migrate.v1.DisposeRequest
+	21, // 48: pagurus.migrate.v1.Agent.Forget:input_type -> pagurus.migrate.v1.ForgetRequest
+	33, // 49: pagurus.migrate.v1.Agent.CheckAddress:input_type -> pagurus.migrate.v1.CheckAddressRequest
+	35, // 50: pagurus.migrate.v1.Agent.SetAddresses:input_type -> pagurus.migrate.v1.SetAddressesRequest
+	38, // 51: pagurus.migrate.v1.Agent.ListGuests:input_type -> pagurus.migrate.v1.ListGuestsRequest
+	42, // 52: pagurus.migrate.v1.Agent.PassOn:input_type -> pagurus.migrate.v1.PassOnRequest
+	45, // 53: pagurus.migrate.v1.Agent.Talk:input_type -> pagurus.migrate.v1.TalkRequest
+	29, // 54: pagurus.migrate.v1.Coordinator.Report:input_type -> pagurus.migrate.v1.ReportRequest
+	31, // 55: pagurus.migrate.v1.Coordinator.Decision:input_type -> pagurus.migrate.v1.DecisionRequest
+	8,  // 56: pagurus.migrate.v1.Agent.Describe:output_type -> pagurus.migrate.v1.DescribeResponse
+	10, // 57: pagurus.migrate.v1.Agent.ListProcesses:output_type -> pagurus.migrate.v1.ListProcessesResponse
+	12, // 58: pagurus.migrate.v1.Agent.Inspect:output_type -> pagurus.migrate.v1.InspectResponse
+	14, // 59: pagurus.migrate.v1.Agent.Reserve:output_type -> pagurus.migrate.v1.ReserveResponse
+	16, // 60: pagurus.migrate.v1.Agent.Start:output_type -> pagurus.migrate.v1.StartResponse
+	18, // 61: pagurus.migrate.v1.Agent.Decide:output_type -> pagurus.migrate.v1.DecideResponse
+	20, // 62: pagurus.migrate.v1.Agent.Dispose:output_type -> pagurus.migrate.v1.DisposeResponse
+	22, // 63: pagurus.migrate.v1.Agent.Forget:output_type -> pagurus.migrate.v1.ForgetResponse
+	34, // 64: pagurus.migrate.v1.Agent.CheckAddress:output_type -> pagurus.migrate.v1.CheckAddressResponse
+	36, // 65: pagurus.migrate.v1.Agent.SetAddresses:output_type -> pagurus.migrate.v1.SetAddressesResponse
+	39, // 66: pagurus.migrate.v1.Agent.ListGuests:output_type -> pagurus.migrate.v1.ListGuestsResponse
+	43, // 67: pagurus.migrate.v1.Agent.PassOn:output_type -> pagurus.migrate.v1.PassOnResponse
+	46, // 68: pagurus.migrate.v1.Agent.Talk:output_type -> pagurus.migrate.v1.TalkResponse
+	30, // 69: pagurus.migrate.v1.Coordinator.Report:output_type -> pagurus.migrate.v1.ReportResponse
+	32, // 70: pagurus.migrate.v1.Coordinator.Decision:output_type -> pagurus.migrate.v1.DecisionResponse
+	56, // [56:71] is the sub-list for method output_type
+	41, // [41:56] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_migrate_v1_agent_proto_init() }
@@ -3363,7 +3469,8 @@ func file_migrate_v1_agent_proto_init() {
 	if File_migrate_v1_agent_proto != nil {
 		return
 	}
-	file_migrate_v1_agent_proto_msgTypes[26].OneofWrappers = []any{
+	file_migrate_v1_agent_proto_msgTypes[2].OneofWrappers = []any{}
+	file_migrate_v1_agent_proto_msgTypes[27].OneofWrappers = []any{
 		(*ReportRequest_Progress)(nil),
 		(*ReportRequest_Frozen)(nil),
 		(*ReportRequest_Prepared)(nil),
@@ -3376,7 +3483,7 @@ func file_migrate_v1_agent_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_migrate_v1_agent_proto_rawDesc), len(file_migrate_v1_agent_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   46,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
