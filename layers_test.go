@@ -52,7 +52,8 @@ var layers = []layer{
 	{"migrate/wire", []string{"migrate/image", "pageserver"}},
 	{"migrate/procfs", []string{"migrate/image", "tcprepair/kernel"}},
 	{"migrate/dirty", []string{"migrate/image", "migrate/procfs", "pageserver"}},
-	{"migrate/resource", []string{"migrate", "migrate/image", "migrate/procfs", "migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/packet", "tcprepair/raw", "tcprepair/udp"}},
+	{"migrate/cgroup", []string{"migrate/procfs"}},
+	{"migrate/resource", []string{"migrate", "migrate/cgroup", "migrate/image", "migrate/procfs", "migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/packet", "tcprepair/raw", "tcprepair/udp"}},
 	{"migrate/checkpoint", []string{"migrate"}},
 	{"migrate/checkpoint/standin", []string{"migrate/checkpoint", "migrate/image", "migrate/wire", "pageserver"}},
 	{"migrate/source", engine},
@@ -78,7 +79,7 @@ var layers = []layer{
 }
 
 var engine = []string{
-	"migrate", "migrate/dirty", "migrate/freezer", "migrate/image", "migrate/procfs", "migrate/resource",
+	"migrate", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/image", "migrate/procfs", "migrate/resource",
 	"migrate/vdso", "migrate/wire", "pageserver", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/kernel", "tcprepair/orphan", "tcprepair/timewait", "tcprepair/udp",
 }
 

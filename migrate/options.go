@@ -81,6 +81,8 @@ type Options struct {
 	CarryFiles CarryFiles `json:"carry_files,omitempty"`
 	// CarryDirectories go along with all that is in them, as CarryFiles says; at most 20.
 	CarryDirectories []string `json:"carry_directories,omitempty"`
+	// CarryLimits gives its control group there the limits of memory, processors and threads that those here hold it to.
+	CarryLimits bool `json:"carry_limits,omitempty"`
 	// WithAddresses are service addresses of the source that go along though no
 	// socket of the process is bound to them; at most 100.
 	WithAddresses []netip.Addr `json:"with_addresses,omitempty"`

@@ -71,7 +71,7 @@ Exit code 0 means that it can move, 2 that it cannot.`,
 	flags := cmd.Flags()
 	flags.StringVar(&req.To, "to", "", "the `HOST` that it would move to (default: look at the source only)")
 	flags.BoolVar(&all, "all", false, "list everything that the tree consists of, also what moves as it is")
-	addCarryFiles(cmd, &req.Options)
+	addCarry(cmd, &req.Options)
 	addWithAddress(cmd, &req.Options)
 	addStdio(cmd, &req.Options)
 	addPIDs(cmd, &req.Options.PIDs)

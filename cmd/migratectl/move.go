@@ -102,7 +102,7 @@ it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.
 	flags.BoolVar(&o.Rehearse, "rehearse", false, "do everything but the last step: the process stays, the report says what a move would cost")
 	flags.BoolVar(&o.Verify, "verify", false, "compare all of the memory on both sides while the process stands still (slow)")
 	flags.BoolVar(&o.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was")
-	addCarryFiles(cmd, o)
+	addCarry(cmd, o)
 	addWithAddress(cmd, o)
 	addStdio(cmd, o)
 	addPIDs(cmd, &o.PIDs)
@@ -129,8 +129,9 @@ func addPIDs(cmd *cobra.Command, pids *migrate.PIDs) {
 	cmd.Flags().StringVar((*string)(pids), "pids", "", "`WHERE` the processes keep their PIDs: host, where they have to be free (default), or private, in a namespace of their own")
 }
 
-// addCarryFiles adds the flag that has files go along.
-func addCarryFiles(cmd *cobra.Command, o *migrate.Options) {
+// addCarry adds the flags that have files and limits go along.
+func addCarry(cmd *cobra.Command, o *migrate.Options) {
+	cmd.Flags().BoolVar(&o.CarryLimits, "carry-limits", false, "give its control group there the limits of memory, processors and threads that it has here")
 	const name = "carry-files"
 	cmd.Flags().StringVar((*string)(&o.CarryFiles), name, "", "copy what the process has open or mapped to the same paths: the files that are `missing` there, or with overwrite those that differ, too")
 	cmd.Flags().Lookup(name).NoOptDefVal = string(migrate.CarryMissing)

@@ -28,7 +28,7 @@ var (
 	options  = migrate.Options{
 		MaxDowntime: time.Second, BandwidthBytes: 1, Compress: "s2", MaxRounds: 2,
 		Strict: true, Rehearse: true, Verify: true, AllowDegraded: true, WithAddresses: []netip.Addr{prefix.Addr()}, Stdio: "detach",
-		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate,
+		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate, CarryLimits: true,
 	}
 	measured = migrate.Measured{
 		Rounds:   []migrate.Round{{N: 1, Pages: 2, Bytes: 3, WireBytes: 4, MS: 5, Frozen: true}},
@@ -145,7 +145,7 @@ func TestFilesOfEarlierReleases(t *testing.T) {
 // withoutLaterOptions are options without those that earlier releases did not have.
 func withoutLaterOptions(o migrate.Options) migrate.Options {
 	o.WithAddresses, o.Stdio, o.CarryFiles, o.CarryDirectories = nil, "", migrate.CarryNone, nil
-	o.PIDs = ""
+	o.PIDs, o.CarryLimits = "", false
 	return o
 }
 

@@ -52,7 +52,7 @@ func optionsToProto(o migrate.Options) *raftlogv1.Options {
 		MaxDowntime: durationpb.New(o.MaxDowntime), BandwidthBytes: o.BandwidthBytes, Compress: string(o.Compress),
 		MaxRounds: int64(o.MaxRounds), Strict: o.Strict, Rehearse: o.Rehearse, Verify: o.Verify,
 		AllowDegraded: o.AllowDegraded, WithAddresses: with, Stdio: string(o.Stdio), CarryFiles: string(o.CarryFiles),
-		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs),
+		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits,
 	}
 }
 
@@ -69,7 +69,7 @@ func optionsFromProto(m *raftlogv1.Options) (migrate.Options, error) {
 		MaxDowntime: m.GetMaxDowntime().AsDuration(), BandwidthBytes: m.GetBandwidthBytes(),
 		Compress: migrate.Compression(m.GetCompress()), MaxRounds: int(m.GetMaxRounds()), Strict: m.GetStrict(),
 		Rehearse: m.GetRehearse(), Verify: m.GetVerify(), AllowDegraded: m.GetAllowDegraded(), WithAddresses: with,
-		Stdio: migrate.Stdio(m.GetStdio()), PIDs: migrate.PIDs(m.GetPids()),
+		Stdio: migrate.Stdio(m.GetStdio()), PIDs: migrate.PIDs(m.GetPids()), CarryLimits: m.GetCarryLimits(),
 		CarryFiles: migrate.CarryFiles(m.GetCarryFiles()), CarryDirectories: m.GetCarryDirectories(),
 	}, nil
 }

@@ -42,6 +42,8 @@ type Image struct {
 	// Addresses are the service addresses that go along, with the lengths of their
 	// networks' prefixes.
 	Addresses []netip.Prefix `cbor:"addresses"`
+	// Limits, of an inventory, are those of control groups that go along (cgroup.Limits).
+	Limits map[string]uint64 `cbor:"limits,omitempty"`
 	// Waiting is how many connections wait in listeners to be accepted. They stay at the
 	// source until the decision, and follow as AcceptQueues.
 	Waiting int `cbor:"waiting,omitempty"`

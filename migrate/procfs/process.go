@@ -227,3 +227,6 @@ func All() ([]int, error) {
 
 // CutDeleted takes the mark of a deleted file off a path.
 func CutDeleted(path string) (string, bool) { return strings.CutSuffix(path, deletedSuffix) }
+
+// Unescape undoes what the kernel writes in paths for characters that would be separators (mangle_path, fs/seq_file.c).
+var Unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`, `\043`, "#").Replace

@@ -2,9 +2,6 @@ package resource
 
 import (
 	"errors"
-	"os"
-	"path/filepath"
-	"slices"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -104,22 +101,3 @@ func TestNoteClamps(t *testing.T) {
 }
 
 // Limits of a group and of those above it are told, but for the hierarchy's own.
-func TestGroupLimits(t *testing.T) {
-	mount := t.TempDir()
-	for name, content := range map[string]string{
-		"memory.max": "1", "system/pids.max": "4915\n", "system/memory.max": "max\n", "system/a/cpu.max": "50000 100000\n", "system/a/cgroup.type": "domain\n",
-		"system/a/io.max": "8:0 rbps=1 wbps=max\n8:16 rbps=max wbps=2\n", "system/b/memory.max": "7\n",
-	} {
-		path := filepath.Join(mount, name)
-		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(content), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want := []string{"cpu.max 50000 100000 of /system/a", "io.max 8:0 rbps=1 wbps=max; 8:16 rbps=max wbps=2 of /system/a", "pids.max 4915 of /system"}
-	if got := groupLimits(mount, "/system/a/ours"); !slices.Equal(got, want) {
-		t.Errorf("%q, want %q", got, want)
-	}
-}

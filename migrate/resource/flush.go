@@ -61,7 +61,7 @@ func networkMounts(mountinfo string) (points []string) {
 		head, tail, _ := strings.Cut(line, " - ")
 		at, about := strings.Fields(head), strings.Fields(tail)
 		if len(at) >= 5 && len(about) > 0 && slices.Contains(networkTypes, about[0]) {
-			points = append(points, unescape.Replace(at[4]))
+			points = append(points, procfs.Unescape(at[4]))
 		}
 	}
 	return points

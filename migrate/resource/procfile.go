@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/cgroup"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
@@ -121,50 +121,14 @@ func processOf(path string) int {
 // groupFilePath finds a file of the control group that a process is in, or of the nearest one above
 // that has it: its limits count, too. It is empty if there is none.
 func groupFilePath(pid int, name string) (string, error) {
-	groups, err := procfs.Process{PID: pid}.Read("cgroup")
-	if err != nil {
-		return "", err
-	}
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
-	if err != nil {
-		return "", err
-	}
-	for line := range strings.Lines(string(groups)) {
-		// Hierarchy, controllers, group (cgroups(7)).
-		words := strings.SplitN(strings.TrimSuffix(line, "\n"), ":", 3)
-		if len(words) < 3 {
-			continue
-		}
-		for _, point := range groupMounts(string(mounts), words[1]) {
-			for dir := words[2]; ; dir = filepath.Dir(dir) {
-				path := filepath.Join(point, dir, name)
-				if _, err := os.Stat(path); err == nil {
-					return path, nil
-				}
-				if dir == "/" || dir == "." {
-					break
-				}
+	groups, err := cgroup.Of(pid)
+	for _, g := range groups {
+		for dir := range g.Upwards() {
+			path := filepath.Join(dir, name)
+			if _, err := os.Stat(path); err == nil {
+				return path, nil
 			}
 		}
 	}
-	return "", nil
-}
-
-// groupMounts are where a hierarchy of control groups is mounted: the one of these controllers, or
-// the unified one, which has none there.
-func groupMounts(mountinfo, controllers string) []string {
-	var points []string
-	for line := range strings.Lines(mountinfo) {
-		head, tail, _ := strings.Cut(line, " - ")
-		at, about := strings.Fields(head), strings.Fields(tail)
-		if len(at) < 5 || len(about) < 3 {
-			continue
-		}
-		options := strings.Split(about[2], ",")
-		unified := controllers == "" && about[0] == "cgroup2"
-		if unified || controllers != "" && about[0] == "cgroup" && !slices.ContainsFunc(strings.Split(controllers, ","), func(c string) bool { return !slices.Contains(options, c) }) {
-			points = append(points, unescape.Replace(at[4]))
-		}
-	}
-	return points
+	return "", err
 }

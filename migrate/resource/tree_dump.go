@@ -37,6 +37,8 @@ type TreeDump struct {
 	Ask func(*image.Needs) (lacks []bool, err error)
 	// Directories go along with all that is in them.
 	Directories []string
+	// CarryLimits has those of control groups go along.
+	CarryLimits bool
 
 	host    image.Host
 	readers Readers

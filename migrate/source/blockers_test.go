@@ -441,7 +441,7 @@ must(libc.unshare(0x200))`, []blocker{{migrate.CodeSharedKernel, "and not with i
 			}
 			for _, f := range in.Warnings {
 				ofMachine := strings.Contains(f.Detail, "control groups hold process")
-				if f.Code == migrate.CodeRecreated && (tt.warning == "" || ofMachine) {
+				if f.Code == migrate.CodeRecreated && tt.warning == "" || ofMachine {
 					continue
 				}
 				if f.Code != migrate.CodeDegraded && f.Code != migrate.CodeLost && f.Code != migrate.CodeRecreated || !strings.Contains(f.Detail, tt.warning) || tt.warning == "" {

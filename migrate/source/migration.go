@@ -206,7 +206,7 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 		memory:    &memory{processes: make(map[pageserver.SpaceID]*process), objects: make(map[pageserver.SpaceID]*object)},
 	}
 	m.dump.NoteNamespace(c.PID)
-	m.dump.Addresses, m.dump.Directories = c.Addresses, c.Options.CarryDirectories
+	m.dump.Addresses, m.dump.Directories, m.dump.CarryLimits = c.Addresses, c.Options.CarryDirectories, c.Options.CarryLimits && !c.Checkpoint
 	m.dump.Checkpoint, m.dump.GoesOn = c.Checkpoint, c.Options.Rehearse
 	m.dump.SetStreams(resource.Streams{Migration: c.Migration, Stdio: c.Options.Stdio, Relays: c.Relays})
 	m.gauges.measured.PhasesMS = make(map[string]float64)

@@ -91,7 +91,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	if err := s.group.Freeze(ctx); err != nil {
 		return err
 	}
-	return s.closeOurs()
+	return errors.Join(s.limit(false), s.closeOurs())
 }
 
 // claimIPC notes which semaphores and message queues are about to be made, where others find them.

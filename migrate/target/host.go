@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/cgroup"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/resource"
@@ -23,6 +24,7 @@ type Host struct {
 	groups  freezer.Group // below which every arrived process has its own
 	state   string        // a directory with a file for each migration: what is to be done at COMMIT
 	entry   sync.Mutex    // held by who makes a group until there is somebody in it
+	limits  *cgroup.Home
 	machine image.Host
 	digests *resource.Digests
 	kept    string // a directory that outlives the boot; "": there is none (Keep)
@@ -48,6 +50,9 @@ func New(ctx context.Context, groups, state string) (*Host, error) {
 		return nil, err
 	}
 	h := &Host{groups: freezer.At(groups), state: state, machine: machine, digests: resource.NewDigests()}
+	if h.limits, err = cgroup.NewHome(groups); err != nil {
+		return nil, fmt.Errorf("looking at the control groups of this host: %w", err)
+	}
 	h.alive, h.stop = context.WithCancel(context.WithoutCancel(ctx))
 	return h, nil
 }
@@ -68,6 +73,7 @@ func (h *Host) Check(ctx context.Context, inventory *image.Image, o migrate.Opti
 
 func (h *Host) check(c *resource.Check, o migrate.Options) {
 	c.CheckImage()
+	h.checkLimits(c)
 	if o.PIDs == migrate.PIDsPrivate {
 		return
 	}
@@ -173,6 +179,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	for i := range c.Inventory.Processes {
 		s.plan.PIDs = append(s.plan.PIDs, c.Inventory.Processes[i].PID)
 	}
+	s.limits, _ = h.limits.Split(c.Inventory.Limits)
 	s.plan.Addresses = len(c.Inventory.Addresses) > 0
 	s.noteChecked(slices.DeleteFunc(slices.Clone(c.Inventory.Files), func(f image.File) bool { return check.Lacks(f.Path) }))
 	if err := s.save(); err != nil {
@@ -201,7 +208,10 @@ func (s *Shell) enter(pid int) error {
 	if err := s.group.Make(); err != nil {
 		return err
 	}
-	return s.group.Add(pid)
+	if err := errors.Join(s.group.Add(pid), s.host.limits.Join(s.config.Migration, pid, s.limits)); err != nil {
+		return err
+	}
+	return s.limit(true)
 }
 
 // Sweep removes the groups of processes that arrived and have ended or moved on
@@ -210,6 +220,7 @@ func (s *Shell) enter(pid int) error {
 func (h *Host) Sweep() {
 	h.entry.Lock()
 	defer h.entry.Unlock()
+	h.limits.Sweep()
 	entries, err := os.ReadDir(h.groups.Dir())
 	if err != nil {
 		return

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/migrate/cgroup"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
@@ -29,8 +30,9 @@ type Shell struct {
 	config Config
 	plan   Plan
 	group  freezer.Group
-	ids    *privateIDs // nil: the tree's are this host's
-	gone   bool        // nothing is left of it, and it never ran unless the plan says otherwise
+	limits cgroup.Limits // that it is to have
+	ids    *privateIDs   // nil: the tree's are this host's
+	gone   bool          // nothing is left of it, and it never ran unless the plan says otherwise
 
 	// Until it is prepared.
 	tracer    *parasite.Tracer

@@ -361,6 +361,7 @@ type Options struct {
 	CarryFiles       string                 `protobuf:"bytes,11,opt,name=carry_files,json=carryFiles,proto3" json:"carry_files,omitempty"`
 	CarryDirectories []string               `protobuf:"bytes,12,rep,name=carry_directories,json=carryDirectories,proto3" json:"carry_directories,omitempty"`
 	Pids             string                 `protobuf:"bytes,13,opt,name=pids,proto3" json:"pids,omitempty"`
+	CarryLimits      bool                   `protobuf:"varint,14,opt,name=carry_limits,json=carryLimits,proto3" json:"carry_limits,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -484,6 +485,13 @@ func (x *Options) GetPids() string {
 		return x.Pids
 	}
 	return ""
+}
+
+func (x *Options) GetCarryLimits() bool {
+	if x != nil {
+		return x.CarryLimits
+	}
+	return false
 }
 
 type Process struct {
@@ -3080,7 +3088,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
-	"\x03_fd\"\xbd\x03\n" +
+	"\x03_fd\"\xe0\x03\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -3097,7 +3105,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\vcarry_files\x18\v \x01(\tR\n" +
 	"carryFiles\x12+\n" +
 	"\x11carry_directories\x18\f \x03(\tR\x10carryDirectories\x12\x12\n" +
-	"\x04pids\x18\r \x01(\tR\x04pids\"\xea\x01\n" +
+	"\x04pids\x18\r \x01(\tR\x04pids\x12!\n" +
+	"\fcarry_limits\x18\x0e \x01(\bR\vcarryLimits\"\xea\x01\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +

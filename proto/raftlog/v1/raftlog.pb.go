@@ -1042,6 +1042,7 @@ type Options struct {
 	CarryFiles       string                 `protobuf:"bytes,11,opt,name=carry_files,json=carryFiles,proto3" json:"carry_files,omitempty"`
 	CarryDirectories []string               `protobuf:"bytes,12,rep,name=carry_directories,json=carryDirectories,proto3" json:"carry_directories,omitempty"`
 	Pids             string                 `protobuf:"bytes,13,opt,name=pids,proto3" json:"pids,omitempty"`
+	CarryLimits      bool                   `protobuf:"varint,14,opt,name=carry_limits,json=carryLimits,proto3" json:"carry_limits,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -1165,6 +1166,13 @@ func (x *Options) GetPids() string {
 		return x.Pids
 	}
 	return ""
+}
+
+func (x *Options) GetCarryLimits() bool {
+	if x != nil {
+		return x.CarryLimits
+	}
+	return false
 }
 
 type Finding struct {
@@ -1805,7 +1813,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\xbd\x03\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\xe0\x03\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -1822,7 +1830,8 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\vcarry_files\x18\v \x01(\tR\n" +
 	"carryFiles\x12+\n" +
 	"\x11carry_directories\x18\f \x03(\tR\x10carryDirectories\x12\x12\n" +
-	"\x04pids\x18\r \x01(\tR\x04pids\"I\n" +
+	"\x04pids\x18\r \x01(\tR\x04pids\x12!\n" +
+	"\fcarry_limits\x18\x0e \x01(\bR\vcarryLimits\"I\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +

@@ -1,0 +1,25 @@
+package target
+
+import (
+	"maps"
+	"strings"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/resource"
+)
+
+// checkLimits reports limits of control groups that come along and that cannot be had here.
+func (h *Host) checkLimits(c *resource.Check) {
+	if _, cannot := h.limits.Split(c.Image.Limits); len(cannot) > 0 {
+		c.Degrade(c.AllowDegraded, migrate.CodeLost, "enable their controllers in "+h.groups.Parent().Dir()+"/cgroup.subtree_control there",
+			"control groups there cannot hold the process to %v", cannot)
+	}
+}
+
+// limit sets those of memory, or the others. The former come before the first page, as to take memory back takes long. The others
+// would hold the building up, and come after it.
+func (s *Shell) limit(memory bool) error {
+	some := maps.Clone(s.limits)
+	maps.DeleteFunc(some, func(name string, _ uint64) bool { return strings.HasPrefix(name, "memory.") != memory })
+	return s.host.limits.Set(s.config.Migration, some)
+}
