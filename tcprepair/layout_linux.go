@@ -132,7 +132,7 @@ var settings = map[string][]string{
 var (
 	settingsOfInet = []string{"sk", "pinet6", "ipv6_fl_list", "inet_saddr", "inet_sport", "inet_opt", "inet_id", "mc_list", "cork"}
 	settingsOfIPv6 = []string{
-		"saddr", "saddr_cache", "daddr_cache", "dst_cookie", "rcv_flowinfo", "sticky_pktinfo",
+		"saddr", "daddr", "saddr_cache", "daddr_cache", "dst_cookie", "rcv_flowinfo", "sticky_pktinfo",
 		"pktoptions", "rxpmtu", "cork", "hop_limit", "ipv6_mc_list", "ipv6_ac_list", "ipv6_fl_list",
 	}
 )

@@ -159,10 +159,14 @@ func sleeperLayoutOf(types *btf.Spec) (sleeperLayout, error) {
 		return sleeperLayout{}, err
 	}
 	var l sleeperLayout
+	state := "is_queued"
+	if !kernel.Has(types, "hrtimer", state) { // as of Linux 6.18
+		state = "state"
+	}
 	for _, f := range []struct {
 		of, name string
 		to       *int
-	}{{"hrtimer", "_softexpires", &l.expires}, {"hrtimer", "function", &l.function}, {"hrtimer", "state", &l.state}, {"hrtimer_sleeper", "task", &l.task}} {
+	}{{"hrtimer", "_softexpires", &l.expires}, {"hrtimer", "function", &l.function}, {"hrtimer", state, &l.state}, {"hrtimer_sleeper", "task", &l.task}} {
 		offset, err := fieldOffset(types, f.of, f.name)
 		if err != nil {
 			return l, err
@@ -212,7 +216,7 @@ func (s *sleepRecord) timers(l *sleeperLayout) func(yield func(stackTimer) bool)
 	return func(yield func(stackTimer) bool) {
 		word := func(at int) uint64 { return binary.NativeEndian.Uint64(s.stack[at:]) }
 		for at := 0; at+l.bytes <= len(s.stack); at += 8 {
-			const enqueued = 1 // HRTIMER_STATE_ENQUEUED
+			const enqueued = 1 // HRTIMER_STATE_ENQUEUED, or true
 			if word(at+l.task) != s.task || s.stack[at+l.state] != enqueued {
 				continue
 			}

@@ -29,6 +29,16 @@ func Find(s *btf.Struct, path string) (f Field, ok bool) {
 	}
 }
 
+// Has reports whether there is a struct of a name in which Find finds a path.
+func Has(types *btf.Spec, name, path string) bool {
+	var s *btf.Struct
+	if types.TypeByName(name, &s) != nil {
+		return false
+	}
+	_, ok := Find(s, path)
+	return ok
+}
+
 // inside are the members of a struct or union; others have none.
 func inside(t btf.Type) []btf.Member {
 	switch t := btf.UnderlyingType(t).(type) {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 
 	"github.com/cilium/ebpf/btf"
 	"golang.org/x/sys/unix"
@@ -24,8 +25,14 @@ type Pages struct {
 
 const pageBytes = 4096
 
+// unaccepted is what /proc/meminfo says while a confidential guest has memory that it must not touch yet.
+var unaccepted = regexp.MustCompile(`Unaccepted: +[1-9]`)
+
 // NewPages looks for a page. The caller needs CAP_SYS_ADMIN, which may know its number (/proc/PID/pagemap).
 func NewPages(types *btf.Spec, m *Memory) (*Pages, error) {
+	if memory, err := os.ReadFile("/proc/meminfo"); err != nil || unaccepted.Match(memory) {
+		return nil, errors.Join(fmt.Errorf("searching memory that this machine has not accepted yet: %w", errors.ErrUnsupported), err)
+	}
 	p := &Pages{}
 	err := p.find(types, m)
 	for try := 0; errors.Is(err, unix.EAGAIN) && try < 10; try++ {

@@ -20,7 +20,7 @@ type queueLayout struct {
 	from6, to6, port6       kernel.Field
 	device6, more           kernel.Field
 
-	moreBytes               int // struct ipv6_pinfo
+	moreBytes               int // struct ipv6_pinfo; 0: these are in the socket itself
 	hops6, class6, options6 kernel.Field
 
 	packetBytes                int // struct sk_buff
@@ -32,8 +32,6 @@ type queueLayout struct {
 
 	fragmentBytes             int // skb_frag_t
 	page, pageOffset, pageLen kernel.Field
-
-	scale uint64 // how many bytes of memory one of struct page stands for
 }
 
 func queueLayoutOf(types *btf.Spec) (l queueLayout, err error) {
@@ -59,7 +57,14 @@ func queueLayoutOf(types *btf.Spec) (l queueLayout, err error) {
 		flow6 + "saddr": &l.from6, flow6 + "daddr": &l.to6, flow6 + "uli.ports.dport": &l.port6,
 		flow6 + "__fl_common.flowic_oif": &l.device6, "inet.pinet6": &l.more,
 	})
-	l.moreBytes = fields("ipv6_pinfo", map[string]*kernel.Field{"cork.hop_limit": &l.hops6, "cork.tclass": &l.class6, "cork.opt": &l.options6})
+	cork6 := func(at string) map[string]*kernel.Field {
+		return map[string]*kernel.Field{at + "hop_limit": &l.hops6, at + "tclass": &l.class6, at + "opt": &l.options6}
+	}
+	if kernel.Has(types, "inet_cork_full", "base6") {
+		fields("udp_sock", cork6("inet.cork.base6."))
+	} else { // as of Linux 6.18
+		l.moreBytes = fields("ipv6_pinfo", cork6("cork."))
+	}
 	l.packetBytes = fields("sk_buff", map[string]*kernel.Field{
 		"next": &l.next, "truesize": &l.memory, "head": &l.head, "data": &l.data, "end": &l.end,
 		"transport_header": &l.transport, "len": &l.len, "data_len": &l.dataLen,
@@ -70,12 +75,5 @@ func queueLayoutOf(types *btf.Spec) (l queueLayout, err error) {
 		fragment, page, prefix = "bio_vec", "bv_page", "bv_"
 	}
 	l.fragmentBytes = fields(fragment, map[string]*kernel.Field{page: &l.page, prefix + "offset": &l.pageOffset, prefix + "len": &l.pageLen})
-	const pageBytes = 4096
-	if size := fields("page", nil); size != 0 {
-		l.scale = uint64(pageBytes / size)
-		if pageBytes%size != 0 {
-			err = errors.Join(err, fmt.Errorf("struct page has %d bytes: %w", size, errors.ErrUnsupported))
-		}
-	}
 	return l, err
 }

@@ -1,14 +1,10 @@
 package udp
 
 import (
-	"bytes"
-	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/netip"
-	"os"
-	"regexp"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -25,11 +21,10 @@ import (
 type UnfinishedReader struct {
 	memory *kernel.Memory
 	layout queueLayout
-	pages  uint64 // where the bytes of a struct page at address 0 would lie
+	pages  *kernel.Pages
 }
 
-// NewUnfinishedReader loads what it takes. The caller needs CAP_BPF, CAP_PERFMON and a loopback
-// device that is up.
+// NewUnfinishedReader loads what it takes. The caller needs CAP_BPF, CAP_PERFMON and CAP_SYS_ADMIN.
 func NewUnfinishedReader() (*UnfinishedReader, error) {
 	r := &UnfinishedReader{}
 	if err := r.load(); err != nil {
@@ -49,7 +44,8 @@ func (r *UnfinishedReader) load() error {
 	if r.memory, err = kernel.NewMemory(types); err != nil {
 		return err
 	}
-	return r.findPages()
+	r.pages, err = kernel.NewPages(types, r.memory)
+	return err
 }
 
 // Close unloads it. It may be nil.
@@ -91,9 +87,12 @@ func (r *UnfinishedReader) Read(fd int) (*Unfinished, int, error) {
 		if u.To, err = inet.Endpoint(to); err != nil {
 			return nil, 0, err
 		}
-		more := make([]byte, l.moreBytes)
-		if err := r.memory.Read(l.more.Number(sock), more); err != nil {
-			return nil, 0, err
+		more := sock
+		if l.moreBytes > 0 {
+			more = make([]byte, l.moreBytes)
+			if err := r.memory.Read(l.more.Number(sock), more); err != nil {
+				return nil, 0, err
+			}
 		}
 		u.Hops, u.Class, options = uint8(l.hops6.Number(more)), int16(l.class6.Number(more)), l.options6.Number(more)
 	}
@@ -192,73 +191,10 @@ func (r *UnfinishedReader) data(p *packetMemory, skip int) ([]byte, error) {
 			return nil, fmt.Errorf("an unfinished datagram in a device's memory %w", ErrUnsupported)
 		}
 		piece := make([]byte, f.length)
-		if err := r.memory.Read(r.pages+f.page*r.layout.scale+f.offset, piece); err != nil {
+		if err := r.memory.Read(r.pages.Address(f.page)+f.offset, piece); err != nil {
 			return nil, err
 		}
 		data = append(data, piece...)
 	}
 	return data, nil
-}
-
-// unaccepted is what /proc/meminfo says while a confidential guest has memory that it must not touch yet.
-var unaccepted = regexp.MustCompile(`Unaccepted: +[1-9]`)
-
-// findPages finds out where the kernel has the bytes of a struct page: it has no symbol for that
-// in every configuration. It maps all memory in one piece, so one page that is known tells of all:
-// that of a datagram of ours which is never finished.
-func (r *UnfinishedReader) findPages() error {
-	if memory, err := os.ReadFile("/proc/meminfo"); err != nil || unaccepted.Match(memory) {
-		return errors.Join(fmt.Errorf("memory that this machine has not accepted yet %w", ErrUnsupported), err)
-	}
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	defer unix.Close(fd)
-	known := make([]byte, 64)
-	_, _ = rand.Read(known) // does not fail
-	to := &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}, Port: 9}
-	for range 4 { // the first lies in no page, and one may lie in two
-		if err := unix.Sendto(fd, known, unix.MSG_MORE, to); err != nil {
-			return err
-		}
-		at, sock, err := r.socket(fd)
-		if err != nil {
-			return err
-		}
-		var last fragment
-		err = r.eachPacket(at, sock, func(p *packetMemory) error {
-			if len(p.fragments) > 0 {
-				last = p.fragments[len(p.fragments)-1]
-			}
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-		if last.length >= len(known) {
-			last.offset += uint64(last.length - len(known))
-			return r.findPage(last, known, at)
-		}
-	}
-	return fmt.Errorf("a datagram that lies in no pages %w", ErrUnsupported)
-}
-
-// findPage looks for a fragment that begins with known bytes, from an address on that is mapped with it.
-func (r *UnfinishedReader) findPage(f fragment, known []byte, near uint64) error {
-	// Both the map of memory and that of pages begin at a multiple of this (kernel_randomize_memory,
-	// arch/x86/mm/kaslr.c). Beyond the other bound there may be something else than memory.
-	const step, most = 1 << 30, 10 << 40
-	offset := f.page*r.layout.scale + f.offset
-	first := near&^(step-1) | offset&(step-1)
-	found := make([]byte, len(known))
-	for distance := uint64(0); distance < most; distance += step {
-		for _, at := range []uint64{first + distance, first - distance} {
-			if r.memory.Read(at, found) == nil && bytes.Equal(found, known) {
-				r.pages = at - offset
-				return nil
-			}
-		}
-	}
-	return fmt.Errorf("a page that is not where memory is mapped %w", ErrUnsupported)
 }
