@@ -24,8 +24,8 @@ func orphans(m *image.Image) []*tcprepair.Socket {
 	return slices.DeleteFunc(slices.Clone(m.Orphans), func(s *tcprepair.Socket) bool { return !IsAmong(m.Addresses, s.Local.Addr()) })
 }
 
-// Adopt makes connections that their programs have closed, for the kernel to bring to their end. It comes before the network is told that
-// their addresses are here: what peers say in between would be lost. It may be repeated.
+// Adopt makes connections that their programs have closed, for the kernel to bring to their end. It comes while the packets for
+// their addresses are still held: what peers say before would be lost. It may be repeated.
 func (a *Arrival) Adopt() (lost []error) {
 	all := a.Orphans
 	if len(all) == 0 {

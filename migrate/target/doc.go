@@ -4,10 +4,10 @@
 // told. It decides nothing, never logs, and keeps nothing but what the plan
 // that it hands to its caller says.
 //
-//	Host.Reserve    shell: PIDs taken, clocks continued          shell.go
+//	Host.Reserve    shell: PIDs taken, clocks continued          shell.go, private.go
 //	Shell.Receive   layouts and rounds ──▶ mappings and pages    layout.go, memory.go
 //	                state ──▶ everything else, then frozen       receive.go, build.go
-//	Shell.Commit    one 0 into cgroup.freeze                     decide.go
+//	Shell.Commit    sockets live, packets let in, group thawed   decide.go, held.go
 //	Shell.Release   the shell is killed                          decide.go
 //
 // Up to PREPARED the shell is traced and dies with the agent; from then on it

@@ -22,6 +22,8 @@
 // Fragments are sent on as they came. A datagram that is too long for its way to another
 // host is not sent.
 //
+// The host that an address leaves has a Hold, the one that it comes to an Arrival.
+//
 // The rule outlives this process: should it die, packets are dropped from then
 // on, which TCP recovers from, and nobody is answered with a reset. Remove takes
 // away what a process that died has left.
