@@ -126,6 +126,9 @@ func (h *Home) Split(all Limits) (can, cannot Limits) {
 	offered := strings.Fields(textOf(h.unified, "cgroup.controllers"))
 	for name, value := range all {
 		file, known := version1[name]
+		if name == "memory.swap.max" { // not every kernel counts it
+			known = textOf(h.unified, name) != ""
+		}
 		if controller := controllerOf(name); known && slices.Contains(offered, controller) || file != "" && h.legacy[controller] != "" {
 			can[name] = value
 		} else {

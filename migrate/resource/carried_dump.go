@@ -239,7 +239,7 @@ func eachNamed(p procfs.Process, f func(link, path string, st *unix.Stat_t, writ
 			continue
 		}
 		info, err := p.FDInfo(fd)
-		if err != nil || isLog(path) { // which each host has
+		if err != nil || isLog(path, info.Flags) { // which each host has
 			continue
 		}
 		if err := f(p.Path(name), path, st, info.Flags&unix.O_ACCMODE != unix.O_RDONLY); err != nil {

@@ -268,16 +268,16 @@ func (d *TreeDump) detachPipe(index image.Index, found *pipeFound) {
 		d.Warn(migrate.CodeDegraded, "", "%v, %s, has nothing more to read there", found.reads, found.reads.link)
 		return
 	}
-	d.detach(found.writes, unix.O_WRONLY, func(f *image.File) bool { return f.Kind == image.FilePipe && f.Pipe == index })
+	d.detach(found.writes, index)
 }
 
-// detach has files of the image lead to a log instead. o is one of them.
-func (d *TreeDump) detach(o *openFile, access int, which func(*image.File) bool) {
+// detach has the ends of a pipe, of which the tree reads none, lead to a log instead. o is what it has there now.
+func (d *TreeDump) detach(o *openFile, pipe image.Index) {
 	first := &d.image.Processes[0]
 	path := filepath.Join(LogDirectory, fmt.Sprintf("%s-%d.log", logName(first), first.PID))
 	for i := range d.image.Files {
 		f := &d.image.Files[i]
-		if !which(f) {
+		if f.Kind != image.FilePipe || f.Pipe != pipe {
 			continue
 		}
 		if slices.ContainsFunc(d.image.Files, func(e image.File) bool {
@@ -285,7 +285,7 @@ func (d *TreeDump) detach(o *openFile, access int, which func(*image.File) bool)
 		}) {
 			d.Block(migrate.CodeDescriptor, "have it relayed (--stdio relay)", "%v, %s, is in an epoll set, which takes no log", o, o.link)
 		}
-		*f = image.File{Kind: image.FileLog, Flags: f.Flags&unix.O_NONBLOCK | access | unix.O_APPEND, Path: path, Object: image.None, Pipe: image.None, Socket: image.None}
+		*f = image.File{Kind: image.FileLog, Flags: f.Flags&unix.O_NONBLOCK | unix.O_WRONLY | unix.O_APPEND, Path: path, Object: image.None, Pipe: image.None, Socket: image.None}
 	}
 	d.Warn(migrate.CodeDegraded, "", "%v, %s, leads to %s there", o, o.link, path)
 }
@@ -327,9 +327,6 @@ var logFile = fileKind{
 		if err = unix.Fstat(fd, &st); err == nil && st.Uid != owner.UIDs[0] {
 			err = fmt.Errorf("%s belongs to user %d: remove it", f.Path, st.Uid)
 		}
-		if err == nil {
-			_, err = unix.Seek(fd, 0, unix.SEEK_END) // where a terminal was, there is nothing to read
-		}
 		if err != nil {
 			return 0, errors.Join(err, unix.Close(fd))
 		}
@@ -337,8 +334,10 @@ var logFile = fileKind{
 	},
 }
 
-// isLog reports a file that a detached process has.
-func isLog(path string) bool { return filepath.Dir(path) == LogDirectory }
+// isLog reports a file that a detached process writes to.
+func isLog(path string, flags int) bool {
+	return filepath.Dir(path) == LogDirectory && flags&unix.O_ACCMODE == unix.O_WRONLY
+}
 
 // newLogs are those of an image that this host does not have yet.
 func newLogs(m *image.Image) (all []string) {

@@ -30,12 +30,19 @@ func initOf(pid int) int {
 			return 0
 		case status.NSPIDs[1] != 1:
 			pid = status.PPID
-		case status.Name == InitName:
+		case status.Name == InitName && unconfined(&status):
 			return pid
 		default:
 			return 0
 		}
 	}
+}
+
+// unconfined reports a process that may do to this host whatever it likes. That name any container can give itself, and it would
+// be visited by processes of ours then (launchBeside), and be no container after a move.
+func unconfined(s *procfs.Status) bool {
+	p := procfs.Process{PID: s.PID}
+	return s.CapEff&(1<<unix.CAP_SYS_ADMIN) != 0 && samePath("/proc/self/ns/user", p.Path("ns/user")) && samePath("/", p.Path("root"))
 }
 
 // NoteNamespace looks whether the tree below a process is in one. It comes before all else.

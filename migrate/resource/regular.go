@@ -36,7 +36,7 @@ var regularFile = fileKind{
 		f.Removed, f.Path = removedDirectory(o.link, &o.st)
 		writes := f.Flags&unix.O_ACCMODE != unix.O_RDONLY
 		switch {
-		case f.Kind == image.FileRegular && isLog(o.link):
+		case f.Kind == image.FileRegular && isLog(o.link, f.Flags):
 			f.Kind = image.FileLog
 			return nil
 		case regular:

@@ -29,7 +29,7 @@ func (d *TreeDump) settleStandIn() (err error) {
 	if err != nil || d.image.Life != nil || !d.leaves {
 		return err
 	}
-	if t := &first.Threads[0]; len(t.Filters) > 0 || t.SeccompStrict || t.Dispatch.Mode != 0 { // which hold for an empty process, too
+	if !canStandIn(first) {
 		d.Warn(migrate.CodeDegraded, "", "who has started process %d hears that it was killed, as its system calls are filtered", first.PID)
 		return nil
 	}
@@ -39,6 +39,12 @@ func (d *TreeDump) settleStandIn() (err error) {
 	d.image.Life, err = d.streams.Relays.LeaveLife(d.streams.Migration, first.PID)
 	d.standsIn = err == nil
 	return err
+}
+
+// canStandIn reports a process whose system calls are not filtered: that would hold for an empty one, too.
+func canStandIn(p *image.Process) bool {
+	t := &p.Threads[0]
+	return len(t.Filters) == 0 && !t.SeccompStrict && t.Dispatch.Mode == 0
 }
 
 // StandsIn reports whether an empty process is to stay here in the place of the first one of the image that was taken last.

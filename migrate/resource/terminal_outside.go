@@ -18,7 +18,7 @@ import (
 //	relay    they are pipes there, as those of a command that ssh(1) runs: what is written appears in the terminal, and
 //	         the lines that are typed while the job is in the foreground arrive. The terminal's signals reach it by
 //	         who stands in for it (standin.go).
-//	detach   they lead to a log there
+//	detach   what is written goes to a log there, and there is nothing to read
 //	refuse   it does not move
 //
 // It is nobody's controlling terminal there.
@@ -67,22 +67,20 @@ func (d *TreeDump) settleTerminals() error {
 		if d.masters[number] != nil {
 			continue
 		}
-		var relayed []*openFile
+		var slaves []*openFile
 		for _, o := range d.slaves {
 			switch f := &d.image.Files[o.index]; {
 			case f.Kind != image.FileTerminal || f.Terminal != index:
-			case d.streams.Stdio == migrate.StdioDetach:
-				d.detach(o, f.Flags&unix.O_ACCMODE, func(other *image.File) bool { return other == f })
 			case !d.streams.leavesTerminals():
 				d.Block(migrate.CodeDescriptor, d.streams.terminalHint(), "%v is %s, a terminal of another process", o, o.link)
-			case o.st.Rdev == ownTerminal:
+			case o.st.Rdev == ownTerminal && d.streams.Stdio == migrate.StdioRelay:
 				d.Block(migrate.CodeDescriptor, moveTheTerminal, "%v is %s, by which the program controls a terminal of another process", o, o.link)
 			default:
-				relayed = append(relayed, o)
+				slaves = append(slaves, o)
 			}
 		}
-		if len(relayed) > 0 {
-			if err := d.relayTerminal(number, relayed); err != nil {
+		if len(slaves) > 0 {
+			if err := d.replaceTerminal(number, slaves); err != nil {
 				return fmt.Errorf("relaying %s: %w", slavePath(number), err)
 			}
 		}
@@ -105,11 +103,11 @@ func (d *TreeDump) settleTerminals() error {
 
 const moveTheTerminal = "run it in tmux and move that, or have a log there instead (--stdio detach)"
 
-// relayTerminal puts two pipes in the place of a terminal, of which the tree has these descriptions. One description is
+// replaceTerminal puts two pipes in the place of a terminal, of which the tree has these descriptions. One description is
 // all three standard streams as a rule, so its number tells what a descriptor is for.
-func (d *TreeDump) relayTerminal(number int, slaves []*openFile) error {
-	first := &d.image.Processes[0]
-	if controls(first, number) {
+func (d *TreeDump) replaceTerminal(number int, slaves []*openFile) error {
+	first, relayed := &d.image.Processes[0], d.streams.Stdio == migrate.StdioRelay
+	if relayed && controls(first, number) {
 		if err := d.checkLines(slaves[0]); err != nil {
 			return err
 		}
@@ -145,19 +143,24 @@ func (d *TreeDump) relayTerminal(number int, slaves []*openFile) error {
 		for j := range p.Descriptors {
 			at := &p.Descriptors[j]
 			u, is := replace(&at.File, at.FD)
-			if !is || d.image.Pipes[pipes[u.input]].Relay != nil {
+			if !is {
 				continue
 			}
-			place := Place{PID: p.PID, FD: at.FD}
+			place, pipe := Place{PID: p.PID, FD: at.FD}, &d.image.Pipes[pipes[u.input]]
+			if at.FD > unix.Stderr && d.image.Files[u.slave].Flags&unix.O_ACCMODE == unix.O_RDWR {
+				d.Warn(migrate.CodeDegraded, "", "%v, %s, can only be written there", place, slavePath(number))
+			}
+			switch {
+			case pipe.Relay != nil:
 			// Whether what is typed is meant for the tree only who stands in for it can tell.
-			if u.input && (p != first || !controls(first, number)) {
+			case u.input && (!relayed || p != first || !controls(first, number) || !canStandIn(first)):
 				d.Warn(migrate.CodeDegraded, "", "%v, %s, has nothing more to read there", place, slavePath(number))
-				continue
+			case relayed:
+				if err := d.leave(pipe, place, u.input); err != nil {
+					return err
+				}
+				d.Warn(migrate.CodeRelayed, "--stdio detach has a log instead", "%v, terminal %s, is a pipe there: the agents relay it, as long as both hosts run", place, slavePath(number))
 			}
-			if err := d.leave(&d.image.Pipes[pipes[u.input]], place, u.input); err != nil {
-				return err
-			}
-			d.Warn(migrate.CodeRelayed, "--stdio detach has a log instead", "%v, terminal %s, is a pipe there: the agents relay it, as long as both hosts run", place, slavePath(number))
 		}
 	}
 	for i := range d.image.Files {
@@ -165,6 +168,9 @@ func (d *TreeDump) relayTerminal(number int, slaves []*openFile) error {
 		for j := range watches {
 			replace(&watches[j].File, watches[j].FD)
 		}
+	}
+	if output, ok := pipes[false]; ok && !relayed {
+		d.detach(slaves[len(slaves)-1], output)
 	}
 	for _, o := range slaves { // for who has one on its way in a socket
 		f := &d.image.Files[o.index]

@@ -408,6 +408,10 @@ for _ in range(2):
     if child == 0:
         libc.prctl(1, 9), os.close(3), signal.pause() # PR_SET_PDEATHSIG
 must(libc.unshare(0x200))`, []blocker{{migrate.CodeSharedKernel, "and not with its parent"}}, ""},
+		{"child that shares another root", nil, `
+if must(libc.syscall(56, 0x200 | 17, 0, 0, 0, 0)) == 0: # CLONE_FS
+    libc.prctl(1, 9), os.close(3), signal.pause() # PR_SET_PDEATHSIG
+os.chroot("/usr")`, []blocker{{migrate.CodeSharedKernel, "shares a root directory"}}, ""},
 		{"terminal", nil, `m, s = os.openpty(); fcntl.ioctl(s, 0x540E, 0)`, nil, ""},
 		{"terminal of another process", outsideTerminal, `fcntl.ioctl(4, 0x540E, 0); t = open("/dev/tty")`, []blocker{{migrate.CodeProcessState, "controlling terminal"}, {migrate.CodeDescriptor, " is /dev/pts/"}, {migrate.CodeDescriptor, " is /dev/tty"}}, ""},
 		{"terminal for another process", nil, `m, s = os.openpty()` + leftBehindWithout("os.close(m)") + `os.close(s)`, []blocker{{migrate.CodeOutsideEnd, "the other end of descriptor "}}, ""},

@@ -34,6 +34,7 @@ type Ran struct {
 // says the same. The addresses that go along are the host's by now; announce tells the
 // network so, which is when all sockets live.
 func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
+	s.decided = true
 	if s.gone {
 		return s.cleared(), nil
 	}

@@ -61,7 +61,8 @@ func (s *Shell) admit() error {
 	return nil
 }
 
-// endHold takes it away; in the background if the process has come. An agent that dies before, or fails, leaves it to who sweeps.
+// endHold takes it away; in the background if the addresses have come, also where the process never ran: nobody is to be
+// reset until they are given back. An agent that dies before, or fails, leaves it to who sweeps.
 func (s *Shell) endHold() {
 	if !s.plan.Addresses {
 		return
@@ -71,7 +72,7 @@ func (s *Shell) endHold() {
 	if s.held != nil {
 		end, s.held = s.held.Close, nil
 	}
-	if !s.plan.Committed { // another attempt may want the name
+	if !s.decided { // another attempt may want the name
 		_ = end()
 		return
 	}

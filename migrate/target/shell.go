@@ -26,13 +26,14 @@ import (
 
 // A Shell is an empty, stopped process tree that a process moves into.
 type Shell struct {
-	host   *Host
-	config Config
-	plan   Plan
-	group  freezer.Group
-	limits cgroup.Limits // that it is to have
-	ids    *privateIDs   // nil: the tree's are this host's
-	gone   bool          // nothing is left of it, and it never ran unless the plan says otherwise
+	host    *Host
+	config  Config
+	plan    Plan
+	group   freezer.Group
+	limits  cgroup.Limits // that it is to have
+	ids     *privateIDs   // nil: the tree's are this host's
+	decided bool          // COMMIT has come, and the addresses with it
+	gone    bool          // nothing is left of it, and it never ran unless the plan says otherwise
 
 	// Until it is prepared.
 	tracer    *parasite.Tracer

@@ -171,7 +171,7 @@ func TestMoveFromTerminal(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer terminal.Close()
-	cmd := exec.Command("sh", "-c", "while :; do echo on and on; sleep 0.05; done | cat; read line || echo over")
+	cmd := exec.Command("sh", "-c", "exec </dev/tty; (while :; do echo on and on; sleep 0.05; done | cat) & read line; sleep 0.2; read line || echo nothing to read; wait")
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.SysProcAttr = terminal, terminal, terminal, "/", &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -188,7 +188,7 @@ func TestMoveFromTerminal(t *testing.T) {
 	move(t, host, cmd.Process.Pid, migrate.Options{Stdio: migrate.StdioDetach}.WithDefaults())
 	await(t, func() bool {
 		said, err := os.ReadFile(log)
-		return err == nil && bytes.Count(said, []byte("on and on\n")) > 3
+		return err == nil && bytes.Count(said, []byte("on and on\n")) > 3 && bytes.Contains(said, []byte("nothing to read"))
 	})
 }
 

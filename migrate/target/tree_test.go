@@ -595,7 +595,7 @@ func TestCheckComesHome(t *testing.T) {
 		"only to try":        {&image.Relay{}, migrate.Options{Rehearse: true}, true},
 		"is another process": {nil, migrate.Options{}, true},
 	} {
-		inventory := &image.Image{Life: tt.life, Processes: []image.Process{{PID: os.Getpid(), Threads: []image.Thread{{TID: os.Getpid()}}}}}
+		inventory := &image.Image{Life: tt.life, Processes: []image.Process{{PID: os.Getpid(), PGID: os.Getpid(), SID: os.Getpid(), Threads: []image.Thread{{TID: os.Getpid()}}}}}
 		blockers, warnings, err := host.Check(t.Context(), inventory, tt.options)
 		if err != nil {
 			t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/google/nftables"
+	"golang.org/x/sys/unix"
 )
 
 // An Arrival holds packets on the host that addresses come to, until their sockets are ready there. The host sends as it
@@ -68,7 +69,7 @@ func (a *Arrival) Admit() error {
 	for f, width := range c.kinds() {
 		a.rules.FlushSet(f.set(table(c.Name, incoming), width, everything))
 	}
-	if err := a.rules.Flush(); err != nil {
+	if err := a.rules.Flush(); err != nil && !errors.Is(err, unix.ENOENT) { // who reloads a firewall removes all rules
 		return fmt.Errorf("letting packets through: %w", err)
 	}
 	a.admitted = true
