@@ -22,6 +22,7 @@ libc.inotify_add_watch(watches, b"/tmp", 2)
 for number, fd in {
     10: socket.create_server(("127.0.0.1", 7391)).detach(), 11: libc.syscall(425, 4, ctypes.create_string_buffer(120)), 12: watches,
     13: os.open(b"/srv/local/here-\xff", os.O_CREAT), 14: os.open("/proc/meminfo", os.O_RDONLY),
+    15: os.open(b"/srv/local/here-\xff", os.O_RDONLY),
 }.items():
     os.dup2(fd, number)
 threading.Thread(target=threading.Event().wait).start()
@@ -43,6 +44,7 @@ print("ready", flush=True)`, "$ASK")
 		{12, migrate.ClassDegraded, "inotify", "inotify"},
 		{13, migrate.ClassBlocker, "regular", "/srv/local/here-"},
 		{14, migrate.ClassDegraded, "kernel", "/proc/meminfo"},
+		{15, migrate.ClassBlocker, "regular", "/srv/local/here-"},
 	} {
 		if !slices.ContainsFunc(c.Objects, func(o migrate.Object) bool {
 			return o.PID == p.PID && (o.FD == nil && want.fd == 0 || o.FD != nil && *o.FD == want.fd) && o.Class == want.class && o.Kind == want.kind &&

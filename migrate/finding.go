@@ -8,7 +8,7 @@ type Finding struct {
 	Code   Code   `json:"code"`
 	Detail string `json:"detail"` // what: PID, descriptor, path or address
 	Hint   string `json:"hint"`   // what to do about it
-	// Subject tells the objects that it is about, within one preflight; it may be empty, and is not kept.
+	// Subject tells the objects that it is about, within one preflight, with commas between them; it may be empty, and is not kept.
 	Subject string `json:"-"`
 }
 

@@ -1,6 +1,9 @@
 package migrate
 
-import "slices"
+import (
+	"slices"
+	"strings"
+)
 
 // A Class says what a move makes of something.
 type Class string
@@ -58,10 +61,14 @@ func Classify(objects []Object, blockers, warnings []Finding) []Object {
 		if i >= len(blockers) {
 			class = f.Code.Class()
 		}
-		if places[f.Subject] == nil {
+		var about []int
+		for subject := range strings.SplitSeq(f.Subject, ",") {
+			about = append(about, places[subject]...)
+		}
+		if about == nil {
 			all = append(all, Object{Class: class, Kind: string(f.Code), Why: f.Detail, Hint: f.Hint})
 		}
-		for _, at := range places[f.Subject] {
+		for _, at := range about {
 			if o := &all[at]; o.Why == "" || slices.Index(Classes, class) > slices.Index(Classes, o.Class) {
 				o.Class, o.Why, o.Hint = class, f.Detail, f.Hint
 			}

@@ -34,7 +34,7 @@ func clip(s string) string {
 func findings(list []*migratev1.Finding) []migrate.Finding {
 	var out []migrate.Finding
 	for _, f := range first(list, maxFindings) {
-		out = append(out, migrate.Finding{Code: migrate.Code(clip(f.GetCode())), Detail: clip(f.GetDetail()), Hint: clip(f.GetHint()), Subject: clip(f.GetSubject())})
+		out = append(out, migrate.Finding{Code: migrate.Code(clip(f.GetCode())), Detail: clip(f.GetDetail()), Hint: clip(f.GetHint()), Subject: f.GetSubject()})
 	}
 	return out
 }

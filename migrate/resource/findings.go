@@ -1,6 +1,9 @@
 package resource
 
 import (
+	"fmt"
+	"strings"
+
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -57,7 +60,12 @@ func (f *Findings) Shorten() {
 	for _, all := range []*[]migrate.Finding{&f.Blockers, &f.Warnings} {
 		if more := len(*all) - most; more > 0 {
 			last := (*all)[most]
-			*all = append((*all)[:most], migrate.Findingf(last.Code, last.Hint, "and %d more", more))
+			var subjects []string
+			for _, left := range (*all)[most:] {
+				subjects = append(subjects, left.Subject)
+			}
+			last.Detail, last.Subject = fmt.Sprintf("and %d more", more), strings.Join(subjects, ",")
+			*all = append((*all)[:most], last)
 		}
 	}
 }

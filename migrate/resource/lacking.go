@@ -88,7 +88,10 @@ func (c *Check) lack(f *image.File, code migrate.Code, hint, format string, args
 	default:
 		hint += ", or have the process's take its place (--carry-files=overwrite)"
 	}
-	if b := migrate.Findingf(code, hint, format, args...); !slices.Contains(c.Blockers, b) {
+	b := c.finding(code, hint, format, args...)
+	if at := slices.IndexFunc(c.Blockers, func(told migrate.Finding) bool { return told.Detail == b.Detail }); at >= 0 {
+		c.Blockers[at].Subject += "," + b.Subject // it was opened twice
+	} else {
 		c.Blockers = append(c.Blockers, b)
 	}
 }
