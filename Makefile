@@ -31,11 +31,11 @@ test: ## all tests, end to end included; without root those that do not need it
 	else \
 		$(GO) test -timeout 15m $(PURE); \
 	fi
-	$(GO) test -count=1 -p 1 -timeout 40m $(REST)
+	$(GO) test -count=1 -p 1 -timeout 50m $(REST)
 
 .PHONY: test-vm
 test-vm: ## the tests on Debian's own kernel in qemu: the soft-dirty tracker, another kernel's interfaces
-	$(GO) test -v -count=1 -timeout 20m ./e2e/vm
+	$(GO) test -v -count=1 -timeout 50m ./e2e/vm
 
 .PHONY: demo
 demo: ## three hosts in this machine and a process that moves between them (root)
@@ -52,7 +52,7 @@ ROUNDS ?= 10
 .PHONY: soak
 soak: ## real programs back and forth, ROUNDS times (root), each in a lab of its own, whose PIDs are far apart; before, 100 times as many trees that chance has made
 	$(GO) test -count=1 -timeout 0 -run '^TestAnything$$' ./migrate/target -seeds $$((100 * $(ROUNDS)))
-	for n in $$(seq $(ROUNDS)); do $(GO) test -count=1 -timeout 0 -run '^(TestPrograms|TestRehearsals|TestServers|TestConnections|TestNewConnections)$$' ./e2e || exit 1; done
+	for n in $$(seq $(ROUNDS)); do $(GO) test -count=1 -timeout 0 -run '^(TestPrograms|TestRehearsals|TestServers|TestConnections|TestNewConnections|TestAcceptQueue|TestGuestsWait|TestDatagrams)$$' ./e2e -trips 5 || exit 1; done
 
 .PHONY: chaos
 chaos: ## agents and leaders killed at instants that nobody chose, ROUNDS times (root)

@@ -35,7 +35,7 @@ func TestAgentsComeAndGo(t *testing.T) {
 	old := executable(ctx, t, "host-b")
 	upgraded := filepath.Join(t.TempDir(), "migrate-agent")
 	// It differs in what it has for debuggers.
-	build := exec.CommandContext(ctx, "go", "build", "-trimpath", "-ldflags=-s -w", "-o", upgraded, "github.com/pagurus-project/pagurus/cmd/migrate-agent")
+	build := exec.CommandContext(ctx, "go", "build", "-ldflags=-s -w", "-o", upgraded, "github.com/pagurus-project/pagurus/cmd/migrate-agent")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("building another agent: %v\n%s", err, out)

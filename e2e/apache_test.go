@@ -7,7 +7,7 @@ import (
 
 // apache is several processes with threads, and one more that starts a program for each question to it.
 var apache = server{
-	name: "Apache", needs: "apache2", trips: 2,
+	name: "Apache", needs: "apache2",
 	// Its workers are no root, who alone may look into a test's directory.
 	args: []string{"sh", "-c", "chmod a+x $FILES/.. $FILES/www/count && exec apache2 -D FOREGROUND -f $FILES/apache.conf -c 'PidFile $ASK.pid'"},
 	files: map[string]string{

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"os"
 	"os/signal"
@@ -24,6 +25,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, "e2e: not root: every test that moves a process is left out")
 		return
 	}
+	flag.IntVar(&trips, "trips", trips, "how often most tests move their program there and back")
 	os.Exit(run(m))
 }
 

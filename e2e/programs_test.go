@@ -18,8 +18,12 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-// trips is how often a program is moved there and back.
-const trips = 5
+// trips is how often a program is moved there and back, unless the flag says otherwise: the second time it
+// leaves each host as one that has arrived there.
+var trips = 2
+
+// manyTrips are for real programs at work, whose state is another one each time.
+const manyTrips = 5
 
 // TestPrograms moves real programs back and forth while they work, and asks
 // each for its own opinion.
@@ -52,7 +56,7 @@ func TestPrograms(t *testing.T) {
 			}
 			ctx := limit(t, 3*time.Minute)
 			process := start(ctx, t, "host-a", p.args...)
-			for range trips {
+			for range manyTrips {
 				for _, to := range []string{"host-b", "host-a"} {
 					moved(ctx, t, process, to, p.flags...)
 				}

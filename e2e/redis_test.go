@@ -17,7 +17,7 @@ import (
 )
 
 var redis = server{
-	name: "redis", needs: "redis-server",
+	name: "redis", needs: "redis-server", trips: manyTrips,
 	args: []string{"redis-server", "$FILES/redis.conf"},
 	files: map[string]string{"redis.conf": `
 bind $AT

@@ -15,7 +15,7 @@ import (
 
 // sshd has people logged in: some type at a terminal, one sends a file.
 var sshd = server{
-	name: "sshd", needs: "sshd", trips: 2, floods: true,
+	name: "sshd", needs: "sshd", floods: true,
 	args: []string{"sh", "-c", `
 		mkdir -p /run/sshd
 		ssh-keygen -q -t ed25519 -N "" -f $FILES/key

@@ -124,7 +124,7 @@ var node = server{
 
 // nodeCluster has a process that accepts connections, and hands them to others.
 var nodeCluster = server{
-	name: "node cluster", needs: "node", trips: 2,
+	name: "node cluster", needs: "node",
 	args: []string{"node", "$TESTDATA/cluster.js", "$AT", "$PORT"},
 	load: func(l *load) {
 		for i := range 20 {

@@ -26,7 +26,7 @@ type Bed struct {
 // Build builds all programs from source into a directory.
 func Build(ctx context.Context, dir string) error {
 	const module = "github.com/pagurus-project/pagurus/"
-	args := []string{"build", "-trimpath", "-o", dir + "/"}
+	args := []string{"build", "-o", dir + "/"}
 	for _, p := range []string{"cmd/migratectl", "cmd/migrate-agent", "cmd/migrate-coordinator", "e2e/workload"} {
 		args = append(args, module+p)
 	}
