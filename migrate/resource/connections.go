@@ -71,9 +71,11 @@ func isLate(f *image.File) bool { return isConnection(f) && !isEarly(f) }
 
 // eachConnection calls f for each.
 func eachConnection(m *image.Image, f func(heldFile)) {
-	for _, h := range heldFiles(m, isConnection) {
-		f(h)
-	}
+	eachFile(m, func(h heldFile) {
+		if isConnection(h.File) {
+			f(h)
+		}
+	})
 }
 
 func isConnection(f *image.File) bool { return f.TCP != nil && f.Cut == nil && hasConnection(f.TCP) }

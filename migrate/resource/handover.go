@@ -178,6 +178,20 @@ func (p *parcel) send() {
 	})
 }
 
+// GrowTable gives a shell, which has no descriptors, room for those of a process and some more. To grow the table of several
+// threads takes as long as the rest of a restore: the kernel waits for all processors (expand_fdtable, fs/file.c).
+func GrowTable(ctx context.Context, shell *parasite.Process, p *image.Process) error {
+	highest := 0
+	for _, d := range p.Descriptors {
+		highest = max(highest, d.FD)
+	}
+	limit := limitABI{soft: ownHardLimit(unix.RLIMIT_NOFILE), hard: ownHardLimit(unix.RLIMIT_NOFILE)}
+	b := shell.Thread(shell.PID()).Batch(ctx)
+	b.Call(unix.SYS_PRLIMIT64, 0, unix.RLIMIT_NOFILE, parasite.Struct(b, &limit), 0)
+	b.Call(unix.SYS_DUP3, ^uintptr(0), min(uintptr(highest+highest/4+1), uintptr(limit.hard-1)), 0) // fails when it has made room
+	return b.Run(ctx)
+}
+
 // raiseDescriptorLimit lets the shell have n descriptors while it is built.
 func (r *ProcessRestore) raiseDescriptorLimit(n int) error {
 	limit := limitABI{soft: ownHardLimit(unix.RLIMIT_NOFILE), hard: ownHardLimit(unix.RLIMIT_NOFILE)}

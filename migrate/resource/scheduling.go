@@ -30,9 +30,10 @@ var scheduling = processKind{
 		if filter, err := d.Proc.Number("coredump_filter", 16); err == nil {
 			d.Process.CoredumpFilter = uint64(filter)
 		}
+		online := onlineProcessors()
 		for i := range d.Process.Threads {
 			t := &d.Process.Threads[i]
-			if err := dumpScheduling(d, t); err != nil {
+			if err := dumpScheduling(t, online); err != nil {
 				return fmt.Errorf("thread %d: %w", t.TID, err)
 			}
 		}
@@ -81,7 +82,7 @@ func ownOOMScore() (int, error) {
 	return strconv.Atoi(strings.TrimSpace(string(text)))
 }
 
-func dumpScheduling(d *ProcessDump, t *image.Thread) error {
+func dumpScheduling(t *image.Thread, online []int) error {
 	attr, err := unix.SchedGetAttr(t.TID, 0)
 	if err != nil {
 		return fmt.Errorf("sched_getattr: %w", err)
@@ -95,7 +96,7 @@ func dumpScheduling(d *ProcessDump, t *image.Thread) error {
 	if err := unix.SchedGetaffinity(t.TID, &set); err != nil {
 		return fmt.Errorf("sched_getaffinity: %w", err)
 	}
-	t.Affinity = affinityBytes(&set)
+	t.Affinity = affinityBytes(&set, online)
 	if t.IOPriority, err = ioPriority(t.TID); err != nil {
 		return fmt.Errorf("ioprio_get: %w", err)
 	}
@@ -145,9 +146,9 @@ func restoreScheduling(t *image.Thread) error {
 
 // affinityBytes is the set as a bit string, one byte for eight processors;
 // empty for a thread that may run on all that this host has.
-func affinityBytes(set *unix.CPUSet) []byte {
+func affinityBytes(set *unix.CPUSet, online []int) []byte {
 	restricted := false
-	for _, cpu := range onlineProcessors() {
+	for _, cpu := range online {
 		restricted = restricted || !set.IsSet(cpu)
 	}
 	if !restricted {
@@ -168,6 +169,9 @@ func affinityBytes(set *unix.CPUSet) []byte {
 // affinitySet is the set of those of the processors that this host has; nil if
 // there are none, or no restriction at all.
 func affinitySet(affinity []byte) *unix.CPUSet {
+	if len(affinity) == 0 {
+		return nil
+	}
 	var set unix.CPUSet
 	for _, cpu := range onlineProcessors() {
 		if cpu/8 < len(affinity) && affinity[cpu/8]&(1<<(cpu%8)) != 0 {

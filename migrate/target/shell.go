@@ -239,6 +239,12 @@ func (s *Shell) makeProcess(ctx context.Context, p, parent *process, state *imag
 		return nil, err
 	}
 	p.space = state.Space
+	known := s.config.Inventory.Processes
+	if at := slices.IndexFunc(known, func(k image.Process) bool { return k.PID == state.PID }); at >= 0 && len(state.Threads) > 1 {
+		if err := resource.GrowTable(ctx, p.Process, &known[at]); err != nil {
+			return nil, err
+		}
+	}
 	switch {
 	case state.Space == 0:
 		return p, nil
