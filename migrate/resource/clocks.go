@@ -14,37 +14,48 @@ import (
 )
 
 // readClocks notes what time it is for the tree.
-func (d *TreeDump) readClocks(pid int) error {
-	d.clocksRead = time.Now() // before: no time-out may end too early for it
-	clocks, err := ClocksOf(pid)
-	if err != nil {
-		return err
-	}
-	d.image.Clocks = clocks
-	return nil
+func (d *TreeDump) readClocks(pid int) (err error) {
+	d.image.Clocks, d.clocksRead, err = clocksAt(pid)
+	return err
 }
 
 // ClocksOf reads the clocks as process pid sees them (time_namespaces(7)).
 func ClocksOf(pid int) (image.Clocks, error) {
+	clocks, _, err := clocksAt(pid)
+	return clocks, err
+}
+
+// clocksAt tells, too, when that was. That is just before: timers expire so much too late, and none may expire too early.
+func clocksAt(pid int) (_ image.Clocks, at time.Time, _ error) {
 	theirs, err := readOffsets(pid)
 	if err != nil {
-		return image.Clocks{}, err
+		return image.Clocks{}, at, err
 	}
 	ours, err := readOffsets(os.Getpid())
 	if err != nil {
-		return image.Clocks{}, err
+		return image.Clocks{}, at, err
 	}
 	var now [3]unix.Timespec
-	for i, clock := range []int32{unix.CLOCK_REALTIME, unix.CLOCK_MONOTONIC, unix.CLOCK_BOOTTIME} {
-		if err := unix.ClockGettime(clock, &now[i]); err != nil {
-			return image.Clocks{}, err
-		}
-	}
+	err = promptly(func() error {
+		at = time.Now()
+		return errors.Join(unix.ClockGettime(unix.CLOCK_REALTIME, &now[0]), unix.ClockGettime(unix.CLOCK_MONOTONIC, &now[1]), unix.ClockGettime(unix.CLOCK_BOOTTIME, &now[2]))
+	})
 	return image.Clocks{
 		Realtime:  now[0].Nano(),
 		Monotonic: now[1].Nano() - ours.monotonic + theirs.monotonic,
 		Boottime:  now[2].Nano() - ours.boottime + theirs.boottime,
-	}, nil
+	}, at, err
+}
+
+// promptly repeats readings that are to be of one instant, a few times, if somebody else had the processor in between.
+func promptly(read func() error) error {
+	const tries, instant = 10, 100 * time.Microsecond
+	for try := 1; ; try++ {
+		began := time.Now()
+		if err := read(); err != nil || time.Since(began) < instant || try == tries {
+			return err
+		}
+	}
 }
 
 // clockOffsets are what a time namespace adds to the clocks of the initial

@@ -98,10 +98,15 @@ func (d *TreeDump) readTimerFD(fd int, look func() (*procfs.FDInfo, error)) (*im
 	}
 	for try := 1; ; try++ {
 		var left unix.ItimerSpec
-		if err := unix.TimerfdGettime(fd, &left); err != nil {
+		var value int64
+		err := promptly(func() error {
+			err := unix.TimerfdGettime(fd, &left)
+			value = d.leftThen(before.Clock, left.Value.Nano())
+			return err
+		})
+		if err != nil {
 			return nil, fmt.Errorf("asking for its time: %w", err)
 		}
-		value := d.leftThen(before.Clock, left.Value.Nano())
 		t, err := ticksOf(look)
 		if err != nil {
 			return nil, err

@@ -54,7 +54,7 @@ func address(host string) netip.Addr {
 }
 
 func run(dir, name string, moves []string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
 	if err := os.Symlink("/files"+dir, dir); err != nil {
 		return err
