@@ -30,8 +30,11 @@ func TestLeaveVDSO(t *testing.T) {
 		at := uintptr(p.Thread(tid).Registers().Rip)
 		return start <= at && at < end
 	}
-	left := 0
-	for range 1000 {
+	left, enough := 0, 500
+	if testing.Short() {
+		enough = 30
+	}
+	for stops := 0; stops < 1000 && left < enough; stops++ {
 		if p, err = tracer.Seize(v.PID); err != nil {
 			t.Fatal(err)
 		}

@@ -73,13 +73,14 @@ func TestGlance(t *testing.T) {
 					t.Errorf("after %s it has the imprint: %t; it was %+v, and is %+v", after, same, last, g.Socket)
 				}
 				imprint, last = layout.Imprint(memory), g.Socket
-				diff := cmp.Diff(labelled(want.Options), labelled(slices.Concat(g.Socket.Options, g.Socket.Own)), cmpopts.IgnoreMapEntries(func(label string, _ []byte) bool {
-					// The route's, unless it was set: then a new socket has it, too.
-					_, told := labelled(g.Socket.Own)[label]
-					return label == "IPV6_UNICAST_HOPS" && !told
-				}))
-				if diff != "" {
-					t.Errorf("after %s (-system calls +glance):\n%s", after, diff)
+				asked, seen := labelled(want.Options), labelled(slices.Concat(g.Socket.Options, g.Socket.Own))
+				const hops = "IPV6_UNICAST_HOPS" // the route's, unless it was set: then a new socket has it, too
+				if _, told := labelled(g.Socket.Own)[hops]; !told {
+					delete(asked, hops)
+					delete(seen, hops)
+				}
+				if !reflect.DeepEqual(asked, seen) { // to look for differences each time takes minutes in a guest
+					t.Errorf("after %s (-system calls +glance):\n%s", after, cmp.Diff(asked, seen))
 				}
 				if diff := cmp.Diff(want, g.Socket, cmpopts.IgnoreFields(tcprepair.Socket{}, "Options", "Own"), cmpopts.IgnoreFields(tcprepair.Negotiated{}, "MSS"), cmpopts.EquateEmpty(), cmp.Comparer(func(a, b netip.AddrPort) bool { return a == b })); diff != "" {
 					t.Errorf("after %s (-system calls +glance):\n%s", after, diff)
