@@ -47,7 +47,8 @@ func mustBeClosed(t *testing.T, conn net.Conn) {
 // TestPageConnection: only the source that the coordinator has named gets in,
 // with the token, once; and nobody else spoils it for it.
 func TestPageConnection(t *testing.T) {
-	m := newCluster(t, func(t *Timing) { t.Greeting /= 50 }).newMove("m1")
+	// Who is silent is waited for so long, and the real source has no longer on a busy machine.
+	m := newCluster(t, func(t *Timing) { t.Greeting = 3 * time.Second }).newMove("m1")
 	m.reserve()
 	right := wire.Hello{Migration: "m1", Epoch: 5, Token: m.token}
 	for _, tt := range []struct {

@@ -334,6 +334,11 @@ func (s *Socket) arrive(fd int) error {
 	if i.state == Established {
 		return s.reach(fd)
 	}
+	if i.state == CloseWait && s.State == LastAck && !s.FINUnsent { // half way
+		if err := s.close(fd); err != nil {
+			return err
+		}
+	}
 	return errors.Join(s.Window.set(fd), s.reached(fd)) // the first may be what was not done
 }
 

@@ -217,6 +217,20 @@ func testState(t *testing.T, f netFamily, c stateCase, data bool) {
 	}
 }
 
+// Who takes over finds a connection half way to LAST-ACK: it has heard its peer's end, and not said its own.
+func TestArriveHalfWay(t *testing.T) {
+	inettest.EnterNetwork(t)
+	server, client := families[0].connect(t)
+	client.shutdown()
+	server.awaitState(CloseWait)
+	client.deaf()
+	s, moved := server.take(true)
+	s.State = LastAck
+	if err := Arrive(moved.fd, s.Rest()); err != nil || moved.state() != LastAck {
+		t.Errorf("%v, %v", moved.state(), err)
+	}
+}
+
 // Where the program has shut a connection down for reading it is told of an end, which the peer has not sent.
 func TestShutForReading(t *testing.T) {
 	for _, f := range families {
