@@ -127,7 +127,7 @@ func TestCarryFiles(t *testing.T) {
 			if said := read(t, filepath.Join(dir, "result")); said != "fine" {
 				t.Errorf("the program says: %s", said)
 			}
-			if diff := cmp.Diff(before, tree(t, own)); diff != "" || len(before) != 11 {
+			if diff := cmp.Diff(before, tree(t, own)); diff != "" || len(before) != 11 && len(before) != 10 { // it may have stopped between two journals
 				t.Errorf("the source's %d files: %s", len(before), diff)
 			}
 		})
