@@ -52,6 +52,7 @@ ROUNDS ?= 10
 .PHONY: soak
 soak: ## real programs back and forth, ROUNDS times (root), each in a lab of its own, whose PIDs are far apart; before, 100 times as many trees that chance has made
 	$(GO) test -count=1 -timeout 0 -run '^TestAnything$$' ./migrate/target -seeds $$((100 * $(ROUNDS)))
+	$(GO) test -count=1 -timeout 0 -run '^(TestConnections|TestGuests)$$' ./e2e -trips 5 -rto 200ms
 	for n in $$(seq $(ROUNDS)); do $(GO) test -count=1 -timeout 0 -run '^(TestPrograms|TestRehearsals|TestServers|TestConnections|TestNewConnections|TestAcceptQueue|TestGuestsWait|TestDatagrams)$$' ./e2e -trips 5 || exit 1; done
 
 .PHONY: chaos

@@ -29,9 +29,15 @@ func dialAll(ctx context.Context, t *testing.T, to netip.AddrPort, n int) testbe
 // dialOnce connects from the outside world to an address, until the test is over.
 func dialOnce(t *testing.T, to netip.AddrPort) net.Conn {
 	t.Helper()
+	return dialBy(t, to, net.Dialer{})
+}
+
+func dialBy(t *testing.T, to netip.AddrPort, dialer net.Dialer) net.Conn {
+	t.Helper()
+	dialer.Timeout = 5 * time.Second
 	var conn net.Conn
 	if err := within(t, "client", func() (err error) {
-		conn, err = net.DialTimeout("tcp", to.String(), 5*time.Second)
+		conn, err = dialer.Dial("tcp", to.String())
 		return err
 	}); err != nil {
 		t.Fatal(err)

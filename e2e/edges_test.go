@@ -280,6 +280,11 @@ func (e *edge) move(t *testing.T, held, point string, outcome migrate.State) {
 	step("before", e.before)
 	f.begin()
 	f.await("the migration to be held", f.isHeld)
+	if outcome == migrate.StateDone { // from before the decision on
+		for _, w := range wires {
+			w.muted = map[string]time.Time{"host-a": time.Now()}
+		}
+	}
 	step("in", e.during)
 	if outcome == migrate.StateAborted {
 		cancelled := make(chan error, 1)

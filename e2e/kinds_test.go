@@ -34,6 +34,7 @@ func TestKinds(t *testing.T) {
 		{name: "epolls", script: "descriptors.py"},
 		{name: "pipes", script: "descriptors.py"},
 		{name: "threads", script: "descriptors.py"},
+		{name: "steered", script: "descriptors.py"},
 		{name: "tables", script: "families.py"},
 		{name: "memory", script: "families.py"},
 		{name: "adopted", script: "families.py"},

@@ -26,6 +26,7 @@ func TestMain(m *testing.M) {
 		return
 	}
 	flag.IntVar(&trips, "trips", trips, "how often most tests move their program there and back")
+	flag.DurationVar(&leastTimeout, "rto", leastTimeout, "TCP's least retransmission timeout in tests that look for them; the kernel's own, 200ms, takes a quiet machine")
 	os.Exit(run(m))
 }
 

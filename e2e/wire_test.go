@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"net"
 	"net/netip"
 	"os"
@@ -16,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A tap sees what a server and the outside world send to each other.
+// A tap on the lab's bridge sees what is sent in a server's name, to anybody, and what the outside world sends to it.
 type tap struct {
 	t       *testing.T
 	fd      int
@@ -30,12 +31,14 @@ type tap struct {
 	frames []frame               // in the server's name, in order
 	sent   map[[4]byte][]sending // by source and destination port
 	again  []repeat
+	muted  map[string]time.Time // since when hosts must not have sent anything
 }
 
 // A frame is a TCP segment of the server, or, where its address goes along with it, anything else that comes from
 // there: ARP and ICMP, too.
 type frame struct {
 	from         string // the host that has sent it
+	at           time.Time
 	segment, rst bool
 }
 
@@ -67,13 +70,17 @@ func newTap(t *testing.T, server netip.AddrPort) *tap {
 			t.Fatal(err)
 		}
 	}
-	if err := within(t, "client", func() (err error) {
+	if err := bed.Lab.AtBridge(func(bridge string) (err error) {
 		all := uint16(unix.ETH_P_ALL)
 		if w.fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0); err != nil {
 			return err
 		}
-		device, err := net.InterfaceByName("eth0")
-		return errors.Join(err,
+		device, err := net.InterfaceByName(bridge)
+		if err != nil {
+			return err
+		}
+		return errors.Join(w.filter(math.MaxUint32),
+			unix.SetsockoptPacketMreq(w.fd, unix.SOL_PACKET, unix.PACKET_ADD_MEMBERSHIP, &unix.PacketMreq{Ifindex: int32(device.Index), Type: unix.PACKET_MR_PROMISC}),
 			unix.SetsockoptInt(w.fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 64<<20),
 			unix.SetsockoptInt(w.fd, unix.SOL_SOCKET, unix.SO_TIMESTAMPNS, 1),
 			unix.SetsockoptTimeval(w.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 50_000}),
@@ -112,19 +119,35 @@ func (w *tap) read(over <-chan struct{}) {
 // are among them.
 func (w *tap) onlyShort() {
 	w.t.Helper()
-	const most = 200
-	filter := []unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_LEN},
-		{Code: unix.BPF_JMP | unix.BPF_JGT | unix.BPF_K, Jt: 1, K: most},
-		{Code: unix.BPF_RET | unix.BPF_K, K: most},
-		{Code: unix.BPF_RET | unix.BPF_K},
-	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.short = true
-	if err := unix.SetsockoptSockFprog(w.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}); err != nil {
+	if err := w.filter(200); err != nil {
 		w.t.Fatal(err)
 	}
+}
+
+// filter keeps longer frames away, and what agents say to each other: TCP of other ports by IPv4.
+func (w *tap) filter(longest uint32) error {
+	const load, equal = unix.BPF_LD | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
+	port := uint32(w.server.Port())
+	filter := []unix.SockFilter{
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_LEN},
+		{Code: unix.BPF_JMP | unix.BPF_JGT | unix.BPF_K, K: longest, Jt: 11},
+		{Code: load | unix.BPF_H, K: 12},
+		{Code: equal, K: unix.ETH_P_IP, Jf: 8},
+		{Code: load | unix.BPF_B, K: 14},
+		{Code: equal, K: 0x45, Jf: 6}, // without options
+		{Code: load | unix.BPF_B, K: 23},
+		{Code: equal, K: unix.IPPROTO_TCP, Jf: 4},
+		{Code: load | unix.BPF_H, K: 34},
+		{Code: equal, K: port, Jt: 2},
+		{Code: load | unix.BPF_H, K: 36},
+		{Code: equal, K: port, Jf: 1},
+		{Code: unix.BPF_RET | unix.BPF_K, K: longest},
+		{Code: unix.BPF_RET | unix.BPF_K},
+	}
+	return unix.SetsockoptSockFprog(w.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
 }
 
 // take notes what comes from the server, and segments to it.
@@ -154,7 +177,7 @@ func (w *tap) take(b []byte, at time.Time) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	f := frame{from: w.macs[[6]byte(b[6:12])]}
+	f := frame{from: w.macs[[6]byte(b[6:12])], at: at}
 	if protocol != unix.IPPROTO_TCP || len(carried) < 20 {
 		if from == w.server.Addr() && !w.home {
 			w.frames = append(w.frames, f)
@@ -169,7 +192,10 @@ func (w *tap) take(b []byte, at time.Time) {
 		f.segment, f.rst = true, tcp[13]&4 != 0
 		w.frames = append(w.frames, f)
 	case netip.AddrPortFrom(to, binary.BigEndian.Uint16(tcp[2:])):
-		timeout = patientTimeout
+		if f.from != "" { // a host passes on what has come to it
+			return
+		}
+		timeout = leastTimeout
 	default:
 		return
 	}
@@ -209,6 +235,9 @@ func (w *tap) judge(route ...string) (again []repeat) {
 			w.t.Errorf("frame %d of %d is from %q, which should be silent: hosts %v, a segment: %v", i, len(frames), f.from, route, f.segment)
 			return again
 		}
+		if since, ok := w.muted[f.from]; ok && f.at.After(since) {
+			w.t.Errorf("frame %d of %d is from %s, %v after it should have fallen silent", i, len(frames), f.from, f.at.Sub(since))
+		}
 		if f.rst {
 			w.t.Errorf("frame %d of %d, from %s, is a reset", i, len(frames), f.from)
 		}
@@ -227,13 +256,12 @@ func (w *tap) drain() (frames []frame, again []repeat) {
 	return frames, again
 }
 
-const (
-	// firstTimeout is what a socket that has just been made waits for an acknowledgement before it sends again (RFC 6298).
-	firstTimeout = time.Second
-	// patientTimeout is what others wait in tests that look for time-outs: longer than even a busy machine takes to move a
-	// process, so that what is sent again then was lost. On their own they would wait for 200 ms.
-	patientTimeout = 10 * time.Second
-)
+// firstTimeout is what a socket that has just been made waits for an acknowledgement before it sends again (RFC 6298).
+const firstTimeout = time.Second
+
+// leastTimeout is what others wait in tests that look for time-outs: longer than even a busy machine takes to move a
+// process, so that what is sent again then was lost. On their own they would wait for 200 ms, as they do in make soak.
+var leastTimeout = 10 * time.Second
 
 // awaitAnswers has sockets that are made from now on do so. They still send again what seems to be lost as later segments
 // are acknowledged, or to probe for that (RFC 8985).
@@ -252,7 +280,7 @@ func awaitAnswers(t *testing.T) {
 		return before
 	}
 	for _, host := range []string{"host-a", "host-b", "host-c", "client"} {
-		before := set(host, []byte(fmt.Sprint(patientTimeout.Microseconds())))
+		before := set(host, []byte(fmt.Sprint(leastTimeout.Microseconds())))
 		t.Cleanup(func() { set(host, before) })
 	}
 }

@@ -119,21 +119,26 @@ func TestClosed(t *testing.T) {
 // A socket that has never been connected can be.
 func TestUnconnected(t *testing.T) {
 	for _, f := range families {
-		t.Run(f.name, func(t *testing.T) {
-			inettest.EnterNetwork(t)
-			listener := f.listen(t, unix.IPPROTO_TCP)
-			client := f.socket(t, unix.IPPROTO_TCP)
-			if err := unix.Bind(client.fd, f.sockaddr(f.client, 0)); err != nil {
-				t.Fatal(err)
-			}
-			before := must(unix.Getsockname(client.fd))
-			client = client.move()
-			if after := must(unix.Getsockname(client.fd)); portOf(after) != portOf(before) {
-				t.Errorf("port %d instead of %d", portOf(after), portOf(before))
-			}
-			if err := inettest.Connect(client.fd, f.sockaddr(f.client, portOf(must(unix.Getsockname(listener.fd))))); err != nil {
-				t.Fatal(err)
-			}
-		})
+		for _, protocol := range []int{unix.IPPROTO_TCP, unix.IPPROTO_MPTCP} {
+			t.Run(fmt.Sprint(f.name, "/", protocol), func(t *testing.T) {
+				inettest.EnterNetwork(t)
+				listener := f.listen(t, unix.IPPROTO_TCP)
+				client := f.socket(t, protocol).move()
+				if err := unix.Bind(client.fd, f.sockaddr(f.client, 0)); err != nil {
+					t.Fatal(err)
+				}
+				before := must(unix.Getsockname(client.fd))
+				client = client.move()
+				if after := must(unix.Getsockname(client.fd)); portOf(after) != portOf(before) {
+					t.Errorf("port %d instead of %d", portOf(after), portOf(before))
+				}
+				if err := inettest.Connect(client.fd, f.sockaddr(f.client, portOf(must(unix.Getsockname(listener.fd))))); err != nil {
+					t.Fatal(err)
+				}
+				if got := must(unix.GetsockoptInt(client.fd, unix.SOL_SOCKET, unix.SO_PROTOCOL)); got != protocol {
+					t.Errorf("protocol %d", got)
+				}
+			})
+		}
 	}
 }

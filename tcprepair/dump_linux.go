@@ -80,7 +80,7 @@ func Dump(fd int) (*Socket, error) {
 // fd may be any descriptor of the socket. The caller needs CAP_NET_ADMIN in the
 // user namespace of the socket's network. On an error the socket is as it was.
 func DumpRest(fd int, s *Socket) (err error) {
-	if s.State == Listen {
+	if s.State == Listen || s.MPTCP {
 		return nil
 	}
 	if err := Halt(fd); err != nil {
@@ -125,8 +125,8 @@ func (s *Socket) identify(fd int) (i info, err error) {
 	if _, ok := stateNames[s.State]; !ok {
 		return i, fmt.Errorf("a socket in %v %w", s.State, ErrUnsupported)
 	}
-	if s.MPTCP && s.State != Listen {
-		return i, fmt.Errorf("a socket in %v that can use several paths (MPTCP) %w", s.State, ErrUnsupported)
+	if s.MPTCP && s.State != Listen && !isUnused(fd) {
+		return i, fmt.Errorf("a connection that can use several paths (MPTCP), for which the kernel has no repair mode, %w", ErrUnsupported)
 	}
 	if err := s.readAddresses(fd); err != nil {
 		return i, err
@@ -138,6 +138,13 @@ func (s *Socket) identify(fd int) (i info, err error) {
 		s.Backlog = int(i.sacked)
 	}
 	return i, nil
+}
+
+// isUnused reports a socket that has no connection and has had none. The state that one of MPTCP tells is that of its first path.
+func isUnused(fd int) bool {
+	_, peer := unix.Getpeername(fd)
+	ready, err := inet.Ready(fd, unix.POLLRDHUP)
+	return errors.Is(peer, unix.ENOTCONN) && err == nil && ready&(unix.POLLRDHUP|unix.POLLERR) == 0
 }
 
 // readSettings reads what was set of a socket that is not in repair mode, which changes
@@ -362,7 +369,7 @@ func peek(fd, queue, n int, q *Queue) (end uint32, got int, err error) {
 // Resume lets a socket that Dump has read go on where it is. Packets that were
 // held are to be delivered after it.
 func Resume(fd int, s *Socket) error {
-	if s.State == Listen {
+	if s.State == Listen || s.MPTCP {
 		return nil
 	}
 	// Without a probe of the peer's window: nothing has happened.

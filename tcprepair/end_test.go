@@ -21,18 +21,25 @@ type netFamily struct {
 	name   string
 	server string // where the server listens
 	client string // where the client connects to
+
+	prepare func(fd int) error // is done to every new socket, if it is not nil
 }
 
 var families = []netFamily{
-	{"IPv4", "127.0.0.1", "127.0.0.1"},
-	{"IPv6", "::1", "::1"},
-	{"mapped", "::", "::ffff:127.0.0.1"},
+	{"IPv4", "127.0.0.1", "127.0.0.1", nil},
+	{"IPv6", "::1", "::1", nil},
+	{"mapped", "::", "::ffff:127.0.0.1", nil},
 }
 
 // connect makes a connection and returns its ends, the server's first.
 func (f netFamily) connect(t *testing.T) (server, client end) {
 	t.Helper()
-	listener := f.listen(t, unix.IPPROTO_TCP)
+	return f.connectTo(t, f.listen(t, unix.IPPROTO_TCP))
+}
+
+// connectTo does that by a listener, which it closes.
+func (f netFamily) connectTo(t *testing.T, listener end) (server, client end) {
+	t.Helper()
 	client = f.socket(t, unix.IPPROTO_TCP)
 	name, err := unix.Getsockname(listener.fd)
 	if err != nil {
@@ -77,6 +84,11 @@ func (f netFamily) socket(t *testing.T, protocol int) end {
 		t.Fatal(err)
 	}
 	e := end{t, fd}
+	if f.prepare != nil {
+		if err := f.prepare(fd); err != nil {
+			t.Fatal(err)
+		}
+	}
 	// Nothing may hang.
 	second := unix.Timeval{Sec: 5}
 	for _, name := range []int{unix.SO_RCVTIMEO, unix.SO_SNDTIMEO} {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
 // Priority is that of packets (socket(7), SO_PRIORITY) which are sent to the host itself
@@ -43,6 +45,7 @@ func (s *Socket) Inject(seq uint32, data []byte, fin bool) error {
 // say sends a segment of the connection in the peer's name.
 func (s *Socket) say(g segment) error {
 	g.from, g.to = s.Remote, s.Local
+	_, g.secret = inet.Key(s.Options, s.Remote.Addr())
 	g.flags |= flagACK
 	g.window = uint16(min(s.Window.SendWindow>>s.Negotiated.SendScale, 1<<16-1))
 	return send(g.packet(), &g)

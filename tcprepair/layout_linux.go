@@ -106,7 +106,7 @@ func kernelHas(level, name int) bool {
 // tell enough of.
 var special = map[string][]string{
 	"sock_common":          {"skc_bound_dev_if"},
-	"sock":                 {"sk_filter", "sk_reuseport_cb"},
+	"sock":                 {"sk_filter"},
 	"inet_sock":            {"inet_opt"},
 	"inet_connection_sock": {"icsk_ulp_ops"},
 }

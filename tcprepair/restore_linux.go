@@ -113,16 +113,35 @@ func (s *Socket) build(fd int, early bool, fresh inet.Fresh) error {
 	}
 	switch {
 	case s.State == Listen:
-		if err := s.settle(fd); err != nil {
-			return err
-		}
-		return s.listen(fd)
+		return s.open(fd)
 	case s.Ended && early:
 		return nil // it can be told nothing yet
 	case s.Ended:
 		return s.end(fd)
 	}
 	return s.settle(fd)
+}
+
+// open makes a listener of a bound socket. It can have a program for the group of its port when it is in that, and as long as its
+// filter is not locked.
+func (s *Socket) open(fd int) error {
+	before := *s
+	before.Options = nil
+	var after []inet.Option
+	for _, o := range s.Options {
+		if o.Level == unix.SOL_SOCKET && (o.Name == unix.SO_ATTACH_REUSEPORT_CBPF || o.Name == unix.SO_LOCK_FILTER) {
+			after = append(after, o)
+		} else {
+			before.Options = append(before.Options, o)
+		}
+	}
+	if err := before.settle(fd); err != nil {
+		return err
+	}
+	if err := s.listen(fd); err != nil {
+		return err
+	}
+	return inet.TCP.Set(fd, after, nil, inet.AtLast)
 }
 
 // CanBind reports why this host would not let a socket without a connection have
@@ -154,7 +173,7 @@ func CanBind(s *Socket, early bool) error {
 // beforeBind sets what decides about the local address, and lets no other socket be in the
 // way of that: by repair mode, which MPTCP does not have.
 func (s *Socket) beforeBind(fd int, fresh inet.Fresh) error {
-	if err := inet.TCP.Set(fd, s.Options, fresh, inet.BeforeBind); err != nil {
+	if err := inet.TCP.Set(fd, s.Options, fresh, inet.BeforeBind|inet.BeforeConnect); err != nil {
 		return err
 	}
 	if err := inet.SetHeaders(fd, s.Headers); err != nil { // which may name the first hop
@@ -263,13 +282,29 @@ func (s *Socket) equip(fd int, early bool, fresh inet.Fresh) error {
 
 // establish makes it of a bound socket.
 func (s *Socket) establish(fd int) error {
+	// The times at which data was sent are numbered from where the connection was when the program asked for that
+	// (sock_set_timestamping, net/core/sock.c), and the socket keeps this for its next one.
+	var base uint32
+	if decode(inet.Value(s.Options, unix.SOL_SOCKET, inet.StampBase), &base) {
+		if err := s.establishAt(fd, base); err != nil {
+			return err
+		}
+		if err := errors.Join(inet.SetInt(fd, unix.SOL_SOCKET, unix.SO_TIMESTAMPING, unix.SOF_TIMESTAMPING_OPT_ID), disconnect(fd)); err != nil {
+			return fmt.Errorf("setting SOF_TIMESTAMPING_OPT_ID: %w", err)
+		}
+	}
+	return s.establishAt(fd, s.Send.Seq)
+}
+
+// establishAt has it send from a sequence number on.
+func (s *Socket) establishAt(fd int, seq uint32) error {
 	if err := SetClock(fd, s.Timestamp); err != nil {
 		return err
 	}
 	for _, queue := range []struct {
 		name int
 		seq  uint32
-	}{{receiveQueue, s.Receive.Seq}, {sendQueue, s.Send.Seq}} {
+	}{{receiveQueue, s.Receive.Seq}, {sendQueue, seq}} {
 		err := unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR_QUEUE, queue.name)
 		if err == nil {
 			err = inet.SetInt(fd, unix.SOL_TCP, unix.TCP_QUEUE_SEQ, queue.seq)
@@ -287,7 +322,7 @@ func (s *Socket) establish(fd int) error {
 	if err := inet.SetInt(fd, unix.SOL_TCP, unix.TCP_MAXSEG, min(max(s.Negotiated.MSS, minUserMSS), maxUserMSS)); err != nil {
 		return fmt.Errorf("setting TCP_MAXSEG: %w", err)
 	}
-	if err := unix.Connect(fd, remote); errors.Is(err, unix.EADDRNOTAVAIL) {
+	if err := inet.Dial(fd, remote, s.Options); errors.Is(err, unix.EADDRNOTAVAIL) {
 		return fmt.Errorf("%w: %w", ErrConnected, err)
 	} else if err != nil {
 		return fmt.Errorf("connecting: %w", err)
@@ -334,7 +369,7 @@ func (s *Socket) arrive(fd int) error {
 	if i.state == Established {
 		return s.reach(fd)
 	}
-	if i.state == CloseWait && s.State == LastAck && !s.FINUnsent { // half way
+	if i.state != s.State && !s.FINUnsent { // half way: what was done does nothing when it is done again
 		if err := s.close(fd); err != nil {
 			return err
 		}

@@ -1,8 +1,10 @@
 package tcprepair
 
 import (
+	"crypto/md5"
 	"encoding/binary"
 	"net/netip"
+	"slices"
 
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
@@ -15,13 +17,14 @@ const (
 	flagURG = 1 << 5 // of all segments here, the first byte is urgent: the pointer is 0, whatever net.ipv4.tcp_stdurg says
 )
 
-// A segment is one without options, but for timestamps.
+// A segment is one without options, but for timestamps and a signature.
 type segment struct {
 	from, to netip.AddrPort
 	seq, ack uint32
 	flags    byte
 	window   uint16
 	stamps   *stamps // nil: it has none
+	secret   []byte  // empty: it is not signed
 	data     []byte
 }
 
@@ -58,6 +61,9 @@ func (s *segment) packet() []byte {
 		tcp = append(tcp, s.stamps.option()...)
 	}
 	tcp[12] = byte(len(tcp) / 4 << 4)
+	if len(s.secret) > 0 {
+		tcp = s.sign(tcp)
+	}
 	tcp = append(tcp, s.data...)
 
 	var ip []byte
@@ -80,6 +86,20 @@ func (s *segment) packet() []byte {
 	packet := append(ip, tcp...)
 	seal(packet, len(ip))
 	return packet
+}
+
+// sign adds the option of RFC 2385 to a header that has no checksum yet.
+func (s *segment) sign(header []byte) []byte {
+	const nop, kind, length = 1, 19, 2 + md5.Size
+	header = append(header, nop, nop, kind, length)
+	header[12] = byte((len(header) + md5.Size) / 4 << 4)
+	from, to, bytes := s.from.Addr().Unmap(), s.to.Addr().Unmap(), len(header)+md5.Size+len(s.data)
+	pseudo := binary.BigEndian.AppendUint16([]byte{0, protocolTCP}, uint16(bytes))
+	if from.Is6() {
+		pseudo = append(binary.BigEndian.AppendUint32(nil, uint32(bytes)), 0, 0, 0, protocolTCP)
+	}
+	digest := md5.Sum(slices.Concat(from.AsSlice(), to.AsSlice(), pseudo, header[:headerBytes], s.data, s.secret))
+	return append(header, digest[:]...)
 }
 
 // seal puts the checksum of its segment, which begins at the given place, into an

@@ -57,7 +57,7 @@ func (s State) Shut() bool { return s == FinWait1 || s == FinWait2 || s == LastA
 type Socket struct {
 	State State          `cbor:"1,keyasint,omitzero" json:",omitzero"`
 	IPv6  bool           `cbor:"2,keyasint,omitzero" json:",omitzero"` // of the address family AF_INET6; its addresses may be IPv4 ones all the same
-	MPTCP bool           `cbor:"3,keyasint,omitzero" json:",omitzero"` // a listener that would take multipath connections, as Go programs make them
+	MPTCP bool           `cbor:"3,keyasint,omitzero" json:",omitzero"` // without a connection, and would make or take multipath ones, as the listeners of Go programs
 	Local netip.AddrPort `cbor:"4,keyasint,omitzero" json:",omitzero"` // not valid: not bound
 
 	// Of who made it, or was given it: sockets of one user may share a port (SO_REUSEPORT).
@@ -121,11 +121,19 @@ func (s *Socket) Rest() *Socket {
 		rest.Negotiated = Negotiated{}
 	}
 	rest.Options, rest.Own = inet.TCP.Of(s.Options, inet.AtLast), inet.TCP.Of(s.Own, inet.AtLast)
+	rest.InheritKey(s)
 	there := s.beforeUrgent()
 	rest.Receive = Queue{Seq: s.Receive.Seq, Skipped: uint32(there), Data: s.Receive.Data[there:]}
 	sent := len(s.Send.Data) - s.Unsent
 	rest.Send = Queue{Seq: s.Send.Seq, Skipped: uint32(sent), Data: s.Send.Data[sent:]}
 	return &rest
+}
+
+// InheritKey gives a connection the key that another socket, as its listener, has for its peer (TCP-MD5), if there is one.
+func (s *Socket) InheritKey(from *Socket) {
+	if key, _ := inet.Key(from.Options, s.Remote.Addr()); key != nil {
+		s.Options = append(key, s.Options...)
+	}
 }
 
 // Settled is what of a connection Activate needs to know when Settle has been called for it and its peer
@@ -220,7 +228,7 @@ func (s *Socket) Validate() error {
 		return fmt.Errorf("%w: backlog %d in %v", ErrInvalid, s.Backlog, s.State)
 	}
 	switch ended := s.Ended || s.Failed; {
-	case s.MPTCP && s.State != Listen:
+	case s.MPTCP && (ended || s.State.Connected()):
 		return fmt.Errorf("%w: MPTCP in %v", ErrInvalid, s.State)
 	case ended && (s.State != Closed || !s.Local.IsValid()):
 		return fmt.Errorf("%w: %v at %v after a connection", ErrInvalid, s.State, s.Local)

@@ -2,6 +2,7 @@ package tcprepair
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -49,17 +50,16 @@ func (e end) awaitState(want State) {
 }
 
 // take dumps a socket and puts it together again from what it would be on
-// another host. If the peer may send meanwhile, it has to be deaf: it would be
-// told that there is no such connection. Early, that is in two steps.
+// another host. What is sent meanwhile is lost. Early, that is in two steps.
 func (e end) take(early bool) (*Socket, end) {
 	e.t.Helper()
-	if e.state().Connected() {
-		e.deaf()
-	}
+	hidden := must(must(hiddenReader()).Read(e.fd))
+	defer inettest.Silence(e.t, Priority)()
 	dumped, err := Dump(e.fd)
 	if err != nil {
 		e.t.Fatalf("dump: %v", err)
 	}
+	dumped.Options = append(hidden, dumped.Options...)
 	sent, err := json.Marshal(dumped)
 	if err != nil {
 		e.t.Fatal(err)
@@ -68,7 +68,6 @@ func (e end) take(early bool) (*Socket, end) {
 	if err := json.Unmarshal(sent, &s); err != nil {
 		e.t.Fatal(err)
 	}
-	s.Filter = nil // what made it deaf
 	if err := Discard(e.fd); err != nil {
 		e.t.Fatal(err)
 	}
@@ -217,17 +216,21 @@ func testState(t *testing.T, f netFamily, c stateCase, data bool) {
 	}
 }
 
-// Who takes over finds a connection half way to LAST-ACK: it has heard its peer's end, and not said its own.
+// Who takes over finds a connection half way: of two steps the first was made.
 func TestArriveHalfWay(t *testing.T) {
-	inettest.EnterNetwork(t)
-	server, client := families[0].connect(t)
-	client.shutdown()
-	server.awaitState(CloseWait)
-	client.deaf()
-	s, moved := server.take(true)
-	s.State = LastAck
-	if err := Arrive(moved.fd, s.Rest()); err != nil || moved.state() != LastAck {
-		t.Errorf("%v, %v", moved.state(), err)
+	for to, from := range map[State]State{LastAck: CloseWait, FinWait2: FinWait1, Closing: FinWait1} {
+		t.Run(to.String(), func(t *testing.T) {
+			inettest.EnterNetwork(t)
+			server, client := families[0].connect(t)
+			stateCases[slices.IndexFunc(stateCases, func(c stateCase) bool { return c.state == from })].enter(server, client)
+			server.awaitState(from)
+			client.deaf()
+			s, moved := server.take(true)
+			s.State = to
+			if err := Arrive(moved.fd, s.Rest()); err != nil || moved.state() != to {
+				t.Errorf("%v, %v", moved.state(), err)
+			}
+		})
 	}
 }
 

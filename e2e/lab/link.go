@@ -1,13 +1,18 @@
 package lab
 
-// SetLink plugs the host's cable to the switch in or out. Without it the host
-// keeps its addresses and routes, and has no carrier.
-func (h *Host) SetLink(up bool) error {
-	pid, err := h.lab.initPID(switchName)
+// AtBridge runs f on a thread in the network of the switch, and tells it the name of the bridge, which all that hosts send passes.
+func (l *Lab) AtBridge(f func(device string) error) error {
+	pid, err := l.initPID(switchName)
 	if err != nil {
 		return err
 	}
-	return inNetwork(pid, func() error { return setLink(h.Name(), up) })
+	return inNetwork(pid, func() error { return f(bridgeName) })
+}
+
+// SetLink plugs the host's cable to the switch in or out. Without it the host
+// keeps its addresses and routes, and has no carrier.
+func (h *Host) SetLink(up bool) error {
+	return h.lab.AtBridge(func(string) error { return setLink(h.Name(), up) })
 }
 
 // LimitLink makes the host's cable carry no more than that many bytes a

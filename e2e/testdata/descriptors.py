@@ -332,4 +332,24 @@ def threads():
         same([ending(fd) for fd in ended], [(8, status) for status in statuses])
 
 
+def steered():
+    """Sockets of a port, among which a program chooses by their numbers: these are not in the order of the descriptors."""
+    program = ctypes.create_string_buffer(struct.pack("HBBiHBBi", 0x30, 0, 0, -0x100000 + 8, 0x16, 0, 0, 0))  # the packet's TTL
+    groups = {kind: [socket.socket(type=kind) for _ in range(4)][::-1] for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)}
+    for kind, group in groups.items():
+        for s in group:
+            s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1), s.bind(("127.0.0.1", 7180))
+            kind == socket.SOCK_DGRAM or s.listen()
+        group[0].setsockopt(socket.SOL_SOCKET, 51, struct.pack("H6xQ", 2, ctypes.addressof(program)))  # SO_ATTACH_REUSEPORT_CBPF
+        group[0].setsockopt(socket.SOL_SOCKET, 44, 1)  # SO_LOCK_FILTER
+    while True:
+        yield
+        for kind, group in groups.items():
+            for number in (1, 2, 3) * 3:
+                with socket.socket(type=kind) as client:
+                    client.setsockopt(socket.SOL_IP, socket.IP_TTL, number), client.connect(("127.0.0.1", 7180)), client.send(b"x")
+                    same(select.select(group, [], [], 10)[0], [group[number]])
+                    group[number].recv(1) if kind == socket.SOCK_DGRAM else group[number].accept()[0].close()
+
+
 run(globals())

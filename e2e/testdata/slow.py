@@ -1,9 +1,9 @@
 """Listens by TCP and accepts only as many connections as it is told to, over a connection
 to the next port: each is answered with its number and the length of its first line, and kept.
 
-Usage: slow.py ADDRESS PORT tcp|mptcp|deferred|bound
+Usage: slow.py ADDRESS PORT tcp|mptcp|deferred|bound|signed
 """
-import os, socket, sys
+import os, socket, struct, sys
 
 address, port = sys.argv[1], int(sys.argv[2])
 family = socket.AF_INET6 if ":" in address else socket.AF_INET
@@ -14,6 +14,8 @@ def listen(port, protocol=0):
     server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     if sys.argv[3] == "bound":
         server.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+    if sys.argv[3] == "signed":  # TCP_MD5SIG_EXT, for every peer
+        server.setsockopt(socket.IPPROTO_TCP, 32, struct.pack("H126xBBHi80s", family, 1, 0, 6, 0, b"secret"))
     server.bind((address, port))
     server.listen(128)
     return server

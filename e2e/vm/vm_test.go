@@ -38,7 +38,7 @@ var onGuest = []struct {
 	{pkg: "parasite", skip: "^TestKilledTracer$"},
 	{pkg: "migrate/source", run: "^(TestReplica|TestInspectRefuses|TestRareSockets)$", must: []string{"TestReplica", "TestInspectRefuses", "TestRareSockets/SCTP", "TestRareSockets/kTLS"}},
 	{pkg: "agent", run: "^TestKernelThread$", must: []string{"TestKernelThread"}},
-	{pkg: "tcprepair", must: []string{"TestStates", "TestFullQueues"}},
+	{pkg: "tcprepair", must: []string{"TestStates", "TestFullQueues", "TestSigned"}},
 	{pkg: "tcprepair/udp", must: []string{"TestQueue", "TestGroups", "TestUnfinished"}},
 	{pkg: "tcprepair/forward", skip: "^TestMany$", must: []string{"TestMovedAway", "TestMovedOn", "TestBothGuests", "TestBothAnywhere"}},
 	{pkg: "migrate/unixsock", must: []string{"TestPublish", "TestAbstract", "TestList"}},
@@ -55,7 +55,7 @@ var modules = []string{
 	"lib/libcrc32c.ko", "net/netfilter/nfnetlink.ko", "net/netfilter/nf_tables.ko",
 	"net/netfilter/nf_dup_netdev.ko", "net/netfilter/nft_dup_netdev.ko", "net/netfilter/nft_fwd_netdev.ko",
 	"net/ipv4/netfilter/nf_dup_ipv4.ko", "net/ipv4/netfilter/nft_dup_ipv4.ko", "net/netfilter/nft_fib.ko", "net/ipv4/netfilter/nft_fib_ipv4.ko",
-	"net/tls/tls.ko", "net/ipv4/udp_tunnel.ko", "net/ipv6/ip6_udp_tunnel.ko", "net/sctp/sctp.ko",
+	"net/xfrm/xfrm_algo.ko", "net/xfrm/xfrm_user.ko", "net/tls/tls.ko", "net/ipv4/udp_tunnel.ko", "net/ipv6/ip6_udp_tunnel.ko", "net/sctp/sctp.ko",
 }
 
 // build makes test binaries and programs without cgo.

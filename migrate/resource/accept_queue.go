@@ -128,6 +128,9 @@ func DrainListeners(m *image.Image, guests []forward.Flow, deferred *acceptqueue
 		for _, err := range errs {
 			queues.Lost = append(queues.Lost, err.Error())
 		}
+		for _, s := range waiting {
+			s.InheritKey(f.TCP)
+		}
 		if len(waiting) > 0 {
 			queues.Queues = append(queues.Queues, image.AcceptQueue{PID: h.PID, FD: h.FD, Connections: waiting})
 		}
@@ -157,6 +160,7 @@ func drainDeferred(m *image.Image, queues *image.AcceptQueues, deferred *acceptq
 	}
 	for _, s := range waiting {
 		at := listeners[listenerOf(flowOf(s).Local)]
+		s.InheritKey(at.TCP)
 		queues.Queues = append(queues.Queues, image.AcceptQueue{PID: at.PID, FD: at.FD, Connections: []*tcprepair.Socket{s}})
 	}
 }

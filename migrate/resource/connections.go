@@ -85,6 +85,7 @@ func hasConnection(s *tcprepair.Socket) bool { return s.State.Connected() || s.E
 
 // WarnConnections tells what of those of an image begins anew.
 func (d *TreeDump) WarnConnections(m *image.Image) {
+	d.warnSteered(m)
 	if d.Checkpoint { // nobody but the process notices anything
 		d.warnCut(m)
 		d.warnUnread(m)
@@ -217,14 +218,6 @@ func (d *TreeDump) dumpQuiet(all []heldFile, processes *lender) (quiet map[*imag
 // restoreConnections makes those of the image in this process, before they are asked for
 // one by one.
 func (r *TreeRestore) restoreConnections() error {
-	if r.connections != nil {
-		return nil
-	}
-	var err error
-	if r.restorer, err = tcprepair.NewRestorer(); err != nil {
-		return err
-	}
-	r.connections = make(map[*image.File]int)
 	all := heldFiles(r.Image, isConnection)
 	var mu sync.Mutex
 	return inParallel(len(all), func(i int) error {
@@ -233,21 +226,14 @@ func (r *TreeRestore) restoreConnections() error {
 			_, err := r.early.take(r.restorer, f, r.Image.EarlySince)
 			return err
 		}
-		fd, err := r.restoreTCP(f)
+		fd, err := r.restoreSocket(f)
 		if err == nil {
 			mu.Lock()
-			r.connections[f] = fd
+			r.premade[f] = fd
 			mu.Unlock()
 		}
 		return err
 	})
-}
-
-func (r *TreeRestore) restoreTCP(f *image.File) (int, error) {
-	// One that comes home is still passed on from here, its own segments too.
-	early := comesAlong(r.Image, f) || stays(r.Image, f) && !f.TCP.Local.Addr().Unmap().IsLoopback()
-	fd, err := r.restorer.Restore(f.TCP, early)
-	return flagged(f, fd, err)
 }
 
 // ResumeConnections makes connections go on where DumpConnections may have read them,

@@ -8,7 +8,9 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
+	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
 
 // dumpSocket reads a socket of any kind. Those that cannot move are blockers, each with its
@@ -72,6 +74,41 @@ func dumpNetworkSocket(d *ProcessDump, o *openFile, f *image.File, fd int, kind 
 		f.Packet.Options = append(hidden, f.Packet.Options...)
 	}
 	return err
+}
+
+// openSocket makes one of TCP or UDP. With the first, those are made that are not made one by one.
+func (r *TreeRestore) openSocket(f *image.File) (fd int, err error) {
+	if r.premade == nil {
+		if r.restorer, err = tcprepair.NewRestorer(); err != nil {
+			return 0, err
+		}
+		r.premade = make(map[*image.File]int)
+		if err := r.restoreConnections(); err != nil {
+			return 0, err
+		}
+		if err := r.restoreSteered(); err != nil {
+			return 0, err
+		}
+	}
+	if isEarly(f) {
+		return r.early.made[f.Early-1].fd, nil
+	}
+	if fd, ok := r.premade[f]; ok {
+		delete(r.premade, f)
+		return fd, nil
+	}
+	return r.restoreSocket(f)
+}
+
+func (r *TreeRestore) restoreSocket(f *image.File) (int, error) {
+	if f.UDP != nil {
+		fd, err := udp.Restore(f.UDP, comesAlong(r.Image, f))
+		return flagged(f, fd, err)
+	}
+	// One that comes home is still passed on from here, its own segments too.
+	early := comesAlong(r.Image, f) || stays(r.Image, f) && !f.TCP.Local.Addr().Unmap().IsLoopback()
+	fd, err := r.restorer.Restore(f.TCP, early)
+	return flagged(f, fd, err)
 }
 
 func familyName(family, protocol int) string {

@@ -118,15 +118,9 @@ func TestHiddenOptions(t *testing.T) {
 		}
 		unix.Close(moved)
 	}
-	if err := os.WriteFile("/proc/sys/net/ipv6/conf/lo/forwarding", []byte("1"), 0); err != nil { // hosts have anycast addresses of their networks only
-		t.Fatal(err)
-	}
 	loopback := &unix.SockaddrInet6{Addr: [16]byte{15: 1}, Port: 9}
 	number := func(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
 	for name, use := range map[string]func(fd int) error{
-		"an anycast address": func(fd int) error {
-			return inet.Set(fd, unix.SOL_IPV6, unix.IPV6_JOIN_ANYCAST, append([]byte{0xfd, 15: 7}, number(1)...))
-		},
 		"numbered times": func(fd int) error {
 			return errors.Join(inet.Set(fd, unix.SOL_SOCKET, unix.SO_TIMESTAMPING, number(unix.SOF_TIMESTAMPING_OPT_ID|unix.SOF_TIMESTAMPING_TX_SOFTWARE)),
 				unix.Sendto(fd, []byte("x"), 0, loopback))
@@ -143,27 +137,5 @@ func TestHiddenOptions(t *testing.T) {
 			t.Errorf("one with %s has %v, %v", name, has, err)
 		}
 		unix.Close(fd)
-	}
-	leased := must(unix.Socket(unix.AF_INET6, unix.SOCK_DGRAM, 0))
-	defer unix.Close(leased)
-	const flowLabelManager = 32                                                              // IPV6_FLOWLABEL_MGR
-	request := append(make([]byte, 15), 1, 0, 0, 0, 0, 0, 255, 1, 0, 6, 0, 6, 0, 0, 0, 0, 0) // any label for ::1, to be made, for anybody
-	if err := inet.Set(leased, unix.SOL_IPV6, flowLabelManager, request); err != nil {
-		t.Fatal(err)
-	}
-	if has, err := hidden.Read(leased); !errors.Is(err, inet.ErrUnsupported) {
-		t.Errorf("one with a leased flow label has %v, %v", has, err)
-	}
-	if err := os.WriteFile("/proc/sys/net/ipv6/flowlabel_consistency", []byte("0"), 0); err != nil { // few hosts allow what follows
-		t.Fatal(err)
-	}
-	reflecting := must(unix.Socket(unix.AF_INET6, unix.SOCK_STREAM, 0))
-	defer unix.Close(reflecting)
-	const reflect = 4 // IPV6_FL_F_REFLECT
-	if err := inet.Set(reflecting, unix.SOL_IPV6, flowLabelManager, append(make([]byte, 22), reflect, 0, 0, 0, 0, 0, 0, 0, 0, 0)); err != nil {
-		t.Fatal(err)
-	}
-	if has, err := hidden.Read(reflecting); !errors.Is(err, inet.ErrUnsupported) {
-		t.Errorf("one that answers with its peer's flow label has %v, %v", has, err)
 	}
 }

@@ -25,19 +25,7 @@ var tcpSocket = fileKind{
 		}
 		c.mustBind(f.TCP.Local, tcprepair.CanBind(f.TCP, comesAlong(c.Image, f)))
 	},
-	open: func(r *TreeRestore, f *image.File) (int, error) {
-		if err := r.restoreConnections(); err != nil {
-			return 0, err
-		}
-		if isEarly(f) {
-			return r.early.made[f.Early-1].fd, nil
-		}
-		if fd, ok := r.connections[f]; ok {
-			delete(r.connections, f)
-			return fd, nil
-		}
-		return r.restoreTCP(f)
-	},
+	open: (*TreeRestore).openSocket,
 }
 
 // mustBind reports why a socket would not get its local address here, if there is an error.
@@ -84,12 +72,7 @@ func canControl(name string) error {
 
 // boundTo is the device that a socket is bound to (SO_BINDTODEVICE); empty: none.
 func boundTo(options []inet.Option) string {
-	for _, o := range options {
-		if o.Level == unix.SOL_SOCKET && o.Name == unix.SO_BINDTODEVICE {
-			return string(o.Value)
-		}
-	}
-	return ""
+	return string(inet.Value(options, unix.SOL_SOCKET, unix.SO_BINDTODEVICE))
 }
 
 // mustComeBy reports a socket that is bound to a device by which packets for its address do not come here, and whether
@@ -215,6 +198,9 @@ func dumpTCP(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(wha
 		return fmt.Errorf("%w: %d connections wait for the process to accept them, at %v, in %v", ErrTryAgain, waiting, s.Local, o)
 	case waiting > 0 && d.Inspect && !d.canWait(s.Local.Addr()): // they may have been accepted by the time of the freeze
 		d.Warn(migrate.CodeDescriptor, "let the program accept them first", "%d connections wait in %v, which listens at %v", waiting, o, s.Local)
+	}
+	if s.Failed {
+		d.Warn(migrate.CodeDegraded, "nothing has to be done", "%v has an error that the program was not told yet: it is ECONNRESET there, whatever it is here", o)
 	}
 	f.Kind, f.TCP = image.FileTCP, s
 	return nil

@@ -41,9 +41,9 @@ type TreeRestore struct {
 	queues      map[*image.File]int // descriptions of POSIX message queues that nobody has asked for yet
 	made        IPC
 
-	restorer    *tcprepair.Restorer
-	early       *EarlyConnections
-	connections map[*image.File]int // that nobody has asked for yet; nil: not made
+	restorer *tcprepair.Restorer
+	early    *EarlyConnections
+	premade  map[*image.File]int // sockets that nobody has asked for yet; nil: not made
 
 	waiting     map[int]bool   // threads whose call the kernel can restart by itself
 	coreCookies map[uint64]int // the first thread that has each
@@ -74,7 +74,7 @@ func (r *TreeRestore) Close() error {
 	}
 	all = slices.AppendSeq(all, maps.Values(r.removed))
 	clear(r.removed)
-	for _, byFile := range []map[*image.File]int{r.connections, r.queues} {
+	for _, byFile := range []map[*image.File]int{r.premade, r.queues} {
 		all = slices.AppendSeq(all, maps.Values(byFile))
 		clear(byFile)
 	}

@@ -21,10 +21,7 @@ var udpSocket = fileKind{
 		}
 		c.mustHaveDevices(fmt.Sprintf("a UDP socket of the process, at %v,", f.UDP.Local), devicesOf(f.UDP.Devices, f.UDP.Memberships))
 	},
-	open: func(r *TreeRestore, f *image.File) (int, error) {
-		fd, err := udp.Restore(f.UDP, comesAlong(r.Image, f))
-		return flagged(f, fd, err)
-	},
+	open: (*TreeRestore).openSocket,
 }
 
 // devicesOf are the network devices that a socket names.

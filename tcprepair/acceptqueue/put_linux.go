@@ -30,7 +30,7 @@ var (
 // listener, given by any descriptor of it. It has returned when accept(2) would return
 // the connection. Its local address must be the host's own by now, its packets must be held,
 // and nobody may accept yet. For a moment the listener has another receive buffer and no
-// SO_REUSEPORT, or, for MPTCP, a listener beside it.
+// SO_REUSEPORT, or, for MPTCP, a listener beside it. If its segments are signed, it needs the key (tcprepair.Socket.InheritKey).
 func (f *Filler) Put(listener int, s *tcprepair.Socket) error { return f.put(listener, s, false) }
 
 // PutGuest does that for a connection at another host's address, whose packets are delivered here
@@ -186,7 +186,7 @@ func orderFor(s *tcprepair.Socket) order {
 const piece = 32000
 
 const (
-	headers  = 40 + 20 // of IPv6 and TCP
+	headers  = 40 + 40 // of IPv6, and of TCP with a signature
 	smallest = 512
 )
 

@@ -4,10 +4,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 
-	"github.com/cilium/ebpf/btf"
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/tcprepair/kernel"
@@ -18,53 +18,53 @@ import (
 type HiddenField struct {
 	Struct, Member string
 
-	level, name int    // of the option that gives another socket the same
-	fixed       string // what it is, if there is none
-	behind      string // the struct that it points to, where there is more
+	read func(h hidden) ([]Option, error) // those that give another socket the same
 }
 
-const leasedLabel = "a flow label that the program has leased (IPV6_FLOWLABEL_MGR)"
+// hidden is one that is set.
+type hidden struct {
+	kernel.Struct
+	member    string
+	fd        int
+	ipv6, tcp bool
+}
 
-// HiddenFields are all of them. No kernel has each.
+// HiddenFields are all of them, in the order of setting. No kernel has each.
 var HiddenFields = []HiddenField{
-	{Struct: "sock", Member: "sk_busy_poll_budget", level: unix.SOL_SOCKET, name: unix.SO_BUSY_POLL_BUDGET},
-	{Struct: "ipv6_pinfo", Member: "frag_size", level: unix.SOL_IPV6, name: unix.IPV6_MTU},
-	{Struct: "ipv6_pinfo", Member: "sticky_pktinfo", level: unix.SOL_IPV6, name: unix.IPV6_PKTINFO},
-	{Struct: "tcp_sock", Member: "rx_opt.user_mss", level: unix.SOL_TCP, name: unix.TCP_MAXSEG}, // connections tell another size
-
-	// What the program is told of its packets has numbers, which it counts along.
-	{Struct: "sock", Member: "sk_zckey", fixed: "data that was sent from the program's own memory (MSG_ZEROCOPY)"},
-	{Struct: "sock", Member: "sk_tskey", fixed: "numbers for the times at which its packets were sent (SOF_TIMESTAMPING_OPT_ID)"},
-	{Struct: "ipv6_pinfo", Member: "ipv6_ac_list", fixed: "an anycast address (IPV6_JOIN_ANYCAST)"},
-	{Struct: "sock", Member: "sk_policy", fixed: "a policy of IPsec (IP_XFRM_POLICY, IPV6_XFRM_POLICY)"},
-	{Struct: "sock_reuseport", Member: "prog", fixed: "a BPF program that chooses among the sockets of its port (SO_ATTACH_REUSEPORT_CBPF, SO_ATTACH_REUSEPORT_EBPF)"},
-	{Struct: "inet_sock", Member: "ipv6_fl_list", fixed: leasedLabel},
-	{Struct: "ipv6_pinfo", Member: "ipv6_fl_list", fixed: leasedLabel}, // on older kernels
-	{Struct: "ipv6_pinfo", Member: "flow_label", fixed: "a flow label of its own (IPV6_FLOWINFO_SEND)"},
-	// Without them its peer takes nothing from it (RFC 2385, RFC 5925).
-	{Struct: "tcp_sock", Member: "md5sig_info", fixed: "keys to sign its segments with (TCP-MD5)"},
-	{Struct: "tcp_sock", Member: "ao_info", fixed: "keys to sign its segments with (TCP-AO)"},
+	{"sock", "sk_busy_poll_budget", number(unix.SOL_SOCKET, unix.SO_BUSY_POLL_BUDGET)},
+	{"sock", "sk_reuseport_cb", readSteering},
+	{"sock", "sk_policy", readPolicies},
+	{"sock", "sk_tskey", readStampBase},
+	{"sock", "sk_zckey", unmovable("a count of what it has sent from the program's own memory (MSG_ZEROCOPY), which cannot be set,")},
+	{"inet_sock", "ipv6_fl_list", readLeases},
+	{"ipv6_pinfo", "ipv6_fl_list", readLeases}, // on older kernels
+	{"ipv6_pinfo", "flow_label", number(unix.SOL_IPV6, flowLabel)},
+	{"ipv6_pinfo", "frag_size", number(unix.SOL_IPV6, unix.IPV6_MTU)},
+	{"ipv6_pinfo", "sticky_pktinfo", readPacketInfo},
+	{"ipv6_pinfo", "ipv6_ac_list", readAnycast},
+	{"tcp_sock", "rx_opt.user_mss", number(unix.SOL_TCP, unix.TCP_MAXSEG)}, // connections tell another size
+	{"tcp_sock", "md5sig_info", readKeys},
+	{"tcp_sock", "ao_info", unmovable("keys to sign its segments with (TCP-AO)")},
 }
 
-// pointers lead to the other structs.
-var pointers = []HiddenField{
-	{Struct: "sock", Member: "sk_reuseport_cb", behind: "sock_reuseport"},
-	{Struct: "inet_sock", Member: "pinet6", behind: "ipv6_pinfo"},
+// behindHidden is what else is read.
+var behindHidden = map[string][]string{
+	"sock":             {"__sk_common.skc_state", "sk_tsflags"},
+	"inet_sock":        {"pinet6"},
+	"sock_reuseport":   {"prog", "num_socks", "socks"},
+	"bpf_prog":         {"orig_prog"},
+	"sock_fprog_kern":  {"len", "filter"},
+	"xfrm_policy":      {"selector", "lft", "priority", "action", "flags", "family", "xfrm_nr", "security"},
+	"ipv6_fl_socklist": {"next", "fl"},
+	"ip6_flowlabel":    {"label", "dst", "share", "opt"},
+	"ipv6_ac_socklist": {"acl_next", "acl_addr", "acl_ifindex"},
+	"tcp_md5sig_info":  {"head.first"},
+	"tcp_md5sig_key":   {"node.next", "family", "addr", "prefixlen", "flags", "l3index", "keylen", "key"},
 }
 
 // A HiddenReader reads options that the kernel takes and never tells again, from its memory. It may
 // be used from any goroutine.
-type HiddenReader struct {
-	memory  *kernel.Memory
-	structs map[string]hiddenStruct
-}
-
-// A hiddenStruct is one in which some of them lie.
-type hiddenStruct struct {
-	bytes  int
-	fields []HiddenField
-	at     []kernel.Field // where each is
-}
+type HiddenReader struct{ structs *kernel.Structs }
 
 // NewHiddenReader loads what it takes. The caller needs CAP_BPF and CAP_PERFMON.
 func NewHiddenReader() (*HiddenReader, error) {
@@ -72,21 +72,15 @@ func NewHiddenReader() (*HiddenReader, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &HiddenReader{structs: make(map[string]hiddenStruct)}
-	for _, f := range slices.Concat(HiddenFields, pointers) {
-		var in *btf.Struct
-		if types.TypeByName(f.Struct, &in) != nil {
-			continue
-		}
-		if at, ok := kernel.Find(in, f.Member); ok {
-			s := r.structs[f.Struct]
-			r.structs[f.Struct] = hiddenStruct{int(in.Size), append(s.fields, f), append(s.at, at)}
-		}
+	wanted := maps.Clone(behindHidden)
+	for _, f := range HiddenFields {
+		wanted[f.Struct] = append(slices.Clip(wanted[f.Struct]), f.Member)
 	}
-	if r.memory, err = kernel.NewMemory(types); err != nil {
+	structs, err := kernel.NewStructs(types, wanted)
+	if err != nil {
 		return nil, err
 	}
-	return r, nil
+	return &HiddenReader{structs}, nil
 }
 
 // Close unloads it. It may be nil.
@@ -94,118 +88,148 @@ func (r *HiddenReader) Close() error {
 	if r == nil {
 		return nil
 	}
-	return r.memory.Close()
+	return r.structs.Close()
 }
 
-// Read reads those that were set of a socket of any family, by any descriptor of it. What cannot be set again is
-// ErrUnsupported. Without a reader nothing is known.
-func (r *HiddenReader) Read(fd int) ([]Option, error) {
+// Read reads those that were set of a socket of any family, by any descriptor of it. They belong before its other options.
+// What cannot be set again is ErrUnsupported. Without a reader nothing is known.
+func (r *HiddenReader) Read(fd int) (all []Option, err error) {
 	if r == nil {
 		return nil, nil
 	}
-	at, err := r.memory.Socket(fd)
+	at, err := r.structs.Socket(fd)
 	if err != nil {
 		return nil, err
 	}
-	is := func(option int, wanted ...int) bool {
+	is := func(option, wanted int) bool {
 		value, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, option)
-		return err == nil && slices.Contains(wanted, value)
+		return err == nil && value == wanted
 	}
-	structs := []string{"sock"} // each of which begins with the one before
-	if is(unix.SO_DOMAIN, unix.AF_INET, unix.AF_INET6) {
-		structs = append(structs, "inet_sock")
-		if is(unix.SO_TYPE, unix.SOCK_STREAM) && is(unix.SO_PROTOCOL, unix.IPPROTO_TCP) {
-			structs = append(structs, "tcp_sock")
+	sock := r.structs.Struct("sock", at)
+	parts := map[string]kernel.Struct{"sock": sock}
+	h := hidden{fd: fd, ipv6: is(unix.SO_DOMAIN, unix.AF_INET6)}
+	if h.ipv6 || is(unix.SO_DOMAIN, unix.AF_INET) {
+		parts["inet_sock"] = sock.Other("inet_sock", at)
+		h.tcp = is(unix.SO_TYPE, unix.SOCK_STREAM) && is(unix.SO_PROTOCOL, unix.IPPROTO_TCP)
+	}
+	if h.tcp {
+		parts["tcp_sock"] = sock.Other("tcp_sock", at)
+	}
+	if h.ipv6 {
+		parts["ipv6_pinfo"] = parts["inet_sock"].Follow("pinet6", "ipv6_pinfo")
+		all = readReflection(fd)
+	}
+	for _, f := range HiddenFields {
+		part, ok := parts[f.Struct]
+		if !ok || !part.IsSet(f.Member) {
+			continue
 		}
-	}
-	var all []Option
-	for _, name := range structs {
-		some, err := r.look(name, at)
+		h.Struct, h.member = part, f.Member
+		some, err := f.read(h)
+		if errors.Is(sock.Err(), errors.ErrUnsupported) {
+			return nil, fmt.Errorf("a socket with %s (%w) %w", f.Member, sock.Err(), ErrUnsupported)
+		}
 		if err != nil {
 			return nil, err
 		}
 		all = append(all, some...)
 	}
-	if is(unix.SO_DOMAIN, unix.AF_INET6) && reflects(fd) {
-		return nil, fmt.Errorf("a socket that answers with its peer's flow label (IPV6_FLOWLABEL_MGR) %w", ErrUnsupported)
-	}
-	return all, nil
+	return all, sock.Err()
 }
 
-// reflects reports a socket whose answers have the flow label of what it got (IPV6_FL_F_REFLECT, include/uapi/linux/in6.h).
-func reflects(fd int) bool {
-	const manager, request = 32, 32 // IPV6_FLOWLABEL_MGR, and the size of struct in6_flowlabel_req
-	_, err := Ask(fd, unix.SOL_IPV6, manager, make([]byte, request))
-	return err == nil
+// number reads a field that is the value of an option.
+func number(level, name int) func(hidden) ([]Option, error) {
+	return func(h hidden) ([]Option, error) {
+		return []Option{{Level: level, Name: name, Value: binary.NativeEndian.AppendUint32(nil, uint32(h.Number(h.member)))}}, nil
+	}
 }
 
-// look finds those in a struct, and behind it.
-func (r *HiddenReader) look(name string, where uint64) (all []Option, err error) {
-	s := r.structs[name]
-	b := make([]byte, s.bytes)
-	if err := r.memory.Read(where, b); err != nil {
-		return nil, err
+func unmovable(what string) func(hidden) ([]Option, error) {
+	return func(hidden) ([]Option, error) { return nil, refusal(what) }
+}
+
+func refusal(what string) error { return fmt.Errorf("a socket with %s %w", what, ErrUnsupported) }
+
+// readStampBase reads from where the times at which packets were sent are numbered (SOF_TIMESTAMPING_OPT_ID,
+// Documentation/networking/timestamping.rst).
+func readStampBase(h hidden) ([]Option, error) {
+	switch {
+	case h.Number("sk_tsflags")&unix.SOF_TIMESTAMPING_OPT_ID == 0: // it begins anew when that is set
+		return nil, nil
+	case h.tcp:
+		return number(unix.SOL_SOCKET, StampBase)(h)
 	}
-	for i, f := range s.fields {
-		at := s.at[i]
-		if at.IsZero(b) {
-			continue
+	return nil, refusal("a count of the datagrams whose times it was told (SOF_TIMESTAMPING_OPT_ID), which cannot be set,")
+}
+
+func readPacketInfo(h hidden) ([]Option, error) {
+	return addNamed(nil, unix.SOL_IPV6, unix.IPV6_PKTINFO, h.Bytes(h.member))
+}
+
+func readAnycast(h hidden) (all []Option, err error) {
+	for a := range h.List(h.member, "ipv6_ac_socklist", "acl_next") {
+		if all, err = addNamed(all, unix.SOL_IPV6, unix.IPV6_JOIN_ANYCAST, slices.Concat(a.Bytes("acl_addr"), a.Bytes("acl_ifindex"))); err != nil {
+			return nil, err
 		}
-		o := Option{Level: f.level, Name: f.name}
-		switch {
-		case f.fixed != "":
-			return nil, fmt.Errorf("a socket with %s %w", f.fixed, ErrUnsupported)
-		case f.behind != "":
-			more, err := r.look(f.behind, at.Number(b))
-			if err != nil {
-				return nil, err
-			}
-			all = append(all, more...)
-			continue
-		case f.name == unix.IPV6_PKTINFO:
-			if o.Value, err = nameDevice(at.Bytes(b)); err != nil {
-				return nil, err
-			}
-		default:
-			o.Value = binary.NativeEndian.AppendUint32(nil, uint32(at.Number(b)))
-		}
-		all = append(all, o)
 	}
+	slices.Reverse(all) // the newest was first
 	return all, nil
 }
 
 // setHidden sets one.
-func setHidden(fd int, o *Option) (err error) {
-	value := o.Value
-	if o.Level == unix.SOL_IPV6 && o.Name == unix.IPV6_PKTINFO {
-		if value, err = numberDevice(value); err != nil {
-			return err
-		}
+func setHidden(fd int, o *Option) error {
+	switch {
+	case o.is(unix.SOL_SOCKET, unix.SO_ATTACH_REUSEPORT_CBPF):
+		return setSteering(fd, o.Value)
+	case o.is(unix.SOL_IPV6, ipv6FlowLabelManager):
+		return manageFlowLabel(fd, o.Value)
+	}
+	value, err := numbered(o)
+	if err != nil {
+		return err
 	}
 	return Set(fd, o.Level, o.Name, value)
 }
 
-// addressBytes of a struct in6_pktinfo come before the number of its device.
-const addressBytes = 16
-
-// nameDevice replaces the number, which is another one on another host.
-func nameDevice(info []byte) ([]byte, error) {
-	name, err := deviceName(binary.NativeEndian.Uint32(info[addressBytes:]))
-	return append(slices.Clone(info[:addressBytes]), name...), err
+// withDevice are options whose values are structs of so many bytes with the number of a device in them, which is another
+// one on another host. In an Option it is cut out, and the name is at the end.
+var withDevice = map[[2]int]struct{ bytes, at int }{
+	{unix.SOL_IPV6, unix.IPV6_PKTINFO}:      {unix.SizeofInet6Pktinfo, 16},
+	{unix.SOL_IPV6, unix.IPV6_JOIN_ANYCAST}: {unix.SizeofIPv6Mreq, 16},
+	{unix.SOL_TCP, unix.TCP_MD5SIG_EXT}:     {keyBytes, keyDevice},
+	{unix.SOL_IP, unix.IP_XFRM_POLICY}:      {policyBytes, policyDevice},
+	{unix.SOL_IPV6, unix.IPV6_XFRM_POLICY}:  {policyBytes, policyDevice},
 }
 
-// numberDevice is the other way round.
-func numberDevice(named []byte) ([]byte, error) {
-	if len(named) < addressBytes {
-		return nil, errors.New("it has no address")
+const deviceBytes = 4 // of such a number
+
+// addNamed adds one of them to a list, by its value as the kernel has it.
+func addNamed(all []Option, level, name int, value []byte) ([]Option, error) {
+	place := withDevice[[2]int{level, name}]
+	if len(value) != place.bytes {
+		return nil, fmt.Errorf("option %d of level %d has %d bytes", name, level, len(value))
+	}
+	device, err := deviceName(binary.NativeEndian.Uint32(value[place.at:]))
+	return append(all, Option{Level: level, Name: name, Value: slices.Concat(value[:place.at], value[place.at+deviceBytes:], []byte(device))}), err
+}
+
+// numbered is the value of any option as the kernel takes it.
+func numbered(o *Option) ([]byte, error) {
+	place, ok := withDevice[[2]int{o.Level, o.Name}]
+	if !ok {
+		return o.Value, nil
+	}
+	end := place.bytes - deviceBytes
+	if len(o.Value) < end {
+		return nil, fmt.Errorf("it has %d bytes", len(o.Value))
 	}
 	index := 0
-	if name := string(named[addressBytes:]); name != "" {
+	if name := string(o.Value[end:]); name != "" {
 		device, err := net.InterfaceByName(name)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 		index = device.Index
 	}
-	return binary.NativeEndian.AppendUint32(slices.Clone(named[:addressBytes]), uint32(index)), nil
+	return slices.Concat(o.Value[:place.at], binary.NativeEndian.AppendUint32(nil, uint32(index)), o.Value[place.at:end]), nil
 }

@@ -2,6 +2,7 @@ package inet
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -15,19 +16,33 @@ type Option struct {
 	Value       []byte
 }
 
+func (o *Option) is(level, name int) bool { return o.Level == level && o.Name == name }
+
+// Value is that of one in a list, or nil.
+func Value(all []Option, level, name int) []byte {
+	for i := range all {
+		if all[i].is(level, name) {
+			return all[i].Value
+		}
+	}
+	return nil
+}
+
 // SameOptions reports two lists that say the same in the same order.
 func SameOptions(a, b []Option) bool {
 	return slices.EqualFunc(a, b, func(a, b Option) bool { return a.Level == b.Level && a.Name == b.Name && bytes.Equal(a.Value, b.Value) })
 }
 
-// A Phase is a time at which options are set.
+// A Phase is a time at which options are set, or several.
 type Phase uint8
 
-// Options are set at three times.
+// The times, in their order.
 const (
-	BeforeBind  Phase = iota // what decides about addresses
-	WhileSilent              // before anything can be sent
-	AtLast                   // what acts at once, or what an earlier step would undo
+	BeforeBind    Phase = 1 << iota // what decides about addresses
+	BeforeConnect                   // what a connection needs, and a socket that only tries an address must not have
+	InConnect                       // what setsockopt(2) cannot set: it comes of how the connection is made
+	WhileSilent                     // before anything can be sent
+	AtLast                          // what acts at once, or what an earlier step would undo
 )
 
 // A Kind is an option that a program can set and that the kernel tells as it is to be set.
@@ -87,7 +102,7 @@ func (t *Table) Validate(o *Option) error {
 	switch {
 	case k == nil:
 		return fmt.Errorf("option %d of level %d", o.Name, o.Level)
-	case k.Bytes != 0 && len(o.Value) > k.Bytes, len(o.Value) > 128: // the kernel refuses what is too short
+	case len(o.Value) > cmp.Or(k.Bytes, Longest): // the kernel refuses what is too short
 		return fmt.Errorf("%s of %d bytes", k.Label, len(o.Value))
 	}
 	return nil
@@ -97,7 +112,7 @@ func (t *Table) Validate(o *Option) error {
 func (t *Table) Of(all []Option, p Phase) []Option {
 	var some []Option
 	for i := range all {
-		if t.Kind(all[i].Level, all[i].Name).Phase == p {
+		if t.Kind(all[i].Level, all[i].Name).Phase&p != 0 {
 			some = append(some, all[i])
 		}
 	}
@@ -106,9 +121,17 @@ func (t *Table) Of(all []Option, p Phase) []Option {
 
 // What x/sys/unix lacks of include/uapi/linux/in6.h.
 const (
-	ipv6Flowinfo       = 11
-	ipv6RecvErrRFC4884 = 31
-	ipv6FlowinfoSend   = 33
+	ipv6Flowinfo         = 11
+	ipv6RecvErrRFC4884   = 31
+	ipv6FlowLabelManager = 32
+	ipv6FlowinfoSend     = 33
+)
+
+// Names for those of InConnect, which no option of their levels has.
+const (
+	// StampBase, of SOL_SOCKET, is the sequence number from which SOF_TIMESTAMPING_OPT_ID counts.
+	StampBase = 0
+	flowLabel = 0 // of SOL_IPV6
 )
 
 // internet are the kinds that sockets of all internet protocols have, in the order of
@@ -126,6 +149,9 @@ var internet = []Kind{
 	{unix.SOL_SOCKET, unix.SO_BUSY_POLL_BUDGET, "SO_BUSY_POLL_BUDGET", 4, BeforeBind, Hidden},
 	{unix.SOL_IPV6, unix.IPV6_MTU, "IPV6_MTU", 4, BeforeBind, Hidden},
 	{unix.SOL_IPV6, unix.IPV6_PKTINFO, "IPV6_PKTINFO", 0, BeforeBind, Hidden},
+	{unix.SOL_IPV6, unix.IPV6_JOIN_ANYCAST, "IPV6_JOIN_ANYCAST", 0, BeforeBind, Hidden},
+	{unix.SOL_IPV6, ipv6FlowLabelManager, "IPV6_FLOWLABEL_MGR", leaseBytes, BeforeConnect, Hidden},
+	{unix.SOL_IPV6, flowLabel, "sin6_flowinfo", 4, InConnect, Hidden},
 
 	{unix.SOL_SOCKET, unix.SO_RCVLOWAT, "SO_RCVLOWAT", 4, WhileSilent, Any},
 	{unix.SOL_SOCKET, unix.SO_RCVTIMEO_NEW, "SO_RCVTIMEO", 16, WhileSilent, Any},
@@ -207,6 +233,10 @@ var internet = []Kind{
 	// Its timer starts when it is set, if there is a connection.
 	{unix.SOL_SOCKET, unix.SO_KEEPALIVE, "SO_KEEPALIVE", 4, AtLast, Any},
 	{unix.SOL_SOCKET, unix.SO_INCOMING_CPU, "SO_INCOMING_CPU", 4, AtLast, Any},
+	{unix.SOL_SOCKET, unix.SO_ATTACH_REUSEPORT_CBPF, "SO_ATTACH_REUSEPORT_CBPF", steeringBytes, AtLast, Hidden},
+	// They could keep out what is said in the peer's name.
+	{unix.SOL_IP, unix.IP_XFRM_POLICY, "IP_XFRM_POLICY", policyBytes + unix.IFNAMSIZ, AtLast, Hidden},
+	{unix.SOL_IPV6, unix.IPV6_XFRM_POLICY, "IPV6_XFRM_POLICY", policyBytes + unix.IFNAMSIZ, AtLast, Hidden},
 }
 
 // OnlyIPv6 reports options of a socket that takes no IPv4 (IPV6_V6ONLY).
@@ -214,7 +244,5 @@ func OnlyIPv6(all []Option) bool { return IsSet(all, unix.SOL_IPV6, unix.IPV6_V6
 
 // IsSet reports one that is there and not 0.
 func IsSet(all []Option, level, name int) bool {
-	return slices.ContainsFunc(all, func(o Option) bool {
-		return o.Level == level && o.Name == name && slices.ContainsFunc(o.Value, func(b byte) bool { return b != 0 })
-	})
+	return slices.ContainsFunc(Value(all, level, name), func(b byte) bool { return b != 0 })
 }

@@ -68,9 +68,9 @@ func Bind(fd int, local netip.AddrPort, ipv6, early bool) error {
 	})
 }
 
-// Connect gives a socket of datagrams its peer, if that is valid; early as for Bind. Nothing
+// Connect gives a socket of datagrams its peer, if that is valid; early as for Bind, options as for Dial. Nothing
 // is sent.
-func Connect(fd int, remote netip.AddrPort, ipv6, early bool) error {
+func Connect(fd int, remote netip.AddrPort, ipv6, early bool, options []Option) error {
 	if !remote.IsValid() {
 		return nil
 	}
@@ -78,7 +78,7 @@ func Connect(fd int, remote netip.AddrPort, ipv6, early bool) error {
 	if err != nil {
 		return err
 	}
-	if err := Abroad(fd, ipv6, early, func() error { return unix.Connect(fd, sa) }); err != nil {
+	if err := Abroad(fd, ipv6, early, func() error { return Dial(fd, sa, options) }); err != nil {
 		return fmt.Errorf("connecting to %v: %w", remote, err)
 	}
 	return nil

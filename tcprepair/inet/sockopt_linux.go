@@ -89,14 +89,14 @@ func (k *Kind) isAsBefore(value []byte) bool {
 // pretends reports an option that looks set where it is not (readUnconnected of package tcprepair).
 func (k *Kind) pretends() bool { return k.Label == "TCP_MAXSEG" }
 
-// Set sets those options of one phase that are not as they should be
+// Set sets those options of some phases that are not as they should be
 // already: what a program never set needs no privilege to be given back. fresh is how
 // they are in a new socket, as this one still is; nil: that is not known.
 func (t *Table) Set(fd int, wanted []Option, fresh Fresh, p Phase) error {
 	for i := range wanted {
 		o := &wanted[i]
 		k := t.Kind(o.Level, o.Name)
-		if k.Phase != p {
+		if k.Phase&p == 0 {
 			continue
 		}
 		if k.Only == Hidden {

@@ -1,7 +1,9 @@
 package inet
 
 import (
+	"encoding/binary"
 	"fmt"
+	"math/bits"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -39,7 +41,7 @@ func ReadFilter(fd int, what string) (Filter, error) {
 		case errno != 0 && Unknown(errno): // it can have none
 			return nil, nil
 		case errno == unix.EACCES:
-			return nil, fmt.Errorf("%s with a BPF filter (SO_ATTACH_BPF), which cannot be read, %w", what, ErrUnsupported)
+			return nil, fmt.Errorf("%s with an eBPF filter (SO_ATTACH_BPF), which the kernel does not keep as it was loaded, %w", what, ErrUnsupported)
 		case errno != 0:
 			return nil, fmt.Errorf("reading the filter: %w", errno)
 		case int(n) <= most:
@@ -50,7 +52,21 @@ func ReadFilter(fd int, what string) (Filter, error) {
 }
 
 // Attach gives it to a socket.
-func (f Filter) Attach(fd int) error {
+func (f Filter) Attach(fd int) error { return f.attach(fd, unix.SO_ATTACH_FILTER) }
+
+func (f Filter) attach(fd, option int) error {
 	program := unix.SockFprog{Len: uint16(len(f)), Filter: (*unix.SockFilter)(unsafe.Pointer(unsafe.SliceData(f)))}
-	return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &program)
+	return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, option, &program)
+}
+
+// connectLabelled is connect(2) with sin6_flowinfo, which package unix does not have.
+func connectLabelled(fd int, to *unix.SockaddrInet6, label []byte) error {
+	sa := unix.RawSockaddrInet6{
+		Family: unix.AF_INET6, Port: bits.ReverseBytes16(uint16(to.Port)),
+		Flowinfo: binary.NativeEndian.Uint32(label), Addr: to.Addr, Scope_id: to.ZoneId,
+	}
+	if _, _, errno := unix.Syscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&sa)), unsafe.Sizeof(sa)); errno != 0 {
+		return errno
+	}
+	return nil
 }

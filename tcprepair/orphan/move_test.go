@@ -91,9 +91,9 @@ func testMove(t *testing.T, at string, bytes int, half bool) {
 	if err := server.Close(); err != nil {
 		t.Fatal(err)
 	}
-	deafen(t, fd, true)
+	hear := inettest.Silence(t, tcprepair.Priority) // a delayed acknowledgement would shorten the queue, or be answered with a reset
 	var all []*tcprepair.Socket
-	for deadline := time.Now().Add(10 * time.Second); len(all) != 1; <-time.After(time.Millisecond) { // acknowledgements may still come
+	for deadline := time.Now().Add(10 * time.Second); len(all) != 1; <-time.After(time.Millisecond) { // it may be sending
 		if all, err = r.List([]netip.Addr{netip.MustParseAddr(at)}, bytes); err != nil || time.Now().After(deadline) {
 			t.Fatalf("listed are %v, %v", all, err)
 		}
@@ -112,7 +112,6 @@ func testMove(t *testing.T, at string, bytes int, half bool) {
 	if none, err := r.List([]netip.Addr{netip.MustParseAddr(at)}, bytes); err != nil || len(none) > 0 {
 		t.Errorf("destroyed, there are still %v, %v", none, err)
 	}
-	deafen(t, fd, false)
 	restorer, err := tcprepair.NewRestorer()
 	if err != nil {
 		t.Fatal(err)
@@ -128,6 +127,8 @@ func testMove(t *testing.T, at string, bytes int, half bool) {
 	if err := restorer.RestoreClosed(all[0]); !errors.Is(err, tcprepair.ErrConnected) { // an agent that takes over does not know
 		t.Errorf("restored once more: %v", err)
 	}
+	hear()
+	deafen(t, fd, false)
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}

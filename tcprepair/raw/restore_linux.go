@@ -78,7 +78,7 @@ func (s *Socket) build(fd int, early bool) error {
 	if err := s.bind(fd, early); err != nil {
 		return err
 	}
-	if err := inet.Raw.Set(fd, s.Options, nil, inet.WhileSilent); err != nil {
+	if err := inet.Raw.Set(fd, s.Options, nil, inet.BeforeConnect|inet.WhileSilent); err != nil {
 		return err
 	}
 	if err := inet.SetHeaders(fd, s.Headers); err != nil {
@@ -92,7 +92,7 @@ func (s *Socket) build(fd int, early bool) error {
 			return err
 		}
 	}
-	if err := inet.Connect(fd, s.Remote, s.IPv6, early); err != nil {
+	if err := inet.Connect(fd, s.Remote, s.IPv6, early, s.Options); err != nil {
 		return err
 	}
 	if err := s.Buffers.Settle(fd); err != nil {

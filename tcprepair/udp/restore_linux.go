@@ -58,7 +58,7 @@ func (s *Socket) build(fd int, early bool) error {
 	if err := s.bind(fd, early); err != nil {
 		return err
 	}
-	if err := inet.UDP.Set(fd, s.Options, nil, inet.WhileSilent); err != nil {
+	if err := inet.UDP.Set(fd, s.Options, nil, inet.BeforeConnect|inet.WhileSilent); err != nil {
 		return err
 	}
 	if err := inet.SetHeaders(fd, s.Headers); err != nil {
@@ -72,7 +72,7 @@ func (s *Socket) build(fd int, early bool) error {
 			return err
 		}
 	}
-	if err := inet.Connect(fd, s.Remote, s.IPv6, early); err != nil {
+	if err := inet.Connect(fd, s.Remote, s.IPv6, early, s.Options); err != nil {
 		return err
 	}
 	if err := s.Buffers.Settle(fd); err != nil {

@@ -21,7 +21,7 @@ func Values(k *inet.Kind) [][]byte {
 	var all [][]byte
 	for _, n := range []uint32{1, 0, 2, 5, 64, 1000, 1 << 20, 50000, 40000 | 50000<<16} {
 		if strings.HasPrefix(k.Label, "SO_TIMESTAMPING") {
-			n &^= unix.SOF_TIMESTAMPING_OPT_ID // with which sockets do not move
+			n &^= unix.SOF_TIMESTAMPING_OPT_ID // which takes a HiddenReader
 		}
 		word := binary.NativeEndian.AppendUint32(nil, n)
 		long := binary.NativeEndian.AppendUint64(nil, uint64(n))

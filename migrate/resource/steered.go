@@ -1,0 +1,67 @@
+package resource
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/tcprepair/inet"
+)
+
+// A steered socket is one of a port among which a program chooses, by their numbers (SO_ATTACH_REUSEPORT_CBPF).
+type steered struct {
+	*image.File
+	rank inet.Rank
+}
+
+// steeredOf lists those of an image, by these numbers.
+func steeredOf(m *image.Image) (all []steered) {
+	for i := range m.Files {
+		var options []inet.Option
+		switch f := &m.Files[i]; {
+		case f.TCP != nil && !hasConnection(f.TCP):
+			options = f.TCP.Options
+		case f.UDP != nil:
+			options = f.UDP.Options
+		}
+		if rank, ok := inet.RankOf(options); ok {
+			all = append(all, steered{&m.Files[i], rank})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b steered) int { return cmp.Compare(a.rank.Number, b.rank.Number) })
+	return all
+}
+
+// warnSteered tells of ports of which some sockets stay behind.
+func (d *TreeDump) warnSteered(m *image.Image) {
+	type port struct {
+		local netip.AddrPort
+		tcp   bool
+	}
+	all, along := steeredOf(m), make(map[port]int)
+	for _, s := range all {
+		along[port{localOf(s.File), s.TCP != nil}]++
+	}
+	for _, s := range all {
+		p := port{localOf(s.File), s.TCP != nil}
+		if n, ok := along[p]; ok && n < int(s.rank.Of) {
+			d.Warn(migrate.CodeDegraded, "move a tree that has all of them",
+				"a program chooses among %d sockets at %v by their numbers (SO_ATTACH_REUSEPORT_CBPF): the %d that move are numbered anew", s.rank.Of, p.local, n)
+			delete(along, p)
+		}
+	}
+}
+
+// restoreSteered makes them, in the order that gives them their numbers again.
+func (r *TreeRestore) restoreSteered() error {
+	for _, s := range steeredOf(r.Image) {
+		fd, err := r.restoreSocket(s.File)
+		if err != nil {
+			return err
+		}
+		r.premade[s.File] = fd
+	}
+	return nil
+}
