@@ -60,10 +60,18 @@ func (s *Socket) awaitsFIN() bool {
 	return s.State == Established || s.State == FinWait1 || s.State == FinWait2
 }
 
-// Dump looks at a socket and reads the rest of it, as DumpRest does.
-func Dump(fd int) (*Socket, error) {
+// Dump looks at a socket and reads the rest of it, as DumpRest does. Options that the kernel does not tell, as keys, are missing.
+func Dump(fd int) (*Socket, error) { return DumpWith(nil, fd) }
+
+// DumpWith is Dump with these, too.
+func DumpWith(r *inet.HiddenReader, fd int) (*Socket, error) {
+	hidden, err := r.Read(fd)
+	if err != nil {
+		return nil, err
+	}
 	s, _, err := Look(fd)
 	if err == nil {
+		s.Options = append(hidden, s.Options...)
 		err = DumpRest(fd, s)
 	}
 	if err != nil {

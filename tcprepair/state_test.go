@@ -53,13 +53,12 @@ func (e end) awaitState(want State) {
 // another host. What is sent meanwhile is lost. Early, that is in two steps.
 func (e end) take(early bool) (*Socket, end) {
 	e.t.Helper()
-	hidden := must(must(hiddenReader()).Read(e.fd))
+	hidden := must(hiddenReader())
 	defer inettest.Silence(e.t, Priority)()
-	dumped, err := Dump(e.fd)
+	dumped, err := DumpWith(hidden, e.fd)
 	if err != nil {
 		e.t.Fatalf("dump: %v", err)
 	}
-	dumped.Options = append(hidden, dumped.Options...)
 	sent, err := json.Marshal(dumped)
 	if err != nil {
 		e.t.Fatal(err)

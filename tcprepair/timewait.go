@@ -32,6 +32,9 @@ type TimeWait struct {
 	Mark, Priority uint32 // of what is answered (SO_MARK, SO_PRIORITY)
 	TOS            uint8  // the traffic class of IPv6
 	Left           time.Duration
+
+	Device string // that it is bound to, or empty
+	Secret []byte // that its segments are signed with (TCP-MD5), or empty
 }
 
 // ErrConnected says that the host has another connection of the same two ends: a time-wait is
@@ -70,6 +73,12 @@ func (w *TimeWait) before() *Socket {
 		if value != 0 {
 			s.Options = append(s.Options, inet.Option{Level: level, Name: name, Value: binary.NativeEndian.AppendUint32(nil, value)})
 		}
+	}
+	if w.Device != "" {
+		s.Options = append(s.Options, inet.Option{Level: unix.SOL_SOCKET, Name: unix.SO_BINDTODEVICE, Value: []byte(w.Device)})
+	}
+	if len(w.Secret) > 0 {
+		s.Options = append(s.Options, inet.KeyFor(w.Remote.Addr(), w.Secret))
 	}
 	option(unix.SOL_SOCKET, unix.SO_MARK, w.Mark)
 	if w.IPv6 {

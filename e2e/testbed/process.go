@@ -139,9 +139,7 @@ func (p *Process) End(ctx context.Context, signal syscall.Signal) error {
 		return err
 	}
 	if h.Kill(ctx, -p.PID, signal) != nil { // with what it has started in its group, if it leads one
-		if err := h.Kill(ctx, p.PID, signal); err != nil {
-			return err
-		}
+		_ = h.Kill(ctx, p.PID, signal) // it may have ended with its clients; if not, that is seen below
 	}
 	return Await(ctx, fmt.Sprintf("the end of process %d", p.PID), func() (bool, error) {
 		copies, err := p.Copies()

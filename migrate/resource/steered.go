@@ -5,6 +5,9 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
@@ -52,6 +55,25 @@ func (d *TreeDump) warnSteered(m *image.Image) {
 			delete(along, p)
 		}
 	}
+}
+
+// mustBeAlone reports why a socket with these options may not share its port here: its program would choose among the others
+// for good, whatever becomes of the move. list is what lists those of its protocol.
+func (c *Check) mustBeAlone(local netip.AddrPort, options []inet.Option, list func(family uint8) ([]*netlink.Socket, error)) {
+	if _, ok := inet.RankOf(options); !ok || !local.IsValid() {
+		return
+	}
+	family := uint8(unix.AF_INET)
+	if local.Addr().Is6() {
+		family = unix.AF_INET6
+	}
+	all, err := list(family)
+	if slices.ContainsFunc(all, func(s *netlink.Socket) bool {
+		return s.ID.DestinationPort == 0 && endpointOf(s.ID.Source, s.ID.SourcePort) == endpointOf(local.Addr().AsSlice(), local.Port())
+	}) {
+		err = unix.EADDRINUSE
+	}
+	c.mustBind(local, err)
 }
 
 // restoreSteered makes them, in the order that gives them their numbers again.

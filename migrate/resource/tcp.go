@@ -24,6 +24,7 @@ var tcpSocket = fileKind{
 			return // the address and port of a connection may be another socket's, too
 		}
 		c.mustBind(f.TCP.Local, tcprepair.CanBind(f.TCP, comesAlong(c.Image, f)))
+		c.mustBeAlone(f.TCP.Local, f.TCP.Options, netlink.SocketDiagTCP)
 	},
 	open: (*TreeRestore).openSocket,
 }

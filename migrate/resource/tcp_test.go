@@ -55,6 +55,24 @@ func TestBoundToDevice(t *testing.T) {
 	}
 }
 
+// A socket whose program chooses among those of its port does not join others.
+func TestSteeredAmongStrangers(t *testing.T) {
+	inettest.EnterNetwork(t)
+	s := &tcprepair.Socket{State: tcprepair.Listen, Local: netip.MustParseAddrPort("127.0.0.1:7000")}
+	s.Options = []inet.Option{{Level: unix.SOL_SOCKET, Name: unix.SO_REUSEPORT, Value: []byte{1, 0, 0, 0}}}
+	stranger, err := tcprepair.Restore(s, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(stranger)
+	for _, code := range []migrate.Code{"", migrate.CodeAddressTaken} {
+		c := &Check{Findings: &Findings{}, Image: &image.Image{}}
+		tcpSocket.check(c, &image.File{Kind: image.FileTCP, TCP: s})
+		onlyBlocker(t, c.Blockers, code, "in use")
+		s.Options = append(s.Options, inet.Option{Level: unix.SOL_SOCKET, Name: unix.SO_ATTACH_REUSEPORT_CBPF, Value: make([]byte, 12)})
+	}
+}
+
 // The host has to have the congestion control of a connection.
 func TestCongestionControl(t *testing.T) {
 	for name, code := range map[string]migrate.Code{"reno": "", "cubic": "", "invented": migrate.CodeDescriptor} {

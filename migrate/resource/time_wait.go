@@ -58,7 +58,7 @@ func (a *Arrival) Remember() (lost []error) {
 		lost = append(lost, fmt.Errorf("connections that have ended are not remembered here: %s", w.Failed))
 	}
 	if w.Others > 0 {
-		lost = append(lost, fmt.Errorf("%d connections that have ended are not remembered here: they are beyond the first %d, or bound to a device, or signed", w.Others, image.MaxTimeWaits))
+		lost = append(lost, fmt.Errorf("%d connections that have ended are not remembered here: they are beyond the first %d, or signed by TCP-AO", w.Others, image.MaxTimeWaits))
 	}
 	if len(w.All) == 0 {
 		return lost

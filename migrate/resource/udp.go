@@ -6,6 +6,8 @@ import (
 	"net"
 	"time"
 
+	"github.com/vishvananda/netlink"
+
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
@@ -18,6 +20,7 @@ var udpSocket = fileKind{
 	check: func(c *Check, f *image.File) {
 		if c.mustComeBy(f.UDP.Local.Addr(), boundTo(f.UDP.Options)) {
 			c.mustBind(f.UDP.Local, udp.CanBind(f.UDP, comesAlong(c.Image, f)))
+			c.mustBeAlone(f.UDP.Local, f.UDP.Options, netlink.SocketDiagUDP)
 		}
 		c.mustHaveDevices(fmt.Sprintf("a UDP socket of the process, at %v,", f.UDP.Local), devicesOf(f.UDP.Devices, f.UDP.Memberships))
 	},

@@ -27,25 +27,36 @@ func readKeys(h hidden) (all []Option, err error) {
 		if k.Number("family") == unix.AF_INET {
 			peer = netip.AddrFrom4([4]byte(address[:]))
 		}
-		value := make([]byte, keyBytes)
-		if address = peer.As16(); h.ipv6 {
-			binary.NativeEndian.PutUint16(value, unix.AF_INET6)
-			copy(value[8:], address[:])
-		} else {
-			binary.NativeEndian.PutUint16(value, unix.AF_INET)
-			copy(value[4:], peer.AsSlice())
-		}
-		length := min(k.Number("keylen"), unix.TCP_MD5SIG_MAXKEYLEN)
-		value[keyFlags], value[keyPrefix] = byte(k.Number("flags"))|unix.TCP_MD5SIG_FLAG_PREFIX, byte(k.Number("prefixlen"))
-		binary.NativeEndian.PutUint16(value[keyLength:], uint16(length))
+		secret := k.Bytes("key")
+		value := keyValue(netip.PrefixFrom(peer, int(k.Number("prefixlen"))), h.ipv6, secret[:min(len(secret), int(k.Number("keylen")))])
+		value[keyFlags] |= byte(k.Number("flags"))
 		copy(value[keyDevice:], k.Bytes("l3index"))
-		copy(value[keySecret:][:length], k.Bytes("key"))
 		if all, err = addNamed(all, unix.SOL_TCP, unix.TCP_MD5SIG_EXT, value); err != nil {
 			return nil, err
 		}
 	}
 	slices.Reverse(all) // the newest was first
 	return all, nil
+}
+
+// keyValue is a struct tcp_md5sig, for a socket of AF_INET6 or AF_INET.
+func keyValue(peers netip.Prefix, ipv6 bool, secret []byte) []byte {
+	value := []byte{keyFlags: unix.TCP_MD5SIG_FLAG_PREFIX, keyPrefix: byte(peers.Bits()), keyBytes - 1: 0}
+	if address := peers.Addr().As16(); ipv6 {
+		binary.NativeEndian.PutUint16(value, unix.AF_INET6)
+		copy(value[8:], address[:])
+	} else {
+		binary.NativeEndian.PutUint16(value, unix.AF_INET)
+		copy(value[4:], peers.Addr().AsSlice())
+	}
+	binary.NativeEndian.PutUint16(value[keyLength:], uint16(copy(value[keySecret:], secret)))
+	return value
+}
+
+// KeyFor is the option by which the segments of one peer, as the socket names it, are signed with a secret of 1 to 80 bytes.
+func KeyFor(peer netip.Addr, secret []byte) Option {
+	value := keyValue(netip.PrefixFrom(peer.Unmap(), peer.Unmap().BitLen()), peer.Is6(), secret)
+	return Option{Level: unix.SOL_TCP, Name: unix.TCP_MD5SIG_EXT, Value: slices.Delete(value, keyDevice, keySecret)}
 }
 
 // Key finds among the options of a socket the one by which the segments of a peer are signed, and its secret: that of the

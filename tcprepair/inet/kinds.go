@@ -149,7 +149,9 @@ var internet = []Kind{
 	{unix.SOL_SOCKET, unix.SO_BUSY_POLL_BUDGET, "SO_BUSY_POLL_BUDGET", 4, BeforeBind, Hidden},
 	{unix.SOL_IPV6, unix.IPV6_MTU, "IPV6_MTU", 4, BeforeBind, Hidden},
 	{unix.SOL_IPV6, unix.IPV6_PKTINFO, "IPV6_PKTINFO", 0, BeforeBind, Hidden},
-	{unix.SOL_IPV6, unix.IPV6_JOIN_ANYCAST, "IPV6_JOIN_ANYCAST", 0, BeforeBind, Hidden},
+	{unix.SOL_IP, unix.IP_XFRM_POLICY, "IP_XFRM_POLICY", policyBytes + unix.IFNAMSIZ, BeforeBind, Hidden},
+	{unix.SOL_IPV6, unix.IPV6_XFRM_POLICY, "IPV6_XFRM_POLICY", policyBytes + unix.IFNAMSIZ, BeforeBind, Hidden},
+	{unix.SOL_IPV6, unix.IPV6_JOIN_ANYCAST, "IPV6_JOIN_ANYCAST", 0, BeforeConnect, Hidden},
 	{unix.SOL_IPV6, ipv6FlowLabelManager, "IPV6_FLOWLABEL_MGR", leaseBytes, BeforeConnect, Hidden},
 	{unix.SOL_IPV6, flowLabel, "sin6_flowinfo", 4, InConnect, Hidden},
 
@@ -234,9 +236,6 @@ var internet = []Kind{
 	{unix.SOL_SOCKET, unix.SO_KEEPALIVE, "SO_KEEPALIVE", 4, AtLast, Any},
 	{unix.SOL_SOCKET, unix.SO_INCOMING_CPU, "SO_INCOMING_CPU", 4, AtLast, Any},
 	{unix.SOL_SOCKET, unix.SO_ATTACH_REUSEPORT_CBPF, "SO_ATTACH_REUSEPORT_CBPF", steeringBytes, AtLast, Hidden},
-	// They could keep out what is said in the peer's name.
-	{unix.SOL_IP, unix.IP_XFRM_POLICY, "IP_XFRM_POLICY", policyBytes + unix.IFNAMSIZ, AtLast, Hidden},
-	{unix.SOL_IPV6, unix.IPV6_XFRM_POLICY, "IPV6_XFRM_POLICY", policyBytes + unix.IFNAMSIZ, AtLast, Hidden},
 }
 
 // OnlyIPv6 reports options of a socket that takes no IPv4 (IPV6_V6ONLY).

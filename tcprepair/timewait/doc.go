@@ -12,8 +12,8 @@
 // Linux 5.9, has no Lister: there, as nobody knows of them, a move leaves such connections behind.
 //
 // What begins anew at the destination is the time that is left of a minute, after the peer's FIN; in
-// FIN-WAIT-2 it is kept, by the second. Left behind is what is bound to a device, or signed (RFC 2385,
-// RFC 5925), and FIN-WAIT-2 where tcp_fin_timeout is more than a minute (no time-wait socket then).
+// FIN-WAIT-2 it is kept, by the second. Left behind is what is signed by TCP-AO
+// (RFC 5925), and FIN-WAIT-2 where tcp_fin_timeout is more than a minute (no time-wait socket then).
 //
 // A Lister may be used from any goroutine. It lists the network namespace of the calling thread.
 package timewait

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -23,6 +25,7 @@ const MaxAddresses = 1024
 // A Lister lists what is in TIME-WAIT.
 type Lister struct {
 	layout *layout
+	keys   *kernel.Structs
 	tick   time.Duration // a jiffy
 
 	mu        sync.Mutex // one list at a time
@@ -48,6 +51,9 @@ func (l *Lister) load() error {
 		return err
 	}
 	if l.layout, err = layoutOf(types); err != nil {
+		return err
+	}
+	if l.keys, err = kernel.NewStructs(types, map[string][]string{"tcp_md5sig_key": {"key", "keylen"}}); err != nil {
 		return err
 	}
 	// The coarse clocks go by jiffies (KTIME_LOW_RES, include/linux/hrtimer_defs.h).
@@ -80,6 +86,9 @@ func (l *Lister) Close() error {
 		return nil
 	}
 	var errs []error
+	if l.keys != nil {
+		errs = append(errs, l.keys.Close())
+	}
 	if l.iterator != nil {
 		errs = append(errs, l.iterator.Close())
 	}
@@ -95,7 +104,7 @@ func (l *Lister) Close() error {
 }
 
 // List lists those of local addresses, up to a limit, and counts the others: those above it, and
-// those that cannot be restored as they are, bound to a device, or signed (RFC 2385, RFC 5925).
+// those that cannot be restored as they are: signed by TCP-AO (RFC 5925), or bound to a device that is gone.
 // The kernel goes through all places for sockets that it has: that takes some milliseconds on a machine
 // with much memory.
 func (l *Lister) List(local []netip.Addr, limit int) (all []tcprepair.TimeWait, others int, err error) {
@@ -120,8 +129,9 @@ func (l *Lister) List(local []netip.Addr, limit int) (all []tcprepair.TimeWait, 
 		return nil, 0, fmt.Errorf("asking how many there are: %w", err)
 	}
 	others = int(binary.NativeEndian.Uint64(counts[countMore:]))
+	devices := sync.OnceValues(net.Interfaces)
 	for size := l.layout.record(); len(data) >= size; data = data[size:] {
-		if w, ok := l.timeWait(data[:size]); ok {
+		if w, ok := l.timeWait(data[:size], devices); ok {
 			all = append(all, w)
 		} else {
 			others++
@@ -151,9 +161,9 @@ func (l *Lister) forget(local []netip.Addr) error {
 }
 
 // timeWait is that of a record, if it can be restored.
-func (l *Lister) timeWait(record []byte) (w tcprepair.TimeWait, ok bool) {
+func (l *Lister) timeWait(record []byte, devices func() ([]net.Interface, error)) (w tcprepair.TimeWait, ok bool) {
 	f, b := l.layout, record[recordSocket:]
-	if f.device.Number(b) != 0 || f.md5.Number(b) != 0 || f.ao.Number(b) != 0 {
+	if f.ao.Number(b) != 0 {
 		return w, false
 	}
 	now := binary.NativeEndian.Uint64(record[recordNow:])
@@ -175,6 +185,22 @@ func (l *Lister) timeWait(record []byte) (w tcprepair.TimeWait, ok bool) {
 		from, to = netip.AddrFrom16([16]byte(f.saddr6.Bytes(b))), netip.AddrFrom16([16]byte(f.daddr6.Bytes(b)))
 	}
 	w.Local, w.Remote = netip.AddrPortFrom(from, port), netip.AddrPortFrom(to, peer)
+	if index := int(f.device.Number(b)); index != 0 {
+		all, _ := devices() // or it is not found
+		at := slices.IndexFunc(all, func(d net.Interface) bool { return d.Index == index })
+		if at < 0 {
+			return w, false
+		}
+		w.Device = all[at].Name
+	}
+	if at := f.md5.Number(b); at != 0 {
+		key := l.keys.Struct("tcp_md5sig_key", at)
+		w.Secret = key.Bytes("key")
+		w.Secret = w.Secret[:min(len(w.Secret), int(key.Number("keylen")))]
+		if key.Err() != nil || w.Left < time.Second { // its memory may be somebody else's by now
+			return w, false
+		}
+	}
 	return w, w.Validate() == nil
 }
 

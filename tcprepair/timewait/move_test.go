@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"slices"
 	"testing"
 	"time"
@@ -133,6 +134,36 @@ func TestMove(t *testing.T) {
 				t.Run(fmt.Sprintf("%s/timestamps=%v/half=%v", k.name, timestamps, half), func(t *testing.T) { testMove(t, k, timestamps, half) })
 			}
 		}
+	}
+}
+
+// One that is signed, and bound to a device, arrives so.
+func TestSignedAndBound(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	from, to, lister := newHost(t), newHost(t), newLister(t)
+	k := kind{local: "10.9.0.1", there: "10.9.0.1"}
+	from.do(func() error {
+		err := put("lo", serverAddresses[0])
+		listener, at, err1 := k.listen(0)
+		client, err2 := socket(false)
+		peers := netip.MustParsePrefix("10.9.0.0/24")
+		if err := errors.Join(err, err1, err2, inettest.Sign(listener, peers, "secret"), inettest.Sign(client, peers, "secret"), unix.BindToDevice(listener, "lo"),
+			inettest.Connect(client, &unix.SockaddrInet4{Addr: at.Addr().As4(), Port: int(at.Port())})); err != nil {
+			return err
+		}
+		server, _, err := inettest.Accept(listener)
+		t.Cleanup(func() { unix.Close(client) })
+		return errors.Join(err, unix.Close(server), unix.Close(listener))
+	})
+	var all []tcprepair.TimeWait
+	await(t, "the end of the connection", func() bool { all, _ = from.list(lister, k, 10); return len(all) == 1 })
+	to.do(func() error {
+		return errors.Join(put("lo", serverAddresses[0]), new(tcprepair.Restorer).RestoreTimeWait(&all[0]))
+	})
+	if there, _ := to.list(lister, k, 10); len(there) != 1 || there[0].Device != "lo" || string(there[0].Secret) != "secret" {
+		t.Errorf("%+v has become %+v", all, there)
 	}
 }
 
