@@ -10,7 +10,8 @@
 // The kernel accepts ptrace requests for a tracee only from the OS thread that
 // seized it. A [Tracer] is such a thread, locked to a goroutine that is fed
 // closures; the methods of its processes may be called from any goroutine, one
-// at a time. [Tracer.Do] runs many of them without a hand-over each.
+// at a time. [Tracer.Do] runs many of them without a hand-over each, and [Each]
+// works on processes of several tracers at once.
 //
 //	            ┌──────────── Tracer (one OS thread) ───────────┐
 //	callers ───▶│ Process 812 ── threads 812, 813, 814, ...     │── ptrace(2), wait4(2)

@@ -52,10 +52,7 @@ func (t *Tracer) Launch(ctx context.Context) (*Process, error) {
 
 // takeLaunched seizes a process that startImage has started.
 func (t *Tracer) takeLaunched(ctx context.Context, pid int) (*Process, error) {
-	if err := ptrace(ptraceSeize, pid, 0, launchOptions); err != nil {
-		return nil, err
-	}
-	if err := ptrace(ptraceInterrupt, pid, 0, 0); err != nil {
+	if err := seizeLaunched(pid); err != nil {
 		return nil, err
 	}
 	p, err := t.newLaunched(pid)
@@ -67,6 +64,13 @@ func (t *Tracer) takeLaunched(ctx context.Context, pid int) (*Process, error) {
 	}
 	t.processes[pid] = p
 	return p, errors.Join(p.makeScratch(ctx), p.closeAll(ctx), p.ignoreNothing(ctx))
+}
+
+func seizeLaunched(pid int) error {
+	if err := ptrace(ptraceSeize, pid, 0, launchOptions); err != nil {
+		return err
+	}
+	return ptrace(ptraceInterrupt, pid, 0, 0)
 }
 
 // closeAll closes what the caller had inherited and passed on.

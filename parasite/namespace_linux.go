@@ -26,15 +26,20 @@ func (p *Process) Inner(id int) int {
 // ends then (wait(2), NOTES).
 func (p *Process) Outlive() error {
 	return p.tracer.Do(func() error {
-		calls := [...]callABI{{nr: unix.SYS_WAIT4, args: [6]uintptr{^uintptr(0), 0, unix.WALL}}, {nr: unix.SYS_EXIT_GROUP}}
-		if err := p.WriteMemory(p.scratch.Data, bytesOf(&calls)); err != nil {
-			return err
-		}
-		t := p.threads[p.pid]
-		regs := execution{code: p.scratch.Code, calls: p.scratch.Data}.enter(t.regs, len(calls))
-		if err := t.writeRegisters(&regs); err != nil {
+		if err := p.goOnWith(callABI{nr: unix.SYS_WAIT4, args: [6]uintptr{^uintptr(0), 0, unix.WALL}}); err != nil {
 			return err
 		}
 		return p.detach()
 	})
+}
+
+// goOnWith has a launched process make one call when it is let go, and end then.
+func (p *Process) goOnWith(call callABI) error {
+	calls := [...]callABI{call, {nr: unix.SYS_EXIT_GROUP}}
+	if err := p.WriteMemory(p.scratch.Data, bytesOf(&calls)); err != nil {
+		return err
+	}
+	t := p.threads[p.pid]
+	regs := execution{code: p.scratch.Code, calls: p.scratch.Data}.enter(t.regs, len(calls))
+	return t.writeRegisters(&regs)
 }

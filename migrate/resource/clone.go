@@ -68,11 +68,6 @@ func (d *TreeDump) checkShared(pid, other int) {
 
 // checkInherited reports processes of the image that have something in common, but not by way of their parents.
 func (d *TreeDump) checkInherited() {
-	for i := range d.image.Processes {
-		if p := &d.image.Processes[i]; p.Shares&image.SharesDirectories != 0 && p.Root != "/" { // his shell would be in there before it is built
-			d.Block(migrate.CodeSharedKernel, withoutSharing, "process %d shares a root directory with its parent that is not the host's", p.PID)
-		}
-	}
 	for _, s := range shareable {
 		var owners []int // in the kernel's order
 		for i := range d.image.Processes {

@@ -10,9 +10,16 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
-// connectFiles does what needs the complete table, once for each file: the first process that has it was
+// connectedFiles: what needs a complete table of descriptors, once for each file: the first process that has it was
 // asked at the source, too.
+var connectedFiles = processKind{
+	name: "descriptors", partOf: image.SharesFiles, restore: (*ProcessRestore).connectFiles, restoresInTurn: true,
+}
+
 func (r *ProcessRestore) connectFiles() error {
+	if len(r.Process.Descriptors) == 0 {
+		return nil
+	}
 	for _, d := range r.Process.Descriptors {
 		if r.connected[d.File] {
 			continue

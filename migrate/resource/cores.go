@@ -12,7 +12,8 @@ import (
 // cores: with whom a thread may share a processor core (Documentation/admin-guide/hw-vuln/core-scheduling.rst). The
 // kernel tells a cookie of each thread, which is another one wherever it is made; the same threads have the same one.
 var cores = processKind{
-	name: "core scheduling",
+	name:           "core scheduling",
+	restoresInTurn: true,
 	dump: func(d *ProcessDump) error {
 		for i := range d.Process.Threads {
 			t := &d.Process.Threads[i]

@@ -18,7 +18,8 @@ import (
 // endedChildren: those that a process has not asked for their status yet (wait(2)). Nothing else is left of
 // them. That their parent got a signal is among what is pending, or it has been delivered.
 var endedChildren = processKind{
-	name: "ended children",
+	name:        "ended children",
+	dumpsInTurn: true,
 	dump: func(d *ProcessDump) error {
 		// The kernel lists children thread by thread, of which there may be thousands.
 		b := d.batch(d.Proc.PID)

@@ -141,10 +141,11 @@ func (o *openFile) classify() (image.FileKind, bool) {
 
 // descriptors: the table of descriptors, and all that it refers to.
 var descriptors = processKind{
-	name:    "descriptors",
-	partOf:  image.SharesFiles,
-	dump:    dumpDescriptors,
-	restore: restoreDescriptors,
+	name:        "descriptors",
+	dumpsInTurn: true,
+	partOf:      image.SharesFiles,
+	dump:        dumpDescriptors,
+	restore:     restoreDescriptors,
 }
 
 func dumpDescriptors(d *ProcessDump) error {
@@ -309,7 +310,7 @@ func restoreDescriptors(r *ProcessRestore) error {
 	if err := r.handOver(); err != nil {
 		return fmt.Errorf("handing descriptors over: %w", err)
 	}
-	return r.connectFiles()
+	return nil
 }
 
 // openFile makes an open file description in this process, once.

@@ -10,7 +10,8 @@ import (
 // controlGroups: what the control groups of a tree hold it to (cgroups(7)). At the destination it is in a group of its
 // own, which has the limits of the inventory.
 var controlGroups = processKind{
-	name: "control groups",
+	name:        "control groups",
+	dumpsInTurn: true,
 	dump: func(d *ProcessDump) error {
 		if !d.Inspect || d.Process != &d.image.Processes[0] { // all are in the same
 			return nil

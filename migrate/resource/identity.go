@@ -108,8 +108,10 @@ func (d *ProcessDump) checkTables(tid int) error {
 
 // directories: working directory, root (which comes later) and umask.
 var directories = processKind{
-	name:   "directories",
-	partOf: image.SharesDirectories,
+	name:           "directories",
+	dumpsInTurn:    true,
+	restoresInTurn: true,
+	partOf:         image.SharesDirectories,
 	dump: func(d *ProcessDump) error {
 		status, err := d.status(d.Proc.PID)
 		if err != nil {
@@ -198,8 +200,9 @@ func (r *ProcessRestore) enter(call uintptr, path string, removed *image.Removed
 // root: what the process takes for it. It is restored when no path has to be looked up any more, and by who may still
 // change it (chroot(2)).
 var root = processKind{
-	name:   "root",
-	partOf: image.SharesDirectories,
+	name:           "root",
+	restoresInTurn: true,
+	partOf:         image.SharesDirectories,
 	restore: func(r *ProcessRestore) error {
 		if r.Process.Root == "/" {
 			return nil

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -24,6 +25,8 @@ type processKind struct {
 	check func(*Check, *image.Process)
 	// restore rebuilds it in a stopped shell.
 	restore func(*ProcessRestore) error
+	// Both run for several processes at a time, and only read what is the tree's, unless these say otherwise.
+	dumpsInTurn, restoresInTurn bool
 }
 
 // processKinds are all of them, in the order of restoring: what needs
@@ -33,8 +36,9 @@ var processKinds = []processKind{
 	namespaces,
 	controlGroups,
 	memoryMarks,
-	directories,
 	descriptors,
+	connectedFiles,
+	directories,
 	controllingTerminal,
 	recordLocks,
 	endedChildren,
@@ -50,8 +54,8 @@ var processKinds = []processKind{
 	systemV,
 	notifications,
 	limits,
-	timers,
 	pendingSignals,
+	timers,
 	membarrier,
 	seccomp,
 	login,
@@ -106,14 +110,44 @@ func (d *ProcessDump) status(tid int) (procfs.Status, error) {
 	return s, err
 }
 
-// then leaves f to be done when the batches of the process have run.
+// then leaves f to be done when the batches of the process have run. Of a kind that is dumped in turn it makes no more calls.
 func (d *ProcessDump) then(f func() error) { d.after = append(d.after, f) }
 
-// run reads all kinds of a process.
-func (d *ProcessDump) run() error {
-	d.batches, d.statuses = make(map[int]*parasite.Batch), make(map[int]procfs.Status)
+// readProcesses reads all kinds of all of them, and releases our memory there.
+func (d *TreeDump) readProcesses(ctx context.Context, stopped []*parasite.Process) error {
+	all := make([]ProcessDump, len(stopped))
+	err := parasite.InTurn(stopped, func(i int) error {
+		defer d.about(processSubject(i))()
+		all[i] = ProcessDump{
+			TreeDump: d, Ctx: ctx, Proc: procfs.Process{PID: stopped[i].PID()}, Target: stopped[i], Process: &d.image.Processes[i],
+			batches: make(map[int]*parasite.Batch), statuses: make(map[int]procfs.Status),
+		}
+		return all[i].ask(true)
+	})
+	if err != nil {
+		return err
+	}
+	found := make([]Findings, len(all))
+	err = parasite.Each(stopped, func(i int) error {
+		tree, apart := *d, all[i]
+		found[i].subject, tree.Findings, apart.TreeDump, apart.after = processSubject(i), &found[i], &tree, nil
+		return apart.run()
+	})
+	for _, f := range found {
+		d.Blockers, d.Warnings = append(d.Blockers, f.Blockers...), append(d.Warnings, f.Warnings...)
+	}
+	for i := 0; i < len(all) && err == nil; i++ {
+		end := d.about(processSubject(i))
+		err = all[i].runAfter()
+		end()
+	}
+	return err
+}
+
+// ask has the kinds begin that are dumped in turn, or the others.
+func (d *ProcessDump) ask(inTurn bool) error {
 	for _, k := range processKinds {
-		if k.dump == nil || (d.Process.Shares & k.partOf).Memory() {
+		if k.dump == nil || k.dumpsInTurn != inTurn || (d.Process.Shares & k.partOf).Memory() {
 			continue
 		}
 		done := len(d.after)
@@ -129,12 +163,24 @@ func (d *ProcessDump) run() error {
 			}
 		}
 	}
-	for tid, b := range d.batches {
-		if err := b.Run(d.Ctx); err != nil {
+	return nil
+}
+
+// run reads the kinds that are not dumped in turn, and makes the calls of all.
+func (d *ProcessDump) run() error {
+	if err := d.ask(false); err != nil {
+		return err
+	}
+	for i := range slices.Backward(d.Process.Threads) { // the first one asks for timers: it is last, as they go on
+		tid := d.Process.Threads[i].TID
+		if err := d.batch(tid).Run(d.Ctx); err != nil {
 			return fmt.Errorf("reading the state of thread %d: %w", tid, err)
 		}
 	}
-	return d.runAfter()
+	if err := d.runAfter(); err != nil {
+		return err
+	}
+	return d.Target.ReleaseScratch(d.Ctx)
 }
 
 // runAfter does what then has left.
@@ -210,6 +256,8 @@ type ProcessRestore struct {
 	Ctx     context.Context
 	Shell   *parasite.Process // with all its threads, stopped
 	Process *image.Process
+
+	waiting map[int]bool // threads whose call the kernel can restart by itself
 }
 
 func (r *ProcessRestore) leader() *parasite.Thread { return r.Shell.Thread(r.Process.PID) }
@@ -224,9 +272,9 @@ func (r *ProcessRestore) write(name, content string) error {
 	return os.WriteFile(r.proc().Path(name), []byte(content), 0)
 }
 
-// run rebuilds all kinds.
-func (r *ProcessRestore) run() error {
-	for _, k := range processKinds {
+// run rebuilds some kinds.
+func (r *ProcessRestore) run(kinds []processKind) error {
+	for _, k := range kinds {
 		if k.restore == nil || r.Process.Shares&k.partOf != 0 {
 			continue
 		}

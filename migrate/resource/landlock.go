@@ -18,12 +18,16 @@ import (
 // look at a process outside (ptrace(2), "Ptrace access mode checking"), which
 // without a sandbox may look at each other if their ids are the same.
 var landlock = processKind{
-	name: "Landlock domains",
+	name:        "Landlock domains",
+	dumpsInTurn: true,
 	dump: func(d *ProcessDump) error {
 		for i := range d.Process.Threads {
 			t := &d.Process.Threads[i]
-			// The credentials were read before.
-			pid, err := d.outsiders.launch(d.Ctx, idPair{t.Credentials.UIDs[0], t.Credentials.GIDs[0]})
+			status, err := d.status(t.TID)
+			if err != nil {
+				return err
+			}
+			pid, err := d.outsiders.launch(d.Ctx, idPair{status.UIDs[0], status.GIDs[0]})
 			if err != nil {
 				return fmt.Errorf("making a process for thread %d to look at: %w", t.TID, err)
 			}

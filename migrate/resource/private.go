@@ -78,9 +78,14 @@ func (d *TreeDump) noteOwn(tids ...int) []int {
 
 // knowsThread reports whether the tree has a thread that it knows by that id.
 func (d *TreeDump) knowsThread(own int) bool {
-	return slices.ContainsFunc(d.image.Processes, func(p image.Process) bool {
-		return slices.ContainsFunc(p.Threads, func(t image.Thread) bool { return d.Own().Of(t.TID) == own })
-	})
+	for i := range d.image.Processes { // no copies: others may be writing to them
+		for j := range d.image.Processes[i].Threads {
+			if d.Own().Of(d.image.Processes[i].Threads[j].TID) == own {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // hostNamespace is the name of the namespace of a kind that the tree is to be in; empty: this kernel has none.

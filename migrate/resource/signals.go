@@ -127,19 +127,7 @@ func actionABI(a *image.SignalAction) sigactionABI {
 var pendingSignals = processKind{
 	name: "pending signals",
 	dump: func(d *ProcessDump) error {
-		shared, err := d.leader().PendingSignals(true)
-		if err != nil {
-			return err
-		}
-		d.Process.Pending = signalBytes(shared)
-		for i := range d.Process.Threads {
-			t := &d.Process.Threads[i]
-			own, err := d.Target.Thread(t.TID).PendingSignals(false)
-			if err != nil {
-				return err
-			}
-			t.Pending = signalBytes(own)
-		}
+		d.then(d.readPending) // after timers were asked for: one that expires in between would be lost
 		return nil
 	},
 	restore: func(r *ProcessRestore) error {
@@ -153,6 +141,23 @@ var pendingSignals = processKind{
 		}
 		return nil
 	},
+}
+
+func (d *ProcessDump) readPending() error {
+	shared, err := d.leader().PendingSignals(true)
+	if err != nil {
+		return err
+	}
+	d.Process.Pending = signalBytes(shared)
+	for i := range d.Process.Threads {
+		t := &d.Process.Threads[i]
+		own, err := d.Target.Thread(t.TID).PendingSignals(false)
+		if err != nil {
+			return err
+		}
+		t.Pending = signalBytes(own)
+	}
+	return nil
 }
 
 func signalBytes(infos []parasite.SigInfo) [][]byte {

@@ -30,7 +30,8 @@ import (
 
 // systemV: what a tree has of System V beside the shared memory that it has attached.
 var systemV = processKind{
-	name: "System V objects",
+	name:        "System V objects",
+	dumpsInTurn: true,
 	dump: func(d *ProcessDump) error {
 		if d.Process == &d.image.Processes[0] {
 			d.atLast(d.dumpSystemV) // when it is known in what calls all threads wait

@@ -190,7 +190,8 @@ func (d *TreeDump) checkTerminals() {
 
 // controllingTerminal: which process group is in its foreground. The shells have it from their birth on (Terminals).
 var controllingTerminal = processKind{
-	name: "controlling terminal",
+	name:           "controlling terminal",
+	restoresInTurn: true,
 	restore: func(r *ProcessRestore) error {
 		if r.Process.TTY != 0 {
 			if err := forget(r.Ctx, r.Shell, unix.SIGWINCH); err != nil { // it was given its size

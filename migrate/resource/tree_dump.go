@@ -368,14 +368,11 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 	if err := d.readClocks(stopped[0].PID()); err != nil {
 		return nil, err
 	}
-	for i, target := range stopped {
-		pd := &ProcessDump{TreeDump: d, Ctx: ctx, Proc: procfs.Process{PID: target.PID()}, Target: target, Process: &d.image.Processes[i]}
-		end := d.about(processSubject(i))
-		err := target.Tracer().Do(pd.run)
-		end()
-		if err = errors.Join(err, target.ReleaseScratch(ctx)); err != nil {
-			return nil, err
+	if err := d.readProcesses(ctx, stopped); err != nil {
+		for _, target := range stopped {
+			err = errors.Join(err, target.ReleaseScratch(ctx))
 		}
+		return nil, err
 	}
 	d.checkInherited()
 	d.settleSessions()

@@ -45,7 +45,6 @@ type TreeRestore struct {
 	early    *EarlyConnections
 	premade  map[*image.File]int // sockets that nobody has asked for yet; nil: not made
 
-	waiting     map[int]bool   // threads whose call the kernel can restart by itself
 	coreCookies map[uint64]int // the first thread that has each
 
 	Entrance Entrance // nil: nobody here relays anything
@@ -60,7 +59,7 @@ func NewTreeRestore(m *image.Image, a *Arrival, objects []*os.File, early *Early
 		files: make(map[image.Index]int), connected: make(map[image.Index]bool), pipes: make(map[image.Index][2]int), pipesUsed: make(map[pipeUse]bool),
 		terminals: make(map[image.Index]terminalEnds), removed: make(map[fileID]int),
 		sockets: make(map[image.Index]int), lostPeers: make(map[image.Index]int), queues: make(map[*image.File]int),
-		waiting: make(map[int]bool), coreCookies: make(map[uint64]int),
+		coreCookies: make(map[uint64]int),
 	}
 }
 
@@ -100,48 +99,56 @@ func (r *TreeRestore) Close() error {
 	return errors.Join(errs...)
 }
 
-// Processes rebuilds all processes in their shells, which have one tracer, are stopped and have all
+// Processes rebuilds all processes in their shells, which are stopped and have all
 // threads of the processes, with all signals blocked. When it returns, what is
 // left is to detach (parasite.Process.Finish).
 func (r *TreeRestore) Processes(ctx context.Context, shells []*parasite.Process) error {
-	return shells[0].Tracer().Do(func() error {
-		for i, shell := range shells {
-			r.all = append(r.all, &ProcessRestore{TreeRestore: r, Ctx: ctx, Shell: shell, Process: &r.Image.Processes[i]})
+	for i, shell := range shells {
+		r.all = append(r.all, &ProcessRestore{TreeRestore: r, Ctx: ctx, Shell: shell, Process: &r.Image.Processes[i], waiting: make(map[int]bool)})
+	}
+	if err := shells[0].Tracer().Do(func() error { return r.makeCommon(ctx) }); err != nil {
+		return err
+	}
+	// All have come through one stage before any begins the next.
+	for kinds := processKinds; len(kinds) > 0; {
+		n, each := 1, parasite.Each
+		for n < len(kinds) && (len(shells) == 1 || kinds[n].restoresInTurn == kinds[0].restoresInTurn) {
+			n++
 		}
-		if err := r.makeEnded(ctx); err != nil {
-			return fmt.Errorf("making children that have ended: %w", err)
+		if kinds[0].restoresInTurn {
+			each = parasite.InTurn
 		}
-		if err := errors.Join(r.joinGroups(ctx), r.countOn()); err != nil {
+		if err := each(shells, func(i int) error { return r.all[i].run(kinds[:n]) }); err != nil {
 			return err
 		}
-		// While they have all privileges.
-		if err := r.openFiles(); err != nil {
-			return fmt.Errorf("restoring descriptors: %w", err)
-		}
-		if r.Image.Life != nil && r.Entrance != nil {
-			if err := r.Entrance.EnterLife(*r.Image.Life, r.Image.Processes[0].PID); err != nil {
-				return err
-			}
-		}
-		if err := r.makeSystemV(); err != nil {
-			return fmt.Errorf("restoring %w", err)
-		}
-		if err := r.endChildren(); err != nil {
+		kinds = kinds[n:]
+	}
+	return parasite.Each(shells, func(i int) error { return r.all[i].finish() })
+}
+
+// makeCommon makes what does not belong to one process, while all have all privileges.
+func (r *TreeRestore) makeCommon(ctx context.Context) error {
+	if err := r.makeEnded(ctx); err != nil {
+		return fmt.Errorf("making children that have ended: %w", err)
+	}
+	if err := errors.Join(r.joinGroups(ctx), r.countOn()); err != nil {
+		return err
+	}
+	if err := r.openFiles(); err != nil {
+		return fmt.Errorf("restoring descriptors: %w", err)
+	}
+	if r.Image.Life != nil && r.Entrance != nil {
+		if err := r.Entrance.EnterLife(*r.Image.Life, r.Image.Processes[0].PID); err != nil {
 			return err
 		}
-		if err := r.setSegments(); err != nil {
-			return err
-		}
-		for _, p := range r.all {
-			if err := p.run(); err != nil {
-				return err
-			}
-			if err := p.finish(); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+	}
+	if err := r.makeSystemV(); err != nil {
+		return fmt.Errorf("restoring %w", err)
+	}
+	if err := r.endChildren(); err != nil {
+		return err
+	}
+	return r.setSegments()
 }
 
 // passed is how many nanoseconds have gone by for the process since its clocks
@@ -182,20 +189,19 @@ func (r *ProcessRestore) finish() error {
 }
 
 // PutThreads gives all threads of a shell their vector state, registers and
-// signal masks. Nothing can be called in it after that.
-func (r *TreeRestore) PutThreads(index int, shell *parasite.Process) error {
-	p := &r.Image.Processes[index]
-	return shell.Tracer().Do(func() error {
-		for i := range p.Threads {
-			if err := r.putThread(&p.Threads[i], shell.Thread(p.Threads[i].TID)); err != nil {
-				return fmt.Errorf("thread %d: %w", p.Threads[i].TID, err)
-			}
+// signal masks. Nothing can be called in it after that. It may be called for several at a time.
+func (r *TreeRestore) PutThreads(index int) error {
+	p := r.all[index]
+	for i := range p.Process.Threads {
+		t := &p.Process.Threads[i]
+		if err := p.putThread(t, p.Shell.Thread(t.TID)); err != nil {
+			return fmt.Errorf("thread %d: %w", t.TID, err)
 		}
-		return nil
-	})
+	}
+	return nil
 }
 
-func (r *TreeRestore) putThread(t *image.Thread, thread *parasite.Thread) error {
+func (r *ProcessRestore) putThread(t *image.Thread, thread *parasite.Thread) error {
 	own, err := thread.XState()
 	if err != nil {
 		return err

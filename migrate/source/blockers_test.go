@@ -364,7 +364,7 @@ while not signal.sigpending(): pass`, nil, "timer_getoverrun(2)"},
 		{"program for the UDP sockets of a port", nil, strings.Replace(withProgram(`socket.socket(type=socket.SOCK_DGRAM); s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1); s.bind(("127.0.0.1", 0))`), "SOL_SOCKET, 50", "SOL_SOCKET, 52", 1), []blocker{{migrate.CodeDescriptor, "SO_ATTACH_REUSEPORT_EBPF"}}, ""},
 		{"sockets of a port without a program", nil, `s, u = socket.socket(), socket.socket(type=socket.SOCK_DGRAM); [(x.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1), x.bind(("127.0.0.1", 0))) for x in (s, u)]; s.listen()`, nil, ""},
 		{"policy of IPsec", nil, `s = socket.socket(type=socket.SOCK_DGRAM); s.setsockopt(socket.SOL_IP, 17, struct.pack("40xH118xBBBB4x20xB3xH38x", 2, 1, 0, 0, 0, 50, 2))`, []blocker{{migrate.CodeDescriptor, "IP_XFRM_POLICY"}}, ""},
-		{"policy of IPsec of a raw socket", nil, `s = socket.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6); s.setsockopt(socket.IPPROTO_IPV6, 35, struct.pack("40xH118xBBBB4x", 10, 1, 0, 0, 0))`, nil, ""},
+		{"policy of IPsec of a raw socket", nil, `s = socket.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6); s.setsockopt(socket.IPPROTO_IPV6, 35, struct.pack("40xH118xBBBB4x", 10, 1, 0, 0, 0))`, nil, "of 1 raw"},
 		{"flow label of the process", nil, `s = socket.socket(socket.AF_INET6); s.setsockopt(socket.IPPROTO_IPV6, 32, struct.pack("16sIBBHHHI", socket.inet_pton(socket.AF_INET6, "::1"), 0, 0, 2, 1, 6, 6, 0))`, []blocker{{migrate.CodeDescriptor, "IPV6_FLOWLABEL_MGR"}}, ""},
 		{"signed segments", nil, `s = socket.socket(); s.setsockopt(6, 14, struct.pack("HH4s120xxBHi80s", 2, 0, socket.inet_aton("127.0.0.1"), 0, 3, 0, b"key"))`, nil, ""},
 		{"netlink socket", nil, `s = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 16)`, []blocker{{migrate.CodeDescriptor, "a netlink socket of protocol 16"}}, ""},
@@ -376,7 +376,7 @@ while not signal.sigpending(): pass`, nil, "timer_getoverrun(2)"},
 		{"connection", listening, `c = socket.create_connection(("127.0.0.1", int(os.environ["LISTENS"])))`, []blocker{{migrate.CodeDescriptor, "whose other end is on this host"}}, ""},
 		{"listener", nil, `s = socket.create_server(("127.0.0.1", 0))`, nil, "who is just connecting does that again"},
 		{"connection with itself", nil, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept()`, nil, ""},
-		{"connection that has ended", nil, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept(); a.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)); a.close(); s.close()`, nil, ""},
+		{"connection that has ended", nil, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept(); a.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)); a.close(); s.close()`, nil, "ECONNRESET"},
 		{"clients that wait, on an old kernel", cannotFill, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); c.close()`, []blocker{{migrate.CodeDescriptor, "1 connections wait in"}}, ""},
 		{"file of the kernel's", nil, `m = open("/proc/self/mem", "rb"); i = open("/proc/meminfo")` + leftBehindWithout(`m.close(); i.close(); i = open("/proc/meminfo")`), nil, "/proc/meminfo, tells of the new host"},
 		{"file of the kernel's, for writing", nil, `m = open("/proc/self/mem", "rb+", 0)`, []blocker{{migrate.CodeDescriptor, "/mem"}}, ""},
@@ -412,7 +412,7 @@ must(libc.unshare(0x200))`, []blocker{{migrate.CodeSharedKernel, "and not with i
 		{"child that shares another root", nil, `
 if must(libc.syscall(56, 0x200 | 17, 0, 0, 0, 0)) == 0: # CLONE_FS
     libc.prctl(1, 9), os.close(3), signal.pause() # PR_SET_PDEATHSIG
-os.chroot("/usr")`, []blocker{{migrate.CodeSharedKernel, "shares a root directory"}}, ""},
+os.chroot("/usr")`, nil, ""},
 		{"terminal", nil, `m, s = os.openpty(); fcntl.ioctl(s, 0x540E, 0)`, nil, ""},
 		{"terminal of another process", outsideTerminal, `fcntl.ioctl(4, 0x540E, 0); t = open("/dev/tty")`, []blocker{{migrate.CodeProcessState, "controlling terminal"}, {migrate.CodeDescriptor, " is /dev/pts/"}, {migrate.CodeDescriptor, " is /dev/tty"}}, ""},
 		{"terminal for another process", nil, `m, s = os.openpty()` + leftBehindWithout("os.close(m)") + `os.close(s)`, []blocker{{migrate.CodeOutsideEnd, "the other end of descriptor "}}, ""},
@@ -446,14 +446,14 @@ os.chroot("/usr")`, []blocker{{migrate.CodeSharedKernel, "shares a root director
 			}
 			for _, f := range in.Warnings {
 				ofMachine := strings.Contains(f.Detail, "control groups hold process")
-				if f.Code == migrate.CodeRecreated && tt.warning == "" || ofMachine {
+				if f.Code == migrate.CodeRecreated || ofMachine {
 					continue
 				}
-				if f.Code != migrate.CodeDegraded && f.Code != migrate.CodeLost && f.Code != migrate.CodeRecreated || !strings.Contains(f.Detail, tt.warning) || tt.warning == "" {
+				if f.Code != migrate.CodeDegraded && f.Code != migrate.CodeLost || !strings.Contains(f.Detail, tt.warning) || tt.warning == "" {
 					t.Errorf("a warning: %v", f)
 				}
 			}
-			if tt.warning != "" && len(in.Warnings) == 0 {
+			if tt.warning != "" && !slices.ContainsFunc(in.Warnings, func(f migrate.Finding) bool { return strings.Contains(f.Detail, tt.warning) }) {
 				t.Errorf("no warning of %q", tt.warning)
 			}
 			if err := c.Process.Signal(unix.SIGUSR1); err != nil {

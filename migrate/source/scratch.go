@@ -34,12 +34,13 @@ func (m *Migration) mapScratch(ctx context.Context) error {
 	if err := m.save(); err != nil {
 		return err
 	}
-	for i, p := range m.processes {
+	return parasite.Each(m.targets(), func(i int) error {
+		p := m.processes[i]
 		if err := p.leader().MapScratch(ctx, *m.plan.Processes[i].Scratch); err != nil {
 			return fmt.Errorf("mapping memory for remote calls in process %d: %w", p.pid, err)
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // ownerOf is the process in whose name the memory of one crosses.

@@ -63,29 +63,24 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	}
 	r := resource.NewTreeRestore(m, &s.arrival, s.objects, &s.early, s.terminals)
 	r.Entrance, r.Seen, r.Stage, r.Init = s.config.Entrance, s.seen, s.stage, s.plan.Init
-	if err := s.restore(ctx, r); err != nil {
+	shells := s.shells()
+	if err := errors.Join(r.Processes(ctx, shells), r.Close()); err != nil {
 		s.plan.IPC = r.Made() // what was in the way is somebody else's
 		return errors.Join(err, s.save())
 	}
-	for _, p := range s.processes {
-		if err := p.Strip(ctx); err != nil {
-			return fmt.Errorf("taking our memory out of process %d: %w", p.PID(), err)
-		}
+	if err := parasite.Each(shells, func(i int) error { return shells[i].Strip(ctx) }); err != nil {
+		return fmt.Errorf("taking our memory out of the shell: %w", err)
 	}
 	if err := s.group.Freeze(ctx); err != nil {
 		return err
 	}
-	for i, p := range s.processes {
-		if err := r.PutThreads(i, p.Process); err != nil {
-			return err
-		}
+	if err := parasite.Each(shells, r.PutThreads); err != nil {
+		return err
 	}
 	// From here on the shell does not die with us any more: the plan says that
 	// it is worth something only when all of it has been let go of.
-	for _, p := range s.processes {
-		if err := p.Detach(); err != nil {
-			return fmt.Errorf("letting go of process %d: %w", p.PID(), err)
-		}
+	if err := parasite.Each(shells, func(i int) error { return shells[i].Detach() }); err != nil {
+		return fmt.Errorf("letting go of the shell: %w", err)
 	}
 	// They have left one kind of stop for another.
 	if err := s.group.Freeze(ctx); err != nil {
@@ -131,12 +126,12 @@ func (s *Shell) agrees(m *image.Image) error {
 	return s.growObjects(m.Objects)
 }
 
-func (s *Shell) restore(ctx context.Context, r *resource.TreeRestore) error {
+func (s *Shell) shells() []*parasite.Process {
 	shells := make([]*parasite.Process, len(s.processes))
 	for i, p := range s.processes {
 		shells[i] = p.Process
 	}
-	return errors.Join(r.Processes(ctx, shells), r.Close())
+	return shells
 }
 
 // maxClockLag is how long a shell waits for its clocks to be where the
@@ -166,6 +161,9 @@ func (s *Shell) awaitClocks(ctx context.Context, pid int, then image.Clocks) err
 // closeOurs lets go of what was only needed for building.
 func (s *Shell) closeOurs() error {
 	var errs []error
+	for _, p := range slices.Backward(s.processes) {
+		errs = append(errs, p.Tracer().Close())
+	}
 	if s.tracer != nil {
 		errs = append(errs, s.tracer.Close())
 	}

@@ -36,7 +36,7 @@ type Shell struct {
 	gone    bool          // nothing is left of it, and it never ran unless the plan says otherwise
 
 	// Until it is prepared.
-	tracer    *parasite.Tracer
+	tracer    *parasite.Tracer // of the first process: others have their own, or that of a parent with whom they share something
 	processes []*process
 	memory    *memory
 	terminals resource.Terminals
@@ -202,7 +202,11 @@ func (s *Shell) endOthers(states []image.ProcessState) error {
 func (s *Shell) end(p *process) error {
 	s.memory.removeProcess(pageserver.SpaceID(p.space))
 	s.processes = slices.DeleteFunc(s.processes, func(other *process) bool { return other == p })
-	if err := p.Kill(); err != nil {
+	err := p.Kill()
+	if t := p.Tracer(); t != s.tracer && !slices.ContainsFunc(s.processes, func(other *process) bool { return other.Tracer() == t }) {
+		err = errors.Join(err, t.Close())
+	}
+	if err != nil {
 		return fmt.Errorf("ending the shell of process %d: %w", p.PID(), err)
 	}
 	return nil
@@ -285,6 +289,12 @@ func (s *Shell) cloneProcess(ctx context.Context, parent *process, state *image.
 	}
 	if len(s.processes) == 1 && s.ids == nil { // the others are born in the group
 		return made, s.enter(state.PID)
+	}
+	if len(s.processes) > 1 && state.Shares == 0 {
+		own := parasite.NewTracer()
+		if err := own.Adopt(ctx, made.Process); err != nil {
+			return nil, errors.Join(err, own.Close())
+		}
 	}
 	return made, nil
 }

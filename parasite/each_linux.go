@@ -1,0 +1,96 @@
+package parasite
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+)
+
+// Each calls f for each of some processes on the thread of its tracer, for as many at a time as there are processors, until one
+// fails. If any two have their memory or their descriptors in common, remote calls would be in each other's way: then it is InTurn.
+// It is not to be called on a tracer's thread.
+func Each(all []*Process, f func(i int) error) error {
+	const memory, descriptors = 1, 2 // KCMP_VM, KCMP_FILES
+	if len(all) < 2 || !distinct(all, memory) || !distinct(all, descriptors) {
+		return InTurn(all, f)
+	}
+	errs := make([]error, len(all))
+	var next atomic.Int64
+	var group sync.WaitGroup
+	for range min(len(all), runtime.GOMAXPROCS(0)) {
+		group.Go(func() {
+			for i := int(next.Add(1)) - 1; i < len(all); i = int(next.Add(1)) - 1 {
+				if errs[i] = all[i].tracer.Do(func() error { return f(i) }); errs[i] != nil {
+					next.Store(int64(len(all)))
+				}
+			}
+		})
+	}
+	group.Wait()
+	return cmp.Or(errs...)
+}
+
+// InTurn is Each for one after the other.
+func InTurn(all []*Process, f func(i int) error) error {
+	for i, p := range all {
+		if err := p.tracer.Do(func() error { return f(i) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// distinct reports that it is known that each has something for itself (kcmp(2)).
+func distinct(all []*Process, what uintptr) bool {
+	var sorted []int
+	for _, p := range all {
+		at, same := slices.BinarySearchFunc(sorted, p.pid, func(a, b int) int {
+			order, _, errno := unix.RawSyscall6(unix.SYS_KCMP, uintptr(a), uintptr(b), what, 0, 0, 0)
+			if errno != 0 || order > 2 {
+				return 0
+			}
+			return [...]int{0, -1, 1}[order]
+		})
+		if same {
+			return false
+		}
+		sorted = slices.Insert(sorted, at, p.pid)
+	}
+	return true
+}
+
+// Adopt makes this the tracer of a launched process that has one thread, and its memory for itself: what is cloned has its
+// parent's at first. For a moment it has none, and would wait for ever if the caller died. After an error it is gone.
+func (t *Tracer) Adopt(ctx context.Context, p *Process) error {
+	err := p.tracer.Do(func() error {
+		if err := p.goOnWith(callABI{nr: unix.SYS_PAUSE}); err != nil {
+			return err
+		}
+		if err := ptrace(unix.PTRACE_DETACH, p.pid, 0, 0); err != nil {
+			return err
+		}
+		delete(p.tracer.processes, p.pid)
+		return nil
+	})
+	if err == nil {
+		p.tracer = t
+		err = t.Do(func() error {
+			t.processes[p.pid] = p
+			if err := seizeLaunched(p.pid); err != nil {
+				return err
+			}
+			return p.awaitStop(ctx, p.pid)
+		})
+	}
+	if err != nil {
+		return errors.Join(fmt.Errorf("giving process %d another tracer: %w", p.pid, err), p.Kill())
+	}
+	return nil
+}
