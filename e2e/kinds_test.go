@@ -2,8 +2,13 @@ package e2e
 
 import (
 	"cmp"
+	"fmt"
+	"os"
+	"strings"
 	"testing"
 	"time"
+
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // TestKinds moves programs that have one kind of kernel state each, and that check it in detail
@@ -34,6 +39,10 @@ func TestKinds(t *testing.T) {
 		{name: "epolls", script: "descriptors.py"},
 		{name: "pipes", script: "descriptors.py"},
 		{name: "threads", script: "descriptors.py"},
+		{name: "overflown", script: "descriptors.py"},
+		{name: "marks", script: "descriptors.py"},
+		{name: "rings", script: "memory.py"},
+		{name: "jailed", script: "families.py"},
 		{name: "steered", script: "descriptors.py"},
 		{name: "tables", script: "families.py"},
 		{name: "memory", script: "families.py"},
@@ -52,6 +61,33 @@ func TestKinds(t *testing.T) {
 			p := start(ctx, t, "host-a", "python3", script(t, cmp.Or(k.script, "kinds.py")), "$ASK", k.name)
 			tour(ctx, t, p, func() { content(ctx, t, p) })
 		})
+	}
+}
+
+// TestHugePages: memory of hugetlbfs moves to a host that has such pages left, and to no other.
+func TestHugePages(t *testing.T) {
+	need(t, "python3")
+	ctx := limit(t, 2*time.Minute)
+	const setting = "/proc/sys/vm/nr_overcommit_hugepages" // of the whole machine, which takes none until they are asked for
+	before, err := os.ReadFile(setting)
+	if err != nil {
+		t.Fatal(err)
+	}
+	allow := func(pages string) {
+		if err := os.WriteFile(setting, []byte(pages), 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Cleanup(func() { allow(string(before)) })
+	allow("100")
+	p := start(ctx, t, "host-a", "python3", script(t, "memory.py"), "$ASK", "huge")
+	tour(ctx, t, p, func() { content(ctx, t, p) })
+	if pool, _ := os.ReadFile("/sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages"); len(pool) > len("9\n") {
+		return // the machine has a pool of its own
+	}
+	allow("0")
+	if r, err := bed.Move(ctx, p, "host-b"); err != nil || r.State != migrate.StateRefused || !strings.Contains(fmt.Sprint(r.Blockers), "12 huge pages of 2048 KiB") {
+		t.Errorf("without pages: %v, %v, %v", err, r.State, r.Blockers)
 	}
 }
 

@@ -6,7 +6,7 @@ import sys
 
 sys.dont_write_bytecode = True
 
-import ctypes, errno, fcntl, os, select, signal, socket, struct, termios, threading, time
+import ctypes, errno, fcntl, os, re, select, signal, socket, struct, termios, threading, time
 from kinds import events, libc, must, run, same
 
 top = os.path.dirname(os.path.abspath(sys.argv[1]))
@@ -104,20 +104,65 @@ def clock():
 
 
 def watches():
-    """inotify with events that the program does not read: after a move it is told that it has missed some."""
+    """inotify with events of all kinds that the program has not read: they are those that a twin has got, and told at once."""
+
+    def read(fd):
+        data, cookies, all = os.read(fd, 1 << 16), {0: 0}, []
+        while data:
+            number, mask, cookie, length = struct.unpack_from("iIII", data)
+            all.append((number, hex(mask), cookies.setdefault(cookie, len(cookies)), data[16 : 16 + length].rstrip(b"\0")))
+            data = data[16 + length :]
+        return all
+
+    fd, twin = both = [must(libc.inotify_init1(os.O_NONBLOCK)) for _ in range(2)]
+    watch = lambda path: [must(libc.inotify_add_watch(one, path.encode(), 0xFFF)) for one in both]
+    for n in range(1, 21):
+        os.mkdir(f"{top}/{n}"), watch(f"{top}/{n}")
+    while True:
+        a, b, outside = top + "/11/a file with a longer name", top + "/20/b", top + "/outside"
+        with open(a, "w+b", 0) as f:
+            watch(a), f.write(b"x"), os.pread(f.fileno(), 1, 0)
+        open(a).close(), os.chmod(a, 0o600), os.rename(a, b), os.rename(b, outside), os.rename(outside, a), os.remove(a)
+        os.mkdir(a), watch(a), os.listdir(a), os.rename(a, a + "2"), os.rmdir(a + "2")
+        want = read(twin)
+        same(({11, 20} <= {e[0] for e in want}, len(want) > 30), (True, True))
+        yield
+        same(read(fd), want)
+
+
+def marks():
+    """fanotify: a directory of which one file is ignored, a mount and a file system."""
+    os.mkdir(top + "/marked"), open(top + "/marked/ignored", "w").close()
+    fd = must(libc.fanotify_init(3, os.O_RDONLY))  # FAN_CLOEXEC, FAN_NONBLOCK
+    mark = lambda flags, mask, path: must(libc.fanotify_mark(fd, 1 | flags, ctypes.c_uint64(mask), -100, path.encode()))
+    mark(0, 0x08000008, top + "/marked"), mark(0x60, 8, top + "/marked/ignored")  # FAN_CLOSE_WRITE
+    mark(0x10, 0x1000, "/dev"), mark(0x100, 0x1000, "/dev")  # FAN_OPEN_EXEC
+    lines = lambda: sorted(re.sub(r"(mnt_id|sdev):\w+", r"\1", line) for line in open(f"/proc/self/fdinfo/{fd}") if line.startswith("fanotify"))
+    before = lines()
+    while True:
+        yield
+        same(lines(), before)
+        for name in "ignored", "heard":
+            open(f"{top}/marked/{name}", "w").close()
+        mask, file, pid = struct.unpack("8xQii", os.read(fd, 1000))
+        same((mask, link(file), pid), (8, top + "/marked/heard", os.getpid())), os.close(file)
+
+
+def overflown():
+    """inotify with more unread events than go along: after a move the program is told that it has missed some."""
     watched = top + "/watched"
-    os.mkdir(watched)
+    os.mkdir(watched), open(watched + ".file", "w").close()
     fd = must(libc.inotify_init1(os.O_NONBLOCK))
     number = must(libc.inotify_add_watch(fd, watched.encode(), 0x100))  # IN_CREATE
     for n in range(100):
-        for name in "one", "two":
-            open("%s/%s %d" % (watched, name, n), "w").close()
+        for name in ("one", "two") * 2100:
+            os.link(watched + ".file", f"{watched}/{name}"), os.remove(f"{watched}/{name}")
         clocks = os.readlink("/proc/self/ns/time")  # others after each move
         yield
         if clocks != os.readlink("/proc/self/ns/time"):
             same(struct.unpack("iIII", os.read(fd, 1000)), (-1, 0x4000, 0, 0))  # IN_Q_OVERFLOW
         else:
-            same(len(os.read(fd, 1000)), 2 * 32)
+            same(len(os.read(fd, 1 << 20)), 4200 * 32)
         failing(errno.EAGAIN, os.read, fd, 1000)
         open("%s/three %d" % (watched, n), "w").close()
         same(struct.unpack_from("iI", os.read(fd, 1000)), (number, 0x100))

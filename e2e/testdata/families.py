@@ -71,6 +71,16 @@ def memory():
             same(os.waitpid(pid, 0), (pid, 0))
 
 
+def jailed():
+    """A child and its child with one root directory, which is not the host's."""
+    os.mkdir("jail"), os.mkdir("jail/cell")
+    outer = Child()
+    outer("globals().update(inner=Child(lambda: must(libc.syscall(56, FS | signal.SIGCHLD, 0, 0, 0, 0)))), os.chroot('jail'), os.chdir('/cell')")
+    while True:
+        yield
+        same(outer("shares(inner.pid), inner('os.listdir(\"/\"), os.getcwd()')"), (FS, (["cell"], "/cell")))
+
+
 def related(children):
     return [c("os.getppid(), os.getsid(0), os.getpgid(0)") for c in children]
 

@@ -75,7 +75,7 @@ func (m *Mapping) fresh(r AddressRange) bool {
 // continues reports whether two mappings, where they overlap, show the same
 // memory in the same way.
 func continues(old, now *Mapping) bool {
-	if old.Backing != now.Backing || old.Shared != now.Shared || old.Policy != now.Policy || (old.Flags^now.Flags)&(FlagGrowsDown|FlagDroppable) != 0 {
+	if old.Backing != now.Backing || old.Shared != now.Shared || old.Policy != now.Policy || old.HugePage != now.HugePage || (old.Flags^now.Flags)&(FlagGrowsDown|FlagDroppable) != 0 {
 		return false
 	}
 	switch old.Backing {

@@ -34,6 +34,7 @@ const (
 	FileTimer     FileKind = "timerfd"   // Timer
 	FileSignal    FileKind = "signalfd"  // SignalMask
 	FileInotify   FileKind = "inotify"   // Inotify
+	FileFanotify  FileKind = "fanotify"  // Fanotify
 	FileSocket    FileKind = "socket"    // Socket
 	FileTCP       FileKind = "tcp"       // TCP
 	FileUDP       FileKind = "udp"       // UDP
@@ -65,22 +66,23 @@ type File struct {
 	WriteHint uint64 `cbor:"write_hint,omitempty"`
 	Locks     []Lock `cbor:"locks,omitempty"` // flock and OFD locks and leases, which belong to the description
 
-	Object     Index    `cbor:"object"`
-	Pipe       Index    `cbor:"pipe"`
-	Socket     Index    `cbor:"socket"`
-	Event      *Event   `cbor:"event,omitempty"`
-	Epoll      []Watch  `cbor:"epoll,omitempty"`
-	BusyPoll   uint64   `cbor:"busy_poll,omitempty"` // struct epoll_params of an epoll set
-	Timer      *TimerFD `cbor:"timer,omitempty"`
-	SignalMask uint64   `cbor:"signal_mask,omitempty"`
-	Text       []byte   `cbor:"text,omitempty"`
-	Terminal   Index    `cbor:"terminal,omitempty"`
-	Queue      Index    `cbor:"queue,omitempty"`     // of POSIX
-	Of         int      `cbor:"of,omitempty"`        // of a pidfd: the process or thread; 0: one that is gone
-	Status     int      `cbor:"status,omitempty"`    // of a pidfd of one that is gone: as wait(2) tells it
-	Master     bool     `cbor:"master,omitempty"`    // of a terminal: that side of it
-	Exclusive  bool     `cbor:"exclusive,omitempty"` // likewise: that nobody else may open (TIOCEXCL)
-	Inotify    *Inotify `cbor:"inotify,omitempty"`
+	Object     Index     `cbor:"object"`
+	Pipe       Index     `cbor:"pipe"`
+	Socket     Index     `cbor:"socket"`
+	Event      *Event    `cbor:"event,omitempty"`
+	Epoll      []Watch   `cbor:"epoll,omitempty"`
+	BusyPoll   uint64    `cbor:"busy_poll,omitempty"` // struct epoll_params of an epoll set
+	Timer      *TimerFD  `cbor:"timer,omitempty"`
+	SignalMask uint64    `cbor:"signal_mask,omitempty"`
+	Text       []byte    `cbor:"text,omitempty"`
+	Terminal   Index     `cbor:"terminal,omitempty"`
+	Queue      Index     `cbor:"queue,omitempty"`     // of POSIX
+	Of         int       `cbor:"of,omitempty"`        // of a pidfd: the process or thread; 0: one that is gone
+	Status     int       `cbor:"status,omitempty"`    // of a pidfd of one that is gone: as wait(2) tells it
+	Master     bool      `cbor:"master,omitempty"`    // of a terminal: that side of it
+	Exclusive  bool      `cbor:"exclusive,omitempty"` // likewise: that nobody else may open (TIOCEXCL)
+	Inotify    *Inotify  `cbor:"inotify,omitempty"`
+	Fanotify   *Fanotify `cbor:"fanotify,omitempty"`
 
 	TCP     *tcprepair.Socket `cbor:"tcp,omitempty"`
 	Early   int               `cbor:"early,omitempty"` // TCP is still what has this number, from 1 on, in Early, to which it leads
@@ -270,20 +272,6 @@ type TimerFD struct {
 	Flags    int    `cbor:"flags"` // of timerfd_settime
 	Value    int64  `cbor:"value"` // until it expires; 0: disarmed
 	Interval int64  `cbor:"interval"`
-}
-
-// Inotify is an inotify instance.
-type Inotify struct {
-	Watches []InotifyWatch `cbor:"watches"`
-	// Missed says that there were events that the program has not read. It is told that some were lost.
-	Missed bool `cbor:"missed,omitempty"`
-}
-
-// InotifyWatch is one watch of an inotify instance.
-type InotifyWatch struct {
-	Number int    `cbor:"number"`
-	Path   string `cbor:"path"`
-	Mask   uint32 `cbor:"mask"`
 }
 
 // A Socket is one of a connected pair of unix sockets.

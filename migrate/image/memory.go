@@ -17,9 +17,20 @@ type Memory struct {
 	// LockFuture are the flags of an mlockall(2) that new mappings obey.
 	LockFuture int `cbor:"lock_future"`
 	// Segments are the local descriptor table (modify_ldt(2)).
-	Segments []uint64 `cbor:"segments,omitempty"`
-	Keys     uint32   `cbor:"keys,omitempty"` // protection keys that the program has (pkey_alloc(2)), as a bit string
+	Segments []uint64     `cbor:"segments,omitempty"`
+	Keys     uint32       `cbor:"keys,omitempty"` // protection keys that the program has (pkey_alloc(2)), as a bit string
+	AIO      []AIOContext `cbor:"aio,omitempty"`
 }
+
+// An AIOContext is one of io_setup(2), in which nothing is under way.
+type AIOContext struct {
+	Ring     AddressRange `cbor:"ring"`             // which is not among the mappings
+	Requests int          `cbor:"requests"`         // that it was made for
+	Events   []byte       `cbor:"events,omitempty"` // that were not fetched, of AIOEventBytes each
+}
+
+// AIOEventBytes is the size of a struct io_event.
+const AIOEventBytes = 32
 
 // AddressRange is [Start, End).
 type AddressRange struct {
@@ -101,8 +112,9 @@ type Mapping struct {
 	Name    string  `cbor:"name"`   // of a special mapping, or given by PR_SET_VMA_ANON_NAME
 	Flags   VMFlags `cbor:"flags"`
 	// Policy is the mapping's own.
-	Policy MemoryPolicy `cbor:"policy,omitzero"`
-	Key    int          `cbor:"key,omitempty"` // of protection (pkeys(7))
+	Policy   MemoryPolicy `cbor:"policy,omitzero"`
+	Key      int          `cbor:"key,omitempty"`       // of protection (pkeys(7))
+	HugePage uint64       `cbor:"huge_page,omitempty"` // the size of its pages in bytes, if they are of hugetlbfs
 	// Fresh, in the layout of a round, says that the mapping is another one
 	// than in the round before: nothing that was placed there counts.
 	Fresh []AddressRange `cbor:"fresh,omitempty"`
@@ -120,6 +132,9 @@ type MemoryPolicy struct {
 func (m *Mapping) Private() bool {
 	return !m.Shared && m.Backing != BackingKernel && m.Flags&FlagDroppable == 0
 }
+
+// Plain reports anonymous memory of small pages: any of them can be given up, and the kernel joins it with its like.
+func (m *Mapping) Plain() bool { return m.Backing == BackingAnonymous && m.HugePage == 0 }
 
 // VMFlags are properties of a mapping, named as in VmFlags of
 // /proc/PID/smaps (proc(5)).
@@ -189,18 +204,19 @@ const (
 
 // An Object is memory that has an identity of its own.
 type Object struct {
-	Kind  ObjectKind `cbor:"kind"`
-	Space uint32     `cbor:"space"`
-	Bytes uint64     `cbor:"bytes"`
-	Held  uint64     `cbor:"held"`  // how many bytes of it take up memory or disk
-	Name  string     `cbor:"name"`  // of a memfd: the name given to it; of a deleted file: its last path
-	Flags uint32     `cbor:"flags"` // not used: Mode tells
-	Seals int        `cbor:"seals"`
-	Mode  uint32     `cbor:"mode"`
-	UID   uint32     `cbor:"uid"`
-	GID   uint32     `cbor:"gid"`
-	ID    int        `cbor:"id,omitempty"` // of a segment, as Key
-	Key   int32      `cbor:"key,omitempty"`
+	Kind     ObjectKind `cbor:"kind"`
+	Space    uint32     `cbor:"space"`
+	Bytes    uint64     `cbor:"bytes"`
+	Held     uint64     `cbor:"held"`  // how many bytes of it take up memory or disk
+	Name     string     `cbor:"name"`  // of a memfd: the name given to it; of a deleted file: its last path
+	Flags    uint32     `cbor:"flags"` // not used: Mode tells
+	Seals    int        `cbor:"seals"`
+	Mode     uint32     `cbor:"mode"`
+	UID      uint32     `cbor:"uid"`
+	GID      uint32     `cbor:"gid"`
+	ID       int        `cbor:"id,omitempty"` // of a segment, as Key
+	Key      int32      `cbor:"key,omitempty"`
+	HugePage uint64     `cbor:"huge_page,omitempty"` // as of a Mapping
 	// Carried is what else there is to know of such a file; nil if the tree has it no longer.
 	Carried *Carried `cbor:"carried,omitempty"`
 }

@@ -226,7 +226,7 @@ func validateObjects(objects []Object, spaces map[uint32]bool) error {
 		if o.ID < 0 || o.ID > math.MaxInt32 {
 			return invalid("object %d has the identifier %d", i, o.ID)
 		}
-		if o.Bytes > 1<<62 || o.Held > 1<<62 {
+		if o.Bytes > 1<<62 || o.Held > 1<<62 || o.HugePage&(o.HugePage-1) != 0 {
 			return invalid("object %d has %d bytes and holds %d", i, o.Bytes, o.Held)
 		}
 		if len(o.Name) > maxPath || strings.ContainsRune(o.Name, 0) {
@@ -318,7 +318,7 @@ func validateMappings(mappings []Mapping, files, objects int) error {
 			return invalid("mapping at %#x overlaps the one before", m.Start)
 		}
 		end = m.End
-		if m.Prot&^7 != 0 || m.Flags >= flagsEnd || m.Offset%PageSize != 0 || m.Offset > 1<<62 || m.Key < 0 || m.Key >= protectionKeys || m.Policy.Home < 0 || m.Policy.Home > 64 || len(m.Name) > maxPath || strings.ContainsRune(m.Name, 0) {
+		if m.Prot&^7 != 0 || m.Flags >= flagsEnd || m.HugePage&(m.HugePage-1) != 0 || m.Offset%PageSize != 0 || m.Offset > 1<<62 || m.Key < 0 || m.Key >= protectionKeys || m.Policy.Home < 0 || m.Policy.Home > 64 || len(m.Name) > maxPath || strings.ContainsRune(m.Name, 0) {
 			return invalid("mapping at %#x has impossible properties", m.Start)
 		}
 		for _, f := range m.Fresh {
@@ -382,6 +382,8 @@ func (m *Image) validateFile(f *File) error {
 		ok = f.Event != nil
 	case FileTimer:
 		ok = f.Timer != nil && f.Timer.Value >= 0 && f.Timer.Interval >= 0
+	case FileFanotify:
+		ok = f.Fanotify != nil && !slices.ContainsFunc(f.Fanotify.Marks, func(m FanotifyMark) bool { return validatePath(m.Path) != nil })
 	case FileInotify:
 		ok = f.Inotify != nil
 	case FileProcess:
@@ -398,10 +400,8 @@ func (m *Image) validateFile(f *File) error {
 		return invalid("%q with parts missing or out of range", f.Kind)
 	}
 	if f.Inotify != nil {
-		for _, w := range f.Inotify.Watches {
-			if err := validatePath(w.Path); err != nil || w.Number <= 0 {
-				return invalid("inotify watch %d on %q", w.Number, w.Path)
-			}
+		if err := f.Inotify.Validate(); err != nil {
+			return err
 		}
 	}
 	return validateLocks(f.Locks, len(m.Files), false)
@@ -506,6 +506,11 @@ func (mem *Memory) validate(m *Image) error {
 	for _, g := range mem.Guards {
 		if err := validateRange(g); err != nil {
 			return err
+		}
+	}
+	for _, a := range mem.AIO {
+		if validateRange(a.Ring) != nil || a.Requests <= 0 || a.Requests > math.MaxInt32 || len(a.Events)%AIOEventBytes != 0 || uint64(len(a.Events)) >= a.Ring.Bytes() {
+			return invalid("AIO context at %#x for %d requests, with %d bytes of events", a.Ring.Start, a.Requests, len(a.Events))
 		}
 	}
 	if len(mem.Auxv) > 16*64 {

@@ -51,6 +51,7 @@ var fileKinds = map[image.FileKind]fileKind{
 	image.FilePacket:    packetSocket,
 	image.FileLog:       logFile,
 	image.FileQueue:     posixQueue,
+	image.FileFanotify:  fanotifyFile,
 }
 
 func init() {
@@ -113,7 +114,7 @@ func (o *openFile) classify() (image.FileKind, bool) {
 		kinds := map[string]image.FileKind{
 			"[eventfd]": image.FileEvent, "[eventpoll]": image.FileEpoll, "[timerfd]": image.FileTimer,
 			"[signalfd]": image.FileSignal, "inotify": image.FileInotify, "[inotify]": image.FileInotify,
-			"[pidfd]": image.FileProcess,
+			"[pidfd]": image.FileProcess, "[fanotify]": image.FileFanotify,
 		}
 		kind, known := kinds[name]
 		return kind, known

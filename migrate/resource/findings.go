@@ -1,11 +1,15 @@
 package resource
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate"
 )
+
+// ErrTryAgain says that what stands in the way of a dump will soon be gone.
+var ErrTryAgain = errors.New("not at this moment")
 
 // Findings collects what stands in the way and what the operator should know.
 type Findings struct {

@@ -66,7 +66,7 @@ func FuzzParseInotifyWatch(f *testing.F) {
 		if w.Number < 0 || w.Mask&^watchMask != 0 {
 			t.Errorf("%q: %+v", value, w)
 		}
-		again, same, err := parseInotifyWatch(fmt.Sprintf("wd:%d ino:%x sdev:%x mask:%x fhandle-type:%x f_handle:%x", w.Number, file.inode,
+		again, same, err := parseInotifyWatch(fmt.Sprintf("wd:%x ino:%x sdev:%x mask:%x fhandle-type:%x f_handle:%x", w.Number, file.inode,
 			uint64(unix.Major(file.device))<<20|uint64(unix.Minor(file.device)), w.Mask, uint32(file.handle.Type()), file.handle.Bytes()))
 		if err != nil || again != w || same.device != file.device || same.inode != file.inode ||
 			same.handle.Type() != file.handle.Type() || !bytes.Equal(same.handle.Bytes(), file.handle.Bytes()) {

@@ -36,6 +36,7 @@ var processKinds = []processKind{
 	namespaces,
 	controlGroups,
 	memoryMarks,
+	asyncIO,
 	descriptors,
 	connectedFiles,
 	directories,

@@ -68,6 +68,9 @@ func listParts(m *image.Image, p *image.Process) (all []migrate.Object) {
 	for _, t := range p.Timers {
 		add("timer", "", "%d", t.ID)
 	}
+	for _, a := range p.Memory.AIO {
+		add("aio", "", "%#x", a.Ring.Start)
+	}
 	for _, l := range p.Locks {
 		add("lock", fileSubject(l.File), "%s", m.Files[l.File].Path)
 	}

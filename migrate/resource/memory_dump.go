@@ -118,12 +118,16 @@ func (d *TreeDump) mappings(p procfs.Process) ([]image.Mapping, error) {
 	if err != nil {
 		return nil, err
 	}
-	d.flags[p.PID] = flags
+	d.flags[p.PID], d.rings[p.PID] = flags, false
 	all := make([]image.Mapping, 0, len(vmas))
 	for i := range vmas {
 		v := &vmas[i]
 		if v.Name == "[vsyscall]" {
 			continue // at the same place in every process
+		}
+		if isRing(v) {
+			d.rings[p.PID] = true
+			continue
 		}
 		m, err := d.mapping(p, v, flags[v.Start])
 		if err != nil {
@@ -154,8 +158,8 @@ func (d *TreeDump) mapping(p procfs.Process, v *procfs.VMA, flags procfs.VMFlags
 	case IsKernelMapping(v.Name):
 		m.Backing, m.Name = image.BackingKernel, v.Name
 		return m, nil
-	case flags.Has("ht"):
-		return refuse("huge pages of hugetlbfs (" + v.Name + ")")
+	case flags.Has("ht") && !isHugeMemory(v.Name):
+		return refuse("a file of hugetlbfs (" + v.Name + ")")
 	case flags.Has("pf") || flags.Has("io"):
 		return refuse("device memory (" + v.Name + ")")
 	case !hasInode(v) && strings.HasPrefix(v.Name, "[") && !strings.HasPrefix(v.Name, "[anon:") && v.Name != "[heap]" && !strings.HasPrefix(v.Name, "[stack"):
@@ -166,15 +170,19 @@ func (d *TreeDump) mapping(p procfs.Process, v *procfs.VMA, flags procfs.VMFlags
 		return refuse("shared memory without an inode " + v.Name)
 	case !hasInode(v), v.Name == "/dev/zero" && !v.Shared:
 		return m, nil
-	case strings.HasPrefix(v.Name, "/[aio]"):
-		return refuse("the ring of an AIO context")
 	case strings.HasPrefix(v.Name, "/secretmem"):
 		return refuse("memory of memfd_secret")
 	case strings.HasPrefix(v.Name, "anon_inode:"):
 		return refuse(v.Name)
 	}
-	m.Offset = v.Offset
 	link := p.Path(fmt.Sprintf("map_files/%x-%x", v.Start, v.End))
+	if flags.Has("ht") {
+		m.HugePage, _ = hugePageOf(link) // or it was unmapped since
+		if !m.Shared && strings.HasPrefix(v.Name, hugeAnonymous) {
+			return m, nil
+		}
+	}
+	m.Offset = v.Offset
 	file, object, err := d.mappedFile(link, v.Name, m.Shared && m.Flags&image.FlagMayWrite != 0)
 	switch {
 	case errors.Is(err, errNotMovable):

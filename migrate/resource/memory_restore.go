@@ -24,6 +24,9 @@ func checkMemory(c *Check) {
 		c.Block(migrate.CodeMemory, "see that the agent there can read /proc/meminfo", "%v", err)
 		return
 	}
+	if !c.Frozen {
+		checkHugePages(c)
+	}
 	var needed uint64
 	for i := range c.Image.Processes {
 		needed += c.Image.Processes[i].Memory.Resident
@@ -39,7 +42,9 @@ func checkMemory(c *Check) {
 				continue
 			}
 		}
-		needed += o.Held
+		if o.HugePage == 0 {
+			needed += o.Held
+		}
 	}
 	if available := memory.Available; needed > available {
 		c.Block(migrate.CodeMemory, "free memory there, or choose another host", "the process holds %d MiB, the destination has %d MiB available", needed>>20, available>>20)
@@ -174,7 +179,7 @@ var knowsDroppable = sync.OnceValue(func() bool {
 // would count against the limit on committed memory.
 func ShellProtection(m *image.Mapping) int {
 	switch {
-	case m.Prot == unix.PROT_NONE && m.Flags&image.FlagNoReserve == 0:
+	case m.Prot == unix.PROT_NONE && m.Flags&image.FlagNoReserve == 0 && m.HugePage == 0:
 		return unix.PROT_NONE
 	case m.Private(), m.Flags&image.FlagMayWrite != 0:
 		return unix.PROT_READ | unix.PROT_WRITE
@@ -293,7 +298,7 @@ func mapOne(ctx context.Context, shell *parasite.Process, m *image.Mapping, file
 		flags = unix.MAP_FIXED_NOREPLACE | unix.MAP_DROPPABLE
 	}
 	if m.Backing == image.BackingAnonymous {
-		flags |= unix.MAP_ANONYMOUS
+		flags |= unix.MAP_ANONYMOUS | uintptr(hugeFlags(unix.MAP_HUGETLB, m.HugePage))
 	}
 	if m.Flags&image.FlagNoReserve != 0 {
 		flags |= unix.MAP_NORESERVE

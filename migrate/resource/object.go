@@ -37,7 +37,7 @@ func (d *TreeDump) object(link, name string, st *unix.Stat_t) (image.Index, bool
 		o.Kind, o.Name = image.ObjectMemfd, memfd
 	case id.segment:
 		o.Kind, o.ID = image.ObjectSegment, int(st.Ino)
-	case path == "/dev/zero":
+	case path == "/dev/zero", path == hugeAnonymous:
 		o.Kind = image.ObjectSharedAnonymous
 	default:
 		o.Kind, o.Name = image.ObjectDeletedFile, filepath.Clean(path)
@@ -55,6 +55,9 @@ func (d *TreeDump) addObject(id fileID, o image.Object, link, name string, st *u
 	file, err := openSame(link, flags, st)
 	if err != nil {
 		return image.None, false, err
+	}
+	if o.HugePage, err = hugePageOf(descriptorPath(int(file.Fd()))); err != nil {
+		return image.None, false, errors.Join(err, file.Close())
 	}
 	index := len(d.objects)
 	if o.Kind == image.ObjectCarried && inMemory(link) {
@@ -156,7 +159,7 @@ func MakeObject(init int, o *image.Object) (*os.File, error) {
 	switch o.Kind {
 	case image.ObjectMemfd:
 		// Its mode may allow to execute it, which FinishObject cannot give to one that was made without.
-		const flags = unix.MFD_CLOEXEC | unix.MFD_ALLOW_SEALING
+		flags := unix.MFD_CLOEXEC | unix.MFD_ALLOW_SEALING | hugeFlags(unix.MFD_HUGETLB, o.HugePage)
 		fd, err := unix.MemfdCreate(o.Name, flags|unix.MFD_EXEC)
 		if err != nil { // Linux before 6.3, or forbidden (vm.memfd_noexec)
 			fd, err = unix.MemfdCreate(o.Name, flags)
@@ -172,7 +175,7 @@ func MakeObject(init int, o *image.Object) (*os.File, error) {
 		}
 	case image.ObjectSharedAnonymous:
 		var err error
-		if file, err = sharedAnonymous(o.Bytes); err != nil {
+		if file, err = sharedAnonymous(o.Bytes, o.HugePage); err != nil {
 			return nil, fmt.Errorf("making shared memory of %d bytes: %w", o.Bytes, err)
 		}
 		return file, nil
@@ -209,9 +212,9 @@ func unnamedFile(path string, mode uint32) (*os.File, error) {
 
 // sharedAnonymous makes memory as mmap(MAP_SHARED | MAP_ANONYMOUS) does and
 // returns a file for it, which only its mapping can give.
-func sharedAnonymous(size uint64) (*os.File, error) {
+func sharedAnonymous(size, hugePage uint64) (*os.File, error) {
 	length := (size + image.PageSize - 1) / image.PageSize * image.PageSize
-	memory, err := unix.Mmap(-1, 0, int(length), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE)
+	memory, err := unix.Mmap(-1, 0, int(length), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE|hugeFlags(unix.MAP_HUGETLB, hugePage))
 	if err != nil {
 		return nil, err
 	}

@@ -27,7 +27,7 @@ var regularFile = fileKind{
 			return d.dumpNamespace(o, f)
 		case isKernelFile(fs.Type) && (f.Kind == image.FileRegular || fs.Type == unix.PROC_SUPER_MAGIC && !linked):
 			return d.dumpKernelFile(o, f, fs.Type)
-		case fs.Type == unix.SECRETMEM_MAGIC, fs.Type == unix.HUGETLBFS_MAGIC && regular, o.link == "/" && !isMounted(cmp.Or(d.init, os.Getpid()), o.info.MountID):
+		case fs.Type == unix.SECRETMEM_MAGIC, fs.Type == unix.HUGETLBFS_MAGIC && regular && !isHugeMemory(o.link), o.link == "/" && !isMounted(cmp.Or(d.init, os.Getpid()), o.info.MountID):
 			d.passOver(o, f)
 			return nil
 		case regular && fs.Type == mqueueMagic:

@@ -20,9 +20,10 @@ import (
 
 // Flags among a segment's mode (include/uapi/linux/shm.h).
 const (
-	shmDest   = 0o1000 // it goes with the last who has it attached
-	shmLocked = 0o2000
-	shmLock   = 11 // the command that sets it
+	shmDest    = 0o1000 // it goes with the last who has it attached
+	shmLocked  = 0o2000
+	shmHugeTLB = 0o4000 // of shmget(2) alone
+	shmLock    = 11     // the command that sets it
 )
 
 // segmentName is how the kernel names System V shared memory (shmget(2)), whose inode is its
@@ -81,7 +82,7 @@ func Segments(m *image.Image) []int { return slices.Sorted(maps.Keys(attached(m)
 func newSegment(o *image.Object) error {
 	return makeSysV("shm_next_id", o.ID,
 		func() (int, error) {
-			return unix.SysvShmGet(int(o.Key), int(o.Bytes), unix.IPC_CREAT|unix.IPC_EXCL|0o600)
+			return unix.SysvShmGet(int(o.Key), int(o.Bytes), unix.IPC_CREAT|unix.IPC_EXCL|0o600|hugeFlags(shmHugeTLB, o.HugePage))
 		},
 		func(id int) error {
 			_, err := unix.SysvShmCtl(id, unix.IPC_RMID, nil)
@@ -162,7 +163,8 @@ func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id i
 	if err != nil {
 		return fmt.Errorf("attaching System V shared memory %d: %w", id, err)
 	}
-	end := at + uintptr((desc.Segsz+image.PageSize-1)/image.PageSize*image.PageSize)
+	page := max(m.HugePage, image.PageSize)
+	end := at + uintptr((desc.Segsz+page-1)/page*page)
 	from, size := at+uintptr(m.Offset), uintptr(m.Bytes())
 	b := shell.Thread(shell.PID()).Batch(ctx)
 	b.Call(unix.SYS_MREMAP, from, size, size, unix.MREMAP_MAYMOVE|unix.MREMAP_FIXED, uintptr(m.Start))

@@ -50,6 +50,7 @@ type TreeDump struct {
 	mapped        []image.File // behind mappings, at the beginning of image.Files
 	mappedIndex   map[mappedKey]image.Index
 	flags         map[int]map[uint64]procfs.VMFlags // of mappings by their start, as last read, by process
+	rings         map[int]bool                      // processes that had some of AIO among them
 	spaces        map[int]uint32                    // of processes
 	noticed       map[string]sysvNotice             // who has used System V objects while the tree ran
 	nextSpace     uint32
@@ -118,6 +119,7 @@ type Readers struct {
 	Terminals   *procfs.TerminalReader
 	Tasks       *procfs.TaskReader
 	IPC         *procfs.IPCReader
+	Pending     *procfs.PendingReader
 }
 
 // NewTreeDump starts with nothing known. The readers and the digests may be
@@ -126,8 +128,8 @@ func NewTreeDump(host image.Host, readers Readers, digests *Digests) *TreeDump {
 	return &TreeDump{
 		Findings: &Findings{}, host: host, readers: readers, digests: digests,
 		mappedIndex: make(map[mappedKey]image.Index), flags: make(map[int]map[uint64]procfs.VMFlags),
-		noticed: make(map[string]sysvNotice),
-		spaces:  make(map[int]uint32), nextSpace: processSpace, summedUp: make(map[string]bool),
+		noticed: make(map[string]sysvNotice), rings: make(map[int]bool),
+		spaces: make(map[int]uint32), nextSpace: processSpace, summedUp: make(map[string]bool),
 		objectIndex: make(map[fileID]image.Index), objectHeld: make(map[image.Index]bool),
 		written: make(map[image.Index]bool), asked: make(map[askedFile]bool), needed: make(map[string]bool),
 	}
@@ -351,6 +353,9 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 		mem.Space = d.space(p.PID)
 		var err error
 		if mem.Mappings, err = d.mappings(p); err != nil {
+			return nil, err
+		}
+		if mem.AIO, err = d.dumpContexts(ctx, p); err != nil {
 			return nil, err
 		}
 		if mem.Exe, err = d.executable(p); err != nil {

@@ -36,7 +36,6 @@ var unmovables = []unmovable{
 	{"anon_inode:[perf_event]", "a performance counter (perf)", endThatProfiler},
 	{"anon_inode:bpf", "an eBPF program, map or link", loadThemThere},
 	{"anon_inode:btf", "eBPF type information", loadThemThere},
-	{"anon_inode:[fanotify]", "a watch over the files of this host (fanotify)", "end the program here, and start it on the new host"},
 	{"anon_inode:kvm", "a virtual machine (KVM)", moveTheMachine},
 	{"anon_inode:[vfio", "a device that the program drives itself (VFIO)", withoutTheDevice},
 	{"anon_inode:[landlock-ruleset]", "a set of Landlock's rules that is not in force yet", "try again when the program has begun to work"},
@@ -44,7 +43,6 @@ var unmovables = []unmovable{
 	{"anon_inode:seccomp notify", "a supervisor of other processes' system calls (seccomp)", "end what it supervises first"},
 	{"anon_inode:sync_file", "a fence of a graphics processor", withoutGraphics},
 	{"/dmabuf:", "memory of a device (dma-buf)", withoutGraphics},
-	{"/memfd:", "memory of huge pages (hugetlbfs)", "have the program use transparent huge pages instead (madvise(2))"},
 	{"/secretmem", "memory that the kernel hides from everybody else (memfd_secret)", "have the program do without secret memory"},
 
 	{"/dev/kvm", "the door to virtual machines (KVM)", moveTheMachine},

@@ -285,7 +285,7 @@ func (m *Migration) surveyFrozen(ctx context.Context, n uint32) (*survey, error)
 }
 
 func (m *Migration) sendState(ctx context.Context) error {
-	if err := resource.NoteMissed(m.image); err != nil {
+	if err := m.dump.NoteEvents(); err != nil {
 		return err
 	}
 	encoded, err := m.image.Renumbered(m.dump.Own()).Encode()
@@ -316,10 +316,10 @@ const maxRepairs = 20
 // numbered n, and the state.
 func (m *Migration) sendAgain(ctx context.Context, n uint32, runs []wire.Run) error {
 	switch m.repairs++; {
-	case !m.host.losesWrites || len(runs) == 0:
+	case !m.mayHaveMissed() || len(runs) == 0:
 		return errors.New("the destination asks for pages once more without a reason")
 	case m.repairs > maxRepairs:
-		return fmt.Errorf("the destination still lacks pages that this kernel's soft-dirty bits have missed, after %d tries", maxRepairs)
+		return fmt.Errorf("the destination still lacks pages that the tracker has missed, after %d tries", maxRepairs)
 	}
 	again := make([]pageserver.Run, len(runs))
 	for i, r := range runs {

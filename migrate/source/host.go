@@ -97,7 +97,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 	if h.image, err = resource.LocalHost(ctx); err != nil {
 		return nil, fmt.Errorf("looking at this host: %w", err)
 	}
-	var noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noTimeWaits, noOrphans, noDeferred error
+	var noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noTimeWaits, noOrphans, noDeferred error
 	h.readers.Flags, noFlags = procfs.NewFlagReader()
 	h.readers.Sleeps, noSleeps = procfs.NewSleepReader()
 	if h.readers.Sockets, noSockets = tcprepair.NewLayout(); noSockets == nil {
@@ -108,12 +108,13 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 	h.readers.Terminals, noTerminals = procfs.NewTerminalReader()
 	h.readers.Tasks, noTasks = procfs.NewTaskReader()
 	h.readers.IPC, noIPC = procfs.NewIPCReader()
+	h.readers.Pending, noPending = procfs.NewPendingReader()
 	h.timeWaits, noTimeWaits = timewait.NewLister()
 	h.orphans, noOrphans = orphan.NewReader()
 	if resource.CanFillListeners() == nil { // it takes a while the first time, which is not to be in a freeze
 		h.deferred, noDeferred = acceptqueue.NewDeferred()
 	}
-	h.Slow = errors.Join(noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noTimeWaits, noOrphans, noDeferred, loses)
+	h.Slow = errors.Join(noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noTimeWaits, noOrphans, noDeferred, loses)
 	return h, nil
 }
 
@@ -122,7 +123,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 func (h *Host) Close() error {
 	h.stop()
 	h.background.Wait()
-	return errors.Join(h.failed, h.readers.Flags.Close(), h.readers.Sleeps.Close(), h.readers.Descriptors.Close(), h.readers.Hidden.Close(), h.readers.Unfinished.Close(), h.readers.Terminals.Close(), h.readers.Tasks.Close(), h.readers.IPC.Close(), h.timeWaits.Close(), h.orphans.Close(), h.deferred.Close())
+	return errors.Join(h.failed, h.readers.Flags.Close(), h.readers.Sleeps.Close(), h.readers.Descriptors.Close(), h.readers.Hidden.Close(), h.readers.Unfinished.Close(), h.readers.Terminals.Close(), h.readers.Tasks.Close(), h.readers.IPC.Close(), h.readers.Pending.Close(), h.timeWaits.Close(), h.orphans.Close(), h.deferred.Close())
 }
 
 // persistently does something until it does not fail, or for some tries.

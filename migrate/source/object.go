@@ -48,7 +48,7 @@ type stores struct {
 }
 
 func newObject(o *resource.Object, trackersTell bool) *object {
-	return &object{space: o.Space, file: o.File, hashes: newHashes(), told: o.Kind == image.ObjectSharedAnonymous && trackersTell}
+	return &object{space: o.Space, file: o.File, hashes: newHashes(), told: o.Kind == image.ObjectSharedAnonymous && o.HugePage == 0 && trackersTell}
 }
 
 // survey finds the pages of the object that are to be sent, and those that the

@@ -325,12 +325,13 @@ func (m *Migration) surveyRunning(ctx context.Context, n uint32) (*survey, error
 	}
 	at := time.Now()
 	collect := func() error { return m.collect(ctx, layout, false) }
+	written := func() error { return errors.Join(m.dump.AwaitRequests(ctx, m.pids()), m.blocked()) }
 	if m.processes[0].tracker.NeedsStop() {
-		err = m.standing(ctx, collect)
+		err = m.standing(ctx, func() error { return errors.Join(written(), collect()) })
 	} else if err = collect(); err == nil && m.dump.ReadsDirectly(m.pids()) {
 		// What devices were told to write before the look is there when all have stood still for a moment: what they are told after
 		// it counts as written.
-		err = m.standing(ctx, func() error { return nil })
+		err = m.standing(ctx, written)
 	}
 	var s *survey
 	if err == nil {

@@ -68,7 +68,7 @@ func (s *Shell) growObjects(objects []image.Object) error {
 		}
 		s.objects = append(s.objects, file)
 		s.known = append(s.known, *o)
-		if err := s.memory.addObject(pageserver.SpaceID(o.Space), file, o.Bytes); err != nil {
+		if err := s.memory.addObject(o, file); err != nil {
 			return err
 		}
 	}
@@ -135,7 +135,7 @@ func (p *process) grow(ctx context.Context, pieces, wanted []image.Mapping) (oth
 	before, now := image.Memory{Mappings: p.mappings}, image.Memory{Mappings: wanted}
 	for _, piece := range pieces {
 		old, whole := before.At(piece.Start-1), now.At(piece.Start)
-		if piece.Backing == image.BackingAnonymous && old != nil && whole.Start < piece.Start && resource.ShellProtection(old) == resource.ShellProtection(whole) {
+		if piece.Plain() && old != nil && whole.Start < piece.Start && resource.ShellProtection(old) == resource.ShellProtection(whole) {
 			const page = image.PageSize
 			_, err := p.Thread(p.PID()).Syscall(ctx, unix.SYS_MREMAP, uintptr(piece.Start-page), page, uintptr(page+piece.Bytes()), 0)
 			if err == nil {

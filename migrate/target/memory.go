@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
@@ -33,6 +34,7 @@ type space struct {
 	object  *os.File
 	room    []image.Mapping // of a process: its private mappings
 	bytes   uint64          // of an object
+	huge    uint64          // likewise: the size of its pages, if they are
 
 	mu      sync.Mutex
 	placed  pageserver.PageSet
@@ -85,13 +87,14 @@ func (m *memory) placed(id pageserver.SpaceID) pageserver.PageSet {
 	return m.spaces[id].placed
 }
 
-func (m *memory) addObject(id pageserver.SpaceID, file *os.File, size uint64) error {
+func (m *memory) addObject(o *image.Object, file *os.File) error {
+	id := pageserver.SpaceID(o.Space)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.spaces[id] != nil {
 		return fmt.Errorf("space %d is used twice", id)
 	}
-	m.spaces[id] = &space{object: file, bytes: size, placed: make(pageserver.PageSet), changed: true}
+	m.spaces[id] = &space{object: file, bytes: o.Bytes, huge: o.HugePage, placed: make(pageserver.PageSet), changed: true}
 	return nil
 }
 
@@ -197,11 +200,19 @@ func (s *space) writeObject(ranges []pageserver.Range, buf []byte) error {
 		content := buf[:a.Bytes()]
 		buf = buf[a.Bytes():]
 		content = content[:min(a.End, s.bytes)-a.Start]
-		if _, err := s.object.WriteAt(content, int64(a.Start)); err != nil {
+		if err := s.writeAt(content, a.Start); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (s *space) writeAt(content []byte, at uint64) error {
+	if s.huge != 0 {
+		return resource.WriteHuge(s.object, s.huge, content, at)
+	}
+	_, err := s.object.WriteAt(content, int64(at))
+	return err
 }
 
 // write writes pages to the memory of a process. What it may not write itself
@@ -262,10 +273,11 @@ func (s *space) zero(a image.AddressRange) error {
 		m := s.mappingAt(a.Start)
 		part := image.AddressRange{Start: a.Start, End: min(a.End, m.End)}
 		a.Start = part.End
-		if m.Backing == image.BackingAnonymous {
-			if s.placed.Overlaps(pageRange(part)) {
-				s.vanish = append(s.vanish, part)
-			}
+		if m.Backing == image.BackingAnonymous && !s.placed.Overlaps(pageRange(part)) {
+			continue
+		}
+		if m.Plain() {
+			s.vanish = append(s.vanish, part)
 			continue
 		}
 		if s.zeroing == nil {
@@ -285,9 +297,12 @@ func (s *space) zero(a image.AddressRange) error {
 func (s *space) punch(a image.AddressRange) error {
 	s.placed.Remove(pageRange(a))
 	s.changed = true
-	err := unix.Fallocate(int(s.object.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, int64(a.Start), int64(a.Bytes()))
+	var err error = unix.EOPNOTSUPP // for a part of a huge page, before Linux 6.0 without a word
+	if s.huge == 0 {
+		err = unix.Fallocate(int(s.object.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, int64(a.Start), int64(a.Bytes()))
+	}
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		_, err = s.object.WriteAt(make([]byte, min(a.End, s.bytes)-a.Start), int64(a.Start))
+		err = s.writeAt(make([]byte, min(a.End, s.bytes)-a.Start), a.Start)
 	}
 	if err != nil {
 		return fmt.Errorf("taking pages out of an object: %w", err)

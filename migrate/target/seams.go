@@ -65,7 +65,7 @@ func grown(before, after []image.Mapping) []*image.Mapping {
 		for at < len(before) && before[at].End <= m.Start {
 			at++
 		}
-		if m.Backing != image.BackingAnonymous || at == len(before) || before[at].Start >= m.End {
+		if !m.Plain() || at == len(before) || before[at].Start >= m.End {
 			continue
 		}
 		if before[at].Start > m.Start || before[at].End < m.End {

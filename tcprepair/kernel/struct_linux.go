@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"iter"
@@ -106,6 +107,9 @@ func (s Struct) Raw(at uint64, bytes int) []byte {
 	s.fail(s.all.Read(at, b))
 	return b
 }
+
+// Word reads a pointer, or a long, from anywhere.
+func (s Struct) Word(at uint64) uint64 { return binary.NativeEndian.Uint64(s.Raw(at, 8)) }
 
 // Follow copies the struct that a member points to.
 func (s Struct) Follow(member, name string) Struct { return s.Other(name, s.Number(member)) }

@@ -1,4 +1,4 @@
-package resource
+package inotify
 
 import (
 	"encoding/binary"
@@ -14,7 +14,7 @@ func TestOverflow(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close(fd)
-	if err := overflow(fd); err != nil {
+	if err := Overflow(fd); err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()

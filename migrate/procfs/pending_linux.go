@@ -1,0 +1,119 @@
+package procfs
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/tcprepair/kernel"
+)
+
+// A PendingReader reads from the kernel's memory what a program is still to hear of, and what nobody can ask for without taking it
+// away. It may be used from any goroutine. One that is nil answers errors.ErrUnsupported.
+type PendingReader struct {
+	structs *kernel.Structs
+	perCPU  []uint64
+}
+
+// NewPendingReader loads what it takes. The caller needs CAP_BPF and CAP_PERFMON.
+func NewPendingReader() (*PendingReader, error) {
+	types, err := kernel.Types()
+	if err != nil {
+		return nil, err
+	}
+	r := &PendingReader{}
+	if r.perCPU, err = kernel.PerCPU(types); err != nil {
+		return nil, err
+	}
+	r.structs, err = kernel.NewStructs(types, map[string][]string{
+		"fsnotify_group":     {"notification_list.next"},
+		"inotify_event_info": {"fse.list.next", "wd", "mask", "sync_cookie", "name_len", "name"},
+		"mm_struct":          {"ioctx_table", "start_stack"},
+		"kioctx_table":       {"nr", "table"},
+		"kioctx":             {"user_id", "mmap_size", "max_reqs", "reqs.percpu_count_ptr", "reqs.data"},
+		"percpu_ref_data":    {"count"},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+// Close unloads it.
+func (r *PendingReader) Close() error {
+	if r == nil {
+		return nil
+	}
+	return r.structs.Close()
+}
+
+func (r *PendingReader) behind(fd int, name string) (kernel.Struct, error) {
+	if r == nil {
+		return kernel.Struct{}, errors.ErrUnsupported
+	}
+	at, err := r.structs.Private(fd)
+	if err != nil {
+		return kernel.Struct{}, err
+	}
+	return r.structs.Struct(name, at), nil
+}
+
+// Events are the unread ones of an inotify instance that nobody reads meanwhile, up to a number (fs/notify/inotify/inotify.h).
+func (r *PendingReader) Events(fd, most int) ([]image.InotifyEvent, error) {
+	group, err := r.behind(fd, "fsnotify_group")
+	if err != nil {
+		return nil, err
+	}
+	var all []image.InotifyEvent
+	const longestName = 255
+	for at := group.Number("notification_list.next"); at != group.Address("notification_list.next") && len(all) < most && group.Err() == nil; {
+		e := group.Other("inotify_event_info", at)
+		all = append(all, image.InotifyEvent{
+			Watch: int(int32(e.Number("wd"))), Mask: uint32(e.Number("mask")) & image.InotifyBits, Cookie: uint32(e.Number("sync_cookie")),
+			Name: string(e.Raw(e.Address("name"), int(min(e.Number("name_len"), longestName)))),
+		})
+		at = e.Number("fse.list.next")
+	}
+	return all, group.Err()
+}
+
+// Contexts are those of asynchronous I/O of a stopped process, without their events, and how many requests are under way in them
+// (fs/aio.c, lib/percpu-refcount.c).
+func (r *PendingReader) Contexts(p Process) (all []image.AIOContext, underWay int, err error) {
+	stat, err := p.Stat()
+	if err != nil {
+		return nil, 0, err
+	}
+	file, err := os.Open(p.Path("auxv")) // which stands for the address space
+	if err != nil {
+		return nil, 0, err
+	}
+	defer file.Close()
+	mm, err := r.behind(int(file.Fd()), "mm_struct")
+	switch {
+	case err != nil:
+		return nil, 0, err
+	case mm.Number("start_stack") != stat.StartStack:
+		return nil, 0, fmt.Errorf("the address space is not where it was looked for: %w", errors.ErrUnsupported)
+	case !mm.IsSet("ioctx_table"):
+		return nil, 0, mm.Err()
+	}
+	table := mm.Follow("ioctx_table", "kioctx_table")
+	for i := range table.Number("nr") {
+		at := table.Word(table.Address("table") + 8*i)
+		if at == 0 {
+			continue
+		}
+		c := table.Other("kioctx", at)
+		start := c.Number("user_id")
+		all = append(all, image.AIOContext{Ring: image.AddressRange{Start: start, End: start + c.Number("mmap_size")}, Requests: int(c.Number("max_reqs"))})
+		const idle, flags = 1<<63 + 2, 3 // PERCPU_COUNT_BIAS and the references of ioctx_alloc; bits of the pointer
+		references := c.Follow("reqs.data", "percpu_ref_data").Number("count")
+		for _, offset := range r.perCPU {
+			references += c.Word(c.Number("reqs.percpu_count_ptr")&^flags + offset)
+		}
+		underWay += int(references - idle)
+	}
+	return all, underWay, mm.Err()
+}

@@ -1,0 +1,162 @@
+package resource
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// asyncIO: contexts of io_setup(2), with the events that the program has not fetched. It knows each by the address of its ring, which
+// is not among the mappings of an image. Requests that are under way are waited for, before anything is read that they change.
+var asyncIO = processKind{
+	name:   "contexts of asynchronous I/O",
+	partOf: image.SharesMemory,
+	dump: func(d *ProcessDump) error {
+		for i := range d.Process.Memory.AIO {
+			if err := readRing(d.Target, &d.Process.Memory.AIO[i]); err != nil {
+				return err
+			}
+		}
+		return nil
+	},
+	check: func(c *Check, p *image.Process) {
+		for _, a := range p.Memory.AIO {
+			if here := ringBytes(a.Requests); here > a.Ring.Bytes() {
+				c.Block(migrate.CodeMapping, "choose a host with fewer processors", "the ring of an AIO context of process %d has %d bytes, and would have %d there", p.PID, a.Ring.Bytes(), here)
+			}
+		}
+	},
+	restore: func(r *ProcessRestore) error {
+		s := r.script()
+		for _, a := range r.Process.Memory.AIO { // so that none is made where another one belongs
+			s.call(unix.SYS_MMAP, uintptr(a.Ring.Start), uintptr(a.Ring.Bytes()), unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_FIXED_NOREPLACE, ^uintptr(0), 0)
+		}
+		err := s.run()
+		for i := 0; i < len(r.Process.Memory.AIO) && err == nil; i++ {
+			err = r.makeContext(&r.Process.Memory.AIO[i])
+		}
+		return err
+	},
+}
+
+// Where the parts of a struct aio_ring are (fs/aio.c).
+const (
+	ringHead   = 8
+	ringTail   = 12
+	ringEvents = 32
+)
+
+func isRing(v *procfs.VMA) bool { return strings.HasPrefix(v.Name, "/[aio]") }
+
+// ringBytes is how large this host makes one (ioctx_alloc, aio_setup_ring).
+func ringBytes(requests int) uint64 {
+	possible, _ := os.ReadFile("/sys/devices/system/cpu/possible") // or it cannot be moved to its place
+	events := 2*max(requests, 4*len(parseProcessors(string(possible)))) + 2
+	return uint64(ringEvents+events*image.AIOEventBytes+image.PageSize-1) &^ (image.PageSize - 1)
+}
+
+// requestsTake is for how long a stopped process waits for them.
+const requestsTake = time.Second
+
+// AwaitRequests waits until stopped processes have no asynchronous I/O under way: devices write to their memory, and no page
+// table shows it. What does not end is a blocker.
+func (d *TreeDump) AwaitRequests(ctx context.Context, pids []int) error {
+	for _, pid := range pids {
+		if _, err := d.idleContexts(ctx, procfs.Process{PID: pid}); err != nil && !errors.Is(err, errors.ErrUnsupported) && !isGone(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// dumpContexts does that for one whose mappings were just read, and returns its contexts.
+func (d *TreeDump) dumpContexts(ctx context.Context, p procfs.Process) ([]image.AIOContext, error) {
+	if !d.rings[p.PID] {
+		return nil, nil
+	}
+	all, err := d.idleContexts(ctx, p)
+	if errors.Is(err, errors.ErrUnsupported) {
+		d.Block(migrate.CodeMapping, "have the program do without, or a kernel with BTF", "process %d maps the ring of an AIO context, whose requests this kernel does not show", p.PID)
+		return nil, nil
+	}
+	return all, err
+}
+
+func (d *TreeDump) idleContexts(ctx context.Context, p procfs.Process) ([]image.AIOContext, error) {
+	for began := time.Now(); ; {
+		all, underWay, err := d.readers.Pending.Contexts(p)
+		if err != nil || underWay == 0 {
+			return all, err
+		}
+		if time.Since(began) > requestsTake {
+			d.Block(migrate.CodeProcessState, "have the program cancel them (io_cancel(2))", "%d requests of AIO of process %d have not ended within %v", underWay, p.PID, requestsTake)
+			return all, nil
+		}
+		select {
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		case <-time.After(100 * time.Microsecond):
+		}
+	}
+}
+
+// readRing reads the events.
+func readRing(p *parasite.Process, a *image.AIOContext) error {
+	ring := make([]byte, a.Ring.Bytes())
+	if err := p.ReadMemory(uintptr(a.Ring.Start), ring); err != nil {
+		return err
+	}
+	events := ring[ringEvents:]
+	place := func(at int) int {
+		return int(binary.NativeEndian.Uint32(ring[at:])) * image.AIOEventBytes % len(events)
+	}
+	if head, tail := place(ringHead), place(ringTail); head <= tail {
+		a.Events = slices.Clone(events[head:tail])
+	} else {
+		a.Events = slices.Concat(events[head:], events[:tail])
+	}
+	return nil
+}
+
+func (r *ProcessRestore) makeContext(a *image.AIOContext) error {
+	b := r.batch()
+	out := b.Space(8)
+	b.Call(unix.SYS_IO_SETUP, uintptr(a.Requests), out)
+	made := b.Call(unix.SYS_EVENTFD2, 0, 0)
+	if err := b.RunAll(r.Ctx); err != nil {
+		return fmt.Errorf("making one for %d requests (fs.aio-max-nr): %w", a.Requests, err)
+	}
+	ready, _ := b.Result(made)
+	ring, bytes := uintptr(a.Ring.Start), uintptr(ringBytes(a.Requests))
+	if bytes > uintptr(a.Ring.Bytes()) {
+		return fmt.Errorf("its ring has %d bytes here instead of %d", bytes, a.Ring.Bytes())
+	}
+	s := r.script()
+	s.call(unix.SYS_MUNMAP, ring, uintptr(a.Ring.Bytes()))
+	s.call(unix.SYS_MREMAP, uintptr(uint64s(b.Read(out, 8))[0]), bytes, bytes, unix.MREMAP_MAYMOVE|unix.MREMAP_FIXED, ring)
+	// The kernel counts events as it makes them: so it makes as many, of requests that end at once.
+	const poll = 5 // IOCB_CMD_POLL, of a struct iocb (include/uapi/linux/aio_abi.h)
+	request := [8]uint64{2: poll | uint64(ready)<<32, 3: unix.POLLOUT}
+	for range len(a.Events) / image.AIOEventBytes {
+		s.add(func(b *parasite.Batch) {
+			b.Call(unix.SYS_IO_SUBMIT, ring, 1, parasite.Struct(b, new(parasite.Struct(b, &request))))
+		})
+	}
+	s.call(unix.SYS_CLOSE, ready)
+	if err := s.run(); err != nil {
+		return err
+	}
+	return r.Shell.WriteMemory(ring+ringEvents, a.Events)
+}

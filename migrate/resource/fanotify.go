@@ -1,0 +1,119 @@
+package resource
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
+)
+
+// fanotifyFile: a group of fanotify(7) that is only told what happens. Its marks are made again on the same paths, when the process
+// is to run (Arrival.Watch): it would hear of its own making. Events name processes and files of one host, and stay there.
+var fanotifyFile = fileKind{
+	dump: func(d *ProcessDump, o *openFile, f *image.File) error {
+		f.Fanotify = &image.Fanotify{}
+		for _, line := range o.info.Lines {
+			if line.Name == "fanotify" && !d.addFanotify(f.Fanotify, line.Value) {
+				d.Block(migrate.CodeDescriptor, "have the program remove the mark", "%v (fanotify) watches what has no path on this host (%s)", o, line.Value)
+			}
+		}
+		status, err := d.Proc.Status()
+		const restart = "end the program here, and start it on the new host"
+		switch {
+		case err != nil:
+			return err
+		case f.Fanotify.Flags&(unix.FAN_CLASS_CONTENT|unix.FAN_CLASS_PRE_CONTENT) != 0:
+			d.Block(migrate.CodeDescriptor, restart, "%v (fanotify) decides who may use files of this host", o)
+		case status.CapPrm&(1<<unix.CAP_SYS_ADMIN) == 0:
+			d.Block(migrate.CodeDescriptor, restart, "%v (fanotify) is of a process without CAP_SYS_ADMIN, which a group of the agent's making would tell too much", o)
+		}
+		d.Warn(migrate.CodeDegraded, "", "events that %v (fanotify) has not read in several tries, or would get while the process stands still, are lost", o)
+		fd, err := o.borrow()
+		if err != nil {
+			return err
+		}
+		defer unix.Close(fd)
+		unread, err := unix.IoctlGetInt(fd, unix.TIOCINQ)
+		if unread > 0 && !d.Inspect && !d.Last {
+			err = fmt.Errorf("it has unread events: %w", ErrTryAgain)
+		}
+		return err
+	},
+	check: func(c *Check, f *image.File) {
+		for _, m := range f.Fanotify.Marks {
+			c.mustHaveWatched(m.Path, "fanotify")
+		}
+	},
+	open: func(_ *TreeRestore, f *image.File) (int, error) {
+		fd, err := unix.FanotifyInit(f.Fanotify.Flags|unix.FAN_CLOEXEC, f.Fanotify.FileFlags)
+		return flagged(f, fd, err)
+	},
+}
+
+// addFanotify takes in a line of fdinfo (fs/notify/fdinfo.c), and reports whether it could:
+//
+//	flags:10 event-flags:8000
+//	mnt_id:12 mflags:40 mask:38 ignored_mask:40000003
+//	sdev:800013 mflags:0 mask:3b ignored_mask:0
+//	ino:4f969 sdev:800013 mflags:0 mask:3b ignored_mask:0 fhandle-bytes:8 fhandle-type:1 f_handle:69f90400c275b5b4
+func (d *TreeDump) addFanotify(group *image.Fanotify, line string) bool {
+	words := hexWords{line: line}
+	first, _, _ := strings.Cut(line, ":")
+	if first == "flags" {
+		group.Flags, group.FileFlags = uint(words.number("flags", 32)), uint(words.number("event-flags", 32))
+		return words.err == nil
+	}
+	m := image.FanotifyMark{Flags: uint(words.number("mflags", 32)), Mask: words.number("mask", 64), Ignored: words.number("ignored_mask", 64)}
+	switch first {
+	case "ino":
+		m.Path = words.file().path()
+	case "mnt_id":
+		m.Flags, m.Path = m.Flags|unix.FAN_MARK_MOUNT, d.mountWith(0, strconv.FormatUint(words.number("mnt_id", 32), 10))
+	case "sdev":
+		device := words.device()
+		m.Flags, m.Path = m.Flags|unix.FAN_MARK_FILESYSTEM, d.mountWith(2, fmt.Sprintf("%d:%d", unix.Major(device), unix.Minor(device)))
+	}
+	if m.Path == "" || words.err != nil {
+		return false
+	}
+	group.Marks = append(group.Marks, m)
+	return true
+}
+
+// mountWith is where the first mount is that has a word in a column of mountinfo, and is not hidden; empty: there is none.
+func (d *TreeDump) mountWith(column int, word string) string {
+	mounts, _ := procfs.Process{PID: cmp.Or(d.init, os.Getpid())}.Read("mountinfo") // or there is none
+	for line := range strings.Lines(string(mounts)) {
+		if words := strings.Fields(line); len(words) >= 5 && words[column] == word {
+			var st unix.Statx_t
+			path := procfs.Unescape(words[4])
+			if unix.Statx(unix.AT_FDCWD, seenBy(d.init, path), 0, unix.STATX_MNT_ID, &st) == nil && strconv.FormatUint(st.Mnt_id, 10) == words[0] {
+				return path
+			}
+		}
+	}
+	return ""
+}
+
+// addMark may be repeated.
+func addMark(fd, init int, m image.FanotifyMark) error {
+	mark := func(flags uint, mask uint64) error {
+		if mask == 0 {
+			return nil
+		}
+		return unix.FanotifyMark(fd, flags|unix.FAN_MARK_ADD|unix.FAN_MARK_DONT_FOLLOW, mask, unix.AT_FDCWD, seenBy(init, m.Path))
+	}
+	ignoring := m.Flags
+	if ignoring&unix.FAN_MARK_IGNORE == 0 {
+		ignoring |= unix.FAN_MARK_IGNORED_MASK
+	}
+	return errors.Join(mark(m.Flags&^unix.FAN_MARK_IGNORE_SURV, m.Mask), mark(ignoring, m.Ignored))
+}
