@@ -25,7 +25,7 @@ test: ## all tests, end to end included; without root those that do not need it
 	@command -v qemu-system-x86_64 >/dev/null || echo "No qemu-system-x86_64 (Debian: qemu-system-x86): tests on another kernel are left out."
 	@apt-cache show linux-image-cloud-amd64 >/dev/null 2>&1 || echo "No package linux-image-cloud-amd64 (apt-get update?): tests on another kernel are left out."
 	@for p in python3 node javac redis-server memcached nginx mosquitto dnsmasq iperf3; do command -v $$p >/dev/null || echo "No $$p: moves of programs that need it are left out."; done
-	@command -v cc >/dev/null || echo "No C compiler: the race detector is left out."
+	@command -v cc >/dev/null || echo "No C compiler: the race detector and the small programs are left out."
 	if command -v cc >/dev/null; then \
 		CGO_ENABLED=1 $(GO) test -race -timeout 15m $(PURE); \
 	else \
@@ -53,7 +53,7 @@ ROUNDS ?= 10
 soak: ## real programs back and forth, ROUNDS times (root), each in a lab of its own, whose PIDs are far apart; before, 100 times as many trees that chance has made
 	$(GO) test -count=1 -timeout 0 -run '^TestAnything$$' ./migrate/target -seeds $$((100 * $(ROUNDS)))
 	$(GO) test -count=1 -timeout 0 -run '^(TestConnections|TestGuests)$$' ./e2e -trips 5 -rto 200ms
-	for n in $$(seq $(ROUNDS)); do $(GO) test -count=1 -timeout 0 -run '^(TestPrograms|TestRehearsals|TestServers|TestConnections|TestNewConnections|TestAcceptQueue|TestGuestsWait|TestDatagrams)$$' ./e2e -trips 5 || exit 1; done
+	for n in $$(seq $(ROUNDS)); do $(GO) test -count=1 -timeout 0 -run '^(TestSmallPrograms|TestPrograms|TestRehearsals|TestServers|TestConnections|TestNewConnections|TestAcceptQueue|TestGuestsWait|TestDatagrams)$$' ./e2e -trips 5 || exit 1; done
 
 .PHONY: chaos
 chaos: ## agents and leaders killed at instants that nobody chose, ROUNDS times (root)

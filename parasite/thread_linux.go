@@ -201,7 +201,7 @@ func (t *Thread) CanCall() error {
 	return nil
 }
 
-// SeccompFilter is the program of the thread's index-th filter, the newest
+// SeccompFilter is the program of the thread's index-th filter, the oldest
 // first, and the flags it was installed with. It ends with ErrNoFilter.
 func (t *Thread) SeccompFilter(index int) ([]unix.SockFilter, uint64, error) {
 	var program []unix.SockFilter

@@ -34,8 +34,7 @@ type Process struct {
 	Switches       []Switch `cbor:"switches"`            // prctl(2) settings of the process
 	Membarrier     uint64   `cbor:"membarrier"`          // registered commands (membarrier(2))
 
-	// SharedFilters says that all threads have the same seccomp filters, so
-	// that they are installed once and stay shared.
+	// SharedFilters is not used any more: older checkpoints have it.
 	SharedFilters bool     `cbor:"shared_filters"`
 	Threads       []Thread `cbor:"threads"` // the leader first
 }

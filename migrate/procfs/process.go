@@ -118,6 +118,11 @@ func (p Process) ThreadStatus(tid int) (Status, error) {
 // Stat reads /proc/PID/stat.
 func (p Process) Stat() (Stat, error) { return read(p, "stat", ParseStat) }
 
+// ThreadStat is that of one thread, for which the kernel does not go through all others.
+func (p Process) ThreadStat(tid int) (Stat, error) {
+	return read(p, "task/"+strconv.Itoa(tid)+"/stat", ParseStat)
+}
+
 // Limits reads /proc/PID/limits.
 func (p Process) Limits() ([LimitCount]Limit, error) { return read(p, "limits", ParseLimits) }
 

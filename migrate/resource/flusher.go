@@ -7,7 +7,6 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // ioFlusher: threads by which the kernel writes out memory, as those of a file system or block device in user space, and
@@ -22,7 +21,7 @@ var ioFlusher = processKind{
 			d.then(func() error {
 				switch is, err := b.Result(get); {
 				case errors.Is(err, unix.EPERM):
-					stat, err := procfs.Process{PID: t.TID}.Stat() // which /proc has for each thread, though it does not list them
+					stat, err := d.Proc.ThreadStat(t.TID)
 					t.IOFlusher = stat.IOFlusher()
 					return err
 				case !errors.Is(err, unix.EINVAL): // Linux before 5.6

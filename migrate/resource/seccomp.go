@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"slices"
 	"structs"
 
 	"golang.org/x/sys/unix"
@@ -34,27 +33,24 @@ var seccomp = processKind{
 				}
 			}
 		}
-		first := &d.Process.Threads[0]
-		d.Process.SharedFilters = len(d.Process.Threads) > 1 && len(first.Filters) > 0
-		for i := range d.Process.Threads {
-			if !slices.EqualFunc(first.Filters, d.Process.Threads[i].Filters, equalFilters) {
-				d.Process.SharedFilters = false
-			}
-		}
 		return nil
 	},
 	restore: func(r *ProcessRestore) error {
-		if r.Process.SharedFilters {
-			// Installed once for all threads, so that they stay shared and later
-			// filters can be installed for all of them too.
-			return installFilters(r, &r.Process.Threads[0], unix.SECCOMP_FILTER_FLAG_TSYNC)
-		}
+		// Those that all threads begin with are installed once, so that later ones can be installed for all, too.
+		common := r.Process.Threads[0].Filters
 		for i := range r.Process.Threads {
-			if err := installFilters(r, &r.Process.Threads[i], 0); err != nil {
-				return err
+			own, n := r.Process.Threads[i].Filters, 0
+			for n < min(len(own), len(common)) && equalFilters(own[n], common[n]) {
+				n++
 			}
+			common = common[:n]
 		}
-		return nil
+		err := r.installFilters(r.Process.PID, common, unix.SECCOMP_FILTER_FLAG_TSYNC)
+		for i := 0; i < len(r.Process.Threads) && err == nil; i++ {
+			t := &r.Process.Threads[i]
+			err = r.installFilters(t.TID, t.Filters[len(common):], 0)
+		}
+		return err
 	},
 }
 
@@ -80,8 +76,7 @@ func dumpFilters(d *ProcessDump, t *image.Thread) error {
 				d.Block(migrate.CodeProcessState, "end the supervisor of its system calls first", "seccomp filter of thread %d asks another process (SECCOMP_RET_USER_NOTIF)", t.TID)
 			}
 		}
-		// The newest comes first; they are installed oldest first.
-		t.Filters = slices.Insert(t.Filters, 0, image.Filter{Program: encodeFilter(program), Flags: flags & keptFilterFlags})
+		t.Filters = append(t.Filters, image.Filter{Program: encodeFilter(program), Flags: flags & keptFilterFlags})
 	}
 	return nil
 }
@@ -102,15 +97,15 @@ type filterProgram struct {
 	filter uintptr
 }
 
-func installFilters(r *ProcessRestore, t *image.Thread, flags uintptr) error {
+func (r *ProcessRestore) installFilters(tid int, filters []image.Filter, flags uintptr) error {
 	const setModeFilter = 1
-	b := r.Shell.Thread(t.TID).Batch(r.Ctx)
-	for _, f := range t.Filters {
+	b := r.Shell.Thread(tid).Batch(r.Ctx)
+	for _, f := range filters {
 		program := filterProgram{length: uint16(len(f.Program) / 8), filter: b.Bytes(f.Program)}
 		b.Call(unix.SYS_SECCOMP, setModeFilter, flags|uintptr(f.Flags), parasite.Struct(b, &program))
 	}
 	if err := b.RunAll(r.Ctx); err != nil {
-		return fmt.Errorf("thread %d: %w", t.TID, err)
+		return fmt.Errorf("thread %d: %w", tid, err)
 	}
 	return nil
 }

@@ -2,6 +2,7 @@ package resource
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"structs"
@@ -26,6 +27,7 @@ var signalActions = processKind{
 			case status.SigIgn&bit != 0:
 				// Ignored signals may have flags and a mask too, and what is ignored
 				// by default shows up here only if that was asked for.
+			case unix.Signal(signal) == unix.SIGCHLD: // whose flags count without a handler, too
 			case status.SigCgt&bit == 0:
 				continue
 			}
@@ -37,6 +39,9 @@ var signalActions = processKind{
 				}
 				var a sigactionABI
 				parasite.Into(b, out, &a)
+				if a.handler == defaultAction && a.flags&(noChildStop|noChildWait) == 0 {
+					return nil
+				}
 				d.Process.Actions = append(d.Process.Actions, image.SignalAction{
 					Signal: signal, Handler: a.handler, Flags: a.flags, Restorer: a.restorer, Mask: a.mask,
 				})
@@ -70,6 +75,24 @@ const (
 	ignoringAction = 1
 )
 
+// SA_NOCLDSTOP and SA_NOCLDWAIT, likewise.
+const (
+	noChildStop = 1
+	noChildWait = 2
+)
+
+// ForgetChild does what IgnoreChildren does not for a child that has ended, and has another exit signal than SIGCHLD (clone(2)).
+func ForgetChild(ctx context.Context, shell *parasite.Process, pid int, signal unix.Signal) error {
+	_, err := shell.Thread(shell.PID()).Syscall(ctx, unix.SYS_WAIT4, uintptr(shell.Inner(pid)), 0, unix.WALL|unix.WNOHANG, 0)
+	if errors.Is(err, unix.ECHILD) { // it was adopted, with SIGCHLD
+		return nil
+	}
+	if err != nil || signal == 0 {
+		return err
+	}
+	return forget(ctx, shell, signal)
+}
+
 // forget takes signals back that a shell has got while it was made: the program has not.
 func forget(ctx context.Context, shell *parasite.Process, signals ...unix.Signal) error {
 	b := shell.Thread(shell.PID()).Batch(ctx)
@@ -85,7 +108,7 @@ func setAction(b *parasite.Batch, signal unix.Signal, handler uint64) {
 	b.Call(unix.SYS_RT_SIGACTION, uintptr(signal), parasite.Struct(b, &abi), 0, sigsetBytes)
 }
 
-// settleTraps sets the action of SIGTRAP once more, after the last breakpoint.
+// settleTraps sets the action of SIGTRAP once more, after the last breakpoint, and sends those that are pending.
 func (r *ProcessRestore) settleTraps() error {
 	for i := range r.Process.Actions {
 		a := &r.Process.Actions[i]
@@ -98,6 +121,23 @@ func (r *ProcessRestore) settleTraps() error {
 		}
 		if _, err := r.leader().PlainSyscall(r.Ctx, unix.SYS_RT_SIGACTION, uintptr(a.Signal), memory, 0, sigsetBytes); err != nil {
 			return fmt.Errorf("setting the action of %v: %w", unix.SIGTRAP, err)
+		}
+	}
+	for q := range r.pending {
+		at := slices.IndexFunc(q.infos, isTrap)
+		if at < 0 {
+			continue
+		}
+		memory := r.Shell.Scratch().Data
+		err := r.Shell.WriteMemory(memory, q.infos[at])
+		for _, tid := range r.Shell.ThreadIDs() {
+			err = errors.Join(err, r.Shell.Thread(tid).SetSignalMask(^uint64(0)))
+		}
+		if err == nil {
+			_, err = q.by.PlainSyscall(r.Ctx, q.call, append(q.to, uintptr(unix.SIGTRAP), memory)...)
+		}
+		if err != nil {
+			return fmt.Errorf("sending %v: %w", unix.SIGTRAP, err)
 		}
 	}
 	return nil
@@ -131,12 +171,16 @@ var pendingSignals = processKind{
 		return nil
 	},
 	restore: func(r *ProcessRestore) error {
-		if err := QueueSignals(r, r.Process.Pending); err != nil {
-			return err
-		}
-		for i := range r.Process.Threads {
-			if err := queueThreadSignals(r, &r.Process.Threads[i]); err != nil {
-				return err
+		const atOnce = 1000 // which fit into a batch
+		for q := range r.pending {
+			for some := range slices.Chunk(slices.DeleteFunc(slices.Clone(q.infos), isTrap), atOnce) {
+				b := q.by.Batch(r.Ctx)
+				for _, info := range some {
+					b.Call(q.call, append(q.to, signalNumber(info), b.Bytes(info))...)
+				}
+				if err := b.RunAll(r.Ctx); err != nil {
+					return fmt.Errorf("thread %d: %w", q.by.TID(), err)
+				}
 			}
 		}
 		return nil
@@ -168,27 +212,26 @@ func signalBytes(infos []parasite.SigInfo) [][]byte {
 	return all
 }
 
-// QueueSignals sends signals to the process as a whole. They are sent by the
-// process to itself: only then may they say that the kernel sent them
-// (rt_sigqueueinfo(2)).
-func QueueSignals(r *ProcessRestore, infos [][]byte) error {
-	b := r.batch()
-	for _, info := range infos {
-		b.Call(unix.SYS_RT_SIGQUEUEINFO, uintptr(r.Shell.Inner(r.Process.PID)), signalNumber(info), b.Bytes(info))
-	}
-	return b.RunAll(r.Ctx)
+// A signalQueue is that of a process or a thread, with the call that fills it. They send signals to themselves: only then may these say
+// that the kernel sent them (rt_sigqueueinfo(2)).
+type signalQueue struct {
+	infos [][]byte
+	by    *parasite.Thread
+	call  uintptr
+	to    []uintptr // its first arguments
 }
 
-func queueThreadSignals(r *ProcessRestore, t *image.Thread) error {
-	b := r.Shell.Thread(t.TID).Batch(r.Ctx)
-	for _, info := range t.Pending {
-		b.Call(unix.SYS_RT_TGSIGQUEUEINFO, uintptr(r.Shell.Inner(r.Process.PID)), uintptr(r.Shell.Inner(t.TID)), signalNumber(info), b.Bytes(info))
+// pending yields all of them.
+func (r *ProcessRestore) pending(yield func(signalQueue) bool) {
+	pid := uintptr(r.Shell.Inner(r.Process.PID))
+	more := yield(signalQueue{r.Process.Pending, r.leader(), unix.SYS_RT_SIGQUEUEINFO, []uintptr{pid}})
+	for i := 0; more && i < len(r.Process.Threads); i++ {
+		t := &r.Process.Threads[i]
+		more = yield(signalQueue{t.Pending, r.Shell.Thread(t.TID), unix.SYS_RT_TGSIGQUEUEINFO, []uintptr{pid, uintptr(r.Shell.Inner(t.TID))}})
 	}
-	if err := b.RunAll(r.Ctx); err != nil {
-		return fmt.Errorf("thread %d: %w", t.TID, err)
-	}
-	return nil
 }
+
+func isTrap(info []byte) bool { return signalNumber(info) == uintptr(unix.SIGTRAP) }
 
 func signalNumber(info []byte) uintptr {
 	var s parasite.SigInfo

@@ -46,7 +46,8 @@ var threadRegistrations = processKind{
 // says that there are some: no remote call can be made in them.
 func (d *TreeDump) CheckCode(stopped []*parasite.Process) error {
 	var found error
-	for _, p := range stopped {
+	err := parasite.InTurn(stopped, func(i int) error {
+		p := stopped[i]
 		for _, tid := range p.ThreadIDs() {
 			err := p.Thread(tid).CanCall()
 			switch {
@@ -59,8 +60,9 @@ func (d *TreeDump) CheckCode(stopped []*parasite.Process) error {
 			}
 			found = err
 		}
-	}
-	return found
+		return nil
+	})
+	return errors.Join(found, err)
 }
 
 func dumpThread(d *ProcessDump, t *image.Thread) error {

@@ -71,30 +71,66 @@ func dumpPOSIXTimers(d *ProcessDump) error {
 	if err != nil {
 		return err
 	}
-	b := d.batch(d.Proc.PID)
 	for _, p := range all {
 		t := image.Timer{ID: p.ID, Clock: p.Clock, Notify: p.Notify, Signal: p.Signal, SigVal: p.SigVal, Thread: p.Thread}
 		if t.Clock < 0 && clockOwner(t.Clock) != 0 && !d.knowsThread(clockOwner(t.Clock)) {
 			d.Block(migrate.CodeOutsideEnd, "have the program delete it first", "timer %d of process %d runs on the processor time of process %d", t.ID, d.Proc.PID, clockOwner(t.Clock))
 		}
-		var abi itimerspecABI
-		out := parasite.Struct(b, &abi)
-		get := b.Call(unix.SYS_TIMER_GETTIME, uintptr(t.ID), out)
 		if d.Inspect {
 			d.warnMissed(t.ID)
 		}
-		d.then(func() error {
-			if _, err := b.Result(get); err != nil {
-				return fmt.Errorf("timer %d: %w", t.ID, err)
-			}
-			parasite.Into(b, out, &abi)
-			t.Value = d.leftThen(t.Clock, abi.value.sec*1e9+abi.value.nsec)
-			t.Interval = abi.interval.sec*1e9 + abi.interval.nsec
-			d.Process.Timers = append(d.Process.Timers, t)
-			return nil
-		})
+		d.Process.Timers = append(d.Process.Timers, t)
 	}
+	d.then(d.askTimers(d.batch(d.Proc.PID), func(int) bool { return true }))
+	d.then(func() error { // one whose signal is pending may have expired since, and must not do so twice
+		b := d.leader().Batch(d.Ctx)
+		note := d.askTimers(b, d.hasSignalled)
+		if err := b.Run(d.Ctx); err != nil {
+			return err
+		}
+		return note()
+	})
 	return nil
+}
+
+// askTimers adds the calls for some, by their ids, and returns what notes the answers.
+func (d *ProcessDump) askTimers(b *parasite.Batch, which func(id int) bool) func() error {
+	type question struct {
+		*image.Timer
+		call int
+		out  uintptr
+	}
+	var all []question
+	var abi itimerspecABI
+	for i := range d.Process.Timers {
+		if t := &d.Process.Timers[i]; which(t.ID) {
+			out := parasite.Struct(b, &abi)
+			all = append(all, question{t, b.Call(unix.SYS_TIMER_GETTIME, uintptr(t.ID), out), out})
+		}
+	}
+	return func() error {
+		for _, q := range all {
+			if _, err := b.Result(q.call); err != nil {
+				return fmt.Errorf("timer %d: %w", q.ID, err)
+			}
+			parasite.Into(b, q.out, &abi)
+			q.Value, q.Interval = d.leftThen(q.Clock, abi.value.sec*1e9+abi.value.nsec), abi.interval.sec*1e9+abi.interval.nsec
+		}
+		return nil
+	}
+}
+
+// hasSignalled reports a timer whose signal is pending in the image.
+func (d *ProcessDump) hasSignalled(id int) bool {
+	const fromTimer = -2 // SI_TIMER
+	waits := func(info []byte) bool {
+		return int32(binary.NativeEndian.Uint32(info[8:])) == fromTimer && int(binary.NativeEndian.Uint32(info[16:])) == id
+	}
+	pending := slices.ContainsFunc(d.Process.Pending, waits)
+	for i := range d.Process.Threads {
+		pending = pending || slices.ContainsFunc(d.Process.Threads[i].Pending, waits)
+	}
+	return pending
 }
 
 // warnMissed tells of a timer that has expired more often than the program was told: how often that was for its last signal
@@ -103,15 +139,7 @@ func (d *ProcessDump) warnMissed(id int) {
 	b := d.batch(d.Proc.PID)
 	missed := b.Call(unix.SYS_TIMER_GETOVERRUN, uintptr(id))
 	d.then(func() error {
-		const fromTimer = -2 // SI_TIMER
-		waits := func(info []byte) bool {
-			return int32(binary.NativeEndian.Uint32(info[8:])) == fromTimer && int(binary.NativeEndian.Uint32(info[16:])) == id
-		}
-		pending := slices.ContainsFunc(d.Process.Pending, waits)
-		for i := range d.Process.Threads {
-			pending = pending || slices.ContainsFunc(d.Process.Threads[i].Pending, waits)
-		}
-		if n, err := b.Result(missed); pending || err == nil && n > 0 {
+		if n, err := b.Result(missed); d.hasSignalled(id) || err == nil && n > 0 {
 			d.Warn(migrate.CodeRecreated, "nothing has to be done", "how often timer %d of process %d has expired beside its last signal (timer_getoverrun(2)) is counted anew", id, d.Proc.PID)
 		}
 		return nil

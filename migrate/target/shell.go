@@ -67,6 +67,7 @@ type process struct {
 	*parasite.Process
 	parent   *process     // nil: it stays behind
 	shares   image.Shares // with that
+	signal   unix.Signal  // that it gets at this one's end
 	space    uint32
 	session  int
 	tty      int             // its controlling terminal at the source
@@ -91,7 +92,7 @@ func (s *Shell) make(ctx context.Context) error {
 
 // follow gives the shell just these processes. Sessions are entered by birth: who leads one comes before who is in it.
 func (s *Shell) follow(ctx context.Context, states []image.ProcessState) error {
-	if err := s.endOthers(states); err != nil {
+	if err := s.endOthers(ctx, states); err != nil {
 		return err
 	}
 	there := make(map[int]*process, len(states)) // nil: not yet
@@ -187,22 +188,25 @@ func processOf(all []*process, pid int) *process {
 }
 
 // endOthers ends the shells of processes that have ended, children first: those whose parent is there are forgotten at once.
-func (s *Shell) endOthers(states []image.ProcessState) error {
+func (s *Shell) endOthers(ctx context.Context, states []image.ProcessState) error {
 	for _, p := range slices.Backward(slices.Clone(s.processes)) {
 		if slices.ContainsFunc(states, func(state image.ProcessState) bool { return state.PID == p.PID() }) {
 			continue
 		}
-		if err := s.end(p); err != nil {
+		if err := s.end(ctx, p); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *Shell) end(p *process) error {
+func (s *Shell) end(ctx context.Context, p *process) error {
 	s.memory.removeProcess(pageserver.SpaceID(p.space))
 	s.processes = slices.DeleteFunc(s.processes, func(other *process) bool { return other == p })
 	err := p.Kill()
+	if p.signal != unix.SIGCHLD && slices.Contains(s.processes, p.parent) {
+		err = errors.Join(err, resource.ForgetChild(ctx, p.parent.Process, p.PID(), p.signal))
+	}
 	if t := p.Tracer(); t != s.tracer && !slices.ContainsFunc(s.processes, func(other *process) bool { return other.Tracer() == t }) {
 		err = errors.Join(err, t.Close())
 	}
@@ -225,7 +229,7 @@ func (s *Shell) endLeader(ctx context.Context, leader *process) error {
 		if p != leader && p.session != leader.PID() {
 			continue
 		}
-		if err := s.end(p); err != nil {
+		if err := s.end(ctx, p); err != nil {
 			return err
 		}
 		ended = append(ended, p.PID())
@@ -279,7 +283,7 @@ func (s *Shell) cloneProcess(ctx context.Context, parent *process, state *image.
 	if err != nil {
 		return nil, pidTaken(err, state.PID, state.PID)
 	}
-	made.parent, made.shares = parent, state.Shares
+	made.parent, made.shares, made.signal = parent, state.Shares, args.ExitSignal
 	s.processes = append(s.processes, made)
 	if !slices.Contains(s.plan.PIDs, state.PID) {
 		s.plan.PIDs = append(s.plan.PIDs, state.PID)

@@ -1,0 +1,51 @@
+package e2e
+
+import (
+	"flag"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+var (
+	onlyKind = flag.String("kind", "", "of the small programs, move only that of this name")
+	update   = flag.Bool("update", false, "write the table of the small programs")
+)
+
+// TestSmallPrograms moves those of testdata/kinds, which have one kind of kernel state each and check it after each move: those
+// of one file as one tree.
+func TestSmallPrograms(t *testing.T) {
+	need(t, "cc")
+	const dir, table = "testdata/kinds/", "testdata/kinds/README.md"
+	sources, _ := filepath.Glob(dir + "*.c") // the pattern is well-formed
+	program := filepath.Join(bed.Bin, "kinds")
+	if out, err := exec.Command("cc", append([]string{"-Wall", "-pthread", "-o", program}, sources...)...).CombinedOutput(); err != nil {
+		t.Fatalf("compiling: %v\n%s", err, out)
+	}
+	want, err := exec.Command(program).Output()
+	if err == nil && *update {
+		err = os.WriteFile(table, want, 0o644)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if have, err := os.ReadFile(table); err != nil || string(have) != string(want) {
+		t.Errorf("%s is not what -update would write: %v\n%s", table, err, cmp.Diff(string(have), string(want)))
+	}
+	trees := slices.DeleteFunc(sources, func(path string) bool { return path == dir+"main.c" })
+	if *onlyKind != "" {
+		trees = []string{*onlyKind}
+	}
+	for _, tree := range trees {
+		t.Run(filepath.Base(tree), func(t *testing.T) {
+			ctx := limit(t, 3*time.Minute)
+			p := start(ctx, t, "host-a", program, "$ASK", filepath.Base(tree))
+			tour(ctx, t, p, func() { content(ctx, t, p) })
+		})
+	}
+}
