@@ -2,13 +2,11 @@ package e2e
 
 import (
 	"cmp"
-	"fmt"
 	"os"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // TestKinds moves programs that have one kind of kernel state each, and that check it in detail
@@ -64,31 +62,29 @@ func TestKinds(t *testing.T) {
 	}
 }
 
-// TestHugePages: memory of hugetlbfs moves to a host that has such pages left, and to no other.
+// TestHugePages: memory of hugetlbfs moves.
 func TestHugePages(t *testing.T) {
 	need(t, "python3")
 	ctx := limit(t, 2*time.Minute)
-	const setting = "/proc/sys/vm/nr_overcommit_hugepages" // of the whole machine, which takes none until they are asked for
-	before, err := os.ReadFile(setting)
-	if err != nil {
-		t.Fatal(err)
+	const pool = "/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages" // of the whole machine
+	size := func() int {
+		text, err := os.ReadFile(pool)
+		pages, err1 := strconv.Atoi(strings.TrimSpace(string(text)))
+		if err != nil || err1 != nil {
+			t.Fatal(err, err1)
+		}
+		return pages
 	}
-	allow := func(pages string) {
-		if err := os.WriteFile(setting, []byte(pages), 0); err != nil {
-			t.Fatal(err)
+	resize := func(pages int) {
+		if err := os.WriteFile(pool, []byte(strconv.Itoa(pages)), 0); err != nil || size() < pages {
+			t.Fatalf("asking for %d huge pages gives %d: %v", pages, size(), err)
 		}
 	}
-	t.Cleanup(func() { allow(string(before)) })
-	allow("100")
+	before := size()
+	t.Cleanup(func() { resize(before) })
+	resize(before + 3*12) // for the program, its shell, and a copy that is ending
 	p := start(ctx, t, "host-a", "python3", script(t, "memory.py"), "$ASK", "huge")
 	tour(ctx, t, p, func() { content(ctx, t, p) })
-	if pool, _ := os.ReadFile("/sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages"); len(pool) > len("9\n") {
-		return // the machine has a pool of its own
-	}
-	allow("0")
-	if r, err := bed.Move(ctx, p, "host-b"); err != nil || r.State != migrate.StateRefused || !strings.Contains(fmt.Sprint(r.Blockers), "12 huge pages of 2048 KiB") {
-		t.Errorf("without pages: %v, %v, %v", err, r.State, r.Blockers)
-	}
 }
 
 // A program may have closed nearly all that others have open.

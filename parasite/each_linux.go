@@ -66,15 +66,17 @@ func distinct(all []*Process, what uintptr) bool {
 	return true
 }
 
-// Adopt makes this the tracer of a launched process that has one thread, and its memory for itself: what is cloned has its
+// Adopt makes this the tracer of a launched process: what is cloned has its
 // parent's at first. For a moment it has none, and would wait for ever if the caller died. After an error it is gone.
 func (t *Tracer) Adopt(ctx context.Context, p *Process) error {
 	err := p.tracer.Do(func() error {
 		if err := p.goOnWith(callABI{nr: unix.SYS_PAUSE}); err != nil {
 			return err
 		}
-		if err := ptrace(unix.PTRACE_DETACH, p.pid, 0, 0); err != nil {
-			return err
+		for tid := range p.threads {
+			if err := ptrace(unix.PTRACE_DETACH, tid, 0, 0); err != nil {
+				return err
+			}
 		}
 		delete(p.tracer.processes, p.pid)
 		return nil
@@ -83,10 +85,15 @@ func (t *Tracer) Adopt(ctx context.Context, p *Process) error {
 		p.tracer = t
 		err = t.Do(func() error {
 			t.processes[p.pid] = p
-			if err := seizeLaunched(p.pid); err != nil {
-				return err
+			for _, tid := range p.ThreadIDs() {
+				if err := seizeLaunched(tid); err != nil {
+					return err
+				}
+				if err := p.awaitStop(ctx, tid); err != nil {
+					return err
+				}
 			}
-			return p.awaitStop(ctx, p.pid)
+			return nil
 		})
 	}
 	if err != nil {

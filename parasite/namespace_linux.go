@@ -33,13 +33,17 @@ func (p *Process) Outlive() error {
 	})
 }
 
-// goOnWith has a launched process make one call when it is let go, and end then.
+// goOnWith has each thread of a launched process make one call when it is let go, and end then.
 func (p *Process) goOnWith(call callABI) error {
 	calls := [...]callABI{call, {nr: unix.SYS_EXIT_GROUP}}
 	if err := p.WriteMemory(p.scratch.Data, bytesOf(&calls)); err != nil {
 		return err
 	}
-	t := p.threads[p.pid]
-	regs := execution{code: p.scratch.Code, calls: p.scratch.Data}.enter(t.regs, len(calls))
-	return t.writeRegisters(&regs)
+	for _, t := range p.threads {
+		regs := execution{code: p.scratch.Code, calls: p.scratch.Data}.enter(t.regs, len(calls))
+		if err := t.writeRegisters(&regs); err != nil {
+			return err
+		}
+	}
+	return nil
 }

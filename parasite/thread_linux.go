@@ -132,7 +132,7 @@ func (t *Thread) PendingSignals(shared bool) ([]SigInfo, error) {
 				return fmt.Errorf("reading pending signals: %w", err)
 			}
 			all = append(all, some[:n]...)
-			if n < len(some) {
+			if n == 0 { // a signal to this thread cuts an answer short (ptrace_peek_siginfo, kernel/ptrace.c)
 				return nil
 			}
 		}

@@ -37,11 +37,19 @@ func Unread(fd int) (int, error) {
 	return n, nil
 }
 
+// CountFrom has the next watch get a number, or the first one above it that is free.
+func CountFrom(fd, number int) error {
+	const setNextWD = 0x40044900 // INOTIFY_IOC_SETNEXTWD (include/uapi/linux/inotify.h)
+	if err := unix.IoctlSetInt(fd, setNextWD, number); err != nil {
+		return fmt.Errorf("asking for number %d: %w", number, err)
+	}
+	return nil
+}
+
 // Watch makes a watch with its number, or changes the mask of that.
 func Watch(fd int, w image.InotifyWatch) error {
-	const setNextWD = 0x40044900 // INOTIFY_IOC_SETNEXTWD (include/uapi/linux/inotify.h)
-	if err := unix.IoctlSetInt(fd, setNextWD, w.Number); err != nil {
-		return fmt.Errorf("asking for number %d: %w", w.Number, err)
+	if err := CountFrom(fd, w.Number); err != nil {
+		return err
 	}
 	got, err := unix.InotifyAddWatch(fd, w.Path, w.Mask|unix.IN_DONT_FOLLOW)
 	if err == nil && got != w.Number {

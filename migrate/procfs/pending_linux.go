@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair/kernel"
@@ -27,7 +28,7 @@ func NewPendingReader() (*PendingReader, error) {
 		return nil, err
 	}
 	r.structs, err = kernel.NewStructs(types, map[string][]string{
-		"fsnotify_group":     {"notification_list.next"},
+		"fsnotify_group":     {"notification_list.next", "fanotify_data.flags"},
 		"inotify_event_info": {"fse.list.next", "wd", "mask", "sync_cookie", "name_len", "name"},
 		"mm_struct":          {"ioctx_table", "start_stack"},
 		"kioctx_table":       {"nr", "table"},
@@ -59,8 +60,27 @@ func (r *PendingReader) behind(fd int, name string) (kernel.Struct, error) {
 	return r.structs.Struct(name, at), nil
 }
 
-// Events are the unread ones of an inotify instance that nobody reads meanwhile, up to a number (fs/notify/inotify/inotify.h).
+// Privileged reports that a group of fanotify is known to have been made with CAP_SYS_ADMIN: others are told less.
+func (r *PendingReader) Privileged(fd int) bool {
+	const unprivileged = 1 << 31 // FANOTIFY_UNPRIV (include/linux/fanotify.h)
+	group, err := r.behind(fd, "fsnotify_group")
+	return err == nil && group.Number("fanotify_data.flags")&unprivileged == 0 && group.Err() == nil
+}
+
+// Events are the unread ones of an inotify instance, up to a number (fs/notify/inotify/inotify.h). It is an error if somebody reads
+// them meanwhile: their memory is another's then.
 func (r *PendingReader) Events(fd, most int) ([]image.InotifyEvent, error) {
+	all, err := r.events(fd, most)
+	if err != nil {
+		return nil, err
+	}
+	if again, err := r.events(fd, len(all)); err != nil || !slices.Equal(all, again) {
+		return nil, errors.Join(errors.New("somebody reads the events"), err)
+	}
+	return all, nil
+}
+
+func (r *PendingReader) events(fd, most int) ([]image.InotifyEvent, error) {
 	group, err := r.behind(fd, "fsnotify_group")
 	if err != nil {
 		return nil, err

@@ -97,7 +97,7 @@ func (d *TreeDump) dumpContexts(ctx context.Context, p procfs.Process) ([]image.
 func (d *TreeDump) idleContexts(ctx context.Context, p procfs.Process) ([]image.AIOContext, error) {
 	for began := time.Now(); ; {
 		all, underWay, err := d.readers.Pending.Contexts(p)
-		if err != nil || underWay == 0 {
+		if err != nil || underWay == 0 || len(d.Blockers) > 0 { // nobody is to stand still in vain
 			return all, err
 		}
 		if time.Since(began) > requestsTake {

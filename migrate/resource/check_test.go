@@ -291,3 +291,12 @@ func TestCheckCode(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+// A host has to have as many huge pages left. What a child has inherited counts once.
+func TestCheckHugePages(t *testing.T) {
+	const page = 2 << 20
+	p := image.Process{Memory: image.Memory{Mappings: []image.Mapping{{AddressRange: image.AddressRange{End: 5 * page}, HugePage: page}}}}
+	c := &Check{Findings: &Findings{}, Image: &image.Image{Processes: []image.Process{p, p}, Objects: []image.Object{{Bytes: 1e9 * page, HugePage: page}}}}
+	checkHugePages(c)
+	onlyBlocker(t, c.Blockers, migrate.CodeMemory, "1000000005 huge pages of 2048 KiB")
+}

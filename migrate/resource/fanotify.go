@@ -25,22 +25,19 @@ var fanotifyFile = fileKind{
 				d.Block(migrate.CodeDescriptor, "have the program remove the mark", "%v (fanotify) watches what has no path on this host (%s)", o, line.Value)
 			}
 		}
-		status, err := d.Proc.Status()
-		const restart = "end the program here, and start it on the new host"
-		switch {
-		case err != nil:
-			return err
-		case f.Fanotify.Flags&(unix.FAN_CLASS_CONTENT|unix.FAN_CLASS_PRE_CONTENT) != 0:
-			d.Block(migrate.CodeDescriptor, restart, "%v (fanotify) decides who may use files of this host", o)
-		case status.CapPrm&(1<<unix.CAP_SYS_ADMIN) == 0:
-			d.Block(migrate.CodeDescriptor, restart, "%v (fanotify) is of a process without CAP_SYS_ADMIN, which a group of the agent's making would tell too much", o)
-		}
-		d.Warn(migrate.CodeDegraded, "", "events that %v (fanotify) has not read in several tries, or would get while the process stands still, are lost", o)
 		fd, err := o.borrow()
 		if err != nil {
 			return err
 		}
 		defer unix.Close(fd)
+		const restart = "end the program here, and start it on the new host"
+		switch {
+		case f.Fanotify.Flags&(unix.FAN_CLASS_CONTENT|unix.FAN_CLASS_PRE_CONTENT) != 0:
+			d.Block(migrate.CodeDescriptor, restart, "%v (fanotify) decides who may use files of this host", o)
+		case !d.readers.Pending.Privileged(fd):
+			d.Block(migrate.CodeDescriptor, restart, "%v (fanotify) may have been made without CAP_SYS_ADMIN: a group of the agent's making would tell too much", o)
+		}
+		d.Warn(migrate.CodeDegraded, "", "events that %v (fanotify) has not read in several tries, or would get while the process stands still, are lost", o)
 		unread, err := unix.IoctlGetInt(fd, unix.TIOCINQ)
 		if unread > 0 && !d.Inspect && !d.Last {
 			err = fmt.Errorf("it has unread events: %w", ErrTryAgain)

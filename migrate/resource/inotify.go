@@ -3,6 +3,7 @@ package resource
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -60,16 +61,31 @@ var inotifyFile = fileKind{
 	},
 	open: func(r *TreeRestore, f *image.File) (int, error) {
 		fd, err := newInotify(f.Inotify)
-		if err != nil || watchesLater(r.Image) {
-			return flagged(f, fd, err)
-		}
-		for _, w := range f.Inotify.Watches {
-			if err := inotify.Watch(fd, w); err != nil {
-				return 0, errors.Join(fmt.Errorf("watching %s: %w", w.Path, err), unix.Close(fd))
+		if err == nil && !watchesLater(r.Image) {
+			if err = errors.Join(addWatches(fd, f.Inotify)...); err != nil {
+				unix.Close(fd)
 			}
 		}
-		return flagged(f, fd, nil)
+		return flagged(f, fd, err)
 	},
+}
+
+// addWatches makes them, and may be repeated. The program's next one has no number that it is still to hear of.
+func addWatches(fd int, in *image.Inotify) (failed []error) {
+	last := 0
+	for _, w := range in.Watches {
+		if err := inotify.Watch(fd, w); err != nil {
+			failed = append(failed, fmt.Errorf("watching %s: %w", w.Path, err))
+		}
+		last = max(last, w.Number)
+	}
+	for _, e := range in.Events {
+		last = max(last, e.Watch)
+	}
+	if err := inotify.CountFrom(fd, last%math.MaxInt32+1); err != nil {
+		failed = append(failed, err)
+	}
+	return failed
 }
 
 // readEvents reads those of an instance as they are now.

@@ -12,7 +12,6 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/inotify"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
@@ -23,7 +22,7 @@ func watchesLater(m *image.Image) bool { return len(m.Directories) > 0 }
 // A Watching is an inotify instance that gets its watches then, or a group of fanotify.
 type Watching struct {
 	Place
-	Watches []image.InotifyWatch
+	Inotify *image.Inotify
 	Marks   []image.FanotifyMark
 }
 
@@ -34,8 +33,8 @@ func watchings(m *image.Image) (all []Watching) {
 	if !watchesLater(m) {
 		return all
 	}
-	for _, h := range heldFiles(m, func(f *image.File) bool { return f.Inotify != nil && len(f.Inotify.Watches) > 0 }) {
-		all = append(all, Watching{Place: h.Place, Watches: h.Inotify.Watches})
+	for _, h := range heldFiles(m, func(f *image.File) bool { return f.Inotify != nil }) {
+		all = append(all, Watching{Place: h.Place, Inotify: h.Inotify})
 	}
 	return all
 }
@@ -51,10 +50,8 @@ func (a *Arrival) Watch(init int) (lost []error) {
 			lost = append(lost, fmt.Errorf("watches of %v: %w", instance.Place, err))
 			continue
 		}
-		for _, w := range instance.Watches {
-			if err := inotify.Watch(fd, w); err != nil {
-				lost = append(lost, fmt.Errorf("watching %s: %w", w.Path, err))
-			}
+		if instance.Inotify != nil {
+			lost = append(lost, addWatches(fd, instance.Inotify)...)
 		}
 		for _, m := range instance.Marks {
 			if err := addMark(fd, init, m); err != nil {

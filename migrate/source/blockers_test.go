@@ -334,6 +334,7 @@ func TestBlockers(t *testing.T) {
 		{"mount without a place", nil, `must(libc.syscall(428, -100, b"/", 1))`, []blocker{{migrate.CodeDescriptor, "a mount that has no place"}}, ""},
 		{"file system being mounted", nil, `must(libc.syscall(430, b"tmpfs", 0))`, []blocker{{migrate.CodeDescriptor, "a file system that is being mounted"}}, ""},
 		{"secret memory", calls(unix.SYS_MEMFD_SECRET), `must(libc.syscall(447, 0))`, []blocker{{migrate.CodeDescriptor, "memfd_secret"}}, ""},
+		{"fanotify of a user", nil, `os.seteuid(1); must(libc.fanotify_init(0x200, 0)); os.seteuid(0)`, []blocker{{migrate.CodeDescriptor, "without CAP_SYS_ADMIN"}}, "(fanotify)"},
 		{"fanotify that decides", nil, `must(libc.fanotify_init(4, 0))`, []blocker{{migrate.CodeDescriptor, "(fanotify) decides"}}, "(fanotify)"},
 		{"performance counter", nil, `must(libc.syscall(298, struct.pack("IIQ", 1, 128, 0).ljust(128, b"\0"), 0, -1, -1, 0))`, []blocker{{migrate.CodeDescriptor, "a performance counter"}}, ""},
 		{"eBPF map", nil, `must(libc.syscall(321, 0, struct.pack("IIIII", 2, 4, 4, 1, 0).ljust(72, b"\0"), 72))`, []blocker{{migrate.CodeDescriptor, "eBPF"}}, ""},

@@ -218,11 +218,22 @@ const forgetTimeout = time.Second
 // awaitForgotten waits until the ids of the processes, which have ended, are free
 // again: another shell may want them.
 func (s *Shell) awaitForgotten(ctx context.Context, pids []int) {
+	waitWhile(ctx, func() bool { return slices.ContainsFunc(pids, s.group.Was) })
+}
+
+// awaitFree does that for an id that is about to be taken again. The kernel gives it back a moment after /proc has forgotten it
+// (release_task, kernel/exit.c).
+func (s *Shell) awaitFree(ctx context.Context, pid int) {
+	ours := pid == s.plan.Init || slices.Contains(s.plan.PIDs, pid)
+	waitWhile(ctx, func() bool { return s.group.Was(pid) || ours && inUse(pid) })
+}
+
+func waitWhile(ctx context.Context, taken func() bool) {
 	ctx, cancel := context.WithTimeout(ctx, forgetTimeout)
 	defer cancel()
 	ticker := time.NewTicker(time.Millisecond)
 	defer ticker.Stop()
-	for slices.ContainsFunc(pids, s.group.Was) {
+	for taken() {
 		select {
 		case <-ctx.Done():
 			return

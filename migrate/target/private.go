@@ -115,7 +115,7 @@ func (s *Shell) seclude(ctx context.Context, launched *parasite.Process) (*paras
 	if err := s.save(); err != nil {
 		return nil, err
 	}
-	s.awaitForgotten(ctx, []int{s.plan.Init}) // if the first process is made again
+	s.awaitFree(ctx, s.plan.Init) // if the first process is made again
 	init, err := launched.CloneInit(ctx, parasite.CloneArgs{Flags: unix.CLONE_NEWNS, TID: s.plan.Init, ExitSignal: unix.SIGCHLD}, s.ids.ownOf)
 	if err = errors.Join(err, launched.Kill()); err == nil {
 		err = s.enter(init.PID())

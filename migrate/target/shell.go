@@ -36,7 +36,7 @@ type Shell struct {
 	gone    bool          // nothing is left of it, and it never ran unless the plan says otherwise
 
 	// Until it is prepared.
-	tracer    *parasite.Tracer // of the first process: others have their own, or that of a parent with whom they share something
+	tracer    *parasite.Tracer // of the first process: others get their own
 	processes []*process
 	memory    *memory
 	terminals resource.Terminals
@@ -125,6 +125,21 @@ func (s *Shell) follow(ctx context.Context, states []image.ProcessState) error {
 	s.processes = make([]*process, len(states))
 	for i := range states {
 		s.processes[i] = there[states[i].PID]
+	}
+	return s.giveTracers(ctx)
+}
+
+// giveTracers gives each process its own. These are threads, with ids: so all of the tree's are taken before.
+func (s *Shell) giveTracers(ctx context.Context) error {
+	taken := make(map[*parasite.Tracer]bool)
+	for _, p := range s.processes {
+		if taken[p.Tracer()] {
+			own := parasite.NewTracer()
+			if err := own.Adopt(ctx, p.Process); err != nil {
+				return errors.Join(err, own.Close())
+			}
+		}
+		taken[p.Tracer()] = true
 	}
 	return nil
 }
@@ -271,7 +286,7 @@ func (s *Shell) makeProcess(ctx context.Context, p, parent *process, state *imag
 // cloneProcess makes a process as its parent's child, or as an orphan if that stays behind or is in another session.
 func (s *Shell) cloneProcess(ctx context.Context, parent *process, state *image.ProcessState) (made *process, err error) {
 	args := parasite.CloneArgs{Flags: uint64(state.Shares), TID: state.PID, ExitSignal: unix.Signal(state.ExitSignal)}
-	s.awaitForgotten(ctx, []int{state.PID}) // who had the id may just have been ended
+	s.awaitFree(ctx, state.PID) // who had the id may just have been ended
 	switch {
 	case parent == nil || parent.session != state.SID && state.SID != state.PID:
 		made, err = s.cloneOrphan(ctx, parent, state)
@@ -293,12 +308,6 @@ func (s *Shell) cloneProcess(ctx context.Context, parent *process, state *image.
 	}
 	if len(s.processes) == 1 && s.ids == nil { // the others are born in the group
 		return made, s.enter(state.PID)
-	}
-	if len(s.processes) > 1 && state.Shares == 0 {
-		own := parasite.NewTracer()
-		if err := own.Adopt(ctx, made.Process); err != nil {
-			return nil, errors.Join(err, own.Close())
-		}
 	}
 	return made, nil
 }
@@ -371,7 +380,7 @@ func (s *Shell) makeFirst(ctx context.Context, parent *process, state *image.Pro
 		from = s.processes[at]
 	} else if state.SID != state.PID {
 		args.TID = state.SID
-		s.awaitForgotten(ctx, []int{state.SID})
+		s.awaitFree(ctx, state.SID)
 	}
 	first, err := from.cloneEmpty(ctx, args)
 	if err != nil || args.TID != state.SID {

@@ -172,6 +172,16 @@ KIND(watches, "many watches of inotify, with their numbers") {
 			chmod(format("%d", n), 0600), SAME(((struct inotify_event *)take(fd))->wd, n);
 }
 
+KIND(next_watch, "a new watch has no number that unread events have") {
+	int fd = MUST(inotify_init());
+	store("f", ""), MUST(inotify_add_watch(fd, ".", IN_MOVE_SELF));
+	for (int watch = MUST(inotify_add_watch(fd, "f", IN_ATTRIB));; take(fd)) {
+		inotify_rm_watch(fd, watch++);
+		moved();
+		SAME(inotify_add_watch(fd, "f", IN_ATTRIB), watch);
+	}
+}
+
 KIND(unread_event, "an unread event of a watch for one") {
 	for (int fd = MUST(inotify_init());; rmdir("d")) {
 		int watch = MUST(inotify_add_watch(fd, ".", IN_CREATE | IN_ONESHOT));
