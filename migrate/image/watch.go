@@ -6,6 +6,7 @@ import "strings"
 type Inotify struct {
 	Watches []InotifyWatch `cbor:"watches"`
 	Events  []InotifyEvent `cbor:"events,omitempty"` // that the program has not read
+	Next    int            `cbor:"next,omitempty"`   // the number of its next watch; 0: that behind the last one
 	// Missed says that there were some that are not known. It is told that some were lost.
 	Missed bool `cbor:"missed,omitempty"`
 }

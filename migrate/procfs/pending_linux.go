@@ -28,7 +28,7 @@ func NewPendingReader() (*PendingReader, error) {
 		return nil, err
 	}
 	r.structs, err = kernel.NewStructs(types, map[string][]string{
-		"fsnotify_group":     {"notification_list.next", "fanotify_data.flags"},
+		"fsnotify_group":     {"notification_list.next", "fanotify_data.flags", "inotify_data.idr.idr_next"},
 		"inotify_event_info": {"fse.list.next", "wd", "mask", "sync_cookie", "name_len", "name"},
 		"mm_struct":          {"ioctx_table", "start_stack"},
 		"kioctx_table":       {"nr", "table"},
@@ -65,6 +65,15 @@ func (r *PendingReader) Privileged(fd int) bool {
 	const unprivileged = 1 << 31 // FANOTIFY_UNPRIV (include/linux/fanotify.h)
 	group, err := r.behind(fd, "fsnotify_group")
 	return err == nil && group.Number("fanotify_data.flags")&unprivileged == 0 && group.Err() == nil
+}
+
+// NextWatch is the number from which an inotify instance counts on; 0: it has had no watch, or it is not known.
+func (r *PendingReader) NextWatch(fd int) int {
+	group, err := r.behind(fd, "fsnotify_group")
+	if err != nil {
+		return 0
+	}
+	return max(int(int32(group.Number("inotify_data.idr.idr_next"))), 0)
 }
 
 // Events are the unread ones of an inotify instance, up to a number (fs/notify/inotify/inotify.h). It is an error if somebody reads

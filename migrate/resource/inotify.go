@@ -3,7 +3,6 @@ package resource
 import (
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -38,6 +37,7 @@ var inotifyFile = fileKind{
 			return err
 		}
 		defer unix.Close(fd)
+		f.Inotify.Next = d.readers.Pending.NextWatch(fd)
 		if err := d.readEvents(fd, f.Inotify); err != nil {
 			return err
 		}
@@ -72,17 +72,15 @@ var inotifyFile = fileKind{
 
 // addWatches makes them, and may be repeated. The program's next one has no number that it is still to hear of.
 func addWatches(fd int, in *image.Inotify) (failed []error) {
-	last := 0
 	for _, w := range in.Watches {
 		if err := inotify.Watch(fd, w); err != nil {
 			failed = append(failed, fmt.Errorf("watching %s: %w", w.Path, err))
 		}
-		last = max(last, w.Number)
 	}
-	for _, e := range in.Events {
-		last = max(last, e.Watch)
+	if in.Next == 0 {
+		return failed
 	}
-	if err := inotify.CountFrom(fd, last%math.MaxInt32+1); err != nil {
+	if err := inotify.CountFrom(fd, in.Next); err != nil {
 		failed = append(failed, err)
 	}
 	return failed
