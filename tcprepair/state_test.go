@@ -54,7 +54,13 @@ func (e end) awaitState(want State) {
 func (e end) take(early bool) (*Socket, end) {
 	e.t.Helper()
 	hidden := must(hiddenReader())
-	defer inettest.Silence(e.t, Priority)()
+	// For each table that comes or goes the kernel patches its own code, and an emulated guest has locked up in these tests. There
+	// this end alone is deaf: a peer that may send has to be, too.
+	if !testing.Short() {
+		defer inettest.Silence(e.t, Priority)()
+	} else if e.state().Connected() {
+		e.deaf()
+	}
 	dumped, err := DumpWith(hidden, e.fd)
 	if err != nil {
 		e.t.Fatalf("dump: %v", err)
@@ -67,6 +73,7 @@ func (e end) take(early bool) (*Socket, end) {
 	if err := json.Unmarshal(sent, &s); err != nil {
 		e.t.Fatal(err)
 	}
+	s.Filter = nil // what may have made it deaf
 	if err := Discard(e.fd); err != nil {
 		e.t.Fatal(err)
 	}

@@ -65,7 +65,7 @@ func (g *Guest) Boot(ctx context.Context, dir string, progress func(line string)
 		// Five levels of page tables are as slow as they are unusual. What qemu 7.2 makes of CMPXCHG16B brings Linux 6.12 down.
 		"-cpu", "max,la57=off,cx16=off",
 		"-kernel", g.Kernel.Image(), "-initrd", initrd,
-		"-append", "console=ttyS0 loglevel=4 panic=-1 mitigations=off",
+		"-append", "console=ttyS0 loglevel=4 panic=-1 softlockup_panic=1 watchdog_thresh=60 mitigations=off",
 		"-serial", "file:" + console, "-serial", "stdio",
 	}
 	if g.Link != nil {
