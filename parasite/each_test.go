@@ -15,7 +15,7 @@ import (
 // A process that has got a tracer of its own makes calls while its parent does: neither goes on before both have.
 func TestEach(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root")
+		t.Skip("needs root, to trace processes")
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
 	first, second := parasite.NewTracer(), parasite.NewTracer()

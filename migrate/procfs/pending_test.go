@@ -14,7 +14,7 @@ import (
 func newPendingReader(t *testing.T) *PendingReader {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root")
+		t.Skip("needs root, to read the kernel's memory by BPF")
 	}
 	r, err := NewPendingReader()
 	if err != nil {

@@ -73,10 +73,11 @@ func (d *TreeDump) addFanotify(group *image.Fanotify, line string) bool {
 	case "ino":
 		m.Path = words.file().path()
 	case "mnt_id":
-		m.Flags, m.Path = m.Flags|unix.FAN_MARK_MOUNT, d.mountWith(0, strconv.FormatUint(words.number("mnt_id", 32), 10))
+		id := strconv.FormatUint(words.number("mnt_id", 32), 10)
+		m.Flags, m.Path = m.Flags|unix.FAN_MARK_MOUNT, d.findMount(func(e mountEntry) bool { return e.id == id })
 	case "sdev":
 		device := words.device()
-		m.Flags, m.Path = m.Flags|unix.FAN_MARK_FILESYSTEM, d.mountWith(2, fmt.Sprintf("%d:%d", unix.Major(device), unix.Minor(device)))
+		m.Flags, m.Path = m.Flags|unix.FAN_MARK_FILESYSTEM, d.findMount(func(e mountEntry) bool { return e.isOf(device) })
 	}
 	if m.Path == "" || words.err != nil {
 		return false
@@ -85,16 +86,13 @@ func (d *TreeDump) addFanotify(group *image.Fanotify, line string) bool {
 	return true
 }
 
-// mountWith is where the first mount is that has a word in a column of mountinfo, and is not hidden; empty: there is none.
-func (d *TreeDump) mountWith(column int, word string) string {
+// findMount is where the first mount is that is wanted, and is not hidden; empty: there is none.
+func (d *TreeDump) findMount(wanted func(mountEntry) bool) string {
 	mounts, _ := procfs.Process{PID: cmp.Or(d.init, os.Getpid())}.Read("mountinfo") // or there is none
-	for line := range strings.Lines(string(mounts)) {
-		if words := strings.Fields(line); len(words) >= 5 && words[column] == word {
-			var st unix.Statx_t
-			path := procfs.Unescape(words[4])
-			if unix.Statx(unix.AT_FDCWD, seenBy(d.init, path), 0, unix.STATX_MNT_ID, &st) == nil && strconv.FormatUint(st.Mnt_id, 10) == words[0] {
-				return path
-			}
+	for m := range mountEntries(string(mounts)) {
+		var st unix.Statx_t
+		if wanted(m) && unix.Statx(unix.AT_FDCWD, seenBy(d.init, m.point), 0, unix.STATX_MNT_ID, &st) == nil && strconv.FormatUint(st.Mnt_id, 10) == m.id {
+			return m.point
 		}
 	}
 	return ""

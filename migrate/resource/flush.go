@@ -57,11 +57,9 @@ var networkTypes = []string{"nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "9p
 
 // networkMounts are where network file systems are mounted, by /proc/PID/mountinfo.
 func networkMounts(mountinfo string) (points []string) {
-	for line := range strings.Lines(mountinfo) {
-		head, tail, _ := strings.Cut(line, " - ")
-		at, about := strings.Fields(head), strings.Fields(tail)
-		if len(at) >= 5 && len(about) > 0 && slices.Contains(networkTypes, about[0]) {
-			points = append(points, procfs.Unescape(at[4]))
+	for m := range mountEntries(mountinfo) {
+		if slices.Contains(networkTypes, m.fsType) {
+			points = append(points, m.point)
 		}
 	}
 	return points

@@ -3,6 +3,7 @@ package resource
 import (
 	"errors"
 	"net/netip"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -22,7 +23,7 @@ func TestRemember(t *testing.T) {
 		TimeWaits: image.TimeWaits{All: []tcprepair.TimeWait{ended("10.9.0.1:80"), ended("10.9.0.3:80")}, Others: 4, Failed: "no reason"},
 	}
 	a := Arrival{TimeWaits: timeWaits(m)}
-	if len(a.TimeWaits.All) != 1 || a.TimeWaits.All[0].Local != m.TimeWaits.All[0].Local {
+	if len(a.TimeWaits.All) != 1 || !reflect.DeepEqual(a.TimeWaits.All[0], m.TimeWaits.All[0]) {
 		t.Errorf("of %v these come along: %v", m.TimeWaits.All, a.TimeWaits.All)
 	}
 	if failed, err := remember(m.TimeWaits.All, time.Now()); failed != 2 || err == nil {

@@ -189,6 +189,7 @@ func (d *TreeDump) space(pid int) uint32 {
 func (d *TreeDump) Forget(pid int) {
 	delete(d.spaces, pid)
 	delete(d.flags, pid)
+	delete(d.rings, pid)
 }
 
 // Layout reads how the address spaces of running processes look. Those are left out that have none, as they end,

@@ -107,8 +107,8 @@ func isMounted(pid, id int) bool {
 	if err != nil {
 		return true
 	}
-	for line := range strings.Lines(string(mounts)) {
-		if number, _, _ := strings.Cut(line, " "); number == strconv.Itoa(id) {
+	for m := range mountEntries(string(mounts)) {
+		if m.id == strconv.Itoa(id) {
 			return true
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"strconv"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -130,11 +129,10 @@ func (w watchedFile) path() string {
 
 // mountPoints are where a device is mounted, by mountinfo (proc_pid_mountinfo(5)).
 func mountPoints(mountinfo string, device uint64) []string {
-	number := fmt.Sprintf("%d:%d", unix.Major(device), unix.Minor(device))
 	var points []string
-	for line := range strings.Lines(mountinfo) {
-		if words := strings.Fields(line); len(words) >= 5 && words[2] == number {
-			points = append(points, procfs.Unescape(words[4]))
+	for m := range mountEntries(mountinfo) {
+		if m.isOf(device) {
+			points = append(points, m.point)
 		}
 	}
 	return points

@@ -360,7 +360,7 @@ while not signal.sigpending(): pass`, nil, "timer_getoverrun(2)"},
 		{"crypto API", opens(unix.AF_ALG, unix.SOCK_SEQPACKET, 0), `s = socket.socket(38, socket.SOCK_SEQPACKET)`, []blocker{{migrate.CodeDescriptor, "a socket of the crypto API"}}, ""},
 		{"several paths", opens(unix.AF_INET, unix.SOCK_STREAM, unix.IPPROTO_MPTCP), `s = socket.socket(2, socket.SOCK_STREAM, 262); s.bind(("127.0.0.1", 0)); s.listen(); c = socket.socket(2, socket.SOCK_STREAM, 262); c.connect(s.getsockname()); a, _ = s.accept(); s.close(); a.setblocking(False)`, []blocker{{migrate.CodeDescriptor, "(MPTCP)"}}, ""},
 		{"program for the sockets of a port", nil, `s = socket.socket(); s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1); f = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0)); s.setsockopt(socket.SOL_SOCKET, 51, struct.pack("HxxxxxxQ", 1, ctypes.addressof(f))); s.bind(("127.0.0.1", 0)); s.listen()`, nil, ""},
-		{"program for the sockets of a port, of which one stays", nil, `s, u = (socket.socket(type=socket.SOCK_DGRAM) for _ in "su"); [(x.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1), x.bind(("127.0.0.1", s.getsockname()[1]))) for x in (s, u)]; f = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0)); s.setsockopt(socket.SOL_SOCKET, 51, struct.pack("HxxxxxxQ", 1, ctypes.addressof(f)))` + leftBehindWithout(`s.close()`) + "\nu.close()", nil, "the 1 that move are numbered anew"},
+		{"program for the sockets of a port, of which one stays", nil, `s, u = (socket.socket(type=socket.SOCK_DGRAM) for _ in "su"); [(x.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1), x.bind(("127.0.0.1", s.getsockname()[1]))) for x in (s, u)]; f = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0)); s.setsockopt(socket.SOL_SOCKET, 51, struct.pack("HxxxxxxQ", 1, ctypes.addressof(f)))` + leftBehindWithout(`s.close()`) + "\nu.close()", nil, "the 1 that move are numbered anew|of 1 UDP sockets"},
 		{"program for the UDP sockets of a port", nil, strings.Replace(withProgram(`socket.socket(type=socket.SOCK_DGRAM); s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1); s.bind(("127.0.0.1", 0))`), "SOL_SOCKET, 50", "SOL_SOCKET, 52", 1), []blocker{{migrate.CodeDescriptor, "SO_ATTACH_REUSEPORT_EBPF"}}, ""},
 		{"sockets of a port without a program", nil, `s, u = socket.socket(), socket.socket(type=socket.SOCK_DGRAM); [(x.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1), x.bind(("127.0.0.1", 0))) for x in (s, u)]; s.listen()`, nil, ""},
 		{"policy of IPsec", nil, `s = socket.socket(type=socket.SOCK_DGRAM); s.setsockopt(socket.SOL_IP, 17, struct.pack("40xH118xBBBB4x20xB3xH38x", 2, 1, 0, 0, 0, 50, 2))`, []blocker{{migrate.CodeDescriptor, "IP_XFRM_POLICY"}}, ""},
@@ -376,7 +376,7 @@ while not signal.sigpending(): pass`, nil, "timer_getoverrun(2)"},
 		{"connection", listening, `c = socket.create_connection(("127.0.0.1", int(os.environ["LISTENS"])))`, []blocker{{migrate.CodeDescriptor, "whose other end is on this host"}}, ""},
 		{"listener", nil, `s = socket.create_server(("127.0.0.1", 0))`, nil, "who is just connecting does that again"},
 		{"connection with itself", nil, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept()`, nil, ""},
-		{"connection that has ended", nil, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept(); a.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)); a.close(); s.close()`, nil, "ECONNRESET"},
+		{"connection that has ended", nil, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept(); a.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)); a.close(); s.close()`, nil, "ECONNRESET|of 1 TCP connections"},
 		{"clients that wait, on an old kernel", cannotFill, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); c.close()`, []blocker{{migrate.CodeDescriptor, "1 connections wait in"}}, ""},
 		{"file of the kernel's", nil, `m = open("/proc/self/mem", "rb"); i = open("/proc/meminfo")` + leftBehindWithout(`m.close(); i.close(); i = open("/proc/meminfo")`), nil, "/proc/meminfo, tells of the new host"},
 		{"file of the kernel's, for writing", nil, `m = open("/proc/self/mem", "rb+", 0)`, []blocker{{migrate.CodeDescriptor, "/mem"}}, ""},
@@ -444,17 +444,21 @@ os.chroot("/usr")`, nil, ""},
 					t.Errorf("no hint: %v", f)
 				}
 			}
+			warnings := strings.FieldsFunc(tt.warning, func(r rune) bool { return r == '|' }) // all of these, and no others
 			for _, f := range in.Warnings {
+				expected := slices.ContainsFunc(warnings, func(text string) bool { return strings.Contains(f.Detail, text) })
 				ofMachine := strings.Contains(f.Detail, "control groups hold process")
-				if f.Code == migrate.CodeRecreated || ofMachine {
+				if f.Code == migrate.CodeRecreated && tt.warning == "" || ofMachine {
 					continue
 				}
-				if f.Code != migrate.CodeDegraded && f.Code != migrate.CodeLost || !strings.Contains(f.Detail, tt.warning) || tt.warning == "" {
+				if f.Code != migrate.CodeDegraded && f.Code != migrate.CodeLost && f.Code != migrate.CodeRecreated || !expected {
 					t.Errorf("a warning: %v", f)
 				}
 			}
-			if tt.warning != "" && !slices.ContainsFunc(in.Warnings, func(f migrate.Finding) bool { return strings.Contains(f.Detail, tt.warning) }) {
-				t.Errorf("no warning of %q", tt.warning)
+			for _, text := range warnings {
+				if !slices.ContainsFunc(in.Warnings, func(f migrate.Finding) bool { return strings.Contains(f.Detail, text) }) {
+					t.Errorf("no warning of %q", text)
+				}
 			}
 			if err := c.Process.Signal(unix.SIGUSR1); err != nil {
 				t.Fatal(err)

@@ -25,7 +25,6 @@ type HiddenField struct {
 type hidden struct {
 	kernel.Struct
 	member    string
-	fd        int
 	ipv6, tcp bool
 }
 
@@ -107,7 +106,7 @@ func (r *HiddenReader) Read(fd int) (all []Option, err error) {
 	}
 	sock := r.structs.Struct("sock", at)
 	parts := map[string]kernel.Struct{"sock": sock}
-	h := hidden{fd: fd, ipv6: is(unix.SO_DOMAIN, unix.AF_INET6)}
+	h := hidden{ipv6: is(unix.SO_DOMAIN, unix.AF_INET6)}
 	if h.ipv6 || is(unix.SO_DOMAIN, unix.AF_INET) {
 		parts["inet_sock"] = sock.Other("inet_sock", at)
 		h.tcp = is(unix.SO_TYPE, unix.SOCK_STREAM) && is(unix.SO_PROTOCOL, unix.IPPROTO_TCP)

@@ -140,7 +140,7 @@ func TestMove(t *testing.T) {
 // One that is signed, and bound to a device, arrives so.
 func TestSignedAndBound(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root")
+		t.Skip("needs root, for a network namespace and BPF")
 	}
 	from, to, lister := newHost(t), newHost(t), newLister(t)
 	k := kind{local: "10.9.0.1", there: "10.9.0.1"}
