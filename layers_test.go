@@ -30,6 +30,8 @@ type layer struct {
 
 // Of several layers that a package fits, the first counts.
 var layers = []layer{
+	{"internal/...", nil}, // what Go itself lacks; all may import it
+
 	// Libraries on their own, and the test twins beside them.
 	{"migrate", nil},
 	{"migrate/image", []string{"tcprepair", "tcprepair/inet", "tcprepair/packet", "tcprepair/raw", "tcprepair/udp"}}, // whose sockets are plain data
@@ -98,7 +100,7 @@ var reserved = []layer{
 	{"log/...", []string{"agent/...", "cmd/...", "coordinator/...", "e2e/..."}},
 	// The rest needs no system calls of its own.
 	{"golang.org/x/sys/unix", []string{
-		"agent/...", "cmd/...", "e2e/...", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/procfs",
+		"agent/...", "cmd/...", "e2e/...", "internal/osthread", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/procfs",
 		"migrate/resource", "migrate/source", "migrate/target", "migrate/unixsock", "migrate/vdso", "parasite/...", "tcprepair/...",
 	}},
 }
@@ -161,7 +163,7 @@ func TestLayers(t *testing.T) {
 		}
 		for _, imported := range p.Imports {
 			if own, ok := strings.CutPrefix(imported, module); ok {
-				if !anyFits(layers[i].may, own) {
+				if !anyFits(layers[i].may, own) && !fits("internal/...", own) {
 					t.Errorf("%s imports %s; as %q it may import %q", path, own, layers[i].pattern, layers[i].may)
 				}
 				continue

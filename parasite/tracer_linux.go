@@ -3,10 +3,11 @@ package parasite
 import (
 	"errors"
 	"fmt"
-	"runtime"
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/osthread"
 )
 
 // A Tracer is one OS thread that traces processes. Its methods and those of
@@ -40,23 +41,14 @@ func NewTracer() *Tracer {
 		processes: make(map[int]*Process),
 	}
 	started := make(chan struct{})
-	go t.serve(started)
+	osthread.Go(func() { t.serve(started) })
 	<-started
 	return t
 }
 
-// serve is the tracer's thread. The goroutine ends without unlocking, so the
-// thread ends too, and with it whatever it still traced. It is not the process's
-// first thread, whose id stays taken as long as the process is a zombie: targets
-// look for the tracer's.
+// serve is the tracer's thread, which ends with it, and so does whatever it still traced. It must not be the process's
+// first thread, whose id stays taken as long as the process is a zombie: targets look for the tracer's.
 func (t *Tracer) serve(started chan struct{}) {
-	runtime.LockOSThread()
-	if unix.Gettid() == unix.Getpid() {
-		go t.serve(started)
-		<-started
-		runtime.UnlockOSThread()
-		return
-	}
 	defer close(t.done)
 	t.tid = unix.Gettid()
 	close(started)

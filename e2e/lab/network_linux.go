@@ -6,10 +6,11 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"runtime"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/osthread"
 )
 
 const (
@@ -20,22 +21,17 @@ const (
 
 // inNetwork runs fn on a thread that stands in the network namespace of pid.
 func inNetwork(pid int, fn func() error) error {
-	result := make(chan error, 1)
-	go func() {
-		runtime.LockOSThread() // for good: the thread ends with the goroutine
+	return osthread.Do(func() error {
 		ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
 		if err != nil {
-			result <- err
-			return
+			return err
 		}
 		defer ns.Close()
 		if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-			result <- fmt.Errorf("entering the network of process %d: %w", pid, err)
-			return
+			return fmt.Errorf("entering the network of process %d: %w", pid, err)
 		}
-		result <- fn()
-	}()
-	return <-result
+		return fn()
+	})
 }
 
 // makeSwitch makes the bridge, in the namespace that the thread stands in.

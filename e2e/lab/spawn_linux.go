@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"runtime"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/lab/pid1"
+	"github.com/pagurus-project/pagurus/internal/osthread"
 )
 
 // Starting a host's first process, in this order:
@@ -74,23 +74,18 @@ func spawn(h hostPlan, group string, log *os.File) (_ *birth, err error) {
 
 // inNewTime runs fn on a thread whose children have the host's clocks.
 func inNewTime(h hostPlan, fn func() (int, error)) (pid int, err error) {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		runtime.LockOSThread() // for good: the thread ends with the goroutine
-		if err = unix.Unshare(unix.CLONE_NEWTIME); err != nil {
-			err = fmt.Errorf("making a time namespace: %w", err)
-			return
+	err = osthread.Do(func() (err error) {
+		if err := unix.Unshare(unix.CLONE_NEWTIME); err != nil {
+			return fmt.Errorf("making a time namespace: %w", err)
 		}
 		offsets := fmt.Sprintf("monotonic %s\nboottime %s\n", offset(h.Monotonic), offset(h.Boottime))
 		// Not /proc/self, which is the process's first thread.
-		if err = os.WriteFile(fmt.Sprintf("/proc/%d/timens_offsets", unix.Gettid()), []byte(offsets), 0); err != nil {
-			err = fmt.Errorf("setting the clocks of a time namespace: %w", err)
-			return
+		if err := os.WriteFile(fmt.Sprintf("/proc/%d/timens_offsets", unix.Gettid()), []byte(offsets), 0); err != nil {
+			return fmt.Errorf("setting the clocks of a time namespace: %w", err)
 		}
 		pid, err = fn()
-	}()
-	<-done
+		return err
+	})
 	return pid, err
 }
 

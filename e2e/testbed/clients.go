@@ -9,11 +9,12 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
-	"runtime"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/osthread"
 )
 
 // Within calls f in the network of a host, on a thread that ends with it. What f opens
@@ -27,22 +28,17 @@ func (b *Bed) Within(host string, f func() error) error {
 	if err != nil {
 		return err
 	}
-	result := make(chan error, 1)
-	go func() {
-		runtime.LockOSThread() // for good
+	return osthread.Do(func() error {
 		ns, err := unix.Open(filepath.Join(filepath.Dir(root), "ns", "net"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
-			result <- err
-			return
+			return err
 		}
 		defer unix.Close(ns)
 		if err := unix.Setns(ns, unix.CLONE_NEWNET); err != nil {
-			result <- err
-			return
+			return err
 		}
-		result <- f()
-	}()
-	return <-result
+		return f()
+	})
 }
 
 // A Question asks a server for the nth time over a connection, and checks the answer.

@@ -232,6 +232,9 @@ func (b *Bed) Traces() ([]string, error) {
 		if err == nil {
 			found = append(found, host+" process "+strings.TrimSpace(string(name)))
 		}
+		if network, err := os.Readlink(filepath.Join(dir, "ns/net")); err == nil && string(name) == "migrate-agent\n" {
+			found = append(found, host+" agent in "+network)
+		}
 	})
 	for _, h := range b.Lab.Hosts() {
 		root, rootErr := h.Root()

@@ -6,10 +6,11 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"runtime"
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/osthread"
 )
 
 // Bind gives the name to a socket, which may be connected. Its file gets the access
@@ -114,43 +115,16 @@ func (s *Staged) enter(root *os.Root) (*os.Root, error) {
 
 // bindBelow calls bind(2) on a thread whose root is the directory.
 func bindBelow(dir, fd int, name []byte) error {
-	result := make(chan error, 1)
-	go func() {
-		runtime.LockOSThread() // for good: the thread ends with the goroutine
-		result <- bindFromRoot(dir, fd, name)
-	}()
-	return <-result
-}
-
-// bindFromRoot parts this thread's root from that of the others. Both its root
-// and its working directory are afterwards what they were: the program's first
-// thread does not end, and is the one that /proc/PID tells of.
-func bindFromRoot(dir, fd int, name []byte) error {
-	var was [2]int // root and working directory
-	for i, path := range []string{"/", "."} {
-		old, err := unix.Open(path, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-		if err != nil {
-			return fmt.Errorf("opening the own root: %w", err)
+	return osthread.Do(func() error {
+		if err := unix.Unshare(unix.CLONE_FS); err != nil {
+			return fmt.Errorf("parting from the root of the other threads: %w", err)
 		}
-		defer unix.Close(old)
-		was[i] = old
-	}
-	if err := unix.Unshare(unix.CLONE_FS); err != nil {
-		return fmt.Errorf("parting from the root of the other threads: %w", err)
-	}
-	err := enterRoot(dir)
-	if err == nil {
-		err = bind(fd, name)
-	}
-	if err := errors.Join(enterRoot(was[0]), unix.Fchdir(was[1])); err != nil {
-		return fmt.Errorf("going back to the own root: %w", err)
-	}
-	return err
-}
-
-func enterRoot(dir int) error {
-	if err := unix.Fchdir(dir); err != nil {
-		return err
-	}
-	return unix.Chroot(".")
+		if err := unix.Fchdir(dir); err != nil {
+			return err
+		}
+		if err := unix.Chroot("."); err != nil {
+			return err
+		}
+		return bind(fd, name)
+	})
 }

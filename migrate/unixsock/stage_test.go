@@ -517,22 +517,21 @@ func TestPlanRefuses(t *testing.T) {
 	checkIs(t, "not permitted", bound, unix.EACCES)
 }
 
-// The thread has its root and working directory back: the program's first thread
-// goes on with them.
-func TestThreadGoesBack(t *testing.T) {
-	needRoot(t)
-	dir := t.TempDir()
-	check(t, unix.Unshare(unix.CLONE_FS))
-	check(t, unix.Chdir(dir))
+// The program keeps its root and working directory.
+func TestRootIsKept(t *testing.T) { // not beside others, which change those of their threads
+	if os.Geteuid() != 0 {
+		t.Skip("needs root, for chroot(2)")
+	}
+	dir, before := t.TempDir(), must(os.Readlink("/proc/self/cwd"))
 	check(t, os.Mkdir(dir+"/stage", 0o700))
 	stage := must(unix.Open(dir+"/stage", unix.O_PATH|unix.O_CLOEXEC, 0))
 	defer unix.Close(stage)
 	for _, name := range []string{"s", "s", "none/s"} { // the latter two fail
-		err := bindFromRoot(stage, newSocket(t, unix.SOCK_STREAM), []byte(name))
-		if cwd := must(os.Readlink("/proc/thread-self/cwd")); cwd != dir {
+		err := bindBelow(stage, newSocket(t, unix.SOCK_STREAM), []byte(name))
+		if cwd := must(os.Readlink("/proc/self/cwd")); cwd != before {
 			t.Errorf("after %v the working directory is %s", err, cwd)
 		}
-		if root := must(os.Readlink("/proc/thread-self/root")); root != "/" {
+		if root := must(os.Readlink("/proc/self/root")); root != "/" {
 			t.Errorf("after %v the root is %s", err, root)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +13,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/osthread"
 )
 
 // Names of the pair of devices.
@@ -112,8 +113,7 @@ func (h *Hold) pair() (int, error) {
 	}
 	made, named := make(chan result), make(chan error)
 	captured := make(chan error)
-	go func() { // on a thread that ends with it
-		runtime.LockOSThread()
+	osthread.Go(func() {
 		err := unix.Unshare(unix.CLONE_NEWNET)
 		fd := -1
 		if err == nil {
@@ -123,7 +123,7 @@ func (h *Hold) pair() (int, error) {
 		if <-named == nil {
 			captured <- h.open(far)
 		}
-	}()
+	})
 	r := <-made
 	if r.err != nil {
 		named <- r.err
