@@ -48,7 +48,7 @@ var layers = []layer{
 	{"proto/...", nil},
 
 	// The engine. Its halves meet over the wire alone.
-	{"migrate/freezer", nil},
+	{"migrate/freezer", []string{"migrate/procfs"}},
 	{"migrate/vdso", nil},
 	{"migrate/unixsock", nil},
 	{"migrate/inotify", []string{"migrate/image"}},
@@ -56,7 +56,7 @@ var layers = []layer{
 	{"migrate/procfs", []string{"migrate/image", "tcprepair/kernel"}},
 	{"migrate/dirty", []string{"migrate/image", "migrate/procfs", "pageserver"}},
 	{"migrate/cgroup", []string{"migrate/procfs"}},
-	{"migrate/resource", []string{"migrate", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/procfs", "migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/packet", "tcprepair/raw", "tcprepair/udp"}},
+	{"migrate/resource", []string{"migrate", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/procfs", "migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/packet", "tcprepair/raw", "tcprepair/sockdiag", "tcprepair/udp"}},
 	{"migrate/checkpoint", []string{"migrate"}},
 	{"migrate/checkpoint/standin", []string{"migrate/checkpoint", "migrate/image", "migrate/wire", "pageserver"}},
 	{"migrate/source", engine},

@@ -132,11 +132,12 @@ func TestAcceptQueue(t *testing.T) {
 		{"MPTCP", "10.77.0.113/24", "mptcp"},
 		{"bound", "10.77.0.115/24", "bound"},
 		{"bound IPv6", "fd77::115/64", "bound"},
+		{"without SO_REUSEADDR", "fd77::113/64", "plain"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			ctx := limit(t, 3*time.Minute)
 			p := netip.MustParsePrefix(test.service)
-			at := netip.AddrPortFrom(p.Addr(), uint16(7371+2*i))
+			at := netip.AddrPortFrom(p.Addr(), uint16(7671+2*i))
 			addAddress(ctx, t, p, "host-a")
 			server := startSlow(ctx, t, at.Addr().String(), at, test.protocol)
 			awaitAnswers(t)

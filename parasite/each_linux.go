@@ -51,7 +51,7 @@ func InTurn(all []*Process, f func(i int) error) error {
 func distinct(all []*Process, what uintptr) bool {
 	var sorted []int
 	for _, p := range all {
-		at, same := slices.BinarySearchFunc(sorted, p.pid, func(a, b int) int {
+		at, same := slices.BinarySearchFunc(sorted, p.living(), func(a, b int) int {
 			order, _, errno := unix.RawSyscall6(unix.SYS_KCMP, uintptr(a), uintptr(b), what, 0, 0, 0)
 			if errno != 0 || order > 2 {
 				return 0
@@ -61,7 +61,7 @@ func distinct(all []*Process, what uintptr) bool {
 		if same {
 			return false
 		}
-		sorted = slices.Insert(sorted, at, p.pid)
+		sorted = slices.Insert(sorted, at, p.living())
 	}
 	return true
 }

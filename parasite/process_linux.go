@@ -45,14 +45,14 @@ const stopTimeout = 5 * time.Second
 // Seize makes the process pid known to the tracer. No thread is stopped or
 // even seized yet. The process must not be one of the caller's own threads.
 func (t *Tracer) Seize(pid int) (*Process, error) {
-	memory, err := os.OpenFile("/proc/"+strconv.Itoa(pid)+"/mem", os.O_RDWR, 0)
-	if err != nil {
+	p := &Process{tracer: t, pid: pid, threads: make(map[int]*Thread), scratch: new(Scratch), seesTracer: sharesPIDs(pid)}
+	var err error
+	if p.memory, err = os.OpenFile(p.path("mem"), os.O_RDWR, 0); err != nil {
 		if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH) { // it is on its way out
 			return nil, fmt.Errorf("process %d: %w", pid, ErrGone)
 		}
 		return nil, err
 	}
-	p := &Process{tracer: t, pid: pid, threads: make(map[int]*Thread), memory: memory, scratch: new(Scratch), seesTracer: sharesPIDs(pid)}
 	return p, t.Do(func() error {
 		t.processes[pid] = p
 		return nil

@@ -38,7 +38,7 @@ func (p *Process) findRoom() error {
 	if p.room.addr != 0 {
 		return nil
 	}
-	path := "/proc/" + strconv.Itoa(p.pid) + "/maps"
+	path := p.path("maps")
 	maps, err := os.ReadFile(path)
 	if err != nil {
 		return err

@@ -19,7 +19,7 @@ func (p *Process) Strip(ctx context.Context) error {
 			return nil
 		}
 		call := unmap(p.scratch.Code, ScratchBytes)
-		if err := p.threads[p.pid].callPlainly(ctx, &call); err != nil {
+		if err := p.First().callPlainly(ctx, &call); err != nil {
 			return err
 		}
 		*p.scratch = Scratch{}
@@ -29,7 +29,7 @@ func (p *Process) Strip(ctx context.Context) error {
 
 // syscallInVDSO is the address of an instruction in the target that enters the kernel.
 func (p *Process) syscallInVDSO() (uintptr, error) {
-	path := fmt.Sprintf("/proc/%d/maps", p.pid)
+	path := p.path("maps")
 	maps, err := os.ReadFile(path)
 	if err != nil {
 		return 0, err

@@ -9,6 +9,20 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
+// Failure is the error that a restored socket tells first; 0: none. It is exactly the original's if a reset has brought that
+// about (tcp_reset, net/ipv4/tcp_input.c) and an inet.HiddenReader has read it. A time-out cannot be had without the wait.
+func (s *Socket) Failure() (_ unix.Errno, exact bool) {
+	if !s.Failed {
+		return 0, true
+	}
+	var was uint32
+	decode(inet.Value(s.Options, unix.SOL_SOCKET, unix.SO_ERROR), &was)
+	if e := unix.Errno(was); e == unix.ECONNRESET || e == unix.EPIPE || e == unix.ECONNREFUSED {
+		return e, true
+	}
+	return unix.ECONNRESET, false
+}
+
 // end makes a socket that has had a connection. Whom with, nobody can ask it any
 // more; here it is a peer of ours that says nothing.
 func (s *Socket) end(fd int) (err error) {
@@ -21,19 +35,15 @@ func (s *Socket) end(fd int) (err error) {
 	if err != nil {
 		return err
 	}
-	if s.Failed {
-		former.State = Established
-	}
-	if err := former.establish(fd); err != nil {
-		return err
-	}
-	if err := former.equip(fd, false, nil); err != nil {
-		return err
-	}
-	if s.Failed {
-		err = former.inject(flagRST, former.Receive.end(), former.Send.Seq)
-	} else {
-		err = former.inject(0, former.Receive.end()+1, former.Send.end()+1)
+	switch failure, _ := s.Failure(); failure {
+	case 0:
+		err = former.endIn(fd, LastAck, 0, former.Send.end()+1)
+	case unix.EPIPE:
+		err = former.endIn(fd, CloseWait, flagRST, former.Send.Seq)
+	case unix.ECONNREFUSED:
+		err = former.beRefused(fd)
+	default:
+		err = former.endIn(fd, Established, flagRST, former.Send.Seq)
 	}
 	if err != nil {
 		return err
@@ -44,7 +54,47 @@ func (s *Socket) end(fd int) (err error) {
 	return s.leaveRepair(fd)
 }
 
-// endLate does the same to a socket that was restored early, unless it is done.
+// endIn brings a bound socket into a state, and has it get the peer's last segment there.
+func (s *Socket) endIn(fd int, state State, flags byte, ack uint32) error {
+	s.State = state
+	if err := s.establish(fd); err != nil {
+		return err
+	}
+	if err := s.equip(fd, false, nil); err != nil {
+		return err
+	}
+	seq := s.Receive.end()
+	if state.receivedFIN() {
+		seq++
+	}
+	return s.inject(flags, seq, ack)
+}
+
+// beRefused has a bound socket send a SYN, which is answered with a reset.
+func (s *Socket) beRefused(fd int) error {
+	remote, err := inet.Sockaddr(s.Remote, s.IPv6)
+	if err != nil {
+		return err
+	}
+	flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0) // the program's by now, if it was restored early
+	if err == nil {
+		err = errors.Join(
+			unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_ON),
+			unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR_QUEUE, sendQueue),
+			inet.SetInt(fd, unix.SOL_TCP, unix.TCP_QUEUE_SEQ, s.Send.Seq),
+			unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_OFF_NO_WP),
+			unix.SetNonblock(fd, true))
+	}
+	if err != nil {
+		return fmt.Errorf("preparing a SYN: %w", err)
+	}
+	if err := unix.Connect(fd, remote); err != nil && !errors.Is(err, unix.EINPROGRESS) {
+		return fmt.Errorf("connecting: %w", err)
+	}
+	return errors.Join(unix.SetNonblock(fd, flags&unix.O_NONBLOCK != 0), s.inject(flagRST, 0, s.Send.Seq+1), s.set(fd, nil, inet.WhileSilent))
+}
+
+// endLate does what end does to a socket that was restored early, unless it is done.
 func (s *Socket) endLate(fd int) error {
 	i, err := readInfo(fd)
 	if err != nil {
@@ -66,7 +116,6 @@ func (s *Socket) endLate(fd int) error {
 // former is the connection, shortly before its end.
 func (s *Socket) former(peer int) (*Socket, error) {
 	former := *s
-	former.State = LastAck
 	former.Negotiated.MSS = maxUserMSS
 	former.Receive.Seq, former.Send.Seq = 1, 1
 	former.Window = Window{MaxWindow: maxUserMSS, ReceiveWindow: maxUserMSS, ReceiveWindowT: 1}

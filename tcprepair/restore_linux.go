@@ -58,7 +58,8 @@ func freshOptions(ipv6 bool) (f fresh, err error) {
 }
 
 // Restore makes a socket of what Dump has read on another host. A connection is
-// in repair mode until Activate; a listener takes connections from now on.
+// in repair mode until Activate; a listener takes connections from now on. It comes before those of its
+// connections that have ended, and before any is activated.
 //
 // Packets of the connection must be held: what Restore itself makes the kernel
 // answer is to be dropped. The local address must be the host's own by now; early,
@@ -73,7 +74,11 @@ func (r *Restorer) Restore(s *Socket, early bool) (fd int, err error) {
 		return -1, err
 	}
 	if err := s.build(fd, early, r.fresh(s).unbound); err != nil {
-		return -1, errors.Join(fmt.Errorf("restoring %v of %v and %v: %w", s.State, s.Local, s.Remote, err), unix.Close(fd))
+		ends := s.Local.String()
+		if s.Remote.IsValid() {
+			ends += " and " + s.Remote.String()
+		}
+		return -1, errors.Join(fmt.Errorf("restoring %v of %s: %w", s.State, ends, err), unix.Close(fd))
 	}
 	return fd, nil
 }
@@ -123,13 +128,14 @@ func (s *Socket) build(fd int, early bool, fresh inet.Fresh) error {
 }
 
 // open makes a listener of a bound socket. It can have a program for the group of its port when it is in that, and as long as its
-// filter is not locked.
+// filter is not locked. listen(2) looks for others at the port once more (inet_csk_listen_start), and its connections may be there
+// by now: those in repair mode are not in the way of a socket that has SO_REUSEADDR for that moment.
 func (s *Socket) open(fd int) error {
 	before := *s
 	before.Options = nil
-	var after []inet.Option
+	after := []inet.Option{{Level: unix.SOL_SOCKET, Name: unix.SO_REUSEADDR, Value: encode(0)}}
 	for _, o := range s.Options {
-		if o.Level == unix.SOL_SOCKET && (o.Name == unix.SO_ATTACH_REUSEPORT_CBPF || o.Name == unix.SO_LOCK_FILTER) {
+		if o.Level == unix.SOL_SOCKET && (o.Name == unix.SO_ATTACH_REUSEPORT_CBPF || o.Name == unix.SO_LOCK_FILTER || o.Name == unix.SO_REUSEADDR) {
 			after = append(after, o)
 		} else {
 			before.Options = append(before.Options, o)
@@ -138,8 +144,11 @@ func (s *Socket) open(fd int) error {
 	if err := before.settle(fd); err != nil {
 		return err
 	}
+	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
+		return fmt.Errorf("setting SO_REUSEADDR: %w", err)
+	}
 	if err := s.listen(fd); err != nil {
-		return err
+		return fmt.Errorf("listening: %w", err)
 	}
 	return inet.TCP.Set(fd, after, nil, inet.AtLast)
 }

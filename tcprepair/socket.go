@@ -68,7 +68,7 @@ type Socket struct {
 
 	// Of a socket that is closed. One that never had a connection has neither.
 	Ended  bool `cbor:"8,keyasint,omitzero" json:",omitzero"` // it had one: what is in Receive can be read, then comes the end
-	Failed bool `cbor:"9,keyasint,omitzero" json:",omitzero"` // there is an error to be told first, which becomes ECONNRESET whatever it was
+	Failed bool `cbor:"9,keyasint,omitzero" json:",omitzero"` // there is an error to be told first (Failure)
 
 	// Of a connection.
 	Remote     netip.AddrPort `cbor:"10,keyasint,omitzero" json:",omitzero"`

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
@@ -94,7 +95,7 @@ func (s *stream) begin() error {
 
 // takeLeft gets the end that stays here from the copy of the process that has left.
 func (s *stream) takeLeft() (err error) {
-	process, err := unix.PidfdOpen(s.record.PID, 0)
+	process, err := procfs.Process{PID: s.record.PID}.OpenTable()
 	if err != nil {
 		return err
 	}

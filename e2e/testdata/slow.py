@@ -1,7 +1,7 @@
 """Listens by TCP and accepts only as many connections as it is told to, over a connection
 to the next port: each is answered with its number and the length of its first line, and kept.
 
-Usage: slow.py ADDRESS PORT tcp|mptcp|deferred|bound|signed
+Usage: slow.py ADDRESS PORT tcp|plain|mptcp|deferred|bound|signed
 """
 import os, socket, struct, sys
 
@@ -11,7 +11,7 @@ IPPROTO_MPTCP = 262
 
 def listen(port, protocol=0):
     server = socket.socket(family, socket.SOCK_STREAM, protocol)
-    server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, sys.argv[3] != "plain")
     if sys.argv[3] == "bound":
         server.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
     if sys.argv[3] == "signed":  # TCP_MD5SIG_EXT, for every peer

@@ -55,7 +55,7 @@ func NewAsync(uffd *os.File, pid int) (*Async, error) {
 
 // NewUntracked is for a process that is frozen already: to Final all that it has is fresh.
 func NewUntracked(pid int) (*Async, error) {
-	pagemap, err := os.Open(fmt.Sprintf("/proc/%d/pagemap", pid))
+	pagemap, err := os.Open(procfs.Process{PID: pid}.Path("pagemap"))
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // SoftDirty tracks by the soft-dirty bit (Documentation/admin-guide/mm/soft-dirty.rst).
@@ -30,7 +31,7 @@ type SoftDirty struct {
 
 // NewSoftDirty starts tracking process pid.
 func NewSoftDirty(pid int) (*SoftDirty, error) {
-	pagemap, err := os.Open(fmt.Sprintf("/proc/%d/pagemap", pid))
+	pagemap, err := os.Open(procfs.Process{PID: pid}.Path("pagemap"))
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +57,7 @@ func (s *SoftDirty) Collect(ctx context.Context, mappings []image.Mapping) ([]Ch
 		return nil, err
 	}
 	s.present = present
-	return changes, clearBits(fmt.Sprintf("/proc/%d/clear_refs", s.pid))
+	return changes, clearBits(procfs.Process{PID: s.pid}.Path("clear_refs"))
 }
 
 // Final implements [Tracker].

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // Mount finds out where the version 2 hierarchy is mounted.
@@ -59,7 +61,7 @@ func At(dir string) Group { return Group{dir} }
 
 // Of is the group that process pid is in; root is where the hierarchy is mounted.
 func Of(root string, pid int) (Group, error) {
-	path := fmt.Sprintf("/proc/%d/cgroup", pid)
+	path := procfs.Process{PID: pid}.Path("cgroup")
 	content, err := os.ReadFile(path)
 	if err != nil {
 		return Group{}, err
@@ -124,7 +126,34 @@ func (g Group) Add(pid int) error {
 // Processes lists the processes of the group, those of groups below left out.
 // A group that does not exist has none.
 func (g Group) Processes() ([]int, error) {
-	content, err := os.ReadFile(g.path("cgroup.procs"))
+	pids, err := g.list("cgroup.procs")
+	if err != nil {
+		return nil, err
+	}
+	if slices.Contains(pids, 0) {
+		return nil, fmt.Errorf("a process of group %s is not in this PID namespace", g.dir)
+	}
+	// A process is listed where its first thread is, and one that has exited does not move with the others.
+	tids, err := g.list("cgroup.threads")
+	last := 0 // most threads follow one of the same process
+	for _, tid := range tids {
+		has := func(pid int) bool {
+			last = pid
+			return unix.Tgkill(pid, tid, 0) == nil
+		}
+		if slices.Contains(pids, tid) || has(last) || slices.ContainsFunc(pids, has) {
+			continue
+		}
+		if status, err := (procfs.Process{PID: tid}).ThreadStatus(tid); err == nil && !slices.Contains(pids, status.TGID) { // or it has ended
+			pids = append(pids, status.TGID)
+		}
+	}
+	return pids, err
+}
+
+// list reads a file of ids.
+func (g Group) list(name string) ([]int, error) {
+	content, err := os.ReadFile(g.path(name))
 	if notThere(err) {
 		return nil, nil
 	}
@@ -134,8 +163,8 @@ func (g Group) Processes() ([]int, error) {
 	var pids []int
 	for word := range strings.FieldsSeq(string(content)) {
 		pid, err := strconv.Atoi(word)
-		if err != nil || pid == 0 {
-			return nil, fmt.Errorf("process %q of group %s is not in this PID namespace", word, g.dir)
+		if err != nil {
+			return nil, fmt.Errorf("reading %s: %w", g.path(name), err)
 		}
 		pids = append(pids, pid)
 	}
@@ -217,7 +246,7 @@ func (g Group) Remove(ctx context.Context) error {
 // is in a group of this name, which may have been removed. cgroup.procs does not list
 // one that has ended; its own membership stays (cgroups(7), "/proc files").
 func (g Group) Was(pid int) bool {
-	content, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
+	content, err := procfs.Process{PID: pid}.Read("cgroup")
 	if err != nil {
 		return false
 	}

@@ -230,9 +230,7 @@ func (m *Image) Layout(round int) *Layout {
 		p := &m.Processes[i]
 		state := ProcessState{PID: p.PID, PPID: p.PPID, SID: p.SID, TTY: p.TTY, ExitSignal: p.ExitSignal, Shares: p.Shares, Space: p.Memory.Space}
 		state.Mappings = append(state.Mappings, p.Memory.Mappings...)
-		for j := range p.Threads {
-			state.Threads = append(state.Threads, p.Threads[j].TID)
-		}
+		state.Threads = p.ThreadIDs()
 		for j := range state.Mappings {
 			files = max(files, state.Mappings[j].File+1)
 		}

@@ -35,8 +35,27 @@ type Process struct {
 	Membarrier     uint64   `cbor:"membarrier"`          // registered commands (membarrier(2))
 
 	// SharedFilters is not used any more: older checkpoints have it.
-	SharedFilters bool     `cbor:"shared_filters"`
-	Threads       []Thread `cbor:"threads"` // the leader first
+	SharedFilters bool          `cbor:"shared_filters"`
+	Threads       []Thread      `cbor:"threads"`          // the leader first, unless it has exited
+	Leader        *ExitedLeader `cbor:"leader,omitempty"` // nil: it has not
+}
+
+// An ExitedLeader is what is left of a first thread that others have outlived. It names the process, and says who may send it signals.
+type ExitedLeader struct {
+	Name string    `cbor:"name"`
+	UIDs [3]uint32 `cbor:"uids"` // real, effective, saved
+	GIDs [3]uint32 `cbor:"gids"`
+}
+
+// ThreadIDs are all ids that the process takes up, its own first.
+func (p *Process) ThreadIDs() (tids []int) {
+	if p.Leader != nil {
+		tids = append(tids, p.PID)
+	}
+	for i := range p.Threads {
+		tids = append(tids, p.Threads[i].TID)
+	}
+	return tids
 }
 
 // Shares is what a process has in common with its parent, as flags of clone(2).

@@ -417,10 +417,10 @@ func validateLocks(locks []Lock, files int, posix bool) error {
 }
 
 func (p *Process) validate(m *Image, spaces map[uint32]bool, ids map[int]bool) error {
-	tids := make([]int, len(p.Threads))
-	for i := range p.Threads {
-		tids[i] = p.Threads[i].TID
+	if len(p.Threads) == 0 {
+		return invalid("no thread")
 	}
+	tids := p.ThreadIDs()
 	if err := claimIDs(ids, p.PID, tids); err != nil {
 		return err
 	}

@@ -95,7 +95,7 @@ func (r *DescriptorReader) Each(p Process, visit func(*Descriptor) error) error 
 	if r.buffer == nil {
 		r.buffer = make([]byte, bufferBytes)
 	}
-	for kept := 0; ; {
+	for kept, last := 0, -1; ; {
 		n, err := iterator.Read(r.buffer[kept:])
 		if errors.Is(err, io.EOF) && kept == 0 {
 			return nil
@@ -109,6 +109,10 @@ func (r *DescriptorReader) Each(p Process, visit func(*Descriptor) error) error 
 			if d == nil {
 				break
 			}
+			if d.FD <= last { // of the next thread: only those with the first one's table are passed over, which may have exited
+				return nil
+			}
+			last = d.FD
 			if err := visit(d); err != nil {
 				return err
 			}

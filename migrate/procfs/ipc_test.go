@@ -101,7 +101,7 @@ func TestIPC(t *testing.T) {
 		t.Fatal(err)
 	}
 	pid := c.Process.Pid
-	owner, sets, err := r.Undoes(Process{PID: pid}, pid)
+	owner, sets, err := r.Undoes(Process{PID: pid})
 	if err != nil || !slices.Equal(sets, []int{told.Set}) {
 		t.Fatalf("its end changes the semaphores %v, %v", sets, err)
 	}

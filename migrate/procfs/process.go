@@ -17,20 +17,28 @@ var ErrGone = errors.New("process is gone")
 // A Process is a process seen through /proc.
 type Process struct{ PID int }
 
-// Path is the path of one of the process's files.
+// Path is the path of one of the process's files, by way of its [Process.Living] thread.
 func (p Process) Path(name string) string {
-	return "/proc/" + strconv.Itoa(p.PID) + "/" + name
+	if name == "task" || strings.HasPrefix(name, "task/") { // which all have
+		return directory(p.PID) + name
+	}
+	return directory(p.Living()) + name
 }
 
+func directory(id int) string { return "/proc/" + strconv.Itoa(id) + "/" }
+
 // Read reads one of the process's files.
-func (p Process) Read(name string) ([]byte, error) {
-	data, err := readFile(p.Path(name))
+func (p Process) Read(name string) ([]byte, error) { return get(p.Path(name), name, readFile) }
+
+// get reads what is at a path, and tells a process that is gone from one without a file of that name.
+func get[T any](path, name string, by func(path string) (T, error)) (T, error) {
+	v, err := by(path)
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH) {
-		if _, statErr := os.Stat(p.Path("")); statErr != nil {
-			return nil, fmt.Errorf("reading %s: %w", p.Path(name), ErrGone)
+		if _, statErr := os.Stat(strings.TrimSuffix(path, name)); statErr != nil {
+			err = fmt.Errorf("reading %s: %w", path, ErrGone)
 		}
 	}
-	return data, err
+	return v, err
 }
 
 // readFile is os.ReadFile without what a file of /proc has no use for, such as
@@ -64,15 +72,7 @@ func ignoringEINTR(f func() (int, error)) (int, error) {
 }
 
 // Link reads one of the process's symbolic links.
-func (p Process) Link(name string) (string, error) {
-	target, err := os.Readlink(p.Path(name))
-	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH) {
-		if _, statErr := os.Stat(p.Path("")); statErr != nil {
-			return "", fmt.Errorf("reading %s: %w", p.Path(name), ErrGone)
-		}
-	}
-	return target, err
-}
+func (p Process) Link(name string) (string, error) { return get(p.Path(name), name, os.Readlink) }
 
 func read[T any](p Process, name string, parse func([]byte) (T, error)) (T, error) {
 	data, err := p.Read(name)
@@ -115,8 +115,24 @@ func (p Process) ThreadStatus(tid int) (Status, error) {
 	return read(p, "task/"+strconv.Itoa(tid)+"/status", ParseStatus)
 }
 
-// Stat reads /proc/PID/stat.
-func (p Process) Stat() (Stat, error) { return read(p, "stat", ParseStat) }
+// Stat reads /proc/PID/stat. Of a process that lives on without its first thread it tells who it is by that, and all else by another.
+func (p Process) Stat() (Stat, error) {
+	data, err := get(directory(p.PID)+"stat", "stat", readFile)
+	if err != nil {
+		return Stat{}, err
+	}
+	first, err := ParseStat(data)
+	if err != nil {
+		return first, fmt.Errorf("reading %sstat: %w", directory(p.PID), err)
+	}
+	if first.Exiting() {
+		if other, err := read(p, "stat", ParseStat); err == nil && !other.Exiting() {
+			other.Command, other.StartTime, other.ExitSignal = first.Command, first.StartTime, first.ExitSignal
+			return other, nil
+		}
+	}
+	return first, nil
+}
 
 // ThreadStat is that of one thread, for which the kernel does not go through all others.
 func (p Process) ThreadStat(tid int) (Stat, error) {
@@ -145,18 +161,13 @@ func (p Process) Number(name string, base int) (int64, error) {
 func (p Process) FDs() ([]int, error) { return p.numbers("fd") }
 
 // Threads lists the process's threads in ascending order.
-func (p Process) Threads() ([]int, error) { return p.numbers("task") }
-
-// Leaderless reports whether the first thread has exited while others live on.
-func (p Process) Leaderless() bool {
-	exiting := func(tid int) bool {
-		stat, err := Process{PID: tid}.Stat()
-		return err != nil || stat.Exiting()
-	}
-	tids, err := p.Threads()
-	return err == nil && exiting(p.PID) && slices.ContainsFunc(tids, func(tid int) bool { return !exiting(tid) })
+func (p Process) Threads() ([]int, error) {
+	tids, err := p.numbers("task")
+	slices.Sort(tids)
+	return tids, err
 }
 
+// numbers lists a directory in the kernel's order: descriptors ascending, threads by age.
 func (p Process) numbers(name string) ([]int, error) {
 	dir, err := os.Open(p.Path(name))
 	if err != nil {
@@ -179,7 +190,6 @@ func (p Process) numbers(name string) ([]int, error) {
 			return nil, fmt.Errorf("reading %s: %w", dir.Name(), err)
 		}
 	}
-	slices.Sort(all)
 	return all, nil
 }
 

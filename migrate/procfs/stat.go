@@ -16,6 +16,7 @@ type Stat struct {
 	TTY        int
 	Foreground int    // the process group that is, in that terminal; -1 without one
 	Flags      uint64 // PF_* of include/linux/sched.h
+	Killed     bool   // SIGKILL is pending or was taken, as for all threads of a process that exits
 	StartTime  uint64 // clock ticks since boot
 	StartCode  uint64
 	EndCode    uint64
@@ -85,6 +86,8 @@ func ParseStat(data []byte) (Stat, error) {
 	s.TTY = int(field(7))
 	s.Foreground = int(field(8))
 	s.Flags = field(9)
+	const sigkill, signaled = 1 << (9 - 1), 0x400 // PF_SIGNALED
+	s.Killed = field(31)&sigkill != 0 || s.Flags&signaled != 0
 	s.StartTime = field(22)
 	s.StartCode = field(26)
 	s.EndCode = field(27)

@@ -104,9 +104,9 @@ func (r *IPCReader) waiting(head uint64, thread kernel.Field, to *[]int) error {
 	})
 }
 
-// Undoes tells whose adjustments those of a thread are, and of which sets there are some; 0: it has none.
-func (r *IPCReader) Undoes(p Process, tid int) (owner uint64, sets []int, err error) {
-	_, task, err := r.task(p.Path(fmt.Sprintf("task/%d", tid)))
+// Undoes tells whose adjustments those of a process are, and of which sets there are some; 0: it has none.
+func (r *IPCReader) Undoes(p Process) (owner uint64, sets []int, err error) {
+	_, task, err := r.task(p.Path(fmt.Sprintf("task/%d", p.Living())))
 	if err == nil {
 		owner, err = r.follow(task, r.taskUndo)
 	}

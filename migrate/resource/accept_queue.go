@@ -42,6 +42,7 @@ type Doors struct {
 	ends   map[netip.AddrPort]bool
 	own    hostAddresses
 	guests map[forward.Flow]bool
+	called map[forward.Flow]bool // by the tree itself (loopback.go)
 }
 
 // doorsOf finds them, at addresses on the link by which the next host is reached. Where that is not known, or accept
@@ -99,9 +100,9 @@ func addressesToward(there netip.Addr) ([]netip.Addr, error) {
 // Ends lists them.
 func (d Doors) Ends() []netip.AddrPort { return slices.Collect(maps.Keys(d.ends)) }
 
-// letIn reports a connection that has come by one of them, and whose other end is on another host.
+// letIn reports a connection that has come by one of them, and whose other end is on another host, or goes along.
 func (d Doors) letIn(f forward.Flow) bool {
-	return d.ends[f.Local] && !d.own.has(f.Remote.Addr()) && !d.guests[reversed(f)]
+	return d.called[f] || d.ends[f.Local] && !d.own.has(f.Remote.Addr()) && !d.guests[reversed(f)]
 }
 
 // DrainListeners accepts what waits in the listeners of an image at the source, where the process
@@ -174,7 +175,7 @@ func defers(s *tcprepair.Socket) bool {
 func WaitingGuests(queues *image.AcceptQueues, along []netip.Prefix) (all []forward.Flow) {
 	for _, q := range queues.Queues {
 		for _, s := range q.Connections {
-			if !IsAmong(along, s.Local.Addr()) {
+			if !IsAmong(along, s.Local.Addr()) && !isLoopback(flowOf(s)) {
 				all = append(all, flowOf(s))
 			}
 		}

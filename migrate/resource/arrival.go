@@ -21,6 +21,7 @@ import (
 // over from an agent that died.
 type Arrival struct {
 	Connections []Connection // that are in repair mode
+	Callers     []Connection // likewise, until their other ends are here (loopback.go)
 	Settled     []SettledConnections
 	Begun       []BegunSocket
 	Datagrams   []udp.Datagram // that were not read yet
@@ -68,8 +69,13 @@ func settled(m *image.Image, early *EarlyConnections) (all []SettledConnections)
 // ArrivalOf is that of an image's sockets, the name that of guests. It is to be kept before they
 // are made, and again afterwards. What comes along has its names by now.
 func ArrivalOf(m *image.Image, name string, early *EarlyConnections, along *Stage) (a Arrival, err error) {
+	callers := unpaired(m)
 	for _, h := range heldFiles(m, isLate) {
-		a.Connections = append(a.Connections, Connection{Place: h.Place, Rest: h.TCP.Rest()})
+		if c := (Connection{Place: h.Place, Rest: h.TCP.Rest()}); slices.Contains(callers, h) {
+			a.Callers = append(a.Callers, c)
+		} else {
+			a.Connections = append(a.Connections, c)
+		}
 	}
 	a.Settled = settled(m, early)
 	a.Begun = begunSockets(m)
@@ -84,7 +90,7 @@ func ArrivalOf(m *image.Image, name string, early *EarlyConnections, along *Stag
 
 func (a *Arrival) empty() bool {
 	return len(a.Connections) == 0 && len(a.Settled) == 0 && len(a.Begun) == 0 && len(a.Datagrams) == 0 && a.Lost == 0 && len(a.Unread) == 0 && len(a.Names) == 0 &&
-		a.Waiting == 0 && len(a.Ahead) == 0 && len(a.Logs) == 0 && len(a.Watches) == 0
+		a.Waiting == 0 && len(a.Callers) == 0 && len(a.Ahead) == 0 && len(a.Logs) == 0 && len(a.Watches) == 0
 }
 
 // Stages reports something that others can see before it is decided.

@@ -270,7 +270,7 @@ func TestCheckCode(t *testing.T) {
 	if err := p.Stop(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	thread := p.Thread(p.PID())
+	thread := p.First()
 	d := &TreeDump{Findings: &Findings{}}
 	if err := d.CheckCode([]*parasite.Process{p}); err != nil {
 		t.Errorf("64-bit code: %v", err)

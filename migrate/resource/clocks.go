@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // readClocks notes what time it is for the tree.
@@ -65,7 +66,7 @@ type clockOffsets struct{ monotonic, boottime int64 }
 // readOffsets reads /proc/PID/timens_offsets: those of the namespace for the
 // process's children, which is its own unless it has called unshare(2).
 func readOffsets(pid int) (clockOffsets, error) {
-	path := fmt.Sprintf("/proc/%d/timens_offsets", pid)
+	path := procfs.Process{PID: pid}.Path("timens_offsets")
 	text, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		if _, err := os.Stat(fmt.Sprintf("/proc/%d", pid)); err != nil {

@@ -33,8 +33,9 @@ const withoutSharing = "start it without sharing (clone(2))"
 
 // Shares is what a process has in common with another one.
 func Shares(pid, other int) (all image.Shares) {
+	first, second := living(pid), living(other)
 	for _, s := range shareable {
-		if order, err := kcmp(pid, other, s.kcmp, 0, 0); err == nil && order == 0 {
+		if order, err := kcmp(first, second, s.kcmp, 0, 0); err == nil && order == 0 {
 			all |= s.flag
 		}
 	}
@@ -76,7 +77,7 @@ func (d *TreeDump) checkInherited() {
 				continue
 			}
 			at, same := slices.BinarySearchFunc(owners, p.PID, func(owner, pid int) int {
-				order, err := kcmp(owner, pid, s.kcmp, 0, 0)
+				order, err := kcmp(living(owner), living(pid), s.kcmp, 0, 0)
 				if err != nil {
 					return 1 // it was killed, which others find out
 				}

@@ -115,6 +115,6 @@ func (r *ProcessRestore) connectPassed(index image.Index, f *image.File) error {
 		return err
 	}
 	err = fileKinds[f.Kind].connect(r, f, fd)
-	_, closing := r.leader().Syscall(r.Ctx, unix.SYS_CLOSE, uintptr(fd))
+	_, closing := r.Shell.First().Syscall(r.Ctx, unix.SYS_CLOSE, uintptr(fd))
 	return errors.Join(err, closing)
 }

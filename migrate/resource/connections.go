@@ -130,7 +130,7 @@ func (d *TreeDump) DumpConnections() error {
 	if err != nil {
 		return err
 	}
-	return inParallel(len(all), func(i int) error {
+	err = inParallel(len(all), func(i int) error {
 		c := all[i]
 		if !quiet[c.File] {
 			own, err := processes.borrow(c.Place)
@@ -150,6 +150,10 @@ func (d *TreeDump) DumpConnections() error {
 		}
 		return nil
 	})
+	if err != nil {
+		return err
+	}
+	return settleUnpaired(m)
 }
 
 // atLoopback gives a socket whose connection has ended an address that every host has: nothing comes for it any more.
@@ -279,7 +283,7 @@ type Unsettled struct {
 	Waiting, Stuck []string
 	Guests         []forward.Flow // those that wait at doors
 
-	begun []forward.Flow // the handshakes
+	begun, waiting []forward.Flow // the handshakes, and those of Waiting
 }
 
 // Unowned are the TCP sockets of this host that no process has.
@@ -343,7 +347,7 @@ func (u *Unsettled) add(s *netlink.Socket, along []netip.Prefix, listeners []net
 		case isMultipath(s, f):
 			u.Stuck = append(u.Stuck, what+" (MPTCP)")
 		default:
-			u.Waiting = append(u.Waiting, what)
+			u.Waiting, u.waiting = append(u.Waiting, what), append(u.waiting, f)
 			if !goes {
 				u.Guests = append(u.Guests, f)
 			}
@@ -371,6 +375,24 @@ func (u *Unsettled) AddDeferred(m *image.Image, along []netip.Prefix) {
 		u.Waiting = append(u.Waiting, fmt.Sprintf("%v and %v", f.Local, f.Remote))
 		if !goes {
 			u.Guests = append(u.Guests, f)
+		}
+	}
+}
+
+// AddUnfillable adds to those that are stuck the ones that wait in listeners of an image into which nothing can be put: one of MPTCP
+// takes a helper beside it (package acceptqueue), in whose way are other listeners, and connections without SO_REUSEADDR.
+func (u *Unsettled) AddUnfillable(m *image.Image) {
+	listeners := make(map[netip.AddrPort]int)
+	for _, at := range Listeners(m) {
+		listeners[at]++
+	}
+	for i := range m.Files {
+		l := m.Files[i].TCP
+		if l == nil || !l.MPTCP || l.State != tcprepair.Listen || listeners[l.Local] == 1 && inet.IsSet(l.Options, unix.SOL_SOCKET, unix.SO_REUSEADDR) {
+			continue
+		}
+		if at := slices.IndexFunc(u.waiting, func(f forward.Flow) bool { return hears(l.Local, f.Local) }); at >= 0 {
+			u.Stuck = append(u.Stuck, ends(u.waiting[at])+" (in a listener of MPTCP that shares its port, or has no SO_REUSEADDR)")
 		}
 	}
 }

@@ -14,6 +14,8 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair"
+	"github.com/pagurus-project/pagurus/tcprepair/forward"
+	"github.com/pagurus-project/pagurus/tcprepair/inet"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
 
@@ -82,5 +84,28 @@ func TestResumeShared(t *testing.T) {
 	}
 	if halted, err := unix.GetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR); err != nil || halted != 0 {
 		t.Errorf("it is still halted: %d, %v", halted, err)
+	}
+}
+
+// What could not be put into its listener after the decision is waited for before it.
+func TestUnfillable(t *testing.T) {
+	at := netip.MustParseAddrPort("10.0.0.1:80")
+	listener := func(mptcp bool, reuse byte) image.File {
+		options := []inet.Option{{Level: unix.SOL_SOCKET, Name: unix.SO_REUSEADDR, Value: []byte{reuse, 0, 0, 0}}}
+		return image.File{TCP: &tcprepair.Socket{State: tcprepair.Listen, Local: at, MPTCP: mptcp, Options: options}}
+	}
+	for name, c := range map[string]struct {
+		files []image.File
+		stuck bool
+	}{
+		"of Go":        {[]image.File{listener(true, 1)}, false},
+		"plain ones":   {[]image.File{listener(false, 0), listener(false, 0)}, false},
+		"no reuse":     {[]image.File{listener(true, 0)}, true},
+		"two of MPTCP": {[]image.File{listener(true, 1), listener(true, 1)}, true},
+	} {
+		u := Unsettled{waiting: []forward.Flow{{Local: at}}}
+		if u.AddUnfillable(&image.Image{Files: c.files}); len(u.Stuck) > 0 != c.stuck {
+			t.Errorf("%s: stuck are %q", name, u.Stuck)
+		}
 	}
 }

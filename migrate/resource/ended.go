@@ -9,7 +9,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/parasite"
@@ -22,7 +21,7 @@ var endedChildren = processKind{
 	dumpsInTurn: true,
 	dump: func(d *ProcessDump) error {
 		// The kernel lists children thread by thread, of which there may be thousands.
-		b := d.batch(d.Proc.PID)
+		b := d.batch(d.first())
 		const anyChild = 0 // P_ALL
 		wait := b.Call(unix.SYS_WAITID, anyChild, 0, 0, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT|unix.WALL, 0)
 		d.then(func() error {
@@ -52,10 +51,6 @@ func dumpEnded(d *ProcessDump) error {
 			continue
 		}
 		stat, err := awaitEnd(ctx, pid) // on its way out it is not frozen with the others any more
-		if errors.Is(err, ErrTryAgain) && (procfs.Process{PID: pid}).Leaderless() {
-			d.Block(migrate.CodeProcessState, "restart it", "the first thread of process %d has exited while others run on", pid)
-			continue
-		}
 		var status procfs.Status
 		if err == nil {
 			status, err = procfs.Process{PID: pid}.Status()
@@ -133,13 +128,13 @@ func (r *ProcessRestore) endAs(e *image.Ended) error {
 	}
 	status := unix.WaitStatus(e.Status)
 	if status.Exited() {
-		if _, err := r.leader().Syscall(r.Ctx, unix.SYS_EXIT_GROUP, uintptr(status.ExitStatus())); !errors.Is(err, parasite.ErrGone) {
+		if _, err := r.Shell.First().Syscall(r.Ctx, unix.SYS_EXIT_GROUP, uintptr(status.ExitStatus())); !errors.Is(err, parasite.ErrGone) {
 			return fmt.Errorf("it has not exited: %w", err)
 		}
 		return r.Shell.Kill() // which lets go of it
 	}
 	// Its tracer would take some signals for its own, so it is not there any more when they come.
-	if err := r.leader().SetSignalMask(0); err != nil {
+	if err := r.Shell.First().SetSignalMask(0); err != nil {
 		return err
 	}
 	if err := errors.Join(unix.Kill(e.PID, status.Signal()), r.Shell.Detach()); err != nil {

@@ -189,7 +189,7 @@ func dumpDescriptors(d *ProcessDump) error {
 // closesOnExec asks whether the ith descriptor, a terminal's, is closed on exec. Where the file was opened by TIOCGPTPEER with O_CLOEXEC,
 // the kernel shows that of all its descriptors for ever.
 func (d *ProcessDump) closesOnExec(i int) {
-	b := d.batch(d.Proc.PID)
+	b := d.batch(d.first())
 	get := b.Call(unix.SYS_FCNTL, uintptr(d.Process.Descriptors[i].FD), unix.F_GETFD, 0)
 	d.then(func() error {
 		flags, err := b.Result(get)
@@ -224,7 +224,7 @@ func (d *ProcessDump) noteFile(o *openFile) (err error) {
 // the same file can be. There may be many: they are in the kernel's order.
 func (d *TreeDump) findOpen(o *openFile) (at int, same bool, err error) {
 	at, same = slices.BinarySearchFunc(d.open[o.link], o, func(other, o *openFile) int {
-		order, failed := kcmp(other.pid, o.pid, kcmpFile, other.fd, o.fd)
+		order, failed := compareFiles(other.pid, o.pid, other.fd, o.fd)
 		if failed != nil {
 			err = fmt.Errorf("comparing %v and %v: %w", o, other, failed)
 		}

@@ -48,7 +48,7 @@ func reversed(f forward.Flow) forward.Flow { return forward.Flow{Local: f.Remote
 // FromElsewhere are those whose peers are not in the tree: what they send comes to the home.
 func FromElsewhere(flows []forward.Flow) []forward.Flow {
 	all := setOf(flows)
-	return slices.DeleteFunc(slices.Clone(flows), func(f forward.Flow) bool { return all[reversed(f)] })
+	return slices.DeleteFunc(slices.Clone(flows), func(f forward.Flow) bool { return all[reversed(f)] || isLoopback(f) })
 }
 
 // LookStaying reports whether processes that run have such connections, but for those that are on their way in
@@ -133,14 +133,20 @@ func (d *TreeDump) checkStaying() error {
 		if flows[reversed(flowOf(s))] {
 			continue
 		}
+		if isLoopback(flowOf(s)) {
+			if err := d.checkUnpaired(h); err != nil {
+				return err
+			}
+			continue
+		}
 		what, local := "", s.Local.Addr().Unmap().WithZone("")
 		shared, home := own[local]
-		switch home = home || local.IsLoopback(); {
+		switch {
 		case local.IsLinkLocalUnicast():
 			what = "at an address that means something on its link alone"
 		case home && own.has(s.Remote.Addr()):
-			what = "whose other end is on this host, and does not go along"
-		case home && !shared && !local.IsLoopback():
+			what = staysHere
+		case home && !shared:
 			what = "at a service address that does not go along"
 		case !home && !guests[flowOf(s)]:
 			what = "which is at another host's address"
@@ -156,9 +162,7 @@ func (d *TreeDump) checkStaying() error {
 func (d *TreeDump) warnStaying(m *image.Image) {
 	byHome := make(map[netip.Addr]int)
 	for _, f := range FromElsewhere(StayingFlows(m)) {
-		if !f.Local.Addr().IsLoopback() { // which is in the way
-			byHome[f.Local.Addr()]++
-		}
+		byHome[f.Local.Addr()]++
 	}
 	for home, n := range byHome {
 		d.Warn(migrate.CodeForwarded, "to be independent of that host, have clients connect to a service address (migratectl address)",

@@ -24,7 +24,7 @@ type chute struct {
 
 func openChute(ctx context.Context, shell *parasite.Process) (chute, error) {
 	var ends [2]int32
-	b := shell.Thread(shell.PID()).Batch(ctx)
+	b := shell.First().Batch(ctx)
 	at := parasite.Struct(b, &ends)
 	b.Call(unix.SYS_SOCKETPAIR, unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0, at)
 	if err := b.RunAll(ctx); err != nil {
@@ -186,7 +186,7 @@ func GrowTable(ctx context.Context, shell *parasite.Process, p *image.Process) e
 		highest = max(highest, d.FD)
 	}
 	limit := limitABI{soft: ownHardLimit(unix.RLIMIT_NOFILE), hard: ownHardLimit(unix.RLIMIT_NOFILE)}
-	b := shell.Thread(shell.PID()).Batch(ctx)
+	b := shell.First().Batch(ctx)
 	b.Call(unix.SYS_PRLIMIT64, 0, unix.RLIMIT_NOFILE, parasite.Struct(b, &limit), 0)
 	b.Call(unix.SYS_DUP3, ^uintptr(0), min(uintptr(highest+highest/4+1), uintptr(limit.hard-1)), 0) // fails when it has made room
 	return b.Run(ctx)

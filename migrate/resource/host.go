@@ -77,7 +77,7 @@ func parseCPUInfo(text string) (vendor string, flags []string) {
 const xstateMaskOffset = 464
 
 func describeShell(p *parasite.Process, h *image.Host) error {
-	state, err := p.Thread(p.PID()).XState()
+	state, err := p.First().XState()
 	if err != nil {
 		return err
 	}

@@ -25,7 +25,7 @@ var namespaces = processKind{
 		// What a thread can leave or unshare by itself.
 		for i := range d.Process.Threads {
 			tid := d.Process.Threads[i].TID
-			if tid == d.Proc.PID {
+			if tid == d.first() {
 				continue
 			}
 			if err := d.checkNamespaces(fmt.Sprintf("thread %d", tid), fmt.Sprintf("task/%d/ns/", tid), "cgroup", "ipc", "mnt", "net", "pid_for_children", "uts"); err != nil {
@@ -95,7 +95,7 @@ func (d *ProcessDump) checkNamespaces(who, dir string, names ...string) error {
 // once for all.
 func (d *ProcessDump) checkTables(tid int) error {
 	for kind, name := range map[int]string{kcmpFiles: "descriptors", kcmpFS: "a root, working directory and umask"} {
-		order, err := kcmp(d.Proc.PID, tid, kind, 0, 0)
+		order, err := kcmp(d.first(), tid, kind, 0, 0)
 		if err != nil {
 			return fmt.Errorf("comparing thread %d with process %d: %w", tid, d.Proc.PID, err)
 		}
@@ -113,7 +113,7 @@ var directories = processKind{
 	restoresInTurn: true,
 	partOf:         image.SharesDirectories,
 	dump: func(d *ProcessDump) error {
-		status, err := d.status(d.Proc.PID)
+		status, err := d.status(d.first())
 		if err != nil {
 			return err
 		}
@@ -260,7 +260,7 @@ var membarrier = processKind{
 	name: "membarrier registrations",
 	dump: func(d *ProcessDump) error {
 		const getRegistrations = 1 << 9 // MEMBARRIER_CMD_GET_REGISTRATIONS, Linux 6.3
-		b := d.batch(d.Proc.PID)
+		b := d.batch(d.first())
 		get := b.Call(unix.SYS_MEMBARRIER, getRegistrations, 0, 0)
 		d.then(func() error {
 			registered, err := b.Result(get)

@@ -23,7 +23,14 @@ type epollSlot struct {
 // number; of several under one number, to the one at occurrence.
 func isWatched(pid, fd int, epoll *openFile, number, occurrence int) (bool, error) {
 	slot := epollSlot{epoll: uint32(epoll.fd), number: uint32(number), offset: uint32(occurrence)}
-	order, _, errno := unix.Syscall6(unix.SYS_KCMP, uintptr(pid), uintptr(epoll.pid), kcmpEpollTFD, uintptr(fd), uintptr(unsafe.Pointer(&slot)), 0)
+	compare := func(tid, watcher int) (uintptr, unix.Errno) {
+		order, _, errno := unix.Syscall6(unix.SYS_KCMP, uintptr(tid), uintptr(watcher), kcmpEpollTFD, uintptr(fd), uintptr(unsafe.Pointer(&slot)), 0)
+		return order, errno
+	}
+	order, errno := compare(pid, epoll.pid)
+	if errno == unix.EBADF { // as for compareFiles
+		order, errno = compare(living(pid), living(epoll.pid))
+	}
 	if errors.Is(errno, unix.ENOENT) {
 		return false, nil
 	}

@@ -30,7 +30,7 @@ var keyrings = processKind{
 		rings := make(map[int]int) // with a thread that has it
 		for _, task := range tasks {
 			if task.SessionKeyring != 0 {
-				rings[task.SessionKeyring] = d.Proc.PID
+				rings[task.SessionKeyring] = d.first()
 			}
 			if task.PortLevel != 0 {
 				d.Block(migrate.CodeProcessState, "start it without access to the ports", "a thread of process %d may use all I/O ports (iopl(2))", d.Proc.PID)
@@ -124,7 +124,7 @@ func missedKey(description string) string {
 
 // LeaveKeyring has a shell, and all that it clones, have an empty session keyring instead of the agent's.
 func LeaveKeyring(ctx context.Context, shell *parasite.Process) error {
-	_, err := shell.Thread(shell.PID()).Syscall(ctx, unix.SYS_KEYCTL, unix.KEYCTL_JOIN_SESSION_KEYRING, 0)
+	_, err := shell.First().Syscall(ctx, unix.SYS_KEYCTL, unix.KEYCTL_JOIN_SESSION_KEYRING, 0)
 	if errors.Is(err, unix.ENOSYS) {
 		return nil // a kernel without keys
 	}

@@ -58,9 +58,10 @@ var processKinds = []processKind{
 	pendingSignals,
 	timers,
 	membarrier,
-	seccomp,
 	login,
 	root,
+	exitedLeader,
+	seccomp,
 	ioFlusher,
 	keyrings,
 	credentials,
@@ -85,8 +86,8 @@ type ProcessDump struct {
 	statuses map[int]procfs.Status // that were read, by thread
 }
 
-// leader is the thread in which calls on behalf of the process are made.
-func (d *ProcessDump) leader() *parasite.Thread { return d.Target.Thread(d.Proc.PID) }
+// first is the thread that is asked on behalf of the process.
+func (d *ProcessDump) first() int { return d.Process.Threads[0].TID }
 
 // batch is the batch of one thread.
 func (d *ProcessDump) batch(tid int) *parasite.Batch {
@@ -261,9 +262,7 @@ type ProcessRestore struct {
 	waiting map[int]bool // threads whose call the kernel can restart by itself
 }
 
-func (r *ProcessRestore) leader() *parasite.Thread { return r.Shell.Thread(r.Process.PID) }
-
-func (r *ProcessRestore) batch() *parasite.Batch { return r.leader().Batch(r.Ctx) }
+func (r *ProcessRestore) batch() *parasite.Batch { return r.Shell.First().Batch(r.Ctx) }
 
 // proc is the shell seen through /proc.
 func (r *ProcessRestore) proc() procfs.Process { return procfs.Process{PID: r.Process.PID} }

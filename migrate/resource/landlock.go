@@ -100,7 +100,7 @@ func (o *outsiders) launch(ctx context.Context, of idPair) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	b := p.Thread(p.PID()).Batch(ctx)
+	b := p.First().Batch(ctx)
 	b.Call(unix.SYS_SETRESGID, uintptr(of.gid), uintptr(of.gid), uintptr(of.gid))
 	b.Call(unix.SYS_SETRESUID, uintptr(of.uid), uintptr(of.uid), uintptr(of.uid))
 	capset(b, 0, 0, 0)

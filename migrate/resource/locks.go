@@ -257,7 +257,7 @@ func setDescriptionLocks(h heldFile, release bool) []error {
 // descriptors. All are tried.
 func setRecordLocks(ctx context.Context, p *image.Process, files []image.File, target *parasite.Process, release bool) (errs []error) {
 	for rest := p.Locks; len(rest) > 0; {
-		b := target.Thread(p.PID).Batch(ctx)
+		b := target.First().Batch(ctx)
 		for n := range rest {
 			if b.Room() < lockRoom {
 				break

@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // login: the user that somebody had logged in as who has started the process, for the audit log
@@ -31,31 +33,40 @@ var login = processKind{
 		if own, err := loginOf("/proc/self/loginuid"); err != nil || own == r.Process.Login {
 			return err
 		}
-		// Only a process itself may change it.
-		b := r.batch()
-		open := b.Call(unix.SYS_OPEN, b.String("/proc/self/loginuid"), unix.O_WRONLY|unix.O_CLOEXEC, 0)
-		if err := b.Run(r.Ctx); err != nil {
-			return err
-		}
-		fd, err := b.Result(open)
-		if errors.Is(err, unix.ENOENT) {
-			return nil // this kernel does not audit
-		}
-		if err != nil {
-			return err
-		}
-		b = r.batch()
-		text := strconv.FormatUint(uint64(r.Process.Login), 10)
-		write := b.Call(unix.SYS_WRITE, fd, b.String(text), uintptr(len(text)))
-		b.Call(unix.SYS_CLOSE, fd)
-		if err := b.Run(r.Ctx); err != nil {
-			return err
-		}
-		if _, err := b.Result(write); err != nil && !errors.Is(err, unix.EPERM) { // checked at preflight: degraded, and accepted
-			return fmt.Errorf("setting it to %s: %w", text, err)
+		for _, tid := range r.Shell.ThreadIDs() {
+			if err := setLogin(r.Ctx, r.Shell.Thread(tid), r.Process.Login); err != nil {
+				return fmt.Errorf("setting that of thread %d to %d: %w", tid, r.Process.Login, err)
+			}
 		}
 		return nil
 	},
+}
+
+// setLogin has a thread change its own: nobody else may.
+func setLogin(ctx context.Context, t *parasite.Thread, user uint32) error {
+	b := t.Batch(ctx)
+	open := b.Call(unix.SYS_OPEN, b.String("/proc/thread-self/loginuid"), unix.O_WRONLY|unix.O_CLOEXEC, 0)
+	if err := b.Run(ctx); err != nil {
+		return err
+	}
+	fd, err := b.Result(open)
+	if errors.Is(err, unix.ENOENT) {
+		return nil // this kernel does not audit
+	}
+	if err != nil {
+		return err
+	}
+	b = t.Batch(ctx)
+	text := strconv.FormatUint(uint64(user), 10)
+	write := b.Call(unix.SYS_WRITE, fd, b.String(text), uintptr(len(text)))
+	b.Call(unix.SYS_CLOSE, fd)
+	if err := b.Run(ctx); err != nil {
+		return err
+	}
+	if _, err := b.Result(write); !errors.Is(err, unix.EPERM) { // checked at preflight: degraded, and accepted
+		return err
+	}
+	return nil
 }
 
 func loginOf(path string) (uint32, error) {

@@ -31,12 +31,12 @@ var memoryMarks = processKind{
 			StartBrk: stat.StartBrk, StartStack: stat.StartStack,
 			ArgStart: stat.ArgStart, ArgEnd: stat.ArgEnd, EnvStart: stat.EnvStart, EnvEnd: stat.EnvEnd,
 		}
-		status, err := d.status(d.Proc.PID)
+		status, err := d.status(d.first())
 		if err != nil {
 			return err
 		}
 		mem.Resident = status.AnonBytes + status.SwapBytes
-		b := d.batch(d.Proc.PID)
+		b := d.batch(d.first())
 		get := b.Call(unix.SYS_BRK, 0)
 		d.then(func() error {
 			brk, err := b.Result(get)

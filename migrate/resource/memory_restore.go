@@ -278,7 +278,7 @@ func mapOne(ctx context.Context, shell *parasite.Process, m *image.Mapping, file
 			return errors.Join(err, attach(ctx, shell, m, id))
 		}
 	}
-	b := shell.Thread(shell.PID()).Batch(ctx)
+	b := shell.First().Batch(ctx)
 	fd := ^uintptr(0)
 	var err error
 	switch m.Backing {

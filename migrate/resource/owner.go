@@ -103,7 +103,7 @@ func setFileOwner(fd int, o *image.Owner) (err error) {
 	if err != nil {
 		return err
 	}
-	b := p.Thread(p.PID()).Batch(ctx)
+	b := p.First().Batch(ctx)
 	b.Call(unix.SYS_SETRESUID, uintptr(o.UID), uintptr(o.EUID), 0)
 	b.Call(unix.SYS_FCNTL, theirs, unix.F_SETOWN_EX, parasite.Struct(b, &abi))
 	return b.RunAll(ctx)

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // A Place is where a process has an open file: at a descriptor, or on its way in a unix socket
@@ -53,9 +54,9 @@ func (l *lender) add(pid int) error {
 	if _, ok := l.open[pid]; ok {
 		return nil
 	}
-	fd, err := unix.PidfdOpen(pid, 0)
+	fd, err := procfs.Process{PID: pid}.OpenTable()
 	if err != nil {
-		return fmt.Errorf("opening process %d: %w", pid, err)
+		return err
 	}
 	l.open[pid] = fd
 	return nil

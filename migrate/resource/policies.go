@@ -93,7 +93,7 @@ func bindMapping(ctx context.Context, shell *parasite.Process, m *image.Mapping)
 	if policy == (image.MemoryPolicy{}) {
 		return nil
 	}
-	b := shell.Thread(shell.PID()).Batch(ctx)
+	b := shell.First().Batch(ctx)
 	b.Call(unix.SYS_MBIND, uintptr(m.Start), uintptr(m.Bytes()), uintptr(policy.Mode), nodeMask(b, policy), nodeMaskBits, 0)
 	if policy.Home != 0 {
 		b.Call(unix.SYS_SET_MEMPOLICY_HOME_NODE, uintptr(m.Start), uintptr(m.Bytes()), uintptr(policy.Home-1), 0)

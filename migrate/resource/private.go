@@ -66,7 +66,7 @@ func (d *TreeDump) noteOwn(tids ...int) []int {
 		return tids
 	}
 	return slices.DeleteFunc(tids, func(tid int) bool {
-		status, err := procfs.Process{PID: tid}.Status() // which /proc has for each thread, though it does not list them
+		status, err := procfs.Process{PID: tid}.ThreadStatus(tid) // which /proc has for each thread, though it does not list them
 		for _, ids := range [][]int{status.NSPIDs, status.NSPGIDs, status.NSSIDs} {
 			if len(ids) > 1 && ids[1] != 0 {
 				d.ownIDs[ids[0]] = ids[1]
@@ -103,7 +103,7 @@ func launchBeside(ctx context.Context, tracer *parasite.Tracer, init int) (child
 	if err != nil || init == 0 {
 		return p, err
 	}
-	b := p.Thread(p.PID()).Batch(ctx)
+	b := p.First().Batch(ctx)
 	b.Call(unix.SYS_PIDFD_OPEN, uintptr(init), 0) // becomes 0
 	b.Call(unix.SYS_SETNS, 0, unix.CLONE_NEWPID)
 	b.Call(unix.SYS_CLOSE, 0)

@@ -14,7 +14,7 @@ import (
 var processor = processKind{
 	name: "processor settings",
 	dump: func(d *ProcessDump) error {
-		status, err := d.status(d.Proc.PID)
+		status, err := d.status(d.first())
 		if err != nil {
 			return err
 		}
@@ -32,7 +32,7 @@ var processor = processKind{
 				return nil
 			})
 		}
-		b := d.batch(d.Proc.PID)
+		b := d.batch(d.first())
 		features, first := b.Space(8), b.Space(ldtEntryBytes)
 		getFeatures := b.Call(unix.SYS_ARCH_PRCTL, archGetXCompPerm, features)
 		getTable := b.Call(unix.SYS_MODIFY_LDT, readTable, first, ldtEntryBytes)
@@ -50,7 +50,7 @@ var processor = processKind{
 	restore: func(r *ProcessRestore) error {
 		for feature := range 64 {
 			if r.Process.XFeatures&(1<<feature) != 0 {
-				if _, err := r.leader().Syscall(r.Ctx, unix.SYS_ARCH_PRCTL, archReqXCompPerm, uintptr(feature)); err != nil {
+				if _, err := r.Shell.First().Syscall(r.Ctx, unix.SYS_ARCH_PRCTL, archReqXCompPerm, uintptr(feature)); err != nil {
 					return fmt.Errorf("asking for vector state %d: %w", feature, err)
 				}
 			}
@@ -83,7 +83,7 @@ const (
 
 // readTable reads the whole table.
 func (d *ProcessDump) readTable() error {
-	b := d.leader().Batch(d.Ctx)
+	b := d.Target.First().Batch(d.Ctx)
 	table := b.Space(ldtEntries * ldtEntryBytes)
 	b.Call(unix.SYS_MODIFY_LDT, readTable, table, ldtEntries*ldtEntryBytes)
 	if err := b.RunAll(d.Ctx); err != nil {

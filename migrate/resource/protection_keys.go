@@ -20,7 +20,7 @@ var protectionKeys = processKind{
 		if _, has := slices.BinarySearch(d.host.CPU.Flags, "ospke"); !has {
 			return nil
 		}
-		b := d.batch(d.Proc.PID)
+		b := d.batch(d.first())
 		for key := 1; key < mostKeys; key++ {
 			// Nothing is mapped beyond user space. Of a key that the program does not have the kernel says that first.
 			try := b.Call(unix.SYS_PKEY_MPROTECT, endOfUserSpace, pageBytes, unix.PROT_NONE, uintptr(key))

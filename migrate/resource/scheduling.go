@@ -87,8 +87,13 @@ func dumpScheduling(t *image.Thread, online []int) error {
 	if err != nil {
 		return fmt.Errorf("sched_getattr: %w", err)
 	}
+	// A thread keeps its nice value under policies that have no use for it, and with which that call neither tells nor takes it.
+	inverse, err := unix.Getpriority(unix.PRIO_PROCESS, t.TID) // 20 - nice (getpriority(2), "C library/kernel differences")
+	if err != nil {
+		return fmt.Errorf("getpriority: %w", err)
+	}
 	t.Scheduling = image.Scheduling{
-		Policy: attr.Policy, Flags: attr.Flags, Nice: attr.Nice, Priority: attr.Priority,
+		Policy: attr.Policy, Flags: attr.Flags, Nice: int32(20 - inverse), Priority: attr.Priority,
 		Runtime: ownRuntime(attr), Deadline: attr.Deadline, Period: attr.Period,
 	}
 	noteClamps(&t.Scheduling, attr, clampsUtilization())
@@ -127,6 +132,9 @@ func setPolicy(t *image.Thread) error {
 }
 
 func restoreScheduling(t *image.Thread) error {
+	if err := unix.Setpriority(unix.PRIO_PROCESS, t.TID, int(t.Scheduling.Nice)); err != nil {
+		return fmt.Errorf("setpriority: %w", err)
+	}
 	if t.Scheduling.Policy != unix.SCHED_DEADLINE {
 		if err := setPolicy(t); err != nil {
 			return err

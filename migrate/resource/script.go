@@ -30,7 +30,7 @@ func (s *script) add(f func(*parasite.Batch)) {
 	}
 	if s.batch == nil || s.batch.Room() < scriptRoom {
 		s.flush()
-		s.batch = s.shell.Thread(s.shell.PID()).Batch(s.ctx)
+		s.batch = s.shell.First().Batch(s.ctx)
 	}
 	f(s.batch)
 }

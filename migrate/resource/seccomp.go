@@ -45,7 +45,7 @@ var seccomp = processKind{
 			}
 			common = common[:n]
 		}
-		err := r.installFilters(r.Process.PID, common, unix.SECCOMP_FILTER_FLAG_TSYNC)
+		err := r.installFilters(r.Process.Threads[0].TID, common, unix.SECCOMP_FILTER_FLAG_TSYNC)
 		for i := 0; i < len(r.Process.Threads) && err == nil; i++ {
 			t := &r.Process.Threads[i]
 			err = r.installFilters(t.TID, t.Filters[len(common):], 0)

@@ -159,14 +159,14 @@ func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id i
 	if _, err := unix.SysvShmCtl(id, unix.IPC_STAT, &desc); err != nil {
 		return err
 	}
-	at, err := shell.Thread(shell.PID()).Syscall(ctx, unix.SYS_SHMAT, uintptr(id), 0, flags)
+	at, err := shell.First().Syscall(ctx, unix.SYS_SHMAT, uintptr(id), 0, flags)
 	if err != nil {
 		return fmt.Errorf("attaching System V shared memory %d: %w", id, err)
 	}
 	page := max(m.HugePage, image.PageSize)
 	end := at + uintptr((desc.Segsz+page-1)/page*page)
 	from, size := at+uintptr(m.Offset), uintptr(m.Bytes())
-	b := shell.Thread(shell.PID()).Batch(ctx)
+	b := shell.First().Batch(ctx)
 	b.Call(unix.SYS_MREMAP, from, size, size, unix.MREMAP_MAYMOVE|unix.MREMAP_FIXED, uintptr(m.Start))
 	if from > at {
 		b.Call(unix.SYS_MUNMAP, at, from-at)

@@ -61,7 +61,7 @@ func (d *sysvDump) undoer(owner uint64) int {
 		return procfs.Unseen
 	}
 	for _, pid := range all {
-		if other, _, err := d.readers.IPC.Undoes(procfs.Process{PID: pid}, pid); err == nil && other == owner {
+		if other, _, err := d.readers.IPC.Undoes(procfs.Process{PID: pid}); err == nil && other == owner {
 			return pid
 		}
 	}

@@ -152,7 +152,7 @@ func (r *TreeRestore) joinGroups(ctx context.Context) error {
 }
 
 func joinGroup(ctx context.Context, shell *parasite.Process, group int) error {
-	if _, err := shell.Thread(shell.PID()).Syscall(ctx, unix.SYS_SETPGID, 0, uintptr(shell.Inner(group))); err != nil {
+	if _, err := shell.First().Syscall(ctx, unix.SYS_SETPGID, 0, uintptr(shell.Inner(group))); err != nil {
 		return fmt.Errorf("putting process %d into process group %d: %w", shell.PID(), group, err)
 	}
 	return nil

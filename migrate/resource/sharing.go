@@ -201,7 +201,7 @@ func (h holder) holds(file *unix.Stat_t) bool {
 // sameDescription reports whether a holder's descriptor is a duplicate of one
 // of the tree's.
 func (s *sharing) sameDescription(o *openFile, h holder) (bool, error) {
-	order, err := kcmp(o.pid, h.pid, kcmpFile, o.fd, h.fd)
+	order, err := compareFiles(o.pid, h.pid, o.fd, h.fd)
 	if err != nil && !errors.Is(err, unix.ESRCH) && !errors.Is(err, unix.EBADF) {
 		return false, err
 	}

@@ -17,11 +17,11 @@ import (
 var signalActions = processKind{
 	name: "signal actions",
 	dump: func(d *ProcessDump) error {
-		status, err := d.status(d.Proc.PID)
+		status, err := d.status(d.first())
 		if err != nil {
 			return err
 		}
-		b := d.batch(d.Proc.PID)
+		b := d.batch(d.first())
 		for signal := 1; signal <= maxSignal; signal++ {
 			switch bit := uint64(1) << (signal - 1); {
 			case status.SigIgn&bit != 0:
@@ -64,7 +64,7 @@ var signalActions = processKind{
 // IgnoreChildren has a shell, and all that it clones, ignore what becomes of its children: those that end
 // are forgotten at once, and it is sent no signal of that, which would reach the program later.
 func IgnoreChildren(ctx context.Context, shell *parasite.Process) error {
-	b := shell.Thread(shell.PID()).Batch(ctx)
+	b := shell.First().Batch(ctx)
 	setAction(b, unix.SIGCHLD, ignoringAction)
 	return b.RunAll(ctx)
 }
@@ -83,7 +83,7 @@ const (
 
 // ForgetChild does what IgnoreChildren does not for a child that has ended, and has another exit signal than SIGCHLD (clone(2)).
 func ForgetChild(ctx context.Context, shell *parasite.Process, pid int, signal unix.Signal) error {
-	_, err := shell.Thread(shell.PID()).Syscall(ctx, unix.SYS_WAIT4, uintptr(shell.Inner(pid)), 0, unix.WALL|unix.WNOHANG, 0)
+	_, err := shell.First().Syscall(ctx, unix.SYS_WAIT4, uintptr(shell.Inner(pid)), 0, unix.WALL|unix.WNOHANG, 0)
 	if errors.Is(err, unix.ECHILD) { // it was adopted, with SIGCHLD
 		return nil
 	}
@@ -95,7 +95,7 @@ func ForgetChild(ctx context.Context, shell *parasite.Process, pid int, signal u
 
 // forget takes signals back that a shell has got while it was made: the program has not.
 func forget(ctx context.Context, shell *parasite.Process, signals ...unix.Signal) error {
-	b := shell.Thread(shell.PID()).Batch(ctx)
+	b := shell.First().Batch(ctx)
 	for _, signal := range signals {
 		setAction(b, signal, ignoringAction) // which drops them (sigaction(2))
 		setAction(b, signal, defaultAction)
@@ -119,7 +119,7 @@ func (r *ProcessRestore) settleTraps() error {
 		if err := r.Shell.WriteMemory(memory, bytesOf(&abi)); err != nil {
 			return err
 		}
-		if _, err := r.leader().PlainSyscall(r.Ctx, unix.SYS_RT_SIGACTION, uintptr(a.Signal), memory, 0, sigsetBytes); err != nil {
+		if _, err := r.Shell.First().PlainSyscall(r.Ctx, unix.SYS_RT_SIGACTION, uintptr(a.Signal), memory, 0, sigsetBytes); err != nil {
 			return fmt.Errorf("setting the action of %v: %w", unix.SIGTRAP, err)
 		}
 	}
@@ -188,7 +188,7 @@ var pendingSignals = processKind{
 }
 
 func (d *ProcessDump) readPending() error {
-	shared, err := d.leader().PendingSignals(true)
+	shared, err := d.Target.First().PendingSignals(true)
 	if err != nil {
 		return err
 	}
@@ -224,7 +224,8 @@ type signalQueue struct {
 // pending yields all of them.
 func (r *ProcessRestore) pending(yield func(signalQueue) bool) {
 	pid := uintptr(r.Shell.Inner(r.Process.PID))
-	more := yield(signalQueue{r.Process.Pending, r.leader(), unix.SYS_RT_SIGQUEUEINFO, []uintptr{pid}})
+	first := r.Shell.First() // any thread's id names the process, and only by its own may it speak for the kernel
+	more := yield(signalQueue{r.Process.Pending, first, unix.SYS_RT_SIGQUEUEINFO, []uintptr{uintptr(r.Shell.Inner(first.TID()))}})
 	for i := 0; more && i < len(r.Process.Threads); i++ {
 		t := &r.Process.Threads[i]
 		more = yield(signalQueue{t.Pending, r.Shell.Thread(t.TID), unix.SYS_RT_TGSIGQUEUEINFO, []uintptr{pid, uintptr(r.Shell.Inner(t.TID))}})

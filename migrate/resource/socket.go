@@ -3,6 +3,7 @@ package resource
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -66,6 +67,9 @@ func dumpNetworkSocket(d *ProcessDump, o *openFile, f *image.File, fd int, kind 
 	switch {
 	case f.TCP != nil:
 		f.TCP.Options = append(hidden, f.TCP.Options...)
+		if _, exact := f.TCP.Failure(); !exact {
+			d.Warn(migrate.CodeDegraded, "nothing has to be done", "%v has an error that the program was not told yet, and that cannot be brought about there: it becomes ECONNRESET", o)
+		}
 	case f.UDP != nil:
 		f.UDP.Options = append(hidden, f.UDP.Options...)
 	case f.Raw != nil:
@@ -83,10 +87,10 @@ func (r *TreeRestore) openSocket(f *image.File) (fd int, err error) {
 			return 0, err
 		}
 		r.premade = make(map[*image.File]int)
-		if err := r.restoreConnections(); err != nil {
+		if err := r.restoreListeners(); err != nil {
 			return 0, err
 		}
-		if err := r.restoreSteered(); err != nil {
+		if err := r.restoreConnections(); err != nil {
 			return 0, err
 		}
 	}
@@ -98,6 +102,27 @@ func (r *TreeRestore) openSocket(f *image.File) (fd int, err error) {
 		return fd, nil
 	}
 	return r.restoreSocket(f)
+}
+
+// restoreListeners makes them, and first the sockets that a program chooses among, in the order that gives them their numbers again.
+func (r *TreeRestore) restoreListeners() error {
+	var all []*image.File
+	for _, s := range steeredOf(r.Image) {
+		all = append(all, s.File)
+	}
+	for i := range r.Image.Files {
+		if f := &r.Image.Files[i]; f.TCP != nil && f.TCP.State == tcprepair.Listen && !slices.Contains(all, f) {
+			all = append(all, f)
+		}
+	}
+	for _, f := range all {
+		fd, err := r.restoreSocket(f)
+		if err != nil {
+			return err
+		}
+		r.premade[f] = fd
+	}
+	return nil
 }
 
 func (r *TreeRestore) restoreSocket(f *image.File) (int, error) {

@@ -30,7 +30,7 @@ func (d *TreeDump) settleStandIn() (err error) {
 		return err
 	}
 	if !canStandIn(first) {
-		d.Warn(migrate.CodeDegraded, "", "who has started process %d hears that it was killed, as its system calls are filtered", first.PID)
+		d.Warn(migrate.CodeDegraded, "", "who has started process %d hears that it was killed, as its system calls are filtered, or its first thread has exited", first.PID)
 		return nil
 	}
 	if d.Inspect {
@@ -41,10 +41,10 @@ func (d *TreeDump) settleStandIn() (err error) {
 	return err
 }
 
-// canStandIn reports a process whose system calls are not filtered: that would hold for an empty one, too.
+// canStandIn reports a process that has its first thread, and whose system calls are not filtered: that would hold for an empty one, too.
 func canStandIn(p *image.Process) bool {
 	t := &p.Threads[0]
-	return len(t.Filters) == 0 && !t.SeccompStrict && t.Dispatch.Mode == 0
+	return p.Leader == nil && len(t.Filters) == 0 && !t.SeccompStrict && t.Dispatch.Mode == 0
 }
 
 // StandsIn reports whether an empty process is to stay here in the place of the first one of the image that was taken last.

@@ -75,15 +75,3 @@ func (c *Check) mustBeAlone(local netip.AddrPort, options []inet.Option, list fu
 	}
 	c.mustBind(local, err)
 }
-
-// restoreSteered makes them, in the order that gives them their numbers again.
-func (r *TreeRestore) restoreSteered() error {
-	for _, s := range steeredOf(r.Image) {
-		fd, err := r.restoreSocket(s.File)
-		if err != nil {
-			return err
-		}
-		r.premade[s.File] = fd
-	}
-	return nil
-}

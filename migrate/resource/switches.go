@@ -17,7 +17,7 @@ var switches = processKind{
 	name: "prctl settings",
 	dump: func(d *ProcessDump) error {
 		for _, s := range processSwitches {
-			s.dump(d, d.Proc.PID, &d.Process.Switches)
+			s.dump(d, d.first(), &d.Process.Switches)
 		}
 		for i := range d.Process.Threads {
 			t := &d.Process.Threads[i]
@@ -35,7 +35,7 @@ var switches = processKind{
 				return err
 			}
 		}
-		return setSwitches(r, r.Process.PID, processSwitches, r.Process.Switches)
+		return setSwitches(r, r.Process.Threads[0].TID, processSwitches, r.Process.Switches)
 	},
 }
 

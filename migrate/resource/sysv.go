@@ -142,7 +142,7 @@ func (d *sysvDump) findUndone() {
 		return
 	}
 	for _, pid := range d.pids {
-		owner, sets, err := d.readers.IPC.Undoes(procfs.Process{PID: pid}, pid)
+		owner, sets, err := d.readers.IPC.Undoes(procfs.Process{PID: pid})
 		if err != nil || len(sets) == 0 { // it has ended
 			continue
 		}

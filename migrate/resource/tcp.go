@@ -33,7 +33,7 @@ var tcpSocket = fileKind{
 func (c *Check) mustBind(local netip.AddrPort, err error) {
 	switch {
 	case errors.Is(err, unix.EADDRINUSE):
-		c.Block(migrate.CodeAddressTaken, "end what uses the port there, or choose another host", "a socket of the process is bound to %v, which is in use there", local)
+		c.Block(migrate.CodeAddressTaken, "end what uses the port there (without SO_REUSEADDR a closed connection does, for a minute), or choose another host", "a socket of the process is bound to %v, which is in use there", local)
 	case errors.Is(err, unix.EADDRNOTAVAIL):
 		c.Block(migrate.CodeAddressMissing, "bind it to no particular address, or to a service address (migratectl address), or choose a host that has this one",
 			"a socket of the process is bound to, or connected from, %v, an address that the host does not have", local)
@@ -199,9 +199,6 @@ func dumpTCP(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(wha
 		return fmt.Errorf("%w: %d connections wait for the process to accept them, at %v, in %v", ErrTryAgain, waiting, s.Local, o)
 	case waiting > 0 && d.Inspect && !d.canWait(s.Local.Addr()): // they may have been accepted by the time of the freeze
 		d.Warn(migrate.CodeDescriptor, "let the program accept them first", "%d connections wait in %v, which listens at %v", waiting, o, s.Local)
-	}
-	if s.Failed {
-		d.Warn(migrate.CodeDegraded, "nothing has to be done", "%v has an error that the program was not told yet: it is ECONNRESET there, whatever it is here", o)
 	}
 	f.Kind, f.TCP = image.FileTCP, s
 	return nil

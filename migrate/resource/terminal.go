@@ -222,7 +222,7 @@ func onTerminal(ctx context.Context, shell *parasite.Process, slave int, request
 	if err != nil {
 		return err
 	}
-	b := shell.Thread(shell.PID()).Batch(ctx)
+	b := shell.First().Batch(ctx)
 	at := parasite.Struct(b, &number)
 	if request == unix.TIOCSCTTY { // which takes it as it is
 		at = uintptr(number)

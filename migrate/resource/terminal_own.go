@@ -52,7 +52,7 @@ func (r *ProcessRestore) openOwnTerminal(f *image.File) (int, error) {
 		return -1, err
 	}
 	fd, err := borrow(r.Process.PID, int(theirs))
-	if _, closing := r.leader().Syscall(r.Ctx, unix.SYS_CLOSE, theirs); closing != nil {
+	if _, closing := r.Shell.First().Syscall(r.Ctx, unix.SYS_CLOSE, theirs); closing != nil {
 		err = errors.Join(err, &os.PathError{Op: "close", Path: f.Path, Err: closing})
 	}
 	return fd, err

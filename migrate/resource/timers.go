@@ -40,7 +40,7 @@ type itimerspecABI struct {
 }
 
 func dumpIntervalTimers(d *ProcessDump) {
-	b := d.batch(d.Proc.PID)
+	b := d.batch(d.first())
 	for which := range 3 {
 		var abi itimervalABI
 		out := parasite.Struct(b, &abi)
@@ -81,9 +81,9 @@ func dumpPOSIXTimers(d *ProcessDump) error {
 		}
 		d.Process.Timers = append(d.Process.Timers, t)
 	}
-	d.then(d.askTimers(d.batch(d.Proc.PID), func(int) bool { return true }))
+	d.then(d.askTimers(d.batch(d.first()), func(int) bool { return true }))
 	d.then(func() error { // one whose signal is pending may have expired since, and must not do so twice
-		b := d.leader().Batch(d.Ctx)
+		b := d.Target.First().Batch(d.Ctx)
 		note := d.askTimers(b, d.hasSignalled)
 		if err := b.Run(d.Ctx); err != nil {
 			return err
@@ -136,7 +136,7 @@ func (d *ProcessDump) hasSignalled(id int) bool {
 // warnMissed tells of a timer that has expired more often than the program was told: how often that was for its last signal
 // (timer_getoverrun(2)), or is for one that is pending, the kernel neither tells of the latter nor takes.
 func (d *ProcessDump) warnMissed(id int) {
-	b := d.batch(d.Proc.PID)
+	b := d.batch(d.first())
 	missed := b.Call(unix.SYS_TIMER_GETOVERRUN, uintptr(id))
 	d.then(func() error {
 		if n, err := b.Result(missed); d.hasSignalled(id) || err == nil && n > 0 {
@@ -209,7 +209,7 @@ func (r *ProcessRestore) timerMaker(t *image.Timer) *parasite.Thread {
 			return thread
 		}
 	}
-	return r.leader()
+	return r.Shell.First()
 }
 
 // addTimerCreate adds the call that makes a timer and returns where it leaves

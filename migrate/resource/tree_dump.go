@@ -339,8 +339,8 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 			return nil, err
 		}
 		p.PPID, p.PGID, p.SID, p.TTY, p.ExitSignal = stat.PPID, stat.PGID, stat.SID, stat.TTY, stat.ExitSignal
-		p.Shares, p.JobStopped, p.Memory.Exe = d.sharesWithParent(p.PID, p.PPID), target.Thread(p.PID).JobStopped(), image.None
-		d.noteOwn(target.ThreadIDs()...)
+		p.Shares, p.JobStopped, p.Memory.Exe = d.sharesWithParent(p.PID, p.PPID), target.First().JobStopped(), image.None
+		d.noteOwn(append(target.ThreadIDs(), p.PID)...) // which is not among them if it has exited
 		for _, tid := range leaderFirst(target.PID(), target.ThreadIDs()) {
 			p.Threads = append(p.Threads, image.Thread{TID: tid})
 		}

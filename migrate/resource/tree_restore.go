@@ -224,6 +224,7 @@ func (r *ProcessRestore) putThread(t *image.Thread, thread *parasite.Thread) err
 		// once more from its beginning.
 		regs.Rax = ^uint64(parasite.RestartNoHand) + 1
 	}
+	r.finishConnect(t, &regs)
 	if err := thread.SetRegisters(regs); err != nil {
 		return err
 	}

@@ -208,10 +208,11 @@ func (m *Migration) mustBeSettled() error {
 			return err
 		}
 	}
-	u := b.unowned.Unsettled(m.config.Addresses, listeners, m.doors)
+	u := b.unowned.Unsettled(m.config.Addresses, listeners, m.doors.WithCallers(m.image))
 	if m.host.deferred != nil {
 		u.AddDeferred(m.image, m.config.Addresses)
 	}
+	u.AddUnfillable(m.image)
 	var orphans []orphan.Ends
 	for _, s := range b.orphans {
 		orphans = append(orphans, orphan.Ends{Local: s.Local, Remote: s.Remote})

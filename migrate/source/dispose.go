@@ -93,7 +93,7 @@ func (m *Migration) Dispose(ctx context.Context) error {
 // silence has the peers not hear of the end of connections that live at the destination by now.
 func (m *Migration) silence() {
 	for _, p := range m.processes {
-		_ = resource.Silence(p.pid, p.pidfd) // it has ended, or what it says is dropped as long as packets are held
+		_ = resource.Silence(p.pid, p.table) // it has ended, or what it says is dropped as long as packets are held
 	}
 	m.endOrphans()
 }
@@ -127,7 +127,7 @@ func (m *Migration) lateSignals() (*wire.Signals, error) {
 			continue // killed by somebody; it takes its signals along
 		}
 		known := &m.image.Processes[i]
-		shared, err := p.leader().PendingSignals(true)
+		shared, err := p.stopped.First().PendingSignals(true)
 		if err != nil {
 			return nil, err
 		}

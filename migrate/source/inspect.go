@@ -171,19 +171,13 @@ func (h *Host) refuse(pid int) []migrate.Finding {
 	case status.TGID != pid:
 		return one(migrate.CodeNoSuchProcess, fmt.Sprintf("name the process, %d", status.TGID), "%d is a thread of process %d", pid, status.TGID)
 	case stat.State == 'Z' || stat.State == 'X':
-		return zombie(proc, one)
+		return one(migrate.CodeZombie, "there is nothing left to move", "process %d has exited, and its parent has not asked for its status yet", pid)
+	case status.PID != pid && !procfs.OpensThreads():
+		return one(migrate.CodeProcessState, "restart it, or have Linux 6.9 or later", "the first thread of process %d has exited while others run on", pid)
 	case status.TracerPID != 0:
 		return one(migrate.CodeTraced, "detach the debugger", "process %d is traced by process %d", pid, status.TracerPID)
 	}
 	return nil
-}
-
-// zombie says what is the matter with a process whose first thread has exited.
-func zombie(p procfs.Process, one func(migrate.Code, string, string, ...any) []migrate.Finding) []migrate.Finding {
-	if p.Leaderless() {
-		return one(migrate.CodeProcessState, "restart it", "the first thread of process %d has exited while others run on", p.PID)
-	}
-	return one(migrate.CodeZombie, "there is nothing left to move", "process %d has exited, and its parent has not asked for its status yet", p.PID)
 }
 
 // Describe says what a process is, as ps shows it.

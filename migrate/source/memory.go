@@ -83,7 +83,7 @@ func (p *process) read(wanted []pageserver.Range, buf []byte) (missing []pageser
 func (p *process) readMost(remote []unix.RemoteIovec, buf []byte) (int, error) {
 	local := []unix.Iovec{{Base: &buf[0]}}
 	local[0].SetLen(len(buf))
-	n, err := unix.ProcessVMReadv(p.pid, local, remote, 0)
+	n, err := unix.ProcessVMReadv(p.living, local, remote, 0)
 	switch {
 	case errors.Is(err, unix.EFAULT):
 		return 0, nil

@@ -108,6 +108,7 @@ type Migration struct {
 	hold       *hold.Hold // nil: there is none
 	begun      chan begun // of it, while that goes on beside something else; nil otherwise
 	closing    bool       // the program has closed connections just before the freeze
+	connected  bool       // a freeze has found a connection at an address that stays, which was too brief to be seen before
 	forwarding *hold.Hold // what became of it
 	staying    *hold.Hold // for connections at addresses that stay; nil: there are none
 	passing    bool       // what comes for them is passed on

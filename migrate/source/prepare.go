@@ -220,16 +220,16 @@ func (m *Migration) track(ctx context.Context) error {
 
 // inject makes a userfaultfd inside the stopped process and takes it over.
 func (p *process) inject(ctx context.Context) error {
-	fd, err := p.leader().Syscall(ctx, unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|dirty.UserModeOnly)
+	fd, err := p.stopped.First().Syscall(ctx, unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|dirty.UserModeOnly)
 	if err != nil {
 		return fmt.Errorf("making a userfaultfd in it: %w", err)
 	}
-	own, err := unix.PidfdGetfd(int(p.pidfd.Fd()), int(fd), 0)
+	own, err := unix.PidfdGetfd(int(p.table.Fd()), int(fd), 0)
 	if err != nil {
 		err = fmt.Errorf("taking its userfaultfd over: %w", err)
 	}
 	// Whatever has happened: it is not to stay there.
-	if _, closeErr := p.leader().Syscall(context.WithoutCancel(ctx), unix.SYS_CLOSE, fd); closeErr != nil {
+	if _, closeErr := p.stopped.First().Syscall(context.WithoutCancel(ctx), unix.SYS_CLOSE, fd); closeErr != nil {
 		err = errors.Join(err, fmt.Errorf("closing its userfaultfd in it: %w", closeErr))
 	}
 	if err != nil {

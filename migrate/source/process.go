@@ -28,7 +28,9 @@ type process struct {
 	shares  image.Shares // with its parent, likewise
 	lends   bool         // a child has, or had, its memory
 	start   uint64       // when it was started, in clock ticks since boot
+	living  int          // the thread by which it is looked at
 	pidfd   *os.File
+	table   *os.File // a pidfd of that thread, for its descriptors
 	memory  *os.File // /proc/PID/mem of the address space that it had when it was met
 	pagemap *os.File
 	probe   uint64 // an address in memory that does not go away
@@ -58,6 +60,11 @@ func openProcess(pid int) (_ *process, err error) {
 		return p, fmt.Errorf("process %d: %w", pid, err)
 	}
 	p.pidfd = os.NewFile(uintptr(fd), fmt.Sprintf("pidfd of %d", pid))
+	p.living = proc.Living()
+	if fd, err = proc.OpenTable(); err != nil {
+		return p, err
+	}
+	p.table = os.NewFile(uintptr(fd), fmt.Sprintf("pidfd of %d", p.living))
 	stat, err := proc.Stat()
 	if err != nil {
 		return p, err
@@ -87,7 +94,7 @@ func (p *process) close() error {
 		errs = append(errs, p.tracer.Close())
 		p.tracer = nil
 	}
-	for _, file := range []**os.File{&p.memory, &p.pagemap, &p.pidfd} {
+	for _, file := range []**os.File{&p.memory, &p.pagemap, &p.table, &p.pidfd} {
 		if *file != nil {
 			errs = append(errs, (*file).Close())
 			*file = nil
@@ -111,6 +118,9 @@ func (p *process) check() error {
 	}
 	if p.leftMemory() {
 		return fmt.Errorf("%w: process %d has exited or executed another program", ErrProcess, p.pid)
+	}
+	if (procfs.Process{PID: p.pid}).Living() != p.living { // what was read on its way out may have been empty
+		return fmt.Errorf("%w: the oldest thread of process %d has just exited", ErrProcess, p.pid)
 	}
 	return nil
 }
@@ -141,7 +151,7 @@ func (p *process) ending() bool {
 
 // wasKilled reports whether a stopped process is not stopped any more: it dies, which takes a while.
 func (p *process) wasKilled() bool {
-	leader := p.leader()
+	leader := p.stopped.First()
 	if leader == nil {
 		return false
 	}
@@ -206,9 +216,6 @@ func (p *process) stop(ctx context.Context) error {
 	if len(target.ThreadIDs()) == 0 {
 		return fmt.Errorf("%w: process %d was killed", ErrProcess, p.pid)
 	}
-	if target.Thread(p.pid) == nil {
-		return fmt.Errorf("the first thread of process %d has exited while others run on: such a process cannot move", p.pid)
-	}
 	return nil
 }
 
@@ -221,6 +228,3 @@ func (p *process) release() error {
 	p.stopped = nil
 	return target.Detach()
 }
-
-// leader is the first thread of a stopped process.
-func (p *process) leader() *parasite.Thread { return p.stopped.Thread(p.pid) }

@@ -122,7 +122,7 @@ func leaveOurs(ctx context.Context, m *Migration) error {
 	if err := m.save(); err != nil {
 		return err
 	}
-	_, err := m.processes[0].leader().Syscall(ctx, unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|dirty.UserModeOnly)
+	_, err := m.processes[0].stopped.First().Syscall(ctx, unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|dirty.UserModeOnly)
 	return err
 }
 

@@ -473,7 +473,7 @@ func (p *process) closeUserfaultfds(ctx context.Context) error {
 		return err
 	}
 	for _, fd := range now {
-		if _, err := p.leader().Syscall(ctx, unix.SYS_CLOSE, uintptr(fd)); err != nil {
+		if _, err := p.stopped.First().Syscall(ctx, unix.SYS_CLOSE, uintptr(fd)); err != nil {
 			return fmt.Errorf("closing descriptor %d in process %d: %w", fd, p.pid, err)
 		}
 	}
@@ -506,7 +506,7 @@ func (p *process) unmapScratch(ctx context.Context, scratch *parasite.Scratch) e
 		ranges = []image.AddressRange{data, code}
 	}
 	for _, ours := range ranges {
-		if _, err := p.leader().Syscall(ctx, unix.SYS_MUNMAP, uintptr(ours.Start), uintptr(ours.Bytes())); err != nil {
+		if _, err := p.stopped.First().Syscall(ctx, unix.SYS_MUNMAP, uintptr(ours.Start), uintptr(ours.Bytes())); err != nil {
 			return fmt.Errorf("unmapping memory at %#x in process %d: %w", ours.Start, p.pid, err)
 		}
 	}

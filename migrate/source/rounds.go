@@ -59,7 +59,7 @@ func (m *Migration) Run(ctx context.Context, conn net.Conn, events Events) error
 	}
 	fail(nil)
 	heard.stop()
-	if err == nil && m.promised && (m.hold != nil || m.plan.Forward != nil || resource.HasAhead(m.image)) {
+	if err == nil && m.promised && (m.hold != nil || m.plan.Forward != nil || m.image.Waiting > 0 || resource.HasAhead(m.image)) {
 		m.host.background.Go(func() { m.followDestination(conn) })
 	}
 	return err

@@ -36,7 +36,7 @@ func (m *Migration) mapScratch(ctx context.Context) error {
 	}
 	return parasite.Each(m.targets(), func(i int) error {
 		p := m.processes[i]
-		if err := p.leader().MapScratch(ctx, *m.plan.Processes[i].Scratch); err != nil {
+		if err := p.stopped.First().MapScratch(ctx, *m.plan.Processes[i].Scratch); err != nil {
 			return fmt.Errorf("mapping memory for remote calls in process %d: %w", p.pid, err)
 		}
 		return nil

@@ -33,7 +33,7 @@ func (m *Migration) prepareStaying() error {
 		return nil
 	}
 	connects, doors, err := m.lookStaying()
-	connects = connects || resource.Passes(m.pids()) // one may be among what is on its way
+	connects = connects || m.connected || resource.Passes(m.pids()) // one may be among what is on its way
 	if err != nil || !connects && len(doors.Ends()) == 0 {
 		return errors.Join(m.checkTree(), err)
 	}
@@ -78,6 +78,7 @@ func (m *Migration) beginStaying() error {
 		return nil
 	}
 	if m.staying == nil {
+		m.connected = true
 		return fmt.Errorf("%w: the process has a new connection at an address that does not go along", resource.ErrTryAgain)
 	}
 	if err := m.staying.BeginFlows(flows); err != nil {
@@ -89,7 +90,7 @@ func (m *Migration) beginStaying() error {
 // planForward notes how to pass their packets on to the destination, which has these addresses.
 func (m *Migration) planForward(there []netip.Addr) error {
 	flows := resource.FromElsewhere(resource.StayingFlows(m.image))
-	all := slices.Concat(flows, m.guests)
+	all := slices.Concat(flows, resource.FromElsewhere(m.guests))
 	if len(all) == 0 {
 		return nil
 	}

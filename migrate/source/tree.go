@@ -95,7 +95,6 @@ func (m *Migration) join(ctx context.Context, pid int) (joined bool, err error) 
 		if now == m.group {
 			return nil
 		}
-		// Of one whose first thread has exited the kernel would move the others alone.
 		if stat, err := (procfs.Process{PID: pid}).Stat(); err != nil || stat.Exiting() {
 			return err
 		}

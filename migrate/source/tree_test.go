@@ -574,8 +574,20 @@ func TestLeaderless(t *testing.T) {
 	parent, child := startLeaving(t)
 	leave(t, child)
 	in, err := h.Inspect(t.Context(), inspection(parent))
-	if err != nil || !slices.ContainsFunc(in.Blockers, func(f migrate.Finding) bool { return strings.Contains(f.Detail, "the first thread") }) {
-		t.Errorf("%+v, %v", in, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !procfs.OpensThreads() {
+		if !slices.ContainsFunc(in.Blockers, func(f migrate.Finding) bool { return strings.Contains(f.Detail, "the first thread") }) {
+			t.Errorf("on this kernel: %+v", in.Blockers)
+		}
+		return
+	}
+	if len(in.Blockers) > 0 || len(in.Inventory.Processes) != 2 {
+		t.Fatalf("%+v", in)
+	}
+	if p := &in.Inventory.Processes[1]; p.Leader == nil || len(p.Threads) != 1 || len(p.Descriptors) == 0 {
+		t.Errorf("leader %v, threads %v, descriptors %v", p.Leader, p.ThreadIDs(), p.Descriptors)
 	}
 }
 

@@ -35,11 +35,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		if err := s.awaitClocks(ctx, p.PID(), m.Clocks); err != nil {
 			return err
 		}
-		var tids []int
-		for _, t := range m.Processes[i].Threads {
-			tids = append(tids, t.TID)
-		}
-		if err := p.setThreads(ctx, tids); err != nil {
+		if err := p.setThreads(ctx, m.Processes[i].ThreadIDs()); err != nil {
 			return err
 		}
 		if s.otherKernel() && !p.shares.Memory() {

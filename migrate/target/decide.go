@@ -104,6 +104,7 @@ func (s *Shell) activate() (lost []error, err error) {
 	}
 	lost = append(s.arrival.Arrive(&s.early), s.arrival.Adopt()...)
 	lost = append(lost, s.takeQueues()...)
+	lost = append(lost, s.arrival.ActivateCallers()...)
 	lost = append(lost, s.publishFiles()...)
 	return append(lost, s.arrival.Watch(s.plan.Init)...), nil
 }

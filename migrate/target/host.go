@@ -90,8 +90,8 @@ func (h *Host) check(c *resource.Check, o migrate.Options) {
 		}
 	}
 	for i := range inventory.Processes {
-		for _, t := range inventory.Processes[i].Threads {
-			free(t.TID, inventory.Processes[i].PID)
+		for _, tid := range inventory.Processes[i].ThreadIDs() {
+			free(tid, inventory.Processes[i].PID)
 		}
 	}
 	for _, pid := range inventory.Gone() {

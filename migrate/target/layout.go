@@ -137,7 +137,7 @@ func (p *process) grow(ctx context.Context, pieces, wanted []image.Mapping) (oth
 		old, whole := before.At(piece.Start-1), now.At(piece.Start)
 		if piece.Plain() && old != nil && whole.Start < piece.Start && resource.ShellProtection(old) == resource.ShellProtection(whole) {
 			const page = image.PageSize
-			_, err := p.Thread(p.PID()).Syscall(ctx, unix.SYS_MREMAP, uintptr(piece.Start-page), page, uintptr(page+piece.Bytes()), 0)
+			_, err := p.First().Syscall(ctx, unix.SYS_MREMAP, uintptr(piece.Start-page), page, uintptr(page+piece.Bytes()), 0)
 			if err == nil {
 				continue
 			}
@@ -153,7 +153,7 @@ func (p *process) grow(ctx context.Context, pieces, wanted []image.Mapping) (oth
 // would find that out when it resizes what was one to it (mremap(2)).
 func (p *process) protect(ctx context.Context, wanted []image.Mapping) error {
 	before := image.Memory{Mappings: p.mappings}
-	b := p.Thread(p.PID()).Batch(ctx)
+	b := p.First().Batch(ctx)
 	for i := range wanted {
 		now := &wanted[i]
 		for addr := now.Start; addr < now.End; {
@@ -176,7 +176,7 @@ func (p *process) protect(ctx context.Context, wanted []image.Mapping) error {
 				if err := b.RunAll(ctx); err != nil {
 					return err
 				}
-				b = p.Thread(p.PID()).Batch(ctx)
+				b = p.First().Batch(ctx)
 			}
 		}
 	}
@@ -192,7 +192,7 @@ func (p *process) unmap(ctx context.Context, ranges []image.AddressRange) error 
 // arguments.
 func (p *process) each(ctx context.Context, ranges []image.AddressRange, nr uintptr, args ...uintptr) error {
 	for chunk := range slices.Chunk(ranges, 1024) {
-		b := p.Thread(p.PID()).Batch(ctx)
+		b := p.First().Batch(ctx)
 		for _, r := range chunk {
 			b.Call(nr, append([]uintptr{uintptr(r.Start), uintptr(r.Bytes())}, args...)...)
 		}

@@ -147,7 +147,7 @@ func (s *Shell) join(ctx context.Context, p *process, m *image.Mapping, pieces [
 	}
 	const flags = unix.MREMAP_MAYMOVE | unix.MREMAP_FIXED
 	for chunk := range slices.Chunk(moves, 1024) {
-		b := p.Thread(p.PID()).Batch(ctx)
+		b := p.First().Batch(ctx)
 		for _, r := range chunk {
 			b.Call(unix.SYS_MREMAP, uintptr(r.Start), uintptr(r.Bytes()), uintptr(r.Bytes()), flags, uintptr(r.to))
 		}

@@ -188,7 +188,7 @@ func (s *Shell) followTerminal(ctx context.Context, p *process, state *image.Pro
 
 // lead makes a process the leader of a session.
 func (p *process) lead(ctx context.Context) error {
-	if _, err := p.Thread(p.PID()).Syscall(ctx, unix.SYS_SETSID); err != nil {
+	if _, err := p.First().Syscall(ctx, unix.SYS_SETSID); err != nil {
 		return fmt.Errorf("making process %d the leader of a session: %w", p.PID(), err)
 	}
 	p.session, p.tty = p.PID(), 0
@@ -320,7 +320,7 @@ func (s *Shell) cloneOrphan(ctx context.Context, parent *process, state *image.P
 	}
 	if parent != nil {
 		adopts := func(does uintptr) error {
-			_, err := parent.Thread(parent.PID()).Syscall(ctx, unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, does)
+			_, err := parent.First().Syscall(ctx, unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, does)
 			return err
 		}
 		if err := adopts(1); err != nil {
@@ -426,7 +426,7 @@ func (s *Shell) clocks() image.Clocks {
 // setClocks makes the children of a process live in a time namespace that goes
 // on from the given clocks (time_namespaces(7)).
 func setClocks(ctx context.Context, p *parasite.Process, then image.Clocks) error {
-	if _, err := p.Thread(p.PID()).Syscall(ctx, unix.SYS_UNSHARE, unix.CLONE_NEWTIME); err != nil {
+	if _, err := p.First().Syscall(ctx, unix.SYS_UNSHARE, unix.CLONE_NEWTIME); err != nil {
 		return fmt.Errorf("making a time namespace: %w", err)
 	}
 	offsets, err := resource.OffsetsFor(then)

@@ -12,6 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/target"
 )
 
@@ -21,6 +22,29 @@ func TestMoveTree(t *testing.T) { moveTree(t, treeProgram, true, false) }
 
 // TestMoveBriefChildren moves a process whose memory is written by children that nobody meets.
 func TestMoveBriefChildren(t *testing.T) { moveTree(t, briefProgram, true, false) }
+
+// TestMoveLeaderless moves a process that goes on writing its memory without its first thread.
+func TestMoveLeaderless(t *testing.T) {
+	if !procfs.OpensThreads() {
+		t.Skip("refused before Linux 6.9 (TestLeaderless of the source)")
+	}
+	moveTree(t, `
+import ctypes, os, sys, threading
+def go_on(dir):
+    while os.path.exists("/proc/self/root"): pass
+    pages, n = bytearray(1000 * 4096), 0
+    open(dir + "/ready", "w").close()
+    while not os.path.exists(dir + "/check"):
+        n += 1
+        for at in range(0, len(pages), 4096): pages[at] = (pages[at] + 1) % 256
+    with open(dir + "/result.new", "w") as f:
+        f.write("ok" if set(pages[::4096]) == {n % 256} and not os.path.exists("/proc/self/root") else "wrong")
+    os.rename(dir + "/result.new", dir + "/result")
+    os._exit(0)
+threading.Thread(target=go_on, args=sys.argv[1:]).start()
+ctypes.CDLL(None).syscall(60, 0) # exit(2)
+`, true, false)
+}
 
 // moveTree moves a program and rehearses that, in the order of rehearsals.
 func moveTree(t *testing.T, program string, rehearsals ...bool) {

@@ -47,7 +47,7 @@ func (p *process) putKernelMappingsAside(ctx context.Context, wanted []image.Map
 	if err != nil {
 		return err
 	}
-	b := p.Thread(p.PID()).Batch(ctx)
+	b := p.First().Batch(ctx)
 	for i := range have {
 		size := uintptr(have[i].Bytes())
 		b.Call(unix.SYS_MREMAP, uintptr(have[i].Start), size, size, unix.MREMAP_MAYMOVE|unix.MREMAP_FIXED, uintptr(to+have[i].Start-span.Start))
@@ -75,7 +75,7 @@ func (p *process) moveKernelMappings(ctx context.Context, wanted []image.Mapping
 	if err != nil {
 		return err
 	}
-	b := p.Thread(p.PID()).Batch(ctx)
+	b := p.First().Batch(ctx)
 	const flags = unix.MREMAP_MAYMOVE | unix.MREMAP_FIXED
 	for i := range have {
 		if have[i].Name != want[i].Name || have[i].Bytes() != want[i].Bytes() {
@@ -121,7 +121,7 @@ func (s *Shell) redirect(ctx context.Context, p *process, m *image.Memory) error
 	if at < 0 {
 		return nil // the program has unmapped it
 	}
-	place, thread := m.Mappings[at].AddressRange, p.Thread(p.PID())
+	place, thread := m.Mappings[at].AddressRange, p.First()
 	const flags = unix.MAP_PRIVATE | unix.MAP_ANONYMOUS | unix.MAP_FIXED_NOREPLACE
 	if _, err := thread.Syscall(ctx, unix.SYS_MMAP, uintptr(place.Start), uintptr(place.Bytes()), unix.PROT_READ|unix.PROT_WRITE, flags, ^uintptr(0), 0); err != nil {
 		return fmt.Errorf("making room for the source's: %w", err)

@@ -33,6 +33,7 @@ var HiddenFields = []HiddenField{
 	{"sock", "sk_busy_poll_budget", number(unix.SOL_SOCKET, unix.SO_BUSY_POLL_BUDGET)},
 	{"sock", "sk_reuseport_cb", readSteering},
 	{"sock", "sk_policy", readPolicies},
+	{"sock", "sk_err", readError},
 	{"sock", "sk_tskey", readStampBase},
 	{"sock", "sk_zckey", unmovable("a count of what it has sent from the program's own memory (MSG_ZEROCOPY), which cannot be set,")},
 	{"inet_sock", "ipv6_fl_list", readLeases},
@@ -159,6 +160,14 @@ func readStampBase(h hidden) ([]Option, error) {
 		return number(unix.SOL_SOCKET, StampBase)(h)
 	}
 	return nil, refusal("a count of the datagrams whose times it was told (SOF_TIMESTAMPING_OPT_ID), which cannot be set,")
+}
+
+// readError reads what a connection has ended with.
+func readError(h hidden) ([]Option, error) {
+	if !h.tcp {
+		return nil, nil
+	}
+	return number(unix.SOL_SOCKET, unix.SO_ERROR)(h)
 }
 
 func readPacketInfo(h hidden) ([]Option, error) {

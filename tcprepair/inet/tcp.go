@@ -16,6 +16,7 @@ const (
 // TCP is what its sockets have. Not among them: what acts once (TCP_QUICKACK).
 var TCP = newTable(slices.Concat(internet, []Kind{
 	{unix.SOL_TCP, unix.TCP_MD5SIG_EXT, "TCP_MD5SIG_EXT", keyBytes + unix.IFNAMSIZ, BeforeBind, Hidden},
+	{unix.SOL_SOCKET, unix.SO_ERROR, "SO_ERROR", 4, InConnect, Hidden}, // to ask for it is to clear it
 	{unix.SOL_SOCKET, StampBase, "SOF_TIMESTAMPING_OPT_ID", 4, InConnect, Hidden},
 	{unix.SOL_TCP, unix.TCP_CONGESTION, "TCP_CONGESTION", 0, WhileSilent, Any},
 	{unix.SOL_TCP, unix.TCP_KEEPIDLE, "TCP_KEEPIDLE", 4, WhileSilent, Any},

@@ -148,6 +148,19 @@ KIND(nice, "the nice value of each thread") {
 		SAME(getpriority(PRIO_PROCESS, other), 3), SAME(getpriority(PRIO_PROCESS, 0), 1);
 }
 
+KIND(unused_nice, "a nice value under a policy that has no use for it") {
+	pid_t other = thread(NULL);
+	MUST(setpriority(PRIO_PROCESS, other, 3)), MUST(sched_setscheduler(other, SCHED_IDLE, &(struct sched_param){0}));
+	while (moved())
+		SAME(getpriority(PRIO_PROCESS, other), 3), SAME(sched_getscheduler(other), SCHED_IDLE);
+}
+
+KIND(thread_login, "the login of further threads") {
+	put(NEED(open("/proc/self/loginuid", O_WRONLY)), "4712"), close(3);
+	for (pid_t other = thread(NULL); moved();)
+		TEXT(content(format("/proc/self/task/%d/loginuid", other)), "4712");
+}
+
 KIND(policy, "a scheduling policy that children do not inherit") {
 	MUST(sched_setscheduler(0, SCHED_BATCH | SCHED_RESET_ON_FORK, &(struct sched_param){0}));
 	while (moved())

@@ -1,0 +1,106 @@
+package resource
+
+import (
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/tcprepair"
+	"github.com/pagurus-project/pagurus/tcprepair/forward"
+	"github.com/pagurus-project/pagurus/tcprepair/inet"
+	"github.com/pagurus-project/pagurus/tcprepair/sockdiag"
+)
+
+// Nobody can pass on a connection at a loopback address: its other end has to go along. The tree need not have a
+// descriptor of that. A caller's waits in one of the tree's listeners, and follows with the accept queues. That of a deserted
+// connection was closed and has said all.
+
+func isLoopback(f forward.Flow) bool { return f.Local.Addr().IsLoopback() }
+
+// unpaired are the connections at loopback addresses whose other ends are not in the image.
+func unpaired(m *image.Image) []heldFile {
+	all := heldFiles(m, func(f *image.File) bool {
+		return isConnection(f) && f.TCP.State.Connected() && isLoopback(flowOf(f.TCP))
+	})
+	if len(all) == 0 {
+		return nil
+	}
+	flows := make(map[forward.Flow]bool)
+	eachConnection(m, func(h heldFile) { flows[flowOf(h.TCP)] = true })
+	return slices.DeleteFunc(all, func(h heldFile) bool { return flows[reversed(flowOf(h.TCP))] })
+}
+
+const staysHere = "whose other end is on this host, and does not go along"
+
+// checkUnpaired makes sure that one of them is a caller, or deserted.
+func (d *TreeDump) checkUnpaired(h heldFile) error {
+	other := reversed(flowOf(h.TCP))
+	state, owned, err := askEnd(other)
+	if err != nil {
+		return err
+	}
+	waits := state == unix.BPF_TCP_ESTABLISHED || state == unix.BPF_TCP_CLOSE_WAIT
+	over := state == unix.BPF_TCP_CLOSE || state == unix.BPF_TCP_FIN_WAIT2 || state == unix.BPF_TCP_TIME_WAIT
+	listener := slices.IndexFunc(d.image.Files, func(l image.File) bool {
+		return l.TCP != nil && l.TCP.State == tcprepair.Listen && hears(l.TCP.Local, other.Local)
+	})
+	what := fmt.Sprintf("%v is a TCP connection of %v and %v", h.Place, h.TCP.Local, h.TCP.Remote)
+	switch {
+	case owned || !isLoopback(other) || (waits || state == unix.BPF_TCP_SYN_RECV) && listener < 0:
+		d.Block(migrate.CodeDescriptor, "close it before the move", "%s, %s", what, staysHere)
+	case waits && !inet.IsSet(d.image.Files[listener].TCP.Options, unix.SOL_SOCKET, unix.SO_REUSEPORT): // or it may wait in another's
+	case over && h.TCP.State == tcprepair.CloseWait:
+		d.Warn(migrate.CodeDegraded, "nothing has to be done", "%s, whose other end was closed: what has come can be read there, but it has no peer, and the first write fails, not the second", what)
+	case d.Inspect:
+		d.Warn(migrate.CodeDescriptor, "nothing has to be done if the program attends to it", "%s, which is just beginning or ending: the freeze is tried again while one is", what)
+	default:
+		return fmt.Errorf("%w: %s, which is just beginning or ending", ErrTryAgain, what)
+	}
+	return nil
+}
+
+// askEnd tells the state of this host's end of a connection, and whether a process has it. One that is not there is closed.
+func askEnd(f forward.Flow) (state byte, owned bool, err error) {
+	conn, err := sockdiag.Dial()
+	if err != nil {
+		return 0, false, err
+	}
+	defer conn.Close()
+	const loopbackDevice, stateAt, inodeAt = 1, 1, 68 // LOOPBACK_IFINDEX; of struct inet_diag_msg
+	m, err := sockdiag.Ask(conn, sockdiag.End{Local: f.Local, Remote: f.Remote, Device: loopbackDevice})
+	if m == nil || m[stateAt] == unix.BPF_TCP_LISTEN {
+		return unix.BPF_TCP_CLOSE, false, err
+	}
+	return m[stateAt], binary.NativeEndian.Uint32(m[inodeAt:]) != 0, nil
+}
+
+// settleUnpaired ends the deserted ones of an image, when they have been read. What is left are callers.
+func settleUnpaired(m *image.Image) error {
+	for _, h := range unpaired(m) {
+		switch s := h.TCP; {
+		case s.State == tcprepair.CloseWait:
+			h.TCP = resetOf(s)
+			h.TCP.Failed, h.TCP.Receive, h.TCP.Urgent, h.TCP.UrgentRead = false, s.Receive, s.Urgent, s.UrgentRead
+		case len(s.Send.Data) > s.Unsent || s.State == tcprepair.FinWait1 && !s.FINUnsent:
+			// If the decision took long it would send that again, and the listener there would answer with a reset.
+			return fmt.Errorf("%w: %v waits for an acknowledgement by a connection that is not accepted yet", ErrTryAgain, h.Place)
+		}
+	}
+	return nil
+}
+
+// WithCallers are the doors, by which those of an image have come in, too.
+func (d Doors) WithCallers(m *image.Image) Doors {
+	d.called = make(map[forward.Flow]bool)
+	for _, h := range unpaired(m) {
+		d.called[reversed(flowOf(h.TCP))] = true
+	}
+	return d
+}
+
+// ActivateCallers lets them live, when the accept queues are filled. It may be repeated. What is lost is returned.
+func (a *Arrival) ActivateCallers() (lost []error) { return forEach(a.Callers, tcprepair.Activate) }
