@@ -27,11 +27,8 @@ var credentials = processKind{
 	},
 	check: func(c *Check, p *image.Process) {
 		// The agent cannot give what it does not have.
-		own := ownCapabilities()
-		for i := range p.Threads {
-			if missing := p.Threads[i].Credentials.Bounding &^ own; missing != 0 && p.Threads[i].TID == p.PID {
-				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "let the agent there keep all capabilities", "process %d has capabilities in its bounding set that the agent there lacks: %s", p.PID, capabilityNames(missing))
-			}
+		if missing := p.Threads[0].Credentials.Bounding &^ ownCapabilities(); missing != 0 {
+			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "let the agent there keep all capabilities", "process %d has capabilities in its bounding set that the agent there lacks: %s", p.PID, capabilityNames(missing))
 		}
 	},
 	restore: func(r *ProcessRestore) error {

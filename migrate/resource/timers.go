@@ -180,6 +180,7 @@ func createTimers(r *ProcessRestore) error {
 	if len(r.Process.Timers) == 0 {
 		return nil
 	}
+	slices.SortFunc(r.Process.Timers, func(a, b image.Timer) int { return a.ID - b.ID }) // the kernel has listed the newest first
 	on := r.batch()
 	set := on.Call(unix.SYS_PRCTL, prTimerCreateRestoreIDs, 1, 0, 0, 0)
 	if err := on.Run(r.Ctx); err != nil {

@@ -188,3 +188,10 @@ static void goes_on(clockid_t clock) {
 
 KIND(monotonic, "the monotonic clock goes on") { goes_on(CLOCK_MONOTONIC); }
 KIND(boottime, "the clock since boot goes on") { goes_on(CLOCK_BOOTTIME); }
+
+KIND(timer_order, "several timers, made in the order in which kernels before 6.15 give out their ids") {
+	for (int i = 0; i < 3; i++)
+		MUST(timer_create(CLOCK_MONOTONIC, &(struct sigevent){.sigev_notify = SIGEV_NONE, .sigev_value.sival_int = i}, &(timer_t){0}));
+	for (char *before = content("/proc/self/timers"); moved();)
+		TEXT(content("/proc/self/timers"), before);
+}
