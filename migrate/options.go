@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"path"
 	"reflect"
+	"slices"
 	"time"
 )
 
@@ -26,6 +27,15 @@ const (
 	StdioRelay  Stdio = "relay"  // the agents carry what flows through them, from the one host to the other
 	StdioDetach Stdio = "detach" // what is written goes to a log on the new host, and there is nothing to read
 	StdioRefuse Stdio = "refuse" // the process does not move
+)
+
+// Outside says what becomes of a unix socket that is connected to somebody who does not move.
+type Outside string
+
+const (
+	OutsideReconnect Outside = "reconnect" // to who has the same name on the new host
+	OutsideClose     Outside = "close"     // the program finds the other end closed, behind what has come
+	OutsideRefuse    Outside = "refuse"    // the process does not move
 )
 
 // CarryFiles says which of its files go along with a process.
@@ -75,6 +85,10 @@ type Options struct {
 	AllowDegraded bool `json:"allow_degraded,omitempty"`
 	// Stdio: StdioRelay if it is empty.
 	Stdio Stdio `json:"stdio,omitempty"`
+	// Syslog is for sockets to syslog, the journal, and whoever else takes datagrams by a name; OutsideReconnect if it is empty.
+	Syslog Outside `json:"syslog,omitempty"`
+	// UnixSockets is for all others, which cannot be reconnected; OutsideRefuse if it is empty.
+	UnixSockets Outside `json:"unix_sockets,omitempty"`
 	// PIDs: PIDsHost if it is empty.
 	PIDs PIDs `json:"pids,omitempty"`
 	// CarryFiles has what the process has open or mapped go along where the destination lacks it.
@@ -134,6 +148,12 @@ func (o Options) Validate() error {
 	case "", StdioRelay, StdioDetach, StdioRefuse:
 	default:
 		errs = append(errs, fmt.Errorf("standard streams %q are none of relay, detach, refuse", o.Stdio))
+	}
+	if !slices.Contains([]Outside{"", OutsideReconnect, OutsideClose, OutsideRefuse}, o.Syslog) {
+		errs = append(errs, fmt.Errorf("sockets to the log %q are none of reconnect, close, refuse", o.Syslog))
+	}
+	if !slices.Contains([]Outside{"", OutsideClose, OutsideRefuse}, o.UnixSockets) {
+		errs = append(errs, fmt.Errorf("unix sockets %q are neither refuse nor close", o.UnixSockets))
 	}
 	switch o.PIDs {
 	case "", PIDsHost, PIDsPrivate:

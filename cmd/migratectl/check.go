@@ -73,7 +73,7 @@ Exit code 0 means that it can move, 2 that it cannot.`,
 	flags.BoolVar(&all, "all", false, "list everything that the tree consists of, also what moves as it is")
 	addCarry(cmd, &req.Options)
 	addWithAddress(cmd, &req.Options)
-	addStdio(cmd, &req.Options)
+	addOutside(cmd, &req.Options)
 	addPIDs(cmd, &req.Options.PIDs)
 	flags.BoolVar(&req.Options.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was")
 	return cmd

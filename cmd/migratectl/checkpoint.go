@@ -88,6 +88,7 @@ given up: the process runs as before, and there is no new file.`,
 	flags.BoolVar(&take.Stop, "stop", false, "end the process when the file is complete")
 	flags.StringVar((*string)(&compress), "compress", string(compress), "`CODEC`: none, s2 (fast) or zstd (small)")
 	flags.StringVar((*string)(&take.Options.Stdio), "stdio", string(migrate.StdioRefuse), "`HOW` standard streams are kept that lead to others: refuse, or detach, which has a log instead")
+	addSockets(cmd, &take.Options)
 	flags.BoolVar(&take.Options.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was")
 	_ = cmd.MarkFlagRequired("out")
 	return cmd

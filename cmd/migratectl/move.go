@@ -51,6 +51,8 @@ A standard stream may lead to a terminal, or through a pipe to a program that do
 "job | tee log", or to a supervisor that reads it. It goes on doing so: the agents of
 both hosts relay it, as long as both run (--stdio relay). With --stdio detach output goes to
 a log on the new host, ` + logs + `, and there is nothing more to read.
+Sockets to syslog and the journal are connected to the new host's. Other unix connections
+with who stays are in the way, unless the program copes with their end (--unix-sockets close).
 
 Ctrl-C cancels the move and waits for what becomes of it. A second Ctrl-C leaves
 it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.`,
@@ -104,7 +106,7 @@ it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.
 	flags.BoolVar(&o.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was")
 	addCarry(cmd, o)
 	addWithAddress(cmd, o)
-	addStdio(cmd, o)
+	addOutside(cmd, o)
 	addPIDs(cmd, &o.PIDs)
 	flags.BoolVar(&detach, "detach", false, "do not wait: print the migration's id and end")
 	_ = cmd.MarkFlagRequired("to")
@@ -119,9 +121,16 @@ func addWithAddress(cmd *cobra.Command, o *migrate.Options) {
 // logs is where detached processes write to (migrate/resource).
 const logs = "/var/log/pagurus/stdio/NAME-PID.log"
 
-// addStdio adds the flag about standard streams.
-func addStdio(cmd *cobra.Command, o *migrate.Options) {
+// addOutside adds the flags about what leads to who does not move.
+func addOutside(cmd *cobra.Command, o *migrate.Options) {
+	addSockets(cmd, o)
 	cmd.Flags().StringVar((*string)(&o.Stdio), "stdio", string(migrate.StdioRelay), "`HOW` standard streams go on that lead to who does not move: relay, detach or refuse")
+}
+
+// addSockets adds those of them that are about unix sockets.
+func addSockets(cmd *cobra.Command, o *migrate.Options) {
+	cmd.Flags().StringVar((*string)(&o.Syslog), "syslog", "", "`HOW` sockets to syslog and the journal go on: reconnect, to the new host's (default), close or refuse")
+	cmd.Flags().StringVar((*string)(&o.UnixSockets), "unix-sockets", "", "`HOW` other unix connections with who does not move go on: refuse (default) or close")
 }
 
 // addPIDs adds the flag about process ids.

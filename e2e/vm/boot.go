@@ -11,7 +11,9 @@ import (
 	"os/exec"
 	"path"
 	"path/filepath"
+	"runtime"
 	"strings"
+	"syscall"
 )
 
 // A Guest is what to boot and what to run there.
@@ -73,6 +75,9 @@ func (g *Guest) Boot(ctx context.Context, dir string, progress func(line string)
 			"-netdev", fmt.Sprintf("socket,id=cable,udp=127.0.0.1:%d,localaddr=127.0.0.1:%d", g.Link.Other, g.Link.Own))
 	}
 	cmd := exec.CommandContext(ctx, qemu, args...)
+	runtime.LockOSThread() // whose end the signal is for
+	defer runtime.UnlockOSThread()
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // a test that times out cancels nothing
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return err

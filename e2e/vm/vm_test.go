@@ -43,8 +43,8 @@ var onGuest = []struct {
 	{pkg: "tcprepair/forward", skip: "^TestMany$", must: []string{"TestMovedAway", "TestMovedOn", "TestBothGuests", "TestBothAnywhere"}},
 	{pkg: "migrate/unixsock", must: []string{"TestPublish", "TestAbstract", "TestList"}},
 	{
-		pkg: "migrate/target", run: "^(TestMoveWorkloads|TestMoveKeys|TestWaits)$", skip: "^TestMoveWorkloads$/^(float|epoll|gosched)$",
-		must: []string{"TestMoveWorkloads/memory", "TestMoveKeys"},
+		pkg: "migrate/target", run: "^(TestMoveWorkloads|TestMoveKeys|TestMoveConfined|TestWaits)$", skip: "^TestMoveWorkloads$/^(float|epoll|gosched)$",
+		must: []string{"TestMoveWorkloads/memory", "TestMoveKeys", "TestMoveConfined"},
 	},
 }
 

@@ -144,7 +144,7 @@ func (g Group) Processes() ([]int, error) {
 		if slices.Contains(pids, tid) || has(last) || slices.ContainsFunc(pids, has) {
 			continue
 		}
-		if status, err := (procfs.Process{PID: tid}).ThreadStatus(tid); err == nil && !slices.Contains(pids, status.TGID) { // or it has ended
+		if status, err := (procfs.Process{PID: tid}).ThreadStatus(tid); err == nil && status.TGID > 0 && !slices.Contains(pids, status.TGID) { // or it has ended
 			pids = append(pids, status.TGID)
 		}
 	}
@@ -196,7 +196,13 @@ func (g Group) Kill() error {
 	if err := g.write("cgroup.kill", "1"); err != nil && !notThere(err) {
 		return fmt.Errorf("killing what is in control group %s: %w", g.dir, err)
 	}
-	return nil
+	pids, err := g.Processes() // of which that has passed over those whose first thread is elsewhere
+	for _, pid := range pids {
+		if (procfs.Process{PID: pid}).Leaderless() {
+			_ = unix.Kill(pid, unix.SIGKILL) // or it has ended
+		}
+	}
+	return err
 }
 
 // write never makes a file: what is not there must say so.

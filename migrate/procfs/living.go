@@ -33,11 +33,11 @@ func (p Process) Living() int {
 func (p Process) Leaderless() bool { return p.Living() != p.PID }
 
 // OpenTable opens a pidfd by which the process's descriptors can be had (pidfd_getfd(2)). Without its first thread that takes
-// a kernel that [OpensThreads].
+// a kernel that [OpensThreads]: on others it seems to have none.
 func (p Process) OpenTable() (int, error) {
-	tid, flags := p.Living(), 0
-	if tid != p.PID {
-		flags = pidfdThread
+	tid, flags := p.PID, 0
+	if living := p.Living(); living != p.PID && OpensThreads() {
+		tid, flags = living, pidfdThread
 	}
 	fd, err := unix.PidfdOpen(tid, flags)
 	if err != nil {

@@ -6,6 +6,8 @@ import (
 	"os"
 	"slices"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
@@ -66,8 +68,8 @@ var processKinds = []processKind{
 	keyrings,
 	credentials,
 	landlock,
-	label,
 	switches,
+	label, // which may forbid what the others do
 }
 
 // A ProcessDump is the taking of one process's image. It has three steps, so
@@ -270,6 +272,27 @@ func (r *ProcessRestore) proc() procfs.Process { return procfs.Process{PID: r.Pr
 // write writes one of the shell's files in /proc.
 func (r *ProcessRestore) write(name, content string) error {
 	return os.WriteFile(r.proc().Path(name), []byte(content), 0)
+}
+
+// writeOwn has a thread write one of its files in /proc that nobody else may.
+func (r *ProcessRestore) writeOwn(tid int, name, content string) error {
+	b := r.Shell.Thread(tid).Batch(r.Ctx)
+	open := b.Call(unix.SYS_OPEN, b.String("/proc/thread-self/"+name), unix.O_WRONLY|unix.O_CLOEXEC, 0)
+	if err := b.Run(r.Ctx); err != nil {
+		return err
+	}
+	fd, err := b.Result(open)
+	if err != nil {
+		return err
+	}
+	b = r.Shell.Thread(tid).Batch(r.Ctx)
+	write := b.Call(unix.SYS_WRITE, fd, b.String(content), uintptr(len(content)))
+	b.Call(unix.SYS_CLOSE, fd)
+	if err := b.Run(r.Ctx); err != nil {
+		return err
+	}
+	_, err = b.Result(write)
+	return err
 }
 
 // run rebuilds some kinds.

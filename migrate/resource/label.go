@@ -10,8 +10,8 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
-// label: as what a security module (AppArmor, SELinux, Smack) judges a thread. A shell has the agent's label, and is not
-// given another one: what its policy lets through is the module's own business.
+// label: as what a security module (AppArmor, SELinux, Smack) judges a thread. A shell has the agent's label. From
+// there an unconfined one may enter any profile of AppArmor (aa_change_profile(2)); SELinux lets no process with threads change.
 var label = processKind{
 	name: "security label",
 	dump: func(d *ProcessDump) error {
@@ -30,12 +30,32 @@ var label = processKind{
 	},
 	check: func(c *Check, p *image.Process) {
 		for i := range p.Threads {
-			if t := &p.Threads[i]; !sameLabel(t.Label, ownLabel()) {
-				c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "start the agent there with that label", "a security module confines thread %d as %q, and would as %q there", t.TID, t.Label, ownLabel())
+			if t := &p.Threads[i]; !sameLabel(t.Label, ownLabel()) && !canEnter(p, t.Label) {
+				c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "load that profile there, in that mode, or start the agent there with that label", "a security module confines thread %d as %q, and would as %q there", t.TID, t.Label, ownLabel())
 				return // the others have the same one, as a rule
 			}
 		}
 	},
+	restore: func(r *ProcessRestore) error {
+		for i := range r.Process.Threads {
+			t := &r.Process.Threads[i]
+			if sameLabel(t.Label, ownLabel()) || r.AllowDegraded && !canEnter(r.Process, t.Label) {
+				continue
+			}
+			profile := t.Label[:max(strings.LastIndex(t.Label, " ("), 0)] // without its mode
+			if err := r.writeOwn(t.TID, "attr/apparmor/current", "changeprofile "+profile); err != nil {
+				return fmt.Errorf("confining thread %d as %q: %w", t.TID, t.Label, err)
+			}
+		}
+		return nil
+	},
+}
+
+// canEnter reports a profile that this host has, in the same mode, and that a process can ask for: that takes the host's /proc. From a hat
+// it would not find back, without its token (aa_change_hat(2)).
+func canEnter(p *image.Process, label string) bool {
+	loaded, _ := os.ReadFile("/sys/kernel/security/apparmor/profiles") // or there are none
+	return ownLabel() == noProfile && p.Root == "/" && !strings.Contains(label, "//") && strings.Contains("\n"+string(loaded), "\n"+label+"\n")
 }
 
 // ownLabel is that of this process; empty: no module of this host has labels.
@@ -52,6 +72,8 @@ func parseLabel(text []byte) string { return strings.TrimRight(string(text), "\x
 
 // sameLabel reports whether a thread is judged at the destination as it was. Who was not confined is not missed.
 func sameLabel(theirs, own string) bool {
-	const unconfined = "unconfined" // of AppArmor, which not every host has
-	return theirs == own || theirs == "" || theirs == unconfined && own == ""
+	return theirs == own || theirs == "" || theirs == noProfile && own == ""
 }
+
+// noProfile is a label of AppArmor, which not every host has.
+const noProfile = "unconfined"

@@ -1,7 +1,6 @@
 package resource
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // login: the user that somebody had logged in as who has started the process, for the audit log
@@ -34,39 +32,14 @@ var login = processKind{
 			return err
 		}
 		for _, tid := range r.Shell.ThreadIDs() {
-			if err := setLogin(r.Ctx, r.Shell.Thread(tid), r.Process.Login); err != nil {
+			err := r.writeOwn(tid, "loginuid", fmt.Sprint(r.Process.Login))
+			// The one: this kernel does not audit. The other was checked at preflight: degraded, and accepted.
+			if err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EPERM) {
 				return fmt.Errorf("setting that of thread %d to %d: %w", tid, r.Process.Login, err)
 			}
 		}
 		return nil
 	},
-}
-
-// setLogin has a thread change its own: nobody else may.
-func setLogin(ctx context.Context, t *parasite.Thread, user uint32) error {
-	b := t.Batch(ctx)
-	open := b.Call(unix.SYS_OPEN, b.String("/proc/thread-self/loginuid"), unix.O_WRONLY|unix.O_CLOEXEC, 0)
-	if err := b.Run(ctx); err != nil {
-		return err
-	}
-	fd, err := b.Result(open)
-	if errors.Is(err, unix.ENOENT) {
-		return nil // this kernel does not audit
-	}
-	if err != nil {
-		return err
-	}
-	b = t.Batch(ctx)
-	text := strconv.FormatUint(uint64(user), 10)
-	write := b.Call(unix.SYS_WRITE, fd, b.String(text), uintptr(len(text)))
-	b.Call(unix.SYS_CLOSE, fd)
-	if err := b.Run(ctx); err != nil {
-		return err
-	}
-	if _, err := b.Result(write); !errors.Is(err, unix.EPERM) { // checked at preflight: degraded, and accepted
-		return err
-	}
-	return nil
 }
 
 func loginOf(path string) (uint32, error) {

@@ -79,6 +79,9 @@ func (d *TreeDump) noteOwn(tids ...int) []int {
 // knowsThread reports whether the tree has a thread that it knows by that id.
 func (d *TreeDump) knowsThread(own int) bool {
 	for i := range d.image.Processes { // no copies: others may be writing to them
+		if d.Own().Of(d.image.Processes[i].PID) == own { // whose first thread may have exited
+			return true
+		}
 		for j := range d.image.Processes[i].Threads {
 			if d.Own().Of(d.image.Processes[i].Threads[j].TID) == own {
 				return true

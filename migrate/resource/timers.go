@@ -152,7 +152,7 @@ func clockOwner(clock int) int { return ^(clock >> 3) }
 
 // hasThread reports whether a thread belongs to the tree.
 func (d *TreeDump) hasThread(tid int) bool {
-	return slices.ContainsFunc(d.image.Processes, func(p image.Process) bool { return hasThread(&p, tid) })
+	return slices.ContainsFunc(d.image.Processes, func(p image.Process) bool { return p.PID == tid || hasThread(&p, tid) })
 }
 
 func hasThread(p *image.Process, tid int) bool {
@@ -210,7 +210,7 @@ func (r *ProcessRestore) timerMaker(t *image.Timer) *parasite.Thread {
 			return thread
 		}
 	}
-	return r.Shell.First()
+	return r.Shell.Thread(r.Process.Threads[0].TID)
 }
 
 // addTimerCreate adds the call that makes a timer and returns where it leaves

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/parasite"
@@ -39,6 +40,8 @@ type TreeDump struct {
 	Directories []string
 	// CarryLimits has those of control groups go along.
 	CarryLimits bool
+	// Syslog and UnixSockets are as in migrate.Options.
+	Syslog, UnixSockets migrate.Outside
 
 	host    image.Host
 	readers Readers

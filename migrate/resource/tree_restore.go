@@ -47,7 +47,8 @@ type TreeRestore struct {
 
 	coreCookies map[uint64]int // the first thread that has each
 
-	Entrance Entrance // nil: nobody here relays anything
+	Entrance      Entrance // nil: nobody here relays anything
+	AllowDegraded bool
 }
 
 // NewTreeRestore starts with nothing rebuilt. The arrival is the image's, and knows more

@@ -153,22 +153,7 @@ func (d *TreeDump) connectUnix(o *openFile, state unixsock.State, index image.In
 		s.To = peer.index
 		return nil
 	}
-	if s.Type == unix.SOCK_DGRAM {
-		other, err := unixsock.Look(state.Peer)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		if len(other.Name) > 0 && (isAbstract(other.Name) || other.Name[0] == '/') {
-			s.ToName = other.Name
-			return nil
-		}
-	}
-	if d.mayBePassed(state.Peer) {
-		d.loose = append(d.loose, unixSocketFound{o, state, index, s.Type != unix.SOCK_DGRAM})
-		return nil
-	}
-	d.Block(migrate.CodeOutsideEnd, "close it there first", "%v, %s, is connected to a socket of another process", o, o.link)
-	return nil
+	return d.connectOutside(unixSocketFound{o, state, index, s.Type != unix.SOCK_DGRAM})
 }
 
 // mayBePassed reports a socket that seems to be on its way in the tree: nobody has it open. The
@@ -220,7 +205,7 @@ func checkUnix(c *Check, f *image.File) {
 	s := &c.Image.Sockets[f.Socket]
 	if len(s.ToName) > 0 {
 		if err := tryUnix(s.Type, func(fd int) error { return unixsock.Connect(fd, s.ToName) }); err != nil {
-			c.Block(migrate.CodeFileMissing, "start what takes them there, or close the socket before the move", "a socket of the process sends datagrams to %s, to which there is no way there: %v", printable(s.ToName), err)
+			c.Block(migrate.CodeFileMissing, "start what takes that there, or have the program find it closed: --syslog close", "a socket of the process sends to %s, to which there is no way there: %v", printable(s.ToName), err)
 		}
 	}
 	name, err := stage(s, nil)

@@ -134,7 +134,10 @@ func (r *TreeRestore) makeSocket(index image.Index) error {
 		return err
 	}
 	r.sockets[index] = fd
-	if err := r.nameSocket(index, fd); err != nil || !s.Listens {
+	switch err := r.nameSocket(index, fd); {
+	case err == nil && len(s.ToName) > 0 && s.Type != unix.SOCK_DGRAM:
+		return r.reconnectStream(index)
+	case err != nil || !s.Listens:
 		return err
 	}
 	if err := r.makeAccepted(fd, r.acceptedFrom(s)); err != nil {
@@ -324,7 +327,7 @@ func (r *TreeRestore) finishSocket(index image.Index) error {
 	switch {
 	case s.To != image.None:
 		err = unixsock.ConnectTo(fd, r.sockets[s.To])
-	case len(s.ToName) > 0:
+	case len(s.ToName) > 0 && s.Type == unix.SOCK_DGRAM:
 		err = unixsock.Connect(fd, s.ToName)
 	}
 	if err == nil {

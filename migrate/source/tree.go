@@ -221,7 +221,7 @@ func (m *Migration) follow() error {
 // checkMembers reports a process that is not among those in the control group: it is not frozen with the others.
 func (m *Migration) checkMembers(members []int) error {
 	for _, p := range m.processes {
-		if slices.Contains(members, p.pid) || m.group.Was(p.pid) {
+		if p.living == p.pid && slices.Contains(members, p.pid) || m.group.Was(p.pid) { // a first thread that has exited stays listed
 			continue
 		}
 		stat, err := procfs.Process{PID: p.pid}.Stat()
@@ -305,7 +305,8 @@ func (m *Migration) take(pids []int) error {
 // meet opens a process of the tree; nil if it has ended.
 func (m *Migration) meet(pid int) (*process, error) {
 	refused := m.host.refuse(pid)
-	if stat, err := (procfs.Process{PID: pid}).Stat(); err == nil && stat.Exiting() { // by now, if not when it was looked at
+	proc := procfs.Process{PID: pid}
+	if stat, err := proc.ThreadStat(pid); gone(err) || err == nil && stat.Exiting() && (len(refused) > 0 || !proc.Leaderless()) { // by now, if not when it was looked at
 		// Its first thread may be the first to go. Those that are left when all stand still live on without it.
 		if frozen, err := m.group.Frozen(); err != nil || !frozen {
 			return nil, err

@@ -59,6 +59,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	}
 	r := resource.NewTreeRestore(m, &s.arrival, s.objects, &s.early, s.terminals)
 	r.Entrance, r.Seen, r.Stage, r.Init = s.config.Entrance, s.seen, s.stage, s.plan.Init
+	r.AllowDegraded = s.config.Options.AllowDegraded
 	shells := s.shells()
 	if err := errors.Join(r.Processes(ctx, shells), r.Close()); err != nil {
 		s.plan.IPC = r.Made() // what was in the way is somebody else's

@@ -88,8 +88,9 @@ static void leave_and_settle(void) { leave(settle); }
 KIND(leaderless_child, "their parent, who hears of their end and no sooner") {
 	for (int how;;) {
 		pid_t pid = atoi(status(child(leave_and_settle), "Tgid"));
+		int fd = MUST(syscall(SYS_pidfd_open, pid, 0));
 		moved();
-		SAME(waitpid(pid, NULL, WNOHANG), 0);
+		SAME(waitpid(pid, NULL, WNOHANG), 0), SAME(told(fd, "Pid"), pid), close(fd);
 		kill(pid, SIGTERM);
 		SAME(waitpid(pid, &how, 0), pid), SAME(how, SIGTERM);
 	}

@@ -56,6 +56,7 @@ func boot() error {
 		{"tmpfs", "/run"},
 		{"cgroup2", "/sys/fs/cgroup"},
 		{"bpf", "/sys/fs/bpf"},
+		{"securityfs", "/sys/kernel/security"},
 	} {
 		if err := os.MkdirAll(m.at, 0o755); err != nil {
 			return err

@@ -11,12 +11,13 @@
 package migratev1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 )
 
 const (
@@ -362,6 +363,8 @@ type Options struct {
 	CarryDirectories []string               `protobuf:"bytes,12,rep,name=carry_directories,json=carryDirectories,proto3" json:"carry_directories,omitempty"`
 	Pids             string                 `protobuf:"bytes,13,opt,name=pids,proto3" json:"pids,omitempty"`
 	CarryLimits      bool                   `protobuf:"varint,14,opt,name=carry_limits,json=carryLimits,proto3" json:"carry_limits,omitempty"`
+	Syslog           string                 `protobuf:"bytes,15,opt,name=syslog,proto3" json:"syslog,omitempty"`
+	UnixSockets      string                 `protobuf:"bytes,16,opt,name=unix_sockets,json=unixSockets,proto3" json:"unix_sockets,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -492,6 +495,20 @@ func (x *Options) GetCarryLimits() bool {
 		return x.CarryLimits
 	}
 	return false
+}
+
+func (x *Options) GetSyslog() string {
+	if x != nil {
+		return x.Syslog
+	}
+	return ""
+}
+
+func (x *Options) GetUnixSockets() string {
+	if x != nil {
+		return x.UnixSockets
+	}
+	return ""
 }
 
 type Process struct {
@@ -3088,7 +3105,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
-	"\x03_fd\"\xe0\x03\n" +
+	"\x03_fd\"\x9b\x04\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -3106,7 +3123,9 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"carryFiles\x12+\n" +
 	"\x11carry_directories\x18\f \x03(\tR\x10carryDirectories\x12\x12\n" +
 	"\x04pids\x18\r \x01(\tR\x04pids\x12!\n" +
-	"\fcarry_limits\x18\x0e \x01(\bR\vcarryLimits\"\xea\x01\n" +
+	"\fcarry_limits\x18\x0e \x01(\bR\vcarryLimits\x12\x16\n" +
+	"\x06syslog\x18\x0f \x01(\tR\x06syslog\x12!\n" +
+	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\"\xea\x01\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +

@@ -13,13 +13,14 @@
 package raftlogv1
 
 import (
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
+
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
 )
 
 const (
@@ -1043,6 +1044,8 @@ type Options struct {
 	CarryDirectories []string               `protobuf:"bytes,12,rep,name=carry_directories,json=carryDirectories,proto3" json:"carry_directories,omitempty"`
 	Pids             string                 `protobuf:"bytes,13,opt,name=pids,proto3" json:"pids,omitempty"`
 	CarryLimits      bool                   `protobuf:"varint,14,opt,name=carry_limits,json=carryLimits,proto3" json:"carry_limits,omitempty"`
+	Syslog           string                 `protobuf:"bytes,15,opt,name=syslog,proto3" json:"syslog,omitempty"`
+	UnixSockets      string                 `protobuf:"bytes,16,opt,name=unix_sockets,json=unixSockets,proto3" json:"unix_sockets,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -1173,6 +1176,20 @@ func (x *Options) GetCarryLimits() bool {
 		return x.CarryLimits
 	}
 	return false
+}
+
+func (x *Options) GetSyslog() string {
+	if x != nil {
+		return x.Syslog
+	}
+	return ""
+}
+
+func (x *Options) GetUnixSockets() string {
+	if x != nil {
+		return x.UnixSockets
+	}
+	return ""
 }
 
 type Finding struct {
@@ -1813,7 +1830,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\xe0\x03\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\x9b\x04\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -1831,7 +1848,9 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"carryFiles\x12+\n" +
 	"\x11carry_directories\x18\f \x03(\tR\x10carryDirectories\x12\x12\n" +
 	"\x04pids\x18\r \x01(\tR\x04pids\x12!\n" +
-	"\fcarry_limits\x18\x0e \x01(\bR\vcarryLimits\"I\n" +
+	"\fcarry_limits\x18\x0e \x01(\bR\vcarryLimits\x12\x16\n" +
+	"\x06syslog\x18\x0f \x01(\tR\x06syslog\x12!\n" +
+	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\"I\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
