@@ -207,9 +207,9 @@ func (i *incoming) commit() {
 	}
 	i.finish(func(e *entry) {
 		e.DowntimeMS, e.PhasesMS = migrate.Milliseconds(ran.Downtime), ran.PhasesMS
-		e.Outcome, e.Reason = migrate.OutcomeRunning, ran.Detail
+		e.Outcome, e.Reason, e.Lost = migrate.OutcomeRunning, ran.Detail, text(ran.Detail)
 		if ran.NeverRan {
-			e.Outcome = migrate.OutcomeNeverRan
+			e.Outcome, e.Lost = migrate.OutcomeNeverRan, ""
 		}
 	})
 	if ran.NeverRan {

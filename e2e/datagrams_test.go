@@ -304,3 +304,27 @@ func without(lines, end string) string {
 	}
 	return kept.String()
 }
+
+// TestDatagramClient: one that has connected from its host's own address moves if it may get another one. What cannot
+// be delivered after the decision is told.
+func TestDatagramClient(t *testing.T) {
+	need(t, "python3")
+	ctx := limit(t, time.Minute)
+	p := start(ctx, t, "host-a", "python3", "-uc", `
+import socket, time
+client, other = (socket.socket(type=socket.SOCK_DGRAM) for _ in "co")
+client.connect(("10.77.0.3", 8125))
+other.bind(("127.0.0.1", 0)), other.sendto(b"of a stranger by now", other.getsockname()), other.connect(("127.0.0.1", 9))
+print("ready")
+while client.getsockname()[0] == "10.77.0.1": time.sleep(0.01)
+print("from", client.getsockname()[0], "to", *client.getpeername())
+time.sleep(1000)`, "$ASK")
+	refused(ctx, t, p, "host-b", migrate.CodeAddressMissing)
+	r, err := bed.Move(ctx, p, "host-b", "--allow-degraded")
+	if err != nil || r.State != migrate.StateDone || !strings.Contains(r.Reason, "lost on the way: 1 datagrams") {
+		t.Fatalf("%+v, %v", r, err)
+	}
+	if err := testbed.Await(ctx, "its new address", func() (bool, error) { return strings.Contains(p.Output(), "from 10.77.0.2 to 10.77.0.3 8125"), nil }); err != nil {
+		t.Error(err, p.Output())
+	}
+}

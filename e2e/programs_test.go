@@ -145,6 +145,9 @@ func moved(ctx context.Context, t *testing.T, p *testbed.Process, to string, fla
 	if r.State != want || r.Code != 0 {
 		t.Fatalf("moving %d from %s to %s: %s, exit code %d: %s%s", p.PID, from, to, r.State, r.Code, r.Stderr, bed.Logs(from, to))
 	}
+	if r.Reason != "" && !strings.Contains(r.Reason, "packet sockets had not read") { // which hear all sorts of things
+		t.Errorf("moving %d from %s to %s: %s", p.PID, from, to, r.Reason)
+	}
 	t.Logf("%s to %s: %d rounds, %d bytes, stood still for %.1f ms of %.0f: %s", from, to, len(r.Rounds), r.Bytes, r.DowntimeMS, r.TotalMS, phases(r.Report))
 	alone(t, p)
 	return r.Report

@@ -139,7 +139,7 @@ func (e Running) apply(r Record) (Record, error) {
 	if r.State != StateCommitted {
 		return r, outOfPlace(r, e)
 	}
-	r.Target = OutcomeRunning
+	r.Target, r.Reason = OutcomeRunning, e.Lost
 	r.Measured.DowntimeMS += e.DowntimeMS
 	phases := orEmptyMap(r.Measured.PhasesMS)
 	for phase, ms := range e.PhasesMS {

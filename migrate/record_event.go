@@ -69,6 +69,7 @@ type Decided struct {
 
 // Running is the destination's answer to COMMIT: it runs the process.
 type Running struct {
+	Lost       string  // what the process runs without there, for people
 	DowntimeMS float64 // its part
 	PhasesMS   map[string]float64
 }

@@ -17,11 +17,17 @@ func (s *Socket) Failure() (_ unix.Errno, exact bool) {
 	}
 	var was uint32
 	decode(inet.Value(s.Options, unix.SOL_SOCKET, unix.SO_ERROR), &was)
-	if e := unix.Errno(was); e == unix.ECONNRESET || e == unix.EPIPE || e == unix.ECONNREFUSED {
-		return e, true
+	becomes := unix.ECONNRESET
+	if s.NeverAnswered() {
+		becomes = unix.ECONNREFUSED
+	} else if unix.Errno(was) == unix.EPIPE {
+		becomes = unix.EPIPE
 	}
-	return unix.ECONNRESET, false
+	return becomes, becomes == unix.Errno(was)
 }
+
+// NeverAnswered reports one that has Ended in its handshake, as far as an inet.HiddenReader has told.
+func (s *Socket) NeverAnswered() bool { return inet.HistoryOf(s.Options).Has(inet.NeverAnswered) }
 
 // end makes a socket that has had a connection. Whom with, nobody can ask it any
 // more; here it is a peer of ours that says nothing.
@@ -35,13 +41,13 @@ func (s *Socket) end(fd int) (err error) {
 	if err != nil {
 		return err
 	}
-	switch failure, _ := s.Failure(); failure {
-	case 0:
-		err = former.endIn(fd, LastAck, 0, former.Send.end()+1)
-	case unix.EPIPE:
-		err = former.endIn(fd, CloseWait, flagRST, former.Send.Seq)
-	case unix.ECONNREFUSED:
+	switch failure, _ := s.Failure(); {
+	case s.NeverAnswered():
 		err = former.beRefused(fd)
+	case failure == 0:
+		err = former.endIn(fd, LastAck, 0, former.Send.end()+1)
+	case failure == unix.EPIPE:
+		err = former.endIn(fd, CloseWait, flagRST, former.Send.Seq)
 	default:
 		err = former.endIn(fd, Established, flagRST, former.Send.Seq)
 	}
@@ -50,6 +56,11 @@ func (s *Socket) end(fd int) (err error) {
 	}
 	if err := s.reached(fd); err != nil {
 		return err
+	}
+	if !s.Failed { // the program has been told
+		if _, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ERROR); err != nil {
+			return err
+		}
 	}
 	return s.leaveRepair(fd)
 }
@@ -70,7 +81,7 @@ func (s *Socket) endIn(fd int, state State, flags byte, ack uint32) error {
 	return s.inject(flags, seq, ack)
 }
 
-// beRefused has a bound socket send a SYN, which is answered with a reset.
+// beRefused has a socket send a SYN, which is answered with a reset: by us if it is bound, else by the host.
 func (s *Socket) beRefused(fd int) error {
 	remote, err := inet.Sockaddr(s.Remote, s.IPv6)
 	if err != nil {

@@ -111,7 +111,7 @@ func (s *Socket) build(fd int, early bool, fresh inet.Fresh) error {
 	if s.State.Connected() {
 		return s.connect(fd, early, fresh)
 	}
-	if s.Local.IsValid() {
+	if s.isBound() {
 		if err := inet.Bind(fd, s.Local, s.IPv6, early); err != nil {
 			return err
 		}
@@ -125,6 +125,13 @@ func (s *Socket) build(fd int, early bool, fresh inet.Fresh) error {
 		return s.end(fd)
 	}
 	return s.settle(fd)
+}
+
+// isBound reports a socket without a connection that has a name. What a failed connect(2) has left of one is none: it
+// may try again, from anywhere.
+func (s *Socket) isBound() bool {
+	h := inet.HistoryOf(s.Options)
+	return s.Local.IsValid() && (!h.Has(inet.AddressChosen|inet.PortReleased) || s.Ended && !s.NeverAnswered())
 }
 
 // open makes a listener of a bound socket. It can have a program for the group of its port when it is in that, and as long as its
@@ -158,7 +165,7 @@ func (s *Socket) open(fd int) error {
 // has the port. To find out, the address is taken for a moment. Early, the address
 // need not be the host's, as for Restore.
 func CanBind(s *Socket, early bool) error {
-	if err := s.Validate(); err != nil || !s.Local.IsValid() {
+	if err := s.Validate(); err != nil || !s.isBound() {
 		return err
 	}
 	fd, err := s.socket()

@@ -88,7 +88,7 @@ func summarize(w io.Writer, r migrate.Report) {
 			fmt.Fprintf(w, "%s relays %s from and to %s, as long as both run.\n", p.Host, plural(p.Streams, "standard stream"), p.To)
 		}
 	}
-	if r.State == migrate.StateRehearsed && r.Reason != "" {
+	if (r.State == migrate.StateRehearsed || r.State == migrate.StateDone) && r.Reason != "" {
 		fmt.Fprintln(w, "warning:", oneLine(r.Reason))
 	}
 	for _, f := range r.Warnings {

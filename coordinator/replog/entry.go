@@ -38,7 +38,7 @@ func encodeEntry(id string, event migrate.Event) ([]byte, error) {
 			Rehearsed: e.Rehearsed, Source: string(e.Source), Lost: e.Lost,
 		}}
 	case migrate.Running:
-		entry.Event = &raftlogv1.Entry_Running{Running: &raftlogv1.Running{DowntimeMs: e.DowntimeMS, PhasesMs: e.PhasesMS}}
+		entry.Event = &raftlogv1.Entry_Running{Running: &raftlogv1.Running{Lost: e.Lost, DowntimeMs: e.DowntimeMS, PhasesMs: e.PhasesMS}}
 	case migrate.NeverRan:
 		entry.At = timestamp(e.At)
 		entry.Event = &raftlogv1.Entry_NeverRan{NeverRan: &raftlogv1.NeverRan{Reason: e.Reason}}
@@ -110,7 +110,7 @@ func decodeEvent(entry *raftlogv1.Entry) (migrate.Event, error) {
 			Rehearsed: m.GetRehearsed(), Source: migrate.Outcome(m.GetSource()), Lost: m.GetLost(), At: at,
 		}, nil
 	case *raftlogv1.Entry_Running:
-		return migrate.Running{DowntimeMS: e.Running.GetDowntimeMs(), PhasesMS: e.Running.GetPhasesMs()}, nil
+		return migrate.Running{Lost: e.Running.GetLost(), DowntimeMS: e.Running.GetDowntimeMs(), PhasesMS: e.Running.GetPhasesMs()}, nil
 	case *raftlogv1.Entry_NeverRan:
 		return migrate.NeverRan{Reason: e.NeverRan.GetReason(), At: at}, nil
 	case *raftlogv1.Entry_Fenced:

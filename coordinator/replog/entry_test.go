@@ -46,7 +46,7 @@ var (
 			Decision: migrate.DecisionCommit, Reason: "r", Blockers: findings, Prepared: 3, Promised: 4,
 			Measured: measured, Rehearsed: true, Source: migrate.OutcomeKilled, Lost: "l", At: at,
 		},
-		migrate.Running{DowntimeMS: 2, PhasesMS: phases},
+		migrate.Running{Lost: "a datagram", DowntimeMS: 2, PhasesMS: phases},
 		migrate.NeverRan{Reason: "r", At: at},
 		migrate.Fenced{By: "anna", At: at},
 		migrate.SourceSettled{Outcome: migrate.OutcomeResumed, DowntimeMS: 2, PhasesMS: phases, Lost: "l", At: at},
@@ -158,6 +158,9 @@ func withoutLater(event migrate.Event) migrate.Event {
 		return e
 	case migrate.PreflightDone:
 		e.Addresses, e.ToPID = nil, 0
+		return e
+	case migrate.Running:
+		e.Lost = ""
 		return e
 	case migrate.Decided:
 		e.Lost = ""

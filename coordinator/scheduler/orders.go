@@ -92,7 +92,7 @@ func (w *worker) commit(ctx context.Context, r migrate.Record) error {
 }
 
 func running(resp *migratev1.DecideResponse) migrate.Running {
-	return migrate.Running{DowntimeMS: Finite(resp.GetDowntimeMs()), PhasesMS: phases(resp.GetPhasesMs())}
+	return migrate.Running{Lost: clip(resp.GetLost()), DowntimeMS: Finite(resp.GetDowntimeMs()), PhasesMS: phases(resp.GetPhasesMs())}
 }
 
 // dispose tells the source to end its frozen copy.

@@ -286,6 +286,7 @@ type Socket struct {
 	Queue    []Message `cbor:"queue"` // received and not read
 
 	Ended bool `cbor:"ended,omitempty"` // it was connected, and its peer is gone
+	Reset bool `cbor:"reset,omitempty"` // that had not read all, which the program was not told yet (ECONNRESET)
 	// Accepted: its name, an abstract one, is that of the listener that it came from, which
 	// alone has it.
 	Accepted bool `cbor:"accepted,omitempty"`

@@ -22,10 +22,7 @@ func (r *ProcessRestore) finishConnect(t *image.Thread, regs *parasite.Registers
 		return
 	}
 	s := r.Image.Files[r.Process.Descriptors[at].File].TCP
-	if s == nil || !hasConnection(s) {
-		return
-	}
-	if failure, _ := s.Failure(); failure == unix.ECONNREFUSED {
+	if s == nil || !hasConnection(s) || s.NeverAnswered() {
 		return
 	}
 	if !inside { // an earlier stop may have set it back to its instruction

@@ -86,6 +86,7 @@ func hasConnection(s *tcprepair.Socket) bool { return s.State.Connected() || s.E
 // WarnConnections tells what of those of an image begins anew.
 func (d *TreeDump) WarnConnections(m *image.Image) {
 	d.warnSteered(m)
+	d.warnSharedPorts(m)
 	if d.Checkpoint { // nobody but the process notices anything
 		d.warnCut(m)
 		d.warnUnread(m)

@@ -67,11 +67,12 @@ func dumpNetworkSocket(d *ProcessDump, o *openFile, f *image.File, fd int, kind 
 	switch {
 	case f.TCP != nil:
 		f.TCP.Options = append(hidden, f.TCP.Options...)
-		if _, exact := f.TCP.Failure(); !exact {
-			d.Warn(migrate.CodeDegraded, "nothing has to be done", "%v has an error that the program was not told yet, and that cannot be brought about there: it becomes ECONNRESET", o)
+		if becomes, exact := f.TCP.Failure(); !exact {
+			d.Warn(migrate.CodeDegraded, "nothing has to be done", "%v has an error that the program was not told yet, and that cannot be brought about there: it becomes %s", o, unix.ErrnoName(becomes))
 		}
 	case f.UDP != nil:
 		f.UDP.Options = append(hidden, f.UDP.Options...)
+		d.letChoose(o, f.UDP)
 	case f.Raw != nil:
 		f.Raw.Options = append(hidden, f.Raw.Options...)
 	case f.Packet != nil:

@@ -195,7 +195,7 @@ func dumpTCP(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(wha
 		d.Warn(migrate.CodeDegraded, "nothing has to be done", "%v had a connection at %v, which has ended: its address is %v there", o, s.Local, atLoopback(*s).Local)
 	case waiting > 0 && d.Inspect && CanFillListeners() != nil:
 		d.Block(migrate.CodeDescriptor, "try again when the program has accepted them, or have Linux 6.8 or later", "%d connections wait in %v, which listens at %v: %v", waiting, o, s.Local, CanFillListeners())
-	case waiting > 0 && o.in != nil: // nobody could hand them over
+	case waiting > 0 && o.in != nil, waiting > s.Backlog+1 && !d.Inspect: // nobody could hand them over, or there would be no room
 		return fmt.Errorf("%w: %d connections wait for the process to accept them, at %v, in %v", ErrTryAgain, waiting, s.Local, o)
 	case waiting > 0 && d.Inspect && !d.canWait(s.Local.Addr()): // they may have been accepted by the time of the freeze
 		d.Warn(migrate.CodeDescriptor, "let the program accept them first", "%d connections wait in %v, which listens at %v", waiting, o, s.Local)

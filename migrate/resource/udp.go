@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"time"
 
 	"github.com/vishvananda/netlink"
@@ -79,6 +80,34 @@ func dumpUDP(d *ProcessDump, f *image.File, fd int, refuse func(what, hint strin
 		return errors.Join(err, unread)
 	}
 	return nil
+}
+
+// letChoose has the next host choose the address of a connected socket, if this one has, and it does not go along.
+func (d *TreeDump) letChoose(o *openFile, s *udp.Socket) {
+	at := s.Local.Addr()
+	if !inet.HistoryOf(s.Options).Has(inet.AddressChosen) || d.isAlong(at) {
+		return
+	}
+	if !at.Unmap().IsLoopback() && !d.Checkpoint {
+		d.Degrade(d.AllowDegraded, migrate.CodeAddressMissing, "have the program bind it to a service address (migratectl address)",
+			"%v is a UDP socket that is connected to %v from %v: it sends from the new host's address, and what comes to this one is lost", o, s.Remote, at)
+	}
+	if at = netip.IPv4Unspecified(); s.IPv6 {
+		at = netip.IPv6Unspecified()
+	}
+	s.Local = netip.AddrPortFrom(at, s.Local.Port())
+}
+
+// warnSharedPorts tells of sockets among which the kernel chooses anew: nothing can be put into the queue of a certain one.
+func (d *TreeDump) warnSharedPorts(m *image.Image) {
+	hear := make(map[netip.AddrPort]int)
+	for i := range m.Files {
+		if s := m.Files[i].UDP; s != nil && s.Local.IsValid() && !s.Remote.IsValid() {
+			if hear[s.Local]++; hear[s.Local] == 2 {
+				d.Warn(migrate.CodeRecreated, "nothing has to be done", "several UDP sockets are at %v: what waits in one may wait in another there, which may get what comes, too", s.Local)
+			}
+		}
+	}
 }
 
 // sent makes sure that all of what a socket has sent is on its way, but for some memory of what it

@@ -15,6 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/unixsock"
+	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
 // unixSocket: a unix socket (unix(7)): one that listens, one without a connection, one of a
@@ -101,6 +102,9 @@ func dumpUnix(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(wh
 	if err := d.dumpUnixFile(&s, fd, connected && !datagrams); err != nil {
 		return err
 	}
+	if err := d.dumpExceptions(o, &s, fd); err != nil {
+		return err
+	}
 	filtered, err := hasFilter(fd)
 	if err != nil {
 		return fmt.Errorf("asking for its filter: %w", err)
@@ -116,6 +120,23 @@ func dumpUnix(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(wh
 	d.sockets[state.Inode] = unixEnd{index: f.Socket, peer: state.Peer, pending: state.Pending}
 	d.unixEnds = append(d.unixEnds, unixSocketFound{o, state, f.Socket, connected && !datagrams})
 	return nil
+}
+
+// dumpExceptions looks for an error and for urgent data. Messages cannot be looked at without taking the error that is told before them.
+func (d *ProcessDump) dumpExceptions(o *openFile, s *image.Socket, fd int) error {
+	const hint = "try again when the program has read it"
+	ready, err := inet.Ready(fd, unix.POLLPRI)
+	if ready&unix.POLLPRI != 0 {
+		d.Block(migrate.CodeDescriptor, hint, "%v is a unix socket with urgent data (MSG_OOB)", o)
+	}
+	if s.Reset = ready&unix.POLLERR != 0; !s.Reset || s.Type == unix.SOCK_STREAM {
+		return err
+	}
+	waits, err := unix.IoctlGetInt(fd, unix.SIOCINQ)
+	if waits > 0 || !s.Ended || s.Type == unix.SOCK_DGRAM {
+		d.Block(migrate.CodeDescriptor, hint, "%v is a unix socket with an error ahead of its messages", o)
+	}
+	return err
 }
 
 // dumpUnixFile finds out where the file of a socket is. A connection needs none: nobody

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
 // errManyDescriptors says that not all descriptors that are on their way could be looked at.
@@ -41,8 +42,11 @@ const (
 // socketQueue reads what has arrived at a socket and leaves it there. ended says
 // that nothing more will come. What has been passed is to be closed.
 func socketQueue(fd, typ int, ended bool) ([]arrived, error) {
+	if ready, err := inet.Ready(fd, 0); err != nil || ready&unix.POLLERR != 0 && typ != unix.SOCK_STREAM {
+		return nil, err // it is empty (dumpExceptions), and to look is to take the error
+	}
 	all := 0 // bytes of all packets
-	if typ == unix.SOCK_SEQPACKET {
+	if typ != unix.SOCK_DGRAM {
 		var err error
 		if all, err = unix.IoctlGetInt(fd, unix.SIOCINQ); err != nil {
 			return nil, err
@@ -73,7 +77,7 @@ func peekAll(fd, typ int, ended bool, all int) (queue []arrived, err error) {
 	at := 0    // bytes passed
 	empty := 0 // messages in a row
 	buf := make([]byte, 64<<10)
-	for {
+	for typ != unix.SOCK_STREAM || at < all { // behind a stream's last byte may be an error, which is the program's to take
 		a, n, err := peek(fd, buf)
 		if errors.Is(err, unix.EAGAIN) || err == nil && n == 0 && typ == unix.SOCK_STREAM {
 			return queue, nil
@@ -111,6 +115,7 @@ func peekAll(fd, typ int, ended bool, all int) (queue []arrived, err error) {
 		at += n
 		queue = append(queue, a)
 	}
+	return queue, nil
 }
 
 // peek looks at what is next in a queue, and tells how long it is: it may not fit.

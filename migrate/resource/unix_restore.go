@@ -114,8 +114,16 @@ func (r *TreeRestore) fillUnixSockets() error {
 		}
 	}
 	// All queues are filled before any end is shut down or connected: others can send
-	// nothing then.
-	for i := range r.Image.Sockets {
+	// nothing then, nor connect to it.
+	order, ahead := make([]int, len(r.Image.Sockets)), make([]int, len(r.Image.Sockets))
+	for i := range order {
+		order[i] = i
+		for to := r.Image.Sockets[i].To; to != image.None && ahead[i] < len(order); to = r.Image.Sockets[to].To {
+			ahead[i]++
+		}
+	}
+	slices.SortStableFunc(order, func(a, b int) int { return ahead[b] - ahead[a] })
+	for _, i := range order {
 		if err := r.finishSocket(i); err != nil {
 			return fmt.Errorf("setting up a unix socket: %w", err)
 		}
@@ -210,6 +218,11 @@ func (r *TreeRestore) fillSocket(index image.Index) error {
 	s := &r.Image.Sockets[index]
 	fd := r.sockets[index]
 	peer, ok := r.lostPeers[index]
+	if ok && s.Reset { // which its peer does not read (unix_release_sock, net/unix/af_unix.c)
+		if err := sendWith(fd, &image.Message{Data: []byte{0}}, nil); err != nil {
+			return err
+		}
+	}
 	if !ok && s.Peer != image.None {
 		peer, ok = r.sockets[s.Peer], true
 	}

@@ -49,8 +49,10 @@ var HiddenFields = []HiddenField{
 
 // behindHidden is what else is read.
 var behindHidden = map[string][]string{
-	"sock":             {"__sk_common.skc_state", "sk_tsflags"},
-	"inet_sock":        {"pinet6"},
+	"sock":             {"__sk_common.skc_state", "__sk_common.skc_num", "sk_tsflags", "sk_userlocks", "sk_socket"},
+	"socket":           {"state"},
+	"inet_sock":        {"pinet6", "inet_sport"},
+	"tcp_sock":         {"bytes_acked"},
 	"sock_reuseport":   {"prog", "num_socks", "socks"},
 	"bpf_prog":         {"orig_prog"},
 	"sock_fprog_kern":  {"len", "filter"},
@@ -133,6 +135,9 @@ func (r *HiddenReader) Read(fd int) (all []Option, err error) {
 			return nil, err
 		}
 		all = append(all, some...)
+	}
+	if _, ok := parts["inet_sock"]; h.tcp || ok && is(unix.SO_TYPE, unix.SOCK_DGRAM) && is(unix.SO_PROTOCOL, unix.IPPROTO_UDP) {
+		all = append(all, readHistory(sock, h.tcp)...)
 	}
 	return all, sock.Err()
 }

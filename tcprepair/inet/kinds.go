@@ -131,13 +131,15 @@ const (
 const (
 	// StampBase, of SOL_SOCKET, is the sequence number from which SOF_TIMESTAMPING_OPT_ID counts.
 	StampBase = 0
-	flowLabel = 0 // of SOL_IPV6
+	history   = 1 << 15 // of SOL_SOCKET
+	flowLabel = 0       // of SOL_IPV6
 )
 
 // internet are the kinds that sockets of all internet protocols have, in the order of
 // setting. Not among them: what only tells (SO_TYPE, ...), what acts once (SO_ERROR), and
 // the sizes of the buffers (Buffers).
 var internet = []Kind{
+	{unix.SOL_SOCKET, history, "History", 4, InConnect, Hidden},
 	{unix.SOL_SOCKET, unix.SO_REUSEPORT, "SO_REUSEPORT", 4, BeforeBind, Any},
 	{unix.SOL_SOCKET, unix.SO_BINDTODEVICE, "SO_BINDTODEVICE", 0, BeforeBind, Any},
 	{unix.SOL_SOCKET, unix.SO_MARK, "SO_MARK", 4, BeforeBind, Any},

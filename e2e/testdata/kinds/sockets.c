@@ -2,6 +2,7 @@
 #include "kind.h"
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <sys/un.h>
 
 static struct sockaddr_in at;
 
@@ -94,13 +95,56 @@ KIND(broken, "a connection that was written to after its peer's end (EPIPE)") {
 	}
 }
 
+static in_addr_t address_of(int fd) {
+	struct sockaddr_in name;
+	MUST(getsockname(fd, &name, &(socklen_t){sizeof name}));
+	return ntohl(name.sin_addr.s_addr);
+}
+
 KIND(refused, "a connect that was refused, before and after the program has asked") {
 	for (bound(SOCK_STREAM, 0);;) {
-		int fd = dial(SOCK_STREAM | SOCK_NONBLOCK);
-		await(fd, POLLERR);
+		int fd = dial(SOCK_STREAM | SOCK_NONBLOCK), asked = dial(SOCK_STREAM | SOCK_NONBLOCK);
+		await(fd, POLLERR), await(asked, POLLERR), option(asked, SO_ERROR);
 		moved();
 		SAME(option(fd, SO_ERROR), ECONNREFUSED), SAME(ready(fd) & (POLLERR | POLLHUP), POLLHUP);
+		FAILS(connect(asked, &at, sizeof at), ECONNABORTED), SAME(address_of(asked), INADDR_ANY);
 	}
+}
+
+KIND(refused_bound, "the same from an address that the program has named") {
+	for (;;) {
+		int fd = bound(SOCK_STREAM | SOCK_NONBLOCK, 0);
+		bound(SOCK_STREAM, 0), FAILS(connect(fd, &at, sizeof at), EINPROGRESS), await(fd, POLLERR);
+		moved();
+		FAILS(connect(fd, &at, sizeof at), ECONNREFUSED), SAME(address_of(fd), INADDR_LOOPBACK);
+	}
+}
+
+KIND(disconnect, "a UDP socket that hears all addresses again when it is disconnected") {
+	for (bound(SOCK_DGRAM, 0);;) {
+		int fd = dial(SOCK_DGRAM);
+		moved();
+		SAME(address_of(fd), INADDR_LOOPBACK), MUST(connect(fd, &(struct sockaddr){AF_UNSPEC}, sizeof at)), SAME(address_of(fd), INADDR_ANY);
+	}
+}
+
+KIND(unix_reset, "unix sockets whose peers have closed without reading") {
+	for (int stream[2], packets[2];;) {
+		socketpair(AF_UNIX, SOCK_STREAM, 0, stream), put(stream[0], "unread"), put(stream[1], "last"), close(stream[1]);
+		socketpair(AF_UNIX, SOCK_SEQPACKET, 0, packets), put(packets[0], "unread"), close(packets[1]);
+		moved();
+		TEXT(take(stream[0]), "last"), SAME(option(stream[0], SO_ERROR), ECONNRESET), SAME(option(packets[0], SO_ERROR), ECONNRESET);
+	}
+}
+
+KIND(unix_chain, "datagram sockets of which each sends to the next") {
+	struct sockaddr_un names[] = {{AF_UNIX, "x"}, {AF_UNIX, "y"}, {AF_UNIX, "z"}};
+	int fds[3];
+	for (int i = 0; i < 3; i++)
+		MUST(bind(fds[i] = socket(AF_UNIX, SOCK_DGRAM, 0), &names[i], sizeof *names));
+	MUST(connect(fds[2], &names[1], sizeof *names)), MUST(connect(fds[1], &names[0], sizeof *names));
+	while (put(fds[1], "on"), moved())
+		TEXT(take(fds[0]), "on");
 }
 
 KIND(connect_again, "a socket that tries again after a refusal") {

@@ -11,13 +11,12 @@
 package migratev1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -1375,7 +1374,7 @@ type DecideResponse struct {
 	// (RUNNING), or from the first thread stopped to the last one resumed here
 	// (RESUMED after a freeze; otherwise zero).
 	DowntimeMs float64 `protobuf:"fixed64,4,opt,name=downtime_ms,json=downtimeMs,proto3" json:"downtime_ms,omitempty"`
-	// What the source's process does not have any more, though it runs on.
+	// What the process does not have any more, though it runs on this host.
 	Lost          string `protobuf:"bytes,5,opt,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -13,14 +13,13 @@
 package raftlogv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -592,6 +591,7 @@ type Running struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	DowntimeMs    float64                `protobuf:"fixed64,1,opt,name=downtime_ms,json=downtimeMs,proto3" json:"downtime_ms,omitempty"`
 	PhasesMs      map[string]float64     `protobuf:"bytes,2,rep,name=phases_ms,json=phasesMs,proto3" json:"phases_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"`
+	Lost          string                 `protobuf:"bytes,3,opt,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -638,6 +638,13 @@ func (x *Running) GetPhasesMs() map[string]float64 {
 		return x.PhasesMs
 	}
 	return nil
+}
+
+func (x *Running) GetLost() string {
+	if x != nil {
+		return x.Lost
+	}
+	return ""
 }
 
 type NeverRan struct {
@@ -1799,11 +1806,12 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\bmeasured\x18\x06 \x01(\v2\x1c.pagurus.raftlog.v1.MeasuredR\bmeasured\x12\x1c\n" +
 	"\trehearsed\x18\a \x01(\bR\trehearsed\x12\x16\n" +
 	"\x06source\x18\b \x01(\tR\x06source\x12\x12\n" +
-	"\x04lost\x18\t \x01(\tR\x04lost\"\xaf\x01\n" +
+	"\x04lost\x18\t \x01(\tR\x04lost\"\xc3\x01\n" +
 	"\aRunning\x12\x1f\n" +
 	"\vdowntime_ms\x18\x01 \x01(\x01R\n" +
 	"downtimeMs\x12F\n" +
-	"\tphases_ms\x18\x02 \x03(\v2).pagurus.raftlog.v1.Running.PhasesMsEntryR\bphasesMs\x1a;\n" +
+	"\tphases_ms\x18\x02 \x03(\v2).pagurus.raftlog.v1.Running.PhasesMsEntryR\bphasesMs\x12\x12\n" +
+	"\x04lost\x18\x03 \x01(\tR\x04lost\x1a;\n" +
 	"\rPhasesMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\"\n" +
