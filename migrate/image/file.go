@@ -178,6 +178,10 @@ type Lock struct {
 type Pipe struct {
 	Bytes   int      `cbor:"bytes"`   // its capacity
 	Content [][]byte `cbor:"content"` // what is in it; of a pipe in packet mode, packet by packet
+	// Who may open one without a name again, as by /dev/stdout. Mode 0: as it is made.
+	UID  uint32 `cbor:"uid,omitempty"`
+	GID  uint32 `cbor:"gid,omitempty"`
+	Mode uint32 `cbor:"mode,omitempty"`
 	// Left: who has written to it has gone, which readers can tell from that nobody has come yet.
 	Left bool `cbor:"left,omitempty"`
 	// Relay: the other end is elsewhere. What waits in that pipe stays there.

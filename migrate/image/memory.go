@@ -217,6 +217,9 @@ type Object struct {
 	ID       int        `cbor:"id,omitempty"` // of a segment, as Key
 	Key      int32      `cbor:"key,omitempty"`
 	HugePage uint64     `cbor:"huge_page,omitempty"` // as of a Mapping
+	// Of a memfd or a deleted file, in the last image.
+	MTime      int64       `cbor:"mtime,omitempty"`      // nanoseconds
+	Attributes []Attribute `cbor:"attributes,omitempty"` // its user's own
 	// Carried is what else there is to know of such a file; nil if the tree has it no longer.
 	Carried *Carried `cbor:"carried,omitempty"`
 }

@@ -80,6 +80,7 @@ type Ended struct {
 	PGID   int    `cbor:"pgid"`
 	SID    int    `cbor:"sid"`
 	UID    uint32 `cbor:"uid"`
+	Name   string `cbor:"name,omitempty"`
 	Status int    `cbor:"status"` // as wait(2) tells it
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -47,7 +46,8 @@ func dumpEnded(d *ProcessDump) error {
 		return err
 	}
 	for _, pid := range children {
-		if slices.ContainsFunc(d.image.Processes, func(p image.Process) bool { return p.PID == pid }) {
+		if child := memberOf(d.image, pid); child != nil {
+			d.warnParentThread(child)
 			continue
 		}
 		stat, err := awaitEnd(ctx, pid) // on its way out it is not frozen with the others any more
@@ -62,7 +62,7 @@ func dumpEnded(d *ProcessDump) error {
 			return err
 		}
 		d.noteOwn(pid)
-		d.Process.Ended = append(d.Process.Ended, image.Ended{PID: pid, PGID: stat.PGID, SID: stat.SID, UID: status.UIDs[0], Status: stat.ExitStatus})
+		d.Process.Ended = append(d.Process.Ended, image.Ended{PID: pid, PGID: stat.PGID, SID: stat.SID, UID: status.UIDs[0], Name: stat.Command, Status: stat.ExitStatus})
 	}
 	return nil
 }
@@ -121,6 +121,7 @@ func (r *ProcessRestore) setChildAction(handler uint64) error {
 // endAs ends a child as it was: its user's, whose other processes may ask whether it is there.
 func (r *ProcessRestore) endAs(e *image.Ended) error {
 	b := r.batch()
+	b.Call(unix.SYS_PRCTL, unix.PR_SET_NAME, b.String(e.Name))
 	b.Call(unix.SYS_SETRESUID, uintptr(e.UID), uintptr(e.UID), uintptr(e.UID))
 	b.Call(unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 0) // no core file, and no program that is told of it (core(5))
 	if err := b.RunAll(r.Ctx); err != nil {

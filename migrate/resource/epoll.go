@@ -70,6 +70,11 @@ func dumpEpoll(d *ProcessDump, open []openFile, o *openFile, f *image.File) erro
 			d.Block(migrate.CodeDescriptor, "have the program unregister it", "%v, an epoll descriptor, watches a file that no process of the tree has open any more", o)
 			continue
 		}
+		if d.image.Files[w.File].Kind == image.FileSignal { // which hears of the signals of who registers it (signalfd(2), "epoll(7) semantics")
+			if _, has := descriptorOf(d.Process, w.File); !has {
+				d.Degrade(d.AllowDegraded, migrate.CodeDescriptor, "have this process close the set", "%v, an epoll descriptor, watches a signalfd of another process, and would not wake for that one's signals", o)
+			}
+		}
 		f.Epoll = append(f.Epoll, w)
 	}
 	return nil
@@ -269,9 +274,13 @@ func (r *ProcessRestore) registrar(set int) *registrar {
 
 // add registers a file under the number that it had then.
 func (s *registrar) add(w image.Watch) {
+	set := s.set
+	if w.FD == set { // which has to give way
+		set = s.spare
+	}
 	add := func(b *parasite.Batch) {
 		abi := eventABI{events: w.Events, low: uint32(w.Data), high: uint32(w.Data >> 32)}
-		b.Call(unix.SYS_EPOLL_CTL, uintptr(s.set), unix.EPOLL_CTL_ADD, uintptr(w.FD), parasite.Struct(b, &abi))
+		b.Call(unix.SYS_EPOLL_CTL, uintptr(set), unix.EPOLL_CTL_ADD, uintptr(w.FD), parasite.Struct(b, &abi))
 	}
 	there, taken := s.occupant[w.FD]
 	if taken && there.File == w.File {

@@ -56,7 +56,7 @@ var processKinds = []processKind{
 	personality, // of which one changes how memory is protected from then on
 	systemV,
 	notifications,
-	limits,
+	headroom,
 	pendingSignals,
 	timers,
 	membarrier,
@@ -70,6 +70,7 @@ var processKinds = []processKind{
 	landlock,
 	switches,
 	label, // which may forbid what the others do
+	limits,
 }
 
 // A ProcessDump is the taking of one process's image. It has three steps, so

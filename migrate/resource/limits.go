@@ -37,19 +37,29 @@ var limits = processKind{
 			}
 		}
 	},
-	restore: func(r *ProcessRestore) error {
-		privileged := ownCapabilities()&(1<<unix.CAP_SYS_RESOURCE) != 0
-		b := r.batch()
-		for number, l := range r.Process.Limits {
-			value := limitABI{soft: l.Soft, hard: l.Hard}
-			if !privileged {
-				value.hard = min(value.hard, ownHardLimit(number))
-				value.soft = min(value.soft, value.hard)
-			}
-			b.Call(unix.SYS_PRLIMIT64, 0, uintptr(number), parasite.Struct(b, &value), 0)
+	restore: func(r *ProcessRestore) error { return r.setLimits(false) },
+}
+
+// headroom raises them while the shell may. They are lowered last, which anybody may: a process can have more than they allow by now.
+var headroom = processKind{
+	name:    "resource limits",
+	restore: func(r *ProcessRestore) error { return r.setLimits(true) },
+}
+
+func (r *ProcessRestore) setLimits(wide bool) error {
+	privileged := ownCapabilities()&(1<<unix.CAP_SYS_RESOURCE) != 0
+	b := r.batch()
+	for number, l := range r.Process.Limits {
+		own := ownHardLimit(number)
+		if !privileged {
+			l.Hard = min(l.Hard, own)
 		}
-		return b.RunAll(r.Ctx)
-	},
+		if wide {
+			l.Soft, l.Hard = math.MaxUint64, max(l.Hard, own)
+		}
+		b.Call(unix.SYS_PRLIMIT64, 0, uintptr(number), parasite.Struct(b, &limitABI{soft: min(l.Soft, l.Hard), hard: l.Hard}), 0)
+	}
+	return b.RunAll(r.Ctx)
 }
 
 // limitABI is struct rlimit64 (include/uapi/linux/resource.h).

@@ -5,7 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"slices"
+	"strconv"
+	"strings"
 	"structs"
 
 	"golang.org/x/sys/unix"
@@ -97,6 +100,29 @@ func (d *ProcessDump) dumpRecordLocks(o *openFile) {
 		l.Kind, l.File = image.LockPOSIX, o.index
 		d.Process.Locks = append(d.Process.Locks, l)
 	}
+}
+
+// CheckMappedLocks reports locks of flock(2) that a mapping keeps though the descriptor is closed: nobody could release them, or take them
+// again. The kernel takes its time to list all, so the tree runs by now.
+func (d *TreeDump) CheckMappedLocks(m *image.Image) error {
+	all, err := os.ReadFile("/proc/locks")
+	for line := range strings.Lines(string(all)) {
+		words := strings.Fields(line) // 1: FLOCK ADVISORY WRITE 4711 08:01:1234 0 EOF
+		if len(words) < 6 || words[1] != "FLOCK" {
+			continue
+		}
+		pid, _ := strconv.Atoi(words[4]) // or it is nobody's
+		locked := func(f *image.File) bool {
+			return f.Identity != nil && strings.HasSuffix(words[5], fmt.Sprint(":", f.Identity.Inode))
+		}
+		if memberOf(m, pid) == nil || len(heldFiles(m, locked)) > 0 {
+			continue
+		}
+		if at := slices.IndexFunc(m.Files, func(f image.File) bool { return locked(&f) }); at >= 0 {
+			d.Degrade(d.AllowDegraded, migrate.CodeDescriptor, "have the program keep the file open", "process %d holds a lock of %s by a mapping alone, which would be lost", pid, m.Files[at].Path)
+		}
+	}
+	return err
 }
 
 // recordLock is how /proc calls those of fcntl(2).

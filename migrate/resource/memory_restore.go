@@ -238,23 +238,31 @@ func restoreNames(r *ProcessRestore) error {
 // still may lock as much as it needs.
 func restoreMemoryLocks(r *ProcessRestore) error {
 	const mlockOnFault = 1
+	var whole []image.AddressRange
 	s := r.script()
 	for i := range r.Process.Memory.Mappings {
 		m := &r.Process.Memory.Mappings[i]
 		if m.Flags&image.FlagLocked == 0 || m.Backing == image.BackingKernel {
 			continue
 		}
-		flags := uintptr(0)
-		// What cannot be read cannot be brought in either.
-		if m.Flags&image.FlagLockOnFault != 0 || ShellProtection(m) == unix.PROT_NONE {
-			flags = mlockOnFault
+		s.call(unix.SYS_MLOCK2, uintptr(m.Start), uintptr(m.Bytes()), mlockOnFault)
+		if m.Flags&image.FlagLockOnFault == 0 {
+			whole = append(whole, m.AddressRange)
 		}
-		s.call(unix.SYS_MLOCK2, uintptr(m.Start), uintptr(m.Bytes()), flags)
 	}
 	if future := r.Process.Memory.LockFuture; future != 0 {
 		s.call(unix.SYS_MLOCKALL, uintptr(future))
 	}
-	return s.run()
+	err := s.run()
+	// What cannot be read, or lies beyond the end of its file, cannot be brought in: that is an error, and locked all the same.
+	for len(whole) > 0 && err == nil {
+		b := r.batch()
+		for ; len(whole) > 0 && b.Room() > scriptRoom; whole = whole[1:] {
+			b.Call(unix.SYS_MLOCK, uintptr(whole[0].Start), uintptr(whole[0].Bytes()))
+		}
+		err = b.Run(r.Ctx)
+	}
+	return err
 }
 
 // Map makes mappings in a shell, as far as their pages can be placed in them.

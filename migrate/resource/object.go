@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -94,6 +95,13 @@ func (d *TreeDump) lookAgain(index image.Index, link, name string, st *unix.Stat
 	o, before := &d.objects[index], d.objectHeld[index]
 	d.objectHeld[index] = true
 	o.Bytes, o.Held, o.Mode, o.UID, o.GID = uint64(st.Size), heldBy(st), st.Mode&0o7777, st.Uid, st.Gid
+	if d.frozen && !before && (o.Kind == image.ObjectMemfd || o.Kind == image.ObjectDeletedFile) {
+		all, err := attributesOf(descriptorPath(int(d.objectFiles[index].Fd())))
+		if err != nil {
+			return fmt.Errorf("reading the attributes of %s: %w", o.Name, err)
+		}
+		o.MTime, o.Attributes = st.Mtim.Nano(), slices.DeleteFunc(all, func(a image.Attribute) bool { return !strings.HasPrefix(a.Name, "user.") })
+	}
 	switch o.Kind {
 	case image.ObjectMemfd:
 		if o.Seals, err = unix.FcntlInt(d.objectFiles[index].Fd(), unix.F_GET_SEALS, 0); err != nil {
@@ -229,7 +237,7 @@ func fileOf(memory []byte) (*os.File, error) {
 	return os.OpenFile(fmt.Sprintf("/proc/self/map_files/%x-%x", start, end), os.O_RDWR, 0)
 }
 
-// FinishObject gives an object that is complete the owner and mode that it had in the end, and
+// FinishObject gives an object that is complete the owner, mode, attributes and time that it had in the end, and
 // the seals (fcntl(2), "File sealing"). What is attached gets its own later.
 func FinishObject(file *os.File, o *image.Object) error {
 	if o.Kind != image.ObjectMemfd && o.Kind != image.ObjectDeletedFile {
@@ -240,6 +248,16 @@ func FinishObject(file *os.File, o *image.Object) error {
 	}
 	if err := unix.Fchmod(int(file.Fd()), o.Mode); err != nil { // second: a new owner takes bits away
 		return &os.PathError{Op: "chmod", Path: file.Name(), Err: err}
+	}
+	for _, a := range o.Attributes {
+		if err := unix.Fsetxattr(int(file.Fd()), a.Name, a.Value, 0); err != nil {
+			return fmt.Errorf("giving %s the attribute %s: %w", file.Name(), a.Name, err)
+		}
+	}
+	if o.MTime != 0 {
+		if err := os.Chtimes(descriptorPath(int(file.Fd())), time.Time{}, time.Unix(0, o.MTime)); err != nil {
+			return err
+		}
 	}
 	if o.Seals == 0 {
 		return nil

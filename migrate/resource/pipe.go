@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -33,7 +34,7 @@ var pipeEnd = fileKind{
 			if err != nil {
 				return err
 			}
-			d.image.Pipes = append(d.image.Pipes, image.Pipe{Relay: relay})
+			d.image.Pipes = append(d.image.Pipes, image.Pipe{Relay: relay, UID: o.st.Uid, GID: o.st.Gid, Mode: o.st.Mode & 0o777})
 		}
 		fd, err := o.borrow()
 		if err != nil {
@@ -201,6 +202,9 @@ func (r *TreeRestore) pipe(f *image.File) ([2]int, error) {
 		return ends, err
 	}
 	r.pipes[index] = ends
+	if err := errors.Join(unix.Fchown(ends[0], int(p.UID), int(p.GID)), unix.Fchmod(ends[0], cmp.Or(p.Mode, 0o600))); err != nil {
+		return ends, fmt.Errorf("giving a pipe to user %d: %w", p.UID, err)
+	}
 	if err := fillPipe(ends[1], p); err != nil || p.Relay == nil {
 		return ends, err
 	}

@@ -4,9 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -66,12 +68,24 @@ var processSwitches = []prctlSwitch{
 }
 
 var threadSwitches = []prctlSwitch{
-	{name: "parent-death-signal", get: []uintptr{unix.PR_GET_PDEATHSIG}, set: []uintptr{unix.PR_SET_PDEATHSIG}, byRef: true},
+	{name: parentDeath, get: []uintptr{unix.PR_GET_PDEATHSIG}, set: []uintptr{unix.PR_SET_PDEATHSIG}, byRef: true},
 	{name: "tsc", get: []uintptr{unix.PR_GET_TSC}, set: []uintptr{unix.PR_SET_TSC}, byRef: true, initial: unix.PR_TSC_ENABLE},
 	{name: "memory-failure", get: []uintptr{unix.PR_MCE_KILL_GET}, set: []uintptr{unix.PR_MCE_KILL, unix.PR_MCE_KILL_SET}, initial: unix.PR_MCE_KILL_DEFAULT},
 	speculation("store-bypass", unix.PR_SPEC_STORE_BYPASS, unix.PR_SPEC_ENABLE),
 	speculation("indirect-branch", unix.PR_SPEC_INDIRECT_BRANCH, unix.PR_SPEC_ENABLE),
 	speculation("l1d-flush", unix.PR_SPEC_L1D_FLUSH, unix.PR_SPEC_DISABLE),
+}
+
+const parentDeath = "parent-death-signal"
+
+// warnParentThread tells of a child that wants to hear of the end of the thread that has made it: all shells are the first one's.
+func (d *ProcessDump) warnParentThread(child *image.Process) {
+	if !d.Inspect || !slices.ContainsFunc(child.Threads[0].Switches, func(s image.Switch) bool { return s.Name == parentDeath }) {
+		return
+	}
+	if own, err := d.Proc.Read(fmt.Sprintf("task/%d/children", d.first())); err == nil && !slices.Contains(strings.Fields(string(own)), fmt.Sprint(child.PID)) {
+		d.Warn(migrate.CodeDegraded, "", "process %d gets a signal when the thread ends that has started it (PR_SET_PDEATHSIG): there that is thread %d", child.PID, d.first())
+	}
 }
 
 // dump adds the call that reads the setting of a thread. One that the kernel

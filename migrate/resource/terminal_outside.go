@@ -126,7 +126,7 @@ func (d *TreeDump) replaceTerminal(number int, slaves []*openFile) error {
 		u = use{*file, flags&unix.O_ACCMODE == unix.O_RDONLY || flags&unix.O_ACCMODE == unix.O_RDWR && fd == unix.Stdin}
 		if _, ok := pipes[u.input]; !ok {
 			pipes[u.input] = len(d.image.Pipes)
-			d.image.Pipes, d.pipesFound = append(d.image.Pipes, image.Pipe{Bytes: image.MaxUnsent}), append(d.pipesFound, nil)
+			d.image.Pipes, d.pipesFound = append(d.image.Pipes, image.Pipe{Bytes: image.MaxUnsent, UID: slaves[0].st.Uid, GID: slaves[0].st.Gid}), append(d.pipesFound, nil)
 		}
 		if _, ok := ends[u]; !ok {
 			end := image.File{Kind: image.FilePipe, Flags: flags & unix.O_NONBLOCK, Pipe: pipes[u.input], Object: image.None, Socket: image.None}

@@ -76,6 +76,12 @@ func dumpPOSIXTimers(d *ProcessDump) error {
 		if t.Clock < 0 && clockOwner(t.Clock) != 0 && !d.knowsThread(clockOwner(t.Clock)) {
 			d.Block(migrate.CodeOutsideEnd, "have the program delete it first", "timer %d of process %d runs on the processor time of process %d", t.ID, d.Proc.PID, clockOwner(t.Clock))
 		}
+		if t.Notify&sigevThreadID != 0 && !hasThread(d.Process, t.Thread) { // it has exited: nobody is told
+			t.Notify, t.Thread = sigevNone, 0
+		}
+		if countsMaker(&t) && t.Notify&sigevThreadID == 0 && len(d.Process.Threads) > 1 {
+			d.Warn(migrate.CodeDegraded, "", "timer %d of process %d counts the processor time of a thread that the kernel does not name: there it is thread %d", t.ID, d.Proc.PID, d.first())
+		}
 		if d.Inspect {
 			d.warnMissed(t.ID)
 		}
@@ -175,6 +181,12 @@ const prTimerCreateRestoreIDs = 77
 
 const sigevThreadID = 4
 
+// countsMaker reports a timer on CLOCK_THREAD_CPUTIME_ID.
+func countsMaker(t *image.Timer) bool {
+	const perThread = 4 // CPUCLOCK_PERTHREAD_MASK (include/linux/posix-timers_types.h)
+	return t.Clock < 0 && clockOwner(t.Clock) == 0 && t.Clock&perThread != 0
+}
+
 // createTimers makes the POSIX timers with the ids that they had.
 func createTimers(r *ProcessRestore) error {
 	if len(r.Process.Timers) == 0 {
@@ -204,8 +216,7 @@ func createTimers(r *ProcessRestore) error {
 // timerMaker is the thread that makes a timer. One on a thread's own processor time counts that of its maker, whom the kernel
 // does not tell: profilers, as Go's, have one for each thread, which gets its signals.
 func (r *ProcessRestore) timerMaker(t *image.Timer) *parasite.Thread {
-	const perThread = 4 // CPUCLOCK_PERTHREAD_MASK (include/linux/posix-timers_types.h)
-	if t.Clock < 0 && clockOwner(t.Clock) == 0 && t.Clock&perThread != 0 && t.Notify&sigevThreadID != 0 {
+	if countsMaker(t) && t.Notify&sigevThreadID != 0 {
 		if thread := r.Shell.Thread(t.Thread); thread != nil {
 			return thread
 		}

@@ -221,6 +221,9 @@ func (m *Migration) track(ctx context.Context) error {
 // inject makes a userfaultfd inside the stopped process and takes it over.
 func (p *process) inject(ctx context.Context) error {
 	fd, err := p.stopped.First().Syscall(ctx, unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|dirty.UserModeOnly)
+	if errors.Is(err, unix.EMFILE) {
+		err = fmt.Errorf("%w: allow it one more (prlimit --pid %d --nofile)", err, p.pid)
+	}
 	if err != nil {
 		return fmt.Errorf("making a userfaultfd in it: %w", err)
 	}

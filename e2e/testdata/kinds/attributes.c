@@ -229,3 +229,11 @@ KIND(robust, "a robust mutex, and who waits for a thread's end") {
 		pthread_mutex_consistent(&mutex), pthread_mutex_unlock(&mutex);
 	}
 }
+
+KIND(beyond_limits, "more processes and timers than the limits allow by now") {
+	MUST(timer_create(CLOCK_MONOTONIC, NULL, &(timer_t){0})), MUST(setuid(4321)), thread(NULL), thread(NULL);
+	if (MUST(fork()))
+		MUST(setrlimit(RLIMIT_SIGPENDING, &(struct rlimit){0, 0})), wait(NULL), exit(0);
+	for (MUST(setrlimit(RLIMIT_NPROC, &(struct rlimit){0, 0})); moved();)
+		FAILS(execl("/none", "none", NULL), ENOENT), FAILS(fork(), EAGAIN);
+}

@@ -210,3 +210,16 @@ KIND(thread_pidfd, "a pidfd of a thread") {
 	while (moved())
 		SAME(told(fd, "Pid"), other), SAME(ready(fd), 0);
 }
+
+KIND(pipe_owner, "a user's pipe, opened again as /dev/stdout is") {
+	MUST(setuid(1000)), MUST(prctl(PR_SET_DUMPABLE, 1)), MUST(pipe(ends));
+	while (moved())
+		close(MUST(open(format("/proc/self/fd/%d", ends[1]), O_WRONLY)));
+}
+
+KIND(epoll_at_number, "an epoll set that has the number of what it watches by now") {
+	int set = epoll_create1(0), fd = eventfd(1, 0);
+	MUST(epoll_ctl(set, EPOLL_CTL_ADD, fd, &(struct epoll_event){.events = EPOLLIN}));
+	for (MUST(dup(fd)), dup2(set, fd), close(set); moved();)
+		SAME(ready(fd), POLLIN);
+}

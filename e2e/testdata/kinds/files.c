@@ -1,5 +1,6 @@
 // Files, directories, their locks and who watches them.
 #include "kind.h"
+#include <sys/xattr.h>
 #include <dirent.h>
 #include <sys/file.h>
 #include <sys/inotify.h>
@@ -190,4 +191,11 @@ KIND(unread_event, "an unread event of a watch for one") {
 		struct inotify_event *e = (void *)take(fd);
 		SAME(e->wd, watch), SAME(e->mask, IN_CREATE | IN_ISDIR), TEXT(e->name, "d"), SAME(e[2].mask, IN_IGNORED);
 	}
+}
+
+KIND(unnamed_time, "the time and the attributes of a file without a name") {
+	int fd = MUST(open(".", O_TMPFILE | O_RDWR, 0600));
+	put(fd, "x"), MUST(fsetxattr(fd, "user.a", "bc", 2, 0)), MUST(futimens(fd, (struct timespec[]){{1000}, {2000}}));
+	while (moved())
+		SAME(stat_of(fd).st_mtime, 2000), SAME(fgetxattr(fd, "user.a", NULL, 0), 2);
 }

@@ -276,3 +276,9 @@ KIND(notification, "who is told of a POSIX message") {
 		mq_send(q, "", 0, 0), SAME(next(SIGUSR1).si_int, 5), mq_receive(q, (char[8]){0}, 8, NULL);
 	}
 }
+
+KIND(locked_beyond, "locked memory beyond the end of its file") {
+	MUST(mmap(NULL, 8 * PAGE, PROT_READ, MAP_SHARED | MAP_LOCKED, file("f", "x"), 0));
+	while (moved())
+		TEXT(status(getpid(), "VmLck"), "32 kB");
+}

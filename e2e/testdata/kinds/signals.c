@@ -195,3 +195,15 @@ KIND(timer_order, "several timers, made in the order in which kernels before 6.1
 	for (char *before = content("/proc/self/timers"); moved();)
 		TEXT(content("/proc/self/timers"), before);
 }
+
+static void *leave_timer(void *timer) {
+	MUST(timer_create(CLOCK_MONOTONIC, &(struct sigevent){.sigev_notify = SIGEV_THREAD_ID, .sigev_signo = SIGUSR1, ._sigev_un._tid = gettid()}, timer));
+	return NULL;
+}
+
+KIND(orphaned_timer, "a timer whose thread has exited") {
+	timer_t timer;
+	pthread_t maker;
+	for (pthread_create(&maker, NULL, leave_timer, &timer), pthread_join(maker, NULL); moved();)
+		MUST(timer_gettime(timer, &(struct itimerspec){0}));
+}

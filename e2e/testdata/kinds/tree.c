@@ -106,7 +106,7 @@ KIND(zombie, "a zombie with its exit status") {
 	if (!pid)
 		_exit(42);
 	do
-		SAME(peek(pid, WEXITED).si_code, CLD_EXITED), SAME(peek(pid, WEXITED).si_status, 42);
+		SAME(peek(pid, WEXITED).si_code, CLD_EXITED), SAME(peek(pid, WEXITED).si_status, 42), TEXT(status(pid, "Name"), "kinds");
 	while (moved());
 }
 
