@@ -67,7 +67,8 @@ func TestNewConnections(t *testing.T) {
 			addAddress(ctx, t, p, "host-a")
 			server := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "16MiB", "-echo", at.String(), "-ask", "$ASK")
 			for range trips {
-				for _, to := range []string{"host-b", "host-a"} {
+				// At the fourth move the source may remember that a third host has had the address.
+				for _, to := range []string{"host-b", "host-c", "host-a", "host-b", "host-a"} {
 					mustConnect(ctx, t, at, func() migrate.Report { return moved(ctx, t, server, to) })
 				}
 				mustConnect(ctx, t, at, func() migrate.Report { return rehearsed(ctx, t, server, "host-b") })

@@ -20,6 +20,7 @@ type TimeWait struct {
 	IPv6          bool // of the address family AF_INET6
 	FinWait       bool // in FIN-WAIT-2: the peer's FIN is still to come
 	Reuse         bool // SO_REUSEADDR
+	ReusePort     bool // SO_REUSEPORT
 
 	SendNext, ReceiveNext uint32 // sequence numbers; a FIN counts
 	Window                uint32 // that was offered to the peer, in bytes

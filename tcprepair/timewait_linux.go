@@ -45,8 +45,13 @@ func (r *Restorer) RestoreTimeWait(w *TimeWait) (err error) {
 	return w.end(fd, s)
 }
 
-// setReuse sets what repair mode has a value of its own for.
+// setReuse says who else may have the port, for which repair mode has a value of its own.
 func (w *TimeWait) setReuse(fd int) error {
+	if w.ReusePort {
+		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1); err != nil {
+			return fmt.Errorf("setting SO_REUSEPORT: %w", err)
+		}
+	}
 	value := 0
 	if w.Reuse {
 		value = 1

@@ -93,6 +93,8 @@ func Remove(a netip.Addr) error {
 		}
 		device, err := netlink.LinkByIndex(all[i].LinkIndex)
 		if err == nil {
+			// The host may still remember who had the address before it, and would send there what it has held.
+			_ = netlink.NeighDel(&netlink.Neigh{LinkIndex: all[i].LinkIndex, IP: a.AsSlice()}) // or it does not
 			err = netlink.AddrDel(device, &netlink.Addr{IPNet: hostNet(a)})
 		}
 		if err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) {

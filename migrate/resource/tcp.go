@@ -177,7 +177,7 @@ func dumpTCP(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(wha
 	s, waiting, err := tcprepair.Look(fd)
 	switch {
 	case errors.Is(err, tcprepair.ErrConnecting) && !d.Inspect: // it passes
-		return fmt.Errorf("%w: %v is %w", ErrTryAgain, o, err)
+		return fmt.Errorf("%w: %v is a socket that is just connecting", ErrTryAgain, o)
 	case errors.Is(err, tcprepair.ErrConnecting):
 		d.Warn(migrate.CodeDescriptor, "nothing has to be done if its peer answers", "%v is just connecting: the freeze is tried again while one is", o)
 		f.Kind, f.Path = image.FileDevice, os.DevNull // so that reading can go on

@@ -14,16 +14,16 @@ import (
 type layout struct {
 	bytes uint32
 
-	family, state, reuse, device  kernel.Field
-	daddr, saddr, daddr6, saddr6  kernel.Field
-	dport, port                   kernel.Field
-	sendNext, receiveNext         kernel.Field
-	mark, substate, scale         kernel.Field
-	micro, tos, priority          kernel.Field
-	expires                       kernel.Field
-	window, offset, recent, stamp kernel.Field
-	md5                           kernel.Field // a pointer; so is
-	ao                            kernel.Field
+	family, state, reuse, reusePort, device kernel.Field
+	daddr, saddr, daddr6, saddr6            kernel.Field
+	dport, port                             kernel.Field
+	sendNext, receiveNext                   kernel.Field
+	mark, substate, scale                   kernel.Field
+	micro, tos, priority                    kernel.Field
+	expires                                 kernel.Field
+	window, offset, recent, stamp           kernel.Field
+	md5                                     kernel.Field // a pointer; so is
+	ao                                      kernel.Field
 }
 
 func unsupported(err error) error {
@@ -42,7 +42,7 @@ func layoutOf(types *btf.Spec) (*layout, error) {
 	l := &layout{bytes: s.Size}
 	const tw, common = "tw_sk.", "tw_sk.__tw_common."
 	for path, to := range map[string]*kernel.Field{
-		common + "skc_family": &l.family, common + "skc_state": &l.state, common + "skc_reuse": &l.reuse,
+		common + "skc_family": &l.family, common + "skc_state": &l.state, common + "skc_reuse": &l.reuse, common + "skc_reuseport": &l.reusePort,
 		common + "skc_bound_dev_if": &l.device, common + "skc_daddr": &l.daddr, common + "skc_rcv_saddr": &l.saddr,
 		common + "skc_dport": &l.dport, common + "skc_num": &l.port,
 		common + "skc_tw_snd_nxt": &l.sendNext, common + "skc_tw_rcv_nxt": &l.receiveNext,

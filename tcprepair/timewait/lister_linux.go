@@ -169,7 +169,7 @@ func (l *Lister) timeWait(record []byte, devices func() ([]net.Interface, error)
 	now := binary.NativeEndian.Uint64(record[recordNow:])
 	left := int64(f.expires.Number(b) - binary.NativeEndian.Uint64(record[recordJiffies:]))
 	w = tcprepair.TimeWait{
-		FinWait: f.substate.Number(b) == uint64(tcprepair.FinWait2), Reuse: f.reuse.Number(b) != 0,
+		FinWait: f.substate.Number(b) == uint64(tcprepair.FinWait2), Reuse: f.reuse.Number(b) != 0, ReusePort: f.reusePort.Number(b) != 0,
 		SendNext: uint32(f.sendNext.Number(b)), ReceiveNext: uint32(f.receiveNext.Number(b)),
 		Window: uint32(f.window.Number(b)), ReceiveScale: uint8(f.scale.Number(b)),
 		Timestamps: f.stamp.Number(b) != 0,

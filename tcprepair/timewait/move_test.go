@@ -45,7 +45,7 @@ func socket(ipv6 bool) (int, error) {
 	return fd, errors.Join(
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &second),
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_SNDTIMEO, &second),
-		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1))
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1), unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1))
 }
 
 func (k kind) listen(port uint16) (fd int, at netip.AddrPort, err error) {
@@ -204,7 +204,7 @@ func testMove(t *testing.T, k kind, timestamps, half bool) {
 	})
 	was := all[0]
 	local, remote := netip.AddrPortFrom(was.Local.Addr().Unmap(), was.Local.Port()), netip.AddrPortFrom(was.Remote.Addr().Unmap(), was.Remote.Port())
-	if local != at || remote != from || was.IPv6 != k.ipv6 || was.Timestamps != timestamps || was.Mark != 77 || !was.Reuse || was.Left < 50*time.Second || was.Left > time.Minute {
+	if local != at || remote != from || was.IPv6 != k.ipv6 || was.Timestamps != timestamps || was.Mark != 77 || !was.Reuse || !was.ReusePort || was.Left < 50*time.Second || was.Left > time.Minute {
 		t.Errorf("the connection of %v and %v is listed as %+v", at, from, was)
 	}
 	if none, others := w.from.list(lister, k, 0); len(none) != 0 || others != 1 {
