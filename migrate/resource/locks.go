@@ -118,7 +118,11 @@ func (d *TreeDump) CheckMappedLocks(m *image.Image) error {
 		if memberOf(m, pid) == nil || len(heldFiles(m, locked)) > 0 {
 			continue
 		}
-		if at := slices.IndexFunc(m.Files, func(f image.File) bool { return locked(&f) }); at >= 0 {
+		switch at := slices.IndexFunc(m.Files, func(f image.File) bool { return locked(&f) }); {
+		case at < 0:
+		case strings.Contains(m.Files[at].Path, "/hsperfdata_"): // as every JVM has; it guards what jps(1) and jstat(1) read, none of the program's data
+			d.Warn(migrate.CodeLost, "", "the lock of %s, the statistics of process %d: a JVM in another PID namespace may take that file for one that was left over", m.Files[at].Path, pid)
+		default:
 			d.Degrade(d.AllowDegraded, migrate.CodeDescriptor, "have the program keep the file open", "process %d holds a lock of %s by a mapping alone, which would be lost", pid, m.Files[at].Path)
 		}
 	}
