@@ -69,6 +69,11 @@ func (d *TreeDump) checkShared(pid, other int) {
 
 // checkInherited reports processes of the image that have something in common, but not by way of their parents.
 func (d *TreeDump) checkInherited() {
+	threads := make(map[int]int) // by which each is compared
+	for i := range d.image.Processes {
+		p := &d.image.Processes[i]
+		threads[p.PID] = p.Threads[0].TID
+	}
 	for _, s := range shareable {
 		var owners []int // in the kernel's order
 		for i := range d.image.Processes {
@@ -77,7 +82,7 @@ func (d *TreeDump) checkInherited() {
 				continue
 			}
 			at, same := slices.BinarySearchFunc(owners, p.PID, func(owner, pid int) int {
-				order, err := kcmp(living(owner), living(pid), s.kcmp, 0, 0)
+				order, err := kcmp(threads[owner], threads[pid], s.kcmp, 0, 0)
 				if err != nil {
 					return 1 // it was killed, which others find out
 				}

@@ -3,7 +3,6 @@ package resource
 import (
 	"bytes"
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -89,8 +88,7 @@ func (r *TreeRestore) reconnectStream(index image.Index) error {
 	}
 	t := &p.Threads[0]
 	err := r.callAs(peer{p.PID, t.Credentials.UIDs[1], t.Credentials.GIDs[1]}, []int{fd}, func(b *parasite.Batch) {
-		address := append(binary.NativeEndian.AppendUint16(nil, unix.AF_UNIX), name...)
-		b.Call(unix.SYS_CONNECT, 1, b.Bytes(address), uintptr(len(address)))
+		addConnect(b, name)
 		if bytes.HasSuffix(name, []byte(journalStream)) {
 			// Identifier, unit, priority, whether lines may tell their own, three kinds of forwarding (sd_journal_stream_fd(3)). What
 			// was said at first nobody knows any more: these are the defaults of systemd.exec(5).

@@ -100,9 +100,14 @@ func (r *TreeRestore) connect(p peer, client, listener int, name []byte) error {
 	}
 	return r.callAs(p, files, func(b *parasite.Batch) {
 		b.Call(unix.SYS_SETFSUID, 0) // the file may not be open to that user any more
-		address := append(binary.NativeEndian.AppendUint16(nil, unix.AF_UNIX), name...)
-		b.Call(unix.SYS_CONNECT, 1, b.Bytes(address), uintptr(len(address)))
+		addConnect(b, name)
 	})
+}
+
+// addConnect adds the call that connects the first file of callAs to a name.
+func addConnect(b *parasite.Batch, name []byte) {
+	address := append(binary.NativeEndian.AppendUint16(nil, unix.AF_UNIX), name...)
+	b.Call(unix.SYS_CONNECT, 1, b.Bytes(address), uintptr(len(address)))
 }
 
 // fillUnixSockets fills their queues, and sets them up. What the process has open is there, as
