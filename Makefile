@@ -7,9 +7,10 @@ COMMANDS := migratectl migrate-agent migrate-coordinator
 # Packages whose tests touch nothing but their own memory and loopback: they run
 # under the race detector where there is a C compiler for it. The tests of the
 # others stop processes, join control groups and bring labs up: one package
-# after the other.
+# after the other. Only two of them have a reason to take long.
 PURE := . ./agent ./coordinator/... ./migrate ./migrate/image ./migrate/wire ./pageserver/... ./trust
-REST  = $(filter-out $(shell $(GO) list $(PURE)),$(shell $(GO) list ./...))
+LONG := ./e2e ./e2e/vm
+REST  = $(filter-out $(shell $(GO) list $(PURE) $(LONG)),$(shell $(GO) list ./...))
 
 export CGO_ENABLED ?= 0
 
@@ -31,7 +32,8 @@ test: ## all tests, end to end included; without root those that do not need it
 	else \
 		$(GO) test -timeout 15m $(PURE); \
 	fi
-	$(GO) test -count=1 -p 1 -timeout 50m $(REST)
+	$(GO) test -count=1 -p 1 -timeout 12m $(REST)
+	$(GO) test -count=1 -p 1 -timeout 45m $(LONG)
 
 .PHONY: test-vm
 test-vm: ## the tests on Debian's own kernel in qemu: the soft-dirty tracker, another kernel's interfaces

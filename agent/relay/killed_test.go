@@ -140,6 +140,10 @@ func TestKilled(t *testing.T) {
 	}
 	results := make(chan error, 4)
 	for _, s := range []struct{ from, to *os.File }{{r1, w2}, {r4, w3}} {
+		stuck := time.Now().Add(2 * time.Minute)
+		if err := errors.Join(s.from.SetReadDeadline(stuck), s.to.SetWriteDeadline(stuck)); err != nil {
+			t.Fatal(err)
+		}
 		go func() {
 			_, err := s.to.Write(all)
 			results <- errors.Join(err, s.to.Close())

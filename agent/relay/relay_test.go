@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
+	"runtime"
 	"slices"
 	"testing"
 	"time"
@@ -314,6 +315,38 @@ func TestTakenAgain(t *testing.T) {
 type fullJournal struct{ Journal }
 
 func (fullJournal) WriteStream(string, any) error { return unix.ENOSPC }
+
+// TestKilledAtTheEnd: who reads comes to the end of a stream although the agent has died just when it had noted that end.
+func TestKilledAtTheEnd(t *testing.T) {
+	a, b := newTestHost(t, "host-a"), newTestHost(t, "host-b")
+	died := make(chan struct{})
+	b.Host.config.Journal = fatalJournal{b.config.Journal, died}
+	p := newTrip(t, true, a, b, "")
+	defer p.moves.Close()
+	p.stays.Close()
+	<-died
+	b.restart()
+	_ = p.moves.SetReadDeadline(time.Now().Add(10 * time.Second))
+	if _, err := io.ReadAll(p.moves); err != nil {
+		t.Error(err)
+	}
+	awaitNone(t, a, b)
+}
+
+// A fatalJournal does not return to who has noted the end of a stream in it.
+type fatalJournal struct {
+	Journal
+	died chan<- struct{}
+}
+
+func (j fatalJournal) WriteStream(name string, content any) error {
+	err := j.Journal.WriteStream(name, content)
+	if content.(*record).Phase == phaseOver {
+		close(j.died)
+		runtime.Goexit()
+	}
+	return err
+}
 
 // TestUndecided: what is prepared can be undone, and touches neither pipe, also by the next agent.
 func TestUndecided(t *testing.T) {

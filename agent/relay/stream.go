@@ -54,8 +54,7 @@ func (s *stream) open(end int) (err error) {
 	}
 	s.setKeeper(k)
 	if err := s.host.write(&s.record); err != nil {
-		s.setKeeper(keeper{})
-		return errors.Join(err, k.end())
+		return errors.Join(err, s.endKeeper())
 	}
 	return nil
 }
@@ -66,8 +65,16 @@ func (s *stream) setKeeper(k keeper) {
 	s.record.Keeper = k
 }
 
-// takeOver gets what an earlier agent had open.
+func (s *stream) endKeeper() error {
+	defer s.setKeeper(keeper{})
+	return s.record.Keeper.end()
+}
+
+// takeOver gets what an earlier agent had open, or closes what that was about to.
 func (s *stream) takeOver() (err error) {
+	if s.record.Phase == phaseOver {
+		return s.endKeeper()
+	}
 	if s.pipe, s.store, err = s.record.Keeper.take(); err == nil {
 		s.inode, err = inodeOf(s.pipe)
 	}
@@ -189,9 +196,7 @@ func (s *stream) endHere() {
 	if s.record.Phase == phaseOver {
 		return
 	}
-	k := s.record.Keeper
-	s.setKeeper(keeper{})
-	err := errors.Join(s.note(phaseOver, ""), s.close(), k.end())
+	err := errors.Join(s.note(phaseOver, ""), s.close(), s.endKeeper()) // the note names the keeper, for the next agent
 	s.host.mu.Lock()
 	s.pipe, s.store, s.inode, s.process = nil, nil, 0, nil
 	s.host.mu.Unlock()
