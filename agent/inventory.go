@@ -96,12 +96,12 @@ func process(pid int) (migrate.Process, bool, error) {
 	if text := commandLine(line); text != "" {
 		p.Command = text
 	}
-	fds, err := proc.FDs()
+	links, err := proc.FDLinks()
 	if err != nil {
 		return p, false, err
 	}
-	for _, fd := range fds {
-		if target, err := proc.Link(fmt.Sprintf("fd/%d", fd)); err == nil && strings.HasPrefix(target, "socket:") {
+	for _, l := range links {
+		if l.IsSocket() {
 			p.Sockets++
 		}
 	}

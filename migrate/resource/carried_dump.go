@@ -224,25 +224,23 @@ func (d *TreeDump) findCarried(p procfs.Process) error {
 
 // eachNamed calls f for the regular files that a running process has open, and that have a name.
 func eachNamed(p procfs.Process, f func(link, path string, st *unix.Stat_t, write bool) error) error {
-	fds, err := p.FDs()
+	links, err := p.FDLinks()
 	if err != nil {
 		return err
 	}
-	for _, fd := range fds {
-		name := fmt.Sprintf("fd/%d", fd)
-		path, err := p.Link(name)
-		if err != nil || !isNamed(path) {
+	for _, l := range links {
+		if !isNamed(l.Target) {
 			continue
 		}
-		st, ok := regular(p.Path(name))
+		st, ok := regular(l.Path)
 		if !ok {
 			continue
 		}
-		info, err := p.FDInfo(fd)
-		if err != nil || isLog(path, info.Flags) { // which each host has
+		info, err := p.FDInfo(l.FD)
+		if err != nil || isLog(l.Target, info.Flags) { // which each host has
 			continue
 		}
-		if err := f(p.Path(name), path, st, info.Flags&unix.O_ACCMODE != unix.O_RDONLY); err != nil {
+		if err := f(l.Path, l.Target, st, info.Flags&unix.O_ACCMODE != unix.O_RDONLY); err != nil {
 			return err
 		}
 	}

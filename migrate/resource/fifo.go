@@ -2,7 +2,6 @@ package resource
 
 import (
 	"errors"
-	"fmt"
 
 	"golang.org/x/sys/unix"
 
@@ -52,10 +51,9 @@ func (c *Check) checkUnused(path string) {
 		return
 	}
 	for _, pid := range pids {
-		p := procfs.Process{PID: pid}
-		fds, _ := p.FDs() // who has exited has none
-		for _, fd := range fds {
-			if link, err := p.Link(fmt.Sprintf("fd/%d", fd)); err == nil && link == path {
+		links, _ := procfs.Process{PID: pid}.FDLinks() // who has exited has none
+		for _, l := range links {
+			if l.Target == path {
 				c.Block(migrate.CodeOutsideEnd, "close it there", "process %d there has the named pipe %s open", pid, path)
 				return
 			}

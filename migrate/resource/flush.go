@@ -71,17 +71,16 @@ func writtenBelow(p procfs.Process, dirs []string) ([]string, error) {
 		return slices.ContainsFunc(dirs, func(dir string) bool { return dir == "/" || strings.HasPrefix(path, dir+"/") })
 	}
 	var links []string
-	fds, err := p.FDs()
+	open, err := p.FDLinks()
 	if err != nil {
 		return nil, err
 	}
-	for _, fd := range fds {
-		name := fmt.Sprintf("fd/%d", fd)
-		if path, err := p.Link(name); err != nil || !below(path) {
-			continue // closed since, or elsewhere
+	for _, l := range open {
+		if !strings.HasPrefix(l.Target, "/") || !below(l.Target) {
+			continue
 		}
-		if info, err := p.FDInfo(fd); err == nil && info.Flags&unix.O_ACCMODE != unix.O_RDONLY {
-			links = append(links, p.Path(name))
+		if info, err := p.FDInfo(l.FD); err == nil && info.Flags&unix.O_ACCMODE != unix.O_RDONLY {
+			links = append(links, l.Path)
 		}
 	}
 	vmas, err := p.Maps()

@@ -104,27 +104,25 @@ func (d *TreeDump) addDigests(ctx context.Context, files []image.File, most int6
 // sumUp reads the files that a running process has open for reading and that were
 // not met before, so that they are known when it stands still.
 func (d *TreeDump) sumUp(ctx context.Context, p procfs.Process) error {
-	fds, err := p.FDs()
+	links, err := p.FDLinks()
 	if err != nil {
 		return err
 	}
-	for _, fd := range fds {
-		name := fmt.Sprintf("fd/%d", fd)
-		link, err := p.Link(name)
-		if err != nil || !strings.HasPrefix(link, "/") || d.summedUp[link] {
-			continue // closed since, or nothing to read
+	for _, l := range links {
+		if !strings.HasPrefix(l.Target, "/") || d.summedUp[l.Target] {
+			continue
 		}
-		d.summedUp[link] = true
-		info, err := p.FDInfo(fd)
+		d.summedUp[l.Target] = true
+		info, err := p.FDInfo(l.FD)
 		if err != nil || info.Flags&unix.O_ACCMODE != unix.O_RDONLY && info.Flags&unix.O_PATH == 0 || breaksLease(&info) {
 			continue
 		}
 		var st unix.Stat_t
-		if unix.Stat(p.Path(name), &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
+		if unix.Stat(l.Path, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
 			continue
 		}
 		// One that cannot be read is not known; whether it has to be is not said yet.
-		if _, err := d.digests.of(ctx, p.Path(name), &st); err != nil && ctx.Err() != nil {
+		if _, err := d.digests.of(ctx, l.Path, &st); err != nil && ctx.Err() != nil {
 			return err
 		}
 	}

@@ -133,27 +133,19 @@ func (d *TreeDump) lookAgain(index image.Index, link, name string, st *unix.Stat
 
 // findObjects looks for objects among the descriptors of a process.
 func (d *TreeDump) findObjects(p procfs.Process) error {
-	fds, err := p.FDs()
+	links, err := p.FDLinks()
 	if err != nil {
 		return err
 	}
-	for _, fd := range fds {
-		link := fmt.Sprintf("fd/%d", fd)
-		name, err := p.Link(link)
-		if errors.Is(err, os.ErrNotExist) {
-			continue // closed since
-		}
-		if err != nil {
-			return err
-		}
-		if _, deleted := procfs.CutDeleted(name); !deleted {
+	for _, l := range links {
+		if _, deleted := procfs.CutDeleted(l.Target); !deleted {
 			continue
 		}
 		var st unix.Stat_t
-		if err := unix.Stat(p.Path(link), &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG || isPosixQueue(p.Path(link)) {
+		if err := unix.Stat(l.Path, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG || isPosixQueue(l.Path) {
 			continue // closed since, or another kind that is reported elsewhere
 		}
-		if _, _, err := d.object(p.Path(link), name, &st); err != nil && !errors.Is(err, os.ErrNotExist) {
+		if _, _, err := d.object(l.Path, l.Target, &st); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
 	}

@@ -2,11 +2,9 @@ package resource
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 
@@ -175,21 +173,13 @@ func foreignSockets(along []netip.Prefix, pids []int) (map[uint32]string, error)
 func socketsOf(pids []int) (map[uint32]bool, error) {
 	all := make(map[uint32]bool)
 	for _, pid := range pids {
-		proc := procfs.Process{PID: pid}
-		fds, err := proc.FDs()
+		links, err := procfs.Process{PID: pid}.FDLinks()
 		if err != nil && !isGone(err) {
 			return nil, err
 		}
-		for _, fd := range fds {
-			link, err := proc.Link(fmt.Sprintf("fd/%d", fd))
-			if errors.Is(err, os.ErrNotExist) || isGone(err) {
-				continue // closed since
-			}
-			if err != nil {
-				return nil, err
-			}
+		for _, l := range links {
 			var inode uint32
-			if n, _ := fmt.Sscanf(link, "socket:[%d]", &inode); n == 1 {
+			if n, _ := fmt.Sscanf(l.Target, "socket:[%d]", &inode); n == 1 {
 				all[inode] = true
 			}
 		}
@@ -203,9 +193,9 @@ func ownerOf(inode uint32) string {
 	pids, _ := procfs.All()
 	for _, pid := range pids {
 		proc := procfs.Process{PID: pid}
-		fds, _ := proc.FDs() // of who has exited meanwhile there are none
-		for _, fd := range fds {
-			if link, err := proc.Link(fmt.Sprintf("fd/%d", fd)); err == nil && link == want {
+		links, _ := proc.FDLinks() // of who has exited meanwhile there are none
+		for _, l := range links {
+			if l.Target == want {
 				name, _ := proc.Read("comm")
 				return fmt.Sprintf("process %d (%s)", pid, strings.TrimSpace(string(name)))
 			}

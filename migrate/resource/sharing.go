@@ -58,16 +58,12 @@ func (d *TreeDump) NoteHolders(tree []int, joined func(pid int) bool) error {
 }
 
 func (s *sharing) look(p procfs.Process) {
-	fds, err := p.FDs()
+	links, err := p.FDLinks()
 	if err != nil {
 		return
 	}
-	for _, fd := range fds {
-		h := holder{p.PID, fd}
-		link, err := p.Link(fmt.Sprintf("fd/%d", fd))
-		if err != nil {
-			continue
-		}
+	for _, l := range links {
+		h, link := holder{p.PID, l.FD}, l.Target
 		s.fds[link] = append(s.fds[link], h)
 		if !strings.HasSuffix(link, " (deleted)") {
 			continue // to look at a file may take as long as its file system likes
@@ -91,18 +87,14 @@ func (s *sharing) look(p procfs.Process) {
 // eventfd(2) do: there may be thousands on a host, too many for a process that stands
 // still.
 func (s *sharing) compare(p procfs.Process) {
-	fds, err := p.FDs()
-	if err != nil {
-		return
-	}
-	for _, fd := range fds {
-		link, err := p.Link(fmt.Sprintf("fd/%d", fd))
-		if err != nil || !strings.HasPrefix(link, "anon_inode:") {
+	links, _ := p.FDLinks() // who has exited has none
+	for _, l := range links {
+		if !strings.HasPrefix(l.Target, "anon_inode:") {
 			continue
 		}
-		for _, h := range s.fds[link] {
-			if same, err := s.sameDescription(&openFile{pid: p.PID, fd: fd}, h); err == nil && same {
-				s.same[holder{p.PID, fd}] = h
+		for _, h := range s.fds[l.Target] {
+			if same, err := s.sameDescription(&openFile{pid: p.PID, fd: l.FD}, h); err == nil && same {
+				s.same[holder{p.PID, l.FD}] = h
 				break
 			}
 		}

@@ -194,14 +194,11 @@ func Describe(pid int) (migrate.Process, error) {
 	if line, err := proc.Read("cmdline"); err == nil && len(line) > 0 {
 		p.Command = strings.TrimSpace(string(bytes.ReplaceAll(line, []byte{0}, []byte{' '})))
 	}
-	fds, err := proc.FDs()
-	if err != nil {
-		return p, err
-	}
-	for _, fd := range fds {
-		if link, err := proc.Link(fmt.Sprintf("fd/%d", fd)); err == nil && strings.HasPrefix(link, "socket:") {
+	links, err := proc.FDLinks()
+	for _, l := range links {
+		if l.IsSocket() {
 			p.Sockets++
 		}
 	}
-	return p, nil
+	return p, err
 }

@@ -258,28 +258,21 @@ func (p *process) trackSoftDirty() error {
 // (UFFD_FEATURE_INITIALIZED, fs/userfaultfd.c).
 func userfaultfds(pid int) ([]int, error) {
 	proc := procfs.Process{PID: pid}
-	fds, err := proc.FDs()
+	links, err := proc.FDLinks()
 	if err != nil {
 		return nil, err
 	}
 	var found []int
-	for _, fd := range fds {
-		link, err := proc.Link(fmt.Sprintf("fd/%d", fd))
-		if errors.Is(err, os.ErrNotExist) {
-			continue // closed since
-		}
-		if err != nil {
-			return nil, err
-		}
-		if !strings.HasPrefix(link, "anon_inode:[userfaultfd]") {
+	for _, link := range links {
+		if !strings.HasPrefix(link.Target, "anon_inode:[userfaultfd]") {
 			continue
 		}
-		info, err := proc.FDInfo(fd)
+		info, err := proc.FDInfo(link.FD)
 		if err != nil {
 			return nil, err
 		}
 		if slices.ContainsFunc(info.Lines, func(l procfs.Line) bool { return l.Name == "API" && strings.HasPrefix(l.Value, "aa:0:") }) {
-			found = append(found, fd)
+			found = append(found, link.FD)
 		}
 	}
 	return found, nil
