@@ -207,7 +207,7 @@ func TestEarlyClient(t *testing.T) {
 			}
 			const question = 1000 // bytes: more than all else that comes
 			_, err := fmt.Fprintln(k, strings.Repeat("?", question))
-			return errors.Join(err, k.await("the destination to hold it", func(i *unix.TCPInfo) bool { return i.Unacked == 1 && k.heldAt("host-b") > 2*question }))
+			return errors.Join(err, k.await("the destination to hold it", func(i *unix.TCPInfo) bool { return i.Unacked == 1 && k.f.heldAt("host-b") > 2*question }))
 		},
 		after: func(k *talk) error {
 			err := k.hear(strings.Repeat("?", 1000), 2)
@@ -232,8 +232,8 @@ func (k *talk) forgetNeighbour() error {
 }
 
 // heldAt is how many bytes of packets have gone into the newest hold of a host.
-func (k *talk) heldAt(host string) (bytes uint64) {
-	_ = within(k.f.t, host, func() error { // devices come and go: it is asked again
+func (f *fault) heldAt(host string) (bytes uint64) {
+	_ = within(f.t, host, func() error { // devices come and go: it is asked again
 		links, err := netlink.LinkList()
 		for _, l := range links {
 			if testbed.IsPassing(l.Attrs().Name) {

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -9,14 +10,25 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // ask connects from one host to an address, sends a line, returns the answer and
 // waits for the end of the connection.
 func ask(t *testing.T, from string, to netip.AddrPort) string {
 	t.Helper()
-	var answer string
-	if err := within(t, from, func() error {
+	answer, err := tryAsk(t, from, to)
+	if err != nil {
+		t.Fatalf("asking %v from %s: %v", to, from, err)
+	}
+	return answer
+}
+
+func tryAsk(t *testing.T, from string, to netip.AddrPort) (answer string, err error) {
+	err = within(t, from, func() error {
 		conn, err := net.DialTimeout("tcp", to.String(), 5*time.Second)
 		if err != nil {
 			return err
@@ -39,10 +51,8 @@ func ask(t *testing.T, from string, to netip.AddrPort) string {
 		}
 		_, err = io.Copy(io.Discard, r)
 		return err
-	}); err != nil {
-		t.Fatalf("asking %v from %s: %v", to, from, err)
-	}
-	return strings.TrimSpace(answer)
+	})
+	return strings.TrimSpace(answer), err
 }
 
 // TestListeners moves programs that listen, and connects to them where they are.
@@ -103,4 +113,40 @@ func TestListeners(t *testing.T) {
 		}
 		content(ctx, t, p)
 	})
+}
+
+// TestEarlyCaller: who connects to the destination's own address before the decision waits for that. He is served if the process
+// comes, and refused if not: never accepted by a listener that goes away.
+func TestEarlyCaller(t *testing.T) {
+	for outcome, want := range map[migrate.State]error{migrate.StateDone: nil, migrate.StateRehearsed: unix.ECONNREFUSED} {
+		t.Run(string(outcome), func(t *testing.T) {
+			need(t, "python3")
+			const port = 7321
+			f := &fault{t: t, ctx: limit(t, time.Minute)}
+			f.process = start(f.ctx, t, "host-a", "python3", script(t, "listen.py"), fmt.Sprint(port), "$ASK")
+			f.holdAt("host-b", "built")
+			f.begin(fmt.Sprint("--rehearse=", outcome == migrate.StateRehearsed))
+			f.await("the migration to be held", f.isHeld)
+			there := host(t, "host-b")
+			called := make(chan error, 2)
+			for _, to := range []netip.AddrPort{netip.AddrPortFrom(there.Address(), port), netip.AddrPortFrom(there.Address6(), port+1)} {
+				before := f.heldAt("host-b")
+				go func() {
+					_, err := tryAsk(t, "client", to)
+					called <- err
+				}()
+				f.await("the destination to hold the call", func() bool { return f.heldAt("host-b") > before })
+			}
+			f.letGo()
+			r := settled(f.ctx, t, f.id)
+			if r.State == migrate.StateDone {
+				f.process.Arrived(r)
+			}
+			for range cap(called) {
+				if err := <-called; r.State != outcome || !errors.Is(err, want) {
+					t.Errorf("the migration is %s (%s), and the caller is told: %v", r.State, r.Reason, err)
+				}
+			}
+		})
+	}
 }

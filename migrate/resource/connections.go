@@ -415,6 +415,28 @@ func Listeners(m *image.Image) []netip.AddrPort {
 	return all
 }
 
+// ListensHere are the ends at which the listeners of an image can be reached as soon as they are made on this host.
+func ListensHere(m *image.Image) ([]netip.AddrPort, error) {
+	listeners := slices.DeleteFunc(Listeners(m), func(l netip.AddrPort) bool { return IsAmong(m.Addresses, l.Addr()) })
+	if len(listeners) == 0 {
+		return nil, nil
+	}
+	own, err := ownAddresses()
+	var ends []netip.AddrPort
+	for _, l := range listeners {
+		if !l.Addr().Unmap().IsUnspecified() {
+			ends = append(ends, l)
+			continue
+		}
+		for a := range own {
+			if end := netip.AddrPortFrom(a, l.Port()); hears(l, end) {
+				ends = append(ends, end)
+			}
+		}
+	}
+	return ends, err
+}
+
 func endpointOf(ip []byte, port uint16) netip.AddrPort {
 	a, _ := netip.AddrFromSlice(ip)
 	return netip.AddrPortFrom(a.Unmap(), port)

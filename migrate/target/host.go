@@ -142,7 +142,7 @@ type Plan struct {
 	PIDs      []int  `json:"pids"`
 	Prepared  bool   `json:"prepared"`  // everything is built, frozen, and does not depend on the agent
 	Committed bool   `json:"committed"` // it may have run
-	Addresses bool   `json:"addresses"` // some come along
+	Holds     bool   `json:"holds"`     // packets (held.go)
 	// Init is the first process of the PID namespace that is made for it; 0: none is.
 	Init int `json:"init,omitempty"`
 	// Segments are those of System V shared memory that are made for it.
@@ -180,12 +180,11 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 		s.plan.PIDs = append(s.plan.PIDs, c.Inventory.Processes[i].PID)
 	}
 	s.limits, _ = h.limits.Split(c.Inventory.Limits)
-	s.plan.Addresses = len(c.Inventory.Addresses) > 0
 	s.noteChecked(slices.DeleteFunc(slices.Clone(c.Inventory.Files), func(f image.File) bool { return check.Lacks(f.Path) }))
 	if err := s.save(); err != nil {
 		return nil, nil, warnings, err
 	}
-	if err = s.prepareHold(c.Inventory.Addresses); err == nil {
+	if err = s.prepareHold(c.Inventory); err == nil {
 		if life := c.Inventory.Life; life != nil && c.Entrance != nil && ids == nil {
 			c.Entrance.GiveWay(ctx, life, c.Inventory.Processes[0].PID)
 		}

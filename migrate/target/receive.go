@@ -139,8 +139,9 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 		return false, err
 	}
 	preparing.Go(func() error { return s.prepareQueues(m.Waiting) })
-	preparing.Go(s.beginHold)
-	err = s.build(ctx, m)
+	if err = s.beginHold(m); err == nil {
+		err = s.build(ctx, m)
+	}
 	if err := errors.Join(err, preparing.Wait()); err != nil {
 		return false, err
 	}

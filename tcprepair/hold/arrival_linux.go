@@ -3,6 +3,7 @@ package hold
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -44,12 +45,19 @@ func PrepareArrival(c Config) (*Arrival, error) {
 	return a, nil
 }
 
-// Begin holds all that comes in from now on. It is to be called before the host has the addresses.
-func (a *Arrival) Begin() error {
+// Begin holds all that comes in from now on. It is to be called before the host has the addresses. An Arrival that was prepared
+// for that (Config.Peers) also holds what begins a connection at these ends, where listeners are about to be that may not stay.
+func (a *Arrival) Begin(ends ...netip.AddrPort) error {
 	c := &a.hold.config
+	held := map[stage][]Flow{everything: c.Flows}
+	for _, end := range ends {
+		held[handshakes] = append(held[handshakes], Flow{Local: end})
+	}
 	for f, width := range c.kinds() {
-		if err := add(a.rules, f.set(table(c.Name, incoming), width, everything), f.elements(c.Flows, width, incoming)); err != nil {
-			return err
+		for stage, flows := range held {
+			if err := add(a.rules, f.set(table(c.Name, incoming), width, stage), f.elements(flows, width, incoming)); err != nil {
+				return err
+			}
 		}
 	}
 	if err := a.rules.Flush(); err != nil {
@@ -67,7 +75,9 @@ func (a *Arrival) Admit() error {
 	c := &a.hold.config
 	a.deliver()
 	for f, width := range c.kinds() {
-		a.rules.FlushSet(f.set(table(c.Name, incoming), width, everything))
+		for _, stage := range []stage{handshakes, everything} {
+			a.rules.FlushSet(f.set(table(c.Name, incoming), width, stage))
+		}
 	}
 	if err := a.rules.Flush(); err != nil && !errors.Is(err, unix.ENOENT) { // who reloads a firewall removes all rules
 		return fmt.Errorf("letting packets through: %w", err)
