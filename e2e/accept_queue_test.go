@@ -141,42 +141,40 @@ func TestAcceptQueue(t *testing.T) {
 			addAddress(ctx, t, p, "host-a")
 			server := startSlow(ctx, t, at.Addr().String(), at, test.protocol)
 			awaitAnswers(t)
-			for range trips {
-				for _, to := range []string{"host-b", "host-a"} {
-					wire := newTap(t, at)
-					clients := make([]*waiter, 8)
-					for i := range clients {
-						clients[i] = dialWaiter(t, at)
-					}
-					clients[0].say(t, "a line\n")
-					clients[1].say(t, strings.Repeat("x", 100_000))
-					clients[2].say(t, "all that there is\n")
-					if err := clients[2].CloseWrite(); err != nil {
-						t.Fatal(err)
-					}
-					clients[3].say(t, "half a ")
-					var talking errgroup.Group
-					over := make(chan struct{})
-					for _, c := range clients[6:] {
-						talking.Go(func() error { return c.talk(over) })
-					}
-					moved(ctx, t, server.Process, to)
-					close(over)
-					if err := talking.Wait(); err != nil {
-						t.Fatal(err)
-					}
-					for _, c := range clients[6:] {
-						c.say(t, "\n")
-					}
-					clients[1].say(t, strings.Repeat("y", 300_000)+"\n")
-					clients[3].say(t, "line\n")
-					clients[4].say(t, "later\n")
-					clients[5].say(t, strings.Repeat("z", 500_000)+"\n")
-					server.accept(t, clients...)
-					again := wire.judge(map[string]string{"host-a": "host-b", "host-b": "host-a"}[to], to)
-					if lost := slices.DeleteFunc(again, func(r repeat) bool { return !r.timedOut }); len(lost) > 0 {
-						t.Errorf("clients have waited in vain until they have sent again: %+v", lost)
-					}
+			for _, to := range route(trips) {
+				from, wire := server.Host, newTap(t, at)
+				clients := make([]*waiter, 8)
+				for i := range clients {
+					clients[i] = dialWaiter(t, at)
+				}
+				clients[0].say(t, "a line\n")
+				clients[1].say(t, strings.Repeat("x", 100_000))
+				clients[2].say(t, "all that there is\n")
+				if err := clients[2].CloseWrite(); err != nil {
+					t.Fatal(err)
+				}
+				clients[3].say(t, "half a ")
+				var talking errgroup.Group
+				over := make(chan struct{})
+				for _, c := range clients[6:] {
+					talking.Go(func() error { return c.talk(over) })
+				}
+				moved(ctx, t, server.Process, to)
+				close(over)
+				if err := talking.Wait(); err != nil {
+					t.Fatal(err)
+				}
+				for _, c := range clients[6:] {
+					c.say(t, "\n")
+				}
+				clients[1].say(t, strings.Repeat("y", 300_000)+"\n")
+				clients[3].say(t, "line\n")
+				clients[4].say(t, "later\n")
+				clients[5].say(t, strings.Repeat("z", 500_000)+"\n")
+				server.accept(t, clients...)
+				again := wire.judge(from, to)
+				if lost := slices.DeleteFunc(again, func(r repeat) bool { return !r.timedOut }); len(lost) > 0 {
+					t.Errorf("clients have waited in vain until they have sent again: %+v", lost)
 				}
 			}
 			server.mustLeave(ctx, t)

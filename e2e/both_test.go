@@ -53,12 +53,10 @@ func testBothEnds(t *testing.T, server string) {
 	at := netip.AddrPortFrom(p.Addr(), 7361)
 	notes := filepath.Join(t.TempDir(), "notes")
 	k := talker{start(ctx, t, "host-a", "python3", script(t, "talk.py"), at.Addr().String(), at.Addr().String(), fmt.Sprint(at.Port()), notes, server, "$ASK"), notes}
-	for range trips {
-		for _, to := range []string{"host-b", "host-a"} {
-			k.mustGoOn(ctx, t)
-			moved(ctx, t, k.Process, to)
-			k.mustGoOn(ctx, t)
-		}
+	for _, to := range route(trips) {
+		k.mustGoOn(ctx, t)
+		moved(ctx, t, k.Process, to)
+		k.mustGoOn(ctx, t)
 	}
 	note, _ := os.ReadFile(k.path) // was read before
 	t.Logf("%s", note)

@@ -66,11 +66,10 @@ func TestNewConnections(t *testing.T) {
 			at := netip.AddrPortFrom(p.Addr(), 7342)
 			addAddress(ctx, t, p, "host-a")
 			server := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "16MiB", "-echo", at.String(), "-ask", "$ASK")
+			for _, to := range route(trips) {
+				mustConnect(ctx, t, at, func() migrate.Report { return moved(ctx, t, server, to) })
+			}
 			for range trips {
-				// At the fourth move the source may remember that a third host has had the address.
-				for _, to := range []string{"host-b", "host-c", "host-a", "host-b", "host-a"} {
-					mustConnect(ctx, t, at, func() migrate.Report { return moved(ctx, t, server, to) })
-				}
 				mustConnect(ctx, t, at, func() migrate.Report { return rehearsed(ctx, t, server, "host-b") })
 			}
 		})
@@ -166,29 +165,27 @@ func TestConnections(t *testing.T) {
 				server := start(ctx, t, "host-a", server...)
 				clients := dialAll(ctx, t, at, 10)
 				wire := newTap(t, at)
-				for range trips {
-					for _, to := range []string{"host-b", "host-a"} {
-						var r migrate.Report
-						seen := mustServe(t, clients, func() { r = moved(ctx, t, server, to) })
-						if t.Failed() {
-							t.Fatal(bed.Logs("host-a", "host-b"))
-						}
-						t.Logf("%d requests, the longest stall was %v", seen.Requests, seen.Longest)
-						if again := wire.judge(map[string]string{"host-a": "host-b", "host-b": "host-a"}[to], to); len(again) > 0 {
-							t.Errorf("segments came again: %v", again)
-						}
-						if !slices.Equal(r.Addresses, []netip.Prefix{p}) {
-							t.Errorf("%v went along, and not %s", r.Addresses, p)
-						}
-						for _, what := range []string{"the congestion window, the estimate of the round-trip time", "who is just connecting does that again"} {
-							if !slices.ContainsFunc(r.Warnings, func(f migrate.Finding) bool {
-								return f.Code == migrate.CodeRecreated && strings.Contains(f.Detail, what)
-							}) {
-								t.Errorf("no warning of %s: %v", what, r.Warnings)
-							}
-						}
-						mustBeAt(ctx, t, p, to)
+				for _, to := range route(trips) {
+					var r migrate.Report
+					seen := mustServe(t, clients, func() { r = moved(ctx, t, server, to) })
+					if t.Failed() {
+						t.Fatal(bed.Logs("host-a", "host-b"))
 					}
+					t.Logf("%d requests, the longest stall was %v", seen.Requests, seen.Longest)
+					if again := wire.judge(r.From, to); len(again) > 0 {
+						t.Errorf("segments came again: %v", again)
+					}
+					if !slices.Equal(r.Addresses, []netip.Prefix{p}) {
+						t.Errorf("%v went along, and not %s", r.Addresses, p)
+					}
+					for _, what := range []string{"the congestion window, the estimate of the round-trip time", "who is just connecting does that again"} {
+						if !slices.ContainsFunc(r.Warnings, func(f migrate.Finding) bool {
+							return f.Code == migrate.CodeRecreated && strings.Contains(f.Detail, what)
+						}) {
+							t.Errorf("no warning of %s: %v", what, r.Warnings)
+						}
+					}
+					mustBeAt(ctx, t, p, to)
 				}
 				seen := mustServe(t, clients, func() { rehearsed(ctx, t, server, "host-b") })
 				t.Logf("in a rehearsal the longest stall was %v", seen.Longest)
@@ -200,5 +197,20 @@ func TestConnections(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// TestClosingMeanwhile: to look at a running process does not keep open what it closes.
+func TestClosingMeanwhile(t *testing.T) {
+	need(t, "python3")
+	ctx := limit(t, 2*time.Minute)
+	addAddress(ctx, t, alongFault, "host-a")
+	p := start(ctx, t, "host-a", "python3", script(t, "closing.py"), "$ASK")
+	for _, to := range slices.Concat(route(trips), route(trips)) {
+		moved(ctx, t, p, to, "--with-address", alongFault.Addr().String())
+	}
+	// The kernel has no way at all to look without a reference, if for a few instructions.
+	if n := strings.Count(p.Output(), "stale"); n > trips {
+		t.Errorf("epoll has reported %d descriptors that were closed", n)
 	}
 }

@@ -139,15 +139,13 @@ func TestDatagrams(t *testing.T) {
 				}
 				t.Logf("%d datagrams, %d overtaken", clients[0].sent, clients[0].early)
 			}
-			for range trips {
-				for _, to := range []string{"host-b", "host-a"} {
-					serve(func() {
-						r := moved(ctx, t, server, to)
-						if !slices.Equal(r.Addresses, []netip.Prefix{p}) {
-							t.Errorf("%v went along, and not %s", r.Addresses, p)
-						}
-					})
-				}
+			for _, to := range route(trips) {
+				serve(func() {
+					r := moved(ctx, t, server, to)
+					if !slices.Equal(r.Addresses, []netip.Prefix{p}) {
+						t.Errorf("%v went along, and not %s", r.Addresses, p)
+					}
+				})
 			}
 			serve(func() {
 				if r, err := bed.Move(ctx, server, "host-b", "--rehearse"); err != nil || r.State != migrate.StateRehearsed {
@@ -179,37 +177,35 @@ func TestDatagramsWait(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range trips {
-		for _, to := range []string{"host-b", "host-a"} {
-			var want strings.Builder
-			for i, size := range []int{10, 0, 1400, 5000, 30000, 3} { // some in fragments
-				conn := senders[i%2]
-				data := []byte(strings.Repeat("x", size))
-				if _, err := conn.Write(data); err != nil {
-					t.Fatal(err)
-				}
-				fmt.Fprintf(&want, "%d %d %d\n", conn.LocalAddr().(*net.UDPAddr).Port, size, size*'x')
-			}
-			if r, err := bed.Move(ctx, server, to, "--rehearse"); err != nil || r.State != migrate.StateRehearsed {
-				t.Fatalf("rehearsing: %v, %s, %s", err, r.State, r.Stderr)
-			}
-			moved(ctx, t, server, to)
-			// Of empty ones only the first look tells, which was the rehearsal's. Those that the
-			// host before has sent on are late.
-			if got := order(t, server, port+1); sorted(got) != sorted(want.String()) && sorted(got) != sorted(without(want.String(), " 0 0\n")) {
-				t.Fatalf("it has read\n%sinstead of\n%s%s", got, want.String(), bed.Logs("host-a", "host-b"))
-			}
-			if _, err := toGroup.WriteToUDPAddrPort([]byte("to all"), netip.AddrPortFrom(group, port+2)); err != nil {
+	for _, to := range route(trips) {
+		var want strings.Builder
+		for i, size := range []int{10, 0, 1400, 5000, 30000, 3} { // some in fragments
+			conn := senders[i%2]
+			data := []byte(strings.Repeat("x", size))
+			if _, err := conn.Write(data); err != nil {
 				t.Fatal(err)
 			}
-			buf := make([]byte, 2000)
-			if err := heard.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
-				t.Fatal(err)
-			}
-			n, from, err := heard.ReadFromUDPAddrPort(buf)
-			if err != nil || string(buf[:n]) != "to all" || netip.AddrPortFrom(from.Addr().Unmap(), from.Port()) != netip.AddrPortFrom(p.Addr(), port+3) {
-				t.Fatalf("from the group through %s: %q from %v, %v", to, buf[:n], from, err)
-			}
+			fmt.Fprintf(&want, "%d %d %d\n", conn.LocalAddr().(*net.UDPAddr).Port, size, size*'x')
+		}
+		if r, err := bed.Move(ctx, server, to, "--rehearse"); err != nil || r.State != migrate.StateRehearsed {
+			t.Fatalf("rehearsing: %v, %s, %s", err, r.State, r.Stderr)
+		}
+		moved(ctx, t, server, to)
+		// Of empty ones only the first look tells, which was the rehearsal's. Those that the
+		// host before has sent on are late.
+		if got := order(t, server, port+1); sorted(got) != sorted(want.String()) && sorted(got) != sorted(without(want.String(), " 0 0\n")) {
+			t.Fatalf("it has read\n%sinstead of\n%s%s", got, want.String(), bed.Logs("host-a", "host-b"))
+		}
+		if _, err := toGroup.WriteToUDPAddrPort([]byte("to all"), netip.AddrPortFrom(group, port+2)); err != nil {
+			t.Fatal(err)
+		}
+		buf := make([]byte, 2000)
+		if err := heard.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
+			t.Fatal(err)
+		}
+		n, from, err := heard.ReadFromUDPAddrPort(buf)
+		if err != nil || string(buf[:n]) != "to all" || netip.AddrPortFrom(from.Addr().Unmap(), from.Port()) != netip.AddrPortFrom(p.Addr(), port+3) {
+			t.Fatalf("from the group through %s: %q from %v, %v", to, buf[:n], from, err)
 		}
 	}
 }
@@ -252,19 +248,17 @@ func TestDatagramsUnfinished(t *testing.T) {
 			}
 			tell(conns[1], "hello")
 			tell(conns[2], "hello")
-			for range trips {
-				for _, to := range []string{"host-b", "host-a"} {
-					add("a")
-					if r, err := bed.Move(ctx, server, to, "--rehearse"); err != nil || r.State != migrate.StateRehearsed {
-						t.Fatalf("rehearsing: %v, %s, %s", err, r.State, r.Stderr)
-					}
-					add("b")
-					moved(ctx, t, server, to)
-					add("c")
-					add("D")
-					for _, conn := range conns[1:] {
-						hear(conn, strings.Repeat("a", 1000)+strings.Repeat("b", 1000)+strings.Repeat("c", 1000)+strings.Repeat("D", 1000))
-					}
+			for _, to := range route(trips) {
+				add("a")
+				if r, err := bed.Move(ctx, server, to, "--rehearse"); err != nil || r.State != migrate.StateRehearsed {
+					t.Fatalf("rehearsing: %v, %s, %s", err, r.State, r.Stderr)
+				}
+				add("b")
+				moved(ctx, t, server, to)
+				add("c")
+				add("D")
+				for _, conn := range conns[1:] {
+					hear(conn, strings.Repeat("a", 1000)+strings.Repeat("b", 1000)+strings.Repeat("c", 1000)+strings.Repeat("D", 1000))
 				}
 			}
 		})

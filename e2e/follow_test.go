@@ -105,16 +105,14 @@ func TestAddressFollows(t *testing.T) {
 					}
 				}
 				next()
-				for range trips {
-					for _, to := range []string{"host-b", "host-a"} {
-						r := moved(ctx, t, server, to, flags...)
-						next() // before anything else
-						if !slices.Equal(r.Addresses, []netip.Prefix{p}) {
-							t.Errorf("%v went along, and not %s", r.Addresses, p)
-						}
-						mustBeAt(ctx, t, p, to)
-						next()
+				for _, to := range route(trips) {
+					r := moved(ctx, t, server, to, flags...)
+					next() // before anything else
+					if !slices.Equal(r.Addresses, []netip.Prefix{p}) {
+						t.Errorf("%v went along, and not %s", r.Addresses, p)
 					}
+					mustBeAt(ctx, t, p, to)
+					next()
 				}
 				rehearsal, err := bed.Move(ctx, server, "host-b", append(flags, "--rehearse")...)
 				if err != nil || rehearsal.State != migrate.StateRehearsed {

@@ -23,6 +23,13 @@ import (
 // leaves each host as one that has arrived there.
 var trips = 2
 
+// route leads from host-a home again, in at least two moves for each trip. All three hosts take part: what one of them
+// remembers of an earlier move may be wrong by now.
+func route(trips int) []string {
+	round := []string{"host-b", "host-c", "host-a"}
+	return append(slices.Repeat(round, 2*trips/len(round)), "host-b", "host-a")
+}
+
 // manyTrips are for real programs at work, whose state is another one each time.
 const manyTrips = 5
 

@@ -61,25 +61,23 @@ func TestServers(t *testing.T) {
 					wire.onlyShort()
 				}
 			}
-			for range cmp.Or(s.trips, trips) {
-				for _, to := range []string{"host-b", "host-a"} {
-					l.forget()
-					from := process.Host
-					moved(ctx, t, process, to)
-					if wire != nil {
-						again := wire.judge(from, to)
-						if !s.floods {
-							t.Logf("%d segments came again", len(again))
-						}
-						if slices.ContainsFunc(again, func(r repeat) bool { return r.timedOut }) {
-							t.Errorf("segments came again after time-outs: %v", again)
-						}
+			for _, to := range route(cmp.Or(s.trips, trips)) {
+				l.forget()
+				from := process.Host
+				moved(ctx, t, process, to)
+				if wire != nil {
+					again := wire.judge(from, to)
+					if !s.floods {
+						t.Logf("%d segments came again", len(again))
 					}
-					if t.Failed() {
-						t.Fatal(bed.Logs("host-a", "host-b"))
+					if slices.ContainsFunc(again, func(r repeat) bool { return r.timedOut }) {
+						t.Errorf("segments came again after time-outs: %v", again)
 					}
-					t.Logf("the longest stall so far was %v", l.longest())
 				}
+				if t.Failed() {
+					t.Fatal(bed.Logs("host-a", "host-b"))
+				}
+				t.Logf("the longest stall so far was %v", l.longest())
 			}
 			l.end()
 			if s.after != nil {

@@ -1,10 +1,13 @@
 package procfs
 
 import (
+	"bytes"
 	"errors"
 	"os"
 	"strconv"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
 // An FDLink is an entry of /proc/PID/fd (proc_pid_fd(5)).
@@ -16,6 +19,16 @@ type FDLink struct {
 
 // IsSocket reports one of any family.
 func (l FDLink) IsSocket() bool { return strings.HasPrefix(l.Target, "socket:") }
+
+// IsUnixSocket reports one that is still open, by the name of its protocol (sockfs_xattr_get, net/socket.c).
+func (l FDLink) IsUnixSocket() bool {
+	if !l.IsSocket() {
+		return false
+	}
+	var name [32]byte
+	_, err := unix.Getxattr(l.Path, "system.sockprotoname", name[:])
+	return err == nil && bytes.HasPrefix(name[:], []byte("UNIX"))
+}
 
 // FDLinks reads them in ascending order. What a running process closes meanwhile is left out, and so is a path too long to be told.
 //

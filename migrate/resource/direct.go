@@ -1,30 +1,29 @@
 package resource
 
 import (
-	"errors"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
-var errFound = errors.New("found")
-
-// ReadsDirectly reports whether processes may have files open that are read past the page cache (open(2), O_DIRECT): a device
+// ReadsDirectly reports whether running processes may have files open that are read past the page cache (open(2), O_DIRECT): a device
 // writes to their memory then, as it was told to some time before, and no page table shows it. Who ends meanwhile has none.
-func (d *TreeDump) ReadsDirectly(pids []int) bool {
-	if d.readers.Descriptors == nil {
-		return true
-	}
+func ReadsDirectly(pids []int) bool {
 	for _, pid := range pids {
-		err := d.readers.Descriptors.Each(procfs.Process{PID: pid}, func(x *procfs.Descriptor) error {
-			if x.Flags&unix.O_DIRECT != 0 && x.Mode&unix.S_IFMT != unix.S_IFIFO { // of a pipe it means packets
-				return errFound
-			}
-			return nil
-		})
-		if errors.Is(err, errFound) {
+		p := procfs.Process{PID: pid}
+		links, err := p.FDLinks()
+		if err != nil && !isGone(err) {
 			return true
+		}
+		for _, l := range links {
+			if !strings.HasPrefix(l.Target, "/") { // of a pipe the flag means packets
+				continue
+			}
+			if info, err := p.FDInfo(l.FD); err == nil && info.Flags&unix.O_DIRECT != 0 {
+				return true
+			}
 		}
 	}
 	return false

@@ -35,14 +35,21 @@ type sentConnection struct {
 	is      *tcprepair.Socket
 }
 
-// LookEarly returns the connections of running processes, at addresses that go along, that owe their peers
-// nothing: none, if there are few, or if the kernel does not show them at once. They
-// change meanwhile, and nothing but being the same at the freeze says that one was read well.
+// MayHaveEarly reports whether it is worth while to stop running processes for LookEarly: they have many sockets, and
+// the kernel shows them at once.
+func (d *TreeDump) MayHaveEarly(pids []int) bool {
+	if d.readers.Descriptors == nil || d.readers.Sockets == nil || len(d.Addresses) == 0 {
+		return false
+	}
+	sockets, _ := socketsOf(pids) // after an error all are made later
+	return len(sockets) >= manyConnections
+}
+
+// LookEarly returns the connections of processes, at addresses that go along, that owe their peers nothing: none, if there are
+// few. The processes stand still, or they would hear of what they have closed (procfs.Process.FDLinks). Packets
+// still come, and nothing but being the same at the freeze says that a connection was read well.
 func (d *TreeDump) LookEarly(pids []int) (*image.Early, error) {
 	d.early = sentEarly{all: make(map[Place]sentConnection)}
-	if d.readers.Descriptors == nil || d.readers.Sockets == nil || len(d.Addresses) == 0 {
-		return &image.Early{}, nil
-	}
 	var err error
 	if d.early.clock, err = tcprepair.Clock(); err != nil {
 		return nil, err
@@ -86,7 +93,7 @@ func (d *TreeDump) quietConnection(pid int, x *procfs.Descriptor, settings tcpre
 		return nil
 	}
 	if settings.Complete(g, func() (int, error) { return borrow(pid, x.FD) }) != nil {
-		return nil // it is closed by now
+		return nil // it is left for the freeze
 	}
 	return g.Socket
 }
@@ -100,7 +107,7 @@ func (d *TreeDump) isAsSent(pid int, x *procfs.Descriptor) (c sentConnection, ok
 }
 
 // glanceEarly is such a connection of a process that stands still, and its number; nil: it is none. Its options were asked
-// for while the program could set them: so one of those that have the same ones is asked again.
+// for while packets could change it: so one of those that have the same ones is asked again.
 func (d *ProcessDump) glanceEarly(x *procfs.Descriptor) (s *tcprepair.Socket, number int, err error) {
 	c, ok := d.isAsSent(d.Proc.PID, x)
 	if !ok || len(c.is.Options) == 0 {

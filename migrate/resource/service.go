@@ -115,9 +115,12 @@ func (d *TreeDump) CheckPassed(along []netip.Prefix, pids []int) error {
 func Passes(pids []int) bool {
 	for _, pid := range pids {
 		proc := procfs.Process{PID: pid}
-		fds, _ := proc.FDs() // who has exited has none
-		for _, fd := range fds {
-			info, err := proc.FDInfo(fd)
+		links, _ := proc.FDLinks() // who has exited has none
+		for _, l := range links {
+			if !l.IsUnixSocket() {
+				continue
+			}
+			info, err := proc.FDInfo(l.FD)
 			if passed, ok := info.Value("scm_fds"); err == nil && ok && passed != "0" {
 				return true
 			}

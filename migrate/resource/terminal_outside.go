@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -35,9 +36,12 @@ func outsideTerminals(pids []int) map[int]bool {
 	}
 	for i := 0; i < len(pids) && len(all) > 0; i++ {
 		p := procfs.Process{PID: pids[i]}
-		fds, _ := p.FDs() // who has ended has none
-		for _, fd := range fds {
-			info, _ := p.FDInfo(fd)
+		links, _ := p.FDLinks() // who has ended has none
+		for _, l := range links {
+			if !strings.HasPrefix(l.Target, "/") {
+				continue
+			}
+			info, _ := p.FDInfo(l.FD)
 			index, _ := info.Value("tty-index")
 			if number, err := strconv.Atoi(index); err == nil {
 				delete(all, int(unix.Mkdev(slaveMajor, uint32(number))))

@@ -255,7 +255,14 @@ func (m *Migration) sendEarly(ctx context.Context, heard *replies, n uint32) (so
 		return false, nil
 	}
 	m.early = true
-	early, err := m.dump.LookEarly(m.pids())
+	if !m.dump.MayHaveEarly(m.pids()) {
+		return false, nil
+	}
+	var early *image.Early
+	err = m.standing(ctx, func() (err error) {
+		early, err = m.dump.LookEarly(m.pids())
+		return err
+	})
 	if err != nil || len(early.Connections) == 0 {
 		return false, errors.Join(err, m.checkTree())
 	}
@@ -328,7 +335,7 @@ func (m *Migration) surveyRunning(ctx context.Context, n uint32) (*survey, error
 	written := func() error { return errors.Join(m.dump.AwaitRequests(ctx, m.pids()), m.blocked()) }
 	if m.processes[0].tracker.NeedsStop() {
 		err = m.standing(ctx, func() error { return errors.Join(written(), collect()) })
-	} else if err = collect(); err == nil && m.dump.ReadsDirectly(m.pids()) {
+	} else if err = collect(); err == nil && resource.ReadsDirectly(m.pids()) {
 		// What devices were told to write before the look is there when all have stood still for a moment: what they are told after
 		// it counts as written.
 		err = m.standing(ctx, written)
