@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
 // Limits are numbers by their names: bytes of memory.max, memory.high and memory.swap.max, threads of pids.max, microseconds
@@ -146,14 +148,25 @@ func (h *Home) Join(group string, pid int, limits Limits) error {
 		if controller := controllerOf(name); h.legacy[controller] == "" {
 			err = write(h.unified, "cgroup.subtree_control", "+"+controller)
 		} else {
-			dir := filepath.Join(h.legacy[controller], legacyPrefix+group)
-			err = errors.Join(os.MkdirAll(dir, 0o755), write(dir, "cgroup.procs", pid))
+			err = enter(filepath.Join(h.legacy[controller], legacyPrefix+group), pid)
 		}
 		if err != nil {
 			return fmt.Errorf("preparing for %s: %w", name, err)
 		}
 	}
 	return nil
+}
+
+// enter makes a group of version 1 with a process in it. Until that is there, who sweeps removes it.
+func enter(dir string, pid int) (err error) {
+	const tries = 100
+	for range tries {
+		err = errors.Join(os.MkdirAll(dir, 0o755), write(dir, "cgroup.procs", pid))
+		if !errors.Is(err, os.ErrNotExist) && !errors.Is(err, unix.ENODEV) {
+			break
+		}
+	}
+	return err
 }
 
 // Set sets limits that the group was joined for. Where it has more memory than it may, the kernel fails, or kills.

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -63,9 +64,16 @@ func TestSet(t *testing.T) {
 		t.Fatal(err)
 	}
 	pid := sleeper.Process.Pid
+	var other sync.WaitGroup // as the end of another migration does
+	other.Go(func() {
+		for range 50 {
+			home.Sweep()
+		}
+	})
 	if err := errors.Join(write(filepath.Join(top, group), "cgroup.procs", pid), home.Join(group, pid, want), home.Set(group, want)); err != nil {
 		t.Error(err)
 	}
+	other.Wait()
 	home.Sweep()
 	groups, err := Of(pid)
 	if got, _ := Read(groups); err != nil || !cmp.Equal(got, want) {
