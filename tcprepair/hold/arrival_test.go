@@ -1,9 +1,13 @@
 package hold
 
 import (
+	"errors"
 	"testing"
+	"time"
 
 	"github.com/google/nftables"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 )
 
 // What comes early waits until it is admitted, also where somebody has reloaded the firewall meanwhile.
@@ -35,5 +39,23 @@ func TestArrival(t *testing.T) {
 			must(a.Close())
 			clean(t)
 		}
+	})
+}
+
+// An address may come back when the host has just stopped forwarding, and the hold is not gone yet.
+func TestBackAfterForward(t *testing.T) {
+	eachFamily(t, func(t *testing.T, p *pair) {
+		h := p.holdAll()
+		defer h.Close()
+		p.leave()
+		wire, err := netlink.LinkByName("wire")
+		if err := errors.Join(err, h.LetOut(), h.Forward(t.Context(), time.Millisecond)); err != nil {
+			t.Fatal(err)
+		}
+		if err := netlink.AddrAdd(wire, &netlink.Addr{IPNet: netlink.NewIPNet(p.serverAddr.AsSlice()), Flags: unix.IFA_F_NODAD}); err != nil {
+			t.Fatal(err)
+		}
+		p.peer.write("back")
+		p.opened.expect("back")
 	})
 }

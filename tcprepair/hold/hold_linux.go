@@ -194,9 +194,12 @@ func (h *Hold) Deliver(ctx context.Context) error {
 	// The answers may go out. New packets come while old ones are delivered: they
 	// are let through when there are few, and those that are on their way to us
 	// come last.
-	errs := []error{h.LetOut()}
-	errs = append(errs, sender.deliver(h.take, time.Now().Add(deliverFor)))
-	err = letThrough(h.config.Name, incoming)
+	return errors.Join(h.LetOut(), sender.deliver(h.take, time.Now().Add(deliverFor)), h.letIn(ctx, sender), letThrough(h.config.Name, outgoing))
+}
+
+// letIn lets new packets through, and sends all that were held until then.
+func (h *Hold) letIn(ctx context.Context, sender sender) error {
+	err := letThrough(h.config.Name, incoming)
 	if err == nil {
 		settle()
 		var held int
@@ -204,7 +207,7 @@ func (h *Hold) Deliver(ctx context.Context) error {
 			err = h.await(ctx, held)
 		}
 	}
-	return errors.Join(append(errs, err, sender.deliver(h.take, time.Now().Add(deliverFor)), letThrough(h.config.Name, outgoing))...)
+	return errors.Join(err, sender.deliver(h.take, time.Now().Add(deliverFor)))
 }
 
 // deliverFor is how long it is tried to come to an end with what comes meanwhile.
@@ -224,7 +227,7 @@ func (h *Hold) LetOut() error { return letOut(&h.config) }
 // Forward gives what is held, and what still comes, to the host that has the
 // addresses by now, until nothing has come for a while, or the context ends, or one of
 // them is here again, or half a minute has gone by. Until LetOut this host sends nothing
-// in their name. It tells the first thing that has failed.
+// in their name. Nothing is held when it has returned: an address may come back just then. It tells the first thing that has failed.
 func (h *Hold) Forward(ctx context.Context, quiet time.Duration) (failed error) {
 	sender, err := newSender()
 	if err != nil {
@@ -248,7 +251,7 @@ func (h *Hold) Forward(ctx context.Context, quiet time.Duration) (failed error) 
 		}
 		if here, err := h.IsHere(); err == nil && here {
 			note(h.Deliver(ctx))
-			break
+			return failed
 		}
 		select {
 		case <-more:
@@ -258,6 +261,7 @@ func (h *Hold) Forward(ctx context.Context, quiet time.Duration) (failed error) 
 			waiting = false
 		}
 	}
+	note(h.letIn(context.WithoutCancel(ctx), sender))
 	return failed
 }
 
