@@ -15,7 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/e2e/testbed"
 )
 
-// bed is the one lab of all tests. It takes seconds to make, and that a lab
+// bed is the one lab of all tests that this process runs (labs_test.go). It takes seconds to make, and that a lab
 // still works after everything that tests have done to it is a test by itself.
 var bed *testbed.Bed
 
@@ -27,10 +27,27 @@ func TestMain(m *testing.M) {
 	}
 	flag.IntVar(&trips, "trips", trips, "how often most tests move their program there and back")
 	flag.DurationVar(&leastTimeout, "rto", leastTimeout, "TCP's least retransmission timeout in tests that look for them; the kernel's own, 200ms, takes a quiet machine")
-	os.Exit(run(m))
+	labs := flag.Int("labs", 3, "in how many labs tests run at a time")
+	flag.Parse()
+	switch {
+	case flag.Lookup("test.list").Value.String() != "":
+		os.Exit(m.Run())
+	case os.Getenv(worker) != "":
+		os.Exit(inLab(func() int { return work(m) }))
+	}
+	tests, err := chosen()
+	switch {
+	case err != nil:
+		fmt.Fprintln(os.Stderr, "e2e: listing the tests:", err)
+		os.Exit(1)
+	case min(*labs, len(tests)) > 1:
+		os.Exit(spread(tests, min(*labs, len(tests))))
+	}
+	os.Exit(inLab(m.Run))
 }
 
-func run(m *testing.M) int {
+// inLab calls run while there is a lab, and returns its exit code.
+func inLab(run func() int) int {
 	// An interrupted run takes its lab down: a lab ends with who made it, but
 	// its directory and control groups do not.
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
@@ -47,7 +64,7 @@ func run(m *testing.M) int {
 		return 1
 	}
 	context.AfterFunc(ctx, func() { _ = bed.Down(context.WithoutCancel(ctx)) })
-	code := m.Run()
+	code := run()
 	if code != 0 {
 		saveLogs()
 	}

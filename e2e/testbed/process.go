@@ -44,8 +44,11 @@ func (p *Process) Arrived(r migrate.Report) {
 // OwnPID is the one that it knows itself.
 func (p *Process) OwnPID() int { return cmp.Or(p.own, p.PID) }
 
-// pollInterval is how often something is looked at that tells nobody when it changes.
-const pollInterval = time.Millisecond
+// The pause between two looks at something that tells nobody when it changes is a tenth of the time that has passed, within these bounds.
+const (
+	leastPause = time.Millisecond
+	mostPause  = 100 * time.Millisecond
+)
 
 // Start starts a program and waits until it has printed a line that begins with
 // "ready". Of its arguments, $ASK is replaced by the path of questions to it,
@@ -84,15 +87,13 @@ func (b *Bed) Start(ctx context.Context, host string, args ...string) (*Process,
 
 // Await waits for something that happens elsewhere and tells nobody.
 func Await(ctx context.Context, what string, done func() (bool, error)) error {
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	for {
+	for began := time.Now(); ; {
 		ok, err := done()
 		if ok || err != nil {
 			return err
 		}
 		select {
-		case <-tick.C:
+		case <-time.After(min(max(time.Since(began)/10, leastPause), mostPause)):
 		case <-ctx.Done():
 			return fmt.Errorf("waiting for %s: %w", what, ctx.Err())
 		}

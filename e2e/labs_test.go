@@ -1,0 +1,116 @@
+package e2e
+
+import (
+	"bufio"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+)
+
+// Tests wait most of their time, and each needs a lab for itself meanwhile. So this program starts itself several times, as workers
+// with a lab each. It writes the name of a test to one that has nothing to do, and passes on what that says of it, in one piece.
+
+const (
+	worker = "PAGURUS_E2E_WORKER" // in the environment of one
+	over   = "e2e: over"          // the line with which it ends what it says of a test
+)
+
+// chosen are the names of the tests that -test.run asks for.
+func chosen() ([]string, error) {
+	top, _, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
+	names, err := exec.Command(os.Args[0], "-test.list", "(?:"+top+")").Output()
+	return strings.Fields(string(names)), err
+}
+
+// work runs the tests that it is told to, and returns the exit code.
+func work(m *testing.M) (code int) {
+	_, below, some := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
+	for names := bufio.NewScanner(os.Stdin); names.Scan(); {
+		pattern := "^" + names.Text() + "$"
+		if some {
+			pattern += "/" + below
+		}
+		_ = flag.Set("test.run", pattern) // which takes any text
+		code = max(code, m.Run())
+		fmt.Println(over)
+	}
+	return code
+}
+
+// spread has workers run tests, and returns the exit code.
+func spread(tests []string, workers int) int {
+	left := make(chan string, len(tests))
+	for _, name := range tests {
+		left <- name
+	}
+	close(left)
+	var all sync.WaitGroup
+	var failed atomic.Bool
+	for range workers {
+		all.Go(func() {
+			if err := employ(left); err != nil {
+				fmt.Println("e2e: a lab's tests:", err)
+				failed.Store(true)
+			}
+		})
+	}
+	all.Wait()
+	if failed.Load() {
+		fmt.Println("FAIL")
+		return 1
+	}
+	fmt.Println("PASS")
+	return 0
+}
+
+// employ starts a worker, and keeps it busy as long as tests are left.
+func employ(left <-chan string) error {
+	c := exec.Command(os.Args[0], append(os.Args[1:len(os.Args):len(os.Args)], "-test.testlogfile=")...)
+	c.Env, c.Stderr = append(os.Environ(), worker+"=1"), os.Stderr
+	orders, err := c.StdinPipe()
+	if err != nil {
+		return err
+	}
+	out, err := c.StdoutPipe()
+	if err == nil {
+		err = c.Start()
+	}
+	if err != nil {
+		return err
+	}
+	said := bufio.NewReader(out)
+	for name := range left {
+		fmt.Fprintln(orders, name) // or it has ended, as is heard below
+		if err = passOn(said); err != nil {
+			err = fmt.Errorf("%s has not come to its end: %w", name, err)
+			break
+		}
+	}
+	return errors.Join(err, orders.Close(), c.Wait())
+}
+
+// passOn prints what a worker says of one test.
+func passOn(said *bufio.Reader) error {
+	var text strings.Builder
+	defer func() { _, _ = io.WriteString(os.Stdout, text.String()) }()
+	for {
+		line, err := said.ReadString('\n')
+		switch strings.Trim(line, "\x16\n") { // go test -json has such lines marked
+		case over:
+			return nil
+		case "PASS", "FAIL": // of that test alone
+		default:
+			text.WriteString(line)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
