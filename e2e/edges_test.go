@@ -81,8 +81,13 @@ var edges = []edge{
 		name: "the client connects in the freeze",
 		during: func(k *talk) error {
 			k.done = make(chan error, 1)
-			go func() { k.done <- k.dial(nil) }()
-			return nil
+			socket := make(chan int, 1)
+			go func() { k.done <- k.dial(func(fd int) error { socket <- fd; return nil }) }()
+			fd := <-socket
+			return testbed.Await(k.f.ctx, "the SYN to be sent", func() (bool, error) {
+				info, err := unix.GetsockoptTCPInfo(fd, unix.SOL_TCP, unix.TCP_INFO)
+				return err == nil && info.State == unix.BPF_TCP_SYN_SENT, err
+			})
 		},
 		after: func(k *talk) error {
 			if err := <-k.done; err != nil {
@@ -372,6 +377,7 @@ func TestManyConnections(t *testing.T) {
 	at := netip.AddrPortFrom(p.Addr(), 7343)
 	addAddress(ctx, t, p, "host-a")
 	raiseDescriptors(t, 4*many)
+	awaitAnswers(t)
 	server := start(ctx, t, "host-a", "sh", "-c", `ulimit -n 4096 && exec "$@"`, "sh", "$BIN/workload", "memory", "-size", "16MiB", "-echo", at.String(), "-ask", "$ASK")
 	clients := dialAll(ctx, t, at, many)
 	askAll := func() {
@@ -388,7 +394,7 @@ func TestManyConnections(t *testing.T) {
 		seen := mustServe(t, clients[:busy], func() { moved(ctx, t, server, to) })
 		t.Logf("%d requests, the longest stall was %v", seen.Requests, seen.Longest)
 		askAll()
-		wire.judge(map[string]string{"host-a": "host-b", "host-b": "host-a"}[to], to)
+		mustNotTimeOut(t, wire.judge(map[string]string{"host-a": "host-b", "host-b": "host-a"}[to], to))
 	}
 	if err := clients.End(); err != nil {
 		t.Error(err)

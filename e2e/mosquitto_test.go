@@ -73,7 +73,7 @@ func loadMosquitto(l *load) {
 					if got != fmt.Sprint(n) {
 						return fmt.Errorf("%q instead of message %d", got, n)
 					}
-					c.answered(time.Now())
+					c.heard()
 				case err := <-lost:
 					return err
 				case <-l.ctx.Done():

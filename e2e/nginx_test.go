@@ -119,7 +119,7 @@ func loadNginx(l *load) {
 				return err
 			}
 			digest := sha256.New()
-			n, err := io.Copy(digest, slowly{resp.Body, func() { c.answered(time.Now()) }})
+			n, err := io.Copy(digest, slowly{resp.Body, c.heard})
 			if err != nil || n != large || [32]byte(digest.Sum(nil)) != sha256.Sum256(content) {
 				return fmt.Errorf("after %d bytes, which are wrong: %w", n, err)
 			}
@@ -130,7 +130,7 @@ func loadNginx(l *load) {
 		web := protocol(oneConnection(l), (*http.Protocols).SetHTTP1)
 		defer web.CloseIdleConnections()
 		for l.goesOn() {
-			req, err := http.NewRequestWithContext(l.ctx, http.MethodPut, url+"up/large", slowly{bytes.NewReader(content), func() { c.answered(time.Now()) }})
+			req, err := http.NewRequestWithContext(l.ctx, http.MethodPut, url+"up/large", slowly{bytes.NewReader(content), c.heard})
 			if err != nil {
 				return err
 			}

@@ -147,7 +147,7 @@ func loadRedis(l *load) {
 				case !slices.Equal(got, []string{"message", "news", fmt.Sprint(n)}):
 					return fmt.Errorf("%q instead of message %d", got, n)
 				}
-				c.answered(time.Now())
+				c.heard()
 			}
 		})
 	}
@@ -176,7 +176,7 @@ func loadRedis(l *load) {
 			case !slices.Equal(got, []string{"list", fmt.Sprint(n)}):
 				return fmt.Errorf("%q instead of element %d", got, n)
 			}
-			c.answered(time.Now())
+			c.heard()
 		}
 	})
 	redisClient(l, "pushing client", func(c *client, conn redisConn) error {
@@ -201,7 +201,7 @@ func loadRedis(l *load) {
 			if err != nil || len(line) != 1 || !strings.Contains(line[0], " [0 ") {
 				return fmt.Errorf("%q: %w", line, err)
 			}
-			c.answered(time.Now())
+			c.heard()
 			_, command, _ := strings.Cut(line[0], "] ")
 			if command != `"INCR" "ownkey0"` {
 				_, _ = fmt.Sscanf(command, `"SET" "key0" "key0.%d`, &set) // of others it takes nothing

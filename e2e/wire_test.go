@@ -284,3 +284,11 @@ func awaitAnswers(t *testing.T) {
 		t.Cleanup(func() { set(host, before) })
 	}
 }
+
+// mustNotTimeOut fails if any of them was sent again for a time-out.
+func mustNotTimeOut(t *testing.T, again []repeat) {
+	t.Helper()
+	if slices.ContainsFunc(again, func(r repeat) bool { return r.timedOut }) {
+		t.Errorf("segments came again after time-outs: %v", again)
+	}
+}

@@ -237,8 +237,8 @@ func (m *Migration) dumpConnections(ctx context.Context) error {
 	}
 	m.plan.Connections, m.plan.SocketFiles = resource.ToResume(m.image), resource.SocketFiles(m.image)
 	m.plan.Looked, m.plan.Segments = resource.ToLookAt(m.image), resource.Segments(m.image)
-	m.plan.IPC = resource.IPCOf(m.image)
-	if len(m.plan.Orphans) > 0 || !m.plan.IPC.Empty() || len(m.plan.Segments) > 0 || len(m.plan.Connections) > 0 || len(m.plan.SocketFiles) > 0 || len(m.plan.Looked) > 0 {
+	m.plan.IPC, m.plan.PosixMemory = resource.IPCOf(m.image), m.dump.PosixMemory()
+	if p := &m.plan; len(p.Orphans)+len(p.Segments)+len(p.PosixMemory)+len(p.Connections)+len(p.SocketFiles)+len(p.Looked) > 0 || !p.IPC.Empty() {
 		if err := m.save(); err != nil {
 			return err
 		}
