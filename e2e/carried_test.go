@@ -156,3 +156,49 @@ func TestCarryKilled(t *testing.T) {
 		})
 	}
 }
+
+// TestCarryPipes: named pipes that the destination lacks are made there.
+func TestCarryPipes(t *testing.T) {
+	need(t, "python3")
+	ctx := limit(t, time.Minute)
+	const pipes = " /srv/local/both /srv/local/alone /srv/local/left"
+	on(ctx, t, "host-b", "sh", "-c", "rm -f"+pipes)
+	on(ctx, t, "host-a", "sh", "-c", "rm -f"+pipes+" && mkfifo -m 662"+pipes+" && chown 12:34"+pipes)
+	p := start(ctx, t, "host-a", "python3", script(t, "kinds.py"), "$ASK", "fifo")
+	for _, to := range []string{"host-b", "host-a"} {
+		moved(ctx, t, p, to, "--carry-files")
+		content(ctx, t, p)
+	}
+	if got := on(ctx, t, "host-b", "stat", "-c", "%F %a %u %g", "/srv/local/left"); got != "fifo 662 12 34" {
+		t.Errorf("there it is %q", got)
+	}
+}
+
+// TestSharedMemory: what a tree alone has in /dev/shm goes along without being asked for, and is not left behind. What another
+// process has, too, does not.
+func TestSharedMemory(t *testing.T) {
+	need(t, "python3")
+	ctx := limit(t, time.Minute)
+	const path = "/dev/shm/common"
+	has := func(name string) string {
+		return on(ctx, t, name, "sh", "-c", "ls -A /dev/shm; cat "+path+" 2>&- || true")
+	}
+	before := has("host-b")
+	on(ctx, t, "host-a", "sh", "-c", "echo content >"+path)
+	there := has("host-a")
+	const program = "import mmap, time; f = open('" + path + "', 'r+'); m = mmap.mmap(f.fileno(), 0); print('ready', flush=True); time.sleep(1000)"
+	p := start(ctx, t, "host-a", "python3", "-c", program, "$ASK")
+	t.Run("with another", func(t *testing.T) {
+		start(ctx, t, "host-a", "python3", "-c", program, "$ASK")
+		refused(ctx, t, p, "host-b", migrate.CodeFileMissing)
+	})
+	moved(ctx, t, p, "host-b", "--rehearse")
+	if a, b := has("host-a"), has("host-b"); a != there || b != before {
+		t.Errorf("after a rehearsal the hosts have %q and %q", a, b)
+	}
+	moved(ctx, t, p, "host-b")
+	if a, b := has("host-a"), has("host-b"); strings.Contains(a, "common") || !strings.HasSuffix(b, "content") {
+		t.Errorf("after the move the hosts have %q and %q", a, b)
+	}
+	on(ctx, t, "host-b", "rm", path)
+}

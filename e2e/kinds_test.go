@@ -82,7 +82,7 @@ func TestHugePages(t *testing.T) {
 	}
 	before := size()
 	t.Cleanup(func() { resize(before) })
-	resize(before + 3*12) // for the program, its shell, and a copy that is ending
+	resize(before + 3*15) // for the program, its shell, and a copy that is ending
 	p := start(ctx, t, "host-a", "python3", script(t, "memory.py"), "$ASK", "huge")
 	tour(ctx, t, p, func() { content(ctx, t, p) })
 }

@@ -119,40 +119,29 @@ func TestDebugger(t *testing.T) {
 	content(ctx, t, p)
 }
 
-// TestRefusalListsEverything has more than one thing in the way.
+// TestRefusalListsEverything has a tree with all that cannot move, as far as this kernel can make it: check names each of them.
+// What the others look like is recorded in TestUnmovable (migrate/resource).
 func TestRefusalListsEverything(t *testing.T) {
 	ctx := limit(t, time.Minute)
 	need(t, "python3")
-	const program = "import os, socket, subprocess, sys, time\n" +
-		"s = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 16)\n" +
-		"f = os.open('/dev/kmsg', os.O_RDONLY)\n" +
-		"g = os.open('/dev/kmsg', os.O_RDONLY)\n" +
-		"c = subprocess.Popen(['sleep', '1000'], stdin=g)\n" +
-		"os.close(g)\n" +
-		"print('ready', flush=True)\n" +
-		"time.sleep(1000)"
-	before, err := bed.Traces()
-	if err != nil {
-		t.Fatal(err)
-	}
-	p, err := bed.Start(ctx, "host-a", "python3", "-c", program, "$ASK")
-	if err != nil {
-		t.Fatal(err)
-	}
+	p := start(ctx, t, "host-a", "python3", script(t, "unmovable.py"), "$ASK")
+	defer on(ctx, t, "host-a", "sh", "-c", `cd "$0" && umount -l tmpfs && { umount -l hugetlbfs || true; }`, filepath.Dir(p.Ask))
 	var c migrate.Check
 	code, stderr, err := bed.Run(ctx, &c, "check", fmt.Sprint(p.PID), "--from", "host-a", "--to", "host-b")
 	if err != nil || code != 2 || c.Movable {
 		t.Fatalf("exit code %d, %v, movable %v: %s", code, err, c.Movable, stderr)
 	}
-	found := make(map[migrate.Code]int)
-	for _, b := range c.Blockers {
-		found[b.Code]++
+	for line := range strings.Lines(p.Output()) {
+		name, has := strings.CutPrefix(strings.TrimSpace(line), "has ")
+		if !has {
+			t.Log(line)
+		} else if !slices.ContainsFunc(c.Blockers, func(f migrate.Finding) bool { return strings.Contains(f.Detail, name) && f.Hint != "" }) {
+			t.Errorf("nothing is said of %s", name)
+		}
 	}
-	if found[migrate.CodeDescriptor] < 3 {
-		t.Errorf("a socket, a device and a child's stand in the way; it says %v", c.Blockers)
+	if n := strings.Count(p.Output(), "has "); n < 20 || t.Failed() {
+		t.Errorf("it has made %d kinds, and the blockers are %v", n, c.Blockers)
 	}
-	on(ctx, t, "host-a", "sh", "-c", fmt.Sprintf("kill -9 $(cat /proc/%d/task/%d/children) %d", p.PID, p.PID, p.PID))
-	nothingLeft(ctx, t, before)
 }
 
 // TestRehearsals rehearses often enough that each of the program's waits has

@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -70,9 +69,7 @@ func TestServers(t *testing.T) {
 					if !s.floods {
 						t.Logf("%d segments came again", len(again))
 					}
-					if slices.ContainsFunc(again, func(r repeat) bool { return r.timedOut }) {
-						t.Errorf("segments came again after time-outs: %v", again)
-					}
+					mustNotTimeOut(t, again)
 				}
 				if t.Failed() {
 					t.Fatal(bed.Logs("host-a", "host-b"))
@@ -112,6 +109,7 @@ type client struct {
 	name    string
 	answers int
 	stall   time.Duration // the longest
+	last    time.Time     // when it has heard something
 }
 
 // start starts a server.
@@ -222,6 +220,12 @@ func (c *client) answered(since time.Time) {
 	defer c.mu.Unlock()
 	c.answers++
 	c.stall = max(c.stall, time.Since(since))
+}
+
+// heard is answered for a client that does not ask: it has waited since it heard something last.
+func (c *client) heard() {
+	c.answered(cmp.Or(c.last, time.Now()))
+	c.last = time.Now()
 }
 
 func (l *load) served() bool {

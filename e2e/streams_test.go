@@ -229,3 +229,48 @@ func TestStreamsOtherwise(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// TestLogsOfOthers: a program of a script moves, and both go on writing to the script's log: no line is lost, or written over.
+func TestLogsOfOthers(t *testing.T) {
+	for name, opening := range map[string]string{"position in common": ">", "appended to": ">>"} {
+		t.Run(name, func(t *testing.T) {
+			ctx := limit(t, time.Minute)
+			log := fmt.Sprint("/srv/local/script-", time.Now().UnixNano())
+			p := startAround(ctx, t, "sh", "-c", `
+				echo ready
+				exec `+opening+log+` 2>&1
+				count='i=0; until [ -e end ]; do i=$((i + 1)); echo $1 $i; sleep 0.002; done; echo $1 $((i + 1)) last'
+				sh -c "$count" "$PWD/middle" job &
+				(set script; eval "$count")
+				wait; echo over; exec sleep 1000`, "$ASK")
+			r, err := bed.Move(ctx, p.Process, "host-b", "--stdio", "refuse")
+			if err != nil || r.Code != 2 || !strings.Contains(r.Stderr, "is a log of process") {
+				t.Errorf("exit code %d, %v: %s", r.Code, err, r.Stderr)
+			}
+			for _, to := range []string{"host-b", "host-c"} {
+				r := moved(ctx, t, p.Process, to)
+				if !slices.ContainsFunc(r.Warnings, func(f migrate.Finding) bool { return f.Code == migrate.CodeRelayed }) {
+					t.Errorf("warnings %v", r.Warnings)
+				}
+			}
+			var written string
+			err = os.WriteFile(filepath.Join(p.dir, "end"), nil, 0o666)
+			if err == nil {
+				err = testbed.Await(ctx, "the last lines", func() (bool, error) {
+					written = on(ctx, t, "host-a", "cat", log)
+					return strings.Count(written, "last") == 2 && strings.Contains(written, "over"), nil
+				})
+			}
+			if err != nil {
+				t.Fatal(err, bed.Logs("host-a", "host-c"))
+			}
+			counted := make(map[string]int)
+			for line := range strings.Lines(written) {
+				who, _, _ := strings.Cut(line, " ")
+				if counted[who]++; !strings.HasPrefix(line, "over") && !strings.HasPrefix(line, fmt.Sprint(who, " ", counted[who])) {
+					t.Fatalf("line %d of %s is %q", counted[who], who, line)
+				}
+			}
+		})
+	}
+}

@@ -180,7 +180,7 @@ func (s *stream) receive(ctx context.Context, l *link, pieces <-chan []byte) err
 func (s *stream) watch(ctx context.Context, l *link) {
 	if s.record.Life {
 		s.tellEnd(ctx, l)
-	} else if errors.Is(awaitNoReader(ctx, s.pipe), errNoReader) {
+	} else if !s.endsInLog() && errors.Is(awaitNoReader(ctx, s.pipe), errNoReader) {
 		_ = l.write(gone, nil)
 	}
 }
@@ -188,9 +188,13 @@ func (s *stream) watch(ctx context.Context, l *link) {
 func (s *stream) deliver(ctx context.Context, payload []byte) error {
 	for len(payload) > 0 {
 		n, err := s.store.put(payload)
-		if err == nil && s.record.Life {
+		switch {
+		case err != nil:
+		case s.record.Life:
 			err = s.obey()
-		} else if err == nil {
+		case s.endsInLog():
+			err = s.store.log(s.pipe)
+		default:
 			err = s.store.move(ctx, s.pipe)
 		}
 		if err != nil {

@@ -42,7 +42,12 @@ func (s *stream) open(end int) (err error) {
 	if s.record.sends() {
 		access = unix.O_RDONLY
 	}
-	if s.pipe, err = reopen(end, access); err != nil {
+	if isLog(end) {
+		s.pipe, err = share(end)
+	} else {
+		s.pipe, err = reopen(end, access)
+	}
+	if err != nil {
 		return err
 	}
 	if s.inode, err = inodeOf(s.pipe); err != nil {

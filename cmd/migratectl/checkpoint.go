@@ -236,7 +236,5 @@ func summarizeCheckpoint(w io.Writer, r migrate.Report, stopped bool) {
 	if r.Reason != "" {
 		fmt.Fprintln(w, "warning:", oneLine(r.Reason))
 	}
-	for _, f := range r.Warnings {
-		fmt.Fprintln(w, "warning:", oneLine(f.String()))
-	}
+	warnings(w, r.Warnings)
 }

@@ -91,9 +91,7 @@ func summarize(w io.Writer, r migrate.Report) {
 	if (r.State == migrate.StateRehearsed || r.State == migrate.StateDone) && r.Reason != "" {
 		fmt.Fprintln(w, "warning:", oneLine(r.Reason))
 	}
-	for _, f := range r.Warnings {
-		fmt.Fprintln(w, "warning:", oneLine(f.String()))
-	}
+	warnings(w, r.Warnings)
 	if len(r.Rounds) > 0 {
 		fmt.Fprintln(w)
 		rounds(w, r.Rounds)
@@ -140,4 +138,13 @@ func rounds(w io.Writer, rounds []migrate.Round) {
 		})
 	}
 	table(w, []string{"ROUND", "PAGES", "MEMORY", "WIRE", "TIME", "PROCESS"}, rows)
+}
+
+// warnings tells what is not as it was. What merely begins anew is left to check, and to --json: every process has some of it.
+func warnings(w io.Writer, all []migrate.Finding) {
+	for _, f := range all {
+		if f.Code.Class() != migrate.ClassRecreated {
+			fmt.Fprintln(w, "warning:", oneLine(f.String()))
+		}
+	}
 }

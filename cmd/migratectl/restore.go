@@ -206,7 +206,5 @@ func explainRestore(w io.Writer, r migrate.Report) {
 	if r.Reason != "" {
 		fmt.Fprintln(w, "warning:", oneLine(r.Reason))
 	}
-	for _, f := range r.Warnings {
-		fmt.Fprintln(w, "warning:", oneLine(f.String()))
-	}
+	warnings(w, r.Warnings)
 }

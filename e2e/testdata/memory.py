@@ -78,7 +78,10 @@ def huge():
     attached = (ctypes.c_char * size).from_address(must(libc.shmat(segment, None, 0)))
     must(libc.shmctl(segment, 0, None))
     private = mmap.mmap(-1, size, mmap.MAP_PRIVATE | hugetlb)
-    all, twin = [private, mmap.mmap(-1, size, mmap.MAP_SHARED | hugetlb), mmap.mmap(fd, size), attached], bytearray(size)
+    os.mkdir("mount"), must(libc.mount(b"none", b"mount", b"hugetlbfs", 0, None))
+    removed = os.open("mount/file", os.O_RDWR | os.O_CREAT)
+    os.ftruncate(removed, size), os.unlink("mount/file"), must(libc.umount2(b"mount", 2))  # MNT_DETACH
+    all, twin = [private, mmap.mmap(-1, size, mmap.MAP_SHARED | hugetlb), mmap.mmap(fd, size), attached, mmap.mmap(removed, size)], bytearray(size)
 
     def write():
         at, page, which = random.randrange(0, size, 4096), random.choice([bytes(4096), random.randbytes(4096)]), all
@@ -92,8 +95,8 @@ def huge():
     while True:
         yield
         with lock, open("/proc/self/smaps") as smaps:
-            same(([memory[:] == twin for memory in all], os.pread(fd, size, 0) == twin, problems), ([True] * 4, True, []))
-            same(len(re.findall(r"KernelPageSize: +2048 kB", smaps.read())), 4)
+            same(([memory[:] == twin for memory in all], os.pread(fd, size, 0) == twin, problems), ([True] * 5, True, []))
+            same(len(re.findall(r"KernelPageSize: +2048 kB", smaps.read())), 5)
 
 
 run(globals())

@@ -10,7 +10,7 @@ fi
 PATH=$(echo /usr/lib/postgresql/*/bin):$PATH
 export PGHOST="$PWD" PGUSER=postgres
 initdb --no-sync --auth=trust -U postgres -D data >initdb.log
-postgres -D data -c fsync=off -c dynamic_shared_memory_type=mmap -c listen_addresses= -c unix_socket_directories="$PWD" &
+postgres -D data -c fsync=off -c listen_addresses= -c unix_socket_directories="$PWD" &
 server=$!
 until pg_isready -q; do sleep 0.1; done
 pgbench -i -q 2>pgbench.log

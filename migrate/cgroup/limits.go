@@ -56,14 +56,37 @@ func Read(groups []Group) (limits Limits, others []string) {
 					limits[name] = value
 				}
 			}
-			for _, name := range []string{"cpu.idle", "io.max"} {
-				if value := textOf(dir, name); value != "" && value != "0" {
-					others = append(others, name+" "+strings.ReplaceAll(value, "\n", "; "))
-				}
-			}
+			others = append(others, othersOf(dir)...)
 		}
 	}
 	return limits, others
+}
+
+// otherFiles are patterns of the files that hold those.
+var otherFiles = []string{
+	"cpu.idle", "cpu.uclamp.m??", "cpu.max.burst", "cpu.cfs_burst_us", "cpuset.cpus", "cpuset.mems", "memory.min", "memory.low", "memory.oom.group",
+	"memory.zswap.max", "memory.swap.high", "memory.soft_limit_in_bytes", "memory.memsw.limit_in_bytes", "io.max", "io.latency", "io.weight", "blkio.weight",
+	"blkio.throttle.*_device", "hugetlb.*.max", "hugetlb.*.limit_in_bytes", "rdma.max", "net_cls.classid",
+}
+
+// unset is what they say in a new group, but for numbers near 1<<63.
+var unset = []string{"", "0", "0.00", "max", "default 100"}
+
+func othersOf(dir string) (others []string) {
+	entries, _ := os.ReadDir(dir) // or it is gone
+	for _, e := range entries {
+		name := e.Name()
+		if !slices.ContainsFunc(otherFiles, func(pattern string) bool { is, _ := filepath.Match(pattern, name); return is }) {
+			continue
+		}
+		value := textOf(dir, name)
+		number, err := strconv.ParseUint(value, 10, 64)
+		inherited := strings.HasPrefix(name, "cpuset.") && value == textOf(filepath.Dir(dir), name) // as version 1 has it
+		if !slices.Contains(unset, value) && (err != nil || number < 1<<62) && !inherited && name+" "+value != "blkio.weight 500" {
+			others = append(others, name+" "+strings.ReplaceAll(value, "\n", "; "))
+		}
+	}
+	return others
 }
 
 // textOf is empty of a file that a group does not have.

@@ -18,7 +18,9 @@ func TestRead(t *testing.T) {
 	for name, content := range map[string]string{
 		"two/memory.max": "1", "two/system/pids.max": "4915\n", "two/system/memory.max": "max\n", "two/system/cpu.weight": "20\n", "two/system/b/memory.max": "7\n",
 		"two/system/a/cpu.max": "25000 50000\n", "two/system/a/pids.max": "5000\n", "two/system/a/cpu.weight": "300\n", "two/system/a/memory.swap.max": "0\n",
-		"two/system/a/io.max":          "8:0 rbps=1 wbps=max\n8:16 rbps=max wbps=2\n",
+		"two/system/a/io.max":     "8:0 rbps=1 wbps=max\n8:16 rbps=max wbps=2\n",
+		"two/system/a/memory.low": "4096\n", "two/system/a/memory.min": "0\n", "two/system/a/io.weight": "default 100\n", "two/system/a/hugetlb.2MB.max": "max\n",
+		"o ne/cpuset.cpus": "0-3\n", "o ne/a/cpuset.cpus": "0-3\n", "o ne/a/b/cpuset.cpus": "2\n", "o ne/a/memory.soft_limit_in_bytes": "9223372036854771712\n",
 		"o ne/a/memory.limit_in_bytes": "9223372036854771712\n", "o ne/a/cpu.cfs_quota_us": "-1\n", "o ne/a/cpu.shares": "512\n",
 		"o ne/a/b/memory.limit_in_bytes": "4096\n", "o ne/a/b/cpu.cfs_quota_us": "400000\n", "o ne/a/b/cpu.cfs_period_us": "200000\n", "o ne/a/b/cpu.shares": "1024\n",
 	} {
@@ -29,8 +31,8 @@ func TestRead(t *testing.T) {
 	}
 	mounts := fmt.Sprintf("1 0 0:1 / %[1]s/two rw - cgroup2 none rw\n2 0 0:2 / %[1]s/o\\040ne rw - cgroup none rw,cpu,memory\n", mount)
 	for groups, want := range map[string]string{
-		"0::/system/a/ours\n":                  "cpu.max 50000, cpu.weight 300, memory.swap.max 0, pids.max 4915 [io.max 8:0 rbps=1 wbps=max; 8:16 rbps=max wbps=2]",
-		"2:pids:/a\n1:cpu,memory:/a/b\n0::/\n": "cpu.max 200000, cpu.weight 50, memory.max 4096 []",
+		"0::/system/a/ours\n":                  "cpu.max 50000, cpu.weight 300, memory.swap.max 0, pids.max 4915 [io.max 8:0 rbps=1 wbps=max; 8:16 rbps=max wbps=2 memory.low 4096]",
+		"2:pids:/a\n1:cpu,memory:/a/b\n0::/\n": "cpu.max 200000, cpu.weight 50, memory.max 4096 [cpuset.cpus 2]",
 	} {
 		if got := fmt.Sprint(Read(parse(groups, mounts))); got != want {
 			t.Errorf("%q: %s, want %s", groups, got, want)

@@ -30,10 +30,11 @@ type Directory struct {
 	Attributes []Attribute `cbor:"attributes,omitempty"`
 }
 
-// A Link is a symbolic link that a tree needs.
+// A Link is a symbolic link that a tree needs, or a named pipe.
 type Link struct {
 	Path  string `cbor:"path"`
-	To    string `cbor:"to"`
+	To    string `cbor:"to"`             // empty: it is a pipe
+	Mode  uint32 `cbor:"mode,omitempty"` // of that
 	UID   uint32 `cbor:"uid"`
 	GID   uint32 `cbor:"gid"`
 	MTime int64  `cbor:"mtime"` // nanoseconds
@@ -61,7 +62,7 @@ func validateSurroundings(s *Surroundings) error {
 		if err := validatePath(l.Path); err != nil {
 			return err
 		}
-		if l.To == "" || len(l.To) > maxPath || strings.ContainsRune(l.To, 0) {
+		if l.Mode > 0o777 || len(l.To) > maxPath || strings.ContainsRune(l.To, 0) {
 			return invalid("link %s to %q", l.Path, l.To)
 		}
 	}

@@ -151,6 +151,10 @@ type Identity struct {
 	ByNumber bool `cbor:"by_number,omitempty"`
 	// Listed: it is in a directory that goes along. If size and time of change are the same, so is the content.
 	Listed bool `cbor:"listed,omitempty"`
+	// Memory: it is shared memory of POSIX that the tree alone has. That goes along without being asked for.
+	Memory bool `cbor:"memory,omitempty"`
+	// Log: it is somebody else's, and a standard stream of the tree. That is relayed if the destination lacks it.
+	Log bool `cbor:"log,omitempty"`
 	// ACL is the attribute that holds its access control list, if it has one.
 	ACL string `cbor:"acl,omitempty"`
 }

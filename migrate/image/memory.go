@@ -216,6 +216,7 @@ type Object struct {
 	GID      uint32     `cbor:"gid"`
 	ID       int        `cbor:"id,omitempty"` // of a segment, as Key
 	Key      int32      `cbor:"key,omitempty"`
+	Detached bool       `cbor:"detached,omitempty"`  // a segment that is the tree's, though nobody has it attached
 	HugePage uint64     `cbor:"huge_page,omitempty"` // as of a Mapping
 	// Of a memfd or a deleted file, in the last image.
 	MTime      int64       `cbor:"mtime,omitempty"`      // nanoseconds

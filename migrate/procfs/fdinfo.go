@@ -2,6 +2,7 @@ package procfs
 
 import (
 	"fmt"
+	"os"
 	"strconv"
 	"strings"
 )
@@ -87,11 +88,23 @@ type Lock struct {
 	Kind    string // POSIX, OFDLCK, FLOCK, LEASE, DELEG
 	Write   bool
 	Waiting bool
+	Inode   uint64 // of the file
 	// Breaking says of a lease that somebody waits for its end.
 	Breaking bool
 	PID      int
 	Start    int64
 	End      int64 // inclusive; -1: to the end
+}
+
+// Locks lists those of all processes of the host (proc_locks(5)).
+func Locks() (all []Lock, err error) {
+	text, err := os.ReadFile("/proc/locks")
+	for line := range strings.Lines(string(text)) {
+		if l, err := parseLock(line); err == nil && !l.Waiting { // kinds that are not known are nobody's here
+			all = append(all, l)
+		}
+	}
+	return all, err
 }
 
 // parseLock parses
@@ -110,6 +123,7 @@ func parseLock(value string) (Lock, error) {
 	if l.PID, err = strconv.Atoi(words[4]); err != nil {
 		return Lock{}, err
 	}
+	l.Inode, _ = strconv.ParseUint(words[5][strings.LastIndex(words[5], ":")+1:], 10, 64) // or it is "<none>:0"
 	if l.Start, err = strconv.ParseInt(words[6], 10, 64); err != nil {
 		return Lock{}, err
 	}

@@ -187,9 +187,9 @@ func TestParseFDInfo(t *testing.T) {
 		t.Fatal(err)
 	}
 	want = FDInfo{Position: 4711, Flags: unix.O_RDWR | 0o100000, MountID: 29, Inode: 12, Locks: []Lock{
-		{Kind: "POSIX", Write: true, PID: 812, Start: 100, End: 199},
-		{Kind: "OFDLCK", PID: -1, Start: 0, End: -1},
-		{Kind: "FLOCK", Write: true, PID: 812, Start: 0, End: -1},
+		{Kind: "POSIX", Write: true, Inode: 12, PID: 812, Start: 100, End: 199},
+		{Kind: "OFDLCK", Inode: 12, PID: -1, Start: 0, End: -1},
+		{Kind: "FLOCK", Write: true, Inode: 12, PID: 812, Start: 0, End: -1},
 	}}
 	if diff := cmp.Diff(want, info); diff != "" {
 		t.Errorf("locks (-want +got):\n%s", diff)

@@ -20,6 +20,13 @@ import (
 // each file once, about those that are open or mapped before a round together. Those that it lacks cross as objects, as
 // deleted files do, but for their names.
 
+// carriesAll reports whether any file may go along; mayCarry, whether one with that path may.
+func (d *TreeDump) carriesAll() bool { return d.Ask != nil && d.CarryFiles }
+
+func (d *TreeDump) mayCarry(path string) bool {
+	return d.carriesAll() || d.Ask != nil && IsPosixMemory(path)
+}
+
 // askedFile is what must not have changed of a file for the answer to hold.
 type askedFile struct {
 	fileID
@@ -40,7 +47,7 @@ func askedFileOf(path string, st *unix.Stat_t, write bool) askedFile {
 // that the tree may write to it.
 func (d *TreeDump) crossing(link, path string, st *unix.Stat_t, write, mapped bool) (image.Index, bool, error) {
 	index, ok, err := d.object(link, path, st)
-	if !ok && err == nil && d.Ask != nil {
+	if !ok && err == nil && d.mayCarry(path) {
 		var lacks bool
 		if lacks, err = d.lacks(link, path, st, write, mapped); lacks {
 			index, ok, err = d.addObject(idOf(st), image.Object{Kind: image.ObjectCarried, Name: path}, link, path, st)
@@ -91,12 +98,18 @@ func (d *TreeDump) addNeed(q *image.Needs, link, path string, st *unix.Stat_t, w
 	if err != nil {
 		return err
 	}
+	id.Memory = d.ownsMemory(path, id)
+	q.Files = append(q.Files, namedFile(path, id))
+	return nil
+}
+
+// namedFile is a regular file that the destination opens by its path.
+func namedFile(path string, id *image.Identity) image.File {
 	f := image.File{Kind: image.FileRegular, Path: path, Identity: id, Object: image.None, Pipe: image.None, Socket: image.None}
-	if write {
+	if id.Written {
 		f.Flags = unix.O_RDWR
 	}
-	q.Files = append(q.Files, f)
-	return nil
+	return f
 }
 
 // ask asks the destination.
@@ -132,7 +145,7 @@ func (d *TreeDump) ask(ctx context.Context, q *image.Needs) error {
 // askAhead asks, once in a look, about everything that the processes have open or mapped, or that is listed, and that was
 // not asked about yet.
 func (d *TreeDump) askAhead(ctx context.Context) error {
-	if d.Ask == nil || d.askedAhead {
+	if !d.carriesAll() || d.askedAhead {
 		return nil
 	}
 	d.askedAhead = true
@@ -142,7 +155,7 @@ func (d *TreeDump) askAhead(ctx context.Context) error {
 		key := askedFileOf(path, st, write)
 		_, known := d.asked[key]
 		_, crosses := d.objectIndex[idOf(st)]
-		if known || crosses || found[key] {
+		if known || crosses || found[key] || !isNamed(path) {
 			return nil
 		}
 		found[key] = true
@@ -150,7 +163,7 @@ func (d *TreeDump) askAhead(ctx context.Context) error {
 	}
 	for _, pid := range d.looksAt {
 		p := procfs.Process{PID: pid}
-		err := eachNamed(p, func(link, path string, st *unix.Stat_t, write bool) error { return need(link, path, st, write, false) })
+		err := d.eachOpen(p, func(link, path string, st *unix.Stat_t, write bool) error { return need(link, path, st, write, false) })
 		if err == nil {
 			err = eachMapped(p, func(link, path string, st *unix.Stat_t, write bool) error { return need(link, path, st, write, true) })
 		}
@@ -174,9 +187,9 @@ func (d *TreeDump) askAhead(ctx context.Context) error {
 	return d.ask(ctx, q)
 }
 
-// need notes that the tree needs a directory, or a link, and all directories above it.
+// need notes that the tree needs a directory, a link or a named pipe, and all directories above it.
 func (d *TreeDump) need(path string) {
-	for ; d.Ask != nil && !d.needed[path]; path = filepath.Dir(path) {
+	for ; d.carriesAll() && !d.needed[path]; path = filepath.Dir(path) {
 		d.needed[path] = true
 	}
 }
@@ -203,51 +216,39 @@ func (d *TreeDump) surroundings() (s image.Surroundings, err error) {
 			if to, err := os.Readlink(path); err == nil {
 				s.Links = append(s.Links, image.Link{Path: path, To: to, UID: st.Uid, GID: st.Gid, MTime: st.Mtim.Nano()})
 			}
+		case unix.S_IFIFO:
+			s.Links = append(s.Links, image.Link{Path: path, Mode: st.Mode & 0o777, UID: st.Uid, GID: st.Gid, MTime: st.Mtim.Nano()})
 		}
 	}
 	return s, nil
 }
 
-// findCarried looks for files that go along among the descriptors of a running process, so that they are there before it
-// stands still.
-func (d *TreeDump) findCarried(p procfs.Process) error {
-	if d.Ask == nil {
-		return nil
-	}
-	return eachNamed(p, func(link, path string, st *unix.Stat_t, write bool) error {
-		if _, _, err := d.crossing(link, path, st, write, false); !errors.Is(err, os.ErrNotExist) {
-			return err
-		}
-		return nil // closed since
-	})
-}
-
-// eachNamed calls f for the regular files that a running process has open, and that have a name.
-func eachNamed(p procfs.Process, f func(link, path string, st *unix.Stat_t, write bool) error) error {
+// eachOpen calls f for the regular files that a running process has open, and that have no name or may go along.
+func (d *TreeDump) eachOpen(p procfs.Process, f func(link, path string, st *unix.Stat_t, write bool) error) error {
 	links, err := p.FDLinks()
 	if err != nil {
 		return err
 	}
 	for _, l := range links {
-		if !isNamed(l.Target) {
+		if !strings.HasPrefix(l.Target, "/") || isNamed(l.Target) && !d.mayCarry(l.Target) {
 			continue
 		}
 		st, ok := regular(l.Path)
 		if !ok {
-			continue
+			continue // closed since, or another kind that is reported elsewhere
 		}
 		info, err := p.FDInfo(l.FD)
 		if err != nil || isLog(l.Target, info.Flags) { // which each host has
 			continue
 		}
-		if err := f(l.Path, l.Target, st, info.Flags&unix.O_ACCMODE != unix.O_RDONLY); err != nil {
+		if err := f(l.Path, d.nameOf(l.Target, st), st, info.Flags&unix.O_ACCMODE != unix.O_RDONLY); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// eachMapped does that for those that it has mapped.
+// eachMapped calls f for those with a name that it has mapped.
 func eachMapped(p procfs.Process, f func(link, path string, st *unix.Stat_t, write bool) error) error {
 	vmas, err := p.Maps()
 	if err != nil {
@@ -274,6 +275,26 @@ func eachMapped(p procfs.Process, f func(link, path string, st *unix.Stat_t, wri
 func isNamed(path string) bool {
 	_, deleted := procfs.CutDeleted(path)
 	return strings.HasPrefix(path, "/") && !deleted
+}
+
+// nameOf is the path of a file that /proc calls so. One that has lost the name by which it was opened may have another one in that
+// directory: so sem_open(3) makes its files, and so do those who link what was made by O_TMPFILE.
+func (d *TreeDump) nameOf(name string, st *unix.Stat_t) string {
+	path, deleted := procfs.CutDeleted(name)
+	if !deleted || st.Nlink == 0 || st.Mode&unix.S_IFMT != unix.S_IFREG || filepath.Dir(path) == "/" { // as memfds are called
+		return name
+	}
+	if other := d.otherNames[idOf(st)]; d.reachable(other, st) {
+		return other
+	}
+	entries, _ := os.ReadDir(filepath.Dir(path)) // or it has none there
+	for _, e := range entries {
+		if other := filepath.Join(filepath.Dir(path), e.Name()); e.Type().IsRegular() && d.reachable(other, st) {
+			d.otherNames[idOf(st)] = other
+			return other
+		}
+	}
+	return name
 }
 
 // regular looks at what a link of /proc leads to; false: no regular file that somebody has made, or nothing any more.

@@ -40,6 +40,7 @@ func makeFiles(t *testing.T, top string, names ...string) {
 // asked is a destination that lacks all that is below a directory.
 func asked(d *TreeDump, top string) (questions *int) {
 	questions = new(int)
+	d.CarryFiles = true
 	d.Ask = func(n *image.Needs) (lacks []bool, err error) {
 		*questions++
 		for i := range n.Files {

@@ -13,6 +13,7 @@ import (
 // dumpFIFO notes where a named pipe is. Beside that it is a pipe like others.
 func (d *ProcessDump) dumpFIFO(o *openFile, f *image.File) (err error) {
 	f.Path = o.link
+	d.need(o.link)
 	if !d.reachable(o.link, &o.st) {
 		d.Block(migrate.CodeFileGone, "close it, or put the file back", "%v: %s was removed, renamed, replaced or is hidden by a mount", o, o.link)
 	}

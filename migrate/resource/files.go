@@ -255,7 +255,9 @@ func (d *ProcessDump) dumpFile(o *openFile) (image.Index, error) {
 			return 0, err
 		}
 		d.dumpFileLocks(o, &f)
-		d.sharing.check(d.Findings, o, &f)
+		if !d.meetLog(o, &f) {
+			d.sharing.check(d.Findings, o, &f)
+		}
 	}
 	if f.Kind == "" {
 		f.Kind = kind

@@ -1,6 +1,8 @@
 package resource
 
 import (
+	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -13,7 +15,7 @@ var controlGroups = processKind{
 	name:        "control groups",
 	dumpsInTurn: true,
 	dump: func(d *ProcessDump) error {
-		if !d.Inspect || d.Process != &d.image.Processes[0] { // all are in the same
+		if !d.Inspect {
 			return nil
 		}
 		groups, err := cgroup.Of(d.Proc.PID)
@@ -21,6 +23,9 @@ var controlGroups = processKind{
 			return err
 		}
 		defer d.about("")() // the process itself moves as it is
+		if first := &d.image.Processes[0]; d.Process != first {
+			return d.compareGroups(groups, first.PID)
+		}
 		limits, left := cgroup.Read(groups)
 		// That of the session, "/autogroup-12 nice 5", if the kernel makes groups of sessions (sched(7)).
 		text, err := d.Proc.Read("autogroup")
@@ -41,4 +46,15 @@ var controlGroups = processKind{
 		}
 		return nil
 	},
+}
+
+// compareGroups reports groups of version 1 that a process is in, and the first one of its tree is not. That of version 2 all have in common.
+func (d *ProcessDump) compareGroups(groups []cgroup.Group, first int) error {
+	common, err := cgroup.Of(first)
+	for _, g := range groups {
+		if !slices.ContainsFunc(common, func(c cgroup.Group) bool { return c.Mount == g.Mount && c.Path == g.Path }) {
+			d.Warn(migrate.CodeLost, "limit it there", "process %d is in a control group of its own, %s, which stays behind", d.Proc.PID, filepath.Join(g.Mount, g.Path))
+		}
+	}
+	return err
 }

@@ -14,15 +14,11 @@ import (
 )
 
 // Memory of hugetlbfs (Documentation/admin-guide/mm/hugetlbpage.rst) crosses in small pages as any other, into huge ones of the same
-// size: anonymous memory, private or shared, memfds and System V segments. Files in a mount of it do not move.
+// size: anonymous memory, private or shared, memfds and System V segments. Files in a mount of it move if they were removed, as
+// memfds.
 
 // hugeAnonymous is how /proc names what MAP_HUGETLB makes.
 const hugeAnonymous = "/anon_hugepage"
-
-// isHugeMemory reports the name of something of hugetlbfs that is in no mount.
-func isHugeMemory(name string) bool {
-	return strings.HasPrefix(name, hugeAnonymous+" ") || strings.HasPrefix(name, "/memfd:") || isSegment(name)
-}
 
 // hugePageOf is the size of the pages of a file in bytes, if they are huge.
 func hugePageOf(path string) (uint64, error) {

@@ -40,7 +40,7 @@ func (d *TreeDump) identity(link, path string, st *unix.Stat_t, written, mapped 
 	}
 	// Content decides only for files that are read, between hosts that do not see
 	// the same file. To read it takes time: what has been read by now has to do.
-	if written && (d.Inspect || d.Ask != nil) {
+	if written && (d.Inspect || d.carriesAll()) {
 		id.ByNumber = isRollbackDatabase(link, st)
 	}
 	if d.Inspect {

@@ -211,6 +211,7 @@ type Check struct {
 	Carry   migrate.CarryFiles
 	Lacking []*image.File
 	lacking map[string]int // places among them, by path
+	logs    []string       // of others, which this host lacks, too
 	// Seen remembers what was looked at; nil: nobody opens it later.
 	Seen *Seen
 	// Frozen says that the process stands still: what is different here has not

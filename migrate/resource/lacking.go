@@ -54,17 +54,21 @@ func checkIdentity(c *Check, f *image.File) {
 // lack reports a file that this host does not have as the source has it, unless it is to come along.
 func (c *Check) lack(f *image.File, code migrate.Code, hint, format string, args ...any) {
 	missing := code == migrate.CodeFileMissing
-	able := f.Kind != image.FilePipe && !isKernelFile(f.Identity.FSType)
+	able := !isKernelFile(f.Identity.FSType)
 	switch f.Identity.Mode & unix.S_IFMT {
 	case unix.S_IFREG, unix.S_IFLNK:
-	case unix.S_IFDIR:
+	case unix.S_IFDIR, unix.S_IFIFO:
 		able = able && missing
 	default:
 		able = false
 	}
 	switch {
 	case !able:
-	case c.Carry == migrate.CarryOverwrite, missing && c.Carry == migrate.CarryMissing:
+	case f.Identity.Log:
+		c.logs = append(c.logs, f.Path)
+		c.Warn(migrate.CodeRelayed, "--stdio detach has a log instead", "the log %s is not there: the agents relay what is written to it, as long as both hosts run", f.Path)
+		return
+	case c.Carry == migrate.CarryOverwrite, missing && (c.Carry == migrate.CarryMissing || f.Identity.Memory && IsPosixMemory(f.Path)):
 		if at, known := c.lacking[f.Path]; known { // by another descriptor
 			if f.Identity.Written {
 				c.Lacking[at] = f
@@ -96,10 +100,10 @@ func (c *Check) lack(f *image.File, code migrate.Code, hint, format string, args
 	}
 }
 
-// Lacks reports whether what is at that path is to come along.
+// Lacks reports whether what is at that path is to come along, or to be relayed.
 func (c *Check) Lacks(path string) bool {
 	_, ok := c.lacking[path]
-	return ok
+	return ok || slices.Contains(c.logs, path)
 }
 
 func isLink(path string) bool {

@@ -48,7 +48,7 @@ func TestCheckCarry(t *testing.T) {
 		{"missing", "new", image.FileRegular, regular, "--carry-files)", along, along},
 		{"missing, by path alone", "new", image.FilePath, regular, "--carry-files)", along, along},
 		{"missing directory", "new", image.FileDirectory, image.Identity{Mode: unix.S_IFDIR}, "--carry-files)", along, along},
-		{"missing pipe", "new", image.FilePipe, image.Identity{Mode: unix.S_IFIFO}, "install it", "install it", "install it"},
+		{"missing pipe", "new", image.FilePipe, image.Identity{Mode: unix.S_IFIFO}, "--carry-files)", along, along},
 		{"below a file", "there/new", image.FileRegular, regular, "install it", "install it", "install it"},
 		{"other content", "there", image.FileRegular, regular, "=overwrite", "=overwrite", along},
 		{"written", "there", image.FileRegular, written, "=overwrite", "=overwrite", along},

@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"structs"
 
@@ -102,24 +100,20 @@ func (d *ProcessDump) dumpRecordLocks(o *openFile) {
 	}
 }
 
-// CheckMappedLocks reports locks of flock(2) that a mapping keeps though the descriptor is closed: nobody could release them, or take them
+// CheckMappedLocks reports locks of descriptions that a mapping keeps though the descriptor is closed: nobody could release them, or take them
 // again. The kernel takes its time to list all, so the tree runs by now.
 func (d *TreeDump) CheckMappedLocks(m *image.Image) error {
-	all, err := os.ReadFile("/proc/locks")
-	for line := range strings.Lines(string(all)) {
-		words := strings.Fields(line) // 1: FLOCK ADVISORY WRITE 4711 08:01:1234 0 EOF
-		if len(words) < 6 || words[1] != "FLOCK" {
-			continue
-		}
-		pid, _ := strconv.Atoi(words[4]) // or it is nobody's
-		locked := func(f *image.File) bool {
-			return f.Identity != nil && strings.HasSuffix(words[5], fmt.Sprint(":", f.Identity.Inode))
-		}
-		if memberOf(m, pid) == nil || len(heldFiles(m, locked)) > 0 {
+	all, err := procfs.Locks()
+	for _, l := range all {
+		locked := func(f *image.File) bool { return f.Identity != nil && f.Identity.Inode == l.Inode }
+		pid := l.PID
+		if l.Kind != "OFDLCK" && (l.Kind != "FLOCK" || memberOf(m, pid) == nil) || len(heldFiles(m, locked)) > 0 {
 			continue
 		}
 		switch at := slices.IndexFunc(m.Files, func(f image.File) bool { return locked(&f) }); {
 		case at < 0:
+		case l.Kind == "OFDLCK": // the kernel does not say whose
+			d.Warn(migrate.CodeLost, "have the program keep the file open", "%s is locked (F_OFD_SETLK): if that is by the process's mapping of it, the lock is lost", m.Files[at].Path)
 		case strings.Contains(m.Files[at].Path, "/hsperfdata_"): // as every JVM has; it guards what jps(1) and jstat(1) read, none of the program's data
 			d.Warn(migrate.CodeLost, "", "the lock of %s, the statistics of process %d: a JVM in another PID namespace may take that file for one that was left over", m.Files[at].Path, pid)
 		default:

@@ -19,6 +19,12 @@ var login = processKind{
 	name: "login",
 	dump: func(d *ProcessDump) (err error) {
 		d.Process.Login, err = loginOf(d.Proc.Path("loginuid"))
+		for i := 1; i < len(d.Process.Threads) && d.Inspect && err == nil; i++ { // the freeze has no time for that
+			tid := d.Process.Threads[i].TID
+			if own, err := loginOf(d.Proc.Path(fmt.Sprintf("task/%d/loginuid", tid))); err == nil && own != d.Process.Login {
+				d.Warn(migrate.CodeDegraded, "", "thread %d has a login of its own for the audit log, and will have that of process %d", tid, d.Proc.PID)
+			}
+		}
 		return err
 	},
 	check: func(c *Check, p *image.Process) {

@@ -158,7 +158,7 @@ func (d *TreeDump) mapping(p procfs.Process, v *procfs.VMA, flags procfs.VMFlags
 	case IsKernelMapping(v.Name):
 		m.Backing, m.Name = image.BackingKernel, v.Name
 		return m, nil
-	case flags.Has("ht") && !isHugeMemory(v.Name):
+	case flags.Has("ht") && isNamed(v.Name):
 		return refuse("a file of hugetlbfs (" + v.Name + ")")
 	case flags.Has("pf") || flags.Has("io"):
 		return refuse("device memory (" + v.Name + ")")
@@ -213,6 +213,7 @@ func (d *TreeDump) mappedFile(link, path string, write bool) (file, object image
 	if st.Mode&unix.S_IFMT != unix.S_IFREG {
 		return image.None, image.None, errNotMovable
 	}
+	path = d.nameOf(path, &st)
 	if object, ok, err := d.crossing(link, path, &st, write, true); ok || err != nil {
 		return image.None, object, err
 	}
@@ -229,19 +230,16 @@ func (d *TreeDump) named(link, path string, st *unix.Stat_t, write bool) (file i
 		}
 		return index, nil
 	}
-	f := image.File{Kind: image.FileRegular, Path: path, Object: image.None, Pipe: image.None, Socket: image.None}
-	if write {
-		f.Flags = unix.O_RDWR
-	}
 	reachable := d.reachable(path, st)
 	if !reachable {
 		d.Block(migrate.CodeFileGone, "restart it, or put the file back", "mapped file %s was renamed, replaced or is hidden by a mount", path)
 	}
-	if f.Identity, err = d.identity(link, path, st, write, true); err != nil {
+	id, err := d.identity(link, path, st, write, true)
+	if err != nil {
 		return image.None, err
 	}
 	index := len(d.mapped)
-	d.mapped = append(d.mapped, f)
+	d.mapped = append(d.mapped, namedFile(path, id))
 	if reachable { // or it is to be reported again
 		d.mappedIndex[key] = index
 	}

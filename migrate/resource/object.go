@@ -60,6 +60,9 @@ func (d *TreeDump) addObject(id fileID, o image.Object, link, name string, st *u
 	if o.HugePage, err = hugePageOf(descriptorPath(int(file.Fd()))); err != nil {
 		return image.None, false, errors.Join(err, file.Close())
 	}
+	if o.HugePage != 0 && o.Kind == image.ObjectDeletedFile { // which needs no mount of hugetlbfs there
+		o.Kind, o.Name = image.ObjectMemfd, filepath.Base(o.Name)
+	}
 	index := len(d.objects)
 	if o.Kind == image.ObjectCarried && inMemory(link) {
 		d.written[index] = true // by a mapping, of which no time tells there
@@ -77,7 +80,10 @@ func (d *TreeDump) dropObjects() error {
 	var errs []error
 	maps.DeleteFunc(d.objectIndex, func(_ fileID, index image.Index) bool {
 		o, sent := &d.objects[index], index < d.objectsSent
-		if d.objectHeld[index] || sent && o.Kind == image.ObjectSegment {
+		if d.objectHeld[index] {
+			return false
+		}
+		if o.Detached = false; sent && o.Kind == image.ObjectSegment {
 			return false
 		}
 		errs = append(errs, d.objectFiles[index].Close())
@@ -108,6 +114,7 @@ func (d *TreeDump) lookAgain(index image.Index, link, name string, st *unix.Stat
 			return fmt.Errorf("reading seals of memfd %q: %w", o.Name, err)
 		}
 	case image.ObjectSegment:
+		o.Detached = false // findDetached knows better
 		if err := dumpSegment(o); err != nil {
 			_, gone := os.Stat(link) // detached and removed since
 			return errors.Join(err, gone)
@@ -131,29 +138,19 @@ func (d *TreeDump) lookAgain(index image.Index, link, name string, st *unix.Stat
 	return nil
 }
 
-// findObjects looks for objects among the descriptors of a process.
+// findObjects looks for objects among the descriptors of a running process, so that they are there before it stands still.
 func (d *TreeDump) findObjects(p procfs.Process) error {
-	links, err := p.FDLinks()
-	if err != nil {
-		return err
-	}
-	for _, l := range links {
-		if _, deleted := procfs.CutDeleted(l.Target); !deleted {
-			continue
-		}
-		var st unix.Stat_t
-		if err := unix.Stat(l.Path, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG || isPosixQueue(l.Path) {
-			continue // closed since, or another kind that is reported elsewhere
-		}
-		if _, _, err := d.object(l.Path, l.Target, &st); err != nil && !errors.Is(err, os.ErrNotExist) {
+	return d.eachOpen(p, func(link, path string, st *unix.Stat_t, write bool) error {
+		if _, _, err := d.crossing(link, path, st, write, false); !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
-	}
-	return nil
+		return nil // closed since
+	})
 }
 
 // MakeObject makes an empty object at the destination and returns a file by
-// which it is written. Seals come later (FinishObject). init is as of a TreeRestore.
+// which it is written. Seals come later (FinishObject). init is as of a TreeRestore. Segments and files that go along
+// are made otherwise: MakeSegment, Stage.Make.
 func MakeObject(init int, o *image.Object) (*os.File, error) {
 	var file *os.File
 	switch o.Kind {
@@ -179,12 +176,8 @@ func MakeObject(init int, o *image.Object) (*os.File, error) {
 			return nil, fmt.Errorf("making shared memory of %d bytes: %w", o.Bytes, err)
 		}
 		return file, nil
-	case image.ObjectSegment:
-		var err error
-		if file, err = makeSegment(o); err != nil {
-			return nil, fmt.Errorf("making System V shared memory %d: %w", o.ID, err)
-		}
-		return file, nil
+	default:
+		return nil, fmt.Errorf("making an object of the kind %s: %w", o.Kind, errors.ErrUnsupported)
 	}
 	if err := file.Truncate(int64(o.Bytes)); err != nil {
 		return nil, errors.Join(err, file.Close())
@@ -218,15 +211,15 @@ func sharedAnonymous(size, hugePage uint64) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	file, err := fileOf(memory)
+	file, err := os.OpenFile(linkTo(memory), os.O_RDWR, 0)
 	return file, errors.Join(err, unix.Munmap(memory))
 }
 
-// fileOf opens what is behind a mapping of this process.
-func fileOf(memory []byte) (*os.File, error) {
+// linkTo leads to what is behind a mapping of this process.
+func linkTo(memory []byte) string {
 	start := addressOf(memory)
 	end := start + (uint64(len(memory))+image.PageSize-1)/image.PageSize*image.PageSize
-	return os.OpenFile(fmt.Sprintf("/proc/self/map_files/%x-%x", start, end), os.O_RDWR, 0)
+	return fmt.Sprintf("/proc/self/map_files/%x-%x", start, end)
 }
 
 // FinishObject gives an object that is complete the owner, mode, attributes and time that it had in the end, and

@@ -3,11 +3,8 @@ package resource
 import (
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -50,6 +47,19 @@ type Streams struct {
 	Migration string
 	Stdio     migrate.Stdio
 	Relays    Relays // nil: nobody can relay
+}
+
+// letsGo reports whether the tree may go on without terminals and logs of others.
+func (s *Streams) letsGo() bool {
+	return s.Stdio == migrate.StdioDetach || s.Stdio == migrate.StdioRelay && s.Relays != nil
+}
+
+// hint is what to do if it may not.
+func (s *Streams) hint() string {
+	if s.Stdio == migrate.StdioRefuse && s.Relays != nil {
+		return "--stdio relay has the agents relay what is written and typed, --stdio detach has a log there instead"
+	}
+	return "--stdio detach has a log there instead"
 }
 
 // A pipeFound is a pipe of the image being taken.
@@ -257,9 +267,6 @@ func (f *pipeFound) reader() (holder, bool) {
 	return f.others[i], true
 }
 
-// LogDirectory is where detached processes write to.
-const LogDirectory = "/var/log/pagurus/stdio"
-
 // detachPipe has the tree write to a log instead, or read nothing any more: of a pipe whose other end nobody has.
 func (d *TreeDump) detachPipe(index image.Index, found *pipeFound) {
 	p := &d.image.Pipes[index]
@@ -288,76 +295,4 @@ func (d *TreeDump) detach(o *openFile, pipe image.Index) {
 		*f = image.File{Kind: image.FileLog, Flags: f.Flags&unix.O_NONBLOCK | unix.O_WRONLY | unix.O_APPEND, Path: path, Object: image.None, Pipe: image.None, Socket: image.None}
 	}
 	d.Warn(migrate.CodeDegraded, "", "%v, %s, leads to %s there", o, o.link, path)
-}
-
-// logName is the name of a process as part of a file's.
-func logName(p *image.Process) string {
-	return strings.Map(func(r rune) rune {
-		if r == '/' || r <= ' ' || r > '~' {
-			return '_'
-		}
-		return r
-	}, p.Threads[0].Name)
-}
-
-// logFile: what a detached process writes to. Each host has its own.
-var logFile = fileKind{
-	dump: nil, // found out by regularFile
-	open: func(r *TreeRestore, f *image.File) (int, error) {
-		if filepath.Dir(f.Path) != LogDirectory {
-			return 0, fmt.Errorf("%s is no log of ours", f.Path)
-		}
-		if err := os.MkdirAll(LogDirectory, 0o755); err != nil {
-			return 0, err
-		}
-		owner := &r.Image.Processes[0].Threads[0].Credentials
-		flags := f.Flags | unix.O_CLOEXEC | unix.O_NOCTTY | unix.O_NOFOLLOW
-		fd, err := unix.Open(f.Path, flags|unix.O_CREAT|unix.O_EXCL, 0o640)
-		if err == nil {
-			return fd, unix.Fchown(fd, int(owner.UIDs[0]), int(owner.GIDs[0]))
-		}
-		if !errors.Is(err, unix.EEXIST) {
-			return 0, err
-		}
-		// Whoever wants can give a process that name, and nearly that number.
-		if fd, err = unix.Open(f.Path, flags, 0); err != nil {
-			return 0, err
-		}
-		var st unix.Stat_t
-		if err = unix.Fstat(fd, &st); err == nil && st.Uid != owner.UIDs[0] {
-			err = fmt.Errorf("%s belongs to user %d: remove it", f.Path, st.Uid)
-		}
-		if err != nil {
-			return 0, errors.Join(err, unix.Close(fd))
-		}
-		return fd, nil
-	},
-}
-
-// isLog reports a file that a detached process writes to.
-func isLog(path string, flags int) bool {
-	return filepath.Dir(path) == LogDirectory && flags&unix.O_ACCMODE == unix.O_WRONLY
-}
-
-// newLogs are those of an image that this host does not have yet.
-func newLogs(m *image.Image) (all []string) {
-	for i := range m.Files {
-		if f := &m.Files[i]; f.Kind == image.FileLog && !slices.Contains(all, f.Path) {
-			if _, err := os.Lstat(f.Path); errors.Is(err, fs.ErrNotExist) {
-				all = append(all, f.Path)
-			}
-		}
-	}
-	return all
-}
-
-// removeLogs removes those that nobody has written to.
-func removeLogs(paths []string) error {
-	var errs []error
-	for _, path := range paths {
-		if info, err := os.Lstat(path); err == nil && info.Size() == 0 {
-			errs = append(errs, os.Remove(path))
-		}
-	}
-	return errors.Join(errs...)
 }

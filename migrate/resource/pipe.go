@@ -20,16 +20,16 @@ import (
 // that nobody holds is closed when everything is in place.
 var pipeEnd = fileKind{
 	dump: func(d *ProcessDump, o *openFile, f *image.File) error {
-		if !strings.HasPrefix(o.link, "pipe:[") {
+		if !strings.HasPrefix(o.link, "pipe:[") && o.st.Nlink > 0 { // one that was removed is a pipe like others
 			if err := d.dumpFIFO(o, f); err != nil {
 				return err
 			}
 		}
-		if index, ok := d.pipes[o.st.Ino]; ok {
+		if index, ok := d.pipes[idOf(&o.st)]; ok {
 			f.Pipe = index
 		} else {
 			f.Pipe = len(d.image.Pipes)
-			d.pipes[o.st.Ino] = f.Pipe
+			d.pipes[idOf(&o.st)] = f.Pipe
 			relay, err := d.meetPipe(o, f)
 			if err != nil {
 				return err

@@ -83,7 +83,8 @@ func (d *ProcessDump) dumpKernelFile(o *openFile, f *image.File, fs int64) error
 	path, _ := procfs.CutDeleted(o.link)
 	pid := processOf(path)
 	foreign := pid != 0 && !d.knowsThread(pid)
-	if f.Flags&unix.O_ACCMODE != unix.O_RDONLY || foreign {
+	early := pid != 0 && filepath.Base(filepath.Dir(path)) == "fdinfo" // it would be opened before the shell has that descriptor
+	if f.Flags&unix.O_ACCMODE != unix.O_RDONLY || foreign || early {
 		d.Block(migrate.CodeDescriptor, "have the program close it: it belongs to the kernel of this host", "%v is %s", o, o.link)
 		f.Kind, f.Path = image.FileDevice, os.DevNull // so that reading can go on
 		return nil

@@ -27,24 +27,27 @@ var regularFile = fileKind{
 			return d.dumpNamespace(o, f)
 		case isKernelFile(fs.Type) && (f.Kind == image.FileRegular || fs.Type == unix.PROC_SUPER_MAGIC && !linked):
 			return d.dumpKernelFile(o, f, fs.Type)
-		case fs.Type == unix.SECRETMEM_MAGIC, fs.Type == unix.HUGETLBFS_MAGIC && regular && !isHugeMemory(o.link), o.link == "/" && !isMounted(cmp.Or(d.init, os.Getpid()), o.info.MountID):
+		case fs.Type == unix.SECRETMEM_MAGIC, fs.Type == unix.HUGETLBFS_MAGIC && regular && isNamed(o.link), o.link == "/" && !isMounted(cmp.Or(d.init, os.Getpid()), o.info.MountID):
 			d.passOver(o, f)
 			return nil
 		case regular && fs.Type == mqueueMagic:
 			return d.dumpPosixQueue(o, f)
 		}
-		f.Removed, f.Path = removedDirectory(o.link, &o.st)
+		f.Removed, f.Path = removedDirectory(d.nameOf(o.link, &o.st), &o.st)
+		if f.Path != o.link && regular { // it has a name by now
+			f.Flags &^= unix.O_TMPFILE
+		}
 		writes := f.Flags&unix.O_ACCMODE != unix.O_RDONLY
 		switch {
 		case f.Kind == image.FileRegular && isLog(o.link, f.Flags):
 			f.Kind = image.FileLog
 			return nil
 		case regular:
-			index, ok, err := d.crossing(link, o.link, &o.st, writes, false)
+			index, ok, err := d.crossing(link, f.Path, &o.st, writes, false)
 			if err != nil {
 				return err
 			}
-			f.Carried = ok && d.objects[index].Kind == image.ObjectCarried && isNamed(o.link)
+			f.Carried = ok && d.objects[index].Kind == image.ObjectCarried && isNamed(f.Path)
 			if ok && !f.Carried {
 				f.Kind, f.Object = image.FileObject, index
 				return nil
@@ -62,11 +65,11 @@ var regularFile = fileKind{
 		if f.Kind == image.FilePath && linked {
 			f.Flags |= unix.O_NOFOLLOW
 		}
-		if !d.reachable(o.link, &o.st) && f.Flags&unix.O_NOFOLLOW == 0 {
+		if !d.reachable(f.Path, &o.st) && f.Flags&unix.O_NOFOLLOW == 0 {
 			d.Block(migrate.CodeFileGone, "close it, or put the file back", "%v: %s was removed, renamed, replaced or is hidden by a mount", o, o.link)
 		}
 		var err error
-		f.Identity, err = d.identity(link, o.link, &o.st, writes, false)
+		f.Identity, err = d.identity(link, f.Path, &o.st, writes, false)
 		return err
 	},
 	check: func(c *Check, f *image.File) {

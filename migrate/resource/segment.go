@@ -48,6 +48,41 @@ func dumpSegment(o *image.Object) error {
 	return nil
 }
 
+// findDetached takes in the segments that one of the tree has made, and that nobody has attached.
+func (d *TreeDump) findDetached() error {
+	all, err := sysvObjects("shm")
+	for _, o := range all {
+		if o.number("nattch") > 0 || !slices.Contains(d.looksAt, o.number("cpid")) {
+			continue
+		}
+		err := withSegment(o.number("shmid"), func(link string) error {
+			var st unix.Stat_t
+			name, err := os.Readlink(link)
+			if err = errors.Join(err, unix.Stat(link, &st)); err != nil {
+				return err
+			}
+			index, _, err := d.object(link, name, &st)
+			if err == nil {
+				d.objects[index].Detached = true
+			}
+			return err
+		})
+		if err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.EIDRM) { // removed since
+			return fmt.Errorf("reading System V shared memory %d: %w", o.number("shmid"), err)
+		}
+	}
+	return err
+}
+
+// withSegment calls f with a link of /proc that leads to a segment.
+func withSegment(id int, f func(link string) error) error {
+	memory, err := unix.SysvShmAttach(id, 0, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f(linkTo(memory)), unix.SysvShmDetach(memory))
+}
+
 // checkAttached reports segments of the image that others have attached, too, since NoteHolders.
 func (d *TreeDump) checkAttached() error {
 	for id, own := range attached(d.image) {
@@ -62,9 +97,14 @@ func (d *TreeDump) checkAttached() error {
 	return nil
 }
 
-// attached counts how often the processes of an image have each segment attached.
+// attached counts how often the processes of an image have each of its segments attached.
 func attached(m *image.Image) map[int]uint64 {
 	times := make(map[int]uint64)
+	for i := range m.Objects {
+		if o := &m.Objects[i]; o.Detached {
+			times[o.ID] = 0
+		}
+	}
 	for i := range m.Processes {
 		for _, v := range m.Processes[i].Memory.Mappings {
 			if v.Backing == image.BackingObject && m.Objects[v.Object].Kind == image.ObjectSegment {
@@ -75,34 +115,34 @@ func attached(m *image.Image) map[int]uint64 {
 	return times
 }
 
-// Segments are the identifiers of the System V shared memory that an image's processes have attached.
+// Segments are the identifiers of the System V shared memory of an image.
 func Segments(m *image.Image) []int { return slices.Sorted(maps.Keys(attached(m))) }
 
-// newSegment makes an empty segment with the same identifier.
-func newSegment(o *image.Object) error {
-	return makeSysV("shm_next_id", o.ID,
-		func() (int, error) {
-			return unix.SysvShmGet(int(o.Key), int(o.Bytes), unix.IPC_CREAT|unix.IPC_EXCL|0o600|hugeFlags(shmHugeTLB, o.HugePage))
-		},
-		func(id int) error {
-			_, err := unix.SysvShmCtl(id, unix.IPC_RMID, nil)
-			return err
-		})
+// MakeSegment has a shell make an empty segment with the same identifier, by which the next move knows that it is the tree's. It
+// returns a file of its memory. After an error there is none.
+func MakeSegment(ctx context.Context, shell *parasite.Process, o *image.Object) (*os.File, error) {
+	return makeSegment(o, func(flags int) (int, error) {
+		id, err := shell.First().Syscall(ctx, unix.SYS_SHMGET, uintptr(o.Key), uintptr(o.Bytes), uintptr(flags))
+		return int(id), err
+	})
 }
 
-// makeSegment makes an empty segment with the same identifier, and returns a file of its memory.
-// After an error there is none.
-func makeSegment(o *image.Object) (*os.File, error) {
-	if err := newSegment(o); err != nil {
-		return nil, err
+func makeSegment(o *image.Object, get func(flags int) (int, error)) (file *os.File, err error) {
+	remove := func(id int) error { return RemoveSegments([]int{id}) }
+	err = makeSysV("shm_next_id", o.ID, func() (int, error) {
+		return get(unix.IPC_CREAT | unix.IPC_EXCL | 0o600 | hugeFlags(shmHugeTLB, o.HugePage))
+	}, remove)
+	if err == nil {
+		err = withSegment(o.ID, func(link string) (err error) {
+			file, err = os.OpenFile(link, os.O_RDWR, 0)
+			return err
+		})
+		if err != nil {
+			err = errors.Join(err, remove(o.ID))
+		}
 	}
-	memory, err := unix.SysvShmAttach(o.ID, 0, 0)
 	if err != nil {
-		return nil, errors.Join(err, RemoveSegments([]int{o.ID}))
-	}
-	file, err := fileOf(memory)
-	if err = errors.Join(err, unix.SysvShmDetach(memory)); err != nil {
-		return nil, errors.Join(err, RemoveSegments([]int{o.ID}))
+		return nil, fmt.Errorf("making System V shared memory %d: %w", o.ID, err)
 	}
 	return file, nil
 }
@@ -177,8 +217,7 @@ func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id i
 	return b.RunAll(ctx)
 }
 
-// setSegments gives System V shared memory that is attached what is set of it. What the tree has detached since it was
-// made here is removed.
+// setSegments gives System V shared memory what is set of it. What is not the tree's any more is removed.
 func (r *TreeRestore) setSegments() error {
 	times := attached(r.Image)
 	for i := range r.Image.Objects {
@@ -186,15 +225,16 @@ func (r *TreeRestore) setSegments() error {
 		if o.Kind != image.ObjectSegment {
 			continue
 		}
-		if err := setSegment(o, times[o.ID] > 0); err != nil {
+		_, kept := times[o.ID]
+		if err := setSegment(o, kept); err != nil {
 			return fmt.Errorf("setting System V shared memory %d: %w", o.ID, err)
 		}
 	}
 	return nil
 }
 
-func setSegment(o *image.Object, attached bool) error {
-	if !attached {
+func setSegment(o *image.Object, kept bool) error {
+	if !kept {
 		return RemoveSegments([]int{o.ID})
 	}
 	desc := unix.SysvShmDesc{Perm: unix.SysvIpcPerm{Uid: o.UID, Gid: o.GID, Mode: o.Mode & 0o777}}

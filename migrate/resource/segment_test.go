@@ -61,7 +61,7 @@ func TestObjectsChange(t *testing.T) {
 	}
 	lookAt(t, d, memfd)
 	for _, id := range []int{int(st.Ino), 0} {
-		file, err := MakeObject(0, &image.Object{Kind: image.ObjectSegment, ID: id, Key: int32(id + 1), Bytes: 1})
+		file, err := ownSegment(&image.Object{Kind: image.ObjectSegment, ID: id, Key: int32(id + 1), Bytes: 1})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -128,7 +128,7 @@ func TestSegmentsArrive(t *testing.T) {
 		Processes: []image.Process{{Memory: image.Memory{Mappings: []image.Mapping{{Backing: image.BackingObject}}}}},
 	}
 	for i := range m.Objects {
-		file, err := MakeObject(0, &m.Objects[i])
+		file, err := ownSegment(&m.Objects[i])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -164,7 +164,10 @@ func TestSegmentsAtOnce(t *testing.T) {
 			runtime.LockOSThread() // and ends with its thread
 			err := unix.Setns(int(namespace.Fd()), unix.CLONE_NEWIPC)
 			for i := 0; i < each && err == nil; i++ {
-				err = newSegment(&image.Object{ID: n*each + i, Bytes: 1})
+				var file *os.File
+				if file, err = ownSegment(&image.Object{ID: n*each + i, Bytes: 1}); err == nil {
+					err = file.Close()
+				}
 			}
 			made <- err
 		}()
@@ -174,4 +177,9 @@ func TestSegmentsAtOnce(t *testing.T) {
 			t.Error(err)
 		}
 	}
+}
+
+// ownSegment makes one without a shell.
+func ownSegment(o *image.Object) (*os.File, error) {
+	return makeSegment(o, func(flags int) (int, error) { return unix.SysvShmGet(int(o.Key), int(o.Bytes), flags) })
 }

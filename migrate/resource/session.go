@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -44,9 +45,10 @@ func (d *TreeDump) settleSessions() {
 		leader := memberOf(d.image, group)
 		return leader != nil && leader.PGID != group && group != b.group
 	}
+	early := sync.OnceValue(func() map[int]int { return image.EarlyBirths(d.image.Layout(0).Processes) })
 	for i := range all {
 		p := &all[i]
-		if parent := memberOf(d.image, p.PPID); parent != nil && p.SID != p.PID && p.SID != parent.SID && !allBelow(d.image, p.SID, parent) {
+		if parent := memberOf(d.image, p.PPID); parent != nil && p.SID != p.PID && p.SID != parent.SID && !allBelow(d.image, p.SID, parent) && early()[p.PID] == 0 {
 			d.Block(migrate.CodeProcessState, "restart it", "process %d is in session %d, and its parent, process %d, in another", p.PID, p.SID, parent.PID)
 		}
 		// Somebody has to be in a group while its leader leaves it.
@@ -57,6 +59,7 @@ func (d *TreeDump) settleSessions() {
 			e := &p.Ended[j]
 			// Nobody can be born any more in a session that the parent has left.
 			if e.SID != e.PID && (e.SID != p.SID || left(e.PGID)) {
+				d.Warn(migrate.CodeDegraded, "have its parent ask for its status", "process %d, which has ended, will be in its parent's session, and in a process group of its own", e.PID)
 				e.SID, e.PGID = p.SID, e.PID
 			}
 			if at := slices.IndexFunc(all, func(o image.Process) bool { return o.SID == e.PID }); at >= 0 {

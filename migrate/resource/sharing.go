@@ -101,6 +101,15 @@ func (s *sharing) compare(p procfs.Process) {
 	}
 }
 
+// holds reports a file that somebody outside of the tree has open by that path, or shares by a mapping.
+func (s *sharing) holds(path string, device, inode uint64) bool {
+	if s == nil {
+		return false
+	}
+	_, held := s.held[fileKey(path, unix.Major(device), unix.Minor(device), inode)]
+	return held || len(s.fds[path]) > 0
+}
+
 // fileKey identifies a file on this host, as a fileID does.
 func fileKey(name string, major, minor uint32, inode uint64) string {
 	return fmt.Sprintf("%x:%x:%d:%t", major, minor, inode, isSegment(name))

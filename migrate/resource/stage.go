@@ -396,7 +396,7 @@ func (s *Stage) makeAround(around *image.Surroundings, names [][]string, frozen 
 			continue
 		}
 		if !s.comes(filepath.Dir(l.Path)) {
-			if to, err := os.Readlink(l.Path); err == nil && to == l.To {
+			if isHere(l) {
 				s.links[l.Path] = stagedLink{*l, true}
 				continue
 			}
@@ -431,8 +431,23 @@ func (s *Stage) makeAround(around *image.Surroundings, names [][]string, frozen 
 	return nil
 }
 
-func makeLink(dir int, base string, l *image.Link) error {
-	if err := unix.Symlinkat(l.To, dir, base); err != nil {
+// isHere reports whether this host has the same at its path.
+func isHere(l *image.Link) bool {
+	if l.To == "" {
+		info, err := os.Stat(l.Path)
+		return err == nil && info.Mode().Type() == fs.ModeNamedPipe
+	}
+	to, err := os.Readlink(l.Path)
+	return err == nil && to == l.To
+}
+
+func makeLink(dir int, base string, l *image.Link) (err error) {
+	if l.To != "" {
+		err = unix.Symlinkat(l.To, dir, base)
+	} else if err = unix.Mkfifoat(dir, base, 0); err == nil {
+		err = unix.Fchmodat(dir, base, l.Mode, 0) // whatever the umask is
+	}
+	if err != nil {
 		return err
 	}
 	then := unix.NsecToTimespec(l.MTime)

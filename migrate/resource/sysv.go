@@ -107,9 +107,9 @@ func (d *TreeDump) dumpSystemV() error {
 		return err
 	}
 	for _, o := range memory {
-		if o.number("nattch") == 0 && (s.isOurs(o.number("cpid")) || s.isOurs(o.number("lpid"))) {
+		if o.number("nattch") == 0 && !slices.Contains(d.looksAt, o.number("cpid")) && (s.isOurs(o.number("cpid")) || s.isOurs(o.number("lpid"))) {
 			d.Block(migrate.CodeProcessState, fmt.Sprintf("end the process, or remove it if it is left over (ipcrm -m %d)", o.number("shmid")),
-				"the process uses shared memory that it has not attached, %d of System V", o.number("shmid"))
+				"the process uses shared memory that it has neither made nor attached, %d of System V", o.number("shmid"))
 		}
 	}
 	return s.each(s.dump)

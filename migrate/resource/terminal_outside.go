@@ -51,19 +51,6 @@ func outsideTerminals(pids []int) map[int]bool {
 	return all
 }
 
-// leavesTerminals reports whether the tree may go on without terminals of others.
-func (s *Streams) leavesTerminals() bool {
-	return s.Stdio == migrate.StdioDetach || s.Stdio == migrate.StdioRelay && s.Relays != nil
-}
-
-// terminalHint is what to do if it may not.
-func (s *Streams) terminalHint() string {
-	if s.Stdio == migrate.StdioRefuse && s.Relays != nil {
-		return "--stdio relay has the agents relay what is written and typed, --stdio detach has a log there instead"
-	}
-	return "--stdio detach has a log there instead"
-}
-
 // settleTerminals says what becomes of those whose masters the tree does not have. It comes after settlePipes.
 func (d *TreeDump) settleTerminals() error {
 	for index := range d.image.Terminals {
@@ -75,8 +62,8 @@ func (d *TreeDump) settleTerminals() error {
 		for _, o := range d.slaves {
 			switch f := &d.image.Files[o.index]; {
 			case f.Kind != image.FileTerminal || f.Terminal != index:
-			case !d.streams.leavesTerminals():
-				d.Block(migrate.CodeDescriptor, d.streams.terminalHint(), "%v is %s, a terminal of another process", o, o.link)
+			case !d.streams.letsGo():
+				d.Block(migrate.CodeDescriptor, d.streams.hint(), "%v is %s, a terminal of another process", o, o.link)
 			case o.st.Rdev == ownTerminal && d.streams.Stdio == migrate.StdioRelay:
 				d.Block(migrate.CodeDescriptor, moveTheTerminal, "%v is %s, by which the program controls a terminal of another process", o, o.link)
 			default:
@@ -95,11 +82,11 @@ func (d *TreeDump) settleTerminals() error {
 		case p.TTY == 0 || slices.ContainsFunc(d.image.Terminals, func(t image.Terminal) bool {
 			return d.masters[t.Number] != nil && t.Session == p.SID && controls(p, t.Number)
 		}):
-		case d.streams.leavesTerminals():
+		case d.streams.letsGo():
 			d.Warn(migrate.CodeLost, "", "process %d has no controlling terminal any more there", p.PID)
 			p.TTY = 0
 		default:
-			d.Block(migrate.CodeProcessState, d.streams.terminalHint(), "process %d has a controlling terminal", p.PID)
+			d.Block(migrate.CodeProcessState, d.streams.hint(), "process %d has a controlling terminal", p.PID)
 		}
 	}
 	return nil

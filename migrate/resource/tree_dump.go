@@ -36,6 +36,8 @@ type TreeDump struct {
 	Addresses []netip.Prefix
 	// Ask asks the destination which files it lacks: these go along. Nil: none does.
 	Ask func(*image.Needs) (lacks []bool, err error)
+	// CarryFiles has it asked about all of them, not about shared memory alone.
+	CarryFiles bool
 	// Directories go along with all that is in them.
 	Directories []string
 	// CarryLimits has those of control groups go along.
@@ -70,8 +72,10 @@ type TreeDump struct {
 	askedAhead    bool                 // about what is new, likewise
 	frozen        bool                 // the tree stands still
 	summedUp      map[string]bool      // files that were open, by their links
+	otherNames    map[fileID]string    // of files that have lost the one by which they were opened
 	sharing       *sharing
 	streams       Streams
+	logsFound     []*openFile        // of others, in the image being taken
 	pipesFound    []*pipeFound       // of the image being taken; nil: a named one
 	leaves        bool               // a stream of that is to be at home here
 	standsIn      bool               // and a process is to stay
@@ -81,7 +85,7 @@ type TreeDump struct {
 	waits         waits
 	outsiders     outsiders
 	clocksRead    time.Time              // when the image's clocks were read
-	pipes         map[uint64]image.Index // of the image being taken, by inode
+	pipes         map[fileID]image.Index // of the image being taken
 	sockets       map[uint32]unixEnd     // likewise
 	leftTerminals map[int]bool           // controlling terminals that stay behind, by their devices
 	masters       map[int]*openFile      // of the terminals of the image being taken, by number
@@ -135,6 +139,7 @@ func NewTreeDump(host image.Host, readers Readers, digests *Digests) *TreeDump {
 		spaces: make(map[int]uint32), nextSpace: processSpace, summedUp: make(map[string]bool),
 		objectIndex: make(map[fileID]image.Index), objectHeld: make(map[image.Index]bool),
 		written: make(map[image.Index]bool), asked: make(map[askedFile]bool), needed: make(map[string]bool),
+		otherNames: make(map[fileID]string),
 	}
 }
 
@@ -209,7 +214,7 @@ func (d *TreeDump) Layout(ctx context.Context, round int, pids, young []int) (*i
 	if err := d.askAhead(ctx); err != nil {
 		return nil, err
 	}
-	if err := d.findListed(); err != nil {
+	if err := errors.Join(d.findListed(), d.findDetached()); err != nil {
 		return nil, err
 	}
 	objects := 0
@@ -258,7 +263,7 @@ func (d *TreeDump) beginLook(pids []int) (err error) {
 	clear(d.objectHeld)
 	clear(d.needed)
 	d.looksAt, d.askedAhead, d.listed = pids, false, nil
-	if d.Ask != nil {
+	if d.carriesAll() {
 		d.listed, err = d.list()
 	}
 	return err
@@ -302,7 +307,7 @@ func (d *TreeDump) state(ctx context.Context, p procfs.Process) (image.ProcessSt
 	if s.Threads = leaderFirst(p.PID, d.noteOwn(s.Threads...)); len(s.Threads) == 0 || s.Threads[0] != p.PID {
 		return s, procfs.ErrGone
 	}
-	if err := errors.Join(d.findObjects(p), d.findCarried(p)); err != nil {
+	if err := d.findObjects(p); err != nil {
 		return s, err
 	}
 	return s, d.sumUp(ctx, p)
@@ -323,9 +328,9 @@ func leaderFirst(pid int, tids []int) []int {
 func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*image.Image, error) {
 	d.image = &image.Image{Version: image.Version, Host: d.host, Checkpoint: d.Checkpoint}
 	d.settings, d.early.known = make(tcprepair.Settings), make(map[*inet.Option]bool)
-	d.pipes, d.sockets, d.open = make(map[uint64]image.Index), make(map[uint32]unixEnd), make(map[string][]*openFile)
+	d.pipes, d.sockets, d.open = make(map[fileID]image.Index), make(map[uint32]unixEnd), make(map[string][]*openFile)
 	d.disarmed, d.passing, d.loose, d.unixEnds, d.last = nil, false, nil, nil, nil
-	d.masters, d.slaves, d.pipesFound, d.leaves = make(map[int]*openFile), nil, nil, false
+	d.masters, d.slaves, d.pipesFound, d.logsFound, d.leaves = make(map[int]*openFile), nil, nil, nil, false
 	d.frozen = true
 	var pids []int
 	for _, target := range stopped {
@@ -389,10 +394,10 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 		return nil, err
 	}
 	d.checkTerminals()
-	if err := errors.Join(d.settlePipes(), d.settleTerminals(), d.settleStandIn()); err != nil {
+	if err := errors.Join(d.settlePipes(), d.settleTerminals(), d.settleLogs(), d.settleStandIn()); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(d.findListed(), d.dropObjects()); err != nil {
+	if err := errors.Join(d.findListed(), d.findDetached(), d.dropObjects()); err != nil {
 		return nil, err
 	}
 	d.image.Objects = slices.Clone(d.objects)
@@ -400,10 +405,10 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 	if d.image.Surroundings, err = d.surroundings(); err != nil {
 		return nil, err
 	}
-	if !d.Inspect { // NoteHolders has just told who has it
-		if err := d.checkAttached(); err != nil {
-			return nil, err
-		}
+	if d.Inspect { // NoteHolders has just told who has what is attached
+		d.notePosixMemory()
+	} else if err := d.checkAttached(); err != nil {
+		return nil, err
 	}
 	if err := d.lookAtDisarmed(); err != nil {
 		return nil, err

@@ -302,7 +302,8 @@ func TestBlockers(t *testing.T) {
 		want    []blocker
 		warning string
 	}{
-		{"nothing", nil, ``, nil, ""},
+		{"nothing", nil, ``, nil, "processor time"},
+		{"stopped child", nil, `import subprocess; p = subprocess.Popen(["sleep", "999"], preexec_fn=lambda: libc.prctl(1, 9, 0, 0, 0)); p.send_signal(signal.SIGSTOP); os.waitpid(p.pid, os.WUNTRACED)`, nil, "that it was by SIGSTOP"},
 		{"pipe from outside", outsidePipe, ``, []blocker{{migrate.CodeOutsideEnd, "descriptor 4 of process "}}, ""},
 		{"socket pair from outside", outsideSocket, ``, []blocker{{migrate.CodeOutsideEnd, "descriptor 4 "}}, ""},
 		{"debugger", outsideDebugged, `must(libc.ptrace(0x4206, int(os.environ["DEBUGGED"]), None, None))`, []blocker{{migrate.CodeTraced, " traces process "}}, ""}, // PTRACE_SEIZE
@@ -315,7 +316,25 @@ func TestBlockers(t *testing.T) {
 		{"hugetlbfs", mountsAfter, `p = os.environ["DIR"] + "/m"; os.mkdir(p); must(libc.mount(b"none", p.encode(), b"hugetlbfs", 0, None)); f = os.open(p + "/f", os.O_RDWR | os.O_CREAT); must(libc.mmap(None, 2 << 20, 3, 0x4001, f, 0))`, []blocker{{migrate.CodeMapping, "a file of hugetlbfs"}, {migrate.CodeDescriptor, "(hugetlbfs)"}}, ""},
 		{"SysV memory", nil, `i = must(libc.shmget(0, 4096, 0o600)); must(libc.shmat(i, None, 0)); must(libc.shmctl(i, 0, None))`, nil, ""},
 		{"SysV memory of others", nil, `i = must(libc.shmget(0, 4096, 0o600)); must(libc.shmat(i, None, 0)); must(libc.shmctl(i, 0, None))` + leftBehind, []blocker{{migrate.CodeOutsideEnd, "is in the hands of process"}}, ""},
-		{"SysV memory, not attached", nil, `i = must(libc.shmget(0, 4096, 0o600)); ` + atEnd("libc.shmctl(i, 0, None)"), []blocker{{migrate.CodeProcessState, "that it has not attached"}}, ""},
+		{"SysV memory, not attached", nil, `i = must(libc.shmget(0, 4096, 0o600)); ` + atEnd("libc.shmctl(i, 0, None)"), nil, ""},
+		{"SysV memory of others, not attached", nil, `r, w = os.pipe()` + leftBehindAfter(`os.write(w, struct.pack("i", libc.shmget(0, 4096, 0o600))); os.close(r); os.close(w)`) + `i, = struct.unpack("i", os.read(r, 4)); os.close(r); os.close(w); must(libc.shmdt(ctypes.c_void_p(libc.shmat(i, None, 0)))); ` + atEnd("libc.shmctl(i, 0, None)"), []blocker{{migrate.CodeProcessState, "neither made nor attached"}}, ""},
+		{"POSIX memory that nobody has open", nil, `p = "/dev/shm/blocker-%d" % os.getpid(); open(p, "w").close(); ` + atEnd("os.unlink(p)"), nil, "may be the process's, and stays: /dev/shm/blocker-"},
+		{"full table", nil, `import resource; n = max(os.dup(0) for _ in range(20)); resource.setrlimit(resource.RLIMIT_NOFILE, (n, n)); os.close = lambda fd: os.dup2(0, fd)`, []blocker{{migrate.CodeProcessState, "descriptors that it may have"}}, ""},
+		{"file of the kernel's about a descriptor", nil, `f = open("/proc/self/fdinfo/0")`, []blocker{{migrate.CodeDescriptor, "/fdinfo/0"}}, ""},
+		{"pidfd of another process", nil, `f = os.pidfd_open(os.getppid())`, []blocker{{migrate.CodeOutsideEnd, "is a pidfd of process"}}, ""},
+		{"epoll for a file of others", nil, `import select; e = select.epoll(); f = os.eventfd(0); e.register(f)` + leftBehindWithout("e.close()") + `os.close(f)`, []blocker{{migrate.CodeDescriptor, "watches a file that no process of the tree has open"}}, ""},
+		{"thread with descriptors of its own", nil, `import threading, time; done = threading.Event(); threading.Thread(target=lambda: (libc.unshare(0x400), os.close(3), done.set(), time.sleep(999)), daemon=True).start(); done.wait()`, []blocker{{migrate.CodeProcessState, "has descriptors of its own"}}, ""},
+		{"session that a zombie leads", nil, `
+must(libc.prctl(36, 1, 0, 0, 0)) # PR_SET_CHILD_SUBREAPER
+import select
+program = os.getpid()
+if (leader := os.fork()) == 0:
+    os.setsid()
+    if os.fork() == 0:
+        os.close(3), select.select([os.pidfd_open(program)], [], [])
+    os._exit(0)
+os.waitid(os.P_PID, leader, os.WEXITED | os.WNOWAIT)`, []blocker{{migrate.CodeProcessState, "is in the session that it has led"}}, ""},
+		{"OFD lock of a mapping", nil, `f = open(os.environ["DIR"] + "/f", "w+"); fcntl.fcntl(f, 37, struct.pack("hhqqi", fcntl.F_WRLCK, 0, 0, 0, 0)); libc.mmap(None, 4096, 1, 1, f.fileno(), None); f.close()`, nil, "F_OFD_SETLK"},
 		{"SysV message queue", nil, `i = must(libc.msgget(0, 0o600)); ` + atEnd("libc.msgctl(i, 0, None)") + `; must(libc.msgsnd(i, struct.pack("Q", 1), 0, 0))`, nil, ""},
 		{"SysV message queue to others", nil, `i = must(libc.msgget(0, 0o600)); must(libc.msgsnd(i, struct.pack("Q", 1), 0, 0))` + leftBehindAfter(`must(libc.msgrcv(i, ctypes.create_string_buffer(8), 0, 0, 0))`) + atEnd("libc.msgctl(i, 0, None)"), []blocker{{migrate.CodeOutsideEnd, " of System V are used by the process, and by process "}}, ""},
 		{"SysV message queue that was left", nil, `i = must(libc.msgget(0, 0o600)); ` + atEnd("libc.msgctl(i, 0, None)"), []blocker{{migrate.CodeDegraded, "may be the process's"}}, ""},
@@ -324,7 +343,7 @@ func TestBlockers(t *testing.T) {
 		{"SysV semaphores that others undo", nil, useSemaphores + leftBehindAfter(`use(1, 1, 0x1000)`) + `[None for _ in iter(lambda: must(libc.semctl(i, 1, 12)), 1)]; use(1, 1, 0); ` + removeSemaphores, []blocker{{migrate.CodeOutsideEnd, " of System V are used by the process, and by process "}}, ""},
 		{"SysV semaphores that others wait for", nil, useSemaphores + `use(2, 1, 0)` + leftBehindAfter(`import threading; threading.Thread(target=use, args=(1, -1, 0), daemon=True).start(); [None for _ in iter(lambda: must(libc.semctl(i, 1, 14)), 1)]`) + removeSemaphores, []blocker{{migrate.CodeOutsideEnd, " of System V are used by the process, and by process "}}, ""},
 		{"SysV semaphores of others alone", nil, useSemaphores + leftBehindAfter(`use(1, 1, 0x1000)`) + removeSemaphores, nil, "stay: the process may use them, too"},
-		{"replaced file", nil, `f = open(os.environ["DIR"] + "/f", "w"); g = f.name + "2"; os.link(f.name, g); open(g + "3", "w").close(); os.replace(g + "3", f.name)`, []blocker{{migrate.CodeFileGone, "/f"}}, ""},
+		{"replaced file", nil, `f = open(os.environ["DIR"] + "/f", "w"); os.mkdir(f.name + "d"); g = f.name + "d/2"; os.link(f.name, g); open(g + "3", "w").close(); os.replace(g + "3", f.name)`, []blocker{{migrate.CodeFileGone, "/f"}}, ""},
 		{"lease", nil, `f = open(os.environ["DIR"] + "/f", "w"); r = open(f.name); f.close(); fcntl.fcntl(r, 1024, fcntl.F_RDLCK)`, nil, ""},
 		{"write lease", nil, `f = open(os.environ["DIR"] + "/f", "w"); f.close(); r = open(f.name); signal.signal(signal.SIGIO, lambda *_: os._exit(1)); fcntl.fcntl(r, 1024, fcntl.F_WRLCK)`, []blocker{{migrate.CodeDescriptor, "holds a write lease"}}, ""},
 		{"directory that sends signals", nil, `d = os.open(os.environ["DIR"], os.O_RDONLY); fcntl.fcntl(d, 1026, 0x80000004)`, []blocker{{migrate.CodeDescriptor, "F_NOTIFY"}}, ""},
@@ -427,7 +446,7 @@ os.chroot("/usr")`, nil, ""},
 		{"named pipe that nobody has read yet", nil, `p = os.environ["DIR"] + "/p"; os.mkfifo(p); r = os.open(p, os.O_RDONLY | os.O_NONBLOCK); w = os.open(p, os.O_WRONLY); os.write(w, b"text"); os.close(r)`, []blocker{{migrate.CodeDescriptor, "has 4 bytes for the next one"}}, ""},
 		{"named pipe to another process", nil, `p = os.environ["DIR"] + "/p"; os.mkfifo(p); r = os.open(p, os.O_RDONLY | os.O_NONBLOCK); w = os.open(p, os.O_WRONLY)` + leftBehindWithout("os.close(r)") + `os.close(w)`, []blocker{{migrate.CodeOutsideEnd, "is also held by process"}}, ""},
 		{
-			"several", outsidePipe, `d = os.environ["DIR"] + "/d"; f = open(d, "w"); os.rename(d, d + "2"); os.link(d + "2", d + "3"); os.unlink(d + "2"); s = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 16)`,
+			"several", outsidePipe, `d = os.environ["DIR"] + "/d"; f = open(d, "w"); os.rename(d, d + "2"); os.mkdir(d + "3"); os.link(d + "2", d + "3/f"); os.unlink(d + "2"); s = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 16)`,
 			[]blocker{{migrate.CodeOutsideEnd, "descriptor 4 of process "}, {migrate.CodeFileGone, "/d"}, {migrate.CodeDescriptor, "a netlink socket of protocol 16"}},
 			"",
 		},
@@ -456,7 +475,8 @@ os.chroot("/usr")`, nil, ""},
 			for _, f := range in.Warnings {
 				expected := slices.ContainsFunc(warnings, func(text string) bool { return strings.Contains(f.Detail, text) })
 				ofMachine := strings.Contains(f.Detail, "control groups hold process")
-				if f.Code == migrate.CodeRecreated && tt.warning == "" || ofMachine {
+				residue := f.Code == migrate.CodeRecreated && f.Hint == ""
+				if f.Code == migrate.CodeRecreated && tt.warning == "" || residue || ofMachine {
 					continue
 				}
 				if f.Code != migrate.CodeDegraded && f.Code != migrate.CodeLost && f.Code != migrate.CodeRecreated || !expected {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
@@ -12,9 +11,9 @@ import (
 // askTimeout is how long the destination may take to compare its files with those of the tree, which it may have to read.
 const askTimeout = time.Minute
 
-// mayAsk has the dump ask the destination, as long as the context allows, if files are to go along.
+// mayAsk has the dump ask the destination, as long as the context allows. A checkpoint has no files.
 func (m *Migration) mayAsk(ctx context.Context, heard *replies) {
-	if m.config.Options.CarryFiles != migrate.CarryNone {
+	if !m.config.Checkpoint {
 		m.dump.Ask = m.askFiles(ctx, heard)
 	}
 }

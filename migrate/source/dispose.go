@@ -72,7 +72,7 @@ func (m *Migration) Dispose(ctx context.Context) error {
 		}
 		errs = append(errs, p.release(), p.awaitExit(ctx))
 	}
-	errs = append(errs, resource.RemoveSegments(m.plan.Segments))
+	errs = append(errs, resource.RemoveSegments(m.plan.Segments), resource.RemovePosixMemory(m.plan.PosixMemory))
 	if m.staying != nil { // nobody listens any more: who has connected meanwhile is told so at once
 		_ = m.staying.Deliver(ctx) // or when they have sent another SYN
 	}

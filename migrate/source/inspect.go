@@ -109,6 +109,8 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 		return nil, err
 	}
 	m.withoutScratch(inventory)
+	m.checkTables(inventory)
+	m.dump.WarnResidue(inventory)
 	if len(inventory.Processes) > 1 && !m.config.Checkpoint { // what they have in common since fork(2) counts once
 		for i := range inventory.Processes {
 			p := &inventory.Processes[i]

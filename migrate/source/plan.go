@@ -44,6 +44,8 @@ type Plan struct {
 	SocketFiles []image.SocketFile `json:"socket_files,omitempty"`
 	// Segments are the System V shared memory of the tree, which goes with it.
 	Segments []int `json:"segments,omitempty"`
+	// PosixMemory is that of POSIX, likewise.
+	PosixMemory []resource.LeftFile `json:"posix_memory,omitempty"`
 	// IPC are semaphores and message queues, which go, too.
 	IPC resource.IPC `json:"ipc,omitzero"`
 	// FrozenAt is set from just before the final freeze on: CLOCK_BOOTTIME of the
@@ -65,7 +67,7 @@ type PlanProcess struct {
 // control group.
 func (p Plan) settled() Plan {
 	p.Injecting, p.Locks, p.Connections, p.Orphans, p.Looked, p.SocketFiles, p.FrozenAt = false, nil, nil, nil, nil, nil, 0
-	p.Forward, p.Passing, p.Segments, p.IPC = nil, false, nil, resource.IPC{}
+	p.Forward, p.Passing, p.Segments, p.PosixMemory, p.IPC = nil, false, nil, nil, resource.IPC{}
 	p.Processes = slices.Clone(p.Processes)
 	for i := range p.Processes {
 		p.Processes[i].Scratch = nil

@@ -12,7 +12,9 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/dirty"
+	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 )
@@ -216,6 +218,21 @@ func (m *Migration) track(ctx context.Context) error {
 	}
 	m.plan.Injecting = false
 	return m.save()
+}
+
+// checkTables reports processes that have no room for a userfaultfd.
+func (m *Migration) checkTables(inventory *image.Image) {
+	for i := range inventory.Processes {
+		p := &inventory.Processes[i]
+		if m.host.tracker == dirty.KindSoftDirty || p.Shares.Memory() || len(p.Limits) <= unix.RLIMIT_NOFILE {
+			continue
+		}
+		// They are in order.
+		if most := p.Limits[unix.RLIMIT_NOFILE].Soft; most == 0 || most <= uint64(len(p.Descriptors)) && uint64(p.Descriptors[most-1].FD) == most-1 {
+			m.dump.Block(migrate.CodeProcessState, fmt.Sprintf("allow it one more (prlimit --pid %d --nofile=%d:)", p.PID, most+1),
+				"process %d has all the %d descriptors that it may have, and it takes one for a moment to track its memory", p.PID, most)
+		}
+	}
 }
 
 // inject makes a userfaultfd inside the stopped process and takes it over.

@@ -263,6 +263,9 @@ func (m *Migration) sendEarly(ctx context.Context, heard *replies, n uint32) (so
 		early, err = m.dump.LookEarly(m.pids())
 		return err
 	})
+	if errors.Is(err, resource.ErrTryAgain) { // then they are read in the freeze
+		return false, nil
+	}
 	if err != nil || len(early.Connections) == 0 {
 		return false, errors.Join(err, m.checkTree())
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
+	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/pageserver"
@@ -286,7 +287,13 @@ func (m *Migration) take(pids []int) error {
 		}
 	}
 	m.sort()
+	states := make([]image.ProcessState, len(m.processes))
+	for i, p := range m.processes {
+		states[i] = image.ProcessState{PID: p.pid, PPID: p.parent, SID: p.session}
+	}
+	early := image.EarlyBirths(states)
 	for _, p := range m.processes {
+		p.forked = p.forked && (early[p.pid] == 0 || early[p.parent] == 0) // else its shell is made before its parent's has memory
 		p.kin = p.kin || p.forked
 		if parent := m.process(p.parent); parent != nil {
 			owner := m.ownerOf(parent)

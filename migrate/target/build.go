@@ -19,7 +19,7 @@ import (
 //  2. our memory is taken out, the group frozen;
 //  3. threads get their registers and are let go, into the freezer.
 func (s *Shell) build(ctx context.Context, m *image.Image) error {
-	if err := s.agrees(m); err != nil {
+	if err := s.agrees(ctx, m); err != nil {
 		return err
 	}
 	if err := s.placeFiles(m); err != nil {
@@ -103,7 +103,7 @@ func (s *Shell) claimIPC(m *image.Image) error {
 }
 
 // agrees compares the image with what was built of it so far.
-func (s *Shell) agrees(m *image.Image) error {
+func (s *Shell) agrees(ctx context.Context, m *image.Image) error {
 	if len(m.Processes) != len(s.processes) || len(m.Objects) < len(s.objects) {
 		return fmt.Errorf("the state has %d processes and %d objects, the shell has %d and %d", len(m.Processes), len(m.Objects), len(s.processes), len(s.objects))
 	}
@@ -120,7 +120,7 @@ func (s *Shell) agrees(m *image.Image) error {
 	if !slices.Equal(m.Addresses, s.config.Inventory.Addresses) {
 		return fmt.Errorf("the state has the addresses %v, the shell was made for %v", m.Addresses, s.config.Inventory.Addresses)
 	}
-	return s.growObjects(m.Objects)
+	return s.growObjects(ctx, m.Objects)
 }
 
 func (s *Shell) shells() []*parasite.Process {

@@ -36,9 +36,6 @@ func (s *Shell) answerNeeds(ctx context.Context, payload []byte) error {
 	if err != nil {
 		return err
 	}
-	if s.config.Options.CarryFiles == migrate.CarryNone {
-		return errors.New("the source has files come along that nobody has asked for")
-	}
 	c := s.newCheck(ctx)
 	c.Frozen = needs.Frozen
 	lacks := make([]bool, len(needs.Files))
@@ -67,13 +64,16 @@ func (s *Shell) answerNeeds(ctx context.Context, payload []byte) error {
 
 // arrange gives what comes along the names that it has by now.
 func (s *Shell) arrange(objects []image.Object, around *image.Surroundings, frozen bool) error {
-	if s.config.Options.CarryFiles != migrate.CarryNone {
-		return s.stage.Arrange(objects, around, frozen)
-	}
-	if len(around.Directories)+len(around.Links) > 0 || slices.ContainsFunc(objects, func(o image.Object) bool { return o.Kind == image.ObjectCarried }) {
+	unasked := func(o image.Object) bool { return o.Carried != nil && !s.mayCome(o.Carried.Paths...) }
+	if s.config.Options.CarryFiles == migrate.CarryNone && len(around.Directories)+len(around.Links) > 0 || slices.ContainsFunc(objects, unasked) {
 		return errors.New("files come along that nobody has asked for")
 	}
-	return nil
+	return s.stage.Arrange(objects, around, frozen)
+}
+
+// mayCome reports whether files may come to these paths: shared memory does without being asked for.
+func (s *Shell) mayCome(paths ...string) bool {
+	return s.config.Options.CarryFiles != migrate.CarryNone || !slices.ContainsFunc(paths, func(path string) bool { return !resource.IsPosixMemory(path) })
 }
 
 // finishFiles makes the files complete that have changed since it was called last.

@@ -142,7 +142,7 @@ type Plan struct {
 	PIDs      []int  `json:"pids"`
 	Prepared  bool   `json:"prepared"`  // everything is built, frozen, and does not depend on the agent
 	Committed bool   `json:"committed"` // it may have run
-	Holds     bool   `json:"holds"`     // packets (held.go)
+	Holds     bool   `json:"addresses"` // packets (held.go); plans that earlier agents have left call it so
 	// Init is the first process of the PID namespace that is made for it; 0: none is.
 	Init int `json:"init,omitempty"`
 	// Segments are those of System V shared memory that are made for it.

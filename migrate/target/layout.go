@@ -9,7 +9,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/pageserver"
@@ -24,7 +23,7 @@ func (s *Shell) applyLayout(ctx context.Context, l *image.Layout) error {
 	if err := s.checkFiles(ctx, l.Files, false); err != nil {
 		return err
 	}
-	if err := s.growObjects(l.Objects); err != nil {
+	if err := s.growObjects(ctx, l.Objects); err != nil {
 		return err
 	}
 	if err := s.arrange(l.Objects, &l.Surroundings, false); err != nil {
@@ -46,7 +45,7 @@ func (s *Shell) applyLayout(ctx context.Context, l *image.Layout) error {
 }
 
 // growObjects makes new objects and gives the known ones their size.
-func (s *Shell) growObjects(objects []image.Object) error {
+func (s *Shell) growObjects(ctx context.Context, objects []image.Object) error {
 	for i := range objects {
 		o := &objects[i]
 		if i < len(s.objects) {
@@ -62,7 +61,7 @@ func (s *Shell) growObjects(objects []image.Object) error {
 			s.known[i] = *o
 			continue
 		}
-		file, err := s.makeObject(o)
+		file, err := s.makeObject(ctx, o)
 		if err != nil {
 			return err
 		}
@@ -76,9 +75,9 @@ func (s *Shell) growObjects(objects []image.Object) error {
 }
 
 // makeObject makes a new object. Where others find System V shared memory, the plan says that it is ours.
-func (s *Shell) makeObject(o *image.Object) (*os.File, error) {
+func (s *Shell) makeObject(ctx context.Context, o *image.Object) (*os.File, error) {
 	if o.Kind == image.ObjectCarried {
-		if s.config.Options.CarryFiles == migrate.CarryNone {
+		if !s.mayCome(o.Name) {
 			return nil, fmt.Errorf("%s comes along, which nobody has asked for", o.Name)
 		}
 		return s.stage.Make(len(s.objects), o)
@@ -94,7 +93,7 @@ func (s *Shell) makeObject(o *image.Object) (*os.File, error) {
 	if err := s.save(); err != nil {
 		return nil, err
 	}
-	file, err := resource.MakeObject(s.plan.Init, o)
+	file, err := resource.MakeSegment(ctx, s.processes[0].Process, o)
 	if err != nil { // somebody else was faster, whose it is
 		s.plan.Segments = before
 		err = errors.Join(err, s.save())

@@ -1,6 +1,7 @@
 package target
 
 import (
+	"os"
 	"runtime"
 	"slices"
 	"testing"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // The main thread stays with the main goroutine. It would not end with a test that has changed it, and by its
@@ -25,8 +27,23 @@ func TestSegmentsOfOthers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	namespace, err := os.Open("/proc/thread-self/ns/ipc")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer namespace.Close()
+	tracer := parasite.NewTracer()
+	defer tracer.Close()
+	if err := tracer.Do(func() error { return unix.Setns(int(namespace.Fd()), unix.CLONE_NEWIPC) }); err != nil {
+		t.Fatal(err)
+	}
+	maker, err := tracer.Launch(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = maker.Kill() }()
 	var saved [][]int
-	s := &Shell{config: Config{Save: func(p Plan) error {
+	s := &Shell{processes: []*process{{Process: maker}}, config: Config{Save: func(p Plan) error {
 		saved = append(saved, p.Segments)
 		return nil
 	}}}
@@ -34,11 +51,11 @@ func TestSegmentsOfOthers(t *testing.T) {
 		{Kind: image.ObjectSegment, ID: theirs, Bytes: 1},
 		{Kind: image.ObjectSegment, ID: theirs + 1}, // the kernel refuses an empty one
 	} {
-		if _, err := s.makeObject(&o); err == nil || len(s.plan.Segments) > 0 {
+		if _, err := s.makeObject(t.Context(), &o); err == nil || len(s.plan.Segments) > 0 {
 			t.Errorf("making %+v: %v, planned are %v", o, err, s.plan.Segments)
 		}
 	}
-	file, err := s.makeObject(&image.Object{Kind: image.ObjectSegment, ID: theirs + 2, Bytes: 1})
+	file, err := s.makeObject(t.Context(), &image.Object{Kind: image.ObjectSegment, ID: theirs + 2, Bytes: 1})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -103,19 +103,40 @@ func (s *Shell) follow(ctx context.Context, states []image.ProcessState) error {
 		p, wanted := there[pid]
 		return wanted && p == nil
 	}
+	early := image.EarlyBirths(states)
+	var follow func(*image.ProcessState) error
+	follow = func(state *image.ProcessState) error {
+		p, err := s.followOne(ctx, there[state.PPID], state)
+		if err != nil {
+			return err
+		}
+		there[state.PID] = p
+		if p.session != state.SID {
+			for i := range states {
+				if child := &states[i]; child.PPID == state.PID && early[child.PID] != 0 && early[child.PID] == p.session {
+					if err := follow(child); err != nil {
+						return err
+					}
+				}
+			}
+			if err := p.lead(ctx); err != nil { // before it has other children, who are in its session
+				return err
+			}
+		}
+		return s.followTerminal(ctx, p, state)
+	}
 	for left := states; len(left) > 0; {
 		var next []image.ProcessState
 		for i := range left {
-			state := &left[i]
-			if awaited(state.PPID) || state.SID != state.PID && awaited(state.SID) {
+			switch state := &left[i]; {
+			case !awaited(state.PID):
+			case awaited(state.PPID) || state.SID != state.PID && awaited(state.SID):
 				next = append(next, *state)
-				continue
+			default:
+				if err := follow(state); err != nil {
+					return err
+				}
 			}
-			p, err := s.followOne(ctx, there[state.PPID], state)
-			if err != nil {
-				return err
-			}
-			there[state.PID] = p
 		}
 		if len(next) == len(left) {
 			return fmt.Errorf("process %d is its own ancestor, or in a session that is led from below it", left[0].PID)
@@ -144,6 +165,7 @@ func (s *Shell) giveTracers(ctx context.Context) error {
 	return nil
 }
 
+// followOne finds the shell of a process, or makes it.
 func (s *Shell) followOne(ctx context.Context, parent *process, state *image.ProcessState) (*process, error) {
 	p := processOf(s.processes, state.PID)
 	known := p != nil && p.space == state.Space && state.Space != 0
@@ -163,12 +185,7 @@ func (s *Shell) followOne(ctx context.Context, parent *process, state *image.Pro
 			return nil, fmt.Errorf("making the shell of process %d: %w", state.PID, err)
 		}
 	}
-	if p.session != state.SID { // before it has children, who are in its session
-		if err := p.lead(ctx); err != nil {
-			return nil, err
-		}
-	}
-	return p, s.followTerminal(ctx, p, state)
+	return p, nil
 }
 
 // followTerminal gives a process the controlling terminal that it has, or takes it away.

@@ -26,6 +26,11 @@ static void carries(const char *first, const char *second) {
 }
 
 KIND(pipe, "a pipe with content") { MUST(pipe(ends)), carries("onetwo", NULL); }
+KIND(removed_fifo, "a named pipe that was removed") {
+	MUST(mkfifo("p", 0600));
+	ends[0] = ends[1] = MUST(open("p", O_RDWR)), unlink("p"), carries("onetwo", NULL);
+}
+
 KIND(packet_pipe, "a pipe of packets") { MUST(pipe2(ends, O_DIRECT)), carries("one", "two"); }
 KIND(stream_pair, "a pair of stream sockets") { socketpair(AF_UNIX, SOCK_STREAM, 0, ends), carries("onetwo", NULL); }
 KIND(datagram_pair, "a pair of datagram sockets") { socketpair(AF_UNIX, SOCK_DGRAM, 0, ends), carries("one", "two"); }

@@ -199,3 +199,10 @@ KIND(unnamed_time, "the time and the attributes of a file without a name") {
 	while (moved())
 		SAME(stat_of(fd).st_mtime, 2000), SAME(fgetxattr(fd, "user.a", NULL, 0), 2);
 }
+
+KIND(linked, "a file of O_TMPFILE that has got a name") {
+	int fd = MUST(open(".", O_TMPFILE | O_WRONLY, 0600));
+	MUST(linkat(fd, "", AT_FDCWD, "f", AT_EMPTY_PATH));
+	for (int n = 1; moved(); n++)
+		put(fd, "x"), SAME(strlen(content("f")), n);
+}

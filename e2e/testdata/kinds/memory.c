@@ -2,6 +2,7 @@
 #include "kind.h"
 #include <linux/aio_abi.h>
 #include <mqueue.h>
+#include <semaphore.h>
 #include <sys/msg.h>
 #include <sys/sem.h>
 #include <sys/shm.h>
@@ -150,6 +151,30 @@ KIND(shm, "a file of /dev/shm that was removed") {
 	shm_unlink("/kind"), with_file(fd);
 }
 
+static void remove_memory(void) { shm_unlink("/named"); }
+
+KIND(named_shm, "shared memory of POSIX with its name and mode") {
+	int fd = sized(MUST(shm_open("/named", O_RDWR | O_CREAT | O_EXCL, 0640)));
+	char *m = map(MAP_SHARED, fd);
+	close(fd), atexit(remove_memory);
+	for (struct stat is; moved(); close(fd)) {
+		char *again = map(MAP_SHARED, fd = MUST(shm_open("/named", O_RDWR, 0)));
+		SAME(*again, *m), ++*m, SAME(*again, *m), munmap(again, PAGE);
+		MUST(fstat(fd, &is)), SAME(is.st_mode, S_IFREG | 0640);
+	}
+}
+
+static void remove_semaphore(void) { sem_unlink("/named"); }
+
+KIND(named_semaphore, "a semaphore of POSIX with its name") {
+	sem_t *s = sem_open("/named", O_CREAT | O_EXCL, 0600, 3);
+	atexit(remove_semaphore);
+	for (int n = 3, value; moved(); n++) {
+		MUST(sem_getvalue(s, &value)), SAME(value, n), MUST(sem_post(s));
+		SAME(*content("/dev/shm/sem.named"), n + 1);
+	}
+}
+
 KIND(ring_buffer, "one memfd at two addresses") {
 	int fd = sized(memfd_create("m", 0));
 	volatile char *a = map(MAP_SHARED, fd), *b = map(MAP_SHARED, fd);
@@ -206,6 +231,15 @@ static int id;
 static void remove_segment(void) { shmctl(id, IPC_RMID, NULL); }
 static void remove_semaphores(void) { semctl(id, 0, IPC_RMID); }
 static void remove_queue(void) { msgctl(id, IPC_RMID, NULL); }
+
+KIND(detached_segment, "System V shared memory that nobody has attached") {
+	id = MUST(shmget(0x6b696e65, 5000, IPC_CREAT | 0640)), atexit(remove_segment);
+	for (char n = 0, *m;; moved()) {
+		SAME(shmget(0x6b696e65, 0, 0), id);
+		m = (char *)MUST(shmat(id, NULL, 0));
+		SAME(m[4999], n), m[4999] = ++n, MUST(shmdt(m));
+	}
+}
 
 KIND(segment, "System V shared memory with its key, size and mode") {
 	id = MUST(shmget(0x6b696e64, 5000, IPC_CREAT | 0640)), atexit(remove_segment);

@@ -76,6 +76,31 @@ KIND(session_without_leader, "an orphaned group in a session whose leader is gon
 		SAME(getsid(daemon), leader), SAME(getpgid(daemon), leader), SAME(parent_of(daemon), getpid());
 }
 
+// leave_behind starts a child, and a session that this one is not in.
+static void leave_behind(void) { child(NULL), lead_session(); }
+static void leave_twice(void) { child(leave_behind), lead_session(); }
+static pid_t child_of(pid_t pid) { return atoi(content(format("/proc/%d/task/%d/children", pid, pid))); }
+
+KIND(left_session, "a child in the session that its parent has left") {
+	pid_t parent = MUST(fork());
+	if (!parent)
+		leave_behind(), settle();
+	while (getsid(parent) != parent)
+		sched_yield();
+	for (pid_t left = child_of(parent); moved();)
+		SAME(parent_of(left), parent), SAME(getsid(left), getpid()), SAME(getpgid(left), getpid()), SAME(getsid(parent), parent);
+}
+
+KIND(left_sessions, "a child in the session that its parent and its grandparent have left") {
+	pid_t top = MUST(fork());
+	if (!top)
+		leave_twice(), settle();
+	while (getsid(top) != top)
+		sched_yield();
+	for (pid_t parent = child_of(top), left = child_of(parent); moved();)
+		SAME(parent_of(left), parent), SAME(parent_of(parent), top), SAME(getsid(left), getpid()), SAME(getsid(parent), parent), SAME(getsid(top), top);
+}
+
 KIND(subreaper, "a child subreaper adopts") {
 	MUST(prctl(PR_SET_CHILD_SUBREAPER, 1));
 	for (;;) {
