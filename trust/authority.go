@@ -52,15 +52,11 @@ func NewAuthority(cluster string, lifetime time.Duration) (*Authority, error) {
 
 // ParseAuthority reads an authority back from its PEM blocks.
 func ParseAuthority(certPEM, keyPEM []byte) (*Authority, error) {
-	block, _ := pem.Decode(certPEM)
-	if block == nil {
-		return nil, errors.New("authority's certificate: no PEM block")
-	}
-	cert, err := x509.ParseCertificate(block.Bytes)
+	cert, err := parseCertificate(certPEM)
 	if err != nil {
 		return nil, fmt.Errorf("authority's certificate: %w", err)
 	}
-	block, _ = pem.Decode(keyPEM)
+	block, _ := pem.Decode(keyPEM)
 	if block == nil {
 		return nil, errors.New("authority's key: no PEM block")
 	}
@@ -90,22 +86,74 @@ func (a *Authority) Issue(id Identity, lifetime time.Duration) (certPEM, keyPEM 
 	if err != nil {
 		return nil, nil, err
 	}
-	template, err := newTemplate(id.String(), lifetime)
-	if err != nil {
+	if certPEM, err = a.certify(id, key.Public(), lifetime); err != nil {
 		return nil, nil, err
+	}
+	keyPEM, err = encodeKey(key)
+	return certPEM, keyPEM, err
+}
+
+// Renew makes another certificate for the identity and the key of one that this authority has issued, valid from now on. So one file
+// alone has to be replaced.
+func (a *Authority) Renew(certPEM []byte, lifetime time.Duration) ([]byte, error) {
+	cert, err := parseCertificate(certPEM)
+	if err != nil {
+		return nil, err
+	}
+	if err := cert.CheckSignatureFrom(a.cert); err != nil {
+		return nil, fmt.Errorf("it is another authority's: %w", err)
+	}
+	id, err := identityOf(cert)
+	if err != nil {
+		return nil, err
+	}
+	return a.certify(id, cert.PublicKey, lifetime)
+}
+
+func (a *Authority) certify(id Identity, key crypto.PublicKey, lifetime time.Duration) ([]byte, error) {
+	template, err := newTemplate(id.Name, lifetime)
+	if err != nil {
+		return nil, err
+	}
+	if template.NotAfter.After(a.cert.NotAfter) { // it would be worth nothing from then on
+		template.NotAfter = a.cert.NotAfter
 	}
 	template.URIs = []*url.URL{id.uri()}
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}
-	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key.Public(), a.key)
+	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key, a.key)
 	if err != nil {
-		return nil, nil, fmt.Errorf("issuing a certificate for %s: %w", id, err)
+		return nil, fmt.Errorf("issuing a certificate for %s: %w", id, err)
 	}
-	keyPEM, err = encodeKey(key)
+	return encodePEM("CERTIFICATE", der), nil
+}
+
+// A Description is what a certificate says, whoever has signed it.
+type Description struct {
+	Identity Identity // zero: it is an authority's own
+	Issuer   string
+	Expires  time.Time
+}
+
+// Describe reads the first certificate of a PEM file.
+func Describe(certPEM []byte) (Description, error) {
+	cert, err := parseCertificate(certPEM)
 	if err != nil {
-		return nil, nil, err
+		return Description{}, err
 	}
-	return encodePEM("CERTIFICATE", der), keyPEM, nil
+	d := Description{Issuer: cert.Issuer.CommonName, Expires: cert.NotAfter}
+	if !cert.IsCA {
+		d.Identity, err = identityOf(cert)
+	}
+	return d, err
+}
+
+func parseCertificate(certPEM []byte) (*x509.Certificate, error) {
+	block, _ := pem.Decode(certPEM)
+	if block == nil || block.Type != "CERTIFICATE" {
+		return nil, errors.New("no certificate in PEM form")
+	}
+	return x509.ParseCertificate(block.Bytes)
 }
 
 func newTemplate(commonName string, lifetime time.Duration) (*x509.Certificate, error) {

@@ -5,8 +5,11 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"slices"
+	"sync"
+	"time"
 )
 
 // Files are the paths of what a daemon or client needs to prove who it is.
@@ -24,44 +27,120 @@ func (f Files) Validate() error {
 	return nil
 }
 
-// Credentials are a loaded certificate, its key and the authority it trusts.
+// Credentials are a certificate, its key and the authorities that it trusts, as their files have them at each handshake. Files that
+// are not usable, as while one of them is replaced and the other not yet, or that are somebody else's, leave it at what was before.
 type Credentials struct {
-	self Identity
+	files Files
+	self  Identity
+
+	mu      sync.Mutex
+	loaded  *loaded
+	stamps  [3]stamp // of the files, when they were read last
+	changed func(expires time.Time, err error)
+}
+
+type loaded struct {
 	cert tls.Certificate
 	pool *x509.CertPool
 }
 
+// A stamp changes with a file.
+type stamp struct{ info fs.FileInfo }
+
+func (s stamp) equal(other stamp) bool {
+	if s.info == nil || other.info == nil {
+		return s.info == other.info
+	}
+	return os.SameFile(s.info, other.info) && s.info.ModTime().Equal(other.info.ModTime()) && s.info.Size() == other.info.Size() && s.info.Mode() == other.info.Mode()
+}
+
+func (f Files) stamps() (all [3]stamp) {
+	for i, path := range []string{f.CA, f.Cert, f.Key} {
+		all[i].info, _ = os.Stat(path) // reading it says what is wrong
+	}
+	return all
+}
+
 // Load reads and checks the files: the certificate must be signed by the
-// authority, be valid now and carry one identity.
+// authority, be valid now and carry one identity, and the key must not be everybody's to read.
 func Load(f Files) (*Credentials, error) {
 	if err := f.Validate(); err != nil {
 		return nil, err
 	}
-	ca, err := os.ReadFile(f.CA)
-	if err != nil {
+	c := &Credentials{files: f, stamps: f.stamps()}
+	var err error
+	if c.loaded, c.self, err = f.load(); err != nil {
 		return nil, err
 	}
-	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(ca) {
-		return nil, fmt.Errorf("%s: no certificate in PEM form", f.CA)
-	}
-	cert, err := tls.LoadX509KeyPair(f.Cert, f.Key)
-	if err != nil {
-		return nil, fmt.Errorf("loading %s with %s: %w", f.Cert, f.Key, err)
-	}
-	c := &Credentials{cert: cert, pool: pool}
-	c.self, err = c.verify(cert.Leaf)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", f.Cert, err)
-	}
 	return c, nil
+}
+
+func (f Files) load() (*loaded, Identity, error) {
+	ca, err := os.ReadFile(f.CA)
+	if err != nil {
+		return nil, Identity{}, err
+	}
+	l := &loaded{pool: x509.NewCertPool()}
+	if !l.pool.AppendCertsFromPEM(ca) {
+		return nil, Identity{}, fmt.Errorf("%s: no certificate in PEM form", f.CA)
+	}
+	if l.cert, err = tls.LoadX509KeyPair(f.Cert, f.Key); err != nil {
+		return nil, Identity{}, fmt.Errorf("loading %s with %s: %w", f.Cert, f.Key, err)
+	}
+	if err := mustBePrivate(f.Key); err != nil {
+		return nil, Identity{}, err
+	}
+	self, err := l.verify(l.cert.Leaf)
+	if err != nil {
+		return nil, Identity{}, fmt.Errorf("%s: %w", f.Cert, err)
+	}
+	return l, self, nil
+}
+
+// mustBePrivate reports a file with a secret that every user may read or write. Its group may.
+func mustBePrivate(path string) error {
+	info, err := os.Stat(path)
+	if err == nil && info.Mode().Perm()&0o006 != 0 {
+		err = fmt.Errorf("%s is a secret, and open to every user (mode %#o): chmod 600 it", path, info.Mode().Perm())
+	}
+	return err
 }
 
 // Self is the identity that these credentials prove.
 func (c *Credentials) Self() Identity { return c.self }
 
-func (c *Credentials) verify(leaf *x509.Certificate) (Identity, error) {
-	_, err := leaf.Verify(x509.VerifyOptions{Roots: c.pool, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+// OnChange has f told when the files have changed: until when the certificate in use is valid, and why if that is still the old
+// one. f is called within a handshake, and must not use the credentials.
+func (c *Credentials) OnChange(f func(expires time.Time, err error)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.changed = f
+}
+
+// current is what the files have, if that is usable.
+func (c *Credentials) current() *loaded {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	stamps := c.files.stamps()
+	if slices.EqualFunc(stamps[:], c.stamps[:], stamp.equal) {
+		return c.loaded
+	}
+	c.stamps = stamps
+	l, self, err := c.files.load()
+	if err == nil && (self.Role != c.self.Role || self.Name != c.self.Name) {
+		err = fmt.Errorf("%s is of %s by now, not of %s", c.files.Cert, self, c.self)
+	}
+	if err == nil {
+		c.loaded = l
+	}
+	if c.changed != nil {
+		c.changed(c.loaded.cert.Leaf.NotAfter, err)
+	}
+	return c.loaded
+}
+
+func (l *loaded) verify(leaf *x509.Certificate) (Identity, error) {
+	_, err := leaf.Verify(x509.VerifyOptions{Roots: l.pool, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
 	if err != nil {
 		return Identity{}, err
 	}
@@ -107,14 +186,15 @@ func (c *Credentials) Client(allow func(Identity) error) *tls.Config {
 
 func (c *Credentials) config(allow func(Identity) error) *tls.Config {
 	return &tls.Config{
-		MinVersion:   tls.VersionTLS13,
-		Certificates: []tls.Certificate{c.cert},
-		ClientAuth:   tls.RequireAnyClientCert,
+		MinVersion:           tls.VersionTLS13,
+		GetCertificate:       func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &c.current().cert, nil },
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &c.current().cert, nil },
+		ClientAuth:           tls.RequireAnyClientCert,
 		VerifyConnection: func(state tls.ConnectionState) error {
 			if len(state.PeerCertificates) == 0 {
 				return fmt.Errorf("%w: no certificate", ErrNoIdentity)
 			}
-			id, err := c.verify(state.PeerCertificates[0])
+			id, err := c.current().verify(state.PeerCertificates[0])
 			if err != nil {
 				return err
 			}

@@ -5,11 +5,12 @@
 //	pagurus://agent/host-a
 //	pagurus://coordinator/host-a
 //	pagurus://operator/anna
+//	pagurus://operator/otto?host=web-1&host=web-2&uid=1000     (a [Scope])
 //
 // Names are matched by role and name, never by DNS name or IP address, so a
 // host may change its address without a new certificate.
 //
-// The package makes certificates ([Authority]), loads them ([Load]) and builds
-// the TLS configurations of servers and clients. It knows no protocol above TLS.
+// The package makes certificates ([Authority]), loads them ([Load]), again when their
+// files change, and builds the TLS configurations of servers and clients. A [Gate] keeps strangers from what listens. It knows no protocol above TLS.
 // All functions may be called from any goroutine.
 package trust

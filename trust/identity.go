@@ -14,8 +14,8 @@ type Role string
 
 const (
 	RoleCoordinator Role = "coordinator" // orders agents, votes in raft
-	RoleAgent       Role = "agent"       // acts on one host, sends and receives pages, asks coordinators for those who may open its sockets
-	RoleOperator    Role = "operator"    // asks coordinators for anything
+	RoleAgent       Role = "agent"       // carries orders out on one host, sends and receives pages; it is a viewer of that host
+	RoleOperator    Role = "operator"    // asks coordinators for anything within its scope
 	RoleViewer      Role = "viewer"      // asks coordinators, changes nothing
 )
 
@@ -31,6 +31,8 @@ func (r Role) valid() bool {
 type Identity struct {
 	Role Role
 	Name string
+	// Scope is what an operator or a viewer is limited to.
+	Scope Scope
 }
 
 const scheme = "pagurus"
@@ -42,8 +44,8 @@ var namePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 // identity of ours.
 var ErrNoIdentity = errors.New("no identity")
 
-// Validate reports an unknown role or a name that is not 1 to 63 letters,
-// digits, dots, underscores or hyphens.
+// Validate reports an unknown role, a name that is not 1 to 63 letters,
+// digits, dots, underscores or hyphens, and a scope that cannot be.
 func (id Identity) Validate() error {
 	if !id.Role.valid() {
 		return fmt.Errorf("role %q is none of coordinator, agent, operator, viewer", id.Role)
@@ -51,13 +53,16 @@ func (id Identity) Validate() error {
 	if !namePattern.MatchString(id.Name) {
 		return fmt.Errorf("name %q is not 1 to 63 letters, digits, dots, underscores or hyphens", id.Name)
 	}
-	return nil
+	if id.Scope != "" && id.Role != RoleOperator && id.Role != RoleViewer {
+		return fmt.Errorf("only operators and viewers are limited to hosts or users, and this is the role %s", id.Role)
+	}
+	return id.Scope.validate()
 }
 
 func (id Identity) String() string { return id.uri().String() }
 
 func (id Identity) uri() *url.URL {
-	return &url.URL{Scheme: scheme, Host: string(id.Role), Path: "/" + id.Name}
+	return &url.URL{Scheme: scheme, Host: string(id.Role), Path: "/" + id.Name, RawQuery: string(id.Scope)}
 }
 
 // identityOf reads the one identity of a certificate.
@@ -81,7 +86,7 @@ func fromURI(u *url.URL) (Identity, error) {
 	if u.Scheme != scheme || len(u.Path) < 2 {
 		return Identity{}, fmt.Errorf("%w: %s", ErrNoIdentity, u)
 	}
-	id := Identity{Role: Role(u.Host), Name: u.Path[1:]}
+	id := Identity{Role: Role(u.Host), Name: u.Path[1:], Scope: Scope(u.RawQuery)}
 	if err := id.Validate(); err != nil || id.String() != u.String() {
 		return Identity{}, fmt.Errorf("%w: %s", ErrNoIdentity, u)
 	}

@@ -39,7 +39,7 @@ func authority(t *testing.T) *Authority {
 
 func credentials(t *testing.T, a *Authority, role Role, name string) *Credentials {
 	t.Helper()
-	c, err := issue(t, a, Identity{role, name}, time.Hour)
+	c, err := issue(t, a, Identity{Role: role, Name: name}, time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +48,20 @@ func credentials(t *testing.T, a *Authority, role Role, name string) *Credential
 
 // handshake connects two ends and returns what each side says of it.
 func handshake(server, client *tls.Config) (serverErr, clientErr error) {
-	s, c := net.Pipe()
+	// Not net.Pipe, in which an alert and the rest of the peer's flight wait for each other.
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		panic(err)
+	}
+	defer l.Close()
+	c, dialErr := net.Dial("tcp", l.Addr().String())
+	if dialErr != nil {
+		panic(dialErr)
+	}
+	s, err := l.Accept()
+	if err != nil {
+		panic(err)
+	}
 	defer s.Close()
 	defer c.Close()
 	deadline := time.Now().Add(10 * time.Second)
@@ -80,14 +93,14 @@ func TestHandshake(t *testing.T) {
 	coordinator := credentials(t, ours, RoleCoordinator, "host-b")
 	stranger := credentials(t, theirs, RoleCoordinator, "host-b")
 	onlyCoordinators := AllowRoles(RoleCoordinator)
-	toAgentA := AllowOnly(Identity{RoleAgent, "host-a"})
+	toAgentA := AllowOnly(Identity{Role: RoleAgent, Name: "host-a"})
 	for _, tt := range []struct {
 		name   string
 		client *tls.Config
 		ok     bool
 	}{
 		{"coordinator orders agent", coordinator.Client(toAgentA), true},
-		{"wrong host expected", coordinator.Client(AllowOnly(Identity{RoleAgent, "host-c"})), false},
+		{"wrong host expected", coordinator.Client(AllowOnly(Identity{Role: RoleAgent, Name: "host-c"})), false},
 		{"agent orders agent", agent.Client(toAgentA), false},
 		{"another authority", stranger.Client(toAgentA), false},
 		{"no certificate", &tls.Config{InsecureSkipVerify: true}, false},
@@ -103,7 +116,7 @@ func TestHandshake(t *testing.T) {
 
 func TestLoadRefusesWhatCannotWork(t *testing.T) {
 	a := authority(t)
-	if _, err := issue(t, a, Identity{RoleAgent, "host-a"}, -time.Minute); err == nil || !strings.Contains(err.Error(), "expired") {
+	if _, err := issue(t, a, Identity{Role: RoleAgent, Name: "host-a"}, -time.Minute); err == nil || !strings.Contains(err.Error(), "expired") {
 		t.Errorf("loading an expired certificate: %v", err)
 	}
 	if _, err := Load(Files{}); err == nil {
@@ -113,7 +126,18 @@ func TestLoadRefusesWhatCannotWork(t *testing.T) {
 
 func TestIdentity(t *testing.T) {
 	a := authority(t)
-	for _, id := range []Identity{{"root", "x"}, {RoleAgent, ""}, {RoleAgent, "a/b"}, {RoleAgent, "-a"}, {RoleAgent, strings.Repeat("a", 64)}} {
+	for _, id := range []Identity{
+		{"root", "x", ""},
+		{RoleAgent, "", ""},
+		{RoleAgent, "a/b", ""},
+		{RoleAgent, "-a", ""},
+		{RoleAgent, strings.Repeat("a", 64), ""},
+		{RoleAgent, "a", "uid=1"},
+		{RoleOperator, "a", "hours=9-17"},
+		{RoleOperator, "a", "uid=-1"},
+		{RoleOperator, "a", "uid=1&host=a"},
+		{RoleOperator, "a", "host=%5B"},
+	} {
 		if _, _, err := a.Issue(id, time.Hour); err == nil {
 			t.Errorf("issued a certificate for %q", id)
 		}
@@ -140,4 +164,80 @@ func TestAuthorityRoundTrip(t *testing.T) {
 	if serverErr != nil || clientErr != nil {
 		t.Errorf("server says %v, client says %v", serverErr, clientErr)
 	}
+}
+
+func TestScope(t *testing.T) {
+	scope, err := NewScope([]string{"web-*", "db"}, []uint32{1000, 0})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := issue(t, authority(t), Identity{RoleOperator, "otto", scope}, time.Hour)
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := c.Self().Scope
+	for host, want := range map[string]bool{"web-1": true, "db": true, "db2": false, "web": false, "": false} {
+		if got.HasHost(host) != want || !Scope("").HasHost(host) {
+			t.Errorf("%q is within %q: %v", host, got, !want)
+		}
+	}
+	if !got.HasUser(0) || !got.HasUser(1000) || got.HasUser(33) || !Scope("").HasUser(33) {
+		t.Errorf("the users of %q are %v", got, got.UIDs())
+	}
+}
+
+// Configurations that are in use take up new files, also those of another authority, and go on with the old ones as long as the new
+// ones do not fit.
+func TestReload(t *testing.T) {
+	old, next := authority(t), authority(t)
+	c := credentials(t, old, RoleAgent, "host-a")
+	server := c.Server(AllowRoles(RoleCoordinator))
+	var said error
+	c.OnChange(func(_ time.Time, err error) { said = err })
+	replace := func(path string, content []byte, mode os.FileMode) {
+		t.Helper()
+		if err := errors.Join(os.WriteFile(path+".new", content, mode), os.Chmod(path+".new", mode), os.Rename(path+".new", path)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	mustBe := func(step string, of *Authority, problem string) {
+		t.Helper()
+		for _, a := range []*Authority{old, next} {
+			serverErr, clientErr := handshake(server, credentials(t, a, RoleCoordinator, "one").Client(AllowOnly(c.Self())))
+			if (serverErr == nil && clientErr == nil) != (a == of) {
+				t.Errorf("%s: the server says %v, the client %v", step, serverErr, clientErr)
+			}
+		}
+		if (said == nil) != (problem == "") || said != nil && !strings.Contains(said.Error(), problem) {
+			t.Errorf("%s: it is told %v, want %q", step, said, problem)
+		}
+	}
+	cert, key, err := next.Issue(c.Self(), time.Hour)
+	if err != nil {
+		t.Fatal(err)
+	}
+	replace(c.files.CA, next.CertificatePEM(), 0o644)
+	mustBe("the authority alone", old, "unknown authority")
+	replace(c.files.Cert, cert, 0o644)
+	mustBe("without the key", old, "does not match")
+	replace(c.files.Key, key, 0o644)
+	mustBe("with a key for everybody", old, "chmod 600")
+	replace(c.files.Key, key, 0o600)
+	mustBe("all three", next, "")
+
+	if cert, err = next.Renew(cert, time.Minute); err != nil {
+		t.Fatal(err)
+	}
+	replace(c.files.Cert, cert, 0o644)
+	mustBe("renewed", next, "")
+	if left := time.Until(c.current().cert.Leaf.NotAfter); left > time.Minute {
+		t.Errorf("the one in use is valid for %v", left)
+	}
+
+	if cert, key, err = next.Issue(Identity{Role: RoleAgent, Name: "host-b"}, time.Hour); err != nil {
+		t.Fatal(err)
+	}
+	replace(c.files.Cert, cert, 0o644)
+	replace(c.files.Key, key, 0o600)
+	mustBe("somebody else's", next, "not of pagurus://agent/host-a")
 }

@@ -3,8 +3,10 @@
 package certtest
 
 import (
+	"crypto/rand"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -27,15 +29,16 @@ func New(t testing.TB) *Authority {
 	return &Authority{authority: a, dir: t.TempDir()}
 }
 
-// Files writes the certificate and key of an identity.
+// Files writes the certificate and key of an identity, whose name may end with "?" and a scope.
 func (a *Authority) Files(t testing.TB, role trust.Role, name string) trust.Files {
 	t.Helper()
-	cert, key, err := a.authority.Issue(trust.Identity{Role: role, Name: name}, time.Hour)
+	name, scope, _ := strings.Cut(name, "?")
+	cert, key, err := a.authority.Issue(trust.Identity{Role: role, Name: name, Scope: trust.Scope(scope)}, time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
-	base := filepath.Join(a.dir, string(role)+"-"+name)
-	f := trust.Files{CA: filepath.Join(a.dir, "ca.pem"), Cert: base + ".pem", Key: base + ".key"}
+	base := filepath.Join(a.dir, rand.Text()+"-"+name) // who uses files reads them again when they change
+	f := trust.Files{CA: base + "-ca.pem", Cert: base + ".pem", Key: base + ".key"}
 	for path, content := range map[string][]byte{f.CA: a.authority.CertificatePEM(), f.Cert: cert, f.Key: key} {
 		if err := os.WriteFile(path, content, 0o600); err != nil {
 			t.Fatal(err)

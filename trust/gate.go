@@ -1,0 +1,133 @@
+package trust
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"slices"
+	"sync"
+	"time"
+)
+
+// How long a peer may take to prove who it is, and how many may try at once.
+const (
+	handshakeTimeout = 10 * time.Second
+	maxHandshakes    = 512
+)
+
+// A Gate is a listener whose connections have proved who they are: each is a [*tls.Conn] after its handshake. Strangers cannot
+// keep others out by connecting and saying nothing: when there are too many, the oldest of the address that has most gives way.
+type Gate struct {
+	listener net.Listener
+	config   *tls.Config
+	refused  func(net.Addr, error)
+	ready    chan net.Conn
+
+	ctx     context.Context // ends with Close
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	mu      sync.Mutex
+	proving []net.Conn // oldest first
+}
+
+var _ net.Listener = (*Gate)(nil)
+
+// NewGate takes a listener over. refused, which may be nil, is told of those who have not got in, from any goroutine.
+func NewGate(l net.Listener, config *tls.Config, refused func(net.Addr, error)) *Gate {
+	g := &Gate{listener: l, config: config, refused: refused, ready: make(chan net.Conn)}
+	g.ctx, g.cancel = context.WithCancel(context.Background())
+	g.running.Go(g.accept)
+	return g
+}
+
+func (g *Gate) accept() {
+	for {
+		conn, err := g.listener.Accept()
+		switch {
+		case errors.Is(err, net.ErrClosed):
+			g.cancel()
+			return
+		case err != nil: // out of descriptors, most likely: others will be closed
+			select {
+			case <-g.ctx.Done():
+				return
+			case <-time.After(100 * time.Millisecond):
+			}
+		default:
+			g.admit(conn)
+			g.running.Go(func() { g.prove(conn) })
+		}
+	}
+}
+
+// admit makes room for a connection among those that are proving themselves.
+func (g *Gate) admit(conn net.Conn) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.proving = append(g.proving, conn); len(g.proving) <= maxHandshakes {
+		return
+	}
+	counts, most := make(map[string]int), ""
+	for _, c := range g.proving {
+		host := hostOf(c)
+		if counts[host]++; counts[host] > counts[most] {
+			most = host
+		}
+	}
+	oldest := slices.IndexFunc(g.proving, func(c net.Conn) bool { return hostOf(c) == most })
+	g.proving[oldest].Close()
+	g.proving = slices.Delete(g.proving, oldest, oldest+1)
+}
+
+func hostOf(conn net.Conn) string {
+	if address, ok := conn.RemoteAddr().(*net.TCPAddr); ok {
+		return string(address.IP)
+	}
+	return ""
+}
+
+func (g *Gate) prove(raw net.Conn) {
+	ctx, cancel := context.WithTimeout(g.ctx, handshakeTimeout)
+	defer cancel()
+	conn := tls.Server(raw, g.config)
+	err := conn.HandshakeContext(ctx)
+	g.mu.Lock()
+	g.proving = slices.DeleteFunc(g.proving, func(c net.Conn) bool { return c == raw })
+	g.mu.Unlock()
+	if err == nil {
+		select {
+		case g.ready <- conn:
+			return
+		case <-g.ctx.Done():
+		}
+	} else if g.refused != nil && g.ctx.Err() == nil {
+		g.refused(raw.RemoteAddr(), err)
+	}
+	raw.Close()
+}
+
+// Accept returns the next peer that is allowed in. Its only error is [net.ErrClosed].
+func (g *Gate) Accept() (net.Conn, error) {
+	select {
+	case conn := <-g.ready:
+		return conn, nil
+	case <-g.ctx.Done():
+		return nil, net.ErrClosed
+	}
+}
+
+// Close closes the listener and the connections that nobody has accepted yet. It may be repeated.
+func (g *Gate) Close() error {
+	g.cancel()
+	err := g.listener.Close()
+	g.running.Wait()
+	if errors.Is(err, net.ErrClosed) {
+		return nil
+	}
+	return err
+}
+
+// Addr is that of the listener.
+func (g *Gate) Addr() net.Addr { return g.listener.Addr() }
