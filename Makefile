@@ -33,7 +33,8 @@ test: ## all tests, end to end included; without root those that do not need it
 		$(GO) test -timeout 15m $(PURE); \
 	fi
 	$(GO) test -count=1 -p 1 -timeout 12m $(REST)
-	$(GO) test -count=1 -p 1 -timeout 45m $(LONG)
+	$(GO) test -count=1 -timeout 25m ./e2e
+	$(GO) test -count=1 -timeout 25m ./e2e/vm
 
 .PHONY: test-vm
 test-vm: ## the tests on Debian's own kernel in qemu: the soft-dirty tracker, another kernel's interfaces
@@ -54,7 +55,7 @@ ROUNDS ?= 10
 .PHONY: soak
 soak: ## real programs back and forth, ROUNDS times (root), each in a lab of its own, whose PIDs are far apart; before, 100 times as many trees that chance has made
 	$(GO) test -count=1 -timeout 0 -run '^TestAnything$$' ./migrate/target -seeds $$((100 * $(ROUNDS)))
-	$(GO) test -count=1 -timeout 0 -run '^(TestConnections|TestGuests)$$' ./e2e -trips 5 -rto 200ms
+	$(GO) test -count=1 -timeout 0 -run '^(TestConnections|TestGuests|TestAborts)$$' ./e2e -trips 5 -rto 200ms -aborts 200
 	for n in $$(seq $(ROUNDS)); do $(GO) test -count=1 -timeout 0 -run '^(TestSmallPrograms|TestPrograms|TestRehearsals|TestServers|TestConnections|TestNewConnections|TestAcceptQueue|TestGuestsWait|TestDatagrams)$$' ./e2e -trips 5 || exit 1; done
 
 .PHONY: chaos

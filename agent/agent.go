@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pagurus-project/pagurus/agent/relay"
+	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
@@ -81,6 +83,11 @@ func Start(c Config) (_ *Agent, err error) {
 	}
 	a.alive, a.die = context.WithCancel(context.Background())
 	a.stopping, a.stop = context.WithCancel(a.alive)
+	for _, credentials := range []*trust.Credentials{c.Credentials, c.Operator} {
+		if credentials != nil {
+			credentials.OnChange(logline.Certificate(a.logger))
+		}
+	}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, a.Close())
@@ -162,6 +169,13 @@ func (a *Agent) listen(what string, port uint16) (net.Listener, error) {
 		return nil
 	})
 	return l, nil
+}
+
+// gate lets those in who prove who they are.
+func (a *Agent) gate(what string, l net.Listener, config *tls.Config) net.Listener {
+	gate := trust.NewGate(l, config, logline.Refused(a.logger, what))
+	a.closeLast(what, gate.Close)
+	return gate
 }
 
 // closeLast notes a step of Close; the last one noted is done first.

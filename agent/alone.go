@@ -104,12 +104,12 @@ func (s *session) settleAlone(drive func()) func() {
 			s.hear(migrate.DecisionAbort, "the agent was lost", 0)
 		}
 		drive()
-		s.forgetAlone()
+		s.forgetIfOver()
 	}
 }
 
-// forgetAlone forgets a session that nobody asks for any more, if it is over.
-func (s *session) forgetAlone() {
+// forgetIfOver forgets a session that nobody asks for any more, if it is over.
+func (s *session) forgetIfOver() {
 	if s.is().Phase != phaseOver {
 		return // the agent ends before it does
 	}

@@ -253,5 +253,5 @@ func (c *checkpointing) end(r *migrate.Report, failed error) {
 	if r.State, r.Reason = migrate.StateDone, e.Lost; failed != nil {
 		abort(r, failed.Error())
 	}
-	c.forgetAlone()
+	c.forgetIfOver()
 }

@@ -23,8 +23,9 @@ type Config struct {
 
 	Credentials *trust.Credentials // of the role agent and this host
 	// Sockets are paths of unix sockets that pass the coordinators' HTTP API
-	// on to whoever may open them, in this agent's name.
-	Sockets []string
+	// on to whoever may open them, in the name of Operator. Without one that is in this agent's, who may only look.
+	Sockets  []string
+	Operator *trust.Credentials
 	// StateDir holds the journal. It has to go with the next boot, as /run does.
 	StateDir string
 	// Streams is the directory of a control group for what keeps relayed streams open while no agent runs; empty: this
@@ -95,6 +96,9 @@ func (c Config) Validate() error {
 		errs = append(errs, errors.New("credentials are needed"))
 	} else if want := (trust.Identity{Role: trust.RoleAgent, Name: c.Host}); c.Credentials.Self() != want {
 		errs = append(errs, fmt.Errorf("the certificate is of %s, and the configuration of %s", c.Credentials.Self(), want))
+	}
+	if c.Operator != nil && c.Operator.Self().Role != trust.RoleOperator {
+		errs = append(errs, fmt.Errorf("the operator's certificate is of %s", c.Operator.Self()))
 	}
 	if !c.Advertise.IsValid() || c.Advertise.IsUnspecified() {
 		errs = append(errs, errors.New("advertise needs the IP address at which the others reach this host"))

@@ -20,7 +20,7 @@ func optionsOf(o *migratev1.Options) (migrate.Options, error) {
 		Compress: migrate.Compression(o.GetCompress()), MaxRounds: int(o.GetMaxRounds()),
 		Strict: o.GetStrict(), Rehearse: o.GetRehearse(), Verify: o.GetVerify(), AllowDegraded: o.GetAllowDegraded(),
 		Stdio: migrate.Stdio(o.GetStdio()), PIDs: migrate.PIDs(o.GetPids()), CarryLimits: o.GetCarryLimits(),
-		Syslog: migrate.Outside(o.GetSyslog()), UnixSockets: migrate.Outside(o.GetUnixSockets()),
+		Syslog: migrate.Outside(o.GetSyslog()), UnixSockets: migrate.Outside(o.GetUnixSockets()), Users: o.GetUsers(),
 		CarryFiles: migrate.CarryFiles(o.GetCarryFiles()), CarryDirectories: o.GetCarryDirectories(),
 	}
 	for _, text := range o.GetWithAddresses() {

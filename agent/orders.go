@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -22,8 +21,8 @@ import (
 
 // serveOrders answers coordinators.
 func (a *Agent) serveOrders(l net.Listener) {
-	a.grpc = grpc.NewServer(
-		grpc.Creds(credentials.NewTLS(a.config.Credentials.Server(trust.AllowRoles(trust.RoleCoordinator)))),
+	l = a.gate("gRPC", l, migratev1.ServerTLS(a.config.Credentials.Server(trust.AllowRoles(trust.RoleCoordinator))))
+	a.grpc = migratev1.NewServer(
 		grpc.MaxRecvMsgSize(migratev1.MaxMessageBytes),
 		grpc.WaitForHandlers(true), // none acts after Close
 	)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
 // errStopping ends what an agent that is to stop may give up by itself.
@@ -225,6 +226,9 @@ func (o *outgoing) stay() error {
 func (o *outgoing) promised() {
 	left, done := o.agent.leaves()
 	defer done()
+	if !o.is().Alone {
+		o.agent.running.Go(func() { o.askForEnd(left) })
+	}
 	select {
 	case <-o.aborted:
 		o.resume(func(*entry) {})
@@ -232,6 +236,30 @@ func (o *outgoing) promised() {
 		o.dispose()
 	case <-left.Done():
 		// It stays as it is, for the next agent on this host.
+	}
+}
+
+// askForEnd asks now and then what has become of a COMMIT, until ctx ends: a host that was fenced gets no order any more.
+func (o *outgoing) askForEnd(ctx context.Context) {
+	select {
+	case <-o.committed:
+	case <-ctx.Done():
+		return
+	}
+	for {
+		select {
+		case <-time.After(o.agent.timing.RetryMax):
+		case <-ctx.Done():
+			return
+		}
+		resp, err := o.agent.decision(ctx, o.is())
+		if err != nil {
+			continue
+		}
+		o.answered(resp)
+		if resp.GetFenced() && resp.GetDecision() == migratev1.Decision_DECISION_COMMIT {
+			_ = o.orderDisposal(resp.GetAddressesIndex()) // or it is over by now
+		}
 	}
 }
 

@@ -9,18 +9,14 @@ import (
 	"net"
 	"time"
 
+	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
-const (
-	// minTokenBytes is the shortest token that nobody guesses.
-	minTokenBytes = 16
-	// maxGreetings bounds the connections that have not said yet what they are
-	// about; more wait for the kernel to hand them over.
-	maxGreetings = 64
-)
+// minTokenBytes is the shortest token that nobody guesses.
+const minTokenBytes = 16
 
 // pageTLS is the configuration of page connections: of long records from the
 // start, since nobody waits for the first bytes of a page.
@@ -31,35 +27,13 @@ func pageTLS(c *tls.Config) *tls.Config {
 
 // servePages takes page connections.
 func (a *Agent) servePages(l net.Listener) {
-	config := pageTLS(a.config.Credentials.Server(trust.AllowRoles(trust.RoleAgent)))
-	slots := make(chan struct{}, maxGreetings)
+	l = a.gate("pages", l, pageTLS(a.config.Credentials.Server(trust.AllowRoles(trust.RoleAgent))))
+	refused := logline.Refused(a.logger, "pages")
 	a.running.Go(func() {
-		for n := 0; ; {
-			select {
-			case slots <- struct{}{}:
-			case <-a.alive.Done():
-				return
-			}
-			conn, err := l.Accept()
-			switch {
-			case errors.Is(err, net.ErrClosed):
-				return
-			case err != nil: // out of descriptors, most likely: others will be closed
-				a.logger.Error("accepting a page connection", keyError, err)
-				<-slots
-				n++
-				select {
-				case <-time.After(a.timing.pause(n)):
-				case <-a.alive.Done():
-					return
-				}
-				continue
-			}
-			n = 0
+		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
 			a.running.Go(func() {
-				defer func() { <-slots }()
-				if err := a.greet(tls.Server(conn, config)); err != nil {
-					a.logger.Warn("refusing a page connection", keyAddress, conn.RemoteAddr().String(), keyError, err)
+				if err := a.greet(conn.(*tls.Conn)); err != nil {
+					refused(conn.RemoteAddr(), err)
 					conn.Close()
 				}
 			})
@@ -71,11 +45,6 @@ var errNoReservation = errors.New("there is no reservation with this migration, 
 
 // greet reads what a connection is about and hands it to its session.
 func (a *Agent) greet(conn *tls.Conn) error {
-	ctx, cancel := context.WithTimeout(a.alive, a.timing.Greeting)
-	defer cancel()
-	if err := conn.HandshakeContext(ctx); err != nil {
-		return err
-	}
 	if err := limitSilence(conn.NetConn()); err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,16 +24,17 @@ import (
 // maxRequestBytes bounds a request on a socket; the API's are below a kilobyte.
 const maxRequestBytes = 1 << 20
 
-// localUser is the header in which the coordinators are told which local user
-// makes a request: they believe it of agents.
-const localUser = "Pagurus-Local-User"
+// Headers in which the coordinators are told where a request is made, and by which user of that host.
+const (
+	localHost = "Pagurus-Local-Host"
+	localUser = "Pagurus-Local-User"
+)
 
-// serveSockets passes the coordinators' HTTP API on to local users. Who may
-// open a socket acts in this host's name: the coordinators see the agent's
-// certificate, and take a request that names no host to mean this one.
+// serveSockets passes the coordinators' HTTP API on to local users. The coordinators see the
+// operator's certificate, or the agent's, and take a request that names no host to mean this one.
 func (a *Agent) serveSockets() error {
 	transport := &http.Transport{
-		TLSClientConfig:     a.config.Credentials.Client(trust.AllowRoles(trust.RoleCoordinator)),
+		TLSClientConfig:     cmp.Or(a.config.Operator, a.config.Credentials).Client(trust.AllowRoles(trust.RoleCoordinator)),
 		DialContext:         (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
 		TLSHandshakeTimeout: 2 * time.Second,
 		IdleConnTimeout:     time.Minute,
@@ -43,6 +45,7 @@ func (a *Agent) serveSockets() error {
 		FlushInterval: -1, // events are to be seen when they happen
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.Scheme = "https" // and anyCoordinator chooses the host
+			r.Out.Header.Set(localHost, a.config.Host)
 			r.Out.Header.Del(localUser)
 			if uid, ok := r.In.Context().Value(uidKey{}).(uint32); ok {
 				r.Out.Header.Set(localUser, strconv.FormatUint(uint64(uid), 10))

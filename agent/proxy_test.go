@@ -59,7 +59,7 @@ func newRealCluster(t *testing.T, running int) *realCluster {
 			Source: fakeSource{h.machine}, Target: fakeTarget{h.machine}, Addresses: fakeAddresses{h.machine}, Guests: fakeGuests{h.machine}, Timing: testTiming(), Logger: slog.New(slog.DiscardHandler),
 		}
 		if i == 0 {
-			c.Sockets = []string{socket}
+			c.Sockets, c.Operator = []string{socket}, authority.Credentials(t, trust.RoleOperator, "anna")
 			h.processes[running] = "running"
 			r.a = h
 		} else {
@@ -148,7 +148,7 @@ func TestWithCoordinator(t *testing.T) {
 	resp.Body.Close()
 	close(g.open)
 	report = r.settled(t, report, nil)
-	if want := fmt.Sprintf("cancelled by uid %d on host-a", os.Getuid()); report.State != migrate.StateAborted || report.Reason != want {
+	if want := fmt.Sprintf("cancelled by anna (uid %d on host-a)", os.Getuid()); report.State != migrate.StateAborted || report.Reason != want {
 		t.Errorf("cancelled (%s): %s, %q instead of %q", resp.Status, report.State, report.Reason, want)
 	}
 

@@ -150,8 +150,23 @@ func (s *session) askLog(ctx context.Context) error {
 	if !resp.GetKnown() {
 		return status.Error(codes.NotFound, "the log holds no such migration")
 	}
-	s.heard(resp.GetDecision(), resp.GetReason(), resp.GetAddressesIndex())
+	s.answered(resp)
 	return nil
+}
+
+// answered takes in what the log says. Nobody will tell a host that was fenced to forget.
+func (s *session) answered(resp *migratev1.DecisionResponse) {
+	s.heard(resp.GetDecision(), resp.GetReason(), resp.GetAddressesIndex())
+	if !resp.GetFenced() {
+		return
+	}
+	s.agent.running.Go(func() {
+		select {
+		case <-s.over:
+			s.forgetIfOver()
+		case <-s.agent.alive.Done():
+		}
+	})
 }
 
 // decision asks, behind a barrier, what the log says of a session's attempt.

@@ -77,7 +77,7 @@ func (a *Agent) restore(ctx context.Context, talk *checkpoint.Talk, order *check
 	case e.Outcome != migrate.OutcomeRunning:
 		abort(&r, e.Reason)
 	}
-	i.forgetAlone()
+	i.forgetIfOver()
 	return r
 }
 

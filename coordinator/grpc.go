@@ -19,7 +19,8 @@ import (
 // serveGRPC answers agents, and other coordinators that pass their calls on.
 func (s *Server) serveGRPC(l net.Listener) {
 	allow := trust.AllowRoles(trust.RoleAgent, trust.RoleCoordinator)
-	s.grpc = grpc.NewServer(grpc.Creds(credentials.NewTLS(s.config.Credentials.Server(allow))))
+	l = s.gate("gRPC", l, migratev1.ServerTLS(s.config.Credentials.Server(allow)))
+	s.grpc = migratev1.NewServer()
 	migratev1.RegisterCoordinatorServer(s.grpc, agentCalls{server: s})
 	s.closeLast("gRPC", func() error { s.grpc.Stop(); return nil })
 	s.running.Go(func() {

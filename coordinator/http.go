@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"context"
-	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -26,14 +25,16 @@ import (
 // by TLS and, if there is to be one, by the unix socket.
 func (s *Server) serveHTTP(l net.Listener) error {
 	s.http = &http.Server{
-		Handler:           s.authenticate(s.routes()),
+		Handler:           s.audited(authenticate(s.routes())),
 		ReadHeaderTimeout: 10 * time.Second,
+		IdleTimeout:       2 * time.Minute,
+		MaxHeaderBytes:    64 << 10,
 		// What is under way ends with the server, streams above all.
 		BaseContext: func(net.Listener) context.Context { return s.stopping },
 		ErrorLog:    slog.NewLogLogger(s.logger.Handler(), slog.LevelDebug),
 	}
 	s.closeLast("HTTP", s.http.Close)
-	listeners := []net.Listener{tls.NewListener(l, s.config.Credentials.Server(
+	listeners := []net.Listener{s.gate("HTTP", l, s.config.Credentials.Server(
 		trust.AllowRoles(trust.RoleOperator, trust.RoleViewer, trust.RoleAgent, trust.RoleCoordinator)))}
 	if s.config.HTTPSocket != "" {
 		socket, err := listenUnix(s.config.HTTPSocket)
@@ -86,6 +87,7 @@ func (s *Server) routes() http.Handler {
 	s.registerMigrations(there)
 	s.registerHosts(there)
 	s.registerAddresses(there)
+	s.registerServers(there)
 	leader.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		writeProblem(w, http.StatusNotFound, api.CodeNotFound, fmt.Sprintf("there is no %s %s", r.Method, r.URL.Path))
 	})
@@ -105,72 +107,6 @@ func (l leaderAPI) Adapter() huma.Adapter { return l.adapter }
 
 // Config is what huma asks its own kind of API for, beside the interface.
 func (l leaderAPI) Config() huma.Config { return l.config }
-
-type (
-	identityKey struct{}
-	uidKey      struct{} // of an agent's local user, if it says so
-)
-
-// identityOf is who makes a request.
-func identityOf(ctx context.Context) trust.Identity {
-	id, _ := ctx.Value(identityKey{}).(trust.Identity)
-	return id
-}
-
-// who is the requester as reasons name it.
-func who(ctx context.Context) string {
-	id := identityOf(ctx)
-	if id.Role == trust.RoleOperator {
-		return id.Name
-	}
-	if uid, ok := ctx.Value(uidKey{}).(uint64); ok {
-		return fmt.Sprintf("uid %d on %s", uid, id.Name)
-	}
-	return fmt.Sprintf("%s %s", id.Role, id.Name)
-}
-
-// authenticate finds out who makes a request and whether they may.
-func (s *Server) authenticate(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		id, err := requester(r)
-		if err != nil {
-			writeProblem(w, http.StatusForbidden, api.CodeForbidden, err.Error())
-			return
-		}
-		if id.Role == trust.RoleViewer && r.Method != http.MethodGet {
-			writeProblem(w, http.StatusForbidden, api.CodeForbidden, "a viewer changes nothing: use an operator's certificate")
-			return
-		}
-		ctx := context.WithValue(r.Context(), identityKey{}, id)
-		if uid, err := strconv.ParseUint(r.Header.Get(localUser), 10, 32); err == nil && id.Role == trust.RoleAgent {
-			ctx = context.WithValue(ctx, uidKey{}, uid)
-		}
-		next.ServeHTTP(w, r.WithContext(ctx))
-	})
-}
-
-// requester is who a request's certificate, or the right to open the socket,
-// shows; or who a coordinator that passes it on says.
-func requester(r *http.Request) (trust.Identity, error) {
-	if r.TLS == nil {
-		return trust.Identity{Role: trust.RoleOperator, Name: "local"}, nil
-	}
-	id, err := trust.Peer(*r.TLS)
-	if err != nil {
-		return id, err
-	}
-	behalf := r.Header.Get(onBehalfOf)
-	if behalf == "" {
-		return id, nil
-	}
-	if id.Role != trust.RoleCoordinator {
-		return id, fmt.Errorf("%s cannot make requests on behalf of others", id)
-	}
-	if id, err = trust.ParseIdentity(behalf); err != nil {
-		return id, fmt.Errorf("header %s: %w", onBehalfOf, err)
-	}
-	return id, nil
-}
 
 // writeProblem answers with an error outside of huma's handlers.
 func writeProblem(w http.ResponseWriter, status int, code, detail string) {

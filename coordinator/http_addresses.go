@@ -10,6 +10,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/addresses"
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -24,6 +25,10 @@ func (s *Server) registerAddresses(a huma.API) {
 		OperationID: "add-address", Method: http.MethodPost, Path: "/v1/addresses", Summary: "Give a host a service address",
 		Description: "Answers when the host has it. To add it once more to the same host changes nothing.",
 	}, func(ctx context.Context, in *struct{ Body api.AddressRequest }) (*document[migrate.Address], error) {
+		note(ctx, "service_address", in.Body.Address, logline.KeyHost, in.Body.Host)
+		if err := requesterOf(ctx).mayManage("add an address", in.Body.Host); err != nil {
+			return nil, err
+		}
 		p, err := netip.ParsePrefix(in.Body.Address)
 		if err != nil {
 			return nil, invalid(errors.New("address: an address and the length of its network's prefix are needed, as in 10.0.0.100/24"))
@@ -45,6 +50,15 @@ func (s *Server) registerAddresses(a huma.API) {
 		address, err := netip.ParseAddr(in.Address)
 		if err != nil {
 			return nil, invalid(err)
+		}
+		var hosts []string
+		for _, a := range s.addresses.Addresses() {
+			if a.Prefix.Addr() == address {
+				hosts = append(hosts, a.Host)
+			}
+		}
+		if err := requesterOf(ctx).mayManage("remove an address", hosts...); err != nil {
+			return nil, err
 		}
 		return answer(s.addresses.Remove(ctx, address))
 	})

@@ -134,7 +134,11 @@ func (s *Server) hosts(ctx context.Context) api.Hosts {
 }
 
 func (s *Server) processes(ctx context.Context, host string) (api.Processes, error) {
-	agents := s.agents()
+	who := requesterOf(ctx)
+	if err := who.mayUse(host); err != nil {
+		return api.Processes{}, err
+	}
+	agents := slices.DeleteFunc(s.agents(), func(m member.Member) bool { return !who.hasHost(m.Name) })
 	if host != "" {
 		agents = slices.DeleteFunc(agents, func(m member.Member) bool { return m.Name != host })
 		if len(agents) == 0 {
@@ -149,7 +153,8 @@ func (s *Server) processes(ctx context.Context, host string) (api.Processes, err
 		if err != nil {
 			return err
 		}
-		found[i] = scheduler.Processes(resp.GetProcesses(), agents[i].Name)
+		all := scheduler.Processes(resp.GetProcesses(), agents[i].Name)
+		found[i] = slices.DeleteFunc(all, func(p migrate.Process) bool { return !who.Scope.HasUser(uint32(p.UID)) })
 		return nil
 	})
 	list := api.Processes{Processes: append([]migrate.Process{}, slices.Concat(found...)...), Unreachable: []string{}}

@@ -12,9 +12,10 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/coordinator/replog"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/trust"
 )
 
 // A document is an answer with a body.
@@ -41,6 +42,10 @@ func problemOf(err error) error {
 		return newProblem(http.StatusNotFound, api.CodeNotFound, err.Error())
 	case errors.Is(err, scheduler.ErrTooLate):
 		return newProblem(http.StatusConflict, api.CodeTooLate, err.Error())
+	case errors.Is(err, scheduler.ErrNoPart), errors.Is(err, replog.ErrNoSnapshot):
+		return invalid(err)
+	case errors.Is(err, replog.ErrUnsettled):
+		return newProblem(http.StatusConflict, api.CodeUnsettled, err.Error())
 	case errors.Is(err, scheduler.ErrKeyReused):
 		return newProblem(http.StatusConflict, api.CodeKeyReused, err.Error())
 	case errors.Is(err, migrate.ErrOutOfPlace):
@@ -67,25 +72,29 @@ func (s *Server) registerMigrations(a huma.API) {
 		Body api.MoveRequest
 	},
 	) (*document[migrate.Report], error) {
-		from, err := source(ctx, in.Body.From)
+		who := requesterOf(ctx)
+		from, err := who.source(in.Body.From)
 		if err != nil {
 			return nil, err
 		}
-		move := scheduler.Move{PID: in.Body.PID, From: from, To: in.Body.To, Options: in.Body.Options, Key: in.Body.Key}
+		note(ctx, "pid", in.Body.PID, "from", from, "to", in.Body.To, "options", in.Body.Options)
+		move := scheduler.Move{PID: in.Body.PID, From: from, To: in.Body.To, Key: in.Body.Key, By: who.name()}
 		if move.Key == "" {
 			move.Key = in.Key
 		} else if in.Key != "" && in.Key != move.Key {
 			return nil, invalid(errors.New("the header and the body have different idempotency keys"))
 		}
-		if err := move.Options.Validate(); err != nil {
-			return nil, invalid(err)
+		if move.Options, err = who.mayMove(move.From, move.To, in.Body.Options); err != nil {
+			return nil, err
 		}
-		return answer(s.scheduler.Create(ctx, move))
+		created, err := s.scheduler.Create(ctx, move)
+		note(ctx, logline.KeyMigration, created.ID)
+		return answer(created, err)
 	})
 
 	huma.Register(a, huma.Operation{
 		OperationID: "migrations", Method: http.MethodGet, Path: "/v1/migrations", Summary: "All migrations, oldest first",
-	}, func(_ context.Context, in *struct {
+	}, func(ctx context.Context, in *struct {
 		State string `query:"state" doc:"only those in this state"`
 	},
 	) (*document[api.Migrations], error) {
@@ -94,8 +103,9 @@ func (s *Server) registerMigrations(a huma.API) {
 			return nil, invalid(fmt.Errorf("%q is not a state of a migration", in.State))
 		}
 		list := api.Migrations{Migrations: []migrate.Report{}}
+		who := requesterOf(ctx)
 		for _, r := range s.scheduler.Migrations() {
-			if state == "" || r.State == state {
+			if (state == "" || r.State == state) && who.sees(&r) {
 				r.PassedOn = s.guests.PassedOn(r.ID)
 				list.Migrations = append(list.Migrations, r)
 			}
@@ -105,27 +115,36 @@ func (s *Server) registerMigrations(a huma.API) {
 
 	huma.Register(a, huma.Operation{
 		OperationID: "migration", Method: http.MethodGet, Path: "/v1/migrations/{id}", Summary: "One migration",
-	}, func(_ context.Context, in *one) (*document[migrate.Report], error) {
-		return answer(s.migration(in.ID))
+	}, func(ctx context.Context, in *one) (*document[migrate.Report], error) {
+		return answer(s.migration(ctx, in.ID))
 	})
 
 	huma.Register(a, huma.Operation{
 		OperationID: "cancel", Method: http.MethodPost, Path: "/v1/migrations/{id}/cancel", Summary: "Cancel a migration",
 		Description: "The process goes on at the source. Once there is a decision the answer is 409 too-late.",
 	}, func(ctx context.Context, in *one) (*document[migrate.Report], error) {
-		return answer(s.scheduler.Cancel(ctx, in.ID, who(ctx)))
+		if _, err := s.migration(ctx, in.ID); err != nil {
+			return nil, problemOf(err)
+		}
+		return answer(s.scheduler.Cancel(ctx, in.ID, requesterOf(ctx).name()))
 	})
 
 	huma.Register(a, huma.Operation{
 		OperationID: "fence", Method: http.MethodPost, Path: "/v1/migrations/{id}/fence",
-		Summary: "Vouch that a lost destination cannot run the process",
-		Description: "For a migration in COMMITTED whose destination is lost, for instance because the host is off: " +
-			"the source runs the process again. If the destination does run it, there are two of it after that.",
-	}, func(ctx context.Context, in *one) (*document[migrate.Report], error) {
-		if identityOf(ctx).Role != trust.RoleOperator {
-			return nil, newProblem(http.StatusForbidden, api.CodeForbidden, "only an operator vouches for a host: use an operator's certificate")
+		Summary: "Vouch that a host is lost for good",
+		Description: "For a migration that is decided and awaits that host, which is off, for instance: it ends without. If the host was to run " +
+			"the process, the source does again. Should the host run it all the same, there are two of it after that.",
+	}, func(ctx context.Context, in *struct {
+		ID   string `path:"id" maxLength:"64" doc:"of the migration"`
+		Body api.FenceRequest
+	},
+	) (*document[migrate.Report], error) {
+		who := requesterOf(ctx)
+		note(ctx, logline.KeyHost, in.Body.Host)
+		if err := who.mayManage("vouch for a host", in.Body.Host); err != nil {
+			return nil, err
 		}
-		return answer(s.scheduler.Fence(ctx, in.ID, who(ctx)))
+		return answer(s.scheduler.Fence(ctx, in.ID, in.Body.Host, who.name()))
 	})
 
 	huma.Register(a, huma.Operation{
@@ -135,8 +154,8 @@ func (s *Server) registerMigrations(a huma.API) {
 			Description: "a report an event",
 			Content:     map[string]*huma.MediaType{"text/event-stream": {Schema: &huma.Schema{Type: huma.TypeString}}},
 		}},
-	}, func(_ context.Context, in *one) (*huma.StreamResponse, error) {
-		if _, err := s.migration(in.ID); err != nil {
+	}, func(ctx context.Context, in *one) (*huma.StreamResponse, error) {
+		if _, err := s.migration(ctx, in.ID); err != nil {
 			return nil, problemOf(err)
 		}
 		return &huma.StreamResponse{Body: func(c huma.Context) {
@@ -150,33 +169,25 @@ func (s *Server) registerMigrations(a huma.API) {
 		OperationID: "check", Method: http.MethodPost, Path: "/v1/check", Summary: "Whether a process could move",
 		Description: "Looks at both hosts and leaves nothing behind.",
 	}, func(ctx context.Context, in *struct{ Body api.CheckRequest }) (*document[migrate.Check], error) {
-		from, err := source(ctx, in.Body.From)
+		who := requesterOf(ctx)
+		from, err := who.source(in.Body.From)
 		if err != nil {
 			return nil, err
 		}
-		if err := in.Body.Options.Validate(); err != nil {
-			return nil, invalid(err)
+		note(ctx, "pid", in.Body.PID, "from", from, "to", in.Body.To)
+		options, err := who.mayMove(from, in.Body.To, in.Body.Options)
+		if err != nil {
+			return nil, err
 		}
-		return answer(s.scheduler.Check(ctx, in.Body.PID, from, in.Body.To, in.Body.Options.WithDefaults()))
+		return answer(s.scheduler.Check(ctx, in.Body.PID, from, in.Body.To, options.WithDefaults()))
 	})
 }
 
-// source is the host that a process is on: where it is not named, the host of
-// the agent that the request came by.
-func source(ctx context.Context, from string) (string, error) {
-	if from != "" {
-		return from, nil
-	}
-	if id := identityOf(ctx); id.Role == trust.RoleAgent {
-		return id.Name, nil
-	}
-	return "", invalid(errors.New("from is missing: name the host that the process is on"))
-}
-
-func (s *Server) migration(id string) (migrate.Report, error) {
+// migration is one that the requester may see.
+func (s *Server) migration(ctx context.Context, id string) (migrate.Report, error) {
 	r, ok := s.scheduler.Migration(id)
-	if !ok {
-		return r, fmt.Errorf("%w: %s", scheduler.ErrNoSuchMigration, id)
+	if !ok || !requesterOf(ctx).sees(&r) {
+		return migrate.Report{}, fmt.Errorf("%w: %s", scheduler.ErrNoSuchMigration, id)
 	}
 	r.PassedOn = s.guests.PassedOn(id)
 	return r, nil

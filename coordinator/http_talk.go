@@ -32,7 +32,12 @@ func (s *Server) registerTalk(a huma.API) {
 		if in.Upgrade != api.TalkProtocol {
 			return nil, newProblem(http.StatusUpgradeRequired, api.CodeInvalid, "this takes a connection that switches to the protocol "+api.TalkProtocol)
 		}
-		host, err := source(ctx, in.Host)
+		who := requesterOf(ctx)
+		host, err := who.source(in.Host)
+		if err == nil {
+			note(ctx, logline.KeyHost, host)
+			err = who.mayManage("take or restore checkpoints", host)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -42,7 +47,7 @@ func (s *Server) registerTalk(a huma.API) {
 			cancel()
 			return nil, err
 		}
-		s.logger.Info("passing on what is said about a checkpoint", "host", host, "requester", who(ctx))
+		s.logger.Info("passing on what is said about a checkpoint", "host", host, "requester", who.name())
 		return &huma.StreamResponse{Body: func(c huma.Context) {
 			defer cancel()
 			if err := s.passOn(c.BodyWriter().(http.ResponseWriter), stream, cancel); err != nil {

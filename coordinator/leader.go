@@ -20,14 +20,6 @@ import (
 // an election.
 const leaderPatience = 5 * time.Second
 
-// onBehalfOf is the header in which a coordinator that passes a request on says
-// who made it. Nobody else may set it.
-const onBehalfOf = "Pagurus-On-Behalf-Of"
-
-// localUser is the header in which an agent that passes a request on says which
-// user of its host made it. It is believed of agents alone.
-const localUser = "Pagurus-Local-User"
-
 // atLeader serves a request where this server leads, and passes it on where
 // another one does.
 func (s *Server) atLeader(next http.Handler) http.Handler {
@@ -115,7 +107,7 @@ func (s *Server) proxy() http.Handler {
 			// fails as one that cannot be reached.
 			m, _ := s.group.Member(trust.RoleCoordinator, leader)
 			r.SetURL(&url.URL{Scheme: "https", Host: m.Meta.HTTP})
-			r.Out.Header.Set(onBehalfOf, identityOf(r.In.Context()).String())
+			r.Out.Header.Set(onBehalfOf, requesterOf(r.In.Context()).String())
 		},
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			s.logger.Warn("passing a request on to the leader", logline.KeyError, err)

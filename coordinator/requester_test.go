@@ -37,7 +37,7 @@ func FuzzRequester(f *testing.F) {
 			r := from(t, self)
 			r.Header.Set(onBehalfOf, behalf)
 			r.Header.Set(localUser, uid)
-			id, err := requester(r)
+			id, err := identify(r)
 			switch {
 			case err != nil:
 			case behalf == "" && id == self:
@@ -45,10 +45,10 @@ func FuzzRequester(f *testing.F) {
 				t.Errorf("%s on behalf of %q is %s", self, behalf, id)
 			}
 			served := false
-			(&Server{}).authenticate(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			authenticate(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 				served = true
-				if _, ok := r.Context().Value(uidKey{}).(uint64); ok && identityOf(r.Context()).Role != trust.RoleAgent {
-					t.Errorf("%s has a local user %q", identityOf(r.Context()), uid)
+				if got := requesterOf(r.Context()); got.Identity != id || got.uid != "" { // who names no host has no user of it
+					t.Errorf("%s with a local user %q is %+v", id, uid, got)
 				}
 			})).ServeHTTP(httptest.NewRecorder(), r)
 			if served != (err == nil) {

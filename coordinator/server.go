@@ -2,12 +2,14 @@ package coordinator
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -30,6 +32,7 @@ import (
 type Server struct {
 	config    Config
 	logger    *slog.Logger
+	audit     *audit
 	group     *member.Group
 	conns     *conns
 	log       *replog.Log
@@ -69,6 +72,13 @@ func Start(c Config) (_ *Server, err error) {
 			err = errors.Join(err, s.Close())
 		}
 	}()
+
+	c.Credentials.OnChange(logline.Certificate(s.logger))
+	if err := os.MkdirAll(c.DataDir, 0o700); err != nil {
+		return nil, fmt.Errorf("making the data directory: %w", err)
+	}
+	s.audit = openAudit(filepath.Join(c.DataDir, "audit.log"), s.logger)
+	s.closeLast("audit log", s.audit.close)
 
 	// Every port is taken before gossip tells anybody of it.
 	raftListener, err := s.listen("raft", c.RaftPort)
@@ -118,6 +128,7 @@ func Start(c Config) (_ *Server, err error) {
 				sched.Changed(r, outstanding)
 			}
 		},
+		Turned: s.audit.turned,
 		AddressesChanged: func() {
 			if keeper := tellAddresses.Load(); keeper != nil {
 				keeper.Changed()
@@ -168,6 +179,13 @@ func (s *Server) listen(what string, port uint16) (net.Listener, error) {
 		return nil
 	})
 	return l, nil
+}
+
+// gate lets those in who prove who they are.
+func (s *Server) gate(what string, l net.Listener, config *tls.Config) net.Listener {
+	gate := trust.NewGate(l, config, logline.Refused(s.logger, what))
+	s.closeLast(what, gate.Close)
+	return gate
 }
 
 // closeLast notes a step of Close; the last one noted is done first.

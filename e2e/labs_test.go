@@ -39,7 +39,7 @@ func work(m *testing.M) (code int) {
 		}
 		_ = flag.Set("test.run", pattern) // which takes any text
 		code = max(code, m.Run())
-		fmt.Println(over)
+		fmt.Fprintln(os.Stdout, over)
 	}
 	return code
 }
@@ -56,17 +56,17 @@ func spread(tests []string, workers int) int {
 	for range workers {
 		all.Go(func() {
 			if err := employ(left); err != nil {
-				fmt.Println("e2e: a lab's tests:", err)
+				fmt.Fprintln(os.Stdout, "e2e: a lab's tests:", err)
 				failed.Store(true)
 			}
 		})
 	}
 	all.Wait()
 	if failed.Load() {
-		fmt.Println("FAIL")
+		fmt.Fprintln(os.Stdout, "FAIL")
 		return 1
 	}
-	fmt.Println("PASS")
+	fmt.Fprintln(os.Stdout, "PASS")
 	return 0
 }
 

@@ -206,7 +206,7 @@ func TestStreamsOtherwise(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.Code != 2 || len(r.Blockers) != 2 || r.Blockers[0].Code != migrate.CodeOutsideEnd || !strings.Contains(r.Blockers[0].Hint, "--stdio relay") {
+	if r.Code != 2 || len(r.Blockers) != 3 || r.Blockers[0].Code != migrate.CodeOutsideEnd || !strings.Contains(r.Blockers[0].Hint, "--stdio relay") {
 		t.Errorf("exit code %d, %v", r.Code, r.Blockers)
 	}
 	log := fmt.Sprintf("/var/log/pagurus/stdio/cat-%d.log", p.PID)

@@ -35,6 +35,7 @@ const (
 	CodeHostDown        Code = "host-unreachable" // the agent does not answer
 	CodeSameHost        Code = "same-host"        // the process is there already
 	CodeBusy            Code = "in-migration"     // the process is in another migration
+	CodeNotAllowed      Code = "not-allowed"      // the process is of a user whose processes the operator may not move
 	CodeKernelThread    Code = "kernel-thread"
 	CodeInit            Code = "init-process"     // PID 1 of its host
 	CodeOwnDaemon       Code = "own-daemon"       // an agent or coordinator of ours

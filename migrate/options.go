@@ -63,6 +63,7 @@ const (
 	maxMaxRounds       = 1000
 	maxWithAddresses   = 100
 	maxDirectories     = 20
+	maxUsers           = 100
 )
 
 // Options are what a user may choose for one migration.
@@ -100,10 +101,22 @@ type Options struct {
 	// WithAddresses are service addresses of the source that go along though no
 	// socket of the process is bound to them; at most 100.
 	WithAddresses []netip.Addr `json:"with_addresses,omitempty"`
+	// Users, if there are any, are the only ones whose processes the tree may consist of, by all their ids; at most 100. Both hosts see to that.
+	// The coordinators set those that a certificate is limited to.
+	Users []uint32 `json:"users,omitempty"`
 }
 
 // Equal reports whether two users have asked for the same.
 func (o Options) Equal(other Options) bool { return reflect.DeepEqual(o, other) }
+
+// Forbids returns the blocker of a process with these user ids, if it has one that is not among Users.
+func (o Options) Forbids(pid int, uids []uint32) (Finding, bool) {
+	other := slices.IndexFunc(uids, func(uid uint32) bool { return len(o.Users) > 0 && !slices.Contains(o.Users, uid) })
+	if other < 0 {
+		return Finding{}, false
+	}
+	return Findingf(CodeNotAllowed, "have somebody move it whose certificate is not limited to other users", "process %d is of user %d", pid, uids[other]), true
+}
 
 // WithDefaults fills in what is zero.
 func (o Options) WithDefaults() Options {
@@ -133,6 +146,9 @@ func (o Options) Validate() error {
 	}
 	if len(o.WithAddresses) > maxWithAddresses {
 		errs = append(errs, fmt.Errorf("%d addresses to go along are more than %d", len(o.WithAddresses), maxWithAddresses))
+	}
+	if len(o.Users) > maxUsers {
+		errs = append(errs, fmt.Errorf("%d users are more than %d", len(o.Users), maxUsers))
 	}
 	for _, a := range o.WithAddresses {
 		if !a.IsValid() || a.Zone() != "" || a.Is4In6() {

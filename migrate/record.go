@@ -28,6 +28,7 @@ import (
 type Record struct {
 	ID      string
 	Key     string // idempotency key of the request, may be empty
+	By      string // who has made it
 	PID     int
 	From    string
 	To      string
@@ -89,7 +90,7 @@ const (
 	OutcomeRunning   Outcome = "running"   // destination: it runs
 	OutcomeReleased  Outcome = "released"  // destination: the shell was removed
 	OutcomeNeverRan  Outcome = "never-ran" // destination: attested after COMMIT
-	OutcomeFenced    Outcome = "fenced"    // destination: an operator vouches that it cannot run there
+	OutcomeFenced    Outcome = "fenced"    // an operator vouches that the host is lost, with what was on it
 )
 
 // Decision is what the log says now. It changes once, except that a COMMIT
@@ -109,6 +110,11 @@ func (r Record) Settled() bool {
 	return r.State.Final() && r.Source != OutcomeOpen && r.Target != OutcomeOpen
 }
 
+// Awaits reports whether it is decided, and cannot come to its end without that side.
+func (r Record) Awaits(s Side) bool {
+	return slices.ContainsFunc(r.Effects(), func(e Effect) bool { return e.Side == s && (e.Kind == EffectDecide || e.Kind == EffectDispose) })
+}
+
 // Holds reports whether the migration still has its hands on the process of
 // that PID on that host: no other migration may begin with it.
 func (r Record) Holds(host string, pid int) bool {
@@ -125,7 +131,7 @@ func (r Record) HoldsAddress(a netip.Addr) bool {
 // leader.
 func (r Record) Report() Report {
 	report := Report{
-		ID: r.ID, PID: r.PID, Command: r.Command, From: r.From, To: r.To, ToPID: r.ToPID,
+		ID: r.ID, By: r.By, PID: r.PID, Command: r.Command, From: r.From, To: r.To, ToPID: r.ToPID,
 		State: r.State, Settled: r.Settled(), Reason: r.Reason, Ended: r.Source == OutcomeKilled || r.Source == OutcomeEnded,
 		Blockers:   orEmpty(r.Blockers),
 		Warnings:   orEmpty(r.Warnings),
@@ -137,6 +143,11 @@ func (r Record) Report() Report {
 		PhasesMS:   orEmptyMap(r.Measured.PhasesMS),
 		Created:    r.Created,
 		Options:    r.Options,
+	}
+	for _, side := range []Side{SideSource, SideTarget} {
+		if r.Awaits(side) {
+			report.Awaits = append(report.Awaits, r.Host(side))
+		}
 	}
 	if !r.Ended.IsZero() {
 		// The two times may be of two leaders' clocks.

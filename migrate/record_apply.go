@@ -42,7 +42,7 @@ func (e Created) apply(r Record) (Record, error) {
 		return r, outOfPlace(r, e)
 	}
 	r = Record{
-		ID: e.ID, Key: e.Key, PID: e.PID, From: e.From, To: e.To, Options: e.Options,
+		ID: e.ID, Key: e.Key, By: e.By, PID: e.PID, From: e.From, To: e.To, Options: e.Options,
 		State: StatePending, Created: e.At,
 	}
 	if len(e.Blockers) > 0 {
@@ -164,15 +164,27 @@ func (e NeverRan) apply(r Record) (Record, error) {
 }
 
 func (e Fenced) apply(r Record) (Record, error) {
-	if r.Target == OutcomeNeverRan || r.Target == OutcomeFenced {
+	side, outcome := SideTarget, &r.Target
+	if e.Source {
+		side, outcome = SideSource, &r.Source
+	}
+	if *outcome == OutcomeFenced || *outcome == OutcomeNeverRan {
 		return r, nil
 	}
-	if r.State != StateCommitted || r.Target != OutcomeOpen {
+	if !r.Awaits(side) {
 		return r, outOfPlace(r, e)
 	}
-	r.State = StateReverted
-	r.Target = OutcomeFenced
-	r.Reason = fmt.Sprintf("%s was fenced by %s before it ran the process", r.To, e.By)
+	*outcome = OutcomeFenced
+	fenced := fmt.Sprintf("%s was fenced by %s", r.Host(side), e.By)
+	switch {
+	case r.State != StateCommitted:
+		return r.because(fenced), nil
+	case e.Source:
+		r = r.because(fenced)
+		r.State = StateDone
+	default:
+		r.State, r.Reason = StateReverted, fenced+" before it ran the process"
+	}
 	r.Ended = e.At
 	return r, nil
 }
@@ -237,11 +249,16 @@ func (r Record) settleSource(o Outcome, lost string) Record {
 	if o == OutcomeKilled {
 		lost = killed
 	}
+	return r.because(lost)
+}
+
+// because adds to the reason.
+func (r Record) because(text string) Record {
 	switch {
 	case r.Reason == "":
-		r.Reason = lost
-	case lost != "":
-		r.Reason += ", " + lost
+		r.Reason = text
+	case text != "":
+		r.Reason += ", " + text
 	}
 	return r
 }

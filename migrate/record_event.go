@@ -17,6 +17,7 @@ type Event interface {
 type Created struct {
 	ID      string
 	Key     string
+	By      string
 	PID     int
 	From    string
 	To      string
@@ -81,11 +82,13 @@ type NeverRan struct {
 	At     time.Time
 }
 
-// Fenced says that an operator vouches that the destination cannot run the
-// process, not now and not later, for instance because the host is off.
+// Fenced says that an operator vouches that one of the hosts cannot run the
+// process, not now and not later, for instance because it is off. It is for a side that
+// is waited for after the decision.
 type Fenced struct {
-	By string
-	At time.Time
+	Source bool // it is that one, not the destination
+	By     string
+	At     time.Time
 }
 
 // SourceSettled says how the source ended: after an ABORT OutcomeResumed,

@@ -15,8 +15,10 @@ type Report struct {
 	From       string             `json:"from"`
 	To         string             `json:"to"`
 	ToPID      int                `json:"to_pid,omitempty"` // by which the destination knows the process; 0: it is PID
+	By         string             `json:"by,omitempty"`     // who has asked for it
 	State      State              `json:"state"`
-	Settled    bool               `json:"settled"` // nothing is left to do or undo on either side
+	Settled    bool               `json:"settled"`          // nothing is left to do or undo on either side
+	Awaits     []string           `json:"awaits,omitempty"` // hosts that have yet to carry the decision out
 	Reason     string             `json:"reason"`
 	Ended      bool               `json:"ended,omitempty"` // at the source: of an aborted migration, by itself or by somebody
 	Blockers   []Finding          `json:"blockers"`

@@ -1,14 +1,12 @@
 package main
 
 import (
-	"bytes"
-	"encoding/base64"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -41,6 +39,10 @@ const configHelp = `  host = "host-a"                   # of this host, for ever
   ca = "ca.pem"
   cert = "agent.pem"
   key = "agent.key"
+
+  [operator]                        # optional: in whose name those act who open the
+  cert = "operator.pem"             # sockets; without it they can only look. Who takes
+  key = "operator.key"              # this host over can do what this certificate may
 `
 
 // settings are what the configuration file says.
@@ -58,6 +60,7 @@ type settings struct {
 	Cgroup        string      `toml:"cgroup"`
 	LogLevel      slog.Level  `toml:"log_level"`
 	TLS           trust.Files `toml:"tls"`
+	Operator      trust.Files `toml:"operator"`
 }
 
 // load reads the file. A key that means nothing is an error, since it is a
@@ -91,16 +94,22 @@ func (s settings) agent(stderr io.Writer) (agent.Config, error) {
 		Logger: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: s.LogLevel})),
 	}
 	var keyErr, tlsErr error
-	c.Key, keyErr = readKey(s.GossipKeyFile)
+	c.Key, keyErr = trust.LoadGossipKey(s.GossipKeyFile)
 	c.Credentials, tlsErr = trust.Load(s.TLS)
 	if tlsErr != nil {
 		tlsErr = fmt.Errorf("tls: %w", tlsErr)
 	}
-	var dataErr error
+	var operatorErr, dataErr error
+	if s.Operator != (trust.Files{}) {
+		s.Operator.CA = cmp.Or(s.Operator.CA, s.TLS.CA)
+		if c.Operator, operatorErr = trust.Load(s.Operator); operatorErr != nil {
+			operatorErr = fmt.Errorf("operator: %w", operatorErr)
+		}
+	}
 	if !filepath.IsAbs(s.DataDir) {
 		dataErr = fmt.Errorf("data_dir %q is not an absolute path", s.DataDir)
 	}
-	if err := errors.Join(keyErr, tlsErr, dataErr); err != nil {
+	if err := errors.Join(keyErr, tlsErr, operatorErr, dataErr); err != nil {
 		return c, err
 	}
 	return c, c.Validate()
@@ -116,20 +125,4 @@ func (s settings) groups() (string, error) {
 		return "", err
 	}
 	return filepath.Join(mount, "pagurus"), nil
-}
-
-// readKey reads the key that encrypts gossip.
-func readKey(path string) ([]byte, error) {
-	if path == "" {
-		return nil, errors.New("gossip_key_file is needed")
-	}
-	content, err := os.ReadFile(path)
-	if err != nil {
-		return nil, fmt.Errorf("reading the gossip key: %w", err)
-	}
-	key, err := base64.StdEncoding.DecodeString(string(bytes.TrimSpace(content)))
-	if err != nil {
-		return nil, fmt.Errorf("reading the gossip key: %s: not in base64: %w", path, err)
-	}
-	return key, nil
 }

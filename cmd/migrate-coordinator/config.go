@@ -1,14 +1,11 @@
 package main
 
 import (
-	"bytes"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net/netip"
-	"os"
 	"strings"
 
 	"github.com/BurntSushi/toml"
@@ -83,7 +80,7 @@ func (s settings) coordinator(stderr io.Writer) (coordinator.Config, error) {
 		Logger: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: s.LogLevel})),
 	}
 	var keyErr, tlsErr error
-	c.Key, keyErr = readKey(s.GossipKeyFile)
+	c.Key, keyErr = trust.LoadGossipKey(s.GossipKeyFile)
 	c.Credentials, tlsErr = trust.Load(s.TLS)
 	if tlsErr != nil {
 		tlsErr = fmt.Errorf("tls: %w", tlsErr)
@@ -92,20 +89,4 @@ func (s settings) coordinator(stderr io.Writer) (coordinator.Config, error) {
 		return c, err
 	}
 	return c, c.Validate()
-}
-
-// readKey reads the key that encrypts gossip.
-func readKey(path string) ([]byte, error) {
-	if path == "" {
-		return nil, errors.New("gossip_key_file is needed")
-	}
-	content, err := os.ReadFile(path)
-	if err != nil {
-		return nil, fmt.Errorf("reading the gossip key: %w", err)
-	}
-	key, err := base64.StdEncoding.DecodeString(string(bytes.TrimSpace(content)))
-	if err != nil {
-		return nil, fmt.Errorf("reading the gossip key: %s: not in base64: %w", path, err)
-	}
-	return key, nil
 }

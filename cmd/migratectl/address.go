@@ -1,8 +1,6 @@
 package main
 
 import (
-	"errors"
-
 	"github.com/spf13/cobra"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
@@ -29,11 +27,5 @@ anew. It goes along with a process that has a socket bound to it, or when
 // refusedAddress gives the coordinator's word that an address cannot be added or
 // removed the exit code of a refusal: nothing was touched.
 func refusedAddress(err error) error {
-	if problem, ok := errors.AsType[*api.Error](err); ok {
-		switch problem.Code {
-		case api.CodeAddressTaken, api.CodeAddressUnfit, api.CodeAddressHeld, api.CodeNotFound, api.CodeInvalid, api.CodeUnreachable:
-			return &exitError{exitRefused, err}
-		}
-	}
-	return err
+	return refusedFor(err, api.CodeAddressTaken, api.CodeAddressUnfit, api.CodeAddressHeld, api.CodeNotFound, api.CodeInvalid, api.CodeUnreachable)
 }

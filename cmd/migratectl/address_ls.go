@@ -14,12 +14,7 @@ func newAddressLs(s *settings) *cobra.Command {
 		Short:   "List service addresses and who has them",
 		Example: `  migratectl address ls --json | jq -r '.addresses[] | select(.host == "host-a") | .address'`,
 		Args:    cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, _, err := s.client(cmd.Context())
-			if err != nil {
-				return err
-			}
-			defer client.Close()
+		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, _ []string) error {
 			list, err := client.Addresses(cmd.Context())
 			if err != nil {
 				return err
@@ -35,6 +30,6 @@ func newAddressLs(s *settings) *cobra.Command {
 				}
 				table(w, []string{"ADDRESS", "HOST", "STATE", "SINCE"}, rows)
 			})
-		},
+		}),
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"io"
 
 	"github.com/spf13/cobra"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
 )
 
 func newCancel(s *settings) *cobra.Command {
@@ -16,12 +18,7 @@ source, and nothing is left at the destination. After the decision it is too
 late, which is an error.`,
 		Example: "  migratectl cancel 01jd2k4x",
 		Args:    one("ID"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			client, _, err := s.client(cmd.Context())
-			if err != nil {
-				return err
-			}
-			defer client.Close()
+		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			r, err := client.Cancel(cmd.Context(), args[0])
 			if err != nil {
 				return err
@@ -29,6 +26,6 @@ late, which is an error.`,
 			return s.output(cmd).write(r, func(w io.Writer) {
 				fmt.Fprintf(w, "Migration %s is cancelled: process %d goes on on %s.\n", r.ID, r.PID, r.From)
 			})
-		},
+		}),
 	}
 }

@@ -48,7 +48,7 @@ func TestCheckpoint(t *testing.T) {
 	if !strings.Contains(problem, "host-z") {
 		t.Errorf("of an unknown host: %q", problem)
 	}
-	if code, _, problem := runWith(t, env(viewer), "checkpoint", "42", "--from", "host-a", "--out", file); code != exitUsage || !strings.Contains(problem, "a viewer changes nothing") {
+	if code, _, problem := runWith(t, env(viewer), "checkpoint", "42", "--from", "host-a", "--out", file); code != exitRefused || !strings.Contains(problem, "a viewer changes nothing") {
 		t.Errorf("for a viewer: exit code %d, %q", code, problem)
 	}
 	mustHold := func(content string) {

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/trust"
@@ -42,6 +44,18 @@ func (s *settings) client(ctx context.Context) (*api.Client, target, error) {
 	}
 	c, err := api.NewClient(config)
 	return c, t, err
+}
+
+// asking is a verb that needs a client.
+func (s *settings) asking(verb func(*cobra.Command, *api.Client, []string) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		client, _, err := s.client(cmd.Context())
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		return verb(cmd, client, args)
+	}
 }
 
 // firstThatAnswers is one of several sockets that lead to the same place. Each

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 )
@@ -36,8 +37,11 @@ func (e *exitError) Unwrap() error { return e.err }
 
 // refused gives the coordinator's word that a process or a host of a request
 // cannot be one the exit code of a refusal: nothing was touched.
-func refused(err error) error {
-	if problem, ok := errors.AsType[*api.Error](err); ok && problem.Code == api.CodeInvalid {
+func refused(err error) error { return refusedFor(err, api.CodeInvalid) }
+
+// refusedFor gives that exit code to the coordinator's word that has one of some codes, or says that it is forbidden.
+func refusedFor(err error, codes ...string) error {
+	if problem, ok := errors.AsType[*api.Error](err); ok && (slices.Contains(codes, problem.Code) || problem.Code == api.CodeForbidden) {
 		return &exitError{exitRefused, err}
 	}
 	return err

@@ -17,12 +17,7 @@ func newHosts(s *settings) *cobra.Command {
 		Example: `  migratectl hosts
   migratectl hosts --json | jq -r '.hosts[] | select(.status == "alive") | .name'`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, _, err := s.client(cmd.Context())
-			if err != nil {
-				return err
-			}
-			defer client.Close()
+		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, _ []string) error {
 			hosts, err := client.Hosts(cmd.Context())
 			if err != nil {
 				return err
@@ -37,6 +32,6 @@ func newHosts(s *settings) *cobra.Command {
 				}
 				table(w, []string{"HOST", "ADDRESS", "STATUS", "KERNEL", "CPUS", "LOAD", "MEMORY", "FREE", "MIGRATIONS"}, rows)
 			})
-		},
+		}),
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
 )
 
 func newPs(s *settings) *cobra.Command {
@@ -23,12 +25,7 @@ get all of them.`,
 		Example: `  migratectl ps
   migratectl ps --host host-a`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, _, err := s.client(cmd.Context())
-			if err != nil {
-				return err
-			}
-			defer client.Close()
+		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, _ []string) error {
 			list, err := client.Processes(cmd.Context(), host)
 			if err != nil {
 				return err
@@ -51,7 +48,7 @@ get all of them.`,
 					fmt.Fprintln(w, clip(strings.TrimSuffix(line, "\n"), width))
 				}
 			})
-		},
+		}),
 	}
 	cmd.Flags().StringVar(&host, "host", "", "only processes of this `HOST`")
 	return cmd

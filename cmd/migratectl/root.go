@@ -74,9 +74,9 @@ Exit codes: 0 done, 1 wrong usage or no answer, 2 refused and nothing touched,
 	root.MarkFlagsMutuallyExclusive("server", "lab")
 	root.AddCommand(
 		newMove(s), newCheck(s), newPs(s), newHosts(s),
-		newMigrations(s), newShow(s), newWatch(s), newCancel(s),
+		newMigrations(s), newShow(s), newWatch(s), newCancel(s), newFence(s),
 		newCheckpoint(s), newRestore(s),
-		newAddress(s), newLab(s),
+		newAddress(s), newServers(s), newTLS(s), newLab(s),
 	)
 	return root
 }

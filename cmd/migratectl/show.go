@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -19,18 +20,13 @@ func newShow(s *settings) *cobra.Command {
 "migratectl watch", whose exit code is that of the move.`,
 		Example: "  migratectl show 01jd2k4x\n  migratectl show 01jd2k4x --json",
 		Args:    one("ID"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			client, _, err := s.client(cmd.Context())
-			if err != nil {
-				return err
-			}
-			defer client.Close()
+		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			r, err := client.Migration(cmd.Context(), args[0])
 			if err != nil {
 				return err
 			}
 			return s.output(cmd).write(r, func(w io.Writer) { describe(w, r) })
-		},
+		}),
 	}
 }
 

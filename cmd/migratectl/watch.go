@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -23,12 +24,7 @@ that something has changed.`,
 		Example: `  migratectl watch 01jd2k4x
   migratectl watch 01jd2k4x --json | jq .progress.dirty_rate_bytes`,
 		Args: one("ID"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			client, _, err := s.client(cmd.Context())
-			if err != nil {
-				return err
-			}
-			defer client.Close()
+		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			d := newDisplay(cmd.ErrOrStderr(), s.json)
 			defer d.end()
 			each := json.NewEncoder(cmd.OutOrStdout())
@@ -55,6 +51,6 @@ that something has changed.`,
 				}
 			}
 			return outcome(last)
-		},
+		}),
 	}
 }

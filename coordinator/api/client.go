@@ -34,10 +34,10 @@ const DefaultPatience = 15 * time.Second
 const (
 	retryMin = 50 * time.Millisecond
 	retryMax = time.Second
-
-	// An answer that is longer is not from a coordinator.
-	maxAnswerBytes = 64 << 20
 )
+
+// MaxDocumentBytes bounds answers, and snapshots that are sent back.
+const MaxDocumentBytes = 64 << 20
 
 // ErrNoAnswer says that no coordinator answered.
 var ErrNoAnswer = errors.New("no coordinator answers")
@@ -113,10 +113,9 @@ func (c *Client) Cancel(ctx context.Context, id string) (migrate.Report, error) 
 	return do[migrate.Report](ctx, c, http.MethodPost, "/v1/migrations/"+url.PathEscape(id)+"/cancel", nil)
 }
 
-// Fence vouches that the destination of a committed migration cannot run the
-// process any more, so that the source may.
-func (c *Client) Fence(ctx context.Context, id string) (migrate.Report, error) {
-	return do[migrate.Report](ctx, c, http.MethodPost, "/v1/migrations/"+url.PathEscape(id)+"/fence", nil)
+// Fence vouches that a host is lost for good which a migration awaits. If it was to run the process, the source does.
+func (c *Client) Fence(ctx context.Context, id, host string) (migrate.Report, error) {
+	return do[migrate.Report](ctx, c, http.MethodPost, "/v1/migrations/"+url.PathEscape(id)+"/fence", FenceRequest{Host: host})
 }
 
 // Check asks whether a process could move.
@@ -162,6 +161,27 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	return do[Status](ctx, c, http.MethodGet, "/v1/status", nil)
 }
 
+// Servers lists the coordinators.
+func (c *Client) Servers(ctx context.Context) (Servers, error) {
+	return do[Servers](ctx, c, http.MethodGet, "/v1/servers", nil)
+}
+
+// RemoveServer takes one out of the cluster, and returns the rest; see CodeNoMajority.
+func (c *Client) RemoveServer(ctx context.Context, name string) (Servers, error) {
+	return do[Servers](ctx, c, http.MethodDelete, "/v1/servers/"+url.PathEscape(name), nil)
+}
+
+// Snapshot returns all that the replicated log holds.
+func (c *Client) Snapshot(ctx context.Context) ([]byte, error) {
+	s, err := do[Snapshot](ctx, c, http.MethodGet, "/v1/snapshot", nil)
+	return s.Content, err
+}
+
+// RestoreSnapshot has the replicated log hold that and nothing else; see CodeUnsettled.
+func (c *Client) RestoreSnapshot(ctx context.Context, content []byte) (Restored, error) {
+	return do[Restored](ctx, c, http.MethodPut, "/v1/snapshot", Snapshot{Content: content})
+}
+
 // do sends a request until it is answered, to one server after the other.
 func do[T any](ctx context.Context, c *Client, method, path string, body any) (answer T, err error) {
 	var content []byte
@@ -176,7 +196,7 @@ func do[T any](ctx context.Context, c *Client, method, path string, body any) (a
 			return err
 		}
 		defer resp.Body.Close()
-		if err := json.NewDecoder(io.LimitReader(resp.Body, maxAnswerBytes)).Decode(&answer); err != nil {
+		if err := json.NewDecoder(io.LimitReader(resp.Body, MaxDocumentBytes)).Decode(&answer); err != nil {
 			return again{fmt.Errorf("reading the coordinator's answer: %w", err)}
 		}
 		return nil
@@ -251,7 +271,7 @@ func (c *Client) exchange(req *http.Request) (*http.Response, error) {
 	}
 	defer resp.Body.Close()
 	problem := &Error{}
-	if err := json.NewDecoder(io.LimitReader(resp.Body, maxAnswerBytes)).Decode(problem); err != nil || problem.Code == "" {
+	if err := json.NewDecoder(io.LimitReader(resp.Body, MaxDocumentBytes)).Decode(problem); err != nil || problem.Code == "" {
 		problem = &Error{Status: resp.StatusCode, Code: CodeInternal, Detail: "the coordinator answered " + resp.Status}
 	}
 	if problem.Code == CodeNoLeader {

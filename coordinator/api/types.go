@@ -24,6 +24,11 @@ type CheckRequest struct {
 	Options migrate.Options `json:"options,omitzero"`
 }
 
+// FenceRequest vouches that a host is lost for good.
+type FenceRequest struct {
+	Host string `json:"host" minLength:"1" maxLength:"63" doc:"the source or the destination"`
+}
+
 // Migrations is a list of migrations, oldest first.
 type Migrations struct {
 	Migrations []migrate.Report `json:"migrations"`
@@ -83,6 +88,23 @@ type Server struct {
 	Status  string `json:"status" doc:"of gossip: alive, dead, left or unknown"`
 }
 
+// Servers are the coordinators, as the leader sees them.
+type Servers struct {
+	Leader  string   `json:"leader"`
+	Servers []Server `json:"servers"`
+}
+
+// Snapshot is all that the replicated log holds.
+type Snapshot struct {
+	Content []byte `json:"content"`
+}
+
+// Restored is how much it holds after a snapshot was restored.
+type Restored struct {
+	Migrations int `json:"migrations"`
+	Addresses  int `json:"addresses"`
+}
+
 // HostStatus is a host as gossip knows its agent.
 type HostStatus struct {
 	Name    string `json:"name"`
@@ -100,6 +122,8 @@ const (
 	CodeNoLeader    = "no-leader"   // no server leads at present, or the leader was lost: try again
 	CodeUnreachable = "unreachable" // a host does not answer
 	CodeInternal    = "internal"
+	CodeUnsettled   = "unsettled"   // a migration is under way
+	CodeNoMajority  = "no-majority" // too few servers would be left
 
 	CodeAddressTaken = "address-taken" // there is such a service address
 	CodeAddressUnfit = "address-unfit" // the host cannot have this service address

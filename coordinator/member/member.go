@@ -89,7 +89,7 @@ func decode(n *memberlist.Node) (m Member, leaving bool, err error) {
 	}, w.Leaving, nil
 }
 
-// KeyBytes is the length of the key that encrypts gossip: AES-256.
-const KeyBytes = 32
+// KeyBytes is the length of the key that encrypts gossip.
+const KeyBytes = trust.GossipKeyBytes
 
 var errKey = errors.New("gossip key: 32 bytes are needed")

@@ -21,7 +21,7 @@ func encodeEntry(id string, event migrate.Event) ([]byte, error) {
 	case migrate.Created:
 		entry.Migration, entry.At = e.ID, timestamp(e.At)
 		entry.Event = &raftlogv1.Entry_Created{Created: &raftlogv1.Created{
-			Key: e.Key, Pid: int64(e.PID), From: e.From, To: e.To,
+			Key: e.Key, By: e.By, Pid: int64(e.PID), From: e.From, To: e.To,
 			Options: optionsToProto(e.Options), Blockers: findingsToProto(e.Blockers),
 		}}
 	case migrate.PreflightDone:
@@ -44,7 +44,7 @@ func encodeEntry(id string, event migrate.Event) ([]byte, error) {
 		entry.Event = &raftlogv1.Entry_NeverRan{NeverRan: &raftlogv1.NeverRan{Reason: e.Reason}}
 	case migrate.Fenced:
 		entry.At = timestamp(e.At)
-		entry.Event = &raftlogv1.Entry_Fenced{Fenced: &raftlogv1.Fenced{By: e.By}}
+		entry.Event = &raftlogv1.Entry_Fenced{Fenced: &raftlogv1.Fenced{By: e.By, Source: e.Source}}
 	case migrate.SourceSettled:
 		entry.At = timestamp(e.At)
 		entry.Event = &raftlogv1.Entry_SourceSettled{SourceSettled: &raftlogv1.SourceSettled{
@@ -91,7 +91,7 @@ func decodeEvent(entry *raftlogv1.Entry) (migrate.Event, error) {
 		m := e.Created
 		options, err := optionsFromProto(m.GetOptions())
 		return migrate.Created{
-			ID: entry.GetMigration(), Key: m.GetKey(), PID: int(m.GetPid()), From: m.GetFrom(), To: m.GetTo(),
+			ID: entry.GetMigration(), Key: m.GetKey(), By: m.GetBy(), PID: int(m.GetPid()), From: m.GetFrom(), To: m.GetTo(),
 			Options: options, Blockers: findingsFromProto(m.GetBlockers()), At: at,
 		}, err
 	case *raftlogv1.Entry_PreflightDone:
@@ -114,7 +114,7 @@ func decodeEvent(entry *raftlogv1.Entry) (migrate.Event, error) {
 	case *raftlogv1.Entry_NeverRan:
 		return migrate.NeverRan{Reason: e.NeverRan.GetReason(), At: at}, nil
 	case *raftlogv1.Entry_Fenced:
-		return migrate.Fenced{By: e.Fenced.GetBy(), At: at}, nil
+		return migrate.Fenced{Source: e.Fenced.GetSource(), By: e.Fenced.GetBy(), At: at}, nil
 	case *raftlogv1.Entry_SourceSettled:
 		m := e.SourceSettled
 		return migrate.SourceSettled{

@@ -29,7 +29,7 @@ var (
 		MaxDowntime: time.Second, BandwidthBytes: 1, Compress: "s2", MaxRounds: 2,
 		Strict: true, Rehearse: true, Verify: true, AllowDegraded: true, WithAddresses: []netip.Addr{prefix.Addr()}, Stdio: "detach",
 		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate, CarryLimits: true,
-		Syslog: migrate.OutsideRefuse, UnixSockets: migrate.OutsideClose,
+		Syslog: migrate.OutsideRefuse, UnixSockets: migrate.OutsideClose, Users: []uint32{1000},
 	}
 	measured = migrate.Measured{
 		Rounds:   []migrate.Round{{N: 1, Pages: 2, Bytes: 3, WireBytes: 4, MS: 5, Frozen: true}},
@@ -37,7 +37,7 @@ var (
 	}
 	// One of each kind, with nothing left out.
 	events = []migrate.Event{
-		migrate.Created{ID: "m1", Key: "k", PID: 7, From: "a", To: "b", Options: options, Blockers: findings, At: at},
+		migrate.Created{ID: "m1", Key: "k", By: "anna", PID: 7, From: "a", To: "b", Options: options, Blockers: findings, At: at},
 		migrate.PreflightDone{
 			Epoch: 3, ToPID: 9, Command: "sleep", Blockers: findings, Warnings: findings, PhasesMS: phases, Reserved: true, At: at,
 			Addresses: []netip.Prefix{prefix},
@@ -48,13 +48,13 @@ var (
 		},
 		migrate.Running{Lost: "a datagram", DowntimeMS: 2, PhasesMS: phases},
 		migrate.NeverRan{Reason: "r", At: at},
-		migrate.Fenced{By: "anna", At: at},
+		migrate.Fenced{Source: true, By: "anna", At: at},
 		migrate.SourceSettled{Outcome: migrate.OutcomeResumed, DowntimeMS: 2, PhasesMS: phases, Lost: "l", At: at},
 		migrate.TargetSettled{Outcome: migrate.OutcomeReleased},
 		migrate.Forgotten{},
 	}
 	record = migrate.Record{
-		ID: "m1", Key: "k", PID: 7, From: "a", To: "b", Options: options, State: migrate.StateAborted, Epoch: 3, ToPID: 9,
+		ID: "m1", Key: "k", By: "anna", PID: 7, From: "a", To: "b", Options: options, State: migrate.StateAborted, Epoch: 3, ToPID: 9,
 		Command: "sleep", Reason: "r", Blockers: findings, Warnings: findings, Source: migrate.OutcomeResumed,
 		Target: migrate.OutcomeReleased, Forgotten: true, Measured: measured, Created: at, Ended: at.Add(time.Second),
 		Addresses: []netip.Prefix{prefix},
@@ -137,7 +137,7 @@ func TestFilesOfEarlierReleases(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := record
-	before.Addresses, before.ToPID, before.Options = nil, 0, withoutLaterOptions(before.Options)
+	before.By, before.Addresses, before.ToPID, before.Options = "", nil, 0, withoutLaterOptions(before.Options)
 	if diff := cmp.Diff([]migrate.Record{before}, f.records(), addrs); diff != "" {
 		t.Error(diff)
 	}
@@ -146,7 +146,7 @@ func TestFilesOfEarlierReleases(t *testing.T) {
 // withoutLaterOptions are options without those that earlier releases did not have.
 func withoutLaterOptions(o migrate.Options) migrate.Options {
 	o.WithAddresses, o.Stdio, o.CarryFiles, o.CarryDirectories = nil, "", migrate.CarryNone, nil
-	o.PIDs, o.CarryLimits, o.Syslog, o.UnixSockets = "", false, "", ""
+	o.PIDs, o.CarryLimits, o.Syslog, o.UnixSockets, o.Users = "", false, "", "", nil
 	return o
 }
 
@@ -154,7 +154,10 @@ func withoutLaterOptions(o migrate.Options) migrate.Options {
 func withoutLater(event migrate.Event) migrate.Event {
 	switch e := event.(type) {
 	case migrate.Created:
-		e.Options = withoutLaterOptions(e.Options)
+		e.By, e.Options = "", withoutLaterOptions(e.Options)
+		return e
+	case migrate.Fenced:
+		e.Source = false
 		return e
 	case migrate.PreflightDone:
 		e.Addresses, e.ToPID = nil, 0

@@ -19,6 +19,8 @@ type fsm struct {
 	keep             int
 	changed          func(migrate.Record, []migrate.Effect)
 	addressesChanged func()
+	turned           func(migrate.Record) // or nil
+	replayed         uint64               // the last entry that was there at the start
 
 	mu     sync.RWMutex
 	ledger *migrate.Ledger
@@ -57,11 +59,15 @@ func (f *fsm) Apply(l *raft.Log) any {
 		return applied{address: address, err: err}
 	}
 	f.mu.Lock()
+	before, _ := f.ledger.Record(c.id)
 	record, effects, err := f.ledger.Apply(c.id, c.event)
 	f.index = l.Index
 	f.mu.Unlock()
 	if err == nil {
 		f.changed(record, effects)
+		if record.ID == c.id && record.State != before.State && l.Index > f.replayed && f.turned != nil {
+			f.turned(record)
+		}
 		if len(record.Addresses) > 0 {
 			f.addressesChanged()
 		}
@@ -97,10 +103,12 @@ const snapshotVersion = 1
 
 // Snapshot takes the lists of records and addresses; they are values that nobody
 // writes to, so Persist may run beside further entries.
-func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
+func (f *fsm) Snapshot() (raft.FSMSnapshot, error) { return f.snapshot(), nil }
+
+func (f *fsm) snapshot() snapshot {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	return snapshot{f.index, f.ledger.Records(), f.ledger.Addresses()}, nil
+	return snapshot{f.index, f.ledger.Records(), f.ledger.Addresses()}
 }
 
 type snapshot struct {

@@ -150,6 +150,14 @@ func (l *Log) AddVoter(name, address string) error {
 	return nil
 }
 
+// RemoveServer takes one out of the cluster. Only the leader can do it; if it is the one, another one leads afterwards.
+func (l *Log) RemoveServer(name string) error {
+	if err := l.raft.RemoveServer(raft.ServerID(name), 0, enqueueTimeout).Error(); err != nil {
+		return fmt.Errorf("removing the server %s: %w", name, classify(err))
+	}
+	return nil
+}
+
 // Status is this server's own view of raft.
 type Status struct {
 	State     string // Leader, Follower, Candidate or Shutdown

@@ -48,6 +48,8 @@ type Config struct {
 	Timing Timing
 	// Changed is told of each record that an entry or a snapshot changed.
 	Changed func(migrate.Record, []migrate.Effect)
+	// Turned, which may be nil, is told of those that an entry has given another state, but not once more after a restart.
+	Turned func(migrate.Record)
 	// AddressesChanged is told that some service address has changed.
 	AddressesChanged func()
 	Logger           *slog.Logger
@@ -102,7 +104,7 @@ func Open(c Config) (_ *Log, err error) {
 	}()
 	lines := logline.NewWriter(c.Logger)
 	l.close = append(l.close, lines.Close)
-	stream := newStream(c.Listener, c.Credentials)
+	stream := newStream(c.Listener, c.Credentials, c.Logger)
 	l.close = append(l.close, stream.Close)
 
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
@@ -115,6 +117,10 @@ func Open(c Config) (_ *Log, err error) {
 		return nil, fmt.Errorf("opening %s, is another coordinator running?: %w", path, err)
 	}
 	l.close = append(l.close, store.Close)
+	l.fsm.turned = c.Turned
+	if l.fsm.replayed, err = store.LastIndex(); err != nil {
+		return nil, fmt.Errorf("reading %s: %w", path, err)
+	}
 	cache, err := raft.NewLogCache(512, store)
 	if err != nil {
 		return nil, fmt.Errorf("opening the log: %w", err)
@@ -140,6 +146,7 @@ func Open(c Config) (_ *Log, err error) {
 	conf.HeartbeatTimeout = c.Timing.Heartbeat
 	conf.ElectionTimeout = c.Timing.Election
 	conf.LeaderLeaseTimeout = c.Timing.Lease
+	conf.ShutdownOnRemove = false // it says what has become of it, until it is stopped
 	conf.NotifyCh = l.notify
 	conf.Logger = logger
 	l.raft, err = raft.NewRaft(conf, l.fsm, cache, store, snapshots, transport)

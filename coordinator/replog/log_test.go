@@ -157,7 +157,7 @@ func TestOnlyCoordinatorsReachRaft(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := newStream(listener, ca.Credentials(t, trust.RoleCoordinator, "one"))
+	s := newStream(listener, ca.Credentials(t, trust.RoleCoordinator, "one"), slog.New(slog.DiscardHandler))
 	defer s.Close()
 	accepted := make(chan net.Conn)
 	go func() {

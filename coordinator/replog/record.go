@@ -14,7 +14,7 @@ import (
 
 func recordToProto(r migrate.Record) *raftlogv1.Record {
 	return &raftlogv1.Record{
-		Id: r.ID, Key: r.Key, Pid: int64(r.PID), From: r.From, To: r.To, Options: optionsToProto(r.Options),
+		Id: r.ID, Key: r.Key, By: r.By, Pid: int64(r.PID), From: r.From, To: r.To, Options: optionsToProto(r.Options),
 		State: string(r.State), Epoch: r.Epoch, Command: r.Command, Reason: r.Reason,
 		Blockers: findingsToProto(r.Blockers), Warnings: findingsToProto(r.Warnings),
 		Source: string(r.Source), Target: string(r.Target), Forgotten: r.Forgotten,
@@ -30,7 +30,7 @@ func recordFromProto(m *raftlogv1.Record) (migrate.Record, error) {
 	}
 	addresses, err := prefixesFromProto(m.GetAddresses())
 	r := migrate.Record{
-		ID: m.GetId(), Key: m.GetKey(), PID: int(m.GetPid()), From: m.GetFrom(), To: m.GetTo(), ToPID: int(m.GetToPid()),
+		ID: m.GetId(), Key: m.GetKey(), By: m.GetBy(), PID: int(m.GetPid()), From: m.GetFrom(), To: m.GetTo(), ToPID: int(m.GetToPid()),
 		Options: options, Addresses: addresses, State: migrate.State(m.GetState()), Epoch: m.GetEpoch(),
 		Command: m.GetCommand(), Reason: m.GetReason(),
 		Blockers: findingsFromProto(m.GetBlockers()), Warnings: findingsFromProto(m.GetWarnings()),
@@ -53,7 +53,7 @@ func optionsToProto(o migrate.Options) *raftlogv1.Options {
 		MaxRounds: int64(o.MaxRounds), Strict: o.Strict, Rehearse: o.Rehearse, Verify: o.Verify,
 		AllowDegraded: o.AllowDegraded, WithAddresses: with, Stdio: string(o.Stdio), CarryFiles: string(o.CarryFiles),
 		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits,
-		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets),
+		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets), Users: o.Users,
 	}
 }
 
@@ -71,7 +71,7 @@ func optionsFromProto(m *raftlogv1.Options) (migrate.Options, error) {
 		Compress: migrate.Compression(m.GetCompress()), MaxRounds: int(m.GetMaxRounds()), Strict: m.GetStrict(),
 		Rehearse: m.GetRehearse(), Verify: m.GetVerify(), AllowDegraded: m.GetAllowDegraded(), WithAddresses: with,
 		Stdio: migrate.Stdio(m.GetStdio()), PIDs: migrate.PIDs(m.GetPids()), CarryLimits: m.GetCarryLimits(),
-		Syslog: migrate.Outside(m.GetSyslog()), UnixSockets: migrate.Outside(m.GetUnixSockets()),
+		Syslog: migrate.Outside(m.GetSyslog()), UnixSockets: migrate.Outside(m.GetUnixSockets()), Users: m.GetUsers(),
 		CarryFiles: migrate.CarryFiles(m.GetCarryFiles()), CarryDirectories: m.GetCarryDirectories(),
 	}, nil
 }

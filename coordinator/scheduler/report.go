@@ -101,7 +101,7 @@ func (s *Scheduler) Decision(ctx context.Context, req *migratev1.DecisionRequest
 	if err := s.log.Barrier(ctx); err != nil {
 		return nil, status.Error(codes.Unavailable, err.Error())
 	}
-	r, _, err := s.find(ctx, req.GetRef(), req.GetHost())
+	r, side, err := s.find(ctx, req.GetRef(), req.GetHost())
 	if status.Code(err) == codes.NotFound {
 		return &migratev1.DecisionResponse{}, nil
 	}
@@ -109,9 +109,13 @@ func (s *Scheduler) Decision(ctx context.Context, req *migratev1.DecisionRequest
 		return nil, err
 	}
 	d, reason := decisionFor(r, req.GetRef())
+	outcome := r.Target
+	if side == migrate.SideSource {
+		outcome = r.Source
+	}
 	return &migratev1.DecisionResponse{
 		Decision: decisionToProto(d), Reason: reason, Known: true, Epoch: r.Epoch, State: string(r.State),
-		AddressesIndex: s.addressesIndex(),
+		AddressesIndex: s.addressesIndex(), Fenced: outcome == migrate.OutcomeFenced,
 	}, nil
 }
 

@@ -13,6 +13,7 @@ import (
 var (
 	ErrNoSuchMigration = errors.New("no such migration")
 	ErrTooLate         = errors.New("too late")
+	ErrNoPart          = errors.New("the host has no part")
 	ErrKeyReused       = errors.New("the idempotency key belongs to another request")
 )
 
@@ -23,6 +24,7 @@ type Move struct {
 	To      string
 	Options migrate.Options
 	Key     string // requests with the same one are the same request
+	By      string // who makes it
 }
 
 // Create writes down a migration and returns it; what follows is the worker's.
@@ -34,7 +36,7 @@ func (s *Scheduler) Create(ctx context.Context, m Move) (migrate.Report, error) 
 	defer stop()
 	at := now()
 	created := migrate.Created{
-		ID: newID(at), Key: m.Key, PID: m.PID, From: m.From, To: m.To, Options: m.Options.WithDefaults(), At: at,
+		ID: newID(at), Key: m.Key, By: m.By, PID: m.PID, From: m.From, To: m.To, Options: m.Options.WithDefaults(), At: at,
 	}
 	r, err := s.write(ctx, created.ID, created)
 	if err != nil {
@@ -69,17 +71,21 @@ func (s *Scheduler) Cancel(ctx context.Context, id, who string) (migrate.Report,
 	return s.overlay(r), nil
 }
 
-// Fence takes somebody's word that the destination of a committed migration
-// cannot run the process, so that the source may.
-func (s *Scheduler) Fence(ctx context.Context, id, who string) (migrate.Report, error) {
+// Fence takes somebody's word that a host is lost for good, which a migration that is decided waits for. If it was to run the
+// process, the source does.
+func (s *Scheduler) Fence(ctx context.Context, id, host, who string) (migrate.Report, error) {
 	ctx, stop, err := s.whileLeading(ctx)
 	if err != nil {
 		return migrate.Report{}, err
 	}
 	defer stop()
-	r, err := s.propose(ctx, id, migrate.Fenced{By: who, At: now()})
+	r, known := s.log.Record(id)
+	if known && host != r.From && host != r.To {
+		return s.overlay(r), fmt.Errorf("%w: %s in migration %s", ErrNoPart, host, id)
+	}
+	r, err = s.propose(ctx, id, migrate.Fenced{Source: host == r.From, By: who, At: now()})
 	if errors.Is(err, migrate.ErrOutOfPlace) {
-		return s.overlay(r), fmt.Errorf("%w: migration %s is %s, and does not wait for its destination", ErrTooLate, id, r.State)
+		return s.overlay(r), fmt.Errorf("%w: migration %s is %s, and does not wait for %s", ErrTooLate, id, r.State, host)
 	}
 	if err != nil {
 		return migrate.Report{}, err

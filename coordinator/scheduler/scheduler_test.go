@@ -281,10 +281,10 @@ func TestFence(t *testing.T) {
 		if r, _ := x.log.Record(id); r.State != migrate.StateCommitted {
 			t.Fatalf("without a word from anybody it became %s", r.State)
 		}
-		if _, err := x.s.Fence(t.Context(), "m9", "anna"); !errors.Is(err, scheduler.ErrNoSuchMigration) {
+		if _, err := x.s.Fence(t.Context(), "m9", "host-b", "anna"); !errors.Is(err, scheduler.ErrNoSuchMigration) {
 			t.Errorf("fenced nothing: %v", err)
 		}
-		if _, err := x.s.Fence(t.Context(), id, "anna"); err != nil {
+		if _, err := x.s.Fence(t.Context(), id, "host-b", "anna"); err != nil {
 			t.Fatal(err)
 		}
 		r := x.await(id, func(r migrate.Report) bool { return r.Settled })
@@ -301,7 +301,7 @@ func TestFenceAfterRunning(t *testing.T) {
 	run(t, func(t *testing.T, x *fixture) {
 		id := x.create(migrate.Options{})
 		x.settle(id, migrate.StateDone)
-		if _, err := x.s.Fence(t.Context(), id, "anna"); !errors.Is(err, scheduler.ErrTooLate) {
+		if _, err := x.s.Fence(t.Context(), id, "host-b", "anna"); !errors.Is(err, scheduler.ErrTooLate) {
 			t.Errorf("fenced what runs: %v", err)
 		}
 	})

@@ -27,6 +27,7 @@ type worker struct {
 	attempt migrate.Attempt
 	heard   time.Time          // of the source, last
 	state   migrate.State      // that the present step is for
+	fences  [2]bool            // likewise
 	cancel  context.CancelFunc // of the present step
 
 	// What Reserve answered to this worker, nil for an attempt that an earlier
@@ -76,7 +77,7 @@ func (w *worker) begin(ctx context.Context) (migrate.Record, context.Context, co
 	defer w.mu.Unlock()
 	record, _ := w.s.log.Record(w.id)
 	ctx, w.cancel = context.WithCancel(ctx)
-	w.state = record.State
+	w.state, w.fences = record.State, fences(record)
 	return record, ctx, w.cancel
 }
 
@@ -86,9 +87,14 @@ func (w *worker) begin(ctx context.Context) (migrate.Record, context.Context, co
 func (w *worker) changed(r migrate.Record) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if r.State != w.state && w.state != migrate.StatePending {
+	if r.State != w.state && w.state != migrate.StatePending || fences(r) != w.fences {
 		w.cancel()
 	}
+}
+
+// fences tells of which sides nothing is awaited any more, though they have not answered.
+func fences(r migrate.Record) [2]bool {
+	return [2]bool{r.Source == migrate.OutcomeFenced, r.Target == migrate.OutcomeFenced}
 }
 
 // step does what is outstanding in the record's state.

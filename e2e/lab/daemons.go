@@ -3,8 +3,6 @@ package lab
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"os"
@@ -57,6 +55,7 @@ type agentConfig struct {
 	Cgroup        string      `toml:"cgroup"`
 	LogLevel      string      `toml:"log_level"`
 	TLS           trust.Files `toml:"tls"`
+	Operator      trust.Files `toml:"operator"`
 }
 
 // AgentSocket is where an agent on the same host answers for the coordinator.
@@ -96,12 +95,11 @@ func (l *Lab) writeConfiguration() error {
 	if err := os.WriteFile(l.plan.file("ca.pem"), authority.CertificatePEM(), 0o600); err != nil {
 		return err
 	}
-	key := make([]byte, 32)
-	_, _ = rand.Read(key) // never fails
-	if err := os.WriteFile(l.plan.file("gossip.key"), []byte(base64.StdEncoding.EncodeToString(key)+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(l.plan.file("gossip.key"), trust.NewGossipKey(), 0o600); err != nil {
 		return err
 	}
-	if _, err := l.issue(authority, trust.Identity{Role: trust.RoleOperator, Name: "lab"}, l.plan.file("operator")); err != nil {
+	operator, err := l.issue(authority, trust.Identity{Role: trust.RoleOperator, Name: "lab"}, l.plan.file("operator"))
+	if err != nil {
 		return err
 	}
 	for _, h := range l.plan.Hosts {
@@ -111,7 +109,7 @@ func (l *Lab) writeConfiguration() error {
 			}
 		}
 		if h.Agent {
-			if err := l.configureAgent(authority, h); err != nil {
+			if err := l.configureAgent(authority, h, operator); err != nil {
 				return err
 			}
 		}
@@ -132,7 +130,7 @@ func (l *Lab) configureCoordinator(authority *trust.Authority, h hostPlan) error
 	})
 }
 
-func (l *Lab) configureAgent(authority *trust.Authority, h hostPlan) error {
+func (l *Lab) configureAgent(authority *trust.Authority, h hostPlan, operator trust.Files) error {
 	files, err := l.issue(authority, trust.Identity{Role: trust.RoleAgent, Name: h.Name}, l.plan.hostFile(h.Name, agentDaemon))
 	if err != nil {
 		return err
@@ -140,7 +138,8 @@ func (l *Lab) configureAgent(authority *trust.Authority, h hostPlan) error {
 	return writeTOML(l.plan.hostFile(h.Name, "agent.toml"), agentConfig{
 		Host: h.Name, Advertise: h.Address.Addr().String(), Join: l.plan.join(),
 		GossipKeyFile: l.plan.file("gossip.key"), Sockets: []string{AgentSocket, l.plan.apiSocket(h.Name)},
-		StateDir: filepath.Dir(AgentSocket), DataDir: filepath.Join(filepath.Dir(AgentSocket), "data"), Cgroup: arrivedGroup, LogLevel: "info", TLS: files,
+		StateDir: filepath.Dir(AgentSocket), DataDir: filepath.Join(filepath.Dir(AgentSocket), "data"), Cgroup: arrivedGroup, LogLevel: "info",
+		TLS: files, Operator: operator,
 	})
 }
 

@@ -41,12 +41,6 @@ const (
 	sigevNone   = 1
 )
 
-// isPosixQueue reports whether a link of /proc leads to one.
-func isPosixQueue(link string) bool {
-	var fs unix.Statfs_t
-	return unix.Statfs(link, &fs) == nil && fs.Type == mqueueMagic
-}
-
 // dumpPosixQueue finds a description's queue in the image, a new one if it was not met before.
 func (d *ProcessDump) dumpPosixQueue(o *openFile, f *image.File) error {
 	name, _ := procfs.CutDeleted(o.link)

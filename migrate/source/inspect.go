@@ -34,13 +34,15 @@ type Inspection struct {
 // migration; the plan is worth nothing any more when Inspect has returned
 // without an error.
 func (h *Host) Inspect(ctx context.Context, c Config) (*Inspection, error) {
-	in := &Inspection{Blockers: h.refuse(c.PID)}
+	in := &Inspection{Blockers: h.refuse(c.PID, c.Options)}
 	describe := func(pid int) {
 		if p, err := Describe(pid); err == nil {
 			in.Tree = append(in.Tree, p)
 		}
 	}
-	describe(c.PID)
+	if len(in.Blockers) == 0 || in.Blockers[0].Code != migrate.CodeNotAllowed {
+		describe(c.PID)
+	}
 	if len(in.Blockers) > 0 {
 		return in, nil
 	}
@@ -110,6 +112,7 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	}
 	m.withoutScratch(inventory)
 	m.checkTables(inventory)
+	m.dump.CheckUsers(inventory, m.config.Options)
 	m.dump.WarnResidue(inventory)
 	if len(inventory.Processes) > 1 && !m.config.Checkpoint { // what they have in common since fork(2) counts once
 		for i := range inventory.Processes {
@@ -142,7 +145,7 @@ func distinct(findings []migrate.Finding) []migrate.Finding {
 }
 
 // refuse reports what keeps a process from being looked at at all.
-func (h *Host) refuse(pid int) []migrate.Finding {
+func (h *Host) refuse(pid int, o migrate.Options) []migrate.Finding {
 	one := func(code migrate.Code, hint, format string, args ...any) []migrate.Finding {
 		return []migrate.Finding{migrate.Findingf(code, hint, format, args...)}
 	}
@@ -154,6 +157,9 @@ func (h *Host) refuse(pid int) []migrate.Finding {
 	var status procfs.Status
 	if err == nil {
 		status, err = proc.Status()
+	}
+	if blocker, is := o.Forbids(pid, status.UIDs[:]); is && err == nil {
+		return []migrate.Finding{blocker}
 	}
 	switch {
 	case errors.Is(err, procfs.ErrGone), errors.Is(err, os.ErrNotExist):

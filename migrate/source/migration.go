@@ -177,7 +177,7 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 	if err := c.validate(); err != nil {
 		return nil, err
 	}
-	if findings := h.refuse(c.PID); len(findings) > 0 {
+	if findings := h.refuse(c.PID, c.Options); len(findings) > 0 {
 		return nil, fmt.Errorf("%v", findings[0])
 	}
 	if err := ctx.Err(); err != nil {

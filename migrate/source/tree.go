@@ -311,7 +311,7 @@ func (m *Migration) take(pids []int) error {
 
 // meet opens a process of the tree; nil if it has ended.
 func (m *Migration) meet(pid int) (*process, error) {
-	refused := m.host.refuse(pid)
+	refused := m.host.refuse(pid, m.config.Options)
 	proc := procfs.Process{PID: pid}
 	if stat, err := proc.ThreadStat(pid); gone(err) || err == nil && stat.Exiting() && (len(refused) > 0 || !proc.Leaderless()) { // by now, if not when it was looked at
 		// Its first thread may be the first to go. Those that are left when all stand still live on without it.

@@ -28,7 +28,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	if err := s.checkFiles(ctx, m.Files, true); err != nil {
 		return err
 	}
-	if err := s.checkSockets(ctx, m); err != nil {
+	if err := s.checkState(ctx, m); err != nil {
 		return err
 	}
 	for i, p := range s.processes {

@@ -63,11 +63,12 @@ func (s *Shell) checkFiles(ctx context.Context, files []image.File, frozen bool)
 	return nil
 }
 
-// checkSockets checks the unix sockets of the image, and where its connections are at home: the process may have others by now than
+// checkState checks the users of the image, its unix sockets, and where its connections are at home: the process may have others by now than
 // it had at preflight, and so may the host.
-func (s *Shell) checkSockets(ctx context.Context, m *image.Image) error {
+func (s *Shell) checkState(ctx context.Context, m *image.Image) error {
 	c := s.host.newCheck(ctx, m, s.config.Options)
 	c.Frozen = true
+	c.CheckUsers(m, s.config.Options)
 	for i := range m.Files {
 		if m.Files[i].Kind == image.FileSocket {
 			c.CheckFile(&m.Files[i])

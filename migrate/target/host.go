@@ -72,6 +72,7 @@ func (h *Host) Check(ctx context.Context, inventory *image.Image, o migrate.Opti
 }
 
 func (h *Host) check(c *resource.Check, o migrate.Options) {
+	c.CheckUsers(c.Image, o)
 	c.CheckImage()
 	h.checkLimits(c)
 	if o.PIDs == migrate.PIDsPrivate {

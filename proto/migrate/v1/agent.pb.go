@@ -364,6 +364,7 @@ type Options struct {
 	CarryLimits      bool                   `protobuf:"varint,14,opt,name=carry_limits,json=carryLimits,proto3" json:"carry_limits,omitempty"`
 	Syslog           string                 `protobuf:"bytes,15,opt,name=syslog,proto3" json:"syslog,omitempty"`
 	UnixSockets      string                 `protobuf:"bytes,16,opt,name=unix_sockets,json=unixSockets,proto3" json:"unix_sockets,omitempty"`
+	Users            []uint32               `protobuf:"varint,17,rep,packed,name=users,proto3" json:"users,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -508,6 +509,13 @@ func (x *Options) GetUnixSockets() string {
 		return x.UnixSockets
 	}
 	return ""
+}
+
+func (x *Options) GetUsers() []uint32 {
+	if x != nil {
+		return x.Users
+	}
+	return nil
 }
 
 type Process struct {
@@ -2316,8 +2324,10 @@ type DecisionResponse struct {
 	Epoch          uint64 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	State          string `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
 	AddressesIndex uint64 `protobuf:"varint,6,opt,name=addresses_index,json=addressesIndex,proto3" json:"addresses_index,omitempty"` // as in DecideRequest
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// It has ended without the host that asks, which gets no order any more.
+	Fenced        bool `protobuf:"varint,7,opt,name=fenced,proto3" json:"fenced,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DecisionResponse) Reset() {
@@ -2390,6 +2400,13 @@ func (x *DecisionResponse) GetAddressesIndex() uint64 {
 		return x.AddressesIndex
 	}
 	return 0
+}
+
+func (x *DecisionResponse) GetFenced() bool {
+	if x != nil {
+		return x.Fenced
+	}
+	return false
 }
 
 type CheckAddressRequest struct {
@@ -3104,7 +3121,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
-	"\x03_fd\"\x9b\x04\n" +
+	"\x03_fd\"\xb1\x04\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -3124,7 +3141,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x04pids\x18\r \x01(\tR\x04pids\x12!\n" +
 	"\fcarry_limits\x18\x0e \x01(\bR\vcarryLimits\x12\x16\n" +
 	"\x06syslog\x18\x0f \x01(\tR\x06syslog\x12!\n" +
-	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\"\xea\x01\n" +
+	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\x12\x14\n" +
+	"\x05users\x18\x11 \x03(\rR\x05users\"\xea\x01\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +
@@ -3269,14 +3287,15 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x0faddresses_index\x18\x03 \x01(\x04R\x0eaddressesIndex\"P\n" +
 	"\x0fDecisionRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\xcf\x01\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\xe7\x01\n" +
 	"\x10DecisionResponse\x128\n" +
 	"\bdecision\x18\x01 \x01(\x0e2\x1c.pagurus.migrate.v1.DecisionR\bdecision\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05known\x18\x03 \x01(\bR\x05known\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x14\n" +
 	"\x05state\x18\x05 \x01(\tR\x05state\x12'\n" +
-	"\x0faddresses_index\x18\x06 \x01(\x04R\x0eaddressesIndex\"-\n" +
+	"\x0faddresses_index\x18\x06 \x01(\x04R\x0eaddressesIndex\x12\x16\n" +
+	"\x06fenced\x18\a \x01(\bR\x06fenced\"-\n" +
 	"\x13CheckAddressRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\"\x16\n" +
 	"\x14CheckAddressResponse\"G\n" +

@@ -292,13 +292,15 @@ func (*Entry_AddressLeaving) isEntry_Event() {}
 func (*Entry_AddressRemoved) isEntry_Event() {}
 
 type Created struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Pid           int64                  `protobuf:"varint,2,opt,name=pid,proto3" json:"pid,omitempty"`
-	From          string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
-	To            string                 `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
-	Options       *Options               `protobuf:"bytes,5,opt,name=options,proto3" json:"options,omitempty"`
-	Blockers      []*Finding             `protobuf:"bytes,6,rep,name=blockers,proto3" json:"blockers,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Key      string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Pid      int64                  `protobuf:"varint,2,opt,name=pid,proto3" json:"pid,omitempty"`
+	From     string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	To       string                 `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	Options  *Options               `protobuf:"bytes,5,opt,name=options,proto3" json:"options,omitempty"`
+	Blockers []*Finding             `protobuf:"bytes,6,rep,name=blockers,proto3" json:"blockers,omitempty"`
+	// Who has asked for it.
+	By            string `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -373,6 +375,13 @@ func (x *Created) GetBlockers() []*Finding {
 		return x.Blockers
 	}
 	return nil
+}
+
+func (x *Created) GetBy() string {
+	if x != nil {
+		return x.By
+	}
+	return ""
 }
 
 type PreflightDone struct {
@@ -692,8 +701,10 @@ func (x *NeverRan) GetReason() string {
 }
 
 type Fenced struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	By            string                 `protobuf:"bytes,1,opt,name=by,proto3" json:"by,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	By    string                 `protobuf:"bytes,1,opt,name=by,proto3" json:"by,omitempty"`
+	// The host is the source, not the destination.
+	Source        bool `protobuf:"varint,2,opt,name=source,proto3" json:"source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -733,6 +744,13 @@ func (x *Fenced) GetBy() string {
 		return x.By
 	}
 	return ""
+}
+
+func (x *Fenced) GetSource() bool {
+	if x != nil {
+		return x.Source
+	}
+	return false
 }
 
 type SourceSettled struct {
@@ -1053,6 +1071,7 @@ type Options struct {
 	CarryLimits      bool                   `protobuf:"varint,14,opt,name=carry_limits,json=carryLimits,proto3" json:"carry_limits,omitempty"`
 	Syslog           string                 `protobuf:"bytes,15,opt,name=syslog,proto3" json:"syslog,omitempty"`
 	UnixSockets      string                 `protobuf:"bytes,16,opt,name=unix_sockets,json=unixSockets,proto3" json:"unix_sockets,omitempty"`
+	Users            []uint32               `protobuf:"varint,17,rep,packed,name=users,proto3" json:"users,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -1197,6 +1216,13 @@ func (x *Options) GetUnixSockets() string {
 		return x.UnixSockets
 	}
 	return ""
+}
+
+func (x *Options) GetUsers() []uint32 {
+	if x != nil {
+		return x.Users
+	}
+	return nil
 }
 
 type Finding struct {
@@ -1582,6 +1608,7 @@ type Record struct {
 	Ended         *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=ended,proto3" json:"ended,omitempty"`
 	Addresses     []string               `protobuf:"bytes,19,rep,name=addresses,proto3" json:"addresses,omitempty"`       // as in PreflightDone
 	ToPid         int64                  `protobuf:"varint,20,opt,name=to_pid,json=toPid,proto3" json:"to_pid,omitempty"` // likewise
+	By            string                 `protobuf:"bytes,21,opt,name=by,proto3" json:"by,omitempty"`                     // as in Created
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1756,6 +1783,13 @@ func (x *Record) GetToPid() int64 {
 	return 0
 }
 
+func (x *Record) GetBy() string {
+	if x != nil {
+		return x.By
+	}
+	return ""
+}
+
 var File_raftlog_v1_raftlog_proto protoreflect.FileDescriptor
 
 const file_raftlog_v1_raftlog_proto_rawDesc = "" +
@@ -1777,14 +1811,15 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\raddress_added\x18\f \x01(\v2 .pagurus.raftlog.v1.AddressAddedH\x00R\faddressAdded\x12M\n" +
 	"\x0faddress_leaving\x18\r \x01(\v2\".pagurus.raftlog.v1.AddressLeavingH\x00R\x0eaddressLeaving\x12M\n" +
 	"\x0faddress_removed\x18\x0e \x01(\v2\".pagurus.raftlog.v1.AddressRemovedH\x00R\x0eaddressRemovedB\a\n" +
-	"\x05event\"\xc1\x01\n" +
+	"\x05event\"\xd1\x01\n" +
 	"\aCreated\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x03R\x03pid\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\tR\x02to\x125\n" +
 	"\aoptions\x18\x05 \x01(\v2\x1b.pagurus.raftlog.v1.OptionsR\aoptions\x127\n" +
-	"\bblockers\x18\x06 \x03(\v2\x1b.pagurus.raftlog.v1.FindingR\bblockers\"\x8d\x03\n" +
+	"\bblockers\x18\x06 \x03(\v2\x1b.pagurus.raftlog.v1.FindingR\bblockers\x12\x0e\n" +
+	"\x02by\x18\a \x01(\tR\x02by\"\x8d\x03\n" +
 	"\rPreflightDone\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\acommand\x18\x02 \x01(\tR\acommand\x127\n" +
@@ -1816,9 +1851,10 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\"\n" +
 	"\bNeverRan\x12\x16\n" +
-	"\x06reason\x18\x01 \x01(\tR\x06reason\"\x18\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\"0\n" +
 	"\x06Fenced\x12\x0e\n" +
-	"\x02by\x18\x01 \x01(\tR\x02by\"\xe9\x01\n" +
+	"\x02by\x18\x01 \x01(\tR\x02by\x12\x16\n" +
+	"\x06source\x18\x02 \x01(\bR\x06source\"\xe9\x01\n" +
 	"\rSourceSettled\x12\x18\n" +
 	"\aoutcome\x18\x01 \x01(\tR\aoutcome\x12\x1f\n" +
 	"\vdowntime_ms\x18\x02 \x01(\x01R\n" +
@@ -1838,7 +1874,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\x9b\x04\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\xb1\x04\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -1858,7 +1894,8 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x04pids\x18\r \x01(\tR\x04pids\x12!\n" +
 	"\fcarry_limits\x18\x0e \x01(\bR\vcarryLimits\x12\x16\n" +
 	"\x06syslog\x18\x0f \x01(\tR\x06syslog\x12!\n" +
-	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\"I\n" +
+	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\x12\x14\n" +
+	"\x05users\x18\x11 \x03(\rR\x05users\"I\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -1891,7 +1928,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x18\n" +
-	"\aleaving\x18\x04 \x01(\bR\aleaving\"\x8c\x05\n" +
+	"\aleaving\x18\x04 \x01(\bR\aleaving\"\x9c\x05\n" +
 	"\x06Record\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x10\n" +
@@ -1913,7 +1950,8 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\acreated\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x120\n" +
 	"\x05ended\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\x12\x1c\n" +
 	"\taddresses\x18\x13 \x03(\tR\taddresses\x12\x15\n" +
-	"\x06to_pid\x18\x14 \x01(\x03R\x05toPidB?Z=github.com/pagurus-project/pagurus/proto/raftlog/v1;raftlogv1b\x06proto3"
+	"\x06to_pid\x18\x14 \x01(\x03R\x05toPid\x12\x0e\n" +
+	"\x02by\x18\x15 \x01(\tR\x02byB?Z=github.com/pagurus-project/pagurus/proto/raftlog/v1;raftlogv1b\x06proto3"
 
 var (
 	file_raftlog_v1_raftlog_proto_rawDescOnce sync.Once

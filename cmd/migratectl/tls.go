@@ -1,0 +1,268 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pagurus-project/pagurus/trust"
+)
+
+const day = 24 * time.Hour
+
+// tlsSettings are the flags of the verbs of tls.
+type tlsSettings struct {
+	*settings
+	dir string
+}
+
+func newTLS(s *settings) *cobra.Command {
+	t := &tlsSettings{settings: s}
+	cmd := &cobra.Command{
+		Use:   "tls",
+		Short: "Make an authority and certificates, renew and show them",
+		Long: `Daemons and clients prove who they are by certificates of the cluster's own
+authority, each with a role and a name (SECURITY.md says what each may do):
+
+  migratectl tls init                        ca.pem, ca.key, gossip.key
+  migratectl tls issue coordinator host-a    coordinator-host-a.pem and .key
+  migratectl tls issue agent host-a
+  migratectl tls issue operator anna
+
+Everybody gets ca.pem and his own two files, daemons gossip.key, too. Whoever has
+ca.key is everybody: keep it off the hosts. No coordinator is asked for this.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.PersistentFlags().StringVar(&t.dir, "dir", ".", "the directory of the authority, and of what it issues")
+	cmd.AddCommand(t.newInit(), t.newIssue(), t.newRenew(), t.newShow())
+	return cmd
+}
+
+func (t *tlsSettings) path(name string) string { return filepath.Join(t.dir, name) }
+
+// A lifetime is a flag, in days.
+type lifetime uint16
+
+func lifetimeOf(cmd *cobra.Command, days uint16) *lifetime {
+	return (*lifetime)(cmd.Flags().Uint16("days", days, "how long it is valid"))
+}
+
+func (l lifetime) duration() (time.Duration, error) {
+	if l == 0 {
+		return 0, errors.New("--days: it has to be valid for one at least")
+	}
+	return time.Duration(l) * day, nil
+}
+
+func (t *tlsSettings) newInit() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "init",
+		Short:   "Make an authority, and the key of gossip",
+		Example: "  migratectl tls init --dir ~/pagurus-ca --cluster production",
+		Args:    cobra.NoArgs,
+	}
+	cluster, days := cmd.Flags().String("cluster", "cluster", "what the cluster is called, for people"), lifetimeOf(cmd, 3650)
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		valid, err := days.duration()
+		if err != nil {
+			return err
+		}
+		authority, err := trust.NewAuthority(*cluster, valid)
+		if err != nil {
+			return err
+		}
+		key, err := authority.KeyPEM()
+		if err = errors.Join(err, os.MkdirAll(t.dir, 0o700)); err != nil {
+			return err
+		}
+		return t.write(cmd, "ca", authority.CertificatePEM(), map[string][]byte{"ca.key": key, "gossip.key": trust.NewGossipKey()})
+	}
+	return cmd
+}
+
+func (t *tlsSettings) newIssue() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "issue ROLE NAME",
+		Short: "Make a key and a certificate: coordinator, agent, operator or viewer",
+		Long: `Makes ROLE-NAME.pem and ROLE-NAME.key. The name of a daemon is that of its
+configuration. Operators and viewers may be limited to some hosts, and to the
+processes of some users.`,
+		Example: `  migratectl tls issue agent host-a
+  migratectl tls issue operator otto --host 'web-*' --uid 1000 --days 30`,
+		Args: cobra.ExactArgs(2),
+	}
+	days := lifetimeOf(cmd, 365)
+	hosts := cmd.Flags().StringSlice("host", nil, "a `HOST` that it is limited to, in which * stands for any text; may be repeated")
+	users := cmd.Flags().UintSlice("uid", nil, "a `UID` whose processes it is limited to; may be repeated")
+	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
+		var uids []uint32
+		for _, uid := range *users {
+			if uid >= math.MaxUint32 {
+				return fmt.Errorf("--uid: %d is no user's", uid)
+			}
+			uids = append(uids, uint32(uid))
+		}
+		id := trust.Identity{Role: trust.Role(args[0]), Name: args[1]}
+		if id.Scope, err = trust.NewScope(*hosts, uids); err != nil {
+			return fmt.Errorf("--host: %w", err)
+		}
+		authority, valid, err := t.authority(*days)
+		if err != nil {
+			return err
+		}
+		cert, key, err := authority.Issue(id, valid)
+		if err != nil {
+			return err
+		}
+		name := fmt.Sprint(id.Role, "-", id.Name)
+		return t.write(cmd, name, cert, map[string][]byte{name + ".key": key})
+	}
+	return cmd
+}
+
+func (t *tlsSettings) newRenew() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "renew FILE...",
+		Short: "Have certificates be valid for longer",
+		Long: `Replaces each certificate by one that says the same, for the same key, and is
+valid from now on. A daemon takes it up with its next connection when it is put in
+the place of the old one: nothing has to be started again.`,
+		Example: "  migratectl tls renew agent-*.pem",
+		Args:    cobra.MinimumNArgs(1),
+	}
+	days := lifetimeOf(cmd, 365)
+	cmd.RunE = func(cmd *cobra.Command, paths []string) error {
+		authority, valid, err := t.authority(*days)
+		if err != nil {
+			return err
+		}
+		for _, path := range paths {
+			cert, err := os.ReadFile(path)
+			if err != nil {
+				return err
+			}
+			if cert, err = authority.Renew(cert, valid); err != nil {
+				return fmt.Errorf("%s: %w", path, err)
+			}
+			if err := writeNew(path+".new", cert, 0o644); err != nil {
+				return err
+			}
+			if err := os.Rename(path+".new", path); err != nil {
+				return errors.Join(err, os.Remove(path+".new"))
+			}
+		}
+		return t.show(cmd, paths...)
+	}
+	return cmd
+}
+
+func (t *tlsSettings) newShow() *cobra.Command {
+	return &cobra.Command{
+		Use:     "show [FILE...]",
+		Short:   "Tell whose certificates are, and until when they are valid",
+		Long:    "Tells what certificates say, without FILE all of the directory. It does not look at who has signed them.",
+		Example: "  migratectl tls show /etc/pagurus/agent.pem",
+		RunE: func(cmd *cobra.Command, paths []string) error {
+			if len(paths) == 0 {
+				if paths, _ = filepath.Glob(t.path("*.pem")); len(paths) == 0 { // whatever the reason is
+					return fmt.Errorf("there is no *.pem in %s", t.dir)
+				}
+			}
+			return t.show(cmd, paths...)
+		},
+	}
+}
+
+// authority reads it, for certificates that are valid for so long.
+func (t *tlsSettings) authority(days lifetime) (*trust.Authority, time.Duration, error) {
+	valid, err := days.duration()
+	if err != nil {
+		return nil, 0, err
+	}
+	cert, err := os.ReadFile(t.path("ca.pem"))
+	var key []byte
+	if err == nil {
+		key, err = os.ReadFile(t.path("ca.key"))
+	}
+	if err != nil {
+		return nil, 0, &hintError{err, `say where the authority is with --dir, or make one with "migratectl tls init"`}
+	}
+	authority, err := trust.ParseAuthority(cert, key)
+	return authority, valid, err
+}
+
+// write writes a certificate and secrets, all or none, and never in the place of others.
+func (t *tlsSettings) write(cmd *cobra.Command, name string, cert []byte, secrets map[string][]byte) error {
+	written := []string{t.path(name + ".pem")}
+	err := writeNew(written[0], cert, 0o644)
+	if errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("there is a %s already: remove it first, or see \"migratectl tls renew\"", written[0])
+	} else if err != nil {
+		return err
+	}
+	for file, secret := range secrets {
+		if err := writeNew(t.path(file), secret, 0o600); err != nil {
+			for _, path := range written {
+				err = errors.Join(err, os.Remove(path))
+			}
+			return err
+		}
+		written = append(written, t.path(file))
+	}
+	return t.show(cmd, written[0])
+}
+
+// A certificate is one as it is shown.
+type certificate struct {
+	File    string    `json:"file"`
+	Role    string    `json:"role"` // or authority
+	Name    string    `json:"name"`
+	Hosts   []string  `json:"hosts,omitempty"`
+	UIDs    []uint32  `json:"uids,omitempty"`
+	Issuer  string    `json:"issuer"`
+	Expires time.Time `json:"expires"`
+}
+
+func (t *tlsSettings) show(cmd *cobra.Command, paths ...string) error {
+	var all []certificate
+	var rows [][]string
+	for _, path := range paths {
+		content, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		d, err := trust.Describe(content)
+		if err != nil {
+			return fmt.Errorf("%s: %w", path, err)
+		}
+		id := d.Identity
+		c := certificate{path, string(id.Role), id.Name, id.Scope.Hosts(), id.Scope.UIDs(), d.Issuer, d.Expires}
+		if id == (trust.Identity{}) {
+			c.Role, c.Name = "authority", d.Issuer
+		}
+		left := "expired"
+		if days := time.Until(c.Expires).Round(time.Hour) / day; time.Now().Before(c.Expires) {
+			left = plural(int(days), "day")
+		}
+		all, rows = append(all, c), append(rows, []string{c.File, c.Role, c.Name, limitedTo(c.Hosts), limitedTo(c.UIDs), c.Expires.Format(time.DateOnly), left})
+	}
+	return t.output(cmd).write(map[string][]certificate{"certificates": all}, func(w io.Writer) {
+		table(w, []string{"FILE", "ROLE", "NAME", "HOSTS", "USERS", "EXPIRES", "LEFT"}, rows)
+	})
+}
+
+func limitedTo[T any](some []T) string {
+	if len(some) == 0 {
+		return "-"
+	}
+	text := fmt.Sprint(some)
+	return text[1 : len(text)-1]
+}

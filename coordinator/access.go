@@ -1,0 +1,176 @@
+package coordinator
+
+// Who may ask for what (SECURITY.md):
+//
+//	operator   anything within the scope of his certificate
+//	viewer     to look, likewise
+//	agent      to look at its own host. Whoever has taken a host over has this certificate
+//
+// Who is limited to some users moves their processes, and does nothing that has the rights of root.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/trust"
+)
+
+// onBehalfOf is the header in which a coordinator that passes a request on says
+// who made it. Nobody else may set it.
+const onBehalfOf = "Pagurus-On-Behalf-Of"
+
+// Headers in which an agent that passes a request on says where it was made, and by which user of that host. Nothing is allowed by them.
+const (
+	localHost = "Pagurus-Local-Host"
+	localUser = "Pagurus-Local-User"
+)
+
+// A requester is who makes a request.
+type requester struct {
+	trust.Identity
+	host string // where he says that he is; empty: he does not
+	uid  string // as which user, likewise
+}
+
+type requesterKey struct{}
+
+func requesterOf(ctx context.Context) requester {
+	r, _ := ctx.Value(requesterKey{}).(requester)
+	return r
+}
+
+// authenticate finds out who makes a request, and whether he may change anything.
+func authenticate(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		id, err := identify(r)
+		who := requester{Identity: id}
+		if host := r.Header.Get(localHost); (trust.Identity{Role: trust.RoleAgent, Name: host}).Validate() == nil {
+			who.host = host
+		}
+		if uid, err := strconv.ParseUint(r.Header.Get(localUser), 10, 32); err == nil && who.host != "" {
+			who.uid = fmt.Sprint(uid)
+		}
+		note(r.Context(), "who", id.String())
+		if who.uid != "" {
+			note(r.Context(), "local", fmt.Sprintf("uid %s on %s", who.uid, who.host))
+		}
+		switch {
+		case err != nil, r.Method == http.MethodGet:
+		case id.Role == trust.RoleViewer:
+			err = errors.New("a viewer changes nothing: use an operator's certificate")
+		case id.Role == trust.RoleAgent:
+			err = errors.New("an agent changes nothing: use an operator's certificate (--server, --cert), or give the agent one for its socket ([operator] in its configuration)")
+		}
+		if err != nil {
+			writeProblem(w, http.StatusForbidden, api.CodeForbidden, err.Error())
+			return
+		}
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), requesterKey{}, who)))
+	})
+}
+
+// identify is who a request's certificate, or the right to open the socket,
+// shows; or who a coordinator that passes it on says.
+func identify(r *http.Request) (trust.Identity, error) {
+	if r.TLS == nil {
+		return trust.Identity{Role: trust.RoleOperator, Name: "local"}, nil
+	}
+	id, err := trust.Peer(*r.TLS)
+	if err != nil {
+		return id, err
+	}
+	behalf := r.Header.Get(onBehalfOf)
+	if behalf == "" {
+		return id, nil
+	}
+	if id.Role != trust.RoleCoordinator {
+		return id, fmt.Errorf("%s cannot make requests on behalf of others", id)
+	}
+	other, err := trust.ParseIdentity(behalf)
+	if err != nil {
+		return id, fmt.Errorf("header %s: %w", onBehalfOf, err)
+	}
+	return other, nil
+}
+
+// name is the requester as records and reasons have him.
+func (r requester) name() string {
+	if r.uid != "" {
+		return fmt.Sprintf("%s (uid %s on %s)", r.Name, r.uid, r.host)
+	}
+	return r.Name
+}
+
+// source is the host that a process is on: where it is not named, the one that the request was made on.
+func (r requester) source(from string) (string, error) {
+	if from == "" && r.host == "" {
+		return "", invalid(errors.New("from is missing: name the host that the process is on"))
+	}
+	if from == "" {
+		from = r.host
+	}
+	return from, nil
+}
+
+func (r requester) hasHost(name string) bool {
+	return r.Scope.HasHost(name) && (r.Role != trust.RoleAgent || name == r.Name)
+}
+
+func (r requester) forbidden(format string, args ...any) error {
+	return newProblem(http.StatusForbidden, api.CodeForbidden, fmt.Sprintf("the certificate of %s is limited: ", r.Name)+fmt.Sprintf(format, args...))
+}
+
+// mayUse reports hosts that are not his; empty ones are none.
+func (r requester) mayUse(hosts ...string) error {
+	for _, host := range hosts {
+		if host != "" && !r.hasHost(host) {
+			return r.forbidden("%s is not among its hosts", host)
+		}
+	}
+	return nil
+}
+
+// mayManage reports that he may not do with hosts what takes the rights of root there.
+func (r requester) mayManage(what string, hosts ...string) error {
+	if len(r.Scope.UIDs()) > 0 {
+		return r.forbidden("it is for the processes of some users, not to %s", what)
+	}
+	return r.mayUse(hosts...)
+}
+
+// mayManageAll reports that he may not do what concerns the whole cluster.
+func (r requester) mayManageAll(what string) error {
+	if r.Scope != "" || r.Role == trust.RoleViewer || r.Role == trust.RoleAgent {
+		return r.forbidden("it takes an operator of all hosts and users to %s", what)
+	}
+	return nil
+}
+
+// mayMove returns the options with which he may move a process between two hosts, if he may.
+func (r requester) mayMove(from, to string, o migrate.Options) (migrate.Options, error) {
+	if err := o.Validate(); err != nil {
+		return o, invalid(err)
+	}
+	if o.CarryFiles != migrate.CarryNone || len(o.WithAddresses) > 0 {
+		if err := r.mayManage("put files or addresses on a host"); err != nil {
+			return o, err
+		}
+	}
+	if uids := r.Scope.UIDs(); len(uids) > 0 {
+		o.Users = uids
+	}
+	return o, r.mayUse(from, to)
+}
+
+// sees reports whether a migration is any of his business.
+func (r requester) sees(m *migrate.Report) bool {
+	users := m.Options.Users
+	others := len(users) == 0 || slices.ContainsFunc(users, func(uid uint32) bool { return !r.Scope.HasUser(uid) })
+	return (r.hasHost(m.From) || r.hasHost(m.To)) && (len(r.Scope.UIDs()) == 0 || !others)
+}

@@ -1,0 +1,144 @@
+package coordinator_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/clustertest"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/trust"
+)
+
+// TestWhoMay has the holders of all kinds of certificates ask for everything, by way of a server that does not lead.
+func TestWhoMay(t *testing.T) {
+	c := clustertest.Start(t, 3)
+	c.World.AddProcess("host-a", 7)
+	ctx, follower := t.Context(), c.Follower()
+	others, err := c.Operator().Move(ctx, api.MoveRequest{PID: 8, From: "host-a", To: "host-c"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Settle(c.Operator(), others.ID, migrate.StateRefused)
+	move := func(to string, o migrate.Options) func(*api.Client) error {
+		return func(client *api.Client) error {
+			return second(client.Move(ctx, api.MoveRequest{PID: 9, From: "host-a", To: to, Options: o}))
+		}
+	}
+	holders := []struct {
+		role trust.Role
+		name string
+	}{
+		{trust.RoleOperator, "anna"},
+		{trust.RoleOperator, "hosts?host=host-a&host=%2A-b"},
+		{trust.RoleOperator, "user?uid=1000"},
+		{trust.RoleViewer, "eve"},
+		{trust.RoleAgent, "host-b"},
+	}
+	for _, tt := range []struct {
+		what string
+		may  string // which of them
+		ask  func(*api.Client) error
+	}{
+		{"move", "anna hosts user", move("host-b", migrate.Options{})},
+		{"move elsewhere", "anna user", move("host-c", migrate.Options{})},
+		{"carry files", "anna hosts", move("host-b", migrate.Options{CarryFiles: migrate.CarryMissing})},
+		{"check", "anna hosts user", func(c *api.Client) error { return second(c.Check(ctx, api.CheckRequest{PID: 7, From: "host-a"})) }},
+		{"check elsewhere", "anna user", func(c *api.Client) error { return second(c.Check(ctx, api.CheckRequest{PID: 7, From: "host-c"})) }},
+		{"list processes", "anna hosts user eve", func(c *api.Client) error { return second(c.Processes(ctx, "host-a")) }},
+		{"show", "anna hosts eve", func(c *api.Client) error { return second(c.Migration(ctx, others.ID)) }},
+		{"cancel", "anna hosts", func(c *api.Client) error { return second(c.Cancel(ctx, others.ID)) }},
+		{"fence", "anna hosts", func(c *api.Client) error { return second(c.Fence(ctx, others.ID, "host-a")) }},
+		{"fence elsewhere", "anna", func(c *api.Client) error { return second(c.Fence(ctx, others.ID, "host-c")) }},
+		{"add an address", "anna hosts", func(c *api.Client) error {
+			return second(c.AddAddress(ctx, api.AddressRequest{Address: "none", Host: "host-a"}))
+		}},
+		{"checkpoint", "anna hosts", func(c *api.Client) error {
+			conn, err := c.Talk(ctx, "host-a")
+			if err == nil {
+				err = conn.Close()
+			}
+			return err
+		}},
+		{"snapshot", "anna", func(c *api.Client) error { return second(c.Snapshot(ctx)) }},
+		{"restore", "anna", func(c *api.Client) error { return second(c.RestoreSnapshot(ctx, []byte("none"))) }},
+		{"remove a server", "anna", func(c *api.Client) error { return second(c.RemoveServer(ctx, "one/two")) }},
+	} {
+		for _, h := range holders {
+			name, _, _ := strings.Cut(h.name, "?")
+			err := tt.ask(c.Client(h.role, h.name, follower))
+			denied := code(err) == api.CodeForbidden || code(err) == api.CodeNotFound && strings.Contains(err.Error(), others.ID)
+			if denied == slices.Contains(strings.Fields(tt.may), name) {
+				t.Errorf("%s, by %s: %v", tt.what, name, err)
+			}
+		}
+	}
+
+	// Who is limited to users cannot ask for others, and sees what was asked for so alone.
+	user := c.Client(trust.RoleOperator, "user?uid=1000", follower)
+	if err := move("host-b", migrate.Options{Users: []uint32{0}})(user); err != nil {
+		t.Fatal(err)
+	}
+	list, err := user.Migrations(ctx, "")
+	if err != nil || len(list) != 3 || slices.ContainsFunc(list, func(r migrate.Report) bool { return r.By != "user" || fmt.Sprint(r.Options.Users) != "[1000]" }) {
+		t.Errorf("he sees %+v, %v", list, err)
+	}
+	if all, err := user.Processes(ctx, ""); err != nil || len(all.Processes) > 0 {
+		t.Errorf("he sees %+v, %v", all, err)
+	}
+}
+
+// TestAudit: requests, also those that were refused, and decisions are written down once, with who has asked.
+func TestAudit(t *testing.T) {
+	c := clustertest.Start(t, 1)
+	c.World.AddProcess("host-a", 7)
+	request := api.MoveRequest{PID: 7, From: "host-a", To: "host-b"}
+	if _, err := c.Client(trust.RoleViewer, "eve").Move(t.Context(), request); code(err) != api.CodeForbidden {
+		t.Fatal(err)
+	}
+	created, err := c.Operator().Move(t.Context(), request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Settle(c.Operator(), created.ID, migrate.StateDone)
+	c.Stop("one")
+	c.Boot("one") // which reads the replicated log once more
+	c.Leader()
+	c.Stop("one")
+
+	path := filepath.Join(c.Config("one").DataDir, "audit.log")
+	content, err := os.ReadFile(path)
+	if info, _ := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
+		t.Fatal(info, err)
+	}
+	var got []string
+	for line := range strings.Lines(string(content)) {
+		var l struct {
+			Time, Who, What, By, Migration, State, Decision, From, To string
+			PID, Status                                               int
+		}
+		if err := json.Unmarshal([]byte(line), &l); err != nil || l.Time == "" {
+			t.Fatalf("%s: %v", line, err)
+		}
+		if !strings.HasPrefix(l.What, "GET ") {
+			got = append(got, strings.Join(strings.Fields(fmt.Sprintln(l.Who+l.By, l.What, l.Status, l.Migration == created.ID, l.PID, l.From, l.To, l.State, l.Decision)), " "))
+		}
+	}
+	slices.Sort(got)
+	want := []string{
+		"anna 0 true 7 host-a host-b COMMITTED COMMIT",
+		"anna 0 true 7 host-a host-b DONE COMMIT",
+		"anna 0 true 7 host-a host-b PENDING",
+		"anna 0 true 7 host-a host-b PRECOPY",
+		"pagurus://operator/anna POST /v1/migrations 200 true 7 host-a host-b",
+		"pagurus://viewer/eve POST /v1/migrations 403 false 0",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("it has\n%s", strings.Join(got, "\n"))
+	}
+}

@@ -1,0 +1,130 @@
+package coordinator
+
+// Each server keeps an audit log, DATA_DIR/audit.log, of a JSON object a line: every request that it has got, with who has made it, what
+// it was about and what came of it, and every change of a migration's state in the replicated log.
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// auditFileBytes is the size at which the file becomes audit.log.1, in the place of the one before: who asks all the time is not to
+// fill the disk of the replicated log.
+const auditFileBytes = 256 << 20
+
+// An audit writes in a goroutine of its own: a decision is made while a process stands still, and is not to wait for a disk twice.
+type audit struct {
+	*slog.Logger
+	path string
+
+	mu      sync.RWMutex
+	lines   chan []byte // nil: it is closed
+	written chan struct{}
+}
+
+func openAudit(path string, logger *slog.Logger) *audit {
+	const waiting = 4096 // lines; then who has one more waits
+	lines := make(chan []byte, waiting)
+	a := &audit{path: path, lines: lines, written: make(chan struct{})}
+	a.Logger = slog.New(slog.NewJSONHandler(a, &slog.HandlerOptions{ReplaceAttr: func(_ []string, attr slog.Attr) slog.Attr {
+		if attr.Key == slog.LevelKey {
+			return slog.Attr{}
+		}
+		return attr
+	}}))
+	go func() {
+		defer close(a.written)
+		for line := range lines {
+			if err := a.append(line); err != nil {
+				logger.Error("writing the audit log", "line", string(line), logline.KeyError, err)
+			}
+		}
+	}()
+	return a
+}
+
+// Write takes one line.
+func (a *audit) Write(line []byte) (int, error) {
+	a.mu.RLock()
+	defer a.mu.RUnlock()
+	if a.lines == nil {
+		return 0, os.ErrClosed
+	}
+	a.lines <- append([]byte(nil), line...)
+	return len(line), nil
+}
+
+// append opens the file each time, so that it may be taken away at any time.
+func (a *audit) append(line []byte) error {
+	if info, err := os.Stat(a.path); err == nil && info.Size() > auditFileBytes {
+		if err := os.Rename(a.path, a.path+".1"); err != nil {
+			return err
+		}
+	}
+	file, err := os.OpenFile(a.path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = file.Write(line)
+	return errors.Join(err, file.Close())
+}
+
+func (a *audit) close() error {
+	a.mu.Lock()
+	close(a.lines)
+	a.lines = nil
+	a.mu.Unlock()
+	<-a.written
+	return nil
+}
+
+// turned notes that a migration has another state.
+func (a *audit) turned(r migrate.Record) {
+	a.Info("migration", logline.KeyMigration, r.ID, "by", r.By, "pid", r.PID, "from", r.From, "to", r.To,
+		logline.KeyState, r.State, "decision", r.Decision(), logline.KeyReason, r.Reason, "blockers", len(r.Blockers))
+}
+
+// notes are what is known of a request by now.
+type notes struct {
+	http.ResponseWriter
+	status int
+	attrs  []any
+}
+
+type notesKey struct{}
+
+// note adds keys and values to what the audit log will say of a request.
+func note(ctx context.Context, attrs ...any) {
+	if n, ok := ctx.Value(notesKey{}).(*notes); ok {
+		n.attrs = append(n.attrs, attrs...)
+	}
+}
+
+func (n *notes) WriteHeader(status int) {
+	n.status = status
+	n.ResponseWriter.WriteHeader(status)
+}
+
+// Unwrap lets an [http.ResponseController] flush and hijack.
+func (n *notes) Unwrap() http.ResponseWriter { return n.ResponseWriter }
+
+// audited notes each request when it is answered.
+func (s *Server) audited(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		const longest = 200
+		n, began := &notes{ResponseWriter: w, status: http.StatusOK}, time.Now()
+		defer func() { // also of one that is broken off
+			what := r.Method + " " + r.URL.RequestURI()
+			s.audit.Info("request", append(n.attrs, "what", what[:min(len(what), longest)], logline.KeyAddress, r.RemoteAddr, "began", began, "status", n.status)...)
+		}()
+		next.ServeHTTP(n, r.WithContext(context.WithValue(r.Context(), notesKey{}, n)))
+	})
+}

@@ -1,0 +1,62 @@
+package replog
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// Errors of [Log.Restore].
+var (
+	ErrNoSnapshot = errors.New("it is no snapshot of a replicated log")
+	ErrUnsettled  = errors.New("a migration is under way")
+)
+
+// Snapshot returns all that the log holds, no older than the call, for [Log.Restore]. Only the leader can do it.
+func (l *Log) Snapshot(ctx context.Context) ([]byte, error) {
+	if err := l.Barrier(ctx); err != nil {
+		return nil, err
+	}
+	var content bytes.Buffer
+	err := l.fsm.snapshot().write(&content)
+	return content.Bytes(), err
+}
+
+// Restore has the log of all servers hold what a snapshot does, of this cluster or another one, and nothing else. Only the leader can do it.
+//
+// Migrations that were under way then are left out: they were decided since, and a second decision could run a second copy. An agent
+// that still waits for one of them leaves its process frozen.
+func (l *Log) Restore(ctx context.Context, content []byte) error {
+	s, err := readSnapshot(bufio.NewReader(bytes.NewReader(content)))
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrNoSnapshot, err)
+	}
+	if err := l.Barrier(ctx); err != nil {
+		return err
+	}
+	unsettled := func(r migrate.Record) bool { return !r.Settled() }
+	if now := l.Records(); slices.ContainsFunc(now, unsettled) {
+		return fmt.Errorf("%w, whose decision would be lost: %s", ErrUnsettled, now[slices.IndexFunc(now, unsettled)].ID)
+	}
+	s.records = slices.DeleteFunc(s.records, unsettled)
+	// Hosts tell newer lists of addresses by the log's index, and may have heard of entries that neither this log nor the snapshot
+	// knows. No log has had as many as there were microseconds.
+	s.index = max(l.raft.LastIndex(), uint64(time.Now().UnixMicro()))
+	var restored bytes.Buffer
+	if err := s.write(&restored); err != nil {
+		return err
+	}
+	meta := &raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Index: s.index, Size: int64(restored.Len())}
+	if err := l.raft.Restore(meta, &restored, enqueueTimeout); err != nil {
+		return fmt.Errorf("restoring a snapshot: %w", classify(err))
+	}
+	return nil
+}

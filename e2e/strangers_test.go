@@ -1,0 +1,68 @@
+package e2e
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+)
+
+// TestStrangers looks which ports a host has open, and what each answers to who has no certificate: nothing but TLS's refusal, or
+// gossip's in its cipher. A process moves while hundreds of them wait at each port and say nothing.
+func TestStrangers(t *testing.T) {
+	ctx := limit(t, 2*time.Minute)
+	const flood = 600
+	raiseDescriptors(t, 10*flood)
+	ports := map[uint16]string{7410: "gossip", 7411: "raft", 7412: "gRPC", 7413: "HTTP", 7420: "gossip", 7421: "gRPC", 7422: "pages"}
+	var open []uint16
+	for line := range strings.Lines(on(ctx, t, "host-b", "cat", "/proc/net/tcp", "/proc/net/tcp6")) {
+		if words := strings.Fields(line); words[3] == "0A" { // TCP_LISTEN
+			port, _ := strconv.ParseUint(words[1][len(words[1])-4:], 16, 16)
+			open = append(open, uint16(port))
+		}
+	}
+	if slices.Sort(open); fmt.Sprint(open) != "[7410 7411 7412 7413 7420 7421 7422]" {
+		t.Errorf("open are %v", open)
+	}
+	dial := func(port uint16) (conn net.Conn) {
+		if err := within(t, "client", func() (err error) {
+			conn, err = net.Dial("tcp", netip.AddrPortFrom(host(t, "host-b").Address(), port).String())
+			return err
+		}); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		_ = conn.SetDeadline(time.Now().Add(30 * time.Second))
+		return conn
+	}
+	for _, port := range open {
+		for how, conn := range map[string]net.Conn{"plainly": dial(port), "by TLS": tls.Client(dial(port), &tls.Config{InsecureSkipVerify: true})} {
+			_, err := io.WriteString(conn, "GET /v1/status HTTP/1.0\r\n\r\n")
+			var answer []byte
+			if err == nil {
+				answer, err = io.ReadAll(conn)
+			}
+			t.Logf("%d (%s), asked %s: %d bytes, %v", port, ports[port], how, len(answer), err)
+			const encrypted = 10 // memberlist's kind of message
+			if errors.Is(err, os.ErrDeadlineExceeded) || len(answer) > 0 && (ports[port] != "gossip" || answer[0] != encrypted) {
+				t.Errorf("it answers %q", answer)
+			}
+		}
+	}
+	p := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "8MiB", "-ask", "$ASK")
+	for _, port := range open {
+		for range flood {
+			dial(port)
+		}
+	}
+	moved(ctx, t, p, "host-b")
+	moved(ctx, t, p, "host-a")
+}

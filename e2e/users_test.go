@@ -1,0 +1,42 @@
+package e2e
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// TestUsers: a migration that is limited to some users, as those of a limited certificate are, moves their processes and no others.
+func TestUsers(t *testing.T) {
+	ctx := limit(t, time.Minute)
+	client, err := api.NewClient(api.Config{Socket: bed.Lab.Sockets()[0]})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	const his, idle = "setpriv --reuid 1000 ", `sh -c 'echo ready; sleep 1000' "$0"`
+	for _, tt := range []struct{ name, script, refused string }{
+		{"his", "exec " + his + idle, ""},
+		{"root's", "exec " + idle, "is of user 0"},
+		{"root's, in his name", "exec setpriv --euid 1000 sh -p" + strings.TrimPrefix(idle, "sh"), "is of user 0"},
+		{"his, with a child of another", "setpriv --reuid 33 sleep 1000 & until [ $(stat -c %u /proc/$!/) = 33 ]; do :; done; exec " + his + idle, "is of user 33"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			p := start(ctx, t, "host-a", "sh", "-c", tt.script, "$ASK")
+			r, err := client.Move(ctx, api.MoveRequest{PID: p.PID, From: "host-a", To: "host-b", Options: migrate.Options{Users: []uint32{1000}}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if r = settled(ctx, t, r.ID); r.State == migrate.StateDone {
+				p.Arrived(r)
+			}
+			refused := len(r.Blockers) == 1 && r.Blockers[0].Code == migrate.CodeNotAllowed && strings.Contains(r.Blockers[0].Detail, tt.refused)
+			if tt.refused == "" && r.State != migrate.StateDone || tt.refused != "" && !refused {
+				t.Errorf("%s: %s %v", r.State, r.Reason, r.Blockers)
+			}
+		})
+	}
+}

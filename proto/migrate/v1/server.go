@@ -1,0 +1,39 @@
+package migratev1
+
+import (
+	"crypto/tls"
+	"fmt"
+	"net"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+)
+
+// maxStreams bounds the calls that one connection has under way.
+const maxStreams = 1024
+
+// NewServer makes a gRPC server for a listener whose connections are [*tls.Conn] after their handshakes, by a configuration that
+// has been through ServerTLS.
+func NewServer(options ...grpc.ServerOption) *grpc.Server {
+	return grpc.NewServer(append(options, grpc.Creds(proven{credentials.NewTLS(nil)}), grpc.MaxConcurrentStreams(maxStreams))...)
+}
+
+// ServerTLS has a configuration agree on HTTP/2 (RFC 9113, section 3.2).
+func ServerTLS(c *tls.Config) *tls.Config {
+	c.NextProtos = []string{"h2"}
+	return c
+}
+
+type proven struct {
+	credentials.TransportCredentials
+}
+
+func (proven) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	secured, ok := conn.(*tls.Conn)
+	if !ok || !secured.ConnectionState().HandshakeComplete {
+		return nil, nil, fmt.Errorf("a %T has not proved who it is", conn)
+	}
+	return conn, credentials.TLSInfo{State: secured.ConnectionState(), CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}, nil
+}
+
+func (p proven) Clone() credentials.TransportCredentials { return p }
