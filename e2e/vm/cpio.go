@@ -80,8 +80,12 @@ func (a *archive) copyDir(name, from string) {
 			return err
 		}
 		below, err := filepath.Rel(from, p)
+		if err != nil {
+			return err
+		}
+		info, err := d.Info()
 		if err == nil {
-			a.copyFile(path.Join(name, filepath.ToSlash(below)), 0o644, p)
+			a.copyFile(path.Join(name, filepath.ToSlash(below)), uint32(info.Mode().Perm()), p) // keys are not everybody's
 		}
 		return err
 	}))

@@ -67,7 +67,7 @@ func run(dir, name string, moves []string) error {
 		if _, err := os.Stat(config); err != nil {
 			continue // not every host has one
 		}
-		if _, err := start("/tmp/"+daemon+".log", program("cmd/migrate-"+daemon), "--config", config); err != nil {
+		if _, err := start(cancel, "/tmp/"+daemon+".log", program("cmd/migrate-"+daemon), "--config", config); err != nil {
 			return err
 		}
 	}
@@ -110,8 +110,8 @@ func link(to netip.Addr) error {
 	return nil
 }
 
-// start runs a program in a session of its own, with its words in a file.
-func start(words, path string, args ...string) (pid int, err error) {
+// start runs a program in a session of its own, with its words in a file, and calls ended when it has.
+func start(ended func(), words, path string, args ...string) (pid int, err error) {
 	log, err := os.Create(words)
 	if err != nil {
 		return 0, err
@@ -123,7 +123,10 @@ func start(words, path string, args ...string) (pid int, err error) {
 	if err := cmd.Start(); err != nil {
 		return 0, err
 	}
-	go func() { _ = cmd.Wait() }() // it may have moved
+	go func() {
+		_ = cmd.Wait() // its words tell
+		ended()
+	}()
 	return cmd.Process.Pid, nil
 }
 
@@ -146,7 +149,7 @@ func migrate(ctx context.Context, from, to string, args []string) error {
 		return err
 	}
 	question := "/tmp/question-" + args[0]
-	pid, err := start(os.DevNull, program("e2e/workload"), append(args, "-ask", question)...)
+	pid, err := start(func() {}, os.DevNull, program("e2e/workload"), append(args, "-ask", question)...)
 	if err != nil {
 		return err
 	}
