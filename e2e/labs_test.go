@@ -22,22 +22,20 @@ const (
 	over   = "e2e: over"          // the line with which it ends what it says of a test
 )
 
-// chosen are the names of the tests that -test.run asks for.
+// chosen are the names of the tests that -test.run asks for; none, if it asks for parts of tests.
 func chosen() ([]string, error) {
-	top, _, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
-	names, err := exec.Command(os.Args[0], "-test.list", "(?:"+top+")").Output()
+	pattern := flag.Lookup("test.run").Value.String()
+	if strings.Contains(pattern, "/") {
+		return nil, nil
+	}
+	names, err := exec.Command(os.Args[0], "-test.list", "(?:"+pattern+")").Output()
 	return strings.Fields(string(names)), err
 }
 
 // work runs the tests that it is told to, and returns the exit code.
 func work(m *testing.M) (code int) {
-	_, below, some := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
 	for names := bufio.NewScanner(os.Stdin); names.Scan(); {
-		pattern := "^" + names.Text() + "$"
-		if some {
-			pattern += "/" + below
-		}
-		_ = flag.Set("test.run", pattern) // which takes any text
+		_ = flag.Set("test.run", "^"+names.Text()+"$") // which takes any text
 		code = max(code, m.Run())
 		fmt.Fprintln(os.Stdout, over)
 	}
