@@ -141,12 +141,16 @@ func (r *anyCoordinator) RoundTrip(req *http.Request) (*http.Response, error) {
 		}
 	}
 	err := errNoCoordinator
-	for _, m := range r.coordinators.known() {
+	known := r.coordinators.known()
+	for i, m := range known {
 		if m.Meta.HTTP == "" {
 			continue
 		}
 		var resp *http.Response
 		if resp, err = r.send(req, m, content); err == nil {
+			if resp.StatusCode == http.StatusServiceUnavailable { // it may be cut off from the others, or removed
+				r.coordinators.prefer(known[(i+1)%len(known)].Name)
+			}
 			return resp, nil
 		}
 		var dialing *net.OpError

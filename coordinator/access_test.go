@@ -52,8 +52,8 @@ func TestWhoMay(t *testing.T) {
 		{"check elsewhere", "anna user", func(c *api.Client) error { return second(c.Check(ctx, api.CheckRequest{PID: 7, From: "host-c"})) }},
 		{"list processes", "anna hosts user eve", func(c *api.Client) error { return second(c.Processes(ctx, "host-a")) }},
 		{"show", "anna hosts eve", func(c *api.Client) error { return second(c.Migration(ctx, others.ID)) }},
-		{"cancel", "anna hosts", func(c *api.Client) error { return second(c.Cancel(ctx, others.ID)) }},
-		{"fence", "anna hosts", func(c *api.Client) error { return second(c.Fence(ctx, others.ID, "host-a")) }},
+		{"cancel", "anna", func(c *api.Client) error { return second(c.Cancel(ctx, others.ID)) }},
+		{"fence", "anna", func(c *api.Client) error { return second(c.Fence(ctx, others.ID, "host-a")) }},
 		{"fence elsewhere", "anna", func(c *api.Client) error { return second(c.Fence(ctx, others.ID, "host-c")) }},
 		{"add an address", "anna hosts", func(c *api.Client) error {
 			return second(c.AddAddress(ctx, api.AddressRequest{Address: "none", Host: "host-a"}))
@@ -77,6 +77,10 @@ func TestWhoMay(t *testing.T) {
 				t.Errorf("%s, by %s: %v", tt.what, name, err)
 			}
 		}
+	}
+
+	if hosts, err := c.Client(trust.RoleAgent, "host-b", follower).Hosts(ctx); err != nil || len(hosts) != 1 || hosts[0].Name != "host-b" {
+		t.Errorf("an agent sees %+v, %v", hosts, err)
 	}
 
 	// Who is limited to users cannot ask for others, and sees what was asked for so alone.

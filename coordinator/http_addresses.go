@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/http"
 	"net/netip"
+	"slices"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -17,8 +18,9 @@ import (
 func (s *Server) registerAddresses(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "addresses", Method: http.MethodGet, Path: "/v1/addresses", Summary: "All service addresses",
-	}, func(context.Context, *struct{}) (*document[api.Addresses], error) {
-		return answer(api.Addresses{Addresses: append([]migrate.Address{}, s.addresses.Addresses()...)}, nil)
+	}, func(ctx context.Context, _ *struct{}) (*document[api.Addresses], error) {
+		all := append([]migrate.Address{}, s.addresses.Addresses()...)
+		return answer(api.Addresses{Addresses: slices.DeleteFunc(all, func(a migrate.Address) bool { return !requesterOf(ctx).hasHost(a.Host) })}, nil)
 	})
 
 	huma.Register(a, huma.Operation{

@@ -108,7 +108,8 @@ func (s *Server) askAgents(ctx context.Context, agents []member.Member, ask func
 }
 
 func (s *Server) hosts(ctx context.Context) api.Hosts {
-	agents := s.agents()
+	who := requesterOf(ctx)
+	agents := slices.DeleteFunc(s.agents(), func(m member.Member) bool { return !who.hasHost(m.Name) })
 	hosts := make([]migrate.Host, len(agents))
 	migrations := s.scheduler.Migrations()
 	for i, m := range agents {

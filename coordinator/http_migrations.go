@@ -77,7 +77,7 @@ func (s *Server) registerMigrations(a huma.API) {
 		if err != nil {
 			return nil, err
 		}
-		note(ctx, "pid", in.Body.PID, "from", from, "to", in.Body.To, "options", in.Body.Options)
+		note(ctx, "pid", in.Body.PID, "from", from, "to", in.Body.To)
 		move := scheduler.Move{PID: in.Body.PID, From: from, To: in.Body.To, Key: in.Body.Key, By: who.name()}
 		if move.Key == "" {
 			move.Key = in.Key
@@ -88,7 +88,7 @@ func (s *Server) registerMigrations(a huma.API) {
 			return nil, err
 		}
 		created, err := s.scheduler.Create(ctx, move)
-		note(ctx, logline.KeyMigration, created.ID)
+		note(ctx, "options", move.Options, logline.KeyMigration, created.ID)
 		return answer(created, err)
 	})
 
@@ -123,10 +123,15 @@ func (s *Server) registerMigrations(a huma.API) {
 		OperationID: "cancel", Method: http.MethodPost, Path: "/v1/migrations/{id}/cancel", Summary: "Cancel a migration",
 		Description: "The process goes on at the source. Once there is a decision the answer is 409 too-late.",
 	}, func(ctx context.Context, in *one) (*document[migrate.Report], error) {
-		if _, err := s.migration(ctx, in.ID); err != nil {
+		who := requesterOf(ctx)
+		r, err := s.migration(ctx, in.ID)
+		if err != nil {
 			return nil, problemOf(err)
 		}
-		return answer(s.scheduler.Cancel(ctx, in.ID, requesterOf(ctx).name()))
+		if err := who.mayUse(r.From, r.To); err != nil {
+			return nil, err
+		}
+		return answer(s.scheduler.Cancel(ctx, in.ID, who.name()))
 	})
 
 	huma.Register(a, huma.Operation{
@@ -141,7 +146,8 @@ func (s *Server) registerMigrations(a huma.API) {
 	) (*document[migrate.Report], error) {
 		who := requesterOf(ctx)
 		note(ctx, logline.KeyHost, in.Body.Host)
-		if err := who.mayManage("vouch for a host", in.Body.Host); err != nil {
+		r, _ := s.scheduler.Migration(in.ID) // to fence says that there is none
+		if err := who.mayManage("vouch for a host", in.Body.Host, r.From, r.To); err != nil {
 			return nil, err
 		}
 		return answer(s.scheduler.Fence(ctx, in.ID, in.Body.Host, who.name()))

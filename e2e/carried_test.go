@@ -184,13 +184,29 @@ func TestSharedMemory(t *testing.T) {
 		return on(ctx, t, name, "sh", "-c", "ls -A /dev/shm; cat "+path+" 2>&- || true")
 	}
 	before := has("host-b")
-	on(ctx, t, "host-a", "sh", "-c", "echo content >"+path)
-	there := has("host-a")
-	const program = "import mmap, time; f = open('" + path + "', 'r+'); m = mmap.mmap(f.fileno(), 0); print('ready', flush=True); time.sleep(1000)"
+	const program = "import mmap, time; f = open('" + path + "', 'w+'); print('content', file=f, flush=True); m = mmap.mmap(f.fileno(), 0); print('ready', flush=True); time.sleep(1000)"
 	p := start(ctx, t, "host-a", "python3", "-c", program, "$ASK")
+	there := has("host-a")
 	t.Run("with another", func(t *testing.T) {
 		start(ctx, t, "host-a", "python3", "-c", program, "$ASK")
 		refused(ctx, t, p, "host-b", migrate.CodeFileMissing)
+	})
+	t.Run("of another user", func(t *testing.T) {
+		on(ctx, t, "host-a", "chown", "33", path)
+		defer on(ctx, t, "host-a", "chown", "0", path)
+		refused(ctx, t, p, "host-b", migrate.CodeFileMissing)
+	})
+	t.Run("opened meanwhile", func(t *testing.T) {
+		f := &fault{t: t, ctx: ctx, process: p}
+		f.holdAt("host-a", "copying")
+		f.begin("--bandwidth", "20Mbit") // slow enough to tell of its progress
+		f.await("the migration to be held", f.isHeld)
+		other := on(ctx, t, "host-a", "sh", "-c", "exec 3<"+path+"; sleep 1000 >&- 2>&- & echo $!")
+		defer on(ctx, t, "host-a", "sh", "-c", "kill "+other+"; while [ -e /proc/"+other+"/fd/3 ]; do :; done")
+		f.letGo()
+		if r := settled(ctx, t, f.id); r.State != migrate.StateAborted || !strings.Contains(r.Reason, "has opened the shared memory") {
+			t.Errorf("it is %s: %s", r.State, r.Reason)
+		}
 	})
 	moved(ctx, t, p, "host-b", "--rehearse")
 	if a, b := has("host-a"), has("host-b"); a != there || b != before {

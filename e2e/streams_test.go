@@ -232,13 +232,16 @@ func TestStreamsOtherwise(t *testing.T) {
 
 // TestLogsOfOthers: a program of a script moves, and both go on writing to the script's log: no line is lost, or written over.
 func TestLogsOfOthers(t *testing.T) {
-	for name, opening := range map[string]string{"position in common": ">", "appended to": ">>"} {
+	for name, tt := range map[string]struct {
+		opening string
+		flags   []string
+	}{"position in common": {">", nil}, "appended to": {">>", nil}, "where files go along": {">", []string{"--carry-files"}}} {
 		t.Run(name, func(t *testing.T) {
 			ctx := limit(t, time.Minute)
 			log := fmt.Sprint("/srv/local/script-", time.Now().UnixNano())
 			p := startAround(ctx, t, "sh", "-c", `
 				echo ready
-				exec `+opening+log+` 2>&1
+				exec `+tt.opening+log+` 2>&1
 				count='i=0; until [ -e end ]; do i=$((i + 1)); echo $1 $i; sleep 0.002; done; echo $1 $((i + 1)) last'
 				sh -c "$count" "$PWD/middle" job &
 				(set script; eval "$count")
@@ -248,7 +251,7 @@ func TestLogsOfOthers(t *testing.T) {
 				t.Errorf("exit code %d, %v: %s", r.Code, err, r.Stderr)
 			}
 			for _, to := range []string{"host-b", "host-c"} {
-				r := moved(ctx, t, p.Process, to)
+				r := moved(ctx, t, p.Process, to, tt.flags...)
 				if !slices.ContainsFunc(r.Warnings, func(f migrate.Finding) bool { return f.Code == migrate.CodeRelayed }) {
 					t.Errorf("warnings %v", r.Warnings)
 				}
@@ -263,6 +266,9 @@ func TestLogsOfOthers(t *testing.T) {
 			}
 			if err != nil {
 				t.Fatal(err, bed.Logs("host-a", "host-c"))
+			}
+			if !strings.HasSuffix(strings.TrimSpace(written), "over") {
+				t.Errorf("the script has heard of the job's end before its last line: %s", written[max(0, len(written)-100):])
 			}
 			counted := make(map[string]int)
 			for line := range strings.Lines(written) {

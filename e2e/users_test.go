@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -17,15 +18,18 @@ func TestUsers(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	const his, idle = "setpriv --reuid 1000 ", `sh -c 'echo ready; sleep 1000' "$0"`
+	const his, idle = "setpriv --reuid 1000 --regid 1000 --clear-groups ", "sleep 1000"
 	for _, tt := range []struct{ name, script, refused string }{
 		{"his", "exec " + his + idle, ""},
+		{"his, with a capability", "exec " + his + "--inh-caps +chown --ambient-caps +chown " + idle, "has capabilities"},
+		{"his, with a file that he could not open", "exec 3</etc/shadow " + his + idle, "/etc/shadow: its user may not open it"},
 		{"root's", "exec " + idle, "is of user 0"},
-		{"root's, in his name", "exec setpriv --euid 1000 sh -p" + strings.TrimPrefix(idle, "sh"), "is of user 0"},
-		{"his, with a child of another", "setpriv --reuid 33 sleep 1000 & until [ $(stat -c %u /proc/$!/) = 33 ]; do :; done; exec " + his + idle, "is of user 33"},
+		{"root's, in his name", "exec setpriv --euid 1000 " + idle, "is of user 0"},
+		{"his, with a child of another", "setpriv --reuid 33 --regid 33 --clear-groups sleep 1000 & until [ $(stat -c %u /proc/$!/) = 33 ]; do :; done; exec " + his + idle, "is of user 33"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			p := start(ctx, t, "host-a", "sh", "-c", tt.script, "$ASK")
+			p := start(ctx, t, "host-a", "sh", "-c", "echo ready; exec >/dev/null 2>&1; "+tt.script, "$ASK") // the log is root's
+			on(ctx, t, "host-a", "sh", "-c", fmt.Sprintf("until grep -qx sleep /proc/%d/comm; do :; done", p.PID))
 			r, err := client.Move(ctx, api.MoveRequest{PID: p.PID, From: "host-a", To: "host-b", Options: migrate.Options{Users: []uint32{1000}}})
 			if err != nil {
 				t.Fatal(err)
@@ -33,7 +37,7 @@ func TestUsers(t *testing.T) {
 			if r = settled(ctx, t, r.ID); r.State == migrate.StateDone {
 				p.Arrived(r)
 			}
-			refused := len(r.Blockers) == 1 && r.Blockers[0].Code == migrate.CodeNotAllowed && strings.Contains(r.Blockers[0].Detail, tt.refused)
+			refused := len(r.Blockers) > 0 && r.Blockers[0].Code == migrate.CodeNotAllowed && strings.Contains(r.Blockers[0].Detail, tt.refused)
 			if tt.refused == "" && r.State != migrate.StateDone || tt.refused != "" && !refused {
 				t.Errorf("%s: %s %v", r.State, r.Reason, r.Blockers)
 			}

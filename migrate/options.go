@@ -118,6 +118,9 @@ func (o Options) Forbids(pid int, uids []uint32) (Finding, bool) {
 	return Findingf(CodeNotAllowed, "have somebody move it whose certificate is not limited to other users", "process %d is of user %d", pid, uids[other]), true
 }
 
+// Unprivileged reports a migration that is limited to users among whom root is not: it must not get them what they have no right to.
+func (o Options) Unprivileged() bool { return len(o.Users) > 0 && !slices.Contains(o.Users, 0) }
+
 // WithDefaults fills in what is zero.
 func (o Options) WithDefaults() Options {
 	if o.MaxDowntime == 0 {

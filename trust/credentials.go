@@ -36,6 +36,7 @@ type Credentials struct {
 	mu      sync.Mutex
 	loaded  *loaded
 	stamps  [3]stamp // of the files, when they were read last
+	failed  bool     // then
 	changed func(expires time.Time, err error)
 }
 
@@ -122,18 +123,18 @@ func (c *Credentials) current() *loaded {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	stamps := c.files.stamps()
-	if slices.EqualFunc(stamps[:], c.stamps[:], stamp.equal) {
+	same := slices.EqualFunc(stamps[:], c.stamps[:], stamp.equal)
+	if same && !c.failed { // what has failed may work by now: a certificate's time has come, or a file has another owner
 		return c.loaded
 	}
-	c.stamps = stamps
 	l, self, err := c.files.load()
 	if err == nil && (self.Role != c.self.Role || self.Name != c.self.Name) {
 		err = fmt.Errorf("%s is of %s by now, not of %s", c.files.Cert, self, c.self)
 	}
-	if err == nil {
+	if c.stamps, c.failed = stamps, err != nil; !c.failed {
 		c.loaded = l
 	}
-	if c.changed != nil {
+	if c.changed != nil && (!same || !c.failed) {
 		c.changed(c.loaded.cert.Leaf.NotAfter, err)
 	}
 	return c.loaded

@@ -128,6 +128,26 @@ func awaitForgotten(ctx context.Context, pid int) {
 	}
 }
 
+// awaitLastWords waits for the end of what the process of a life has written: who hears that it has ended goes on to read its log, or
+// prints a prompt. Not for long, as its children may write on.
+func (s *stream) awaitLastWords(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	flows := func() bool {
+		s.host.mu.Lock()
+		defer s.host.mu.Unlock()
+		for _, other := range s.host.streams {
+			if r := &other.record; r.Migration == s.record.Migration && !r.Away && !r.Life && !r.sends() {
+				return true
+			}
+		}
+		return false
+	}
+	for flows() && ctx.Err() == nil {
+		time.Sleep(time.Millisecond)
+	}
+}
+
 // endStandIn ends who stands in for a process, as that has ended.
 func (s *stream) endStandIn(status unix.WaitStatus) error {
 	stat, err := s.record.process()

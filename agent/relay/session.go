@@ -28,6 +28,7 @@ func (s *stream) session(ctx context.Context, l *link) (err error) {
 		err = s.converse(ctx, l)
 	}
 	if how, ok := errors.AsType[endedError](err); ok {
+		s.awaitLastWords(ctx)
 		if err := s.endStandIn(how.status); err != nil {
 			return err
 		}

@@ -24,14 +24,14 @@ import (
 func (d *TreeDump) carriesAll() bool { return d.Ask != nil && d.CarryFiles }
 
 func (d *TreeDump) mayCarry(path string) bool {
-	return d.carriesAll() || d.Ask != nil && IsPosixMemory(path)
+	return d.carriesAll() || d.Ask != nil && d.ownsMemory(path)
 }
 
 // askedFile is what must not have changed of a file for the answer to hold.
 type askedFile struct {
 	fileID
 	path         string
-	written      bool
+	written, log bool
 	bytes, mtime int64 // of one that is only read: its content may have decided
 }
 
@@ -98,7 +98,7 @@ func (d *TreeDump) addNeed(q *image.Needs, link, path string, st *unix.Stat_t, w
 	if err != nil {
 		return err
 	}
-	id.Memory = d.ownsMemory(path, id)
+	id.Memory = !d.carriesAll() || d.ownsMemory(path) // else it is asked about for no other reason, though it may be removed by now
 	q.Files = append(q.Files, namedFile(path, id))
 	return nil
 }
@@ -132,7 +132,7 @@ func (d *TreeDump) ask(ctx context.Context, q *image.Needs) error {
 		}
 		for i := range part {
 			f, id := &part[i], part[i].Identity
-			key := askedFile{fileID: fileID{device: id.Device, inode: id.Inode}, path: f.Path, written: id.Written}
+			key := askedFile{fileID: fileID{device: id.Device, inode: id.Inode}, path: f.Path, written: id.Written, log: id.Log}
 			if !id.Written {
 				key.bytes, key.mtime = id.Bytes, id.MTime
 			}
@@ -239,6 +239,9 @@ func (d *TreeDump) eachOpen(p procfs.Process, f func(link, path string, st *unix
 		}
 		info, err := p.FDInfo(l.FD)
 		if err != nil || isLog(l.Target, info.Flags) { // which each host has
+			continue
+		}
+		if _, others := d.logHolder(&openFile{pid: p.PID, fd: l.FD, link: l.Target, info: info}); others {
 			continue
 		}
 		if err := f(l.Path, d.nameOf(l.Target, st), st, info.Flags&unix.O_ACCMODE != unix.O_RDONLY); err != nil {

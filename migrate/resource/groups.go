@@ -1,12 +1,14 @@
 package resource
 
 import (
+	"bytes"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/cgroup"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // controlGroups: what the control groups of a tree hold it to (cgroups(7)). At the destination it is in a group of its
@@ -18,13 +20,13 @@ var controlGroups = processKind{
 		if !d.Inspect {
 			return nil
 		}
+		defer d.about("")() // the process itself moves as it is
+		if first := &d.image.Processes[0]; d.Process != first {
+			return d.compareGroups(first.PID)
+		}
 		groups, err := cgroup.Of(d.Proc.PID)
 		if err != nil {
 			return err
-		}
-		defer d.about("")() // the process itself moves as it is
-		if first := &d.image.Processes[0]; d.Process != first {
-			return d.compareGroups(groups, first.PID)
 		}
 		limits, left := cgroup.Read(groups)
 		// That of the session, "/autogroup-12 nice 5", if the kernel makes groups of sessions (sched(7)).
@@ -49,7 +51,15 @@ var controlGroups = processKind{
 }
 
 // compareGroups reports groups of version 1 that a process is in, and the first one of its tree is not. That of version 2 all have in common.
-func (d *ProcessDump) compareGroups(groups []cgroup.Group, first int) error {
+func (d *ProcessDump) compareGroups(first int) error {
+	own, err := d.Proc.Read("cgroup")
+	if others, _ := (procfs.Process{PID: first}).Read("cgroup"); err != nil || bytes.Equal(own, others) { // as mostly, and it stands still
+		return err
+	}
+	groups, err := cgroup.Of(d.Proc.PID)
+	if err != nil {
+		return err
+	}
 	common, err := cgroup.Of(first)
 	for _, g := range groups {
 		if !slices.ContainsFunc(common, func(c cgroup.Group) bool { return c.Mount == g.Mount && c.Path == g.Path }) {

@@ -30,6 +30,8 @@ func checkIdentity(c *Check, f *image.File) {
 		c.lack(f, migrate.CodeFileMissing, "install it there, or share the file system", "%s", f.Path)
 	case errors.Is(err, unix.ENOTDIR):
 		c.Block(migrate.CodeFileMissing, "install it there, or share the file system", "%s, where a part of the path is a file", f.Path)
+	case errors.Is(err, errNotHis):
+		c.Block(migrate.CodeNotAllowed, forRoot, "%s: %v there", f.Path, errNotHis)
 	case err != nil:
 		c.Block(migrate.CodeFileMissing, "make it accessible to the agent there", "%s: %v", f.Path, err)
 	case id.Mode&unix.S_IFMT != own.Mode&unix.S_IFMT:
@@ -242,6 +244,9 @@ func (c *Check) checkCarried() {
 	again := ""
 	if written > 0 {
 		again = fmt.Sprintf("; %d MiB that it may write to are read once more while it stands still", (written+1<<20-1)>>20)
+	}
+	if slices.ContainsFunc(c.Lacking, func(f *image.File) bool { return f.Identity.Memory }) {
+		again += "; its own in " + posixMemory + " are removed from the old host"
 	}
 	c.Warn(migrate.CodeCarried, "", "%d files that are not there go along, %d MiB%s: %s", len(names), (held+1<<20-1)>>20, again, someOf(names))
 }

@@ -24,29 +24,39 @@ import (
 //	detach   what is written goes to a log there
 //	refuse   it does not move
 
+// logHolder finds the other one, if a descriptor of a regular file is such a log, and the user has a say about it. Of o the place, the link and
+// the info count. One that is appended to is a file like others where it can go along, or no other way is open.
+func (d *TreeDump) logHolder(o *openFile) (pid int, is bool) {
+	output := o.in == nil && (o.fd == unix.Stdout || o.fd == unix.Stderr) && o.info.Flags&unix.O_ACCMODE == unix.O_WRONLY
+	if !output || !isNamed(o.link) || len(o.info.Locks) > 0 || d.sharing == nil {
+		return 0, false
+	}
+	if o.info.Flags&unix.O_APPEND != 0 && d.streams.Stdio != migrate.StdioDetach {
+		if d.Checkpoint || d.streams.Stdio != migrate.StdioRefuse && (d.CarryFiles || !d.streams.letsGo()) {
+			return 0, false
+		}
+	}
+	for _, h := range d.sharing.fds[o.link] {
+		if same, _ := d.sharing.sameDescription(o, h); same { // or it is gone
+			return h.pid, true
+		}
+	}
+	return 0, false
+}
+
 // meetLog reports a description that is one, and leaves it to settleLogs.
 func (d *ProcessDump) meetLog(o *openFile, f *image.File) bool {
-	output := o.in == nil && (o.fd == unix.Stdout || o.fd == unix.Stderr) && f.Flags&unix.O_ACCMODE == unix.O_WRONLY
-	if !output || f.Kind != image.FileRegular || f.Carried || len(o.info.Locks) > 0 || d.sharing == nil {
+	if f.Kind != image.FileRegular || f.Carried {
 		return false
 	}
-	at := slices.IndexFunc(d.sharing.fds[o.link], func(h holder) bool {
-		same, _ := d.sharing.sameDescription(o, h) // or it is gone
-		return same
-	})
-	if at < 0 {
-		return false
-	}
-	holder := d.sharing.fds[o.link][at].pid
-	switch appends := f.Flags&unix.O_APPEND != 0; {
-	case d.streams.Stdio == migrate.StdioRefuse, !d.streams.letsGo() && !appends:
+	holder, is := d.logHolder(o)
+	switch {
+	case is && d.streams.letsGo():
+		d.logsFound = append(d.logsFound, o)
+	case is:
 		d.Block(migrate.CodeOutsideEnd, d.streams.hint(), "%v, %s, is a log of process %d", o, o.link, holder)
-		return true
-	case d.streams.Stdio == migrate.StdioRelay && appends && d.CarryFiles, !d.streams.letsGo():
-		return false
 	}
-	d.logsFound = append(d.logsFound, o)
-	return true
+	return is
 }
 
 // settleLogs says what becomes of them. It comes after settlePipes.
@@ -85,8 +95,13 @@ func (d *TreeDump) lacksLog(o *openFile, f *image.File) (bool, error) {
 	if d.Ask == nil {
 		return false, nil
 	}
+	key := askedFileOf(f.Path, &o.st, true)
+	key.log = true
+	if lacks, known := d.asked[key]; known {
+		return lacks, nil
+	}
 	err := d.ask(context.Background(), &image.Needs{Files: []image.File{namedFile(f.Path, &id)}})
-	return d.asked[askedFileOf(f.Path, &o.st, true)], err
+	return d.asked[key], err
 }
 
 // LogDirectory is where detached processes write to.

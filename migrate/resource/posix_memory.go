@@ -14,8 +14,8 @@ import (
 )
 
 // Shared memory and semaphores of POSIX (shm_overview(7), sem_overview(7)) are files, but part of the tree, as their kin of
-// System V are. Those that it alone has open or mapped go along as other files do when that was asked for (carried_dump.go), and
-// are removed with the source's copy.
+// System V are. Those that it may have made, and alone has open or mapped, go along as other files do when that was asked for
+// (carried_dump.go), and are removed with the source's copy.
 
 // posixMemory is where they are.
 const posixMemory = "/dev/shm"
@@ -23,43 +23,60 @@ const posixMemory = "/dev/shm"
 // IsPosixMemory reports the path of one.
 func IsPosixMemory(path string) bool { return filepath.Dir(path) == posixMemory }
 
-// ownsMemory reports one that nobody but the tree has, and that the tree could remove.
-func (d *TreeDump) ownsMemory(path string, id *image.Identity) bool {
-	return IsPosixMemory(path) && id.Mode&unix.S_IFMT == unix.S_IFREG && !d.Checkpoint && d.sharing != nil &&
-		!d.sharing.holds(path, id.Device, id.Inode) && d.mayRemove(path)
+// ownsMemory reports one that the tree may have made, and that nobody else has.
+func (d *TreeDump) ownsMemory(path string) bool {
+	if !IsPosixMemory(path) || d.Checkpoint || d.sharing == nil {
+		return false
+	}
+	var st unix.Statx_t
+	const wanted = unix.STATX_TYPE | unix.STATX_UID | unix.STATX_INO | unix.STATX_BTIME // the last from Linux 5.18 on
+	if unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, wanted, &st) != nil || st.Mask&wanted != wanted {
+		return false
+	}
+	return st.Mode&unix.S_IFMT == unix.S_IFREG && st.Btime.Sec >= d.sharing.began && slices.Contains(d.sharing.users, st.Uid) &&
+		!d.sharing.holds(path, unix.Mkdev(st.Dev_major, st.Dev_minor), st.Ino)
 }
 
-// mayRemove reports whether a process of the tree may remove a file from a directory with the sticky bit.
-func (d *TreeDump) mayRemove(path string) bool {
-	var st unix.Stat_t
-	return unix.Lstat(path, &st) == nil && slices.ContainsFunc(d.looksAt, func(pid int) bool {
-		status, err := procfs.Process{PID: pid}.Status()
-		return err == nil && (status.UIDs[1] == 0 || status.UIDs[1] == st.Uid)
-	})
-}
-
-// notePosixMemory marks those of an inventory that go along, and tells of those that may be the tree's and stay: nothing says
-// whose one is that nobody has open.
-func (d *TreeDump) notePosixMemory() {
+// NotePosixMemory marks those of an inventory that go along, and tells of those that may be the tree's and stay: nothing says
+// whose one is that nobody has open. The tree may run again.
+func (d *TreeDump) NotePosixMemory(m *image.Image) {
 	has := make(map[string]bool)
-	for i := range d.image.Files {
-		if f := &d.image.Files[i]; f.Identity != nil {
-			f.Identity.Memory, has[f.Path] = d.ownsMemory(f.Path, f.Identity), true
+	for i := range m.Files {
+		if f := &m.Files[i]; f.Identity != nil && IsPosixMemory(f.Path) {
+			f.Identity.Memory, has[f.Path] = d.ownsMemory(f.Path), true
 		}
 	}
 	entries, _ := os.ReadDir(posixMemory) // or there are none
-	first := &d.image.Processes[0]
 	var unused []string
 	for _, e := range entries {
-		path, st := filepath.Join(posixMemory, e.Name()), unix.Stat_t{}
-		if !has[path] && e.Type().IsRegular() && unix.Lstat(path, &st) == nil && st.Ctim.Sec >= beginning(first.PID) &&
-			slices.Contains(first.Threads[0].Credentials.UIDs[:], st.Uid) && !d.sharing.holds(path, st.Dev, st.Ino) {
+		if path := filepath.Join(posixMemory, e.Name()); !has[path] && d.ownsMemory(path) {
 			unused = append(unused, path)
 		}
 	}
 	if len(unused) > 0 && !slices.Contains(d.Directories, posixMemory) {
 		d.Warn(migrate.CodeLost, "--carry-directory "+posixMemory+" has all of it go along", "shared memory that nobody has open may be the process's, and stays: %s", someOf(unused))
 	}
+}
+
+// CheckPosixMemory reports those that are on their way, and that somebody else has opened since NoteHolders. It takes as long as
+// that, if there are any.
+func (d *TreeDump) CheckPosixMemory(tree []int, joined func(pid int) bool) error {
+	along := d.PosixMemory()
+	if len(along) == 0 {
+		return nil
+	}
+	now := newSharing()
+	err := d.eachOutsider(tree, joined, func(p procfs.Process, ours bool) {
+		if !ours {
+			now.look(p)
+		}
+	})
+	for _, f := range along {
+		if now.holds(string(f.Path), f.Device, f.Inode) {
+			d.Block(migrate.CodeOutsideEnd, "end the other process first", "another process has opened the shared memory %s meanwhile", f.Path)
+		}
+	}
+	return err
 }
 
 // A LeftFile is one that is removed when the tree has left, if it is still the same.
@@ -69,12 +86,12 @@ type LeftFile struct {
 	Inode  uint64 `json:"inode"`
 }
 
-// PosixMemory lists those that go along with the image that was taken last.
+// PosixMemory lists those that go along, as far as is known by now.
 func (d *TreeDump) PosixMemory() (all []LeftFile) {
 	for id, index := range d.objectIndex {
 		if c := d.objects[index].Carried; c != nil {
 			for _, path := range c.Paths {
-				if d.ownsMemory(path, &image.Identity{Device: id.device, Inode: id.inode, Mode: unix.S_IFREG}) {
+				if d.ownsMemory(path) {
 					all = append(all, LeftFile{[]byte(path), id.device, id.inode})
 				}
 			}

@@ -38,11 +38,11 @@ var regularFile = fileKind{
 			f.Flags &^= unix.O_TMPFILE
 		}
 		writes := f.Flags&unix.O_ACCMODE != unix.O_RDONLY
-		switch {
+		switch _, others := d.logHolder(o); {
 		case f.Kind == image.FileRegular && isLog(o.link, f.Flags):
 			f.Kind = image.FileLog
 			return nil
-		case regular:
+		case regular && !others:
 			index, ok, err := d.crossing(link, f.Path, &o.st, writes, false)
 			if err != nil {
 				return err

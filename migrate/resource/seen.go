@@ -58,6 +58,9 @@ func openSame(path string, flags int, st *unix.Stat_t) (*os.File, error) {
 // Seen remembers what this host had at the paths of files when they were compared with the source's. It may be shared among
 // goroutines.
 type Seen struct {
+	// User, unless nil, is who has to be able to open them. It is set before the first look.
+	User *image.Credentials
+
 	mu    sync.Mutex
 	files map[seenPath]seenFile
 }
@@ -89,9 +92,17 @@ func seenFileAt(dir int, path string, flags int) (seenFile, error) {
 	return seenFile{device: unix.Mkdev(st.Dev_major, st.Dev_minor), inode: st.Ino, born: st.Btime}, nil
 }
 
+// find opens a path to be looked at alone, for one who wants to open it by other flags afterwards.
+func (s *Seen) find(path string, flags, wanted int) (int, error) {
+	if s.User != nil {
+		return findAs(s.User, path, flags, wanted)
+	}
+	return unix.Open(path, unix.O_PATH|unix.O_CLOEXEC|flags, 0)
+}
+
 // look opens what is at the path of a file to be looked at alone, and remembers it.
 func (s *Seen) look(f *image.File) (int, error) {
-	fd, err := unix.Open(f.Path, unix.O_PATH|unix.O_CLOEXEC|f.Flags&unix.O_NOFOLLOW, 0)
+	fd, err := s.find(f.Path, f.Flags&unix.O_NOFOLLOW, f.Flags)
 	if err != nil {
 		return -1, &os.PathError{Op: "open", Path: f.Path, Err: err}
 	}
@@ -137,7 +148,7 @@ var errReplaced = errors.New("another file was put there meanwhile")
 // Open opens what was seen.
 func (s *Seen) Open(f *image.File, flags int) (int, error) {
 	before, ok := s.before(f)
-	fd, err := unix.Open(f.Path, unix.O_PATH|unix.O_CLOEXEC|flags&pathFlags, 0)
+	fd, err := s.find(f.Path, flags&pathFlags, flags)
 	if err != nil {
 		return -1, &os.PathError{Op: "open", Path: f.Path, Err: err}
 	}

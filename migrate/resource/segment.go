@@ -48,11 +48,18 @@ func dumpSegment(o *image.Object) error {
 	return nil
 }
 
-// findDetached takes in the segments that one of the tree has made, and that nobody has attached.
+// findDetached takes in the segments that one of the tree has made, and that nobody has attached. Who has made one and who has
+// used it last the kernel remembers by number, which may be another's by now.
 func (d *TreeDump) findDetached() error {
 	all, err := sysvObjects("shm")
 	for _, o := range all {
-		if o.number("nattch") > 0 || !slices.Contains(d.looksAt, o.number("cpid")) {
+		maker, last := o.number("cpid"), o.number("lpid")
+		if o.number("nattch") > 0 || !slices.Contains(d.looksAt, maker) || int64(o.number("ctime")) < beginning(maker) {
+			continue
+		}
+		// Left alone, as to attach it would make us the last.
+		if last != 0 && last != os.Getpid() && !slices.Contains(d.looksAt, last) && unix.Kill(last, 0) == nil {
+			d.Block(migrate.CodeOutsideEnd, "end the other process first", "System V shared memory %d was used last by process %d", o.number("shmid"), last)
 			continue
 		}
 		err := withSegment(o.number("shmid"), func(link string) error {

@@ -23,7 +23,8 @@ import (
 // tree: those that a socket of it is bound to, and those that were asked for. What
 // is asked for and not there is a blocker; who listens on all addresses is warned
 // of those that stay.
-func (d *TreeDump) AddressesAlong(m *image.Image, service []netip.Prefix, asked []netip.Addr) (along []netip.Prefix) {
+func (d *TreeDump) AddressesAlong(m *image.Image, service []netip.Prefix, o migrate.Options) (along []netip.Prefix) {
+	asked := o.WithAddresses
 	for _, a := range asked {
 		if !IsAmong(service, a) {
 			d.Block(migrate.CodeAddressMissing, "see migratectl address ls", "%v is not a service address of the host that the process is on", a)
@@ -33,6 +34,9 @@ func (d *TreeDump) AddressesAlong(m *image.Image, service []netip.Prefix, asked 
 		bound := slices.ContainsFunc(m.Files, func(f image.File) bool { return localOf(&f).Addr().Unmap() == p.Addr() })
 		if bound || slices.Contains(asked, p.Addr()) {
 			along = append(along, p)
+			if o.Unprivileged() { // anybody can bind a socket to it
+				d.Block(migrate.CodeNotAllowed, forRoot, "service address %v would go along", p.Addr())
+			}
 			continue
 		}
 		for i := range m.Files {

@@ -58,7 +58,12 @@ func TestAddressesAlong(t *testing.T) {
 				asked = append(asked, netip.MustParseAddr(text))
 			}
 			d := NewTreeDump(image.Host{}, Readers{}, nil)
-			got := d.AddressesAlong(&image.Image{Files: tt.files}, service, asked)
+			got := d.AddressesAlong(&image.Image{Files: tt.files}, service, migrate.Options{WithAddresses: asked})
+			limited := NewTreeDump(image.Host{}, Readers{}, nil)
+			limited.AddressesAlong(&image.Image{Files: tt.files}, service, migrate.Options{WithAddresses: asked, Users: []uint32{1000}})
+			if len(limited.Blockers) != len(d.Blockers)+len(got) {
+				t.Errorf("for a user who is not root: %v", limited.Blockers)
+			}
 			if diff := cmp.Diff(tt.want, got, cmpopts.EquateComparable(netip.Prefix{}), cmpopts.EquateEmpty()); diff != "" {
 				t.Error(diff)
 			}

@@ -19,6 +19,14 @@ type sharing struct {
 	fds  map[string][]holder // by what /proc/PID/fd/FD says
 	same map[holder]holder   // of the tree's descriptors without a file of their own (anon_inode), who has them too
 	held map[string]int      // a process that maps a file as shared memory or has a descriptor of it, by fileKey
+
+	// What tells that the tree has not made a thing.
+	began int64 // seconds
+	users []uint32
+}
+
+func newSharing() *sharing {
+	return &sharing{fds: make(map[string][]holder), same: make(map[holder]holder), held: make(map[string]int)}
 }
 
 // A holder is one descriptor of a process, most often outside the tree.
@@ -29,32 +37,41 @@ type holder struct{ pid, fd int }
 // is stopped, and after it was put where everything that it starts from then on
 // is seen: joined tells of these. Memory that others map too is reported, as is who is traced from the tree, and descriptors by the dump.
 func (d *TreeDump) NoteHolders(tree []int, joined func(pid int) bool) error {
-	s := &sharing{fds: make(map[string][]holder), same: make(map[holder]holder), held: make(map[string]int)}
-	pids, err := procfs.All()
+	s := newSharing()
+	err := d.eachOutsider(tree, joined, func(p procfs.Process, ours bool) {
+		if !ours {
+			s.look(p)
+		}
+		d.checkTraced(tree, p)
+		for _, member := range tree {
+			d.checkShared(member, p.PID)
+		}
+	})
 	if err != nil {
 		return err
 	}
-	for _, pid := range pids {
-		if slices.Contains(tree, pid) || joined(pid) {
-			continue
-		}
-		// What is gone by then holds nothing, and what we hold is not for long, or relayed.
-		if pid != os.Getpid() && (d.streams.Relays == nil || !d.streams.Relays.Holds(pid)) {
-			s.look(procfs.Process{PID: pid})
-		}
-		d.checkTraced(tree, procfs.Process{PID: pid})
-		for _, member := range tree {
-			d.checkShared(member, pid)
-		}
-	}
-	d.sharing, d.leftTerminals = s, outsideTerminals(tree)
+	d.sharing, d.leftTerminals, s.began = s, outsideTerminals(tree), beginning(tree[0])
 	for _, pid := range tree {
+		if status, err := (procfs.Process{PID: pid}).Status(); err == nil { // or it has ended
+			s.users = append(s.users, status.UIDs[:]...)
+		}
 		s.compare(procfs.Process{PID: pid})
 		if err := d.checkObjects(procfs.Process{PID: pid}); err != nil && !isGone(err) {
 			return err
 		}
 	}
 	return nil
+}
+
+// eachOutsider calls f for the processes of the host that are not the tree's. What those that are ours hold is not for long, or relayed.
+func (d *TreeDump) eachOutsider(tree []int, joined func(pid int) bool, f func(p procfs.Process, ours bool)) error {
+	pids, err := procfs.All()
+	for _, pid := range pids {
+		if !slices.Contains(tree, pid) && !joined(pid) {
+			f(procfs.Process{PID: pid}, pid == os.Getpid() || d.streams.Relays != nil && d.streams.Relays.Holds(pid))
+		}
+	}
+	return err
 }
 
 func (s *sharing) look(p procfs.Process) {

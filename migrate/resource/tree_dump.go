@@ -405,10 +405,10 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 	if d.image.Surroundings, err = d.surroundings(); err != nil {
 		return nil, err
 	}
-	if d.Inspect { // NoteHolders has just told who has what is attached
-		d.notePosixMemory()
-	} else if err := d.checkAttached(); err != nil {
-		return nil, err
+	if !d.Inspect { // else NoteHolders has just told who has what is attached
+		if err := d.checkAttached(); err != nil {
+			return nil, err
+		}
 	}
 	if err := d.lookAtDisarmed(); err != nil {
 		return nil, err

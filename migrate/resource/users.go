@@ -1,20 +1,64 @@
 package resource
 
 import (
+	"errors"
+	"os"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/osthread"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
-// CheckUsers reports the first thread of an image that is of another user than those that a migration is limited to. The destination
-// does not believe the source that there is none.
+// forRoot is the hint about what a migration that is limited to some users must not do.
+const forRoot = "have somebody move it whose certificate is not limited to some users"
+
+// CheckUsers reports the first thread of an image that is of another user than those that a migration is limited to, or has rights
+// of root. The destination does not believe the source that there is none.
 func (f *Findings) CheckUsers(m *image.Image, o migrate.Options) {
 	for i := range m.Processes {
 		p := &m.Processes[i]
 		for j := range p.Threads {
-			if blocker, is := o.Forbids(p.PID, p.Threads[j].Credentials.UIDs[:]); is {
+			c := &p.Threads[j].Credentials
+			if blocker, is := o.Forbids(p.PID, c.UIDs[:]); is {
 				f.Blockers = append(f.Blockers, blocker)
+				return
+			}
+			if o.Unprivileged() && (c.Permitted|c.Inherit != 0 || slices.Contains(c.GIDs[:], 0) || slices.Contains(c.Groups, 0)) {
+				f.Blockers = append(f.Blockers, migrate.Findingf(migrate.CodeNotAllowed, forRoot, "process %d has capabilities, or is in the group of root", p.PID))
 				return
 			}
 		}
 	}
+}
+
+// errNotHis says that a user could not open a file himself.
+var errNotHis = errors.New("its user may not open it so")
+
+// findAs opens a path with O_PATH and these flags, if a user could open it with the access of wanted, which are flags of open(2), too.
+func findAs(user *image.Credentials, path string, flags, wanted int) (fd int, err error) {
+	err = osthread.Do(func() error {
+		groups := make([]int, len(user.Groups))
+		for i, g := range user.Groups {
+			groups[i] = int(g)
+		}
+		// Of this thread alone, which has no capability about files from then on (capabilities(7)).
+		if err := errors.Join(unix.Setgroups(groups), unix.Setfsgid(int(user.GIDs[3])), unix.Setfsuid(int(user.UIDs[3]))); err != nil {
+			return err
+		}
+		if fd, err = unix.Open(path, unix.O_PATH|unix.O_CLOEXEC|flags, 0); err != nil || wanted&unix.O_PATH != 0 {
+			return err
+		}
+		access := [...]uint32{unix.O_RDONLY: unix.R_OK, unix.O_WRONLY: unix.W_OK, unix.O_RDWR: unix.R_OK | unix.W_OK, unix.O_ACCMODE: unix.R_OK | unix.W_OK}
+		if err = unix.Faccessat2(fd, "", access[wanted&unix.O_ACCMODE], unix.AT_EMPTY_PATH|unix.AT_EACCESS); err != nil {
+			unix.Close(fd)
+		}
+		return err
+	})
+	if errors.Is(err, os.ErrPermission) {
+		err = errNotHis
+	}
+	return fd, err
 }

@@ -114,6 +114,7 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	m.checkTables(inventory)
 	m.dump.CheckUsers(inventory, m.config.Options)
 	m.dump.WarnResidue(inventory)
+	m.dump.NotePosixMemory(inventory)
 	if len(inventory.Processes) > 1 && !m.config.Checkpoint { // what they have in common since fork(2) counts once
 		for i := range inventory.Processes {
 			p := &inventory.Processes[i]
@@ -122,7 +123,7 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 			}
 		}
 	}
-	inventory.Addresses = m.dump.AddressesAlong(inventory, m.config.Addresses, m.config.Options.WithAddresses)
+	inventory.Addresses = m.dump.AddressesAlong(inventory, m.config.Addresses, m.config.Options)
 	m.dump.WarnConnections(inventory)
 	if err := m.dump.CheckAddressesAlong(inventory.Addresses, m.pids()); err != nil {
 		return nil, err

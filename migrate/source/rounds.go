@@ -1,6 +1,7 @@
 package source
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -129,6 +130,9 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 			if long, err = m.awaitClosed(ctx); err != nil {
 				return err
 			}
+		}
+		if err := cmp.Or(m.dump.CheckPosixMemory(m.pids(), m.group.Was), m.blocked()); err != nil {
+			return err
 		}
 		m.spent(migrate.PhasePrecopy, time.Since(start))
 		m.last = try == tries

@@ -161,6 +161,9 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 		return nil, nil, nil, fmt.Errorf("%q cannot name a control group", c.Migration)
 	}
 	seen := resource.NewSeen()
+	if c.Options.Unprivileged() {
+		seen.User = &c.Inventory.Processes[0].Threads[0].Credentials
+	}
 	check := h.newCheck(ctx, c.Inventory, c.Options)
 	check.Seen = seen
 	h.check(check, c.Options)

@@ -4,9 +4,11 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/keepalive"
 )
 
 // maxStreams bounds the calls that one connection has under way.
@@ -15,7 +17,9 @@ const maxStreams = 1024
 // NewServer makes a gRPC server for a listener whose connections are [*tls.Conn] after their handshakes, by a configuration that
 // has been through ServerTLS.
 func NewServer(options ...grpc.ServerOption) *grpc.Server {
-	return grpc.NewServer(append(options, grpc.Creds(proven{credentials.NewTLS(nil)}), grpc.MaxConcurrentStreams(maxStreams))...)
+	// gRPC sets TCP_USER_TIMEOUT on plain connections alone.
+	alive := grpc.KeepaliveParams(keepalive.ServerParameters{Time: 20 * time.Second, Timeout: 20 * time.Second})
+	return grpc.NewServer(append(options, grpc.Creds(proven{credentials.NewTLS(nil)}), grpc.MaxConcurrentStreams(maxStreams), alive)...)
 }
 
 // ServerTLS has a configuration agree on HTTP/2 (RFC 9113, section 3.2).
