@@ -59,8 +59,8 @@ soak: ## real programs back and forth, ROUNDS times (root), each in a lab of its
 	for n in $$(seq $(ROUNDS)); do $(GO) test -count=1 -timeout 0 -run '^(TestSmallPrograms|TestPrograms|TestRehearsals|TestServers|TestConnections|TestNewConnections|TestAcceptQueue|TestGuestsWait|TestDatagrams)$$' ./e2e -trips 5 || exit 1; done
 
 .PHONY: chaos
-chaos: ## agents and leaders killed at instants that nobody chose, ROUNDS times (root)
-	$(GO) test -count=$(ROUNDS) -timeout 0 -run '^TestKillsAtRandom$$' ./e2e
+chaos: ## 100 times ROUNDS migrations in which daemons are killed and stopped, links cut and slowed; a table of what came of it (root)
+	cd e2e && $(GO) test -count=1 -timeout 0 -run '^TestChaos' -chaos $$(((100 * $(ROUNDS) + 2) / 3))
 
 .PHONY: generate
 generate: ## the Go code of the .proto files

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/rand/v2"
 	"net"
 	"net/netip"
 	"os"
@@ -134,28 +133,6 @@ func (f *fault) mustBe(i instant) {
 	}
 }
 
-// TestKillsAtRandom kills at instants that nobody chose.
-func TestKillsAtRandom(t *testing.T) {
-	const kills = 9
-	seed := uint64(time.Now().UnixNano())
-	t.Logf("seed %d", seed)
-	random := rand.New(rand.NewPCG(seed, 0))
-	for i := range kills {
-		victim := []string{source, destination, leader}[i%3]
-		after := time.Duration(random.Int64N(int64(400 * time.Millisecond)))
-		t.Run(fmt.Sprintf("%s after %v", victim, after.Round(time.Millisecond)), func(t *testing.T) {
-			f := newFault(t, "", "")
-			f.begin()
-			mustServe(t, f.clients, func() {
-				<-time.After(after)
-				f.await("the "+victim+" to be back", f.kill(victim))
-				f.judge([]migrate.State{migrate.StateDone, migrate.StateAborted, migrate.StateRefused})
-			})
-			f.end()
-		})
-	}
-}
-
 // newFault starts a program, of which a migration will be held at a point.
 func newFault(t *testing.T, held, point string) *fault {
 	t.Helper()
@@ -277,7 +254,7 @@ func (f *fault) letGo() {
 }
 
 // judge waits for the end of the migration and looks at what has become of it.
-func (f *fault) judge(outcomes []migrate.State) {
+func (f *fault) judge(outcomes []migrate.State) migrate.State {
 	f.t.Helper()
 	r := settled(f.ctx, f.t, f.id)
 	f.t.Logf("%s: %s", r.State, r.Reason)
@@ -301,6 +278,7 @@ func (f *fault) judge(outcomes []migrate.State) {
 	if f.t.Failed() {
 		f.t.Log(bed.Logs("host-a", "host-b"))
 	}
+	return r.State
 }
 
 // mustAnswer asks the process by its other sockets, of which the other host has none.
@@ -342,17 +320,26 @@ func (f *fault) await(what string, done func() bool) {
 	}
 }
 
+// whereIs finds a victim.
+func (f *fault) whereIs(victim string) (host, daemon string) {
+	switch victim {
+	case source:
+		return "host-a", "agent"
+	case destination:
+		return "host-b", "agent"
+	}
+	f.await("a leader", func() bool {
+		host = bed.Lab.Status(f.ctx).Leader
+		return host != ""
+	})
+	return host, "coordinator"
+}
+
 // kill kills a daemon. Its result tells whether the one that is started in its
 // place answers.
 func (f *fault) kill(victim string) (back func() bool) {
 	f.t.Helper()
-	name, which := "host-a", "agent"
-	switch victim {
-	case destination:
-		name = "host-b"
-	case leader:
-		name, which = bed.Lab.Status(f.ctx).Leader, "coordinator"
-	}
+	name, which := f.whereIs(victim)
 	d := host(f.t, name).Daemon(which)
 	before, err := d.PID(f.ctx)
 	if err != nil {

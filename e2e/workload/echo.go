@@ -2,17 +2,20 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 )
 
 // echo listens by TCP, or at a unix socket, and answers each line with it and the number of lines that have
 // come over that connection by then. After the line "enough" it sends no more, and reads
-// on.
+// on. The line "swap KEY VALUE" is answered with what the key had before, whoever has given it that.
 func echo(network, address string, j *journal) error {
 	listener, err := net.Listen(network, address)
 	if err != nil {
@@ -37,6 +40,8 @@ func echo(network, address string, j *journal) error {
 	return nil
 }
 
+var values sync.Map
+
 func echoAll(conn net.Conn) error {
 	lines := bufio.NewReader(conn)
 	for n := 1; ; n++ {
@@ -44,7 +49,10 @@ func echoAll(conn net.Conn) error {
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
-		if err == nil {
+		if words := strings.Fields(line); err == nil && len(words) == 3 && words[0] == "swap" {
+			before, _ := values.Swap(words[1], words[2])
+			_, err = fmt.Fprintln(conn, cmp.Or(before, "none"))
+		} else if err == nil {
 			_, err = fmt.Fprintf(conn, "%s %d\n", line[:len(line)-1], n)
 		}
 		if err == nil && line == "enough\n" {
