@@ -205,10 +205,11 @@ func TestWrapAround(t *testing.T) {
 	}
 	server, client = ends[0], ends[1]
 	for range 5 {
-		hear := client.deaf()
 		toClient, toServer := noise(700), noise(700)
-		server.write(toClient)
 		client.write(toServer)
+		client.acknowledged() // or it would send that again, to a socket that is half made
+		hear := client.deaf()
+		server.write(toClient)
 		s, moved := server.take(true)
 		hear()
 		if err := Activate(moved.fd, s); err != nil {
