@@ -49,7 +49,11 @@ func (m *Migration) stop(ctx context.Context) error {
 	if err := m.awaitEnded(ctx); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, standTimeout)
+	if err := context.Cause(ctx); err != nil {
+		return err
+	}
+	// It is not given up half way: of threads that were woken and have not come to stand yet, thaw cannot tell in what calls they were.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), standTimeout)
 	defer cancel()
 	if err := m.freezeTree(ctx); err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -198,6 +199,38 @@ func TestInspect(t *testing.T) {
 		if err := in.Inventory.Validate(); err != nil {
 			t.Error(err)
 		}
+	}
+	was.untouched(t, h, v.pid)
+	v.finish()
+}
+
+// A look that is given up while threads are on their way into the freezer interrupts none of their calls.
+func TestInspectCancelled(t *testing.T) {
+	h := newHost(t)
+	v := startVictim(t, "churn")
+	was := look(t, h, v.pid)
+	for range 40 {
+		ctx, cancel := context.WithCancel(t.Context())
+		var once sync.Once
+		var watching sync.WaitGroup
+		c := inspection(v.pid)
+		c.Save = func(p Plan) error {
+			once.Do(func() {
+				watching.Go(func() {
+					for frozen := false; !frozen && ctx.Err() == nil; {
+						state, _ := os.ReadFile(filepath.Join(p.Group, "cgroup.freeze")) // it is not there yet
+						frozen = string(state) == "1\n"
+					}
+					cancel()
+				})
+			})
+			return nil
+		}
+		if _, err := h.Inspect(ctx, c); err != nil && !errors.Is(err, context.Canceled) {
+			t.Error(err)
+		}
+		cancel()
+		watching.Wait()
 	}
 	was.untouched(t, h, v.pid)
 	v.finish()
