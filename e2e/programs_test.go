@@ -62,7 +62,7 @@ func TestPrograms(t *testing.T) {
 			if p.needs == "javac" {
 				compileJava(t)
 			}
-			ctx := limit(t, 3*time.Minute)
+			ctx := limit(t, time.Duration(2+manyTrips)*time.Minute)
 			process := start(ctx, t, "host-a", p.args...)
 			for range manyTrips {
 				for _, to := range []string{"host-b", "host-a"} {
