@@ -3,7 +3,6 @@ package relay
 import (
 	"context"
 	"errors"
-	"io"
 	"os"
 	"time"
 
@@ -13,7 +12,7 @@ import (
 // errNoReader says that nobody reads from a pipe any more.
 var errNoReader = errors.New("nobody reads any more")
 
-// take moves what comes out of a pipe into the empty store, and waits for it. io.EOF: nobody writes
+// take moves what comes out of a pipe into the empty store, and waits for it. errDry: nobody writes
 // to the pipe any more. An error of may, which is asked just before, ends it.
 func (s *store) take(ctx context.Context, from *os.File, may func() error) error {
 	return s.fill(func() (n int, err error) {
@@ -26,7 +25,7 @@ func (s *store) take(ctx context.Context, from *os.File, may func() error) error
 					return unix.Splice(fd, nil, store, nil, chunkBytes, unix.SPLICE_F_NONBLOCK)
 				})
 				if err == nil && n == 0 || errors.Is(err, unix.EIO) { // of a terminal that was hung up
-					err = io.EOF
+					err = errDry
 				}
 				return err
 			})

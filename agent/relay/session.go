@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -14,6 +13,8 @@ import (
 var (
 	// errEnd says that the other side has come to the stream's end, and waits to hear that this one knows.
 	errEnd = errors.New("the stream has ended")
+	// errDry says that nothing more will come out of a pipe. It is not io.EOF, with which a connection ends, and so a wait for the pipe.
+	errDry = errors.New("nobody writes any more")
 	// errOver says that both know it.
 	errOver = errors.New("the stream is over")
 )
@@ -104,7 +105,7 @@ func (s *stream) send(ctx context.Context, l *link, places <-chan []byte) error 
 		if err == nil && held == 0 {
 			err = s.take(ctx)
 		}
-		if errors.Is(err, io.EOF) {
+		if errors.Is(err, errDry) {
 			if err := l.write(end, nil); err != nil {
 				return err
 			}

@@ -3,7 +3,6 @@ package relay
 import (
 	"context"
 	"errors"
-	"io"
 	"io/fs"
 	"time"
 
@@ -20,7 +19,7 @@ const foregroundEvery = 20 * time.Millisecond
 
 var errBackground = errors.New("the job is in the background")
 
-// take moves what is meant for the other side into the empty store, and waits for it. io.EOF: nothing more will come.
+// take moves what is meant for the other side into the empty store, and waits for it. errDry: nothing more will come.
 func (s *stream) take(ctx context.Context) error {
 	info, err := s.pipe.Stat()
 	if err != nil {
@@ -44,12 +43,12 @@ func (s *stream) take(ctx context.Context) error {
 	}
 }
 
-// inForeground fails unless the job may read from its terminal now; with io.EOF if it never will.
+// inForeground fails unless the job may read from its terminal now; with errDry if it never will.
 func (s *stream) inForeground() error {
 	stat, err := s.record.process()
 	switch {
 	case errors.Is(err, errGone), err == nil && stat.TTY == 0:
-		return io.EOF
+		return errDry
 	case err == nil && !stat.InForeground():
 		return errBackground
 	}
