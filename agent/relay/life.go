@@ -143,8 +143,12 @@ func (s *stream) awaitLastWords(ctx context.Context) {
 		}
 		return false
 	}
-	for flows() && ctx.Err() == nil {
-		time.Sleep(time.Millisecond)
+	for flows() {
+		select {
+		case <-time.After(time.Millisecond):
+		case <-ctx.Done():
+			return
+		}
 	}
 }
 

@@ -144,7 +144,7 @@ var directories = processKind{
 	},
 	check: func(c *Check, p *image.Process) {
 		for _, path := range []string{p.Root, p.Cwd} {
-			if path == p.Cwd && p.CwdRemoved != nil {
+			if path == p.Cwd && p.CwdRemoved != nil || !c.mayOpen(path, unix.O_PATH) {
 				continue
 			}
 			info, err := os.Stat(path)
@@ -178,6 +178,11 @@ func (r *ProcessRestore) enter(call uintptr, path string, removed *image.Removed
 		if own, err = r.openNamed(&image.File{Path: path}, unix.O_PATH|unix.O_DIRECTORY); err == nil {
 			defer unix.Close(own)
 		}
+	case r.Seen.limited(): // the shell is root yet
+		if own, err = findAs(r.Seen.User, seenBy(r.Init, path), unix.O_DIRECTORY, unix.O_PATH); err != nil {
+			return fmt.Errorf("directory %s: %w", path, err)
+		}
+		defer unix.Close(own)
 	}
 	if err != nil {
 		return err

@@ -23,9 +23,10 @@ const posixMemory = "/dev/shm"
 // IsPosixMemory reports the path of one.
 func IsPosixMemory(path string) bool { return filepath.Dir(path) == posixMemory }
 
-// ownsMemory reports one that the tree may have made, and that nobody else has.
+// ownsMemory reports one that the tree may have made, and that nobody else has. Where the whole directory goes along, they
+// are files like others.
 func (d *TreeDump) ownsMemory(path string) bool {
-	if !IsPosixMemory(path) || d.Checkpoint || d.sharing == nil {
+	if !IsPosixMemory(path) || d.Checkpoint || d.sharing == nil || slices.Contains(d.Directories, posixMemory) {
 		return false
 	}
 	var st unix.Statx_t
@@ -53,8 +54,8 @@ func (d *TreeDump) NotePosixMemory(m *image.Image) {
 			unused = append(unused, path)
 		}
 	}
-	if len(unused) > 0 && !slices.Contains(d.Directories, posixMemory) {
-		d.Warn(migrate.CodeLost, "--carry-directory "+posixMemory+" has all of it go along", "shared memory that nobody has open may be the process's, and stays: %s", someOf(unused))
+	if len(unused) > 0 {
+		d.Warn(migrate.CodeLost, "--carry-files --carry-directory "+posixMemory+" has all of it go along", "shared memory that nobody has open may be the process's, and stays: %s", someOf(unused))
 	}
 }
 

@@ -21,7 +21,10 @@ import (
 var procFile = fileKind{
 	dump: nil, // found out by regularFile
 	check: func(c *Check, f *image.File) {
-		if _, err := os.Stat(f.Path); err != nil && processOf(f.Path) == 0 {
+		if processOf(f.Path) != 0 || !c.mayOpen(f.Path, f.Flags) {
+			return
+		}
+		if _, err := os.Stat(f.Path); err != nil {
 			c.Block(migrate.CodeFileMissing, "have the program close it, or choose a host with such a kernel", "%s", f.Path)
 		}
 	},

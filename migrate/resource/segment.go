@@ -59,8 +59,13 @@ func (d *TreeDump) findDetached() error {
 		}
 		// Left alone, as to attach it would make us the last.
 		if last != 0 && last != os.Getpid() && !slices.Contains(d.looksAt, last) && unix.Kill(last, 0) == nil {
-			d.Block(migrate.CodeOutsideEnd, "end the other process first", "System V shared memory %d was used last by process %d", o.number("shmid"), last)
-			continue
+			if d.sharing == nil { // it is not known yet who is a stranger
+				continue
+			}
+			if !d.sharing.joined(last) {
+				d.Block(migrate.CodeOutsideEnd, "end the other process first", "System V shared memory %d was used last by process %d", o.number("shmid"), last)
+				continue
+			}
 		}
 		err := withSegment(o.number("shmid"), func(link string) error {
 			var st unix.Stat_t

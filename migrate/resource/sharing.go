@@ -21,8 +21,9 @@ type sharing struct {
 	held map[string]int      // a process that maps a file as shared memory or has a descriptor of it, by fileKey
 
 	// What tells that the tree has not made a thing.
-	began int64 // seconds
-	users []uint32
+	began  int64 // seconds
+	users  []uint32
+	joined func(pid int) bool // as of NoteHolders
 }
 
 func newSharing() *sharing {
@@ -50,7 +51,8 @@ func (d *TreeDump) NoteHolders(tree []int, joined func(pid int) bool) error {
 	if err != nil {
 		return err
 	}
-	d.sharing, d.leftTerminals, s.began = s, outsideTerminals(tree), beginning(tree[0])
+	d.sharing, d.leftTerminals = s, outsideTerminals(tree)
+	s.began, s.joined = beginning(tree[0]), joined
 	for _, pid := range tree {
 		if status, err := (procfs.Process{PID: pid}).Status(); err == nil { // or it has ended
 			s.users = append(s.users, status.UIDs[:]...)

@@ -62,3 +62,21 @@ func findAs(user *image.Credentials, path string, flags, wanted int) (fd int, er
 	}
 	return fd, err
 }
+
+// limited reports whether there is a user who has to be able to open files.
+func (s *Seen) limited() bool { return s != nil && s.User != nil }
+
+// mayOpen reports, as a blocker, too, whether a path is not closed to that user.
+func (c *Check) mayOpen(path string, flags int) bool {
+	if !c.Seen.limited() {
+		return true
+	}
+	fd, err := findAs(c.Seen.User, path, 0, flags)
+	if err == nil {
+		unix.Close(fd)
+	}
+	if errors.Is(err, errNotHis) {
+		c.Block(migrate.CodeNotAllowed, forRoot, "%s: %v there", path, errNotHis)
+	}
+	return !errors.Is(err, errNotHis)
+}

@@ -72,6 +72,10 @@ func (h *Host) Check(ctx context.Context, inventory *image.Image, o migrate.Opti
 }
 
 func (h *Host) check(c *resource.Check, o migrate.Options) {
+	c.Seen = resource.NewSeen()
+	if o.Unprivileged() {
+		c.Seen.User = &c.Image.Processes[0].Threads[0].Credentials
+	}
 	c.CheckUsers(c.Image, o)
 	c.CheckImage()
 	h.checkLimits(c)
@@ -160,12 +164,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	if c.Migration == "" || filepath.Base(c.Migration) != c.Migration {
 		return nil, nil, nil, fmt.Errorf("%q cannot name a control group", c.Migration)
 	}
-	seen := resource.NewSeen()
-	if c.Options.Unprivileged() {
-		seen.User = &c.Inventory.Processes[0].Threads[0].Credentials
-	}
 	check := h.newCheck(ctx, c.Inventory, c.Options)
-	check.Seen = seen
 	h.check(check, c.Options)
 	if blockers, warnings = check.Blockers, check.Warnings; len(blockers) > 0 {
 		return nil, blockers, warnings, nil
@@ -177,7 +176,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 		}
 		c.Inventory = c.Inventory.Renumbered(ids.numbering())
 	}
-	s = &Shell{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), seen: seen, checked: make(map[checkedFile]bool), finished: make(map[int]image.Object)}
+	s = &Shell{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), seen: check.Seen, checked: make(map[checkedFile]bool), finished: make(map[int]image.Object)}
 	s.plan = Plan{Migration: c.Migration, Group: s.group.Dir(), Staging: resource.NewStaging(c.Migration, c.Options.CarryFiles == migrate.CarryOverwrite)}
 	s.stage = resource.NewStage(&s.plan.Staging, check.Expected(c.Options.CarryDirectories), s.saveStaging)
 	for i := range c.Inventory.Processes {
