@@ -97,7 +97,8 @@ func TestTrees(t *testing.T) {
 			echo ready
 			until [ -e end ]; do
 				rm -f *.o program
-				make -s -j4 program && ./program || echo wrong >>result.new
+				# Not by execve, which says ETXTBSY while the frozen copy of a linker has the file open: the lab's hosts have one kernel.
+				make -s -j4 program && /lib64/ld-linux-x86-64.so.2 ./program || echo wrong >>result.new
 			done
 			echo ok >>result.new
 			mv result.new result
