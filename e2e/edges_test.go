@@ -151,6 +151,16 @@ var edges = []edge{
 		after:  (*talk).hearInOrder,
 	},
 	{
+		name:   "what the server has said is out of order, and the freeze is longer than a new socket waits",
+		before: (*talk).hearOutOfOrder,
+		during: func(k *talk) error {
+			err := k.loseNothing()
+			<-time.After(firstTimeout * 3 / 2)
+			return err
+		},
+		after: (*talk).hearInOrder,
+	},
+	{
 		name:   "what the server has said is out of order, and what is missing comes later",
 		before: (*talk).hearOutOfOrder,
 		after:  func(k *talk) error { return errors.Join(k.loseNothing(), k.hearInOrder()) },

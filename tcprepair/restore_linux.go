@@ -62,7 +62,7 @@ func freshOptions(ipv6 bool) (f fresh, err error) {
 // connections that have ended, and before any is activated.
 //
 // Packets of the connection must be held: what Restore itself makes the kernel
-// answer is to be dropped. The local address must be the host's own by now; early,
+// answer is to be dropped, and so is what it sends again until Activate, which has the priority Mute. The local address must be the host's own by now; early,
 // it may become that later, before Arrive.
 // The descriptor is non-blocking and closed by exec. The caller needs
 // CAP_NET_ADMIN and CAP_NET_RAW. On an error nothing is left.
@@ -282,6 +282,11 @@ func (s *Socket) equip(fd int, early bool, fresh inet.Fresh) error {
 	if err := s.set(fd, fresh, inet.WhileSilent); err != nil {
 		return err
 	}
+	if s.inFlight() {
+		if err := setPriority(fd, Mute); err != nil {
+			return err
+		}
+	}
 	if len(s.Receive.Data) > 0 || len(s.Send.Data) > s.Unsent {
 		if err := fill(fd, receiveQueue, s.Receive.Data[:s.beforeUrgent()]); err != nil {
 			return fmt.Errorf("filling the receive queue: %w", err)
@@ -295,6 +300,10 @@ func (s *Socket) equip(fd int, early bool, fresh inet.Fresh) error {
 	}
 	return s.reach(fd)
 }
+
+// inFlight reports a connection that may have sent what is not acknowledged. The kernel sends that again after a second, in
+// repair mode, too (tcp_retransmit_timer, net/ipv4/tcp_timer.c).
+func (s *Socket) inFlight() bool { return int(s.Send.bytes()) > s.Unsent || s.State == FinWait1 }
 
 // establish makes it of a bound socket.
 func (s *Socket) establish(fd int) error {
@@ -570,6 +579,13 @@ func (r *Restorer) Activate(fd int, s *Socket) error {
 
 // goOn takes a connection out of repair mode and sends what was not sent before.
 func (s *Socket) goOn(fd int) error {
+	if s.inFlight() {
+		var priority uint32
+		decode(inet.Value(s.Options, unix.SOL_SOCKET, unix.SO_PRIORITY), &priority)
+		if err := setPriority(fd, priority); err != nil {
+			return err
+		}
+	}
 	var unsent []byte
 	if s.Unsent > 0 {
 		var err error
