@@ -4,11 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io/fs"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -56,13 +53,14 @@ var announcePauses = []time.Duration{
 //	arrive, announce     it runs here now: they are put on, and the network is told when its sockets live
 type serviceAddresses struct {
 	agent *Agent
-	path  string
 
 	mu        sync.Mutex
 	known     addressEntry
 	announced map[netip.Prefix]bool // by this agent; those that are put on
 	silent    map[netip.Prefix]bool
 }
+
+const addressesFile = "addresses.json"
 
 // An addressEntry is that file.
 type addressEntry struct {
@@ -71,8 +69,8 @@ type addressEntry struct {
 }
 
 func (a *Agent) openAddresses() (*serviceAddresses, error) {
-	s := &serviceAddresses{agent: a, path: filepath.Join(a.config.StateDir, "addresses.json"), announced: map[netip.Prefix]bool{}, silent: map[netip.Prefix]bool{}}
-	content, err := os.ReadFile(s.path)
+	s := &serviceAddresses{agent: a, announced: map[netip.Prefix]bool{}, silent: map[netip.Prefix]bool{}}
+	content, err := fs.ReadFile(a.journal.store, addressesFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return s, nil
 	}
@@ -80,7 +78,7 @@ func (a *Agent) openAddresses() (*serviceAddresses, error) {
 		err = json.Unmarshal(content, &s.known)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("reading %s: %w", s.path, err)
+		return nil, a.journal.unreadable(addressesFile, err)
 	}
 	return s, nil
 }
@@ -91,7 +89,7 @@ func (s *serviceAddresses) saveLocked(e addressEntry) error {
 	case len(e.Prefixes) == 0 && s.known.Index == 0:
 		return nil // it never had any
 	case e.Index != s.known.Index || !slices.Equal(e.Prefixes, s.known.Prefixes):
-		err = replace(s.path, e)
+		err = s.agent.journal.replace(addressesFile, e)
 	}
 	if err == nil {
 		s.known = e

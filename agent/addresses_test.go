@@ -158,7 +158,7 @@ func TestAnnouncedAgain(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				told := &announcer{fakeAddresses: fakeAddresses{newMachine(t, "host-a")}}
-				a := &Agent{config: Config{StateDir: t.TempDir(), Addresses: told}, logger: slog.New(slog.DiscardHandler), alive: t.Context()}
+				a := &Agent{journal: testJournal(t), config: Config{StateDir: t.TempDir(), Addresses: told}, logger: slog.New(slog.DiscardHandler), alive: t.Context()}
 				s, err := a.openAddresses()
 				if err != nil {
 					t.Fatal(err)
@@ -432,4 +432,14 @@ func (h *host) mustBeSilent(name string, about ...netip.Addr) {
 	if !slices.Equal(h.silent[name], about) {
 		h.cluster.t.Errorf("%s is silent about %v, not %v", h.name, h.silent[name], about)
 	}
+}
+
+func testJournal(t *testing.T) *journal {
+	t.Helper()
+	j, err := openJournal(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = j.close() })
+	return j
 }

@@ -2,40 +2,38 @@ package agent
 
 import (
 	"context"
-	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc"
 
 	"github.com/pagurus-project/pagurus/agent/relay"
-	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/trust"
+	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
 // An Agent is one running agent.
 type Agent struct {
-	config       Config
-	timing       Timing
-	logger       *slog.Logger
-	journal      *journal
+	config    Config
+	timing    Timing
+	logger    *slog.Logger
+	journal   *journal
+	around    Surroundings
+	looks     *looks
+	relays    *relay.Host
+	addresses *serviceAddresses
+
+	// Of one that Start has made.
 	group        *member.Group
 	coordinators *coordinators
 	grpc         *grpc.Server
-	pageAddress  string
-	looks        *looks
-	relays       *relay.Host
-	addresses    *serviceAddresses
 
 	// stopping ends when the agent is to stop in good order, alive when it
 	// does nothing any more. Contexts of the whole agent, not of a call.
@@ -65,15 +63,33 @@ type closer struct {
 	do   func() error
 }
 
-// Start makes an agent, takes up what its predecessor has left, and returns
-// when it answers orders.
-func Start(c Config) (_ *Agent, err error) {
-	if err := c.Validate(); err != nil {
-		return nil, err
+// Surroundings are what an agent reaches beside its engines and its journal.
+type Surroundings struct {
+	// Ask calls one coordinator after the other until one answers, with whatever.
+	Ask func(ctx context.Context, call func(context.Context, migratev1.CoordinatorClient) error) error
+	// Dial connects to the agent of a host, which has said that PageAddress. The other end goes to its [Agent.Greet]. If nobody
+	// listens there the error is ECONNREFUSED.
+	Dial        func(ctx context.Context, host, address string) (net.Conn, error)
+	PageAddress string
+	// Glance finds what rules a process out at once; ok says that nothing does. busy is a migration that it is in.
+	Glance func(pid int, busy string) (look Inspection, ok bool)
+}
+
+// New makes an agent in surroundings of the caller's, as a simulation has them, and takes up what its predecessor has left in
+// the store. Of the configuration it needs the host's name, the engines, the addresses, the timing and the logger. [Start] makes a real one.
+func New(c Config, store Store, around Surroundings) (*Agent, error) {
+	a := newAgent(c)
+	entries, err := a.open(&journal{store: store, close: func() error { return nil }})
+	if err == nil {
+		err = a.begin(around, entries)
 	}
-	if c.Source == nil || c.Target == nil || c.Addresses == nil {
-		return nil, errors.New("both engines and a way to put on addresses are needed")
+	if err != nil {
+		return nil, errors.Join(err, a.Close())
 	}
+	return a, nil
+}
+
+func newAgent(c Config) *Agent {
 	if c.Timing == (Timing{}) {
 		c.Timing = DefaultTiming()
 	}
@@ -83,24 +99,14 @@ func Start(c Config) (_ *Agent, err error) {
 	}
 	a.alive, a.die = context.WithCancel(context.Background())
 	a.stopping, a.stop = context.WithCancel(a.alive)
-	for _, credentials := range []*trust.Credentials{c.Credentials, c.Operator} {
-		if credentials != nil {
-			credentials.OnChange(logline.Certificate(a.logger))
-		}
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, a.Close())
-		}
-	}()
+	return a
+}
 
-	// The journal comes first: its lock shows that no other agent has its
-	// hands on the same processes.
-	if a.journal, err = openJournal(c.StateDir); err != nil {
-		return nil, err
-	}
-	a.closeLast("journal", a.journal.close)
-	entries, err := a.journal.read()
+// open reads the journal, and undoes at once what needs nobody's word.
+func (a *Agent) open(j *journal) ([]entry, error) {
+	a.journal = j
+	a.closeLast("journal", j.close)
+	entries, err := j.read()
 	if err != nil {
 		return nil, err
 	}
@@ -108,74 +114,22 @@ func Start(c Config) (_ *Agent, err error) {
 	if err := a.undoInspections(); err != nil {
 		return nil, err
 	}
-	if a.addresses, err = a.openAddresses(); err != nil {
-		return nil, err
-	}
+	a.addresses, err = a.openAddresses()
+	return entries, err
+}
 
-	// Every port is taken before gossip tells anybody of it.
-	orders, err := a.listen("gRPC", c.GRPCPort)
-	if err != nil {
-		return nil, err
-	}
-	pages, err := a.listen("pages", c.PagePort)
-	if err != nil {
-		return nil, err
-	}
-	a.pageAddress = pages.Addr().String()
+// begin has the sessions of the journal go on, before an order can ask for them.
+func (a *Agent) begin(around Surroundings, entries []entry) error {
+	a.around = around
 	if err := a.openRelays(); err != nil {
-		return nil, err
+		return err
 	}
-	a.group, err = member.Join(a.alive, member.Config{
-		Name: c.Host, Role: trust.RoleAgent, Bind: netip.AddrPortFrom(c.Advertise, c.GossipPort),
-		Seeds: c.Join, Key: c.Key, Logger: a.logger,
-		Meta: member.Meta{GRPC: orders.Addr().String(), Version: c.Version},
-	})
-	if err != nil {
-		return nil, err
-	}
-	a.closeLast("gossip", a.group.Close)
-	a.coordinators = &coordinators{
-		credentials: c.Credentials, group: a.group, patience: a.timing.Report, open: map[string]link{},
-	}
-	a.closeLast("connections", a.coordinators.close)
-	a.running.Go(a.stayConnected)
-
-	// Sessions are there again before an order can ask for them.
 	for _, e := range entries {
 		a.takeUp(e)
 	}
 	a.settleRelays()
 	a.running.Go(a.tidy)
-	a.servePages(pages)
-	a.serveOrders(orders)
-	if err := a.serveSockets(); err != nil {
-		return nil, err
-	}
-	a.logger.Info("serving", keyAddress, orders.Addr().String(), "pages", a.pageAddress, "recovered", len(entries))
-	return a, nil
-}
-
-// listen takes a port on this host's address.
-func (a *Agent) listen(what string, port uint16) (net.Listener, error) {
-	address := net.JoinHostPort(a.config.Advertise.String(), strconv.Itoa(int(port)))
-	l, err := net.Listen("tcp", address)
-	if err != nil {
-		return nil, fmt.Errorf("listening for %s: %w", what, err)
-	}
-	a.closeLast(what+" listener", func() error {
-		if err := l.Close(); !errors.Is(err, net.ErrClosed) {
-			return err
-		}
-		return nil
-	})
-	return l, nil
-}
-
-// gate lets those in who prove who they are.
-func (a *Agent) gate(what string, l net.Listener, config *tls.Config) net.Listener {
-	gate := trust.NewGate(l, config, logline.Refused(a.logger, what))
-	a.closeLast(what, gate.Close)
-	return gate
+	return nil
 }
 
 // closeLast notes a step of Close; the last one noted is done first.
@@ -200,7 +154,10 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 	case <-ctx.Done():
 		err = fmt.Errorf("stopping: what has not been resumed in time is left to the next agent: %w", ctx.Err())
 	}
-	return errors.Join(err, a.group.Leave(ctx), a.Close())
+	if a.group != nil {
+		err = errors.Join(err, a.group.Leave(ctx))
+	}
+	return errors.Join(err, a.Close())
 }
 
 // leaves ends when this agent waits no longer for the log's word, or done is called.
@@ -265,28 +222,6 @@ func (a *Agent) admitNoMore() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.stop()
-}
-
-// GRPCAddress is where orders are taken.
-func (a *Agent) GRPCAddress() string {
-	m, _ := a.group.Member(trust.RoleAgent, a.config.Host)
-	return m.Meta.GRPC
-}
-
-// GossipAddress is what others may join.
-func (a *Agent) GossipAddress() string { return a.group.Address().String() }
-
-// stayConnected keeps connections to the coordinators that gossip knows.
-func (a *Agent) stayConnected() {
-	for {
-		changed := a.group.Changed()
-		a.coordinators.warm()
-		select {
-		case <-changed:
-		case <-a.alive.Done():
-			return
-		}
-	}
 }
 
 // all returns the sessions there are.

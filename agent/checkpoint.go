@@ -132,7 +132,7 @@ func (a *Agent) newCheckpointing(ctx context.Context, r *migrate.Report, order *
 	s := a.newSession(entry{Migration: r.ID, Epoch: 1, Side: migrate.SideSource, PIDs: []int{r.PID}, Phase: phaseRunning, Alone: true})
 	c := &checkpointing{
 		outgoing: outgoing{session: s, config: SourceConfig{
-			Migration: r.ID, Epoch: 1, PID: r.PID, Options: options, Token: []byte(r.ID), Checkpoint: true, Live: a.live, Save: s.save,
+			Migration: r.ID, Epoch: 1, PID: r.PID, Options: options, Checkpoint: true, Live: a.live, Save: s.save,
 		}},
 		recorder: recorder, latest: make(chan migrate.Progress, 1), promises: make(chan struct{}),
 	}

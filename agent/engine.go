@@ -43,7 +43,6 @@ type SourceConfig struct {
 	Epoch     uint64
 	PID       int
 	Options   migrate.Options
-	Token     []byte
 	// Addresses are the service addresses that go along; of a look, those of this
 	// host, from which it chooses.
 	Addresses []netip.Prefix
@@ -134,8 +133,8 @@ type TargetConfig struct {
 type Incoming interface {
 	// PID is the id by which this host knows the process that was named. One that was recovered is not asked.
 	PID() int
-	// Receive takes the process in from a connection whose greeting has been
-	// read. It calls prepared when everything is built, announces it to the
+	// Receive takes the process in from the page stream.
+	// It calls prepared when everything is built, announces it to the
 	// source after that, and returns nil then; signals that the source
 	// forwards later are taken in the background until Commit and the end of
 	// the connection, or Release. After an error, Release has to be called.

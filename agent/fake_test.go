@@ -307,9 +307,6 @@ func (o *fakeOutgoing) Measured() migrate.Measured { return measuredByFake }
 func (o *fakeOutgoing) Run(ctx context.Context, conn net.Conn, events SourceEvents) error {
 	unhook := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer unhook()
-	if err := wire.WriteHello(conn, wire.Hello{Migration: o.config.Migration, Epoch: o.config.Epoch, Token: o.config.Token}); err != nil {
-		return err
-	}
 	if err := expect(conn, wire.Welcome); err != nil {
 		return err
 	}

@@ -2,8 +2,7 @@ package agent
 
 import (
 	"bytes"
-	"os"
-	"path/filepath"
+	"io/fs"
 	"runtime"
 
 	"golang.org/x/sys/unix"
@@ -29,9 +28,8 @@ const (
 // in a state until it has killed whom it wants to kill there. No agent of ours
 // writes that file.
 func (j *journal) hold(point string) {
-	path := filepath.Join(filepath.Dir(j.dir), "hold")
-	wanted, err := os.ReadFile(path)
-	if err != nil || string(bytes.TrimSpace(wanted)) != point || os.Remove(path) != nil {
+	wanted, err := fs.ReadFile(j.store, "hold")
+	if err != nil || string(bytes.TrimSpace(wanted)) != point || j.store.Remove("hold") != nil {
 		return
 	}
 	// To this very thread, so that it does not get any further.

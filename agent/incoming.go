@@ -20,12 +20,8 @@ type incoming struct {
 	*session
 	shell  Incoming // nil before it was made
 	config TargetConfig
-	conn   pageConn
+	conn   net.Conn
 }
-
-// A pageConn is a page connection whose greeting was right. Its reader may hold
-// what came behind the greeting.
-type pageConn struct{ net.Conn }
 
 // begin makes the shell, and takes the session to its end.
 func (i *incoming) begin() {
@@ -156,11 +152,15 @@ func (i *incoming) prepared() {
 	defer done()
 	select {
 	case <-i.committed:
-		i.commit()
 	case <-i.aborted:
-		i.release(nil)
 	case <-left.Done():
-		// It stays as it is, for the next agent on this host.
+		return // it stays as it is, for the next agent on this host
+	}
+	select {
+	case <-i.aborted: // also one that has come after a COMMIT
+		i.release(nil)
+	default:
+		i.commit()
 	}
 }
 
@@ -278,7 +278,7 @@ func (i *incoming) release(err error) {
 
 // hangUp closes the page stream, if there is one.
 func (i *incoming) hangUp() {
-	if i.conn.Conn != nil {
+	if i.conn != nil {
 		i.conn.Close()
 	}
 }

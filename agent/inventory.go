@@ -137,7 +137,7 @@ func (a *Agent) inspect(ctx context.Context, c SourceConfig, migration string) (
 		return Inspection{}, err
 	}
 	defer func() { free() }()
-	look, ok := a.glance(pid, migration)
+	look, ok := a.around.Glance(pid, a.busy(pid, migration))
 	if !ok {
 		return look, nil
 	}
@@ -230,8 +230,8 @@ func (a *Agent) undoInspection(id string, plan json.RawMessage, free func()) {
 	})
 }
 
-// glance finds what rules a process out at once. ok says that nothing does.
-func (a *Agent) glance(pid int, migration string) (look Inspection, ok bool) {
+// glance is that of [Surroundings] on a real host.
+func (a *Agent) glance(pid int, busy string) (look Inspection, ok bool) {
 	host := a.config.Host
 	block := func(code migrate.Code, hint, format string, args ...any) {
 		look.Blockers = append(look.Blockers, migrate.Findingf(code, hint, format, args...))
@@ -272,7 +272,7 @@ func (a *Agent) glance(pid int, migration string) (look Inspection, ok bool) {
 	} else if program, own := ownDaemon(pid); own {
 		block(migrate.CodeOwnDaemon, "start another one on the other host instead", "process %d (%s) is a daemon that carries out migrations", pid, program)
 	}
-	if busy := a.busy(pid, migration); busy != "" {
+	if busy != "" {
 		look.Blockers = append(look.Blockers, migrate.Busy(busy, host, pid))
 	} else if status.TracerPID != 0 {
 		block(migrate.CodeTraced, "detach the debugger", "process %d (%s) is traced by process %d", pid, status.Name, status.TracerPID)

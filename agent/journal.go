@@ -6,12 +6,9 @@ import (
 	"fmt"
 	"io/fs"
 	"net/netip"
-	"os"
-	"path/filepath"
+	"path"
 	"regexp"
 	"strings"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/agent/relay"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -27,16 +24,19 @@ import (
 //	STATE_DIR/addresses.json                service addresses: see serviceAddresses
 //	STATE_DIR/hold                          of tests: see hold
 //
-// An entry is replaced by rename, so that it is the old one or the new one
-// whenever the agent dies. It is not synced: what it undoes dies with the
-// boot, and entries of another boot are thrown away.
+// Entries of another boot are thrown away.
 type journal struct {
-	dir     string
-	looks   string // where the inspections are
-	streams string
-	boot    string
-	lock    *os.File
+	store Store
+	where string // it is, for people
+	boot  string
+	close func() error
 }
+
+const (
+	sessionsDir    = "migrations"
+	inspectionsDir = "inspections"
+	streamsDir     = "streams"
+)
 
 // A phase is how far a session has come. It says what an agent that starts
 // again has to do with it.
@@ -89,118 +89,82 @@ type entry struct {
 // idPattern keeps the names of migrations usable as file names.
 var idPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,63}$`)
 
-// openJournal takes the state directory over. It fails while another agent has
-// it.
-func openJournal(stateDir string) (_ *journal, err error) {
-	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	if err != nil {
-		return nil, err
-	}
-	j := &journal{
-		dir: filepath.Join(stateDir, "migrations"), looks: filepath.Join(stateDir, "inspections"), streams: filepath.Join(stateDir, "streams"),
-		boot: strings.TrimSpace(string(boot)),
-	}
-	for _, dir := range []string{j.dir, j.looks, j.streams} {
-		if err := os.MkdirAll(dir, 0o700); err != nil {
-			return nil, fmt.Errorf("making the journal: %w", err)
-		}
-	}
-	j.lock, err = os.OpenFile(filepath.Join(stateDir, "agent.lock"), os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("locking the journal: %w", err)
-	}
-	if err := unix.Flock(int(j.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		j.lock.Close()
-		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, fmt.Errorf("another agent has its journal in %s: give each its own state_dir", stateDir)
-		}
-		return nil, fmt.Errorf("locking %s: %w", j.lock.Name(), err)
-	}
-	return j, nil
-}
-
-func (j *journal) close() error { return j.lock.Close() }
-
-func (j *journal) path(e *entry) string {
-	return filepath.Join(j.dir, e.Migration+"-"+string(e.Side)+".json")
-}
+func (e *entry) file() string { return path.Join(sessionsDir, e.Migration+"-"+string(e.Side)+".json") }
 
 // write keeps an entry.
 func (j *journal) write(e *entry) error {
 	e.Version, e.Boot = journalVersion, j.boot
-	return replace(j.path(e), e)
+	return j.replace(e.file(), e)
 }
 
 // remove forgets an entry.
-func (j *journal) remove(e *entry) error { return forget(j.path(e)) }
+func (j *journal) remove(e *entry) error { return j.forget(e.file()) }
 
 // replace writes a file of the journal.
-func replace(path string, content any) error {
+func (j *journal) replace(name string, content any) error {
 	data, err := json.Marshal(content)
+	if err == nil {
+		err = j.store.Write(name, data)
+	}
 	if err != nil {
-		return fmt.Errorf("writing the journal: %w", err)
-	}
-	temporary := path + newSuffix
-	if err := os.WriteFile(temporary, data, 0o600); err != nil {
-		return fmt.Errorf("writing the journal: %w", err)
-	}
-	if err := os.Rename(temporary, path); err != nil {
 		return fmt.Errorf("writing the journal: %w", err)
 	}
 	return nil
 }
 
-const newSuffix = ".new"
-
-func forget(path string) error {
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+func (j *journal) forget(name string) error {
+	if err := j.store.Remove(name); err != nil {
 		return fmt.Errorf("removing from the journal: %w", err)
 	}
 	return nil
 }
 
-// files reads all files of a directory of the journal, by their paths.
-func files(dir string) (map[string][]byte, error) {
-	listed, err := os.ReadDir(dir)
-	if err != nil {
-		return nil, fmt.Errorf("reading the journal: %w", err)
+// files reads all files of a directory of the journal, by their names.
+func (j *journal) files(dir string) (map[string][]byte, error) {
+	listed, err := fs.ReadDir(j.store, dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, j.unreadable(dir, err)
 	}
 	all := make(map[string][]byte, len(listed))
 	for _, f := range listed {
-		path := filepath.Join(dir, f.Name())
-		if strings.HasSuffix(path, newSuffix) { // the agent died before it counted
-			if err := forget(path); err != nil {
+		name := path.Join(dir, f.Name())
+		if strings.HasSuffix(name, newSuffix) { // the agent died before it counted
+			if err := j.forget(name); err != nil {
 				return nil, err
 			}
 			continue
 		}
-		if all[path], err = os.ReadFile(path); err != nil {
-			return nil, fmt.Errorf("reading the journal: %w", err)
+		if all[name], err = fs.ReadFile(j.store, name); err != nil {
+			return nil, j.unreadable(name, err)
 		}
 	}
 	return all, nil
 }
 
+func (j *journal) unreadable(name string, err error) error {
+	return fmt.Errorf("reading the journal: %s: %w", path.Join(j.where, name), err)
+}
+
 // read returns all entries of this boot. One that cannot be read is an error:
 // there may be a frozen process behind it.
 func (j *journal) read() ([]entry, error) {
-	found, err := files(j.dir)
+	found, err := j.files(sessionsDir)
 	if err != nil {
 		return nil, err
 	}
 	var entries []entry
-	for path, data := range found {
+	for name, data := range found {
 		var e entry
 		if err := json.Unmarshal(data, &e); err != nil {
-			return nil, fmt.Errorf("reading the journal: %s: %w", path, err)
+			return nil, j.unreadable(name, err)
 		}
 		switch {
 		case e.Boot != j.boot:
-			if err := forget(path); err != nil {
+			if err := j.forget(name); err != nil {
 				return nil, err
 			}
-		case e.Version != journalVersion || !idPattern.MatchString(e.Migration) || j.path(&e) != path || !e.Phase.of(e.Side):
-			return nil, fmt.Errorf("reading the journal: %s is not an entry of version %d", path, journalVersion)
+		case e.Version != journalVersion || !idPattern.MatchString(e.Migration) || e.file() != name || !e.Phase.of(e.Side):
+			return nil, j.unreadable(name, fmt.Errorf("it is not an entry of version %d", journalVersion))
 		default:
 			entries = append(entries, e)
 		}
@@ -227,17 +191,19 @@ type planEntry struct {
 	Plan json.RawMessage `json:"plan"`
 }
 
-func (j *journal) inspection(id string) string { return filepath.Join(j.looks, id+".json") }
+func (j *journal) inspection(id string) string { return path.Join(inspectionsDir, id+".json") }
 
 func (j *journal) writeInspection(id string, plan json.RawMessage) error {
-	return replace(j.inspection(id), planEntry{Boot: j.boot, Plan: plan})
+	return j.replace(j.inspection(id), planEntry{Boot: j.boot, Plan: plan})
 }
 
-func (j *journal) removeInspection(id string) error { return forget(j.inspection(id)) }
+func (j *journal) removeInspection(id string) error { return j.forget(j.inspection(id)) }
 
 // readInspections returns the plans of inspections of this boot that were not
 // removed, by their ids.
-func (j *journal) readInspections() (map[string]json.RawMessage, error) { return j.plans(j.looks) }
+func (j *journal) readInspections() (map[string]json.RawMessage, error) {
+	return j.plans(inspectionsDir)
+}
 
 var _ relay.Journal = (*journal)(nil)
 
@@ -247,36 +213,36 @@ func (j *journal) WriteStream(name string, content any) error {
 	if err != nil {
 		return fmt.Errorf("writing the journal: %w", err)
 	}
-	return replace(filepath.Join(j.streams, name+".json"), planEntry{Boot: j.boot, Plan: plan})
+	return j.replace(path.Join(streamsDir, name+".json"), planEntry{Boot: j.boot, Plan: plan})
 }
 
 // RemoveStream forgets it.
 func (j *journal) RemoveStream(name string) error {
-	return forget(filepath.Join(j.streams, name+".json"))
+	return j.forget(path.Join(streamsDir, name+".json"))
 }
 
 // Streams are those that were not removed.
-func (j *journal) Streams() (map[string]json.RawMessage, error) { return j.plans(j.streams) }
+func (j *journal) Streams() (map[string]json.RawMessage, error) { return j.plans(streamsDir) }
 
 // plans reads a directory of them, by their names.
 func (j *journal) plans(dir string) (map[string]json.RawMessage, error) {
-	found, err := files(dir)
+	found, err := j.files(dir)
 	if err != nil {
 		return nil, err
 	}
 	plans := make(map[string]json.RawMessage)
-	for path, data := range found {
+	for name, data := range found {
 		var e planEntry
 		if err := json.Unmarshal(data, &e); err != nil {
-			return nil, fmt.Errorf("reading the journal: %s: %w", path, err)
+			return nil, j.unreadable(name, err)
 		}
 		if e.Boot != j.boot {
-			if err := forget(path); err != nil {
+			if err := j.forget(name); err != nil {
 				return nil, err
 			}
 			continue
 		}
-		plans[strings.TrimSuffix(filepath.Base(path), ".json")] = e.Plan
+		plans[strings.TrimSuffix(path.Base(name), ".json")] = e.Plan
 	}
 	return plans, nil
 }

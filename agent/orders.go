@@ -25,8 +25,14 @@ func (a *Agent) serveOrders(l net.Listener) {
 	a.grpc = migratev1.NewServer(
 		grpc.MaxRecvMsgSize(migratev1.MaxMessageBytes),
 		grpc.WaitForHandlers(true), // none acts after Close
+		grpc.UnaryInterceptor(func(ctx context.Context, req any, call *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+			if call.FullMethod == migratev1.Agent_Reserve_FullMethodName || call.FullMethod == migratev1.Agent_Start_FullMethodName {
+				a.coordinators.preferCaller(ctx)
+			}
+			return handle(ctx, req)
+		}),
 	)
-	migratev1.RegisterAgentServer(a.grpc, orders{agent: a})
+	migratev1.RegisterAgentServer(a.grpc, a.Orders())
 	a.closeLast("gRPC", func() error { a.grpc.Stop(); return nil })
 	a.running.Go(func() {
 		if err := a.grpc.Serve(l); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
@@ -34,6 +40,9 @@ func (a *Agent) serveOrders(l net.Listener) {
 		}
 	})
 }
+
+// Orders is how coordinators reach it. Who they are has been seen to.
+func (a *Agent) Orders() migratev1.AgentServer { return orders{agent: a} }
 
 // orders is the service that coordinators call.
 type orders struct {
@@ -216,7 +225,6 @@ func (o orders) Inspect(ctx context.Context, req *migratev1.InspectRequest) (*mi
 func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*migratev1.ReserveResponse, error) {
 	a := o.agent
 	read := time.Now().Add(-time.Duration(max(req.GetInventoryAgeNs(), 0)))
-	a.coordinators.preferCaller(ctx)
 	options, err := optionsOf(req.GetOptions())
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
@@ -272,7 +280,7 @@ func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*mi
 		return nil, status.Error(codes.Internal, s.failed.Error())
 	}
 	return &migratev1.ReserveResponse{
-		Blockers: findingsToProto(s.blockers), Warnings: findingsToProto(s.warnings), PageAddress: a.pageAddress, Pid: int32(s.pid),
+		Blockers: findingsToProto(s.blockers), Warnings: findingsToProto(s.warnings), PageAddress: a.around.PageAddress, Pid: int32(s.pid),
 	}, nil
 }
 
@@ -292,7 +300,6 @@ func pidsOf(m *image.Image, o migrate.Options) []int {
 // answers whether it has begun.
 func (o orders) Start(ctx context.Context, req *migratev1.StartRequest) (*migratev1.StartResponse, error) {
 	a, ref := o.agent, req.GetRef()
-	a.coordinators.preferCaller(ctx)
 	if req.GetPageAddress() == "" {
 		s, err := a.find(ref)
 		if err == nil && s == nil {
@@ -327,8 +334,8 @@ func (o orders) Start(ctx context.Context, req *migratev1.StartRequest) (*migrat
 		Migration: ref.GetMigration(), Epoch: ref.GetEpoch(), Side: migrate.SideSource, PIDs: []int{int(req.GetPid())},
 		Peer: req.GetDestinationHost(), Phase: phaseRunning, Addresses: addresses,
 	})
-	out := &outgoing{session: s, pageAddress: req.GetPageAddress(), config: SourceConfig{
-		Migration: ref.GetMigration(), Epoch: ref.GetEpoch(), PID: int(req.GetPid()), Options: options, Token: req.GetToken(),
+	out := &outgoing{session: s, pageAddress: req.GetPageAddress(), token: req.GetToken(), config: SourceConfig{
+		Migration: ref.GetMigration(), Epoch: ref.GetEpoch(), PID: int(req.GetPid()), Options: options,
 		Addresses: addresses, Relays: a.relays, Live: a.live, Save: s.save,
 	}}
 	_, err = a.admit(ctx, s, out.begin, func(old *session) bool { return old.is().Epoch == ref.GetEpoch() })

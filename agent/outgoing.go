@@ -20,6 +20,7 @@ type outgoing struct {
 	config    SourceConfig
 	// The page stream, open until this is over: signals cross after COMMIT.
 	pageAddress string
+	token       []byte
 	conn        net.Conn
 	hushed      *hush // nil: this agent has not silenced the host
 
@@ -114,11 +115,6 @@ func (o *outgoing) hangUp() {
 	if o.conn != nil {
 		o.conn.Close()
 	}
-}
-
-// dial connects to the destination's page listener.
-func (o *outgoing) dial(ctx context.Context) (net.Conn, error) {
-	return o.agent.dialPages(ctx, o.is().Peer, o.pageAddress)
 }
 
 // Progress is called by the engine.

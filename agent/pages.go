@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/subtle"
 	"crypto/tls"
 	"errors"
@@ -9,6 +10,9 @@ import (
 	"net"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/agent/resumable"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/wire"
@@ -29,10 +33,20 @@ func pageTLS(c *tls.Config) *tls.Config {
 func (a *Agent) servePages(l net.Listener) {
 	l = a.gate("pages", l, pageTLS(a.config.Credentials.Server(trust.AllowRoles(trust.RoleAgent))))
 	refused := logline.Refused(a.logger, "pages")
+	take := func(conn *tls.Conn) error {
+		if err := limitSilence(conn.NetConn()); err != nil {
+			return err
+		}
+		peer, err := trust.Peer(conn.ConnectionState())
+		if err != nil {
+			return err
+		}
+		return a.Greet(conn, peer.Name)
+	}
 	a.running.Go(func() {
 		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
 			a.running.Go(func() {
-				if err := a.greet(conn.(*tls.Conn)); err != nil {
+				if err := take(conn.(*tls.Conn)); err != nil {
 					refused(conn.RemoteAddr(), err)
 					conn.Close()
 				}
@@ -41,15 +55,29 @@ func (a *Agent) servePages(l net.Listener) {
 	})
 }
 
+// dialPages connects to the page listener of another host's agent.
+func (a *Agent) dialPages(ctx context.Context, host, address string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, a.timing.Greeting)
+	defer cancel()
+	config := pageTLS(a.config.Credentials.Client(trust.AllowOnly(trust.Identity{Role: trust.RoleAgent, Name: host})))
+	conn, err := (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return nil, fmt.Errorf("connecting to the agent of %s: %w", host, err)
+	}
+	if err := limitSilence(conn.(*tls.Conn).NetConn()); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return conn, nil
+}
+
 var errNoReservation = errors.New("there is no reservation with this migration, epoch and token")
 
-// greet reads what a connection is about and hands it to its session.
-func (a *Agent) greet(conn *tls.Conn) error {
-	if err := limitSilence(conn.NetConn()); err != nil {
-		return err
-	}
+// Greet reads what a connection is about, which the agent of that host has made, and hands it to its session. After an error it is
+// the caller's to close.
+func (a *Agent) Greet(conn net.Conn, peer string) error {
 	// Closing ends what reads from it; the deadline is for the silent ones.
-	unhook := context.AfterFunc(a.alive, func() { conn.NetConn().Close() })
+	unhook := context.AfterFunc(a.alive, func() { conn.Close() })
 	defer unhook()
 	if err := conn.SetDeadline(time.Now().Add(a.timing.Greeting)); err != nil {
 		return err
@@ -61,12 +89,8 @@ func (a *Agent) greet(conn *tls.Conn) error {
 	if err := conn.SetDeadline(time.Time{}); err != nil {
 		return err
 	}
-	peer, err := trust.Peer(conn.ConnectionState())
-	if err != nil {
-		return err
-	}
 	if hello.Stream != "" {
-		a.relays.Accept(conn, hello, peer.Name)
+		a.relays.Accept(conn, hello, peer)
 		return nil
 	}
 	a.mu.Lock()
@@ -75,26 +99,72 @@ func (a *Agent) greet(conn *tls.Conn) error {
 	if s == nil {
 		return errNoReservation
 	}
-	return s.accept(conn, hello, peer.Name)
+	continued, err := s.accept(conn, hello, peer)
+	if continued != nil {
+		err = continued.Continue(conn)
+	}
+	return err
 }
 
-// accept takes the one connection of a reservation.
-func (s *session) accept(conn net.Conn, hello wire.Hello, peer string) error {
+// accept takes the one connection of a reservation, or returns that which this one is to continue.
+func (s *session) accept(conn net.Conn, hello wire.Hello, peer string) (continued *resumable.Conn, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := &s.entry
 	// A session that was recovered has no token any more.
-	right := len(s.token) > 0 && subtle.ConstantTimeCompare(s.token, hello.Token) == 1
-	if e.Side != migrate.SideTarget || e.Epoch != hello.Epoch || !right {
-		return errNoReservation
+	first, again := matches(s.token, hello.Token), matches(s.key, hello.Key)
+	switch {
+	case e.Side != migrate.SideTarget || e.Epoch != hello.Epoch || !first && !again:
+		return nil, errNoReservation
+	case e.Peer != peer:
+		return nil, fmt.Errorf("the reservation is for %s, not for %s", e.Peer, peer)
+	case again && !first:
+		return s.pages, nil
+	case s.pages != nil || e.Phase != phaseReserved:
+		return nil, errors.New("the reservation had its connection already")
 	}
-	if e.Peer != peer {
-		return fmt.Errorf("the reservation is for %s, not for %s", e.Peer, peer)
+	s.key, s.pages = hello.Key, s.resumable(conn, nil)
+	s.connections <- s.pages
+	return nil, nil
+}
+
+func matches(secret, said []byte) bool {
+	return len(secret) > 0 && subtle.ConstantTimeCompare(secret, said) == 1
+}
+
+// dial makes the page stream, by the destination's token. That is good for once: to continue it takes a key that is chosen here.
+func (o *outgoing) dial(ctx context.Context) (net.Conn, error) {
+	e, key := o.is(), []byte(rand.Text())
+	dial := func(ctx context.Context, token []byte) (net.Conn, error) {
+		conn, err := o.agent.around.Dial(ctx, e.Peer, o.pageAddress)
+		if err != nil {
+			return nil, err
+		}
+		if err := wire.WriteHello(conn, wire.Hello{Migration: e.Migration, Epoch: e.Epoch, Token: token, Key: key}); err != nil {
+			conn.Close()
+			return nil, fmt.Errorf("greeting the agent of %s: %w", e.Peer, err)
+		}
+		return conn, nil
 	}
-	if s.connected || e.Phase != phaseReserved {
-		return errors.New("the reservation had its connection already")
+	conn, err := dial(ctx, o.token)
+	if err != nil {
+		return nil, err
 	}
-	s.connected = true
-	s.connections <- pageConn{conn}
-	return nil
+	return o.resumable(conn, func(ctx context.Context) (net.Conn, error) {
+		conn, err := dial(ctx, nil)
+		if errors.Is(err, unix.ECONNREFUSED) { // a reservation goes with its agent
+			err = fmt.Errorf("%w: %w", resumable.ErrRefused, err)
+		}
+		return conn, err
+	}), nil
+}
+
+// resumable has a page stream outlive its first connection.
+func (s *session) resumable(conn net.Conn, redial func(context.Context) (net.Conn, error)) *resumable.Conn {
+	return resumable.New(conn, resumable.Config{
+		Redial: redial, Patience: s.agent.timing.Broken, Greeting: s.agent.timing.Greeting,
+		Resumed: func(cause error, again uint64) {
+			s.logger.Warn("the page stream goes on", keyReason, cause, "bytes_again", again)
+		},
+	})
 }

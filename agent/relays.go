@@ -2,20 +2,16 @@ package agent
 
 import (
 	"context"
-	"crypto/tls"
-	"fmt"
-	"net"
 
 	"github.com/pagurus-project/pagurus/agent/relay"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/trust"
 )
 
 // openRelays goes on with the streams that an earlier agent has relayed.
 func (a *Agent) openRelays() (err error) {
 	a.relays, err = relay.Open(relay.Config{
-		Host: a.config.Host, Address: a.pageAddress, Dial: a.dialPages, Journal: a.journal, Group: a.config.Streams,
+		Host: a.config.Host, Address: a.around.PageAddress, Dial: a.around.Dial, Journal: a.journal, Group: a.config.Streams,
 		Patience: a.timing.Relayed, Pause: a.timing.pause, Logger: a.logger,
 	})
 	if err != nil {
@@ -35,22 +31,6 @@ func (a *Agent) settleRelays() {
 			a.relays.Abort(migration)
 		}
 	}
-}
-
-// dialPages connects to the page listener of another host's agent.
-func (a *Agent) dialPages(ctx context.Context, host, address string) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.timing.Greeting)
-	defer cancel()
-	config := pageTLS(a.config.Credentials.Client(trust.AllowOnly(trust.Identity{Role: trust.RoleAgent, Name: host})))
-	conn, err := (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", address)
-	if err != nil {
-		return nil, fmt.Errorf("connecting to the agent of %s: %w", host, err)
-	}
-	if err := limitSilence(conn.(*tls.Conn).NetConn()); err != nil {
-		conn.Close()
-		return nil, err
-	}
-	return conn, nil
 }
 
 // unreachableHomes reports hosts from which streams would be relayed to a process here, and that do not answer.

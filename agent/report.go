@@ -126,7 +126,7 @@ func (s *session) tell() codes.Code {
 		}
 	}
 	var resp *migratev1.ReportResponse
-	err := s.agent.coordinators.ask(ctx, func(ctx context.Context, c migratev1.CoordinatorClient) (err error) {
+	err := s.agent.around.Ask(ctx, func(ctx context.Context, c migratev1.CoordinatorClient) (err error) {
 		resp, err = c.Report(ctx, req)
 		return err
 	})
@@ -172,7 +172,7 @@ func (s *session) answered(resp *migratev1.DecisionResponse) {
 // decision asks, behind a barrier, what the log says of a session's attempt.
 func (a *Agent) decision(ctx context.Context, e entry) (*migratev1.DecisionResponse, error) {
 	var resp *migratev1.DecisionResponse
-	err := a.coordinators.ask(ctx, func(ctx context.Context, c migratev1.CoordinatorClient) (err error) {
+	err := a.around.Ask(ctx, func(ctx context.Context, c migratev1.CoordinatorClient) (err error) {
 		resp, err = c.Decision(ctx, &migratev1.DecisionRequest{
 			Ref: &migratev1.Ref{Migration: e.Migration, Epoch: e.Epoch}, Host: a.config.Host,
 		})

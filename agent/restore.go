@@ -54,7 +54,7 @@ func (a *Agent) restore(ctx context.Context, talk *checkpoint.Talk, order *check
 	}
 	here, there := net.Pipe()
 	defer here.Close()
-	i.connections <- pageConn{there}
+	i.connections <- there
 	err = standin.Play(ctx, here, file)
 	if err == nil {
 		err = i.commitAlone()

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pagurus-project/pagurus/agent/resumable"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -51,8 +53,9 @@ type session struct {
 	blockers    []migrate.Finding
 	warnings    []migrate.Finding
 	failed      error
-	connected   bool // the one page connection has come
-	connections chan pageConn
+	pages       *resumable.Conn // the one page stream, when it has come
+	key         []byte          // by which it is continued
+	connections chan net.Conn
 }
 
 // news is what there is to report.
@@ -72,7 +75,7 @@ func (a *Agent) newSession(e entry) *session {
 			keyPID, first(e.PIDs)),
 		aborted: make(chan struct{}), committed: make(chan struct{}), disposal: make(chan struct{}),
 		over: make(chan struct{}), dropped: make(chan struct{}), reserved: make(chan struct{}),
-		connections: make(chan pageConn, 1),
+		connections: make(chan net.Conn, 1),
 		entry:       e,
 		news:        news{interrupt: func() {}, wake: make(chan struct{}, 1)},
 	}

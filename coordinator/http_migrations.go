@@ -87,6 +87,9 @@ func (s *Server) registerMigrations(a huma.API) {
 		if move.Options, err = who.mayMove(move.From, move.To, in.Body.Options); err != nil {
 			return nil, err
 		}
+		if err := s.needRoom(); err != nil && !s.scheduler.Knows(move.Key) {
+			return nil, err
+		}
 		created, err := s.scheduler.Create(ctx, move)
 		note(ctx, "options", move.Options, logline.KeyMigration, created.ID)
 		return answer(created, err)

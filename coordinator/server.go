@@ -117,12 +117,7 @@ func Start(c Config) (_ *Server, err error) {
 	var tell atomic.Pointer[scheduler.Scheduler]
 	var tellAddresses atomic.Pointer[addresses.Keeper]
 	s.log, err = replog.Open(replog.Config{
-		Name: c.Name, Dir: filepath.Join(c.DataDir, "raft"), Listener: raftListener, Credentials: c.Credentials,
-		Address: func(name string) (string, bool) {
-			m, ok := s.group.Member(trust.RoleCoordinator, name)
-			return m.Meta.Raft, ok
-		},
-		Keep: c.Keep, Timing: c.RaftTiming, Logger: s.logger,
+		Name: c.Name, Keep: c.Keep, Timing: c.RaftTiming, Full: s.diskFull, Failed: s.fail,
 		Changed: func(r migrate.Record, outstanding []migrate.Effect) {
 			if sched := tell.Load(); sched != nil {
 				sched.Changed(r, outstanding)
@@ -133,6 +128,12 @@ func Start(c Config) (_ *Server, err error) {
 			if keeper := tellAddresses.Load(); keeper != nil {
 				keeper.Changed()
 			}
+		},
+	}, replog.Place{
+		Dir: filepath.Join(c.DataDir, "raft"), Listener: raftListener, Credentials: c.Credentials, Logger: s.logger,
+		Address: func(name string) (string, bool) {
+			m, ok := s.group.Member(trust.RoleCoordinator, name)
+			return m.Meta.Raft, ok
 		},
 	})
 	if err != nil {

@@ -123,6 +123,7 @@ const (
 	CodeUnreachable = "unreachable" // a host does not answer
 	CodeInternal    = "internal"
 	CodeUnsettled   = "unsettled"   // a migration is under way
+	CodeDiskFull    = "disk-full"   // too few servers have room for another migration
 	CodeNoMajority  = "no-majority" // too few servers would be left
 
 	CodeAddressTaken = "address-taken" // there is such a service address

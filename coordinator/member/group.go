@@ -64,6 +64,7 @@ type Group struct {
 	members map[string]Member // by node name; those that are gone stay
 	changed chan struct{}     // closed at the next change, and replaced
 	leaving bool
+	full    bool
 }
 
 // Join makes this daemon a member. Seeds need not be there yet: they are tried
@@ -174,6 +175,14 @@ func (g *Group) Changed() <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.changed
+}
+
+// SetFull changes what this member tells of its disk. It does not wait for others to hear of it.
+func (g *Group) SetFull(full bool) {
+	g.mu.Lock()
+	g.full = full
+	g.mu.Unlock()
+	_ = g.list.UpdateNode(time.Nanosecond) // the time-out is that of waiting
 }
 
 // Leave tells the others that this member goes, so that they do not take it
@@ -292,9 +301,10 @@ var _ memberlist.Delegate = delegate{}
 
 func (d delegate) NodeMeta(int) []byte {
 	d.g.mu.Lock()
-	leaving := d.g.leaving
+	c, leaving := d.g.config, d.g.leaving
+	c.Meta.Full = d.g.full
 	d.g.mu.Unlock()
-	data, _ := encode(d.g.config, leaving) // Join has seen that it fits
+	data, _ := encode(c, leaving) // Join has seen that it fits
 	return data
 }
 

@@ -36,6 +36,7 @@ type Meta struct {
 	HTTP    string // coordinators only
 	Raft    string // coordinators only
 	Version string
+	Full    bool // coordinators only: its disk is
 }
 
 // wire is Meta as it travels, with short names: memberlist allows 512 bytes.
@@ -46,13 +47,14 @@ type wire struct {
 	HTTP    string     `json:"h,omitempty"`
 	Raft    string     `json:"f,omitempty"`
 	Version string     `json:"v,omitempty"`
+	Full    bool       `json:"d,omitempty"`
 	Leaving bool       `json:"l,omitempty"`
 }
 
 func encode(c Config, leaving bool) ([]byte, error) {
 	data, err := json.Marshal(wire{
 		Name: c.Name, Role: c.Role, GRPC: c.Meta.GRPC, HTTP: c.Meta.HTTP, Raft: c.Meta.Raft,
-		Version: c.Meta.Version, Leaving: leaving,
+		Version: c.Meta.Version, Full: c.Meta.Full, Leaving: leaving,
 	})
 	if err != nil {
 		return nil, err
@@ -85,7 +87,7 @@ func decode(n *memberlist.Node) (m Member, leaving bool, err error) {
 	return Member{
 		Name: w.Name, Role: w.Role, Status: Alive,
 		Address: netip.AddrPortFrom(ip.Unmap(), n.Port),
-		Meta:    Meta{GRPC: w.GRPC, HTTP: w.HTTP, Raft: w.Raft, Version: w.Version},
+		Meta:    Meta{GRPC: w.GRPC, HTTP: w.HTTP, Raft: w.Raft, Version: w.Version, Full: w.Full},
 	}, w.Leaving, nil
 }
 

@@ -4,22 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
-	"net"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	"go.etcd.io/bbolt"
 
-	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/trust"
 )
 
 // Timing are raft's clocks. They measure durations only, on monotonic clocks.
@@ -36,13 +27,7 @@ func DefaultTiming() Timing {
 
 // Config is what a server's log needs.
 type Config struct {
-	Name        string // of this server, unique and for ever
-	Dir         string // for the log and the snapshots
-	Listener    net.Listener
-	Credentials *trust.Credentials
-	// Address says where a server listens at present; without an answer the
-	// address in raft's own configuration is used.
-	Address func(name string) (string, bool)
+	Name string // of this server, unique and for ever
 	// Keep is how many settled migrations are remembered.
 	Keep   int
 	Timing Timing
@@ -52,7 +37,23 @@ type Config struct {
 	Turned func(migrate.Record)
 	// AddressesChanged is told that some service address has changed.
 	AddressesChanged func()
-	Logger           *slog.Logger
+	// Full is told when the disk has become so full that the log lives on its ballast, and when that is over.
+	Full func(bool)
+	// Failed is told that the log cannot be written. This server takes no part from then on, and is to be closed.
+	Failed func(error)
+}
+
+// Parts are what a log is kept in and spoken of by. [Open] makes those of a real server.
+type Parts struct {
+	Store     Store
+	Ballast   Ballast
+	Snapshots raft.SnapshotStore
+	Transport interface {
+		raft.Transport
+		raft.WithClose // after which nothing is said any more; it may be repeated
+	}
+	// Raft is its configuration, but for what the Config says.
+	Raft *raft.Config
 }
 
 // Errors of a Log.
@@ -66,13 +67,8 @@ var (
 // How long an entry may wait for raft to take it. It is written long before.
 const enqueueTimeout = 5 * time.Second
 
-// Connections to a peer that are kept, and raft's deadline on each message.
-const (
-	pooledConns = 3
-	ioTimeout   = 10 * time.Second
-)
-
-const keptSnapshots = 2
+// refillEvery is how often it is tried whether a disk has room again.
+const refillEvery = 2 * time.Second
 
 // A Log is one server's part in the replicated log.
 type Log struct {
@@ -88,68 +84,33 @@ type Log struct {
 	changed chan struct{} // closed when the leader changes, and replaced
 }
 
-// Open reads what is in c.Dir and takes part from then on. A server without
+// New reads what is in the store and takes part from then on. A server without
 // state waits for Bootstrap, or for a leader that adds it.
-func Open(c Config) (_ *Log, err error) {
+func New(c Config, p Parts) (_ *Log, err error) {
 	l := &Log{
 		name:    c.Name,
 		fsm:     newFSM(c.Keep, c.Changed, c.AddressesChanged),
 		notify:  make(chan bool, 8),
 		changed: make(chan struct{}),
 	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, l.closeAll())
-		}
-	}()
-	lines := logline.NewWriter(c.Logger)
-	l.close = append(l.close, lines.Close)
-	stream := newStream(c.Listener, c.Credentials, c.Logger)
-	l.close = append(l.close, stream.Close)
-
-	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
-		return nil, fmt.Errorf("making the log's directory: %w", err)
-	}
-	path := filepath.Join(c.Dir, "log.db")
-	// A second coordinator on the same directory is told so instead of waiting.
-	store, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{Timeout: time.Second}})
-	if err != nil {
-		return nil, fmt.Errorf("opening %s, is another coordinator running?: %w", path, err)
-	}
-	l.close = append(l.close, store.Close)
 	l.fsm.turned = c.Turned
-	if l.fsm.replayed, err = store.LastIndex(); err != nil {
-		return nil, fmt.Errorf("reading %s: %w", path, err)
+	if l.fsm.replayed, err = p.Store.LastIndex(); err != nil {
+		return nil, fmt.Errorf("reading the log: %w", err)
 	}
-	cache, err := raft.NewLogCache(512, store)
+	d := &disk{Store: p.Store, ballast: p.Ballast, silence: p.Transport.Close, short: c.Full, fail: c.Failed}
+	d.refill()
+	cache, err := raft.NewLogCache(512, d)
 	if err != nil {
 		return nil, fmt.Errorf("opening the log: %w", err)
 	}
-	logger := hclog.New(&hclog.LoggerOptions{
-		Name: "raft", Output: lines, DisableTime: true, Level: hclog.Debug,
-	})
-	snapshots, err := raft.NewFileSnapshotStoreWithLogger(c.Dir, keptSnapshots, logger)
-	if err != nil {
-		return nil, fmt.Errorf("opening the snapshots: %w", err)
-	}
-	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		ServerAddressProvider: addresses(c.Address),
-		Logger:                logger,
-		Stream:                stream,
-		MaxPool:               pooledConns,
-		Timeout:               ioTimeout,
-	})
-	l.close = append(l.close, transport.Close)
-
-	conf := raft.DefaultConfig()
+	conf := *p.Raft
 	conf.LocalID = raft.ServerID(c.Name)
 	conf.HeartbeatTimeout = c.Timing.Heartbeat
 	conf.ElectionTimeout = c.Timing.Election
 	conf.LeaderLeaseTimeout = c.Timing.Lease
 	conf.ShutdownOnRemove = false // it says what has become of it, until it is stopped
 	conf.NotifyCh = l.notify
-	conf.Logger = logger
-	l.raft, err = raft.NewRaft(conf, l.fsm, cache, store, snapshots, transport)
+	l.raft, err = raft.NewRaft(&conf, l.fsm, cache, d, p.Snapshots, p.Transport)
 	if err != nil {
 		return nil, fmt.Errorf("starting raft: %w", err)
 	}
@@ -158,6 +119,15 @@ func Open(c Config) (_ *Log, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	l.cancel = cancel
 	l.watcher.Go(func() { l.watchLeader(ctx) })
+	l.watcher.Go(func() {
+		for tick := time.Tick(refillEvery); ; d.refill() {
+			select {
+			case <-tick:
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
 	return l, nil
 }
 
@@ -165,18 +135,18 @@ func Open(c Config) (_ *Log, err error) {
 // TransferLeadership.
 func (l *Log) Close() error {
 	l.cancel()
-	err := l.closeAll()
 	l.watcher.Wait()
+	err := closeAll(l.close)
+	l.close = nil
 	return err
 }
 
-// closeAll closes what Open opened, last first.
-func (l *Log) closeAll() error {
+// closeAll closes the last first.
+func closeAll(all []func() error) error {
 	var errs []error
-	for _, closer := range slices.Backward(l.close) {
+	for _, closer := range slices.Backward(all) {
 		errs = append(errs, closer())
 	}
-	l.close = nil
 	return errors.Join(errs...)
 }
 
@@ -238,14 +208,3 @@ func (l *Log) Records() []migrate.Record { return l.fsm.records() }
 
 // Holder returns the migration that has its hands on a process.
 func (l *Log) Holder(host string, pid int) (migrate.Record, bool) { return l.fsm.holder(host, pid) }
-
-// addresses asks membership for the address of a server.
-type addresses func(name string) (string, bool)
-
-func (a addresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
-	if address, ok := a(string(id)); ok {
-		return raft.ServerAddress(address), nil
-	}
-	// The transport falls back to the address in raft's configuration.
-	return "", fmt.Errorf("no member is the server %s", id)
-}

@@ -29,10 +29,12 @@ func open(t *testing.T, ca *certtest.Authority, dir string) (*Log, error) {
 		t.Fatal(err)
 	}
 	return Open(Config{
-		Name: "one", Dir: dir, Listener: listener, Credentials: ca.Credentials(t, trust.RoleCoordinator, "one"),
-		Address: func(string) (string, bool) { return listener.Addr().String(), true },
-		Keep:    10, Timing: Timing{Heartbeat: 50 * time.Millisecond, Election: 50 * time.Millisecond, Lease: 50 * time.Millisecond},
-		Changed: func(migrate.Record, []migrate.Effect) {}, AddressesChanged: func() {}, Logger: slog.New(slog.DiscardHandler),
+		Name: "one", Keep: 10, Timing: Timing{Heartbeat: 50 * time.Millisecond, Election: 50 * time.Millisecond, Lease: 50 * time.Millisecond},
+		Changed: func(migrate.Record, []migrate.Effect) {}, AddressesChanged: func() {},
+		Full: func(bool) { t.Error("the disk is full") }, Failed: func(err error) { t.Error(err) },
+	}, Place{
+		Dir: dir, Listener: listener, Credentials: ca.Credentials(t, trust.RoleCoordinator, "one"),
+		Address: func(string) (string, bool) { return listener.Addr().String(), true }, Logger: slog.New(slog.DiscardHandler),
 	})
 }
 

@@ -30,16 +30,18 @@ func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 		}
 	})
 
-	var overdue <-chan time.Time // once the source has promised
+	var last stage
+	overdue := time.NewTimer(w.s.timing.Stall)
+	defer overdue.Stop()
 	for {
 		a := w.known()
 		if d, ok := a.Proposal(r); ok {
 			return w.decide(ctx, d)
 		}
-		if a.Promised && overdue == nil {
-			timer := time.NewTimer(w.s.timing.Prepared)
-			defer timer.Stop()
-			overdue = timer.C
+		allowed, late := w.deadline(r, a)
+		if now := stageOf(a); now != last {
+			last = now
+			overdue.Reset(allowed)
 		}
 		select {
 		case <-ctx.Done():
@@ -50,11 +52,41 @@ func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 			if a := w.known(); !a.Promised {
 				return w.decide(ctx, a.Abort(reason))
 			}
-		case <-overdue:
-			return w.decide(ctx, w.known().Abort(
-				fmt.Sprintf("%s was not prepared within %v of the source's promise", r.To, w.s.timing.Prepared)))
+		case <-overdue.C:
+			if a := w.known(); stageOf(a) == last {
+				return w.decide(ctx, a.Abort(late))
+			}
 		}
 	}
+}
+
+// A stage is how far an attempt has come, in all that changes as long as it gets on.
+type stage struct {
+	frozen, promised bool
+	round            int
+	pages, bytes     uint64
+}
+
+func stageOf(a migrate.Attempt) stage {
+	if a.Promised || a.Progress == nil {
+		return stage{frozen: a.Frozen, promised: a.Promised}
+	}
+	return stage{frozen: a.Frozen, round: a.Progress.Round, pages: a.Progress.RoundSent, bytes: a.Progress.Bytes}
+}
+
+// deadline is how long an attempt may stay at its stage, and the reason of the abort then.
+func (w *worker) deadline(r migrate.Record, a migrate.Attempt) (allowed time.Duration, late string) {
+	allowed = w.s.timing.Stall
+	switch {
+	case a.Promised:
+		return w.s.timing.Prepared, fmt.Sprintf("%s was not prepared within %v of the source's promise", r.To, w.s.timing.Prepared)
+	case !a.Frozen:
+		return allowed, fmt.Sprintf("no page has crossed for %v", allowed)
+	case a.Progress != nil: // of the last round nothing is told, and it can be long
+		const margin, longestMS = 10, 3600e3
+		allowed += margin * time.Duration(min(a.Progress.EstimateMS, longestMS)) * time.Millisecond
+	}
+	return allowed, fmt.Sprintf("%s has not come to the end of the freeze within %v", r.From, allowed)
 }
 
 // decide writes a proposal; what the log says then is the record's business.

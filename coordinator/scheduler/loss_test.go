@@ -229,14 +229,14 @@ func TestTimeOuts(t *testing.T) {
 	}
 }
 
-// TestSilentButAlive: a source that has nothing to say for an hour is asked,
+// TestSilentButAlive: a source that has nothing to say for minutes is asked,
 // and left alone if it answers.
 func TestSilentButAlive(t *testing.T) {
 	run(t, func(_ *testing.T, x *fixture) {
-		x.once("host-a", agenttest.Freeze, func() { <-time.After(time.Hour) })
+		x.once("host-a", agenttest.Freeze, func() { <-time.After(2 * time.Minute) })
 		id := x.create(migrate.Options{})
 		x.await(id, func(r migrate.Report) bool { return r.Progress != nil && r.Progress.Round == 1 })
-		<-time.After(time.Hour)
+		<-time.After(2 * time.Minute)
 		x.settle(id, migrate.StateDone)
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -46,6 +47,11 @@ func (s *Scheduler) Create(ctx context.Context, m Move) (migrate.Report, error) 
 		return migrate.Report{}, fmt.Errorf("%w, which is migration %s", ErrKeyReused, r.ID)
 	}
 	return s.overlay(r), nil
+}
+
+// Knows reports whether there is a migration with this idempotency key.
+func (s *Scheduler) Knows(key string) bool {
+	return key != "" && slices.ContainsFunc(s.log.Records(), func(r migrate.Record) bool { return r.Key == key })
 }
 
 // Cancel aborts a migration unless there is a decision. Repeated, it succeeds

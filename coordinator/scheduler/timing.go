@@ -7,6 +7,7 @@ type Timing struct {
 	Preflight time.Duration // for both sides' findings together
 	Reach     time.Duration // for a host that does not answer in preflight
 	Silence   time.Duration // without a word from a source that has not promised
+	Stall     time.Duration // without progress of a source that has not promised, though it speaks
 	Ask       time.Duration // for a silent source's answer to whether it is alive
 	Prepared  time.Duration // from the promise to the destination's PREPARED
 	Order     time.Duration // for one answer to an order; it is repeated after
@@ -20,6 +21,7 @@ func DefaultTiming() Timing {
 		Preflight: 2 * time.Minute,
 		Reach:     10 * time.Second,
 		Silence:   30 * time.Second,
+		Stall:     3 * time.Minute,
 		Ask:       5 * time.Second,
 		Prepared:  60 * time.Second,
 		Order:     30 * time.Second,

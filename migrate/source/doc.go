@@ -5,7 +5,7 @@
 // # Flow
 //
 //	Start     quick checks; nothing is done to the process
-//	Run   1   Hello ─▶ Welcome                                           (replies.go)
+//	Run   1   ◀─ Welcome                                                 (replies.go)
 //	      2   a control group of its own, for the freeze; dirty tracking (prepare.go)
 //	      3   rounds while it runs: Layout, pages ─▶ Placed              (rounds.go, survey.go)
 //	          until the rest fits the downtime that is allowed           (pace.go)

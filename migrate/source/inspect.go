@@ -30,7 +30,7 @@ type Inspection struct {
 
 // Inspect stops the process for a moment, reads what it consists of and lets it
 // go on. What stands in the way of a migration is in the result, not an error.
-// Of the configuration, Epoch and Token are not used. Save is called as for a
+// Of the configuration, Epoch is not used. Save is called as for a
 // migration; the plan is worth nothing any more when Inspect has returned
 // without an error.
 func (h *Host) Inspect(ctx context.Context, c Config) (*Inspection, error) {

@@ -30,7 +30,6 @@ type Config struct {
 	Epoch     uint64
 	PID       int
 	Options   migrate.Options
-	Token     []byte // which the destination expects
 	// Addresses are the service addresses that go along; of an inspection, those of
 	// the host, from which Inspect chooses.
 	Addresses []netip.Prefix

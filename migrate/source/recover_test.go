@@ -67,7 +67,7 @@ func actAsAgent() error {
 		return err
 	}
 	c := Config{
-		Migration: job.Migration, PID: job.PID, Token: []byte("token"), Options: migrate.Options{Rehearse: job.Do == doRehearse},
+		Migration: job.Migration, PID: job.PID, Options: migrate.Options{Rehearse: job.Do == doRehearse},
 		Save: func(p Plan) error { return savePlan(job.Plan, p) },
 	}
 	if job.Do == doInspect {
@@ -264,7 +264,7 @@ func TestDisposeRecovered(t *testing.T) {
 	plan := filepath.Join(t.TempDir(), "plan")
 	r := newReplica()
 	m, err := h.Start(t.Context(), Config{
-		Migration: testName(t), PID: v.pid, Token: []byte("token"),
+		Migration: testName(t), PID: v.pid,
 		Save: func(p Plan) error { return savePlan(plan, p) },
 	})
 	if err != nil {

@@ -33,7 +33,6 @@ type replica struct {
 	signals  *wire.Signals
 	rounds   int
 	problem  error
-	hello    wire.Hello
 	refuseAt int           // round whose barrier is answered with a refusal
 	silent   bool          // says nothing to a state
 	way      time.Duration // that the state is on its way
@@ -95,10 +94,6 @@ func (r *replica) wait() error {
 }
 
 func (r *replica) serve(conn net.Conn) error {
-	var err error
-	if r.hello, err = wire.ReadHello(conn); err != nil {
-		return err
-	}
 	if err := wire.WriteReply(conn, wire.Reply{Kind: wire.Welcome}); err != nil {
 		return err
 	}

@@ -66,7 +66,7 @@ func (m *Migration) Run(ctx context.Context, conn net.Conn, events Events) error
 	return err
 }
 
-// greet says which migration the connection is about, measures the round trip
+// greet waits to be welcome, measures the round trip
 // and begins to listen.
 func (m *Migration) greet(ctx context.Context, fail context.CancelCauseFunc) (*replies, error) {
 	start := time.Now()
@@ -75,10 +75,6 @@ func (m *Migration) greet(ctx context.Context, fail context.CancelCauseFunc) (*r
 	}
 	stop := context.AfterFunc(ctx, func() { _ = m.conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	err := wire.WriteHello(m.conn, wire.Hello{Migration: m.config.Migration, Epoch: m.config.Epoch, Token: m.config.Token})
-	if err != nil {
-		return nil, fmt.Errorf("greeting the destination: %w", err)
-	}
 	reply, err := wire.ReadReply(m.conn)
 	switch {
 	case err != nil:

@@ -159,7 +159,7 @@ func testName(t testing.TB) string {
 func start(t testing.TB, h *Host, pid int, o migrate.Options) *Migration {
 	t.Helper()
 	m, err := h.Start(t.Context(), Config{
-		Migration: testName(t), Epoch: 1, PID: pid, Options: o, Token: []byte("token"),
+		Migration: testName(t), Epoch: 1, PID: pid, Options: o,
 		Save: func(p Plan) error {
 			_, err := json.Marshal(p)
 			return err
@@ -431,7 +431,6 @@ func TestRefusedWhileSending(t *testing.T) {
 				return
 			}
 			defer conn.Close() // what was not read yet makes this a reset
-			_, _ = wire.ReadHello(conn)
 			_ = wire.WriteReply(conn, wire.Reply{Kind: wire.Welcome})
 			_, _ = io.CopyN(io.Discard, conn, 100_000)
 			_ = wire.WriteReply(conn, wire.Reply{Kind: wire.Failed, Reason: "no more room"})

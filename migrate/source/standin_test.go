@@ -46,7 +46,7 @@ func TestStandInStays(t *testing.T) {
 	plan := filepath.Join(t.TempDir(), "plan")
 	save := func(p Plan) error { return savePlan(plan, p) }
 	m, err := h.Start(t.Context(), Config{
-		Migration: testName(t), PID: cmd.Process.Pid, Token: []byte("token"), Relays: idleRelays{}, Save: save,
+		Migration: testName(t), PID: cmd.Process.Pid, Relays: idleRelays{}, Save: save,
 		Options: migrate.Options{Stdio: migrate.StdioRelay},
 	})
 	if err == nil {

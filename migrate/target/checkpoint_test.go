@@ -17,7 +17,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/source"
-	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
@@ -33,7 +32,7 @@ func keep(t *testing.T, host *source.Host, pid int) []byte {
 	recorded := make(chan error, 1)
 	go func() { recorded <- recorder.Record(t.Context(), there, func() {}) }()
 	m, err := host.Start(t.Context(), source.Config{
-		Migration: fmt.Sprintf("test-%d", pid), Epoch: 1, PID: pid, Options: migrate.Options{Rehearse: true}, Token: []byte("token"),
+		Migration: fmt.Sprintf("test-%d", pid), Epoch: 1, PID: pid, Options: migrate.Options{Rehearse: true},
 		Checkpoint: true, Save: func(source.Plan) error { return nil },
 	})
 	if err != nil {
@@ -73,9 +72,6 @@ func restore(t *testing.T, file []byte) *destination {
 	d := newDestination(t)
 	d.reserve(encoded, migrate.Options{})
 	d.send(order{Do: "receive"})
-	if err := wire.WriteHello(d.pages, wire.Hello{Migration: "test", Epoch: 1, Token: []byte("token")}); err != nil {
-		t.Fatal(err)
-	}
 	if err := standin.Play(t.Context(), d.pages, io.Reader(f)); err != nil {
 		t.Fatal("playing:", err)
 	}

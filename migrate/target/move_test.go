@@ -30,7 +30,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/source"
 	"github.com/pagurus-project/pagurus/migrate/target"
-	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
 // These tests move real programs from this process's PID namespace into that
@@ -139,9 +138,7 @@ func serveDestination() error {
 				sweeping.Wait()
 			}
 		case "receive":
-			if _, err = wire.ReadHello(conn); err == nil {
-				err = shell.Receive(ctx, conn, func() error { return nil })
-			}
+			err = shell.Receive(ctx, conn, func() error { return nil })
 		case "commit":
 			a.Ran, err = shell.Commit(ctx, func() {})
 			err = errors.Join(err, streams.Commit(streamsMigration))
@@ -341,7 +338,7 @@ func (d *destination) take(host *source.Host, pid int, options migrate.Options, 
 	ctx := t.Context()
 	d.send(order{Do: "receive"})
 	m, err := host.Start(ctx, source.Config{
-		Migration: fmt.Sprintf("test-%d", pid), Epoch: 1, PID: pid, Options: options, Token: []byte("token"),
+		Migration: fmt.Sprintf("test-%d", pid), Epoch: 1, PID: pid, Options: options,
 		Relays: relays, Save: func(source.Plan) error { return nil },
 	})
 	if err != nil {

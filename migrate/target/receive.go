@@ -20,7 +20,7 @@ import (
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
-// Receive takes a process in, from a connection whose greeting has been read:
+// Receive takes a process in:
 //
 //  1. layouts and rounds, each put in its place while the source runs;
 //  2. the state: everything else is built, the shell frozen and let go of;

@@ -38,11 +38,13 @@ func DecodeBarrier(data []byte) (uint32, error) {
 	return binary.LittleEndian.Uint32(data), nil
 }
 
-// Hello is the first thing that a source sends.
+// Hello is what an agent says first when it has connected to another one.
 type Hello struct {
 	Migration string `cbor:"migration"`
 	Epoch     uint64 `cbor:"epoch"`
 	Token     []byte `cbor:"token"`
+	// Key is what the source will say in place of the token to continue the page stream by another connection.
+	Key []byte `cbor:"key,omitempty"`
 	// Stream names one that is relayed (package agent/relay): the connection is about that, and no migration.
 	Stream string `cbor:"stream,omitempty"`
 }

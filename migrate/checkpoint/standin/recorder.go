@@ -58,9 +58,6 @@ func (r *Recorder) Record(ctx context.Context, conn net.Conn, recorded func()) e
 }
 
 func (r *Recorder) record(ctx context.Context, conn net.Conn, receiver *pageserver.Receiver, recorded func()) error {
-	if _, err := wire.ReadHello(conn); err != nil {
-		return err
-	}
 	if err := wire.WriteReply(conn, wire.Reply{Kind: wire.Welcome, OtherKernel: true}); err != nil {
 		return err
 	}

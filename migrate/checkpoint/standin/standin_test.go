@@ -97,9 +97,6 @@ func record(t *testing.T, ctx context.Context) (*source, *standin.Recorder, chan
 	})
 	s := &source{t: t, conn: here}
 	s.sender = pageserver.NewSender(here, &s.memory, pageserver.SenderOptions{Codec: pageserver.None})
-	if err := wire.WriteHello(here, wire.Hello{Migration: "test", Epoch: 1, Token: []byte("token")}); err != nil {
-		t.Fatal(err)
-	}
 	s.hear(wire.Welcome)
 	return s, r, ended
 }

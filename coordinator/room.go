@@ -1,0 +1,44 @@
+package coordinator
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/member"
+	"github.com/pagurus-project/pagurus/trust"
+)
+
+// diskFull tells the other servers, of which one may lead, whether this one's log lives on its ballast.
+func (s *Server) diskFull(full bool) {
+	if full {
+		s.logger.Error("the disk is full: the log goes on in its ballast, and this server ends when that is used up", "data_dir", s.config.DataDir)
+	} else {
+		s.logger.Info("the disk has room again")
+	}
+	s.group.SetFull(full)
+}
+
+// needRoom refuses to begin what may not be written to its end. Ballast is for migrations that are under way.
+func (s *Server) needRoom() error {
+	var full []string
+	voters, fit := 0, 0
+	for _, server := range s.log.Servers() {
+		m, _ := s.group.Member(trust.RoleCoordinator, server.Name)
+		switch {
+		case !server.Voter:
+			continue
+		case m.Meta.Full:
+			full = append(full, server.Name)
+		case m.Status == member.Alive:
+			fit++
+		}
+		voters++
+	}
+	if len(full) == 0 || fit > voters/2 {
+		return nil
+	}
+	return newProblem(http.StatusInsufficientStorage, api.CodeDiskFull,
+		fmt.Sprintf("the coordinators' disks are full on %s: no migration begins until there is room in their data_dir", strings.Join(full, ", ")))
+}
