@@ -48,13 +48,18 @@ func dumpSegment(o *image.Object) error {
 	return nil
 }
 
-// findDetached takes in the segments that one of the tree has made, and that nobody has attached. Who has made one and who has
-// used it last the kernel remembers by number, which may be another's by now.
+// hasMade reports a segment that one of the tree has made. The kernel remembers him by number, which may be another's by now.
+func (d *TreeDump) hasMade(segment sysvObject) bool {
+	maker := segment.number("cpid")
+	return slices.Contains(d.looksAt, maker) && int64(segment.number("ctime")) >= beginning(maker)
+}
+
+// findDetached takes in the segments that one of the tree has made, and that nobody has attached.
 func (d *TreeDump) findDetached() error {
 	all, err := sysvObjects("shm")
 	for _, o := range all {
-		maker, last := o.number("cpid"), o.number("lpid")
-		if o.number("nattch") > 0 || !slices.Contains(d.looksAt, maker) || int64(o.number("ctime")) < beginning(maker) {
+		last := o.number("lpid")
+		if o.number("nattch") > 0 || !d.hasMade(o) {
 			continue
 		}
 		// Left alone, as to attach it would make us the last.

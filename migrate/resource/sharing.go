@@ -69,11 +69,18 @@ func (d *TreeDump) NoteHolders(tree []int, joined func(pid int) bool) error {
 func (d *TreeDump) eachOutsider(tree []int, joined func(pid int) bool, f func(p procfs.Process, ours bool)) error {
 	pids, err := procfs.All()
 	for _, pid := range pids {
-		if !slices.Contains(tree, pid) && !joined(pid) {
+		if !slices.Contains(tree, pid) && !joined(pid) && !isEnding(pid) {
 			f(procfs.Process{PID: pid}, pid == os.Getpid() || d.streams.Relays != nil && d.streams.Relays.Holds(pid))
 		}
 	}
 	return err
+}
+
+// isEnding reports a process that holds nothing for long. One of the tree's cannot join a control group any more, and has its
+// descriptors until it has let go of all its memory (do_exit, kernel/exit.c).
+func isEnding(pid int) bool {
+	stat, err := procfs.Process{PID: pid}.Stat()
+	return err == nil && stat.Exiting() && !procfs.Process{PID: pid}.Leaderless()
 }
 
 func (s *sharing) look(p procfs.Process) {

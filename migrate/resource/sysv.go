@@ -107,7 +107,9 @@ func (d *TreeDump) dumpSystemV() error {
 		return err
 	}
 	for _, o := range memory {
-		if o.number("nattch") == 0 && !slices.Contains(d.looksAt, o.number("cpid")) && (s.isOurs(o.number("cpid")) || s.isOurs(o.number("lpid"))) {
+		byEnded := s.isOurs(o.number("cpid")) && !slices.Contains(d.looksAt, o.number("cpid"))
+		used := s.isOurs(o.number("lpid")) && int64(max(o.number("atime"), o.number("dtime"))) >= s.began
+		if o.number("nattch") == 0 && !d.hasMade(o) && (byEnded || used) {
 			d.Block(migrate.CodeProcessState, fmt.Sprintf("end the process, or remove it if it is left over (ipcrm -m %d)", o.number("shmid")),
 				"the process uses shared memory that it has neither made nor attached, %d of System V", o.number("shmid"))
 		}
