@@ -24,10 +24,10 @@ linters:
             - pkg: google.golang.org/grpc
               desc: only agent, coordinator and cmd know gRPC
         raft:
-          files: ["!**/coordinator/**"]
+          files: ["!**/coordinator/**", "!**/e2e/sim/**"]
           deny:
             - pkg: github.com/hashicorp/raft
-              desc: only coordinator knows raft
+              desc: only coordinator knows raft, and who simulates its disks and network
         memberlist:
           files: ["!**/coordinator/member/**"]
           deny:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"net/netip"
 	"slices"
@@ -51,6 +52,7 @@ var announcePauses = []time.Duration{
 //	├─ stay              it runs on here, and they are announced once more
 //	└─ depart, speak     it runs elsewhere, and they are taken off
 //	arrive, announce     it runs here now: they are put on, and the network is told when its sockets live
+//	giveBack             it was to, and never has: they are taken off, whatever lists of before that say
 type serviceAddresses struct {
 	agent *Agent
 
@@ -66,6 +68,8 @@ const addressesFile = "addresses.json"
 type addressEntry struct {
 	Index    uint64         `json:"index"` // of the log's last entry that is taken account of
 	Prefixes []netip.Prefix `json:"prefixes"`
+	// Returned are those of a process that has never run here after its COMMIT. Lists have them until the log knows that.
+	Returned []netip.Prefix `json:"returned,omitempty"`
 }
 
 func (a *Agent) openAddresses() (*serviceAddresses, error) {
@@ -86,9 +90,9 @@ func (a *Agent) openAddresses() (*serviceAddresses, error) {
 func (s *serviceAddresses) saveLocked(e addressEntry) error {
 	var err error
 	switch {
-	case len(e.Prefixes) == 0 && s.known.Index == 0:
+	case len(e.Prefixes)+len(e.Returned) == 0 && s.known.Index == 0:
 		return nil // it never had any
-	case e.Index != s.known.Index || !slices.Equal(e.Prefixes, s.known.Prefixes):
+	case e.Index != s.known.Index || !slices.Equal(e.Prefixes, s.known.Prefixes) || !slices.Equal(e.Returned, s.known.Returned):
 		err = s.agent.journal.replace(addressesFile, e)
 	}
 	if err == nil {
@@ -106,6 +110,13 @@ func (s *serviceAddresses) unfit(p netip.Prefix) (string, error) {
 		return "", nil
 	}
 	return s.agent.config.Addresses.Check(p)
+}
+
+// expect notes that an address which the log does not have is about to be added: a list that names it is no old one.
+func (s *serviceAddresses) expect(p netip.Prefix) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.saveLocked(addressEntry{s.known.Index, s.known.Prefixes, without(s.known.Returned, []netip.Prefix{p})})
 }
 
 // blockers are what keeps addresses from coming here with a process.
@@ -136,8 +147,9 @@ func (s *serviceAddresses) set(ctx context.Context, index uint64, wanted []netip
 	if index < s.known.Index {
 		return nil, status.Errorf(codes.FailedPrecondition, "a list as of entry %d is older than what is known, %d", index, s.known.Index)
 	}
-	had := s.known.Prefixes
-	if err := s.saveLocked(addressEntry{index, union(wanted, had)}); err != nil {
+	had, returned := s.known.Prefixes, without(s.known.Returned, without(s.known.Returned, wanted))
+	wanted = without(wanted, returned)
+	if err := s.saveLocked(addressEntry{index, union(wanted, had), returned}); err != nil {
 		return nil, err
 	}
 	failed = map[netip.Addr]error{}
@@ -162,7 +174,7 @@ func (s *serviceAddresses) set(ctx context.Context, index uint64, wanted []netip
 			s.announceLocked(p)
 		}
 	}
-	return failed, s.saveLocked(addressEntry{index, left})
+	return failed, s.saveLocked(addressEntry{index, left, returned})
 }
 
 // union returns what is in a or b.
@@ -174,6 +186,11 @@ func union(a, b []netip.Prefix) []netip.Prefix {
 		}
 	}
 	return all
+}
+
+// without returns what is in a and not in b.
+func without(a, b []netip.Prefix) []netip.Prefix {
+	return slices.DeleteFunc(slices.Clone(a), func(p netip.Prefix) bool { return slices.Contains(b, p) })
 }
 
 func (s *serviceAddresses) putLocked(p netip.Prefix) (put bool, err error) {
@@ -199,7 +216,7 @@ func (s *serviceAddresses) removeLocked(p netip.Prefix) error {
 func (s *serviceAddresses) arrive(index uint64, prefixes []netip.Prefix) (here []netip.Prefix) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.saveLocked(addressEntry{max(index, s.known.Index), union(s.known.Prefixes, prefixes)}); err != nil {
+	if err := s.saveLocked(addressEntry{max(index, s.known.Index), union(s.known.Prefixes, prefixes), without(s.known.Returned, prefixes)}); err != nil {
 		s.agent.logger.Error("noting service addresses", keyError, err)
 		return nil // what is not noted could not be taken off
 	}
@@ -227,6 +244,20 @@ func (s *serviceAddresses) announce(here []netip.Prefix) {
 func (s *serviceAddresses) depart(index uint64, prefixes []netip.Prefix) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	return s.departLocked(index, prefixes, s.known.Returned)
+}
+
+// giveBack does that for good, before the log is told that the source is to have them again.
+func (s *serviceAddresses) giveBack(index uint64, prefixes []netip.Prefix) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if index != 0 && index < s.known.Index { // they may have come once more since
+		return fmt.Errorf("an order as of entry %d is older than what is known, %d", index, s.known.Index)
+	}
+	return s.departLocked(index, prefixes, union(s.known.Returned, prefixes))
+}
+
+func (s *serviceAddresses) departLocked(index uint64, prefixes, returned []netip.Prefix) error {
 	var errs []error
 	left := slices.Clone(s.known.Prefixes)
 	for _, p := range prefixes {
@@ -239,7 +270,7 @@ func (s *serviceAddresses) depart(index uint64, prefixes []netip.Prefix) error {
 		}
 		left = slices.DeleteFunc(left, func(l netip.Prefix) bool { return l == p })
 	}
-	return errors.Join(append(errs, s.saveLocked(addressEntry{max(index, s.known.Index), left}))...)
+	return errors.Join(append(errs, s.saveLocked(addressEntry{max(index, s.known.Index), left, returned}))...)
 }
 
 // hush keeps this host silent about addresses, under the name of a migration.
@@ -329,6 +360,9 @@ func (o orders) CheckAddress(_ context.Context, req *migratev1.CheckAddressReque
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	unfit, err := o.agent.addresses.unfit(p)
+	if err == nil {
+		err = o.agent.addresses.expect(p)
+	}
 	switch {
 	case err != nil:
 		return nil, status.Error(codes.Unavailable, err.Error())

@@ -378,6 +378,11 @@ func (o orders) Decide(ctx context.Context, req *migratev1.DecideRequest) (*migr
 		// It was removed before it could have run.
 		e.Outcome = migrate.OutcomeNeverRan
 	}
+	if decision == migrate.DecisionCommit && e.Outcome == migrate.OutcomeNeverRan && len(e.Addresses) > 0 {
+		if err := o.agent.addresses.giveBack(req.GetAddressesIndex(), e.Addresses); err != nil {
+			return nil, status.Error(codes.Unavailable, err.Error())
+		}
+	}
 	return &migratev1.DecideResponse{
 		Outcome: outcomeToProto(e.Outcome), Detail: e.Reason, DowntimeMs: e.DowntimeMS, PhasesMs: e.PhasesMS, Lost: e.Lost,
 	}, nil

@@ -112,7 +112,7 @@ func (s *session) accept(conn net.Conn, hello wire.Hello, peer string) (continue
 	defer s.mu.Unlock()
 	e := &s.entry
 	// A session that was recovered has no token any more.
-	first, again := matches(s.token, hello.Token), matches(s.key, hello.Key)
+	first, again := matches(s.token, hello.Token), matches(s.key, hello.Token)
 	switch {
 	case e.Side != migrate.SideTarget || e.Epoch != hello.Epoch || !first && !again:
 		return nil, errNoReservation
@@ -135,7 +135,7 @@ func matches(secret, said []byte) bool {
 // dial makes the page stream, by the destination's token. That is good for once: to continue it takes a key that is chosen here.
 func (o *outgoing) dial(ctx context.Context) (net.Conn, error) {
 	e, key := o.is(), []byte(rand.Text())
-	dial := func(ctx context.Context, token []byte) (net.Conn, error) {
+	dial := func(ctx context.Context, token, key []byte) (net.Conn, error) {
 		conn, err := o.agent.around.Dial(ctx, e.Peer, o.pageAddress)
 		if err != nil {
 			return nil, err
@@ -146,12 +146,12 @@ func (o *outgoing) dial(ctx context.Context) (net.Conn, error) {
 		}
 		return conn, nil
 	}
-	conn, err := dial(ctx, o.token)
+	conn, err := dial(ctx, o.token, key)
 	if err != nil {
 		return nil, err
 	}
 	return o.resumable(conn, func(ctx context.Context) (net.Conn, error) {
-		conn, err := dial(ctx, nil)
+		conn, err := dial(ctx, key, nil)
 		if errors.Is(err, unix.ECONNREFUSED) { // a reservation goes with its agent
 			err = fmt.Errorf("%w: %w", resumable.ErrRefused, err)
 		}

@@ -9,6 +9,9 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
@@ -106,19 +109,17 @@ type inventory struct {
 }
 
 func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inventory) {
-	var service []string
-	all, _ := s.log.Addresses()
-	for _, a := range all {
-		if a.Host == l.from && !a.Leaving {
-			service = append(service, a.Prefix.String())
-		}
-	}
 	err := s.reach(ctx, l.from, func(ctx context.Context, agent migratev1.AgentClient) error {
+		service := s.addressesOf(l.from)
 		resp, err := agent.Inspect(ctx, &migratev1.InspectRequest{
 			Ref: l.ref, Pid: int32(l.pid), Options: optionsToProto(l.options), ServiceAddresses: service,
 		})
 		if err != nil {
 			return err
+		}
+		// The process may have arrived meanwhile, and would leave without what it has brought.
+		if slices.ContainsFunc(s.addressesOf(l.from), func(a string) bool { return !slices.Contains(service, a) }) {
+			return status.Error(codes.Aborted, "it gets one service address after the other")
 		}
 		if f.addresses, err = prefixes(resp.GetAddresses()); err != nil {
 			return err
@@ -138,6 +139,17 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 			"%s could not look at process %d: %s", l.from, l.pid, message(err))
 	}
 	return inv
+}
+
+// addressesOf are the service addresses that could go along from a host.
+func (s *Scheduler) addressesOf(host string) (service []string) {
+	all, _ := s.log.Addresses()
+	for _, a := range all {
+		if a.Host == host && !a.Leaving {
+			service = append(service, a.Prefix.String())
+		}
+	}
+	return service
 }
 
 // lookAtTarget asks for a reservation if nothing stands in the way so far, and

@@ -1,0 +1,91 @@
+package sim
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// TestEnds: what hangs, or is cut off, for so long at a step has the migration from host-a to host-b end so, whatever else the
+// seed decides.
+func TestEnds(t *testing.T) {
+	type event func(w *world, lasts time.Duration)
+	stop := func(name string) event {
+		return func(w *world, lasts time.Duration) { w.suspend(&w.host(name).node, lasts) }
+	}
+	var cutPages event = func(w *world, lasts time.Duration) {
+		a, b := &w.host("host-a").node, &w.host("host-b").node
+		w.cut(a, b, lasts)
+		w.cut(b, a, lasts)
+	}
+	servers := func(n int, happen func(*world, *node, time.Duration) bool) event {
+		return func(w *world, lasts time.Duration) {
+			for _, i := range w.Perm(len(w.servers))[:n] {
+				happen(w, &w.servers[i].node, lasts)
+			}
+		}
+	}
+	const long = 5 * time.Minute
+	for _, c := range []struct {
+		name, step string
+		happens    event
+		lasts      time.Duration
+		state      migrate.State
+		reason     string
+		within     time.Duration // from then it is decided
+	}{
+		{"the source hangs in preflight", "encloses", stop("host-a"), long, migrate.StateRefused, "", 130 * time.Second},
+		{"the destination hangs in preflight", "reserves", stop("host-b"), long, migrate.StateRefused, "", 130 * time.Second},
+		{"the source hangs in pre-copy", "sends a page", stop("host-a"), long, migrate.StateAborted, "host-a has been silent", 40 * time.Second},
+		{"the destination hangs in pre-copy", "places a page", stop("host-b"), long, migrate.StateAborted, "no page has crossed", 185 * time.Second},
+		{"the source hangs in the freeze", "has heard PREPARED", stop("host-a"), long, migrate.StateAborted, "host-a has been silent", 40 * time.Second},
+		{"the destination hangs in the freeze", "has built", stop("host-b"), long, migrate.StateAborted, "", 12 * time.Second},
+		{"the destination hangs after the decision", "commits", stop("host-b"), long, migrate.StateDone, "", 0},
+		{"the page stream is cut for a while", "places a page", cutPages, 50 * time.Second, migrate.StateDone, "", 60 * time.Second},
+		{"the page stream is reset", "places a page", func(w *world, _ time.Duration) { w.resetWire(nil, 0) }, 0, migrate.StateDone, "", 12 * time.Second},
+		{"the page stream is cut for long", "places a page", cutPages, long, migrate.StateAborted, "no other one could be made within 1m0s", 75 * time.Second},
+		{"the page stream is cut in the freeze", "has built", cutPages, long, migrate.StateAborted, "", 12 * time.Second},
+		{"a minority of servers is left in the freeze", "has heard PREPARED", servers(2, (*world).crash), long, migrate.StateDone, "", long + time.Minute},
+		{"all servers lose their power in the freeze", "has heard PREPARED", servers(3, (*world).cutPower), time.Second, migrate.StateDone, "", time.Minute},
+		{"all servers' disks are full", "has heard PREPARED", servers(3, (*world).fillDisk), long, migrate.StateDone, "", time.Second},
+		{"all servers' disks fail", "has heard PREPARED", servers(3, (*world).failNext), time.Minute, migrate.StateDone, "", 2 * time.Minute},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			for seed := range uint64(10) {
+				var record migrate.Record
+				r := simulate(t, seed, nil, func(w *world) {
+					happened, tell := context.WithCancel(w.ctx)
+					w.script = map[string]func(){c.step: func() { c.happens(w, c.lasts); tell() }}
+					id := w.move(w.programs[0], w.host("host-a"), w.host("host-b"), migrate.Options{})
+					<-happened.Done()
+					sleep(w.ctx, c.within)
+					if w.records[id].Decision() == migrate.DecisionNone {
+						w.violate("nothing is decided after %v", c.within)
+					}
+					w.settle()
+					record = w.records[id]
+				})
+				if r.Violation != "" || record.State != c.state || !strings.Contains(record.Reason, c.reason) {
+					t.Errorf("seed %d: it is %s (%s) %s", seed, record.State, record.Reason, r.Violation)
+				}
+			}
+		})
+	}
+}
+
+// TestJudge: an operator who fences a host that is only cut off gets what he was warned of, and the judge sees it.
+func TestJudge(t *testing.T) {
+	r := simulate(t, 1, nil, func(w *world) {
+		b := w.host("host-b")
+		w.script = map[string]func(){"thaws": func() { w.isolate(&b.node, time.Minute) }}
+		id := w.move(w.programs[0], w.host("host-a"), b, migrate.Options{})
+		sleep(w.ctx, 10*time.Second)
+		w.fence(id, b)
+	})
+	if !strings.Contains(r.Violation, "I1: process 100 runs twice") {
+		t.Errorf("the judge says %q", r.Violation)
+	}
+}

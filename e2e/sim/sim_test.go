@@ -1,0 +1,169 @@
+package sim
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"os/exec"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"text/tabwriter"
+	"time"
+
+	"github.com/pagurus-project/pagurus/e2e/sim/seeded"
+)
+
+var (
+	first     = flag.Uint64("seed", 1, "the schedule of TestSeed, and the first one of TestSchedules")
+	schedules = flag.Uint64("schedules", 5000, "how many TestSchedules runs")
+	stride    = flag.Uint64("stride", 0, "makes TestSchedules a worker of another, which runs one in so many")
+)
+
+// spinning is far longer than the longest schedule takes on a busy machine.
+const spinning = 2 * time.Minute
+
+func TestMain(m *testing.M) { os.Exit(seeded.Main(m)) }
+
+// simulate runs what a seed makes of a world and of what happens in it.
+func simulate(t *testing.T, seed uint64, story io.Writer, happen func(*world)) (r result) {
+	seeded.Test(t, seed, func(*testing.T) {
+		w := newWorld(seed, story)
+		w.setUp()
+		happen(w)
+		w.settle()
+		r = w.close()
+	})
+	return r
+}
+
+func anything(w *world) {
+	w.budget, w.rarity = pick(w, 1, 1, 2, 2, 3, 4, 8), pick(w, 10, 30, 60, 100)
+	w.loses, w.doubles, w.delays = pick(w, 0, 0, 100, 20), pick(w, 0, 0, 30, 8), pick(w, 0, 0, 200, 40)
+	w.operate()
+}
+
+// TestSeed tells the story of one schedule.
+func TestSeed(t *testing.T) {
+	if r := simulate(t, *first, t.Output(), anything); r.Violation != "" {
+		t.Error(r.Violation)
+	}
+}
+
+// TestSchedules runs many, in a process for each processor, and some of them once more in this one: they have to be the same.
+func TestSchedules(t *testing.T) {
+	if *stride > 0 {
+		out := json.NewEncoder(os.NewFile(3, "results"))
+		for seed := *first; seed < *first+*schedules; seed += *stride {
+			spins := time.AfterFunc(spinning, func() {
+				debug.SetTraceback("all")
+				panic("the schedule does not end")
+			})
+			if err := out.Encode(simulate(t, seed, nil, anything)); err != nil {
+				t.Fatal(err)
+			}
+			spins.Stop()
+		}
+		return
+	}
+	began, workers := time.Now(), min(uint64(runtime.NumCPU()), *schedules)
+	results := make(chan result)
+	var working sync.WaitGroup
+	for i := range workers {
+		working.Go(func() { work(t, *first+i, *schedules-i, workers, results) })
+	}
+	go func() {
+		working.Wait()
+		close(results)
+	}()
+	var all tally
+	var again []result
+	for r := range results {
+		if all.add(r); r.Violation != "" && all.failed <= 20 {
+			t.Errorf("go test ./e2e/sim -v -run TestSeed -seed %d: %s", r.Seed, r.Violation)
+		}
+		if r.Seed%max(50, *schedules/1000) == 0 {
+			again = append(again, r)
+		}
+	}
+	for _, r := range again {
+		if now := simulate(t, r.Seed, io.Discard, anything); now.Digest != r.Digest {
+			t.Errorf("seed %d takes %d steps and %v in one process, and %d and %v in another", r.Seed, r.Steps, r.Took, now.Steps, now.Took)
+		}
+	}
+	all.print(t.Output(), time.Since(began), len(again))
+	for _, f := range allFaults() {
+		if all.faults[f.name] == 0 && *schedules >= 1000 {
+			t.Errorf("this has never happened: %s", f.name)
+		}
+	}
+}
+
+// work has another process run schedules. One that panics is named, too.
+func work(t *testing.T, seed, n, stride uint64, results chan<- result) {
+	from, to, err := os.Pipe()
+	if err != nil {
+		t.Error(err)
+		return
+	}
+	defer from.Close()
+	var said bytes.Buffer
+	worker := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestSchedules$", fmt.Sprint("-seed=", seed), fmt.Sprint("-schedules=", n), fmt.Sprint("-stride=", stride))
+	worker.Stdout, worker.Stderr, worker.ExtraFiles = &said, &said, []*os.File{to}
+	err = worker.Start()
+	to.Close()
+	for in := json.NewDecoder(bufio.NewReader(from)); err == nil; seed += stride {
+		var r result
+		if in.Decode(&r) != nil {
+			err = worker.Wait()
+			break
+		}
+		results <- r
+	}
+	if err != nil {
+		t.Errorf("go test ./e2e/sim -v -run TestSeed -seed %d: %v\n%s", seed, err, &said)
+	}
+}
+
+type tally struct {
+	schedules, steps, failed int
+	took                     time.Duration
+	faults, states           map[string]int
+}
+
+func (a *tally) add(r result) {
+	if a.faults == nil {
+		a.faults, a.states = map[string]int{}, map[string]int{}
+	}
+	a.schedules, a.steps, a.took = a.schedules+1, a.steps+r.Steps, a.took+r.Took
+	for name, n := range r.Faults {
+		a.faults[name] += n
+	}
+	for name, n := range r.States {
+		a.states[name] += n
+	}
+	if r.Violation != "" {
+		a.failed++
+	}
+}
+
+func (a *tally) print(out io.Writer, took time.Duration, replayed int) {
+	fmt.Fprintf(out, "%d schedules of %d steps and %.0f hours in all, in %v; %d were replayed; %d violate I1 to I4\n",
+		a.schedules, a.steps, a.took.Hours(), took.Round(time.Second), replayed, a.failed)
+	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	for _, part := range []map[string]int{a.faults, a.states} {
+		for _, name := range slices.SortedFunc(maps.Keys(part), func(a, b string) int { return strings.Compare(strings.ToLower(a), strings.ToLower(b)) }) {
+			fmt.Fprintf(table, "%s\t%d\n", name, part[name])
+		}
+		fmt.Fprintln(table)
+	}
+	_ = table.Flush() // it is a test's log
+}
