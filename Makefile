@@ -7,9 +7,9 @@ COMMANDS := migratectl migrate-agent migrate-coordinator
 # Packages whose tests touch nothing but their own memory and loopback: they run
 # under the race detector where there is a C compiler for it. The tests of the
 # others stop processes, join control groups and bring labs up: one package
-# after the other. Only two of them have a reason to take long.
+# after the other. Only three of them have a reason to take long.
 PURE := . ./agent ./coordinator/... ./migrate ./migrate/image ./migrate/wire ./pageserver/... ./trust
-LONG := ./e2e ./e2e/vm
+LONG := ./e2e ./e2e/sim ./e2e/vm
 REST  = $(filter-out $(shell $(GO) list $(PURE) $(LONG)),$(shell $(GO) list ./...))
 
 export CGO_ENABLED ?= 0
@@ -33,7 +33,8 @@ test: ## all tests, end to end included; without root those that do not need it
 		$(GO) test -timeout 15m $(PURE); \
 	fi
 	$(GO) test -count=1 -p 1 -timeout 12m $(REST)
-	$(GO) test -count=1 -timeout 25m ./e2e
+	$(GO) test -count=1 -timeout 15m ./e2e/sim
+	$(GO) test -count=1 -timeout 30m ./e2e
 	$(GO) test -count=1 -timeout 25m ./e2e/vm
 
 .PHONY: test-vm
@@ -49,18 +50,32 @@ bench: ## downtime over resident size (root), page stream against memory copy an
 	$(GO) run ./e2e/bench
 	$(GO) test -run '^$$' -bench . ./pageserver
 
-# How often the two below repeat their tests.
-ROUNDS ?= 10
+# How often the targets below repeat their tests, and how long each decoder is fuzzed.
+ROUNDS   ?= 10
+FUZZTIME ?= 1h
+# Packages that decode what comes from the network or from a file of somebody's.
+DECODERS ?= ./agent/... ./coordinator/... ./migrate/checkpoint ./migrate/image ./migrate/vdso ./migrate/wire ./pageserver ./tcprepair ./tcprepair/hold ./trust
 
 .PHONY: soak
-soak: ## real programs back and forth, ROUNDS times (root), each in a lab of its own, whose PIDs are far apart; before, 100 times as many trees that chance has made
+soak: soak-moves simulate fuzz ## the next three
+
+.PHONY: soak-moves
+soak-moves: ## real programs back and forth, ROUNDS times (root), each in a lab of its own, whose PIDs are far apart; before, 100 times as many trees that chance has made
 	$(GO) test -count=1 -timeout 0 -run '^TestAnything$$' ./migrate/target -seeds $$((100 * $(ROUNDS)))
 	$(GO) test -count=1 -timeout 0 -run '^(TestConnections|TestGuests|TestAborts)$$' ./e2e -trips 5 -rto 200ms -aborts 200
 	for n in $$(seq $(ROUNDS)); do $(GO) test -count=1 -timeout 0 -run '^(TestSmallPrograms|TestPrograms|TestRehearsals|TestServers|TestConnections|TestNewConnections|TestAcceptQueue|TestGuestsWait|TestDatagrams)$$' ./e2e -trips 5 || exit 1; done
 
+.PHONY: simulate
+simulate: ## 100,000 times ROUNDS schedules of the simulated protocol; a table of their faults and ends
+	cd e2e/sim && $(GO) test -count=1 -timeout 0 -v -run '^TestSchedules$$' -schedules $$((100000 * $(ROUNDS)))
+
+.PHONY: fuzz
+fuzz: ## each decoder for FUZZTIME, which is more than a day in all; a table of what was found
+	tools/fuzz $(FUZZTIME) $(DECODERS)
+
 .PHONY: chaos
-chaos: ## 100 times ROUNDS migrations in which daemons are killed and stopped, links cut and slowed; a table of what came of it (root)
-	cd e2e && $(GO) test -count=1 -timeout 0 -run '^TestChaos' -chaos $$(((100 * $(ROUNDS) + 2) / 3))
+chaos: ## 100 times ROUNDS migrations in which daemons are killed and stopped, links cut and slowed, disks filled; tables of what came of it; hosts that vanish (root)
+	cd e2e && $(GO) test -count=1 -timeout 0 -run '^(TestChaos|TestVanish)' -labs 6 -chaos $$((20 * $(ROUNDS))) -vanish
 
 .PHONY: generate
 generate: ## the Go code of the .proto files

@@ -272,6 +272,7 @@ func uses(fset *token.FileSet, file *ast.File, path string) map[string]token.Pos
 var unsafeToo = []string{
 	"parasite/batch_linux.go",
 	"parasite/parasitetest/confined.go",
+	"parasite/rseq_linux.go",
 	"parasite/thread_linux.go",
 }
 

@@ -73,6 +73,8 @@ type Surroundings struct {
 	PageAddress string
 	// Glance finds what rules a process out at once; ok says that nothing does. busy is a migration that it is in.
 	Glance func(pid int, busy string) (look Inspection, ok bool)
+	// Close, which may be nil, is part of the agent's. It returns when nobody is in a call of Orders or Greet, and nobody will be.
+	Close func() error
 }
 
 // New makes an agent in surroundings of the caller's, as a simulation has them, and takes up what its predecessor has left in
@@ -128,6 +130,9 @@ func (a *Agent) begin(around Surroundings, entries []entry) error {
 		a.takeUp(e)
 	}
 	a.settleRelays()
+	if around.Close != nil {
+		a.closeLast("surroundings", around.Close)
+	}
 	a.running.Go(a.tidy)
 	return nil
 }

@@ -209,7 +209,7 @@ func (c *checkpointing) write(ctx context.Context, talk *checkpoint.Talk, r *mig
 	idle := time.AfterFunc(keeping, func() { c.giveUp(fmt.Errorf("whoever takes the file has not said anything for %v", keeping)) })
 	defer idle.Stop()
 	taken := &taking{idle: idle}
-	err := c.recorder.Write(ctx, io.MultiWriter(talk.Data(), taken), about, codec)
+	err := c.recorder.Write(ctx, io.MultiWriter(talk.Data(), taken), about, codec, c.agent.config.Credentials.Signer())
 	stop()
 	if err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"net/netip"
 	"os"
@@ -13,10 +14,12 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/pagurus-project/pagurus/coordinator/clustertest/certtest"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/checkpoint"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
+	"github.com/pagurus-project/pagurus/trust"
 )
 
 // A client is migratectl as an agent hears it.
@@ -63,14 +66,17 @@ func (c *client) file() []byte {
 	in, out := io.Pipe()
 	defer in.Close()
 	go func() {
-		for {
+		for left := -1; ; {
 			word, payload, err := c.Hear()
 			if err != nil {
 				out.CloseWithError(err)
 				return
 			}
 			if word == checkpoint.WordData {
-				if _, err := out.Write(payload); err != nil || len(payload) == endBytes {
+				if left--; len(payload) == endBytes {
+					left = 2 // the head of its signature, and that
+				}
+				if _, err := out.Write(payload); err != nil || left == 0 {
 					return // nothing comes behind the end before it is said to be kept
 				}
 			}
@@ -273,7 +279,7 @@ func TestRestoreWithoutConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 		var file bytes.Buffer
-		w, err := checkpoint.NewWriter(&file, checkpoint.About{Program: "v9"}, inventory)
+		w, err := checkpoint.NewWriter(&file, checkpoint.About{Program: "v9"}, inventory, c.authority.Credentials(t, trust.RoleAgent, "host-c").Signer())
 		if err == nil {
 			_, err = w.Write([]byte("pages"))
 		}
@@ -309,4 +315,60 @@ func TestRestoreWithoutConnections(t *testing.T) {
 	if r := restore(file(m), checkpoint.Bring{}); !slices.Equal(codesOf(r), []migrate.Code{migrate.CodeUnreadable}) || !strings.Contains(r.Blockers[0].Detail, "migrate-agent v9") {
 		t.Errorf("reported: %+v", r)
 	}
+}
+
+// TestRestoreChanged: who can write a file, and has no agent's key, has nothing run by that.
+func TestRestoreChanged(t *testing.T) {
+	c := newCluster(t)
+	m := inventory(pid)
+	m.Checkpoint = true
+	encoded, err := m.Encode()
+	if err != nil {
+		t.Fatal(err)
+	}
+	ours := c.authority.Credentials(t, trust.RoleAgent, "host-c").Signer()
+	for _, tt := range []struct {
+		name   string
+		signer checkpoint.Signer
+		state  migrate.State
+	}{
+		{"unsigned", nil, migrate.StateRefused},
+		{"by an operator", c.authority.Credentials(t, trust.RoleOperator, "anna").Signer(), migrate.StateRefused},
+		{"by another cluster", certtest.New(t).Credentials(t, trust.RoleAgent, "host-c").Signer(), migrate.StateRefused},
+		{"another inventory", &forger{Signer: ours, right: 1}, migrate.StateRefused},
+		{"other pages", &forger{Signer: ours, right: 2}, migrate.StateAborted},
+		{"as it was signed", ours, migrate.StateDone},
+	} {
+		var file bytes.Buffer
+		w, err := checkpoint.NewWriter(&file, checkpoint.About{}, encoded, tt.signer)
+		if err == nil {
+			_, err = w.Write([]byte("pages"))
+		}
+		if err := errors.Join(err, w.Close()); err != nil {
+			t.Fatal(err)
+		}
+		for _, unverified := range []bool{false, true} {
+			talk := c.b.talk(checkpoint.Order{Restore: &checkpoint.Bring{Unverified: unverified}})
+			go func() { _, _ = talk.Data().Write(file.Bytes()) }() // not all of it is read
+			if r := talk.last(); !unverified && r.State != tt.state || unverified && r.State != migrate.StateDone {
+				t.Errorf("%s, unverified %v: %+v", tt.name, unverified, r)
+			} else if r.State == migrate.StateDone {
+				_ = c.b.turn(pid, "", "running") // must says so
+			}
+			c.b.must(map[int]string{})
+		}
+	}
+}
+
+// A forger has the right signatures of the first sections of a file, and for the others those of another content.
+type forger struct {
+	checkpoint.Signer
+	right int
+}
+
+func (f *forger) Sign(digest []byte) ([]byte, error) {
+	if f.right--; f.right < 0 {
+		digest = []byte("what was there before")
+	}
+	return f.Signer.Sign(digest)
 }

@@ -62,6 +62,21 @@ func (c *coordinators) known() []member.Member {
 	return all
 }
 
+// awaitLost reports whether gossip gives a coordinator up that was alive, before until is closed.
+func (c *coordinators) awaitLost(m member.Member, until <-chan struct{}) bool {
+	for {
+		changed := c.group.Changed()
+		if now, _ := c.group.Member(m.Role, m.Name); m.Status == member.Alive && now.Status == member.Dead {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-until:
+			return false
+		}
+	}
+}
+
 // prefer has one coordinator asked first from now on, or no particular one.
 func (c *coordinators) prefer(name string) {
 	c.mu.Lock()

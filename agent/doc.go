@@ -12,7 +12,7 @@
 // out, so that an order given twice, or by two leaders, is carried out once.
 //
 // Who may do what: orders come from coordinators alone, page connections from
-// the agent that the reservation names, with its token. Before its promise a
+// the agent that the reservation names, with its token, once. Before its promise a
 // source may give up by itself; after it, and at the destination always, only
 // the coordinators' log decides, however long that takes.
 //

@@ -140,6 +140,7 @@ func (i *incoming) notePrepared() error {
 	if err := i.noteLocked(func(e *entry) { e.Phase, e.PreparedAt = phasePrepared, now }); err != nil {
 		return err
 	}
+	i.bear(0) // what is still to come is not worth having the process wait for an agent that has died
 	i.agent.addresses.markSilent(i.entry.Addresses)
 	i.logger.Info("prepared")
 	i.standingLocked(prepared())

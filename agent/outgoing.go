@@ -130,6 +130,7 @@ func (o *outgoing) Frozen() {
 	o.logger.Debug("frozen")
 	o.agent.journal.hold(holdStopped)
 	o.standing(frozen())
+	o.bear(frozenPatience)
 	e := o.is()
 	if len(e.Addresses) == 0 || o.hushed != nil {
 		return
@@ -163,6 +164,7 @@ func (o *outgoing) Promise(m migrate.Measured) error {
 		return err
 	}
 	o.agent.journal.hold(holdPromised)
+	o.bear(0) // as the destination does
 	o.logger.Info("promised", "rounds", len(m.Rounds), "bytes", m.Bytes, "wire_bytes", m.WireBytes)
 	o.standingLocked(promised(m))
 	return nil
@@ -171,6 +173,7 @@ func (o *outgoing) Promise(m migrate.Measured) error {
 // Unfrozen is called by the engine. Nothing is undecided any more.
 func (o *outgoing) Unfrozen() {
 	o.standing(nil)
+	o.bear(o.agent.timing.Broken)
 	if err := o.stay(); err != nil {
 		// The next try cannot silence the host a second time, and so ends.
 		o.logger.Error("ending the silence about service addresses", keyError, err)

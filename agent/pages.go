@@ -34,7 +34,7 @@ func (a *Agent) servePages(l net.Listener) {
 	l = a.gate("pages", l, pageTLS(a.config.Credentials.Server(trust.AllowRoles(trust.RoleAgent))))
 	refused := logline.Refused(a.logger, "pages")
 	take := func(conn *tls.Conn) error {
-		if err := limitSilence(conn.NetConn()); err != nil {
+		if err := limitSilence(trust.Transport(conn)); err != nil {
 			return err
 		}
 		peer, err := trust.Peer(conn.ConnectionState())
@@ -150,13 +150,24 @@ func (o *outgoing) dial(ctx context.Context) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return o.resumable(conn, func(ctx context.Context) (net.Conn, error) {
+	o.pages = o.resumable(conn, func(ctx context.Context) (net.Conn, error) {
 		conn, err := dial(ctx, key, nil)
 		if errors.Is(err, unix.ECONNREFUSED) { // a reservation goes with its agent
 			err = fmt.Errorf("%w: %w", resumable.ErrRefused, err)
 		}
 		return conn, err
-	}), nil
+	})
+	return o.pages, nil
+}
+
+// frozenPatience is how long a process stands still for a page stream that has broken: enough to dial once more.
+const frozenPatience = time.Second
+
+// bear says for how long from now on the page stream may be broken, if there is one.
+func (s *session) bear(d time.Duration) {
+	if s.pages != nil {
+		s.pages.SetPatience(d)
+	}
 }
 
 // resumable has a page stream outlive its first connection.

@@ -162,7 +162,16 @@ func (r *anyCoordinator) RoundTrip(req *http.Request) (*http.Response, error) {
 }
 
 func (r *anyCoordinator) send(req *http.Request, m member.Member, content []byte) (*http.Response, error) {
-	out := req.Clone(req.Context())
+	// One whose machine is lost leaves a connection open on which TCP would try for a quarter of an hour.
+	ctx, cancel := context.WithCancelCause(req.Context())
+	answered := make(chan struct{})
+	defer close(answered)
+	go func() {
+		if r.coordinators.awaitLost(m, answered) {
+			cancel(fmt.Errorf("%s does not answer any more", m.Name))
+		}
+	}()
+	out := req.Clone(ctx)
 	out.URL.Host, out.Host = m.Meta.HTTP, m.Meta.HTTP
 	if req.Body != nil {
 		out.Body = io.NopCloser(bytes.NewReader(content))

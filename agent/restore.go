@@ -12,6 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/checkpoint"
 	"github.com/pagurus-project/pagurus/migrate/checkpoint/standin"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/trust"
 )
 
 // restore makes a process of a file: a destination whose source is a player. Until the shell is prepared and the file
@@ -25,6 +26,12 @@ func (a *Agent) restore(ctx context.Context, talk *checkpoint.Talk, order *check
 		return r
 	}
 	r.PID, r.Command, r.From = file.About.PID, file.About.Command, file.About.Host
+	if !order.Unverified {
+		if err := file.Authenticate(a.verifier); err != nil {
+			refuse(&r, migrate.Findingf(migrate.CodeNotAllowed, "--unverified restores it all the same: who has written it can have it run anything, as root", "%v", err))
+			return r
+		}
+	}
 	inventory, err := image.Decode(file.Inventory, nil)
 	if err == nil && !inventory.Checkpoint {
 		err = errors.New("the image is not of a checkpoint")
@@ -79,6 +86,10 @@ func (a *Agent) restore(ctx context.Context, talk *checkpoint.Talk, order *check
 	}
 	i.forgetIfOver()
 	return r
+}
+
+func (a *Agent) verifier(certificate []byte) (func(digest, signature []byte) error, error) {
+	return a.config.Credentials.Verifier(certificate, trust.AllowRoles(trust.RoleAgent))
 }
 
 func connectionText(c image.Cut) string {

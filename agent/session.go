@@ -45,6 +45,7 @@ type session struct {
 	index    uint64 // of the log's last entry that whoever told it took account of
 	trouble  error  // what is in the way of carrying it out, at present
 	news     news
+	pages    *resumable.Conn // the one page stream, once there is one; a checkpoint has none
 
 	// Of a destination.
 	token       []byte
@@ -53,8 +54,7 @@ type session struct {
 	blockers    []migrate.Finding
 	warnings    []migrate.Finding
 	failed      error
-	pages       *resumable.Conn // the one page stream, when it has come
-	key         []byte          // by which it is continued
+	key         []byte // by which the page stream is continued
 	connections chan net.Conn
 }
 

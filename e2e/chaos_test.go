@@ -28,31 +28,69 @@ import (
 // copy runs afterwards, no client has lost its connection, what all of them have heard is linearizable, and nothing is left over.
 
 var (
-	chaosRuns = 6
+	chaosRuns = 5
 	chaosSeed uint64
 )
 
-// A trouble does something to one of those who take part, and returns how it ends.
-type trouble func(f *fault, victim string) (end func())
+// A blow is a trouble that comes to one of those who take part.
+type blow struct{ trouble, victim string }
 
-func TestChaosKills(t *testing.T) { chaos(t, map[string]trouble{"kill -9": killed}) }
-
-func TestChaosStops(t *testing.T) {
-	chaos(t, map[string]trouble{"SIGSTOP": stopped, "cancel": cancelled})
+// troubles do something to a daemon of a host, and return how that ends.
+var troubles = map[string]func(f *fault, host, daemon string) (end func()){
+	"kill -9": killed, "SIGSTOP": stopped, "cancel": cancelled, "link cut": cutOff, "link slow": slowed, "disk full": filled,
 }
 
+// singly has each trouble come to each of them.
+func singly(troubles ...string) (plots [][]blow) {
+	for _, trouble := range troubles {
+		for _, victim := range []string{source, destination, leader} {
+			plots = append(plots, []blow{{trouble, victim}})
+		}
+	}
+	return plots
+}
+
+func TestChaosKills(t *testing.T) { chaos(t, singly("kill -9")) }
+
+func TestChaosStops(t *testing.T) { chaos(t, append(singly("SIGSTOP"), []blow{{"cancel", leader}})) }
+
+// TestChaosLinks has each host's link be well, slow or cut.
 func TestChaosLinks(t *testing.T) {
-	chaos(t, map[string]trouble{"link cut": cutOff, "link slow": slowed})
+	plots := [][]blow{nil}
+	for _, victim := range []string{source, destination, bystander} {
+		for _, others := range plots {
+			plots = append(plots, append(slices.Clip(others), blow{"link cut", victim}), append(slices.Clip(others), blow{"link slow", victim}))
+		}
+	}
+	chaos(t, plots[1:])
 }
 
-func killed(f *fault, victim string) func() {
-	back := f.kill(victim)
-	return func() { f.await("the "+victim+" to be back", back) }
+func TestChaosDisks(t *testing.T) {
+	smallDisks(t)
+	chaos(t, singly("disk full"))
 }
 
-func stopped(f *fault, victim string) func() {
-	name, which := f.whereIs(victim)
-	d := host(f.t, name).Daemon(which)
+// TestChaosPairs has two troubles come to two of them at once.
+func TestChaosPairs(t *testing.T) {
+	var plots [][]blow
+	all := append(singly("kill -9", "SIGSTOP", "link cut"), singly("disk full")[:2]...)
+	for i, one := range all {
+		for _, other := range all[:i] {
+			if one[0].victim != other[0].victim && (one[0].trouble != "link cut" || other[0].trouble != "link cut") {
+				plots = append(plots, []blow{one[0], other[0]}) // who is killed comes last: he is waited for
+			}
+		}
+	}
+	chaos(t, plots)
+}
+
+func killed(f *fault, name, daemon string) func() {
+	back := f.killDaemon(name, daemon)
+	return func() { f.await("the "+daemon+" of "+name+" to be back", back) }
+}
+
+func stopped(f *fault, name, daemon string) func() {
+	d := host(f.t, name).Daemon(daemon)
 	if f.held != nil && f.held.Log() == d.Log() {
 		f.held = nil // it stands still already, and goes on doing so
 	}
@@ -60,7 +98,7 @@ func stopped(f *fault, victim string) func() {
 	return f.between(func() error { return send(unix.SIGSTOP) }, func() error { return send(unix.SIGCONT) })
 }
 
-func cancelled(f *fault, _ string) func() {
+func cancelled(f *fault, _, _ string) func() {
 	c := f.command("cancel", f.id)
 	return f.between(c.Start, func() error {
 		_ = c.Wait() // it may be too late
@@ -68,14 +106,12 @@ func cancelled(f *fault, _ string) func() {
 	})
 }
 
-func cutOff(f *fault, victim string) func() {
-	name, _ := f.whereIs(victim)
+func cutOff(f *fault, name, _ string) func() {
 	h := host(f.t, name)
 	return f.between(func() error { return h.SetLink(false) }, func() error { return h.SetLink(true) })
 }
 
-func slowed(f *fault, victim string) func() {
-	name, _ := f.whereIs(victim)
+func slowed(f *fault, name, _ string) func() {
 	h := host(f.t, name)
 	return f.between(func() error { return h.LimitLink(100 << 10) }, func() error { return h.LimitLink(0) })
 }
@@ -95,22 +131,27 @@ func (f *fault) between(begin, end func() error) func() {
 	return once
 }
 
-// chaos runs migrations with these troubles, and prints a table of what has come of them.
-func chaos(t *testing.T, troubles map[string]trouble) {
-	kinds := slices.Sorted(maps.Keys(troubles))
+// chaos runs migrations with these plots, and prints a table of what has come of them.
+func chaos(t *testing.T, plots [][]blow) {
 	table := make(map[string]map[migrate.State]int)
 	first := cmp.Or(chaosSeed, uint64(time.Now().UnixMicro()))
 	for seed := first; seed < first+uint64(chaosRuns); seed++ {
-		random := rand.New(rand.NewPCG(seed, 0))
-		kind, victim := kinds[random.IntN(len(kinds))], []string{source, destination, leader}[random.IntN(3)]
-		// Half of them come at a named point, the others at any time. They last from 10 ms, which nobody notices, to 5 s, when hosts count as dead.
-		at := instant{point: fmt.Sprint(time.Duration(random.IntN(400)) * time.Millisecond)}
-		if random.IntN(2) == 0 {
-			at = instants[random.IntN(len(instants))]
+		// Half of them come at a named point, the others at any time. Seeds in a row go through all plots at all of these before
+		// any comes again. They last from 10 ms, which nobody notices, to 5 s, when hosts count as dead.
+		const prime = 101
+		random, turn := rand.New(rand.NewPCG(seed, 0)), int(seed*prime%uint64(len(plots)*2*len(instants)))
+		plot, at := plots[turn%len(plots)], instant{point: fmt.Sprint(time.Duration(random.IntN(400)) * time.Millisecond)}
+		if n := turn / len(plots); n < len(instants) {
+			at = instants[n]
 		}
 		lasts := 10 * time.Millisecond << random.IntN(10)
+		var said []string
+		for _, b := range plot {
+			said = append(said, b.trouble+": "+b.victim)
+		}
+		row := strings.Join(said, ", ")
 		var outcome migrate.State
-		passed := t.Run(fmt.Sprintf("%d %s %s at %s for %v", seed, kind, victim, at.point, lasts), func(t *testing.T) {
+		passed := t.Run(fmt.Sprintf("%d %s at %s for %v", seed, row, at.point, lasts), func(t *testing.T) {
 			f, h := newFault(t, at.held, at.point), &history{began: time.Now()}
 			clients := h.dial(f)
 			f.begin(at.flags...)
@@ -120,17 +161,18 @@ func chaos(t *testing.T, troubles map[string]trouble) {
 				} else {
 					f.await("the migration to be held", f.isHeld)
 				}
-				end := troubles[kind](f, victim)
+				ends := f.strike(plot)
 				f.letGo()
 				<-time.After(lasts)
-				end()
+				for _, end := range ends {
+					end()
+				}
 				outcome = f.judge([]migrate.State{migrate.StateDone, migrate.StateAborted, migrate.StateRefused})
 			})
 			f.clients = append(f.clients, clients...)
 			f.end()
 			h.judge(t)
 		})
-		row := kind + "\t" + victim
 		if table[row] == nil {
 			table[row] = make(map[migrate.State]int)
 		}
@@ -141,13 +183,26 @@ func chaos(t *testing.T, troubles map[string]trouble) {
 	}
 	var text strings.Builder
 	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "fault\tof\tdone\taborted\trefused\tfailed (lost, twice, reset, left over)")
+	fmt.Fprintln(w, "faults\tdone\taborted\trefused\tfailed (lost, twice, reset, left over)")
 	for _, row := range slices.Sorted(maps.Keys(table)) {
 		n := table[row]
 		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\n", row, n[migrate.StateDone], n[migrate.StateAborted], n[migrate.StateRefused], n[""])
 	}
 	_ = w.Flush() // into memory
 	fmt.Fprint(os.Stdout, text.String())
+}
+
+// strike returns how the troubles end.
+func (f *fault) strike(plot []blow) (ends []func()) {
+	var victims [][2]string
+	for _, b := range plot { // while all answer
+		host, daemon := f.whereIs(b.victim)
+		victims = append(victims, [2]string{host, daemon})
+	}
+	for i, b := range plot {
+		ends = append(ends, troubles[b.trouble](f, victims[i][0], victims[i][1]))
+	}
+	return ends
 }
 
 // A history is what clients have asked and heard, and when.

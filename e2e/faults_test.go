@@ -28,6 +28,7 @@ const (
 	source      = "source agent"
 	destination = "destination agent"
 	leader      = "raft leader"
+	bystander   = "third host"
 )
 
 // A fault is a migration that somebody is killed in. It goes from host-a to
@@ -327,6 +328,8 @@ func (f *fault) whereIs(victim string) (host, daemon string) {
 		return "host-a", "agent"
 	case destination:
 		return "host-b", "agent"
+	case bystander:
+		return "host-c", "agent"
 	}
 	f.await("a leader", func() bool {
 		host = bed.Lab.Status(f.ctx).Leader
@@ -339,7 +342,11 @@ func (f *fault) whereIs(victim string) (host, daemon string) {
 // place answers.
 func (f *fault) kill(victim string) (back func() bool) {
 	f.t.Helper()
-	name, which := f.whereIs(victim)
+	return f.killDaemon(f.whereIs(victim))
+}
+
+func (f *fault) killDaemon(name, which string) (back func() bool) {
+	f.t.Helper()
 	d := host(f.t, name).Daemon(which)
 	before, err := d.PID(f.ctx)
 	if err != nil {
@@ -355,7 +362,7 @@ func (f *fault) kill(victim string) (back func() bool) {
 		if pid, err := d.PID(f.ctx); err != nil || pid == before {
 			return false
 		}
-		if victim == leader {
+		if which == "coordinator" {
 			return bed.Lab.Status(f.ctx).Leader != ""
 		}
 		code, _, err := bed.Run(f.ctx, nil, "ps", "--host", name)

@@ -29,6 +29,7 @@ func TestMain(m *testing.M) {
 	flag.DurationVar(&leastTimeout, "rto", leastTimeout, "TCP's least retransmission timeout in tests that look for them; the kernel's own, 200ms, takes a quiet machine")
 	flag.IntVar(&chaosRuns, "chaos", chaosRuns, "how many migrations each test of chaos disturbs")
 	flag.Uint64Var(&chaosSeed, "seed", 0, "of the first of these, as its name has it; 0: the time")
+	flag.BoolVar(&vanishEverywhere, "vanish", false, "have hosts vanish at each instant, which takes minutes")
 	labs := flag.Int("labs", 3, "in how many labs tests run at a time")
 	flag.Parse()
 	switch {
@@ -75,6 +76,26 @@ func inLab(run func() int) int {
 		return 1
 	}
 	return code
+}
+
+// anotherLab is in the place of the common one until the test is over, for what no lab recovers from.
+func anotherLab(ctx context.Context, t *testing.T) {
+	t.Helper()
+	l, err := lab.Up(ctx, lab.Options{Bin: bed.Bin})
+	if err != nil {
+		t.Fatal(err)
+	}
+	common := bed
+	bed = &testbed.Bed{Lab: l, Bin: common.Bin}
+	t.Cleanup(func() {
+		if t.Failed() {
+			saveLogs()
+		}
+		bed = common
+		if err := l.Down(context.WithoutCancel(ctx)); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // saveLogs keeps what the daemons had to say, where the lab's end does not reach it.

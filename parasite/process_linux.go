@@ -199,7 +199,7 @@ func (p *Process) adopt(tid int, s stop) error {
 	if p.launched {
 		return t.SetSignalMask(launchedMask)
 	}
-	return t.noteInterrupted()
+	return errors.Join(t.noteInterrupted(), t.leaveSequence())
 }
 
 // Detach puts everything back and lets all threads of the process go on. A

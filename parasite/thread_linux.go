@@ -140,25 +140,6 @@ func (t *Thread) PendingSignals(shared bool) ([]SigInfo, error) {
 	return all, err
 }
 
-// Rseq is a thread's registration of a restartable sequence area (rseq(2)).
-type Rseq struct {
-	Address   uint64 // 0: not registered
-	Size      uint32
-	Signature uint32
-	Flags     uint32
-	_         uint32
-}
-
-// Rseq reads the thread's registration (Linux 5.13).
-func (t *Thread) Rseq() (Rseq, error) {
-	var r Rseq
-	err := t.process.tracer.Do(func() error {
-		_, err := ptraceCount(ptraceRseqConfiguration, t.tid, unsafe.Sizeof(r), uintptr(unsafe.Pointer(&r)))
-		return err
-	})
-	return r, err
-}
-
 // UserDispatch is a thread's syscall user dispatch
 // (Documentation/admin-guide/syscall-user-dispatch.rst).
 type UserDispatch struct {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"net"
 	"slices"
 	"sync"
@@ -16,8 +17,12 @@ const (
 	maxHandshakes    = 512
 )
 
+// maxPeerConns is how many connections the holders of one name may have open by one gate. Each costs a descriptor and buffers.
+const maxPeerConns = 1024
+
 // A Gate is a listener whose connections have proved who they are: each is a [*tls.Conn] after its handshake. Strangers cannot
 // keep others out by connecting and saying nothing: when there are too many, the oldest of the address that has most gives way.
+// Nor can one who has a certificate: he gets so many connections and no more.
 type Gate struct {
 	listener net.Listener
 	config   *tls.Config
@@ -30,13 +35,14 @@ type Gate struct {
 
 	mu      sync.Mutex
 	proving []net.Conn // oldest first
+	open    map[Identity]int
 }
 
 var _ net.Listener = (*Gate)(nil)
 
 // NewGate takes a listener over. refused, which may be nil, is told of those who have not got in, from any goroutine.
 func NewGate(l net.Listener, config *tls.Config, refused func(net.Addr, error)) *Gate {
-	g := &Gate{listener: l, config: config, refused: refused, ready: make(chan net.Conn)}
+	g := &Gate{listener: l, config: config, refused: refused, ready: make(chan net.Conn), open: make(map[Identity]int)}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.running.Go(g.accept)
 	return g
@@ -91,11 +97,15 @@ func hostOf(conn net.Conn) string {
 func (g *Gate) prove(raw net.Conn) {
 	ctx, cancel := context.WithTimeout(g.ctx, handshakeTimeout)
 	defer cancel()
-	conn := tls.Server(raw, g.config)
+	counted := &countedConn{Conn: raw, closed: func() {}}
+	conn := tls.Server(counted, g.config)
 	err := conn.HandshakeContext(ctx)
 	g.mu.Lock()
 	g.proving = slices.DeleteFunc(g.proving, func(c net.Conn) bool { return c == raw })
 	g.mu.Unlock()
+	if err == nil {
+		err = g.count(conn, counted)
+	}
 	if err == nil {
 		select {
 		case g.ready <- conn:
@@ -105,8 +115,43 @@ func (g *Gate) prove(raw net.Conn) {
 	} else if g.refused != nil && g.ctx.Err() == nil {
 		g.refused(raw.RemoteAddr(), err)
 	}
-	raw.Close()
+	counted.Close()
 }
+
+// count notes a connection as its peer's until it is closed.
+func (g *Gate) count(conn *tls.Conn, below *countedConn) error {
+	peer, err := Peer(conn.ConnectionState())
+	if err != nil {
+		return err
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.open[peer] == maxPeerConns {
+		return fmt.Errorf("%s has %d connections already", peer, maxPeerConns)
+	}
+	g.open[peer]++
+	below.closed = sync.OnceFunc(func() {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if g.open[peer]--; g.open[peer] == 0 {
+			delete(g.open, peer)
+		}
+	})
+	return nil
+}
+
+type countedConn struct {
+	net.Conn
+	closed func()
+}
+
+func (c *countedConn) Close() error {
+	c.closed()
+	return c.Conn.Close()
+}
+
+// Transport is what the listener has accepted for a connection that a gate has handed on.
+func Transport(conn *tls.Conn) net.Conn { return conn.NetConn().(*countedConn).Conn }
 
 // Accept returns the next peer that is allowed in. Its only error is [net.ErrClosed].
 func (g *Gate) Accept() (net.Conn, error) {

@@ -57,3 +57,47 @@ func TestGate(t *testing.T) {
 		t.Errorf("when it is closed: %v", err)
 	}
 }
+
+// Who has a certificate gets so many connections, and others get theirs all the same.
+func TestGateCounts(t *testing.T) {
+	a := authority(t)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	refused := make(chan error, 1)
+	gate := NewGate(l, credentials(t, a, RoleAgent, "host-a").Server(AllowRoles(RoleAgent)), func(_ net.Addr, err error) { refused <- err })
+	defer gate.Close()
+	greedy, other := credentials(t, a, RoleAgent, "host-b"), credentials(t, a, RoleAgent, "host-c")
+	gate.mu.Lock()
+	gate.open[greedy.Self()] = maxPeerConns - 1
+	gate.mu.Unlock()
+	enter := func(who *Credentials) (net.Conn, error) {
+		conn, err := tls.Dial("tcp", gate.Addr().String(), who.Client(AllowRoles(RoleAgent)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		select {
+		case in := <-gate.ready:
+			t.Cleanup(func() { in.Close() })
+			return in, nil
+		case err := <-refused:
+			return nil, err
+		}
+	}
+	last, err := enter(greedy)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := enter(greedy); err == nil {
+		t.Error("one more gets in")
+	}
+	if _, err := enter(other); err != nil {
+		t.Error(err)
+	}
+	last.Close()
+	if _, err := enter(greedy); err != nil {
+		t.Error("when one is closed:", err)
+	}
+}

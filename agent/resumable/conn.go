@@ -53,6 +53,8 @@ type Conn struct {
 	broken    error         // what has happened to it
 	changed   chan struct{} // closed when these or the deadlines change, and replaced
 	deadlines [2]time.Time
+	patience  time.Duration
+	overdue   *time.Timer // of the last wait for a carrier
 	backlog   backlog
 }
 
@@ -67,7 +69,7 @@ var _ net.Conn = (*Conn)(nil)
 
 // New begins a connection on its first carrier. The other side has to do the same.
 func New(carrier net.Conn, config Config) *Conn {
-	c := &Conn{config: config, carrier: carrier, changed: make(chan struct{})}
+	c := &Conn{config: config, carrier: carrier, patience: config.Patience, changed: make(chan struct{})}
 	c.alive, c.end = context.WithCancelCause(context.Background())
 	return c
 }

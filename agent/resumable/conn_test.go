@@ -182,11 +182,13 @@ func TestEnds(t *testing.T) {
 		}
 	})
 	t.Run("patience", func(t *testing.T) {
-		p := newPair(t, 50*time.Millisecond, 0)
+		p := newPair(t, time.Hour, 0)
 		p.down.Store(true)
 		p.reset()
+		p.dialled.SetPatience(0)
+		defer time.AfterFunc(10*time.Millisecond, func() { p.dialler.SetPatience(time.Millisecond) }).Stop()
 		for _, c := range []*Conn{p.dialler, p.dialled} {
-			if err := read(c); err == nil || !strings.Contains(err.Error(), "within 50ms") {
+			if err := read(c); err == nil || !strings.Contains(err.Error(), "no other one could be made") {
 				t.Error(err)
 			}
 		}

@@ -20,6 +20,15 @@ const (
 	longestPause  = time.Second
 )
 
+// SetPatience changes that of the Config, also for a wait that has begun: it is counted from now then.
+func (c *Conn) SetPatience(d time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.patience = d; c.overdue != nil && c.overdue.Stop() {
+		c.overdue.Reset(d)
+	}
+}
+
 // broke notes that a carrier has failed, and sees to another one.
 func (c *Conn) broke(carrier net.Conn, why error) {
 	c.mu.Lock()
@@ -28,9 +37,15 @@ func (c *Conn) broke(carrier net.Conn, why error) {
 		return
 	}
 	c.broken = why
+	ctx, cancel := context.WithCancelCause(c.alive)
+	began := time.Now()
+	overdue := time.AfterFunc(c.patience, func() {
+		cancel(fmt.Errorf("no other one could be made within %v", time.Since(began).Round(time.Second)))
+	})
+	c.overdue = overdue
 	c.mending.Go(func() {
-		ctx, cancel := context.WithTimeoutCause(c.alive, c.config.Patience, fmt.Errorf("no other one could be made within %v", c.config.Patience))
-		defer cancel()
+		defer cancel(nil)
+		defer overdue.Stop()
 		mend := c.redial
 		if c.config.Redial == nil {
 			mend = c.awaitContinued

@@ -29,6 +29,7 @@ const (
 const shutdownPatience = 10 * time.Second
 
 func main() {
+	unix.Umask(0o077) // also for what libraries write
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	// A second signal ends a shutdown that takes too long.
 	context.AfterFunc(ctx, stop)

@@ -35,6 +35,9 @@ so several copies run side by side, and what is printed is the host's PID of thi
 write to the same files. Files that the process had open must be there, as they were; a log may have grown. TCP connections with
 others are not restored: with --drop-connections the process finds them reset.
 
+The agent that has written a file has signed it. One of another cluster, or one that somebody
+has changed, is refused without --unverified.
+
 All of the file is checked first. Exit code 2 means that it is damaged or of another
 version, or that something stands in the way, and nothing was made; 3 that it failed
 later, and nothing is left.`,
@@ -87,6 +90,7 @@ later, and nothing is left.`,
 	flags.StringVar(&host, "host", "", "the `HOST` to run it on (default this host; needed outside of it)")
 	addPIDs(cmd, &bring.PIDs)
 	flags.BoolVar(&bring.DropConnections, "drop-connections", false, "have the process find its TCP connections with others reset")
+	flags.BoolVar(&bring.Unverified, "unverified", false, "accept a file that no agent of this cluster has signed: who has written it can run anything as root")
 	flags.BoolVar(&bring.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was, and files that it writes and that have changed")
 	return cmd
 }

@@ -3,6 +3,7 @@ package replog
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"syscall"
 
@@ -55,7 +56,10 @@ func (d *disk) write(try func() error) error {
 	return d.failed
 }
 
-func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
+// isFull goes by the words, which are all that bbolt leaves of some errors.
+func isFull(err error) bool {
+	return err != nil && (strings.Contains(err.Error(), syscall.ENOSPC.Error()) || strings.Contains(err.Error(), syscall.EDQUOT.Error()))
+}
 
 // refill makes the ballast whole again, if there is room.
 func (d *disk) refill() {

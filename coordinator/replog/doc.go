@@ -11,6 +11,8 @@
 // [Log.Apply] is either ErrNotLeader, then nothing was written, or leaves it
 // open; whoever got such an error reads again behind a [Log.Barrier].
 //
+// A full disk, and one that fails, are for disk.go.
+//
 // All methods may be called from any goroutine. Config.Changed is called from
 // raft's own goroutine, in the order of the log, and must not block or call
 // back into Apply.

@@ -82,9 +82,13 @@ func (w *worker) deadline(r migrate.Record, a migrate.Attempt) (allowed time.Dur
 		return w.s.timing.Prepared, fmt.Sprintf("%s was not prepared within %v of the source's promise", r.To, w.s.timing.Prepared)
 	case !a.Frozen:
 		return allowed, fmt.Sprintf("no page has crossed for %v", allowed)
-	case a.Progress != nil: // of the last round nothing is told, and it can be long
-		const margin, longestMS = 10, 3600e3
-		allowed += margin * time.Duration(min(a.Progress.EstimateMS, longestMS)) * time.Millisecond
+	}
+	// Of the last round nothing is told, and it can be long. The source has a limit of its own, unless it hangs.
+	const margin, longest = 10, time.Hour
+	if a.Progress == nil || a.Progress.EstimateMS <= 0 || r.Options.Verify {
+		allowed = longest
+	} else {
+		allowed += time.Duration(min(margin*a.Progress.EstimateMS, migrate.Milliseconds(longest))) * time.Millisecond
 	}
 	return allowed, fmt.Sprintf("%s has not come to the end of the freeze within %v", r.From, allowed)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -100,4 +101,18 @@ func (h *Host) Root() (string, error) {
 		return "", err
 	}
 	return fmt.Sprintf("/proc/%d/root", pid), nil
+}
+
+// Vanish ends the host with all that is on it, as if it had burnt: nothing is sent any more, not even a reset. This Lab does not
+// know it afterwards.
+func (h *Host) Vanish() error {
+	pid, err := h.lab.initPID(h.Name())
+	if err == nil {
+		err = h.SetLink(false)
+	}
+	if err != nil {
+		return err
+	}
+	h.lab.plan.Hosts = slices.DeleteFunc(h.lab.plan.Hosts, func(p hostPlan) bool { return p.Name == h.Name() })
+	return syscall.Kill(pid, syscall.SIGKILL)
 }

@@ -79,6 +79,11 @@ func (h *host) serve(l *life) error {
 			return l.dial(ctx, &h.w.host(name).node)
 		},
 		PageAddress: h.name,
+		Close: func() error {
+			l.serves = nil
+			l.serving.Wait()
+			return nil
+		},
 		Glance: func(pid int, busy string) (look agent.Inspection, ok bool) {
 			if busy != "" {
 				look.Blockers = append(look.Blockers, migrate.Busy(busy, h.name, pid))

@@ -66,6 +66,8 @@ func (l *life) call(ctx context.Context, to *node, name string, answer func(cont
 	serve := func(there *life) reply {
 		seeded.Become(&there.process)
 		defer seeded.Become(nil)
+		there.serving.Add(1)
+		defer there.serving.Done()
 		if name == "" {
 			value, err := answer(there.ctx, there)
 			return reply{value, err}
@@ -78,6 +80,9 @@ func (l *life) call(ctx context.Context, to *node, name string, answer func(cont
 		}
 		if err := there.step("is called: " + name); err != nil {
 			return reply{}
+		}
+		if there.serves == nil {
+			return reply{err: errUnavailable}
 		}
 		value, err := answer(ctx, there)
 		_ = there.step("answers: " + name) // who is dead does not

@@ -44,9 +44,12 @@ func (l *life) dial(ctx context.Context, to *node) (net.Conn, error) {
 	ours, theirs := &wire{owner: l, changed: make(chan struct{})}, &wire{owner: there, changed: make(chan struct{})}
 	ours.peer, theirs.peer = theirs, ours
 	w.wires = append(w.wires, ours, theirs)
+	greeting := there.serves.(greeter).agent
+	there.serving.Add(1)
 	w.spawn(func() {
+		defer there.serving.Done()
 		seeded.Become(&there.process)
-		if there.step("greets "+l.name) != nil || there.serves.(greeter).agent.Greet(theirs, l.name) != nil {
+		if there.step("greets "+l.name) != nil || greeting.Greet(theirs, l.name) != nil {
 			theirs.Close()
 		}
 	})

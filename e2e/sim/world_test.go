@@ -156,7 +156,8 @@ type life struct {
 	ctx     context.Context
 	end     context.CancelFunc
 	logger  *slog.Logger
-	serves  any    // what answers calls; nil: nothing yet
+	serves  any // what answers calls; nil: nothing yet
+	serving sync.WaitGroup
 	stop    func() // is SIGTERM; nil: it is as SIGKILL
 }
 

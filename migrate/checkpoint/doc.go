@@ -11,7 +11,7 @@
 //	offset  size  field
 //	0       8     magic: 89 50 41 47 46 49 4c 45 ("\x89PAGFILE")
 //	8       2     version: 1
-//	10      2     flags: 0, others are refused
+//	10      2     flags: 1 signed; others are refused
 //	12      4     CRC32C of bytes 0 to 11
 //
 //	section
@@ -28,9 +28,11 @@
 //	2 inventory   the tree, but for its memory: package image's encoding        256 MiB
 //	3 pages       a piece of the page stream (package pageserver)               1 MiB
 //	4 end         SHA-256 of everything before this section                     32
+//	5 signature   of the SHA-256 of everything before this section              1 KiB
 //
 // There is one of each, in this order, but any number of pages. What has no end,
-// or goes on behind it, is no whole file.
+// or goes on behind it, is no whole file. In a signed one the first section has the signer's certificate, too, and a signature follows
+// each section: so nothing is acted on that somebody else has written.
 //
 // The page stream is what a destination would get that a frozen process is sent
 // to in one round: its layout, each page once, the state, the end. So a file is

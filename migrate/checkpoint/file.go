@@ -31,16 +31,22 @@ const (
 	kindInventory kind = 2
 	kindPages     kind = 3
 	kindEnd       kind = 4
+	kindSignature kind = 5
 )
 
 // maxBytes bounds the payloads.
-var maxBytes = map[kind]uint32{kindAbout: 64 << 10, kindInventory: 256 << 20, kindPages: maxPages, kindEnd: sha256.Size}
+var maxBytes = map[kind]uint32{kindAbout: 64 << 10, kindInventory: 256 << 20, kindPages: maxPages, kindEnd: sha256.Size, kindSignature: 1 << 10}
+
+// flagSigned says that a signature follows each section.
+const flagSigned = 1
 
 var (
 	// ErrDamaged says that a file is not what was written, or not all of it.
 	ErrDamaged = errors.New("the checkpoint is damaged")
 	// ErrForeign says that a file is no checkpoint at all.
 	ErrForeign = errors.New("this is no checkpoint")
+	// ErrUnverified says that it is not known to be as somebody who is trusted has written it.
+	ErrUnverified = errors.New("the checkpoint is not signed by an agent of this cluster")
 )
 
 // A VersionError is a file of another version than this program reads.
@@ -73,27 +79,44 @@ type About struct {
 	Command string    `json:"command"`
 }
 
+// signedAbout is the first section.
+type signedAbout struct {
+	About
+	Certificate []byte `json:"certificate,omitempty"`
+}
+
+// A Signer vouches for a file (package trust).
+type Signer interface {
+	Certificate() []byte
+	Sign(digest []byte) ([]byte, error)
+}
+
 // castagnoli is computed by an instruction of its own on amd64 and arm64.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // A Writer writes a file. What is written to it is the page stream.
 type Writer struct {
-	w   io.Writer
-	sum hash.Hash
+	w      io.Writer
+	sum    hash.Hash
+	signer Signer
 }
 
-// NewWriter begins a file.
-func NewWriter(w io.Writer, about About, inventory []byte) (*Writer, error) {
+// NewWriter begins a file. Without a signer nobody vouches for it.
+func NewWriter(w io.Writer, about About, inventory []byte, signer Signer) (*Writer, error) {
 	sum := sha256.New()
-	f := &Writer{w: io.MultiWriter(w, sum), sum: sum}
+	f := &Writer{w: io.MultiWriter(w, sum), sum: sum, signer: signer}
+	first, flags := signedAbout{About: about}, uint16(0)
+	if signer != nil {
+		first.Certificate, flags = signer.Certificate(), flagSigned
+	}
 	preface := append(make([]byte, 0, prefaceBytes), magic...)
 	preface = binary.LittleEndian.AppendUint16(preface, Version)
-	preface = binary.LittleEndian.AppendUint16(preface, 0)
+	preface = binary.LittleEndian.AppendUint16(preface, flags)
 	preface = binary.LittleEndian.AppendUint32(preface, crc32.Checksum(preface, castagnoli))
 	if _, err := f.w.Write(preface); err != nil {
 		return nil, err
 	}
-	text, err := json.Marshal(about)
+	text, err := json.Marshal(first)
 	if err == nil {
 		err = f.section(kindAbout, text)
 	}
@@ -120,6 +143,17 @@ func (f *Writer) Write(p []byte) (int, error) {
 func (f *Writer) Close() error { return f.section(kindEnd, f.sum.Sum(nil)) }
 
 func (f *Writer) section(k kind, payload []byte) error {
+	if err := f.bareSection(k, payload); err != nil || f.signer == nil {
+		return err
+	}
+	signature, err := f.signer.Sign(f.sum.Sum(nil))
+	if err != nil {
+		return fmt.Errorf("signing the checkpoint: %w", err)
+	}
+	return f.bareSection(kindSignature, signature)
+}
+
+func (f *Writer) bareSection(k kind, payload []byte) error {
 	if len(payload) > int(maxBytes[k]) {
 		return fmt.Errorf("a section of kind %d with %d bytes: more than %d", k, len(payload), maxBytes[k])
 	}
@@ -146,6 +180,12 @@ type Reader struct {
 	payload bytes.Buffer
 	rest    []byte // of it
 	err     error
+
+	signed      bool
+	certificate []byte
+	digest      []byte // of all before the last signature
+	signature   bytes.Buffer
+	verify      func(digest, signature []byte) error // nil: they are not looked at
 }
 
 // NewReader reads what comes before the pages.
@@ -155,11 +195,14 @@ func NewReader(r io.Reader) (*Reader, error) {
 	if err != nil {
 		return nil, err
 	}
+	f.signed = version == Version && flags == flagSigned
+	var first signedAbout
 	about, err := f.expect(kindAbout)
-	if err == nil && json.Unmarshal(about, &f.About) != nil {
+	if err == nil && json.Unmarshal(about, &first) != nil {
 		err = f.damaged("it does not say what it is")
 	}
-	if version != Version || flags != 0 { // whatever else is different
+	f.About, f.certificate = first.About, first.Certificate
+	if version != Version || flags&^flagSigned != 0 { // whatever else is different
 		return nil, &VersionError{version, flags, f.About.Program}
 	}
 	if err != nil {
@@ -169,6 +212,25 @@ func NewReader(r io.Reader) (*Reader, error) {
 		return nil, err
 	}
 	return f, nil
+}
+
+// Authenticate checks that all so far is as it was signed, and has Read hand on nothing else. verifier says whether the signer is
+// trusted. Its errors are [ErrUnverified].
+func (f *Reader) Authenticate(verifier func(certificate []byte) (func(digest, signature []byte) error, error)) (err error) {
+	if !f.signed {
+		return ErrUnverified
+	}
+	if f.verify, err = verifier(f.certificate); err != nil {
+		return fmt.Errorf("%w: %w", ErrUnverified, err)
+	}
+	return f.checkSignature()
+}
+
+func (f *Reader) checkSignature() error {
+	if f.verify != nil && f.verify(f.digest, f.signature.Bytes()) != nil {
+		return fmt.Errorf("%w: somebody has changed it, before byte %d", ErrUnverified, f.at)
+	}
+	return nil
 }
 
 // Verify reads all of a file.
@@ -223,9 +285,28 @@ func (f *Reader) cutOff(err error) error {
 	return err
 }
 
-// section reads the next one, whose payload is good until the one after. Its memory grows with what
-// arrives, not with what the head promises.
+// section reads the next one, whose payload is good until the one after, and its signature.
 func (f *Reader) section() (kind, []byte, error) {
+	k, payload, err := f.bareSection(&f.payload)
+	if err != nil || !f.signed {
+		return k, payload, err
+	}
+	f.digest = f.sum.Sum(f.digest[:0])
+	next, _, err := f.bareSection(&f.signature)
+	if err == nil && next != kindSignature {
+		err = f.damaged("a signature is missing")
+	}
+	if err == nil {
+		err = f.checkSignature()
+	}
+	if err != nil {
+		return 0, nil, err
+	}
+	return k, payload, nil
+}
+
+// bareSection reads one into a buffer, which grows with what arrives, not with what the head promises.
+func (f *Reader) bareSection(into *bytes.Buffer) (kind, []byte, error) {
 	var head [headBytes]byte
 	if _, err := io.ReadFull(f.r, head[:]); err != nil {
 		return 0, nil, f.cutOff(err)
@@ -239,11 +320,11 @@ func (f *Reader) section() (kind, []byte, error) {
 	}
 	before := f.sum.Sum(nil)
 	f.took(head[:])
-	f.payload.Reset()
-	if _, err := io.CopyN(&f.payload, f.r, int64(size)); err != nil {
+	into.Reset()
+	if _, err := io.CopyN(into, f.r, int64(size)); err != nil {
 		return 0, nil, f.cutOff(err)
 	}
-	payload := f.payload.Bytes()
+	payload := into.Bytes()
 	if crc32.Checksum(payload, castagnoli) != binary.LittleEndian.Uint32(head[8:]) {
 		return 0, nil, f.damaged("a section of kind %d has another checksum", k)
 	}

@@ -22,7 +22,7 @@ var about = checkpoint.About{Program: "v1.2.3", Taken: time.Date(2026, 5, 1, 12,
 func written(t testing.TB, inventory string, pieces ...int) (file, pages []byte) {
 	t.Helper()
 	var out bytes.Buffer
-	w, err := checkpoint.NewWriter(&out, about, []byte(inventory))
+	w, err := checkpoint.NewWriter(&out, about, []byte(inventory), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -139,6 +139,11 @@ func FuzzVerify(f *testing.F) {
 	file, _ := written(f, "inventory", 100, 30)
 	f.Add(file)
 	f.Add(file[:40])
+	var signed bytes.Buffer
+	if w, err := checkpoint.NewWriter(&signed, about, nil, anybody{}); err != nil || w.Close() != nil {
+		f.Fatal(err)
+	}
+	f.Add(signed.Bytes())
 	f.Fuzz(func(t *testing.T, data []byte) {
 		_, err := checkpoint.Verify(bytes.NewReader(data))
 		_, version := errors.AsType[*checkpoint.VersionError](err)
@@ -147,3 +152,8 @@ func FuzzVerify(f *testing.F) {
 		}
 	})
 }
+
+type anybody struct{}
+
+func (anybody) Certificate() []byte                { return []byte("certificate") }
+func (anybody) Sign(digest []byte) ([]byte, error) { return digest, nil }

@@ -50,3 +50,21 @@ func TestTalk(t *testing.T) {
 		t.Error("4 GiB were taken for a message")
 	}
 }
+
+func FuzzTalk(f *testing.F) {
+	var seed bytes.Buffer
+	if err := checkpoint.NewTalk(&seed).SayJSON(checkpoint.WordOrder, checkpoint.Order{Checkpoint: &checkpoint.Take{PID: 42}}); err != nil {
+		f.Fatal(err)
+	}
+	f.Add(append(seed.Bytes(), byte(checkpoint.WordData), 1, 0, 0, 0, 'x'))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		talk := checkpoint.NewTalk(bytes.NewBuffer(data))
+		var order checkpoint.Order
+		if talk.HearJSON(checkpoint.WordOrder, &order) == nil && order.Checkpoint != nil {
+			_ = order.Checkpoint.Options.Validate() // whatever it says
+		}
+		if n, _ := io.Copy(io.Discard, talk.Data()); n > int64(len(data)) {
+			t.Errorf("%d bytes of %d", n, len(data))
+		}
+	})
+}

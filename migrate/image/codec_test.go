@@ -352,3 +352,24 @@ func FuzzDecodeLayout(f *testing.F) {
 		}
 	})
 }
+
+// What was read can be written, and is read again.
+func FuzzDecodeNeeds(f *testing.F) {
+	seed, err := (&Needs{Files: []File{{Kind: FileRegular, Path: "/a", Identity: &Identity{}}}}).Encode()
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Add(seed)
+	f.Fuzz(func(t *testing.T, data []byte) {
+		n, err := DecodeNeeds(data)
+		if err != nil {
+			return
+		}
+		if data, err = n.Encode(); err == nil {
+			_, err = DecodeNeeds(data)
+		}
+		if err != nil {
+			t.Error(err)
+		}
+	})
+}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -27,8 +28,16 @@ var credentials = processKind{
 	},
 	check: func(c *Check, p *image.Process) {
 		// The agent cannot give what it does not have.
-		if missing := p.Threads[0].Credentials.Bounding &^ ownCapabilities(); missing != 0 {
-			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "let the agent there keep all capabilities", "process %d has capabilities in its bounding set that the agent there lacks: %s", p.PID, capabilityNames(missing))
+		const hint = "let the agent there keep all capabilities"
+		var held, bounding uint64
+		for i := range p.Threads {
+			t := &p.Threads[i].Credentials
+			held, bounding = held|t.Permitted|t.Inherit, bounding|t.Bounding
+		}
+		if own := ownCapabilities(); held&^own != 0 {
+			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, hint, "process %d has capabilities that the agent there lacks: %s", p.PID, capabilityNames(held&^own))
+		} else if bounding&^own != 0 {
+			c.Warn(migrate.CodePrivilege, hint, "programs that process %d executes cannot get capabilities that the agent there lacks: %s", p.PID, capabilityNames(bounding&^own))
 		}
 	},
 	restore: func(r *ProcessRestore) error {
@@ -63,6 +72,37 @@ func dumpCredentials(d *ProcessDump, t *image.Thread) error {
 		return err
 	})
 	return nil
+}
+
+// mustNotHaveGained asks the kernel whether each thread may do no more than it could, whatever our calls have come to.
+func (r *ProcessRestore) mustNotHaveGained() error {
+	for i := range r.Process.Threads {
+		t := &r.Process.Threads[i]
+		now, err := procfs.Process{PID: r.Process.PID}.ThreadStatus(t.TID)
+		if err != nil {
+			return err
+		}
+		if what := gained(t, &now); what != "" {
+			return fmt.Errorf("thread %d would have gained by the move: %s", t.TID, what)
+		}
+	}
+	return nil
+}
+
+// gained says in what a thread is freer than it was; empty: in nothing. Strict mode of seccomp comes later.
+func gained(was *image.Thread, now *procfs.Status) string {
+	c := &was.Credentials
+	switch more := now.CapEff&^c.Effective | now.CapPrm&^c.Permitted | now.CapInh&^c.Inherit | now.CapBnd&^c.Bounding | now.CapAmb&^c.Ambient; {
+	case now.UIDs != c.UIDs || now.GIDs != c.GIDs || !slices.Equal(now.Groups, slices.Sorted(slices.Values(c.Groups))):
+		return fmt.Sprintf("it has the users %v and the groups %v and %v", now.UIDs, now.GIDs, now.Groups)
+	case more != 0:
+		return "it has " + capabilityNames(more)
+	case c.NoNewPrivs && !now.NoNewPrivs:
+		return "it may get new privileges"
+	case len(was.Filters) > 0 && now.Seccomp != unix.SECCOMP_MODE_FILTER:
+		return "it has no seccomp filter"
+	}
+	return ""
 }
 
 // capabilityABI is struct __user_cap_header_struct and two of
@@ -153,6 +193,7 @@ func capabilityNames(set uint64) string {
 	names := map[int]string{
 		unix.CAP_SYS_RESOURCE: "CAP_SYS_RESOURCE", unix.CAP_SYS_MODULE: "CAP_SYS_MODULE",
 		unix.CAP_SYS_RAWIO: "CAP_SYS_RAWIO", unix.CAP_SYS_BOOT: "CAP_SYS_BOOT", unix.CAP_SYS_TIME: "CAP_SYS_TIME",
+		unix.CAP_SYS_PACCT: "CAP_SYS_PACCT", unix.CAP_SYSLOG: "CAP_SYSLOG", unix.CAP_SETFCAP: "CAP_SETFCAP", unix.CAP_AUDIT_WRITE: "CAP_AUDIT_WRITE",
 		unix.CAP_MKNOD: "CAP_MKNOD", unix.CAP_NET_ADMIN: "CAP_NET_ADMIN", unix.CAP_SYS_ADMIN: "CAP_SYS_ADMIN",
 	}
 	var list []string

@@ -179,7 +179,7 @@ func (r *ProcessRestore) enter(call uintptr, path string, removed *image.Removed
 			defer unix.Close(own)
 		}
 	case r.Seen.limited(): // the shell is root yet
-		if own, err = findAs(r.Seen.User, seenBy(r.Init, path), unix.O_DIRECTORY, unix.O_PATH); err != nil {
+		if own, err = findAs(r.Seen.User, r.Init, path, unix.O_DIRECTORY, unix.O_PATH); err != nil {
 			return fmt.Errorf("directory %s: %w", path, err)
 		}
 		defer unix.Close(own)

@@ -95,7 +95,7 @@ func seenFileAt(dir int, path string, flags int) (seenFile, error) {
 // find opens a path to be looked at alone, for one who wants to open it by other flags afterwards.
 func (s *Seen) find(path string, flags, wanted int) (int, error) {
 	if s.User != nil {
-		return findAs(s.User, path, flags, wanted)
+		return findAs(s.User, 0, path, flags, wanted)
 	}
 	return unix.Open(path, unix.O_PATH|unix.O_CLOEXEC|flags, 0)
 }

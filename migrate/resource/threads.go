@@ -1,7 +1,6 @@
 package resource
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"strings"
@@ -85,11 +84,6 @@ func dumpThread(d *ProcessDump, t *image.Thread) error {
 		return err
 	}
 	t.Rseq = image.Rseq{Address: rseq.Address, Bytes: rseq.Size, Signature: rseq.Signature}
-	if t.Rseq.Address != 0 {
-		if err := abortSequence(d, t, &regs); err != nil {
-			return err
-		}
-	}
 	dispatch, err := thread.UserDispatch()
 	if err != nil {
 		return err
@@ -146,32 +140,6 @@ type stackABI struct {
 
 const stackBytes = 24
 
-// abortSequence does what the kernel does to a thread that is interrupted
-// within a restartable sequence: it goes on at the sequence's abort handler
-// (rseq_ip_fixup, kernel/rseq.c).
-func abortSequence(d *ProcessDump, t *image.Thread, regs *parasite.Registers) error {
-	const rseqCSOffset = 8 // of struct rseq
-	pointer := make([]byte, 8)
-	if err := d.Target.ReadMemory(uintptr(t.Rseq.Address+rseqCSOffset), pointer); err != nil {
-		return err
-	}
-	sequence := binary.LittleEndian.Uint64(pointer)
-	if sequence == 0 {
-		return nil
-	}
-	// struct rseq_cs: version, flags, start_ip, post_commit_offset, abort_ip.
-	raw := make([]byte, 32)
-	if err := d.Target.ReadMemory(uintptr(sequence), raw); err != nil {
-		return err
-	}
-	start, length, abort := binary.LittleEndian.Uint64(raw[8:]), binary.LittleEndian.Uint64(raw[16:]), binary.LittleEndian.Uint64(raw[24:])
-	if regs.Rip-start < length {
-		regs.Rip = abort
-		t.Registers = registerBytes(regs)
-	}
-	return nil
-}
-
 func restoreThread(r *ProcessRestore, t *image.Thread) error {
 	b := r.Shell.Thread(t.TID).Batch(r.Ctx)
 	b.Call(unix.SYS_PRCTL, unix.PR_SET_NAME, b.String(t.Name), 0, 0, 0)
@@ -183,12 +151,24 @@ func restoreThread(r *ProcessRestore, t *image.Thread) error {
 	if t.RobustLen != 0 {
 		b.Call(unix.SYS_SET_ROBUST_LIST, uintptr(t.RobustList), uintptr(t.RobustLen))
 	}
-	if t.Rseq.Address != 0 {
-		b.Call(unix.SYS_RSEQ, uintptr(t.Rseq.Address), uintptr(t.Rseq.Bytes), 0, uintptr(t.Rseq.Signature))
-	}
 	if t.Dispatch.Mode != 0 {
 		const prSetSyscallUserDispatch = 59
 		b.Call(unix.SYS_PRCTL, prSetSyscallUserDispatch, uintptr(t.Dispatch.Mode), uintptr(t.Dispatch.Offset), uintptr(t.Dispatch.Len), uintptr(t.Dispatch.Selector))
 	}
 	return b.RunAll(r.Ctx)
+}
+
+// registerSequences comes when no thread of the tree has privileges any more: by what it has in its memory a program can have the
+// kernel run its own code in the place of our calls (rseq(2)).
+func (r *ProcessRestore) registerSequences() error {
+	for i := range r.Process.Threads {
+		t := &r.Process.Threads[i]
+		if t.Rseq.Address == 0 {
+			continue
+		}
+		if _, err := r.Shell.Thread(t.TID).Syscall(r.Ctx, unix.SYS_RSEQ, uintptr(t.Rseq.Address), uintptr(t.Rseq.Bytes), 0, uintptr(t.Rseq.Signature)); err != nil {
+			return fmt.Errorf("registering the restartable sequences of thread %d: %w", t.TID, err)
+		}
+	}
+	return nil
 }

@@ -165,6 +165,12 @@ func (r *ProcessRestore) passed() (int64, error) {
 // finish does what has to come after all kinds, and gives the threads the
 // registers that they go on with.
 func (r *ProcessRestore) finish() error {
+	if err := r.mustNotHaveGained(); err != nil {
+		return err
+	}
+	if err := r.registerSequences(); err != nil {
+		return err
+	}
 	passed, err := r.passed()
 	if err != nil {
 		return err

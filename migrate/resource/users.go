@@ -38,7 +38,13 @@ func (f *Findings) CheckUsers(m *image.Image, o migrate.Options) {
 var errNotHis = errors.New("its user may not open it so")
 
 // findAs opens a path with O_PATH and these flags, if a user could open it with the access of wanted, which are flags of open(2), too.
-func findAs(user *image.Credentials, path string, flags, wanted int) (fd int, err error) {
+// It is as init sees it (seenBy).
+func findAs(user *image.Credentials, init int, path string, flags, wanted int) (fd int, err error) {
+	root, err := unix.Open(seenBy(init, "/"), unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(root)
 	err = osthread.Do(func() error {
 		groups := make([]int, len(user.Groups))
 		for i, g := range user.Groups {
@@ -48,7 +54,12 @@ func findAs(user *image.Credentials, path string, flags, wanted int) (fd int, er
 		if err := errors.Join(unix.Setgroups(groups), unix.Setfsgid(int(user.GIDs[3])), unix.Setfsuid(int(user.UIDs[3]))); err != nil {
 			return err
 		}
-		if fd, err = unix.Open(path, unix.O_PATH|unix.O_CLOEXEC|flags, 0); err != nil || wanted&unix.O_PATH != 0 {
+		// He may have put a link there that leads to a descriptor of ours, or into another process.
+		how := &unix.OpenHow{Flags: uint64(unix.O_PATH | unix.O_CLOEXEC | flags), Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
+		for fd, err = -1, unix.EAGAIN; errors.Is(err, unix.EAGAIN); { // something was renamed meanwhile
+			fd, err = unix.Openat2(root, path, how)
+		}
+		if err != nil || wanted&unix.O_PATH != 0 {
 			return err
 		}
 		access := [...]uint32{unix.O_RDONLY: unix.R_OK, unix.O_WRONLY: unix.W_OK, unix.O_RDWR: unix.R_OK | unix.W_OK, unix.O_ACCMODE: unix.R_OK | unix.W_OK}
@@ -57,7 +68,7 @@ func findAs(user *image.Credentials, path string, flags, wanted int) (fd int, er
 		}
 		return err
 	})
-	if errors.Is(err, os.ErrPermission) {
+	if errors.Is(err, os.ErrPermission) || errors.Is(err, unix.ELOOP) {
 		err = errNotHis
 	}
 	return fd, err
@@ -71,7 +82,7 @@ func (c *Check) mayOpen(path string, flags int) bool {
 	if !c.Seen.limited() {
 		return true
 	}
-	fd, err := findAs(c.Seen.User, path, 0, flags)
+	fd, err := findAs(c.Seen.User, 0, path, 0, flags)
 	if err == nil {
 		unix.Close(fd)
 	}

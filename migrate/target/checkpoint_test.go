@@ -46,7 +46,7 @@ func keep(t *testing.T, host *source.Host, pid int) []byte {
 		t.Fatal("recording:", err)
 	}
 	var file bytes.Buffer
-	if err := recorder.Write(t.Context(), &file, checkpoint.About{PID: pid}, pageserver.S2); err != nil {
+	if err := recorder.Write(t.Context(), &file, checkpoint.About{PID: pid}, pageserver.S2, nil); err != nil {
 		t.Fatal("writing:", err)
 	}
 	return file.Bytes()

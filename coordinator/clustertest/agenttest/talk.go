@@ -46,7 +46,7 @@ func (a *Agent) keep(talk *checkpoint.Talk, order *checkpoint.Take, r *migrate.R
 		r.State, r.Blockers = migrate.StateRefused, []migrate.Finding{{Code: migrate.CodeNoSuchProcess, Detail: fmt.Sprintf("there is no process %d", order.PID)}}
 		return nil
 	}
-	file, err := checkpoint.NewWriter(talk.Data(), checkpoint.About{PID: order.PID, Host: a.Host, Command: "program", Taken: time.Unix(0, 0).UTC()}, []byte("inventory"))
+	file, err := checkpoint.NewWriter(talk.Data(), checkpoint.About{PID: order.PID, Host: a.Host, Command: "program", Taken: time.Unix(0, 0).UTC()}, []byte("inventory"), nil)
 	if err != nil {
 		return err
 	}

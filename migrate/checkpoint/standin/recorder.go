@@ -158,7 +158,7 @@ func (r *Recorder) take(ctx context.Context, payload []byte) (wire.Reply, error)
 func (r *Recorder) Image() *image.Image { return r.image }
 
 // Write writes a file of what was recorded: what a destination would get in one round.
-func (r *Recorder) Write(ctx context.Context, to io.Writer, about checkpoint.About, codec pageserver.Codec) error {
+func (r *Recorder) Write(ctx context.Context, to io.Writer, about checkpoint.About, codec pageserver.Codec, signer checkpoint.Signer) error {
 	inventory, err := r.image.Encode()
 	if err != nil {
 		return fmt.Errorf("encoding the image: %w", err)
@@ -171,7 +171,7 @@ func (r *Recorder) Write(ctx context.Context, to io.Writer, about checkpoint.Abo
 	if err != nil {
 		return fmt.Errorf("encoding the state: %w", err)
 	}
-	file, err := checkpoint.NewWriter(to, about, inventory)
+	file, err := checkpoint.NewWriter(to, about, inventory, signer)
 	if err != nil {
 		return err
 	}

@@ -240,7 +240,7 @@ func TestNewestPages(t *testing.T) {
 	want.Set(shared, 1, []byte("object"))
 	for _, codec := range []pageserver.Codec{pageserver.None, pageserver.S2, pageserver.Zstd} {
 		var file bytes.Buffer
-		if err := r.Write(t.Context(), &file, about, codec); err != nil {
+		if err := r.Write(t.Context(), &file, about, codec, nil); err != nil {
 			t.Fatal(err)
 		}
 		if got, err := checkpoint.Verify(bytes.NewReader(file.Bytes())); err != nil || got != about {
@@ -286,7 +286,7 @@ func TestMissedPages(t *testing.T) {
 	s.state(m, v)
 	s.hear(wire.Prepared)
 	var file bytes.Buffer
-	if err := r.Write(t.Context(), &file, about, pageserver.S2); err != nil {
+	if err := r.Write(t.Context(), &file, about, pageserver.S2, nil); err != nil {
 		t.Fatal(err)
 	}
 	if diff := play(t, file.Bytes()).memory.Differs(&s.memory); diff != "" {
@@ -352,7 +352,7 @@ func TestFirstFile(t *testing.T) {
 		s.state(m, nil)
 		s.hear(wire.Prepared)
 		var file bytes.Buffer
-		if err := r.Write(t.Context(), &file, about, pageserver.Zstd); err != nil {
+		if err := r.Write(t.Context(), &file, about, pageserver.Zstd, nil); err != nil {
 			t.Fatal(err)
 		}
 		if err := os.WriteFile(path, file.Bytes(), 0o644); err != nil {

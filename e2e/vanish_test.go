@@ -1,0 +1,101 @@
+package e2e
+
+import (
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+var vanishEverywhere bool
+
+// TestVanish: a host is lost with all that is on it. The process runs on the other one, with its connections, if that had all of it
+// and may; if not, nothing of it is left there.
+func TestVanish(t *testing.T) {
+	for _, at := range instants {
+		if !vanishEverywhere && at.point != "committing" {
+			continue
+		}
+		for lost, left := range map[string]string{"host-a": "host-b", "host-b": "host-a"} {
+			t.Run(at.point+" "+lost, func(t *testing.T) {
+				ctx := limit(t, 3*time.Minute)
+				anotherLab(ctx, t)
+				f, served := &fault{t: t, ctx: ctx}, netip.AddrPortFrom(alongFault.Addr(), 7351)
+				f.ask(new(any), "address", "add", alongFault.String(), "--host", "host-a")
+				var err error
+				if f.process, err = bed.Start(ctx, "host-a", "$BIN/workload", "memory", "-size", "64MiB", "-echo", served.String(), "-ask", "$ASK"); err != nil {
+					t.Fatal(err)
+				}
+				f.clients = dialAll(ctx, t, served, 3)
+				f.holdAt(at.held, at.point)
+				f.begin(at.flags...)
+				f.await("the migration to be held", f.isHeld)
+				if at.held == lost {
+					f.held = nil
+				}
+				if err := host(t, lost).Vanish(); err != nil {
+					t.Fatal(err)
+				}
+				f.letGo()
+				var r migrate.Report
+				f.await("the migration to be settled", func() bool {
+					if f.ask(&r, "show", f.id); slices.Contains(r.Awaits, lost) {
+						f.ask(new(any), "fence", lost, "--yes")
+					}
+					return r.Settled
+				})
+				t.Logf("%s: %s", r.State, r.Reason)
+				copies, err := f.process.Copies()
+				runs := (r.State == migrate.StateDone) == (left == "host-b")
+				if err != nil || runs && len(copies) != 1 || !runs && len(copies) > 0 || runs != has(t, left, served.Addr()) {
+					t.Fatalf("it is %s, and there are %v, %v%s", r.State, copies, err, bed.Logs(left))
+				}
+				// What has run there is lost with that host, and what was not decided with this one.
+				if want := map[string]bool{"host-a": at.point != "disposing", "host-b": at.state == migrate.StateCommitted}[left]; runs != want {
+					t.Errorf("it is %s", r.State)
+				}
+				for _, c := range f.clients {
+					if runs {
+						if err := c.Ask(); err != nil {
+							t.Error(err)
+						}
+					}
+				}
+				f.await("nothing to be left", func() bool {
+					traces, err := bed.Traces()
+					return err == nil && !slices.ContainsFunc(traces, func(s string) bool {
+						return strings.Contains(s, " table ") || strings.Contains(s, " device ") || strings.Contains(s, "/migrations/") || strings.Contains(s, "pagurus-"+f.id)
+					})
+				})
+			})
+		}
+	}
+}
+
+// TestBrokenStream: a link is cut in pre-copy for longer than TCP is allowed to try. The pages that have crossed do not cross again.
+func TestBrokenStream(t *testing.T) {
+	f := newFault(t, "host-a", "copying")
+	f.begin("--bandwidth", "200Mbit")
+	f.await("the migration to be held", f.isHeld)
+	end := cutOff(f, "host-b", "")
+	f.letGo()
+	f.await("the page connection to be given up", func() bool {
+		const established = ":1CFE 01 " // with port 7422
+		sockets, err := os.ReadFile(filepath.Join(f.root("host-a"), "proc/1/net/tcp"))
+		return err == nil && !strings.Contains(string(sockets), established)
+	})
+	end()
+	f.judge([]migrate.State{migrate.StateDone})
+	f.end()
+	log, err := os.ReadFile(host(t, "host-a").Daemon("agent").Log())
+	if err != nil || !slices.ContainsFunc(strings.Split(string(log), "\n"), func(line string) bool {
+		return strings.Contains(line, f.id) && strings.Contains(line, "the page stream goes on")
+	}) {
+		t.Errorf("it was not resumed: %v%s", err, bed.Logs("host-a"))
+	}
+}
