@@ -61,7 +61,7 @@ func again() error {
 const notSeeded = "TestMain does not call seeded.Main"
 
 // Test runs f in a bubble, as synctest.Test does, and as it has each time with this seed.
-func Test(t *testing.T, seed uint64, f func(*testing.T)) { panic(notSeeded) }
+func Test(t *testing.T, seed uint64, f func(*testing.T)) { t.Error(notSeeded) }
 
 // A Process is goroutines that have a wall clock of their own, and can be stopped together. What they start belongs to them.
 type Process struct {
