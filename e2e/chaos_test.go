@@ -72,6 +72,7 @@ func TestChaosDisks(t *testing.T) {
 
 // TestChaosPairs has two troubles come to two of them at once.
 func TestChaosPairs(t *testing.T) {
+	smallDisks(t)
 	var plots [][]blow
 	all := append(singly("kill -9", "SIGSTOP", "link cut"), singly("disk full")[:2]...)
 	for i, one := range all {
