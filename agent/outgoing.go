@@ -238,7 +238,8 @@ func (o *outgoing) promised() {
 	}
 }
 
-// askForEnd asks now and then what has become of a COMMIT, until ctx ends: a host that was fenced gets no order any more.
+// askForEnd asks now and then what has become of a COMMIT, until ctx ends. There is no order any more for a host that was fenced,
+// nor if an agent before this one has carried it out and could not note that.
 func (o *outgoing) askForEnd(ctx context.Context) {
 	select {
 	case <-o.committed:
@@ -256,7 +257,7 @@ func (o *outgoing) askForEnd(ctx context.Context) {
 			continue
 		}
 		o.answered(resp)
-		if resp.GetFenced() && resp.GetDecision() == migratev1.Decision_DECISION_COMMIT {
+		if (resp.GetFenced() || migrate.State(resp.GetState()) == migrate.StateDone) && resp.GetDecision() == migratev1.Decision_DECISION_COMMIT {
 			_ = o.orderDisposal(resp.GetAddressesIndex()) // or it is over by now
 		}
 	}

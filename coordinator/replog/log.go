@@ -79,6 +79,10 @@ type Log struct {
 	close   []func() error
 	cancel  context.CancelFunc
 	watcher sync.WaitGroup
+	silence func() error // ends the transport
+
+	writing sync.RWMutex // held by who waits for raft
+	closed  bool
 
 	mu      sync.Mutex
 	changed chan struct{} // closed when the leader changes, and replaced
@@ -90,6 +94,7 @@ func New(c Config, p Parts) (_ *Log, err error) {
 	l := &Log{
 		name:    c.Name,
 		fsm:     newFSM(c.Keep, c.Changed, c.AddressesChanged),
+		silence: p.Transport.Close,
 		notify:  make(chan bool, 8),
 		changed: make(chan struct{}),
 	}
@@ -136,7 +141,12 @@ func New(c Config, p Parts) (_ *Log, err error) {
 func (l *Log) Close() error {
 	l.cancel()
 	l.watcher.Wait()
-	err := closeAll(l.close)
+	// Without the others all that is under way ends within a lease.
+	err := l.silence()
+	l.writing.Lock()
+	l.closed = true
+	l.writing.Unlock()
+	err = errors.Join(err, closeAll(l.close))
 	l.close = nil
 	return err
 }
@@ -148,6 +158,19 @@ func closeAll(all []func() error) error {
 		errs = append(errs, closer())
 	}
 	return errors.Join(errs...)
+}
+
+// await asks raft for something and waits. raft is not shut down meanwhile: it would never answer what is in its queues then.
+func (l *Log) await(ask func() raft.Future) error {
+	l.writing.RLock()
+	defer l.writing.RUnlock()
+	if l.closed {
+		return ErrNotLeader
+	}
+	if err := ask().Error(); err != nil {
+		return classify(err)
+	}
+	return nil
 }
 
 // Apply writes an event of a migration and returns the record as it is after
@@ -168,9 +191,9 @@ func (l *Log) write(ctx context.Context, entry []byte) (applied, error) {
 	if err := ctx.Err(); err != nil {
 		return applied{}, fmt.Errorf("%w: %w", ErrNotLeader, err)
 	}
-	future := l.raft.Apply(entry, enqueueTimeout)
-	if err := future.Error(); err != nil {
-		return applied{}, classify(err)
+	var future raft.ApplyFuture
+	if err := l.await(func() raft.Future { future = l.raft.Apply(entry, enqueueTimeout); return future }); err != nil {
+		return applied{}, err
 	}
 	a := future.Response().(applied)
 	return a, a.err
@@ -184,10 +207,7 @@ func (l *Log) Barrier(ctx context.Context) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, max(time.Until(deadline), time.Nanosecond))
 	}
-	if err := l.raft.Barrier(timeout).Error(); err != nil {
-		return classify(err)
-	}
-	return nil
+	return l.await(func() raft.Future { return l.raft.Barrier(timeout) })
 }
 
 // classify tells the errors after which nothing is in the log from the others.

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -206,5 +207,37 @@ func TestOnlyCoordinatorsReachRaft(t *testing.T) {
 	}
 	if _, open := <-accepted; open {
 		t.Error("accepted after Close")
+	}
+}
+
+// TestCloseAnswers: nobody waits for ever whose entry is on its way when the log is closed.
+func TestCloseAnswers(t *testing.T) {
+	ca := certtest.New(t)
+	for range 10 {
+		l, err := open(t, ca, t.TempDir())
+		if err == nil {
+			err = l.Bootstrap([]Server{{Name: "one", Address: "127.0.0.1:1"}})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		lead(t, l, func(context.Context, uint64) {})
+		var begun, writers sync.WaitGroup
+		for range 50 {
+			begun.Add(1)
+			writers.Go(func() {
+				for once := sync.OnceFunc(begun.Done); ; {
+					err := l.Barrier(t.Context())
+					if once(); err != nil {
+						return
+					}
+				}
+			})
+		}
+		begun.Wait()
+		if err := l.Close(); err != nil {
+			t.Error(err)
+		}
+		writers.Wait()
 	}
 }

@@ -39,6 +39,7 @@ type found struct {
 	addresses []netip.Prefix // that go along
 	// reserved says that the destination may have made a reservation.
 	reserved    bool
+	answered    bool // it has, to whatever
 	pageAddress string
 	toPID       int // as of a record
 }
@@ -58,8 +59,9 @@ func (w *worker) preflight(ctx context.Context, r migrate.Record) error {
 	w.reservation = &reservation{pageAddress: f.pageAddress, token: token}
 	event := migrate.PreflightDone{
 		Epoch: w.epoch, ToPID: f.toPID, Command: f.command(r.PID), Blockers: f.blockers, Warnings: f.warnings,
-		PhasesMS:  map[string]float64{migrate.PhasePreflight: migrate.Milliseconds(time.Since(began))},
-		Addresses: f.addresses, Reserved: f.reserved, At: now(),
+		PhasesMS: map[string]float64{migrate.PhasePreflight: migrate.Milliseconds(time.Since(began))},
+		// What an earlier leader has reserved is released, too, but a host that is not there is not waited for on that chance.
+		Addresses: f.addresses, Reserved: f.reserved || w.inherited && f.answered, At: now(),
 	}
 	w.logger.Info("preflight", "blockers", codesOf(f.blockers), "warnings", codesOf(f.warnings), logline.KeyEpoch, w.epoch)
 	return w.write(ctx, event)
@@ -159,6 +161,7 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 		// Nothing to compare it with; whether it is there can be told.
 		if err := s.reach(ctx, l.to, func(ctx context.Context, agent migratev1.AgentClient) error {
 			_, err := agent.Describe(ctx, &migratev1.DescribeRequest{})
+			f.answered = err == nil
 			return err
 		}); unreachable(err) {
 			f.unreachable(l.to, err)
@@ -179,7 +182,7 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 		if len(resp.GetBlockers()) > 0 {
 			f.reserved = false
 		}
-		f.pageAddress = resp.GetPageAddress()
+		f.answered, f.pageAddress = true, resp.GetPageAddress()
 		if pid := int(resp.GetPid()); pid != l.pid {
 			f.toPID = pid
 		}

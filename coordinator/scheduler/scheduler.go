@@ -52,10 +52,11 @@ type Scheduler struct {
 
 // A term is one time of leading.
 type term struct {
-	ctx     context.Context // ends with it
-	number  uint64          // the epoch of attempts that begin in it
-	workers map[string]*worker
-	running sync.WaitGroup
+	ctx       context.Context // ends with it
+	number    uint64          // the epoch of attempts that begin in it
+	inherited map[string]bool // migrations whose preflight an earlier leader may have begun
+	workers   map[string]*worker
+	running   sync.WaitGroup
 }
 
 // New makes a scheduler, which does nothing until Lead.
@@ -71,7 +72,12 @@ func New(log Log, agents Agents, timing Timing, logger *slog.Logger) *Scheduler 
 // any call before, on whatever server.
 func (s *Scheduler) Lead(ctx context.Context, number uint64) {
 	s.logger.Info("leading", logline.KeyEpoch, number)
-	t := &term{ctx: ctx, number: number, workers: map[string]*worker{}}
+	t := &term{ctx: ctx, number: number, inherited: map[string]bool{}, workers: map[string]*worker{}}
+	for _, r := range s.log.Records() {
+		if r.State == migrate.StatePending {
+			t.inherited[r.ID] = true
+		}
+	}
 	s.mu.Lock()
 	s.term = t
 	close(s.turned)

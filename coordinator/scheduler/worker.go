@@ -15,10 +15,11 @@ import (
 // A worker does what is outstanding about one migration, one step after the
 // other, as long as this server leads.
 type worker struct {
-	s      *Scheduler
-	id     string
-	epoch  uint64 // of an attempt that begins in this term
-	logger *slog.Logger
+	s         *Scheduler
+	id        string
+	epoch     uint64 // of an attempt that begins in this term
+	inherited bool   // from an earlier leader, before preflight was over
+	logger    *slog.Logger
 
 	// told wakes the step that waits for reports.
 	told chan struct{}
@@ -43,7 +44,7 @@ type reservation struct {
 
 func newWorker(s *Scheduler, t *term, id string) *worker {
 	return &worker{
-		s: s, id: id, epoch: t.number, logger: s.logger.With(logline.KeyMigration, id),
+		s: s, id: id, epoch: t.number, inherited: t.inherited[id], logger: s.logger.With(logline.KeyMigration, id),
 		told: make(chan struct{}, 1), cancel: func() {},
 	}
 }

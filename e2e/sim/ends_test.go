@@ -89,3 +89,47 @@ func TestJudge(t *testing.T) {
 		t.Errorf("the judge says %q", r.Violation)
 	}
 }
+
+// TestFound is what random schedules, or faults in the lab, have found once.
+func TestFound(t *testing.T) {
+	for name, script := range map[string]func(w *world, a, b *host) map[string]func(){
+		"a new leader refuses what an earlier one has reserved for": func(w *world, a, _ *host) map[string]func() {
+			return map[string]func(){"reserves": func() {
+				leader, _ := w.leader()
+				w.crash(&leader.node, time.Second)
+				w.fillDisk(&a.node, time.Minute)
+				w.after(28*time.Second, func() { // before it expires
+					if r := w.records[w.ids[0]]; r.State == migrate.StateRefused && w.host("host-b").copies[100] != nil && r.Target != migrate.OutcomeOpen {
+						w.violate("the shell is still there")
+					}
+				})
+			}}
+		},
+		"the end of the source's copy cannot be noted, and its agent stops": func(w *world, a, _ *host) map[string]func() {
+			return map[string]func(){"has disposed": func() {
+				w.fillDisk(&a.node, time.Second)
+				w.terminate(&a.node, 0)
+			}}
+		},
+		"the shell is killed, and lists of addresses are on their way": func(w *world, _, b *host) map[string]func() {
+			w.delays = 10
+			return map[string]func(){"has heard PREPARED": func() {
+				if shell := b.copies[100]; shell != nil {
+					b.destroy(shell)
+				}
+			}}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range uint64(100) {
+				if r := simulate(t, seed, nil, func(w *world) {
+					a, b := w.host("host-a"), w.host("host-b")
+					w.script = script(w, a, b)
+					w.move(w.programs[0], a, b, migrate.Options{})
+				}); r.Violation != "" {
+					t.Fatalf("seed %d: %s", seed, r.Violation)
+				}
+			}
+		})
+	}
+}
