@@ -75,7 +75,7 @@ fuzz: ## each decoder for FUZZTIME, which is more than a day in all; a table of 
 
 .PHONY: chaos
 chaos: ## 100 times ROUNDS migrations in which daemons are killed and stopped, links cut and slowed, disks filled; tables of what came of it; hosts that vanish (root)
-	cd e2e && $(GO) test -count=1 -timeout 0 -run '^(TestChaos|TestVanish)' -labs 6 -chaos $$((20 * $(ROUNDS))) -vanish
+	cd e2e && $(GO) test -count=1 -timeout 0 -run '^(TestChaos|TestVanish)' -labs 6 -seed 0 -chaos $$((20 * $(ROUNDS))) -vanish
 
 .PHONY: generate
 generate: ## the Go code of the .proto files

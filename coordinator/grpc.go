@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/tap"
 
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
@@ -20,7 +22,7 @@ import (
 func (s *Server) serveGRPC(l net.Listener) {
 	allow := trust.AllowRoles(trust.RoleAgent, trust.RoleCoordinator)
 	l = s.gate("gRPC", l, migratev1.ServerTLS(s.config.Credentials.Server(allow)))
-	s.grpc = migratev1.NewServer()
+	s.grpc = migratev1.NewServer(grpc.InTapHandle(limitCalls()))
 	migratev1.RegisterCoordinatorServer(s.grpc, agentCalls{server: s})
 	s.closeLast("gRPC", func() error { s.grpc.Stop(); return nil })
 	s.running.Go(func() {
@@ -28,6 +30,33 @@ func (s *Server) serveGRPC(l net.Listener) {
 			s.fail(fmt.Errorf("serving gRPC: %w", err))
 		}
 	})
+}
+
+// maxAgentCalls is how many calls an agent may have under way, by all its connections. Each can hold a message of 4 MiB.
+const maxAgentCalls = 128
+
+// limitCalls refuses more before anything of them is read. Agents repeat their calls.
+func limitCalls() tap.ServerInHandle {
+	var mu sync.Mutex
+	calls := make(map[string]int)
+	return func(ctx context.Context, _ *tap.Info) (context.Context, error) {
+		caller, err := callerOf(ctx)
+		if err != nil || caller.Role != trust.RoleAgent {
+			return ctx, err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		if calls[caller.Name] == maxAgentCalls {
+			return ctx, status.Errorf(codes.ResourceExhausted, "%s has %d calls under way", caller, maxAgentCalls)
+		}
+		calls[caller.Name]++
+		context.AfterFunc(ctx, func() {
+			mu.Lock()
+			defer mu.Unlock()
+			calls[caller.Name]--
+		})
+		return ctx, nil
+	}
 }
 
 // agentCalls is the service that agents call.

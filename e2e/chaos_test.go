@@ -29,7 +29,7 @@ import (
 
 var (
 	chaosRuns = 5
-	chaosSeed uint64
+	chaosSeed = uint64(1)
 )
 
 // A blow is a trouble that comes to one of those who take part.
@@ -50,9 +50,11 @@ func singly(troubles ...string) (plots [][]blow) {
 	return plots
 }
 
-func TestChaosKills(t *testing.T) { chaos(t, singly("kill -9")) }
+func TestChaosKills(t *testing.T) { chaos(t, append(singly("kill -9"), []blow{{"kill -9", follower}})) }
 
-func TestChaosStops(t *testing.T) { chaos(t, append(singly("SIGSTOP"), []blow{{"cancel", leader}})) }
+func TestChaosStops(t *testing.T) {
+	chaos(t, append(singly("SIGSTOP"), []blow{{"SIGSTOP", follower}}, []blow{{"cancel", leader}}))
+}
 
 // TestChaosLinks has each host's link be well, slow or cut.
 func TestChaosLinks(t *testing.T) {
@@ -160,7 +162,9 @@ func chaos(t *testing.T, plots [][]blow) {
 				if after, err := time.ParseDuration(at.point); err == nil {
 					<-time.After(after)
 				} else {
-					f.await("the migration to be held", f.isHeld)
+					f.await("the migration to be held", func() bool { // or an election, after the last trouble, has ended it
+						return f.isHeld() || f.report().State.Final() && os.Remove(f.hold) == nil
+					})
 				}
 				ends := f.strike(plot)
 				f.letGo()

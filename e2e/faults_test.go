@@ -28,6 +28,7 @@ const (
 	source      = "source agent"
 	destination = "destination agent"
 	leader      = "raft leader"
+	follower    = "raft follower"
 	bystander   = "third host"
 )
 
@@ -88,6 +89,9 @@ var instants = []instant{
 	},
 	{
 		"committing", "host-b", nil, migrate.StateCommitted, "promised", "prepared", true, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone},
+	},
+	{
+		"arriving", "host-b", nil, migrate.StateCommitted, "promised", "prepared", true, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone},
 	},
 	{
 		"disposing", "host-a", nil, migrate.StateCommitted, "promised", "over", true, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone},
@@ -204,6 +208,12 @@ func (f *fault) begin(flags ...string) {
 	f.id = r.ID
 }
 
+func (f *fault) report() (r migrate.Report) {
+	f.t.Helper()
+	f.ask(&r, "show", f.id)
+	return r
+}
+
 // ask runs migratectl by way of host-c's agent, which is never held or killed.
 func (f *fault) ask(document any, args ...string) {
 	f.t.Helper()
@@ -218,7 +228,7 @@ func (f *fault) ask(document any, args ...string) {
 
 func (f *fault) command(args ...string) *exec.Cmd {
 	sockets := bed.Lab.Sockets()
-	c := exec.CommandContext(f.ctx, filepath.Join(bed.Bin, "migratectl"), append([]string{"--server", sockets[len(sockets)-1], "--json"}, args...)...)
+	c := exec.CommandContext(f.ctx, filepath.Join(bed.Bin, "migratectl"), append([]string{"--server", sockets[len(sockets)-1], "--json", "--patience", "1m"}, args...)...)
 	c.Env = os.Environ()
 	return c
 }
@@ -335,6 +345,9 @@ func (f *fault) whereIs(victim string) (host, daemon string) {
 		host = bed.Lab.Status(f.ctx).Leader
 		return host != ""
 	})
+	if victim == follower {
+		host = map[string]string{"host-a": "host-b", "host-b": "host-c", "host-c": "host-a"}[host]
+	}
 	return host, "coordinator"
 }
 

@@ -35,6 +35,7 @@ func TestHostileAgent(t *testing.T) {
 			h := newHostile(f)
 			for _, name := range []string{"host-a", "host-b", "host-c"} {
 				h.reports(name)
+				h.hoards(name)
 				h.requests(name)
 				h.mustBeTurnedAway(name, 7411, nil) // raft
 				if name != held {
@@ -102,6 +103,21 @@ func (h hostile) reports(name string) {
 				return status.Code(err) != codes.Unavailable // an election
 			})
 		}
+	}
+}
+
+// hoards begins calls and says nothing in them, until it may have no more.
+func (h hostile) hoards(name string) {
+	ctx, cancel := context.WithCancel(h.ctx)
+	defer cancel()
+	conn := h.grpc(name, 7412)
+	for range 200 {
+		if _, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, migratev1.Coordinator_Report_FullMethodName); err != nil {
+			h.t.Fatal(err)
+		}
+	}
+	if _, err := migratev1.NewCoordinatorClient(conn).Report(ctx, &migratev1.ReportRequest{}); status.Code(err) != codes.ResourceExhausted {
+		h.t.Errorf("%s answers one more with %v", name, err)
 	}
 }
 

@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 	flag.IntVar(&trips, "trips", trips, "how often most tests move their program there and back")
 	flag.DurationVar(&leastTimeout, "rto", leastTimeout, "TCP's least retransmission timeout in tests that look for them; the kernel's own, 200ms, takes a quiet machine")
 	flag.IntVar(&chaosRuns, "chaos", chaosRuns, "how many migrations each test of chaos disturbs")
-	flag.Uint64Var(&chaosSeed, "seed", 0, "of the first of these, as its name has it; 0: the time")
+	flag.Uint64Var(&chaosSeed, "seed", chaosSeed, "of the first of these, as its name has it; 0: the time")
 	flag.BoolVar(&vanishEverywhere, "vanish", false, "have hosts vanish at each instant, which takes minutes")
 	labs := flag.Int("labs", 3, "in how many labs tests run at a time")
 	flag.Parse()

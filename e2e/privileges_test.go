@@ -14,7 +14,7 @@ import (
 )
 
 // TestLeastPrivilege: coordinators are nobody, agents have the capabilities that deploy/ lists, and a user's server moves with its
-// connections. What the daemons write is theirs alone.
+// connections. What the daemons write is theirs alone, and tells no secret.
 func TestLeastPrivilege(t *testing.T) {
 	ctx := limit(t, 2*time.Minute)
 	anotherLab(ctx, t)
@@ -61,6 +61,15 @@ func TestLeastPrivilege(t *testing.T) {
 	}
 	refused(ctx, t, roots, "host-b", migrate.CodePrivilege)
 
+	dir := filepath.Dir(host(t, "host-a").Daemon("agent").Log())
+	told := on(ctx, t, "host-a", "sh", "-c", `cat $0/../*/*.log $0/../*/data/audit.log /proc/[0-9]*/cmdline 2>/dev/null; :`, dir)
+	for _, name := range []string{"../gossip.key", "../operator.key", "agent.key", "coordinator.key"} {
+		secret, err := os.ReadFile(filepath.Join(dir, name))
+		lines := strings.Split(strings.TrimPrefix(string(secret), "-----BEGIN PRIVATE KEY-----\n"), "\n")
+		if err != nil || strings.Contains(told, lines[0]) || strings.Contains(told, "token=") {
+			t.Errorf("%s, or a token, is in a log or a command line: %v", name, err)
+		}
+	}
 	f := &fault{t: t}
 	for _, dir := range []string{diskOf(t, "host-a", "coordinator"), f.root("host-a") + "/run/pagurus/"} {
 		_ = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {

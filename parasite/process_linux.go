@@ -36,6 +36,7 @@ type Thread struct {
 	regs        Registers // what it resumes with
 	interrupted Interrupted
 	jobStopped  bool
+	veiled      bool // it may be in a restartable sequence that cannot be ended
 }
 
 // A thread must stop within this time when it is interrupted; one that does

@@ -2,8 +2,12 @@ package parasite
 
 import (
 	"encoding/binary"
+	"errors"
 	"unsafe"
 )
+
+// ErrVeiled says that a thread's restartable sequences are registered in memory that only it and the kernel reach (memfd_secret(2)).
+var ErrVeiled = errors.New("its restartable sequences are out of reach")
 
 // Rseq is a thread's registration of a restartable sequence area (rseq(2)).
 type Rseq struct {
@@ -31,8 +35,11 @@ func (t *Thread) leaveSequence() error {
 	var r Rseq
 	var pointer [8]byte
 	const rseqCS = 8 // where that is in struct rseq
-	if t.readRseq(&r) != nil || r.Address == 0 || t.process.ReadMemory(uintptr(r.Address+rseqCS), pointer[:]) != nil || pointer == [8]byte{} {
-		return nil //nolint:nilerr // the kernel has no such thing, or cannot read it either
+	if t.readRseq(&r) != nil || r.Address == 0 {
+		return nil //nolint:nilerr // the kernel has no such thing
+	}
+	if t.veiled = t.process.ReadMemory(uintptr(r.Address+rseqCS), pointer[:]) != nil; t.veiled || pointer == [8]byte{} {
+		return nil
 	}
 	var sequence [32]byte // struct rseq_cs: version, flags, start_ip, post_commit_offset, abort_ip
 	var signature [4]byte
@@ -44,5 +51,6 @@ func (t *Thread) leaveSequence() error {
 			return err
 		}
 	}
-	return t.process.WriteMemory(uintptr(r.Address+rseqCS), make([]byte, len(pointer)))
+	t.veiled = t.process.WriteMemory(uintptr(r.Address+rseqCS), make([]byte, len(pointer))) != nil
+	return nil
 }

@@ -170,6 +170,9 @@ func (t *Thread) CanCall() error {
 	if !t.Runs64Bit() {
 		return fmt.Errorf("thread %d: %w", t.tid, ErrCompat)
 	}
+	if t.veiled {
+		return fmt.Errorf("thread %d: %w", t.tid, ErrVeiled)
+	}
 	d, err := t.UserDispatch()
 	if err != nil || d.Mode == 0 {
 		return err

@@ -55,8 +55,8 @@ func (l *Log) Restore(ctx context.Context, content []byte) error {
 		return err
 	}
 	meta := &raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Index: s.index, Size: int64(restored.Len())}
-	if err := l.raft.Restore(meta, &restored, enqueueTimeout); err != nil {
-		return fmt.Errorf("restoring a snapshot: %w", classify(err))
+	if err := l.await(func() error { return l.raft.Restore(meta, &restored, enqueueTimeout) }); err != nil {
+		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
 	return nil
 }

@@ -143,8 +143,8 @@ func (l *Log) Bootstrap(servers []Server) error {
 // AddVoter makes a server part of the cluster, or corrects its address. Only
 // the leader can do it.
 func (l *Log) AddVoter(name, address string) error {
-	if err := l.await(func() raft.Future {
-		return l.raft.AddVoter(raft.ServerID(name), raft.ServerAddress(address), 0, enqueueTimeout)
+	if err := l.await(func() error {
+		return l.raft.AddVoter(raft.ServerID(name), raft.ServerAddress(address), 0, enqueueTimeout).Error()
 	}); err != nil {
 		return fmt.Errorf("adding the server %s: %w", name, err)
 	}
@@ -153,7 +153,7 @@ func (l *Log) AddVoter(name, address string) error {
 
 // RemoveServer takes one out of the cluster. Only the leader can do it; if it is the one, another one leads afterwards.
 func (l *Log) RemoveServer(name string) error {
-	if err := l.await(func() raft.Future { return l.raft.RemoveServer(raft.ServerID(name), 0, enqueueTimeout) }); err != nil {
+	if err := l.await(func() error { return l.raft.RemoveServer(raft.ServerID(name), 0, enqueueTimeout).Error() }); err != nil {
 		return fmt.Errorf("removing the server %s: %w", name, err)
 	}
 	return nil

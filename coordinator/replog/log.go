@@ -161,13 +161,13 @@ func closeAll(all []func() error) error {
 }
 
 // await asks raft for something and waits. raft is not shut down meanwhile: it would never answer what is in its queues then.
-func (l *Log) await(ask func() raft.Future) error {
+func (l *Log) await(ask func() error) error {
 	l.writing.RLock()
 	defer l.writing.RUnlock()
 	if l.closed {
 		return ErrNotLeader
 	}
-	if err := ask().Error(); err != nil {
+	if err := ask(); err != nil {
 		return classify(err)
 	}
 	return nil
@@ -192,7 +192,7 @@ func (l *Log) write(ctx context.Context, entry []byte) (applied, error) {
 		return applied{}, fmt.Errorf("%w: %w", ErrNotLeader, err)
 	}
 	var future raft.ApplyFuture
-	if err := l.await(func() raft.Future { future = l.raft.Apply(entry, enqueueTimeout); return future }); err != nil {
+	if err := l.await(func() error { future = l.raft.Apply(entry, enqueueTimeout); return future.Error() }); err != nil {
 		return applied{}, err
 	}
 	a := future.Response().(applied)
@@ -207,7 +207,7 @@ func (l *Log) Barrier(ctx context.Context) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, max(time.Until(deadline), time.Nanosecond))
 	}
-	return l.await(func() raft.Future { return l.raft.Barrier(timeout) })
+	return l.await(func() error { return l.raft.Barrier(timeout).Error() })
 }
 
 // classify tells the errors after which nothing is in the log from the others.

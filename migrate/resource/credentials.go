@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"structs"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -93,7 +94,7 @@ func (r *ProcessRestore) mustNotHaveGained() error {
 func gained(was *image.Thread, now *procfs.Status) string {
 	c := &was.Credentials
 	switch more := now.CapEff&^c.Effective | now.CapPrm&^c.Permitted | now.CapInh&^c.Inherit | now.CapBnd&^c.Bounding | now.CapAmb&^c.Ambient; {
-	case now.UIDs != c.UIDs || now.GIDs != c.GIDs || !slices.Equal(now.Groups, slices.Sorted(slices.Values(c.Groups))):
+	case now.UIDs != c.UIDs || now.GIDs != c.GIDs || !slices.Equal(slices.Sorted(slices.Values(now.Groups)), slices.Sorted(slices.Values(c.Groups))):
 		return fmt.Sprintf("it has the users %v and the groups %v and %v", now.UIDs, now.GIDs, now.Groups)
 	case more != 0:
 		return "it has " + capabilityNames(more)
@@ -137,7 +138,7 @@ func addCredentials(b *parasite.Batch, c *image.Credentials, own uint64) {
 	// The inheritable set may hold what the bounding set does not any more.
 	capset(b, own, own, c.Inherit&own)
 	for capability := range 64 {
-		if bit := uint64(1) << capability; own&bit != 0 && c.Bounding&bit == 0 {
+		if bit := uint64(1) << capability; ownBounding()&bit != 0 && c.Bounding&bit == 0 {
 			b.Call(unix.SYS_PRCTL, unix.PR_CAPBSET_DROP, uintptr(capability), 0, 0, 0)
 		}
 	}
@@ -186,6 +187,16 @@ func ownCapabilities() uint64 {
 	}
 	return uint64(data[0].Permitted) | uint64(data[1].Permitted)<<32
 }
+
+// ownBounding is this process's bounding set, and a shell's.
+var ownBounding = sync.OnceValue(func() (set uint64) {
+	for capability := range 64 {
+		if has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(capability), 0, 0, 0); err == nil && has == 1 {
+			set |= 1 << capability
+		}
+	}
+	return set
+})
 
 // capabilityNames lists the capabilities of a set by number, with the names of
 // those that are commonly lacking.

@@ -54,6 +54,8 @@ func (d *TreeDump) CheckCode(stopped []*parasite.Process) error {
 				continue
 			case errors.Is(err, parasite.ErrCompat):
 				d.Block(migrate.CodeCompat, "run a 64-bit build of it", "thread %d of process %d runs 32-bit code", tid, p.PID())
+			case errors.Is(err, parasite.ErrVeiled):
+				d.Block(migrate.CodeProcessState, "start it without secret memory", "thread %d of process %d has its restartable sequences in memory that cannot be read", tid, p.PID())
 			case errors.Is(err, parasite.ErrDispatch):
 				d.Block(migrate.CodeProcessState, "try again when it is idle", "thread %d of process %d handles its system calls itself (PR_SET_SYSCALL_USER_DISPATCH)", tid, p.PID())
 			}
