@@ -195,10 +195,13 @@ func (a *Async) protectHoles(m *image.Mapping, c *Changes) error {
 	return nil
 }
 
+// tableBytes is what a page table maps.
+const tableBytes = 1 << 21
+
 // tablesOf is the memory for which the page tables have entries that have these
 // ranges, which are in order.
 func tablesOf(ranges []Range) []Range {
-	const mask = 1<<21 - 1 // what a page table maps
+	const mask = tableBytes - 1
 	var tables []Range
 	for _, r := range ranges {
 		start, end := r.Start&^mask, (r.End+mask)&^mask
@@ -309,6 +312,11 @@ func (a *Async) final(m *image.Mapping) (Changes, error) {
 	if err != nil {
 		return c, err
 	}
+	freed, err := a.freedTables(m)
+	if err != nil {
+		return c, err
+	}
+	written = join(append(written, freed...))
 	if m.Shared {
 		c.Content = written
 		return c, nil
@@ -344,6 +352,34 @@ func (a *Async) final(m *image.Mapping) (Changes, error) {
 	}
 	c.Gone = join(append(c.Gone, subtract(written, there)...))
 	return c, nil
+}
+
+// freedTables is the memory that has lost its protection together with its page
+// tables, which most kernels do not count as written (pagemap_scan_pte_hole,
+// fs/proc/task_mmu.c): that of the tables which held something and have no entry
+// now. The kernel stops at the first that it finds.
+func (a *Async) freedTables(m *image.Mapping) ([]Range, error) {
+	protected := []Range{m.AddressRange}
+	if !m.Shared {
+		protected = clip(a.tables, m.AddressRange)
+	}
+	var freed []Range
+	var found [1]pageRegion
+	for _, r := range protected {
+		for at := r.Start; at < r.End; {
+			end := min(r.End, at&^(tableBytes-1)+tableBytes)
+			const kinds = pageIsPresent | pageIsSwapped
+			n, err := scanOnce(a.pagemap, &scanArg{start: at, end: end, maxPages: 1, categoryAnyOfMask: kinds, returnMask: kinds}, found[:])
+			if err != nil {
+				return nil, err
+			}
+			if n == 0 {
+				freed = push(freed, at, end)
+			}
+			at = end
+		}
+	}
+	return freed, nil
 }
 
 // fewRanges are as many as are asked for one by one: a call takes about as long

@@ -40,10 +40,11 @@ type process struct {
 	stopped *parasite.Process // all threads, or nil
 	tracker dirty.Tracker
 
-	found  found           // by the tracker, in this round
-	layout []image.Mapping // as the destination knows them
-	guards ranges
-	sent   pageserver.PageSet // everything that was ever sent and may still be there
+	found   found           // by the tracker, in this round
+	layout  []image.Mapping // as the destination knows them
+	guards  ranges
+	unasked ranges             // were sent in the last round without the tracker's word
+	sent    pageserver.PageSet // everything that was ever sent and may still be there
 }
 
 // openProcess opens what shows a process.

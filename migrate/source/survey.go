@@ -153,6 +153,10 @@ func (p *process) survey(s *survey, state *image.ProcessState, written []stores)
 			written[old.Object].anywhere = true
 		}
 	}
+	// No tracker tells of the end of a page that it has never seen. Once more is enough: it has looked again since.
+	told := union(content)
+	content = append(content, p.unasked.within(private(state.Mappings)).without(union(void, guards, change.Unmap))...)
+	p.unasked = nil
 	for _, piece := range change.Map {
 		mapping := mem.At(piece.Start)
 		for _, part := range (ranges{piece.AddressRange}).without(mapping.Fresh) {
@@ -163,6 +167,7 @@ func (p *process) survey(s *survey, state *image.ProcessState, written []stores)
 					return err
 				}
 				content, void = append(content, there...), append(void, part)
+				p.unasked = union(p.unasked, there.without(told))
 			case mapping.Backing == image.BackingObject:
 				written[mapping.Object].anywhere = true
 			}
