@@ -532,6 +532,7 @@ func TestMergedByProtection(t *testing.T) {
 		remap(t, part(10, 20))
 		fill(part(10, 20), 1)
 		r := newReplica(t, new(t))
+		loses := losesWrites(t, r.tracker)
 		m := mapping(part(10, 20))
 		r.collect(m)
 		protect(15, 20, unix.PROT_READ)
@@ -541,7 +542,7 @@ func TestMergedByProtection(t *testing.T) {
 		protect(15, 20, readWrite)
 		all[17*image.PageSize] = 99
 		protect(10, 15, readWrite)
-		if !losesWrites(t, r.tracker) {
+		if !loses {
 			r.finish(m)
 			return
 		}
@@ -553,7 +554,8 @@ func TestMergedByProtection(t *testing.T) {
 	})
 }
 
-// losesWrites reports whether a tracker is known not to find all that is written.
+// losesWrites reports whether a tracker is known not to find all that is written. It is asked before the tracker is used:
+// to try it out clears the bits of this process.
 func losesWrites(t *testing.T, tracker Tracker) bool {
 	t.Helper()
 	if _, ok := tracker.(*SoftDirty); !ok {
@@ -581,6 +583,7 @@ func TestRandomOperations(t *testing.T) {
 					return memory[from*image.PageSize : (from+1+random.IntN(min(20, pages-from)))*image.PageSize]
 				}
 				protections := make([]int, pages) // what is not allowed
+				loses := losesWrites(t, r.tracker)
 				each := func(part []byte, f func(page []byte, forbidden *int)) {
 					first := (addressOf(part) - m.Start) / image.PageSize
 					for i := range len(part) / image.PageSize {
@@ -598,7 +601,7 @@ func TestRandomOperations(t *testing.T) {
 					case 2:
 						// The split mapping is looked at as one all the same.
 						p, forbidden := part(), []int{0, unix.PROT_WRITE, readWrite}[random.IntN(3)]
-						if losesWrites(t, r.tracker) {
+						if loses {
 							forbidden = 0
 						}
 						if err := unix.Mprotect(p, readWrite&^forbidden); err != nil {
