@@ -55,17 +55,18 @@ func TestWaits(t *testing.T) {
 		})
 		for tid, was := range before {
 			is, ok := now[tid]
-			if late := is.at.Sub(was.at); !ok || late < -10*time.Millisecond || late > stood {
-				t.Errorf("rehearsed %v: system call %d ends %v later, after standing still for at most %v", rehearse, was.call, late, stood)
+			least, most := is.earliest.Sub(was.latest), is.latest.Sub(was.earliest)
+			if !ok || most < -10*time.Millisecond || least > stood {
+				t.Errorf("rehearsed %v: system call %d ends %v to %v later, after standing still for at most %v", rehearse, was.call, least, most, stood)
 			}
 		}
 	}
 }
 
-// An ending is when a thread's wait ends.
+// An ending is when a thread's wait ends, which is known but for the time that it took to look.
 type ending struct {
-	call int
-	at   time.Time
+	call             int
+	earliest, latest time.Time
 }
 
 // endings are those of the threads that were not made by the Go runtime for
@@ -91,7 +92,7 @@ func endings(t *testing.T, reader *procfs.SleepReader, pid int) map[int]ending {
 		if err != nil || nr == unix.SYS_RT_SIGTIMEDWAIT { // starts over
 			continue
 		}
-		all[tid] = ending{call: nr, at: s.Until}
+		all[tid] = ending{call: nr, earliest: s.NotBefore, latest: s.Until}
 	}
 	return all
 }
