@@ -529,10 +529,10 @@ func TestMergedByProtection(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		remap(t, part(10, 20))
-		fill(part(10, 20), 1)
 		r := newReplica(t, new(t))
 		loses := losesWrites(t, r.tracker)
+		remap(t, part(10, 20))
+		fill(part(10, 20), 1)
 		m := mapping(part(10, 20))
 		r.collect(m)
 		protect(15, 20, unix.PROT_READ)
@@ -554,7 +554,7 @@ func TestMergedByProtection(t *testing.T) {
 	})
 }
 
-// losesWrites reports whether a tracker is known not to find all that is written. It is asked before the tracker is used:
+// losesWrites reports whether a tracker is known not to find all that is written. It is asked before anything is written:
 // to try it out clears the bits of this process.
 func losesWrites(t *testing.T, tracker Tracker) bool {
 	t.Helper()
