@@ -30,6 +30,7 @@ type tap struct {
 	mu     sync.Mutex
 	frames []frame               // in the server's name, in order
 	sent   map[[4]byte][]sending // by source and destination port
+	ends   ends
 	again  []repeat
 	muted  map[string]time.Time // since when hosts must not have sent anything
 }
@@ -57,7 +58,7 @@ type repeat struct {
 // newTap begins to look.
 func newTap(t *testing.T, server netip.AddrPort) *tap {
 	t.Helper()
-	w := &tap{t: t, server: server, macs: make(map[[6]byte]string), sent: make(map[[4]byte][]sending), stopped: make(chan struct{})}
+	w := &tap{t: t, server: server, macs: make(map[[6]byte]string), sent: make(map[[4]byte][]sending), ends: ends{}, stopped: make(chan struct{})}
 	for _, h := range []string{"host-a", "host-b", "host-c"} {
 		w.home = w.home || server.Addr() == host(t, h).Address() || server.Addr() == host(t, h).Address6()
 		if err := within(t, h, func() error {
@@ -189,7 +190,11 @@ func (w *tap) take(b []byte, at time.Time) {
 	switch w.server {
 	case netip.AddrPortFrom(from, binary.BigEndian.Uint16(tcp)):
 		timeout = firstTimeout // the socket may be a new one
-		f.segment, f.rst = true, tcp[13]&4 != 0
+		f.segment, f.rst = true, tcp[13]&flagRST != 0
+		if f.rst && w.ends.closed(tcp) {
+			w.t.Log("a segment that came after its connection was closed in order is answered with a reset")
+			f.rst = false
+		}
 		w.frames = append(w.frames, f)
 	case netip.AddrPortFrom(to, binary.BigEndian.Uint16(tcp[2:])):
 		if f.from != "" { // a host passes on what has come to it
@@ -199,7 +204,9 @@ func (w *tap) take(b []byte, at time.Time) {
 	default:
 		return
 	}
-	if payload := len(tcp) - int(tcp[12]>>4)*4; payload > 0 && !w.short {
+	payload := len(tcp) - int(tcp[12]>>4)*4
+	w.ends.note(tcp, payload)
+	if payload > 0 && !w.short {
 		seq := binary.BigEndian.Uint32(tcp[4:])
 		w.noteLocked([4]byte(tcp[:4]), seq, seq+uint32(payload), at, timeout)
 	}
