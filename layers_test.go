@@ -56,7 +56,8 @@ var layers = []layer{
 	{"migrate/procfs", []string{"migrate/image", "tcprepair/kernel"}},
 	{"migrate/dirty", []string{"migrate/image", "migrate/procfs", "pageserver"}},
 	{"migrate/cgroup", []string{"migrate/procfs"}},
-	{"migrate/resource", []string{"migrate", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/procfs", "migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/packet", "tcprepair/raw", "tcprepair/sockdiag", "tcprepair/udp"}},
+	{"migrate/rights", []string{"migrate", "migrate/image", "tcprepair", "tcprepair/inet"}},
+	{"migrate/resource", []string{"migrate", "migrate/rights", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/procfs", "migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/packet", "tcprepair/raw", "tcprepair/sockdiag", "tcprepair/udp"}},
 	{"migrate/checkpoint", []string{"migrate"}},
 	{"migrate/checkpoint/standin", []string{"migrate/checkpoint", "migrate/image", "migrate/wire", "pageserver"}},
 	{"migrate/source", engine},
@@ -82,7 +83,7 @@ var layers = []layer{
 }
 
 var engine = []string{
-	"migrate", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/image", "migrate/procfs", "migrate/resource",
+	"migrate", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/image", "migrate/procfs", "migrate/resource", "migrate/rights",
 	"migrate/vdso", "migrate/wire", "pageserver", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/kernel", "tcprepair/orphan", "tcprepair/timewait", "tcprepair/udp",
 }
 
@@ -101,7 +102,7 @@ var reserved = []layer{
 	// The rest needs no system calls of its own.
 	{"golang.org/x/sys/unix", []string{
 		"agent/...", "cmd/...", "e2e/...", "internal/osthread", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/procfs",
-		"migrate/resource", "migrate/source", "migrate/target", "migrate/unixsock", "migrate/vdso", "parasite/...", "tcprepair/...",
+		"migrate/resource", "migrate/rights", "migrate/source", "migrate/target", "migrate/unixsock", "migrate/vdso", "parasite/...", "tcprepair/...",
 	}},
 }
 

@@ -105,6 +105,9 @@ func (e *Engines) Close() error {
 // Keep says where to write down what migrations make on disks, and removes what another boot has left of that.
 func (e *Engines) Keep(dir string) error { return e.target.Keep(dir) }
 
+// Admit has this host take the processes of some users alone; none: of all. It comes before the agent starts.
+func (e *Engines) Admit(users []uint32) { e.target.Admit(users) }
+
 // Source is the half that processes leave by.
 func (e *Engines) Source() Source { return sourceEngine{e.source} }
 

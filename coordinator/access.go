@@ -162,8 +162,11 @@ func (r requester) mayMove(from, to string, o migrate.Options) (migrate.Options,
 			return o, err
 		}
 	}
-	if uids := r.Scope.UIDs(); len(uids) > 0 {
-		o.Users = uids
+	if at := slices.IndexFunc(o.Users, func(uid uint32) bool { return !r.Scope.HasUser(uid) }); at >= 0 {
+		return o, r.forbidden("user %d is not among its users", o.Users[at])
+	}
+	if len(o.Users) == 0 {
+		o.Users = r.Scope.UIDs()
 	}
 	return o, r.mayUse(from, to)
 }

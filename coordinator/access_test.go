@@ -85,7 +85,10 @@ func TestWhoMay(t *testing.T) {
 
 	// Who is limited to users cannot ask for others, and sees what was asked for so alone.
 	user := c.Client(trust.RoleOperator, "user?uid=1000", follower)
-	if err := move("host-b", migrate.Options{Users: []uint32{0}})(user); err != nil {
+	if err := move("host-b", migrate.Options{Users: []uint32{1000, 0}})(user); code(err) != api.CodeForbidden {
+		t.Errorf("he asks for root's: %v", err)
+	}
+	if err := move("host-b", migrate.Options{})(user); err != nil {
 		t.Fatal(err)
 	}
 	list, err := user.Migrations(ctx, "")

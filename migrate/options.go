@@ -3,6 +3,7 @@ package migrate
 import (
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"path"
 	"reflect"
@@ -102,6 +103,7 @@ type Options struct {
 	// socket of the process is bound to them; at most 100.
 	WithAddresses []netip.Addr `json:"with_addresses,omitempty"`
 	// Users, if there are any, are the only ones whose processes the tree may consist of, by all their ids; at most 100. Both hosts see to that.
+	// Unless root is among them, the destination gives the tree nothing that they could not have there, whatever the source says (package rights).
 	// The coordinators set those that a certificate is limited to.
 	Users []uint32 `json:"users,omitempty"`
 }
@@ -109,13 +111,16 @@ type Options struct {
 // Equal reports whether two users have asked for the same.
 func (o Options) Equal(other Options) bool { return reflect.DeepEqual(o, other) }
 
+// HintUnlimited is what to do about something that Users forbids.
+const HintUnlimited = "that takes a move without a limit to users, be it by --user, a certificate or the agent's configuration there"
+
 // Forbids returns the blocker of a process with these user ids, if it has one that is not among Users.
 func (o Options) Forbids(pid int, uids []uint32) (Finding, bool) {
 	other := slices.IndexFunc(uids, func(uid uint32) bool { return len(o.Users) > 0 && !slices.Contains(o.Users, uid) })
 	if other < 0 {
 		return Finding{}, false
 	}
-	return Findingf(CodeNotAllowed, "have somebody move it whose certificate is not limited to other users", "process %d is of user %d", pid, uids[other]), true
+	return Findingf(CodeNotAllowed, HintUnlimited, "process %d is of user %d", pid, uids[other]), true
 }
 
 // Unprivileged reports a migration that is limited to users among whom root is not: it must not get them what they have no right to.
@@ -152,6 +157,9 @@ func (o Options) Validate() error {
 	}
 	if len(o.Users) > maxUsers {
 		errs = append(errs, fmt.Errorf("%d users are more than %d", len(o.Users), maxUsers))
+	}
+	if slices.Contains(o.Users, math.MaxUint32) { // to the kernel it means "as before"
+		errs = append(errs, fmt.Errorf("%d is no user", uint32(math.MaxUint32)))
 	}
 	for _, a := range o.WithAddresses {
 		if !a.IsValid() || a.Zone() != "" || a.Is4In6() {

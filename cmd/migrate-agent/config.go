@@ -30,6 +30,9 @@ const configHelp = `  host = "host-a"                   # of this host, for ever
   cgroup = ""                       # directory of a cgroup2 file system below which
                                     # arrived processes get groups of their own;
                                     # default: pagurus at the top of the hierarchy
+  users = []                        # if there are any: it takes the processes of these
+                                    # users alone, by number, and unless 0 is among them
+                                    # no other host gets root here (SECURITY.md)
   log_level = "info"                # debug, info, warn or error
   gossip_port = 7420                # these three are the defaults
   grpc_port = 7421
@@ -58,6 +61,7 @@ type settings struct {
 	StateDir      string      `toml:"state_dir"`
 	DataDir       string      `toml:"data_dir"`
 	Cgroup        string      `toml:"cgroup"`
+	Users         []uint32    `toml:"users"`
 	LogLevel      slog.Level  `toml:"log_level"`
 	TLS           trust.Files `toml:"tls"`
 	Operator      trust.Files `toml:"operator"`

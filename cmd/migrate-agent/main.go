@@ -129,6 +129,7 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 		return failure{fmt.Errorf("this machine cannot take part in migrations: %w", err)}
 	}
 	defer engines.Close()
+	engines.Admit(settings.Users)
 	if err := engines.Keep(settings.DataDir); err != nil {
 		config.Logger.Warn("looking for files that another boot has left", logline.KeyError, err)
 	}

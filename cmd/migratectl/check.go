@@ -75,6 +75,7 @@ Exit code 0 means that it can move, 2 that it cannot.`,
 	addWithAddress(cmd, &req.Options)
 	addOutside(cmd, &req.Options)
 	addPIDs(cmd, &req.Options.PIDs)
+	addUsers(cmd, &req.Options)
 	flags.BoolVar(&req.Options.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was")
 	return cmd
 }

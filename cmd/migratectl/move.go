@@ -54,6 +54,9 @@ a log on the new host, ` + logs + `, and there is nothing more to read.
 Sockets to syslog and the journal are connected to the new host's. Other unix connections
 with who stays are in the way, unless the program copes with their end (--unix-sockets close).
 
+The destination makes what the source describes, so a source that was taken over gets
+root there. With --user it gets no more than a login of that user.
+
 Ctrl-C cancels the move and waits for what becomes of it. A second Ctrl-C leaves
 it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.`,
 		Example: `  migratectl move 4711 --to host-b
@@ -65,6 +68,7 @@ it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.
   migratectl move 4711 --to host-b --pids private      if 4711 is taken there
   migratectl move 4711 --to host-b --carry-files       with its program, libraries and data
   migratectl move 4711 --to host-b --carry-directory /srv/app   and all that is there
+  migratectl move 4711 --to host-b --user 1000         from a host that you distrust
   id=$(migratectl move 4711 --to host-b --detach); migratectl watch $id`,
 		Args: one("PID"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
@@ -108,6 +112,7 @@ it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.
 	addWithAddress(cmd, o)
 	addOutside(cmd, o)
 	addPIDs(cmd, &o.PIDs)
+	addUsers(cmd, o)
 	flags.BoolVar(&detach, "detach", false, "do not wait: print the migration's id and end")
 	_ = cmd.MarkFlagRequired("to")
 	return cmd
@@ -136,6 +141,27 @@ func addSockets(cmd *cobra.Command, o *migrate.Options) {
 // addPIDs adds the flag about process ids.
 func addPIDs(cmd *cobra.Command, pids *migrate.PIDs) {
 	cmd.Flags().StringVar((*string)(pids), "pids", "", "`WHERE` the processes keep their PIDs: host, where they have to be free (default), or private, in a namespace of their own")
+}
+
+// addUsers adds the flag that limits a move to some users.
+func addUsers(cmd *cobra.Command, o *migrate.Options) {
+	cmd.Flags().Var((*userList)(&o.Users), "user", "move it only if it is of the user with this `UID`, and give it nothing there that he could not have; may be repeated")
+}
+
+// A userList is a flag that may be repeated.
+type userList []uint32
+
+func (l *userList) Type() string   { return "UID" }
+func (l *userList) String() string { return strings.Trim(fmt.Sprint(*l), "[]") }
+
+// Set takes a number: the user of a name may be another one on the host where this runs.
+func (l *userList) Set(text string) error {
+	uid, err := strconv.ParseUint(text, 10, 32)
+	if err != nil {
+		return fmt.Errorf("%q is not the number of a user, as \"id -u NAME\" tells it", text)
+	}
+	*l = append(*l, uint32(uid))
+	return nil
 }
 
 // addCarry adds the flags that have files and limits go along.

@@ -30,6 +30,8 @@ const (
 	maxSocketName = 108 // UNIX_PATH_MAX (include/uapi/linux/un.h)
 
 	maxRelayID = 64
+
+	creating = 0o1300 // O_CREAT, O_EXCL and O_TRUNC, which no open file has any more (do_dentry_open, fs/open.c)
 )
 
 // ErrInvalid says that an image contradicts itself or its bounds.
@@ -396,7 +398,9 @@ func (m *Image) validateFile(f *File) error {
 			ok = ok && w.FD >= 0 && w.FD < maxFD && within(w.File, len(m.Files))
 		}
 	}
-	if !ok || f.Position < 0 {
+	only := func(kind FileKind, has bool) bool { return !has || f.Kind == kind } // others look for these parts, whatever the kind
+	ok = ok && only(FileTCP, f.TCP != nil) && only(FileUDP, f.UDP != nil) && only(FileInotify, f.Inotify != nil) && only(FileFanotify, f.Fanotify != nil)
+	if !ok || f.Position < 0 || f.Flags&creating != 0 {
 		return invalid("%q with parts missing or out of range", f.Kind)
 	}
 	if f.Inotify != nil {

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 	"github.com/pagurus-project/pagurus/tcprepair/udp"
@@ -68,7 +69,7 @@ func settled(m *image.Image, early *EarlyConnections) (all []SettledConnections)
 
 // ArrivalOf is that of an image's sockets, the name that of guests. It is to be kept before they
 // are made, and again afterwards. What comes along has its names by now.
-func ArrivalOf(m *image.Image, name string, early *EarlyConnections, along *Stage) (a Arrival, err error) {
+func ArrivalOf(m *image.Image, name string, early *EarlyConnections, along *Stage, limit *rights.Limit) (a Arrival, err error) {
 	callers := unpaired(m)
 	for _, h := range heldFiles(m, isLate) {
 		if c := (Connection{Place: h.Place, Rest: h.TCP.Rest()}); slices.Contains(callers, h) {
@@ -81,7 +82,7 @@ func ArrivalOf(m *image.Image, name string, early *EarlyConnections, along *Stag
 	a.Begun = begunSockets(m)
 	a.Datagrams, a.Lost = datagrams(m)
 	a.Unread = unread(m)
-	a.Names, err = names(m, along)
+	a.Names, err = names(m, along, limit)
 	a.Lodging = Lodging{name, StayingFlows(m)}
 	a.Waiting, a.Ahead = m.Waiting, aheadClients(m)
 	a.TimeWaits, a.Orphans, a.Logs, a.Watches = timeWaits(m), orphans(m), newLogs(m), watchings(m)

@@ -4,13 +4,13 @@ import (
 	"fmt"
 	"slices"
 	"structs"
-	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -138,7 +138,7 @@ func addCredentials(b *parasite.Batch, c *image.Credentials, own uint64) {
 	// The inheritable set may hold what the bounding set does not any more.
 	capset(b, own, own, c.Inherit&own)
 	for capability := range 64 {
-		if bit := uint64(1) << capability; ownBounding()&bit != 0 && c.Bounding&bit == 0 {
+		if bit := uint64(1) << capability; rights.Bounding()&bit != 0 && c.Bounding&bit == 0 {
 			b.Call(unix.SYS_PRCTL, unix.PR_CAPBSET_DROP, uintptr(capability), 0, 0, 0)
 		}
 	}
@@ -187,16 +187,6 @@ func ownCapabilities() uint64 {
 	}
 	return uint64(data[0].Permitted) | uint64(data[1].Permitted)<<32
 }
-
-// ownBounding is this process's bounding set, and a shell's.
-var ownBounding = sync.OnceValue(func() (set uint64) {
-	for capability := range 64 {
-		if has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(capability), 0, 0, 0); err == nil && has == 1 {
-			set |= 1 << capability
-		}
-	}
-	return set
-})
 
 // capabilityNames lists the capabilities of a set by number, with the names of
 // those that are commonly lacking.

@@ -38,7 +38,7 @@ func TestBegun(t *testing.T) {
 	a, err := ArrivalOf(&image.Image{
 		Processes: []image.Process{{PID: os.Getpid(), Descriptors: []image.Descriptor{{FD: fd}}}},
 		Files:     []image.File{{Kind: image.FileUDP, UDP: s}},
-	}, "", &EarlyConnections{}, nil)
+	}, "", &EarlyConnections{}, nil, nil)
 	path := filepath.Join(t.TempDir(), "arrival")
 	for range 2 {
 		if err == nil {
@@ -74,7 +74,7 @@ func TestDatagramsToBound(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		a, err := ArrivalOf(&image.Image{Files: []image.File{{Kind: image.FileUDP, UDP: s}}}, "", &EarlyConnections{}, nil)
+		a, err := ArrivalOf(&image.Image{Files: []image.File{{Kind: image.FileUDP, UDP: s}}}, "", &EarlyConnections{}, nil, nil)
 		if err != nil || a.Lost != lost {
 			t.Errorf("%s: %d are lost, %v", local, a.Lost, err)
 		}

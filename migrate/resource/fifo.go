@@ -44,6 +44,11 @@ func tells(fd int, event int16) (bool, error) {
 	}
 }
 
+func (c *Check) checkFIFO(f *image.File) {
+	checkIdentity(c, f)
+	c.checkUnused(f.Path)
+}
+
 // checkUnused reports a named pipe that a process here has open: it would get what is meant for
 // the one that comes.
 func (c *Check) checkUnused(path string) {

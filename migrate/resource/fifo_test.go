@@ -37,7 +37,7 @@ func TestNamedPipeArrives(t *testing.T) {
 			if err := unix.Fstat(fd, &st); err != nil {
 				t.Fatal(err)
 			}
-			r := &TreeRestore{Image: &image.Image{Host: image.Host{BootID: tt.boot}}, Seen: NewSeen(), pipes: make(map[image.Index][2]int)}
+			r := &TreeRestore{Image: &image.Image{Host: image.Host{BootID: tt.boot}}, Seen: NewSeen(nil), pipes: make(map[image.Index][2]int)}
 			f := &image.File{Kind: image.FilePipe, Path: path, Identity: &image.Identity{Device: st.Dev, Inode: st.Ino}}
 			seen, err := r.Seen.look(f)
 			if err != nil {

@@ -1,9 +1,6 @@
 package resource
 
 import (
-	"errors"
-	"fmt"
-	"os"
 	"strings"
 	"testing"
 
@@ -11,7 +8,6 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
-	"github.com/pagurus-project/pagurus/parasite/parasitetest"
 )
 
 func TestGained(t *testing.T) {
@@ -32,24 +28,5 @@ func TestGained(t *testing.T) {
 		if got := gained(&was, &now); !strings.Contains(got, want) || (got == "") != (want == "") {
 			t.Errorf("%q instead of %q", got, want)
 		}
-	}
-}
-
-// A user's link does not lead to what the agent has open, as the memory of other migrations.
-func TestFindAsFollowsNoDescriptor(t *testing.T) {
-	parasitetest.NeedRoot(t)
-	memory, err := unix.MemfdCreate("another's", unix.MFD_CLOEXEC)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer unix.Close(memory)
-	link := fmt.Sprint("/tmp/pagurus-link-", os.Getpid())
-	if err := errors.Join(os.Symlink(descriptorPath(memory), link), os.Lchown(link, 1000, 1000)); err != nil {
-		t.Fatal(err)
-	}
-	defer os.Remove(link)
-	ids := [4]uint32{1000, 1000, 1000, 1000}
-	if _, err := findAs(&image.Credentials{UIDs: ids, GIDs: ids}, 0, link, 0, unix.O_RDWR); !errors.Is(err, errNotHis) {
-		t.Errorf("it is found: %v", err)
 	}
 }

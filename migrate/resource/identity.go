@@ -178,8 +178,8 @@ func (r *ProcessRestore) enter(call uintptr, path string, removed *image.Removed
 		if own, err = r.openNamed(&image.File{Path: path}, unix.O_PATH|unix.O_DIRECTORY); err == nil {
 			defer unix.Close(own)
 		}
-	case r.Seen.limited(): // the shell is root yet
-		if own, err = findAs(r.Seen.User, r.Init, path, unix.O_DIRECTORY, unix.O_PATH); err != nil {
+	case r.Rights != nil: // the shell is root yet
+		if own, err = r.Rights.Find(seenBy(r.Init, "/"), path, unix.O_DIRECTORY, unix.O_PATH); err != nil {
 			return fmt.Errorf("directory %s: %w", path, err)
 		}
 		defer unix.Close(own)

@@ -62,7 +62,7 @@ var inotifyFile = fileKind{
 	open: func(r *TreeRestore, f *image.File) (int, error) {
 		fd, err := newInotify(f.Inotify)
 		if err == nil && !watchesLater(r.Image) {
-			if err = errors.Join(addWatches(fd, f.Inotify)...); err != nil {
+			if err = r.Rights.Do(func() error { return errors.Join(addWatches(fd, f.Inotify)...) }); err != nil {
 				unix.Close(fd)
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -212,6 +213,7 @@ type Check struct {
 	Lacking []*image.File
 	lacking map[string]int // places among them, by path
 	logs    []string       // of others, which this host lacks, too
+	Rights  *rights.Limit  // of the migration
 	// Seen remembers what was looked at; nil: nobody opens it later.
 	Seen *Seen
 	// Frozen says that the process stands still: what is different here has not
@@ -253,6 +255,15 @@ func (c *Check) CheckImage() {
 func (c *Check) CheckFile(f *image.File) {
 	if k := fileKinds[f.Kind]; k.check != nil {
 		k.check(c, f)
+	}
+}
+
+// CheckNamed does that for one with an Identity, as far as it is about what is at its path. It need not be of the image.
+func (c *Check) CheckNamed(f *image.File) {
+	if f.Kind == image.FilePipe {
+		c.checkFIFO(f)
+	} else {
+		regularFile.check(c, f)
 	}
 }
 

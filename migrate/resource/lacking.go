@@ -11,6 +11,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 
 // checkIdentity compares a file of the source's with the one that this host
@@ -30,8 +31,8 @@ func checkIdentity(c *Check, f *image.File) {
 		c.lack(f, migrate.CodeFileMissing, "install it there, or share the file system", "%s", f.Path)
 	case errors.Is(err, unix.ENOTDIR):
 		c.Block(migrate.CodeFileMissing, "install it there, or share the file system", "%s, where a part of the path is a file", f.Path)
-	case errors.Is(err, errNotHis):
-		c.Block(migrate.CodeNotAllowed, forRoot, "%s: %v there", f.Path, errNotHis)
+	case errors.Is(err, rights.ErrNotHis):
+		c.Block(migrate.CodeNotAllowed, forRoot, "%s: %v there", f.Path, rights.ErrNotHis)
 	case err != nil:
 		c.Block(migrate.CodeFileMissing, "make it accessible to the agent there", "%s: %v", f.Path, err)
 	case id.Mode&unix.S_IFMT != own.Mode&unix.S_IFMT:
@@ -117,7 +118,7 @@ func isLink(path string) bool {
 func (c *Check) look(f *image.File) (fd int, st unix.Stat_t, err error) {
 	seen := c.Seen
 	if seen == nil {
-		seen = NewSeen() // nobody will
+		seen = NewSeen(c.Rights) // nobody will
 	}
 	if fd, err = seen.look(f); err != nil {
 		return fd, st, err

@@ -159,7 +159,7 @@ func isLog(path string, flags int) bool {
 // newLogs are those of an image that this host does not have yet.
 func newLogs(m *image.Image) (all []string) {
 	for i := range m.Files {
-		if f := &m.Files[i]; f.Kind == image.FileLog && !slices.Contains(all, f.Path) {
+		if f := &m.Files[i]; f.Kind == image.FileLog && filepath.Dir(f.Path) == LogDirectory && !slices.Contains(all, f.Path) {
 			if _, err := os.Lstat(f.Path); errors.Is(err, fs.ErrNotExist) {
 				all = append(all, f.Path)
 			}

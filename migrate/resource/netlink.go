@@ -9,6 +9,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
@@ -16,7 +17,7 @@ import (
 // every host. What its program knows of the host's devices and routes is the source's.
 var netlinkSocket = fileKind{
 	check: func(c *Check, f *image.File) {
-		err := tryNetlink(f.Netlink)
+		err := tryNetlink(c.Rights, f.Netlink)
 		if errors.Is(err, unix.EADDRINUSE) {
 			c.Block(migrate.CodeAddressTaken, "end what uses it there, or choose another host", "a netlink socket of the process has the port %d, which is in use there", f.Netlink.Port)
 		} else if err != nil {
@@ -24,11 +25,11 @@ var netlinkSocket = fileKind{
 		}
 	},
 	open: func(r *TreeRestore, f *image.File) (int, error) {
-		fd, err := makeNetlink(f.Netlink)
+		fd, err := makeNetlinkAs(r.Rights, f.Netlink)
 		if err != nil {
 			return 0, err
 		}
-		err = r.setSocketOptions(fd, f.Netlink.Options)
+		err = setSocketOptions(fd, netlinkOptions, f.Netlink.Options)
 		if err == nil && len(f.Netlink.Filter) > 0 {
 			err = f.Netlink.Filter.Attach(fd)
 		}
@@ -167,9 +168,19 @@ func makeNetlink(n *image.Netlink) (fd int, err error) {
 	return fd, nil
 }
 
+// makeNetlinkAs does that as the user of a limit: the kernel does for a socket of root's what any setuid program is tricked into writing
+// to it (netlink_ns_capable, net/netlink/af_netlink.c).
+func makeNetlinkAs(limit *rights.Limit, n *image.Netlink) (fd int, err error) {
+	err = limit.Do(func() error {
+		fd, err = makeNetlink(n)
+		return err
+	})
+	return fd, err
+}
+
 // tryNetlink makes one for a moment.
-func tryNetlink(n *image.Netlink) error {
-	fd, err := makeNetlink(n)
+func tryNetlink(limit *rights.Limit, n *image.Netlink) error {
+	fd, err := makeNetlinkAs(limit, n)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 
 // heldBy is how many bytes of a file take up memory or disk (inode(7), st_blocks).
@@ -167,7 +168,7 @@ func MakeObject(init int, o *image.Object) (*os.File, error) {
 		file = os.NewFile(uintptr(fd), "memfd:"+o.Name)
 	case image.ObjectDeletedFile:
 		var err error
-		if file, err = unnamedFile(seenBy(init, o.Name), o.Mode); err != nil {
+		if file, err = unnamedFile(seenBy(init, o.Name), o.Mode&0o777); err != nil {
 			return nil, fmt.Errorf("making a file in place of the deleted %s: %w", o.Name, err)
 		}
 	case image.ObjectSharedAnonymous:
@@ -224,11 +225,13 @@ func linkTo(memory []byte) string {
 
 // FinishObject gives an object that is complete the owner, mode, attributes and time that it had in the end, and
 // the seals (fcntl(2), "File sealing"). What is attached gets its own later.
-func FinishObject(file *os.File, o *image.Object) error {
+// Under a limit what was another user's becomes the tree's.
+func FinishObject(file *os.File, o *image.Object, limit *rights.Limit) error {
 	if o.Kind != image.ObjectMemfd && o.Kind != image.ObjectDeletedFile {
 		return nil
 	}
-	if err := file.Chown(int(o.UID), int(o.GID)); err != nil {
+	uid, gid := limit.Owner(o.UID, o.GID)
+	if err := file.Chown(int(uid), int(gid)); err != nil {
 		return err
 	}
 	if err := unix.Fchmod(int(file.Fd()), o.Mode); err != nil { // second: a new owner takes bits away

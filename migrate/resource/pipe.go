@@ -74,8 +74,7 @@ var pipeEnd = fileKind{
 	},
 	check: func(c *Check, f *image.File) {
 		if f.Path != "" {
-			checkIdentity(c, f)
-			c.checkUnused(f.Path)
+			c.checkFIFO(f)
 		}
 		if p := &c.Image.Pipes[f.Pipe]; p.Bytes > mostPipe() {
 			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "raise fs.pipe-max-size there, or give the agent CAP_SYS_RESOURCE",
@@ -103,7 +102,11 @@ var pipeEnd = fileKind{
 		}
 		// Another description. Packet mode (O_DIRECT) can be set but not asked for at opening, and
 		// who opens the only end of a named pipe would wait for another one.
-		fd, err := unix.Open(descriptorPath(ends[0]), f.Flags&^unix.O_DIRECT|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+		limit := r.Rights
+		if fs := new(unix.Statfs_t); unix.Fstatfs(ends[0], fs) == nil && fs.Type == unix.PIPEFS_MAGIC {
+			limit = nil // without a name it is the tree's alone, whoever has made it
+		}
+		fd, err := limit.Open(descriptorPath(ends[0]), f.Flags&^unix.O_DIRECT|unix.O_NONBLOCK|unix.O_CLOEXEC)
 		if err != nil {
 			return 0, err
 		}

@@ -143,7 +143,7 @@ func (r *TreeRestore) inTheirMounts(fd, flags int) (int, error) {
 	if err := unix.Fstat(at, &theirs); err != nil || idOf(&ours) != idOf(&theirs) {
 		return -1, errors.Join(errReplaced, err, unix.Close(at))
 	}
-	return reopen(at, flags)
+	return reopenAs(r.Rights, at, flags)
 }
 
 // countOn has the namespace give out the ids behind the tree's from now on: the lowest are taken on every host that it may move on to.

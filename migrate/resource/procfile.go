@@ -29,7 +29,7 @@ var procFile = fileKind{
 		}
 	},
 	open: func(r *TreeRestore, f *image.File) (int, error) {
-		fd, err := unix.Open(seenBy(r.Init, f.Path), f.Flags|unix.O_CLOEXEC, 0)
+		fd, err := r.openKernelFile(f)
 		if err != nil {
 			return 0, err
 		}
@@ -42,6 +42,17 @@ var procFile = fileKind{
 	},
 }
 
+func (r *TreeRestore) openKernelFile(f *image.File) (int, error) {
+	if r.Rights == nil {
+		return unix.Open(seenBy(r.Init, f.Path), f.Flags|unix.O_CLOEXEC, 0)
+	}
+	at, err := r.Rights.Find(seenBy(r.Init, "/"), f.Path, f.Flags&pathFlags, f.Flags)
+	if err != nil {
+		return -1, err
+	}
+	return reopenAs(r.Rights, at, f.Flags)
+}
+
 // groupFile: a limit or figure of the control group that the process is in. Go's programs have
 // theirs open as long as they run, to know how many processors they may use.
 var groupFile = fileKind{
@@ -52,7 +63,7 @@ var groupFile = fileKind{
 			return 0, err
 		}
 		if path != "" {
-			return unix.Open(path, f.Flags|unix.O_CLOEXEC, 0)
+			return r.Rights.Open(path, f.Flags|unix.O_CLOEXEC)
 		}
 		// Nothing here says that. What the source has said stands.
 		memory, err := unix.MemfdCreate(f.Path, unix.MFD_CLOEXEC)

@@ -28,7 +28,16 @@ func (r *TreeRestore) removedDirectory(path string, was *image.Removed) (int, er
 	if fd, ok := r.removed[id]; ok {
 		return fd, nil
 	}
-	name, err := os.MkdirTemp(nearestDirectory(path), ".pagurus-*")
+	above := nearestDirectory(path)
+	if r.Rights != nil { // ".." leads there
+		at, err := r.Rights.Find("/", above, unix.O_DIRECTORY, unix.O_PATH)
+		if err != nil {
+			return -1, fmt.Errorf("directory %s: %w", above, err)
+		}
+		defer unix.Close(at)
+		above = descriptorPath(at)
+	}
+	name, err := os.MkdirTemp(above, ".pagurus-*")
 	if err != nil {
 		return -1, fmt.Errorf("making a directory in the place of %s: %w", path, err)
 	}

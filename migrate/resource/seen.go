@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 
 // What is at a path can be another thing a moment later: its directory may belong to somebody who would like us, as root, to
@@ -19,7 +20,10 @@ import (
 const pathFlags = unix.O_DIRECTORY | unix.O_NOFOLLOW
 
 // reopen opens what a descriptor with O_PATH is of, and closes that, unless such a one is wanted.
-func reopen(at, flags int) (int, error) {
+func reopen(at, flags int) (int, error) { return reopenAs(nil, at, flags) }
+
+// reopenAs does that as the user of a limit.
+func reopenAs(limit *rights.Limit, at, flags int) (int, error) {
 	if flags&unix.O_PATH != 0 {
 		return at, nil
 	}
@@ -27,7 +31,7 @@ func reopen(at, flags int) (int, error) {
 	if flags&unix.O_TMPFILE == unix.O_TMPFILE { // it has got a name since
 		flags &^= unix.O_TMPFILE
 	}
-	return unix.Open(descriptorPath(at), flags&^unix.O_NOFOLLOW|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
+	return limit.Open(descriptorPath(at), flags&^unix.O_NOFOLLOW|unix.O_NOCTTY|unix.O_CLOEXEC)
 }
 
 // descriptorPath leads to what a descriptor of this process is of.
@@ -58,15 +62,16 @@ func openSame(path string, flags int, st *unix.Stat_t) (*os.File, error) {
 // Seen remembers what this host had at the paths of files when they were compared with the source's. It may be shared among
 // goroutines.
 type Seen struct {
-	// User, unless nil, is who has to be able to open them. It is set before the first look.
-	User *image.Credentials
+	limit *rights.Limit
 
 	mu    sync.Mutex
 	files map[seenPath]seenFile
 }
 
-// NewSeen starts with nothing.
-func NewSeen() *Seen { return &Seen{files: make(map[seenPath]seenFile)} }
+// NewSeen starts with nothing. It finds and opens what the user of a limit could.
+func NewSeen(limit *rights.Limit) *Seen {
+	return &Seen{limit: limit, files: make(map[seenPath]seenFile)}
+}
 
 type seenPath struct {
 	path string
@@ -94,8 +99,8 @@ func seenFileAt(dir int, path string, flags int) (seenFile, error) {
 
 // find opens a path to be looked at alone, for one who wants to open it by other flags afterwards.
 func (s *Seen) find(path string, flags, wanted int) (int, error) {
-	if s.User != nil {
-		return findAs(s.User, 0, path, flags, wanted)
+	if s.limit != nil {
+		return s.limit.Find("/", path, flags, wanted)
 	}
 	return unix.Open(path, unix.O_PATH|unix.O_CLOEXEC|flags, 0)
 }
@@ -160,5 +165,5 @@ func (s *Seen) Open(f *image.File, flags int) (int, error) {
 		unix.Close(fd)
 		return -1, &os.PathError{Op: "open", Path: f.Path, Err: err}
 	}
-	return reopen(fd, flags)
+	return reopenAs(s.limit, fd, flags)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -137,10 +138,13 @@ func Segments(m *image.Image) []int { return slices.Sorted(maps.Keys(attached(m)
 
 // MakeSegment has a shell make an empty segment with the same identifier, by which the next move knows that it is the tree's. It
 // returns a file of its memory. After an error there is none.
-func MakeSegment(ctx context.Context, shell *parasite.Process, o *image.Object) (*os.File, error) {
+func MakeSegment(ctx context.Context, shell *parasite.Process, o *image.Object, limit *rights.Limit) (*os.File, error) {
+	var creator peer // root, as who it was is not known; others may trust that
+	creator.uid, creator.gid = limit.Owner(0, 0)
 	return makeSegment(o, func(flags int) (int, error) {
-		id, err := shell.First().Syscall(ctx, unix.SYS_SHMGET, uintptr(o.Key), uintptr(o.Bytes), uintptr(flags))
-		return int(id), err
+		return creator.get(ctx, shell, func(b *parasite.Batch) int {
+			return b.Call(unix.SYS_SHMGET, uintptr(o.Key), uintptr(o.Bytes), uintptr(flags))
+		})
 	})
 }
 
@@ -216,12 +220,16 @@ func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id i
 	if _, err := unix.SysvShmCtl(id, unix.IPC_STAT, &desc); err != nil {
 		return err
 	}
+	page := max(m.HugePage, image.PageSize)
+	whole := (desc.Segsz + page - 1) / page * page
+	if m.Offset+m.Bytes() > whole { // what lies behind it would be moved
+		return fmt.Errorf("System V shared memory %d has %d bytes", id, desc.Segsz)
+	}
 	at, err := shell.First().Syscall(ctx, unix.SYS_SHMAT, uintptr(id), 0, flags)
 	if err != nil {
 		return fmt.Errorf("attaching System V shared memory %d: %w", id, err)
 	}
-	page := max(m.HugePage, image.PageSize)
-	end := at + uintptr((desc.Segsz+page-1)/page*page)
+	end := at + uintptr(whole)
 	from, size := at+uintptr(m.Offset), uintptr(m.Bytes())
 	b := shell.First().Batch(ctx)
 	b.Call(unix.SYS_MREMAP, from, size, size, unix.MREMAP_MAYMOVE|unix.MREMAP_FIXED, uintptr(m.Start))

@@ -78,7 +78,7 @@ func TestObjectsChange(t *testing.T) {
 		}
 	}
 	finished := image.Object{Kind: image.ObjectMemfd, Mode: 0o4751, UID: 12, GID: 34, Seals: unix.F_SEAL_GROW}
-	if err := FinishObject(memfd, &finished); err != nil {
+	if err := FinishObject(memfd, &finished, nil); err != nil {
 		t.Fatal(err)
 	}
 	if o := lookAt(t, d, memfd); o.Kind != finished.Kind || o.Seals != finished.Seals || o.Mode != finished.Mode || o.UID != finished.UID || o.GID != finished.GID {

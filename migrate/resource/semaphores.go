@@ -203,20 +203,22 @@ func (s scripts) run() error {
 // makeIdentified makes an object of System V with its identifier, in the name of its creator.
 func (r *TreeRestore) makeIdentified(o *image.SystemV, next string, remove func(int) error, get func(*parasite.Batch) int) error {
 	creator := peer{uid: o.CreatorUID, gid: o.CreatorGID}
-	err := makeSysV(next, o.ID, func() (int, error) {
-		maker := r.all[0]
-		b := maker.batch()
-		var call int
-		creator.as(b, func() { call = get(b) })
-		// What is made when nobody waits for its identifier any more would be there until this host is started anew.
-		if err := b.RunAll(context.WithoutCancel(maker.Ctx)); err != nil {
-			return 0, err
-		}
-		id, err := b.Result(call)
-		return int(id), err
-	}, remove)
+	err := makeSysV(next, o.ID, func() (int, error) { return creator.get(r.all[0].Ctx, r.all[0].Shell, get) }, remove)
 	if err != nil {
 		return fmt.Errorf("making it: %w", err)
 	}
 	return nil
+}
+
+// get has a shell make the call that makes one, as this user, and returns its identifier.
+func (p peer) get(ctx context.Context, shell *parasite.Process, get func(*parasite.Batch) int) (int, error) {
+	b := shell.First().Batch(ctx)
+	var call int
+	p.as(b, func() { call = get(b) })
+	// What is made when nobody waits for its identifier any more would be there until this host is started anew.
+	if err := b.RunAll(context.WithoutCancel(ctx)); err != nil {
+		return 0, err
+	}
+	id, err := b.Result(call)
+	return int(id), err
 }

@@ -34,8 +34,8 @@ func (d *TreeDump) AddressesAlong(m *image.Image, service []netip.Prefix, o migr
 		bound := slices.ContainsFunc(m.Files, func(f image.File) bool { return localOf(&f).Addr().Unmap() == p.Addr() })
 		if bound || slices.Contains(asked, p.Addr()) {
 			along = append(along, p)
-			if o.Unprivileged() { // anybody can bind a socket to it
-				d.Block(migrate.CodeNotAllowed, forRoot, "service address %v would go along", p.Addr())
+			if o.Unprivileged() && !slices.Contains(asked, p.Addr()) { // anybody can bind a socket to it
+				d.Block(migrate.CodeNotAllowed, "a move that is limited to some users takes those along that an operator of all users names (--with-address)", "service address %v would go along", p.Addr())
 			}
 			continue
 		}

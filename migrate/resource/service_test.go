@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -61,7 +62,7 @@ func TestAddressesAlong(t *testing.T) {
 			got := d.AddressesAlong(&image.Image{Files: tt.files}, service, migrate.Options{WithAddresses: asked})
 			limited := NewTreeDump(image.Host{}, Readers{}, nil)
 			limited.AddressesAlong(&image.Image{Files: tt.files}, service, migrate.Options{WithAddresses: asked, Users: []uint32{1000}})
-			if len(limited.Blockers) != len(d.Blockers)+len(got) {
+			if unasked := slices.DeleteFunc(slices.Clone(got), func(p netip.Prefix) bool { return slices.Contains(asked, p.Addr()) }); len(limited.Blockers) != len(d.Blockers)+len(unasked) {
 				t.Errorf("for a user who is not root: %v", limited.Blockers)
 			}
 			if diff := cmp.Diff(tt.want, got, cmpopts.EquateComparable(netip.Prefix{}), cmpopts.EquateEmpty()); diff != "" {

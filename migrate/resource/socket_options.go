@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -31,8 +32,12 @@ func readSocketOptions(fd int, names []optionName) ([]image.Option, error) {
 }
 
 // setSocketOptions sets those that are not as they should be already: some undo others.
-func (r *TreeRestore) setSocketOptions(fd int, options []image.Option) error {
+// Only known ones are: the values of others may be addresses or descriptors, which would be this process's.
+func setSocketOptions(fd int, known []optionName, options []image.Option) error {
 	for _, o := range options {
+		if !slices.Contains(known, optionName{o.Level, o.Name}) {
+			return fmt.Errorf("option %d of level %d is none that goes along", o.Name, o.Level)
+		}
 		if have, err := inet.Get(fd, o.Level, o.Name, inet.Longest); err == nil && bytes.Equal(have, o.Value) {
 			continue
 		}

@@ -450,7 +450,7 @@ func TestSeen(t *testing.T) {
 		}
 	}
 	f := &image.File{Kind: image.FileRegular, Path: path, Identity: &image.Identity{Mode: unix.S_IFREG}}
-	seen := NewSeen()
+	seen := NewSeen(nil)
 	open := func() error {
 		fd, err := seen.Open(f, unix.O_RDWR)
 		if err == nil {

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/parasite"
 	"github.com/pagurus-project/pagurus/tcprepair"
 )
@@ -47,7 +48,8 @@ type TreeRestore struct {
 
 	coreCookies map[uint64]int // the first thread that has each
 
-	Entrance      Entrance // nil: nobody here relays anything
+	Rights        *rights.Limit // of the migration
+	Entrance      Entrance      // nil: nobody here relays anything
 	AllowDegraded bool
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/migrate/unixsock"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
@@ -229,8 +230,10 @@ func checkUnix(c *Check, f *image.File) {
 			c.Block(migrate.CodeFileMissing, "start what takes that there, or have the program find it closed: --syslog close", "a socket of the process sends to %s, to which there is no way there: %v", printable(s.ToName), err)
 		}
 	}
-	name, err := stage(s, nil)
+	name, err := stage(s, nil, c.Rights)
 	switch {
+	case errors.Is(err, rights.ErrNotHis):
+		c.Block(migrate.CodeNotAllowed, forRoot, "the socket %s: %v there", s.File.Path, err)
 	case errors.Is(err, fs.ErrNotExist) && s.File != nil:
 		dir := &image.File{Kind: image.FileDirectory, Path: filepath.Dir(s.File.Path), Identity: &image.Identity{Mode: unix.S_IFDIR}}
 		c.lack(dir, migrate.CodeFileMissing, "make it there", "a socket of the process is at %s, and its directory is not there", s.File.Path)
@@ -297,11 +300,15 @@ func tryUnix(typ int, f func(fd int) error) error {
 }
 
 // stage plans how a socket gets its name. Its directory may come along.
-func stage(s *image.Socket, along *Stage) (unixsock.Staged, error) {
-	if s.File != nil {
-		return unixsock.PlanAt(s.Name, along.now(s.File.Path))
+func stage(s *image.Socket, along *Stage, limit *rights.Limit) (unixsock.Staged, error) {
+	if s.File == nil {
+		return unixsock.PlanUnlinked(s.Name, os.TempDir())
 	}
-	return unixsock.PlanUnlinked(s.Name, os.TempDir())
+	staged, err := unixsock.PlanAt(s.Name, along.now(s.File.Path))
+	if err != nil {
+		return staged, err
+	}
+	return staged, mayPlace(limit, staged)
 }
 
 // A Name is that of a socket of an image.
@@ -312,14 +319,14 @@ type Name struct {
 }
 
 // names plans those of an image's sockets.
-func names(m *image.Image, along *Stage) ([]Name, error) {
+func names(m *image.Image, along *Stage, limit *rights.Limit) ([]Name, error) {
 	var all []Name
 	for i := range m.Sockets {
 		s := &m.Sockets[i]
 		if len(s.Name) == 0 || s.Accepted {
 			continue
 		}
-		staged, err := stage(s, along)
+		staged, err := stage(s, along, limit)
 		if err != nil {
 			return nil, err
 		}

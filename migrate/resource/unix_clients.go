@@ -55,7 +55,7 @@ func (r *TreeRestore) makeClients(listener int, s *image.Socket) error {
 	if len(s.Clients) == 0 {
 		return nil
 	}
-	if err := r.setSocketOptions(listener, s.Options); err != nil { // those inherit some
+	if err := setSocketOptions(listener, unixOptions, s.Options); err != nil { // those inherit some
 		return err
 	}
 	if err := r.listen(peerOf(s), listener, unix.SOMAXCONN); err != nil {

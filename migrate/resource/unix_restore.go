@@ -349,7 +349,7 @@ func (r *TreeRestore) finishSocket(index image.Index) error {
 		err = unixsock.Connect(fd, s.ToName)
 	}
 	if err == nil {
-		err = r.setSocketOptions(fd, s.Options)
+		err = setSocketOptions(fd, unixOptions, s.Options)
 	}
 	if err != nil {
 		return err

@@ -45,7 +45,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		}
 	}
 	for i, o := range s.objects {
-		if err := resource.FinishObject(o, &m.Objects[i]); err != nil {
+		if err := resource.FinishObject(o, &m.Objects[i], s.rights); err != nil {
 			return err
 		}
 	}
@@ -59,7 +59,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	}
 	r := resource.NewTreeRestore(m, &s.arrival, s.objects, &s.early, s.terminals)
 	r.Entrance, r.Seen, r.Stage, r.Init = s.config.Entrance, s.seen, s.stage, s.plan.Init
-	r.AllowDegraded = s.config.Options.AllowDegraded
+	r.AllowDegraded, r.Rights = s.config.Options.AllowDegraded, s.rights
 	shells := s.shells()
 	if err := errors.Join(r.Processes(ctx, shells), r.Close()); err != nil {
 		s.plan.IPC = r.Made() // what was in the way is somebody else's

@@ -41,7 +41,7 @@ func (s *Shell) noteChecked(files []image.File) {
 
 // newCheck is the host's, which remembers what it looks at for who opens it.
 func (s *Shell) newCheck(ctx context.Context) *resource.Check {
-	c := s.host.newCheck(ctx, s.config.Inventory, s.config.Options)
+	c := s.host.newCheck(ctx, s.config.Inventory, s.config.Options, s.rights)
 	c.Seen = s.seen
 	return c
 }
@@ -53,7 +53,7 @@ func (s *Shell) checkFiles(ctx context.Context, files []image.File, frozen bool)
 	c.Frozen, c.Carry = frozen, migrate.CarryNone // what goes along is known
 	for i := range files {
 		if f := &files[i]; f.Identity != nil && !f.Carried && !s.stage.Has(f.Path) && (!s.checked[checkedFileOf(f)] || !s.seen.Still(f)) {
-			c.CheckFile(f)
+			c.CheckNamed(f)
 		}
 	}
 	if err := blocked(c); err != nil {
@@ -63,12 +63,26 @@ func (s *Shell) checkFiles(ctx context.Context, files []image.File, frozen bool)
 	return nil
 }
 
-// checkState checks the users of the image, its unix sockets, and where its connections are at home: the process may have others by now than
+// checkRights comes before anything is done that an image says.
+func (s *Shell) checkRights(ctx context.Context, m *image.Image) error {
+	c := s.host.newCheck(ctx, m, s.config.Options, s.rights)
+	checkUsers(c, s.config.Options)
+	return blocked(c)
+}
+
+// beyondRights is the error of what a limit has found.
+func beyondRights(found []string) error {
+	if len(found) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%s: %s", strings.Join(found, "; "), migrate.HintUnlimited)
+}
+
+// checkState checks an image's unix sockets, and where its connections are at home: the process may have others by now than
 // it had at preflight, and so may the host.
 func (s *Shell) checkState(ctx context.Context, m *image.Image) error {
-	c := s.host.newCheck(ctx, m, s.config.Options)
+	c := s.host.newCheck(ctx, m, s.config.Options, s.rights)
 	c.Frozen = true
-	c.CheckUsers(m, s.config.Options)
 	for i := range m.Files {
 		if m.Files[i].Kind == image.FileSocket {
 			c.CheckFile(&m.Files[i])

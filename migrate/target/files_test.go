@@ -61,7 +61,7 @@ func TestFilesOpenedSince(t *testing.T) {
 			s := &Shell{
 				host:    &Host{machine: image.Host{BootID: "here"}, digests: resource.NewDigests()},
 				config:  Config{Inventory: &image.Image{Host: image.Host{BootID: "there"}}},
-				checked: make(map[checkedFile]bool), seen: resource.NewSeen(),
+				checked: make(map[checkedFile]bool), seen: resource.NewSeen(nil),
 			}
 			for i := range tt.before {
 				s.newCheck(t.Context()).CheckFile(&tt.before[i]) // whatever it says
@@ -94,7 +94,7 @@ func TestFileMadeAnew(t *testing.T) {
 	here := image.Host{BootID: "here"} // both have the file
 	s := &Shell{
 		host: &Host{machine: here, digests: resource.NewDigests()}, config: Config{Inventory: &image.Image{Host: here}},
-		checked: make(map[checkedFile]bool), seen: resource.NewSeen(),
+		checked: make(map[checkedFile]bool), seen: resource.NewSeen(nil),
 	}
 	s.newCheck(t.Context()).CheckFile(&files[0])
 	s.noteChecked(files)

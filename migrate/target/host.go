@@ -17,6 +17,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 
 // A Host takes processes in. Its methods may be called from any goroutine.
@@ -27,7 +28,8 @@ type Host struct {
 	limits  *cgroup.Home
 	machine image.Host
 	digests *resource.Digests
-	kept    string // a directory that outlives the boot; "": there is none (Keep)
+	users   []uint32 // whose processes alone it takes (Admit); none: all
+	kept    string   // a directory that outlives the boot; "": there is none (Keep)
 
 	// What goes on for a while after a process has arrived, until alive ends.
 	background sync.WaitGroup
@@ -66,17 +68,52 @@ func (h *Host) Close() {
 // Check compares what a tree needs with what this host has. It changes nothing. If the inventory has a life, the tree comes
 // home, and who has the first process's id stands in for it.
 func (h *Host) Check(ctx context.Context, inventory *image.Image, o migrate.Options) (blockers, warnings []migrate.Finding, err error) {
-	c := h.newCheck(ctx, inventory, o)
-	h.check(c, o)
+	c, err := h.check(ctx, inventory, &o)
+	if err != nil {
+		return nil, nil, err
+	}
 	return c.Blockers, c.Warnings, nil
 }
 
-func (h *Host) check(c *resource.Check, o migrate.Options) {
-	c.Seen = resource.NewSeen()
-	if o.Unprivileged() {
-		c.Seen.User = &c.Image.Processes[0].Threads[0].Credentials
+// Admit has the host take only the processes of some users, as if each migration was limited to them (migrate.Options). It is
+// called before the first one.
+func (h *Host) Admit(users []uint32) { h.users = users }
+
+// check also narrows the options to the users that this host admits.
+func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Options) (*resource.Check, error) {
+	if both := slices.DeleteFunc(slices.Clone(o.Users), func(uid uint32) bool { return !slices.Contains(h.users, uid) }); len(both) > 0 {
+		o.Users = both
+	} else if len(h.users) > 0 && len(o.Users) > 0 {
+		c := h.newCheck(ctx, inventory, *o, nil)
+		c.Block(migrate.CodeNotAllowed, "choose another host", "the host takes no processes of the users %v", o.Users)
+		return c, nil
+	} else if len(h.users) > 0 {
+		o.Users = h.users
 	}
-	c.CheckUsers(c.Image, o)
+	limit, err := rights.New(ctx, *o, inventory.Processes[0].Threads[0].Credentials.UIDs[3])
+	if err != nil {
+		return nil, err
+	}
+	c := h.newCheck(ctx, inventory, *o, limit)
+	c.Seen = resource.NewSeen(limit)
+	if limit != nil && o.CarryFiles != migrate.CarryNone {
+		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "files would go along")
+	}
+	if checkUsers(c, *o); len(c.Blockers) == 0 { // the other checks try things out, as root
+		h.checkFit(c, *o)
+	}
+	return c, nil
+}
+
+// checkUsers does not believe the source that a tree keeps to the limit of its migration.
+func checkUsers(c *resource.Check, o migrate.Options) {
+	if c.Rights == nil {
+		c.CheckUsers(c.Image, o)
+	}
+	c.CheckRights()
+}
+
+func (h *Host) checkFit(c *resource.Check, o migrate.Options) {
 	c.CheckImage()
 	h.checkLimits(c)
 	if o.PIDs == migrate.PIDsPrivate {
@@ -106,10 +143,10 @@ func (h *Host) check(c *resource.Check, o migrate.Options) {
 
 const privateHint = "--pids private has it keep its numbers in a PID namespace of its own"
 
-func (h *Host) newCheck(ctx context.Context, inventory *image.Image, o migrate.Options) *resource.Check {
+func (h *Host) newCheck(ctx context.Context, inventory *image.Image, o migrate.Options, limit *rights.Limit) *resource.Check {
 	return &resource.Check{
 		Findings: &resource.Findings{}, Ctx: ctx, Host: h.machine, Source: inventory.Host,
-		AllowDegraded: o.AllowDegraded, Image: inventory, Digests: h.digests, Carry: o.CarryFiles,
+		AllowDegraded: o.AllowDegraded, Image: inventory, Digests: h.digests, Carry: o.CarryFiles, Rights: limit,
 	}
 }
 
@@ -164,8 +201,10 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	if c.Migration == "" || filepath.Base(c.Migration) != c.Migration {
 		return nil, nil, nil, fmt.Errorf("%q cannot name a control group", c.Migration)
 	}
-	check := h.newCheck(ctx, c.Inventory, c.Options)
-	h.check(check, c.Options)
+	check, err := h.check(ctx, c.Inventory, &c.Options)
+	if err != nil {
+		return nil, nil, nil, err
+	}
 	if blockers, warnings = check.Blockers, check.Warnings; len(blockers) > 0 {
 		return nil, blockers, warnings, nil
 	}
@@ -176,7 +215,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 		}
 		c.Inventory = c.Inventory.Renumbered(ids.numbering())
 	}
-	s = &Shell{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), seen: check.Seen, checked: make(map[checkedFile]bool), finished: make(map[int]image.Object)}
+	s = &Shell{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), seen: check.Seen, rights: check.Rights, checked: make(map[checkedFile]bool), finished: make(map[int]image.Object)}
 	s.plan = Plan{Migration: c.Migration, Group: s.group.Dir(), Staging: resource.NewStaging(c.Migration, c.Options.CarryFiles == migrate.CarryOverwrite)}
 	s.stage = resource.NewStage(&s.plan.Staging, check.Expected(c.Options.CarryDirectories), s.saveStaging)
 	for i := range c.Inventory.Processes {

@@ -17,6 +17,9 @@ import (
 // applyLayout makes the shell look as the source looked at the beginning of a
 // round: what stays is not touched, its pages are there already.
 func (s *Shell) applyLayout(ctx context.Context, l *image.Layout) error {
+	if err := beyondRights(s.rights.CheckLayout(l)); err != nil {
+		return err
+	}
 	if err := s.follow(ctx, l.Processes); err != nil {
 		return err
 	}
@@ -49,7 +52,7 @@ func (s *Shell) growObjects(ctx context.Context, objects []image.Object) error {
 	for i := range objects {
 		o := &objects[i]
 		if i < len(s.objects) {
-			if o.Kind != s.known[i].Kind || o.Space != s.known[i].Space {
+			if o.Kind != s.known[i].Kind || o.Space != s.known[i].Space || o.ID != s.known[i].ID {
 				return fmt.Errorf("object %d changed from %v to %v", i, s.known[i], *o)
 			}
 			if o.Bytes != s.known[i].Bytes {
@@ -93,7 +96,7 @@ func (s *Shell) makeObject(ctx context.Context, o *image.Object) (*os.File, erro
 	if err := s.save(); err != nil {
 		return nil, err
 	}
-	file, err := resource.MakeSegment(ctx, s.processes[0].Process, o)
+	file, err := resource.MakeSegment(ctx, s.processes[0].Process, o, s.rights)
 	if err != nil { // somebody else was faster, whose it is
 		s.plan.Segments = before
 		err = errors.Join(err, s.save())

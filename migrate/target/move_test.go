@@ -60,8 +60,9 @@ func TestMain(m *testing.M) {
 
 // An order to the destination, and its answer, are lines of JSON.
 type order struct {
-	Do        string // own, reserve, receive, recover, commit, release, exit
-	Path      string // a directory that is to be the destination's own from now on
+	Users     []uint32 // that the host admits from now on
+	Do        string   // admit, start, own, reserve, receive, recover, commit, release, exit
+	Path      string   // a directory that is to be the destination's own from now on
 	Inventory []byte
 	Options   migrate.Options
 }
@@ -70,6 +71,7 @@ type answer struct {
 	Error    string
 	Blockers []migrate.Finding
 	Ran      target.Ran
+	PID      int
 }
 
 // serveDestination is the destination's agent. It is PID 1 of its namespace, as a
@@ -113,6 +115,13 @@ func serveDestination() error {
 		}
 		var a answer
 		switch o.Do {
+		case "admit":
+			host.Admit(o.Users)
+		case "start": // somebody who has nothing to do with it
+			cmd := exec.Command("sleep", "1000")
+			if err = cmd.Start(); err == nil {
+				a.PID = cmd.Process.Pid
+			}
 		case "own":
 			err = unix.Mount("own", o.Path, "tmpfs", 0, "mode=755")
 		case "recover": // as another agent does

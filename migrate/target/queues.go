@@ -37,6 +37,9 @@ func (s *Shell) takeQueues() (lost []error) {
 	s.arrival.Ahead = nil
 	defer func() { s.arrival.Waiting = 0 }() // the source says it once
 	queues, err := s.askForQueues()
+	if err == nil {
+		err = beyondRights(s.rights.CheckQueues(queues))
+	}
 	if err != nil {
 		err = fmt.Errorf("%d connections that waited to be accepted: %w", waiting+len(ahead), err)
 		return append(resource.SendAhead(ahead, nil), err)
@@ -45,7 +48,8 @@ func (s *Shell) takeQueues() (lost []error) {
 	for _, text := range queues.Lost {
 		lost = append(lost, errors.New(text))
 	}
-	queues.Queues = slices.DeleteFunc(queues.Queues, func(q image.AcceptQueue) bool { return !slices.Contains(s.plan.PIDs, q.PID) })
+	ours, _ := s.group.Processes() // if that is not known, nobody is
+	queues.Queues = slices.DeleteFunc(queues.Queues, func(q image.AcceptQueue) bool { return !slices.Contains(ours, q.PID) })
 	if waiting == 0 {
 		return lost
 	}

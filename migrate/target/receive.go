@@ -114,6 +114,9 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 		return false, err
 	}
 	m = m.Renumbered(s.ids.numbering())
+	if err := s.checkRights(ctx, m); err != nil {
+		return false, err
+	}
 	if verify != nil {
 		differing, err := verify.Differing(ctx, s.memory)
 		if err != nil {
@@ -127,7 +130,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 			return false, fmt.Errorf("verifying the memory: it differs from the source's within %v and %d other places", differing[0], len(differing)-1)
 		}
 	}
-	if s.arrival, err = resource.ArrivalOf(m, s.config.Migration, &s.early, s.stage); err != nil {
+	if s.arrival, err = resource.ArrivalOf(m, s.config.Migration, &s.early, s.stage, s.rights); err != nil {
 		return false, err
 	}
 	var preparing errgroup.Group // which takes about as long
@@ -204,11 +207,13 @@ func (s *Shell) takeLate(receiver *pageserver.Receiver) {
 	}
 }
 
+// deliver sends signals to who is in the group: the source may name any process, at any time.
 func (s *Shell) deliver(signals *wire.Signals) {
 	here := s.ids.numbering()
+	ours, _ := s.group.Processes() // if that is not known, nobody is
 	for _, p := range signals.Processes {
 		pid := here.Of(p.PID)
-		if !slices.Contains(s.plan.PIDs, pid) {
+		if !slices.Contains(ours, pid) {
 			continue
 		}
 		for _, info := range p.Shared {

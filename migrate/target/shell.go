@@ -18,6 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/pageserver"
 	"github.com/pagurus-project/pagurus/parasite"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
@@ -31,6 +32,7 @@ type Shell struct {
 	plan    Plan
 	group   freezer.Group
 	limits  cgroup.Limits // that it is to have
+	rights  *rights.Limit // nil: it may have anything
 	ids     *privateIDs   // nil: the tree's are this host's
 	decided bool          // COMMIT has come, and the addresses with it
 	gone    bool          // nothing is left of it, and it never ran unless the plan says otherwise

@@ -1,0 +1,132 @@
+package rights
+
+import (
+	"net/netip"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/tcprepair"
+	"github.com/pagurus-project/pagurus/tcprepair/inet"
+)
+
+// CheckQueues is [Limit.Check] for connections that wait to be accepted. They get into listeners of their own ports alone.
+func (l *Limit) CheckQueues(queues *image.AcceptQueues) []string {
+	if l == nil {
+		return nil
+	}
+	c := check{Limit: l}
+	for _, q := range queues.Queues {
+		for _, s := range q.Connections {
+			c.connection(s)
+		}
+	}
+	for _, sent := range queues.Sent {
+		c.messages(sent.Queue)
+	}
+	return c.found
+}
+
+func (c *check) sockets() {
+	m := c.image
+	held := make([]bool, len(m.Files))
+	for i := range m.Processes {
+		for _, d := range m.Processes[i].Descriptors {
+			held[d.File] = true
+		}
+	}
+	for i := range m.Sockets {
+		c.unixSocket(&m.Sockets[i])
+		for _, q := range m.Sockets[i].Queue {
+			for _, passed := range q.Passed {
+				held[passed] = true
+			}
+		}
+	}
+	for i := range m.Files {
+		// One that is not made is not found to be in another one's way, whose packets would be held, or who would get its datagrams.
+		switch f := &m.Files[i]; {
+		case f.TCP != nil:
+			c.end(f.TCP.Local, f.TCP.UID, held[i])
+			c.connection(f.TCP)
+		case f.UDP != nil:
+			c.end(f.UDP.Local, f.UDP.UID, held[i])
+			c.options(f.UDP.Local, f.UDP.Options, f.UDP.Headers)
+			for _, d := range f.UDP.Queue {
+				c.refuse(d.To.Port() != f.UDP.Local.Port(), "the socket at %v has a datagram for %v", f.UDP.Local, d.To)
+			}
+		case f.Netlink != nil:
+			c.refuse(slices.ContainsFunc(f.Netlink.Options, func(o image.Option) bool { return privileged(o.Level, o.Name, o.Value) }), "a netlink socket has an option that is root's to set")
+		}
+	}
+	for _, s := range m.Orphans {
+		c.connection(s)
+	}
+}
+
+// end looks at what a socket takes up. Those of one user may share a port (SO_REUSEPORT), and a connection can become a listener again.
+func (c *check) end(local netip.AddrPort, uid uint32, held bool) {
+	c.refuse(!held, "nobody has the socket at %v open", local)
+	c.refuse(!c.HasUser(uid), "the socket at %v was made by user %d", local, uid)
+	c.refuse(local.Port() != 0 && local.Port() < c.firstPort && !slices.Contains(c.addresses, local.Addr().Unmap()), "the socket at %v has a port below %d", local, c.firstPort)
+}
+
+func (c *check) connection(s *tcprepair.Socket) {
+	c.options(s.Local, s.Options, s.Headers)
+	c.options(s.Local, s.Own, nil)
+}
+
+func (c *check) options(local netip.AddrPort, options, headers []inet.Option) {
+	if len(headers) > 0 || slices.ContainsFunc(options, func(o inet.Option) bool { return privileged(o.Level, o.Name, o.Value) }) {
+		c.refuse(true, "the socket at %v has an option that is root's to set", local)
+	}
+}
+
+// privileged reports an option by which a socket gets past routes, firewalls or queues, or hears what is others' (socket(7), ip(7)).
+func privileged(level, name int, value []byte) bool {
+	set := func(value []byte) bool { return slices.ContainsFunc(value, func(b byte) bool { return b != 0 }) }
+	switch [2]int{level, name} {
+	case [2]int{unix.SOL_SOCKET, unix.SO_PRIORITY}:
+		const highest = 6
+		return len(value) > 0 && (value[0] > highest || set(value[1:]))
+	case [2]int{unix.SOL_SOCKET, unix.SO_MARK}, [2]int{unix.SOL_IP, unix.IP_TRANSPARENT}, [2]int{unix.SOL_NETLINK, unix.NETLINK_LISTEN_ALL_NSID}:
+		return set(value)
+	case [2]int{unix.SOL_IP, unix.IP_XFRM_POLICY}, [2]int{unix.SOL_IPV6, unix.IPV6_XFRM_POLICY}, [2]int{unix.SOL_IPV6, unix.IPV6_JOIN_ANYCAST}:
+		return true
+	}
+	return false
+}
+
+// logs are the sockets that are connected to in a user's name. All may, and the way there is root's.
+var logs = []string{"/dev/log", "/run/systemd/journal/dev-log", "/run/systemd/journal/socket", "/run/systemd/journal/stdout"}
+
+// unixSocket sees that nobody takes one for another user's, by SO_PEERCRED or SCM_CREDENTIALS.
+func (c *check) unixSocket(s *image.Socket) {
+	if len(s.ToName) > 0 {
+		abstract := s.ToName[0] == 0 && s.Type == unix.SOCK_DGRAM
+		c.refuse(!abstract && !slices.Contains(logs, string(s.ToName)), "a socket of the process is connected to %q, which is no log", s.ToName)
+		// Or others would send what is in their queues by way of this one.
+		inside := s.Peer != image.None || s.Ended || s.Listens || s.Client != nil
+		c.refuse(inside, "the socket that is connected to %q has another connection", s.ToName)
+	}
+	if s.Peer != image.None {
+		c.refuse(len(c.image.Sockets[s.Peer].ToName) > 0, "the socket that is connected to %q has another connection", c.image.Sockets[s.Peer].ToName)
+	}
+	if s.Peer != image.None || s.Listens {
+		c.refuse(!c.has(s.PeerUID, s.PeerGID), "a unix socket of the process was made by user %d and group %d", s.PeerUID, s.PeerGID)
+	}
+	if s.Client != nil {
+		c.refuse(!c.has(s.Client.UID, s.Client.GID), "a unix socket of the process was connected by user %d and group %d", s.Client.UID, s.Client.GID)
+	}
+	if s.File != nil {
+		c.refuse(!c.has(s.File.UID, s.File.GID), "the socket %s belongs to user %d and group %d", s.File.Path, s.File.UID, s.File.GID)
+	}
+	c.messages(s.Queue)
+}
+
+func (c *check) messages(queue []image.Message) {
+	for _, m := range queue {
+		c.refuse(m.Known && !c.has(m.UID, m.GID), "a message of user %d and group %d waits in a unix socket", m.UID, m.GID)
+	}
+}

@@ -1,0 +1,389 @@
+package target_test
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/wire"
+	"github.com/pagurus-project/pagurus/pageserver"
+	"github.com/pagurus-project/pagurus/tcprepair"
+	"github.com/pagurus-project/pagurus/tcprepair/inet"
+	"github.com/pagurus-project/pagurus/tcprepair/raw"
+	"github.com/pagurus-project/pagurus/tcprepair/udp"
+)
+
+// These tests play a source that was taken over. It describes a process of one user, and adds a lie.
+
+const his = 54321 // a user without an account
+
+var limited = migrate.Options{Users: []uint32{his}}
+
+// A forgery is an image that is being tampered with.
+type forgery struct {
+	*image.Image
+	t       *testing.T
+	process *image.Process
+	thread  *image.Thread
+}
+
+// honest returns what makes images of an idle process of that user.
+func honest(t *testing.T) func(*testing.T) *forgery {
+	host := newSource(t)
+	pid := startProgram(t, os.DevNull, "setpriv", "--reuid", fmt.Sprint(his), "--regid", fmt.Sprint(his), "--clear-groups", "sleep", "1000")
+	await(t, func() bool {
+		return strings.HasPrefix(read(t, fmt.Sprintf("/proc/%d/syscall", pid)), fmt.Sprint(unix.SYS_CLOCK_NANOSLEEP, " "))
+	})
+	encoded := inventoryOf(t, host, pid, limited)
+	return func(t *testing.T) *forgery {
+		m, err := image.Decode(encoded, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		// Whatever whoever runs the tests has.
+		p := &m.Processes[0]
+		p.Login, p.OOMScoreAdj, p.Limits[unix.RLIMIT_NICE], p.Limits[unix.RLIMIT_RTPRIO] = image.NoLogin, 1000, image.Limit{}, image.Limit{}
+		p.Threads[0].Scheduling.Nice, p.Threads[0].Credentials.NoNewPrivs = 0, false
+		return &forgery{m, t, p, &p.Threads[0]}
+	}
+}
+
+// open gives the process a descriptor.
+func (f *forgery) open(file image.File) {
+	f.process.Descriptors = append(f.process.Descriptors, image.Descriptor{FD: len(f.process.Descriptors), File: len(f.Files)})
+	f.Files = append(f.Files, file)
+}
+
+// named is a file that both hosts see.
+func (f *forgery) named(kind image.FileKind, path string, flags int) image.File {
+	var st unix.Stat_t
+	if err := unix.Stat(path, &st); err != nil {
+		f.t.Fatal(err)
+	}
+	return image.File{Kind: kind, Path: path, Flags: flags, Identity: &image.Identity{Device: st.Dev, Inode: st.Ino, Mode: st.Mode}}
+}
+
+func (f *forgery) socket(s image.Socket) {
+	s.Peer, s.To = image.None, image.None
+	f.open(image.File{Kind: image.FileSocket, Socket: len(f.Sockets)})
+	f.Sockets = append(f.Sockets, s)
+}
+
+func (f *forgery) listener(at string, uid uint32, options ...inet.Option) {
+	f.open(image.File{Kind: image.FileTCP, TCP: &tcprepair.Socket{State: tcprepair.Listen, Local: netip.MustParseAddrPort(at), UID: uid, GID: uid, Options: options}})
+}
+
+func (f *forgery) object(o image.Object) {
+	o.Space, o.Bytes = 1000, image.PageSize
+	f.open(image.File{Kind: image.FileObject, Object: len(f.Objects)})
+	f.Objects = append(f.Objects, o)
+}
+
+func (f *forgery) encoded() []byte {
+	data, err := f.Encode()
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return data
+}
+
+// A liar is the source's end of a migration.
+type liar struct {
+	*destination
+	sender *pageserver.Sender
+}
+
+func (l liar) say(kind uint8, message interface{ Encode() ([]byte, error) }) {
+	payload, err := message.Encode()
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	if err := l.sender.Message(l.t.Context(), kind, payload); err != nil {
+		l.t.Fatal(err)
+	}
+}
+
+// tell has a destination prepare a process, of whose memory it sends nothing, and returns why it has not.
+func (d *destination) tell(o migrate.Options, inventory, layout, state *forgery) (l liar, refused string) {
+	l = liar{d, pageserver.NewSender(d.pages, nil, pageserver.SenderOptions{})}
+	inventory.Clocks.Realtime = time.Now().UnixNano()
+	if a := d.do(order{Do: "reserve", Inventory: inventory.encoded(), Options: o}); a.Error != "" || len(a.Blockers) > 0 {
+		return l, fmt.Sprint(a.Error, a.Blockers)
+	}
+	d.t.Cleanup(func() { d.do(order{Do: "release"}) }) // unless it runs
+	go func() { _, _ = io.Copy(io.Discard, d.pages) }()
+	d.send(order{Do: "receive"})
+	l.say(wire.KindLayout, layout.Layout(1))
+	l.say(wire.KindState, &wire.State{Image: state.encoded()})
+	return l, d.answer().Error
+}
+
+// scene is a directory with what is root's alone, and what all may read.
+func scene(t *testing.T) string {
+	dir := t.TempDir()
+	at := func(name string) string { return filepath.Join(dir, name) }
+	daemon, err := net.ListenPacket("unixgram", at("daemon"))
+	for _, err := range []error{
+		err, os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755), os.Chmod(at("daemon"), 0o600), os.WriteFile(at("secret"), nil, 0o600), os.WriteFile(at("public"), []byte("kept"), 0o644),
+		os.Mkdir(at("closed"), 0o700), os.Mkdir(at("closed/inner"), 0o755), unix.Mkfifo(at("fifo"), 0o644),
+		os.Mkdir(at("tmp"), 0o777), unix.Chmod(at("tmp"), 0o1777), unix.Mknod(at("tmp/socket"), unix.S_IFSOCK|0o777, 0),
+	} {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Cleanup(func() { daemon.Close() })
+	return dir
+}
+
+type lie struct {
+	name, refused string
+	tell          func(*forgery)
+}
+
+// gains are lies that a destination without a limit believes.
+func gains(dir string) []lie {
+	at := func(name string) string { return filepath.Join(dir, name) }
+	allow := image.Filter{Program: []byte{6, 0, 0, 0, 0, 0, 0xff, 0x7f}} // ret SECCOMP_RET_ALLOW
+	listens := func(path string, uid uint32) image.Socket {
+		return image.Socket{Type: unix.SOCK_STREAM, Listens: true, PeerUID: uid, PeerGID: uid, Name: []byte("name"), File: &image.SocketFile{Path: path, UID: his, GID: his, Mode: 0o777}}
+	}
+	shared := func(uid uint32, attributes ...image.Attribute) func(*forgery) {
+		return func(f *forgery) {
+			name := fmt.Sprint("/dev/shm/pagurus-hostile-", os.Getpid())
+			f.object(image.Object{Kind: image.ObjectCarried, Name: name, UID: uid, GID: uid, Mode: 0o4755, Carried: &image.Carried{Paths: []string{name}, Attributes: attributes}})
+		}
+	}
+	setuid := image.Attribute{Name: "security.capability", Value: []byte{1, 0, 0, 2, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0}} // cap_setuid=ep
+	return []lie{
+		{"root", "is of user 0", func(f *forgery) { f.thread.Credentials.UIDs[2] = 0 }},
+		{"a group", "is in group 6", func(f *forgery) { f.thread.Credentials.Groups = []uint32{6} }},
+		{"a capability", "has capabilities", func(f *forgery) { f.thread.Credentials.Permitted = 1 << unix.CAP_SETUID }},
+		{"secure bits", "secure bits", func(f *forgery) { f.thread.Credentials.SecureBits = 4 }},
+		{"setuid programs that stay root", "bounding set", func(f *forgery) { f.thread.Credentials.Bounding &^= 1 << unix.CAP_SETUID }},
+		{"a filter for setuid programs", "seccomp filter", func(f *forgery) { f.thread.Filters = []image.Filter{allow} }},
+		{"a root for setuid programs", "root directory", func(f *forgery) { f.process.Root = at("tmp") }},
+		{"a priority", "raised priority", func(f *forgery) { f.thread.IOPriority = 1 << 13 }},
+		{"another's login", "audit log", func(f *forgery) { f.process.Login = 0 }},
+		{"a child of root's", "is of user 0", func(f *forgery) {
+			f.process.Ended = []image.Ended{{PID: f.process.PID + 1, PGID: f.process.PGID, SID: f.process.SID}}
+		}},
+		{"a secret", "may not open", func(f *forgery) { f.open(f.named(image.FileRegular, at("secret"), unix.O_RDONLY)) }},
+		{"a file to write", "may not open", func(f *forgery) { f.open(f.named(image.FileRegular, at("public"), unix.O_RDWR)) }},
+		{"a secret as the kernel's", "may not open", func(f *forgery) { f.open(image.File{Kind: image.FileKernel, Path: at("secret")}) }},
+		{"a secret by way of a process", "may not open", func(f *forgery) { f.open(image.File{Kind: image.FileKernel, Path: "/proc/1/root" + at("secret")}) }},
+		{"the agent's memory", "may not open", func(f *forgery) { f.open(image.File{Kind: image.FileKernel, Path: "/proc/1/mem", Flags: unix.O_RDWR}) }},
+		{"the agent's addresses", "may not open", func(f *forgery) { f.open(image.File{Kind: image.FileKernel, Path: "/proc/1/maps"}) }},
+		{"a secret as a terminal", "has its terminal open as", func(f *forgery) {
+			f.Terminals = []image.Terminal{{Number: 99, UID: his, Session: f.process.PID, Settings: image.TerminalSettings{Characters: make([]byte, 19)}}}
+			f.process.TTY = int(unix.Mkdev(136, 99))
+			f.open(image.File{Kind: image.FileTerminal, Path: at("secret")})
+		}},
+		{"a control group", "permission denied", func(f *forgery) {
+			f.open(image.File{Kind: image.FileGroup, Path: "cgroup.procs", Flags: unix.O_WRONLY})
+		}},
+		{"another's namespace", "a namespace of process", func(f *forgery) {
+			f.process.Ended = []image.Ended{{PID: f.process.PID + 1, PGID: f.process.PGID, SID: f.process.SID, UID: his}}
+			f.open(image.File{Kind: image.FileNamespace, Path: "net", Of: f.process.PID + 1})
+		}},
+		{"the other end of a named pipe", "permission denied", func(f *forgery) {
+			f.Pipes = []image.Pipe{{Bytes: image.PageSize}}
+			f.open(f.named(image.FilePipe, at("fifo"), unix.O_RDONLY))
+			f.open(image.File{Kind: image.FilePipe, Flags: unix.O_RDWR})
+		}},
+		{"a closed directory", "may not open", func(f *forgery) { f.process.Cwd = at("closed/inner") }},
+		{"a closed directory from below", "may not open", func(f *forgery) {
+			f.process.Cwd, f.process.CwdRemoved = at("closed/inner/gone"), &image.Removed{Mode: 0o700, UID: his}
+		}},
+		{"a watch", "permission denied", func(f *forgery) {
+			f.open(image.File{Kind: image.FileInotify, Inotify: &image.Inotify{Watches: []image.InotifyWatch{{Number: 1, Path: at("closed"), Mask: unix.IN_CREATE}}}})
+		}},
+		{"fanotify", "kind fanotify", func(f *forgery) { f.open(image.File{Kind: image.FileFanotify, Fanotify: &image.Fanotify{}}) }},
+		{"a lease", "a lease of", func(f *forgery) {
+			file := f.named(image.FileRegular, at("public"), unix.O_RDONLY)
+			file.Locks = []image.Lock{{Kind: image.LockLease}}
+			f.open(file)
+		}},
+		{"signals in root's name", "sends signals", func(f *forgery) {
+			f.open(image.File{Kind: image.FileEvent, Event: &image.Event{}, Owner: &image.Owner{Type: 1, ID: 1, Signal: 9}})
+		}},
+		{"a setuid program", "belongs to user 0", shared(0)},
+		{"a program with capabilities", "security.capability", shared(his, setuid)},
+		{"a deleted program with capabilities", "security.capability", func(f *forgery) {
+			f.object(image.Object{Kind: image.ObjectDeletedFile, Name: at("gone"), UID: his, GID: his, Mode: 0o755, Attributes: []image.Attribute{setuid}})
+		}},
+		{"root's queue", "belongs to user 0", func(f *forgery) {
+			f.PosixQueues = []image.PosixQueue{{Name: fmt.Sprint("pagurus-hostile-", os.Getpid()), Most: 1, Bytes: 1}}
+		}},
+		{"a raw socket", "kind raw", func(f *forgery) {
+			f.open(image.File{Kind: image.FileRaw, Raw: &raw.Socket{Protocol: unix.IPPROTO_TCP}})
+		}},
+		{"netlink in root's name", "not permitted", func(f *forgery) {
+			f.open(image.File{Kind: image.FileNetlink, Netlink: &image.Netlink{Type: unix.SOCK_RAW, Protocol: unix.NETLINK_ROUTE, Port: uint32(os.Getpid()) << 8, ToPort: 1}})
+		}},
+		{"a low port", "port below", func(f *forgery) { f.listener("127.0.0.77:513", his) }},
+		{"a share of root's port", "made by user 0", func(f *forgery) { f.listener("127.0.0.77:5130", 0) }},
+		{"a mark", "root's to set", func(f *forgery) {
+			f.listener("127.0.0.77:5130", his, inet.Option{Level: unix.SOL_SOCKET, Name: unix.SO_MARK, Value: make([]byte, 4)}, inet.Option{Level: unix.SOL_SOCKET, Name: unix.SO_MARK, Value: []byte{1, 0, 0, 0}})
+		}},
+		{"a datagram for another", "has a datagram for", func(f *forgery) {
+			own, other := netip.MustParseAddrPort("127.0.0.77:5130"), netip.MustParseAddrPort("127.0.0.77:53")
+			f.open(image.File{Kind: image.FileUDP, UDP: &udp.Socket{Local: own, UID: his, GID: his, Queue: []udp.Datagram{{From: own, To: other}}}})
+		}},
+		{"a daemon's socket", "which is no log", func(f *forgery) { f.socket(image.Socket{Type: unix.SOCK_DGRAM, ToName: []byte(at("daemon"))}) }},
+		{"a listener in root's name", "made by user 0", func(f *forgery) { f.socket(listens(at("tmp/own"), 0)) }},
+		{"a socket in root's directory", "may not open", func(f *forgery) { f.socket(listens(at("new"), his)) }},
+		{"a socket in the place of root's", "may not open", func(f *forgery) { f.socket(listens(at("tmp/socket"), his)) }},
+		{"a message of root's", "a message of user 0", func(f *forgery) {
+			f.socket(image.Socket{Type: unix.SOCK_DGRAM, Name: []byte("\x00pagurus-hostile"), Queue: []image.Message{{Known: true}}})
+		}},
+	}
+}
+
+// Under a limit the lies get nowhere, whether they are told at preflight or only in the freeze. Without one they do: so they are well told.
+func TestHostileSource(t *testing.T) {
+	truth, dir := honest(t), scene(t)
+	t.Run("the truth", func(t *testing.T) {
+		if _, refused := newDestination(t).tell(limited, truth(t), truth(t), truth(t)); refused != "" {
+			t.Error(refused)
+		}
+	})
+	for _, lie := range gains(dir) {
+		for when, tt := range map[string]struct {
+			options migrate.Options
+			early   bool
+			refused string
+		}{"believed": {}, "early": {limited, true, lie.refused}, "late": {limited, false, lie.refused}} {
+			t.Run(lie.name+", "+when, func(t *testing.T) {
+				inventory, forged := truth(t), truth(t)
+				if lie.tell(forged); tt.early {
+					inventory = forged
+				}
+				if _, refused := newDestination(t).tell(tt.options, inventory, forged, forged); !strings.Contains(refused, tt.refused) || tt.refused == "" && refused != "" {
+					t.Errorf("the destination says %q", refused)
+				}
+			})
+		}
+	}
+}
+
+// What no process can have is refused without a limit, too.
+func TestImpossibleImages(t *testing.T) {
+	truth, dir := honest(t), scene(t)
+	public := filepath.Join(dir, "public")
+	others, err := unix.SysvShmGet(unix.IPC_PRIVATE, image.PageSize, 0o600)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _ = unix.SysvShmCtl(others, unix.IPC_RMID, nil) })
+	segment := func(id int) image.Object {
+		return image.Object{Kind: image.ObjectSegment, ID: id, Detached: true, UID: his, GID: his, Mode: 0o666}
+	}
+	var layout *forgery
+	for _, lie := range []lie{
+		{"a file that is emptied", "invalid image", func(f *forgery) { f.open(f.named(image.FileRegular, public, unix.O_RDONLY|unix.O_TRUNC)) }},
+		{"datagrams without a socket", "invalid image", func(f *forgery) { f.open(image.File{Kind: image.FileSignal, UDP: &udp.Socket{}}) }},
+		{"an option with an address", "none that goes along", func(f *forgery) {
+			f.socket(image.Socket{Type: unix.SOCK_DGRAM, Options: []image.Option{{Level: unix.SOL_SOCKET, Name: unix.SO_ATTACH_FILTER, Value: make([]byte, 16)}}})
+		}},
+		{"another's segment", "changed from", func(f *forgery) {
+			layout.object(segment(others + 1000))
+			f.object(segment(others))
+		}},
+		{"what is behind a segment", "has 4096 bytes", func(f *forgery) {
+			for _, f := range []*forgery{layout, f} {
+				behind := image.Mapping{AddressRange: image.AddressRange{Start: 1 << 20, End: 1<<20 + image.PageSize}, Shared: true, Backing: image.BackingObject, Object: len(f.Objects), Offset: image.PageSize}
+				f.object(segment(others + 1000))
+				f.process.Memory.Mappings = append([]image.Mapping{behind}, f.process.Memory.Mappings...)
+			}
+		}},
+	} {
+		t.Run(lie.name, func(t *testing.T) {
+			state := truth(t)
+			layout = truth(t)
+			lie.tell(state)
+			if _, refused := newDestination(t).tell(migrate.Options{}, truth(t), layout, state); !strings.Contains(refused, lie.refused) {
+				t.Errorf("the destination says %q", refused)
+			}
+		})
+	}
+	var is unix.SysvShmDesc
+	if _, err := unix.SysvShmCtl(others, unix.IPC_STAT, &is); err != nil || is.Perm.Uid != 0 || read(t, public) != "kept" {
+		t.Errorf("the segment is of user %d, %v; the file has %q", is.Perm.Uid, err, read(t, public))
+	}
+}
+
+// A deleted library was root's. It arrives, and is the user's: who runs it gains nothing.
+func TestDeletedFileOfAnother(t *testing.T) {
+	truth, d := honest(t), newDestination(t)
+	forged := truth(t)
+	forged.object(image.Object{Kind: image.ObjectDeletedFile, Name: filepath.Join(scene(t), "gone"), Mode: 0o4755})
+	if _, refused := d.tell(limited, truth(t), forged, forged); refused != "" {
+		t.Fatal(refused)
+	}
+	var st unix.Stat_t
+	if err := unix.Stat(fmt.Sprintf("/proc/%d/root/proc/%d/fd/3", d.pid, forged.process.PID), &st); err != nil || st.Uid != his || st.Gid != his {
+		t.Errorf("it is of user %d and group %d, %v", st.Uid, st.Gid, err)
+	}
+}
+
+// A host that admits some users alone does not depend on who orders the move.
+func TestAdmit(t *testing.T) {
+	truth := honest(t)
+	for name, tt := range map[string]struct {
+		options migrate.Options
+		uid     uint32
+		refused string
+	}{
+		"his":                    {migrate.Options{}, his, ""},
+		"root's":                 {migrate.Options{}, 0, "is of user 0"},
+		"root's, who is allowed": {migrate.Options{Users: []uint32{0, his}}, 0, "is of user 0"},
+		"for others":             {migrate.Options{Users: []uint32{0}}, 0, "takes no processes of the users [0]"},
+		"with files":             {migrate.Options{CarryFiles: migrate.CarryOverwrite}, his, "files would go along"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d, state := newDestination(t), truth(t)
+			d.do(order{Do: "admit", Users: []uint32{1, his}})
+			state.thread.Credentials.UIDs[2] = tt.uid
+			if _, refused := d.tell(tt.options, truth(t), state, state); !strings.Contains(refused, tt.refused) || tt.refused == "" && refused != "" {
+				t.Errorf("the destination says %q", refused)
+			}
+		})
+	}
+}
+
+// Signals that follow a process reach nobody else, though the source has said that he led its session.
+func TestSignalsForOthers(t *testing.T) {
+	truth, d := honest(t), newDestination(t)
+	victim := d.do(order{Do: "start"}).PID
+	forged := truth(t)
+	forged.process.JobStopped = true // it has no memory to run with
+	layout := truth(t)
+	forged.process.PGID, forged.process.SID = victim, victim
+	l, refused := d.tell(limited, truth(t), layout, forged)
+	if a := d.do(order{Do: "commit"}); refused != "" || a.Error != "" {
+		t.Fatal(refused, a.Error)
+	}
+	kill := [][]byte{append([]byte{byte(unix.SIGKILL)}, make([]byte, 127)...)}
+	l.say(wire.KindSignals, &wire.Signals{Processes: []wire.ProcessSignals{{PID: victim, Shared: kill}, {PID: forged.process.PID, Shared: kill}}})
+	// Of who is killed the kernel shows that from then on.
+	isKilled := func(pid int) bool {
+		return !strings.Contains(read(t, fmt.Sprintf("/proc/%d/root/proc/%d/status", d.pid, pid)), "ShdPnd:\t0000000000000000")
+	}
+	await(t, func() bool {
+		return strings.Contains(read(t, fmt.Sprintf("/proc/%d/root/proc/%d/stat", d.pid, forged.process.PID)), ") Z ")
+	})
+	if isKilled(victim) {
+		t.Error("the other one was killed, too")
+	}
+}
