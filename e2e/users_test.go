@@ -6,24 +6,19 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // TestUsers: a migration that is limited to some users, as those of a limited certificate are, moves their processes and no others.
 func TestUsers(t *testing.T) {
 	ctx := limit(t, time.Minute)
-	client, err := api.NewClient(api.Config{Socket: bed.Lab.Sockets()[0]})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
 	const his, idle = "setpriv --reuid 1000 --regid 1000 --clear-groups ", "sleep 1000"
 	for _, tt := range []struct{ name, script, refused string }{
 		{"his", "exec " + his + idle, ""},
 		{"his, with a capability", "exec " + his + "--inh-caps +chown --ambient-caps +chown " + idle, "has capabilities"},
 		{"his, with a file that he could not open", "exec 3</etc/shadow " + his + idle, "/etc/shadow: its user may not open it"},
 		{"his, in a directory that he could not reach", "mkdir -p -m 700 $0.closed; mkdir $0.closed/d; cd $0.closed/d; exec " + his + idle, ".closed/d: its user may not open it"},
+		{"his, in a group that is not his there", "exec setpriv --reuid 1000 --regid 1000 --groups 6 " + idle, "is in group 6"},
 		{"root's", "exec " + idle, "is of user 0"},
 		{"root's, in his name", "exec setpriv --euid 1000 " + idle, "is of user 0"},
 		{"his, with a child of another", "setpriv --reuid 33 --regid 33 --clear-groups sleep 1000 & until [ $(stat -c %u /proc/$!/) = 33 ]; do :; done; exec " + his + idle, "is of user 33"},
@@ -31,13 +26,11 @@ func TestUsers(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			p := start(ctx, t, "host-a", "sh", "-c", "echo ready; cd /; exec >/dev/null 2>&1; "+tt.script, "$ASK") // the log is root's
 			on(ctx, t, "host-a", "sh", "-c", fmt.Sprintf("until grep -qx sleep /proc/%d/comm; do :; done", p.PID))
-			r, err := client.Move(ctx, api.MoveRequest{PID: p.PID, From: "host-a", To: "host-b", Options: migrate.Options{Users: []uint32{1000}}})
+			result, err := bed.Move(ctx, p, "host-b", "--user", "1000")
 			if err != nil {
 				t.Fatal(err)
 			}
-			if r = settled(ctx, t, r.ID); r.State == migrate.StateDone {
-				p.Arrived(r)
-			}
+			r := result.Report
 			refused := len(r.Blockers) > 0 && r.Blockers[0].Code == migrate.CodeNotAllowed && strings.Contains(r.Blockers[0].Detail, tt.refused)
 			if tt.refused == "" && r.State != migrate.StateDone || tt.refused != "" && !refused {
 				t.Errorf("%s: %s %v", r.State, r.Reason, r.Blockers)

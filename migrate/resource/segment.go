@@ -223,7 +223,7 @@ func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id i
 	page := max(m.HugePage, image.PageSize)
 	whole := (desc.Segsz + page - 1) / page * page
 	if m.Offset+m.Bytes() > whole { // what lies behind it would be moved
-		return fmt.Errorf("System V shared memory %d has %d bytes", id, desc.Segsz)
+		return fmt.Errorf("segment %d of System V has %d bytes", id, desc.Segsz)
 	}
 	at, err := shell.First().Syscall(ctx, unix.SYS_SHMAT, uintptr(id), 0, flags)
 	if err != nil {

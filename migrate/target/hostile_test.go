@@ -40,7 +40,7 @@ type forgery struct {
 // honest returns what makes images of an idle process of that user.
 func honest(t *testing.T) func(*testing.T) *forgery {
 	host := newSource(t)
-	pid := startProgram(t, os.DevNull, "setpriv", "--reuid", fmt.Sprint(his), "--regid", fmt.Sprint(his), "--clear-groups", "sleep", "1000")
+	pid := startHis(t, "sleep", "1000")
 	await(t, func() bool {
 		return strings.HasPrefix(read(t, fmt.Sprintf("/proc/%d/syscall", pid)), fmt.Sprint(unix.SYS_CLOCK_NANOSLEEP, " "))
 	})
@@ -50,10 +50,7 @@ func honest(t *testing.T) func(*testing.T) *forgery {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Whatever whoever runs the tests has.
 		p := &m.Processes[0]
-		p.Login, p.OOMScoreAdj, p.Limits[unix.RLIMIT_NICE], p.Limits[unix.RLIMIT_RTPRIO] = image.NoLogin, 1000, image.Limit{}, image.Limit{}
-		p.Threads[0].Scheduling.Nice, p.Threads[0].Credentials.NoNewPrivs = 0, false
 		return &forgery{m, t, p, &p.Threads[0]}
 	}
 }
@@ -368,22 +365,16 @@ func TestSignalsForOthers(t *testing.T) {
 	victim := d.do(order{Do: "start"}).PID
 	forged := truth(t)
 	forged.process.JobStopped = true // it has no memory to run with
-	layout := truth(t)
 	forged.process.PGID, forged.process.SID = victim, victim
-	l, refused := d.tell(limited, truth(t), layout, forged)
+	l, refused := d.tell(limited, truth(t), truth(t), forged)
 	if a := d.do(order{Do: "commit"}); refused != "" || a.Error != "" {
 		t.Fatal(refused, a.Error)
 	}
 	kill := [][]byte{append([]byte{byte(unix.SIGKILL)}, make([]byte, 127)...)}
 	l.say(wire.KindSignals, &wire.Signals{Processes: []wire.ProcessSignals{{PID: victim, Shared: kill}, {PID: forged.process.PID, Shared: kill}}})
-	// Of who is killed the kernel shows that from then on.
-	isKilled := func(pid int) bool {
-		return !strings.Contains(read(t, fmt.Sprintf("/proc/%d/root/proc/%d/status", d.pid, pid)), "ShdPnd:\t0000000000000000")
-	}
-	await(t, func() bool {
-		return strings.Contains(read(t, fmt.Sprintf("/proc/%d/root/proc/%d/stat", d.pid, forged.process.PID)), ") Z ")
-	})
-	if isKilled(victim) {
+	status := func(pid int) string { return read(t, fmt.Sprintf("/proc/%d/root/proc/%d/status", d.pid, pid)) }
+	await(t, func() bool { return strings.Contains(status(forged.process.PID), "(zombie)") })
+	if !strings.Contains(status(victim), "ShdPnd:\t0000000000000000") { // where SIGKILL stays, to the end
 		t.Error("the other one was killed, too")
 	}
 }
