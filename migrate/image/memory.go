@@ -236,7 +236,9 @@ func (m *Image) Layout(round int) *Layout {
 		state.Mappings = append(state.Mappings, p.Memory.Mappings...)
 		state.Threads = p.ThreadIDs()
 		for j := range state.Mappings {
-			files = max(files, state.Mappings[j].File+1)
+			if v := &state.Mappings[j]; v.Backing == BackingFile {
+				files = max(files, v.File+1)
+			}
 		}
 		l.Processes = append(l.Processes, state)
 	}

@@ -31,7 +31,7 @@ const (
 
 	maxRelayID = 64
 
-	creating = 0o1300 // O_CREAT, O_EXCL and O_TRUNC, which no open file has any more (do_dentry_open, fs/open.c)
+	creating = 0o1100 // O_CREAT and O_TRUNC, which no open file has any more (do_dentry_open, fs/open.c)
 )
 
 // ErrInvalid says that an image contradicts itself or its bounds.

@@ -129,6 +129,7 @@ func (a *Arrival) Arrive(early *EarlyConnections) (lost []error) {
 			}
 		}
 		if err := arrive(fd, s); err != nil {
+			_ = unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_OFF_NO_WP) // in which the program could forge connections
 			return err
 		}
 		return restorer.Activate(fd, s)

@@ -211,7 +211,7 @@ func segmentOf(file *os.File) (int, bool, error) {
 }
 
 // attach attaches a segment in a shell, and moves the part that a mapping shows to its place.
-func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id int) error {
+func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id int, file *os.File) error {
 	flags := uintptr(0)
 	if m.Flags&image.FlagMayWrite == 0 {
 		flags = unix.SHM_RDONLY
@@ -220,7 +220,11 @@ func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id i
 	if _, err := unix.SysvShmCtl(id, unix.IPC_STAT, &desc); err != nil {
 		return err
 	}
-	page := max(m.HugePage, image.PageSize)
+	huge, err := hugePageOf(descriptorPath(int(file.Fd())))
+	if err != nil {
+		return err
+	}
+	page := max(huge, image.PageSize)
 	whole := (desc.Segsz + page - 1) / page * page
 	if m.Offset+m.Bytes() > whole { // what lies behind it would be moved
 		return fmt.Errorf("segment %d of System V has %d bytes", id, desc.Segsz)

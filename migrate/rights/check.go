@@ -37,10 +37,14 @@ func (l *Limit) Check(m *image.Image) []string {
 
 // CheckLayout does that for a round's layout.
 func (l *Limit) CheckLayout(layout *image.Layout) []string {
-	c := check{Limit: l}
-	if l != nil {
-		c.objects(layout.Objects, false)
+	if l == nil {
+		return nil
 	}
+	c := check{Limit: l}
+	for i := range layout.Processes {
+		c.lowest(layout.Processes[i].PID, layout.Processes[i].Mappings)
+	}
+	c.objects(layout.Objects, false)
 	return c.found
 }
 
@@ -59,13 +63,14 @@ func (c *check) refuse(is bool, format string, args ...any) {
 	}
 }
 
-// lowestAddress is the usual vm.mmap_min_addr: what is below can be had by root alone, as it turns the kernel's mistakes into exploits.
-const lowestAddress = 64 << 10
+// lowest refuses what is below the usual vm.mmap_min_addr, and root's alone, as it turns the kernel's mistakes into exploits.
+func (c *check) lowest(pid int, mappings []image.Mapping) {
+	c.refuse(len(mappings) > 0 && mappings[0].Start < 64<<10, "process %d has memory at the lowest addresses", pid)
+}
 
 func (c *check) process(p *image.Process) {
-	rooted := p.Root != "/" || p.Shares&image.SharesDirectories != 0 && slices.ContainsFunc(c.image.Processes, func(p image.Process) bool { return p.Root != "/" })
 	for i := range p.Threads {
-		c.credentials(p.PID, &p.Threads[i], rooted)
+		c.credentials(p.PID, &p.Threads[i], p.Root != "/")
 		c.priority(p.PID, &p.Threads[i])
 	}
 	if l := p.Leader; l != nil {
@@ -74,9 +79,12 @@ func (c *check) process(p *image.Process) {
 	for _, e := range p.Ended {
 		c.ids(e.PID, []uint32{e.UID}, nil)
 	}
-	// The one would be the user's to write to while our calls still run in the other, as root.
-	c.refuse(p.Shares.Memory(), "process %d shares its memory with its parent", p.PID)
-	c.refuse(len(p.Memory.Mappings) > 0 && p.Memory.Mappings[0].Start < lowestAddress, "process %d has memory at the lowest addresses", p.PID)
+	// It would not have what the image says, and the one would be the user's to write to while our calls still run in the other, as root.
+	c.refuse(p.Shares != 0, "process %d shares memory, descriptors or directories with its parent (clone(2))", p.PID)
+	c.lowest(p.PID, p.Memory.Mappings)
+	for _, a := range p.Memory.AIO {
+		c.lowest(p.PID, []image.Mapping{{AddressRange: a.Ring}})
+	}
 	c.refuse(p.Login != image.NoLogin && !c.HasUser(p.Login), "the audit log would take process %d for one of user %d", p.PID, p.Login)
 	c.refuse(p.OOMScoreAdj < 0, "process %d is spared when memory runs out (oom_score_adj)", p.PID)
 	for _, number := range []int{unix.RLIMIT_NICE, unix.RLIMIT_RTPRIO} {

@@ -9,6 +9,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
+	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
 
 // CheckQueues is [Limit.Check] for connections that wait to be accepted. They get into listeners of their own ports alone.
@@ -40,21 +41,23 @@ func (c *check) sockets() {
 		c.unixSocket(&m.Sockets[i])
 		for _, q := range m.Sockets[i].Queue {
 			for _, passed := range q.Passed {
-				held[passed] = true
+				held[passed] = held[passed] || len(q.Data) > 0 // or it is not found again
 			}
 		}
 	}
 	for i := range m.Files {
 		// One that is not made is not found to be in another one's way, whose packets would be held, or who would get its datagrams.
+		// One that is not found again, or counts as cut, would stay in repair mode, in which connections can be forged.
 		switch f := &m.Files[i]; {
 		case f.TCP != nil:
-			c.end(f.TCP.Local, f.TCP.UID, held[i])
+			c.end(f.TCP.Local, f.TCP.UID, f.TCP.GID, held[i])
+			c.refuse(f.Cut != nil, "the connection at %v was cut by a checkpoint", f.TCP.Local)
 			c.connection(f.TCP)
 		case f.UDP != nil:
-			c.end(f.UDP.Local, f.UDP.UID, held[i])
+			c.end(f.UDP.Local, f.UDP.UID, f.UDP.GID, held[i])
 			c.options(f.UDP.Local, f.UDP.Options, f.UDP.Headers)
 			for _, d := range f.UDP.Queue {
-				c.refuse(d.To.Port() != f.UDP.Local.Port(), "the socket at %v has a datagram for %v", f.UDP.Local, d.To)
+				c.refuse(!takes(f.UDP, d.To), "the socket at %v has a datagram for %v", f.UDP.Local, d.To)
 			}
 		case f.Netlink != nil:
 			c.refuse(slices.ContainsFunc(f.Netlink.Options, func(o image.Option) bool { return privileged(o.Level, o.Name, o.Value) }), "a netlink socket has an option that is root's to set")
@@ -65,10 +68,22 @@ func (c *check) sockets() {
 	}
 }
 
+// takes reports a socket that has a port in that version of IP. In the other one somebody else may have it.
+func takes(s *udp.Socket, to netip.AddrPort) bool {
+	local := s.Local.Addr().Unmap()
+	only := func(o inet.Option) bool {
+		return o.Level == unix.SOL_IPV6 && o.Name == unix.IPV6_V6ONLY && isSet(o.Value)
+	}
+	both := local.Is6() && local.IsUnspecified() && inet.Value(s.Options, unix.SOL_IPV6, unix.IPV6_V6ONLY) != nil && !slices.ContainsFunc(s.Options, only)
+	return to.Port() == s.Local.Port() && (both || local.Is4() == to.Addr().Unmap().Is4())
+}
+
+func isSet(value []byte) bool { return slices.ContainsFunc(value, func(b byte) bool { return b != 0 }) }
+
 // end looks at what a socket takes up. Those of one user may share a port (SO_REUSEPORT), and a connection can become a listener again.
-func (c *check) end(local netip.AddrPort, uid uint32, held bool) {
+func (c *check) end(local netip.AddrPort, uid, gid uint32, held bool) {
 	c.refuse(!held, "nobody has the socket at %v open", local)
-	c.refuse(!c.HasUser(uid), "the socket at %v was made by user %d", local, uid)
+	c.refuse(!c.has(uid, gid), "the socket at %v was made by user %d and group %d", local, uid, gid)
 	c.refuse(local.Port() != 0 && local.Port() < c.firstPort && !slices.Contains(c.addresses, local.Addr().Unmap()), "the socket at %v has a port below %d", local, c.firstPort)
 }
 
@@ -85,13 +100,12 @@ func (c *check) options(local netip.AddrPort, options, headers []inet.Option) {
 
 // privileged reports an option by which a socket gets past routes, firewalls or queues, or hears what is others' (socket(7), ip(7)).
 func privileged(level, name int, value []byte) bool {
-	set := func(value []byte) bool { return slices.ContainsFunc(value, func(b byte) bool { return b != 0 }) }
 	switch [2]int{level, name} {
 	case [2]int{unix.SOL_SOCKET, unix.SO_PRIORITY}:
 		const highest = 6
-		return len(value) > 0 && (value[0] > highest || set(value[1:]))
+		return len(value) > 0 && (value[0] > highest || isSet(value[1:]))
 	case [2]int{unix.SOL_SOCKET, unix.SO_MARK}, [2]int{unix.SOL_IP, unix.IP_TRANSPARENT}, [2]int{unix.SOL_NETLINK, unix.NETLINK_LISTEN_ALL_NSID}:
-		return set(value)
+		return isSet(value)
 	case [2]int{unix.SOL_IP, unix.IP_XFRM_POLICY}, [2]int{unix.SOL_IPV6, unix.IPV6_XFRM_POLICY}, [2]int{unix.SOL_IPV6, unix.IPV6_JOIN_ANYCAST}:
 		return true
 	}

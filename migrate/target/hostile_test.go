@@ -237,6 +237,14 @@ func gains(dir string) []lie {
 			own, other := netip.MustParseAddrPort("127.0.0.77:5130"), netip.MustParseAddrPort("127.0.0.77:53")
 			f.open(image.File{Kind: image.FileUDP, UDP: &udp.Socket{Local: own, UID: his, GID: his, Queue: []udp.Datagram{{From: own, To: other}}}})
 		}},
+		{"a datagram for the other version of IP", "has a datagram for", func(f *forgery) {
+			own, other := netip.MustParseAddrPort("0.0.0.0:5130"), netip.MustParseAddrPort("[::1]:5130")
+			f.open(image.File{Kind: image.FileUDP, UDP: &udp.Socket{Local: own, UID: his, GID: his, Queue: []udp.Datagram{{From: other, To: other}}}})
+		}},
+		{"repair mode", "cut by a checkpoint", func(f *forgery) {
+			f.listener("127.0.0.77:5130", his)
+			f.Files[len(f.Files)-1].Cut = &image.Cut{}
+		}},
 		{"a daemon's socket", "which is no log", func(f *forgery) { f.socket(image.Socket{Type: unix.SOCK_DGRAM, ToName: []byte(at("daemon"))}) }},
 		{"a listener in root's name", "made by user 0", func(f *forgery) { f.socket(listens(at("tmp/own"), 0)) }},
 		{"a socket in root's directory", "may not open", func(f *forgery) { f.socket(listens(at("new"), his)) }},
@@ -293,13 +301,17 @@ func TestImpossibleImages(t *testing.T) {
 		{"an option with an address", "none that goes along", func(f *forgery) {
 			f.socket(image.Socket{Type: unix.SOCK_DGRAM, Options: []image.Option{{Level: unix.SOL_SOCKET, Name: unix.SO_ATTACH_FILTER, Value: make([]byte, 16)}}})
 		}},
+		{"a layout of nobody", "0 processes", func(*forgery) {
+			layout.object(segment(others + 1000))
+			layout.Processes = nil
+		}},
 		{"another's segment", "changed from", func(f *forgery) {
 			layout.object(segment(others + 1000))
 			f.object(segment(others))
 		}},
 		{"what is behind a segment", "has 4096 bytes", func(f *forgery) {
 			for _, f := range []*forgery{layout, f} {
-				behind := image.Mapping{AddressRange: image.AddressRange{Start: 1 << 20, End: 1<<20 + image.PageSize}, Shared: true, Backing: image.BackingObject, Object: len(f.Objects), Offset: image.PageSize}
+				behind := image.Mapping{AddressRange: image.AddressRange{Start: 1 << 20, End: 1<<20 + image.PageSize}, Shared: true, Backing: image.BackingObject, Object: len(f.Objects), Offset: image.PageSize, HugePage: 1 << 30}
 				f.object(segment(others + 1000))
 				f.process.Memory.Mappings = append([]image.Mapping{behind}, f.process.Memory.Mappings...)
 			}
@@ -317,6 +329,36 @@ func TestImpossibleImages(t *testing.T) {
 	var is unix.SysvShmDesc
 	if _, err := unix.SysvShmCtl(others, unix.IPC_STAT, &is); err != nil || is.Perm.Uid != 0 || read(t, public) != "kept" {
 		t.Errorf("the segment is of user %d, %v; the file has %q", is.Perm.Uid, err, read(t, public))
+	}
+}
+
+// The source's vDSO is written into the shell while that is root's, and the code of our calls may lie right behind it.
+func TestLongVDSO(t *testing.T) {
+	forged := honest(t)(t)
+	vdso := &forged.Host.VDSO
+	vdso.Digest[0]++
+	vdso.Code = append(vdso.Code, make([]byte, image.PageSize)...)
+	if _, refused := newDestination(t).tell(limited, forged, forged, forged); !strings.Contains(refused, fmt.Sprintf("the source's has %d bytes", len(vdso.Code))) {
+		t.Errorf("the destination says %q", refused)
+	}
+}
+
+// To open a named pipe is to wait for its other end.
+func TestPipeAsKernelFile(t *testing.T) {
+	forged := honest(t)(t)
+	forged.open(image.File{Kind: image.FileKernel, Path: filepath.Join(scene(t), "fifo")})
+	if _, refused := newDestination(t).tell(limited, forged, forged, forged); !strings.Contains(refused, "named pipe") {
+		t.Errorf("the destination says %q", refused)
+	}
+}
+
+// A mapping without a file may name any.
+func TestFileOfNoMapping(t *testing.T) {
+	forged := honest(t)(t)
+	stack := forged.process.Memory.At(forged.process.Memory.Marks.StartStack)
+	stack.File = 1 << 20
+	if _, refused := newDestination(t).tell(limited, forged, forged, forged); refused != "" {
+		t.Errorf("the destination says %q", refused)
 	}
 }
 

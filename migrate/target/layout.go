@@ -17,6 +17,9 @@ import (
 // applyLayout makes the shell look as the source looked at the beginning of a
 // round: what stays is not touched, its pages are there already.
 func (s *Shell) applyLayout(ctx context.Context, l *image.Layout) error {
+	if len(l.Processes) == 0 || len(l.Objects) < len(s.objects) {
+		return fmt.Errorf("it has %d processes and %d objects, the shell has %d objects", len(l.Processes), len(l.Objects), len(s.objects))
+	}
 	if err := beyondRights(s.rights.CheckLayout(l)); err != nil {
 		return err
 	}

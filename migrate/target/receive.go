@@ -15,6 +15,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
@@ -213,7 +214,7 @@ func (s *Shell) deliver(signals *wire.Signals) {
 	ours, _ := s.group.Processes() // if that is not known, nobody is
 	for _, p := range signals.Processes {
 		pid := here.Of(p.PID)
-		if !slices.Contains(ours, pid) {
+		if !slices.Contains(ours, pid) || !s.maySignal(pid) {
 			continue
 		}
 		for _, info := range p.Shared {
@@ -225,6 +226,15 @@ func (s *Shell) deliver(signals *wire.Signals) {
 			}
 		}
 	}
+}
+
+// maySignal reports a process that has not become somebody else's since, as by sudo(8).
+func (s *Shell) maySignal(pid int) bool {
+	if s.rights == nil {
+		return true
+	}
+	status, err := procfs.Process{PID: pid}.Status()
+	return err == nil && s.rights.HasUser(status.UIDs[0])
 }
 
 // deliver sends one signal on. A process cannot be told in another's name that

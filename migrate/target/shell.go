@@ -294,6 +294,9 @@ func (s *Shell) makeProcess(ctx context.Context, p, parent *process, state *imag
 		if err := s.memory.copyProcess(pageserver.SpaceID(p.space), p, parent); err != nil {
 			return nil, err
 		}
+		if err := p.moveScratchAway(ctx, state.Mappings); err != nil {
+			return nil, err
+		}
 		if err := s.placeKernelMappings(ctx, p, state.Mappings); err != nil {
 			return nil, err
 		}

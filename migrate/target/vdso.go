@@ -111,7 +111,8 @@ func (s *Shell) redirect(ctx context.Context, p *process, m *image.Memory) error
 	}
 	born := vdsoOf(m.Auxv)
 	if first := m.At(born); first != nil && first.Backing == image.BackingAnonymous {
-		code := make([]byte, first.End-born)
+		const most = 1 << 20 // what is behind it may have become one with it
+		code := make([]byte, min(first.End-born, most))
 		if err := p.ReadMemory(uintptr(born), code); err != nil {
 			return err
 		}
@@ -122,6 +123,9 @@ func (s *Shell) redirect(ctx context.Context, p *process, m *image.Memory) error
 		return nil // the program has unmapped it
 	}
 	place, thread := m.Mappings[at].AddressRange, p.First()
+	if code := s.config.Inventory.Host.VDSO.Code; uint64(len(code)) > place.Bytes() { // behind it may be the code of our calls
+		return fmt.Errorf("the source's has %d bytes, and the program %d of it", len(code), place.Bytes())
+	}
 	const flags = unix.MAP_PRIVATE | unix.MAP_ANONYMOUS | unix.MAP_FIXED_NOREPLACE
 	if _, err := thread.Syscall(ctx, unix.SYS_MMAP, uintptr(place.Start), uintptr(place.Bytes()), unix.PROT_READ|unix.PROT_WRITE, flags, ^uintptr(0), 0); err != nil {
 		return fmt.Errorf("making room for the source's: %w", err)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"runtime"
 
 	"golang.org/x/sys/unix"
 )
@@ -42,11 +43,20 @@ func Open(typ int, i Identity) (fd int, err error) {
 	if i.IPv6 {
 		domain = unix.AF_INET6
 	}
-	if fd, err = unix.Socket(domain, typ|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, i.Protocol); err != nil {
-		return -1, err
+	typ |= unix.SOCK_CLOEXEC | unix.SOCK_NONBLOCK
+	uid, gid := unix.Geteuid(), unix.Getegid()
+	if int(i.UID) == uid && int(i.GID) == gid {
+		return unix.Socket(domain, typ, i.Protocol)
 	}
-	if int(i.UID) == unix.Geteuid() && int(i.GID) == unix.Getegid() {
-		return fd, nil
+	// A firewall's rules about owners ask who has made it (nft_meta_get_eval_skugid, net/netfilter/nft_meta.c). These ids are
+	// of the thread alone, and the calls report no failure (setfsuid(2)).
+	runtime.LockOSThread()
+	_, _ = unix.Setfsgid(int(i.GID)), unix.Setfsuid(int(i.UID))
+	fd, err = unix.Socket(domain, typ, i.Protocol)
+	_, _ = unix.Setfsuid(uid), unix.Setfsgid(gid)
+	runtime.UnlockOSThread()
+	if err != nil {
+		return -1, err
 	}
 	if err := unix.Fchown(fd, int(i.UID), int(i.GID)); err != nil {
 		return -1, errors.Join(fmt.Errorf("giving the socket to user %d: %w", i.UID, err), unix.Close(fd))
