@@ -144,7 +144,7 @@ func Start(c Config) (_ *Server, err error) {
 	tell.Store(s.scheduler)
 	s.addresses = addresses.New(s.log, s.conns, s.group.Members, s.logger)
 	tellAddresses.Store(s.addresses)
-	s.guests = guests.New(s.conns, s.group.Members, s.logger)
+	s.guests = guests.New(s.log, s.conns, s.group.Members, s.logger)
 
 	s.serveGRPC(grpcListener)
 	if err := s.serveHTTP(httpListener); err != nil {

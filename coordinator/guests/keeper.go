@@ -4,16 +4,14 @@
 //	host-a has 10.77.0.1 ── passes on ──▶ host-b ── passes on ──▶ host-c, where they live
 //	   └──────────────────── and soon ────────────────────────────▲
 //
-// What hosts say they pass on, and what lives on them, is all that is known: nothing of it is in
-// the log, and a host that does not answer is left as it is.
+// What hosts say they pass on, and what lives on them, is all that is known of connections: the log
+// only says whose word counts, and a host that does not answer is left as it is.
 package guests
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
 	"maps"
-	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -34,10 +32,19 @@ const (
 	// missedAtMost is how many looks in a row have to find a connection nowhere before it has
 	// ended: hosts are not asked at the same instant, and it may just be on its way.
 	missedAtMost = 3
+	// maxTo is how many addresses a connection is passed on to: one of each version of IP.
+	maxTo = 2
 )
+
+// Log is the replicated log as the keeper needs it.
+type Log interface {
+	// Records are all migrations, oldest first.
+	Records() []migrate.Record
+}
 
 // A Keeper does that. Its methods may be called from any goroutine.
 type Keeper struct {
+	log     Log
 	agents  scheduler.Agents
 	members func() []member.Member
 	logger  *slog.Logger
@@ -60,15 +67,27 @@ type place struct {
 // A view is what a host has said.
 type view struct {
 	addresses []string // the one first at which it is found
+	own       map[string]bool
 	guests    map[connection]bool
-	passes    map[connection][]string // to the host with these addresses
+	passes    map[connection]pass
 	groups    []*migratev1.Passed
 	relayed   []*migratev1.Relayed
 }
 
-// New makes a keeper, which does nothing until Lead. The members are those that gossip knows.
-func New(agents scheduler.Agents, members func() []member.Member, logger *slog.Logger) *Keeper {
-	return &Keeper{agents: agents, members: members, logger: logger}
+// A pass is how a connection is passed on.
+type pass struct {
+	migration string   // with which it has left
+	to        []string // the host with these addresses
+}
+
+// has reports that the host says it has one of the addresses.
+func (v view) has(addresses ...string) bool {
+	return slices.ContainsFunc(addresses, func(a string) bool { return v.own[a] })
+}
+
+// New makes a keeper, which does nothing until Lead. The members are those that have said who they are.
+func New(log Log, agents scheduler.Agents, members func() []member.Member, logger *slog.Logger) *Keeper {
+	return &Keeper{log: log, agents: agents, members: members, logger: logger}
 }
 
 // PassedOn are connections of a migration that are passed on, as far as this server knows: it
@@ -103,32 +122,35 @@ func (k *Keeper) note(passed map[string][]migrate.PassedOn) {
 
 // look asks all hosts once, and tells those that pass on what lives elsewhere by now.
 func (k *Keeper) look(ctx context.Context) {
-	views, all := k.ask(ctx)
-	k.note(passedOn(views))
-	for host, orders := range k.judge(views, all) {
-		for to, connections := range orders {
-			req := &migratev1.PassOnRequest{Connections: connections}
-			if to != "" {
-				req.Addresses = views[to].addresses
+	agents := slices.DeleteFunc(k.members(), func(m member.Member) bool { return m.Role != trust.RoleAgent })
+	views := k.ask(ctx, agents)
+	s := newSurvey(agents, views, k.log.Records())
+	k.note(s.passedOn())
+	var telling sync.WaitGroup
+	for host, orders := range k.judge(s) {
+		telling.Go(func() { // one that takes its time holds up no other
+			limited, cancel := context.WithTimeout(ctx, askTimeout)
+			defer cancel()
+			for to, connections := range orders {
+				req := &migratev1.PassOnRequest{Connections: connections, Addresses: views[to].addresses}
+				if err := k.tell(limited, host, req); err != nil && ctx.Err() == nil {
+					k.logger.Warn("telling a host where connections live", "host", host, "to", to, logline.KeyError, scheduler.Message(err))
+				}
 			}
-			if err := k.tell(ctx, host, req); err != nil && ctx.Err() == nil {
-				k.logger.Warn("telling a host where connections live", "host", host, "to", to, logline.KeyError, err)
-			}
-		}
+		})
 	}
+	telling.Wait()
 }
 
-// ask returns what those hosts say that answer, and whether all have.
-func (k *Keeper) ask(ctx context.Context) (views map[string]view, all bool) {
+// ask returns what those hosts say that answer.
+func (k *Keeper) ask(ctx context.Context, agents []member.Member) map[string]view {
 	var mu sync.Mutex
 	var asking sync.WaitGroup
-	views = make(map[string]view)
-	asked := 0
-	for _, m := range k.members() {
-		if m.Role != trust.RoleAgent || m.Status != member.Alive {
+	views := make(map[string]view)
+	for _, m := range agents {
+		if m.Status != member.Alive {
 			continue
 		}
-		asked++
 		asking.Go(func() {
 			agent, err := k.agents.Agent(m.Name)
 			if err != nil {
@@ -146,17 +168,24 @@ func (k *Keeper) ask(ctx context.Context) (views map[string]view, all bool) {
 		})
 	}
 	asking.Wait()
-	return views, len(views) == asked
+	return views
 }
 
 func viewOf(resp *migratev1.ListGuestsResponse) view {
-	v := view{addresses: resp.GetAddresses(), guests: map[connection]bool{}, passes: map[connection][]string{}, groups: resp.GetPassed(), relayed: resp.GetRelayed()}
+	v := view{
+		addresses: resp.GetAddresses(), own: map[string]bool{}, guests: map[connection]bool{}, passes: map[connection]pass{},
+		groups: resp.GetPassed(), relayed: resp.GetRelayed(),
+	}
+	for _, a := range v.addresses {
+		v.own[a] = true
+	}
 	for _, c := range resp.GetGuests() {
 		v.guests[connection{c.GetLocal(), c.GetRemote()}] = true
 	}
 	for _, p := range resp.GetPassed() {
+		p.To = p.GetTo()[:min(len(p.GetTo()), maxTo)]
 		for _, c := range p.GetConnections() {
-			v.passes[connection{c.GetLocal(), c.GetRemote()}] = p.GetTo()
+			v.passes[connection{c.GetLocal(), c.GetRemote()}] = pass{p.GetMigration(), p.GetTo()}
 		}
 	}
 	return v
@@ -167,27 +196,21 @@ func (k *Keeper) tell(ctx context.Context, host string, req *migratev1.PassOnReq
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
-	defer cancel()
 	_, err = agent.PassOn(ctx, req)
 	return err
 }
 
-// owner is the host that has one of the addresses, if it has answered.
-func owner(views map[string]view, addresses ...string) string {
-	for _, host := range slices.Sorted(maps.Keys(views)) {
-		if slices.ContainsFunc(addresses, func(a string) bool { return slices.Contains(views[host].addresses, a) }) {
-			return host
-		}
-	}
-	return ""
-}
-
 // passedOn is what people are told of it.
-func passedOn(views map[string]view) map[string][]migrate.PassedOn {
+func (s *survey) passedOn() map[string][]migrate.PassedOn {
 	const unknown = "a host that does not answer"
 	all := make(map[string][]migrate.PassedOn)
 	add := func(migration, host, to string, connections, streams int) {
+		if !s.left(host, migration) {
+			return
+		}
+		if _, answered := s.views[to]; !answered {
+			to = unknown
+		}
 		list := all[migration]
 		same := func(other migrate.PassedOn) bool { return other.Host == host && other.To == to }
 		i := slices.IndexFunc(list, same)
@@ -198,12 +221,12 @@ func passedOn(views map[string]view) map[string][]migrate.PassedOn {
 		list[i].Streams += streams
 		all[migration] = list
 	}
-	for _, host := range slices.Sorted(maps.Keys(views)) {
-		for _, p := range views[host].groups {
-			add(p.GetMigration(), host, cmp.Or(owner(views, p.GetTo()...), unknown), len(p.GetConnections()), 0)
+	for _, host := range slices.Sorted(maps.Keys(s.views)) {
+		for _, p := range s.views[host].groups {
+			add(p.GetMigration(), host, s.receiver(s.route(host, p.GetMigration()), p.GetTo()), len(p.GetConnections()), 0)
 		}
-		for _, r := range views[host].relayed {
-			add(r.GetMigration(), host, cmp.Or(r.GetTo(), unknown), 0, int(r.GetStreams()))
+		for _, r := range s.views[host].relayed {
+			add(r.GetMigration(), host, r.GetTo(), 0, int(r.GetStreams()))
 		}
 	}
 	return all
@@ -211,14 +234,14 @@ func passedOn(views map[string]view) map[string][]migrate.PassedOn {
 
 // judge says which host is to pass which connections on to which other one instead; to none
 // those that have come to their end, or that nobody sends there any more.
-func (k *Keeper) judge(views map[string]view, all bool) map[string]map[string][]*migratev1.Connection {
+func (k *Keeper) judge(s *survey) map[string]map[string][]*migratev1.Connection {
 	orders := make(map[string]map[string][]*migratev1.Connection)
 	missed := make(map[place]int)
-	for host, v := range views {
-		for c, addresses := range v.passes {
+	for host, v := range s.views {
+		for c := range v.passes {
 			at := place{host, c}
-			to, end, nowhere := next(views, at, owner(views, addresses...))
-			if nowhere && all { // else it may live on a host that does not answer
+			to, end, nowhere := s.next(at)
+			if nowhere {
 				missed[at] = k.missed[at] + 1
 				end = missed[at] >= missedAtMost
 			}
@@ -233,46 +256,4 @@ func (k *Keeper) judge(views map[string]view, all bool) map[string]map[string][]
 	}
 	k.missed = missed
 	return orders
-}
-
-// next says of one connection where the host that passes it on to another one is to pass it on
-// to instead, or that it is to end that, or that the connection is on none of these hosts.
-func next(views map[string]view, at place, now string) (to string, end, nowhere bool) {
-	home := owner(views, hostOf(at.local))
-	var claims []string
-	for host, v := range views {
-		if v.guests[at.connection] && len(v.passes[at.connection]) == 0 { // else it was a guest there
-			claims = append(claims, host)
-		}
-	}
-	switch {
-	case home == "", len(claims) > 1: // nobody knows what passes it on to this host, or it is just moving
-		return "", false, false
-	case len(claims) == 1 && at.host != home: // it was a guest here
-		return "", !passes(views, at), false
-	case len(claims) == 1 && claims[0] != now:
-		return claims[0], false, false
-	case len(claims) == 1, now == "", len(views[now].passes[at.connection]) > 0: // it is there, may be, or is further on
-		return "", false, false
-	}
-	return "", false, true
-}
-
-// passes reports a host that passes the connection on to this one.
-func passes(views map[string]view, at place) bool {
-	for _, v := range views {
-		if to, ok := v.passes[at.connection]; ok && owner(views, to...) == at.host {
-			return true
-		}
-	}
-	return false
-}
-
-// hostOf is the address of an end.
-func hostOf(end string) string {
-	a, err := netip.ParseAddrPort(end)
-	if err != nil {
-		return ""
-	}
-	return a.Addr().String()
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"testing"
@@ -30,6 +31,15 @@ type host struct {
 	passes map[string]string // connection, by its remote end, to an address
 	guests []string
 	told   int
+
+	also     []string         // addresses that it says it has
+	unproven bool             // its agent is reached at another one
+	left     []migrate.Record // what the log has of migrations from it
+}
+
+// moves has the log say that a process has gone to another host.
+func (h *host) moves(to string, pid int) {
+	h.set(func() { h.left = append(h.left, migrate.Record{ID: to, PID: pid, To: to, State: migrate.StateDone}) })
 }
 
 const local = "10.0.0.1:80" // an address of host-a
@@ -40,7 +50,7 @@ func (h *host) ListGuests(context.Context, *migratev1.ListGuestsRequest, ...grpc
 	if h.down {
 		return nil, errors.New("is down")
 	}
-	resp := &migratev1.ListGuestsResponse{Addresses: []string{h.address}}
+	resp := &migratev1.ListGuestsResponse{Addresses: append([]string{h.address}, h.also...)}
 	for _, g := range h.guests {
 		resp.Guests = append(resp.Guests, &migratev1.Connection{Local: local, Remote: g})
 	}
@@ -80,21 +90,40 @@ func (all hosts) Agent(name string) (migratev1.AgentClient, error) { return all[
 
 func (all hosts) members() []member.Member {
 	var list []member.Member
-	for name := range all {
-		list = append(list, member.Member{Role: trust.RoleAgent, Name: name, Status: member.Alive})
+	for name, h := range all {
+		m := member.Member{Role: trust.RoleAgent, Name: name, Status: member.Alive}
+		h.set(func() {
+			if !h.unproven {
+				m.Meta.GRPC = h.address + ":7421"
+			}
+		})
+		list = append(list, m)
 	}
 	return list
 }
 
-// leading runs a test with a keeper that leads, and hosts a, b and c.
+func (all hosts) Records() (records []migrate.Record) {
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		all[name].set(func() {
+			for _, r := range all[name].left {
+				r.From = name
+				records = append(records, r)
+			}
+		})
+	}
+	return records
+}
+
+// leading runs a test with a keeper that leads, and hosts a, b, c and 0. Process 7 has moved from a to b.
 func leading(t *testing.T, f func(all hosts, k *guests.Keeper)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		all := make(hosts)
-		for i, name := range []string{"host-a", "host-b", "host-c"} {
+		for i, name := range []string{"host-a", "host-b", "host-c", "host-0"} {
 			all[name] = &host{address: fmt.Sprintf("10.0.0.%d", i+1), passes: map[string]string{}}
 		}
-		k := guests.New(all, all.members, slog.New(slog.DiscardHandler))
+		all["host-a"].left = []migrate.Record{{ID: "moved", PID: 7, To: "host-b", State: migrate.StateDone}}
+		k := guests.New(all, all, all.members, slog.New(slog.DiscardHandler))
 		ctx, cancel := context.WithCancel(t.Context())
 		var running sync.WaitGroup
 		running.Go(func() { k.Lead(ctx) })
@@ -143,7 +172,6 @@ func TestUntilTheyEnd(t *testing.T) {
 func TestMovedOn(t *testing.T) {
 	leading(t, func(all hosts, _ *guests.Keeper) {
 		a, b, c := all["host-a"], all["host-b"], all["host-c"]
-		const one = "10.0.0.9:1"
 		a.set(func() { a.passes[one] = b.address })
 		b.set(func() { b.passes[one], b.guests = c.address, []string{one} }) // has not been swept
 		c.set(func() { c.guests = []string{one} })
@@ -162,9 +190,9 @@ func TestMovedOn(t *testing.T) {
 
 // What may live on a host that says nothing has not ended, and of two that claim it none is believed.
 func TestUnclear(t *testing.T) {
-	const one = "10.0.0.9:1"
 	leading(t, func(all hosts, _ *guests.Keeper) {
 		a, b, c := all["host-a"], all["host-b"], all["host-c"]
+		b.moves("host-c", 7)
 		a.set(func() { a.passes[one] = b.address })
 		c.set(func() { c.down, c.guests = true, []string{one} })
 		<-time.After(long)
@@ -181,11 +209,11 @@ func TestUnclear(t *testing.T) {
 
 // What nobody knows is left as it is.
 func TestWithoutAnAnswer(t *testing.T) {
-	const one = "10.0.0.9:1"
 	for _, down := range []string{"host-a", "host-b", "host-c"} {
 		leading(t, func(all hosts, _ *guests.Keeper) {
 			a, b, c := all["host-a"], all["host-b"], all["host-c"]
 			all[down].set(func() { all[down].down = true })
+			b.moves("host-c", 7)
 			a.set(func() { a.passes[one] = b.address })
 			b.set(func() { b.passes[one] = c.address })
 			c.set(func() { c.guests = []string{one} })
