@@ -118,7 +118,7 @@ func (k *Keeper) Lead(ctx context.Context) {
 		for _, host := range k.hosts() {
 			telling.Go(func() {
 				if _, err := k.tell(ctx, host); err != nil && ctx.Err() == nil {
-					k.logger.Warn("telling a host its service addresses", "host", host, logline.KeyError, err)
+					k.logger.Warn("telling a host its service addresses", "host", host, logline.KeyError, scheduler.Message(err))
 				}
 			})
 		}
@@ -184,7 +184,10 @@ func (k *Keeper) tell(ctx context.Context, host string) (failed map[netip.Addr]s
 				return fmt.Errorf("the agent's answer: %w", err)
 			}
 			failed[a] = f.GetReason()
-			k.logger.Warn("a service address of a host", "host", host, "address", a.String(), logline.KeyError, f.GetReason())
+		}
+		if all := resp.GetFailures(); len(all) > 0 { // in one short line, whatever it says
+			k.logger.Warn("a service address of a host", "host", host, "address", fmt.Sprintf("%.50s", all[0].GetAddress()),
+				logline.KeyError, fmt.Sprintf("%.500s", all[0].GetReason()), "failures", len(all))
 		}
 		return err
 	})

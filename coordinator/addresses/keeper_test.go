@@ -1,6 +1,7 @@
 package addresses_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log/slog"
@@ -228,5 +229,23 @@ func TestKeeper(t *testing.T) {
 		}
 		all["b"].must(t)
 		stop()
+	})
+}
+
+// A host cannot fill the coordinator's disk by what it says that it could not do.
+func TestManyFailures(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		liar := &host{cannot: map[string]bool{}}
+		for a := netip.MustParseAddr("10.0.0.0"); len(liar.cannot) < 10_000; a = a.Next() {
+			liar.cannot[a.String()] = true
+		}
+		members := func() []member.Member {
+			return []member.Member{{Name: "a", Role: trust.RoleAgent, Status: member.Alive}}
+		}
+		var logged bytes.Buffer
+		lead(t, addresses.New(&log{ledger: migrate.NewLedger(0)}, hosts{"a": liar}, members, slog.New(slog.NewTextHandler(&logged, nil))))()
+		if n := logged.Len(); n == 0 || n > 1000 {
+			t.Errorf("%d bytes are logged", n)
+		}
 	})
 }

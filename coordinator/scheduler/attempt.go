@@ -150,7 +150,7 @@ func (w *worker) start(ctx context.Context, r migrate.Record, req *migratev1.Sta
 		case status.Code(err) == codes.NotFound && req.GetPageAddress() == "":
 			return "the coordinator was lost before it could start the migration on " + r.From
 		case !transient(err):
-			return fmt.Sprintf("%s could not start: %s", r.From, message(err))
+			return fmt.Sprintf("%s could not start: %s", r.From, Message(err))
 		case w.silence() >= w.s.timing.Silence:
 			return fmt.Sprintf("%s has been silent for %v", r.From, w.s.timing.Silence)
 		}

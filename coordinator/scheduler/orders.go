@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -35,7 +36,7 @@ func (w *worker) order(ctx context.Context, r migrate.Record, side migrate.Side,
 		}
 		// The first few tries are nothing to talk about.
 		if n >= 3 {
-			w.waiting(fmt.Sprintf("waiting for %s to %s: %s", host, name, message(err)))
+			w.waiting(fmt.Sprintf("waiting for %s to %s: %s", host, name, Message(err)))
 		}
 		if !sleep(ctx, w.s.timing.pause(n)) {
 			return ctx.Err()
@@ -199,15 +200,9 @@ func transient(err error) bool {
 	return false
 }
 
-// message is what an error says, short enough for the log.
-func message(err error) string { return clip(Message(err)) }
-
-// Message is what an error says, without gRPC's frame around it.
+// Message is what an error says, without gRPC's frame around it, and fit for a log: an agent may have chosen any bytes.
 func Message(err error) string {
-	if s, ok := status.FromError(err); ok {
-		return s.Message()
-	}
-	return err.Error()
+	return clip(strings.ToValidUTF8(status.Convert(err).Message(), "?"))
 }
 
 func now() time.Time { return time.Now().UTC() }

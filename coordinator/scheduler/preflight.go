@@ -123,7 +123,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 		if slices.ContainsFunc(s.addressesOf(l.from), func(a string) bool { return !slices.Contains(service, a) }) {
 			return status.Error(codes.Aborted, "it gets one service address after the other")
 		}
-		if f.addresses, err = prefixes(resp.GetAddresses()); err != nil {
+		if f.addresses, err = prefixes(resp.GetAddresses(), service); err != nil {
 			return err
 		}
 		f.tree, f.objects = Processes(resp.GetTree(), l.from), objects(resp.GetObjects())
@@ -138,7 +138,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 		f.unreachable(l.from, err)
 	default:
 		f.block(migrate.CodeProcessState, "see the agent's log on "+l.from,
-			"%s could not look at process %d: %s", l.from, l.pid, message(err))
+			"%s could not look at process %d: %s", l.from, l.pid, Message(err))
 	}
 	return inv
 }
@@ -195,7 +195,7 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 	case unreachable(err):
 		f.unreachable(l.to, err)
 	default:
-		f.block(migrate.CodeReserve, "see the agent's log on "+l.to, "%s could not make a reservation: %s", l.to, message(err))
+		f.block(migrate.CodeReserve, "see the agent's log on "+l.to, "%s could not make a reservation: %s", l.to, Message(err))
 	}
 }
 
@@ -215,9 +215,13 @@ func (s *Scheduler) reach(ctx context.Context, host string, call func(context.Co
 	}
 }
 
-func prefixes(list []string) ([]netip.Prefix, error) {
+// prefixes are the addresses that a source has chosen of those that it was offered.
+func prefixes(list, offered []string) ([]netip.Prefix, error) {
 	var all []netip.Prefix
-	for _, text := range list {
+	for i, text := range list {
+		if !slices.Contains(offered, text) || slices.Contains(list[:i], text) {
+			return nil, fmt.Errorf("%w: %.50q is not one of its service addresses, or is named twice", errAnswer, text)
+		}
 		p, err := netip.ParsePrefix(text)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", errAnswer, err)
@@ -235,7 +239,7 @@ func (f *found) unreachable(host string, err error) {
 		return
 	}
 	f.block(migrate.CodeHostDown, fmt.Sprintf("see that the agent on %s runs and can be reached", host),
-		"the agent on %s does not answer: %s", host, message(err))
+		"the agent on %s does not answer: %s", host, Message(err))
 }
 
 // Check answers whether a process could move, without a migration. With no
