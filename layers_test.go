@@ -69,7 +69,7 @@ var layers = []layer{
 		"proto/migrate/...", "tcprepair", "tcprepair/forward", "tcprepair/hold", "trust",
 	}},
 	{"coordinator/logline", nil},
-	{"coordinator/member", []string{"coordinator/logline", "trust"}},
+	{"coordinator/member", []string{"coordinator/logline", "proto/migrate/...", "trust"}},
 	{"coordinator/api", []string{"migrate", "trust"}},                                                      // what a client needs: no raft, no gRPC
 	{"coordinator/clustertest/agenttest", []string{"migrate", "migrate/checkpoint", "proto/...", "trust"}}, // an agent's twin
 	{"coordinator/...", []string{"coordinator/...", "migrate", "proto/...", "trust"}},

@@ -235,8 +235,6 @@ func (c *cluster) startLog() {
 	creds := c.authority.Credentials(c.t, trust.RoleCoordinator, "one")
 	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(creds.Server(trust.AllowRoles(trust.RoleAgent)))))
 	migratev1.RegisterCoordinatorServer(server, l)
-	var serving sync.WaitGroup
-	serving.Go(func() { _ = server.Serve(listener) })
 	l.group, err = member.Join(c.t.Context(), member.Config{
 		Name: "one", Role: trust.RoleCoordinator, Bind: netip.MustParseAddrPort("127.0.0.1:0"), Key: gossipKey,
 		Meta: member.Meta{GRPC: listener.Addr().String()}, Logger: slog.New(slog.DiscardHandler),
@@ -244,6 +242,9 @@ func (c *cluster) startLog() {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+	l.group.Register(server)
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = server.Serve(listener) })
 	c.t.Cleanup(func() {
 		server.Stop()
 		serving.Wait()

@@ -33,6 +33,7 @@ func (a *Agent) serveOrders(l net.Listener) {
 		}),
 	)
 	migratev1.RegisterAgentServer(a.grpc, a.Orders())
+	a.group.Register(a.grpc)
 	a.closeLast("gRPC", func() error { a.grpc.Stop(); return nil })
 	a.running.Go(func() {
 		if err := a.grpc.Serve(l); err != nil && !errors.Is(err, grpc.ErrServerStopped) {

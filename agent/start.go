@@ -58,7 +58,7 @@ func (a *Agent) start() error {
 	}
 	a.group, err = member.Join(a.alive, member.Config{
 		Name: c.Host, Role: trust.RoleAgent, Bind: netip.AddrPortFrom(c.Advertise, c.GossipPort),
-		Seeds: c.Join, Key: c.Key, Logger: a.logger,
+		Seeds: c.Join, Key: c.Key, Credentials: c.Credentials, Logger: a.logger,
 		Meta: member.Meta{GRPC: orders.Addr().String(), Version: c.Version},
 	})
 	if err != nil {

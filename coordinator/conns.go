@@ -20,8 +20,8 @@ import (
 	"github.com/pagurus-project/pagurus/trust"
 )
 
-// conns keeps a gRPC connection to each daemon that was ever needed. Gossip
-// says where a daemon is, its certificate proves that it is the one.
+// conns keeps a gRPC connection to each daemon that was ever needed. The daemon
+// has said where it is (package member), its certificate proves that it is the one.
 type conns struct {
 	credentials *trust.Credentials
 	group       *member.Group

@@ -41,16 +41,17 @@ const (
 // statusPatience is how long another server may take to tell its status.
 const statusPatience = 2 * time.Second
 
-// servers are the living coordinators that gossip knows, by name.
-func (s *Server) servers() []member.Member {
-	return slices.DeleteFunc(s.group.Members(), func(m member.Member) bool {
+// servers are the living coordinators among members.
+func servers(members []member.Member) []member.Member {
+	return slices.DeleteFunc(members, func(m member.Member) bool {
 		return m.Role != trust.RoleCoordinator || m.Status != member.Alive
 	})
 }
 
 // founders are those that would form a new cluster now, none if they are too few.
+// Here all count that were heard of: one that has not answered yet may be part of a cluster.
 func (s *Server) founders() []replog.Server {
-	servers := s.servers()
+	servers := servers(s.group.Heard())
 	if s.config.Expect == 0 || len(servers) < s.config.Expect {
 		return nil
 	}
@@ -96,7 +97,7 @@ func (s *Server) found(ctx context.Context) {
 
 // agreed asks the other servers whether they would found the same cluster.
 func (s *Server) agreed(ctx context.Context, founders []replog.Server) error {
-	for _, m := range s.servers() {
+	for _, m := range servers(s.group.Heard()) {
 		if m.Name == s.config.Name {
 			continue
 		}
@@ -120,7 +121,7 @@ func (s *Server) agreed(ctx context.Context, founders []replog.Server) error {
 func (s *Server) addServers(ctx context.Context) {
 	for {
 		changed := s.group.Changed()
-		for _, m := range s.servers() {
+		for _, m := range servers(s.group.Members()) {
 			if err := s.add(ctx, m); err != nil && ctx.Err() == nil {
 				s.logger.Warn("not adding a server", logline.KeyHost, m.Name, logline.KeyError, err)
 			}

@@ -24,6 +24,7 @@ func (s *Server) serveGRPC(l net.Listener) {
 	l = s.gate("gRPC", l, migratev1.ServerTLS(s.config.Credentials.Server(allow)))
 	s.grpc = migratev1.NewServer(grpc.InTapHandle(limitCalls()))
 	migratev1.RegisterCoordinatorServer(s.grpc, agentCalls{server: s})
+	s.group.Register(s.grpc)
 	s.closeLast("gRPC", func() error { s.grpc.Stop(); return nil })
 	s.running.Go(func() {
 		if err := s.grpc.Serve(l); err != nil && !errors.Is(err, grpc.ErrServerStopped) {

@@ -98,7 +98,7 @@ func Start(c Config) (_ *Server, err error) {
 	// Gossip comes before the log, whose peers are found by it.
 	s.group, err = member.Join(s.stopping, member.Config{
 		Name: c.Name, Role: trust.RoleCoordinator, Bind: netip.AddrPortFrom(c.Advertise, c.GossipPort),
-		Seeds: c.Join, Known: s.recall(), Key: c.Key, Logger: s.logger,
+		Seeds: c.Join, Known: s.recall(), Key: c.Key, Credentials: c.Credentials, Logger: s.logger,
 		Meta: member.Meta{
 			GRPC: grpcListener.Addr().String(), HTTP: httpListener.Addr().String(), Raft: raftListener.Addr().String(),
 			Version: c.Version,

@@ -79,6 +79,7 @@ func (a *Agent) listen() {
 	}
 	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(a.credentials.Server(trust.AllowRoles(trust.RoleCoordinator)))))
 	migratev1.RegisterAgentServer(server, a.Agent)
+	group.Register(server)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.group, a.server = group, server

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -25,11 +26,13 @@ type Config struct {
 	Bind  netip.AddrPort
 	Seeds []string // host:port of other members, of which any will do
 	// Known is where members were when this one last ran. They are tried once,
-	// and again while nobody answers: whoever comes back is to find the others
+	// and again until they answer: whoever comes back is to find the others
 	// at once, and not wait until they happen to tell it of themselves.
 	Known []string
 	Key   []byte // KeyBytes long
 	Meta  Meta
+	// Credentials are those by which other members are asked. Without any, gossip is believed: that is for stand-ins in tests.
+	Credentials *trust.Credentials
 	// Logger gets what gossip has to say.
 	Logger *slog.Logger
 
@@ -59,9 +62,12 @@ type Group struct {
 	lines  *logline.Writer // what memberlist says
 	stop   context.CancelFunc
 	search sync.WaitGroup
+	claims chan Member // who is to be asked, and where
 
 	mu      sync.Mutex
-	members map[string]Member // by node name; those that are gone stay
+	heard   map[string]Member // by node name: what gossip says
+	members map[string]Member // likewise: what they have said themselves; those that are gone stay
+	warned  map[string]Member // likewise: what was heard when it was last logged
 	changed chan struct{}     // closed at the next change, and replaced
 	leaving bool
 	full    bool
@@ -83,7 +89,10 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	if !c.Bind.IsValid() || c.Bind.Addr().IsUnspecified() {
 		return nil, fmt.Errorf("gossip needs an address that others can reach, not %q", c.Bind)
 	}
-	g := &Group{config: c, members: map[string]Member{}, changed: make(chan struct{})}
+	g := &Group{
+		config: c, claims: make(chan Member, maxClaims), changed: make(chan struct{}),
+		heard: map[string]Member{}, members: map[string]Member{}, warned: map[string]Member{},
+	}
 
 	conf := memberlist.DefaultLANConfig()
 	conf.Name = nodeName(c.Role, c.Name)
@@ -95,6 +104,9 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	conf.Delegate = delegate{g}
 	conf.Events = events{g}
 	conf.Conflict = conflict{g}
+	if c.Credentials != nil {
+		conf.Alive = claims{g}
+	}
 	// A daemon that comes back at another address is the same daemon.
 	conf.DeadNodeReclaimTime = time.Nanosecond
 	g.lines = logline.NewWriter(c.Logger)
@@ -112,6 +124,9 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 	ctx, g.stop = context.WithCancel(ctx)
 	g.search.Go(func() { g.searchSeeds(ctx) })
+	if c.Credentials != nil {
+		g.search.Go(func() { g.confirm(ctx) })
+	}
 	return g, nil
 }
 
@@ -141,27 +156,32 @@ func (g *Group) entered() bool {
 
 // Address is where this member gossips.
 func (g *Group) Address() netip.AddrPort {
-	n := g.list.LocalNode()
-	ip, _ := netip.AddrFromSlice(n.Addr)
-	return netip.AddrPortFrom(ip.Unmap(), n.Port)
+	self, _ := g.Member(g.config.Role, g.config.Name) // memberlist's LocalNode is written to while one reads it
+	return self.Address
 }
 
-// Members returns everybody that has been heard of, this member and those that
-// are gone included, sorted by name and role.
+// Members returns everybody that has said who it is, this member and those that
+// are gone included, sorted by name and role. An agent knows no other agents.
 func (g *Group) Members() []Member {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	members := make([]Member, 0, len(g.members))
-	for _, m := range g.members {
-		members = append(members, m)
-	}
-	slices.SortFunc(members, func(a, b Member) int {
-		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Role, b.Role))
-	})
-	return members
+	return sorted(g.members)
 }
 
-// Member returns one of them.
+// Heard is likewise all that gossip says, which may be a lie.
+func (g *Group) Heard() []Member {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return sorted(g.heard)
+}
+
+func sorted(members map[string]Member) []Member {
+	return slices.SortedFunc(maps.Values(members), func(a, b Member) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Role, b.Role))
+	})
+}
+
+// Member returns one of the Members.
 func (g *Group) Member(role trust.Role, name string) (Member, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -221,11 +241,8 @@ func (g *Group) searchSeeds(ctx context.Context) {
 		case <-timer.C:
 		}
 		var wg sync.WaitGroup
-		seeds := g.missing()
-		// Who answers first may know as little as this one.
-		if first || g.list.NumMembers() == 1 {
-			seeds = append(seeds, g.config.Known...)
-		}
+		// Who answers first may know as little as this one, or have been lied to.
+		seeds := g.missing(first || g.list.NumMembers() == 1)
 		for _, seed := range seeds {
 			// Why it fails is logged by memberlist.
 			wg.Go(func() { _, _ = g.list.Join([]string{seed}) })
@@ -239,18 +256,21 @@ func (g *Group) searchSeeds(ctx context.Context) {
 	}
 }
 
-// missing are the seeds that no living member is at.
-func (g *Group) missing() []string {
+// missing are the seeds that no living member is at, and of where members were all, or where none has been since.
+func (g *Group) missing(all bool) []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(g.config.Seeds), func(seed string) bool {
-		for _, m := range g.members {
-			if m.Status == Alive && m.Address.String() == seed {
-				return true
-			}
+	alive := make(map[string]bool)
+	for node, m := range g.members {
+		alive[m.Address.String()] = alive[m.Address.String()] || m.Status == Alive && g.heard[node].Status == Alive
+	}
+	seeds := slices.DeleteFunc(slices.Clone(g.config.Seeds), func(seed string) bool { return alive[seed] })
+	for _, address := range g.config.Known {
+		if _, met := alive[address]; all || !met {
+			seeds = append(seeds, address)
 		}
-		return false
-	})
+	}
+	return seeds
 }
 
 // put notes what gossip says of a node. memberlist holds a lock meanwhile, so
@@ -268,8 +288,26 @@ func (g *Group) put(n *memberlist.Node, gone bool) {
 		m.Status = Dead
 	}
 	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.members[n.Name] = m
+	g.heard[n.Name] = m
+	if g.isSelf(m) || g.config.Credentials == nil {
+		g.members[n.Name] = m
+	}
+	g.changeLocked()
+	g.mu.Unlock()
+	g.claim(m)
+}
+
+func (g *Group) isSelf(m Member) bool { return m.Role == g.config.Role && m.Name == g.config.Name }
+
+// knowLocked notes what has been found out about a member.
+func (g *Group) knowLocked(m Member) {
+	if g.members[m.node()] != m {
+		g.members[m.node()] = m
+		g.changeLocked()
+	}
+}
+
+func (g *Group) changeLocked() {
 	close(g.changed)
 	g.changed = make(chan struct{})
 }

@@ -20,7 +20,9 @@ type Member struct {
 	Meta    Meta
 }
 
-// Status is what gossip says of a member.
+func (m Member) node() string { return nodeName(m.Role, m.Name) }
+
+// Status is whether a member is there.
 type Status string
 
 // The statuses. A suspect still counts as alive: it has not been given up yet.

@@ -796,3 +796,113 @@ var Coordinator_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "migrate/v1/agent.proto",
 }
+
+const (
+	Member_Introduce_FullMethodName = "/pagurus.migrate.v1.Member/Introduce"
+)
+
+// MemberClient is the client API for Member service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Member is served by both daemons, beside the above.
+type MemberClient interface {
+	// Introduce tells what the daemon gossips of itself. Gossip can be forged by
+	// any member, and this cannot.
+	Introduce(ctx context.Context, in *IntroduceRequest, opts ...grpc.CallOption) (*IntroduceResponse, error)
+}
+
+type memberClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewMemberClient(cc grpc.ClientConnInterface) MemberClient {
+	return &memberClient{cc}
+}
+
+func (c *memberClient) Introduce(ctx context.Context, in *IntroduceRequest, opts ...grpc.CallOption) (*IntroduceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(IntroduceResponse)
+	err := c.cc.Invoke(ctx, Member_Introduce_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// MemberServer is the server API for Member service.
+// All implementations must embed UnimplementedMemberServer
+// for forward compatibility.
+//
+// Member is served by both daemons, beside the above.
+type MemberServer interface {
+	// Introduce tells what the daemon gossips of itself. Gossip can be forged by
+	// any member, and this cannot.
+	Introduce(context.Context, *IntroduceRequest) (*IntroduceResponse, error)
+	mustEmbedUnimplementedMemberServer()
+}
+
+// UnimplementedMemberServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedMemberServer struct{}
+
+func (UnimplementedMemberServer) Introduce(context.Context, *IntroduceRequest) (*IntroduceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Introduce not implemented")
+}
+func (UnimplementedMemberServer) mustEmbedUnimplementedMemberServer() {}
+func (UnimplementedMemberServer) testEmbeddedByValue()                {}
+
+// UnsafeMemberServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to MemberServer will
+// result in compilation errors.
+type UnsafeMemberServer interface {
+	mustEmbedUnimplementedMemberServer()
+}
+
+func RegisterMemberServer(s grpc.ServiceRegistrar, srv MemberServer) {
+	// If the following call panics, it indicates UnimplementedMemberServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Member_ServiceDesc, srv)
+}
+
+func _Member_Introduce_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(IntroduceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).Introduce(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_Introduce_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).Introduce(ctx, req.(*IntroduceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Member_ServiceDesc is the grpc.ServiceDesc for Member service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Member_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "pagurus.migrate.v1.Member",
+	HandlerType: (*MemberServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Introduce",
+			Handler:    _Member_Introduce_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "migrate/v1/agent.proto",
+}
