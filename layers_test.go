@@ -101,7 +101,7 @@ var reserved = []layer{
 	{"log/...", []string{"agent/...", "cmd/...", "coordinator/...", "e2e/..."}},
 	// The rest needs no system calls of its own.
 	{"golang.org/x/sys/unix", []string{
-		"agent/...", "cmd/...", "e2e/...", "internal/osthread", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/procfs",
+		"agent/...", "cmd/...", "e2e/...", "internal/...", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/procfs",
 		"migrate/resource", "migrate/rights", "migrate/source", "migrate/target", "migrate/unixsock", "migrate/vdso", "parasite/...", "tcprepair/...",
 	}},
 }

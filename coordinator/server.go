@@ -140,7 +140,7 @@ func Start(c Config) (_ *Server, err error) {
 		return nil, err
 	}
 	s.closeLast("log", s.log.Close)
-	s.scheduler = scheduler.New(s.log, s.conns, c.Timing, s.logger)
+	s.scheduler = scheduler.New(s.log, s.conns, c.Timing, s.hold, s.logger)
 	tell.Store(s.scheduler)
 	s.addresses = addresses.New(s.log, s.conns, s.group.Members, s.logger)
 	tellAddresses.Store(s.addresses)

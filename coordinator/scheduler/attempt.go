@@ -35,6 +35,12 @@ func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 	defer overdue.Stop()
 	for {
 		a := w.known()
+		if a.Frozen {
+			w.s.hold(holdFrozen)
+		}
+		if a.Prepared {
+			w.s.hold(holdPrepared)
+		}
 		if d, ok := a.Proposal(r); ok {
 			return w.decide(ctx, d)
 		}

@@ -87,6 +87,7 @@ type fixture struct {
 	s     *scheduler.Scheduler
 	world *agenttest.World
 	a, b  *agenttest.Agent
+	hold  func(point string)
 
 	mu    sync.Mutex
 	lost  func() // end of the present term
@@ -100,9 +101,9 @@ func run(t *testing.T, f func(t *testing.T, x *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		x := &fixture{
 			t: t, log: &memoryLog{ledger: migrate.NewLedger(100)},
-			world: agenttest.NewWorld(t, 250*time.Millisecond),
+			world: agenttest.NewWorld(t, 250*time.Millisecond), hold: func(string) {},
 		}
-		x.s = scheduler.New(x.log, x, scheduler.DefaultTiming(), slog.New(slog.DiscardHandler))
+		x.s = scheduler.New(x.log, x, scheduler.DefaultTiming(), func(point string) { x.hold(point) }, slog.New(slog.DiscardHandler))
 		x.log.changed = x.s.Changed
 		x.a = x.world.AddAgent("host-a", x.s)
 		x.b = x.world.AddAgent("host-b", x.s)

@@ -42,6 +42,7 @@ type Scheduler struct {
 	log    Log
 	agents Agents
 	timing Timing
+	hold   func(point string)
 	logger *slog.Logger
 
 	mu       sync.Mutex
@@ -59,10 +60,10 @@ type term struct {
 	running   sync.WaitGroup
 }
 
-// New makes a scheduler, which does nothing until Lead.
-func New(log Log, agents Agents, timing Timing, logger *slog.Logger) *Scheduler {
+// New makes a scheduler, which does nothing until Lead. It calls hold at the points of hold.go.
+func New(log Log, agents Agents, timing Timing, hold func(point string), logger *slog.Logger) *Scheduler {
 	return &Scheduler{
-		log: log, agents: agents, timing: timing, logger: logger,
+		log: log, agents: agents, timing: timing, hold: hold, logger: logger,
 		turned: make(chan struct{}), watchers: map[string]map[*watcher]struct{}{},
 	}
 }
@@ -154,6 +155,7 @@ func (s *Scheduler) worker(id string) (*worker, error) {
 // changes nothing, and what the log holds then is the answer. It gives up when
 // ctx ends, which it does for a worker when leadership is lost.
 func (s *Scheduler) write(ctx context.Context, id string, event migrate.Event) (migrate.Record, error) {
+	s.holdBefore(event)
 	for n := 0; ; n++ {
 		r, err := s.log.Apply(ctx, id, event)
 		if err == nil || errors.Is(err, migrate.ErrOutOfPlace) {

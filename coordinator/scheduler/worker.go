@@ -102,17 +102,23 @@ func fences(r migrate.Record) [2]bool {
 func (w *worker) step(ctx context.Context, r migrate.Record, effects []migrate.Effect) error {
 	switch effects[0].Kind {
 	case migrate.EffectPreflight:
+		w.s.hold(holdAfterBegin)
 		return w.preflight(ctx, r)
 	case migrate.EffectStart:
+		w.s.hold(holdAfterReserve)
 		return w.lead(ctx, r)
 	case migrate.EffectDispose:
+		w.s.hold(holdAfterRunning)
 		return w.dispose(ctx, r)
 	case migrate.EffectForget:
+		w.s.hold(holdAfterEnd)
 		return w.forget(ctx, r, effects)
 	}
 	if r.Decision() == migrate.DecisionCommit {
+		w.s.hold(holdAfterCommit)
 		return w.commit(ctx, r)
 	}
+	w.s.hold(holdAfterAbort)
 	return w.abort(ctx, r, effects)
 }
 

@@ -1,12 +1,6 @@
 package agent
 
-import (
-	"bytes"
-	"io/fs"
-	"runtime"
-
-	"golang.org/x/sys/unix"
-)
+import "github.com/pagurus-project/pagurus/internal/faultpoint"
 
 // The points of a migration at which an agent can be held. Each is an instant at
 // which the record is in one state for certain.
@@ -23,17 +17,5 @@ const (
 	holdDisposing  = "disposing"  // source: COMMITTED, it runs at the destination
 )
 
-// hold stops this agent, all of it, as SIGSTOP does, if the file STATE_DIR/hold
-// names the point, and takes the file away. So a test can have a migration stand
-// in a state until it has killed whom it wants to kill there. No agent of ours
-// writes that file.
-func (j *journal) hold(point string) {
-	wanted, err := fs.ReadFile(j.store, "hold")
-	if err != nil || string(bytes.TrimSpace(wanted)) != point || j.store.Remove("hold") != nil {
-		return
-	}
-	// To this very thread, so that it does not get any further.
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	_ = unix.Tgkill(unix.Getpid(), unix.Gettid(), unix.SIGSTOP) // cannot fail
-}
+// hold stops this agent if the file STATE_DIR/hold names the point.
+func (j *journal) hold(point string) { faultpoint.Hold(j.store, point) }
