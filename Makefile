@@ -74,8 +74,8 @@ fuzz: ## each decoder for FUZZTIME, which is more than a day in all; a table of 
 	tools/fuzz $(FUZZTIME) $(DECODERS)
 
 .PHONY: chaos
-chaos: ## 100 times ROUNDS migrations in which daemons are killed and stopped, links cut and slowed, disks filled; tables of what came of it; hosts that vanish (root)
-	cd e2e && $(GO) test -count=1 -timeout 0 -run '^(TestChaos|TestVanish)' -labs 6 -seed 0 -chaos $$((20 * $(ROUNDS))) -vanish
+chaos: ## 102 times ROUNDS migrations in which daemons are killed and stopped, links cut and slowed, disks filled; tables of what came of it; hosts that vanish (root)
+	cd e2e && $(GO) test -count=1 -timeout 0 -run '^(TestChaos|TestVanish)' -labs 7 -seed 0 -chaos $$((17 * $(ROUNDS))) -vanish
 
 .PHONY: generate
 generate: ## the Go code of the .proto files

@@ -2,11 +2,13 @@ package e2e
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
+	"math"
 	"math/rand/v2"
 	"net/netip"
 	"os"
@@ -14,7 +16,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"text/tabwriter"
 	"time"
 
 	"github.com/anishathalye/porcupine"
@@ -40,6 +41,9 @@ var troubles = map[string]func(f *fault, host, daemon string) (end func()){
 	"kill -9": killed, "SIGSTOP": stopped, "cancel": cancelled, "link cut": cutOff, "link slow": slowed, "disk full": filled,
 }
 
+// anyTime: half of the troubles come at a point of an agent, the others when chance says.
+var anyTime = slices.Concat(instants, make([]instant, len(instants)))
+
 // singly has each trouble come to each of them.
 func singly(troubles ...string) (plots [][]blow) {
 	for _, trouble := range troubles {
@@ -50,10 +54,24 @@ func singly(troubles ...string) (plots [][]blow) {
 	return plots
 }
 
-func TestChaosKills(t *testing.T) { chaos(t, append(singly("kill -9"), []blow{{"kill -9", follower}})) }
+func TestChaosKills(t *testing.T) {
+	chaos(t, anyTime, append(singly("kill -9"), []blow{{"kill -9", follower}}))
+}
 
 func TestChaosStops(t *testing.T) {
-	chaos(t, append(singly("SIGSTOP"), []blow{{"SIGSTOP", follower}}, []blow{{"cancel", leader}}))
+	chaos(t, anyTime, append(singly("SIGSTOP"), []blow{{"SIGSTOP", follower}}, []blow{{"cancel", leader}}))
+}
+
+// TestChaosLeader kills and stops the leader at its own points (package scheduler).
+func TestChaosLeader(t *testing.T) {
+	var points []instant
+	for _, point := range []string{
+		"before-begin", "after-begin", "before-reserve", "after-reserve", "frozen", "prepared", "before-commit", "after-commit",
+		"before-abort", "after-abort", "before-release", "before-running", "after-running", "before-end", "after-end", "before-forget",
+	} {
+		points = append(points, instant{point: point, held: leader})
+	}
+	chaos(t, points, [][]blow{{{"kill -9", leader}}, {{"SIGSTOP", leader}}})
 }
 
 // TestChaosLinks has each host's link be well, slow or cut.
@@ -64,12 +82,12 @@ func TestChaosLinks(t *testing.T) {
 			plots = append(plots, append(slices.Clip(others), blow{"link cut", victim}), append(slices.Clip(others), blow{"link slow", victim}))
 		}
 	}
-	chaos(t, plots[1:])
+	chaos(t, anyTime, plots[1:])
 }
 
 func TestChaosDisks(t *testing.T) {
 	smallDisks(t)
-	chaos(t, singly("disk full"))
+	chaos(t, anyTime, singly("disk full"))
 }
 
 // TestChaosPairs has two troubles come to two of them at once.
@@ -84,7 +102,7 @@ func TestChaosPairs(t *testing.T) {
 			}
 		}
 	}
-	chaos(t, plots)
+	chaos(t, anyTime, plots)
 }
 
 func killed(f *fault, name, daemon string) func() {
@@ -134,67 +152,109 @@ func (f *fault) between(begin, end func() error) func() {
 	return once
 }
 
-// chaos runs migrations with these plots, and prints a table of what has come of them.
-func chaos(t *testing.T, plots [][]blow) {
-	table := make(map[string]map[migrate.State]int)
+// chaos runs migrations with these plots at these instants, and prints a table of what has come of them.
+func chaos(t *testing.T, instants []instant, plots [][]blow) {
+	results := table{}
 	first := cmp.Or(chaosSeed, uint64(time.Now().UnixMicro()))
 	for seed := first; seed < first+uint64(chaosRuns); seed++ {
-		// Half of them come at a named point, the others at any time. Seeds in a row go through all plots at all of these before
-		// any comes again. They last from 10 ms, which nobody notices, to 5 s, when hosts count as dead.
+		// Seeds in a row go through all plots at all instants before any comes again. They last from 10 ms, which nobody notices, to
+		// 5 s, when hosts count as dead.
 		const prime = 101
-		random, turn := rand.New(rand.NewPCG(seed, 0)), int(seed*prime%uint64(len(plots)*2*len(instants)))
-		plot, at := plots[turn%len(plots)], instant{point: fmt.Sprint(time.Duration(random.IntN(400)) * time.Millisecond)}
-		if n := turn / len(plots); n < len(instants) {
-			at = instants[n]
-		}
-		lasts := 10 * time.Millisecond << random.IntN(10)
+		random, turn := rand.New(rand.NewPCG(seed, 0)), int(seed*prime%uint64(len(plots)*len(instants)))
+		plot, at := plots[turn%len(plots)], instants[turn/len(plots)]
+		after, lasts := time.Duration(random.IntN(400))*time.Millisecond, 10*time.Millisecond<<random.IntN(10)
 		var said []string
 		for _, b := range plot {
 			said = append(said, b.trouble+": "+b.victim)
 		}
-		row := strings.Join(said, ", ")
-		var outcome migrate.State
-		passed := t.Run(fmt.Sprintf("%d %s at %s for %v", seed, row, at.point, lasts), func(t *testing.T) {
-			f, h := newFault(t, at.held, at.point), &history{began: time.Now()}
+		row, n := strings.Join(said, ", "), tally{}
+		passed := t.Run(fmt.Sprintf("%d %s at %s for %v", seed, row, cmp.Or(at.point, after.String()), lasts), func(t *testing.T) {
+			countLeftovers(t, n)
+			f, h := newFault(t, "", ""), &history{began: time.Now()}
+			defer f.count(n)
+			defer h.judge(t, n)
 			clients := h.dial(f)
-			f.begin(at.flags...)
+			f.clients = append(f.clients, clients...)
 			mustServe(t, clients, func() {
-				if after, err := time.ParseDuration(at.point); err == nil {
+				begun := func() {}
+				switch at.held {
+				case "":
+					f.begin()
 					<-time.After(after)
-				} else {
-					f.await("the migration to be held", func() bool { // or an election, after the last trouble, has ended it
-						return f.isHeld() || f.report().State.Final() && os.Remove(f.hold) == nil
-					})
+				case leader:
+					if begun = f.beginUntilLeaderAt(at.point); f.held != nil {
+						row += " at " + at.point
+					}
+				default:
+					f.beginUntilAgentAt(at)
 				}
 				ends := f.strike(plot)
+				n[columnFaults] = len(ends)
 				f.letGo()
 				<-time.After(lasts)
 				for _, end := range ends {
 					end()
 				}
-				outcome = f.judge([]migrate.State{migrate.StateDone, migrate.StateAborted, migrate.StateRefused})
+				begun()
+				n[string(f.judge([]migrate.State{migrate.StateDone, migrate.StateAborted, migrate.StateRefused}))]++
 			})
-			f.clients = append(f.clients, clients...)
 			f.end()
-			h.judge(t)
 		})
-		if table[row] == nil {
-			table[row] = make(map[migrate.State]int)
-		}
-		if !passed {
-			outcome = ""
-		}
-		table[row][outcome]++
+		results.add(row, n, passed)
 	}
-	var text strings.Builder
-	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "faults\tdone\taborted\trefused\tfailed (lost, twice, reset, left over)")
-	for _, row := range slices.Sorted(maps.Keys(table)) {
-		n := table[row]
-		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\n", row, n[migrate.StateDone], n[migrate.StateAborted], n[migrate.StateRefused], n[""])
+	results.print(t, columnRuns, columnFaults, "done", "aborted", "refused",
+		columnLost, columnDuplicated, columnReset, columnLeftovers, columnHistories, columnFailed)
+}
+
+// beginUntilAgentAt returns when an agent is held, or an election, after the last trouble, has ended the migration.
+func (f *fault) beginUntilAgentAt(at instant) {
+	f.holdAt(at.held, at.point)
+	f.begin(at.flags...)
+	f.await("the migration to be held", func() bool {
+		return f.isHeld() || f.report().State.Final() && os.Remove(f.hold) == nil
+	})
+}
+
+// beginUntilLeaderAt returns when the leader is held; or nobody is, as another one has been elected before the point. The request that
+// leads there may not be answered until somebody leads again: the result waits for that.
+func (f *fault) beginUntilLeaderAt(point string) (answered func()) {
+	request := []string{"move", fmt.Sprint(f.process.PID), "--from", "host-a", "--to", "host-b", "--detach"}
+	if strings.HasSuffix(point, "abort") || point == "before-release" {
+		// Where it matters most: the source has promised, and the next leader may commit.
+		f.beginUntilAgentAt(instant{point: "promised", held: "host-a"})
+		if f.report().State.Final() {
+			f.letGo()
+			return func() {}
+		}
+		agent := *f
+		defer agent.letGo()
+		f.held, request = nil, []string{"cancel", f.id}
 	}
-	_ = w.Flush() // into memory
-	fmt.Fprint(os.Stdout, text.String())
+	name, daemon := f.whereIs(leader)
+	f.holdDaemon(name, daemon, diskOf(f.t, name, daemon), point)
+	var out, diagnostics bytes.Buffer
+	c := f.command(request...)
+	c.Stdout, c.Stderr = &out, &diagnostics
+	answered = f.between(c.Start, func() error {
+		err := c.Wait()
+		if f.id != "" {
+			return nil // to cancel may be too late
+		}
+		var r migrate.Report
+		if json.Unmarshal(out.Bytes(), &r) != nil || r.ID == "" {
+			return fmt.Errorf("migratectl %v: %w: %s", request, err, &diagnostics)
+		}
+		f.id = r.ID
+		return nil
+	})
+	f.await("the leader to be held", func() bool {
+		// Who is held meanwhile does not answer.
+		if now := bed.Lab.Status(limit(f.t, 100*time.Millisecond)).Leader; now != "" && now != name && os.Remove(f.hold) == nil {
+			f.held = nil
+		}
+		return f.held == nil || f.isHeld()
+	})
+	return answered
 }
 
 // strike returns how the troubles end.
@@ -228,9 +288,13 @@ func (h *history) dial(f *fault) (all testbed.Clients) {
 				return err
 			}
 			before, err := answers.ReadString('\n')
+			o := porcupine.Operation{ClientId: id, Input: s, Call: int64(call), Output: strings.TrimSpace(before), Return: int64(time.Since(h.began))}
+			if err != nil { // it may have been done, at any time since
+				o.Output, o.Return = nil, math.MaxInt64
+			}
 			h.mu.Lock()
 			defer h.mu.Unlock()
-			h.all = append(h.all, porcupine.Operation{ClientId: id, Input: s, Call: int64(call), Output: strings.TrimSpace(before), Return: int64(time.Since(h.began))})
+			h.all = append(h.all, o)
 			return err
 		})
 		if err != nil {
@@ -242,11 +306,11 @@ func (h *history) dial(f *fault) (all testbed.Clients) {
 	return all
 }
 
-func (h *history) judge(t *testing.T) {
+func (h *history) judge(t *testing.T, n tally) {
 	t.Helper()
 	register := porcupine.Model{
 		Init: func() any { return "none" },
-		Step: func(state, in, out any) (bool, any) { return out == state, in.(swap).value },
+		Step: func(state, in, out any) (bool, any) { return out == nil || out == state, in.(swap).value },
 	}
 	byKey := make(map[string][]porcupine.Operation)
 	for _, o := range h.all {
@@ -254,6 +318,7 @@ func (h *history) judge(t *testing.T) {
 	}
 	for key, operations := range byKey {
 		if !porcupine.CheckOperations(register, operations) {
+			n[columnHistories] = 1
 			t.Errorf("the %d answers about key %s are not those of one server", len(operations), key)
 		}
 	}

@@ -39,7 +39,7 @@ type fault struct {
 	ctx     context.Context
 	process *testbed.Process
 	id      string
-	held    *lab.Daemon     // an agent that stops itself, or nil
+	held    *lab.Daemon     // a daemon that stops itself, or nil
 	hold    string          // the file that makes it
 	along   []netip.Prefix  // the service addresses that go along
 	clients testbed.Clients // of the process, by the first of them
@@ -188,12 +188,18 @@ func (f *fault) end() {
 // holdAt has a host's agent stop itself at a point.
 func (f *fault) holdAt(held, point string) {
 	f.t.Helper()
-	f.held, f.hold = host(f.t, held).Daemon("agent"), filepath.Join(f.root(held), "run/pagurus/hold")
-	if err := os.WriteFile(f.hold, []byte(point), 0o600); err != nil {
+	f.holdDaemon(held, "agent", "run/pagurus", point)
+}
+
+func (f *fault) holdDaemon(name, daemon, dir, point string) {
+	f.t.Helper()
+	hold := filepath.Join(f.root(name), dir, "hold")
+	f.held, f.hold = host(f.t, name).Daemon(daemon), hold
+	if err := os.WriteFile(hold, []byte(point), 0o600); err != nil {
 		f.t.Fatal(err)
 	}
 	f.t.Cleanup(func() {
-		_ = os.Remove(f.hold) // if it was never reached
+		_ = os.Remove(hold) // if it was never reached
 		f.letGo()
 	})
 }
@@ -233,7 +239,7 @@ func (f *fault) command(args ...string) *exec.Cmd {
 	return c
 }
 
-// isHeld reports whether the agent has stopped itself.
+// isHeld reports whether the daemon has stopped itself.
 func (f *fault) isHeld() bool {
 	if _, err := os.Stat(f.hold); err == nil {
 		return false
@@ -252,7 +258,7 @@ func (f *fault) isHeld() bool {
 
 func (f *fault) heldHost() string { return filepath.Base(filepath.Dir(f.held.Log())) }
 
-// letGo lets the held agent go on, if it is still the one that was held.
+// letGo lets the held daemon go on, if it is still the one that was held.
 func (f *fault) letGo() {
 	f.t.Helper()
 	if f.held == nil {
@@ -341,6 +347,9 @@ func (f *fault) whereIs(victim string) (host, daemon string) {
 	case bystander:
 		return "host-c", "agent"
 	}
+	if victim == leader && f.held != nil && f.held.Log() == f.coordinator(f.heldHost()).Log() {
+		return f.heldHost(), "coordinator" // who would not say so
+	}
 	f.await("a leader", func() bool {
 		host = bed.Lab.Status(f.ctx).Leader
 		return host != ""
@@ -350,6 +359,8 @@ func (f *fault) whereIs(victim string) (host, daemon string) {
 	}
 	return host, "coordinator"
 }
+
+func (f *fault) coordinator(name string) *lab.Daemon { return host(f.t, name).Daemon("coordinator") }
 
 // kill kills a daemon. Its result tells whether the one that is started in its
 // place answers.

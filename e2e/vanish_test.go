@@ -1,6 +1,8 @@
 package e2e
 
 import (
+	"errors"
+	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -15,66 +17,92 @@ import (
 var vanishEverywhere bool
 
 // TestVanish: a host is lost with all that is on it. The process runs on the other one, with its connections, if that had all of it
-// and may; if not, nothing of it is left there.
+// and may; if not, nothing of it is left there. Either way, what its clients have heard is linearizable.
 func TestVanish(t *testing.T) {
+	results := table{}
 	for _, at := range instants {
 		if !vanishEverywhere && at.point != "committing" {
 			continue
 		}
-		for lost, left := range map[string]string{"host-a": "host-b", "host-b": "host-a"} {
-			t.Run(at.point+" "+lost, func(t *testing.T) {
-				ctx := limit(t, 3*time.Minute)
-				anotherLab(ctx, t)
-				f, served := &fault{t: t, ctx: ctx}, netip.AddrPortFrom(alongFault.Addr(), 7351)
-				f.ask(new(any), "address", "add", alongFault.String(), "--host", "host-a")
-				var err error
-				if f.process, err = bed.Start(ctx, "host-a", "$BIN/workload", "memory", "-size", "64MiB", "-echo", served.String(), "-ask", "$ASK"); err != nil {
-					t.Fatal(err)
-				}
-				f.clients = dialAll(ctx, t, served, 3)
-				f.holdAt(at.held, at.point)
-				f.begin(at.flags...)
-				f.await("the migration to be held", f.isHeld)
-				if at.held == lost {
-					f.held = nil
-				}
-				if err := host(t, lost).Vanish(); err != nil {
-					t.Fatal(err)
-				}
-				f.letGo()
-				var r migrate.Report
-				f.await("the migration to be settled", func() bool {
-					if f.ask(&r, "show", f.id); slices.Contains(r.Awaits, lost) {
-						f.ask(new(any), "fence", lost, "--yes")
-					}
-					return r.Settled
-				})
-				t.Logf("%s: %s", r.State, r.Reason)
-				copies, err := f.process.Copies()
-				runs := (r.State == migrate.StateDone) == (left == "host-b")
-				if err != nil || runs && len(copies) != 1 || !runs && len(copies) > 0 || runs != has(t, left, served.Addr()) {
-					t.Fatalf("it is %s, and there are %v, %v%s", r.State, copies, err, bed.Logs(left))
-				}
-				// What has run there is lost with that host, and what was not decided with this one.
-				if want := map[string]bool{"host-a": at.point != "disposing", "host-b": at.state == migrate.StateCommitted}[left]; runs != want {
-					t.Errorf("it is %s", r.State)
-				}
-				for _, c := range f.clients {
-					if runs {
-						if err := c.Ask(); err != nil {
-							t.Error(err)
-						}
-					}
-				}
-				f.await("nothing to be left", func() bool {
-					traces, err := bed.Traces()
-					return err == nil && !slices.ContainsFunc(traces, func(s string) bool {
-						return strings.Contains(s, " table ") || strings.Contains(s, " device ") || strings.Contains(s, "/migrations/") || strings.Contains(s, "pagurus-"+f.id)
-					})
-				})
-			})
+		for lost, side := range map[string]string{"host-a": "source", "host-b": "destination"} {
+			n := tally{}
+			passed := t.Run(at.point+" "+lost, func(t *testing.T) { vanish(t, at, lost, n) })
+			results.add("the "+side+" vanishes at "+at.point, n, passed)
 		}
 	}
+	results.print(t, columnRuns, columnFaults, "done", "aborted", "refused", "reverted",
+		columnLost, columnWithHost, columnDuplicated, columnReset, columnOrphaned, columnLeftovers, columnHistories, columnFailed)
+}
+
+func vanish(t *testing.T, at instant, lost string, n tally) {
+	const patience = 3 * time.Minute // the process may stand still for the minute that a leader waits for PREPARED
+	ctx := limit(t, patience)
+	anotherLab(ctx, t)
+	left := map[string]string{"host-a": "host-b", "host-b": "host-a"}[lost]
+	// What has run there is lost with that host, and what was not decided with this one.
+	survives := map[string]bool{"host-a": at.point != "disposing", "host-b": at.state == migrate.StateCommitted}[left]
+	f, served := &fault{t: t, ctx: ctx}, netip.AddrPortFrom(alongFault.Addr(), 7351)
+	f.ask(new(any), "address", "add", alongFault.String(), "--host", "host-a")
+	var err error
+	if f.process, err = bed.Start(ctx, "host-a", "$BIN/workload", "memory", "-size", "64MiB", "-echo", served.String(), "-ask", "$ASK"); err != nil {
+		t.Fatal(err)
+	}
+	h := &history{began: time.Now()}
+	defer f.count(n)
+	defer h.judge(t, n)
+	f.clients, f.silent = h.dial(f), dialAll(ctx, t, served, 3)
+	for _, c := range f.clients {
+		c.Patience = patience
+	}
+	seen := f.clients.During(func() {
+		defer func() {
+			if !survives || t.Failed() {
+				_ = f.clients.Close() // nobody is going to answer
+			}
+		}()
+		f.holdAt(at.held, at.point)
+		f.begin(at.flags...)
+		f.await("the migration to be held", f.isHeld)
+		if at.held == lost {
+			f.held = nil
+		}
+		if err := host(t, lost).Vanish(); err != nil {
+			t.Fatal(err)
+		}
+		n[columnFaults]++
+		f.letGo()
+		var r migrate.Report
+		f.await("the migration to be settled", func() bool {
+			if f.ask(&r, "show", f.id); slices.Contains(r.Awaits, lost) {
+				f.ask(new(any), "fence", lost, "--yes")
+			}
+			return r.Settled
+		})
+		t.Logf("%s: %s", r.State, r.Reason)
+		n[string(r.State)]++
+		copies, err := f.process.Copies()
+		runs := (r.State == migrate.StateDone) == (left == "host-b")
+		if err != nil || runs != survives || runs && len(copies) != 1 || !runs && len(copies) > 0 || runs != has(t, left, served.Addr()) {
+			t.Fatalf("it is %s, and there are %v, %v%s", r.State, copies, err, bed.Logs(left))
+		}
+	})
+	for _, err := range seen.Errors {
+		if survives || !errors.Is(err, net.ErrClosed) {
+			t.Error(err)
+		}
+	}
+	if survives {
+		f.end()
+	} else {
+		n[columnWithHost], n[columnOrphaned] = 1, len(f.clients)+len(f.silent)
+	}
+	f.await("nothing to be left", func() bool {
+		traces, err := bed.Traces()
+		n[columnLeftovers] = len(slices.DeleteFunc(traces, func(s string) bool {
+			return !strings.Contains(s, " table ") && !strings.Contains(s, " device ") && !strings.Contains(s, "/migrations/") && !strings.Contains(s, "pagurus-"+f.id)
+		}))
+		return err == nil && n[columnLeftovers] == 0
+	})
 }
 
 // TestBrokenStream: a link is cut in pre-copy for longer than TCP is allowed to try. The pages that have crossed do not cross again.

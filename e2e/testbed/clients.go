@@ -58,20 +58,22 @@ func Line(conn io.Writer, answers *bufio.Reader, n int) error {
 
 // A Client asks a server over one connection. One goroutine at a time uses it.
 type Client struct {
-	Conn    *net.TCPConn
-	Asked   int
-	Longest time.Duration // that it waited for an answer
+	Conn     *net.TCPConn
+	Asked    int
+	Longest  time.Duration // that it waited for an answer
+	Patience time.Duration // how long one may take
+	Broken   bool          // something has failed, and not because this side had closed
 
 	question Question
 	answers  *bufio.Reader
 }
 
-// patience is how long an answer may take.
+// patience is that of a new client.
 const patience = 40 * time.Second
 
 // Dial connects from a host.
 func (b *Bed) Dial(ctx context.Context, from string, to netip.AddrPort, q Question) (*Client, error) {
-	c := &Client{question: q}
+	c := &Client{Patience: patience, question: q}
 	err := b.Within(from, func() error {
 		conn, err := (&net.Dialer{Timeout: patience}).DialContext(ctx, "tcp", to.String())
 		if err == nil {
@@ -89,12 +91,13 @@ func (b *Bed) Dial(ctx context.Context, from string, to netip.AddrPort, q Questi
 // Ask asks once.
 func (c *Client) Ask() error {
 	begun := time.Now()
-	err := c.Conn.SetDeadline(begun.Add(patience))
+	err := c.Conn.SetDeadline(begun.Add(c.Patience))
 	if err == nil {
 		c.Asked++
 		err = c.question(c.Conn, c.answers, c.Asked)
 	}
 	if err != nil {
+		c.Broken = c.Broken || !errors.Is(err, net.ErrClosed)
 		return fmt.Errorf("asking for the %d. time, after %v: %w", c.Asked, time.Since(begun), err)
 	}
 	c.Longest = max(c.Longest, time.Since(begun))
@@ -121,6 +124,7 @@ func (c *Client) End() error {
 	if err == nil {
 		_, err = io.Copy(io.Discard, c.answers)
 	}
+	c.Broken = c.Broken || err != nil
 	return errors.Join(err, c.Conn.Close())
 }
 
