@@ -343,6 +343,8 @@ func (r *TreeRestore) finishSocket(index image.Index) error {
 	// A socket that wants credentials is given a name when it connects (unix_autobind).
 	var err error
 	switch {
+	case s.To != image.None && s.Type != unix.SOCK_DGRAM: // which could wait for ever
+		err = fmt.Errorf("one of type %d sends datagrams", s.Type)
 	case s.To != image.None:
 		err = unixsock.ConnectTo(fd, r.sockets[s.To])
 	case len(s.ToName) > 0 && s.Type == unix.SOCK_DGRAM:

@@ -88,6 +88,7 @@ type Migration struct {
 	plan      Plan
 	group     freezer.Group
 	grouped   bool            // the group may exist
+	ending    []int           // who could not join the group any more
 	births    *freezer.Births // nil: they cannot be counted
 	lives     lives           // when the tree was looked at
 	unseen    int             // processes that may have written to shared memory before they were tracked, or ended

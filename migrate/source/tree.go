@@ -97,6 +97,7 @@ func (m *Migration) join(ctx context.Context, pid int) (joined bool, err error) 
 			return nil
 		}
 		if stat, err := (procfs.Process{PID: pid}).Stat(); err != nil || stat.Exiting() {
+			m.ending = append(m.ending, pid)
 			return err
 		}
 		if origin(now) != m.group.Parent() {
@@ -167,7 +168,7 @@ func (m *Migration) awaitEnded(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, pid := range members {
+	for _, pid := range append(members, m.ending...) {
 		for {
 			stat, err := procfs.Process{PID: pid}.Stat()
 			if err != nil || !stat.Exiting() || stat.State == 'Z' {

@@ -301,6 +301,13 @@ func TestImpossibleImages(t *testing.T) {
 		{"an option with an address", "none that goes along", func(f *forgery) {
 			f.socket(image.Socket{Type: unix.SOCK_DGRAM, Options: []image.Option{{Level: unix.SOL_SOCKET, Name: unix.SO_ATTACH_FILTER, Value: make([]byte, 16)}}})
 		}},
+		{"a stream that sends datagrams", "sends datagrams", func(f *forgery) {
+			f.socket(image.Socket{Type: unix.SOCK_STREAM, Listens: true, Name: []byte("\x00pagurus-hostile")})
+			for i := range 2 { // of which the second would wait
+				f.socket(image.Socket{Type: unix.SOCK_STREAM})
+				f.Sockets[1+i].To = 0
+			}
+		}},
 		{"a layout of nobody", "0 processes", func(*forgery) {
 			layout.object(segment(others + 1000))
 			layout.Processes = nil

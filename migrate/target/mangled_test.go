@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"reflect"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -30,7 +31,10 @@ func TestMangledImages(t *testing.T) {
 			if state.Validate() == nil && rng.IntN(2) == 0 {
 				inventory, layout = state, state
 			}
-			_, refused := newDestination(t).tell(limited, inventory, layout, state)
+			d := newDestination(t)
+			hangs := time.AfterFunc(time.Minute, func() { _ = unix.Kill(d.pid, unix.SIGQUIT) }) // and says where
+			defer hangs.Stop()
+			_, refused := d.tell(limited, inventory, layout, state)
 			if t.Log(refused); refused == "" {
 				prepared++
 			}
