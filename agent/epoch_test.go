@@ -206,3 +206,15 @@ func TestBlockedReservation(t *testing.T) {
 	m.decide(m.b, migratev1.Decision_DECISION_ABORT, migratev1.Outcome_OUTCOME_RELEASED)
 	m.forget()
 }
+
+// TestLateReservation: the destination was prepared in one epoch and has lost that with a boot; then an order of the epoch before arrives.
+// The coordinators must hear that it knows nothing, for which an operator can vouch.
+func TestLateReservation(t *testing.T) {
+	m := newCluster(t).newMove("m1")
+	m.reserve()
+	resp, err := m.b.orders.Decide(t.Context(), &migratev1.DecideRequest{Ref: ref("m1", m.ref.GetEpoch()+1), Decision: migratev1.Decision_DECISION_COMMIT})
+	if err != nil || resp.GetOutcome() != migratev1.Outcome_OUTCOME_UNKNOWN {
+		t.Errorf("it answers %v, %v", resp, err)
+	}
+	m.b.must(map[int]string{})
+}

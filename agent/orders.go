@@ -88,14 +88,22 @@ func (a *Agent) admit(ctx context.Context, s *session, drive func(), same func(*
 		if err != nil || old == nil || old == s || same(old) {
 			return old, err
 		}
-		old.hear(migrate.DecisionAbort, "a newer attempt has taken its place", 0)
-		if err := old.await(ctx); err != nil {
+		if err := a.overtake(ctx, old); err != nil {
 			return nil, err
 		}
-		if err := a.forget(old); err != nil {
-			return nil, status.Error(codes.Internal, err.Error())
-		}
 	}
+}
+
+// overtake gives a session up for a newer attempt, and forgets it.
+func (a *Agent) overtake(ctx context.Context, old *session) error {
+	old.hear(migrate.DecisionAbort, "a newer attempt has taken its place", 0)
+	if err := old.await(ctx); err != nil {
+		return err
+	}
+	if err := a.forget(old); err != nil {
+		return status.Error(codes.Internal, err.Error())
+	}
+	return nil
 }
 
 // admitOnce returns s if it was taken up, and otherwise what is in its way.
@@ -364,6 +372,10 @@ func (o orders) Decide(ctx context.Context, req *migratev1.DecideRequest) (*migr
 	}
 	e := s.is()
 	if decision == migrate.DecisionCommit && req.GetRef().GetEpoch() != e.Epoch {
+		if e.Phase == phaseReserved || e.Outcome == migrate.OutcomeReleased {
+			// A late order has made it, after this host had lost the attempt that is decided, as with a boot. It tells nothing of that one.
+			return &migratev1.DecideResponse{Outcome: migratev1.Outcome_OUTCOME_UNKNOWN}, o.agent.overtake(ctx, s)
+		}
 		return nil, status.Errorf(codes.FailedPrecondition, "COMMIT of epoch %d, but migration %s is in epoch %d here",
 			req.GetRef().GetEpoch(), e.Migration, e.Epoch)
 	}
