@@ -48,12 +48,16 @@ type Parts struct {
 	Store     Store
 	Ballast   Ballast
 	Snapshots raft.SnapshotStore
-	Transport interface {
-		raft.Transport
-		raft.WithClose // after which nothing is said any more; it may be repeated
-	}
+	Transport Transport
 	// Raft is its configuration, but for what the Config says.
 	Raft *raft.Config
+}
+
+// A Transport is how servers reach each other.
+type Transport interface {
+	raft.Transport
+	raft.WithPreVote
+	raft.WithClose // after which nothing is said any more; it may be repeated
 }
 
 // Errors of a Log.
@@ -115,7 +119,8 @@ func New(c Config, p Parts) (_ *Log, err error) {
 	conf.LeaderLeaseTimeout = c.Timing.Lease
 	conf.ShutdownOnRemove = false // it says what has become of it, until it is stopped
 	conf.NotifyCh = l.notify
-	l.raft, err = raft.NewRaft(&conf, l.fsm, cache, d, p.Snapshots, p.Transport)
+	transport := &seam{Transport: p.Transport, entries: cache, snapshots: p.Snapshots, calls: make(chan raft.RPC)}
+	l.raft, err = raft.NewRaft(&conf, l.fsm, cache, d, p.Snapshots, transport)
 	if err != nil {
 		return nil, fmt.Errorf("starting raft: %w", err)
 	}
@@ -123,6 +128,7 @@ func New(c Config, p Parts) (_ *Log, err error) {
 
 	ctx, cancel := context.WithCancel(context.Background())
 	l.cancel = cancel
+	l.watcher.Go(func() { transport.pass(ctx) })
 	l.watcher.Go(func() { l.watchLeader(ctx) })
 	l.watcher.Go(func() {
 		for tick := time.Tick(refillEvery); ; d.refill() {
