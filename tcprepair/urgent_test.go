@@ -64,6 +64,10 @@ func (e end) story() string {
 	p := make([]byte, 1<<20)
 	for first := true; ; first = false {
 		n, _, err := unix.Recvfrom(e.fd, p, unix.MSG_DONTWAIT)
+		// At the mark that is also the answer when a signal is pending, as Go's own are (tcp_recvmsg_locked, net/ipv4/tcp.c).
+		for try := 0; try < 10 && errors.Is(err, unix.EAGAIN); try++ {
+			n, _, err = unix.Recvfrom(e.fd, p, unix.MSG_DONTWAIT)
+		}
 		fmt.Fprintf(&b, "%s %v\n", p[:max(n, 0)], err)
 		if n <= 0 {
 			return b.String()

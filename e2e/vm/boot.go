@@ -74,7 +74,17 @@ func (g *Guest) Boot(ctx context.Context, dir string, progress func(line string)
 		args = append(args, "-device", fmt.Sprintf("virtio-net-pci,netdev=cable,romfile=,mac=52:54:00:77:%02x:%02x", g.Link.Own>>8, g.Link.Own&0xff),
 			"-netdev", fmt.Sprintf("socket,id=cable,udp=127.0.0.1:%d,localaddr=127.0.0.1:%d", g.Link.Other, g.Link.Own))
 	}
-	cmd := exec.CommandContext(ctx, qemu, args...)
+	begun := false
+	err = g.run(exec.CommandContext(ctx, qemu, args...), console, func(line string) { begun = true; progress(line) }, each)
+	if err != nil && !begun && strings.Contains(err.Error(), "int3: 0000") {
+		// A kernel patches its code as it starts, and one of qemu's processors may still find the breakpoint of that when it is gone.
+		progress("the kernel has met a stale breakpoint before any test began, and is booted again")
+		err = g.run(exec.CommandContext(ctx, qemu, args...), console, progress, each)
+	}
+	return err
+}
+
+func (g *Guest) run(cmd *exec.Cmd, console string, progress func(line string), each func(Outcome)) error {
 	runtime.LockOSThread() // whose end the signal is for
 	defer runtime.UnlockOSThread()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // a test that times out cancels nothing
