@@ -63,7 +63,9 @@ func (g *Guest) Boot(ctx context.Context, dir string, progress func(line string)
 	console := filepath.Join(dir, "console.log")
 	args := []string{
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
-		"-machine", "pc", "-accel", "tcg,thread=multi", "-smp", fmt.Sprint(g.CPUs), "-m", fmt.Sprint(g.MemoryMB),
+		// With a thread for each processor, qemu 7.2 keeps translations of code that another one is patching: the kernel then meets a
+		// breakpoint that is gone, for ever (TestPatchedKernel).
+		"-machine", "pc", "-accel", "tcg,thread=single", "-smp", fmt.Sprint(g.CPUs), "-m", fmt.Sprint(g.MemoryMB),
 		// Five levels of page tables are as slow as they are unusual. What qemu 7.2 makes of CMPXCHG16B brings Linux 6.12 down.
 		"-cpu", "max,la57=off,cx16=off",
 		"-kernel", g.Kernel.Image(), "-initrd", initrd,
@@ -74,14 +76,7 @@ func (g *Guest) Boot(ctx context.Context, dir string, progress func(line string)
 		args = append(args, "-device", fmt.Sprintf("virtio-net-pci,netdev=cable,romfile=,mac=52:54:00:77:%02x:%02x", g.Link.Own>>8, g.Link.Own&0xff),
 			"-netdev", fmt.Sprintf("socket,id=cable,udp=127.0.0.1:%d,localaddr=127.0.0.1:%d", g.Link.Other, g.Link.Own))
 	}
-	begun := false
-	err = g.run(exec.CommandContext(ctx, qemu, args...), console, func(line string) { begun = true; progress(line) }, each)
-	if err != nil && !begun && strings.Contains(err.Error(), "int3: 0000") {
-		// A kernel patches its code as it starts, and one of qemu's processors may still find the breakpoint of that when it is gone.
-		progress("the kernel has met a stale breakpoint before any test began, and is booted again")
-		err = g.run(exec.CommandContext(ctx, qemu, args...), console, progress, each)
-	}
-	return err
+	return g.run(exec.CommandContext(ctx, qemu, args...), console, progress, each)
 }
 
 func (g *Guest) run(cmd *exec.Cmd, console string, progress func(line string), each func(Outcome)) error {

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 const module = "github.com/pagurus-project/pagurus/"
@@ -21,15 +22,18 @@ var (
 	tests = flag.String("guest.run", "", "of their tests, only those that match this one")
 )
 
-// onGuest are the packages whose tests depend on what the kernel is like.
-var onGuest = []struct {
+// A suite is the tests of a package that depend on what the kernel is like.
+type suite struct {
 	pkg string
 	// run and skip choose tests: an emulated processor is too slow for some.
 	run, skip string
 	// must are tests that have to pass there, not to be skipped: what this
 	// kernel is booted for.
 	must []string
-}{
+}
+
+// onGuests are those of each guest. They run side by side, on one processor of this machine each, and take about as long.
+var onGuests = [][]suite{{
 	{pkg: "migrate/dirty", must: []string{"TestWrittenPagesOnly/soft-dirty", "TestPagesThatVanish/soft-dirty", "TestRandomOperations/soft-dirty"}},
 	{pkg: "migrate/freezer", run: "^TestBirths$", must: []string{"TestBirths"}},
 	{pkg: "migrate/cgroup", must: []string{"TestSet"}},
@@ -40,13 +44,14 @@ var onGuest = []struct {
 	{pkg: "agent", run: "^TestKernelThread$", must: []string{"TestKernelThread"}},
 	{pkg: "tcprepair", must: []string{"TestStates", "TestFullQueues", "TestSigned"}},
 	{pkg: "tcprepair/udp", must: []string{"TestQueue", "TestGroups", "TestUnfinished"}},
+}, {
 	{pkg: "tcprepair/forward", skip: "^TestMany$", must: []string{"TestMovedAway", "TestMovedOn", "TestBothGuests", "TestBothAnywhere"}},
 	{pkg: "migrate/unixsock", must: []string{"TestPublish", "TestAbstract", "TestList"}},
 	{
 		pkg: "migrate/target", run: "^(TestMoveWorkloads|TestMoveKeys|TestMoveConfined|TestWaits)$", skip: "^TestMoveWorkloads$/^(float|epoll|gosched)$",
 		must: []string{"TestMoveWorkloads/memory", "TestMoveKeys", "TestMoveConfined"},
 	},
-}
+}}
 
 // modules are what the tests need, each after those that it depends on.
 var modules = []string{
@@ -144,24 +149,26 @@ func TestDebianKernel(t *testing.T) {
 		t.Errorf("kernel %s has no soft-dirty bits", kernel.Release)
 	}
 
-	dir := t.TempDir()
-	guest := Guest{
-		Kernel:   kernel,
-		Modules:  modules,
-		MemoryMB: 3072,
-		CPUs:     2,
-		Built:    map[string]string{module + "e2e/workload": filepath.Join(dir, "workload")},
-	}
-	build(t, "build", "-o", filepath.Join(dir, "workload"), "./e2e/workload")
-	must := make(map[string][]string)
 	chosen, err := regexp.Compile(*only)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, p := range onGuest {
-		if !chosen.MatchString(p.pkg) {
-			continue
+	workload := filepath.Join(t.TempDir(), "workload")
+	build(t, "build", "-o", workload, "./e2e/workload")
+	for i, suites := range onGuests {
+		if suites = slices.DeleteFunc(slices.Clone(suites), func(s suite) bool { return !chosen.MatchString(s.pkg) }); len(suites) > 0 {
+			t.Run(fmt.Sprint("guest ", i), func(t *testing.T) {
+				t.Parallel()
+				runOn(t, Guest{Kernel: kernel, Modules: modules, MemoryMB: 3072, CPUs: 2, Built: map[string]string{module + "e2e/workload": workload}}, suites)
+			})
 		}
+	}
+}
+
+func runOn(t *testing.T, guest Guest, suites []suite) {
+	dir := t.TempDir()
+	must := make(map[string][]string)
+	for _, p := range suites {
 		file := filepath.Join(dir, strings.ReplaceAll(p.pkg, "/", "-")+".test")
 		build(t, "test", "-c", "-o", file, "./"+p.pkg)
 		if _, err := os.Stat(file); err != nil {
@@ -183,7 +190,7 @@ func TestDebianKernel(t *testing.T) {
 			t.Log(line)
 		}
 	}
-	err = guest.Boot(t.Context(), dir, say, func(o Outcome) {
+	err := guest.Boot(t.Context(), dir, say, func(o Outcome) {
 		t.Run(o.Package, func(t *testing.T) {
 			var passed []string
 			for _, line := range o.Lines {
@@ -271,6 +278,30 @@ func TestWithout(t *testing.T) {
 func TestUnknownKernel(t *testing.T) {
 	_, err := DebianKernel(context.Background(), "linux-image-of-nobody", "", t.TempDir())
 	if !errors.Is(err, ErrUnavailable) {
+		t.Error(err)
+	}
+}
+
+// A guest outlives its kernel's patching itself, which it does whenever a test makes the first packet hold or drops the last.
+func TestPatchedKernel(t *testing.T) {
+	if testing.Short() {
+		t.Skip("boots a machine by software emulation")
+	}
+	dir := t.TempDir()
+	patcher := filepath.Join(dir, "patcher")
+	build(t, "build", "-o", patcher, "./e2e/vm/patcher")
+	guest := Guest{Kernel: debianKernel(t, ""), MemoryMB: 512, CPUs: 2, Tests: []TestBinary{{Package: "patcher", File: patcher}}}
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	err := guest.Boot(ctx, dir, func(line string) { t.Log(line) }, func(o Outcome) {
+		if o.Status != "0" {
+			t.Errorf("ended with %s", o.Status)
+		}
+	})
+	if errors.Is(err, ErrUnavailable) {
+		t.Skip(err)
+	}
+	if err != nil {
 		t.Error(err)
 	}
 }
