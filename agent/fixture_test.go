@@ -236,7 +236,7 @@ func (c *cluster) startLog() {
 	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(creds.Server(trust.AllowRoles(trust.RoleAgent)))))
 	migratev1.RegisterCoordinatorServer(server, l)
 	l.group, err = member.Join(c.t.Context(), member.Config{
-		Name: "one", Role: trust.RoleCoordinator, Bind: netip.MustParseAddrPort("127.0.0.1:0"), Key: gossipKey,
+		Name: "one", Role: trust.RoleCoordinator, Bind: netip.MustParseAddrPort("127.0.0.1:0"), Key: gossipKey, Credulous: true,
 		Meta: member.Meta{GRPC: listener.Addr().String()}, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {

@@ -27,7 +27,7 @@ func join(t *testing.T, address string) *member.Group {
 	t.Helper()
 	group, err := member.Join(t.Context(), member.Config{
 		Name: "host-a", Role: trust.RoleAgent, Bind: netip.MustParseAddrPort("127.0.0.1:0"),
-		Key: bytes.Repeat([]byte{7}, member.KeyBytes), Meta: member.Meta{GRPC: address}, Logger: slog.New(slog.DiscardHandler),
+		Key: bytes.Repeat([]byte{7}, member.KeyBytes), Credulous: true, Meta: member.Meta{GRPC: address}, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -71,7 +71,7 @@ func (a *Agent) listen() {
 	}
 	group, err := member.Join(context.Background(), member.Config{
 		Name: a.Host, Role: trust.RoleAgent, Bind: netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), a.gossipPort),
-		Seeds: seeds, Key: key, Meta: member.Meta{GRPC: l.Addr().String(), Version: "test"}, Logger: quiet(),
+		Seeds: seeds, Key: key, Credulous: true, Meta: member.Meta{GRPC: l.Addr().String(), Version: "test"}, Logger: quiet(),
 	})
 	if err != nil {
 		l.Close()

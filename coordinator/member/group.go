@@ -31,8 +31,10 @@ type Config struct {
 	Known []string
 	Key   []byte // KeyBytes long
 	Meta  Meta
-	// Credentials are those by which other members are asked. Without any, gossip is believed: that is for stand-ins in tests.
+	// Credentials are those by which other members are asked.
 	Credentials *trust.Credentials
+	// Credulous lets a member without Credentials believe gossip: that is for stand-ins in tests.
+	Credulous bool
 	// Logger gets what gossip has to say.
 	Logger *slog.Logger
 
@@ -82,6 +84,9 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 	if len(c.Key) != KeyBytes {
 		return nil, errKey
+	}
+	if c.Credentials == nil && !c.Credulous {
+		return nil, errors.New("credentials are needed to ask members whether gossip is true")
 	}
 	if _, err := encode(c, true); err != nil {
 		return nil, err

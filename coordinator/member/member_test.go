@@ -27,7 +27,7 @@ var key = bytes.Repeat([]byte{7}, KeyBytes)
 
 func config(name string, role trust.Role, seeds ...string) Config {
 	return Config{
-		Name: name, Role: role, Bind: netip.MustParseAddrPort("127.0.0.1:0"), Seeds: seeds, Key: key,
+		Name: name, Role: role, Bind: netip.MustParseAddrPort("127.0.0.1:0"), Seeds: seeds, Key: key, Credulous: true,
 		Meta: Meta{GRPC: name + ":1", HTTP: name + ":2", Raft: name + ":3", Version: "v1"}, Logger: slog.New(slog.DiscardHandler),
 	}
 }
@@ -184,6 +184,7 @@ func TestAnotherKeyIsAnotherCluster(t *testing.T) {
 func TestJoinRefuses(t *testing.T) {
 	for name, change := range map[string]func(*Config){
 		"key":     func(c *Config) { c.Key = key[:16] },
+		"trust":   func(c *Config) { c.Credulous = false },
 		"name":    func(c *Config) { c.Name = "a/b" },
 		"role":    func(c *Config) { c.Role = "" },
 		"meta":    func(c *Config) { c.Meta.Version = strings.Repeat("v", 512) },

@@ -32,7 +32,7 @@ func checkIdentity(c *Check, f *image.File) {
 	case errors.Is(err, unix.ENOTDIR):
 		c.Block(migrate.CodeFileMissing, "install it there, or share the file system", "%s, where a part of the path is a file", f.Path)
 	case errors.Is(err, rights.ErrNotHis):
-		c.Block(migrate.CodeNotAllowed, forRoot, "%s: %v there", f.Path, rights.ErrNotHis)
+		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "%s: %v there", f.Path, rights.ErrNotHis)
 	case err != nil:
 		c.Block(migrate.CodeFileMissing, "make it accessible to the agent there", "%s: %v", f.Path, err)
 	case id.Mode&unix.S_IFMT != own.Mode&unix.S_IFMT:

@@ -233,7 +233,7 @@ func checkUnix(c *Check, f *image.File) {
 	name, err := stage(s, nil, c.Rights)
 	switch {
 	case errors.Is(err, rights.ErrNotHis):
-		c.Block(migrate.CodeNotAllowed, forRoot, "the socket %s: %v there", s.File.Path, err)
+		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "the socket %s: %v there", s.File.Path, err)
 	case errors.Is(err, fs.ErrNotExist) && s.File != nil:
 		dir := &image.File{Kind: image.FileDirectory, Path: filepath.Dir(s.File.Path), Identity: &image.Identity{Mode: unix.S_IFDIR}}
 		c.lack(dir, migrate.CodeFileMissing, "make it there", "a socket of the process is at %s, and its directory is not there", s.File.Path)

@@ -13,9 +13,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/unixsock"
 )
 
-// forRoot is the hint about what a migration that is limited to some users must not do.
-const forRoot = migrate.HintUnlimited
-
 // CheckUsers reports the first thread of an image that is of another user than those that a migration is limited to, or has rights
 // of root. The source does not stop such a process.
 func (f *Findings) CheckUsers(m *image.Image, o migrate.Options) {
@@ -28,17 +25,20 @@ func (f *Findings) CheckUsers(m *image.Image, o migrate.Options) {
 				return
 			}
 			if o.Unprivileged() && (c.Permitted|c.Inherit != 0 || slices.Contains(c.GIDs[:], 0) || slices.Contains(c.Groups, 0)) {
-				f.Blockers = append(f.Blockers, migrate.Findingf(migrate.CodeNotAllowed, forRoot, "process %d has capabilities, or is in the group of root", p.PID))
+				f.Blockers = append(f.Blockers, migrate.Findingf(migrate.CodeNotAllowed, migrate.HintUnlimited, "process %d has capabilities, or is in the group of root", p.PID))
 				return
 			}
 		}
 	}
 }
 
-// CheckRights reports what of an image is beyond the limit of its migration, if that has one.
-func (c *Check) CheckRights() {
+// CheckRights reports what of an image is beyond the limit of its migration: a destination does not believe that the source has looked.
+func (c *Check) CheckRights(o migrate.Options) {
+	if c.Rights == nil { // root may be among the users
+		c.CheckUsers(c.Image, o)
+	}
 	for _, what := range c.Rights.Check(c.Image) {
-		c.Block(migrate.CodeNotAllowed, forRoot, "%s", what)
+		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "%s", what)
 	}
 }
 
@@ -52,7 +52,7 @@ func (c *Check) mayOpen(path string, flags int) bool {
 		unix.Close(fd)
 	}
 	if errors.Is(err, rights.ErrNotHis) {
-		c.Block(migrate.CodeNotAllowed, forRoot, "%s: %v there", path, rights.ErrNotHis)
+		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "%s: %v there", path, rights.ErrNotHis)
 	}
 	return !errors.Is(err, rights.ErrNotHis)
 }

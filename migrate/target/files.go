@@ -66,7 +66,7 @@ func (s *Shell) checkFiles(ctx context.Context, files []image.File, frozen bool)
 // checkRights comes before anything is done that an image says.
 func (s *Shell) checkRights(ctx context.Context, m *image.Image) error {
 	c := s.host.newCheck(ctx, m, s.config.Options, s.rights)
-	checkUsers(c, s.config.Options)
+	c.CheckRights(s.config.Options)
 	return blocked(c)
 }
 

@@ -79,17 +79,27 @@ func (h *Host) Check(ctx context.Context, inventory *image.Image, o migrate.Opti
 // called before the first one.
 func (h *Host) Admit(users []uint32) { h.users = users }
 
+// admitted are those of a migration's users whom this host takes; ok is false if it takes none of them.
+func (h *Host) admitted(users []uint32) (both []uint32, ok bool) {
+	switch {
+	case len(h.users) == 0:
+		return users, true
+	case len(users) == 0:
+		return h.users, true
+	}
+	both = slices.DeleteFunc(slices.Clone(users), func(uid uint32) bool { return !slices.Contains(h.users, uid) })
+	return both, len(both) > 0
+}
+
 // check also narrows the options to the users that this host admits.
 func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Options) (*resource.Check, error) {
-	if both := slices.DeleteFunc(slices.Clone(o.Users), func(uid uint32) bool { return !slices.Contains(h.users, uid) }); len(both) > 0 {
-		o.Users = both
-	} else if len(h.users) > 0 && len(o.Users) > 0 {
+	users, ok := h.admitted(o.Users)
+	if !ok {
 		c := h.newCheck(ctx, inventory, *o, nil)
 		c.Block(migrate.CodeNotAllowed, "choose another host", "the host takes no processes of the users %v", o.Users)
 		return c, nil
-	} else if len(h.users) > 0 {
-		o.Users = h.users
 	}
+	o.Users = users
 	limit, err := rights.New(ctx, *o, inventory.Processes[0].Threads[0].Credentials.UIDs[3])
 	if err != nil {
 		return nil, err
@@ -99,18 +109,10 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 	if limit != nil && o.CarryFiles != migrate.CarryNone {
 		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "files would go along")
 	}
-	if checkUsers(c, *o); len(c.Blockers) == 0 { // the other checks try things out, as root
+	if c.CheckRights(*o); len(c.Blockers) == 0 { // the other checks try things out, as root
 		h.checkFit(c, *o)
 	}
 	return c, nil
-}
-
-// checkUsers does not believe the source that a tree keeps to the limit of its migration.
-func checkUsers(c *resource.Check, o migrate.Options) {
-	if c.Rights == nil {
-		c.CheckUsers(c.Image, o)
-	}
-	c.CheckRights()
 }
 
 func (h *Host) checkFit(c *resource.Check, o migrate.Options) {
