@@ -28,6 +28,9 @@ func Disconnect(fd int) error {
 // ConnectTo connects a socket to another one that has a name and a descriptor of ours. Nobody
 // else needs to find that: it may be staged, or its file removed. It needs CAP_NET_ADMIN.
 func ConnectTo(fd, other int) error {
+	if err := sameType(fd, other); err != nil {
+		return err
+	}
 	file, err := unix.IoctlRetInt(other, SIOCUNIXFILE)
 	if errors.Is(err, fs.ErrNotExist) { // an abstract name
 		var st unix.Stat_t
@@ -45,4 +48,18 @@ func ConnectTo(fd, other int) error {
 	}
 	defer unix.Close(file)
 	return Connect(fd, []byte(path.Join("/proc/self/fd", fmt.Sprint(file))))
+}
+
+// sameType fails for sockets of two types. Each type has abstract names of its own (unix_abstract_hash, net/unix/af_unix.c): that of the
+// one would lead the other to a stranger.
+func sameType(fd, other int) error {
+	ours, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
+	theirs, err2 := unix.GetsockoptInt(other, unix.SOL_SOCKET, unix.SO_TYPE)
+	if err := errors.Join(err, err2); err != nil {
+		return fmt.Errorf("asking for the type of a unix socket: %w", err)
+	}
+	if ours != theirs {
+		return fmt.Errorf("connecting a unix socket of type %d to one of type %d: %w", ours, theirs, unix.EPROTOTYPE)
+	}
+	return nil
 }

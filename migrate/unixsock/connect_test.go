@@ -1,6 +1,7 @@
 package unixsock
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -59,5 +60,28 @@ func TestConnectTo(t *testing.T) {
 				t.Error("connected to a socket without a name")
 			}
 		})
+	}
+}
+
+// Who has the same abstract name for another type is not reached.
+func TestConnectToNoNamesake(t *testing.T) {
+	open := func(typ int, name string) int {
+		fd, err := unix.Socket(unix.AF_UNIX, typ|unix.SOCK_CLOEXEC, 0)
+		if err == nil && name != "" {
+			err = bind(fd, []byte(name))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { unix.Close(fd) })
+		return fd
+	}
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	const name = "\x00pagurus-test\x00namesake"
+	open(unix.SOCK_DGRAM, name)
+	if err := ConnectTo(open(unix.SOCK_DGRAM, ""), open(unix.SOCK_STREAM, name)); !errors.Is(err, unix.EPROTOTYPE) {
+		t.Errorf("connecting: %v", err)
 	}
 }
