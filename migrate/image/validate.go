@@ -31,7 +31,10 @@ const (
 
 	maxRelayID = 64
 
-	creating = 0o1100 // O_CREAT and O_TRUNC, which no open file has any more (do_dentry_open, fs/open.c)
+	creating = 0o1100     // O_CREAT and O_TRUNC, which no open file has any more (do_dentry_open, fs/open.c)
+	unnamed  = 0o20000000 // __O_TMPFILE, by which to open a directory is to make a file
+
+	sockStream, sockDatagram, sockPackets = 1, 2, 5 // SOCK_STREAM, SOCK_DGRAM, SOCK_SEQPACKET
 )
 
 // ErrInvalid says that an image contradicts itself or its bounds.
@@ -82,8 +85,11 @@ func (m *Image) Validate() error {
 		}
 	}
 	for i, s := range m.Sockets {
-		if s.Peer < None || s.Peer >= len(m.Sockets) {
-			return invalid("socket %d has peer %d of %d", i, s.Peer, len(m.Sockets))
+		if s.Type != sockStream && s.Type != sockDatagram && s.Type != sockPackets {
+			return invalid("socket %d is of type %d", i, s.Type)
+		}
+		if s.Peer < None || s.Peer >= len(m.Sockets) || s.Peer != None && (m.Sockets[s.Peer].Listens || m.Sockets[s.Peer].Client != nil) {
+			return invalid("socket %d has peer %d of %d, or one without a connection", i, s.Peer, len(m.Sockets))
 		}
 		if s.To < None || s.To >= len(m.Sockets) || s.Backlog < 0 || s.Listens && (s.Ended || s.Peer != None) {
 			return invalid("socket %d sends to %d of %d, or listens with a connection", i, s.To, len(m.Sockets))
@@ -108,6 +114,9 @@ func (m *Image) Validate() error {
 				return fmt.Errorf("socket %d: %w", i, err)
 			}
 		}
+	}
+	if err := m.validateClients(); err != nil {
+		return err
 	}
 	if err := m.validateIPC(); err != nil {
 		return err
@@ -172,7 +181,23 @@ func (m *Image) canWait(i Index, listener int) bool {
 		return false
 	}
 	s := &m.Sockets[i]
-	return s.Client != nil && s.Type == listener && !s.Listens && !s.Ended && s.Peer == None
+	return s.Client != nil && s.Type == listener && s.Type != sockDatagram && !s.Listens && !s.Ended && s.Peer == None
+}
+
+// validateClients wants each to wait in one listener: what it has sent ahead is sent to whatever it is connected to.
+func (m *Image) validateClients() error {
+	waits := make([]int, len(m.Sockets))
+	for i := range m.Sockets {
+		for _, c := range m.Sockets[i].Clients {
+			waits[c]++
+		}
+	}
+	for i, n := range waits {
+		if m.Sockets[i].Client != nil && n != 1 {
+			return invalid("socket %d waits in %d listeners", i, n)
+		}
+	}
+	return nil
 }
 
 // Validate checks every range, order and reference of a layout.
@@ -400,7 +425,8 @@ func (m *Image) validateFile(f *File) error {
 	}
 	only := func(kind FileKind, has bool) bool { return !has || f.Kind == kind } // others look for these parts, whatever the kind
 	ok = ok && only(FileTCP, f.TCP != nil) && only(FileUDP, f.UDP != nil) && only(FileInotify, f.Inotify != nil) && only(FileFanotify, f.Fanotify != nil)
-	if !ok || f.Position < 0 || f.Flags&creating != 0 {
+	ok = ok && (f.Owner == nil || f.Owner.ID >= 0 && f.Owner.ID < maxID)
+	if !ok || f.Position < 0 || f.Flags&creating != 0 || f.Removed != nil && f.Flags&unnamed != 0 {
 		return invalid("%q with parts missing or out of range", f.Kind)
 	}
 	if f.Inotify != nil {

@@ -14,6 +14,10 @@ func TestValidate(t *testing.T) {
 		t.Fatal(err)
 	}
 	long := strings.Repeat("x", maxPath+1)
+	client := func(typ int) Socket { return Socket{Type: typ, Peer: None, To: None, Client: &Client{Ahead: true}} }
+	listener := func(typ int, clients ...Index) Socket {
+		return Socket{Type: typ, Peer: None, To: None, Listens: true, Clients: clients}
+	}
 	type in struct {
 		m   *Image
 		p   *Process
@@ -42,6 +46,8 @@ func TestValidate(t *testing.T) {
 		{"object and process in one space", func(b in) { b.m.Objects[0].Space = b.mem.Space }},
 
 		{"file of no kind", func(b in) { b.m.Files[0].Kind = "" }},
+		{"owner that the kernel takes for none", func(b in) { b.m.Files[1].Owner.ID = 1 << 32 }},
+		{"file that is made in a removed directory", func(b in) { b.m.Files[0].Removed, b.m.Files[0].Flags = &Removed{}, unnamed }},
 		{"negative position", func(b in) { b.m.Files[2].Position = -1 }},
 		{"regular file without identity", func(b in) { b.m.Files[0].Identity = nil }},
 		{"empty path", func(b in) { b.m.Files[0].Path = "" }},
@@ -76,11 +82,19 @@ func TestValidate(t *testing.T) {
 		{"passed file -1", func(b in) { b.m.Sockets[0].Queue[0].Passed = []Index{None} }},
 		{"connections that wait in no listener", func(b in) { b.m.Sockets[0].Clients = []Index{1} }},
 		{"no socket that waits in a listener", func(b in) {
-			b.m.Sockets = append(b.m.Sockets, Socket{Peer: None, To: None, Listens: true, Clients: []Index{3}})
+			b.m.Sockets = append(b.m.Sockets, Socket{Type: sockStream, Peer: None, To: None, Listens: true, Clients: []Index{3}})
 		}},
 		{"connected socket that waits in a listener", func(b in) {
 			b.m.Sockets[0].Client = &Client{}
 			b.m.Sockets = append(b.m.Sockets, Socket{Type: b.m.Sockets[0].Type, Peer: None, To: None, Listens: true, Clients: []Index{0}})
+		}},
+		{"socket of a type that the kernel takes for another", func(b in) { b.m.Sockets[0].Type = 3 }},
+		{"client of no listener", func(b in) { b.m.Sockets = append(b.m.Sockets, client(sockStream)) }},
+		{"client that waits twice", func(b in) { b.m.Sockets = append(b.m.Sockets, client(sockStream), listener(sockStream, 2, 2)) }},
+		{"client of datagrams", func(b in) { b.m.Sockets = append(b.m.Sockets, client(sockDatagram), listener(sockDatagram, 2)) }},
+		{"listener that is a peer", func(b in) {
+			b.m.Sockets = append(b.m.Sockets, listener(sockStream))
+			b.m.Sockets[0].Peer = 2
 		}},
 		{"accepted socket without a name", func(b in) { b.m.Sockets[0].Accepted = true }},
 		{"accepted socket with a path", func(b in) { b.m.Sockets[0].Accepted, b.m.Sockets[0].Name = true, []byte("/x") }},
