@@ -14,32 +14,59 @@ import (
 	"bytes"
 	"debug/elf"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"strings"
 )
 
-// functions finds where in its code a vDSO has which.
+// functions finds where in its code a vDSO has which. That may come from anybody, and elf.NewFile would make gigabytes of a few pages: it
+// inflates sections, and copies names as often as they are referred to.
 func functions(code []byte) (map[string]elf.Symbol, error) {
-	file, err := elf.NewFile(bytes.NewReader(code))
-	if err != nil {
-		return nil, fmt.Errorf("reading a vDSO: %w", err)
-	}
-	symbols, err := file.DynamicSymbols()
+	symbols, names, err := dynamicSymbols(code)
 	if err != nil {
 		return nil, fmt.Errorf("reading a vDSO's symbols: %w", err)
 	}
 	all := make(map[string]elf.Symbol)
 	for _, s := range symbols {
-		name, ok := strings.CutPrefix(s.Name, "__vdso_") // the others are second names of these
+		const longest = 64
+		text, _, _ := bytes.Cut(part(names, uint64(s.Name), longest), []byte{0})
+		name, ok := strings.CutPrefix(string(text), "__vdso_") // the others are second names of these
 		if !ok || elf.ST_TYPE(s.Info) != elf.STT_FUNC {
 			continue
 		}
 		if s.Value >= uint64(len(code)) || s.Size > uint64(len(code))-s.Value {
-			return nil, fmt.Errorf("function %s of a vDSO lies outside of it", s.Name)
+			return nil, fmt.Errorf("function %s of a vDSO lies outside of it", text)
 		}
-		all[name] = s
+		all[name] = elf.Symbol{Value: s.Value, Size: s.Size}
 	}
 	return all, nil
+}
+
+// dynamicSymbols finds their table, and that of their names (elf(5)).
+func dynamicSymbols(code []byte) (symbols []elf.Sym64, names []byte, err error) {
+	var header elf.Header64
+	if _, err := binary.Decode(code, littleEndian, &header); err != nil || !bytes.HasPrefix(code, []byte(elf.ELFMAG)) {
+		return nil, nil, errors.New("it is no ELF file")
+	}
+	sections := make([]elf.Section64, header.Shnum)
+	if _, err := binary.Decode(part(code, header.Shoff, uint64(len(code))), littleEndian, sections); err != nil {
+		return nil, nil, err
+	}
+	for _, s := range sections {
+		if elf.SectionType(s.Type) == elf.SHT_DYNSYM && int(s.Link) < len(sections) {
+			table := part(code, s.Off, s.Size)
+			symbols = make([]elf.Sym64, len(table)/elf.Sym64Size)
+			_, err := binary.Decode(table, littleEndian, symbols)
+			return symbols, part(code, sections[s.Link].Off, sections[s.Link].Size), err
+		}
+	}
+	return nil, nil, elf.ErrNoSymbols
+}
+
+// part is what b has of so many bytes from an offset on.
+func part(b []byte, offset, size uint64) []byte {
+	b = b[min(offset, uint64(len(b))):]
+	return b[:min(size, uint64(len(b)))]
 }
 
 // Redirect returns the code of a vDSO in which each function leads to the one of that name in another vDSO, which stands at an
@@ -70,5 +97,5 @@ func Redirect(old, here []byte, at uint64) ([]byte, error) {
 // random has memory of the program's for its state, which is another kernel's, and may have been copied: it is left alone.
 const random = "getrandom"
 
-// littleEndian appends a number to instructions.
+// littleEndian is how numbers lie in instructions and tables.
 var littleEndian = binary.LittleEndian

@@ -2,9 +2,12 @@ package vdso
 
 import (
 	"bytes"
+	"compress/zlib"
+	"debug/elf"
 	"encoding/binary"
 	"fmt"
 	"os"
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -82,6 +85,33 @@ func TestRedirect(t *testing.T) {
 	}
 	if got, want := again[all["getcpu"].Value:], []byte{0xb8, 0xda, 0xff, 0xff, 0xff, 0xc3}; !bytes.HasPrefix(got, want) {
 		t.Errorf("a function that nobody knows is % x", got[:len(want)])
+	}
+}
+
+// A section that says that it is compressed is not inflated.
+func TestCompressed(t *testing.T) {
+	const inflated = 16 << 20
+	code := own(t)
+	var header elf.Header64
+	if _, err := binary.Decode(code, littleEndian, &header); err != nil {
+		t.Fatal(err)
+	}
+	bomb := bytes.NewBuffer(bytes.Clone(code))
+	err := binary.Write(bomb, littleEndian, elf.Chdr64{Type: uint32(elf.COMPRESS_ZLIB), Size: inflated})
+	w := zlib.NewWriter(bomb)
+	_, _ = w.Write(make([]byte, inflated)) // Close tells
+	if err != nil || w.Close() != nil {
+		t.Fatal(err)
+	}
+	names := elf.Section64{Type: uint32(elf.SHT_STRTAB), Flags: uint64(elf.SHF_COMPRESSED), Off: uint64(len(code)), Size: uint64(bomb.Len() - len(code))}
+	if _, err := binary.Encode(bomb.Bytes()[header.Shoff+uint64(header.Shstrndx*header.Shentsize):], littleEndian, names); err != nil {
+		t.Fatal(err)
+	}
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	_, err = Redirect(bomb.Bytes(), code, 1<<40)
+	if runtime.ReadMemStats(&after); after.TotalAlloc-before.TotalAlloc > inflated/4 {
+		t.Errorf("%d bytes take %d, %v", bomb.Len(), after.TotalAlloc-before.TotalAlloc, err)
 	}
 }
 
