@@ -2,6 +2,7 @@ package tcprepair
 
 import (
 	"errors"
+	"net/netip"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -27,6 +28,20 @@ func TestReset(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A socket that cannot be brought to its end is not left in repair mode.
+func TestArriveFails(t *testing.T) {
+	inettest.EnterNetwork(t)
+	s := &Socket{State: Closed, Ended: true, Local: netip.MustParseAddrPort("203.0.113.1:7000")} // to which there is no way
+	fd := must(s.socket())
+	defer unix.Close(fd)
+	if err := unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_ON); err != nil {
+		t.Fatal(err)
+	}
+	if err := Arrive(fd, s); err == nil || must(unix.GetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR)) != 0 {
+		t.Errorf("it is in repair mode, after %v", err)
 	}
 }
 

@@ -368,15 +368,15 @@ func SetClock(fd int, timestamp uint32) error {
 
 // Arrive goes on with a socket that was restored early, when its local address is the
 // host's: before Activate. What it needs of s is in its Rest. It may be repeated. A connection
-// that it fails for is reset.
-func Arrive(fd int, s *Socket) error {
-	if s.Ended {
-		return s.endLate(fd)
+// that it fails for is reset, and so not left in repair mode, in which its program could forge others.
+func Arrive(fd int, s *Socket) (err error) {
+	switch {
+	case s.Ended:
+		err = s.endLate(fd)
+	case s.hears():
+		err = s.arrive(fd)
 	}
-	if !s.hears() {
-		return nil
-	}
-	if err := s.arrive(fd); err != nil {
+	if err != nil {
 		return errors.Join(err, Reset(fd))
 	}
 	return nil
