@@ -26,6 +26,7 @@ type Arrival struct {
 	Settled     []SettledConnections
 	Begun       []BegunSocket
 	Datagrams   []udp.Datagram // that were not read yet
+	Anywhere    []udp.Datagram // likewise, of sockets for all addresses
 	Lost        int            // datagrams that cannot be delivered
 	Unread      []string       // what was left behind in the queues of raw, ping and packet sockets
 	Names       []Name         // of unix sockets, under which nobody finds them yet
@@ -80,7 +81,7 @@ func ArrivalOf(m *image.Image, name string, early *EarlyConnections, along *Stag
 	}
 	a.Settled = settled(m, early)
 	a.Begun = begunSockets(m)
-	a.Datagrams, a.Lost = datagrams(m)
+	a.Datagrams, a.Anywhere, a.Lost = datagrams(m)
 	a.Unread = unread(m)
 	a.Names, err = names(m, along, limit)
 	a.Lodging = Lodging{name, StayingFlows(m)}
@@ -90,7 +91,7 @@ func ArrivalOf(m *image.Image, name string, early *EarlyConnections, along *Stag
 }
 
 func (a *Arrival) empty() bool {
-	return len(a.Connections) == 0 && len(a.Settled) == 0 && len(a.Begun) == 0 && len(a.Datagrams) == 0 && a.Lost == 0 && len(a.Unread) == 0 && len(a.Names) == 0 &&
+	return len(a.Connections) == 0 && len(a.Settled) == 0 && len(a.Begun) == 0 && len(a.Datagrams)+len(a.Anywhere) == 0 && a.Lost == 0 && len(a.Unread) == 0 && len(a.Names) == 0 &&
 		a.Waiting == 0 && len(a.Callers) == 0 && len(a.Ahead) == 0 && len(a.Logs) == 0 && len(a.Watches) == 0
 }
 
@@ -129,7 +130,6 @@ func (a *Arrival) Arrive(early *EarlyConnections) (lost []error) {
 			}
 		}
 		if err := arrive(fd, s); err != nil {
-			_ = unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_OFF_NO_WP) // in which the program could forge connections
 			return err
 		}
 		return restorer.Activate(fd, s)
@@ -148,11 +148,13 @@ func (a *Arrival) Arrive(early *EarlyConnections) (lost []error) {
 			lost = append(lost, err)
 		}
 	}
-	if err := deliverDatagrams(a.Datagrams); err != nil {
+	homeless, err := deliverDatagrams(a.Datagrams, false)
+	_, failed := deliverDatagrams(a.Anywhere, true)
+	if err := errors.Join(err, failed); err != nil {
 		lost = append(lost, err)
 	}
-	if a.Lost > 0 {
-		lost = append(lost, fmt.Errorf("%d datagrams that were not read yet, and that this host cannot deliver as they came", a.Lost))
+	if n := a.Lost + homeless; n > 0 {
+		lost = append(lost, fmt.Errorf("%d datagrams that were not read yet, and that this host cannot deliver as they came", n))
 	}
 	for _, what := range a.Unread {
 		lost = append(lost, errors.New(what))
@@ -182,7 +184,7 @@ func (c *SettledConnections) activate(restorer *tcprepair.Restorer, early *Early
 }
 
 // arrive goes on with a connection. Of its urgent data the program was told when the peer sent it: the
-// signal (SIGURG) is not to come again, now that it is made here.
+// signal (SIGURG) is not to come again, now that it is made here. One that it fails for is reset.
 func arrive(fd int, s *tcprepair.Socket) error {
 	if s.Urgent == 0 {
 		return tcprepair.Arrive(fd, s)
@@ -192,9 +194,13 @@ func arrive(fd int, s *tcprepair.Socket) error {
 		_, err = unix.FcntlInt(uintptr(fd), unix.F_SETOWN, 0)
 	}
 	if err != nil {
-		return fmt.Errorf("keeping the signal from its owner: %w", err)
+		return errors.Join(fmt.Errorf("keeping the signal from its owner: %w", err), tcprepair.Reset(fd))
 	}
-	return errors.Join(tcprepair.Arrive(fd, s), setFileOwner(fd, &owner))
+	err = tcprepair.Arrive(fd, s)
+	if failed := setFileOwner(fd, &owner); failed != nil {
+		return errors.Join(err, failed, tcprepair.Reset(fd))
+	}
+	return err
 }
 
 // Save keeps it in a file. If there is nothing to do, there is none.

@@ -12,9 +12,9 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
 
-// datagrams lists those of an image, and how many cannot be delivered as they came: to a socket
-// that is bound to a group, or to a device and no address, or that was connected to somebody else since.
-func datagrams(m *image.Image) (all []udp.Datagram, lost int) {
+// datagrams lists those of an image, in sockets that have an address and in those for all addresses, and how many cannot be
+// delivered as they came: to a socket that is bound to a group, or to a device and no address, or that was connected to somebody else since.
+func datagrams(m *image.Image) (addressed, anywhere []udp.Datagram, lost int) {
 	for i := range m.Files {
 		s := m.Files[i].UDP
 		if s == nil {
@@ -25,19 +25,23 @@ func datagrams(m *image.Image) (all []udp.Datagram, lost int) {
 		for _, d := range s.Queue {
 			elsewhere := !local.IsUnspecified() && local != d.To.Addr()
 			stranger := s.Remote.IsValid() && netip.AddrPortFrom(s.Remote.Addr().Unmap(), s.Remote.Port()) != d.From
-			if bound || elsewhere || stranger || local.IsMulticast() {
+			switch {
+			case bound || elsewhere || stranger || local.IsMulticast():
 				lost++
-			} else {
-				all = append(all, d)
+			case local.IsUnspecified():
+				anywhere = append(anywhere, d)
+			default:
+				addressed = append(addressed, d)
 			}
 		}
 	}
-	return all, lost
+	return addressed, anywhere, lost
 }
 
 // deliverDatagrams gives them to the sockets of this host. Those that were sent to an address
-// of the source alone, or to a group, go to the address by which this host would answer.
-func deliverDatagrams(all []udp.Datagram) error {
+// of the source alone, or to a group, go to the address by which this host would answer, if their
+// sockets hear anywhere. Otherwise they are lost: at that address the port may be somebody else's.
+func deliverDatagrams(all []udp.Datagram, anywhere bool) (lost int, err error) {
 	var ready []udp.Datagram
 	var errs []error
 	here := make(map[netip.Addr]bool)
@@ -54,6 +58,10 @@ func deliverDatagrams(all []udp.Datagram) error {
 			ready = append(ready, d)
 			continue
 		}
+		if !anywhere {
+			lost++
+			continue
+		}
 		by, known := answers[from]
 		if !known {
 			routes, err := netlink.RouteGet(from.AsSlice())
@@ -67,7 +75,7 @@ func deliverDatagrams(all []udp.Datagram) error {
 		d.To = netip.AddrPortFrom(by, d.To.Port())
 		ready = append(ready, d)
 	}
-	return errors.Join(append(errs, udp.Deliver(ready))...)
+	return lost, errors.Join(append(errs, udp.Deliver(ready))...)
 }
 
 // A BegunSocket is a UDP socket whose program has begun a datagram, in a process that stands still. It

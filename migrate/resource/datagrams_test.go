@@ -95,3 +95,26 @@ func TestDatagramsToBound(t *testing.T) {
 		unix.Close(fd)
 	}
 }
+
+// What waits in a socket at an address that the host does not have is not for who has that port at one of the host's.
+func TestDatagramsToNobodyElse(t *testing.T) {
+	inettest.EnterNetwork(t)
+	other, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(netip.MustParseAddrPort("127.0.0.1:7000")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Close()
+	waiting := func(local, data string) image.File {
+		d := udp.Datagram{From: netip.MustParseAddrPort("127.0.0.1:53"), To: netip.MustParseAddrPort("203.0.113.1:7000"), Data: []byte(data)}
+		return image.File{Kind: image.FileUDP, UDP: &udp.Socket{Local: netip.MustParseAddrPort(local), Queue: []udp.Datagram{d}}}
+	}
+	// The second could not be made beside the other one. What is in it shows where the first one's would have gone.
+	a, err := ArrivalOf(&image.Image{Files: []image.File{waiting("203.0.113.1:7000", "forged"), waiting("0.0.0.0:7000", "anywhere")}}, "", &EarlyConnections{}, nil, nil)
+	if lost := a.Arrive(nil); err != nil || len(lost) != 1 {
+		t.Errorf("lost: %v, %v", lost, err)
+	}
+	buf := make([]byte, 100)
+	if n, err := other.Read(buf); err != nil || string(buf[:n]) != "anywhere" {
+		t.Errorf("it has got %q, %v", buf[:n], err)
+	}
+}
