@@ -278,8 +278,8 @@ type entrance struct {
 }
 
 func (e entrance) Enter(r image.Relay, end int) error { return e.relays.Enter(e.migration, r, end) }
-func (e entrance) EnterLife(r image.Relay, pid int) error {
-	return e.relays.EnterLife(e.migration, r, pid)
+func (e entrance) EnterLife(r image.Relay, pid int, users []uint32) error {
+	return e.relays.EnterLife(e.migration, r, pid, users)
 }
 
 func (e entrance) GiveWay(ctx context.Context, life *image.Relay, pid int) {

@@ -37,6 +37,8 @@ type record struct {
 	Undecided string `json:"undecided,omitempty"`
 	// Life says that it is the life of process PID.
 	Life bool `json:"life,omitempty"`
+	// Users are those whose processes alone its signals reach; none: everybody's.
+	Users []uint32 `json:"users,omitempty"`
 	// Of one that is leaving: where the frozen copy has the end that stays.
 	PID   int    `json:"pid,omitempty"`
 	Start uint64 `json:"start,omitempty"` // of the process: another one may have its id by then

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -56,13 +57,14 @@ func (h *Host) SuspendLife(migration string, pid int) (*image.Relay, error) {
 	return h.suspend(migration, livesHere(pid))
 }
 
-// EnterLife is Enter for the life of a process that may come here, and is an empty one yet.
-func (h *Host) EnterLife(migration string, relay image.Relay, pid int) error {
+// EnterLife is Enter for the life of a process that may come here, and is an empty one yet. If there are users, the
+// host where it is at home is not trusted with signals to others.
+func (h *Host) EnterLife(migration string, relay image.Relay, pid int, users []uint32) error {
 	stat, err := procfs.Process{PID: pid}.Stat()
 	if err != nil {
 		return err
 	}
-	return h.enter(record{Relay: relay, Life: true, PID: pid, Start: stat.StartTime, Undecided: migration}, func(s *stream) error {
+	return h.enter(record{Relay: relay, Life: true, Users: users, PID: pid, Start: stat.StartTime, Undecided: migration}, func(s *stream) error {
 		return errors.Join(s.openProcess(), control(s.store.pipe, s.open)) // it needs no other pipe
 	})
 }
@@ -186,11 +188,36 @@ func (s *stream) obey() error {
 			return err
 		}
 		if signal := unix.Signal(info.Signal()); signal > 0 && signal != unix.SIGCHLD && s.record.there() == nil {
-			to := s.record.PID
 			if fromTerminal(&info) {
-				to = -to // who has moved leads a process group
+				s.record.signalGroup(signal)
+			} else {
+				s.record.signal(s.record.PID, signal)
 			}
-			_ = unix.Kill(to, signal) // it may have ended
+		}
+	}
+}
+
+// signal sends one to a process, unless that has ended or become somebody else's, as by sudo(8).
+func (r *record) signal(pid int, signal unix.Signal) {
+	if len(r.Users) > 0 {
+		if status, err := (procfs.Process{PID: pid}).Status(); err != nil || !slices.Contains(r.Users, status.UIDs[0]) {
+			return
+		}
+	}
+	_ = unix.Kill(pid, signal)
+}
+
+// signalGroup does that for the process group that who has moved leads. The kernel cannot be left to choose among its members: it would take
+// a thread of ours whose real user is theirs, and which they could kill.
+func (r *record) signalGroup(signal unix.Signal) {
+	if len(r.Users) == 0 {
+		_ = unix.Kill(-r.PID, signal) // it may have ended
+		return
+	}
+	all, _ := procfs.All() // if that is not known, nobody is in it
+	for _, pid := range all {
+		if group, err := unix.Getpgid(pid); err == nil && group == r.PID {
+			r.signal(pid, signal)
 		}
 	}
 }

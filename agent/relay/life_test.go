@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -28,7 +29,7 @@ type life struct {
 	relay    *image.Relay
 }
 
-func newLife(t *testing.T) *life {
+func newLife(t *testing.T, users ...uint32) *life {
 	t.Helper()
 	if os.Getuid() != 0 {
 		t.Skip("needs root")
@@ -68,7 +69,7 @@ func newLife(t *testing.T) *life {
 	})
 	l.relay, err = l.home.LeaveLife("m", l.copied)
 	if err == nil {
-		err = l.at.EnterLife("m", *l.relay, l.moved.Process.Pid)
+		err = l.at.EnterLife("m", *l.relay, l.moved.Process.Pid, users)
 	}
 	if err == nil {
 		err = errors.Join(l.at.Commit("m"), l.home.Commit("m"))
@@ -133,6 +134,48 @@ func TestLife(t *testing.T) {
 			l.mustHear(t, tt.want)
 		})
 	}
+}
+
+// TestLimitedLife: who is trusted with the processes of some users has no signals sent to one that is root's, also by the next agent.
+func TestLimitedLife(t *testing.T) {
+	l := newLife(t, 54321)
+	l.at.restart()
+	// The last that is heard of the stand-in is its end, for which the process would be killed.
+	if err := errors.Join(unix.Kill(l.copied, unix.SIGTERM), unix.Kill(l.copied, unix.SIGKILL)); err != nil {
+		t.Fatal(err)
+	}
+	l.mustHear(t, "137")
+	mustBeSpared(t, l.moved)
+}
+
+// mustBeSpared ends a process, and checks that nobody has done so before.
+func mustBeSpared(t *testing.T, cmd *exec.Cmd) {
+	t.Helper()
+	_ = cmd.Process.Signal(unix.SIGUSR1)
+	if err := cmd.Wait(); cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != unix.SIGUSR1 {
+		t.Errorf("root's process has ended: %v", err)
+	}
+}
+
+// TestLimitedGroup: of a job, those get its signals who are the users'.
+func TestLimitedGroup(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("needs root")
+	}
+	const his = 54321
+	start := func(uid uint32, group int) *exec.Cmd {
+		cmd := exec.CommandContext(t.Context(), "sleep", "1000")
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: group, Credential: &syscall.Credential{Uid: uid, Gid: uid}}
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		return cmd
+	}
+	leader := start(0, 0)
+	member := start(his, leader.Process.Pid)
+	(&record{PID: leader.Process.Pid, Users: []uint32{his}}).signalGroup(unix.SIGKILL)
+	_ = member.Wait()
+	mustBeSpared(t, leader)
 }
 
 // hungUp is what a shell says of who was ended by unknownEnd.

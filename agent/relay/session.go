@@ -45,7 +45,7 @@ func (s *stream) session(ctx context.Context, l *link) (err error) {
 		return errOver
 	case errors.Is(err, errEnd): // the other side cannot ask
 		if s.record.Life && s.record.Phase != phaseOver && s.record.there() == nil {
-			_ = unix.Kill(s.record.PID, unix.SIGKILL) // as was done to who stood in for it, whom nothing else ends
+			s.record.signal(s.record.PID, unix.SIGKILL) // as was done to who stood in for it, whom nothing else ends
 		}
 		s.endHere()
 		return s.tellOver(l)

@@ -26,15 +26,8 @@ func (r *ProcessRestore) connectFiles() error {
 		}
 		r.connected[d.File] = true
 		f := &r.Image.Files[d.File]
-		if k := fileKinds[f.Kind]; k.connect != nil {
-			if err := k.connect(r, f, d.FD); err != nil {
-				return fmt.Errorf("descriptor %d: %w", d.FD, err)
-			}
-		}
-		if f.Flags&unix.O_ASYNC != 0 {
-			if err := r.turnOnSignals(f, d.FD); err != nil {
-				return fmt.Errorf("turning on the signals of descriptor %d: %w", d.FD, err)
-			}
+		if err := r.connectFile(f, d.FD); err != nil {
+			return fmt.Errorf("descriptor %d: %w", d.FD, err)
 		}
 		if slices.ContainsFunc(f.Locks, isLease) {
 			if err := r.takeLease(f, d.FD); err != nil {
@@ -48,14 +41,9 @@ func (r *ProcessRestore) connectFiles() error {
 		}
 		r.connected[index] = true
 		f := &r.Image.Files[index]
-		if fileKinds[f.Kind].connect != nil {
+		if fileKinds[f.Kind].connect != nil || f.Flags&unix.O_ASYNC != 0 {
 			if err := r.connectPassed(index, f); err != nil {
 				return fmt.Errorf("a descriptor on its way, %s: %w", f.Kind, err)
-			}
-		}
-		if f.Flags&unix.O_ASYNC != 0 { // no number is the program's
-			if _, err := unix.FcntlInt(uintptr(r.files[index]), unix.F_SETFL, f.Flags); err != nil {
-				return fmt.Errorf("turning on the signals of a descriptor on its way: %w", err)
 			}
 		}
 		if slices.ContainsFunc(f.Locks, isLease) {
@@ -67,12 +55,31 @@ func (r *ProcessRestore) connectFiles() error {
 	return nil
 }
 
+// connectFile does what needs the number of a description in the shell.
+func (r *ProcessRestore) connectFile(f *image.File, fd int) error {
+	if connect := fileKinds[f.Kind].connect; connect != nil {
+		if err := connect(r, f, fd); err != nil {
+			return err
+		}
+	}
+	if f.Flags&unix.O_ASYNC == 0 {
+		return nil
+	}
+	if err := r.turnOnSignals(f, fd); err != nil {
+		return fmt.Errorf("turning on its signals: %w", err)
+	}
+	return nil
+}
+
 // turnOnSignals has a file send signals when there is something to do with it. They tell the number under which that was
 // turned on (fcntl(2), F_SETSIG), so the shell does it. What was opened with the flag only seems to have it.
 func (r *ProcessRestore) turnOnSignals(f *image.File, fd int) error {
 	b := r.batch()
 	b.Call(unix.SYS_FCNTL, uintptr(fd), unix.F_SETFL, uintptr(f.Flags&^unix.O_ASYNC))
 	b.Call(unix.SYS_FCNTL, uintptr(fd), unix.F_SETFL, uintptr(f.Flags))
+	if f.Owner == nil || f.Owner.ID == 0 { // a terminal has got one by that, in root's name (__tty_fasync, drivers/tty/tty_io.c)
+		b.Call(unix.SYS_FCNTL, uintptr(fd), unix.F_SETOWN, 0)
+	}
 	return b.RunAll(r.Ctx)
 }
 
@@ -114,7 +121,7 @@ func (r *ProcessRestore) connectPassed(index image.Index, f *image.File) error {
 	if err := s.run(); err != nil {
 		return err
 	}
-	err = fileKinds[f.Kind].connect(r, f, fd)
+	err = r.connectFile(f, fd)
 	_, closing := r.Shell.First().Syscall(r.Ctx, unix.SYS_CLOSE, uintptr(fd))
 	return errors.Join(err, closing)
 }

@@ -241,6 +241,33 @@ func (r *TreeRestore) restoreConnections() error {
 	})
 }
 
+// findPassedConnections makes sure that those that are on their way alone are where they will be looked for, when the shells have
+// their descriptors: one that is not would stay in repair mode. The kernel's queues need not be as an image says, if that lies.
+func (r *TreeRestore) findPassedConnections() error {
+	if !HasPassed(r.Image) {
+		return nil
+	}
+	places := make(map[*image.File]Place)
+	eachConnection(r.Image, func(h heldFile) { places[h.File] = h.Place })
+	processes := newLender()
+	defer processes.close()
+	for index, made := range r.files {
+		f := &r.Image.Files[index]
+		at, ok := places[f]
+		if !isConnection(f) || ok && at.Passed == 0 {
+			continue
+		}
+		err := errors.New("nobody would look for it")
+		if ok && !isEarly(f) {
+			err = processes.mustFind(at, made)
+		}
+		if err != nil {
+			return fmt.Errorf("the TCP connection of %v and %v, which is on its way in a unix socket: %w", f.TCP.Local, f.TCP.Remote, err)
+		}
+	}
+	return nil
+}
+
 // ResumeConnections makes connections go on where DumpConnections may have read them,
 // before their processes do. It may be repeated. What is lost is returned.
 func ResumeConnections(all []Connection) (lost []error) { return forEach(all, tcprepair.Resume) }

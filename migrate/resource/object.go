@@ -152,7 +152,7 @@ func (d *TreeDump) findObjects(p procfs.Process) error {
 // MakeObject makes an empty object at the destination and returns a file by
 // which it is written. Seals come later (FinishObject). init is as of a TreeRestore. Segments and files that go along
 // are made otherwise: MakeSegment, Stage.Make.
-func MakeObject(init int, o *image.Object) (*os.File, error) {
+func MakeObject(init int, o *image.Object, limit *rights.Limit) (*os.File, error) {
 	var file *os.File
 	switch o.Kind {
 	case image.ObjectMemfd:
@@ -168,7 +168,7 @@ func MakeObject(init int, o *image.Object) (*os.File, error) {
 		file = os.NewFile(uintptr(fd), "memfd:"+o.Name)
 	case image.ObjectDeletedFile:
 		var err error
-		if file, err = unnamedFile(seenBy(init, o.Name), o.Mode&0o777); err != nil {
+		if file, err = deletedFile(init, o, limit); err != nil {
 			return nil, fmt.Errorf("making a file in place of the deleted %s: %w", o.Name, err)
 		}
 	case image.ObjectSharedAnonymous:
@@ -186,9 +186,26 @@ func MakeObject(init int, o *image.Object) (*os.File, error) {
 	return file, nil
 }
 
-// unnamedFile makes a file without a name on the file system where path was.
-func unnamedFile(path string, mode uint32) (*os.File, error) {
-	dir := nearestDirectory(path)
+// deletedFile makes one on the file system where it was. Under a limit that is in the nearest directory that the user can enter: he need not be
+// allowed to write there, as where a library was.
+func deletedFile(init int, o *image.Object, limit *rights.Limit) (*os.File, error) {
+	if limit == nil {
+		return unnamedFile(nearestDirectory(seenBy(init, o.Name)), o.Name, o.Mode&0o777)
+	}
+	for dir := filepath.Dir(o.Name); ; dir = filepath.Dir(dir) {
+		at, err := limit.Find(seenBy(init, "/"), dir+"/.", unix.O_DIRECTORY, unix.O_PATH)
+		if err == nil {
+			defer unix.Close(at)
+			return unnamedFile(descriptorPath(at), o.Name, o.Mode&0o777)
+		}
+		if dir == "/" {
+			return nil, err
+		}
+	}
+}
+
+// unnamedFile makes a file without a name in a directory, in the place of one that was at path.
+func unnamedFile(dir, path string, mode uint32) (*os.File, error) {
 	fd, err := unix.Open(dir, unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, mode)
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EISDIR) {
 		// A file system without O_TMPFILE: make one with a name and take that away.

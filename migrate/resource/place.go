@@ -77,6 +77,23 @@ func (l *lender) borrow(p Place) (own int, err error) {
 	return own, nil
 }
 
+// mustFind fails unless a socket of ours is at a place.
+func (l *lender) mustFind(p Place, socket int) error {
+	if err := l.add(p.PID); err != nil {
+		return err
+	}
+	there, err := l.borrow(p)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(there)
+	var want, is unix.Stat_t
+	if err = errors.Join(unix.Fstat(socket, &want), unix.Fstat(there, &is)); err == nil && idOf(&want) != idOf(&is) {
+		err = fmt.Errorf("%v is something else", p)
+	}
+	return err
+}
+
 // looking is held by who looks at what is on its way: two looks at one queue would be in each
 // other's way.
 var looking sync.Mutex

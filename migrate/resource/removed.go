@@ -46,7 +46,8 @@ func (r *TreeRestore) removedDirectory(path string, was *image.Removed) (int, er
 		return -1, fmt.Errorf("removing the directory %s, which is in the place of %s: %w", name, path, err)
 	}
 	r.removed[id] = fd
-	return fd, errors.Join(unix.Fchown(fd, int(was.UID), int(was.GID)), unix.Fchmod(fd, was.Mode))
+	uid, gid := r.Rights.Owner(was.UID, was.GID)
+	return fd, errors.Join(unix.Fchown(fd, int(uid), int(gid)), unix.Fchmod(fd, was.Mode))
 }
 
 // removeOpened removes a new directory and returns a descriptor of it. Where it is, a user may put something else in its place:

@@ -54,8 +54,8 @@ func (d *TreeDump) StandsIn() bool { return d.standsIn }
 type Entrance interface {
 	// Enter takes the end of a pipe over that the tree does not have, as a duplicate.
 	Enter(relay image.Relay, end int) error
-	// EnterLife prepares to pass signals on to a process, and to tell of its end.
-	EnterLife(relay image.Relay, pid int) error
+	// EnterLife prepares to pass signals on to a process, and to tell of its end. If there are users, signals reach their processes alone.
+	EnterLife(relay image.Relay, pid int, users []uint32) error
 	// GiveWay ends who stands in for a process that comes home, and has its id.
 	GiveWay(ctx context.Context, life *image.Relay, pid int)
 }

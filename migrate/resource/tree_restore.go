@@ -126,6 +126,9 @@ func (r *TreeRestore) Processes(ctx context.Context, shells []*parasite.Process)
 		}
 		kinds = kinds[n:]
 	}
+	if err := r.findPassedConnections(); err != nil {
+		return err
+	}
 	return parasite.Each(shells, func(i int) error { return r.all[i].finish() })
 }
 
@@ -141,7 +144,7 @@ func (r *TreeRestore) makeCommon(ctx context.Context) error {
 		return fmt.Errorf("restoring descriptors: %w", err)
 	}
 	if r.Image.Life != nil && r.Entrance != nil {
-		if err := r.Entrance.EnterLife(*r.Image.Life, r.Image.Processes[0].PID); err != nil {
+		if err := r.Entrance.EnterLife(*r.Image.Life, r.Image.Processes[0].PID, r.Rights.Users()); err != nil {
 			return err
 		}
 	}

@@ -32,6 +32,8 @@ func (l *Limit) Check(m *image.Image) []string {
 	for _, p := range m.Addresses {
 		c.refuse(!slices.Contains(l.addresses, p.Addr()), "service address %v would go along", p.Addr())
 	}
+	const usualWeight = 100 // CGROUP_WEIGHT_DFL
+	c.refuse(m.Limits["cpu.weight"] > usualWeight, "its control group would have a raised priority (cpu.weight)")
 	return c.found
 }
 
@@ -90,6 +92,12 @@ func (c *check) process(p *image.Process) {
 	for _, number := range []int{unix.RLIMIT_NICE, unix.RLIMIT_RTPRIO} {
 		c.refuse(number >= len(p.Limits) || p.Limits[number].Hard > 0, "process %d may raise its priority (RLIMIT_NICE, RLIMIT_RTPRIO)", p.PID)
 	}
+	c.refuse(slices.ContainsFunc(p.Timers, func(t image.Timer) bool { return wakes(t.Clock) }), "process %d has a timer that wakes the host", p.PID)
+}
+
+// wakes reports a clock whose timers take CAP_WAKE_ALARM. The kernel looks at 32 bits.
+func wakes(clock int) bool {
+	return int32(clock) == unix.CLOCK_REALTIME_ALARM || int32(clock) == unix.CLOCK_BOOTTIME_ALARM
 }
 
 // ids wants each group to be one of some of these users'.
@@ -147,6 +155,8 @@ func (c *check) file(f *image.File) {
 	default:
 		c.refuse(true, "the process has a descriptor of the kind %s", f.Kind)
 	}
+	c.refuse(f.Timer != nil && wakes(f.Timer.Clock), "the process has a timerfd that wakes the host")
+	c.refuse(slices.ContainsFunc(f.Epoll, func(w image.Watch) bool { return w.Events&unix.EPOLLWAKEUP != 0 }), "the process keeps the host awake (EPOLLWAKEUP)")
 	if o := f.Owner; o != nil && o.ID != 0 {
 		c.refuse(!c.HasUser(o.UID) || !c.HasUser(o.EUID), "a descriptor of the process sends signals in the name of user %d", o.EUID)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -73,6 +74,14 @@ func groupsOf(ctx context.Context, uid uint32) (all []uint32, err error) {
 		return nil, errors.Join(errors.New("id -G tells none"), err)
 	}
 	return all, nil
+}
+
+// Users are those of the limit; none, if there is no limit.
+func (l *Limit) Users() []uint32 {
+	if l == nil {
+		return nil
+	}
+	return slices.Sorted(maps.Keys(l.groups))
 }
 
 // HasUser reports one of the users.

@@ -32,16 +32,20 @@ func (l *Limit) CheckQueues(queues *image.AcceptQueues) []string {
 func (c *check) sockets() {
 	m := c.image
 	held := make([]bool, len(m.Files))
+	open := make([]bool, len(m.Sockets)) // nobody looks into those that are on their way themselves
 	for i := range m.Processes {
 		for _, d := range m.Processes[i].Descriptors {
 			held[d.File] = true
+			if f := &m.Files[d.File]; f.Kind == image.FileSocket {
+				open[f.Socket] = true
+			}
 		}
 	}
 	for i := range m.Sockets {
 		c.unixSocket(&m.Sockets[i])
 		for _, q := range m.Sockets[i].Queue {
 			for _, passed := range q.Passed {
-				held[passed] = held[passed] || len(q.Data) > 0 // or it is not found again
+				held[passed] = held[passed] || open[i] && len(q.Data) > 0 // or it is not found again
 			}
 		}
 	}
@@ -56,6 +60,7 @@ func (c *check) sockets() {
 		case f.UDP != nil:
 			c.end(f.UDP.Local, f.UDP.UID, f.UDP.GID, held[i])
 			c.options(f.UDP.Local, f.UDP.Options, f.UDP.Headers)
+			c.refuse(f.UDP.Unfinished != nil && f.UDP.Unfinished.Mark != 0, "the socket at %v has begun a datagram with a mark", f.UDP.Local)
 			for _, d := range f.UDP.Queue {
 				c.refuse(!takes(f.UDP, d.To), "the socket at %v has a datagram for %v", f.UDP.Local, d.To)
 			}

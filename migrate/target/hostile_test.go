@@ -1,6 +1,7 @@
 package target_test
 
 import (
+	"encoding/binary"
 	"fmt"
 	"io"
 	"net"
@@ -57,7 +58,7 @@ func honest(t *testing.T) func(*testing.T) *forgery {
 
 // open gives the process a descriptor.
 func (f *forgery) open(file image.File) {
-	f.process.Descriptors = append(f.process.Descriptors, image.Descriptor{FD: len(f.process.Descriptors), File: len(f.Files)})
+	f.hold(len(f.Files))
 	f.Files = append(f.Files, file)
 }
 
@@ -78,6 +79,31 @@ func (f *forgery) socket(s image.Socket) {
 
 func (f *forgery) listener(at string, uid uint32, options ...inet.Option) {
 	f.open(image.File{Kind: image.FileTCP, TCP: &tcprepair.Socket{State: tcprepair.Listen, Local: netip.MustParseAddrPort(at), UID: uid, GID: uid, Options: options}})
+}
+
+// pair makes two connected unix sockets, of which the process has neither, and returns their files. In the first one a file is on its way.
+func (f *forgery) pair(passed image.Index) (first, second image.Index) {
+	at := len(f.Sockets)
+	for i := range 2 {
+		f.Files = append(f.Files, image.File{Kind: image.FileSocket, Socket: at + i})
+		f.Sockets = append(f.Sockets, image.Socket{Type: unix.SOCK_STREAM, Peer: at + 1 - i, To: image.None, PeerUID: his, PeerGID: his})
+	}
+	f.Sockets[at].Queue = []image.Message{{Data: []byte{1}, Passed: []image.Index{passed}}}
+	return len(f.Files) - 2, len(f.Files) - 1
+}
+
+// hold gives the process a descriptor of a file of the image.
+func (f *forgery) hold(file image.Index) {
+	f.process.Descriptors = append(f.process.Descriptors, image.Descriptor{FD: len(f.process.Descriptors), File: file})
+}
+
+// connection makes one of TCP, which the process does not have.
+func (f *forgery) connection() image.Index {
+	f.Files = append(f.Files, image.File{Kind: image.FileTCP, TCP: &tcprepair.Socket{
+		State: tcprepair.Established, Local: netip.MustParseAddrPort("127.0.0.77:5130"), Remote: netip.MustParseAddrPort("127.0.0.77:5131"), UID: his, GID: his,
+		Negotiated: tcprepair.Negotiated{MSS: 1000}, Buffers: inet.Buffers{Send: 1 << 16, Receive: 1 << 16},
+	}})
+	return len(f.Files) - 1
 }
 
 func (f *forgery) object(o image.Object) {
@@ -171,6 +197,14 @@ func gains(dir string) []lie {
 		{"a filter for setuid programs", "seccomp filter", func(f *forgery) { f.thread.Filters = []image.Filter{allow} }},
 		{"a root for setuid programs", "root directory", func(f *forgery) { f.process.Root = at("tmp") }},
 		{"a priority", "raised priority", func(f *forgery) { f.thread.IOPriority = 1 << 13 }},
+		{"a weight", "cpu.weight", func(f *forgery) { f.Limits = map[string]uint64{"cpu.weight": 10_000} }},
+		{"an alarm clock", "wakes the host", func(f *forgery) {
+			f.open(image.File{Kind: image.FileTimer, Timer: &image.TimerFD{Clock: 1<<32 | unix.CLOCK_BOOTTIME_ALARM}})
+		}},
+		{"a host that stays awake", "EPOLLWAKEUP", func(f *forgery) {
+			f.open(image.File{Kind: image.FileEvent, Event: &image.Event{}})
+			f.open(image.File{Kind: image.FileEpoll, Epoll: []image.Watch{{FD: 100, File: len(f.Files) - 1, Events: unix.EPOLLWAKEUP}}})
+		}},
 		{"another's login", "audit log", func(f *forgery) { f.process.Login = 0 }},
 		{"a child of root's", "is of user 0", func(f *forgery) {
 			f.process.Ended = []image.Ended{{PID: f.process.PID + 1, PGID: f.process.PGID, SID: f.process.SID}}
@@ -219,6 +253,9 @@ func gains(dir string) []lie {
 		{"a deleted program with capabilities", "security.capability", func(f *forgery) {
 			f.object(image.Object{Kind: image.ObjectDeletedFile, Name: at("gone"), UID: his, GID: his, Mode: 0o755, Attributes: []image.Attribute{setuid}})
 		}},
+		{"a deleted file by way of a process", "in place of the deleted", func(f *forgery) {
+			f.object(image.Object{Kind: image.ObjectDeletedFile, Name: "/proc/1/root" + at("closed/gone"), UID: his, GID: his})
+		}},
 		{"root's queue", "belongs to user 0", func(f *forgery) {
 			f.PosixQueues = []image.PosixQueue{{Name: fmt.Sprint("pagurus-hostile-", os.Getpid()), Most: 1, Bytes: 1}}
 		}},
@@ -240,6 +277,10 @@ func gains(dir string) []lie {
 		{"a datagram for the other version of IP", "has a datagram for", func(f *forgery) {
 			own, other := netip.MustParseAddrPort("0.0.0.0:5130"), netip.MustParseAddrPort("[::1]:5130")
 			f.open(image.File{Kind: image.FileUDP, UDP: &udp.Socket{Local: own, UID: his, GID: his, Queue: []udp.Datagram{{From: other, To: other}}}})
+		}},
+		{"a datagram with a mark", "with a mark", func(f *forgery) {
+			own := netip.MustParseAddrPort("127.0.0.77:5130")
+			f.open(image.File{Kind: image.FileUDP, UDP: &udp.Socket{Local: own, UID: his, GID: his, Unfinished: &udp.Unfinished{From: own.Addr(), To: own, Mark: 1}}})
 		}},
 		{"repair mode", "cut by a checkpoint", func(f *forgery) {
 			f.listener("127.0.0.77:5130", his)
@@ -294,6 +335,12 @@ func TestImpossibleImages(t *testing.T) {
 	segment := func(id int) image.Object {
 		return image.Object{Kind: image.ObjectSegment, ID: id, Detached: true, UID: his, GID: his, Mode: 0o666}
 	}
+	victim := fmt.Sprint("\x00pagurus-victim-", os.Getpid())
+	daemon, err := net.ListenPacket("unixgram", "@"+victim[1:])
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer daemon.Close()
 	var layout *forgery
 	for _, lie := range []lie{
 		{"a file that is emptied", "invalid image", func(f *forgery) { f.open(f.named(image.FileRegular, public, unix.O_RDONLY|unix.O_TRUNC)) }},
@@ -307,6 +354,20 @@ func TestImpossibleImages(t *testing.T) {
 				f.socket(image.Socket{Type: unix.SOCK_STREAM})
 				f.Sockets[1+i].To = 0
 			}
+		}},
+		{"a stream that has got datagrams", "to one of type", func(f *forgery) {
+			f.socket(image.Socket{Type: unix.SOCK_STREAM, Name: []byte(victim), Queue: []image.Message{{Data: []byte("from root")}}})
+		}},
+		{"a connection on its way in what is on its way", "nobody would look for it", func(f *forgery) {
+			inner, _ := f.pair(f.connection())
+			outer, _ := f.pair(inner)
+			f.hold(outer)
+		}},
+		{"a connection on its way in another socket", "not on its way any more", func(f *forgery) {
+			first, _ := f.pair(f.connection())
+			f.hold(first)
+			f.socket(image.Socket{Type: unix.SOCK_STREAM, PeerUID: his, PeerGID: his})
+			f.Sockets[2].Peer = 1 // which sends what is the first one's
 		}},
 		{"a layout of nobody", "0 processes", func(*forgery) {
 			layout.object(segment(others + 1000))
@@ -380,6 +441,80 @@ func TestDeletedFileOfAnother(t *testing.T) {
 	var st unix.Stat_t
 	if err := unix.Stat(fmt.Sprintf("/proc/%d/root/proc/%d/fd/3", d.pid, forged.process.PID), &st); err != nil || st.Uid != his || st.Gid != his {
 		t.Errorf("it is of user %d and group %d, %v", st.Uid, st.Gid, err)
+	}
+}
+
+// So is a removed directory, and a deleted file may have been where he cannot go.
+func TestRemovedOfAnother(t *testing.T) {
+	truth, d, dir := honest(t), newDestination(t), scene(t)
+	forged := truth(t)
+	forged.open(image.File{Kind: image.FileDirectory, Path: filepath.Join(dir, "gone"), Removed: &image.Removed{Mode: 0o2777, GID: 6}})
+	forged.object(image.Object{Kind: image.ObjectDeletedFile, Name: filepath.Join(dir, "closed/inner/gone")})
+	if _, refused := d.tell(limited, truth(t), forged, forged); refused != "" {
+		t.Fatal(refused)
+	}
+	fds := fmt.Sprintf("/proc/%d/fd/", d.arrived(forged.process.PID))
+	var st unix.Stat_t
+	if err := unix.Stat(fds+"3", &st); err != nil || st.Uid != his || st.Gid != his {
+		t.Errorf("the directory is of user %d and group %d, %v", st.Uid, st.Gid, err)
+	}
+	if link, err := os.Readlink(fds + "4"); err != nil || filepath.Dir(link) != dir {
+		t.Errorf("the file is %s, %v", link, err)
+	}
+}
+
+// A connection may be on its way in a socket that the process has. In one that is on its way itself, preflight refuses it.
+func TestPassedConnection(t *testing.T) {
+	truth := honest(t)
+	for depth, want := range map[int]string{1: "", 2: "nobody has the socket"} {
+		t.Run(fmt.Sprint(depth), func(t *testing.T) {
+			forged := truth(t)
+			file := forged.connection()
+			for range depth {
+				file, _ = forged.pair(file)
+			}
+			forged.hold(file)
+			if _, refused := newDestination(t).tell(limited, truth(t), forged, forged); !strings.Contains(refused, want) || want == "" && refused != "" {
+				t.Errorf("the destination says %q", refused)
+			}
+		})
+	}
+}
+
+// A terminal that has no owner gets none by O_ASYNC: its signals would be sent in root's name.
+func TestSignalsOfTerminal(t *testing.T) {
+	truth, d := honest(t), newDestination(t)
+	forged := truth(t)
+	for number := range 2 {
+		forged.Terminals = append(forged.Terminals, image.Terminal{Number: number, UID: his, Settings: image.TerminalSettings{Characters: make([]byte, 19)}})
+		forged.Files = append(forged.Files, image.File{Kind: image.FileTerminal, Terminal: number, Master: true, Flags: unix.O_RDWR | unix.O_ASYNC, Owner: &image.Owner{Signal: 9}})
+	}
+	terminal := len(forged.Files) - 2
+	socket, _ := forged.pair(terminal + 1)
+	forged.hold(terminal)
+	forged.hold(socket)
+	options := limited
+	options.AllowDegraded = true // they get other numbers
+	if _, refused := d.tell(options, truth(t), forged, forged); refused != "" {
+		t.Fatal(refused)
+	}
+	own := func(fd int, err error) int {
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { unix.Close(fd) })
+		return fd
+	}
+	process, control := own(unix.PidfdOpen(d.arrived(forged.process.PID), 0)), make([]byte, unix.CmsgSpace(4))
+	if _, _, _, _, err := unix.Recvmsg(own(unix.PidfdGetfd(process, 4, 0)), make([]byte, 1), control, unix.MSG_CMSG_CLOEXEC); err != nil {
+		t.Fatal(err)
+	}
+	passed := int(binary.NativeEndian.Uint32(control[unix.SizeofCmsghdr:]))
+	for what, fd := range map[string]int{"open": own(unix.PidfdGetfd(process, 3, 0)), "on its way": own(passed, nil)} {
+		flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
+		if owner, err := unix.FcntlInt(uintptr(fd), unix.F_GETOWN, 0); err != nil || owner != 0 || flags&unix.O_ASYNC == 0 {
+			t.Errorf("the one that is %s has the owner %d and the flags %#o, %v", what, owner, flags, err)
+		}
 	}
 }
 

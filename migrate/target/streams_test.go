@@ -51,8 +51,8 @@ func openStreams(dir string) (streams, error) {
 
 func (s streams) Enter(r image.Relay, end int) error { return s.Host.Enter(streamsMigration, r, end) }
 
-func (s streams) EnterLife(r image.Relay, pid int) error {
-	return s.Host.EnterLife(streamsMigration, r, pid)
+func (s streams) EnterLife(r image.Relay, pid int, users []uint32) error {
+	return s.Host.EnterLife(streamsMigration, r, pid, users)
 }
 
 type noJournal struct{}
