@@ -50,6 +50,7 @@ func ValidateAddress(p netip.Prefix) error {
 type AddressEvent interface {
 	// apply returns the address after the event; without a host it is none.
 	apply(before Address) (Address, error)
+	about() netip.Addr
 }
 
 // AddressAdded gives a host an address.
@@ -74,6 +75,10 @@ var (
 	_ AddressEvent = AddressLeaving{}
 	_ AddressEvent = AddressRemoved{}
 )
+
+func (e AddressAdded) about() netip.Addr   { return e.Prefix.Addr() }
+func (e AddressLeaving) about() netip.Addr { return e.Address }
+func (e AddressRemoved) about() netip.Addr { return e.Address }
 
 func (e AddressAdded) apply(before Address) (Address, error) {
 	switch {
@@ -103,17 +108,11 @@ func (e AddressRemoved) apply(before Address) (Address, error) {
 // what there is of it with ErrAddressTaken or ErrAddressHeld. One that was removed,
 // or never was, has no host.
 func (l *Ledger) ApplyAddress(e AddressEvent) (Address, error) {
-	var about netip.Addr
-	switch e := e.(type) {
-	case AddressAdded:
-		about = e.Prefix.Addr()
-	case AddressLeaving:
-		about = e.Address
+	about := e.about()
+	if _, leaving := e.(AddressLeaving); leaving {
 		if held, ok := l.addressHolder(about); ok {
 			return l.addresses[about], fmt.Errorf("%w: %s goes along with process %d in migration %s", ErrAddressHeld, about, held.PID, held.ID)
 		}
-	case AddressRemoved:
-		about = e.Address
 	}
 	after, err := e.apply(l.addresses[about])
 	if err != nil {
@@ -126,6 +125,9 @@ func (l *Ledger) ApplyAddress(e AddressEvent) (Address, error) {
 	}
 	return after, nil
 }
+
+// AddressOf returns the address that an event is about; without a host there is none.
+func (l *Ledger) AddressOf(e AddressEvent) Address { return l.addresses[e.about()] }
 
 // RestoreAddress puts an address of a snapshot back.
 func (l *Ledger) RestoreAddress(a Address) { l.addresses[a.Prefix.Addr()] = a }

@@ -1,6 +1,9 @@
 package migrate
 
-import "fmt"
+import (
+	"fmt"
+	"strings"
+)
 
 // A Finding is one thing that preflight found in the way of a migration
 // (a blocker) or that the operator should know of (a warning).
@@ -25,17 +28,33 @@ func Findingf(code Code, hint, format string, args ...any) Finding {
 	return Finding{Code: code, Detail: fmt.Sprintf(format, args...), Hint: hint}
 }
 
+// Briefly is the first few findings in a line, without their hints.
+func Briefly(all []Finding) string {
+	const most = 3
+	var parts []string
+	for _, f := range all[:min(len(all), most)] {
+		parts = append(parts, string(f.Code)+": "+f.Detail)
+	}
+	if len(all) > most {
+		parts = append(parts, fmt.Sprintf("and %d more", len(all)-most))
+	}
+	return strings.Join(parts, "; ")
+}
+
 // A Code names a kind of finding. Codes are stable: programs match on them.
 type Code string
 
 // Codes about the request as a whole.
 const (
-	CodeNoSuchProcess   Code = "no-such-process"  // the PID does not exist on the source
-	CodeNoSuchHost      Code = "no-such-host"     // no agent of that name has joined
-	CodeHostDown        Code = "host-unreachable" // the agent does not answer
-	CodeSameHost        Code = "same-host"        // the process is there already
-	CodeBusy            Code = "in-migration"     // the process is in another migration
-	CodeNotAllowed      Code = "not-allowed"      // the process is of a user whose processes the operator may not move
+	CodeNoSuchProcess   Code = "no-such-process"    // the PID does not exist on the source
+	CodeNoSuchHost      Code = "no-such-host"       // no agent of that name has joined
+	CodeHostDown        Code = "host-unreachable"   // the agent does not answer
+	CodeSameHost        Code = "same-host"          // the process is there already
+	CodeBusy            Code = "in-migration"       // the process is in another migration
+	CodeNotAllowed      Code = "not-allowed"        // the process is of a user whose processes the operator may not move
+	CodePolicy          Code = "policy"             // a policy of the cluster forbids it
+	CodeUnschedulable   Code = "host-unschedulable" // the destination is drained
+	CodeNoHost          Code = "no-host-fits"       // any host would do, and none can take it
 	CodeKernelThread    Code = "kernel-thread"
 	CodeInit            Code = "init-process"     // PID 1 of its host
 	CodeOwnDaemon       Code = "own-daemon"       // an agent or coordinator of ours

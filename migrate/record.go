@@ -28,11 +28,13 @@ import (
 type Record struct {
 	ID      string
 	Key     string // idempotency key of the request, may be empty
+	Digest  string // of the request as it was made; empty in records of earlier releases
 	By      string // who has made it
 	PID     int
 	From    string
 	To      string
 	Options Options
+	Terms   Terms
 
 	State    State
 	Epoch    uint64 // of the attempt that preflight allowed; zero before
@@ -143,6 +145,7 @@ func (r Record) Report() Report {
 		PhasesMS:   orEmptyMap(r.Measured.PhasesMS),
 		Created:    r.Created,
 		Options:    r.Options,
+		Terms:      r.Terms,
 	}
 	for _, side := range []Side{SideSource, SideTarget} {
 		if r.Awaits(side) {

@@ -42,7 +42,7 @@ func (e Created) apply(r Record) (Record, error) {
 		return r, outOfPlace(r, e)
 	}
 	r = Record{
-		ID: e.ID, Key: e.Key, By: e.By, PID: e.PID, From: e.From, To: e.To, Options: e.Options,
+		ID: e.ID, Key: e.Key, Digest: e.Digest, By: e.By, PID: e.PID, From: e.From, To: e.To, Options: e.Options, Terms: e.Terms,
 		State: StatePending, Created: e.At,
 	}
 	if len(e.Blockers) > 0 {

@@ -17,11 +17,13 @@ type Event interface {
 type Created struct {
 	ID      string
 	Key     string
+	Digest  string
 	By      string
 	PID     int
 	From    string
 	To      string
 	Options Options
+	Terms   Terms
 	// Blockers that were known without looking: the record is REFUSED at once.
 	Blockers []Finding
 	At       time.Time

@@ -32,6 +32,7 @@ type Report struct {
 	PhasesMS   map[string]float64 `json:"phases_ms"`
 	Created    time.Time          `json:"created"`
 	Options    Options            `json:"options"`
+	Terms      Terms              `json:"terms,omitzero"`
 	Progress   *Progress          `json:"progress,omitempty"` // of a running migration only
 	// PassedOn are connections that have moved and whose packets still come to another host, and streams whose other ends
 	// have not moved.
@@ -104,6 +105,10 @@ type Check struct {
 	Warnings []Finding `json:"warnings"`
 	Tree     []Process `json:"tree"`
 	Objects  []Object  `json:"objects"`
+	// Policies are the names of those that apply.
+	Policies []string `json:"policies,omitempty"`
+	// Placement is what was found of the hosts, if any would do.
+	Placement []Candidate `json:"placement,omitempty"`
 }
 
 // A Host is one host as `hosts` shows it.
@@ -118,4 +123,7 @@ type Host struct {
 	Load1       float64 `json:"load1"`
 	Agent       string  `json:"agent"` // its version
 	Migrations  int     `json:"migrations"`
+	Labels      Labels  `json:"labels,omitempty"`
+	// Schedulable says that processes may move there: it is not drained.
+	Schedulable bool `json:"schedulable"`
 }

@@ -6,6 +6,9 @@
 //	                                             │
 //	Record, Records ◄────────────────────────────┘   (what this server has applied)
 //
+// Beside the ledger it keeps what operators have said ([Setting]), and the latest
+// changes of both, for those who follow them ([Log.Changes]).
+//
 // It decides nothing about migrations: what an event does to a record is
 // package migrate's, what is proposed is package scheduler's. An error of
 // [Log.Apply] is either ErrNotLeader, then nothing was written, or leaves it

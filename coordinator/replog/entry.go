@@ -21,7 +21,7 @@ func encodeEntry(id string, event migrate.Event) ([]byte, error) {
 	case migrate.Created:
 		entry.Migration, entry.At = e.ID, timestamp(e.At)
 		entry.Event = &raftlogv1.Entry_Created{Created: &raftlogv1.Created{
-			Key: e.Key, By: e.By, Pid: int64(e.PID), From: e.From, To: e.To,
+			Key: e.Key, Digest: e.Digest, Terms: termsToProto(e.Terms), By: e.By, Pid: int64(e.PID), From: e.From, To: e.To,
 			Options: optionsToProto(e.Options), Blockers: findingsToProto(e.Blockers),
 		}}
 	case migrate.PreflightDone:
@@ -64,11 +64,12 @@ func encodeEntry(id string, event migrate.Event) ([]byte, error) {
 	return data, nil
 }
 
-// A command is what an entry holds: an event of a migration, or of an address.
+// A command is what an entry holds: an event of a migration or of an address, or a setting.
 type command struct {
 	id      string // of the migration
 	event   migrate.Event
 	address migrate.AddressEvent
+	setting *Setting
 }
 
 // decodeEntry is the reverse of encodeEntry and encodeAddress.
@@ -76,6 +77,9 @@ func decodeEntry(data []byte) (command, error) {
 	var entry raftlogv1.Entry
 	if err := proto.Unmarshal(data, &entry); err != nil {
 		return command{}, fmt.Errorf("%w: %w", errUnreadable, err)
+	}
+	if m := entry.GetSetting(); m != nil {
+		return command{setting: new(settingFromProto(m))}, nil
 	}
 	if event, ok, err := decodeAddress(&entry); ok || err != nil {
 		return command{address: event}, err
@@ -92,7 +96,7 @@ func decodeEvent(entry *raftlogv1.Entry) (migrate.Event, error) {
 		options, err := optionsFromProto(m.GetOptions())
 		return migrate.Created{
 			ID: entry.GetMigration(), Key: m.GetKey(), By: m.GetBy(), PID: int(m.GetPid()), From: m.GetFrom(), To: m.GetTo(),
-			Options: options, Blockers: findingsFromProto(m.GetBlockers()), At: at,
+			Digest: m.GetDigest(), Terms: termsFromProto(m.GetTerms()), Options: options, Blockers: findingsFromProto(m.GetBlockers()), At: at,
 		}, err
 	case *raftlogv1.Entry_PreflightDone:
 		m := e.PreflightDone

@@ -14,6 +14,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
@@ -31,13 +32,15 @@ var (
 		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate, CarryLimits: true,
 		Syslog: migrate.OutsideRefuse, UnixSockets: migrate.OutsideClose, Users: []uint32{1000},
 	}
+	terms    = migrate.Terms{Priority: -1, Cause: "c", Policies: []string{"p"}, Placement: []migrate.Candidate{{Host: "b", Chosen: true, Why: "w"}}}
+	setting  = Setting{Kind: "policy", Name: "p", Value: []byte("{}")}
 	measured = migrate.Measured{
 		Rounds:   []migrate.Round{{N: 1, Pages: 2, Bytes: 3, WireBytes: 4, MS: 5, Frozen: true}},
 		PhasesMS: phases, DowntimeMS: 6, Bytes: 7, WireBytes: 8,
 	}
 	// One of each kind, with nothing left out.
 	events = []migrate.Event{
-		migrate.Created{ID: "m1", Key: "k", By: "anna", PID: 7, From: "a", To: "b", Options: options, Blockers: findings, At: at},
+		migrate.Created{ID: "m1", Key: "k", Digest: "d", Terms: terms, By: "anna", PID: 7, From: "a", To: "b", Options: options, Blockers: findings, At: at},
 		migrate.PreflightDone{
 			Epoch: 3, ToPID: 9, Command: "sleep", Blockers: findings, Warnings: findings, PhasesMS: phases, Reserved: true, At: at,
 			Addresses: []netip.Prefix{prefix},
@@ -54,7 +57,7 @@ var (
 		migrate.Forgotten{},
 	}
 	record = migrate.Record{
-		ID: "m1", Key: "k", By: "anna", PID: 7, From: "a", To: "b", Options: options, State: migrate.StateAborted, Epoch: 3, ToPID: 9,
+		ID: "m1", Key: "k", Digest: "d", Terms: terms, By: "anna", PID: 7, From: "a", To: "b", Options: options, State: migrate.StateAborted, Epoch: 3, ToPID: 9,
 		Command: "sleep", Reason: "r", Blockers: findings, Warnings: findings, Source: migrate.OutcomeResumed,
 		Target: migrate.OutcomeReleased, Forgotten: true, Measured: measured, Created: at, Ended: at.Add(time.Second),
 		Addresses: []netip.Prefix{prefix},
@@ -138,6 +141,7 @@ func TestFilesOfEarlierReleases(t *testing.T) {
 	}
 	before := record
 	before.By, before.Addresses, before.ToPID, before.Options = "", nil, 0, withoutLaterOptions(before.Options)
+	before.Digest, before.Terms = "", migrate.Terms{}
 	if diff := cmp.Diff([]migrate.Record{before}, f.records(), addrs); diff != "" {
 		t.Error(diff)
 	}
@@ -154,7 +158,7 @@ func withoutLaterOptions(o migrate.Options) migrate.Options {
 func withoutLater(event migrate.Event) migrate.Event {
 	switch e := event.(type) {
 	case migrate.Created:
-		e.By, e.Options = "", withoutLaterOptions(e.Options)
+		e.By, e.Options, e.Digest, e.Terms = "", withoutLaterOptions(e.Options), "", migrate.Terms{}
 		return e
 	case migrate.Fenced:
 		e.Source = false
@@ -233,6 +237,9 @@ func encode(t testing.TB, c command) []byte {
 	if c.address != nil {
 		data, err = encodeAddress(c.address)
 	}
+	if c.setting != nil {
+		data, err = encodeSetting(*c.setting)
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -252,18 +259,15 @@ func FuzzDecodeEntry(f *testing.F) {
 	for _, event := range addressEvents {
 		f.Add(encode(f, command{address: event}))
 	}
+	f.Add(encode(f, command{setting: &setting}))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		c, err := decodeEntry(data)
 		if err != nil {
 			return
 		}
-		if c.address != nil {
-			_, _ = migrate.NewLedger(1).ApplyAddress(c.address)
-		} else {
-			ledger := migrate.NewLedger(1)
-			ledger.Restore(record)
-			_, _, _ = ledger.Apply(c.id, c.event)
-		}
+		fsm := newFSM(1, func(migrate.Record, []migrate.Effect) {}, func() {})
+		fsm.ledger.Restore(record)
+		fsm.Apply(&raft.Log{Index: 1, Data: data})
 		again := encode(t, c)
 		c2, err := decodeEntry(again)
 		if err != nil || c2.id != c.id {
@@ -289,7 +293,7 @@ func text(t *testing.T, data []byte) string {
 // FuzzReadSnapshot: no bytes make it panic or take memory that they do not pay for.
 func FuzzReadSnapshot(f *testing.F) {
 	var buf bytes.Buffer
-	if err := (snapshot{7, []migrate.Record{record}, []migrate.Address{address}}).write(&buf); err != nil {
+	if err := (snapshot{7, []migrate.Record{record}, []migrate.Address{address}, []Setting{setting}}).write(&buf); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(buf.Bytes())

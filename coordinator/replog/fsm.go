@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"reflect"
 	"sync"
 
 	"github.com/hashicorp/raft"
@@ -22,15 +23,20 @@ type fsm struct {
 	turned           func(migrate.Record) // or nil
 	replayed         uint64               // the last entry that was there at the start
 
-	mu     sync.RWMutex
-	ledger *migrate.Ledger
-	index  uint64 // of the last entry in it
+	mu       sync.RWMutex
+	ledger   *migrate.Ledger
+	settings settings
+	index    uint64 // of the last entry in them
+	feed     feed
 }
 
 var _ raft.FSM = (*fsm)(nil)
 
 func newFSM(keep int, changed func(migrate.Record, []migrate.Effect), addressesChanged func()) *fsm {
-	return &fsm{keep: keep, changed: changed, addressesChanged: addressesChanged, ledger: migrate.NewLedger(keep)}
+	return &fsm{
+		keep: keep, changed: changed, addressesChanged: addressesChanged,
+		ledger: migrate.NewLedger(keep), settings: settings{}, feed: feed{grown: make(chan struct{})},
+	}
 }
 
 // applied is what Apply returns through raft to whoever proposed the entry.
@@ -48,24 +54,55 @@ func (f *fsm) Apply(l *raft.Log) any {
 	if err != nil {
 		panic(fmt.Sprintf("entry %d of the replicated log: %v; install the newest release on this server", l.Index, err))
 	}
-	if c.address != nil {
-		f.mu.Lock()
-		address, err := f.ledger.ApplyAddress(c.address)
-		f.index = l.Index
-		f.mu.Unlock()
-		if err == nil {
-			f.addressesChanged()
-		}
-		return applied{address: address, err: err}
+	switch {
+	case c.setting != nil:
+		return f.applySetting(l.Index, c.setting)
+	case c.address != nil:
+		return f.applyAddress(l.Index, c.address)
 	}
+	return f.applyEvent(l.Index, c.id, c.event)
+}
+
+func (f *fsm) applySetting(index uint64, s *Setting) applied {
 	f.mu.Lock()
-	before, _ := f.ledger.Record(c.id)
-	record, effects, err := f.ledger.Apply(c.id, c.event)
-	f.index = l.Index
+	defer f.mu.Unlock()
+	if f.index = index; f.settings.put(*s) {
+		f.feed.add(Change{Index: index, Setting: s, Removed: len(s.Value) == 0})
+	}
+	return applied{}
+}
+
+func (f *fsm) applyAddress(index uint64, event migrate.AddressEvent) applied {
+	f.mu.Lock()
+	before := f.ledger.AddressOf(event)
+	after, err := f.ledger.ApplyAddress(event)
+	switch f.index = index; {
+	case after == before:
+	case after.Host == "":
+		f.feed.add(Change{Index: index, Address: &before, Removed: true})
+	default:
+		f.feed.add(Change{Index: index, Address: &after})
+	}
+	f.mu.Unlock()
+	if err == nil {
+		f.addressesChanged()
+	}
+	return applied{address: after, err: err}
+}
+
+func (f *fsm) applyEvent(index uint64, id string, event migrate.Event) applied {
+	f.mu.Lock()
+	before, _ := f.ledger.Record(id)
+	record, effects, err := f.ledger.Apply(id, event)
+	f.index = index
+	// Not for what is repeated, nor for what no report shows.
+	if err == nil && record.ID == id && !reflect.DeepEqual(record.Report(), before.Report()) {
+		f.feed.add(Change{Index: index, Record: &record})
+	}
 	f.mu.Unlock()
 	if err == nil {
 		f.changed(record, effects)
-		if record.ID == c.id && record.State != before.State && l.Index > f.replayed && f.turned != nil {
+		if record.ID == id && record.State != before.State && index > f.replayed && f.turned != nil {
 			f.turned(record)
 		}
 		if len(record.Addresses) > 0 {
@@ -101,20 +138,21 @@ func (f *fsm) holder(host string, pid int) (migrate.Record, bool) {
 
 const snapshotVersion = 1
 
-// Snapshot takes the lists of records and addresses; they are values that nobody
+// Snapshot takes the lists of records, addresses and settings; they are values that nobody
 // writes to, so Persist may run beside further entries.
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) { return f.snapshot(), nil }
 
 func (f *fsm) snapshot() snapshot {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	return snapshot{f.index, f.ledger.Records(), f.ledger.Addresses()}
+	return snapshot{f.index, f.ledger.Records(), f.ledger.Addresses(), f.settings.sorted()}
 }
 
 type snapshot struct {
 	index     uint64
 	records   []migrate.Record
 	addresses []migrate.Address
+	settings  []Setting
 }
 
 func (s snapshot) Persist(sink raft.SnapshotSink) error {
@@ -128,7 +166,10 @@ func (s snapshot) Release() {}
 
 func (s snapshot) write(w io.Writer) error {
 	b := bufio.NewWriter(w)
-	header := &raftlogv1.SnapshotHeader{Version: snapshotVersion, Records: uint64(len(s.records)), Addresses: uint64(len(s.addresses)), Index: s.index}
+	header := &raftlogv1.SnapshotHeader{
+		Version: snapshotVersion, Index: s.index,
+		Records: uint64(len(s.records)), Addresses: uint64(len(s.addresses)), Settings: uint64(len(s.settings)),
+	}
 	if _, err := protodelim.MarshalTo(b, header); err != nil {
 		return err
 	}
@@ -140,6 +181,11 @@ func (s snapshot) write(w io.Writer) error {
 	for _, a := range s.addresses {
 		if _, err := protodelim.MarshalTo(b, addressToProto(a)); err != nil {
 			return fmt.Errorf("address %s: %w", a.Prefix, err)
+		}
+	}
+	for _, setting := range s.settings {
+		if _, err := protodelim.MarshalTo(b, settingToProto(setting)); err != nil {
+			return fmt.Errorf("%s %q: %w", setting.Kind, setting.Name, err)
 		}
 	}
 	return b.Flush()
@@ -159,8 +205,13 @@ func (f *fsm) Restore(source io.ReadCloser) error {
 	for _, a := range s.addresses {
 		ledger.RestoreAddress(a)
 	}
+	all := settings{}
+	for _, setting := range s.settings {
+		all.put(setting)
+	}
 	f.mu.Lock()
-	f.ledger, f.index = ledger, s.index
+	f.ledger, f.settings, f.index = ledger, all, s.index
+	f.feed.reset(s.index)
 	f.mu.Unlock()
 	for _, r := range s.records {
 		f.changed(r, r.Effects())
@@ -199,6 +250,13 @@ func readSnapshot(r *bufio.Reader) (s snapshot, err error) {
 			return s, err
 		}
 		s.addresses = append(s.addresses, a)
+	}
+	for n := range header.GetSettings() {
+		var m raftlogv1.Setting
+		if err := protodelim.UnmarshalFrom(r, &m); err != nil {
+			return s, fmt.Errorf("%w: setting %d of %d: %w", errUnreadable, n+1, header.GetSettings(), err)
+		}
+		s.settings = append(s.settings, settingFromProto(&m))
 	}
 	if _, err := r.ReadByte(); !errors.Is(err, io.EOF) {
 		return s, fmt.Errorf("%w: something follows the last of them", errUnreadable)

@@ -108,7 +108,7 @@ func TestSnapshotDamaged(t *testing.T) {
 	f := newFSM(10, func(migrate.Record, []migrate.Effect) {}, func() {})
 	f.ledger.Restore(record)
 	var s sink
-	if err := (snapshot{6, f.records(), []migrate.Address{address}}).write(&s); err != nil {
+	if err := (snapshot{6, f.records(), []migrate.Address{address}, []Setting{setting}}).write(&s); err != nil {
 		t.Fatal(err)
 	}
 	for name, data := range map[string][]byte{
@@ -127,7 +127,7 @@ func TestSnapshotDamaged(t *testing.T) {
 	}
 	full := errors.New("disk full")
 	bad := sink{fail: full}
-	if err := (snapshot{6, f.records(), nil}).Persist(&bad); !errors.Is(err, full) || bad.closed || !bad.canceled {
+	if err := (snapshot{6, f.records(), nil, nil}).Persist(&bad); !errors.Is(err, full) || bad.closed || !bad.canceled {
 		t.Errorf("%v, closed %v, canceled %v", err, bad.closed, bad.canceled)
 	}
 }

@@ -19,7 +19,7 @@ func recordToProto(r migrate.Record) *raftlogv1.Record {
 		Blockers: findingsToProto(r.Blockers), Warnings: findingsToProto(r.Warnings),
 		Source: string(r.Source), Target: string(r.Target), Forgotten: r.Forgotten,
 		Measured: measuredToProto(r.Measured), Created: timestamp(r.Created), Ended: timestamp(r.Ended),
-		Addresses: prefixesToProto(r.Addresses), ToPid: int64(r.ToPID),
+		Addresses: prefixesToProto(r.Addresses), ToPid: int64(r.ToPID), Digest: r.Digest, Terms: termsToProto(r.Terms),
 	}
 }
 
@@ -36,6 +36,7 @@ func recordFromProto(m *raftlogv1.Record) (migrate.Record, error) {
 		Blockers: findingsFromProto(m.GetBlockers()), Warnings: findingsFromProto(m.GetWarnings()),
 		Source: migrate.Outcome(m.GetSource()), Target: migrate.Outcome(m.GetTarget()), Forgotten: m.GetForgotten(),
 		Measured: measuredFromProto(m.GetMeasured()), Created: timeOf(m.GetCreated()), Ended: timeOf(m.GetEnded()),
+		Digest: m.GetDigest(), Terms: termsFromProto(m.GetTerms()),
 	}
 	if r.ID == "" || !r.State.Valid() {
 		return r, fmt.Errorf("%w: record %q in state %q", errUnreadable, r.ID, r.State)
@@ -74,6 +75,22 @@ func optionsFromProto(m *raftlogv1.Options) (migrate.Options, error) {
 		Syslog: migrate.Outside(m.GetSyslog()), UnixSockets: migrate.Outside(m.GetUnixSockets()), Users: m.GetUsers(),
 		CarryFiles: migrate.CarryFiles(m.GetCarryFiles()), CarryDirectories: m.GetCarryDirectories(),
 	}, nil
+}
+
+func termsToProto(t migrate.Terms) *raftlogv1.Terms {
+	m := &raftlogv1.Terms{Priority: int64(t.Priority), Cause: t.Cause, Policies: t.Policies}
+	for _, c := range t.Placement {
+		m.Placement = append(m.Placement, &raftlogv1.Candidate{Host: c.Host, Chosen: c.Chosen, Why: c.Why})
+	}
+	return m
+}
+
+func termsFromProto(m *raftlogv1.Terms) migrate.Terms {
+	t := migrate.Terms{Priority: int(m.GetPriority()), Cause: m.GetCause(), Policies: m.GetPolicies()}
+	for _, c := range m.GetPlacement() {
+		t.Placement = append(t.Placement, migrate.Candidate{Host: c.GetHost(), Chosen: c.GetChosen(), Why: c.GetWhy()})
+	}
+	return t
 }
 
 func measuredToProto(m migrate.Measured) *raftlogv1.Measured {

@@ -29,11 +29,11 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Entry is one command of the log: an event of one migration, or of a service
-// address.
+// Entry is one command of the log: an event of one migration or of a service
+// address, or a setting.
 type Entry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty for an address.
+	// Empty for the others.
 	Migration string `protobuf:"bytes,1,opt,name=migration,proto3" json:"migration,omitempty"`
 	// By the clock of the leader that proposed it.
 	At *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
@@ -51,6 +51,7 @@ type Entry struct {
 	//	*Entry_AddressAdded
 	//	*Entry_AddressLeaving
 	//	*Entry_AddressRemoved
+	//	*Entry_Setting
 	Event         isEntry_Event `protobuf_oneof:"event"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -215,6 +216,15 @@ func (x *Entry) GetAddressRemoved() *AddressRemoved {
 	return nil
 }
 
+func (x *Entry) GetSetting() *Setting {
+	if x != nil {
+		if x, ok := x.Event.(*Entry_Setting); ok {
+			return x.Setting
+		}
+	}
+	return nil
+}
+
 type isEntry_Event interface {
 	isEntry_Event()
 }
@@ -267,6 +277,10 @@ type Entry_AddressRemoved struct {
 	AddressRemoved *AddressRemoved `protobuf:"bytes,14,opt,name=address_removed,json=addressRemoved,proto3,oneof"`
 }
 
+type Entry_Setting struct {
+	Setting *Setting `protobuf:"bytes,15,opt,name=setting,proto3,oneof"`
+}
+
 func (*Entry_Created) isEntry_Event() {}
 
 func (*Entry_PreflightDone) isEntry_Event() {}
@@ -291,6 +305,8 @@ func (*Entry_AddressLeaving) isEntry_Event() {}
 
 func (*Entry_AddressRemoved) isEntry_Event() {}
 
+func (*Entry_Setting) isEntry_Event() {}
+
 type Created struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Key      string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -300,7 +316,10 @@ type Created struct {
 	Options  *Options               `protobuf:"bytes,5,opt,name=options,proto3" json:"options,omitempty"`
 	Blockers []*Finding             `protobuf:"bytes,6,rep,name=blockers,proto3" json:"blockers,omitempty"`
 	// Who has asked for it.
-	By            string `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
+	By string `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
+	// Of the request as it was made.
+	Digest        string `protobuf:"bytes,8,opt,name=digest,proto3" json:"digest,omitempty"`
+	Terms         *Terms `protobuf:"bytes,9,opt,name=terms,proto3" json:"terms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -384,6 +403,211 @@ func (x *Created) GetBy() string {
 	return ""
 }
 
+func (x *Created) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *Created) GetTerms() *Terms {
+	if x != nil {
+		return x.Terms
+	}
+	return nil
+}
+
+type Terms struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Priority      int64                  `protobuf:"varint,1,opt,name=priority,proto3" json:"priority,omitempty"`
+	Cause         string                 `protobuf:"bytes,2,opt,name=cause,proto3" json:"cause,omitempty"`
+	Policies      []string               `protobuf:"bytes,3,rep,name=policies,proto3" json:"policies,omitempty"`
+	Placement     []*Candidate           `protobuf:"bytes,4,rep,name=placement,proto3" json:"placement,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Terms) Reset() {
+	*x = Terms{}
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Terms) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Terms) ProtoMessage() {}
+
+func (x *Terms) ProtoReflect() protoreflect.Message {
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Terms.ProtoReflect.Descriptor instead.
+func (*Terms) Descriptor() ([]byte, []int) {
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Terms) GetPriority() int64 {
+	if x != nil {
+		return x.Priority
+	}
+	return 0
+}
+
+func (x *Terms) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *Terms) GetPolicies() []string {
+	if x != nil {
+		return x.Policies
+	}
+	return nil
+}
+
+func (x *Terms) GetPlacement() []*Candidate {
+	if x != nil {
+		return x.Placement
+	}
+	return nil
+}
+
+type Candidate struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Host          string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
+	Chosen        bool                   `protobuf:"varint,2,opt,name=chosen,proto3" json:"chosen,omitempty"`
+	Why           string                 `protobuf:"bytes,3,opt,name=why,proto3" json:"why,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Candidate) Reset() {
+	*x = Candidate{}
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Candidate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Candidate) ProtoMessage() {}
+
+func (x *Candidate) ProtoReflect() protoreflect.Message {
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Candidate.ProtoReflect.Descriptor instead.
+func (*Candidate) Descriptor() ([]byte, []int) {
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Candidate) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *Candidate) GetChosen() bool {
+	if x != nil {
+		return x.Chosen
+	}
+	return false
+}
+
+func (x *Candidate) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+// Setting is something that operators have said, in an entry or a snapshot. A
+// release keeps those of kinds that it does not know.
+type Setting struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The document of the HTTP API, in JSON. Empty: it is removed.
+	Value         []byte `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Setting) Reset() {
+	*x = Setting{}
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Setting) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Setting) ProtoMessage() {}
+
+func (x *Setting) ProtoReflect() protoreflect.Message {
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Setting.ProtoReflect.Descriptor instead.
+func (*Setting) Descriptor() ([]byte, []int) {
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Setting) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Setting) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Setting) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
 type PreflightDone struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Epoch    uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
@@ -402,7 +626,7 @@ type PreflightDone struct {
 
 func (x *PreflightDone) Reset() {
 	*x = PreflightDone{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[2]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -414,7 +638,7 @@ func (x *PreflightDone) String() string {
 func (*PreflightDone) ProtoMessage() {}
 
 func (x *PreflightDone) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[2]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -427,7 +651,7 @@ func (x *PreflightDone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreflightDone.ProtoReflect.Descriptor instead.
 func (*PreflightDone) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{2}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PreflightDone) GetEpoch() uint64 {
@@ -505,7 +729,7 @@ type Decided struct {
 
 func (x *Decided) Reset() {
 	*x = Decided{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[3]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -517,7 +741,7 @@ func (x *Decided) String() string {
 func (*Decided) ProtoMessage() {}
 
 func (x *Decided) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[3]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -530,7 +754,7 @@ func (x *Decided) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decided.ProtoReflect.Descriptor instead.
 func (*Decided) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{3}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Decided) GetDecision() string {
@@ -607,7 +831,7 @@ type Running struct {
 
 func (x *Running) Reset() {
 	*x = Running{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[4]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -619,7 +843,7 @@ func (x *Running) String() string {
 func (*Running) ProtoMessage() {}
 
 func (x *Running) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[4]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -632,7 +856,7 @@ func (x *Running) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Running.ProtoReflect.Descriptor instead.
 func (*Running) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{4}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Running) GetDowntimeMs() float64 {
@@ -665,7 +889,7 @@ type NeverRan struct {
 
 func (x *NeverRan) Reset() {
 	*x = NeverRan{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[5]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -677,7 +901,7 @@ func (x *NeverRan) String() string {
 func (*NeverRan) ProtoMessage() {}
 
 func (x *NeverRan) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[5]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -690,7 +914,7 @@ func (x *NeverRan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NeverRan.ProtoReflect.Descriptor instead.
 func (*NeverRan) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{5}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *NeverRan) GetReason() string {
@@ -711,7 +935,7 @@ type Fenced struct {
 
 func (x *Fenced) Reset() {
 	*x = Fenced{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[6]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -723,7 +947,7 @@ func (x *Fenced) String() string {
 func (*Fenced) ProtoMessage() {}
 
 func (x *Fenced) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[6]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -736,7 +960,7 @@ func (x *Fenced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fenced.ProtoReflect.Descriptor instead.
 func (*Fenced) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{6}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Fenced) GetBy() string {
@@ -766,7 +990,7 @@ type SourceSettled struct {
 
 func (x *SourceSettled) Reset() {
 	*x = SourceSettled{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[7]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -778,7 +1002,7 @@ func (x *SourceSettled) String() string {
 func (*SourceSettled) ProtoMessage() {}
 
 func (x *SourceSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[7]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -791,7 +1015,7 @@ func (x *SourceSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceSettled.ProtoReflect.Descriptor instead.
 func (*SourceSettled) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{7}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SourceSettled) GetOutcome() string {
@@ -831,7 +1055,7 @@ type TargetSettled struct {
 
 func (x *TargetSettled) Reset() {
 	*x = TargetSettled{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[8]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -843,7 +1067,7 @@ func (x *TargetSettled) String() string {
 func (*TargetSettled) ProtoMessage() {}
 
 func (x *TargetSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[8]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -856,7 +1080,7 @@ func (x *TargetSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TargetSettled.ProtoReflect.Descriptor instead.
 func (*TargetSettled) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{8}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TargetSettled) GetOutcome() string {
@@ -874,7 +1098,7 @@ type Forgotten struct {
 
 func (x *Forgotten) Reset() {
 	*x = Forgotten{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[9]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +1110,7 @@ func (x *Forgotten) String() string {
 func (*Forgotten) ProtoMessage() {}
 
 func (x *Forgotten) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[9]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +1123,7 @@ func (x *Forgotten) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forgotten.ProtoReflect.Descriptor instead.
 func (*Forgotten) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{9}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{12}
 }
 
 type AddressAdded struct {
@@ -913,7 +1137,7 @@ type AddressAdded struct {
 
 func (x *AddressAdded) Reset() {
 	*x = AddressAdded{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[10]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -925,7 +1149,7 @@ func (x *AddressAdded) String() string {
 func (*AddressAdded) ProtoMessage() {}
 
 func (x *AddressAdded) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[10]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -938,7 +1162,7 @@ func (x *AddressAdded) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressAdded.ProtoReflect.Descriptor instead.
 func (*AddressAdded) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{10}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AddressAdded) GetPrefix() string {
@@ -965,7 +1189,7 @@ type AddressLeaving struct {
 
 func (x *AddressLeaving) Reset() {
 	*x = AddressLeaving{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[11]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -977,7 +1201,7 @@ func (x *AddressLeaving) String() string {
 func (*AddressLeaving) ProtoMessage() {}
 
 func (x *AddressLeaving) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[11]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -990,7 +1214,7 @@ func (x *AddressLeaving) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressLeaving.ProtoReflect.Descriptor instead.
 func (*AddressLeaving) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{11}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AddressLeaving) GetAddress() string {
@@ -1011,7 +1235,7 @@ type AddressRemoved struct {
 
 func (x *AddressRemoved) Reset() {
 	*x = AddressRemoved{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[12]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1023,7 +1247,7 @@ func (x *AddressRemoved) String() string {
 func (*AddressRemoved) ProtoMessage() {}
 
 func (x *AddressRemoved) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[12]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1036,7 +1260,7 @@ func (x *AddressRemoved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressRemoved.ProtoReflect.Descriptor instead.
 func (*AddressRemoved) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{12}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AddressRemoved) GetAddress() string {
@@ -1078,7 +1302,7 @@ type Options struct {
 
 func (x *Options) Reset() {
 	*x = Options{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[13]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1090,7 +1314,7 @@ func (x *Options) String() string {
 func (*Options) ProtoMessage() {}
 
 func (x *Options) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[13]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1103,7 +1327,7 @@ func (x *Options) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Options.ProtoReflect.Descriptor instead.
 func (*Options) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{13}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Options) GetMaxDowntime() *durationpb.Duration {
@@ -1236,7 +1460,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[14]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1248,7 +1472,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[14]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1261,7 +1485,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{14}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Finding) GetCode() string {
@@ -1299,7 +1523,7 @@ type Round struct {
 
 func (x *Round) Reset() {
 	*x = Round{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[15]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1311,7 +1535,7 @@ func (x *Round) String() string {
 func (*Round) ProtoMessage() {}
 
 func (x *Round) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[15]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1324,7 +1548,7 @@ func (x *Round) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Round.ProtoReflect.Descriptor instead.
 func (*Round) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{15}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Round) GetN() int64 {
@@ -1382,7 +1606,7 @@ type Measured struct {
 
 func (x *Measured) Reset() {
 	*x = Measured{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[16]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1618,7 @@ func (x *Measured) String() string {
 func (*Measured) ProtoMessage() {}
 
 func (x *Measured) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[16]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1631,7 @@ func (x *Measured) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Measured.ProtoReflect.Descriptor instead.
 func (*Measured) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{16}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Measured) GetRounds() []*Round {
@@ -1445,7 +1669,7 @@ func (x *Measured) GetWireBytes() uint64 {
 	return 0
 }
 
-// SnapshotHeader opens a snapshot; as many records and then as many addresses
+// SnapshotHeader opens a snapshot; as many records, addresses and settings
 // follow, each with its length before it.
 type SnapshotHeader struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -1454,13 +1678,14 @@ type SnapshotHeader struct {
 	Addresses uint64                 `protobuf:"varint,3,opt,name=addresses,proto3" json:"addresses,omitempty"`
 	// The last entry of the log that the snapshot takes account of.
 	Index         uint64 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
+	Settings      uint64 `protobuf:"varint,5,opt,name=settings,proto3" json:"settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[17]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1472,7 +1697,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[17]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1485,7 +1710,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{17}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SnapshotHeader) GetVersion() uint32 {
@@ -1516,6 +1741,13 @@ func (x *SnapshotHeader) GetIndex() uint64 {
 	return 0
 }
 
+func (x *SnapshotHeader) GetSettings() uint64 {
+	if x != nil {
+		return x.Settings
+	}
+	return 0
+}
+
 // Address is one service address in a snapshot.
 type Address struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1529,7 +1761,7 @@ type Address struct {
 
 func (x *Address) Reset() {
 	*x = Address{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[18]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1541,7 +1773,7 @@ func (x *Address) String() string {
 func (*Address) ProtoMessage() {}
 
 func (x *Address) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[18]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1554,7 +1786,7 @@ func (x *Address) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Address.ProtoReflect.Descriptor instead.
 func (*Address) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{18}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Address) GetPrefix() string {
@@ -1609,13 +1841,15 @@ type Record struct {
 	Addresses     []string               `protobuf:"bytes,19,rep,name=addresses,proto3" json:"addresses,omitempty"`       // as in PreflightDone
 	ToPid         int64                  `protobuf:"varint,20,opt,name=to_pid,json=toPid,proto3" json:"to_pid,omitempty"` // likewise
 	By            string                 `protobuf:"bytes,21,opt,name=by,proto3" json:"by,omitempty"`                     // as in Created
+	Digest        string                 `protobuf:"bytes,22,opt,name=digest,proto3" json:"digest,omitempty"`             // likewise
+	Terms         *Terms                 `protobuf:"bytes,23,opt,name=terms,proto3" json:"terms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[19]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1627,7 +1861,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[19]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1640,7 +1874,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{19}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Record) GetId() string {
@@ -1790,11 +2024,25 @@ func (x *Record) GetBy() string {
 	return ""
 }
 
+func (x *Record) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *Record) GetTerms() *Terms {
+	if x != nil {
+		return x.Terms
+	}
+	return nil
+}
+
 var File_raftlog_v1_raftlog_proto protoreflect.FileDescriptor
 
 const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\n" +
-	"\x18raftlog/v1/raftlog.proto\x12\x12pagurus.raftlog.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x82\a\n" +
+	"\x18raftlog/v1/raftlog.proto\x12\x12pagurus.raftlog.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbb\a\n" +
 	"\x05Entry\x12\x1c\n" +
 	"\tmigration\x18\x01 \x01(\tR\tmigration\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x127\n" +
@@ -1810,8 +2058,9 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\tforgotten\x18\v \x01(\v2\x1d.pagurus.raftlog.v1.ForgottenH\x00R\tforgotten\x12G\n" +
 	"\raddress_added\x18\f \x01(\v2 .pagurus.raftlog.v1.AddressAddedH\x00R\faddressAdded\x12M\n" +
 	"\x0faddress_leaving\x18\r \x01(\v2\".pagurus.raftlog.v1.AddressLeavingH\x00R\x0eaddressLeaving\x12M\n" +
-	"\x0faddress_removed\x18\x0e \x01(\v2\".pagurus.raftlog.v1.AddressRemovedH\x00R\x0eaddressRemovedB\a\n" +
-	"\x05event\"\xd1\x01\n" +
+	"\x0faddress_removed\x18\x0e \x01(\v2\".pagurus.raftlog.v1.AddressRemovedH\x00R\x0eaddressRemoved\x127\n" +
+	"\asetting\x18\x0f \x01(\v2\x1b.pagurus.raftlog.v1.SettingH\x00R\asettingB\a\n" +
+	"\x05event\"\x9a\x02\n" +
 	"\aCreated\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x03R\x03pid\x12\x12\n" +
@@ -1819,7 +2068,22 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x02to\x18\x04 \x01(\tR\x02to\x125\n" +
 	"\aoptions\x18\x05 \x01(\v2\x1b.pagurus.raftlog.v1.OptionsR\aoptions\x127\n" +
 	"\bblockers\x18\x06 \x03(\v2\x1b.pagurus.raftlog.v1.FindingR\bblockers\x12\x0e\n" +
-	"\x02by\x18\a \x01(\tR\x02by\"\x8d\x03\n" +
+	"\x02by\x18\a \x01(\tR\x02by\x12\x16\n" +
+	"\x06digest\x18\b \x01(\tR\x06digest\x12/\n" +
+	"\x05terms\x18\t \x01(\v2\x19.pagurus.raftlog.v1.TermsR\x05terms\"\x92\x01\n" +
+	"\x05Terms\x12\x1a\n" +
+	"\bpriority\x18\x01 \x01(\x03R\bpriority\x12\x14\n" +
+	"\x05cause\x18\x02 \x01(\tR\x05cause\x12\x1a\n" +
+	"\bpolicies\x18\x03 \x03(\tR\bpolicies\x12;\n" +
+	"\tplacement\x18\x04 \x03(\v2\x1d.pagurus.raftlog.v1.CandidateR\tplacement\"I\n" +
+	"\tCandidate\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x16\n" +
+	"\x06chosen\x18\x02 \x01(\bR\x06chosen\x12\x10\n" +
+	"\x03why\x18\x03 \x01(\tR\x03why\"G\n" +
+	"\aSetting\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\"\x8d\x03\n" +
 	"\rPreflightDone\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\acommand\x18\x02 \x01(\tR\acommand\x127\n" +
@@ -1918,17 +2182,18 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"wire_bytes\x18\x05 \x01(\x04R\twireBytes\x1a;\n" +
 	"\rPhasesMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"x\n" +
+	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\x94\x01\n" +
 	"\x0eSnapshotHeader\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x18\n" +
 	"\arecords\x18\x02 \x01(\x04R\arecords\x12\x1c\n" +
 	"\taddresses\x18\x03 \x01(\x04R\taddresses\x12\x14\n" +
-	"\x05index\x18\x04 \x01(\x04R\x05index\"\x81\x01\n" +
+	"\x05index\x18\x04 \x01(\x04R\x05index\x12\x1a\n" +
+	"\bsettings\x18\x05 \x01(\x04R\bsettings\"\x81\x01\n" +
 	"\aAddress\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x18\n" +
-	"\aleaving\x18\x04 \x01(\bR\aleaving\"\x9c\x05\n" +
+	"\aleaving\x18\x04 \x01(\bR\aleaving\"\xe5\x05\n" +
 	"\x06Record\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x10\n" +
@@ -1951,7 +2216,9 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x05ended\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\x12\x1c\n" +
 	"\taddresses\x18\x13 \x03(\tR\taddresses\x12\x15\n" +
 	"\x06to_pid\x18\x14 \x01(\x03R\x05toPid\x12\x0e\n" +
-	"\x02by\x18\x15 \x01(\tR\x02byB?Z=github.com/pagurus-project/pagurus/proto/raftlog/v1;raftlogv1b\x06proto3"
+	"\x02by\x18\x15 \x01(\tR\x02by\x12\x16\n" +
+	"\x06digest\x18\x16 \x01(\tR\x06digest\x12/\n" +
+	"\x05terms\x18\x17 \x01(\v2\x19.pagurus.raftlog.v1.TermsR\x05termsB?Z=github.com/pagurus-project/pagurus/proto/raftlog/v1;raftlogv1b\x06proto3"
 
 var (
 	file_raftlog_v1_raftlog_proto_rawDescOnce sync.Once
@@ -1965,73 +2232,80 @@ func file_raftlog_v1_raftlog_proto_rawDescGZIP() []byte {
 	return file_raftlog_v1_raftlog_proto_rawDescData
 }
 
-var file_raftlog_v1_raftlog_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_raftlog_v1_raftlog_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_raftlog_v1_raftlog_proto_goTypes = []any{
 	(*Entry)(nil),                 // 0: pagurus.raftlog.v1.Entry
 	(*Created)(nil),               // 1: pagurus.raftlog.v1.Created
-	(*PreflightDone)(nil),         // 2: pagurus.raftlog.v1.PreflightDone
-	(*Decided)(nil),               // 3: pagurus.raftlog.v1.Decided
-	(*Running)(nil),               // 4: pagurus.raftlog.v1.Running
-	(*NeverRan)(nil),              // 5: pagurus.raftlog.v1.NeverRan
-	(*Fenced)(nil),                // 6: pagurus.raftlog.v1.Fenced
-	(*SourceSettled)(nil),         // 7: pagurus.raftlog.v1.SourceSettled
-	(*TargetSettled)(nil),         // 8: pagurus.raftlog.v1.TargetSettled
-	(*Forgotten)(nil),             // 9: pagurus.raftlog.v1.Forgotten
-	(*AddressAdded)(nil),          // 10: pagurus.raftlog.v1.AddressAdded
-	(*AddressLeaving)(nil),        // 11: pagurus.raftlog.v1.AddressLeaving
-	(*AddressRemoved)(nil),        // 12: pagurus.raftlog.v1.AddressRemoved
-	(*Options)(nil),               // 13: pagurus.raftlog.v1.Options
-	(*Finding)(nil),               // 14: pagurus.raftlog.v1.Finding
-	(*Round)(nil),                 // 15: pagurus.raftlog.v1.Round
-	(*Measured)(nil),              // 16: pagurus.raftlog.v1.Measured
-	(*SnapshotHeader)(nil),        // 17: pagurus.raftlog.v1.SnapshotHeader
-	(*Address)(nil),               // 18: pagurus.raftlog.v1.Address
-	(*Record)(nil),                // 19: pagurus.raftlog.v1.Record
-	nil,                           // 20: pagurus.raftlog.v1.PreflightDone.PhasesMsEntry
-	nil,                           // 21: pagurus.raftlog.v1.Running.PhasesMsEntry
-	nil,                           // 22: pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
-	nil,                           // 23: pagurus.raftlog.v1.Measured.PhasesMsEntry
-	(*timestamppb.Timestamp)(nil), // 24: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 25: google.protobuf.Duration
+	(*Terms)(nil),                 // 2: pagurus.raftlog.v1.Terms
+	(*Candidate)(nil),             // 3: pagurus.raftlog.v1.Candidate
+	(*Setting)(nil),               // 4: pagurus.raftlog.v1.Setting
+	(*PreflightDone)(nil),         // 5: pagurus.raftlog.v1.PreflightDone
+	(*Decided)(nil),               // 6: pagurus.raftlog.v1.Decided
+	(*Running)(nil),               // 7: pagurus.raftlog.v1.Running
+	(*NeverRan)(nil),              // 8: pagurus.raftlog.v1.NeverRan
+	(*Fenced)(nil),                // 9: pagurus.raftlog.v1.Fenced
+	(*SourceSettled)(nil),         // 10: pagurus.raftlog.v1.SourceSettled
+	(*TargetSettled)(nil),         // 11: pagurus.raftlog.v1.TargetSettled
+	(*Forgotten)(nil),             // 12: pagurus.raftlog.v1.Forgotten
+	(*AddressAdded)(nil),          // 13: pagurus.raftlog.v1.AddressAdded
+	(*AddressLeaving)(nil),        // 14: pagurus.raftlog.v1.AddressLeaving
+	(*AddressRemoved)(nil),        // 15: pagurus.raftlog.v1.AddressRemoved
+	(*Options)(nil),               // 16: pagurus.raftlog.v1.Options
+	(*Finding)(nil),               // 17: pagurus.raftlog.v1.Finding
+	(*Round)(nil),                 // 18: pagurus.raftlog.v1.Round
+	(*Measured)(nil),              // 19: pagurus.raftlog.v1.Measured
+	(*SnapshotHeader)(nil),        // 20: pagurus.raftlog.v1.SnapshotHeader
+	(*Address)(nil),               // 21: pagurus.raftlog.v1.Address
+	(*Record)(nil),                // 22: pagurus.raftlog.v1.Record
+	nil,                           // 23: pagurus.raftlog.v1.PreflightDone.PhasesMsEntry
+	nil,                           // 24: pagurus.raftlog.v1.Running.PhasesMsEntry
+	nil,                           // 25: pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
+	nil,                           // 26: pagurus.raftlog.v1.Measured.PhasesMsEntry
+	(*timestamppb.Timestamp)(nil), // 27: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 28: google.protobuf.Duration
 }
 var file_raftlog_v1_raftlog_proto_depIdxs = []int32{
-	24, // 0: pagurus.raftlog.v1.Entry.at:type_name -> google.protobuf.Timestamp
+	27, // 0: pagurus.raftlog.v1.Entry.at:type_name -> google.protobuf.Timestamp
 	1,  // 1: pagurus.raftlog.v1.Entry.created:type_name -> pagurus.raftlog.v1.Created
-	2,  // 2: pagurus.raftlog.v1.Entry.preflight_done:type_name -> pagurus.raftlog.v1.PreflightDone
-	3,  // 3: pagurus.raftlog.v1.Entry.decided:type_name -> pagurus.raftlog.v1.Decided
-	4,  // 4: pagurus.raftlog.v1.Entry.running:type_name -> pagurus.raftlog.v1.Running
-	5,  // 5: pagurus.raftlog.v1.Entry.never_ran:type_name -> pagurus.raftlog.v1.NeverRan
-	6,  // 6: pagurus.raftlog.v1.Entry.fenced:type_name -> pagurus.raftlog.v1.Fenced
-	7,  // 7: pagurus.raftlog.v1.Entry.source_settled:type_name -> pagurus.raftlog.v1.SourceSettled
-	8,  // 8: pagurus.raftlog.v1.Entry.target_settled:type_name -> pagurus.raftlog.v1.TargetSettled
-	9,  // 9: pagurus.raftlog.v1.Entry.forgotten:type_name -> pagurus.raftlog.v1.Forgotten
-	10, // 10: pagurus.raftlog.v1.Entry.address_added:type_name -> pagurus.raftlog.v1.AddressAdded
-	11, // 11: pagurus.raftlog.v1.Entry.address_leaving:type_name -> pagurus.raftlog.v1.AddressLeaving
-	12, // 12: pagurus.raftlog.v1.Entry.address_removed:type_name -> pagurus.raftlog.v1.AddressRemoved
-	13, // 13: pagurus.raftlog.v1.Created.options:type_name -> pagurus.raftlog.v1.Options
-	14, // 14: pagurus.raftlog.v1.Created.blockers:type_name -> pagurus.raftlog.v1.Finding
-	14, // 15: pagurus.raftlog.v1.PreflightDone.blockers:type_name -> pagurus.raftlog.v1.Finding
-	14, // 16: pagurus.raftlog.v1.PreflightDone.warnings:type_name -> pagurus.raftlog.v1.Finding
-	20, // 17: pagurus.raftlog.v1.PreflightDone.phases_ms:type_name -> pagurus.raftlog.v1.PreflightDone.PhasesMsEntry
-	14, // 18: pagurus.raftlog.v1.Decided.blockers:type_name -> pagurus.raftlog.v1.Finding
-	16, // 19: pagurus.raftlog.v1.Decided.measured:type_name -> pagurus.raftlog.v1.Measured
-	21, // 20: pagurus.raftlog.v1.Running.phases_ms:type_name -> pagurus.raftlog.v1.Running.PhasesMsEntry
-	22, // 21: pagurus.raftlog.v1.SourceSettled.phases_ms:type_name -> pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
-	25, // 22: pagurus.raftlog.v1.Options.max_downtime:type_name -> google.protobuf.Duration
-	15, // 23: pagurus.raftlog.v1.Measured.rounds:type_name -> pagurus.raftlog.v1.Round
-	23, // 24: pagurus.raftlog.v1.Measured.phases_ms:type_name -> pagurus.raftlog.v1.Measured.PhasesMsEntry
-	24, // 25: pagurus.raftlog.v1.Address.since:type_name -> google.protobuf.Timestamp
-	13, // 26: pagurus.raftlog.v1.Record.options:type_name -> pagurus.raftlog.v1.Options
-	14, // 27: pagurus.raftlog.v1.Record.blockers:type_name -> pagurus.raftlog.v1.Finding
-	14, // 28: pagurus.raftlog.v1.Record.warnings:type_name -> pagurus.raftlog.v1.Finding
-	16, // 29: pagurus.raftlog.v1.Record.measured:type_name -> pagurus.raftlog.v1.Measured
-	24, // 30: pagurus.raftlog.v1.Record.created:type_name -> google.protobuf.Timestamp
-	24, // 31: pagurus.raftlog.v1.Record.ended:type_name -> google.protobuf.Timestamp
-	32, // [32:32] is the sub-list for method output_type
-	32, // [32:32] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	5,  // 2: pagurus.raftlog.v1.Entry.preflight_done:type_name -> pagurus.raftlog.v1.PreflightDone
+	6,  // 3: pagurus.raftlog.v1.Entry.decided:type_name -> pagurus.raftlog.v1.Decided
+	7,  // 4: pagurus.raftlog.v1.Entry.running:type_name -> pagurus.raftlog.v1.Running
+	8,  // 5: pagurus.raftlog.v1.Entry.never_ran:type_name -> pagurus.raftlog.v1.NeverRan
+	9,  // 6: pagurus.raftlog.v1.Entry.fenced:type_name -> pagurus.raftlog.v1.Fenced
+	10, // 7: pagurus.raftlog.v1.Entry.source_settled:type_name -> pagurus.raftlog.v1.SourceSettled
+	11, // 8: pagurus.raftlog.v1.Entry.target_settled:type_name -> pagurus.raftlog.v1.TargetSettled
+	12, // 9: pagurus.raftlog.v1.Entry.forgotten:type_name -> pagurus.raftlog.v1.Forgotten
+	13, // 10: pagurus.raftlog.v1.Entry.address_added:type_name -> pagurus.raftlog.v1.AddressAdded
+	14, // 11: pagurus.raftlog.v1.Entry.address_leaving:type_name -> pagurus.raftlog.v1.AddressLeaving
+	15, // 12: pagurus.raftlog.v1.Entry.address_removed:type_name -> pagurus.raftlog.v1.AddressRemoved
+	4,  // 13: pagurus.raftlog.v1.Entry.setting:type_name -> pagurus.raftlog.v1.Setting
+	16, // 14: pagurus.raftlog.v1.Created.options:type_name -> pagurus.raftlog.v1.Options
+	17, // 15: pagurus.raftlog.v1.Created.blockers:type_name -> pagurus.raftlog.v1.Finding
+	2,  // 16: pagurus.raftlog.v1.Created.terms:type_name -> pagurus.raftlog.v1.Terms
+	3,  // 17: pagurus.raftlog.v1.Terms.placement:type_name -> pagurus.raftlog.v1.Candidate
+	17, // 18: pagurus.raftlog.v1.PreflightDone.blockers:type_name -> pagurus.raftlog.v1.Finding
+	17, // 19: pagurus.raftlog.v1.PreflightDone.warnings:type_name -> pagurus.raftlog.v1.Finding
+	23, // 20: pagurus.raftlog.v1.PreflightDone.phases_ms:type_name -> pagurus.raftlog.v1.PreflightDone.PhasesMsEntry
+	17, // 21: pagurus.raftlog.v1.Decided.blockers:type_name -> pagurus.raftlog.v1.Finding
+	19, // 22: pagurus.raftlog.v1.Decided.measured:type_name -> pagurus.raftlog.v1.Measured
+	24, // 23: pagurus.raftlog.v1.Running.phases_ms:type_name -> pagurus.raftlog.v1.Running.PhasesMsEntry
+	25, // 24: pagurus.raftlog.v1.SourceSettled.phases_ms:type_name -> pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
+	28, // 25: pagurus.raftlog.v1.Options.max_downtime:type_name -> google.protobuf.Duration
+	18, // 26: pagurus.raftlog.v1.Measured.rounds:type_name -> pagurus.raftlog.v1.Round
+	26, // 27: pagurus.raftlog.v1.Measured.phases_ms:type_name -> pagurus.raftlog.v1.Measured.PhasesMsEntry
+	27, // 28: pagurus.raftlog.v1.Address.since:type_name -> google.protobuf.Timestamp
+	16, // 29: pagurus.raftlog.v1.Record.options:type_name -> pagurus.raftlog.v1.Options
+	17, // 30: pagurus.raftlog.v1.Record.blockers:type_name -> pagurus.raftlog.v1.Finding
+	17, // 31: pagurus.raftlog.v1.Record.warnings:type_name -> pagurus.raftlog.v1.Finding
+	19, // 32: pagurus.raftlog.v1.Record.measured:type_name -> pagurus.raftlog.v1.Measured
+	27, // 33: pagurus.raftlog.v1.Record.created:type_name -> google.protobuf.Timestamp
+	27, // 34: pagurus.raftlog.v1.Record.ended:type_name -> google.protobuf.Timestamp
+	2,  // 35: pagurus.raftlog.v1.Record.terms:type_name -> pagurus.raftlog.v1.Terms
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_raftlog_v1_raftlog_proto_init() }
@@ -2052,6 +2326,7 @@ func file_raftlog_v1_raftlog_proto_init() {
 		(*Entry_AddressAdded)(nil),
 		(*Entry_AddressLeaving)(nil),
 		(*Entry_AddressRemoved)(nil),
+		(*Entry_Setting)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2059,7 +2334,7 @@ func file_raftlog_v1_raftlog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_raftlog_v1_raftlog_proto_rawDesc), len(file_raftlog_v1_raftlog_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,75 @@
+package migrate
+
+import "time"
+
+// A Drain empties a host. As long as there is one, in whatever state, no process moves there.
+type Drain struct {
+	ID    string     `json:"id"` // of its last beginning
+	Host  string     `json:"host"`
+	By    string     `json:"by"` // who has asked for it
+	State DrainState `json:"state" enum:"running,done,expired,marked,undone"`
+	Since time.Time  `json:"since"`
+	// Deadline is when it gives up what is not decided; zero: never.
+	Deadline time.Time `json:"deadline,omitzero"`
+	// MaxParallel is how many of its migrations there are at a time.
+	MaxParallel int `json:"max_parallel"`
+	// To are the hosts to choose from; empty: all.
+	To []string `json:"to,omitempty"`
+	// Require are labels that they have to have.
+	Require  Labels  `json:"require,omitempty"`
+	Priority int     `json:"priority,omitempty"`
+	Options  Options `json:"options,omitzero"`
+	// Waiting is what keeps it from going on, if that is not its own migrations.
+	Waiting string `json:"waiting,omitempty"`
+	// Migrations is how many it has asked for.
+	Migrations int `json:"migrations"`
+	// Trees are what it has found there, and is still there or has moved.
+	Trees []DrainedTree `json:"trees"`
+}
+
+// DrainState is how far a drain is.
+type DrainState string
+
+// The states of a drain.
+const (
+	DrainRunning DrainState = "running"
+	DrainDone    DrainState = "done"    // all has left that can
+	DrainExpired DrainState = "expired" // the deadline has come first
+	DrainMarked  DrainState = "marked"  // nothing was to be moved
+	DrainUndone  DrainState = "undone"  // it is no more; only the answer to that request says so
+)
+
+// A DrainedTree is a process of a drained host with all that are below it.
+type DrainedTree struct {
+	PID     int       `json:"pid"`
+	Command string    `json:"command"`
+	State   TreeState `json:"state" enum:"waiting,moving,moved,stays"`
+	// Migration is the last of the Attempts to move it, To and ToPID are of that.
+	Migration string `json:"migration,omitempty"`
+	Attempts  int    `json:"attempts,omitempty"`
+	To        string `json:"to,omitempty"`
+	ToPID     int    `json:"to_pid,omitempty"`
+	// Why it stays, or has so far.
+	Why string `json:"why,omitempty"`
+}
+
+// TreeState is what a drain has made of a tree.
+type TreeState string
+
+// The states of a tree in a drain.
+const (
+	TreeWaiting TreeState = "waiting"
+	TreeMoving  TreeState = "moving"
+	TreeMoved   TreeState = "moved"
+	TreeStays   TreeState = "stays"
+)
+
+// Count is how many trees are in a state.
+func (d Drain) Count(state TreeState) (n int) {
+	for _, t := range d.Trees {
+		if t.State == state {
+			n++
+		}
+	}
+	return n
+}

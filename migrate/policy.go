@@ -1,0 +1,132 @@
+package migrate
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+// A Policy holds the migrations of some processes to rules, whoever asks for them. It applies to a tree of which any process matches.
+// Of several that apply each one holds.
+type Policy struct {
+	Name  string `json:"name,omitempty"`
+	Match Match  `json:"match,omitzero"`
+
+	// Never refuses the migration.
+	Never bool `json:"never,omitempty"`
+	// MaxDowntime and BandwidthBytes are the most that the [Options] of these names can be; zero: any.
+	MaxDowntime    time.Duration `json:"max_downtime_ns,omitempty"`
+	BandwidthBytes uint64        `json:"bandwidth_bytes,omitempty"`
+	// Strict is the mode in which a migration gives up rather than exceed its downtime.
+	Strict bool `json:"strict,omitempty"`
+	// Parallel is how many of its migrations are under way at most; zero: any number.
+	Parallel int `json:"parallel,omitempty"`
+	// Hours are when its migrations begin; they wait until then. Empty: always.
+	Hours Hours `json:"hours,omitempty"`
+	// Require are labels that the destination has to have.
+	Require Labels `json:"require,omitempty"`
+}
+
+// A Match chooses the processes of which all is true that it says.
+type Match struct {
+	// Labels are some of those of the host that the process is on.
+	Labels Labels `json:"labels,omitempty"`
+	// Users are real user ids, of which the process has one.
+	Users []uint32 `json:"users,omitempty"`
+	// Command is a regular expression (RE2) that is found in the first 256 bytes of its command line.
+	Command string `json:"command,omitempty"`
+}
+
+const maxExpressionBytes = 1000
+
+// Validate reports all values that are out of range.
+func (p Policy) Validate() error {
+	errs := []error{p.Match.Labels.Validate(), p.Require.Validate(), Options{MaxDowntime: p.MaxDowntime, Users: p.Match.Users}.Validate()}
+	if !word.MatchString(p.Name) {
+		errs = append(errs, fmt.Errorf("the name %.70q is not 1 to 63 letters, digits, dots, dashes and underscores", p.Name))
+	}
+	if len(p.Match.Command) > maxExpressionBytes {
+		errs = append(errs, fmt.Errorf("the expression for commands is longer than %d bytes", maxExpressionBytes))
+	} else if _, err := regexp.Compile(p.Match.Command); err != nil {
+		errs = append(errs, fmt.Errorf("the expression for commands: %w", err))
+	}
+	if p.Parallel < 0 {
+		errs = append(errs, fmt.Errorf("%d migrations at a time are fewer than none", p.Parallel))
+	}
+	if _, _, ok := p.Hours.span(); !ok && p.Hours != "" {
+		errs = append(errs, fmt.Errorf("the hours %.30q are not two different times of day in UTC, as 22:00-06:00", p.Hours))
+	}
+	return errors.Join(errs...)
+}
+
+// Find returns the first process of a tree that matches, on a host with these labels.
+func (m Match) Find(tree []Process, host Labels) (Process, bool) {
+	command, err := regexp.Compile(m.Command)
+	if err != nil || len(host.Lack(m.Labels)) > 0 {
+		return Process{}, false
+	}
+	for _, p := range tree {
+		if command.MatchString(p.Command) && (len(m.Users) == 0 || slices.Contains(m.Users, uint32(p.UID))) {
+			return p, true
+		}
+	}
+	return Process{}, false
+}
+
+// Bound returns options that keep to the policy.
+func (p Policy) Bound(o Options) Options {
+	o.MaxDowntime, o.BandwidthBytes = AtMost(o.MaxDowntime, p.MaxDowntime), AtMost(o.BandwidthBytes, p.BandwidthBytes)
+	o.Strict = o.Strict || p.Strict
+	return o
+}
+
+// AtMost is the lower of two bounds, of which zero is none.
+func AtMost[T ~int | ~int64 | ~uint64](a, b T) T {
+	if a == 0 || b == 0 {
+		return max(a, b)
+	}
+	return min(a, b)
+}
+
+// Hours are a part of each day in UTC, as "22:00-06:00": from the one minute on, and before the other.
+type Hours string
+
+// span is in minutes of the day.
+func (h Hours) span() (from, to int, ok bool) {
+	first, second, _ := strings.Cut(string(h), "-")
+	a, errA := time.Parse("15:04", first)
+	b, errB := time.Parse("15:04", second)
+	return minuteOf(a), minuteOf(b), errA == nil && errB == nil && !a.Equal(b)
+}
+
+func minuteOf(t time.Time) int { return t.UTC().Hour()*60 + t.UTC().Minute() }
+
+// Has reports whether a time is within them. Empty ones are always.
+func (h Hours) Has(t time.Time) bool {
+	const day = 24 * 60
+	from, to, ok := h.span()
+	return !ok || (minuteOf(t)-from+day)%day < (to-from+day)%day
+}
+
+// Limits bound what is under way at a time, which a migration is from its preflight to its decision. The others wait for their turn.
+// Zero is no limit.
+type Limits struct {
+	Cluster  int `json:"cluster,omitempty" minimum:"0" doc:"migrations in all"`
+	Outgoing int `json:"outgoing,omitempty" minimum:"0" doc:"migrations from one host"`
+	Incoming int `json:"incoming,omitempty" minimum:"0" doc:"migrations to one host"`
+	// BandwidthBytes is what the page streams from one host may have together, and those to one, in bytes a second. A migration that
+	// asks for no bandwidth gets an equal share by Outgoing and Incoming, and all of it without those.
+	BandwidthBytes uint64 `json:"bandwidth_bytes,omitempty" doc:"bytes a second from one host, and to one"`
+}
+
+// Bound returns options that keep to the budget of bandwidth.
+func (l Limits) Bound(o Options) Options {
+	if o.BandwidthBytes == 0 && l.BandwidthBytes > 0 {
+		o.BandwidthBytes = max(1, l.BandwidthBytes/uint64(max(1, l.Outgoing, l.Incoming)))
+	}
+	o.BandwidthBytes = AtMost(o.BandwidthBytes, l.BandwidthBytes)
+	return o
+}
