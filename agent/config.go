@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/member"
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -98,6 +99,9 @@ func (c Config) Validate() error {
 		errs = append(errs, errors.New("credentials are needed"))
 	} else if want := (trust.Identity{Role: trust.RoleAgent, Name: c.Host}); c.Credentials.Self() != want {
 		errs = append(errs, fmt.Errorf("the certificate is of %s, and the configuration of %s", c.Credentials.Self(), want))
+	}
+	if c.Host == migrate.AnyHost {
+		errs = append(errs, fmt.Errorf("a host cannot be called %s: that has the coordinator choose one", c.Host))
 	}
 	if c.Operator != nil && c.Operator.Self().Role != trust.RoleOperator {
 		errs = append(errs, fmt.Errorf("the operator's certificate is of %s", c.Operator.Self()))

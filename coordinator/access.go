@@ -146,7 +146,7 @@ func (r requester) mayManage(what string, hosts ...string) error {
 
 // mayManageAll reports that he may not do what concerns the whole cluster.
 func (r requester) mayManageAll(what string) error {
-	if r.Scope != "" || r.Role == trust.RoleViewer || r.Role == trust.RoleAgent {
+	if !r.seesAll() || r.Role == trust.RoleViewer {
 		return r.forbidden("it takes an operator of all hosts and users to %s", what)
 	}
 	return nil
@@ -168,6 +168,9 @@ func (r requester) mayMove(from, to string, o migrate.Options) (migrate.Options,
 	if len(o.Users) == 0 {
 		o.Users = r.Scope.UIDs()
 	}
+	if to == migrate.AnyHost { // which is chosen among his
+		to = ""
+	}
 	return o, r.mayUse(from, to)
 }
 
@@ -176,4 +179,17 @@ func (r requester) sees(m *migrate.Report) bool {
 	users := m.Options.Users
 	others := len(users) == 0 || slices.ContainsFunc(users, func(uid uint32) bool { return !r.Scope.HasUser(uid) })
 	return (r.hasHost(m.From) || r.hasHost(m.To)) && (len(r.Scope.UIDs()) == 0 || !others)
+}
+
+func (r requester) seesAll() bool { return r.Scope == "" && r.Role != trust.RoleAgent }
+
+// seesDrain: a drain tells of all users' processes.
+func (r requester) seesDrain(host string) bool { return r.hasHost(host) && len(r.Scope.UIDs()) == 0 }
+
+// maySeeRules reports who may not read policies and limits. All may whose requests are held to them.
+func (r requester) maySeeRules() error {
+	if r.Role == trust.RoleAgent {
+		return r.forbidden("an agent looks at its own host alone")
+	}
+	return nil
 }

@@ -65,6 +65,20 @@ func TestWhoMay(t *testing.T) {
 			}
 			return err
 		}},
+		{"move anywhere", "anna hosts user", move(migrate.AnyHost, migrate.Options{})},
+		{"go first", "anna hosts", func(c *api.Client) error {
+			return second(c.Move(ctx, api.MoveRequest{PID: 9, From: "host-a", To: "host-b", Priority: 1}))
+		}},
+		{"label", "anna", func(c *api.Client) error { return c.Label(ctx, "host-a", nil) }},
+		{"read policies", "anna hosts user eve", func(c *api.Client) error { return second(c.Policies(ctx)) }},
+		{"set a policy", "anna", func(c *api.Client) error { return c.SetPolicy(ctx, migrate.Policy{Name: "p"}) }},
+		{"remove a policy", "anna", func(c *api.Client) error { return second(c.RemovePolicy(ctx, "p")) }},
+		{"set limits", "anna", func(c *api.Client) error { return c.SetLimits(ctx, migrate.Limits{}) }},
+		{"drain", "anna hosts", func(c *api.Client) error { return second(c.Drain(ctx, "host-a", api.DrainRequest{MarkOnly: true})) }},
+		{"drain to elsewhere", "anna", func(c *api.Client) error {
+			return second(c.Drain(ctx, "host-a", api.DrainRequest{MarkOnly: true, To: []string{"host-c"}}))
+		}},
+		{"undrain", "anna hosts", func(c *api.Client) error { return second(c.Undrain(ctx, "host-a")) }},
 		{"snapshot", "anna", func(c *api.Client) error { return second(c.Snapshot(ctx)) }},
 		{"restore", "anna", func(c *api.Client) error { return second(c.RestoreSnapshot(ctx, []byte("none"))) }},
 		{"remove a server", "anna", func(c *api.Client) error { return second(c.RemoveServer(ctx, "one/two")) }},
@@ -91,8 +105,8 @@ func TestWhoMay(t *testing.T) {
 	if err := move("host-b", migrate.Options{})(user); err != nil {
 		t.Fatal(err)
 	}
-	list, err := user.Migrations(ctx, "")
-	if err != nil || len(list) != 3 || slices.ContainsFunc(list, func(r migrate.Report) bool { return r.By != "user" || fmt.Sprint(r.Options.Users) != "[1000]" }) {
+	list, err := user.Migrations(ctx, api.Filter{})
+	if err != nil || len(list) != 4 || slices.ContainsFunc(list, func(r migrate.Report) bool { return r.By != "user" || fmt.Sprint(r.Options.Users) != "[1000]" }) {
 		t.Errorf("he sees %+v, %v", list, err)
 	}
 	if all, err := user.Processes(ctx, ""); err != nil || len(all.Processes) > 0 {

@@ -47,6 +47,8 @@ func newConns(c *trust.Credentials, g *member.Group) *conns {
 // not one who does not exist.
 const introduction = 5 * time.Second
 
+func (c *conns) introduced() bool { return time.Since(c.began) >= introduction }
+
 // Agent returns a client of a host's agent, which may be down.
 func (c *conns) Agent(host string) (migratev1.AgentClient, error) {
 	conn, err := c.to(trust.Identity{Role: trust.RoleAgent, Name: host})
@@ -70,7 +72,7 @@ func (c *conns) Coordinator(name string) (migratev1.CoordinatorClient, error) {
 func (c *conns) to(id trust.Identity) (*grpc.ClientConn, error) {
 	m, ok := c.group.Member(id.Role, id.Name)
 	if !ok || m.Meta.GRPC == "" {
-		if time.Since(c.began) < introduction {
+		if !c.introduced() {
 			return nil, status.Errorf(codes.Unavailable, "nothing has been heard of %s yet", id.Name)
 		}
 		return nil, fmt.Errorf("%s: %w", id, scheduler.ErrNoSuchHost)

@@ -75,12 +75,14 @@ func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux()
 	config := huma.DefaultConfig("Pagurus coordinator", s.config.Version)
 	config.Info.Description = "Live migration of running processes between hosts. Errors are problem+json with a stable code."
-	config.DocsPath = ""     // would load scripts from the internet
+	config.DocsPath = ""     // we have our own
 	config.CreateHooks = nil // would add $schema to every document
 	config.RejectUnknownQueryParameters = true
 	here := humago.New(mux, config)
 	s.registerStatus(here)
 	s.registerTalk(here)
+	s.registerMetrics(here)
+	mux.Handle("GET /docs", docs(here.OpenAPI()))
 
 	leader := http.NewServeMux()
 	there := leaderAPI{here, config, humago.NewAdapter(leader, "")}
@@ -88,6 +90,9 @@ func (s *Server) routes() http.Handler {
 	s.registerHosts(there)
 	s.registerAddresses(there)
 	s.registerServers(there)
+	s.registerPolicies(there)
+	s.registerDrains(there)
+	s.registerEvents(there)
 	leader.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		writeProblem(w, http.StatusNotFound, api.CodeNotFound, fmt.Sprintf("there is no %s %s", r.Method, r.URL.Path))
 	})

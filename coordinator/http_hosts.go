@@ -1,34 +1,50 @@
 package coordinator
 
 import (
-	"cmp"
 	"context"
-	"fmt"
-	"net"
 	"net/http"
 	"slices"
-	"sync"
-	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
-	"github.com/pagurus-project/pagurus/coordinator/member"
-	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/migrate"
-	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
-// hostPatience is how long a list waits for one host.
-const hostPatience = 2 * time.Second
+// onHost names a host in a path.
+type onHost struct {
+	Host string `path:"host" maxLength:"63" doc:"its name"`
+}
 
 func (s *Server) registerHosts(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "hosts", Method: http.MethodGet, Path: "/v1/hosts", Summary: "All hosts",
 		Description: "Those that are dead or have left are listed with what is known of them.",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Hosts], error) {
-		return answer(s.hosts(ctx), nil)
+		return answer(api.Hosts{Hosts: s.fleet.Hosts(ctx, requesterOf(ctx).hasHost)}, nil)
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "label", Method: http.MethodPut, Path: "/v1/hosts/{host}/labels", Summary: "Give a host labels",
+		Description: "In the place of all that it has. Policies and placement go by them.",
+	}, func(ctx context.Context, in *struct {
+		Host string `path:"host" maxLength:"63" doc:"its name"`
+		Body api.Labels
+	},
+	) (*document[api.Labels], error) {
+		note(ctx, "labels", in.Body.Labels)
+		// They decide where others' processes go.
+		if err := requesterOf(ctx).mayManageAll("label a host"); err != nil {
+			return nil, err
+		}
+		if err := in.Body.Labels.Validate(); err != nil {
+			return nil, invalid(err)
+		}
+		if err := s.fleet.Has(in.Host); err != nil {
+			return nil, problemOf(err)
+		}
+		return answer(in.Body, s.settings.Labels.Put(ctx, in.Host, in.Body.Labels))
 	})
 
 	huma.Register(a, huma.Operation{
@@ -39,6 +55,21 @@ func (s *Server) registerHosts(a huma.API) {
 	) (*document[api.Processes], error) {
 		return answer(s.processes(ctx, in.Host))
 	})
+}
+
+func (s *Server) processes(ctx context.Context, host string) (list api.Processes, err error) {
+	who := requesterOf(ctx)
+	if err := who.mayUse(host); err != nil {
+		return list, err
+	}
+	if host == "" {
+		list.Processes, list.Unreachable = s.fleet.Processes(ctx, who.hasHost)
+	} else {
+		list.Unreachable = []string{}
+		list.Processes, err = s.fleet.ProcessesOf(ctx, host)
+	}
+	list.Processes = slices.DeleteFunc(list.Processes, func(p migrate.Process) bool { return !who.Scope.HasUser(uint32(p.UID)) })
+	return list, err
 }
 
 // registerStatus is what each server answers for itself.
@@ -76,102 +107,4 @@ func (s *Server) status() api.Status {
 		}
 	}
 	return status
-}
-
-// agents are the members that are agents.
-func (s *Server) agents() []member.Member {
-	return slices.DeleteFunc(s.group.Members(), func(m member.Member) bool { return m.Role != trust.RoleAgent })
-}
-
-// askAgents asks the agents of some hosts at once. A list is better short of a
-// host than late, so none is waited for long.
-func (s *Server) askAgents(ctx context.Context, agents []member.Member, ask func(ctx context.Context, i int, agent migratev1.AgentClient) error) []error {
-	ctx, cancel := context.WithTimeout(ctx, hostPatience)
-	defer cancel()
-	errs := make([]error, len(agents))
-	var wg sync.WaitGroup
-	for i, m := range agents {
-		if m.Status != member.Alive {
-			errs[i] = fmt.Errorf("%s is %s", m.Name, m.Status)
-			continue
-		}
-		wg.Go(func() {
-			agent, err := s.conns.Agent(m.Name)
-			if err == nil {
-				err = ask(ctx, i, agent)
-			}
-			errs[i] = err
-		})
-	}
-	wg.Wait()
-	return errs
-}
-
-func (s *Server) hosts(ctx context.Context) api.Hosts {
-	who := requesterOf(ctx)
-	agents := slices.DeleteFunc(s.agents(), func(m member.Member) bool { return !who.hasHost(m.Name) })
-	hosts := make([]migrate.Host, len(agents))
-	migrations := s.scheduler.Migrations()
-	for i, m := range agents {
-		address, _, _ := net.SplitHostPort(m.Meta.GRPC)
-		hosts[i] = migrate.Host{Name: m.Name, Address: address, Status: string(m.Status), Agent: m.Meta.Version}
-		for _, r := range migrations {
-			if !r.Settled && (r.From == m.Name || r.To == m.Name) {
-				hosts[i].Migrations++
-			}
-		}
-	}
-	s.askAgents(ctx, agents, func(ctx context.Context, i int, agent migratev1.AgentClient) error {
-		d, err := agent.Describe(ctx, &migratev1.DescribeRequest{})
-		if err != nil {
-			return err
-		}
-		h := &hosts[i]
-		h.Kernel, h.CPUs, h.Load1 = d.GetKernel(), int(d.GetCpus()), scheduler.Finite(d.GetLoad1())
-		h.MemoryBytes, h.FreeBytes, h.Agent = d.GetMemoryBytes(), d.GetFreeBytes(), d.GetAgentVersion()
-		return nil
-	})
-	return api.Hosts{Hosts: hosts}
-}
-
-func (s *Server) processes(ctx context.Context, host string) (api.Processes, error) {
-	who := requesterOf(ctx)
-	if err := who.mayUse(host); err != nil {
-		return api.Processes{}, err
-	}
-	agents := slices.DeleteFunc(s.agents(), func(m member.Member) bool { return !who.hasHost(m.Name) })
-	if host != "" {
-		agents = slices.DeleteFunc(agents, func(m member.Member) bool { return m.Name != host })
-		if len(agents) == 0 {
-			// Or nothing has been heard of it yet.
-			_, err := s.conns.Agent(host)
-			return api.Processes{}, cmp.Or(err, fmt.Errorf("%s: %w", host, scheduler.ErrNoSuchHost))
-		}
-	}
-	found := make([][]migrate.Process, len(agents))
-	errs := s.askAgents(ctx, agents, func(ctx context.Context, i int, agent migratev1.AgentClient) error {
-		resp, err := agent.ListProcesses(ctx, &migratev1.ListProcessesRequest{})
-		if err != nil {
-			return err
-		}
-		all := scheduler.Processes(resp.GetProcesses(), agents[i].Name)
-		found[i] = slices.DeleteFunc(all, func(p migrate.Process) bool { return !who.Scope.HasUser(uint32(p.UID)) })
-		return nil
-	})
-	list := api.Processes{Processes: append([]migrate.Process{}, slices.Concat(found...)...), Unreachable: []string{}}
-	for i, err := range errs {
-		if err == nil {
-			continue
-		}
-		if host != "" {
-			return list, newProblem(http.StatusBadGateway, api.CodeUnreachable, fmt.Sprintf("%s does not answer: %v", host, err))
-		}
-		if agents[i].Status == member.Alive {
-			list.Unreachable = append(list.Unreachable, agents[i].Name)
-		}
-	}
-	slices.SortFunc(list.Processes, func(a, b migrate.Process) int {
-		return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.PID, b.PID))
-	})
-	return list, nil
 }

@@ -2,17 +2,22 @@ package coordinator
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/drain"
+	"github.com/pagurus-project/pagurus/coordinator/fleet"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/coordinator/plan"
 	"github.com/pagurus-project/pagurus/coordinator/replog"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -37,7 +42,12 @@ func problemOf(err error) error {
 	if problem := problemOfAddress(err); problem != nil {
 		return problem
 	}
+	if _, silent := errors.AsType[*fleet.SilentError](err); silent {
+		return newProblem(http.StatusBadGateway, api.CodeUnreachable, err.Error())
+	}
 	switch {
+	case errors.Is(err, replog.ErrGone):
+		return newProblem(http.StatusGone, api.CodeEventsGone, err.Error()+": follow from now, and list what there is")
 	case errors.Is(err, scheduler.ErrNoSuchMigration), errors.Is(err, scheduler.ErrNoSuchHost):
 		return newProblem(http.StatusNotFound, api.CodeNotFound, err.Error())
 	case errors.Is(err, scheduler.ErrTooLate):
@@ -72,46 +82,55 @@ func (s *Server) registerMigrations(a huma.API) {
 		Body api.MoveRequest
 	},
 	) (*document[migrate.Report], error) {
-		who := requesterOf(ctx)
-		from, err := who.source(in.Body.From)
+		b := in.Body
+		move, err := requestOf(ctx, api.CheckRequest{PID: b.PID, From: b.From, To: b.To, Options: b.Options, Require: b.Require})
 		if err != nil {
 			return nil, err
 		}
-		note(ctx, "pid", in.Body.PID, "from", from, "to", in.Body.To)
-		move := scheduler.Move{PID: in.Body.PID, From: from, To: in.Body.To, Key: in.Body.Key, By: who.name()}
-		if move.Key == "" {
-			move.Key = in.Key
-		} else if in.Key != "" && in.Key != move.Key {
+		if move.Key, move.Priority, move.Cause = cmp.Or(b.Key, in.Key), b.Priority, b.Cause; in.Key != "" && in.Key != move.Key {
 			return nil, invalid(errors.New("the header and the body have different idempotency keys"))
 		}
-		if move.Options, err = who.mayMove(move.From, move.To, in.Body.Options); err != nil {
-			return nil, err
+		if strings.HasPrefix(move.Key, drain.KeyPrefix) {
+			return nil, invalid(fmt.Errorf("idempotency keys that begin with %s are those of drains", drain.KeyPrefix))
+		}
+		if b.Priority > 0 && len(requesterOf(ctx).Scope.UIDs()) > 0 {
+			return nil, requesterOf(ctx).forbidden("it is for the processes of some users, not to go before others")
 		}
 		if err := s.needRoom(); err != nil && !s.scheduler.Knows(move.Key) {
 			return nil, err
 		}
-		created, err := s.scheduler.Create(ctx, move)
+		created, err := s.planner.Move(ctx, move)
 		note(ctx, "options", move.Options, logline.KeyMigration, created.ID)
 		return answer(created, err)
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "migrations", Method: http.MethodGet, Path: "/v1/migrations", Summary: "All migrations, oldest first",
+		OperationID: "migrations", Method: http.MethodGet, Path: "/v1/migrations", Summary: "Migrations, oldest first",
+		Description: "A page at a time: as long as an answer has next, ask again with that as after.",
 	}, func(ctx context.Context, in *struct {
 		State string `query:"state" doc:"only those in this state"`
+		Host  string `query:"host" maxLength:"63" doc:"only those from or to this host"`
+		PID   int    `query:"pid" minimum:"0" doc:"only those of this process"`
+		After string `query:"after" maxLength:"64" doc:"only those behind this id"`
+		Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"1000" doc:"at most so many"`
 	},
 	) (*document[api.Migrations], error) {
-		state := migrate.State(in.State)
-		if state != "" && !state.Valid() {
+		filter := api.Filter{State: migrate.State(in.State), Host: in.Host, PID: in.PID}
+		if filter.State != "" && !filter.State.Valid() {
 			return nil, invalid(fmt.Errorf("%q is not a state of a migration", in.State))
 		}
 		list := api.Migrations{Migrations: []migrate.Report{}}
 		who := requesterOf(ctx)
 		for _, r := range s.scheduler.Migrations() {
-			if (state == "" || r.State == state) && who.sees(&r) {
-				r.PassedOn = s.guests.PassedOn(r.ID)
-				list.Migrations = append(list.Migrations, r)
+			if r.ID <= in.After || !filter.Has(&r) || !who.sees(&r) {
+				continue
 			}
+			if len(list.Migrations) == in.Limit {
+				list.Next = list.Migrations[in.Limit-1].ID
+				break
+			}
+			r.PassedOn = s.guests.PassedOn(r.ID)
+			list.Migrations = append(list.Migrations, r)
 		}
 		return answer(list, nil)
 	})
@@ -159,37 +178,39 @@ func (s *Server) registerMigrations(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "watch", Method: http.MethodGet, Path: "/v1/migrations/{id}/watch", Summary: "Follow a migration",
 		Description: "Server-sent events, each with the report as data: at once, after each change, and at the end the settled one.",
-		Responses: map[string]*huma.Response{"200": {
-			Description: "a report an event",
-			Content:     map[string]*huma.MediaType{"text/event-stream": {Schema: &huma.Schema{Type: huma.TypeString}}},
-		}},
+		Responses:   textResponse("text/event-stream", "a report an event"),
 	}, func(ctx context.Context, in *one) (*huma.StreamResponse, error) {
 		if _, err := s.migration(ctx, in.ID); err != nil {
 			return nil, problemOf(err)
 		}
-		return &huma.StreamResponse{Body: func(c huma.Context) {
-			c.SetHeader("Content-Type", "text/event-stream")
-			c.SetHeader("Cache-Control", "no-store")
-			s.stream(c.Context(), in.ID, c.BodyWriter().(http.ResponseWriter))
-		}}, nil
+		return s.streaming(func(ctx context.Context, to eventStream) { s.sendReports(ctx, to, in.ID) })
 	})
 
 	huma.Register(a, huma.Operation{
 		OperationID: "check", Method: http.MethodPost, Path: "/v1/check", Summary: "Whether a process could move",
 		Description: "Looks at both hosts and leaves nothing behind.",
 	}, func(ctx context.Context, in *struct{ Body api.CheckRequest }) (*document[migrate.Check], error) {
-		who := requesterOf(ctx)
-		from, err := who.source(in.Body.From)
+		check, err := requestOf(ctx, in.Body)
 		if err != nil {
 			return nil, err
 		}
-		note(ctx, "pid", in.Body.PID, "from", from, "to", in.Body.To)
-		options, err := who.mayMove(from, in.Body.To, in.Body.Options)
-		if err != nil {
-			return nil, err
-		}
-		return answer(s.scheduler.Check(ctx, in.Body.PID, from, in.Body.To, options.WithDefaults()))
+		return answer(s.planner.Check(ctx, check))
 	})
+}
+
+// requestOf is what somebody asks about a process, if he may.
+func requestOf(ctx context.Context, b api.CheckRequest) (r plan.Request, err error) {
+	who := requesterOf(ctx)
+	r = plan.Request{PID: b.PID, To: b.To, Require: b.Require, Among: who.hasHost, By: who.name()}
+	if r.From, err = who.source(b.From); err != nil {
+		return r, err
+	}
+	note(ctx, "pid", r.PID, "from", r.From, "to", r.To)
+	if err := r.Require.Validate(); err != nil {
+		return r, invalid(err)
+	}
+	r.Options, err = who.mayMove(r.From, r.To, b.Options)
+	return r, err
 }
 
 // migration is one that the requester may see.
@@ -202,31 +223,15 @@ func (s *Server) migration(ctx context.Context, id string) (migrate.Report, erro
 	return r, nil
 }
 
-const (
-	// streamInterval keeps the events of a busy migration to ten a second.
-	streamInterval = 100 * time.Millisecond
-	// A client that does not read for so long is gone.
-	writeTimeout = 10 * time.Second
-)
+// streamInterval keeps the events of a busy migration to ten a second.
+const streamInterval = 100 * time.Millisecond
 
-// stream writes a migration's report whenever it has changed, until it is
-// settled, the client goes, or this server no longer leads: the client then
-// asks the next leader.
-func (s *Server) stream(ctx context.Context, id string, w http.ResponseWriter) {
-	leading, err := s.scheduler.Leading()
-	if err != nil {
-		return
-	}
+// sendReports sends a migration's report whenever it has changed, until it is settled.
+func (s *Server) sendReports(ctx context.Context, to eventStream, id string) {
 	wake, stop := s.scheduler.Watch(id)
 	defer stop()
 	keepAlive := time.NewTicker(api.KeepAlive)
 	defer keepAlive.Stop()
-	control := http.NewResponseController(w)
-	send := func(format string, args ...any) bool {
-		_ = control.SetWriteDeadline(time.Now().Add(writeTimeout))
-		_, err := fmt.Fprintf(w, format, args...)
-		return err == nil && control.Flush() == nil
-	}
 	var last []byte
 	for {
 		r, ok := s.scheduler.Migration(id)
@@ -237,7 +242,7 @@ func (s *Server) stream(ctx context.Context, id string, w http.ResponseWriter) {
 		if err != nil {
 			return
 		}
-		if !bytes.Equal(data, last) && !send("data: %s\n\n", data) || r.Settled {
+		if !bytes.Equal(data, last) && !to.send("data: %s\n\n", data) || r.Settled {
 			return
 		}
 		last = data
@@ -248,11 +253,9 @@ func (s *Server) stream(ctx context.Context, id string, w http.ResponseWriter) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-leading.Done():
-			return
 		case <-wake:
 		case <-keepAlive.C:
-			if !send(": still there\n\n") {
+			if !to.send(": still there\n\n") {
 				return
 			}
 		}

@@ -55,7 +55,7 @@ func TestAnyServerTakesRequests(t *testing.T) {
 	// All of them answer with the same list, whoever leads.
 	var lists [][]migrate.Report
 	for _, server := range c.Running() {
-		list, err := c.Client(trust.RoleViewer, "eve", server).Migrations(t.Context(), "")
+		list, err := c.Client(trust.RoleViewer, "eve", server).Migrations(t.Context(), api.Filter{})
 		if err != nil || len(list) != 3 {
 			t.Errorf("%s lists %d migrations, %v", server, len(list), err)
 		}
@@ -78,7 +78,7 @@ func TestRequests(t *testing.T) {
 		for _, name := range []string{"host-a", "host-b"} {
 			want = append(want, migrate.Host{
 				Name: name, Address: "127.0.0.1", Status: "alive", Kernel: "6.18.0", CPUs: 2,
-				MemoryBytes: 1 << 30, FreeBytes: 1 << 29, Load1: 0.5, Agent: "test",
+				MemoryBytes: 1 << 30, FreeBytes: 1 << 29, Load1: 0.5, Agent: "test", Schedulable: true,
 			})
 		}
 		if diff := cmp.Diff(want, hosts); err != nil || diff != "" {
@@ -175,8 +175,8 @@ func TestRequests(t *testing.T) {
 				t.Errorf("%+v: %s", tt, diff)
 			}
 		}
-		refused, err := client.Migrations(t.Context(), migrate.StateRefused)
-		done, err2 := client.Migrations(t.Context(), migrate.StateDone)
+		refused, err := client.Migrations(t.Context(), api.Filter{State: migrate.StateRefused})
+		done, err2 := client.Migrations(t.Context(), api.Filter{State: migrate.StateDone})
 		if err != nil || err2 != nil || len(refused) != 5 || len(done) != 0 {
 			t.Errorf("%d refused, %d done, %v, %v", len(refused), len(done), err, err2)
 		}
@@ -265,6 +265,22 @@ func TestBadRequests(t *testing.T) {
 		{"two keys", "POST", "/v1/migrations", `{"pid":7,"from":"a","to":"b","key":"k"}`, http.Header{api.KeyHeader: {"l"}}, 422, api.CodeInvalid, "different idempotency keys"},
 		{"unknown state", "GET", "/v1/migrations?state=LOST", "", nil, 422, api.CodeInvalid, "LOST"},
 		{"unknown parameter", "GET", "/v1/migrations?sate=DONE", "", nil, 422, api.CodeInvalid, "sate"},
+		{"priority", "POST", "/v1/migrations", `{"pid":7,"from":"a","to":"b","priority":101}`, nil, 422, api.CodeInvalid, "priority 101"},
+		{"a drain's key", "POST", "/v1/migrations", `{"pid":7,"from":"a","to":"b","key":"drain/x/0"}`, nil, 422, api.CodeInvalid, "those of drains"},
+		{"no label", "POST", "/v1/check", `{"pid":7,"from":"a","to":"any","require":{"a b":"c"}}`, nil, 422, api.CodeInvalid, "a b=c"},
+		{"page too large", "GET", "/v1/migrations?limit=1001", "", nil, 422, api.CodeInvalid, "limit"},
+		{"a number as a label", "PUT", "/v1/hosts/a/labels", `{"labels":{"a":1}}`, nil, 422, api.CodeInvalid, "expected string"},
+		{"policy of two names", "PUT", "/v1/policies/a", `{"name":"b"}`, nil, 422, api.CodeInvalid, "the path names"},
+		{"no expression", "PUT", "/v1/policies/a", `{"match":{"command":"("}}`, nil, 422, api.CodeInvalid, "missing closing"},
+		{"no hours", "PUT", "/v1/policies/a", `{"hours":"at night"}`, nil, 422, api.CodeInvalid, "22:00-06:00"},
+		{"oversized", "PUT", "/v1/policies/a", `{"name":"` + strings.Repeat("a", 1<<20) + `"}`, nil, 413, api.CodeInvalid, "too large"},
+		{"unknown policy", "DELETE", "/v1/policies/a", "", nil, 404, api.CodeNotFound, "no such policy: a"},
+		{"negative limit", "PUT", "/v1/limits", `{"cluster":-1}`, nil, 422, api.CodeInvalid, "cluster -1"},
+		{"not drained", "GET", "/v1/drains/host-a", "", nil, 404, api.CodeNotFound, "host-a is not drained"},
+		{"drain to a pattern", "PUT", "/v1/drains/host-a", `{"to":["*"]}`, nil, 422, api.CodeInvalid, "*"},
+		{"rehearsed drain", "PUT", "/v1/drains/host-a", `{"options":{"rehearse":true}}`, nil, 422, api.CodeInvalid, "not rehearsed"},
+		{"no event", "GET", "/v1/events?after=x", "", nil, 422, api.CodeInvalid, "the id of an event"},
+		{"event of the future", "GET", "/v1/events", "", http.Header{"Last-Event-Id": {"999"}}, 410, api.CodeEventsGone, "follow from now"},
 		{"unknown path", "GET", "/v2", "", nil, 404, api.CodeNotFound, "/v2"},
 		{"on behalf of others", "GET", "/v1/hosts", "", http.Header{"Pagurus-On-Behalf-Of": {"pagurus://operator/otto"}}, 403, api.CodeForbidden, "anna"},
 	} {

@@ -19,11 +19,16 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pagurus-project/pagurus/coordinator/addresses"
+	"github.com/pagurus-project/pagurus/coordinator/drain"
+	"github.com/pagurus-project/pagurus/coordinator/fleet"
 	"github.com/pagurus-project/pagurus/coordinator/guests"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/coordinator/member"
+	"github.com/pagurus-project/pagurus/coordinator/metrics"
+	"github.com/pagurus-project/pagurus/coordinator/plan"
 	"github.com/pagurus-project/pagurus/coordinator/replog"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
+	"github.com/pagurus-project/pagurus/coordinator/settings"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -39,6 +44,11 @@ type Server struct {
 	scheduler *scheduler.Scheduler
 	addresses *addresses.Keeper
 	guests    *guests.Keeper
+	settings  *settings.Store
+	fleet     *fleet.Fleet
+	planner   *plan.Planner
+	drains    *drain.Keeper
+	metrics   *metrics.Metrics
 	grpc      *grpc.Server
 	http      *http.Server
 	httpAddr  net.Addr
@@ -123,7 +133,14 @@ func Start(c Config) (_ *Server, err error) {
 				sched.Changed(r, outstanding)
 			}
 		},
-		Turned: s.audit.turned,
+		Turned: func(r migrate.Record) {
+			s.audit.turned(r)
+			if sched := tell.Load(); sched != nil {
+				if _, err := sched.Leading(); err == nil {
+					s.metrics.Turned(r)
+				}
+			}
+		},
 		AddressesChanged: func() {
 			if keeper := tellAddresses.Load(); keeper != nil {
 				keeper.Changed()
@@ -140,11 +157,15 @@ func Start(c Config) (_ *Server, err error) {
 		return nil, err
 	}
 	s.closeLast("log", s.log.Close)
-	s.scheduler = scheduler.New(s.log, s.conns, c.Timing, s.hold, s.logger)
+	s.settings, s.metrics = settings.New(s.log), metrics.New(s.moment)
+	s.scheduler = scheduler.New(s.log, s.conns, plan.Queue(s.settings), c.Timing, s.hold, s.logger)
 	tell.Store(s.scheduler)
 	s.addresses = addresses.New(s.log, s.conns, s.group.Members, s.logger)
 	tellAddresses.Store(s.addresses)
 	s.guests = guests.New(s.log, s.conns, s.group.Members, s.logger)
+	s.fleet = &fleet.Fleet{Agents: s.conns, Members: s.group.Members, Records: s.log.Records, Settings: s.settings}
+	s.planner = &plan.Planner{Scheduler: s.scheduler, Fleet: s.fleet, Introduced: s.conns.introduced}
+	s.drains = drain.New(s.log, s.planner, s.logger)
 
 	s.serveGRPC(grpcListener)
 	if err := s.serveHTTP(httpListener); err != nil {
@@ -162,6 +183,7 @@ func (s *Server) lead(ctx context.Context, term uint64) {
 	wg.Go(func() { s.addServers(ctx) })
 	wg.Go(func() { s.addresses.Lead(ctx) })
 	wg.Go(func() { s.guests.Lead(ctx) })
+	wg.Go(func() { s.drains.Lead(ctx) })
 	s.scheduler.Lead(ctx, term)
 	wg.Wait()
 }

@@ -89,7 +89,7 @@ func TestSnapshot(t *testing.T) {
 		c.Boot(name)
 	}
 	for range 2 { // of two leaders
-		list, err := c.Client(trust.RoleViewer, "eve").Migrations(t.Context(), "")
+		list, err := c.Client(trust.RoleViewer, "eve").Migrations(t.Context(), api.Filter{})
 		if err != nil || len(list) != 2 || list[0].ID != done || list[0].By != "anna" || list[1].ID != after {
 			t.Fatalf("it knows %+v, %v", list, err)
 		}

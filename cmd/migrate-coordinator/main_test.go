@@ -72,7 +72,7 @@ func TestBootAndShutdown(t *testing.T) {
 			t.Fatal(err)
 		}
 		// The leader answers this one; it has to be found first.
-		if _, err := client.Migrations(t.Context(), ""); err != nil {
+		if _, err := client.Migrations(t.Context(), api.Filter{}); err != nil {
 			t.Error(err)
 		}
 		status, err := client.Status(t.Context())

@@ -69,7 +69,8 @@ Exit code 0 means that it can move, 2 that it cannot.`,
 	}
 	addFrom(cmd, &req.From)
 	flags := cmd.Flags()
-	flags.StringVar(&req.To, "to", "", "the `HOST` that it would move to (default: look at the source only)")
+	flags.StringVar(&req.To, "to", "", "the `HOST` that it would move to, or any (default: look at the source only)")
+	addRequire(cmd, &req.Require)
 	flags.BoolVar(&all, "all", false, "list everything that the tree consists of, also what moves as it is")
 	addCarry(cmd, &req.Options)
 	addWithAddress(cmd, &req.Options)
@@ -92,6 +93,7 @@ func explainCheck(w io.Writer, req api.CheckRequest, c migrate.Check, all bool) 
 	for _, f := range c.Warnings {
 		fmt.Fprintln(w, "warning:", oneLine(f.String()))
 	}
+	defer placement(w, c.Placement)
 	if !c.Movable {
 		return // an error, and printed as one
 	}
@@ -99,7 +101,9 @@ func explainCheck(w io.Writer, req api.CheckRequest, c migrate.Check, all bool) 
 		fmt.Fprintf(w, "%d (%s): %s, %s\n", p.PID, program(p.Command), plural(p.Threads, "thread"), size(p.ResidentBytes))
 	}
 	where := "away"
-	if req.To != "" {
+	if len(c.Placement) > 0 {
+		where = "to " + c.Placement[0].Host
+	} else if req.To != "" {
 		where = "to " + req.To
 	}
 	fmt.Fprintf(w, "Process %d can move %s.\n", req.PID, strings.TrimSpace(where))

@@ -28,7 +28,7 @@ themselves, or by "migratectl cancel".`,
   migratectl fence host-b --yes`,
 		Args: one("HOST"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
-			all, err := client.Migrations(cmd.Context(), "")
+			all, err := client.Migrations(cmd.Context(), api.Filter{})
 			if err != nil {
 				return err
 			}

@@ -14,7 +14,7 @@ import (
 )
 
 func newMigrations(s *settings) *cobra.Command {
-	var state string
+	var filter api.Filter
 	cmd := &cobra.Command{
 		Use:   "migrations",
 		Short: "List migrations, the oldest first",
@@ -22,8 +22,8 @@ func newMigrations(s *settings) *cobra.Command {
   migratectl migrations --state ABORTED`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			wanted := migrate.State(strings.ToUpper(state))
-			if wanted != "" && !wanted.Valid() {
+			state := string(filter.State)
+			if filter.State = migrate.State(strings.ToUpper(state)); state != "" && !filter.State.Valid() {
 				return fmt.Errorf("%q is not a state of a migration, as DONE, ABORTED or PRECOPY are", state)
 			}
 			client, _, err := s.client(cmd.Context())
@@ -31,7 +31,7 @@ func newMigrations(s *settings) *cobra.Command {
 				return err
 			}
 			defer client.Close()
-			list, err := client.Migrations(cmd.Context(), wanted)
+			list, err := client.Migrations(cmd.Context(), filter)
 			if err != nil {
 				return err
 			}
@@ -47,7 +47,9 @@ func newMigrations(s *settings) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().StringVar(&state, "state", "", "only those in this `STATE`")
+	cmd.Flags().StringVar((*string)(&filter.State), "state", "", "only those in this `STATE`")
+	cmd.Flags().StringVar(&filter.Host, "host", "", "only those from or to this `HOST`")
+	cmd.Flags().IntVar(&filter.PID, "pid", 0, "only those of the process with this `PID` at the source")
 	return cmd
 }
 

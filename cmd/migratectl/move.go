@@ -60,6 +60,7 @@ root there. With --user it gets no more than a login of that user.
 Ctrl-C cancels the move and waits for what becomes of it. A second Ctrl-C leaves
 it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.`,
 		Example: `  migratectl move 4711 --to host-b
+  migratectl move 4711 --to any --require disk=ssd     and why that host
   migratectl move 4711 --to host-b --rehearse          what would it cost?
   migratectl move 4711 --to host-b --max-downtime 20ms --strict
   migratectl move 4711 --to host-b --bandwidth 1Gbit
@@ -98,7 +99,10 @@ it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&req.To, "to", "", "the `HOST` to move to")
+	flags.StringVar(&req.To, "to", "", "the `HOST` to move to, or any: the one that fits best")
+	addRequire(cmd, &req.Require)
+	addPriority(cmd, &req.Priority)
+	flags.StringVar(&req.Cause, "cause", "", "a few `WORDS` on why, which are kept with the migration")
 	addFrom(cmd, &req.From)
 	flags.DurationVar(&o.MaxDowntime, "max-downtime", migrate.DefaultMaxDowntime, "stop the process when the rest is estimated to take no longer than this")
 	flags.BoolVar(&o.Strict, "strict", false, "give up rather than stand still for longer than --max-downtime")
@@ -116,6 +120,16 @@ it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.
 	flags.BoolVar(&detach, "detach", false, "do not wait: print the migration's id and end")
 	_ = cmd.MarkFlagRequired("to")
 	return cmd
+}
+
+// addRequire adds the flag about the destination's labels.
+func addRequire(cmd *cobra.Command, labels *migrate.Labels) {
+	cmd.Flags().Var((*labelList)(labels), "require", "a label that the destination has to have; may be repeated")
+}
+
+// addPriority adds the flag about the queue.
+func addPriority(cmd *cobra.Command, priority *int) {
+	cmd.Flags().IntVar(priority, "priority", 0, "from -100 to 100: where limits make migrations wait, the highest goes first")
 }
 
 // addWithAddress adds the flag that names service addresses.

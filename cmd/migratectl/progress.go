@@ -50,9 +50,9 @@ func (l *lines) show(r migrate.Report) {
 	switch {
 	case r.State.Final():
 	case !l.begun:
-		fmt.Fprintf(l.to, "%s  %s: %s from %s to %s\n", r.ID, r.State, name(r), r.From, r.To)
-	case r.State != l.last.State:
-		fmt.Fprintf(l.to, "%s  %s\n", r.ID, r.State)
+		fmt.Fprintf(l.to, "%s  %s: %s from %s to %s\n", r.ID, stateOf(r), name(r), r.From, r.To)
+	case stateOf(r) != stateOf(l.last):
+		fmt.Fprintf(l.to, "%s  %s\n", r.ID, stateOf(r))
 	}
 	if p := r.Progress; p != nil && (l.last.Progress == nil || p.Round != l.last.Progress.Round) {
 		fmt.Fprintf(l.to, "%s  round %d: %s\n", r.ID, p.Round, speed(p))
@@ -107,7 +107,7 @@ const (
 
 func (b *bar) show(r migrate.Report) {
 	width := columns(b.to) - 1
-	phase, detail := string(r.State), fmt.Sprintf("%s: %s to %s", name(r), r.From, r.To)
+	phase, detail := stateOf(r), fmt.Sprintf("%s: %s to %s", name(r), r.From, r.To)
 	if p := r.Progress; p != nil && p.RoundPages > 0 {
 		phase, detail = fmt.Sprintf("%s round %d", r.State, p.Round), figures(p)
 		cells := min(barCells, width-len(phase)-len(detail)-len(" [] "))

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"io"
-	"path"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -49,11 +48,7 @@ func name(r migrate.Report) string {
 
 // program is a command line without arguments and directories.
 func program(command string) string {
-	words := strings.Fields(oneLine(command))
-	if len(words) == 0 {
-		return ""
-	}
-	return path.Base(words[0])
+	return migrate.Program(oneLine(command))
 }
 
 // summarize writes what has become of a migration, and what it cost.
@@ -64,11 +59,12 @@ func summarize(w io.Writer, r migrate.Report) {
 	case migrate.StateRehearsed:
 		fmt.Fprintf(w, "Rehearsed moving %s from %s to %s in %s; it stood still for %s and runs on %s.\n", name(r), r.From, r.To, duration(r.TotalMS), duration(r.DowntimeMS), r.From)
 	case migrate.StateRefused:
+		placement(w, r.Terms.Placement)
 		return // nothing was touched, and why is an error
 	case migrate.StateAborted, migrate.StateReverted:
 		fmt.Fprintf(w, "Did not move %s from %s to %s: %s.\n", name(r), r.From, r.To, oneLine(r.Reason))
 	default:
-		fmt.Fprintf(w, "Moving %s from %s to %s: %s.\n", name(r), r.From, r.To, r.State)
+		fmt.Fprintf(w, "Moving %s from %s to %s: %s.\n", name(r), r.From, r.To, stateOf(r))
 	}
 	if r.State == migrate.StateDone && r.ToPID != 0 {
 		fmt.Fprintf(w, "On %s it is process %d.\n", r.To, r.ToPID)
@@ -91,7 +87,11 @@ func summarize(w io.Writer, r migrate.Report) {
 	if (r.State == migrate.StateRehearsed || r.State == migrate.StateDone) && r.Reason != "" {
 		fmt.Fprintln(w, "warning:", oneLine(r.Reason))
 	}
+	if len(r.Terms.Policies) > 0 {
+		fmt.Fprintf(w, "It came under the policies: %s.\n", strings.Join(r.Terms.Policies, ", "))
+	}
 	warnings(w, r.Warnings)
+	placement(w, r.Terms.Placement)
 	if len(r.Rounds) > 0 {
 		fmt.Fprintln(w)
 		rounds(w, r.Rounds)
@@ -147,4 +147,32 @@ func warnings(w io.Writer, all []migrate.Finding) {
 			fmt.Fprintln(w, "warning:", oneLine(f.String()))
 		}
 	}
+}
+
+// placement tells why a host was chosen, and why not the others.
+func placement(w io.Writer, all []migrate.Candidate) {
+	if len(all) == 0 {
+		return
+	}
+	var rows [][]string
+	for _, c := range all {
+		rows = append(rows, []string{c.Host, yesNo(c.Chosen), c.Why})
+	}
+	fmt.Fprintln(w)
+	table(w, []string{"HOST", "CHOSEN", "WHY"}, rows)
+}
+
+func yesNo(is bool) string {
+	if is {
+		return "yes"
+	}
+	return "no"
+}
+
+// stateOf is the state of a migration, and in the queue what it waits for.
+func stateOf(r migrate.Report) string {
+	if r.State == migrate.StatePending && r.Reason != "" {
+		return fmt.Sprintf("%s, %s", r.State, oneLine(r.Reason))
+	}
+	return string(r.State)
 }

@@ -45,7 +45,7 @@ start it with an empty data_dir.`,
 	}, &cobra.Command{
 		Use:   "snapshot FILE",
 		Short: "Write all that the coordinators know into a new file",
-		Long:  "Writes the record of migrations and the service addresses into a file that is not there yet.",
+		Long:  "Writes migrations, service addresses, labels, policies, limits and drains into a file that is not there yet.",
 		Args:  one("FILE"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			content, err := client.Snapshot(cmd.Context())
@@ -65,7 +65,8 @@ start it with an empty data_dir.`,
 		Long: `Replaces all that the coordinators know, as in a new cluster after the old one
 was lost. Service addresses go back to the hosts that had them then, also
 from under a process that has taken one along since. Migrations that were under
-way then are left out; it is refused while one is now.
+way then are left out, and a drain that ran then goes on; it is refused while a
+migration is under way now.
 
 An agent's socket takes no more than 1 MiB: use --server for larger files.`,
 		Args: one("FILE"),

@@ -33,6 +33,9 @@ func newShow(s *settings) *cobra.Command {
 // describe writes all that is known of a migration.
 func describe(w io.Writer, r migrate.Report) {
 	fmt.Fprintf(w, "migration %s, %s, asked for at %s\n", r.ID, r.State, r.Created.Local().Format(time.DateTime))
+	if r.Terms.Cause != "" {
+		fmt.Fprintln(w, "cause:", oneLine(r.Terms.Cause))
+	}
 	if p := r.Progress; p != nil {
 		fmt.Fprintf(w, "round %d: %s\n", p.Round, speed(p))
 	}

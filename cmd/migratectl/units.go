@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -20,15 +21,17 @@ func (r *bitRate) String() string {
 	return strconv.FormatUint(8*uint64(*r), 10) + "bit"
 }
 
-// rateUnits are those of tc(8), in bits a second; the longest come first.
-var rateUnits = []struct {
+type rateUnit struct {
 	name string
 	bits float64
-}{{"tbit", 1e12}, {"gbit", 1e9}, {"mbit", 1e6}, {"kbit", 1e3}, {"bit", 1}}
+}
+
+// rateUnits are those of tc(8), in bits a second; the longest come first.
+var rateUnits = []rateUnit{{"Tbit", 1e12}, {"Gbit", 1e9}, {"Mbit", 1e6}, {"kbit", 1e3}, {"bit", 1}}
 
 func (r *bitRate) Set(s string) error {
 	for _, unit := range rateUnits {
-		number, ok := strings.CutSuffix(strings.ToLower(strings.TrimSuffix(s, "/s")), unit.name)
+		number, ok := strings.CutSuffix(strings.ToLower(strings.TrimSuffix(s, "/s")), strings.ToLower(unit.name))
 		if !ok {
 			continue
 		}
@@ -41,6 +44,16 @@ func (r *bitRate) Set(s string) error {
 		return nil
 	}
 	return fmt.Errorf("%q is not a rate like 500Mbit or 1Gbit", s)
+}
+
+// bits is a rate in bytes a second, as a flag would have it.
+func bits(bytes uint64) string {
+	n := 8 * float64(bytes)
+	at := slices.IndexFunc(rateUnits, func(u rateUnit) bool { return n >= u.bits })
+	if at < 0 {
+		return "0bit"
+	}
+	return strconv.FormatFloat(n/rateUnits[at].bits, 'g', 4, 64) + rateUnits[at].name
 }
 
 // size is a number of bytes for people.

@@ -9,9 +9,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/url"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -93,14 +96,17 @@ func (c *Client) Move(ctx context.Context, req MoveRequest) (migrate.Report, err
 	return do[migrate.Report](ctx, c, http.MethodPost, "/v1/migrations", req)
 }
 
-// Migrations lists migrations, of one state or, if that is empty, all.
-func (c *Client) Migrations(ctx context.Context, state migrate.State) ([]migrate.Report, error) {
-	path := "/v1/migrations"
-	if state != "" {
-		path += "?state=" + url.QueryEscape(string(state))
+// Migrations lists those that a filter chooses, oldest first, in as many requests as that takes.
+func (c *Client) Migrations(ctx context.Context, f Filter) ([]migrate.Report, error) {
+	query := url.Values{"state": {string(f.State)}, "host": {f.Host}, "pid": {strconv.Itoa(f.PID)}}
+	maps.DeleteFunc(query, func(key string, v []string) bool { return v[0] == "" || key == "pid" && f.PID == 0 })
+	for all := []migrate.Report{}; ; {
+		page, err := do[Migrations](ctx, c, http.MethodGet, strings.TrimSuffix("/v1/migrations?"+query.Encode(), "?"), nil)
+		if all = append(all, page.Migrations...); err != nil || page.Next == "" {
+			return all, err
+		}
+		query.Set("after", page.Next)
 	}
-	list, err := do[Migrations](ctx, c, http.MethodGet, path, nil)
-	return list.Migrations, err
 }
 
 // Migration returns one migration.

@@ -3,24 +3,29 @@ package api
 import (
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // MoveRequest asks for a migration.
 type MoveRequest struct {
-	PID     int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"the PID as seen on the source"`
-	From    string          `json:"from,omitempty" maxLength:"63" doc:"the host that it is on; a request by way of an agent's socket may leave it out"`
-	To      string          `json:"to" minLength:"1" maxLength:"63" doc:"the host that it is to go to"`
-	Options migrate.Options `json:"options,omitzero"`
-	Key     string          `json:"key,omitempty" maxLength:"200" doc:"requests with the same key are the same request; the header Idempotency-Key does as well"`
+	PID      int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"the PID as seen on the source"`
+	From     string          `json:"from,omitempty" maxLength:"63" doc:"the host that it is on; a request by way of an agent's socket may leave it out"`
+	To       string          `json:"to" minLength:"1" maxLength:"63" doc:"the host that it is to go to; any: the one that fits best"`
+	Require  migrate.Labels  `json:"require,omitempty" doc:"labels that the host has to have"`
+	Priority int             `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"in the queue, where the highest goes first; ten seconds of waiting count as one"`
+	Cause    string          `json:"cause,omitempty" maxLength:"200" doc:"why it is asked for; it is kept with the migration"`
+	Options  migrate.Options `json:"options,omitzero"`
+	Key      string          `json:"key,omitempty" maxLength:"200" doc:"requests with the same key are the same request; the header Idempotency-Key does as well"`
 }
 
 // CheckRequest asks whether a process could move, and changes nothing.
 type CheckRequest struct {
 	PID     int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"the PID as seen on the source"`
 	From    string          `json:"from,omitempty" maxLength:"63" doc:"the host that it is on; a request by way of an agent's socket may leave it out"`
-	To      string          `json:"to,omitempty" maxLength:"63" doc:"the host that it would go to; without it only the source is looked at"`
+	To      string          `json:"to,omitempty" maxLength:"63" doc:"the host that it would go to, or any; without it only the source is looked at"`
+	Require migrate.Labels  `json:"require,omitempty" doc:"labels that the host has to have"`
 	Options migrate.Options `json:"options,omitzero"`
 }
 
@@ -32,6 +37,48 @@ type FenceRequest struct {
 // Migrations is a list of migrations, oldest first.
 type Migrations struct {
 	Migrations []migrate.Report `json:"migrations"`
+	Next       string           `json:"next,omitempty" doc:"there are more, behind this id"`
+}
+
+// A Filter chooses the migrations of which all is true that it says.
+type Filter struct {
+	State migrate.State
+	Host  string // source or destination
+	PID   int    // at the source
+}
+
+// Has reports one that it chooses.
+func (f Filter) Has(r *migrate.Report) bool {
+	return (f.State == "" || r.State == f.State) && (f.Host == "" || r.From == f.Host || r.To == f.Host) && (f.PID == 0 || r.PID == f.PID)
+}
+
+// Labels are all those of a host.
+type Labels struct {
+	Labels migrate.Labels `json:"labels"`
+}
+
+// Policies is a list of policies by name.
+type Policies struct {
+	Policies []migrate.Policy `json:"policies"`
+}
+
+// Drains is a list of drains by host.
+type Drains struct {
+	Drains []migrate.Drain `json:"drains"`
+}
+
+// DefaultDrainParallel keeps a link busy, and the host able to work.
+const DefaultDrainParallel = 2
+
+// DrainRequest asks for a host to be emptied.
+type DrainRequest struct {
+	MaxParallel int             `json:"max_parallel,omitempty" minimum:"0" maximum:"1000" doc:"migrations at a time; 0: two"`
+	Within      time.Duration   `json:"within_ns,omitempty" minimum:"0" doc:"after so long it gives up what is not decided; 0: never"`
+	To          []string        `json:"to,omitempty" maxItems:"1000" doc:"the hosts to choose from; without any, all"`
+	Require     migrate.Labels  `json:"require,omitempty" doc:"labels that they have to have"`
+	Priority    int             `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"of its migrations in the queue"`
+	Options     migrate.Options `json:"options,omitzero"`
+	MarkOnly    bool            `json:"mark_only,omitempty" doc:"nothing moves there any more, and nothing is moved away"`
 }
 
 // Hosts is a list of hosts by name.
@@ -125,6 +172,7 @@ const (
 	CodeUnsettled   = "unsettled"   // a migration is under way
 	CodeDiskFull    = "disk-full"   // too few servers have room for another migration
 	CodeNoMajority  = "no-majority" // too few servers would be left
+	CodeEventsGone  = "events-gone" // the server cannot go on from that event
 
 	CodeAddressTaken = "address-taken" // there is such a service address
 	CodeAddressUnfit = "address-unfit" // the host cannot have this service address

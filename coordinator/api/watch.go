@@ -28,38 +28,39 @@ const (
 // goes on by itself. An error is the last thing it yields.
 func (c *Client) Watch(ctx context.Context, id string) iter.Seq2[migrate.Report, error] {
 	return func(yield func(migrate.Report, error) bool) {
-		stopped, settled := false, false
-		for !settled {
-			err := c.patiently(ctx, func(base string) error {
-				return c.stream(ctx, base, id, func(r migrate.Report) bool {
-					settled = r.Settled
-					stopped = !yield(r, nil)
-					return !stopped
-				})
+		path := func() string { return "/v1/migrations/" + url.PathEscape(id) + "/watch" }
+		if err := follow(ctx, c, path, func(r migrate.Report) bool { return yield(r, nil) && !r.Settled }); err != nil {
+			yield(migrate.Report{}, err)
+		}
+	}
+}
+
+// follow calls each with the events of one stream after the other, until it has had enough.
+func follow[T any](ctx context.Context, c *Client, path func() string, each func(T) (more bool)) error {
+	for more := true; ; {
+		err := c.patiently(ctx, func(base string) error {
+			return stream(ctx, c, base+path(), func(event T) bool {
+				more = each(event)
+				return more
 			})
-			if stopped {
-				return
-			}
-			if err != nil {
-				yield(migrate.Report{}, err)
-				return
-			}
-			if !settled && !sleep(ctx, retryMin) {
-				yield(migrate.Report{}, ctx.Err())
-				return
-			}
+		})
+		if err != nil || !more {
+			return err
+		}
+		if !sleep(ctx, retryMin) {
+			return ctx.Err()
 		}
 	}
 }
 
 // stream reads one connection's events. A stream that has yielded something
 // and then broken off is no error: its successor is asked with new patience.
-func (c *Client) stream(ctx context.Context, base, id string, report func(migrate.Report) bool) error {
+func stream[T any](ctx context.Context, c *Client, url string, each func(T) bool) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	lost := time.AfterFunc(silence, cancel)
 	defer lost.Stop()
-	resp, err := c.send(ctx, http.MethodGet, base+"/v1/migrations/"+url.PathEscape(id)+"/watch", nil)
+	resp, err := c.send(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
 	}
@@ -70,12 +71,12 @@ func (c *Client) stream(ctx context.Context, base, id string, report func(migrat
 		if len(data) == 0 {
 			return true, nil
 		}
-		var r migrate.Report
-		if err := json.Unmarshal(data, &r); err != nil {
+		var event T
+		if err := json.Unmarshal(data, &event); err != nil {
 			return false, fmt.Errorf("reading an event: %w", err)
 		}
 		told = true
-		return report(r) && !r.Settled, nil
+		return each(event), nil
 	})
 	switch {
 	case told:

@@ -14,6 +14,8 @@
 // done again, and every order to an agent is idempotent. Workers run only in
 // [Scheduler.Lead], and all of them end before it returns.
 //
+// Before its preflight a migration waits for its turn, which the [Queue] gives.
+//
 // Inside the freeze there is one entry and one order: the report that completes
 // PREPARED and promise wakes the worker, which writes the decision and at once
 // orders the destination to run.
@@ -21,7 +23,7 @@
 // It knows agents as clients of package migratev1 and the log as an interface,
 // neither raft nor addresses.
 //
-// Locks: Scheduler.mu before worker.mu before the log's own. All exported
+// Locks: Scheduler.mu before worker.mu or line.mu before the log's own. All exported
 // methods may be called from any goroutine; Changed, which the log calls, does
 // not block.
 package scheduler

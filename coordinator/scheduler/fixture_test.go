@@ -103,7 +103,7 @@ func run(t *testing.T, f func(t *testing.T, x *fixture)) {
 			t: t, log: &memoryLog{ledger: migrate.NewLedger(100)},
 			world: agenttest.NewWorld(t, 250*time.Millisecond), hold: func(string) {},
 		}
-		x.s = scheduler.New(x.log, x, scheduler.DefaultTiming(), func(point string) { x.hold(point) }, slog.New(slog.DiscardHandler))
+		x.s = scheduler.New(x.log, x, nil, scheduler.DefaultTiming(), func(point string) { x.hold(point) }, slog.New(slog.DiscardHandler))
 		x.log.changed = x.s.Changed
 		x.a = x.world.AddAgent("host-a", x.s)
 		x.b = x.world.AddAgent("host-b", x.s)
@@ -265,4 +265,13 @@ func (d direct) Dispose(ctx context.Context, req *migratev1.DisposeRequest, _ ..
 
 func (d direct) Forget(ctx context.Context, req *migratev1.ForgetRequest, _ ...grpc.CallOption) (*migratev1.ForgetResponse, error) {
 	return call(ctx, d.agent, d.agent.Forget, req)
+}
+
+// check looks at the source, and at the destination if one is named.
+func (x *fixture) check(pid int, from, to string, o migrate.Options) (migrate.Check, error) {
+	i, err := x.s.Inspect(x.t.Context(), pid, from, o)
+	if err != nil || to == "" {
+		return i.Away(), err
+	}
+	return i.To(x.t.Context(), to)
 }

@@ -38,10 +38,8 @@ func (liar) Addresses() ([]migrate.Address, uint64) {
 
 func (l liar) look(t *testing.T) found {
 	t.Helper()
-	f, err := New(l, l, DefaultTiming(), func(string) {}, slog.New(slog.DiscardHandler)).look(t.Context(), look{pid: 7, from: "host-a"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	var f found
+	New(l, l, nil, DefaultTiming(), func(string) {}, slog.New(slog.DiscardHandler)).lookAtSource(t.Context(), look{pid: 7, from: "host-a"}, &f)
 	return f
 }
 

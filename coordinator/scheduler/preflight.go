@@ -25,7 +25,7 @@ type look struct {
 	ref     *migratev1.Ref // nil for a mere check, which reserves nothing
 	pid     int
 	from    string
-	to      string // may be empty in a check
+	to      string
 	options migrate.Options
 	token   []byte
 }
@@ -90,13 +90,8 @@ func (s *Scheduler) look(ctx context.Context, l look) (found, error) {
 	limited, cancel := context.WithTimeout(ctx, s.timing.Preflight)
 	defer cancel()
 	var f found
-	if l.from == l.to {
-		f.block(migrate.CodeSameHost, "name another host", "process %d is on %s already", l.pid, l.to)
-	}
 	inv := s.lookAtSource(limited, l, &f)
-	if l.to != "" && l.from != l.to {
-		s.lookAtTarget(limited, l, inv, &f)
-	}
+	s.lookAtTarget(limited, l, inv, &f)
 	return f, ctx.Err()
 }
 
@@ -157,6 +152,10 @@ func (s *Scheduler) addressesOf(host string) (service []string) {
 // lookAtTarget asks for a reservation if nothing stands in the way so far, and
 // otherwise for what else would.
 func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *found) {
+	if l.from == l.to {
+		f.blockers = slices.Insert(f.blockers, 0, migrate.Findingf(migrate.CodeSameHost, "name another host", "process %d is on %s already", l.pid, l.to))
+		return
+	}
 	if inv.encoded == nil {
 		// Nothing to compare it with; whether it is there can be told.
 		if err := s.reach(ctx, l.to, func(ctx context.Context, agent migratev1.AgentClient) error {
@@ -240,24 +239,4 @@ func (f *found) unreachable(host string, err error) {
 	}
 	f.block(migrate.CodeHostDown, fmt.Sprintf("see that the agent on %s runs and can be reached", host),
 		"the agent on %s does not answer: %s", host, Message(err))
-}
-
-// Check answers whether a process could move, without a migration. With no
-// destination only the source is looked at.
-func (s *Scheduler) Check(ctx context.Context, pid int, from, to string, options migrate.Options) (migrate.Check, error) {
-	f, err := s.look(ctx, look{pid: pid, from: from, to: to, options: options})
-	if err != nil {
-		return migrate.Check{}, err
-	}
-	said := slices.Contains(codesOf(f.blockers), migrate.CodeBusy) // by the agent
-	if holder, ok := s.log.Holder(from, pid); ok && !said {
-		f.blockers = append(f.blockers, migrate.Busy(holder.ID, from, pid))
-	}
-	return migrate.Check{
-		Movable:  len(f.blockers) == 0,
-		Blockers: append([]migrate.Finding{}, f.blockers...),
-		Warnings: append([]migrate.Finding{}, f.warnings...),
-		Tree:     append([]migrate.Process{}, f.tree...),
-		Objects:  migrate.Classify(f.objects, f.blockers, f.warnings),
-	}, nil
 }

@@ -1,7 +1,11 @@
 package scheduler
 
 import (
+	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -26,6 +30,18 @@ type Move struct {
 	Options migrate.Options
 	Key     string // requests with the same one are the same request
 	By      string // who makes it
+	Terms   migrate.Terms
+	// Blockers are what is known to stand in the way: it is refused at once.
+	Blockers []migrate.Finding
+	// Digest tells the request from others that have its key by mistake. If it is empty, PID, From, To and Options do.
+	Digest string
+}
+
+// DigestOf is that of a request, which has to be JSON.
+func DigestOf(request ...any) string {
+	text, _ := json.Marshal(request)
+	sum := sha256.Sum256(text)
+	return hex.EncodeToString(sum[:16])
 }
 
 // Create writes down a migration and returns it; what follows is the worker's.
@@ -38,12 +54,13 @@ func (s *Scheduler) Create(ctx context.Context, m Move) (migrate.Report, error) 
 	at := now()
 	created := migrate.Created{
 		ID: newID(at), Key: m.Key, By: m.By, PID: m.PID, From: m.From, To: m.To, Options: m.Options.WithDefaults(), At: at,
+		Terms: m.Terms, Blockers: m.Blockers, Digest: cmp.Or(m.Digest, DigestOf(m.PID, m.From, m.To, m.Options.WithDefaults())),
 	}
 	r, err := s.write(ctx, created.ID, created)
 	if err != nil {
 		return migrate.Report{}, fmt.Errorf("writing down the migration: %w", err)
 	}
-	if r.PID != m.PID || r.From != m.From || r.To != m.To || !r.Options.Equal(created.Options) {
+	if r.PID != m.PID || r.From != m.From || r.Digest != created.Digest && r.Digest != "" {
 		return migrate.Report{}, fmt.Errorf("%w, which is migration %s", ErrKeyReused, r.ID)
 	}
 	return s.overlay(r), nil
@@ -54,6 +71,9 @@ func (s *Scheduler) Knows(key string) bool {
 	return key != "" && slices.ContainsFunc(s.log.Records(), func(r migrate.Record) bool { return r.Key == key })
 }
 
+// CancelledBy begins the reason of a migration that was cancelled.
+const CancelledBy = "cancelled by "
+
 // Cancel aborts a migration unless there is a decision. Repeated, it succeeds
 // again if the decision is its own.
 func (s *Scheduler) Cancel(ctx context.Context, id, who string) (migrate.Report, error) {
@@ -62,7 +82,7 @@ func (s *Scheduler) Cancel(ctx context.Context, id, who string) (migrate.Report,
 		return migrate.Report{}, err
 	}
 	defer stop()
-	abort := migrate.Attempt{}.Abort("cancelled by " + who)
+	abort := migrate.Attempt{}.Abort(CancelledBy + who)
 	if w, err := s.worker(id); err == nil && w != nil {
 		abort.Measured = w.known().Measured
 	}

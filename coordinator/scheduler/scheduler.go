@@ -41,6 +41,7 @@ var ErrNotLeading = errors.New("this coordinator does not lead")
 type Scheduler struct {
 	log    Log
 	agents Agents
+	queue  Queue
 	timing Timing
 	hold   func(point string)
 	logger *slog.Logger
@@ -57,13 +58,14 @@ type term struct {
 	number    uint64          // the epoch of attempts that begin in it
 	inherited map[string]bool // migrations whose preflight an earlier leader may have begun
 	workers   map[string]*worker
+	line      *line
 	running   sync.WaitGroup
 }
 
-// New makes a scheduler, which does nothing until Lead. It calls hold at the points of hold.go.
-func New(log Log, agents Agents, timing Timing, hold func(point string), logger *slog.Logger) *Scheduler {
+// New makes a scheduler, which does nothing until Lead. It calls hold at the points of hold.go. Without a queue every migration begins at once.
+func New(log Log, agents Agents, queue Queue, timing Timing, hold func(point string), logger *slog.Logger) *Scheduler {
 	return &Scheduler{
-		log: log, agents: agents, timing: timing, hold: hold, logger: logger,
+		log: log, agents: agents, queue: queue, timing: timing, hold: hold, logger: logger,
 		turned: make(chan struct{}), watchers: map[string]map[*watcher]struct{}{},
 	}
 }
@@ -73,8 +75,9 @@ func New(log Log, agents Agents, timing Timing, hold func(point string), logger 
 // any call before, on whatever server.
 func (s *Scheduler) Lead(ctx context.Context, number uint64) {
 	s.logger.Info("leading", logline.KeyEpoch, number)
-	t := &term{ctx: ctx, number: number, inherited: map[string]bool{}, workers: map[string]*worker{}}
+	t := &term{ctx: ctx, number: number, inherited: map[string]bool{}, workers: map[string]*worker{}, line: newLine(s.log, s.queue)}
 	for _, r := range s.log.Records() {
+		t.line.changed(r)
 		if r.State == migrate.StatePending {
 			t.inherited[r.ID] = true
 		}
@@ -122,6 +125,7 @@ func (s *Scheduler) Changed(r migrate.Record, outstanding []migrate.Effect) {
 	if t == nil {
 		return
 	}
+	t.line.changed(r)
 	w := t.workers[r.ID]
 	if w == nil {
 		// What has nothing outstanding never will again.

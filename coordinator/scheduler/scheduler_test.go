@@ -129,7 +129,7 @@ func TestRefused(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			run(t, func(t *testing.T, x *fixture) {
 				tt.change(x)
-				check, err := x.s.Check(t.Context(), tt.move.PID, tt.move.From, tt.move.To, tt.move.Options)
+				check, err := x.check(tt.move.PID, tt.move.From, tt.move.To, tt.move.Options)
 				if err != nil || check.Movable {
 					t.Errorf("check: %+v, %v", check, err)
 				}
@@ -195,13 +195,13 @@ func TestOneMigrationPerProcess(t *testing.T) {
 		if r.State != migrate.StateRefused || r.Blockers[0].Code != migrate.CodeBusy || !strings.Contains(r.Blockers[0].Detail, id) {
 			t.Errorf("second is %+v", r)
 		}
-		check, err := x.s.Check(t.Context(), 7, "host-a", "", migrate.Options{})
+		check, err := x.check(7, "host-a", "", migrate.Options{})
 		if err != nil || check.Movable || check.Blockers[0].Code != migrate.CodeBusy || len(check.Tree) != 1 {
 			t.Errorf("check: %+v, %v", check, err)
 		}
 		<-frozen
 		x.a.InspectBlockers = []migrate.Code{migrate.CodeBusy} // the agent knows, too
-		if check, err = x.s.Check(t.Context(), 7, "host-a", "", migrate.Options{}); err != nil || len(check.Blockers) != 1 {
+		if check, err = x.check(7, "host-a", "", migrate.Options{}); err != nil || len(check.Blockers) != 1 {
 			t.Errorf("check: %+v, %v", check, err)
 		}
 		close(hold)

@@ -16,6 +16,7 @@ import (
 // other, as long as this server leads.
 type worker struct {
 	s         *Scheduler
+	line      *line
 	id        string
 	epoch     uint64 // of an attempt that begins in this term
 	inherited bool   // from an earlier leader, before preflight was over
@@ -44,7 +45,7 @@ type reservation struct {
 
 func newWorker(s *Scheduler, t *term, id string) *worker {
 	return &worker{
-		s: s, id: id, epoch: t.number, inherited: t.inherited[id], logger: s.logger.With(logline.KeyMigration, id),
+		s: s, line: t.line, id: id, epoch: t.number, inherited: t.inherited[id], logger: s.logger.With(logline.KeyMigration, id),
 		told: make(chan struct{}, 1), cancel: func() {},
 	}
 }
@@ -103,6 +104,9 @@ func (w *worker) step(ctx context.Context, r migrate.Record, effects []migrate.E
 	switch effects[0].Kind {
 	case migrate.EffectPreflight:
 		w.s.hold(holdAfterBegin)
+		if begins, err := w.awaitTurn(ctx); !begins {
+			return err
+		}
 		return w.preflight(ctx, r)
 	case migrate.EffectStart:
 		w.s.hold(holdAfterReserve)

@@ -25,12 +25,22 @@ func (a *Agent) Describe(context.Context, *migratev1.DescribeRequest) (*migratev
 
 // ListProcesses lists what the world has here.
 func (a *Agent) ListProcesses(context.Context, *migratev1.ListProcessesRequest) (*migratev1.ListProcessesResponse, error) {
+	busy := make(map[int]string)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for id, h := range a.halves {
+		if h.outcome == 0 {
+			busy[h.pid] = id
+		}
+	}
 	a.world.mu.Lock()
 	defer a.world.mu.Unlock()
 	resp := &migratev1.ListProcessesResponse{}
 	for pid, hosts := range a.world.runs {
 		if _, ok := hosts[a.Host]; ok {
-			resp.Processes = append(resp.Processes, tree(int32(pid))...)
+			p := tree(int32(pid))[0]
+			p.Migration = busy[pid]
+			resp.Processes = append(resp.Processes, p)
 		}
 	}
 	return resp, nil

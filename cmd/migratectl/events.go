@@ -1,0 +1,72 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+)
+
+func newEvents(s *settings) *cobra.Command {
+	var after uint64
+	cmd := &cobra.Command{
+		Use:   "events",
+		Short: "Follow all changes in the cluster",
+		Long: `Prints a line for each change of a migration, a service address, labels, a policy,
+the limits or a drain, until Ctrl-C: each once and in order, whichever coordinator
+leads. With --json a line is an object, which has the thing as it is then.`,
+		Example: `  migratectl events
+  migratectl events --after 4711     what has happened since that one, and on
+  migratectl events --json | jq -c 'select(.migration.state == "DONE")'`,
+		Args: cobra.NoArgs,
+		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, _ []string) error {
+			out := cmd.OutOrStdout()
+			for e, err := range client.Events(cmd.Context(), either(cmd, "after", &after, nil)) {
+				switch {
+				case cmd.Context().Err() != nil:
+					return nil // which is how it ends
+				case err != nil:
+				case s.json:
+					err = json.NewEncoder(out).Encode(e)
+				default:
+					_, err = fmt.Fprintf(out, "%d  %s\n", e.ID, oneLine(tell(e)))
+				}
+				if err != nil {
+					return err
+				}
+			}
+			return nil
+		}),
+	}
+	cmd.Flags().Uint64Var(&after, "after", 0, "begin behind the event with this `ID` (default: from now)")
+	return cmd
+}
+
+func tell(e api.Event) string {
+	what := fmt.Sprint(e.Kind, " ", e.Name)
+	switch {
+	case e.Kind == api.EventBegin:
+		return "what follows is behind this"
+	case e.Removed:
+		return what + ": removed"
+	case e.Migration != nil:
+		r := *e.Migration
+		parts := phrases{fmt.Sprintf("%s: %s from %s to %s", what, name(r), r.From, r.To), string(r.State)}
+		parts.add(r.Settled, "settled")
+		parts.add(why(r) != "", "%s", why(r))
+		return parts.String()
+	case e.Address != nil && e.Address.Leaving:
+		return what + ": leaves " + e.Address.Host
+	case e.Address != nil:
+		return what + ": on " + e.Address.Host
+	case e.Drain != nil:
+		return fmt.Sprintf("%s: %s, %s", what, e.Drain.State, tally(*e.Drain))
+	case e.Kind == api.EventLabels:
+		return what + ": " + e.Labels.String()
+	case e.Kind == api.EventLimits:
+		return "limits: set"
+	}
+	return what + ": set"
+}

@@ -1,0 +1,99 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// undrained is what undrain prints.
+type undrained struct {
+	migrate.Drain
+	Back []migrate.Report `json:"back,omitempty"`
+}
+
+func newUndrain(s *settings) *cobra.Command {
+	var back bool
+	cmd := &cobra.Command{
+		Use:   "undrain HOST",
+		Short: "End a drain, and let processes move to the host again",
+		Long: `Ends the drain of a host: what it has under way is cancelled, and processes may
+move there again. What has moved stays where it is. With --move-back it returns,
+one after the other, if it is still where the drain has put it; the exit code is 3
+if one that is there does not.`,
+		Example: "  migratectl undrain host-a\n  migratectl undrain host-a --move-back",
+		Args:    one("HOST"),
+		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
+			d, err := client.Undrain(cmd.Context(), args[0])
+			if err != nil {
+				return refusedFor(err, api.CodeNotFound)
+			}
+			u := undrained{Drain: d}
+			if back {
+				u.Back, err = moveBack(cmd.Context(), client, d, cmd.ErrOrStderr())
+			}
+			return cmp.Or(s.output(cmd).write(u, func(w io.Writer) {
+				if d.ID == "" {
+					fmt.Fprintf(w, "%s was not drained.\n", d.Host)
+				} else {
+					fmt.Fprintf(w, "Processes may move to %s again.\n", d.Host)
+				}
+			}), err)
+		}),
+	}
+	cmd.Flags().BoolVar(&back, "move-back", false, "move what has left back, by the same options")
+	return cmd
+}
+
+// moveBack asks for all migrations, one after the other. The drain is gone by now, so whatever is left undone is named.
+func moveBack(ctx context.Context, client *api.Client, d migrate.Drain, progress io.Writer) (all []migrate.Report, failed error) {
+	for _, t := range d.Trees {
+		if t.State != migrate.TreeMoved {
+			continue
+		}
+		pid := cmp.Or(t.ToPID, t.PID)
+		r, err := moveOneBack(ctx, client, d, t, pid)
+		if r.ID != "" {
+			all = append(all, r)
+		}
+		switch {
+		case err != nil:
+			fmt.Fprintf(progress, "%d (%s) on %s is not back: %v\n", pid, program(t.Command), t.To, err)
+			failed = &exitError{exitAborted, fmt.Errorf("not all are back on %s", d.Host)}
+		case r.ID == "":
+			fmt.Fprintf(progress, "%d (%s) is not on %s any more\n", pid, program(t.Command), t.To)
+		default:
+			fmt.Fprintf(progress, "%d (%s) is back from %s\n", pid, program(t.Command), t.To)
+		}
+	}
+	return all, failed
+}
+
+// moveOneBack returns no migration if the process is gone.
+func moveOneBack(ctx context.Context, client *api.Client, d migrate.Drain, t migrate.DrainedTree, pid int) (r migrate.Report, err error) {
+	there, err := client.Processes(ctx, t.To)
+	// Another one may have got its number since.
+	if err != nil || !slices.ContainsFunc(there.Processes, func(p migrate.Process) bool { return p.PID == pid && program(p.Command) == program(t.Command) }) {
+		return r, err
+	}
+	r, err = client.Move(ctx, api.MoveRequest{PID: pid, From: t.To, To: d.Host, Options: d.Options, Priority: d.Priority, Cause: "undrain of " + d.Host})
+	if err != nil {
+		return r, err
+	}
+	for now, err := range client.Watch(ctx, r.ID) {
+		if err != nil {
+			return r, fmt.Errorf("lost sight of migration %s: %w", r.ID, err)
+		}
+		if r = now; r.State.Final() {
+			break
+		}
+	}
+	return r, outcome(r)
+}

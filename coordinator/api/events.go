@@ -1,0 +1,67 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"iter"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// An Event is one change of what the coordinators keep. It has the field of its kind, as that is after the change.
+type Event struct {
+	ID   uint64    `json:"id" doc:"the same on all servers; they grow, with gaps"`
+	Kind EventKind `json:"kind" enum:"begin,alive,migration,address,labels,drain,policy,limits"`
+	Name string    `json:"name,omitempty" doc:"of the migration, address, host or policy"`
+	// Removed says that there is no such thing any more.
+	Removed bool `json:"removed,omitempty"`
+
+	// Migration is as the log has it: PREFLIGHT, FROZEN, PREPARED and progress are for [Client.Watch].
+	Migration *migrate.Report  `json:"migration,omitempty"`
+	Address   *migrate.Address `json:"address,omitempty"`
+	Labels    migrate.Labels   `json:"labels,omitempty"`
+	Drain     *migrate.Drain   `json:"drain,omitempty"`
+	Policy    *migrate.Policy  `json:"policy,omitempty"`
+	Limits    *migrate.Limits  `json:"limits,omitempty"`
+}
+
+// EventKind is what an event is about. Later releases may have more.
+type EventKind string
+
+// The kinds of events. The first two tell no change, only how far the stream is.
+const (
+	EventBegin EventKind = "begin"
+	EventAlive EventKind = "alive"
+
+	EventMigration EventKind = "migration"
+	EventAddress   EventKind = "address"
+	EventLabels    EventKind = "labels"
+	EventDrain     EventKind = "drain"
+	EventPolicy    EventKind = "policy"
+	EventLimits    EventKind = "limits"
+)
+
+// Events yields one EventBegin, and then each change behind the event of that id, once and in order, across changes of leaders; if after
+// is nil, from now. An error is the last thing it yields; see CodeEventsGone.
+func (c *Client) Events(ctx context.Context, after *uint64) iter.Seq2[Event, error] {
+	return func(yield func(Event, error) bool) {
+		last, begun := after, false
+		path := func() string {
+			if last == nil {
+				return "/v1/events"
+			}
+			return fmt.Sprint("/v1/events?after=", *last)
+		}
+		err := follow(ctx, c, path, func(e Event) bool {
+			last = &e.ID
+			if e.Kind == EventAlive || e.Kind == EventBegin && begun {
+				return true
+			}
+			begun = true
+			return yield(e, nil)
+		})
+		if err != nil {
+			yield(Event{}, err)
+		}
+	}
+}

@@ -1,0 +1,222 @@
+package drain
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/coordinator/plan"
+	"github.com/pagurus-project/pagurus/coordinator/scheduler"
+	"github.com/pagurus-project/pagurus/coordinator/settings"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/trust"
+)
+
+// Steps follow changes of the log, but no closer than leastPause: each has a host list its processes.
+const (
+	leastPause = 100 * time.Millisecond
+	mostPause  = time.Second
+)
+
+// Log is the replicated log as this package needs it.
+type Log interface {
+	Record(id string) (migrate.Record, bool)
+	Records() []migrate.Record
+	Latest() (index uint64, more <-chan struct{})
+}
+
+// A Keeper carries all drains out.
+type Keeper struct {
+	log     Log
+	planner *plan.Planner
+	drains  settings.Table[migrate.Drain]
+	logger  *slog.Logger
+	// writing is held from reading a drain to writing it. It is one for all, so that each placement knows of the one before.
+	writing *semaphore.Weighted
+}
+
+// New makes a keeper, which does nothing by itself until Lead.
+func New(log Log, planner *plan.Planner, logger *slog.Logger) *Keeper {
+	return &Keeper{log: log, planner: planner, drains: planner.Fleet.Settings.Drains, logger: logger, writing: semaphore.NewWeighted(1)}
+}
+
+// change calls f with the drain of a host, which nobody else changes meanwhile. f's context ends with this term: what it has read may
+// not be so in the next.
+func (k *Keeper) change(ctx context.Context, host string, f func(ctx context.Context, d migrate.Drain) error) error {
+	leading, err := k.planner.Scheduler.Leading()
+	if err != nil {
+		return err
+	}
+	ctx, stop := scheduler.Within(ctx, leading)
+	defer stop()
+	if err := k.writing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer k.writing.Release(1)
+	d, _ := k.drains.Find(host)
+	return f(ctx, d)
+}
+
+// Begin writes a drain down, running or marked. One that runs goes on by the new terms; one that has ended tries again what has stayed.
+func (k *Keeper) Begin(ctx context.Context, d migrate.Drain) (migrate.Drain, error) {
+	if err := k.planner.Fleet.Has(d.Host); err != nil {
+		return d, err
+	}
+	err := k.change(ctx, d.Host, func(ctx context.Context, before migrate.Drain) error {
+		if before.State == migrate.DrainRunning && d.State == migrate.DrainRunning {
+			d.ID, d.Since, d.Migrations, d.Trees = before.ID, before.Since, before.Migrations, before.Trees
+			return k.drains.Put(ctx, d.Host, d)
+		}
+		if err := k.stop(ctx, &before, d.By); err != nil {
+			return err
+		}
+		d.ID, d.Since = strings.ToLower(rand.Text()[:10]), time.Now().UTC()
+		d.Trees = slices.DeleteFunc(before.Trees, func(t migrate.DrainedTree) bool { return t.State != migrate.TreeMoved })
+		return k.drains.Put(ctx, d.Host, d)
+	})
+	return d, err
+}
+
+// Undo cancels what a drain has under way, and removes it: processes may move to the host again. It returns the drain as it was
+// last; of a host without one, an empty one.
+func (k *Keeper) Undo(ctx context.Context, host, who string) (last migrate.Drain, err error) {
+	err = k.change(ctx, host, func(ctx context.Context, d migrate.Drain) error {
+		if last = d; d.ID == "" {
+			last.Trees = []migrate.DrainedTree{}
+			return k.planner.Fleet.Has(host)
+		}
+		if err := k.stop(ctx, &last, who); err != nil {
+			return err
+		}
+		return k.drains.Remove(ctx, host)
+	})
+	last.Host, last.State = host, migrate.DrainUndone
+	return last, err
+}
+
+// stop cancels the migrations of a drain, but for those that are decided.
+func (k *Keeper) stop(ctx context.Context, d *migrate.Drain, who string) error {
+	if d.Trees == nil {
+		d.Trees = []migrate.DrainedTree{}
+	}
+	adopt(d, k.log.Records())
+	for i, t := range d.Trees {
+		if t.State != migrate.TreeMoving {
+			continue
+		}
+		_, err := k.planner.Scheduler.Cancel(ctx, t.Migration, who)
+		if err != nil && !errors.Is(err, scheduler.ErrTooLate) && !errors.Is(err, scheduler.ErrNoSuchMigration) {
+			return err
+		}
+		r, _ := k.log.Record(t.Migration)
+		d.Trees[i] = decided(t, r)
+	}
+	return nil
+}
+
+// Lead carries drains out until ctx ends.
+func (k *Keeper) Lead(ctx context.Context) {
+	for {
+		_, more := k.log.Latest()
+		for _, d := range k.drains.All() {
+			if d.State != migrate.DrainRunning {
+				continue
+			}
+			if err := k.change(ctx, d.Host, k.step); err != nil && ctx.Err() == nil && !errors.Is(err, scheduler.ErrNotLeading) {
+				k.logger.Warn("a step of a drain is tried again", logline.KeyHost, d.Host, logline.KeyError, err)
+			}
+		}
+		for _, pause := range []struct {
+			lasts  time.Duration
+			unless <-chan struct{}
+		}{{leastPause, nil}, {mostPause, more}} {
+			select {
+			case <-time.After(pause.lasts):
+			case <-pause.unless:
+			case <-ctx.Done():
+				return
+			}
+		}
+	}
+}
+
+func (k *Keeper) step(ctx context.Context, before migrate.Drain) error {
+	if before.State != migrate.DrainRunning {
+		return nil
+	}
+	d := before
+	d.Trees, d.Waiting = slices.Clone(d.Trees), ""
+	err := k.advance(ctx, &d)
+	if reflect.DeepEqual(d, before) {
+		return err
+	}
+	if d.State != migrate.DrainRunning {
+		k.logger.Info("drained", logline.KeyHost, d.Host, logline.KeyState, d.State, "moved", d.Count(migrate.TreeMoved), "stay", d.Count(migrate.TreeStays))
+	}
+	return errors.Join(err, k.drains.Put(ctx, d.Host, d))
+}
+
+func (k *Keeper) advance(ctx context.Context, d *migrate.Drain) error {
+	if !d.Deadline.IsZero() && time.Now().After(d.Deadline) {
+		return k.expire(ctx, d)
+	}
+	// The log before the host: what has left or come by the one has by the other.
+	all := k.log.Records()
+	other := slices.IndexFunc(all, func(r migrate.Record) bool {
+		return !r.Settled() && (r.From == d.Host || r.To == d.Host) && !strings.HasPrefix(r.Key, KeyPrefix+d.ID)
+	})
+	adopt(d, all)
+	follow(d, k.log.Record)
+	processes, err := k.planner.Fleet.ProcessesOf(ctx, d.Host)
+	if err != nil {
+		d.Waiting = d.Host + " does not answer"
+		return err
+	}
+	compare(d, processes)
+	switch t := next(d, k.log.Record, time.Now()); {
+	case t != nil:
+		return k.move(ctx, d, t)
+	case d.Count(migrate.TreeWaiting)+d.Count(migrate.TreeMoving) > 0:
+	case other >= 0:
+		d.Waiting = fmt.Sprintf("migration %s from %s to %s has not ended", all[other].ID, all[other].From, all[other].To)
+	default:
+		d.State = migrate.DrainDone
+	}
+	return nil
+}
+
+func (k *Keeper) move(ctx context.Context, d *migrate.Drain, t *migrate.DrainedTree) error {
+	among, err := trust.NewScope(d.To, nil)
+	if err != nil {
+		return err
+	}
+	_, err = k.planner.Move(ctx, plan.Request{
+		PID: t.PID, From: d.Host, To: migrate.AnyHost, Options: d.Options, Require: d.Require, Among: among.HasHost,
+		Priority: d.Priority, Cause: "drain of " + d.Host, By: d.By, Key: nextKey(d),
+	})
+	adopt(d, k.log.Records())
+	follow(d, k.log.Record) // it may be refused already
+	return err
+}
+
+func (k *Keeper) expire(ctx context.Context, d *migrate.Drain) error {
+	if err := k.stop(ctx, d, "the deadline of the drain"); err != nil {
+		return err
+	}
+	for i, t := range d.Trees {
+		if t.State == migrate.TreeWaiting {
+			d.Trees[i].State, d.Trees[i].Why = migrate.TreeStays, "the deadline has come before its turn"
+		}
+	}
+	d.State = migrate.DrainExpired
+	return nil
+}

@@ -1,0 +1,105 @@
+package drain
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pagurus-project/pagurus/coordinator/scheduler"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+const (
+	// mostAttempts is how often a tree is tried that may have had bad luck, retryAfter the pause in between.
+	mostAttempts = 3
+	retryAfter   = 2 * time.Second
+)
+
+// passing are blockers that may be gone in a moment.
+var passing = []migrate.Code{migrate.CodeHostDown, migrate.CodeBusy, migrate.CodeProcessVanished, migrate.CodeUnschedulable}
+
+type records func(id string) (migrate.Record, bool)
+
+// KeyPrefix begins the idempotency keys of drains, and no others.
+const KeyPrefix = "drain/"
+
+func nextKey(d *migrate.Drain) string { return fmt.Sprint(KeyPrefix, d.ID, "/", d.Migrations) }
+
+// adopt notes the migration that has been asked for since the drain was written, if there is one.
+func adopt(d *migrate.Drain, all []migrate.Record) {
+	key := nextKey(d)
+	at := slices.IndexFunc(all, func(r migrate.Record) bool { return r.Key == key })
+	if at < 0 {
+		return
+	}
+	r := all[at]
+	i := slices.IndexFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.PID == r.PID && t.State == migrate.TreeWaiting })
+	if i < 0 {
+		i, d.Trees = len(d.Trees), append(d.Trees, migrate.DrainedTree{PID: r.PID, Command: r.Command})
+	}
+	t := &d.Trees[i]
+	t.State, t.Migration, t.To = migrate.TreeMoving, r.ID, r.To
+	t.Attempts++
+	d.Migrations++
+}
+
+// follow notes how a drain's migrations went.
+func follow(d *migrate.Drain, record records) {
+	for i, t := range d.Trees {
+		switch r, ok := record(t.Migration); {
+		case t.State != migrate.TreeMoving:
+		case !ok: // a snapshot was restored
+			d.Trees[i].State = migrate.TreeWaiting
+		case r.Settled():
+			d.Trees[i] = decided(t, r)
+		}
+	}
+}
+
+// decided is a tree after the decision about it.
+func decided(t migrate.DrainedTree, r migrate.Record) migrate.DrainedTree {
+	if r.Decision() == migrate.DecisionCommit {
+		t.State, t.Command, t.To, t.ToPID, t.Why = migrate.TreeMoved, r.Command, r.To, r.ToPID, ""
+		return t
+	}
+	t.State, t.To, t.Why = migrate.TreeStays, "", cmp.Or(migrate.Briefly(r.Blockers), r.Reason)
+	unlucky := !strings.HasPrefix(r.Reason, scheduler.CancelledBy)
+	if r.State == migrate.StateRefused {
+		// If the host that had been chosen refuses, another one may not.
+		unlucky = r.To != migrate.AnyHost || slices.ContainsFunc(r.Blockers, func(f migrate.Finding) bool { return slices.Contains(passing, f.Code) })
+	}
+	if unlucky && t.Attempts < mostAttempts {
+		t.State = migrate.TreeWaiting
+	}
+	return t
+}
+
+// compare takes up the trees that are new on the host, and drops those that have ended or were moved by others.
+func compare(d *migrate.Drain, processes []migrate.Process) {
+	roots := slices.DeleteFunc(migrate.Roots(processes), func(p migrate.Process) bool { return p.Migration != "" })
+	d.Trees = slices.DeleteFunc(d.Trees, func(t migrate.DrainedTree) bool {
+		here := t.State == migrate.TreeWaiting || t.State == migrate.TreeStays
+		return here && !slices.ContainsFunc(roots, func(p migrate.Process) bool { return p.PID == t.PID })
+	})
+	for _, p := range roots {
+		// One that has moved is another process, which has got the number, or is back.
+		if !slices.ContainsFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.PID == p.PID && t.State != migrate.TreeMoved }) {
+			d.Trees = append(d.Trees, migrate.DrainedTree{PID: p.PID, Command: p.Command, State: migrate.TreeWaiting})
+		}
+	}
+}
+
+// next is the tree to move now, or nil.
+func next(d *migrate.Drain, record records, now time.Time) *migrate.DrainedTree {
+	if d.Count(migrate.TreeMoving) >= d.MaxParallel {
+		return nil
+	}
+	for i, t := range d.Trees {
+		if last, _ := record(t.Migration); t.State == migrate.TreeWaiting && now.Sub(last.Ended) >= retryAfter {
+			return &d.Trees[i]
+		}
+	}
+	return nil
+}

@@ -1,0 +1,46 @@
+package drain
+
+import (
+	"testing"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// The leader was lost between asking for a migration and writing the drain.
+func TestAdopt(t *testing.T) {
+	d := &migrate.Drain{ID: "d", MaxParallel: 1}
+	r := migrate.Record{ID: "m", Key: nextKey(d), PID: 7, To: "b", State: migrate.StatePrecopy}
+	record := func(id string) (migrate.Record, bool) { return r, id == r.ID }
+	for range 2 {
+		adopt(d, []migrate.Record{r})
+		follow(d, record)
+		compare(d, []migrate.Process{{PID: 7, Migration: "m"}, {PID: 8}, {PID: 9, PPID: 8}})
+	}
+	if len(d.Trees) != 2 || d.Trees[0].State != migrate.TreeMoving || d.Trees[0].Attempts != 1 || next(d, record, time.Now()) != nil {
+		t.Errorf("%+v", d.Trees)
+	}
+}
+
+func TestWhatIsTriedAgain(t *testing.T) {
+	blocked := func(to string, code migrate.Code) migrate.Record {
+		return migrate.Record{State: migrate.StateRefused, To: to, Blockers: []migrate.Finding{{Code: code}}}
+	}
+	for _, tt := range []struct {
+		name     string
+		r        migrate.Record
+		attempts int
+		want     migrate.TreeState
+	}{
+		{"aborted", migrate.Record{State: migrate.StateAborted, Reason: "the link broke"}, 2, migrate.TreeWaiting},
+		{"three times", migrate.Record{State: migrate.StateAborted, Reason: "the link broke"}, 3, migrate.TreeStays},
+		{"cancelled", migrate.Record{State: migrate.StateAborted, Reason: "cancelled by anna"}, 1, migrate.TreeStays},
+		{"by the chosen host", blocked("b", migrate.CodePIDTaken), 1, migrate.TreeWaiting},
+		{"by all", blocked(migrate.AnyHost, migrate.CodePIDTaken), 1, migrate.TreeStays},
+		{"by one that was silent", blocked(migrate.AnyHost, migrate.CodeHostDown), 1, migrate.TreeWaiting},
+	} {
+		if got := decided(migrate.DrainedTree{Attempts: tt.attempts}, tt.r); got.State != tt.want || got.Why == "" {
+			t.Errorf("%s: %+v", tt.name, got)
+		}
+	}
+}

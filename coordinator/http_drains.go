@@ -1,0 +1,98 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/trust"
+)
+
+func (s *Server) registerDrains(a huma.API) {
+	huma.Register(a, huma.Operation{
+		OperationID: "drains", Method: http.MethodGet, Path: "/v1/drains", Summary: "All drains, by host",
+	}, func(ctx context.Context, _ *struct{}) (*document[api.Drains], error) {
+		who := requesterOf(ctx)
+		return answer(api.Drains{Drains: slices.DeleteFunc(s.settings.Drains.All(), func(d migrate.Drain) bool { return !who.seesDrain(d.Host) })}, nil)
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "drain", Method: http.MethodGet, Path: "/v1/drains/{host}", Summary: "The drain of one host",
+	}, func(ctx context.Context, in *onHost) (*document[migrate.Drain], error) {
+		d, there := s.settings.Drains.Find(in.Host)
+		if !there || !requesterOf(ctx).seesDrain(in.Host) {
+			return nil, newProblem(http.StatusNotFound, api.CodeNotFound, in.Host+" is not drained")
+		}
+		return answer(d, nil)
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "begin-drain", Method: http.MethodPut, Path: "/v1/drains/{host}", Summary: "Empty a host",
+		Description: "No process moves there any more, and all leave that can. Answers as soon as that is written down. " +
+			"A drain that runs goes on by the new terms; one that has ended tries again what has stayed.",
+	}, func(ctx context.Context, in *struct {
+		Host string `path:"host" maxLength:"63" doc:"its name"`
+		Body api.DrainRequest
+	},
+	) (*document[migrate.Drain], error) {
+		note(ctx, "drain", in.Body)
+		d, err := drainOf(requesterOf(ctx), in.Host, in.Body)
+		if err == nil {
+			err = s.needRoom()
+		}
+		if err != nil {
+			return nil, err
+		}
+		return answer(s.drains.Begin(ctx, d))
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "undrain", Method: http.MethodDelete, Path: "/v1/drains/{host}", Summary: "Let processes move to a host again",
+		Description: "Cancels what its drain has under way, and answers with that as it was last: what has moved stays where it is. " +
+			"Of a host that is not drained the id is empty.",
+	}, func(ctx context.Context, in *onHost) (*document[migrate.Drain], error) {
+		who := requesterOf(ctx)
+		if err := who.mayManage("undrain a host", in.Host); err != nil {
+			return nil, err
+		}
+		return answer(s.drains.Undo(ctx, in.Host, who.name()))
+	})
+}
+
+// drainOf is the drain that somebody asks for, if he may.
+func drainOf(who requester, host string, r api.DrainRequest) (migrate.Drain, error) {
+	d := migrate.Drain{
+		Host: host, By: who.name(), State: migrate.DrainRunning, MaxParallel: cmp.Or(r.MaxParallel, api.DefaultDrainParallel),
+		To: r.To, Require: r.Require, Priority: r.Priority, Options: r.Options,
+	}
+	if err := who.mayManage("drain a host", append([]string{host}, r.To...)...); err != nil {
+		return d, err
+	}
+	errs := []error{r.Options.Validate(), r.Require.Validate()}
+	for _, to := range r.To { // not patterns, which could be wider than his own
+		errs = append(errs, trust.Identity{Role: trust.RoleAgent, Name: to}.Validate())
+	}
+	if r.Options.Rehearse || len(r.Options.WithAddresses) > 0 {
+		errs = append(errs, errors.New("a drain is not rehearsed, and has no addresses that go along with each process"))
+	}
+	if err := errors.Join(errs...); err != nil {
+		return d, invalid(err)
+	}
+	if len(d.To) == 0 {
+		d.To = who.Scope.Hosts()
+	}
+	if r.Within > 0 {
+		d.Deadline = time.Now().Add(r.Within).UTC()
+	}
+	if r.MarkOnly {
+		d.State = migrate.DrainMarked
+	}
+	return d, nil
+}

@@ -1,0 +1,142 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"reflect"
+	"strconv"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/replog"
+	"github.com/pagurus-project/pagurus/coordinator/scheduler"
+)
+
+// A client that does not read for so long is gone.
+const writeTimeout = 10 * time.Second
+
+// An eventStream is server-sent events (WHATWG HTML, section 9.2).
+type eventStream struct{ w http.ResponseWriter }
+
+// send reports whether the client is still there.
+func (s eventStream) send(format string, args ...any) bool {
+	control := http.NewResponseController(s.w)
+	_ = control.SetWriteDeadline(time.Now().Add(writeTimeout))
+	_, err := fmt.Fprintf(s.w, format, args...)
+	return err == nil && control.Flush() == nil
+}
+
+// streaming answers with what f sends. Its context ends when the client goes, or this server no longer leads: the client then asks the
+// next leader.
+func (s *Server) streaming(f func(context.Context, eventStream)) (*huma.StreamResponse, error) {
+	leading, err := s.scheduler.Leading()
+	if err != nil {
+		return nil, problemOf(err)
+	}
+	return &huma.StreamResponse{Body: func(c huma.Context) {
+		c.SetHeader("Content-Type", "text/event-stream")
+		c.SetHeader("Cache-Control", "no-store")
+		ctx, stop := scheduler.Within(c.Context(), leading)
+		defer stop()
+		f(ctx, eventStream{c.BodyWriter().(http.ResponseWriter)})
+	}}, nil
+}
+
+// textResponse describes an answer that is no JSON.
+func textResponse(kind, description string) map[string]*huma.Response {
+	return map[string]*huma.Response{"200": {
+		Description: description, Content: map[string]*huma.MediaType{kind: {Schema: &huma.Schema{Type: huma.TypeString}}},
+	}}
+}
+
+func (s *Server) registerEvents(a huma.API) {
+	a.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[api.Event](), true, "") // which no JSON answer brings into the description
+	huma.Register(a, huma.Operation{
+		OperationID: "events", Method: http.MethodGet, Path: "/v1/events", Summary: "Follow all changes",
+		Description: "Server-sent events, each with an Event as data: every change of a migration's record, a service address, labels, a policy, " +
+			"the limits or a drain, once and in order. The first is of the kind begin, and tells from where they follow: list what there is after that. " +
+			"Ids are the same on all servers. 410 events-gone: the server cannot go on from that one, so begin and list anew.",
+		Responses: textResponse("text/event-stream", "an Event an event"),
+	}, func(ctx context.Context, in *struct {
+		After string `query:"after" pattern:"^[0-9]{1,19}$" patternDescription:"the id of an event" doc:"go on behind this event; without it, from now"`
+		Last  string `header:"Last-Event-ID" pattern:"^[0-9]{1,19}$" patternDescription:"the id of an event" doc:"likewise, as a browser says it; it comes before after"`
+	},
+	) (*huma.StreamResponse, error) {
+		after, _ := s.log.Latest()
+		if id := cmp.Or(in.Last, in.After); id != "" {
+			after, _ = strconv.ParseUint(id, 10, 64) // it has the pattern
+		}
+		if _, _, err := s.log.Changes(after); err != nil {
+			return nil, problemOf(err)
+		}
+		return s.streaming(func(ctx context.Context, to eventStream) { s.sendEvents(ctx, to, after) })
+	})
+}
+
+func (s *Server) sendEvents(ctx context.Context, to eventStream, after uint64) {
+	send := func(e api.Event) bool {
+		data, err := json.Marshal(e)
+		return err == nil && to.send("id: %d\ndata: %s\n\n", e.ID, data)
+	}
+	who, keepAlive := requesterOf(ctx), time.Tick(api.KeepAlive)
+	for ok := send(api.Event{ID: after, Kind: api.EventBegin}); ok; {
+		changes, more, err := s.log.Changes(after)
+		if err != nil {
+			return // he is too slow, and is told so when he asks again
+		}
+		for _, c := range changes {
+			if e, his := s.eventOf(who, c); his && !send(e) {
+				return
+			}
+			after = c.Index
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-more:
+		case <-keepAlive: // with an id, or who sees little would fall behind what is kept
+			ok = send(api.Event{ID: after, Kind: api.EventAlive})
+		}
+	}
+}
+
+// eventOf also reports whether it is any of his business.
+func (s *Server) eventOf(who requester, c replog.Change) (e api.Event, his bool) {
+	e = api.Event{ID: c.Index, Removed: c.Removed}
+	switch {
+	case c.Record != nil:
+		e.Kind, e.Name, e.Migration = api.EventMigration, c.Record.ID, new(c.Record.Report())
+		return e, who.sees(e.Migration)
+	case c.Address != nil:
+		e.Kind, e.Name, e.Address = api.EventAddress, c.Address.Prefix.Addr().String(), c.Address
+		return e, who.hasHost(c.Address.Host)
+	}
+	e.Kind, e.Name = api.EventKind(c.Setting.Kind), c.Setting.Name
+	switch e.Kind {
+	case api.EventLabels:
+		e.Labels, _ = s.settings.Labels.Of(*c.Setting)
+		return e, who.hasHost(e.Name)
+	case api.EventDrain:
+		e.Drain = present(s.settings.Drains.Of(*c.Setting))
+		return e, who.seesDrain(e.Name)
+	case api.EventPolicy:
+		e.Policy = present(s.settings.Policies.Of(*c.Setting))
+	case api.EventLimits:
+		e.Limits = present(s.settings.Limits.Of(*c.Setting))
+	default: // of a later release
+		return e, false
+	}
+	return e, who.maySeeRules() == nil
+}
+
+func present[T any](value T, ok bool) *T {
+	if !ok {
+		return nil
+	}
+	return &value
+}

@@ -1,0 +1,35 @@
+package coordinator
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"github.com/pagurus-project/pagurus/coordinator/metrics"
+)
+
+// registerMetrics is what each server answers for itself.
+func (s *Server) registerMetrics(a huma.API) {
+	huma.Register(a, huma.Operation{
+		OperationID: "metrics", Method: http.MethodGet, Path: "/metrics", Summary: "Metrics of the server that is asked, for Prometheus",
+		Responses: textResponse("text/plain", "the text format of Prometheus"),
+	}, func(ctx context.Context, _ *struct{}) (*huma.StreamResponse, error) {
+		if who := requesterOf(ctx); !who.seesAll() {
+			return nil, who.forbidden("it takes a viewer of all hosts and users to read metrics")
+		}
+		return &huma.StreamResponse{Body: func(c huma.Context) {
+			r, w := humago.Unwrap(c)
+			s.metrics.ServeHTTP(w, r)
+		}}, nil
+	})
+}
+
+func (s *Server) moment() metrics.Moment {
+	now := metrics.Moment{Status: s.status()}
+	if now.Status.Leads {
+		now.Migrations, now.Drains = s.scheduler.Migrations(), s.settings.Drains.All()
+	}
+	return now
+}

@@ -1,0 +1,158 @@
+// Package metrics is what one coordinator tells Prometheus; OPERATING.md has the list. Migrations are counted by the server that leads
+// when they end, so the sum over all servers is the cluster's. Its methods may be called from any goroutine.
+package metrics
+
+import (
+	"net/http"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// A Moment is how things stand. Only the leader tells of migrations and drains.
+type Moment struct {
+	Status     api.Status
+	Migrations []migrate.Report
+	Drains     []migrate.Drain
+}
+
+// Metrics serves them.
+type Metrics struct {
+	http.Handler
+	ended            *prometheus.CounterVec
+	bytes, wireBytes prometheus.Counter
+	downtime, total  prometheus.Histogram
+	phases           *prometheus.HistogramVec
+}
+
+var (
+	ends   = []migrate.State{migrate.StateDone, migrate.StateAborted, migrate.StateRefused, migrate.StateRehearsed, migrate.StateReverted}
+	ways   = []migrate.State{migrate.StatePending, migrate.StatePreflight, migrate.StatePrecopy, migrate.StateFrozen, migrate.StatePrepared, migrate.StateCommitted}
+	phases = []string{
+		migrate.PhasePreflight, migrate.PhasePrecopy, migrate.PhaseStop, migrate.PhaseDump, migrate.PhaseTransfer, migrate.PhaseRestore,
+		migrate.PhaseDecide, migrate.PhaseResume,
+	}
+)
+
+// New calls now for each scrape.
+func New(now func() Moment) *Metrics {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(gauges(now), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	with := promauto.With(registry)
+	m := &Metrics{
+		Handler: promhttp.HandlerFor(registry, promhttp.HandlerOpts{}),
+		ended: with.NewCounterVec(prometheus.CounterOpts{
+			Name: "pagurus_migrations_ended_total", Help: "Migrations that have ended, by their last state.",
+		}, []string{"state"}),
+		bytes:     with.NewCounter(prometheus.CounterOpts{Name: "pagurus_page_bytes_total", Help: "Memory that ended migrations have copied."}),
+		wireBytes: with.NewCounter(prometheus.CounterOpts{Name: "pagurus_wire_bytes_total", Help: "What has crossed the network for that."}),
+		downtime: with.NewHistogram(prometheus.HistogramOpts{
+			Name: "pagurus_downtime_seconds", Help: "How long processes that have moved stood still.", Buckets: prometheus.ExponentialBuckets(0.002, 2, 13),
+		}),
+		total: with.NewHistogram(prometheus.HistogramOpts{
+			Name: "pagurus_migration_seconds", Help: "From the request to the end of a move, with its wait in the queue.", Buckets: prometheus.ExponentialBuckets(0.1, 2, 16),
+		}),
+		phases: with.NewHistogramVec(prometheus.HistogramOpts{
+			Name: "pagurus_phase_seconds", Help: "The phases of moves.", Buckets: prometheus.ExponentialBuckets(0.0005, 4, 11),
+		}, []string{"phase"}),
+	}
+	// A rate does not see the first step of a series that begins above zero.
+	for _, state := range ends {
+		m.ended.WithLabelValues(string(state))
+	}
+	for _, phase := range phases {
+		m.phases.WithLabelValues(phase)
+	}
+	return m
+}
+
+// Turned counts a migration that has got another state, if that is its last.
+func (m *Metrics) Turned(record migrate.Record) {
+	if !record.State.Final() {
+		return
+	}
+	r := record.Report()
+	m.ended.WithLabelValues(string(r.State)).Inc()
+	m.bytes.Add(float64(r.Bytes))
+	m.wireBytes.Add(float64(r.WireBytes))
+	if r.State != migrate.StateDone {
+		return
+	}
+	m.downtime.Observe(r.DowntimeMS / 1000)
+	m.total.Observe(r.TotalMS / 1000)
+	for _, phase := range phases { // not whatever an agent has named
+		if ms, ok := r.PhasesMS[phase]; ok {
+			m.phases.WithLabelValues(phase).Observe(ms / 1000)
+		}
+	}
+}
+
+var (
+	build     = prometheus.NewDesc("pagurus_build_info", "1, with the version of this coordinator.", []string{"version"}, nil)
+	leads     = prometheus.NewDesc("pagurus_raft_leader", "1 if this coordinator leads.", nil, nil)
+	term      = prometheus.NewDesc("pagurus_raft_term", "Its term, which grows with each election.", nil, nil)
+	last      = prometheus.NewDesc("pagurus_raft_last_index", "The last entry in its log.", nil, nil)
+	applied   = prometheus.NewDesc("pagurus_raft_applied_index", "The last that it has applied.", nil, nil)
+	members   = prometheus.NewDesc("pagurus_members", "Daemons as gossip shows them to it.", []string{"role", "status"}, nil)
+	underWay  = prometheus.NewDesc("pagurus_migrations", "Migrations that have not ended. PENDING ones are in the queue.", []string{"state"}, nil)
+	rate      = prometheus.NewDesc("pagurus_copy_bytes_per_second", "Memory that they copy at present.", nil, nil)
+	dirtyRate = prometheus.NewDesc("pagurus_dirty_bytes_per_second", "What their processes write meanwhile.", nil, nil)
+	trees     = prometheus.NewDesc("pagurus_drain_trees", "Trees of processes of drained hosts.", []string{"host", "state"}, nil)
+)
+
+type gauges func() Moment
+
+func (g gauges) Describe(to chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{build, leads, term, last, applied, members, underWay, rate, dirtyRate, trees} {
+		to <- d
+	}
+}
+
+func (g gauges) Collect(to chan<- prometheus.Metric) {
+	tell := func(d *prometheus.Desc, value float64, labels ...string) {
+		to <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
+	}
+	now := g()
+	status := now.Status
+	tell(build, 1, status.Version)
+	tell(term, float64(status.Term))
+	tell(last, float64(status.Last))
+	tell(applied, float64(status.Applied))
+	heard := make(map[[2]string]float64)
+	for _, s := range status.Servers {
+		heard[[2]string{"coordinator", s.Status}]++
+	}
+	for _, h := range status.Hosts {
+		heard[[2]string{"agent", h.Status}]++
+	}
+	for labels, n := range heard {
+		tell(members, n, labels[:]...)
+	}
+	if !status.Leads {
+		tell(leads, 0)
+		return
+	}
+	tell(leads, 1)
+	states := make(map[migrate.State]float64)
+	var copied, written float64
+	for _, r := range now.Migrations {
+		if states[r.State]++; r.Progress != nil {
+			copied, written = copied+r.Progress.RateBytes, written+r.Progress.DirtyRateBytes
+		}
+	}
+	for _, state := range ways {
+		tell(underWay, states[state], string(state))
+	}
+	tell(rate, copied)
+	tell(dirtyRate, written)
+	for _, d := range now.Drains {
+		for _, state := range []migrate.TreeState{migrate.TreeWaiting, migrate.TreeMoving, migrate.TreeMoved, migrate.TreeStays} {
+			tell(trees, float64(d.Count(state)), d.Host, string(state))
+		}
+	}
+}

@@ -1,0 +1,162 @@
+package plan
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/pagurus-project/pagurus/coordinator/member"
+	"github.com/pagurus-project/pagurus/coordinator/scheduler"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+const (
+	// shortlist is how many of the hosts with most room are asked for their processes at a time, and tried until one fits.
+	shortlist = 16
+	// mostTold bounds the hosts that a placement tells of: it is kept with the migration.
+	mostTold = 20
+)
+
+// errNotIntroduced is worth another try.
+var errNotIntroduced = errors.New("this coordinator has just come up, and may not have heard of the host that fits")
+
+// A contender is a host that could be the destination, for all that is known without asking it.
+type contender struct {
+	migrate.Host
+	incoming int // migrations
+	twins    int // trees of the same program, there or on their way
+}
+
+// room is the shares of memory and of processors that are free, at most 1 each. What is on its way counts as one busy processor.
+func (c contender) room() (memory, processors float64) {
+	return min(1, float64(c.FreeBytes)/float64(max(1, c.MemoryBytes))), min(1, 1-(c.Load1+float64(c.incoming))/float64(c.CPUs))
+}
+
+// score is the higher the better. A twin weighs as much as half of the memory: replicas part unless that takes a much fuller host.
+func (c contender) score() float64 {
+	memory, processors := c.room()
+	return memory + max(-1, processors) - float64(c.twins)/2
+}
+
+func (c contender) String() string {
+	memory, processors := c.room()
+	text := fmt.Sprintf("%.0f%% of its memory and %.0f%% of its processors are free", 100*memory, 100*max(0, processors))
+	if c.twins > 0 {
+		text += fmt.Sprintf(", it has %d of that program", c.twins)
+	}
+	if c.incoming > 0 {
+		text += fmt.Sprintf(", %d on the way there", c.incoming)
+	}
+	return text
+}
+
+func rank(all []contender) {
+	slices.SortStableFunc(all, func(a, b contender) int { return cmp.Compare(b.score(), a.score()) })
+}
+
+// A placement is what has been found of hosts so far.
+type placement struct {
+	passed, barred []migrate.Candidate // could have been chosen, and could not
+	blockers       []migrate.Finding   // one for each that was asked in vain
+}
+
+func (p *placement) bar(host, why string) {
+	p.barred = append(p.barred, migrate.Candidate{Host: host, Why: why})
+}
+
+// refuse bars a host for its blockers.
+func (p *placement) refuse(host string, blockers ...migrate.Finding) {
+	// Before those that were never in question.
+	p.barred = slices.Insert(p.barred, len(p.blockers), migrate.Candidate{Host: host, Why: migrate.Briefly(blockers)})
+	first := blockers[0]
+	first.Detail = host + ": " + first.Detail
+	p.blockers = append(p.blockers, first)
+}
+
+func (p *placement) told(chosen ...migrate.Candidate) []migrate.Candidate {
+	asked := len(p.blockers)
+	all := slices.Concat(chosen, p.barred[:asked], p.passed, p.barred[asked:])
+	return all[:min(len(all), mostTold)]
+}
+
+// place returns the check of the best host that fits, or one with the blockers of all.
+func (p *Planner) place(ctx context.Context, d *draft, inspection *scheduler.Inspection) (migrate.Check, error) {
+	var found placement
+	away, introduced := inspection.Away(), p.Introduced()
+	incoming := slices.DeleteFunc(p.Fleet.Records(), func(r migrate.Record) bool { return r.Decision() != migrate.DecisionNone })
+	contenders := p.contenders(ctx, d, incoming, &found)
+	for some := range slices.Chunk(contenders, shortlist) {
+		p.countTwins(ctx, d, away.Tree, incoming, some)
+		rank(some)
+		for i, c := range some {
+			check, err := inspection.To(ctx, c.Name)
+			if err != nil {
+				return check, err
+			}
+			if !check.Movable {
+				found.refuse(c.Name, check.Blockers...)
+				continue
+			}
+			for _, other := range some[i+1:] {
+				found.passed = append(found.passed, migrate.Candidate{Host: other.Name, Why: "no better: " + other.String()})
+			}
+			check.Placement = found.told(migrate.Candidate{Host: c.Name, Chosen: true, Why: c.String()})
+			return check, nil
+		}
+	}
+	if !introduced {
+		return away, errNotIntroduced
+	}
+	none := migrate.Findingf(migrate.CodeNoHost, "see migratectl hosts", "no host can take process %d", d.PID)
+	away.Movable, away.Placement = false, found.told()
+	away.Blockers = append([]migrate.Finding{none}, found.blockers[:min(len(found.blockers), mostTold)]...)
+	return away, nil
+}
+
+// contenders are ranked by their room.
+func (p *Planner) contenders(ctx context.Context, d *draft, incoming []migrate.Record, found *placement) (all []contender) {
+	for _, h := range p.Fleet.Hosts(ctx, func(host string) bool { return host != d.From && d.Among(host) }) {
+		switch _, unmet := d.unmet(h.Labels); {
+		case h.Status != string(member.Alive):
+			found.bar(h.Name, "it is "+h.Status)
+		case !h.Schedulable:
+			found.bar(h.Name, "it is drained")
+		case unmet != "":
+			found.bar(h.Name, "it "+unmet)
+		case h.CPUs <= 0:
+			found.refuse(h.Name, migrate.Findingf(migrate.CodeHostDown, "see that it runs and can be reached", "its agent does not answer"))
+		default:
+			all = append(all, contender{Host: h, incoming: count(incoming, func(r migrate.Record) bool { return r.To == h.Name })})
+		}
+	}
+	rank(all)
+	return all
+}
+
+// countTwins looks for the program of the tree that is to move. What is on its way and has not been looked at yet counts as that:
+// requests come in batches of a kind.
+func (p *Planner) countTwins(ctx context.Context, d *draft, tree []migrate.Process, incoming []migrate.Record, some []contender) {
+	root := slices.IndexFunc(tree, func(p migrate.Process) bool { return p.PID == d.PID })
+	if root < 0 {
+		return
+	}
+	same := func(command string) bool { return migrate.Program(command) == migrate.Program(tree[root].Command) }
+	all, _ := p.Fleet.Processes(ctx, func(host string) bool {
+		return slices.ContainsFunc(some, func(c contender) bool { return c.Name == host })
+	})
+	for i, c := range some {
+		there := slices.DeleteFunc(slices.Clone(all), func(p migrate.Process) bool { return p.Host != c.Name || !same(p.Command) })
+		some[i].twins = len(migrate.Roots(there)) + count(incoming, func(r migrate.Record) bool { return r.To == c.Name && (r.Command == "" || same(r.Command)) })
+	}
+}
+
+func count[T any](all []T, is func(T) bool) (n int) {
+	for _, one := range all {
+		if is(one) {
+			n++
+		}
+	}
+	return n
+}

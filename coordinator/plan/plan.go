@@ -1,0 +1,155 @@
+package plan
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/pagurus-project/pagurus/coordinator/fleet"
+	"github.com/pagurus-project/pagurus/coordinator/scheduler"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// A Planner makes migrations of requests.
+type Planner struct {
+	Scheduler *scheduler.Scheduler
+	Fleet     *fleet.Fleet
+	// Introduced says that gossip has had time to tell this server of all hosts.
+	Introduced func() bool
+}
+
+// A Request asks for a process to move.
+type Request struct {
+	PID     int
+	From    string
+	To      string // may be migrate.AnyHost; in a check empty, too
+	Options migrate.Options
+	Require migrate.Labels // of the destination
+	// Among are the hosts that may be chosen.
+	Among func(host string) bool
+
+	Priority int
+	Cause    string
+	Key, By  string
+}
+
+// Move writes a migration down, which may be refused already, and returns it.
+func (p *Planner) Move(ctx context.Context, r Request) (migrate.Report, error) {
+	d, err := p.draft(ctx, r)
+	if err != nil {
+		return migrate.Report{}, err
+	}
+	m := scheduler.Move{
+		PID: r.PID, From: r.From, To: r.To, Options: d.options, Key: r.Key, By: r.By, Blockers: d.blockers,
+		Terms:  migrate.Terms{Priority: r.Priority, Cause: r.Cause, Policies: d.policies},
+		Digest: scheduler.DigestOf(r.PID, r.From, r.To, r.Options.WithDefaults(), r.Require.String(), r.Priority),
+	}
+	if r.To == migrate.AnyHost && len(m.Blockers) == 0 {
+		c, err := p.check(ctx, d)
+		if err != nil {
+			return migrate.Report{}, err
+		}
+		if m.Blockers, m.Terms.Placement = c.Blockers, c.Placement; c.Movable {
+			m.To = c.Placement[0].Host
+		}
+	}
+	return p.Scheduler.Create(ctx, m)
+}
+
+// Check answers what Move would find, and writes nothing.
+func (p *Planner) Check(ctx context.Context, r Request) (migrate.Check, error) {
+	d, err := p.draft(ctx, r)
+	if err != nil {
+		return migrate.Check{}, err
+	}
+	c, err := p.check(ctx, d)
+	c.Blockers = append(c.Blockers, d.blockers...)
+	if _, drained := p.Fleet.Settings.Drains.Find(r.To); drained {
+		c.Blockers = append(c.Blockers, unschedulable(r.To))
+	}
+	c.Movable, c.Policies = len(c.Blockers) == 0, d.policies
+	return c, err
+}
+
+// check is what the hosts say.
+func (p *Planner) check(ctx context.Context, d *draft) (migrate.Check, error) {
+	inspection, err := p.Scheduler.Inspect(ctx, d.PID, d.From, d.options)
+	switch {
+	case err != nil:
+		return migrate.Check{}, err
+	case d.To == "" || d.To == migrate.AnyHost && !inspection.Away().Movable:
+		return inspection.Away(), nil
+	case d.To == migrate.AnyHost:
+		return p.place(ctx, d, inspection)
+	}
+	return inspection.To(ctx, d.To)
+}
+
+// A draft is a request, and what the settings make of it.
+type draft struct {
+	Request
+	options  migrate.Options
+	policies []string
+	demands  []demand
+	blockers []migrate.Finding
+}
+
+// A demand is labels that the destination has to have.
+type demand struct {
+	labels migrate.Labels
+	code   migrate.Code
+	whose  string
+}
+
+func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
+	store := p.Fleet.Settings
+	d := &draft{Request: r, options: r.Options.WithDefaults(), demands: []demand{{r.Require, migrate.CodeNoHost, "the request"}}}
+	if policies := store.Policies.All(); len(policies) > 0 {
+		all, err := p.Fleet.ProcessesOf(ctx, r.From)
+		if _, silent := errors.AsType[*fleet.SilentError](err); silent { // it may answer preflight, and is not to get past the policies so
+			d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeHostDown, "see that its agent runs and can be reached", "%v", err))
+		} else if err != nil && !errors.Is(err, scheduler.ErrNoSuchHost) { // which preflight says
+			return nil, err
+		}
+		labels, _ := store.Labels.Find(r.From)
+		d.obey(policies, migrate.Tree(all, r.PID), labels)
+	}
+	limits, _ := store.Limits.Find("")
+	d.options = limits.Bound(d.options)
+	if r.To != "" && r.To != migrate.AnyHost {
+		labels, _ := store.Labels.Find(r.To)
+		if code, why := d.unmet(labels); why != "" {
+			d.blockers = append(d.blockers, migrate.Findingf(code, "name another host, or any", "%s %s", r.To, why))
+		}
+	}
+	return d, nil
+}
+
+// obey applies the policies that match a tree on a host with these labels.
+func (d *draft) obey(policies []migrate.Policy, tree []migrate.Process, host migrate.Labels) {
+	for _, policy := range policies {
+		process, matches := policy.Match.Find(tree, host)
+		if !matches {
+			continue
+		}
+		d.policies, d.options = append(d.policies, policy.Name), policy.Bound(d.options)
+		d.demands = append(d.demands, demand{policy.Require, migrate.CodePolicy, "policy " + policy.Name})
+		if policy.Never {
+			d.blockers = append(d.blockers, migrate.Findingf(migrate.CodePolicy, "see migratectl policy ls", "by policy %s process %d never moves", policy.Name, process.PID))
+		}
+	}
+}
+
+// unmet says why a host with these labels cannot be the destination; nothing if it can.
+func (d *draft) unmet(host migrate.Labels) (code migrate.Code, why string) {
+	for _, demand := range d.demands {
+		if lacking := host.Lack(demand.labels); len(lacking) > 0 {
+			return demand.code, fmt.Sprintf("lacks %s, which %s requires", lacking, demand.whose)
+		}
+	}
+	return "", ""
+}
+
+func unschedulable(host string) migrate.Finding {
+	return migrate.Findingf(migrate.CodeUnschedulable, "name another host, or: migratectl undrain "+host, "%s is drained", host)
+}

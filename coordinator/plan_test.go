@@ -1,0 +1,186 @@
+package coordinator_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/clustertest"
+	"github.com/pagurus-project/pagurus/coordinator/clustertest/agenttest"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/trust"
+)
+
+// withHosts is a cluster with more hosts than host-a and host-b, and processes on host-a.
+func withHosts(t *testing.T, servers int, pids []int, hosts ...string) *clustertest.Cluster {
+	t.Helper()
+	c := clustertest.Start(t, servers)
+	for _, host := range hosts {
+		c.AddAgent(host)
+	}
+	for _, name := range c.Running() {
+		c.AwaitStatus(name, func(s api.Status) bool { return len(s.Hosts) == 2+len(hosts) })
+	}
+	for _, pid := range pids {
+		c.World.AddProcess("host-a", pid)
+	}
+	return c
+}
+
+func must(t *testing.T, errs ...error) {
+	t.Helper()
+	for _, err := range errs {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func ask(t *testing.T, client *api.Client, req api.MoveRequest) migrate.Report {
+	t.Helper()
+	req.From = "host-a"
+	r, err := client.Move(t.Context(), req)
+	must(t, err)
+	return r
+}
+
+// holdSources has all migrations stand in pre-copy until they are let go.
+func holdSources(t *testing.T, c *clustertest.Cluster) (letGo func()) {
+	held := make(chan struct{})
+	c.World.OnStep(func(_ string, step agenttest.Step) {
+		if step == agenttest.Progress {
+			<-held
+		}
+	})
+	letGo = sync.OnceFunc(func() { close(held) })
+	t.Cleanup(letGo)
+	return letGo
+}
+
+func inState(state migrate.State) func(migrate.Report) bool {
+	return func(r migrate.Report) bool { return r.State == state }
+}
+
+func TestPlacement(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, []int{2, 3, 4}, "host-c", "host-d", "host-e", "host-f")
+	ctx, client, ssd := t.Context(), c.Operator(), migrate.Labels{"disk": "ssd"}
+	c.Agent("host-b").ReserveBlockers = []migrate.Code{migrate.CodeFileMissing}
+	for _, host := range []string{"host-b", "host-c", "host-d", "host-e"} {
+		must(t, client.Label(ctx, host, ssd))
+	}
+	must(t, second(client.Drain(ctx, "host-e", api.DrainRequest{MarkOnly: true})))
+
+	req := api.MoveRequest{PID: 2, To: migrate.AnyHost, Require: ssd, Key: "k"}
+	first := c.Settle(client, ask(t, client, req).ID, migrate.StateDone)
+	const want = "[{host-c true 50% of its memory and 75% of its processors are free} {host-b false file-missing: because of file-missing} " +
+		"{host-d false no better: 50% of its memory and 75% of its processors are free} {host-e false it is drained} " +
+		"{host-f false it lacks disk=ssd, which the request requires}]"
+	if got := fmt.Sprint(first.Terms.Placement); first.To != "host-c" || got != want {
+		t.Errorf("to %s, as %s", first.To, got)
+	}
+	if again := ask(t, client, req); again.ID != first.ID {
+		t.Errorf("the same request is migration %s, and %s", first.ID, again.ID)
+	}
+	req.From, req.Require = "host-a", nil
+	if _, err := client.Move(ctx, req); code(err) != api.CodeKeyReused {
+		t.Errorf("another request by that key: %v", err)
+	}
+	if r := c.Settle(client, ask(t, client, api.MoveRequest{PID: 3, To: migrate.AnyHost, Require: ssd}).ID, migrate.StateDone); r.To != "host-d" {
+		t.Errorf("the second of its kind goes to %s: %v", r.To, r.Terms.Placement)
+	}
+
+	limited := c.Client(trust.RoleOperator, "ab?host=host-a&host=host-b")
+	r := ask(t, limited, api.MoveRequest{PID: 4, To: migrate.AnyHost})
+	if r.State != migrate.StateRefused || len(r.Terms.Placement) != 1 || len(r.Blockers) != 2 || r.Blockers[0].Code != migrate.CodeNoHost ||
+		r.Blockers[1].Detail != "host-b: because of file-missing" {
+		t.Errorf("among his own hosts: %+v", r)
+	}
+	if r := c.Settle(client, ask(t, client, api.MoveRequest{PID: 4, To: "host-e"}).ID, migrate.StateRefused); r.Blockers[0].Code != migrate.CodeUnschedulable {
+		t.Errorf("to a drained host: %v", r.Blockers)
+	}
+	for to, movable := range map[string]bool{migrate.AnyHost: true, "host-e": false, "host-f": false, "host-c": true} {
+		if check, err := client.Check(ctx, api.CheckRequest{PID: 4, From: "host-a", To: to, Require: ssd}); err != nil || check.Movable != movable {
+			t.Errorf("check to %s: %+v, %v", to, check, err)
+		}
+	}
+}
+
+func TestPolicies(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, []int{7, 8, 9})
+	ctx, client := t.Context(), c.Operator()
+	now := time.Now().UTC()
+	later := migrate.Policy{Name: "later", Match: migrate.Match{Command: "9"}, Hours: migrate.Hours(now.Add(time.Hour).Format("15:04-") + now.Add(2*time.Hour).Format("15:04"))}
+	must(t,
+		client.Label(ctx, "host-a", migrate.Labels{"pool": "db"}),
+		client.SetPolicy(ctx, migrate.Policy{Name: "db", Match: migrate.Match{Labels: migrate.Labels{"pool": "db"}}, MaxDowntime: 20 * time.Millisecond, Strict: true}),
+		client.SetPolicy(ctx, migrate.Policy{Name: "slow", Match: migrate.Match{Users: []uint32{0}}, BandwidthBytes: 1000, MaxDowntime: time.Second}),
+		client.SetPolicy(ctx, migrate.Policy{Name: "stay", Match: migrate.Match{Command: "work 8$"}, Never: true}),
+		client.SetPolicy(ctx, later),
+	)
+	r := c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b", Options: migrate.Options{MaxDowntime: time.Minute}}).ID, migrate.StateDone)
+	if o := r.Options; o.MaxDowntime != 20*time.Millisecond || !o.Strict || o.BandwidthBytes != 1000 || fmt.Sprint(r.Terms.Policies) != "[db slow]" {
+		t.Errorf("%+v, under %v", o, r.Terms.Policies)
+	}
+	if r := ask(t, client, api.MoveRequest{PID: 8, To: "host-b"}); r.State != migrate.StateRefused || r.Blockers[0].Detail != "by policy stay process 8 never moves" {
+		t.Errorf("%+v", r)
+	}
+	must(t, client.SetPolicy(ctx, migrate.Policy{Name: "stay", Match: migrate.Match{Command: "work 8$"}, Require: migrate.Labels{"pool": "db"}}))
+	if r := ask(t, client, api.MoveRequest{PID: 8, To: "host-b"}); r.State != migrate.StateRefused || r.Blockers[0].Detail != "host-b lacks pool=db, which policy stay requires" {
+		t.Errorf("%+v", r)
+	}
+
+	r = ask(t, client, api.MoveRequest{PID: 9, To: "host-b"})
+	c.Await(client, r.ID, func(r migrate.Report) bool { return strings.Contains(r.Reason, "the hours of policy later") })
+	must(t, second(client.RemovePolicy(ctx, "later")))
+	c.Settle(client, r.ID, migrate.StateDone)
+
+	// A host that says nothing now may answer preflight in a moment.
+	c.Agent("host-a").Kill()
+	if r := ask(t, client, api.MoveRequest{PID: 8, To: "host-b"}); r.State != migrate.StateRefused || r.Blockers[0].Code != migrate.CodeHostDown {
+		t.Errorf("%+v", r)
+	}
+}
+
+// One at a time, by priority, also under the next leader.
+func TestQueue(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 3, []int{2, 3, 4, 5})
+	ctx, client := t.Context(), c.Operator()
+	must(t, client.SetLimits(ctx, migrate.Limits{Outgoing: 1}))
+	letGo := holdSources(t, c)
+	ids := []string{ask(t, client, api.MoveRequest{PID: 2, To: "host-b"}).ID}
+	c.Await(client, ids[0], inState(migrate.StatePrecopy))
+	for i, priority := range []int{0, 0, 50} {
+		ids = append(ids, ask(t, client, api.MoveRequest{PID: 3 + i, To: "host-b", Priority: priority}).ID)
+	}
+	c.Kill(c.Leader())
+	for _, id := range ids[1:] {
+		c.Await(client, id, func(r migrate.Report) bool { return r.Reason == "it waits for its turn: 1 at a time leave host-a" })
+	}
+	must(t, second(client.Cancel(ctx, ids[1])))
+	c.Settle(client, ids[1], migrate.StateAborted)
+	letGo()
+	c.Settle(client, ids[2], migrate.StateDone)
+
+	var order []string
+	for e, err := range client.Events(ctx, new(uint64(0))) {
+		must(t, err)
+		if r := e.Migration; r != nil && (r.State == migrate.StatePrecopy || r.State == migrate.StateCommitted) {
+			if step := fmt.Sprintf("%d %s", r.PID, r.State); !slices.Contains(order, step) {
+				order = append(order, step)
+			}
+			if r.PID == 4 {
+				break
+			}
+		}
+	}
+	if got := strings.Join(order, " "); got != "2 PRECOPY 2 COMMITTED 5 PRECOPY 5 COMMITTED 4 PRECOPY" {
+		t.Error(got)
+	}
+}

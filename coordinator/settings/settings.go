@@ -1,0 +1,77 @@
+// Package settings is what operators have said, as the replicated log keeps it: hosts' labels, policies, limits and drains. Each is
+// stored as the JSON that the HTTP API serves, so a new field or kind needs no new entry of the log.
+//
+// Reads are of what this server has applied; only the leader can write. All methods may be called from any goroutine.
+package settings
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"github.com/pagurus-project/pagurus/coordinator/replog"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// Log is the replicated log as this package needs it.
+type Log interface {
+	Put(ctx context.Context, s replog.Setting) error
+	Setting(kind, name string) replog.Setting
+	Settings(kind string) []replog.Setting
+}
+
+// A Store is all kinds of settings.
+type Store struct {
+	Labels   Table[migrate.Labels] // by host
+	Drains   Table[migrate.Drain]  // likewise
+	Policies Table[migrate.Policy]
+	Limits   Table[migrate.Limits] // of which there is one, without a name
+}
+
+// New reads and writes them in a log. The names of the kinds are on disks, and stay for ever.
+func New(log Log) *Store {
+	return &Store{
+		Labels: Table[migrate.Labels]{log, "labels"}, Drains: Table[migrate.Drain]{log, "drain"},
+		Policies: Table[migrate.Policy]{log, "policy"}, Limits: Table[migrate.Limits]{log, "limits"},
+	}
+}
+
+// A Table is the settings of one kind, by name.
+type Table[T any] struct {
+	log  Log
+	kind string
+}
+
+// Find returns one; the zero value if there is none.
+func (t Table[T]) Find(name string) (T, bool) { return t.Of(t.log.Setting(t.kind, name)) }
+
+// All returns them in the order of their names.
+func (t Table[T]) All() []T {
+	all := []T{}
+	for _, s := range t.log.Settings(t.kind) {
+		if value, ok := t.Of(s); ok {
+			all = append(all, value)
+		}
+	}
+	return all
+}
+
+// Of returns the value of a setting, if it is of this kind and has one.
+func (t Table[T]) Of(s replog.Setting) (value T, ok bool) {
+	ok = s.Kind == t.kind && json.Unmarshal(s.Value, &value) == nil
+	return value, ok
+}
+
+// Put writes one in the place of what was there. An error leaves open whether it was written.
+func (t Table[T]) Put(ctx context.Context, name string, value T) error {
+	text, err := json.Marshal(value)
+	if err != nil {
+		return fmt.Errorf("encoding %s %q: %w", t.kind, name, err)
+	}
+	return t.log.Put(ctx, replog.Setting{Kind: t.kind, Name: name, Value: text})
+}
+
+// Remove takes one away, if it is there.
+func (t Table[T]) Remove(ctx context.Context, name string) error {
+	return t.log.Put(ctx, replog.Setting{Kind: t.kind, Name: name})
+}

@@ -1,0 +1,100 @@
+package e2e
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// TestDrain empties a host of ten processes, of which one cannot move, and has them come back. Meanwhile the leader is killed, and clients
+// ask each of the others.
+func TestDrain(t *testing.T) {
+	ctx := limit(t, 4*time.Minute)
+	anotherLab(ctx, t)
+	var clients testbed.Clients
+	servers := make(map[int]*testbed.Process)
+	for i := range 9 {
+		service := netip.MustParsePrefix(fmt.Sprintf("10.77.0.%d/24", 120+i))
+		at := netip.AddrPortFrom(service.Addr(), 7351)
+		addAddress(ctx, t, service, "host-a")
+		p := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "4MiB", "-threads", "1", "-echo", at.String(), "-ask", "$ASK")
+		servers[p.PID], clients = p, append(clients, dialAll(ctx, t, at, 1)...)
+	}
+	stuck := start(ctx, t, "host-a", "unshare", "--net", "$BIN/workload", "memory", "-size", "1MiB", "-threads", "1", "-ask", "$ASK")
+	run := func(want int, document any, args ...string) {
+		t.Helper()
+		if code, stderr, err := bed.Run(ctx, document, args...); err != nil || code != want {
+			t.Fatalf("%v: exit code %d, %v: %s", args, code, err, stderr)
+		}
+	}
+	var d migrate.Drain
+	if run(2, &d, "drain", "host-a", "--dry-run"); d.Count(migrate.TreeWaiting) != 9 || d.Count(migrate.TreeStays) != 1 {
+		t.Fatalf("it foresees %+v", d.Trees)
+	}
+	run(0, nil, "limits", "--incoming", "1")
+
+	mustServe(t, clients, func() {
+		var out bytes.Buffer
+		drain := bed.Command(ctx, "drain", "host-a", "--max-parallel", "3", "--patience", "1m")
+		drain.Stdout = &out
+		progress, err := drain.StderrPipe()
+		if err = errors.Join(err, drain.Start()); err != nil {
+			t.Fatal(err)
+		}
+		killed := false
+		for lines := bufio.NewScanner(progress); lines.Scan(); {
+			if t.Log(lines.Text()); !killed && strings.Contains(lines.Text(), "has moved") {
+				killed = true
+				(&fault{t: t, ctx: ctx}).kill(leader)
+			}
+		}
+		exit, _ := errors.AsType[*exec.ExitError](drain.Wait())
+		if t.Log(&out); exit == nil || exit.ExitCode() != 2 || !killed || !strings.HasPrefix(out.String(), "Drained host-a: 9 moved, 1 staying.") {
+			t.Errorf("it ends with %v%s", exit, bed.Logs("host-a"))
+		}
+	})
+	run(0, &d, "drains", "host-a")
+	arrived := make(map[string]int)
+	for _, tree := range d.Trees {
+		if p := servers[tree.PID]; p != nil && tree.State == migrate.TreeMoved {
+			p.Host = tree.To
+			arrived[tree.To]++
+			alone(t, p)
+		} else if tree.PID != stuck.PID || !strings.HasPrefix(tree.Why, string(migrate.CodeNamespace)) {
+			t.Errorf("%+v", tree)
+		}
+	}
+	if arrived["host-b"] < 3 || arrived["host-c"] < 3 {
+		t.Errorf("they are not spread: %v", arrived)
+	}
+	var hosts api.Hosts
+	if run(0, &hosts, "hosts"); slices.IndexFunc(hosts.Hosts, func(h migrate.Host) bool { return h.Schedulable }) != 1 {
+		t.Errorf("%+v", hosts)
+	}
+
+	var undone struct{ Back []migrate.Report }
+	mustServe(t, clients, func() { run(0, &undone, "undrain", "host-a", "--move-back") })
+	for _, r := range undone.Back {
+		servers[r.PID].Arrived(settled(ctx, t, r.ID))
+	}
+	for _, p := range servers {
+		if alone(t, p); p.Host != "host-a" {
+			t.Errorf("process %d is still on %s", p.PID, p.Host)
+		}
+		content(ctx, t, p)
+	}
+	if err := clients.End(); err != nil {
+		t.Error(err)
+	}
+}
