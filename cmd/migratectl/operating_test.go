@@ -44,7 +44,7 @@ func TestOperating(t *testing.T) {
 		{"undrain host-a --move-back", exitAborted, `4 \(work\) on host-b is not back: refused: policy: host-a lacks disk=ssd`},
 		{"undrain host-a", exitDone, `^host-a was not drained\.\n$`},
 		{"drain host-b --mark-only", exitDone, `^No process moves to host-b until`},
-		{"drain host-b --deadline 1ns", exitAborted, `the deadline has come before host-b was drained`},
+		{"drain host-b --deadline 1ns", exitAborted, `(?s)\n2 +work +stays .* the deadline has come before its turn.*before host-b was drained`},
 	} {
 		code, stdout, stderr := runWith(t, []string{"MIGRATE_SERVER=" + server}, strings.Fields(step.args)...)
 		if t.Logf("$ migratectl %s\n%s%s", step.args, stdout, stderr); code != step.code || !regexp.MustCompile(step.says).MatchString(stdout+stderr) {

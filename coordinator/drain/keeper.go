@@ -165,10 +165,8 @@ func (k *Keeper) step(ctx context.Context, before migrate.Drain) error {
 	return errors.Join(err, k.drains.Put(ctx, d.Host, d))
 }
 
+// advance does not fail for a host that is silent: that is no news each second.
 func (k *Keeper) advance(ctx context.Context, d *migrate.Drain) error {
-	if !d.Deadline.IsZero() && time.Now().After(d.Deadline) {
-		return k.expire(ctx, d)
-	}
 	// The log before the host: what has left or come by the one has by the other.
 	all := k.log.Records()
 	other := slices.IndexFunc(all, func(r migrate.Record) bool {
@@ -177,19 +175,20 @@ func (k *Keeper) advance(ctx context.Context, d *migrate.Drain) error {
 	adopt(d, all)
 	follow(d, k.log.Record)
 	processes, err := k.planner.Fleet.ProcessesOf(ctx, d.Host)
-	if err != nil {
-		d.Waiting = d.Host + " does not answer"
-		return err
+	if err == nil {
+		compare(d, processes)
 	}
-	compare(d, processes)
 	switch t := next(d, k.log.Record, time.Now()); {
+	case err == nil && other < 0 && d.Count(migrate.TreeWaiting)+d.Count(migrate.TreeMoving) == 0:
+		d.State = migrate.DrainDone
+	case !d.Deadline.IsZero() && time.Now().After(d.Deadline):
+		return k.expire(ctx, d)
+	case err != nil:
+		d.Waiting = d.Host + " does not answer"
 	case t != nil:
 		return k.move(ctx, d, t)
-	case d.Count(migrate.TreeWaiting)+d.Count(migrate.TreeMoving) > 0:
 	case other >= 0:
 		d.Waiting = fmt.Sprintf("migration %s from %s to %s has not ended", all[other].ID, all[other].From, all[other].To)
-	default:
-		d.State = migrate.DrainDone
 	}
 	return nil
 }
