@@ -16,6 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // ownPrograms are the daemons that no coordinator may move: it could not give
@@ -63,10 +64,18 @@ func (a *Agent) processes() ([]migrate.Process, error) {
 		if err != nil || kernel || dead(p.State) {
 			continue // gone by now
 		}
-		p.Migration = a.busy(pid, "")
-		list = append(list, p)
+		if p.Migration = a.busy(pid, ""); p.Migration != "" || !isProbe(pid) {
+			list = append(list, p)
+		}
 	}
 	return list, nil
+}
+
+// isProbe reports an empty process, in which the engine tries something out for a moment.
+func isProbe(pid int) bool {
+	exe, err := procfs.Process{PID: pid}.Link("exe")
+	gone := errors.Is(err, os.ErrNotExist) || errors.Is(err, procfs.ErrGone) // as it soon is
+	return gone || strings.HasPrefix(exe, "/memfd:"+parasite.ShellName+" ")
 }
 
 func dead(state string) bool { return state == "Z" || state == "X" }

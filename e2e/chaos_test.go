@@ -200,7 +200,9 @@ func chaos(t *testing.T, instants []instant, plots [][]blow) {
 			})
 			f.end()
 		})
-		results.add(row, n, passed)
+		if results.add(row, n, passed); !passed {
+			break // what it has left would fail the others
+		}
 	}
 	results.print(t, columnRuns, columnFaults, "done", "aborted", "refused",
 		columnLost, columnDuplicated, columnReset, columnLeftovers, columnHistories, columnFailed)

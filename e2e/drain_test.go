@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -22,16 +24,30 @@ import (
 func TestDrain(t *testing.T) {
 	ctx := limit(t, 4*time.Minute)
 	anotherLab(ctx, t)
-	var clients testbed.Clients
-	servers := make(map[int]*testbed.Process)
+	launch := func(args ...string) *testbed.Process {
+		p, err := bed.Start(ctx, "host-a", append(args, "-size", "4MiB", "-threads", "1", "-rate", "200", "-ask", "$ASK")...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return p
+	}
+	var services []netip.AddrPort
 	for i := range 9 {
 		service := netip.MustParsePrefix(fmt.Sprintf("10.77.0.%d/24", 120+i))
-		at := netip.AddrPortFrom(service.Addr(), 7351)
 		addAddress(ctx, t, service, "host-a")
-		p := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "4MiB", "-threads", "1", "-echo", at.String(), "-ask", "$ASK")
+		services = append(services, netip.AddrPortFrom(service.Addr(), 7351))
+	}
+	before, err := bed.Traces()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var clients testbed.Clients
+	servers := make(map[int]*testbed.Process)
+	for _, at := range services {
+		p := launch("$BIN/workload", "memory", "-echo", at.String())
 		servers[p.PID], clients = p, append(clients, dialAll(ctx, t, at, 1)...)
 	}
-	stuck := start(ctx, t, "host-a", "unshare", "--net", "$BIN/workload", "memory", "-size", "1MiB", "-threads", "1", "-ask", "$ASK")
+	stuck := launch("unshare", "--net", "$BIN/workload", "memory")
 	run := func(want int, document any, args ...string) {
 		t.Helper()
 		if code, stderr, err := bed.Run(ctx, document, args...); err != nil || code != want {
@@ -54,7 +70,10 @@ func TestDrain(t *testing.T) {
 		}
 		killed := false
 		for lines := bufio.NewScanner(progress); lines.Scan(); {
-			if t.Log(lines.Text()); !killed && strings.Contains(lines.Text(), "has moved") {
+			if t.Log(lines.Text()); strings.HasPrefix(lines.Text(), "[") && !strings.Contains(lines.Text(), "/10] ") {
+				t.Error("it counts what is not the host's, as the agent's own probes")
+			}
+			if !killed && strings.Contains(lines.Text(), "has moved") {
 				killed = true
 				(&fault{t: t, ctx: ctx}).kill(leader)
 			}
@@ -94,7 +113,12 @@ func TestDrain(t *testing.T) {
 		}
 		content(ctx, t, p)
 	}
-	if err := clients.End(); err != nil {
+	errs := []error{clients.End(), stuck.End(ctx, unix.SIGKILL)}
+	for _, p := range servers {
+		errs = append(errs, p.End(ctx, unix.SIGKILL))
+	}
+	if err := errors.Join(errs...); err != nil {
 		t.Error(err)
 	}
+	nothingLeft(ctx, t, before)
 }

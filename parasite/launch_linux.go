@@ -311,7 +311,7 @@ func image() []byte {
 // startImage starts the image as a child in a session of its own, without
 // descriptors. Until it is seized, the end of this thread, the tracer's, kills it.
 func startImage() (int, error) {
-	return execImage("pagurus-shell", &syscall.ProcAttr{
+	return execImage(ShellName, &syscall.ProcAttr{
 		Env: []string{},
 		Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL},
 	})
@@ -329,3 +329,6 @@ func execImage(name string, attr *syscall.ProcAttr) (int, error) {
 	}
 	return syscall.ForkExec(fmt.Sprintf("/proc/self/fd/%d", fd), []string{name}, attr)
 }
+
+// ShellName is that of the memfd which a launched process has for its program, until it is given another one.
+const ShellName = "pagurus-shell"
