@@ -178,7 +178,13 @@ func (r requester) mayMove(from, to string, o migrate.Options) (migrate.Options,
 func (r requester) sees(m *migrate.Report) bool {
 	users := m.Options.Users
 	others := len(users) == 0 || slices.ContainsFunc(users, func(uid uint32) bool { return !r.Scope.HasUser(uid) })
-	return (r.hasHost(m.From) || r.hasHost(m.To)) && (len(r.Scope.UIDs()) == 0 || !others)
+	return (r.hasHost(m.From) || m.To != migrate.AnyHost && r.hasHost(m.To)) && (len(r.Scope.UIDs()) == 0 || !others)
+}
+
+// shown is a report without what it tells of hosts that are not his.
+func (r requester) shown(m migrate.Report) migrate.Report {
+	m.Terms.Placement = slices.DeleteFunc(slices.Clone(m.Terms.Placement), func(c migrate.Candidate) bool { return !r.hasHost(c.Host) })
+	return m
 }
 
 func (r requester) seesAll() bool { return r.Scope == "" && r.Role != trust.RoleAgent }

@@ -1,12 +1,15 @@
 package coordinator_test
 
 import (
+	"context"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest"
+	"github.com/pagurus-project/pagurus/coordinator/clustertest/agenttest"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -122,4 +125,38 @@ func TestDrainWaitsForArrivals(t *testing.T) {
 		t.Errorf("%+v", d)
 	}
 	c.World.MustRunOnlyOn("host-b", 2)
+}
+
+// Neither a destination that is lost nor a tree whose hours have not come holds the others up; nor does a host that hangs keep a drain
+// from being undone.
+func TestDrainGoesAround(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, []int{2, 3, 4}, "host-c")
+	ctx, client := t.Context(), c.Operator()
+	must(t, client.SetPolicy(ctx, migrate.Policy{Name: "later", Match: migrate.Match{Command: "2"}, Hours: later()}))
+	letGo := holdSources(t, c)
+	must(t, second(client.Drain(ctx, "host-a", api.DrainRequest{MaxParallel: 1})))
+	first := awaitDrain(t, c, client, "one moves", moving(1)).Trees[1]
+	c.Await(client, first.Migration, inState(migrate.StatePrecopy))
+	c.Agent(first.To).Kill()
+	must(t, second(client.Cancel(ctx, first.Migration)))
+	letGo()
+	awaitDrain(t, c, client, "the last has moved", func(d migrate.Drain) bool {
+		return d.Trees[2].State == migrate.TreeMoved && strings.Contains(d.Waiting, "the hours of policy later")
+	})
+
+	hangs, over := make(chan struct{}), make(chan struct{})
+	defer close(over)
+	hang := sync.OnceFunc(func() { close(hangs) })
+	c.World.OnStep(func(_ string, step agenttest.Step) {
+		if step == agenttest.Inspect {
+			hang()
+			<-over
+		}
+	})
+	must(t, second(client.RemovePolicy(ctx, "later")))
+	c.Reach("the source hangs", hangs)
+	patient, cancel := context.WithTimeout(ctx, clustertest.Patience)
+	defer cancel()
+	must(t, second(client.Undrain(patient, "host-a")))
 }

@@ -110,7 +110,7 @@ func (s *Server) eventOf(who requester, c replog.Change) (e api.Event, his bool)
 	e = api.Event{ID: c.Index, Removed: c.Removed}
 	switch {
 	case c.Record != nil:
-		e.Kind, e.Name, e.Migration = api.EventMigration, c.Record.ID, new(c.Record.Report())
+		e.Kind, e.Name, e.Migration = api.EventMigration, c.Record.ID, new(who.shown(c.Record.Report()))
 		return e, who.sees(e.Migration)
 	case c.Address != nil:
 		e.Kind, e.Name, e.Address = api.EventAddress, c.Address.Prefix.Addr().String(), c.Address

@@ -130,7 +130,7 @@ func (s *Server) registerMigrations(a huma.API) {
 				break
 			}
 			r.PassedOn = s.guests.PassedOn(r.ID)
-			list.Migrations = append(list.Migrations, r)
+			list.Migrations = append(list.Migrations, who.shown(r))
 		}
 		return answer(list, nil)
 	})
@@ -153,7 +153,8 @@ func (s *Server) registerMigrations(a huma.API) {
 		if err := who.mayUse(r.From, r.To); err != nil {
 			return nil, err
 		}
-		return answer(s.scheduler.Cancel(ctx, in.ID, who.name()))
+		r, err = s.scheduler.Cancel(ctx, in.ID, who.name())
+		return answer(who.shown(r), err)
 	})
 
 	huma.Register(a, huma.Operation{
@@ -172,7 +173,8 @@ func (s *Server) registerMigrations(a huma.API) {
 		if err := who.mayManage("vouch for a host", in.Body.Host, r.From, r.To); err != nil {
 			return nil, err
 		}
-		return answer(s.scheduler.Fence(ctx, in.ID, in.Body.Host, who.name()))
+		r, err := s.scheduler.Fence(ctx, in.ID, in.Body.Host, who.name())
+		return answer(who.shown(r), err)
 	})
 
 	huma.Register(a, huma.Operation{
@@ -220,7 +222,7 @@ func (s *Server) migration(ctx context.Context, id string) (migrate.Report, erro
 		return migrate.Report{}, fmt.Errorf("%w: %s", scheduler.ErrNoSuchMigration, id)
 	}
 	r.PassedOn = s.guests.PassedOn(id)
-	return r, nil
+	return requesterOf(ctx).shown(r), nil
 }
 
 // streamInterval keeps the events of a busy migration to ten a second.
@@ -238,7 +240,7 @@ func (s *Server) sendReports(ctx context.Context, to eventStream, id string) {
 		if !ok {
 			return
 		}
-		data, err := json.Marshal(r)
+		data, err := json.Marshal(requesterOf(ctx).shown(r))
 		if err != nil {
 			return
 		}

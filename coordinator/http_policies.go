@@ -23,8 +23,7 @@ func (s *Server) registerPolicies(a huma.API) {
 
 	huma.Register(a, huma.Operation{
 		OperationID: "set-policy", Method: http.MethodPut, Path: "/v1/policies/{name}", Summary: "Set a policy",
-		Description: "In the place of the one of that name. It holds for migrations that are asked for from now on; " +
-			"its hours and its limit also for those that wait, and came under it.",
+		Description: "In the place of the one of that name. A migration that waits, and has not come under it, is refused at its turn if it does then.",
 	}, func(ctx context.Context, in *struct {
 		Name string `path:"name" maxLength:"63"`
 		Body migrate.Policy

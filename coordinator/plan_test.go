@@ -65,6 +65,12 @@ func inState(state migrate.State) func(migrate.Report) bool {
 	return func(r migrate.Report) bool { return r.State == state }
 }
 
+// later are hours that no test lives to see.
+func later() migrate.Hours {
+	now := time.Now().UTC()
+	return migrate.Hours(now.Add(time.Hour).Format("15:04-") + now.Add(2*time.Hour).Format("15:04"))
+}
+
 func TestPlacement(t *testing.T) {
 	t.Parallel()
 	c := withHosts(t, 1, []int{2, 3, 4}, "host-c", "host-d", "host-e", "host-f")
@@ -95,6 +101,9 @@ func TestPlacement(t *testing.T) {
 	}
 
 	limited := c.Client(trust.RoleOperator, "ab?host=host-a&host=host-b")
+	if r, err := limited.Migration(ctx, first.ID); err != nil || len(r.Terms.Placement) != 1 {
+		t.Errorf("he is told of others' hosts: %+v, %v", r.Terms, err)
+	}
 	r := ask(t, limited, api.MoveRequest{PID: 4, To: migrate.AnyHost})
 	if r.State != migrate.StateRefused || len(r.Terms.Placement) != 1 || len(r.Blockers) != 2 || r.Blockers[0].Code != migrate.CodeNoHost ||
 		r.Blockers[1].Detail != "host-b: because of file-missing" {
@@ -114,14 +123,12 @@ func TestPolicies(t *testing.T) {
 	t.Parallel()
 	c := withHosts(t, 1, []int{7, 8, 9})
 	ctx, client := t.Context(), c.Operator()
-	now := time.Now().UTC()
-	later := migrate.Policy{Name: "later", Match: migrate.Match{Command: "9"}, Hours: migrate.Hours(now.Add(time.Hour).Format("15:04-") + now.Add(2*time.Hour).Format("15:04"))}
 	must(t,
 		client.Label(ctx, "host-a", migrate.Labels{"pool": "db"}),
 		client.SetPolicy(ctx, migrate.Policy{Name: "db", Match: migrate.Match{Labels: migrate.Labels{"pool": "db"}}, MaxDowntime: 20 * time.Millisecond, Strict: true}),
 		client.SetPolicy(ctx, migrate.Policy{Name: "slow", Match: migrate.Match{Users: []uint32{0}}, BandwidthBytes: 1000, MaxDowntime: time.Second}),
 		client.SetPolicy(ctx, migrate.Policy{Name: "stay", Match: migrate.Match{Command: "work 8$"}, Never: true}),
-		client.SetPolicy(ctx, later),
+		client.SetPolicy(ctx, migrate.Policy{Name: "later", Match: migrate.Match{Command: "work 9"}, Hours: later()}),
 	)
 	r := c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b", Options: migrate.Options{MaxDowntime: time.Minute}}).ID, migrate.StateDone)
 	if o := r.Options; o.MaxDowntime != 20*time.Millisecond || !o.Strict || o.BandwidthBytes != 1000 || fmt.Sprint(r.Terms.Policies) != "[db slow]" {
@@ -139,6 +146,24 @@ func TestPolicies(t *testing.T) {
 	c.Await(client, r.ID, func(r migrate.Report) bool { return strings.Contains(r.Reason, "the hours of policy later") })
 	must(t, second(client.RemovePolicy(ctx, "later")))
 	c.Settle(client, r.ID, migrate.StateDone)
+
+	// Nobody holds others' processes by waiting, or gets past a policy by a process that is not there yet.
+	user := c.Client(trust.RoleOperator, "user?uid=1000")
+	for pid, want := range map[int]migrate.Code{8: migrate.CodeNotAllowed, 19: migrate.CodeNoSuchProcess} {
+		if r := ask(t, user, api.MoveRequest{PID: pid, To: "host-b"}); r.State != migrate.StateRefused || r.Blockers[0].Code != want {
+			t.Errorf("%+v", r)
+		}
+	}
+	c.World.AddProcess("host-a", 10)
+	must(t, client.SetLimits(ctx, migrate.Limits{Cluster: 1}))
+	letGo := holdSources(t, c)
+	c.Await(client, ask(t, client, api.MoveRequest{PID: 10, To: "host-b"}).ID, inState(migrate.StatePrecopy))
+	r = ask(t, client, api.MoveRequest{PID: 11, To: "host-b"})
+	c.World.AddProcess("host-a", 11)
+	letGo()
+	if r = c.Settle(client, r.ID, migrate.StateRefused); !strings.HasPrefix(migrate.Briefly(r.Blockers), "policy: policy db has come to apply") {
+		t.Errorf("%+v", r)
+	}
 
 	// A host that says nothing now may answer preflight in a moment.
 	c.Agent("host-a").Kill()

@@ -158,7 +158,7 @@ func Start(c Config) (_ *Server, err error) {
 	}
 	s.closeLast("log", s.log.Close)
 	s.settings, s.metrics = settings.New(s.log), metrics.New(s.moment)
-	s.scheduler = scheduler.New(s.log, s.conns, plan.Queue(s.settings), c.Timing, s.hold, s.logger)
+	s.scheduler = scheduler.New(s.log, s.conns, plan.Rules{Settings: s.settings}, c.Timing, s.hold, s.logger)
 	tell.Store(s.scheduler)
 	s.addresses = addresses.New(s.log, s.conns, s.group.Members, s.logger)
 	tellAddresses.Store(s.addresses)

@@ -21,11 +21,17 @@ type Drain struct {
 	Options  Options `json:"options,omitzero"`
 	// Waiting is what keeps it from going on, if that is not its own migrations.
 	Waiting string `json:"waiting,omitempty"`
+	// Found is how many trees it has taken up, of MaxDrainedTrees at most. Overflows says that it has left more than those unlooked at.
+	Found     int  `json:"found"`
+	Overflows bool `json:"overflows,omitempty"`
 	// Migrations is how many it has asked for.
 	Migrations int `json:"migrations"`
 	// Trees are what it has found there, and is still there or has moved.
 	Trees []DrainedTree `json:"trees"`
 }
+
+// MaxDrainedTrees bounds a drain, which is written into the replicated log as a whole at each step, whatever its host may list.
+const MaxDrainedTrees = 500
 
 // DrainState is how far a drain is.
 type DrainState string

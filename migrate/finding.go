@@ -38,7 +38,15 @@ func Briefly(all []Finding) string {
 	if len(all) > most {
 		parts = append(parts, fmt.Sprintf("and %d more", len(all)-most))
 	}
-	return strings.Join(parts, "; ")
+	return Clip(strings.Join(parts, "; "), 400)
+}
+
+// Clip cuts a text that is longer than so many bytes, and says so.
+func Clip(text string, bytes int) string {
+	if len(text) <= bytes {
+		return text
+	}
+	return strings.ToValidUTF8(text[:bytes], "") + "..."
 }
 
 // A Code names a kind of finding. Codes are stable: programs match on them.

@@ -192,6 +192,8 @@ func drainOutcome(d migrate.Drain) error {
 		return &exitError{exitAborted, fmt.Errorf("the deadline has come before %s was drained", d.Host)}
 	case d.State == migrate.DrainUndone:
 		return &exitError{exitAborted, fmt.Errorf("%s was undrained meanwhile", d.Host)}
+	case d.State == migrate.DrainDone && d.Overflows:
+		return &exitError{exitRefused, fmt.Errorf("%s is not empty: one drain takes up %d trees of processes; drain it again", d.Host, migrate.MaxDrainedTrees)}
 	case d.State == migrate.DrainDone && stay > 0:
 		return &exitError{exitRefused, fmt.Errorf("%s is not empty: %s of processes cannot move", d.Host, plural(stay, "tree"))}
 	}

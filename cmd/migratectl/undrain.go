@@ -31,9 +31,13 @@ if one that is there does not.`,
 		Example: "  migratectl undrain host-a\n  migratectl undrain host-a --move-back",
 		Args:    one("HOST"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
+			before, _ := client.DrainOf(cmd.Context(), args[0]) // what goes wrong does again
 			d, err := client.Undrain(cmd.Context(), args[0])
 			if err != nil {
 				return refusedFor(err, api.CodeNotFound)
+			}
+			if d.ID == "" && before.ID != "" { // the request was repeated, as its first answer was lost
+				d, d.State = before, migrate.DrainUndone
 			}
 			u := undrained{Drain: d}
 			if back {

@@ -1,6 +1,7 @@
 package drain
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -21,7 +23,7 @@ import (
 	"github.com/pagurus-project/pagurus/trust"
 )
 
-// Steps follow changes of the log, but no closer than leastPause: each has a host list its processes.
+// A step follows a change of the log by leastPause: it has a host list its processes, and after a decision one still stands still.
 const (
 	leastPause = 100 * time.Millisecond
 	mostPause  = time.Second
@@ -42,6 +44,8 @@ type Keeper struct {
 	logger  *slog.Logger
 	// writing is held from reading a drain to writing it. It is one for all, so that each placement knows of the one before.
 	writing *semaphore.Weighted
+	// interrupt ends the step that is under way, which may be waiting for a host; it is done again.
+	interrupt atomic.Pointer[context.CancelFunc]
 }
 
 // New makes a keeper, which does nothing by itself until Lead.
@@ -66,14 +70,22 @@ func (k *Keeper) change(ctx context.Context, host string, f func(ctx context.Con
 	return f(ctx, d)
 }
 
+// changeNow is change for somebody who waits for an answer.
+func (k *Keeper) changeNow(ctx context.Context, host string, f func(ctx context.Context, d migrate.Drain) error) error {
+	if cancel := k.interrupt.Load(); cancel != nil {
+		(*cancel)()
+	}
+	return k.change(ctx, host, f)
+}
+
 // Begin writes a drain down, running or marked. One that runs goes on by the new terms; one that has ended tries again what has stayed.
 func (k *Keeper) Begin(ctx context.Context, d migrate.Drain) (migrate.Drain, error) {
 	if err := k.planner.Fleet.Has(d.Host); err != nil {
 		return d, err
 	}
-	err := k.change(ctx, d.Host, func(ctx context.Context, before migrate.Drain) error {
+	err := k.changeNow(ctx, d.Host, func(ctx context.Context, before migrate.Drain) error {
 		if before.State == migrate.DrainRunning && d.State == migrate.DrainRunning {
-			d.ID, d.Since, d.Migrations, d.Trees = before.ID, before.Since, before.Migrations, before.Trees
+			d.ID, d.Since, d.Found, d.Migrations, d.Trees = before.ID, before.Since, before.Found, before.Migrations, before.Trees
 			return k.drains.Put(ctx, d.Host, d)
 		}
 		if err := k.stop(ctx, &before, d.By); err != nil {
@@ -81,6 +93,7 @@ func (k *Keeper) Begin(ctx context.Context, d migrate.Drain) (migrate.Drain, err
 		}
 		d.ID, d.Since = strings.ToLower(rand.Text()[:10]), time.Now().UTC()
 		d.Trees = slices.DeleteFunc(before.Trees, func(t migrate.DrainedTree) bool { return t.State != migrate.TreeMoved })
+		d.Trees = d.Trees[max(0, len(d.Trees)-migrate.MaxDrainedTrees):]
 		return k.drains.Put(ctx, d.Host, d)
 	})
 	return d, err
@@ -89,7 +102,7 @@ func (k *Keeper) Begin(ctx context.Context, d migrate.Drain) (migrate.Drain, err
 // Undo cancels what a drain has under way, and removes it: processes may move to the host again. It returns the drain as it was
 // last; of a host without one, an empty one.
 func (k *Keeper) Undo(ctx context.Context, host, who string) (last migrate.Drain, err error) {
-	err = k.change(ctx, host, func(ctx context.Context, d migrate.Drain) error {
+	err = k.changeNow(ctx, host, func(ctx context.Context, d migrate.Drain) error {
 		if last = d; d.ID == "" {
 			last.Trees = []migrate.DrainedTree{}
 			return k.planner.Fleet.Has(host)
@@ -131,14 +144,14 @@ func (k *Keeper) Lead(ctx context.Context) {
 			if d.State != migrate.DrainRunning {
 				continue
 			}
-			if err := k.change(ctx, d.Host, k.step); err != nil && ctx.Err() == nil && !errors.Is(err, scheduler.ErrNotLeading) {
+			if err := k.change(ctx, d.Host, k.step); err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, scheduler.ErrNotLeading) {
 				k.logger.Warn("a step of a drain is tried again", logline.KeyHost, d.Host, logline.KeyError, err)
 			}
 		}
 		for _, pause := range []struct {
 			lasts  time.Duration
 			unless <-chan struct{}
-		}{{leastPause, nil}, {mostPause, more}} {
+		}{{mostPause, more}, {leastPause, nil}} {
 			select {
 			case <-time.After(pause.lasts):
 			case <-pause.unless:
@@ -155,8 +168,13 @@ func (k *Keeper) step(ctx context.Context, before migrate.Drain) error {
 	}
 	d := before
 	d.Trees, d.Waiting = slices.Clone(d.Trees), ""
-	err := k.advance(ctx, &d)
-	if reflect.DeepEqual(d, before) {
+	asking, cancel := context.WithCancel(ctx)
+	defer cancel()
+	k.interrupt.Store(&cancel)
+	err := k.advance(asking, &d)
+	// That it waits no longer is not written by itself: a host that answers every other time would fill the log.
+	still := d
+	if still.Waiting = cmp.Or(d.Waiting, before.Waiting); reflect.DeepEqual(still, before) {
 		return err
 	}
 	if d.State != migrate.DrainRunning {
@@ -170,16 +188,22 @@ func (k *Keeper) advance(ctx context.Context, d *migrate.Drain) error {
 	// The log before the host: what has left or come by the one has by the other.
 	all := k.log.Records()
 	other := slices.IndexFunc(all, func(r migrate.Record) bool {
-		return !r.Settled() && (r.From == d.Host || r.To == d.Host) && !strings.HasPrefix(r.Key, KeyPrefix+d.ID)
+		open := r.From == d.Host && r.Source == migrate.OutcomeOpen || r.To == d.Host && r.Target == migrate.OutcomeOpen
+		return open && !strings.HasPrefix(r.Key, KeyPrefix+d.ID)
 	})
 	adopt(d, all)
 	follow(d, k.log.Record)
 	processes, err := k.planner.Fleet.ProcessesOf(ctx, d.Host)
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
 	if err == nil {
 		compare(d, processes)
 	}
-	switch t := next(d, k.log.Record, time.Now()); {
-	case err == nil && other < 0 && d.Count(migrate.TreeWaiting)+d.Count(migrate.TreeMoving) == 0:
+	busy := other >= 0 || slices.ContainsFunc(processes, func(p migrate.Process) bool { return p.Migration != "" })
+	closed := func(pid int) string { return k.planner.Closed(d.Host, migrate.Tree(processes, pid)) }
+	switch t := next(d, k.log.Record, closed, time.Now()); {
+	case err == nil && !busy && d.Count(migrate.TreeWaiting)+d.Count(migrate.TreeMoving) == 0:
 		d.State = migrate.DrainDone
 	case !d.Deadline.IsZero() && time.Now().After(d.Deadline):
 		return k.expire(ctx, d)
@@ -198,6 +222,11 @@ func (k *Keeper) move(ctx context.Context, d *migrate.Drain, t *migrate.DrainedT
 	if err != nil {
 		return err
 	}
+	if !d.Deadline.IsZero() {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, d.Deadline)
+		defer cancel()
+	}
 	_, err = k.planner.Move(ctx, plan.Request{
 		PID: t.PID, From: d.Host, To: migrate.AnyHost, Options: d.Options, Require: d.Require, Among: among.HasHost,
 		Priority: d.Priority, Cause: "drain of " + d.Host, By: d.By, Key: nextKey(d),
@@ -213,7 +242,7 @@ func (k *Keeper) expire(ctx context.Context, d *migrate.Drain) error {
 	}
 	for i, t := range d.Trees {
 		if t.State == migrate.TreeWaiting {
-			d.Trees[i].State, d.Trees[i].Why = migrate.TreeStays, "the deadline has come before its turn"
+			d.Trees[i].State, d.Trees[i].Why = migrate.TreeStays, strings.TrimSuffix("the deadline has come before its turn: "+t.Why, ": ")
 		}
 	}
 	d.State = migrate.DrainExpired

@@ -17,6 +17,12 @@ const (
 	retryAfter   = 2 * time.Second
 )
 
+// What a drain keeps of texts that hosts have written.
+const (
+	commandBytes = 80
+	reasonBytes  = 400
+)
+
 // passing are blockers that may be gone in a moment.
 var passing = []migrate.Code{migrate.CodeHostDown, migrate.CodeBusy, migrate.CodeProcessVanished, migrate.CodeUnschedulable}
 
@@ -37,7 +43,7 @@ func adopt(d *migrate.Drain, all []migrate.Record) {
 	r := all[at]
 	i := slices.IndexFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.PID == r.PID && t.State == migrate.TreeWaiting })
 	if i < 0 {
-		i, d.Trees = len(d.Trees), append(d.Trees, migrate.DrainedTree{PID: r.PID, Command: r.Command})
+		i, d.Trees = len(d.Trees), append(d.Trees, migrate.DrainedTree{PID: r.PID})
 	}
 	t := &d.Trees[i]
 	t.State, t.Migration, t.To = migrate.TreeMoving, r.ID, r.To
@@ -52,7 +58,7 @@ func follow(d *migrate.Drain, record records) {
 		case t.State != migrate.TreeMoving:
 		case !ok: // a snapshot was restored
 			d.Trees[i].State = migrate.TreeWaiting
-		case r.Settled():
+		case r.Source != migrate.OutcomeOpen: // a destination that is lost may never say that it has cleaned up
 			d.Trees[i] = decided(t, r)
 		}
 	}
@@ -61,10 +67,10 @@ func follow(d *migrate.Drain, record records) {
 // decided is a tree after the decision about it.
 func decided(t migrate.DrainedTree, r migrate.Record) migrate.DrainedTree {
 	if r.Decision() == migrate.DecisionCommit {
-		t.State, t.Command, t.To, t.ToPID, t.Why = migrate.TreeMoved, r.Command, r.To, r.ToPID, ""
+		t.State, t.Command, t.To, t.ToPID, t.Why = migrate.TreeMoved, migrate.Clip(r.Command, commandBytes), r.To, r.ToPID, ""
 		return t
 	}
-	t.State, t.To, t.Why = migrate.TreeStays, "", cmp.Or(migrate.Briefly(r.Blockers), r.Reason)
+	t.State, t.To, t.Why = migrate.TreeStays, "", cmp.Or(migrate.Briefly(r.Blockers), migrate.Clip(r.Reason, reasonBytes))
 	unlucky := !strings.HasPrefix(r.Reason, scheduler.CancelledBy)
 	if r.State == migrate.StateRefused {
 		// If the host that had been chosen refuses, another one may not.
@@ -85,21 +91,33 @@ func compare(d *migrate.Drain, processes []migrate.Process) {
 	})
 	for _, p := range roots {
 		// One that has moved is another process, which has got the number, or is back.
-		if !slices.ContainsFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.PID == p.PID && t.State != migrate.TreeMoved }) {
-			d.Trees = append(d.Trees, migrate.DrainedTree{PID: p.PID, Command: p.Command, State: migrate.TreeWaiting})
+		if slices.ContainsFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.PID == p.PID && t.State != migrate.TreeMoved }) {
+			continue
 		}
+		if d.Found == migrate.MaxDrainedTrees {
+			d.Overflows = true
+			return
+		}
+		d.Found++
+		d.Trees = append(d.Trees, migrate.DrainedTree{PID: p.PID, Command: migrate.Clip(p.Command, commandBytes), State: migrate.TreeWaiting})
 	}
 }
 
-// next is the tree to move now, or nil.
-func next(d *migrate.Drain, record records, now time.Time) *migrate.DrainedTree {
+// next is the tree to move now, or nil. One whose hours have not come takes no room from the others; closed says so.
+func next(d *migrate.Drain, record records, closed func(pid int) string, now time.Time) *migrate.DrainedTree {
 	if d.Count(migrate.TreeMoving) >= d.MaxParallel {
 		return nil
 	}
 	for i, t := range d.Trees {
-		if last, _ := record(t.Migration); t.State == migrate.TreeWaiting && now.Sub(last.Ended) >= retryAfter {
+		if last, _ := record(t.Migration); t.State != migrate.TreeWaiting || now.Sub(last.Ended) < retryAfter {
+			continue
+		}
+		why := closed(t.PID)
+		if why == "" {
+			d.Waiting = ""
 			return &d.Trees[i]
 		}
+		d.Trees[i].Why, d.Waiting = why, fmt.Sprintf("process %d: %s", t.PID, why)
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package drain
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -17,7 +18,7 @@ func TestAdopt(t *testing.T) {
 		follow(d, record)
 		compare(d, []migrate.Process{{PID: 7, Migration: "m"}, {PID: 8}, {PID: 9, PPID: 8}})
 	}
-	if len(d.Trees) != 2 || d.Trees[0].State != migrate.TreeMoving || d.Trees[0].Attempts != 1 || next(d, record, time.Now()) != nil {
+	if len(d.Trees) != 2 || d.Trees[0].State != migrate.TreeMoving || d.Trees[0].Attempts != 1 || next(d, record, nil, time.Now()) != nil {
 		t.Errorf("%+v", d.Trees)
 	}
 }
@@ -41,6 +42,21 @@ func TestWhatIsTriedAgain(t *testing.T) {
 	} {
 		if got := decided(migrate.DrainedTree{Attempts: tt.attempts}, tt.r); got.State != tt.want || got.Why == "" {
 			t.Errorf("%s: %+v", tt.name, got)
+		}
+	}
+}
+
+// A host lists ever new processes, with what JSON makes most of.
+func TestHostileHost(t *testing.T) {
+	d := &migrate.Drain{}
+	for round := range 3 {
+		var all []migrate.Process
+		for i := range 300 {
+			all = append(all, migrate.Process{PID: 1000*round + i + 2, Command: strings.Repeat("<", 2000)})
+		}
+		compare(d, all)
+		if want := []int{300, 200, 0}[round]; len(d.Trees) != want || d.Overflows != (round > 0) || want > 0 && len(d.Trees[0].Command) > 100 {
+			t.Errorf("round %d: %d trees, overflows: %t", round, len(d.Trees), d.Overflows)
 		}
 	}
 }

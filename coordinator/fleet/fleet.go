@@ -83,10 +83,9 @@ func (f *Fleet) Hosts(ctx context.Context, wanted func(host string) bool) []migr
 	for i, m := range agents {
 		address, _, _ := net.SplitHostPort(m.Meta.GRPC)
 		labels, _ := f.Settings.Labels.Find(m.Name)
-		_, drained := f.Settings.Drains.Find(m.Name)
 		hosts[i] = migrate.Host{
 			Name: m.Name, Address: address, Status: string(m.Status), Agent: m.Meta.Version,
-			Migrations: migrations[m.Name], Labels: labels, Schedulable: !drained,
+			Migrations: migrations[m.Name], Labels: labels, Schedulable: !f.Settings.Drains.Has(m.Name),
 		}
 	}
 	f.ask(ctx, agents, listPatience, func(ctx context.Context, i int, agent migratev1.AgentClient) error {

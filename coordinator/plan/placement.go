@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
@@ -17,6 +18,8 @@ const (
 	shortlist = 16
 	// mostTold bounds the hosts that a placement tells of: it is kept with the migration.
 	mostTold = 20
+	// patience is for one host to say whether it fits.
+	patience = 30 * time.Second
 )
 
 // errNotIntroduced is worth another try.
@@ -91,9 +94,10 @@ func (p *Planner) place(ctx context.Context, d *draft, inspection *scheduler.Ins
 		p.countTwins(ctx, d, away.Tree, incoming, some)
 		rank(some)
 		for i, c := range some {
-			check, err := inspection.To(ctx, c.Name)
-			if err != nil {
-				return check, err
+			limited, cancel := context.WithTimeout(ctx, patience)
+			check, _ := inspection.To(limited, c.Name) // that it takes longer is a blocker
+			if cancel(); ctx.Err() != nil {
+				return check, ctx.Err()
 			}
 			if !check.Movable {
 				found.refuse(c.Name, check.Blockers...)

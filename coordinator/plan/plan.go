@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/fleet"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
@@ -44,7 +45,8 @@ func (p *Planner) Move(ctx context.Context, r Request) (migrate.Report, error) {
 		Terms:  migrate.Terms{Priority: r.Priority, Cause: r.Cause, Policies: d.policies},
 		Digest: scheduler.DigestOf(r.PID, r.From, r.To, r.Options.WithDefaults(), r.Require.String(), r.Priority),
 	}
-	if r.To == migrate.AnyHost && len(m.Blockers) == 0 {
+	// A repeated request is not looked at again: another process may have the PID by now.
+	if r.To == migrate.AnyHost && len(m.Blockers) == 0 && !p.Scheduler.Knows(r.Key) {
 		c, err := p.check(ctx, d)
 		if err != nil {
 			return migrate.Report{}, err
@@ -64,7 +66,7 @@ func (p *Planner) Check(ctx context.Context, r Request) (migrate.Check, error) {
 	}
 	c, err := p.check(ctx, d)
 	c.Blockers = append(c.Blockers, d.blockers...)
-	if _, drained := p.Fleet.Settings.Drains.Find(r.To); drained {
+	if p.Fleet.Settings.Drains.Has(r.To) {
 		c.Blockers = append(c.Blockers, unschedulable(r.To))
 	}
 	c.Movable, c.Policies = len(c.Blockers) == 0, d.policies
@@ -104,7 +106,8 @@ type demand struct {
 func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 	store := p.Fleet.Settings
 	d := &draft{Request: r, options: r.Options.WithDefaults(), demands: []demand{{r.Require, migrate.CodeNoHost, "the request"}}}
-	if policies := store.Policies.All(); len(policies) > 0 {
+	limits, _ := store.Limits.Find("")
+	if policies := store.Policies.All(); len(policies) > 0 || limits != (migrate.Limits{}) && len(r.Options.Users) > 0 {
 		all, err := p.Fleet.ProcessesOf(ctx, r.From)
 		if _, silent := errors.AsType[*fleet.SilentError](err); silent { // it may answer preflight, and is not to get past the policies so
 			d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeHostDown, "see that its agent runs and can be reached", "%v", err))
@@ -112,9 +115,11 @@ func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 			return nil, err
 		}
 		labels, _ := store.Labels.Find(r.From)
-		d.obey(policies, migrate.Tree(all, r.PID), labels)
+		tree := migrate.Tree(all, r.PID)
+		if d.obey(policies, tree, labels); err == nil {
+			d.mustOwn(tree)
+		}
 	}
-	limits, _ := store.Limits.Find("")
 	d.options = limits.Bound(d.options)
 	if r.To != "" && r.To != migrate.AnyHost {
 		labels, _ := store.Labels.Find(r.To)
@@ -138,6 +143,29 @@ func (d *draft) obey(policies []migrate.Policy, tree []migrate.Process, host mig
 			d.blockers = append(d.blockers, migrate.Findingf(migrate.CodePolicy, "see migratectl policy ls", "by policy %s process %d never moves", policy.Name, process.PID))
 		}
 	}
+}
+
+// mustOwn does not leave to preflight whose process it is: while a migration waits for that, nobody else can move it.
+func (d *draft) mustOwn(tree []migrate.Process) {
+	if len(d.options.Users) == 0 {
+		return
+	}
+	if len(tree) == 0 {
+		d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeNoSuchProcess, "see migratectl ps", "there is no process %d on %s that could move", d.PID, d.From))
+	} else if blocker, is := d.options.Forbids(d.PID, []uint32{uint32(tree[0].UID)}); is {
+		d.blockers = append(d.blockers, blocker)
+	}
+}
+
+// Closed says for whose hours the migration of a tree would wait now; nothing if for none.
+func (p *Planner) Closed(host string, tree []migrate.Process) string {
+	labels, _ := p.Fleet.Settings.Labels.Find(host)
+	for _, policy := range p.Fleet.Settings.Policies.All() {
+		if _, matches := policy.Match.Find(tree, labels); matches && !policy.Hours.Has(time.Now()) {
+			return awaitsHours(policy)
+		}
+	}
+	return ""
 }
 
 // unmet says why a host with these labels cannot be the destination; nothing if it can.

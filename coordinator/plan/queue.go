@@ -14,19 +14,36 @@ import (
 // aging is the wait that is worth one step of priority. So a migration is passed only by those that are asked for within 200 of these.
 const aging = 10 * time.Second
 
-// Queue gives migrations their turns by the limits, policies and drains of the moment.
-func Queue(store *settings.Store) scheduler.Queue {
-	return func(waiting, begun []migrate.Record) map[string]scheduler.Verdict {
-		limits, _ := store.Limits.Find("")
-		drained := func(host string) bool {
-			_, is := store.Drains.Find(host)
-			return is
-		}
-		return rules{limits, store.Policies.All(), drained}.judge(waiting, begun, time.Now())
-	}
+// Rules hold migrations to the settings of the moment.
+type Rules struct{ Settings *settings.Store }
+
+var _ scheduler.Rules = Rules{}
+
+// Queue gives migrations their turns.
+func (r Rules) Queue(waiting, begun []migrate.Record) map[string]scheduler.Verdict {
+	limits, _ := r.Settings.Limits.Find("")
+	return queue{limits, r.Settings.Policies.All(), r.Settings.Drains.Has}.judge(waiting, begun, time.Now())
 }
 
-type rules struct {
+// Vet refuses a migration that would get past a policy: the tree has grown while it waited, another process has got the PID, or the
+// policy is new.
+func (r Rules) Vet(m migrate.Record, tree []migrate.Process) []migrate.Finding {
+	labels, _ := r.Settings.Labels.Find(m.From)
+	d := draft{options: m.Options}
+	d.obey(r.Settings.Policies.All(), tree, labels)
+	for _, name := range d.policies {
+		if len(d.blockers) == 0 && !slices.Contains(m.Terms.Policies, name) {
+			d.blockers = append(d.blockers, overtaken("policy "+name))
+		}
+	}
+	return d.blockers
+}
+
+func overtaken(by string) migrate.Finding {
+	return migrate.Findingf(migrate.CodePolicy, "ask again", "%s has come to apply since the migration was asked for", by)
+}
+
+type queue struct {
 	limits   migrate.Limits
 	policies []migrate.Policy
 	drained  func(host string) bool
@@ -35,7 +52,7 @@ type rules struct {
 // judge lets each begin that has room, in the order of priority and age. The first that has none keeps its room from those behind it,
 // or one that needs two hosts could wait for ever between others that need one of them each; the rest may be passed. That is EASY
 // backfilling (Lifka, "The ANL/IBM SP scheduling system", 1995).
-func (q rules) judge(waiting, begun []migrate.Record, now time.Time) map[string]scheduler.Verdict {
+func (q queue) judge(waiting, begun []migrate.Record, now time.Time) map[string]scheduler.Verdict {
 	taken := make(map[string]uint64)
 	take := func(claims []claim) {
 		for _, c := range claims {
@@ -67,17 +84,24 @@ func (q rules) judge(waiting, begun []migrate.Record, now time.Time) map[string]
 }
 
 // keeps says what keeps a migration from beginning, however much room there is.
-func (q rules) keeps(r migrate.Record, now time.Time) (scheduler.Verdict, bool) {
+func (q queue) keeps(r migrate.Record, now time.Time) (scheduler.Verdict, bool) {
 	// Here and no sooner: either a drain sees the migration under way and waits for it, or the migration sees the drain.
 	if q.drained(r.To) {
 		return scheduler.Verdict{Blockers: []migrate.Finding{unschedulable(r.To)}}, true
 	}
+	if migrate.AtMost(r.Options.BandwidthBytes, q.limits.BandwidthBytes) != r.Options.BandwidthBytes {
+		return scheduler.Verdict{Blockers: []migrate.Finding{overtaken("a lower limit of bandwidth")}}, true
+	}
 	for _, p := range q.policies {
 		if slices.Contains(r.Terms.Policies, p.Name) && !p.Hours.Has(now) {
-			return scheduler.Verdict{Wait: fmt.Sprintf("it waits for the hours of policy %s, %s UTC", p.Name, p.Hours)}, true
+			return scheduler.Verdict{Wait: awaitsHours(p)}, true
 		}
 	}
 	return scheduler.Verdict{}, false
+}
+
+func awaitsHours(p migrate.Policy) string {
+	return fmt.Sprintf("it waits for the hours of policy %s, %s UTC", p.Name, p.Hours)
 }
 
 // A claim is what a migration needs of something that is limited.
@@ -86,7 +110,7 @@ type claim struct {
 	need, limit uint64
 }
 
-func (q rules) claims(r migrate.Record) (all []claim) {
+func (q queue) claims(r migrate.Record) (all []claim) {
 	one := func(limit int, format string, args ...any) {
 		if limit > 0 {
 			all = append(all, claim{fmt.Sprintf("%d at a time ", limit) + fmt.Sprintf(format, args...), 1, uint64(limit)})
@@ -101,7 +125,7 @@ func (q rules) claims(r migrate.Record) (all []claim) {
 		}
 	}
 	if budget := q.limits.BandwidthBytes; budget > 0 {
-		need := migrate.AtMost(r.Options.BandwidthBytes, budget) // of one that is older than the budget: all of it
+		need := migrate.AtMost(r.Options.BandwidthBytes, budget) // of one that has begun before the budget: all of it
 		all = append(all, claim{"others have the bandwidth from " + r.From, need, budget}, claim{"others have the bandwidth to " + r.To, need, budget})
 	}
 	return all

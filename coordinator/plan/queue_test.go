@@ -41,10 +41,11 @@ func TestQueue(t *testing.T) {
 		{name: "priority", limits: migrate.Limits{Cluster: 1}, waiting: "ab cd+", waits: "ab"},
 		{name: "the first keeps its room, the second does not", limits: migrate.Limits{Outgoing: 1, Incoming: 1}, begun: "ab", waiting: "ac ad ec fd", waits: "ac ad ec"},
 		{name: "bandwidth", limits: migrate.Limits{BandwidthBytes: 100}, begun: "ab", waiting: "ac ad", waits: "ad"},
+		{name: "asked for before the budget", limits: migrate.Limits{BandwidthBytes: 39}, waiting: "ab", waits: "ab"},
 		{name: "policy", policy: migrate.Policy{Name: "p", Parallel: 1}, begun: "abp", waiting: "cdp ef", waits: "cdp"},
 		{name: "hours keep no room", limits: migrate.Limits{Cluster: 1}, policy: migrate.Policy{Name: "p", Hours: "22:00-06:00"}, waiting: "abp cd", waits: "abp"},
 	} {
-		verdicts := rules{tt.limits, []migrate.Policy{tt.policy}, undrained}.judge(records(tt.waiting), records(tt.begun), noon)
+		verdicts := queue{tt.limits, []migrate.Policy{tt.policy}, undrained}.judge(records(tt.waiting), records(tt.begun), noon)
 		if got := strings.Join(slices.Sorted(maps.Keys(verdicts)), " "); got != tt.waits {
 			t.Errorf("%s: %q wait, not %q: %v", tt.name, got, tt.waits, verdicts)
 		}
@@ -54,7 +55,7 @@ func TestQueue(t *testing.T) {
 // Limits always hold, and one of the lowest priority begins, though others of the highest keep either of its hosts busy for ever.
 func TestNothingStarves(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		q := rules{limits: migrate.Limits{Outgoing: rapid.IntRange(1, 2).Draw(t, "out"), Incoming: 1, Cluster: 3}, drained: undrained}
+		q := queue{limits: migrate.Limits{Outgoing: rapid.IntRange(1, 2).Draw(t, "out"), Incoming: 1, Cluster: 3}, drained: undrained}
 		lasts := rapid.SliceOfN(rapid.IntRange(1, 7), 5, 5).Draw(t, "steps")
 		waiting := []migrate.Record{{ID: "last", From: "a", To: "b", Created: noon, Terms: migrate.Terms{Priority: -100}}}
 		var begun []migrate.Record

@@ -21,26 +21,42 @@ type Change struct {
 // ErrGone says that this server cannot tell what has changed since an entry.
 var ErrGone = errors.New("those changes are no longer known")
 
-// keptChanges is how many are remembered at least. They are in memory: a server that starts knows those behind its snapshot.
-const keptChanges = 10_000
+// The latest keptChanges are remembered, or fewer if their settings have more than keptBytes. They are in memory: a server that starts
+// knows those behind its snapshot.
+const (
+	keptChanges = 10_000
+	keptBytes   = 32 << 20
+)
 
 // A feed is the latest changes.
 type feed struct {
 	since   uint64 // all behind this entry are there
 	changes []Change
+	bytes   int           // of their settings
 	grown   chan struct{} // closed when there is another one, and replaced
 }
 
+func (c Change) bytes() int {
+	if c.Setting == nil {
+		return 0
+	}
+	return len(c.Setting.Value)
+}
+
 func (f *feed) add(c Change) {
-	if f.changes = append(f.changes, c); len(f.changes) >= 2*keptChanges {
-		f.since, f.changes = f.changes[keptChanges-1].Index, slices.Clone(f.changes[keptChanges:])
+	f.changes, f.bytes = append(f.changes, c), f.bytes+c.bytes()
+	if len(f.changes) >= 2*keptChanges || f.bytes > 2*keptBytes {
+		for len(f.changes) > keptChanges || f.bytes > keptBytes {
+			f.since, f.bytes, f.changes = f.changes[0].Index, f.bytes-f.changes[0].bytes(), f.changes[1:]
+		}
+		f.changes = slices.Clone(f.changes) // the old ones may still be read
 	}
 	f.wake()
 }
 
 // reset has it begin behind a snapshot.
 func (f *feed) reset(index uint64) {
-	f.since, f.changes = index, nil
+	f.since, f.changes, f.bytes = index, nil, 0
 	f.wake()
 }
 

@@ -67,3 +67,21 @@ func TestOldChangesGo(t *testing.T) {
 		t.Errorf("one is missing, and that is not told: %v", err)
 	}
 }
+
+// Whatever is written can be read from a snapshot, and its earlier versions do not fill the memory.
+func TestLargeSettings(t *testing.T) {
+	if _, err := encodeSetting(Setting{Value: make([]byte, maxValueBytes+1)}); err == nil {
+		t.Error("one that is too large is written")
+	}
+	f, value := newFSM(10, nil, func() {}), make([]byte, maxValueBytes)
+	for i := range uint64(100) {
+		f.applySetting(i+1, &Setting{Value: value[i%2:]})
+	}
+	if kept := len(f.feed.changes); kept*maxValueBytes > 2*keptBytes || f.feed.since != uint64(100-kept) {
+		t.Errorf("%d are kept, since %d", kept, f.feed.since)
+	}
+	var s sink
+	if err := errors.Join(f.snapshot().Persist(&s), f.Restore(readCloser(s.Bytes()))); err != nil {
+		t.Error(err)
+	}
+}

@@ -43,7 +43,13 @@ func settingFromProto(m *raftlogv1.Setting) Setting {
 	return Setting{Kind: m.GetKind(), Name: m.GetName(), Value: m.GetValue()}
 }
 
+// maxValueBytes is well below the 4 MiB beyond which a snapshot could be written and not read (package protodelim).
+const maxValueBytes = 3 << 20
+
 func encodeSetting(s Setting) ([]byte, error) {
+	if len(s.Value) > maxValueBytes {
+		return nil, fmt.Errorf("%s %q has %d bytes, which is more than %d", s.Kind, s.Name, len(s.Value), maxValueBytes)
+	}
 	data, err := proto.Marshal(&raftlogv1.Entry{Event: &raftlogv1.Entry_Setting{Setting: settingToProto(s)}})
 	if err != nil {
 		return nil, fmt.Errorf("encoding %s %q: %w", s.Kind, s.Name, err)

@@ -8,9 +8,13 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-// A Queue says which of the migrations that have not begun do not now, by their ids, given those that have and are not decided.
-// It must not block.
-type Queue func(waiting, begun []migrate.Record) map[string]Verdict
+// Rules are what operators have said about migrations. Their methods must not block.
+type Rules interface {
+	// Queue says which of the migrations that have not begun do not now, by their ids, given those that have and are not decided.
+	Queue(waiting, begun []migrate.Record) map[string]Verdict
+	// Vet returns the blockers of a migration whose tree preflight has found to be this: it may be another than when it was asked for.
+	Vet(r migrate.Record, tree []migrate.Process) []migrate.Finding
+}
 
 // A Verdict keeps a migration from beginning.
 type Verdict struct {
@@ -18,54 +22,59 @@ type Verdict struct {
 	Blockers []migrate.Finding // or else: why it is refused
 }
 
-// reconsiderEvery is how soon a queue is asked again, whose rules may have changed, or whose hour may have come.
+// reconsiderEvery is how soon the rules are asked again, which may have changed, or whose hour may have come.
 const reconsiderEvery = time.Second
 
 // A line is the migrations of one term that are not decided. Whose turn has come is not in the log: a new leader gives turns anew to
 // those whose preflight is not over.
 type line struct {
 	log   Log
-	queue Queue
+	rules Rules
 
-	mu       sync.Mutex
+	judging  sync.Mutex
 	begun    map[string]bool // of each
 	verdicts map[string]Verdict
-	judged   time.Time     // when those were asked for; zero: something has changed since
-	moved    chan struct{} // closed then, and replaced
+	judged   time.Time // when those were asked for
+
+	// The log tells of a decision while a process stands still, and is not to wait for who judges.
+	mu    sync.Mutex
+	news  map[string]bool // migrations that have changed since
+	moved chan struct{}   // closed then, and replaced
 }
 
-func newLine(log Log, queue Queue) *line {
-	return &line{log: log, queue: queue, begun: map[string]bool{}, moved: make(chan struct{})}
+func newLine(log Log, rules Rules) *line {
+	return &line{log: log, rules: rules, begun: map[string]bool{}, news: map[string]bool{}, moved: make(chan struct{})}
 }
 
 func (l *line) changed(r migrate.Record) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	begun, there := l.begun[r.ID]
-	switch {
-	case l.queue == nil:
-		return
-	case r.Decision() == migrate.DecisionNone:
-		l.begun[r.ID] = begun
-	case there:
-		delete(l.begun, r.ID)
-	default:
+	if l.rules == nil || r.State == migrate.StateCommitted { // who waits for its room can do so until the process runs
 		return
 	}
-	l.judged = time.Time{}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.news[r.ID] = true
 	close(l.moved)
 	l.moved = make(chan struct{})
 }
 
 // verdict returns what keeps a migration from beginning, and a channel that is closed when that may have changed.
 func (l *line) verdict(id string) (v Verdict, kept bool, moved <-chan struct{}) {
+	l.judging.Lock()
+	defer l.judging.Unlock()
 	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.queue != nil && time.Since(l.judged) >= reconsiderEvery {
+	news, moved := l.news, l.moved
+	l.news = map[string]bool{}
+	l.mu.Unlock()
+	for id := range news {
+		if !l.begun[id] {
+			l.begun[id] = false
+		}
+	}
+	if l.rules != nil && (len(news) > 0 || time.Since(l.judged) >= reconsiderEvery) {
 		l.judgeLocked()
 	}
 	v, kept = l.verdicts[id]
-	return v, kept, l.moved
+	return v, kept, moved
 }
 
 func (l *line) judgeLocked() {
@@ -80,7 +89,7 @@ func (l *line) judgeLocked() {
 			waiting = append(waiting, r)
 		}
 	}
-	l.verdicts, l.judged = l.queue(waiting, begun), time.Now()
+	l.verdicts, l.judged = l.rules.Queue(waiting, begun), time.Now()
 	for _, r := range waiting {
 		_, kept := l.verdicts[r.ID]
 		l.begun[r.ID] = !kept

@@ -50,7 +50,7 @@ func (w *worker) preflight(ctx context.Context, r migrate.Record) error {
 	began := time.Now()
 	token := make([]byte, tokenBytes)
 	_, _ = rand.Read(token) // never fails, see its documentation
-	f, err := w.s.look(ctx, look{
+	f, err := w.s.look(ctx, r, look{
 		ref: w.ref(r), pid: r.PID, from: r.From, to: r.To, options: r.Options, token: token,
 	})
 	if err != nil {
@@ -86,11 +86,14 @@ func (f found) command(pid int) string {
 
 // look collects the blockers of both sides, as many as can be known. It fails
 // only if ctx ends.
-func (s *Scheduler) look(ctx context.Context, l look) (found, error) {
+func (s *Scheduler) look(ctx context.Context, r migrate.Record, l look) (found, error) {
 	limited, cancel := context.WithTimeout(ctx, s.timing.Preflight)
 	defer cancel()
 	var f found
 	inv := s.lookAtSource(limited, l, &f)
+	if s.rules != nil {
+		f.blockers = append(f.blockers, s.rules.Vet(r, f.tree)...)
+	}
 	s.lookAtTarget(limited, l, inv, &f)
 	return f, ctx.Err()
 }

@@ -60,7 +60,11 @@ func (s *Scheduler) Create(ctx context.Context, m Move) (migrate.Report, error) 
 	if err != nil {
 		return migrate.Report{}, fmt.Errorf("writing down the migration: %w", err)
 	}
-	if r.PID != m.PID || r.From != m.From || r.Digest != created.Digest && r.Digest != "" {
+	same := r.Digest == created.Digest
+	if r.Digest == "" { // of an earlier release
+		same = r.PID == m.PID && r.From == m.From && r.To == m.To && r.Options.Equal(created.Options)
+	}
+	if !same {
 		return migrate.Report{}, fmt.Errorf("%w, which is migration %s", ErrKeyReused, r.ID)
 	}
 	return s.overlay(r), nil

@@ -41,7 +41,7 @@ var ErrNotLeading = errors.New("this coordinator does not lead")
 type Scheduler struct {
 	log    Log
 	agents Agents
-	queue  Queue
+	rules  Rules
 	timing Timing
 	hold   func(point string)
 	logger *slog.Logger
@@ -62,10 +62,10 @@ type term struct {
 	running   sync.WaitGroup
 }
 
-// New makes a scheduler, which does nothing until Lead. It calls hold at the points of hold.go. Without a queue every migration begins at once.
-func New(log Log, agents Agents, queue Queue, timing Timing, hold func(point string), logger *slog.Logger) *Scheduler {
+// New makes a scheduler, which does nothing until Lead. It calls hold at the points of hold.go. Without rules every migration begins at once.
+func New(log Log, agents Agents, rules Rules, timing Timing, hold func(point string), logger *slog.Logger) *Scheduler {
 	return &Scheduler{
-		log: log, agents: agents, queue: queue, timing: timing, hold: hold, logger: logger,
+		log: log, agents: agents, rules: rules, timing: timing, hold: hold, logger: logger,
 		turned: make(chan struct{}), watchers: map[string]map[*watcher]struct{}{},
 	}
 }
@@ -75,7 +75,7 @@ func New(log Log, agents Agents, queue Queue, timing Timing, hold func(point str
 // any call before, on whatever server.
 func (s *Scheduler) Lead(ctx context.Context, number uint64) {
 	s.logger.Info("leading", logline.KeyEpoch, number)
-	t := &term{ctx: ctx, number: number, inherited: map[string]bool{}, workers: map[string]*worker{}, line: newLine(s.log, s.queue)}
+	t := &term{ctx: ctx, number: number, inherited: map[string]bool{}, workers: map[string]*worker{}, line: newLine(s.log, s.rules)}
 	for _, r := range s.log.Records() {
 		t.line.changed(r)
 		if r.State == migrate.StatePending {

@@ -45,6 +45,9 @@ type Table[T any] struct {
 // Find returns one; the zero value if there is none.
 func (t Table[T]) Find(name string) (T, bool) { return t.Of(t.log.Setting(t.kind, name)) }
 
+// Has reports whether there is one, without reading it.
+func (t Table[T]) Has(name string) bool { return len(t.log.Setting(t.kind, name).Value) > 0 }
+
 // All returns them in the order of their names.
 func (t Table[T]) All() []T {
 	all := []T{}
