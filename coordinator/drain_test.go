@@ -95,7 +95,7 @@ func TestDrainIsStopped(t *testing.T) {
 			c.Settle(client, id, migrate.StateAborted)
 			c.World.MustRunOnlyOn("host-a", 2)
 			c.World.MustRunOnlyOn("host-a", 3)
-			if hosts, err := client.Hosts(ctx); err != nil || hosts[0].Schedulable != (how == migrate.DrainUndone) {
+			if hosts, err := client.Hosts(ctx); err != nil || hosts[0].Unschedulable == (how == migrate.DrainUndone) {
 				t.Errorf("%+v, %v", hosts, err)
 			}
 		})

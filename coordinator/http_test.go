@@ -78,7 +78,7 @@ func TestRequests(t *testing.T) {
 		for _, name := range []string{"host-a", "host-b"} {
 			want = append(want, migrate.Host{
 				Name: name, Address: "127.0.0.1", Status: "alive", Kernel: "6.18.0", CPUs: 2,
-				MemoryBytes: 1 << 30, FreeBytes: 1 << 29, Load1: 0.5, Agent: "test", Schedulable: true,
+				MemoryBytes: 1 << 30, FreeBytes: 1 << 29, Load1: 0.5, Agent: "test",
 			})
 		}
 		if diff := cmp.Diff(want, hosts); err != nil || diff != "" {

@@ -98,7 +98,7 @@ func TestDrain(t *testing.T) {
 		t.Errorf("they are not spread: %v", arrived)
 	}
 	var hosts api.Hosts
-	if run(0, &hosts, "hosts"); slices.IndexFunc(hosts.Hosts, func(h migrate.Host) bool { return h.Schedulable }) != 1 {
+	if run(0, &hosts, "hosts"); slices.IndexFunc(hosts.Hosts, func(h migrate.Host) bool { return !h.Unschedulable }) != 1 {
 		t.Errorf("%+v", hosts)
 	}
 

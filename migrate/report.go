@@ -124,6 +124,6 @@ type Host struct {
 	Agent       string  `json:"agent"` // its version
 	Migrations  int     `json:"migrations"`
 	Labels      Labels  `json:"labels,omitempty"`
-	// Schedulable says that processes may move there: it is not drained.
-	Schedulable bool `json:"schedulable"`
+	// Unschedulable says that no process moves there: it is drained.
+	Unschedulable bool `json:"unschedulable"`
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strconv"
@@ -25,12 +26,12 @@ func newHosts(s *settings) *cobra.Command {
 			return s.output(cmd).write(api.Hosts{Hosts: hosts}, func(w io.Writer) {
 				var rows [][]string
 				for _, h := range hosts {
-					if !h.Schedulable {
+					if h.Unschedulable {
 						h.Status += ",drained"
 					}
 					rows = append(rows, []string{
 						h.Name, h.Address, h.Status, h.Kernel, strconv.Itoa(h.CPUs), fmt.Sprintf("%.2f", h.Load1),
-						size(h.MemoryBytes), size(h.FreeBytes), strconv.Itoa(h.Migrations), h.Labels.String(),
+						size(h.MemoryBytes), size(h.FreeBytes), strconv.Itoa(h.Migrations), cmp.Or(h.Labels.String(), "-"),
 					})
 				}
 				table(w, []string{"HOST", "ADDRESS", "STATUS", "KERNEL", "CPUS", "LOAD", "MEMORY", "FREE", "MIGRATIONS", "LABELS"}, rows)

@@ -85,7 +85,7 @@ func (f *Fleet) Hosts(ctx context.Context, wanted func(host string) bool) []migr
 		labels, _ := f.Settings.Labels.Find(m.Name)
 		hosts[i] = migrate.Host{
 			Name: m.Name, Address: address, Status: string(m.Status), Agent: m.Meta.Version,
-			Migrations: migrations[m.Name], Labels: labels, Schedulable: !f.Settings.Drains.Has(m.Name),
+			Migrations: migrations[m.Name], Labels: labels, Unschedulable: f.Settings.Drains.Has(m.Name),
 		}
 	}
 	f.ask(ctx, agents, listPatience, func(ctx context.Context, i int, agent migratev1.AgentClient) error {

@@ -125,7 +125,7 @@ func (p *Planner) contenders(ctx context.Context, d *draft, incoming []migrate.R
 		switch _, unmet := d.unmet(h.Labels); {
 		case h.Status != string(member.Alive):
 			found.bar(h.Name, "it is "+h.Status)
-		case !h.Schedulable:
+		case h.Unschedulable:
 			found.bar(h.Name, "it is drained")
 		case unmet != "":
 			found.bar(h.Name, "it "+unmet)

@@ -22,8 +22,15 @@ func TestChanges(t *testing.T) {
 		{id: "m2", event: migrate.Created{ID: "m2", Key: "k", At: at}},
 		{id: "m1", event: migrate.Running{}},
 		{id: "m1", event: migrate.Forgotten{}},
-		{address: addressEvents[0]}, {address: addressEvents[0]}, {address: addressEvents[1]}, {address: addressEvents[2]}, {address: addressEvents[2]},
-		{setting: &setting}, {setting: &setting}, {setting: &Setting{Kind: "policy", Name: "p"}}, {setting: &Setting{Kind: "policy", Name: "p"}},
+		{address: addressEvents[0]},
+		{address: addressEvents[0]},
+		{address: addressEvents[1]},
+		{address: addressEvents[2]},
+		{address: addressEvents[2]},
+		{setting: &setting},
+		{setting: &setting},
+		{setting: &Setting{Kind: "policy", Name: "p"}},
+		{setting: &Setting{Kind: "policy", Name: "p"}},
 		{setting: &other},
 	} {
 		f.Apply(&raft.Log{Index: uint64(i + 1), Data: encode(t, c)})

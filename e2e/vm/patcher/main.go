@@ -30,5 +30,5 @@ func main() {
 			log.Fatal(err)
 		}
 	}
-	fmt.Println("patched", n, "times")
+	log.Println("patched", n, "times")
 }
