@@ -134,7 +134,7 @@ func TestPolicies(t *testing.T) {
 	if o := r.Options; o.MaxDowntime != 20*time.Millisecond || !o.Strict || o.BandwidthBytes != 1000 || fmt.Sprint(r.Terms.Policies) != "[db slow]" {
 		t.Errorf("%+v, under %v", o, r.Terms.Policies)
 	}
-	if r := ask(t, client, api.MoveRequest{PID: 8, To: "host-b"}); r.State != migrate.StateRefused || r.Blockers[0].Detail != "by policy stay process 8 never moves" {
+	if r := ask(t, client, api.MoveRequest{PID: 8, To: "host-b"}); r.State != migrate.StateRefused || migrate.Briefly(r.Blockers) != string(migrate.CodePolicy)+": by policy stay process 8 never moves" {
 		t.Errorf("%+v", r)
 	}
 	must(t, client.SetPolicy(ctx, migrate.Policy{Name: "stay", Match: migrate.Match{Command: "work 8$"}, Require: migrate.Labels{"pool": "db"}}))
