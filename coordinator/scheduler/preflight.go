@@ -91,11 +91,47 @@ func (s *Scheduler) look(ctx context.Context, r migrate.Record, l look) (found, 
 	defer cancel()
 	var f found
 	inv := s.lookAtSource(limited, l, &f)
+	if len(f.blockers) == 0 {
+		s.awaitArrivals(limited, l.from, &f)
+	}
 	if s.rules != nil {
 		f.blockers = append(f.blockers, s.rules.Vet(r, f.tree)...)
 	}
 	s.lookAtTarget(limited, l, inv, &f)
 	return f, ctx.Err()
+}
+
+// awaitArrivals waits until the log says of what was committed to a host that it runs there, or never has. The tree that has just been
+// seen there may be that, or born of it. Were it to move on before, a fence of this host would have the copy at its first source run, too.
+func (s *Scheduler) awaitArrivals(ctx context.Context, host string, f *found) {
+	ctx, cancel := context.WithTimeout(ctx, s.timing.Reach)
+	defer cancel()
+	for _, r := range s.log.Records() {
+		if r.To == host && arrives(r) && !s.awaitArrival(ctx, r.ID) {
+			f.block(migrate.CodeBusy, "try again when it has: migratectl watch "+r.ID, "%s has not yet said that it runs the process of migration %s", host, r.ID)
+			return
+		}
+	}
+}
+
+func arrives(r migrate.Record) bool {
+	return r.State == migrate.StateCommitted && r.Target == migrate.OutcomeOpen
+}
+
+// awaitArrival reports whether that has come about before ctx ends.
+func (s *Scheduler) awaitArrival(ctx context.Context, id string) bool {
+	wake, stop := s.Watch(id)
+	defer stop()
+	for {
+		if r, _ := s.log.Record(id); !arrives(r) {
+			return true
+		}
+		select {
+		case <-wake:
+		case <-ctx.Done():
+			return false
+		}
+	}
 }
 
 func (f *found) block(code migrate.Code, hint, format string, args ...any) {
