@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -56,7 +57,8 @@ func (w *world) addProgram(pid int, on *host, served bool) {
 // destroy is what faults do to a copy.
 func (h *host) destroy(c *instance) {
 	c.harmed = c.harmed || c.state == running || c.state == frozen || c.committed
-	c.rewound = c.rewound || c.state == running
+	inspected := c.state == frozen && strings.HasPrefix(c.group, "inspection-") // it ran until a moment ago, and no copy is made of it
+	c.rewound = c.rewound || c.state == running || inspected
 	delete(h.copies, c.pid)
 }
 
