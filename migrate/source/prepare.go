@@ -241,7 +241,8 @@ func (m *Migration) checkTables(inventory *image.Image) {
 
 // inject makes a userfaultfd inside the stopped process and takes it over.
 func (p *process) inject(ctx context.Context) error {
-	fd, err := p.stopped.First().Syscall(ctx, unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|dirty.UserModeOnly)
+	// A call that is cancelled may have been made all the same, and nobody would know the descriptor.
+	fd, err := p.stopped.First().Syscall(context.WithoutCancel(ctx), unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|dirty.UserModeOnly)
 	if errors.Is(err, unix.EMFILE) {
 		err = fmt.Errorf("%w: allow it one more (prlimit --pid %d --nofile)", err, p.pid)
 	}
