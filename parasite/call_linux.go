@@ -43,6 +43,11 @@ type callContext = context.Context
 // Remote calls of which none should block.
 const callTimeout = 10 * time.Second
 
+// uncancelled is the context of calls in a seized process: nobody would know what one that was given up has made there.
+func uncancelled(ctx context.Context) (callContext, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
+}
+
 // An execution is an executor that stands ready in the target.
 type execution struct {
 	code, slots, calls uintptr
@@ -61,7 +66,7 @@ func (t *Thread) follow(ctx callContext, e execution, calls []Call) error {
 	if err := t.CanCall(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := uncancelled(ctx)
 	defer cancel()
 	regs := e.enter(t.regs, len(calls))
 	if err := t.writeRegisters(&regs); err != nil {
@@ -87,7 +92,7 @@ func (t *Thread) followToEnd(ctx callContext, e execution, calls []Call) error {
 	if err := t.CanCall(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := uncancelled(ctx)
 	defer cancel()
 	end := e.calls + uintptr(len(calls))*callSize
 	if err := t.process.WriteMemory(end, make([]byte, endWord)); err != nil {

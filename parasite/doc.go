@@ -34,7 +34,8 @@
 // ever single-stepped and no breakpoint is set, since both would outlive the
 // tracer and kill the target. The code itself needs room before the first call can be made: it is written
 // into the zero bytes behind the vDSO's image, or behind another executable
-// mapping's, and cleared away again.
+// mapping's, and cleared away again. These calls do not end with their context, so that
+// their results are always known; one that blocks is given up after ten seconds.
 //
 // A process that was made here ([Tracer.Launch] and what it clones) is empty
 // and dies with the tracer (PTRACE_O_EXITKILL) until it is let go. Its batches

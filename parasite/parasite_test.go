@@ -283,12 +283,11 @@ func TestBlockingCallIsGivenUp(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v, _, p := seize(t, parasitetest.Busy)
 			stopAll(t, p)
 			before := take(t, p)
-			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-			defer cancel()
-			if err := pause(ctx, p); !errors.Is(err, context.DeadlineExceeded) {
+			if err := pause(t.Context(), p); !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("pause(): %v", err)
 			}
 			sameAsBefore(t, p, before)
@@ -296,6 +295,25 @@ func TestBlockingCallIsGivenUp(t *testing.T) {
 			finish(t, v)
 		})
 	}
+}
+
+// A call that is slow when its context ends has its result all the same: it may be a descriptor that somebody has to close.
+func TestCallOutlivesItsContext(t *testing.T) {
+	v, _, p := seize(t, parasitetest.Idle)
+	stopAll(t, p)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	const slow = 50 // milliseconds
+	if _, err := leader(p).Syscall(ctx, unix.SYS_POLL, 0, 0, slow); err != nil {
+		t.Error(err)
+	}
+	b := leader(p).Batch(ctx)
+	b.Call(unix.SYS_POLL, 0, 0, slow)
+	if err := b.RunAll(ctx); err != nil {
+		t.Error(err)
+	}
+	detach(t, p)
+	finish(t, v)
 }
 
 // sameAsBefore compares a process, once our memory is out of it, with what it was.

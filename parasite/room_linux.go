@@ -33,7 +33,8 @@ func roomBytes() int {
 var ErrNoRoom = errors.New("no room for remote calls in any executable mapping")
 
 // findRoom looks for room, in the vDSO first: every process has one, and no
-// file is behind it.
+// file is behind it. Memory without a name is none: it may be a compiler's, or
+// what a dead tracer has left and the call is to unmap.
 func (p *Process) findRoom() error {
 	if p.room.addr != 0 {
 		return nil
@@ -50,7 +51,7 @@ func (p *Process) findRoom() error {
 			return fmt.Errorf("reading %s: %w", path, err)
 		}
 		switch {
-		case m.name == "[vsyscall]" || !m.executable || m.shared:
+		case m.name == "" || m.name == "[vsyscall]" || !m.executable || m.shared:
 		case m.name == "[vdso]":
 			candidates = append([]mapping{m}, candidates...)
 		default:
@@ -98,14 +99,19 @@ func parseMapping(line string) (mapping, error) {
 	return m, nil
 }
 
-// tailRoom finds the zero bytes at the end of a mapping.
+// tailRoom finds the zero bytes at the end of a mapping, or the executor that a dead tracer has left there: there are few
+// rooms, and each such death would use one up.
 func (p *Process) tailRoom(m mapping) (uintptr, bool) {
 	need := roomBytes()
 	page := make([]byte, os.Getpagesize())
 	if m.end-m.start < uintptr(len(page)) || p.ReadMemory(m.end-uintptr(len(page)), page) != nil {
 		return 0, false
 	}
+	base := m.end - uintptr(len(page))
 	used := len(bytes.TrimRight(page, "\x00"))
+	if left := bytes.LastIndex(page, executorCode()); left >= 0 && used <= left+need && left+need <= len(page) && p.outside(base+uintptr(left)) {
+		return base + uintptr(left), true
+	}
 	if m.name == "[vdso]" {
 		// What follows the loaded part are section headers that nobody reads at
 		// run time, but they are not zero; leave them alone all the same.
@@ -116,7 +122,18 @@ func (p *Process) tailRoom(m mapping) (uintptr, bool) {
 	if len(page)-start < need {
 		return 0, false
 	}
-	return m.end - uintptr(len(page)) + uintptr(start), true
+	return base + uintptr(start), true
+}
+
+// outside reports whether all threads are stopped, and none on its way through the executor in a room.
+func (p *Process) outside(room uintptr) bool {
+	for _, t := range p.threads {
+		if uintptr(t.regs.Rip)-room < uintptr(roomBytes()) {
+			return false
+		}
+	}
+	threads, err := os.ReadDir(p.path("task"))
+	return err == nil && len(threads) == len(p.threads)
 }
 
 // imageEnd is the size of an ELF image with its section headers.

@@ -241,8 +241,7 @@ func (m *Migration) checkTables(inventory *image.Image) {
 
 // inject makes a userfaultfd inside the stopped process and takes it over.
 func (p *process) inject(ctx context.Context) error {
-	// A call that is cancelled may have been made all the same, and nobody would know the descriptor.
-	fd, err := p.stopped.First().Syscall(context.WithoutCancel(ctx), unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|dirty.UserModeOnly)
+	fd, err := p.stopped.First().Syscall(ctx, unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|dirty.UserModeOnly)
 	if errors.Is(err, unix.EMFILE) {
 		err = fmt.Errorf("%w: allow it one more (prlimit --pid %d --nofile)", err, p.pid)
 	}
@@ -254,7 +253,7 @@ func (p *process) inject(ctx context.Context) error {
 		err = fmt.Errorf("taking its userfaultfd over: %w", err)
 	}
 	// Whatever has happened: it is not to stay there.
-	if _, closeErr := p.stopped.First().Syscall(context.WithoutCancel(ctx), unix.SYS_CLOSE, fd); closeErr != nil {
+	if _, closeErr := p.stopped.First().Syscall(ctx, unix.SYS_CLOSE, fd); closeErr != nil {
 		err = errors.Join(err, fmt.Errorf("closing its userfaultfd in it: %w", closeErr))
 	}
 	if err != nil {

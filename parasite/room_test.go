@@ -1,0 +1,84 @@
+package parasite
+
+import (
+	"bytes"
+	"errors"
+	"os/exec"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// stoppedSleeper is a process that stands still.
+func stoppedSleeper(t *testing.T) *Process {
+	t.Helper()
+	if unix.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	cmd := exec.Command("sleep", "1000")
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	tracer := NewTracer()
+	t.Cleanup(func() {
+		if err := errors.Join(tracer.Close(), cmd.Process.Kill()); err != nil {
+			t.Error(err)
+		}
+		_ = cmd.Wait() // killed
+	})
+	p, err := tracer.Seize(cmd.Process.Pid)
+	if err == nil {
+		err = p.Stop(t.Context())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+// abandon leaves the room as a tracer does that dies in a call, and returns it.
+func abandon(t *testing.T, p *Process, content []byte) uintptr {
+	t.Helper()
+	if err := errors.Join(p.findRoom(), p.WriteMemory(p.room.addr, content)); err != nil {
+		t.Fatal(err)
+	}
+	left := p.room.addr
+	p.room = room{}
+	return left
+}
+
+func TestLeftRoomIsTakenOver(t *testing.T) {
+	p := stoppedSleeper(t)
+	left := abandon(t, p, executorCode())
+
+	thread := p.First()
+	stood := thread.regs
+	thread.regs.Rip = uint64(left)
+	if err := p.findRoom(); err == nil && p.room.addr == left {
+		t.Error("the room is taken from under a thread")
+	}
+	thread.regs, p.room = stood, room{}
+
+	if _, err := thread.Syscall(t.Context(), unix.SYS_GETPID); err != nil {
+		t.Fatal(err)
+	}
+	content := make([]byte, roomBytes())
+	if err := p.ReadMemory(left, content); err != nil || len(bytes.Trim(content, "\x00")) > 0 {
+		t.Errorf("left in the room: %x, %v", content, err)
+	}
+}
+
+// The empty page of a dead tracer was taken for a room when there was no other, and the call to unmap it failed.
+func TestScratchIsNoRoom(t *testing.T) {
+	p := stoppedSleeper(t)
+	page, err := p.First().Syscall(t.Context(), unix.SYS_MMAP, 0, pageSize, unix.PROT_READ|unix.PROT_EXEC, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS, ^uintptr(0), 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for p.findRoom() == nil {
+		if p.room.addr-page < pageSize {
+			t.Fatalf("the room at %#x is in the page at %#x", p.room.addr, page)
+		}
+		abandon(t, p, bytes.Repeat([]byte{1}, roomBytes()))
+	}
+}
