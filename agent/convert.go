@@ -15,6 +15,9 @@ import (
 
 // optionsOf reads the options of an order and fills in what is zero.
 func optionsOf(o *migratev1.Options) (migrate.Options, error) {
+	if err := allKnown(o); err != nil {
+		return migrate.Options{}, err
+	}
 	options := migrate.Options{
 		MaxDowntime: o.GetMaxDowntime().AsDuration(), BandwidthBytes: o.GetBandwidthBytes(),
 		Compress: migrate.Compression(o.GetCompress()), MaxRounds: int(o.GetMaxRounds()),

@@ -196,7 +196,7 @@ func (o orders) ListProcesses(context.Context, *migratev1.ListProcessesRequest) 
 func (o orders) Inspect(ctx context.Context, req *migratev1.InspectRequest) (*migratev1.InspectResponse, error) {
 	options, err := optionsOf(req.GetOptions())
 	if err != nil {
-		return nil, status.Error(codes.InvalidArgument, err.Error())
+		return nil, notUnderstood(err)
 	}
 	if req.GetRef().GetMigration() != "" {
 		if _, err := o.agent.find(req.GetRef()); err != nil {
@@ -236,11 +236,11 @@ func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*mi
 	read := time.Now().Add(-time.Duration(max(req.GetInventoryAgeNs(), 0)))
 	options, err := optionsOf(req.GetOptions())
 	if err != nil {
-		return nil, status.Error(codes.InvalidArgument, err.Error())
+		return nil, notUnderstood(err)
 	}
 	inventory, err := image.Decode(req.GetInventory(), nil)
 	if err != nil {
-		return nil, status.Error(codes.InvalidArgument, err.Error())
+		return nil, notUnderstood(err)
 	}
 	unfit, err := a.addresses.blockers(inventory.Addresses)
 	if err != nil {
@@ -321,7 +321,7 @@ func (o orders) Start(ctx context.Context, req *migratev1.StartRequest) (*migrat
 	}
 	options, err := optionsOf(req.GetOptions())
 	if err != nil {
-		return nil, status.Error(codes.InvalidArgument, err.Error())
+		return nil, notUnderstood(err)
 	}
 	if err := (trust.Identity{Role: trust.RoleAgent, Name: req.GetDestinationHost()}).Validate(); err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "destination: %v", err)

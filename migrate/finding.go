@@ -63,6 +63,7 @@ const (
 	CodePolicy          Code = "policy"             // a policy of the cluster forbids it
 	CodeUnschedulable   Code = "host-unschedulable" // the destination is drained
 	CodeNoHost          Code = "no-host-fits"       // any host would do, and none can take it
+	CodeVersion         Code = "version-mismatch"   // an agent does not understand what a later release asks of it
 	CodeKernelThread    Code = "kernel-thread"
 	CodeInit            Code = "init-process"     // PID 1 of its host
 	CodeOwnDaemon       Code = "own-daemon"       // an agent or coordinator of ours

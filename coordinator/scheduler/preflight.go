@@ -170,6 +170,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 	case err == nil:
 	case unreachable(err):
 		f.unreachable(l.from, err)
+	case s.blockedByVersion(ctx, f, err, l.from, l.from):
 	default:
 		f.block(migrate.CodeProcessState, "see the agent's log on "+l.from,
 			"%s could not look at process %d: %s", l.from, l.pid, Message(err))
@@ -232,6 +233,7 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 	case err == nil:
 	case unreachable(err):
 		f.unreachable(l.to, err)
+	case s.blockedByVersion(ctx, f, err, l.to, l.from):
 	default:
 		f.block(migrate.CodeReserve, "see the agent's log on "+l.to, "%s could not make a reservation: %s", l.to, Message(err))
 	}

@@ -1,6 +1,7 @@
 package image
 
 import (
+	"errors"
 	"fmt"
 	"sync"
 
@@ -47,6 +48,7 @@ func (m *Image) Encode() ([]byte, error) {
 }
 
 // Decode reads an image that may come from anybody and checks it. Early is what came before it; nil: nothing did.
+// Of one of another release, with another version or fields that this one does not know, the error is [errors.ErrUnsupported].
 func Decode(data []byte, early *Early) (*Image, error) {
 	w := writtenImage{Image: &Image{}}
 	if err := decode(data, &w); err != nil {
@@ -79,4 +81,10 @@ func DecodeLayout(data []byte) (*Layout, error) {
 
 func encode(v any) ([]byte, error) { return encMode().Marshal(v) }
 
-func decode(data []byte, v any) error { return decMode().Unmarshal(data, v) }
+func decode(data []byte, v any) error {
+	err := decMode().Unmarshal(data, v)
+	if _, ok := errors.AsType[*cbor.UnknownFieldError](err); ok {
+		return fmt.Errorf("another release has written it (%w): %w", err, errors.ErrUnsupported)
+	}
+	return err
+}

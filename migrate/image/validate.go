@@ -47,7 +47,7 @@ func invalid(format string, args ...any) error {
 // Validate checks every range, order and reference.
 func (m *Image) Validate() error {
 	if m.Version != Version {
-		return fmt.Errorf("image has format version %d, this program knows %d", m.Version, Version)
+		return fmt.Errorf("image has format version %d, this program knows %d: %w", m.Version, Version, errors.ErrUnsupported)
 	}
 	if len(m.Processes) == 0 {
 		return invalid("no processes")
