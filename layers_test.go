@@ -46,6 +46,10 @@ var layers = []layer{
 	{"tcprepair/...", []string{"tcprepair", "tcprepair/inet", "tcprepair/kernel", "tcprepair/sockdiag"}},
 	{"trust", nil},
 	{"proto/...", nil},
+	{"doctor", nil},
+	{"doctor/examine", []string{"coordinator/api", "doctor", "migrate", "trust"}},
+	{"doctor/bundle", []string{"migrate"}},
+	{"cmd/internal/manual", nil},
 
 	// The engine. Its halves meet over the wire alone.
 	{"migrate/freezer", []string{"migrate/procfs"}},
@@ -65,7 +69,7 @@ var layers = []layer{
 
 	// The daemons.
 	{"agent/...", []string{
-		"agent/...", "coordinator/logline", "coordinator/member", "migrate/...", "pageserver", "parasite",
+		"agent/...", "coordinator/logline", "coordinator/member", "doctor", "migrate/...", "pageserver", "parasite",
 		"proto/migrate/...", "tcprepair", "tcprepair/forward", "tcprepair/hold", "trust",
 	}},
 	{"coordinator/logline", nil},
@@ -73,9 +77,9 @@ var layers = []layer{
 	{"coordinator/api", []string{"migrate", "trust"}},                                                      // what a client needs: no raft, no gRPC
 	{"coordinator/clustertest/agenttest", []string{"migrate", "migrate/checkpoint", "proto/...", "trust"}}, // an agent's twin
 	{"coordinator/...", []string{"coordinator/...", "migrate", "proto/...", "trust"}},
-	{"cmd/migrate-agent", []string{"agent", "coordinator/logline", "migrate/...", "trust"}},
-	{"cmd/migrate-coordinator", []string{"coordinator", "coordinator/logline", "trust"}},
-	{"cmd/migratectl", []string{"coordinator/api", "e2e/lab", "migrate", "migrate/checkpoint", "trust"}},
+	{"cmd/migrate-agent", []string{"agent", "cmd/internal/manual", "coordinator/logline", "doctor", "migrate/...", "trust"}},
+	{"cmd/migrate-coordinator", []string{"cmd/internal/manual", "coordinator", "coordinator/logline", "doctor", "trust"}},
+	{"cmd/migratectl", []string{"cmd/internal/manual", "coordinator/api", "doctor/...", "e2e/lab", "migrate", "migrate/checkpoint", "trust"}},
 
 	// The lab, which starts the daemons as programs, and what is tested in it.
 	{"e2e/lab/...", []string{"coordinator/api", "e2e/lab/...", "migrate", "trust"}},
@@ -101,7 +105,7 @@ var reserved = []layer{
 	{"log/...", []string{"agent/...", "cmd/...", "coordinator/...", "e2e/..."}},
 	// The rest needs no system calls of its own.
 	{"golang.org/x/sys/unix", []string{
-		"agent/...", "cmd/...", "e2e/...", "internal/...", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/procfs",
+		"agent/...", "cmd/...", "doctor/examine", "e2e/...", "internal/...", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/procfs",
 		"migrate/resource", "migrate/rights", "migrate/source", "migrate/target", "migrate/unixsock", "migrate/vdso", "parasite/...", "tcprepair/...",
 	}},
 }

@@ -52,18 +52,24 @@ func NewEngines(ctx context.Context, groups, state string) (*Engines, error) {
 // Probe says what this machine lacks for the half of migrations that needs
 // most of it. Nothing is left behind.
 func Probe(ctx context.Context) error {
+	_, err := probe(ctx)
+	return err
+}
+
+// probe also returns what [Engines.Slow] would.
+func probe(ctx context.Context) (slow, err error) {
 	if os.Geteuid() != 0 {
-		return errors.New("it takes root to stop and rebuild processes: try again with sudo")
+		return nil, errors.New("it takes root to stop and rebuild processes: try again with sudo")
 	}
 	// A process that arrives goes on with the clocks that it had.
 	if _, err := os.Stat("/proc/self/ns/time_for_children"); err != nil {
-		return fmt.Errorf("no time namespaces, which need Linux 5.6 with CONFIG_TIME_NS: %w", err)
+		return nil, fmt.Errorf("no time namespaces, which need Linux 5.6 with CONFIG_TIME_NS: %w", err)
 	}
 	h, err := source.New(ctx, source.HostConfig{})
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return h.Close()
+	return h.Slow, h.Close()
 }
 
 // repeatedly does something now and from time to time, until the function that

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/agent"
+	"github.com/pagurus-project/pagurus/cmd/internal/manual"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 )
 
@@ -93,6 +94,8 @@ The configuration is a TOML file:
 	command.Flags().BoolVar(&alone, "probe", false, "only say, in one line, what this machine lacks: exit code 2")
 	command.MarkFlagsOneRequired("config", "probe")
 	command.MarkFlagsMutuallyExclusive("config", "probe")
+	command.AddCommand(newSelfCheck(), manual.Command(8))
+	command.CompletionOptions.HiddenDefaultCmd = true
 	return command
 }
 

@@ -20,7 +20,7 @@ const configHelp = `  name = "host-a"                   # of this server, for ev
   expect = 3                        # servers that form a new cluster, 1 or 3, the
                                     # same on all; leave it out to be added to one
   join = ["10.77.0.2:7410"]         # gossip of other servers, any that are known
-  data_dir = "/var/lib/pagurus"     # of raft's log and snapshots
+  data_dir = "/var/lib/pagurus-coordinator"  # of raft's log and snapshots
   gossip_key_file = "gossip.key"    # 32 bytes in base64, the same everywhere
   http_socket = "coordinator.sock"  # optional: the API for whoever may open it
   log_level = "info"                # debug, info, warn or error

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/cmd/internal/manual"
 	"github.com/pagurus-project/pagurus/coordinator"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 )
@@ -82,6 +83,8 @@ The configuration is a TOML file:
 	command.SetVersionTemplate("migrate-coordinator {{.Version}}\n")
 	command.Flags().StringVar(&path, "config", "", "the configuration, a TOML file")
 	_ = command.MarkFlagRequired("config") // fails only for a flag that does not exist
+	command.AddCommand(newSelfCheck(), manual.Command(8))
+	command.CompletionOptions.HiddenDefaultCmd = true
 	return command
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pagurus-project/pagurus/cmd/internal/manual"
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -79,6 +80,7 @@ Exit codes: 0 done, 1 wrong usage or no answer, 2 refused and nothing touched,
 		newCheckpoint(s), newRestore(s),
 		newAddress(s), newServers(s), newTLS(s), newLab(s),
 	)
+	root.AddCommand(newDoctor(s), newDebug(s), manual.Command(1))
 	return root
 }
 

@@ -1,0 +1,145 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pagurus-project/pagurus/doctor"
+	"github.com/pagurus-project/pagurus/doctor/examine"
+	"github.com/pagurus-project/pagurus/e2e/lab"
+)
+
+// examinePatience bounds all of an examination, beyond the patience with coordinators.
+const examinePatience = time.Minute
+
+// services are the flags that say how this host starts its daemons.
+type services struct{ agent, coordinator, user string }
+
+func (h *services) flags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&h.agent, "agent-config", "", "the agent's configuration, a `FILE` (default /etc/pagurus/agent.toml)")
+	cmd.Flags().StringVar(&h.coordinator, "coordinator-config", "", "the coordinator's, a `FILE` (default /etc/pagurus/coordinator.toml, if it is there)")
+	cmd.Flags().StringVar(&h.user, "coordinator-user", "pagurus", "the `USER` who runs the coordinator")
+}
+
+// all are those that this host is to have: an agent, unless it is a coordinator's alone.
+func (h *services) all() (all []examine.Service) {
+	configured := func(flag, path string) bool {
+		_, err := os.Stat(path)
+		return flag != "" || !errors.Is(err, fs.ErrNotExist)
+	}
+	agent := examine.Service{Program: examine.Agent, Config: cmp.Or(h.agent, defaultTLS+"/agent.toml")}
+	coordinator := examine.Service{Program: examine.Coordinator, Config: cmp.Or(h.coordinator, defaultTLS+"/coordinator.toml"), User: h.user}
+	if configured(h.coordinator, coordinator.Config) {
+		all = append(all, coordinator)
+	}
+	if configured(h.agent, agent.Config) || len(all) == 0 {
+		all = append(all, agent)
+	}
+	return all
+}
+
+// An examination is all that the doctor has found.
+type examination struct {
+	Checks  []doctor.Check           `json:"checks"`
+	daemons map[string]doctor.Daemon // by program
+}
+
+func (s *settings) examine(ctx context.Context, h services) examination {
+	ctx, cancel := context.WithTimeout(ctx, examinePatience+s.patience)
+	defer cancel()
+	e := examination{Checks: []doctor.Check{examine.Clock()}, daemons: map[string]doctor.Daemon{}}
+	add := func(checks ...doctor.Check) {
+		for _, c := range checks {
+			if !slices.Contains(e.Checks, c) { // two daemons have much in common
+				e.Checks = append(e.Checks, c)
+			}
+		}
+	}
+	for _, service := range h.all() {
+		d, checks := service.Examine(ctx)
+		e.daemons[service.Program] = d
+		add(checks...)
+	}
+	client, t, err := s.client(ctx)
+	if t.server != "" && t.server[0] != '/' {
+		add(examine.Certificates(time.Now(), s.files().CA, s.files().Cert)...)
+	}
+	switch {
+	case errors.Is(err, lab.ErrNone) && s.lab == "":
+		add(examine.Unreached(errors.New("there is no agent's socket, " + lab.AgentSocket)))
+	case err != nil:
+		add(examine.Unreached(err))
+	default:
+		defer client.Close()
+		add(examine.Cluster(ctx, client)...)
+	}
+	slices.SortStableFunc(e.Checks, func(a, b doctor.Check) int { return cmp.Compare(a.Topic, b.Topic) })
+	return e
+}
+
+func (e examination) count(v doctor.Verdict) (n int) {
+	for _, c := range e.Checks {
+		if c.Verdict == v {
+			n++
+		}
+	}
+	return n
+}
+
+func (e examination) print(w io.Writer) {
+	for _, c := range e.Checks {
+		fmt.Fprintf(w, "%-7s  %-13s  %s\n", oneLine(string(c.Verdict)), oneLine(string(c.Topic)), oneLine(c.Detail))
+		if c.Fix != "" {
+			fmt.Fprintf(w, "%24sfix: %s\n", "", oneLine(c.Fix))
+		}
+	}
+	fmt.Fprintf(w, "\n%s, %s.\n", plural(e.count(doctor.Failure), "failure"), plural(e.count(doctor.Warning), "warning"))
+}
+
+func newDoctor(s *settings) *cobra.Command {
+	var h services
+	cmd := &cobra.Command{
+		Use:   "doctor",
+		Short: "Check this host, and say what to fix",
+		Long: `Looks at this host, whether its daemons run or not, and changes nothing. Run it as
+root. It checks
+
+  configuration  each daemon reads its own, with its own user's rights
+  kernel         what the agent tries when it starts
+  capabilities   of the agent that runs, and that nothing confines it
+  limits         open files, PIDs, room in the daemons' directories
+  time           that the clock is synchronized, and agrees with a coordinator's
+  ports          that the daemons have theirs, or nobody has; that gossip is reached
+  certificates   for how long they are valid
+  cluster        a leader, daemons that do not answer, versions that differ
+
+Whether pages get from one host to another only "migratectl move --rehearse" shows.
+
+The exit code is 2 if there is a failure, and 0 if there are warnings at most.`,
+		Example: `  sudo migratectl doctor
+  sudo migratectl doctor --json | jq '.checks[] | select(.verdict != "ok")'`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			e := s.examine(cmd.Context(), h)
+			if err := cmd.Context().Err(); err != nil {
+				return err
+			}
+			err := s.output(cmd).write(e, e.print)
+			if err == nil && e.count(doctor.Failure) > 0 {
+				err = &exitError{code: exitRefused}
+			}
+			return err
+		},
+	}
+	h.flags(cmd)
+	return cmd
+}
