@@ -8,7 +8,7 @@ COMMANDS := migratectl migrate-agent migrate-coordinator
 # under the race detector where there is a C compiler for it. The tests of the
 # others stop processes, join control groups and bring labs up: one package
 # after the other. Only three of them have a reason to take long.
-PURE := . ./agent ./coordinator/... ./migrate ./migrate/image ./migrate/wire ./pageserver/... ./trust
+PURE := . ./agent ./coordinator/... ./doctor/... ./cmd/internal/... ./migrate ./migrate/image ./migrate/wire ./pageserver/... ./trust
 LONG := ./e2e ./e2e/sim ./e2e/vm
 REST  = $(filter-out $(shell $(GO) list $(PURE) $(LONG)),$(shell $(GO) list ./...))
 
@@ -17,6 +17,10 @@ export CGO_ENABLED ?= 0
 .PHONY: build
 build: ## the three programs, into bin/
 	$(GO) build -trimpath -o $(BIN)/ $(addprefix ./cmd/,$(COMMANDS))
+
+.PHONY: package
+package: build ## a Debian package and a tarball, into dist/; VERSION=1.2.3 names them
+	deploy/package $(BIN) $(CURDIR)/dist $(VERSION)
 
 # The second half is never taken from the cache, which does not know what programs
 # the tests build and run.
@@ -40,6 +44,13 @@ test: ## all tests, end to end included; without root those that do not need it
 .PHONY: test-vm
 test-vm: ## the tests on Debian's own kernel in qemu: the soft-dirty tracker, another kernel's interfaces
 	$(GO) test -v -count=1 -timeout 50m ./e2e/vm
+
+# The oldest revision that this one is known to work with.
+OLD ?= 2a90ad9
+
+.PHONY: test-versions
+test-versions: ## the daemons of this tree with those of the revision OLD, each way round (root, git)
+	$(GO) test -v -count=1 -timeout 30m -run '^TestMixedVersions$$' ./e2e -old $(OLD)
 
 .PHONY: demo
 demo: ## three hosts in this machine and a process that moves between them (root)

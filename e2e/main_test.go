@@ -81,7 +81,12 @@ func inLab(run func() int) int {
 // anotherLab is in the place of the common one until the test is over, for what no lab recovers from.
 func anotherLab(ctx context.Context, t *testing.T) {
 	t.Helper()
-	l, err := lab.Up(ctx, lab.Options{Bin: bed.Bin})
+	anotherLabWith(ctx, t, lab.Options{Bin: bed.Bin})
+}
+
+func anotherLabWith(ctx context.Context, t *testing.T, o lab.Options) {
+	t.Helper()
+	l, err := lab.Up(ctx, o)
 	if err != nil {
 		t.Fatal(err)
 	}
