@@ -37,6 +37,8 @@ type Config struct {
 	// them comes after looking at the configuration.
 	Source Source
 	Target Target
+	// Capabilities are told to who asks.
+	Capabilities migrate.Capabilities
 	// Addresses puts service addresses on this host.
 	Addresses Addresses
 	// Guests is how connections live on other hosts than their addresses.

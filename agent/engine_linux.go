@@ -99,6 +99,9 @@ func repeatedly(interval time.Duration, do func()) (stop func()) {
 // they could; nil if they do not.
 func (e *Engines) Slow() error { return e.source.Slow }
 
+// Capabilities are what has been found out about this machine.
+func (e *Engines) Capabilities() migrate.Capabilities { return e.source.Capabilities() }
+
 // Close lets go of what migrations share.
 func (e *Engines) Close() error {
 	for _, stop := range e.stops {

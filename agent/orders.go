@@ -169,12 +169,17 @@ func (a *Agent) live(migration string) bool {
 }
 
 // Describe tells what the host is and has.
-func (o orders) Describe(context.Context, *migratev1.DescribeRequest) (*migratev1.DescribeResponse, error) {
+func (o orders) Describe(_ context.Context, req *migratev1.DescribeRequest) (*migratev1.DescribeResponse, error) {
 	resp, err := describe()
 	if err != nil {
 		return nil, status.Error(codes.Internal, err.Error())
 	}
 	resp.Host, resp.AgentVersion = o.agent.config.Host, o.agent.config.Version
+	if c := o.agent.config.Capabilities; req.GetCapabilities() {
+		resp.Capabilities = &migratev1.Capabilities{
+			CpuVendor: c.CPUVendor, CpuFeatures: c.CPUFeatures, DirtyTracker: c.DirtyTracker, Lacks: c.Lacks, Users: c.Users,
+		}
+	}
 	for _, s := range o.agent.all() {
 		if s.is().Phase != phaseOver {
 			resp.Migrations++

@@ -38,6 +38,7 @@ func (a *Agent) serveSockets() error {
 		DialContext:         (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
 		TLSHandshakeTimeout: 2 * time.Second,
 		IdleConnTimeout:     time.Minute,
+		MaxIdleConnsPerHost: 128, // or each of many who poll costs a handshake
 	}
 	a.closeLast("proxy", func() error { transport.CloseIdleConnections(); return nil })
 	proxy := &httputil.ReverseProxy{

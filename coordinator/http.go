@@ -88,6 +88,7 @@ func (s *Server) routes() http.Handler {
 	there := leaderAPI{here, config, humago.NewAdapter(leader, "")}
 	s.registerMigrations(there)
 	s.registerHosts(there)
+	s.registerInventory(there)
 	s.registerAddresses(there)
 	s.registerServers(there)
 	s.registerPolicies(there)

@@ -85,6 +85,7 @@ func (s *Server) sendEvents(ctx context.Context, to eventStream, after uint64) {
 	}
 	who, keepAlive := requesterOf(ctx), time.Tick(api.KeepAlive)
 	for ok := send(api.Event{ID: after, Kind: api.EventBegin}); ok; {
+		s.scheduler.GiveWay(ctx)
 		changes, more, err := s.log.Changes(after)
 		if err != nil {
 			return // he is too slow, and is told so when he asks again

@@ -22,7 +22,7 @@ func (s *Server) registerHosts(a huma.API) {
 		OperationID: "hosts", Method: http.MethodGet, Path: "/v1/hosts", Summary: "All hosts",
 		Description: "Those that are dead or have left are listed with what is known of them.",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Hosts], error) {
-		return answer(api.Hosts{Hosts: s.fleet.Hosts(ctx, requesterOf(ctx).hasHost)}, nil)
+		return answer(api.Hosts{Hosts: s.listed.Hosts(ctx, requesterOf(ctx).hasHost)}, nil)
 	})
 
 	huma.Register(a, huma.Operation{
@@ -63,10 +63,10 @@ func (s *Server) processes(ctx context.Context, host string) (list api.Processes
 		return list, err
 	}
 	if host == "" {
-		list.Processes, list.Unreachable = s.fleet.Processes(ctx, who.hasHost)
+		list.Processes, list.Unreachable = s.listed.Processes(ctx, who.hasHost)
 	} else {
 		list.Unreachable = []string{}
-		list.Processes, err = s.fleet.ProcessesOf(ctx, host)
+		list.Processes, err = s.listed.ProcessesOf(ctx, host)
 	}
 	list.Processes = slices.DeleteFunc(list.Processes, func(p migrate.Process) bool { return !who.Scope.HasUser(uint32(p.UID)) })
 	return list, err

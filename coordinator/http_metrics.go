@@ -29,7 +29,7 @@ func (s *Server) registerMetrics(a huma.API) {
 func (s *Server) moment() metrics.Moment {
 	now := metrics.Moment{Status: s.status()}
 	if now.Status.Leads {
-		now.Migrations, now.Drains = s.scheduler.Migrations(), s.settings.Drains.All()
+		now.Migrations, now.Drains = s.scheduler.Unsettled(), s.settings.Drains.All()
 	}
 	return now
 }

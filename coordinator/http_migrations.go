@@ -7,7 +7,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -121,7 +123,7 @@ func (s *Server) registerMigrations(a huma.API) {
 		}
 		list := api.Migrations{Migrations: []migrate.Report{}}
 		who := requesterOf(ctx)
-		for _, r := range s.scheduler.Migrations() {
+		for r := range s.candidates(filter, in.After) {
 			if r.ID <= in.After || !filter.Has(&r) || !who.sees(&r) {
 				continue
 			}
@@ -200,6 +202,17 @@ func (s *Server) registerMigrations(a huma.API) {
 	})
 }
 
+// candidates are migrations among which all are that a filter chooses behind an id. Those who poll for what is under way, or for one
+// process, do not have reports made of the whole history.
+func (s *Server) candidates(f api.Filter, after string) iter.Seq[migrate.Report] {
+	if f.State != "" && !f.State.Final() {
+		return slices.Values(s.scheduler.Unsettled())
+	}
+	return s.scheduler.Migrations(after, func(r *migrate.Record) bool {
+		return f.Has(&migrate.Report{State: r.State, From: r.From, To: r.To, PID: r.PID})
+	})
+}
+
 // requestOf is what somebody asks about a process, if he may.
 func requestOf(ctx context.Context, b api.CheckRequest) (r plan.Request, err error) {
 	who := requesterOf(ctx)
@@ -236,6 +249,7 @@ func (s *Server) sendReports(ctx context.Context, to eventStream, id string) {
 	defer keepAlive.Stop()
 	var last []byte
 	for {
+		s.scheduler.GiveWay(ctx)
 		r, ok := s.scheduler.Migration(id)
 		if !ok {
 			return

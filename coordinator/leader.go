@@ -32,6 +32,9 @@ func (s *Server) atLeader(next http.Handler) http.Handler {
 		case err != nil:
 			writeProblem(w, http.StatusServiceUnavailable, api.CodeNoLeader, "no coordinator leads at present")
 		case leading != nil:
+			if r.Method == http.MethodGet {
+				s.scheduler.GiveWay(r.Context())
+			}
 			next.ServeHTTP(w, r)
 		case r.Header.Get(onBehalfOf) != "":
 			// Passed on already, by a server that knew less than this one.
@@ -97,6 +100,7 @@ func (s *Server) proxy() http.Handler {
 		TLSClientConfig:     s.config.Credentials.Client(trust.AllowRoles(trust.RoleCoordinator)),
 		TLSHandshakeTimeout: leaderPatience,
 		IdleConnTimeout:     time.Minute,
+		MaxIdleConnsPerHost: 128, // or each of many who poll costs a handshake
 	}
 	s.closeLast("proxy", func() error { transport.CloseIdleConnections(); return nil })
 	return &httputil.ReverseProxy{

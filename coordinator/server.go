@@ -46,6 +46,7 @@ type Server struct {
 	guests    *guests.Keeper
 	settings  *settings.Store
 	fleet     *fleet.Fleet
+	listed    *fleet.Fleet // the same, as clients are shown it
 	planner   *plan.Planner
 	drains    *drain.Keeper
 	metrics   *metrics.Metrics
@@ -163,7 +164,8 @@ func Start(c Config) (_ *Server, err error) {
 	s.addresses = addresses.New(s.log, s.conns, s.group.Members, s.logger)
 	tellAddresses.Store(s.addresses)
 	s.guests = guests.New(s.log, s.conns, s.group.Members, s.logger)
-	s.fleet = &fleet.Fleet{Agents: s.conns, Members: s.group.Members, Records: s.log.Records, Settings: s.settings}
+	s.fleet = &fleet.Fleet{Agents: s.conns, Members: s.group.Members, Unsettled: s.log.Unsettled, Settings: s.settings}
+	s.listed = s.fleet.Shared()
 	s.planner = &plan.Planner{Scheduler: s.scheduler, Fleet: s.fleet, Introduced: s.conns.introduced}
 	s.drains = drain.New(s.log, s.planner, s.logger)
 

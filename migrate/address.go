@@ -139,7 +139,7 @@ func (l *Ledger) Addresses() []Address {
 
 // addressHolder returns the migration that an address is part of.
 func (l *Ledger) addressHolder(a netip.Addr) (Record, bool) {
-	for _, id := range l.ids {
+	for _, id := range l.unsettled {
 		if r := l.records[id]; r.HoldsAddress(a) {
 			return r, true
 		}

@@ -112,6 +112,12 @@ func (r Record) Settled() bool {
 	return r.State.Final() && r.Source != OutcomeOpen && r.Target != OutcomeOpen
 }
 
+// Advanced reports whether its report is another one than that of an earlier version of it. No event changes what a report shows
+// without changing the state or how a side ended.
+func (r Record) Advanced(from Record) bool {
+	return r.State != from.State || r.Source != from.Source || r.Target != from.Target
+}
+
 // Awaits reports whether it is decided, and cannot come to its end without that side.
 func (r Record) Awaits(s Side) bool {
 	return slices.ContainsFunc(r.Effects(), func(e Effect) bool { return e.Side == s && (e.Kind == EffectDecide || e.Kind == EffectDispose) })

@@ -14,8 +14,8 @@ type Ledger struct {
 	keep      int // settled records
 	records   map[string]Record
 	ids       []string          // of all records, sorted: IDs sort by time
+	unsettled []string          // those of them that are not settled, sorted
 	keys      map[string]string // idempotency key → ID
-	settled   int
 	addresses map[netip.Addr]Address
 }
 
@@ -29,7 +29,7 @@ func NewLedger(keep int) *Ledger {
 // known returns the record that has it, under the ID that it has.
 func (l *Ledger) Apply(id string, e Event) (Record, []Effect, error) {
 	if created, ok := e.(Created); ok {
-		if known, ok := l.records[l.keys[created.Key]]; ok {
+		if known, ok := l.ByKey(created.Key); ok {
 			return known, known.Effects(), nil
 		}
 		if busy, ok := l.Holder(created.From, created.PID); ok && busy.ID != created.ID {
@@ -69,21 +69,23 @@ func (l *Ledger) put(before, after Record) {
 		}
 	}
 	l.records[after.ID] = after
-	if after.Settled() && !before.Settled() {
-		l.settled++
-		l.prune()
+	switch at, listed := slices.BinarySearch(l.unsettled, after.ID); {
+	case !after.Settled() && !listed:
+		l.unsettled = slices.Insert(l.unsettled, at, after.ID)
+	case after.Settled() && listed:
+		l.unsettled = slices.Delete(l.unsettled, at, at+1)
 	}
+	l.prune()
 }
 
 // prune forgets the oldest settled records beyond those to keep.
 func (l *Ledger) prune() {
-	for l.settled > l.keep {
+	for len(l.ids)-len(l.unsettled) > l.keep {
 		at := slices.IndexFunc(l.ids, func(id string) bool { return l.records[id].Settled() })
 		r := l.records[l.ids[at]]
 		l.ids = slices.Delete(l.ids, at, at+1)
 		delete(l.records, r.ID)
 		delete(l.keys, r.Key)
-		l.settled--
 	}
 }
 
@@ -93,10 +95,27 @@ func (l *Ledger) Record(id string) (Record, bool) {
 	return r, ok
 }
 
-// Records returns all records, oldest first.
-func (l *Ledger) Records() []Record {
-	records := make([]Record, len(l.ids))
-	for i, id := range l.ids {
+// ByKey returns the record of the request that had an idempotency key.
+func (l *Ledger) ByKey(key string) (Record, bool) { return l.Record(l.keys[key]) }
+
+// Records returns all records, oldest first. That is a copy of the whole history: see Unsettled and After.
+func (l *Ledger) Records() []Record { return l.list(l.ids) }
+
+// Unsettled returns the records of which something is left to do or undo, oldest first.
+func (l *Ledger) Unsettled() []Record { return l.list(l.unsettled) }
+
+// After returns the first n records behind an ID, which need not be that of one.
+func (l *Ledger) After(id string, n int) []Record {
+	at, found := slices.BinarySearch(l.ids, id)
+	if found {
+		at++
+	}
+	return l.list(l.ids[at:min(at+n, len(l.ids))])
+}
+
+func (l *Ledger) list(ids []string) []Record {
+	records := make([]Record, len(ids))
+	for i, id := range ids {
 		records[i] = l.records[id]
 	}
 	return records
@@ -104,7 +123,7 @@ func (l *Ledger) Records() []Record {
 
 // Holder returns the migration that has its hands on a process.
 func (l *Ledger) Holder(host string, pid int) (Record, bool) {
-	for _, id := range l.ids {
+	for _, id := range l.unsettled {
 		if r := l.records[id]; r.Holds(host, pid) {
 			return r, true
 		}

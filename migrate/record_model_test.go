@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 
@@ -343,7 +344,10 @@ func TestRecordTakesAnything(t *testing.T) {
 			if known && after.ID == before.ID {
 				checkStep(t, event, before, after)
 			}
-			_ = after.Report()
+			if diff := cmp.Diff(fmt.Sprint(before.Report()), fmt.Sprint(after.Report())); after.ID == id && after.Advanced(before) != (diff != "") {
+				t.Fatalf("%T: advanced is %t, with the change %s", event, after.Advanced(before), diff)
+			}
+			checkLists(t, ledger)
 		}
 		settled := 0
 		for _, r := range ledger.Records() {
@@ -355,6 +359,25 @@ func TestRecordTakesAnything(t *testing.T) {
 			t.Fatalf("%d settled records are kept instead of 2", settled)
 		}
 	})
+}
+
+// checkLists compares the short ways through a ledger with the long one.
+func checkLists(t *rapid.T, l *Ledger) {
+	all := l.Records()
+	if got, want := fmt.Sprint(l.Unsettled()), fmt.Sprint(slices.DeleteFunc(slices.Clone(all), Record.Settled)); got != want {
+		t.Fatalf("unsettled are %s instead of %s", got, want)
+	}
+	for _, id := range []string{"", "m1", "m2x", "m4"} {
+		want := slices.DeleteFunc(slices.Clone(all), func(r Record) bool { return r.ID <= id })
+		if got := l.After(id, 2); fmt.Sprint(got) != fmt.Sprint(want[:min(2, len(want))]) {
+			t.Fatalf("behind %q are %v of %v", id, got, all)
+		}
+	}
+	for _, r := range all {
+		if got, ok := l.ByKey(r.Key); ok != (r.Key != "") || ok && got.ID != r.ID {
+			t.Fatalf("the key %q of %s is that of %q", r.Key, r.ID, got.ID)
+		}
+	}
 }
 
 func checkStep(t *rapid.T, e Event, before, after Record) {

@@ -137,6 +137,8 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 		config.Logger.Warn("looking for files that another boot has left", logline.KeyError, err)
 	}
 	config.Source, config.Target = engines.Source(), engines.Target()
+	config.Capabilities = engines.Capabilities()
+	config.Capabilities.Users = settings.Users
 	config.Addresses, config.Guests = agent.HostAddresses(), agent.HostGuests()
 	config.Streams = filepath.Join(groups, "streams")
 

@@ -13,12 +13,16 @@ import (
 
 func newHosts(s *settings) *cobra.Command {
 	return &cobra.Command{
-		Use:   "hosts",
-		Short: "List hosts, with what they have and what they do",
+		Use:   "hosts [HOST]",
+		Short: "List hosts, with what they have and what they do; or the capabilities of one",
 		Example: `  migratectl hosts
+  migratectl hosts host-a
   migratectl hosts --json | jq -r '.hosts[] | select(.status == "alive") | .name'`,
-		Args: cobra.NoArgs,
-		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, _ []string) error {
+		Args: cobra.MaximumNArgs(1),
+		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
+			if len(args) == 1 {
+				return s.showHost(cmd, client, args[0])
+			}
 			hosts, err := client.Hosts(cmd.Context())
 			if err != nil {
 				return err

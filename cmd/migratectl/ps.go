@@ -12,20 +12,27 @@ import (
 )
 
 func newPs(s *settings) *cobra.Command {
-	var host string
+	var (
+		host  string
+		check bool
+	)
 	cmd := &cobra.Command{
 		Use:   "ps",
 		Short: "List processes that could be moved",
 		Long: `Lists processes of all hosts, or of one, without kernel threads and without the
 daemons that do the moving. That a process is listed does not mean that nothing
-stands in its way: see "migratectl check".
+stands in its way: see "migratectl check", or --check for all of one host.
 
 A terminal shows as much of the command lines as it is wide; a pipe and --json
 get all of them.`,
 		Example: `  migratectl ps
-  migratectl ps --host host-a`,
+  migratectl ps --host host-a
+  migratectl ps --host host-a --check`,
 		Args: cobra.NoArgs,
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, _ []string) error {
+			if check {
+				return s.checkHost(cmd, client, host)
+			}
 			list, err := client.Processes(cmd.Context(), host)
 			if err != nil {
 				return err
@@ -51,5 +58,6 @@ get all of them.`,
 		}),
 	}
 	cmd.Flags().StringVar(&host, "host", "", "only processes of this `HOST`")
+	cmd.Flags().BoolVar(&check, "check", false, "tell whether each can move, for which it is stopped a moment")
 	return cmd
 }

@@ -29,7 +29,12 @@ type Config struct {
 	// Patience is how long a request is repeated that no server answers.
 	// Zero means DefaultPatience.
 	Patience time.Duration
+	// Dial connects to a server; nil: by TCP, from here.
+	Dial Dialer
 }
+
+// A Dialer is as [net.Dialer.DialContext].
+type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
 // DefaultPatience outlasts the election of a new leader.
 const DefaultPatience = 15 * time.Second
@@ -71,7 +76,9 @@ func NewClient(c Config) (*Client, error) {
 		}
 		client.bases = []string{"http://coordinator"}
 	case c.Socket == "" && len(c.Servers) > 0 && c.TLS != nil:
-		transport.DialContext = dialer.DialContext
+		if transport.DialContext = c.Dial; c.Dial == nil {
+			transport.DialContext = dialer.DialContext
+		}
 		for _, server := range c.Servers {
 			if _, _, err := net.SplitHostPort(server); err != nil {
 				return nil, fmt.Errorf("address of a coordinator: %w", err)
@@ -98,15 +105,24 @@ func (c *Client) Move(ctx context.Context, req MoveRequest) (migrate.Report, err
 
 // Migrations lists those that a filter chooses, oldest first, in as many requests as that takes.
 func (c *Client) Migrations(ctx context.Context, f Filter) ([]migrate.Report, error) {
-	query := url.Values{"state": {string(f.State)}, "host": {f.Host}, "pid": {strconv.Itoa(f.PID)}}
-	maps.DeleteFunc(query, func(key string, v []string) bool { return v[0] == "" || key == "pid" && f.PID == 0 })
-	for all := []migrate.Report{}; ; {
-		page, err := do[Migrations](ctx, c, http.MethodGet, strings.TrimSuffix("/v1/migrations?"+query.Encode(), "?"), nil)
-		if all = append(all, page.Migrations...); err != nil || page.Next == "" {
+	for all, after := []migrate.Report{}, ""; ; {
+		page, err := c.MigrationsAfter(ctx, f, after, 0)
+		if all, after = append(all, page.Migrations...), page.Next; err != nil || after == "" {
 			return all, err
 		}
-		query.Set("after", page.Next)
 	}
+}
+
+// MigrationsAfter returns one page of them: those behind an id, or the first; at most limit, or if that is 0 as many as the server gives.
+func (c *Client) MigrationsAfter(ctx context.Context, f Filter, after string, limit int) (Migrations, error) {
+	query := url.Values{"state": {string(f.State)}, "host": {f.Host}, "after": {after}}
+	maps.DeleteFunc(query, func(_ string, v []string) bool { return v[0] == "" })
+	for key, n := range map[string]int{"pid": f.PID, "limit": limit} {
+		if n != 0 {
+			query.Set(key, strconv.Itoa(n))
+		}
+	}
+	return do[Migrations](ctx, c, http.MethodGet, strings.TrimSuffix("/v1/migrations?"+query.Encode(), "?"), nil)
 }
 
 // Migration returns one migration.

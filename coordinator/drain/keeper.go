@@ -32,7 +32,8 @@ const (
 // Log is the replicated log as this package needs it.
 type Log interface {
 	Record(id string) (migrate.Record, bool)
-	Records() []migrate.Record
+	ByKey(key string) (migrate.Record, bool)
+	Unsettled() []migrate.Record
 	Latest() (index uint64, more <-chan struct{})
 }
 
@@ -121,7 +122,7 @@ func (k *Keeper) stop(ctx context.Context, d *migrate.Drain, who string) error {
 	if d.Trees == nil {
 		d.Trees = []migrate.DrainedTree{}
 	}
-	adopt(d, k.log.Records())
+	adopt(d, k.log.ByKey)
 	for i, t := range d.Trees {
 		if t.State != migrate.TreeMoving {
 			continue
@@ -186,12 +187,12 @@ func (k *Keeper) step(ctx context.Context, before migrate.Drain) error {
 // advance does not fail for a host that is silent: that is no news each second.
 func (k *Keeper) advance(ctx context.Context, d *migrate.Drain) error {
 	// The log before the host: what has left or come by the one has by the other.
-	all := k.log.Records()
+	all := k.log.Unsettled()
 	other := slices.IndexFunc(all, func(r migrate.Record) bool {
 		open := r.From == d.Host && r.Source == migrate.OutcomeOpen || r.To == d.Host && r.Target == migrate.OutcomeOpen
 		return open && !strings.HasPrefix(r.Key, KeyPrefix+d.ID)
 	})
-	adopt(d, all)
+	adopt(d, k.log.ByKey)
 	follow(d, k.log.Record)
 	processes, err := k.planner.Fleet.ProcessesOf(ctx, d.Host)
 	if ctx.Err() != nil {
@@ -231,7 +232,7 @@ func (k *Keeper) move(ctx context.Context, d *migrate.Drain, t *migrate.DrainedT
 		PID: t.PID, From: d.Host, To: migrate.AnyHost, Options: d.Options, Require: d.Require, Among: among.HasHost,
 		Priority: d.Priority, Cause: "drain of " + d.Host, By: d.By, Key: nextKey(d),
 	})
-	adopt(d, k.log.Records())
+	adopt(d, k.log.ByKey)
 	follow(d, k.log.Record) // it may be refused already
 	return err
 }

@@ -34,13 +34,11 @@ const KeyPrefix = "drain/"
 func nextKey(d *migrate.Drain) string { return fmt.Sprint(KeyPrefix, d.ID, "/", d.Migrations) }
 
 // adopt notes the migration that has been asked for since the drain was written, if there is one.
-func adopt(d *migrate.Drain, all []migrate.Record) {
-	key := nextKey(d)
-	at := slices.IndexFunc(all, func(r migrate.Record) bool { return r.Key == key })
-	if at < 0 {
+func adopt(d *migrate.Drain, byKey records) {
+	r, ok := byKey(nextKey(d))
+	if !ok {
 		return
 	}
-	r := all[at]
 	i := slices.IndexFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.PID == r.PID && t.State == migrate.TreeWaiting })
 	if i < 0 {
 		i, d.Trees = len(d.Trees), append(d.Trees, migrate.DrainedTree{PID: r.PID})

@@ -14,7 +14,7 @@ func TestAdopt(t *testing.T) {
 	r := migrate.Record{ID: "m", Key: nextKey(d), PID: 7, To: "b", State: migrate.StatePrecopy}
 	record := func(id string) (migrate.Record, bool) { return r, id == r.ID }
 	for range 2 {
-		adopt(d, []migrate.Record{r})
+		adopt(d, func(key string) (migrate.Record, bool) { return r, key == r.Key })
 		follow(d, record)
 		compare(d, []migrate.Process{{PID: 7, Migration: "m"}, {PID: 8}, {PID: 9, PPID: 8}})
 	}

@@ -27,10 +27,10 @@ const (
 
 // A Fleet is all hosts whose agents have been heard of.
 type Fleet struct {
-	Agents   scheduler.Agents
-	Members  func() []member.Member
-	Records  func() []migrate.Record
-	Settings *settings.Store
+	Agents    scheduler.Agents
+	Members   func() []member.Member
+	Unsettled func() []migrate.Record
+	Settings  *settings.Store
 }
 
 func (f *Fleet) agents(wanted func(host string) bool) []member.Member {
@@ -72,11 +72,9 @@ func (f *Fleet) ask(ctx context.Context, agents []member.Member, patience time.D
 // Hosts are the wanted ones by name. One that has not answered has no CPUs.
 func (f *Fleet) Hosts(ctx context.Context, wanted func(host string) bool) []migrate.Host {
 	migrations := make(map[string]int)
-	for _, r := range f.Records() {
-		if !r.Settled() {
-			migrations[r.From]++
-			migrations[r.To]++
-		}
+	for _, r := range f.Unsettled() {
+		migrations[r.From]++
+		migrations[r.To]++
 	}
 	agents := f.agents(wanted)
 	hosts := make([]migrate.Host, len(agents))

@@ -124,7 +124,11 @@ func (k *Keeper) note(passed map[string][]migrate.PassedOn) {
 func (k *Keeper) look(ctx context.Context) {
 	agents := slices.DeleteFunc(k.members(), func(m member.Member) bool { return m.Role != trust.RoleAgent })
 	views := k.ask(ctx, agents)
-	s := newSurvey(agents, views, k.log.Records())
+	var records []migrate.Record // the whole history, which tells only of what is passed on
+	if slices.ContainsFunc(slices.Collect(maps.Values(views)), func(v view) bool { return len(v.groups)+len(v.relayed) > 0 }) {
+		records = k.log.Records()
+	}
+	s := newSurvey(agents, views, records)
 	k.note(s.passedOn())
 	var telling sync.WaitGroup
 	for host, orders := range k.judge(s) {

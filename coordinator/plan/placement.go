@@ -88,7 +88,7 @@ func (p *placement) told(chosen ...migrate.Candidate) []migrate.Candidate {
 func (p *Planner) place(ctx context.Context, d *draft, inspection *scheduler.Inspection) (migrate.Check, error) {
 	var found placement
 	away, introduced := inspection.Away(), p.Introduced()
-	incoming := slices.DeleteFunc(p.Fleet.Records(), func(r migrate.Record) bool { return r.Decision() != migrate.DecisionNone })
+	incoming := slices.DeleteFunc(p.Fleet.Unsettled(), func(r migrate.Record) bool { return r.Decision() != migrate.DecisionNone })
 	contenders := p.contenders(ctx, d, incoming, &found)
 	for some := range slices.Chunk(contenders, shortlist) {
 		p.countTwins(ctx, d, away.Tree, incoming, some)

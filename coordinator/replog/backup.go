@@ -42,11 +42,10 @@ func (l *Log) Restore(ctx context.Context, content []byte) error {
 	if err := l.Barrier(ctx); err != nil {
 		return err
 	}
-	unsettled := func(r migrate.Record) bool { return !r.Settled() }
-	if now := l.Records(); slices.ContainsFunc(now, unsettled) {
-		return fmt.Errorf("%w, whose decision would be lost: %s", ErrUnsettled, now[slices.IndexFunc(now, unsettled)].ID)
+	if now := l.Unsettled(); len(now) > 0 {
+		return fmt.Errorf("%w, whose decision would be lost: %s", ErrUnsettled, now[0].ID)
 	}
-	s.records = slices.DeleteFunc(s.records, unsettled)
+	s.records = slices.DeleteFunc(s.records, func(r migrate.Record) bool { return !r.Settled() })
 	// Hosts tell newer lists of addresses by the log's index, and may have heard of entries that neither this log nor the snapshot
 	// knows. No log has had as many as there were microseconds.
 	s.index = max(l.raft.LastIndex(), uint64(time.Now().UnixMicro()))

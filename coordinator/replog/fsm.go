@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"reflect"
 	"sync"
 
 	"github.com/hashicorp/raft"
@@ -96,7 +95,7 @@ func (f *fsm) applyEvent(index uint64, id string, event migrate.Event) applied {
 	record, effects, err := f.ledger.Apply(id, event)
 	f.index = index
 	// Not for what is repeated, nor for what no report shows.
-	if err == nil && record.ID == id && !reflect.DeepEqual(record.Report(), before.Report()) {
+	if err == nil && record.ID == id && record.Advanced(before) {
 		f.feed.add(Change{Index: index, Record: &record})
 	}
 	f.mu.Unlock()

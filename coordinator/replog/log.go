@@ -229,8 +229,29 @@ func classify(err error) error {
 // Record returns a record as this server has applied it.
 func (l *Log) Record(id string) (migrate.Record, bool) { return l.fsm.record(id) }
 
-// Records returns all of them, oldest first.
+// Records returns all of them, oldest first. No entry is applied while the whole history is copied: who needs less asks for less.
 func (l *Log) Records() []migrate.Record { return l.fsm.records() }
+
+// Unsettled returns those of which something is left to do or undo, oldest first.
+func (l *Log) Unsettled() []migrate.Record {
+	l.fsm.mu.RLock()
+	defer l.fsm.mu.RUnlock()
+	return l.fsm.ledger.Unsettled()
+}
+
+// After returns the first n behind an ID.
+func (l *Log) After(id string, n int) []migrate.Record {
+	l.fsm.mu.RLock()
+	defer l.fsm.mu.RUnlock()
+	return l.fsm.ledger.After(id, n)
+}
+
+// ByKey returns that of the request that had an idempotency key.
+func (l *Log) ByKey(key string) (migrate.Record, bool) {
+	l.fsm.mu.RLock()
+	defer l.fsm.mu.RUnlock()
+	return l.fsm.ledger.ByKey(key)
+}
 
 // Holder returns the migration that has its hands on a process.
 func (l *Log) Holder(host string, pid int) (migrate.Record, bool) { return l.fsm.holder(host, pid) }

@@ -19,6 +19,8 @@ const (
 	maxProcesses = 10000
 	maxPhases    = 50
 	maxText      = 2000
+
+	maxCapabilities = 1000 // in each list
 )
 
 func first[T any](list []T, n int) []T { return list[:min(n, len(list))] }
@@ -62,6 +64,24 @@ func Processes(list []*migratev1.Process, host string) []migrate.Process {
 		})
 	}
 	return out
+}
+
+// Capabilities are what an agent says of its machine; nil if it has not.
+func Capabilities(c *migratev1.Capabilities) *migrate.Capabilities {
+	if c == nil {
+		return nil
+	}
+	texts := func(list []string) []string {
+		out := []string{}
+		for _, text := range first(list, maxCapabilities) {
+			out = append(out, clip(text))
+		}
+		return out
+	}
+	return &migrate.Capabilities{
+		CPUVendor: clip(c.GetCpuVendor()), CPUFeatures: texts(c.GetCpuFeatures()), DirtyTracker: clip(c.GetDirtyTracker()),
+		Lacks: texts(c.GetLacks()), Users: first(c.GetUsers(), maxCapabilities),
+	}
 }
 
 func phases(m map[string]float64) map[string]float64 {

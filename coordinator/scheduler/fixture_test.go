@@ -68,6 +68,24 @@ func (l *memoryLog) Records() []migrate.Record {
 	return l.ledger.Records()
 }
 
+func (l *memoryLog) Unsettled() []migrate.Record {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.ledger.Unsettled()
+}
+
+func (l *memoryLog) After(id string, n int) []migrate.Record {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.ledger.After(id, n)
+}
+
+func (l *memoryLog) ByKey(key string) (migrate.Record, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.ledger.ByKey(key)
+}
+
 func (l *memoryLog) Holder(host string, pid int) (migrate.Record, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

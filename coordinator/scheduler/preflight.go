@@ -106,7 +106,7 @@ func (s *Scheduler) look(ctx context.Context, r migrate.Record, l look) (found, 
 func (s *Scheduler) awaitArrivals(ctx context.Context, host string, f *found) {
 	ctx, cancel := context.WithTimeout(ctx, s.timing.Reach)
 	defer cancel()
-	for _, r := range s.log.Records() {
+	for _, r := range s.log.Unsettled() {
 		if r.To == host && arrives(r) && !s.awaitArrival(ctx, r.ID) {
 			f.block(migrate.CodeBusy, "try again when it has: migratectl watch "+r.ID, "%s has not yet said that it runs the process of migration %s", host, r.ID)
 			return

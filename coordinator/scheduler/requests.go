@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -72,7 +71,8 @@ func (s *Scheduler) Create(ctx context.Context, m Move) (migrate.Report, error) 
 
 // Knows reports whether there is a migration with this idempotency key.
 func (s *Scheduler) Knows(key string) bool {
-	return key != "" && slices.ContainsFunc(s.log.Records(), func(r migrate.Record) bool { return r.Key == key })
+	_, known := s.log.ByKey(key)
+	return known
 }
 
 // CancelledBy begins the reason of a migration that was cancelled.

@@ -19,7 +19,11 @@ type Log interface {
 	// Barrier returns when what is read here is no older than the call.
 	Barrier(ctx context.Context) error
 	Record(id string) (migrate.Record, bool)
+	ByKey(key string) (migrate.Record, bool)
+	// Records are all, Unsettled those that are not settled, and After the first n behind an ID; oldest first.
 	Records() []migrate.Record
+	Unsettled() []migrate.Record
+	After(id string, n int) []migrate.Record
 	Holder(host string, pid int) (migrate.Record, bool)
 	// Addresses are the service addresses, and the last entry of the log that
 	// they take account of.
@@ -59,6 +63,7 @@ type term struct {
 	inherited map[string]bool // migrations whose preflight an earlier leader may have begun
 	workers   map[string]*worker
 	line      *line
+	freezes   map[string]freeze // by migration
 	running   sync.WaitGroup
 }
 
@@ -75,7 +80,7 @@ func New(log Log, agents Agents, rules Rules, timing Timing, hold func(point str
 // any call before, on whatever server.
 func (s *Scheduler) Lead(ctx context.Context, number uint64) {
 	s.logger.Info("leading", logline.KeyEpoch, number)
-	t := &term{ctx: ctx, number: number, inherited: map[string]bool{}, workers: map[string]*worker{}, line: newLine(s.log, s.rules)}
+	t := &term{ctx: ctx, number: number, inherited: map[string]bool{}, workers: map[string]*worker{}, freezes: map[string]freeze{}, line: newLine(s.log, s.rules)}
 	for _, r := range s.log.Records() {
 		t.line.changed(r)
 		if r.State == migrate.StatePending {
@@ -126,6 +131,9 @@ func (s *Scheduler) Changed(r migrate.Record, outstanding []migrate.Effect) {
 		return
 	}
 	t.line.changed(r)
+	if runsAgain(r) {
+		t.thawLocked(r.ID)
+	}
 	w := t.workers[r.ID]
 	if w == nil {
 		// What has nothing outstanding never will again.
@@ -138,6 +146,7 @@ func (s *Scheduler) Changed(r migrate.Record, outstanding []migrate.Effect) {
 			w.run(t.ctx)
 			s.mu.Lock()
 			delete(t.workers, r.ID)
+			t.thawLocked(r.ID)
 			s.mu.Unlock()
 		})
 	}

@@ -54,7 +54,7 @@ func TestStatesAsSeen(t *testing.T) {
 			// order is given and taken for in one moment.
 			switch step {
 			case agenttest.Inspect, agenttest.Progress, agenttest.Freeze, agenttest.Prepare, agenttest.Run, agenttest.Dispose:
-				for _, r := range x.s.Migrations() {
+				for r := range x.s.Migrations("", func(*migrate.Record) bool { return true }) {
 					id = r.ID
 					if !slices.Contains(seen, r.State) {
 						seen = append(seen, r.State)

@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"context"
+	"iter"
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -58,12 +59,24 @@ func (s *Scheduler) Migration(id string) (migrate.Report, bool) {
 	return s.overlay(r), true
 }
 
-// Migrations are the reports on all of them, oldest first.
-func (s *Scheduler) Migrations() []migrate.Report {
-	records := s.log.Records()
-	reports := make([]migrate.Report, len(records))
-	for i, r := range records {
-		reports[i] = s.overlay(r)
+// Migrations yields the reports on the wanted ones behind an ID, oldest first. The log is read in pieces, and goes on meanwhile.
+func (s *Scheduler) Migrations(after string, wanted func(*migrate.Record) bool) iter.Seq[migrate.Report] {
+	const piece = 32
+	return func(yield func(migrate.Report) bool) {
+		for records := s.log.After(after, piece); len(records) > 0; records = s.log.After(records[len(records)-1].ID, piece) {
+			for i := range records {
+				if wanted(&records[i]) && !yield(s.overlay(records[i])) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// Unsettled are the reports on those of which something is left to do or undo, oldest first.
+func (s *Scheduler) Unsettled() (reports []migrate.Report) {
+	for _, r := range s.log.Unsettled() {
+		reports = append(reports, s.overlay(r))
 	}
 	return reports
 }

@@ -1,5 +1,5 @@
 // Bench measures moves in a lab and prints how long the process stands still,
-// by phase, over its size and that of its tree, and what clients notice. "make bench" runs it; the page stream's throughput
+// by phase, over its size and that of its tree, what clients notice, and what clients of the HTTP API cost. "make bench" runs it; the page stream's throughput
 // against memory copy and raw TCP is in the benchmarks of package pageserver.
 //
 // Each size is moved several times; the run with the median downtime is shown.
@@ -59,10 +59,11 @@ func main() {
 	lab.Main() // a lab's hosts are this program run again
 	moves := flag.Int("moves", 5, "how often each program is moved")
 	largest := flag.Int("largest", 4096, "largest size, in MiB; below the smallest: trees and clients; 0: clients alone")
+	alone := flag.Bool("pollers", false, "only the downtime while clients poll and watch the HTTP API")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	defer stop()
-	if err := run(ctx, os.Stdout, *moves, *largest); err != nil {
+	if err := run(ctx, os.Stdout, *moves, *largest, *alone); err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		os.Exit(1)
 	}
@@ -73,12 +74,15 @@ var phases = []string{
 	migrate.PhaseStop, migrate.PhaseDump, migrate.PhaseTransfer, migrate.PhaseRestore, migrate.PhaseDecide, migrate.PhaseResume,
 }
 
-func run(ctx context.Context, out io.Writer, moves, largest int) (err error) {
+func run(ctx context.Context, out io.Writer, moves, largest int, pollersAlone bool) (err error) {
 	bed, err := testbed.Up(ctx, lab.Options{Hosts: 3})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, bed.Down(context.WithoutCancel(ctx))) }()
+	if pollersAlone {
+		return polled(ctx, bed, out, 2*moves)
+	}
 	fmt.Fprintf(out, "Times in milliseconds, memory in MiB; the median of %d moves by downtime.\n\n", moves)
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintf(t, "program\tload\tdowntime\t%s\ttotal\trounds\tmemory\twire\tratio\tMiB/s\t\n", strings.Join(phases, "\t"))
@@ -112,7 +116,10 @@ func run(ctx context.Context, out io.Writer, moves, largest int) (err error) {
 			return err
 		}
 	}
-	return clients(ctx, bed, out, 4*moves)
+	if err := clients(ctx, bed, out, 4*moves); err != nil {
+		return err
+	}
+	return polled(ctx, bed, out, 2*moves)
 }
 
 // What workers have in common since they were forked, in MiB.

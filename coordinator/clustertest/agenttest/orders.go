@@ -17,10 +17,14 @@ import (
 const PageAddress = "192.0.2.1:7400"
 
 // Describe answers for a host with a gibibyte.
-func (a *Agent) Describe(context.Context, *migratev1.DescribeRequest) (*migratev1.DescribeResponse, error) {
-	return &migratev1.DescribeResponse{
+func (a *Agent) Describe(_ context.Context, req *migratev1.DescribeRequest) (*migratev1.DescribeResponse, error) {
+	resp := &migratev1.DescribeResponse{
 		Host: a.Host, Kernel: "6.18.0", AgentVersion: "test", Cpus: 2, MemoryBytes: 1 << 30, FreeBytes: 1 << 29, Load1: 0.5,
-	}, a.dead()
+	}
+	if req.GetCapabilities() {
+		resp.Capabilities = &migratev1.Capabilities{CpuVendor: "Pretended", CpuFeatures: []string{"avx2", "sse2"}, DirtyTracker: "soft-dirty", Lacks: []string{"no BTF"}}
+	}
+	return resp, a.dead()
 }
 
 // ListProcesses lists what the world has here.
