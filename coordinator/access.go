@@ -2,7 +2,7 @@ package coordinator
 
 // Who may ask for what (SECURITY.md):
 //
-//	operator   anything within the scope of his certificate
+//	operator   anything within the scope of his certificate, or of his token
 //	viewer     to look, likewise
 //	agent      to look at its own host. Whoever has taken a host over has this certificate
 //
@@ -36,6 +36,8 @@ type requester struct {
 	trust.Identity
 	host string // where he says that he is; empty: he does not
 	uid  string // as which user, likewise
+	// secret is that of his token; empty: he has shown a certificate, or opened a socket.
+	secret string
 }
 
 type requesterKey struct{}
@@ -48,8 +50,8 @@ func requesterOf(ctx context.Context) requester {
 // authenticate finds out who makes a request, and whether he may change anything.
 func authenticate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		id, err := identify(r)
-		who := requester{Identity: id}
+		id, secret, err := identify(r)
+		who := requester{Identity: id, secret: secret}
 		if host := r.Header.Get(localHost); (trust.Identity{Role: trust.RoleAgent, Name: host}).Validate() == nil {
 			who.host = host
 		}
@@ -57,13 +59,16 @@ func authenticate(next http.Handler) http.Handler {
 			who.uid = fmt.Sprint(uid)
 		}
 		note(r.Context(), "who", id.String())
+		if secret != "" {
+			note(r.Context(), "token", id.Name)
+		}
 		if who.uid != "" {
 			note(r.Context(), "local", fmt.Sprintf("uid %s on %s", who.uid, who.host))
 		}
 		switch {
 		case err != nil, r.Method == http.MethodGet:
 		case id.Role == trust.RoleViewer:
-			err = errors.New("a viewer changes nothing: use an operator's certificate")
+			err = errors.New("a viewer changes nothing: use an operator's " + who.proof())
 		case id.Role == trust.RoleAgent:
 			err = errors.New("an agent changes nothing: use an operator's certificate (--server, --cert), or give the agent one for its socket ([operator] in its configuration)")
 		}
@@ -75,36 +80,47 @@ func authenticate(next http.Handler) http.Handler {
 	})
 }
 
-// identify is who a request's certificate, or the right to open the socket,
-// shows; or who a coordinator that passes it on says.
-func identify(r *http.Request) (trust.Identity, error) {
-	if r.TLS == nil {
-		return trust.Identity{Role: trust.RoleOperator, Name: "local"}, nil
-	}
-	id, err := trust.Peer(*r.TLS)
-	if err != nil {
-		return id, err
+// identify is who a request's token, its certificate, or the right to open the socket,
+// shows; or who a coordinator that passes it on says. secret is that of the token.
+func identify(r *http.Request) (id trust.Identity, secret string, err error) {
+	if bearer, ok := r.Context().Value(bearerKey{}).(trust.Identity); ok {
+		id, secret = bearer, secretOf(r)
+	} else if r.TLS == nil {
+		return trust.Identity{Role: trust.RoleOperator, Name: "local"}, "", nil
+	} else if id, err = trust.Peer(*r.TLS); err != nil {
+		return id, "", err
 	}
 	behalf := r.Header.Get(onBehalfOf)
 	if behalf == "" {
-		return id, nil
+		return id, secret, nil
 	}
 	if id.Role != trust.RoleCoordinator {
-		return id, fmt.Errorf("%s cannot make requests on behalf of others", id)
+		return id, secret, fmt.Errorf("%s cannot make requests on behalf of others", id)
 	}
 	other, err := trust.ParseIdentity(behalf)
 	if err != nil {
-		return id, fmt.Errorf("header %s: %w", onBehalfOf, err)
+		return id, "", fmt.Errorf("header %s: %w", onBehalfOf, err)
 	}
-	return other, nil
+	return other, secretOf(r), nil
 }
 
 // name is the requester as records and reasons have him.
 func (r requester) name() string {
-	if r.uid != "" {
+	switch {
+	case r.secret != "":
+		return r.Name + " (token)"
+	case r.uid != "":
 		return fmt.Sprintf("%s (uid %s on %s)", r.Name, r.uid, r.host)
 	}
 	return r.Name
+}
+
+// proof is what he has shown.
+func (r requester) proof() string {
+	if r.secret != "" {
+		return "token"
+	}
+	return "certificate"
 }
 
 // source is the host that a process is on: where it is not named, the one that the request was made on.
@@ -123,7 +139,7 @@ func (r requester) hasHost(name string) bool {
 }
 
 func (r requester) forbidden(format string, args ...any) error {
-	return newProblem(http.StatusForbidden, api.CodeForbidden, fmt.Sprintf("the certificate of %s is limited: ", r.Name)+fmt.Sprintf(format, args...))
+	return newProblem(http.StatusForbidden, api.CodeForbidden, fmt.Sprintf("the %s of %s is limited: ", r.proof(), r.Name)+fmt.Sprintf(format, args...))
 }
 
 // mayUse reports hosts that are not his; empty ones are none.

@@ -15,7 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/trust"
 )
 
-// TestWhoMay has the holders of all kinds of certificates ask for everything, by way of a server that does not lead.
+// TestWhoMay has the holders of all kinds of certificates and tokens ask for everything, by way of a server that does not lead.
 func TestWhoMay(t *testing.T) {
 	c := clustertest.Start(t, 3)
 	c.World.AddProcess("host-a", 7)
@@ -39,6 +39,15 @@ func TestWhoMay(t *testing.T) {
 		{trust.RoleOperator, "user?uid=1000"},
 		{trust.RoleViewer, "eve"},
 		{trust.RoleAgent, "host-b"},
+	}
+	bearers := make(map[string]*api.Client) // who can do the same
+	for name, req := range map[string]api.TokenRequest{
+		"anna":  {Role: trust.RoleOperator},
+		"hosts": {Role: trust.RoleOperator, Hosts: []string{"host-a", "*-b"}},
+		"user":  {Role: trust.RoleOperator, Users: []uint32{1000}},
+		"eve":   {Role: trust.RoleViewer},
+	} {
+		bearers[name] = c.Bearer(issue(t, c, name, req), follower)
 	}
 	for _, tt := range []struct {
 		what string
@@ -79,16 +88,23 @@ func TestWhoMay(t *testing.T) {
 			return second(c.Drain(ctx, "host-a", api.DrainRequest{MarkOnly: true, To: []string{"host-c"}}))
 		}},
 		{"undrain", "anna hosts", func(c *api.Client) error { return second(c.Undrain(ctx, "host-a")) }},
+		{"list tokens", "anna", func(c *api.Client) error { return second(c.Tokens(ctx)) }},
+		{"revoke a token", "anna", func(c *api.Client) error { return second(c.RevokeToken(ctx, "none")) }},
 		{"snapshot", "anna", func(c *api.Client) error { return second(c.Snapshot(ctx)) }},
 		{"restore", "anna", func(c *api.Client) error { return second(c.RestoreSnapshot(ctx, []byte("none"))) }},
 		{"remove a server", "anna", func(c *api.Client) error { return second(c.RemoveServer(ctx, "one/two")) }},
 	} {
 		for _, h := range holders {
 			name, _, _ := strings.Cut(h.name, "?")
-			err := tt.ask(c.Client(h.role, h.name, follower))
-			denied := code(err) == api.CodeForbidden || code(err) == api.CodeNotFound && strings.Contains(err.Error(), others.ID)
-			if denied == slices.Contains(strings.Fields(tt.may), name) {
-				t.Errorf("%s, by %s: %v", tt.what, name, err)
+			for proof, client := range map[string]*api.Client{"certificate": c.Client(h.role, h.name, follower), "token": bearers[name]} {
+				if client == nil { // no token is an agent's
+					continue
+				}
+				err := tt.ask(client)
+				denied := code(err) == api.CodeForbidden || code(err) == api.CodeNotFound && strings.Contains(err.Error(), others.ID)
+				if denied == slices.Contains(strings.Fields(tt.may), name) || code(err) == api.CodeUnauthorized {
+					t.Errorf("%s, by the %s of %s: %v", tt.what, proof, name, err)
+				}
 			}
 		}
 	}
@@ -106,7 +122,9 @@ func TestWhoMay(t *testing.T) {
 		t.Fatal(err)
 	}
 	list, err := user.Migrations(ctx, api.Filter{})
-	if err != nil || len(list) != 4 || slices.ContainsFunc(list, func(r migrate.Report) bool { return r.By != "user" || fmt.Sprint(r.Options.Users) != "[1000]" }) {
+	if err != nil || len(list) != 7 || slices.ContainsFunc(list, func(r migrate.Report) bool {
+		return !strings.HasPrefix(r.By, "user") || fmt.Sprint(r.Options.Users) != "[1000]"
+	}) {
 		t.Errorf("he sees %+v, %v", list, err)
 	}
 	if all, err := user.Processes(ctx, ""); err != nil || len(all.Processes) > 0 {

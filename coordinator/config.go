@@ -29,6 +29,8 @@ type Config struct {
 	// HTTPSocket, if set, is the path of a unix socket that serves the HTTP
 	// API to whoever may open it, as an operator.
 	HTTPSocket string
+	// TokenPort, if it is not zero, serves the HTTP API to whoever shows a bearer token, by TLS without a certificate of his.
+	TokenPort uint16
 
 	Keep       int // settled migrations to remember; zero means DefaultKeep
 	Timing     scheduler.Timing

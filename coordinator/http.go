@@ -24,15 +24,8 @@ import (
 // serveHTTP answers operators, viewers, agents' sockets and other coordinators,
 // by TLS and, if there is to be one, by the unix socket.
 func (s *Server) serveHTTP(l net.Listener) error {
-	s.http = &http.Server{
-		Handler:           s.audited(authenticate(s.routes())),
-		ReadHeaderTimeout: 10 * time.Second,
-		IdleTimeout:       2 * time.Minute,
-		MaxHeaderBytes:    64 << 10,
-		// What is under way ends with the server, streams above all.
-		BaseContext: func(net.Listener) context.Context { return s.stopping },
-		ErrorLog:    slog.NewLogLogger(s.logger.Handler(), slog.LevelDebug),
-	}
+	handler := s.audited(authenticate(s.leaderForTokens(s.routes())))
+	s.http = s.httpServer(handler)
 	s.closeLast("HTTP", s.http.Close)
 	listeners := []net.Listener{s.gate("HTTP", l, s.config.Credentials.Server(
 		trust.AllowRoles(trust.RoleOperator, trust.RoleViewer, trust.RoleAgent, trust.RoleCoordinator)))}
@@ -44,13 +37,29 @@ func (s *Server) serveHTTP(l net.Listener) error {
 		listeners = append(listeners, socket)
 	}
 	for _, l := range listeners {
-		s.running.Go(func() {
-			if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-				s.fail(fmt.Errorf("serving HTTP: %w", err))
-			}
-		})
+		s.serve(s.http, l)
 	}
-	return nil
+	return s.serveTokens(handler)
+}
+
+func (s *Server) httpServer(handler http.Handler) *http.Server {
+	return &http.Server{
+		Handler:           handler,
+		ReadHeaderTimeout: 10 * time.Second,
+		IdleTimeout:       2 * time.Minute,
+		MaxHeaderBytes:    64 << 10,
+		// What is under way ends with the server, streams above all.
+		BaseContext: func(net.Listener) context.Context { return s.stopping },
+		ErrorLog:    slog.NewLogLogger(s.logger.Handler(), slog.LevelDebug),
+	}
+}
+
+func (s *Server) serve(server *http.Server, l net.Listener) {
+	s.running.Go(func() {
+		if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) && s.stopping.Err() == nil {
+			s.fail(fmt.Errorf("serving HTTP: %w", err))
+		}
+	})
 }
 
 // listenUnix makes a socket that only its owner may open. One that is left
@@ -78,6 +87,7 @@ func (s *Server) routes() http.Handler {
 	config.DocsPath = ""     // we have our own
 	config.CreateHooks = nil // would add $schema to every document
 	config.RejectUnknownQueryParameters = true
+	describeSecurity(config.OpenAPI)
 	here := humago.New(mux, config)
 	s.registerStatus(here)
 	s.registerTalk(here)
@@ -91,6 +101,7 @@ func (s *Server) routes() http.Handler {
 	s.registerInventory(there)
 	s.registerAddresses(there)
 	s.registerServers(there)
+	s.registerTokens(there)
 	s.registerPolicies(there)
 	s.registerDrains(there)
 	s.registerEvents(there)
@@ -118,6 +129,9 @@ func (l leaderAPI) Config() huma.Config { return l.config }
 func writeProblem(w http.ResponseWriter, status int, code, detail string) {
 	problem := newProblem(status, code, detail)
 	w.Header().Set("Content-Type", problem.ContentType(""))
+	if status == http.StatusUnauthorized {
+		w.Header().Set("WWW-Authenticate", "Bearer")
+	}
 	w.WriteHeader(status)
 	_ = json.NewEncoder(w).Encode(problem) // the client is gone then
 }

@@ -28,7 +28,7 @@ func docs(description *huma.OpenAPI) http.HandlerFunc {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
 		w.Header().Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'")
 		// It fails when the client is gone.
-		_ = page.Execute(w, map[string]any{"Info": description.Info, "Operations": operations, "Schemas": description.Components.Schemas.Map()})
+		_ = page.Execute(w, map[string]any{"Info": description.Info, "Security": description.Components.SecuritySchemes, "Operations": operations, "Schemas": description.Components.Schemas.Map()})
 	}
 }
 

@@ -125,6 +125,9 @@ func (s *Server) eventOf(who requester, c replog.Change) (e api.Event, his bool)
 	case api.EventDrain:
 		e.Drain = present(s.settings.Drains.Of(*c.Setting))
 		return e, who.seesDrain(e.Name)
+	case api.EventToken:
+		e.Token = present(s.tokens.Of(*c.Setting))
+		return e, who.mayManageAll("") == nil
 	case api.EventPolicy:
 		e.Policy = present(s.settings.Policies.Of(*c.Setting))
 	case api.EventLimits:

@@ -23,7 +23,7 @@ const leaderPatience = 5 * time.Second
 // atLeader serves a request where this server leads, and passes it on where
 // another one does.
 func (s *Server) atLeader(next http.Handler) http.Handler {
-	proxy := s.proxy()
+	proxy, next := s.proxy(), s.whileValid(next)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), leaderPatience)
 		defer cancel()
@@ -111,7 +111,11 @@ func (s *Server) proxy() http.Handler {
 			// fails as one that cannot be reached.
 			m, _ := s.group.Member(trust.RoleCoordinator, leader)
 			r.SetURL(&url.URL{Scheme: "https", Host: m.Meta.HTTP})
-			r.Out.Header.Set(onBehalfOf, requesterOf(r.In.Context()).String())
+			who := requesterOf(r.In.Context())
+			r.Out.Header.Set(onBehalfOf, who.String())
+			if who.secret == "" { // one that stands beside a certificate has counted for nothing
+				r.Out.Header.Del("Authorization")
+			}
 		},
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			s.logger.Warn("passing a request on to the leader", logline.KeyError, err)

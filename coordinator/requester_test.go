@@ -37,7 +37,7 @@ func FuzzRequester(f *testing.F) {
 			r := from(t, self)
 			r.Header.Set(onBehalfOf, behalf)
 			r.Header.Set(localUser, uid)
-			id, err := identify(r)
+			id, _, err := identify(r)
 			switch {
 			case err != nil:
 			case behalf == "" && id == self:

@@ -29,6 +29,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/replog"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/coordinator/settings"
+	"github.com/pagurus-project/pagurus/coordinator/tokens"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -45,6 +46,7 @@ type Server struct {
 	addresses *addresses.Keeper
 	guests    *guests.Keeper
 	settings  *settings.Store
+	tokens    *tokens.Store
 	fleet     *fleet.Fleet
 	listed    *fleet.Fleet // the same, as clients are shown it
 	planner   *plan.Planner
@@ -158,6 +160,7 @@ func Start(c Config) (_ *Server, err error) {
 		return nil, err
 	}
 	s.closeLast("log", s.log.Close)
+	s.tokens = tokens.New(s.log)
 	s.settings, s.metrics = settings.New(s.log), metrics.New(s.moment)
 	s.scheduler = scheduler.New(s.log, s.conns, plan.Rules{Settings: s.settings}, c.Timing, s.hold, s.logger)
 	tell.Store(s.scheduler)

@@ -119,6 +119,9 @@ func (a *Authority) certify(id Identity, key crypto.PublicKey, lifetime time.Dur
 		template.NotAfter = a.cert.NotAfter
 	}
 	template.URIs = []*url.URL{id.uri()}
+	if id.Role == RoleCoordinator {
+		template.DNSNames = []string{CoordinatorName, id.Name}
+	}
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key, a.key)

@@ -191,15 +191,18 @@ func (c *Credentials) config(allow func(Identity) error) *tls.Config {
 		GetCertificate:       func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &c.current().cert, nil },
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &c.current().cert, nil },
 		ClientAuth:           tls.RequireAnyClientCert,
-		VerifyConnection: func(state tls.ConnectionState) error {
-			if len(state.PeerCertificates) == 0 {
-				return fmt.Errorf("%w: no certificate", ErrNoIdentity)
-			}
-			id, err := c.current().verify(state.PeerCertificates[0])
-			if err != nil {
-				return err
-			}
-			return allow(id)
-		},
+		VerifyConnection:     func(state tls.ConnectionState) error { return c.current().admit(state, allow) },
 	}
+}
+
+// admit reports a peer who is not of these authorities, or is not allowed.
+func (l *loaded) admit(state tls.ConnectionState, allow func(Identity) error) error {
+	if len(state.PeerCertificates) == 0 {
+		return fmt.Errorf("%w: no certificate", ErrNoIdentity)
+	}
+	id, err := l.verify(state.PeerCertificates[0])
+	if err != nil {
+		return err
+	}
+	return allow(id)
 }

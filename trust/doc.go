@@ -7,6 +7,8 @@
 //	pagurus://operator/anna
 //	pagurus://operator/otto?host=web-1&host=web-2&uid=1000     (a [Scope])
 //
+// Only a coordinator's port for bearer tokens asks for no certificate (bearer.go).
+//
 // Names are matched by role and name, never by DNS name or IP address, so a
 // host may change its address without a new certificate.
 //

@@ -28,6 +28,7 @@ type Gate struct {
 	config   *tls.Config
 	refused  func(net.Addr, error)
 	ready    chan net.Conn
+	bearers  bool // see NewBearerGate
 
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
@@ -42,7 +43,17 @@ var _ net.Listener = (*Gate)(nil)
 
 // NewGate takes a listener over. refused, which may be nil, is told of those who have not got in, from any goroutine.
 func NewGate(l net.Listener, config *tls.Config, refused func(net.Addr, error)) *Gate {
-	g := &Gate{listener: l, config: config, refused: refused, ready: make(chan net.Conn), open: make(map[Identity]int)}
+	return (&Gate{listener: l, config: config, refused: refused}).start()
+}
+
+// NewBearerGate is for peers who show no certificate, and prove who they are by what they say first. Their connections are handed on
+// after the handshake, but count as strangers', and are closed as those are, until [Vouch] is called.
+func NewBearerGate(l net.Listener, config *tls.Config, refused func(net.Addr, error)) *Gate {
+	return (&Gate{listener: l, config: config, refused: refused, bearers: true}).start()
+}
+
+func (g *Gate) start() *Gate {
+	g.ready, g.open = make(chan net.Conn), make(map[Identity]int)
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.running.Go(g.accept)
 	return g
@@ -97,56 +108,99 @@ func hostOf(conn net.Conn) string {
 func (g *Gate) prove(raw net.Conn) {
 	ctx, cancel := context.WithTimeout(g.ctx, handshakeTimeout)
 	defer cancel()
-	counted := &countedConn{Conn: raw, closed: func() {}}
-	conn := tls.Server(counted, g.config)
-	err := conn.HandshakeContext(ctx)
-	g.mu.Lock()
-	g.proving = slices.DeleteFunc(g.proving, func(c net.Conn) bool { return c == raw })
-	g.mu.Unlock()
-	if err == nil {
-		err = g.count(conn, counted)
-	}
-	if err == nil {
-		select {
-		case g.ready <- conn:
-			return
-		case <-g.ctx.Done():
+	counted := &countedConn{Conn: raw, gate: g, known: make(chan struct{})}
+	if err := g.handOn(ctx, tls.Server(counted, g.config), counted.known); err != nil {
+		if g.refused != nil && g.ctx.Err() == nil {
+			g.refused(raw.RemoteAddr(), err)
 		}
-	} else if g.refused != nil && g.ctx.Err() == nil {
-		g.refused(raw.RemoteAddr(), err)
+		counted.Close()
 	}
-	counted.Close()
 }
 
-// count notes a connection as its peer's until it is closed.
-func (g *Gate) count(conn *tls.Conn, below *countedConn) error {
-	peer, err := Peer(conn.ConnectionState())
-	if err != nil {
+// handOn returns nil when the connection is somebody else's to close.
+func (g *Gate) handOn(ctx context.Context, conn *tls.Conn, known <-chan struct{}) error {
+	if err := conn.HandshakeContext(ctx); err != nil {
 		return err
 	}
+	if !g.bearers {
+		peer, err := Peer(conn.ConnectionState())
+		if err != nil {
+			return err
+		}
+		if err := Vouch(conn, peer); err != nil {
+			return err
+		}
+	}
+	select {
+	case g.ready <- conn:
+	case <-g.ctx.Done():
+		return net.ErrClosed
+	}
+	if !g.bearers {
+		return nil
+	}
+	select {
+	case <-known:
+		return nil
+	case <-ctx.Done():
+		return errors.New("it has not said who it is")
+	}
+}
+
+// Vouch says whose a connection is that a gate has handed on: it counts as his until it is closed. The error is that he has too many.
+// Only the first call for a connection does anything.
+func Vouch(conn *tls.Conn, peer Identity) error {
+	c := conn.NetConn().(*countedConn)
+	g := c.gate
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if c.isKnown() {
+		return nil
+	}
 	if g.open[peer] == maxPeerConns {
 		return fmt.Errorf("%s has %d connections already", peer, maxPeerConns)
 	}
 	g.open[peer]++
-	below.closed = sync.OnceFunc(func() {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		if g.open[peer]--; g.open[peer] == 0 {
-			delete(g.open, peer)
-		}
-	})
+	c.peer = &peer
+	c.knowLocked()
 	return nil
 }
 
+// A countedConn is among those that prove themselves, then among its peer's, and when it is closed nowhere.
 type countedConn struct {
 	net.Conn
-	closed func()
+	gate  *Gate
+	known chan struct{} // closed when it is vouched for, or closed itself
+	peer  *Identity     // among whose it counts; guarded by the gate's mu
+}
+
+func (c *countedConn) isKnown() bool {
+	select {
+	case <-c.known:
+		return true
+	default:
+		return false
+	}
+}
+
+func (c *countedConn) knowLocked() {
+	c.gate.proving = slices.DeleteFunc(c.gate.proving, func(other net.Conn) bool { return other == c.Conn })
+	close(c.known)
 }
 
 func (c *countedConn) Close() error {
-	c.closed()
+	g := c.gate
+	g.mu.Lock()
+	if !c.isKnown() {
+		c.knowLocked()
+	}
+	if c.peer != nil {
+		if g.open[*c.peer]--; g.open[*c.peer] == 0 {
+			delete(g.open, *c.peer)
+		}
+		c.peer = nil
+	}
+	g.mu.Unlock()
 	return c.Conn.Close()
 }
 

@@ -23,6 +23,7 @@ const configHelp = `  name = "host-a"                   # of this server, for ev
   data_dir = "/var/lib/pagurus-coordinator"  # of raft's log and snapshots
   gossip_key_file = "gossip.key"    # 32 bytes in base64, the same everywhere
   http_socket = "coordinator.sock"  # optional: the API for whoever may open it
+  token_port = 7414                 # optional: the API for whoever has a token
   log_level = "info"                # debug, info, warn or error
   gossip_port = 7410                # these four are the defaults
   raft_port = 7411
@@ -48,6 +49,7 @@ type settings struct {
 	DataDir       string      `toml:"data_dir"`
 	GossipKeyFile string      `toml:"gossip_key_file"`
 	HTTPSocket    string      `toml:"http_socket"`
+	TokenPort     uint16      `toml:"token_port"`
 	LogLevel      slog.Level  `toml:"log_level"`
 	TLS           trust.Files `toml:"tls"`
 }
@@ -76,7 +78,7 @@ func (s settings) coordinator(stderr io.Writer) (coordinator.Config, error) {
 	c := coordinator.Config{
 		Name: s.Name, Advertise: s.Advertise,
 		GossipPort: s.GossipPort, RaftPort: s.RaftPort, GRPCPort: s.GRPCPort, HTTPPort: s.HTTPPort,
-		Expect: s.Expect, Join: s.Join, DataDir: s.DataDir, HTTPSocket: s.HTTPSocket, Version: version(),
+		Expect: s.Expect, Join: s.Join, DataDir: s.DataDir, HTTPSocket: s.HTTPSocket, TokenPort: s.TokenPort, Version: version(),
 		Logger: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: s.LogLevel})),
 	}
 	var keyErr, tlsErr error

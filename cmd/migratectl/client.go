@@ -30,6 +30,9 @@ func (s *settings) client(ctx context.Context) (*api.Client, target, error) {
 		return nil, t, err
 	}
 	config := api.Config{Patience: s.patience}
+	if config.Token, err = s.token(); err != nil {
+		return nil, t, err
+	}
 	switch {
 	case t.server == "":
 		config.Socket, err = firstThatAnswers(ctx, t.sockets)
@@ -37,7 +40,11 @@ func (s *settings) client(ctx context.Context) (*api.Client, target, error) {
 		config.Socket = t.server
 	default:
 		config.Servers = strings.Split(t.server, ",")
-		config.TLS, err = s.tls()
+		if config.Token == "" {
+			config.TLS, err = s.tls()
+		} else if config.TLS, err = trust.BearerClient(s.files().CA); err != nil {
+			err = fmt.Errorf("loading the authority that --server needs (see --ca): %w", err)
+		}
 	}
 	if err != nil {
 		return nil, t, err

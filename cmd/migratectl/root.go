@@ -19,8 +19,9 @@ type settings struct {
 	lab    string
 	json   bool
 
-	tlsFiles trust.Files
-	patience time.Duration
+	tlsFiles  trust.Files
+	tokenFile string
+	patience  time.Duration
 }
 
 // tls are the credentials for a coordinator that is reached by address.
@@ -70,6 +71,7 @@ Exit codes: 0 done, 1 wrong usage or no answer, 2 refused and nothing touched,
 	flags.StringVar(&s.tlsFiles.CA, "ca", "", "authority to trust, a PEM file (default $MIGRATE_CA or /etc/pagurus/ca.pem)")
 	flags.StringVar(&s.tlsFiles.Cert, "cert", "", "certificate to show (default $MIGRATE_CERT or /etc/pagurus/operator.pem)")
 	flags.StringVar(&s.tlsFiles.Key, "key", "", "its key (default $MIGRATE_KEY or /etc/pagurus/operator.key)")
+	flags.StringVar(&s.tokenFile, "token-file", "", "a file with a token to show instead, at a coordinator's token_port (default $MIGRATE_TOKEN_FILE, or $MIGRATE_TOKEN itself)")
 	flags.DurationVar(&s.patience, "patience", api.DefaultPatience, "how long to try when no coordinator answers")
 	flags.BoolVar(&s.json, "json", false, "print one JSON document")
 	root.MarkFlagsMutuallyExclusive("server", "lab")
@@ -78,7 +80,7 @@ Exit codes: 0 done, 1 wrong usage or no answer, 2 refused and nothing touched,
 		newMigrations(s), newShow(s), newWatch(s), newCancel(s), newFence(s),
 		newDrain(s), newUndrain(s), newDrains(s), newPolicy(s), newLimits(s), newLabel(s), newEvents(s),
 		newCheckpoint(s), newRestore(s),
-		newAddress(s), newServers(s), newTLS(s), newLab(s),
+		newAddress(s), newServers(s), newTLS(s), newToken(s), newLab(s),
 	)
 	root.AddCommand(newDoctor(s), newDebug(s), manual.Command(1))
 	return root

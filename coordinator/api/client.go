@@ -26,6 +26,8 @@ type Config struct {
 	Servers []string // host:port
 	TLS     *tls.Config
 	Socket  string
+	// Token is the secret of a bearer token. Servers are the ports for tokens then, and TLS is by [trust.BearerClient].
+	Token string
 	// Patience is how long a request is repeated that no server answers.
 	// Zero means DefaultPatience.
 	Patience time.Duration
@@ -55,6 +57,7 @@ type Client struct {
 	http     *http.Client
 	bases    []string // of URLs
 	patience time.Duration
+	token    string
 }
 
 // NewClient makes a client; nothing is connected yet.
@@ -65,11 +68,13 @@ func NewClient(c Config) (*Client, error) {
 		IdleConnTimeout:     time.Minute,
 	}
 	dialer := &net.Dialer{Timeout: 5 * time.Second}
-	client := &Client{http: &http.Client{Transport: transport}, patience: c.Patience}
+	client := &Client{http: &http.Client{Transport: transport}, patience: c.Patience, token: c.Token}
 	if client.patience == 0 {
 		client.patience = DefaultPatience
 	}
 	switch {
+	case c.Socket != "" && c.Token != "":
+		return nil, errors.New("a socket takes no token: name the coordinators' ports for tokens as servers")
 	case c.Socket != "" && len(c.Servers) == 0:
 		transport.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return dialer.DialContext(ctx, "unix", c.Socket)
@@ -284,6 +289,9 @@ func (c *Client) send(ctx context.Context, method, url string, content []byte) (
 }
 
 func (c *Client) exchange(req *http.Request) (*http.Response, error) {
+	if c.token != "" {
+		req.Header.Set("Authorization", "Bearer "+c.token)
+	}
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return nil, again{err}

@@ -11,7 +11,7 @@ import (
 // An Event is one change of what the coordinators keep. It has the field of its kind, as that is after the change.
 type Event struct {
 	ID   uint64    `json:"id" doc:"the same on all servers; they grow, with gaps"`
-	Kind EventKind `json:"kind" enum:"begin,alive,migration,address,labels,drain,policy,limits"`
+	Kind EventKind `json:"kind" enum:"begin,alive,migration,address,labels,drain,policy,token,limits"`
 	Name string    `json:"name,omitempty" doc:"of the migration, address, host or policy"`
 	// Removed says that there is no such thing any more.
 	Removed bool `json:"removed,omitempty"`
@@ -22,6 +22,7 @@ type Event struct {
 	Labels    migrate.Labels   `json:"labels,omitempty"`
 	Drain     *migrate.Drain   `json:"drain,omitempty"`
 	Policy    *migrate.Policy  `json:"policy,omitempty"`
+	Token     *Token           `json:"token,omitempty"`
 	Limits    *migrate.Limits  `json:"limits,omitempty"`
 }
 
@@ -38,6 +39,7 @@ const (
 	EventLabels    EventKind = "labels"
 	EventDrain     EventKind = "drain"
 	EventPolicy    EventKind = "policy"
+	EventToken     EventKind = "token"
 	EventLimits    EventKind = "limits"
 )
 

@@ -174,6 +174,8 @@ const (
 	CodeNoMajority  = "no-majority" // too few servers would be left
 	CodeEventsGone  = "events-gone" // the server cannot go on from that event
 
+	CodeUnauthorized = "unauthorized" // there is no token, or it is not valid
+
 	CodeAddressTaken = "address-taken" // there is such a service address
 	CodeAddressUnfit = "address-unfit" // the host cannot have this service address
 	CodeAddressHeld  = "address-held"  // the service address is in a migration

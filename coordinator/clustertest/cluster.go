@@ -84,10 +84,10 @@ func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
 func (c *Cluster) AddCoordinators(expect int, names ...string) {
 	c.t.Helper()
 	for _, name := range names {
-		ports := reserve(c.t, 4)
+		ports := reserve(c.t, 5)
 		config := coordinator.Config{
 			Name: name, Advertise: netip.MustParseAddr("127.0.0.1"),
-			GossipPort: ports[0], RaftPort: ports[1], GRPCPort: ports[2], HTTPPort: ports[3],
+			GossipPort: ports[0], RaftPort: ports[1], GRPCPort: ports[2], HTTPPort: ports[3], TokenPort: ports[4],
 			Expect: expect, DataDir: filepath.Join(c.dir, name), Key: key, Version: "test",
 			Credentials: c.CA.Credentials(c.t, trust.RoleCoordinator, name),
 			HTTPSocket:  filepath.Join(c.dir, name+".sock"),

@@ -42,6 +42,9 @@ type Table[T any] struct {
 	kind string
 }
 
+// NewTable is for a kind that one package keeps to itself.
+func NewTable[T any](log Log, kind string) Table[T] { return Table[T]{log, kind} }
+
 // Find returns one; the zero value if there is none.
 func (t Table[T]) Find(name string) (T, bool) { return t.Of(t.log.Setting(t.kind, name)) }
 

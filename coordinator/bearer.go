@@ -1,0 +1,152 @@
+package coordinator
+
+// The port for bearer tokens has a server of its own, on which nothing but a token says who asks:
+//
+//	handshake ─► bearers ─► audited ─► authenticate ─► the routes ─► atLeader ─► whileValid
+//
+// bearers goes by what this server has applied. A server that is cut off from the others has not heard of a revocation, so the leader
+// is shown the secret too, and has the last word. Without it a token gets no more than status, metrics and the description.
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/coordinator/tokens"
+	"github.com/pagurus-project/pagurus/trust"
+)
+
+// catchUp is how long a server that does not lead waits to hear of a token, which may have been issued a moment ago.
+const catchUp = time.Second
+
+type (
+	connKey   struct{}
+	bearerKey struct{}
+)
+
+// serveTokens answers those who show a token, if there is a port for them.
+func (s *Server) serveTokens(handler http.Handler) error {
+	if s.config.TokenPort == 0 {
+		return nil
+	}
+	const what = "HTTP with tokens"
+	l, err := s.listen(what, s.config.TokenPort)
+	if err != nil {
+		return err
+	}
+	refused := logline.Refused(s.logger, what)
+	server := s.httpServer(s.bearers(refused, handler))
+	server.ConnContext = func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) }
+	s.closeLast(what, server.Close)
+	gate := trust.NewBearerGate(l, s.config.Credentials.BearerServer(), refused)
+	s.closeLast(what, gate.Close)
+	s.serve(server, gate)
+	return nil
+}
+
+// secretOf is the bearer token of a request (RFC 6750, section 2.1), if it has one.
+func secretOf(r *http.Request) string {
+	if scheme, secret, _ := strings.Cut(r.Header.Get("Authorization"), " "); strings.EqualFold(scheme, "Bearer") {
+		return strings.TrimSpace(secret)
+	}
+	return ""
+}
+
+// bearers lets those through who have a valid token. The others lose their connection, and get no line of the audit log: they could
+// fill it.
+func (s *Server) bearers(refused func(net.Addr, error), next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		conn := r.Context().Value(connKey{}).(*tls.Conn)
+		id, err := s.bearer(r.Context(), secretOf(r))
+		status, code := http.StatusUnauthorized, api.CodeUnauthorized
+		if leader, _ := s.log.Leader(); errors.Is(err, tokens.ErrUnknown) && leader == "" {
+			status, code, err = http.StatusServiceUnavailable, api.CodeNoLeader, errors.New("no coordinator leads at present, and this one does not know the token")
+		} else if err == nil {
+			status, code, err = http.StatusTooManyRequests, api.CodeForbidden, trust.Vouch(conn, id)
+		}
+		if err != nil {
+			refused(conn.RemoteAddr(), err)
+			w.Header().Set("Connection", "close")
+			writeProblem(w, status, code, err.Error())
+			return
+		}
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), bearerKey{}, id)))
+	})
+}
+
+// bearer is who has a secret.
+func (s *Server) bearer(ctx context.Context, secret string) (trust.Identity, error) {
+	if secret == "" {
+		return trust.Identity{}, errors.New("this port takes a token, in the header Authorization: Bearer SECRET (migratectl token issue)")
+	}
+	for heard := time.After(catchUp); ; {
+		_, more := s.log.Latest()
+		_, follows := s.scheduler.Leading()
+		t, err := s.tokens.Verify(secret, time.Now())
+		if err == nil {
+			return t.Identity()
+		}
+		if follows != nil && errors.Is(err, tokens.ErrUnknown) {
+			select {
+			case <-more:
+				continue
+			case <-heard:
+			case <-ctx.Done():
+			}
+		}
+		return trust.Identity{}, err
+	}
+}
+
+// leaderForTokens leaves to the leader whatever a token would change, also a checkpoint, which any server passes on for a certificate.
+func (s *Server) leaderForTokens(routes http.Handler) http.Handler {
+	atLeader := s.atLeader(routes)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodGet && requesterOf(r.Context()).secret != "" {
+			atLeader.ServeHTTP(w, r)
+		} else {
+			routes.ServeHTTP(w, r)
+		}
+	})
+}
+
+// whileValid is the leader's word on a request's token, if it has one: what it has begun ends when it expires or is revoked.
+func (s *Server) whileValid(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		secret := requesterOf(r.Context()).secret
+		if secret == "" {
+			next.ServeHTTP(w, r)
+			return
+		}
+		_, more := s.log.Latest()
+		t, err := s.tokens.Verify(secret, time.Now())
+		if err != nil {
+			writeProblem(w, http.StatusUnauthorized, api.CodeUnauthorized, err.Error())
+			return
+		}
+		ctx, cancel := context.WithDeadline(r.Context(), t.Expires)
+		var looking sync.WaitGroup
+		defer looking.Wait()
+		defer cancel()
+		looking.Go(func() {
+			defer cancel()
+			for valid := error(nil); valid == nil; _, valid = s.tokens.Verify(secret, time.Now()) {
+				select {
+				case <-ctx.Done():
+					return
+				case <-more:
+				}
+				s.scheduler.GiveWay(ctx)
+				_, more = s.log.Latest()
+			}
+		})
+		next.ServeHTTP(w, r.WithContext(ctx))
+	})
+}

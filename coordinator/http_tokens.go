@@ -1,0 +1,90 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+)
+
+// maxTokens bounds the list of them, which has no pages.
+const maxTokens = 1000
+
+// describeSecurity says in the OpenAPI document that each request takes one of the two.
+func describeSecurity(description *huma.OpenAPI) {
+	description.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
+		"certificate": {Type: "mutualTLS", Description: "On a coordinator's http_port, 7413: a certificate of the cluster's authority, which says a role and perhaps a scope."},
+		"token":       {Type: "http", Scheme: "bearer", Description: "On a coordinator's token_port, if it has one: the secret of a token, which has a role and a scope as a certificate does."},
+	}
+	description.Security = []map[string][]string{{"certificate": {}}, {"token": {}}}
+}
+
+func (s *Server) registerTokens(a huma.API) {
+	huma.Register(a, huma.Operation{
+		OperationID: "tokens", Method: http.MethodGet, Path: "/v1/tokens", Summary: "All bearer tokens, by name, without their secrets",
+	}, func(ctx context.Context, _ *struct{}) (*document[api.Tokens], error) {
+		return answer(api.Tokens{Tokens: s.tokens.All()}, requesterOf(ctx).mayManageAll("list tokens"))
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "issue-token", Method: http.MethodPut, Path: "/v1/tokens/{name}", Summary: "Issue a bearer token",
+		Description: "In the place of the one of that name, whose secret is worth nothing from then on. The answer alone has the new one. " +
+			"It takes a certificate: a token that made others would never expire.",
+		Security: []map[string][]string{{"certificate": {}}},
+	}, func(ctx context.Context, in *struct {
+		Name string `path:"name" maxLength:"63"`
+		Body api.TokenRequest
+	},
+	) (*document[api.IssuedToken], error) {
+		note(ctx, "issued", in.Body)
+		return answer(s.issueToken(ctx, in.Name, in.Body))
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "revoke-token", Method: http.MethodDelete, Path: "/v1/tokens/{name}", Summary: "Revoke a bearer token",
+		Description: "Its streams end. Answers with what it was. Who repeats the request, as its answer was lost, may be told that there is none.",
+	}, func(ctx context.Context, in *struct {
+		Name string `path:"name" maxLength:"63"`
+	},
+	) (*document[api.Token], error) {
+		if err := requesterOf(ctx).mayManageAll("revoke a token"); err != nil {
+			return nil, err
+		}
+		t, there := s.tokens.Find(in.Name)
+		if !there {
+			return nil, newProblem(http.StatusNotFound, api.CodeNotFound, "no such token: "+in.Name)
+		}
+		return answer(t, s.tokens.Revoke(ctx, in.Name))
+	})
+}
+
+func (s *Server) issueToken(ctx context.Context, name string, r api.TokenRequest) (issued api.IssuedToken, err error) {
+	who := requesterOf(ctx)
+	if err := who.mayManageAll("issue a token"); err != nil {
+		return issued, err
+	}
+	if who.secret != "" {
+		return issued, who.forbidden("it takes a certificate to issue a token")
+	}
+	if r.Lifetime > api.MaxTokenLifetime {
+		return issued, invalid(fmt.Errorf("lifetime_ns: a token is valid for %d days at most", api.MaxTokenLifetime/(24*time.Hour)))
+	}
+	now := time.Now().UTC()
+	issued.Token = api.Token{
+		Name: name, Role: r.Role, Hosts: r.Hosts, Users: r.Users,
+		By: who.name(), Created: now, Expires: now.Add(cmp.Or(r.Lifetime, api.DefaultTokenLifetime)),
+	}
+	if _, err := issued.Identity(); err != nil {
+		return issued, invalid(err)
+	}
+	if _, there := s.tokens.Find(name); !there && len(s.tokens.All()) >= maxTokens {
+		return issued, invalid(fmt.Errorf("there are %d tokens already: revoke those that have expired", maxTokens))
+	}
+	issued.Secret, err = s.tokens.Issue(ctx, issued.Token)
+	return issued, err
+}
