@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -87,6 +88,7 @@ func (s *Server) routes() http.Handler {
 	config.DocsPath = ""     // we have our own
 	config.CreateHooks = nil // would add $schema to every document
 	config.RejectUnknownQueryParameters = true
+	config.OnAddOperation = append(config.OnAddOperation, describeBodyLimit)
 	describeSecurity(config.OpenAPI)
 	here := humago.New(mux, config)
 	s.registerStatus(here)
@@ -105,11 +107,34 @@ func (s *Server) routes() http.Handler {
 	s.registerPolicies(there)
 	s.registerDrains(there)
 	s.registerEvents(there)
-	leader.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		writeProblem(w, http.StatusNotFound, api.CodeNotFound, fmt.Sprintf("there is no %s %s", r.Method, r.URL.Path))
-	})
+	leader.Handle("/", unknown(mux, leader))
 	mux.Handle("/", s.atLeader(leader))
 	return mux
+}
+
+// unknown answers what none of the routes of some muxes is for.
+func unknown(muxes ...*http.ServeMux) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		allowed := slices.DeleteFunc([]string{http.MethodGet, http.MethodPost, http.MethodPut, http.MethodDelete}, func(method string) bool {
+			return !slices.ContainsFunc(muxes, func(mux *http.ServeMux) bool {
+				_, pattern := mux.Handler(&http.Request{Method: method, URL: r.URL})
+				return pattern != "/"
+			})
+		})
+		if len(allowed) == 0 {
+			writeProblem(w, http.StatusNotFound, api.CodeNotFound, fmt.Sprintf("there is no %.200s: /docs tells what there is", r.URL.Path))
+			return
+		}
+		w.Header().Set("Allow", strings.Join(allowed, ", "))
+		writeProblem(w, http.StatusMethodNotAllowed, api.CodeInvalid, fmt.Sprintf("%.200s takes %s, not %.20s", r.URL.Path, strings.Join(allowed, " or "), r.Method))
+	}
+}
+
+// describeBodyLimit says in the description from which size on a body is too large.
+func describeBodyLimit(_ *huma.OpenAPI, o *huma.Operation) {
+	if o.RequestBody != nil {
+		o.RequestBody.Extensions = map[string]any{"x-max-bytes": o.MaxBodyBytes}
+	}
 }
 
 // leaderAPI has the same description as the API that it is part of, and its
@@ -146,6 +171,9 @@ func init() {
 	// All bounds are whole numbers, which %v writes as 4.194304e+06.
 	validation.MsgExpectedMaximumNumber = "expected number <= %.f"
 	huma.NewError = func(status int, detail string, errs ...error) huma.StatusError {
+		if detail == "validation failed" {
+			detail = "the request is not as /docs describes it"
+		}
 		problem := newProblem(status, codeOf(status), detail)
 		for _, err := range errs {
 			if detail, ok := errors.AsType[*huma.ErrorDetail](err); ok {
@@ -161,14 +189,16 @@ func init() {
 // finding says what is wrong with one value, as "pid 0: expected number >= 1".
 func finding(d *huma.ErrorDetail) string {
 	name := strings.TrimPrefix(strings.TrimPrefix(d.Location, "body"), ".")
+	if name == "" { // the value is all of the body
+		return d.Message
+	}
 	switch value := d.Value.(type) {
-	case string, bool:
+	case string:
+		name = fmt.Sprintf("%s %.100s", name, value)
+	case bool:
 		name = fmt.Sprintf("%s %v", name, value)
 	case float64: // every number of a JSON document
 		name += " " + strconv.FormatFloat(value, 'f', -1, 64)
-	}
-	if name == "" {
-		return d.Message
 	}
 	return name + ": " + d.Message
 }

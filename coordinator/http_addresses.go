@@ -46,7 +46,7 @@ func (s *Server) registerAddresses(a huma.API) {
 		Description: "Answers when the host has it no longer, or, with leaving set, when it does not answer or cannot take it off: " +
 			"then it will be told again.",
 	}, func(ctx context.Context, in *struct {
-		Address string `path:"address" maxLength:"64" doc:"without the length of its network's prefix"`
+		Address string `path:"address" maxLength:"64" example:"10.0.0.100" doc:"without the length of its network's prefix"`
 	},
 	) (*document[migrate.Address], error) {
 		address, err := netip.ParseAddr(in.Address)

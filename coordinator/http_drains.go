@@ -62,6 +62,9 @@ func (s *Server) registerDrains(a huma.API) {
 		if err := who.mayManage("undrain a host", in.Host); err != nil {
 			return nil, err
 		}
+		if err := s.fleet.Has(in.Host); err != nil && !s.settings.Drains.Has(in.Host) {
+			return nil, problemOf(err)
+		}
 		return answer(s.drains.Undo(ctx, in.Host, who.name()))
 	})
 }

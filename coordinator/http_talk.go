@@ -25,8 +25,8 @@ func (s *Server) registerTalk(a huma.API) {
 		Description: "Switches to the protocol " + api.TalkProtocol + ", by which migratectl and the host's agent send each other the file.",
 		Responses:   map[string]*huma.Response{"101": {Description: "the protocol is " + api.TalkProtocol + " from now on"}},
 	}, func(ctx context.Context, in *struct {
-		Host    string `query:"host" maxLength:"63" doc:"the host that it is about; a request by way of an agent's socket may leave it out"`
-		Upgrade string `header:"Upgrade" doc:"the protocol"`
+		Host    string `query:"host" maxLength:"63" example:"host-a" doc:"the host that it is about; a request by way of an agent's socket may leave it out"`
+		Upgrade string `header:"Upgrade" example:"pagurus-checkpoint" doc:"the protocol"`
 	},
 	) (*huma.StreamResponse, error) {
 		if in.Upgrade != api.TalkProtocol {

@@ -11,7 +11,7 @@ import (
 // MoveRequest asks for a migration.
 type MoveRequest struct {
 	PID      int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"the PID as seen on the source"`
-	From     string          `json:"from,omitempty" maxLength:"63" doc:"the host that it is on; a request by way of an agent's socket may leave it out"`
+	From     string          `json:"from,omitempty" maxLength:"63" example:"host-a" doc:"the host that it is on; a request by way of an agent's socket may leave it out"`
 	To       string          `json:"to" minLength:"1" maxLength:"63" doc:"the host that it is to go to; any: the one that fits best"`
 	Require  migrate.Labels  `json:"require,omitempty" doc:"labels that the host has to have"`
 	Priority int             `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"in the queue, where the highest goes first; ten seconds of waiting count as one"`
@@ -23,7 +23,7 @@ type MoveRequest struct {
 // CheckRequest asks whether a process could move, and changes nothing.
 type CheckRequest struct {
 	PID     int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"the PID as seen on the source"`
-	From    string          `json:"from,omitempty" maxLength:"63" doc:"the host that it is on; a request by way of an agent's socket may leave it out"`
+	From    string          `json:"from,omitempty" maxLength:"63" example:"host-a" doc:"the host that it is on; a request by way of an agent's socket may leave it out"`
 	To      string          `json:"to,omitempty" maxLength:"63" doc:"the host that it would go to, or any; without it only the source is looked at"`
 	Require migrate.Labels  `json:"require,omitempty" doc:"labels that the host has to have"`
 	Options migrate.Options `json:"options,omitzero"`
