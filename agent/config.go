@@ -32,6 +32,8 @@ type Config struct {
 	// Streams is the directory of a control group for what keeps relayed streams open while no agent runs; empty: this
 	// process's own.
 	Streams string
+	// HooksDir has the programs that hooks may name; empty: none.
+	HooksDir string
 
 	// The engines, which Validate does not ask for: looking at the machine for
 	// them comes after looking at the configuration.
@@ -119,6 +121,9 @@ func (c Config) Validate() error {
 	}
 	if !filepath.IsAbs(c.StateDir) {
 		errs = append(errs, fmt.Errorf("state_dir %q is not an absolute path", c.StateDir))
+	}
+	if c.HooksDir != "" && !filepath.IsAbs(c.HooksDir) {
+		errs = append(errs, fmt.Errorf("hooks_dir %q is not an absolute path", c.HooksDir))
 	}
 	for _, s := range c.Sockets {
 		if !filepath.IsAbs(s) {

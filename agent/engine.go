@@ -52,6 +52,8 @@ type SourceConfig struct {
 	Relays *relay.Host
 	// Live reports whether a migration, or a look at a process, has its hands on processes of this host.
 	Live func(migration string) bool
+	// AwaitFreeze returns when the process may be frozen, for about so long; nil: as soon as it is time.
+	AwaitFreeze func(ctx context.Context, estimate time.Duration) error
 	// Save keeps a plan by which everything can be undone. It is called before
 	// each step that a later plan undoes.
 	Save func(plan json.RawMessage) error

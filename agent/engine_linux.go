@@ -175,7 +175,7 @@ func blockedOf(err error) error {
 func configOf(c SourceConfig) source.Config {
 	config := source.Config{
 		Migration: c.Migration, Epoch: c.Epoch, PID: c.PID, Options: c.Options,
-		Addresses: c.Addresses, Checkpoint: c.Checkpoint, Live: c.Live, Save: saver[source.Plan](c.Save),
+		Addresses: c.Addresses, Checkpoint: c.Checkpoint, Live: c.Live, AwaitFreeze: c.AwaitFreeze, Save: saver[source.Plan](c.Save),
 	}
 	if c.Relays != nil { // or there would be some that are nil
 		config.Relays = c.Relays

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pagurus-project/pagurus/agent/hook"
 	"github.com/pagurus-project/pagurus/agent/relay"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
@@ -68,7 +69,18 @@ func (a *Agent) processes() ([]migrate.Process, error) {
 			list = append(list, p)
 		}
 	}
-	return list, nil
+	return withoutHooks(list), nil
+}
+
+// withoutHooks leaves out the programs of hooks, and what they have started: a drain would move them.
+func withoutHooks(list []migrate.Process) []migrate.Process {
+	var ours []migrate.Process
+	for _, p := range list {
+		if hook.Is(p) {
+			ours = append(ours, migrate.Tree(list, p.PID)...)
+		}
+	}
+	return slices.DeleteFunc(list, func(p migrate.Process) bool { return slices.Contains(ours, p) })
 }
 
 // isProbe reports an empty process, in which the engine tries something out for a moment.

@@ -352,8 +352,11 @@ func (o orders) Start(ctx context.Context, req *migratev1.StartRequest) (*migrat
 		Migration: ref.GetMigration(), Epoch: ref.GetEpoch(), PID: int(req.GetPid()), Options: options,
 		Addresses: addresses, Relays: a.relays, Live: a.live, Save: s.save,
 	}}
+	if req.GetAwaitFreeze() {
+		out.config.AwaitFreeze = s.awaitFreeze
+	}
 	_, err = a.admit(ctx, s, out.begin, func(old *session) bool { return old.is().Epoch == ref.GetEpoch() })
-	return &migratev1.StartResponse{}, err
+	return &migratev1.StartResponse{AwaitsFreeze: req.GetAwaitFreeze()}, err
 }
 
 // Decide carries the log's word out and answers what came of it.

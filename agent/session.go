@@ -27,6 +27,7 @@ type session struct {
 	// is asked before anything is reported.
 	recovered bool
 
+	freezable chan struct{} // closed once a source that waits for that may freeze
 	aborted   chan struct{} // closed once the log says ABORT, or an order that overrules it
 	committed chan struct{} // closed once the log says COMMIT
 	disposal  chan struct{} // closed once the source's copy may go
@@ -73,7 +74,7 @@ func (a *Agent) newSession(e entry) *session {
 		agent: a,
 		logger: a.logger.With(keyMigration, e.Migration, keyEpoch, e.Epoch, keySide, string(e.Side),
 			keyPID, first(e.PIDs)),
-		aborted: make(chan struct{}), committed: make(chan struct{}), disposal: make(chan struct{}),
+		freezable: make(chan struct{}), aborted: make(chan struct{}), committed: make(chan struct{}), disposal: make(chan struct{}),
 		over: make(chan struct{}), dropped: make(chan struct{}), reserved: make(chan struct{}),
 		connections: make(chan net.Conn, 1),
 		entry:       e,

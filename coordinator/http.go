@@ -106,6 +106,7 @@ func (s *Server) routes() http.Handler {
 	s.registerTokens(there)
 	s.registerPolicies(there)
 	s.registerDrains(there)
+	s.registerHooks(there)
 	s.registerEvents(there)
 	leader.Handle("/", unknown(mux, leader))
 	mux.Handle("/", s.atLeader(leader))

@@ -22,6 +22,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/drain"
 	"github.com/pagurus-project/pagurus/coordinator/fleet"
 	"github.com/pagurus-project/pagurus/coordinator/guests"
+	"github.com/pagurus-project/pagurus/coordinator/hooks"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/coordinator/metrics"
@@ -51,6 +52,7 @@ type Server struct {
 	listed    *fleet.Fleet // the same, as clients are shown it
 	planner   *plan.Planner
 	drains    *drain.Keeper
+	hooks     *hooks.Keeper
 	metrics   *metrics.Metrics
 	grpc      *grpc.Server
 	http      *http.Server
@@ -162,7 +164,8 @@ func Start(c Config) (_ *Server, err error) {
 	s.closeLast("log", s.log.Close)
 	s.tokens = tokens.New(s.log)
 	s.settings, s.metrics = settings.New(s.log), metrics.New(s.moment)
-	s.scheduler = scheduler.New(s.log, s.conns, plan.Rules{Settings: s.settings}, c.Timing, s.hold, s.logger)
+	s.hooks = hooks.New(hooks.Config{Log: s.log, Settings: s.settings, Agents: s.conns, Address: s.addressOf, Ended: s.metrics.Delivered, Logger: s.logger})
+	s.scheduler = scheduler.New(s.log, s.conns, plan.Rules{Settings: s.settings}, s.hooks, c.Timing, s.hold, s.logger)
 	tell.Store(s.scheduler)
 	s.addresses = addresses.New(s.log, s.conns, s.group.Members, s.logger)
 	tellAddresses.Store(s.addresses)
@@ -184,6 +187,8 @@ func Start(c Config) (_ *Server, err error) {
 
 // lead is what this server does while it leads.
 func (s *Server) lead(ctx context.Context, term uint64) {
+	awaitHooks := s.hooks.Lead(ctx)
+	defer awaitHooks()
 	var wg sync.WaitGroup
 	wg.Go(func() { s.addServers(ctx) })
 	wg.Go(func() { s.addresses.Lead(ctx) })

@@ -61,6 +61,8 @@ const (
 	CodeBusy            Code = "in-migration"       // the process is in another migration
 	CodeNotAllowed      Code = "not-allowed"        // the process is of a user whose processes the operator may not move
 	CodePolicy          Code = "policy"             // a policy of the cluster forbids it
+	CodeVetoed          Code = "vetoed"             // by a hook
+	CodeHookFailed      Code = "hook-failed"        // and the migration is not to go on without it
 	CodeUnschedulable   Code = "host-unschedulable" // the destination is drained
 	CodeNoHost          Code = "no-host-fits"       // any host would do, and none can take it
 	CodeVersion         Code = "version-mismatch"   // an agent does not understand what a later release asks of it

@@ -44,20 +44,30 @@ const maxExpressionBytes = 1000
 
 // Validate reports all values that are out of range.
 func (p Policy) Validate() error {
-	errs := []error{p.Match.Labels.Validate(), p.Require.Validate(), Options{MaxDowntime: p.MaxDowntime, Users: p.Match.Users}.Validate()}
-	if !word.MatchString(p.Name) {
-		errs = append(errs, fmt.Errorf("the name %.70q is not 1 to 63 letters, digits, dots, dashes and underscores", p.Name))
-	}
-	if len(p.Match.Command) > maxExpressionBytes {
-		errs = append(errs, fmt.Errorf("the expression for commands is longer than %d bytes", maxExpressionBytes))
-	} else if _, err := regexp.Compile(p.Match.Command); err != nil {
-		errs = append(errs, fmt.Errorf("the expression for commands: %w", err))
-	}
+	errs := []error{p.Match.Validate(), p.Require.Validate(), Options{MaxDowntime: p.MaxDowntime}.Validate(), validateName(p.Name)}
 	if p.Parallel < 0 {
 		errs = append(errs, fmt.Errorf("%d migrations at a time are fewer than none", p.Parallel))
 	}
 	if _, _, ok := p.Hours.span(); !ok && p.Hours != "" {
 		errs = append(errs, fmt.Errorf("the hours %.30q are not two different times of day in UTC, as 22:00-06:00", p.Hours))
+	}
+	return errors.Join(errs...)
+}
+
+func validateName(name string) error {
+	if !word.MatchString(name) {
+		return fmt.Errorf("the name %.70q is not 1 to 63 letters, digits, dots, dashes and underscores", name)
+	}
+	return nil
+}
+
+// Validate reports all values that are out of range.
+func (m Match) Validate() error {
+	errs := []error{m.Labels.Validate(), Options{Users: m.Users}.Validate()}
+	if len(m.Command) > maxExpressionBytes {
+		errs = append(errs, fmt.Errorf("the expression for commands is longer than %d bytes", maxExpressionBytes))
+	} else if _, err := regexp.Compile(m.Command); err != nil {
+		errs = append(errs, fmt.Errorf("the expression for commands: %w", err))
 	}
 	return errors.Join(errs...)
 }

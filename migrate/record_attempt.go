@@ -6,6 +6,7 @@ package migrate
 type Attempt struct {
 	Epoch     uint64
 	Preflight bool // both sides are being looked at
+	Converged bool // the source waits for leave to freeze
 	Frozen    bool
 	Prepared  bool
 	Promised  bool
@@ -13,6 +14,8 @@ type Attempt struct {
 	Gone      string // why the destination's half is gone
 	Progress  *Progress
 	Measured  Measured // as far as heard
+	// PredictedMS is the downtime that the source expected when it had converged.
+	PredictedMS float64
 	// Waiting says for people what the leader waits for, if it has to wait.
 	Waiting string
 }

@@ -33,6 +33,8 @@ const configHelp = `  host = "host-a"                   # of this host, for ever
   users = []                        # if there are any: it takes the processes of these
                                     # users alone, by number, and unless 0 is among them
                                     # no other host gets root here (SECURITY.md)
+  hooks_dir = "/etc/pagurus/hooks"  # the programs that hooks may run here, as root;
+                                    # "" for none
   log_level = "info"                # debug, info, warn or error
   gossip_port = 7420                # these three are the defaults
   grpc_port = 7421
@@ -61,6 +63,7 @@ type settings struct {
 	StateDir      string      `toml:"state_dir"`
 	DataDir       string      `toml:"data_dir"`
 	Cgroup        string      `toml:"cgroup"`
+	HooksDir      string      `toml:"hooks_dir"`
 	Users         []uint32    `toml:"users"`
 	LogLevel      slog.Level  `toml:"log_level"`
 	TLS           trust.Files `toml:"tls"`
@@ -72,7 +75,7 @@ type settings struct {
 func load(path string) (settings, error) {
 	s := settings{
 		GossipPort: 7420, GRPCPort: 7421, PagePort: 7422,
-		Sockets: []string{"/run/pagurus/agent.sock"}, StateDir: "/run/pagurus",
+		Sockets: []string{"/run/pagurus/agent.sock"}, StateDir: "/run/pagurus", HooksDir: "/etc/pagurus/hooks",
 		DataDir: "/var/lib/pagurus-agent", // not the coordinator's, whose user could have root remove anything
 	}
 	meta, err := toml.DecodeFile(path, &s)
@@ -94,7 +97,7 @@ func load(path string) (settings, error) {
 func (s settings) agent(stderr io.Writer) (agent.Config, error) {
 	c := agent.Config{
 		Host: s.Host, Advertise: s.Advertise, GRPCPort: s.GRPCPort, PagePort: s.PagePort, GossipPort: s.GossipPort,
-		Join: s.Join, Sockets: s.Sockets, StateDir: s.StateDir, Version: version(),
+		Join: s.Join, Sockets: s.Sockets, StateDir: s.StateDir, HooksDir: s.HooksDir, Version: version(),
 		Logger: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: s.LogLevel})),
 	}
 	var keyErr, tlsErr error

@@ -63,6 +63,8 @@ func tell(e api.Event) string {
 		return what + ": on " + e.Address.Host
 	case e.Drain != nil:
 		return fmt.Sprintf("%s: %s, %s", what, e.Drain.State, tally(*e.Drain))
+	case e.Deliveries != nil:
+		return what + ": " + lastDelivery(*e.Deliveries)
 	case e.Kind == api.EventLabels:
 		return what + ": " + e.Labels.String()
 	case e.Kind == api.EventLimits:

@@ -68,9 +68,7 @@ to be true; without any it is for all. The other flags are its rules.`,
 	}
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	flags.Var((*labelList)(&p.Match.Labels), "label", "for processes on hosts with this label; may be repeated")
-	flags.Var((*userList)(&p.Match.Users), "user", "for those of the user with this `UID`; may be repeated")
-	flags.StringVar(&p.Match.Command, "command", "", "for those in whose command line this `REGEXP` is found, as by pgrep -f")
+	addMatch(cmd, &p.Match)
 	flags.BoolVar(&p.Never, "never", false, "they do not move")
 	flags.DurationVar(&p.MaxDowntime, "max-downtime", 0, "the most that \"move --max-downtime\" can be")
 	flags.BoolVar(&p.Strict, "strict", false, "give up rather than stand still for longer")
@@ -85,10 +83,7 @@ to be true; without any it is for all. The other flags are its rules.`,
 func listPolicies(w io.Writer, all ...migrate.Policy) {
 	var rows [][]string
 	for _, p := range all {
-		var match, rules phrases
-		match.add(len(p.Match.Labels) > 0, "label %s", p.Match.Labels)
-		match.add(len(p.Match.Users) > 0, "user %s", (*userList)(&p.Match.Users))
-		match.add(p.Match.Command != "", "command %s", p.Match.Command)
+		var rules phrases
 		rules.add(p.Never, "never")
 		rules.add(p.MaxDowntime > 0, "max-downtime %v", p.MaxDowntime)
 		rules.add(p.Strict, "strict")
@@ -96,9 +91,26 @@ func listPolicies(w io.Writer, all ...migrate.Policy) {
 		rules.add(p.Parallel > 0, "parallel %d", p.Parallel)
 		rules.add(p.Hours != "", "hours %s UTC", p.Hours)
 		rules.add(len(p.Require) > 0, "require %s", p.Require)
-		rows = append(rows, []string{p.Name, cmp.Or(match.String(), "all"), cmp.Or(rules.String(), "none")})
+		rows = append(rows, []string{p.Name, matching(p.Match), cmp.Or(rules.String(), "none")})
 	}
 	table(w, []string{"POLICY", "FOR", "RULES"}, rows)
+}
+
+// addMatch adds the flags that choose processes.
+func addMatch(cmd *cobra.Command, m *migrate.Match) {
+	flags := cmd.Flags()
+	flags.Var((*labelList)(&m.Labels), "label", "for processes on hosts with this label; may be repeated")
+	flags.Var((*userList)(&m.Users), "user", "for those of the user with this `UID`; may be repeated")
+	flags.StringVar(&m.Command, "command", "", "for those in whose command line this `REGEXP` is found, as by pgrep -f")
+}
+
+// matching tells in their words which are chosen.
+func matching(m migrate.Match) string {
+	var parts phrases
+	parts.add(len(m.Labels) > 0, "label %s", m.Labels)
+	parts.add(len(m.Users) > 0, "user %s", (*userList)(&m.Users))
+	parts.add(m.Command != "", "command %s", m.Command)
+	return cmp.Or(parts.String(), "all")
 }
 
 // phrases are the parts of an enumeration.

@@ -11,19 +11,21 @@ import (
 // An Event is one change of what the coordinators keep. It has the field of its kind, as that is after the change.
 type Event struct {
 	ID   uint64    `json:"id" doc:"the same on all servers; they grow, with gaps"`
-	Kind EventKind `json:"kind" enum:"begin,alive,migration,address,labels,drain,policy,token,limits"`
-	Name string    `json:"name,omitempty" doc:"of the migration, address, host or policy"`
+	Kind EventKind `json:"kind" enum:"begin,alive,migration,address,labels,drain,policy,token,limits,hook,deliveries"`
+	Name string    `json:"name,omitempty" doc:"of the migration, address, host, policy or hook"`
 	// Removed says that there is no such thing any more.
 	Removed bool `json:"removed,omitempty"`
 
 	// Migration is as the log has it: PREFLIGHT, FROZEN, PREPARED and progress are for [Client.Watch].
-	Migration *migrate.Report  `json:"migration,omitempty"`
-	Address   *migrate.Address `json:"address,omitempty"`
-	Labels    migrate.Labels   `json:"labels,omitempty"`
-	Drain     *migrate.Drain   `json:"drain,omitempty"`
-	Policy    *migrate.Policy  `json:"policy,omitempty"`
-	Token     *Token           `json:"token,omitempty"`
-	Limits    *migrate.Limits  `json:"limits,omitempty"`
+	Migration  *migrate.Report  `json:"migration,omitempty"`
+	Address    *migrate.Address `json:"address,omitempty"`
+	Labels     migrate.Labels   `json:"labels,omitempty"`
+	Drain      *migrate.Drain   `json:"drain,omitempty"`
+	Policy     *migrate.Policy  `json:"policy,omitempty"`
+	Token      *Token           `json:"token,omitempty"`
+	Limits     *migrate.Limits  `json:"limits,omitempty"`
+	Hook       *migrate.Hook    `json:"hook,omitempty"`
+	Deliveries *migrate.HookLog `json:"deliveries,omitempty"`
 }
 
 // EventKind is what an event is about. Later releases may have more.
@@ -34,13 +36,15 @@ const (
 	EventBegin EventKind = "begin"
 	EventAlive EventKind = "alive"
 
-	EventMigration EventKind = "migration"
-	EventAddress   EventKind = "address"
-	EventLabels    EventKind = "labels"
-	EventDrain     EventKind = "drain"
-	EventPolicy    EventKind = "policy"
-	EventToken     EventKind = "token"
-	EventLimits    EventKind = "limits"
+	EventMigration  EventKind = "migration"
+	EventAddress    EventKind = "address"
+	EventLabels     EventKind = "labels"
+	EventDrain      EventKind = "drain"
+	EventPolicy     EventKind = "policy"
+	EventToken      EventKind = "token"
+	EventLimits     EventKind = "limits"
+	EventHook       EventKind = "hook"
+	EventDeliveries EventKind = "deliveries"
 )
 
 // Events yields one EventBegin, and then each change behind the event of that id, once and in order, across changes of leaders; if after

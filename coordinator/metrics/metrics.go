@@ -27,7 +27,8 @@ type Metrics struct {
 	ended            *prometheus.CounterVec
 	bytes, wireBytes prometheus.Counter
 	downtime, total  prometheus.Histogram
-	phases           *prometheus.HistogramVec
+	phases, hooks    *prometheus.HistogramVec
+	deliveries       *prometheus.CounterVec
 }
 
 var (
@@ -60,6 +61,12 @@ func New(now func() Moment) *Metrics {
 		phases: with.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "pagurus_phase_seconds", Help: "The phases of moves.", Buckets: prometheus.ExponentialBuckets(0.0005, 4, 11),
 		}, []string{"phase"}),
+		deliveries: with.NewCounterVec(prometheus.CounterOpts{
+			Name: "pagurus_hook_deliveries_total", Help: "Calls of hooks, by what has come of all their tries.",
+		}, []string{"point", "result"}),
+		hooks: with.NewHistogramVec(prometheus.HistogramOpts{
+			Name: "pagurus_hook_seconds", Help: "From the first of those tries to the end of the last.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 11),
+		}, []string{"point"}),
 	}
 	// A rate does not see the first step of a series that begins above zero.
 	for _, state := range ends {
@@ -68,7 +75,19 @@ func New(now func() Moment) *Metrics {
 	for _, phase := range phases {
 		m.phases.WithLabelValues(phase)
 	}
+	for _, point := range migrate.Points {
+		m.hooks.WithLabelValues(string(point))
+		for _, result := range []migrate.Result{migrate.ResultDelivered, migrate.ResultVetoed, migrate.ResultFailed, migrate.ResultSuperseded} {
+			m.deliveries.WithLabelValues(string(point), string(result))
+		}
+	}
 	return m
+}
+
+// Delivered counts a delivery that has ended.
+func (m *Metrics) Delivered(d migrate.Delivery) {
+	m.deliveries.WithLabelValues(string(d.Point), string(d.Result)).Inc()
+	m.hooks.WithLabelValues(string(d.Point)).Observe(d.MS / 1000)
 }
 
 // Turned counts a migration that has got another state, if that is its last.

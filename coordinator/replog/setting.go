@@ -19,20 +19,30 @@ type Setting struct {
 }
 
 // settings are by kind and name.
-type settings map[[2]string]Setting
+type settings map[string]map[string]Setting
 
 // put reports whether anything has changed.
 func (all settings) put(s Setting) bool {
-	key := [2]string{s.Kind, s.Name}
-	before := all[key]
-	if all[key] = s; len(s.Value) == 0 {
-		delete(all, key)
+	if all[s.Kind] == nil {
+		all[s.Kind] = map[string]Setting{}
+	}
+	kind := all[s.Kind]
+	before := kind[s.Name]
+	if kind[s.Name] = s; len(s.Value) == 0 {
+		delete(kind, s.Name)
 	}
 	return !slices.Equal(before.Value, s.Value)
 }
 
-func (all settings) sorted() []Setting {
-	return slices.SortedFunc(maps.Values(all), func(a, b Setting) int { return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name)) })
+func (all settings) of(kind string) []Setting {
+	return slices.SortedFunc(maps.Values(all[kind]), func(a, b Setting) int { return cmp.Compare(a.Name, b.Name) })
+}
+
+func (all settings) sorted() (list []Setting) {
+	for _, kind := range slices.Sorted(maps.Keys(all)) {
+		list = append(list, all.of(kind)...)
+	}
+	return list
 }
 
 func settingToProto(s Setting) *raftlogv1.Setting {
@@ -70,12 +80,12 @@ func (l *Log) Put(ctx context.Context, s Setting) error {
 func (l *Log) Setting(kind, name string) Setting {
 	l.fsm.mu.RLock()
 	defer l.fsm.mu.RUnlock()
-	return l.fsm.settings[[2]string{kind, name}]
+	return l.fsm.settings[kind][name]
 }
 
 // Settings returns those of a kind, by name.
 func (l *Log) Settings(kind string) []Setting {
 	l.fsm.mu.RLock()
 	defer l.fsm.mu.RUnlock()
-	return slices.DeleteFunc(l.fsm.settings.sorted(), func(s Setting) bool { return s.Kind != kind })
+	return l.fsm.settings.of(kind)
 }

@@ -17,7 +17,7 @@ import (
 // lead takes an attempt from its start to the decision. Beside it attend
 // starts the source and sees that it lives; lead itself waits for nothing but
 // reports, so that the one that completes PREPARED and promise makes it write
-// the decision in the next moment. All of its other proposals are to abort.
+// the decision in the next moment, unless it has hooks to call first. All of its other proposals are to abort.
 func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 	attending, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -30,6 +30,7 @@ func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 		}
 	})
 
+	hooked, converged, vetoed := w.hooked(), false, make(chan []migrate.Finding, 1)
 	var last stage
 	overdue := time.NewTimer(w.s.timing.Stall)
 	defer overdue.Stop()
@@ -42,7 +43,22 @@ func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 			w.s.hold(holdPrepared)
 		}
 		if d, ok := a.Proposal(r); ok {
+			if hooked && d.Decision == migrate.DecisionCommit {
+				if found, err := w.beforeResume(ctx, r, a); err != nil {
+					return err
+				} else if len(found) > 0 {
+					d = refuse(a, found)
+				}
+			}
 			return w.decide(ctx, d)
+		}
+		if hooked && a.Converged && !converged {
+			converged = true
+			wg.Go(func() {
+				if found := w.beforeFreeze(attending, r, a); len(found) > 0 {
+					vetoed <- found
+				}
+			})
 		}
 		allowed, late := w.deadline(r, a)
 		if now := stageOf(a); now != last {
@@ -53,6 +69,8 @@ func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-w.told:
+		case found := <-vetoed:
+			return w.decide(ctx, refuse(w.known(), found))
 		case reason := <-lost:
 			// A promise that was heard meanwhile is the better news.
 			if a := w.known(); !a.Promised {
@@ -68,16 +86,16 @@ func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 
 // A stage is how far an attempt has come, in all that changes as long as it gets on.
 type stage struct {
-	frozen, promised bool
-	round            int
-	pages, bytes     uint64
+	converged, frozen, promised bool
+	round                       int
+	pages, bytes                uint64
 }
 
 func stageOf(a migrate.Attempt) stage {
 	if a.Promised || a.Progress == nil {
-		return stage{frozen: a.Frozen, promised: a.Promised}
+		return stage{converged: a.Converged, frozen: a.Frozen, promised: a.Promised}
 	}
-	return stage{frozen: a.Frozen, round: a.Progress.Round, pages: a.Progress.RoundSent, bytes: a.Progress.Bytes}
+	return stage{converged: a.Converged, frozen: a.Frozen, round: a.Progress.Round, pages: a.Progress.RoundSent, bytes: a.Progress.Bytes}
 }
 
 // deadline is how long an attempt may stay at its stage, and the reason of the abort then.
@@ -115,7 +133,7 @@ func (w *worker) decide(ctx context.Context, d migrate.Decided) error {
 // from then on its silence changes nothing.
 func (w *worker) attend(ctx context.Context, r migrate.Record) (reason string) {
 	w.hear()
-	start := &migratev1.StartRequest{Ref: w.ref(r), Pid: int32(r.PID), Options: optionsToProto(r.Options), DestinationHost: r.To}
+	start := &migratev1.StartRequest{Ref: w.ref(r), Pid: int32(r.PID), Options: optionsToProto(r.Options), DestinationHost: r.To, AwaitFreeze: w.hooked()}
 	for _, p := range r.Addresses {
 		start.Addresses = append(start.Addresses, p.String())
 	}
@@ -168,11 +186,15 @@ func (w *worker) start(ctx context.Context, r migrate.Record, req *migratev1.Sta
 
 func (w *worker) startOnce(ctx context.Context, r migrate.Record, req *migratev1.StartRequest, timeout time.Duration) error {
 	return w.s.ask(ctx, r.From, timeout, func(ctx context.Context, agent migratev1.AgentClient) error {
-		_, err := agent.Start(ctx, req)
-		if err == nil {
-			w.hear()
+		resp, err := agent.Start(ctx, req)
+		if err != nil {
+			return err
 		}
-		return err
+		w.hear()
+		if req.GetAwaitFreeze() && req.GetPageAddress() != "" && !resp.GetAwaitsFreeze() {
+			return errNoHooks(r.From)
+		}
+		return nil
 	})
 }
 

@@ -14,7 +14,7 @@
 // done again, and every order to an agent is idempotent. Workers run only in
 // [Scheduler.Lead], and all of them end before it returns.
 //
-// Before its preflight a migration waits for its turn, which the [Rules] give.
+// Before its preflight a migration waits for its turn, which the [Rules] give; at four points before its decision, for its [Hooks].
 //
 // Inside the freeze there is one entry and one order: the report that completes
 // PREPARED and promise wakes the worker, which writes the decision and at once

@@ -121,7 +121,7 @@ func run(t *testing.T, f func(t *testing.T, x *fixture)) {
 			t: t, log: &memoryLog{ledger: migrate.NewLedger(100)},
 			world: agenttest.NewWorld(t, 250*time.Millisecond), hold: func(string) {},
 		}
-		x.s = scheduler.New(x.log, x, nil, scheduler.DefaultTiming(), func(point string) { x.hold(point) }, slog.New(slog.DiscardHandler))
+		x.s = scheduler.New(x.log, x, nil, nil, scheduler.DefaultTiming(), func(point string) { x.hold(point) }, slog.New(slog.DiscardHandler))
 		x.log.changed = x.s.Changed
 		x.a = x.world.AddAgent("host-a", x.s)
 		x.b = x.world.AddAgent("host-b", x.s)

@@ -39,7 +39,7 @@ func (liar) Addresses() ([]migrate.Address, uint64) {
 func (l liar) look(t *testing.T) found {
 	t.Helper()
 	var f found
-	New(l, l, nil, DefaultTiming(), func(string) {}, slog.New(slog.DiscardHandler)).lookAtSource(t.Context(), look{pid: 7, from: "host-a"}, &f)
+	New(l, l, nil, nil, DefaultTiming(), func(string) {}, slog.New(slog.DiscardHandler)).lookAtSource(t.Context(), look{pid: 7, from: "host-a"}, &f)
 	return f
 }
 

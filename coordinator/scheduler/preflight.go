@@ -28,6 +28,8 @@ type look struct {
 	to      string
 	options migrate.Options
 	token   []byte
+	// awayOnly drops what the destination finds.
+	awayOnly bool
 }
 
 // found is its answer.
@@ -47,6 +49,9 @@ type found struct {
 // preflight looks at both sides and writes down what it found.
 func (w *worker) preflight(ctx context.Context, r migrate.Record) error {
 	w.update(func(a *migrate.Attempt) { a.Preflight = true })
+	if goesOn, err := w.beforeMove(ctx, r); !goesOn {
+		return err
+	}
 	began := time.Now()
 	token := make([]byte, tokenBytes)
 	_, _ = rand.Read(token) // never fails, see its documentation
@@ -97,7 +102,10 @@ func (s *Scheduler) look(ctx context.Context, r migrate.Record, l look) (found, 
 	if s.rules != nil {
 		f.blockers = append(f.blockers, s.rules.Vet(r, f.tree)...)
 	}
-	s.lookAtTarget(limited, l, inv, &f)
+	away := slices.Clone(f.blockers)
+	if s.lookAtTarget(limited, l, inv, &f); l.awayOnly {
+		f.blockers = away
+	}
 	return f, ctx.Err()
 }
 

@@ -55,6 +55,11 @@ func (w *worker) tell(r migrate.Record, side migrate.Side, req *migratev1.Report
 			a.Measured.Rounds = rounds(e.Progress.GetRounds())
 			a.Measured.Bytes, a.Measured.WireBytes = a.Progress.Bytes, a.Progress.WireBytes
 		}
+	case *migratev1.ReportRequest_Converged:
+		if !fromSource {
+			return w.impossible(side, req)
+		}
+		a.Converged, a.PredictedMS = true, Finite(e.Converged.GetEstimateMs())
 	case *migratev1.ReportRequest_Frozen:
 		if !fromSource {
 			return w.impossible(side, req)

@@ -46,6 +46,7 @@ type Scheduler struct {
 	log    Log
 	agents Agents
 	rules  Rules
+	hooks  Hooks
 	timing Timing
 	hold   func(point string)
 	logger *slog.Logger
@@ -67,10 +68,11 @@ type term struct {
 	running   sync.WaitGroup
 }
 
-// New makes a scheduler, which does nothing until Lead. It calls hold at the points of hold.go. Without rules every migration begins at once.
-func New(log Log, agents Agents, rules Rules, timing Timing, hold func(point string), logger *slog.Logger) *Scheduler {
+// New makes a scheduler, which does nothing until Lead. It calls hold at the points of hold.go. Without rules every migration begins at once;
+// hooks may be nil, too.
+func New(log Log, agents Agents, rules Rules, hooks Hooks, timing Timing, hold func(point string), logger *slog.Logger) *Scheduler {
 	return &Scheduler{
-		log: log, agents: agents, rules: rules, timing: timing, hold: hold, logger: logger,
+		log: log, agents: agents, rules: rules, hooks: hooks, timing: timing, hold: hold, logger: logger,
 		turned: make(chan struct{}), watchers: map[string]map[*watcher]struct{}{},
 	}
 }

@@ -49,7 +49,7 @@ func TestOtherReleasesAreRefusedByName(t *testing.T) {
 		{release{version: "v2"}, release{version: "v2", answer: codes.InvalidArgument}, migrate.CodeReserve, "what is that?"},
 		{release{version: "v2"}, release{version: "v1", answer: codes.Internal}, migrate.CodeReserve, "what is that?"},
 	} {
-		s := New(liar{}, releases{"host-a": tt.from, "host-b": tt.to}, nil, DefaultTiming(), func(string) {}, slog.New(slog.DiscardHandler))
+		s := New(liar{}, releases{"host-a": tt.from, "host-b": tt.to}, nil, nil, DefaultTiming(), func(string) {}, slog.New(slog.DiscardHandler))
 		var f found
 		l := look{pid: 7, from: "host-a", to: "host-b"}
 		s.lookAtTarget(t.Context(), l, s.lookAtSource(t.Context(), l, &f), &f)

@@ -25,7 +25,9 @@ type Store struct {
 	Labels   Table[migrate.Labels] // by host
 	Drains   Table[migrate.Drain]  // likewise
 	Policies Table[migrate.Policy]
-	Limits   Table[migrate.Limits] // of which there is one, without a name
+	Limits   Table[migrate.Limits]  // of which there is one, without a name
+	Hooks    Table[migrate.Hook]    // with their secrets
+	HookLogs Table[migrate.HookLog] // by migration
 }
 
 // New reads and writes them in a log. The names of the kinds are on disks, and stay for ever.
@@ -33,6 +35,7 @@ func New(log Log) *Store {
 	return &Store{
 		Labels: Table[migrate.Labels]{log, "labels"}, Drains: Table[migrate.Drain]{log, "drain"},
 		Policies: Table[migrate.Policy]{log, "policy"}, Limits: Table[migrate.Limits]{log, "limits"},
+		Hooks: Table[migrate.Hook]{log, "hook"}, HookLogs: Table[migrate.HookLog]{log, "deliveries"},
 	}
 }
 
@@ -60,6 +63,14 @@ func (t Table[T]) All() []T {
 		}
 	}
 	return all
+}
+
+// Names returns those in order, without reading the settings.
+func (t Table[T]) Names() (names []string) {
+	for _, s := range t.log.Settings(t.kind) {
+		names = append(names, s.Name)
+	}
+	return names
 }
 
 // Of returns the value of a setting, if it is of this kind and has one.

@@ -53,6 +53,7 @@ type agentConfig struct {
 	StateDir      string      `toml:"state_dir"`
 	DataDir       string      `toml:"data_dir"`
 	Cgroup        string      `toml:"cgroup"`
+	HooksDir      string      `toml:"hooks_dir,omitempty"`
 	LogLevel      string      `toml:"log_level"`
 	TLS           trust.Files `toml:"tls"`
 	Operator      trust.Files `toml:"operator"`
@@ -139,9 +140,12 @@ func (l *Lab) configureAgent(authority *trust.Authority, h hostPlan, operator tr
 		Host: h.Name, Advertise: h.Address.Addr().String(), Join: l.plan.join(),
 		GossipKeyFile: l.plan.file("gossip.key"), Sockets: []string{AgentSocket, l.plan.apiSocket(h.Name)},
 		StateDir: filepath.Dir(AgentSocket), DataDir: filepath.Join(filepath.Dir(AgentSocket), "data"), Cgroup: arrivedGroup, LogLevel: "info",
-		TLS: files, Operator: operator,
+		HooksDir: l.HooksDir(), TLS: files, Operator: operator,
 	})
 }
+
+// HooksDir is where the agents of all hosts look for the programs of hooks. It is not there until somebody makes it.
+func (l *Lab) HooksDir() string { return l.plan.file("hooks") }
 
 // join is where all coordinators gossip.
 func (p *plan) join() []string {

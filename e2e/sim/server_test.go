@@ -93,7 +93,7 @@ func (s *server) serve(l *life, conf *raft.Config, timing replog.Timing, names [
 	if err != nil {
 		return err
 	}
-	c.scheduler = scheduler.New(c.log, agents{l}, nil, scheduler.DefaultTiming(), func(string) {}, l.logger)
+	c.scheduler = scheduler.New(c.log, agents{l}, nil, nil, scheduler.DefaultTiming(), func(string) {}, l.logger)
 	c.keeper = addresses.New(c.log, agents{l}, s.w.gossip, l.logger)
 	if !c.log.Bootstrapped() {
 		var all []replog.Server

@@ -40,6 +40,9 @@ type Config struct {
 	Relays resource.Relays
 	// Live reports whether a migration, or a look at a process, has its hands on processes of this host; nil: none has.
 	Live func(migration string) bool
+	// AwaitFreeze is called once, with the downtime that is to be expected, when it is first time to freeze, and returns when that may be
+	// done. The process runs meanwhile, and more rounds follow. nil: nobody is asked.
+	AwaitFreeze func(ctx context.Context, estimate time.Duration) error
 	// Save keeps the plan by which a later Recover undoes what was done. It is
 	// called again before each step that has to be undone.
 	Save func(Plan) error

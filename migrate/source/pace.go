@@ -1,6 +1,9 @@
 package source
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 // A verdict says how to go on after a round.
 type verdict int
@@ -80,6 +83,11 @@ func (p *pace) sent(bytes uint64, took time.Duration) {
 			p.speed = float64(p.total) / p.took.Seconds()
 		}
 	}
+}
+
+// pause tells that the next round comes after a wait. What it finds says nothing of whether rounds pay, and there are some to make up for it.
+func (p *pace) pause() {
+	p.best, p.stale, p.maxRounds = math.MaxUint64/100, 0, max(p.maxRounds, p.rounds+leastGain)
 }
 
 // dirtyRate is how many bytes the process has written a second, pages that were

@@ -110,7 +110,10 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 	if err := m.prepareHold(); err != nil {
 		return err
 	}
-	var n uint32
+	n, err := m.awaitFreeze(ctx, heard, events)
+	if err != nil {
+		return err
+	}
 	for try := 1; ; try++ {
 		if err := m.prepareStaying(); err != nil {
 			return err
@@ -167,6 +170,22 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 	}
 	m.promised = true
 	return nil
+}
+
+// awaitFreeze makes rounds until it is time to freeze and waits for leave, if somebody has to give that. It returns the number of the next round.
+func (m *Migration) awaitFreeze(ctx context.Context, heard *replies, events Events) (uint32, error) {
+	if m.config.AwaitFreeze == nil {
+		return 0, nil
+	}
+	n, err := m.precopy(ctx, heard, events, 0)
+	if err != nil {
+		return n, err
+	}
+	m.gauges.mu.Lock()
+	estimate, _ := m.gauges.pace.estimate(time.Now())
+	m.gauges.pace.pause()
+	m.gauges.mu.Unlock()
+	return n, m.config.AwaitFreeze(ctx, estimate)
 }
 
 // precopy makes rounds, the first of them numbered n, until it is time to

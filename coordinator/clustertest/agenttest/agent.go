@@ -28,6 +28,8 @@ type Agent struct {
 	NeverRuns       bool   // resuming fails at the last step
 	KilledFrozen    bool   // the frozen copy is killed by somebody
 	Lost            string // what a process that was frozen runs on without
+	// Hook stands for the programs of hooks. Without it the agent is of a release that knows none.
+	Hook func(context.Context, *migratev1.RunHookRequest) (*migratev1.RunHookResponse, error)
 
 	world       *World
 	coordinator Coordinator
@@ -52,6 +54,8 @@ type half struct {
 	token  string
 	opts   *migratev1.Options
 	state  string // source: running, frozen, promised; target: shell, prepared
+	// Of a source that waits for leave to freeze.
+	freezable chan struct{}
 	// Set when it is over.
 	outcome migratev1.Outcome
 	over    chan struct{} // closed then: nothing is reported any more
@@ -59,7 +63,7 @@ type half struct {
 
 // AddAgent makes the agent of a host.
 func (w *World) AddAgent(host string, c Coordinator) *Agent {
-	a := &Agent{Host: host, world: w, coordinator: c, halves: map[string]*half{}, barred: map[string]uint64{}}
+	a := &Agent{Hook: agree, Host: host, world: w, coordinator: c, halves: map[string]*half{}, barred: map[string]uint64{}}
 	a.alive, a.kill = context.WithCancel(context.Background())
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -124,7 +124,7 @@ func (a *Agent) Start(_ context.Context, req *migratev1.StartRequest) (*migratev
 	case err != nil:
 		return nil, err
 	case h != nil:
-		return &migratev1.StartResponse{}, nil
+		return &migratev1.StartResponse{AwaitsFreeze: h.freezable != nil}, nil
 	case req.GetPageAddress() == "":
 		return nil, status.Error(codes.NotFound, "no such migration here")
 	case req.GetPageAddress() != PageAddress:
@@ -136,11 +136,14 @@ func (a *Agent) Start(_ context.Context, req *migratev1.StartRequest) (*migratev
 		id: req.GetRef().GetMigration(), epoch: req.GetRef().GetEpoch(), pid: int(req.GetPid()), source: true,
 		peer: req.GetDestinationHost(), token: string(req.GetToken()), opts: req.GetOptions(), state: "running",
 	}
+	if req.GetAwaitFreeze() && a.Hook != nil {
+		h.freezable = make(chan struct{}, 1)
+	}
 	if err := a.addLocked(h); err != nil {
 		return nil, err
 	}
 	a.goLocked(func(ctx context.Context) { a.move(ctx, h) })
-	return &migratev1.StartResponse{}, nil
+	return &migratev1.StartResponse{AwaitsFreeze: h.freezable != nil}, nil
 }
 
 // move is a source's work up to its promise.
@@ -157,7 +160,7 @@ func (a *Agent) move(ctx context.Context, h *half) {
 			return
 		}
 	}
-	if a.step(Freeze) != nil || !a.advance(h, "frozen") {
+	if !a.awaitFreeze(ctx, h) || a.step(Freeze) != nil || !a.advance(h, "frozen") {
 		return
 	}
 	_, _ = a.report(ctx, h, &migratev1.ReportRequest{Event: &migratev1.ReportRequest_Frozen{Frozen: &migratev1.Frozen{}}})

@@ -1368,7 +1368,9 @@ type StartRequest struct {
 	PageAddress     string                 `protobuf:"bytes,5,opt,name=page_address,json=pageAddress,proto3" json:"page_address,omitempty"`
 	Token           []byte                 `protobuf:"bytes,6,opt,name=token,proto3" json:"token,omitempty"`
 	// Service addresses that go along, as above.
-	Addresses     []string `protobuf:"bytes,7,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	Addresses []string `protobuf:"bytes,7,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// When it is time to freeze, it reports Converged and waits for Freeze.
+	AwaitFreeze   bool `protobuf:"varint,8,opt,name=await_freeze,json=awaitFreeze,proto3" json:"await_freeze,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1452,8 +1454,17 @@ func (x *StartRequest) GetAddresses() []string {
 	return nil
 }
 
+func (x *StartRequest) GetAwaitFreeze() bool {
+	if x != nil {
+		return x.AwaitFreeze
+	}
+	return false
+}
+
 type StartResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// It does so: an agent of an earlier release does not.
+	AwaitsFreeze  bool `protobuf:"varint,1,opt,name=awaits_freeze,json=awaitsFreeze,proto3" json:"awaits_freeze,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1488,6 +1499,216 @@ func (*StartResponse) Descriptor() ([]byte, []int) {
 	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{17}
 }
 
+func (x *StartResponse) GetAwaitsFreeze() bool {
+	if x != nil {
+		return x.AwaitsFreeze
+	}
+	return false
+}
+
+type FreezeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ref           *Ref                   `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FreezeRequest) Reset() {
+	*x = FreezeRequest{}
+	mi := &file_migrate_v1_agent_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FreezeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FreezeRequest) ProtoMessage() {}
+
+func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_migrate_v1_agent_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FreezeRequest.ProtoReflect.Descriptor instead.
+func (*FreezeRequest) Descriptor() ([]byte, []int) {
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *FreezeRequest) GetRef() *Ref {
+	if x != nil {
+		return x.Ref
+	}
+	return nil
+}
+
+type FreezeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FreezeResponse) Reset() {
+	*x = FreezeResponse{}
+	mi := &file_migrate_v1_agent_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FreezeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FreezeResponse) ProtoMessage() {}
+
+func (x *FreezeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_migrate_v1_agent_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FreezeResponse.ProtoReflect.Descriptor instead.
+func (*FreezeResponse) Descriptor() ([]byte, []int) {
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{19}
+}
+
+type RunHookRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of a file.
+	Program string `protobuf:"bytes,1,opt,name=program,proto3" json:"program,omitempty"`
+	// Its argument, and its standard input.
+	Point string `protobuf:"bytes,2,opt,name=point,proto3" json:"point,omitempty"`
+	Call  []byte `protobuf:"bytes,3,opt,name=call,proto3" json:"call,omitempty"`
+	// For the agent's log.
+	Migration     string `protobuf:"bytes,4,opt,name=migration,proto3" json:"migration,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunHookRequest) Reset() {
+	*x = RunHookRequest{}
+	mi := &file_migrate_v1_agent_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunHookRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunHookRequest) ProtoMessage() {}
+
+func (x *RunHookRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_migrate_v1_agent_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunHookRequest.ProtoReflect.Descriptor instead.
+func (*RunHookRequest) Descriptor() ([]byte, []int) {
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *RunHookRequest) GetProgram() string {
+	if x != nil {
+		return x.Program
+	}
+	return ""
+}
+
+func (x *RunHookRequest) GetPoint() string {
+	if x != nil {
+		return x.Point
+	}
+	return ""
+}
+
+func (x *RunHookRequest) GetCall() []byte {
+	if x != nil {
+		return x.Call
+	}
+	return nil
+}
+
+func (x *RunHookRequest) GetMigration() string {
+	if x != nil {
+		return x.Migration
+	}
+	return ""
+}
+
+type RunHookResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vetoed        bool                   `protobuf:"varint,1,opt,name=vetoed,proto3" json:"vetoed,omitempty"`
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunHookResponse) Reset() {
+	*x = RunHookResponse{}
+	mi := &file_migrate_v1_agent_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunHookResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunHookResponse) ProtoMessage() {}
+
+func (x *RunHookResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_migrate_v1_agent_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunHookResponse.ProtoReflect.Descriptor instead.
+func (*RunHookResponse) Descriptor() ([]byte, []int) {
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *RunHookResponse) GetVetoed() bool {
+	if x != nil {
+		return x.Vetoed
+	}
+	return false
+}
+
+func (x *RunHookResponse) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 type DecideRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Ref      *Ref                   `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
@@ -1501,7 +1722,7 @@ type DecideRequest struct {
 
 func (x *DecideRequest) Reset() {
 	*x = DecideRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[18]
+	mi := &file_migrate_v1_agent_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1513,7 +1734,7 @@ func (x *DecideRequest) String() string {
 func (*DecideRequest) ProtoMessage() {}
 
 func (x *DecideRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[18]
+	mi := &file_migrate_v1_agent_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1526,7 +1747,7 @@ func (x *DecideRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideRequest.ProtoReflect.Descriptor instead.
 func (*DecideRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{18}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DecideRequest) GetRef() *Ref {
@@ -1575,7 +1796,7 @@ type DecideResponse struct {
 
 func (x *DecideResponse) Reset() {
 	*x = DecideResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[19]
+	mi := &file_migrate_v1_agent_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1808,7 @@ func (x *DecideResponse) String() string {
 func (*DecideResponse) ProtoMessage() {}
 
 func (x *DecideResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[19]
+	mi := &file_migrate_v1_agent_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1821,7 @@ func (x *DecideResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideResponse.ProtoReflect.Descriptor instead.
 func (*DecideResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{19}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DecideResponse) GetOutcome() Outcome {
@@ -1648,7 +1869,7 @@ type DisposeRequest struct {
 
 func (x *DisposeRequest) Reset() {
 	*x = DisposeRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[20]
+	mi := &file_migrate_v1_agent_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1660,7 +1881,7 @@ func (x *DisposeRequest) String() string {
 func (*DisposeRequest) ProtoMessage() {}
 
 func (x *DisposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[20]
+	mi := &file_migrate_v1_agent_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1673,7 +1894,7 @@ func (x *DisposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisposeRequest.ProtoReflect.Descriptor instead.
 func (*DisposeRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{20}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DisposeRequest) GetRef() *Ref {
@@ -1698,7 +1919,7 @@ type DisposeResponse struct {
 
 func (x *DisposeResponse) Reset() {
 	*x = DisposeResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[21]
+	mi := &file_migrate_v1_agent_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1710,7 +1931,7 @@ func (x *DisposeResponse) String() string {
 func (*DisposeResponse) ProtoMessage() {}
 
 func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[21]
+	mi := &file_migrate_v1_agent_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1723,7 +1944,7 @@ func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisposeResponse.ProtoReflect.Descriptor instead.
 func (*DisposeResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{21}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{25}
 }
 
 type ForgetRequest struct {
@@ -1735,7 +1956,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[22]
+	mi := &file_migrate_v1_agent_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1747,7 +1968,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[22]
+	mi := &file_migrate_v1_agent_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1760,7 +1981,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{22}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ForgetRequest) GetRef() *Ref {
@@ -1778,7 +1999,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[23]
+	mi := &file_migrate_v1_agent_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1790,7 +2011,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[23]
+	mi := &file_migrate_v1_agent_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1803,7 +2024,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{23}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{27}
 }
 
 type Round struct {
@@ -1820,7 +2041,7 @@ type Round struct {
 
 func (x *Round) Reset() {
 	*x = Round{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[24]
+	mi := &file_migrate_v1_agent_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1832,7 +2053,7 @@ func (x *Round) String() string {
 func (*Round) ProtoMessage() {}
 
 func (x *Round) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[24]
+	mi := &file_migrate_v1_agent_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1845,7 +2066,7 @@ func (x *Round) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Round.ProtoReflect.Descriptor instead.
 func (*Round) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{24}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Round) GetN() uint32 {
@@ -1907,7 +2128,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[25]
+	mi := &file_migrate_v1_agent_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1919,7 +2140,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[25]
+	mi := &file_migrate_v1_agent_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1932,7 +2153,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{25}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Progress) GetRound() uint32 {
@@ -1998,6 +2219,52 @@ func (x *Progress) GetRounds() []*Round {
 	return nil
 }
 
+// The source would stop the process now, and waits for Freeze.
+type Converged struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The downtime that it expects.
+	EstimateMs    float64 `protobuf:"fixed64,1,opt,name=estimate_ms,json=estimateMs,proto3" json:"estimate_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Converged) Reset() {
+	*x = Converged{}
+	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Converged) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Converged) ProtoMessage() {}
+
+func (x *Converged) ProtoReflect() protoreflect.Message {
+	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Converged.ProtoReflect.Descriptor instead.
+func (*Converged) Descriptor() ([]byte, []int) {
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *Converged) GetEstimateMs() float64 {
+	if x != nil {
+		return x.EstimateMs
+	}
+	return 0
+}
+
 // The source stopped the process.
 type Frozen struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2007,7 +2274,7 @@ type Frozen struct {
 
 func (x *Frozen) Reset() {
 	*x = Frozen{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[26]
+	mi := &file_migrate_v1_agent_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2019,7 +2286,7 @@ func (x *Frozen) String() string {
 func (*Frozen) ProtoMessage() {}
 
 func (x *Frozen) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[26]
+	mi := &file_migrate_v1_agent_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2032,7 +2299,7 @@ func (x *Frozen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Frozen.ProtoReflect.Descriptor instead.
 func (*Frozen) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{26}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{31}
 }
 
 // The destination has built everything and could resume it.
@@ -2044,7 +2311,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[27]
+	mi := &file_migrate_v1_agent_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2056,7 +2323,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[27]
+	mi := &file_migrate_v1_agent_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2069,7 +2336,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{27}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{32}
 }
 
 // The source will not resume without the log's word. Carries what the source
@@ -2089,7 +2356,7 @@ type Promised struct {
 
 func (x *Promised) Reset() {
 	*x = Promised{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[28]
+	mi := &file_migrate_v1_agent_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2101,7 +2368,7 @@ func (x *Promised) String() string {
 func (*Promised) ProtoMessage() {}
 
 func (x *Promised) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[28]
+	mi := &file_migrate_v1_agent_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2114,7 +2381,7 @@ func (x *Promised) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Promised.ProtoReflect.Descriptor instead.
 func (*Promised) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{28}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Promised) GetRounds() []*Round {
@@ -2170,7 +2437,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	mi := &file_migrate_v1_agent_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2182,7 +2449,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	mi := &file_migrate_v1_agent_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2195,7 +2462,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Ended) GetRehearsed() bool {
@@ -2251,6 +2518,7 @@ type ReportRequest struct {
 	//	*ReportRequest_Prepared
 	//	*ReportRequest_Promised
 	//	*ReportRequest_Ended
+	//	*ReportRequest_Converged
 	Event         isReportRequest_Event `protobuf_oneof:"event"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2258,7 +2526,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	mi := &file_migrate_v1_agent_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2270,7 +2538,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	mi := &file_migrate_v1_agent_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2283,7 +2551,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReportRequest) GetRef() *Ref {
@@ -2352,6 +2620,15 @@ func (x *ReportRequest) GetEnded() *Ended {
 	return nil
 }
 
+func (x *ReportRequest) GetConverged() *Converged {
+	if x != nil {
+		if x, ok := x.Event.(*ReportRequest_Converged); ok {
+			return x.Converged
+		}
+	}
+	return nil
+}
+
 type isReportRequest_Event interface {
 	isReportRequest_Event()
 }
@@ -2376,6 +2653,10 @@ type ReportRequest_Ended struct {
 	Ended *Ended `protobuf:"bytes,7,opt,name=ended,proto3,oneof"`
 }
 
+type ReportRequest_Converged struct {
+	Converged *Converged `protobuf:"bytes,8,opt,name=converged,proto3,oneof"`
+}
+
 func (*ReportRequest_Progress) isReportRequest_Event() {}
 
 func (*ReportRequest_Frozen) isReportRequest_Event() {}
@@ -2385,6 +2666,8 @@ func (*ReportRequest_Prepared) isReportRequest_Event() {}
 func (*ReportRequest_Promised) isReportRequest_Event() {}
 
 func (*ReportRequest_Ended) isReportRequest_Event() {}
+
+func (*ReportRequest_Converged) isReportRequest_Event() {}
 
 type ReportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2398,7 +2681,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[31]
+	mi := &file_migrate_v1_agent_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2410,7 +2693,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[31]
+	mi := &file_migrate_v1_agent_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2423,7 +2706,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{31}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ReportResponse) GetDecision() Decision {
@@ -2457,7 +2740,7 @@ type DecisionRequest struct {
 
 func (x *DecisionRequest) Reset() {
 	*x = DecisionRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[32]
+	mi := &file_migrate_v1_agent_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2469,7 +2752,7 @@ func (x *DecisionRequest) String() string {
 func (*DecisionRequest) ProtoMessage() {}
 
 func (x *DecisionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[32]
+	mi := &file_migrate_v1_agent_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2482,7 +2765,7 @@ func (x *DecisionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionRequest.ProtoReflect.Descriptor instead.
 func (*DecisionRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{32}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DecisionRequest) GetRef() *Ref {
@@ -2517,7 +2800,7 @@ type DecisionResponse struct {
 
 func (x *DecisionResponse) Reset() {
 	*x = DecisionResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[33]
+	mi := &file_migrate_v1_agent_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2529,7 +2812,7 @@ func (x *DecisionResponse) String() string {
 func (*DecisionResponse) ProtoMessage() {}
 
 func (x *DecisionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[33]
+	mi := &file_migrate_v1_agent_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2542,7 +2825,7 @@ func (x *DecisionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionResponse.ProtoReflect.Descriptor instead.
 func (*DecisionResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{33}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DecisionResponse) GetDecision() Decision {
@@ -2604,7 +2887,7 @@ type CheckAddressRequest struct {
 
 func (x *CheckAddressRequest) Reset() {
 	*x = CheckAddressRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[34]
+	mi := &file_migrate_v1_agent_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2616,7 +2899,7 @@ func (x *CheckAddressRequest) String() string {
 func (*CheckAddressRequest) ProtoMessage() {}
 
 func (x *CheckAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[34]
+	mi := &file_migrate_v1_agent_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2629,7 +2912,7 @@ func (x *CheckAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAddressRequest.ProtoReflect.Descriptor instead.
 func (*CheckAddressRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{34}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CheckAddressRequest) GetPrefix() string {
@@ -2647,7 +2930,7 @@ type CheckAddressResponse struct {
 
 func (x *CheckAddressResponse) Reset() {
 	*x = CheckAddressResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[35]
+	mi := &file_migrate_v1_agent_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2659,7 +2942,7 @@ func (x *CheckAddressResponse) String() string {
 func (*CheckAddressResponse) ProtoMessage() {}
 
 func (x *CheckAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[35]
+	mi := &file_migrate_v1_agent_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2672,7 +2955,7 @@ func (x *CheckAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAddressResponse.ProtoReflect.Descriptor instead.
 func (*CheckAddressResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{35}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{40}
 }
 
 type SetAddressesRequest struct {
@@ -2687,7 +2970,7 @@ type SetAddressesRequest struct {
 
 func (x *SetAddressesRequest) Reset() {
 	*x = SetAddressesRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[36]
+	mi := &file_migrate_v1_agent_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2699,7 +2982,7 @@ func (x *SetAddressesRequest) String() string {
 func (*SetAddressesRequest) ProtoMessage() {}
 
 func (x *SetAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[36]
+	mi := &file_migrate_v1_agent_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2712,7 +2995,7 @@ func (x *SetAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressesRequest.ProtoReflect.Descriptor instead.
 func (*SetAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{36}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SetAddressesRequest) GetIndex() uint64 {
@@ -2739,7 +3022,7 @@ type SetAddressesResponse struct {
 
 func (x *SetAddressesResponse) Reset() {
 	*x = SetAddressesResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[37]
+	mi := &file_migrate_v1_agent_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2751,7 +3034,7 @@ func (x *SetAddressesResponse) String() string {
 func (*SetAddressesResponse) ProtoMessage() {}
 
 func (x *SetAddressesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[37]
+	mi := &file_migrate_v1_agent_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2764,7 +3047,7 @@ func (x *SetAddressesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressesResponse.ProtoReflect.Descriptor instead.
 func (*SetAddressesResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{37}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SetAddressesResponse) GetFailures() []*AddressFailure {
@@ -2785,7 +3068,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[38]
+	mi := &file_migrate_v1_agent_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2797,7 +3080,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[38]
+	mi := &file_migrate_v1_agent_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2810,7 +3093,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{38}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Connection) GetLocal() string {
@@ -2835,7 +3118,7 @@ type ListGuestsRequest struct {
 
 func (x *ListGuestsRequest) Reset() {
 	*x = ListGuestsRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[39]
+	mi := &file_migrate_v1_agent_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2847,7 +3130,7 @@ func (x *ListGuestsRequest) String() string {
 func (*ListGuestsRequest) ProtoMessage() {}
 
 func (x *ListGuestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[39]
+	mi := &file_migrate_v1_agent_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2860,7 +3143,7 @@ func (x *ListGuestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGuestsRequest.ProtoReflect.Descriptor instead.
 func (*ListGuestsRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{39}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{44}
 }
 
 type ListGuestsResponse struct {
@@ -2877,7 +3160,7 @@ type ListGuestsResponse struct {
 
 func (x *ListGuestsResponse) Reset() {
 	*x = ListGuestsResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[40]
+	mi := &file_migrate_v1_agent_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2889,7 +3172,7 @@ func (x *ListGuestsResponse) String() string {
 func (*ListGuestsResponse) ProtoMessage() {}
 
 func (x *ListGuestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[40]
+	mi := &file_migrate_v1_agent_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2902,7 +3185,7 @@ func (x *ListGuestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGuestsResponse.ProtoReflect.Descriptor instead.
 func (*ListGuestsResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{40}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListGuestsResponse) GetPassed() []*Passed {
@@ -2946,7 +3229,7 @@ type Relayed struct {
 
 func (x *Relayed) Reset() {
 	*x = Relayed{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[41]
+	mi := &file_migrate_v1_agent_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2958,7 +3241,7 @@ func (x *Relayed) String() string {
 func (*Relayed) ProtoMessage() {}
 
 func (x *Relayed) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[41]
+	mi := &file_migrate_v1_agent_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2971,7 +3254,7 @@ func (x *Relayed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relayed.ProtoReflect.Descriptor instead.
 func (*Relayed) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{41}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Relayed) GetMigration() string {
@@ -3008,7 +3291,7 @@ type Passed struct {
 
 func (x *Passed) Reset() {
 	*x = Passed{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[42]
+	mi := &file_migrate_v1_agent_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3020,7 +3303,7 @@ func (x *Passed) String() string {
 func (*Passed) ProtoMessage() {}
 
 func (x *Passed) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[42]
+	mi := &file_migrate_v1_agent_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3033,7 +3316,7 @@ func (x *Passed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Passed.ProtoReflect.Descriptor instead.
 func (*Passed) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{42}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Passed) GetMigration() string {
@@ -3068,7 +3351,7 @@ type PassOnRequest struct {
 
 func (x *PassOnRequest) Reset() {
 	*x = PassOnRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[43]
+	mi := &file_migrate_v1_agent_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3080,7 +3363,7 @@ func (x *PassOnRequest) String() string {
 func (*PassOnRequest) ProtoMessage() {}
 
 func (x *PassOnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[43]
+	mi := &file_migrate_v1_agent_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3093,7 +3376,7 @@ func (x *PassOnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassOnRequest.ProtoReflect.Descriptor instead.
 func (*PassOnRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{43}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PassOnRequest) GetConnections() []*Connection {
@@ -3118,7 +3401,7 @@ type PassOnResponse struct {
 
 func (x *PassOnResponse) Reset() {
 	*x = PassOnResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[44]
+	mi := &file_migrate_v1_agent_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3130,7 +3413,7 @@ func (x *PassOnResponse) String() string {
 func (*PassOnResponse) ProtoMessage() {}
 
 func (x *PassOnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[44]
+	mi := &file_migrate_v1_agent_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3143,7 +3426,7 @@ func (x *PassOnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassOnResponse.ProtoReflect.Descriptor instead.
 func (*PassOnResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{44}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{49}
 }
 
 type AddressFailure struct {
@@ -3157,7 +3440,7 @@ type AddressFailure struct {
 
 func (x *AddressFailure) Reset() {
 	*x = AddressFailure{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[45]
+	mi := &file_migrate_v1_agent_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3169,7 +3452,7 @@ func (x *AddressFailure) String() string {
 func (*AddressFailure) ProtoMessage() {}
 
 func (x *AddressFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[45]
+	mi := &file_migrate_v1_agent_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3182,7 +3465,7 @@ func (x *AddressFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressFailure.ProtoReflect.Descriptor instead.
 func (*AddressFailure) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{45}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AddressFailure) GetAddress() string {
@@ -3208,7 +3491,7 @@ type TalkRequest struct {
 
 func (x *TalkRequest) Reset() {
 	*x = TalkRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[46]
+	mi := &file_migrate_v1_agent_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3220,7 +3503,7 @@ func (x *TalkRequest) String() string {
 func (*TalkRequest) ProtoMessage() {}
 
 func (x *TalkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[46]
+	mi := &file_migrate_v1_agent_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3233,7 +3516,7 @@ func (x *TalkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TalkRequest.ProtoReflect.Descriptor instead.
 func (*TalkRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{46}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *TalkRequest) GetData() []byte {
@@ -3252,7 +3535,7 @@ type TalkResponse struct {
 
 func (x *TalkResponse) Reset() {
 	*x = TalkResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[47]
+	mi := &file_migrate_v1_agent_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3264,7 +3547,7 @@ func (x *TalkResponse) String() string {
 func (*TalkResponse) ProtoMessage() {}
 
 func (x *TalkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[47]
+	mi := &file_migrate_v1_agent_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3277,7 +3560,7 @@ func (x *TalkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TalkResponse.ProtoReflect.Descriptor instead.
 func (*TalkResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{47}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *TalkResponse) GetData() []byte {
@@ -3394,7 +3677,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\bblockers\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x127\n" +
 	"\bwarnings\x18\x02 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bwarnings\x12!\n" +
 	"\fpage_address\x18\x03 \x01(\tR\vpageAddress\x12\x10\n" +
-	"\x03pid\x18\x04 \x01(\x05R\x03pid\"\x84\x02\n" +
+	"\x03pid\x18\x04 \x01(\x05R\x03pid\"\xa7\x02\n" +
 	"\fStartRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x125\n" +
@@ -3402,8 +3685,21 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x10destination_host\x18\x04 \x01(\tR\x0fdestinationHost\x12!\n" +
 	"\fpage_address\x18\x05 \x01(\tR\vpageAddress\x12\x14\n" +
 	"\x05token\x18\x06 \x01(\fR\x05token\x12\x1c\n" +
-	"\taddresses\x18\a \x03(\tR\taddresses\"\x0f\n" +
-	"\rStartResponse\"\xb5\x01\n" +
+	"\taddresses\x18\a \x03(\tR\taddresses\x12!\n" +
+	"\fawait_freeze\x18\b \x01(\bR\vawaitFreeze\"4\n" +
+	"\rStartResponse\x12#\n" +
+	"\rawaits_freeze\x18\x01 \x01(\bR\fawaitsFreeze\":\n" +
+	"\rFreezeRequest\x12)\n" +
+	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\"\x10\n" +
+	"\x0eFreezeResponse\"r\n" +
+	"\x0eRunHookRequest\x12\x18\n" +
+	"\aprogram\x18\x01 \x01(\tR\aprogram\x12\x14\n" +
+	"\x05point\x18\x02 \x01(\tR\x05point\x12\x12\n" +
+	"\x04call\x18\x03 \x01(\fR\x04call\x12\x1c\n" +
+	"\tmigration\x18\x04 \x01(\tR\tmigration\"A\n" +
+	"\x0fRunHookResponse\x12\x16\n" +
+	"\x06vetoed\x18\x01 \x01(\bR\x06vetoed\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xb5\x01\n" +
 	"\rDecideRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x128\n" +
 	"\bdecision\x18\x02 \x01(\x0e2\x1c.pagurus.migrate.v1.DecisionR\bdecision\x12\x16\n" +
@@ -3448,7 +3744,10 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x10dirty_rate_bytes\x18\a \x01(\x01R\x0edirtyRateBytes\x12\x1f\n" +
 	"\vestimate_ms\x18\b \x01(\x01R\n" +
 	"estimateMs\x121\n" +
-	"\x06rounds\x18\t \x03(\v2\x19.pagurus.migrate.v1.RoundR\x06rounds\"\b\n" +
+	"\x06rounds\x18\t \x03(\v2\x19.pagurus.migrate.v1.RoundR\x06rounds\",\n" +
+	"\tConverged\x12\x1f\n" +
+	"\vestimate_ms\x18\x01 \x01(\x01R\n" +
+	"estimateMs\"\b\n" +
 	"\x06Frozen\"\n" +
 	"\n" +
 	"\bPrepared\"\x99\x02\n" +
@@ -3469,7 +3768,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\bblockers\x18\x03 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x128\n" +
 	"\bmeasured\x18\x05 \x01(\v2\x1c.pagurus.migrate.v1.PromisedR\bmeasured\x12\x12\n" +
 	"\x04lost\x18\x06 \x01(\tR\x04lost\x125\n" +
-	"\aoutcome\x18\a \x01(\x0e2\x1b.pagurus.migrate.v1.OutcomeR\aoutcomeJ\x04\b\x04\x10\x05\"\xf4\x02\n" +
+	"\aoutcome\x18\a \x01(\x0e2\x1b.pagurus.migrate.v1.OutcomeR\aoutcomeJ\x04\b\x04\x10\x05\"\xb3\x03\n" +
 	"\rReportRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12:\n" +
@@ -3477,7 +3776,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x06frozen\x18\x04 \x01(\v2\x1a.pagurus.migrate.v1.FrozenH\x00R\x06frozen\x12:\n" +
 	"\bprepared\x18\x05 \x01(\v2\x1c.pagurus.migrate.v1.PreparedH\x00R\bprepared\x12:\n" +
 	"\bpromised\x18\x06 \x01(\v2\x1c.pagurus.migrate.v1.PromisedH\x00R\bpromised\x121\n" +
-	"\x05ended\x18\a \x01(\v2\x19.pagurus.migrate.v1.EndedH\x00R\x05endedB\a\n" +
+	"\x05ended\x18\a \x01(\v2\x19.pagurus.migrate.v1.EndedH\x00R\x05ended\x12=\n" +
+	"\tconverged\x18\b \x01(\v2\x1d.pagurus.migrate.v1.ConvergedH\x00R\tconvergedB\a\n" +
 	"\x05event\"\x8b\x01\n" +
 	"\x0eReportResponse\x128\n" +
 	"\bdecision\x18\x01 \x01(\x0e2\x1c.pagurus.migrate.v1.DecisionR\bdecision\x12\x16\n" +
@@ -3543,13 +3843,16 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x11OUTCOME_NEVER_RAN\x10\x04\x12\x1c\n" +
 	"\x18OUTCOME_KILLED_AT_SOURCE\x10\x05\x12\x13\n" +
 	"\x0fOUTCOME_UNKNOWN\x10\x06\x12\x11\n" +
-	"\rOUTCOME_ENDED\x10\a2\xf3\b\n" +
+	"\rOUTCOME_ENDED\x10\a2\x98\n" +
+	"\n" +
 	"\x05Agent\x12U\n" +
 	"\bDescribe\x12#.pagurus.migrate.v1.DescribeRequest\x1a$.pagurus.migrate.v1.DescribeResponse\x12d\n" +
 	"\rListProcesses\x12(.pagurus.migrate.v1.ListProcessesRequest\x1a).pagurus.migrate.v1.ListProcessesResponse\x12R\n" +
 	"\aInspect\x12\".pagurus.migrate.v1.InspectRequest\x1a#.pagurus.migrate.v1.InspectResponse\x12R\n" +
 	"\aReserve\x12\".pagurus.migrate.v1.ReserveRequest\x1a#.pagurus.migrate.v1.ReserveResponse\x12L\n" +
 	"\x05Start\x12 .pagurus.migrate.v1.StartRequest\x1a!.pagurus.migrate.v1.StartResponse\x12O\n" +
+	"\x06Freeze\x12!.pagurus.migrate.v1.FreezeRequest\x1a\".pagurus.migrate.v1.FreezeResponse\x12R\n" +
+	"\aRunHook\x12\".pagurus.migrate.v1.RunHookRequest\x1a#.pagurus.migrate.v1.RunHookResponse\x12O\n" +
 	"\x06Decide\x12!.pagurus.migrate.v1.DecideRequest\x1a\".pagurus.migrate.v1.DecideResponse\x12R\n" +
 	"\aDispose\x12\".pagurus.migrate.v1.DisposeRequest\x1a#.pagurus.migrate.v1.DisposeResponse\x12O\n" +
 	"\x06Forget\x12!.pagurus.migrate.v1.ForgetRequest\x1a\".pagurus.migrate.v1.ForgetResponse\x12a\n" +
@@ -3578,7 +3881,7 @@ func file_migrate_v1_agent_proto_rawDescGZIP() []byte {
 }
 
 var file_migrate_v1_agent_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_migrate_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_migrate_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_migrate_v1_agent_proto_goTypes = []any{
 	(Decision)(0),                 // 0: pagurus.migrate.v1.Decision
 	(Outcome)(0),                  // 1: pagurus.migrate.v1.Outcome
@@ -3600,42 +3903,47 @@ var file_migrate_v1_agent_proto_goTypes = []any{
 	(*ReserveResponse)(nil),       // 17: pagurus.migrate.v1.ReserveResponse
 	(*StartRequest)(nil),          // 18: pagurus.migrate.v1.StartRequest
 	(*StartResponse)(nil),         // 19: pagurus.migrate.v1.StartResponse
-	(*DecideRequest)(nil),         // 20: pagurus.migrate.v1.DecideRequest
-	(*DecideResponse)(nil),        // 21: pagurus.migrate.v1.DecideResponse
-	(*DisposeRequest)(nil),        // 22: pagurus.migrate.v1.DisposeRequest
-	(*DisposeResponse)(nil),       // 23: pagurus.migrate.v1.DisposeResponse
-	(*ForgetRequest)(nil),         // 24: pagurus.migrate.v1.ForgetRequest
-	(*ForgetResponse)(nil),        // 25: pagurus.migrate.v1.ForgetResponse
-	(*Round)(nil),                 // 26: pagurus.migrate.v1.Round
-	(*Progress)(nil),              // 27: pagurus.migrate.v1.Progress
-	(*Frozen)(nil),                // 28: pagurus.migrate.v1.Frozen
-	(*Prepared)(nil),              // 29: pagurus.migrate.v1.Prepared
-	(*Promised)(nil),              // 30: pagurus.migrate.v1.Promised
-	(*Ended)(nil),                 // 31: pagurus.migrate.v1.Ended
-	(*ReportRequest)(nil),         // 32: pagurus.migrate.v1.ReportRequest
-	(*ReportResponse)(nil),        // 33: pagurus.migrate.v1.ReportResponse
-	(*DecisionRequest)(nil),       // 34: pagurus.migrate.v1.DecisionRequest
-	(*DecisionResponse)(nil),      // 35: pagurus.migrate.v1.DecisionResponse
-	(*CheckAddressRequest)(nil),   // 36: pagurus.migrate.v1.CheckAddressRequest
-	(*CheckAddressResponse)(nil),  // 37: pagurus.migrate.v1.CheckAddressResponse
-	(*SetAddressesRequest)(nil),   // 38: pagurus.migrate.v1.SetAddressesRequest
-	(*SetAddressesResponse)(nil),  // 39: pagurus.migrate.v1.SetAddressesResponse
-	(*Connection)(nil),            // 40: pagurus.migrate.v1.Connection
-	(*ListGuestsRequest)(nil),     // 41: pagurus.migrate.v1.ListGuestsRequest
-	(*ListGuestsResponse)(nil),    // 42: pagurus.migrate.v1.ListGuestsResponse
-	(*Relayed)(nil),               // 43: pagurus.migrate.v1.Relayed
-	(*Passed)(nil),                // 44: pagurus.migrate.v1.Passed
-	(*PassOnRequest)(nil),         // 45: pagurus.migrate.v1.PassOnRequest
-	(*PassOnResponse)(nil),        // 46: pagurus.migrate.v1.PassOnResponse
-	(*AddressFailure)(nil),        // 47: pagurus.migrate.v1.AddressFailure
-	(*TalkRequest)(nil),           // 48: pagurus.migrate.v1.TalkRequest
-	(*TalkResponse)(nil),          // 49: pagurus.migrate.v1.TalkResponse
-	nil,                           // 50: pagurus.migrate.v1.DecideResponse.PhasesMsEntry
-	nil,                           // 51: pagurus.migrate.v1.Promised.PhasesMsEntry
-	(*durationpb.Duration)(nil),   // 52: google.protobuf.Duration
+	(*FreezeRequest)(nil),         // 20: pagurus.migrate.v1.FreezeRequest
+	(*FreezeResponse)(nil),        // 21: pagurus.migrate.v1.FreezeResponse
+	(*RunHookRequest)(nil),        // 22: pagurus.migrate.v1.RunHookRequest
+	(*RunHookResponse)(nil),       // 23: pagurus.migrate.v1.RunHookResponse
+	(*DecideRequest)(nil),         // 24: pagurus.migrate.v1.DecideRequest
+	(*DecideResponse)(nil),        // 25: pagurus.migrate.v1.DecideResponse
+	(*DisposeRequest)(nil),        // 26: pagurus.migrate.v1.DisposeRequest
+	(*DisposeResponse)(nil),       // 27: pagurus.migrate.v1.DisposeResponse
+	(*ForgetRequest)(nil),         // 28: pagurus.migrate.v1.ForgetRequest
+	(*ForgetResponse)(nil),        // 29: pagurus.migrate.v1.ForgetResponse
+	(*Round)(nil),                 // 30: pagurus.migrate.v1.Round
+	(*Progress)(nil),              // 31: pagurus.migrate.v1.Progress
+	(*Converged)(nil),             // 32: pagurus.migrate.v1.Converged
+	(*Frozen)(nil),                // 33: pagurus.migrate.v1.Frozen
+	(*Prepared)(nil),              // 34: pagurus.migrate.v1.Prepared
+	(*Promised)(nil),              // 35: pagurus.migrate.v1.Promised
+	(*Ended)(nil),                 // 36: pagurus.migrate.v1.Ended
+	(*ReportRequest)(nil),         // 37: pagurus.migrate.v1.ReportRequest
+	(*ReportResponse)(nil),        // 38: pagurus.migrate.v1.ReportResponse
+	(*DecisionRequest)(nil),       // 39: pagurus.migrate.v1.DecisionRequest
+	(*DecisionResponse)(nil),      // 40: pagurus.migrate.v1.DecisionResponse
+	(*CheckAddressRequest)(nil),   // 41: pagurus.migrate.v1.CheckAddressRequest
+	(*CheckAddressResponse)(nil),  // 42: pagurus.migrate.v1.CheckAddressResponse
+	(*SetAddressesRequest)(nil),   // 43: pagurus.migrate.v1.SetAddressesRequest
+	(*SetAddressesResponse)(nil),  // 44: pagurus.migrate.v1.SetAddressesResponse
+	(*Connection)(nil),            // 45: pagurus.migrate.v1.Connection
+	(*ListGuestsRequest)(nil),     // 46: pagurus.migrate.v1.ListGuestsRequest
+	(*ListGuestsResponse)(nil),    // 47: pagurus.migrate.v1.ListGuestsResponse
+	(*Relayed)(nil),               // 48: pagurus.migrate.v1.Relayed
+	(*Passed)(nil),                // 49: pagurus.migrate.v1.Passed
+	(*PassOnRequest)(nil),         // 50: pagurus.migrate.v1.PassOnRequest
+	(*PassOnResponse)(nil),        // 51: pagurus.migrate.v1.PassOnResponse
+	(*AddressFailure)(nil),        // 52: pagurus.migrate.v1.AddressFailure
+	(*TalkRequest)(nil),           // 53: pagurus.migrate.v1.TalkRequest
+	(*TalkResponse)(nil),          // 54: pagurus.migrate.v1.TalkResponse
+	nil,                           // 55: pagurus.migrate.v1.DecideResponse.PhasesMsEntry
+	nil,                           // 56: pagurus.migrate.v1.Promised.PhasesMsEntry
+	(*durationpb.Duration)(nil),   // 57: google.protobuf.Duration
 }
 var file_migrate_v1_agent_proto_depIdxs = []int32{
-	52, // 0: pagurus.migrate.v1.Options.max_downtime:type_name -> google.protobuf.Duration
+	57, // 0: pagurus.migrate.v1.Options.max_downtime:type_name -> google.protobuf.Duration
 	11, // 1: pagurus.migrate.v1.DescribeResponse.capabilities:type_name -> pagurus.migrate.v1.Capabilities
 	8,  // 2: pagurus.migrate.v1.ListProcessesResponse.processes:type_name -> pagurus.migrate.v1.Process
 	4,  // 3: pagurus.migrate.v1.InspectRequest.ref:type_name -> pagurus.migrate.v1.Ref
@@ -3650,70 +3958,76 @@ var file_migrate_v1_agent_proto_depIdxs = []int32{
 	5,  // 12: pagurus.migrate.v1.ReserveResponse.warnings:type_name -> pagurus.migrate.v1.Finding
 	4,  // 13: pagurus.migrate.v1.StartRequest.ref:type_name -> pagurus.migrate.v1.Ref
 	7,  // 14: pagurus.migrate.v1.StartRequest.options:type_name -> pagurus.migrate.v1.Options
-	4,  // 15: pagurus.migrate.v1.DecideRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	0,  // 16: pagurus.migrate.v1.DecideRequest.decision:type_name -> pagurus.migrate.v1.Decision
-	1,  // 17: pagurus.migrate.v1.DecideResponse.outcome:type_name -> pagurus.migrate.v1.Outcome
-	50, // 18: pagurus.migrate.v1.DecideResponse.phases_ms:type_name -> pagurus.migrate.v1.DecideResponse.PhasesMsEntry
-	4,  // 19: pagurus.migrate.v1.DisposeRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	4,  // 20: pagurus.migrate.v1.ForgetRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	26, // 21: pagurus.migrate.v1.Progress.rounds:type_name -> pagurus.migrate.v1.Round
-	26, // 22: pagurus.migrate.v1.Promised.rounds:type_name -> pagurus.migrate.v1.Round
-	51, // 23: pagurus.migrate.v1.Promised.phases_ms:type_name -> pagurus.migrate.v1.Promised.PhasesMsEntry
-	5,  // 24: pagurus.migrate.v1.Ended.blockers:type_name -> pagurus.migrate.v1.Finding
-	30, // 25: pagurus.migrate.v1.Ended.measured:type_name -> pagurus.migrate.v1.Promised
-	1,  // 26: pagurus.migrate.v1.Ended.outcome:type_name -> pagurus.migrate.v1.Outcome
-	4,  // 27: pagurus.migrate.v1.ReportRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	27, // 28: pagurus.migrate.v1.ReportRequest.progress:type_name -> pagurus.migrate.v1.Progress
-	28, // 29: pagurus.migrate.v1.ReportRequest.frozen:type_name -> pagurus.migrate.v1.Frozen
-	29, // 30: pagurus.migrate.v1.ReportRequest.prepared:type_name -> pagurus.migrate.v1.Prepared
-	30, // 31: pagurus.migrate.v1.ReportRequest.promised:type_name -> pagurus.migrate.v1.Promised
-	31, // 32: pagurus.migrate.v1.ReportRequest.ended:type_name -> pagurus.migrate.v1.Ended
-	0,  // 33: pagurus.migrate.v1.ReportResponse.decision:type_name -> pagurus.migrate.v1.Decision
-	4,  // 34: pagurus.migrate.v1.DecisionRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	0,  // 35: pagurus.migrate.v1.DecisionResponse.decision:type_name -> pagurus.migrate.v1.Decision
-	47, // 36: pagurus.migrate.v1.SetAddressesResponse.failures:type_name -> pagurus.migrate.v1.AddressFailure
-	44, // 37: pagurus.migrate.v1.ListGuestsResponse.passed:type_name -> pagurus.migrate.v1.Passed
-	40, // 38: pagurus.migrate.v1.ListGuestsResponse.guests:type_name -> pagurus.migrate.v1.Connection
-	43, // 39: pagurus.migrate.v1.ListGuestsResponse.relayed:type_name -> pagurus.migrate.v1.Relayed
-	40, // 40: pagurus.migrate.v1.Passed.connections:type_name -> pagurus.migrate.v1.Connection
-	40, // 41: pagurus.migrate.v1.PassOnRequest.connections:type_name -> pagurus.migrate.v1.Connection
-	9,  // 42: pagurus.migrate.v1.Agent.Describe:input_type -> pagurus.migrate.v1.DescribeRequest
-	12, // 43: pagurus.migrate.v1.Agent.ListProcesses:input_type -> pagurus.migrate.v1.ListProcessesRequest
-	14, // 44: pagurus.migrate.v1.Agent.Inspect:input_type -> pagurus.migrate.v1.InspectRequest
-	16, // 45: pagurus.migrate.v1.Agent.Reserve:input_type -> pagurus.migrate.v1.ReserveRequest
-	18, // 46: pagurus.migrate.v1.Agent.Start:input_type -> pagurus.migrate.v1.StartRequest
-	20, // 47: pagurus.migrate.v1.Agent.Decide:input_type -> pagurus.migrate.v1.DecideRequest
-	22, // 48: pagurus.migrate.v1.Agent.Dispose:input_type -> pagurus.migrate.v1.DisposeRequest
-	24, // 49: pagurus.migrate.v1.Agent.Forget:input_type -> pagurus.migrate.v1.ForgetRequest
-	36, // 50: pagurus.migrate.v1.Agent.CheckAddress:input_type -> pagurus.migrate.v1.CheckAddressRequest
-	38, // 51: pagurus.migrate.v1.Agent.SetAddresses:input_type -> pagurus.migrate.v1.SetAddressesRequest
-	41, // 52: pagurus.migrate.v1.Agent.ListGuests:input_type -> pagurus.migrate.v1.ListGuestsRequest
-	45, // 53: pagurus.migrate.v1.Agent.PassOn:input_type -> pagurus.migrate.v1.PassOnRequest
-	48, // 54: pagurus.migrate.v1.Agent.Talk:input_type -> pagurus.migrate.v1.TalkRequest
-	32, // 55: pagurus.migrate.v1.Coordinator.Report:input_type -> pagurus.migrate.v1.ReportRequest
-	34, // 56: pagurus.migrate.v1.Coordinator.Decision:input_type -> pagurus.migrate.v1.DecisionRequest
-	2,  // 57: pagurus.migrate.v1.Member.Introduce:input_type -> pagurus.migrate.v1.IntroduceRequest
-	10, // 58: pagurus.migrate.v1.Agent.Describe:output_type -> pagurus.migrate.v1.DescribeResponse
-	13, // 59: pagurus.migrate.v1.Agent.ListProcesses:output_type -> pagurus.migrate.v1.ListProcessesResponse
-	15, // 60: pagurus.migrate.v1.Agent.Inspect:output_type -> pagurus.migrate.v1.InspectResponse
-	17, // 61: pagurus.migrate.v1.Agent.Reserve:output_type -> pagurus.migrate.v1.ReserveResponse
-	19, // 62: pagurus.migrate.v1.Agent.Start:output_type -> pagurus.migrate.v1.StartResponse
-	21, // 63: pagurus.migrate.v1.Agent.Decide:output_type -> pagurus.migrate.v1.DecideResponse
-	23, // 64: pagurus.migrate.v1.Agent.Dispose:output_type -> pagurus.migrate.v1.DisposeResponse
-	25, // 65: pagurus.migrate.v1.Agent.Forget:output_type -> pagurus.migrate.v1.ForgetResponse
-	37, // 66: pagurus.migrate.v1.Agent.CheckAddress:output_type -> pagurus.migrate.v1.CheckAddressResponse
-	39, // 67: pagurus.migrate.v1.Agent.SetAddresses:output_type -> pagurus.migrate.v1.SetAddressesResponse
-	42, // 68: pagurus.migrate.v1.Agent.ListGuests:output_type -> pagurus.migrate.v1.ListGuestsResponse
-	46, // 69: pagurus.migrate.v1.Agent.PassOn:output_type -> pagurus.migrate.v1.PassOnResponse
-	49, // 70: pagurus.migrate.v1.Agent.Talk:output_type -> pagurus.migrate.v1.TalkResponse
-	33, // 71: pagurus.migrate.v1.Coordinator.Report:output_type -> pagurus.migrate.v1.ReportResponse
-	35, // 72: pagurus.migrate.v1.Coordinator.Decision:output_type -> pagurus.migrate.v1.DecisionResponse
-	3,  // 73: pagurus.migrate.v1.Member.Introduce:output_type -> pagurus.migrate.v1.IntroduceResponse
-	58, // [58:74] is the sub-list for method output_type
-	42, // [42:58] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	4,  // 15: pagurus.migrate.v1.FreezeRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	4,  // 16: pagurus.migrate.v1.DecideRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	0,  // 17: pagurus.migrate.v1.DecideRequest.decision:type_name -> pagurus.migrate.v1.Decision
+	1,  // 18: pagurus.migrate.v1.DecideResponse.outcome:type_name -> pagurus.migrate.v1.Outcome
+	55, // 19: pagurus.migrate.v1.DecideResponse.phases_ms:type_name -> pagurus.migrate.v1.DecideResponse.PhasesMsEntry
+	4,  // 20: pagurus.migrate.v1.DisposeRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	4,  // 21: pagurus.migrate.v1.ForgetRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	30, // 22: pagurus.migrate.v1.Progress.rounds:type_name -> pagurus.migrate.v1.Round
+	30, // 23: pagurus.migrate.v1.Promised.rounds:type_name -> pagurus.migrate.v1.Round
+	56, // 24: pagurus.migrate.v1.Promised.phases_ms:type_name -> pagurus.migrate.v1.Promised.PhasesMsEntry
+	5,  // 25: pagurus.migrate.v1.Ended.blockers:type_name -> pagurus.migrate.v1.Finding
+	35, // 26: pagurus.migrate.v1.Ended.measured:type_name -> pagurus.migrate.v1.Promised
+	1,  // 27: pagurus.migrate.v1.Ended.outcome:type_name -> pagurus.migrate.v1.Outcome
+	4,  // 28: pagurus.migrate.v1.ReportRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	31, // 29: pagurus.migrate.v1.ReportRequest.progress:type_name -> pagurus.migrate.v1.Progress
+	33, // 30: pagurus.migrate.v1.ReportRequest.frozen:type_name -> pagurus.migrate.v1.Frozen
+	34, // 31: pagurus.migrate.v1.ReportRequest.prepared:type_name -> pagurus.migrate.v1.Prepared
+	35, // 32: pagurus.migrate.v1.ReportRequest.promised:type_name -> pagurus.migrate.v1.Promised
+	36, // 33: pagurus.migrate.v1.ReportRequest.ended:type_name -> pagurus.migrate.v1.Ended
+	32, // 34: pagurus.migrate.v1.ReportRequest.converged:type_name -> pagurus.migrate.v1.Converged
+	0,  // 35: pagurus.migrate.v1.ReportResponse.decision:type_name -> pagurus.migrate.v1.Decision
+	4,  // 36: pagurus.migrate.v1.DecisionRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	0,  // 37: pagurus.migrate.v1.DecisionResponse.decision:type_name -> pagurus.migrate.v1.Decision
+	52, // 38: pagurus.migrate.v1.SetAddressesResponse.failures:type_name -> pagurus.migrate.v1.AddressFailure
+	49, // 39: pagurus.migrate.v1.ListGuestsResponse.passed:type_name -> pagurus.migrate.v1.Passed
+	45, // 40: pagurus.migrate.v1.ListGuestsResponse.guests:type_name -> pagurus.migrate.v1.Connection
+	48, // 41: pagurus.migrate.v1.ListGuestsResponse.relayed:type_name -> pagurus.migrate.v1.Relayed
+	45, // 42: pagurus.migrate.v1.Passed.connections:type_name -> pagurus.migrate.v1.Connection
+	45, // 43: pagurus.migrate.v1.PassOnRequest.connections:type_name -> pagurus.migrate.v1.Connection
+	9,  // 44: pagurus.migrate.v1.Agent.Describe:input_type -> pagurus.migrate.v1.DescribeRequest
+	12, // 45: pagurus.migrate.v1.Agent.ListProcesses:input_type -> pagurus.migrate.v1.ListProcessesRequest
+	14, // 46: pagurus.migrate.v1.Agent.Inspect:input_type -> pagurus.migrate.v1.InspectRequest
+	16, // 47: pagurus.migrate.v1.Agent.Reserve:input_type -> pagurus.migrate.v1.ReserveRequest
+	18, // 48: pagurus.migrate.v1.Agent.Start:input_type -> pagurus.migrate.v1.StartRequest
+	20, // 49: pagurus.migrate.v1.Agent.Freeze:input_type -> pagurus.migrate.v1.FreezeRequest
+	22, // 50: pagurus.migrate.v1.Agent.RunHook:input_type -> pagurus.migrate.v1.RunHookRequest
+	24, // 51: pagurus.migrate.v1.Agent.Decide:input_type -> pagurus.migrate.v1.DecideRequest
+	26, // 52: pagurus.migrate.v1.Agent.Dispose:input_type -> pagurus.migrate.v1.DisposeRequest
+	28, // 53: pagurus.migrate.v1.Agent.Forget:input_type -> pagurus.migrate.v1.ForgetRequest
+	41, // 54: pagurus.migrate.v1.Agent.CheckAddress:input_type -> pagurus.migrate.v1.CheckAddressRequest
+	43, // 55: pagurus.migrate.v1.Agent.SetAddresses:input_type -> pagurus.migrate.v1.SetAddressesRequest
+	46, // 56: pagurus.migrate.v1.Agent.ListGuests:input_type -> pagurus.migrate.v1.ListGuestsRequest
+	50, // 57: pagurus.migrate.v1.Agent.PassOn:input_type -> pagurus.migrate.v1.PassOnRequest
+	53, // 58: pagurus.migrate.v1.Agent.Talk:input_type -> pagurus.migrate.v1.TalkRequest
+	37, // 59: pagurus.migrate.v1.Coordinator.Report:input_type -> pagurus.migrate.v1.ReportRequest
+	39, // 60: pagurus.migrate.v1.Coordinator.Decision:input_type -> pagurus.migrate.v1.DecisionRequest
+	2,  // 61: pagurus.migrate.v1.Member.Introduce:input_type -> pagurus.migrate.v1.IntroduceRequest
+	10, // 62: pagurus.migrate.v1.Agent.Describe:output_type -> pagurus.migrate.v1.DescribeResponse
+	13, // 63: pagurus.migrate.v1.Agent.ListProcesses:output_type -> pagurus.migrate.v1.ListProcessesResponse
+	15, // 64: pagurus.migrate.v1.Agent.Inspect:output_type -> pagurus.migrate.v1.InspectResponse
+	17, // 65: pagurus.migrate.v1.Agent.Reserve:output_type -> pagurus.migrate.v1.ReserveResponse
+	19, // 66: pagurus.migrate.v1.Agent.Start:output_type -> pagurus.migrate.v1.StartResponse
+	21, // 67: pagurus.migrate.v1.Agent.Freeze:output_type -> pagurus.migrate.v1.FreezeResponse
+	23, // 68: pagurus.migrate.v1.Agent.RunHook:output_type -> pagurus.migrate.v1.RunHookResponse
+	25, // 69: pagurus.migrate.v1.Agent.Decide:output_type -> pagurus.migrate.v1.DecideResponse
+	27, // 70: pagurus.migrate.v1.Agent.Dispose:output_type -> pagurus.migrate.v1.DisposeResponse
+	29, // 71: pagurus.migrate.v1.Agent.Forget:output_type -> pagurus.migrate.v1.ForgetResponse
+	42, // 72: pagurus.migrate.v1.Agent.CheckAddress:output_type -> pagurus.migrate.v1.CheckAddressResponse
+	44, // 73: pagurus.migrate.v1.Agent.SetAddresses:output_type -> pagurus.migrate.v1.SetAddressesResponse
+	47, // 74: pagurus.migrate.v1.Agent.ListGuests:output_type -> pagurus.migrate.v1.ListGuestsResponse
+	51, // 75: pagurus.migrate.v1.Agent.PassOn:output_type -> pagurus.migrate.v1.PassOnResponse
+	54, // 76: pagurus.migrate.v1.Agent.Talk:output_type -> pagurus.migrate.v1.TalkResponse
+	38, // 77: pagurus.migrate.v1.Coordinator.Report:output_type -> pagurus.migrate.v1.ReportResponse
+	40, // 78: pagurus.migrate.v1.Coordinator.Decision:output_type -> pagurus.migrate.v1.DecisionResponse
+	3,  // 79: pagurus.migrate.v1.Member.Introduce:output_type -> pagurus.migrate.v1.IntroduceResponse
+	62, // [62:80] is the sub-list for method output_type
+	44, // [44:62] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_migrate_v1_agent_proto_init() }
@@ -3722,12 +4036,13 @@ func file_migrate_v1_agent_proto_init() {
 		return
 	}
 	file_migrate_v1_agent_proto_msgTypes[4].OneofWrappers = []any{}
-	file_migrate_v1_agent_proto_msgTypes[30].OneofWrappers = []any{
+	file_migrate_v1_agent_proto_msgTypes[35].OneofWrappers = []any{
 		(*ReportRequest_Progress)(nil),
 		(*ReportRequest_Frozen)(nil),
 		(*ReportRequest_Prepared)(nil),
 		(*ReportRequest_Promised)(nil),
 		(*ReportRequest_Ended)(nil),
+		(*ReportRequest_Converged)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3735,7 +4050,7 @@ func file_migrate_v1_agent_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_migrate_v1_agent_proto_rawDesc), len(file_migrate_v1_agent_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   50,
+			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -28,6 +28,8 @@ const (
 	Agent_Inspect_FullMethodName       = "/pagurus.migrate.v1.Agent/Inspect"
 	Agent_Reserve_FullMethodName       = "/pagurus.migrate.v1.Agent/Reserve"
 	Agent_Start_FullMethodName         = "/pagurus.migrate.v1.Agent/Start"
+	Agent_Freeze_FullMethodName        = "/pagurus.migrate.v1.Agent/Freeze"
+	Agent_RunHook_FullMethodName       = "/pagurus.migrate.v1.Agent/RunHook"
 	Agent_Decide_FullMethodName        = "/pagurus.migrate.v1.Agent/Decide"
 	Agent_Dispose_FullMethodName       = "/pagurus.migrate.v1.Agent/Dispose"
 	Agent_Forget_FullMethodName        = "/pagurus.migrate.v1.Agent/Forget"
@@ -60,6 +62,12 @@ type AgentClient interface {
 	// Start orders the source to begin pre-copy. It returns once the migration
 	// runs; everything after that is told by Coordinator.Report.
 	Start(ctx context.Context, in *StartRequest, opts ...grpc.CallOption) (*StartResponse, error)
+	// Freeze lets a source go on that was started with await_freeze.
+	Freeze(ctx context.Context, in *FreezeRequest, opts ...grpc.CallOption) (*FreezeResponse, error)
+	// RunHook runs a program of the host's hooks_dir, and kills it when the call
+	// ends. Unlike an order it is done as often as it is asked for. If the program
+	// fails, or there is none: FAILED_PRECONDITION.
+	RunHook(ctx context.Context, in *RunHookRequest, opts ...grpc.CallOption) (*RunHookResponse, error)
 	// Decide tells a side the decision that the log holds, and returns when it
 	// has been carried out there. Sent again after a lost answer, it answers
 	// with the same outcome.
@@ -142,6 +150,26 @@ func (c *agentClient) Start(ctx context.Context, in *StartRequest, opts ...grpc.
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StartResponse)
 	err := c.cc.Invoke(ctx, Agent_Start_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *agentClient) Freeze(ctx context.Context, in *FreezeRequest, opts ...grpc.CallOption) (*FreezeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FreezeResponse)
+	err := c.cc.Invoke(ctx, Agent_Freeze_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *agentClient) RunHook(ctx context.Context, in *RunHookRequest, opts ...grpc.CallOption) (*RunHookResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RunHookResponse)
+	err := c.cc.Invoke(ctx, Agent_RunHook_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -253,6 +281,12 @@ type AgentServer interface {
 	// Start orders the source to begin pre-copy. It returns once the migration
 	// runs; everything after that is told by Coordinator.Report.
 	Start(context.Context, *StartRequest) (*StartResponse, error)
+	// Freeze lets a source go on that was started with await_freeze.
+	Freeze(context.Context, *FreezeRequest) (*FreezeResponse, error)
+	// RunHook runs a program of the host's hooks_dir, and kills it when the call
+	// ends. Unlike an order it is done as often as it is asked for. If the program
+	// fails, or there is none: FAILED_PRECONDITION.
+	RunHook(context.Context, *RunHookRequest) (*RunHookResponse, error)
 	// Decide tells a side the decision that the log holds, and returns when it
 	// has been carried out there. Sent again after a lost answer, it answers
 	// with the same outcome.
@@ -305,6 +339,12 @@ func (UnimplementedAgentServer) Reserve(context.Context, *ReserveRequest) (*Rese
 }
 func (UnimplementedAgentServer) Start(context.Context, *StartRequest) (*StartResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Start not implemented")
+}
+func (UnimplementedAgentServer) Freeze(context.Context, *FreezeRequest) (*FreezeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Freeze not implemented")
+}
+func (UnimplementedAgentServer) RunHook(context.Context, *RunHookRequest) (*RunHookResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RunHook not implemented")
 }
 func (UnimplementedAgentServer) Decide(context.Context, *DecideRequest) (*DecideResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Decide not implemented")
@@ -437,6 +477,42 @@ func _Agent_Start_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AgentServer).Start(ctx, req.(*StartRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Agent_Freeze_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FreezeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServer).Freeze(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Agent_Freeze_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServer).Freeze(ctx, req.(*FreezeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Agent_RunHook_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RunHookRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServer).RunHook(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Agent_RunHook_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServer).RunHook(ctx, req.(*RunHookRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -600,6 +676,14 @@ var Agent_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Start",
 			Handler:    _Agent_Start_Handler,
+		},
+		{
+			MethodName: "Freeze",
+			Handler:    _Agent_Freeze_Handler,
+		},
+		{
+			MethodName: "RunHook",
+			Handler:    _Agent_RunHook_Handler,
 		},
 		{
 			MethodName: "Decide",

@@ -1,0 +1,129 @@
+package coordinator
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"reflect"
+	"slices"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/trust"
+)
+
+// maxHooks bounds what one migration can have to call, and its log.
+const maxHooks = 50
+
+func (s *Server) registerHooks(a huma.API) {
+	a.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[migrate.HookCall](), true, "") // which no answer brings into the description
+	huma.Register(a, huma.Operation{
+		OperationID: "hooks", Method: http.MethodGet, Path: "/v1/hooks", Summary: "All hooks, by name, without their secrets",
+	}, func(ctx context.Context, _ *struct{}) (*document[api.Hooks], error) {
+		all := s.settings.Hooks.All()
+		for i := range all {
+			all[i] = told(all[i])
+		}
+		return answer(api.Hooks{Hooks: all}, requesterOf(ctx).maySeeHooks())
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "set-hook", Method: http.MethodPut, Path: "/v1/hooks/{name}", Summary: "Set a hook",
+		Description: "In the place of the one of that name. It gets a HookCall at its points of the migrations that begin from now on. " +
+			"A webhook is signed as by Standard Webhooks, and answers 2xx, or 409 with the reason of a veto; a program ends with 0, or with 77 after a line with the reason.",
+	}, func(ctx context.Context, in *struct {
+		Name string `path:"name" maxLength:"63"`
+		Body migrate.Hook
+	},
+	) (*document[migrate.Hook], error) {
+		note(ctx, "hook", told(in.Body))
+		if err := requesterOf(ctx).mayManageAll("set a hook"); err != nil {
+			return nil, err
+		}
+		h := in.Body.WithDefaults()
+		if h.Name != "" && h.Name != in.Name {
+			return nil, invalid(fmt.Errorf("the path names the hook %s, and the body %.70q", in.Name, h.Name))
+		}
+		h.Name = in.Name
+		if err := h.Validate(); err != nil {
+			return nil, invalid(err)
+		}
+		if !s.settings.Hooks.Has(h.Name) && len(s.settings.Hooks.Names()) >= maxHooks {
+			return nil, invalid(fmt.Errorf("there are %d hooks already", maxHooks))
+		}
+		return answer(told(h), s.settings.Hooks.Put(ctx, h.Name, h))
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "remove-hook", Method: http.MethodDelete, Path: "/v1/hooks/{name}", Summary: "Remove a hook",
+		Description: "It is not called any more, nor for migrations that are under way. Answers with what it was.",
+	}, func(ctx context.Context, in *struct {
+		Name string `path:"name" maxLength:"63"`
+	},
+	) (*document[migrate.Hook], error) {
+		if err := requesterOf(ctx).mayManageAll("remove a hook"); err != nil {
+			return nil, err
+		}
+		h, there := s.settings.Hooks.Find(in.Name)
+		if !there {
+			return nil, newProblem(http.StatusNotFound, api.CodeNotFound, "no such hook: "+in.Name)
+		}
+		return answer(told(h), s.settings.Hooks.Remove(ctx, in.Name))
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "deliveries", Method: http.MethodGet, Path: "/v1/deliveries", Summary: "What hooks were told, and what came of it",
+		Description: "Of the last 1,000 migrations that had hooks, the newest first.",
+	}, func(ctx context.Context, in *struct {
+		Migration string `query:"migration" maxLength:"64" doc:"only of this one"`
+		Hook      string `query:"hook" maxLength:"63" doc:"only those of this hook"`
+		Limit     int    `query:"limit" minimum:"1" maximum:"1000" default:"20" doc:"of how many migrations"`
+	},
+	) (*document[api.Deliveries], error) {
+		if err := requesterOf(ctx).maySeeHooks(); err != nil {
+			return nil, err
+		}
+		return answer(api.Deliveries{Migrations: s.deliveries(in.Migration, in.Hook, in.Limit)}, nil)
+	})
+}
+
+func (s *Server) deliveries(migration, hook string, limit int) []migrate.HookLog {
+	ids := []string{migration}
+	if migration == "" {
+		ids = s.settings.HookLogs.Names()
+	}
+	all := []migrate.HookLog{}
+	for _, id := range slices.Backward(ids) {
+		if l, there := s.hooks.Log(id); there && (hook == "" || slices.Contains(l.Hooks, hook)) {
+			l.Deliveries = slices.DeleteFunc(l.Deliveries, func(d migrate.Delivery) bool { return hook != "" && d.Hook != hook })
+			if all = append(all, l); len(all) == limit {
+				break
+			}
+		}
+	}
+	return all
+}
+
+// told is a hook as anybody gets to see it.
+func told(h migrate.Hook) migrate.Hook {
+	h.Secret = ""
+	return h
+}
+
+// maySeeHooks reports who may not: they tell of all hosts and users.
+func (r requester) maySeeHooks() error {
+	if !r.seesAll() {
+		return r.forbidden("it takes a viewer of all hosts and users to see hooks")
+	}
+	return nil
+}
+
+// addressOf is that of a host's agent; empty if gossip knows none.
+func (s *Server) addressOf(host string) string {
+	m, _ := s.group.Member(trust.RoleAgent, host)
+	address, _, _ := net.SplitHostPort(m.Meta.GRPC)
+	return address
+}

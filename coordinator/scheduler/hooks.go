@@ -1,0 +1,93 @@
+package scheduler
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
+)
+
+// Hooks are called at the points before a decision. Where methods return findings, the migration is not to go on; they fail only if
+// ctx ends, and return early if the migration is decided. What was called before, under whatever leader, is not called again.
+type Hooks interface {
+	// Any reports whether there is a hook at all.
+	Any() bool
+	// Begin finds those of a migration that could move this tree, and calls them at pre-move.
+	Begin(ctx context.Context, r migrate.Record, tree []migrate.Process, addresses []netip.Prefix) ([]migrate.Finding, error)
+	// Has reports whether it has found any.
+	Has(id string) bool
+	// Call calls them at points, one after the other. predictedMS is zero if it is not known.
+	Call(ctx context.Context, id string, predictedMS float64, points ...migrate.Point) ([]migrate.Finding, error)
+}
+
+func (w *worker) hooked() bool { return w.s.hooks != nil && w.s.hooks.Has(w.id) }
+
+// beforeMove calls hooks if a check finds that the process could move: they may take longer than a reservation lasts, and change what
+// the process has. It reports whether the migration goes on.
+func (w *worker) beforeMove(ctx context.Context, r migrate.Record) (bool, error) {
+	if w.s.hooks == nil || !w.s.hooks.Any() {
+		return true, nil
+	}
+	// What an earlier leader may have reserved would be in the way of a check.
+	f, err := w.s.look(ctx, r, look{pid: r.PID, from: r.From, to: r.To, options: r.Options, awayOnly: w.inherited})
+	if err == nil && len(f.blockers) == 0 {
+		w.update(func(a *migrate.Attempt) { a.Waiting = "it waits for its hooks" })
+		f.blockers, err = w.s.hooks.Begin(ctx, r, f.tree, f.addresses)
+		w.waiting("")
+	}
+	if err != nil {
+		return false, err
+	}
+	if len(f.blockers) > 0 {
+		return false, w.write(ctx, migrate.PreflightDone{
+			Command: f.command(r.PID), Blockers: f.blockers, Warnings: f.warnings, Reserved: w.inherited && f.answered, At: now(),
+		})
+	}
+	r, _ = w.s.log.Record(w.id)
+	return r.State == migrate.StatePending, nil
+}
+
+// beforeFreeze calls hooks, and lets the source go on unless it returns findings. A source that does not answer is attend's business.
+func (w *worker) beforeFreeze(ctx context.Context, r migrate.Record, a migrate.Attempt) []migrate.Finding {
+	found, err := w.s.hooks.Call(ctx, w.id, a.PredictedMS, migrate.PreFreeze)
+	if now, _ := w.s.log.Record(w.id); err != nil || len(found) > 0 || now.State != migrate.StatePrecopy {
+		return found
+	}
+	_ = w.order(ctx, r, migrate.SideSource, "freeze", func(ctx context.Context, agent migratev1.AgentClient) error { // which fails only if ctx ends
+		_, err := agent.Freeze(ctx, &migratev1.FreezeRequest{Ref: w.ref(r)})
+		return unlessNotFound(err)
+	})
+	return nil
+}
+
+// beforeResume calls the hooks for which the process stands still. A strict migration waits no longer than it may.
+func (w *worker) beforeResume(ctx context.Context, r migrate.Record, a migrate.Attempt) ([]migrate.Finding, error) {
+	limited := ctx
+	if r.Options.Strict {
+		var cancel context.CancelFunc
+		limited, cancel = context.WithTimeout(ctx, r.Options.MaxDowntime-time.Duration(a.Measured.DowntimeMS*float64(time.Millisecond)))
+		defer cancel()
+	}
+	found, err := w.s.hooks.Call(limited, w.id, a.PredictedMS, migrate.PostFreeze, migrate.PreResume)
+	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		return []migrate.Finding{migrate.Findingf(migrate.CodeHookFailed, "allow more with --max-downtime",
+			"with its hooks it would stand still for more than %v", r.Options.MaxDowntime)}, nil
+	}
+	return found, err
+}
+
+// refuse proposes to give up for what hooks have said.
+func refuse(a migrate.Attempt, found []migrate.Finding) migrate.Decided {
+	d := a.Abort(found[0].Detail)
+	d.Blockers = found
+	return d
+}
+
+// errNoHooks is of an agent that would freeze without waiting for hooks.
+func errNoHooks(host string) error {
+	return fmt.Errorf("its agent is of a release without hooks, and the migration has some: upgrade %s", host)
+}
