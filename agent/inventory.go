@@ -141,11 +141,7 @@ func commandLine(data []byte) string {
 		}
 		return r
 	}, strings.ToValidUTF8(string(data), " "))
-	text = strings.TrimSpace(text)
-	if len(text) > maxCommandBytes {
-		text = strings.ToValidUTF8(text[:maxCommandBytes], "") + "..."
-	}
-	return text
+	return migrate.Clip(strings.TrimSpace(text), maxCommandBytes)
 }
 
 // inspect is the source's half of preflight: what can be seen without touching

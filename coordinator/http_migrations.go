@@ -98,9 +98,6 @@ func (s *Server) registerMigrations(a huma.API) {
 		if b.Priority > 0 && len(requesterOf(ctx).Scope.UIDs()) > 0 {
 			return nil, requesterOf(ctx).forbidden("it is for the processes of some users, not to go before others")
 		}
-		if err := s.needRoom(); err != nil && !s.scheduler.Knows(move.Key) {
-			return nil, err
-		}
 		created, err := s.planner.Move(ctx, move)
 		note(ctx, "options", move.Options, logline.KeyMigration, created.ID)
 		return answer(created, err)

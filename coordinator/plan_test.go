@@ -172,6 +172,20 @@ func TestPolicies(t *testing.T) {
 	}
 }
 
+func TestPolicyGrowsStricter(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, []int{7})
+	ctx, client := t.Context(), c.Operator()
+	for _, stricter := range []migrate.Policy{{Name: "it", Strict: true}, {Name: "it", Require: migrate.Labels{"disk": "ssd"}}} {
+		must(t, client.SetPolicy(ctx, migrate.Policy{Name: "it", Hours: later()}))
+		r := ask(t, client, api.MoveRequest{PID: 7, To: "host-b"})
+		must(t, client.SetPolicy(ctx, stricter))
+		if r = c.Settle(client, r.ID, migrate.StateRefused); r.Blockers[0].Code != migrate.CodePolicy {
+			t.Errorf("%+v", r)
+		}
+	}
+}
+
 // One at a time, by priority, also under the next leader.
 func TestQueue(t *testing.T) {
 	t.Parallel()

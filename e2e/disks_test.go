@@ -3,6 +3,7 @@ package e2e
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -57,15 +58,19 @@ func TestFullDisks(t *testing.T) {
 	f := newFault(t, "host-a", "promised")
 	f.begin()
 	f.await("the migration to be held", f.isHeld)
-	var ends []func()
-	for _, h := range bed.Lab.Hosts() {
-		ends = append(ends, filled(f, h.Name(), "coordinator"))
-	}
 	client, err := api.NewClient(api.Config{Socket: bed.Lab.Sockets()[2]})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
+	// A drain that runs already has nothing to move until the process has arrived.
+	if _, err := client.Drain(f.ctx, "host-b", api.DrainRequest{}); err != nil {
+		t.Fatal(err)
+	}
+	var ends []func()
+	for _, h := range bed.Lab.Hosts() {
+		ends = append(ends, filled(f, h.Name(), "coordinator"))
+	}
 	pid := 1 << 22
 	await := func(what string, full bool) {
 		t.Helper()
@@ -82,6 +87,16 @@ func TestFullDisks(t *testing.T) {
 	}
 	await("migrations to be refused", true)
 	f.letGo()
+	err = testbed.Await(f.ctx, "the drain to wait", func() (bool, error) {
+		d, err := client.DrainOf(f.ctx, "host-b")
+		if err == nil && d.Migrations > 0 {
+			err = fmt.Errorf("it has begun a migration: %+v", d)
+		}
+		return strings.Contains(d.Waiting, "disks are full"), err
+	})
+	if _, undoErr := client.Undrain(f.ctx, "host-b"); err != nil || undoErr != nil {
+		t.Fatal(err, undoErr)
+	}
 	f.judge([]migrate.State{migrate.StateDone})
 	for _, end := range ends {
 		end()

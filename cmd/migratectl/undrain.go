@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -84,7 +85,11 @@ func moveBack(ctx context.Context, client *api.Client, d migrate.Drain, progress
 func moveOneBack(ctx context.Context, client *api.Client, d migrate.Drain, t migrate.DrainedTree, pid int) (r migrate.Report, err error) {
 	there, err := client.Processes(ctx, t.To)
 	// Another one may have got its number since.
-	if err != nil || !slices.ContainsFunc(there.Processes, func(p migrate.Process) bool { return p.PID == pid && program(p.Command) == program(t.Command) }) {
+	same := func(p migrate.Process) bool {
+		kept, clipped := strings.CutSuffix(t.Command, "...")
+		return p.PID == pid && (program(p.Command) == program(t.Command) || clipped && strings.HasPrefix(p.Command, kept))
+	}
+	if err != nil || !slices.ContainsFunc(there.Processes, same) {
 		return r, err
 	}
 	r, err = client.Move(ctx, api.MoveRequest{PID: pid, From: t.To, To: d.Host, Options: d.Options, Priority: d.Priority, Cause: "undrain of " + d.Host})

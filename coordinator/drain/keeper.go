@@ -149,16 +149,15 @@ func (k *Keeper) Lead(ctx context.Context) {
 				k.logger.Warn("a step of a drain is tried again", logline.KeyHost, d.Host, logline.KeyError, err)
 			}
 		}
-		for _, pause := range []struct {
-			lasts  time.Duration
-			unless <-chan struct{}
-		}{{mostPause, more}, {leastPause, nil}} {
-			select {
-			case <-time.After(pause.lasts):
-			case <-pause.unless:
-			case <-ctx.Done():
-				return
-			}
+		select {
+		case <-time.After(mostPause):
+		case <-more:
+		case <-ctx.Done():
+		}
+		select {
+		case <-time.After(leastPause):
+		case <-ctx.Done():
+			return
 		}
 	}
 }
@@ -219,6 +218,10 @@ func (k *Keeper) advance(ctx context.Context, d *migrate.Drain) error {
 }
 
 func (k *Keeper) move(ctx context.Context, d *migrate.Drain, t *migrate.DrainedTree) error {
+	if err := k.planner.Room(); err != nil {
+		d.Waiting = err.Error()
+		return nil
+	}
 	among, err := trust.NewScope(d.To, nil)
 	if err != nil {
 		return err

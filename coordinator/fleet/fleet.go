@@ -73,8 +73,9 @@ func (f *Fleet) ask(ctx context.Context, agents []member.Member, patience time.D
 func (f *Fleet) Hosts(ctx context.Context, wanted func(host string) bool) []migrate.Host {
 	migrations := make(map[string]int)
 	for _, r := range f.Unsettled() {
-		migrations[r.From]++
-		migrations[r.To]++
+		if migrations[r.From]++; r.To != r.From {
+			migrations[r.To]++
+		}
 	}
 	agents := f.agents(wanted)
 	hosts := make([]migrate.Host, len(agents))

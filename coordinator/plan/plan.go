@@ -17,6 +17,8 @@ type Planner struct {
 	Fleet     *fleet.Fleet
 	// Introduced says that gossip has had time to tell this server of all hosts.
 	Introduced func() bool
+	// Room reports that no migration is to begin, as it may not be written to its end.
+	Room func() error
 }
 
 // A Request asks for a process to move.
@@ -36,6 +38,9 @@ type Request struct {
 
 // Move writes a migration down, which may be refused already, and returns it.
 func (p *Planner) Move(ctx context.Context, r Request) (migrate.Report, error) {
+	if err := p.Room(); err != nil && !p.Scheduler.Knows(r.Key) {
+		return migrate.Report{}, err
+	}
 	d, err := p.draft(ctx, r)
 	if err != nil {
 		return migrate.Report{}, err

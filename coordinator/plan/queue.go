@@ -25,18 +25,22 @@ func (r Rules) Queue(waiting, begun []migrate.Record) map[string]scheduler.Verdi
 	return queue{limits, r.Settings.Policies.All(), r.Settings.Drains.Has}.judge(waiting, begun, time.Now())
 }
 
-// Vet refuses a migration that would get past a policy: the tree has grown while it waited, another process has got the PID, or the
-// policy is new.
+// Vet refuses a migration that would get past a policy: the tree has grown while it waited, another process has got the PID, the
+// policy is new or stricter, or the destination has lost a label.
 func (r Rules) Vet(m migrate.Record, tree []migrate.Process) []migrate.Finding {
-	labels, _ := r.Settings.Labels.Find(m.From)
-	d := draft{options: m.Options}
-	d.obey(r.Settings.Policies.All(), tree, labels)
-	for _, name := range d.policies {
-		if len(d.blockers) == 0 && !slices.Contains(m.Terms.Policies, name) {
-			d.blockers = append(d.blockers, overtaken("policy "+name))
+	from, _ := r.Settings.Labels.Find(m.From)
+	to, _ := r.Settings.Labels.Find(m.To)
+	for _, policy := range r.Settings.Policies.All() {
+		d := draft{options: m.Options}
+		switch d.obey([]migrate.Policy{policy}, tree, from); {
+		case len(d.blockers) > 0:
+			return d.blockers
+		case len(d.policies) == 0:
+		case !slices.Contains(m.Terms.Policies, policy.Name), !d.options.Equal(m.Options), len(to.Lack(policy.Require)) > 0:
+			return []migrate.Finding{overtaken("policy " + policy.Name)}
 		}
 	}
-	return d.blockers
+	return nil
 }
 
 func overtaken(by string) migrate.Finding {

@@ -3,7 +3,6 @@ package scheduler
 import (
 	"maps"
 	"math"
-	"strings"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -26,12 +25,7 @@ const (
 func first[T any](list []T, n int) []T { return list[:min(n, len(list))] }
 
 // clip bounds a text, in whole characters.
-func clip(s string) string {
-	if len(s) <= maxText {
-		return s
-	}
-	return strings.ToValidUTF8(s[:maxText], "") + "..."
-}
+func clip(s string) string { return migrate.Clip(s, maxText) }
 
 func findings(list []*migratev1.Finding) []migrate.Finding {
 	var out []migrate.Finding

@@ -35,6 +35,27 @@ func (s simulation) run(p pace) (verdict, int, time.Duration) {
 	}
 }
 
+// A hook has kept the freeze waiting when the last round that was allowed had been made.
+func TestRoundsAfterPause(t *testing.T) {
+	const mib = 1 << 20
+	p, now := pace{allowed: 50 * time.Millisecond, fixed: 10 * time.Millisecond, maxRounds: 2}, time.Unix(1000, 0)
+	round := func(dirty uint64) verdict {
+		took := time.Duration(dirty/mib) * time.Millisecond
+		p.looking(now, dirty)
+		p.sent(dirty, took)
+		now = now.Add(took)
+		v, _ := p.next(now)
+		return v
+	}
+	if round(1000 * mib); round(10*mib) != verdictFreeze {
+		t.Fatalf("%+v", p)
+	}
+	p.pause()
+	if now = now.Add(time.Second); round(1000*mib) != verdictRound {
+		t.Errorf("what it has written meanwhile is left for the freeze: %+v", p)
+	}
+}
+
 func TestPace(t *testing.T) {
 	const ms, mib, gib = time.Millisecond, 1 << 20, 1 << 30
 	for name, test := range map[string]struct {
