@@ -36,7 +36,7 @@ func (p Point) Last() bool { return p == PostMove || p == Aborted }
 // A Hook tells somebody of migrations: a receiver of HTTP requests, or a program on a host. It gets a [HookCall].
 type Hook struct {
 	Name   string  `json:"name,omitempty"`
-	Points []Point `json:"points" enum:"pre-move,pre-freeze,post-freeze,pre-resume,post-move,aborted" minItems:"1"`
+	Points []Point `json:"points" enum:"pre-move,pre-freeze,post-freeze,pre-resume,post-move,aborted" minItems:"1" example:"[\"post-move\"]"`
 	Match  Match   `json:"match,omitzero"`
 
 	URL     string `json:"url,omitempty" maxLength:"2000" doc:"of a webhook, which gets a POST"`

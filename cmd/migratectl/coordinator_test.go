@@ -110,8 +110,8 @@ func TestRealCoordinator(t *testing.T) {
 	}
 	long := strings.Repeat("h", 64)
 	for _, bad := range []struct{ pid, from, to, want string }{
-		{"42", long, "host-b", "migratectl: validation failed: from " + long + ": expected length <= 63\n"},
-		{"42", "host-a", long, "migratectl: validation failed: to " + long + ": expected length <= 63\n"},
+		{"42", long, "host-b", "migratectl: the request is not as /docs describes it: from " + long + ": expected length <= 63\n"},
+		{"42", "host-a", long, "migratectl: the request is not as /docs describes it: to " + long + ": expected length <= 63\n"},
 	} {
 		for _, verb := range []string{"move", "check"} {
 			if _, problem := migratectl(exitRefused, verb, bad.pid, "--from", bad.from, "--to", bad.to); problem != bad.want {
