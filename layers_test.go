@@ -80,6 +80,7 @@ var layers = []layer{
 	{"cmd/migrate-agent", []string{"agent", "cmd/internal/manual", "coordinator/logline", "doctor", "migrate/...", "trust"}},
 	{"cmd/migrate-coordinator", []string{"cmd/internal/manual", "coordinator", "coordinator/logline", "doctor", "trust"}},
 	{"cmd/migratectl", []string{"cmd/internal/manual", "coordinator/api", "doctor/...", "e2e/lab", "migrate", "migrate/checkpoint", "trust"}},
+	{"examples/...", []string{"coordinator/api", "migrate", "trust"}}, // what anybody has
 
 	// The lab, which starts the daemons as programs, and what is tested in it.
 	{"e2e/lab/...", []string{"coordinator/api", "e2e/lab/...", "migrate", "trust"}},
@@ -100,9 +101,9 @@ var reserved = []layer{
 	{"github.com/hashicorp/memberlist/...", []string{"coordinator/member"}},
 	// Commands read flags; what the lab runs in its hosts are commands too.
 	{"github.com/spf13/cobra/...", []string{"cmd/..."}},
-	{"flag", []string{"cmd/...", "e2e/bench", "e2e/workload/..."}},
+	{"flag", []string{"cmd/...", "coordinator/balance/sim", "e2e/bench", "e2e/workload/..."}},
 	// Libraries return, daemons log.
-	{"log/...", []string{"agent/...", "cmd/...", "coordinator/...", "e2e/..."}},
+	{"log/...", []string{"agent/...", "cmd/...", "coordinator/...", "e2e/...", "examples/..."}},
 	// The rest needs no system calls of its own.
 	{"golang.org/x/sys/unix", []string{
 		"agent/...", "cmd/...", "doctor/examine", "e2e/...", "internal/...", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/procfs",

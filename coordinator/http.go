@@ -107,6 +107,8 @@ func (s *Server) routes() http.Handler {
 	s.registerPolicies(there)
 	s.registerDrains(there)
 	s.registerHooks(there)
+	s.registerLoad(there)
+	s.registerBalancing(there)
 	s.registerEvents(there)
 	leader.Handle("/", unknown(mux, leader))
 	mux.Handle("/", s.atLeader(leader))

@@ -59,7 +59,7 @@ func (s *Server) registerEvents(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "events", Method: http.MethodGet, Path: "/v1/events", Summary: "Follow all changes",
 		Description: "Server-sent events, each with an Event as data: every change of a migration's record, a service address, labels, a policy, " +
-			"the limits, a drain, a hook or its deliveries, once and in order. The first is of the kind begin, and tells from where they follow: list what there is after that. " +
+			"the limits, balancing, a drain, a hook or its deliveries, once and in order. The first is of the kind begin, and tells from where they follow: list what there is after that. " +
 			"Ids are the same on all servers. 410 events-gone: the server cannot go on from that one, so begin and list anew.",
 		Responses: textResponse("text/event-stream", "an Event an event"),
 	}, func(ctx context.Context, in *struct {
@@ -139,6 +139,8 @@ func (s *Server) eventOf(who requester, c replog.Change) (e api.Event, his bool)
 	case api.EventDeliveries:
 		e.Deliveries = present(s.settings.HookLogs.Of(*c.Setting))
 		return e, who.maySeeHooks() == nil
+	case api.EventBalancing:
+		e.Balancing = present(s.settings.Balancing.Of(*c.Setting))
 	default: // of a later release
 		return e, false
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/balance"
 	"github.com/pagurus-project/pagurus/coordinator/drain"
 	"github.com/pagurus-project/pagurus/coordinator/fleet"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
@@ -94,6 +95,9 @@ func (s *Server) registerMigrations(a huma.API) {
 		}
 		if strings.HasPrefix(move.Key, drain.KeyPrefix) {
 			return nil, invalid(fmt.Errorf("idempotency keys that begin with %s are those of drains", drain.KeyPrefix))
+		}
+		if strings.HasPrefix(move.Key, balance.KeyPrefix) {
+			return nil, invalid(fmt.Errorf("idempotency keys that begin with %s are those of the coordinators' balancer", balance.KeyPrefix))
 		}
 		if b.Priority > 0 && len(requesterOf(ctx).Scope.UIDs()) > 0 {
 			return nil, requesterOf(ctx).forbidden("it is for the processes of some users, not to go before others")

@@ -15,14 +15,17 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 
 	"github.com/pagurus-project/pagurus/coordinator/addresses"
+	"github.com/pagurus-project/pagurus/coordinator/balance"
 	"github.com/pagurus-project/pagurus/coordinator/drain"
 	"github.com/pagurus-project/pagurus/coordinator/fleet"
 	"github.com/pagurus-project/pagurus/coordinator/guests"
 	"github.com/pagurus-project/pagurus/coordinator/hooks"
+	"github.com/pagurus-project/pagurus/coordinator/load"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/coordinator/metrics"
@@ -53,6 +56,8 @@ type Server struct {
 	planner   *plan.Planner
 	drains    *drain.Keeper
 	hooks     *hooks.Keeper
+	monitor   *load.Monitor
+	balancer  *balance.Keeper
 	metrics   *metrics.Metrics
 	grpc      *grpc.Server
 	http      *http.Server
@@ -174,6 +179,8 @@ func Start(c Config) (_ *Server, err error) {
 	s.listed = s.fleet.Shared()
 	s.planner = &plan.Planner{Scheduler: s.scheduler, Fleet: s.fleet, Introduced: s.conns.introduced, Room: s.needRoom}
 	s.drains = drain.New(s.log, s.planner, s.logger)
+	s.monitor = load.NewMonitor(s.fleet.Load, func() time.Duration { return s.balancer.Settings().Interval })
+	s.balancer = &balance.Keeper{Log: s.log, Planner: s.planner, Monitor: s.monitor, Logger: s.logger}
 
 	s.serveGRPC(grpcListener)
 	if err := s.serveHTTP(httpListener); err != nil {
@@ -194,6 +201,8 @@ func (s *Server) lead(ctx context.Context, term uint64) {
 	wg.Go(func() { s.addresses.Lead(ctx) })
 	wg.Go(func() { s.guests.Lead(ctx) })
 	wg.Go(func() { s.drains.Lead(ctx) })
+	wg.Go(func() { s.monitor.Lead(ctx) })
+	wg.Go(func() { s.balancer.Lead(ctx) })
 	s.scheduler.Lead(ctx, term)
 	wg.Wait()
 }

@@ -67,6 +67,8 @@ func tell(e api.Event) string {
 		return what + ": " + lastDelivery(*e.Deliveries)
 	case e.Kind == api.EventLabels:
 		return what + ": " + e.Labels.String()
+	case e.Balancing != nil:
+		return "balancing: " + balancerState(*e.Balancing)
 	case e.Kind == api.EventLimits:
 		return "limits: set"
 	}

@@ -80,6 +80,7 @@ Exit codes: 0 done, 1 wrong usage or no answer, 2 refused and nothing touched,
 		newMigrations(s), newShow(s), newWatch(s), newCancel(s), newFence(s),
 		newDrain(s), newUndrain(s), newDrains(s), newPolicy(s), newLimits(s), newLabel(s), newEvents(s),
 		newHook(s),
+		newLoad(s), newBalance(s),
 		newCheckpoint(s), newRestore(s),
 		newAddress(s), newServers(s), newTLS(s), newToken(s), newLab(s),
 	)

@@ -11,7 +11,7 @@ import (
 // An Event is one change of what the coordinators keep. It has the field of its kind, as that is after the change.
 type Event struct {
 	ID   uint64    `json:"id" doc:"the same on all servers; they grow, with gaps"`
-	Kind EventKind `json:"kind" enum:"begin,alive,migration,address,labels,drain,policy,token,limits,hook,deliveries"`
+	Kind EventKind `json:"kind" enum:"begin,alive,migration,address,labels,drain,policy,token,limits,hook,deliveries,balancing"`
 	Name string    `json:"name,omitempty" doc:"of the migration, address, host, policy or hook"`
 	// Removed says that there is no such thing any more.
 	Removed bool `json:"removed,omitempty"`
@@ -26,6 +26,7 @@ type Event struct {
 	Limits     *migrate.Limits  `json:"limits,omitempty"`
 	Hook       *migrate.Hook    `json:"hook,omitempty"`
 	Deliveries *migrate.HookLog `json:"deliveries,omitempty"`
+	Balancing  *Balancing       `json:"balancing,omitempty"`
 }
 
 // EventKind is what an event is about. Later releases may have more.
@@ -45,6 +46,7 @@ const (
 	EventLimits     EventKind = "limits"
 	EventHook       EventKind = "hook"
 	EventDeliveries EventKind = "deliveries"
+	EventBalancing  EventKind = "balancing"
 )
 
 // Events yields one EventBegin, and then each change behind the event of that id, once and in order, across changes of leaders; if after

@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"fmt"
 
+	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/replog"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -28,6 +29,8 @@ type Store struct {
 	Limits   Table[migrate.Limits]  // of which there is one, without a name
 	Hooks    Table[migrate.Hook]    // with their secrets
 	HookLogs Table[migrate.HookLog] // by migration
+
+	Balancing Table[api.Balancing] // one, without a name
 }
 
 // New reads and writes them in a log. The names of the kinds are on disks, and stay for ever.
@@ -36,6 +39,7 @@ func New(log Log) *Store {
 		Labels: Table[migrate.Labels]{log, "labels"}, Drains: Table[migrate.Drain]{log, "drain"},
 		Policies: Table[migrate.Policy]{log, "policy"}, Limits: Table[migrate.Limits]{log, "limits"},
 		Hooks: Table[migrate.Hook]{log, "hook"}, HookLogs: Table[migrate.HookLog]{log, "deliveries"},
+		Balancing: Table[api.Balancing]{log, "balancing"},
 	}
 }
 

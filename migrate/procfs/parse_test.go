@@ -102,7 +102,7 @@ func TestParseStat(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := Stat{
-		Command: "a) R 1 (b", State: 'S', PPID: 1, PGID: 812, SID: 811, TTY: 34816, Foreground: 812, Flags: 4194560, StartTime: 5005,
+		Command: "a) R 1 (b", State: 'S', PPID: 1, PGID: 812, SID: 811, TTY: 34816, Foreground: 812, Flags: 4194560, CPUTicks: 1, StartTime: 5005,
 		StartCode: 94715570434048, EndCode: 94715571171933, StartStack: 140737260886288, ExitSignal: 17,
 		StartData: 94715571425904, EndData: 94715571473908, StartBrk: 94715604377600,
 		ArgStart: 140737260887610, ArgEnd: 140737260887620, EnvStart: 140737260887620, EnvEnd: 140737260889070,

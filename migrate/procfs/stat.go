@@ -17,6 +17,7 @@ type Stat struct {
 	Foreground int    // the process group that is, in that terminal; -1 without one
 	Flags      uint64 // PF_* of include/linux/sched.h
 	Killed     bool   // SIGKILL is pending or was taken, as for all threads of a process that exits
+	CPUTicks   uint64 // clock ticks for which it has run, and the children that it has waited for
 	StartTime  uint64 // clock ticks since boot
 	StartCode  uint64
 	EndCode    uint64
@@ -88,6 +89,7 @@ func ParseStat(data []byte) (Stat, error) {
 	s.Flags = field(9)
 	const sigkill, signaled = 1 << (9 - 1), 0x400 // PF_SIGNALED
 	s.Killed = field(31)&sigkill != 0 || s.Flags&signaled != 0
+	s.CPUTicks = field(14) + field(15) + field(16) + field(17)
 	s.StartTime = field(22)
 	s.StartCode = field(26)
 	s.EndCode = field(27)

@@ -40,6 +40,8 @@ type World struct {
 	t      testing.TB
 	repeat time.Duration
 
+	demands sync.Map // processors, by PID
+
 	mu     sync.Mutex
 	agents map[string]*Agent
 	// Where each process lives, and whether its threads run there.

@@ -25,6 +25,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Agent_Describe_FullMethodName      = "/pagurus.migrate.v1.Agent/Describe"
 	Agent_ListProcesses_FullMethodName = "/pagurus.migrate.v1.Agent/ListProcesses"
+	Agent_MeasureLoad_FullMethodName   = "/pagurus.migrate.v1.Agent/MeasureLoad"
 	Agent_Inspect_FullMethodName       = "/pagurus.migrate.v1.Agent/Inspect"
 	Agent_Reserve_FullMethodName       = "/pagurus.migrate.v1.Agent/Reserve"
 	Agent_Start_FullMethodName         = "/pagurus.migrate.v1.Agent/Start"
@@ -52,6 +53,8 @@ type AgentClient interface {
 	Describe(ctx context.Context, in *DescribeRequest, opts ...grpc.CallOption) (*DescribeResponse, error)
 	// ListProcesses lists the processes that could be moved.
 	ListProcesses(ctx context.Context, in *ListProcessesRequest, opts ...grpc.CallOption) (*ListProcessesResponse, error)
+	// MeasureLoad watches the host and its processes for a while, and answers then.
+	MeasureLoad(ctx context.Context, in *MeasureLoadRequest, opts ...grpc.CallOption) (*MeasureLoadResponse, error)
 	// Inspect is the source's half of preflight: what the process consists of,
 	// and every blocker. It leaves nothing behind.
 	Inspect(ctx context.Context, in *InspectRequest, opts ...grpc.CallOption) (*InspectResponse, error)
@@ -120,6 +123,16 @@ func (c *agentClient) ListProcesses(ctx context.Context, in *ListProcessesReques
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListProcessesResponse)
 	err := c.cc.Invoke(ctx, Agent_ListProcesses_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *agentClient) MeasureLoad(ctx context.Context, in *MeasureLoadRequest, opts ...grpc.CallOption) (*MeasureLoadResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MeasureLoadResponse)
+	err := c.cc.Invoke(ctx, Agent_MeasureLoad_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -271,6 +284,8 @@ type AgentServer interface {
 	Describe(context.Context, *DescribeRequest) (*DescribeResponse, error)
 	// ListProcesses lists the processes that could be moved.
 	ListProcesses(context.Context, *ListProcessesRequest) (*ListProcessesResponse, error)
+	// MeasureLoad watches the host and its processes for a while, and answers then.
+	MeasureLoad(context.Context, *MeasureLoadRequest) (*MeasureLoadResponse, error)
 	// Inspect is the source's half of preflight: what the process consists of,
 	// and every blocker. It leaves nothing behind.
 	Inspect(context.Context, *InspectRequest) (*InspectResponse, error)
@@ -330,6 +345,9 @@ func (UnimplementedAgentServer) Describe(context.Context, *DescribeRequest) (*De
 }
 func (UnimplementedAgentServer) ListProcesses(context.Context, *ListProcessesRequest) (*ListProcessesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListProcesses not implemented")
+}
+func (UnimplementedAgentServer) MeasureLoad(context.Context, *MeasureLoadRequest) (*MeasureLoadResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method MeasureLoad not implemented")
 }
 func (UnimplementedAgentServer) Inspect(context.Context, *InspectRequest) (*InspectResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Inspect not implemented")
@@ -423,6 +441,24 @@ func _Agent_ListProcesses_Handler(srv interface{}, ctx context.Context, dec func
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AgentServer).ListProcesses(ctx, req.(*ListProcessesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Agent_MeasureLoad_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MeasureLoadRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServer).MeasureLoad(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Agent_MeasureLoad_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServer).MeasureLoad(ctx, req.(*MeasureLoadRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -664,6 +700,10 @@ var Agent_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListProcesses",
 			Handler:    _Agent_ListProcesses_Handler,
+		},
+		{
+			MethodName: "MeasureLoad",
+			Handler:    _Agent_MeasureLoad_Handler,
 		},
 		{
 			MethodName: "Inspect",

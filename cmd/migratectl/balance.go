@@ -1,0 +1,144 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"reflect"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+func newBalance(s *settings) *cobra.Command {
+	var (
+		wanted      = api.Balancing{}.WithDefaults()
+		dryRun, all bool
+	)
+	cmd := &cobra.Command{
+		Use:   "balance [on|off]",
+		Short: "Have processes move from overloaded hosts by themselves",
+		Long: `Shows what the balancer goes by, and sets what is named. It is off at first.
+
+A host that is over a threshold for the hold time loses a tree of processes:
+the one whose benefit within the payback time exceeds its predicted cost by
+most. Then both hosts are measured anew. Policies, drains and limits hold.
+
+With --dry-run it changes nothing, and explains what it would move now.`,
+		Example: `  migratectl balance --dry-run
+  migratectl balance --cpu 70% --hold 5m --among pool=batch
+  migratectl balance on
+  migratectl balance off`,
+		ValidArgs: []string{"on", "off"},
+		Args:      cobra.MatchAll(cobra.MaximumNArgs(1), cobra.OnlyValidArgs),
+	}
+	flags := cmd.Flags()
+	flags.SortFlags = false
+	flags.BoolVar(&dryRun, "dry-run", false, "explain each proposal; no process is touched")
+	flags.Var((*percentage)(&wanted.CPUThreshold), "cpu", "a host is overloaded if more of its processors are wanted, as \"load\" shows it")
+	flags.Var((*percentage)(&wanted.MemoryThreshold), "memory", "or if more of its memory is used")
+	flags.DurationVar(&wanted.Hold, "hold", wanted.Hold, "for so long without a break, before anything leaves it")
+	flags.DurationVar(&wanted.CoolDown, "cool-down", wanted.CoolDown, "for which a process stays where it has moved, or has failed to leave")
+	flags.DurationVar(&wanted.Payback, "payback", wanted.Payback, "within which a move has to be worth its cost")
+	flags.IntVar(&wanted.Budget, "budget", wanted.Budget, "migrations in any hour, those that fail included")
+	flags.DurationVar(&wanted.Interval, "interval", wanted.Interval, "of measurements")
+	flags.Var((*labelList)(&wanted.Among), "among", "only hosts with this label take part; may be repeated")
+	flags.Var((*userList)(&wanted.Options.Users), "user", "only processes of the user with this `UID` move, as by \"move --user\"; may be repeated")
+	flags.BoolVar(&all, "all", false, "take back --among and --user")
+	cmd.RunE = s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
+		if min(wanted.Hold, wanted.CoolDown, wanted.Payback, wanted.Interval) <= 0 || wanted.Budget <= 0 {
+			return errors.New("times and the budget are more than 0; to have nothing move: migratectl balance off")
+		}
+		before, err := client.Balancing(cmd.Context())
+		if err != nil {
+			return refused(err)
+		}
+		b := before
+		if len(args) > 0 {
+			b.On = args[0] == "on"
+		}
+		if all {
+			b.Among, b.Options.Users = nil, nil
+		}
+		b.CPUThreshold, b.MemoryThreshold = either(cmd, "cpu", wanted.CPUThreshold, b.CPUThreshold), either(cmd, "memory", wanted.MemoryThreshold, b.MemoryThreshold)
+		b.Hold, b.CoolDown = either(cmd, "hold", wanted.Hold, b.Hold), either(cmd, "cool-down", wanted.CoolDown, b.CoolDown)
+		b.Payback, b.Budget = either(cmd, "payback", wanted.Payback, b.Payback), either(cmd, "budget", wanted.Budget, b.Budget)
+		b.Interval, b.Among = either(cmd, "interval", wanted.Interval, b.Interval), either(cmd, "among", wanted.Among, b.Among)
+		b.Options.Users = either(cmd, "user", wanted.Options.Users, b.Options.Users)
+		switch changed := !reflect.DeepEqual(b, before); {
+		case dryRun && changed:
+			return errors.New("--dry-run goes by what is set: set that first, which moves nothing while the balancer is off")
+		case dryRun:
+			proposals, err := client.Proposals(cmd.Context())
+			if err != nil {
+				return refused(err)
+			}
+			return s.output(cmd).write(proposals, func(w io.Writer) { explainProposals(w, b, proposals) })
+		case changed:
+			if b, err = client.SetBalancing(cmd.Context(), b); err != nil {
+				return refused(err)
+			}
+		}
+		return s.output(cmd).write(b, func(w io.Writer) { showBalancing(w, b) })
+	})
+	return cmd
+}
+
+// percentage is a flag such as 80%; it is kept as a share.
+type percentage float64
+
+func (p *percentage) Type() string   { return "percent" }
+func (p *percentage) String() string { return percent(float64(*p)) }
+
+func (p *percentage) Set(s string) error {
+	number, marked := strings.CutSuffix(s, "%") // or 0.8 would be taken for less than a hundredth
+	n, err := strconv.ParseFloat(number, 64)
+	if !marked || err != nil || !(n > 0 && n <= 1e4) {
+		return fmt.Errorf("%q is not a share like 80%%", s)
+	}
+	*p = percentage(n / 100)
+	return nil
+}
+
+func balancerState(b api.Balancing) string {
+	state := phrases{"The balancer is off"}
+	if b.On {
+		state = phrases{"The balancer is on"}
+	}
+	state.add(len(b.Among) > 0, "among hosts with %s", b.Among)
+	state.add(len(b.Options.Users) > 0, "for the users %v", b.Options.Users)
+	return state.String()
+}
+
+func showBalancing(w io.Writer, b api.Balancing) {
+	fmt.Fprintf(w, "%s.\n\n", balancerState(b))
+	table(w, []string{"CPU", "MEMORY", "HOLD", "COOL-DOWN", "PAYBACK", "BUDGET", "INTERVAL"}, [][]string{{
+		percent(b.CPUThreshold), percent(b.MemoryThreshold), b.Hold.String(), b.CoolDown.String(), b.Payback.String(),
+		fmt.Sprint(b.Budget, " an hour"), b.Interval.String(),
+	}})
+}
+
+func explainProposals(w io.Writer, b api.Balancing, all api.Proposals) {
+	fmt.Fprintf(w, "%s. It proposes %s, and has %d left of its budget.\n", balancerState(b), plural(len(all.Proposals), "move"), all.BudgetLeft)
+	for _, p := range all.Proposals {
+		fmt.Fprintf(w, "\n%d (%s) from %s to %s\n  why      %s\n", p.PID, oneLine(migrate.Program(p.Command)), p.From.Host, p.To.Host, p.Why)
+		for _, h := range []api.Shift{p.From, p.To} {
+			fmt.Fprintf(w, "  %-8s processors %s to %s, memory %s to %s\n", h.Host, percent(h.CPUBefore), percent(h.CPUAfter), percent(h.MemoryBefore), percent(h.MemoryAfter))
+		}
+		fmt.Fprintf(w, "  benefit  %.0f processor-seconds less overload within %v\n", p.Benefit, b.Payback)
+		fmt.Fprintf(w, "  cost     %.0f, with about %s of copying and %s of downtime\n", p.Cost, duration(p.CopyMS), duration(p.DowntimeMS))
+		if p.Waits != "" {
+			fmt.Fprintf(w, "  waits    %s\n", p.Waits)
+		}
+	}
+	if len(all.Proposals)+len(all.Unhelped) == 0 {
+		fmt.Fprintf(w, "No host is over %s of its processors or %s of its memory.\n", percent(b.CPUThreshold), percent(b.MemoryThreshold))
+	} else if len(all.Unhelped) > 0 {
+		fmt.Fprintln(w)
+	}
+	listNotes(w, all.Unhelped)
+}

@@ -1,0 +1,108 @@
+package api
+
+import (
+	"context"
+	"iter"
+	"net/http"
+	"net/url"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// Load is one measurement of all hosts that are alive, by name.
+type Load struct {
+	At     time.Time     `json:"at" doc:"when it ended"`
+	Window time.Duration `json:"window_ns" doc:"what its averages are over"`
+	Hosts  []HostLoad    `json:"hosts"`
+	Silent []HostNote    `json:"silent" doc:"hosts that have not told theirs"`
+}
+
+// A HostNote says why something is so with a host.
+type HostNote struct {
+	Host string `json:"host"`
+	Why  string `json:"why"`
+}
+
+// Demand is for processors. One that is full runs no more than one that is just busy: what waits tells them apart.
+type Demand struct {
+	Running float64 `json:"running" doc:"threads on a processor, on average"`
+	Waiting float64 `json:"waiting" doc:"threads that waited for one, on average"`
+}
+
+// Wanted is the processors that it would have taken for none to wait.
+func (d Demand) Wanted() float64 { return d.Running + d.Waiting }
+
+// Pressure is the kernel's pressure stall information.
+type Pressure struct {
+	CPU    float64 `json:"cpu" doc:"share of the time, from 0 to 1, in which some task waited for a processor"`
+	Memory float64 `json:"memory" doc:"likewise for memory"`
+	IO     float64 `json:"io" doc:"likewise for a disk"`
+}
+
+// MaxTrees is how many trees a [HostLoad] tells of.
+const MaxTrees = 50
+
+// HostLoad is how busy a host is.
+type HostLoad struct {
+	Name          string         `json:"name"`
+	Labels        migrate.Labels `json:"labels,omitempty"`
+	Unschedulable bool           `json:"unschedulable" doc:"it is drained"`
+	CPUs          int            `json:"cpus"`
+	Demand
+	MemoryBytes uint64        `json:"memory_bytes"`
+	FreeBytes   uint64        `json:"free_bytes"`
+	Pressure    *Pressure     `json:"pressure,omitempty" doc:"absent if its kernel does not keep it"`
+	Trees       []TreeLoad    `json:"trees" doc:"the 50 that have most of its processors or of its memory, in that order"`
+	Processes   []ProcessLoad `json:"processes,omitempty" doc:"each by itself, where one host is asked for"`
+}
+
+// CPULoad is the share of its processors that is wanted; above 1 there are too few.
+func (h *HostLoad) CPULoad() float64 { return h.Wanted() / float64(h.CPUs) }
+
+// MemoryLoad is the share of its memory that is used, plus the pressure on it: what thrashes seems to be free.
+func (h *HostLoad) MemoryLoad() float64 {
+	used := 1 - float64(h.FreeBytes)/float64(h.MemoryBytes)
+	if h.Pressure != nil {
+		used += h.Pressure.Memory
+	}
+	return used
+}
+
+// TreeLoad is the sum over a process and all below it, which move as one.
+type TreeLoad struct {
+	PID     int    `json:"pid"`
+	Command string `json:"command"`
+	UID     int    `json:"uid"`
+	Demand
+	ResidentBytes uint64 `json:"resident_bytes" doc:"what its processes share counts for each"`
+	Processes     int    `json:"processes"`
+	Threads       int    `json:"threads"`
+	Sockets       int    `json:"sockets"`
+	Migration     string `json:"migration,omitempty" doc:"one that a process of it is in"`
+}
+
+// ProcessLoad is that of one process, and of the children that it has waited for.
+type ProcessLoad struct {
+	migrate.Process
+	Demand
+}
+
+// Load returns the latest measurement. If there is no recent one that takes a second.
+func (c *Client) Load(ctx context.Context) (Load, error) {
+	return do[Load](ctx, c, http.MethodGet, "/v1/load", nil)
+}
+
+// LoadOf is like Load for one host, with each of its processes; see CodeUnreachable.
+func (c *Client) LoadOf(ctx context.Context, host string) (HostLoad, error) {
+	return do[HostLoad](ctx, c, http.MethodGet, "/v1/hosts/"+url.PathEscape(host)+"/load", nil)
+}
+
+// Loads yields one measurement after the other, across changes of leaders. Who is slow misses some. An error is the last thing it yields.
+func (c *Client) Loads(ctx context.Context) iter.Seq2[Load, error] {
+	return func(yield func(Load, error) bool) {
+		if err := follow(ctx, c, func() string { return "/v1/load/events" }, func(l Load) bool { return yield(l, nil) }); err != nil {
+			yield(Load{}, err)
+		}
+	}
+}

@@ -1,0 +1,126 @@
+package balance
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"log/slog"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/load"
+	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/coordinator/plan"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// KeyPrefix begins the idempotency keys of the balancer's migrations, and no others.
+const KeyPrefix = "balance/"
+
+// priority lets what people ask for go first.
+const priority = -10
+
+// Log is the replicated log as this package needs it.
+type Log interface {
+	Records() []migrate.Record
+	Latest() (index uint64, more <-chan struct{})
+}
+
+// A Keeper runs the balancer while its server leads. Its fields are set before the first call.
+type Keeper struct {
+	Log     Log
+	Planner *plan.Planner
+	Monitor *load.Monitor
+	Logger  *slog.Logger
+
+	mu       sync.Mutex
+	balancer Balancer
+}
+
+// Settings are those of the moment, with their defaults.
+func (k *Keeper) Settings() api.Balancing {
+	s, _ := k.Planner.Fleet.Settings.Balancing.Find("")
+	return s.WithDefaults()
+}
+
+// Propose is what it makes of a measurement. While it is off it has seen no other, so that no hold time is over.
+func (k *Keeper) Propose(l api.Load) api.Proposals {
+	store := k.Planner.Fleet.Settings
+	w := World{Settings: k.Settings(), Load: l, Moves: movesOf(k.Log.Records()), Policies: store.Policies.All()}
+	w.Limits, _ = store.Limits.Find("")
+	k.mu.Lock()
+	b := k.balancer // whose map Observe replaces, and never writes to
+	k.mu.Unlock()
+	return b.Propose(w)
+}
+
+// observe forgets all if there is no host in the load.
+func (k *Keeper) observe(l api.Load) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.balancer.Observe(k.Settings(), l)
+}
+
+// Lead balances, whenever that is on, until ctx ends.
+func (k *Keeper) Lead(ctx context.Context) {
+	defer k.observe(api.Load{})
+	for last := time.Now(); ctx.Err() == nil; {
+		if _, more := k.Log.Latest(); !k.Settings().On {
+			k.observe(api.Load{})
+			select {
+			case <-ctx.Done():
+			case <-more:
+			}
+			last = time.Now()
+			continue
+		}
+		l, err := k.Monitor.After(ctx, last)
+		if err != nil {
+			return
+		}
+		last = l.At
+		k.observe(l)
+		if err := k.act(ctx, l); err != nil && ctx.Err() == nil {
+			k.Logger.Warn("balancing", logline.KeyError, err)
+		}
+	}
+}
+
+// act stops at the first error. A migration that was written down all the same is in the log for the next measurement.
+func (k *Keeper) act(ctx context.Context, l api.Load) error {
+	for _, p := range k.Propose(l).Proposals {
+		if p.Waits != "" {
+			continue
+		}
+		s := k.Settings()
+		if !s.On {
+			return nil
+		}
+		r, err := k.Planner.Move(ctx, plan.Request{
+			PID: p.PID, From: p.From.Host, To: p.To.Host, Options: s.Options, Require: s.Among,
+			Priority: priority, Cause: p.Why, By: "the balancer", Key: KeyPrefix + rand.Text(),
+		})
+		if err != nil {
+			return err
+		}
+		k.Logger.Info("balancing", logline.KeyMigration, r.ID, "cause", p.Why)
+	}
+	return nil
+}
+
+func movesOf(records []migrate.Record) []Move {
+	const telling = 64 << 20 // bytes, below which the time of a copy is that of its beginning and end
+	moves := make([]Move, len(records))
+	for i, r := range records {
+		moves[i] = Move{
+			From: r.From, To: r.To, PID: r.PID, ToPID: cmp.Or(r.ToPID, r.PID), Own: strings.HasPrefix(r.Key, KeyPrefix),
+			Asked: r.Created, Ended: r.Ended, Queued: r.State == migrate.StatePending, Arrived: r.State == migrate.StateDone,
+		}
+		if ms := r.Measured.PhasesMS[migrate.PhasePrecopy]; ms > 0 && r.Measured.Bytes >= telling && r.Options.BandwidthBytes == 0 {
+			moves[i].Rate = 1000 * float64(r.Measured.Bytes) / ms
+		}
+	}
+	return moves
+}

@@ -1,0 +1,89 @@
+package balance
+
+import (
+	"slices"
+	"time"
+)
+
+// A Move is what the balancer needs to know of a migration, whoever has asked for it.
+type Move struct {
+	From, To   string
+	PID, ToPID int  // at either
+	Own        bool // the balancer has asked for it
+	Asked      time.Time
+	Ended      time.Time // zero: it has not
+	Queued     bool      // it has not begun either
+	Arrived    bool      // it has ended at To
+	Rate       float64   // bytes a second that it has copied; 0: too little to tell
+}
+
+// Failures are remembered for memory, and double the cool-down so often at most.
+const (
+	memory        = 24 * time.Hour
+	mostDoublings = 5
+)
+
+// A place is where a tree is.
+type place struct {
+	host string
+	pid  int
+}
+
+// A stay is what migrations say of the tree in a place.
+type stay struct {
+	since  time.Time // it has arrived, or has last failed to leave
+	failed []string  // the hosts that it has not got to
+	moving bool
+}
+
+// rest is how long after since it is left alone. For as long again it is not sent where it has failed to get.
+func (s stay) rest(coolDown time.Duration) time.Duration {
+	return coolDown << min(max(0, len(s.failed)-1), mostDoublings)
+}
+
+// The past is what migrations mean for now.
+type past struct {
+	stays    map[place]stay
+	changing map[string]bool // hosts whose load is not, or will not stay, as it was measured
+	spent    int             // of the budget
+	underWay int
+	rate     float64 // bytes a second: the median of the last ones
+}
+
+// review goes through moves, oldest first, for a measurement that has begun and ended at these times.
+func review(moves []Move, begun, now time.Time) past {
+	p := past{stays: make(map[place]stay), changing: make(map[string]bool), rate: defaultRate}
+	var rates []float64
+	for _, m := range moves {
+		if m.Own && now.Sub(m.Asked) < time.Hour {
+			p.spent++
+		}
+		if m.Rate >= 1 {
+			rates = append(rates, min(m.Rate, 1e12))
+		}
+		// What somebody else has in the queue may wait for hours.
+		if m.Ended.After(begun) || m.Ended.IsZero() && (m.Own || !m.Queued) {
+			p.changing[m.From], p.changing[m.To] = true, true
+		}
+		switch from := (place{m.From, m.PID}); {
+		case m.Ended.IsZero():
+			p.stays[from] = stay{moving: true}
+			if m.Own || !m.Queued {
+				p.underWay++
+			}
+		case now.Sub(m.Ended) > memory:
+		case m.Arrived:
+			delete(p.stays, from)
+			p.stays[place{m.To, m.ToPID}] = stay{since: m.Ended}
+		case m.Own:
+			s := p.stays[from]
+			s.since, s.failed = m.Ended, append(s.failed, m.To)
+			p.stays[from] = s
+		}
+	}
+	if rates = rates[max(0, len(rates)-20):]; len(rates) > 0 {
+		slices.Sort(rates)
+		p.rate = rates[len(rates)/2]
+	}
+	return p
+}

@@ -1,0 +1,138 @@
+package coordinator
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/fleet"
+	"github.com/pagurus-project/pagurus/coordinator/scheduler"
+)
+
+func (s *Server) registerLoad(a huma.API) {
+	huma.Register(a, huma.Operation{
+		OperationID: "load", Method: http.MethodGet, Path: "/v1/load", Summary: "How busy all hosts are",
+		Description: "The latest measurement. Hosts are measured only while somebody asks, so the first answer takes a second.",
+	}, func(ctx context.Context, _ *struct{}) (*document[api.Load], error) {
+		load, err := s.recentLoad(ctx)
+		return answer(requesterOf(ctx).shownLoad(load), err)
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "host-load", Method: http.MethodGet, Path: "/v1/hosts/{host}/load", Summary: "How busy one host is, and each of its processes",
+	}, func(ctx context.Context, in *onHost) (*document[api.HostLoad], error) {
+		return answer(s.hostLoad(ctx, in.Host))
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "load-events", Method: http.MethodGet, Path: "/v1/load/events", Summary: "Follow the load of all hosts",
+		Description: "Server-sent events, each with a Load as data, at the interval of /v1/balancing, whether that is on or not. " +
+			"They have no ids: one that was missed is of no use any more.",
+		Responses: textResponse("text/event-stream", "a Load an event"),
+	}, func(context.Context, *struct{}) (*huma.StreamResponse, error) {
+		return s.streaming(s.sendLoads)
+	})
+}
+
+func (s *Server) registerBalancing(a huma.API) {
+	huma.Register(a, huma.Operation{
+		OperationID: "balancing", Method: http.MethodGet, Path: "/v1/balancing", Summary: "What the balancer goes by",
+	}, func(ctx context.Context, _ *struct{}) (*document[api.Balancing], error) {
+		return answer(s.balancer.Settings(), requesterOf(ctx).maySeeRules())
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "set-balancing", Method: http.MethodPut, Path: "/v1/balancing", Summary: "Turn the balancer on or off, and say what it goes by",
+		Description: "What is left out, or 0, is the default. Migrations that it has asked for go on.",
+	}, func(ctx context.Context, in *struct{ Body api.Balancing }) (*document[api.Balancing], error) {
+		note(ctx, "balancing", in.Body)
+		if err := requesterOf(ctx).mayManageAll("set the balancer"); err != nil {
+			return nil, err
+		}
+		if err := in.Body.Validate(); err != nil {
+			return nil, invalid(err)
+		}
+		b := in.Body.WithDefaults()
+		return answer(b, s.settings.Balancing.Put(ctx, "", b))
+	})
+
+	huma.Register(a, huma.Operation{
+		OperationID: "proposals", Method: http.MethodGet, Path: "/v1/balancing/proposals", Summary: "What the balancer would move, and why",
+		Description: "Whether it is on or not. No process is touched, so preflight may yet refuse one.",
+	}, func(ctx context.Context, _ *struct{}) (*document[api.Proposals], error) {
+		if who := requesterOf(ctx); !who.seesAll() {
+			return nil, who.forbidden("proposals tell of all hosts and users")
+		}
+		load, err := s.recentLoad(ctx)
+		return answer(s.balancer.Propose(load), err)
+	})
+}
+
+func (s *Server) recentLoad(ctx context.Context) (api.Load, error) {
+	leading, err := s.scheduler.Leading()
+	if err != nil {
+		return api.Load{}, err
+	}
+	ctx, stop := scheduler.Within(ctx, leading)
+	defer stop()
+	return s.monitor.Recent(ctx)
+}
+
+func (s *Server) hostLoad(ctx context.Context, host string) (api.HostLoad, error) {
+	who := requesterOf(ctx)
+	if err := who.mayUse(host); err != nil {
+		return api.HostLoad{}, err
+	}
+	if err := s.fleet.Has(host); err != nil {
+		return api.HostLoad{}, err
+	}
+	load, err := s.recentLoad(ctx)
+	if err != nil {
+		return api.HostLoad{}, err
+	}
+	if at := slices.IndexFunc(load.Hosts, func(h api.HostLoad) bool { return h.Name == host }); at >= 0 {
+		return who.shownHost(load.Hosts[at]), nil
+	}
+	why := "it was not alive at the last measurement"
+	if at := slices.IndexFunc(load.Silent, func(n api.HostNote) bool { return n.Host == host }); at >= 0 {
+		why = load.Silent[at].Why
+	}
+	return api.HostLoad{}, &fleet.SilentError{Host: host, Err: errors.New(why)}
+}
+
+func (s *Server) sendLoads(ctx context.Context, to eventStream) {
+	for last, ok := time.Now().Add(-s.balancer.Settings().Interval), to.send(": measuring\n\n"); ok && ctx.Err() == nil; {
+		waiting, cancel := context.WithTimeout(ctx, api.KeepAlive)
+		load, err := s.monitor.After(waiting, last)
+		if cancel(); err != nil {
+			ok = to.send(": still there\n\n")
+			continue
+		}
+		data, err := json.Marshal(requesterOf(ctx).shownLoad(load))
+		last, ok = load.At, err == nil && to.send("data: %s\n\n", data)
+	}
+}
+
+// shownLoad is a measurement without single processes, and without what is not his.
+func (r requester) shownLoad(all api.Load) api.Load {
+	shown := api.Load{At: all.At.UTC(), Window: all.Window, Hosts: []api.HostLoad{}}
+	shown.Silent = slices.DeleteFunc(slices.Clone(all.Silent), func(n api.HostNote) bool { return !r.hasHost(n.Host) })
+	for _, h := range all.Hosts {
+		if h.Processes = nil; r.hasHost(h.Name) {
+			shown.Hosts = append(shown.Hosts, r.shownHost(h))
+		}
+	}
+	return shown
+}
+
+func (r requester) shownHost(h api.HostLoad) api.HostLoad {
+	h.Trees = slices.DeleteFunc(slices.Clone(h.Trees), func(t api.TreeLoad) bool { return !r.Scope.HasUser(uint32(t.UID)) })
+	h.Processes = slices.DeleteFunc(slices.Clone(h.Processes), func(p api.ProcessLoad) bool { return !r.Scope.HasUser(uint32(p.UID)) })
+	return h
+}
