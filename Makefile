@@ -81,6 +81,10 @@ soak-moves: ## real programs back and forth, ROUNDS times (root), each in a lab 
 simulate: ## 100,000 times ROUNDS schedules of the simulated protocol; a table of their faults and ends
 	cd e2e/sim && $(GO) test -count=1 -timeout 0 -v -run '^TestSchedules$$' -schedules $$((100000 * $(ROUNDS)))
 
+.PHONY: sim
+sim: ## the balancer over 1,000 simulated hosts, beside doing nothing and greedy choice; RECORDING=FILE replays yours
+	$(GO) run ./coordinator/balance/sim $(or $(RECORDING),coordinator/balance/sim/testdata/lab.jsonl.gz)
+
 .PHONY: fuzz
 fuzz: ## each decoder for FUZZTIME, which is more than a day in all; a table of what was found
 	tools/fuzz $(FUZZTIME) $(DECODERS)

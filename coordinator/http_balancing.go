@@ -114,6 +114,7 @@ func (s *Server) sendLoads(ctx context.Context, to eventStream) {
 			ok = to.send(": still there\n\n")
 			continue
 		}
+		s.scheduler.GiveWay(ctx)
 		data, err := json.Marshal(requesterOf(ctx).shownLoad(load))
 		last, ok = load.At, err == nil && to.send("data: %s\n\n", data)
 	}
@@ -121,7 +122,7 @@ func (s *Server) sendLoads(ctx context.Context, to eventStream) {
 
 // shownLoad is a measurement without single processes, and without what is not his.
 func (r requester) shownLoad(all api.Load) api.Load {
-	shown := api.Load{At: all.At.UTC(), Window: all.Window, Hosts: []api.HostLoad{}}
+	shown := api.Load{Since: all.Since.UTC(), At: all.At.UTC(), Hosts: []api.HostLoad{}}
 	shown.Silent = slices.DeleteFunc(slices.Clone(all.Silent), func(n api.HostNote) bool { return !r.hasHost(n.Host) })
 	for _, h := range all.Hosts {
 		if h.Processes = nil; r.hasHost(h.Name) {

@@ -1,10 +1,12 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -12,10 +14,10 @@ import (
 
 // Load is one measurement of all hosts that are alive, by name.
 type Load struct {
-	At     time.Time     `json:"at" doc:"when it ended"`
-	Window time.Duration `json:"window_ns" doc:"what its averages are over"`
-	Hosts  []HostLoad    `json:"hosts"`
-	Silent []HostNote    `json:"silent" doc:"hosts that have not told theirs"`
+	Since  time.Time  `json:"since" doc:"when it began"`
+	At     time.Time  `json:"at" doc:"when it ended"`
+	Hosts  []HostLoad `json:"hosts"`
+	Silent []HostNote `json:"silent" doc:"hosts that have not told theirs"`
 }
 
 // A HostNote says why something is so with a host.
@@ -67,6 +69,15 @@ func (h *HostLoad) MemoryLoad() float64 {
 		used += h.Pressure.Memory
 	}
 	return used
+}
+
+// SortTrees puts those first that have most of its processors or of its memory, and keeps [MaxTrees].
+func (h *HostLoad) SortTrees() {
+	size := func(t TreeLoad) float64 {
+		return max(t.Wanted()/float64(h.CPUs), float64(t.ResidentBytes)/float64(h.MemoryBytes))
+	}
+	slices.SortFunc(h.Trees, func(a, b TreeLoad) int { return cmp.Or(cmp.Compare(size(b), size(a)), cmp.Compare(a.PID, b.PID)) })
+	h.Trees = h.Trees[:min(len(h.Trees), MaxTrees)]
 }
 
 // TreeLoad is the sum over a process and all below it, which move as one.

@@ -41,7 +41,8 @@ func overloaded(s *api.Balancing, h *api.HostLoad) bool {
 // Observe takes the next measurement. A host that is not in it begins anew.
 func (b *Balancer) Observe(s api.Balancing, load api.Load) {
 	trends := make(map[string]trend, len(load.Hosts))
-	weight := load.Window.Seconds() / (load.Window + s.Hold).Seconds()
+	window := load.At.Sub(load.Since)
+	weight := window.Seconds() / (window + s.Hold).Seconds()
 	for i := range load.Hosts {
 		h := &load.Hosts[i]
 		t, known := b.trends[h.Name]
@@ -51,7 +52,7 @@ func (b *Balancer) Observe(s api.Balancing, load api.Load) {
 		if !overloaded(&s, h) {
 			t.overloaded = time.Time{}
 		} else if t.overloaded.IsZero() {
-			t.overloaded = load.At.Add(-load.Window)
+			t.overloaded = load.Since
 		}
 		trends[h.Name] = t
 	}
@@ -76,7 +77,7 @@ type round struct {
 // Propose changes nothing. No host is in two proposals, or in one while it is in a migration: what waits on a full host may want less once
 // it need not, so the next move is better decided by a measurement than by a sum.
 func (b *Balancer) Propose(w World) api.Proposals {
-	r := round{World: w, past: review(w.Moves, w.Load.At.Add(-w.Load.Window), w.Load.At)}
+	r := round{World: w, past: review(w.Moves, w.Load.Since, w.Load.At)}
 	s := &r.Settings
 	all := api.Proposals{Proposals: []api.Proposal{}, Unhelped: append([]api.HostNote{}, w.Load.Silent...), BudgetLeft: max(0, s.Budget-r.spent)}
 	ready := 0

@@ -34,13 +34,13 @@ const (
 // answer is the one that matters.
 func (f *Fleet) Load(ctx context.Context, window time.Duration) api.Load {
 	agents := slices.DeleteFunc(f.agents(func(string) bool { return true }), func(m member.Member) bool { return m.Status != member.Alive })
-	hosts := make([]api.HostLoad, len(agents))
+	hosts, since := make([]api.HostLoad, len(agents)), time.Now()
 	errs := f.ask(ctx, agents, window+hostPatience, func(ctx context.Context, i int, agent migratev1.AgentClient) error {
 		resp, err := agent.MeasureLoad(ctx, &migratev1.MeasureLoadRequest{Window: durationpb.New(window)})
 		hosts[i] = hostLoad(agents[i].Name, resp)
 		return err
 	})
-	load := api.Load{At: time.Now(), Window: window, Hosts: []api.HostLoad{}, Silent: []api.HostNote{}}
+	load := api.Load{Since: since, At: time.Now(), Hosts: []api.HostLoad{}, Silent: []api.HostNote{}}
 	for i, h := range hosts {
 		switch err := errs[i]; {
 		case status.Code(err) == codes.Unimplemented:
@@ -77,11 +77,7 @@ func hostLoad(name string, resp *migratev1.MeasureLoadResponse) api.HostLoad {
 		h.Waiting = max(h.Waiting, h.Pressure.CPU) // which also knows of threads that have ended
 	}
 	h.Trees = trees(h.Processes, migrate.Roots(processes))
-	size := func(t api.TreeLoad) float64 {
-		return max(t.Wanted()/float64(h.CPUs), float64(t.ResidentBytes)/float64(h.MemoryBytes))
-	}
-	slices.SortFunc(h.Trees, func(a, b api.TreeLoad) int { return cmp.Or(cmp.Compare(size(b), size(a)), cmp.Compare(a.PID, b.PID)) })
-	h.Trees = h.Trees[:min(len(h.Trees), api.MaxTrees)]
+	h.SortTrees()
 	return h
 }
 

@@ -37,14 +37,14 @@ func main() {
 }
 
 func balance(ctx context.Context, client *api.Client) error {
-	busiest, times := "", 0
+	busiest, times, moved := "", 0, time.Time{}
 	tried := make(map[int]time.Time) // by PID, which a process keeps when it moves
 	for load, err := range client.Loads(ctx) {
 		if err != nil {
 			return err
 		}
 		hosts := slices.DeleteFunc(load.Hosts, func(h api.HostLoad) bool { return h.Unschedulable })
-		if len(hosts) < 2 {
+		if len(hosts) < 2 || load.Since.Before(moved) {
 			continue
 		}
 		slices.SortFunc(hosts, func(a, b api.HostLoad) int { return cmp.Compare(a.CPULoad(), b.CPULoad()) })
@@ -69,11 +69,12 @@ func balance(ctx context.Context, client *api.Client) error {
 		if err != nil {
 			return err
 		}
-		for r, err = range client.Watch(ctx, r.ID) { // until it has ended, so that the next measurements are of what has come of it
+		for r, err = range client.Watch(ctx, r.ID) { // until it has ended
 			if err != nil {
 				return err
 			}
 		}
+		moved = r.Created.Add(time.Duration(r.TotalMS * float64(time.Millisecond))) // what was measured before is no longer so
 		log.Printf("process %d, as %s: %s %s", pid, cause, r.State, r.Reason)
 	}
 	return nil
