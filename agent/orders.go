@@ -218,7 +218,7 @@ func (o orders) Inspect(ctx context.Context, req *migratev1.InspectRequest) (*mi
 		return nil, status.Error(codes.Internal, err.Error())
 	}
 	resp := &migratev1.InspectResponse{
-		Tree: processesToProto(look.Tree), Blockers: findingsToProto(look.Blockers), Warnings: findingsToProto(look.Warnings),
+		Tree: processesToProto(look.Tree), Blockers: findingsToProto(look.Blockers), Warnings: findingsToProto(look.Warnings), CanAwaitFreeze: true,
 	}
 	if req.GetRef().GetMigration() == "" {
 		resp.Objects = objectsToProto(look.Objects)
@@ -356,7 +356,7 @@ func (o orders) Start(ctx context.Context, req *migratev1.StartRequest) (*migrat
 		out.config.AwaitFreeze = s.awaitFreeze
 	}
 	_, err = a.admit(ctx, s, out.begin, func(old *session) bool { return old.is().Epoch == ref.GetEpoch() })
-	return &migratev1.StartResponse{AwaitsFreeze: req.GetAwaitFreeze()}, err
+	return &migratev1.StartResponse{}, err
 }
 
 // Decide carries the log's word out and answers what came of it.

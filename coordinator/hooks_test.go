@@ -170,6 +170,25 @@ func TestVetoes(t *testing.T) {
 	}
 }
 
+func TestHooksAreTriedAgain(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, []int{7})
+	client := c.Operator()
+	var seen sync.Map
+	listen(t, client, migrate.Hook{}, func(_ context.Context, call migrate.HookCall) int {
+		if _, again := seen.LoadOrStore(call.ID, true); again {
+			return http.StatusOK
+		}
+		return http.StatusServiceUnavailable
+	})
+	r := c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b"}).ID, migrate.StateDone)
+	for _, d := range awaitLog(t, c, client, r.ID, over).Deliveries {
+		if d.Result != migrate.ResultDelivered || d.Tries != 2 {
+			t.Errorf("%+v", d)
+		}
+	}
+}
+
 func TestVetoEndsOthersTries(t *testing.T) {
 	t.Parallel()
 	c := withHosts(t, 1, []int{7})
@@ -183,7 +202,7 @@ func TestVetoEndsOthersTries(t *testing.T) {
 
 func TestHooksThatFail(t *testing.T) {
 	t.Parallel()
-	c := withHosts(t, 1, []int{7, 8, 9})
+	c := withHosts(t, 1, []int{7})
 	client := c.Operator()
 	hangs := func(ctx context.Context, _ migrate.HookCall) int { <-ctx.Done(); return http.StatusOK }
 	fails := func(pid int, options migrate.Options, want migrate.State, why string) {
@@ -217,13 +236,15 @@ func TestHooksAndOldAgents(t *testing.T) {
 	c := withHosts(t, 1, []int{7})
 	client := c.Operator()
 	c.Agent("host-a").Hook = nil
-	holdSources(t, c)
-	listen(t, client, migrate.Hook{}, at("", 0))
-	if r := c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b"}).ID, migrate.StateAborted); !strings.Contains(r.Reason, "without hooks, and the migration has some: upgrade host-a") {
-		t.Errorf("%+v", r)
+	c.World.AddProcess("host-b", 8)
+	web := listen(t, client, migrate.Hook{}, at("", 0))
+	r := c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b"}).ID, migrate.StateRefused)
+	if migrate.Briefly(r.Blockers) != `version-mismatch: the agent of host-a, version "test", would not wait for the hooks of the migration` || web.heard() != "" {
+		t.Errorf("%+v, after %s", r, web.heard())
 	}
-	must(t, second(client.SetHook(t.Context(), migrate.Hook{Name: "it", Points: migrate.Points[:1], Program: "tell", Timeout: 3 * time.Second})))
-	if r := c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b"}).ID, migrate.StateRefused); !strings.Contains(r.Blockers[0].Detail, "host-a is of a release without hooks") {
+	must(t, second(client.SetHook(t.Context(), migrate.Hook{Name: "it", Points: migrate.Points[:1], Program: "tell", Host: migrate.AtDestination, Timeout: 3 * time.Second})))
+	r, err := client.Move(t.Context(), api.MoveRequest{PID: 8, From: "host-b", To: "host-a"})
+	if must(t, err); !strings.Contains(c.Settle(client, r.ID, migrate.StateRefused).Blockers[0].Detail, "host-a is of a release without hooks") {
 		t.Errorf("%+v", r)
 	}
 }
@@ -297,14 +318,27 @@ func TestHooksOfOneProcessAreInOrder(t *testing.T) {
 		}
 		return http.StatusOK
 	})
+	// This one would not hear that the next is aborted.
+	must(t, second(client.SetHook(t.Context(), migrate.Hook{Name: "dead", Points: []migrate.Point{migrate.PostMove}, URL: "http://127.0.0.1:1/", Secret: secret})))
+	end := func(l migrate.HookLog, hook string) (end migrate.Delivery) {
+		for _, d := range l.Deliveries {
+			if d.Hook == hook && d.Point == migrate.PostMove {
+				end = d
+			}
+		}
+		return end
+	}
 	there := c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b"}).ID, migrate.StateDone)
-	awaitLog(t, c, client, there.ID, func(l migrate.HookLog) bool { return len(l.Deliveries) == 5 && l.Deliveries[4].Tries > 1 })
+	awaitLog(t, c, client, there.ID, func(l migrate.HookLog) bool { return end(l, "it").Tries > 1 })
 	back, err := client.Move(t.Context(), api.MoveRequest{PID: 7, From: "host-b", To: "host-a"})
 	must(t, err)
-	awaitLog(t, c, client, back.ID, over)
-	if d := awaitLog(t, c, client, there.ID, over).Deliveries[4]; d.Result != migrate.ResultSuperseded || d.Detail != "it answers 502 Bad Gateway" || web.heard() != allTheWay+" "+allTheWay {
-		t.Errorf("%+v: %s", d, web.heard())
+	awaitLog(t, c, client, back.ID, func(l migrate.HookLog) bool { return end(l, "it").Result == migrate.ResultDelivered })
+	l := awaitLog(t, c, client, there.ID, func(migrate.HookLog) bool { return true })
+	if d := end(l, "it"); d.Result != migrate.ResultSuperseded || d.Detail != "it answers 502 Bad Gateway" || end(l, "dead").Result != migrate.ResultPending || web.heard() != allTheWay+" "+allTheWay {
+		t.Errorf("%+v: %s", l, web.heard())
 	}
+	must(t, second(client.RemoveHook(t.Context(), "dead")))
+	awaitLog(t, c, client, there.ID, over)
 }
 
 func TestSecretsAreNotTold(t *testing.T) {

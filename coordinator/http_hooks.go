@@ -16,7 +16,7 @@ import (
 )
 
 // maxHooks bounds what one migration can have to call, and its log.
-const maxHooks = 50
+const maxHooks = 500
 
 func (s *Server) registerHooks(a huma.API) {
 	a.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[migrate.HookCall](), true, "") // which no answer brings into the description

@@ -112,7 +112,7 @@ func TestHookExamples(t *testing.T) {
 	launch("host-c", "mkdir -p /run/haproxy && haproxy -D -f HOOKS/haproxy.cfg && echo ready && exec sleep 1000")
 	launch("host-c", "mkdir /run/names && dnsmasq --conf-file=/dev/null --user=root --pid-file= --no-resolv --no-hosts --hostsdir=/run/names && "+
 		"head -c 32 /dev/urandom | base64 >HOOKS/secret && exec HOOKS/registry 10.77.0.3:8099 HOOKS/secret /run/names")
-	setHook(ctx, t, "web --command 8081 --at pre-move,post-move,aborted --program haproxy --host host-c --timeout 1m")
+	setHook(ctx, t, "web.moves --user 0 --command 8081 --at pre-move,post-move,aborted --program haproxy --host host-c --timeout 1m")
 	setHook(ctx, t, "moves.test --at post-move,aborted --url http://10.77.0.3:8099/ --secret-file "+filepath.Join(dir, "secret"))
 	setHook(ctx, t, "backup --at pre-move,pre-freeze --program veto --timeout 1m")
 	setHook(ctx, t, "runs --at pre-move,pre-freeze,post-move --program witness --timeout 2m")

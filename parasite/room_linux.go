@@ -58,11 +58,13 @@ func (p *Process) findRoom() error {
 			candidates = append(candidates, m)
 		}
 	}
-	for _, m := range candidates {
-		addr, ok := p.tailRoom(m)
-		if ok {
-			p.room.addr = addr
-			return nil
+	// There are few rooms, and each tracer that dies in a call leaves one used. Those come last: a signal's handler may yet return there.
+	for _, find := range []func(mapping) (uintptr, bool){p.tailRoom, p.leftRoom} {
+		for _, m := range candidates {
+			if addr, ok := find(m); ok {
+				p.room.addr = addr
+				return nil
+			}
 		}
 	}
 	return fmt.Errorf("process %d: %w", p.pid, ErrNoRoom)
@@ -99,19 +101,31 @@ func parseMapping(line string) (mapping, error) {
 	return m, nil
 }
 
-// tailRoom finds the zero bytes at the end of a mapping, or the executor that a dead tracer has left there: there are few
-// rooms, and each such death would use one up.
+// lastPage is that of a mapping, and its address; nil if it cannot be read.
+func (p *Process) lastPage(m mapping) (page []byte, base uintptr) {
+	page, base = make([]byte, pageSize), m.end-pageSize
+	if m.end-m.start < pageSize || p.ReadMemory(base, page) != nil {
+		return nil, 0
+	}
+	return page, base
+}
+
+// leftRoom finds the executor that a dead tracer has left at the end of a mapping.
+func (p *Process) leftRoom(m mapping) (uintptr, bool) {
+	page, base := p.lastPage(m)
+	at := bytes.LastIndex(page, executorCode())
+	last := at >= 0 && len(bytes.TrimRight(page, "\x00")) <= at+roomBytes() && at+roomBytes() <= len(page)
+	return base + uintptr(at), last && p.outside(base+uintptr(at))
+}
+
+// tailRoom finds the zero bytes at the end of a mapping.
 func (p *Process) tailRoom(m mapping) (uintptr, bool) {
 	need := roomBytes()
-	page := make([]byte, os.Getpagesize())
-	if m.end-m.start < uintptr(len(page)) || p.ReadMemory(m.end-uintptr(len(page)), page) != nil {
+	page, base := p.lastPage(m)
+	if page == nil {
 		return 0, false
 	}
-	base := m.end - uintptr(len(page))
 	used := len(bytes.TrimRight(page, "\x00"))
-	if left := bytes.LastIndex(page, executorCode()); left >= 0 && used <= left+need && left+need <= len(page) && p.outside(base+uintptr(left)) {
-		return base + uintptr(left), true
-	}
 	if m.name == "[vdso]" {
 		// What follows the loaded part are section headers that nobody reads at
 		// run time, but they are not zero; leave them alone all the same.

@@ -49,7 +49,10 @@ func abandon(t *testing.T, p *Process, content []byte) uintptr {
 
 func TestLeftRoomIsTakenOver(t *testing.T) {
 	p := stoppedSleeper(t)
-	left := abandon(t, p, executorCode())
+	var left uintptr
+	for used := map[uintptr]bool{}; !used[left]; left = abandon(t, p, executorCode()) { // until there is no clean one
+		used[left] = true
+	}
 
 	thread := p.First()
 	stood := thread.regs

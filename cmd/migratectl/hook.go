@@ -67,9 +67,9 @@ func newHookSet(s *settings) *cobra.Command {
 answers 2xx, or 409 with the reason of a veto. A program is a file in the agents'
 hooks_dir; it gets the point as its argument and the JSON as its input, and ends
 with 0, or with 77 after a line with the reason. Anything else is tried again.`,
-		Example: `  migratectl hook set web --command nginx --at pre-move,post-move,aborted --program haproxy --host lb-1
+		Example: `  migratectl hook set web.app1 --user 33 --command app1.conf --at pre-move,post-move,aborted --program haproxy --host lb-1
   head -c 32 /dev/urandom | base64 >secret
-  migratectl hook set dns --at post-move --url https://registry.example/moved --secret-file secret`,
+  migratectl hook set db.example --user 999 --at post-move,aborted --url https://registry.example/moved --secret-file secret`,
 		Args: one("NAME"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			h.Name = args[0]

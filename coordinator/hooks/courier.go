@@ -26,12 +26,10 @@ type courier struct {
 	k        *Keeper
 	id       string
 	logger   *slog.Logger
-	requests chan request
-	done     chan struct{}
-
-	// wanted ends when nothing is to be tried a second time any more.
-	wanted    context.Context
-	supersede context.CancelFunc
+	requests chan *request    // has room for one, so that nobody waits for a hook to hand it in
+	lanes    map[string]*lane // by hook
+	over     context.Context  // ends when it does
+	end      context.CancelFunc
 
 	saving sync.Mutex // so that the latest is written last
 	mu     sync.Mutex
@@ -40,25 +38,44 @@ type courier struct {
 
 // A request is for points before the decision.
 type request struct {
-	points []migrate.Point
-	answer chan<- []migrate.Finding
+	points   []migrate.Point
+	found    []migrate.Finding
+	answered chan struct{} // closed when that is set
+}
+
+// A lane is how the next migration of a process gets behind what one hook is told of this one.
+type lane struct {
+	wanted    context.Context // ends when no try is to be repeated
+	supersede context.CancelFunc
+	over      context.Context // ends when the last has been made
+	end       context.CancelFunc
 }
 
 func newCourier(k *Keeper, l migrate.HookLog) *courier {
 	c := &courier{
 		k: k, id: l.Migration, log: l, logger: k.config.Logger.With(logline.KeyMigration, l.Migration),
-		requests: make(chan request), done: make(chan struct{}),
+		requests: make(chan *request, 1), lanes: map[string]*lane{},
 	}
-	c.wanted, c.supersede = context.WithCancel(context.Background())
+	c.over, c.end = context.WithCancel(context.Background())
+	for _, hook := range l.Hooks {
+		one := new(lane)
+		one.over, one.end = context.WithCancel(c.over)
+		one.wanted, one.supersede = context.WithCancel(one.over)
+		c.lanes[hook] = one
+	}
 	return c
 }
 
 func (c *courier) run(ctx context.Context) {
-	defer close(c.done)
+	defer c.end()
+	unsaved := false
 	for c.save(ctx); ctx.Err() == nil; {
 		_, more := c.k.config.Log.Latest()
 		r, known := c.k.config.Log.Record(c.id)
 		if point, over := lastPoint(r); over || !known {
+			if unsaved {
+				c.save(ctx)
+			}
 			c.reach(ctx, r, point)
 			c.change(func(l *migrate.HookLog) { l.Over = true })
 			c.save(ctx)
@@ -66,11 +83,12 @@ func (c *courier) run(ctx context.Context) {
 		}
 		select {
 		case req := <-c.requests:
-			found := c.pass(ctx, req.points)
-			if ctx.Err() == nil {
-				req.answer <- found
+			if req.found = c.pass(ctx, req.points); ctx.Err() == nil {
+				close(req.answered)
 			}
-			c.save(ctx) // for which no frozen process waits
+			if unsaved = req.points[0].Frozen(); !unsaved { // the decision is not to wait behind it
+				c.save(ctx)
+			}
 		case <-more:
 		case <-ctx.Done():
 		}
@@ -120,17 +138,24 @@ func (c *courier) hooksAt(point migrate.Point) (all []migrate.Hook) {
 func (c *courier) reach(ctx context.Context, r migrate.Record, point migrate.Point) []migrate.Finding {
 	hooks, call := c.hooksAt(point), c.k.call(r, c.snapshot(), point)
 	objections := make([][]migrate.Finding, len(hooks))
-	// Once one has objected the others are not tried again.
-	wanted, needless := context.WithCancel(c.wanted)
-	defer needless()
+	objected, object := context.WithCancel(ctx) // then the others are not tried again
+	defer object()
+	if point.Last() {
+		for name, l := range c.lanes {
+			if !slices.ContainsFunc(hooks, func(h migrate.Hook) bool { return h.Name == name }) {
+				l.end()
+			}
+		}
+	}
 	var wg sync.WaitGroup
 	for i, h := range hooks {
 		wg.Go(func() {
-			d := c.deliver(ctx, wanted.Done(), h, call)
-			if point.Last() {
+			if l := c.lanes[h.Name]; point.Last() {
+				c.deliver(ctx, l.wanted.Done(), h, call)
 				c.save(ctx) // another may take hours
-			} else if objections[i] = c.objection(h, d); objections[i] != nil {
-				needless()
+				l.end()
+			} else if objections[i] = c.objection(h, c.deliver(ctx, objected.Done(), h, call)); objections[i] != nil {
+				object()
 			}
 		})
 	}
@@ -179,7 +204,7 @@ func (c *courier) deliver(ctx context.Context, needless <-chan struct{}, h migra
 		case err == nil:
 		case vetoed && !call.Point.Last():
 			d.Result = migrate.ResultVetoed
-		case vetoed, time.Until(end) <= pause:
+		case time.Until(end) <= pause+leastPause: // a try takes time, too
 			d.Result = migrate.ResultFailed
 		case !c.pause(ctx, needless, pause, h.Name, call.Point):
 			d.Result = migrate.ResultSuperseded

@@ -110,16 +110,22 @@ func (k *Keeper) Any() bool { return len(k.config.Settings.Hooks.Names()) > 0 }
 // Has reports whether a migration has hooks that are yet to hear of its end.
 func (k *Keeper) Has(id string) bool { return k.courier(id) != nil }
 
+// Matching are the names of the hooks that are for a tree on a host.
+func (k *Keeper) Matching(host string, tree []migrate.Process) (names []string) {
+	labels, _ := k.config.Settings.Labels.Find(host)
+	for _, h := range k.config.Settings.Hooks.All() {
+		if _, matches := h.Match.Find(tree, labels); matches {
+			names = append(names, h.Name)
+		}
+	}
+	return names
+}
+
 // Begin finds the hooks of a migration, and calls them at pre-move.
 func (k *Keeper) Begin(ctx context.Context, r migrate.Record, tree []migrate.Process, addresses []netip.Prefix) ([]migrate.Finding, error) {
-	if !k.Has(r.ID) && !k.config.Settings.HookLogs.Has(r.ID) {
-		l := migrate.HookLog{Migration: r.ID, Addresses: append([]netip.Prefix{}, addresses...), Deliveries: []migrate.Delivery{}}
-		labels, _ := k.config.Settings.Labels.Find(r.From)
-		for _, h := range k.config.Settings.Hooks.All() {
-			if _, matches := h.Match.Find(tree, labels); matches {
-				l.Hooks = append(l.Hooks, h.Name)
-			}
-		}
+	l, begun := k.Log(r.ID)
+	if !begun {
+		l = migrate.HookLog{Migration: r.ID, Hooks: k.Matching(r.From, tree), Addresses: append([]netip.Prefix{}, addresses...), Deliveries: []migrate.Delivery{}}
 		if len(l.Hooks) == 0 {
 			return nil, nil
 		}
@@ -128,33 +134,50 @@ func (k *Keeper) Begin(ctx context.Context, r migrate.Record, tree []migrate.Pro
 		}
 		k.start(l)
 	}
-	if err := k.supersede(ctx, r); err != nil {
-		return nil, err
+	for _, earlier := range k.superseded(r, l.Hooks) {
+		earlier.supersede()
+		k.await(ctx, r.ID, earlier.over.Done())
 	}
 	return k.Call(ctx, r.ID, 0, migrate.PreMove)
 }
 
-// supersede returns when nothing is told any more of the last migration of the same process: its end would be heard after this beginning.
-func (k *Keeper) supersede(ctx context.Context, next migrate.Record) error {
+// superseded are those of a migration's hooks that are still told of the end of the last one of the same process, which they would hear
+// after this beginning; but only such as will hear where the process is, however this one ends.
+func (k *Keeper) superseded(next migrate.Record, hooks []string) (all []*lane) {
 	k.mu.Lock()
-	all := maps.Clone(k.couriers)
+	couriers := maps.Clone(k.couriers)
 	k.mu.Unlock()
-	for id, c := range all {
+	for id, c := range couriers {
 		r, _ := k.config.Log.Record(id)
-		if _, over := lastPoint(r); !over || id == next.ID {
+		_, over := lastPoint(r)
+		if now := k.now(r); !over || id == next.ID || now == nil || now.Host != next.From || now.PID != next.PID {
 			continue
 		}
-		if now := k.now(r); now == nil || now.Host != next.From || now.PID != next.PID {
-			continue
-		}
-		c.supersede()
-		select {
-		case <-c.done:
-		case <-ctx.Done():
-			return ctx.Err()
+		for _, name := range hooks {
+			h, _ := k.config.Settings.Hooks.Find(name)
+			if l := c.lanes[name]; l != nil && slices.Contains(h.Points, migrate.PostMove) && slices.Contains(h.Points, migrate.Aborted) {
+				all = append(all, l)
+			}
 		}
 	}
-	return nil
+	return all
+}
+
+// await reports whether something is done before a migration is decided, or ctx ends.
+func (k *Keeper) await(ctx context.Context, id string, done <-chan struct{}) bool {
+	for {
+		_, more := k.config.Log.Latest()
+		if k.decided(id) {
+			return false
+		}
+		select {
+		case <-done:
+			return true
+		case <-more:
+		case <-ctx.Done():
+			return false
+		}
+	}
 }
 
 // Call calls the hooks of a migration at points before its decision. A try that is under way when it returns early goes on to its end,
@@ -167,22 +190,17 @@ func (k *Keeper) Call(ctx context.Context, id string, predictedMS float64, point
 	if !c.expect(predictedMS, points) {
 		return nil, nil
 	}
-	answer := make(chan []migrate.Finding, 1)
-	for requests := c.requests; ; {
-		_, more := k.config.Log.Latest()
-		if k.decided(id) {
-			return nil, nil
+	req := &request{points: points, answered: make(chan struct{})}
+	select {
+	case c.requests <- req:
+		if k.await(ctx, id, req.answered) {
+			return req.found, nil
 		}
-		select {
-		case requests <- request{points, answer}:
-			requests = nil
-		case found := <-answer:
-			return found, nil
-		case <-more:
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
+	case <-c.over.Done():
+		return nil, k.termErr()
+	case <-ctx.Done():
 	}
+	return nil, ctx.Err()
 }
 
 func (k *Keeper) termErr() error {

@@ -30,7 +30,7 @@ func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 		}
 	})
 
-	hooked, converged, vetoed := w.hooked(), false, make(chan []migrate.Finding, 1)
+	hooked, converged, called := w.hooked(), false, make(chan []migrate.Finding, 1)
 	var last stage
 	overdue := time.NewTimer(w.s.timing.Stall)
 	defer overdue.Stop()
@@ -54,11 +54,7 @@ func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 		}
 		if hooked && a.Converged && !converged {
 			converged = true
-			wg.Go(func() {
-				if found := w.beforeFreeze(attending, r, a); len(found) > 0 {
-					vetoed <- found
-				}
-			})
+			wg.Go(func() { called <- w.beforeFreeze(attending, r, a) })
 		}
 		allowed, late := w.deadline(r, a)
 		if now := stageOf(a); now != last {
@@ -69,8 +65,11 @@ func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-w.told:
-		case found := <-vetoed:
-			return w.decide(ctx, refuse(w.known(), found))
+		case found := <-called:
+			if len(found) > 0 {
+				return w.decide(ctx, refuse(w.known(), found))
+			}
+			overdue.Reset(allowed) // their time was not the source's
 		case reason := <-lost:
 			// A promise that was heard meanwhile is the better news.
 			if a := w.known(); !a.Promised {
@@ -186,15 +185,11 @@ func (w *worker) start(ctx context.Context, r migrate.Record, req *migratev1.Sta
 
 func (w *worker) startOnce(ctx context.Context, r migrate.Record, req *migratev1.StartRequest, timeout time.Duration) error {
 	return w.s.ask(ctx, r.From, timeout, func(ctx context.Context, agent migratev1.AgentClient) error {
-		resp, err := agent.Start(ctx, req)
-		if err != nil {
-			return err
+		_, err := agent.Start(ctx, req)
+		if err == nil {
+			w.hear()
 		}
-		w.hear()
-		if req.GetAwaitFreeze() && req.GetPageAddress() != "" && !resp.GetAwaitsFreeze() {
-			return errNoHooks(r.From)
-		}
-		return nil
+		return err
 	})
 }
 

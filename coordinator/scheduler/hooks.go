@@ -3,7 +3,6 @@ package scheduler
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/netip"
 	"time"
 
@@ -16,7 +15,9 @@ import (
 type Hooks interface {
 	// Any reports whether there is a hook at all.
 	Any() bool
-	// Begin finds those of a migration that could move this tree, and calls them at pre-move.
+	// Matching are the names of those that are for a tree on a host.
+	Matching(host string, tree []migrate.Process) []string
+	// Begin makes them those of a migration that could move the tree, and calls them at pre-move.
 	Begin(ctx context.Context, r migrate.Record, tree []migrate.Process, addresses []netip.Prefix) ([]migrate.Finding, error)
 	// Has reports whether it has found any.
 	Has(id string) bool
@@ -34,7 +35,11 @@ func (w *worker) beforeMove(ctx context.Context, r migrate.Record) (bool, error)
 	}
 	// What an earlier leader may have reserved would be in the way of a check.
 	f, err := w.s.look(ctx, r, look{pid: r.PID, from: r.From, to: r.To, options: r.Options, awayOnly: w.inherited})
-	if err == nil && len(f.blockers) == 0 {
+	switch {
+	case err != nil || len(f.blockers) > 0:
+	case !f.hookable && len(w.s.hooks.Matching(r.From, f.tree)) > 0:
+		f.block(migrate.CodeVersion, "upgrade it", "the agent of %s, version %.60q, would not wait for the hooks of the migration", r.From, w.s.versionOf(ctx, r.From))
+	default:
 		w.update(func(a *migrate.Attempt) { a.Waiting = "it waits for its hooks" })
 		f.blockers, err = w.s.hooks.Begin(ctx, r, f.tree, f.addresses)
 		w.waiting("")
@@ -69,7 +74,7 @@ func (w *worker) beforeResume(ctx context.Context, r migrate.Record, a migrate.A
 	limited := ctx
 	if r.Options.Strict {
 		var cancel context.CancelFunc
-		limited, cancel = context.WithTimeout(ctx, r.Options.MaxDowntime-time.Duration(a.Measured.DowntimeMS*float64(time.Millisecond)))
+		limited, cancel = context.WithTimeout(ctx, r.Options.MaxDowntime-w.stood(a)-decisionTakes)
 		defer cancel()
 	}
 	found, err := w.s.hooks.Call(limited, w.id, a.PredictedMS, migrate.PostFreeze, migrate.PreResume)
@@ -80,14 +85,23 @@ func (w *worker) beforeResume(ctx context.Context, r migrate.Record, a migrate.A
 	return found, err
 }
 
+// decisionTakes is about what is left then: the entry in the log, and the order to resume.
+const decisionTakes = 10 * time.Millisecond
+
+// stood is how long a process that is promised has stood still. The source's figure ends when the destination began to build it.
+func (w *worker) stood(a migrate.Attempt) time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	ms := a.Measured.DowntimeMS
+	if !w.frozen.IsZero() {
+		ms = max(ms, a.Measured.PhasesMS[migrate.PhaseStop]+migrate.Milliseconds(time.Since(w.frozen)))
+	}
+	return time.Duration(min(ms, migrate.Milliseconds(time.Hour)) * float64(time.Millisecond))
+}
+
 // refuse proposes to give up for what hooks have said.
 func refuse(a migrate.Attempt, found []migrate.Finding) migrate.Decided {
 	d := a.Abort(found[0].Detail)
 	d.Blockers = found
 	return d
-}
-
-// errNoHooks is of an agent that would freeze without waiting for hooks.
-func errNoHooks(host string) error {
-	return fmt.Errorf("its agent is of a release without hooks, and the migration has some: upgrade %s", host)
 }

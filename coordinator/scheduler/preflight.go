@@ -41,6 +41,7 @@ type found struct {
 	addresses []netip.Prefix // that go along
 	// reserved says that the destination may have made a reservation.
 	reserved    bool
+	hookable    bool // the source can wait for hooks
 	answered    bool // it has, to whatever
 	pageAddress string
 	toPID       int // as of a record
@@ -168,6 +169,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 		if f.addresses, err = prefixes(resp.GetAddresses(), service); err != nil {
 			return err
 		}
+		f.hookable = resp.GetCanAwaitFreeze()
 		f.tree, f.objects = Processes(resp.GetTree(), l.from), objects(resp.GetObjects())
 		f.blockers = append(f.blockers, findings(resp.GetBlockers())...)
 		f.warnings = append(f.warnings, findings(resp.GetWarnings())...)

@@ -64,7 +64,9 @@ func (w *worker) tell(r migrate.Record, side migrate.Side, req *migratev1.Report
 		if !fromSource {
 			return w.impossible(side, req)
 		}
-		a.Frozen = true
+		if !a.Frozen {
+			a.Frozen, w.frozen = true, time.Now()
+		}
 	case *migratev1.ReportRequest_Prepared:
 		if fromSource {
 			return w.impossible(side, req)

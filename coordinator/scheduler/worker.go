@@ -28,6 +28,7 @@ type worker struct {
 	mu      sync.Mutex
 	attempt migrate.Attempt
 	heard   time.Time          // of the source, last
+	frozen  time.Time          // when it was heard to have stopped the process
 	state   migrate.State      // that the present step is for
 	fences  [2]bool            // likewise
 	cancel  context.CancelFunc // of the present step

@@ -25,6 +25,8 @@ const (
 	greetingTimeout = 10 * time.Second
 	// progressEvery is how often Events hears of progress.
 	progressEvery = 250 * time.Millisecond
+	// flushPatience is for all that the tree has written to shared files before its rounds.
+	flushPatience = 2 * time.Minute
 	// tries is how often the freeze is tried when what stands in its way is
 	// said to pass.
 	tries = 4
@@ -118,7 +120,7 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 		if err := m.prepareStaying(); err != nil {
 			return err
 		}
-		if err := m.flush(ctx, 2*time.Minute); err != nil { // what is left when it is time to freeze is little
+		if err := m.flush(ctx, flushPatience); err != nil { // what is left when it is time to freeze is little
 			return errors.Join(m.checkTree(), err)
 		}
 		const passes = 3 // there may be such connections all the time
@@ -176,6 +178,9 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 func (m *Migration) awaitFreeze(ctx context.Context, heard *replies, events Events) (uint32, error) {
 	if m.config.AwaitFreeze == nil {
 		return 0, nil
+	}
+	if err := m.flush(ctx, flushPatience); err != nil {
+		return 0, errors.Join(m.checkTree(), err)
 	}
 	n, err := m.precopy(ctx, heard, events, 0)
 	if err != nil {

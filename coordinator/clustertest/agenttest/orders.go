@@ -72,7 +72,7 @@ func (a *Agent) Inspect(_ context.Context, req *migratev1.InspectRequest) (*migr
 	}
 	return &migratev1.InspectResponse{
 		Tree: tree(req.GetPid()), Blockers: blockers(a.InspectBlockers), Inventory: fmt.Append(nil, req.GetPid()),
-		InventoryAgeNs: int64(inventoryAge),
+		InventoryAgeNs: int64(inventoryAge), CanAwaitFreeze: a.Hook != nil,
 	}, nil
 }
 
@@ -124,7 +124,7 @@ func (a *Agent) Start(_ context.Context, req *migratev1.StartRequest) (*migratev
 	case err != nil:
 		return nil, err
 	case h != nil:
-		return &migratev1.StartResponse{AwaitsFreeze: h.freezable != nil}, nil
+		return &migratev1.StartResponse{}, nil
 	case req.GetPageAddress() == "":
 		return nil, status.Error(codes.NotFound, "no such migration here")
 	case req.GetPageAddress() != PageAddress:
@@ -143,7 +143,7 @@ func (a *Agent) Start(_ context.Context, req *migratev1.StartRequest) (*migratev
 		return nil, err
 	}
 	a.goLocked(func(ctx context.Context) { a.move(ctx, h) })
-	return &migratev1.StartResponse{AwaitsFreeze: h.freezable != nil}, nil
+	return &migratev1.StartResponse{}, nil
 }
 
 // move is a source's work up to its promise.

@@ -1366,9 +1366,11 @@ type InspectResponse struct {
 	// Of the service addresses, those that go along. The inventory has them too.
 	Addresses []string `protobuf:"bytes,6,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	// For a mere check alone.
-	Objects       []*Object `protobuf:"bytes,7,rep,name=objects,proto3" json:"objects,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Objects []*Object `protobuf:"bytes,7,rep,name=objects,proto3" json:"objects,omitempty"`
+	// The agent knows await_freeze: one of an earlier release passes over it.
+	CanAwaitFreeze bool `protobuf:"varint,8,opt,name=can_await_freeze,json=canAwaitFreeze,proto3" json:"can_await_freeze,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *InspectResponse) Reset() {
@@ -1448,6 +1450,13 @@ func (x *InspectResponse) GetObjects() []*Object {
 		return x.Objects
 	}
 	return nil
+}
+
+func (x *InspectResponse) GetCanAwaitFreeze() bool {
+	if x != nil {
+		return x.CanAwaitFreeze
+	}
+	return false
 }
 
 type ReserveRequest struct {
@@ -1718,9 +1727,7 @@ func (x *StartRequest) GetAwaitFreeze() bool {
 }
 
 type StartResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// It does so: an agent of an earlier release does not.
-	AwaitsFreeze  bool `protobuf:"varint,1,opt,name=awaits_freeze,json=awaitsFreeze,proto3" json:"awaits_freeze,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1753,13 +1760,6 @@ func (x *StartResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use StartResponse.ProtoReflect.Descriptor instead.
 func (*StartResponse) Descriptor() ([]byte, []int) {
 	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{21}
-}
-
-func (x *StartResponse) GetAwaitsFreeze() bool {
-	if x != nil {
-		return x.AwaitsFreeze
-	}
-	return false
 }
 
 type FreezeRequest struct {
@@ -3928,7 +3928,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x125\n" +
 	"\aoptions\x18\x03 \x01(\v2\x1b.pagurus.migrate.v1.OptionsR\aoptions\x12+\n" +
-	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\xd0\x02\n" +
+	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\xfa\x02\n" +
 	"\x0fInspectResponse\x12/\n" +
 	"\x04tree\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.ProcessR\x04tree\x127\n" +
 	"\bblockers\x18\x02 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x127\n" +
@@ -3936,7 +3936,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\tinventory\x18\x04 \x01(\fR\tinventory\x12(\n" +
 	"\x10inventory_age_ns\x18\x05 \x01(\x03R\x0einventoryAgeNs\x12\x1c\n" +
 	"\taddresses\x18\x06 \x03(\tR\taddresses\x124\n" +
-	"\aobjects\x18\a \x03(\v2\x1a.pagurus.migrate.v1.ObjectR\aobjects\"\x90\x02\n" +
+	"\aobjects\x18\a \x03(\v2\x1a.pagurus.migrate.v1.ObjectR\aobjects\x12(\n" +
+	"\x10can_await_freeze\x18\b \x01(\bR\x0ecanAwaitFreeze\"\x90\x02\n" +
 	"\x0eReserveRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x1f\n" +
 	"\vsource_host\x18\x02 \x01(\tR\n" +
@@ -3960,9 +3961,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\fpage_address\x18\x05 \x01(\tR\vpageAddress\x12\x14\n" +
 	"\x05token\x18\x06 \x01(\fR\x05token\x12\x1c\n" +
 	"\taddresses\x18\a \x03(\tR\taddresses\x12!\n" +
-	"\fawait_freeze\x18\b \x01(\bR\vawaitFreeze\"4\n" +
-	"\rStartResponse\x12#\n" +
-	"\rawaits_freeze\x18\x01 \x01(\bR\fawaitsFreeze\":\n" +
+	"\fawait_freeze\x18\b \x01(\bR\vawaitFreeze\"\x0f\n" +
+	"\rStartResponse\":\n" +
 	"\rFreezeRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\"\x10\n" +
 	"\x0eFreezeResponse\"r\n" +
