@@ -168,6 +168,14 @@ func (r requester) mayManageAll(what string) error {
 	return nil
 }
 
+// mayKeepSecrets reports that he may not do what would outlast a token.
+func (r requester) mayKeepSecrets(what string) error {
+	if r.secret != "" {
+		return r.forbidden("it takes a certificate to %s", what)
+	}
+	return r.mayManageAll(what)
+}
+
 // mayMove returns the options with which he may move a process between two hosts, if he may.
 func (r requester) mayMove(from, to string, o migrate.Options) (migrate.Options, error) {
 	if err := o.Validate(); err != nil {

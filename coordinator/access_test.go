@@ -51,7 +51,7 @@ func TestWhoMay(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		what string
-		may  string // which of them
+		may  string // which of them, perhaps by one proof alone
 		ask  func(*api.Client) error
 	}{
 		{"move", "anna hosts user", move("host-b", migrate.Options{})},
@@ -59,6 +59,8 @@ func TestWhoMay(t *testing.T) {
 		{"carry files", "anna hosts", move("host-b", migrate.Options{CarryFiles: migrate.CarryMissing})},
 		{"check", "anna hosts user", func(c *api.Client) error { return second(c.Check(ctx, api.CheckRequest{PID: 7, From: "host-a"})) }},
 		{"check elsewhere", "anna user", func(c *api.Client) error { return second(c.Check(ctx, api.CheckRequest{PID: 7, From: "host-c"})) }},
+		{"check all elsewhere", "anna user", func(c *api.Client) error { return second(c.CheckHost(ctx, "host-c", api.HostCheckRequest{})) }},
+		{"look elsewhere", "anna user eve", func(c *api.Client) error { return second(c.Host(ctx, "host-c")) }},
 		{"list processes", "anna hosts user eve", func(c *api.Client) error { return second(c.Processes(ctx, "host-a")) }},
 		{"show", "anna hosts eve", func(c *api.Client) error { return second(c.Migration(ctx, others.ID)) }},
 		{"cancel", "anna", func(c *api.Client) error { return second(c.Cancel(ctx, others.ID)) }},
@@ -90,8 +92,8 @@ func TestWhoMay(t *testing.T) {
 		{"undrain", "anna hosts", func(c *api.Client) error { return second(c.Undrain(ctx, "host-a")) }},
 		{"list tokens", "anna", func(c *api.Client) error { return second(c.Tokens(ctx)) }},
 		{"revoke a token", "anna", func(c *api.Client) error { return second(c.RevokeToken(ctx, "none")) }},
-		{"snapshot", "anna", func(c *api.Client) error { return second(c.Snapshot(ctx)) }},
-		{"restore", "anna", func(c *api.Client) error { return second(c.RestoreSnapshot(ctx, []byte("none"))) }},
+		{"snapshot", "anna/certificate", func(c *api.Client) error { return second(c.Snapshot(ctx)) }},
+		{"restore", "anna/certificate", func(c *api.Client) error { return second(c.RestoreSnapshot(ctx, []byte("none"))) }},
 		{"remove a server", "anna", func(c *api.Client) error { return second(c.RemoveServer(ctx, "one/two")) }},
 	} {
 		for _, h := range holders {
@@ -102,7 +104,8 @@ func TestWhoMay(t *testing.T) {
 				}
 				err := tt.ask(client)
 				denied := code(err) == api.CodeForbidden || code(err) == api.CodeNotFound && strings.Contains(err.Error(), others.ID)
-				if denied == slices.Contains(strings.Fields(tt.may), name) || code(err) == api.CodeUnauthorized {
+				may := strings.Fields(tt.may)
+				if denied == (slices.Contains(may, name) || slices.Contains(may, name+"/"+proof)) || code(err) == api.CodeUnauthorized {
 					t.Errorf("%s, by the %s of %s: %v", tt.what, proof, name, err)
 				}
 			}

@@ -66,8 +66,8 @@ func (s *Server) bearers(refused func(net.Addr, error), next http.Handler) http.
 		conn := r.Context().Value(connKey{}).(*tls.Conn)
 		id, err := s.bearer(r.Context(), secretOf(r))
 		status, code := http.StatusUnauthorized, api.CodeUnauthorized
-		if leader, _ := s.log.Leader(); errors.Is(err, tokens.ErrUnknown) && leader == "" {
-			status, code, err = http.StatusServiceUnavailable, api.CodeNoLeader, errors.New("no coordinator leads at present, and this one does not know the token")
+		if errors.Is(err, tokens.ErrUnknown) && s.behind() {
+			status, code, err = http.StatusServiceUnavailable, api.CodeNoLeader, errors.New("this coordinator does not know the token, and has not caught up with a leader")
 		} else if err == nil {
 			status, code, err = http.StatusTooManyRequests, api.CodeForbidden, trust.Vouch(conn, id)
 		}
@@ -79,6 +79,13 @@ func (s *Server) bearers(refused func(net.Addr, error), next http.Handler) http.
 		}
 		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), bearerKey{}, id)))
 	})
+}
+
+// behind reports that this server may not have heard all: after its start it knows who leads long before it knows what is committed.
+func (s *Server) behind() bool {
+	leader, _ := s.log.Leader()
+	log := s.log.Status()
+	return leader == "" || leader != s.config.Name && log.Applied < log.LastIndex
 }
 
 // bearer is who has a secret.
@@ -131,7 +138,13 @@ func (s *Server) whileValid(next http.Handler) http.Handler {
 			writeProblem(w, http.StatusUnauthorized, api.CodeUnauthorized, err.Error())
 			return
 		}
+		leading, err := s.scheduler.Leading()
+		if err != nil {
+			writeProblem(w, http.StatusServiceUnavailable, api.CodeNoLeader, err.Error())
+			return
+		}
 		ctx, cancel := context.WithDeadline(r.Context(), t.Expires)
+		defer context.AfterFunc(leading, cancel)() // of a revocation it might not hear any more
 		var looking sync.WaitGroup
 		defer looking.Wait()
 		defer cancel()

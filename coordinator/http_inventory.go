@@ -56,7 +56,7 @@ func (s *Server) checkHost(ctx context.Context, host string, b api.HostCheckRequ
 		processes, page.Next = processes[:limit], processes[limit-1].PID
 	}
 	for _, p := range processes { // not at once: a tree that is being looked at is busy
-		request.PID = p.PID
+		request.PID, request.Spare = p.PID, true
 		c, err := s.planner.Check(ctx, request)
 		if err != nil {
 			return page, err

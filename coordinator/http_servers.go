@@ -35,9 +35,9 @@ func (s *Server) registerServers(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "snapshot", Method: http.MethodGet, Path: "/v1/snapshot", Summary: "All that the replicated log holds",
+		OperationID: "snapshot", Method: http.MethodGet, Path: "/v1/snapshot", Summary: "All that the replicated log holds", Security: byCertificate,
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Snapshot], error) {
-		if err := requesterOf(ctx).mayManageAll("take a snapshot"); err != nil {
+		if err := requesterOf(ctx).mayKeepSecrets("take a snapshot"); err != nil {
 			return nil, err
 		}
 		content, err := s.log.Snapshot(ctx)
@@ -47,9 +47,9 @@ func (s *Server) registerServers(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "restore-snapshot", Method: http.MethodPut, Path: "/v1/snapshot", Summary: "Have the replicated log hold what a snapshot does",
 		Description:  "Refused while a migration is under way. Those that were under way in the snapshot are left out, and service addresses go back to where they were.",
-		MaxBodyBytes: api.MaxDocumentBytes, BodyReadTimeout: time.Minute,
+		MaxBodyBytes: api.MaxDocumentBytes, BodyReadTimeout: time.Minute, Security: byCertificate,
 	}, func(ctx context.Context, in *struct{ Body api.Snapshot }) (*document[api.Restored], error) {
-		if err := requesterOf(ctx).mayManageAll("restore a snapshot"); err != nil {
+		if err := requesterOf(ctx).mayKeepSecrets("restore a snapshot"); err != nil {
 			return nil, err
 		}
 		err := s.log.Restore(ctx, in.Body.Content)

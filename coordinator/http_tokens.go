@@ -15,6 +15,9 @@ import (
 // maxTokens bounds the list of them, which has no pages.
 const maxTokens = 1000
 
+// byCertificate describes a request that no token may make.
+var byCertificate = []map[string][]string{{"certificate": {}}}
+
 // describeSecurity says in the OpenAPI document that each request takes one of the two.
 func describeSecurity(description *huma.OpenAPI) {
 	description.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
@@ -35,7 +38,7 @@ func (s *Server) registerTokens(a huma.API) {
 		OperationID: "issue-token", Method: http.MethodPut, Path: "/v1/tokens/{name}", Summary: "Issue a bearer token",
 		Description: "In the place of the one of that name, whose secret is worth nothing from then on. The answer alone has the new one. " +
 			"It takes a certificate: a token that made others would never expire.",
-		Security: []map[string][]string{{"certificate": {}}},
+		Security: byCertificate,
 	}, func(ctx context.Context, in *struct {
 		Name string `path:"name" maxLength:"63"`
 		Body api.TokenRequest
@@ -65,11 +68,8 @@ func (s *Server) registerTokens(a huma.API) {
 
 func (s *Server) issueToken(ctx context.Context, name string, r api.TokenRequest) (issued api.IssuedToken, err error) {
 	who := requesterOf(ctx)
-	if err := who.mayManageAll("issue a token"); err != nil {
+	if err := who.mayKeepSecrets("issue a token"); err != nil {
 		return issued, err
-	}
-	if who.secret != "" {
-		return issued, who.forbidden("it takes a certificate to issue a token")
 	}
 	if r.Lifetime > api.MaxTokenLifetime {
 		return issued, invalid(fmt.Errorf("lifetime_ns: a token is valid for %d days at most", api.MaxTokenLifetime/(24*time.Hour)))

@@ -113,8 +113,9 @@ func (s *Server) proxy() http.Handler {
 			r.SetURL(&url.URL{Scheme: "https", Host: m.Meta.HTTP})
 			who := requesterOf(r.In.Context())
 			r.Out.Header.Set(onBehalfOf, who.String())
-			if who.secret == "" { // one that stands beside a certificate has counted for nothing
-				r.Out.Header.Del("Authorization")
+			// One that stands beside a certificate has counted for nothing, and one that Connection names has not been copied.
+			if r.Out.Header.Del("Authorization"); who.secret != "" {
+				r.Out.Header.Set("Authorization", "Bearer "+who.secret)
 			}
 		},
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {

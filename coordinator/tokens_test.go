@@ -74,6 +74,12 @@ func TestToken(t *testing.T) {
 	if _, err := bearer.IssueToken(ctx, "heir", api.TokenRequest{Role: trust.RoleViewer}); code(err) != api.CodeForbidden {
 		t.Errorf("it makes another one: %v", err)
 	}
+	// A proxy drops the headers that Connection names, and the leader would take him for a certificate's holder.
+	resp, body, err := request(t, c.BearerTLS(), "PUT", "https://"+c.TokenAddress(c.Follower())+"/v1/tokens/heir", `{"role": "viewer"}`,
+		"Authorization", "Bearer "+secret, "Connection", "Authorization", "Content-Type", "application/json")
+	if err != nil || resp.StatusCode == http.StatusOK {
+		t.Errorf("it makes another one by a header: %s, %v", body, err)
+	}
 	all, err := anna.Tokens(ctx)
 	if err != nil || len(all) != 1 || all[0].By != "anna" || all[0].Expires.Sub(all[0].Created) != api.DefaultTokenLifetime {
 		t.Errorf("there are %+v, %v", all, err)

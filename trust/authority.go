@@ -120,7 +120,7 @@ func (a *Authority) certify(id Identity, key crypto.PublicKey, lifetime time.Dur
 	}
 	template.URIs = []*url.URL{id.uri()}
 	if id.Role == RoleCoordinator {
-		template.DNSNames = []string{CoordinatorName, id.Name}
+		template.DNSNames = []string{CoordinatorName}
 	}
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}

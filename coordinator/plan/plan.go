@@ -30,6 +30,8 @@ type Request struct {
 	Require migrate.Labels // of the destination
 	// Among are the hosts that may be chosen.
 	Among func(host string) bool
+	// Spare has a check leave a process alone that the settings do not let move.
+	Spare bool
 
 	Priority int
 	Cause    string
@@ -68,6 +70,9 @@ func (p *Planner) Check(ctx context.Context, r Request) (migrate.Check, error) {
 	d, err := p.draft(ctx, r)
 	if err != nil {
 		return migrate.Check{}, err
+	}
+	if r.Spare && len(d.blockers) > 0 {
+		return migrate.Check{Blockers: d.blockers, Warnings: []migrate.Finding{}, Policies: d.policies}, nil
 	}
 	c, err := p.check(ctx, d)
 	c.Blockers = append(c.Blockers, d.blockers...)
