@@ -18,9 +18,13 @@ export CGO_ENABLED ?= 0
 build: ## the three programs, into bin/
 	$(GO) build -trimpath -o $(BIN)/ $(addprefix ./cmd/,$(COMMANDS))
 
+# Of a package, and what its programs tell as theirs.
+VERSION ?= 0.0~$(shell TZ=UTC git log -1 --date=format-local:%Y%m%d.%H%M%S --format=git%cd.%h 2>/dev/null || echo unknown)
+
 .PHONY: package
-package: build ## a Debian package and a tarball, into dist/; VERSION=1.2.3 names them
-	deploy/package $(BIN) $(CURDIR)/dist $(VERSION)
+package: ## a Debian package and a tarball, into dist/; VERSION=1.2.3 names them
+	$(GO) build -trimpath -ldflags '-X $(shell $(GO) list ./cmd/internal/release).name=$(VERSION)' -o dist/bin/ $(addprefix ./cmd/,$(COMMANDS))
+	deploy/package dist/bin dist $(VERSION)
 
 # The second half is never taken from the cache, which does not know what programs
 # the tests build and run.
@@ -49,8 +53,8 @@ test-vm: ## the tests on Debian's own kernel in qemu: the soft-dirty tracker, an
 OLD ?= 2a90ad9
 
 .PHONY: test-versions
-test-versions: ## the daemons of this tree with those of the revision OLD, each way round (root, git)
-	$(GO) test -v -count=1 -timeout 30m -run '^TestMixedVersions$$' ./e2e -old $(OLD)
+test-versions: ## the daemons of this tree with those of the revision OLD, each way round, and with an agent of a later format (root, git)
+	$(GO) test -v -count=1 -timeout 30m -run '^(TestMixedVersions|TestLaterFormat)$$' ./e2e -labs 1 -old $(OLD)
 
 .PHONY: demo
 demo: ## three hosts in this machine and a process that moves between them (root)

@@ -49,7 +49,7 @@ var layers = []layer{
 	{"doctor", nil},
 	{"doctor/examine", []string{"coordinator/api", "doctor", "migrate", "trust"}},
 	{"doctor/bundle", []string{"migrate"}},
-	{"cmd/internal/manual", nil},
+	{"cmd/internal/...", nil},
 
 	// The engine. Its halves meet over the wire alone.
 	{"migrate/freezer", []string{"migrate/procfs"}},
@@ -77,9 +77,9 @@ var layers = []layer{
 	{"coordinator/api", []string{"migrate", "trust"}},                                                      // what a client needs: no raft, no gRPC
 	{"coordinator/clustertest/agenttest", []string{"migrate", "migrate/checkpoint", "proto/...", "trust"}}, // an agent's twin
 	{"coordinator/...", []string{"coordinator/...", "migrate", "proto/...", "trust"}},
-	{"cmd/migrate-agent", []string{"agent", "cmd/internal/manual", "coordinator/logline", "doctor", "migrate/...", "trust"}},
-	{"cmd/migrate-coordinator", []string{"cmd/internal/manual", "coordinator", "coordinator/logline", "doctor", "trust"}},
-	{"cmd/migratectl", []string{"cmd/internal/manual", "coordinator/api", "doctor/...", "e2e/lab", "migrate", "migrate/checkpoint", "trust"}},
+	{"cmd/migrate-agent", []string{"agent", "cmd/internal/...", "coordinator/logline", "doctor", "migrate/...", "trust"}},
+	{"cmd/migrate-coordinator", []string{"cmd/internal/...", "coordinator", "coordinator/logline", "doctor", "trust"}},
+	{"cmd/migratectl", []string{"cmd/internal/...", "coordinator/api", "doctor/...", "e2e/lab", "migrate", "migrate/checkpoint", "trust"}},
 	{"examples/...", []string{"coordinator/api", "migrate", "trust"}}, // what anybody has
 
 	// The lab, which starts the daemons as programs, and what is tested in it.

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"context"
 	"flag"
 	"net/netip"
 	"os"
@@ -14,7 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-var oldRevision = flag.String("old", "", "the revision of git that TestMixedVersions builds, which takes minutes")
+var oldRevision = flag.String("old", "", "the revision of git that TestMixedVersions builds, which takes minutes; or the absolute path of a directory with its programs")
 
 // TestMixedVersions upgrades a cluster of an earlier revision daemon by daemon, agents first and coordinators first. At each step a
 // server moves there and back with its clients, or is refused as that of another version.
@@ -22,13 +23,7 @@ func TestMixedVersions(t *testing.T) {
 	if *oldRevision == "" {
 		t.Skip("it builds an earlier revision: make test-versions")
 	}
-	old := t.TempDir()
-	build := exec.CommandContext(t.Context(), "sh", "-ec", `git clone -q --shared --no-checkout .. $0/tree; git -C $0/tree checkout -q $(git rev-parse "$1")
-		CGO_ENABLED=0 go -C $0/tree build -o $0/ ./cmd/...; $0/migrate-agent --version`, old, *oldRevision)
-	build.Stdout, build.Stderr = t.Output(), os.Stderr
-	if err := build.Run(); err != nil {
-		t.Fatal(err)
-	}
+	old := oldPrograms(t)
 	for _, order := range [][]string{{"agent", "coordinator"}, {"coordinator", "agent"}} {
 		t.Run(order[0]+"s first", func(t *testing.T) {
 			ctx := limit(t, 10*time.Minute)
@@ -54,12 +49,7 @@ func TestMixedVersions(t *testing.T) {
 				thereAndBack(false)
 				for _, daemon := range order {
 					for _, h := range bed.Lab.Hosts() {
-						t.Logf("upgrading the %s of %s", daemon, h.Name())
-						config := strings.TrimSuffix(h.Daemon(daemon).Log(), ".log") + ".toml"
-						if err := h.Daemon(daemon).Run(ctx, filepath.Join(bed.Bin, "migrate-"+daemon), "--config", config); err != nil {
-							t.Fatal(err)
-						}
-						awaitWhole(ctx, t)
+						upgrade(ctx, t, h, daemon, bed.Bin)
 						thereAndBack(daemon == "agent" && h.Name() == "host-a")
 					}
 					// Each command line with whatever there is by now.
@@ -74,4 +64,58 @@ func TestMixedVersions(t *testing.T) {
 			content(ctx, t, p)
 		})
 	}
+}
+
+// TestLaterFormat gives one host this tree's agent with the next version of images. Nothing moves to it or from it, and the others go on.
+func TestLaterFormat(t *testing.T) {
+	if *oldRevision == "" {
+		t.Skip("it builds another agent: make test-versions")
+	}
+	later := t.TempDir()
+	build := exec.CommandContext(t.Context(), "sh", "-ec", `cd ..; sed 's/^const Version = /&1 + /' migrate/image/image.go >$0/image.go
+		echo "{\"Replace\": {\"migrate/image/image.go\": \"$0/image.go\"}}" >$0/overlay
+		CGO_ENABLED=0 go build -overlay $0/overlay -ldflags "-X $(go list ./cmd/internal/release).name=later" -o $0/ ./cmd/migrate-agent`, later)
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	ctx := limit(t, 5*time.Minute)
+	anotherLab(ctx, t)
+	upgrade(ctx, t, host(t, "host-b"), "agent", later)
+	for _, trip := range [][2]string{{"host-b", "host-a"}, {"host-a", "host-b"}} {
+		p := start(ctx, t, trip[0], "$BIN/workload", "memory", "-size", "1MiB", "-ask", "$ASK")
+		refused(ctx, t, p, trip[1], migrate.CodeVersion)
+		if r, err := bed.Move(ctx, p, trip[1]); err != nil || !strings.Contains(r.Stderr, `version "later"`) {
+			t.Errorf("the version is not named: %v, %s", err, r.Stderr)
+		}
+		if content(ctx, t, p); p.Host == "host-a" {
+			moved(ctx, t, p, "host-c")
+		}
+	}
+}
+
+// upgrade has a host run the daemon of another directory.
+func upgrade(ctx context.Context, t *testing.T, h *lab.Host, daemon, bin string) {
+	t.Helper()
+	t.Logf("upgrading the %s of %s", daemon, h.Name())
+	config := strings.TrimSuffix(h.Daemon(daemon).Log(), ".log") + ".toml"
+	if err := h.Daemon(daemon).Run(ctx, filepath.Join(bin, "migrate-"+daemon), "--config", config); err != nil {
+		t.Fatal(err)
+	}
+	awaitWhole(ctx, t)
+}
+
+// oldPrograms returns their directory.
+func oldPrograms(t *testing.T) string {
+	t.Helper()
+	if filepath.IsAbs(*oldRevision) {
+		return *oldRevision
+	}
+	old := t.TempDir()
+	build := exec.CommandContext(t.Context(), "sh", "-ec", `git clone -q --shared --no-checkout .. $0/tree; git -C $0/tree checkout -q $(git rev-parse "$1")
+		CGO_ENABLED=0 go -C $0/tree build -buildvcs -o $0/ ./cmd/...; $0/migrate-agent --version`, old, *oldRevision)
+	build.Stdout, build.Stderr = t.Output(), os.Stderr
+	if err := build.Run(); err != nil {
+		t.Fatal(err)
+	}
+	return old
 }

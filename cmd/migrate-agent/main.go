@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"runtime/debug"
 	"strings"
 	"time"
 
@@ -17,6 +16,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent"
 	"github.com/pagurus-project/pagurus/cmd/internal/manual"
+	"github.com/pagurus-project/pagurus/cmd/internal/release"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 )
 
@@ -166,16 +166,4 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 	return nil
 }
 
-// version is what the Go tool has noted in the program.
-func version() string {
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return "unknown"
-	}
-	for _, s := range info.Settings {
-		if s.Key == "vcs.revision" && len(s.Value) >= 12 {
-			return info.Main.Version + " " + s.Value[:12]
-		}
-	}
-	return info.Main.Version
-}
+func version() string { return release.Version() }

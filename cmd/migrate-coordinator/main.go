@@ -7,13 +7,13 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/cmd/internal/manual"
+	"github.com/pagurus-project/pagurus/cmd/internal/release"
 	"github.com/pagurus-project/pagurus/coordinator"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 )
@@ -128,16 +128,4 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 	return nil
 }
 
-// version is what the Go tool has noted in the program.
-func version() string {
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return "unknown"
-	}
-	for _, s := range info.Settings {
-		if s.Key == "vcs.revision" && len(s.Value) >= 12 {
-			return info.Main.Version + " " + s.Value[:12]
-		}
-	}
-	return info.Main.Version
-}
+func version() string { return release.Version() }

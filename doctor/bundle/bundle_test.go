@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"compress/gzip"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"io"
@@ -48,6 +49,7 @@ func TestSecretsAreTakenOut(t *testing.T) {
 		"Authorization: Bearer pg_4f-9.aa0 is wrong":                             "Authorization: Bearer [removed] is wrong",
 		`token=abc secret = "a b" PGPASSWORD=c host=d`:                           `token=[removed] secret = [removed] PGPASSWORD=[removed] host=d`,
 		`Post "https://me:pw@lb.example/hooks/T0K3N?a=b": EOF`:                   `Post "https://[removed]lb.example/[removed]": EOF`,
+		"pagurus_raft_term, pagurus_lb_1_" + rand.Text():                         "pagurus_raft_term, pagurus_lb_1_[removed]",
 		same: same,
 	} {
 		files := unpack(t, func(w *Writer) {
