@@ -67,7 +67,7 @@ type Daemon struct {
 	Directories  []string `json:"directories"`  // in which it writes; they need not be there yet
 }
 
-// A Port is one of a daemon. With the number 0 it takes any.
+// A Port is one of a daemon. One with the number 0, which is any or none, is not looked at.
 type Port struct {
 	Setting string         `json:"setting"` // its key in the configuration
 	Address netip.AddrPort `json:"address"`

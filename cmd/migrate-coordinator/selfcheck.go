@@ -36,6 +36,7 @@ func selfCheck(path string) doctor.Daemon {
 			{Setting: "raft_port", Address: netip.AddrPortFrom(s.Advertise, s.RaftPort)},
 			{Setting: "grpc_port", Address: netip.AddrPortFrom(s.Advertise, s.GRPCPort)},
 			{Setting: "http_port", Address: netip.AddrPortFrom(s.Advertise, s.HTTPPort)},
+			{Setting: "token_port", Address: netip.AddrPortFrom(s.Advertise, s.TokenPort)},
 		}
 		_, err = s.coordinator(io.Discard)
 	}

@@ -71,7 +71,11 @@ func (s *settings) examine(ctx context.Context, h services) examination {
 	}
 	client, t, err := s.client(ctx)
 	if t.server != "" && t.server[0] != '/' {
-		add(examine.Certificates(time.Now(), s.files().CA, s.files().Cert)...)
+		shown := s.files()
+		if token, _ := s.token(); token != "" { // an error is the client's
+			shown.Cert = ""
+		}
+		add(examine.Certificates(time.Now(), shown.CA, shown.Cert)...)
 	}
 	switch {
 	case errors.Is(err, lab.ErrNone) && s.lab == "":
