@@ -90,6 +90,11 @@ func anotherLabWith(ctx context.Context, t *testing.T, o lab.Options) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	adoptLab(ctx, t, l)
+}
+
+// adoptLab does so with one that is up.
+func adoptLab(ctx context.Context, t *testing.T, l *lab.Lab) {
 	common := bed
 	bed = &testbed.Bed{Lab: l, Bin: common.Bin}
 	t.Cleanup(func() {

@@ -198,7 +198,7 @@ func examined(ctx context.Context, t *testing.T, name, patience string) []doctor
 	return found.Checks
 }
 
-// password stands in the command line of a process that moves.
+// password stands in the command line of a process that moves, and in the URL of a hook.
 const password = "PASSWORD-tbe8mq"
 
 // restartAll stops and starts each daemon, while a server with clients goes round the hosts and a slow migration is in pre-copy.
@@ -318,6 +318,8 @@ func checkBundle(ctx context.Context, t *testing.T, name, ca string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "bundle.tar.gz")
 	h := host(t, name)
+	on(ctx, t, name, "sh", "-ec", `cd $0; head -c 48 /dev/urandom | base64 >hook.key
+		/usr/bin/migratectl --patience 2m hook set lb --at post-move --url https://lb.example/$1 --secret-file hook.key`, ca, password)
 	on(ctx, t, name, "/usr/bin/migratectl", "debug", "bundle", "--patience", "2m", "--out", path, "--log", h.Daemon("agent").Log(), "--log", h.Daemon("coordinator").Log())
 	file, err := os.Open(path)
 	if err != nil {
@@ -333,7 +335,7 @@ func checkBundle(ctx context.Context, t *testing.T, name, ca string) {
 		t.Fatal(err)
 	}
 	all := string(archive)
-	for _, want := range []string{`gossip_key_file = "/etc/pagurus/gossip.key"`, "msg=promised", `"command": "sh"`, "pagurus_raft_term", "migrate-agent accepts"} {
+	for _, want := range []string{`gossip_key_file = "/etc/pagurus/gossip.key"`, "msg=promised", `"command": "sh"`, "pagurus_raft_term", "lb.example", "migrate-agent accepts"} {
 		if !strings.Contains(all, want) {
 			t.Errorf("the bundle lacks %s", want)
 		}
@@ -352,7 +354,7 @@ func checkBundle(ctx context.Context, t *testing.T, name, ca string) {
 			t.Errorf("the bundle has the secret %s", secret)
 		}
 	}
-	if len(secrets) <= len(keys) || len(keys) < 9 {
+	if len(secrets) <= len(keys) || len(keys) < 10 {
 		t.Errorf("%d secrets were looked for, of %v", len(secrets), keys)
 	}
 }

@@ -3,15 +3,18 @@ package e2e
 import (
 	"context"
 	"flag"
+	"fmt"
 	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/pagurus-project/pagurus/e2e/lab"
+	"github.com/pagurus-project/pagurus/e2e/testbed"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -27,7 +30,14 @@ func TestMixedVersions(t *testing.T) {
 	for _, order := range [][]string{{"agent", "coordinator"}, {"coordinator", "agent"}} {
 		t.Run(order[0]+"s first", func(t *testing.T) {
 			ctx := limit(t, 10*time.Minute)
-			anotherLabWith(ctx, t, lab.Options{Bin: old})
+			// Made by that revision, it has the configuration of that time.
+			id := fmt.Sprint("old-", os.Getpid())
+			out, upErr := exec.CommandContext(ctx, old+"/migratectl", "lab", "up", "--name", id).CombinedOutput()
+			l, err := lab.Find(id)
+			if err != nil {
+				t.Fatalf("%v, %v: %s", upErr, err, out)
+			}
+			adoptLab(ctx, t, l)
 			at := netip.AddrPortFrom(alongFault.Addr(), 7351)
 			addAddress(ctx, t, alongFault, "host-a")
 			p := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "4MiB", "-echo", at.String(), "-ask", "$ASK")
@@ -52,6 +62,9 @@ func TestMixedVersions(t *testing.T) {
 						upgrade(ctx, t, h, daemon, bed.Bin)
 						thereAndBack(daemon == "agent" && h.Name() == "host-a")
 					}
+					if daemon == "coordinator" {
+						hookIsNotPassedOver(ctx, t, p)
+					}
 					// Each command line with whatever there is by now.
 					for _, bin := range []string{old, bed.Bin} {
 						on(ctx, t, "host-c", bin+"/migratectl", "migrations")
@@ -64,6 +77,20 @@ func TestMixedVersions(t *testing.T) {
 			content(ctx, t, p)
 		})
 	}
+}
+
+// hookIsNotPassedOver: an agent that cannot wait for one moves nothing, and that is told. Else this one stops the move.
+func hookIsNotPassedOver(ctx context.Context, t *testing.T, p *testbed.Process) {
+	t.Helper()
+	on(ctx, t, "host-c", bed.Bin+"/migratectl", "hook", "set", "h", "--at", "pre-freeze", "--program", "missing")
+	defer on(ctx, t, "host-c", bed.Bin+"/migratectl", "hook", "rm", "h")
+	r, err := bed.Move(ctx, p, "host-b")
+	told := regexp.MustCompile(`aborted: hook h has failed|refused: version-mismatch: the agent of host-a`)
+	if t.Log("with a hook:", r.State, r.Reason); err != nil || r.Code == 0 || !told.MatchString(r.Stderr) {
+		t.Fatal(err, r.Stderr)
+	}
+	settled(ctx, t, r.ID)
+	alone(t, p)
 }
 
 // TestLaterFormat gives one host this tree's agent with the next version of images. Nothing moves to it or from it, and the others go on.

@@ -51,8 +51,8 @@ func newBundle(s *settings) *cobra.Command {
 		Short: "Write this host's logs and the cluster's state into one file, without secrets",
 		Long: `Writes a .tar.gz for a report of a fault: what "migratectl doctor" finds, the
 daemons' settings, their logs from the journal, facts of the kernel, and what the
-coordinators tell of servers, hosts, migrations, addresses, policies, limits, drains
-and metrics. What cannot be had, as when no coordinator answers, is named in
+coordinators tell of servers, hosts, migrations, addresses, policies, hooks, limits,
+drains and metrics. What cannot be had, as when no coordinator answers, is named in
 missing.txt, and the rest is written. Run it as root, on both hosts of a move.
 
 It has no keys, no memory or environment of a process, and of command lines only the
@@ -187,6 +187,7 @@ func (b *bundleSettings) addCluster(ctx context.Context, w *bundle.Writer) {
 	add("migrations", func() (any, error) { return client.Migrations(ctx, api.Filter{}) })
 	add("addresses", func() (any, error) { return client.Addresses(ctx) })
 	add("policies", func() (any, error) { return client.Policies(ctx) })
+	add("hooks", func() (any, error) { return client.Hooks(ctx) })
 	add("limits", func() (any, error) { return client.Limits(ctx) })
 	add("drains", func() (any, error) { return client.Drains(ctx) })
 }

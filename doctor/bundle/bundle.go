@@ -77,12 +77,13 @@ func (w *Writer) Close() (missing []string, err error) {
 // secrets match what looks like one, behind a first group that stays.
 var secrets = []*regexp.Regexp{
 	regexp.MustCompile(`(?s)(-----BEGIN [A-Z ]*PRIVATE KEY-----).*?(?:-----END [A-Z ]*PRIVATE KEY-----|\z)`),
+	regexp.MustCompile(`(whsec_)[A-Za-z0-9+/=]+`),     // of a webhook
 	regexp.MustCompile(`()[A-Za-z0-9+/]{43}=`),        // 32 bytes in base64, as the key of gossip
 	regexp.MustCompile(`(pagurus_\S+?_)[A-Z2-7]{26}`), // a bearer token
 	regexp.MustCompile(`(?i)(\bbearer )[\w.~+/=-]{8,}`),
 	regexp.MustCompile(`(?i)((?:token|secret|passw(?:or)?d)\w* ?= ?)(?:"[^"\n]*"|[^\s"&]+)`),
 	regexp.MustCompile(`(?i)(\bhttps?://)[^\s/@"]+@`),
-	regexp.MustCompile(`(?i)(\bhttps?://[^\s/"]+/)(?:[^\s"]*[^\s"\\])`), // the path of a webhook may be its key
+	regexp.MustCompile(`(?i)(\bhttps?://[^\s/?"]+[/?])(?:[^\s"]*[^\s"\\])`), // the path of a webhook may be its key
 }
 
 func scrub(text []byte) []byte {

@@ -50,6 +50,7 @@ func TestSecretsAreTakenOut(t *testing.T) {
 		`token=abc secret = "a b" PGPASSWORD=c host=d`:                           `token=[removed] secret = [removed] PGPASSWORD=[removed] host=d`,
 		`Post "https://me:pw@lb.example/hooks/T0K3N?a=b": EOF`:                   `Post "https://[removed]lb.example/[removed]": EOF`,
 		"pagurus_raft_term, pagurus_lb_1_" + rand.Text():                         "pagurus_raft_term, pagurus_lb_1_[removed]",
+		"whsec_" + key[:32] + " of http://lb?key=k":                              "whsec_[removed] of http://lb?[removed]",
 		same: same,
 	} {
 		files := unpack(t, func(w *Writer) {
