@@ -81,6 +81,33 @@ func TestBalancing(t *testing.T) {
 	migrations(2)
 }
 
+// What it has in the queue does not run the next day, on a measurement of today.
+func TestBalancerWithdraws(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, []int{2, 3}, "host-c", "host-d")
+	ctx, client := t.Context(), c.Operator()
+	c.World.AddProcess("host-c", 9)
+	c.World.SetDemand(2, 1)
+	c.World.SetDemand(3, 1)
+	holdSources(t, c)
+	must(t, client.SetPolicy(ctx, migrate.Policy{Name: "one", Parallel: 1}))
+	other, err := client.Move(ctx, api.MoveRequest{PID: 9, From: "host-c", To: "host-d"})
+	must(t, err)
+	c.Await(client, other.ID, inState(migrate.StatePrecopy))
+	on := eager
+	on.On = true
+	must(t, second(client.SetBalancing(ctx, on)))
+	var own []migrate.Report
+	c.Eventually("it asks for a move", func() bool {
+		own, _ = client.Migrations(ctx, api.Filter{Host: "host-a"})
+		return len(own) > 0
+	})
+	must(t, second(client.SetBalancing(ctx, eager)))
+	if r := c.Settle(client, own[0].ID, migrate.StateAborted); r.Reason != "cancelled by the balancer" {
+		t.Errorf("%+v", r)
+	}
+}
+
 func TestLoad(t *testing.T) {
 	t.Parallel()
 	c := withHosts(t, 3, []int{2, 3})

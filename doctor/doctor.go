@@ -59,12 +59,13 @@ func (t Topic) check(v Verdict, fix, format string, args []any) Check {
 // A Daemon is what a daemon's program says of a configuration. If that cannot be read there is nothing but Checks.
 type Daemon struct {
 	Version      string   `json:"version"`
-	Checks       []Check  `json:"checks"`       // of what it alone knows
-	Settings     string   `json:"settings"`     // as it has read them, with its defaults, in TOML: paths of secrets, never these
-	Ports        []Port   `json:"ports"`        // at which it listens
-	Join         []string `json:"join"`         // host:port of gossip that it has to reach
-	Certificates []string `json:"certificates"` // paths, also of authorities
-	Directories  []string `json:"directories"`  // in which it writes; they need not be there yet
+	Checks       []Check  `json:"checks"`           // of what it alone knows
+	Settings     string   `json:"settings"`         // as it has read them, with its defaults, in TOML: paths of secrets, never these
+	Ports        []Port   `json:"ports"`            // at which it listens
+	Join         []string `json:"join"`             // host:port of gossip that it has to reach
+	Certificates []string `json:"certificates"`     // paths, also of authorities
+	Directories  []string `json:"directories"`      // in which it writes; they need not be there yet
+	Socket       string   `json:"socket,omitempty"` // at which a coordinator answers
 }
 
 // A Port is one of a daemon. One with the number 0, which is any or none, is not looked at.

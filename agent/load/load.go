@@ -56,6 +56,7 @@ type reading struct {
 
 // counters are those of one process.
 type counters struct {
+	at     time.Time // when they were read, which in a walk over all may be long after its beginning
 	born   uint64
 	parent int
 	ran    time.Duration
@@ -114,6 +115,7 @@ func readProcess(p procfs.Process) (c counters, there bool) {
 			c.waited[tid] = waited
 		}
 	}
+	c.at = time.Now()
 	return c, true
 }
 
@@ -141,9 +143,12 @@ func (r reading) since(before reading) Sample {
 		}
 	}
 	for pid, now := range r.processes {
-		var then counters
+		then := counters{at: before.at}
 		if lives(pid) {
 			then = before.processes[pid]
+		}
+		share := func(d time.Duration) float64 {
+			return max(0, d.Seconds()) / max(now.at.Sub(then.at), r.at.Sub(before.at)).Seconds()
 		}
 		u := Usage{Running: share(now.ran - then.ran - inherited[pid])}
 		for tid, waited := range now.waited {

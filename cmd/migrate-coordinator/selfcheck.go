@@ -30,7 +30,7 @@ func selfCheck(path string) doctor.Daemon {
 	if err == nil {
 		text, _ := toml.Marshal(s) // it has been read from that
 		d.Settings, d.Join, d.Directories = string(text), s.Join, []string{s.DataDir}
-		d.Certificates = []string{s.TLS.CA, s.TLS.Cert}
+		d.Certificates, d.Socket = []string{s.TLS.CA, s.TLS.Cert}, s.HTTPSocket
 		d.Ports = []doctor.Port{
 			{Setting: "gossip_port", Address: netip.AddrPortFrom(s.Advertise, s.GossipPort), UDP: true},
 			{Setting: "raft_port", Address: netip.AddrPortFrom(s.Advertise, s.RaftPort)},

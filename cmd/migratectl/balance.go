@@ -48,6 +48,7 @@ With --dry-run it changes nothing, and explains what it would move now.`,
 	flags.DurationVar(&wanted.Interval, "interval", wanted.Interval, "of measurements")
 	flags.Var((*labelList)(&wanted.Among), "among", "only hosts with this label take part; may be repeated")
 	flags.Var((*userList)(&wanted.Options.Users), "user", "only processes of the user with this `UID` move, as by \"move --user\"; may be repeated")
+	flags.BoolVar(&wanted.Options.CarryLimits, "carry-limits", false, "what moves keeps its limits of memory, processors and threads, as by \"move --carry-limits\"")
 	flags.BoolVar(&all, "all", false, "take back --among and --user")
 	cmd.RunE = s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 		if min(wanted.Hold, wanted.CoolDown, wanted.Payback, wanted.Interval) <= 0 || wanted.Budget <= 0 {
@@ -69,6 +70,7 @@ With --dry-run it changes nothing, and explains what it would move now.`,
 		b.Payback, b.Budget = either(cmd, "payback", wanted.Payback, b.Payback), either(cmd, "budget", wanted.Budget, b.Budget)
 		b.Interval, b.Among = either(cmd, "interval", wanted.Interval, b.Interval), either(cmd, "among", wanted.Among, b.Among)
 		b.Options.Users = either(cmd, "user", wanted.Options.Users, b.Options.Users)
+		b.Options.CarryLimits = either(cmd, "carry-limits", wanted.Options.CarryLimits, b.Options.CarryLimits)
 		switch changed := !reflect.DeepEqual(b, before); {
 		case dryRun && changed:
 			return errors.New("--dry-run goes by what is set: set that first, which moves nothing while the balancer is off")
@@ -131,12 +133,14 @@ func explainProposals(w io.Writer, b api.Balancing, all api.Proposals) {
 		}
 		fmt.Fprintf(w, "  benefit  %.0f processor-seconds less overload within %v\n", p.Benefit, b.Payback)
 		fmt.Fprintf(w, "  cost     %.0f, with about %s of copying and %s of downtime\n", p.Cost, duration(p.CopyMS), duration(p.DowntimeMS))
-		if p.Waits != "" {
+		if !b.On {
+			fmt.Fprintf(w, "  waits    for the balancer to be on, and then for the hold time of %v\n", b.Hold)
+		} else if p.Waits != "" {
 			fmt.Fprintf(w, "  waits    %s\n", p.Waits)
 		}
 	}
 	if len(all.Proposals)+len(all.Unhelped) == 0 {
-		fmt.Fprintf(w, "No host is over %s of its processors or %s of its memory.\n", percent(b.CPUThreshold), percent(b.MemoryThreshold))
+		fmt.Fprintf(w, "No host that takes part is over %s of its processors or %s of its memory.\n", percent(b.CPUThreshold), percent(b.MemoryThreshold))
 	} else if len(all.Unhelped) > 0 {
 		fmt.Fprintln(w)
 	}

@@ -35,7 +35,7 @@ func TestBalance(t *testing.T) {
 		{"balance on --user 7", exitDone, `^The balancer is on, for the users \[7\]\.`},
 		{"balance --dry-run", exitDone, `\nhost-a: 150% of its processors are wanted, but .*of another user \(3\)\.\n$`},
 		{"balance off --all --cpu 200%", exitDone, `^The balancer is off\.\n\n.*\n200% +90% +1h0m0s`},
-		{"balance --dry-run", exitDone, `No host is over 200%`},
+		{"balance --dry-run", exitDone, `No host that takes part is over 200%`},
 	} {
 		code, stdout, stderr := runWith(t, []string{"MIGRATE_SERVER=" + server}, strings.Fields(step.args)...)
 		if t.Logf("$ migratectl %s\n%s%s", step.args, stdout, stderr); code != step.code || !regexp.MustCompile(step.says).MatchString(stdout+stderr) {

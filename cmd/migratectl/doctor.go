@@ -69,6 +69,9 @@ func (s *settings) examine(ctx context.Context, h services) examination {
 		e.daemons[service.Program] = d
 		add(checks...)
 	}
+	if _, err := s.target(lab.AgentSocket); errors.Is(err, lab.ErrNone) && s.lab == "" {
+		s.server = e.daemons[examine.Coordinator].Socket // on a host without an agent; a bundle goes on with it
+	}
 	client, t, err := s.client(ctx)
 	if t.server != "" && t.server[0] != '/' {
 		shown := s.files()

@@ -117,7 +117,7 @@ func (r *round) sort(trends map[string]trend) (sources []*host) {
 		} else {
 			h.cpu = max(h.cpu, t.cpu) // or the choice would fall on whichever has a lull
 		}
-		if !r.changing[l.Name] {
+		if !r.changing[l.Name] && !r.refuses(l.Name, s.CoolDown, r.Load.At) {
 			r.targets = append(r.targets, h)
 		}
 	}
@@ -234,15 +234,19 @@ func (r *round) terms(from *host, t *api.TreeLoad) (terms terms, why string) {
 	case rested < 2*rest:
 		terms.avoid = stay.failed
 	}
-	if _, forbidden := o.Forbids(t.PID, []uint32{uint32(t.UID)}); forbidden {
-		return terms, "of another user"
-	}
 	var tree []migrate.Process
-	if len(r.Policies) > 0 {
+	if len(r.Policies) > 0 || len(o.Users) > 0 {
 		for _, p := range from.Processes {
 			tree = append(tree, p.Process)
 		}
 		tree = migrate.Tree(tree, t.PID)
+	}
+	users := []uint32{uint32(t.UID)}
+	for _, p := range tree {
+		users = append(users, uint32(p.UID))
+	}
+	if _, forbidden := o.Forbids(t.PID, users); forbidden {
+		return terms, "of another user"
 	}
 	for _, policy := range r.Policies {
 		switch _, matches := policy.Match.Find(tree, from.Labels); {

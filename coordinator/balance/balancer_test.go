@@ -67,6 +67,10 @@ func TestPropose(t *testing.T) {
 	failed := func(to string, ago time.Duration) Move {
 		return Move{From: "a", To: to, PID: 2, ToPID: 2, Own: true, Asked: noon.Add(-ago), Ended: noon.Add(-ago)}
 	}
+	slow := func(ago time.Duration) Move { return Move{Ended: noon.Add(-ago), Arrived: true, Rate: 1e6} }
+	refused := func(pid int) Move {
+		return Move{From: "z", To: "b", PID: pid, Own: true, Ended: noon.Add(-30 * time.Minute)}
+	}
 	moves := func(m ...Move) func(*World) { return func(w *World) { w.Moves = m } }
 	hosts := func(h ...api.HostLoad) func(*World) { return func(w *World) { w.Load.Hosts = h } }
 	policy := func(p migrate.Policy) func(*World) {
@@ -85,7 +89,16 @@ func TestPropose(t *testing.T) {
 		{"what waits counts", func(w *World) { w.Settings.CPUThreshold, w.Load.Hosts[0].Waiting = 1.1, 1 }, "2 a>b"},
 		{"too dear", func(w *World) { w.Settings.Payback = 30 * time.Second }, stuck + "no tree of processes moves: not worth the cost (3)"},
 		{"too slow a link", func(w *World) { w.Limits.BandwidthBytes = 1e6 }, stuck + "no tree of processes moves: not worth the cost (3)"},
-		{"a link that has shown to be slow", moves(Move{Ended: noon.Add(-time.Hour), Rate: 1e6}), stuck + "no tree of processes moves: not worth the cost (3)"},
+		{"a link that has shown to be slow", moves(slow(time.Hour), slow(time.Hour), slow(time.Hour)), stuck + "no tree of processes moves: not worth the cost (3)"},
+		{"once", moves(slow(time.Hour)), "2 a>b"},
+		{"long ago", moves(slow(25*time.Hour), slow(25*time.Hour), slow(25*time.Hour)), "2 a>b"},
+		{"two others have not got there", moves(refused(7), refused(8)), "2 a>b"},
+		{"three have not", moves(refused(7), refused(8), refused(9)), "2 a>c"},
+		{"but one since", moves(refused(7), refused(8), refused(9), Move{To: "b", Ended: noon.Add(-time.Minute), Arrived: true}), "2 a>b"},
+		{"a child of another user", func(w *World) {
+			a := &w.Load.Hosts[0]
+			w.Settings.Options.Users, a.Processes = []uint32{2, 3}, append(a.Processes, api.ProcessLoad{Process: migrate.Process{PID: 20, PPID: 2}})
+		}, "3 a>b"},
 		{"only shifts the load", hosts(machine("a", tree(2, 4, gib)), machine("b")), stuck + "no tree of processes moves: not worth the cost (1)"},
 		{"between two that are overloaded", hosts(machine("a", tree(2, 1, 0), tree(3, 9, 0)), machine("b", tree(4, 4, 0))), "2 a>b; b: 100% of its processors are wanted, but it is measured anew after a migration from or to it"},
 		{"memory", hosts(machine("a", tree(2, 0, 8*gib), tree(3, 0, 90*gib)), machine("b")), "2 a>b"},

@@ -19,6 +19,9 @@ import (
 // KeyPrefix begins the idempotency keys of the balancer's migrations, and no others.
 const KeyPrefix = "balance/"
 
+// by is who asks for them.
+const by = "the balancer"
+
 // priority lets what people ask for go first.
 const priority = -10
 
@@ -37,6 +40,8 @@ type Keeper struct {
 
 	mu       sync.Mutex
 	balancer Balancer
+	moves    []Move // as of the entry read
+	read     uint64
 }
 
 // Settings are those of the moment, with their defaults.
@@ -48,12 +53,38 @@ func (k *Keeper) Settings() api.Balancing {
 // Propose is what it makes of a measurement. While it is off it has seen no other, so that no hold time is over.
 func (k *Keeper) Propose(l api.Load) api.Proposals {
 	store := k.Planner.Fleet.Settings
-	w := World{Settings: k.Settings(), Load: l, Moves: movesOf(k.Log.Records()), Policies: store.Policies.All()}
+	w := World{Settings: k.Settings(), Load: l, Moves: k.history(), Policies: store.Policies.All()}
 	w.Limits, _ = store.Limits.Find("")
 	k.mu.Lock()
 	b := k.balancer // whose map Observe replaces, and never writes to
 	k.mu.Unlock()
 	return b.Propose(w)
+}
+
+// history is read anew only when the log has grown: that waits meanwhile, and anybody may poll for proposals.
+func (k *Keeper) history() []Move {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if index, _ := k.Log.Latest(); index != k.read {
+		k.moves, k.read = movesOf(k.Log.Records()), index
+	}
+	return k.moves
+}
+
+// withdraw cancels those of its migrations that have waited in the queue since their reason was measured too long ago, and all that wait
+// when it is off.
+func (k *Keeper) withdraw(ctx context.Context) {
+	s := k.Settings()
+	for _, r := range k.Planner.Fleet.Unsettled() {
+		if !strings.HasPrefix(r.Key, KeyPrefix) || s.On && time.Since(r.Created) < max(s.Hold, time.Minute) {
+			continue
+		}
+		if now, _ := k.Planner.Scheduler.Migration(r.ID); now.State == migrate.StatePending {
+			if _, err := k.Planner.Scheduler.Cancel(ctx, r.ID, by); err != nil {
+				k.Logger.Warn("withdrawing a migration", logline.KeyMigration, r.ID, logline.KeyError, err)
+			}
+		}
+	}
 }
 
 // observe forgets all if there is no host in the load.
@@ -67,7 +98,9 @@ func (k *Keeper) observe(l api.Load) {
 func (k *Keeper) Lead(ctx context.Context) {
 	defer k.observe(api.Load{})
 	for last := time.Now(); ctx.Err() == nil; {
-		if _, more := k.Log.Latest(); !k.Settings().On {
+		_, more := k.Log.Latest()
+		on := k.Settings().On
+		if k.withdraw(ctx); !on {
 			k.observe(api.Load{})
 			select {
 			case <-ctx.Done():
@@ -100,7 +133,7 @@ func (k *Keeper) act(ctx context.Context, l api.Load) error {
 		}
 		r, err := k.Planner.Move(ctx, plan.Request{
 			PID: p.PID, From: p.From.Host, To: p.To.Host, Options: s.Options, Require: s.Among,
-			Priority: priority, Cause: p.Why, By: "the balancer", Key: KeyPrefix + rand.Text(),
+			Priority: priority, Cause: p.Why, By: by, Key: KeyPrefix + rand.Text(),
 		})
 		if err != nil {
 			return err

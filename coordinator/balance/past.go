@@ -23,6 +23,12 @@ const (
 	mostDoublings = 5
 )
 
+// A host is left alone when so many moves in a row have not got there: for fewer their trees may be to blame.
+const refusals = 3
+
+// The rate is the median of the last ones, and of so many at least: one odd migration is not to make all others look dear.
+const leastRates, mostRates = 5, 20
+
 // A place is where a tree is.
 type place struct {
 	host string
@@ -41,10 +47,16 @@ func (s stay) rest(coolDown time.Duration) time.Duration {
 	return coolDown << min(max(0, len(s.failed)-1), mostDoublings)
 }
 
+// after is the stay after a move that has failed.
+func (s stay) after(m Move) stay {
+	return stay{since: m.Ended, failed: append(s.failed, m.To), moving: s.moving}
+}
+
 // The past is what migrations mean for now.
 type past struct {
 	stays    map[place]stay
 	changing map[string]bool // hosts whose load is not, or will not stay, as it was measured
+	refusing map[string]stay // hosts that the last moves to them have not got to
 	spent    int             // of the budget
 	underWay int
 	rate     float64 // bytes a second: the median of the last ones
@@ -52,14 +64,11 @@ type past struct {
 
 // review goes through moves, oldest first, for a measurement that has begun and ended at these times.
 func review(moves []Move, begun, now time.Time) past {
-	p := past{stays: make(map[place]stay), changing: make(map[string]bool), rate: defaultRate}
+	p := past{stays: make(map[place]stay), changing: make(map[string]bool), refusing: make(map[string]stay)}
 	var rates []float64
 	for _, m := range moves {
 		if m.Own && now.Sub(m.Asked) < time.Hour {
 			p.spent++
-		}
-		if m.Rate >= 1 {
-			rates = append(rates, min(m.Rate, 1e12))
 		}
 		// What somebody else has in the queue may wait for hours.
 		if m.Ended.After(begun) || m.Ended.IsZero() && (m.Own || !m.Queued) {
@@ -73,17 +82,26 @@ func review(moves []Move, begun, now time.Time) past {
 			}
 		case now.Sub(m.Ended) > memory:
 		case m.Arrived:
+			if m.Rate >= 1 {
+				rates = append(rates, min(m.Rate, 1e12))
+			}
+			delete(p.refusing, m.To)
 			delete(p.stays, from)
 			p.stays[place{m.To, m.ToPID}] = stay{since: m.Ended}
 		case m.Own:
-			s := p.stays[from]
-			s.since, s.failed = m.Ended, append(s.failed, m.To)
-			p.stays[from] = s
+			p.stays[from], p.refusing[m.To] = p.stays[from].after(m), p.refusing[m.To].after(m)
 		}
 	}
-	if rates = rates[max(0, len(rates)-20):]; len(rates) > 0 {
-		slices.Sort(rates)
-		p.rate = rates[len(rates)/2]
+	for rates = rates[max(0, len(rates)-mostRates):]; len(rates) < leastRates; {
+		rates = append(rates, defaultRate)
 	}
+	slices.Sort(rates)
+	p.rate = rates[len(rates)/2]
 	return p
+}
+
+// refuses reports whether a host is left alone for the moves that have not got there.
+func (p past) refuses(host string, coolDown time.Duration, now time.Time) bool {
+	s := p.refusing[host]
+	return len(s.failed) >= refusals && now.Sub(s.since) < s.rest(coolDown)
 }

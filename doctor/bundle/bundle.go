@@ -81,7 +81,7 @@ var secrets = []*regexp.Regexp{
 	regexp.MustCompile(`()[A-Za-z0-9+/]{43}=`),        // 32 bytes in base64, as the key of gossip
 	regexp.MustCompile(`(pagurus_\S+?_)[A-Z2-7]{26}`), // a bearer token
 	regexp.MustCompile(`(?i)(\bbearer )[\w.~+/=-]{8,}`),
-	regexp.MustCompile(`(?i)((?:token|secret|passw(?:or)?d)\w* ?= ?)(?:"[^"\n]*"|[^\s"&]+)`),
+	regexp.MustCompile(`(?i)((?:token|secret|passw(?:or)?d)(?:s|_?key)? ?= ?)(?:\\?"[^"\n]*"|[^\s"&]+)`),
 	regexp.MustCompile(`(?i)(\bhttps?://)[^\s/@"]+@`),
 	regexp.MustCompile(`(?i)(\bhttps?://[^\s/?"]+[/?])(?:[^\s"]*[^\s"\\])`), // the path of a webhook may be its key
 }

@@ -62,7 +62,7 @@ func (s Service) selfCheck(ctx context.Context) (d doctor.Daemon, failure *docto
 		if err != nil {
 			return d, new(doctor.Configuration.Fail("run systemd-sysusers, or say with --coordinator-user who it runs as", "%s: %v", s.Program, err))
 		}
-		cmd.SysProcAttr, cmd.Env = &syscall.SysProcAttr{Credential: rights}, []string{} // what root has there is not for him
+		cmd.SysProcAttr, cmd.Env = &syscall.SysProcAttr{Credential: rights, Setsid: true}, []string{} // what root has there is not for him, nor his terminal
 	}
 	out, err := cmd.Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {

@@ -52,7 +52,10 @@ func balance(ctx context.Context, client *api.Client) error {
 		if from.Name != busiest || from.CPULoad() <= threshold {
 			busiest, times = from.Name, 0
 		}
-		if times++; times < hold {
+		if from.CPULoad() > threshold {
+			times++
+		}
+		if times < hold {
 			continue
 		}
 		at := slices.IndexFunc(from.Trees, func(t api.TreeLoad) bool {

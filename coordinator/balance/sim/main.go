@@ -6,8 +6,9 @@
 // A recording is what "migratectl load --follow --json" has printed, with gzip if its name says so. Its hosts are copied until there are
 // enough, each copy of the cluster at another point of the recording, which runs in a circle; with -hosts 0 it is replayed as it is.
 //
-// The model is kind in one way: a process wants the same wherever it is, whereas a real one that falls behind wants more. It is unkind in
-// two: a twentieth of the processes cannot move, which only trying finds out, and a copy takes from half to twice the predicted time.
+// The model is kind: a process wants the same wherever it is, whereas a real one that falls behind wants more; a tree is one thread; no
+// host refuses; a copy takes no processor. It is unkind in two ways:
+// a twentieth of the processes cannot move, which only trying finds out, and a copy takes from half to twice the predicted time.
 package main
 
 import (
