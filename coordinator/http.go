@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -88,7 +89,7 @@ func (s *Server) routes() http.Handler {
 	config.DocsPath = ""     // we have our own
 	config.CreateHooks = nil // would add $schema to every document
 	config.RejectUnknownQueryParameters = true
-	config.OnAddOperation = append(config.OnAddOperation, describeBodyLimit)
+	config.OnAddOperation = append(config.OnAddOperation, describeRefusals)
 	describeSecurity(config.OpenAPI)
 	here := humago.New(mux, config)
 	s.registerStatus(here)
@@ -133,11 +134,14 @@ func unknown(muxes ...*http.ServeMux) http.HandlerFunc {
 	}
 }
 
-// describeBodyLimit says in the description from which size on a body is too large.
-func describeBodyLimit(_ *huma.OpenAPI, o *huma.Operation) {
+// describeRefusals says of each request from which size on its body is too large, and that it may be answered with a problem: huma leaves
+// that out where the answer is described by hand.
+func describeRefusals(description *huma.OpenAPI, o *huma.Operation) {
 	if o.RequestBody != nil {
 		o.RequestBody.Extensions = map[string]any{"x-max-bytes": o.MaxBodyBytes}
 	}
+	problem := description.Components.Schemas.Schema(reflect.TypeFor[api.Error](), true, "")
+	o.Responses["default"] = &huma.Response{Description: "Error", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: problem}}}
 }
 
 // leaderAPI has the same description as the API that it is part of, and its

@@ -22,8 +22,9 @@ import (
 func (s *Server) registerTalk(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "talk", Method: http.MethodPost, Path: "/v1/talk", Summary: "Keep a process in a file, or restore one",
-		Description: "Switches to the protocol " + api.TalkProtocol + ", by which migratectl and the host's agent send each other the file.",
-		Responses:   map[string]*huma.Response{"101": {Description: "the protocol is " + api.TalkProtocol + " from now on"}},
+		Description:   "Switches to the protocol " + api.TalkProtocol + ", by which migratectl and the host's agent send each other the file.",
+		DefaultStatus: http.StatusSwitchingProtocols,
+		Responses:     map[string]*huma.Response{"101": {Description: "the protocol is " + api.TalkProtocol + " from now on"}},
 	}, func(ctx context.Context, in *struct {
 		Host    string `query:"host" maxLength:"63" example:"host-a" doc:"the host that it is about; a request by way of an agent's socket may leave it out"`
 		Upgrade string `header:"Upgrade" example:"pagurus-checkpoint" doc:"the protocol"`
