@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"text/tabwriter"
@@ -68,15 +70,15 @@ func polled(ctx context.Context, bed *testbed.Bed, out io.Writer, moves int) err
 	}
 	defer func() { _ = p.End(context.WithoutCancel(ctx), unix.SIGKILL) }()
 
-	var without, with []float64
+	var without, with []migrate.Report
 	var watched time.Duration
 	for range turns {
-		if without, err = appendDowntimes(ctx, without, operator, p, moves, func(string) {}); err != nil {
+		if without, err = appendMoves(ctx, without, operator, p, moves, func(string) {}); err != nil {
 			return err
 		}
 		began := time.Now()
 		err = a.during(ctx, func(ctx context.Context, watch func(id string)) (err error) {
-			with, err = appendDowntimes(ctx, with, operator, p, moves, watch)
+			with, err = appendMoves(ctx, with, operator, p, moves, watch)
 			return err
 		})
 		if err != nil {
@@ -87,12 +89,20 @@ func polled(ctx context.Context, bed *testbed.Bed, out io.Writer, moves int) err
 	fmt.Fprintf(out, "\n%d clients poll the HTTP API once a second and %d watch, with %d migrations in the history.\n"+
 		"They had %.0f answers and %.0f events a second. The downtime of %d moves each:\n\n",
 		pollers, watchers, history, float64(a.answers.Load())/watched.Seconds(), float64(a.events.Load())/watched.Seconds(), len(with))
-	slices.Sort(without)
-	slices.Sort(with)
-	median, worst := len(with)/2, len(with)-1
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintf(t, "\tmedian\tworst\t\nwithout\t%.1f\t%.1f\t\nwith\t%.1f\t%.1f\t\nratio\t%.2f\t\t\nat most\t%.2f\t\t\n",
-		without[median], without[worst], with[median], with[worst], with[median]/without[median], mostSlowdown)
+	fmt.Fprintf(t, "clients\tmedian\t%s\tworst\t\n", strings.Join(phases, "\t"))
+	median := func(name string, all []migrate.Report) float64 {
+		slices.SortFunc(all, func(a, b migrate.Report) int { return cmp.Compare(a.DowntimeMS, b.DowntimeMS) })
+		middle := all[len(all)/2]
+		fmt.Fprintf(t, "%s\t%.1f\t", name, middle.DowntimeMS)
+		for _, name := range phases {
+			fmt.Fprintf(t, "%.1f\t", middle.PhasesMS[name])
+		}
+		fmt.Fprintf(t, "%.1f\t\n", all[len(all)-1].DowntimeMS)
+		return middle.DowntimeMS
+	}
+	quiet, busy := median("without", without), median("with", with)
+	fmt.Fprintf(t, "ratio\t%.2f\t\nat most\t%.2f\t\n", busy/quiet, mostSlowdown)
 	return t.Flush()
 }
 
@@ -115,8 +125,8 @@ func (a *audience) makeHistory(ctx context.Context) error {
 	return err
 }
 
-// appendDowntimes moves a process there and back. The moves begin at any time of the pollers' second.
-func appendDowntimes(ctx context.Context, all []float64, client *api.Client, p *testbed.Process, moves int, watch func(id string)) ([]float64, error) {
+// appendMoves moves a process there and back.
+func appendMoves(ctx context.Context, all []migrate.Report, client *api.Client, p *testbed.Process, moves int, watch func(id string)) ([]migrate.Report, error) {
 	for range moves {
 		to := map[string]string{"host-a": "host-b", "host-b": "host-a"}[p.Host]
 		r, err := client.Move(ctx, api.MoveRequest{PID: p.PID, From: p.Host, To: to})
@@ -133,7 +143,7 @@ func appendDowntimes(ctx context.Context, all []float64, client *api.Client, p *
 			return nil, fmt.Errorf("migration %s is %s: %s %v", r.ID, r.State, r.Reason, r.Blockers)
 		}
 		p.Arrived(r)
-		all = append(all, r.DowntimeMS)
+		all = append(all, r)
 	}
 	return all, nil
 }
