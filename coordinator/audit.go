@@ -31,7 +31,8 @@ type audit struct {
 }
 
 func openAudit(path string, logger *slog.Logger) *audit {
-	const waiting = 4096 // lines; then who has one more waits
+	const waiting = 4096        // lines; then who has one more waits
+	const batchBytes = 64 << 10 // of those that are written together
 	lines := make(chan []byte, waiting)
 	a := &audit{path: path, lines: lines, written: make(chan struct{})}
 	a.Logger = slog.New(slog.NewJSONHandler(a, &slog.HandlerOptions{ReplaceAttr: func(_ []string, attr slog.Attr) slog.Attr {
@@ -43,6 +44,9 @@ func openAudit(path string, logger *slog.Logger) *audit {
 	go func() {
 		defer close(a.written)
 		for line := range lines {
+			for len(lines) > 0 && len(line) < batchBytes {
+				line = append(line, <-lines...)
+			}
 			if err := a.append(line); err != nil {
 				logger.Error("writing the audit log", "line", string(line), logline.KeyError, err)
 			}

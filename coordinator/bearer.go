@@ -156,7 +156,9 @@ func (s *Server) whileValid(next http.Handler) http.Handler {
 					return
 				case <-more:
 				}
-				s.scheduler.GiveWay(ctx)
+				if !await(ctx, nil, streamInterval) { // not at each change of a busy log
+					return
+				}
 				_, more = s.log.Latest()
 			}
 		})

@@ -25,11 +25,17 @@ type eventStream struct{ w http.ResponseWriter }
 
 // send reports whether the client is still there.
 func (s eventStream) send(format string, args ...any) bool {
-	control := http.NewResponseController(s.w)
-	_ = control.SetWriteDeadline(time.Now().Add(writeTimeout))
-	_, err := fmt.Fprintf(s.w, format, args...)
-	return err == nil && control.Flush() == nil
+	return s.write(format, args...) && s.flush()
 }
+
+// write is send for what may wait for a flush.
+func (s eventStream) write(format string, args ...any) bool {
+	_ = http.NewResponseController(s.w).SetWriteDeadline(time.Now().Add(writeTimeout))
+	_, err := fmt.Fprintf(s.w, format, args...)
+	return err == nil
+}
+
+func (s eventStream) flush() bool { return http.NewResponseController(s.w).Flush() == nil }
 
 // streaming answers with what f sends. Its context ends when the client goes, or this server no longer leads: the client then asks the
 // next leader.
@@ -81,7 +87,7 @@ func (s *Server) registerEvents(a huma.API) {
 func (s *Server) sendEvents(ctx context.Context, to eventStream, after uint64) {
 	send := func(e api.Event) bool {
 		data, err := json.Marshal(e)
-		return err == nil && to.send("id: %d\ndata: %s\n\n", e.ID, data)
+		return err == nil && to.write("id: %d\ndata: %s\n\n", e.ID, data)
 	}
 	who, keepAlive := requesterOf(ctx), time.Tick(api.KeepAlive)
 	for ok := send(api.Event{ID: after, Kind: api.EventBegin}); ok; {
@@ -95,6 +101,10 @@ func (s *Server) sendEvents(ctx context.Context, to eventStream, after uint64) {
 				return
 			}
 			after = c.Index
+		}
+		// What changes in the next moment goes out together.
+		if !to.flush() || !await(ctx, nil, streamInterval) {
+			return
 		}
 		select {
 		case <-ctx.Done():

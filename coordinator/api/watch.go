@@ -65,7 +65,7 @@ func stream[T any](ctx context.Context, c *Client, url string, each func(T) bool
 		return err
 	}
 	defer resp.Body.Close()
-	told := false
+	told, ends := false, false
 	err = readEvents(resp.Body, func(data []byte) (bool, error) {
 		lost.Reset(silence)
 		if len(data) == 0 {
@@ -76,8 +76,14 @@ func stream[T any](ctx context.Context, c *Client, url string, each func(T) bool
 			return false, fmt.Errorf("reading an event: %w", err)
 		}
 		told = true
+		r, isReport := any(event).(migrate.Report)
+		ends = isReport && r.Settled
 		return each(event), nil
 	})
+	if ends { // read to its end, it leaves its connection to the next request
+		lost.Reset(time.Second)
+		_, _ = io.Copy(io.Discard, resp.Body)
+	}
 	switch {
 	case told:
 		return nil

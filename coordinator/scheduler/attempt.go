@@ -52,7 +52,7 @@ func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 			}
 			return w.decide(ctx, d)
 		}
-		if hooked && a.Converged && !converged {
+		if a.Converged && !converged {
 			converged = true
 			wg.Go(func() { called <- w.beforeFreeze(attending, r, a) })
 		}
@@ -132,7 +132,7 @@ func (w *worker) decide(ctx context.Context, d migrate.Decided) error {
 // from then on its silence changes nothing.
 func (w *worker) attend(ctx context.Context, r migrate.Record) (reason string) {
 	w.hear()
-	start := &migratev1.StartRequest{Ref: w.ref(r), Pid: int32(r.PID), Options: optionsToProto(r.Options), DestinationHost: r.To, AwaitFreeze: w.hooked()}
+	start := &migratev1.StartRequest{Ref: w.ref(r), Pid: int32(r.PID), Options: optionsToProto(r.Options), DestinationHost: r.To, AwaitFreeze: w.hooked() || w.s.readers.crowded()}
 	for _, p := range r.Addresses {
 		start.Addresses = append(start.Addresses, p.String())
 	}

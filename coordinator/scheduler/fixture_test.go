@@ -273,6 +273,10 @@ func (d direct) Start(ctx context.Context, req *migratev1.StartRequest, _ ...grp
 	return call(ctx, d.agent, d.agent.Start, req)
 }
 
+func (d direct) Freeze(ctx context.Context, req *migratev1.FreezeRequest, _ ...grpc.CallOption) (*migratev1.FreezeResponse, error) {
+	return call(ctx, d.agent, d.agent.Freeze, req)
+}
+
 func (d direct) Decide(ctx context.Context, req *migratev1.DecideRequest, _ ...grpc.CallOption) (*migratev1.DecideResponse, error) {
 	return call(ctx, d.agent, d.agent.Decide, req)
 }

@@ -1,26 +1,68 @@
 package scheduler
 
+// A decision is made while a process stands still, and that is also when there is most to tell: hundreds of watchers would be served
+// before it. So readers go one after the other, and while there is a crowd of them they give way to freezes:
+//
+//	source   ── Converged ──►          ◄── Freeze ──   last rounds   Frozen ... runs again
+//	readers                  │◄─ lull ─►                                                  │ go on
+//
+// Answers that are on their way cannot give way any more, nor can the servers that pass them on: the lull is for those.
+
 import (
 	"context"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
+
+	"golang.org/x/time/rate"
 
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-// A decision is made while a process stands still, and that is also when there is most to tell: hundreds of watchers would be served
-// before it. So who only looks gives way, but to each freeze for no longer than mostGivenWay from its beginning.
-const mostGivenWay = 100 * time.Millisecond
+const (
+	// Readers have 2,000 turns a second.
+	turnEvery, turnsAtOnce = 500 * time.Microsecond, 4
+	// More than 100 a second, or 50 at once, are a crowd, for crowdLasts.
+	fewEvery, fewAtOnce = 10 * time.Millisecond, 50
+	crowdLasts          = 2 * time.Second
 
-// A freeze is a process that stands still, as far as the leader has heard.
+	lull = 40 * time.Millisecond
+	// mostGivenWay is from when a freeze is announced, and anew from when it begins.
+	mostGivenWay = 200 * time.Millisecond
+)
+
+// readers are those who read for clients.
+type readers struct {
+	turns, few *rate.Limiter
+	crowdedAt  atomic.Pointer[time.Time]
+}
+
+func newReaders() *readers {
+	return &readers{turns: rate.NewLimiter(rate.Every(turnEvery), turnsAtOnce), few: rate.NewLimiter(rate.Every(fewEvery), fewAtOnce)}
+}
+
+func (r *readers) crowded() bool {
+	at := r.crowdedAt.Load()
+	return at != nil && time.Since(*at) < crowdLasts
+}
+
+// A freeze is a process that stands still, or is about to, as far as the leader has heard.
 type freeze struct {
+	begun bool
 	until time.Time     // it is given way to
 	over  chan struct{} // closed when it is
 }
 
-// GiveWay returns when the processes that stand still now run again, after 100 ms at the latest, or when ctx ends.
+// GiveWay is for who is about to read for a client. It returns when it is his turn; in a crowd, when the processes that stand still
+// then run again, which takes 200 ms at most; or when ctx ends.
 func (s *Scheduler) GiveWay(ctx context.Context) {
+	if !s.readers.few.Allow() {
+		s.readers.crowdedAt.Store(new(time.Now()))
+	}
+	if s.readers.turns.Wait(ctx) != nil || !s.readers.crowded() {
+		return
+	}
 	var freezes []freeze
 	s.mu.Lock()
 	if s.term != nil {
@@ -36,19 +78,42 @@ func (s *Scheduler) GiveWay(ctx context.Context) {
 	}
 }
 
-// told notes whether a worker's process stands still after what an agent has told it, and wakes the watchers.
-func (s *Scheduler) told(id string, w *worker) {
-	frozen := w.known().Frozen
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if t := s.term; t != nil && t.workers[id] == w {
-		if _, known := t.freezes[id]; !frozen {
-			t.thawLocked(id)
-		} else if !known {
-			t.freezes[id] = freeze{time.Now().Add(mostGivenWay), make(chan struct{})}
-		}
+// makeWay has a crowd give way to a freeze that has not begun, and returns after the lull.
+func (w *worker) makeWay(ctx context.Context) {
+	if w.s.readers.crowded() {
+		w.s.mu.Lock()
+		w.freezeLocked(false)
+		w.s.mu.Unlock()
+		sleep(ctx, lull)
 	}
-	s.wakeLocked(id)
+}
+
+// heardOf notes whether the process stands still after what an agent has told, and wakes the watchers.
+func (w *worker) heardOf() {
+	frozen := w.known().Frozen
+	w.s.mu.Lock()
+	defer w.s.mu.Unlock()
+	if frozen {
+		w.freezeLocked(true)
+	} else if t := w.s.term; t != nil && t.freezes[w.id].begun { // it runs again, for more rounds
+		t.thawLocked(w.id)
+	}
+	w.s.wakeLocked(w.id)
+}
+
+func (w *worker) freezeLocked(begun bool) {
+	t := w.s.term
+	if t == nil || t.workers[w.id] != w {
+		return
+	}
+	f, known := t.freezes[w.id]
+	if !known {
+		f.over = make(chan struct{})
+	}
+	if !f.begun {
+		f.begun, f.until = begun, time.Now().Add(mostGivenWay)
+	}
+	t.freezes[w.id] = f
 }
 
 func (t *term) thawLocked(id string) {

@@ -1,6 +1,7 @@
 package scheduler_test
 
 import (
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,23 +15,35 @@ func TestReadersGiveWay(t *testing.T) {
 	for _, tt := range []struct {
 		name        string
 		at          agenttest.Step
+		crowd       bool
 		takes, want time.Duration
 	}{
-		{"not before the freeze", agenttest.Freeze, time.Second, 0},
-		{"before the decision", agenttest.Prepare, 7 * time.Millisecond, 7 * time.Millisecond},
-		{"after it", agenttest.Run, 7 * time.Millisecond, 7 * time.Millisecond},
-		{"not for long", agenttest.Run, time.Second, 100 * time.Millisecond},
-		{"not when it runs again", agenttest.Dispose, time.Second, 0},
+		{"not while it is copied", agenttest.Progress, true, time.Second, 0},
+		{"when the freeze is about to begin", agenttest.Freeze, true, 7 * time.Millisecond, 7 * time.Millisecond},
+		{"before the decision", agenttest.Prepare, true, 7 * time.Millisecond, 7 * time.Millisecond},
+		{"after it", agenttest.Run, true, 7 * time.Millisecond, 7 * time.Millisecond},
+		{"not for long", agenttest.Run, true, time.Second, 200 * time.Millisecond},
+		{"not when it runs again", agenttest.Dispose, true, time.Second, 0},
+		{"not one alone", agenttest.Run, false, time.Second, 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			run(t, func(t *testing.T, x *fixture) {
-				reached := make(chan struct{}, 1)
+				var first sync.Once
+				reached := make(chan struct{})
 				x.world.OnStep(func(_ string, step agenttest.Step) {
 					if step == tt.at {
-						reached <- struct{}{}
-						<-time.After(tt.takes)
+						first.Do(func() {
+							close(reached)
+							<-time.After(tt.takes)
+						})
 					}
 				})
+				if tt.crowd {
+					for range 100 {
+						x.s.GiveWay(t.Context())
+					}
+					<-time.After(time.Millisecond) // it is nobody's turn any more
+				}
 				id := x.create(migrate.Options{})
 				<-reached
 				synctest.Wait()

@@ -56,11 +56,17 @@ func (w *worker) beforeMove(ctx context.Context, r migrate.Record) (bool, error)
 	return r.State == migrate.StatePending, nil
 }
 
-// beforeFreeze calls hooks, and lets the source go on unless it returns findings. A source that does not answer is attend's business.
+// beforeFreeze calls hooks and has readers give way, and lets the source go on unless it returns findings. A source that does not answer
+// is attend's business.
 func (w *worker) beforeFreeze(ctx context.Context, r migrate.Record, a migrate.Attempt) []migrate.Finding {
-	found, err := w.s.hooks.Call(ctx, w.id, a.PredictedMS, migrate.PreFreeze)
-	if now, _ := w.s.log.Record(w.id); err != nil || len(found) > 0 || now.State != migrate.StatePrecopy {
-		return found
+	if w.hooked() {
+		if found, err := w.s.hooks.Call(ctx, w.id, a.PredictedMS, migrate.PreFreeze); err != nil || len(found) > 0 {
+			return found
+		}
+	}
+	w.makeWay(ctx)
+	if now, _ := w.s.log.Record(w.id); now.State != migrate.StatePrecopy {
+		return nil
 	}
 	_ = w.order(ctx, r, migrate.SideSource, "freeze", func(ctx context.Context, agent migratev1.AgentClient) error { // which fails only if ctx ends
 		_, err := agent.Freeze(ctx, &migratev1.FreezeRequest{Ref: w.ref(r)})

@@ -36,7 +36,7 @@ func (s *Scheduler) Report(ctx context.Context, req *migratev1.ReportRequest) (*
 	if err := w.tell(r, side, req); err != nil {
 		return nil, err
 	}
-	s.told(r.ID, w)
+	w.heardOf()
 	return &migratev1.ReportResponse{}, nil
 }
 

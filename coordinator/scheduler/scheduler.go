@@ -51,6 +51,8 @@ type Scheduler struct {
 	hold   func(point string)
 	logger *slog.Logger
 
+	readers *readers
+
 	mu       sync.Mutex
 	term     *term         // nil while another server leads
 	turned   chan struct{} // closed when term is set, and replaced
@@ -72,7 +74,7 @@ type term struct {
 // hooks may be nil, too.
 func New(log Log, agents Agents, rules Rules, hooks Hooks, timing Timing, hold func(point string), logger *slog.Logger) *Scheduler {
 	return &Scheduler{
-		log: log, agents: agents, rules: rules, hooks: hooks, timing: timing, hold: hold, logger: logger,
+		log: log, agents: agents, rules: rules, hooks: hooks, timing: timing, hold: hold, logger: logger, readers: newReaders(),
 		turned: make(chan struct{}), watchers: map[string]map[*watcher]struct{}{},
 	}
 }

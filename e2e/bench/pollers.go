@@ -204,16 +204,20 @@ func (a *audience) poll(ctx context.Context, c *api.Client, n int, answered func
 		func() error { _, err := c.Drains(ctx); return err },
 		func() error { _, err := c.Status(ctx); return err },
 	}
-	for next := time.Now().Add(pollEvery * time.Duration(n) / pollers); ; next = next.Add(pollEvery) {
+	pause := pollEvery * time.Duration(n) / pollers
+	for round := 0; ; round++ {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(time.Until(next)):
+		case <-time.After(pause):
 		}
+		next := time.Now().Add(pollEvery)
 		if err := ask[n%len(ask)](); err != nil {
 			return err
 		}
 		a.answers.Add(1)
-		answered()
+		if pause = time.Until(next); round > 0 { // the first one may have taken a handshake
+			answered()
+		}
 	}
 }
