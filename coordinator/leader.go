@@ -100,7 +100,7 @@ func (s *Server) proxy() http.Handler {
 		TLSClientConfig:     s.config.Credentials.Client(trust.AllowRoles(trust.RoleCoordinator)),
 		TLSHandshakeTimeout: leaderPatience,
 		IdleConnTimeout:     time.Minute,
-		MaxIdleConnsPerHost: 128, // or each of many who poll costs a handshake
+		MaxIdleConnsPerHost: 512, // or each of many who poll costs a handshake
 	}
 	s.closeLast("proxy", func() error { transport.CloseIdleConnections(); return nil })
 	return &httputil.ReverseProxy{

@@ -27,9 +27,9 @@ const (
 	fewEvery, fewAtOnce = 10 * time.Millisecond, 50
 	crowdLasts          = 2 * time.Second
 
-	lull = 40 * time.Millisecond
+	lull = 100 * time.Millisecond
 	// mostGivenWay is from when a freeze is announced, and anew from when it begins.
-	mostGivenWay = 200 * time.Millisecond
+	mostGivenWay = 250 * time.Millisecond
 )
 
 // readers are those who read for clients.
@@ -55,7 +55,7 @@ type freeze struct {
 }
 
 // GiveWay is for who is about to read for a client. It returns when it is his turn; in a crowd, when the processes that stand still
-// then run again, which takes 200 ms at most; or when ctx ends.
+// then run again, which takes 250 ms at most; or when ctx ends.
 func (s *Scheduler) GiveWay(ctx context.Context) {
 	if !s.readers.few.Allow() {
 		s.readers.crowdedAt.Store(new(time.Now()))

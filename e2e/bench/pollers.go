@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -45,6 +46,8 @@ type audience struct {
 
 // polled prints the downtime with an audience and without.
 func polled(ctx context.Context, bed *testbed.Bed, out io.Writer, moves int) error {
+	// They would be on other machines: what it takes to play them is kept small.
+	defer debug.SetGCPercent(debug.SetGCPercent(1000))
 	a := &audience{}
 	for i := range 1 + pollers + watchers {
 		client, err := bed.Lab.Client(i, func(ctx context.Context, network, address string) (conn net.Conn, err error) {
@@ -154,7 +157,7 @@ func (a *audience) during(ctx context.Context, f func(ctx context.Context, watch
 	var all, connected sync.WaitGroup
 	defer all.Wait()
 	defer end(nil)
-	connected.Add(pollers + watchers/2)
+	connected.Add(pollers + watchers)
 	for i, client := range a.clients[:pollers] {
 		all.Go(func() { end(a.poll(ctx, client, i, sync.OnceFunc(connected.Done))) })
 	}
@@ -165,6 +168,14 @@ func (a *audience) during(ctx context.Context, f func(ctx context.Context, watch
 			for _, err := range client.Events(ctx, nil) {
 				begun()
 				a.heard(err, end)
+			}
+		})
+	}
+	for _, client := range a.clients[pollers+watchers/2:][:watchers/2] {
+		all.Go(func() {
+			defer connected.Done()
+			if _, err := client.Status(ctx); err != nil {
+				end(err)
 			}
 		})
 	}
