@@ -20,15 +20,17 @@ const (
 )
 
 // Shared is the same fleet for clients, of whom hundreds may poll. A host is asked for its description, and for its processes, four
-// times a second at most, and all who have waited meanwhile get that answer: so none is older than its question.
-func (f *Fleet) Shared() *Fleet {
+// times a second at most, and all who have waited meanwhile get that answer: so none is older than its question. giveWay is
+// called just before, and may put that off.
+func (f *Fleet) Shared(giveWay func(context.Context)) *Fleet {
 	shared := *f
-	shared.Agents = &sharedAgents{agents: f.Agents}
+	shared.Agents = &sharedAgents{agents: f.Agents, giveWay: giveWay}
 	return &shared
 }
 
 type sharedAgents struct {
 	agents  scheduler.Agents
+	giveWay func(context.Context)
 	waiting singleflight.Group
 	limits  sync.Map // of *rate.Limiter, by the same keys
 }
@@ -48,6 +50,7 @@ func share[T any](ctx context.Context, s *sharedAgents, key string, call func(co
 		defer cancel()
 		limit, _ := s.limits.LoadOrStore(key, rate.NewLimiter(rate.Every(sharedEvery), sharedBurst))
 		<-time.After(limit.(*rate.Limiter).Reserve().Delay())
+		s.giveWay(ctx)
 		s.waiting.Forget(key) // who comes from now on waits for the next one
 		return call(ctx)
 	})

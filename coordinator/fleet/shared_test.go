@@ -14,7 +14,7 @@ func TestManyShareAnAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const clients, seconds = 500, 10
 		var (
-			s     sharedAgents
+			s     = sharedAgents{giveWay: func(context.Context) {}}
 			calls atomic.Int64
 			all   sync.WaitGroup
 		)

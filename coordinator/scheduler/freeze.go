@@ -28,8 +28,8 @@ const (
 	crowdLasts          = 2 * time.Second
 
 	lull = 100 * time.Millisecond
-	// mostGivenWay is from when a freeze is announced, and anew from when it begins.
-	mostGivenWay = 250 * time.Millisecond
+	// A freeze is given way to for so long from when it is announced, and then from when it begins.
+	mostAnnounced, mostBegun = 350 * time.Millisecond, 150 * time.Millisecond
 )
 
 // readers are those who read for clients.
@@ -50,12 +50,13 @@ func (r *readers) crowded() bool {
 // A freeze is a process that stands still, or is about to, as far as the leader has heard.
 type freeze struct {
 	begun bool
-	until time.Time     // it is given way to
-	over  chan struct{} // closed when it is
+	over  <-chan struct{} // closed by end
+	end   func()
+	timer *time.Timer // ends it when it has been given way to for long enough
 }
 
 // GiveWay is for who is about to read for a client. It returns when it is his turn; in a crowd, when the processes that stand still
-// then run again, which takes 250 ms at most; or when ctx ends.
+// then run again, which takes half a second at most; or when ctx ends.
 func (s *Scheduler) GiveWay(ctx context.Context) {
 	if !s.readers.few.Allow() {
 		s.readers.crowdedAt.Store(new(time.Now()))
@@ -72,7 +73,6 @@ func (s *Scheduler) GiveWay(ctx context.Context) {
 	for _, f := range freezes {
 		select {
 		case <-f.over:
-		case <-time.After(time.Until(f.until)):
 		case <-ctx.Done():
 		}
 	}
@@ -108,17 +108,20 @@ func (w *worker) freezeLocked(begun bool) {
 	}
 	f, known := t.freezes[w.id]
 	if !known {
-		f.over = make(chan struct{})
+		ctx, end := context.WithCancel(context.Background())
+		f = freeze{over: ctx.Done(), end: end, timer: time.AfterFunc(mostAnnounced, end)}
 	}
-	if !f.begun {
-		f.begun, f.until = begun, time.Now().Add(mostGivenWay)
+	if begun && !f.begun {
+		f.begun = true
+		f.timer.Reset(mostBegun)
 	}
 	t.freezes[w.id] = f
 }
 
 func (t *term) thawLocked(id string) {
 	if f, ok := t.freezes[id]; ok {
-		close(f.over)
+		f.timer.Stop()
+		f.end()
 		delete(t.freezes, id)
 	}
 }

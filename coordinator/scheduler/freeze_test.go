@@ -22,7 +22,8 @@ func TestReadersGiveWay(t *testing.T) {
 		{"when the freeze is about to begin", agenttest.Freeze, true, 7 * time.Millisecond, 7 * time.Millisecond},
 		{"before the decision", agenttest.Prepare, true, 7 * time.Millisecond, 7 * time.Millisecond},
 		{"after it", agenttest.Run, true, 7 * time.Millisecond, 7 * time.Millisecond},
-		{"not for long", agenttest.Run, true, time.Second, 250 * time.Millisecond},
+		{"not for long", agenttest.Run, true, time.Second, 150 * time.Millisecond},
+		{"nor for one that does not begin", agenttest.Freeze, true, time.Second, 250 * time.Millisecond}, // after the lull
 		{"not when it runs again", agenttest.Dispose, true, time.Second, 0},
 		{"not one alone", agenttest.Run, false, time.Second, 0},
 	} {

@@ -121,23 +121,23 @@ func (j *judge) answer(in *openapi3filter.RequestValidationInput, resp *http.Res
 	return nil
 }
 
-// stream yields the data of server-sent events, each of which has to fit a schema of the document.
+// decode reads JSON that has to fit a schema of the document.
+func decode[T any](j *judge, schema string, data []byte) (decoded T) {
+	var value any
+	check(j.t, json.Unmarshal(data, &value))
+	check(j.t, j.document.Components.Schemas[schema].Value.VisitJSON(value, openapi3.EnableJSONSchema2020()))
+	check(j.t, json.Unmarshal(data, &decoded))
+	return decoded
+}
+
+// stream yields the data of server-sent events, decoded.
 func stream[T any](j *judge, schema string, resp *http.Response) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		defer resp.Body.Close()
 		lines := bufio.NewScanner(resp.Body)
 		lines.Buffer(nil, 16<<20)
 		for lines.Scan() {
-			data, ok := bytes.CutPrefix(lines.Bytes(), []byte("data: "))
-			if !ok {
-				continue
-			}
-			var value any
-			var event T
-			check(j.t, json.Unmarshal(data, &value))
-			check(j.t, j.document.Components.Schemas[schema].Value.VisitJSON(value, openapi3.EnableJSONSchema2020()))
-			check(j.t, json.Unmarshal(data, &event))
-			if !yield(event) {
+			if data, ok := bytes.CutPrefix(lines.Bytes(), []byte("data: ")); ok && !yield(decode[T](j, schema, data)) {
 				return
 			}
 		}

@@ -4,9 +4,12 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/base64"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"testing"
@@ -75,6 +78,7 @@ func TestRoutes(t *testing.T) {
 	s.migrations()
 	s.policies()
 	s.drains()
+	s.hooks()
 	s.talk()
 	s.fence()
 	s.events()
@@ -168,6 +172,29 @@ func (s session) drains() {
 	all := *ok(s.DrainsWithResponse(s.ctx)).JSON200.Drains
 	s.want(len(all) == 1 && len(*all[0].Trees) == 1, all)
 	ok(s.UndrainWithResponse(s.ctx, "host-b"))
+}
+
+func (s session) hooks() {
+	calls := make(chan []byte, 100)
+	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		call, _ := io.ReadAll(r.Body)
+		calls <- call
+	}))
+	defer receiver.Close()
+	secret := "whsec_" + base64.StdEncoding.EncodeToString(make([]byte, 32))
+	hook := client.Hook{Url: &receiver.URL, Secret: &secret, Points: &[]client.HookPoints{"pre-move", "pre-freeze"}, TimeoutNs: new(int64(patience))}
+	ok(s.SetHookWithResponse(s.ctx, "tell", hook))
+	all := *ok(s.HooksWithResponse(s.ctx)).JSON200.Hooks
+	s.want(len(all) == 1 && all[0].Secret == nil, all)
+	id := s.move(5, "host-b", nil).Id
+	s.settles(id, "DONE")
+	s.want(len(calls) >= 2, len(calls))
+	for len(calls) > 0 {
+		decode[client.HookCall](s.judge, "HookCall", <-calls)
+	}
+	logs := *ok(s.DeliveriesWithResponse(s.ctx, &client.DeliveriesParams{Migration: &id})).JSON200.Migrations
+	s.want(len(logs) == 1 && len(*logs[0].Deliveries) == 2, logs)
+	ok(s.RemoveHookWithResponse(s.ctx, "tell"))
 }
 
 func (s session) talk() {
