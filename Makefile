@@ -61,7 +61,7 @@ demo: ## three hosts in this machine and a process that moves between them (root
 	$(GO) run ./e2e/demo
 
 .PHONY: bench
-bench: ## downtime over resident size (root), page stream against memory copy and raw TCP
+bench: ## downtime over resident size and under clients of the API (root), page stream against memory copy and raw TCP
 	$(GO) run ./e2e/bench
 	$(GO) test -run '^$$' -bench . ./pageserver
 

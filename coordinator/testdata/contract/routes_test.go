@@ -66,7 +66,7 @@ func TestRoutes(t *testing.T) {
 		return &http.Transport{TLSClientConfig: &tls.Config{RootCAs: authorities, ServerName: "coordinator.pagurus.internal", Certificates: certificates}}
 	}
 
-	// Both security schemes: a certificate issues the token that does the rest.
+	// Both security schemes: a certificate issues the token that does all that a token may.
 	certified, tokenPort := connect("https://"+os.Getenv("CONTRACT_SERVER"), showing(certificate)), "https://"+os.Getenv("CONTRACT_TOKEN_SERVER")
 	issued := ok(certified.IssueTokenWithResponse(ctx, "contract", client.TokenRequest{Role: "operator"})).JSON200
 	s := connect(tokenPort, showing(), client.WithRequestEditorFn(func(_ context.Context, req *http.Request) error {
@@ -79,10 +79,12 @@ func TestRoutes(t *testing.T) {
 	s.policies()
 	s.drains()
 	s.hooks()
+	s.balancing()
 	s.talk()
 	s.fence()
 	s.events()
 	s.server()
+	certified.snapshots()
 	tokens := *ok(s.TokensWithResponse(ctx)).JSON200.Tokens
 	s.want(len(tokens) == 1 && tokens[0].Expires.Equal(issued.Expires), tokens)
 	ok(certified.RevokeTokenWithResponse(ctx, "contract"))
@@ -197,6 +199,28 @@ func (s session) hooks() {
 	ok(s.RemoveHookWithResponse(s.ctx, "tell"))
 }
 
+func (s session) balancing() {
+	ok(s.SetBalancingWithResponse(s.ctx, client.Balancing{IntervalNs: new(int64(200 * time.Millisecond))}))
+	set := ok(s.BalancingWithResponse(s.ctx)).JSON200
+	s.want(set.On == nil && *set.Budget == 20, set)
+	proposals := ok(s.ProposalsWithResponse(s.ctx)).JSON200
+	s.want(proposals.BudgetLeft == 20, proposals)
+	// A host that is slow to answer is left out of a measurement.
+	eventually(s.T, "all are measured", func() bool { return len(*ok(s.LoadWithResponse(s.ctx)).JSON200.Hosts) == 3 })
+	eventually(s.T, "host-a is", func() bool {
+		host, err := s.HostLoadWithResponse(s.ctx, "host-a")
+		check(s.T, err)
+		return host.JSON200 != nil && len(*host.JSON200.Processes) > 0
+	})
+	resp, err := s.LoadEvents(s.ctx)
+	check(s.T, err)
+	for load := range stream[client.Load](s.judge, "Load", resp) {
+		s.want(load.At.After(load.Since), load)
+		return
+	}
+	s.Error("no load was told")
+}
+
 func (s session) talk() {
 	resp, err := s.Talk(s.ctx, &client.TalkParams{Host: new("host-a"), Upgrade: new("pagurus-checkpoint")}, func(_ context.Context, req *http.Request) error {
 		req.Header.Set("Connection", "Upgrade")
@@ -238,6 +262,9 @@ func (s session) server() {
 	s.want(status.Leads, status)
 	metrics := string(ok(s.MetricsWithResponse(s.ctx)).Body)
 	s.want(strings.Contains(metrics, "pagurus_raft_leader 1"), metrics)
+}
+
+func (s session) snapshots() {
 	snapshot := ok(s.SnapshotWithResponse(s.ctx)).JSON200
 	eventually(s.T, "nothing is under way", func() bool {
 		restored, err := s.RestoreSnapshotWithResponse(s.ctx, *snapshot)
