@@ -161,21 +161,20 @@ func (a *audience) during(ctx context.Context, f func(ctx context.Context, watch
 	for i, client := range a.clients[:pollers] {
 		all.Go(func() { end(a.poll(ctx, client, i, sync.OnceFunc(connected.Done))) })
 	}
-	for _, client := range a.clients[pollers:][:watchers/2] {
+	for i, client := range a.clients[pollers:][:watchers] {
 		all.Go(func() {
 			begun := sync.OnceFunc(connected.Done)
 			defer begun()
+			<-time.After(pollEvery * time.Duration(i) / watchers) // not all handshakes at once
+			if i >= watchers/2 {
+				if _, err := client.Status(ctx); err != nil {
+					end(err)
+				}
+				return
+			}
 			for _, err := range client.Events(ctx, nil) {
 				begun()
 				a.heard(err, end)
-			}
-		})
-	}
-	for _, client := range a.clients[pollers+watchers/2:][:watchers/2] {
-		all.Go(func() {
-			defer connected.Done()
-			if _, err := client.Status(ctx); err != nil {
-				end(err)
 			}
 		})
 	}
