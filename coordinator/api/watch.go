@@ -94,7 +94,7 @@ func stream[T any](ctx context.Context, c *Client, url string, each func(T) bool
 }
 
 // maxEventBytes bounds a line of an event stream.
-const maxEventBytes = 16 << 20
+const maxEventBytes = MaxDocumentBytes
 
 // readEvents reads a stream of server-sent events (WHATWG HTML, section 9.2)
 // and calls event with the data of each, and with nothing for a comment, until

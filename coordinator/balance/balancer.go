@@ -176,6 +176,10 @@ func (r *round) weigh(from *host, t *api.TreeLoad) (p api.Proposal, best *host, 
 	const noGain = "not worth the cost"
 	s := &r.Settings
 	left, relief := from.shift(s, t, -1)
+	// If threads wait while processors are idle, they are bound to a few or throttled. That others leave does nothing for them.
+	if from.Running < (1-margin)*s.CPUThreshold*float64(from.CPUs) && t.Waiting < t.Running/4 {
+		_, relief = from.shift(s, &api.TreeLoad{ResidentBytes: t.ResidentBytes}, -1)
+	}
 	if -relief*s.Payback.Seconds() <= costOfAny {
 		return p, nil, noGain
 	}

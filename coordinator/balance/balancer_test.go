@@ -87,6 +87,10 @@ func TestPropose(t *testing.T) {
 		{"the cheaper of two, to the idlest", func(*World) {}, "2 a>b"},
 		{"below the threshold", func(w *World) { w.Settings.CPUThreshold = 1.1 }, ""},
 		{"what waits counts", func(w *World) { w.Settings.CPUThreshold, w.Load.Hosts[0].Waiting = 1.1, 1 }, "2 a>b"},
+		{"others wait beside idle processors", func(w *World) {
+			w.Load.Hosts[0] = machine("a", tree(2, 1, 0))
+			w.Load.Hosts[0].Waiting = 3
+		}, stuck + "no tree of processes moves: not worth the cost (1)"},
 		{"too dear", func(w *World) { w.Settings.Payback = 30 * time.Second }, stuck + "no tree of processes moves: not worth the cost (3)"},
 		{"too slow a link", func(w *World) { w.Limits.BandwidthBytes = 1e6 }, stuck + "no tree of processes moves: not worth the cost (3)"},
 		{"a link that has shown to be slow", moves(slow(time.Hour), slow(time.Hour), slow(time.Hour)), stuck + "no tree of processes moves: not worth the cost (3)"},

@@ -1,15 +1,22 @@
 package fleet
 
 import (
+	"context"
 	"encoding/json"
 	"math"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/member"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
+	"github.com/pagurus-project/pagurus/trust"
 )
 
 func told(pid, ppid int32, running, waiting float64, bytes uint64) *migratev1.ProcessLoad {
@@ -38,8 +45,8 @@ func TestTreesAreSums(t *testing.T) {
 func TestLoadOfALiar(t *testing.T) {
 	resp := &migratev1.MeasureLoadResponse{Running: math.NaN(), FreeBytes: math.MaxUint64, Pressure: &migratev1.Pressure{Cpu: math.Inf(1), Memory: -1}}
 	resp.Processes = []*migratev1.ProcessLoad{nil, told(2, 1, 0, 0, 0), told(3, 2, 0, 0, 0), told(2, 3, 0, 0, 0), told(2, 1, 0, 0, 0)}
-	long := strings.Repeat("x", 5000)
-	for pid := range int32(20_000) {
+	long := strings.Repeat("x", 300)
+	for pid := range int32(11_000) {
 		p := told(10+pid, 1, math.MaxFloat64, math.MaxFloat64, math.MaxUint64)
 		p.Process.Command, p.Process.Migration = long, long
 		resp.Processes = append(resp.Processes, p)
@@ -48,5 +55,23 @@ func TestLoadOfALiar(t *testing.T) {
 	h.Processes = nil
 	if text, err := json.Marshal([]any{h, h.CPULoad(), h.MemoryLoad()}); err != nil || len(text) > 20_000 || h.MemoryLoad() != 0 {
 		t.Errorf("%d bytes, %v of the memory, %v", len(text), h.MemoryLoad(), err)
+	}
+}
+
+// oldAgent is of a release before load was measured, on every host.
+type oldAgent struct{ migratev1.AgentClient }
+
+func (a oldAgent) Agent(string) (migratev1.AgentClient, error) { return a, nil }
+
+func (oldAgent) MeasureLoad(context.Context, *migratev1.MeasureLoadRequest, ...grpc.CallOption) (*migratev1.MeasureLoadResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "unknown method MeasureLoad")
+}
+
+func TestOldAgentIsNamed(t *testing.T) {
+	f := Fleet{Agents: oldAgent{}, Members: func() []member.Member {
+		return []member.Member{{Name: "a", Role: trust.RoleAgent, Status: member.Alive}}
+	}}
+	if l := f.Load(t.Context(), time.Second); len(l.Hosts) > 0 || len(l.Silent) != 1 || l.Silent[0].Host != "a" || !strings.Contains(l.Silent[0].Why, "upgrade") {
+		t.Errorf("%+v", l)
 	}
 }

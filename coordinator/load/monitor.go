@@ -41,6 +41,7 @@ func (m *Monitor) Lead(ctx context.Context) {
 		if time.Since(last) >= window {
 			window = min(window, glance)
 		}
+		over := time.After(window)
 		load := m.measure(ctx, window)
 		if ctx.Err() != nil {
 			return // it was cut short
@@ -51,8 +52,13 @@ func (m *Monitor) Lead(ctx context.Context) {
 		default:
 		}
 		close(m.next)
-		m.latest, m.next, last = load, make(chan struct{}), load.At
+		m.latest, m.next = load, make(chan struct{})
 		m.mu.Unlock()
+		select {
+		case <-ctx.Done():
+		case <-over: // if no host can be asked, a measurement takes no time
+		}
+		last = time.Now()
 	}
 }
 

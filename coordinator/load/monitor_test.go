@@ -59,3 +59,21 @@ func TestMeasuresOnDemand(t *testing.T) {
 		}
 	})
 }
+
+func TestKeepsItsPaceWithoutHosts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := NewMonitor(func(context.Context, time.Duration) api.Load {
+			<-time.After(time.Millisecond)
+			return api.Load{At: time.Now()}
+		}, func() time.Duration { return 10 * time.Second })
+		go m.Lead(t.Context())
+		began := time.Now()
+		l := api.Load{At: began}
+		for range 4 {
+			l, _ = m.After(t.Context(), l.At)
+		}
+		if took := time.Since(began); took < 20*time.Second {
+			t.Errorf("four measurements in %v", took)
+		}
+	})
+}
