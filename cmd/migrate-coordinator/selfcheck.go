@@ -38,9 +38,6 @@ func selfCheck(path string) doctor.Daemon {
 			{Setting: "http_port", Address: netip.AddrPortFrom(s.Advertise, s.HTTPPort)},
 			{Setting: "token_port", Address: netip.AddrPortFrom(s.Advertise, s.TokenPort)},
 		}
-		if s.TokenPort != 0 {
-			d.Ports = append(d.Ports, doctor.Port{Setting: "token_port", Address: netip.AddrPortFrom(s.Advertise, s.TokenPort)})
-		}
 		_, err = s.coordinator(io.Discard)
 	}
 	if err != nil {

@@ -223,7 +223,12 @@ func do[T any](ctx context.Context, c *Client, method, path string, body any) (a
 			return err
 		}
 		defer resp.Body.Close()
-		if err := json.NewDecoder(io.LimitReader(resp.Body, MaxDocumentBytes)).Decode(&answer); err != nil {
+		// To its end, or the connection would be closed, and the next request cost a handshake.
+		document, err := io.ReadAll(io.LimitReader(resp.Body, MaxDocumentBytes))
+		if err == nil {
+			err = json.Unmarshal(document, &answer)
+		}
+		if err != nil {
 			return again{fmt.Errorf("reading the coordinator's answer: %w", err)}
 		}
 		return nil

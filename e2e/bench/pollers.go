@@ -203,8 +203,9 @@ func (a *audience) heard(err error, fail context.CancelCauseFunc) {
 }
 
 // poll asks one of the questions of a dashboard again and again, at its own time of the second.
-func (a *audience) poll(ctx context.Context, c *api.Client, n int, answered func()) error {
+func (a *audience) poll(until context.Context, c *api.Client, n int, answered func()) error {
 	defer answered()
+	ctx := context.WithoutCancel(until) // a request that is broken off takes its connections along
 	ask := []func() error{
 		func() error { _, err := c.Migrations(ctx, api.Filter{State: migrate.StatePrecopy}); return err },
 		func() error { _, err := c.MigrationsAfter(ctx, api.Filter{}, a.old, 20); return err },
@@ -217,7 +218,7 @@ func (a *audience) poll(ctx context.Context, c *api.Client, n int, answered func
 	pause := pollEvery * time.Duration(n) / pollers
 	for round := 0; ; round++ {
 		select {
-		case <-ctx.Done():
+		case <-until.Done():
 			return nil
 		case <-time.After(pause):
 		}
