@@ -176,7 +176,7 @@ func Start(c Config) (_ *Server, err error) {
 	tellAddresses.Store(s.addresses)
 	s.guests = guests.New(s.log, s.conns, s.group.Members, s.logger)
 	s.fleet = &fleet.Fleet{Agents: s.conns, Members: s.group.Members, Unsettled: s.log.Unsettled, Settings: s.settings}
-	s.listed = s.fleet.Shared(s.scheduler.GiveWay)
+	s.listed = s.fleet.Shared(s.scheduler.AwaitFreezes)
 	s.planner = &plan.Planner{Scheduler: s.scheduler, Fleet: s.fleet, Introduced: s.conns.introduced, Room: s.needRoom}
 	s.drains = drain.New(s.log, s.planner, s.logger)
 	s.monitor = load.NewMonitor(s.fleet.Load, func() time.Duration { return s.balancer.Settings().Interval })

@@ -61,7 +61,14 @@ func (s *Scheduler) GiveWay(ctx context.Context) {
 	if !s.readers.few.Allow() {
 		s.readers.crowdedAt.Store(new(time.Now()))
 	}
-	if s.readers.turns.Wait(ctx) != nil || !s.readers.crowded() {
+	if s.readers.turns.Wait(ctx) == nil {
+		s.AwaitFreezes(ctx)
+	}
+}
+
+// AwaitFreezes is GiveWay for who has had his turn: one list of hosts is not to take one for each of them.
+func (s *Scheduler) AwaitFreezes(ctx context.Context) {
+	if !s.readers.crowded() {
 		return
 	}
 	var freezes []freeze
