@@ -71,7 +71,7 @@ func find(dir, program string) (string, error) {
 	path := filepath.Join(dir, program)
 	target, err := filepath.EvalSymlinks(path)
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("there is no program %s in the agent's hooks_dir %s: %w", program, dir, err)
 	}
 	for _, name := range []string{dir, filepath.Dir(target), target} {
 		var stat unix.Stat_t

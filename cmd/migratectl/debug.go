@@ -188,6 +188,8 @@ func (b *bundleSettings) addCluster(ctx context.Context, w *bundle.Writer) {
 	add("addresses", func() (any, error) { return client.Addresses(ctx) })
 	add("policies", func() (any, error) { return client.Policies(ctx) })
 	add("hooks", func() (any, error) { return client.Hooks(ctx) })
+	add("deliveries", func() (any, error) { return client.Deliveries(ctx, "", "", 100) })
+	add("balancing", func() (any, error) { return client.Balancing(ctx) })
 	add("limits", func() (any, error) { return client.Limits(ctx) })
 	add("drains", func() (any, error) { return client.Drains(ctx) })
 }
