@@ -65,7 +65,7 @@ func (s *Server) registerEvents(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "events", Method: http.MethodGet, Path: "/v1/events", Summary: "Follow all changes",
 		Description: "Server-sent events, each with an Event as data: every change of a migration's record, a service address, labels, a policy, " +
-			"the limits, balancing, a drain, a hook or its deliveries, once and in order. The first is of the kind begin, and tells from where they follow: list what there is after that. " +
+			"the limits, balancing, a drain, a hook or its deliveries, a token, the servers, once and in order. The first is of the kind begin, and tells from where they follow: list what there is after that. " +
 			"Ids are the same on all servers. 410 events-gone: the server cannot go on from that one, so begin and list anew.",
 		Responses: textResponse("text/event-stream", "an Event an event"),
 	}, func(ctx context.Context, in *struct {
@@ -126,6 +126,12 @@ func (s *Server) eventOf(who requester, c replog.Change) (e api.Event, his bool)
 	case c.Address != nil:
 		e.Kind, e.Name, e.Address = api.EventAddress, c.Address.Prefix.Addr().String(), c.Address
 		return e, who.hasHost(c.Address.Host)
+	case c.Servers != nil:
+		for _, server := range c.Servers {
+			e.Servers = append(e.Servers, server.Name)
+		}
+		e.Kind = api.EventServers
+		return e, true // as the status shows them
 	}
 	e.Kind, e.Name = api.EventKind(c.Setting.Kind), c.Setting.Name
 	switch e.Kind {

@@ -53,6 +53,17 @@ func TestReplaceServer(t *testing.T) {
 	if _, err := c.Operator().Migration(t.Context(), id); err != nil {
 		t.Error(err)
 	}
+	var sizes []int
+	for e, err := range c.Operator().Events(t.Context(), new(uint64(0))) {
+		if must(t, err); e.Kind == api.EventServers {
+			sizes = append(sizes, len(e.Servers))
+		} else if e.Migration != nil && e.Migration.PID == 8 {
+			break
+		}
+	}
+	if !slices.Equal(slices.Compact(sizes), []int{3, 2, 3}) {
+		t.Errorf("events tell of %v servers", sizes)
+	}
 }
 
 // TestSnapshot: a new cluster knows what another one did, also after all of it has started again, but not what was undecided.

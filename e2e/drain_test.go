@@ -58,6 +58,15 @@ func TestDrain(t *testing.T) {
 	if run(2, &d, "drain", "host-a", "--dry-run"); d.Count(migrate.TreeWaiting) != 9 || d.Count(migrate.TreeStays) != 1 {
 		t.Fatalf("it foresees %+v", d.Trees)
 	}
+	var checked api.CheckedProcesses
+	run(0, &checked, "ps", "--host", "host-a", "--check")
+	if len(checked.Processes) != 10 || slices.ContainsFunc(checked.Processes, func(p api.CheckedProcess) bool { return p.Movable == (p.PID == stuck.PID) }) {
+		t.Errorf("%+v", checked)
+	}
+	var details api.HostDetails
+	if run(0, &details, "hosts", "host-a"); details.Capabilities == nil || len(details.Capabilities.CPUFeatures) == 0 || details.Capabilities.DirtyTracker == "" {
+		t.Errorf("%+v", details)
+	}
 	run(0, nil, "limits", "--incoming", "1")
 
 	mustServe(t, clients, func() {

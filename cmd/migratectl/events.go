@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -14,9 +15,10 @@ func newEvents(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "events",
 		Short: "Follow all changes in the cluster",
-		Long: `Prints a line for each change of a migration, a service address, labels, a policy,
-the limits or a drain, until Ctrl-C: each once and in order, whichever coordinator
-leads. With --json a line is an object, which has the thing as it is then.`,
+		Long: `Prints a line for each change of a migration, a service address, a drain, a hook's
+deliveries, the servers or any setting, until Ctrl-C: each once and in order,
+whichever coordinator leads.
+With --json a line is an object, which has the thing as it is then.`,
 		Example: `  migratectl events
   migratectl events --after 4711     what has happened since that one, and on
   migratectl events --json | jq -c 'select(.migration.state == "DONE")'`,
@@ -65,6 +67,8 @@ func tell(e api.Event) string {
 		return fmt.Sprintf("%s: %s, %s", what, e.Drain.State, tally(*e.Drain))
 	case e.Deliveries != nil:
 		return what + ": " + lastDelivery(*e.Deliveries)
+	case e.Kind == api.EventServers:
+		return "servers: " + strings.Join(e.Servers, ", ")
 	case e.Kind == api.EventLabels:
 		return what + ": " + e.Labels.String()
 	case e.Balancing != nil:

@@ -11,7 +11,7 @@ import (
 // An Event is one change of what the coordinators keep. It has the field of its kind, as that is after the change.
 type Event struct {
 	ID   uint64    `json:"id" doc:"the same on all servers; they grow, with gaps"`
-	Kind EventKind `json:"kind" enum:"begin,alive,migration,address,labels,drain,policy,token,limits,hook,deliveries,balancing"`
+	Kind EventKind `json:"kind" enum:"begin,alive,migration,address,labels,drain,policy,token,limits,hook,deliveries,balancing,servers"`
 	Name string    `json:"name,omitempty" doc:"of the migration, address, host, policy or hook"`
 	// Removed says that there is no such thing any more.
 	Removed bool `json:"removed,omitempty"`
@@ -26,6 +26,7 @@ type Event struct {
 	Limits     *migrate.Limits  `json:"limits,omitempty"`
 	Hook       *migrate.Hook    `json:"hook,omitempty"`
 	Deliveries *migrate.HookLog `json:"deliveries,omitempty"`
+	Servers    []string         `json:"servers,omitempty" doc:"the names of the coordinators that make up the cluster"`
 	Balancing  *Balancing       `json:"balancing,omitempty"`
 }
 
@@ -46,6 +47,7 @@ const (
 	EventLimits     EventKind = "limits"
 	EventHook       EventKind = "hook"
 	EventDeliveries EventKind = "deliveries"
+	EventServers    EventKind = "servers"
 	EventBalancing  EventKind = "balancing"
 )
 

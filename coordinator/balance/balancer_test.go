@@ -69,7 +69,7 @@ func TestPropose(t *testing.T) {
 	}
 	slow := func(ago time.Duration) Move { return Move{Ended: noon.Add(-ago), Arrived: true, Rate: 1e6} }
 	refused := func(pid int) Move {
-		return Move{From: "z", To: "b", PID: pid, Own: true, Ended: noon.Add(-30 * time.Minute)}
+		return Move{From: "z", To: "b", PID: pid, Own: true, Refused: true, Ended: noon.Add(-30 * time.Minute)}
 	}
 	moves := func(m ...Move) func(*World) { return func(w *World) { w.Moves = m } }
 	hosts := func(h ...api.HostLoad) func(*World) { return func(w *World) { w.Load.Hosts = h } }
@@ -140,6 +140,23 @@ func TestPropose(t *testing.T) {
 		w := world()
 		if tt.change(&w); summary(held(w)) != tt.want {
 			t.Errorf("%s: %q, not %q", tt.name, summary(held(w)), tt.want)
+		}
+	}
+}
+
+func TestWhoIsToBlame(t *testing.T) {
+	for want, records := range map[bool][]migrate.Record{
+		true: {{State: migrate.StateRefused, Blockers: []migrate.Finding{{Code: migrate.CodeCPU}}}, {State: migrate.StateAborted, Reason: "lost at b"}},
+		false: {
+			{State: migrate.StateRefused, Blockers: []migrate.Finding{{Code: migrate.CodeSupervised}}},
+			{State: migrate.StateAborted, Reason: "cancelled by anna"},
+			{State: migrate.StateDone},
+		},
+	} {
+		for i, m := range movesOf(records) {
+			if m.Refused != want {
+				t.Errorf("the destination's fault: %t of %+v", m.Refused, records[i])
+			}
 		}
 	}
 }

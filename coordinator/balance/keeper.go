@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/load"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/coordinator/plan"
+	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -149,11 +151,25 @@ func movesOf(records []migrate.Record) []Move {
 	for i, r := range records {
 		moves[i] = Move{
 			From: r.From, To: r.To, PID: r.PID, ToPID: cmp.Or(r.ToPID, r.PID), Own: strings.HasPrefix(r.Key, KeyPrefix),
-			Asked: r.Created, Ended: r.Ended, Queued: r.State == migrate.StatePending, Arrived: r.State == migrate.StateDone,
+			Asked: r.Created, Ended: r.Ended, Queued: r.State == migrate.StatePending, Arrived: r.State == migrate.StateDone, Refused: refused(r),
 		}
 		if ms := r.Measured.PhasesMS[migrate.PhasePrecopy]; ms > 0 && r.Measured.Bytes >= telling && r.Options.BandwidthBytes == 0 {
 			moves[i].Rate = 1000 * float64(r.Measured.Bytes) / ms
 		}
 	}
 	return moves
+}
+
+// destinations are the blockers that a host may have for one tree after the other.
+var destinations = []migrate.Code{
+	migrate.CodeHostDown, migrate.CodeVersion, migrate.CodeMemory, migrate.CodeCPU, migrate.CodeVDSO, migrate.CodeFileMissing, migrate.CodeFileDiffers,
+	migrate.CodeFileNotShared, migrate.CodeReserve,
+}
+
+// refused reports whether the destination may be why a migration has failed.
+func refused(r migrate.Record) bool {
+	if len(r.Blockers) > 0 {
+		return slices.ContainsFunc(r.Blockers, func(f migrate.Finding) bool { return slices.Contains(destinations, f.Code) })
+	}
+	return r.Decision() == migrate.DecisionAbort && r.Source != migrate.OutcomeEnded && !strings.HasPrefix(r.Reason, scheduler.CancelledBy)
 }

@@ -14,6 +14,7 @@ type Move struct {
 	Ended      time.Time // zero: it has not
 	Queued     bool      // it has not begun either
 	Arrived    bool      // it has ended at To
+	Refused    bool      // or has not, for a reason that may be To's
 	Rate       float64   // bytes a second that it has copied; 0: too little to tell
 }
 
@@ -89,7 +90,9 @@ func review(moves []Move, begun, now time.Time) past {
 			delete(p.stays, from)
 			p.stays[place{m.To, m.ToPID}] = stay{since: m.Ended}
 		case m.Own:
-			p.stays[from], p.refusing[m.To] = p.stays[from].after(m), p.refusing[m.To].after(m)
+			if p.stays[from] = p.stays[from].after(m); m.Refused {
+				p.refusing[m.To] = p.refusing[m.To].after(m)
+			}
 		}
 	}
 	for rates = rates[max(0, len(rates)-mostRates):]; len(rates) < leastRates; {

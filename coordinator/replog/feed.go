@@ -9,13 +9,14 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-// A Change is what one entry has made of a record, an address or a setting. It is the same on every server.
+// A Change is what one entry has made of a record, an address, a setting or the servers. It is the same on every server.
 type Change struct {
 	Index   uint64 // of the entry
 	Record  *migrate.Record
 	Address *migrate.Address
 	Setting *Setting
-	Removed bool // of an address, which is as it was; of a setting, which has no value
+	Servers []Server // all of them
+	Removed bool     // of an address, which is as it was; of a setting, which has no value
 }
 
 // ErrGone says that this server cannot tell what has changed since an entry.

@@ -29,7 +29,7 @@ type fsm struct {
 	feed     feed
 }
 
-var _ raft.FSM = (*fsm)(nil)
+var _ raft.ConfigurationStore = (*fsm)(nil)
 
 func newFSM(keep int, changed func(migrate.Record, []migrate.Effect), addressesChanged func()) *fsm {
 	return &fsm{
@@ -60,6 +60,14 @@ func (f *fsm) Apply(l *raft.Log) any {
 		return f.applyAddress(l.Index, c.address)
 	}
 	return f.applyEvent(l.Index, c.id, c.event)
+}
+
+// StoreConfiguration is called by raft between the other entries. Raft itself keeps it.
+func (f *fsm) StoreConfiguration(index uint64, c raft.Configuration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.index = index
+	f.feed.add(Change{Index: index, Servers: serversOf(c)})
 }
 
 func (f *fsm) applySetting(index uint64, s *Setting) applied {

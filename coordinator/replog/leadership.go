@@ -115,9 +115,10 @@ type Server struct {
 }
 
 // Servers returns raft's configuration as this server has it, sorted by name.
-func (l *Log) Servers() []Server {
-	var servers []Server
-	for _, s := range l.raft.GetConfiguration().Configuration().Servers {
+func (l *Log) Servers() []Server { return serversOf(l.raft.GetConfiguration().Configuration()) }
+
+func serversOf(c raft.Configuration) (servers []Server) {
+	for _, s := range c.Servers {
 		servers = append(servers, Server{Name: string(s.ID), Address: string(s.Address), Voter: s.Suffrage == raft.Voter})
 	}
 	slices.SortFunc(servers, func(a, b Server) int { return strings.Compare(a.Name, b.Name) })

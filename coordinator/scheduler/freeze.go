@@ -114,7 +114,7 @@ func (w *worker) freezeLocked(begun bool) {
 		return
 	}
 	f, known := t.freezes[w.id]
-	if !known {
+	if !known || begun && !f.begun && !f.timer.Stop() { // or the last rounds have outlasted its announcement
 		ctx, end := context.WithCancel(context.Background())
 		f = freeze{over: ctx.Done(), end: end, timer: time.AfterFunc(mostAnnounced, end)}
 	}

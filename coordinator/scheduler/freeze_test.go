@@ -12,6 +12,7 @@ import (
 
 // The clock is that of the bubble.
 func TestReadersGiveWay(t *testing.T) {
+	const late = "when it begins long after it was announced"
 	for _, tt := range []struct {
 		name        string
 		at          agenttest.Step
@@ -21,6 +22,7 @@ func TestReadersGiveWay(t *testing.T) {
 		{"not while it is copied", agenttest.Progress, true, time.Second, 0},
 		{"when the freeze is about to begin", agenttest.Freeze, true, 7 * time.Millisecond, 7 * time.Millisecond},
 		{"before the decision", agenttest.Prepare, true, 7 * time.Millisecond, 7 * time.Millisecond},
+		{late, agenttest.Prepare, true, 7 * time.Millisecond, 7 * time.Millisecond},
 		{"after it", agenttest.Run, true, 7 * time.Millisecond, 7 * time.Millisecond},
 		{"not for long", agenttest.Run, true, time.Second, 150 * time.Millisecond},
 		{"nor for one that does not begin", agenttest.Freeze, true, time.Second, 250 * time.Millisecond}, // after the lull
@@ -32,6 +34,9 @@ func TestReadersGiveWay(t *testing.T) {
 				var first sync.Once
 				reached := make(chan struct{})
 				x.world.OnStep(func(_ string, step agenttest.Step) {
+					if step == agenttest.Freeze && tt.name == late {
+						<-time.After(time.Second)
+					}
 					if step == tt.at {
 						first.Do(func() {
 							close(reached)

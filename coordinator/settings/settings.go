@@ -1,5 +1,5 @@
-// Package settings is what operators have said, as the replicated log keeps it: hosts' labels, policies, limits and drains. Each is
-// stored as the JSON that the HTTP API serves, so a new field or kind needs no new entry of the log.
+// Package settings is what operators have said, as the replicated log keeps it: hosts' labels, policies, limits, drains, hooks and so on.
+// Each is stored as the JSON that the HTTP API serves, so a new field or kind needs no new entry of the log.
 //
 // Reads are of what this server has applied; only the leader can write. All methods may be called from any goroutine.
 package settings
