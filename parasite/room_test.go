@@ -3,30 +3,25 @@ package parasite
 import (
 	"bytes"
 	"errors"
-	"os/exec"
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/parasite/parasitetest"
 )
 
-// stoppedSleeper is a process that stands still.
-func stoppedSleeper(t *testing.T) *Process {
+// stoppedVictim is a process that stands still.
+func stoppedVictim(t *testing.T) *Process {
 	t.Helper()
-	if unix.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
-	cmd := exec.Command("sleep", "1000")
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	parasitetest.NeedRoot(t)
+	v := parasitetest.Start(t, parasitetest.Idle)
 	tracer := NewTracer()
 	t.Cleanup(func() {
-		if err := errors.Join(tracer.Close(), cmd.Process.Kill()); err != nil {
+		if err := tracer.Close(); err != nil {
 			t.Error(err)
 		}
-		_ = cmd.Wait() // killed
 	})
-	p, err := tracer.Seize(cmd.Process.Pid)
+	p, err := tracer.Seize(v.PID)
 	if err == nil {
 		err = p.Stop(t.Context())
 	}
@@ -48,7 +43,7 @@ func abandon(t *testing.T, p *Process, content []byte) uintptr {
 }
 
 func TestLeftRoomIsTakenOver(t *testing.T) {
-	p := stoppedSleeper(t)
+	p := stoppedVictim(t)
 	var left uintptr
 	for used := map[uintptr]bool{}; !used[left]; left = abandon(t, p, executorCode()) { // until there is no clean one
 		used[left] = true
@@ -73,7 +68,7 @@ func TestLeftRoomIsTakenOver(t *testing.T) {
 
 // The empty page of a dead tracer was taken for a room when there was no other, and the call to unmap it failed.
 func TestScratchIsNoRoom(t *testing.T) {
-	p := stoppedSleeper(t)
+	p := stoppedVictim(t)
 	page, err := p.First().Syscall(t.Context(), unix.SYS_MMAP, 0, pageSize, unix.PROT_READ|unix.PROT_EXEC, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS, ^uintptr(0), 0)
 	if err != nil {
 		t.Fatal(err)
