@@ -81,14 +81,22 @@ var secrets = []*regexp.Regexp{
 	regexp.MustCompile(`()[A-Za-z0-9+/]{43}=`),        // 32 bytes in base64, as the key of gossip
 	regexp.MustCompile(`(pagurus_\S+?_)[A-Z2-7]{26}`), // a bearer token
 	regexp.MustCompile(`(?i)(\bbearer )[\w.~+/=-]{8,}`),
-	regexp.MustCompile(`(?i)((?:token|secret|passw(?:or)?d)(?:s|_?key)? ?= ?)(?:\\?"[^"\n]*"|[^\s"&]+)`),
+	regexp.MustCompile(`(?i)((?:token|secret|passw(?:or)?d)\w* ?= ?)(?:\\?"[^"\n]*"|[^\s"&]+)`),
 	regexp.MustCompile(`(?i)(\bhttps?://)[^\s/@"]+@`),
 	regexp.MustCompile(`(?i)(\bhttps?://[^\s/?"]+[/?])(?:[^\s"]*[^\s"\\])`), // the path of a webhook may be its key
 }
 
+// harmless is the one setting that only looks like a secret.
+var harmless = regexp.MustCompile(`^token_port = \d{1,5}$`)
+
 func scrub(text []byte) []byte {
 	for _, s := range secrets {
-		text = s.ReplaceAll(text, []byte("${1}[removed]"))
+		text = s.ReplaceAllFunc(text, func(found []byte) []byte {
+			if harmless.Match(found) {
+				return found
+			}
+			return s.ReplaceAll(found, []byte("${1}[removed]"))
+		})
 	}
 	return text
 }

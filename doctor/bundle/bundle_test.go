@@ -48,6 +48,7 @@ func TestSecretsAreTakenOut(t *testing.T) {
 		"open " + key + ": no such file":                                         "open [removed]: no such file",
 		"Authorization: Bearer pg_4f-9.aa0 is wrong":                             "Authorization: Bearer [removed] is wrong",
 		`token_port = 7414 error="password=\"x\""`:                               `token_port = 7414 error="password=[removed]"`,
+		`AWS_SECRET_ACCESS_KEY=abc token_port_key=d`:                             `AWS_SECRET_ACCESS_KEY=[removed] token_port_key=[removed]`,
 		`token=abc secret = "a b" PGPASSWORD=c host=d`:                           `token=[removed] secret = [removed] PGPASSWORD=[removed] host=d`,
 		`Post "https://me:pw@lb.example/hooks/T0K3N?a=b": EOF`:                   `Post "https://[removed]lb.example/[removed]": EOF`,
 		"pagurus_raft_term, pagurus_lb_1_" + rand.Text():                         "pagurus_raft_term, pagurus_lb_1_[removed]",
