@@ -50,7 +50,7 @@ test-vm: ## the tests on Debian's own kernel in qemu: the soft-dirty tracker, an
 	$(GO) test -v -count=1 -timeout 50m ./e2e/vm
 
 # The oldest revision that this one is known to work with.
-OLD ?= 2a90ad9
+OLD ?= 6ea4285
 
 .PHONY: test-versions
 test-versions: ## the daemons of this tree with those of the revision OLD, each way round, and with an agent of a later format (root, git)

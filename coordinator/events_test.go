@@ -32,6 +32,7 @@ func hear(t *testing.T, client *api.Client) (until func() []string) {
 			case err != nil:
 				t.Error(err)
 				return
+			case e.Kind == api.EventMember:
 			case e.Migration != nil:
 				heard = append(heard, fmt.Sprintf("%d %s", e.Migration.PID, e.Migration.State))
 			default:
@@ -72,4 +73,61 @@ func TestEvents(t *testing.T) {
 	if got := agent(); strings.Join(got, ",") != strings.Join(migration, ",") {
 		t.Errorf("an agent hears %q", got)
 	}
+}
+
+// Daemons that come and go are told of, and who leads, each once.
+func TestMemberEvents(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*clustertest.Patience)
+	defer cancel()
+	next, stop := iter.Pull2(c.Operator().Events(ctx, new(uint64(0))))
+	defer stop()
+	told := map[string]api.Member{}
+	await := func(name, status string, leads bool) {
+		t.Helper()
+		for told[name].Status != status || told[name].Leads != leads {
+			e, err, _ := next()
+			if must(t, err); e.Kind != api.EventMember {
+				continue
+			}
+			var now api.Member // of one that is removed
+			if !e.Removed {
+				now = *e.Member
+			}
+			if now == told[e.Name] {
+				t.Errorf("%s is %+v once more", e.Name, now)
+			}
+			told[e.Name] = now
+		}
+	}
+	first := c.Leader()
+	await(first+"/coordinator", "alive", true)
+	agent := c.AddAgent("host-c")
+	await("host-c/agent", "alive", false)
+	if want := (api.Member{Name: "host-c", Role: trust.RoleAgent, Status: "alive", Version: "test"}); told["host-c/agent"] != want {
+		t.Errorf("it is told as %+v", told["host-c/agent"])
+	}
+
+	// Who dies with the leader is told of by the next.
+	for _, name := range c.Running() {
+		c.AwaitStatus(name, func(s api.Status) bool { return len(s.Hosts) == 3 })
+	}
+	agent.Kill()
+	c.Kill(first)
+	await(c.Leader()+"/coordinator", "alive", true)
+	await(first+"/coordinator", "dead", false)
+	await("host-c/agent", "dead", false)
+	agent.Restart()
+	await("host-c/agent", "alive", false)
+
+	// Servers that start anew never hear of who is gone.
+	agent.Kill()
+	for _, name := range c.Running() {
+		c.Kill(name)
+	}
+	for _, name := range c.Lost() {
+		c.Boot(name)
+	}
+	await("host-c/agent", "", false)
 }

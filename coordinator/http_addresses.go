@@ -1,8 +1,10 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -47,23 +49,37 @@ func (s *Server) registerAddresses(a huma.API) {
 			"then it will be told again.",
 	}, func(ctx context.Context, in *struct {
 		Address string `path:"address" maxLength:"64" example:"10.0.0.100" doc:"without the length of its network's prefix"`
+		Key     string `header:"Idempotency-Key" maxLength:"200" doc:"a repetition with the same key gets the same answer"`
 	},
 	) (*document[migrate.Address], error) {
 		address, err := netip.ParseAddr(in.Address)
 		if err != nil {
 			return nil, invalid(err)
 		}
-		var hosts []string
-		for _, a := range s.addresses.Addresses() {
-			if a.Prefix.Addr() == address {
-				hosts = append(hosts, a.Host)
-			}
-		}
-		if err := requesterOf(ctx).mayManage("remove an address", hosts...); err != nil {
-			return nil, err
-		}
-		return answer(s.addresses.Remove(ctx, address))
+		return answer(s.removeAddress(ctx, address, in.Key))
 	})
+}
+
+func (s *Server) removeAddress(ctx context.Context, address netip.Addr, key string) (migrate.Address, error) {
+	const what = "remove an address"
+	who, receipt := requesterOf(ctx), receiptOf[migrate.Address](ctx, s, "address", address.String(), key)
+	all := s.addresses.Addresses()
+	at := slices.IndexFunc(all, func(a migrate.Address) bool { return a.Prefix.Addr() == address })
+	if at < 0 {
+		if was, repeated := receipt.read(); repeated {
+			return was, nil
+		}
+		return migrate.Address{}, cmp.Or(who.mayManage(what), fmt.Errorf("%w: %s", addresses.ErrNoSuchAddress, address))
+	}
+	was := all[at]
+	if err := who.mayManage(what, was.Host); err != nil {
+		return was, err
+	}
+	was.Leaving = false // when this is read it has left
+	if err := receipt.write(ctx, was); err != nil {
+		return was, err
+	}
+	return s.addresses.Remove(ctx, address)
 }
 
 // problemOfAddress says in HTTP what is wrong with a request about an address, or

@@ -12,7 +12,6 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/fleet"
-	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 )
 
 func (s *Server) registerLoad(a huma.API) {
@@ -49,7 +48,7 @@ func (s *Server) registerBalancing(a huma.API) {
 
 	huma.Register(a, huma.Operation{
 		OperationID: "set-balancing", Method: http.MethodPut, Path: "/v1/balancing", Summary: "Turn the balancer on or off, and say what it goes by",
-		Description: "What is left out, or 0, is the default. Migrations that it has asked for go on.",
+		Description: "What is left out, or 0, is the default. When it is turned off, those of its migrations that have begun go on.",
 	}, func(ctx context.Context, in *struct{ Body api.Balancing }) (*document[api.Balancing], error) {
 		note(ctx, "balancing", in.Body)
 		if err := requesterOf(ctx).mayManageAll("set the balancer"); err != nil {
@@ -75,11 +74,10 @@ func (s *Server) registerBalancing(a huma.API) {
 }
 
 func (s *Server) recentLoad(ctx context.Context) (api.Load, error) {
-	leading, err := s.scheduler.Leading()
+	ctx, stop, err := s.scheduler.WhileLeading(ctx)
 	if err != nil {
 		return api.Load{}, err
 	}
-	ctx, stop := scheduler.Within(ctx, leading)
 	defer stop()
 	return s.monitor.Recent(ctx)
 }

@@ -57,15 +57,19 @@ func (s *Server) registerDrains(a huma.API) {
 		OperationID: "undrain", Method: http.MethodDelete, Path: "/v1/drains/{host}", Summary: "Let processes move to a host again",
 		Description: "Cancels what its drain has under way, and answers with that as it was last: what has moved stays where it is. " +
 			"Of a host that is not drained the id is empty.",
-	}, func(ctx context.Context, in *onHost) (*document[migrate.Drain], error) {
-		who := requesterOf(ctx)
+	}, func(ctx context.Context, in *struct {
+		Host string `path:"host" maxLength:"63" doc:"its name"`
+		Key  string `header:"Idempotency-Key" maxLength:"200" doc:"a repetition with the same key gets the same answer"`
+	},
+	) (*document[migrate.Drain], error) {
+		who, receipt := requesterOf(ctx), receiptOf[migrate.Drain](ctx, s, "drain", in.Host, in.Key)
 		if err := who.mayManage("undrain a host", in.Host); err != nil {
 			return nil, err
 		}
-		if err := s.fleet.Has(in.Host); err != nil && !s.settings.Drains.Has(in.Host) {
-			return nil, problemOf(err)
+		if was, repeated := receipt.read(); repeated && !s.settings.Drains.Has(in.Host) {
+			return answer(was, nil)
 		}
-		return answer(s.drains.Undo(ctx, in.Host, who.name()))
+		return answer(s.drains.Undo(ctx, in.Host, who.name(), receipt.write))
 	})
 }
 

@@ -60,18 +60,14 @@ func (s *Server) registerHooks(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "remove-hook", Method: http.MethodDelete, Path: "/v1/hooks/{name}", Summary: "Remove a hook",
 		Description: "It is not called any more, nor for migrations that are under way. Answers with what it was.",
-	}, func(ctx context.Context, in *struct {
-		Name string `path:"name" maxLength:"63"`
-	},
-	) (*document[migrate.Hook], error) {
+	}, func(ctx context.Context, in *removing) (*document[migrate.Hook], error) {
 		if err := requesterOf(ctx).mayManageAll("remove a hook"); err != nil {
 			return nil, err
 		}
-		h, there := s.settings.Hooks.Find(in.Name)
-		if !there {
-			return nil, newProblem(http.StatusNotFound, api.CodeNotFound, "no such hook: "+in.Name)
-		}
-		return answer(told(h), s.settings.Hooks.Remove(ctx, in.Name))
+		return removeSetting(ctx, s, "hook", in, func(name string) (migrate.Hook, bool) {
+			h, there := s.settings.Hooks.Find(name)
+			return told(h), there
+		}, s.settings.Hooks.Remove)
 	})
 
 	huma.Register(a, huma.Operation{

@@ -49,19 +49,12 @@ func (s *Server) registerPolicies(a huma.API) {
 
 	huma.Register(a, huma.Operation{
 		OperationID: "remove-policy", Method: http.MethodDelete, Path: "/v1/policies/{name}", Summary: "Remove a policy",
-		Description: "Answers with what it was. Who repeats the request, as its answer was lost, may be told that there is none.",
-	}, func(ctx context.Context, in *struct {
-		Name string `path:"name" maxLength:"63"`
-	},
-	) (*document[migrate.Policy], error) {
+		Description: "Answers with what it was.",
+	}, func(ctx context.Context, in *removing) (*document[migrate.Policy], error) {
 		if err := requesterOf(ctx).mayManageAll("remove a policy"); err != nil {
 			return nil, err
 		}
-		p, there := s.settings.Policies.Find(in.Name)
-		if !there {
-			return nil, newProblem(http.StatusNotFound, api.CodeNotFound, "no such policy: "+in.Name)
-		}
-		return answer(p, s.settings.Policies.Remove(ctx, in.Name))
+		return removeSetting(ctx, s, "policy", in, s.settings.Policies.Find, s.settings.Policies.Remove)
 	})
 
 	huma.Register(a, huma.Operation{

@@ -23,14 +23,11 @@ func (s *Server) registerServers(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "remove-server", Method: http.MethodDelete, Path: "/v1/servers/{name}", Summary: "Take a coordinator out of the cluster",
 		Description: "Refused if those that are alive would be no majority of the rest. One that starts with an empty data_dir is added by itself.",
-	}, func(ctx context.Context, in *struct {
-		Name string `path:"name" maxLength:"63"`
-	},
-	) (*document[api.Servers], error) {
+	}, func(ctx context.Context, in *removing) (*document[api.Servers], error) {
 		if err := requesterOf(ctx).mayManageAll("remove a server"); err != nil {
 			return nil, err
 		}
-		err := s.removeServer(in.Name)
+		err := s.removeServer(ctx, in.Name, receiptOf[struct{}](ctx, s, "server", in.Name, in.Key))
 		return answer(s.cluster(), err)
 	})
 
@@ -63,9 +60,12 @@ func (s *Server) cluster() api.Servers {
 }
 
 // removeServer believes gossip only in what speaks against it.
-func (s *Server) removeServer(name string) error {
+func (s *Server) removeServer(ctx context.Context, name string, receipt receipt[struct{}]) error {
 	servers := s.status().Servers
 	if !slices.ContainsFunc(servers, func(server api.Server) bool { return server.Name == name }) {
+		if _, repeated := receipt.read(); repeated {
+			return nil
+		}
 		return newProblem(http.StatusNotFound, api.CodeNotFound, fmt.Sprintf("there is no server %s", name))
 	}
 	rest, alive := 0, 0
@@ -79,6 +79,9 @@ func (s *Server) removeServer(name string) error {
 	}
 	if alive <= rest/2 {
 		return newProblem(http.StatusConflict, api.CodeNoMajority, fmt.Sprintf("without %s there would be %d servers, of which %d are alive: nothing could be decided any more", name, rest, alive))
+	}
+	if err := receipt.write(ctx, struct{}{}); err != nil {
+		return err
 	}
 	return s.log.RemoveServer(name)
 }

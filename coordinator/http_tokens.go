@@ -50,19 +50,12 @@ func (s *Server) registerTokens(a huma.API) {
 
 	huma.Register(a, huma.Operation{
 		OperationID: "revoke-token", Method: http.MethodDelete, Path: "/v1/tokens/{name}", Summary: "Revoke a bearer token",
-		Description: "Its streams end. Answers with what it was. Who repeats the request, as its answer was lost, may be told that there is none.",
-	}, func(ctx context.Context, in *struct {
-		Name string `path:"name" maxLength:"63"`
-	},
-	) (*document[api.Token], error) {
+		Description: "Its streams end. Answers with what it was.",
+	}, func(ctx context.Context, in *removing) (*document[api.Token], error) {
 		if err := requesterOf(ctx).mayManageAll("revoke a token"); err != nil {
 			return nil, err
 		}
-		t, there := s.tokens.Find(in.Name)
-		if !there {
-			return nil, newProblem(http.StatusNotFound, api.CodeNotFound, "no such token: "+in.Name)
-		}
-		return answer(t, s.tokens.Revoke(ctx, in.Name))
+		return removeSetting(ctx, s, "token", in, s.tokens.Find, s.tokens.Revoke)
 	})
 }
 

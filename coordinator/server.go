@@ -198,6 +198,7 @@ func (s *Server) lead(ctx context.Context, term uint64) {
 	defer awaitHooks()
 	var wg sync.WaitGroup
 	wg.Go(func() { s.addServers(ctx) })
+	wg.Go(func() { s.recordMembers(ctx) })
 	wg.Go(func() { s.addresses.Lead(ctx) })
 	wg.Go(func() { s.guests.Lead(ctx) })
 	wg.Go(func() { s.drains.Lead(ctx) })

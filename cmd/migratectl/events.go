@@ -16,8 +16,8 @@ func newEvents(s *settings) *cobra.Command {
 		Use:   "events",
 		Short: "Follow all changes in the cluster",
 		Long: `Prints a line for each change of a migration, a service address, a drain, a hook's
-deliveries, the servers or any setting, until Ctrl-C: each once and in order,
-whichever coordinator leads.
+deliveries, the servers or any setting, and for each daemon that comes or goes,
+until Ctrl-C: each once and in order, whichever coordinator leads.
 With --json a line is an object, which has the thing as it is then.`,
 		Example: `  migratectl events
   migratectl events --after 4711     what has happened since that one, and on
@@ -67,6 +67,10 @@ func tell(e api.Event) string {
 		return fmt.Sprintf("%s: %s, %s", what, e.Drain.State, tally(*e.Drain))
 	case e.Deliveries != nil:
 		return what + ": " + lastDelivery(*e.Deliveries)
+	case e.Member != nil:
+		parts := phrases{what + ": " + e.Member.Status, "version " + e.Member.Version}
+		parts.add(e.Member.Leads, "leads")
+		return parts.String()
 	case e.Kind == api.EventServers:
 		return "servers: " + strings.Join(e.Servers, ", ")
 	case e.Kind == api.EventLabels:

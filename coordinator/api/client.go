@@ -217,8 +217,15 @@ func do[T any](ctx context.Context, c *Client, method, path string, body any) (a
 			return answer, err
 		}
 	}
+	header := http.Header{}
+	if content != nil {
+		header.Set("Content-Type", "application/json")
+	}
+	if method == http.MethodDelete {
+		header.Set("Idempotency-Key", rand.Text()) // so that a repetition is not told that there is none
+	}
 	err = c.patiently(ctx, func(base string) error {
-		resp, err := c.send(ctx, method, base+path, content)
+		resp, err := c.send(ctx, method, base+path, header, content)
 		if err != nil {
 			return err
 		}
@@ -282,14 +289,12 @@ func sleep(ctx context.Context, d time.Duration) bool {
 }
 
 // send makes one attempt. An answer that is an error becomes one.
-func (c *Client) send(ctx context.Context, method, url string, content []byte) (*http.Response, error) {
+func (c *Client) send(ctx context.Context, method, url string, header http.Header, content []byte) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(content))
 	if err != nil {
 		return nil, err
 	}
-	if content != nil {
-		req.Header.Set("Content-Type", "application/json")
-	}
+	maps.Copy(req.Header, header)
 	return c.exchange(req)
 }
 

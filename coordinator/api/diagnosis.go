@@ -11,7 +11,7 @@ import (
 // Metrics returns those of whichever server answers, in the text format of Prometheus.
 func (c *Client) Metrics(ctx context.Context) (text []byte, err error) {
 	err = c.patiently(ctx, func(base string) error {
-		resp, err := c.send(ctx, http.MethodGet, base+"/metrics", nil)
+		resp, err := c.send(ctx, http.MethodGet, base+"/metrics", nil, nil)
 		if err != nil {
 			return err
 		}
@@ -27,7 +27,7 @@ func (c *Client) Metrics(ctx context.Context) (text []byte, err error) {
 func (c *Client) ClockAhead(ctx context.Context) (ahead time.Duration, err error) {
 	err = c.patiently(ctx, func(base string) error {
 		asked := time.Now()
-		resp, err := c.send(ctx, http.MethodGet, base+"/v1/status", nil)
+		resp, err := c.send(ctx, http.MethodGet, base+"/v1/status", nil, nil)
 		if err != nil {
 			return err
 		}

@@ -6,13 +6,14 @@ import (
 	"iter"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/trust"
 )
 
 // An Event is one change of what the coordinators keep. It has the field of its kind, as that is after the change.
 type Event struct {
 	ID   uint64    `json:"id" doc:"the same on all servers; they grow, with gaps"`
-	Kind EventKind `json:"kind" enum:"begin,alive,migration,address,labels,drain,policy,token,limits,hook,deliveries,balancing,servers"`
-	Name string    `json:"name,omitempty" doc:"of the migration, address, host, policy or hook"`
+	Kind EventKind `json:"kind" enum:"begin,alive,migration,address,labels,drain,policy,token,limits,hook,deliveries,balancing,servers,member"`
+	Name string    `json:"name,omitempty" doc:"of the migration, address, host, policy or hook; of a member NAME/ROLE"`
 	// Removed says that there is no such thing any more.
 	Removed bool `json:"removed,omitempty"`
 
@@ -28,6 +29,16 @@ type Event struct {
 	Deliveries *migrate.HookLog `json:"deliveries,omitempty"`
 	Servers    []string         `json:"servers,omitempty" doc:"the names of the coordinators that make up the cluster"`
 	Balancing  *Balancing       `json:"balancing,omitempty"`
+	Member     *Member          `json:"member,omitempty"`
+}
+
+// A Member is an agent or a coordinator as the leader knows it, who looks once a second. That one is dead is a hint, and no fence.
+type Member struct {
+	Name    string     `json:"name" doc:"of its host"`
+	Role    trust.Role `json:"role" enum:"agent,coordinator"`
+	Status  string     `json:"status" doc:"of gossip: alive, dead or left"`
+	Version string     `json:"version"`
+	Leads   bool       `json:"leads,omitempty" doc:"of two that say so, the later one does"`
 }
 
 // EventKind is what an event is about. Later releases may have more.
@@ -49,6 +60,7 @@ const (
 	EventDeliveries EventKind = "deliveries"
 	EventServers    EventKind = "servers"
 	EventBalancing  EventKind = "balancing"
+	EventMember     EventKind = "member"
 )
 
 // Events yields one EventBegin, and then each change behind the event of that id, once and in order, across changes of leaders; if after

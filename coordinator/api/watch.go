@@ -60,7 +60,7 @@ func stream[T any](ctx context.Context, c *Client, url string, each func(T) bool
 	defer cancel()
 	lost := time.AfterFunc(silence, cancel)
 	defer lost.Stop()
-	resp, err := c.send(ctx, http.MethodGet, url, nil)
+	resp, err := c.send(ctx, http.MethodGet, url, nil, nil)
 	if err != nil {
 		return err
 	}

@@ -57,11 +57,10 @@ func New(log Log, planner *plan.Planner, logger *slog.Logger) *Keeper {
 // change calls f with the drain of a host, which nobody else changes meanwhile. f's context ends with this term: what it has read may
 // not be so in the next.
 func (k *Keeper) change(ctx context.Context, host string, f func(ctx context.Context, d migrate.Drain) error) error {
-	leading, err := k.planner.Scheduler.Leading()
+	ctx, stop, err := k.planner.Scheduler.WhileLeading(ctx)
 	if err != nil {
 		return err
 	}
-	ctx, stop := scheduler.Within(ctx, leading)
 	defer stop()
 	if err := k.writing.Acquire(ctx, 1); err != nil {
 		return err
@@ -101,19 +100,22 @@ func (k *Keeper) Begin(ctx context.Context, d migrate.Drain) (migrate.Drain, err
 }
 
 // Undo cancels what a drain has under way, and removes it: processes may move to the host again. It returns the drain as it was
-// last; of a host without one, an empty one.
-func (k *Keeper) Undo(ctx context.Context, host, who string) (last migrate.Drain, err error) {
+// last; of a host without one, an empty one. keep is given that before it is removed, and may prevent it.
+func (k *Keeper) Undo(ctx context.Context, host, who string, keep func(context.Context, migrate.Drain) error) (last migrate.Drain, err error) {
 	err = k.changeNow(ctx, host, func(ctx context.Context, d migrate.Drain) error {
-		if last = d; d.ID == "" {
+		last = d
+		if last.Host, last.State = host, migrate.DrainUndone; d.ID == "" {
 			last.Trees = []migrate.DrainedTree{}
 			return k.planner.Fleet.Has(host)
 		}
 		if err := k.stop(ctx, &last, who); err != nil {
 			return err
 		}
+		if err := keep(ctx, last); err != nil {
+			return err
+		}
 		return k.drains.Remove(ctx, host)
 	})
-	last.Host, last.State = host, migrate.DrainUndone
 	return last, err
 }
 

@@ -45,7 +45,7 @@ func DigestOf(request ...any) string {
 
 // Create writes down a migration and returns it; what follows is the worker's.
 func (s *Scheduler) Create(ctx context.Context, m Move) (migrate.Report, error) {
-	ctx, stop, err := s.whileLeading(ctx)
+	ctx, stop, err := s.WhileLeading(ctx)
 	if err != nil {
 		return migrate.Report{}, err
 	}
@@ -81,7 +81,7 @@ const CancelledBy = "cancelled by "
 // Cancel aborts a migration unless there is a decision. Repeated, it succeeds
 // again if the decision is its own.
 func (s *Scheduler) Cancel(ctx context.Context, id, who string) (migrate.Report, error) {
-	ctx, stop, err := s.whileLeading(ctx)
+	ctx, stop, err := s.WhileLeading(ctx)
 	if err != nil {
 		return migrate.Report{}, err
 	}
@@ -104,7 +104,7 @@ func (s *Scheduler) Cancel(ctx context.Context, id, who string) (migrate.Report,
 // Fence takes somebody's word that a host is lost for good, which a migration that is decided waits for. If it was to run the
 // process, the source does.
 func (s *Scheduler) Fence(ctx context.Context, id, host, who string) (migrate.Report, error) {
-	ctx, stop, err := s.whileLeading(ctx)
+	ctx, stop, err := s.WhileLeading(ctx)
 	if err != nil {
 		return migrate.Report{}, err
 	}
@@ -135,9 +135,9 @@ func (s *Scheduler) propose(ctx context.Context, id string, event migrate.Event)
 	return r, nil
 }
 
-// whileLeading returns a context that ends with ctx or when this server stops
+// WhileLeading returns a context that ends with ctx or when this server stops
 // to lead.
-func (s *Scheduler) whileLeading(ctx context.Context) (context.Context, context.CancelFunc, error) {
+func (s *Scheduler) WhileLeading(ctx context.Context) (context.Context, context.CancelFunc, error) {
 	leading, err := s.Leading()
 	if err != nil {
 		return nil, nil, err

@@ -8,6 +8,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/replog"
@@ -31,6 +32,17 @@ type Store struct {
 	HookLogs Table[migrate.HookLog] // by migration
 
 	Balancing Table[api.Balancing] // one, without a name
+
+	// These two are the leader's own notes.
+	Members  Table[api.Member] // by NAME/ROLE
+	Receipts Table[Receipt]
+}
+
+// A Receipt is the answer to a request that may be repeated.
+type Receipt struct {
+	Name   string          `json:"name"`
+	At     time.Time       `json:"at"`
+	Answer json.RawMessage `json:"answer"`
 }
 
 // New reads and writes them in a log. The names of the kinds are on disks, and stay for ever.
@@ -40,6 +52,7 @@ func New(log Log) *Store {
 		Policies: Table[migrate.Policy]{log, "policy"}, Limits: Table[migrate.Limits]{log, "limits"},
 		Hooks: Table[migrate.Hook]{log, "hook"}, HookLogs: Table[migrate.HookLog]{log, "deliveries"},
 		Balancing: Table[api.Balancing]{log, "balancing"},
+		Members:   Table[api.Member]{log, "member"}, Receipts: Table[Receipt]{log, "receipt"},
 	}
 }
 

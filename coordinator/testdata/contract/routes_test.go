@@ -87,7 +87,7 @@ func TestRoutes(t *testing.T) {
 	certified.snapshots()
 	tokens := *ok(s.TokensWithResponse(ctx)).JSON200.Tokens
 	s.want(len(tokens) == 1 && tokens[0].Expires.Equal(issued.Expires), tokens)
-	ok(certified.RevokeTokenWithResponse(ctx, "contract"))
+	ok(certified.RevokeTokenWithResponse(ctx, "contract", nil))
 
 	// Only a cluster of several can do without a server.
 	connect("http://three", &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -117,7 +117,7 @@ func (s session) addresses() {
 	added := ok(s.AddAddressWithResponse(s.ctx, client.AddressRequest{Address: "10.0.0.100/24", Host: "host-a"})).JSON200
 	all := *ok(s.AddressesWithResponse(s.ctx)).JSON200.Addresses
 	s.want(added.Host == "host-a" && len(all) == 1, all)
-	ok(s.RemoveAddressWithResponse(s.ctx, "10.0.0.100"))
+	ok(s.RemoveAddressWithResponse(s.ctx, "10.0.0.100", nil))
 }
 
 func (s session) move(pid int64, to string, options *client.Options) *client.Report {
@@ -161,7 +161,7 @@ func (s session) policies() {
 	waiting := s.move(3, "host-b", nil)
 	ok(s.CancelWithResponse(s.ctx, waiting.Id))
 	s.settles(waiting.Id, "ABORTED")
-	ok(s.RemovePolicyWithResponse(s.ctx, "later"))
+	ok(s.RemovePolicyWithResponse(s.ctx, "later", nil))
 
 	ok(s.SetLimitsWithResponse(s.ctx, client.Limits{Cluster: new(int64(9))}))
 	limits := ok(s.LimitsWithResponse(s.ctx)).JSON200
@@ -173,7 +173,7 @@ func (s session) drains() {
 	eventually(s.T, "the drain ends", func() bool { return ok(s.DrainWithResponse(s.ctx, "host-b")).JSON200.State == "done" })
 	all := *ok(s.DrainsWithResponse(s.ctx)).JSON200.Drains
 	s.want(len(all) == 1 && len(*all[0].Trees) == 1, all)
-	ok(s.UndrainWithResponse(s.ctx, "host-b"))
+	ok(s.UndrainWithResponse(s.ctx, "host-b", nil))
 }
 
 func (s session) hooks() {
@@ -196,7 +196,7 @@ func (s session) hooks() {
 	}
 	logs := *ok(s.DeliveriesWithResponse(s.ctx, &client.DeliveriesParams{Migration: &id})).JSON200.Migrations
 	s.want(len(logs) == 1 && len(*logs[0].Deliveries) == 2, logs)
-	ok(s.RemoveHookWithResponse(s.ctx, "tell"))
+	ok(s.RemoveHookWithResponse(s.ctx, "tell", nil))
 }
 
 func (s session) balancing() {
@@ -277,7 +277,7 @@ func (s session) servers() {
 	all := ok(s.ServersWithResponse(s.ctx)).JSON200
 	s.want(len(*all.Servers) == 3, all)
 	eventually(s.T, "the other two are known to be alive", func() bool {
-		removed, err := s.RemoveServerWithResponse(s.ctx, "three")
+		removed, err := s.RemoveServerWithResponse(s.ctx, "three", nil)
 		check(s.T, err)
 		return removed.JSON200 != nil
 	})

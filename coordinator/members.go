@@ -1,0 +1,59 @@
+package coordinator
+
+// Events are changes of the log, and gossip is not in it. So the leader writes down what it knows of each daemon whenever that differs
+// from what was written last, by whatever leader. It is news and no more: nothing is decided by it.
+
+import (
+	"context"
+	"time"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/trust"
+)
+
+// membersInterval bounds how much of the log a daemon takes that comes and goes, or says so.
+const membersInterval = time.Second
+
+// recordMembers runs while this server leads.
+func (s *Server) recordMembers(ctx context.Context) {
+	for {
+		if err := s.writeMembers(ctx); err != nil && ctx.Err() == nil {
+			s.logger.Warn("writing down who has come and gone", logline.KeyError, err)
+		}
+		if !await(ctx, nil, membersInterval) {
+			return
+		}
+	}
+}
+
+func (s *Server) writeMembers(ctx context.Context) error {
+	if s.needRoom() != nil {
+		return nil //nolint:nilerr // ballast is for migrations, and news can wait
+	}
+	known := make(map[string]bool)
+	for _, m := range s.group.Members() {
+		now := api.Member{
+			Name: m.Name, Role: m.Role, Status: string(m.Status), Version: m.Meta.Version,
+			Leads: m.Role == trust.RoleCoordinator && m.Name == s.config.Name,
+		}
+		name := m.Name + "/" + string(m.Role)
+		known[name] = true
+		if before, _ := s.settings.Members.Find(name); before == now {
+			continue
+		}
+		if err := s.settings.Members.Put(ctx, name, now); err != nil {
+			return err
+		}
+	}
+	// A server that has started since one was last alive never hears of it, and no list has it any more.
+	for _, name := range s.settings.Members.Names() {
+		if known[name] || !s.conns.introduced() {
+			continue
+		}
+		if err := s.settings.Members.Remove(ctx, name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
