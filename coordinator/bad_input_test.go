@@ -236,6 +236,14 @@ func TestBadInputOnEveryRoute(t *testing.T) {
 	if _, err := c.Operator().Host(t.Context(), nobody); code(err) != api.CodeNotFound {
 		t.Fatal(err)
 	}
+	for what, err := range map[string]error{
+		"a drain's destination":       second(c.Operator().Drain(t.Context(), "host-a", api.DrainRequest{To: []string{"host-b", nobody}})),
+		"the migration of deliveries": second(c.Operator().Deliveries(t.Context(), nobody, "", 1)),
+	} {
+		if code(err) != api.CodeNotFound || !strings.Contains(err.Error(), nobody) {
+			t.Errorf("%s is unknown: %v", what, err)
+		}
+	}
 	for route, operations := range d.Paths {
 		for method, o := range operations {
 			right := attempt{method: strings.ToUpper(method), path: route, values: map[[2]string]string{}}

@@ -160,3 +160,30 @@ func TestDrainGoesAround(t *testing.T) {
 	defer cancel()
 	must(t, second(client.Undrain(patient, "host-a")))
 }
+
+// A host that hangs in its drain keeps neither the drain of another one from beginning a migration, nor from giving it up at its deadline.
+func TestDrainsSideBySide(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, []int{2}, "host-c")
+	c.World.AddProcess("host-c", 3)
+	ctx, client := t.Context(), c.Operator()
+	hangs, over := make(chan struct{}), make(chan struct{})
+	defer close(over)
+	hang := sync.OnceFunc(func() { close(hangs) })
+	c.World.OnStep(func(host string, step agenttest.Step) {
+		if host == "host-c" && step == agenttest.Inspect {
+			hang()
+			<-over
+		} else if step == agenttest.Progress {
+			<-over
+		}
+	})
+	must(t, second(client.Drain(ctx, "host-c", api.DrainRequest{})))
+	c.Reach("the source hangs", hangs)
+	must(t, second(client.Drain(ctx, "host-a", api.DrainRequest{})))
+	awaitDrain(t, c, client, "one moves", moving(1))
+	must(t, second(client.Drain(ctx, "host-a", api.DrainRequest{Within: time.Second})))
+	if d := awaitDrain(t, c, client, "it ends", ended); d.State != migrate.DrainExpired || !strings.Contains(d.Trees[0].Why, "the deadline of the drain") {
+		t.Errorf("%+v", d)
+	}
+}

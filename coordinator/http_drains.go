@@ -44,11 +44,11 @@ func (s *Server) registerDrains(a huma.API) {
 	) (*document[migrate.Drain], error) {
 		note(ctx, "drain", in.Body)
 		d, err := drainOf(requesterOf(ctx), in.Host, in.Body)
-		if err == nil {
-			err = s.needRoom()
+		for _, to := range in.Body.To {
+			err = cmp.Or(err, s.fleet.Has(to))
 		}
-		if err != nil {
-			return nil, err
+		if err := cmp.Or(err, s.needRoom()); err != nil {
+			return nil, problemOf(err)
 		}
 		return answer(s.drains.Begin(ctx, d))
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -81,6 +82,9 @@ func (s *Server) registerHooks(a huma.API) {
 	) (*document[api.Deliveries], error) {
 		if err := requesterOf(ctx).maySeeHooks(); err != nil {
 			return nil, err
+		}
+		if _, known := s.log.Record(in.Migration); !known && in.Migration != "" && !s.settings.HookLogs.Has(in.Migration) {
+			return nil, problemOf(fmt.Errorf("%w: %s", scheduler.ErrNoSuchMigration, in.Migration))
 		}
 		return answer(api.Deliveries{Migrations: s.deliveries(in.Migration, in.Hook, in.Limit)}, nil)
 	})

@@ -8,10 +8,13 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest"
+	"github.com/pagurus-project/pagurus/coordinator/clustertest/agenttest"
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -32,13 +35,24 @@ func TestMetrics(t *testing.T) {
 	t.Parallel()
 	c := withHosts(t, 1, []int{7})
 	client := c.Operator()
+	listen(t, client, migrate.Hook{Points: migrate.Points[:1]}, at("", 0))
+	held := make(chan struct{})
+	letGo := sync.OnceFunc(func() { close(held) })
+	defer letGo()
+	once(c.World, "host-a", agenttest.Freeze, func() { <-held })
 	must(t, second(client.Drain(t.Context(), "host-a", api.DrainRequest{})))
+	c.Eventually("rates are told", func() bool {
+		_, served := get(t, c, "one", "prometheus", "/metrics")
+		return strings.Contains(served, "\npagurus_copy_bytes_per_second 5000\n") && strings.Contains(served, "\npagurus_dirty_bytes_per_second 300\n")
+	})
+	letGo()
 	awaitDrain(t, c, client, "it ends", ended)
 	_, served := get(t, c, "one", "prometheus", "/metrics")
 	for _, line := range []string{
 		`pagurus_migrations_ended_total{state="DONE"} 1`, `pagurus_migrations_ended_total{state="ABORTED"} 0`, `pagurus_downtime_seconds_sum 0.004`,
 		`pagurus_migrations{state="PENDING"} 0`, `pagurus_drain_trees{host="host-a",state="moved"} 1`, `pagurus_members{role="agent",status="alive"} 2`,
-		`pagurus_raft_leader 1`, `pagurus_phase_seconds_count{phase="preflight"} 1`,
+		`pagurus_raft_leader 1`, `pagurus_phase_seconds_count{phase="preflight"} 1`, `pagurus_page_bytes_total 413696`, `pagurus_wire_bytes_total 1010`,
+		`pagurus_hook_deliveries_total{point="pre-move",result="delivered"} 1`, `pagurus_hook_seconds_count{point="pre-move"} 1`,
 	} {
 		if !strings.Contains(served, "\n"+line+"\n") {
 			t.Errorf("%s is not among the metrics", line)

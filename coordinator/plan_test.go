@@ -119,6 +119,45 @@ func TestPlacement(t *testing.T) {
 	}
 }
 
+// Among more hosts than are asked at a time or told of, the one without a twin is found, and the others are summed up.
+func TestPlacementAmongMany(t *testing.T) {
+	t.Parallel()
+	var hosts []string
+	for i := range 21 {
+		hosts = append(hosts, fmt.Sprintf("host-c%02d", i))
+	}
+	c := withHosts(t, 1, []int{2}, hosts...)
+	for i, host := range hosts[:20] {
+		c.World.AddProcess(host, 100+i)
+	}
+	must(t, second(c.Operator().Drain(t.Context(), "host-b", api.DrainRequest{MarkOnly: true})))
+	check, err := c.Operator().Check(t.Context(), api.CheckRequest{PID: 2, From: "host-a", To: migrate.AnyHost})
+	must(t, err)
+	if p := check.Placement; len(p) != 20 || p[0].Host != "host-c20" || p[19].Why != "3 more: 0 do not fit or answer, 2 are no better, 1 are not alive, are drained or lack labels" {
+		t.Error(p)
+	}
+}
+
+// Nothing waits for hours that never come: neither what is asked for, nor what waits already, nor a drain.
+func TestHoursThatNeverCome(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, []int{7})
+	ctx, client := t.Context(), c.Operator()
+	hours := later()
+	from, to, _ := strings.Cut(string(hours), "-")
+	must(t, client.SetPolicy(ctx, migrate.Policy{Name: "a", Hours: hours}), client.SetPolicy(ctx, migrate.Policy{Name: "b"}))
+	waiting := ask(t, client, api.MoveRequest{PID: 7, To: "host-b"})
+	must(t, client.SetPolicy(ctx, migrate.Policy{Name: "b", Hours: migrate.Hours(to + "-" + from)}))
+	waiting = c.Settle(client, waiting.ID, migrate.StateRefused)
+	check, err := client.Check(ctx, api.CheckRequest{PID: 7, From: "host-a"})
+	must(t, err, second(client.Drain(ctx, "host-a", api.DrainRequest{})))
+	for _, why := range []string{migrate.Briefly(waiting.Blockers), migrate.Briefly(check.Blockers), awaitDrain(t, c, client, "it ends", ended).Trees[0].Why} {
+		if !strings.HasSuffix(why, "have no hours in common") {
+			t.Errorf("the reason is %q", why)
+		}
+	}
+}
+
 func TestPolicies(t *testing.T) {
 	t.Parallel()
 	c := withHosts(t, 1, []int{7, 8, 9})

@@ -172,7 +172,7 @@ func TestHookExamples(t *testing.T) {
 		text, _ := os.ReadFile(filepath.Join(dir, "witness."+string(point)))
 		ran, _ := os.ReadFile(filepath.Join(dir, "witness."+string(point)+".host"))
 		if err := json.Unmarshal(text, &call); err != nil || call.Migration != done.ID || string(ran) != host+"\n" ||
-			call.PredictedDowntimeMS > 0 != (point != migrate.PreMove) || (call.DowntimeMS == done.DowntimeMS) != (point == migrate.PostMove) {
+			call.PredictedDowntimeMS <= 0 || (call.DowntimeMS == done.DowntimeMS) != (point == migrate.PostMove) {
 			t.Errorf("at %s %q gets %s", point, ran, text)
 		}
 	}

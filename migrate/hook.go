@@ -158,7 +158,7 @@ type HookCall struct {
 	Addresses []netip.Prefix `json:"addresses"` // service addresses that go along
 
 	MaxDowntimeMS       float64 `json:"max_downtime_ms"`                 // that was asked for
-	PredictedDowntimeMS float64 `json:"predicted_downtime_ms,omitempty"` // from pre-freeze on, without the time that hooks take
+	PredictedDowntimeMS float64 `json:"predicted_downtime_ms,omitempty"` // without the time that hooks take; at pre-move a guess by its size
 	DowntimeMS          float64 `json:"downtime_ms,omitempty"`           // at post-move and aborted
 }
 

@@ -121,6 +121,15 @@ func (h Hours) Has(t time.Time) bool {
 	return !ok || (minuteOf(t)-from+day)%day < (to-from+day)%day
 }
 
+// Overlap reports whether there is a minute of the day that all have.
+func Overlap(all ...Hours) bool {
+	// If there is, the first one of its kind is the beginning of some.
+	return len(all) == 0 || slices.ContainsFunc(all, func(h Hours) bool {
+		from, _, _ := h.span()
+		return !slices.ContainsFunc(all, func(other Hours) bool { return !other.Has(time.Unix(int64(from)*60, 0)) })
+	})
+}
+
 // Limits bound what is under way at a time, which a migration is from its preflight to its decision. The others wait for their turn.
 // Zero is no limit.
 type Limits struct {

@@ -26,6 +26,16 @@ func TestHours(t *testing.T) {
 			t.Errorf("%s has %s: not %t, %v", tt.hours, tt.at, tt.has, err)
 		}
 	}
+	for want, sets := range map[bool][][]Hours{
+		true:  {nil, {""}, {"", "22:00-06:00"}, {"22:00-06:00", "05:59-07:00"}, {"22:00-06:00", "05:00-23:00", "12:00-22:01"}},
+		false: {{"22:00-06:00", "06:00-22:00"}, {"00:00-16:00", "08:00-00:00", "16:00-08:00"}},
+	} {
+		for _, set := range sets {
+			if Overlap(set...) != want {
+				t.Errorf("%v overlap: not %t", set, want)
+			}
+		}
+	}
 	for _, hours := range []Hours{"9-17", "09:00", "09:00-09:00", "09:00-24:00"} {
 		if (Policy{Name: "p", Hours: hours}).Validate() == nil {
 			t.Errorf("%s are taken for hours", hours)

@@ -26,7 +26,7 @@ type Terms struct {
 
 // A Candidate is a host that was considered as a destination.
 type Candidate struct {
-	Host   string `json:"host"`
+	Host   string `json:"host"` // empty in the last one, if that sums up more than are told
 	Chosen bool   `json:"chosen"`
 	Why    string `json:"why"` // or why not
 }

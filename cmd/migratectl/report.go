@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -156,7 +157,7 @@ func placement(w io.Writer, all []migrate.Candidate) {
 	}
 	var rows [][]string
 	for _, c := range all {
-		rows = append(rows, []string{c.Host, yesNo(c.Chosen), c.Why})
+		rows = append(rows, []string{cmp.Or(c.Host, "..."), yesNo(c.Chosen), c.Why})
 	}
 	fmt.Fprintln(w)
 	table(w, []string{"HOST", "CHOSEN", "WHY"}, rows)

@@ -32,13 +32,11 @@ const (
 // defaultRate is in bytes a second, until migrations have shown another: a gigabit.
 const defaultRate = 125e6
 
-// predict knows nothing of how fast a tree writes, which only a migration finds out: it takes half of the memory to be sent again. The
-// downtime is fitted to the README's tables.
+// predict knows nothing of how fast a tree writes, which only a migration finds out: it takes half of the memory to be sent again.
 func predict(t *api.TreeLoad, rate float64, bandwidth uint64) (copying, downtime time.Duration, cost float64) {
 	rate = float64(migrate.AtMost(uint64(rate), bandwidth))
-	bytes := float64(t.ResidentBytes)
-	copyS := min(1.5*bytes/rate, 1e9)
-	downS := min(0.022+0.004*float64(t.Processes)+0.0005*float64(t.Threads)+0.00002*float64(t.Sockets)+0.001*bytes/(1<<30), 1e9)
+	copyS := min(1.5*float64(t.ResidentBytes)/rate, 1e9)
+	downS := min(migrate.GuessDowntimeMS(t.Processes, t.Threads, t.Sockets, t.ResidentBytes)/1000, 1e9)
 	return seconds(copyS), seconds(downS), costOfAny + costOfCopying*copyS + costOfDowntime*downS
 }
 

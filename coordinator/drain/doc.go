@@ -4,7 +4,7 @@
 //	how its migrations went ─► what is on the host now ─► one more migration, if there is room ─► the drain is written again
 //
 // So a new leader goes on where the last one was. A migration's idempotency key is its number in the drain: one that was asked for
-// and not noted there is found again.
+// and not noted there is found again. The steps of different drains are taken side by side.
 //
 // All methods may be called from any goroutine.
 package drain

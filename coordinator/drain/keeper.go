@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -29,6 +30,9 @@ const (
 	mostPause  = time.Second
 )
 
+// patience is how long one placement keeps those of other drains waiting, and a host its drain's deadline.
+const patience = 2 * time.Second
+
 // Log is the replicated log as this package needs it.
 type Log interface {
 	Record(id string) (migrate.Record, bool)
@@ -43,15 +47,27 @@ type Keeper struct {
 	planner *plan.Planner
 	drains  settings.Table[migrate.Drain]
 	logger  *slog.Logger
-	// writing is held from reading a drain to writing it. It is one for all, so that each placement knows of the one before.
-	writing *semaphore.Weighted
+	// placing is held while a host is chosen, so that each placement knows of the one before.
+	placing *semaphore.Weighted
+	hosts   sync.Map // *turns by name
+}
+
+// turns are those that are taken at the drain of one host. No other waits for them: the host may hang.
+type turns struct {
+	writing  *semaphore.Weighted // is held from reading the drain to writing it
+	stepping atomic.Bool
 	// interrupt ends the step that is under way, which may be waiting for a host; it is done again.
 	interrupt atomic.Pointer[context.CancelFunc]
 }
 
 // New makes a keeper, which does nothing by itself until Lead.
 func New(log Log, planner *plan.Planner, logger *slog.Logger) *Keeper {
-	return &Keeper{log: log, planner: planner, drains: planner.Fleet.Settings.Drains, logger: logger, writing: semaphore.NewWeighted(1)}
+	return &Keeper{log: log, planner: planner, drains: planner.Fleet.Settings.Drains, logger: logger, placing: semaphore.NewWeighted(1)}
+}
+
+func (k *Keeper) turnsAt(host string) *turns {
+	t, _ := k.hosts.LoadOrStore(host, &turns{writing: semaphore.NewWeighted(1)})
+	return t.(*turns)
 }
 
 // change calls f with the drain of a host, which nobody else changes meanwhile. f's context ends with this term: what it has read may
@@ -62,17 +78,18 @@ func (k *Keeper) change(ctx context.Context, host string, f func(ctx context.Con
 		return err
 	}
 	defer stop()
-	if err := k.writing.Acquire(ctx, 1); err != nil {
+	writing := k.turnsAt(host).writing
+	if err := writing.Acquire(ctx, 1); err != nil {
 		return err
 	}
-	defer k.writing.Release(1)
+	defer writing.Release(1)
 	d, _ := k.drains.Find(host)
 	return f(ctx, d)
 }
 
 // changeNow is change for somebody who waits for an answer.
 func (k *Keeper) changeNow(ctx context.Context, host string, f func(ctx context.Context, d migrate.Drain) error) error {
-	if cancel := k.interrupt.Load(); cancel != nil {
+	if cancel := k.turnsAt(host).interrupt.Load(); cancel != nil {
 		(*cancel)()
 	}
 	return k.change(ctx, host, f)
@@ -102,11 +119,14 @@ func (k *Keeper) Begin(ctx context.Context, d migrate.Drain) (migrate.Drain, err
 // Undo cancels what a drain has under way, and removes it: processes may move to the host again. It returns the drain as it was
 // last; of a host without one, an empty one. keep is given that before it is removed, and may prevent it.
 func (k *Keeper) Undo(ctx context.Context, host, who string, keep func(context.Context, migrate.Drain) error) (last migrate.Drain, err error) {
+	if err := k.planner.Fleet.Has(host); err != nil && !k.drains.Has(host) {
+		return last, err
+	}
 	err = k.changeNow(ctx, host, func(ctx context.Context, d migrate.Drain) error {
 		last = d
 		if last.Host, last.State = host, migrate.DrainUndone; d.ID == "" {
 			last.Trees = []migrate.DrainedTree{}
-			return k.planner.Fleet.Has(host)
+			return nil
 		}
 		if err := k.stop(ctx, &last, who); err != nil {
 			return err
@@ -141,15 +161,21 @@ func (k *Keeper) stop(ctx context.Context, d *migrate.Drain, who string) error {
 
 // Lead carries drains out until ctx ends.
 func (k *Keeper) Lead(ctx context.Context) {
+	var steps sync.WaitGroup
+	defer steps.Wait()
 	for {
 		_, more := k.log.Latest()
 		for _, d := range k.drains.All() {
-			if d.State != migrate.DrainRunning {
+			stepping := &k.turnsAt(d.Host).stepping
+			if d.State != migrate.DrainRunning || stepping.Swap(true) {
 				continue
 			}
-			if err := k.change(ctx, d.Host, k.step); err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, scheduler.ErrNotLeading) {
-				k.logger.Warn("a step of a drain is tried again", logline.KeyHost, d.Host, logline.KeyError, err)
-			}
+			steps.Go(func() {
+				defer stepping.Store(false)
+				if err := k.change(ctx, d.Host, k.step); err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, scheduler.ErrNotLeading) {
+					k.logger.Warn("a step of a drain is tried again", logline.KeyHost, d.Host, logline.KeyError, err)
+				}
+			})
 		}
 		select {
 		case <-time.After(mostPause):
@@ -172,7 +198,7 @@ func (k *Keeper) step(ctx context.Context, before migrate.Drain) error {
 	d.Trees, d.Waiting = slices.Clone(d.Trees), ""
 	asking, cancel := context.WithCancel(ctx)
 	defer cancel()
-	k.interrupt.Store(&cancel)
+	k.turnsAt(d.Host).interrupt.Store(&cancel)
 	err := k.advance(asking, &d)
 	// That it waits no longer is not written by itself: a host that answers every other time would fill the log.
 	still := d
@@ -195,7 +221,7 @@ func (k *Keeper) advance(ctx context.Context, d *migrate.Drain) error {
 	})
 	adopt(d, k.log.ByKey)
 	follow(d, k.log.Record)
-	processes, err := k.planner.Fleet.ProcessesOf(ctx, d.Host)
+	processes, err := k.processes(ctx, d)
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -219,6 +245,15 @@ func (k *Keeper) advance(ctx context.Context, d *migrate.Drain) error {
 	return nil
 }
 
+func (k *Keeper) processes(ctx context.Context, d *migrate.Drain) ([]migrate.Process, error) {
+	if !d.Deadline.IsZero() {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, max(time.Until(d.Deadline), patience))
+		defer cancel()
+	}
+	return k.planner.Fleet.ProcessesOf(ctx, d.Host)
+}
+
 func (k *Keeper) move(ctx context.Context, d *migrate.Drain, t *migrate.DrainedTree) error {
 	if err := k.planner.Room(); err != nil {
 		d.Waiting = err.Error()
@@ -233,6 +268,12 @@ func (k *Keeper) move(ctx context.Context, d *migrate.Drain, t *migrate.DrainedT
 		ctx, cancel = context.WithDeadline(ctx, d.Deadline)
 		defer cancel()
 	}
+	if err := k.placing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	release := sync.OnceFunc(func() { k.placing.Release(1) })
+	defer release()
+	defer time.AfterFunc(patience, release).Stop()
 	_, err = k.planner.Move(ctx, plan.Request{
 		PID: t.PID, From: d.Host, To: migrate.AnyHost, Options: d.Options, Require: d.Require, Among: among.HasHost,
 		Priority: d.Priority, Cause: "drain of " + d.Host, By: d.By, Key: nextKey(d),

@@ -120,7 +120,7 @@ func (c *courier) pass(ctx context.Context, points []migrate.Point) (found []mig
 
 // expect notes a prediction, and reports whether there is anything to wait for at these points.
 func (c *courier) expect(predictedMS float64, points []migrate.Point) bool {
-	c.change(func(l *migrate.HookLog) { l.PredictedDowntimeMS = cmp.Or(l.PredictedDowntimeMS, predictedMS) })
+	c.change(func(l *migrate.HookLog) { l.PredictedDowntimeMS = cmp.Or(predictedMS, l.PredictedDowntimeMS) })
 	return slices.ContainsFunc(points, func(p migrate.Point) bool { return !p.Frozen() || len(c.hooksAt(p)) > 0 })
 }
 

@@ -138,7 +138,16 @@ func (k *Keeper) Begin(ctx context.Context, r migrate.Record, tree []migrate.Pro
 		earlier.supersede()
 		k.await(ctx, r.ID, earlier.over.Done())
 	}
-	return k.Call(ctx, r.ID, 0, migrate.PreMove)
+	return k.Call(ctx, r.ID, guess(tree), migrate.PreMove)
+}
+
+// guess is the downtime of a tree, in milliseconds.
+func guess(tree []migrate.Process) float64 {
+	var sum migrate.Process
+	for _, p := range tree {
+		sum.Threads, sum.Sockets, sum.ResidentBytes = sum.Threads+p.Threads, sum.Sockets+p.Sockets, sum.ResidentBytes+p.ResidentBytes
+	}
+	return migrate.GuessDowntimeMS(len(tree), sum.Threads, sum.Sockets, sum.ResidentBytes)
 }
 
 // superseded are those of a migration's hooks that are still told of the end of the last one of the same process, which they would hear

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// shortlist is how many of the hosts with most room are asked for their processes at a time, and tried until one fits.
+	// shortlist is how many of the hosts with most room are asked for their processes at a time.
 	shortlist = 16
 	// mostTold bounds the hosts that a placement tells of: it is kept with the migration.
 	mostTold = 20
@@ -81,7 +81,14 @@ func (p *placement) refuse(host string, blockers ...migrate.Finding) {
 func (p *placement) told(chosen ...migrate.Candidate) []migrate.Candidate {
 	asked := len(p.blockers)
 	all := slices.Concat(chosen, p.barred[:asked], p.passed, p.barred[asked:])
-	return all[:min(len(all), mostTold)]
+	if len(all) <= mostTold {
+		return all
+	}
+	shown := mostTold - 1
+	unfit := max(0, len(chosen)+asked-shown)
+	barred := min(len(p.barred)-asked, len(all)-shown)
+	return append(all[:shown], migrate.Candidate{Why: fmt.Sprintf("%d more: %d do not fit or answer, %d are no better, %d are not alive, are drained or lack labels",
+		len(all)-shown, unfit, len(all)-shown-unfit-barred, barred)})
 }
 
 // place returns the check of the best host that fits, or one with the blockers of all.
@@ -90,25 +97,29 @@ func (p *Planner) place(ctx context.Context, d *draft, inspection *scheduler.Ins
 	away, introduced := inspection.Away(), p.Introduced()
 	incoming := slices.DeleteFunc(p.Fleet.Unsettled(), func(r migrate.Record) bool { return r.Decision() != migrate.DecisionNone })
 	contenders := p.contenders(ctx, d, incoming, &found)
-	for some := range slices.Chunk(contenders, shortlist) {
-		p.countTwins(ctx, d, away.Tree, incoming, some)
-		rank(some)
-		for i, c := range some {
-			limited, cancel := context.WithTimeout(ctx, patience)
-			check, _ := inspection.To(limited, c.Name) // that it takes longer is a blocker
-			if cancel(); ctx.Err() != nil {
-				return check, ctx.Err()
-			}
-			if !check.Movable {
-				found.refuse(c.Name, check.Blockers...)
-				continue
-			}
-			for _, other := range some[i+1:] {
-				found.passed = append(found.passed, migrate.Candidate{Host: other.Name, Why: "no better: " + other.String()})
-			}
-			check.Placement = found.told(migrate.Candidate{Host: c.Name, Chosen: true, Why: c.String()})
-			return check, nil
+	for counted := 0; len(contenders) > 0; contenders, counted = contenders[1:], counted-1 {
+		// Twins only lower a score: those are not counted whose host would not be the best without any.
+		for counted < len(contenders) && (counted == 0 || contenders[counted].score() > contenders[0].score()) {
+			some := contenders[counted:min(counted+shortlist, len(contenders))]
+			p.countTwins(ctx, d, away.Tree, incoming, some)
+			counted += len(some)
+			rank(contenders[:counted])
 		}
+		c := contenders[0]
+		limited, cancel := context.WithTimeout(ctx, patience)
+		check, _ := inspection.To(limited, c.Name) // that it takes longer is a blocker
+		if cancel(); ctx.Err() != nil {
+			return check, ctx.Err()
+		}
+		if !check.Movable {
+			found.refuse(c.Name, check.Blockers...)
+			continue
+		}
+		for _, other := range contenders[1:] {
+			found.passed = append(found.passed, migrate.Candidate{Host: other.Name, Why: "no better: " + other.String()})
+		}
+		check.Placement = found.told(migrate.Candidate{Host: c.Name, Chosen: true, Why: c.String()})
+		return check, nil
 	}
 	if !introduced {
 		return away, errNotIntroduced

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/fleet"
@@ -142,17 +143,20 @@ func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 
 // obey applies the policies that match a tree on a host with these labels.
 func (d *draft) obey(policies []migrate.Policy, tree []migrate.Process, host migrate.Labels) {
+	var obeyed []migrate.Policy
 	for _, policy := range policies {
 		process, matches := policy.Match.Find(tree, host)
 		if !matches {
 			continue
 		}
+		obeyed = append(obeyed, policy)
 		d.policies, d.options = append(d.policies, policy.Name), policy.Bound(d.options)
 		d.demands = append(d.demands, demand{policy.Require, migrate.CodePolicy, "policy " + policy.Name})
 		if policy.Never {
 			d.blockers = append(d.blockers, migrate.Findingf(migrate.CodePolicy, "see migratectl policy ls", "by policy %s process %d never moves", policy.Name, process.PID))
 		}
 	}
+	d.blockers = append(d.blockers, byHours(obeyed, time.Now()).Blockers...)
 }
 
 // mustOwn does not leave to preflight whose process it is: while a migration waits for that, nobody else can move it.
@@ -170,12 +174,10 @@ func (d *draft) mustOwn(tree []migrate.Process) {
 // Closed says for whose hours the migration of a tree would wait now; nothing if for none.
 func (p *Planner) Closed(host string, tree []migrate.Process) string {
 	labels, _ := p.Fleet.Settings.Labels.Find(host)
-	for _, policy := range p.Fleet.Settings.Policies.All() {
-		if _, matches := policy.Match.Find(tree, labels); matches && !policy.Hours.Has(time.Now()) {
-			return awaitsHours(policy)
-		}
-	}
-	return ""
+	return byHours(slices.DeleteFunc(p.Fleet.Settings.Policies.All(), func(policy migrate.Policy) bool {
+		_, matches := policy.Match.Find(tree, labels)
+		return !matches
+	}), time.Now()).Wait
 }
 
 // unmet says why a host with these labels cannot be the destination; nothing if it can.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
@@ -96,16 +97,29 @@ func (q queue) keeps(r migrate.Record, now time.Time) (scheduler.Verdict, bool) 
 	if migrate.AtMost(r.Options.BandwidthBytes, q.limits.BandwidthBytes) != r.Options.BandwidthBytes {
 		return scheduler.Verdict{Blockers: []migrate.Finding{overtaken("a lower limit of bandwidth")}}, true
 	}
-	for _, p := range q.policies {
-		if slices.Contains(r.Terms.Policies, p.Name) && !p.Hours.Has(now) {
-			return scheduler.Verdict{Wait: awaitsHours(p)}, true
-		}
-	}
-	return scheduler.Verdict{}, false
+	v := byHours(slices.DeleteFunc(slices.Clone(q.policies), func(p migrate.Policy) bool { return !slices.Contains(r.Terms.Policies, p.Name) }), now)
+	return v, v.Wait != "" || len(v.Blockers) > 0
 }
 
-func awaitsHours(p migrate.Policy) string {
-	return fmt.Sprintf("it waits for the hours of policy %s, %s UTC", p.Name, p.Hours)
+// byHours has a migration wait for those of its policies, unless that would be for ever.
+func byHours(policies []migrate.Policy, now time.Time) (v scheduler.Verdict) {
+	var hours []migrate.Hours
+	var named []string
+	for _, p := range policies {
+		if p.Hours == "" {
+			continue
+		}
+		hours, named = append(hours, p.Hours), append(named, fmt.Sprintf("%s (%s)", p.Name, p.Hours))
+		if v.Wait == "" && !p.Hours.Has(now) {
+			v.Wait = fmt.Sprintf("it waits for the hours of policy %s, %s UTC", p.Name, p.Hours)
+		}
+	}
+	if migrate.Overlap(hours...) {
+		return v
+	}
+	return scheduler.Verdict{Blockers: []migrate.Finding{
+		migrate.Findingf(migrate.CodePolicy, "see migratectl policy ls", "the policies %s have no hours in common", strings.Join(named, ", ")),
+	}}
 }
 
 // A claim is what a migration needs of something that is limited.

@@ -106,7 +106,10 @@ func polled(ctx context.Context, bed *testbed.Bed, out io.Writer, moves int) err
 	}
 	quiet, busy := median("without", without), median("with", with)
 	fmt.Fprintf(t, "ratio\t%.2f\t\nat most\t%.2f\t\n", busy/quiet, mostSlowdown)
-	return t.Flush()
+	if err := t.Flush(); err != nil || busy/quiet < mostSlowdown {
+		return err
+	}
+	return fmt.Errorf("the clients make the downtime %.2f times as long", busy/quiet)
 }
 
 // makeHistory asks for migrations that are refused at once, until the coordinators remember as many as they ever do.
