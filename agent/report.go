@@ -64,8 +64,9 @@ func ended(e *entry) *migratev1.ReportRequest {
 		m.PhasesMS = map[string]float64{}
 	}
 	maps.Copy(m.PhasesMS, e.PhasesMS)
+	blockers := e.Blockers[:min(len(e.Blockers), migratev1.MaxReportParts/2)] // or the report would be refused
 	return &migratev1.ReportRequest{Event: &migratev1.ReportRequest_Ended{Ended: &migratev1.Ended{
-		Rehearsed: e.Rehearsed, Reason: e.Reason, Blockers: findingsToProto(e.Blockers), Outcome: outcomeToProto(e.Outcome),
+		Rehearsed: e.Rehearsed, Reason: e.Reason, Blockers: findingsToProto(blockers), Outcome: outcomeToProto(e.Outcome),
 		Lost:     e.Lost,
 		Measured: measuredToProto(m),
 	}}}

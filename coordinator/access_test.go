@@ -12,6 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest"
 	"github.com/pagurus-project/pagurus/migrate"
+	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -148,6 +149,9 @@ func TestAudit(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Settle(c.Operator(), created.ID, migrate.StateDone)
+	if _, err := c.Agent("host-b").Coordinator("one").Decision(t.Context(), &migratev1.DecisionRequest{Host: "host-a"}); err == nil {
+		t.Error("an agent speaks for another")
+	}
 	c.Stop("one")
 	c.Boot("one") // which reads the replicated log once more
 	c.Leader()
@@ -177,6 +181,7 @@ func TestAudit(t *testing.T) {
 		"anna 0 true 7 host-a host-b DONE COMMIT",
 		"anna 0 true 7 host-a host-b PENDING",
 		"anna 0 true 7 host-a host-b PRECOPY",
+		"pagurus://agent/host-b /pagurus.migrate.v1.Coordinator/Decision 403 false 0",
 		"pagurus://operator/anna POST /v1/migrations 200 true 7 host-a host-b",
 		"pagurus://viewer/eve POST /v1/migrations 403 false 0",
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -14,6 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 
+	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -22,7 +25,7 @@ import (
 func (s *Server) serveGRPC(l net.Listener) {
 	allow := trust.AllowRoles(trust.RoleAgent, trust.RoleCoordinator)
 	l = s.gate("gRPC", l, migratev1.ServerTLS(s.config.Credentials.Server(allow)))
-	s.grpc = migratev1.NewServer(grpc.InTapHandle(limitCalls()))
+	s.grpc = migratev1.NewServer(grpc.InTapHandle(limitCalls()), grpc.ForceServerCodecV2(migratev1.Counting(migratev1.MaxReportParts)), grpc.UnaryInterceptor(s.auditRefusals))
 	migratev1.RegisterCoordinatorServer(s.grpc, agentCalls{server: s})
 	s.group.Register(s.grpc)
 	s.closeLast("gRPC", func() error { s.grpc.Stop(); return nil })
@@ -60,6 +63,16 @@ func limitCalls() tap.ServerInHandle {
 	}
 }
 
+// auditRefusals notes calls about others' migrations. What comes of the others is noted as a decision.
+func (s *Server) auditRefusals(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	resp, err := handle(ctx, req)
+	if status.Code(err) == codes.PermissionDenied {
+		caller, _ := callerOf(ctx)
+		s.audit.Info("request", "who", caller.String(), "what", info.FullMethod, "status", http.StatusForbidden, logline.KeyReason, scheduler.Message(err))
+	}
+	return resp, err
+}
+
 // agentCalls is the service that agents call.
 type agentCalls struct {
 	migratev1.UnimplementedCoordinatorServer
@@ -91,7 +104,7 @@ func pass[Req interface{ GetHost() string }, Resp any](ctx context.Context, s *S
 	}
 	// The coordinator that passes a call on has checked who made it.
 	if caller.Role == trust.RoleAgent && caller.Name != req.GetHost() {
-		return none, status.Errorf(codes.PermissionDenied, "%s cannot speak for %q", caller, req.GetHost())
+		return none, status.Errorf(codes.PermissionDenied, "%s cannot speak for %.100q", caller, req.GetHost())
 	}
 	if _, err := s.scheduler.Leading(); err == nil {
 		return here(ctx, req)

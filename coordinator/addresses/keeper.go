@@ -62,6 +62,8 @@ const (
 	// tellEvery is how often hosts are told without a change: one may have lost
 	// its addresses with a boot, or not have been reached.
 	tellEvery = 10 * time.Second
+	// reasonBytes is what is told of why a host has failed.
+	reasonBytes = 500
 )
 
 // A Keeper does that. Its methods may be called from any goroutine.
@@ -183,11 +185,11 @@ func (k *Keeper) tell(ctx context.Context, host string) (failed map[netip.Addr]s
 			if err != nil {
 				return fmt.Errorf("the agent's answer: %w", err)
 			}
-			failed[a] = f.GetReason()
+			failed[a] = migrate.Clip(f.GetReason(), reasonBytes)
 		}
 		if all := resp.GetFailures(); len(all) > 0 { // in one short line, whatever it says
 			k.logger.Warn("a service address of a host", "host", host, "address", fmt.Sprintf("%.50s", all[0].GetAddress()),
-				logline.KeyError, fmt.Sprintf("%.500s", all[0].GetReason()), "failures", len(all))
+				logline.KeyError, migrate.Clip(all[0].GetReason(), reasonBytes), "failures", len(all))
 		}
 		return err
 	})

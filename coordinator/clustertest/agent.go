@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -34,6 +35,18 @@ type Agent struct {
 	server *grpc.Server
 	conns  map[string]*grpc.ClientConn // by address
 	serve  sync.WaitGroup
+	lie    atomic.Pointer[func(answer any)]
+}
+
+// Lie has f change each answer to an order before it is sent.
+func (a *Agent) Lie(f func(answer any)) { a.lie.Store(&f) }
+
+func (a *Agent) answer(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	answer, err := handle(ctx, req)
+	if lie := a.lie.Load(); lie != nil && err == nil {
+		(*lie)(answer)
+	}
+	return answer, err
 }
 
 // AddAgent starts the agent of a host.
@@ -77,7 +90,7 @@ func (a *Agent) listen() {
 		l.Close()
 		a.cluster.t.Fatal(err)
 	}
-	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(a.credentials.Server(trust.AllowRoles(trust.RoleCoordinator)))))
+	server := grpc.NewServer(grpc.UnaryInterceptor(a.answer), grpc.Creds(credentials.NewTLS(a.credentials.Server(trust.AllowRoles(trust.RoleCoordinator)))))
 	migratev1.RegisterAgentServer(server, a.Agent)
 	group.Register(server)
 	a.mu.Lock()

@@ -93,17 +93,27 @@ func (f *Fleet) Hosts(ctx context.Context, wanted func(host string) bool) []migr
 			return err
 		}
 		h := &hosts[i]
-		h.Kernel, h.CPUs, h.Load1 = d.GetKernel(), int(d.GetCpus()), scheduler.Finite(d.GetLoad1())
-		h.MemoryBytes, h.FreeBytes, h.Agent = d.GetMemoryBytes(), d.GetFreeBytes(), d.GetAgentVersion()
+		h.Kernel, h.CPUs, h.Load1 = scheduler.Name(d.GetKernel()), int(d.GetCpus()), scheduler.Finite(d.GetLoad1())
+		h.MemoryBytes, h.FreeBytes, h.Agent = d.GetMemoryBytes(), d.GetFreeBytes(), scheduler.Name(d.GetAgentVersion())
 		return nil
 	})
 	return hosts
 }
 
-// Processes are those of the wanted hosts, by host and PID. silent are hosts that are alive and have not answered.
+// listedBytes is what the command lines of one host have together in a list of all, which one is not to make too long for the others.
+const listedBytes = 512 << 10
+
+// Processes are those of the wanted hosts, by host and PID; of thousands on one the command lines are cut. silent are hosts that are alive and have not answered.
 func (f *Fleet) Processes(ctx context.Context, wanted func(host string) bool) (all []migrate.Process, silent []string) {
 	agents := f.agents(wanted)
 	all, errs := f.list(ctx, agents, listPatience)
+	on := make(map[string]int)
+	for _, p := range all {
+		on[p.Host]++
+	}
+	for i, p := range all {
+		all[i].Command = migrate.Clip(p.Command, listedBytes/on[p.Host])
+	}
 	silent = []string{}
 	for i, err := range errs {
 		if err != nil && agents[i].Status == member.Alive {

@@ -14,6 +14,21 @@ import (
 // a newer release.
 var errUnreadable = errors.New("not readable by this release")
 
+// maxFindingsBytes bounds the texts of an entry's blockers, and of its warnings. They are what hosts say, and a record of more than 4 MiB
+// would make each snapshot unreadable that has it.
+const maxFindingsBytes = 32 << 10
+
+// abridged are the first findings, and one that says how many were left out.
+func abridged(all []migrate.Finding) []migrate.Finding {
+	bytes := 0
+	for i, f := range all {
+		if bytes += len(f.Code) + len(f.Detail) + len(f.Hint); bytes > maxFindingsBytes {
+			return append(all[:i:i], migrate.Findingf(f.Code, "migratectl check tells them", "and %d more, of this kind or others", len(all)-i))
+		}
+	}
+	return all
+}
+
 // encodeEntry makes the log's command out of an event of a migration.
 func encodeEntry(id string, event migrate.Event) ([]byte, error) {
 	entry := &raftlogv1.Entry{Migration: id}
@@ -22,18 +37,18 @@ func encodeEntry(id string, event migrate.Event) ([]byte, error) {
 		entry.Migration, entry.At = e.ID, timestamp(e.At)
 		entry.Event = &raftlogv1.Entry_Created{Created: &raftlogv1.Created{
 			Key: e.Key, Digest: e.Digest, Terms: termsToProto(e.Terms), By: e.By, Pid: int64(e.PID), From: e.From, To: e.To,
-			Options: optionsToProto(e.Options), Blockers: findingsToProto(e.Blockers),
+			Options: optionsToProto(e.Options), Blockers: findingsToProto(abridged(e.Blockers)),
 		}}
 	case migrate.PreflightDone:
 		entry.At = timestamp(e.At)
 		entry.Event = &raftlogv1.Entry_PreflightDone{PreflightDone: &raftlogv1.PreflightDone{
-			Epoch: e.Epoch, ToPid: int64(e.ToPID), Command: e.Command, Blockers: findingsToProto(e.Blockers),
-			Warnings: findingsToProto(e.Warnings), PhasesMs: e.PhasesMS, Reserved: e.Reserved, Addresses: prefixesToProto(e.Addresses),
+			Epoch: e.Epoch, ToPid: int64(e.ToPID), Command: e.Command, Blockers: findingsToProto(abridged(e.Blockers)),
+			Warnings: findingsToProto(abridged(e.Warnings)), PhasesMs: e.PhasesMS, Reserved: e.Reserved, Addresses: prefixesToProto(e.Addresses),
 		}}
 	case migrate.Decided:
 		entry.At = timestamp(e.At)
 		entry.Event = &raftlogv1.Entry_Decided{Decided: &raftlogv1.Decided{
-			Decision: string(e.Decision), Reason: e.Reason, Blockers: findingsToProto(e.Blockers),
+			Decision: string(e.Decision), Reason: e.Reason, Blockers: findingsToProto(abridged(e.Blockers)),
 			Prepared: e.Prepared, Promised: e.Promised, Measured: measuredToProto(e.Measured),
 			Rehearsed: e.Rehearsed, Source: string(e.Source), Lost: e.Lost,
 		}}

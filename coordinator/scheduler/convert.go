@@ -18,6 +18,7 @@ const (
 	maxProcesses = 10000
 	maxPhases    = 50
 	maxText      = 2000
+	maxName      = 64
 
 	maxCapabilities = 1000 // in each list
 )
@@ -27,10 +28,13 @@ func first[T any](list []T, n int) []T { return list[:min(n, len(list))] }
 // clip bounds a text, in whole characters.
 func clip(s string) string { return migrate.Clip(s, maxText) }
 
+// Name bounds what an agent calls a kernel, a release, a state or a migration.
+func Name(s string) string { return migrate.Clip(s, maxName) }
+
 func findings(list []*migratev1.Finding) []migrate.Finding {
 	var out []migrate.Finding
 	for _, f := range first(list, maxFindings) {
-		out = append(out, migrate.Finding{Code: migrate.Code(clip(f.GetCode())), Detail: clip(f.GetDetail()), Hint: clip(f.GetHint()), Subject: f.GetSubject()})
+		out = append(out, migrate.Finding{Code: migrate.Code(Name(f.GetCode())), Detail: clip(f.GetDetail()), Hint: clip(f.GetHint()), Subject: f.GetSubject()})
 	}
 	return out
 }
@@ -49,12 +53,12 @@ func objects(list []*migratev1.Object) []migrate.Object {
 
 // Processes are what an agent lists.
 func Processes(list []*migratev1.Process, host string) []migrate.Process {
-	out := make([]migrate.Process, 0, len(list))
+	out := make([]migrate.Process, 0, min(len(list), maxProcesses))
 	for _, p := range first(list, maxProcesses) {
 		out = append(out, migrate.Process{
 			PID: int(p.GetPid()), PPID: int(p.GetPpid()), Command: clip(p.GetCommand()), UID: int(p.GetUid()),
-			State: clip(p.GetState()), Threads: int(p.GetThreads()), ResidentBytes: p.GetResidentBytes(),
-			Sockets: int(p.GetSockets()), Migration: clip(p.GetMigration()), Host: host,
+			State: Name(p.GetState()), Threads: int(p.GetThreads()), ResidentBytes: p.GetResidentBytes(),
+			Sockets: int(p.GetSockets()), Migration: Name(p.GetMigration()), Host: host,
 		})
 	}
 	return out
@@ -86,7 +90,7 @@ func phases(m map[string]float64) map[string]float64 {
 	for name, ms := range out {
 		out[name] = Finite(ms)
 	}
-	maps.DeleteFunc(out, func(name string, _ float64) bool { return len(name) > maxText })
+	maps.DeleteFunc(out, func(name string, _ float64) bool { return len(name) > maxName })
 	return out
 }
 

@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"encoding/json"
+	"log/slog"
 	"math"
 	"strings"
 	"testing"
@@ -22,18 +23,19 @@ type heard struct {
 }
 
 // hearAll reads the same bytes as each of the messages that agents send.
-func hearAll(data []byte) (h heard) {
+func hearAll(t *testing.T, data []byte) (h heard) {
 	var report migratev1.ReportRequest
 	if proto.Unmarshal(data, &report) == nil {
-		switch e := report.GetEvent().(type) {
-		case *migratev1.ReportRequest_Progress:
-			h.Progress = progress(e.Progress)
-			h.Measured = append(h.Measured, migrate.Measured{Rounds: rounds(e.Progress.GetRounds())})
-		case *migratev1.ReportRequest_Promised:
-			h.Measured = append(h.Measured, measured(e.Promised))
-		case *migratev1.ReportRequest_Ended:
-			h.Measured = append(h.Measured, measured(e.Ended.GetMeasured()))
-			h.Findings = findings(e.Ended.GetBlockers())
+		for _, side := range []migrate.Side{migrate.SideTarget, migrate.SideSource} {
+			w := &worker{logger: slog.New(slog.DiscardHandler)}
+			_ = w.tell(migrate.Record{}, side, &report) // then it is not heard
+			a := w.attempt
+			if side == migrate.SideSource && a.Prepared || side == migrate.SideTarget && (a.Promised || a.Frozen || a.Ended != nil) {
+				t.Errorf("%x: the %s has spoken for the other side", data, side)
+			}
+			if h.Progress, h.Measured = a.Progress, append(h.Measured, a.Measured); a.Ended != nil {
+				h.Findings = a.Ended.Blockers
+			}
 		}
 	}
 	var look migratev1.InspectResponse
@@ -78,7 +80,7 @@ func FuzzMessagesOfAgents(f *testing.F) {
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		h := hearAll(data)
+		h := hearAll(t, data)
 		text, err := json.Marshal(h)
 		if err != nil {
 			t.Fatalf("%x: %v", data, err)
@@ -90,7 +92,7 @@ func FuzzMessagesOfAgents(f *testing.F) {
 		}
 		for _, m := range h.Measured {
 			for name := range m.PhasesMS {
-				if len(name) > maxText {
+				if len(name) > maxName {
 					t.Errorf("%x: a phase of %d bytes", data, len(name))
 				}
 			}

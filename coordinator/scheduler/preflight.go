@@ -231,7 +231,7 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 		if len(resp.GetBlockers()) > 0 {
 			f.reserved = false
 		}
-		f.answered, f.pageAddress = true, resp.GetPageAddress()
+		f.answered, f.pageAddress = true, clip(resp.GetPageAddress())
 		if pid := int(resp.GetPid()); pid != l.pid {
 			f.toPID = pid
 		}

@@ -4,3 +4,10 @@ package migratev1
 // inventory of a tree with a hundred thousand mappings is a few megabytes.
 // What gRPC takes by default is less than that.
 const MaxMessageBytes = 64 << 20
+
+// How many messages and texts of lists one message of an agent's may have in it, see [Counting]. An answer tells of each descriptor or
+// connection of a tree or a host; of reports, which tell of rounds and findings, many may be under way.
+const (
+	MaxAnswerParts = 1 << 20
+	MaxReportParts = 1 << 14
+)
