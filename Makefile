@@ -78,7 +78,8 @@ soak: soak-moves simulate fuzz ## the next three
 soak-moves: ## real programs back and forth, ROUNDS times (root), each in a lab of its own, whose PIDs are far apart; before, 100 times as many trees that chance has made, and twice as many images that it has mangled
 	$(GO) test -count=1 -timeout 0 -run '^TestAnything$$' ./migrate/target -seeds $$((100 * $(ROUNDS)))
 	$(GO) test -count=1 -timeout 0 -run '^TestMangledImages$$' ./migrate/target -mangled $$((200 * $(ROUNDS)))
-	$(GO) test -count=1 -timeout 0 -run '^(TestConnections|TestGuests|TestAborts)$$' ./e2e -trips 5 -rto 200ms -aborts 200
+	$(GO) test -count=1 -timeout 0 -run '^(TestConnections|TestGuests)$$' ./e2e -trips 5 -rto 200ms
+	$(GO) test -count=1 -timeout 0 -v -run '^TestAborts$$' ./e2e -rto 200ms -aborts 200
 	for n in $$(seq $(ROUNDS)); do $(GO) test -count=1 -timeout 0 -run '^(TestSmallPrograms|TestPrograms|TestRehearsals|TestServers|TestConnections|TestNewConnections|TestAcceptQueue|TestGuestsWait|TestDatagrams)$$' ./e2e -trips 5 || exit 1; done
 
 .PHONY: simulate
@@ -94,8 +95,9 @@ fuzz: ## each decoder for FUZZTIME, which is more than a day in all; a table of 
 	tools/fuzz $(FUZZTIME) $(DECODERS)
 
 .PHONY: chaos
-chaos: ## 102 times ROUNDS migrations in which daemons are killed and stopped, links cut and slowed, disks filled; tables of what came of it; hosts that vanish (root)
-	cd e2e && $(GO) test -count=1 -timeout 0 -run '^(TestChaos|TestVanish)' -labs 7 -seed 0 -chaos $$((17 * $(ROUNDS))) -vanish
+chaos: ## 104 times ROUNDS migrations in which daemons are killed and stopped, links cut and slowed, disks filled; tables of what came of it; hosts that vanish; what each port answers to a stranger (root)
+	cd e2e && $(GO) test -count=1 -timeout 0 -run '^(TestChaos|TestVanish)' -labs 9 -seed 0 -chaos $$((13 * $(ROUNDS))) -vanish
+	$(GO) test -count=1 -v -run '^TestStrangers$$' ./e2e -labs 1
 
 .PHONY: generate
 generate: ## the Go code of the .proto files

@@ -2,7 +2,7 @@ package agent
 
 import "github.com/pagurus-project/pagurus/internal/faultpoint"
 
-// The points of a migration at which an agent can be held. Each is an instant at
+// The points of a migration at which an agent can be held. Each of the first is an instant at
 // which the record is in one state for certain.
 const (
 	holdInspecting = "inspecting" // source: PREFLIGHT, the process has not been looked at
@@ -15,6 +15,14 @@ const (
 	holdCommitting = "committing" // destination: COMMITTED, it does not run yet
 	holdArriving   = "arriving"   // destination: likewise, but the service addresses are here
 	holdDisposing  = "disposing"  // source: COMMITTED, it runs at the destination
+
+	// Of these the journal says nothing: who takes over does the step again.
+	holdRan       = "ran"       // destination: COMMITTED, it runs
+	holdDisposed  = "disposed"  // source: COMMITTED, the copy here is gone
+	holdResuming  = "resuming"  // source: given up, and it does not run yet
+	holdResumed   = "resumed"   // source: likewise, but it runs, and its addresses may be silent
+	holdReleasing = "releasing" // destination: given up, the shell is still there
+	holdRecovered = "recovered" // either: an agent that has started again has taken hold of what it found
 )
 
 // hold stops this agent if the file STATE_DIR/hold names the point.

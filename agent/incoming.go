@@ -184,6 +184,7 @@ func (i *incoming) commit() {
 		}
 		var err error
 		ran, err = i.shell.Commit(ctx, announce)
+		i.agent.journal.hold(holdRan)
 		switch {
 		case err != nil:
 		case ran.NeverRan:
@@ -249,6 +250,7 @@ func (i *incoming) giveAddressesBack() error {
 // release removes the shell. err is why it is given up without the log's word.
 func (i *incoming) release(err error) {
 	i.hangUp()
+	i.agent.journal.hold(holdReleasing)
 	done := i.persist("removing the shell", nil, func(ctx context.Context) error {
 		if err := i.recoverEngine(ctx); err != nil {
 			return err
@@ -293,6 +295,7 @@ func (i *incoming) recoverEngine(ctx context.Context) error {
 	shell, err := i.agent.config.Target.Recover(ctx, plan, i.save)
 	if err == nil {
 		i.shell = shell
+		i.agent.journal.hold(holdRecovered)
 	}
 	return err
 }

@@ -279,6 +279,7 @@ func (o *outgoing) giveUp(err error) {
 
 // resume lets the process run on here.
 func (o *outgoing) resume(why func(*entry)) {
+	o.agent.journal.hold(holdResuming)
 	var resumed Resumed
 	done := o.persist("resuming the process", nil, func(ctx context.Context) (err error) {
 		if err := o.recoverEngine(ctx); err != nil {
@@ -289,6 +290,7 @@ func (o *outgoing) resume(why func(*entry)) {
 				return err
 			}
 		}
+		o.agent.journal.hold(holdResumed)
 		o.agent.relays.Abort(o.is().Migration)
 		return o.stay()
 	})
@@ -337,6 +339,7 @@ func (o *outgoing) dispose() {
 				return err
 			}
 			disposed = true
+			o.agent.journal.hold(holdDisposed)
 		}
 		if err := o.agent.relays.Attend(e.Migration); err != nil {
 			return err
@@ -361,6 +364,7 @@ func (o *outgoing) recoverEngine(ctx context.Context) error {
 	migration, err := o.agent.config.Source.Recover(ctx, plan, o.save)
 	if err == nil {
 		o.migration = migration
+		o.agent.journal.hold(holdRecovered)
 	}
 	return err
 }

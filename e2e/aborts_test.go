@@ -15,8 +15,8 @@ import (
 
 var aborts = flag.Int("aborts", 20, "how many moves in a row TestAborts aborts")
 
-// TestAborts aborts move after move of a server with a hundred connections: at the end of the freeze, or when chance has it. The server
-// and its clients are as before, nobody is reset, and none of its calls is interrupted.
+// TestAborts aborts move after move of a server with a hundred connections: at the end of the freeze, after the promise, or when chance has it.
+// The server and its clients are as before, nobody is reset, and none of its calls is interrupted.
 func TestAborts(t *testing.T) {
 	ctx := limit(t, time.Minute+time.Duration(*aborts)*5*time.Second)
 	address := netip.MustParsePrefix("10.77.0.108/24")
@@ -33,8 +33,16 @@ func TestAborts(t *testing.T) {
 	before, wire := state(), newTap(t, at)
 	mustServe(t, clients[:10], func() {
 		for i := range *aborts {
-			if i%2 == 0 {
+			switch i % 3 {
+			case 0:
 				rehearsed(ctx, t, p, "host-b")
+				continue
+			case 1:
+				f := &fault{t: t, ctx: ctx, process: p}
+				f.beginUntilAgentAt(instant{point: "promised", held: "host-a"})
+				f.ask(new(any), "cancel", f.id)
+				f.letGo()
+				settled(ctx, t, f.id)
 				continue
 			}
 			id := detached(ctx, t, p, "host-b", "--rehearse")
@@ -56,4 +64,5 @@ func TestAborts(t *testing.T) {
 	if err := clients.End(); err != nil {
 		t.Error(err)
 	}
+	t.Logf("%d moves were aborted under %d connections", *aborts, len(clients))
 }

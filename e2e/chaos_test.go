@@ -39,6 +39,7 @@ type blow struct{ trouble, victim string }
 // troubles do something to a daemon of a host, and return how that ends.
 var troubles = map[string]func(f *fault, host, daemon string) (end func()){
 	"kill -9": killed, "SIGSTOP": stopped, "cancel": cancelled, "link cut": cutOff, "link slow": slowed, "disk full": filled,
+	"not to host-a": unheardBy("host-a"), "not to host-b": unheardBy("host-b"), "not to host-c": unheardBy("host-c"),
 }
 
 // anyTime: half of the troubles come at a point of an agent, the others when chance says.
@@ -83,6 +84,34 @@ func TestChaosLinks(t *testing.T) {
 		}
 	}
 	chaos(t, anyTime, plots[1:])
+}
+
+// TestChaosPartitions has what any host sends to any other be lost, or not.
+func TestChaosPartitions(t *testing.T) {
+	plots := [][]blow{nil}
+	for _, b := range []blow{
+		{"not to host-b", source}, {"not to host-c", source}, {"not to host-a", destination}, {"not to host-c", destination},
+		{"not to host-a", bystander}, {"not to host-b", bystander},
+	} {
+		for _, others := range plots {
+			plots = append(plots, append(slices.Clip(others), b))
+		}
+	}
+	chaos(t, anyTime, plots[1:])
+}
+
+// TestChaosSecondBlow kills and stops agents in what they have done and not noted, in a rollback, and in a recovery.
+func TestChaosSecondBlow(t *testing.T) {
+	after := func(trouble, first, point, held string) instant {
+		at := instants[slices.IndexFunc(instants, func(i instant) bool { return i.point == first })]
+		return instant{point: point, held: held, after: &detour{at, trouble}}
+	}
+	chaos(t, []instant{
+		{point: "ran", held: "host-b"}, {point: "disposed", held: "host-a"},
+		after("cancel", "promised", "resuming", "host-a"), after("cancel", "promised", "resumed", "host-a"), after("cancel", "promised", "releasing", "host-b"),
+		after("kill -9", "stopped", "recovered", "host-a"), after("kill -9", "promising", "recovered", "host-a"), after("kill -9", "promised", "recovered", "host-a"),
+		after("kill -9", "built", "recovered", "host-b"), after("kill -9", "arriving", "recovered", "host-b"),
+	}, [][]blow{{{"kill -9", holder}}, {{"SIGSTOP", holder}}})
 }
 
 func TestChaosDisks(t *testing.T) {
@@ -137,6 +166,14 @@ func slowed(f *fault, name, _ string) func() {
 	return f.between(func() error { return h.LimitLink(100 << 10) }, func() error { return h.LimitLink(0) })
 }
 
+// unheardBy has what goes to one host be lost.
+func unheardBy(peer string) func(f *fault, name, _ string) func() {
+	return func(f *fault, name, _ string) func() {
+		from, to := host(f.t, name), host(f.t, peer)
+		return f.between(func() error { return from.SetReach(to, false) }, func() error { return from.SetReach(to, true) })
+	}
+}
+
 // between calls begin, and returns what calls end, which the test's end does otherwise.
 func (f *fault) between(begin, end func() error) func() {
 	f.t.Helper()
@@ -168,7 +205,7 @@ func chaos(t *testing.T, instants []instant, plots [][]blow) {
 			said = append(said, b.trouble+": "+b.victim)
 		}
 		row, n := strings.Join(said, ", "), tally{}
-		passed := t.Run(fmt.Sprintf("%d %s at %s for %v", seed, row, cmp.Or(at.point, after.String()), lasts), func(t *testing.T) {
+		passed := t.Run(fmt.Sprintf("%d %s at %s for %v", seed, row, cmp.Or(at.String(), after.String()), lasts), func(t *testing.T) {
 			countLeftovers(t, n)
 			f, h := newFault(t, "", ""), &history{began: time.Now()}
 			defer f.count(n)
@@ -187,6 +224,9 @@ func chaos(t *testing.T, instants []instant, plots [][]blow) {
 					}
 				default:
 					f.beginUntilAgentAt(at)
+				}
+				if plot[0].victim == holder && f.isHeld() { // else an election has changed the story, and the row says no point
+					row += " at " + at.String()
 				}
 				ends := f.strike(plot)
 				n[columnFaults] = len(ends)
@@ -210,10 +250,22 @@ func chaos(t *testing.T, instants []instant, plots [][]blow) {
 
 // beginUntilAgentAt returns when an agent is held, or an election, after the last trouble, has ended the migration.
 func (f *fault) beginUntilAgentAt(at instant) {
-	f.holdAt(at.held, at.point)
-	f.begin(at.flags...)
+	if f.holder = at.held; at.after == nil {
+		f.holdAt(at.held, at.point)
+		f.begin(at.flags...)
+	} else {
+		f.beginUntilAgentAt(at.after.at)
+		first := *f
+		f.holder = at.held
+		if f.holdAt(at.held, at.point); at.after.trouble == "cancel" {
+			cancelled(f, "", "")()
+			first.letGo()
+		} else {
+			first.killDaemon(at.held, "agent")
+		}
+	}
 	f.await("the migration to be held", func() bool {
-		return f.isHeld() || f.report().State.Final() && os.Remove(f.hold) == nil
+		return f.isHeld() || f.report().Settled && os.Remove(f.hold) == nil
 	})
 }
 

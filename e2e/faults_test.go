@@ -30,6 +30,7 @@ const (
 	leader      = "raft leader"
 	follower    = "raft follower"
 	bystander   = "third host"
+	holder      = "held agent"
 )
 
 // A fault is a migration that somebody is killed in. It goes from host-a to
@@ -40,10 +41,12 @@ type fault struct {
 	process *testbed.Process
 	id      string
 	held    *lab.Daemon     // a daemon that stops itself, or nil
+	holder  string          // the host of the agent that is to, or has
 	hold    string          // the file that makes it
 	along   []netip.Prefix  // the service addresses that go along
 	clients testbed.Clients // of the process, by the first of them
 	silent  testbed.Clients // others, so many that their connections are made ahead of the freeze
+	left    []string        // in processes, at the end
 	unix    string          // where it listens, too
 }
 
@@ -63,38 +66,52 @@ type instant struct {
 	// What becomes of it if the source's agent, the destination's or the leader
 	// is killed. The process runs where that says.
 	outcomes [3]migrate.State
+	after    *detour // nil: a migration gets there when nothing goes wrong
+}
+
+// A detour is a trouble at an earlier instant.
+type detour struct {
+	at      instant
+	trouble string
+}
+
+func (i instant) String() string {
+	if i.after == nil {
+		return i.point
+	}
+	return fmt.Sprintf("%s on %s after %s at %s", i.point, i.held, i.after.trouble, i.after.at)
 }
 
 var instants = []instant{
 	{
-		"inspecting", "host-a", nil, migrate.StatePreflight, "", "", false, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone},
+		"inspecting", "host-a", nil, migrate.StatePreflight, "", "", false, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone}, nil,
 	},
 	{
-		"reserving", "host-b", nil, migrate.StatePreflight, "", "reserved", false, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone},
+		"reserving", "host-b", nil, migrate.StatePreflight, "", "reserved", false, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone}, nil,
 	},
 	{
-		"copying", "host-a", []string{"--bandwidth", "200Mbit"}, migrate.StatePrecopy, "running", "reserved", false, [3]migrate.State{migrate.StateAborted, migrate.StateAborted, migrate.StateDone},
+		"copying", "host-a", []string{"--bandwidth", "200Mbit"}, migrate.StatePrecopy, "running", "reserved", false, [3]migrate.State{migrate.StateAborted, migrate.StateAborted, migrate.StateDone}, nil,
 	},
 	{
-		"stopped", "host-a", nil, migrate.StatePrecopy, "running", "reserved", false, [3]migrate.State{migrate.StateAborted, migrate.StateAborted, migrate.StateDone},
+		"stopped", "host-a", nil, migrate.StatePrecopy, "running", "reserved", false, [3]migrate.State{migrate.StateAborted, migrate.StateAborted, migrate.StateDone}, nil,
 	},
 	{
-		"built", "host-b", nil, migrate.StateFrozen, "running", "reserved", true, [3]migrate.State{migrate.StateAborted, migrate.StateAborted, migrate.StateDone},
+		"built", "host-b", nil, migrate.StateFrozen, "running", "reserved", true, [3]migrate.State{migrate.StateAborted, migrate.StateAborted, migrate.StateDone}, nil,
 	},
 	{
-		"promising", "host-a", nil, migrate.StatePrepared, "running", "prepared", true, [3]migrate.State{migrate.StateAborted, migrate.StateDone, migrate.StateDone},
+		"promising", "host-a", nil, migrate.StatePrepared, "running", "prepared", true, [3]migrate.State{migrate.StateAborted, migrate.StateDone, migrate.StateDone}, nil,
 	},
 	{
-		"promised", "host-a", nil, migrate.StatePrepared, "promised", "prepared", true, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone},
+		"promised", "host-a", nil, migrate.StatePrepared, "promised", "prepared", true, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone}, nil,
 	},
 	{
-		"committing", "host-b", nil, migrate.StateCommitted, "promised", "prepared", true, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone},
+		"committing", "host-b", nil, migrate.StateCommitted, "promised", "prepared", true, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone}, nil,
 	},
 	{
-		"arriving", "host-b", nil, migrate.StateCommitted, "promised", "prepared", true, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone},
+		"arriving", "host-b", nil, migrate.StateCommitted, "promised", "prepared", true, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone}, nil,
 	},
 	{
-		"disposing", "host-a", nil, migrate.StateCommitted, "promised", "over", true, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone},
+		"disposing", "host-a", nil, migrate.StateCommitted, "promised", "over", true, [3]migrate.State{migrate.StateDone, migrate.StateDone, migrate.StateDone}, nil,
 	},
 }
 
@@ -135,6 +152,12 @@ func (f *fault) mustBe(i instant) {
 	if err := testbed.Await(limit(f.t, 10*time.Second), i.point, func() (bool, error) { return there(), nil }); err != nil {
 		state, source, target, frozen := where()
 		f.t.Fatalf("%v: it is %s, the source %q, the destination %q, frozen: %v", err, state, source, target, frozen)
+	}
+	// What must not remain would be seen.
+	if found, err := f.process.Remains(); i.point == "copying" && !strings.Contains(fmt.Sprint(found), "pagemap") || i.point == "stopped" && !strings.Contains(fmt.Sprint(found), "TracerPid") {
+		f.t.Errorf("processes have %q, %v", found, err)
+	} else {
+		f.t.Log(found)
 	}
 }
 
@@ -292,10 +315,23 @@ func (f *fault) judge(outcomes []migrate.State) migrate.State {
 		mustBeAt(f.ctx, f.t, p, f.process.Host)
 	}
 	f.mustAnswer(other)
+	f.mustHoldNothing()
 	if f.t.Failed() {
 		f.t.Log(bed.Logs("host-a", "host-b"))
 	}
 	return r.State
+}
+
+// mustHoldNothing waits until neither the process, which is none that has such things, nor an agent has anything of a migration.
+func (f *fault) mustHoldNothing() {
+	f.t.Helper()
+	err := testbed.Await(limit(f.t, 20*time.Second), "processes to have nothing left", func() (_ bool, err error) {
+		f.left, err = f.process.Remains()
+		return len(f.left) == 0, err
+	})
+	if err != nil {
+		f.t.Errorf("%v: %q", err, f.left)
+	}
 }
 
 // mustAnswer asks the process by its other sockets, of which the other host has none.
@@ -344,6 +380,8 @@ func (f *fault) whereIs(victim string) (host, daemon string) {
 		return "host-a", "agent"
 	case destination:
 		return "host-b", "agent"
+	case holder:
+		return f.holder, "agent"
 	case bystander:
 		return "host-c", "agent"
 	}

@@ -22,15 +22,32 @@ func TestStrangers(t *testing.T) {
 	const flood = 600
 	raiseDescriptors(t, 10*flood)
 	ports := map[uint16]string{7410: "gossip", 7411: "raft", 7412: "gRPC", 7413: "HTTP", 7420: "gossip", 7421: "gRPC", 7422: "pages"}
-	var open []uint16
-	for line := range strings.Lines(on(ctx, t, "host-b", "cat", "/proc/net/tcp", "/proc/net/tcp6")) {
-		if words := strings.Fields(line); words[3] == "0A" { // TCP_LISTEN
-			port, _ := strconv.ParseUint(words[1][len(words[1])-4:], 16, 16)
-			open = append(open, uint16(port))
+	scan := func(table, state string) (open []uint16) {
+		for line := range strings.Lines(on(ctx, t, "host-b", "cat", table, table+"6")) {
+			if words := strings.Fields(line); words[3] == state {
+				port, _ := strconv.ParseUint(words[1][len(words[1])-4:], 16, 16)
+				open = append(open, uint16(port))
+			}
 		}
+		slices.Sort(open)
+		return open
 	}
-	if slices.Sort(open); fmt.Sprint(open) != "[7410 7411 7412 7413 7420 7421 7422]" {
-		t.Errorf("open are %v", open)
+	open, openUDPs := scan("/proc/net/tcp", "0A"), scan("/proc/net/udp", "07") // TCP_LISTEN; TCP_CLOSE, which is not connected
+	if fmt.Sprint(open, openUDPs) != "[7410 7411 7412 7413 7420 7421 7422] [7410 7420]" {
+		t.Errorf("open are %v, and for UDP %v", open, openUDPs)
+	}
+	for _, port := range openUDPs {
+		conn := openUDP(t, 0, netip.AddrPortFrom(host(t, "host-b").Address(), port))
+		if _, err := io.WriteString(conn, "\x00\x81\xa5SeqNo\x01"); err != nil { // memberlist's ping, without its cipher
+			t.Fatal(err)
+		}
+		defer func() { // it has had all of the test's time
+			_ = conn.SetDeadline(time.Now().Add(100 * time.Millisecond))
+			n, err := conn.Read(make([]byte, 2000))
+			if t.Logf("%d/udp (gossip), pinged: %d bytes", port, n); !errors.Is(err, os.ErrDeadlineExceeded) {
+				t.Errorf("it answers: %v", err)
+			}
+		}()
 	}
 	dial := func(port uint16) (conn net.Conn) {
 		if err := within(t, "client", func() (err error) {

@@ -81,6 +81,7 @@ func (f *fault) count(n tally) {
 	case len(hosts) > 1:
 		n[columnDuplicated]++
 	}
+	n[columnLeftovers] += len(f.left)
 	for _, c := range slices.Concat(f.clients, f.silent) {
 		if c.Broken {
 			n[columnReset]++
@@ -104,6 +105,6 @@ func countLeftovers(t *testing.T, n tally) {
 		if err != nil {
 			t.Error(err)
 		}
-		n[columnLeftovers] = len(slices.DeleteFunc(now, func(trace string) bool { return slices.Contains(before, trace) }))
+		n[columnLeftovers] += len(slices.DeleteFunc(now, func(trace string) bool { return slices.Contains(before, trace) }))
 	})
 }

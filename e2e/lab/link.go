@@ -15,6 +15,15 @@ func (h *Host) SetLink(up bool) error {
 	return h.lab.AtBridge(func(string) error { return setLink(h.Name(), up) })
 }
 
+// SetReach has what this host sends to another one's own address be lost without a word, or arrive again. The other way is as it was.
+func (h *Host) SetReach(peer *Host, reaches bool) error {
+	pid, err := h.lab.initPID(h.Name())
+	if err != nil {
+		return err
+	}
+	return inNetwork(pid, func() error { return setReach(peer.Address(), reaches) })
+}
+
 // LimitLink makes the host's cable carry no more than that many bytes a
 // second, each way; 0 takes the limit away.
 func (h *Host) LimitLink(bytesPerSecond uint64) error {

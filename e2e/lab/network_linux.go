@@ -134,6 +134,19 @@ func setLink(host string, up bool) error {
 	return netlink.LinkSetDown(port)
 }
 
+// setReach has frames for an address go to a card that nobody has, or has ARP find the right one again.
+func setReach(to netip.Addr, reaches bool) error {
+	link, err := netlink.LinkByName(nicName)
+	if err != nil {
+		return fmt.Errorf("looking for %s: %w", nicName, err)
+	}
+	nobody := &netlink.Neigh{LinkIndex: link.Attrs().Index, IP: to.AsSlice(), HardwareAddr: net.HardwareAddr{2, 0xde, 0xad, 0, 0, 0}, State: netlink.NUD_PERMANENT}
+	if reaches {
+		return netlink.NeighDel(nobody)
+	}
+	return netlink.NeighSet(nobody)
+}
+
 // limitLink makes what leaves through a card no faster than that many bytes
 // a second (tc-tbf(8)), or as fast as it can for 0.
 func limitLink(name string, bytesPerSecond uint64) error {

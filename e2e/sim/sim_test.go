@@ -10,6 +10,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"regexp"
 	"runtime"
 	"runtime/debug"
 	"slices"
@@ -134,14 +135,14 @@ func work(t *testing.T, seed, n, stride uint64, results chan<- result) {
 }
 
 type tally struct {
-	schedules, steps, failed int
-	took                     time.Duration
-	faults, states           map[string]int
+	schedules, steps, failed, destroyed int
+	took                                time.Duration
+	faults, states, violations          map[string]int
 }
 
 func (a *tally) add(r result) {
 	if a.faults == nil {
-		a.faults, a.states = map[string]int{}, map[string]int{}
+		a.faults, a.states, a.violations = map[string]int{}, map[string]int{}, map[string]int{}
 	}
 	a.schedules, a.steps, a.took = a.schedules+1, a.steps+r.Steps, a.took+r.Took
 	for name, n := range r.Faults {
@@ -150,15 +151,21 @@ func (a *tally) add(r result) {
 	for name, n := range r.States {
 		a.states[name] += n
 	}
-	if r.Violation != "" {
+	if a.destroyed += r.Destroyed; r.Violation != "" {
 		a.failed++
+		a.violations[invariant.FindString(r.Violation)]++
 	}
 }
+
+var invariant = regexp.MustCompile(`\bI[1-4]\b`)
 
 func (a *tally) print(out io.Writer, took time.Duration, replayed int) {
 	fmt.Fprintf(out, "%d schedules of %d steps and %.0f hours in all, in %v; %d were replayed; %d violate I1 to I4\n",
 		a.schedules, a.steps, a.took.Hours(), took.Round(time.Second), replayed, a.failed)
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintf(table, "duplicated (I1)\t%d\nlost, or never settled (I2)\t%d\nanswers lost or doubled (I3)\t%d\nleftovers (I4)\t%d\nother violations\t%d\n",
+		a.violations["I1"], a.violations["I2"], a.violations["I3"], a.violations["I4"], a.violations[""])
+	fmt.Fprintf(table, "processes destroyed by the fault itself\t%d\n\n", a.destroyed)
 	for _, part := range []map[string]int{a.faults, a.states} {
 		for _, name := range slices.SortedFunc(maps.Keys(part), func(a, b string) int { return strings.Compare(strings.ToLower(a), strings.ToLower(b)) }) {
 			fmt.Fprintf(table, "%s\t%d\n", name, part[name])

@@ -41,6 +41,7 @@ type result struct {
 	Took      time.Duration
 	Faults    map[string]int
 	States    map[string]int // of migrations, in the end
+	Destroyed int            // processes of which a fault has destroyed the copy that counted
 	Violation string
 }
 
@@ -65,6 +66,11 @@ func (w *world) close() result {
 	w.result.Took = time.Since(w.began)
 	for _, r := range w.records {
 		w.result.States[string(r.State)]++
+	}
+	for _, p := range w.programs {
+		if p.harmed && w.where(p) == nil {
+			w.result.Destroyed++
+		}
 	}
 	w.over = true
 	w.end()

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -210,6 +211,40 @@ func (b *Bed) processes(each func(host, dir string, pid int)) error {
 		}
 	}
 	return nil
+}
+
+// What an agent puts into a process, in /proc/PID/status and smaps: a tracer, code without a file, registrations with a userfaultfd; and
+// what it opens for one.
+var (
+	planted = regexp.MustCompile(`(?m)^(TracerPid:\s[1-9].*|\S+ ..x. \S+ 00:00 0 *|VmFlags:.* u[mwi] .*)$`)
+	opened  = regexp.MustCompile(`userfaultfd|^/proc/\d+/(mem|pagemap)`)
+)
+
+// Remains are what a migration may have left in the process, and in the agents, when there is none. It is for programs that make no code
+// while they run.
+func (p *Process) Remains() (found []string, err error) {
+	err = p.bed.processes(func(host, dir string, pid int) {
+		name, _ := os.ReadFile(filepath.Join(dir, "comm")) // here and below: what has ended has nothing
+		moved := host == p.Host && pid == p.PID
+		if !moved && string(name) != "migrate-agent\n" {
+			return
+		}
+		who := fmt.Sprintf("%s %s: ", host, strings.TrimSpace(string(name)))
+		links, _ := filepath.Glob(filepath.Join(dir, "fd/*"))
+		for _, link := range links {
+			if file, _ := os.Readlink(link); opened.MatchString(file) {
+				found = append(found, who+file)
+			}
+		}
+		for _, file := range []string{"status", "smaps"} {
+			if content, _ := os.ReadFile(filepath.Join(dir, file)); moved {
+				for _, line := range planted.FindAllString(string(content), -1) {
+					found = append(found, who+line)
+				}
+			}
+		}
+	})
+	return found, err
 }
 
 // What is in the names of devices and firewall tables that hold packets.
