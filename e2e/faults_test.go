@@ -156,8 +156,6 @@ func (f *fault) mustBe(i instant) {
 	// What must not remain would be seen.
 	if found, err := f.process.Remains(); i.point == "copying" && !strings.Contains(fmt.Sprint(found), "pagemap") || i.point == "stopped" && !strings.Contains(fmt.Sprint(found), "TracerPid") {
 		f.t.Errorf("processes have %q, %v", found, err)
-	} else {
-		f.t.Log(found)
 	}
 }
 
