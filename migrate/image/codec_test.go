@@ -254,23 +254,51 @@ func TestForeignEncodingsAreRefused(t *testing.T) {
 }
 
 // Whatever arrives, what is accepted is valid, is written again and read back
-// as the same.
+// as the same. A connection that came early is one file at most.
 func FuzzDecode(f *testing.F) {
+	connected, came := withEarly()
+	for _, m := range []*Image{sample(), withSockets(), connected} {
+		data, err := m.Encode()
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add(data, m == connected, []byte{})
+	}
+	// Chance hardly finds these few bytes in an image, so they can be given by themselves, too.
 	data, err := sample().Encode()
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.Add(data)
-	f.Fuzz(func(t *testing.T, data []byte) {
-		m, err := Decode(data, nil)
+	f.Add(data, true, []byte{byte(len(sample().Files)), 3, 0, 1})
+	f.Add(data, true, []byte{byte(len(sample().Files)), 1, 0, 1}) // one of them twice
+	f.Fuzz(func(t *testing.T, data []byte, anyCame bool, same []byte) {
+		var early *Early
+		if anyCame {
+			early = came
+		}
+		if w := (writtenImage{Image: &Image{}}); len(same) > 0 && decode(data, &w) == nil {
+			w.Same = same
+			data, _ = encode(w) // or nothing is decoded
+		}
+		m, err := Decode(data, early)
 		if err != nil {
 			return
+		}
+		taken := make(map[int]bool)
+		for i, file := range m.Files {
+			if file.Early == 0 {
+				continue
+			}
+			if taken[file.Early] || file.TCP != early.Connections[file.Early-1].TCP {
+				t.Fatalf("file %d is not connection %d, or another one is, too", i, file.Early)
+			}
+			taken[file.Early] = true
 		}
 		again, err := m.Encode()
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := Decode(again, nil)
+		got, err := Decode(again, early)
 		if err != nil {
 			t.Fatal(err)
 		}

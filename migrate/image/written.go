@@ -123,14 +123,21 @@ func (w *writtenImage) fillIn(early *Early) error {
 	if len(w.Same) == 0 {
 		return nil
 	}
-	others, all := w.Files, make([]File, 0, len(w.Files)+len(w.Same)/2)
+	if early == nil {
+		return invalid("a connection that did not come early")
+	}
+	others, all := w.Files, make([]File, 0, len(w.Files)+min(len(w.Same)/2, len(early.Connections)))
+	taken := make([]bool, len(early.Connections))
 	for rest := w.Same; len(rest) > 0; {
 		between, n := binary.Uvarint(rest)
 		number, k := binary.Uvarint(rest[max(n, 0):])
-		if n <= 0 || k <= 0 || between > uint64(len(others)) || early == nil || number == 0 || number > uint64(len(early.Connections)) {
+		if n <= 0 || k <= 0 || between > uint64(len(others)) || number == 0 || number > uint64(len(early.Connections)) {
 			return invalid("a connection that did not come early")
 		}
-		rest = rest[n+k:]
+		if taken[number-1] {
+			return invalid("connection %d of those that came early is two files", number)
+		}
+		taken[number-1], rest = true, rest[n+k:]
 		c := &early.Connections[number-1]
 		all, others = append(all, others[:between]...), others[between:]
 		all = append(all, File{Kind: FileTCP, Flags: c.Flags, Object: None, Pipe: None, Socket: None, TCP: c.TCP, Early: int(number)})

@@ -72,8 +72,8 @@ func TestOptionsOfSocketsThatAreNotThere(t *testing.T) {
 	}
 }
 
-// A connection that is still what came early takes its number, and is that.
-func TestConnectionsThatCameEarly(t *testing.T) {
+// withEarly is an image with three connections that came before it.
+func withEarly() (*Image, *Early) {
 	socket := func(port uint16) *tcprepair.Socket {
 		return &tcprepair.Socket{
 			State: tcprepair.Established, Local: netip.MustParseAddrPort("10.0.0.1:80"), Remote: netip.AddrPortFrom(netip.MustParseAddr("10.0.0.2"), port),
@@ -87,6 +87,12 @@ func TestConnectionsThatCameEarly(t *testing.T) {
 	}
 	m := withSockets()
 	m.Files = slices.Concat(m.Files[:2], []File{file(3), file(1)}, m.Files[2:], []File{file(2)})
+	return m, early
+}
+
+// A connection that is still what came early takes its number, and is that.
+func TestConnectionsThatCameEarly(t *testing.T) {
+	m, early := withEarly()
 	data, err := m.Encode()
 	if err != nil {
 		t.Fatal(err)

@@ -2,8 +2,12 @@ package wire
 
 import (
 	"bytes"
+	"net/netip"
 	"reflect"
 	"testing"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/tcprepair"
 )
 
 // What was read can be written, and reads as the same again.
@@ -52,20 +56,46 @@ func FuzzReadReply(f *testing.F) {
 }
 
 func FuzzDecodeState(f *testing.F) {
-	for _, v := range []*Verify{nil, {Runs: []Run{{1, 10, 300}}, ChunkPages: 256, Digests: []uint64{5, 6}}} {
-		data, err := (&State{Image: smallest(f), Verify: v}).Encode()
+	connection := &tcprepair.Socket{
+		State: tcprepair.Established, Local: netip.MustParseAddrPort("10.0.0.1:80"), Remote: netip.MustParseAddrPort("10.0.0.2:1234"),
+		Negotiated: tcprepair.Negotiated{MSS: 1460},
+	}
+	early := &image.Early{Connections: []image.EarlyConnection{{Flags: 2, TCP: connection}}}
+	m, err := image.Decode(smallest(f), nil)
+	if err != nil {
+		f.Fatal(err)
+	}
+	m.Files = []image.File{{Early: 1}}
+	connected, err := m.Encode()
+	if err != nil {
+		f.Fatal(err)
+	}
+	for _, s := range []State{
+		{Image: smallest(f)},
+		{Image: smallest(f), Verify: &Verify{Runs: []Run{{1, 10, 300}}, ChunkPages: 256, Digests: []uint64{5, 6}}},
+		{Image: connected},
+	} {
+		data, err := s.Encode()
+		if err == nil {
+			_, _, err = DecodeState(data, early)
+		}
 		if err != nil {
 			f.Fatal(err)
 		}
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		m, v, err := DecodeState(data, nil)
+		m, v, err := DecodeState(data, early)
 		if err != nil {
 			return
 		}
 		if err := m.Validate(); err != nil {
 			t.Fatal(err)
+		}
+		for i, file := range m.Files {
+			if file.Early != 0 && (file.Early != 1 || file.TCP != connection) {
+				t.Fatalf("file %d is connection %d, which has not come", i, file.Early)
+			}
 		}
 		if v == nil {
 			return
