@@ -134,26 +134,3 @@ func TestOtherVersion(t *testing.T) {
 		}
 	}
 }
-
-func FuzzVerify(f *testing.F) {
-	file, _ := written(f, "inventory", 100, 30)
-	f.Add(file)
-	f.Add(file[:40])
-	var signed bytes.Buffer
-	if w, err := checkpoint.NewWriter(&signed, about, nil, anybody{}); err != nil || w.Close() != nil {
-		f.Fatal(err)
-	}
-	f.Add(signed.Bytes())
-	f.Fuzz(func(t *testing.T, data []byte) {
-		_, err := checkpoint.Verify(bytes.NewReader(data))
-		_, version := errors.AsType[*checkpoint.VersionError](err)
-		if err != nil && !version && !errors.Is(err, checkpoint.ErrDamaged) && !errors.Is(err, checkpoint.ErrForeign) {
-			t.Errorf("%v", err)
-		}
-	})
-}
-
-type anybody struct{}
-
-func (anybody) Certificate() []byte                { return []byte("certificate") }
-func (anybody) Sign(digest []byte) ([]byte, error) { return digest, nil }

@@ -27,6 +27,9 @@ func Play(ctx context.Context, conn net.Conn, pages io.Reader) error {
 	}
 	select {
 	case said := <-prepared: // which comes before the end of the connection
+		if said == nil && err != nil { // it has hung up before the file's end
+			_, said = io.Copy(io.Discard, pages)
+		}
 		return said
 	case <-ctx.Done():
 		return context.Cause(ctx)
