@@ -31,6 +31,18 @@ func (e endedError) Error() string {
 // unknownEnd is told of a process whose end nobody has seen.
 const unknownEnd = unix.WaitStatus(unix.SIGHUP)
 
+const maxSignal = 64 // _NSIG (arch/x86/include/asm/signal.h)
+
+// statusOf reads how the other side says that a process has ended. By what ends no process its stand-in would not end either.
+func statusOf(payload []byte) unix.WaitStatus {
+	status := unix.WaitStatus(binary.LittleEndian.Uint32(payload))
+	survived := []unix.Signal{unix.SIGCHLD, unix.SIGCONT, unix.SIGSTOP, unix.SIGTSTP, unix.SIGTTIN, unix.SIGTTOU, unix.SIGURG, unix.SIGWINCH}
+	if status.Exited() || status.Signaled() && status.Signal() <= maxSignal && !slices.Contains(survived, status.Signal()) {
+		return status
+	}
+	return unknownEnd
+}
+
 // LeaveLife prepares the one of a process that may leave this host with a migration.
 func (h *Host) LeaveLife(migration string, pid int) (*image.Relay, error) {
 	return h.leave(migration, record{PID: pid, FD: parasite.Signals, Life: true, Relay: image.Relay{Input: true}})
@@ -178,21 +190,30 @@ func (s *stream) endStandIn(status unix.WaitStatus) error {
 
 // obey delivers the signals that wait in the store.
 func (s *stream) obey() error {
+	return s.store.eachSignal(func(signal unix.Signal, toJob bool) {
+		switch {
+		case s.record.there() != nil:
+		case toJob:
+			s.record.signalGroup(signal)
+		default:
+			s.record.signal(s.record.PID, signal)
+		}
+	})
+}
+
+// eachSignal empties the store of a life, and calls f with what is to be passed on.
+func (s *store) eachSignal(f func(signal unix.Signal, toJob bool)) error {
 	for {
-		held, err := s.store.held()
+		held, err := s.held()
 		if err != nil || held == 0 {
 			return err
 		}
 		var info parasite.SigInfo
-		if _, err := io.ReadFull(s.store.pipe, info[:min(held, len(info))]); err != nil {
+		if _, err := io.ReadFull(s.pipe, info[:min(held, len(info))]); err != nil {
 			return err
 		}
-		if signal := unix.Signal(info.Signal()); signal > 0 && signal != unix.SIGCHLD && s.record.there() == nil {
-			if fromTerminal(&info) {
-				s.record.signalGroup(signal)
-			} else {
-				s.record.signal(s.record.PID, signal)
-			}
+		if signal := unix.Signal(info.Signal()); signal > 0 && signal <= maxSignal && signal != unix.SIGCHLD {
+			f(signal, fromTerminal(&info))
 		}
 	}
 }

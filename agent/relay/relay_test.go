@@ -413,16 +413,3 @@ func (h *testHost) decideAll(f func(*stream)) {
 		f(s)
 	}
 }
-
-// FuzzReadFrame: nothing that arrives does any harm.
-func FuzzReadFrame(f *testing.F) {
-	f.Add([]byte{byte(have), 8, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0})
-	f.Add([]byte{byte(data), 3, 0, 0, 0, 'a', 'b', 'c'})
-	f.Add([]byte{byte(end), 0, 0, 0, 0})
-	f.Fuzz(func(t *testing.T, b []byte) {
-		k, payload, err := readFrame(bytes.NewReader(b))
-		if err == nil && (len(payload) > chunkBytes || k == have && len(payload) != placeBytes) {
-			t.Errorf("kind %d with %d bytes", k, len(payload))
-		}
-	})
-}

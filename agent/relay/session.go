@@ -73,10 +73,10 @@ func (s *stream) converse(ctx context.Context, l *link) (err error) {
 	heard := make(chan []byte)
 	var beside sync.WaitGroup
 	if s.record.sends() {
-		beside.Go(func() { cancel(listen(ctx, l, have, heard)) })
+		beside.Go(func() { cancel(s.listen(ctx, l, have, heard)) })
 		err = s.send(ctx, l, heard)
 	} else {
-		beside.Go(func() { cancel(listen(ctx, l, data, heard)) })
+		beside.Go(func() { cancel(s.listen(ctx, l, data, heard)) })
 		beside.Go(func() { s.watch(ctx, l) })
 		err = s.receive(ctx, l, heard)
 	}
@@ -131,7 +131,7 @@ func isEnd(err error) bool {
 }
 
 // listen hands over what frames of the awaited kind say, and returns why no more of them come.
-func listen(ctx context.Context, l *link, awaited kind, payloads chan<- []byte) error {
+func (s *stream) listen(ctx context.Context, l *link, awaited kind, payloads chan<- []byte) error {
 	for {
 		k, payload, err := readFrame(l)
 		switch {
@@ -141,8 +141,8 @@ func listen(ctx context.Context, l *link, awaited kind, payloads chan<- []byte) 
 			return errEnd
 		case k == over:
 			return errOver
-		case k == ended:
-			return endedError{unix.WaitStatus(binary.LittleEndian.Uint32(payload))}
+		case k == ended && s.record.Life && !s.record.Away:
+			return endedError{statusOf(payload)}
 		case k != awaited:
 			return fmt.Errorf("a frame of kind %d instead of %d", k, awaited)
 		}
