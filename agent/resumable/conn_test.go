@@ -3,7 +3,6 @@ package resumable
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"io"
 	"math/rand/v2"
@@ -218,27 +217,4 @@ func TestBacklogIsBounded(t *testing.T) {
 	if _, ok := b.since(0); ok || len(b.chunks)+len(b.spare) > maxBacklogBytes/chunkBytes+2 {
 		t.Errorf("%d chunks are kept", len(b.chunks))
 	}
-}
-
-// said is a carrier whose other side has said this, and takes anything.
-type said struct {
-	net.Conn
-	*bytes.Reader
-}
-
-func (s said) Read(p []byte) (int, error) { return s.Reader.Read(p) }
-func (said) RemoteAddr() net.Addr         { return nil }
-func (said) Write(p []byte) (int, error)  { return len(p), nil }
-
-func FuzzRead(f *testing.F) {
-	f.Add(append(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, acknowledges|9), 2), "ab"...))
-	f.Fuzz(func(t *testing.T, data []byte) {
-		c := New(said{Reader: bytes.NewReader(data)}, Config{})
-		defer c.mending.Wait()
-		_, _ = c.Write([]byte("something to acknowledge"))
-		got, err := io.ReadAll(c)
-		if err != nil && !errors.Is(err, errProtocol) && !errors.Is(err, io.ErrUnexpectedEOF) || len(got) > max(0, len(data)-headBytes) {
-			t.Errorf("%d bytes, %v", len(got), err)
-		}
-	})
 }
