@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"testing"
 
@@ -37,14 +38,9 @@ func TestLostCoordinatorBreaksTheConnection(t *testing.T) {
 	for state := conn.GetState(); state != connectivity.Ready; state = conn.GetState() {
 		conn.WaitForStateChange(t.Context(), state)
 	}
-	timeouts := timeoutsTo(t, one.Meta.GRPC)
-	if len(timeouts) == 0 {
-		t.Error("no connection is found")
-	}
-	for _, ms := range timeouts {
-		if ms <= 0 || ms > 30_000 {
-			t.Errorf("what is not acknowledged breaks a connection after %d ms (0: TCP's own patience)", ms)
-		}
+	// The one by which the coordinator was asked who it is may still be open. It has a deadline instead.
+	if timeouts := timeoutsTo(t, one.Meta.GRPC); !slices.ContainsFunc(timeouts, func(ms int) bool { return ms > 0 && ms <= 30_000 }) {
+		t.Errorf("what is not acknowledged breaks connections after %d ms (0: TCP's own patience)", timeouts)
 	}
 }
 

@@ -136,7 +136,7 @@ func TestLoad(t *testing.T) {
 		}
 	}
 	for e, err := range client.Events(ctx, new(uint64(0))) {
-		if must(t, err); e.Kind != api.EventBegin && e.Kind != api.EventServers {
+		if must(t, err); e.Kind != api.EventBegin && e.Kind != api.EventServers && e.Kind != api.EventMember {
 			if e.Kind != api.EventBalancing || e.Balancing.Budget != 2 {
 				t.Errorf("%+v", e)
 			}

@@ -90,8 +90,12 @@ func TestChaosLinks(t *testing.T) {
 func TestChaosPartitions(t *testing.T) {
 	plots := [][]blow{nil}
 	for _, b := range []blow{
-		{"not to host-b", source}, {"not to host-c", source}, {"not to host-a", destination}, {"not to host-c", destination},
-		{"not to host-a", bystander}, {"not to host-b", bystander},
+		{"not to host-b", source},
+		{"not to host-c", source},
+		{"not to host-a", destination},
+		{"not to host-c", destination},
+		{"not to host-a", bystander},
+		{"not to host-b", bystander},
 	} {
 		for _, others := range plots {
 			plots = append(plots, append(slices.Clip(others), b))
@@ -107,7 +111,8 @@ func TestChaosSecondBlow(t *testing.T) {
 		return instant{point: point, held: held, after: &detour{at, trouble}}
 	}
 	chaos(t, []instant{
-		{point: "ran", held: "host-b"}, {point: "disposed", held: "host-a"},
+		{point: "ran", held: "host-b"},
+		{point: "disposed", held: "host-a"},
 		after("cancel", "promised", "resuming", "host-a"), after("cancel", "promised", "resumed", "host-a"), after("cancel", "promised", "releasing", "host-b"),
 		after("kill -9", "stopped", "recovered", "host-a"), after("kill -9", "promising", "recovered", "host-a"), after("kill -9", "promised", "recovered", "host-a"),
 		after("kill -9", "built", "recovered", "host-b"), after("kill -9", "arriving", "recovered", "host-b"),
