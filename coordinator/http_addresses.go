@@ -65,10 +65,10 @@ func (s *Server) removeAddress(ctx context.Context, address netip.Addr, key stri
 	who, receipt := requesterOf(ctx), receiptOf[migrate.Address](ctx, s, "address", address.String(), key)
 	all := s.addresses.Addresses()
 	at := slices.IndexFunc(all, func(a migrate.Address) bool { return a.Prefix.Addr() == address })
+	if before, repeated := receipt.read(); repeated && (at < 0 || !before.Since.Equal(all[at].Since)) {
+		return before, nil
+	}
 	if at < 0 {
-		if was, repeated := receipt.read(); repeated {
-			return was, nil
-		}
 		return migrate.Address{}, cmp.Or(who.mayManage(what), fmt.Errorf("%w: %s", addresses.ErrNoSuchAddress, address))
 	}
 	was := all[at]

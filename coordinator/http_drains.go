@@ -66,7 +66,8 @@ func (s *Server) registerDrains(a huma.API) {
 		if err := who.mayManage("undrain a host", in.Host); err != nil {
 			return nil, err
 		}
-		if was, repeated := receipt.read(); repeated && !s.settings.Drains.Has(in.Host) {
+		now, _ := s.settings.Drains.Find(in.Host)
+		if was, repeated := receipt.read(); repeated && was.ID != now.ID {
 			return answer(was, nil)
 		}
 		return answer(s.drains.Undo(ctx, in.Host, who.name(), receipt.write))

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -27,17 +28,22 @@ func (s *Server) recordMembers(ctx context.Context) {
 	}
 }
 
+func nameOf(m member.Member) string { return m.Name + "/" + string(m.Role) }
+
 func (s *Server) writeMembers(ctx context.Context) error {
 	if s.needRoom() != nil {
 		return nil //nolint:nilerr // ballast is for migrations, and news can wait
 	}
-	known := make(map[string]bool)
+	introduced, known := s.conns.introduced(), make(map[string]bool)
+	for _, m := range s.group.Heard() { // who may be yet to be asked
+		known[nameOf(m)] = m.Status == member.Alive
+	}
 	for _, m := range s.group.Members() {
 		now := api.Member{
 			Name: m.Name, Role: m.Role, Status: string(m.Status), Version: m.Meta.Version,
 			Leads: m.Role == trust.RoleCoordinator && m.Name == s.config.Name,
 		}
-		name := m.Name + "/" + string(m.Role)
+		name := nameOf(m)
 		known[name] = true
 		if before, _ := s.settings.Members.Find(name); before == now {
 			continue
@@ -48,7 +54,7 @@ func (s *Server) writeMembers(ctx context.Context) error {
 	}
 	// A server that has started since one was last alive never hears of it, and no list has it any more.
 	for _, name := range s.settings.Members.Names() {
-		if known[name] || !s.conns.introduced() {
+		if known[name] || !introduced {
 			continue
 		}
 		if err := s.settings.Members.Remove(ctx, name); err != nil {

@@ -1,7 +1,7 @@
 package coordinator
 
 // Who repeats a DELETE whose answer was lost with a leader finds nothing to remove. So if he has given it an Idempotency-Key, its answer is
-// written into the log before anything is removed, and is given again in the place of "there is none".
+// written into the log before anything is removed, and is given again if that is gone, or something else has its name by now.
 
 import (
 	"context"
@@ -74,10 +74,10 @@ func (r receipt[T]) write(ctx context.Context, answer T) error {
 func removeSetting[T any](ctx context.Context, s *Server, kind string, in *removing, find func(name string) (T, bool), remove func(ctx context.Context, name string) error) (*document[T], error) {
 	receipt := receiptOf[T](ctx, s, kind, in.Name, in.Key)
 	was, there := find(in.Name)
+	if before, repeated := receipt.read(); repeated && (!there || scheduler.DigestOf(before) != scheduler.DigestOf(was)) {
+		return answer(before, nil)
+	}
 	if !there {
-		if was, repeated := receipt.read(); repeated {
-			return answer(was, nil)
-		}
 		return nil, newProblem(http.StatusNotFound, api.CodeNotFound, fmt.Sprintf("no such %s: %s", kind, in.Name))
 	}
 	if err := receipt.write(ctx, was); err != nil {

@@ -125,8 +125,16 @@ func TestReceipts(t *testing.T) {
 			t.Errorf("the same key and %s: %v", what, err)
 		}
 	}
+	// What has been made since is not what he has asked to remove.
+	for range 2 {
+		must(t, second(direct.Drain(ctx, "host-a", api.DrainRequest{MarkOnly: true})), second(anna.Undrain(ctx, "host-a")),
+			second(direct.AddAddress(ctx, api.AddressRequest{Address: "10.0.0.100/24", Host: "host-a"})), second(anna.RemoveAddress(ctx, "10.0.0.100")))
+	}
+	must(t, direct.SetPolicy(ctx, migrate.Policy{Name: "p", Never: true}), second(anna.RemovePolicy(ctx, "p")))
+	must(t, second(direct.DrainOf(ctx, "host-a")), second(direct.RemoveAddress(ctx, "10.0.0.100")), second(direct.RemovePolicy(ctx, "p")))
+
 	for range 256 {
-		must(t, second(anna.RemovePolicy(ctx, "p")), direct.SetPolicy(ctx, migrate.Policy{Name: "q"}), second(direct.RemovePolicy(ctx, "q")))
+		must(t, direct.SetPolicy(ctx, migrate.Policy{Name: "q"}), second(direct.RemovePolicy(ctx, "q")))
 	}
 	if _, err := anna.RemovePolicy(ctx, "p"); code(err) != api.CodeNotFound {
 		t.Errorf("after 256 others: %v", err)

@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -46,33 +47,40 @@ type Object struct {
 	Subject string `json:"-"`
 }
 
+// maxWordsBytes bounds the words of findings that objects repeat: a million of them can have one subject. Further ones have the code.
+const maxWordsBytes = 16 << 20
+
 // Classify gives each object the worst class of the findings about it, with the words of the first of these. A finding about none of
 // them, as one about the destination, is listed as an object of its own.
 func Classify(objects []Object, blockers, warnings []Finding) []Object {
-	all := orEmpty(objects)
-	places := make(map[string][]int)
-	for i := range all {
-		all[i].Class = ClassMoved
-		places[all[i].Subject] = append(places[all[i].Subject], i)
+	worst := make(map[string]Object) // by subject, as if its finding were about nothing
+	for _, o := range objects {
+		worst[o.Subject] = Object{Class: ClassMoved}
 	}
-	delete(places, "")
+	delete(worst, "")
+	var own []Object
 	for i, f := range slices.Concat(blockers, warnings) {
-		class := ClassBlocker
+		said, listed := Object{Class: ClassBlocker, Kind: string(f.Code), Why: f.Detail, Hint: f.Hint}, false
 		if i >= len(blockers) {
-			class = f.Code.Class()
+			said.Class = f.Code.Class()
 		}
-		var about []int
 		for subject := range strings.SplitSeq(f.Subject, ",") {
-			about = append(about, places[subject]...)
-		}
-		if about == nil {
-			all = append(all, Object{Class: class, Kind: string(f.Code), Why: f.Detail, Hint: f.Hint})
-		}
-		for _, at := range about {
-			if o := &all[at]; o.Why == "" || slices.Index(Classes, class) > slices.Index(Classes, o.Class) {
-				o.Class, o.Why, o.Hint = class, f.Detail, f.Hint
+			before, is := worst[subject]
+			if listed = listed || is; is && (before.Why == "" || slices.Index(Classes, said.Class) > slices.Index(Classes, before.Class)) {
+				worst[subject] = said
 			}
 		}
+		if !listed {
+			own = append(own, said)
+		}
 	}
-	return all
+	all, words := orEmpty(objects), 0
+	for i := range all {
+		o, said := &all[i], worst[all[i].Subject]
+		o.Class, o.Why, o.Hint = cmp.Or(said.Class, ClassMoved), said.Why, said.Hint
+		if words += len(o.Why) + len(o.Hint); words > maxWordsBytes {
+			o.Why, o.Hint = said.Kind, ""
+		}
+	}
+	return append(all, own...)
 }

@@ -1,6 +1,8 @@
 package migrate
 
 import (
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -28,5 +30,14 @@ func TestClassify(t *testing.T) {
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
+	}
+}
+
+// Neither time nor words grow with the product of what an agent says.
+func TestClassifyMany(t *testing.T) {
+	const n = 100_000
+	all := Classify(slices.Repeat([]Object{{Subject: "a"}}, n), []Finding{{Code: CodeDescriptor, Detail: strings.Repeat("x", 2000), Subject: strings.Repeat("a,", n)}}, nil)
+	if first, last := all[0], all[n-1]; len(all) != n || len(first.Why) != 2000 || last.Class != ClassBlocker || last.Why != string(CodeDescriptor) {
+		t.Errorf("%d objects, from %.100v to %.100v", len(all), first, last)
 	}
 }

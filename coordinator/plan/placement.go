@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// shortlist is how many of the hosts with most room are asked for their processes at a time.
+	// shortlist is how many of the hosts with most room are asked for their processes at first.
 	shortlist = 16
 	// mostTold bounds the hosts that a placement tells of: it is kept with the migration.
 	mostTold = 20
@@ -95,12 +95,14 @@ func (p *placement) told(chosen ...migrate.Candidate) []migrate.Candidate {
 func (p *Planner) place(ctx context.Context, d *draft, inspection *scheduler.Inspection) (migrate.Check, error) {
 	var found placement
 	away, introduced := inspection.Away(), p.Introduced()
+	hosts := p.Fleet.Hosts(ctx, func(host string) bool { return host != d.From && d.Among(host) })
+	// After that, which takes seconds if one is silent: others are placed meanwhile.
 	incoming := slices.DeleteFunc(p.Fleet.Unsettled(), func(r migrate.Record) bool { return r.Decision() != migrate.DecisionNone })
-	contenders := p.contenders(ctx, d, incoming, &found)
+	contenders := d.contenders(hosts, incoming, &found)
 	for counted := 0; len(contenders) > 0; contenders, counted = contenders[1:], counted-1 {
 		// Twins only lower a score: those are not counted whose host would not be the best without any.
 		for counted < len(contenders) && (counted == 0 || contenders[counted].score() > contenders[0].score()) {
-			some := contenders[counted:min(counted+shortlist, len(contenders))]
+			some := contenders[counted:min(counted+max(shortlist, counted), len(contenders))]
 			p.countTwins(ctx, d, away.Tree, incoming, some)
 			counted += len(some)
 			rank(contenders[:counted])
@@ -131,8 +133,8 @@ func (p *Planner) place(ctx context.Context, d *draft, inspection *scheduler.Ins
 }
 
 // contenders are ranked by their room.
-func (p *Planner) contenders(ctx context.Context, d *draft, incoming []migrate.Record, found *placement) (all []contender) {
-	for _, h := range p.Fleet.Hosts(ctx, func(host string) bool { return host != d.From && d.Among(host) }) {
+func (d *draft) contenders(hosts []migrate.Host, incoming []migrate.Record, found *placement) (all []contender) {
+	for _, h := range hosts {
 		switch _, unmet := d.unmet(h.Labels); {
 		case h.Status != string(member.Alive):
 			found.bar(h.Name, "it is "+h.Status)
