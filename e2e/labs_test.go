@@ -2,16 +2,20 @@ package e2e
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
+	"os/signal"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/pagurus-project/pagurus/e2e/testbed"
 )
 
 // Tests wait most of their time, and each needs a lab for itself meanwhile. So this program starts itself several times, as workers
@@ -44,11 +48,22 @@ func work(m *testing.M) (code int) {
 
 // spread has workers run tests, and returns the exit code.
 func spread(tests []string, workers int) int {
+	if err := warmUp(); err != nil {
+		fmt.Fprintln(os.Stderr, "e2e:", err)
+		return 1
+	}
 	left := make(chan string, len(tests))
 	for _, name := range tests {
 		left <- name
 	}
 	close(left)
+	// Ctrl-C reaches the workers, too. Were this program gone, SIGPIPE would end them before their labs are down.
+	interrupted, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
+	context.AfterFunc(interrupted, func() {
+		for range left {
+		}
+	})
 	var all sync.WaitGroup
 	var failed atomic.Bool
 	for range workers {
@@ -60,12 +75,21 @@ func spread(tests []string, workers int) int {
 		})
 	}
 	all.Wait()
-	if failed.Load() {
+	if failed.Load() || interrupted.Err() != nil {
 		fmt.Fprintln(os.Stdout, "FAIL")
 		return 1
 	}
 	fmt.Fprintln(os.Stdout, "PASS")
 	return 0
+}
+
+// warmUp fills the build cache, or each worker would compile the same beside the others.
+func warmUp() error {
+	dir, err := os.MkdirTemp("", "pagurus-bin-")
+	if err != nil {
+		return err
+	}
+	return errors.Join(testbed.Build(context.Background(), dir), os.RemoveAll(dir))
 }
 
 // employ starts a worker, and keeps it busy as long as tests are left.
