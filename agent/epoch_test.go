@@ -218,3 +218,21 @@ func TestLateReservation(t *testing.T) {
 	}
 	m.b.must(map[int]string{})
 }
+
+// TestLateCopyOfAnOrder: an agent that has started again does not know the token by which it tells a repeated order from a new one. It must
+// not forget for that that the process runs here. Seed 415338 of the simulation has found it.
+func TestLateCopyOfAnOrder(t *testing.T) {
+	m := newCluster(t).newMove("m1")
+	m.reserve()
+	m.start()
+	m.awaitPromised()
+	m.commit()
+	m.b.kill()
+	m.b.start()
+	_, err := m.b.orders.Reserve(t.Context(), m.reserveRequest())
+	mustCode(t, err, codes.FailedPrecondition)
+	m.commit()
+	m.dispose()
+	m.mustRunAt(m.b)
+	m.forget()
+}

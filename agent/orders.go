@@ -123,6 +123,9 @@ func (a *Agent) admitOnce(s *session, drive func(), same func(*session) bool) (*
 			return nil, status.Errorf(codes.FailedPrecondition, "this host is the %s of migration %s", o.Side, e.Migration)
 		case !same(old) && (o.Phase == phasePromised || o.Phase == phasePrepared):
 			return nil, status.Errorf(codes.FailedPrecondition, "migration %s is %s in epoch %d: only the log decides", e.Migration, o.Phase, o.Epoch)
+		case !same(old) && (o.Outcome == migrate.OutcomeRunning || o.Outcome == migrate.OutcomeNeverRan || o.Outcome == migrate.OutcomeDisposed):
+			// No attempt follows a COMMIT, and the log may be yet to hear what has come of it.
+			return nil, status.Errorf(codes.FailedPrecondition, "migration %s was carried out in epoch %d", e.Migration, o.Epoch)
 		}
 		return old, nil
 	}
