@@ -403,9 +403,18 @@ func (m *Migration) look(ctx context.Context, n uint32) (*image.Layout, error) {
 	if err := m.checkTree(); err != nil {
 		return nil, err
 	}
+	members, err := m.group.Processes()
+	if err != nil {
+		return nil, err
+	}
+	// The shell of who came before the leader of his session would keep that one's id taken.
+	tooEarly := func(p *process) bool {
+		return p.below && p.layout == nil && p.stopped == nil && p.session != p.pid && slices.Contains(members, p.session) &&
+			!slices.ContainsFunc(layout.Processes, func(s image.ProcessState) bool { return s.PID == p.session })
+	}
 	left := func(p *process) bool {
 		state := stateOf(layout, p)
-		return slices.Contains(tracked, p.pid) && (state == nil || state.PPID != p.parent || state.Shares != p.shares)
+		return tooEarly(p) || slices.Contains(tracked, p.pid) && (state == nil || state.PPID != p.parent || state.Shares != p.shares)
 	}
 	if slices.ContainsFunc(m.processes, left) {
 		m.drop(left)
