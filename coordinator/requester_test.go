@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"strings"
 	"testing"
 
 	"github.com/pagurus-project/pagurus/trust"
@@ -41,7 +42,7 @@ func FuzzRequester(f *testing.F) {
 			switch {
 			case err != nil:
 			case behalf == "" && id == self:
-			case role != trust.RoleCoordinator || id.Validate() != nil || id.String() != behalf:
+			case role != trust.RoleCoordinator || id.Validate() != nil || !strings.EqualFold(id.String(), behalf):
 				t.Errorf("%s on behalf of %q is %s", self, behalf, id)
 			}
 			served := false

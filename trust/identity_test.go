@@ -3,6 +3,7 @@ package trust
 import (
 	"crypto/x509"
 	"net/url"
+	"strings"
 	"testing"
 )
 
@@ -15,7 +16,8 @@ func FuzzIdentity(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		id, err := ParseIdentity(text)
-		if err == nil && (id.Validate() != nil || id.String() != text) {
+		_, rest, _ := strings.Cut(text, ":") // a scheme has no case (RFC 3986, section 3.1)
+		if err == nil && (id.Validate() != nil || id.String() != scheme+":"+rest) {
 			t.Errorf("%q is read as %s", text, id)
 		}
 		// A certificate's is read the same way.

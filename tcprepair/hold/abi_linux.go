@@ -75,7 +75,7 @@ func (h *virtioNetHdr) finish(p packet) []packet {
 // of the checksum (skb_checksum_help in net/core/dev.c). All others stay as they came:
 // what got damaged on its way does not become right.
 func (p packet) complete(start, offset int) {
-	if start < 0 || start+offset+2 > len(p.bytes) {
+	if start < p.at || start+offset+2 > len(p.bytes) {
 		return
 	}
 	binary.BigEndian.PutUint16(p.bytes[start+offset:], nonzero(inet.Checksum(p.bytes[start:])))
