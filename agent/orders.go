@@ -84,7 +84,7 @@ func (a *Agent) find(ref *migratev1.Ref) (*session, error) {
 // given up first.
 func (a *Agent) admit(ctx context.Context, s *session, drive func(), same func(*session) bool) (*session, error) {
 	for {
-		old, err := a.admitOnce(s, drive, same)
+		old, err := a.admitOnce(s, drive)
 		if err != nil || old == nil || old == s || same(old) {
 			return old, err
 		}
@@ -96,7 +96,9 @@ func (a *Agent) admit(ctx context.Context, s *session, drive func(), same func(*
 
 // overtake gives a session up for a newer attempt, and forgets it.
 func (a *Agent) overtake(ctx context.Context, old *session) error {
-	old.hear(migrate.DecisionAbort, "a newer attempt has taken its place", 0)
+	if err := old.giveWay(); err != nil {
+		return err
+	}
 	if err := old.await(ctx); err != nil {
 		return err
 	}
@@ -107,7 +109,7 @@ func (a *Agent) overtake(ctx context.Context, old *session) error {
 }
 
 // admitOnce returns s if it was taken up, and otherwise what is in its way.
-func (a *Agent) admitOnce(s *session, drive func(), same func(*session) bool) (*session, error) {
+func (a *Agent) admitOnce(s *session, drive func()) (*session, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	e := s.entry
@@ -121,11 +123,6 @@ func (a *Agent) admitOnce(s *session, drive func(), same func(*session) bool) (*
 			return nil, status.Errorf(codes.FailedPrecondition, "epoch %d of migration %s is older than %d", e.Epoch, e.Migration, o.Epoch)
 		case o.Side != e.Side:
 			return nil, status.Errorf(codes.FailedPrecondition, "this host is the %s of migration %s", o.Side, e.Migration)
-		case !same(old) && (o.Phase == phasePromised || o.Phase == phasePrepared):
-			return nil, status.Errorf(codes.FailedPrecondition, "migration %s is %s in epoch %d: only the log decides", e.Migration, o.Phase, o.Epoch)
-		case !same(old) && (o.Outcome == migrate.OutcomeRunning || o.Outcome == migrate.OutcomeNeverRan || o.Outcome == migrate.OutcomeDisposed):
-			// No attempt follows a COMMIT, and the log may be yet to hear what has come of it.
-			return nil, status.Errorf(codes.FailedPrecondition, "migration %s was carried out in epoch %d", e.Migration, o.Epoch)
 		}
 		return old, nil
 	}

@@ -154,6 +154,21 @@ func (s *session) hearLocked(d migrate.Decision, reason string, index uint64) {
 	}
 }
 
+// giveWay aborts it for another attempt, unless it has come too far. It cannot come further between the look and that.
+func (s *session) giveWay() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch e := s.entry; {
+	case e.Phase == phasePromised, e.Phase == phasePrepared:
+		return status.Errorf(codes.FailedPrecondition, "migration %s is %s in epoch %d: only the log decides", e.Migration, e.Phase, e.Epoch)
+	case e.Outcome == migrate.OutcomeRunning, e.Outcome == migrate.OutcomeNeverRan, e.Outcome == migrate.OutcomeDisposed:
+		// No attempt follows a COMMIT, and the log may be yet to hear what has come of it.
+		return status.Errorf(codes.FailedPrecondition, "migration %s was carried out in epoch %d", e.Migration, e.Epoch)
+	}
+	s.hearLocked(migrate.DecisionAbort, "a newer attempt has taken its place", 0)
+	return nil
+}
+
 // orderDisposal allows the source's copy to be ended.
 func (s *session) orderDisposal(index uint64) error {
 	s.mu.Lock()
