@@ -37,12 +37,11 @@ func (w *world) violate(format string, args ...any) {
 func (w *world) judgeStep() {
 	for _, p := range w.programs {
 		var runs *instance
-		whole, answering, booted := 0, 0, false
+		whole, answering := 0, 0
 		for _, h := range w.hosts {
-			if h.answers(p.address.Addr()) {
+			if h.answers(p.address.Addr()) && h.lost.IsZero() { // a boot forgets which lists of addresses are old
 				answering++
 			}
-			booted = booted || !h.lost.IsZero()
 			c := h.copies[p.pid]
 			if c == nil {
 				continue
@@ -61,7 +60,7 @@ func (w *world) judgeStep() {
 			w.violate("I3: process %d has counted %d of %d requests", p.pid, runs.counted, p.told)
 		case whole == 0 && !p.harmed:
 			w.violate("I2: no host has all of process %d", p.pid)
-		case answering > 1 && !booted: // which forgets what lists are old
+		case answering > 1:
 			w.violate("I3: %d hosts answer for %v", answering, p.address)
 		case runs != nil:
 			runs.counted++
