@@ -60,6 +60,28 @@ func TestLongAnswers(t *testing.T) {
 	must(t, err, second(client.RestoreSnapshot(ctx, snapshot)))
 }
 
+// However many migrations a host has given long reasons, all are listed, in pages that a client reads.
+func TestManyLongRecords(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, []int{7})
+	client := c.Operator()
+	c.Agent("host-a").Lie(func(answer any) {
+		if a, ok := answer.(*migratev1.InspectResponse); ok {
+			a.Blockers = slices.Repeat([]*migratev1.Finding{{Detail: noise(1000)}}, 40)
+		}
+	})
+	const records = 40
+	for range records {
+		c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b"}).ID, migrate.StateRefused)
+	}
+	page, err := client.MigrationsAfter(t.Context(), api.Filter{}, "", 0)
+	must(t, err)
+	all, err := client.Migrations(t.Context(), api.Filter{})
+	if err != nil || len(page.Migrations) == records || len(all) != records {
+		t.Errorf("%d of %d on the first page, %v", len(page.Migrations), len(all), err)
+	}
+}
+
 // An empty message is two bytes on the wire, and a hundred in memory.
 func TestManyEmptyMessages(t *testing.T) {
 	t.Parallel()

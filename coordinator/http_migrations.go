@@ -123,16 +123,21 @@ func (s *Server) registerMigrations(a huma.API) {
 			return nil, invalid(fmt.Errorf("%q is not a state of a migration", in.State))
 		}
 		list := api.Migrations{Migrations: []migrate.Report{}}
-		who := requesterOf(ctx)
+		who, size := requesterOf(ctx), 0
 		for r := range s.candidates(filter, in.After) {
 			if r.ID <= in.After || !filter.Has(&r) || !who.sees(&r) {
 				continue
 			}
-			if len(list.Migrations) == in.Limit {
-				list.Next = list.Migrations[in.Limit-1].ID
+			if n := len(list.Migrations); n == in.Limit || size > pageBytes {
+				list.Next = list.Migrations[n-1].ID
 				break
 			}
 			r.PassedOn = s.guests.PassedOn(r.ID)
+			text, err := json.Marshal(r)
+			if err != nil {
+				return nil, err
+			}
+			size += len(text)
 			list.Migrations = append(list.Migrations, who.shown(r))
 		}
 		return answer(list, nil)
@@ -202,6 +207,9 @@ func (s *Server) registerMigrations(a huma.API) {
 		return answer(s.planner.Check(ctx, check))
 	})
 }
+
+// pageBytes ends a page of migrations early. How long a report is, is up to its hosts, and clients read no more than api.MaxDocumentBytes.
+const pageBytes = api.MaxDocumentBytes / 16
 
 // candidates are migrations among which all are that a filter chooses behind an id. Those who poll for what is under way, or for one
 // process, do not have reports made of the whole history.
