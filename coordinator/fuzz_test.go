@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,8 +12,11 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protodelim"
+
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest"
+	raftlogv1 "github.com/pagurus-project/pagurus/proto/raftlog/v1"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -80,6 +84,60 @@ func FuzzRequests(f *testing.F) {
 			resp.StatusCode == http.StatusInternalServerError,
 			resp.StatusCode >= 400 && (json.Unmarshal(answer, &problem) != nil || problem.Code == ""):
 			t.Errorf("%s: %s", resp.Status, answer)
+		}
+	})
+}
+
+// Whatever settings a snapshot has: it is refused, or a leader lives with them, and answers.
+func FuzzSettings(f *testing.F) {
+	kinds := []string{"labels", "drain", "policy", "limits", "hook", "deliveries", "balancing", "member", "receipt", "token"}
+	for i, seed := range []string{
+		`{"a":"b"}`,
+		`{"host":"host-a","state":"running","max_parallel":-1,"to":["x"],"trees":[{"pid":-7,"state":"moving","migration":"m"}]}`,
+		`{"name":"host-a","match":{"command":"a"},"hours":"22:00-01:00","parallel":1}`,
+		`{"cluster":-1,"outgoing":-1,"bandwidth_bytes":1}`,
+		`{"name":"host-a","points":["pre-move"],"program":"p","on_failure":"abort","timeout_ns":1000000}`,
+		`{"migration":"host-a","hooks":["h"],"deliveries":[{"hook":"h","point":"post-move","result":"pending"}]}`,
+		`{"on":true,"budget":-1,"cpu_threshold":-1,"hold_ns":-1}`,
+		`{"name":"host-a","role":"agent"}`,
+		`{"name":"r","answer":[]}`,
+		`{"name":"t","role":"root"}`,
+	} {
+		f.Add(uint8(i), seed, false)
+		f.Add(uint8(i), seed, true)
+	}
+	c := clustertest.Start(f, 1)
+	c.World.AddProcess("host-a", 7)
+	client := c.Operator()
+	f.Fuzz(func(t *testing.T, number uint8, value string, twice bool) {
+		kind, names := kinds[int(number)%len(kinds)], []string{"host-a"}
+		if kind == "limits" || kind == "balancing" {
+			names[0] = ""
+		}
+		if twice {
+			names = append(names, "host-b")
+		}
+		var snapshot bytes.Buffer
+		must(t, second(protodelim.MarshalTo(&snapshot, &raftlogv1.SnapshotHeader{Version: 1, Settings: uint64(len(names))})))
+		for _, name := range names {
+			must(t, second(protodelim.MarshalTo(&snapshot, &raftlogv1.Setting{Kind: kind, Name: name, Value: []byte(value)})))
+		}
+		ctx := t.Context()
+		_, err := client.RestoreSnapshot(ctx, snapshot.Bytes())
+		for code(err) == api.CodeUnsettled { // what a drain or the balancer of the last input has begun
+			_, err = client.RestoreSnapshot(ctx, snapshot.Bytes())
+		}
+		if code(err) == api.CodeInvalid {
+			return
+		}
+		for i, err := range []error{
+			err, second(client.Hosts(ctx)), second(client.Drains(ctx)), second(client.Policies(ctx)), second(client.Limits(ctx)), second(client.Hooks(ctx)),
+			second(client.Deliveries(ctx, "", "", 1000)), second(client.Balancing(ctx)), second(client.Tokens(ctx)), second(client.Metrics(ctx)),
+			second(client.Check(ctx, api.CheckRequest{PID: 7, From: "host-a", To: "any"})),
+		} {
+			if err != nil {
+				t.Errorf("request %d: %v", i, err)
+			}
 		}
 	})
 }

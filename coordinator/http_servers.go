@@ -49,7 +49,7 @@ func (s *Server) registerServers(a huma.API) {
 		if err := requesterOf(ctx).mayKeepSecrets("restore a snapshot"); err != nil {
 			return nil, err
 		}
-		err := s.log.Restore(ctx, in.Body.Content)
+		err := s.log.Restore(ctx, in.Body.Content, s.settings.Check)
 		return answer(api.Restored{Migrations: len(s.log.Records()), Addresses: len(s.addresses.Addresses())}, err)
 	})
 }

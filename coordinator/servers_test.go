@@ -162,3 +162,19 @@ func TestFenceEither(t *testing.T) {
 		})
 	}
 }
+
+// What the routes have written is what a snapshot may have.
+func TestSnapshotOfAllSettings(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, []int{7})
+	ctx, client := t.Context(), c.Operator()
+	must(t,
+		client.Label(ctx, "host-a", migrate.Labels{"a": "b"}), client.SetPolicy(ctx, migrate.Policy{Name: "p", Parallel: 1}), client.SetLimits(ctx, migrate.Limits{Cluster: 1}),
+		second(client.SetHook(ctx, migrate.Hook{Name: "h", Points: []migrate.Point{migrate.PreMove}, URL: "http://127.0.0.1:1/", Secret: secret})),
+		second(client.SetBalancing(ctx, api.Balancing{Budget: 1})),
+	)
+	c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b"}).ID, migrate.StateRefused)
+	must(t, second(client.Drain(ctx, "host-b", api.DrainRequest{})))
+	snapshot, err := client.Snapshot(ctx)
+	must(t, err, second(client.RestoreSnapshot(ctx, snapshot)))
+}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"path/filepath"
@@ -241,6 +242,37 @@ func TestReadEvents(t *testing.T) {
 	if err := readEvents(strings.NewReader("data: a\n\n"), func([]byte) (bool, error) { return true, failed }); !errors.Is(err, failed) {
 		t.Errorf("got %v", err)
 	}
+}
+
+// A parrot is a server that answers all with the same.
+type parrot struct {
+	status int
+	body   string
+}
+
+func (p parrot) RoundTrip(*http.Request) (*http.Response, error) {
+	return &http.Response{StatusCode: p.status, Header: http.Header{}, Body: io.NopCloser(strings.NewReader(p.body))}, nil
+}
+
+// FuzzDocuments: whatever a server answers, it is taken for a document only if it is one, and an error has a code or says that nobody answers.
+func FuzzDocuments(f *testing.F) {
+	f.Add(uint16(0), `{"id":"m","state":"DONE","created":"2026-01-02T03:04:05Z","rounds":[{}],"blockers":[{"code":"a"}],"options":{"with_addresses":["10.0.0.1"]}}`)
+	f.Add(uint16(0), `{"hosts":[{"name":"a","labels":{"a":"b"}}],"addresses":[{"prefix":"10.0.0.1/24"}],"processes":[{"pid":2,"ppid":2}],"content":"AA=="}`)
+	f.Add(uint16(303), `{"status":503,"code":"no-leader"}`)
+	f.Fuzz(func(t *testing.T, status uint16, body string) {
+		ctx, server := t.Context(), parrot{200 + int(status)%400, body}
+		c := &Client{http: &http.Client{Transport: server}, bases: []string{"http://coordinator"}}
+		failure := func(_ any, err error) error { return err }
+		for _, err := range []error{
+			failure(c.Migration(ctx, "m")), failure(c.Check(ctx, CheckRequest{})), failure(c.Hosts(ctx)), failure(c.Addresses(ctx)), failure(c.Processes(ctx, "")),
+			failure(c.Status(ctx)), failure(c.Snapshot(ctx)), failure(c.Drains(ctx)), failure(c.Load(ctx)), failure(c.Deliveries(ctx, "", "", 0)),
+		} {
+			problem, is := errors.AsType[*Error](err)
+			if err == nil && (server.status >= 300 || !json.Valid([]byte(body))) || err != nil && !errors.Is(err, ErrNoAnswer) && (!is || problem.Code == "") {
+				t.Errorf("got %v", err)
+			}
+		}
+	})
 }
 
 // FuzzReadEvents: whatever a server sends, an event has no more bytes than

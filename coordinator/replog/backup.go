@@ -33,9 +33,12 @@ func (l *Log) Snapshot(ctx context.Context) ([]byte, error) {
 // Restore has the log of all servers hold what a snapshot does, of this cluster or another one, and nothing else. Only the leader can do it.
 //
 // Migrations that were under way then are left out: they were decided since, and a second decision could run a second copy. An agent
-// that still waits for one of them leaves its process frozen.
-func (l *Log) Restore(ctx context.Context, content []byte) error {
+// that still waits for one of them leaves its process frozen. A setting that check objects to makes it [ErrNoSnapshot].
+func (l *Log) Restore(ctx context.Context, content []byte, check func(Setting) error) error {
 	s, err := readSnapshot(bufio.NewReader(bytes.NewReader(content)))
+	for i := 0; err == nil && i < len(s.settings); i++ {
+		err = check(s.settings[i])
+	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoSnapshot, err)
 	}

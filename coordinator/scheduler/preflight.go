@@ -228,6 +228,9 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 		if err != nil {
 			return err
 		}
+		if resp.GetPid() < 0 { // hooks are told, and to kill(2) that is a group
+			return fmt.Errorf("%w: PID %d", errAnswer, resp.GetPid())
+		}
 		if len(resp.GetBlockers()) > 0 {
 			f.reserved = false
 		}

@@ -7,6 +7,7 @@ package settings
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
@@ -56,6 +57,25 @@ func New(log Log) *Store {
 	}
 }
 
+// Check reports what is wrong with a setting that has not come by its route, but in a snapshot. Of kinds that it does not know it says nothing.
+func (s *Store) Check(setting replog.Setting) error {
+	named := func(name string) error {
+		if name != setting.Name {
+			return fmt.Errorf("it is that of %.70q", name)
+		}
+		return nil
+	}
+	return errors.Join(
+		s.Labels.check(setting, migrate.Labels.Validate),
+		s.Drains.check(setting, func(d migrate.Drain) error { return named(d.Host) }),
+		s.Policies.check(setting, func(p migrate.Policy) error { return errors.Join(named(p.Name), p.Validate()) }),
+		s.Limits.check(setting, func(migrate.Limits) error { return named("") }),
+		s.Hooks.check(setting, func(h migrate.Hook) error { return errors.Join(named(h.Name), h.Validate()) }),
+		s.HookLogs.check(setting, func(l migrate.HookLog) error { return named(l.Migration) }),
+		s.Balancing.check(setting, api.Balancing.Validate),
+	)
+}
+
 // A Table is the settings of one kind, by name.
 type Table[T any] struct {
 	log  Log
@@ -94,6 +114,21 @@ func (t Table[T]) Names() (names []string) {
 func (t Table[T]) Of(s replog.Setting) (value T, ok bool) {
 	ok = s.Kind == t.kind && json.Unmarshal(s.Value, &value) == nil
 	return value, ok
+}
+
+func (t Table[T]) check(s replog.Setting, validate func(T) error) error {
+	if s.Kind != t.kind {
+		return nil
+	}
+	var value T
+	err := json.Unmarshal(s.Value, &value)
+	if err == nil {
+		err = validate(value)
+	}
+	if err != nil {
+		return fmt.Errorf("%s %.70q: %w", t.kind, s.Name, err)
+	}
+	return nil
 }
 
 // Put writes one in the place of what was there. An error leaves open whether it was written.
