@@ -619,6 +619,61 @@ os.read(r, 1)
 	}
 }
 
+// Nobody is taken in before the leader of his session, who here takes long to execute a program: his shell would take that one's id.
+func TestSessionWaitsForLeader(t *testing.T) {
+	h := newHost(t)
+	c := startHolder(t, `
+import ctypes
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR2})
+os.write(3, b"ready")
+os.close(3)
+signal.sigwait({signal.SIGUSR2})
+if ctypes.PyDLL(None).vfork() == 0:
+	os.setsid()
+	if os.fork() == 0:
+		if os.fork() == 0:
+			signal.pause()
+		os._exit(0)
+	os.wait()
+	os.mkdir(os.environ["DIR"] + "/waits")
+	signal.sigwait({signal.SIGUSR2})
+	os.kill(os.getppid(), signal.SIGSTOP) # whose stack is spoilt
+	os.execvp("sleep", ["sleep", "1000"])
+`, nil)
+	parent := c.Process.Pid
+	m := start(t, h, parent, migrate.Options{})
+	if err := errors.Join(m.enclose(t.Context()), unix.Kill(parent, unix.SIGUSR2)); err != nil {
+		t.Fatal(err)
+	}
+	for err := os.ErrNotExist; err != nil; <-time.After(time.Millisecond) {
+		_, err = os.Stat(strings.TrimPrefix(c.Env[len(c.Env)-1], "DIR=") + "/waits")
+	}
+	leader := onlyChild(t, parent)
+	t.Cleanup(func() { _ = unix.Kill(-leader, unix.SIGKILL) })
+	round := func() []int {
+		t.Helper()
+		if _, err := m.look(t.Context(), 0); err != nil {
+			t.Fatal(err)
+		}
+		return m.pids()
+	}
+	if pids := round(); len(pids) != 1 {
+		t.Fatalf("the tree consists of %v, without their leader %d", pids, leader)
+	}
+	if err := unix.Kill(leader, unix.SIGUSR2); err != nil {
+		t.Fatal(err)
+	}
+	for !slices.Contains(round(), leader) {
+		<-time.After(time.Millisecond)
+	}
+	if err := m.track(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if pids := round(); len(pids) != 3 {
+		t.Errorf("with the leader the tree consists of %v", pids)
+	}
+}
+
 // The destination need not make what a process has that is gone as soon as it was met: it could not, perhaps.
 func TestObjectOfBriefChild(t *testing.T) {
 	h := newHost(t)
