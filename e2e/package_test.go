@@ -36,16 +36,7 @@ func TestPackage(t *testing.T) {
 	}
 	ctx := limit(t, 8*time.Minute)
 	anotherLabWith(ctx, t, lab.Options{Bin: bed.Bin, NoDaemons: true})
-	dist := t.TempDir()
-	build := exec.CommandContext(ctx, "../deploy/package", bed.Bin, dist, "1.2.3")
-	build.Env = append(os.Environ(), "COMPRESS=1")
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	ca := filepath.Join(dist, "ca")
-	for _, args := range []string{"init", "issue operator anna"} {
-		on(ctx, t, "host-a", append([]string{bed.Bin + "/migratectl", "tls", "--dir", ca}, strings.Fields(args)...)...)
-	}
+	dist := distribution(ctx, t)
 	prefixes := map[string]string{"host-a": "/usr", "host-b": "/usr", "host-c": "/usr/local"}
 	for i, h := range bed.Lab.Hosts() {
 		on(ctx, t, h.Name(), "sh", "-ec", install, "install", dist, prefixes[h.Name()], h.Name(), h.Address().String(), bed.Lab.Sockets()[i])
@@ -61,7 +52,7 @@ func TestPackage(t *testing.T) {
 		t.Errorf("the doctor does not say that the coordinator cannot read its key: %+v", found)
 	}
 	for _, h := range bed.Lab.Hosts() {
-		on(ctx, t, h.Name(), "sh", "-ec", "cd /etc/pagurus; chgrp pagurus gossip.key coordinator.key; chmod 640 gossip.key coordinator.key")
+		on(ctx, t, h.Name(), "sh", "-ec", shareKeys)
 		for _, daemon := range []string{"coordinator", "agent"} {
 			startUnit(ctx, t, h, daemon, prefixes[h.Name()])
 		}
@@ -83,11 +74,28 @@ func TestPackage(t *testing.T) {
 	}
 
 	restartAll(ctx, t)
-	checkBundle(ctx, t, "host-a", ca)
+	checkBundle(ctx, t, "host-a", dist+"/ca")
 
 	on(ctx, t, "host-b", "sh", "-ec", `PATH=$PATH:/usr/sbin:/sbin; dpkg --log=/dev/null --no-triggers --purge pagurus
 		test ! -e /usr/bin/migratectl; test -e /etc/pagurus/agent.key; test -e /var/lib/pagurus-coordinator/audit.log`)
 }
+
+// distribution is a directory with the packages, and an authority in ca.
+func distribution(ctx context.Context, t *testing.T) string {
+	t.Helper()
+	dist := t.TempDir()
+	build := exec.CommandContext(ctx, "../deploy/package", bed.Bin, dist, "1.2.3")
+	build.Env = append(os.Environ(), "COMPRESS=1")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	for _, args := range []string{"init", "issue operator anna"} {
+		on(ctx, t, "host-a", append([]string{bed.Bin + "/migratectl", "tls", "--dir", dist + "/ca"}, strings.Fields(args)...)...)
+	}
+	return dist
+}
+
+const shareKeys = "cd /etc/pagurus; chgrp pagurus gossip.key coordinator.key; chmod 640 gossip.key coordinator.key"
 
 // install is what an operator does on a host, in overlays: the machine's own files stay as they are.
 const install = `dist=$1 prefix=$2 host=$3 address=$4 socket=$5
@@ -139,7 +147,7 @@ func checkInstalled(ctx context.Context, t *testing.T, name, prefix string) {
 	}
 }
 
-// startUnit starts a daemon as its unit says: that command line and user, and its directories. The sandbox is systemd's alone to make.
+// startUnit starts a daemon as its unit says: that command line and user, and its directories. The sandbox is left to TestSystemd.
 func startUnit(ctx context.Context, t *testing.T, h *lab.Host, daemon, prefix string) {
 	t.Helper()
 	unit := map[string]string{"User": "root"}

@@ -1,0 +1,160 @@
+package e2e
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pagurus-project/pagurus/e2e/lab"
+	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// boot makes systemd the first process of a container, as systemd.io/CONTAINER_INTERFACE says. It knows no units but those in /run, and so
+// starts nothing of the machine's. Its process ids begin at $1.
+const boot = `mkdir /sys/fs/cgroup/container; echo $$ >/sys/fs/cgroup/container/cgroup.procs
+	exec unshare --pid --fork --kill-child --cgroup --mount-proc sh -ec '
+		umount /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup
+		echo $0 >/proc/sys/kernel/ns_last_pid
+		for dir in /proc/sys/fs /proc/sys/kernel /proc/sys/vm; do mount --bind -o ro $dir $dir; done
+		for dir in /tmp /var/tmp; do mount -t tmpfs none $dir; done
+		: >/run/console; [ ! -e /dev/console ] || mount --bind /run/console /dev/console
+		exec env -i container=pagurus SYSTEMD_UNIT_PATH=/run/systemd/system SYSTEMD_GENERATOR_PATH=/nowhere /lib/systemd/systemd --log-target=console' $1`
+
+// units are the package's, what they depend on, and a server to be moved, with a terminal.
+const units = `rm -f /usr/sbin/policy-rc.d; cp $1/workload /usr/local/bin; cp $2/*.deb /run/pagurus.deb
+	mkdir -p /run/systemd/system/migrate-.service.d; cd /run/systemd/system
+	ln -s /usr/lib/systemd/system/migrate-*.service .
+	for target in default sysinit basic; do printf '[Unit]\nDefaultDependencies=no\nAllowIsolate=yes\n' >$target.target; done
+	printf '[Service]\nStandardOutput=append:/run/%%N.log\n' >migrate-.service.d/log.conf
+	printf '[Service]\nRestart=always\nStandardOutput=null\nExecStart=script -qc "workload memory -size 8MiB -ask /run/ask -echo %s" /dev/null\n' $3 >server.service`
+
+// A container is a host of the lab as its systemd sees it.
+type container struct {
+	t    *testing.T
+	host *lab.Host
+}
+
+func (c container) try(ctx context.Context, script string) (string, error) {
+	out, err := c.host.Exec(ctx, "sh", "-ec", `exec nsenter --all --target $(pgrep -xo systemd) env PATH=/usr/bin:/usr/sbin:/sbin sh -ec "$0" 2>&1`, script)
+	return strings.TrimSpace(out), err
+}
+
+func (c container) run(ctx context.Context, script string) string {
+	c.t.Helper()
+	out, err := c.try(ctx, script)
+	if err != nil {
+		c.fail(ctx, "%s: %v: %s", script, err, out)
+	}
+	return out
+}
+
+func (c container) await(ctx context.Context, script string) {
+	c.t.Helper()
+	var out string
+	if testbed.Await(ctx, script, func() (_ bool, _ error) {
+		said, err := c.try(ctx, script)
+		if ctx.Err() == nil {
+			out = said
+		}
+		return err == nil, nil
+	}) != nil {
+		c.fail(ctx, "it never holds that %s: %s", script, out)
+	}
+}
+
+func (c container) fail(ctx context.Context, format string, args ...any) {
+	c.t.Helper()
+	logs, _ := c.host.Exec(context.WithoutCancel(ctx), "sh", "-c", "tail -n 20 /run/console /run/*.log $0 2>&1; :", c.host.Daemon("systemd").Log())
+	c.t.Fatalf("on %s: %s\n%s", c.host.Name(), fmt.Sprintf(format, args...), logs)
+}
+
+// TestSystemd runs the package's units under a real systemd, with their sandboxes. A service with clients moves, and lives through what
+// systemd and dpkg do to the agents.
+func TestSystemd(t *testing.T) {
+	for _, program := range []string{"dpkg-deb", "/lib/systemd/systemd"} {
+		need(t, program)
+	}
+	ctx := limit(t, 4*time.Minute)
+	anotherLabWith(ctx, t, lab.Options{Bin: bed.Bin, NoDaemons: true})
+	dist, at := distribution(ctx, t), netip.AddrPortFrom(alongFault.Addr(), 7351)
+	var all []container
+	for i, h := range bed.Lab.Hosts() {
+		on(ctx, t, h.Name(), "sh", "-ec", install+"\n"+shareKeys, "install", dist, "/usr", h.Name(), h.Address().String(), "/run/pagurus/second.sock")
+		on(ctx, t, h.Name(), "sh", "-ec", units, "units", bed.Bin, dist, at.String())
+		if err := h.Daemon("systemd").Run(ctx, "sh", "-ec", boot, "boot", strconv.Itoa(1000+i*10_000)); err != nil {
+			t.Fatal(err)
+		}
+		c := container{t, h}
+		c.await(ctx, "systemctl is-active default.target")
+		c.run(ctx, "systemctl start migrate-coordinator migrate-agent")
+		all = append(all, c)
+	}
+	whole := func() {
+		for _, c := range all {
+			c.await(ctx, `test $(migratectl hosts --json | grep -c '"kernel": "[0-9]') = 3`)
+		}
+	}
+	whole()
+	a, b := all[0], all[1]
+	a.run(ctx, "migratectl doctor")
+	status := a.run(ctx, "cat /proc/$(systemctl show -P MainPID migrate-coordinator)/status")
+	for _, want := range []string{"CapBnd:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2"} {
+		if !strings.Contains(status, want) {
+			t.Errorf("the coordinator lacks %q:\n%s", want, status)
+		}
+	}
+	// Nothing is behind this number: who may open it is told so.
+	const opensDisk = `echo $$ >/sys/fs/cgroup$(sed -n 's/^0:://p' /proc/%s/cgroup)/cgroup.procs
+		mkdir -p /tmp/dev; mount -t tmpfs none /tmp/dev; mknod /tmp/dev/disk b 240 0 && cat /tmp/dev/disk || :`
+	if said := a.run(ctx, fmt.Sprintf(opensDisk, "$(systemctl show -P MainPID migrate-agent)")); !strings.Contains(said, "not permitted") {
+		t.Errorf("what the agent starts gets at disks: %s", said)
+	}
+
+	a.run(ctx, "migratectl address add --host host-a "+alongFault.String()+"; systemctl start server")
+	a.await(ctx, "ss -Hltn src "+at.String()+" | grep -q .")
+	pid := a.run(ctx, "systemctl show -P MainPID server")
+	refusal, err := a.try(ctx, "migratectl check --to host-b "+pid)
+	_, remedy, found := strings.Cut(refusal, "have it let go: ")
+	if remedy, _, _ = strings.Cut(remedy, "daemon-reload"); err == nil || !found {
+		t.Fatalf("of a service that would be started again: %s", refusal)
+	}
+	a.run(ctx, remedy+"daemon-reload")
+
+	clients := dialAll(ctx, t, at, 3)
+	mustServe(t, clients, func() {
+		a.run(ctx, "migratectl move --to host-b "+pid)
+		if said := b.run(ctx, fmt.Sprintf(opensDisk, pid)); !strings.Contains(said, "No such device") {
+			t.Errorf("what has arrived is confined as the agent is: %s", said)
+		}
+
+		// An upgrade starts both daemons again.
+		const daemons = "systemctl show -P MainPID migrate-agent migrate-coordinator"
+		before := strings.Fields(b.run(ctx, daemons))
+		b.run(ctx, "dpkg --log=/dev/null --no-triggers --install /run/pagurus.deb")
+		if now := strings.Fields(b.run(ctx, daemons)); now[0] == before[0] || now[1] == before[1] {
+			t.Errorf("the daemons were %v, and are %v", before, now)
+		}
+		whole()
+
+		// The agent dies when it has promised, and what systemd starts in its place finds its journal.
+		var r migrate.Report
+		if err := json.Unmarshal([]byte(b.run(ctx, "echo promised >/run/pagurus/hold; migratectl move --detach --json --to host-c "+pid)), &r); err != nil {
+			t.Fatal(err)
+		}
+		b.await(ctx, "grep -q 'State:.T' /proc/$(systemctl show -P MainPID migrate-agent)/status")
+		b.run(ctx, "systemctl kill --kill-whom=main --signal=KILL migrate-agent")
+		a.run(ctx, "migratectl watch "+r.ID)
+		b.run(ctx, "test ! -e /proc/"+pid+"/exe")
+
+		all[2].run(ctx, "dpkg --log=/dev/null --no-triggers --remove pagurus; ! pgrep '^migrate-'")
+	})
+	if err := clients.End(); err != nil {
+		t.Error(err)
+	}
+}
