@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
+	"os"
 	"testing"
 	"time"
 
@@ -33,24 +34,20 @@ func TestAborts(t *testing.T) {
 	before, wire := state(), newTap(t, at)
 	mustServe(t, clients[:10], func() {
 		for i := range *aborts {
-			switch i % 3 {
-			case 0:
-				rehearsed(ctx, t, p, "host-b")
-				continue
-			case 1:
-				f := &fault{t: t, ctx: ctx, process: p}
-				f.beginUntilAgentAt(instant{point: "promised", held: "host-a"})
-				f.ask(new(any), "cancel", f.id)
-				f.letGo()
-				settled(ctx, t, f.id)
-				continue
+			f := &fault{t: t, ctx: ctx, process: p}
+			if held := []instant{{point: "built", held: "host-b"}, {point: "promised", held: "host-a"}}; i%3 < len(held) {
+				f.beginUntilAgentAt(held[i%3])
+			} else {
+				f.holdAt("host-a", "promised") // so that it is never too late
+				f.begin()
+				<-time.After(rand.N(300 * time.Millisecond))
 			}
-			id := detached(ctx, t, p, "host-b", "--rehearse")
-			<-time.After(rand.N(300 * time.Millisecond))
-			if _, _, err := bed.Run(ctx, nil, "cancel", id); err != nil { // which may be too late
-				t.Fatal(err)
+			f.ask(new(any), "cancel", f.id)
+			if os.Remove(f.hold) != nil {
+				f.await("the agent to be held", f.isHeld)
 			}
-			if r := settled(ctx, t, id); r.State != migrate.StateAborted && r.State != migrate.StateRehearsed {
+			f.letGo()
+			if r := settled(ctx, t, f.id); r.State != migrate.StateAborted {
 				t.Fatalf("%s: %s %v", r.State, r.Reason, r.Blockers)
 			}
 		}

@@ -16,15 +16,17 @@ import (
 )
 
 // boot makes systemd the first process of a container, as systemd.io/CONTAINER_INTERFACE says. It knows no units but those in /run, and so
-// starts nothing of the machine's. Its process ids begin at $1.
+// starts nothing of the machine's; nor does it get at modules, the keyboard or a watchdog. Its process ids begin at $1.
 const boot = `mkdir /sys/fs/cgroup/container; echo $$ >/sys/fs/cgroup/container/cgroup.procs
 	exec unshare --pid --fork --kill-child --cgroup --mount-proc sh -ec '
 		umount /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup
 		echo $0 >/proc/sys/kernel/ns_last_pid
 		for dir in /proc/sys/fs /proc/sys/kernel /proc/sys/vm; do mount --bind -o ro $dir $dir; done
 		for dir in /tmp /var/tmp; do mount -t tmpfs none $dir; done
+		for file in /dev/tty0 /dev/watchdog* /etc/systemd/system.conf; do [ ! -e $file ] || mount --bind /dev/null $file; done
+		rm -rf /etc/systemd/system.conf.d
 		: >/run/console; [ ! -e /dev/console ] || mount --bind /run/console /dev/console
-		exec env -i container=pagurus SYSTEMD_UNIT_PATH=/run/systemd/system SYSTEMD_GENERATOR_PATH=/nowhere /lib/systemd/systemd --log-target=console' $1`
+		exec setpriv --bounding-set -sys_module env -i container=pagurus SYSTEMD_UNIT_PATH=/run/systemd/system SYSTEMD_GENERATOR_PATH=/nowhere /lib/systemd/systemd --log-target=console' $1`
 
 // units are the package's, what they depend on, and a server to be moved, with a terminal.
 const units = `rm -f /usr/sbin/policy-rc.d; cp $1/workload /usr/local/bin; cp $2/*.deb /run/pagurus.deb
@@ -98,6 +100,7 @@ func TestSystemd(t *testing.T) {
 	whole := func() {
 		for _, c := range all {
 			c.await(ctx, `test $(migratectl hosts --json | grep -c '"kernel": "[0-9]') = 3`)
+			c.await(ctx, "migratectl --patience 1s --server /run/pagurus-coordinator/api.sock hosts")
 		}
 	}
 	whole()
@@ -144,7 +147,8 @@ func TestSystemd(t *testing.T) {
 
 		// The agent dies when it has promised, and what systemd starts in its place finds its journal.
 		var r migrate.Report
-		if err := json.Unmarshal([]byte(b.run(ctx, "echo promised >/run/pagurus/hold; migratectl move --detach --json --to host-c "+pid)), &r); err != nil {
+		b.run(ctx, "echo promised >/run/pagurus/hold")
+		if err := json.Unmarshal([]byte(a.run(ctx, "migratectl move --detach --json --from host-b --to host-c 2>/dev/null "+pid)), &r); err != nil {
 			t.Fatal(err)
 		}
 		b.await(ctx, "grep -q 'State:.T' /proc/$(systemctl show -P MainPID migrate-agent)/status")

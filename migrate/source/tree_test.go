@@ -645,9 +645,15 @@ if ctypes.PyDLL(None).vfork() == 0:
 	if err := errors.Join(m.enclose(t.Context()), unix.Kill(parent, unix.SIGUSR2)); err != nil {
 		t.Fatal(err)
 	}
-	for err := os.ErrNotExist; err != nil; <-time.After(time.Millisecond) {
-		_, err = os.Stat(strings.TrimPrefix(c.Env[len(c.Env)-1], "DIR=") + "/waits")
+	await := func(what string, holds func() bool) {
+		t.Helper()
+		for began := time.Now(); !holds(); <-time.After(time.Millisecond) {
+			if time.Since(began) > time.Minute {
+				t.Fatal("waiting in vain for", what)
+			}
+		}
 	}
+	await("the session", func() bool { return unix.Access(strings.TrimPrefix(c.Env[len(c.Env)-1], "DIR=")+"/waits", 0) == nil })
 	leader := onlyChild(t, parent)
 	t.Cleanup(func() { _ = unix.Kill(-leader, unix.SIGKILL) })
 	round := func() []int {
@@ -663,9 +669,7 @@ if ctypes.PyDLL(None).vfork() == 0:
 	if err := unix.Kill(leader, unix.SIGUSR2); err != nil {
 		t.Fatal(err)
 	}
-	for !slices.Contains(round(), leader) {
-		<-time.After(time.Millisecond)
-	}
+	await("the leader", func() bool { return slices.Contains(round(), leader) })
 	if err := m.track(t.Context()); err != nil {
 		t.Fatal(err)
 	}
