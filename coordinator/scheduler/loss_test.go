@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -225,6 +226,24 @@ func TestTimeOuts(t *testing.T) {
 					t.Errorf("%s: %s", r.State, r.Reason)
 				}
 			})
+		})
+	}
+}
+
+// TestFreezeWithoutEnd: a source that answers, and never comes to the end of its freeze, has ten times what it has guessed.
+func TestFreezeWithoutEnd(t *testing.T) {
+	for estimateMS, allowed := range map[float64]time.Duration{2000: scheduler.DefaultTiming().Stall + 20*time.Second, 0: time.Hour} {
+		run(t, func(t *testing.T, x *fixture) {
+			began, hangs := time.Now(), make(chan struct{})
+			defer close(hangs)
+			x.a.EstimateMS = estimateMS
+			x.once("host-b", agenttest.Prepare, func() { <-hangs })
+			id := x.create(migrate.Options{})
+			<-time.After(allowed - time.Second)
+			r := x.await(id, func(r migrate.Report) bool { return r.State.Final() })
+			if took := time.Since(began); r.State != migrate.StateAborted || took < allowed || took > allowed+time.Second || !strings.Contains(r.Reason, "end of the freeze") {
+				t.Errorf("%s after %v, not %v: %s", r.State, took, allowed, r.Reason)
+			}
 		})
 	}
 }

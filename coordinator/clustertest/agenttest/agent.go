@@ -25,9 +25,10 @@ type Agent struct {
 	InspectBlockers []migrate.Code
 	ReserveBlockers []migrate.Code
 	ReserveFails    bool
-	NeverRuns       bool   // resuming fails at the last step
-	KilledFrozen    bool   // the frozen copy is killed by somebody
-	Lost            string // what a process that was frozen runs on without
+	NeverRuns       bool    // resuming fails at the last step
+	EstimateMS      float64 // of the downtime, in its progress
+	KilledFrozen    bool    // the frozen copy is killed by somebody
+	Lost            string  // what a process that was frozen runs on without
 	// Hook stands for the programs of hooks. Without it the agent is of a release that knows none.
 	Hook func(context.Context, *migratev1.RunHookRequest) (*migratev1.RunHookResponse, error)
 

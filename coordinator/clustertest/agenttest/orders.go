@@ -153,7 +153,7 @@ func (a *Agent) move(ctx context.Context, h *half) {
 			return
 		}
 		resp, err := a.report(ctx, h, &migratev1.ReportRequest{Event: &migratev1.ReportRequest_Progress{Progress: &migratev1.Progress{
-			Round: n, RoundPages: 100, RoundSent: 50, Bytes: 1000, RateBytes: 5000, DirtyRateBytes: 300, Rounds: []*migratev1.Round{{N: 0, Pages: 100}},
+			Round: n, RoundPages: 100, RoundSent: 50, Bytes: 1000, RateBytes: 5000, DirtyRateBytes: 300, EstimateMs: a.EstimateMS, Rounds: []*migratev1.Round{{N: 0, Pages: 100}},
 		}}})
 		if err == nil && resp.GetDecision() != 0 {
 			a.decided(h, resp.GetDecision())
