@@ -76,7 +76,7 @@ var layers = []layer{
 	{"coordinator/member", []string{"coordinator/logline", "proto/migrate/...", "trust"}},
 	{"coordinator/api", []string{"migrate", "trust"}},                                                      // what a client needs: no raft, no gRPC
 	{"coordinator/clustertest/agenttest", []string{"migrate", "migrate/checkpoint", "proto/...", "trust"}}, // an agent's twin
-	{"coordinator/...", []string{"coordinator/...", "migrate", "proto/...", "trust"}},
+	{"coordinator/...", []string{"coordinator/...", "migrate", "migrate/checkpoint", "proto/...", "trust"}},
 	{"cmd/migrate-agent", []string{"agent", "cmd/internal/...", "coordinator/logline", "doctor", "migrate/...", "trust"}},
 	{"cmd/migrate-coordinator", []string{"cmd/internal/...", "coordinator", "coordinator/logline", "doctor", "trust"}},
 	{"cmd/migratectl", []string{"cmd/internal/...", "coordinator/api", "doctor/...", "e2e/lab", "migrate", "migrate/checkpoint", "trust"}},

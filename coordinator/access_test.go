@@ -3,6 +3,7 @@ package coordinator_test
 import (
 	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest"
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/checkpoint"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -186,6 +188,41 @@ func TestAudit(t *testing.T) {
 		"pagurus://viewer/eve POST /v1/migrations 403 false 0",
 	}
 	if !slices.Equal(got, want) {
+		t.Errorf("it has\n%s", strings.Join(got, "\n"))
+	}
+}
+
+// Who keeps or restores a process is root on its host: the audit log has what he has wanted, and what came of it.
+func TestAuditOfCheckpoints(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, []int{7})
+	for _, order := range []checkpoint.Order{
+		{Checkpoint: &checkpoint.Take{PID: 8}}, {Checkpoint: &checkpoint.Take{PID: 7, Stop: true}}, {Restore: &checkpoint.Bring{Unverified: true}},
+	} {
+		conn, err := c.Operator().Talk(t.Context(), "host-a")
+		must(t, err)
+		talk := checkpoint.NewTalk(conn)
+		must(t, talk.SayJSON(checkpoint.WordOrder, order), talk.Say(checkpoint.WordKept, nil), second(io.Copy(io.Discard, conn)), conn.Close())
+	}
+	c.Stop("one")
+	content, err := os.ReadFile(filepath.Join(c.Config("one").DataDir, "audit.log"))
+	must(t, err)
+	var got []string
+	for line := range strings.Lines(string(content)) {
+		var l struct {
+			Msg, By, Host, State string
+			PID                  int
+			Stop, Unverified     bool
+		}
+		if must(t, json.Unmarshal([]byte(line), &l)); l.Msg != "request" {
+			got = append(got, fmt.Sprint(l))
+		}
+	}
+	if want := []string{
+		"{checkpoint anna host-a  8 false false}", "{outcome anna host-a REFUSED 8 false false}",
+		"{checkpoint anna host-a  7 true false}", "{outcome anna host-a DONE 7 false false}",
+		"{restore anna host-a  0 false true}", "{outcome anna host-a  0 false false}",
+	}; !slices.Equal(got, want) {
 		t.Errorf("it has\n%s", strings.Join(got, "\n"))
 	}
 }

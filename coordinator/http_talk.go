@@ -1,10 +1,13 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"time"
@@ -14,6 +17,8 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/checkpoint"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
@@ -51,7 +56,8 @@ func (s *Server) registerTalk(a huma.API) {
 		s.logger.Info("passing on what is said about a checkpoint", "host", host, "requester", who.name())
 		return &huma.StreamResponse{Body: func(c huma.Context) {
 			defer cancel()
-			if err := s.passOn(c.BodyWriter().(http.ResponseWriter), stream, cancel); err != nil {
+			audit := s.audit.With("who", who.String(), "by", who.name(), logline.KeyHost, host)
+			if err := s.passOn(c.BodyWriter().(http.ResponseWriter), stream, audit, cancel); err != nil {
 				s.logger.Warn("passing on what is said about a checkpoint", "host", host, logline.KeyError, err)
 			}
 		}}, nil
@@ -84,7 +90,7 @@ const lastWordsTake = 10 * time.Second
 
 // passOn takes the client's connection over and copies both ways until the agent has said its last word, or the client
 // has gone.
-func (s *Server) passOn(w http.ResponseWriter, stream talkStream, gone context.CancelFunc) error {
+func (s *Server) passOn(w http.ResponseWriter, stream talkStream, audit *slog.Logger, gone context.CancelFunc) error {
 	conn, buffered, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		return err
@@ -97,13 +103,13 @@ func (s *Server) passOn(w http.ResponseWriter, stream talkStream, gone context.C
 	agent, left := migratev1.TalkToAgent(stream), make(chan struct{})
 	go func() {
 		defer close(left)
-		if _, err := io.Copy(agent, buffered); err != nil {
+		if err := passOrder(agent, buffered, audit); err != nil {
 			// What is still on its way here would have the connection reset, and the last words lost.
 			_, _ = io.Copy(io.Discard, buffered)
 		}
 		gone()
 	}()
-	_, err = io.Copy(conn, agent)
+	err = passReports(conn, agent, audit)
 	if half, ok := conn.(interface{ CloseWrite() error }); ok && err == nil {
 		err = half.CloseWrite()
 		_ = conn.SetReadDeadline(time.Now().Add(lastWordsTake))
@@ -113,4 +119,57 @@ func (s *Server) passOn(w http.ResponseWriter, stream talkStream, gone context.C
 		return nil // the client has gone, or this server stops
 	}
 	return err
+}
+
+// hearing is a talk in which nothing is said.
+func hearing(r io.Reader) *checkpoint.Talk {
+	return checkpoint.NewTalk(struct {
+		io.Reader
+		io.Writer
+	}{r, io.Discard})
+}
+
+// passOrder tells the audit log what a client wants before the agent hears it, and copies the rest. Its errors are those of the latter.
+func passOrder(agent io.ReadWriter, client io.Reader, audit *slog.Logger) error {
+	word, payload, err := hearing(client).Hear()
+	if err != nil {
+		return nil //nolint:nilerr // he has gone, or is as good as
+	}
+	var order checkpoint.Order
+	_ = json.Unmarshal(payload, &order) // or the agent refuses it
+	if o := order.Checkpoint; o != nil {
+		audit.Info("checkpoint", "pid", o.PID, "stop", o.Stop)
+	}
+	if o := order.Restore; o != nil {
+		audit.Info("restore", "unverified", o.Unverified)
+	}
+	if err := checkpoint.NewTalk(agent).Say(word, payload); err != nil {
+		return err
+	}
+	_, err = io.Copy(agent, client)
+	return err
+}
+
+// passReports copies all that an agent says, and tells the audit log its last report.
+func passReports(client io.Writer, agent io.Reader, audit *slog.Logger) error {
+	var last []byte
+	for talk := hearing(io.TeeReader(agent, client)); ; {
+		word, payload, err := talk.Hear()
+		if err == nil {
+			if word == checkpoint.WordReport {
+				last = payload
+			}
+			continue
+		}
+		var r migrate.Report
+		if json.Unmarshal(last, &r) != nil || !r.Settled {
+			r.State, r.Reason = "", "it was broken off: the agent's log has the end"
+		}
+		audit.Info("outcome", logline.KeyMigration, scheduler.Name(r.ID), "pid", cmp.Or(r.ToPID, r.PID), "command", scheduler.Name(migrate.Program(r.Command)),
+			logline.KeyState, scheduler.Name(string(r.State)), logline.KeyReason, migrate.Clip(r.Reason, 400), "blockers", len(r.Blockers))
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		return err
+	}
 }
