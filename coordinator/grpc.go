@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -41,24 +40,16 @@ const maxAgentCalls = 128
 
 // limitCalls refuses more before anything of them is read. Agents repeat their calls.
 func limitCalls() tap.ServerInHandle {
-	var mu sync.Mutex
-	calls := make(map[string]int)
+	calls := quota{most: maxAgentCalls}
 	return func(ctx context.Context, _ *tap.Info) (context.Context, error) {
 		caller, err := callerOf(ctx)
 		if err != nil || caller.Role != trust.RoleAgent {
 			return ctx, err
 		}
-		mu.Lock()
-		defer mu.Unlock()
-		if calls[caller.Name] == maxAgentCalls {
+		if !calls.take(caller.Name) {
 			return ctx, status.Errorf(codes.ResourceExhausted, "%s has %d calls under way", caller, maxAgentCalls)
 		}
-		calls[caller.Name]++
-		context.AfterFunc(ctx, func() {
-			mu.Lock()
-			defer mu.Unlock()
-			calls[caller.Name]--
-		})
+		context.AfterFunc(ctx, func() { calls.giveBack(caller.Name) })
 		return ctx, nil
 	}
 }

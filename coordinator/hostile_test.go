@@ -2,6 +2,8 @@ package coordinator_test
 
 import (
 	"encoding/json"
+	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
+	"github.com/pagurus-project/pagurus/trust"
 )
 
 // noise takes six times as much in JSON.
@@ -45,9 +48,11 @@ func TestLongAnswers(t *testing.T) {
 	hosts, err := client.Hosts(ctx)
 	must(t, err)
 	small("hosts", hosts, 10_000)
-	processes, err := client.Processes(ctx, "")
-	must(t, err)
-	small("processes", processes, api.MaxDocumentBytes/8)
+	for _, host := range []string{"", "host-a"} {
+		processes, err := client.Processes(ctx, host)
+		must(t, err)
+		small("processes", processes, api.MaxDocumentBytes/8)
+	}
 	_, err = client.AddAddress(ctx, api.AddressRequest{Address: "10.0.0.100/24", Host: "host-a"})
 	small("a failure of an address", err, 20_000)
 
@@ -80,6 +85,36 @@ func TestManyLongRecords(t *testing.T) {
 	if err != nil || len(page.Migrations) == records || len(all) != records {
 		t.Errorf("%d of %d on the first page, %v", len(page.Migrations), len(all), err)
 	}
+}
+
+// An agent that asks and does not read has few answers wait for it, and not for long. Others are answered meanwhile.
+func TestAnswersThatAreNotRead(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, nil)
+	ctx, own := t.Context(), c.Client(trust.RoleAgent, "host-a")
+	c.Agent("host-a").Lie(func(answer any) {
+		if a, ok := answer.(*migratev1.ListProcessesResponse); ok {
+			a.Processes = slices.Repeat([]*migratev1.Process{{Pid: 7, Command: noise(2000), State: noise(100), Migration: noise(100)}}, 5000)
+		}
+	})
+	transport := &http.Transport{TLSClientConfig: c.CA.Credentials(t, trust.RoleAgent, "host-a").Client(trust.AllowRoles(trust.RoleCoordinator))}
+	defer transport.CloseIdleConnections()
+	neverRead := func(path string) (status int) {
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("https://127.0.0.1:%d%s", c.Config("one").HTTPPort, path), nil)
+		must(t, err)
+		resp, err := transport.RoundTrip(req)
+		must(t, err)
+		t.Cleanup(func() { resp.Body.Close() })
+		return resp.StatusCode
+	}
+	for range 31 {
+		neverRead("/v1/events") // on which nothing happens
+	}
+	if large, more := neverRead("/v1/processes?host=host-a"), neverRead("/v1/hosts"); large != http.StatusOK || more != http.StatusTooManyRequests {
+		t.Errorf("the last one that it may have is answered with %d, and one more with %d", large, more)
+	}
+	must(t, second(c.Client(trust.RoleAgent, "host-b").Hosts(ctx)))
+	c.Eventually("the server to give the answer up", func() bool { return second(own.Hosts(ctx)) == nil })
 }
 
 // An empty message is two bytes on the wire, and a hundred in memory.

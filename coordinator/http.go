@@ -26,7 +26,7 @@ import (
 // serveHTTP answers operators, viewers, agents' sockets and other coordinators,
 // by TLS and, if there is to be one, by the unix socket.
 func (s *Server) serveHTTP(l net.Listener) error {
-	handler := s.audited(authenticate(s.leaderForTokens(s.routes())))
+	handler := s.audited(authenticate(limited(s.leaderForTokens(s.routes()))))
 	s.http = s.httpServer(handler)
 	s.closeLast("HTTP", s.http.Close)
 	listeners := []net.Listener{s.gate("HTTP", l, s.config.Credentials.Server(

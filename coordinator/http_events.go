@@ -17,9 +17,6 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 )
 
-// A client that does not read for so long is gone.
-const writeTimeout = 10 * time.Second
-
 // An eventStream is server-sent events (WHATWG HTML, section 9.2).
 type eventStream struct{ w http.ResponseWriter }
 
@@ -30,7 +27,6 @@ func (s eventStream) send(format string, args ...any) bool {
 
 // write is send for what may wait for a flush.
 func (s eventStream) write(format string, args ...any) bool {
-	_ = http.NewResponseController(s.w).SetWriteDeadline(time.Now().Add(writeTimeout))
 	_, err := fmt.Fprintf(s.w, format, args...)
 	return err == nil
 }

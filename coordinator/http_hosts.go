@@ -8,6 +8,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/fleet"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -69,6 +70,7 @@ func (s *Server) processes(ctx context.Context, host string) (list api.Processes
 		list.Processes, err = s.listed.ProcessesOf(ctx, host)
 	}
 	list.Processes = slices.DeleteFunc(list.Processes, func(p migrate.Process) bool { return !who.Scope.HasUser(uint32(p.UID)) })
+	fleet.Abridge(list.Processes)
 	return list, err
 }
 

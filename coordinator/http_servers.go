@@ -33,11 +33,12 @@ func (s *Server) registerServers(a huma.API) {
 
 	huma.Register(a, huma.Operation{
 		OperationID: "snapshot", Method: http.MethodGet, Path: "/v1/snapshot", Summary: "All that the replicated log holds", Security: byCertificate,
+		Description: "But for the oldest migrations, if it would be too large to be restored with them.",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Snapshot], error) {
 		if err := requesterOf(ctx).mayKeepSecrets("take a snapshot"); err != nil {
 			return nil, err
 		}
-		content, err := s.log.Snapshot(ctx)
+		content, err := s.log.Snapshot(ctx, snapshotBytes)
 		return answer(api.Snapshot{Content: content}, err)
 	})
 
@@ -53,6 +54,9 @@ func (s *Server) registerServers(a huma.API) {
 		return answer(api.Restored{Migrations: len(s.log.Records()), Addresses: len(s.addresses.Addresses())}, err)
 	})
 }
+
+// snapshotBytes fit into a document, in base64.
+const snapshotBytes = api.MaxDocumentBytes/4*3 - 1024
 
 func (s *Server) cluster() api.Servers {
 	status := s.status()

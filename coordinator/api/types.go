@@ -169,6 +169,7 @@ const (
 	CodeNoLeader    = "no-leader"   // no server leads at present, or the leader was lost: try again
 	CodeUnreachable = "unreachable" // a host does not answer
 	CodeInternal    = "internal"
+	CodeBusy        = "busy"        // an agent's certificate has too many requests under way
 	CodeUnsettled   = "unsettled"   // a migration is under way
 	CodeDiskFull    = "disk-full"   // too few servers have room for another migration
 	CodeNoMajority  = "no-majority" // too few servers would be left

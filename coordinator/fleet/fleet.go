@@ -100,20 +100,27 @@ func (f *Fleet) Hosts(ctx context.Context, wanted func(host string) bool) []migr
 	return hosts
 }
 
-// listedBytes is what the command lines of one host have together in a list of all, which one is not to make too long for the others.
+// listedBytes is what the command lines of one host have together in a list for clients: it is not to take the room of the others, or a server's memory.
 const listedBytes = 512 << 10
 
-// Processes are those of the wanted hosts, by host and PID; of thousands on one the command lines are cut. silent are hosts that are alive and have not answered.
+// Abridge cuts the command lines of each host that has more than that.
+func Abridge(all []migrate.Process) {
+	on, bytes := map[string]int{}, map[string]int{}
+	for _, p := range all {
+		on[p.Host]++
+		bytes[p.Host] += len(p.Command)
+	}
+	for i, p := range all {
+		if bytes[p.Host] > listedBytes {
+			all[i].Command = migrate.Clip(p.Command, listedBytes/on[p.Host])
+		}
+	}
+}
+
+// Processes are those of the wanted hosts, by host and PID. silent are hosts that are alive and have not answered.
 func (f *Fleet) Processes(ctx context.Context, wanted func(host string) bool) (all []migrate.Process, silent []string) {
 	agents := f.agents(wanted)
 	all, errs := f.list(ctx, agents, listPatience)
-	on := make(map[string]int)
-	for _, p := range all {
-		on[p.Host]++
-	}
-	for i, p := range all {
-		all[i].Command = migrate.Clip(p.Command, listedBytes/on[p.Host])
-	}
 	silent = []string{}
 	for i, err := range errs {
 		if err != nil && agents[i].Status == member.Alive {

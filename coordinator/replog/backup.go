@@ -4,12 +4,14 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -20,13 +22,31 @@ var (
 	ErrUnsettled  = errors.New("a migration is under way")
 )
 
-// Snapshot returns all that the log holds, no older than the call, for [Log.Restore]. Only the leader can do it.
-func (l *Log) Snapshot(ctx context.Context) ([]byte, error) {
+// Snapshot returns all that the log holds, no older than the call, for [Log.Restore]; but not the oldest migrations, as far as it would
+// be longer than so many bytes with them. Only the leader can do it.
+func (l *Log) Snapshot(ctx context.Context, most int) ([]byte, error) {
 	if err := l.Barrier(ctx); err != nil {
 		return nil, err
 	}
+	return l.fsm.snapshot().within(most)
+}
+
+func (s snapshot) within(most int) ([]byte, error) {
 	var content bytes.Buffer
-	err := l.fsm.snapshot().write(&content)
+	all := s.records
+	s.records = nil
+	if err := s.write(&content); err != nil {
+		return nil, err
+	}
+	room := most - content.Len()
+	for i, r := range slices.Backward(all) {
+		if room -= binary.MaxVarintLen32 + proto.Size(recordToProto(r)); room < 0 {
+			break
+		}
+		s.records = all[i:]
+	}
+	content.Reset()
+	err := s.write(&content)
 	return content.Bytes(), err
 }
 

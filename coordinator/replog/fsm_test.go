@@ -1,8 +1,10 @@
 package replog
 
 import (
+	"bufio"
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -141,4 +143,25 @@ func TestFSMStopsAtWhatItCannotRead(t *testing.T) {
 	}()
 	f.Apply(&raft.Log{Index: 5, Data: []byte{0xff}})
 	t.Error("went on")
+}
+
+// However long the history is, a backup can be carried: it has the newest migrations, and all else.
+func TestSnapshotWithin(t *testing.T) {
+	all := snapshot{index: 7, addresses: []migrate.Address{address}, settings: []Setting{setting}}
+	for i := range 300 {
+		r := record
+		r.ID = fmt.Sprintf("m%03d", i)
+		all.records = append(all.records, r)
+	}
+	whole, err := all.within(1 << 30)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for most, least := range map[int]int{2 * len(whole): 300, len(whole) / 2: 140} {
+		content, err := all.within(most)
+		s, readErr := readSnapshot(bufio.NewReader(bytes.NewReader(content)))
+		if n := len(s.records); err != nil || readErr != nil || len(content) > most || n < least || s.records[n-1].ID != "m299" || len(s.addresses)+len(s.settings) != 2 {
+			t.Errorf("within %d bytes: %d with %d records, %v, %v", most, len(content), n, err, readErr)
+		}
+	}
 }

@@ -67,7 +67,7 @@ func (s *Store) Check(setting replog.Setting) error {
 	}
 	return errors.Join(
 		s.Labels.check(setting, migrate.Labels.Validate),
-		s.Drains.check(setting, func(d migrate.Drain) error { return named(d.Host) }),
+		s.Drains.check(setting, func(d migrate.Drain) error { return errors.Join(named(d.Host), d.Options.Validate()) }),
 		s.Policies.check(setting, func(p migrate.Policy) error { return errors.Join(named(p.Name), p.Validate()) }),
 		s.Limits.check(setting, func(migrate.Limits) error { return named("") }),
 		s.Hooks.check(setting, func(h migrate.Hook) error { return errors.Join(named(h.Name), h.Validate()) }),
