@@ -54,7 +54,7 @@ const datagramPause = 4 * time.Millisecond
 // answered once. Those that come to a new host on a way of their own may overtake others.
 func (c *datagramClient) during(over <-chan struct{}) error {
 	sent, heard := make(chan int, 1), make(chan error, 1)
-	go func() { heard <- c.hear(c.sent, sent) }()
+	go func(before int) { heard <- c.hear(before, sent) }(c.sent)
 	var err error
 	for ended := false; !ended && err == nil; {
 		select {
