@@ -30,6 +30,7 @@ func (s *Socket) Refuse(guest bool) error {
 	bare.State, bare.Options, bare.Own, bare.Headers, bare.Filter = Established, nil, nil, nil, nil
 	bare.Receive, bare.Urgent, bare.UrgentRead = Queue{Seq: s.Receive.end()}, 0, false
 	bare.Send, bare.Unsent, bare.FINUnsent = Queue{Seq: s.Send.end()}, 0, false
+	bare.Window.SendWL1, bare.Window.ReceiveWindowT = bare.Receive.Seq, bare.Receive.Seq // not behind a FIN that it has not had
 	bare.InheritKey(s)
 	fd, err := Restore(&bare, guest)
 	if err != nil {

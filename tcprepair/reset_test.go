@@ -55,6 +55,9 @@ func TestRefuse(t *testing.T) {
 				client.write("hello")
 				c.enter(server, client)
 				server.awaitState(c.state)
+				if c.state == CloseWait {
+					client.awaitState(FinWait2) // the window was last told behind the FIN
+				}
 				s := must(Dump(server.fd))
 				if err := errors.Join(Discard(server.fd), s.Refuse(false)); err != nil {
 					t.Fatal(err)
