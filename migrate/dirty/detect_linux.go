@@ -32,34 +32,40 @@ func detect() (Kind, error) {
 	if tryAsync() == nil {
 		return KindAsync, nil
 	}
-	if trySoftDirty() == nil {
-		return KindSoftDirty, nil
+	if err := trySoftDirty(); err != nil {
+		return "", fmt.Errorf("%w (%w)", ErrNoTracker, err)
 	}
-	return "", ErrNoTracker
+	return KindSoftDirty, nil
 }
 
 // tried is the memory on which a tracker is tried: of a process of our own, so
 // that nobody else's bits are cleared.
 const triedPages = 4
 
-func mapTried() ([]byte, error) {
-	memory, err := unix.Mmap(-1, 0, triedPages*image.PageSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+// mapTried leaves a page without access at either end. A mapping that another thread makes would else become one with it, and all
+// pages of that count as written (VM_SOFTDIRTY).
+func mapTried() (memory []byte, unmap func(), err error) {
+	all, err := unix.Mmap(-1, 0, (triedPages+2)*image.PageSize, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
+	}
+	memory = all[image.PageSize:][:triedPages*image.PageSize]
+	if err := unix.Mprotect(memory, unix.PROT_READ|unix.PROT_WRITE); err != nil {
+		return nil, nil, errors.Join(err, unix.Munmap(all))
 	}
 	for page := range triedPages {
 		memory[page*image.PageSize] = 1
 	}
-	return memory, nil
+	return memory, func() { _ = unix.Munmap(all) }, nil // which is mapped
 }
 
 // tryAsync writes to the second page of four and expects to be told of it.
 func tryAsync() error {
-	memory, err := mapTried()
+	memory, unmap, err := mapTried()
 	if err != nil {
 		return err
 	}
-	defer unix.Munmap(memory)
+	defer unmap()
 	fd, _, errno := unix.Syscall(unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|UserModeOnly, 0, 0)
 	if errno != 0 {
 		return errno
@@ -89,11 +95,11 @@ func tryAsync() error {
 // trySoftDirty does the same: clearing the bits succeeds also on a kernel
 // without them.
 func trySoftDirty() error {
-	memory, err := mapTried()
+	memory, unmap, err := mapTried()
 	if err != nil {
 		return err
 	}
-	defer unix.Munmap(memory)
+	defer unmap()
 	pagemap, err := os.Open("/proc/self/pagemap")
 	if err != nil {
 		return err
