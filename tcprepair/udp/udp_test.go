@@ -37,15 +37,20 @@ func addAddresses(t *testing.T, addresses ...string) {
 			link, address.Flags = lo, unix.IFA_F_NODAD
 		}
 		check(t, netlink.AddrAdd(link, address))
-		for deadline := time.Now().Add(5 * time.Second); ; <-time.After(time.Millisecond) {
-			// That of IPv6 comes later (addrconf_dad_work, net/ipv6/addrconf.c).
-			routes, err := netlink.RouteGet(address.IP)
-			if err == nil && len(routes) > 0 && routes[0].Type == unix.RTN_LOCAL {
-				break
-			}
-			if time.Now().After(deadline) {
-				t.Fatalf("no route to %v: %v", address, err)
-			}
+		awaitRoute(t, address.IP, "", unix.RTN_LOCAL)
+	}
+}
+
+// awaitRoute waits for one by a device, or by any: those of IPv6 come later (addrconf_dad_work and addrconf_notify, net/ipv6/addrconf.c).
+func awaitRoute(t *testing.T, to []byte, device string, kind int) {
+	t.Helper()
+	for deadline := time.Now().Add(5 * time.Second); ; <-time.After(time.Millisecond) {
+		routes, err := netlink.RouteGetWithOptions(to, &netlink.RouteGetOptions{Oif: device})
+		if err == nil && len(routes) > 0 && routes[0].Type == kind {
+			return
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("no route to %v: %v, %v", to, routes, err)
 		}
 	}
 }

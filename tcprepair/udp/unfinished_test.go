@@ -184,6 +184,7 @@ func TestUnfinishedDevice(t *testing.T) {
 	enterNetwork(t, "fd09::1/64")
 	fd := open(t, true, "[fd09::1]:7000")
 	to := netip.MustParseAddrPort("[ff02::77%eth0]:7001")
+	awaitRoute(t, to.Addr().AsSlice(), "eth0", unix.RTN_MULTICAST)
 	check(t, unix.Sendto(fd, []byte("begun"), unix.MSG_MORE, must(inet.Sockaddr(to, true))))
 	s := must(Look(fd))
 	for range 2 {
