@@ -3,6 +3,7 @@ package sim
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -15,10 +16,11 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"text/tabwriter"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/pagurus-project/pagurus/e2e/sim/seeded"
 )
@@ -26,11 +28,14 @@ import (
 var (
 	first     = flag.Uint64("seed", 1, "the schedule of TestSeed, and the first one of TestSchedules")
 	schedules = flag.Uint64("schedules", 5000, "how many TestSchedules runs")
-	stride    = flag.Uint64("stride", 0, "makes TestSchedules a worker of another, which runs one in so many")
+	isWorker  = flag.Bool("worker", false, "has TestSchedules run them for another")
 )
 
 // spinning is far longer than the longest schedule takes on a busy machine.
 const spinning = 2 * time.Minute
+
+// batch is how many schedules one process runs. Each leaves some hundred bytes behind, and near GOMEMLIMIT all time goes to the collector.
+const batch = 500
 
 func TestMain(m *testing.M) { os.Exit(seeded.Main(m)) }
 
@@ -61,9 +66,9 @@ func TestSeed(t *testing.T) {
 
 // TestSchedules runs many, in a process for each processor, and some of them once more in this one: they have to be the same.
 func TestSchedules(t *testing.T) {
-	if *stride > 0 {
+	if *isWorker {
 		out := json.NewEncoder(os.NewFile(3, "results"))
-		for seed := *first; seed < *first+*schedules; seed += *stride {
+		for seed := *first; seed < *first+*schedules; seed++ {
 			spins := time.AfterFunc(spinning, func() {
 				debug.SetTraceback("all")
 				panic("the schedule does not end")
@@ -75,14 +80,16 @@ func TestSchedules(t *testing.T) {
 		}
 		return
 	}
-	began, workers := time.Now(), min(uint64(runtime.NumCPU()), *schedules)
-	results := make(chan result)
-	var working sync.WaitGroup
-	for i := range workers {
-		working.Go(func() { work(t, *first+i, *schedules-i, workers, results) })
-	}
+	began, results := time.Now(), make(chan result)
 	go func() {
-		working.Wait()
+		var workers errgroup.Group
+		workers.SetLimit(runtime.NumCPU())
+		for done := uint64(0); done < *schedules; done += batch {
+			workers.Go(func() error { return work(t.Context(), *first+done, min(batch, *schedules-done), results) })
+		}
+		if err := workers.Wait(); err != nil {
+			t.Error(err)
+		}
 		close(results)
 	}()
 	var all tally
@@ -90,6 +97,9 @@ func TestSchedules(t *testing.T) {
 	for r := range results {
 		if all.add(r); r.Violation != "" && all.failed <= 20 {
 			t.Errorf("go test ./e2e/sim -v -run TestSeed -seed %d: %s", r.Seed, r.Violation)
+		}
+		if all.schedules%50_000 == 0 {
+			t.Logf("%d after %v", all.schedules, time.Since(began).Round(time.Second))
 		}
 		if r.Seed%max(50, *schedules/1000) == 0 {
 			again = append(again, r)
@@ -109,19 +119,18 @@ func TestSchedules(t *testing.T) {
 }
 
 // work has another process run schedules. One that panics is named, too.
-func work(t *testing.T, seed, n, stride uint64, results chan<- result) {
+func work(ctx context.Context, seed, n uint64, results chan<- result) error {
 	from, to, err := os.Pipe()
 	if err != nil {
-		t.Error(err)
-		return
+		return err
 	}
 	defer from.Close()
 	var said bytes.Buffer
-	worker := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestSchedules$", fmt.Sprint("-seed=", seed), fmt.Sprint("-schedules=", n), fmt.Sprint("-stride=", stride))
+	worker := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestSchedules$", fmt.Sprint("-seed=", seed), fmt.Sprint("-schedules=", n), "-worker")
 	worker.Stdout, worker.Stderr, worker.ExtraFiles = &said, &said, []*os.File{to}
 	err = worker.Start()
 	to.Close()
-	for in := json.NewDecoder(bufio.NewReader(from)); err == nil; seed += stride {
+	for in := json.NewDecoder(bufio.NewReader(from)); err == nil; seed++ {
 		var r result
 		if in.Decode(&r) != nil {
 			err = worker.Wait()
@@ -130,8 +139,9 @@ func work(t *testing.T, seed, n, stride uint64, results chan<- result) {
 		results <- r
 	}
 	if err != nil {
-		t.Errorf("go test ./e2e/sim -v -run TestSeed -seed %d: %v\n%s", seed, err, &said)
+		return fmt.Errorf("go test ./e2e/sim -v -run TestSeed -seed %d: %w\n%s", seed, err, &said)
 	}
+	return nil
 }
 
 type tally struct {
