@@ -47,7 +47,7 @@ var announcePauses = []time.Duration{
 // put on: others are not touched. It stays when they are gone: a list of before must
 // not bring them back.
 //
-//	set                  a list: what is not in it is taken off
+//	catchUp, set         a list: what is not in it is taken off
 //	hush                 a process is frozen: it is undecided who has its addresses
 //	├─ stay              it runs on here, and they are announced once more
 //	└─ depart, speak     it runs elsewhere, and they are taken off
@@ -58,6 +58,7 @@ type serviceAddresses struct {
 
 	mu        sync.Mutex
 	known     addressEntry
+	caughtUp  bool                  // this agent has asked how far the log has come
 	announced map[netip.Prefix]bool // by this agent; those that are put on
 	silent    map[netip.Prefix]bool
 }
@@ -135,9 +136,35 @@ func (s *serviceAddresses) blockers(prefixes []netip.Prefix) ([]migrate.Finding,
 	return all, nil
 }
 
-// set makes these the host's service addresses, as the log has them at that index.
+// catchUp asks how far the log has come, before this agent puts its first address on by a list. A host that has just booted
+// could not tell that the list is a deposed leader's, or has been on its way for long.
+func (s *serviceAddresses) catchUp(ctx context.Context, index uint64, wanted []netip.Prefix) error {
+	s.mu.Lock()
+	needless := s.caughtUp || len(without(wanted, s.known.Prefixes)) == 0
+	if !needless {
+		s.known.Index = max(s.known.Index, index) // so that what is heard while it asks is noted
+	}
+	s.mu.Unlock()
+	for n := 0; !needless; n++ {
+		resp, err := s.agent.decision(ctx, entry{})
+		if err == nil {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.known.Index, s.caughtUp = max(s.known.Index, resp.GetAddressesIndex()), true
+			return nil
+		}
+		select {
+		case <-time.After(s.agent.config.Timing.pause(n)):
+		case <-ctx.Done():
+			return status.Errorf(codes.Unavailable, "asking a coordinator whether the list is the latest: %v", err)
+		}
+	}
+	return nil
+}
+
+// set makes these the host's service addresses, as the log has them at that index, but for those that are moving and not here.
 // What could not be put on or taken off is returned by address.
-func (s *serviceAddresses) set(ctx context.Context, index uint64, wanted []netip.Prefix) (failed map[netip.Addr]error, err error) {
+func (s *serviceAddresses) set(ctx context.Context, index uint64, wanted, moving []netip.Prefix) (failed map[netip.Addr]error, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	// Who has sent it may have given up waiting, and sent another list.
@@ -148,7 +175,7 @@ func (s *serviceAddresses) set(ctx context.Context, index uint64, wanted []netip
 		return nil, status.Errorf(codes.FailedPrecondition, "a list as of entry %d is older than what is known, %d", index, s.known.Index)
 	}
 	had, returned := s.known.Prefixes, without(s.known.Returned, without(s.known.Returned, wanted))
-	wanted = without(wanted, returned)
+	wanted = without(without(wanted, returned), without(moving, had))
 	if err := s.saveLocked(addressEntry{index, union(wanted, had), returned}); err != nil {
 		return nil, err
 	}
@@ -378,7 +405,14 @@ func (o orders) SetAddresses(ctx context.Context, req *migratev1.SetAddressesReq
 	if err != nil {
 		return nil, err
 	}
-	failed, err := o.agent.addresses.set(ctx, req.GetIndex(), wanted)
+	moving, err := prefixesOf(req.GetMoving())
+	if err != nil {
+		return nil, err
+	}
+	if err := o.agent.addresses.catchUp(ctx, req.GetIndex(), without(wanted, moving)); err != nil {
+		return nil, err
+	}
+	failed, err := o.agent.addresses.set(ctx, req.GetIndex(), wanted, moving)
 	if _, ok := status.FromError(err); !ok {
 		err = status.Error(codes.Internal, err.Error())
 	}

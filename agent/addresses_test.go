@@ -133,6 +133,49 @@ func TestServiceAddresses(t *testing.T) {
 	h.mustHave(nil, "10.0.0.1")
 }
 
+// A host that knows nothing, as after a boot, takes no address by a list that the log has left behind.
+func TestOldListAfterBoot(t *testing.T) {
+	const first, second = "10.0.0.100/24", "10.0.0.101/24"
+	c := newCluster(t)
+	c.log.mu.Lock()
+	c.log.index = 7
+	c.log.mu.Unlock()
+	for _, h := range []*host{c.a, c.b} {
+		if h == c.b { // nor has it learnt anything by a list that is empty
+			if err := h.setAddresses(5); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := h.setAddresses(6, first); status.Code(err) != codes.FailedPrecondition {
+			t.Errorf("a word of before: %v", err)
+		}
+		h.mustHave(nil)
+		if err := h.setAddresses(7, second); err != nil {
+			t.Fatal(err)
+		}
+		h.mustHave([]string{"10.0.0.101"}, "10.0.0.101")
+	}
+}
+
+// An address that goes along with a process comes with that, and not by a list.
+func TestMovingAddress(t *testing.T) {
+	moving := []string{"10.0.0.100/24"}
+	h := newCluster(t).a
+	list := func() {
+		t.Helper()
+		if _, err := h.orders.SetAddresses(t.Context(), &migratev1.SetAddressesRequest{Index: 1, Prefixes: moving, Moving: moving}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	list()
+	h.mustHave(nil)
+	if err := h.setAddresses(1, moving...); err != nil {
+		t.Fatal(err)
+	}
+	list()
+	h.mustHave([]string{"10.0.0.100"}, "10.0.0.100")
+}
+
 // An announcer counts how often addresses are announced.
 type announcer struct {
 	fakeAddresses

@@ -51,6 +51,7 @@ type log struct {
 	mu        sync.Mutex
 	down      bool                                   // it takes no calls
 	decisions map[string]*migratev1.DecisionResponse // what it holds, by migration
+	index     uint64                                 // of its last entry
 	reports   []*migratev1.ReportRequest
 	asked     int           // for decisions
 	news      chan struct{} // closed at the next report or question, and replaced
@@ -89,7 +90,7 @@ func (l *log) Decision(_ context.Context, req *migratev1.DecisionRequest) (*migr
 	if d := l.decisions[req.GetRef().GetMigration()]; d != nil {
 		return d, nil
 	}
-	return &migratev1.DecisionResponse{}, nil
+	return &migratev1.DecisionResponse{AddressesIndex: l.index}, nil
 }
 
 func (l *log) tellLocked() {

@@ -18,6 +18,8 @@ type Address struct {
 	// Leaving says that it is to be removed: the host has it until it has said
 	// that it has not.
 	Leaving bool `json:"leaving"`
+	// Moving says that it goes along with a process, whose migration the host has not ended yet. Only [Ledger.Addresses] tells.
+	Moving bool `json:"-"`
 }
 
 // Errors of an event of an address that changes nothing.
@@ -134,7 +136,12 @@ func (l *Ledger) RestoreAddress(a Address) { l.addresses[a.Prefix.Addr()] = a }
 
 // Addresses returns all service addresses in order.
 func (l *Ledger) Addresses() []Address {
-	return slices.SortedFunc(maps.Values(l.addresses), func(a, b Address) int { return a.Prefix.Addr().Compare(b.Prefix.Addr()) })
+	all := slices.SortedFunc(maps.Values(l.addresses), func(a, b Address) int { return a.Prefix.Addr().Compare(b.Prefix.Addr()) })
+	for i, a := range all {
+		r, _ := l.addressHolder(a.Prefix.Addr())
+		all[i].Moving = a.Host == r.From && r.Source == OutcomeOpen || a.Host == r.To && r.Target == OutcomeOpen
+	}
+	return all
 }
 
 // addressHolder returns the migration that an address is part of.

@@ -165,6 +165,13 @@ func (k *Keeper) tell(ctx context.Context, host string) (failed map[netip.Addr]s
 	}
 	one.Lock()
 	defer one.Unlock()
+	if failed, err = k.tellOnce(ctx, host); status.Code(err) == codes.FailedPrecondition { // it has heard of a later entry meanwhile
+		return k.tellOnce(ctx, host)
+	}
+	return failed, err
+}
+
+func (k *Keeper) tellOnce(ctx context.Context, host string) (failed map[netip.Addr]string, err error) {
 	all, index := k.log.Addresses()
 	req := &migratev1.SetAddressesRequest{Index: index}
 	var leaving []netip.Addr
@@ -173,6 +180,9 @@ func (k *Keeper) tell(ctx context.Context, host string) (failed map[netip.Addr]s
 		case a.Host != host:
 		case a.Leaving:
 			leaving = append(leaving, a.Prefix.Addr())
+		case a.Moving:
+			req.Moving = append(req.Moving, a.Prefix.String())
+			fallthrough
 		default:
 			req.Prefixes = append(req.Prefixes, a.Prefix.String())
 		}

@@ -54,6 +54,7 @@ type host struct {
 	down   bool
 	index  uint64
 	has    []string
+	hears  func() uint64   // of a later entry, once, while a list with addresses is on its way
 	cannot map[string]bool // addresses that it can neither put on nor take off
 }
 
@@ -74,6 +75,9 @@ func (h *host) SetAddresses(_ context.Context, req *migratev1.SetAddressesReques
 	defer h.mu.Unlock()
 	if h.down {
 		return nil, status.Error(codes.Unavailable, "is down")
+	}
+	if h.hears != nil && len(req.GetPrefixes()) > 0 {
+		h.index, h.hears = h.hears(), nil
 	}
 	if req.GetIndex() < h.index {
 		return nil, status.Errorf(codes.FailedPrecondition, "a list as of %d after one as of %d", req.GetIndex(), h.index)
@@ -117,6 +121,26 @@ func lead(t *testing.T, k *addresses.Keeper) (stop func()) {
 	leading.Go(func() { k.Lead(ctx) })
 	synctest.Wait()
 	return func() { cancel(); leading.Wait() }
+}
+
+// That the log goes on while a host is told is no reason for an address to be late.
+func TestOvertakenList(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const address = "10.0.0.100/24"
+		l := &log{ledger: migrate.NewLedger(0), changed: func() {}}
+		h := &host{hears: func() uint64 {
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			l.index++
+			return l.index
+		}}
+		k := addresses.New(l, hosts{"a": h}, func() []member.Member { return nil }, slog.New(slog.DiscardHandler))
+		defer lead(t, k)()
+		if _, err := k.Add(t.Context(), netip.MustParsePrefix(address), "a"); err != nil {
+			t.Error(err)
+		}
+		h.must(t, address)
+	})
 }
 
 func TestKeeper(t *testing.T) {

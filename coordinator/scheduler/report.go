@@ -110,7 +110,7 @@ func (s *Scheduler) Decision(ctx context.Context, req *migratev1.DecisionRequest
 	}
 	r, side, err := s.find(ctx, req.GetRef(), req.GetHost())
 	if status.Code(err) == codes.NotFound {
-		return &migratev1.DecisionResponse{}, nil
+		return &migratev1.DecisionResponse{AddressesIndex: s.addressesIndex()}, nil
 	}
 	if err != nil {
 		return nil, err

@@ -133,3 +133,27 @@ func TestFound(t *testing.T) {
 		})
 	}
 }
+
+// TestBootedDestination: a host that has lost the process does not answer for its address. It would reset the connections that the
+// source still has, and takes up again after a fence.
+func TestBootedDestination(t *testing.T) {
+	tried := 0
+	for seed := range uint64(20) {
+		if r := simulate(t, seed, nil, func(w *world) {
+			p, b := w.programs[0], w.host("host-b")
+			w.script = map[string]func(){"is called: Decide": func() { w.cutPower(&b.node, time.Second) }}
+			id := w.move(p, w.host("host-a"), b, migrate.Options{})
+			sleep(w.ctx, time.Minute)
+			if p.address.IsValid() && w.records[id].State == migrate.StateCommitted && b.copies[p.pid] == nil {
+				if tried++; b.answers(p.address.Addr()) {
+					w.violate("host-b answers for %v", p.address)
+				}
+			}
+		}); r.Violation != "" {
+			t.Fatalf("seed %d: %s", seed, r.Violation)
+		}
+	}
+	if tried == 0 {
+		t.Error("no process had an address")
+	}
+}

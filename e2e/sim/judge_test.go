@@ -39,7 +39,7 @@ func (w *world) judgeStep() {
 		var runs *instance
 		whole, answering := 0, 0
 		for _, h := range w.hosts {
-			if h.answers(p.address.Addr()) && h.lost.IsZero() { // a boot forgets which lists of addresses are old
+			if h.answers(p.address.Addr()) {
 				answering++
 			}
 			c := h.copies[p.pid]

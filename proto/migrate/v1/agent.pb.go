@@ -3219,7 +3219,10 @@ type SetAddressesRequest struct {
 	// The last entry of the log that the list takes account of.
 	Index uint64 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
 	// As above.
-	Prefixes      []string `protobuf:"bytes,2,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
+	Prefixes []string `protobuf:"bytes,2,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
+	// Those of them that go along with a process: they stay if they are there, and are
+	// not put on. A host that has lost the process with a boot would reset its connections.
+	Moving        []string `protobuf:"bytes,3,rep,name=moving,proto3" json:"moving,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3264,6 +3267,13 @@ func (x *SetAddressesRequest) GetIndex() uint64 {
 func (x *SetAddressesRequest) GetPrefixes() []string {
 	if x != nil {
 		return x.Prefixes
+	}
+	return nil
+}
+
+func (x *SetAddressesRequest) GetMoving() []string {
+	if x != nil {
+		return x.Moving
 	}
 	return nil
 }
@@ -4070,10 +4080,11 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x06fenced\x18\a \x01(\bR\x06fenced\"-\n" +
 	"\x13CheckAddressRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\"\x16\n" +
-	"\x14CheckAddressResponse\"G\n" +
+	"\x14CheckAddressResponse\"_\n" +
 	"\x13SetAddressesRequest\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
-	"\bprefixes\x18\x02 \x03(\tR\bprefixes\"V\n" +
+	"\bprefixes\x18\x02 \x03(\tR\bprefixes\x12\x16\n" +
+	"\x06moving\x18\x03 \x03(\tR\x06moving\"V\n" +
 	"\x14SetAddressesResponse\x12>\n" +
 	"\bfailures\x18\x01 \x03(\v2\".pagurus.migrate.v1.AddressFailureR\bfailures\":\n" +
 	"\n" +

@@ -782,7 +782,8 @@ type CoordinatorClient interface {
 	// until an answer carries a decision.
 	Report(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*ReportResponse, error)
 	// Decision asks, behind a barrier, what the log says of a migration. An
-	// agent that starts again with an unfinished migration calls it.
+	// agent that starts again with an unfinished migration calls it, and one that
+	// wants to know how far the log has come, with an empty ref.
 	Decision(ctx context.Context, in *DecisionRequest, opts ...grpc.CallOption) (*DecisionResponse, error)
 }
 
@@ -826,7 +827,8 @@ type CoordinatorServer interface {
 	// until an answer carries a decision.
 	Report(context.Context, *ReportRequest) (*ReportResponse, error)
 	// Decision asks, behind a barrier, what the log says of a migration. An
-	// agent that starts again with an unfinished migration calls it.
+	// agent that starts again with an unfinished migration calls it, and one that
+	// wants to know how far the log has come, with an empty ref.
 	Decision(context.Context, *DecisionRequest) (*DecisionResponse, error)
 	mustEmbedUnimplementedCoordinatorServer()
 }
