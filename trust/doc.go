@@ -13,6 +13,6 @@
 // host may change its address without a new certificate.
 //
 // The package makes certificates ([Authority]), loads them ([Load]), again when their
-// files change, and builds the TLS configurations of servers and clients. A [Gate] keeps strangers from what listens. It knows no protocol above TLS.
+// files change, and builds the TLS configurations of servers and clients. A [Gate] keeps strangers from what listens, by a [Lobby]. It knows no protocol above TLS.
 // All functions may be called from any goroutine.
 package trust

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"sync"
 	"time"
 )
@@ -20,9 +19,8 @@ const (
 // maxPeerConns is how many connections the holders of one name may have open by one gate. Each costs a descriptor and buffers.
 const maxPeerConns = 1024
 
-// A Gate is a listener whose connections have proved who they are: each is a [*tls.Conn] after its handshake. Strangers cannot
-// keep others out by connecting and saying nothing: when there are too many, the oldest of the address that has most gives way.
-// Nor can one who has a certificate: he gets so many connections and no more.
+// A Gate is a listener whose connections have proved who they are: each is a [*tls.Conn] after its handshake. Until then it is
+// in a [Lobby]. Who has a certificate gets so many connections and no more.
 type Gate struct {
 	listener net.Listener
 	config   *tls.Config
@@ -34,9 +32,9 @@ type Gate struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	mu      sync.Mutex
-	proving []net.Conn // oldest first
-	open    map[Identity]int
+	lobby Lobby
+	mu    sync.Mutex
+	open  map[Identity]int
 }
 
 var _ net.Listener = (*Gate)(nil)
@@ -53,7 +51,7 @@ func NewBearerGate(l net.Listener, config *tls.Config, refused func(net.Addr, er
 }
 
 func (g *Gate) start() *Gate {
-	g.ready, g.open = make(chan net.Conn), make(map[Identity]int)
+	g.ready, g.open, g.lobby.Room = make(chan net.Conn), make(map[Identity]int), maxHandshakes
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.running.Go(g.accept)
 	return g
@@ -73,36 +71,10 @@ func (g *Gate) accept() {
 			case <-time.After(100 * time.Millisecond):
 			}
 		default:
-			g.admit(conn)
+			g.lobby.Enter(conn)
 			g.running.Go(func() { g.prove(conn) })
 		}
 	}
-}
-
-// admit makes room for a connection among those that are proving themselves.
-func (g *Gate) admit(conn net.Conn) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.proving = append(g.proving, conn); len(g.proving) <= maxHandshakes {
-		return
-	}
-	counts, most := make(map[string]int), ""
-	for _, c := range g.proving {
-		host := hostOf(c)
-		if counts[host]++; counts[host] > counts[most] {
-			most = host
-		}
-	}
-	oldest := slices.IndexFunc(g.proving, func(c net.Conn) bool { return hostOf(c) == most })
-	g.proving[oldest].Close()
-	g.proving = slices.Delete(g.proving, oldest, oldest+1)
-}
-
-func hostOf(conn net.Conn) string {
-	if address, ok := conn.RemoteAddr().(*net.TCPAddr); ok {
-		return string(address.IP)
-	}
-	return ""
 }
 
 func (g *Gate) prove(raw net.Conn) {
@@ -184,7 +156,7 @@ func (c *countedConn) isKnown() bool {
 }
 
 func (c *countedConn) knowLocked() {
-	c.gate.proving = slices.DeleteFunc(c.gate.proving, func(other net.Conn) bool { return other == c.Conn })
+	c.gate.lobby.Leave(c.Conn)
 	close(c.known)
 }
 
