@@ -30,6 +30,8 @@ const (
 	// maxClaims bounds what is heard and not yet looked at. What is dropped is heard again.
 	maxClaims      = 1024
 	maxAnswerBytes = 2 * memberlist.MetaMaxSize
+	// maxRumoured bounds the names that gossip can add in a daemon's life. Beyond them a member is let in when it has answered.
+	maxRumoured = 4096
 )
 
 // A question is to one member at one address.
@@ -193,8 +195,26 @@ type claims struct{ g *Group }
 var _ memberlist.AliveDelegate = claims{}
 
 func (c claims) NotifyAlive(n *memberlist.Node) error {
-	if m, _, err := decode(n); err == nil {
-		c.g.claim(m)
+	m, _, err := decode(n)
+	if err != nil {
+		return err
 	}
+	c.g.claim(m)
+	return c.g.admit(m)
+}
+
+var errCrowd = fmt.Errorf("%d members have been heard of that had not said who they are", maxRumoured)
+
+// admit says whether gossip may keep a member in mind.
+func (g *Group) admit(m Member) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if _, known := g.members[m.node()]; known || g.isSelf(m) || g.rumoured[m.node()] {
+		return nil
+	}
+	if len(g.rumoured) == maxRumoured {
+		return errCrowd
+	}
+	g.rumoured[m.node()] = true
 	return nil
 }

@@ -10,7 +10,7 @@
 // find somebody, never a fence. Who is who is decided by package trust at each
 // connection, and who runs what by the replicated log.
 //
-//	Join ─► gossip ─► heard ─► confirm: by TLS ─► members ─► Members, Changed
+//	Join ─► transport, screen ─► gossip ─► heard ─► confirm: by TLS ─► members ─► Members, Changed
 //	  └► search: seeds that do not answer are tried again, for ever
 //
 // All methods may be called from any goroutine.

@@ -66,13 +66,14 @@ type Group struct {
 	search sync.WaitGroup
 	claims chan Member // who is to be asked, and where
 
-	mu      sync.Mutex
-	heard   map[string]Member // by node name: what gossip says
-	members map[string]Member // likewise: what they have said themselves; those that are gone stay
-	warned  map[string]Member // likewise: what was heard when it was last logged
-	changed chan struct{}     // closed at the next change, and replaced
-	leaving bool
-	full    bool
+	mu       sync.Mutex
+	heard    map[string]Member // by node name: what gossip says
+	members  map[string]Member // likewise: what they have said themselves; those that are gone stay
+	warned   map[string]Member // likewise: what was heard when it was last logged
+	rumoured map[string]bool   // likewise: who was let into gossip without having said who it is
+	changed  chan struct{}     // closed at the next change, and replaced
+	leaving  bool
+	full     bool
 }
 
 // Join makes this daemon a member. Seeds need not be there yet: they are tried
@@ -94,24 +95,21 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	if !c.Bind.IsValid() || c.Bind.Addr().IsUnspecified() {
 		return nil, fmt.Errorf("gossip needs an address that others can reach, not %q", c.Bind)
 	}
+	c.Logger = logline.Sparing(c.Logger)
 	g := &Group{
 		config: c, claims: make(chan Member, maxClaims), changed: make(chan struct{}),
-		heard: map[string]Member{}, members: map[string]Member{}, warned: map[string]Member{},
+		heard: map[string]Member{}, members: map[string]Member{}, warned: map[string]Member{}, rumoured: map[string]bool{},
 	}
 
 	conf := memberlist.DefaultLANConfig()
 	conf.Name = nodeName(c.Role, c.Name)
-	conf.BindAddr, conf.BindPort = c.Bind.Addr().String(), int(c.Bind.Port())
-	conf.AdvertisePort = conf.BindPort
 	conf.TCPTimeout = tcpTimeout
 	conf.PushPullInterval = pushPullInterval
 	conf.SecretKey = c.Key
 	conf.Delegate = delegate{g}
 	conf.Events = events{g}
 	conf.Conflict = conflict{g}
-	if c.Credentials != nil {
-		conf.Alive = claims{g}
-	}
+	conf.Alive = claims{g}
 	// A daemon that comes back at another address is the same daemon.
 	conf.DeadNodeReclaimTime = time.Nanosecond
 	g.lines = logline.NewWriter(c.Logger)
@@ -119,7 +117,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	if c.tune != nil {
 		c.tune(conf)
 	}
-	list, err := memberlist.Create(conf)
+	list, err := create(conf, c.Bind)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("joining gossip at %s: %w", c.Bind, err), g.lines.Close())
 	}
@@ -133,6 +131,17 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 		g.search.Go(func() { g.confirm(ctx) })
 	}
 	return g, nil
+}
+
+func create(conf *memberlist.Config, at netip.AddrPort) (*memberlist.Memberlist, error) {
+	if conf.Transport == nil {
+		t, err := newTransport(at, conf.SecretKey, conf.Logger)
+		if err != nil {
+			return nil, err
+		}
+		conf.Transport, conf.BindPort, conf.AdvertisePort = t, t.GetAutoBindPort(), t.GetAutoBindPort()
+	}
+	return memberlist.Create(conf)
 }
 
 // enter makes sure that this member takes itself for alive. Others may speak of
@@ -281,11 +290,7 @@ func (g *Group) missing(all bool) []string {
 // put notes what gossip says of a node. memberlist holds a lock meanwhile, so
 // nothing in here may call it.
 func (g *Group) put(n *memberlist.Node, gone bool) {
-	m, leaving, err := decode(n)
-	if err != nil {
-		g.config.Logger.Warn("ignoring a member", "error", err)
-		return
-	}
+	m, leaving, _ := decode(n) // NotifyAlive has
 	switch {
 	case gone && leaving:
 		m.Status = Left

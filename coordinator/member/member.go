@@ -72,6 +72,9 @@ func nodeName(role trust.Role, name string) string { return name + "/" + string(
 
 // decode makes a member out of what gossip says.
 func decode(n *memberlist.Node) (m Member, leaving bool, err error) {
+	if len(n.Meta) > memberlist.MetaMaxSize {
+		return m, false, fmt.Errorf("%.100q tells %d bytes of itself", n.Name, len(n.Meta))
+	}
 	var w wire
 	if err := json.Unmarshal(n.Meta, &w); err != nil {
 		return m, false, fmt.Errorf("reading what %q tells of itself: %w", n.Name, err)

@@ -1,4 +1,4 @@
-// Package membertest forges gossip, as anybody can who has its key. It makes datagrams, and never sends one. Any goroutine may call it.
+// Package membertest forges gossip, as anybody can who has its key. It makes messages, and never sends one. Any goroutine may call it.
 //
 // Each lie has the highest incarnation that there is, so memberlist takes no word of its victim against it.
 package membertest
@@ -15,9 +15,15 @@ import (
 
 // Kinds of messages, and the version of their encryption (memberlist, net.go and security.go).
 const (
-	aliveMsg   = 4
-	deadMsg    = 5
-	encryption = 1
+	pingMsg     = 0
+	aliveMsg    = 4
+	deadMsg     = 5
+	pushPullMsg = 6
+	compoundMsg = 7
+	userMsg     = 8
+	compressMsg = 9
+	encryptMsg  = 10
+	encryption  = 1
 )
 
 // A Liar has the key of gossip.
@@ -27,12 +33,12 @@ type Liar struct{ Key []byte }
 func (l Liar) Elsewhere(id trust.Identity, gossip netip.AddrPort, at string) []byte {
 	meta := fmt.Sprintf(`{"n":%q,"r":%q,"g":%q,"h":%[3]q,"f":%[3]q,"d":true}`, id.Name, id.Role, at)
 	m := texts(about(aliveMsg, id, 4), "Addr", string(gossip.Addr().AsSlice()), "Meta", meta, "Vsn", "\x01\x05\x02\x00\x00\x00", "Port")
-	return l.seal(binary.BigEndian.AppendUint16(append(m, 0xcd), gossip.Port()))
+	return l.Datagram(binary.BigEndian.AppendUint16(append(m, 0xcd), gossip.Port()))
 }
 
 // Dead says of a member that it does not answer.
 func (l Liar) Dead(id trust.Identity) []byte {
-	return l.seal(texts(about(deadMsg, id, 1), "From", "somebody"))
+	return l.Datagram(texts(about(deadMsg, id, 1), "From", "somebody"))
 }
 
 // about begins a message, a map of MessagePack that is to get so many more fields.
@@ -48,7 +54,17 @@ func texts(m []byte, all ...string) []byte {
 	return m
 }
 
-func (l Liar) seal(m []byte) []byte {
+// Datagram encrypts a message for UDP.
+func (l Liar) Datagram(m []byte) []byte { return l.seal(m, nil) }
+
+// Stream does that for TCP.
+func (l Liar) Stream(m []byte) []byte {
+	const overhead = 1 + 12 + 16 // version, nonce, tag
+	head := binary.BigEndian.AppendUint32([]byte{encryptMsg}, uint32(len(m)+overhead))
+	return append(head, l.seal(m, head)...)
+}
+
+func (l Liar) seal(m, head []byte) []byte {
 	block, err := aes.NewCipher(l.Key)
 	if err != nil {
 		panic(err)
@@ -57,5 +73,5 @@ func (l Liar) seal(m []byte) []byte {
 	if err != nil {
 		panic(err)
 	}
-	return gcm.Seal([]byte{encryption}, nil, m, nil)
+	return gcm.Seal([]byte{encryption}, nil, m, head)
 }
