@@ -6,7 +6,6 @@ package coordinator
 import (
 	"fmt"
 	"net/http"
-	"sync"
 	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
@@ -50,29 +49,3 @@ func (w impatient) Write(p []byte) (written int, err error) {
 
 // Unwrap lets an [http.ResponseController] flush and hijack.
 func (w impatient) Unwrap() http.ResponseWriter { return w.ResponseWriter }
-
-// A quota is how much each has under way, by name.
-type quota struct {
-	most  int
-	mu    sync.Mutex
-	taken map[string]int
-}
-
-func (q *quota) take(name string) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.taken[name] == q.most {
-		return false
-	}
-	if q.taken == nil {
-		q.taken = map[string]int{}
-	}
-	q.taken[name]++
-	return true
-}
-
-func (q *quota) giveBack(name string) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.taken[name]--
-}
