@@ -117,15 +117,11 @@ func FuzzSettings(f *testing.F) {
 		if twice {
 			names = append(names, "host-b")
 		}
-		var snapshot bytes.Buffer
-		must(t, second(protodelim.MarshalTo(&snapshot, &raftlogv1.SnapshotHeader{Version: 1, Settings: uint64(len(names))})))
-		for _, name := range names {
-			must(t, second(protodelim.MarshalTo(&snapshot, &raftlogv1.Setting{Kind: kind, Name: name, Value: []byte(value)})))
-		}
+		snapshot := snapshotOf(t, kind, value, names...)
 		ctx := t.Context()
-		_, err := client.RestoreSnapshot(ctx, snapshot.Bytes())
+		_, err := client.RestoreSnapshot(ctx, snapshot)
 		for code(err) == api.CodeUnsettled { // what a drain or the balancer of the last input has begun
-			_, err = client.RestoreSnapshot(ctx, snapshot.Bytes())
+			_, err = client.RestoreSnapshot(ctx, snapshot)
 		}
 		if code(err) == api.CodeInvalid {
 			return
@@ -140,4 +136,15 @@ func FuzzSettings(f *testing.F) {
 			}
 		}
 	})
+}
+
+// snapshotOf is one with settings of a kind that all have the same value.
+func snapshotOf(t *testing.T, kind, value string, names ...string) []byte {
+	t.Helper()
+	var snapshot bytes.Buffer
+	must(t, second(protodelim.MarshalTo(&snapshot, &raftlogv1.SnapshotHeader{Version: 1, Settings: uint64(len(names))})))
+	for _, name := range names {
+		must(t, second(protodelim.MarshalTo(&snapshot, &raftlogv1.Setting{Kind: kind, Name: name, Value: []byte(value)})))
+	}
+	return snapshot.Bytes()
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest"
@@ -171,10 +172,20 @@ func TestSnapshotOfAllSettings(t *testing.T) {
 	must(t,
 		client.Label(ctx, "host-a", migrate.Labels{"a": "b"}), client.SetPolicy(ctx, migrate.Policy{Name: "p", Parallel: 1}), client.SetLimits(ctx, migrate.Limits{Cluster: 1}),
 		second(client.SetHook(ctx, migrate.Hook{Name: "h", Points: []migrate.Point{migrate.PreMove}, URL: "http://127.0.0.1:1/", Secret: secret})),
-		second(client.SetBalancing(ctx, api.Balancing{Budget: 1})),
+		second(client.SetBalancing(ctx, api.Balancing{Budget: 1, Among: migrate.Labels{"a": "b"}, Options: migrate.Options{Users: []uint32{1}}})),
 	)
 	c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b"}).ID, migrate.StateRefused)
-	must(t, second(client.Drain(ctx, "host-b", api.DrainRequest{})))
+	must(t, second(client.Drain(ctx, "host-b", api.DrainRequest{Within: time.Hour, To: []string{"host-a"}, Priority: 1})))
 	snapshot, err := client.Snapshot(ctx)
 	must(t, err, second(client.RestoreSnapshot(ctx, snapshot)))
+
+	for _, s := range []struct{ kind, name, value, wrong string }{
+		{"limits", "", `{"cluster":-1}`, "cluster"},
+		{"balancing", "", `{"budget":5001}`, "budget"},
+		{"drain", "host-a", `{"host":"host-a","state":"marked","found":501}`, "found"},
+	} {
+		if _, err := client.RestoreSnapshot(ctx, snapshotOf(t, s.kind, s.value, s.name)); code(err) != api.CodeInvalid || !strings.Contains(err.Error(), s.wrong) {
+			t.Errorf("%s %s: %v", s.kind, s.value, err)
+		}
+	}
 }

@@ -12,20 +12,20 @@ type Drain struct {
 	// Deadline is when it gives up what is not decided; zero: never.
 	Deadline time.Time `json:"deadline,omitzero"`
 	// MaxParallel is how many of its migrations there are at a time.
-	MaxParallel int `json:"max_parallel"`
+	MaxParallel int `json:"max_parallel" minimum:"0" maximum:"1000"`
 	// To are the hosts to choose from; empty: all.
 	To []string `json:"to,omitempty"`
 	// Require are labels that they have to have.
 	Require  Labels  `json:"require,omitempty"`
-	Priority int     `json:"priority,omitempty"`
+	Priority int     `json:"priority,omitempty" minimum:"-100" maximum:"100"`
 	Options  Options `json:"options,omitzero"`
 	// Waiting is what keeps it from going on, if that is not its own migrations.
 	Waiting string `json:"waiting,omitempty"`
 	// Found is how many trees it has taken up, of MaxDrainedTrees at most. Overflows says that it has left more than those unlooked at.
-	Found     int  `json:"found"`
+	Found     int  `json:"found" minimum:"0" maximum:"500"`
 	Overflows bool `json:"overflows,omitempty"`
 	// Migrations is how many it has asked for.
-	Migrations int `json:"migrations"`
+	Migrations int `json:"migrations" minimum:"0"`
 	// Trees are what it has found there, and is still there or has moved.
 	Trees []DrainedTree `json:"trees"`
 }

@@ -9,7 +9,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"time"
+
+	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/replog"
@@ -67,13 +70,25 @@ func (s *Store) Check(setting replog.Setting) error {
 	}
 	return errors.Join(
 		s.Labels.check(setting, migrate.Labels.Validate),
-		s.Drains.check(setting, func(d migrate.Drain) error { return errors.Join(named(d.Host), d.Options.Validate()) }),
+		s.Drains.check(setting, func(d migrate.Drain) error {
+			return errors.Join(named(d.Host), inRange(d), d.Options.Validate(), d.Require.Validate())
+		}),
 		s.Policies.check(setting, func(p migrate.Policy) error { return errors.Join(named(p.Name), p.Validate()) }),
-		s.Limits.check(setting, func(migrate.Limits) error { return named("") }),
+		s.Limits.check(setting, func(l migrate.Limits) error { return errors.Join(named(""), inRange(l)) }),
 		s.Hooks.check(setting, func(h migrate.Hook) error { return errors.Join(named(h.Name), h.Validate()) }),
 		s.HookLogs.check(setting, func(l migrate.HookLog) error { return named(l.Migration) }),
-		s.Balancing.check(setting, api.Balancing.Validate),
+		s.Balancing.check(setting, func(b api.Balancing) error { return errors.Join(named(""), inRange(b), b.Validate()) }),
 	)
+}
+
+// inRange holds a value to the tags of its type, as routes do.
+func inRange[T any](value T) error {
+	var document any
+	text, err := json.Marshal(value)
+	if err == nil {
+		err = json.Unmarshal(text, &document)
+	}
+	return errors.Join(append(huma.NewModelValidator().Validate(reflect.TypeFor[T](), document), err)...)
 }
 
 // A Table is the settings of one kind, by name.
