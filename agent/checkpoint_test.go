@@ -279,7 +279,7 @@ func TestRestoreWithoutConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 		var file bytes.Buffer
-		w, err := checkpoint.NewWriter(&file, checkpoint.About{Program: "v9"}, inventory, c.authority.Credentials(t, trust.RoleAgent, "host-c").Signer())
+		w, err := checkpoint.NewWriter(&file, checkpoint.About{Program: "v9", Host: "host-c"}, inventory, c.authority.Credentials(t, trust.RoleAgent, "host-c").Signer())
 		if err == nil {
 			_, err = w.Write([]byte("pages"))
 		}
@@ -317,7 +317,7 @@ func TestRestoreWithoutConnections(t *testing.T) {
 	}
 }
 
-// TestRestoreChanged: who can write a file, and has no agent's key, has nothing run by that.
+// TestRestoreChanged: who can write a file, and has not its agent's key, has nothing run by that.
 func TestRestoreChanged(t *testing.T) {
 	c := newCluster(t)
 	m := inventory(pid)
@@ -330,17 +330,21 @@ func TestRestoreChanged(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		signer checkpoint.Signer
+		from   string
 		state  migrate.State
 	}{
-		{"unsigned", nil, migrate.StateRefused},
-		{"by an operator", c.authority.Credentials(t, trust.RoleOperator, "anna").Signer(), migrate.StateRefused},
-		{"by another cluster", certtest.New(t).Credentials(t, trust.RoleAgent, "host-c").Signer(), migrate.StateRefused},
-		{"another inventory", &forger{Signer: ours, right: 1}, migrate.StateRefused},
-		{"other pages", &forger{Signer: ours, right: 2}, migrate.StateAborted},
-		{"as it was signed", ours, migrate.StateDone},
+		{"unsigned", nil, "", migrate.StateRefused},
+		{"by another host than it says", c.authority.Credentials(t, trust.RoleAgent, "host-d").Signer(), "", migrate.StateRefused},
+		{"by another host than is asked for", ours, "host-d", migrate.StateRefused},
+		{"by the host that is asked for", ours, "host-c", migrate.StateDone},
+		{"by an operator", c.authority.Credentials(t, trust.RoleOperator, "anna").Signer(), "", migrate.StateRefused},
+		{"by another cluster", certtest.New(t).Credentials(t, trust.RoleAgent, "host-c").Signer(), "", migrate.StateRefused},
+		{"another inventory", &forger{Signer: ours, right: 1}, "", migrate.StateRefused},
+		{"other pages", &forger{Signer: ours, right: 2}, "", migrate.StateAborted},
+		{"as it was signed", ours, "", migrate.StateDone},
 	} {
 		var file bytes.Buffer
-		w, err := checkpoint.NewWriter(&file, checkpoint.About{}, encoded, tt.signer)
+		w, err := checkpoint.NewWriter(&file, checkpoint.About{Host: "host-c"}, encoded, tt.signer)
 		if err == nil {
 			_, err = w.Write([]byte("pages"))
 		}
@@ -348,7 +352,7 @@ func TestRestoreChanged(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, unverified := range []bool{false, true} {
-			talk := c.b.talk(checkpoint.Order{Restore: &checkpoint.Bring{Unverified: unverified}})
+			talk := c.b.talk(checkpoint.Order{Restore: &checkpoint.Bring{From: tt.from, Unverified: unverified}})
 			go func() { _, _ = talk.Data().Write(file.Bytes()) }() // not all of it is read
 			if r := talk.last(); !unverified && r.State != tt.state || unverified && r.State != migrate.StateDone {
 				t.Errorf("%s, unverified %v: %+v", tt.name, unverified, r)

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,7 +28,7 @@ func (a *Agent) restore(ctx context.Context, talk *checkpoint.Talk, order *check
 	}
 	r.PID, r.Command, r.From = file.About.PID, file.About.Command, file.About.Host
 	if !order.Unverified {
-		if err := file.Authenticate(a.verifier); err != nil {
+		if err := file.Authenticate(a.verifier(cmp.Or(order.From, file.About.Host))); err != nil {
 			refuse(&r, migrate.Findingf(migrate.CodeNotAllowed, "--unverified restores it all the same: who has written it can have it run anything, as root", "%v", err))
 			return r
 		}
@@ -88,8 +89,11 @@ func (a *Agent) restore(ctx context.Context, talk *checkpoint.Talk, order *check
 	return r
 }
 
-func (a *Agent) verifier(certificate []byte) (func(digest, signature []byte) error, error) {
-	return a.config.Credentials.Verifier(certificate, trust.AllowRoles(trust.RoleAgent))
+// verifier trusts the agent of one host.
+func (a *Agent) verifier(host string) func(certificate []byte) (func(digest, signature []byte) error, error) {
+	return func(certificate []byte) (func(digest, signature []byte) error, error) {
+		return a.config.Credentials.Verifier(certificate, trust.AllowOnly(trust.Identity{Role: trust.RoleAgent, Name: host}))
+	}
 }
 
 func connectionText(c image.Cut) string {

@@ -36,7 +36,8 @@ write to the same files. Files that the process had open must be there, as they 
 others are not restored: with --drop-connections the process finds them reset.
 
 The agent that has written a file has signed it. One of another cluster, or one that somebody
-has changed, is refused without --unverified.
+has changed, is refused without --unverified. Any agent can sign, and have a file run anything as
+root: where others can write to the file's place, say --from which host it has to be.
 
 All of the file is checked first. Exit code 2 means that it is damaged or of another
 version, or that something stands in the way, and nothing was made; 3 that it failed
@@ -90,8 +91,10 @@ later, and nothing is left.`,
 	flags.StringVar(&host, "host", "", "the `HOST` to run it on (default this host; needed outside of it)")
 	addPIDs(cmd, &bring.PIDs)
 	flags.BoolVar(&bring.DropConnections, "drop-connections", false, "have the process find its TCP connections with others reset")
+	flags.StringVar(&bring.From, "from", "", "accept only a file that the agent of this `HOST` has signed")
 	flags.BoolVar(&bring.Unverified, "unverified", false, "accept a file that no agent of this cluster has signed: who has written it can run anything as root")
 	flags.BoolVar(&bring.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was, and files that it writes and that have changed")
+	cmd.MarkFlagsMutuallyExclusive("from", "unverified")
 	return cmd
 }
 

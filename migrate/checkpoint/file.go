@@ -46,7 +46,7 @@ var (
 	// ErrForeign says that a file is no checkpoint at all.
 	ErrForeign = errors.New("this is no checkpoint")
 	// ErrUnverified says that it is not known to be as somebody who is trusted has written it.
-	ErrUnverified = errors.New("the checkpoint is not signed by an agent of this cluster")
+	ErrUnverified = errors.New("the checkpoint is not signed by the right agent of this cluster")
 )
 
 // A VersionError is a file of another version than this program reads.

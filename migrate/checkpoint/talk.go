@@ -51,6 +51,8 @@ type Bring struct {
 	PIDs          migrate.PIDs `json:"pids,omitempty"`
 	// DropConnections accepts that the copy finds its TCP connections with others reset.
 	DropConnections bool `json:"drop_connections,omitempty"`
+	// From is the host whose agent has to have written the file; empty: any.
+	From string `json:"from,omitempty"`
 	// Unverified accepts a file that no agent of this cluster has signed as it is.
 	Unverified bool `json:"unverified,omitempty"`
 }
