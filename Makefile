@@ -91,7 +91,7 @@ sim: ## the balancer over 1,000 simulated hosts, beside doing nothing and greedy
 	$(GO) run ./coordinator/balance/sim $(or $(RECORDING),coordinator/balance/sim/testdata/lab.jsonl.gz)
 
 .PHONY: fuzz
-fuzz: ## each decoder for FUZZTIME, which is more than a day in all; a table of what was found
+fuzz: ## each decoder for FUZZTIME on a processor of its own, which is 20 hours on two; a table of what was found
 	tools/fuzz $(FUZZTIME) $(DECODERS)
 
 .PHONY: chaos

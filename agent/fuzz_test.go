@@ -142,8 +142,8 @@ func (h *closedHost) start() {
 		Host: h.name, Source: fakeSource{h.machine}, Target: fakeTarget{h.machine}, Addresses: fakeAddresses{h.machine}, Guests: fakeGuests{h.machine},
 		Logger: slog.New(slog.DiscardHandler),
 	}, h.store, Surroundings{
-		Ask: func(context.Context, func(context.Context, migratev1.CoordinatorClient) error) error {
-			return status.Error(codes.Unavailable, "no leader")
+		Ask: func(ctx context.Context, call func(context.Context, migratev1.CoordinatorClient) error) error {
+			return call(ctx, undecided{})
 		},
 		Dial:   h.dial,
 		Glance: func(int, string) (Inspection, bool) { return Inspection{}, true },
@@ -152,6 +152,22 @@ func (h *closedHost) start() {
 		h.t.Fatal(err)
 	}
 	h.agent = agent
+}
+
+// undecided is a coordinator that tells how far the log has come, and nothing of any migration.
+type undecided struct{}
+
+var errNoLeader = status.Error(codes.Unavailable, "no leader")
+
+func (undecided) Report(context.Context, *migratev1.ReportRequest, ...grpc.CallOption) (*migratev1.ReportResponse, error) {
+	return nil, errNoLeader
+}
+
+func (undecided) Decision(_ context.Context, req *migratev1.DecisionRequest, _ ...grpc.CallOption) (*migratev1.DecisionResponse, error) {
+	if req.GetRef().GetMigration() != "" {
+		return nil, errNoLeader
+	}
+	return &migratev1.DecisionResponse{}, nil
 }
 
 func (h *closedHost) close() {

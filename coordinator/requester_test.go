@@ -33,6 +33,7 @@ func FuzzRequester(f *testing.F) {
 	}
 	f.Add("pagurus://agent/host-a", "-1")
 	f.Fuzz(func(t *testing.T, behalf, uid string) {
+		scheme, rest, _ := strings.Cut(behalf, ":")
 		for _, role := range []trust.Role{trust.RoleCoordinator, trust.RoleAgent, trust.RoleOperator, trust.RoleViewer} {
 			self := trust.Identity{Role: role, Name: "self"}
 			r := from(t, self)
@@ -42,7 +43,7 @@ func FuzzRequester(f *testing.F) {
 			switch {
 			case err != nil:
 			case behalf == "" && id == self:
-			case role != trust.RoleCoordinator || id.Validate() != nil || !strings.EqualFold(id.String(), behalf):
+			case role != trust.RoleCoordinator || id.Validate() != nil || id.String() != strings.ToLower(scheme)+":"+rest:
 				t.Errorf("%s on behalf of %q is %s", self, behalf, id)
 			}
 			served := false
