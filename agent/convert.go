@@ -79,7 +79,7 @@ func processesToProto(list []migrate.Process) []*migratev1.Process {
 	for _, p := range list {
 		out = append(out, &migratev1.Process{
 			Pid: int32(p.PID), Ppid: int32(p.PPID), Command: text(p.Command), Uid: uint32(p.UID), State: p.State,
-			Threads: uint32(p.Threads), ResidentBytes: p.ResidentBytes, Sockets: uint32(p.Sockets), Migration: p.Migration,
+			Threads: uint32(p.Threads), ResidentBytes: p.ResidentBytes, Sockets: uint32(p.Sockets), Migration: p.Migration, Start: p.Start,
 		})
 	}
 	return out

@@ -105,7 +105,7 @@ func process(pid int) (migrate.Process, bool, error) {
 	}
 	p := migrate.Process{
 		PID: pid, PPID: status.PPID, Command: status.Name, UID: int(status.UIDs[0]), State: string(status.State),
-		Threads: status.Threads, ResidentBytes: status.RSSBytes,
+		Threads: status.Threads, ResidentBytes: status.RSSBytes, Start: stat.StartTime,
 	}
 	if stat.KernelThread() {
 		return p, true, nil

@@ -279,7 +279,7 @@ func TestListProcesses(t *testing.T) {
 			t.Errorf("%v is in the list", p)
 		case sleep:
 			found = true
-			if p.GetCommand() != "sleep 1000" || p.GetThreads() != 1 || int(p.GetPpid()) != os.Getpid() || p.GetResidentBytes() == 0 || p.GetUid() != uint32(os.Getuid()) || p.GetMigration() != "" {
+			if p.GetCommand() != "sleep 1000" || p.GetThreads() != 1 || int(p.GetPpid()) != os.Getpid() || p.GetResidentBytes() == 0 || p.GetStart() == 0 || p.GetUid() != uint32(os.Getuid()) || p.GetMigration() != "" {
 				t.Errorf("it is listed as %v", p)
 			}
 		}

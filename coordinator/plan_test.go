@@ -225,6 +225,23 @@ func TestPolicyGrowsStricter(t *testing.T) {
 	}
 }
 
+// A migration waits for its process, and does not take the next one with that PID.
+func TestPIDTakenMeanwhile(t *testing.T) {
+	t.Parallel()
+	c := withHosts(t, 1, []int{2, 3})
+	client := c.Operator()
+	must(t, client.SetLimits(t.Context(), migrate.Limits{Cluster: 1}))
+	letGo := holdSources(t, c)
+	c.Await(client, ask(t, client, api.MoveRequest{PID: 2, To: "host-b"}).ID, inState(migrate.StatePrecopy))
+	r := ask(t, client, api.MoveRequest{PID: 3, To: "host-b"})
+	c.World.AddProcess("host-a", 3)
+	letGo()
+	if r = c.Settle(client, r.ID, migrate.StateRefused); !strings.HasSuffix(migrate.Briefly(r.Blockers), "another one has its PID") {
+		t.Errorf("%+v", r)
+	}
+	c.World.MustRunOnlyOn("host-a", 3)
+}
+
 // One at a time, by priority, also under the next leader.
 func TestQueue(t *testing.T) {
 	t.Parallel()

@@ -96,6 +96,8 @@ type Process struct {
 	Sockets       int    `json:"sockets"`
 	Host          string `json:"host"`
 	Migration     string `json:"migration,omitempty"` // the one it is in
+	// Start tells it from others that have had its PID: clock ticks since the boot (starttime, proc_pid_stat(5)); 0: unknown.
+	Start uint64 `json:"-"`
 }
 
 // A Check is the answer to "can it move?".

@@ -22,6 +22,8 @@ type Terms struct {
 	Policies []string `json:"policies,omitempty"`
 	// Placement is what was found of the hosts, if any would do: the chosen one first.
 	Placement []Candidate `json:"placement,omitempty"`
+	// Start is that of the [Process] which had the PID then, if the migration may have to wait.
+	Start uint64 `json:"-"`
 }
 
 // A Candidate is a host that was considered as a destination.

@@ -50,7 +50,7 @@ func (p *Planner) Move(ctx context.Context, r Request) (migrate.Report, error) {
 	}
 	m := scheduler.Move{
 		PID: r.PID, From: r.From, To: r.To, Options: d.options, Key: r.Key, By: r.By, Blockers: d.blockers,
-		Terms:  migrate.Terms{Priority: r.Priority, Cause: r.Cause, Policies: d.policies},
+		Terms:  migrate.Terms{Priority: r.Priority, Cause: r.Cause, Policies: d.policies, Start: d.start},
 		Digest: scheduler.DigestOf(r.PID, r.From, r.To, r.Options.WithDefaults(), r.Require.String(), r.Priority),
 	}
 	// A repeated request is not looked at again: another process may have the PID by now.
@@ -102,6 +102,7 @@ func (p *Planner) check(ctx context.Context, d *draft) (migrate.Check, error) {
 type draft struct {
 	Request
 	options  migrate.Options
+	start    uint64 // of the process
 	policies []string
 	demands  []demand
 	blockers []migrate.Finding
@@ -118,7 +119,7 @@ func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 	store := p.Fleet.Settings
 	d := &draft{Request: r, options: r.Options.WithDefaults(), demands: []demand{{r.Require, migrate.CodeNoHost, "the request"}}}
 	limits, _ := store.Limits.Find("")
-	if policies := store.Policies.All(); len(policies) > 0 || limits != (migrate.Limits{}) && len(r.Options.Users) > 0 {
+	if policies := store.Policies.All(); len(policies) > 0 || limits != (migrate.Limits{}) { // so it may wait
 		all, err := p.Fleet.ProcessesOf(ctx, r.From)
 		if _, silent := errors.AsType[*fleet.SilentError](err); silent { // it may answer preflight, and is not to get past the policies so
 			d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeHostDown, "see that its agent runs and can be reached", "%v", err))
@@ -129,6 +130,9 @@ func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 		tree := migrate.Tree(all, r.PID)
 		if d.obey(policies, tree, labels); err == nil {
 			d.mustOwn(tree)
+		}
+		if len(tree) > 0 {
+			d.start = tree[0].Start
 		}
 	}
 	d.options = limits.Bound(d.options)

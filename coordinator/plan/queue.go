@@ -26,9 +26,12 @@ func (r Rules) Queue(waiting, begun []migrate.Record) map[string]scheduler.Verdi
 	return queue{limits, r.Settings.Policies.All(), r.Settings.Drains.Has}.judge(waiting, begun, time.Now())
 }
 
-// Vet refuses a migration that would get past a policy: the tree has grown while it waited, another process has got the PID, the
+// Vet refuses a migration whose PID another process has got while it waited, or that would get past a policy: the tree has grown, the
 // policy is new or stricter, or the destination has lost a label.
 func (r Rules) Vet(m migrate.Record, tree []migrate.Process) []migrate.Finding {
+	if slices.ContainsFunc(tree, func(p migrate.Process) bool { return p.PID == m.PID && m.Terms.Start != 0 && p.Start != m.Terms.Start }) {
+		return []migrate.Finding{migrate.Findingf(migrate.CodeNoSuchProcess, "see migratectl ps", "process %d has ended while the migration waited, and another one has its PID", m.PID)}
+	}
 	from, _ := r.Settings.Labels.Find(m.From)
 	to, _ := r.Settings.Labels.Find(m.To)
 	for _, policy := range r.Settings.Policies.All() {

@@ -78,7 +78,7 @@ func optionsFromProto(m *raftlogv1.Options) (migrate.Options, error) {
 }
 
 func termsToProto(t migrate.Terms) *raftlogv1.Terms {
-	m := &raftlogv1.Terms{Priority: int64(t.Priority), Cause: t.Cause, Policies: t.Policies}
+	m := &raftlogv1.Terms{Priority: int64(t.Priority), Cause: t.Cause, Policies: t.Policies, Start: t.Start}
 	for _, c := range t.Placement {
 		m.Placement = append(m.Placement, &raftlogv1.Candidate{Host: c.Host, Chosen: c.Chosen, Why: c.Why})
 	}
@@ -86,7 +86,7 @@ func termsToProto(t migrate.Terms) *raftlogv1.Terms {
 }
 
 func termsFromProto(m *raftlogv1.Terms) migrate.Terms {
-	t := migrate.Terms{Priority: int(m.GetPriority()), Cause: m.GetCause(), Policies: m.GetPolicies()}
+	t := migrate.Terms{Priority: int(m.GetPriority()), Cause: m.GetCause(), Policies: m.GetPolicies(), Start: m.GetStart()}
 	for _, c := range m.GetPlacement() {
 		t.Placement = append(t.Placement, migrate.Candidate{Host: c.GetHost(), Chosen: c.GetChosen(), Why: c.GetWhy()})
 	}

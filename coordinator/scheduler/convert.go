@@ -58,7 +58,7 @@ func Processes(list []*migratev1.Process, host string) []migrate.Process {
 		out = append(out, migrate.Process{
 			PID: int(p.GetPid()), PPID: int(p.GetPpid()), Command: clip(p.GetCommand()), UID: int(p.GetUid()),
 			State: Name(p.GetState()), Threads: int(p.GetThreads()), ResidentBytes: p.GetResidentBytes(),
-			Sockets: int(p.GetSockets()), Migration: Name(p.GetMigration()), Host: host,
+			Sockets: int(p.GetSockets()), Migration: Name(p.GetMigration()), Host: host, Start: p.GetStart(),
 		})
 	}
 	return out

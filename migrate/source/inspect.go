@@ -196,9 +196,13 @@ func Describe(pid int) (migrate.Process, error) {
 	if err != nil {
 		return migrate.Process{}, err
 	}
+	stat, err := proc.Stat()
+	if err != nil {
+		return migrate.Process{}, err
+	}
 	p := migrate.Process{
 		PID: pid, PPID: status.PPID, Command: status.Name, UID: int(status.UIDs[1]), State: string(status.State),
-		Threads: status.Threads, ResidentBytes: status.RSSBytes,
+		Threads: status.Threads, ResidentBytes: status.RSSBytes, Start: stat.StartTime,
 	}
 	if line, err := proc.Read("cmdline"); err == nil && len(line) > 0 {
 		p.Command = strings.TrimSpace(string(bytes.ReplaceAll(line, []byte{0}, []byte{' '})))

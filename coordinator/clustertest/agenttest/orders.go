@@ -42,7 +42,7 @@ func (a *Agent) ListProcesses(context.Context, *migratev1.ListProcessesRequest) 
 	resp := &migratev1.ListProcessesResponse{}
 	for pid, hosts := range a.world.runs {
 		if _, ok := hosts[a.Host]; ok {
-			p := tree(int32(pid))[0]
+			p := a.world.tree(int32(pid))[0]
 			p.Migration = busy[pid]
 			resp.Processes = append(resp.Processes, p)
 		}
@@ -50,8 +50,10 @@ func (a *Agent) ListProcesses(context.Context, *migratev1.ListProcessesRequest) 
 	return resp, nil
 }
 
-func tree(pid int32) []*migratev1.Process {
-	return []*migratev1.Process{{Pid: pid, Ppid: 1, Command: fmt.Sprintf("work %d", pid), State: "S", Threads: 2, ResidentBytes: 1 << 20}}
+func (w *World) tree(pid int32) []*migratev1.Process {
+	stored, _ := w.starts.Load(int(pid))
+	start, _ := stored.(uint64)
+	return []*migratev1.Process{{Pid: pid, Ppid: 1, Command: fmt.Sprintf("work %d", pid), State: "S", Threads: 2, ResidentBytes: 1 << 20, Start: start}}
 }
 
 func blockers(codes []migrate.Code) []*migratev1.Finding {
@@ -71,7 +73,7 @@ func (a *Agent) Inspect(_ context.Context, req *migratev1.InspectRequest) (*migr
 		return &migratev1.InspectResponse{Blockers: blockers([]migrate.Code{migrate.CodeNoSuchProcess})}, nil
 	}
 	return &migratev1.InspectResponse{
-		Tree: tree(req.GetPid()), Blockers: blockers(a.InspectBlockers), Inventory: fmt.Append(nil, req.GetPid()),
+		Tree: a.world.tree(req.GetPid()), Blockers: blockers(a.InspectBlockers), Inventory: fmt.Append(nil, req.GetPid()),
 		InventoryAgeNs: int64(inventoryAge), CanAwaitFreeze: a.Hook != nil,
 	}, nil
 }

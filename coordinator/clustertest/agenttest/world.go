@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -41,6 +42,8 @@ type World struct {
 	repeat time.Duration
 
 	demands sync.Map // processors, by PID
+	starts  sync.Map // likewise
+	ticks   atomic.Uint64
 
 	mu     sync.Mutex
 	agents map[string]*Agent
@@ -70,8 +73,9 @@ func (w *World) step(host string, step Step) {
 	}
 }
 
-// AddProcess starts a process on a host.
+// AddProcess starts a process on a host, in the place of one that has the PID.
 func (w *World) AddProcess(host string, pid int) {
+	w.starts.Store(pid, w.ticks.Add(1))
 	w.set(pid, host, true)
 }
 

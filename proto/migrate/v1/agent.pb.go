@@ -619,6 +619,7 @@ type Process struct {
 	ResidentBytes uint64                 `protobuf:"varint,7,opt,name=resident_bytes,json=residentBytes,proto3" json:"resident_bytes,omitempty"`
 	Sockets       uint32                 `protobuf:"varint,8,opt,name=sockets,proto3" json:"sockets,omitempty"`
 	Migration     string                 `protobuf:"bytes,9,opt,name=migration,proto3" json:"migration,omitempty"`
+	Start         uint64                 `protobuf:"varint,10,opt,name=start,proto3" json:"start,omitempty"` // in clock ticks since the boot
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -714,6 +715,13 @@ func (x *Process) GetMigration() string {
 		return x.Migration
 	}
 	return ""
+}
+
+func (x *Process) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
 }
 
 type DescribeRequest struct {
@@ -3880,7 +3888,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\fcarry_limits\x18\x0e \x01(\bR\vcarryLimits\x12\x16\n" +
 	"\x06syslog\x18\x0f \x01(\tR\x06syslog\x12!\n" +
 	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\x12\x14\n" +
-	"\x05users\x18\x11 \x03(\rR\x05users\"\xea\x01\n" +
+	"\x05users\x18\x11 \x03(\rR\x05users\"\x80\x02\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +
@@ -3890,7 +3898,9 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\athreads\x18\x06 \x01(\rR\athreads\x12%\n" +
 	"\x0eresident_bytes\x18\a \x01(\x04R\rresidentBytes\x12\x18\n" +
 	"\asockets\x18\b \x01(\rR\asockets\x12\x1c\n" +
-	"\tmigration\x18\t \x01(\tR\tmigration\"5\n" +
+	"\tmigration\x18\t \x01(\tR\tmigration\x12\x14\n" +
+	"\x05start\x18\n" +
+	" \x01(\x04R\x05start\"5\n" +
 	"\x0fDescribeRequest\x12\"\n" +
 	"\fcapabilities\x18\x01 \x01(\bR\fcapabilities\"\xb5\x02\n" +
 	"\x10DescribeResponse\x12\x12\n" +

@@ -423,6 +423,7 @@ type Terms struct {
 	Cause         string                 `protobuf:"bytes,2,opt,name=cause,proto3" json:"cause,omitempty"`
 	Policies      []string               `protobuf:"bytes,3,rep,name=policies,proto3" json:"policies,omitempty"`
 	Placement     []*Candidate           `protobuf:"bytes,4,rep,name=placement,proto3" json:"placement,omitempty"`
+	Start         uint64                 `protobuf:"varint,5,opt,name=start,proto3" json:"start,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -483,6 +484,13 @@ func (x *Terms) GetPlacement() []*Candidate {
 		return x.Placement
 	}
 	return nil
+}
+
+func (x *Terms) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
 }
 
 type Candidate struct {
@@ -2070,12 +2078,13 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\bblockers\x18\x06 \x03(\v2\x1b.pagurus.raftlog.v1.FindingR\bblockers\x12\x0e\n" +
 	"\x02by\x18\a \x01(\tR\x02by\x12\x16\n" +
 	"\x06digest\x18\b \x01(\tR\x06digest\x12/\n" +
-	"\x05terms\x18\t \x01(\v2\x19.pagurus.raftlog.v1.TermsR\x05terms\"\x92\x01\n" +
+	"\x05terms\x18\t \x01(\v2\x19.pagurus.raftlog.v1.TermsR\x05terms\"\xa8\x01\n" +
 	"\x05Terms\x12\x1a\n" +
 	"\bpriority\x18\x01 \x01(\x03R\bpriority\x12\x14\n" +
 	"\x05cause\x18\x02 \x01(\tR\x05cause\x12\x1a\n" +
 	"\bpolicies\x18\x03 \x03(\tR\bpolicies\x12;\n" +
-	"\tplacement\x18\x04 \x03(\v2\x1d.pagurus.raftlog.v1.CandidateR\tplacement\"I\n" +
+	"\tplacement\x18\x04 \x03(\v2\x1d.pagurus.raftlog.v1.CandidateR\tplacement\x12\x14\n" +
+	"\x05start\x18\x05 \x01(\x04R\x05start\"I\n" +
 	"\tCandidate\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x16\n" +
 	"\x06chosen\x18\x02 \x01(\bR\x06chosen\x12\x10\n" +
