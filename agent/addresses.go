@@ -47,7 +47,7 @@ var announcePauses = []time.Duration{
 // put on: others are not touched. It stays when they are gone: a list of before must
 // not bring them back.
 //
-//	catchUp, set         a list: what is not in it is taken off
+//	hear                 a list: what is not in it is taken off
 //	hush                 a process is frozen: it is undecided who has its addresses
 //	├─ stay              it runs on here, and they are announced once more
 //	└─ depart, speak     it runs elsewhere, and they are taken off
@@ -136,16 +136,28 @@ func (s *serviceAddresses) blockers(prefixes []netip.Prefix) ([]migrate.Finding,
 	return all, nil
 }
 
-// catchUp asks how far the log has come, before this agent puts its first address on by a list. A host that has just booted
+// hear takes a list. Before this agent puts its first address on by one, it asks how far the log has come: a host that has just booted
 // could not tell that the list is a deposed leader's, or has been on its way for long.
-func (s *serviceAddresses) catchUp(ctx context.Context, index uint64, wanted []netip.Prefix) error {
+func (s *serviceAddresses) hear(ctx context.Context, index uint64, wanted, moving []netip.Prefix) (failed map[netip.Addr]error, err error) {
 	s.mu.Lock()
-	needless := s.caughtUp || len(without(wanted, s.known.Prefixes)) == 0
-	if !needless {
+	doubts := !s.caughtUp && len(without(without(wanted, moving), s.known.Prefixes)) > 0
+	if doubts {
 		s.known.Index = max(s.known.Index, index) // so that what is heard while it asks is noted
 	}
 	s.mu.Unlock()
-	for n := 0; !needless; n++ {
+	if doubts {
+		if _, err := s.set(ctx, index, wanted, wanted); err != nil { // what is to go does not wait for the answer
+			return nil, err
+		}
+		if err := s.catchUp(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return s.set(ctx, index, wanted, moving)
+}
+
+func (s *serviceAddresses) catchUp(ctx context.Context) error {
+	for n := 0; ; n++ {
 		resp, err := s.agent.decision(ctx, entry{})
 		if err == nil {
 			s.mu.Lock()
@@ -159,7 +171,6 @@ func (s *serviceAddresses) catchUp(ctx context.Context, index uint64, wanted []n
 			return status.Errorf(codes.Unavailable, "asking a coordinator whether the list is the latest: %v", err)
 		}
 	}
-	return nil
 }
 
 // set makes these the host's service addresses, as the log has them at that index, but for those that are moving and not here.
@@ -409,10 +420,7 @@ func (o orders) SetAddresses(ctx context.Context, req *migratev1.SetAddressesReq
 	if err != nil {
 		return nil, err
 	}
-	if err := o.agent.addresses.catchUp(ctx, req.GetIndex(), without(wanted, moving)); err != nil {
-		return nil, err
-	}
-	failed, err := o.agent.addresses.set(ctx, req.GetIndex(), wanted, moving)
+	failed, err := o.agent.addresses.hear(ctx, req.GetIndex(), wanted, moving)
 	if _, ok := status.FromError(err); !ok {
 		err = status.Error(codes.Internal, err.Error())
 	}

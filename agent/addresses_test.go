@@ -1,12 +1,14 @@
 package agent
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net/netip"
 	"path/filepath"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 
@@ -155,6 +157,30 @@ func TestOldListAfterBoot(t *testing.T) {
 		}
 		h.mustHave([]string{"10.0.0.101"}, "10.0.0.101")
 	}
+}
+
+// An agent that cannot ask a coordinator takes no new address, but gives up what it is told to.
+func TestListWithoutAnswer(t *testing.T) {
+	c := newCluster(t)
+	if err := c.a.setAddresses(1, "10.0.0.100/24"); err != nil {
+		t.Fatal(err)
+	}
+	c.a.mustHave([]string{"10.0.0.100"}, "10.0.0.100")
+	c.a.kill()
+	clear(c.a.known)
+	c.log.mu.Lock()
+	c.log.down = true
+	c.log.mu.Unlock()
+	c.a.start()
+	ctx, cancel := context.WithCancel(t.Context())
+	var listing sync.WaitGroup
+	listing.Go(func() {
+		_, _ = c.a.orders.SetAddresses(ctx, &migratev1.SetAddressesRequest{Index: 2, Prefixes: []string{"10.0.0.101/24"}})
+	})
+	c.log.awaitQuestions(t, 2)
+	c.a.mustHave(nil)
+	cancel()
+	listing.Wait()
 }
 
 // An address that goes along with a process comes with that, and not by a list.
