@@ -1,9 +1,11 @@
 package coordinator_test
 
 import (
+	"strings"
 	"testing"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
@@ -65,6 +67,17 @@ func TestAgentsSpeakForThemselves(t *testing.T) {
 		_, err = coordinator.Report(t.Context(), &migratev1.ReportRequest{Ref: &migratev1.Ref{Migration: "m1"}, Host: "host-a"})
 		if status.Code(err) != codes.PermissionDenied {
 			t.Errorf("report at %s: %v", server, err)
+		}
+	}
+}
+
+// TestLongHeaders: they would be in memory, by each connection of an agent's, before any call is counted.
+func TestLongHeaders(t *testing.T) {
+	coordinator := clustertest.Start(t, 1).Agent("host-a").Coordinator("one")
+	for size, want := range map[int]codes.Code{100: codes.OK, migratev1.MaxHeaderBytes: codes.Internal} {
+		ctx := metadata.AppendToOutgoingContext(t.Context(), "x", strings.Repeat("x", size))
+		if _, err := coordinator.Decision(ctx, &migratev1.DecisionRequest{Host: "host-a"}); status.Code(err) != want {
+			t.Errorf("%d bytes: %v", size, err)
 		}
 	}
 }

@@ -19,7 +19,7 @@ const maxStreams = 1024
 func NewServer(options ...grpc.ServerOption) *grpc.Server {
 	// gRPC sets TCP_USER_TIMEOUT on plain connections alone.
 	alive := grpc.KeepaliveParams(keepalive.ServerParameters{Time: 20 * time.Second, Timeout: 20 * time.Second})
-	return grpc.NewServer(append(options, grpc.Creds(proven{credentials.NewTLS(nil)}), grpc.MaxConcurrentStreams(maxStreams), alive)...)
+	return grpc.NewServer(append(options, grpc.Creds(proven{credentials.NewTLS(nil)}), grpc.MaxConcurrentStreams(maxStreams), grpc.MaxHeaderListSize(MaxHeaderBytes), alive)...)
 }
 
 // ServerTLS has a configuration agree on HTTP/2 (RFC 9113, section 3.2).
