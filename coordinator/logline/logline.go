@@ -22,6 +22,9 @@ var levels = map[string]slog.Level{
 	"ERROR": slog.LevelError,
 }
 
+// maxLineBytes is what is kept of a line: it may quote all that a peer has sent.
+const maxLineBytes = 2000
+
 // A Writer logs each write, which is one line with these libraries, until it is closed: some of
 // their goroutines outlive what has been shut down, and complain of it.
 type Writer struct {
@@ -38,7 +41,7 @@ func (w *Writer) Write(p []byte) (int, error) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
 	if !w.closed {
-		level, message := parse(p)
+		level, message := parse(p[:min(len(p), maxLineBytes)])
 		w.log.Log(context.Background(), level, message)
 	}
 	return len(p), nil

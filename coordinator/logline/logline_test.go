@@ -32,6 +32,10 @@ func TestWriter(t *testing.T) {
 			`level=WARN msg="odd [DEBUG] line"`,
 		},
 		{
+			"too long", func(w io.Writer) { log.New(w, "", 0).Print(strings.Repeat("x", 1<<20)) },
+			`level=WARN msg=` + strings.Repeat("x", maxLineBytes),
+		},
+		{
 			"below the level", func(w io.Writer) { log.New(w, "", 0).Print("[DEBUG] memberlist: Stream connection") },
 			``,
 		},

@@ -32,6 +32,8 @@ const (
 	maxAnswerBytes = 2 * memberlist.MetaMaxSize
 	// maxRumoured bounds the names that gossip can add in a daemon's life. Beyond them a member is let in when it has answered.
 	maxRumoured = 4096
+	// maxAlive bounds the words a second that somebody is alive. Each can leave the timer of a suspicion behind, for more than a minute (aliveNode, state.go).
+	maxAlive = 500
 )
 
 // A question is to one member at one address.
@@ -117,7 +119,7 @@ func (g *Group) ask(ctx context.Context, m Member) (Member, error) {
 		return Member{}, err
 	}
 	config := g.config.Credentials.Client(trust.AllowOnly(trust.Identity{Role: m.Role, Name: m.Name}))
-	conn, err := grpc.NewClient("passthrough:///"+m.Meta.GRPC, grpc.WithTransportCredentials(credentials.NewTLS(config)))
+	conn, err := grpc.NewClient("passthrough:///"+m.Meta.GRPC, grpc.WithTransportCredentials(credentials.NewTLS(config)), grpc.WithMaxHeaderListSize(migratev1.MaxHeaderBytes))
 	if err != nil {
 		return Member{}, err
 	}
@@ -203,13 +205,21 @@ func (c claims) NotifyAlive(n *memberlist.Node) error {
 	return c.g.admit(m)
 }
 
-var errCrowd = fmt.Errorf("%d members have been heard of that had not said who they are", maxRumoured)
+var (
+	errCrowd = fmt.Errorf("%d members have been heard of that had not said who they are", maxRumoured)
+	errBusy  = fmt.Errorf("more than %d a second are heard", maxAlive)
+)
 
 // admit says whether gossip may keep a member in mind.
 func (g *Group) admit(m Member) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if _, known := g.members[m.node()]; known || g.isSelf(m) || g.rumoured[m.node()] {
+	switch _, known := g.members[m.node()]; {
+	case g.isSelf(m):
+		return nil
+	case !g.alive.Allow():
+		return errBusy
+	case known || g.rumoured[m.node()]:
 		return nil
 	}
 	if len(g.rumoured) == maxRumoured {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+	"golang.org/x/time/rate"
 
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/trust"
@@ -65,6 +66,7 @@ type Group struct {
 	stop   context.CancelFunc
 	search sync.WaitGroup
 	claims chan Member // who is to be asked, and where
+	alive  *rate.Limiter
 
 	mu       sync.Mutex
 	heard    map[string]Member // by node name: what gossip says
@@ -97,7 +99,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 	c.Logger = logline.Sparing(c.Logger)
 	g := &Group{
-		config: c, claims: make(chan Member, maxClaims), changed: make(chan struct{}),
+		config: c, claims: make(chan Member, maxClaims), alive: rate.NewLimiter(maxAlive, maxNodes), changed: make(chan struct{}),
 		heard: map[string]Member{}, members: map[string]Member{}, warned: map[string]Member{}, rumoured: map[string]bool{},
 	}
 
@@ -122,9 +124,6 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 		return nil, errors.Join(fmt.Errorf("joining gossip at %s: %w", c.Bind, err), g.lines.Close())
 	}
 	g.list = list
-	if err := g.enter(); err != nil {
-		return nil, errors.Join(err, list.Shutdown(), g.lines.Close())
-	}
 	ctx, g.stop = context.WithCancel(ctx)
 	g.search.Go(func() { g.searchSeeds(ctx) })
 	if c.Credentials != nil {
@@ -133,39 +132,18 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	return g, nil
 }
 
+// create hears nobody before this member has entered itself: a word of an earlier life, or a lie, would have it stay dead to itself
+// (aliveNode, state.go).
 func create(conf *memberlist.Config, at netip.AddrPort) (*memberlist.Memberlist, error) {
 	if conf.Transport == nil {
 		t, err := newTransport(at, conf.SecretKey, conf.Logger)
 		if err != nil {
 			return nil, err
 		}
+		defer t.open()
 		conf.Transport, conf.BindPort, conf.AdvertisePort = t, t.GetAutoBindPort(), t.GetAutoBindPort()
 	}
 	return memberlist.Create(conf)
-}
-
-// enter makes sure that this member takes itself for alive. Others may speak of
-// an earlier life of it, which memberlist hears before it enters itself: if that
-// comes in between the choice of its number and the entry, the entry is too old
-// to count (aliveNode, state.go), and the member stays dead to itself and to all
-// who do not know it yet.
-func (g *Group) enter() error {
-	for range enterTries {
-		if g.entered() {
-			return nil
-		}
-		// A time-out is that of telling others: it is entered all the same.
-		_ = g.list.UpdateNode(tcpTimeout)
-	}
-	return errors.New("entering gossip: others keep saying that this member is dead")
-}
-
-// Once is enough, but for a word that comes in between again.
-const enterTries = 10
-
-func (g *Group) entered() bool {
-	name := nodeName(g.config.Role, g.config.Name)
-	return slices.ContainsFunc(g.list.Members(), func(n *memberlist.Node) bool { return n.Name == name })
 }
 
 // Address is where this member gossips.

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/goleak"
 
+	"github.com/pagurus-project/pagurus/coordinator/member/membertest"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -111,62 +112,39 @@ func TestGroup(t *testing.T) {
 	await(t, coordinator, "host-a/agent=alive", "host-a/coordinator=alive", "host-b/agent=alive")
 }
 
-// A member that comes back while others still talk about its earlier life is
-// one of them again.
+// A member that comes back takes itself for alive, whatever is said of it meanwhile.
 func TestComesBackAmidTalk(t *testing.T) {
-	others := join(t, config("host-a", trust.RoleCoordinator))
-	back := config("host-b", trust.RoleCoordinator, others.Address().String())
-	first := join(t, back)
-	back.Bind = first.Address()
-	await(t, others, "host-a/coordinator=alive", "host-b/coordinator=alive")
+	c := config("host-b", trust.RoleCoordinator)
+	first := join(t, c)
+	c.Bind = first.Address()
+	conn := dial(t, "udp", first)
 	if err := first.Close(); err != nil {
 		t.Fatal(err)
 	}
-	back.tune = func(c *memberlist.Config) {
-		entering := make(chan struct{})
-		c.Delegate = &slowDelegate{Delegate: c.Delegate, entering: entering}
-		c.Alive = &lateWord{entering: entering}
+	// Raised by one, to refute it, this number is the highest that there is.
+	lie := membertest.Liar{Key: key, Behind: 1}.Elsewhere(trust.Identity{Role: c.Role, Name: c.Name}, c.Bind, "nowhere")
+	c.tune = func(conf *memberlist.Config) {
+		conf.Delegate = slowDelegate{conf.Delegate, sync.OnceFunc(func() {
+			if _, err := conn.Write(lie); err != nil {
+				t.Error(err)
+			}
+			<-time.After(100 * time.Millisecond) // nothing tells that it is not heard
+		})}
 	}
-	ctx, stop := context.WithCancel(t.Context())
-	var talk sync.WaitGroup
-	talk.Go(func() {
-		for ctx.Err() == nil {
-			_, _ = others.list.Join([]string{back.Bind.String()})
-		}
-	})
-	defer talk.Wait()
-	defer stop()
-	if again := join(t, back); !again.entered() {
+	if again := join(t, c); again.list.NumMembers() != 1 {
 		t.Error("it takes itself for dead")
 	}
 }
 
-// slowDelegate is asked for the first time right before a member chooses the
-// number of its own entry. It waits until others are heard of.
+// slowDelegate is asked for the first time right before a member enters itself.
 type slowDelegate struct {
 	memberlist.Delegate
-	entering chan struct{}
-	once     sync.Once
+	before func()
 }
 
-func (d *slowDelegate) NodeMeta(limit int) []byte {
-	d.once.Do(func() { d.entering <- struct{}{} }) // somebody is in lateWord
+func (d slowDelegate) NodeMeta(limit int) []byte {
+	d.before()
 	return d.Delegate.NodeMeta(limit)
-}
-
-// lateWord holds what is said first of a member up, and with it its entry, until
-// the entry's number is chosen.
-type lateWord struct {
-	entering chan struct{}
-	once     sync.Once
-}
-
-func (w *lateWord) NotifyAlive(*memberlist.Node) error {
-	w.once.Do(func() {
-		<-w.entering
-		<-time.After(20 * time.Millisecond) // nothing tells when it is
-	})
-	return nil
 }
 
 func TestAnotherKeyIsAnotherCluster(t *testing.T) {

@@ -54,6 +54,27 @@ var (
 	errShape = errors.New("it is no message of gossip")
 )
 
+// These have to be as memberlist's are, in the order of their fields, too: MessagePack may give them by their positions.
+type (
+	pushPullHeader struct {
+		Nodes, UserStateLen int
+		Join                bool
+	}
+	pushNodeState struct {
+		Name        string
+		Addr        []byte
+		Port        uint16
+		Meta        []byte
+		Incarnation uint32
+		State       int
+		Vsn         []uint8
+	}
+	compress struct {
+		Algo uint8
+		Buf  []byte
+	}
+)
+
 // A screen says what is wrong with a message. Any goroutine may use it.
 type screen struct{ aead cipher.AEAD }
 
@@ -146,12 +167,12 @@ func (s screen) stream(r io.Reader) ([]byte, error) {
 // nodes looks at all that a member knows. memberlist would make room for as many as it says.
 func nodes(m []byte) error {
 	d := decoder(m)
-	var header struct{ Nodes, UserStateLen int }
+	var header pushPullHeader
 	if d.Decode(&header) != nil || header.Nodes > maxNodes || header.UserStateLen != 0 {
 		return errShape
 	}
 	for range header.Nodes {
-		var n struct{ Name, Addr, Meta, Vsn string }
+		var n pushNodeState
 		if d.Decode(&n) != nil || len(n.Vsn) != versionBytes || len(n.Name)+len(n.Addr)+len(n.Meta) > 2*memberlist.MetaMaxSize {
 			return errShape
 		}
@@ -162,7 +183,7 @@ func nodes(m []byte) error {
 // inflate returns what is in a message that is compressed, or else itself: at least one byte, and at most so many.
 func inflate(m []byte, most int) ([]byte, error) {
 	if len(m) > 0 && m[0] == compressMsg {
-		var compressed struct{ Buf []byte }
+		var compressed compress
 		if decoder(m[1:]).Decode(&compressed) != nil {
 			return nil, errShape
 		}

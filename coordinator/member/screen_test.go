@@ -124,6 +124,17 @@ func TestInventedMembers(t *testing.T) {
 	}
 }
 
+func TestWordsOfLifeAreBounded(t *testing.T) {
+	g := join(t, config("host-a", trust.RoleCoordinator))
+	other, self := Member{Name: "host-b", Role: trust.RoleAgent}, Member{Name: "host-a", Role: trust.RoleCoordinator}
+	n := 0
+	for ; g.admit(other) == nil && n < 100*maxNodes; n++ {
+	}
+	if n < maxNodes || n == 100*maxNodes || g.admit(self) != nil {
+		t.Errorf("%d are taken, and of its own it says %v", n, g.admit(self))
+	}
+}
+
 // A fuzzedTransport gives memberlist what a test has, and sends nothing.
 type fuzzedTransport struct {
 	memberlist.NodeAwareTransport
@@ -155,6 +166,7 @@ func FuzzGossip(f *testing.F) {
 	dead, _ := s.open(liar.Dead(id), nil)
 	f.Add(membertest.Compound(alive, append([]byte{suspectMsg}, dead[1:]...), dead))
 	f.Add(membertest.Compressed(alive))
+	f.Add(append(membertest.State(1), "\x97\xa1a\xc0\xc0\xa1m\x00\x00\xa6\x01\x05\x02\x00\x00\x00"...))
 	f.Add(append(membertest.State(1), bytes.Replace(alive[1:], []byte("Node"), []byte("Name"), 1)...))
 	f.Add([]byte("\x00\x82\xa5SeqNo\x01\xaaSourceAddr\xa4\x7f\x00\x00\x01"))
 	f.Add([]byte("\x01\x83\xa5SeqNo\x01\xa6Target\xa4\x7f\x00\x00\x01\xa4Port\x01"))

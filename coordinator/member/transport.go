@@ -20,6 +20,7 @@ const maxStreams = 32
 // A transport is memberlist's own, behind a screen.
 type transport struct {
 	*memberlist.NetTransport
+	open    func() // lets in what comes from then on
 	screen  screen
 	lobby   trust.Lobby
 	packets chan *memberlist.Packet
@@ -45,6 +46,11 @@ func newTransport(at netip.AddrPort, key []byte, logger *log.Logger) (_ *transpo
 	if err != nil {
 		return nil, err
 	}
+	t.open = sync.OnceFunc(func() { t.listen(logger) })
+	return t, nil
+}
+
+func (t *transport) listen(logger *log.Logger) {
 	t.passing.Go(func() {
 		pass(t.NetTransport.PacketCh(), t.packets, t.stop, func(p *memberlist.Packet) (*memberlist.Packet, bool) {
 			err := t.screen.packet(p.Buf)
@@ -62,7 +68,6 @@ func newTransport(at netip.AddrPort, key []byte, logger *log.Logger) (_ *transpo
 			return &stream{Conn: conn, screen: t.screen, done: sync.OnceFunc(func() { t.lobby.Leave(conn); <-busy })}, true
 		})
 	})
-	return t, nil
 }
 
 // pass hands on what a filter makes of what comes, until stop is closed.
@@ -91,6 +96,7 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 }
 
 func (t *transport) Shutdown() error {
+	t.open() // what has come has to go somewhere
 	err := t.NetTransport.Shutdown()
 	close(t.stop)
 	t.passing.Wait()

@@ -23,6 +23,7 @@ func (l Liar) Breaks() (datagrams, streams map[string][]byte) {
 		"a bomb":              l.Stream(Compressed(make([]byte, bomb))),
 		"a million nodes":     l.Stream(State(1 << 20)),
 		"too few versions":    l.Stream(texts(append(State(1), 0x82), "Name", "a", "Vsn", "\x01")),
+		"those, by position":  l.Stream(append(State(1), "\x97\xa1a\xc0\xc0\xa6123456\x00\x00\xa1\x01"...)),
 		"a long user message": l.Stream(append(texts([]byte{userMsg, 0x81}, "UserMsgLen"), 0xcf, 0, 0, 0x10, 0, 0, 0, 0, 0)),
 	}
 	return datagrams, streams

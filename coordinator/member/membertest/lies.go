@@ -27,24 +27,27 @@ const (
 )
 
 // A Liar has the key of gossip.
-type Liar struct{ Key []byte }
+type Liar struct {
+	Key    []byte
+	Behind byte // the highest incarnation
+}
 
 // Elsewhere says of a member, which gossips at an address, that all it serves is at another one, and that its disk is full.
 func (l Liar) Elsewhere(id trust.Identity, gossip netip.AddrPort, at string) []byte {
 	meta := fmt.Sprintf(`{"n":%q,"r":%q,"g":%q,"h":%[3]q,"f":%[3]q,"d":true}`, id.Name, id.Role, at)
-	m := texts(about(aliveMsg, id, 4), "Addr", string(gossip.Addr().AsSlice()), "Meta", meta, "Vsn", "\x01\x05\x02\x00\x00\x00", "Port")
+	m := texts(l.about(aliveMsg, id, 4), "Addr", string(gossip.Addr().AsSlice()), "Meta", meta, "Vsn", "\x01\x05\x02\x00\x00\x00", "Port")
 	return l.Datagram(binary.BigEndian.AppendUint16(append(m, 0xcd), gossip.Port()))
 }
 
 // Dead says of a member that it does not answer.
 func (l Liar) Dead(id trust.Identity) []byte {
-	return l.Datagram(texts(about(deadMsg, id, 1), "From", "somebody"))
+	return l.Datagram(texts(l.about(deadMsg, id, 1), "From", "somebody"))
 }
 
 // about begins a message, a map of MessagePack that is to get so many more fields.
-func about(kind byte, id trust.Identity, more byte) []byte {
+func (l Liar) about(kind byte, id trust.Identity, more byte) []byte {
 	m := texts([]byte{kind, 0x80 | (2 + more)}, "Node", id.Name+"/"+string(id.Role), "Incarnation")
-	return append(m, 0xce, 0xff, 0xff, 0xff, 0xff)
+	return append(m, 0xce, 0xff, 0xff, 0xff, 0xff-l.Behind)
 }
 
 func texts(m []byte, all ...string) []byte {
