@@ -81,6 +81,9 @@ func (v *Receiver) Progress() Progress {
 	return v.progress
 }
 
+// Seal makes it a receiver of messages alone: a round is an error from now on. It is called between calls of Next.
+func (v *Receiver) Seal() { v.sink = nil }
+
 // Next places pages up to the next message and returns that. Everything sent
 // before it has been placed by then. At the proper end of the stream it returns
 // io.EOF, and an error that is io.ErrUnexpectedEOF where the stream was cut off.

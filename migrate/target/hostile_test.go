@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -136,9 +137,19 @@ func (l liar) say(kind uint8, message interface{ Encode() ([]byte, error) }) {
 	}
 }
 
+// ones is memory in which all bits are set.
+type ones struct{}
+
+func (ones) Read(_ pageserver.SpaceID, _ []pageserver.Range, buf []byte) ([]pageserver.Range, error) {
+	for i := range buf {
+		buf[i] = 0xff
+	}
+	return nil, nil
+}
+
 // tell has a destination prepare a process, of whose memory it sends nothing, and returns why it has not.
 func (d *destination) tell(o migrate.Options, inventory, layout, state *forgery) (l liar, refused string) {
-	l = liar{d, pageserver.NewSender(d.pages, nil, pageserver.SenderOptions{})}
+	l = liar{d, pageserver.NewSender(d.pages, ones{}, pageserver.SenderOptions{})}
 	inventory.Clocks.Realtime = time.Now().UnixNano()
 	if a := d.do(order{Do: "reserve", Inventory: inventory.encoded(), Options: o}); a.Error != "" || len(a.Blockers) > 0 {
 		return l, fmt.Sprint(a.Error, a.Blockers)
@@ -560,5 +571,31 @@ func TestSignalsForOthers(t *testing.T) {
 	await(t, func() bool { return strings.Contains(status(forged.process.PID), "(zombie)") })
 	if !strings.Contains(status(victim), "ShdPnd:\t0000000000000000") { // where SIGKILL stays, to the end
 		t.Error("the other one was killed, too")
+	}
+}
+
+// Pages that come after the decision are not placed: the process may have executed a setuid program, or another one have its PID.
+func TestLatePages(t *testing.T) {
+	truth, d := honest(t), newDestination(t)
+	forged := truth(t)
+	forged.process.JobStopped = true // it has no memory to run with
+	l, refused := d.tell(limited, truth(t), forged, forged)
+	if a := d.do(order{Do: "commit"}); refused != "" || a.Error != "" {
+		t.Fatal(refused, a.Error)
+	}
+	mappings := forged.process.Memory.Mappings
+	at := mappings[slices.IndexFunc(mappings, func(m image.Mapping) bool { return m.Backing == image.BackingAnonymous && m.Private() })].Start
+	run := pageserver.Run{Space: pageserver.SpaceID(forged.process.Memory.Space), Range: pageserver.Range{First: pageserver.PageNo(at / image.PageSize), Pages: 1}}
+	// The stream ends by the pages, or else by a message that it does not know. Either way nothing is placed after that.
+	_, _ = l.sender.Round(t.Context(), pageserver.RoundSpec{N: 2, Runs: slices.Values([]pageserver.Run{run})})
+	await(t, func() bool { return l.sender.Message(t.Context(), wire.KindBarrier, nil) != nil })
+	memory, err := os.Open(fmt.Sprintf("/proc/%d/root/proc/%d/mem", d.pid, forged.process.PID))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer memory.Close()
+	var first [1]byte
+	if _, err := memory.ReadAt(first[:], int64(at)); err != nil || first[0] != 0 {
+		t.Errorf("its memory has %#x, %v", first, err)
 	}
 }

@@ -93,6 +93,7 @@ func serveDestination() error {
 	if err != nil {
 		return err
 	}
+	file.Close() // or the source would not see the end
 	streams, err := openStreams(os.Getenv("PAGURUS_TEST_STATE"))
 	if err != nil {
 		return err

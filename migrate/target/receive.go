@@ -39,6 +39,7 @@ func (s *Shell) Receive(ctx context.Context, conn net.Conn, prepared func() erro
 		_ = wire.WriteReply(conn, wire.Reply{Kind: wire.Failed, Reason: err.Error()})
 		return err
 	}
+	receiver.Seal() // pages are written as root, by PID, and the process may become anybody's
 	s.signals.Go(func() { s.takeLate(receiver) })
 	return nil
 }
