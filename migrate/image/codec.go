@@ -12,6 +12,7 @@ import (
 const (
 	maxElements = 1 << 22 // of any list
 	maxNesting  = 16
+	maxOptions  = 1 << 24 // of sockets, of which those count once that have the same
 )
 
 var encMode = sync.OnceValue(func() cbor.EncMode {
@@ -82,6 +83,9 @@ func DecodeLayout(data []byte) (*Layout, error) {
 func encode(v any) ([]byte, error) { return encMode().Marshal(v) }
 
 func decode(data []byte, v any) error {
+	if err := Weigh(data, v); err != nil {
+		return err
+	}
 	err := decMode().Unmarshal(data, v)
 	if _, ok := errors.AsType[*cbor.UnknownFieldError](err); ok {
 		return fmt.Errorf("another release has written it (%w): %w", err, errors.ErrUnsupported)

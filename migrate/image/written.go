@@ -89,7 +89,7 @@ func (w *optionWriter) list(options []inet.Option) []byte {
 
 // image gives the sockets their options back, and the files those that came early.
 func (w *writtenImage) image(early *Early) (*Image, error) {
-	m, used := w.Image, w.Used
+	m, used, room := w.Image, w.Used, maxOptions
 	known := make(map[string][]inet.Option) // sockets that have the same ones share them
 	for i := range m.Files {
 		s := m.Files[i].TCP
@@ -103,6 +103,11 @@ func (w *writtenImage) image(early *Early) (*Image, error) {
 			return nil, invalid("a TCP socket without a word about its options")
 		}
 		options, ok := known[string(used[0])]
+		if !ok {
+			if room -= len(used[0]); room < 0 {
+				return nil, invalid("more than %d options of sockets", maxOptions)
+			}
+		}
 		for rest := used[0]; !ok && len(rest) > 0; {
 			place, n := binary.Uvarint(rest)
 			if n <= 0 || place >= uint64(len(w.Options)) {

@@ -173,6 +173,13 @@ var decMode = sync.OnceValue(func() cbor.DecMode {
 	return mode
 })
 
+func decode(data []byte, v any) error {
+	if err := image.Weigh(data, v); err != nil {
+		return err
+	}
+	return decMode().Unmarshal(data, v)
+}
+
 // WriteHello opens a page connection.
 func WriteHello(w io.Writer, h Hello) error { return writeFrame(w, h) }
 
@@ -238,7 +245,7 @@ func readFrame(r io.Reader, v any) error {
 	if _, err := io.ReadFull(r, body); err != nil {
 		return fmt.Errorf("reading a frame: %w", err)
 	}
-	if err := decMode().Unmarshal(body, v); err != nil {
+	if err := decode(body, v); err != nil {
 		return fmt.Errorf("reading a frame: %w", err)
 	}
 	return nil
@@ -250,7 +257,7 @@ func (s *State) Encode() ([]byte, error) { return cbor.Marshal(s) }
 // DecodeState reads a state that may come from anybody, and the image in it, before which early came, or nothing.
 func DecodeState(data []byte, early *image.Early) (*image.Image, *Verify, error) {
 	var s State
-	if err := decMode().Unmarshal(data, &s); err != nil {
+	if err := decode(data, &s); err != nil {
 		return nil, nil, fmt.Errorf("decoding a state: %w", err)
 	}
 	m, err := image.Decode(s.Image, early)
@@ -324,7 +331,7 @@ func (s *Signals) Encode() ([]byte, error) { return cbor.Marshal(s) }
 // DecodeSignals reads signals that may come from anybody.
 func DecodeSignals(data []byte) (*Signals, error) {
 	var s Signals
-	if err := decMode().Unmarshal(data, &s); err != nil {
+	if err := decode(data, &s); err != nil {
 		return nil, fmt.Errorf("decoding signals: %w", err)
 	}
 	for _, p := range s.Processes {
