@@ -19,10 +19,13 @@ import (
 	"github.com/pagurus-project/pagurus/trust"
 )
 
+// maxOrders is how many one connection of a coordinator has under way.
+const maxOrders = 1024
+
 // serveOrders answers coordinators.
 func (a *Agent) serveOrders(l net.Listener) {
 	l = a.gate("gRPC", l, migratev1.ServerTLS(a.config.Credentials.Server(trust.AllowRoles(trust.RoleCoordinator))))
-	a.grpc = migratev1.NewServer(
+	a.grpc = migratev1.NewServer(maxOrders,
 		grpc.MaxRecvMsgSize(migratev1.MaxMessageBytes),
 		grpc.WaitForHandlers(true), // none acts after Close
 		grpc.UnaryInterceptor(func(ctx context.Context, req any, call *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {

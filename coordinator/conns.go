@@ -91,7 +91,7 @@ func (c *conns) to(id trust.Identity) (*grpc.ClientConn, error) {
 	}
 	conn, err := grpc.NewClient("passthrough:///"+m.Meta.GRPC,
 		grpc.WithTransportCredentials(credentials.NewTLS(c.credentials.Client(trust.AllowOnly(id)))),
-		grpc.WithMaxHeaderListSize(migratev1.MaxHeaderBytes),
+		grpc.WithMaxHeaderListSize(migratev1.MaxAnswerHeaderBytes),
 		// Inventories pass through here.
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(migratev1.MaxMessageBytes), grpc.ForceCodecV2(migratev1.Counting(migratev1.MaxAnswerParts))),
 		// A daemon that is back is to be noticed within a second, and a host

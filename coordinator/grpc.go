@@ -24,7 +24,8 @@ import (
 func (s *Server) serveGRPC(l net.Listener) {
 	allow := trust.AllowRoles(trust.RoleAgent, trust.RoleCoordinator)
 	l = s.gate("gRPC", l, migratev1.ServerTLS(s.config.Credentials.Server(allow)))
-	s.grpc = migratev1.NewServer(grpc.InTapHandle(limitCalls()), grpc.ForceServerCodecV2(migratev1.Counting(migratev1.MaxReportParts)), grpc.UnaryInterceptor(s.auditRefusals))
+	s.grpc = migratev1.NewServer(maxStreams, grpc.InTapHandle(limitCalls()), grpc.ForceServerCodecV2(migratev1.Counting(migratev1.MaxReportParts)),
+		grpc.ChainUnaryInterceptor(limitHandlers(), s.auditRefusals))
 	migratev1.RegisterCoordinatorServer(s.grpc, agentCalls{server: s})
 	s.group.Register(s.grpc)
 	s.closeLast("gRPC", func() error { s.grpc.Stop(); return nil })
@@ -38,6 +39,9 @@ func (s *Server) serveGRPC(l net.Listener) {
 // maxAgentCalls is how many calls an agent may have under way, by all its connections. Each can hold a message of 4 MiB.
 const maxAgentCalls = 128
 
+// maxStreams is how many of them one connection may have, and answers that it has not read. More wait at the caller.
+const maxStreams = 64
+
 // limitCalls refuses more before anything of them is read. Agents repeat their calls.
 func limitCalls() tap.ServerInHandle {
 	calls := quota{most: maxAgentCalls}
@@ -47,11 +51,29 @@ func limitCalls() tap.ServerInHandle {
 			return ctx, err
 		}
 		if !calls.take(caller.Name) {
-			return ctx, status.Errorf(codes.ResourceExhausted, "%s has %d calls under way", caller, maxAgentCalls)
+			return ctx, errTooManyCalls(caller)
 		}
 		context.AfterFunc(ctx, func() { calls.giveBack(caller.Name) })
 		return ctx, nil
 	}
+}
+
+// limitHandlers counts them once more, until they have been handled: one that its caller has cancelled may still wait for the log.
+func limitHandlers() grpc.UnaryServerInterceptor {
+	handlers := quota{most: maxAgentCalls}
+	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+		if caller, _ := callerOf(ctx); caller.Role == trust.RoleAgent {
+			if !handlers.take(caller.Name) {
+				return nil, errTooManyCalls(caller)
+			}
+			defer handlers.giveBack(caller.Name)
+		}
+		return handle(ctx, req)
+	}
+}
+
+func errTooManyCalls(caller trust.Identity) error {
+	return status.Errorf(codes.ResourceExhausted, "%s has %d calls under way", caller, maxAgentCalls)
 }
 
 // auditRefusals notes calls about others' migrations. What comes of the others is noted as a decision.

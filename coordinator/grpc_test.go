@@ -74,7 +74,7 @@ func TestAgentsSpeakForThemselves(t *testing.T) {
 // TestLongHeaders: they would be in memory, by each connection of an agent's, before any call is counted.
 func TestLongHeaders(t *testing.T) {
 	coordinator := clustertest.Start(t, 1).Agent("host-a").Coordinator("one")
-	for size, want := range map[int]codes.Code{100: codes.OK, migratev1.MaxHeaderBytes: codes.Internal} {
+	for size, want := range map[int]codes.Code{100: codes.OK, migratev1.MaxCallHeaderBytes: codes.Internal} {
 		ctx := metadata.AppendToOutgoingContext(t.Context(), "x", strings.Repeat("x", size))
 		if _, err := coordinator.Decision(ctx, &migratev1.DecisionRequest{Host: "host-a"}); status.Code(err) != want {
 			t.Errorf("%d bytes: %v", size, err)

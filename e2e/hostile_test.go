@@ -110,13 +110,17 @@ func (h hostile) reports(name string) {
 func (h hostile) hoards(name string) {
 	ctx, cancel := context.WithCancel(h.ctx)
 	defer cancel()
-	conn := h.grpc(name, 7412)
-	for range 200 {
-		if _, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, migratev1.Coordinator_Report_FullMethodName); err != nil {
-			h.t.Fatal(err)
+	var err error
+	for range 4 {
+		conn := h.grpc(name, 7412)
+		for range 50 { // one connection does not take many more
+			if _, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, migratev1.Coordinator_Report_FullMethodName); err != nil {
+				h.t.Fatal(err)
+			}
 		}
+		_, err = migratev1.NewCoordinatorClient(conn).Report(ctx, &migratev1.ReportRequest{}) // is answered when those have been counted
 	}
-	if _, err := migratev1.NewCoordinatorClient(conn).Report(ctx, &migratev1.ReportRequest{}); status.Code(err) != codes.ResourceExhausted {
+	if status.Code(err) != codes.ResourceExhausted {
 		h.t.Errorf("%s answers one more with %v", name, err)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sync/singleflight"
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
@@ -32,7 +33,13 @@ type sharedAgents struct {
 	agents  scheduler.Agents
 	giveWay func(context.Context)
 	waiting singleflight.Group
-	limits  sync.Map // of *rate.Limiter, by the same keys
+	limits  sync.Map // of limit, by the same keys
+}
+
+// A limit is that of one question. An answer that a host is slow to end is in memory meanwhile.
+type limit struct {
+	begun *rate.Limiter
+	open  *semaphore.Weighted
 }
 
 func (s *sharedAgents) Agent(host string) (migratev1.AgentClient, error) {
@@ -48,8 +55,13 @@ func share[T any](ctx context.Context, s *sharedAgents, key string, call func(co
 	answered := s.waiting.DoChan(key, func() (any, error) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), hostPatience) // others may wait when he has gone
 		defer cancel()
-		limit, _ := s.limits.LoadOrStore(key, rate.NewLimiter(rate.Every(sharedEvery), sharedBurst))
-		<-time.After(limit.(*rate.Limiter).Reserve().Delay())
+		stored, _ := s.limits.LoadOrStore(key, limit{rate.NewLimiter(rate.Every(sharedEvery), sharedBurst), semaphore.NewWeighted(sharedBurst)})
+		l := stored.(limit)
+		<-time.After(l.begun.Reserve().Delay())
+		if err := l.open.Acquire(ctx, 1); err != nil {
+			return (*T)(nil), err
+		}
+		defer l.open.Release(1)
 		s.giveWay(ctx)
 		s.waiting.Forget(key) // who comes from now on waits for the next one
 		return call(ctx)

@@ -44,3 +44,24 @@ func TestManyShareAnAnswer(t *testing.T) {
 		}
 	})
 }
+
+// Who asks again and again, and goes, does not have more and more calls wait for a host that is slow.
+func TestSlowAnswersAreFew(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := sharedAgents{giveWay: func(context.Context) {}}
+		var open atomic.Int64
+		for range 300 {
+			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			_, _ = share(ctx, &s, "host", func(ctx context.Context) (*time.Time, error) {
+				if n := open.Add(1); n > sharedBurst {
+					t.Errorf("%d calls at a time", n)
+				}
+				defer open.Add(-1)
+				<-ctx.Done()
+				return nil, ctx.Err()
+			})
+			cancel()
+		}
+		<-time.After(hostPatience)
+	})
+}

@@ -5,8 +5,11 @@ package migratev1
 // What gRPC takes by default is less than that.
 const MaxMessageBytes = 64 << 20
 
-// MaxHeaderBytes bounds a call's headers, and its trailers with the text of its error. gRPC would collect 16 MiB for each connection.
-const MaxHeaderBytes = 64 << 10
+// Bounds on the headers of a call, and on those of its answer with the text of its error. gRPC would collect 16 MiB of each.
+const (
+	MaxCallHeaderBytes   = 2 << 10
+	MaxAnswerHeaderBytes = 64 << 10
+)
 
 // How many messages and texts of lists one message of an agent's may have in it, see [Counting]. An answer tells of each descriptor or
 // connection of a tree or a host; of reports, which tell of rounds and findings, many may be under way.

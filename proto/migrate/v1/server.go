@@ -11,15 +11,12 @@ import (
 	"google.golang.org/grpc/keepalive"
 )
 
-// maxStreams bounds the calls that one connection has under way.
-const maxStreams = 1024
-
 // NewServer makes a gRPC server for a listener whose connections are [*tls.Conn] after their handshakes, by a configuration that
-// has been through ServerTLS.
-func NewServer(options ...grpc.ServerOption) *grpc.Server {
+// has been through ServerTLS. One connection has so many streams: calls that are under way, or whose answers have not been read.
+func NewServer(streams uint32, options ...grpc.ServerOption) *grpc.Server {
 	// gRPC sets TCP_USER_TIMEOUT on plain connections alone.
 	alive := grpc.KeepaliveParams(keepalive.ServerParameters{Time: 20 * time.Second, Timeout: 20 * time.Second})
-	return grpc.NewServer(append(options, grpc.Creds(proven{credentials.NewTLS(nil)}), grpc.MaxConcurrentStreams(maxStreams), grpc.MaxHeaderListSize(MaxHeaderBytes), alive)...)
+	return grpc.NewServer(append(options, grpc.Creds(proven{credentials.NewTLS(nil)}), grpc.MaxConcurrentStreams(streams), grpc.MaxHeaderListSize(MaxCallHeaderBytes), alive)...)
 }
 
 // ServerTLS has a configuration agree on HTTP/2 (RFC 9113, section 3.2).
