@@ -318,6 +318,8 @@ func (m *Migration) sendAgain(ctx context.Context, n uint32, runs []wire.Run) er
 	switch m.repairs++; {
 	case !m.mayHaveMissed() || len(runs) == 0:
 		return errors.New("the destination asks for pages once more without a reason")
+	case m.sums == nil || !m.sums.Covers(runs):
+		return errors.New("the destination asks for pages that were not compared")
 	case m.repairs > maxRepairs:
 		return fmt.Errorf("the destination still lacks pages that the tracker has missed, after %d tries", maxRepairs)
 	}

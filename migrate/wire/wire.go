@@ -1,12 +1,14 @@
 package wire
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 
@@ -292,6 +294,24 @@ func (v *Verify) Differing(ctx context.Context, ours pageserver.Source) ([]Run, 
 		all[i] = Run{Space: uint32(r.Space), First: uint64(r.First), Pages: r.Pages}
 	}
 	return all, err
+}
+
+// Covers reports whether all pages of these runs are among those that are compared.
+func (v *Verify) Covers(runs []Run) bool {
+	byEnd := func(a, b Run) int {
+		return cmp.Or(cmp.Compare(a.Space, b.Space), cmp.Compare(a.First+a.Pages, b.First+b.Pages))
+	}
+	compared := slices.SortedFunc(slices.Values(v.Runs), byEnd)
+	for _, r := range runs {
+		i, _ := slices.BinarySearchFunc(compared, Run{r.Space, r.First, 1}, byEnd)
+		for next := r.First; next < r.First+r.Pages; i++ {
+			if i == len(compared) || compared[i].Space != r.Space || compared[i].First > next {
+				return false
+			}
+			next = compared[i].First + compared[i].Pages
+		}
+	}
+	return true
 }
 
 func (v *Verify) validate() error {

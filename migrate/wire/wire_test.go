@@ -287,3 +287,15 @@ func TestSignals(t *testing.T) {
 		}
 	}
 }
+
+func TestCovers(t *testing.T) {
+	v := Verify{Runs: []Run{{2, 0, 4}, {1, 10, 5}, {1, 15, 5}, {1, 30, 1}}}
+	for r, want := range map[Run]bool{
+		{1, 10, 10}: true, {1, 14, 2}: true, {1, 30, 1}: true, {2, 3, 1}: true,
+		{1, 9, 2}: false, {1, 19, 2}: false, {1, 20, 1}: false, {1, 19, 12}: false, {1, 31, 1}: false, {2, 4, 1}: false, {3, 0, 1}: false,
+	} {
+		if v.Covers([]Run{{2, 0, 4}, r}) != want {
+			t.Errorf("%v: not %v", r, want)
+		}
+	}
+}
