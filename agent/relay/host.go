@@ -238,6 +238,9 @@ func (h *Host) enter(r record, open func(*stream) error) (err error) {
 	if err := r.validate(); err != nil {
 		return err
 	}
+	if h.find(func(s *stream) bool { return s.record.name() == r.name() }) != nil {
+		return fmt.Errorf("stream %s is on this host already", r.ID)
+	}
 	s := h.newStream(r)
 	defer func() {
 		if err != nil {

@@ -189,6 +189,11 @@ func TestGiveWay(t *testing.T) {
 	if life == nil || life.Token != nil || l.at.LifeOf(l.copied) != nil || l.home.LifeOf(l.copied) != nil {
 		t.Fatalf("its life is %v", life)
 	}
+	named := *life
+	named.Token = make([]byte, 32)
+	if err := l.at.EnterLife("another", named, pid, nil); err == nil || !strings.Contains(err.Error(), "already") {
+		t.Errorf("another one in its place: %v", err)
+	}
 	other := &image.Relay{ID: "OTHER"}
 	l.home.GiveWay(t.Context(), other, pid)
 	if l.home.StandsIn(other, l.copied) || l.home.StandsIn(life, pid) || !l.home.StandsIn(life, l.copied) {
