@@ -42,6 +42,9 @@ const maxAgentCalls = 128
 // maxStreams is how many of them one connection may have, and answers that it has not read. More wait at the caller.
 const maxStreams = 64
 
+// maxPassed is how many calls of one agent are passed on at a time: all share one connection. Beyond that it asks the next server.
+const maxPassed = maxStreams / 4
+
 // limitCalls refuses more before anything of them is read. Agents repeat their calls.
 func limitCalls() tap.ServerInHandle {
 	calls := quota{most: maxAgentCalls}
@@ -126,6 +129,10 @@ func pass[Req interface{ GetHost() string }, Resp any](ctx context.Context, s *S
 	if leader == "" || leader == s.config.Name || caller.Role == trust.RoleCoordinator {
 		return none, status.Error(codes.Unavailable, "no coordinator leads at present")
 	}
+	if !s.passing.take(caller.Name) {
+		return none, status.Errorf(codes.Unavailable, "%d calls of %s are being passed on", maxPassed, caller)
+	}
+	defer s.passing.giveBack(caller.Name)
 	client, err := s.conns.Coordinator(leader)
 	if err != nil {
 		return none, status.Error(codes.Unavailable, status.Convert(err).Message())

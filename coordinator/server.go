@@ -45,6 +45,7 @@ type Server struct {
 	audit     *audit
 	group     *member.Group
 	conns     *conns
+	passing   quota // agents' calls, to the leader
 	log       *replog.Log
 	scheduler *scheduler.Scheduler
 	addresses *addresses.Keeper
@@ -85,7 +86,7 @@ func Start(c Config) (_ *Server, err error) {
 		return nil, err
 	}
 	c = c.withDefaults()
-	s := &Server{config: c, logger: c.Logger.With(logline.KeyServer, c.Name), failed: make(chan error, 1)}
+	s := &Server{config: c, logger: c.Logger.With(logline.KeyServer, c.Name), failed: make(chan error, 1), passing: quota{most: maxPassed}}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	defer func() {
 		if err != nil {
