@@ -3,7 +3,6 @@ package image
 import (
 	"bytes"
 	"encoding/binary"
-	"reflect"
 	"strings"
 	"testing"
 
@@ -42,7 +41,6 @@ func TestLargeImagesAreNot(t *testing.T) {
 	if err != nil {
 		t.Error(err)
 	}
-	t.Log(largestPart(reflect.TypeOf(&writtenImage{})), largestPart(reflect.TypeOf(&Layout{})))
 }
 
 func TestTooManyOptions(t *testing.T) {

@@ -12,14 +12,15 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
 
-// CheckQueues is [Limit.Check] for connections that wait to be accepted. They get into listeners of their own ports alone.
-func (l *Limit) CheckQueues(queues *image.AcceptQueues) []string {
+// CheckQueues is [Limit.Check] for connections that wait to be accepted by the listeners of an image, which have these ports.
+func (l *Limit) CheckQueues(queues *image.AcceptQueues, ports map[uint16]bool) []string {
 	if l == nil {
 		return nil
 	}
 	c := check{Limit: l}
 	for _, q := range queues.Queues {
 		for _, s := range q.Connections {
+			c.refuse(!ports[s.Local.Port()], "a connection waits at %v, where the process does not listen", s.Local) // it would be reset
 			c.connection(s)
 		}
 	}

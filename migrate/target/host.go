@@ -229,8 +229,8 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 		return nil, nil, warnings, err
 	}
 	if err = s.prepareHold(c.Inventory); err == nil {
-		if life := c.Inventory.Life; life != nil && c.Entrance != nil && ids == nil {
-			c.Entrance.GiveWay(ctx, life, c.Inventory.Processes[0].PID)
+		if life := c.Inventory.Life; life != nil && c.Entrance != nil && ids == nil && s.maySignal(s.plan.PIDs[0]) { // any host can know of others' lives
+			c.Entrance.GiveWay(ctx, life, s.plan.PIDs[0])
 		}
 		err = s.make(ctx)
 	}

@@ -599,3 +599,36 @@ func TestLatePages(t *testing.T) {
 		t.Errorf("its memory has %#x, %v", first, err)
 	}
 }
+
+// Nobody's connection is reset, or taken in, by saying that it has waited at a listener with another port.
+func TestQueuesOfOthers(t *testing.T) {
+	truth, d := honest(t), newDestination(t)
+	forged := truth(t)
+	forged.process.JobStopped, forged.Waiting = true, 1
+	forged.listener("127.0.0.77:5132", his)
+	l, refused := d.tell(limited, truth(t), forged, forged)
+	if refused != "" {
+		t.Fatal(refused)
+	}
+	other := forged.Files[forged.connection()].TCP
+	l.say(wire.KindQueues, &image.AcceptQueues{Queues: []image.AcceptQueue{{PID: forged.process.PID, FD: 3, Connections: []*tcprepair.Socket{other}}}})
+	if a := d.do(order{Do: "commit"}); !strings.Contains(fmt.Sprint(a), "where the process does not listen") {
+		t.Errorf("%+v", a)
+	}
+}
+
+// Who stands in for another user's process does not give way to one that is said to come home.
+func TestStandInOfAnother(t *testing.T) {
+	truth := honest(t)
+	for _, o := range []migrate.Options{limited, {}} {
+		d, forged := newDestination(t), truth(t)
+		victim := d.do(order{Do: "start"}).PID
+		forged.process.PID, forged.thread.TID, forged.process.PGID, forged.process.SID = victim, victim, victim, victim
+		forged.Life, forged.Clocks.Realtime = &image.Relay{ID: anyLife, Host: "test", Address: "nowhere", Input: true}, time.Now().UnixNano()
+		a := d.do(order{Do: "reserve", Inventory: forged.encoded(), Options: o})
+		status := read(t, fmt.Sprintf("/proc/%d/root/proc/%d/status", d.pid, victim))
+		if spared := strings.Contains(status, "ShdPnd:\t0000000000000000"); spared != o.Unprivileged() {
+			t.Errorf("limited to %v, it is spared: %v; %+v", o.Users, spared, a)
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/migrate/wire"
+	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
 )
 
@@ -16,13 +17,19 @@ import (
 // all others wait meanwhile.
 const queuesTake = 5 * time.Second
 
-// prepareQueues gets ready for as many connections that wait in the source's listeners.
-func (s *Shell) prepareQueues(waiting int) (err error) {
-	if waiting == 0 || s.filler != nil {
+// prepareQueues gets ready for the connections that wait in the source's listeners.
+func (s *Shell) prepareQueues(m *image.Image) (err error) {
+	if m.Waiting == 0 || s.filler != nil {
 		return nil
 	}
+	s.listening = make(map[uint16]bool)
+	for i := range m.Files {
+		if l := m.Files[i].TCP; l != nil && l.State == tcprepair.Listen {
+			s.listening[l.Local.Port()] = true
+		}
+	}
 	if s.filler, err = acceptqueue.NewFiller(); err != nil {
-		return fmt.Errorf("preparing for %d connections that wait to be accepted: %w", waiting, err)
+		return fmt.Errorf("preparing for %d connections that wait to be accepted: %w", m.Waiting, err)
 	}
 	return nil
 }
@@ -38,7 +45,7 @@ func (s *Shell) takeQueues() (lost []error) {
 	defer func() { s.arrival.Waiting = 0 }() // the source says it once
 	queues, err := s.askForQueues()
 	if err == nil {
-		err = beyondRights(s.rights.CheckQueues(queues))
+		err = beyondRights(s.rights.CheckQueues(queues, s.listening))
 	}
 	if err != nil {
 		err = fmt.Errorf("%d connections that waited to be accepted: %w", waiting+len(ahead), err)

@@ -143,7 +143,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	} else if err := save(); err != nil { // what it stages is to be known before
 		return false, err
 	}
-	preparing.Go(func() error { return s.prepareQueues(m.Waiting) })
+	preparing.Go(func() error { return s.prepareQueues(m) })
 	if err = s.beginHold(m); err == nil {
 		err = s.build(ctx, m)
 	}
@@ -229,7 +229,7 @@ func (s *Shell) deliver(signals *wire.Signals) {
 	}
 }
 
-// maySignal reports a process that has not become somebody else's since, as by sudo(8).
+// maySignal reports a process that is one of the users' now: it may have become somebody else's, as by sudo(8).
 func (s *Shell) maySignal(pid int) bool {
 	if s.rights == nil {
 		return true

@@ -50,11 +50,12 @@ type Shell struct {
 	finished  map[int]image.Object // files of that, as finishFiles has left them
 	left      bool                 // some of it could not be removed
 
-	early   resource.EarlyConnections // connections that may be what the state will say
-	arrival resource.Arrival          // what is done at Commit
-	held    *hold.Arrival             // nil: no address comes along, or another agent has made it
-	filler  *acceptqueue.Filler       // nil: nothing waits in the source's listeners
-	queues  chan *image.AcceptQueues  // takes what does
+	early     resource.EarlyConnections // connections that may be what the state will say
+	arrival   resource.Arrival          // what is done at Commit
+	held      *hold.Arrival             // nil: no address comes along, or another agent has made it
+	filler    *acceptqueue.Filler       // nil: nothing waits in the source's listeners
+	listening map[uint16]bool           // the ports of those
+	queues    chan *image.AcceptQueues  // takes what does
 
 	conn    net.Conn
 	signals sync.WaitGroup // the goroutine that takes forwarded signals
