@@ -3,6 +3,7 @@ package resource
 import (
 	"errors"
 	"fmt"
+	"path"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -10,6 +11,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/inotify"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 
 // inotifyFile: inotify(7). Watches are made again on the same paths with the same numbers, and unread events are there again. Where
@@ -60,7 +62,7 @@ var inotifyFile = fileKind{
 		}
 	},
 	open: func(r *TreeRestore, f *image.File) (int, error) {
-		fd, err := newInotify(f.Inotify)
+		fd, err := newInotify(r.Rights, f.Inotify)
 		if err == nil && !watchesLater(r.Image) {
 			if err = r.Rights.Do(func() error { return errors.Join(addWatches(fd, f.Inotify)...) }); err != nil {
 				unix.Close(fd)
@@ -73,7 +75,7 @@ var inotifyFile = fileKind{
 // addWatches makes them, and may be repeated. The program's next one has no number that it is still to hear of.
 func addWatches(fd int, in *image.Inotify) (failed []error) {
 	for _, w := range in.Watches {
-		if err := inotify.Watch(fd, w); err != nil {
+		if err := addWatch(fd, w); err != nil {
 			failed = append(failed, fmt.Errorf("watching %s: %w", w.Path, err))
 		}
 	}
@@ -84,6 +86,17 @@ func addWatches(fd int, in *image.Inotify) (failed []error) {
 		failed = append(failed, err)
 	}
 	return failed
+}
+
+// addWatch follows no link of /proc, which would lead to what the agent has open, whoever it acts as.
+func addWatch(fd int, w image.InotifyWatch) error {
+	dir, err := unix.Openat2(unix.AT_FDCWD, path.Dir(w.Path), &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_MAGICLINKS})
+	if err != nil {
+		return err
+	}
+	defer unix.Close(dir)
+	w.Path = fmt.Sprintf("/proc/self/fd/%d/%s", dir, path.Base(w.Path))
+	return inotify.Watch(fd, w)
 }
 
 // readEvents reads those of an instance as they are now.
@@ -118,9 +131,12 @@ func (d *TreeDump) NoteEvents() error {
 	return nil
 }
 
-// newInotify makes an instance without watches.
-func newInotify(in *image.Inotify) (int, error) {
-	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
+// newInotify makes an instance without watches. It counts among those of who makes it, and so do its watches (fs.inotify.max_user_watches).
+func newInotify(user *rights.Limit, in *image.Inotify) (fd int, err error) {
+	err = user.Do(func() error {
+		fd, err = unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
+		return err
+	})
 	switch {
 	case err != nil:
 	case in.Missed:
@@ -129,7 +145,7 @@ func newInotify(in *image.Inotify) (int, error) {
 		}
 	case len(in.Events) > 0 && inotify.Refill(fd, in.Events) != nil:
 		unix.Close(fd)
-		return newInotify(&image.Inotify{Missed: true})
+		return newInotify(user, &image.Inotify{Missed: true})
 	}
 	return fd, err
 }

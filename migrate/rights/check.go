@@ -32,6 +32,8 @@ func (l *Limit) Check(m *image.Image) []string {
 	for _, p := range m.Addresses {
 		c.refuse(!slices.Contains(l.addresses, p.Addr()), "service address %v would go along", p.Addr())
 	}
+	// With those, watches are made after the decision, by root.
+	c.refuse(len(m.Directories) > 0, "directories would go along")
 	const usualWeight = 100 // CGROUP_WEIGHT_DFL
 	c.refuse(m.Limits["cpu.weight"] > usualWeight, "its control group would have a raised priority (cpu.weight)")
 	return c.found

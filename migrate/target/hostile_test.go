@@ -281,6 +281,9 @@ func gains(dir string) []lie {
 		{"a mark", "root's to set", func(f *forgery) {
 			f.listener("127.0.0.77:5130", his, inet.Option{Level: unix.SOL_SOCKET, Name: unix.SO_MARK, Value: make([]byte, 4)}, inet.Option{Level: unix.SOL_SOCKET, Name: unix.SO_MARK, Value: []byte{1, 0, 0, 0}})
 		}},
+		{"polling that keeps a processor", "root's to set", func(f *forgery) {
+			f.listener("127.0.0.77:5130", his, inet.Option{Level: unix.SOL_SOCKET, Name: unix.SO_PREFER_BUSY_POLL, Value: []byte{1, 0, 0, 0}})
+		}},
 		{"a datagram for another", "has a datagram for", func(f *forgery) {
 			own, other := netip.MustParseAddrPort("127.0.0.77:5130"), netip.MustParseAddrPort("127.0.0.77:53")
 			f.open(image.File{Kind: image.FileUDP, UDP: &udp.Socket{Local: own, UID: his, GID: his, Queue: []udp.Datagram{{From: own, To: other}}}})
@@ -418,6 +421,15 @@ func TestLongVDSO(t *testing.T) {
 	vdso.Digest[0]++
 	vdso.Code = append(vdso.Code, make([]byte, image.PageSize)...)
 	if _, refused := newDestination(t).tell(limited, forged, forged, forged); !strings.Contains(refused, fmt.Sprintf("the source's has %d bytes", len(vdso.Code))) {
+		t.Errorf("the destination says %q", refused)
+	}
+}
+
+// A path by way of /proc would lead into what the agent has open.
+func TestWatchByWayOfTheAgent(t *testing.T) {
+	forged := honest(t)(t)
+	forged.open(image.File{Kind: image.FileInotify, Inotify: &image.Inotify{Watches: []image.InotifyWatch{{Number: 1, Path: "/proc/self/root/tmp", Mask: unix.IN_CREATE}}}})
+	if _, refused := newDestination(t).tell(limited, forged, forged, forged); !strings.Contains(refused, unix.ELOOP.Error()) {
 		t.Errorf("the destination says %q", refused)
 	}
 }

@@ -19,14 +19,14 @@ const queuesTake = 5 * time.Second
 
 // prepareQueues gets ready for the connections that wait in the source's listeners.
 func (s *Shell) prepareQueues(m *image.Image) (err error) {
-	if m.Waiting == 0 || s.filler != nil {
-		return nil
-	}
 	s.listening = make(map[uint16]bool)
 	for i := range m.Files {
 		if l := m.Files[i].TCP; l != nil && l.State == tcprepair.Listen {
 			s.listening[l.Local.Port()] = true
 		}
+	}
+	if m.Waiting == 0 || s.filler != nil {
+		return nil
 	}
 	if s.filler, err = acceptqueue.NewFiller(); err != nil {
 		return fmt.Errorf("preparing for %d connections that wait to be accepted: %w", m.Waiting, err)
