@@ -2,8 +2,10 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
+	"syscall"
 	"testing"
 	"time"
 
@@ -40,6 +42,16 @@ func has(t *testing.T, name string, a netip.Addr) bool {
 // takes a second: a neighbour that has to be asked for again does.
 func mustReach(t *testing.T, from, to string, a netip.Addr) {
 	t.Helper()
+	// Either may still wait for an answer to what it has asked while a link was cut, and then drop what it has queued. That says nothing of a.
+	closed := netip.AddrPortFrom(host(t, to).Address(), 1).String()
+	if err := testbed.Await(limit(t, 20*time.Second), "the hosts to find each other", func() (bool, error) {
+		return errors.Is(within(t, from, func() error {
+			_, err := net.DialTimeout("tcp", closed, time.Second)
+			return err
+		}), syscall.ECONNREFUSED), nil
+	}); err != nil {
+		t.Fatal(err)
+	}
 	var listener net.Listener
 	err := within(t, to, func() (err error) {
 		listener, err = net.Listen("tcp", netip.AddrPortFrom(a, 0).String())
