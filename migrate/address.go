@@ -137,9 +137,13 @@ func (l *Ledger) RestoreAddress(a Address) { l.addresses[a.Prefix.Addr()] = a }
 // Addresses returns all service addresses in order.
 func (l *Ledger) Addresses() []Address {
 	all := slices.SortedFunc(maps.Values(l.addresses), func(a, b Address) int { return a.Prefix.Addr().Compare(b.Prefix.Addr()) })
-	for i, a := range all {
-		r, _ := l.addressHolder(a.Prefix.Addr())
-		all[i].Moving = a.Host == r.From && r.Source == OutcomeOpen || a.Host == r.To && r.Target == OutcomeOpen
+	for _, id := range l.unsettled {
+		r := l.records[id]
+		for _, p := range r.Addresses {
+			if i := slices.IndexFunc(all, func(a Address) bool { return a.Prefix.Addr() == p.Addr() }); i >= 0 {
+				all[i].Moving = all[i].Host == r.From && r.Source == OutcomeOpen || all[i].Host == r.To && r.Target == OutcomeOpen
+			}
+		}
 	}
 	return all
 }
