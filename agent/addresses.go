@@ -166,7 +166,7 @@ func (s *serviceAddresses) catchUp(ctx context.Context) error {
 			return nil
 		}
 		select {
-		case <-time.After(s.agent.config.Timing.pause(n)):
+		case <-time.After(s.agent.timing.pause(n)):
 		case <-ctx.Done():
 			return status.Errorf(codes.Unavailable, "asking a coordinator whether the list is the latest: %v", err)
 		}

@@ -81,7 +81,7 @@ func (v *Receiver) Progress() Progress {
 	return v.progress
 }
 
-// Seal makes it a receiver of messages alone: a round is an error from now on. It is called between calls of Next.
+// Seal makes it a receiver of messages alone: pages are an error from now on. It is called between calls of Next.
 func (v *Receiver) Seal() { v.sink = nil }
 
 // Next places pages up to the next message and returns that. Everything sent

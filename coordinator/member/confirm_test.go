@@ -68,11 +68,7 @@ func TestLies(t *testing.T) {
 	b, kill := daemon(t, ca, victim, g.Address().String())
 	await(t, g, "host-a/coordinator=alive", "host-b/agent=alive")
 	truth, _ := g.Member(victim.Role, victim.Name)
-	conn, err := net.Dial("udp", g.Address().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
+	conn := dial(t, "udp", g)
 	until := func(what string, holds func() bool, lie []byte) {
 		t.Helper()
 		for deadline, tick := time.Now().Add(30*time.Second), time.Tick(10*time.Millisecond); !holds(); <-tick {

@@ -110,9 +110,8 @@ func privileged(level, name int, value []byte) bool {
 	case [2]int{unix.SOL_SOCKET, unix.SO_PRIORITY}:
 		const highest = 6
 		return len(value) > 0 && (value[0] > highest || isSet(value[1:]))
-	case [2]int{unix.SOL_SOCKET, unix.SO_MARK}, [2]int{unix.SOL_IP, unix.IP_TRANSPARENT}, [2]int{unix.SOL_NETLINK, unix.NETLINK_LISTEN_ALL_NSID}:
-		return isSet(value)
-	case [2]int{unix.SOL_SOCKET, unix.SO_DEBUG}, [2]int{unix.SOL_SOCKET, unix.SO_PREFER_BUSY_POLL}, [2]int{unix.SOL_SOCKET, unix.SO_BUSY_POLL_BUDGET}:
+	case [2]int{unix.SOL_SOCKET, unix.SO_MARK}, [2]int{unix.SOL_IP, unix.IP_TRANSPARENT}, [2]int{unix.SOL_NETLINK, unix.NETLINK_LISTEN_ALL_NSID},
+		[2]int{unix.SOL_SOCKET, unix.SO_DEBUG}, [2]int{unix.SOL_SOCKET, unix.SO_PREFER_BUSY_POLL}, [2]int{unix.SOL_SOCKET, unix.SO_BUSY_POLL_BUDGET}:
 		return isSet(value)
 	case [2]int{unix.SOL_SOCKET, unix.SO_TXTIME}: // of struct sock_txtime the clock; zero if it was never set
 		return len(value) >= 4 && (value[0] > unix.CLOCK_MONOTONIC || isSet(value[1:4]))
