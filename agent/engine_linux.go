@@ -17,6 +17,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/source"
 	"github.com/pagurus-project/pagurus/migrate/target"
+	"github.com/pagurus-project/pagurus/tcprepair/forward"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
 )
 
@@ -46,6 +47,7 @@ func NewEngines(ctx context.Context, groups, state string) (*Engines, error) {
 	if err != nil {
 		return nil, errors.Join(err, from.Close())
 	}
+	_ = forward.Guard() // so that it is no migration's doing; a host that cannot have it says so when guests come
 	return &Engines{source: from, target: to, stops: []func(){repeatedly(sweepGroupsEvery, to.Sweep), repeatedly(sweepGuestsEvery, to.SweepGuests)}}, nil
 }
 

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
 	"io"
 	"net"
@@ -175,6 +176,51 @@ func TestGuestsKilled(t *testing.T) {
 					t.Error(err)
 				}
 			})
+		}
+	}
+}
+
+// TestGuestsGainNothing: a user's program finds no way to use the socket of a guest for a connection from another host's address,
+// whether it has brought it along or accepted it there. Nor does the next host, at home, take that for an option of its own.
+func TestGuestsGainNothing(t *testing.T) {
+	need(t, "python3")
+	ctx := limit(t, 2*time.Minute)
+	at, victim := netip.AddrPortFrom(host(t, "host-a").Address(), 7397), netip.AddrPortFrom(host(t, "client").Address(), 7398)
+	var wire net.PacketConn
+	if err := within(t, "client", func() (err error) { wire, err = net.ListenPacket("ip4:tcp", victim.Addr().String()); return err }); err != nil {
+		t.Fatal(err)
+	}
+	defer wire.Close()
+	server := start(ctx, t, "host-a", "python3", script(t, "anew.py"), fmt.Sprint(at.Port()), victim.Addr().String(), fmt.Sprint(victim.Port()), "$ASK")
+	orders := dialWaiter(t, at)
+	order := func(what string) {
+		t.Helper()
+		orders.say(t, what+"\n")
+		if got, err := orders.lines.ReadString('\n'); err != nil || got != "done\n" {
+			t.Fatalf("%s: the server says %q, %v", what, got, err)
+		}
+	}
+	dialWaiter(t, at)
+	order("accept")
+	dialWaiter(t, at) // waits
+	for _, to := range []string{"host-c", "host-a", "host-b"} {
+		moved(ctx, t, server, to, "--user", "54321")
+	}
+	order("accept")
+	order("connect")
+	if err := wire.SetDeadline(time.Now().Add(time.Minute)); err != nil {
+		t.Fatal(err)
+	}
+	for segment := make([]byte, 1500); ; {
+		_, from, err := wire.ReadFrom(segment)
+		switch {
+		case err != nil:
+			t.Fatal(err)
+		case binary.BigEndian.Uint16(segment[2:]) != victim.Port():
+		case from.String() == host(t, "host-b").Address().String(): // the last one, which is honest
+			return
+		default:
+			t.Errorf("a SYN from %v", from)
 		}
 	}
 }

@@ -125,7 +125,7 @@ func (a *Arrival) Arrive(early *EarlyConnections) (lost []error) {
 	}
 	lost = append(lost, forEach(a.Connections, func(fd int, s *tcprepair.Socket) error {
 		if guests[flowOf(s)] {
-			if err := inet.SetTransparent(fd, s.IPv6, 1); err != nil {
+			if err := inet.MakeGuest(fd, s.IPv6); err != nil {
 				return errors.Join(err, tcprepair.Reset(fd))
 			}
 		}

@@ -349,7 +349,8 @@ func HostAddresses(best netip.Addr) ([]netip.Addr, error) {
 	return all, nil
 }
 
-// hideTransparency takes the option that guests need, and do not know of, out of what was read.
+// hideTransparency takes the option that guests need, and do not know of, out of what was read. It is there still
+// if they have a mark of their own (inet.MakeGuest).
 func hideTransparency(s *tcprepair.Socket) {
 	s.Options = slices.Clone(s.Options)
 	for i := range s.Options {

@@ -34,7 +34,7 @@ var (
 func (f *Filler) Put(listener int, s *tcprepair.Socket) error { return f.put(listener, s, false) }
 
 // PutGuest does that for a connection at another host's address, whose packets are delivered here
-// all the same (package forward). It has IP_TRANSPARENT then, for which the listener has it for
+// all the same (package forward). It is as by inet.MakeGuest then, for which the listener is so for
 // that moment.
 func (f *Filler) PutGuest(listener int, s *tcprepair.Socket) error { return f.put(listener, s, true) }
 
@@ -83,7 +83,12 @@ func (f *Filler) putInto(listener int, s *tcprepair.Socket, guest bool, group ui
 		}
 		defer func() { err = errors.Join(err, shared(listener, grouped)) }()
 	}
-	if err := inet.Abroad(listener, s.IPv6, guest, func() error { return f.connect(listener, s, group) }); err != nil {
+	if guest {
+		err = inet.MakingGuests(listener, s.IPv6, func() error { return f.connect(listener, s, group) })
+	} else {
+		err = f.connect(listener, s, group)
+	}
+	if err != nil {
 		return err
 	}
 	if err := f.fill(s, guest); err != nil {

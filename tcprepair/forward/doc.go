@@ -17,7 +17,8 @@
 // its next host, and Set at the last one takes along what still comes there.
 //
 // A guest's socket needs IP_TRANSPARENT (ip(7)) all its life, or IPv4 finds no way for
-// what it sends. Its packets have another sender's address: the network has to let them
+// what it sends (inet.MakeGuest); Guard sees to it that this serves no other connection.
+// Its packets have another sender's address: the network has to let them
 // pass, and the guests' host must take packets of the client from the device by which they
 // come (rp_filter). Both hosts look for IPv6 neighbours from the link-local address of the
 // device: it must have one.
@@ -27,7 +28,7 @@
 // A move begins with holds at both hosts, of just the flows, at their devices and "lo". Then
 //
 //   - at the next host: Remove what it forwards itself, or packets come back to it; Admit,
-//     unless it is the home; restore the socket, early if it is a guest, with IP_TRANSPARENT;
+//     unless it is the home; restore the socket, early if it is a guest, and inet.MakeGuest;
 //   - hold.LetOut there, and Activate;
 //   - at the last host: Dismiss; Set, with the hold's own device; hold.Reinject, which has
 //     Set called at home, if that is a third host, and here with all devices;

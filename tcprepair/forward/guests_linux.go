@@ -1,6 +1,7 @@
 package forward
 
 import (
+	"errors"
 	"sync"
 
 	"github.com/google/nftables"
@@ -23,7 +24,7 @@ func guests(name string) *nftables.Table {
 // or a process of this host sends them. The name distinguishes guests as that of a Forward
 // does. What has the same name is replaced, at once.
 func Admit(name string, flows []Flow) error {
-	if err := validate(name, flows); err != nil {
+	if err := errors.Join(Guard(), validate(name, flows)); err != nil {
 		return err
 	}
 	routing.Lock()

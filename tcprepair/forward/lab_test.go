@@ -316,7 +316,9 @@ func (l *lab) clean() {
 			}
 			tables, err := conn.ListTables()
 			for _, t := range tables {
-				l.t.Errorf("%s: the firewall's table %s is left", h.name, t.Name)
+				if t.Name != GuardTable {
+					l.t.Errorf("%s: the firewall's table %s is left", h.name, t.Name)
+				}
 			}
 			rules, err1 := netlink.RuleList(netlink.FAMILY_ALL)
 			for _, r := range rules {

@@ -31,8 +31,11 @@ func Unknown(err error) bool {
 }
 
 // Read reads all options of a socket that is not in repair mode, but for those of ReadUnconnected.
+// They are the program's: what MakeGuest has set is not among them.
 func (t *Table) Read(fd int, ipv6 bool) ([]Option, error) {
-	return t.read(fd, func(only Family) bool { return only == Any || only == IPv6 && ipv6 })
+	all, err := t.read(fd, func(only Family) bool { return only == Any || only == IPv6 && ipv6 })
+	hideGuest(all)
+	return all, err
 }
 
 // ReadUnconnected reads those that only sockets without a connection have.
