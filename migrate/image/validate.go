@@ -26,15 +26,10 @@ const (
 	maxTerminals      = 1 << 20 // NR_UNIX98_PTY_MAX (include/linux/devpts_fs.h)
 	controlCharacters = 19      // NCCS (include/uapi/asm-generic/termbits.h)
 
-	maxPassed     = 253 // SCM_MAX_FD (include/net/scm.h)
-	maxSocketName = 108 // UNIX_PATH_MAX (include/uapi/linux/un.h)
-
 	maxRelayID = 64
 
 	creating = 0o1100     // O_CREAT and O_TRUNC, which no open file has any more (do_dentry_open, fs/open.c)
 	unnamed  = 0o20000000 // __O_TMPFILE, by which to open a directory is to make a file
-
-	sockStream, sockDatagram, sockPackets = 1, 2, 5 // SOCK_STREAM, SOCK_DGRAM, SOCK_SEQPACKET
 )
 
 // ErrInvalid says that an image contradicts itself or its bounds.
@@ -59,9 +54,17 @@ func (m *Image) Validate() error {
 	if err := validateSurroundings(&m.Surroundings); err != nil {
 		return err
 	}
+	masters := make(map[Index]bool)
 	for i := range m.Files {
-		if err := m.validateFile(&m.Files[i]); err != nil {
+		f := &m.Files[i]
+		if err := m.validateFile(f); err != nil {
 			return fmt.Errorf("file %d: %w", i, err)
+		}
+		if f.Kind == FileTerminal && f.Master { // which cannot be opened again
+			if masters[f.Terminal] {
+				return invalid("terminal %d has two masters", f.Terminal)
+			}
+			masters[f.Terminal] = true
 		}
 	}
 	for i, p := range m.Pipes {
@@ -84,38 +87,7 @@ func (m *Image) Validate() error {
 			return fmt.Errorf("terminal %d: %w", i, err)
 		}
 	}
-	for i, s := range m.Sockets {
-		if s.Type != sockStream && s.Type != sockDatagram && s.Type != sockPackets {
-			return invalid("socket %d is of type %d", i, s.Type)
-		}
-		if s.Peer < None || s.Peer >= len(m.Sockets) || s.Peer != None && (m.Sockets[s.Peer].Listens || m.Sockets[s.Peer].Client != nil) {
-			return invalid("socket %d has peer %d of %d, or one without a connection", i, s.Peer, len(m.Sockets))
-		}
-		if s.To < None || s.To >= len(m.Sockets) || s.Backlog < 0 || s.Listens && (s.Ended || s.Peer != None) {
-			return invalid("socket %d sends to %d of %d, or listens with a connection", i, s.To, len(m.Sockets))
-		}
-		if len(s.Name) > maxSocketName || len(s.ToName) > maxSocketName {
-			return invalid("socket %d has a name of %d bytes, and sends to one of %d", i, len(s.Name), len(s.ToName))
-		}
-		for _, q := range s.Queue {
-			if len(q.Passed) > maxPassed || slices.ContainsFunc(q.Passed, func(f Index) bool { return f < 0 || f >= len(m.Files) }) {
-				return invalid("socket %d has a message with %d descriptors of %d files", i, len(q.Passed), len(m.Files))
-			}
-		}
-		if len(s.Clients) > 0 && (!s.Listens || slices.ContainsFunc(s.Clients, func(c Index) bool { return !m.canWait(c, s.Type) })) {
-			return invalid("socket %d has clients that wait for nobody", i)
-		}
-		connected := s.Ended || s.Peer != None
-		if s.Accepted && (!connected || len(s.Name) == 0 || s.Name[0] != 0 || s.Peer != None && m.Sockets[s.Peer].Accepted) {
-			return invalid("socket %d was accepted without a connection or a name, or as its peer was", i)
-		}
-		if s.File != nil {
-			if err := validatePath(s.File.Path); err != nil {
-				return fmt.Errorf("socket %d: %w", i, err)
-			}
-		}
-	}
-	if err := m.validateClients(); err != nil {
+	if err := m.validateSockets(); err != nil {
 		return err
 	}
 	if err := m.validateIPC(); err != nil {
@@ -170,31 +142,6 @@ func (t *Terminal) validate() error {
 		if len(q.Taken) > MaxTerminal || len(q.Behind) > MaxTerminal || !slices.IsSorted(q.Ends) ||
 			len(q.Ends) > 0 && (q.Ends[0] < 0 || q.Ends[len(q.Ends)-1] >= len(q.Taken)) {
 			return invalid("a queue of %d and %d bytes, with %d ends", len(q.Taken), len(q.Behind), len(q.Ends))
-		}
-	}
-	return nil
-}
-
-// canWait reports a socket that can be the client of a listener of that type.
-func (m *Image) canWait(i Index, listener int) bool {
-	if i < 0 || i >= len(m.Sockets) {
-		return false
-	}
-	s := &m.Sockets[i]
-	return s.Client != nil && s.Type == listener && s.Type != sockDatagram && !s.Listens && !s.Ended && s.Peer == None
-}
-
-// validateClients wants each to wait in one listener: what it has sent ahead is sent to whatever it is connected to.
-func (m *Image) validateClients() error {
-	waits := make([]int, len(m.Sockets))
-	for i := range m.Sockets {
-		for _, c := range m.Sockets[i].Clients {
-			waits[c]++
-		}
-	}
-	for i, n := range waits {
-		if m.Sockets[i].Client != nil && n != 1 {
-			return invalid("socket %d waits in %d listeners", i, n)
 		}
 	}
 	return nil

@@ -75,9 +75,20 @@ func (r *ProcessRestore) connectFile(f *image.File, fd int) error {
 // turned on (fcntl(2), F_SETSIG), so the shell does it. What was opened with the flag only seems to have it.
 func (r *ProcessRestore) turnOnSignals(f *image.File, fd int) error {
 	b := r.batch()
+	// A terminal without an owner gets its foreground group for one, in root's name (__tty_fasync, drivers/tty/tty_io.c).
+	ownerless := f.Owner == nil || f.Owner.ID == 0
+	if ownerless && f.Kind == image.FileTerminal {
+		ask := r.batch()
+		call := ask.Call(unix.SYS_GETPID)
+		if err := ask.RunAll(r.Ctx); err != nil {
+			return err
+		}
+		self, _ := ask.Result(call) // has not failed
+		b.Call(unix.SYS_FCNTL, uintptr(fd), unix.F_SETOWN, self)
+	}
 	b.Call(unix.SYS_FCNTL, uintptr(fd), unix.F_SETFL, uintptr(f.Flags&^unix.O_ASYNC))
 	b.Call(unix.SYS_FCNTL, uintptr(fd), unix.F_SETFL, uintptr(f.Flags))
-	if f.Owner == nil || f.Owner.ID == 0 { // a terminal has got one by that, in root's name (__tty_fasync, drivers/tty/tty_io.c)
+	if ownerless {
 		b.Call(unix.SYS_FCNTL, uintptr(fd), unix.F_SETOWN, 0)
 	}
 	return b.RunAll(r.Ctx)

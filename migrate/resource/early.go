@@ -215,7 +215,9 @@ func (e *EarlyConnections) Make(seen *image.Early, along []netip.Prefix) error {
 			return rest.IPv6 == other.IPv6 && inet.SameOptions(rest.Options, other.Options)
 		})
 		if same < 0 {
-			same, rests = len(rests), append(rests, rest)
+			const most = 64 // or each would be compared with all others
+			rests = append(rests[:min(len(rests), most)], rest)
+			same = len(rests) - 1
 		}
 		e.made[i].rest = rests[same]
 	}

@@ -185,6 +185,9 @@ func restoreEpoll(r *ProcessRestore, f *image.File, fd int) error {
 	first := r.registrar(fd)
 	for i := range f.Epoll {
 		w := f.Epoll[i]
+		if _, ok := r.files[w.File]; !ok {
+			return fmt.Errorf("it watches file %d, which nobody has", w.File)
+		}
 		if !isSilent(w.Events) {
 			continue
 		}

@@ -50,9 +50,9 @@ var eventFile = fileKind{
 			return 0, err
 		}
 		if err := addEvents(fd, f.Event.Count); err != nil {
-			return 0, err
+			return 0, errors.Join(err, unix.Close(fd))
 		}
-		return fd, setStatusFlags(fd, f.Flags)
+		return flagged(f, fd, nil)
 	},
 }
 

@@ -321,6 +321,9 @@ func (r *TreeRestore) openFile(index image.Index) error {
 	if _, ok := r.files[index]; ok {
 		return nil
 	}
+	if err := r.all[0].Ctx.Err(); err != nil {
+		return err
+	}
 	f := &r.Image.Files[index]
 	fd, err := fileKinds[f.Kind].open(r, f)
 	if err != nil {

@@ -95,10 +95,7 @@ var pipeEnd = fileKind{
 		if used := (pipeUse{f.Pipe, which}); f.Path == "" && access != unix.O_RDWR && !r.pipesUsed[used] {
 			r.pipesUsed[used] = true
 			fd, err := unix.FcntlInt(uintptr(end), unix.F_DUPFD_CLOEXEC, 0)
-			if err != nil {
-				return 0, err
-			}
-			return fd, setStatusFlags(fd, f.Flags)
+			return flagged(f, fd, err)
 		}
 		// Another description. Packet mode (O_DIRECT) can be set but not asked for at opening, and
 		// who opens the only end of a named pipe would wait for another one.
@@ -107,10 +104,7 @@ var pipeEnd = fileKind{
 			limit = nil // without a name it is the tree's alone, whoever has made it
 		}
 		fd, err := limit.Open(descriptorPath(ends[0]), f.Flags&^unix.O_DIRECT|unix.O_NONBLOCK|unix.O_CLOEXEC)
-		if err != nil {
-			return 0, err
-		}
-		return fd, setStatusFlags(fd, f.Flags)
+		return flagged(f, fd, err)
 	},
 }
 

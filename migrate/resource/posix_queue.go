@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -144,7 +145,7 @@ func (c *Check) checkPosixQueues() {
 			c.Block(migrate.CodeIPC, "remove it there (mq_unlink(3)), or choose another host", "%v", err)
 		}
 		name := rand.Text()
-		fd, err := newPosixQueue(q, name)
+		fd, err := tryPosixQueue(q, name)
 		if err != nil {
 			c.Block(migrate.CodePrivilege, "raise the limits in /proc/sys/fs/mqueue there, and RLIMIT_MSGQUEUE of the agent", "the POSIX message queue /%s has room for %d messages of %d bytes: %v", q.Name, q.Most, q.Bytes, err)
 			continue
@@ -154,18 +155,25 @@ func (c *Check) checkPosixQueues() {
 	}
 }
 
-// newPosixQueue makes an empty one.
-func newPosixQueue(q *image.PosixQueue, name string) (int, error) {
-	// What fits depends on the limit of who makes it.
-	var limit unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_MSGQUEUE, &limit) == nil {
-		if ownCapabilities()&(1<<unix.CAP_SYS_RESOURCE) != 0 {
-			limit.Max = math.MaxUint64
-		}
-		limit.Cur = limit.Max
-		_ = unix.Setrlimit(unix.RLIMIT_MSGQUEUE, &limit) // the queue tells
+// tryPosixQueue makes an empty one, as root's.
+func tryPosixQueue(q *image.PosixQueue, name string) (int, error) {
+	limit := mostForQueues()
+	_ = unix.Setrlimit(unix.RLIMIT_MSGQUEUE, &limit) // the queue tells
+	return openQueue(name, unix.O_RDWR|unix.O_CREAT|unix.O_EXCL, 0o600, roomOf(q))
+}
+
+// mostForQueues is the highest RLIMIT_MSGQUEUE that this process can set. What fits depends on that of who makes a queue.
+func mostForQueues() (limit unix.Rlimit) {
+	_ = unix.Getrlimit(unix.RLIMIT_MSGQUEUE, &limit) // cannot fail
+	if ownCapabilities()&(1<<unix.CAP_SYS_RESOURCE) != 0 {
+		limit.Max = math.MaxUint64
 	}
-	return openQueue(name, unix.O_RDWR|unix.O_CREAT|unix.O_EXCL|unix.O_NONBLOCK, 0o600, &posixAttributes{most: int64(q.Most), bytes: int64(q.Bytes)})
+	limit.Cur = limit.Max
+	return limit
+}
+
+func roomOf(q *image.PosixQueue) *posixAttributes {
+	return &posixAttributes{most: int64(q.Most), bytes: int64(q.Bytes)}
 }
 
 // makePosixQueues makes the queues with their content, and all descriptions of them. Those without a name come first, as
@@ -183,22 +191,49 @@ func (r *TreeRestore) makePosixQueues() error {
 	return nil
 }
 
+// createPosixQueue has a shell make an empty one, which is root's. Its room counts against the real user of who makes it,
+// for good (mqueue_get_inode, ipc/mqueue.c): root's own would soon be used up.
+func (r *TreeRestore) createPosixQueue(q *image.PosixQueue, name string) error {
+	const unchanged = ^uintptr(0)
+	shell := r.all[0]
+	limit := mostForQueues()
+	if err := unix.Prlimit(shell.Process.PID, unix.RLIMIT_MSGQUEUE, &limit, nil); err != nil {
+		return fmt.Errorf("raising RLIMIT_MSGQUEUE: %w", err)
+	}
+	b := shell.batch()
+	b.Call(unix.SYS_SETRESUID, uintptr(q.UID), unchanged, unchanged)
+	made := b.Call(unix.SYS_MQ_OPEN, b.String(name), unix.O_RDWR|unix.O_CREAT|unix.O_EXCL, 0o600, parasite.Struct(b, roomOf(q)))
+	b.Call(unix.SYS_SETRESUID, 0, unchanged, unchanged)
+	b.Call(unix.SYS_CLOSE_RANGE, 0, math.MaxUint32, 0)              // it has no others yet
+	if err := b.Run(context.WithoutCancel(shell.Ctx)); err != nil { // or nobody would know of it
+		return err
+	}
+	if _, err := b.Result(made); err != nil {
+		return err
+	}
+	return b.Err()
+}
+
 func (r *TreeRestore) makePosixQueue(index image.Index, q *image.PosixQueue) error {
 	name := q.Name
-	fd, err := newPosixQueue(q, name)
+	err := r.createPosixQueue(q, name)
 	if q.Removed && errors.Is(err, unix.EEXIST) {
 		name = rand.Text()
-		fd, err = newPosixQueue(q, name)
+		err = r.createPosixQueue(q, name)
 	}
 	if err != nil {
 		return err
 	}
-	defer unix.Close(fd)
 	if q.Removed {
 		defer func() { _ = unlinkQueue(name) }() // we have just made it
 	} else {
 		r.made.Posix = append(r.made.Posix, PosixName{Name: name})
 	}
+	fd, err := openQueue(name, unix.O_RDWR|unix.O_NONBLOCK, 0, nil)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
 	for i := range r.Image.Files {
 		f := &r.Image.Files[i]
 		if f.Kind != image.FileQueue || f.Queue != index {
@@ -237,6 +272,9 @@ var notifications = processKind{
 			})
 			if at < 0 {
 				return fmt.Errorf("it does not have the queue /%s open", r.Image.PosixQueues[i].Name)
+			}
+			if n.Way != sigevSignal && n.Way != sigevNone {
+				return fmt.Errorf("it is told of messages in the way %d", n.Way)
 			}
 			b := r.batch()
 			event := sigeventABI{value: n.Value, signo: int32(n.Signal), notify: int32(n.Way)}

@@ -28,8 +28,13 @@ func reopenAs(limit *rights.Limit, at, flags int) (int, error) {
 		return at, nil
 	}
 	defer unix.Close(at)
-	if st := new(unix.Stat_t); limit != nil && flags&unix.O_NONBLOCK == 0 && unix.Fstat(at, st) == nil && st.Mode&unix.S_IFMT == unix.S_IFIFO {
-		return -1, errors.New("it is a named pipe, which would keep us waiting")
+	if st := new(unix.Stat_t); limit != nil && unix.Fstat(at, st) == nil {
+		switch kind := st.Mode & unix.S_IFMT; {
+		case kind == unix.S_IFIFO && flags&unix.O_NONBLOCK == 0:
+			return -1, errors.New("it is a named pipe, which would keep us waiting")
+		case kind == unix.S_IFCHR || kind == unix.S_IFBLK: // /dev/tty would be our own terminal
+			return -1, errors.New("it is a device")
+		}
 	}
 	if flags&unix.O_TMPFILE == unix.O_TMPFILE { // it has got a name since
 		flags &^= unix.O_TMPFILE

@@ -134,6 +134,7 @@ func (r *TreeRestore) makeSemaphores(s *image.SemaphoreSet) error {
 		all.of(r.makerOf(peer{pid: pid})).add(func(b *parasite.Batch) {
 			var content []byte
 			for i := range operations {
+				operations[i].flags |= unix.IPC_NOWAIT // its user can be at it already
 				content = append(content, bytesOf(&operations[i])...)
 			}
 			b.Call(unix.SYS_SEMOP, uintptr(s.ID), b.Bytes(content), uintptr(len(operations)))

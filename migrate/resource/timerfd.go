@@ -32,10 +32,7 @@ var timerFile = fileKind{
 	},
 	open: func(_ *TreeRestore, f *image.File) (int, error) {
 		fd, err := unix.TimerfdCreate(f.Timer.Clock, unix.TFD_CLOEXEC)
-		if err != nil {
-			return 0, err
-		}
-		return fd, setStatusFlags(fd, f.Flags)
+		return flagged(f, fd, err)
 	},
 	connect: func(r *ProcessRestore, f *image.File, fd int) error {
 		ticks, err := r.armTimerFD(f.Timer, fd)
@@ -222,9 +219,6 @@ var signalFile = fileKind{
 		var set unix.Sigset_t
 		set.Val[0] = f.SignalMask
 		fd, err := unix.Signalfd(-1, &set, unix.SFD_CLOEXEC)
-		if err != nil {
-			return 0, err
-		}
-		return fd, setStatusFlags(fd, f.Flags)
+		return flagged(f, fd, err)
 	},
 }

@@ -189,7 +189,7 @@ func (d *TreeDump) mayBePassed(inode uint32) bool {
 func (d *TreeDump) byName(a, b image.Index) bool {
 	one, other := &d.image.Sockets[a], &d.image.Sockets[b]
 	const nobody = ^uint32(0)
-	return one.Type == unix.SOCK_DGRAM && len(one.Name) > 0 && len(other.Name) > 0 && one.PeerUID == nobody
+	return one.Type == unix.SOCK_DGRAM && len(one.Name) > 0 && len(other.Name) > 0 && (one.PeerUID == nobody || other.PeerUID == nobody)
 }
 
 // unixEnd is a socket that is in the image.
@@ -308,6 +308,7 @@ func stage(s *image.Socket, along *Stage, limit *rights.Limit) (unixsock.Staged,
 	if err != nil {
 		return staged, err
 	}
+	staged.Replaces = limit.Users()
 	return staged, mayPlace(limit, staged)
 }
 

@@ -81,15 +81,15 @@ func (r *TreeRestore) makeClients(listener int, s *image.Socket) error {
 // An AheadClient is a unix socket of a restored tree whose connection waits to be accepted, and
 // that has sent something already, which follows.
 type AheadClient struct {
-	Socket   image.Index
-	PID, FD  int // one of its descriptors
+	Socket image.Index
+	Place
 	Shutdown int // that comes after it
 }
 
 // aheadClients lists those of an image.
 func aheadClients(m *image.Image) (all []AheadClient) {
 	for _, h := range heldFiles(m, func(f *image.File) bool { return f.Kind == image.FileSocket && isAhead(&m.Sockets[f.Socket]) }) {
-		all = append(all, AheadClient{h.Socket, h.PID, h.FD, m.Sockets[h.Socket].Shutdown})
+		all = append(all, AheadClient{h.Socket, h.Place, m.Sockets[h.Socket].Shutdown})
 	}
 	return all
 }
@@ -155,7 +155,7 @@ func acceptClient(listener, client heldFile, s *image.Socket) (sent []image.Mess
 // A connection of which that is not known ends: part of it would be missing. What is lost is returned.
 func SendAhead(clients []AheadClient, all []image.SentAhead) (lost []error) {
 	for _, c := range clients {
-		own, err := borrow(c.PID, c.FD)
+		own, err := c.borrow()
 		if errors.Is(err, unix.ESRCH) {
 			continue // the process was killed
 		}
@@ -163,7 +163,7 @@ func SendAhead(clients []AheadClient, all []image.SentAhead) (lost []error) {
 			err = errors.Join(sendAhead(own, &c, all), unix.Close(own))
 		}
 		if err != nil {
-			lost = append(lost, fmt.Errorf("a connection of the process with itself that waits to be accepted (descriptor %d): %w", c.FD, err))
+			lost = append(lost, fmt.Errorf("a connection of the process with itself that waits to be accepted (%v): %w", c.Place, err))
 		}
 	}
 	return lost

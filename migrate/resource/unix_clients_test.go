@@ -26,7 +26,7 @@ func TestSendAhead(t *testing.T) {
 				t.Fatal(err)
 			}
 			t.Cleanup(func() { unix.Close(ends[0]); unix.Close(ends[1]) })
-			client := AheadClient{Socket: 7, PID: os.Getpid(), FD: ends[0], Shutdown: shutSend}
+			client := AheadClient{Socket: 7, Place: Place{PID: os.Getpid(), FD: ends[0]}, Shutdown: shutSend}
 			if lost := SendAhead([]AheadClient{client}, tt.sent); len(lost) != tt.lost {
 				t.Errorf("lost: %v", lost)
 			}

@@ -71,6 +71,12 @@ func (p peer) as(b *parasite.Batch, call func()) {
 	b.Call(unix.SYS_SETRESGID, none, 0, none)
 }
 
+// allowed is a peer, or the user of the limit in his place: one that has gone may have been anybody.
+func (r *TreeRestore) allowed(p peer) peer {
+	p.uid, p.gid = r.Rights.Owner(p.uid, p.gid)
+	return p
+}
+
 // callAs has a peer make a call on files of ours, which its shell has as 1, 2 and so on: it has no others yet.
 func (r *TreeRestore) callAs(p peer, files []int, call func(*parasite.Batch)) error {
 	maker := r.makerOf(p)
@@ -78,7 +84,7 @@ func (r *TreeRestore) callAs(p peer, files []int, call func(*parasite.Batch)) er
 		return err
 	}
 	b := maker.batch()
-	p.as(b, func() { call(b) })
+	r.allowed(p).as(b, func() { call(b) })
 	b.Call(unix.SYS_CLOSE_RANGE, 0, uintptr(len(files)), 0)
 	return b.RunAll(maker.Ctx)
 }
@@ -110,10 +116,18 @@ func addConnect(b *parasite.Batch, name []byte) {
 	b.Call(unix.SYS_CONNECT, 1, b.Bytes(address), uintptr(len(address)))
 }
 
+// longestChain is how many sockets, of which each sends to the next, are put in order. They can be a ring.
+const longestChain = 1024
+
 // fillUnixSockets fills their queues, and sets them up. What the process has open is there, as
 // it may be on its way, too.
 func (r *TreeRestore) fillUnixSockets() error {
+	tree := make([]int, len(r.all))
+	for i, p := range r.all {
+		tree[i] = p.Process.PID
+	}
 	for i := range r.Image.Sockets {
+		r.Rights.Vouch(r.Image.Sockets[i].Queue, tree)
 		if err := r.fillSocket(i); err != nil {
 			return fmt.Errorf("filling a unix socket: %w", err)
 		}
@@ -123,7 +137,7 @@ func (r *TreeRestore) fillUnixSockets() error {
 	order, ahead := make([]int, len(r.Image.Sockets)), make([]int, len(r.Image.Sockets))
 	for i := range order {
 		order[i] = i
-		for to := r.Image.Sockets[i].To; to != image.None && ahead[i] < len(order); to = r.Image.Sockets[to].To {
+		for to := r.Image.Sockets[i].To; to != image.None && ahead[i] < longestChain; to = r.Image.Sockets[to].To {
 			ahead[i]++
 		}
 	}
@@ -183,7 +197,7 @@ func (r *TreeRestore) makeSocketPair(index image.Index) error {
 	maker := r.makerOf(peerOf(s))
 	b := maker.batch()
 	out := b.Space(8)
-	peerOf(s).as(b, func() { b.Call(unix.SYS_SOCKETPAIR, unix.AF_UNIX, uintptr(s.Type), 0, out) })
+	r.allowed(peerOf(s)).as(b, func() { b.Call(unix.SYS_SOCKETPAIR, unix.AF_UNIX, uintptr(s.Type), 0, out) })
 	if err := b.RunAll(maker.Ctx); err != nil {
 		return err
 	}
@@ -239,7 +253,8 @@ func (r *TreeRestore) fillSocket(index image.Index) error {
 	return nil
 }
 
-// sendTo puts a message into a socket's queue.
+// sendTo puts a message into a socket's queue. No end has its options yet: with SO_PASSCRED at either, a message without
+// credentials would get ours (maybe_add_creds, net/unix/af_unix.c).
 func (r *TreeRestore) sendTo(fd, peer int, hasPeer bool, m *image.Message) (err error) {
 	if !hasPeer {
 		var done func() error
@@ -249,13 +264,6 @@ func (r *TreeRestore) sendTo(fd, peer int, hasPeer bool, m *image.Message) (err 
 		defer func() { err = errors.Join(err, done()) }()
 	}
 	if err := makeRoom(peer); err != nil { // the sender's own size is set at the end
-		return err
-	}
-	known := 0
-	if m.Known {
-		known = 1
-	}
-	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, known); err != nil {
 		return err
 	}
 	rights, err := r.rightsOf(m)
@@ -315,7 +323,7 @@ func sendWith(peer int, m *image.Message, control []byte) error {
 func (r *TreeRestore) senderTo(fd int, name []byte) (sender int, done func() error, err error) {
 	for i := range r.Image.Sockets {
 		own, ok := r.sockets[i]
-		if ok && len(name) > 0 && name[0] == 0 && bytes.Equal(r.Image.Sockets[i].Name, name) {
+		if s := &r.Image.Sockets[i]; ok && s.Type == unix.SOCK_DGRAM && isAbstract(name) && bytes.Equal(s.Name, name) { // a stream could wait for ever
 			return own, func() error { return unixsock.Disconnect(own) }, unixsock.ConnectTo(own, fd)
 		}
 	}

@@ -159,6 +159,8 @@ func (c *check) file(f *image.File) {
 	}
 	c.refuse(f.Timer != nil && wakes(f.Timer.Clock), "the process has a timerfd that wakes the host")
 	c.refuse(slices.ContainsFunc(f.Epoll, func(w image.Watch) bool { return w.Events&unix.EPOLLWAKEUP != 0 }), "the process keeps the host awake (EPOLLWAKEUP)")
+	const budgetShift, usualBudget = 32, 64 // of struct epoll_params; NAPI_POLL_WEIGHT
+	c.refuse(uint16(f.BusyPoll>>budgetShift) > usualBudget, "the process polls with a budget that is root's to set (EPIOCSPARAMS)")
 	if o := f.Owner; o != nil && o.ID != 0 {
 		c.refuse(!c.HasUser(o.UID) || !c.HasUser(o.EUID), "a descriptor of the process sends signals in the name of user %d", o.EUID)
 	}

@@ -148,6 +148,21 @@ func (c *check) unixSocket(s *image.Socket) {
 	c.messages(s.Queue)
 }
 
+// Vouch gives messages senders that the users could have named (SCM_CREDENTIALS, unix(7)): one of them, and a process of their
+// tree, which has at least one. The kernel would take the agent for one that is not known.
+func (l *Limit) Vouch(queue []image.Message, tree []int) {
+	if l == nil {
+		return
+	}
+	for i := range queue {
+		m := &queue[i]
+		m.UID, m.GID = l.Owner(m.UID, m.GID)
+		if m.Known = true; !slices.Contains(tree, m.PID) {
+			m.PID = tree[0]
+		}
+	}
+}
+
 func (c *check) messages(queue []image.Message) {
 	for _, m := range queue {
 		c.refuse(m.Known && !c.has(m.UID, m.GID), "a message of user %d and group %d waits in a unix socket", m.UID, m.GID)

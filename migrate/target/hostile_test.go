@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -216,6 +217,8 @@ func gains(dir string) []lie {
 			f.open(image.File{Kind: image.FileEvent, Event: &image.Event{}})
 			f.open(image.File{Kind: image.FileEpoll, Epoll: []image.Watch{{FD: 100, File: len(f.Files) - 1, Events: unix.EPOLLWAKEUP}}})
 		}},
+		{"a budget for polling", "polls with a budget", func(f *forgery) { f.open(image.File{Kind: image.FileEpoll, BusyPoll: 65 << 32}) }},
+		{"a device", "is a device", func(f *forgery) { f.open(image.File{Kind: image.FileKernel, Path: "/dev/null"}) }}, // as /dev/tty, which is the agent's
 		{"another's login", "audit log", func(f *forgery) { f.process.Login = 0 }},
 		{"a child of root's", "is of user 0", func(f *forgery) {
 			f.process.Ended = []image.Ended{{PID: f.process.PID + 1, PGID: f.process.PGID, SID: f.process.SID}}
@@ -377,11 +380,21 @@ func TestImpossibleImages(t *testing.T) {
 			outer, _ := f.pair(inner)
 			f.hold(outer)
 		}},
-		{"a connection on its way in another socket", "not on its way any more", func(f *forgery) {
+		{"a peer that is another one's", "invalid image", func(f *forgery) {
 			first, _ := f.pair(f.connection())
 			f.hold(first)
 			f.socket(image.Socket{Type: unix.SOCK_STREAM, PeerUID: his, PeerGID: his})
 			f.Sockets[2].Peer = 1 // which sends what is the first one's
+		}},
+		{"two descriptions of a terminal's master", "invalid image", func(f *forgery) { // one would undo what is done for the other
+			f.Terminals = []image.Terminal{{Number: 99, UID: his, Settings: image.TerminalSettings{Characters: make([]byte, 19)}}}
+			for range 2 {
+				f.open(image.File{Kind: image.FileTerminal, Master: true, Flags: unix.O_RDWR})
+			}
+		}},
+		{"a watch of what nobody has", "nobody has", func(f *forgery) {
+			f.open(image.File{Kind: image.FileEpoll, Epoll: []image.Watch{{FD: 100, File: len(f.Files) + 1, Events: unix.EPOLLIN}}})
+			f.Files = append(f.Files, image.File{Kind: image.FileEvent, Event: &image.Event{}})
 		}},
 		{"a layout of nobody", "0 processes", func(*forgery) {
 			layout.object(segment(others + 1000))
@@ -521,23 +534,45 @@ func TestSignalsOfTerminal(t *testing.T) {
 	if _, refused := d.tell(options, truth(t), forged, forged); refused != "" {
 		t.Fatal(refused)
 	}
-	own := func(fd int, err error) int {
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { unix.Close(fd) })
-		return fd
-	}
-	process, control := own(unix.PidfdOpen(d.arrived(forged.process.PID), 0)), make([]byte, unix.CmsgSpace(4))
-	if _, _, _, _, err := unix.Recvmsg(own(unix.PidfdGetfd(process, 4, 0)), make([]byte, 1), control, unix.MSG_CMSG_CLOEXEC); err != nil {
+	control := make([]byte, unix.CmsgSpace(4))
+	if _, _, _, _, err := unix.Recvmsg(d.borrow(forged, 4), make([]byte, 1), control, unix.MSG_CMSG_CLOEXEC); err != nil {
 		t.Fatal(err)
 	}
 	passed := int(binary.NativeEndian.Uint32(control[unix.SizeofCmsghdr:]))
-	for what, fd := range map[string]int{"open": own(unix.PidfdGetfd(process, 3, 0)), "on its way": own(passed, nil)} {
+	defer unix.Close(passed)
+	for what, fd := range map[string]int{"open": d.borrow(forged, 3), "on its way": passed} {
 		flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
 		if owner, err := unix.FcntlInt(uintptr(fd), unix.F_GETOWN, 0); err != nil || owner != 0 || flags&unix.O_ASYNC == 0 {
 			t.Errorf("the one that is %s has the owner %d and the flags %#o, %v", what, owner, flags, err)
 		}
+	}
+}
+
+// A message queue counts as its owner's: root's daemons can make theirs as before.
+func TestQueueCountsAsHis(t *testing.T) {
+	python, err := exec.LookPath("python3")
+	if err != nil {
+		t.Skip("no python3")
+	}
+	truth, d := honest(t), newDestination(t)
+	forged := truth(t)
+	var limit unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_MSGQUEUE, &limit); err != nil {
+		t.Fatal(err)
+	}
+	const most, bytes = 10, 8192 // which anybody may have (mq_overview(7))
+	for i := range min(limit.Cur/(most*(bytes+100)), 50) {
+		forged.open(image.File{Kind: image.FileQueue, Queue: len(forged.PosixQueues)})
+		forged.PosixQueues = append(forged.PosixQueues, image.PosixQueue{Name: fmt.Sprint("pagurus-hostile-", i), Removed: true, UID: his, GID: his, Most: most, Bytes: bytes})
+	}
+	if _, refused := d.tell(limited, truth(t), forged, forged); refused != "" {
+		t.Fatal(refused)
+	}
+	program := `import ctypes, os
+c = ctypes.CDLL(None)
+assert c.mq_open(b"/pagurus-roots", os.O_CREAT, 0o600, (ctypes.c_long * 8)(0, 10, 8192)) >= 0 and c.mq_unlink(b"/pagurus-roots") == 0`
+	if said, err := exec.CommandContext(t.Context(), python, "-c", program).CombinedOutput(); err != nil {
+		t.Errorf("%v: %s", err, said)
 	}
 }
 

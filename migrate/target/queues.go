@@ -51,11 +51,17 @@ func (s *Shell) takeQueues() (lost []error) {
 		err = fmt.Errorf("%d connections that waited to be accepted: %w", waiting+len(ahead), err)
 		return append(resource.SendAhead(ahead, nil), err)
 	}
+	ours, _ := s.group.Processes() // if that is not known, nobody is
+	if len(ours) == 0 {
+		queues.Sent = nil
+	}
+	for _, sent := range queues.Sent {
+		s.rights.Vouch(sent.Queue, ours)
+	}
 	lost = resource.SendAhead(ahead, queues.Sent)
 	for _, text := range queues.Lost {
 		lost = append(lost, errors.New(text))
 	}
-	ours, _ := s.group.Processes() // if that is not known, nobody is
 	queues.Queues = slices.DeleteFunc(queues.Queues, func(q image.AcceptQueue) bool { return !slices.Contains(ours, q.PID) })
 	if waiting == 0 {
 		return lost

@@ -93,18 +93,20 @@ func (s *Staged) make(fd int, access Access) error {
 	return nil
 }
 
+var errNotMade = fmt.Errorf("not what was made: %w", fs.ErrPermission)
+
 // enter opens the staging directory. Whoever Dir belongs to can put another one in
 // its place, but none of ours: below it nobody else can make links for us to
 // follow.
 func (s *Staged) enter(root *os.Root) (*os.Root, error) {
-	stage, err := root.OpenRoot(s.Stage)
+	stage, err := root.OpenRoot(s.Stage + directory)
 	if err != nil {
 		return nil, err
 	}
 	info, err := stage.Stat(".")
 	if err == nil {
 		if st, ok := info.Sys().(*syscall.Stat_t); !ok || int(st.Uid) != os.Geteuid() || st.Mode&0o077 != 0 {
-			err = fmt.Errorf("the directory %s is not what was made: %w", s.Stage, fs.ErrPermission)
+			err = fmt.Errorf("the directory %s is %w", s.Stage, errNotMade)
 		}
 	}
 	if err != nil {

@@ -29,6 +29,8 @@ type Staged struct {
 	// Base is what Publish calls the file, in Dir. Without it the file is removed
 	// by Bind already.
 	Base []byte `json:"base,omitempty" cbor:"base,omitempty"`
+	// Replaces are the users whose socket Publish may replace; without any, all.
+	Replaces []uint32 `json:"replaces,omitempty" cbor:"replaces,omitempty"`
 	// DirDevice and DirInode are of Dir, so that nobody puts another one in its place.
 	DirDevice uint64 `json:"dir_device,omitempty" cbor:"dir_device,omitempty"`
 	DirInode  uint64 `json:"dir_inode,omitempty" cbor:"dir_inode,omitempty"`
@@ -163,9 +165,12 @@ func (s Staged) Path() string {
 	return path.Join(string(s.Dir), string(s.Base))
 }
 
+// directory ends a path that is to lead to nothing else: at a named pipe OpenRoot would wait for a writer.
+const directory = "/."
+
 // open opens Dir, if it still is that.
 func (s Staged) open() (*os.Root, error) {
-	root, err := os.OpenRoot(string(s.Dir))
+	root, err := os.OpenRoot(string(s.Dir) + directory)
 	if err != nil {
 		return nil, err
 	}
@@ -225,6 +230,8 @@ func (s Staged) publish() error {
 		return fmt.Errorf("another file was put at %s: %w", from, fs.ErrExist)
 	case there != nil && there.Mode().Type() != fs.ModeSocket:
 		return fmt.Errorf("what is there is no socket: %w", fs.ErrExist)
+	case there != nil && len(s.Replaces) > 0 && !slices.Contains(s.Replaces, there.Sys().(*syscall.Stat_t).Uid):
+		return fmt.Errorf("another user's socket is there: %w", fs.ErrExist)
 	}
 	return root.Rename(from, string(s.Base))
 }
@@ -251,7 +258,7 @@ func (s Staged) remove() error {
 	if len(s.Dir) == 0 {
 		return nil
 	}
-	root, err := os.OpenRoot(string(s.Dir))
+	root, err := os.OpenRoot(string(s.Dir) + directory)
 	if leadsNowhere(err) {
 		return nil
 	}
@@ -259,8 +266,32 @@ func (s Staged) remove() error {
 		return err
 	}
 	defer root.Close()
-	if _, err := root.Lstat(s.Stage); errors.Is(err, fs.ErrNotExist) {
-		return nil // which RemoveAll would not say where nothing can be written
+	stage, err := s.enter(root)
+	if leadsNowhere(err) || errors.Is(err, errNotMade) {
+		return nil
 	}
-	return root.RemoveAll(s.Stage)
+	if err != nil {
+		return err
+	}
+	defer stage.Close()
+	if err := s.empty(stage); err != nil {
+		return err
+	}
+	return root.Remove(s.Stage)
+}
+
+// empty removes what Bind makes in the staging directory, and nothing else: that may be another one of root's by now.
+func (s Staged) empty(stage *os.Root) error {
+	dirs, file, err := walk(s.Name)
+	if err != nil {
+		return err
+	}
+	for _, name := range slices.Backward(append(dirs, file)) {
+		if info, err := stage.Lstat(name); err == nil && (info.IsDir() || s.is(info)) {
+			if err := stage.Remove(name); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }

@@ -329,6 +329,55 @@ func TestStageOfAnother(t *testing.T) {
 	}
 }
 
+// What he puts in the place of the directories neither keeps us waiting nor is removed.
+func TestStageReplaced(t *testing.T) {
+	needRoot(t)
+	for name, replace := range map[string]func(dir, stage string) (kept string){
+		"its directory by a named pipe": func(dir, _ string) string {
+			check(t, errors.Join(os.Rename(dir, dir+".old"), unix.Mkfifo(dir, 0o666)))
+			return dir
+		},
+		"by a named pipe": func(_, stage string) string {
+			check(t, errors.Join(os.Rename(stage, stage+".old"), unix.Mkfifo(stage, 0o666)))
+			return stage
+		},
+		"by another user's": func(_, stage string) string {
+			check(t, errors.Join(os.Rename(stage, stage+".old"), os.Mkdir(stage, 0o700), os.Chown(stage, 4711, 0), unix.Mknod(stage+"/s", unix.S_IFSOCK, 0)))
+			return stage + "/s"
+		},
+		"by another one of root's": func(_, stage string) string {
+			check(t, errors.Join(os.Rename(stage, stage+".old"), os.Mkdir(stage, 0o700), os.WriteFile(stage+"/s", nil, 0o600)))
+			return stage + "/s"
+		},
+	} {
+		dir := t.TempDir() + "/his"
+		check(t, os.Mkdir(dir, 0o755))
+		s := must(Plan([]byte("s"), dir))
+		check(t, s.Bind(newSocket(t, unix.SOCK_STREAM), anybody))
+		kept := replace(dir, dir+"/"+s.Stage)
+		if err := s.Publish(); err == nil {
+			t.Errorf("%s: it is published", name)
+		}
+		_ = s.Discard() // may tell of it
+		if _, err := os.Lstat(kept); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// A socket that another user has made since the plan stays.
+func TestPublishSpares(t *testing.T) {
+	needRoot(t)
+	dir := t.TempDir()
+	s := must(Plan([]byte("s"), dir))
+	s.Replaces = []uint32{4711}
+	check(t, s.Bind(newSocket(t, unix.SOCK_STREAM), anybody))
+	bound(t, unix.SOCK_STREAM, dir+"/s")
+	checkIs(t, "publishing over root's", s.Publish(), fs.ErrExist)
+	check(t, os.Chown(dir+"/s", 4711, 0))
+	check(t, s.Publish())
+}
+
 func TestBindTwice(t *testing.T) {
 	needRoot(t)
 	dir := t.TempDir()
