@@ -26,6 +26,7 @@ type program struct {
 	told    int          // requests that clients were told it has counted
 	// What a fault has done that no protocol can make up for: it has destroyed the copy that counted, or one that ran.
 	harmed, rewound bool
+	onlyShell       bool // the source's copy is gone: all depends on the decision
 }
 
 // An instance is a copy of one.
@@ -56,7 +57,8 @@ func (w *world) addProgram(pid int, on *host, served bool) {
 
 // destroy is what faults do to a copy.
 func (h *host) destroy(c *instance) {
-	c.harmed = c.harmed || c.state == running || c.state == frozen || c.committed
+	c.harmed = c.harmed || c.state == running || c.state == frozen || c.committed || c.state == prepared && c.onlyShell
+	c.onlyShell = c.onlyShell || c.state == frozen
 	inspected := c.state == frozen && strings.HasPrefix(c.group, "inspection-") // it ran until a moment ago, and no copy is made of it
 	c.rewound = c.rewound || c.state == running || inspected
 	delete(h.copies, c.pid)

@@ -49,6 +49,9 @@ func (w *world) judgeStep() {
 			if c.state != empty && c.counted == p.told {
 				whole++
 			}
+			if c.state == prepared && p.onlyShell && w.records[c.group].Decision() == migrate.DecisionCommit {
+				p.harmed = false // this one is to run, whatever has become of the source
+			}
 			if c.state == running && runs != nil {
 				w.violate("I1: process %d runs twice", p.pid)
 			} else if c.state == running {
@@ -64,7 +67,7 @@ func (w *world) judgeStep() {
 			w.violate("I3: %d hosts answer for %v", answering, p.address)
 		case runs != nil:
 			runs.counted++
-			p.told, p.rewound = runs.counted, false
+			p.told, p.rewound, p.harmed, p.onlyShell = runs.counted, false, false, false
 		}
 	}
 }

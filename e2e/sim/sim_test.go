@@ -111,9 +111,13 @@ func TestSchedules(t *testing.T) {
 		}
 	}
 	all.print(t.Output(), time.Since(began), len(again))
+	names := []string{"message lost", "message late", "message twice", "unsynced write lost", "fence"}
 	for _, f := range allFaults() {
-		if all.faults[f.name] == 0 && *schedules >= 1000 {
-			t.Errorf("this has never happened: %s", f.name)
+		names = append(names, f.name)
+	}
+	for _, name := range names {
+		if all.faults[name] == 0 && *schedules >= 1000 {
+			t.Errorf("this has never happened: %s", name)
 		}
 	}
 }
