@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -37,7 +38,7 @@ func (h *Host) Keep(dir string) error {
 		return fmt.Errorf("%s belongs to user %d, or others may write to it: %w", dir, st.Uid, fs.ErrPermission)
 	}
 	h.kept = dir
-	all, err := filepath.Glob(filepath.Join(dir, "*"+keptSuffix))
+	all, err := filepath.Glob(filepath.Join(dir, "*"+keptSuffix+"*"))
 	errs := []error{err}
 	for _, path := range all {
 		errs = append(errs, h.sweepKept(path))
@@ -51,6 +52,9 @@ func (h *Host) Keep(dir string) error {
 const keptSuffix = ".json"
 
 func (h *Host) sweepKept(path string) error {
+	if !strings.HasSuffix(path, keptSuffix) { // it was being written, and nothing was made by it
+		return os.Remove(path)
+	}
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return err

@@ -67,6 +67,9 @@ func (k *keptTest) begin() *Shell {
 func TestKept(t *testing.T) {
 	k := newKeptTest(t)
 	k.begin()
+	if err := os.WriteFile(filepath.Join(k.data, "test.json.4711"), []byte(`{"boot`), 0o600); err != nil { // where it was killed
+		t.Fatal(err)
+	}
 	k.boot("first") // another agent, which finds the journal
 	if k.left(k.data) != 1 || k.left(k.top) != 1 {
 		t.Errorf("another agent has removed what is under way")
