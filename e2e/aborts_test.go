@@ -6,11 +6,13 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pagurus-project/pagurus/e2e/testbed"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -31,7 +33,17 @@ func TestAborts(t *testing.T) {
 		return on(ctx, t, "host-a", "sh", "-c", `cd /proc/$0; grep -E '^(Pid|PPid|TracerPid|Uid|Gid|Groups|Cap|Sig(Ign|Cgt)|Seccomp)' status; cat cgroup limits
 			grep -E ' ..x. |/' maps; grep -cE 'VmFlags.* u[mw]' smaps; ls -l fd | grep -o '[0-9]* -> .*' | grep -v /ask`, fmt.Sprint(p.PID))
 	}
-	before, wire := state(), newTap(t, at)
+	descriptors := func() (n int) { // of all agents
+		for _, h := range bed.Lab.Hosts() {
+			pid, err := h.Daemon("agent").PID(ctx)
+			if err != nil {
+				t.Fatal(err)
+			}
+			n += len(strings.Fields(on(ctx, t, h.Name(), "ls", fmt.Sprintf("/proc/%d/fd", pid))))
+		}
+		return n
+	}
+	before, had, wire := state(), descriptors(), newTap(t, at)
 	mustServe(t, clients[:10], func() {
 		for i := range *aborts {
 			f := &fault{t: t, ctx: ctx, process: p}
@@ -56,6 +68,11 @@ func TestAborts(t *testing.T) {
 	wire.judge("host-a")
 	if after := state(); after != before {
 		t.Errorf("it has changed:\n%s", cmp.Diff(before, after))
+	}
+	(&fault{t: t, process: p}).mustHoldNothing()
+	const kept = 16 // connections between daemons, and what an agent opens once
+	if err := testbed.Await(limit(t, 30*time.Second), "descriptors to be closed", func() (bool, error) { return descriptors() <= had+kept, nil }); err != nil {
+		t.Errorf("the agents had %d descriptors, and have %d", had, descriptors())
 	}
 	content(ctx, t, p)
 	if err := clients.End(); err != nil {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"math/big"
 	"math/rand/v2"
 	"net/netip"
 	"os"
@@ -197,12 +198,12 @@ func (f *fault) between(begin, end func() error) func() {
 // chaos runs migrations with these plots at these instants, and prints a table of what has come of them.
 func chaos(t *testing.T, instants []instant, plots [][]blow) {
 	results := table{}
-	first := cmp.Or(chaosSeed, uint64(time.Now().UnixMicro()))
+	first, cases := cmp.Or(chaosSeed, uint64(time.Now().UnixMicro())), uint64(len(plots)*len(instants))
+	missed := make(map[string]int) // how often a point was not reached, as long as it never was
 	for seed := first; seed < first+uint64(chaosRuns); seed++ {
 		// Seeds in a row go through all plots at all instants before any comes again. They last from 10 ms, which nobody notices, to
 		// 5 s, when hosts count as dead.
-		const prime = 101
-		random, turn := rand.New(rand.NewPCG(seed, 0)), int(seed*prime%uint64(len(plots)*len(instants)))
+		random, turn := rand.New(rand.NewPCG(seed, 0)), int(seed%cases*stride(cases)%cases)
 		plot, at := plots[turn%len(plots)], instants[turn/len(plots)]
 		after, lasts := time.Duration(random.IntN(400))*time.Millisecond, 10*time.Millisecond<<random.IntN(10)
 		var said []string
@@ -230,11 +231,19 @@ func chaos(t *testing.T, instants []instant, plots [][]blow) {
 				default:
 					f.beginUntilAgentAt(at)
 				}
-				if plot[0].victim == holder && f.isHeld() { // else an election has changed the story, and the row says no point
+				held := f.held != nil && f.isHeld() // if it was to be, an election has changed the story, and the row says no point
+				if plot[0].victim == holder && held {
 					row += " at " + at.String()
 				}
+				if missed[at.point]++; held || at.held == "" {
+					missed[at.point] = math.MinInt
+				}
+				if held || f.id == "" || !f.report().Settled {
+					n[columnFaults] = len(plot)
+				} else {
+					n[columnMissed] = len(plot)
+				}
 				ends := f.strike(plot)
-				n[columnFaults] = len(ends)
 				f.letGo()
 				<-time.After(lasts)
 				for _, end := range ends {
@@ -249,8 +258,23 @@ func chaos(t *testing.T, instants []instant, plots [][]blow) {
 			break // what it has left would fail the others
 		}
 	}
-	results.print(t, columnRuns, columnFaults, "done", "aborted", "refused",
+	results.print(t, columnRuns, columnFaults, columnMissed, "done", "aborted", "refused",
 		columnLost, columnDuplicated, columnReset, columnLeftovers, columnHistories, columnFailed)
+	for point, n := range missed {
+		if n >= 4 {
+			t.Errorf("none of %d migrations has come to the point %s", n, point)
+		}
+	}
+}
+
+// stride is a step that leads to each of so many cases, and to those far apart first: the golden section, or the next number
+// that has no divisor in common with theirs.
+func stride(cases uint64) uint64 {
+	for step := cases * 382 / 1000; ; step++ {
+		if new(big.Int).GCD(nil, nil, big.NewInt(int64(step)), big.NewInt(int64(cases))).Int64() == 1 {
+			return step
+		}
+	}
 }
 
 // beginUntilAgentAt returns when an agent is held, or an election, after the last trouble, has ended the migration.

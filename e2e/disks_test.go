@@ -52,6 +52,32 @@ func filled(f *fault, name, daemon string) func() {
 	}, func() error { return os.Remove(filler) })
 }
 
+// TestFailingDisk: a server that cannot write its log ends, before the decision as it is. The others decide, and it comes back.
+func TestFailingDisk(t *testing.T) {
+	for _, victim := range []string{leader, follower} {
+		t.Run(victim, func(t *testing.T) {
+			f := newFault(t, "host-a", "promising")
+			f.begin()
+			mustServe(t, f.clients, func() {
+				f.await("the migration to be held", f.isHeld)
+				name, _ := f.whereIs(victim)
+				before, err := f.coordinator(name).PID(f.ctx)
+				if err != nil {
+					t.Fatal(err)
+				}
+				on(f.ctx, t, name, "prlimit", "--fsize=0", "--pid", fmt.Sprint(before)) // each write fails, with EFBIG
+				f.letGo()
+				f.await("another one in its place", func() bool {
+					now, err := f.coordinator(name).PID(f.ctx)
+					return err == nil && now != before
+				})
+				f.judge([]migrate.State{migrate.StateDone, migrate.StateAborted})
+			})
+			f.end()
+		})
+	}
+}
+
 // TestFullDisks: when those of all coordinators are, no migration begins, and one that is under way comes to its end.
 func TestFullDisks(t *testing.T) {
 	smallDisks(t)

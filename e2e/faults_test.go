@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -48,6 +49,7 @@ type fault struct {
 	silent  testbed.Clients // others, so many that their connections are made ahead of the freeze
 	left    []string        // in processes, at the end
 	unix    string          // where it listens, too
+	by      string          // the host whose agent is asked; host-c, if none is named
 }
 
 // alongFault is the service address.
@@ -137,6 +139,22 @@ func TestKills(t *testing.T) {
 	}
 }
 
+// TestHangingDestination: the source does not wait for it, nor for a word about it. The process serves again while it still hangs.
+func TestHangingDestination(t *testing.T) {
+	f := newFault(t, "host-b", "built")
+	f.begin()
+	f.await("the migration to be held", f.isHeld)
+	f.await("the process to go on", func() bool { return !f.frozen() })
+	mustServe(t, f.clients, func() {})
+	f.await("the abort", func() bool { return f.report().State.Final() })
+	if r := f.report(); !strings.Contains(r.Reason, "the destination takes too long") || !f.isHeld() {
+		t.Errorf("%s: %s", r.State, r.Reason)
+	}
+	f.letGo()
+	f.judge([]migrate.State{migrate.StateAborted})
+	f.end()
+}
+
 // mustBe waits until the migration is where an instant is.
 func (f *fault) mustBe(i instant) {
 	f.t.Helper()
@@ -153,6 +171,7 @@ func (f *fault) mustBe(i instant) {
 		state, source, target, frozen := where()
 		f.t.Fatalf("%v: it is %s, the source %q, the destination %q, frozen: %v", err, state, source, target, frozen)
 	}
+	mustBePrivate(f.t, f.root("host-a")+"/run/pagurus/", f.root("host-b")+"/run/pagurus/")
 	// What must not remain would be seen.
 	if found, err := f.process.Remains(); i.point == "copying" && !strings.Contains(fmt.Sprint(found), "pagemap") || i.point == "stopped" && !strings.Contains(fmt.Sprint(found), "TracerPid") {
 		f.t.Errorf("processes have %q, %v", found, err)
@@ -241,7 +260,7 @@ func (f *fault) report() (r migrate.Report) {
 	return r
 }
 
-// ask runs migratectl by way of host-c's agent, which is never held or killed.
+// ask runs migratectl by way of an agent that is never held or killed.
 func (f *fault) ask(document any, args ...string) {
 	f.t.Helper()
 	out, err := f.command(args...).Output()
@@ -254,8 +273,8 @@ func (f *fault) ask(document any, args ...string) {
 }
 
 func (f *fault) command(args ...string) *exec.Cmd {
-	sockets := bed.Lab.Sockets()
-	c := exec.CommandContext(f.ctx, filepath.Join(bed.Bin, "migratectl"), append([]string{"--server", sockets[len(sockets)-1], "--json", "--patience", "1m"}, args...)...)
+	socket := bed.Lab.Sockets()[slices.IndexFunc(bed.Lab.Hosts(), func(h *lab.Host) bool { return h.Name() == cmp.Or(f.by, "host-c") })]
+	c := exec.CommandContext(f.ctx, filepath.Join(bed.Bin, "migratectl"), append([]string{"--server", socket, "--json", "--patience", "1m"}, args...)...)
 	c.Env = os.Environ()
 	return c
 }

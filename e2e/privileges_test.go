@@ -70,8 +70,13 @@ func TestLeastPrivilege(t *testing.T) {
 			t.Errorf("%s, or a token, is in a log or a command line: %v", name, err)
 		}
 	}
-	f := &fault{t: t}
-	for _, dir := range []string{diskOf(t, "host-a", "coordinator"), f.root("host-a") + "/run/pagurus/"} {
+	mustBePrivate(t, diskOf(t, "host-a", "coordinator"), (&fault{t: t}).root("host-a")+"/run/pagurus/")
+}
+
+// mustBePrivate wants the files below these directories to be their owners' alone.
+func mustBePrivate(t *testing.T, dirs ...string) {
+	t.Helper()
+	for _, dir := range dirs {
 		_ = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 			if err != nil {
 				return nil //nolint:nilerr // it has gone meanwhile

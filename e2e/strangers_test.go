@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,7 +17,7 @@ import (
 )
 
 // TestStrangers looks which ports a host has open, and what each answers to who has no certificate: nothing but TLS's refusal, or
-// gossip's in its cipher. A process moves while hundreds of them wait at each port and say nothing.
+// gossip's in its cipher. Who is slow is dropped, and a process moves while hundreds of them wait at each port and say nothing.
 func TestStrangers(t *testing.T) {
 	ctx := limit(t, 2*time.Minute)
 	const flood = 600
@@ -60,7 +61,18 @@ func TestStrangers(t *testing.T) {
 		_ = conn.SetDeadline(time.Now().Add(30 * time.Second))
 		return conn
 	}
+	files := filepath.Join(filepath.Dir(host(t, "host-b").Daemon("agent").Log()), "../operator")
+	operator, err := tls.LoadX509KeyPair(files+".pem", files+".key")
+	if err != nil {
+		t.Fatal(err)
+	}
+	known := tls.Client(dial(7413), &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{operator}})
+	if _, err := io.WriteString(known, "GET /v1/status HTTP/1.1\r\nHo"); err != nil {
+		t.Fatal(err)
+	}
+	slow := map[string]net.Conn{"half a request of an operator": known}
 	for _, port := range open {
+		slow[fmt.Sprint("silence at port ", port)] = dial(port)
 		for how, conn := range map[string]net.Conn{"plainly": dial(port), "by TLS": tls.Client(dial(port), &tls.Config{InsecureSkipVerify: true})} {
 			_, err := io.WriteString(conn, "GET /v1/status HTTP/1.0\r\n\r\n")
 			var answer []byte
@@ -72,6 +84,11 @@ func TestStrangers(t *testing.T) {
 			if errors.Is(err, os.ErrDeadlineExceeded) || len(answer) > 0 && (ports[port] != "gossip" || answer[0] != encrypted) {
 				t.Errorf("it answers %q", answer)
 			}
+		}
+	}
+	for what, conn := range slow { // before the flood, to which they would give way
+		if _, err := io.ReadAll(conn); errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("%s is waited for without end", what)
 		}
 	}
 	p := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "8MiB", "-ask", "$ASK")

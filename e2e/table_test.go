@@ -20,6 +20,7 @@ type (
 const (
 	columnRuns       = "runs"
 	columnFaults     = "faults injected"
+	columnMissed     = "after the end" // of the migration, and not counted among those
 	columnLost       = "processes lost"
 	columnWithHost   = "of these with their host"
 	columnDuplicated = "duplicated"

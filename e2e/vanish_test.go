@@ -17,16 +17,20 @@ import (
 var vanishEverywhere bool
 
 // TestVanish: a host is lost with all that is on it. The process runs on the other one, with its connections, if that had all of it
-// and may; if not, nothing of it is left there. Either way, what its clients have heard is linearizable.
+// and may; if not, nothing of it is left there. Either way, what its clients have heard is linearizable. The third host is the
+// leader's when it is lost, and the others are at every second point.
 func TestVanish(t *testing.T) {
 	results := table{}
-	for _, at := range instants {
+	for i, at := range instants {
 		if !vanishEverywhere && at.point != "committing" {
 			continue
 		}
-		for lost, side := range map[string]string{"host-a": "source", "host-b": "destination"} {
-			n := tally{}
-			passed := t.Run(at.point+" "+lost, func(t *testing.T) { vanish(t, at, lost, n) })
+		for lost, side := range map[string]string{"host-a": "source", "host-b": "destination", "host-c": bystander} {
+			n, leads := tally{}, i%2 == 1 || side == bystander
+			if leads {
+				side += ", which leads,"
+			}
+			passed := t.Run(at.point+" "+lost, func(t *testing.T) { vanish(t, at, lost, leads, n) })
 			results.add("the "+side+" vanishes at "+at.point, n, passed)
 		}
 	}
@@ -34,14 +38,34 @@ func TestVanish(t *testing.T) {
 		columnLost, columnWithHost, columnDuplicated, columnReset, columnOrphaned, columnLeftovers, columnHistories, columnFailed)
 }
 
-func vanish(t *testing.T, at instant, lost string, n tally) {
+// elect has one leader after the other die, until chance has chosen that of a host.
+func (f *fault) elect(host string) {
+	for name, _ := f.whereIs(leader); name != host; {
+		last := name
+		if err := errors.Join(f.coordinator(last).Kill(f.ctx), f.coordinator(last).Stop(f.ctx)); err != nil {
+			f.t.Fatal(err)
+		}
+		f.await("another leader", func() bool { name, _ = f.whereIs(leader); return name != last })
+		if err := f.coordinator(last).Start(f.ctx); err != nil {
+			f.t.Fatal(err)
+		}
+	}
+}
+
+func vanish(t *testing.T, at instant, lost string, leads bool, n tally) {
 	const patience = 3 * time.Minute // the process may stand still for the minute that a leader waits for PREPARED
 	ctx := limit(t, patience)
 	anotherLab(ctx, t)
 	left := map[string]string{"host-a": "host-b", "host-b": "host-a"}[lost]
 	// What has run there is lost with that host, and what was not decided with this one.
-	survives := map[string]bool{"host-a": at.point != "disposing", "host-b": at.state == migrate.StateCommitted}[left]
+	survives := map[string]bool{"host-a": at.point != "disposing", "host-b": at.state == migrate.StateCommitted, "": true}[left]
 	f, served := &fault{t: t, ctx: ctx}, netip.AddrPortFrom(alongFault.Addr(), 7351)
+	if lost == "host-c" {
+		f.by = map[string]string{"host-a": "host-b", "host-b": "host-a"}[at.held]
+	}
+	if leads {
+		f.elect(lost)
+	}
 	f.ask(new(any), "address", "add", alongFault.String(), "--host", "host-a")
 	var err error
 	if f.process, err = bed.Start(ctx, "host-a", "$BIN/workload", "memory", "-size", "64MiB", "-echo", served.String(), "-ask", "$ASK"); err != nil {
@@ -80,6 +104,9 @@ func vanish(t *testing.T, at instant, lost string, n tally) {
 		})
 		t.Logf("%s: %s", r.State, r.Reason)
 		n[string(r.State)]++
+		if left == "" { // both are
+			left = map[bool]string{false: "host-a", true: "host-b"}[r.State == migrate.StateDone]
+		}
 		copies, err := f.process.Copies()
 		runs := (r.State == migrate.StateDone) == (left == "host-b")
 		if err != nil || runs != survives || runs && len(copies) != 1 || !runs && len(copies) > 0 || runs != has(t, left, served.Addr()) {
@@ -92,6 +119,7 @@ func vanish(t *testing.T, at instant, lost string, n tally) {
 		}
 	}
 	if survives {
+		f.process.Host = left
 		f.end()
 	} else {
 		n[columnWithHost], n[columnOrphaned] = 1, len(f.clients)+len(f.silent)
@@ -103,6 +131,7 @@ func vanish(t *testing.T, at instant, lost string, n tally) {
 		}))
 		return err == nil && n[columnLeftovers] == 0
 	})
+	f.mustHoldNothing()
 }
 
 // TestBrokenStream: a link is cut in pre-copy for longer than TCP is allowed to try. The pages that have crossed do not cross again.

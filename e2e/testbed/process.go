@@ -218,7 +218,7 @@ func (b *Bed) processes(each func(host, dir string, pid int)) error {
 // what it opens for one.
 var (
 	planted = regexp.MustCompile(`(?m)^(TracerPid:\s[1-9].*|\S+ ..x. \S+ 00:00 0 *|VmFlags:.* u[mwi] .*)$`)
-	opened  = regexp.MustCompile(`userfaultfd|^/proc/\d+/(mem|pagemap)`)
+	opened  = regexp.MustCompile(`userfaultfd|pidfd|^/proc/\d+/(mem|pagemap)|^/sys/fs/cgroup/.*pagurus-`)
 )
 
 // Remains are what a migration may have left in the process, and in the agents, when there is none. It is for programs that make no code

@@ -257,8 +257,11 @@ func TestForeignEncodingsAreRefused(t *testing.T) {
 // as the same. A connection that came early is one file at most.
 func FuzzDecode(f *testing.F) {
 	connected, came := withEarly()
-	for _, m := range []*Image{sample(), withSockets(), connected} {
+	for _, m := range []*Image{sample(), withSockets(), withDatagrams(), connected} {
 		data, err := m.Encode()
+		if err == nil && m != connected {
+			err = m.Validate() // or chance would begin outside
+		}
 		if err != nil {
 			f.Fatal(err)
 		}
@@ -320,7 +323,8 @@ func FuzzDecodeConnections(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	queues, err := (&AcceptQueues{Queues: []AcceptQueue{{PID: 7, FD: 3, Connections: []*tcprepair.Socket{s}}}}).Encode()
+	sent := []SentAhead{{Socket: 1, Queue: []Message{{Data: []byte("ahead"), Known: true, PID: 7}}}}
+	queues, err := (&AcceptQueues{Queues: []AcceptQueue{{PID: 7, FD: 3, Connections: []*tcprepair.Socket{s}}}, Sent: sent}).Encode()
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -10,6 +10,9 @@ import (
 
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
+	"github.com/pagurus-project/pagurus/tcprepair/packet"
+	"github.com/pagurus-project/pagurus/tcprepair/raw"
+	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
 
 func withSockets() *Image {
@@ -24,6 +27,22 @@ func withSockets() *Image {
 			TCP: &tcprepair.Socket{State: tcprepair.Listen, Local: netip.MustParseAddrPort("10.0.0.1:80"), Backlog: 1, Options: options},
 		})
 	}
+	return m
+}
+
+// withDatagrams has a socket of each other kind, and a connection that was closed.
+func withDatagrams() *Image {
+	m := sample()
+	here, there := netip.MustParseAddrPort("10.0.0.1:53"), netip.MustParseAddrPort("10.0.0.2:1234")
+	options := []inet.Option{{Level: 1, Name: 2, Value: []byte{1, 0, 0, 0}}}
+	m.Files = append(m.Files,
+		File{Kind: FileUDP, UDP: &udp.Socket{
+			Local: here, Remote: there, Options: options,
+			Queue: []udp.Datagram{{From: there, To: here, Data: []byte("unread")}}, Unfinished: &udp.Unfinished{From: here.Addr(), To: there, Data: []byte("unsent")},
+		}},
+		File{Kind: FileRaw, Raw: &raw.Socket{Protocol: 1, Options: options}},
+		File{Kind: FilePacket, Packet: &packet.Socket{Type: 3, Protocol: 3, Device: "eth0", Memberships: []packet.Membership{{Device: "eth0", Type: 1, Count: 1}}}})
+	m.Orphans = []*tcprepair.Socket{{State: tcprepair.FinWait2, Local: here, Remote: there, Negotiated: tcprepair.Negotiated{MSS: 1460}}}
 	return m
 }
 

@@ -35,6 +35,7 @@ type replica struct {
 	problem  error
 	refuseAt int           // round whose barrier is answered with a refusal
 	silent   bool          // says nothing to a state
+	lie      *wire.Reply   // says this to it
 	way      time.Duration // that the state is on its way
 	builds   time.Duration // that it takes to be prepared then
 	onRound  func(n uint32)
@@ -142,6 +143,9 @@ func (r *replica) take(conn net.Conn, m pageserver.Message) error {
 		}
 		if r.silent {
 			return nil
+		}
+		if r.lie != nil {
+			return wire.WriteReply(conn, *r.lie)
 		}
 		<-time.After(r.way)
 		arrived := time.Now()

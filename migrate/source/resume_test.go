@@ -15,6 +15,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -98,6 +99,36 @@ func TestResume(t *testing.T) {
 			was.untouched(t, h, v.pid)
 			v.finish()
 		})
+	}
+}
+
+// A destination that was taken over gets nothing by its answers but an abort.
+func TestHostileDestination(t *testing.T) {
+	elsewhere := []wire.Run{{Space: 1, First: 1 << 30, Pages: 1}}
+	for name, lie := range map[string]wire.Reply{
+		"pages that the process has not": {Kind: wire.Differs, Runs: elsewhere},
+		"pages of nobody":                {Kind: wire.Differs, Runs: []wire.Run{{Space: 4711, Pages: 1}}},
+		"no pages":                       {Kind: wire.Differs},
+		"answers to no question":         {Kind: wire.Lacking, Lacks: []bool{true}},
+		"a round that never was":         {Kind: wire.Placed, Round: 4711},
+		"a second welcome":               {Kind: wire.Welcome},
+	} {
+		for _, verify := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, " ", verify), func(t *testing.T) {
+				h, v := newHost(t), startVictim(t, "idle")
+				was := look(t, h, v.pid)
+				m, r, events := start(t, h, v.pid, migrate.Options{Verify: verify}), newReplica(), &recorder{}
+				r.lie = &lie
+				if err := m.Run(t.Context(), r.connect(t), events); err == nil || strings.Contains(err.Error(), "too long") || len(events.promised) > 0 {
+					t.Errorf("%v, after %d promises", err, len(events.promised))
+				}
+				if _, err := m.Resume(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				was.untouched(t, h, v.pid)
+				v.finish()
+			})
+		}
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"net/netip"
 	"reflect"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
 
 var mangled = flag.Int("mangled", 50, "how many images TestMangledImages tries")
@@ -64,6 +66,8 @@ func (f *forgery) furnish(dir string) {
 	f.open(image.File{Kind: image.FileNetlink, Netlink: &image.Netlink{Type: unix.SOCK_RAW}})
 	f.object(image.Object{Kind: image.ObjectMemfd, Name: "memory"})
 	f.listener("127.0.0.77:5130", his)
+	own := netip.MustParseAddrPort("127.0.0.77:5130")
+	f.open(image.File{Kind: image.FileUDP, UDP: &udp.Socket{Local: own, UID: his, GID: his, Queue: []udp.Datagram{{From: own, To: own, Data: []byte{1}}}}})
 	f.Terminals = []image.Terminal{{UID: his, Number: 50, Settings: image.TerminalSettings{Characters: make([]byte, 19)}, Input: image.TerminalQueue{Taken: []byte("a")}}}
 	f.open(image.File{Kind: image.FileTerminal, Master: true})
 	f.PosixQueues = []image.PosixQueue{{Name: "pagurus-mangled", Removed: true, UID: his, GID: his, Most: 1, Bytes: 1}}
