@@ -228,6 +228,8 @@ func (t *Thread) toPassOn(s stop) (unix.Signal, error) {
 	case s.gone():
 		delete(t.process.threads, t.tid)
 		return 0, fmt.Errorf("thread %d: %v: %w", t.tid, s, ErrGone)
+	case t.process.launched && s.event() == unix.PTRACE_EVENT_EXEC: // which may have made it root again
+		return 0, fmt.Errorf("thread %d has executed another program", t.tid)
 	case synchronous[s.signal()]:
 		return 0, fmt.Errorf("remote call in thread %d: %v", t.tid, s)
 	}

@@ -59,7 +59,10 @@ func (t *Tracer) takeLaunched(ctx context.Context, pid int) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := p.awaitStop(ctx, pid); err != nil {
+	if err = p.awaitStop(ctx, pid); err == nil { // until now it may have been in execve(2)
+		err = ptrace(unix.PTRACE_SETOPTIONS, pid, 0, launchOptions|unix.PTRACE_O_TRACEEXEC)
+	}
+	if err != nil {
 		return nil, errors.Join(err, p.memory.Close())
 	}
 	t.processes[pid] = p

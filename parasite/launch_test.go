@@ -86,6 +86,37 @@ func freePID(t *testing.T) int {
 	return 0
 }
 
+// Code that has got to run in it may execute a setuid program, which a tracer who is root must not take for his own.
+func TestLaunchedExecutes(t *testing.T) {
+	child, err := launch(t).CloneProcess(t.Context(), parasite.CloneArgs{ExitSignal: unix.SIGCHLD})
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := leader(child).Batch(t.Context())
+	path := b.String("/bin/true")
+	b.Call(unix.SYS_GETPID)
+	if err := b.RunAll(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := leader(child).PlainSyscall(t.Context(), unix.SYS_EXECVE, path, 0, 0); err == nil || !strings.Contains(err.Error(), "another program") {
+		t.Errorf("the call ends with %v", err)
+	}
+}
+
+// A leader is let go of to exit, beside threads that have all privileges: no handler is to run in it.
+func TestLeaderEndsAtOnce(t *testing.T) {
+	p := launch(t)
+	if _, err := p.CloneThread(t.Context(), freePID(t)); err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(unix.Tgkill(p.PID(), p.PID(), unix.SIGTRAP), p.EndLeader(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := p.First().Syscall(t.Context(), unix.SYS_GETPID); err != nil { // the signal would have ended all
+		t.Error(err)
+	}
+}
+
 func TestCloneWithChosenIDs(t *testing.T) {
 	p := launch(t)
 	pid := freePID(t)

@@ -2,6 +2,7 @@ package parasite
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -48,7 +49,7 @@ func (p *Process) EndLeader(ctx context.Context) error {
 		}
 		regs := t.regs
 		regs.Rip, regs.Rax, regs.Orig_rax, regs.Rdi = uint64(at), unix.SYS_EXIT, ^uint64(0), 0
-		if err := t.writeRegisters(&regs); err != nil {
+		if err := errors.Join(t.writeRegisters(&regs), t.SetSignalMask(^uint64(0))); err != nil { // or a handler could run, unwatched
 			return err
 		}
 		if err := ptrace(unix.PTRACE_DETACH, p.pid, 0, 0); err != nil {

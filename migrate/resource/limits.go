@@ -57,6 +57,9 @@ func (r *ProcessRestore) setLimits(wide bool) error {
 		if wide {
 			l.Soft, l.Hard = math.MaxUint64, max(l.Hard, own)
 		}
+		if wide && number == unix.RLIMIT_CORE { // root would write it, wherever the image says that it is
+			l.Soft = 0
+		}
 		b.Call(unix.SYS_PRLIMIT64, 0, uintptr(number), parasite.Struct(b, &limitABI{soft: min(l.Soft, l.Hard), hard: l.Hard}), 0)
 	}
 	return b.RunAll(r.Ctx)

@@ -153,11 +153,23 @@ func restoreThread(r *ProcessRestore, t *image.Thread) error {
 	if t.RobustLen != 0 {
 		b.Call(unix.SYS_SET_ROBUST_LIST, uintptr(t.RobustList), uintptr(t.RobustLen))
 	}
-	if t.Dispatch.Mode != 0 {
-		const prSetSyscallUserDispatch = 59
-		b.Call(unix.SYS_PRCTL, prSetSyscallUserDispatch, uintptr(t.Dispatch.Mode), uintptr(t.Dispatch.Offset), uintptr(t.Dispatch.Len), uintptr(t.Dispatch.Selector))
-	}
 	return b.RunAll(r.Ctx)
+}
+
+// turnOnDispatch comes when no thread has privileges any more: a selector that cannot be read ends the process with a core, past
+// its tracer (syscall_user_dispatch, kernel/entry/syscall_user_dispatch.c).
+func (r *ProcessRestore) turnOnDispatch() error {
+	const prSetSyscallUserDispatch = 59
+	for i := range r.Process.Threads {
+		t := &r.Process.Threads[i]
+		if d := t.Dispatch; d.Mode != 0 {
+			_, err := r.Shell.Thread(t.TID).Syscall(r.Ctx, unix.SYS_PRCTL, prSetSyscallUserDispatch, uintptr(d.Mode), uintptr(d.Offset), uintptr(d.Len), uintptr(d.Selector))
+			if err != nil {
+				return fmt.Errorf("having the system calls of thread %d dispatched: %w", t.TID, err)
+			}
+		}
+	}
+	return nil
 }
 
 // registerSequences comes when no thread of the tree has privileges any more: by what it has in its memory a program can have the

@@ -176,6 +176,9 @@ func (r *ProcessRestore) finish() error {
 	if err := r.registerSequences(); err != nil {
 		return err
 	}
+	if err := r.turnOnDispatch(); err != nil {
+		return err
+	}
 	passed, err := r.passed()
 	if err != nil {
 		return err

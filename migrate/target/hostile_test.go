@@ -548,6 +548,22 @@ func TestSignalsOfTerminal(t *testing.T) {
 	}
 }
 
+// A thread whose calls are dispatched by what is not there dies, and no tracer can help it: not as root, with a core in any directory.
+func TestCoreOfRoot(t *testing.T) {
+	truth, d, dir := honest(t), newDestination(t), scene(t)
+	forged := truth(t)
+	second := *forged.thread
+	second.TID, second.Dispatch = forged.process.PID+1, image.UserDispatch{Mode: 1, Selector: image.PageSize}
+	second.Pending = [][]byte{append([]byte{byte(unix.SIGUSR1)}, make([]byte, 127)...)} // for which it makes a call
+	forged.process.Cwd, forged.process.Threads = dir, append(forged.process.Threads, second)
+	if _, refused := d.tell(limited, truth(t), forged, forged); refused != "" {
+		t.Error(refused)
+	}
+	if cores, _ := filepath.Glob(dir + "/core*"); len(cores) > 0 {
+		t.Errorf("there is %v", cores)
+	}
+}
+
 // A message queue counts as its owner's: root's daemons can make theirs as before.
 func TestQueueCountsAsHis(t *testing.T) {
 	python, err := exec.LookPath("python3")

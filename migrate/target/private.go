@@ -30,6 +30,7 @@ type privateIDs struct {
 	mu        sync.Mutex
 	host, own map[int]int // each by the other
 	next, end int
+	tried     int // how many were found in use: once round is enough
 }
 
 // reservedPIDs are below those that the kernel gives out again (RESERVED_PIDS, include/linux/pid.h).
@@ -56,7 +57,7 @@ func (n *privateIDs) hostOf(own int) int {
 	if id, ok := n.host[own]; ok {
 		return id
 	}
-	for range n.end {
+	for ; n.tried < n.end; n.tried++ {
 		n.next = max((n.next+1)%n.end, reservedPIDs)
 		if n.own[n.next] == 0 && !inUse(n.next) {
 			break

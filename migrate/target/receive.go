@@ -215,16 +215,19 @@ func (s *Shell) deliver(signals *wire.Signals) {
 	ours, _ := s.group.Processes() // if that is not known, nobody is
 	for _, p := range signals.Processes {
 		pid := here.Of(p.PID)
-		if !slices.Contains(ours, pid) || !s.maySignal(pid) {
+		if !slices.Contains(ours, pid) {
 			continue
 		}
-		for _, info := range p.Shared {
-			deliver(pid, 0, info)
-		}
-		for _, t := range p.Threads {
-			for _, info := range t.Pending {
-				deliver(pid, here.Of(t.TID), info)
+		send := func(tid int, all [][]byte) {
+			for _, info := range all {
+				if s.maySignal(pid) { // each time: they can be so many that it is another's before the last one
+					deliver(pid, tid, info)
+				}
 			}
+		}
+		send(0, p.Shared)
+		for _, t := range p.Threads {
+			send(here.Of(t.TID), t.Pending)
 		}
 	}
 }
