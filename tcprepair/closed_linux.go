@@ -25,7 +25,7 @@ func (l *Layout) Closed(sock []byte, clock uint32) (s *Socket, bytes int) {
 	for _, o := range []struct {
 		level, name int
 		value       uint32
-	}{{unix.SOL_SOCKET, unix.SO_REUSEADDR, min(number(l.reuse), 1)}, {unix.SOL_SOCKET, unix.SO_REUSEPORT, number(l.reusePort)}, {unix.SOL_SOCKET, unix.SO_MARK, number(l.mark)}, {unix.SOL_IP, unix.IP_TOS, number(l.tos)}} {
+	}{{unix.SOL_SOCKET, unix.SO_REUSEADDR, min(number(l.reuse), 1)}, {unix.SOL_SOCKET, unix.SO_REUSEPORT, number(l.reusePort)}, {unix.SOL_SOCKET, unix.SO_MARK, inet.OwnMark(number(l.mark))}, {unix.SOL_IP, unix.IP_TOS, number(l.tos)}} {
 		if o.value != 0 && (o.level != unix.SOL_IP || !s.IPv6) {
 			s.Options = append(s.Options, inet.Option{Level: o.level, Name: o.name, Value: binary.NativeEndian.AppendUint32(nil, o.value)})
 		}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"path/filepath"
 	"strings"
 	"time"
@@ -32,6 +33,7 @@ const (
 const shutdownPatience = 30 * time.Second
 
 func main() {
+	debug.SetMaxThreads(1 << 22) // one for each process that moves: beyond 10,000 the runtime would end us
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	// A second signal ends a shutdown that takes too long. The journal has
 	// what is undone then.

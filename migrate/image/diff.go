@@ -1,6 +1,9 @@
 package image
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // A Change turns one list of mappings into another. Unmap comes first.
 type Change struct {
@@ -69,7 +72,8 @@ func at(list []Mapping, addr uint64) *Mapping {
 func (mem *Memory) At(addr uint64) *Mapping { return at(mem.Mappings, addr) }
 
 func (m *Mapping) fresh(r AddressRange) bool {
-	return slices.ContainsFunc(m.Fresh, func(f AddressRange) bool { return f.Start <= r.Start && r.End <= f.End })
+	i, _ := slices.BinarySearchFunc(m.Fresh, r.End, func(f AddressRange, end uint64) int { return cmp.Compare(f.End, end) })
+	return i < len(m.Fresh) && m.Fresh[i].Start <= r.Start
 }
 
 // continues reports whether two mappings, where they overlap, show the same

@@ -116,7 +116,7 @@ type Mapping struct {
 	Key      int          `cbor:"key,omitempty"`       // of protection (pkeys(7))
 	HugePage uint64       `cbor:"huge_page,omitempty"` // the size of its pages in bytes, if they are of hugetlbfs
 	// Fresh, in the layout of a round, says that the mapping is another one
-	// than in the round before: nothing that was placed there counts.
+	// than in the round before: nothing that was placed there counts. In order, and apart.
 	Fresh []AddressRange `cbor:"fresh,omitempty"`
 }
 

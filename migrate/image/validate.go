@@ -9,6 +9,9 @@ import (
 	"strings"
 )
 
+// MaxProcesses is how many a tree may have. Each takes a thread of both agents.
+const MaxProcesses = 4000
+
 // Bounds of single values.
 const (
 	maxAddress     = 1<<47 - PageSize // the end of user space with four-level page tables
@@ -44,8 +47,8 @@ func (m *Image) Validate() error {
 	if m.Version != Version {
 		return fmt.Errorf("image has format version %d, this program knows %d: %w", m.Version, Version, errors.ErrUnsupported)
 	}
-	if len(m.Processes) == 0 {
-		return invalid("no processes")
+	if len(m.Processes) == 0 || len(m.Processes) > MaxProcesses {
+		return invalid("%d processes", len(m.Processes))
 	}
 	spaces := make(map[uint32]bool)
 	if err := validateObjects(m.Objects, spaces); err != nil {
@@ -149,8 +152,8 @@ func (t *Terminal) validate() error {
 
 // Validate checks every range, order and reference of a layout.
 func (l *Layout) Validate() error {
-	if l.Round < 0 {
-		return invalid("round %d", l.Round)
+	if l.Round < 0 || len(l.Processes) > MaxProcesses {
+		return invalid("round %d of %d processes", l.Round, len(l.Processes))
 	}
 	spaces := make(map[uint32]bool)
 	if err := validateObjects(l.Objects, spaces); err != nil {
@@ -190,6 +193,12 @@ func (l *Layout) Validate() error {
 	return nil
 }
 
+// isPageSize reports a size that huge pages can have, or 0.
+func isPageSize(bytes uint64) bool {
+	const smallest = 2 << 20
+	return bytes == 0 || bytes >= smallest && bytes&(bytes-1) == 0
+}
+
 func validateObjects(objects []Object, spaces map[uint32]bool) error {
 	for i, o := range objects {
 		switch o.Kind {
@@ -200,7 +209,7 @@ func validateObjects(objects []Object, spaces map[uint32]bool) error {
 		if o.ID < 0 || o.ID > math.MaxInt32 {
 			return invalid("object %d has the identifier %d", i, o.ID)
 		}
-		if o.Bytes > 1<<62 || o.Held > 1<<62 || o.HugePage&(o.HugePage-1) != 0 {
+		if o.Bytes > 1<<62 || o.Held > 1<<62 || !isPageSize(o.HugePage) {
 			return invalid("object %d has %d bytes and holds %d", i, o.Bytes, o.Held)
 		}
 		if len(o.Name) > maxPath || strings.ContainsRune(o.Name, 0) {
@@ -292,11 +301,11 @@ func validateMappings(mappings []Mapping, files, objects int) error {
 			return invalid("mapping at %#x overlaps the one before", m.Start)
 		}
 		end = m.End
-		if m.Prot&^7 != 0 || m.Flags >= flagsEnd || m.HugePage&(m.HugePage-1) != 0 || m.Offset%PageSize != 0 || m.Offset > 1<<62 || m.Key < 0 || m.Key >= protectionKeys || m.Policy.Home < 0 || m.Policy.Home > 64 || len(m.Name) > maxPath || strings.ContainsRune(m.Name, 0) {
+		if m.Prot&^7 != 0 || m.Flags >= flagsEnd || !isPageSize(m.HugePage) || m.Offset%PageSize != 0 || m.Offset > 1<<62 || m.Key < 0 || m.Key >= protectionKeys || m.Policy.Home < 0 || m.Policy.Home > 64 || len(m.Name) > maxPath || strings.ContainsRune(m.Name, 0) {
 			return invalid("mapping at %#x has impossible properties", m.Start)
 		}
-		for _, f := range m.Fresh {
-			if err := validateRange(f); err != nil || f.Start < m.Start || f.End > m.End {
+		for j, f := range m.Fresh {
+			if err := validateRange(f); err != nil || j > 0 && f.Start < m.Fresh[j-1].End || f.Start < m.Start || f.End > m.End {
 				return invalid("mapping at %#x has a fresh range %#x-%#x", m.Start, f.Start, f.End)
 			}
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/bits"
 	"os"
+	"runtime/debug"
 	"strconv"
 	"strings"
 
@@ -68,7 +69,7 @@ func checkHugePages(c *Check) {
 }
 
 // WriteHuge writes to an object with huge pages of a size, which takes no write(2).
-func WriteHuge(file *os.File, page uint64, content []byte, at uint64) error {
+func WriteHuge(file *os.File, page uint64, content []byte, at uint64) (err error) {
 	start, end := at&^(page-1), (at+uint64(len(content))+page-1)&^(page-1)
 	window, err := unix.Mmap(int(file.Fd()), int64(start), int(end-start), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
@@ -78,6 +79,13 @@ func WriteHuge(file *os.File, page uint64, content []byte, at uint64) error {
 	if err := unix.Madvise(window, unix.MADV_POPULATE_WRITE); err != nil { // instead of SIGBUS
 		return fmt.Errorf("getting huge pages: %w", err)
 	}
+	// Its user can give them back meanwhile.
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		if fault := recover(); fault != nil {
+			err = fmt.Errorf("writing to huge pages: %v", fault)
+		}
+	}()
 	copy(window[at-start:], content)
 	return nil
 }

@@ -128,7 +128,7 @@ var logFile = fileKind{
 			return 0, err
 		}
 		owner := &r.Image.Processes[0].Threads[0].Credentials
-		flags := f.Flags | unix.O_CLOEXEC | unix.O_NOCTTY | unix.O_NOFOLLOW
+		flags := f.Flags&^unix.O_PATH | unix.O_CLOEXEC | unix.O_NOCTTY | unix.O_NOFOLLOW
 		fd, err := unix.Open(f.Path, flags|unix.O_CREAT|unix.O_EXCL, 0o640)
 		if err == nil {
 			return fd, unix.Fchown(fd, int(owner.UIDs[0]), int(owner.GIDs[0]))

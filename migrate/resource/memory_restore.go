@@ -283,7 +283,7 @@ func mapOne(ctx context.Context, shell *parasite.Process, m *image.Mapping, file
 	}
 	if m.Backing == image.BackingObject {
 		if id, ok, err := segmentOf(objects[m.Object]); ok || err != nil {
-			return errors.Join(err, attach(ctx, shell, m, id, objects[m.Object]))
+			return errors.Join(err, attach(ctx, shell, m, id, SegmentCreator(seen.limit), objects[m.Object]))
 		}
 	}
 	b := shell.First().Batch(ctx)

@@ -141,20 +141,47 @@ func Segments(m *image.Image) []int { return slices.Sorted(maps.Keys(attached(m)
 func MakeSegment(ctx context.Context, shell *parasite.Process, o *image.Object, limit *rights.Limit) (*os.File, error) {
 	var creator peer // root, as who it was is not known; others may trust that
 	creator.uid, creator.gid = limit.Owner(0, 0)
-	return makeSegment(o, func(flags int) (int, error) {
+	return makeSegment(o, creator.uid, func(flags int) (int, error) {
 		return creator.get(ctx, shell, func(b *parasite.Batch) int {
 			return b.Call(unix.SYS_SHMGET, uintptr(o.Key), uintptr(o.Bytes), uintptr(flags))
 		})
 	})
 }
 
-func makeSegment(o *image.Object, get func(flags int) (int, error)) (file *os.File, err error) {
-	remove := func(id int) error { return RemoveSegments([]int{id}) }
+// SegmentCreator is the user in whose name MakeSegment makes them.
+func SegmentCreator(limit *rights.Limit) uint32 {
+	uid, _ := limit.Owner(0, 0)
+	return uid
+}
+
+// mustBeOf fails unless a segment is still one of its creator: he can remove it, and another's can get its identifier. What is
+// attached keeps that.
+func mustBeOf(creator uint32, id int) error {
+	var desc unix.SysvShmDesc
+	_, err := unix.SysvShmCtl(id, unix.IPC_STAT, &desc)
+	if err == nil && desc.Perm.Cuid != creator {
+		err = fmt.Errorf("segment %d of System V is another one by now, made by user %d", id, desc.Perm.Cuid)
+	}
+	return err
+}
+
+// withSegmentOf is withSegment for one that MakeSegment has made.
+func withSegmentOf(creator uint32, id int, f func(link string) error) error {
+	return withSegment(id, func(link string) error {
+		if err := mustBeOf(creator, id); err != nil {
+			return err
+		}
+		return f(link)
+	})
+}
+
+func makeSegment(o *image.Object, creator uint32, get func(flags int) (int, error)) (file *os.File, err error) {
+	remove := func(id int) error { return RemoveSegmentsOf(creator, []int{id}) }
 	err = makeSysV("shm_next_id", o.ID, func() (int, error) {
 		return get(unix.IPC_CREAT | unix.IPC_EXCL | 0o600 | hugeFlags(shmHugeTLB, o.HugePage))
 	}, remove)
 	if err == nil {
-		err = withSegment(o.ID, func(link string) (err error) {
+		err = withSegmentOf(creator, o.ID, func(link string) (err error) {
 			file, err = os.OpenFile(link, os.O_RDWR, 0)
 			return err
 		})
@@ -199,6 +226,11 @@ func RemoveSegments(ids []int) error {
 	return errors.Join(errs...)
 }
 
+// RemoveSegmentsOf does that with those that MakeSegment has made in a user's name, and not with others in their place.
+func RemoveSegmentsOf(creator uint32, ids []int) error {
+	return RemoveSegments(slices.DeleteFunc(slices.Clone(ids), func(id int) bool { return mustBeOf(creator, id) != nil }))
+}
+
 // segmentOf is the identifier of the segment that a file is of.
 func segmentOf(file *os.File) (int, bool, error) {
 	name, err := os.Readlink(descriptorPath(int(file.Fd())))
@@ -211,7 +243,7 @@ func segmentOf(file *os.File) (int, bool, error) {
 }
 
 // attach attaches a segment in a shell, and moves the part that a mapping shows to its place.
-func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id int, file *os.File) error {
+func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id int, creator uint32, file *os.File) error {
 	flags := uintptr(0)
 	if m.Flags&image.FlagMayWrite == 0 {
 		flags = unix.SHM_RDONLY
@@ -230,6 +262,9 @@ func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id i
 		return fmt.Errorf("segment %d of System V has %d bytes", id, desc.Segsz)
 	}
 	at, err := shell.First().Syscall(ctx, unix.SYS_SHMAT, uintptr(id), 0, flags)
+	if err == nil {
+		err = mustBeOf(creator, id)
+	}
 	if err != nil {
 		return fmt.Errorf("attaching System V shared memory %d: %w", id, err)
 	}
@@ -248,24 +283,26 @@ func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id i
 
 // setSegments gives System V shared memory what is set of it. What is not the tree's any more is removed.
 func (r *TreeRestore) setSegments() error {
-	times := attached(r.Image)
+	times, creator := attached(r.Image), SegmentCreator(r.Rights)
 	for i := range r.Image.Objects {
 		o := &r.Image.Objects[i]
 		if o.Kind != image.ObjectSegment {
 			continue
 		}
-		_, kept := times[o.ID]
-		if err := setSegment(o, kept); err != nil {
+		var err error
+		if _, kept := times[o.ID]; kept {
+			err = withSegmentOf(creator, o.ID, func(string) error { return setSegment(o) })
+		} else {
+			err = RemoveSegmentsOf(creator, []int{o.ID})
+		}
+		if err != nil {
 			return fmt.Errorf("setting System V shared memory %d: %w", o.ID, err)
 		}
 	}
 	return nil
 }
 
-func setSegment(o *image.Object, kept bool) error {
-	if !kept {
-		return RemoveSegments([]int{o.ID})
-	}
+func setSegment(o *image.Object) error {
 	desc := unix.SysvShmDesc{Perm: unix.SysvIpcPerm{Uid: o.UID, Gid: o.GID, Mode: o.Mode & 0o777}}
 	if _, err := unix.SysvShmCtl(o.ID, unix.IPC_SET, &desc); err != nil {
 		return err

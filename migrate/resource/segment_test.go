@@ -181,5 +181,5 @@ func TestSegmentsAtOnce(t *testing.T) {
 
 // ownSegment makes one without a shell.
 func ownSegment(o *image.Object) (*os.File, error) {
-	return makeSegment(o, func(flags int) (int, error) { return unix.SysvShmGet(int(o.Key), int(o.Bytes), flags) })
+	return makeSegment(o, 0, func(flags int) (int, error) { return unix.SysvShmGet(int(o.Key), int(o.Bytes), flags) })
 }

@@ -122,9 +122,9 @@ const longestChain = 1024
 // fillUnixSockets fills their queues, and sets them up. What the process has open is there, as
 // it may be on its way, too.
 func (r *TreeRestore) fillUnixSockets() error {
-	tree := make([]int, len(r.all))
-	for i, p := range r.all {
-		tree[i] = p.Process.PID
+	var tree []int
+	for _, p := range slices.Concat(r.all, r.ended) {
+		tree = append(tree, p.Process.PID)
 	}
 	for i := range r.Image.Sockets {
 		r.Rights.Vouch(r.Image.Sockets[i].Queue, tree)

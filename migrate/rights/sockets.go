@@ -149,16 +149,17 @@ func (c *check) unixSocket(s *image.Socket) {
 }
 
 // Vouch gives messages senders that the users could have named (SCM_CREDENTIALS, unix(7)): one of them, and a process of their
-// tree, which has at least one. The kernel would take the agent for one that is not known.
+// tree, which has at least one. Those without a sender stay so.
 func (l *Limit) Vouch(queue []image.Message, tree []int) {
 	if l == nil {
 		return
 	}
 	for i := range queue {
-		m := &queue[i]
-		m.UID, m.GID = l.Owner(m.UID, m.GID)
-		if m.Known = true; !slices.Contains(tree, m.PID) {
-			m.PID = tree[0]
+		if m := &queue[i]; m.Known {
+			m.UID, m.GID = l.Owner(m.UID, m.GID)
+			if !slices.Contains(tree, m.PID) {
+				m.PID = tree[0]
+			}
 		}
 	}
 }

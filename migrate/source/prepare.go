@@ -76,6 +76,9 @@ func (m *Migration) stop(ctx context.Context) error {
 // seize stops all threads of the frozen tree by ptrace. If somebody has killed a
 // child meanwhile, the next try does without it.
 func (m *Migration) seize(ctx context.Context) error {
+	if len(m.processes) > image.MaxProcesses {
+		return fmt.Errorf("it is a tree of %d processes, and %d can move together", len(m.processes), image.MaxProcesses)
+	}
 	var group errgroup.Group
 	for _, p := range m.processes {
 		group.Go(func() error {

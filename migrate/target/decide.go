@@ -131,7 +131,7 @@ func (s *Shell) clear() error {
 	if s.plan.Committed { // it may have run, and an agent died just before
 		err = errors.Join(append(s.publishFiles(), err)...)
 	} else {
-		err = errors.Join(err, resource.RemoveSegments(s.plan.Segments), s.plan.IPC.Remove(), s.discardFiles())
+		err = errors.Join(err, resource.RemoveSegmentsOf(s.plan.Creator, s.plan.Segments), s.plan.IPC.Remove(), s.discardFiles())
 	}
 	s.tidy()
 	return err

@@ -190,7 +190,8 @@ type Plan struct {
 	// Init is the first process of the PID namespace that is made for it; 0: none is.
 	Init int `json:"init,omitempty"`
 	// Segments are those of System V shared memory that are made for it.
-	Segments []int `json:"segments,omitempty"`
+	Segments []int  `json:"segments,omitempty"`
+	Creator  uint32 `json:"creator,omitempty"` // the user in whose name they are
 	// IPC are semaphores and message queues, likewise.
 	IPC resource.IPC `json:"ipc,omitzero"`
 	// Staging is where files lie that come along.
@@ -290,7 +291,7 @@ func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*
 		return nil, err
 	}
 	if !plan.Prepared {
-		if err := errors.Join(s.kill(ctx), s.arrival.Discard(), resource.RemoveSegments(plan.Segments), plan.IPC.Remove()); err != nil {
+		if err := errors.Join(s.kill(ctx), s.arrival.Discard(), resource.RemoveSegmentsOf(plan.Creator, plan.Segments), plan.IPC.Remove()); err != nil {
 			return nil, fmt.Errorf("removing an unfinished shell: %w", err)
 		}
 	}

@@ -63,7 +63,7 @@ func TestSendersOfMessages(t *testing.T) {
 		if _, who := next(t, d.borrow(forged, 3)); (int(who.Pid) == d.arrived(forged.process.PID)) != o.Unprivileged() {
 			t.Errorf("limited to %v, the one of process 1 is of %+v", o.Users, who)
 		}
-		if _, who := next(t, d.borrow(forged, 4)); who.Uid == 0 {
+		if _, who := next(t, d.borrow(forged, 4)); who.Pid != 0 {
 			t.Errorf("limited to %v, the one of nobody is of %+v", o.Users, who)
 		}
 	}

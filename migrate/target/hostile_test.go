@@ -2,6 +2,7 @@ package target_test
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -150,6 +151,16 @@ func (ones) Read(_ pageserver.SpaceID, _ []pageserver.Range, buf []byte) ([]page
 
 // tell has a destination prepare a process, of whose memory it sends nothing, and returns why it has not.
 func (d *destination) tell(o migrate.Options, inventory, layout, state *forgery) (l liar, refused string) {
+	if l, refused = d.begin(o, inventory); refused != "" {
+		return l, refused
+	}
+	l.say(wire.KindLayout, layout.Layout(1))
+	l.say(wire.KindState, &wire.State{Image: state.encoded()})
+	return l, d.answer().Error
+}
+
+// begin has it make a shell, and listen.
+func (d *destination) begin(o migrate.Options, inventory *forgery) (l liar, refused string) {
 	l = liar{d, pageserver.NewSender(d.pages, ones{}, pageserver.SenderOptions{})}
 	inventory.Clocks.Realtime = time.Now().UnixNano()
 	if a := d.do(order{Do: "reserve", Inventory: inventory.encoded(), Options: o}); a.Error != "" || len(a.Blockers) > 0 {
@@ -158,9 +169,7 @@ func (d *destination) tell(o migrate.Options, inventory, layout, state *forgery)
 	d.t.Cleanup(func() { d.do(order{Do: "release"}) }) // unless it runs
 	go func() { _, _ = io.Copy(io.Discard, d.pages) }()
 	d.send(order{Do: "receive"})
-	l.say(wire.KindLayout, layout.Layout(1))
-	l.say(wire.KindState, &wire.State{Image: state.encoded()})
-	return l, d.answer().Error
+	return l, ""
 }
 
 // scene is a directory with what is root's alone, and what all may read.
@@ -396,6 +405,14 @@ func TestImpossibleImages(t *testing.T) {
 			f.open(image.File{Kind: image.FileEpoll, Epoll: []image.Watch{{FD: 100, File: len(f.Files) + 1, Events: unix.EPOLLIN}}})
 			f.Files = append(f.Files, image.File{Kind: image.FileEvent, Event: &image.Event{}})
 		}},
+		{"more processes than an agent has threads", "4001 processes", func(f *forgery) {
+			f.Processes = slices.Repeat(f.Processes, image.MaxProcesses+1)
+		}},
+		{"huge pages that are none", "invalid image", func(f *forgery) { f.object(image.Object{Kind: image.ObjectMemfd, Name: "huge", HugePage: 1}) }},
+		{"fresh ranges that overlap", "fresh range", func(f *forgery) {
+			m := &f.process.Memory.Mappings[0]
+			m.Fresh = []image.AddressRange{m.AddressRange, m.AddressRange}
+		}},
 		{"a layout of nobody", "0 processes", func(*forgery) {
 			layout.object(segment(others + 1000))
 			layout.Processes = nil
@@ -562,6 +579,57 @@ func TestCoreOfRoot(t *testing.T) {
 	if cores, _ := filepath.Glob(dir + "/core*"); len(cores) > 0 {
 		t.Errorf("there is %v", cores)
 	}
+}
+
+// The user can remove a segment that was made in his name, and wait until another's has its identifier.
+func TestSegmentReplaced(t *testing.T) {
+	truth := honest(t)
+	for name, use := range map[string]func(*forgery){
+		"attached": func(f *forgery) {
+			at := image.AddressRange{Start: 1 << 20, End: 1<<20 + image.PageSize}
+			mapping := image.Mapping{AddressRange: at, Shared: true, Backing: image.BackingObject, Flags: image.FlagMayWrite}
+			f.process.Memory.Mappings = append([]image.Mapping{mapping}, f.process.Memory.Mappings...)
+		},
+		"given to him": func(*forgery) {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d, forged, id := newDestination(t), truth(t), 4711<<15+4711
+			forged.Objects = []image.Object{{Kind: image.ObjectSegment, ID: id, Space: 1000, Bytes: image.PageSize, Detached: true, UID: his, GID: his, Mode: 0o666}}
+			l, refused := d.begin(limited, truth(t))
+			if refused != "" {
+				t.Fatal(refused)
+			}
+			l.say(wire.KindLayout, forged.Layout(1))
+			var is unix.SysvShmDesc
+			stat := func() error { _, err := unix.SysvShmCtl(id, unix.IPC_STAT, &is); return err }
+			await(t, func() bool { return stat() == nil && is.Dtime != 0 }) // the agent has opened it
+			_, err := unix.SysvShmCtl(id, unix.IPC_RMID, nil)
+			err = errors.Join(err, os.WriteFile("/proc/sys/kernel/shm_next_id", fmt.Append(nil, id), 0))
+			others, made := unix.SysvShmGet(unix.IPC_PRIVATE, image.PageSize, 0o600)
+			t.Cleanup(func() { _, _ = unix.SysvShmCtl(others, unix.IPC_RMID, nil) })
+			if err = errors.Join(err, made); err != nil || others != id {
+				t.Fatal(others, err)
+			}
+			use(forged)
+			l.say(wire.KindLayout, forged.Layout(2))
+			_ = l.sender.Message(t.Context(), wire.KindState, encodedState(t, forged)) // it may have hung up
+			if refused := d.answer().Error; !strings.Contains(refused, "made by user 0") {
+				t.Errorf("the destination says %q", refused)
+			}
+			d.do(order{Do: "release"})
+			if err := stat(); err != nil || is.Perm.Uid != 0 {
+				t.Errorf("it is of user %d, %v", is.Perm.Uid, err)
+			}
+		})
+	}
+}
+
+func encodedState(t *testing.T, f *forgery) []byte {
+	data, err := (&wire.State{Image: f.encoded()}).Encode()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return data
 }
 
 // A message queue counts as its owner's: root's daemons can make theirs as before.

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -51,9 +52,15 @@ func (h *Host) Keep(dir string) error {
 
 const keptSuffix = ".json"
 
+// halfKept is the name of one while it is written (replaceSynced).
+var halfKept = regexp.MustCompile(`\.json\.\d+$`)
+
 func (h *Host) sweepKept(path string) error {
-	if !strings.HasSuffix(path, keptSuffix) { // it was being written, and nothing was made by it
+	switch {
+	case halfKept.MatchString(path): // nothing was made by it
 		return os.Remove(path)
+	case !strings.HasSuffix(path, keptSuffix):
+		return nil
 	}
 	data, err := os.ReadFile(path)
 	if err != nil {

@@ -95,7 +95,7 @@ func (s *Shell) makeObject(ctx context.Context, o *image.Object) (*os.File, erro
 		return nil, fmt.Errorf("making System V shared memory %d: %w", o.ID, err)
 	}
 	before := s.plan.Segments
-	s.plan.Segments = append(slices.Clone(before), o.ID)
+	s.plan.Segments, s.plan.Creator = append(slices.Clone(before), o.ID), resource.SegmentCreator(s.rights)
 	if err := s.save(); err != nil {
 		return nil, err
 	}

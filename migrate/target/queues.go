@@ -56,6 +56,9 @@ func (s *Shell) takeQueues() (lost []error) {
 		queues.Sent = nil
 	}
 	for _, sent := range queues.Sent {
+		for i := range sent.Queue { // the kernel gives each a sender, as nobody has accepted them: if we name none, us
+			sent.Queue[i].Known = sent.Queue[i].Known || s.rights != nil
+		}
 		s.rights.Vouch(sent.Queue, ours)
 	}
 	lost = resource.SendAhead(ahead, queues.Sent)

@@ -63,7 +63,7 @@ func TestSegmentsOfOthers(t *testing.T) {
 	if want := [][]int{{theirs + 1}, nil, {theirs + 2}}; !slices.EqualFunc(saved, want, slices.Equal) {
 		t.Errorf("the plans are of %v instead of %v", saved, want)
 	}
-	if err := resource.RemoveSegments(s.plan.Segments); err != nil {
+	if err := resource.RemoveSegmentsOf(0, s.plan.Segments); err != nil {
 		t.Error(err)
 	}
 	if _, err := unix.SysvShmCtl(theirs, unix.IPC_STAT, new(unix.SysvShmDesc)); err != nil {

@@ -52,6 +52,7 @@ func (s *Staged) make(fd int, access Access) error {
 	}
 	stage, err := s.enter(root)
 	if err != nil {
+		_ = root.Remove(s.Stage) // if it is empty; else it is not ours
 		return err
 	}
 	defer stage.Close()

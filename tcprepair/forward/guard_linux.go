@@ -14,6 +14,8 @@ import (
 // GuardTable is the name of the table that Guard makes.
 const GuardTable = "pagurus-guard"
 
+const guardChain = "out"
+
 // Guard keeps the sockets of guests from beginning connections, unless that is seen to already. They are transparent, and a
 // program can dissolve a connection (connect(2), AF_UNSPEC) and use its socket anew: from the home's address or, if
 // it was accepted, from any. So what has inet.GuestMark sends no SYN.
@@ -26,19 +28,18 @@ func Guard() error {
 	if err != nil {
 		return err
 	}
-	if there, err := exists(conn, table); err != nil || there {
-		return err
+	if rules, _ := conn.GetRules(table, &nftables.Chain{Name: guardChain}); len(rules) > 0 { // to replace it takes milliseconds
+		return nil
 	}
 	const (
-		chain    = "out"
 		flags    = 13 // where they stand in the header of TCP (RFC 9293, 3.1)
 		syn, ack = 0x02, 0x10
 	)
 	b := batch{table: table}
 	b.addTable()
-	b.addChain(hook{chain, nftables.ChainTypeFilter, nftables.ChainHookOutput, int32(*nftables.ChainPriorityRaw) - 1, ""}) // before anybody changes marks
-	b.flushChain(chain)
-	b.addRule(chain,
+	b.addChain(hook{guardChain, nftables.ChainTypeFilter, nftables.ChainHookOutput, int32(*nftables.ChainPriorityRaw) - 1, ""}) // before anybody changes marks
+	b.flushChain(guardChain)
+	b.addRule(guardChain,
 		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binaryutil.NativeEndian.PutUint32(inet.GuestMark)},
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},

@@ -39,7 +39,7 @@ func markGuest(fd int) (marked bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("reading SO_MARK: %w", err)
 	}
-	if mark != 0 && mark != GuestMark {
+	if mark != 0 {
 		return false, nil
 	}
 	return true, setMark(fd, GuestMark)
@@ -50,6 +50,14 @@ func setMark(fd int, mark uint32) error {
 		return fmt.Errorf("setting SO_MARK: %w", err)
 	}
 	return nil
+}
+
+// OwnMark is the mark that a connection's program has given it: none, if it has that of a guest.
+func OwnMark(mark uint32) uint32 {
+	if mark == GuestMark {
+		return 0
+	}
+	return mark
 }
 
 // hideGuest takes out of a socket's options what MakeGuest has set, and its program does not know of.

@@ -34,7 +34,9 @@ func Unknown(err error) bool {
 // They are the program's: what MakeGuest has set is not among them.
 func (t *Table) Read(fd int, ipv6 bool) ([]Option, error) {
 	all, err := t.read(fd, func(only Family) bool { return only == Any || only == IPv6 && ipv6 })
-	hideGuest(all)
+	if t == TCP {
+		hideGuest(all)
+	}
 	return all, err
 }
 

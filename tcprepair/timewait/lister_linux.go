@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/tcprepair"
+	"github.com/pagurus-project/pagurus/tcprepair/inet"
 	"github.com/pagurus-project/pagurus/tcprepair/kernel"
 )
 
@@ -173,7 +174,7 @@ func (l *Lister) timeWait(record []byte, devices func() ([]net.Interface, error)
 		SendNext: uint32(f.sendNext.Number(b)), ReceiveNext: uint32(f.receiveNext.Number(b)),
 		Window: uint32(f.window.Number(b)), ReceiveScale: uint8(f.scale.Number(b)),
 		Timestamps: f.stamp.Number(b) != 0,
-		Mark:       uint32(f.mark.Number(b)), Priority: uint32(f.priority.Number(b)), TOS: uint8(f.tos.Number(b)),
+		Mark:       inet.OwnMark(uint32(f.mark.Number(b))), Priority: uint32(f.priority.Number(b)), TOS: uint8(f.tos.Number(b)),
 		Left: time.Duration(max(left, 0)) * l.tick,
 	}
 	if w.Timestamps {
