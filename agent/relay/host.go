@@ -45,6 +45,7 @@ type Host struct {
 	running sync.WaitGroup
 
 	deciding sync.Mutex // held by who stops and starts streams; before mu
+	entering sync.Mutex // held from the look whether a name is free until it is taken; before mu
 
 	mu      sync.Mutex // held by nobody who waits; guards what records say, too
 	streams map[string]*stream
@@ -238,6 +239,8 @@ func (h *Host) enter(r record, open func(*stream) error) (err error) {
 	if err := r.validate(); err != nil {
 		return err
 	}
+	h.entering.Lock()
+	defer h.entering.Unlock()
 	if h.find(func(s *stream) bool { return s.record.name() == r.name() }) != nil {
 		return fmt.Errorf("stream %s is on this host already", r.ID)
 	}

@@ -15,6 +15,8 @@ import (
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
 func TestMain(m *testing.M) {
@@ -411,5 +413,26 @@ func (h *testHost) decideAll(f func(*stream)) {
 	defer h.deciding.Unlock()
 	for _, s := range maps.Clone(h.streams) {
 		f(s)
+	}
+}
+
+// Of two migrations that bring the same stream at once, one has it.
+func TestEnteredTwice(t *testing.T) {
+	h, second := newTestHost(t, "b"), make(chan error, 1)
+	_, w := newPipeOf(t)
+	relay, end := image.Relay{ID: "SAME", Host: "a", Address: "nowhere", Input: true}, number(t, w)
+	first := h.enter(record{Relay: relay, Undecided: "first"}, func(s *stream) error {
+		go func() { second <- h.Enter("second", relay, end) }()
+		select { // it has time to overtake
+		case err := <-second:
+			second <- err
+		case <-time.After(100 * time.Millisecond):
+		}
+		return s.open(end)
+	})
+	defer h.Abort("first")
+	defer h.Abort("second")
+	if err := <-second; first != nil || err == nil {
+		t.Errorf("the first: %v, the second: %v", first, err)
 	}
 }
