@@ -1,13 +1,17 @@
 package coordinator_test
 
 import (
+	"context"
 	"strings"
 	"testing"
+	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/pagurus-project/pagurus/coordinator"
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/agenttest"
@@ -79,6 +83,46 @@ func TestLongHeaders(t *testing.T) {
 		if _, err := coordinator.Decision(ctx, &migratev1.DecisionRequest{Host: "host-a"}); status.Code(err) != want {
 			t.Errorf("%d bytes: %v", size, err)
 		}
+	}
+}
+
+// Calls that an agent begins and never ends keep its next one waiting, at its own side.
+func TestStreamsOfConnection(t *testing.T) {
+	conn := clustertest.Start(t, 1).Agent("host-a").Conn("one")
+	begin := func(ctx context.Context) error {
+		_, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, migratev1.Coordinator_Decision_FullMethodName)
+		return err
+	}
+	for range coordinator.MaxStreams {
+		if err := begin(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	if err := begin(ctx); status.Code(err) != codes.DeadlineExceeded {
+		t.Errorf("one more: %v", err)
+	}
+}
+
+// One agent does not take up the connection to the leader, which all share.
+func TestFewCallsArePassedOn(t *testing.T) {
+	c := clustertest.Start(t, 3)
+	name := c.Follower()
+	c.Kill(name)
+	server := c.Boot(name)
+	ask := func(host string) error {
+		_, err := c.Agent(host).Coordinator(name).Decision(t.Context(), &migratev1.DecisionRequest{Host: host})
+		return err
+	}
+	for range coordinator.MaxPassed - 1 {
+		server.BeginPassing("host-a")
+	}
+	c.Eventually("the last call to be passed on", func() bool { return ask("host-a") == nil })
+	server.BeginPassing("host-a")
+	c.Eventually("another agent's to be", func() bool { return ask("host-b") == nil })
+	if err := ask("host-a"); status.Code(err) != codes.Unavailable {
+		t.Errorf("one more: %v", err)
 	}
 }
 

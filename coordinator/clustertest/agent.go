@@ -188,11 +188,16 @@ func (a *Agent) connLocked(address string) (*grpc.ClientConn, error) {
 
 // Coordinator is a client of one coordinator, with this agent's certificate.
 func (a *Agent) Coordinator(name string) migratev1.CoordinatorClient {
+	return migratev1.NewCoordinatorClient(a.Conn(name))
+}
+
+// Conn is the connection that this takes.
+func (a *Agent) Conn(name string) *grpc.ClientConn {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	conn, err := a.connLocked(net.JoinHostPort("127.0.0.1", strconv.Itoa(int(a.cluster.Config(name).GRPCPort))))
 	if err != nil {
 		a.cluster.t.Fatal(err)
 	}
-	return migratev1.NewCoordinatorClient(conn)
+	return conn
 }
