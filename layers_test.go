@@ -42,7 +42,7 @@ var layers = []layer{
 	{"tcprepair", []string{"tcprepair/inet", "tcprepair/kernel"}},
 	{"tcprepair/inet", []string{"tcprepair/kernel"}},
 	{"tcprepair/kernel", nil},
-	{"tcprepair/forward", []string{"tcprepair", "tcprepair/hold"}},
+	{"tcprepair/forward", []string{"tcprepair", "tcprepair/hold", "tcprepair/inet"}},
 	{"tcprepair/...", []string{"tcprepair", "tcprepair/inet", "tcprepair/kernel", "tcprepair/sockdiag"}},
 	{"trust", nil},
 	{"proto/...", nil},

@@ -22,7 +22,6 @@ import (
 	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/workload/verdict"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/tcprepair/forward"
 )
 
 // A Process is one that is moved about.
@@ -286,7 +285,7 @@ func (b *Bed) Traces() ([]string, error) {
 		err = errors.Join(err, b.Within(h.Name(), func() error {
 			tables, err := new(nftables.Conn).ListTables()
 			for _, t := range tables {
-				if strings.HasPrefix(t.Name, "pagurus-") && t.Name != forward.GuardTable { // which an agent makes when it starts
+				if strings.HasPrefix(t.Name, "pagurus-") && t.Name != "pagurus-guard" { // which an agent makes when it starts
 					found = append(found, h.Name()+" table "+t.Name)
 				}
 			}
