@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -37,8 +36,6 @@ var landlock = processKind{
 			d.then(func() error {
 				_, err := b.Result(look)
 				switch {
-				case slices.ContainsFunc(d.Blockers, func(f migrate.Finding) bool { return f.Code == migrate.CodeNamespace }):
-					// From another user namespace it may not look either.
 				case errors.Is(err, unix.EPERM):
 					d.Block(migrate.CodeProcessState, "start it without its sandbox", "thread %d is in a Landlock domain, or confined by another security module", t.TID)
 				case errors.Is(err, unix.ESRCH) && len(d.Blockers) == 0: // somebody has killed it
