@@ -199,7 +199,7 @@ func (f *fault) between(begin, end func() error) func() {
 func chaos(t *testing.T, instants []instant, plots [][]blow) {
 	results := table{}
 	first, cases := cmp.Or(chaosSeed, uint64(time.Now().UnixMicro())), uint64(len(plots)*len(instants))
-	missed := make(map[string]int) // how often a point was not reached, as long as it never was
+	tried, reached := make(map[string]int), make(map[string]bool) // by the point
 	for seed := first; seed < first+uint64(chaosRuns); seed++ {
 		// Seeds in a row go through all plots at all instants before any comes again. They last from 10 ms, which nobody notices, to
 		// 5 s, when hosts count as dead.
@@ -235,8 +235,8 @@ func chaos(t *testing.T, instants []instant, plots [][]blow) {
 				if plot[0].victim == holder && held {
 					row += " at " + at.String()
 				}
-				if missed[at.point]++; held || at.held == "" {
-					missed[at.point] = math.MinInt
+				if tried[at.point]++; held || at.held == "" {
+					reached[at.point] = true
 				}
 				if held || f.id == "" || !f.report().Settled {
 					n[columnFaults] = len(plot)
@@ -260,8 +260,8 @@ func chaos(t *testing.T, instants []instant, plots [][]blow) {
 	}
 	results.print(t, columnRuns, columnFaults, columnMissed, "done", "aborted", "refused",
 		columnLost, columnDuplicated, columnReset, columnLeftovers, columnHistories, columnFailed)
-	for point, n := range missed {
-		if n >= 4 {
+	for point, n := range tried {
+		if n >= 4 && !reached[point] {
 			t.Errorf("none of %d migrations has come to the point %s", n, point)
 		}
 	}

@@ -78,12 +78,10 @@ func (r *ProcessRestore) turnOnSignals(f *image.File, fd int) error {
 	// A terminal without an owner gets its foreground group for one, in root's name (__tty_fasync, drivers/tty/tty_io.c).
 	ownerless := f.Owner == nil || f.Owner.ID == 0
 	if ownerless && f.Kind == image.FileTerminal {
-		ask := r.batch()
-		call := ask.Call(unix.SYS_GETPID)
-		if err := ask.RunAll(r.Ctx); err != nil {
+		self, err := r.Shell.First().Syscall(r.Ctx, unix.SYS_GETPID)
+		if err != nil {
 			return err
 		}
-		self, _ := ask.Result(call) // has not failed
 		b.Call(unix.SYS_FCNTL, uintptr(fd), unix.F_SETOWN, self)
 	}
 	b.Call(unix.SYS_FCNTL, uintptr(fd), unix.F_SETFL, uintptr(f.Flags&^unix.O_ASYNC))

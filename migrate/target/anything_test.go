@@ -4,7 +4,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -26,10 +25,7 @@ var (
 // TestAnything moves trees of processes that chance has made, of everything that can move, and compares what each process says of itself
 // before and after.
 func TestAnything(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	host := newSource(t)
 	program, err := filepath.Abs("testdata/anything.py")
 	if err != nil {

@@ -1,7 +1,6 @@
 package target_test
 
 import (
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -18,10 +17,7 @@ import (
 // TestMoveAttributes moves programs that have settings of one kind, and compare them by themselves. What the kernel tells
 // no program, or none that could go on, is compared here.
 func TestMoveAttributes(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	script, err := filepath.Abs("../../e2e/testdata/attributes.py")
 	if err != nil {
 		t.Fatal(err)

@@ -1,7 +1,6 @@
 package target_test
 
 import (
-	"os/exec"
 	"path/filepath"
 	"testing"
 
@@ -11,10 +10,7 @@ import (
 // TestMoveDescriptors moves programs that have descriptors of one kind each, which they check after a rehearsal and after the
 // move. TestKinds (e2e) moves them back and forth.
 func TestMoveDescriptors(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	script, err := filepath.Abs("../../e2e/testdata/descriptors.py")
 	if err != nil {
 		t.Fatal(err)

@@ -469,11 +469,11 @@ func encodedState(t *testing.T, f *forgery) []byte {
 	return data
 }
 
-// So do instances of inotify: he gets no more than he could make.
+// Instances of inotify count as the user's: he gets no more than he could make.
 func TestWatchersCountAsHis(t *testing.T) {
 	truth, most := honest(t), 0
-	if _, err := fmt.Sscan(read(t, "/proc/sys/fs/inotify/max_user_instances"), &most); err != nil || most > 8192 {
-		t.Skipf("a user may have %d here, %v", most, err)
+	if _, err := fmt.Sscan(read(t, "/proc/sys/fs/inotify/max_user_instances"), &most); err != nil {
+		t.Fatal(err)
 	}
 	limit, err := rights.New(t.Context(), limited, his)
 	if err != nil {
@@ -481,9 +481,11 @@ func TestWatchersCountAsHis(t *testing.T) {
 	}
 	err = limit.Do(func() error {
 		for range most {
-			if fd, err := unix.InotifyInit1(unix.IN_CLOEXEC); err == nil {
-				t.Cleanup(func() { unix.Close(fd) })
+			fd, err := unix.InotifyInit1(unix.IN_CLOEXEC)
+			if err != nil {
+				break // he has some already
 			}
+			t.Cleanup(func() { unix.Close(fd) })
 		}
 		return nil
 	})
@@ -496,10 +498,7 @@ func TestWatchersCountAsHis(t *testing.T) {
 
 // A message queue counts as its owner's: root's daemons can make theirs as before.
 func TestQueueCountsAsHis(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	truth, d := honest(t), newDestination(t)
 	forged := truth(t)
 	var limit unix.Rlimit

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -20,10 +19,7 @@ import (
 // TestMoveIPC moves programs that have semaphores and message queues to where these have numbers and names of their own.
 // The programs compare all that the kernel says of them. A rehearsal leaves nothing there, and a move nothing here.
 func TestMoveIPC(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	script, err := filepath.Abs("../../e2e/testdata/kinds.py")
 	if err != nil {
 		t.Fatal(err)

@@ -3,7 +3,6 @@ package target_test
 import (
 	"encoding/binary"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 	"unsafe"
@@ -30,10 +29,7 @@ time.sleep(1000)
 // Signals that reach the frozen process, sent in each of three ways, are there
 // when it runs at the destination.
 func TestLateSignals(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	host := newSource(t)
 	dir := t.TempDir()
 	pid := startProgram(t, filepath.Join(dir, "log"), python, "-c", lateProgram, dir)

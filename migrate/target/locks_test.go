@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -37,10 +36,7 @@ time.sleep(1000)
 // migration: the destination names it, and the process has it back at the source
 // once whoever has taken it lets go.
 func TestLockTaken(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	for _, kind := range []string{"POSIX", "OFD", "flock"} {
 		for _, how := range []string{"read", "write", "write, on its way"} {
 			if kind == "POSIX" && how == "write, on its way" {

@@ -2,7 +2,6 @@ package target_test
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -16,10 +15,7 @@ import (
 // startScript starts a program of Python's that says "ready" in its log.
 func startScript(t *testing.T, script string, args ...string) (pid int, log string) {
 	t.Helper()
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	log = filepath.Join(t.TempDir(), "log")
 	pid = startProgram(t, log, python, append([]string{"-u", "-c", script}, args...)...)
 	awaitText(t, log, "ready\n")

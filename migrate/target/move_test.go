@@ -307,10 +307,7 @@ func TestRehearse(t *testing.T) {
 
 // TestMoveScript moves an interpreter with what a script makes it have.
 func TestMoveScript(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	host := newSource(t)
 	dir := t.TempDir()
 	script := filepath.Join(dir, "script.py")
@@ -454,3 +451,13 @@ except BaseException:
     with open(dir + "/error.new", "w") as f: f.write(traceback.format_exc())
     os.rename(dir + "/error.new", dir + "/error")
 `
+
+// needPython is the path of python3, which plays most programs here. Without it a test is left out, as make test says; CI installs it.
+func needPython(t *testing.T) string {
+	t.Helper()
+	python, err := exec.LookPath("python3")
+	if err != nil {
+		t.Skip("no python3")
+	}
+	return python
+}

@@ -2,7 +2,6 @@ package target_test
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 
@@ -72,10 +71,7 @@ time.sleep(1000)
 // What has become one mapping while the rounds went on is one mapping, whatever
 // the shell had there.
 func TestSeams(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	host := newSource(t)
 	dir := t.TempDir()
 	exists := func(name string) func() bool {

@@ -3,7 +3,6 @@ package target_test
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -21,10 +20,7 @@ import (
 // TestMoveState compares what /proc and the kernel say of a process before and
 // after a move. The program makes itself have one of everything and waits.
 func TestMoveState(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	for _, variant := range []string{"root", "user"} {
 		t.Run(variant, func(t *testing.T) {
 			host := newSource(t)

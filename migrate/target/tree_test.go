@@ -49,10 +49,7 @@ ctypes.CDLL(None).syscall(60, 0) # exit(2)
 // moveTree moves a program and rehearses that, in the order of rehearsals.
 func moveTree(t *testing.T, program string, rehearsals ...bool) {
 	t.Helper()
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	host := newSource(t)
 	dir := t.TempDir()
 	script := filepath.Join(dir, "tree.py")
@@ -91,10 +88,7 @@ func moveTree(t *testing.T, program string, rehearsals ...bool) {
 
 // A process that executes a program when its shell was made already finds the time (vDSO) where that has it.
 func TestMoveExecuted(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	host := newSource(t)
 	dir := t.TempDir()
 	pid := startProgram(t, filepath.Join(dir, "log"), python, "-c", `

@@ -2,7 +2,6 @@ package target_test
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 
@@ -20,10 +19,7 @@ func TestMovePassed(t *testing.T) { moveAndVerify(t, passedProgram) }
 // moveAndVerify moves a program that has something and has it verify that. A rehearsal changes nothing.
 func moveAndVerify(t *testing.T, program string) {
 	t.Helper()
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	host := newSource(t)
 	dir := t.TempDir()
 	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // for another user

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -70,10 +69,7 @@ func TestOtherKernel(t *testing.T) {
 		})
 	}
 	t.Run("clocks", func(t *testing.T) {
-		python, err := exec.LookPath("python3")
-		if err != nil {
-			t.Skip("no python3")
-		}
+		python := needPython(t)
 		host := newSource(t)
 		dir := t.TempDir()
 		pid := startProgram(t, filepath.Join(dir, "log"), python, "-c", clockProgram, dir)
@@ -113,10 +109,7 @@ while True:
 
 // TestDroppable moves a program with memory that the kernel may empty at any time, as that in which the vDSO makes random numbers.
 func TestDroppable(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := needPython(t)
 	host := newSource(t)
 	dir := t.TempDir()
 	pid := startProgram(t, filepath.Join(dir, "log"), python, "-c", droppableProgram, dir)
