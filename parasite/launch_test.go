@@ -92,8 +92,12 @@ func TestLaunchedExecutes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	program, err := os.Executable() // the guest of the tests on another kernel has no other
+	if err != nil {
+		t.Fatal(err)
+	}
 	b := leader(child).Batch(t.Context())
-	path := b.String("/bin/true")
+	path := b.String(program)
 	b.Call(unix.SYS_GETPID)
 	if err := b.RunAll(t.Context()); err != nil {
 		t.Fatal(err)
