@@ -225,7 +225,7 @@ func (d *TreeDump) dumpQuiet(all []heldFile, processes *lender) (quiet map[*imag
 func (r *TreeRestore) restoreConnections() error {
 	all := heldFiles(r.Image, isConnection)
 	var mu sync.Mutex
-	return inParallel(len(all), func(i int) error {
+	err := inParallel(len(all), func(i int) error {
 		f := all[i].File
 		if isEarly(f) {
 			_, err := r.early.take(r.restorer, f, r.Image.EarlySince)
@@ -239,6 +239,10 @@ func (r *TreeRestore) restoreConnections() error {
 		}
 		return err
 	})
+	if err != nil {
+		return err
+	}
+	return r.arriveAtLoopback(all)
 }
 
 // findPassedConnections makes sure that those that are on their way alone are where they will be looked for, when the shells have

@@ -109,3 +109,65 @@ func TestUnfillable(t *testing.T) {
 		}
 	}
 }
+
+// An end that has had its peer's FIN acknowledges it within 40 ms. At a loopback address the other end has to be there by then, however
+// many sockets are made in between, or the host answers with a reset.
+func TestLoopbackEndsWait(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("repair mode takes root")
+	}
+	const pairs = 2000
+	m := &image.Image{Files: make([]image.File, 2*pairs), Processes: make([]image.Process, 1)}
+	for i, fd := range halfClosed(t, pairs) {
+		s, err := tcprepair.Dump(fd)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := tcprepair.Discard(fd); err != nil {
+			t.Fatal(err)
+		}
+		m.Files[i] = image.File{Kind: image.FileTCP, TCP: s}
+		m.Processes[0].Descriptors = append(m.Processes[0].Descriptors, image.Descriptor{FD: i, File: image.Index(i)})
+	}
+	r := &TreeRestore{Image: m, restorer: &tcprepair.Restorer{}, premade: make(map[*image.File]int)}
+	if err := r.restoreConnections(); err != nil {
+		t.Error(err)
+	}
+	reset := 0
+	for f, fd := range r.premade {
+		if info, err := unix.GetsockoptTCPInfo(fd, unix.SOL_TCP, unix.TCP_INFO); err != nil || tcprepair.State(info.State) != f.TCP.State {
+			reset++
+		}
+		defer tcprepair.Discard(fd)
+	}
+	if reset > 0 || len(r.premade) != 2*pairs {
+		t.Errorf("%d of %d ends are not as they were", reset, len(r.premade))
+	}
+}
+
+// halfClosed returns the ends of so many connections: first all in CLOSE-WAIT, then their peers in FIN-WAIT-2.
+func halfClosed(t *testing.T, pairs int) []int {
+	must := func(fd int, err error) int {
+		if err != nil {
+			t.Fatal(err)
+		}
+		return fd
+	}
+	open := func() int { return must(unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)) }
+	listener := open()
+	defer unix.Close(listener)
+	must(0, errors.Join(unix.Bind(listener, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}), unix.Listen(listener, 1)))
+	at, err := unix.Getsockname(listener)
+	must(0, err)
+	ends := make([]int, 2*pairs)
+	for i := range pairs {
+		client := open()
+		must(0, inettest.Connect(client, at))
+		server, _, err := inettest.Accept(listener)
+		must(0, errors.Join(err, unix.Shutdown(client, unix.SHUT_WR)))
+		must(inettest.Read(server, make([]byte, 1)))
+		must(0, unix.SetsockoptInt(server, unix.SOL_TCP, unix.TCP_QUICKACK, 1)) // of the FIN, now
+		ends[i], ends[pairs+i] = server, client
+	}
+	return ends
+}

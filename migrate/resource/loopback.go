@@ -93,6 +93,22 @@ func settleUnpaired(m *image.Image) error {
 	return nil
 }
 
+// arriveAtLoopback tells those among the connections that are at loopback addresses what their peers had said. All ends are made by
+// now: nothing drops their answers, and one that finds no socket comes back as a reset.
+func (r *TreeRestore) arriveAtLoopback(all []heldFile) error {
+	return inParallel(len(all), func(i int) error {
+		f := all[i].File
+		fd, made := r.premade[f]
+		if !made || !stays(r.Image, f) || !isLoopback(flowOf(f.TCP)) {
+			return nil
+		}
+		if err := tcprepair.Arrive(fd, f.TCP.Rest()); err != nil {
+			return fmt.Errorf("restoring %v of %v and %v: %w", f.TCP.State, f.TCP.Local, f.TCP.Remote, err)
+		}
+		return nil
+	})
+}
+
 // WithCallers are the doors, by which those of an image have come in, too.
 func (d Doors) WithCallers(m *image.Image) Doors {
 	d.called = make(map[forward.Flow]bool)

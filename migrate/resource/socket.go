@@ -131,9 +131,8 @@ func (r *TreeRestore) restoreSocket(f *image.File) (int, error) {
 		fd, err := udp.Restore(f.UDP, comesAlong(r.Image, f))
 		return flagged(f, fd, err)
 	}
-	// One that comes home is still passed on from here, its own segments too.
-	early := comesAlong(r.Image, f) || stays(r.Image, f) && !f.TCP.Local.Addr().Unmap().IsLoopback()
-	fd, err := r.restorer.Restore(f.TCP, early)
+	// One that comes home is still passed on from here, its own segments too. One at a loopback address waits for its other end.
+	fd, err := r.restorer.Restore(f.TCP, comesAlong(r.Image, f) || stays(r.Image, f))
 	return flagged(f, fd, err)
 }
 
