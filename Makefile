@@ -77,7 +77,7 @@ soak: soak-moves simulate fuzz ## the next three
 .PHONY: soak-moves
 soak-moves: ## real programs back and forth, ROUNDS times (root), each in a lab of its own, whose PIDs are far apart; before, 100 times as many trees that chance has made, and twice as many images that it has mangled
 	$(GO) test -count=1 -timeout 0 -run '^TestAnything$$' ./migrate/target -seeds $$((100 * $(ROUNDS)))
-	$(GO) test -count=1 -timeout 0 -run '^TestMangledImages$$' ./migrate/target -mangled $$((200 * $(ROUNDS)))
+	$(GO) test -count=1 -timeout 0 -run '^(TestMangledImages|TestExtremeNumbers)$$' ./migrate/target -mangled $$((200 * $(ROUNDS))) -every 1
 	$(GO) test -count=1 -timeout 0 -run '^(TestConnections|TestGuests)$$' ./e2e -trips 5 -rto 200ms
 	$(GO) test -count=1 -timeout 0 -v -run '^TestAborts$$' ./e2e -rto 200ms -aborts 200
 	for n in $$(seq $(ROUNDS)); do $(GO) test -count=1 -timeout 0 -run '^(TestSmallPrograms|TestPrograms|TestRehearsals|TestServers|TestConnections|TestNewConnections|TestAcceptQueue|TestGuestsWait|TestDatagrams)$$' ./e2e -trips 5 || exit 1; done

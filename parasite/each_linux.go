@@ -52,7 +52,7 @@ func distinct(all []*Process, what uintptr) bool {
 	var sorted []int
 	for _, p := range all {
 		at, same := slices.BinarySearchFunc(sorted, p.living(), func(a, b int) int {
-			order, _, errno := unix.RawSyscall6(unix.SYS_KCMP, uintptr(a), uintptr(b), what, 0, 0, 0)
+			order, _, errno := unix.Syscall6(unix.SYS_KCMP, uintptr(a), uintptr(b), what, 0, 0, 0)
 			if errno != 0 || order > 2 {
 				return 0
 			}

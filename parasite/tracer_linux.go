@@ -99,11 +99,11 @@ func (t *Tracer) Close() error {
 	return err
 }
 
-// ptrace is the one place where requests are made.
+// ptrace is the one place where requests are made. Not by a raw call: to attach waits for an execve(2), and the collector would wait, too.
 //
 //go:uintptrescapes
 func ptrace(request, tid int, addr, data uintptr) error {
-	_, _, errno := unix.RawSyscall6(unix.SYS_PTRACE, uintptr(request), uintptr(tid), addr, data, 0, 0)
+	_, _, errno := unix.Syscall6(unix.SYS_PTRACE, uintptr(request), uintptr(tid), addr, data, 0, 0)
 	switch errno {
 	case 0:
 		return nil
@@ -117,7 +117,7 @@ func ptrace(request, tid int, addr, data uintptr) error {
 //
 //go:uintptrescapes
 func ptraceCount(request, tid int, addr, data uintptr) (int, error) {
-	n, _, errno := unix.RawSyscall6(unix.SYS_PTRACE, uintptr(request), uintptr(tid), addr, data, 0, 0)
+	n, _, errno := unix.Syscall6(unix.SYS_PTRACE, uintptr(request), uintptr(tid), addr, data, 0, 0)
 	if errno != 0 {
 		return 0, fmt.Errorf("ptrace request %#x on thread %d: %w", request, tid, errno)
 	}

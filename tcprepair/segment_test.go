@@ -41,6 +41,7 @@ func FuzzValidate(f *testing.F) {
 	f.Add([]byte(`{"State":1,"Local":"10.0.0.1:80","Remote":"10.0.0.2:9","Receive":{"Seq":4294967290,"Data":"aGVsbG8="},"Send":{"Data":"aGVsbG8="},"Unsent":2,"Negotiated":{"MSS":1460}}`))
 	f.Add([]byte(`{"State":10,"IPv6":true,"MPTCP":true,"Local":"[::]:80","Backlog":128}`))
 	f.Add([]byte(`{"State":7,"Local":"10.0.0.1:80","Ended":true,"Receive":{"Data":"aGVsbG8="},"Urgent":5,"UrgentRead":true}`))
+	f.Add([]byte(`{"State":7,"Local":"10.0.0.1:80","Ended":true,"Unsent":-1}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var s Socket
 		if json.Unmarshal(data, &s) != nil || s.Validate() != nil {

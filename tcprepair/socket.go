@@ -239,12 +239,12 @@ func (s *Socket) Validate() error {
 		return fmt.Errorf("%w: queues without their beginning", ErrInvalid)
 	case uint64(s.Urgent) > uint64(len(s.Receive.Data)), s.Urgent == 0 && s.UrgentRead:
 		return fmt.Errorf("%w: urgent byte %d of %d", ErrInvalid, s.Urgent, len(s.Receive.Data))
+	case s.Unsent < 0 || s.Unsent > len(s.Send.Data):
+		return fmt.Errorf("%w: %d of %d bytes unsent", ErrInvalid, s.Unsent, len(s.Send.Data))
 	case !s.State.Connected():
 		return nil
 	case len(s.Receive.Data) > maxQueue, len(s.Send.Data) > maxQueue:
 		return fmt.Errorf("%w: queues of %d and %d bytes", ErrInvalid, len(s.Receive.Data), len(s.Send.Data))
-	case s.Unsent < 0 || s.Unsent > len(s.Send.Data):
-		return fmt.Errorf("%w: %d of %d bytes unsent", ErrInvalid, s.Unsent, len(s.Send.Data))
 	case s.FINUnsent && s.State != FinWait1 && s.State != LastAck:
 		return fmt.Errorf("%w: a FIN to be sent in %v", ErrInvalid, s.State)
 	case s.Unsent > 0 && s.State.Shut() && !s.FINUnsent:

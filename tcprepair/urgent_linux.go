@@ -120,7 +120,7 @@ func (s *Socket) fillUrgent(fd int) error {
 			return fmt.Errorf("reading the urgent byte: %w", err)
 		}
 	}
-	return write(fd, data[next-at:])
+	return write(fd, data[min(int(next-at), len(data)):]) // it may be done once more, when the peer has sent on
 }
 
 // position selects a queue of a socket in repair mode, and tells the sequence number behind it.

@@ -173,6 +173,26 @@ func testUrgent(t *testing.T, f netFamily, c urgentCase, inline int) {
 	}
 }
 
+// A socket in repair mode takes what its peer sends. At a loopback address nothing keeps that back until it has arrived.
+func TestUrgentOvertaken(t *testing.T) {
+	inettest.EnterNetwork(t)
+	server, client := families[0].connect(t)
+	if err := unix.Sendto(client.fd, []byte("U"), unix.MSG_OOB, nil); err != nil {
+		t.Fatal(err)
+	}
+	client.acknowledged()
+	s, moved := server.take(false)
+	client.write("more")
+	client.acknowledged()
+	if err := errors.Join(Arrive(moved.fd, s.Rest()), Activate(moved.fd, s.Rest())); err != nil {
+		t.Fatal(err)
+	}
+	readUrgent(moved)
+	if got := moved.read(len("more")); got != "more" {
+		t.Errorf("it reads %q", got)
+	}
+}
+
 // acknowledged waits until the other end has all that was sent.
 func (e end) acknowledged() {
 	e.t.Helper()

@@ -44,7 +44,6 @@ type Host struct {
 	die     context.CancelFunc
 	running sync.WaitGroup
 
-	deciding sync.Mutex // held by who stops and starts streams; before mu
 	entering sync.Mutex // held from the look whether a name is free until it is taken; before mu
 
 	mu      sync.Mutex // held by nobody who waits; guards what records say, too
@@ -163,6 +162,18 @@ func (h *Host) find(which func(*stream) bool) *stream {
 	return nil
 }
 
+// claim calls f with a stream that was found, if it is still such a one when nobody else stops or starts it.
+func (h *Host) claim(s *stream, which func(*stream) bool, f func()) {
+	if s == nil {
+		return
+	}
+	s.deciding.Lock()
+	defer s.deciding.Unlock()
+	if h.find(func(still *stream) bool { return still == s && which(s) }) != nil {
+		f()
+	}
+}
+
 // Leave notes that a descriptor of a process leads to an end of a pipe that stays here, should the process leave with a
 // migration. The process stands still until that is decided.
 func (h *Host) Leave(migration string, pid, fd int, input bool) (*image.Relay, error) {
@@ -197,13 +208,14 @@ func (h *Host) Suspend(migration string, pipe uint64) (*image.Relay, error) {
 	return h.suspend(migration, func(s *stream) bool { return s.record.Away && !s.record.Life && s.inode == pipe })
 }
 
-func (h *Host) suspend(migration string, which func(*stream) bool) (*image.Relay, error) {
-	h.deciding.Lock()
-	defer h.deciding.Unlock()
+func (h *Host) suspend(migration string, which func(*stream) bool) (relay *image.Relay, err error) {
 	s := h.find(which)
-	if s == nil {
-		return nil, nil
-	}
+	h.claim(s, which, func() { relay, err = s.suspend(migration, which) })
+	return relay, err
+}
+
+func (s *stream) suspend(migration string, which func(*stream) bool) (*image.Relay, error) {
+	h := s.host
 	s.stop()
 	if h.find(which) == nil { // it has just ended
 		if h.find(func(left *stream) bool { return left == s }) != nil {
@@ -296,19 +308,18 @@ func (h *Host) Abort(migration string) {
 }
 
 func (h *Host) decide(migration string, f func(*stream) error) error {
-	h.deciding.Lock()
-	defer h.deciding.Unlock()
+	prepared := func(s *stream) bool { return s.record.undecided() && s.record.Undecided == migration }
 	var all []*stream
 	h.mu.Lock()
 	for _, s := range h.streams {
-		if s.record.undecided() && s.record.Undecided == migration {
+		if prepared(s) {
 			all = append(all, s)
 		}
 	}
 	h.mu.Unlock()
 	var errs []error
 	for _, s := range all {
-		errs = append(errs, f(s))
+		h.claim(s, prepared, func() { errs = append(errs, f(s)) })
 	}
 	return errors.Join(errs...)
 }

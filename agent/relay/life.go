@@ -112,17 +112,14 @@ func (h *Host) GiveWay(ctx context.Context, life *image.Relay, pid int) {
 
 // endLife reports whether there was one.
 func (h *Host) endLife(which func(*stream) bool) bool {
-	h.deciding.Lock()
-	defer h.deciding.Unlock()
 	s := h.find(which)
-	if s == nil {
-		return false
-	}
-	s.stop()
-	if h.find(which) != nil { // else it has just ended
-		s.finish()
-	}
-	return true
+	h.claim(s, which, func() {
+		s.stop()
+		if h.find(which) != nil { // else it has just ended
+			s.finish()
+		}
+	})
+	return s != nil
 }
 
 // awaitForgotten waits until who has started a process has asked for its status, for a while.

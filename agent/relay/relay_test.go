@@ -304,10 +304,7 @@ func TestTakenAgain(t *testing.T) {
 		if err := a.Commit("m"); err != nil || len(a.Undecided()) > 0 || len(a.List()) != 1 {
 			t.Errorf("%v; undecided are %v, relayed %v", err, a.Undecided(), a.List())
 		}
-		a.decideAll(func(s *stream) {
-			s.stop()
-			s.finish()
-		})
+		a.forgetAll()
 		r.Close()
 		w.Close()
 	})
@@ -393,10 +390,7 @@ func TestUndecided(t *testing.T) {
 func TestUnknown(t *testing.T) {
 	a, b := newTestHost(t, "host-a"), newTestHost(t, "host-b")
 	p := newTrip(t, true, a, b, "")
-	a.decideAll(func(s *stream) {
-		s.stop()
-		s.finish()
-	})
+	a.forgetAll()
 	if got, err := p.read(); err != nil || len(got) > 0 {
 		t.Errorf("%q, %v", got, err)
 	}
@@ -408,11 +402,12 @@ func TestUnknown(t *testing.T) {
 	awaitNone(t, b)
 }
 
-func (h *testHost) decideAll(f func(*stream)) {
-	h.deciding.Lock()
-	defer h.deciding.Unlock()
+func (h *testHost) forgetAll() {
 	for _, s := range maps.Clone(h.streams) {
-		f(s)
+		h.claim(s, func(*stream) bool { return true }, func() {
+			s.stop()
+			s.finish()
+		})
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -28,8 +29,11 @@ type stream struct {
 
 	connections chan *link // from the other side, the newest one
 
-	halt   context.CancelFunc // nil: it stands still
-	halted chan struct{}
+	// deciding is held by who stops and starts it; before Host.mu. Each has its own, as who has the pipe's other end can make every
+	// call on it wait for as long as he likes (splice_file_to_pipe, fs/splice.c).
+	deciding sync.Mutex
+	halt     context.CancelFunc // nil: it stands still
+	halted   chan struct{}
 
 	// Guarded by Host.mu.
 	peer      string             // who is connected
@@ -92,7 +96,7 @@ func (s *stream) begin() error {
 	if s.record.Keeper.PID == 0 { // else an earlier agent has taken it
 		err := s.takeLeft()
 		// A terminal that was hung up cannot be opened, nor one that has gone since.
-		if errors.Is(err, unix.EIO) || errors.Is(err, unix.ENXIO) || err != nil && errors.Is(s.record.there(), errGone) {
+		if errors.Is(err, unix.EIO) || errors.Is(err, unix.ENXIO) || errors.Is(err, errReplaced) || err != nil && errors.Is(s.record.there(), errGone) {
 			s.host.config.Logger.Warn("a stream has ended, as the process that has left, or its terminal, was ended before its end could be taken", keyStream, s.record.ID, keyMigration, s.record.Migration, keyError, err)
 			s.finish()
 			return nil
@@ -120,6 +124,9 @@ func (s *stream) takeLeft() (err error) {
 		return err
 	}
 	defer unix.Close(end)
+	if s.record.Life && !isReadEnd(end) {
+		return errReplaced
+	}
 	if s.store, err = newStore(0); err == nil {
 		err = s.open(end)
 	}
@@ -128,6 +135,15 @@ func (s *stream) takeLeft() (err error) {
 		s.pipe, s.store = nil, nil
 	}
 	return err
+}
+
+// errReplaced says that the user of a stand-in, which runs before its pipe is taken, has put something else there for root to open.
+var errReplaced = errors.New("who stands in for the process has no pipe to read from")
+
+func isReadEnd(fd int) bool {
+	_, notPipe := unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0) // also of O_PATH
+	flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
+	return notPipe == nil && err == nil && flags&unix.O_ACCMODE == unix.O_RDONLY
 }
 
 func (s *stream) setPhase(p phase, undecided string) {
@@ -326,6 +342,8 @@ func (s *stream) connect(ctx context.Context, last time.Time) (*link, error) {
 }
 
 func (s *stream) dial(ctx context.Context) (*link, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.host.config.Patience)
+	defer cancel()
 	conn, err := s.host.dial(ctx, &s.record.Relay)
 	if err != nil {
 		return nil, err

@@ -29,7 +29,9 @@ const (
 	maxTerminals      = 1 << 20 // NR_UNIX98_PTY_MAX (include/linux/devpts_fs.h)
 	controlCharacters = 19      // NCCS (include/uapi/asm-generic/termbits.h)
 
-	maxRelayID = 64
+	maxRelayID   = 64  // and of its token and migration
+	maxRelayHost = 512 // its name or address
+	maxRelays    = 256 // each takes a process of root's and descriptors of the agent
 
 	creating = 0o1100     // O_CREAT and O_TRUNC, which no open file has any more (do_dentry_open, fs/open.c)
 	unnamed  = 0o20000000 // __O_TMPFILE, by which to open a directory is to make a file
@@ -70,7 +72,11 @@ func (m *Image) Validate() error {
 			masters[f.Terminal] = true
 		}
 	}
+	relays := 0
 	for i, p := range m.Pipes {
+		if p.Relay != nil {
+			relays++
+		}
 		held := 0
 		for _, piece := range p.Content {
 			held += len(piece)
@@ -81,6 +87,9 @@ func (m *Image) Validate() error {
 		if err := p.Relay.validate(); err != nil {
 			return fmt.Errorf("pipe %d: %w", i, err)
 		}
+	}
+	if relays > maxRelays {
+		return invalid("%d standard streams are to be relayed, and %d can be (--stdio detach has logs instead)", relays, maxRelays)
 	}
 	if err := m.Life.validate(); err != nil || m.Life != nil && !m.Life.Input {
 		return errors.Join(invalid("the life of the first process"), err)
@@ -131,7 +140,13 @@ func (m *Image) Validate() error {
 // validate accepts that there is none, too. The ID becomes part of a file's name.
 func (r *Relay) validate() error {
 	const letters = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567" // of rand.Text
-	if r != nil && (len(r.ID) > maxRelayID || strings.Trim(r.ID, letters) != "" || len(r.Unsent) > MaxUnsent || r.Input && len(r.Unsent) > 0) {
+	if r == nil {
+		return nil
+	}
+	if max(len(r.Token), len(r.Migration)) > maxRelayID || max(len(r.Host), len(r.Address)) > maxRelayHost {
+		return invalid("stream %.40q has names that are too long", r.ID)
+	}
+	if len(r.ID) > maxRelayID || strings.Trim(r.ID, letters) != "" || len(r.Unsent) > MaxUnsent || r.Input && len(r.Unsent) > 0 {
 		return invalid("stream %.40q is relayed with %d bytes under way", r.ID, len(r.Unsent))
 	}
 	return nil
@@ -511,6 +526,9 @@ func (mem *Memory) validate(m *Image) error {
 func (t *Thread) validate() error {
 	if len(t.Name) > 15 || len(t.XState) > maxXState || len(t.Affinity) > 1024 {
 		return invalid("name of %d bytes, vector state of %d, affinity of %d", len(t.Name), len(t.XState), len(t.Affinity))
+	}
+	if t.Policy.Home != 0 { // only mappings have one (set_mempolicy_home_node(2))
+		return invalid("home node %d", t.Policy.Home)
 	}
 	if len(t.Credentials.Groups) > 65536 {
 		return invalid("%d groups", len(t.Credentials.Groups))

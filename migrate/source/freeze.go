@@ -39,7 +39,7 @@ const (
 //  5. layout, pages and state are sent;                          (transfer)
 //  6. the destination says that it is prepared.
 func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n uint32) error {
-	defer freezer.KeepQuiet()()
+	defer freezer.KeepQuiet(quietAtMost)()
 	if err := m.settleConnections(ctx); err != nil {
 		return err
 	}
@@ -73,6 +73,9 @@ func (m *Migration) flush(ctx context.Context, patience time.Duration) error {
 	defer cancel()
 	return resource.FlushShared(ctx, m.pids())
 }
+
+// quietAtMost is longer than a freeze that goes well.
+const quietAtMost = 10 * time.Second
 
 // decisionTakes is about what comes after the freeze until the process runs: the
 // promise, the decision in the log, the order to resume.

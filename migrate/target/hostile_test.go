@@ -245,6 +245,11 @@ func TestImpossibleImages(t *testing.T) {
 		{"more processes than an agent has threads", "4001 processes", func(f *forgery) {
 			f.Processes = slices.Repeat(f.Processes, image.MaxProcesses+1)
 		}},
+		{"more streams than an agent keeps", "257 standard streams", func(f *forgery) {
+			f.Pipes = slices.Repeat([]image.Pipe{{Relay: &image.Relay{}}}, 257)
+		}},
+		{"a stream that fills the journal", "too long", func(f *forgery) { f.Pipes = []image.Pipe{{Relay: &image.Relay{Token: make([]byte, 1<<20)}}} }},
+		{"a thread's home node", "home node -1", func(f *forgery) { f.process.Threads[0].Policy.Home = -1 }},
 		{"huge pages that are none", "invalid image", func(f *forgery) { f.object(image.Object{Kind: image.ObjectMemfd, Name: "huge", HugePage: 1}) }},
 		{"fresh ranges that overlap", "fresh range", func(f *forgery) {
 			m := &f.process.Memory.Mappings[0]

@@ -15,7 +15,10 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
 
-var mangled = flag.Int("mangled", 50, "how many images TestMangledImages tries")
+var (
+	mangled = flag.Int("mangled", 50, "how many images TestMangledImages tries")
+	every   = flag.Int("every", 51, "TestExtremeNumbers tries one in so many")
+)
 
 // Fuzzing ends where an image is decoded. This goes on: whatever is made of one that chance has mangled, the agent lives and answers.
 func TestMangledImages(t *testing.T) {
@@ -33,11 +36,7 @@ func TestMangledImages(t *testing.T) {
 			if state.Validate() == nil && rng.IntN(2) == 0 {
 				inventory, layout = state, state
 			}
-			d := newDestination(t)
-			hangs := time.AfterFunc(time.Minute, func() { _ = unix.Kill(d.pid, unix.SIGQUIT) }) // and says where
-			defer hangs.Stop()
-			_, refused := d.tell(limited, inventory, layout, state)
-			if t.Log(refused); refused == "" {
+			if isPrepared(t, inventory, layout, state) {
 				prepared++
 			}
 		})
@@ -45,6 +44,84 @@ func TestMangledImages(t *testing.T) {
 	if prepared < *mangled/10 {
 		t.Errorf("only %d were prepared: they do not get far", prepared)
 	}
+}
+
+// Chance seldom finds one number among a thousand. Here each is -1 in its turn, and then the largest that it can be.
+func TestExtremeNumbers(t *testing.T) {
+	truth, dir := honest(t), scene(t)
+	furnished := func() (*forgery, []number) {
+		f := truth(t)
+		f.furnish(dir)
+		return f, numbers(reflect.ValueOf(f.Image), "")
+	}
+	_, all := furnished()
+	tried := 0
+	for i := 0; i < 2*len(all); i += *every {
+		f, in := furnished()
+		n := in[i/2]
+		if n.beExtreme(i%2 == 0); f.Validate() == nil {
+			tried++
+			t.Run(fmt.Sprint(n.path, "=", n.Value), func(t *testing.T) { isPrepared(t, f, f, f) })
+		}
+	}
+	if t.Logf("%d numbers, %d images that are valid", len(all), tried); tried == 0 {
+		t.Error("none gets to the agent")
+	}
+}
+
+// isPrepared fails unless the agent lives and answers.
+func isPrepared(t *testing.T, inventory, layout, state *forgery) bool {
+	d := newDestination(t)
+	hangs := time.AfterFunc(time.Minute, func() { _ = unix.Kill(d.pid, unix.SIGQUIT) }) // and says where
+	defer hangs.Stop()
+	_, refused := d.tell(limited, inventory, layout, state)
+	t.Log(refused)
+	return refused == ""
+}
+
+// A number is a place in an image.
+type number struct {
+	reflect.Value
+	path string
+}
+
+// beExtreme makes it -1 or the largest; one without a sign has all bits then, or the highest alone.
+func (n number) beExtreme(low bool) {
+	highest := uint64(1) << (n.Type().Bits() - 1)
+	switch {
+	case n.CanInt() && low:
+		n.SetInt(-1)
+	case n.CanInt():
+		n.SetInt(int64(highest - 1))
+	case low:
+		n.SetUint(highest | (highest - 1))
+	default:
+		n.SetUint(highest)
+	}
+}
+
+// numbers lists those in a value: in each socket and each kind of file, and in the first element of other lists.
+func numbers(v reflect.Value, path string) (all []number) {
+	switch v.Kind() {
+	case reflect.Pointer:
+		return numbers(v.Elem(), path)
+	case reflect.Struct:
+		for i := range v.NumField() {
+			all = append(all, numbers(v.Field(i), path+"."+v.Type().Field(i).Name)...)
+		}
+	case reflect.Slice, reflect.Array:
+		kind := func(i int) any { return v.Index(i).FieldByName("Kind").Interface() }
+		for i := range v.Len() {
+			if i == 0 || path == ".Sockets" || path == ".Files" && kind(i) != kind(i-1) {
+				all = append(all, numbers(v.Index(i), fmt.Sprint(path, ".", i))...)
+			}
+		}
+	default:
+		if v.CanSet() && (v.CanInt() || v.CanUint()) {
+			return []number{{v, path}}
+		}
+	}
+	return all
 }
 
 // furnish gives the process one of most things that its user may have.

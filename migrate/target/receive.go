@@ -110,7 +110,7 @@ const decisionTakes = 300 * time.Millisecond
 
 // prepare builds the rest and says so, unless there are pages to be sent again first.
 func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() error) (done bool, err error) {
-	time.AfterFunc(decisionTakes, freezer.KeepQuiet())
+	freezer.KeepQuiet(decisionTakes)
 	m, verify, err := wire.DecodeState(payload, s.early.Seen)
 	if err != nil {
 		return false, err

@@ -17,7 +17,7 @@ func Get(fd, level, name, most int) ([]byte, error) {
 // Ask is Get where the value says what is asked for; the answer takes its place.
 func Ask(fd, level, name int, value []byte) ([]byte, error) {
 	length := uint32(len(value))
-	_, _, errno := unix.RawSyscall6(unix.SYS_GETSOCKOPT, uintptr(fd), uintptr(level), uintptr(name),
+	_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), uintptr(level), uintptr(name),
 		uintptr(unsafe.Pointer(unsafe.SliceData(value))), uintptr(unsafe.Pointer(&length)), 0)
 	if errno != 0 {
 		return nil, errno
@@ -35,7 +35,7 @@ func ReadFilter(fd int, what string) (Filter, error) {
 	for most := 0; ; {
 		program := make(Filter, most)
 		n := uint32(most)
-		_, _, errno := unix.RawSyscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
+		_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
 			uintptr(unsafe.Pointer(unsafe.SliceData(program))), uintptr(unsafe.Pointer(&n)), 0)
 		switch {
 		case errno != 0 && Unknown(errno): // it can have none
