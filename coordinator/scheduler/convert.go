@@ -95,9 +95,9 @@ func phases(m map[string]float64) map[string]float64 {
 }
 
 // Finite is what an agent has measured, or 0 if it is no number: JSON has no
-// word for that, and no report could be written any more.
+// word for that, and no report could be written any more. Nor is what would be none in a sum.
 func Finite(f float64) float64 {
-	if math.IsNaN(f) || math.IsInf(f, 0) {
+	if math.IsNaN(f) || math.Abs(f) > 1e18 {
 		return 0
 	}
 	return f

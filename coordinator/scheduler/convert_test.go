@@ -99,3 +99,10 @@ func FuzzMessagesOfAgents(f *testing.F) {
 		}
 	})
 }
+
+// The record adds up what both hosts have measured.
+func TestSumsAreNumbers(t *testing.T) {
+	if sum := Finite(math.MaxFloat64) + Finite(math.MaxFloat64); math.IsInf(sum, 0) {
+		t.Errorf("the downtime is %v", sum)
+	}
+}

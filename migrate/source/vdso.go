@@ -40,8 +40,11 @@ func (m *Migration) leaveVDSO(ctx context.Context) error {
 	return nil
 }
 
-// deepest is how far above a thread's stack pointer a signal's frame is looked for, in bytes.
-const deepest = 64 << 10
+// How far above a thread's stack pointer a signal's frame is looked for, in bytes.
+const (
+	deepest          = 64 << 10
+	deepestAlternate = 8 << 20 // sigaltstack(2) takes any size
+)
 
 // mustNotReturn makes sure that no signal handler is about to return there: it was interrupted in the middle of it.
 func (m *Migration) mustNotReturn() error {
@@ -75,7 +78,7 @@ func handlerStack(memory *image.Memory, t *image.Thread, pointer uint64) uint64 
 		if pointer < alternate.Pointer || pointer >= alternate.Pointer+alternate.Bytes {
 			return 0
 		}
-		return alternate.Pointer + alternate.Bytes - pointer
+		return min(alternate.Pointer+alternate.Bytes-pointer, deepestAlternate)
 	}
 	mapping := memory.At(pointer)
 	if mapping == nil {
