@@ -249,14 +249,13 @@ func (s *serviceAddresses) removeLocked(p netip.Prefix) error {
 }
 
 // arrive makes addresses this host's, by a decision that the log has at that index;
-// 0: it is as it was. What cannot be done is tried again when the next list comes.
+// 0: it is as it was. What cannot be put on is tried again when the next list comes; after an error none was.
 // The network is to be told of those that are here.
-func (s *serviceAddresses) arrive(index uint64, prefixes []netip.Prefix) (here []netip.Prefix) {
+func (s *serviceAddresses) arrive(index uint64, prefixes []netip.Prefix) (here []netip.Prefix, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.saveLocked(addressEntry{max(index, s.known.Index), union(s.known.Prefixes, prefixes), without(s.known.Returned, prefixes)}); err != nil {
-		s.agent.logger.Error("noting service addresses", keyError, err)
-		return nil // what is not noted could not be taken off
+		return nil, fmt.Errorf("noting service addresses: %w", err) // what is not noted could not be taken off
 	}
 	for _, p := range prefixes {
 		if _, err := s.putLocked(p); err != nil {
@@ -265,7 +264,7 @@ func (s *serviceAddresses) arrive(index uint64, prefixes []netip.Prefix) (here [
 		}
 		here = append(here, p)
 	}
-	return here
+	return here, nil
 }
 
 // announce tells the network of addresses that are here.
@@ -361,7 +360,11 @@ func (s *serviceAddresses) stay(name string, index uint64, prefixes []netip.Pref
 		s.mu.Unlock()
 		prefixes = slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return !slices.Contains(known, p) })
 	}
-	s.announce(s.arrive(index, prefixes))
+	here, err := s.arrive(index, prefixes)
+	if err != nil { // which does not keep the process waiting: as a rule they are here still, and else the next list brings them
+		s.agent.logger.Error("keeping service addresses", keyError, err)
+	}
+	s.announce(here)
 	return nil
 }
 

@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -232,7 +234,11 @@ func TestAnnouncedAgain(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				s.announce(s.arrive(1, p))
+				here, err := s.arrive(1, p)
+				if err != nil {
+					t.Fatal(err)
+				}
+				s.announce(here)
 				if err := c.then(s); err != nil {
 					t.Fatal(err)
 				}
@@ -323,6 +329,39 @@ func TestAddressGoesAlong(t *testing.T) {
 		}
 		m.b.mustHave(nil, "10.0.0.100") // the process does not run yet
 		m.commit()
+		m.b.mustHave([]string{"10.0.0.100"}, "10.0.0.100")
+		m.dispose()
+		m.forget()
+	})
+	t.Run("it cannot be noted at first", func(t *testing.T) {
+		m := promised(t)
+		m.index = index + 1
+		inTheWay := filepath.Join(m.b.dir, addressesFile+newSuffix)
+		if err := os.MkdirAll(filepath.Join(inTheWay, "of", "writing"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		defer cancel()
+		if resp, err := m.b.orders.Decide(ctx, &migratev1.DecideRequest{Ref: m.ref, Decision: migratev1.Decision_DECISION_COMMIT, AddressesIndex: m.index}); err == nil {
+			t.Errorf("without its address: %v", resp)
+		}
+		if err := os.RemoveAll(inTheWay); err != nil {
+			t.Fatal(err)
+		}
+		m.commit()
+		m.b.mustHave([]string{"10.0.0.100"}, "10.0.0.100")
+		m.dispose()
+		m.forget()
+	})
+	t.Run("it cannot be put on at first", func(t *testing.T) {
+		m := promised(t)
+		m.index = index + 1
+		m.b.failing["put 10.0.0.100"] = 1
+		m.commit()
+		m.b.mustHave(nil)
+		if err := m.b.setAddresses(index+1, text); err != nil {
+			t.Fatal(err)
+		}
 		m.b.mustHave([]string{"10.0.0.100"}, "10.0.0.100")
 		m.dispose()
 		m.forget()

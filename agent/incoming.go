@@ -168,21 +168,28 @@ func (i *incoming) prepared() {
 // commit lets the process run here.
 func (i *incoming) commit() {
 	i.agent.journal.hold(holdCommitting)
+	addresses := i.is().Addresses
 	var here []netip.Prefix
-	if addresses := i.is().Addresses; len(addresses) > 0 {
-		here = i.agent.addresses.arrive(i.heardUpTo(), addresses)
-		i.agent.journal.hold(holdArriving)
-	}
-	announce := sync.OnceFunc(func() { i.agent.addresses.announce(here) })
+	announce := sync.OnceFunc(func() {
+		i.agent.addresses.announce(here)
+		i.agent.addresses.unmark(addresses) // the others are announced when a list has brought them
+	})
 	var ran Ran
-	done := i.persist("running the process", i.aborted, func(ctx context.Context) error {
+	arrived := len(addresses) == 0
+	done := i.persist("running the process", i.aborted, func(ctx context.Context) (err error) {
+		if !arrived { // its connections cannot live without them
+			if here, err = i.agent.addresses.arrive(i.heardUpTo(), addresses); err != nil {
+				return err
+			}
+			arrived = true
+			i.agent.journal.hold(holdArriving)
+		}
 		if err := i.recoverEngine(ctx); err != nil {
 			return err
 		}
 		if i.shell == nil {
 			return errors.New("the journal has no plan of its shell")
 		}
-		var err error
 		ran, err = i.shell.Commit(ctx, announce)
 		i.agent.journal.hold(holdRan)
 		switch {
