@@ -254,8 +254,13 @@ func (s *serviceAddresses) removeLocked(p netip.Prefix) error {
 func (s *serviceAddresses) arrive(index uint64, prefixes []netip.Prefix) (here []netip.Prefix, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.saveLocked(addressEntry{max(index, s.known.Index), union(s.known.Prefixes, prefixes), without(s.known.Returned, prefixes)}); err != nil {
-		return nil, fmt.Errorf("noting service addresses: %w", err) // what is not noted could not be taken off
+	e := addressEntry{max(index, s.known.Index), union(s.known.Prefixes, prefixes), without(s.known.Returned, prefixes)}
+	if err := s.saveLocked(e); err != nil {
+		if len(e.Prefixes) != len(s.known.Prefixes) || len(e.Returned) != len(s.known.Returned) { // what is not noted could not be taken off
+			return nil, fmt.Errorf("noting service addresses: %w", err)
+		}
+		s.agent.logger.Error("noting how far the log has come", keyError, err) // for which no process waits
+		s.known = e
 	}
 	for _, p := range prefixes {
 		if _, err := s.putLocked(p); err != nil {

@@ -295,6 +295,13 @@ func TestAddressGoesAlong(t *testing.T) {
 		clear(h.known)
 		h.mu.Unlock()
 	}
+	unwritable := func(t *testing.T, h *host) (inTheWay string) {
+		inTheWay = filepath.Join(h.dir, addressesFile+newSuffix)
+		if err := os.MkdirAll(filepath.Join(inTheWay, "of", "writing"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		return inTheWay
+	}
 	t.Run("done", func(t *testing.T) {
 		m := promised(t)
 		m.index = index + 1
@@ -336,10 +343,7 @@ func TestAddressGoesAlong(t *testing.T) {
 	t.Run("it cannot be noted at first", func(t *testing.T) {
 		m := promised(t)
 		m.index = index + 1
-		inTheWay := filepath.Join(m.b.dir, addressesFile+newSuffix)
-		if err := os.MkdirAll(filepath.Join(inTheWay, "of", "writing"), 0o700); err != nil {
-			t.Fatal(err)
-		}
+		inTheWay := unwritable(t, m.b)
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
 		if resp, err := m.b.orders.Decide(ctx, &migratev1.DecideRequest{Ref: m.ref, Decision: migratev1.Decision_DECISION_COMMIT, AddressesIndex: m.index}); err == nil {
@@ -349,6 +353,22 @@ func TestAddressGoesAlong(t *testing.T) {
 			t.Fatal(err)
 		}
 		m.commit()
+		m.b.mustHave([]string{"10.0.0.100"}, "10.0.0.100")
+		m.dispose()
+		m.forget()
+	})
+	t.Run("it is noted already, and nothing else can be", func(t *testing.T) {
+		m := promised(t)
+		if err := m.b.setAddresses(index+1, text); err != nil {
+			t.Fatal(err)
+		}
+		unwritable(t, m.b)
+		m.index = index + 2
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if _, err := m.b.orders.Decide(ctx, &migratev1.DecideRequest{Ref: m.ref, Decision: migratev1.Decision_DECISION_COMMIT, AddressesIndex: m.index}); err != nil {
+			t.Fatal(err)
+		}
 		m.b.mustHave([]string{"10.0.0.100"}, "10.0.0.100")
 		m.dispose()
 		m.forget()

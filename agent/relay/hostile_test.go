@@ -71,7 +71,7 @@ func TestLockedPipe(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close(silent[0])
-	spliced, committed, aborted := make(chan struct{}), make(chan error), make(chan struct{})
+	spliced, committed, aborted := make(chan struct{}), make(chan error, 1), make(chan struct{})
 	end := int(w.Fd()) // which blocks from now on
 	go func() {
 		defer close(spliced)
@@ -81,7 +81,7 @@ func TestLockedPipe(t *testing.T) {
 	}()
 	awaitCall(t, unix.SYS_SPLICE, nil)
 	go func() { committed <- h.Commit("his") }()
-	awaitCall(t, unix.SYS_OPENAT, func() bool { return len(h.List()) > 0 }) // a kernel may not make it wait
+	awaitCall(t, unix.SYS_OPENAT, func() bool { return len(committed) > 0 }) // a kernel may not make it wait
 	go func() {
 		defer close(aborted)
 		h.Abort("another")
@@ -101,7 +101,10 @@ func TestLockedPipe(t *testing.T) {
 
 // awaitCall waits until a thread of the test sleeps in a system call, or there is no need to.
 func awaitCall(t *testing.T, call int, needless func() bool) {
-	for needless == nil || !needless() {
+	for deadline := time.Now().Add(time.Minute); needless == nil || !needless(); <-time.After(time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("nobody is in system call %d", call)
+		}
 		threads, err := filepath.Glob("/proc/self/task/*/syscall")
 		if err != nil {
 			t.Fatal(err)
@@ -111,7 +114,6 @@ func awaitCall(t *testing.T, call int, needless func() bool) {
 				return
 			}
 		}
-		<-time.After(time.Millisecond)
 	}
 }
 

@@ -1,6 +1,7 @@
 package freezer
 
 import (
+	"runtime/debug"
 	"runtime/metrics"
 	"testing"
 	"time"
@@ -8,6 +9,7 @@ import (
 
 // A freeze that hangs does not let the agent's heap grow for ever.
 func TestQuietEnds(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(100)) // whatever GOGC says
 	isOff := func() bool {
 		percent := []metrics.Sample{{Name: "/gc/gogc:percent"}}
 		metrics.Read(percent)
