@@ -399,7 +399,7 @@ func (s *Socket) arrive(fd int) error {
 			return err
 		}
 	}
-	return errors.Join(s.Window.set(fd), s.reached(fd)) // the first may be what was not done
+	return errors.Join(s.reached(fd), s.Window.set(fd)) // the second may be what was not done
 }
 
 // hears reports a socket that segments of the peer make what it is, which are sent again.
@@ -418,10 +418,10 @@ func (s *Socket) reach(fd int) error {
 	if err := s.close(fd); err != nil {
 		return err
 	}
-	if err := s.Window.set(fd); err != nil {
+	if err := s.reached(fd); err != nil {
 		return err
 	}
-	return s.reached(fd)
+	return s.Window.set(fd) // which may begin behind the peer's FIN, and is refused before that has come (tcp_repair_set_window)
 }
 
 func (w *Window) set(fd int) error {

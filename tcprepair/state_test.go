@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
@@ -237,6 +238,39 @@ func TestArriveHalfWay(t *testing.T) {
 				t.Errorf("%v, %v", moved.state(), err)
 			}
 		})
+	}
+}
+
+// What is said in the peer's name may take its time, on a busy processor or, here, in a slow device. Until the FIN has come the kernel
+// refuses a window that begins behind it.
+func TestArriveSlowly(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the guest has no module for slow devices")
+	}
+	inettest.EnterNetwork(t)
+	server, client := families[0].connect(t)
+	client.shutdown()
+	server.awaitState(CloseWait)
+	client.awaitState(FinWait2) // the window has moved on
+	client.deaf()
+	s := must(Dump(server.fd))
+	if err := Discard(server.fd); err != nil {
+		t.Fatal(err)
+	}
+	moved := end{t, must(Restore(s, true))}
+	defer Discard(moved.fd)
+	const rate, burst = 1000, 100 // bytes a second, and at once
+	slow := &netlink.Tbf{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: 1, Parent: netlink.HANDLE_ROOT}, Rate: rate, Limit: 1 << 16, Buffer: netlink.Xmittime(rate, burst)}
+	if err := netlink.QdiscAdd(slow); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 { // which use the burst up
+		if err := s.Inject(s.Receive.Seq, nil, false); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := Arrive(moved.fd, s.Rest()); err != nil || moved.state() != CloseWait {
+		t.Errorf("%v, %v", moved.state(), err)
 	}
 }
 
