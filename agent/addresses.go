@@ -277,7 +277,6 @@ func (s *serviceAddresses) announce(here []netip.Prefix) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range here {
-		delete(s.silent, p)
 		s.announceLocked(p)
 	}
 }

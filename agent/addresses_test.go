@@ -302,6 +302,11 @@ func TestAddressGoesAlong(t *testing.T) {
 		}
 		return inTheWay
 	}
+	commitWithin := func(m *move, limit time.Duration) (*migratev1.DecideResponse, error) {
+		ctx, cancel := context.WithTimeout(m.t.Context(), limit)
+		defer cancel()
+		return m.b.orders.Decide(ctx, &migratev1.DecideRequest{Ref: m.ref, Decision: migratev1.Decision_DECISION_COMMIT, AddressesIndex: m.index})
+	}
 	t.Run("done", func(t *testing.T) {
 		m := promised(t)
 		m.index = index + 1
@@ -344,9 +349,7 @@ func TestAddressGoesAlong(t *testing.T) {
 		m := promised(t)
 		m.index = index + 1
 		inTheWay := unwritable(t, m.b)
-		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		defer cancel()
-		if resp, err := m.b.orders.Decide(ctx, &migratev1.DecideRequest{Ref: m.ref, Decision: migratev1.Decision_DECISION_COMMIT, AddressesIndex: m.index}); err == nil {
+		if resp, err := commitWithin(m, 200*time.Millisecond); err == nil {
 			t.Errorf("without its address: %v", resp)
 		}
 		if err := os.RemoveAll(inTheWay); err != nil {
@@ -364,9 +367,7 @@ func TestAddressGoesAlong(t *testing.T) {
 		}
 		unwritable(t, m.b)
 		m.index = index + 2
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		if _, err := m.b.orders.Decide(ctx, &migratev1.DecideRequest{Ref: m.ref, Decision: migratev1.Decision_DECISION_COMMIT, AddressesIndex: m.index}); err != nil {
+		if _, err := commitWithin(m, time.Minute); err != nil {
 			t.Fatal(err)
 		}
 		m.b.mustHave([]string{"10.0.0.100"}, "10.0.0.100")

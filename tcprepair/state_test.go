@@ -244,9 +244,6 @@ func TestArriveHalfWay(t *testing.T) {
 // What is said in the peer's name may take its time, on a busy processor or, here, in a slow device. Until the FIN has come the kernel
 // refuses a window that begins behind it.
 func TestArriveSlowly(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the guest has no module for slow devices")
-	}
 	inettest.EnterNetwork(t)
 	server, client := families[0].connect(t)
 	client.shutdown()

@@ -42,7 +42,7 @@ var onGuests = [][]suite{{
 	{pkg: "parasite", skip: "^TestKilledTracer$"},
 	{pkg: "migrate/source", run: "^(TestReplica|TestInspectRefuses|TestRareSockets)$", must: []string{"TestReplica", "TestInspectRefuses", "TestRareSockets/SCTP", "TestRareSockets/kTLS"}},
 	{pkg: "agent", run: "^TestKernelThread$", must: []string{"TestKernelThread"}},
-	{pkg: "tcprepair", must: []string{"TestStates", "TestFullQueues", "TestSigned"}},
+	{pkg: "tcprepair", must: []string{"TestStates", "TestFullQueues", "TestSigned", "TestArriveSlowly"}},
 	{pkg: "tcprepair/udp", must: []string{"TestQueue", "TestGroups", "TestUnfinished"}},
 }, {
 	{pkg: "tcprepair/forward", skip: "^TestMany$", must: []string{"TestMovedAway", "TestMovedOn", "TestBothGuests", "TestBothAnywhere"}},
@@ -56,7 +56,7 @@ var onGuests = [][]suite{{
 // modules are what the tests need, each after those that it depends on.
 var modules = []string{
 	"net/unix/unix_diag.ko", "net/netlink/netlink_diag.ko", "net/ipv4/inet_diag.ko", "net/ipv4/tcp_diag.ko", "net/ipv4/udp_diag.ko", "net/packet/af_packet_diag.ko", "drivers/net/veth.ko",
-	"net/llc/llc.ko", "net/802/stp.ko", "net/bridge/bridge.ko",
+	"net/llc/llc.ko", "net/802/stp.ko", "net/bridge/bridge.ko", "net/sched/sch_tbf.ko",
 	"lib/libcrc32c.ko", "net/netfilter/nfnetlink.ko", "net/netfilter/nf_tables.ko",
 	"net/netfilter/nf_dup_netdev.ko", "net/netfilter/nft_dup_netdev.ko", "net/netfilter/nft_fwd_netdev.ko",
 	"net/ipv4/netfilter/nf_dup_ipv4.ko", "net/ipv4/netfilter/nft_dup_ipv4.ko", "net/netfilter/nft_fib.ko", "net/ipv4/netfilter/nft_fib_ipv4.ko",
