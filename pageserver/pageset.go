@@ -2,7 +2,9 @@ package pageserver
 
 import (
 	"iter"
+	"maps"
 	"math/bits"
+	"slices"
 )
 
 // A PageSet is a set of pages of one space, however fragmented. Adding and
@@ -91,6 +93,24 @@ func (p PageSet) Within(r Range) iter.Seq[Range] {
 		})
 		if !done && run.Pages > 0 {
 			yield(run)
+		}
+	}
+}
+
+// All are the ranges of the set, in order. The set must not change meanwhile.
+func (p PageSet) All() iter.Seq[Range] {
+	return func(yield func(Range) bool) {
+		for chunks := slices.Sorted(maps.Keys(p)); len(chunks) > 0; {
+			n := uint64(1) // that follow each other, so that a range may go through them
+			for n < uint64(len(chunks)) && chunks[n] == chunks[0]+n {
+				n++
+			}
+			for r := range p.Within(Range{PageNo(chunks[0] * chunkPages), n * chunkPages}) {
+				if !yield(r) {
+					return
+				}
+			}
+			chunks = chunks[n:]
 		}
 	}
 }

@@ -43,6 +43,10 @@ func TestPageSet(t *testing.T) {
 				if set.Len() != uint64(len(model)) {
 					t.Fatalf("%d pages instead of %d", set.Len(), len(model))
 				}
+				all := slices.AppendSeq(slices.Collect(set.Within(pageserver.Range{Pages: 10_000})), set.Within(pageserver.Range{First: 1 << 35, Pages: 1000}))
+				if diff := cmp.Diff(all, slices.Collect(set.All())); diff != "" {
+					t.Fatalf("all (-want +got):\n%s", diff)
+				}
 				r := ranges.Draw(t, "looked at")
 				var want []pageserver.Range
 				for i := range r.Pages {

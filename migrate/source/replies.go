@@ -75,9 +75,15 @@ func (r *replies) last() {
 	}
 }
 
-// stop ends the reading. The context must have ended. A connection that takes
+// stop ends the reading. The context must have ended, and nobody may write meanwhile. A connection that takes
 // no deadline is closed, which ends the reading too.
 func (r *replies) stop() {
 	_ = r.conn.SetReadDeadline(time.Unix(1, 0))
-	<-r.done
+	select {
+	case <-r.done:
+	case <-time.After(time.Second): // it acknowledges what it has read, to a destination that does not read
+		_ = r.conn.SetWriteDeadline(time.Unix(1, 0))
+		<-r.done
+		_ = r.conn.SetWriteDeadline(time.Time{}) // or it was only slow
+	}
 }

@@ -38,8 +38,8 @@ type space struct {
 
 	mu      sync.Mutex
 	placed  pageserver.PageSet
-	changed bool                 // of an object: since takeChanged
-	vanish  []image.AddressRange // to be dropped at the end of the round
+	changed bool               // of an object: since takeChanged
+	vanish  pageserver.PageSet // of a process: to be dropped at the end of the round; a set, as a source may name them any number of times
 	zeroing []byte
 }
 
@@ -52,7 +52,7 @@ func (m *memory) setProcess(id pageserver.SpaceID, p *process, unmapped []image.
 	defer m.mu.Unlock()
 	s := m.spaces[id]
 	if s == nil {
-		s = &space{process: p, placed: make(pageserver.PageSet)}
+		s = &space{process: p, placed: make(pageserver.PageSet), vanish: make(pageserver.PageSet)}
 		m.spaces[id] = s
 	}
 	s.room = slices.DeleteFunc(slices.Clone(p.mappings), func(m image.Mapping) bool { return !m.Private() })
@@ -69,7 +69,7 @@ func (m *memory) copyProcess(id pageserver.SpaceID, p, from *process) error {
 	if s == nil {
 		return fmt.Errorf("it begins as a copy of process %d, for which nothing has come", from.PID())
 	}
-	m.spaces[id] = &space{process: p, placed: s.placed.Clone()}
+	m.spaces[id] = &space{process: p, placed: s.placed.Clone(), vanish: make(pageserver.PageSet)}
 	return nil
 }
 
@@ -121,6 +121,9 @@ func (m *memory) find(id pageserver.SpaceID, ranges []pageserver.Range) (*space,
 }
 
 func (s *space) hasRoom(r image.AddressRange) bool {
+	if r.End <= r.Start { // it has the last page of all
+		return false
+	}
 	if s.object != nil {
 		return r.End <= (s.bytes+image.PageSize-1)/image.PageSize*image.PageSize
 	}
@@ -277,7 +280,7 @@ func (s *space) zero(a image.AddressRange) error {
 			continue
 		}
 		if m.Plain() {
-			s.vanish = append(s.vanish, part)
+			s.vanish.Add(pageRange(part))
 			continue
 		}
 		if s.zeroing == nil {
@@ -329,7 +332,7 @@ func (m *memory) Drop(id pageserver.SpaceID, ranges []pageserver.Range) error {
 			}
 			continue
 		}
-		s.vanish = append(s.vanish, a)
+		s.vanish.Add(r)
 	}
 	return nil
 }
@@ -343,13 +346,17 @@ func (m *memory) settle(ctx context.Context) error {
 		if len(s.vanish) == 0 {
 			continue
 		}
-		if err := s.process.each(ctx, s.vanish, unix.SYS_MADVISE, unix.MADV_DONTNEED); err != nil {
+		var ranges []image.AddressRange
+		for r := range s.vanish.All() {
+			ranges = append(ranges, addressRange(r))
+		}
+		if err := s.process.each(ctx, ranges, unix.SYS_MADVISE, unix.MADV_DONTNEED); err != nil {
 			return fmt.Errorf("letting go of pages of process %d: %w", s.process.PID(), err)
 		}
-		for _, r := range s.vanish {
+		for _, r := range ranges {
 			s.placed.Remove(pageRange(r))
 		}
-		s.vanish = s.vanish[:0]
+		clear(s.vanish)
 	}
 	return nil
 }
