@@ -320,3 +320,44 @@ func TestAnnounce(t *testing.T) {
 		})
 	}
 }
+
+// The kernel breaks off a list of addresses when one of them changes, as they do on a host with containers.
+func TestAmongChanges(t *testing.T) {
+	n := newNetwork(t, "10.1.0.100/24")
+	other := func(i int) *netlink.Addr {
+		return &netlink.Addr{IPNet: hostNet(netip.AddrFrom4([4]byte{10, 2, byte(i >> 8), byte(i)}))}
+	}
+	for i := range 500 { // more than one message has
+		if err := netlink.AddrAdd(n.device, other(i)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	here, err := netlink.NewHandle(unix.NETLINK_ROUTE) // for another thread
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer here.Close()
+	changed := make(chan error)
+	go func() {
+		var err error
+		for i := 0; i < 50 && err == nil; i++ {
+			err = errors.Join(here.AddrAdd(n.device, other(1000)), here.AddrDel(n.device, other(1000)))
+			<-time.After(10 * time.Millisecond)
+		}
+		changed <- err
+	}()
+	for {
+		select {
+		case err := <-changed:
+			if err != nil {
+				t.Error(err)
+			}
+			return
+		default:
+		}
+		_, err := Put(n.service)
+		if err = errors.Join(err, Remove(n.service.Addr())); err != nil {
+			t.Fatal(errors.Join(err, <-changed))
+		}
+	}
+}

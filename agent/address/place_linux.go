@@ -10,6 +10,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/dump"
 )
 
 // What keeps a host from having an address.
@@ -24,7 +26,7 @@ func Check(p netip.Prefix) error {
 	if _, err := deviceOf(p); err != nil {
 		return fmt.Errorf("address %s: %w", p, err)
 	}
-	all, err := netlink.AddrList(nil, family(p.Addr()))
+	all, err := dump.Addresses(family(p.Addr()))
 	if err != nil {
 		return fmt.Errorf("listing addresses: %w", err)
 	}
@@ -83,7 +85,7 @@ func awaitLocal(a netip.Addr) error {
 // Remove takes an address away, from whatever device has it. To remove one that
 // is not there is no error.
 func Remove(a netip.Addr) error {
-	all, err := netlink.AddrList(nil, family(a))
+	all, err := dump.Addresses(family(a))
 	if err != nil {
 		return fmt.Errorf("listing addresses: %w", err)
 	}
@@ -106,7 +108,7 @@ func Remove(a netip.Addr) error {
 
 // deviceOf finds the device that has an address in the network of p.
 func deviceOf(p netip.Prefix) (netlink.Link, error) {
-	all, err := netlink.AddrList(nil, family(p.Addr()))
+	all, err := dump.Addresses(family(p.Addr()))
 	if err != nil {
 		return nil, fmt.Errorf("listing addresses: %w", err)
 	}

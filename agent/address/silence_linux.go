@@ -8,6 +8,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/firewall"
 )
 
 // tablePrefix is what the firewall's tables of silent addresses begin with.
@@ -18,7 +20,7 @@ const tablePrefix = "pagurus-silent-"
 // them pass. The name is of letters, digits, - and _. To be silent twice under one
 // name is an error.
 func Silence(name string, addresses []netip.Addr) error {
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return err
 	}
@@ -49,7 +51,7 @@ func Silence(name string, addresses []netip.Addr) error {
 
 // Speak ends a silence. To end one that is not there is no error.
 func Speak(name string) error {
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/dump"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair"
@@ -102,7 +103,7 @@ func (c *Check) mustComeBy(local netip.Addr, device string) bool {
 
 // deviceOf is the one that has an address, or that leads to the host, or the network, that has it.
 func deviceOf(a netip.Addr) (*net.Interface, error) {
-	own, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	own, err := dump.Addresses(netlink.FAMILY_ALL)
 	if err != nil {
 		return nil, fmt.Errorf("listing this host's addresses: %w", err)
 	}

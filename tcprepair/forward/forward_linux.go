@@ -15,6 +15,7 @@ import (
 	rtnetlink "github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/firewall"
 	"github.com/pagurus-project/pagurus/tcprepair"
 )
 
@@ -138,7 +139,7 @@ func Drop(name string, gone []Flow) error {
 	if err := validate(name, gone); err != nil {
 		return err
 	}
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return err
 	}
@@ -163,7 +164,7 @@ func Drop(name string, gone []Flow) error {
 
 // List tells what this host forwards, from the kernel's own tables.
 func List() ([]Forward, error) {
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return nil, err
 	}
@@ -236,7 +237,7 @@ func (n *Neighbor) note(e *expr.Immediate) {
 
 // chains are the names of the chains of a table, which need not be there.
 func chains(t *nftables.Table) ([]string, error) {
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/firewall"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
@@ -24,7 +25,7 @@ const guardChain = "out"
 // not some guests', and stays until the boot. Admit calls Guard, too.
 func Guard() error {
 	table := &nftables.Table{Family: nftables.TableFamilyINet, Name: GuardTable}
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return err
 	}

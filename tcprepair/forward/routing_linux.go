@@ -13,6 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/dump"
 	"github.com/pagurus-project/pagurus/tcprepair"
 )
 
@@ -140,7 +141,9 @@ func removeRouting() error {
 	for i := range families {
 		f := &families[i]
 		errs = append(errs, netlink.RuleDel(f.rule()))
-		routes, err := netlink.RouteListFiltered(int(f.domain), &netlink.Route{Table: RoutingTable}, netlink.RT_FILTER_TABLE)
+		routes, err := dump.Whole(func() ([]netlink.Route, error) {
+			return netlink.RouteListFiltered(int(f.domain), &netlink.Route{Table: RoutingTable}, netlink.RT_FILTER_TABLE)
+		})
 		errs = append(errs, err)
 		for i := range routes {
 			errs = append(errs, netlink.RouteDel(&routes[i]))

@@ -12,6 +12,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/firewall"
 )
 
 // A family is a version of IP, and where it has addresses.
@@ -110,7 +112,7 @@ func (f *family) among(source, sourcePort, destination, destinationPort *expr.Pa
 // neither.
 func replace(t *nftables.Table, wanted []Flow, add func(*batch)) error {
 	for try := 1; ; try++ {
-		conn, err := nftables.New()
+		conn, err := firewall.New()
 		if err != nil {
 			return err
 		}

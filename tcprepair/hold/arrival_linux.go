@@ -7,8 +7,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/firewall"
 )
 
 // An Arrival holds packets on the host that addresses come to, until their sockets are ready there. The host sends as it
@@ -18,7 +19,7 @@ import (
 // Its rules outlive the process, as those of a Hold do. One goroutine at a time uses it.
 type Arrival struct {
 	hold   *Hold
-	rules  *nftables.Conn // kept open: who closes one after a set was emptied waits for all processors (nft_rcv_nl_event)
+	rules  *firewall.Lasting // kept open: who closes one after a set was emptied waits for all processors (nft_rcv_nl_event)
 	sender sender
 
 	admitted bool
@@ -36,7 +37,7 @@ func PrepareArrival(c Config) (*Arrival, error) {
 	if a.sender, err = newSender(); err != nil {
 		return nil, errors.Join(err, h.Close())
 	}
-	if a.rules, err = nftables.New(nftables.AsLasting()); err == nil {
+	if a.rules, err = firewall.NewLasting(); err == nil {
 		err = h.LetOut()
 	}
 	if err != nil {
@@ -55,7 +56,7 @@ func (a *Arrival) Begin(ends ...netip.AddrPort) error {
 	}
 	for f, width := range c.kinds() {
 		for stage, flows := range held {
-			if err := add(a.rules, f.set(table(c.Name, incoming), width, stage), f.elements(flows, width, incoming)); err != nil {
+			if err := add(a.rules.Conn, f.set(table(c.Name, incoming), width, stage), f.elements(flows, width, incoming)); err != nil {
 				return err
 			}
 		}

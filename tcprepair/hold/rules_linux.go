@@ -15,6 +15,7 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/firewall"
 	"github.com/pagurus-project/pagurus/tcprepair"
 )
 
@@ -59,7 +60,7 @@ var installing sync.Mutex
 func install(c *Config, device int) error {
 	installing.Lock()
 	defer installing.Unlock()
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return err
 	}
@@ -157,7 +158,7 @@ func (s stage) match() []expr.Any {
 
 // begin makes the rules match what a stage is about, at once.
 func begin(c *Config, s stage) error {
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return err
 	}
@@ -194,7 +195,7 @@ const mostElements = 500
 
 // letOut makes the rules for what goes out match but strays, at once.
 func letOut(c *Config) error {
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return err
 	}
@@ -213,7 +214,7 @@ func letOut(c *Config) error {
 
 // letThrough makes the rules of one direction match nothing any more.
 func letThrough(name string, d direction) error {
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return err
 	}
@@ -235,7 +236,7 @@ func letThrough(name string, d direction) error {
 
 // counted returns how many packets the rules have held in all.
 func counted(name string) (held int, err error) {
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return 0, err
 	}
@@ -265,7 +266,7 @@ func counted(name string) (held int, err error) {
 
 // installed are the names of holds with rules.
 func installed() ([]string, error) {
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return nil, err
 	}
@@ -294,7 +295,7 @@ func table(name string, d direction) *nftables.Table {
 
 // uninstall takes the rules for one direction away, if they are there.
 func uninstall(name string, d direction) error {
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return err
 	}
