@@ -249,8 +249,8 @@ func (s *serviceAddresses) removeLocked(p netip.Prefix) error {
 }
 
 // arrive makes addresses this host's, by a decision that the log has at that index;
-// 0: it is as it was. What cannot be put on is tried again when the next list comes; after an error none was.
-// The network is to be told of those that are here.
+// 0: it is as it was. The network is to be told of those that are here. With errNotPut the others
+// are tried again when the next list comes; after another error none is here.
 func (s *serviceAddresses) arrive(index uint64, prefixes []netip.Prefix) (here []netip.Prefix, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -263,14 +263,19 @@ func (s *serviceAddresses) arrive(index uint64, prefixes []netip.Prefix) (here [
 		s.known = e
 	}
 	for _, p := range prefixes {
-		if _, err := s.putLocked(p); err != nil {
-			s.agent.logger.Error("putting a service address on", keyAddress, p.Addr().String(), keyError, err)
+		if _, failed := s.putLocked(p); failed != nil {
+			err = errors.Join(err, fmt.Errorf("%w: %w", errNotPut, failed))
 			continue
 		}
 		here = append(here, p)
 	}
-	return here, nil
+	return here, err
 }
+
+var errNotPut = errors.New("a service address cannot be put on")
+
+// putTries is how often a frozen process waits for that. Its connections suffer without it; but the network may be gone for good.
+const putTries = 5
 
 // announce tells the network of addresses that are here.
 func (s *serviceAddresses) announce(here []netip.Prefix) {

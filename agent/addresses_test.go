@@ -377,7 +377,16 @@ func TestAddressGoesAlong(t *testing.T) {
 	t.Run("it cannot be put on at first", func(t *testing.T) {
 		m := promised(t)
 		m.index = index + 1
-		m.b.failing["put 10.0.0.100"] = 1
+		m.b.failing["put 10.0.0.100"] = putTries - 1
+		m.commit()
+		m.b.mustHave([]string{"10.0.0.100"}, "10.0.0.100")
+		m.dispose()
+		m.forget()
+	})
+	t.Run("it cannot be put on for long", func(t *testing.T) {
+		m := promised(t)
+		m.index = index + 1
+		m.b.failing["put 10.0.0.100"] = putTries
 		m.commit()
 		m.b.mustHave(nil)
 		if err := m.b.setAddresses(index+1, text); err != nil {
@@ -394,6 +403,52 @@ func TestAddressGoesAlong(t *testing.T) {
 		m.abort()
 		m.mustRunAt(m.a)
 		where(m, m.a, m.b)
+		m.forget()
+	})
+	t.Run("turned round: it is back before the packets that were held", func(t *testing.T) {
+		m := promised(t)
+		if err := m.a.setAddresses(index + 1); err != nil { // as after a COMMIT
+			t.Fatal(err)
+		}
+		g := m.a.gate("resume")
+		m.index = index + 2
+		var aborting sync.WaitGroup
+		aborting.Go(m.abort)
+		g.reach(t)
+		m.a.mustHave(nil, "10.0.0.100")
+		m.a.mustBeSilent(m.id, a)
+		close(g.open)
+		aborting.Wait()
+		where(m, m.a, m.b)
+		m.forget()
+	})
+	t.Run("the silence does not wait for all to be tidy", func(t *testing.T) {
+		m := promised(t)
+		m.a.failing["resume"] = 1
+		first := m.a.gate("resume")
+		var aborting sync.WaitGroup
+		aborting.Go(m.abort)
+		first.reach(t)
+		second := m.a.gate("resume")
+		close(first.open)
+		second.reach(t)
+		m.a.mustBeSilent(m.id)
+		close(second.open)
+		aborting.Wait()
+		m.forget()
+	})
+	t.Run("stopped twice, and the first silence has not ended well", func(t *testing.T) {
+		m := begin(t)
+		m.a.mu.Lock()
+		m.a.twice, m.a.failing["speak m1"] = true, 1
+		m.a.mu.Unlock()
+		m.reserve()
+		m.start()
+		if got := m.awaitEnded(m.a).GetReason(); got != "speak m1 fails" {
+			t.Errorf("ended with %q", got)
+		}
+		m.abort()
+		m.a.mustBeSilent(m.id)
 		m.forget()
 	})
 	t.Run("given up", func(t *testing.T) {

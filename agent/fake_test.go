@@ -223,13 +223,13 @@ func (f fakeAddresses) Silence(name string, addresses []netip.Addr) error {
 }
 
 func (f fakeAddresses) Speak(name string) error {
-	if err := f.machine.step(context.Background(), "speak "+name); err != nil {
-		return err
-	}
+	err := f.machine.step(context.Background(), "speak "+name)
 	f.machine.mu.Lock()
 	defer f.machine.mu.Unlock()
-	delete(f.machine.silent, name)
-	return nil
+	if err == nil || f.machine.twice { // half way
+		delete(f.machine.silent, name)
+	}
+	return err
 }
 
 type fakePlan struct {

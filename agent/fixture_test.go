@@ -3,12 +3,16 @@ package agent
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
+	"encoding/hex"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -198,6 +202,31 @@ type cluster struct {
 	log       *log
 	timing    Timing
 	a, b      *host
+	told      transcript
+}
+
+// A transcript is all that the agents have logged.
+type transcript struct {
+	mu   sync.Mutex
+	text []byte
+}
+
+func (t *transcript) Write(line []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.text = append(t.text, line...)
+	return len(line), nil
+}
+
+// mustNotTell fails if a secret is in it, however that is printed.
+func (c *cluster) mustNotTell(secret []byte) {
+	c.told.mu.Lock()
+	defer c.told.mu.Unlock()
+	for _, form := range []string{string(secret), hex.EncodeToString(secret), base64.RawStdEncoding.EncodeToString(secret[:len(secret)/3*3]), strings.Trim(fmt.Sprint(secret), "[]")} {
+		if bytes.Contains(c.told.text, []byte(form)) {
+			c.t.Errorf("the secret %s is in a log", form)
+		}
+	}
 }
 
 // A host is one on which agents start and stop.
@@ -257,11 +286,9 @@ func (c *cluster) startLog() {
 // config is that of the host's agent.
 func (h *host) config() Config {
 	c := h.cluster
-	var logger *slog.Logger
+	logger := slog.New(slog.NewTextHandler(&c.told, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	if testing.Verbose() {
-		logger = slog.New(slog.NewTextHandler(c.t.Output(), nil))
-	} else {
-		logger = slog.New(slog.DiscardHandler)
+		logger = slog.New(slog.NewMultiHandler(logger.Handler(), slog.NewTextHandler(c.t.Output(), nil)))
 	}
 	return Config{
 		Host: h.name, Advertise: netip.MustParseAddr("127.0.0.1"), Join: []string{c.log.group.Address().String()}, Key: gossipKey,
@@ -374,7 +401,9 @@ type move struct {
 
 func (c *cluster) newMove(id string) *move {
 	c.log.hold(id, 0)
-	return &move{cluster: c, id: id, ref: &migratev1.Ref{Migration: id, Epoch: 5}, token: bytes.Repeat([]byte{9}, 32)}
+	m := &move{cluster: c, id: id, ref: &migratev1.Ref{Migration: id, Epoch: 5}, token: bytes.Repeat([]byte("T0"), 16)}
+	c.t.Cleanup(func() { c.mustNotTell(m.token[:minTokenBytes]) })
+	return m
 }
 
 func (m *move) reserveRequest() *migratev1.ReserveRequest {

@@ -175,10 +175,17 @@ func (i *incoming) commit() {
 		i.agent.addresses.unmark(addresses) // the others are announced when a list has brought them
 	})
 	var ran Ran
-	arrived := len(addresses) == 0
+	arrived, failures := len(addresses) == 0, 0
 	done := i.persist("running the process", i.aborted, func(ctx context.Context) (err error) {
 		if !arrived { // its connections cannot live without them
-			if here, err = i.agent.addresses.arrive(i.heardUpTo(), addresses); err != nil {
+			here, err = i.agent.addresses.arrive(i.heardUpTo(), addresses)
+			if errors.Is(err, errNotPut) {
+				if failures++; failures == putTries {
+					i.logger.Error("the process runs without a service address", keyError, err)
+					err = nil
+				}
+			}
+			if err != nil {
 				return err
 			}
 			arrived = true

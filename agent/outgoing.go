@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -33,6 +34,8 @@ type outgoing struct {
 type hush struct {
 	done chan struct{}
 	err  error
+
+	ended error // why it could not be ended, of which a part may have been
 }
 
 var _ SourceEvents = (*outgoing)(nil)
@@ -175,7 +178,7 @@ func (o *outgoing) Unfrozen() {
 	o.standing(nil)
 	o.bear(o.agent.timing.Broken)
 	if err := o.stay(); err != nil {
-		// The next try cannot silence the host a second time, and so ends.
+		o.hushed.ended = err // so that the next try ends: the host is neither silent nor can it be made so
 		o.logger.Error("ending the silence about service addresses", keyError, err)
 		return
 	}
@@ -194,7 +197,7 @@ func (o *outgoing) awaitHush() error {
 	defer timer.Stop()
 	select {
 	case <-o.hushed.done:
-		return o.hushed.err
+		return cmp.Or(o.hushed.err, o.hushed.ended)
 	case <-o.aborted:
 		return errAborted
 	case <-timer.C:
@@ -280,6 +283,7 @@ func (o *outgoing) giveUp(err error) {
 // resume lets the process run on here.
 func (o *outgoing) resume(why func(*entry)) {
 	o.agent.journal.hold(holdResuming)
+	o.takeAddressesBack()
 	var resumed Resumed
 	done := o.persist("resuming the process", nil, func(ctx context.Context) (err error) {
 		if err := o.recoverEngine(ctx); err != nil {
@@ -287,7 +291,7 @@ func (o *outgoing) resume(why func(*entry)) {
 		}
 		if o.migration != nil {
 			if resumed, err = o.migration.Resume(ctx); err != nil {
-				return err
+				return errors.Join(err, o.stay()) // it may run already, and its clients do not wait until all is tidy
 			}
 		}
 		o.agent.journal.hold(holdResumed)
@@ -314,6 +318,13 @@ func (o *outgoing) resume(why func(*entry)) {
 		why(e)
 		e.DowntimeMS, e.PhasesMS = migrate.Milliseconds(resumed.Downtime), resumed.PhasesMS
 	})
+}
+
+// takeAddressesBack puts on what a COMMIT that was turned round has taken off, in silence: packets that were held are for them.
+func (o *outgoing) takeAddressesBack() {
+	if addresses, index := o.is().Addresses, o.heardUpTo(); len(addresses) > 0 && index != 0 && o.is().Phase == phasePromised {
+		_, _ = o.agent.addresses.arrive(index, addresses) // stay tries once more, and tells
+	}
 }
 
 // dispose ends the frozen copy: the process runs at the destination.

@@ -104,12 +104,17 @@ func TestPageConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustBeClosed(t, second)
+	s := m.b.agent.all()[0]
+	s.mu.Lock()
+	key := s.key
+	s.mu.Unlock()
 	close(g.open)
 	m.awaitPromised()
 	m.commit()
 	m.dispose()
 	m.mustRunAt(m.b)
 	m.forget()
+	m.mustNotTell(key)
 }
 
 func TestLimitSilence(t *testing.T) {
