@@ -17,10 +17,12 @@ import (
 	"time"
 
 	"github.com/google/nftables"
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/workload/verdict"
+	"github.com/pagurus-project/pagurus/internal/dump"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -260,7 +262,7 @@ func IsPassing(trace string) bool {
 }
 
 // Traces are everything on the hosts that a migration could leave behind: names
-// of processes, control groups, network devices, firewall tables, and the agents' state.
+// of processes, control groups, network devices, firewall tables, routing rules and routes, and the agents' state.
 func (b *Bed) Traces() ([]string, error) {
 	var found []string
 	err := b.processes(func(host, dir string, pid int) {
@@ -290,6 +292,12 @@ func (b *Bed) Traces() ([]string, error) {
 				}
 			}
 			return err
+		}), b.Within(h.Name(), func() error {
+			ways, err := waysToGuests()
+			for _, way := range ways {
+				found = append(found, h.Name()+" "+way)
+			}
+			return err
 		}))
 		for _, dir := range []string{"sys/fs/cgroup", "run/pagurus"} {
 			err = errors.Join(err, filepath.WalkDir(filepath.Join(root, dir), func(path string, d fs.DirEntry, err error) error {
@@ -307,5 +315,28 @@ func (b *Bed) Traces() ([]string, error) {
 		}
 	}
 	slices.Sort(found)
+	return found, err
+}
+
+// guestRoutes is the routing table of package tcprepair/forward.
+const guestRoutes = 0x7067
+
+// waysToGuests are the rules and routes that the calling thread's host has for connections at others' addresses.
+func waysToGuests() (found []string, err error) {
+	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
+		rules, rulesErr := dump.Whole(func() ([]netlink.Rule, error) {
+			return netlink.RuleListFiltered(family, &netlink.Rule{Table: guestRoutes}, netlink.RT_FILTER_TABLE)
+		})
+		routes, routesErr := dump.Whole(func() ([]netlink.Route, error) {
+			return netlink.RouteListFiltered(family, &netlink.Route{Table: guestRoutes}, netlink.RT_FILTER_TABLE)
+		})
+		err = errors.Join(err, rulesErr, routesErr)
+		for _, r := range rules {
+			found = append(found, "rule "+r.String())
+		}
+		for _, r := range routes {
+			found = append(found, "route to "+r.Dst.String())
+		}
+	}
 	return found, err
 }

@@ -319,12 +319,15 @@ type Name struct {
 	Along  bool // its directory comes along: where that was staged there is nothing once it is in its place
 }
 
+// isBound reports a socket that is bound: one that was accepted only tells its listener's name.
+func isBound(s *image.Socket) bool { return len(s.Name) > 0 && !s.Accepted }
+
 // names plans those of an image's sockets.
 func names(m *image.Image, along *Stage, limit *rights.Limit) ([]Name, error) {
 	var all []Name
 	for i := range m.Sockets {
 		s := &m.Sockets[i]
-		if len(s.Name) == 0 || s.Accepted {
+		if !isBound(s) {
 			continue
 		}
 		staged, err := stage(s, along, limit)

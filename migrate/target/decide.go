@@ -140,6 +140,9 @@ func (s *Shell) clear() error {
 // tidy takes away what was needed until the decision: late segments soon.
 func (s *Shell) tidy() {
 	resource.RemoveArrival(s.arrivalFile())
+	if len(s.plan.Staging.Dirs) == 0 { // else it goes with those
+		_ = s.forgetStaging() // or after the next boot
+	}
 	if s.filler != nil {
 		_ = s.filler.Close() // that was all
 		s.filler = nil

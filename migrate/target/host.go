@@ -229,7 +229,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	if err := s.save(); err != nil {
 		return nil, nil, warnings, err
 	}
-	if err = s.prepareHold(c.Inventory); err == nil {
+	if err = errors.Join(s.foresee(), s.prepareHold(c.Inventory)); err == nil {
 		if life := c.Inventory.Life; life != nil && c.Entrance != nil && ids == nil && s.maySignal(s.plan.PIDs[0]) { // any host can know of others' lives
 			c.Entrance.GiveWay(ctx, life, s.plan.PIDs[0])
 		}

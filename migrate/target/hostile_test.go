@@ -629,3 +629,13 @@ func TestStandInOfAnother(t *testing.T) {
 		}
 	}
 }
+
+// To the kernel the user -1 means "as before", which is root in a shell. That is seen before the process may run, also without a limit.
+func TestNobodyStaysRoot(t *testing.T) {
+	truth := honest(t)
+	forged := truth(t)
+	forged.thread.Credentials.UIDs[2] = 1<<32 - 1
+	if _, refused := newDestination(t).tell(migrate.Options{}, forged, forged, forged); !strings.Contains(refused, "would have gained") {
+		t.Errorf("the destination says %q", refused)
+	}
+}

@@ -16,14 +16,15 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
-// The journal goes with the boot, and with it nearly all that it undoes. Files that come along do not: where they lie is
-// written down once more, synced, before they are made. What an agent finds there of another boot never ran here, for
-// that is forgotten, synced too, before the process runs.
+// The journal goes with the boot, and with it nearly all that it undoes. Files that come along do not, nor those of
+// unix sockets and logs: where they lie is written down once more, synced, before they are made. Files that an agent finds
+// there of another boot were never worked with, for they are forgotten, synced too, before the process runs.
 
 // kept is one migration's.
 type kept struct {
 	Boot    string           `json:"boot"`
 	Staging resource.Staging `json:"staging"`
+	resource.Visible
 }
 
 // Keep has that written down in a directory, which is made if it is not there, and removes what another boot has left.
@@ -76,7 +77,7 @@ func (h *Host) sweepKept(path string) error {
 	if !k.Staging.Valid() {
 		return fmt.Errorf("%s names files that are not ours, %q", path, k.Staging.Name)
 	}
-	if err := k.Staging.Discard(); err != nil {
+	if err := errors.Join(k.Visible.Discard(), k.Staging.Discard()); err != nil {
 		return err
 	}
 	return os.Remove(path)
@@ -86,16 +87,40 @@ func (s *Shell) keptPath() string { return filepath.Join(s.host.kept, s.plan.Mig
 
 // saveStaging saves the plan when it has more of files that come along.
 func (s *Shell) saveStaging() error {
-	if s.host.kept != "" {
-		data, err := json.Marshal(kept{s.host.machine.BootID, s.plan.Staging})
-		if err == nil {
-			err = replaceSynced(s.keptPath(), data)
-		}
-		if err != nil {
-			return fmt.Errorf("writing down where files lie: %w", err)
-		}
+	if err := s.keep(); err != nil {
+		return err
 	}
 	return s.save()
+}
+
+// foresee writes down what the tree will have made, as far as that is known while it runs.
+func (s *Shell) foresee() error {
+	if s.visible = resource.Foresee(s.config.Inventory, s.stage, s.rights); s.visible.Empty() {
+		return nil
+	}
+	return s.keep()
+}
+
+// cover writes down the rest, in the freeze.
+func (s *Shell) cover() error {
+	if !s.visible.Cover(&s.arrival) {
+		return nil
+	}
+	return s.keep()
+}
+
+func (s *Shell) keep() error {
+	if s.host.kept == "" {
+		return nil
+	}
+	data, err := json.Marshal(kept{s.host.machine.BootID, s.plan.Staging, s.visible})
+	if err == nil {
+		err = replaceSynced(s.keptPath(), data)
+	}
+	if err != nil {
+		return fmt.Errorf("writing down where files lie: %w", err)
+	}
+	return nil
 }
 
 // replaceSynced writes a file so that it is there as a whole, or as it was, whenever the machine fails.

@@ -80,6 +80,42 @@ func TestKept(t *testing.T) {
 	}
 }
 
+// Nor is anything left of the files of unix sockets, whether they were known before the freeze or not.
+func TestKeptSockets(t *testing.T) {
+	k := newKeptTest(t)
+	tree := func(names ...string) *image.Image {
+		m := new(image.Image)
+		for _, name := range names {
+			m.Sockets = append(m.Sockets, image.Socket{Name: []byte(name), File: &image.SocketFile{Path: filepath.Join(k.top, name)}})
+		}
+		return m
+	}
+	for _, frozen := range []*image.Image{tree("early"), tree("early", "late")} {
+		s := &Shell{host: k.boot("first"), config: Config{Inventory: tree("early")}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}}
+		s.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{}, s.saveStaging)
+		err := s.foresee()
+		before, _ := os.Stat(s.keptPath())
+		if err == nil {
+			s.arrival, err = resource.ArrivalOf(frozen, "test", &s.early, s.stage, nil)
+		}
+		if err = errors.Join(err, s.cover()); err != nil {
+			t.Fatal(err)
+		}
+		if after, _ := os.Stat(s.keptPath()); os.SameFile(before, after) != (len(frozen.Sockets) == 1) {
+			t.Errorf("of %d sockets one was known; the freeze has waited for the disk: %v", len(frozen.Sockets), !os.SameFile(before, after))
+		}
+		for _, name := range s.arrival.Names {
+			if err := os.Mkdir(filepath.Join(k.top, name.Staged.Stage), 0o700); err != nil {
+				t.Fatal(err)
+			}
+		}
+		k.boot("second")
+		if k.left(k.data) != 0 || k.left(k.top) != 0 {
+			t.Errorf("%d files are left where they were written down, %d where they were made", k.left(k.data), k.left(k.top))
+		}
+	}
+}
+
 // What a process has worked with stays, whether it has come to its place or not.
 func TestKeptCommitted(t *testing.T) {
 	for _, taken := range []bool{false, true} {

@@ -135,6 +135,9 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	if s.arrival, err = resource.ArrivalOf(m, s.config.Migration, &s.early, s.stage, s.rights); err != nil {
 		return false, err
 	}
+	if err := s.cover(); err != nil {
+		return false, err
+	}
 	var preparing errgroup.Group // which takes about as long
 	kept := s.arrival            // the build learns more
 	save := func() error { return kept.Save(s.arrivalFile()) }

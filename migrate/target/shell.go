@@ -52,6 +52,7 @@ type Shell struct {
 
 	early     resource.EarlyConnections // connections that may be what the state will say
 	arrival   resource.Arrival          // what is done at Commit
+	visible   resource.Visible          // of that, before
 	held      *hold.Arrival             // nil: no address comes along, or another agent has made it
 	filler    *acceptqueue.Filler       // nil: nothing waits in the source's listeners
 	listening map[uint16]bool           // the ports of those

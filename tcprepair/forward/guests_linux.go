@@ -2,11 +2,14 @@ package forward
 
 import (
 	"errors"
+	"slices"
 	"sync"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
+
+	"github.com/pagurus-project/pagurus/internal/firewall"
 )
 
 // guestTable has the name of some guests behind it.
@@ -76,23 +79,23 @@ func Dismiss(name string) error {
 	}
 	routing.Lock()
 	defer routing.Unlock()
-	if err := remove(guests(name)); err != nil {
-		return err
-	}
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return err
 	}
 	names, err := named(conn, nftables.TableFamilyINet, guestTable)
-	if err != nil || len(names) > 0 {
+	if err == nil && !slices.ContainsFunc(names, func(other string) bool { return other != name }) {
+		err = removeRouting() // first: if the caller dies here, the table tells the next one that there is something to do
+	}
+	if err != nil {
 		return err
 	}
-	return removeRouting()
+	return remove(guests(name))
 }
 
 // Guests tells which guests this host has, by name, from the kernel's own tables.
 func Guests() (map[string][]Flow, error) {
-	conn, err := nftables.New()
+	conn, err := firewall.New()
 	if err != nil {
 		return nil, err
 	}
