@@ -64,7 +64,7 @@ func TestChaosStops(t *testing.T) {
 	chaos(t, anyTime, append(singly("SIGSTOP"), []blow{{"SIGSTOP", follower}}, []blow{{"cancel", leader}}))
 }
 
-// TestChaosLeader kills and stops the leader at its own points (package scheduler).
+// TestChaosLeader kills and stops each of them at the leader's points (package scheduler).
 func TestChaosLeader(t *testing.T) {
 	var points []instant
 	for _, point := range []string{
@@ -73,7 +73,7 @@ func TestChaosLeader(t *testing.T) {
 	} {
 		points = append(points, instant{point: point, held: leader})
 	}
-	chaos(t, points, [][]blow{{{"kill -9", leader}}, {{"SIGSTOP", leader}}})
+	chaos(t, points, singly("kill -9", "SIGSTOP"))
 }
 
 // TestChaosLinks has each host's link be well, slow or cut.
@@ -105,7 +105,7 @@ func TestChaosPartitions(t *testing.T) {
 	chaos(t, anyTime, plots[1:])
 }
 
-// TestChaosSecondBlow kills and stops agents in what they have done and not noted, in a rollback, and in a recovery.
+// TestChaosSecondBlow kills and stops each of them when an agent has done what it has not noted, in a rollback, and in a recovery.
 func TestChaosSecondBlow(t *testing.T) {
 	after := func(trouble, first, point, held string) instant {
 		at := instants[slices.IndexFunc(instants, func(i instant) bool { return i.point == first })]
@@ -117,7 +117,7 @@ func TestChaosSecondBlow(t *testing.T) {
 		after("cancel", "promised", "resuming", "host-a"), after("cancel", "promised", "resumed", "host-a"), after("cancel", "promised", "releasing", "host-b"),
 		after("kill -9", "stopped", "recovered", "host-a"), after("kill -9", "promising", "recovered", "host-a"), after("kill -9", "promised", "recovered", "host-a"),
 		after("kill -9", "built", "recovered", "host-b"), after("kill -9", "arriving", "recovered", "host-b"),
-	}, [][]blow{{{"kill -9", holder}}, {{"SIGSTOP", holder}}})
+	}, singly("kill -9", "SIGSTOP"))
 }
 
 func TestChaosDisks(t *testing.T) {
@@ -225,16 +225,11 @@ func chaos(t *testing.T, instants []instant, plots [][]blow) {
 					f.begin()
 					<-time.After(after)
 				case leader:
-					if begun = f.beginUntilLeaderAt(at.point); f.held != nil {
-						row += " at " + at.point
-					}
+					begun = f.beginUntilLeaderAt(at.point)
 				default:
 					f.beginUntilAgentAt(at)
 				}
-				held := f.held != nil && f.isHeld() // if it was to be, an election has changed the story, and the row says no point
-				if plot[0].victim == holder && held {
-					row += " at " + at.String()
-				}
+				held := f.held != nil && f.isHeld() // if it was to be, an election has changed the story
 				if tried[at.point]++; held || at.held == "" {
 					reached[at.point] = true
 				}
@@ -279,13 +274,12 @@ func stride(cases uint64) uint64 {
 
 // beginUntilAgentAt returns when an agent is held, or an election, after the last trouble, has ended the migration.
 func (f *fault) beginUntilAgentAt(at instant) {
-	if f.holder = at.held; at.after == nil {
+	if at.after == nil {
 		f.holdAt(at.held, at.point)
 		f.begin(at.flags...)
 	} else {
 		f.beginUntilAgentAt(at.after.at)
 		first := *f
-		f.holder = at.held
 		if f.holdAt(at.held, at.point); at.after.trouble == "cancel" {
 			cancelled(f, "", "")()
 			first.letGo()

@@ -31,7 +31,6 @@ const (
 	leader      = "raft leader"
 	follower    = "raft follower"
 	bystander   = "third host"
-	holder      = "held agent"
 )
 
 // A fault is a migration that somebody is killed in. It goes from host-a to
@@ -42,7 +41,6 @@ type fault struct {
 	process *testbed.Process
 	id      string
 	held    *lab.Daemon     // a daemon that stops itself, or nil
-	holder  string          // the host of the agent that is to, or has
 	hold    string          // the file that makes it
 	along   []netip.Prefix  // the service addresses that go along
 	clients testbed.Clients // of the process, by the first of them
@@ -397,8 +395,6 @@ func (f *fault) whereIs(victim string) (host, daemon string) {
 		return "host-a", "agent"
 	case destination:
 		return "host-b", "agent"
-	case holder:
-		return f.holder, "agent"
 	case bystander:
 		return "host-c", "agent"
 	}
