@@ -69,7 +69,7 @@ bench: ## downtime over resident size and under clients of the API (root), page 
 ROUNDS   ?= 10
 FUZZTIME ?= 1h
 # Packages that decode what comes from the network or from a file of somebody's.
-DECODERS ?= ./agent/... ./coordinator/... ./migrate/checkpoint ./migrate/image ./migrate/resource ./migrate/unixsock ./migrate/vdso ./migrate/wire ./pageserver ./parasite ./tcprepair/... ./trust
+DECODERS ?= ./agent/... ./cmd/migratectl ./coordinator/... ./migrate/checkpoint ./migrate/image ./migrate/resource ./migrate/unixsock ./migrate/vdso ./migrate/wire ./pageserver ./parasite ./tcprepair/... ./trust
 
 .PHONY: soak
 soak: soak-moves simulate fuzz ## the next three
@@ -91,7 +91,7 @@ sim: ## the balancer over 1,000 simulated hosts, beside doing nothing and greedy
 	$(GO) run ./coordinator/balance/sim $(or $(RECORDING),coordinator/balance/sim/testdata/lab.jsonl.gz)
 
 .PHONY: fuzz
-fuzz: ## each decoder for FUZZTIME on a processor of its own, which is 29 hours on two; a table of what was found
+fuzz: ## each decoder for FUZZTIME on a processor of its own, which is 30 hours on two; a table of what was found
 	tools/fuzz $(FUZZTIME) $(DECODERS)
 
 .PHONY: chaos

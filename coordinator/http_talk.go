@@ -150,6 +150,19 @@ func passOrder(agent io.ReadWriter, client io.Reader, audit *slog.Logger) error 
 	return err
 }
 
+// An auditedReport is what the audit log takes of a [migrate.Report]. The lists of a whole one could take a hundred times
+// the memory of their JSON.
+type auditedReport struct {
+	ID       string        `json:"id"`
+	PID      int           `json:"pid"`
+	ToPID    int           `json:"to_pid"`
+	Command  string        `json:"command"`
+	State    migrate.State `json:"state"`
+	Settled  bool          `json:"settled"`
+	Reason   string        `json:"reason"`
+	Blockers []struct{}    `json:"blockers"` // are only counted
+}
+
 // passReports copies all that an agent says, and tells the audit log its last report.
 func passReports(client io.Writer, agent io.Reader, audit *slog.Logger) error {
 	var last []byte
@@ -161,7 +174,7 @@ func passReports(client io.Writer, agent io.Reader, audit *slog.Logger) error {
 			}
 			continue
 		}
-		var r migrate.Report
+		var r auditedReport
 		if json.Unmarshal(last, &r) != nil || !r.Settled {
 			r.State, r.Reason = "", "it was broken off: the agent's log has the end"
 		}

@@ -159,10 +159,9 @@ func (k *keeper) keep(take checkpoint.Take, d display) (migrate.Report, error) {
 		written <- err
 	}()
 	r, err := k.hear(out, d)
-	if err != nil || r.State != migrate.StateDone { // there is no more to come
-		out.CloseWithError(errNotSent)
-	}
-	if failed := <-written; failed != nil && !errors.Is(failed, errNotSent) {
+	out.CloseWithError(errNotSent) // there is no more to come
+	// An agent's word that all went well is worth nothing without the file.
+	if failed := <-written; failed != nil && (!errors.Is(failed, errNotSent) || err == nil && outcome(r) == nil) {
 		return r, failed
 	}
 	return r, err

@@ -175,6 +175,8 @@ func reportOf(payload []byte) (r migrate.Report, err error) {
 	if err := json.Unmarshal(payload, &r); err != nil {
 		return r, fmt.Errorf("reading what the agent says: %w", err)
 	}
+	// These are printed as they are, and no coordinator has looked at them.
+	r.ID, r.From, r.To, r.State = oneLine(r.ID), oneLine(r.From), oneLine(r.To), migrate.State(oneLine(string(r.State)))
 	return r, nil
 }
 

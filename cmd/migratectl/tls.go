@@ -103,6 +103,9 @@ processes of some users.`,
 	hosts := cmd.Flags().StringSlice("host", nil, "a `HOST` that it is limited to, in which * stands for any text; may be repeated")
 	users := cmd.Flags().UintSlice("uid", nil, "a `UID` whose processes it is limited to; may be repeated")
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
+		if err := someHost(cmd, *hosts); err != nil {
+			return err
+		}
 		var uids []uint32
 		for _, uid := range *users {
 			if uid >= math.MaxUint32 {
@@ -126,6 +129,14 @@ processes of some users.`,
 		return t.write(cmd, name, cert, map[string][]byte{name + ".key": key})
 	}
 	return cmd
+}
+
+// someHost refuses an empty --host, as of a variable that is not set: it would limit nothing.
+func someHost(cmd *cobra.Command, hosts []string) error {
+	if cmd.Flags().Changed("host") && len(hosts) == 0 {
+		return errors.New("--host: it names none; leave it out for all hosts")
+	}
+	return nil
 }
 
 func (t *tlsSettings) newRenew() *cobra.Command {

@@ -72,6 +72,9 @@ A token that had the name before is worth nothing from then on.`,
 	cmd.Flags().StringSliceVar(&req.Hosts, "host", nil, "a `HOST` that it is limited to, in which * stands for any text; may be repeated")
 	cmd.Flags().Var((*userList)(&req.Users), "uid", "a `UID` whose processes it is limited to; may be repeated")
 	cmd.RunE = s.asking(func(cmd *cobra.Command, client *api.Client, args []string) (err error) {
+		if err := someHost(cmd, req.Hosts); err != nil {
+			return err
+		}
 		req.Role = trust.Role(args[0])
 		if req.Lifetime, err = days.duration(); err != nil {
 			return err

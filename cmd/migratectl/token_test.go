@@ -35,6 +35,8 @@ func TestToken(t *testing.T) {
 		{local, "token ls", exitDone, `\nboard +viewer +\*-b +all +local +20`},
 		{local, "token issue agent x", exitRefused, `role agent: .*operator, viewer`},
 		{local, "token issue viewer x --days 400", exitRefused, `366 days at most`},
+		{local, "token issue viewer x --host=", exitUsage, `--host: it names none`},
+		{local, "token issue viewer x --uid=", exitUsage, `--uid`},
 		{local, "hosts --token-file " + private, exitUsage, `a socket takes no token`},
 		{remote, "hosts --token-file " + private, exitDone, `^HOST.*\nhost-b .*\n$`},
 		{append(remote, "MIGRATE_TOKEN="+secret), "label host-b a=b", exitRefused, `use an operator's token`},

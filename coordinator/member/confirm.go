@@ -130,6 +130,11 @@ func (g *Group) ask(ctx context.Context, m Member) (Member, error) {
 	if err != nil {
 		return Member{}, err
 	}
+	return introduced(m, resp)
+}
+
+// introduced makes a member out of what m has answered.
+func introduced(m Member, resp *migratev1.IntroduceResponse) (Member, error) {
 	gossip, err := netip.ParseAddrPort(resp.GetGossipAddress())
 	if err != nil {
 		return Member{}, err

@@ -14,8 +14,10 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/goleak"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pagurus-project/pagurus/coordinator/member/membertest"
+	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -178,20 +180,37 @@ func TestJoinRefuses(t *testing.T) {
 	}
 }
 
-// FuzzDecode: whatever a holder of the key says of itself, nothing panics and
-// nobody is entered under a name that is not its own.
+// FuzzDecode: whatever a holder of the key says of itself, or a member answers
+// when it is asked, nothing panics and nobody is entered under a name or at an
+// address that is not its own.
 func FuzzDecode(f *testing.F) {
-	meta, err := encode(config("host-a", trust.RoleAgent), false)
-	if err != nil {
-		f.Fatal(err)
+	asked := Member{Name: "host-a", Role: trust.RoleAgent, Meta: Meta{GRPC: "127.0.0.1:2"}}
+	for _, seed := range []struct{ meta, gossip string }{
+		{`{"n":"host-a","r":"agent","g":"127.0.0.1:2","v":"1"}`, "127.0.0.1:1"},
+		{`{"n":"host-a","r":"agent","g":"127.0.0.1:2","l":true}`, "[fe80::1%eth0]:1"},
+		{`{"n":"host-a","r":"agent","g":"127.0.0.1:2"}`, ""},
+		{`{"n":"host-a","r":"agent","g":"127.0.0.1:3"}`, "127.0.0.1:1"},
+		{`{"n":"host-b","r":"coordinator","g":"127.0.0.1:2"}`, "127.0.0.1:1"},
+		{`{}`, ""},
+	} {
+		answer, err := proto.Marshal(&migratev1.IntroduceResponse{Meta: []byte(seed.meta), GossipAddress: seed.gossip})
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add(asked.node(), []byte(seed.meta), answer)
 	}
-	f.Add("host-a/agent", meta)
-	f.Add("host-b/agent", meta)
-	f.Add("", []byte("{}"))
-	f.Fuzz(func(t *testing.T, name string, meta []byte) {
+	f.Fuzz(func(t *testing.T, name string, meta, answer []byte) {
 		m, _, err := decode(&memberlist.Node{Name: name, Addr: net.IPv4(127, 0, 0, 1), Port: 1, Meta: meta})
 		if err == nil && nodeName(m.Role, m.Name) != name {
 			t.Errorf("%q is entered as %+v", name, m)
+		}
+		var resp migratev1.IntroduceResponse
+		if proto.Unmarshal(answer, &resp) != nil {
+			return
+		}
+		m, err = introduced(asked, &resp)
+		if err == nil && (m.node() != asked.node() || m.Meta.GRPC != asked.Meta.GRPC || !m.Address.IsValid()) {
+			t.Errorf("its answer is entered as %+v", m)
 		}
 	})
 }
