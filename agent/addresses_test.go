@@ -424,7 +424,7 @@ func TestAddressGoesAlong(t *testing.T) {
 	})
 	t.Run("the silence does not wait for all to be tidy", func(t *testing.T) {
 		m := promised(t)
-		m.a.failing["resume"] = 1
+		m.a.failing["resume"], m.index = 1, index+1
 		first := m.a.gate("resume")
 		var aborting sync.WaitGroup
 		aborting.Go(m.abort)
@@ -433,8 +433,12 @@ func TestAddressGoesAlong(t *testing.T) {
 		close(first.open)
 		second.reach(t)
 		m.a.mustBeSilent(m.id)
+		if err := m.a.setAddresses(index + 2); err != nil { // an operator gives it to another host
+			t.Error(err)
+		}
 		close(second.open)
 		aborting.Wait()
+		m.a.mustHave(nil)
 		m.forget()
 	})
 	t.Run("stopped twice, and the first silence has not ended well", func(t *testing.T) {

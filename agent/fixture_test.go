@@ -222,7 +222,7 @@ func (t *transcript) Write(line []byte) (int, error) {
 func (c *cluster) mustNotTell(secret []byte) {
 	c.told.mu.Lock()
 	defer c.told.mu.Unlock()
-	for _, form := range []string{string(secret), hex.EncodeToString(secret), base64.RawStdEncoding.EncodeToString(secret[:len(secret)/3*3]), strings.Trim(fmt.Sprint(secret), "[]")} {
+	for _, form := range []string{string(secret), hex.EncodeToString(secret), base64.RawStdEncoding.EncodeToString(secret[:len(secret)/3*3]), strings.Trim(fmt.Sprintf("%d", secret), "[]")} {
 		if bytes.Contains(c.told.text, []byte(form)) {
 			c.t.Errorf("the secret %s is in a log", form)
 		}

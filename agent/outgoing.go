@@ -285,18 +285,26 @@ func (o *outgoing) resume(why func(*entry)) {
 	o.agent.journal.hold(holdResuming)
 	o.takeAddressesBack()
 	var resumed Resumed
+	stayed := false
+	stay := func() (err error) { // once: later lists know better
+		if !stayed {
+			err = o.stay()
+			stayed = err == nil
+		}
+		return err
+	}
 	done := o.persist("resuming the process", nil, func(ctx context.Context) (err error) {
 		if err := o.recoverEngine(ctx); err != nil {
 			return err
 		}
 		if o.migration != nil {
 			if resumed, err = o.migration.Resume(ctx); err != nil {
-				return errors.Join(err, o.stay()) // it may run already, and its clients do not wait until all is tidy
+				return errors.Join(err, stay()) // it may run already, and its clients do not wait until all is tidy
 			}
 		}
 		o.agent.journal.hold(holdResumed)
 		o.agent.relays.Abort(o.is().Migration)
-		return o.stay()
+		return stay()
 	})
 	if !done {
 		return

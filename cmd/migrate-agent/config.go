@@ -26,7 +26,8 @@ const configHelp = `  host = "host-a"                   # of this host, for ever
                                     # open them; migratectl looks for this one
   state_dir = "/run/pagurus"        # the journal; has to go with the next boot
   data_dir = "/var/lib/pagurus-agent"  # has to outlive it, and to be root's alone: what
-                                    # was coming along with a process when the machine failed
+                                    # was being made for a process when the machine failed. While it
+                                    # is full, none arrives that has files, socket files or a log made
   cgroup = ""                       # directory of a cgroup2 file system below which
                                     # arrived processes get groups of their own;
                                     # default: pagurus at the top of the hierarchy

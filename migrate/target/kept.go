@@ -24,7 +24,7 @@ import (
 type kept struct {
 	Boot    string           `json:"boot"`
 	Staging resource.Staging `json:"staging"`
-	resource.Visible
+	Visible resource.Visible `json:"visible,omitzero"`
 }
 
 // Keep has that written down in a directory, which is made if it is not there, and removes what another boot has left.

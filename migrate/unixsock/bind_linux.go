@@ -97,7 +97,7 @@ func (s *Staged) make(fd int, access Access) error {
 var errNotMade = fmt.Errorf("not what was made: %w", fs.ErrPermission)
 
 // enter opens the staging directory. Whoever Dir belongs to can put another one in
-// its place, but none of ours: below it nobody else can make links for us to
+// its place, but none of ours, nor a link to one: below it nobody else can make links for us to
 // follow.
 func (s *Staged) enter(root *os.Root) (*os.Root, error) {
 	stage, err := root.OpenRoot(s.Stage + directory)
@@ -105,8 +105,12 @@ func (s *Staged) enter(root *os.Root) (*os.Root, error) {
 		return nil, err
 	}
 	info, err := stage.Stat(".")
+	var named fs.FileInfo
 	if err == nil {
-		if st, ok := info.Sys().(*syscall.Stat_t); !ok || int(st.Uid) != os.Geteuid() || st.Mode&0o077 != 0 {
+		named, err = root.Lstat(s.Stage)
+	}
+	if err == nil {
+		if st, ok := info.Sys().(*syscall.Stat_t); !ok || int(st.Uid) != os.Geteuid() || st.Mode&0o077 != 0 || !os.SameFile(info, named) {
 			err = fmt.Errorf("the directory %s is %w", s.Stage, errNotMade)
 		}
 	}

@@ -216,6 +216,21 @@ func TestDiscard(t *testing.T) {
 	}
 }
 
+// What was written down before Bind does not know the socket's file. A link does not make another one of root's pass for it.
+func TestStageIsLink(t *testing.T) {
+	needRoot(t)
+	dir := t.TempDir()
+	s, err := Plan([]byte("s"), dir)
+	check(t, err)
+	check(t, os.Mkdir(dir+"/roots", 0o700))
+	bound(t, unix.SOCK_DGRAM, dir+"/roots/s")
+	check(t, os.Symlink("roots", dir+"/"+s.Stage))
+	check(t, s.Discard())
+	if len(entries(t, dir+"/roots")) != 1 {
+		t.Error("another socket was removed")
+	}
+}
+
 // TestStagedAsData: what was written down before Bind, or after it, is enough for
 // another process, wherever the first one died.
 func TestStagedAsData(t *testing.T) {
