@@ -61,7 +61,11 @@ func (p PageSet) Add(r Range) {
 
 // Remove takes the pages of a range out of the set.
 func (p PageSet) Remove(r Range) {
-	p.words(r, false, func(_ uint64, word *uint64, mask uint64) { *word &^= mask })
+	p.words(r, false, func(first uint64, word *uint64, mask uint64) {
+		if *word &^= mask; *word == 0 && *p[first/chunkPages] == [chunkWords]uint64{} {
+			delete(p, first/chunkPages)
+		}
+	})
 }
 
 // Overlaps reports whether any page of a range is in the set.

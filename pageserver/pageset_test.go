@@ -69,3 +69,16 @@ func TestPageSet(t *testing.T) {
 		})
 	})
 }
+
+// A source can write pages far apart, and drop them again.
+func TestPageSetShrinks(t *testing.T) {
+	set := make(pageserver.PageSet)
+	for n := range pageserver.PageNo(100) {
+		r := pageserver.Range{First: n << 20, Pages: 5000}
+		set.Add(r)
+		set.Remove(r)
+	}
+	if len(set) > 0 {
+		t.Errorf("%d chunks are kept", len(set))
+	}
+}

@@ -74,6 +74,18 @@ type Seen struct {
 
 	mu    sync.Mutex
 	files map[seenPath]seenFile
+	paths PathBudget
+}
+
+// A PathBudget bounds the memory of a table of paths that a source names: it can spell one in ever new ways. That is room for a
+// million files.
+type PathBudget struct{ bytes int }
+
+// Take counts a new entry, and reports whether there is room for it.
+func (b *PathBudget) Take(path string) bool {
+	const entryBytes, most = 128, 256 << 20
+	b.bytes += len(path) + entryBytes
+	return b.bytes <= most
 }
 
 // NewSeen starts with nothing. It finds and opens what the user of a limit could.
@@ -126,6 +138,10 @@ func (s *Seen) look(f *image.File) (int, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if _, known := s.files[seenPathOf(f)]; !known && !s.paths.Take(f.Path) {
+		unix.Close(fd)
+		return -1, &os.PathError{Op: "remember", Path: f.Path, Err: unix.EMFILE}
+	}
 	s.files[seenPathOf(f)] = file
 	return fd, nil
 }

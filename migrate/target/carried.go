@@ -82,7 +82,11 @@ func (s *Shell) finishFiles(objects []image.Object) error {
 	group.SetLimit(64) // each waits for the disk in a thread of its own
 	for i, file := range s.objects {
 		o := &objects[i]
-		if o.Carried == nil || !s.memory.takeChanged(pageserver.SpaceID(o.Space)) && reflect.DeepEqual(*o, s.finished[i]) {
+		if o.Carried == nil {
+			delete(s.finished, i) // or a source could have each layout's kept
+			continue
+		}
+		if !s.memory.takeChanged(pageserver.SpaceID(o.Space)) && reflect.DeepEqual(*o, s.finished[i]) {
 			continue
 		}
 		s.finished[i] = *o

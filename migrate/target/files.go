@@ -30,10 +30,10 @@ func checkedFileOf(f *image.File) checkedFile {
 	return c
 }
 
-// noteChecked remembers the files that this host has in the right version.
+// noteChecked remembers the files that this host has in the right version. What there is no room for is checked again.
 func (s *Shell) noteChecked(files []image.File) {
 	for i := range files {
-		if f := &files[i]; f.Identity != nil && !f.Carried && s.seen.Has(f) {
+		if f := &files[i]; f.Identity != nil && !f.Carried && s.seen.Has(f) && !s.checked[checkedFileOf(f)] && s.paths.Take(f.Path) {
 			s.checked[checkedFileOf(f)] = true
 		}
 	}

@@ -3,6 +3,7 @@ package target
 import (
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -109,4 +110,41 @@ func TestFileMadeAnew(t *testing.T) {
 		t.Fatal(err)
 	}
 	unix.Close(fd)
+}
+
+// A source can name one directory again and again, by other inodes and in other spellings. Not all of that is remembered.
+func TestFilesWithoutEnd(t *testing.T) {
+	const times = 70_000
+	s := &Shell{
+		host:    &Host{machine: image.Host{BootID: "here"}, digests: resource.NewDigests()},
+		config:  Config{Inventory: &image.Image{Host: image.Host{BootID: "there"}}},
+		checked: make(map[checkedFile]bool), seen: resource.NewSeen(nil),
+	}
+	root := func(path string, inode uint64) []image.File {
+		return []image.File{{Kind: image.FileRegular, Path: path, Identity: &image.Identity{Inode: inode, Mode: unix.S_IFDIR}}}
+	}
+	long := strings.Repeat("/", 4000)
+	if err := s.checkFiles(t.Context(), root(long, 0), false); err != nil {
+		t.Fatal(err)
+	}
+	for inode := range uint64(times) {
+		s.noteChecked(root(long, inode))
+	}
+	if len(s.checked) == times {
+		t.Error("all inodes are remembered")
+	}
+	for n := range times {
+		if s.checkFiles(t.Context(), root(long+strings.NewReplacer("0", "/", "1", "./").Replace(strconv.FormatInt(int64(n), 2)), 0), false) != nil {
+			return
+		}
+	}
+	t.Error("all spellings are remembered")
+}
+
+// What was said of a file is forgotten when it does not come along any more.
+func TestFinishedForgotten(t *testing.T) {
+	s := &Shell{objects: make([]*os.File, 1), finished: map[int]image.Object{0: {Carried: new(image.Carried)}}}
+	if err := s.finishFiles(make([]image.Object, 1)); err != nil || len(s.finished) > 0 {
+		t.Errorf("%v; %v", err, s.finished)
+	}
 }

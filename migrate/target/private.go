@@ -60,10 +60,10 @@ func (n *privateIDs) hostOf(own int) int {
 	for ; n.tried < n.end; n.tried++ {
 		n.next = max((n.next+1)%n.end, reservedPIDs)
 		if n.own[n.next] == 0 && !inUse(n.next) {
+			n.host[own], n.own[n.next] = n.next, own
 			break
 		}
 	}
-	n.host[own], n.own[n.next] = n.next, own
 	return n.next
 }
 

@@ -10,4 +10,7 @@ func TestNoMoreIDs(t *testing.T) {
 			t.Fatalf("%d of %d were tried", n.tried, n.end)
 		}
 	}
+	if len(n.host) > n.end {
+		t.Errorf("%d are remembered", len(n.host))
+	}
 }

@@ -93,8 +93,9 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 				return err
 			}
 		case wire.KindState:
-			if s.stateReceived.IsZero() { // it may come again
+			if s.stateReceived.IsZero() { // it may come again, as often as the source likes
 				s.stateReceived = time.Now()
+				freezer.KeepQuiet(decisionTakes)
 			}
 			if done, err := s.prepare(ctx, m.Payload, prepared); done || err != nil {
 				return err
@@ -110,7 +111,6 @@ const decisionTakes = 300 * time.Millisecond
 
 // prepare builds the rest and says so, unless there are pages to be sent again first.
 func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() error) (done bool, err error) {
-	freezer.KeepQuiet(decisionTakes)
 	m, verify, err := wire.DecodeState(payload, s.early.Seen)
 	if err != nil {
 		return false, err

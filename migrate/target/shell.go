@@ -45,6 +45,7 @@ type Shell struct {
 	objects   []*os.File
 	known     []image.Object // of objects
 	checked   map[checkedFile]bool
+	paths     resource.PathBudget // of that
 	seen      *resource.Seen
 	stage     *resource.Stage      // what comes along
 	finished  map[int]image.Object // files of that, as finishFiles has left them
