@@ -192,6 +192,50 @@ func TestAudit(t *testing.T) {
 	}
 }
 
+// A server that is killed when a decision is in the replicated log, and not yet in its audit log, makes up for that.
+func TestAuditAfterKill(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	dir := c.Config("one").DataDir
+	move := func(pid int) string {
+		c.World.AddProcess("host-a", pid)
+		created, err := c.Operator().Move(t.Context(), api.MoveRequest{PID: pid, From: "host-a", To: "host-b"})
+		must(t, err)
+		c.Settle(c.Operator(), created.ID, migrate.StateDone)
+		c.Stop("one")
+		return created.ID
+	}
+	written := move(7)
+	before := map[string][]byte{"audit.log": nil, "audited": nil}
+	for name := range before {
+		content, err := os.ReadFile(filepath.Join(dir, name))
+		must(t, err)
+		before[name] = content
+	}
+	c.Boot("one")
+	c.Leader()
+	lost := move(8)
+	for name, content := range before {
+		must(t, os.WriteFile(filepath.Join(dir, name), content, 0o600))
+	}
+	c.Boot("one")
+	c.Leader()
+	c.Stop("one")
+
+	content, err := os.ReadFile(filepath.Join(dir, "audit.log"))
+	must(t, err)
+	var decided []string
+	for line := range strings.Lines(string(content)) {
+		var l struct{ Migration, State string }
+		if must(t, json.Unmarshal([]byte(line), &l)); l.State == string(migrate.StateCommitted) {
+			decided = append(decided, l.Migration)
+		}
+	}
+	if !slices.Equal(decided, []string{written, lost}) {
+		t.Errorf("it has the decisions of %v, not of %s and %s", decided, written, lost)
+	}
+}
+
 // Who keeps or restores a process is root on its host: the audit log has what he has wanted, and what came of it.
 func TestAuditOfCheckpoints(t *testing.T) {
 	t.Parallel()

@@ -6,9 +6,14 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -26,14 +31,20 @@ type audit struct {
 	path string
 
 	mu      sync.RWMutex
-	lines   chan []byte // nil: it is closed
+	lines   chan auditLines // nil: it is closed
 	written chan struct{}
+}
+
+// auditLines are whole ones, or word that those of an entry of the replicated log have come.
+type auditLines struct {
+	text  []byte
+	entry uint64
 }
 
 func openAudit(path string, logger *slog.Logger) *audit {
 	const waiting = 4096        // lines; then who has one more waits
 	const batchBytes = 64 << 10 // of those that are written together
-	lines := make(chan []byte, waiting)
+	lines := make(chan auditLines, waiting)
 	a := &audit{path: path, lines: lines, written: make(chan struct{})}
 	a.Logger = slog.New(slog.NewJSONHandler(a, &slog.HandlerOptions{ReplaceAttr: func(_ []string, attr slog.Attr) slog.Attr {
 		if attr.Key == slog.LevelKey {
@@ -43,12 +54,17 @@ func openAudit(path string, logger *slog.Logger) *audit {
 	}}))
 	go func() {
 		defer close(a.written)
-		for line := range lines {
-			for len(lines) > 0 && len(line) < batchBytes {
-				line = append(line, <-lines...)
+		for batch := range lines {
+			for len(lines) > 0 && len(batch.text) < batchBytes {
+				next := <-lines
+				batch = auditLines{append(batch.text, next.text...), max(batch.entry, next.entry)}
 			}
-			if err := a.append(line); err != nil {
-				logger.Error("writing the audit log", "line", string(line), logline.KeyError, err)
+			err := a.append(batch.text)
+			if err == nil && batch.entry > 0 {
+				err = a.mark(batch.entry)
+			}
+			if err != nil {
+				logger.Error("writing the audit log", "line", string(batch.text), logline.KeyError, err)
 			}
 		}
 	}()
@@ -57,13 +73,17 @@ func openAudit(path string, logger *slog.Logger) *audit {
 
 // Write takes one line.
 func (a *audit) Write(line []byte) (int, error) {
+	return len(line), a.send(auditLines{text: slices.Clone(line)})
+}
+
+func (a *audit) send(lines auditLines) error {
 	a.mu.RLock()
 	defer a.mu.RUnlock()
 	if a.lines == nil {
-		return 0, os.ErrClosed
+		return os.ErrClosed
 	}
-	a.lines <- append([]byte(nil), line...)
-	return len(line), nil
+	a.lines <- lines
+	return nil
 }
 
 // append opens the file each time, so that it may be taken away at any time.
@@ -81,6 +101,29 @@ func (a *audit) append(line []byte) error {
 	return errors.Join(err, file.Close())
 }
 
+// markPath has the index of the last entry whose line is written. A server that is killed between a decision and its line
+// writes that when it starts again; so a line may be there twice.
+func (a *audit) markPath() string { return filepath.Join(filepath.Dir(a.path), "audited") }
+
+func (a *audit) mark(entry uint64) error {
+	file, err := os.OpenFile(a.markPath(), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(file, "%20d\n", entry) // over the last one
+	return errors.Join(err, file.Close())
+}
+
+// noted reads that index; 0 if there is none.
+func (a *audit) noted() uint64 {
+	text, _ := os.ReadFile(a.markPath())
+	entry, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 64)
+	if err != nil {
+		return 0
+	}
+	return entry
+}
+
 func (a *audit) close() error {
 	a.mu.Lock()
 	close(a.lines)
@@ -91,9 +134,10 @@ func (a *audit) close() error {
 }
 
 // turned notes that a migration has another state.
-func (a *audit) turned(r migrate.Record) {
+func (a *audit) turned(entry uint64, r migrate.Record) {
 	a.Info("migration", logline.KeyMigration, r.ID, "by", r.By, "pid", r.PID, "from", r.From, "to", r.To,
-		logline.KeyState, r.State, "decision", r.Decision(), logline.KeyReason, r.Reason, "blockers", len(r.Blockers))
+		logline.KeyState, r.State, "decision", r.Decision(), logline.KeyReason, r.Reason, "blockers", len(r.Blockers), "entry", entry)
+	_ = a.send(auditLines{entry: entry}) // if it is closed, the next start writes the line
 }
 
 // notes are what is known of a request by now.

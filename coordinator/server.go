@@ -144,8 +144,9 @@ func Start(c Config) (_ *Server, err error) {
 				sched.Changed(r, outstanding)
 			}
 		},
-		Turned: func(r migrate.Record) {
-			s.audit.turned(r)
+		Told: s.audit.noted(),
+		Turned: func(index uint64, r migrate.Record) {
+			s.audit.turned(index, r)
 			if sched := tell.Load(); sched != nil {
 				if _, err := sched.Leading(); err == nil {
 					s.metrics.Turned(r)

@@ -62,6 +62,8 @@ func (l *Log) Restore(ctx context.Context, content []byte, check func(Setting) e
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoSnapshot, err)
 	}
+	l.restoring.Lock()
+	defer l.restoring.Unlock()
 	if err := l.Barrier(ctx); err != nil {
 		return err
 	}

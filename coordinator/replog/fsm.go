@@ -19,8 +19,8 @@ type fsm struct {
 	keep             int
 	changed          func(migrate.Record, []migrate.Effect)
 	addressesChanged func()
-	turned           func(migrate.Record) // or nil
-	replayed         uint64               // the last entry that was there at the start
+	turned           func(uint64, migrate.Record) // or nil
+	told             uint64                       // the last entry that it is not told of
 
 	mu       sync.RWMutex
 	ledger   *migrate.Ledger
@@ -109,8 +109,8 @@ func (f *fsm) applyEvent(index uint64, id string, event migrate.Event) applied {
 	f.mu.Unlock()
 	if err == nil {
 		f.changed(record, effects)
-		if record.ID == id && record.State != before.State && index > f.replayed && f.turned != nil {
-			f.turned(record)
+		if record.ID == id && record.State != before.State && index > f.told && f.turned != nil {
+			f.turned(index, record)
 		}
 		if len(record.Addresses) > 0 {
 			f.addressesChanged()

@@ -33,8 +33,10 @@ type Config struct {
 	Timing Timing
 	// Changed is told of each record that an entry or a snapshot changed.
 	Changed func(migrate.Record, []migrate.Effect)
-	// Turned, which may be nil, is told of those that an entry has given another state, but not once more after a restart.
-	Turned func(migrate.Record)
+	// Turned, which may be nil, is told of those that an entry has given another state. After a restart it is told again of
+	// the entries behind the index Told.
+	Turned func(index uint64, r migrate.Record)
+	Told   uint64
 	// AddressesChanged is told that some service address has changed.
 	AddressesChanged func()
 	// Full is told when the disk has become so full that the log lives on its ballast, and when that is over.
@@ -85,6 +87,8 @@ type Log struct {
 	watcher sync.WaitGroup
 	silence func() error // ends the transport
 
+	restoring sync.RWMutex // shared by who begins a migration, of which a restored log would know nothing
+
 	writing sync.RWMutex // held by who waits for raft
 	closed  bool
 
@@ -94,7 +98,7 @@ type Log struct {
 
 // New reads what is in the store and takes part from then on. A server without
 // state waits for Bootstrap, or for a leader that adds it.
-func New(c Config, p Parts) (_ *Log, err error) {
+func New(c Config, p Parts) (*Log, error) {
 	l := &Log{
 		name:    c.Name,
 		fsm:     newFSM(c.Keep, c.Changed, c.AddressesChanged),
@@ -102,10 +106,11 @@ func New(c Config, p Parts) (_ *Log, err error) {
 		notify:  make(chan bool, 8),
 		changed: make(chan struct{}),
 	}
-	l.fsm.turned = c.Turned
-	if l.fsm.replayed, err = p.Store.LastIndex(); err != nil {
+	last, err := p.Store.LastIndex()
+	if err != nil {
 		return nil, fmt.Errorf("reading the log: %w", err)
 	}
+	l.fsm.turned, l.fsm.told = c.Turned, min(c.Told, last) // more was of another log
 	d := &disk{Store: p.Store, ballast: p.Ballast, silence: p.Transport.Close, short: c.Full, fail: c.Failed}
 	d.refill()
 	cache, err := raft.NewLogCache(512, d)
@@ -187,6 +192,10 @@ func (l *Log) Apply(ctx context.Context, id string, event migrate.Event) (migrat
 	data, err := encodeEntry(id, event)
 	if err != nil {
 		return migrate.Record{}, err
+	}
+	if _, begins := event.(migrate.Created); begins {
+		l.restoring.RLock()
+		defer l.restoring.RUnlock()
 	}
 	a, err := l.write(ctx, data)
 	return a.record, err

@@ -1,12 +1,15 @@
 package replog
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -240,4 +243,41 @@ func TestCloseAnswers(t *testing.T) {
 		}
 		writers.Wait()
 	}
+}
+
+// A migration that begins while a snapshot is restored is in its way, or comes after it. It does not vanish.
+func TestRestoreBesideBeginning(t *testing.T) {
+	l, err := open(t, certtest.New(t), t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	if err := l.Bootstrap([]Server{{Name: "one", Address: "127.0.0.1:1"}}); err != nil {
+		t.Fatal(err)
+	}
+	var long snapshot // to write it takes a while
+	for i := range 20_000 {
+		long.settings = append(long.settings, Setting{Kind: "kind", Name: fmt.Sprint(i), Value: []byte("1")})
+	}
+	var content bytes.Buffer
+	if err := long.write(&content); err != nil {
+		t.Fatal(err)
+	}
+	lead(t, l, func(ctx context.Context, _ uint64) {
+		var restoring sync.WaitGroup
+		before := l.raft.LastIndex()
+		restoring.Go(func() {
+			if err := l.Restore(ctx, content.Bytes(), func(Setting) error { return nil }); err != nil {
+				t.Error(err)
+			}
+		})
+		for l.raft.AppliedIndex() <= before && ctx.Err() == nil { // its barrier
+			runtime.Gosched()
+		}
+		_, err := l.Apply(ctx, "m1", migrate.Created{ID: "m1", PID: 7, From: "a", To: "b", At: at})
+		restoring.Wait()
+		if _, ok := l.Record("m1"); err != nil || !ok {
+			t.Errorf("it has begun with %v, and the log has it: %t", err, ok)
+		}
+	})
 }
