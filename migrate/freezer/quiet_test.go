@@ -4,6 +4,7 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -26,4 +27,24 @@ func TestQuietEnds(t *testing.T) {
 			t.Fatal("it stays off")
 		}
 	}
+}
+
+// Nor do freezes of which each begins before the last has ended.
+func TestQuietOverlaps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		collections := func() uint64 {
+			forced := []metrics.Sample{{Name: "/gc/cycles/forced:gc-cycles"}}
+			metrics.Read(forced)
+			return forced[0].Value.Uint64()
+		}
+		before := collections()
+		for range 25 {
+			KeepQuiet(2 * time.Second)
+			<-time.After(time.Second)
+		}
+		<-time.After(time.Minute)
+		if n := collections() - before; n == 0 || n > 2 {
+			t.Errorf("garbage was collected %d times in 26 s", n)
+		}
+	})
 }
