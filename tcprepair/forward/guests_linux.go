@@ -32,6 +32,13 @@ func Admit(name string, flows []Flow) error {
 	}
 	routing.Lock()
 	defer routing.Unlock()
+	if err := admit(name, flows); err != nil {
+		return errors.Join(err, removeRoutingUnless(func(string) bool { return true }))
+	}
+	return nil
+}
+
+func admit(name string, flows []Flow) error {
 	for i := range families {
 		if f := &families[i]; len(f.keys(flows)) > 0 {
 			if err := f.addRouting(flows); err != nil {
@@ -79,18 +86,24 @@ func Dismiss(name string) error {
 	}
 	routing.Lock()
 	defer routing.Unlock()
+	// First: if the caller dies here, the table tells the next one that there is something to do.
+	if err := removeRoutingUnless(func(other string) bool { return other != name }); err != nil {
+		return err
+	}
+	return remove(guests(name))
+}
+
+// removeRoutingUnless removes it if none of this host's guests, by their names, needs it.
+func removeRoutingUnless(needs func(name string) bool) error {
 	conn, err := firewall.New()
 	if err != nil {
 		return err
 	}
 	names, err := named(conn, nftables.TableFamilyINet, guestTable)
-	if err == nil && !slices.ContainsFunc(names, func(other string) bool { return other != name }) {
-		err = removeRouting() // first: if the caller dies here, the table tells the next one that there is something to do
-	}
-	if err != nil {
+	if err != nil || slices.ContainsFunc(names, needs) {
 		return err
 	}
-	return remove(guests(name))
+	return removeRouting()
 }
 
 // Guests tells which guests this host has, by name, from the kernel's own tables.
