@@ -152,7 +152,7 @@ func (d *TreeDump) findObjects(p procfs.Process) error {
 // MakeObject makes an empty object at the destination and returns a file by
 // which it is written. Seals come later (FinishObject). init is as of a TreeRestore. Segments and files that go along
 // are made otherwise: MakeSegment, Stage.Make.
-func MakeObject(init int, o *image.Object, limit *rights.Limit) (*os.File, error) {
+func MakeObject(init int, o *image.Object, limit *rights.Limit, namer Namer) (*os.File, error) {
 	var file *os.File
 	switch o.Kind {
 	case image.ObjectMemfd:
@@ -168,7 +168,7 @@ func MakeObject(init int, o *image.Object, limit *rights.Limit) (*os.File, error
 		file = os.NewFile(uintptr(fd), "memfd:"+o.Name)
 	case image.ObjectDeletedFile:
 		var err error
-		if file, err = deletedFile(init, o, limit); err != nil {
+		if file, err = deletedFile(init, o, limit, namer); err != nil {
 			return nil, fmt.Errorf("making a file in place of the deleted %s: %w", o.Name, err)
 		}
 	case image.ObjectSharedAnonymous:
@@ -188,15 +188,15 @@ func MakeObject(init int, o *image.Object, limit *rights.Limit) (*os.File, error
 
 // deletedFile makes one on the file system where it was. Under a limit that is in the nearest directory that the user can enter: he need not be
 // allowed to write there, as where a library was.
-func deletedFile(init int, o *image.Object, limit *rights.Limit) (*os.File, error) {
+func deletedFile(init int, o *image.Object, limit *rights.Limit, namer Namer) (*os.File, error) {
 	if limit == nil {
-		return unnamedFile(nearestDirectory(seenBy(init, o.Name)), o.Name, o.Mode&0o777)
+		return unnamedFile(nearestDirectory(o.Name), nearestDirectory(seenBy(init, o.Name)), o, namer)
 	}
 	for dir := filepath.Dir(o.Name); ; dir = filepath.Dir(dir) {
 		at, err := limit.Find(seenBy(init, "/"), dir+"/.", unix.O_DIRECTORY, unix.O_PATH)
 		if err == nil {
 			defer unix.Close(at)
-			return unnamedFile(descriptorPath(at), o.Name, o.Mode&0o777)
+			return unnamedFile(dir, descriptorPath(at), o, namer)
 		}
 		if dir == "/" {
 			return nil, err
@@ -204,21 +204,26 @@ func deletedFile(init int, o *image.Object, limit *rights.Limit) (*os.File, erro
 	}
 }
 
-// unnamedFile makes a file without a name in a directory, in the place of one that was at path.
-func unnamedFile(dir, path string, mode uint32) (*os.File, error) {
-	fd, err := unix.Open(dir, unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, mode)
+// unnamedFile makes a file without a name for an object, in a directory that is reached by the path way.
+func unnamedFile(dir, way string, o *image.Object, namer Namer) (*os.File, error) {
+	mode := o.Mode & 0o777
+	fd, err := unix.Open(way, unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, mode)
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EISDIR) {
 		// A file system without O_TMPFILE: make one with a name and take that away.
-		file, err := os.CreateTemp(dir, ".pagurus-*")
+		var file *os.File
+		err := namer.create(dir, func(name string) (err error) {
+			file, err = os.OpenFile(filepath.Join(way, name), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+			return err
+		})
 		if err != nil {
 			return nil, err
 		}
-		return file, errors.Join(os.Remove(file.Name()), file.Chmod(os.FileMode(mode&0o777)))
+		return file, errors.Join(os.Remove(file.Name()), file.Chmod(os.FileMode(mode)))
 	}
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: dir, Err: err}
 	}
-	return os.NewFile(uintptr(fd), path), nil
+	return os.NewFile(uintptr(fd), o.Name), nil
 }
 
 // sharedAnonymous makes memory as mmap(MAP_SHARED | MAP_ANONYMOUS) does and

@@ -218,7 +218,7 @@ func (r *TreeRestore) makePosixQueue(index image.Index, q *image.PosixQueue) err
 	name := q.Name
 	err := r.createPosixQueue(q, name)
 	if q.Removed && errors.Is(err, unix.EEXIST) {
-		name = rand.Text()
+		name = r.SpareQueue
 		err = r.createPosixQueue(q, name)
 	}
 	if err != nil {

@@ -28,7 +28,8 @@ func (r *TreeRestore) removedDirectory(path string, was *image.Removed) (int, er
 	if fd, ok := r.removed[id]; ok {
 		return fd, nil
 	}
-	above := nearestDirectory(path)
+	dir := nearestDirectory(path)
+	above := dir
 	if r.Rights != nil { // ".." leads there
 		at, err := r.Rights.Find("/", above, unix.O_DIRECTORY, unix.O_PATH)
 		if err != nil {
@@ -37,7 +38,11 @@ func (r *TreeRestore) removedDirectory(path string, was *image.Removed) (int, er
 		defer unix.Close(at)
 		above = descriptorPath(at)
 	}
-	name, err := os.MkdirTemp(above, ".pagurus-*")
+	var name string
+	err := r.Namer.create(dir, func(base string) error {
+		name = filepath.Join(above, base)
+		return os.Mkdir(name, 0o700)
+	})
 	if err != nil {
 		return -1, fmt.Errorf("making a directory in the place of %s: %w", path, err)
 	}

@@ -47,6 +47,7 @@ func TestRemovedDirectory(t *testing.T) {
 	}
 	r := NewTreeRestore(&image.Image{}, nil, nil, &EarlyConnections{}, nil)
 	defer r.Close()
+	r.Namer = Namer{new(Fleeting), func() error { return nil }}
 	fd, err := regularFile.open(r, f)
 	if err != nil {
 		t.Fatal(err)

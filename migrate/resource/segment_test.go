@@ -50,7 +50,7 @@ func TestObjectsChange(t *testing.T) {
 	ownSegments(t)
 	d := NewTreeDump(image.Host{}, Readers{}, nil)
 	defer d.Close()
-	memfd, err := MakeObject(0, &image.Object{Kind: image.ObjectMemfd, Name: "same", Bytes: 1}, nil)
+	memfd, err := MakeObject(0, &image.Object{Kind: image.ObjectMemfd, Name: "same", Bytes: 1}, nil, Namer{})
 	if err != nil {
 		t.Fatal(err)
 	}

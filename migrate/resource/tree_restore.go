@@ -23,6 +23,7 @@ type TreeRestore struct {
 	Image   *image.Image
 	Seen    *Seen  // what this host had at the paths of files when they were checked
 	Stage   *Stage // what comes along; nil: nothing does
+	Namer   Namer  // of what is to have no name
 	Init    int    // the first process of the PID namespace that the shells have for themselves; 0: they have none
 	arrival *Arrival
 	all     []*ProcessRestore
@@ -50,6 +51,7 @@ type TreeRestore struct {
 
 	Rights        *rights.Limit // of the migration
 	Entrance      Entrance      // nil: nobody here relays anything
+	SpareQueue    string        // the name for an instant of a removed message queue whose own is taken (ClaimIPC)
 	AllowDegraded bool
 }
 

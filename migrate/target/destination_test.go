@@ -29,7 +29,7 @@ import (
 // An order to the destination, and its answer, are lines of JSON.
 type order struct {
 	Users     []uint32 // that the host admits from now on
-	Do        string   // admit, start, own, reserve, receive, recover, commit, release, exit
+	Do        string   // admit, start, own, reserve, receive, recover, recover unfinished, commit, release, exit
 	Path      string   // a directory that is to be the destination's own from now on
 	Inventory []byte
 	Options   migrate.Options
@@ -40,6 +40,8 @@ type answer struct {
 	Blockers []migrate.Finding
 	Ran      target.Ran
 	PID      int
+	// The last plan, and the last before the shell was prepared.
+	Plan, Unfinished target.Plan
 }
 
 // serveDestination is the destination's agent. It is PID 1 of its namespace, as a
@@ -67,8 +69,13 @@ func serveDestination() error {
 		return err
 	}
 	var shell *target.Shell
-	var plan target.Plan
-	save := func(p target.Plan) error { plan = p; return nil }
+	var plan, unfinished target.Plan
+	save := func(p target.Plan) error {
+		if plan = p; !p.Prepared {
+			unfinished = p
+		}
+		return nil
+	}
 	in, out := bufio.NewReader(os.Stdin), json.NewEncoder(os.Stdout)
 	for {
 		line, err := in.ReadBytes('\n')
@@ -95,6 +102,9 @@ func serveDestination() error {
 			err = unix.Mount("own", o.Path, "tmpfs", 0, "mode=755")
 		case "recover": // as another agent does
 			shell, err = host.Recover(ctx, plan, save)
+		case "recover unfinished":
+			a.Plan, a.Unfinished = plan, unfinished
+			shell, err = host.Recover(ctx, unfinished, save)
 		case "reserve":
 			var inventory *image.Image
 			if inventory, err = image.Decode(o.Inventory, nil); err == nil {

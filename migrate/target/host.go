@@ -196,6 +196,8 @@ type Plan struct {
 	IPC resource.IPC `json:"ipc,omitzero"`
 	// Staging is where files lie that come along.
 	Staging resource.Staging `json:"staging"`
+	// Fleeting are the names for an instant of what is to have none.
+	Fleeting resource.Fleeting `json:"fleeting,omitempty"`
 }
 
 // Reserve makes the shell: processes with the right ids, empty and stopped. If
@@ -220,12 +222,13 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	}
 	s = &Shell{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), seen: check.Seen, rights: check.Rights, checked: make(map[checkedFile]bool), finished: make(map[int]image.Object)}
 	s.plan = Plan{Migration: c.Migration, Group: s.group.Dir(), Staging: resource.NewStaging(c.Migration, c.Options.CarryFiles == migrate.CarryOverwrite)}
-	s.stage = resource.NewStage(&s.plan.Staging, check.Expected(c.Options.CarryDirectories), s.saveStaging)
+	s.stage = resource.NewStage(&s.plan.Staging, check.Expected(c.Options.CarryDirectories), s.saveSynced)
 	for i := range c.Inventory.Processes {
 		s.plan.PIDs = append(s.plan.PIDs, c.Inventory.Processes[i].PID)
 	}
 	s.limits, _ = h.limits.Split(c.Inventory.Limits)
 	s.noteChecked(slices.DeleteFunc(slices.Clone(c.Inventory.Files), func(f image.File) bool { return check.Lacks(f.Path) }))
+	s.plan.Fleeting.Foresee(c.Inventory)
 	if err := s.save(); err != nil {
 		return nil, nil, warnings, err
 	}
@@ -291,6 +294,7 @@ func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*
 		return nil, err
 	}
 	if !plan.Prepared {
+		plan.Fleeting.Discard()
 		if err := errors.Join(s.kill(ctx), s.arrival.Discard(), resource.RemoveSegmentsOf(plan.Creator, plan.Segments), plan.IPC.Remove()); err != nil {
 			return nil, fmt.Errorf("removing an unfinished shell: %w", err)
 		}

@@ -17,14 +17,15 @@ import (
 )
 
 // The journal goes with the boot, and with it nearly all that it undoes. Files that come along do not, nor those of
-// unix sockets and logs: where they lie is written down once more, synced, before they are made. Files that an agent finds
+// unix sockets and logs, nor fleeting names: where they lie is written down once more, synced, before they are made. Files that an agent finds
 // there of another boot were never worked with, for they are forgotten, synced too, before the process runs.
 
 // kept is one migration's.
 type kept struct {
-	Boot    string           `json:"boot"`
-	Staging resource.Staging `json:"staging"`
-	Visible resource.Visible `json:"visible,omitzero"`
+	Boot     string            `json:"boot"`
+	Staging  resource.Staging  `json:"staging"`
+	Visible  resource.Visible  `json:"visible,omitzero"`
+	Fleeting resource.Fleeting `json:"fleeting,omitempty"`
 }
 
 // Keep has that written down in a directory, which is made if it is not there, and removes what another boot has left.
@@ -77,6 +78,7 @@ func (h *Host) sweepKept(path string) error {
 	if !k.Staging.Valid() {
 		return fmt.Errorf("%s names files that are not ours, %q", path, k.Staging.Name)
 	}
+	k.Fleeting.Discard()
 	if err := errors.Join(k.Visible.Discard(), k.Staging.Discard()); err != nil {
 		return err
 	}
@@ -85,8 +87,12 @@ func (h *Host) sweepKept(path string) error {
 
 func (s *Shell) keptPath() string { return filepath.Join(s.host.kept, s.plan.Migration+keptSuffix) }
 
-// saveStaging saves the plan when it has more of files that come along.
-func (s *Shell) saveStaging() error {
+func (s *Shell) namer() resource.Namer {
+	return resource.Namer{Plan: &s.plan.Fleeting, Save: s.saveSynced}
+}
+
+// saveSynced saves the plan when it has more of what is made on disks.
+func (s *Shell) saveSynced() error {
 	if err := s.keep(); err != nil {
 		return err
 	}
@@ -95,7 +101,7 @@ func (s *Shell) saveStaging() error {
 
 // foresee writes down what the tree will have made, as far as that is known while it runs.
 func (s *Shell) foresee() error {
-	if s.visible = resource.Foresee(s.config.Inventory, s.stage, s.rights); s.visible.Empty() {
+	if s.visible = resource.Foresee(s.config.Inventory, s.stage, s.rights); s.visible.Empty() && len(s.plan.Fleeting) == 0 {
 		return nil
 	}
 	return s.keep()
@@ -113,7 +119,7 @@ func (s *Shell) keep() error {
 	if s.host.kept == "" {
 		return nil
 	}
-	data, err := json.Marshal(kept{s.host.machine.BootID, s.plan.Staging, s.visible})
+	data, err := json.Marshal(kept{s.host.machine.BootID, s.plan.Staging, s.visible, s.plan.Fleeting})
 	if err == nil {
 		err = replaceSynced(s.keptPath(), data)
 	}

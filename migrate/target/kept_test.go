@@ -18,7 +18,17 @@ type keptTest struct {
 }
 
 func newKeptTest(t *testing.T) *keptTest {
-	return &keptTest{t: t, data: filepath.Join(t.TempDir(), "data"), top: t.TempDir()}
+	return &keptTest{t: t, data: filepath.Join(t.TempDir(), "data"), top: tempIn(t, "/var/tmp")} // which outlives the boot
+}
+
+func tempIn(t *testing.T, parent string) string {
+	t.Helper()
+	dir, err := os.MkdirTemp(parent, "pagurus-test-") //nolint:usetesting // which has no choice of the file system
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return dir
 }
 
 func (k *keptTest) boot(id string) *Host {
@@ -46,7 +56,7 @@ func (k *keptTest) begin() *Shell {
 		host: k.boot("first"), config: Config{Save: func(Plan) error { return nil }},
 		plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)},
 	}
-	s.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{Directories: []string{k.top}}, s.saveStaging)
+	s.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{Directories: []string{k.top}}, s.saveSynced)
 	path := filepath.Join(k.top, "new/file")
 	o := image.Object{Name: path, Carried: &image.Carried{Paths: []string{path}}}
 	file, err := s.stage.Make(0, &o)
@@ -92,7 +102,7 @@ func TestKeptSockets(t *testing.T) {
 	}
 	for _, frozen := range []*image.Image{tree("early"), tree("early", "late")} {
 		s := &Shell{host: k.boot("first"), config: Config{Inventory: tree("early")}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}}
-		s.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{}, s.saveStaging)
+		s.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{}, s.saveSynced)
 		err := s.foresee()
 		before, _ := os.Stat(s.keptPath())
 		if err == nil {
@@ -113,6 +123,34 @@ func TestKeptSockets(t *testing.T) {
 		if k.left(k.data) != 0 || k.left(k.top) != 0 {
 			t.Errorf("%d files are left where they were written down, %d where they were made", k.left(k.data), k.left(k.top))
 		}
+	}
+}
+
+// Sockets of which a boot leaves nothing do not depend on a disk.
+func TestKeptNotOfMemory(t *testing.T) {
+	k := newKeptTest(t)
+	tree := &image.Image{Sockets: []image.Socket{{Name: []byte("socket"), File: &image.SocketFile{Path: filepath.Join(tempIn(t, "/dev/shm"), "socket")}}}}
+	s := &Shell{host: k.boot("first"), config: Config{Inventory: tree}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}}
+	s.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{}, s.saveSynced)
+	var err error
+	s.arrival, err = resource.ArrivalOf(tree, "test", &s.early, s.stage, nil)
+	if err = errors.Join(err, s.foresee(), s.cover()); err != nil || len(s.arrival.Names) != 1 || k.left(k.data) != 0 {
+		t.Errorf("%v; of %d sockets %d notes are kept", err, len(s.arrival.Names), k.left(k.data))
+	}
+}
+
+// Nor is anything left of a removed directory, which has a name for an instant.
+func TestKeptFleeting(t *testing.T) {
+	k := newKeptTest(t)
+	tree := &image.Image{Files: []image.File{{Path: filepath.Join(k.top, "gone"), Removed: &image.Removed{}}}}
+	s := &Shell{host: k.boot("first"), config: Config{Inventory: tree}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}}
+	s.plan.Fleeting.Foresee(tree)
+	if err := errors.Join(s.foresee(), os.Mkdir(string(s.plan.Fleeting[0]), 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	k.boot("second")
+	if k.left(k.data) != 0 || k.left(k.top) != 0 {
+		t.Errorf("%d files are left where they were written down, %d where they were made", k.left(k.data), k.left(k.top))
 	}
 }
 

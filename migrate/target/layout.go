@@ -89,7 +89,7 @@ func (s *Shell) makeObject(ctx context.Context, o *image.Object) (*os.File, erro
 		return s.stage.Make(len(s.objects), o)
 	}
 	if o.Kind != image.ObjectSegment {
-		return resource.MakeObject(s.plan.Init, o, s.rights)
+		return resource.MakeObject(s.plan.Init, o, s.rights, s.namer())
 	}
 	if err := resource.SegmentFree(o); err != nil {
 		return nil, fmt.Errorf("making System V shared memory %d: %w", o.ID, err)
