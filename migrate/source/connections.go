@@ -351,7 +351,7 @@ func (m *Migration) followDestination(conn net.Conn) {
 	if err := conn.SetReadDeadline(time.Time{}); err != nil {
 		return
 	}
-	defer context.AfterFunc(m.host.alive, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
+	defer context.AfterFunc(m.host.alive, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })() // to read is also to acknowledge
 	for {
 		reply, err := wire.ReadReply(conn)
 		switch {

@@ -1,10 +1,12 @@
 package source
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -102,6 +104,10 @@ func holdLocks(v *victimSelf) error {
 			return fmt.Errorf("taking the %s%s: %w", l, l.where(), err)
 		}
 	}
+	runtime.LockOSThread() // which looks as if it were in a remote call
+	if err := unix.PthreadSigmask(unix.SIG_BLOCK, &unix.Sigset_t{Val: [16]uint64{^uint64(0)}}, nil); err != nil {
+		return err
+	}
 	v.ready()
 	v.await("stop")
 	for _, file := range files {
@@ -191,13 +197,19 @@ func TestLocksComeBack(t *testing.T) {
 	}
 	rivals[0].release()
 	var letting sync.WaitGroup
+	resuming, over := context.WithCancel(t.Context())
 	letting.Go(func() {
 		rivals[0].awaitBack() // it has asked for the others too
+		// Should the agent die while it waits, the process is not to run.
+		for frozen := false; !frozen && resuming.Err() == nil; <-time.After(time.Millisecond) {
+			frozen, _ = m.group.Frozen()
+		}
 		for _, r := range rivals[1:] {
 			r.release()
 		}
 	})
 	resumed, err := m.Resume(t.Context())
+	over()
 	letting.Wait()
 	if err != nil || resumed.Lost != "" {
 		t.Errorf("%+v, %v", resumed, err)
@@ -208,6 +220,36 @@ func TestLocksComeBack(t *testing.T) {
 		}
 	}
 	v.finish()
+}
+
+// The next agent takes the locks back before the process runs. If it has run already, that is told.
+func TestLocksAfterDeath(t *testing.T) {
+	for _, thawed := range []bool{false, true} {
+		h := newHost(t)
+		v := startVictim(t, "locked")
+		lost := start(t, h, v.pid, migrate.Options{})
+		err := lost.Run(t.Context(), newReplica().connect(t), &recorder{})
+		if err == nil && thawed {
+			err = lost.thaw()
+		}
+		lost.over = true
+		if err = errors.Join(err, lost.processes[0].release(), lost.closeAll()); err != nil { // as its death would
+			t.Fatal(err)
+		}
+		m, err := h.Recover(t.Context(), lost.plan, func(Plan) error { return nil })
+		if err != nil {
+			t.Fatal(err)
+		}
+		if resumed, err := m.Resume(t.Context()); err != nil || (resumed.Lost != "") != thawed {
+			t.Errorf("thawed %t: %+v, %v", thawed, resumed, err)
+		}
+		for _, l := range heldLocks {
+			if newRival(t, v, l).take() {
+				t.Errorf("thawed %t: %s%s has not come back", thawed, l, l.where())
+			}
+		}
+		v.finish()
+	}
 }
 
 // A lock that somebody keeps is lost: the process goes on, has all others back,

@@ -150,9 +150,23 @@ func loadPlan(path string) (plan Plan, found bool, err error) {
 
 // An agent that is killed at any moment leaves a process that runs, or that the
 // next agent can let run; nothing of the migration is left on it.
-func TestAgentKilled(t *testing.T) {
+func TestAgentKilled(t *testing.T) { killAgents(t, startVictim(t, "churn"), func() {}) }
+
+// And it has its locks.
+func TestAgentKilledAmongLocks(t *testing.T) {
+	v := startVictim(t, "locked")
+	killAgents(t, v, func() {
+		for _, l := range heldLocks {
+			if newRival(t, v, l).take() {
+				t.Fatalf("%s%s has not come back", l, l.where())
+			}
+		}
+	})
+}
+
+// killAgents calls recovered after each.
+func killAgents(t *testing.T, v *victim, recovered func()) {
 	h := newHost(t)
-	v := startVictim(t, "churn")
 	was := look(t, h, v.pid)
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
@@ -194,6 +208,7 @@ func TestAgentKilled(t *testing.T) {
 		if now := countExecutable(t, v.pid); now > executable {
 			t.Fatalf("executable memory is left over by plan %+v", p)
 		}
+		recovered()
 	}
 	t.Logf("killed in these states: %v", states)
 	v.finish()

@@ -206,6 +206,9 @@ func (m *Migration) retakeLocks(ctx context.Context) (taken []error, err error) 
 	if len(left) == 0 {
 		return nil, nil
 	}
+	// What came before may have used up the caller's time.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
+	defer cancel()
 	giveUp := time.After(lockFor)
 	for {
 		taken, err = resource.RetakeLocks(ctx, &locks, left)
@@ -215,8 +218,27 @@ func (m *Migration) retakeLocks(ctx context.Context) (taken []error, err error) 
 		select {
 		case <-giveUp:
 			return taken, nil
-		case <-time.After(lockEvery):
+		default:
 		}
+		if err := m.waitFrozen(ctx, lockEvery); err != nil {
+			return taken, err
+		}
+	}
+}
+
+// waitFrozen lets time pass in which the tree does not run if this agent dies. Remote calls cannot be made meanwhile.
+func (m *Migration) waitFrozen(ctx context.Context, d time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, d)
+	defer cancel()
+	_ = m.group.Freeze(ctx) // ptrace holds it all the same
+	<-ctx.Done()
+	return m.thaw()
+}
+
+// mayHaveRunUnlocked notes that the tree was let go of at a time when its file locks may have been free.
+func (m *Migration) mayHaveRunUnlocked() {
+	if m.plan.Locks != nil {
+		m.lose("", errors.New("an agent died while it handled the file locks: the process may have run without them for a while"))
 	}
 }
 
@@ -361,8 +383,16 @@ func (m *Migration) catch(ctx context.Context) error {
 	}
 	if frozen { // what follows may let it run for moments
 		m.resumeConnections()
+	} else {
+		m.mayHaveRunUnlocked()
 	}
-	if err = m.mend(ctx); err == nil {
+	// A program may block all signals for reasons of its own. One that was frozen without its locks is not to run for so weak a sign:
+	// as a rule it was frozen between calls.
+	tries := perhapsTries
+	if frozen && m.plan.Locks != nil {
+		tries = 0
+	}
+	if err = m.mend(ctx, tries); err == nil {
 		return nil
 	}
 	if frozen {
@@ -383,8 +413,8 @@ func (m *Migration) catch(ctx context.Context) error {
 }
 
 // mend stops the tree and takes what is ours out of it.
-func (m *Migration) mend(ctx context.Context) error {
-	if err := m.stopOutside(ctx); err != nil {
+func (m *Migration) mend(ctx context.Context, tries int) error {
+	if err := m.stopOutside(ctx, tries); err != nil {
 		return err
 	}
 	for _, p := range m.processes {
@@ -404,8 +434,8 @@ func (m *Migration) mend(ctx context.Context) error {
 
 // stopOutside stops the tree when none of its threads is in the middle of a
 // remote call: one that the dead agent has begun is still carried out, and
-// could make what is about to be looked for.
-func (m *Migration) stopOutside(ctx context.Context) error {
+// could make what is about to be looked for. If that is not sure, it is tried so often.
+func (m *Migration) stopOutside(ctx context.Context, tries int) error {
 	for try := 0; ; try++ {
 		if err := m.stop(ctx); err != nil {
 			return err
@@ -414,10 +444,10 @@ func (m *Migration) stopOutside(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		// A program may also block all signals for reasons of its own.
-		if inCall == certainlyNot || inCall == perhaps && try >= perhapsTries {
+		if inCall == certainlyNot || inCall == perhaps && try >= tries {
 			return nil
 		}
+		m.mayHaveRunUnlocked()
 		if err := m.release(); err != nil {
 			return err
 		}
