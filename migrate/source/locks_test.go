@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -250,6 +251,39 @@ func TestLocksAfterDeath(t *testing.T) {
 		}
 		v.finish()
 	}
+}
+
+// So it is wherever the agent dies, between giving them away and taking them back.
+func TestKilledAmongLocks(t *testing.T) {
+	h := newHost(t)
+	v := startVictim(t, "locked")
+	was, results := look(t, h, v.pid), make(map[string]int)
+	for i := range 12 {
+		plan := filepath.Join(t.TempDir(), "plan")
+		killAgent(t, agentJob{Migration: fmt.Sprintf("%s-%d", testName(t), i), PID: v.pid, Plan: plan, Do: doLocks}, rand.N(50*time.Microsecond<<i))
+		p, _, err := loadPlan(plan)
+		if err != nil {
+			t.Fatal(err)
+		}
+		m, err := h.Recover(t.Context(), p, func(Plan) error { return nil })
+		if err != nil {
+			t.Fatal(err)
+		}
+		frozen, _ := m.group.Frozen()
+		resumed, err := m.Resume(t.Context())
+		if err != nil || p.Locks != nil && !frozen && resumed.Lost == "" {
+			t.Errorf("frozen %t: %+v, %v", frozen, resumed, err)
+		}
+		results[fmt.Sprintf("locks=%t frozen=%t told=%t", p.Locks != nil, frozen, resumed.Lost != "")]++
+		for _, l := range heldLocks {
+			if newRival(t, v, l).take() {
+				t.Fatalf("%s%s has not come back by plan %+v", l, l.where(), p)
+			}
+		}
+		was.untouched(t, h, v.pid)
+	}
+	t.Log(results)
+	v.finish()
 }
 
 // A lock that somebody keeps is lost: the process goes on, has all others back,

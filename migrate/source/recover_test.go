@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -41,6 +42,7 @@ const (
 	doMove     = "move" // up to the promise, for ever
 	doRehearse = "rehearse"
 	doInspect  = "inspect" // again and again
+	doLocks    = "locks"   // a move that is undone, which starts for who kills it when the locks are about to be released
 	doMap      = "map"     // what is ours into the process
 )
 
@@ -66,12 +68,18 @@ func actAsAgent() error {
 	if err != nil {
 		return err
 	}
+	begin := sync.OnceFunc(func() { fmt.Fprintln(os.Stdout, "start") })
 	c := Config{
 		Migration: job.Migration, PID: job.PID, Options: migrate.Options{Rehearse: job.Do == doRehearse},
-		Save: func(p Plan) error { return savePlan(job.Plan, p) },
+		Save: func(p Plan) error {
+			if job.Do == doLocks && p.Locks != nil {
+				defer begin()
+			}
+			return savePlan(job.Plan, p)
+		},
 	}
 	if job.Do == doInspect {
-		fmt.Fprintln(os.Stdout, "start")
+		begin()
 		for {
 			if _, err := h.Inspect(ctx, c); err != nil {
 				return err
@@ -89,18 +97,20 @@ func actAsAgent() error {
 		if err := leaveOurs(ctx, m); err != nil {
 			return err
 		}
-		fmt.Fprintln(os.Stdout, "start")
+		begin()
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	}
 	conn, err := net.Dial("tcp", job.Address)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(os.Stdout, "start")
+	if job.Do != doLocks {
+		begin()
+	}
 	for {
 		err := m.Run(ctx, conn, &recorder{})
 		fmt.Fprintln(os.Stdout, "run", err)
-		if job.Do != doRehearse {
+		if job.Do == doMove {
 			_, _ = io.Copy(io.Discard, os.Stdin) // for ever
 		}
 		if _, err := m.Resume(ctx); err != nil {
@@ -150,23 +160,9 @@ func loadPlan(path string) (plan Plan, found bool, err error) {
 
 // An agent that is killed at any moment leaves a process that runs, or that the
 // next agent can let run; nothing of the migration is left on it.
-func TestAgentKilled(t *testing.T) { killAgents(t, startVictim(t, "churn"), func() {}) }
-
-// And it has its locks.
-func TestAgentKilledAmongLocks(t *testing.T) {
-	v := startVictim(t, "locked")
-	killAgents(t, v, func() {
-		for _, l := range heldLocks {
-			if newRival(t, v, l).take() {
-				t.Fatalf("%s%s has not come back", l, l.where())
-			}
-		}
-	})
-}
-
-// killAgents calls recovered after each.
-func killAgents(t *testing.T, v *victim, recovered func()) {
+func TestAgentKilled(t *testing.T) {
 	h := newHost(t)
+	v := startVictim(t, "churn")
 	was := look(t, h, v.pid)
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
@@ -208,7 +204,6 @@ func killAgents(t *testing.T, v *victim, recovered func()) {
 		if now := countExecutable(t, v.pid); now > executable {
 			t.Fatalf("executable memory is left over by plan %+v", p)
 		}
-		recovered()
 	}
 	t.Logf("killed in these states: %v", states)
 	v.finish()
