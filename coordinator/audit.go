@@ -54,13 +54,14 @@ func openAudit(path string, logger *slog.Logger) *audit {
 	}}))
 	go func() {
 		defer close(a.written)
+		whole := true // after a gap the mark stays where it is, and the next start makes up for it
 		for batch := range lines {
 			for len(lines) > 0 && len(batch.text) < batchBytes {
 				next := <-lines
 				batch = auditLines{append(batch.text, next.text...), max(batch.entry, next.entry)}
 			}
 			err := a.append(batch.text)
-			if err == nil && batch.entry > 0 {
+			if whole = whole && err == nil; whole && batch.entry > 0 {
 				err = a.mark(batch.entry)
 			}
 			if err != nil {

@@ -1,7 +1,6 @@
 package resource
 
 import (
-	"crypto/rand"
 	"errors"
 	"fmt"
 
@@ -37,32 +36,6 @@ func IPCOf(m *image.Image) (c IPC) {
 		}
 	}
 	return c
-}
-
-// ClaimIPC lists all that is about to be made here for an image, or tells what is in the way. A removed queue has a name
-// until it is filled: its own if that is free, or else spare.
-func ClaimIPC(m *image.Image) (c IPC, spare string, err error) {
-	if err := ipcFree(m); err != nil {
-		return c, "", err
-	}
-	c = IPCOf(m)
-	for i := range c.Posix {
-		c.Posix[i].Inode = 0
-	}
-	for i := range m.PosixQueues {
-		q := &m.PosixQueues[i]
-		if !q.Removed {
-			continue
-		}
-		if spare == "" {
-			spare = rand.Text()
-			c.Posix = append(c.Posix, PosixName{Name: spare})
-		}
-		if posixQueueFree(&image.PosixQueue{Name: q.Name}) == nil {
-			c.Posix = append(c.Posix, PosixName{Name: q.Name})
-		}
-	}
-	return c, spare, nil
 }
 
 // Empty reports that there are none.
@@ -102,8 +75,8 @@ func (q *PosixName) remove() error {
 	return unlinkQueue(q.Name)
 }
 
-// ipcFree tells what is in the way here of those of an image.
-func ipcFree(m *image.Image) error {
+// IPCFree tells what is in the way here of those of an image.
+func IPCFree(m *image.Image) error {
 	var errs []error
 	for i := range m.Semaphores {
 		errs = append(errs, semaphoresFree(&m.Semaphores[i].SystemV))

@@ -54,18 +54,15 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	}
 	s.plan.PIDs = append(s.plan.PIDs, m.Gone()...)
 	s.awaitForgotten(ctx, m.Gone()) // they may have had shells
-	spare, err := s.claimIPC(m)
-	if err != nil {
+	if err := s.claimIPC(m); err != nil {
 		return err
 	}
 	r := resource.NewTreeRestore(m, &s.arrival, s.objects, &s.early, s.terminals)
 	r.Entrance, r.Seen, r.Stage, r.Init = s.config.Entrance, s.seen, s.stage, s.plan.Init
 	r.AllowDegraded, r.Rights = s.config.Options.AllowDegraded, s.rights
-	r.Namer, r.SpareQueue = s.namer(), spare
 	shells := s.shells()
-	err = errors.Join(r.Processes(ctx, shells), r.Close())
-	s.plan.IPC = r.Made() // what was in the way is somebody else's, and so are the names that were given up
-	if err != nil {
+	if err := errors.Join(r.Processes(ctx, shells), r.Close()); err != nil {
+		s.plan.IPC = r.Made() // what was in the way is somebody else's
 		return errors.Join(err, s.save())
 	}
 	if err := parasite.Each(shells, func(i int) error { return shells[i].Strip(ctx) }); err != nil {
@@ -90,11 +87,19 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 }
 
 // claimIPC notes which semaphores and message queues are about to be made, where others find them.
-func (s *Shell) claimIPC(m *image.Image) (spare string, err error) {
-	if s.plan.IPC, spare, err = resource.ClaimIPC(m); err != nil || s.plan.IPC.Empty() {
-		return "", err
+func (s *Shell) claimIPC(m *image.Image) error {
+	all := resource.IPCOf(m)
+	if all.Empty() {
+		return nil
 	}
-	return spare, s.save()
+	if err := resource.IPCFree(m); err != nil {
+		return err
+	}
+	for i := range all.Posix {
+		all.Posix[i].Inode = 0
+	}
+	s.plan.IPC = all
+	return s.save()
 }
 
 // agrees compares the image with what was built of it so far.
