@@ -37,7 +37,7 @@ var onGuests = [][]suite{{
 	{pkg: "migrate/dirty", must: []string{"TestWrittenPagesOnly/soft-dirty", "TestPagesThatVanish/soft-dirty", "TestRandomOperations/soft-dirty"}},
 	{pkg: "migrate/freezer", run: "^TestBirths$", must: []string{"TestBirths"}},
 	{pkg: "migrate/cgroup", must: []string{"TestSet"}},
-	{pkg: "migrate/procfs"},
+	{pkg: "migrate/procfs", must: []string{"TestIsSemaphore"}},
 	{pkg: "migrate/resource", run: "^(TestGlance|TestHiddenOptions|TestTerminalQueues)$", must: []string{"TestGlance/IPv4", "TestGlance/IPv6", "TestGlance/mapped", "TestHiddenOptions", "TestTerminalQueues/full"}},
 	{pkg: "parasite", skip: "^TestKilledTracer$"},
 	{pkg: "migrate/source", run: "^(TestReplica|TestInspectRefuses|TestRareSockets)$", must: []string{"TestReplica", "TestInspectRefuses", "TestRareSockets/SCTP", "TestRareSockets/kTLS"}},

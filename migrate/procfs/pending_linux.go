@@ -6,6 +6,8 @@ import (
 	"os"
 	"slices"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair/kernel"
 )
@@ -33,6 +35,7 @@ func NewPendingReader() (*PendingReader, error) {
 		"mm_struct":          {"ioctx_table", "start_stack"},
 		"kioctx_table":       {"nr", "table"},
 		"kioctx":             {"user_id", "mmap_size", "max_reqs", "reqs.percpu_count_ptr", "reqs.data"},
+		"eventfd_ctx":        {"flags"},
 		"percpu_ref_data":    {"count"},
 	})
 	if err != nil {
@@ -65,6 +68,16 @@ func (r *PendingReader) Privileged(fd int) bool {
 	const unprivileged = 1 << 31 // FANOTIFY_UNPRIV (include/linux/fanotify.h)
 	group, err := r.behind(fd, "fsnotify_group")
 	return err == nil && group.Number("fanotify_data.flags")&unprivileged == 0 && group.Err() == nil
+}
+
+// IsSemaphore reports an eventfd from which a read takes one, and not all (EFD_SEMAPHORE; fs/eventfd.c).
+func (r *PendingReader) IsSemaphore(fd int) (bool, error) {
+	event, err := r.behind(fd, "eventfd_ctx")
+	if err != nil {
+		return false, err
+	}
+	flags := event.Number("flags")
+	return flags&unix.EFD_SEMAPHORE != 0, event.Err()
 }
 
 // NextWatch is the number from which an inotify instance counts on; 0: it has had no watch, or it is not known.

@@ -41,3 +41,17 @@ func TestEvents(t *testing.T) {
 		}
 	}
 }
+
+func TestIsSemaphore(t *testing.T) {
+	r := newPendingReader(t)
+	for flags, want := range map[int]bool{0: false, unix.EFD_NONBLOCK: false, unix.EFD_SEMAPHORE: true} {
+		fd, err := unix.Eventfd(3, flags|unix.EFD_CLOEXEC)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer unix.Close(fd)
+		if got, err := r.IsSemaphore(fd); got != want || err != nil {
+			t.Errorf("with the flags %#x: %t, %v", flags, got, err)
+		}
+	}
+}

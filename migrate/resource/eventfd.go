@@ -27,8 +27,7 @@ var eventFile = fileKind{
 			f.Event.Semaphore = text == "1"
 			return nil
 		}
-		// Before Linux 6.5 it does not say. What is moved is frozen, so trying
-		// it and putting it back disturbs nobody; a preflight does not try.
+		// Before Linux 6.5 it does not say.
 		if d.Inspect {
 			return nil
 		}
@@ -37,7 +36,10 @@ var eventFile = fileKind{
 			return err
 		}
 		defer unix.Close(fd)
-		f.Event.Semaphore, err = isSemaphore(fd, count)
+		if f.Event.Semaphore, err = d.readers.Pending.IsSemaphore(fd); err != nil {
+			// What is moved stands still, so to try it and put it back disturbs nobody, unless this agent dies in between.
+			f.Event.Semaphore, err = isSemaphore(fd, count)
+		}
 		return err
 	},
 	open: func(_ *TreeRestore, f *image.File) (int, error) {
