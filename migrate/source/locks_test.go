@@ -257,10 +257,11 @@ func TestLocksAfterDeath(t *testing.T) {
 func TestKilledAmongLocks(t *testing.T) {
 	h := newHost(t)
 	v := startVictim(t, "locked")
-	was, results := look(t, h, v.pid), make(map[string]int)
-	for i := range 12 {
+	was, executable, results := look(t, h, v.pid), countExecutable(t, v.pid), make(map[string]int)
+	for i := range 24 {
+		do := []string{doLocks, doRetake}[i%2]
 		plan := filepath.Join(t.TempDir(), "plan")
-		killAgent(t, agentJob{Migration: fmt.Sprintf("%s-%d", testName(t), i), PID: v.pid, Plan: plan, Do: doLocks}, rand.N(50*time.Microsecond<<i))
+		killAgent(t, agentJob{Migration: fmt.Sprintf("%s-%d", testName(t), i), PID: v.pid, Plan: plan, Do: do}, rand.N(100*time.Microsecond<<(i/3)))
 		p, _, err := loadPlan(plan)
 		if err != nil {
 			t.Fatal(err)
@@ -281,6 +282,9 @@ func TestKilledAmongLocks(t *testing.T) {
 			}
 		}
 		was.untouched(t, h, v.pid)
+		if countExecutable(t, v.pid) > executable {
+			t.Fatalf("executable memory is left over by plan %+v", p)
+		}
 	}
 	t.Log(results)
 	v.finish()

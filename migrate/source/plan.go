@@ -26,6 +26,8 @@ type Plan struct {
 	// Locks is set while the tree's file locks are released: of its image, what
 	// is needed to take them back.
 	Locks *image.Image `json:"locks,omitempty"`
+	// Unlocked says that it may have run meanwhile.
+	Unlocked bool `json:"unlocked,omitempty"`
 	// Hold names what holds the packets to addresses that go along (package hold).
 	Hold string `json:"hold,omitempty"`
 	// StayingHold does that for connections at addresses that do not go along, and Forward is how

@@ -43,6 +43,7 @@ const (
 	doRehearse = "rehearse"
 	doInspect  = "inspect" // again and again
 	doLocks    = "locks"   // a move that is undone, which starts for who kills it when the locks are about to be released
+	doRetake   = "retake"  // likewise, when they are about to be taken back
 	doMap      = "map"     // what is ours into the process
 )
 
@@ -104,11 +105,12 @@ func actAsAgent() error {
 	if err != nil {
 		return err
 	}
-	if job.Do != doLocks {
+	if job.Do != doLocks && job.Do != doRetake {
 		begin()
 	}
 	for {
 		err := m.Run(ctx, conn, &recorder{})
+		begin()
 		fmt.Fprintln(os.Stdout, "run", err)
 		if job.Do == doMove {
 			_, _ = io.Copy(io.Discard, os.Stdin) // for ever

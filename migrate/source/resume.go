@@ -103,6 +103,9 @@ func (m *Migration) Resume(ctx context.Context) (Resumed, error) {
 		errs = append(errs, lockErr)
 		m.lose("killed while it stood still: ", killedInPart...)
 		m.lose("file locks lost: ", taken...)
+		if m.plan.Unlocked {
+			m.lose("", errors.New("an agent died while it handled the file locks: the process may have run without them for a while"))
+		}
 		if lockErr != nil {
 			m.lose("", lockErr)
 		}
@@ -211,6 +214,11 @@ func (m *Migration) retakeLocks(ctx context.Context) (taken []error, err error) 
 	defer cancel()
 	giveUp := time.After(lockFor)
 	for {
+		for i, p := range left {
+			if len(locks.Processes[i].Locks) > 0 {
+				m.mapScratchAgain(ctx, p)
+			}
+		}
 		taken, err = resource.RetakeLocks(ctx, &locks, left)
 		if err != nil || len(taken) == 0 {
 			return taken, err
@@ -237,9 +245,12 @@ func (m *Migration) waitFrozen(ctx context.Context, d time.Duration) error {
 
 // mayHaveRunUnlocked notes that the tree was let go of at a time when its file locks may have been free.
 func (m *Migration) mayHaveRunUnlocked() {
-	if m.plan.Locks != nil {
-		m.lose("", errors.New("an agent died while it handled the file locks: the process may have run without them for a while"))
+	if m.plan.Locks == nil || m.plan.Unlocked {
+		return
 	}
+	// Its sockets are its own again, though the next agent may find it frozen.
+	m.plan.Unlocked, m.plan.Connections, m.plan.Looked = true, nil, nil
+	_ = m.save() // the process does not wait for that
 }
 
 // lose notes what the process does not have any more. Another try knows nothing of it.

@@ -43,6 +43,15 @@ func (m *Migration) mapScratch(ctx context.Context) error {
 	})
 }
 
+// mapScratchAgain maps it where the plan has it. If a process that has run has taken the place, remote calls find another.
+func (m *Migration) mapScratchAgain(ctx context.Context, p *parasite.Process) {
+	for _, planned := range m.plan.Processes {
+		if planned.PID == p.PID() && planned.Scratch != nil && p.Scratch() == (parasite.Scratch{}) {
+			_ = p.First().MapScratch(ctx, *planned.Scratch)
+		}
+	}
+}
+
 // ownerOf is the process in whose name the memory of one crosses.
 func (m *Migration) ownerOf(p *process) *process {
 	if parent := m.process(p.parent); parent != nil && p.shares.Memory() {
