@@ -37,6 +37,14 @@ type Arrival struct {
 	Orphans     []*tcprepair.Socket
 	Logs        []string // that are made for detached processes
 	Watches     []Watching
+	Touched     []TouchedSocket
+}
+
+// A TouchedSocket is a connection of which Arrive changes something for an instant, with what that is to be.
+type TouchedSocket struct {
+	Place
+	Owner    *image.Owner // for urgent data; nil: it has none
+	Nonblock bool         // for one that was refused
 }
 
 // SettledConnections are those of a process that crossed ahead of the freeze. They have only to leave repair mode, and are many.
@@ -78,6 +86,9 @@ func ArrivalOf(m *image.Image, name string, early *EarlyConnections, along *Stag
 		} else {
 			a.Connections = append(a.Connections, c)
 		}
+		if h.TCP.Urgent != 0 || h.TCP.Ended {
+			a.Touched = append(a.Touched, TouchedSocket{h.Place, h.Owner, h.Flags&unix.O_NONBLOCK != 0})
+		}
 	}
 	a.Settled = settled(m, early)
 	a.Begun = begunSockets(m)
@@ -105,6 +116,22 @@ func (a *Arrival) Discard() error {
 		errs = append(errs, a.Names[i].Staged.Discard())
 	}
 	return errors.Join(append(errs, removeLogs(a.Logs))...)
+}
+
+// Mend comes before an Arrive that is repeated: it puts right what the last one may have left half done, and returns what is lost.
+func (a *Arrival) Mend() (lost []error) {
+	for _, s := range a.Touched {
+		lost = append(lost, forEach([]Connection{{Place: s.Place}}, func(fd int, _ *tcprepair.Socket) error {
+			if err := unix.SetNonblock(fd, s.Nonblock); err != nil || s.Owner == nil {
+				return err
+			}
+			return setFileOwner(fd, s.Owner)
+		})...)
+	}
+	if n := len(a.Datagrams) + len(a.Anywhere); n > 0 {
+		lost = append(lost, fmt.Errorf("%d datagrams that were not read yet may have come twice", n))
+	}
+	return lost
 }
 
 // Arrive lets the connections live, delivers the datagrams and puts unix sockets where they

@@ -214,14 +214,18 @@ func (r *TreeRestore) createPosixQueue(q *image.PosixQueue, name string) error {
 	return b.Err()
 }
 
-func (r *TreeRestore) makePosixQueue(index image.Index, q *image.PosixQueue) error {
+func (r *TreeRestore) makePosixQueue(index image.Index, q *image.PosixQueue) (err error) {
 	name := q.Name
-	err := r.createPosixQueue(q, name)
-	if q.Removed && errors.Is(err, unix.EEXIST) {
-		name = r.SpareQueue
-		err = r.createPosixQueue(q, name)
+	if q.Removed {
+		if posixQueueFree(&image.PosixQueue{Name: name}) != nil {
+			name = rand.Text()
+		}
+		if err := r.NoteQueue(name); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, r.NoteQueue("")) }() // anybody may take the name
 	}
-	if err != nil {
+	if err := r.createPosixQueue(q, name); err != nil {
 		return err
 	}
 	if q.Removed {

@@ -49,9 +49,10 @@ type TreeRestore struct {
 
 	coreCookies map[uint64]int // the first thread that has each
 
-	Rights        *rights.Limit // of the migration
-	Entrance      Entrance      // nil: nobody here relays anything
-	SpareQueue    string        // the name for an instant of a removed message queue whose own is taken (ClaimIPC)
+	Rights   *rights.Limit // of the migration
+	Entrance Entrance      // nil: nobody here relays anything
+	// NoteQueue saves the name that a removed message queue is about to have while it is filled, and "" afterwards.
+	NoteQueue     func(name string) error
 	AllowDegraded bool
 }
 

@@ -4,8 +4,6 @@ import (
 	"errors"
 	"slices"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/migrate/unixsock"
@@ -23,18 +21,12 @@ func Foresee(inventory *image.Image, along *Stage, limit *rights.Limit) Visible 
 	v := Visible{Logs: newLogs(inventory)}
 	for i := range inventory.Sockets {
 		if s := &inventory.Sockets[i]; isBound(s) {
-			if staged, err := stage(s, along, limit); err == nil && len(staged.Dir) > 0 && onDisk(staged.Dir) { // its directory may come along
+			if staged, err := stage(s, along, limit); err == nil && len(staged.Dir) > 0 && !inMemory(string(staged.Dir)) { // its directory may come along
 				v.Sockets = append(v.Sockets, staged)
 			}
 		}
 	}
 	return v
-}
-
-// onDisk reports a directory of which something may be left after the boot. Most sockets are in /run, of which nothing is.
-func onDisk(dir []byte) bool {
-	var fs unix.Statfs_t
-	return unix.Statfs(string(dir), &fs) != nil || fs.Type != unix.TMPFS_MAGIC && fs.Type != unix.RAMFS_MAGIC
 }
 
 // Empty reports that there is nothing.
@@ -55,7 +47,7 @@ func (v *Visible) Cover(a *Arrival) (grown bool) {
 		case len(s.Dir) == 0, a.Names[i].Along: // it has no file, or that goes with what comes along
 		case len(stages) > 0:
 			s.Stage, foreseen[at] = stages[0], stages[1:]
-		case onDisk(s.Dir):
+		case !inMemory(string(s.Dir)): // as /run is, of which a boot leaves nothing
 			v.Sockets, grown = append(v.Sockets, *s), true
 		}
 	}

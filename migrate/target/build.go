@@ -60,6 +60,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	r := resource.NewTreeRestore(m, &s.arrival, s.objects, &s.early, s.terminals)
 	r.Entrance, r.Seen, r.Stage, r.Init = s.config.Entrance, s.seen, s.stage, s.plan.Init
 	r.AllowDegraded, r.Rights = s.config.Options.AllowDegraded, s.rights
+	r.Namer, r.NoteQueue = s.namer(), s.noteQueue
 	shells := s.shells()
 	if err := errors.Join(r.Processes(ctx, shells), r.Close()); err != nil {
 		s.plan.IPC = r.Made() // what was in the way is somebody else's
@@ -99,6 +100,13 @@ func (s *Shell) claimIPC(m *image.Image) error {
 		all.Posix[i].Inode = 0
 	}
 	s.plan.IPC = all
+	return s.save()
+}
+
+func (s *Shell) noteQueue(name string) error {
+	if s.plan.FleetingQueue.Posix = nil; name != "" {
+		s.plan.FleetingQueue.Posix = []resource.PosixName{{Name: name}}
+	}
 	return s.save()
 }
 

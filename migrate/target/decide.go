@@ -51,14 +51,15 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 		s.gone = true
 		return s.cleared(), nil
 	}
-	if !s.plan.Committed {
+	again := s.plan.Committed
+	if !again {
 		s.plan.Committed = true
 		if err := s.save(); err != nil {
 			s.plan.Committed = false
 			return Ran{}, err
 		}
 	}
-	lost, err := s.activate()
+	err = s.activate(again)
 	if err == nil {
 		err = s.admit()
 	}
@@ -72,7 +73,8 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	s.tellRunning()
 	s.ranOnce()
 	now := time.Now()
-	r := Ran{Detail: lostText(append(lost, s.arrival.Remember()...))}
+	s.lose(s.arrival.Remember())
+	r := Ran{Detail: lostText(s.plan.Lost)}
 	s.tidy()
 	if !s.preparedAt.IsZero() {
 		r.Downtime = now.Sub(s.stateReceived)
@@ -97,23 +99,44 @@ func (s *Shell) wasKilled() (bool, error) {
 // activate lets the sockets live, as long as the shell stands still: once it runs
 // that has been done, and they are the program's. What is lost with them is told, but no
 // reason for it not to run.
-func (s *Shell) activate() (lost []error, err error) {
+func (s *Shell) activate(again bool) error {
 	frozen, err := s.group.Frozen()
 	if err != nil || !frozen {
-		return nil, err
+		return err
 	}
-	lost = append(s.arrival.Arrive(&s.early), s.arrival.Adopt()...)
-	lost = append(lost, s.takeQueues()...)
-	lost = append(lost, s.arrival.ActivateCallers()...)
-	lost = append(lost, s.publishFiles()...)
-	return append(lost, s.arrival.Watch(s.plan.Init)...), nil
+	if again {
+		s.lose(s.arrival.Mend())
+	}
+	s.lose(s.arrival.Arrive(&s.early))
+	s.lose(s.arrival.Adopt())
+	s.lose(s.takeQueues())
+	s.lose(s.arrival.ActivateCallers())
+	s.lose(s.publishFiles())
+	s.lose(s.arrival.Watch(s.plan.Init))
+	return nil
 }
 
-func lostText(lost []error) string {
+// maxLost is more than a result shows.
+const maxLost = 100
+
+// lose notes what is lost in the plan: the next try, or the next agent, does not come across it again.
+func (s *Shell) lose(lost []error) {
+	before := len(s.plan.Lost)
+	for _, err := range lost {
+		if err != nil && len(s.plan.Lost) < maxLost && !slices.Contains(s.plan.Lost, err.Error()) {
+			s.plan.Lost = append(s.plan.Lost, err.Error())
+		}
+	}
+	if len(s.plan.Lost) > before {
+		_ = s.save() // the process does not wait for that
+	}
+}
+
+func lostText(lost []string) string {
 	if len(lost) == 0 {
 		return ""
 	}
-	return "lost on the way: " + strings.ReplaceAll(errors.Join(lost...).Error(), "\n", "; ")
+	return "lost on the way: " + strings.ReplaceAll(strings.Join(lost, "; "), "\n", "; ")
 }
 
 // cleared says what is known of a shell that is gone, of which nothing is left.

@@ -29,10 +29,11 @@ import (
 // An order to the destination, and its answer, are lines of JSON.
 type order struct {
 	Users     []uint32 // that the host admits from now on
-	Do        string   // admit, start, own, reserve, receive, recover, recover unfinished, commit, release, exit
+	Do        string   // admit, start, own, reserve, receive, recover, recover from, plans, commit, release, exit
 	Path      string   // a directory that is to be the destination's own from now on
 	Inventory []byte
 	Options   migrate.Options
+	Plan      target.Plan
 }
 
 type answer struct {
@@ -40,8 +41,7 @@ type answer struct {
 	Blockers []migrate.Finding
 	Ran      target.Ran
 	PID      int
-	// The last plan, and the last before the shell was prepared.
-	Plan, Unfinished target.Plan
+	Plans    []target.Plan // all that were saved
 }
 
 // serveDestination is the destination's agent. It is PID 1 of its namespace, as a
@@ -69,13 +69,8 @@ func serveDestination() error {
 		return err
 	}
 	var shell *target.Shell
-	var plan, unfinished target.Plan
-	save := func(p target.Plan) error {
-		if plan = p; !p.Prepared {
-			unfinished = p
-		}
-		return nil
-	}
+	var plans []target.Plan
+	save := func(p target.Plan) error { plans = append(plans, p); return nil }
 	in, out := bufio.NewReader(os.Stdin), json.NewEncoder(os.Stdout)
 	for {
 		line, err := in.ReadBytes('\n')
@@ -101,10 +96,11 @@ func serveDestination() error {
 		case "own":
 			err = unix.Mount("own", o.Path, "tmpfs", 0, "mode=755")
 		case "recover": // as another agent does
-			shell, err = host.Recover(ctx, plan, save)
-		case "recover unfinished":
-			a.Plan, a.Unfinished = plan, unfinished
-			shell, err = host.Recover(ctx, unfinished, save)
+			shell, err = host.Recover(ctx, plans[len(plans)-1], save)
+		case "recover from": // as if that plan had been the last
+			shell, err = host.Recover(ctx, o.Plan, save)
+		case "plans":
+			a.Plans = plans
 		case "reserve":
 			var inventory *image.Image
 			if inventory, err = image.Decode(o.Inventory, nil); err == nil {
@@ -152,6 +148,7 @@ type destination struct {
 	out    *json.Decoder
 	pid    int
 	dies   bool // another agent takes over before COMMIT
+	loses  bool // something on arrival
 
 	measured source.Measured // of the migration that came here last
 }

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/target"
 )
 
 // A removed directory and a removed message queue have names while they are made. The plan has them then, and an agent that
@@ -48,11 +48,13 @@ time.sleep(1000)`
 	if err := os.Mkdir(filepath.Join(dir, name), 0o700); err != nil { // as if it had died then
 		t.Fatal(err)
 	}
-	a := d.do(order{Do: "recover unfinished"})
+	plans := d.do(order{Do: "plans"}).Plans
+	filling := slices.IndexFunc(plans, func(p target.Plan) bool { return !p.FleetingQueue.Empty() })
+	if filling < 0 || plans[filling].FleetingQueue.Posix[0].Name != "fleeting" || !plans[filling+1].FleetingQueue.Empty() {
+		t.Fatalf("the queue is not in just one of the plans %+v", plans)
+	}
+	a := d.do(order{Do: "recover from", Plan: plans[filling]})
 	if left, err := os.ReadDir(dir); a.Error != "" || err != nil || len(left) > 0 {
 		t.Errorf("%v are left: %v, %s", left, err, a.Error)
-	}
-	if queue := (resource.PosixName{Name: "fleeting"}); !slices.Contains(a.Unfinished.IPC.Posix, queue) || slices.Contains(a.Plan.IPC.Posix, queue) {
-		t.Errorf("the plan has the queues %v while they are made, and %v afterwards", a.Unfinished.IPC.Posix, a.Plan.IPC.Posix)
 	}
 }

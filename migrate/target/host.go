@@ -197,7 +197,10 @@ type Plan struct {
 	// Staging is where files lie that come along.
 	Staging resource.Staging `json:"staging"`
 	// Fleeting are the names for an instant of what is to have none.
-	Fleeting resource.Fleeting `json:"fleeting,omitempty"`
+	Fleeting      resource.Fleeting `json:"fleeting,omitempty"`
+	FleetingQueue resource.IPC      `json:"fleeting_queue,omitzero"`
+	// Lost is what the process has lost on arrival, for people.
+	Lost []string `json:"lost,omitempty"`
 }
 
 // Reserve makes the shell: processes with the right ids, empty and stopped. If
@@ -295,7 +298,7 @@ func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*
 	}
 	if !plan.Prepared {
 		plan.Fleeting.Discard()
-		if err := errors.Join(s.kill(ctx), s.arrival.Discard(), resource.RemoveSegmentsOf(plan.Creator, plan.Segments), plan.IPC.Remove()); err != nil {
+		if err := errors.Join(s.kill(ctx), s.arrival.Discard(), resource.RemoveSegmentsOf(plan.Creator, plan.Segments), plan.IPC.Remove(), plan.FleetingQueue.Remove()); err != nil {
 			return nil, fmt.Errorf("removing an unfinished shell: %w", err)
 		}
 	}

@@ -115,7 +115,7 @@ func (d *destination) take(host *source.Host, pid int, options migrate.Options, 
 			t.Fatal("recovering:", a.Error)
 		}
 	}
-	if a := d.do(order{Do: "commit"}); a.Error != "" || a.Ran.NeverRan || a.Ran.Detail != "" {
+	if a := d.do(order{Do: "commit"}); a.Error != "" || a.Ran.NeverRan || (a.Ran.Detail != "") != d.loses {
 		t.Fatal("committing:", a.Error, a.Ran)
 	}
 	if atHome != nil {

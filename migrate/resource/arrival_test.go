@@ -1,0 +1,38 @@
+package resource
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/tcprepair"
+)
+
+// What an agent had changed of a socket for an instant when it died is put right by the next one.
+func TestMend(t *testing.T) {
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(fd)
+	owner := image.Owner{Type: 1, ID: os.Getpid()} // F_OWNER_PID
+	a, err := ArrivalOf(&image.Image{
+		Processes: []image.Process{{PID: os.Getpid(), Descriptors: []image.Descriptor{{FD: fd}}}},
+		Files:     []image.File{{Kind: image.FileTCP, TCP: &tcprepair.Socket{Ended: true}, Owner: &owner}},
+	}, "", &EarlyConnections{}, nil, nil)
+	path := filepath.Join(t.TempDir(), "arrival")
+	if err = errors.Join(err, a.Save(path)); err == nil {
+		a, err = LoadArrival(path)
+	}
+	if err = errors.Join(append(a.Mend(), err)...); err != nil {
+		t.Fatal(err)
+	}
+	flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
+	if now, err := fileOwner(fd); err != nil || now.ID != owner.ID || flags&unix.O_NONBLOCK != 0 {
+		t.Errorf("it has the owner %+v and the flags %o, %v", now, flags, err)
+	}
+}

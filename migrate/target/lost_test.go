@@ -1,0 +1,35 @@
+package target_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// What was lost on arrival is told also by an agent that finds the process running.
+func TestLostIsKept(t *testing.T) {
+	const program = `import socket, sys, time
+s = socket.socket(socket.AF_UNIX)
+s.bind(sys.argv[1]), s.listen()
+print("ready", flush=True)
+time.sleep(1000)`
+	dir := t.TempDir()
+	host, socket, log := newSource(t), filepath.Join(dir, "socket"), filepath.Join(dir, "log")
+	pid := startProgram(t, log, needPython(t), "-c", program, socket)
+	awaitText(t, log, "ready\n")
+	d, options := newDestination(t), migrate.Options{}.WithDefaults()
+	d.reserve(inventoryOf(t, host, pid, options), options)
+	d.loses = true
+	d.take(host, pid, options, func() {
+		if err := errors.Join(os.Remove(socket), os.MkdirAll(socket+"/in the way", 0o700)); err != nil {
+			t.Error(err)
+		}
+	})
+	d.do(order{Do: "recover"})
+	if a := d.do(order{Do: "commit"}); a.Error != "" || a.Ran.Detail == "" {
+		t.Errorf("the next agent says %+v", a)
+	}
+}
