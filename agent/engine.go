@@ -72,8 +72,8 @@ type Outgoing interface {
 	// happened. It may be called in any state and again after an error.
 	Resume(ctx context.Context) (Resumed, error)
 	// Dispose ends the frozen copy, once the process runs at the destination.
-	// It may be called again after an error.
-	Dispose(ctx context.Context) error
+	// It may be called again after an error. lost is what has not followed the process, for people.
+	Dispose(ctx context.Context) (lost string, err error)
 }
 
 // A BlockedError ends Run: the process has got something since preflight that

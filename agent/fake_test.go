@@ -409,11 +409,11 @@ func (o *fakeOutgoing) Resume(ctx context.Context) (Resumed, error) {
 	return resumed, o.turn(o.pid, "running", "frozen", "tracked", "running")
 }
 
-func (o *fakeOutgoing) Dispose(ctx context.Context) error {
+func (o *fakeOutgoing) Dispose(ctx context.Context) (string, error) {
 	if err := o.step(ctx, "dispose"); err != nil {
-		return err
+		return "", err
 	}
-	return o.turn(o.pid, "", "frozen")
+	return o.lost, o.turn(o.pid, "", "frozen")
 }
 
 // fakeTarget is the destination engine.

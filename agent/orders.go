@@ -432,7 +432,7 @@ func (o orders) Dispose(ctx context.Context, req *migratev1.DisposeRequest) (*mi
 	if err := s.await(ctx); err != nil {
 		return nil, err
 	}
-	return &migratev1.DisposeResponse{}, nil
+	return &migratev1.DisposeResponse{Lost: s.is().Lost}, nil
 }
 
 // Forget drops a session that is over.

@@ -338,8 +338,8 @@ func (o *outgoing) takeAddressesBack() {
 // dispose ends the frozen copy: the process runs at the destination.
 func (o *outgoing) dispose() {
 	o.agent.journal.hold(holdDisposing)
-	e, disposed := o.is(), false
-	done := o.persist("ending the frozen copy", nil, func(ctx context.Context) error {
+	e, disposed, lost := o.is(), false, ""
+	done := o.persist("ending the frozen copy", nil, func(ctx context.Context) (err error) {
 		// Without its address nobody here refuses what comes in late, and what was held
 		// goes to where it is.
 		if len(e.Addresses) > 0 {
@@ -354,7 +354,7 @@ func (o *outgoing) dispose() {
 			return err
 		}
 		if o.migration != nil && !disposed {
-			if err := o.migration.Dispose(ctx); err != nil {
+			if lost, err = o.migration.Dispose(ctx); err != nil {
 				return err
 			}
 			disposed = true
@@ -368,9 +368,13 @@ func (o *outgoing) dispose() {
 		}
 		return nil
 	})
-	if done {
-		o.finish(func(e *entry) { e.Outcome = migrate.OutcomeDisposed })
+	if !done {
+		return
 	}
+	if lost != "" {
+		o.logger.Error("the process runs on without what it had", "lost", lost)
+	}
+	o.finish(func(e *entry) { e.Outcome, e.Lost = migrate.OutcomeDisposed, lost })
 }
 
 // recoverEngine makes the engine's migration of a recovered session. One that

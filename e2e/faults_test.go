@@ -137,6 +137,34 @@ func TestKills(t *testing.T) {
 	}
 }
 
+// TestSignalWhileFrozen: it arrives, or the result says that it may not have.
+func TestSignalWhileFrozen(t *testing.T) {
+	for _, victim := range []string{leader, source, destination} {
+		t.Run(victim, func(t *testing.T) {
+			f := newFault(t, "host-b", "committing")
+			f.begin()
+			f.await("the migration to be held", f.isHeld)
+			pid := f.process.PID
+			if err := host(t, "host-a").Kill(f.ctx, pid, unix.SIGUSR1); err != nil { // for which it prints its verdict
+				t.Fatal(err)
+			}
+			back := f.kill(victim)
+			f.letGo()
+			f.await("the "+victim+" to be back", back)
+			f.judge([]migrate.State{migrate.StateDone})
+			reason := f.report().Reason
+			told := strings.Contains(reason, "SIGUSR1") && strings.Contains(reason, fmt.Sprint("to process ", pid))
+			if told != (victim != leader) {
+				t.Errorf("the result says %q", reason)
+			}
+			if !told {
+				f.await("the signal", func() bool { return strings.Contains(f.process.Output(), "{") })
+			}
+			f.end()
+		})
+	}
+}
+
 // TestHangingDestination: the source does not wait for it, nor for a word about it. The process serves again while it still hangs.
 func TestHangingDestination(t *testing.T) {
 	f := newFault(t, "host-b", "built")

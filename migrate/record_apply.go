@@ -200,9 +200,8 @@ func (e SourceSettled) apply(r Record) (Record, error) {
 			return r, outOfPlace(r, e)
 		}
 		r.State = StateDone
-		r.Source = OutcomeDisposed
 		r.Ended = e.At
-		return r, nil
+		return r.settleSource(OutcomeDisposed, e.Lost), nil
 	case !r.State.Final():
 		return r, outOfPlace(r, e)
 	}
@@ -240,7 +239,7 @@ func (e Forgotten) apply(r Record) (Record, error) {
 	return r, nil
 }
 
-// settleSource notes how the source ended without the process having left. A
+// settleSource notes how the source ended. A
 // copy that was killed while it stood still, or that has lost something, is no
 // failure of the migration, but whoever looks for the process has to learn of it.
 func (r Record) settleSource(o Outcome, lost string) Record {

@@ -98,15 +98,17 @@ func running(resp *migratev1.DecideResponse) migrate.Running {
 
 // dispose tells the source to end its frozen copy.
 func (w *worker) dispose(ctx context.Context, r migrate.Record) error {
+	var lost string
 	err := w.order(ctx, r, migrate.SideSource, "end its copy", func(ctx context.Context, agent migratev1.AgentClient) error {
-		_, err := agent.Dispose(ctx, &migratev1.DisposeRequest{Ref: w.ref(r), AddressesIndex: w.s.addressesIndex()})
+		resp, err := agent.Dispose(ctx, &migratev1.DisposeRequest{Ref: w.ref(r), AddressesIndex: w.s.addressesIndex()})
+		lost = clip(resp.GetLost())
 		return unlessNotFound(err)
 	})
 	if err != nil {
 		return err
 	}
 	w.logger.Info("moved", logline.KeyHost, r.To)
-	return w.write(ctx, migrate.SourceSettled{Outcome: migrate.OutcomeDisposed, At: now()})
+	return w.write(ctx, migrate.SourceSettled{Outcome: migrate.OutcomeDisposed, Lost: lost, At: now()})
 }
 
 // abort tells both sides that the source runs the process.

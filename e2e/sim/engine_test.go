@@ -237,14 +237,14 @@ func (o *outgoing) Resume(context.Context) (agent.Resumed, error) {
 	return agent.Resumed{KilledAtSource: o.copies[o.plan.PID] == nil}, o.life.step("has resumed")
 }
 
-func (o *outgoing) Dispose(context.Context) error {
+func (o *outgoing) Dispose(context.Context) (string, error) {
 	if err := o.try("disposes"); err != nil {
-		return err
+		return "", err
 	}
 	if o.ours() != nil {
 		delete(o.copies, o.plan.PID)
 	}
-	return o.life.step("has disposed")
+	return "", o.life.step("has disposed")
 }
 
 type target struct{ kernel }

@@ -348,10 +348,13 @@ func (m *Migration) endHold() error {
 // followDestination does what cannot wait for Dispose, which comes by way of the coordinator,
 // when the destination has heard COMMIT. It ends with the connection.
 func (m *Migration) followDestination(conn net.Conn) {
+	defer close(m.signalled)
 	if err := conn.SetReadDeadline(time.Time{}); err != nil {
 		return
 	}
 	defer context.AfterFunc(m.host.alive, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })() // to read is also to acknowledge
+	// Dispose may have the lock, and wait for what is read here.
+	running := sync.OnceFunc(func() { m.host.background.Go(m.forwardSoon) })
 	for {
 		reply, err := wire.ReadReply(conn)
 		switch {
@@ -360,7 +363,9 @@ func (m *Migration) followDestination(conn net.Conn) {
 		case reply.Kind == wire.Accepting:
 			m.handOverWaiting()
 		case reply.Kind == wire.Running:
-			m.forwardSoon()
+			running()
+		case reply.Kind == wire.Signalled:
+			m.signalled <- true
 			return
 		}
 	}

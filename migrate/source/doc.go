@@ -12,7 +12,7 @@
 //	      4   the freeze: stop, dump, release locks, freeze,             (freeze.go)
 //	          last Layout and pages, State ─▶ Prepared
 //	      5   the promise: from here on the log alone decides
-//	Dispose   ABORT did not come: forward late signals, kill             (dispose.go)
+//	Dispose   ABORT did not come: forward late signals, kill             (dispose.go, signals.go)
 //	Resume    undo everything, from wherever it is                       (resume.go)
 //
 // # What keeps the process safe

@@ -135,6 +135,9 @@ type Migration struct {
 	left     time.Time // when its control group was first to be left
 	killing  bool      // it is being disposed of
 
+	signalled  chan bool // says whether the destination has delivered late signals; closed when it says nothing any more
+	signalsDue time.Time // by when it should have; zero: none were sent
+
 	gauges gauges
 }
 

@@ -50,6 +50,10 @@ type Plan struct {
 	PosixMemory []resource.LeftFile `json:"posix_memory,omitempty"`
 	// IPC are semaphores and message queues, which go, too.
 	IPC resource.IPC `json:"ipc,omitzero"`
+	// SignalsNoted says that the copy was asked for its last signals. Signals are those that are not known to have reached
+	// the process, by PID, as sigset_t has them.
+	SignalsNoted bool           `json:"signals_noted,omitempty"`
+	Signals      map[int]uint64 `json:"signals,omitempty"`
 	// FrozenAt is set from just before the final freeze on: CLOCK_BOOTTIME of the
 	// agent, in nanoseconds.
 	FrozenAt int64 `json:"frozen_at,omitempty"`

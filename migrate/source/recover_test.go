@@ -299,7 +299,7 @@ func TestDisposeRecovered(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := next.Dispose(t.Context()); err != nil {
+	if _, err := next.Dispose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if err := v.cmd.Wait(); err == nil {
@@ -369,7 +369,7 @@ func TestDisposedInTwoTries(t *testing.T) {
 	if err := errors.Join(m.group.Add(other.Process.Pid), below.Make()); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Dispose(t.Context()); err == nil {
+	if _, err := m.Dispose(t.Context()); err == nil {
 		t.Fatal("a group that cannot be removed is no problem")
 	}
 	if err := other.Wait(); err == nil { // it could be of the tree, and would run on both hosts
@@ -378,7 +378,7 @@ func TestDisposedInTwoTries(t *testing.T) {
 	if err := below.Remove(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Dispose(t.Context()); err != nil {
+	if _, err := m.Dispose(t.Context()); err != nil {
 		t.Error(err)
 	}
 	if err := v.cmd.Wait(); err == nil {

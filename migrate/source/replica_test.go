@@ -153,8 +153,10 @@ func (r *replica) take(conn net.Conn, m pageserver.Message) error {
 		return wire.WriteReply(conn, wire.Reply{Kind: wire.Prepared, Took: int64(time.Since(arrived))})
 	case wire.KindSignals:
 		var err error
-		r.signals, err = wire.DecodeSignals(m.Payload)
-		return err
+		if r.signals, err = wire.DecodeSignals(m.Payload); err != nil {
+			return err
+		}
+		return wire.WriteReply(conn, wire.Reply{Kind: wire.Signalled})
 	}
 	return fmt.Errorf("message of kind %d", m.Kind)
 }

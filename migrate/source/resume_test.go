@@ -150,7 +150,7 @@ func TestResumeEarly(t *testing.T) {
 	if err := m.Run(t.Context(), near, &recorder{}); err == nil {
 		t.Error("runs without a destination")
 	}
-	if err := m.Dispose(t.Context()); err == nil {
+	if _, err := m.Dispose(t.Context()); err == nil {
 		t.Error("disposes of what was not promised")
 	}
 	if _, err := m.Resume(t.Context()); err != nil {
@@ -397,8 +397,8 @@ func TestLateSignals(t *testing.T) {
 	if err := errors.Join(unix.Kill(v.pid, unix.SIGUSR1), unix.Tgkill(v.pid, v.pid, unix.SIGUSR2)); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Dispose(t.Context()); err != nil {
-		t.Fatal(err)
+	if lost, err := m.Dispose(t.Context()); err != nil || lost != "" {
+		t.Fatal(lost, err)
 	}
 	if err := r.wait(); err != nil {
 		t.Fatal(err)

@@ -62,7 +62,8 @@ func (m *Migration) Run(ctx context.Context, conn net.Conn, events Events) error
 	}
 	fail(nil)
 	heard.stop()
-	if err == nil && m.promised && (m.hold != nil || m.plan.Forward != nil || m.image.Waiting > 0 || resource.HasAhead(m.image)) {
+	if err == nil && m.promised && !m.plan.Checkpoint {
+		m.signalled = make(chan bool, 1)
 		m.host.background.Go(func() { m.followDestination(conn) })
 	}
 	return err

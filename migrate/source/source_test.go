@@ -376,7 +376,7 @@ func TestReplica(t *testing.T) {
 	if p := m.progress(time.Now()); p.Round != r.rounds || p.RoundSent != 0 {
 		t.Errorf("before round %d: %+v", r.rounds, p)
 	}
-	if err := m.Dispose(t.Context()); err != nil {
+	if _, err := m.Dispose(t.Context()); err != nil {
 		t.Error(err)
 	}
 	if err := r.wait(); err != nil {

@@ -1,7 +1,6 @@
 package source
 
 import (
-	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -65,11 +64,14 @@ func TestStandInStays(t *testing.T) {
 	if err := below.Make(); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Dispose(t.Context()); err == nil {
+	if _, err := m.Dispose(t.Context()); err == nil {
 		t.Error("a group that cannot be removed is no error")
 	}
 	stays("after an error")
-	if err := errors.Join(os.Remove(below.Dir()), m.Dispose(t.Context())); err != nil {
+	if err := os.Remove(below.Dir()); err != nil {
+		t.Error(err)
+	}
+	if _, err := m.Dispose(t.Context()); err != nil {
 		t.Error(err)
 	}
 	stays("after another try")
@@ -79,7 +81,7 @@ func TestStandInStays(t *testing.T) {
 	}
 	next, err := h.Recover(t.Context(), p, save)
 	if err == nil {
-		err = next.Dispose(t.Context())
+		_, err = next.Dispose(t.Context())
 	}
 	if err != nil {
 		t.Error(err)

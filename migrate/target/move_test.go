@@ -123,8 +123,8 @@ func (d *destination) take(host *source.Host, pid int, options migrate.Options, 
 			t.Fatal("taking streams:", err)
 		}
 	}
-	if err := m.Dispose(ctx); err != nil {
-		t.Fatal("disposing:", err)
+	if lost, err := m.Dispose(ctx); err != nil || lost != "" && !d.dies {
+		t.Fatal("disposing:", lost, err)
 	}
 	if atHome != nil {
 		if err := atHome.Attend(fmt.Sprintf("test-%d", pid)); err != nil {

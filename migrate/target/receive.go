@@ -206,6 +206,10 @@ func (s *Shell) takeLate(receiver *pageserver.Receiver) {
 				return
 			}
 			s.deliver(signals)
+			_ = s.conn.SetWriteDeadline(time.Now().Add(time.Second))
+			if wire.WriteReply(s.conn, wire.Reply{Kind: wire.Signalled}) != nil {
+				return
+			}
 		default:
 			return
 		}

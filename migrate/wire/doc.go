@@ -12,6 +12,7 @@
 //	  │ ◀───────────────────────────── Reply(Prepared)   │  or Reply(Failed), at any time
 //	  │ ... the decision is taken elsewhere ...          │
 //	  │ message Signals, end of stream ────────────────▶ │  before the source's copy is disposed of
+//	  │ ◀───────────────────────────── Reply(Signalled)  │  if there were any
 //
 // Hello and replies are frames of their own: a length (4 bytes, little endian)
 // and a CBOR map. Everything else travels as messages of the page stream

@@ -63,9 +63,10 @@ const (
 	// After COMMIT, before the process runs: the source's listeners are to be emptied, which
 	// cannot be undone.
 	Accepting ReplyKind = "accepting"
-	Running   ReplyKind = "running" // after COMMIT: the process runs
-	Failed    ReplyKind = "failed"  // Reason: the migration cannot go on here
-	Ended     ReplyKind = "ended"   // there is no such stream, or not any more
+	Running   ReplyKind = "running"   // after COMMIT: the process runs
+	Signalled ReplyKind = "signalled" // the signals that have followed it are delivered
+	Failed    ReplyKind = "failed"    // Reason: the migration cannot go on here
+	Ended     ReplyKind = "ended"     // there is no such stream, or not any more
 )
 
 // Reply is what a destination says.
@@ -216,7 +217,7 @@ func ReadReply(r io.Reader) (Reply, error) {
 		return reply, fmt.Errorf("reading a reply: %w", err)
 	}
 	switch reply.Kind {
-	case Welcome, Placed, Lacking, Differs, Prepared, Accepting, Running, Failed, Ended:
+	case Welcome, Placed, Lacking, Differs, Prepared, Accepting, Running, Signalled, Failed, Ended:
 		return reply, nil
 	}
 	return reply, fmt.Errorf("reading a reply: its kind %q is unknown", reply.Kind)

@@ -2176,7 +2176,9 @@ func (x *DisposeRequest) GetAddressesIndex() uint64 {
 }
 
 type DisposeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What has not followed the process, for people.
+	Lost          string `protobuf:"bytes,1,opt,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2209,6 +2211,13 @@ func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use DisposeResponse.ProtoReflect.Descriptor instead.
 func (*DisposeResponse) Descriptor() ([]byte, []int) {
 	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *DisposeResponse) GetLost() string {
+	if x != nil {
+		return x.Lost
+	}
+	return ""
 }
 
 type ForgetRequest struct {
@@ -4011,8 +4020,9 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"d\n" +
 	"\x0eDisposeRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12'\n" +
-	"\x0faddresses_index\x18\x02 \x01(\x04R\x0eaddressesIndex\"\x11\n" +
-	"\x0fDisposeResponse\":\n" +
+	"\x0faddresses_index\x18\x02 \x01(\x04R\x0eaddressesIndex\"%\n" +
+	"\x0fDisposeResponse\x12\x12\n" +
+	"\x04lost\x18\x01 \x01(\tR\x04lost\":\n" +
 	"\rForgetRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\"\x10\n" +
 	"\x0eForgetResponse\"\x88\x01\n" +
