@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"testing"
 	"time"
 
@@ -26,12 +27,13 @@ type realCluster struct {
 	client *api.Client // by way of a's agent
 	socket string      // which is here
 	server *coordinator.Server
+	dir    string // its data
 }
 
-func startCoordinator(t *testing.T, authority *certtest.Authority) *coordinator.Server {
+func startCoordinator(t *testing.T, authority *certtest.Authority, dir string) *coordinator.Server {
 	t.Helper()
 	server, err := coordinator.Start(coordinator.Config{
-		Name: "one", Advertise: netip.MustParseAddr("127.0.0.1"), Expect: 1, DataDir: t.TempDir(), Key: gossipKey,
+		Name: "one", Advertise: netip.MustParseAddr("127.0.0.1"), Expect: 1, DataDir: dir, Key: gossipKey,
 		Credentials: authority.Credentials(t, trust.RoleCoordinator, "one"), Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
@@ -43,7 +45,8 @@ func startCoordinator(t *testing.T, authority *certtest.Authority) *coordinator.
 func newRealCluster(t *testing.T, running int) *realCluster {
 	t.Helper()
 	authority := certtest.New(t)
-	r := &realCluster{server: startCoordinator(t, authority)}
+	r := &realCluster{dir: t.TempDir()}
+	r.server = startCoordinator(t, authority, r.dir)
 	t.Cleanup(func() {
 		if err := r.server.Close(); err != nil {
 			t.Error(err)
@@ -166,6 +169,16 @@ func TestWithCoordinator(t *testing.T) {
 	for _, h := range []*host{r.a, r.b} {
 		h.cluster = &cluster{t: t}
 		h.awaitEmptyJournal() // the coordinator tells them to forget
+	}
+	who := regexp.MustCompile(fmt.Sprintf(`"local":"uid %d on host-a".*/cancel"`, os.Getuid()))
+	for began := time.Now(); ; <-time.After(time.Millisecond) {
+		audit, err := os.ReadFile(filepath.Join(r.dir, "audit.log"))
+		if who.Match(audit) {
+			break
+		}
+		if time.Since(began) > 10*time.Second {
+			t.Fatalf("the audit log does not say who has cancelled: %s%v", audit, err)
+		}
 	}
 }
 

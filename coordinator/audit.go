@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/http"
 	"os"
@@ -44,6 +45,7 @@ type auditLines struct {
 func openAudit(path string, logger *slog.Logger) *audit {
 	const waiting = 4096        // lines; then who has one more waits
 	const batchBytes = 64 << 10 // of those that are written together
+	const owedBytes = 16 << 20  // of those that wait for a disk that is full
 	lines := make(chan auditLines, waiting)
 	a := &audit{path: path, lines: lines, written: make(chan struct{})}
 	a.Logger = slog.New(slog.NewJSONHandler(a, &slog.HandlerOptions{ReplaceAttr: func(_ []string, attr slog.Attr) slog.Attr {
@@ -54,15 +56,23 @@ func openAudit(path string, logger *slog.Logger) *audit {
 	}}))
 	go func() {
 		defer close(a.written)
-		whole := true // after a gap the mark stays where it is, and the next start makes up for it
+		var owed auditLines // could not be written
+		whole := true       // after a gap the mark stays where it is, and the next start makes up for what it can
 		for batch := range lines {
 			for len(lines) > 0 && len(batch.text) < batchBytes {
 				next := <-lines
 				batch = auditLines{append(batch.text, next.text...), max(batch.entry, next.entry)}
 			}
-			err := a.append(batch.text)
-			if whole = whole && err == nil; whole && batch.entry > 0 {
-				err = a.mark(batch.entry)
+			owed = auditLines{append(owed.text, batch.text...), max(owed.entry, batch.entry)}
+			err := a.append(owed.text)
+			switch {
+			case err == nil:
+				if whole && owed.entry > 0 {
+					err = a.mark(owed.entry)
+				}
+				owed = auditLines{}
+			case len(owed.text) > owedBytes:
+				owed, whole = auditLines{}, false
 			}
 			if err != nil {
 				logger.Error("writing the audit log", "line", string(batch.text), logline.KeyError, err)
@@ -98,7 +108,10 @@ func (a *audit) append(line []byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = file.Write(line)
+	if n, failed := file.Write(line); failed != nil { // all of it comes again
+		end, _ := file.Seek(0, io.SeekEnd)
+		err = errors.Join(failed, file.Truncate(max(end-int64(n), 0)))
+	}
 	return errors.Join(err, file.Close())
 }
 
