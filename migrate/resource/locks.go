@@ -250,6 +250,26 @@ func RetakeLocks(ctx context.Context, m *image.Image, stopped []*parasite.Proces
 	return taken, nil
 }
 
+// StillOpen returns the processes of a tree that has run since its image was taken, without the descriptors that they have closed or
+// have for other files by now, and without record locks of these. A file of which the image has no identity is taken for the same.
+func StillOpen(m *image.Image) []image.Process {
+	all := slices.Clone(m.Processes)
+	for i := range all {
+		p := &all[i]
+		living := procfs.Process{PID: procfs.Process{PID: p.PID}.Living()}
+		p.Descriptors = slices.DeleteFunc(slices.Clone(p.Descriptors), func(d image.Descriptor) bool {
+			var st unix.Stat_t
+			err, id := unix.Stat(living.Path(fmt.Sprint("fd/", d.FD)), &st), m.Files[d.File].Identity
+			return errors.Is(err, unix.ENOENT) || err == nil && id != nil && (st.Dev != id.Device || st.Ino != id.Inode)
+		})
+		p.Locks = slices.DeleteFunc(slices.Clone(p.Locks), func(l image.Lock) bool {
+			_, open := descriptorOf(p, l.File)
+			return !open
+		})
+	}
+	return all
+}
+
 // setLocks tries all of them, whatever becomes of one.
 func setLocks(ctx context.Context, m *image.Image, stopped []*parasite.Process, release bool) (errs []error) {
 	if !HasLocks(m) {

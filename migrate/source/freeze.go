@@ -365,8 +365,8 @@ func (m *Migration) unfreeze(ctx context.Context) error {
 	}
 	err = m.release()
 	m.deliverHeld(ctx)
-	if err == nil && m.resumed.Lost != "" {
-		err = errors.New(m.resumed.Lost)
+	if err == nil && m.plan.Lost != "" {
+		err = errors.New(m.plan.Lost)
 	}
 	return err
 }

@@ -253,6 +253,42 @@ func TestLocksAfterDeath(t *testing.T) {
 	}
 }
 
+// A process that has run may have another file at a descriptor, or none: no lock is taken by that.
+func TestLocksOfClosedFiles(t *testing.T) {
+	h := newHost(t)
+	v := startVictim(t, "locked")
+	lost := start(t, h, v.pid, migrate.Options{})
+	err := lost.Run(t.Context(), newReplica().connect(t), &recorder{})
+	if err = errors.Join(err, lost.thaw()); err != nil {
+		t.Fatal(err)
+	}
+	// What the program would do: a record lock's file is replaced by that of a flock, and that of the OFD locks closed.
+	fds := make(map[string]uintptr)
+	for _, d := range lost.image.Processes[0].Descriptors {
+		fds[filepath.Base(lost.image.Files[d.File].Path)] = uintptr(d.FD)
+	}
+	thread := lost.processes[0].stopped.First()
+	_, replaced := thread.Syscall(t.Context(), unix.SYS_DUP2, fds["flock-exclusive"], fds["posix"])
+	_, closed := thread.Syscall(t.Context(), unix.SYS_CLOSE, fds["ofd"])
+	lost.over = true
+	if err = errors.Join(replaced, closed, lost.processes[0].release(), lost.closeAll()); err != nil {
+		t.Fatal(err)
+	}
+	m, err := h.Recover(t.Context(), lost.plan, func(Plan) error { return nil })
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := m.Resume(t.Context()); err != nil {
+		t.Error(err)
+	}
+	if !newRival(t, v, fileLock{name: "flock-exclusive", kind: "POSIX"}).take() {
+		t.Error("it has record locks of a file that it has never locked so")
+	}
+	if newRival(t, v, fileLock{name: "flock-exclusive", kind: "flock"}).take() {
+		t.Error("the lock of a file that is still open has not come back")
+	}
+}
+
 // So it is wherever the agent dies, between giving them away and taking them back.
 func TestKilledAmongLocks(t *testing.T) {
 	h := newHost(t)
@@ -322,6 +358,13 @@ func TestLocksLost(t *testing.T) {
 			}
 			if resumed.KilledAtSource || resumed.Downtime < lockFor {
 				t.Errorf("%+v", resumed)
+			}
+			next, err := h.Recover(t.Context(), m.plan, func(Plan) error { return nil }) // of an agent that died before it could tell
+			if err != nil {
+				t.Fatal(err)
+			}
+			if again, err := next.Resume(t.Context()); err != nil || again.Lost != resumed.Lost {
+				t.Errorf("the next agent says %+v, %v", again, err)
 			}
 			for i, l := range heldLocks {
 				if i%2 != parity && newRival(t, v, l).take() {

@@ -28,6 +28,8 @@ type Plan struct {
 	Locks *image.Image `json:"locks,omitempty"`
 	// Unlocked says that it may have run meanwhile.
 	Unlocked bool `json:"unlocked,omitempty"`
+	// Lost is as in Resumed.
+	Lost string `json:"lost,omitempty"`
 	// Hold names what holds the packets to addresses that go along (package hold).
 	Hold string `json:"hold,omitempty"`
 	// StayingHold does that for connections at addresses that do not go along, and Forward is how
@@ -87,6 +89,16 @@ func locksOf(m *image.Image) *image.Image {
 	for i := range m.Files {
 		part.Files[i].Locks, part.Files[i].Path = m.Files[i].Locks, m.Files[i].Path
 	}
+	locked := func(i image.Index) {
+		if id := m.Files[i].Identity; id != nil {
+			part.Files[i].Identity = &image.Identity{Device: id.Device, Inode: id.Inode}
+		}
+	}
+	for i := range m.Files {
+		if len(m.Files[i].Locks) > 0 {
+			locked(image.Index(i))
+		}
+	}
 	if resource.HasPassedLocks(m) { // these are found by what they are on their way in
 		for i := range m.Files {
 			part.Files[i].Kind, part.Files[i].Socket = m.Files[i].Kind, m.Files[i].Socket
@@ -101,6 +113,9 @@ func locksOf(m *image.Image) *image.Image {
 	for i := range m.Processes {
 		p := &m.Processes[i]
 		part.Processes = append(part.Processes, image.Process{PID: p.PID, Descriptors: p.Descriptors, Locks: p.Locks})
+		for _, l := range p.Locks {
+			locked(l.File)
+		}
 	}
 	return part
 }

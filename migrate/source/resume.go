@@ -56,8 +56,14 @@ type Resumed struct {
 func (m *Migration) Resume(ctx context.Context) (Resumed, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	err := m.resume(ctx)
+	m.resumed.Lost = m.plan.Lost
+	return m.resumed, err
+}
+
+func (m *Migration) resume(ctx context.Context) error {
 	if m.over {
-		return m.resumed, nil
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
@@ -71,7 +77,7 @@ func (m *Migration) Resume(ctx context.Context) (Resumed, error) {
 	frozenAt := m.plan.FrozenAt
 	start := time.Now()
 	if err := m.catch(ctx); err != nil {
-		return m.resumed, fmt.Errorf("resuming the process: %w", err)
+		return fmt.Errorf("resuming the process: %w", err)
 	}
 	if !m.recovered { // catch has done that otherwise, if it was still to be done
 		m.putWaitingBack()
@@ -84,10 +90,20 @@ func (m *Migration) Resume(ctx context.Context) (Resumed, error) {
 		killed, killedInPart = m.ended(), m.endedInPart()
 	}
 	if err := m.thaw(); err != nil {
-		return m.resumed, fmt.Errorf("resuming the process: %w", err)
+		return fmt.Errorf("resuming the process: %w", err)
 	}
 	var errs []error
 	taken, lockErr := m.retakeLocks(ctx)
+	if !killed && !m.ended() { // before the plan forgets the locks
+		m.lose("killed while it stood still: ", killedInPart...)
+		m.lose("file locks lost: ", taken...)
+		if m.plan.Unlocked {
+			m.lose("", errors.New("an agent died while it handled the file locks: the process may have run without them for a while, and has those again that it gave up meanwhile"))
+		}
+		if lockErr != nil {
+			m.lose("", lockErr)
+		}
+	}
 	// The plan must not say any more what would harm the process once it runs.
 	m.plan = m.plan.settled()
 	errs = append(errs, m.save())
@@ -101,14 +117,6 @@ func (m *Migration) Resume(ctx context.Context) (Resumed, error) {
 		m.resumed.Ended = !m.resumed.KilledAtSource // by what another try knew
 	default:
 		errs = append(errs, lockErr)
-		m.lose("killed while it stood still: ", killedInPart...)
-		m.lose("file locks lost: ", taken...)
-		if m.plan.Unlocked {
-			m.lose("", errors.New("an agent died while it handled the file locks: the process may have run without them for a while"))
-		}
-		if lockErr != nil {
-			m.lose("", lockErr)
-		}
 	}
 	m.still = false
 	if frozenAt != 0 {
@@ -120,13 +128,13 @@ func (m *Migration) Resume(ctx context.Context) (Resumed, error) {
 	}
 	m.deliverHeld(ctx)
 	if err := m.endHold(); err != nil { // to be tried again
-		return m.resumed, fmt.Errorf("resuming the process: %w", errors.Join(append(errs, err)...))
+		return fmt.Errorf("resuming the process: %w", errors.Join(append(errs, err)...))
 	}
 	errs = append(errs, m.leave(ctx))
 	if err := errors.Join(errs...); err != nil {
-		return m.resumed, fmt.Errorf("resuming the process: %w", err)
+		return fmt.Errorf("resuming the process: %w", err)
 	}
-	return m.resumed, nil
+	return nil
 }
 
 // thaw thaws the group, if it still exists. Threads that are frozen, but not stopped by ptrace, would see their system
@@ -209,6 +217,9 @@ func (m *Migration) retakeLocks(ctx context.Context) (taken []error, err error) 
 	if len(left) == 0 {
 		return nil, nil
 	}
+	if m.plan.Unlocked {
+		locks.Processes = resource.StillOpen(&locks)
+	}
 	// What came before may have used up the caller's time.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
@@ -243,28 +254,31 @@ func (m *Migration) waitFrozen(ctx context.Context, d time.Duration) error {
 	return m.thaw()
 }
 
-// mayHaveRunUnlocked notes that the tree was let go of at a time when its file locks may have been free.
-func (m *Migration) mayHaveRunUnlocked() {
-	if m.plan.Locks == nil || m.plan.Unlocked {
+// mayHaveRun notes that the tree was let go of, though the next agent may find it frozen: its sockets are its own again, and its
+// file locks may have been free.
+func (m *Migration) mayHaveRun() {
+	unlocked := m.plan.Unlocked || m.plan.Locks != nil
+	if unlocked == m.plan.Unlocked && len(m.plan.Connections)+len(m.plan.Looked) == 0 {
 		return
 	}
-	// Its sockets are its own again, though the next agent may find it frozen.
-	m.plan.Unlocked, m.plan.Connections, m.plan.Looked = true, nil, nil
+	m.plan.Unlocked, m.plan.Connections, m.plan.Looked = unlocked, nil, nil
 	_ = m.save() // the process does not wait for that
 }
 
-// lose notes what the process does not have any more. Another try knows nothing of it.
+// lose notes what the process does not have any more, in the plan: another try, or another agent, does not come across it again.
 func (m *Migration) lose(what string, lost ...error) {
 	if len(lost) == 0 {
 		return
 	}
 	what += strings.ReplaceAll(errors.Join(lost...).Error(), "\n", "; ")
 	switch {
-	case m.resumed.Lost == "":
-		m.resumed.Lost = what
-	case !strings.Contains(m.resumed.Lost, what): // by another try
-		m.resumed.Lost += "; " + what
+	case strings.Contains(m.plan.Lost, what): // by another try
+		return
+	case m.plan.Lost != "":
+		m.plan.Lost += "; "
 	}
+	m.plan.Lost += what
+	_ = m.save() // the process does not wait for that
 }
 
 // leave moves the tree back to where it was, ends the tracking and lets go of
@@ -395,7 +409,7 @@ func (m *Migration) catch(ctx context.Context) error {
 	if frozen { // what follows may let it run for moments
 		m.resumeConnections()
 	} else {
-		m.mayHaveRunUnlocked()
+		m.mayHaveRun()
 	}
 	// A program may block all signals for reasons of its own. One that was frozen without its locks is not to run for so weak a sign:
 	// as a rule it was frozen between calls.
@@ -458,7 +472,7 @@ func (m *Migration) stopOutside(ctx context.Context, tries int) error {
 		if inCall == certainlyNot || inCall == perhaps && try >= tries {
 			return nil
 		}
-		m.mayHaveRunUnlocked()
+		m.mayHaveRun()
 		if err := m.release(); err != nil {
 			return err
 		}
