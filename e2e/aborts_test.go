@@ -25,8 +25,16 @@ func TestAborts(t *testing.T) {
 	address := netip.MustParsePrefix("10.77.0.108/24")
 	at := netip.AddrPortFrom(address.Addr(), 7345)
 	addAddress(ctx, t, address, "host-a")
+	n := tally{}
+	t.Cleanup(func() {
+		results := table{"cancel": n, "": n}
+		results.print(t, columnRuns, columnFaults, columnLost, columnDuplicated, columnReset, columnLeftovers)
+	})
+	countLeftovers(t, n)
 	p := start(ctx, t, "host-a", "$BIN/workload", "epoll", "-echo", at.String(), "-ask", "$ASK")
 	clients := dialAll(ctx, t, at, 100)
+	whole := &fault{t: t, process: p, clients: clients}
+	defer whole.count(n)
 	mustServe(t, clients, func() {})
 	// Of its memory what is not Go's, which maps more when it likes.
 	state := func() string {
@@ -54,7 +62,9 @@ func TestAborts(t *testing.T) {
 				f.begin()
 				<-time.After(rand.N(300 * time.Millisecond))
 			}
+			n[columnRuns]++
 			f.ask(new(any), "cancel", f.id)
+			n[columnFaults]++
 			if os.Remove(f.hold) != nil {
 				f.await("the agent to be held", f.isHeld)
 			}
@@ -69,7 +79,7 @@ func TestAborts(t *testing.T) {
 	if after := state(); after != before {
 		t.Errorf("it has changed:\n%s", cmp.Diff(before, after))
 	}
-	(&fault{t: t, process: p}).mustHoldNothing()
+	whole.mustHoldNothing()
 	const kept = 16 // connections between daemons, and what an agent opens once
 	if err := testbed.Await(limit(t, 30*time.Second), "descriptors to be closed", func() (bool, error) { return descriptors() <= had+kept, nil }); err != nil {
 		t.Errorf("the agents had %d descriptors, and have %d", had, descriptors())
@@ -78,5 +88,4 @@ func TestAborts(t *testing.T) {
 	if err := clients.End(); err != nil {
 		t.Error(err)
 	}
-	t.Logf("%d moves were aborted under %d connections", *aborts, len(clients))
 }

@@ -138,6 +138,9 @@ func TestCarryKilled(t *testing.T) {
 			if there := files(ctx, t, "host-b"); len(there) <= len(before) || slices.Contains(there, top+"/db") {
 				t.Errorf("before the decision there are %v on host-b", there)
 			}
+			if _, err := os.Stat(filepath.Join(f.root("host-b"), "run/pagurus/data", f.id+".json")); err != nil {
+				t.Errorf("they are not written down for the next boot: %v", err)
+			}
 			f.await("the agent to be back", f.kill(destination))
 			r := settled(ctx, t, f.id)
 			if r.State != becomes {

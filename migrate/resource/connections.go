@@ -52,6 +52,9 @@ func (all *Connections) UnmarshalJSON(text []byte) error {
 }
 
 func (c Connection) String() string {
+	if c.Rest == nil {
+		return fmt.Sprintf("the TCP connection at %v", c.Place)
+	}
 	return fmt.Sprintf("the TCP connection of %v and %v (%v)", c.Rest.Local, c.Rest.Remote, c.Place)
 }
 

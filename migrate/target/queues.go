@@ -42,7 +42,10 @@ func (s *Shell) takeQueues() (lost []error) {
 		return nil
 	}
 	s.arrival.Ahead = nil
-	defer func() { s.arrival.Waiting = 0 }() // the source says it once
+	defer func() { // the source says it once, and the next agent would end those of which it hears nothing
+		s.arrival.Waiting = 0
+		_ = s.arrival.Save(s.arrivalFile()) // the process does not wait for that
+	}()
 	queues, err := s.askForQueues()
 	if err == nil {
 		err = beyondRights(s.rights.CheckQueues(queues, s.listening))
