@@ -17,6 +17,7 @@ const (
 	holdDisposing  = "disposing"  // source: COMMITTED, it runs at the destination
 
 	// Of these the journal says nothing: who takes over does the step again.
+	holdAnnounced = "announced" // destination: COMMITTED, its sockets live, and it does not run yet
 	holdRan       = "ran"       // destination: COMMITTED, it runs
 	holdDisposed  = "disposed"  // source: COMMITTED, the copy here is gone
 	holdResuming  = "resuming"  // source: given up, and it does not run yet

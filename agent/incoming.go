@@ -173,6 +173,7 @@ func (i *incoming) commit() {
 	announce := sync.OnceFunc(func() {
 		i.agent.addresses.announce(here)
 		i.agent.addresses.unmark(addresses) // the others are announced when a list has brought them
+		i.agent.journal.hold(holdAnnounced)
 	})
 	var ran Ran
 	arrived, failures := len(addresses) == 0, 0

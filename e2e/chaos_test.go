@@ -56,12 +56,21 @@ func singly(troubles ...string) (plots [][]blow) {
 	return plots
 }
 
+// eachDaemon has it come to a follower, too.
+func eachDaemon(troubles ...string) [][]blow {
+	plots := singly(troubles...)
+	for _, trouble := range troubles {
+		plots = append(plots, []blow{{trouble, follower}})
+	}
+	return plots
+}
+
 func TestChaosKills(t *testing.T) {
-	chaos(t, anyTime, append(singly("kill -9"), []blow{{"kill -9", follower}}))
+	chaos(t, anyTime, eachDaemon("kill -9"))
 }
 
 func TestChaosStops(t *testing.T) {
-	chaos(t, anyTime, append(singly("SIGSTOP"), []blow{{"SIGSTOP", follower}}, []blow{{"cancel", leader}}))
+	chaos(t, anyTime, append(eachDaemon("SIGSTOP"), []blow{{"cancel", leader}}))
 }
 
 // TestChaosLeader kills and stops each of them at the leader's points (package scheduler).
@@ -73,7 +82,7 @@ func TestChaosLeader(t *testing.T) {
 	} {
 		points = append(points, instant{point: point, held: leader})
 	}
-	chaos(t, points, singly("kill -9", "SIGSTOP"))
+	chaos(t, points, eachDaemon("kill -9", "SIGSTOP"))
 }
 
 // TestChaosLinks has each host's link be well, slow or cut.
@@ -112,12 +121,13 @@ func TestChaosSecondBlow(t *testing.T) {
 		return instant{point: point, held: held, after: &detour{at, trouble}}
 	}
 	chaos(t, []instant{
+		{point: "announced", held: "host-b"},
 		{point: "ran", held: "host-b"},
 		{point: "disposed", held: "host-a"},
 		after("cancel", "promised", "resuming", "host-a"), after("cancel", "promised", "resumed", "host-a"), after("cancel", "promised", "releasing", "host-b"),
 		after("kill -9", "stopped", "recovered", "host-a"), after("kill -9", "promising", "recovered", "host-a"), after("kill -9", "promised", "recovered", "host-a"),
 		after("kill -9", "built", "recovered", "host-b"), after("kill -9", "arriving", "recovered", "host-b"),
-	}, singly("kill -9", "SIGSTOP"))
+	}, eachDaemon("kill -9", "SIGSTOP"))
 }
 
 func TestChaosDisks(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
@@ -42,13 +43,11 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 		return Ran{}, errors.New("the shell is not prepared")
 	}
 	start := time.Now()
-	killed, err := s.wasKilled()
-	if err != nil {
+	var err error
+	if s.gone, err = s.wasKilled(ctx); err != nil {
 		return Ran{}, err
 	}
-	if killed {
-		// Somebody killed it. Unless the plan says otherwise it was never thawed.
-		s.gone = true
+	if s.gone {
 		return s.cleared(), nil
 	}
 	again := s.plan.Committed
@@ -65,6 +64,13 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	}
 	if err == nil {
 		announce()
+		s.gone, err = s.wasKilled(ctx) // all that can take seconds, and the source still has the process
+	}
+	if err == nil && s.gone {
+		return s.cleared(), nil
+	}
+	if err == nil {
+		s.thawed = true
 		err = s.group.Thaw()
 	}
 	if err != nil {
@@ -88,12 +94,30 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 }
 
 // wasKilled reports whether nobody of the tree is left. The first process of its namespace, which may be frozen, goes then, too.
-func (s *Shell) wasKilled() (bool, error) {
+// So does the rest of a tree that has lost a process before it ran: the source has all of it.
+func (s *Shell) wasKilled(ctx context.Context) (bool, error) {
 	pids, err := s.group.Processes()
-	if err == nil && slices.Equal(pids, []int{s.plan.Init}) {
-		return true, s.group.Thaw()
+	if err != nil || len(pids) == 0 {
+		return err == nil, err
 	}
-	return len(pids) == 0, err
+	if slices.Equal(pids, []int{s.plan.Init}) {
+		err = s.group.Thaw()
+		return err == nil, err
+	}
+	slices.Sort(pids)
+	missing := func(pid int) bool { _, found := slices.BinarySearch(pids, pid); return !found || dying(pid) }
+	if s.thawed || !slices.ContainsFunc(s.plan.Living, missing) {
+		return false, nil
+	}
+	err = s.kill(ctx)
+	return err == nil, err
+}
+
+// dying reports a process that was killed. It stays in its group until its memory is freed, which can take seconds.
+func dying(pid int) bool {
+	p := procfs.Process{PID: pid}
+	stat, err := p.ThreadStat(p.Living())
+	return errors.Is(err, procfs.ErrGone) || err == nil && (stat.Killed || stat.Exiting())
 }
 
 // activate lets the sockets live, as long as the shell stands still: once it runs
@@ -142,6 +166,13 @@ func lostText(lost []string) string {
 // cleared says what is known of a shell that is gone, of which nothing is left.
 func (s *Shell) cleared() Ran {
 	r := s.attest()
+	if r.NeverRan && s.plan.Committed {
+		s.plan.Committed, s.plan.Lost = false, []string{"it had taken over the sockets: connections may be broken, and files that came along stay there"}
+		_ = s.save() // else the next agent takes it for one that has run, unless the log has heard this one
+	}
+	if r.NeverRan {
+		r.Detail = strings.Join(append([]string{r.Detail}, s.plan.Lost...), "; ")
+	}
 	if err := s.clear(); err != nil {
 		r.Detail += "; " + err.Error()
 	}
@@ -198,7 +229,7 @@ func (s *Shell) ranOnce() {
 
 // attest says what is known of a shell that is gone.
 func (s *Shell) attest() Ran {
-	if s.plan.Committed {
+	if s.thawed {
 		return Ran{Detail: "it has ended since"}
 	}
 	return Ran{NeverRan: true, Detail: "the shell is gone"}

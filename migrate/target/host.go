@@ -187,6 +187,8 @@ type Plan struct {
 	Prepared  bool   `json:"prepared"`  // everything is built, frozen, and does not depend on the agent
 	Committed bool   `json:"committed"` // it may have run
 	Holds     bool   `json:"addresses"` // packets (held.go); plans that earlier agents have left call it so
+	// Living are the processes that were prepared, of PIDs. If one is killed before they run, none does.
+	Living []int `json:"living,omitempty"`
 	// Init is the first process of the PID namespace that is made for it; 0: none is.
 	Init int `json:"init,omitempty"`
 	// Segments are those of System V shared memory that are made for it.
@@ -288,8 +290,8 @@ func (h *Host) SweepGuests() { _, _ = resource.SweepGuests() }
 // Recover takes up what an agent that died has left of a shell, by the plan
 // that was saved last. One that was not prepared is removed.
 func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*Shell, error) {
-	s := &Shell{host: h, config: Config{Migration: plan.Migration, Save: save}, plan: plan, group: freezer.At(plan.Group)}
-	killed, err := s.wasKilled()
+	s := &Shell{host: h, config: Config{Migration: plan.Migration, Save: save}, plan: plan, group: freezer.At(plan.Group), thawed: plan.Committed}
+	killed, err := s.wasKilled(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/freezer"
 )
 
 // What was lost on arrival is told also by an agent that finds the process running.
@@ -30,6 +31,28 @@ time.sleep(1000)`
 	})
 	d.do(order{Do: "recover"})
 	if a := d.do(order{Do: "commit"}); a.Error != "" || a.Ran.Detail == "" {
+		t.Errorf("the next agent says %+v", a)
+	}
+}
+
+// Of a process that has run and ended nobody attests that it never ran: the source would let it run once more.
+func TestRanAndEnded(t *testing.T) {
+	dir := t.TempDir()
+	host, log := newSource(t), filepath.Join(dir, "log")
+	pid := startProgram(t, log, needPython(t), "-c", `import os, sys, time
+print("ready", flush=True)
+while not os.path.exists(sys.argv[1]): time.sleep(0.01)`, filepath.Join(dir, "end"))
+	awaitText(t, log, "ready\n")
+	d := move(t, host, pid, migrate.Options{}.WithDefaults())
+	if err := os.WriteFile(filepath.Join(dir, "end"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	await(t, func() bool {
+		pids, err := freezer.At(filepath.Join(d.groups, "test")).Processes()
+		return err == nil && len(pids) == 0
+	})
+	d.do(order{Do: "recover"})
+	if a := d.do(order{Do: "commit"}); a.Error != "" || a.Ran.NeverRan || a.Ran.Detail != "it has ended since" {
 		t.Errorf("the next agent says %+v", a)
 	}
 }

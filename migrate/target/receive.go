@@ -167,6 +167,9 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 		}
 	}
 	s.plan.Prepared = true
+	for i := range m.Processes {
+		s.plan.Living = append(s.plan.Living, m.Processes[i].PID)
+	}
 	if err := s.save(); err != nil {
 		return false, err
 	}

@@ -1,0 +1,132 @@
+package e2e
+
+// In these tests it is not a daemon that is killed, but a copy of the process that stands still.
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// TestShellKilled: the destination attests that it never ran, and the process goes on at the source with its connections.
+func TestShellKilled(t *testing.T) {
+	for pids, point := range map[string]string{"host": "arriving", "private": "committing"} {
+		t.Run(pids, func(t *testing.T) {
+			f := newFault(t, "host-b", point)
+			f.begin("--pids", pids)
+			mustServe(t, f.clients, func() {
+				f.await("the migration to be held", f.isHeld)
+				f.killCopy("host-b")
+				f.letGo()
+				f.judge([]migrate.State{migrate.StateReverted})
+			})
+			f.end()
+		})
+	}
+}
+
+// TestShellKilledLate: once its sockets live, their peers hear of its end. The process goes on at the source all the same.
+func TestShellKilledLate(t *testing.T) {
+	for _, pids := range []string{"host", "private"} {
+		t.Run(pids, func(t *testing.T) {
+			f := newFault(t, "host-b", "announced")
+			f.begin("--pids", pids)
+			f.await("the migration to be held", f.isHeld)
+			f.killCopy("host-b")
+			f.removeSocketFile("host-b")
+			f.letGo()
+			f.judge([]migrate.State{migrate.StateReverted})
+			if r := f.report(); !strings.Contains(r.Reason, "connections may be broken") {
+				t.Errorf("the result says %q", r.Reason)
+			}
+			_, _ = f.clients.End(), f.silent.End() // as they are
+			f.clients, f.silent = nil, dialAll(f.ctx, t, netip.AddrPortFrom(alongFault.Addr(), 7351), 3)
+			f.end()
+		})
+	}
+}
+
+// TestShellKilledInPart: no tree runs at the destination without one of its processes, for the source has all of them.
+func TestShellKilledInPart(t *testing.T) {
+	need(t, "python3")
+	for _, dies := range []bool{false, true} {
+		t.Run(fmt.Sprint("the agent, too: ", dies), func(t *testing.T) {
+			ctx := limit(t, 90*time.Second)
+			p := start(ctx, t, "host-a", "python3", "-c", "import os, time; os.fork() and print('ready', flush=True); time.sleep(1000)", "$ASK")
+			f := &fault{t: t, ctx: ctx, process: p}
+			f.holdAt("host-b", "committing")
+			f.begin()
+			f.await("the migration to be held", f.isHeld)
+			f.killCopy("host-b")
+			if dies {
+				f.await("the agent to be back", f.kill(destination))
+			}
+			f.letGo()
+			if r := settled(ctx, t, f.id); r.State != migrate.StateReverted {
+				t.Errorf("the migration is %s (%s)", r.State, r.Reason)
+			}
+			if here, there := f.copiesOn("host-a"), f.copiesOn("host-b"); len(here) != 2 || len(there) != 0 || f.frozen() {
+				t.Errorf("there are %+v and %+v", here, there)
+			}
+		})
+	}
+}
+
+// TestFrozenCopyKilled: after its promise the process is the destination's, with its connections.
+func TestFrozenCopyKilled(t *testing.T) {
+	for point, held := range map[string]string{"promised": "host-a", "committing": "host-b", "disposing": "host-a"} {
+		t.Run(point, func(t *testing.T) {
+			f := newFault(t, held, point)
+			f.begin()
+			mustServe(t, f.clients, func() {
+				f.await("the migration to be held", f.isHeld)
+				f.killCopy("host-a")
+				f.removeSocketFile("host-a")
+				f.letGo()
+				f.judge([]migrate.State{migrate.StateDone})
+			})
+			f.end()
+		})
+	}
+}
+
+// removeSocketFile removes what stays as after any kill -9: it could soon be that of a server which is started in its place.
+func (f *fault) removeSocketFile(name string) {
+	f.t.Helper()
+	if err := os.Remove(filepath.Join(f.root(name), f.unix)); err != nil {
+		f.t.Error(err)
+	}
+}
+
+func (f *fault) copiesOn(name string) []testbed.Copy {
+	f.t.Helper()
+	copies, err := f.process.Copies()
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return slices.DeleteFunc(copies, func(c testbed.Copy) bool { return c.Host != name })
+}
+
+// killCopy kills the process of a host's copy that has the highest id, and does not wait for the last of its threads.
+func (f *fault) killCopy(name string) {
+	f.t.Helper()
+	copies := f.copiesOn(name)
+	if len(copies) == 0 {
+		f.t.Fatalf("there is no copy on %s", name)
+	}
+	last := slices.MaxFunc(copies, func(a, b testbed.Copy) int { return a.PID - b.PID })
+	if err := host(f.t, name).Kill(f.ctx, last.PID, unix.SIGKILL); err != nil {
+		f.t.Fatal(err)
+	}
+	f.await("its end", func() bool { return len(f.copiesOn(name)) < len(copies) })
+}
