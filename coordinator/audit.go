@@ -139,6 +139,7 @@ func (a *audit) noted() uint64 {
 }
 
 func (a *audit) close() error {
+	_ = a.send(auditLines{}) // a last try for what could not be written
 	a.mu.Lock()
 	close(a.lines)
 	a.lines = nil

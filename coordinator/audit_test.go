@@ -18,24 +18,28 @@ func (c complaints) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Lines that could not be written come with the next one that can.
+// Lines that could not be written come with the next one that can, or at the end.
 func TestAuditCatchesUp(t *testing.T) {
-	path, failed := filepath.Join(t.TempDir(), "audit.log"), make(complaints, 10)
-	if err := os.Mkdir(path, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	a := openAudit(path, slog.New(slog.NewTextHandler(failed, nil)))
-	a.turned(7, migrate.Record{ID: "early"})
-	<-failed
-	if err := os.Remove(path); err != nil {
-		t.Fatal(err)
-	}
-	a.turned(8, migrate.Record{ID: "later"})
-	if err := a.close(); err != nil {
-		t.Fatal(err)
-	}
-	text, err := os.ReadFile(path)
-	if err != nil || strings.Count(string(text), "early") != 1 || strings.Count(string(text), "later") != 1 || a.noted() != 8 {
-		t.Errorf("up to %d it has %s%v", a.noted(), text, err)
+	for later := range 2 {
+		path, failed := filepath.Join(t.TempDir(), "audit.log"), make(complaints, 10)
+		if err := os.Mkdir(path, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		a := openAudit(path, slog.New(slog.NewTextHandler(failed, nil)))
+		a.Info("early")
+		<-failed
+		if err := os.Remove(path); err != nil {
+			t.Fatal(err)
+		}
+		if later == 1 {
+			a.turned(1, migrate.Record{ID: "later"})
+		}
+		if err := a.close(); err != nil {
+			t.Fatal(err)
+		}
+		text, err := os.ReadFile(path)
+		if err != nil || strings.Count(string(text), "early") != 1 || strings.Count(string(text), "later") != later || a.noted() != uint64(later) {
+			t.Errorf("up to %d it has %s%v", a.noted(), text, err)
+		}
 	}
 }
