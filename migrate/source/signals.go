@@ -68,7 +68,7 @@ func (m *Migration) awaitSignalled() {
 		if delivered {
 			m.noteSignals(nil)
 		}
-	case <-time.After(time.Until(m.signalsDue)):
+	case <-time.After(max(time.Until(m.signalsDue), time.Second)): // never up at once: a word that waits is to win
 	}
 }
 

@@ -205,10 +205,9 @@ func (s *Shell) takeLate(receiver *pageserver.Receiver) {
 				return
 			}
 			<-s.ran
-			if s.gone {
+			if s.gone || !s.deliver(signals) { // without our word the source tells of them
 				return
 			}
-			s.deliver(signals)
 			_ = s.conn.SetWriteDeadline(time.Now().Add(time.Second))
 			if wire.WriteReply(s.conn, wire.Reply{Kind: wire.Signalled}) != nil {
 				return
@@ -220,9 +219,14 @@ func (s *Shell) takeLate(receiver *pageserver.Receiver) {
 }
 
 // deliver sends signals to who is in the group: the source may name any process, at any time.
-func (s *Shell) deliver(signals *wire.Signals) {
+// It reports whether all have arrived; whoever has exited meanwhile misses nothing.
+func (s *Shell) deliver(signals *wire.Signals) (arrived bool) {
 	here := s.ids.numbering()
-	ours, _ := s.group.Processes() // if that is not known, nobody is
+	ours, err := s.group.Processes()
+	if err != nil {
+		return false
+	}
+	arrived = true
 	for _, p := range signals.Processes {
 		pid := here.Of(p.PID)
 		if !slices.Contains(ours, pid) {
@@ -230,9 +234,8 @@ func (s *Shell) deliver(signals *wire.Signals) {
 		}
 		send := func(tid int, all [][]byte) {
 			for _, info := range all {
-				if s.maySignal(pid) { // each time: they can be so many that it is another's before the last one
-					deliver(pid, tid, info)
-				}
+				// Asked each time: they can be so many that it is another's before the last one.
+				arrived = s.maySignal(pid) && deliver(pid, tid, info) && arrived
 			}
 		}
 		send(0, p.Shared)
@@ -240,6 +243,7 @@ func (s *Shell) deliver(signals *wire.Signals) {
 			send(here.Of(t.TID), t.Pending)
 		}
 	}
+	return arrived
 }
 
 // maySignal reports a process that is one of the users' now: it may have become somebody else's, as by sudo(8).
@@ -253,8 +257,7 @@ func (s *Shell) maySignal(pid int) bool {
 
 // deliver sends one signal on. A process cannot be told in another's name that
 // the kernel or kill(2) sent it (rt_sigqueueinfo(2)); then the number has to do.
-// Whoever has exited meanwhile misses nothing.
-func deliver(pid, tid int, info []byte) {
+func deliver(pid, tid int, info []byte) bool {
 	number := unix.Signal(uint32(info[0]) | uint32(info[1])<<8)
 	var err error
 	if tid == 0 {
@@ -265,8 +268,9 @@ func deliver(pid, tid int, info []byte) {
 	switch {
 	case !errors.Is(err, unix.EPERM):
 	case tid == 0:
-		_ = unix.Kill(pid, number)
+		err = unix.Kill(pid, number)
 	default:
-		_ = unix.Tgkill(pid, tid, number)
+		err = unix.Tgkill(pid, tid, number)
 	}
+	return err == nil || errors.Is(err, unix.ESRCH)
 }
