@@ -3,10 +3,12 @@ package e2e
 // In these tests it is not a daemon that is killed, but a copy of the process that stands still.
 
 import (
+	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -37,18 +39,25 @@ func TestShellKilled(t *testing.T) {
 
 // TestShellKilledLate: once its sockets live, their peers hear of its end. The process goes on at the source all the same.
 func TestShellKilledLate(t *testing.T) {
-	for _, pids := range []string{"host", "private"} {
-		t.Run(pids, func(t *testing.T) {
+	for _, c := range []struct {
+		pids  string
+		agent bool // is killed, too, as when memory runs out
+	}{{"host", false}, {"private", false}, {"host", true}, {"private", true}} {
+		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			f := newFault(t, "host-b", "announced")
-			f.begin("--pids", pids)
+			f.begin("--pids", c.pids)
 			f.await("the migration to be held", f.isHeld)
 			f.killCopy("host-b")
 			f.removeSocketFile("host-b")
+			if c.agent {
+				f.await("the agent to be back", f.kill(destination))
+			}
 			f.letGo()
 			f.judge([]migrate.State{migrate.StateReverted})
-			if r := f.report(); !strings.Contains(r.Reason, "connections may be broken") {
+			if r := f.report(); !strings.Contains(r.Reason, "connections may be broken") || !strings.Contains(r.Reason, f.unix) {
 				t.Errorf("the result says %q", r.Reason)
 			}
+			f.mustHaveNoOrphans("host-b")
 			_, _ = f.clients.End(), f.silent.End() // as they are
 			f.clients, f.silent = nil, dialAll(f.ctx, t, netip.AddrPortFrom(alongFault.Addr(), 7351), 3)
 			f.end()
@@ -97,6 +106,19 @@ func TestFrozenCopyKilled(t *testing.T) {
 			})
 			f.end()
 		})
+	}
+}
+
+// mustHaveNoOrphans: closed connections at the service address would be in the way of the next move.
+func (f *fault) mustHaveNoOrphans(name string) {
+	f.t.Helper()
+	address := alongFault.Addr().As4()
+	closed := regexp.MustCompile(fmt.Sprintf(`%08X:\w+ \w+:\w+ (04|05|09|0B) `, binary.NativeEndian.Uint32(address[:]))) // FIN_WAIT1 and 2, LAST_ACK, CLOSING
+	for _, table := range []string{"tcp", "tcp6"} {
+		sockets, err := os.ReadFile(filepath.Join(f.root(name), "proc/1/net", table))
+		if left := closed.FindAll(sockets, -1); err != nil || len(left) > 0 {
+			f.t.Errorf("%s still has %s, %v", name, left, err)
+		}
 	}
 }
 

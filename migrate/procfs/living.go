@@ -29,6 +29,17 @@ func (p Process) Living() int {
 	return tids[at]
 }
 
+// Dying reports whether the process was killed or has ended. It is in its control group until its memory is freed, which can take seconds.
+func (p Process) Dying() bool {
+	stat, err := p.ThreadStat(p.Living())
+	if err == nil && (stat.Killed || stat.Exiting()) {
+		return true
+	}
+	// A thread takes the signal a moment before its flags say so (get_signal, kernel/signal.c). That of the whole process stays.
+	status, err := p.ThreadStatus(p.PID)
+	return errors.Is(err, ErrGone) || err == nil && status.ShdPnd&(1<<(unix.SIGKILL-1)) != 0
+}
+
 // Leaderless reports whether the first thread has exited while others live on.
 func (p Process) Leaderless() bool { return p.Living() != p.PID }
 

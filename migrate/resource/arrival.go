@@ -4,7 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/fxamacker/cbor/v2"
@@ -14,6 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
+	"github.com/pagurus-project/pagurus/tcprepair/sockdiag"
 	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
 
@@ -38,6 +41,7 @@ type Arrival struct {
 	Logs        []string // that are made for detached processes
 	Watches     []Watching
 	Touched     []TouchedSocket
+	Addresses   []netip.Addr // that come along
 }
 
 // A TouchedSocket is a connection of which Arrive changes something for an instant, with what that is to be.
@@ -90,6 +94,9 @@ func ArrivalOf(m *image.Image, name string, early *EarlyConnections, along *Stag
 			a.Touched = append(a.Touched, TouchedSocket{h.Place, h.Owner, h.Flags&unix.O_NONBLOCK != 0})
 		}
 	}
+	for _, p := range m.Addresses {
+		a.Addresses = append(a.Addresses, p.Addr())
+	}
 	a.Settled = settled(m, early)
 	a.Begun = begunSockets(m)
 	a.Datagrams, a.Anywhere, a.Lost = datagrams(m)
@@ -109,6 +116,16 @@ func (a *Arrival) empty() bool {
 // Stages reports something that others can see before it is decided.
 func (a *Arrival) Stages() bool { return len(a.Names) > 0 || len(a.Logs) > 0 }
 
+// SocketFiles are the paths at which Arrive puts unix sockets.
+func (a *Arrival) SocketFiles() (paths []string) {
+	for i := range a.Names {
+		if s := &a.Names[i].Staged; len(s.Base) > 0 {
+			paths = append(paths, filepath.Join(string(s.Dir), string(s.Base)))
+		}
+	}
+	return paths
+}
+
 // Discard takes away what stands ready for an arrival that will not be. It may be repeated.
 func (a *Arrival) Discard() error {
 	var errs []error
@@ -116,6 +133,18 @@ func (a *Arrival) Discard() error {
 		errs = append(errs, a.Names[i].Staged.Discard())
 	}
 	return errors.Join(append(errs, removeLogs(a.Logs))...)
+}
+
+// Forget ends what the kernel keeps, for minutes, of the connections of a tree that was killed after Arrive: it would be in the way of the next move.
+func (a *Arrival) Forget() error {
+	if len(a.Addresses) == 0 {
+		return nil
+	}
+	conn, err := sockdiag.Dial()
+	if err != nil {
+		return err
+	}
+	return errors.Join(sockdiag.DestroyOrphans(conn, a.Addresses), conn.Close())
 }
 
 // Mend comes before an Arrive that is repeated: it puts right what the last one may have left half done, and returns what is lost.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"path/filepath"
 	"slices"
@@ -97,27 +98,39 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 // So does the rest of a tree that has lost a process before it ran: the source has all of it.
 func (s *Shell) wasKilled(ctx context.Context) (bool, error) {
 	pids, err := s.group.Processes()
-	if err != nil || len(pids) == 0 {
-		return err == nil, err
-	}
-	if slices.Equal(pids, []int{s.plan.Init}) {
-		err = s.group.Thaw()
-		return err == nil, err
+	if err != nil {
+		return false, err
 	}
 	slices.Sort(pids)
-	missing := func(pid int) bool { _, found := slices.BinarySearch(pids, pid); return !found || dying(pid) }
-	if s.thawed || !slices.ContainsFunc(s.plan.Living, missing) {
+	missing := func(pid int) bool {
+		_, found := slices.BinarySearch(pids, pid)
+		return !found || procfs.Process{PID: pid}.Dying()
+	}
+	switch {
+	case len(pids) == 0 || slices.Equal(pids, []int{s.plan.Init}):
+		s.retract()
+		if err = s.group.Thaw(); errors.Is(err, fs.ErrNotExist) { // and Sweep takes it
+			err = nil
+		}
+	case !s.thawed && slices.ContainsFunc(s.plan.Living, missing):
+		s.retract()
+		err = s.kill(ctx)
+	default:
 		return false, nil
 	}
-	err = s.kill(ctx)
 	return err == nil, err
 }
 
-// dying reports a process that was killed. It stays in its group until its memory is freed, which can take seconds.
-func dying(pid int) bool {
-	p := procfs.Process{PID: pid}
-	stat, err := p.ThreadStat(p.Living())
-	return errors.Is(err, procfs.ErrGone) || err == nil && (stat.Killed || stat.Exiting())
+// retract has the plan of a shell that was killed before the thaw say that it never ran, while its group is there to show it.
+func (s *Shell) retract() {
+	if s.thawed || !s.plan.Committed {
+		return
+	}
+	s.plan.Committed, s.plan.Lost = false, []string{"it had taken over the sockets: connections may be broken, and files that came along stay there"}
+	if files := s.arrival.SocketFiles(); len(files) > 0 {
+		s.plan.Lost = append(s.plan.Lost, "these may be dead sockets there, and for the process, too, if the hosts share them: "+strings.Join(files, ", "))
+	}
+	_ = s.save() // else the next agent may take it for one that has run, unless the log has heard this one
 }
 
 // activate lets the sockets live, as long as the shell stands still: once it runs
@@ -166,15 +179,14 @@ func lostText(lost []string) string {
 // cleared says what is known of a shell that is gone, of which nothing is left.
 func (s *Shell) cleared() Ran {
 	r := s.attest()
-	if r.NeverRan && s.plan.Committed {
-		s.plan.Committed, s.plan.Lost = false, []string{"it had taken over the sockets: connections may be broken, and files that came along stay there"}
-		_ = s.save() // else the next agent takes it for one that has run, unless the log has heard this one
-	}
 	if r.NeverRan {
 		r.Detail = strings.Join(append([]string{r.Detail}, s.plan.Lost...), "; ")
 	}
 	if err := s.clear(); err != nil {
 		r.Detail += "; " + err.Error()
+	}
+	if r.NeverRan {
+		_ = s.arrival.Forget() // or the kernel does, in its time
 	}
 	return r
 }

@@ -268,7 +268,7 @@ func (s *Shell) enter(pid int) error {
 
 // Sweep removes the groups of processes that arrived and have ended or moved on
 // since. The kernel refuses to remove the others, and those that it refuses
-// otherwise are for the next time.
+// otherwise are for the next time. One that is frozen stays: it shows that a shell which was killed never ran.
 func (h *Host) Sweep() {
 	h.entry.Lock()
 	defer h.entry.Unlock()
@@ -278,8 +278,12 @@ func (h *Host) Sweep() {
 		return
 	}
 	for _, e := range entries {
-		if e.IsDir() {
-			_ = os.Remove(h.groups.Child(e.Name()).Dir())
+		group := h.groups.Child(e.Name())
+		if !e.IsDir() {
+			continue
+		}
+		if frozen, err := group.Frozen(); err == nil && !frozen {
+			_ = os.Remove(group.Dir())
 		}
 	}
 }
@@ -290,12 +294,17 @@ func (h *Host) SweepGuests() { _, _ = resource.SweepGuests() }
 // Recover takes up what an agent that died has left of a shell, by the plan
 // that was saved last. One that was not prepared is removed.
 func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*Shell, error) {
-	s := &Shell{host: h, config: Config{Migration: plan.Migration, Save: save}, plan: plan, group: freezer.At(plan.Group), thawed: plan.Committed}
-	killed, err := s.wasKilled(ctx)
+	s := &Shell{host: h, config: Config{Migration: plan.Migration, Save: save}, plan: plan, group: freezer.At(plan.Group)}
+	frozen, err := s.group.Frozen()
 	if err != nil {
 		return nil, err
 	}
+	s.thawed = plan.Committed && !frozen // nothing freezes this group again
 	if s.arrival, err = resource.LoadArrival(s.arrivalFile()); err != nil {
+		return nil, err
+	}
+	killed, err := s.wasKilled(ctx)
+	if err != nil {
 		return nil, err
 	}
 	if !plan.Prepared {

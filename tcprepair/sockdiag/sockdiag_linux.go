@@ -87,6 +87,30 @@ func Destroy(conn *netlink.Conn, e End, states ...uint8) error {
 	return end(conn, request)
 }
 
+// DestroyOrphans does that for all at some addresses of this host that have been closed, and have not heard the last of their peers.
+func DestroyOrphans(conn *netlink.Conn, at []netip.Addr) error {
+	const closed = 1<<unix.BPF_TCP_FIN_WAIT1 | 1<<unix.BPF_TCP_FIN_WAIT2 | 1<<unix.BPF_TCP_CLOSING | 1<<unix.BPF_TCP_LAST_ACK
+	const idAt, localAt, inodeAt = 4, 8, 68 // of struct inet_diag_msg
+	var errs []error
+	for family, addressBytes := range map[byte]int{unix.AF_INET: 4, unix.AF_INET6: 16} {
+		request := make([]byte, requestBytes)
+		request[0], request[1] = family, unix.IPPROTO_TCP
+		binary.NativeEndian.PutUint32(request[4:], closed)
+		all, err := conn.Execute(netlink.Message{Header: netlink.Header{Type: byFamily, Flags: netlink.Request | netlink.Dump}, Data: request})
+		errs = append(errs, err)
+		for _, m := range all {
+			if len(m.Data) < MessageBytes || binary.NativeEndian.Uint32(m.Data[inodeAt:]) != 0 {
+				continue
+			}
+			if local, _ := netip.AddrFromSlice(m.Data[localAt:][:addressBytes]); slices.Contains(at, local.Unmap()) {
+				copy(request[8:], m.Data[idAt:])
+				errs = append(errs, end(conn, request))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
 func end(conn *netlink.Conn, request []byte) error {
 	_, err := conn.Execute(netlink.Message{Header: netlink.Header{Type: destroy, Flags: netlink.Request | netlink.Acknowledge}, Data: request})
 	if err != nil && !errors.Is(err, unix.ENOENT) {
