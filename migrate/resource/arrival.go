@@ -16,7 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
-	"github.com/pagurus-project/pagurus/tcprepair/sockdiag"
+	"github.com/pagurus-project/pagurus/tcprepair/orphan"
 	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
 
@@ -136,16 +136,7 @@ func (a *Arrival) Discard() error {
 }
 
 // Forget ends what the kernel keeps, for minutes, of the connections of a tree that was killed after Arrive: it would be in the way of the next move.
-func (a *Arrival) Forget() error {
-	if len(a.Addresses) == 0 {
-		return nil
-	}
-	conn, err := sockdiag.Dial()
-	if err != nil {
-		return err
-	}
-	return errors.Join(sockdiag.DestroyOrphans(conn, a.Addresses), conn.Close())
-}
+func (a *Arrival) Forget() error { return orphan.DestroyAt(a.Addresses) }
 
 // Mend comes before an Arrive that is repeated: it puts right what the last one may have left half done, and returns what is lost.
 func (a *Arrival) Mend() (lost []error) {

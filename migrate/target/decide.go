@@ -181,12 +181,10 @@ func (s *Shell) cleared() Ran {
 	r := s.attest()
 	if r.NeverRan {
 		r.Detail = strings.Join(append([]string{r.Detail}, s.plan.Lost...), "; ")
+		_ = s.arrival.Forget() // or the kernel does, in its time
 	}
 	if err := s.clear(); err != nil {
 		r.Detail += "; " + err.Error()
-	}
-	if r.NeverRan {
-		_ = s.arrival.Forget() // or the kernel does, in its time
 	}
 	return r
 }

@@ -36,6 +36,29 @@ func Destroy(all []Ends) (err error) {
 	return err
 }
 
+// DestroyAt does that for all at some addresses. A kernel that would keep them for ever then is not asked: errors.ErrUnsupported.
+func DestroyAt(addresses []netip.Addr) error {
+	if len(addresses) == 0 {
+		return nil
+	}
+	if err := canDestroy(); err != nil {
+		return err
+	}
+	conn, err := sockdiag.Dial()
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	// One whose FIN is acknowledged meanwhile is replaced by a smaller socket (tcp_time_wait, net/ipv4/tcp_minisocks.c), which escapes.
+	const passes = 5
+	for range passes {
+		if found, err := sockdiag.DestroyOrphans(conn, addresses); found == 0 || err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // canDestroy tries it with a connection of our own. Some kernels before Linux 6.11 only empty the queues of one that was closed, and keep it
 // for ever (tcp_abort, net/ipv4/tcp.c).
 func canDestroy() error {

@@ -88,7 +88,8 @@ func Destroy(conn *netlink.Conn, e End, states ...uint8) error {
 }
 
 // DestroyOrphans does that for all at some addresses of this host that have been closed, and have not heard the last of their peers.
-func DestroyOrphans(conn *netlink.Conn, at []netip.Addr) error {
+// It returns how many it has found.
+func DestroyOrphans(conn *netlink.Conn, at []netip.Addr) (found int, err error) {
 	const closed = 1<<unix.BPF_TCP_FIN_WAIT1 | 1<<unix.BPF_TCP_FIN_WAIT2 | 1<<unix.BPF_TCP_CLOSING | 1<<unix.BPF_TCP_LAST_ACK
 	const idAt, localAt, inodeAt = 4, 8, 68 // of struct inet_diag_msg
 	var errs []error
@@ -105,10 +106,11 @@ func DestroyOrphans(conn *netlink.Conn, at []netip.Addr) error {
 			if local, _ := netip.AddrFromSlice(m.Data[localAt:][:addressBytes]); slices.Contains(at, local.Unmap()) {
 				copy(request[8:], m.Data[idAt:])
 				errs = append(errs, end(conn, request))
+				found++
 			}
 		}
 	}
-	return errors.Join(errs...)
+	return found, errors.Join(errs...)
 }
 
 func end(conn *netlink.Conn, request []byte) error {
