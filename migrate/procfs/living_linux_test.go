@@ -1,15 +1,23 @@
 package procfs
 
 import (
+	"os"
 	"os/exec"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
 
 // A process is dying from the moment of the signal on, and not only when it is gone.
 func TestDying(t *testing.T) {
-	cmd := exec.Command("sleep", "1000")
+	const role = "PAGURUS_TEST_DYING" // the guest kernels have no other program
+	if os.Getenv(role) != "" {
+		<-time.After(time.Minute)
+		return
+	}
+	cmd := exec.Command("/proc/self/exe", "-test.run=^TestDying$")
+	cmd.Env = append(os.Environ(), role+"=1")
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
