@@ -86,17 +86,15 @@ func (p Plan) settled() Plan {
 // locksOf is the part of an image that taking locks back needs.
 func locksOf(m *image.Image) *image.Image {
 	part := &image.Image{Version: m.Version, Files: make([]image.File, len(m.Files))}
-	for i := range m.Files {
-		part.Files[i].Locks, part.Files[i].Path = m.Files[i].Locks, m.Files[i].Path
-	}
 	locked := func(i image.Index) {
 		if id := m.Files[i].Identity; id != nil {
 			part.Files[i].Identity = &image.Identity{Device: id.Device, Inode: id.Inode}
 		}
 	}
 	for i := range m.Files {
+		part.Files[i].Locks, part.Files[i].Path = m.Files[i].Locks, m.Files[i].Path
 		if len(m.Files[i].Locks) > 0 {
-			locked(image.Index(i))
+			locked(i)
 		}
 	}
 	if resource.HasPassedLocks(m) { // these are found by what they are on their way in

@@ -262,7 +262,7 @@ func (m *Migration) mayHaveRun() {
 		return
 	}
 	m.plan.Unlocked, m.plan.Connections, m.plan.Looked = unlocked, nil, nil
-	_ = m.save() // the process does not wait for that
+	_ = m.save() // a failure is no reason for the process not to run
 }
 
 // lose notes what the process does not have any more, in the plan: another try, or another agent, does not come across it again.
@@ -278,7 +278,7 @@ func (m *Migration) lose(what string, lost ...error) {
 		m.plan.Lost += "; "
 	}
 	m.plan.Lost += what
-	_ = m.save() // the process does not wait for that
+	_ = m.save() // a failure is no reason for the process not to run
 }
 
 // leave moves the tree back to where it was, ends the tracking and lets go of

@@ -63,12 +63,14 @@ func (m *Migration) awaitSignalled() {
 	if len(m.plan.Signals) == 0 || m.signalsDue.IsZero() {
 		return
 	}
+	var delivered bool
 	select {
-	case delivered := <-m.signalled:
-		if delivered {
-			m.noteSignals(nil)
-		}
-	case <-time.After(max(time.Until(m.signalsDue), time.Second)): // never up at once: a word that waits is to win
+	case delivered = <-m.signalled:
+	case <-time.After(time.Until(m.signalsDue)):
+		delivered = len(m.signalled) > 0 && <-m.signalled // a word that has waited counts
+	}
+	if delivered {
+		m.noteSignals(nil)
 	}
 }
 

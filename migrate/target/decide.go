@@ -45,37 +45,11 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	}
 	start := time.Now()
 	var err error
-	if s.gone, err = s.wasKilled(ctx); err != nil {
-		return Ran{}, err
+	if s.gone, err = s.run(ctx, announce); err != nil {
+		return Ran{}, fmt.Errorf("resuming the process: %w", err)
 	}
 	if s.gone {
 		return s.cleared(), nil
-	}
-	again := s.plan.Committed
-	if !again {
-		s.plan.Committed = true
-		if err := s.save(); err != nil {
-			s.plan.Committed = false
-			return Ran{}, err
-		}
-	}
-	err = s.activate(again)
-	if err == nil {
-		err = s.admit()
-	}
-	if err == nil {
-		announce()
-		s.gone, err = s.wasKilled(ctx) // all that can take seconds, and the source still has the process
-	}
-	if err == nil && s.gone {
-		return s.cleared(), nil
-	}
-	if err == nil {
-		s.thawed = true
-		err = s.group.Thaw()
-	}
-	if err != nil {
-		return Ran{}, fmt.Errorf("resuming the process: %w", err)
 	}
 	s.tellRunning()
 	s.ranOnce()
@@ -92,6 +66,33 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 		}
 	}
 	return r, nil
+}
+
+// run takes a prepared shell up to its thaw, unless it is found killed.
+func (s *Shell) run(ctx context.Context, announce func()) (killed bool, err error) {
+	if killed, err = s.wasKilled(ctx); killed || err != nil {
+		return killed, err
+	}
+	again := s.plan.Committed
+	if !again {
+		s.plan.Committed = true
+		if err := s.save(); err != nil {
+			s.plan.Committed = false
+			return false, err
+		}
+	}
+	if !s.thawed { // else that has been done, and the sockets are the program's
+		s.activate(again)
+	}
+	if err := s.admit(); err != nil {
+		return false, err
+	}
+	announce()
+	if killed, err = s.wasKilled(ctx); killed || err != nil { // all that can take seconds, and the source still has the process
+		return killed, err
+	}
+	s.thawed = true
+	return false, s.group.Thaw()
 }
 
 // wasKilled reports whether nobody of the tree is left. The first process of its namespace, which may be frozen, goes then, too.
@@ -133,14 +134,8 @@ func (s *Shell) retract() {
 	_ = s.save() // else the next agent may take it for one that has run, unless the log has heard this one
 }
 
-// activate lets the sockets live, as long as the shell stands still: once it runs
-// that has been done, and they are the program's. What is lost with them is told, but no
-// reason for it not to run.
-func (s *Shell) activate(again bool) error {
-	frozen, err := s.group.Frozen()
-	if err != nil || !frozen {
-		return err
-	}
+// activate lets the sockets of a shell live that stands still. What is lost with them is told, but no reason for it not to run.
+func (s *Shell) activate(again bool) {
 	if again {
 		s.lose(s.arrival.Mend())
 	}
@@ -150,7 +145,6 @@ func (s *Shell) activate(again bool) error {
 	s.lose(s.arrival.ActivateCallers())
 	s.lose(s.publishFiles())
 	s.lose(s.arrival.Watch(s.plan.Init))
-	return nil
 }
 
 // maxLost is more than a result shows.
@@ -165,7 +159,7 @@ func (s *Shell) lose(lost []error) {
 		}
 	}
 	if len(s.plan.Lost) > before {
-		_ = s.save() // the process does not wait for that
+		_ = s.save() // a failure is no reason for the process not to run
 	}
 }
 

@@ -44,7 +44,7 @@ func (s *Shell) takeQueues() (lost []error) {
 	s.arrival.Ahead = nil
 	defer func() { // the source says it once, and the next agent would end those of which it hears nothing
 		s.arrival.Waiting = 0
-		_ = s.arrival.Save(s.arrivalFile()) // the process does not wait for that
+		_ = s.arrival.Save(s.arrivalFile()) // a failure is no reason for the process not to run
 	}()
 	queues, err := s.askForQueues()
 	if err == nil {
