@@ -3,8 +3,11 @@ package e2e
 // In these tests it is not a daemon that is killed, but a copy of the process that stands still.
 
 import (
+	"context"
 	"encoding/binary"
 	"fmt"
+	"io"
+	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -48,19 +51,68 @@ func TestShellKilledLate(t *testing.T) {
 			f.begin("--pids", c.pids)
 			f.await("the migration to be held", f.isHeld)
 			f.killCopy("host-b")
-			f.removeSocketFile("host-b")
 			if c.agent {
 				f.await("the agent to be back", f.kill(destination))
 			}
 			f.letGo()
 			f.judge([]migrate.State{migrate.StateReverted})
-			if r := f.report(); !strings.Contains(r.Reason, "connections may be broken") || !strings.Contains(r.Reason, f.unix) {
+			if r := f.report(); !strings.Contains(r.Reason, "connections may be broken") {
 				t.Errorf("the result says %q", r.Reason)
 			}
 			f.mustHaveNoOrphans("host-b")
 			_, _ = f.clients.End(), f.silent.End() // as they are
 			f.clients, f.silent = nil, dialAll(f.ctx, t, netip.AddrPortFrom(alongFault.Addr(), 7351), 3)
 			f.end()
+		})
+	}
+}
+
+// TestShellKilledShared: on a file system that the hosts share, the path of its unix socket leads to the process again, and goes along later.
+func TestShellKilledShared(t *testing.T) {
+	need(t, "python3")
+	const program = `import socket, sys
+s = socket.socket(socket.AF_UNIX)
+s.bind(sys.argv[1]), s.listen()
+print("ready", flush=True)
+while True:
+    with s.accept()[0] as c: c.send(socket.gethostname().encode())`
+	for _, dies := range []bool{false, true} {
+		t.Run(fmt.Sprint("the agent, too: ", dies), func(t *testing.T) {
+			ctx, dir := limit(t, 90*time.Second), t.TempDir()
+			f := &fault{t: t, ctx: ctx, process: start(ctx, t, "host-a", "python3", "-c", program, filepath.Join(dir, "s"), "$ASK")}
+			mustEnd := func(state migrate.State, on string) {
+				t.Helper()
+				r := settled(ctx, t, f.id)
+				if r.State != state {
+					t.Fatalf("the migration is %s (%s)", r.State, r.Reason)
+				}
+				if state == migrate.StateDone {
+					f.process.Arrived(r)
+				}
+				conn, err := net.Dial("unix", filepath.Join(dir, "s"))
+				if err != nil {
+					t.Fatalf("%s: %v", state, err)
+				}
+				defer conn.Close()
+				defer context.AfterFunc(ctx, func() { conn.Close() })()
+				if said, err := io.ReadAll(conn); err != nil || string(said) != on {
+					t.Errorf("%s: it says %q, %v", state, said, err)
+				}
+				if left, err := os.ReadDir(dir); err != nil || len(left) != 1 {
+					t.Errorf("%s: there are %v, %v", state, left, err)
+				}
+			}
+			f.holdAt("host-b", "announced")
+			f.begin()
+			f.await("the migration to be held", f.isHeld)
+			f.killCopy("host-b")
+			if dies {
+				f.await("the agent to be back", f.kill(destination))
+			}
+			f.letGo()
+			mustEnd(migrate.StateReverted, "host-a")
+			f.begin()
+			mustEnd(migrate.StateDone, "host-b")
 		})
 	}
 }
@@ -100,7 +152,6 @@ func TestFrozenCopyKilled(t *testing.T) {
 			mustServe(t, f.clients, func() {
 				f.await("the migration to be held", f.isHeld)
 				f.killCopy("host-a")
-				f.removeSocketFile("host-a")
 				f.letGo()
 				f.judge([]migrate.State{migrate.StateDone})
 			})
@@ -119,14 +170,6 @@ func (f *fault) mustHaveNoOrphans(name string) {
 		if left := closed.FindAll(sockets, -1); err != nil || len(left) > 0 {
 			f.t.Errorf("%s still has %s, %v", name, left, err)
 		}
-	}
-}
-
-// removeSocketFile removes what stays as after any kill -9: it could soon be that of a server which is started in its place.
-func (f *fault) removeSocketFile(name string) {
-	f.t.Helper()
-	if err := os.Remove(filepath.Join(f.root(name), f.unix)); err != nil {
-		f.t.Error(err)
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/fxamacker/cbor/v2"
@@ -116,27 +115,32 @@ func (a *Arrival) empty() bool {
 // Stages reports something that others can see before it is decided.
 func (a *Arrival) Stages() bool { return len(a.Names) > 0 || len(a.Logs) > 0 }
 
-// SocketFiles are the paths at which Arrive puts unix sockets.
-func (a *Arrival) SocketFiles() (paths []string) {
-	for i := range a.Names {
-		if s := &a.Names[i].Staged; len(s.Base) > 0 {
-			paths = append(paths, filepath.Join(string(s.Dir), string(s.Base)))
-		}
-	}
-	return paths
-}
-
 // Discard takes away what stands ready for an arrival that will not be. It may be repeated.
 func (a *Arrival) Discard() error {
-	var errs []error
-	for i := range a.Names {
-		errs = append(errs, a.Names[i].Staged.Discard())
-	}
-	return errors.Join(append(errs, removeLogs(a.Logs))...)
+	return errors.Join(append(a.Settle(), removeLogs(a.Logs))...)
 }
 
-// Forget ends what the kernel keeps, for minutes, of the connections of a tree that was killed after Arrive: it would be in the way of the next move.
-func (a *Arrival) Forget() error { return orphan.DestroyAt(a.Addresses) }
+// Settle lets go of what Arrive has kept for Withdraw, when the processes run. It may be repeated. What could not be removed is returned.
+func (a *Arrival) Settle() (left []error) {
+	for i := range a.Names {
+		if err := a.Names[i].Staged.Discard(); err != nil {
+			left = append(left, err)
+		}
+	}
+	return left
+}
+
+// Withdraw comes before Discard for a tree that was killed after Arrive, and has never run. The paths of its unix sockets lead
+// where they did before. What the kernel keeps of its connections, for minutes, is ended: it would be in the way of the next move.
+// It may be repeated.
+func (a *Arrival) Withdraw() error {
+	_ = orphan.DestroyAt(a.Addresses) // or the kernel does, in its time
+	var errs []error
+	for i := range a.Names {
+		errs = append(errs, a.Names[i].Staged.Withdraw())
+	}
+	return errors.Join(errs...)
+}
 
 // Mend comes before an Arrive that is repeated: it puts right what the last one may have left half done, and returns what is lost.
 func (a *Arrival) Mend() (lost []error) {

@@ -358,3 +358,12 @@ func RemoveSocketFiles(all []image.SocketFile) error {
 	}
 	return errors.Join(errs...)
 }
+
+// RemoveDeadSocketFiles does that when their sockets are closed already.
+func RemoveDeadSocketFiles(all []image.SocketFile) error {
+	var errs []error
+	for _, f := range all {
+		errs = append(errs, unixsock.RemoveIfDead(f.Path, f.Device, f.Inode))
+	}
+	return errors.Join(errs...)
+}

@@ -40,8 +40,8 @@ func (m *Migration) dispose(ctx context.Context) error {
 		return fmt.Errorf("disposing of the source's copy: %w", err)
 	}
 	errs := []error{m.forwardSignals(ctx)}
-	if !m.killing && len(m.processes) == len(m.plan.Processes) && !slices.ContainsFunc(m.processes, (*process).exited) {
-		// As long as the sockets are open no other file is taken for theirs.
+	whole := !m.killing && len(m.processes) == len(m.plan.Processes) && !slices.ContainsFunc(m.processes, (*process).exited)
+	if whole { // as long as the sockets are open no other file is taken for theirs
 		errs = append(errs, resource.RemoveSocketFiles(m.plan.SocketFiles))
 	}
 	errs = append(errs, m.plan.IPC.Remove()) // before the end of the copy undoes anything in them
@@ -70,6 +70,9 @@ func (m *Migration) dispose(ctx context.Context) error {
 			continue
 		}
 		errs = append(errs, p.release(), p.awaitExit(ctx))
+	}
+	if !whole {
+		errs = append(errs, resource.RemoveDeadSocketFiles(m.plan.SocketFiles))
 	}
 	errs = append(errs, resource.RemoveSegments(m.plan.Segments), resource.RemovePosixMemory(m.plan.PosixMemory))
 	if m.staying != nil { // nobody listens any more: who has connected meanwhile is told so at once

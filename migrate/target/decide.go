@@ -54,6 +54,8 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	s.tellRunning()
 	s.ranOnce()
 	now := time.Now()
+	_ = s.save() // that it was thawed: or the next agent goes by the group
+	s.lose(s.arrival.Settle())
 	s.lose(s.arrival.Remember())
 	r := Ran{Detail: lostText(s.plan.Lost)}
 	s.tidy()
@@ -81,7 +83,7 @@ func (s *Shell) run(ctx context.Context, announce func()) (killed bool, err erro
 			return false, err
 		}
 	}
-	if !s.thawed { // else that has been done, and the sockets are the program's
+	if !s.plan.Thawed { // else that has been done, and the sockets are the program's
 		s.activate(again)
 	}
 	if err := s.admit(); err != nil {
@@ -91,7 +93,7 @@ func (s *Shell) run(ctx context.Context, announce func()) (killed bool, err erro
 	if killed, err = s.wasKilled(ctx); killed || err != nil { // all that can take seconds, and the source still has the process
 		return killed, err
 	}
-	s.thawed = true
+	s.plan.Thawed = true
 	return false, s.group.Thaw()
 }
 
@@ -107,13 +109,13 @@ func (s *Shell) wasKilled(ctx context.Context) (bool, error) {
 		_, found := slices.BinarySearch(pids, pid)
 		return !found || procfs.Process{PID: pid}.Dying()
 	}
+	nobody := len(pids) == 0 || slices.Equal(pids, []int{s.plan.Init})
 	switch {
-	case len(pids) == 0 || slices.Equal(pids, []int{s.plan.Init}):
-		s.retract()
+	case s.plan.Thawed && nobody:
 		if err = s.group.Thaw(); errors.Is(err, fs.ErrNotExist) { // and Sweep takes it
 			err = nil
 		}
-	case !s.thawed && slices.ContainsFunc(s.plan.Living, missing):
+	case !s.plan.Thawed && (nobody || slices.ContainsFunc(s.plan.Living, missing)):
 		s.retract()
 		err = s.kill(ctx)
 	default:
@@ -124,13 +126,11 @@ func (s *Shell) wasKilled(ctx context.Context) (bool, error) {
 
 // retract has the plan of a shell that was killed before the thaw say that it never ran, while its group is there to show it.
 func (s *Shell) retract() {
-	if s.thawed || !s.plan.Committed {
+	if !s.plan.Committed {
 		return
 	}
-	s.plan.Committed, s.plan.Lost = false, []string{"it had taken over the sockets: connections may be broken, and files that came along stay there"}
-	if files := s.arrival.SocketFiles(); len(files) > 0 {
-		s.plan.Lost = append(s.plan.Lost, "these may be dead sockets there, and for the process, too, if the hosts share them: "+strings.Join(files, ", "))
-	}
+	s.plan.Committed, s.plan.Retracted = false, true
+	s.plan.Lost = []string{"it had taken over the sockets: connections may be broken, and files that came along stay there"}
 	_ = s.save() // else the next agent may take it for one that has run, unless the log has heard this one
 }
 
@@ -175,7 +175,6 @@ func (s *Shell) cleared() Ran {
 	r := s.attest()
 	if r.NeverRan {
 		r.Detail = strings.Join(append([]string{r.Detail}, s.plan.Lost...), "; ")
-		_ = s.arrival.Forget() // or the kernel does, in its time
 	}
 	if err := s.clear(); err != nil {
 		r.Detail += "; " + err.Error()
@@ -185,7 +184,11 @@ func (s *Shell) cleared() Ran {
 
 // clear takes away what stood ready, if it is still there.
 func (s *Shell) clear() error {
-	err := errors.Join(s.early.Close(), s.arrival.Discard())
+	err := s.early.Close()
+	if s.plan.Retracted {
+		err = errors.Join(err, s.arrival.Withdraw())
+	}
+	err = errors.Join(err, s.arrival.Discard())
 	if s.plan.Committed { // it may have run, and an agent died just before
 		err = errors.Join(append(s.publishFiles(), err)...)
 	} else {
@@ -233,7 +236,7 @@ func (s *Shell) ranOnce() {
 
 // attest says what is known of a shell that is gone.
 func (s *Shell) attest() Ran {
-	if s.thawed {
+	if s.plan.Thawed {
 		return Ran{Detail: "it has ended since"}
 	}
 	return Ran{NeverRan: true, Detail: "the shell is gone"}

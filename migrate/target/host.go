@@ -187,6 +187,10 @@ type Plan struct {
 	Prepared  bool   `json:"prepared"`  // everything is built, frozen, and does not depend on the agent
 	Committed bool   `json:"committed"` // it may have run
 	Holds     bool   `json:"addresses"` // packets (held.go); plans that earlier agents have left call it so
+	// Thawed says that it was let run. This alone is written afterwards: the process does not stand still for it.
+	Thawed bool `json:"thawed,omitempty"`
+	// Retracted says that it was Committed, and killed before the thaw.
+	Retracted bool `json:"retracted,omitempty"`
 	// Living are the processes that were prepared, of PIDs. If one is killed before they run, none does.
 	Living []int `json:"living,omitempty"`
 	// Init is the first process of the PID namespace that is made for it; 0: none is.
@@ -299,7 +303,7 @@ func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*
 	if err != nil {
 		return nil, err
 	}
-	s.thawed = plan.Committed && !frozen // nothing freezes this group again
+	s.plan.Thawed = plan.Thawed || plan.Committed && !frozen // nothing of ours freezes this group again
 	if s.arrival, err = resource.LoadArrival(s.arrivalFile()); err != nil {
 		return nil, err
 	}

@@ -56,3 +56,33 @@ while not os.path.exists(sys.argv[1]): time.sleep(0.01)`, filepath.Join(dir, "en
 		t.Errorf("the next agent says %+v", a)
 	}
 }
+
+// Nor of a tree that has run and lost a process, if root freezes its group while no agent runs.
+func TestRanAndFrozen(t *testing.T) {
+	dir := t.TempDir()
+	host, log := newSource(t), filepath.Join(dir, "log")
+	pid := startProgram(t, log, needPython(t), "-c", `import os, sys, time
+if os.fork():
+    print("ready", flush=True)
+    os.wait()
+    print("alone", flush=True)
+    time.sleep(1000)
+while not os.path.exists(sys.argv[1]): time.sleep(0.01)`, filepath.Join(dir, "end"))
+	awaitText(t, log, "ready\n")
+	d := move(t, host, pid, migrate.Options{}.WithDefaults())
+	if err := os.WriteFile(filepath.Join(dir, "end"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	awaitText(t, log, "ready\nalone\n")
+	group := freezer.At(filepath.Join(d.groups, "test"))
+	if err := group.Freeze(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	d.do(order{Do: "recover"})
+	if a := d.do(order{Do: "commit"}); a.Error != "" || a.Ran.NeverRan || a.Ran.Detail != "" {
+		t.Errorf("the next agent says %+v", a)
+	}
+	if pids, err := group.Processes(); err != nil || len(pids) != 1 {
+		t.Errorf("there are %v, %v", pids, err)
+	}
+}

@@ -60,7 +60,6 @@ type Shell struct {
 	queues    chan *image.AcceptQueues  // takes what does
 
 	conn    net.Conn
-	thawed  bool           // or may have been, by an agent before this one
 	signals sync.WaitGroup // the goroutine that takes forwarded signals
 
 	stateReceived time.Time

@@ -17,7 +17,8 @@
 //	Plan       DIR, and a name for the staging directory: nothing is made yet
 //	Bind       DIR/.pagurus-RANDOM/...  ◀─ the thread's root, and the new socket's file
 //	           DIR/sock                 ◀─ the running source's: it gets the connections
-//	Publish    DIR/.pagurus-RANDOM/... ──rename(2)──▶ DIR/sock; the rest is removed
+//	Publish    DIR/.pagurus-RANDOM/... ──rename(2)──▶ DIR/sock; the rest is removed, but a link to what was there
+//	Withdraw   DIR/sock is what it was, if the new socket is closed before its time has come after all
 //	Discard    the staging directory is removed, DIR/sock is left alone
 //
 // Where the name leads at the source, by way of links, ".." or a working
@@ -26,7 +27,7 @@
 // file is to be is a question of its own, which [FileOf] answers.
 //
 // A [Staged] is data. Write it down before Bind, and again after it (which adds
-// what file it is); Publish and Discard can be repeated, also by another process.
+// what file it is); Publish, Withdraw and Discard can be repeated, also by another process.
 //
 // # Whom it trusts
 //

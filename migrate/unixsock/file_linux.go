@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -80,8 +81,11 @@ func FileOf(fd int) (File, error) {
 	if err != nil {
 		return File{}, fmt.Errorf("looking for the file of a unix socket: %w", err)
 	}
-	if reaches, err := Reaches(path, f.Device, f.Inode); err == nil && reaches {
-		f.Path = path
+	for _, path := range []string{path, strings.TrimSuffix(path, " (deleted)")} { // and was put back: see Staged.Withdraw
+		if reaches, err := Reaches(path, f.Device, f.Inode); err == nil && reaches {
+			f.Path = path
+			break
+		}
 	}
 	return f, nil
 }
@@ -128,6 +132,41 @@ func RemoveIfSame(path string, device, inode uint64) error {
 		return nil
 	}
 	return wrap(unix.Unlinkat(parent, base, 0))
+}
+
+// RemoveIfDead does that for the file of a socket that is closed, whose inode another one's may have got since: it stays if a socket
+// of this machine is bound to it.
+func RemoveIfDead(path string, device, inode uint64) error {
+	file, err := os.OpenFile(path, unix.O_PATH|unix.O_NOFOLLOW, 0) // and keeps the inode from others
+	if leadsNowhere(err) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("removing a socket: %w", err)
+	}
+	defer file.Close()
+	if dead, err := isDead(file, device, inode); !dead {
+		return err
+	}
+	return RemoveIfSame(path, device, inode)
+}
+
+// isDead reports whether a file is that of this socket, and nobody is bound to it. A datagram socket asks: a listener does not hear
+// of it, and only where there is nobody it is refused (unix_find_bsd, net/unix/af_unix.c).
+func isDead(file *os.File, device, inode uint64) (bool, error) {
+	var st unix.Stat_t
+	if err := unix.Fstat(int(file.Fd()), &st); err != nil {
+		return false, &os.PathError{Op: "stat", Path: file.Name(), Err: err}
+	}
+	if !isSocket(&st, device, inode) {
+		return false, nil
+	}
+	probe, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return false, fmt.Errorf("asking who is at %s: %w", file.Name(), err)
+	}
+	defer unix.Close(probe)
+	return errors.Is(connectTo(probe, fmt.Appendf(nil, "/proc/self/fd/%d", file.Fd())), unix.ECONNREFUSED), nil
 }
 
 func leadsNowhere(err error) bool {

@@ -163,9 +163,6 @@ func TestPublish(t *testing.T) {
 			if !reached(t, typ, name, fd) {
 				t.Error("afterwards: the new one is not reached")
 			}
-			if diff := cmp.Diff([]string{"s"}, entries(t, dir)); diff != "" {
-				t.Error(diff)
-			}
 		}
 		if got := nameOf(t, fd); got != name+"\x00" {
 			t.Errorf("afterwards: the name is %q", got)
@@ -181,6 +178,53 @@ func TestPublish(t *testing.T) {
 		check(t, s.Discard())
 		if !reached(t, typ, name, fd) {
 			t.Error("at the end: the new one is not reached")
+		}
+		if diff := cmp.Diff([]string{"s"}, entries(t, dir)); diff != "" {
+			t.Error(diff)
+		}
+	}
+}
+
+// TestWithdraw: the socket that was replaced is reached again, and knows its path for the next move.
+func TestWithdraw(t *testing.T) {
+	needRoot(t)
+	for _, publishes := range []int{0, 1, 2} {
+		dir := t.TempDir()
+		old := listening(t, unix.SOCK_STREAM, dir+"/s", 5)
+		fd, s := staged(t, unix.SOCK_STREAM, "s", dir)
+		alone, first := staged(t, unix.SOCK_DGRAM, "first", dir)
+		for range publishes {
+			check(t, errors.Join(s.Publish(), first.Publish()))
+		}
+		closeSocket(t, fd)
+		closeSocket(t, alone)
+		for range 2 {
+			check(t, errors.Join(s.Withdraw(), s.Withdraw(), first.Withdraw(), s.Discard(), first.Discard()))
+			if diff := cmp.Diff([]string{"s"}, entries(t, dir)); diff != "" {
+				t.Error(diff)
+			}
+			if f := must(FileOf(old)); f.Path != dir+"/s" || !reached(t, unix.SOCK_STREAM, dir+"/s", old) {
+				t.Errorf("after %d times the old one is at %q, or not reached", publishes, f.Path)
+			}
+		}
+	}
+}
+
+// A server that was started in its place stays, also if its file has got the same inode.
+func TestWithdrawSpares(t *testing.T) {
+	needRoot(t)
+	for _, typ := range []int{unix.SOCK_STREAM, unix.SOCK_SEQPACKET, unix.SOCK_DGRAM} {
+		dir := t.TempDir()
+		bound(t, typ, dir+"/s")
+		fd, s := staged(t, typ, "s", dir)
+		check(t, s.Publish())
+		closeSocket(t, fd)
+		check(t, os.Remove(dir+"/s"))
+		other := bound(t, typ, dir+"/s")
+		s.Inode = must(FileOf(other)).Inode
+		checkIs(t, "over another one", s.Withdraw(), fs.ErrExist)
+		if f := must(FileOf(other)); f.Path == "" {
+			t.Errorf("one of type %d has lost its file", typ)
 		}
 	}
 }
