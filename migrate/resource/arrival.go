@@ -132,14 +132,15 @@ func (a *Arrival) Settle() (left []error) {
 
 // Withdraw comes before Discard for a tree that was killed after Arrive, and has never run. The paths of its unix sockets lead
 // where they did before. What the kernel keeps of its connections, for minutes, is ended: it would be in the way of the next move.
-// It may be repeated.
-func (a *Arrival) Withdraw() error {
+// It may be repeated. What is lost, or may be, is returned.
+func (a *Arrival) Withdraw() (lost []error) {
 	_ = orphan.DestroyAt(a.Addresses) // or the kernel does, in its time
-	var errs []error
 	for i := range a.Names {
-		errs = append(errs, a.Names[i].Staged.Withdraw())
+		if err := a.Names[i].withdraw(); err != nil {
+			lost = append(lost, err)
+		}
 	}
-	return errors.Join(errs...)
+	return lost
 }
 
 // Mend comes before an Arrive that is repeated: it puts right what the last one may have left half done, and returns what is lost.

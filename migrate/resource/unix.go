@@ -316,7 +316,25 @@ func stage(s *image.Socket, along *Stage, limit *rights.Limit) (unixsock.Staged,
 type Name struct {
 	Socket image.Index
 	Staged unixsock.Staged
-	Along  bool // its directory comes along: where that was staged there is nothing once it is in its place
+	Along  bool   // its directory comes along: where that was staged there is nothing once it is in its place
+	Path   []byte // of its file in the end; empty: it has none
+}
+
+func (n *Name) withdraw() error {
+	if len(n.Path) == 0 {
+		return nil
+	}
+	path := string(n.Path)
+	if n.Along {
+		return unixsock.RemoveIfDead(path, n.Staged.Device, n.Staged.Inode)
+	}
+	if err := n.Staged.Withdraw(); err != nil {
+		return err
+	}
+	if _, err := os.Lstat(path); err != nil {
+		return fmt.Errorf("no socket is at %s there, nor for the process if the hosts share that", path)
+	}
+	return nil
 }
 
 // isBound reports a socket that is bound: one that was accepted only tells its listener's name.
@@ -334,7 +352,11 @@ func names(m *image.Image, along *Stage, limit *rights.Limit) ([]Name, error) {
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, Name{i, staged, s.File != nil && along.comes(filepath.Dir(s.File.Path))})
+		name := Name{Socket: i, Staged: staged}
+		if s.File != nil {
+			name.Along, name.Path = along.comes(filepath.Dir(s.File.Path)), []byte(s.File.Path)
+		}
+		all = append(all, name)
 	}
 	return all, nil
 }
@@ -359,11 +381,24 @@ func RemoveSocketFiles(all []image.SocketFile) error {
 	return errors.Join(errs...)
 }
 
-// RemoveDeadSocketFiles does that when their sockets are closed already.
+// RemoveDeadSocketFiles does that when their sockets are closed already. Where other hosts make files, theirs could not be told from these.
 func RemoveDeadSocketFiles(all []image.SocketFile) error {
 	var errs []error
 	for _, f := range all {
-		errs = append(errs, unixsock.RemoveIfDead(f.Path, f.Device, f.Inode))
+		if !isShared(f.Path) {
+			errs = append(errs, unixsock.RemoveIfDead(f.Path, f.Device, f.Inode))
+		}
 	}
 	return errors.Join(errs...)
+}
+
+// isShared reports a file on a file system of a kind that several machines mount (statfs(2)).
+func isShared(path string) bool {
+	const gfs2, lustre, gpfs = 0x01161970, 0x0bd00bd0, 0x47504653
+	kinds := []int64{
+		unix.NFS_SUPER_MAGIC, unix.CIFS_SUPER_MAGIC, unix.SMB2_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, unix.FUSE_SUPER_MAGIC, unix.V9FS_MAGIC,
+		unix.OCFS2_SUPER_MAGIC, gfs2, lustre, gpfs,
+	}
+	var st unix.Statfs_t
+	return unix.Statfs(path, &st) == nil && slices.Contains(kinds, st.Type)
 }

@@ -117,7 +117,9 @@ func (s *Shell) wasKilled(ctx context.Context) (bool, error) {
 		}
 	case !s.plan.Thawed && (nobody || slices.ContainsFunc(s.plan.Living, missing)):
 		s.retract()
-		err = s.kill(ctx)
+		if err = s.kill(ctx); err == nil && s.plan.Retracted {
+			s.lose(s.arrival.Withdraw())
+		}
 	default:
 		return false, nil
 	}
@@ -184,11 +186,7 @@ func (s *Shell) cleared() Ran {
 
 // clear takes away what stood ready, if it is still there.
 func (s *Shell) clear() error {
-	err := s.early.Close()
-	if s.plan.Retracted {
-		err = errors.Join(err, s.arrival.Withdraw())
-	}
-	err = errors.Join(err, s.arrival.Discard())
+	err := errors.Join(s.early.Close(), s.arrival.Discard())
 	if s.plan.Committed { // it may have run, and an agent died just before
 		err = errors.Join(append(s.publishFiles(), err)...)
 	} else {
@@ -247,6 +245,11 @@ func (s *Shell) attest() Ran {
 func (s *Shell) Release(ctx context.Context) error {
 	if s.plan.Committed {
 		return errors.New("the process runs here: it cannot be removed")
+	}
+	if s.plan.Retracted && !s.gone { // not all of it could be killed, so nothing was withdrawn
+		if _, err := s.wasKilled(ctx); err != nil {
+			return err
+		}
 	}
 	errs := []error{s.closeOurs(), s.kill(ctx), s.clear()}
 	s.gone = true

@@ -186,102 +186,6 @@ func (s Staged) open() (*os.Root, error) {
 	return root, nil
 }
 
-// Publish puts the file in its place and removes the rest; if it replaces another
-// socket's, it keeps that for [Staged.Withdraw], until Discard. From then on connections reach this socket. What is there
-// already and no socket is left alone (fs.ErrExist). A second call after one that
-// succeeded, or did so half, is no error; as long as Inode was not written down,
-// any socket at the place is taken for that of the first one.
-func (s Staged) Publish() error {
-	if len(s.Base) == 0 {
-		return s.Discard() // there is none
-	}
-	keeps, err := s.publish()
-	if err == nil && !keeps {
-		err = s.remove()
-	}
-	if err != nil {
-		return fmt.Errorf("putting a unix socket at %s: %w", s.Path(), err)
-	}
-	return nil
-}
-
-// replaced is where, in Dir, the file is kept that Publish has replaced. No name leads there but by chance.
-func (s Staged) replaced() string { return path.Join(s.Stage, s.Stage) }
-
-func (s Staged) publish() (keeps bool, err error) {
-	root, err := s.open()
-	if err != nil {
-		return false, err
-	}
-	defer root.Close()
-	if err := s.put(root); err != nil {
-		return false, err
-	}
-	_, err = root.Lstat(s.replaced())
-	return err == nil, nil
-}
-
-func (s Staged) put(root *os.Root) error {
-	_, file, err := walk(s.Name)
-	if err != nil {
-		return err
-	}
-	there, err := root.Lstat(string(s.Base))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	from := path.Join(s.Stage, file)
-	staged, err := root.Lstat(from)
-	switch {
-	case errors.Is(err, fs.ErrNotExist) && there != nil && s.is(there):
-		return nil // by an earlier call
-	case err != nil:
-		return err
-	case !s.is(staged):
-		return fmt.Errorf("another file was put at %s: %w", from, fs.ErrExist)
-	case there != nil && there.Mode().Type() != fs.ModeSocket:
-		return fmt.Errorf("what is there is no socket: %w", fs.ErrExist)
-	case there != nil && len(s.Replaces) > 0 && !slices.Contains(s.Replaces, there.Sys().(*syscall.Stat_t).Uid):
-		return fmt.Errorf("another user's socket is there: %w", fs.ErrExist)
-	case there != nil:
-		_ = root.Link(string(s.Base), s.replaced()) // or an earlier call has, or the file system has no links
-	}
-	return root.Rename(from, string(s.Base))
-}
-
-// Withdraw undoes Publish when the socket is closed: the file that was replaced is in its place again, which on a shared file system
-// is that of a socket that goes on. If none was, or the file system has no hard links, none is. It may be repeated, and Discard comes
-// after it. What somebody else has put there since stays (fs.ErrExist, if it is in the way).
-func (s Staged) Withdraw() error {
-	if len(s.Base) == 0 {
-		return nil
-	}
-	if err := s.withdraw(); err != nil && !leadsNowhere(err) && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("giving %s back to the unix socket that had it: %w", s.Path(), err)
-	}
-	return nil
-}
-
-func (s Staged) withdraw() error {
-	root, err := s.open()
-	if err != nil {
-		return err
-	}
-	defer root.Close()
-	if err := RemoveIfDead(s.Path(), s.Device, s.Inode); err != nil {
-		return err
-	}
-	replaced, err := root.Lstat(s.replaced())
-	if err != nil {
-		return err
-	}
-	err = root.Link(s.replaced(), string(s.Base)) // which replaces nothing
-	if there, _ := root.Lstat(string(s.Base)); there != nil && os.SameFile(there, replaced) {
-		return nil
-	}
-	return err
-}
-
 // is reports whether a file is the socket's, as far as that is known.
 func (s Staged) is(info fs.FileInfo) bool {
 	if info.Mode().Type() != fs.ModeSocket {
@@ -332,7 +236,7 @@ func (s Staged) empty(stage *os.Root) error {
 	if err != nil {
 		return err
 	}
-	if err := stage.Remove(s.Stage); err != nil && !errors.Is(err, fs.ErrNotExist) { // see replaced
+	if err := stage.Remove(s.Stage); err != nil && !errors.Is(err, fs.ErrNotExist) { // what Publish has kept
 		return err
 	}
 	for _, name := range slices.Backward(append(dirs, file)) {

@@ -210,6 +210,28 @@ func TestWithdraw(t *testing.T) {
 	}
 }
 
+// The owner of the directory cannot have root link a file for him, nor take one out of a directory that is closed to him.
+func TestStageForged(t *testing.T) {
+	needRoot(t)
+	for name, forge := range map[string]func(dir, stage string) error{
+		"his own": func(_, stage string) error { return errors.Join(os.Mkdir(stage, 0o700), os.Chown(stage, 4711, 0)) },
+		"a link": func(dir, stage string) error {
+			return errors.Join(os.Mkdir(dir+"/roots", 0o700), os.Symlink("roots", stage))
+		},
+	} {
+		dir := t.TempDir()
+		s := must(Plan([]byte("s"), dir)) // which takes any socket for its own
+		stage := filepath.Join(dir, s.Stage)
+		check(t, forge(dir, stage))
+		check(t, errors.Join(unix.Mknod(stage+"/s", unix.S_IFSOCK, 0), unix.Mknod(stage+"/"+s.Stage, unix.S_IFSOCK, 0)))
+		checkIs(t, name+", withdrawing", s.Withdraw(), fs.ErrPermission)
+		checkIs(t, name+", publishing", s.Publish(), fs.ErrPermission)
+		if _, err := os.Lstat(dir + "/s"); err == nil {
+			t.Errorf("%s: a file has come out", name)
+		}
+	}
+}
+
 // A server that was started in its place stays, also if its file has got the same inode.
 func TestWithdrawSpares(t *testing.T) {
 	needRoot(t)
