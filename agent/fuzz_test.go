@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
@@ -31,8 +32,7 @@ type order struct {
 	request proto.Message
 }
 
-// wholeMove are the orders of a move with a service address, and some beside it. Those that look at the real machine, or run a
-// program, are left out.
+// wholeMove are the orders of a move with a service address, and some beside it.
 func wholeMove(t testing.TB) []order {
 	t.Helper()
 	ref, token, addresses := &migratev1.Ref{Migration: "m", Epoch: 5}, []byte("0123456789abcdef"), []string{"10.0.0.7/24"}
@@ -60,17 +60,25 @@ func wholeMove(t testing.TB) []order {
 }
 
 // FuzzOrders puts any order into a move, after some of its steps, and goes on with the others. The order is answered by what can be
-// sent; if it is not understood it changes nothing; and the next agents can read the journals.
+// sent; if it is not understood it changes nothing; and the next agents can read the journals. What is said in Talk, a stream,
+// is package checkpoint's to try.
 func FuzzOrders(f *testing.F) {
 	steps := wholeMove(f)
-	for i, o := range steps {
-		f.Add(uint8(i), uint8(i), o.to == 1, marshal(f, o.request))
+	methods := migratev1.Agent_ServiceDesc.Methods
+	for i, m := range methods {
+		f.Add(uint8(0), uint8(i), false, []byte(nil))
+		for at, o := range steps {
+			if o.method == m.MethodName {
+				f.Add(uint8(at), uint8(i), o.to == 1, marshal(f, o.request))
+			}
+		}
 	}
 	abort := marshal(f, &migratev1.DecideRequest{Ref: &migratev1.Ref{Migration: "m", Epoch: 5}, Decision: migratev1.Decision_DECISION_ABORT})
-	decide := uint8(slices.IndexFunc(steps, func(o order) bool { return o.method == "Decide" }))
-	f.Add(decide, decide, false, abort)
-	f.Add(decide, decide, true, abort)
-	f.Fuzz(func(t *testing.T, after, like uint8, toDestination bool, request []byte) {
+	undecided := uint8(slices.IndexFunc(steps, func(o order) bool { return o.method == "Decide" }))
+	f.Add(undecided, uint8(methodIndex("Decide")), false, abort)
+	f.Add(undecided, uint8(methodIndex("Decide")), true, abort)
+	f.Add(uint8(0), uint8(methodIndex("RunHook")), false, marshal(f, &migratev1.RunHookRequest{Program: "hook", Point: string(migrate.Points[0])}))
+	f.Fuzz(func(t *testing.T, after, method uint8, toDestination bool, request []byte) {
 		synctest.Test(t, func(t *testing.T) {
 			hosts := newClosedHosts(t)
 			before, to := int(after)%(len(steps)+1), hosts[0]
@@ -83,7 +91,7 @@ func FuzzOrders(f *testing.F) {
 				}
 			}
 			was := to.state()
-			err := to.call(steps[int(like)%len(steps)].method, request)
+			err := to.call(methods[int(method)%len(methods)].MethodName, request)
 			refused := slices.Contains([]codes.Code{codes.InvalidArgument, codes.Unimplemented, codes.NotFound}, status.Code(err))
 			if is := to.state(); refused && is != was {
 				t.Errorf("%v, yet\n%s\nhas become\n%s", err, was, is)
@@ -106,6 +114,10 @@ func FuzzOrders(f *testing.F) {
 			synctest.Wait()
 		})
 	})
+}
+
+func methodIndex(name string) int {
+	return slices.IndexFunc(migratev1.Agent_ServiceDesc.Methods, func(m grpc.MethodDesc) bool { return m.MethodName == name })
 }
 
 func marshal(t testing.TB, m proto.Message) []byte {
@@ -196,8 +208,7 @@ func (h *closedHost) call(method string, request []byte) error {
 	defer synctest.Wait()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	methods := migratev1.Agent_ServiceDesc.Methods
-	handle := methods[slices.IndexFunc(methods, func(m grpc.MethodDesc) bool { return m.MethodName == method })].Handler
+	handle := migratev1.Agent_ServiceDesc.Methods[methodIndex(method)].Handler
 	resp, err := handle(h.agent.Orders(), ctx, func(into any) error {
 		if err := proto.Unmarshal(request, into.(proto.Message)); err != nil {
 			return status.Error(codes.InvalidArgument, err.Error())

@@ -4,12 +4,14 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair"
+	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
 
 // What an agent had changed of a socket for an instant when it died is put right by the next one.
@@ -34,5 +36,13 @@ func TestMend(t *testing.T) {
 	flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
 	if now, err := fileOwner(fd); err != nil || now.ID != owner.ID || flags&unix.O_NONBLOCK != 0 {
 		t.Errorf("it has the owner %+v and the flags %o, %v", now, flags, err)
+	}
+}
+
+// Nobody knows how many datagrams it had delivered by then.
+func TestMendTellsOfDatagrams(t *testing.T) {
+	a := Arrival{Datagrams: make([]udp.Datagram, 2), Anywhere: make([]udp.Datagram, 1)}
+	if lost := a.Mend(); len(lost) != 1 || !strings.HasPrefix(lost[0].Error(), "3 datagrams") {
+		t.Errorf("it tells %v", lost)
 	}
 }

@@ -47,7 +47,8 @@ func (m *Migration) forwardSignals(ctx context.Context) error {
 		}
 		m.signalsDue = time.Now().Add(forwardTimeout)
 	}
-	return m.sender.Close(ctx)
+	_ = m.sender.Close(ctx) // a destination that cannot deliver them hangs up: they stay in the plan
+	return nil
 }
 
 func (m *Migration) noteSignals(sets map[int]uint64) {

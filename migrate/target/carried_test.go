@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/source"
 )
 
@@ -131,6 +132,33 @@ func TestCarryFiles(t *testing.T) {
 				t.Errorf("the source's %d files: %s", len(before), diff)
 			}
 		})
+	}
+}
+
+// The files of a shell that is killed just before it runs stay, but that of its socket.
+func TestCarriedSocketWithdrawn(t *testing.T) {
+	host, own := newSource(t), t.TempDir()
+	pid, _ := startScript(t, `import os, socket, sys, time
+os.mkdir(sys.argv[1] + "/work")
+f, s = open(sys.argv[1] + "/work/file", "w"), socket.socket(socket.AF_UNIX)
+s.bind(sys.argv[1] + "/work/s"), s.listen()
+print("ready", flush=True)
+time.sleep(1000)`, own)
+	d := newDestination(t)
+	d.owns(own)
+	there := func(name string) bool {
+		_, err := os.Lstat(fmt.Sprintf("/proc/%d/root%s/work/%s", d.pid, own, name))
+		return err == nil
+	}
+	d.dies, d.killed, d.prepared = true, true, func() {
+		d.do(order{Do: "commit in part"})
+		if err := freezer.At(filepath.Join(d.groups, "test")).Kill(); err != nil || !there("s") {
+			t.Errorf("its socket has not come, or %v", err)
+		}
+	}
+	d.move(host, pid, migrate.Options{CarryFiles: migrate.CarryMissing}.WithDefaults())
+	if there("s") || !there("file") {
+		t.Errorf("there are %v", d.tree(own))
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"sync"
 	"syscall"
@@ -126,6 +127,10 @@ func serveDestination() error {
 		case "commit":
 			a.Ran, err = shell.Commit(ctx, func() {})
 			err = errors.Join(err, streams.Commit(streamsMigration))
+		case "commit in part": // as an agent does that dies just before the thaw
+			var dying sync.WaitGroup
+			dying.Go(func() { _, err = shell.Commit(ctx, runtime.Goexit) })
+			dying.Wait()
 		case "release":
 			err = shell.Release(ctx)
 			streams.Abort(streamsMigration)
@@ -149,6 +154,10 @@ type destination struct {
 	pid    int
 	dies   bool // another agent takes over before COMMIT
 	loses  bool // something on arrival
+
+	prepared func() // is called before COMMIT
+	killed   bool   // by that: the process is to go on at the source
+	missed   string // the signal of which the source is to say that it has not arrived
 
 	measured source.Measured // of the migration that came here last
 }

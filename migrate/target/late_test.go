@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/freezer"
 )
 
 // lateProgram waits for three signals and writes what they say.
@@ -41,19 +42,13 @@ func TestLateSignals(t *testing.T) {
 	}
 	await(t, exists("ready"))
 	moveWhile(t, host, pid, migrate.Options{}.WithDefaults(), func() {
-		const realtime = 34 // SIGRTMIN of glibc
 		if err := unix.Kill(pid, unix.SIGUSR1); err != nil {
 			t.Error(err)
 		}
 		if err := unix.Tgkill(pid, pid, unix.SIGUSR2); err != nil {
 			t.Error(err)
 		}
-		info := make([]byte, 128)
-		binary.NativeEndian.PutUint32(info, realtime)
-		binary.NativeEndian.PutUint32(info[8:], ^uint32(0)) // SI_QUEUE
-		if _, _, errno := unix.Syscall(unix.SYS_RT_SIGQUEUEINFO, uintptr(pid), realtime, uintptr(unsafe.Pointer(&info[0]))); errno != 0 {
-			t.Error(errno)
-		}
+		queueRealtime(t, pid)
 	})
 	if err := os.WriteFile(filepath.Join(dir, "check"), nil, 0o644); err != nil {
 		t.Fatal(err)
@@ -63,5 +58,41 @@ func TestLateSignals(t *testing.T) {
 	// That glibc shows SI_USER for tgkill is its own doing.
 	if said := read(t, filepath.Join(dir, "result")); said != "[(12, 0), (10, 0), (34, -1)]" {
 		t.Errorf("the program got %s", said)
+	}
+}
+
+// One that the kernel refuses at the destination is not acknowledged: the source tells of it.
+func TestLateSignalRefused(t *testing.T) {
+	host, dir := newSource(t), t.TempDir()
+	log := filepath.Join(dir, "log")
+	pid := startProgram(t, log, needPython(t), "-c", `import signal, time
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGRTMIN})
+print("ready", flush=True)
+time.sleep(1000)`)
+	awaitText(t, log, "ready\n")
+	d, options := newDestination(t), migrate.Options{}.WithDefaults()
+	d.reserve(inventoryOf(t, host, pid, options), options)
+	d.missed, d.prepared = "signal 34", func() {
+		shell, err := freezer.At(filepath.Join(d.groups, "test")).Processes()
+		if err == nil {
+			err = unix.Prlimit(shell[0], unix.RLIMIT_SIGPENDING, &unix.Rlimit{}, nil)
+		}
+		if err != nil {
+			t.Error(err)
+		}
+		queueRealtime(t, pid)
+	}
+	d.take(host, pid, options, func() {})
+}
+
+// queueRealtime does what sigqueue(3) does.
+func queueRealtime(t *testing.T, pid int) {
+	t.Helper()
+	const realtime = 34 // SIGRTMIN of glibc
+	info := make([]byte, 128)
+	binary.NativeEndian.PutUint32(info, realtime)
+	binary.NativeEndian.PutUint32(info[8:], ^uint32(0)) // SI_QUEUE
+	if _, _, errno := unix.Syscall(unix.SYS_RT_SIGQUEUEINFO, uintptr(pid), realtime, uintptr(unsafe.Pointer(&info[0]))); errno != 0 {
+		t.Error(errno)
 	}
 }

@@ -110,20 +110,29 @@ func (d *destination) take(host *source.Host, pid int, options migrate.Options, 
 		}
 		return d
 	}
+	if d.prepared != nil {
+		d.prepared()
+	}
 	if d.dies {
 		if a := d.do(order{Do: "recover"}); a.Error != "" {
 			t.Fatal("recovering:", a.Error)
 		}
 	}
-	if a := d.do(order{Do: "commit"}); a.Error != "" || a.Ran.NeverRan || (a.Ran.Detail != "") != d.loses {
+	if a := d.do(order{Do: "commit"}); a.Error != "" || a.Ran.NeverRan != d.killed || (a.Ran.Detail != "") != (d.loses || d.killed) {
 		t.Fatal("committing:", a.Error, a.Ran)
+	}
+	if d.killed {
+		if _, err := m.Resume(ctx); err != nil {
+			t.Fatal("resuming:", err)
+		}
+		return d
 	}
 	if atHome != nil {
 		if err := atHome.Commit(fmt.Sprintf("test-%d", pid)); err != nil {
 			t.Fatal("taking streams:", err)
 		}
 	}
-	if lost, err := m.Dispose(ctx); err != nil || lost != "" && !d.dies {
+	if lost, err := m.Dispose(ctx); err != nil || !strings.Contains(lost, d.missed) || lost != "" && !d.dies && d.missed == "" {
 		t.Fatal("disposing:", lost, err)
 	}
 	if atHome != nil {

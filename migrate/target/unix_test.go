@@ -6,11 +6,22 @@ import (
 	"testing"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/source"
 )
 
 // Connections of a process with itself that wait in its unix listeners wait there after a move, in
 // their order and with what their clients have sent.
 func TestMoveClients(t *testing.T) { moveAndVerify(t, clientsProgram) }
+
+// So they do if the agent dies when it has taken them: the source does not tell them again.
+func TestMoveClientsOnce(t *testing.T) {
+	verifyAfter(t, clientsProgram, func(host *source.Host, pid int) {
+		d, options := newDestination(t), migrate.Options{}.WithDefaults()
+		d.reserve(inventoryOf(t, host, pid, options), options)
+		d.dies, d.prepared = true, func() { d.do(order{Do: "commit in part"}) }
+		d.take(host, pid, options, func() {})
+	})
+}
 
 // Unix sockets that are on their way in others, and that the process does not have open as well, are
 // what they were after a move.
@@ -18,6 +29,14 @@ func TestMovePassed(t *testing.T) { moveAndVerify(t, passedProgram) }
 
 // moveAndVerify moves a program that has something and has it verify that. A rehearsal changes nothing.
 func moveAndVerify(t *testing.T, program string) {
+	t.Helper()
+	verifyAfter(t, program, func(host *source.Host, pid int) {
+		move(t, host, pid, migrate.Options{Rehearse: true}.WithDefaults())
+		move(t, host, pid, migrate.Options{}.WithDefaults())
+	})
+}
+
+func verifyAfter(t *testing.T, program string, moves func(host *source.Host, pid int)) {
 	t.Helper()
 	python := needPython(t)
 	host := newSource(t)
@@ -33,8 +52,7 @@ func moveAndVerify(t *testing.T, program string) {
 		}
 	}
 	await(t, exists("ready"))
-	move(t, host, pid, migrate.Options{Rehearse: true}.WithDefaults())
-	move(t, host, pid, migrate.Options{}.WithDefaults())
+	moves(host, pid)
 	if err := os.WriteFile(filepath.Join(dir, "check"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
