@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/unixsock"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
@@ -44,5 +45,32 @@ func TestMendTellsOfDatagrams(t *testing.T) {
 	a := Arrival{Datagrams: make([]udp.Datagram, 2), Anywhere: make([]udp.Datagram, 1)}
 	if lost := a.Mend(); len(lost) != 1 || !strings.HasPrefix(lost[0].Error(), "3 datagrams") {
 		t.Errorf("it tells %v", lost)
+	}
+}
+
+// Watches that are made at COMMIT hear nothing of what was kept of a socket that was replaced.
+func TestSettleUnheard(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	dir := t.TempDir()
+	staged, err := unixsock.Plan([]byte("s"), dir)
+	fd, err1 := newSocket(unix.SOCK_STREAM)
+	watcher, err2 := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
+	if err := errors.Join(err, err1, err2); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(fd)
+	defer unix.Close(watcher)
+	errs := []error{unix.Mknod(dir+"/s", unix.S_IFSOCK, 0), staged.Bind(fd, unixsock.Access{})}
+	errs = append(errs, staged.Publish())
+	a := Arrival{Names: []Name{{Staged: staged}}, Watches: []Watching{{Place: Place{PID: os.Getpid(), FD: watcher}}}}
+	errs = append(errs, a.Watch(0)...)
+	_, err = unix.InotifyAddWatch(watcher, dir, unix.IN_ALL_EVENTS)
+	if err := errors.Join(err, errors.Join(errs...), errors.Join(a.Settle()...)); err != nil {
+		t.Fatal(err)
+	}
+	if n, err := unix.Read(watcher, make([]byte, 4096)); !errors.Is(err, unix.EAGAIN) {
+		t.Errorf("there are %d bytes of events, %v", n, err)
 	}
 }

@@ -392,7 +392,7 @@ func RemoveDeadSocketFiles(all []image.SocketFile) error {
 	return errors.Join(errs...)
 }
 
-// isShared reports a file on a file system of a kind that several machines mount (statfs(2)).
+// isShared reports a file on a file system of a kind that several machines mount (statfs(2)), or of which that is not known.
 func isShared(path string) bool {
 	const gfs2, lustre, gpfs = 0x01161970, 0x0bd00bd0, 0x47504653
 	kinds := []int64{
@@ -400,5 +400,5 @@ func isShared(path string) bool {
 		unix.OCFS2_SUPER_MAGIC, gfs2, lustre, gpfs,
 	}
 	var st unix.Statfs_t
-	return unix.Statfs(path, &st) == nil && slices.Contains(kinds, st.Type)
+	return unix.Statfs(filepath.Dir(path), &st) != nil || slices.Contains(kinds, st.Type)
 }

@@ -40,6 +40,9 @@ func watchings(m *image.Image) (all []Watching) {
 
 // Watch makes them; init is as of a TreeRestore. It may be repeated. What cannot be watched is returned.
 func (a *Arrival) Watch(init int) (lost []error) {
+	if len(a.Watches) > 0 { // which would hear of it later; Withdraw has nothing to put back then
+		lost = a.Settle()
+	}
 	for _, instance := range a.Watches {
 		fd, err := instance.borrow()
 		if errors.Is(err, unix.ESRCH) {

@@ -34,7 +34,7 @@
 // The caller is root, the directories may belong to anybody. Below DIR no path
 // leads out of it (os.Root), DIR is still the directory that was planned for,
 // and Publish replaces and Withdraw
-// puts back sockets alone. That DIR is where the program would have
+// puts back sockets alone; the dead file it removes by its path. That DIR is where the program would have
 // been allowed to make a file is not looked at.
 //
 // # Threads

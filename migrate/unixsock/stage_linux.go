@@ -208,6 +208,9 @@ func (s Staged) remove() error {
 	if len(s.Dir) == 0 {
 		return nil
 	}
+	if _, err := os.Lstat(path.Join(string(s.Dir), s.Stage)); leadsNowhere(err) {
+		return nil // and who watches Dir hears nothing
+	}
 	root, err := os.OpenRoot(string(s.Dir) + directory)
 	if leadsNowhere(err) {
 		return nil
