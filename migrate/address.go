@@ -25,9 +25,9 @@ type Address struct {
 // Errors of an event of an address that changes nothing.
 var (
 	// ErrAddressTaken says that an address cannot be added, since there is one.
-	ErrAddressTaken = errors.New("there is such an address")
+	ErrAddressTaken = errors.New("the address already exists")
 	// ErrAddressHeld says that an address cannot be removed, since it moves.
-	ErrAddressHeld = errors.New("the address is in a migration")
+	ErrAddressHeld = errors.New("the address is being migrated")
 )
 
 // ValidateAddress reports what keeps a prefix from being that of a service address.
@@ -35,15 +35,15 @@ func ValidateAddress(p netip.Prefix) error {
 	a := p.Addr()
 	switch {
 	case !p.IsValid() || a.Is4In6():
-		return errors.New("an address and the length of its network's prefix are needed, as in 10.0.0.100/24")
+		return errors.New("expected an IP address with a prefix length, such as 10.0.0.100/24")
 	case p.IsSingleIP():
-		return fmt.Errorf("%s: the length of its network's prefix is needed, as in %s/24", p, a)
+		return fmt.Errorf("%s: specify the prefix length of the subnet, such as %s/24", p, a)
 	case !a.IsGlobalUnicast():
-		return fmt.Errorf("%s is not an address that connections from other hosts can have", a)
+		return fmt.Errorf("%s is not a routable unicast address", a)
 	case a.BitLen()-p.Bits() > 1 && p.Masked().Addr() == a:
-		return fmt.Errorf("%s is the network itself", p)
+		return fmt.Errorf("%s is the network address of its subnet", p)
 	case a.Is4() && a.BitLen()-p.Bits() > 1 && !p.Contains(a.Next()):
-		return fmt.Errorf("%s is the broadcast address of its network", p)
+		return fmt.Errorf("%s is the broadcast address of its subnet", p)
 	}
 	return nil
 }
@@ -87,7 +87,7 @@ func (e AddressAdded) apply(before Address) (Address, error) {
 	case before.Host == "":
 		return Address{Prefix: e.Prefix, Host: e.Host, Since: e.At}, nil
 	case before.Leaving:
-		return before, fmt.Errorf("%w: %s is still leaving %s", ErrAddressTaken, before.Prefix, before.Host)
+		return before, fmt.Errorf("%w: %s is still being removed from %s", ErrAddressTaken, before.Prefix, before.Host)
 	case before.Prefix != e.Prefix || before.Host != e.Host:
 		return before, fmt.Errorf("%w: %s is on %s", ErrAddressTaken, before.Prefix, before.Host)
 	}
@@ -113,7 +113,7 @@ func (l *Ledger) ApplyAddress(e AddressEvent) (Address, error) {
 	about := e.about()
 	if _, leaving := e.(AddressLeaving); leaving {
 		if held, ok := l.addressHolder(about); ok {
-			return l.addresses[about], fmt.Errorf("%w: %s goes along with process %d in migration %s", ErrAddressHeld, about, held.PID, held.ID)
+			return l.addresses[about], fmt.Errorf("%w: %s is moving with process %d in migration %s", ErrAddressHeld, about, held.PID, held.ID)
 		}
 	}
 	after, err := e.apply(l.addresses[about])
@@ -168,11 +168,11 @@ func (l *Ledger) unfit(r Record, addresses []netip.Prefix) (blockers []Finding) 
 		}
 		switch {
 		case held.ID != "":
-			blockers = append(blockers, Findingf(CodeAddressInUse, "wait for it or cancel it: migratectl watch "+held.ID,
-				"%s goes along with process %d in migration %s", p.Addr(), held.PID, held.ID))
+			blockers = append(blockers, Findingf(CodeAddressInUse, "cancel that migration, or wait for it: migratectl watch "+held.ID,
+				"%s is moving with process %d in migration %s", p.Addr(), held.PID, held.ID))
 		case now.Prefix != p || now.Host != r.From || now.Leaving:
-			blockers = append(blockers, Findingf(CodeAddressMissing, "see migratectl address ls, and try again",
-				"%s is not a service address of %s any more", p.Addr(), r.From))
+			blockers = append(blockers, Findingf(CodeAddressMissing, "check migratectl address ls, then retry",
+				"%s is no longer a service address of %s", p.Addr(), r.From))
 		}
 	}
 	return blockers

@@ -39,14 +39,14 @@ type Hook struct {
 	Points []Point `json:"points" enum:"pre-move,pre-freeze,post-freeze,pre-resume,post-move,aborted" minItems:"1" example:"[\"post-move\"]"`
 	Match  Match   `json:"match,omitzero"`
 
-	URL     string `json:"url,omitempty" maxLength:"2000" doc:"of a webhook, which gets a POST"`
-	Secret  string `json:"secret,omitempty" doc:"with which that is signed: whsec_ and 24 to 64 bytes in base64; it is never told"`
-	Program string `json:"program,omitempty" doc:"in the place of a URL: the name of a file in an agent's hooks_dir"`
-	Host    string `json:"host,omitempty" doc:"where that runs: a name, @source or @destination; without one at the destination for pre-resume and post-move, else at the source"`
+	URL     string `json:"url,omitempty" maxLength:"2000" doc:"Webhook URL, called with POST"`
+	Secret  string `json:"secret,omitempty" doc:"Webhook signing secret: whsec_ followed by 24 to 64 bytes in base64. Never returned"`
+	Program string `json:"program,omitempty" doc:"Name of an executable in the agent's hooks_dir; an alternative to url"`
+	Host    string `json:"host,omitempty" doc:"Host that runs the program: a host name, @source or @destination. Default: the destination for pre-resume and post-move, otherwise the source"`
 
-	Timeout   time.Duration `json:"timeout_ns,omitempty" doc:"how long a migration waits for it, all tries together; behind the decision, for each try. Default 10 s and at most 2 min; with a point at which the process stands still 1 s and 10 s"`
-	OnFailure OnFailure     `json:"on_failure,omitempty" enum:"abort,continue" doc:"what a migration that has waited in vain does; default abort"`
-	RetryFor  time.Duration `json:"retry_for_ns,omitempty" doc:"how long post-move and aborted are tried; default 10 min, at most 24 h"`
+	Timeout   time.Duration `json:"timeout_ns,omitempty" doc:"Timeout for all attempts together, or for each attempt at post-move and aborted. Default 10 s, maximum 2 min; for hooks that run during the freeze, default 1 s, maximum 10 s"`
+	OnFailure OnFailure     `json:"on_failure,omitempty" enum:"abort,continue" doc:"Action if the hook has not succeeded by the timeout; default abort"`
+	RetryFor  time.Duration `json:"retry_for_ns,omitempty" doc:"How long to retry post-move and aborted calls; default 10 min, maximum 24 h"`
 }
 
 // OnFailure is what becomes of a migration whose hook has failed before the decision.
@@ -90,16 +90,16 @@ func (h Hook) WithDefaults() Hook {
 func (h Hook) Validate() error {
 	errs := []error{h.Match.Validate(), h.validateReceiver(), validateName(h.Name)}
 	if len(h.Points) == 0 || len(h.Points) > len(Points) || slices.ContainsFunc(h.Points, func(p Point) bool { return !slices.Contains(Points, p) }) {
-		errs = append(errs, fmt.Errorf("a hook is called at some of these points: %s", Points))
+		errs = append(errs, fmt.Errorf("hook points must be one or more of %s", Points))
 	}
 	if _, most := h.timeouts(); h.Timeout < time.Millisecond || h.Timeout > most {
-		errs = append(errs, fmt.Errorf("the timeout %v is not between 1ms and %v, as it has to be at these points", h.Timeout, most))
+		errs = append(errs, fmt.Errorf("timeout %v must be between 1ms and %v for these hook points", h.Timeout, most))
 	}
 	if h.OnFailure != FailureAborts && h.OnFailure != FailureContinues {
-		errs = append(errs, fmt.Errorf("on a failure a migration can %s or %s, not %.30q", FailureAborts, FailureContinues, h.OnFailure))
+		errs = append(errs, fmt.Errorf("the failure action must be %s or %s, not %.30q", FailureAborts, FailureContinues, h.OnFailure))
 	}
 	if h.RetryFor < 0 || h.RetryFor > 24*time.Hour {
-		errs = append(errs, fmt.Errorf("it can be tried for up to 24h, not for %v", h.RetryFor))
+		errs = append(errs, fmt.Errorf("the retry period must be between 0 and 24h, not %v", h.RetryFor))
 	}
 	return errors.Join(errs...)
 }
@@ -107,17 +107,17 @@ func (h Hook) Validate() error {
 func (h Hook) validateReceiver() error {
 	switch u, err := url.Parse(h.URL); {
 	case (h.URL == "") == (h.Program == ""):
-		return errors.New("a hook has either a URL or a program")
+		return errors.New("a hook needs either a URL or a program, but not both")
 	case h.Program != "" && !IsProgramName(h.Program):
-		return fmt.Errorf("the program %.70q is not the name of a file, without a directory: agents run only what is in their hooks_dir", h.Program)
+		return fmt.Errorf("program %.70q must be a file name without a directory: agents only run programs in their hooks_dir", h.Program)
 	case h.Host != "" && h.Host != AtSource && h.Host != AtDestination && !word.MatchString(h.Host):
-		return fmt.Errorf("%.70q is not the name of a host, nor %s or %s", h.Host, AtSource, AtDestination)
+		return fmt.Errorf("invalid host %.70q: must be a host name, %s or %s", h.Host, AtSource, AtDestination)
 	case h.Program != "" && h.Secret != "", h.URL != "" && h.Host != "":
-		return errors.New("a secret is for a URL, and a host for a program")
+		return errors.New("a secret is only valid with a URL, and a host only with a program")
 	case h.Program != "":
 		return nil
 	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil:
-		return errors.New("the URL is not one of http or https, without user and password")
+		return errors.New("the URL must use http or https and must not contain credentials")
 	}
 	_, err := h.Key()
 	return err
@@ -130,7 +130,7 @@ func IsProgramName(name string) bool { return word.MatchString(name) }
 func (h Hook) Key() ([]byte, error) {
 	key, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(h.Secret, "whsec_"))
 	if err != nil || len(key) < 24 || len(key) > 64 {
-		return nil, errors.New("a webhook needs a secret of 24 to 64 bytes in base64, as from: head -c 32 /dev/urandom | base64")
+		return nil, errors.New("a webhook needs a secret of 24 to 64 bytes in base64; generate one with: head -c 32 /dev/urandom | base64")
 	}
 	return key, nil
 }
@@ -172,12 +172,12 @@ type Place struct {
 // A HookLog is what the hooks of one migration are told, and what has come of it.
 type HookLog struct {
 	Migration           string         `json:"migration"`
-	Hooks               []string       `json:"hooks" doc:"the names of those that matched at its beginning"`
+	Hooks               []string       `json:"hooks" doc:"Names of the hooks that matched when the migration started"`
 	Process             Process        `json:"process"`
 	Addresses           []netip.Prefix `json:"addresses"`
 	PredictedDowntimeMS float64        `json:"predicted_downtime_ms,omitempty"`
 	Deliveries          []Delivery     `json:"deliveries"`
-	Over                bool           `json:"over" doc:"no other will follow"`
+	Over                bool           `json:"over" doc:"True if no further deliveries will follow"`
 }
 
 // A Delivery is what has come of telling one hook of one point.
@@ -185,10 +185,10 @@ type Delivery struct {
 	Hook   string    `json:"hook"`
 	Point  Point     `json:"point"`
 	Result Result    `json:"result" enum:"pending,delivered,vetoed,failed,superseded"`
-	Detail string    `json:"detail,omitempty" doc:"the reason of a veto, or what the last try has failed of"`
+	Detail string    `json:"detail,omitempty" doc:"Reason for the veto, or the error of the last attempt"`
 	Tries  int       `json:"tries"`
-	At     time.Time `json:"at" doc:"of the first"`
-	MS     float64   `json:"ms" doc:"from then to the end of the last"`
+	At     time.Time `json:"at" doc:"Time of the first attempt"`
+	MS     float64   `json:"ms" doc:"Milliseconds from the start of the first attempt to the end of the last"`
 }
 
 // A Result is how a delivery stands.

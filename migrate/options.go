@@ -112,7 +112,7 @@ type Options struct {
 func (o Options) Equal(other Options) bool { return reflect.DeepEqual(o, other) }
 
 // HintUnlimited is what to do about something that Users forbids.
-const HintUnlimited = "that takes a move without a limit to users, be it by --user, a certificate or the agent's configuration there"
+const HintUnlimited = "migrate without a user restriction, which comes from --user, the certificate's scope or the destination agent's configuration"
 
 // Forbids returns the blocker of a process with these user ids, if it has one that is not among Users.
 func (o Options) Forbids(pid int, uids []uint32) (Finding, bool) {
@@ -120,7 +120,7 @@ func (o Options) Forbids(pid int, uids []uint32) (Finding, bool) {
 	if other < 0 {
 		return Finding{}, false
 	}
-	return Findingf(CodeNotAllowed, HintUnlimited, "process %d is of user %d", pid, uids[other]), true
+	return Findingf(CodeNotAllowed, HintUnlimited, "process %d belongs to user %d", pid, uids[other]), true
 }
 
 // Unprivileged reports a migration that is limited to users among whom root is not: it must not get them what they have no right to.
@@ -147,19 +147,19 @@ func (o Options) WithDefaults() Options {
 func (o Options) Validate() error {
 	var errs []error
 	if o.MaxDowntime < 0 || o.MaxDowntime > maxMaxDowntime {
-		errs = append(errs, fmt.Errorf("maximum downtime %v is not between 0 and %v", o.MaxDowntime, maxMaxDowntime))
+		errs = append(errs, fmt.Errorf("maximum downtime %v must be between 0 and %v", o.MaxDowntime, maxMaxDowntime))
 	}
 	if o.MaxRounds < 0 || o.MaxRounds > maxMaxRounds {
-		errs = append(errs, fmt.Errorf("maximum of rounds %d is not between 0 and %d", o.MaxRounds, maxMaxRounds))
+		errs = append(errs, fmt.Errorf("maximum number of rounds %d must be between 0 and %d", o.MaxRounds, maxMaxRounds))
 	}
 	if len(o.WithAddresses) > maxWithAddresses {
-		errs = append(errs, fmt.Errorf("%d addresses to go along are more than %d", len(o.WithAddresses), maxWithAddresses))
+		errs = append(errs, fmt.Errorf("too many service addresses: %d (maximum %d)", len(o.WithAddresses), maxWithAddresses))
 	}
 	if len(o.Users) > maxUsers {
-		errs = append(errs, fmt.Errorf("%d users are more than %d", len(o.Users), maxUsers))
+		errs = append(errs, fmt.Errorf("too many users: %d (maximum %d)", len(o.Users), maxUsers))
 	}
 	if slices.Contains(o.Users, math.MaxUint32) { // to the kernel it means "as before"
-		errs = append(errs, fmt.Errorf("%d is no user", uint32(math.MaxUint32)))
+		errs = append(errs, fmt.Errorf("%d is not a valid user ID", uint32(math.MaxUint32)))
 	}
 	for _, a := range o.WithAddresses {
 		if !a.IsValid() || a.Zone() != "" || a.Is4In6() {
@@ -169,36 +169,36 @@ func (o Options) Validate() error {
 	switch o.Compress {
 	case "", CompressAuto, CompressNone, CompressS2, CompressZstd:
 	default:
-		errs = append(errs, fmt.Errorf("compression %q is none of auto, none, s2, zstd", o.Compress))
+		errs = append(errs, fmt.Errorf("invalid compression %q: must be auto, none, s2 or zstd", o.Compress))
 	}
 	switch o.Stdio {
 	case "", StdioRelay, StdioDetach, StdioRefuse:
 	default:
-		errs = append(errs, fmt.Errorf("standard streams %q are none of relay, detach, refuse", o.Stdio))
+		errs = append(errs, fmt.Errorf("invalid stdio mode %q: must be relay, detach or refuse", o.Stdio))
 	}
 	if !slices.Contains([]Outside{"", OutsideReconnect, OutsideClose, OutsideRefuse}, o.Syslog) {
-		errs = append(errs, fmt.Errorf("sockets to the log %q are none of reconnect, close, refuse", o.Syslog))
+		errs = append(errs, fmt.Errorf("invalid syslog mode %q: must be reconnect, close or refuse", o.Syslog))
 	}
 	if !slices.Contains([]Outside{"", OutsideClose, OutsideRefuse}, o.UnixSockets) {
-		errs = append(errs, fmt.Errorf("unix sockets %q are neither refuse nor close", o.UnixSockets))
+		errs = append(errs, fmt.Errorf("invalid unix-sockets mode %q: must be refuse or close", o.UnixSockets))
 	}
 	switch o.PIDs {
 	case "", PIDsHost, PIDsPrivate:
 	default:
-		errs = append(errs, fmt.Errorf("process ids %q are neither host nor private", o.PIDs))
+		errs = append(errs, fmt.Errorf("invalid pids mode %q: must be host or private", o.PIDs))
 	}
 	if len(o.CarryDirectories) > maxDirectories || len(o.CarryDirectories) > 0 && o.CarryFiles == CarryNone {
-		errs = append(errs, fmt.Errorf("%d directories to go along are more than %d, or files are not to", len(o.CarryDirectories), maxDirectories))
+		errs = append(errs, fmt.Errorf("cannot carry %d directories: the maximum is %d, and carry-files must be enabled", len(o.CarryDirectories), maxDirectories))
 	}
 	for _, dir := range o.CarryDirectories {
 		if !path.IsAbs(dir) || path.Clean(dir) != dir || dir == "/" {
-			errs = append(errs, fmt.Errorf("%q is not the full path of a directory that can go along", dir))
+			errs = append(errs, fmt.Errorf("cannot carry directory %q: must be a normalized absolute path other than /", dir))
 		}
 	}
 	switch o.CarryFiles {
 	case CarryNone, CarryMissing, CarryOverwrite:
 	default:
-		errs = append(errs, fmt.Errorf("files to go along are %q, which is neither missing nor overwrite", o.CarryFiles))
+		errs = append(errs, fmt.Errorf("invalid carry-files mode %q: must be missing or overwrite", o.CarryFiles))
 	}
 	return errors.Join(errs...)
 }

@@ -46,17 +46,17 @@ const maxExpressionBytes = 1000
 func (p Policy) Validate() error {
 	errs := []error{p.Match.Validate(), p.Require.Validate(), Options{MaxDowntime: p.MaxDowntime}.Validate(), validateName(p.Name)}
 	if p.Parallel < 0 {
-		errs = append(errs, fmt.Errorf("%d migrations at a time are fewer than none", p.Parallel))
+		errs = append(errs, fmt.Errorf("parallel migration limit %d must not be negative", p.Parallel))
 	}
 	if _, _, ok := p.Hours.span(); !ok && p.Hours != "" {
-		errs = append(errs, fmt.Errorf("the hours %.30q are not two different times of day in UTC, as 22:00-06:00", p.Hours))
+		errs = append(errs, fmt.Errorf("invalid hours %.30q: must be two different UTC times, such as 22:00-06:00", p.Hours))
 	}
 	return errors.Join(errs...)
 }
 
 func validateName(name string) error {
 	if !word.MatchString(name) {
-		return fmt.Errorf("the name %.70q is not 1 to 63 letters, digits, dots, dashes and underscores", name)
+		return fmt.Errorf("invalid name %.70q: must be 1 to 63 letters, digits, dots, dashes or underscores", name)
 	}
 	return nil
 }
@@ -65,9 +65,9 @@ func validateName(name string) error {
 func (m Match) Validate() error {
 	errs := []error{m.Labels.Validate(), Options{Users: m.Users}.Validate()}
 	if len(m.Command) > maxExpressionBytes {
-		errs = append(errs, fmt.Errorf("the expression for commands is longer than %d bytes", maxExpressionBytes))
+		errs = append(errs, fmt.Errorf("the command pattern is longer than %d bytes", maxExpressionBytes))
 	} else if _, err := regexp.Compile(m.Command); err != nil {
-		errs = append(errs, fmt.Errorf("the expression for commands: %w", err))
+		errs = append(errs, fmt.Errorf("invalid command pattern: %w", err))
 	}
 	return errors.Join(errs...)
 }
@@ -133,12 +133,12 @@ func Overlap(all ...Hours) bool {
 // Limits bound what is under way at a time, which a migration is from its preflight to its decision. The others wait for their turn.
 // Zero is no limit.
 type Limits struct {
-	Cluster  int `json:"cluster,omitempty" minimum:"0" doc:"migrations in all"`
-	Outgoing int `json:"outgoing,omitempty" minimum:"0" doc:"migrations from one host"`
-	Incoming int `json:"incoming,omitempty" minimum:"0" doc:"migrations to one host"`
+	Cluster  int `json:"cluster,omitempty" minimum:"0" doc:"Maximum concurrent migrations in the cluster"`
+	Outgoing int `json:"outgoing,omitempty" minimum:"0" doc:"Maximum concurrent migrations from one host"`
+	Incoming int `json:"incoming,omitempty" minimum:"0" doc:"Maximum concurrent migrations to one host"`
 	// BandwidthBytes is what the page streams from one host may have together, and those to one, in bytes a second. A migration that
 	// asks for no bandwidth gets an equal share by Outgoing and Incoming, and all of it without those.
-	BandwidthBytes uint64 `json:"bandwidth_bytes,omitempty" doc:"bytes a second from one host, and to one"`
+	BandwidthBytes uint64 `json:"bandwidth_bytes,omitempty" doc:"Bandwidth limit per host and direction, in bytes per second"`
 }
 
 // Bound returns options that keep to the budget of bandwidth.

@@ -9,7 +9,7 @@ import (
 
 // ErrOutOfPlace says that an event does not fit the state of the record. A
 // repeated event never does this: it changes nothing.
-var ErrOutOfPlace = errors.New("event out of place")
+var ErrOutOfPlace = errors.New("invalid state transition")
 
 // Apply returns the record after e and what is outstanding then. With an error
 // the record is the one before. It reads no clock, does no I/O and never fails

@@ -53,7 +53,7 @@ func (l *Ledger) Apply(id string, e Event) (Record, []Effect, error) {
 
 // Busy is the blocker of a process that is in a migration already.
 func Busy(migration, host string, pid int) Finding {
-	return Findingf(CodeBusy, "wait for it or cancel it: migratectl watch "+migration,
+	return Findingf(CodeBusy, "cancel that migration, or wait for it: migratectl watch "+migration,
 		"process %d on %s is in migration %s", pid, host, migration)
 }
 

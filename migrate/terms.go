@@ -43,12 +43,12 @@ var word = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 // Validate reports keys and values that are not 1 to 63 letters, digits, dots, dashes and underscores.
 func (l Labels) Validate() error {
 	if len(l) > maxLabels {
-		return fmt.Errorf("%d labels are more than %d", len(l), maxLabels)
+		return fmt.Errorf("too many labels: %d (maximum %d)", len(l), maxLabels)
 	}
 	var errs []error
 	for _, key := range slices.Sorted(maps.Keys(l)) {
 		if !word.MatchString(key) || !word.MatchString(l[key]) {
-			errs = append(errs, fmt.Errorf("label %.130q: key and value are 1 to 63 letters, digits, dots, dashes and underscores", key+"="+l[key]))
+			errs = append(errs, fmt.Errorf("invalid label %.130q: key and value must be 1 to 63 letters, digits, dots, dashes or underscores", key+"="+l[key]))
 		}
 	}
 	return errors.Join(errs...)

@@ -19,21 +19,22 @@ func newCheck(s *settings) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "check PID",
-		Short: "Find out whether a process can move, and what stands in the way",
-		Long: `Looks at a process, and with --to at the host that it would move to, and lists
-everything that stands in the way of a move. Nothing is changed: the process is
-stopped for a moment, as a debugger would, to look at it.
+		Short: "Check whether a process can be migrated",
+		Long: `Inspects a process tree and lists everything that blocks its migration. With --to,
+it also checks the destination. The process is stopped briefly with ptrace and is
+not changed.
 
-With --all, and in --json, every thread, mapping and descriptor of the tree is
-listed with what a move makes of it:
+By default, check prints blockers and the warnings that need your attention, grouped
+by cause. --all and --json list every finding, and classify every thread, mapping and
+file descriptor:
 
-  moved      it is there as it was
-  recreated  it begins anew
-  degraded   it is there, but otherwise
-  lost       the tree goes on without
-  blocker    the tree does not move with it
+  moved      restored exactly
+  recreated  reinitialized on the destination
+  degraded   restored with a difference
+  lost       not restored; the process continues without it
+  blocker    prevents the migration
 
-Exit code 0 means that it can move, 2 that it cannot.`,
+The exit code is 0 if the process can be migrated and 2 if it cannot.`,
 		Example: `  migratectl check 4711
   migratectl check 4711 --to host-b
   migratectl check 4711 --to host-b --all
@@ -69,21 +70,21 @@ Exit code 0 means that it can move, 2 that it cannot.`,
 	}
 	addFrom(cmd, &req.From)
 	flags := cmd.Flags()
-	flags.StringVar(&req.To, "to", "", "the `HOST` that it would move to, or any (default: look at the source only)")
+	flags.StringVar(&req.To, "to", "", "destination `HOST`, or \"any\" (default: check the source only)")
 	addRequire(cmd, &req.Require)
-	flags.BoolVar(&all, "all", false, "list everything that the tree consists of, also what moves as it is")
+	flags.BoolVar(&all, "all", false, "list every finding and every resource, including those that need no action")
 	addCarry(cmd, &req.Options)
 	addWithAddress(cmd, &req.Options)
 	addOutside(cmd, &req.Options)
 	addPIDs(cmd, &req.Options.PIDs)
 	addUsers(cmd, &req.Options)
-	flags.BoolVar(&req.Options.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was")
+	flags.BoolVar(&req.Options.AllowDegraded, "allow-degraded", false, "accept resources that cannot be restored exactly")
 	return cmd
 }
 
 // addFrom adds the flag that names the source.
 func addFrom(cmd *cobra.Command, from *string) {
-	cmd.Flags().StringVar(from, "from", "", "the `HOST` that the process is on (default this host; needed outside of it)")
+	cmd.Flags().StringVar(from, "from", "", "source `HOST` (default: this host; required outside a cluster host)")
 }
 
 func explainCheck(w io.Writer, req api.CheckRequest, c migrate.Check, all bool) {

@@ -35,41 +35,42 @@ func newMove(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "move PID --to HOST",
 		Short: "Move a running process to another host",
-		Long: `Moves a process to another host while it runs: its memory is copied in rounds,
-each of what was written during the one before; then it is stopped, the rest
-crosses, and it goes on at the destination.
+		Long: `Live-migrates a process and its descendants to another host. Memory is copied in
+rounds while the process runs. The process is then frozen, its remaining state is
+transferred, and it resumes on the destination.
 
-Until the destination can run the process nothing is lost if anything fails: it
-runs on where it was, and the exit code is 3. What could not move at all is found
-before anything is touched: exit code 2, with everything that stands in the way.
+If preflight finds blockers, they are listed and nothing is changed (exit code 2).
+If the migration fails before it commits, the process keeps running on the source
+(exit code 3).
 
-The process keeps its PID, which has to be free there. With --pids private it need not
-be: the process gets a PID namespace of its own, and the host knows it by another
-number, which is printed.
+The process keeps its PID, which must be free on the destination. With --pids private,
+it keeps its PID inside a new PID namespace, and its new host PID is printed.
 
-A standard stream may lead to a terminal, or through a pipe to a program that does not move, as in
-"job | tee log", or to a supervisor that reads it. It goes on doing so: the agents of
-both hosts relay it, as long as both run (--stdio relay). With --stdio detach output goes to
-a log on the new host, ` + logs + `, and there is nothing more to read.
-Sockets to syslog and the journal are connected to the new host's. Other unix connections
-with who stays are in the way, unless the program copes with their end (--unix-sockets close).
+Standard streams connected to a terminal, a supervisor or a pipe outside the tree
+("job | tee log") are relayed by the agents, so both hosts must stay up. With
+--stdio detach, input is at end of file and output goes to a log on the destination:
+` + logs + `.
 
-The destination makes what the source describes, so a source that was taken over gets
-root there. With --user it gets no more than a login of that user.
+Syslog and journal sockets are reconnected on the destination. Other Unix socket
+connections to processes outside the tree block the migration. Use --unix-sockets close
+if the program can handle a closed connection.
 
-Ctrl-C cancels the move and waits for what becomes of it. A second Ctrl-C leaves
-it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.`,
+The destination trusts the source's description of the process, so a compromised source
+can gain root on it. --user limits the restored process to that user's privileges.
+
+Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops waiting
+(exit code 4); use "migratectl show ID" to see the result.`,
 		Example: `  migratectl move 4711 --to host-b
-  migratectl move 4711 --to any --require disk=ssd     and why that host
-  migratectl move 4711 --to host-b --rehearse          what would it cost?
+  migratectl move 4711 --to any --require disk=ssd     # choose a host by label
+  migratectl move 4711 --to host-b --rehearse          # measure without moving
   migratectl move 4711 --to host-b --max-downtime 20ms --strict
   migratectl move 4711 --to host-b --bandwidth 1Gbit
   migratectl move 4711 --to host-b --with-address 10.0.0.100
   migratectl move 4711 --to host-b --stdio detach
-  migratectl move 4711 --to host-b --pids private      if 4711 is taken there
-  migratectl move 4711 --to host-b --carry-files       with its program, libraries and data
-  migratectl move 4711 --to host-b --carry-directory /srv/app   and all that is there
-  migratectl move 4711 --to host-b --user 1000         from a host that you distrust
+  migratectl move 4711 --to host-b --pids private      # PID 4711 is in use on host-b
+  migratectl move 4711 --to host-b --carry-files       # copy open and mapped files
+  migratectl move 4711 --to host-b --carry-directory /srv/app
+  migratectl move 4711 --to host-b --user 1000         # the source is not trusted
   id=$(migratectl move 4711 --to host-b --detach); migratectl watch $id`,
 		Args: one("PID"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
@@ -78,7 +79,7 @@ it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.
 			}
 			o.BandwidthBytes = uint64(bandwidth)
 			if o.MaxDowntime <= 0 || o.MaxRounds <= 0 {
-				return errors.New("--max-downtime and --max-rounds are above 0: a process that moves stands still for a moment")
+				return errors.New("--max-downtime and --max-rounds must be greater than 0")
 			}
 			if err := o.Validate(); err != nil {
 				return err
@@ -99,42 +100,42 @@ it to the coordinator: exit code 4, and "migratectl show ID" tells how it ended.
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&req.To, "to", "", "the `HOST` to move to, or any: the one that fits best")
+	flags.StringVar(&req.To, "to", "", "destination `HOST`, or \"any\" to choose the best fit")
 	addRequire(cmd, &req.Require)
 	addPriority(cmd, &req.Priority)
-	flags.StringVar(&req.Cause, "cause", "", "a few `WORDS` on why, which are kept with the migration")
+	flags.StringVar(&req.Cause, "cause", "", "`TEXT` to record as the reason for the migration")
 	addFrom(cmd, &req.From)
-	flags.DurationVar(&o.MaxDowntime, "max-downtime", migrate.DefaultMaxDowntime, "stop the process when the rest is estimated to take no longer than this")
-	flags.BoolVar(&o.Strict, "strict", false, "give up rather than stand still for longer than --max-downtime")
-	flags.IntVar(&o.MaxRounds, "max-rounds", migrate.DefaultMaxRounds, "stop the process after so many rounds at the latest")
-	flags.Var(&bandwidth, "bandwidth", "limit of what crosses the network, as 500Mbit or 1Gbit")
-	flags.StringVar((*string)(&o.Compress), "compress", string(migrate.CompressAuto), "`CODEC`: auto, none, s2 or zstd")
-	flags.BoolVar(&o.Rehearse, "rehearse", false, "do everything but the last step: the process stays, the report says what a move would cost")
-	flags.BoolVar(&o.Verify, "verify", false, "compare all of the memory on both sides while the process stands still (slow)")
-	flags.BoolVar(&o.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was")
+	flags.DurationVar(&o.MaxDowntime, "max-downtime", migrate.DefaultMaxDowntime, "freeze the process once the estimated downtime is within this limit")
+	flags.BoolVar(&o.Strict, "strict", false, "abort rather than exceed --max-downtime")
+	flags.IntVar(&o.MaxRounds, "max-rounds", migrate.DefaultMaxRounds, "maximum number of pre-copy rounds before the freeze")
+	flags.Var(&bandwidth, "bandwidth", "network bandwidth limit, such as 500Mbit or 1Gbit")
+	flags.StringVar((*string)(&o.Compress), "compress", string(migrate.CompressAuto), "compression `CODEC`: auto, none, s2 or zstd")
+	flags.BoolVar(&o.Rehearse, "rehearse", false, "dry run: copy and freeze the process, resume it on the source, and report the cost")
+	flags.BoolVar(&o.Verify, "verify", false, "compare all memory on both hosts while the process is frozen (slow)")
+	flags.BoolVar(&o.AllowDegraded, "allow-degraded", false, "accept resources that cannot be restored exactly")
 	addCarry(cmd, o)
 	addWithAddress(cmd, o)
 	addOutside(cmd, o)
 	addPIDs(cmd, &o.PIDs)
 	addUsers(cmd, o)
-	flags.BoolVar(&detach, "detach", false, "do not wait: print the migration's id and end")
+	flags.BoolVar(&detach, "detach", false, "print the migration ID and exit without waiting")
 	_ = cmd.MarkFlagRequired("to")
 	return cmd
 }
 
 // addRequire adds the flag about the destination's labels.
 func addRequire(cmd *cobra.Command, labels *migrate.Labels) {
-	cmd.Flags().Var((*labelList)(labels), "require", "a label that the destination has to have; may be repeated")
+	cmd.Flags().Var((*labelList)(labels), "require", "label that the destination must have (repeatable)")
 }
 
 // addPriority adds the flag about the queue.
 func addPriority(cmd *cobra.Command, priority *int) {
-	cmd.Flags().IntVar(priority, "priority", 0, "from -100 to 100: where limits make migrations wait, the highest goes first")
+	cmd.Flags().IntVar(priority, "priority", 0, "queue priority from -100 to 100; higher values start first")
 }
 
 // addWithAddress adds the flag that names service addresses.
 func addWithAddress(cmd *cobra.Command, o *migrate.Options) {
-	cmd.Flags().Var((*addrList)(&o.WithAddresses), "with-address", "a service `ADDRESS` that is to go along, though no socket is bound to it; may be repeated")
+	cmd.Flags().Var((*addrList)(&o.WithAddresses), "with-address", "service `ADDRESS` to migrate even if no socket is bound to it (repeatable)")
 }
 
 // logs is where detached processes write to (migrate/resource).
@@ -143,23 +144,23 @@ const logs = "/var/log/pagurus/stdio/NAME-PID.log"
 // addOutside adds the flags about what leads to who does not move.
 func addOutside(cmd *cobra.Command, o *migrate.Options) {
 	addSockets(cmd, o)
-	cmd.Flags().StringVar((*string)(&o.Stdio), "stdio", string(migrate.StdioRelay), "`HOW` standard streams go on that lead to who does not move: relay, detach or refuse")
+	cmd.Flags().StringVar((*string)(&o.Stdio), "stdio", string(migrate.StdioRelay), "`MODE` for standard streams connected outside the process tree: relay, detach or refuse")
 }
 
 // addSockets adds those of them that are about unix sockets.
 func addSockets(cmd *cobra.Command, o *migrate.Options) {
-	cmd.Flags().StringVar((*string)(&o.Syslog), "syslog", "", "`HOW` sockets to syslog and the journal go on: reconnect, to the new host's (default), close or refuse")
-	cmd.Flags().StringVar((*string)(&o.UnixSockets), "unix-sockets", "", "`HOW` other unix connections with who does not move go on: refuse (default) or close")
+	cmd.Flags().StringVar((*string)(&o.Syslog), "syslog", "", "`MODE` for syslog and journal sockets: reconnect (default), close or refuse")
+	cmd.Flags().StringVar((*string)(&o.UnixSockets), "unix-sockets", "", "`MODE` for other Unix sockets connected outside the process tree: refuse (default) or close")
 }
 
 // addPIDs adds the flag about process ids.
 func addPIDs(cmd *cobra.Command, pids *migrate.PIDs) {
-	cmd.Flags().StringVar((*string)(pids), "pids", "", "`WHERE` the processes keep their PIDs: host, where they have to be free (default), or private, in a namespace of their own")
+	cmd.Flags().StringVar((*string)(pids), "pids", "", "PID namespace `MODE`: host (default; the PIDs must be free) or private (a new namespace)")
 }
 
 // addUsers adds the flag that limits a move to some users.
 func addUsers(cmd *cobra.Command, o *migrate.Options) {
-	cmd.Flags().Var((*userList)(&o.Users), "user", "move it only if it is of the user with this `UID`, and give it nothing there that he could not have; may be repeated")
+	cmd.Flags().Var((*userList)(&o.Users), "user", "require the process to belong to this `UID`, and restore it with only that user's privileges (repeatable)")
 }
 
 // A userList is a flag that may be repeated.
@@ -172,7 +173,7 @@ func (l *userList) String() string { return strings.Trim(fmt.Sprint(*l), "[]") }
 func (l *userList) Set(text string) error {
 	uid, err := strconv.ParseUint(text, 10, 32)
 	if err != nil {
-		return fmt.Errorf("%q is not the number of a user, as \"id -u NAME\" tells it", text)
+		return fmt.Errorf("%q is not a numeric user ID; look it up with \"id -u NAME\"", text)
 	}
 	*l = append(*l, uint32(uid))
 	return nil
@@ -180,11 +181,11 @@ func (l *userList) Set(text string) error {
 
 // addCarry adds the flags that have files and limits go along.
 func addCarry(cmd *cobra.Command, o *migrate.Options) {
-	cmd.Flags().BoolVar(&o.CarryLimits, "carry-limits", false, "give its control group there the limits of memory, processors and threads that it has here")
+	cmd.Flags().BoolVar(&o.CarryLimits, "carry-limits", false, "apply the source cgroup's memory, CPU and task limits on the destination")
 	const name = "carry-files"
-	cmd.Flags().StringVar((*string)(&o.CarryFiles), name, "", "copy what the process has open or mapped to the same paths: the files that are `missing` there, or with overwrite those that differ, too")
+	cmd.Flags().StringVar((*string)(&o.CarryFiles), name, "", "copy open and mapped files that are `missing` on the destination; =overwrite also replaces files that differ")
 	cmd.Flags().Lookup(name).NoOptDefVal = string(migrate.CarryMissing)
-	cmd.Flags().Var((*directoryList)(o), "carry-directory", "a `DIRECTORY` that goes along with all that is in it, and with --carry-files; may be repeated")
+	cmd.Flags().Var((*directoryList)(o), "carry-directory", "copy `DIRECTORY` recursively to the destination; implies --carry-files (repeatable)")
 }
 
 // A directoryList is a flag that may be repeated, of options.
@@ -223,7 +224,7 @@ func (l *addrList) Set(text string) error {
 	for one := range strings.SplitSeq(text, ",") {
 		a, err := netip.ParseAddr(one)
 		if err != nil {
-			return fmt.Errorf("%q is not an address, as 10.0.0.100 is one", one)
+			return fmt.Errorf("%q is not an IP address (example: 10.0.0.100)", one)
 		}
 		if !slices.Contains(*l, a) {
 			*l = append(*l, a)
@@ -236,7 +237,7 @@ func (l *addrList) Set(text string) error {
 func parsePID(arg string) (int, error) {
 	pid, err := strconv.ParseInt(arg, 10, 32)
 	if err != nil {
-		return 0, fmt.Errorf("%q is not a PID: it is a number from 1 on, as \"migratectl ps\" shows it", arg)
+		return 0, fmt.Errorf("%q is not a PID; list processes with \"migratectl ps\"", arg)
 	}
 	return int(pid), nil // that no process has such a number is the agent's word
 }
@@ -252,7 +253,7 @@ type mover struct {
 func (m *mover) create(ctx context.Context, req api.MoveRequest) (migrate.Report, error) {
 	r, err := m.client.Move(ctx, req)
 	if errors.Is(err, api.ErrNoAnswer) || errors.Is(err, context.Canceled) {
-		err = &hintError{err, "the request may have arrived all the same: look at \"migratectl migrations\" before asking again"}
+		err = &hintError{err, "the request may have been accepted: check \"migratectl migrations\" before retrying"}
 	}
 	return r, refused(err)
 }
@@ -310,9 +311,9 @@ func (m *mover) follow(ctx context.Context, r migrate.Report, signals <-chan os.
 			return r, nil
 		case <-signals:
 			if cancelled != nil {
-				return r, &exitError{exitUndecided, fmt.Errorf("migration %s is left to the coordinator: ask \"migratectl show %s\"", r.ID, r.ID)}
+				return r, &exitError{exitUndecided, fmt.Errorf("stopped waiting for migration %s: see \"migratectl show %s\"", r.ID, r.ID)}
 			}
-			d.say(fmt.Sprintf("cancelling migration %s; Ctrl-C once more leaves it to the coordinator", r.ID))
+			d.say(fmt.Sprintf("cancelling migration %s; press Ctrl-C again to stop waiting", r.ID))
 			cancelled = make(chan string, 1)
 			go m.cancel(ctx, r.ID, cancelled)
 		case line := <-cancelled:
@@ -328,7 +329,7 @@ func (m *mover) cancel(ctx context.Context, id string, told chan<- string) {
 	problem, ok := errors.AsType[*api.Error](err)
 	switch {
 	case err == nil:
-		told <- "cancelled, the process goes on where it was"
+		told <- "cancelled; the process keeps running on the source"
 	case ok && problem.Code == api.CodeTooLate:
 		told <- "too late to cancel: " + problem.Error()
 	default:
@@ -357,5 +358,5 @@ func (m *mover) watch(ctx context.Context, id string) (<-chan migrate.Report, <-
 
 // lost is a migration that is under way and cannot be followed any more.
 func (m *mover) lost(r migrate.Report, err error) error {
-	return &exitError{exitUndecided, fmt.Errorf("lost sight of migration %s, last seen %s: %w; ask \"migratectl show %s\"", r.ID, r.State, err, r.ID)}
+	return &exitError{exitUndecided, fmt.Errorf("lost track of migration %s in state %s: %w; see \"migratectl show %s\"", r.ID, r.State, err, r.ID)}
 }

@@ -18,13 +18,13 @@ func outcome(r migrate.Report) error {
 	case migrate.StateRefused:
 		return &exitError{exitRefused, fmt.Errorf("refused: %s", oneEach(r.Blockers))}
 	case migrate.StateAborted, migrate.StateReverted:
-		now := fmt.Sprintf("process %d runs on %s as before", r.PID, r.From)
+		now := fmt.Sprintf("process %d is still running on %s", r.PID, r.From)
 		if r.Ended {
-			now = fmt.Sprintf("process %d on %s has ended", r.PID, r.From)
+			now = fmt.Sprintf("process %d on %s has exited", r.PID, r.From)
 		}
 		return &exitError{exitAborted, fmt.Errorf("%s: %s; %s", strings.ToLower(string(r.State)), oneLine(r.Reason), now)}
 	}
-	return &exitError{exitUndecided, fmt.Errorf("migration %s is %s: ask \"migratectl show %s\"", r.ID, r.State, r.ID)}
+	return &exitError{exitUndecided, fmt.Errorf("migration %s is %s: see \"migratectl show %s\"", r.ID, r.State, r.ID)}
 }
 
 // oneEach puts findings on a line each, a single one on the line that is there.
@@ -56,9 +56,9 @@ func program(command string) string {
 func summarize(w io.Writer, r migrate.Report) {
 	switch r.State {
 	case migrate.StateDone:
-		fmt.Fprintf(w, "Moved %s from %s to %s in %s; it stood still for %s.\n", name(r), r.From, r.To, duration(r.TotalMS), duration(r.DowntimeMS))
+		fmt.Fprintf(w, "Moved %s from %s to %s in %s; downtime %s.\n", name(r), r.From, r.To, duration(r.TotalMS), duration(r.DowntimeMS))
 	case migrate.StateRehearsed:
-		fmt.Fprintf(w, "Rehearsed moving %s from %s to %s in %s; it stood still for %s and runs on %s.\n", name(r), r.From, r.To, duration(r.TotalMS), duration(r.DowntimeMS), r.From)
+		fmt.Fprintf(w, "Rehearsed moving %s from %s to %s in %s; downtime %s. It is still running on %s.\n", name(r), r.From, r.To, duration(r.TotalMS), duration(r.DowntimeMS), r.From)
 	case migrate.StateRefused:
 		placement(w, r.Terms.Placement)
 		return // nothing was touched, and why is an error
@@ -68,28 +68,28 @@ func summarize(w io.Writer, r migrate.Report) {
 		fmt.Fprintf(w, "Moving %s from %s to %s: %s.\n", name(r), r.From, r.To, stateOf(r))
 	}
 	if r.State == migrate.StateDone && r.ToPID != 0 {
-		fmt.Fprintf(w, "On %s it is process %d.\n", r.To, r.ToPID)
+		fmt.Fprintf(w, "Its PID on %s is %d.\n", r.To, r.ToPID)
 	}
 	if r.State == migrate.StateDone && len(r.Addresses) > 0 {
 		var texts []string
 		for _, p := range r.Addresses {
 			texts = append(texts, p.Addr().String())
 		}
-		fmt.Fprintf(w, "With it went %s, which %s has now.\n", strings.Join(texts, ", "), r.To)
+		fmt.Fprintf(w, "Service addresses: %s moved to %s.\n", strings.Join(texts, ", "), r.To)
 	}
 	for _, p := range r.PassedOn {
 		if p.Connections > 0 {
-			fmt.Fprintf(w, "%s passes the packets of %d connections at an address of its own on to %s, as long as they live.\n", p.Host, p.Connections, p.To)
+			fmt.Fprintf(w, "%s forwards %d connections to %s and must stay up until they close.\n", p.Host, p.Connections, p.To)
 		}
 		if p.Streams > 0 {
-			fmt.Fprintf(w, "%s relays %s from and to %s, as long as both run.\n", p.Host, plural(p.Streams, "standard stream"), p.To)
+			fmt.Fprintf(w, "%s relays %s for %s; both hosts must stay up.\n", p.Host, plural(p.Streams, "standard stream"), p.To)
 		}
 	}
 	if (r.State == migrate.StateRehearsed || r.State == migrate.StateDone) && r.Reason != "" {
 		fmt.Fprintln(w, "warning:", oneLine(r.Reason))
 	}
 	if len(r.Terms.Policies) > 0 {
-		fmt.Fprintf(w, "It came under the policies: %s.\n", strings.Join(r.Terms.Policies, ", "))
+		fmt.Fprintf(w, "Policies applied: %s.\n", strings.Join(r.Terms.Policies, ", "))
 	}
 	warnings(w, r.Warnings)
 	placement(w, r.Terms.Placement)
@@ -104,7 +104,7 @@ func summarize(w io.Writer, r migrate.Report) {
 		fmt.Fprintf(w, "memory    %s, of which %s went over the network\n", size(r.Bytes), size(r.WireBytes))
 	}
 	if r.State.Final() && !r.Settled {
-		fmt.Fprintf(w, "\nCleaning up still goes on: see \"migratectl show %s\".\n", r.ID)
+		fmt.Fprintf(w, "\nCleanup is still in progress: see \"migratectl show %s\".\n", r.ID)
 	}
 }
 
