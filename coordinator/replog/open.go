@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
+	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/trust"
@@ -59,7 +60,7 @@ func Open(c Config, at Place) (_ *Log, err error) {
 	for isFull(err) && ballast.Drop() { // to open it is to write
 		store, err = raftboltdb.New(options)
 	}
-	if errors.Is(err, bbolt.ErrTimeout) {
+	if errors.Is(err, bolterrors.ErrTimeout) {
 		return nil, fmt.Errorf("opening %s, is another coordinator running?: %w", path, err)
 	} else if err != nil {
 		return nil, fmt.Errorf("opening %s: %w", path, err)
