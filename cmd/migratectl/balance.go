@@ -21,14 +21,15 @@ func newBalance(s *settings) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "balance [on|off]",
-		Short: "Have processes move from overloaded hosts by themselves",
-		Long: `Shows what the balancer goes by, and sets what is named. It is off at first.
+		Short: "Move processes off overloaded hosts automatically",
+		Long: `Shows the balancer's settings and changes those given as flags. The balancer is off
+by default.
 
-A host that is over a threshold for the hold time loses a tree of processes:
-the one whose benefit within the payback time exceeds its predicted cost by
-most. Then both hosts are measured anew. Policies, drains and limits hold.
+When a host stays above a threshold for the hold time, the balancer migrates the
+process tree whose benefit over the payback time most exceeds its predicted cost.
+Both hosts are then measured again. Policies, drains and limits apply.
 
-With --dry-run it changes nothing, and explains what it would move now.`,
+--dry-run explains what the balancer would move now, without changing anything.`,
 		Example: `  migratectl balance --dry-run
   migratectl balance --cpu 70% --hold 5m --among pool=batch
   migratectl balance on
@@ -38,21 +39,21 @@ With --dry-run it changes nothing, and explains what it would move now.`,
 	}
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	flags.BoolVar(&dryRun, "dry-run", false, "explain each proposal; no process is touched")
-	flags.Var((*percentage)(&wanted.CPUThreshold), "cpu", "a host is overloaded if more of its processors are wanted, as \"load\" shows it")
-	flags.Var((*percentage)(&wanted.MemoryThreshold), "memory", "or if more of its memory is used")
-	flags.DurationVar(&wanted.Hold, "hold", wanted.Hold, "for so long without a break, before anything leaves it")
-	flags.DurationVar(&wanted.CoolDown, "cool-down", wanted.CoolDown, "for which a process stays where it has moved, or has failed to leave")
-	flags.DurationVar(&wanted.Payback, "payback", wanted.Payback, "within which a move has to be worth its cost")
-	flags.IntVar(&wanted.Budget, "budget", wanted.Budget, "migrations in any hour, those that fail included")
-	flags.DurationVar(&wanted.Interval, "interval", wanted.Interval, "of measurements")
-	flags.Var((*labelList)(&wanted.Among), "among", "only hosts with this label take part; may be repeated")
-	flags.Var((*userList)(&wanted.Options.Users), "user", "only processes of the user with this `UID` move, as by \"move --user\"; may be repeated")
-	flags.BoolVar(&wanted.Options.CarryLimits, "carry-limits", false, "what moves keeps its limits of memory, processors and threads, as by \"move --carry-limits\"")
-	flags.BoolVar(&all, "all", false, "take back --among and --user")
+	flags.BoolVar(&dryRun, "dry-run", false, "explain the proposed migrations without running them")
+	flags.Var((*percentage)(&wanted.CPUThreshold), "cpu", "CPU load, as shown by \"migratectl load\", above which a host is overloaded")
+	flags.Var((*percentage)(&wanted.MemoryThreshold), "memory", "memory load above which a host is overloaded")
+	flags.DurationVar(&wanted.Hold, "hold", wanted.Hold, "how long a host must stay overloaded before a process is moved")
+	flags.DurationVar(&wanted.CoolDown, "cool-down", wanted.CoolDown, "minimum time between migration attempts for the same process")
+	flags.DurationVar(&wanted.Payback, "payback", wanted.Payback, "time within which a migration's benefit must exceed its cost")
+	flags.IntVar(&wanted.Budget, "budget", wanted.Budget, "maximum migrations per hour, including failed ones")
+	flags.DurationVar(&wanted.Interval, "interval", wanted.Interval, "time between load measurements")
+	flags.Var((*labelList)(&wanted.Among), "among", "balance only hosts with this label (repeatable)")
+	flags.Var((*userList)(&wanted.Options.Users), "user", "move only processes of this `UID`, as with \"move --user\" (repeatable)")
+	flags.BoolVar(&wanted.Options.CarryLimits, "carry-limits", false, "preserve cgroup memory, CPU and task limits, as with \"move --carry-limits\"")
+	flags.BoolVar(&all, "all", false, "clear the --among and --user filters")
 	cmd.RunE = s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 		if min(wanted.Hold, wanted.CoolDown, wanted.Payback, wanted.Interval) <= 0 || wanted.Budget <= 0 {
-			return errors.New("times and the budget are more than 0; to have nothing move: migratectl balance off")
+			return errors.New("durations and --budget must be greater than 0; to disable balancing, run \"migratectl balance off\"")
 		}
 		before, err := client.Balancing(cmd.Context())
 		if err != nil {
@@ -73,7 +74,7 @@ With --dry-run it changes nothing, and explains what it would move now.`,
 		b.Options.CarryLimits = either(cmd, "carry-limits", wanted.Options.CarryLimits, b.Options.CarryLimits)
 		switch changed := !reflect.DeepEqual(b, before); {
 		case dryRun && changed:
-			return errors.New("--dry-run goes by what is set: set that first, which moves nothing while the balancer is off")
+			return errors.New("--dry-run uses the saved settings: change them first (nothing moves while the balancer is off)")
 		case dryRun:
 			proposals, err := client.Proposals(cmd.Context())
 			if err != nil {
@@ -100,7 +101,7 @@ func (p *percentage) Set(s string) error {
 	number, marked := strings.CutSuffix(s, "%") // or 0.8 would be taken for less than a hundredth
 	n, err := strconv.ParseFloat(number, 64)
 	if !marked || err != nil || !(n > 0 && n <= 1e4) {
-		return fmt.Errorf("%q is not a share like 80%%", s)
+		return fmt.Errorf("%q is not a valid percentage (example: 80%%)", s)
 	}
 	*p = percentage(n / 100)
 	return nil
@@ -112,7 +113,7 @@ func balancerState(b api.Balancing) string {
 		state = phrases{"The balancer is on"}
 	}
 	state.add(len(b.Among) > 0, "among hosts with %s", b.Among)
-	state.add(len(b.Options.Users) > 0, "for the users %v", b.Options.Users)
+	state.add(len(b.Options.Users) > 0, "for users %v", b.Options.Users)
 	return state.String()
 }
 
@@ -120,7 +121,7 @@ func showBalancing(w io.Writer, b api.Balancing) {
 	fmt.Fprintf(w, "%s.\n\n", balancerState(b))
 	table(w, []string{"CPU", "MEMORY", "HOLD", "COOL-DOWN", "PAYBACK", "BUDGET", "INTERVAL"}, [][]string{{
 		percent(b.CPUThreshold), percent(b.MemoryThreshold), b.Hold.String(), b.CoolDown.String(), b.Payback.String(),
-		fmt.Sprint(b.Budget, " an hour"), b.Interval.String(),
+		fmt.Sprint(b.Budget, " per hour"), b.Interval.String(),
 	}})
 }
 
@@ -140,7 +141,7 @@ func explainProposals(w io.Writer, b api.Balancing, all api.Proposals) {
 		}
 	}
 	if len(all.Proposals)+len(all.Unhelped) == 0 {
-		fmt.Fprintf(w, "No host that takes part is over %s of its processors or %s of its memory.\n", percent(b.CPUThreshold), percent(b.MemoryThreshold))
+		fmt.Fprintf(w, "No participating host is above %s CPU or %s memory load.\n", percent(b.CPUThreshold), percent(b.MemoryThreshold))
 	} else if len(all.Unhelped) > 0 {
 		fmt.Fprintln(w)
 	}

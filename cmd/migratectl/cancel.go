@@ -12,10 +12,9 @@ import (
 func newCancel(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "cancel ID",
-		Short: "Cancel a migration: the process goes on where it was",
-		Long: `Cancels a migration that has not been decided yet: the process goes on at the
-source, and nothing is left at the destination. After the decision it is too
-late, which is an error.`,
+		Short: "Cancel a migration and keep the process on the source",
+		Long: `Cancels a migration that has not committed yet. The process keeps running on the
+source, and the destination is cleaned up. A committed migration cannot be cancelled.`,
 		Example: "  migratectl cancel 01jd2k4x",
 		Args:    one("ID"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
@@ -24,7 +23,7 @@ late, which is an error.`,
 				return err
 			}
 			return s.output(cmd).write(r, func(w io.Writer) {
-				fmt.Fprintf(w, "Migration %s is cancelled: process %d goes on on %s.\n", r.ID, r.PID, r.From)
+				fmt.Fprintf(w, "Migration %s is cancelled: process %d keeps running on %s.\n", r.ID, r.PID, r.From)
 			})
 		}),
 	}

@@ -23,20 +23,20 @@ func newCheckpoint(s *settings) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "checkpoint PID --out FILE",
-		Short: "Keep a running process in a file",
-		Long: `Writes a process, and all below it, into a file that "migratectl restore" makes
-processes of, here or on another host, as often as you like.
+		Short: "Save a running process to a file",
+		Long: `Saves a process and its descendants to a file. "migratectl restore" can restore the
+file any number of times, on this host or another.
 
-The process goes on, unless --stop is given: it stands still only for a moment, as
-for a move, whatever the size of the file. With --stop it ends when the file is
-complete and on its disk, and not before.
+The process is frozen briefly, as in a migration, and then keeps running. With --stop,
+it is terminated once the file is complete and synced to disk.
 
-The file holds all of its memory, passwords and keys too: only you may read it.
-What lies in files is not in it: they have to be as they were when it is restored.
-Connections with others stay with the process; a copy finds them reset.
+A checkpoint contains the process's memory, including passwords and keys, and is
+created with mode 0600. It does not contain the files that the process uses: they must
+be unchanged at restore time. External connections stay with the original process and
+are reset in a restored copy.
 
-Exit code 2 means that it cannot be kept, and nothing was touched; 3 that it was
-given up: the process runs as before, and there is no new file.`,
+Exit code 2 means that the checkpoint was refused and nothing was changed. Exit code 3
+means that it was aborted: the process keeps running and no file is written.`,
 		Example: `  migratectl checkpoint 4711 --out count.checkpoint
   migratectl checkpoint 4711 --out count.checkpoint --stop
   migratectl restore count.checkpoint --host host-b`,
@@ -47,7 +47,7 @@ given up: the process runs as before, and there is no new file.`,
 			}
 			take.Options.Compress = compress
 			if take.Options.Stdio == migrate.StdioRelay {
-				return errors.New("--stdio is refuse or detach: there is nobody in a file to relay to")
+				return errors.New("--stdio must be refuse or detach: a checkpoint cannot relay streams")
 			}
 			if err := take.Options.Validate(); err != nil {
 				return err
@@ -84,12 +84,12 @@ given up: the process runs as before, and there is no new file.`,
 	}
 	addFrom(cmd, &from)
 	flags := cmd.Flags()
-	flags.StringVar(&out, "out", "", "the `FILE` to write; one that is there is replaced when the new one is complete")
-	flags.BoolVar(&take.Stop, "stop", false, "end the process when the file is complete")
-	flags.StringVar((*string)(&compress), "compress", string(compress), "`CODEC`: none, s2 (fast) or zstd (small)")
-	flags.StringVar((*string)(&take.Options.Stdio), "stdio", string(migrate.StdioRefuse), "`HOW` standard streams are kept that lead to others: refuse, or detach, which has a log instead")
+	flags.StringVar(&out, "out", "", "output `FILE`; an existing file is replaced once the new one is complete")
+	flags.BoolVar(&take.Stop, "stop", false, "terminate the process once the file is complete")
+	flags.StringVar((*string)(&compress), "compress", string(compress), "compression `CODEC`: none, s2 (faster) or zstd (smaller)")
+	flags.StringVar((*string)(&take.Options.Stdio), "stdio", string(migrate.StdioRefuse), "`MODE` for standard streams connected outside the process tree: refuse, or detach to redirect output to a log")
 	addSockets(cmd, &take.Options)
-	flags.BoolVar(&take.Options.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was")
+	flags.BoolVar(&take.Options.AllowDegraded, "allow-degraded", false, "accept resources that cannot be restored exactly")
 	_ = cmd.MarkFlagRequired("out")
 	return cmd
 }
@@ -102,7 +102,7 @@ type part struct {
 
 func newPart(path string) (*part, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
-		return nil, fmt.Errorf("%s is there, and is no file that could be replaced", path)
+		return nil, fmt.Errorf("%s exists and is not a regular file; choose another path with --out", path)
 	}
 	// Nobody else may read it, and nobody's link is followed.
 	file, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".part-")
@@ -167,7 +167,7 @@ func (k *keeper) keep(take checkpoint.Take, d display) (migrate.Report, error) {
 	return r, err
 }
 
-var errNotSent = errors.New("the file was not sent to its end")
+var errNotSent = errors.New("the checkpoint transfer is incomplete")
 
 // write checks what comes, and keeps it when it is complete.
 func (k *keeper) write(in io.Reader) error {
@@ -190,7 +190,7 @@ func (k *keeper) hear(file io.Writer, d display) (r migrate.Report, err error) {
 	for !r.Settled {
 		word, payload, err := k.talk.Hear()
 		if err != nil {
-			return r, fmt.Errorf("listening to the agent: %w", err)
+			return r, fmt.Errorf("reading from the agent: %w", err)
 		}
 		switch word {
 		case checkpoint.WordData:
@@ -203,7 +203,7 @@ func (k *keeper) hear(file io.Writer, d display) (r migrate.Report, err error) {
 			}
 			d.show(r)
 		default:
-			return r, fmt.Errorf("the agent says %d, which this program does not know", word)
+			return r, fmt.Errorf("unexpected message type %d from the agent", word)
 		}
 	}
 	return r, nil
@@ -216,22 +216,22 @@ func (k *keeper) failed(ctx context.Context, take checkpoint.Take, err error) er
 	}
 	switch {
 	case k.said && take.Stop:
-		return &exitError{exitUndecided, fmt.Errorf("%w; %s is complete, and whether process %d has ended \"migratectl ps\" tells", err, k.file.path, take.PID)}
+		return &exitError{exitUndecided, fmt.Errorf("%w; %s is complete; use \"migratectl ps\" to see whether process %d has exited", err, k.file.path, take.PID)}
 	case k.said:
-		return &exitError{exitDone, fmt.Errorf("%w; %s is complete all the same", err, k.file.path)}
+		return &exitError{exitDone, fmt.Errorf("%w; %s is nevertheless complete", err, k.file.path)}
 	}
-	return &exitError{exitAborted, fmt.Errorf("%w; there is no new file, and process %d runs on", err, take.PID)}
+	return &exitError{exitAborted, fmt.Errorf("%w; no file was written, and process %d is still running", err, take.PID)}
 }
 
 func summarizeCheckpoint(w io.Writer, r migrate.Report, stopped bool) {
 	if r.State != migrate.StateDone {
 		return // an error, and printed as one
 	}
-	then := fmt.Sprintf("it stood still for %s, and runs on", duration(r.DowntimeMS))
+	then := fmt.Sprintf("it was frozen for %s and is still running", duration(r.DowntimeMS))
 	if r.Ended || stopped {
-		then = "it has ended"
+		then = "it has exited"
 	}
-	fmt.Fprintf(w, "Kept %s of %s in %s (%s) in %s; %s.\n", name(r), r.From, r.To, size(r.WireBytes), duration(r.TotalMS), then)
+	fmt.Fprintf(w, "Saved %s on %s to %s (%s) in %s; %s.\n", name(r), r.From, r.To, size(r.WireBytes), duration(r.TotalMS), then)
 	if r.Reason != "" {
 		fmt.Fprintln(w, "warning:", oneLine(r.Reason))
 	}

@@ -43,7 +43,7 @@ func (s *settings) client(ctx context.Context) (*api.Client, target, error) {
 		if config.Token == "" {
 			config.TLS, err = s.tls()
 		} else if config.TLS, err = trust.BearerClient(s.files().CA); err != nil {
-			err = fmt.Errorf("loading the authority that --server needs (see --ca): %w", err)
+			err = fmt.Errorf("loading the CA certificate for --server (see --ca): %w", err)
 		}
 	}
 	if err != nil {
@@ -82,7 +82,7 @@ func firstThatAnswers(ctx context.Context, sockets []string) (string, error) {
 		}
 		failed = append(failed, err)
 	}
-	return "", fmt.Errorf("no agent answers: %w", errors.Join(failed...))
+	return "", fmt.Errorf("no agent is reachable: %w", errors.Join(failed...))
 }
 
 // answers reports whether a coordinator can be asked by way of a socket.
@@ -123,9 +123,9 @@ func (t target) host(named, flag string) (string, error) {
 	case t.server != "":
 		name, err := os.Hostname()
 		if err != nil {
-			return "", fmt.Errorf("looking for this host's name, say it with %s: %w", flag, err)
+			return "", fmt.Errorf("cannot determine the host name (specify it with %s): %w", flag, err)
 		}
 		return name, nil
 	}
-	return "", fmt.Errorf("%s HOST is needed, since this is none of the lab's hosts (\"migratectl ps\" shows where a process is)", flag)
+	return "", fmt.Errorf("%s HOST is required outside the lab's hosts (\"migratectl ps\" shows where each process runs)", flag)
 }

@@ -27,7 +27,7 @@ const (
 func newDebug(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "debug",
-		Short: "Collect what it takes to look into a fault",
+		Short: "Collect diagnostic information",
 		Args:  cobra.NoArgs,
 		RunE:  func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -48,25 +48,25 @@ func newBundle(s *settings) *cobra.Command {
 	b := &bundleSettings{settings: s}
 	cmd := &cobra.Command{
 		Use:   "bundle",
-		Short: "Write this host's logs and the cluster's state into one file, without secrets",
-		Long: `Writes a .tar.gz for a report of a fault: what "migratectl doctor" finds, the
-daemons' settings, their logs from the journal, facts of the kernel, and what the
-coordinators tell of servers, hosts, migrations, addresses, policies, hooks, limits,
-drains and metrics. What cannot be had, as when no coordinator answers, is named in
-missing.txt, and the rest is written. Run it as root, on both hosts of a move.
+		Short: "Write this host's logs and the cluster state to an archive, without secrets",
+		Long: `Writes a .tar.gz archive for a bug report. It contains the output of "migratectl doctor",
+daemon configuration, journal logs, kernel information and the cluster state: servers,
+hosts, migrations, addresses, policies, hooks, limits, drains and metrics. Items that
+could not be collected are listed in missing.txt. Run it as root on both hosts of a
+migration.
 
-It has no keys, no memory or environment of a process, and of command lines only the
-program. What looks like a key, a token or a password is taken out of logs. It does
-have the names of hosts, users and files, and addresses.`,
+The archive contains no keys, process memory, environment variables or command
+arguments. Text that looks like a key, token or password is removed from logs. The
+archive does contain host names, user names, file names and addresses.`,
 		Example: `  sudo migratectl debug bundle
   sudo migratectl debug bundle --since 2h --out fault.tar.gz --log /var/log/agent.log`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return b.run(cmd) },
 	}
 	b.services.flags(cmd)
-	cmd.Flags().StringVar(&b.out, "out", "", "the `FILE` to make (default pagurus-HOST-TIME.tar.gz)")
-	cmd.Flags().DurationVar(&b.since, "since", 24*time.Hour, "how far back the journal is read")
-	cmd.Flags().StringArrayVar(&b.logs, "log", nil, "a `FILE` with a daemon's log, where that is not in the journal; may be repeated")
+	cmd.Flags().StringVar(&b.out, "out", "", "output `FILE` (default pagurus-HOST-TIME.tar.gz)")
+	cmd.Flags().DurationVar(&b.since, "since", 24*time.Hour, "how far back to read the journal")
+	cmd.Flags().StringArrayVar(&b.logs, "log", nil, "daemon log `FILE` to include, for daemons that do not log to the journal (repeatable)")
 	return cmd
 }
 
@@ -79,7 +79,7 @@ func (b *bundleSettings) run(cmd *cobra.Command) error {
 	}
 	file, err := os.OpenFile(b.out, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return &hintError{err, "name a new file with --out"}
+		return &hintError{err, "specify a new file with --out"}
 	}
 	w := bundle.NewWriter(file, dir)
 	b.addHost(ctx, w)
@@ -91,7 +91,7 @@ func (b *bundleSettings) run(cmd *cobra.Command) error {
 	return b.output(cmd).write(map[string]any{"file": b.out, "missing": append([]string{}, missing...)}, func(to io.Writer) {
 		fmt.Fprintf(to, "Wrote %s.\n", b.out)
 		for _, line := range missing {
-			fmt.Fprintln(to, "It lacks", oneLine(line))
+			fmt.Fprintln(to, "Not collected:", oneLine(line))
 		}
 	})
 }
@@ -133,7 +133,7 @@ func journal(ctx context.Context, program string, since time.Time) ([]byte, erro
 	cmd.Stderr = &complaints
 	lines, err := cmd.Output()
 	if err == nil && len(lines) == 0 {
-		err = errors.New("the journal has nothing: name a file with --log")
+		err = errors.New("no journal entries found: specify a log file with --log")
 	}
 	if err != nil && complaints.Len() > 0 {
 		err = fmt.Errorf("%w: %s", err, strings.TrimSpace(complaints.String()))

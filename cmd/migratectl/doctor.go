@@ -25,9 +25,9 @@ const examinePatience = time.Minute
 type services struct{ agent, coordinator, user string }
 
 func (h *services) flags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&h.agent, "agent-config", "", "the agent's configuration, a `FILE` (default /etc/pagurus/agent.toml)")
-	cmd.Flags().StringVar(&h.coordinator, "coordinator-config", "", "the coordinator's, a `FILE` (default /etc/pagurus/coordinator.toml, if it is there)")
-	cmd.Flags().StringVar(&h.user, "coordinator-user", "pagurus", "the `USER` who runs the coordinator")
+	cmd.Flags().StringVar(&h.agent, "agent-config", "", "agent configuration `FILE` (default /etc/pagurus/agent.toml)")
+	cmd.Flags().StringVar(&h.coordinator, "coordinator-config", "", "coordinator configuration `FILE` (default /etc/pagurus/coordinator.toml, if it exists)")
+	cmd.Flags().StringVar(&h.user, "coordinator-user", "pagurus", "`USER` that the coordinator runs as")
 }
 
 // all are those that this host is to have: an agent, unless it is a coordinator's alone.
@@ -82,7 +82,7 @@ func (s *settings) examine(ctx context.Context, h services) examination {
 	}
 	switch {
 	case errors.Is(err, lab.ErrNone) && s.lab == "":
-		add(examine.Unreached(errors.New("there is no agent's socket, " + lab.AgentSocket)))
+		add(examine.Unreached(errors.New("agent socket not found: " + lab.AgentSocket)))
 	case err != nil:
 		add(examine.Unreached(err))
 	default:
@@ -116,22 +116,21 @@ func newDoctor(s *settings) *cobra.Command {
 	var h services
 	cmd := &cobra.Command{
 		Use:   "doctor",
-		Short: "Check this host, and say what to fix",
-		Long: `Looks at this host, whether its daemons run or not, and changes nothing. Run it as
-root. It checks
+		Short: "Check this host and suggest fixes",
+		Long: `Checks this host without changing anything. The daemons do not have to be running.
+Run it as root.
 
-  configuration  each daemon reads its own, with its own user's rights
-  kernel         what the agent tries when it starts
-  capabilities   of the agent that runs, and that nothing confines it
-  limits         open files, PIDs, room in the daemons' directories
-  time           that the clock is synchronized, and agrees with a coordinator's
-  ports          that the daemons have theirs, or nobody has; that gossip is reached
-  certificates   for how long they are valid
-  cluster        a leader, daemons that do not answer, versions that differ
+  configuration  each daemon can load its configuration as its own user
+  kernel         the features that the agent needs are available
+  capabilities   the running agent has its capabilities and is not confined
+  limits         open files, PIDs and free space in the daemons' directories
+  time           the clock is synchronized and agrees with a coordinator's
+  ports          the daemons' ports are free or in use by them; gossip is reachable
+  certificates   remaining validity
+  cluster        leader, unreachable daemons and version differences
 
-Whether pages get from one host to another only "migratectl move --rehearse" shows.
-
-The exit code is 2 if there is a failure, and 0 if there are warnings at most.`,
+To test memory transfer between two hosts, use "migratectl move --rehearse".
+The exit code is 2 if a check fails and 0 otherwise, even with warnings.`,
 		Example: `  sudo migratectl doctor
   sudo migratectl doctor --json | jq '.checks[] | select(.verdict != "ok")'`,
 		Args: cobra.NoArgs,

@@ -15,12 +15,13 @@ func newEvents(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "events",
 		Short: "Follow all changes in the cluster",
-		Long: `Prints a line for each change of a migration, a service address, a drain, a hook's
-deliveries, the servers or any setting, and for each daemon that comes or goes,
-until Ctrl-C: each once and in order, whichever coordinator leads.
-With --json a line is an object, which has the thing as it is then.`,
+		Long: `Prints a line for each change to a migration, service address, drain, hook delivery,
+setting or cluster member until interrupted. Events are delivered once and in order,
+even across leader changes.
+
+With --json, each line is a JSON object that includes the resource's new state.`,
 		Example: `  migratectl events
-  migratectl events --after 4711     what has happened since that one, and on
+  migratectl events --after 4711     # resume after event 4711
   migratectl events --json | jq -c 'select(.migration.state == "DONE")'`,
 		Args: cobra.NoArgs,
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, _ []string) error {
@@ -42,7 +43,7 @@ With --json a line is an object, which has the thing as it is then.`,
 			return nil
 		}),
 	}
-	cmd.Flags().Uint64Var(&after, "after", 0, "begin behind the event with this `ID` (default: from now)")
+	cmd.Flags().Uint64Var(&after, "after", 0, "start after the event with this `ID` (default: new events only)")
 	return cmd
 }
 
@@ -50,7 +51,7 @@ func tell(e api.Event) string {
 	what := fmt.Sprint(e.Kind, " ", e.Name)
 	switch {
 	case e.Kind == api.EventBegin:
-		return "what follows is behind this"
+		return "start of event stream"
 	case e.Removed:
 		return what + ": removed"
 	case e.Migration != nil:
@@ -60,7 +61,7 @@ func tell(e api.Event) string {
 		parts.add(why(r) != "", "%s", why(r))
 		return parts.String()
 	case e.Address != nil && e.Address.Leaving:
-		return what + ": leaves " + e.Address.Host
+		return what + ": being removed from " + e.Address.Host
 	case e.Address != nil:
 		return what + ": on " + e.Address.Host
 	case e.Drain != nil:

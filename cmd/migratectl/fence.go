@@ -16,14 +16,14 @@ func newFence(s *settings) *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{
 		Use:   "fence HOST",
-		Short: "Vouch that a host is lost for good, so that migrations end without it",
-		Long: `Once a migration is decided it waits for both hosts, however long that takes: a
-host that does not answer may still run the process. Only a person can know that
-it does not, for instance by switching it off.
+		Short: "Declare a host dead so that its migrations can finish",
+		Long: `After a migration commits or aborts, it waits indefinitely for both hosts, because an
+unreachable host may still be running the process. Fence a host only after making sure
+that it is not, for example by powering it off.
 
-Without --yes this lists the migrations that wait for the host, and what it risks
-to fence it; the exit code is 2 then. Those that are not decided yet end by
-themselves, or by "migratectl cancel".`,
+Without --yes, this command lists the migrations waiting for the host and the risk of
+fencing it, and exits with code 2 if there are any. Undecided migrations need no fencing:
+they time out, or can be stopped with "migratectl cancel".`,
 		Example: `  migratectl fence host-b
   migratectl fence host-b --yes`,
 		Args: one("HOST"),
@@ -41,7 +41,7 @@ themselves, or by "migratectl cancel".`,
 			}
 			err = s.output(cmd).write(api.Migrations{Migrations: waiting}, func(w io.Writer) {
 				if len(waiting) == 0 {
-					fmt.Fprintf(w, "No migration waits for %s.\n", host)
+					fmt.Fprintf(w, "No migration is waiting for %s.\n", host)
 				}
 				for _, r := range waiting {
 					if yes {
@@ -52,12 +52,12 @@ themselves, or by "migratectl cancel".`,
 				}
 			})
 			if err == nil && len(waiting) > 0 && !yes {
-				err = &exitError{exitRefused, errors.New("nothing was done: make sure that the host is off, and say so with --yes")}
+				err = &exitError{exitRefused, errors.New("nothing was changed: make sure that the host is powered off, then confirm with --yes")}
 			}
 			return err
 		}),
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "the host is off, or its processes are gone for certain")
+	cmd.Flags().BoolVar(&yes, "yes", false, "confirm that the host is powered off or its processes are dead")
 	return cmd
 }
 
@@ -65,11 +65,11 @@ themselves, or by "migratectl cancel".`,
 func risk(r migrate.Report, host string) string {
 	switch committed := r.State == migrate.StateCommitted; {
 	case committed && host == r.To:
-		return fmt.Sprintf("%s would run it again, as it was at the freeze. If %s runs it, too, there are TWO of it; if it has run there, what it has done is lost.", r.From, host)
+		return fmt.Sprintf("%s would resume the process from its frozen state. If %s is also running it, there will be TWO copies; any work it did there is lost.", r.From, host)
 	case committed:
-		return fmt.Sprintf("it runs on %s. The copy on %s stays frozen until that host's agent is back: do not thaw it, or there are two.", r.To, host)
+		return fmt.Sprintf("the process runs on %s. The copy on %s stays frozen until that host's agent returns; do not thaw it, or there will be two copies.", r.To, host)
 	case host == r.From:
-		return fmt.Sprintf("it was to go on on %s, and is lost with that host, unless its agent comes back.", host)
+		return fmt.Sprintf("the process was to resume on %s and is lost with that host, unless its agent returns.", host)
 	}
-	return fmt.Sprintf("it stays on %s. What was made ready on %s never runs, and goes when that host's agent is back.", r.From, host)
+	return fmt.Sprintf("the process stays on %s. The partial copy on %s never runs and is removed when that host's agent returns.", r.From, host)
 }

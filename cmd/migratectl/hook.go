@@ -25,32 +25,32 @@ func newHook(s *settings) *cobra.Command {
 	})
 	hook := &cobra.Command{
 		Use:   "hook",
-		Short: "Tell a load balancer, or anybody, before and after moves",
-		Long: `A hook is a URL or a program on a host, and is told of migrations in JSON, at any
-of these points:
+		Short: "Notify load balancers and other systems of migrations",
+		Long: `A hook is a webhook URL or a program on a host. It receives a JSON description of a
+migration at any of these points:
 
-  pre-move      the process could move; nothing is copied yet
-  pre-freeze    its memory is copied, and it still runs
-  post-freeze   it stands still, and all of it has crossed
-  pre-resume    only the decision is left before it runs at the destination
-  post-move     it runs there
-  aborted       it has not moved
+  pre-move      the checks have passed; nothing has been copied yet
+  pre-freeze    memory is copied; the process is still running
+  post-freeze   the process is frozen and all its state is transferred
+  pre-resume    the destination is ready; the migration is about to commit
+  post-move     the process is running on the destination
+  aborted       the process was not migrated
 
-At the first four a migration waits for its hooks, and each can veto it. Whoever
-could hear of pre-move hears of post-move or aborted.`,
+At the first four points, the migration waits for its hooks, and any of them can veto
+it. Every pre-move is followed by either post-move or aborted.`,
 		Args: cobra.NoArgs,
 		RunE: list,
 	}
 	hook.AddCommand(newHookSet(s), newHookLog(s), &cobra.Command{Use: "ls", Short: "List the hooks", Args: cobra.NoArgs, RunE: list}, &cobra.Command{
 		Use:   "rm NAME",
-		Short: "Remove a hook, also from migrations that are under way",
+		Short: "Remove a hook, including from migrations in progress",
 		Args:  one("NAME"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			h, err := client.RemoveHook(cmd.Context(), args[0])
 			if err != nil {
 				return refusedFor(err, api.CodeNotFound)
 			}
-			return s.output(cmd).write(h, func(w io.Writer) { fmt.Fprintf(w, "Hook %s is called no longer.\n", h.Name) })
+			return s.output(cmd).write(h, func(w io.Writer) { fmt.Fprintf(w, "Removed hook %s.\n", h.Name) })
 		}),
 	})
 	return hook
@@ -62,11 +62,15 @@ func newHookSet(s *settings) *cobra.Command {
 	var secretFile string
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Set a hook, in the place of the one of that name",
-		Long: `Sets a hook. A webhook gets a POST that is signed as by Standard Webhooks, and
-answers 2xx, or 409 with the reason of a veto. A program is a file in the agents'
-hooks_dir; it gets the point as its argument and the JSON as its input, and ends
-with 0, or with 77 after a line with the reason. Anything else is tried again.`,
+		Short: "Create or replace a hook",
+		Long: `Creates or replaces a hook.
+
+A webhook receives a POST signed according to Standard Webhooks. It returns 2xx for
+success, or 409 with a reason to veto the migration.
+
+A program is an executable in the agent's hooks_dir. It receives the hook point as its
+argument and JSON on standard input. It exits with 0 for success, or prints a reason
+and exits with 77 to veto. Any other result is retried.`,
 		Example: `  migratectl hook set web.app1 --user 33 --command app1.conf --at pre-move,post-move,aborted --program haproxy --host lb-1
   head -c 32 /dev/urandom | base64 >secret
   migratectl hook set db.example --user 999 --at post-move,aborted --url https://registry.example/moved --secret-file secret`,
@@ -95,15 +99,15 @@ with 0, or with 77 after a line with the reason. Anything else is tried again.`,
 	}
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	flags.StringSliceVar(&points, "at", nil, "the `POINTS` at which it is called, with commas: see \"migratectl hook --help\"")
+	flags.StringSliceVar(&points, "at", nil, "comma-separated hook `POINTS` (see \"migratectl hook --help\")")
 	addMatch(cmd, &h.Match)
-	flags.StringVar(&h.URL, "url", "", "the `URL` of a webhook")
-	flags.StringVar(&secretFile, "secret-file", "", "the `FILE` with its secret: 24 to 64 bytes in base64")
-	flags.StringVar(&h.Program, "program", "", "in the place of those, the `NAME` of a program")
-	flags.StringVar(&h.Host, "host", "", "the `HOST` that runs it, @source or @destination (default: the latter at pre-resume and post-move, else the former)")
-	flags.DurationVar(&h.Timeout, "timeout", 0, "how long a migration waits for it (default 10s; 1s if it is called while the process stands still)")
-	flags.StringVar((*string)(&h.OnFailure), "on-failure", string(migrate.FailureAborts), "what one does that has waited in vain: abort or continue")
-	flags.DurationVar(&h.RetryFor, "retry-for", 0, "how long post-move and aborted are tried (default 10m)")
+	flags.StringVar(&h.URL, "url", "", "webhook `URL`")
+	flags.StringVar(&secretFile, "secret-file", "", "`FILE` containing the webhook secret: 24 to 64 bytes in base64")
+	flags.StringVar(&h.Program, "program", "", "`NAME` of a program in hooks_dir to run instead of a webhook")
+	flags.StringVar(&h.Host, "host", "", "`HOST` that runs the program, @source or @destination (default: @destination for pre-resume and post-move, otherwise @source)")
+	flags.DurationVar(&h.Timeout, "timeout", 0, "how long a migration waits for the hook (default 10s, or 1s if it runs during the freeze)")
+	flags.StringVar((*string)(&h.OnFailure), "on-failure", string(migrate.FailureAborts), "action if the hook has not succeeded by the timeout: abort or continue")
+	flags.DurationVar(&h.RetryFor, "retry-for", 0, "how long to retry post-move and aborted calls (default 10m)")
 	return cmd
 }
 
@@ -125,7 +129,7 @@ func newHookLog(s *settings) *cobra.Command {
 	var limit int
 	cmd := &cobra.Command{
 		Use:   "log [MIGRATION]",
-		Short: "Show what hooks were told, and what came of it",
+		Short: "Show hook deliveries and their results",
 		Args:  cobra.MaximumNArgs(1),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			all, err := client.Deliveries(cmd.Context(), strings.Join(args, ""), hook, limit)
@@ -145,8 +149,8 @@ func newHookLog(s *settings) *cobra.Command {
 			})
 		}),
 	}
-	cmd.Flags().StringVar(&hook, "hook", "", "only of the hook with this `NAME`")
-	cmd.Flags().IntVar(&limit, "limit", 20, "of how many migrations, the last ones; 1,000 are kept")
+	cmd.Flags().StringVar(&hook, "hook", "", "show only the hook with this `NAME`")
+	cmd.Flags().IntVar(&limit, "limit", 20, "number of recent migrations to show (1,000 are retained)")
 	return cmd
 }
 

@@ -14,7 +14,7 @@ import (
 func newHosts(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "hosts [HOST]",
-		Short: "List hosts, with what they have and what they do; or the capabilities of one",
+		Short: "List hosts, or show one host's capabilities",
 		Example: `  migratectl hosts
   migratectl hosts host-a
   migratectl hosts --json | jq -r '.hosts[] | select(.status == "alive") | .name'`,

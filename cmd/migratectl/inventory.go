@@ -24,13 +24,13 @@ func (s *settings) showHost(cmd *cobra.Command, client *api.Client, name string)
 		fmt.Fprintf(w, "%s at %s is %s.\n", h.Name, h.Address, h.Status)
 		c := h.Capabilities
 		if c == nil {
-			fmt.Fprintln(w, "It does not tell its capabilities: it does not answer, or its agent is of an earlier release.")
+			fmt.Fprintln(w, "Capabilities are unavailable: the agent is unreachable or too old to report them.")
 			return
 		}
 		rows := [][]string{
 			{"kernel", h.Kernel},
 			{"dirty tracker", c.DirtyTracker},
-			{"takes users", cmp.Or((*userList)(&c.Users).String(), "all")},
+			{"allowed users", cmp.Or((*userList)(&c.Users).String(), "all")},
 			{"processor", c.CPUVendor + ": " + strings.Join(c.CPUFeatures, " ")},
 		}
 		for _, lack := range c.Lacks {
@@ -45,7 +45,7 @@ func (s *settings) showHost(cmd *cobra.Command, client *api.Client, name string)
 // checkHost is "ps --check".
 func (s *settings) checkHost(cmd *cobra.Command, client *api.Client, host string) error {
 	if host == "" {
-		return errors.New("--check stops each process for a moment, so it takes one host at a time: name it with --host")
+		return errors.New("--check requires --host, because it briefly stops every process that it checks")
 	}
 	all, err := client.CheckHost(cmd.Context(), host, api.HostCheckRequest{})
 	if err != nil {

@@ -12,13 +12,13 @@ import (
 func newLab(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "lab",
-		Short: "Several hosts on one machine, to try things out",
-		Long: `A lab is several hosts made of one machine: each has a network, processes,
-control groups and clocks of its own, its own /run, /dev/shm, /dev/mqueue,
-/dev/pts and /srv/local, and daemons of its own. All else is the machine's and
-the same for all. The host "client" has no agent and plays the outside world.
+		Short: "Simulate several hosts on one machine",
+		Long: `A lab simulates several hosts on one machine. Each host has its own network, PIDs,
+cgroups, clocks and daemons, and private /run, /dev/shm, /dev/mqueue, /dev/pts and
+/srv/local. The rest of the file system is shared. The host "client" has no agent and
+represents the outside world.
 
-Nothing outside of the lab is touched, and "lab down" leaves nothing behind.`,
+A lab changes nothing outside itself, and "lab down" removes it completely.`,
 		Example: `  migratectl lab up --hosts 3
   migratectl lab exec host-a -- ip address
   migratectl lab down`,

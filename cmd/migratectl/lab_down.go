@@ -20,9 +20,9 @@ func newLabDown(s *settings) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use:   "down",
-		Short: "End everything in a lab and remove it",
-		Long: `Ends everything that runs in a lab and removes it, whatever state it is in:
-also one whose "lab up" was killed half way.`,
+		Short: "Stop and remove a lab",
+		Long: `Kills all processes in a lab and removes it. This works in any state, including
+after an interrupted "lab up".`,
 		Example: `  migratectl lab down
   migratectl lab down --name big
   migratectl lab down --all`,
@@ -43,14 +43,14 @@ also one whose "lab up" was killed half way.`,
 			}
 			failed = append(failed, s.output(cmd).write(done, func(w io.Writer) {
 				for _, id := range done.Labs {
-					fmt.Fprintf(w, "lab %s is gone\n", id)
+					fmt.Fprintf(w, "lab %s removed\n", id)
 				}
 			}))
 			return errors.Join(failed...)
 		},
 	}
 	cmd.Flags().StringVar(&name, "name", "", "name of the lab (default --lab, MIGRATE_LAB, or the only one)")
-	cmd.Flags().BoolVar(&all, "all", false, "every lab of this machine")
+	cmd.Flags().BoolVar(&all, "all", false, "remove all labs on this machine")
 	cmd.MarkFlagsMutuallyExclusive("name", "all")
 	return cmd
 }

@@ -25,21 +25,21 @@ func newLabExec(s *settings) *cobra.Command {
 	var detach bool
 	cmd := &cobra.Command{
 		Use:   "exec [-d] HOST -- COMMAND [ARGUMENT]...",
-		Short: "Run a command on a host of the lab",
-		Long: `Runs a command on a host of the lab, with this program's standard streams,
-environment and working directory. Signals are passed on, and the exit status is
-the command's: 128 + N if signal N ended it, 127 if there is no such command, 126
-if it cannot be executed.
+		Short: "Run a command on a lab host",
+		Long: `Runs a command on a lab host with the caller's standard streams, environment and
+working directory. Signals are forwarded. The exit status is that of the command:
+128+N if it was killed by signal N, 127 if it was not found, and 126 if it could not
+be executed.
 
-With -d the command is left to itself, as a child of the host's PID 1 and in a
-session of its own: it reads nothing, and its output goes to a log file that all
-hosts see. Only its PID is printed, as it is on that host.`,
+With -d, the command runs in the background in a new session, as a child of the host's
+init. It has no input, and its output goes to a log file shared by all hosts. Its PID
+on that host is printed.`,
 		Example: `  migratectl lab exec host-a -- ps -ef
   pid=$(migratectl lab exec -d host-a -- python3 -m http.server)
   migratectl lab exec client -- curl http://10.77.0.1:8000/`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return errors.New("a host and a command are missing, as in: migratectl lab exec host-a -- hostname")
+				return errors.New("missing host and command; example: migratectl lab exec host-a -- hostname")
 			}
 			return nil
 		},
@@ -49,7 +49,7 @@ hosts see. Only its PID is printed, as it is on that host.`,
 				command = command[1:]
 			}
 			if len(command) == 0 {
-				return errors.New("a command is missing, as in: migratectl lab exec " + name + " -- hostname")
+				return errors.New("missing command; example: migratectl lab exec " + name + " -- hostname")
 			}
 			l, err := s.findLab()
 			if err != nil {
@@ -67,7 +67,7 @@ hosts see. Only its PID is printed, as it is on that host.`,
 	}
 	// What follows the host is the command's, also if it looks like a flag.
 	cmd.Flags().SetInterspersed(false)
-	cmd.Flags().BoolVarP(&detach, "detach", "d", false, "do not wait for the command, print its PID")
+	cmd.Flags().BoolVarP(&detach, "detach", "d", false, "run the command in the background and print its PID")
 	return cmd
 }
 

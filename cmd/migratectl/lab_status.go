@@ -11,7 +11,7 @@ import (
 func newLabStatus(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
-		Short: "Show the hosts of a lab and how their agents are",
+		Short: "Show a lab's hosts and the status of their agents",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			l, err := s.findLab()

@@ -17,13 +17,13 @@ import (
 func newLabel(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "label HOST KEY=VALUE|KEY- ...",
-		Short: "Give a host labels, or take them away",
-		Long: `Gives a host labels, which policies and "move --to any --require" go by. KEY- takes
-one away; the others stay. "migratectl hosts" shows them.`,
+		Short: "Set or remove host labels",
+		Long: `Sets labels on a host, for use by policies and "move --to any --require". KEY- removes
+a label. Other labels are unchanged. "migratectl hosts" shows the current labels.`,
 		Example: "  migratectl label host-b disk=ssd rack=r2\n  migratectl label host-b disk-",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) < 2 {
-				return errors.New("a host and a label are needed: " + cmd.UseLine())
+				return errors.New("a host and at least one label are required: " + cmd.UseLine())
 			}
 			return nil
 		},
@@ -67,7 +67,7 @@ func (l *labelList) Set(text string) error {
 	for one := range strings.SplitSeq(text, ",") {
 		key, value, ok := strings.Cut(one, "=")
 		if !ok {
-			return fmt.Errorf("%q is not a label, as disk=ssd is one", one)
+			return fmt.Errorf("%q is not a label: use KEY=VALUE, such as disk=ssd", one)
 		}
 		(*l)[key] = value
 	}

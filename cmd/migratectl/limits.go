@@ -18,25 +18,26 @@ func newLimits(s *settings) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "limits",
-		Short: "Show or set how much may be under way at a time",
-		Long: `Shows the limits of the cluster, and sets those that flags name; 0 is none.
+		Short: "Show or set concurrency and bandwidth limits",
+		Long: `Shows the cluster's limits and changes those given as flags. 0 means unlimited.
 
-A migration for which there is no room is PENDING until its turn. The highest
---priority goes first, and ten seconds of waiting count as one: none starves.
+A migration that would exceed a limit is queued as PENDING. The highest --priority
+starts first. Priority rises by one for every ten seconds of waiting, to prevent
+starvation.
 
-A migration that asks for no bandwidth gets an equal share of a host's, by
---outgoing and --incoming; without those all of it, so that others wait.`,
+A migration without its own --bandwidth gets the host's bandwidth divided by --outgoing
+or --incoming. If neither is set, it gets the full bandwidth and other migrations wait.`,
 		Example: "  migratectl limits --outgoing 2 --incoming 2 --bandwidth 5Gbit\n  migratectl limits --bandwidth 0",
 		Args:    cobra.NoArgs,
 	}
 	flags := cmd.Flags()
-	flags.IntVar(&wanted.Cluster, "cluster", 0, "migrations in all")
-	flags.IntVar(&wanted.Outgoing, "outgoing", 0, "migrations from one host")
-	flags.IntVar(&wanted.Incoming, "incoming", 0, "migrations to one host")
-	flags.StringVar(&bandwidth, "bandwidth", "0", "the `RATE` of all migrations from one host, and of all to one, as 1Gbit")
+	flags.IntVar(&wanted.Cluster, "cluster", 0, "maximum concurrent migrations in the cluster")
+	flags.IntVar(&wanted.Outgoing, "outgoing", 0, "maximum concurrent migrations from one host")
+	flags.IntVar(&wanted.Incoming, "incoming", 0, "maximum concurrent migrations to one host")
+	flags.StringVar(&bandwidth, "bandwidth", "0", "total migration `RATE` per host and direction, such as 1Gbit")
 	cmd.RunE = s.asking(func(cmd *cobra.Command, client *api.Client, _ []string) error {
 		if min(wanted.Cluster, wanted.Outgoing, wanted.Incoming) < 0 {
-			return errors.New("a limit is a number of migrations, or 0 for none")
+			return errors.New("limits must not be negative; use 0 for unlimited")
 		}
 		if bandwidth != "0" {
 			if err := (*bitRate)(&wanted.BandwidthBytes).Set(bandwidth); err != nil {

@@ -17,21 +17,21 @@ func newLoad(s *settings) *cobra.Command {
 	var follow bool
 	cmd := &cobra.Command{
 		Use:   "load [HOST]",
-		Short: "Show how busy hosts are, or the processes of one",
-		Long: `Shows the latest measurement, which takes a second if nobody else has asked.
+		Short: "Show the load of all hosts, or of one host's processes",
+		Long: `Shows the latest load measurement. If there is no recent one, measuring takes a second.
 
-RUNNING and WAITING are the threads that had a processor and that waited for
-one, on average. CPU is both, as a share of the host's processors: above 100%
-it has too few. PRESSURE is the shares of the time in which some task was
-stalled for a processor, for memory and for a disk.`,
+RUNNING and WAITING are the average numbers of threads running on a CPU and waiting
+for one. CPU is their sum divided by the number of CPUs; above 100%, the host is
+saturated. PRESSURE is the share of time in which a task was stalled on CPU, memory
+and I/O (PSI).`,
 		Example: `  migratectl load
   migratectl load host-a
-  migratectl load --follow --json > load.jsonl     a recording for "make sim"`,
+  migratectl load --follow --json > load.jsonl     # record for the balancer simulator`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			switch {
 			case follow && len(args) > 0:
-				return fmt.Errorf("--follow is of all hosts: leave %s out", args[0])
+				return fmt.Errorf("--follow covers all hosts: omit %s", args[0])
 			case follow:
 				return s.followLoad(cmd, client)
 			case len(args) > 0:
@@ -48,7 +48,7 @@ stalled for a processor, for memory and for a disk.`,
 			return s.output(cmd).write(load, func(w io.Writer) { listLoad(w, load) })
 		}),
 	}
-	cmd.Flags().BoolVar(&follow, "follow", false, "go on with each measurement until Ctrl-C; with --json a line each")
+	cmd.Flags().BoolVar(&follow, "follow", false, "print each new measurement until interrupted (one per line with --json)")
 	return cmd
 }
 

@@ -17,14 +17,14 @@ func newMigrations(s *settings) *cobra.Command {
 	var filter api.Filter
 	cmd := &cobra.Command{
 		Use:   "migrations",
-		Short: "List migrations, the oldest first",
+		Short: "List migrations, oldest first",
 		Example: `  migratectl migrations
   migratectl migrations --state ABORTED`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			state := string(filter.State)
 			if filter.State = migrate.State(strings.ToUpper(state)); state != "" && !filter.State.Valid() {
-				return fmt.Errorf("%q is not a state of a migration, as DONE, ABORTED or PRECOPY are", state)
+				return fmt.Errorf("%q is not a migration state (examples: DONE, ABORTED, PRECOPY)", state)
 			}
 			client, _, err := s.client(cmd.Context())
 			if err != nil {
@@ -47,9 +47,9 @@ func newMigrations(s *settings) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().StringVar((*string)(&filter.State), "state", "", "only those in this `STATE`")
-	cmd.Flags().StringVar(&filter.Host, "host", "", "only those from or to this `HOST`")
-	cmd.Flags().IntVar(&filter.PID, "pid", 0, "only those of the process with this `PID` at the source")
+	cmd.Flags().StringVar((*string)(&filter.State), "state", "", "show only migrations in this `STATE`")
+	cmd.Flags().StringVar(&filter.Host, "host", "", "show only migrations from or to this `HOST`")
+	cmd.Flags().IntVar(&filter.PID, "pid", 0, "show only migrations with this source `PID`")
 	return cmd
 }
 

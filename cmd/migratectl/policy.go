@@ -22,10 +22,10 @@ func newPolicy(s *settings) *cobra.Command {
 	})
 	policy := &cobra.Command{
 		Use:   "policy",
-		Short: "Hold the migrations of some processes to rules",
-		Long: `A policy holds the migrations of some processes to rules, whoever asks for them,
-a drain included. It applies to a tree of which any process matches; of several
-that apply each one holds.`,
+		Short: "Manage migration policies",
+		Long: `A policy restricts the migration of matching processes, including migrations started
+by a drain or the balancer. It applies to a process tree if any process in the tree
+matches. If several policies match, all of them are enforced.`,
 		Args: cobra.NoArgs,
 		RunE: list,
 	}
@@ -38,7 +38,7 @@ that apply each one holds.`,
 			if err != nil {
 				return refusedFor(err, api.CodeNotFound)
 			}
-			return s.output(cmd).write(p, func(w io.Writer) { fmt.Fprintf(w, "Policy %s holds no longer.\n", p.Name) })
+			return s.output(cmd).write(p, func(w io.Writer) { fmt.Fprintf(w, "Removed policy %s.\n", p.Name) })
 		}),
 	})
 	return policy
@@ -48,9 +48,10 @@ func newPolicySet(s *settings) *cobra.Command {
 	var p migrate.Policy
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Set a policy, in the place of the one of that name",
-		Long: `Sets a policy. --label, --user and --command choose the processes, of which all has
-to be true; without any it is for all. The other flags are its rules.`,
+		Short: "Create or replace a policy",
+		Long: `Creates or replaces a policy. --label, --user and --command select processes; a process
+must match all that are given. Without them, the policy applies to every process. The
+other flags set its rules.`,
 		Example: `  migratectl policy set daemons --command 'sshd|systemd|cron' --never
   migratectl policy set db --user 999 --max-downtime 20ms --strict --require disk=ssd
   migratectl policy set batch --label pool=batch --hours 22:00-06:00 --parallel 4`,
@@ -69,12 +70,12 @@ to be true; without any it is for all. The other flags are its rules.`,
 	flags := cmd.Flags()
 	flags.SortFlags = false
 	addMatch(cmd, &p.Match)
-	flags.BoolVar(&p.Never, "never", false, "they do not move")
-	flags.DurationVar(&p.MaxDowntime, "max-downtime", 0, "the most that \"move --max-downtime\" can be")
-	flags.BoolVar(&p.Strict, "strict", false, "give up rather than stand still for longer")
-	flags.Var((*bitRate)(&p.BandwidthBytes), "bandwidth", "the most that each may have, as 500Mbit")
-	flags.IntVar(&p.Parallel, "parallel", 0, "how many move at a time")
-	flags.StringVar((*string)(&p.Hours), "hours", "", "the `FROM-TO` in UTC within which they begin, as 22:00-06:00; they wait until then")
+	flags.BoolVar(&p.Never, "never", false, "never migrate matching processes")
+	flags.DurationVar(&p.MaxDowntime, "max-downtime", 0, "upper limit for \"move --max-downtime\"")
+	flags.BoolVar(&p.Strict, "strict", false, "abort rather than exceed the maximum downtime")
+	flags.Var((*bitRate)(&p.BandwidthBytes), "bandwidth", "bandwidth limit per migration, such as 500Mbit")
+	flags.IntVar(&p.Parallel, "parallel", 0, "maximum concurrent migrations")
+	flags.StringVar((*string)(&p.Hours), "hours", "", "UTC time window `FROM-TO` in which migrations may start, such as 22:00-06:00; others are queued")
 	addRequire(cmd, &p.Require)
 	return cmd
 }
@@ -99,9 +100,9 @@ func listPolicies(w io.Writer, all ...migrate.Policy) {
 // addMatch adds the flags that choose processes.
 func addMatch(cmd *cobra.Command, m *migrate.Match) {
 	flags := cmd.Flags()
-	flags.Var((*labelList)(&m.Labels), "label", "for processes on hosts with this label; may be repeated")
-	flags.Var((*userList)(&m.Users), "user", "for those of the user with this `UID`; may be repeated")
-	flags.StringVar(&m.Command, "command", "", "for those in whose command line this `REGEXP` is found, as by pgrep -f")
+	flags.Var((*labelList)(&m.Labels), "label", "match processes on hosts with this label (repeatable)")
+	flags.Var((*userList)(&m.Users), "user", "match processes of this `UID` (repeatable)")
+	flags.StringVar(&m.Command, "command", "", "match command lines against this `REGEXP`, like pgrep -f")
 }
 
 // matching tells in their words which are chosen.

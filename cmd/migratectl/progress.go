@@ -62,15 +62,15 @@ func (l *lines) show(r migrate.Report) {
 
 // speed is what can be said of a round under way.
 func speed(p *migrate.Progress) string {
-	words := []string{fmt.Sprintf("%d of %d pages", p.RoundSent, p.RoundPages), size(p.Bytes) + " in all"}
+	words := []string{fmt.Sprintf("%d of %d pages", p.RoundSent, p.RoundPages), size(p.Bytes) + " total"}
 	if p.RateBytes > 0 {
 		words = append(words, size(uint64(p.RateBytes))+"/s")
 	}
 	if p.DirtyRateBytes > 0 {
-		words = append(words, size(uint64(p.DirtyRateBytes))+"/s written")
+		words = append(words, size(uint64(p.DirtyRateBytes))+"/s dirtied")
 	}
 	if p.EstimateMS > 0 {
-		words = append(words, "would stand still for "+duration(p.EstimateMS))
+		words = append(words, "estimated downtime "+duration(p.EstimateMS))
 	}
 	return strings.Join(words, ", ")
 }

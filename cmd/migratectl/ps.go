@@ -18,13 +18,12 @@ func newPs(s *settings) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "ps",
-		Short: "List processes that could be moved",
-		Long: `Lists processes of all hosts, or of one, without kernel threads and without the
-daemons that do the moving. That a process is listed does not mean that nothing
-stands in its way: see "migratectl check", or --check for all of one host.
+		Short: "List processes on the cluster's hosts",
+		Long: `Lists the processes on all hosts or on one, except kernel threads and the Pagurus
+daemons. A listed process may still have blockers: use "migratectl check" for one
+process, or --check for a whole host.
 
-A terminal shows as much of the command lines as it is wide; a pipe and --json
-get all of them.`,
+Command lines are truncated to the terminal width. Piped and --json output is complete.`,
 		Example: `  migratectl ps
   migratectl ps --host host-a
   migratectl ps --host host-a --check`,
@@ -38,7 +37,7 @@ get all of them.`,
 				return err
 			}
 			if len(list.Unreachable) > 0 {
-				fmt.Fprintln(cmd.ErrOrStderr(), "migratectl: the list is not complete, no answer from", strings.Join(list.Unreachable, ", "))
+				fmt.Fprintln(cmd.ErrOrStderr(), "migratectl: the list is incomplete: no response from", strings.Join(list.Unreachable, ", "))
 			}
 			return s.output(cmd).write(list, func(w io.Writer) {
 				var rows [][]string
@@ -57,7 +56,7 @@ get all of them.`,
 			})
 		}),
 	}
-	cmd.Flags().StringVar(&host, "host", "", "only processes of this `HOST`")
-	cmd.Flags().BoolVar(&check, "check", false, "tell whether each can move, for which it is stopped a moment")
+	cmd.Flags().StringVar(&host, "host", "", "show only processes on this `HOST`")
+	cmd.Flags().BoolVar(&check, "check", false, "check whether each process can be migrated (stops each one briefly)")
 	return cmd
 }

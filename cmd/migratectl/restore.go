@@ -25,23 +25,24 @@ func newRestore(s *settings) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
-		Short: "Make a process of a file that \"checkpoint\" has written",
-		Long: `Makes processes of a checkpoint, with the PIDs, memory, threads and open files that
-they had, and has them go on from there. It prints the PID of the first one.
+		Short: "Restore a process from a checkpoint file",
+		Long: `Restores a process tree from a checkpoint, with its PIDs, memory, threads and open files,
+and prints the PID of the root process. A checkpoint can be restored repeatedly, on any
+host with a compatible CPU.
 
-The file stays, and can be restored again, on any host with the same kind of processor.
-The PIDs have to be free there, unless --pids private gives it a namespace of its own:
-so several copies run side by side, and what is printed is the host's PID of this one. End the original first if both would
-write to the same files. Files that the process had open must be there, as they were; a log may have grown. TCP connections with
-others are not restored: with --drop-connections the process finds them reset.
+The PIDs must be free on the host. --pids private uses a new PID namespace instead, so
+several copies can run side by side; the printed PID is then the host PID. Stop the
+original first if both would write to the same files. Files that the process had open
+must exist unchanged, except that logs may have grown. External TCP connections cannot
+be restored; --drop-connections resets them.
 
-The agent that has written a file has signed it. One of another cluster, or one that somebody
-has changed, is refused without --unverified. Any agent can sign, and have a file run anything as
-root: where others can write to the file's place, say --from which host it has to be.
+Checkpoints are signed by the agent that wrote them. A modified file, or one from another
+cluster, is refused without --unverified. A checkpoint can run any code as root, and any
+agent can sign one: if others can write to the file, use --from to require a signer.
 
-All of the file is checked first. Exit code 2 means that it is damaged or of another
-version, or that something stands in the way, and nothing was made; 3 that it failed
-later, and nothing is left.`,
+The whole file is verified first. Exit code 2 means that it is corrupt, has an unsupported
+version or has blockers, and nothing was created. Exit code 3 means that the restore
+failed later and was rolled back.`,
 		Example: `  migratectl restore count.checkpoint
   migratectl restore count.checkpoint --host host-b
   pid=$(migratectl restore server.checkpoint --drop-connections)`,
@@ -88,12 +89,12 @@ later, and nothing is left.`,
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&host, "host", "", "the `HOST` to run it on (default this host; needed outside of it)")
+	flags.StringVar(&host, "host", "", "`HOST` to restore on (default: this host; required outside a cluster host)")
 	addPIDs(cmd, &bring.PIDs)
-	flags.BoolVar(&bring.DropConnections, "drop-connections", false, "have the process find its TCP connections with others reset")
-	flags.StringVar(&bring.From, "from", "", "accept only a file that the agent of this `HOST` has signed")
-	flags.BoolVar(&bring.Unverified, "unverified", false, "accept a file that no agent of this cluster has signed: who has written it can run anything as root")
-	flags.BoolVar(&bring.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was, and files that it writes and that have changed")
+	flags.BoolVar(&bring.DropConnections, "drop-connections", false, "reset the process's external TCP connections")
+	flags.StringVar(&bring.From, "from", "", "require the file to be signed by the agent on this `HOST`")
+	flags.BoolVar(&bring.Unverified, "unverified", false, "accept a file not signed by an agent of this cluster (its author can run any code as root)")
+	flags.BoolVar(&bring.AllowDegraded, "allow-degraded", false, "accept resources that cannot be restored exactly, and changes to files open for writing")
 	cmd.MarkFlagsMutuallyExclusive("from", "unverified")
 	return cmd
 }
@@ -134,7 +135,7 @@ func restore(talk *checkpoint.Talk, bring checkpoint.Bring, file *os.File, d dis
 	go func() {
 		word, payload, err := talk.Hear()
 		if err == nil && word != checkpoint.WordReport {
-			err = fmt.Errorf("the agent says %d, which this program does not know", word)
+			err = fmt.Errorf("unexpected message type %d from the agent", word)
 		}
 		if err == nil {
 			r, err = reportOf(payload)
@@ -173,7 +174,7 @@ func (c counting) Write(p []byte) (int, error) {
 // reportOf reads what an agent has said.
 func reportOf(payload []byte) (r migrate.Report, err error) {
 	if err := json.Unmarshal(payload, &r); err != nil {
-		return r, fmt.Errorf("reading what the agent says: %w", err)
+		return r, fmt.Errorf("decoding the agent's report: %w", err)
 	}
 	// These are printed as they are, and no coordinator has looked at them.
 	r.ID, r.From, r.To, r.State = oneLine(r.ID), oneLine(r.From), oneLine(r.To), migrate.State(oneLine(string(r.State)))
@@ -185,7 +186,7 @@ func restoreLost(ctx context.Context, pid int, err error) error {
 	if ctx.Err() != nil {
 		err = errors.New("interrupted")
 	}
-	return &exitError{exitUndecided, fmt.Errorf("%w; whether process %d runs there \"migratectl ps\" tells", err, pid)}
+	return &exitError{exitUndecided, fmt.Errorf("%w; use \"migratectl ps\" to see whether process %d was restored", err, pid)}
 }
 
 // finishRestore prints what has become of it: of one that runs the PID, and the rest on standard error.
@@ -206,7 +207,7 @@ func (s *settings) finishRestore(cmd *cobra.Command, r migrate.Report) error {
 	case r.State == migrate.StateRefused:
 		return &exitError{exitRefused, fmt.Errorf("refused: %s", oneEach(r.Blockers))}
 	}
-	return &exitError{exitAborted, fmt.Errorf("%s: %s; nothing is left of it on %s", strings.ToLower(string(r.State)), oneLine(r.Reason), r.To)}
+	return &exitError{exitAborted, fmt.Errorf("%s: %s; the restore on %s was rolled back", strings.ToLower(string(r.State)), oneLine(r.Reason), r.To)}
 }
 
 // explainRestore says on standard error what is not the PID.

@@ -28,7 +28,7 @@ type settings struct {
 func (s *settings) tls() (*tls.Config, error) {
 	credentials, err := trust.Load(s.files())
 	if err != nil {
-		return nil, fmt.Errorf("loading the certificate that --server needs (see --cert, --key, --ca): %w", err)
+		return nil, fmt.Errorf("loading the client certificate for --server (see --cert, --key, --ca): %w", err)
 	}
 	return credentials.Client(trust.AllowRoles(trust.RoleCoordinator)), nil
 }
@@ -38,22 +38,26 @@ func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "migratectl",
 		Short: "Move running processes between hosts",
-		Long: `Migratectl moves running processes between hosts: the whole tree below a PID,
-with its memory, threads, files and connections, while it runs.
+		Long: `migratectl live-migrates a process tree between Linux hosts, with its memory, threads,
+open files and network connections.
 
-To try it on one machine, make a lab of three hosts:
+To try it on one machine, start a lab of three hosts:
 
   migratectl lab up
   migratectl lab exec -d host-a -- sleep 1000
   migratectl move PID --from host-a --to host-b
   migratectl lab down
 
-It talks to the coordinator that --server or MIGRATE_SERVER names, else to the
-lab that --lab or MIGRATE_LAB names, else by way of this host's agent, else to
-the only lab of this machine.
+migratectl connects to the first of these that applies: the coordinator in --server or
+MIGRATE_SERVER, the lab in --lab or MIGRATE_LAB, the local agent, or the only lab on
+this machine.
 
-Exit codes: 0 done, 1 wrong usage or no answer, 2 refused and nothing touched,
-3 aborted and as before at the source, 4 undecided (ask "migratectl show ID").`,
+Exit codes:
+  0  success
+  1  usage error, or no response
+  2  refused; nothing was changed
+  3  aborted; the process remains on the source
+  4  outcome unknown; see "migratectl show ID"`,
 		Version:       version(),
 		SilenceUsage:  true,
 		SilenceErrors: true,
@@ -62,18 +66,18 @@ Exit codes: 0 done, 1 wrong usage or no answer, 2 refused and nothing touched,
 		return fmt.Errorf("%w (see \"%s --help\")", err, cmd.CommandPath())
 	})
 	root.SetUsageTemplate(root.UsageTemplate() + `{{if .HasParent}}
-"migratectl --help" says how a coordinator is found and what exit codes mean.
+See "migratectl --help" for coordinator selection and exit codes.
 {{end}}`)
 	root.SetVersionTemplate("migratectl {{.Version}}\n")
 	flags := root.PersistentFlags()
-	flags.StringVar(&s.server, "server", "", "address of a coordinator, host:port (or several, with commas), or the path of its socket")
-	flags.StringVar(&s.lab, "lab", "", "the lab to talk to, by its name")
-	flags.StringVar(&s.tlsFiles.CA, "ca", "", "authority to trust, a PEM file (default $MIGRATE_CA or /etc/pagurus/ca.pem)")
-	flags.StringVar(&s.tlsFiles.Cert, "cert", "", "certificate to show (default $MIGRATE_CERT or /etc/pagurus/operator.pem)")
-	flags.StringVar(&s.tlsFiles.Key, "key", "", "its key (default $MIGRATE_KEY or /etc/pagurus/operator.key)")
-	flags.StringVar(&s.tokenFile, "token-file", "", "a file with a token to show instead, at a coordinator's token_port (default $MIGRATE_TOKEN_FILE, or $MIGRATE_TOKEN itself)")
-	flags.DurationVar(&s.patience, "patience", api.DefaultPatience, "how long to try when no coordinator answers")
-	flags.BoolVar(&s.json, "json", false, "print one JSON document")
+	flags.StringVar(&s.server, "server", "", "coordinator addresses (host:port, comma-separated) or a socket path")
+	flags.StringVar(&s.lab, "lab", "", "name of the lab to connect to")
+	flags.StringVar(&s.tlsFiles.CA, "ca", "", "CA certificate in PEM format (default $MIGRATE_CA or /etc/pagurus/ca.pem)")
+	flags.StringVar(&s.tlsFiles.Cert, "cert", "", "client certificate (default $MIGRATE_CERT or /etc/pagurus/operator.pem)")
+	flags.StringVar(&s.tlsFiles.Key, "key", "", "client private key (default $MIGRATE_KEY or /etc/pagurus/operator.key)")
+	flags.StringVar(&s.tokenFile, "token-file", "", "file containing a bearer token for a coordinator's token_port (default $MIGRATE_TOKEN_FILE, or the token in $MIGRATE_TOKEN)")
+	flags.DurationVar(&s.patience, "patience", api.DefaultPatience, "how long to retry when no coordinator responds")
+	flags.BoolVar(&s.json, "json", false, "print JSON output")
 	root.MarkFlagsMutuallyExclusive("server", "lab")
 	root.AddCommand(
 		newMove(s), newCheck(s), newPs(s), newHosts(s),
@@ -92,7 +96,7 @@ Exit codes: 0 done, 1 wrong usage or no answer, 2 refused and nothing touched,
 func one(what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) != 1 {
-			return fmt.Errorf("one %s is needed, not %d: %s", what, len(args), cmd.UseLine())
+			return fmt.Errorf("expected one %s, got %d: %s", what, len(args), cmd.UseLine())
 		}
 		return nil
 	}

@@ -14,12 +14,12 @@ import (
 func newServers(s *settings) *cobra.Command {
 	servers := &cobra.Command{
 		Use:   "servers",
-		Short: "List the coordinators, remove one, keep and restore what they know",
-		Long: `Lists the coordinators. More than half of the voters have to be alive.
+		Short: "List or remove coordinators; back up and restore the cluster state",
+		Long: `Lists the coordinators. A majority of the voters must be alive.
 
-A coordinator that starts with an empty data_dir is added by itself. To replace
-a dead one, remove it first, also if the new one gets its name: it must not vote
-for the old one without what that has known.`,
+A coordinator that starts with an empty data_dir joins automatically. To replace a dead
+coordinator, remove it first, even if the replacement has the same name: the replacement
+must not vote without the old one's Raft log.`,
 		Args: cobra.NoArgs,
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, _ []string) error {
 			all, err := client.Servers(cmd.Context())
@@ -31,21 +31,21 @@ for the old one without what that has known.`,
 	}
 	servers.AddCommand(&cobra.Command{
 		Use:   "rm NAME",
-		Short: "Take a coordinator out of the cluster",
-		Long: `Takes a coordinator out of the cluster, be it alive or dead. To add it again,
-start it with an empty data_dir.`,
+		Short: "Remove a coordinator from the cluster",
+		Long: `Removes a live or dead coordinator from the cluster. To add it again, start it with
+an empty data_dir.`,
 		Args: one("NAME"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			rest, err := client.RemoveServer(cmd.Context(), args[0])
 			if err != nil {
 				return refusedFor(err, api.CodeNotFound, api.CodeNoMajority)
 			}
-			return s.output(cmd).write(rest, func(w io.Writer) { fmt.Fprintf(w, "%s is no part of the cluster any more.\n", args[0]) })
+			return s.output(cmd).write(rest, func(w io.Writer) { fmt.Fprintf(w, "Removed %s from the cluster.\n", args[0]) })
 		}),
 	}, &cobra.Command{
 		Use:   "snapshot FILE",
-		Short: "Write all that the coordinators know into a new file",
-		Long:  "Writes migrations, service addresses, labels, policies, limits and drains into a file that is not there yet.",
+		Short: "Save the cluster state to a file",
+		Long:  "Saves migrations, service addresses, labels, policies, limits and drains to a file. The file must not exist.",
 		Args:  one("FILE"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			content, err := client.Snapshot(cmd.Context())
@@ -61,14 +61,15 @@ start it with an empty data_dir.`,
 		}),
 	}, &cobra.Command{
 		Use:   "restore FILE",
-		Short: "Have the coordinators know what such a file holds, and nothing else",
-		Long: `Replaces all that the coordinators know, as in a new cluster after the old one
-was lost. Service addresses go back to the hosts that had them then, also
-from under a process that has taken one along since. Migrations that were under
-way then are left out, and a drain that ran then goes on; it is refused while a
-migration is under way now.
+		Short: "Replace the cluster state with a snapshot",
+		Long: `Replaces the entire cluster state with a snapshot, for example to rebuild a lost cluster.
+The restore is refused while a migration is in progress.
 
-An agent's socket takes no more than 1 MiB: use --server for larger files.`,
+Service addresses return to the hosts recorded in the snapshot, even if they have since
+moved with a process. Migrations that were in progress in the snapshot are dropped, and
+drains that were in progress resume.
+
+The agent socket accepts at most 1 MiB; use --server for larger files.`,
 		Args: one("FILE"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			content, err := os.ReadFile(args[0])

@@ -14,10 +14,10 @@ import (
 func newShow(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show ID",
-		Short: "Show one migration: its state, what stood in its way, what it cost",
-		Long: `Shows one migration, under way or ended. --json prints the same document as "move
---json" does. The exit code is 0 whatever became of the migration: see "state", or
-"migratectl watch", whose exit code is that of the move.`,
+		Short: "Show a migration's state, blockers and timings",
+		Long: `Shows a running or finished migration. --json prints the same document as "move --json".
+The exit code is 0 regardless of the migration's outcome; use "migratectl watch" to get
+the exit code of the move.`,
 		Example: "  migratectl show 01jd2k4x\n  migratectl show 01jd2k4x --json",
 		Args:    one("ID"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
@@ -32,7 +32,7 @@ func newShow(s *settings) *cobra.Command {
 
 // describe writes all that is known of a migration.
 func describe(w io.Writer, r migrate.Report) {
-	fmt.Fprintf(w, "migration %s, %s, asked for at %s\n", r.ID, r.State, r.Created.Local().Format(time.DateTime))
+	fmt.Fprintf(w, "migration %s, %s, requested at %s\n", r.ID, r.State, r.Created.Local().Format(time.DateTime))
 	if r.Terms.Cause != "" {
 		fmt.Fprintln(w, "cause:", oneLine(r.Terms.Cause))
 	}

@@ -27,21 +27,22 @@ func newTLS(s *settings) *cobra.Command {
 	t := &tlsSettings{settings: s}
 	cmd := &cobra.Command{
 		Use:   "tls",
-		Short: "Make an authority and certificates, renew and show them",
-		Long: `Daemons and clients prove who they are by certificates of the cluster's own
-authority, each with a role and a name (SECURITY.md says what each may do):
+		Short: "Manage the cluster CA and certificates",
+		Long: `Daemons and clients authenticate with certificates from the cluster's own certificate
+authority (CA). Each certificate has a role and a name; SECURITY.md describes the roles.
 
-  migratectl tls init                        ca.pem, ca.key, gossip.key
-  migratectl tls issue coordinator host-a    coordinator-host-a.pem and .key
+  migratectl tls init                        # ca.pem, ca.key, gossip.key
+  migratectl tls issue coordinator host-a    # coordinator-host-a.pem and .key
   migratectl tls issue agent host-a
   migratectl tls issue operator anna
 
-Everybody gets ca.pem and his own two files, daemons gossip.key, too. Whoever has
-ca.key is everybody: keep it off the hosts. No coordinator is asked for this.`,
+Give each daemon and client ca.pem and its own certificate and key. Daemons also need
+gossip.key. Keep ca.key off the hosts: it can issue any identity. These commands do not
+contact a coordinator.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.PersistentFlags().StringVar(&t.dir, "dir", ".", "the directory of the authority, and of what it issues")
+	cmd.PersistentFlags().StringVar(&t.dir, "dir", ".", "directory for the CA and the certificates it issues")
 	cmd.AddCommand(t.newInit(), t.newIssue(), t.newRenew(), t.newShow())
 	return cmd
 }
@@ -52,12 +53,12 @@ func (t *tlsSettings) path(name string) string { return filepath.Join(t.dir, nam
 type lifetime uint16
 
 func lifetimeOf(cmd *cobra.Command, days uint16) *lifetime {
-	return (*lifetime)(cmd.Flags().Uint16("days", days, "how long it is valid"))
+	return (*lifetime)(cmd.Flags().Uint16("days", days, "validity period in days"))
 }
 
 func (l lifetime) duration() (time.Duration, error) {
 	if l == 0 {
-		return 0, errors.New("--days: it has to be valid for one at least")
+		return 0, errors.New("--days must be at least 1")
 	}
 	return time.Duration(l) * day, nil
 }
@@ -65,11 +66,11 @@ func (l lifetime) duration() (time.Duration, error) {
 func (t *tlsSettings) newInit() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "init",
-		Short:   "Make an authority, and the key of gossip",
+		Short:   "Create a CA and a gossip key",
 		Example: "  migratectl tls init --dir ~/pagurus-ca --cluster production",
 		Args:    cobra.NoArgs,
 	}
-	cluster, days := cmd.Flags().String("cluster", "cluster", "what the cluster is called, for people"), lifetimeOf(cmd, 3650)
+	cluster, days := cmd.Flags().String("cluster", "cluster", "human-readable cluster name"), lifetimeOf(cmd, 3650)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		valid, err := days.duration()
 		if err != nil {
@@ -91,17 +92,17 @@ func (t *tlsSettings) newInit() *cobra.Command {
 func (t *tlsSettings) newIssue() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "issue ROLE NAME",
-		Short: "Make a key and a certificate: coordinator, agent, operator or viewer",
-		Long: `Makes ROLE-NAME.pem and ROLE-NAME.key. The name of a daemon is that of its
-configuration. Operators and viewers may be limited to some hosts, and to the
-processes of some users.`,
+		Short: "Issue a key and certificate for a coordinator, agent, operator or viewer",
+		Long: `Creates ROLE-NAME.pem and ROLE-NAME.key. For a daemon, NAME must match the name in its
+configuration. Operators and viewers can be restricted to specific hosts and to the
+processes of specific users.`,
 		Example: `  migratectl tls issue agent host-a
   migratectl tls issue operator otto --host 'web-*' --uid 1000 --days 30`,
 		Args: cobra.ExactArgs(2),
 	}
 	days := lifetimeOf(cmd, 365)
-	hosts := cmd.Flags().StringSlice("host", nil, "a `HOST` that it is limited to, in which * stands for any text; may be repeated")
-	users := cmd.Flags().UintSlice("uid", nil, "a `UID` whose processes it is limited to; may be repeated")
+	hosts := cmd.Flags().StringSlice("host", nil, "restrict access to this `HOST`; * is a wildcard (repeatable)")
+	users := cmd.Flags().UintSlice("uid", nil, "restrict access to processes of this `UID` (repeatable)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if err := someHost(cmd, *hosts); err != nil {
 			return err
@@ -109,7 +110,7 @@ processes of some users.`,
 		var uids []uint32
 		for _, uid := range *users {
 			if uid >= math.MaxUint32 {
-				return fmt.Errorf("--uid: %d is no user's", uid)
+				return fmt.Errorf("--uid: %d is not a valid user ID", uid)
 			}
 			uids = append(uids, uint32(uid))
 		}
@@ -134,7 +135,7 @@ processes of some users.`,
 // someHost refuses an empty --host, as of a variable that is not set: it would limit nothing.
 func someHost(cmd *cobra.Command, hosts []string) error {
 	if cmd.Flags().Changed("host") && len(hosts) == 0 {
-		return errors.New("--host: it names none; leave it out for all hosts")
+		return errors.New("--host must not be empty; omit it to allow all hosts")
 	}
 	return nil
 }
@@ -142,10 +143,9 @@ func someHost(cmd *cobra.Command, hosts []string) error {
 func (t *tlsSettings) newRenew() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "renew FILE...",
-		Short: "Have certificates be valid for longer",
-		Long: `Replaces each certificate by one that says the same, for the same key, and is
-valid from now on. A daemon takes it up with its next connection when it is put in
-the place of the old one: nothing has to be started again.`,
+		Short: "Renew certificates",
+		Long: `Replaces each certificate with a new one for the same identity and key, valid from now.
+Once the file is installed, a daemon uses it for its next connection without a restart.`,
 		Example: "  migratectl tls renew agent-*.pem",
 		Args:    cobra.MinimumNArgs(1),
 	}
@@ -178,13 +178,13 @@ the place of the old one: nothing has to be started again.`,
 func (t *tlsSettings) newShow() *cobra.Command {
 	return &cobra.Command{
 		Use:     "show [FILE...]",
-		Short:   "Tell whose certificates are, and until when they are valid",
-		Long:    "Tells what certificates say, without FILE all of the directory. It does not look at who has signed them.",
+		Short:   "Show the identity and expiry date of certificates",
+		Long:    "Shows the given certificates, or all certificates in --dir. Signatures are not verified.",
 		Example: "  migratectl tls show /etc/pagurus/agent.pem",
 		RunE: func(cmd *cobra.Command, paths []string) error {
 			if len(paths) == 0 {
 				if paths, _ = filepath.Glob(t.path("*.pem")); len(paths) == 0 { // whatever the reason is
-					return fmt.Errorf("there is no *.pem in %s", t.dir)
+					return fmt.Errorf("no *.pem files in %s", t.dir)
 				}
 			}
 			return t.show(cmd, paths...)
@@ -204,7 +204,7 @@ func (t *tlsSettings) authority(days lifetime) (*trust.Authority, time.Duration,
 		key, err = os.ReadFile(t.path("ca.key"))
 	}
 	if err != nil {
-		return nil, 0, &hintError{err, `say where the authority is with --dir, or make one with "migratectl tls init"`}
+		return nil, 0, &hintError{err, `specify the CA directory with --dir, or create a CA with "migratectl tls init"`}
 	}
 	authority, err := trust.ParseAuthority(cert, key)
 	return authority, valid, err
@@ -215,7 +215,7 @@ func (t *tlsSettings) write(cmd *cobra.Command, name string, cert []byte, secret
 	written := []string{t.path(name + ".pem")}
 	err := writeNew(written[0], cert, 0o644)
 	if errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("there is a %s already: remove it first, or see \"migratectl tls renew\"", written[0])
+		return fmt.Errorf("%s already exists: remove it first, or use \"migratectl tls renew\"", written[0])
 	} else if err != nil {
 		return err
 	}

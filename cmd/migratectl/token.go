@@ -33,9 +33,9 @@ func newToken(s *settings) *cobra.Command {
 	token := &cobra.Command{
 		Use:   "token",
 		Short: "Issue, list and revoke bearer tokens",
-		Long: `A token can do what a certificate of its role and scope can, but issue tokens. Unlike
-a certificate it can be revoked. Coordinators take tokens on a port of their own,
-and only if their configuration has one (token_port = 7414):
+		Long: `A token has the same permissions as a certificate with the same role and scope, except
+that it cannot issue tokens. Unlike a certificate, it can be revoked. Coordinators accept
+tokens only on a separate port, which must be configured (token_port = 7414):
 
   (umask 077; migratectl token issue viewer dashboard > dashboard.token)
   migratectl --server host-a:7414 --ca ca.pem --token-file dashboard.token hosts`,
@@ -44,7 +44,7 @@ and only if their configuration has one (token_port = 7414):
 	}
 	token.AddCommand(newTokenIssue(s), &cobra.Command{Use: "ls", Short: "List the tokens, without their secrets", Args: cobra.NoArgs, RunE: list}, &cobra.Command{
 		Use:   "revoke NAME",
-		Short: "Have a token be worth nothing from now on",
+		Short: "Revoke a token",
 		Args:  one("NAME"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			t, err := client.RevokeToken(cmd.Context(), args[0])
@@ -61,16 +61,16 @@ func newTokenIssue(s *settings) *cobra.Command {
 	var req api.TokenRequest
 	cmd := &cobra.Command{
 		Use:   "issue ROLE NAME",
-		Short: "Issue a token for an operator or a viewer, in the place of the one of that name",
-		Long: `Prints the secret of a new token, this once: the coordinators keep only its hash.
-A token that had the name before is worth nothing from then on.`,
+		Short: "Issue or replace an operator or viewer token",
+		Long: `Issues a token and prints its secret. The secret is shown only once: the coordinators
+store only its hash. An existing token with the same name is revoked.`,
 		Example: `  migratectl token issue viewer prometheus --days 365
   migratectl token issue operator deploy --host 'web-*' --uid 1000`,
 		Args: cobra.ExactArgs(2),
 	}
 	days := lifetimeOf(cmd, uint16(api.DefaultTokenLifetime/day))
-	cmd.Flags().StringSliceVar(&req.Hosts, "host", nil, "a `HOST` that it is limited to, in which * stands for any text; may be repeated")
-	cmd.Flags().Var((*userList)(&req.Users), "uid", "a `UID` whose processes it is limited to; may be repeated")
+	cmd.Flags().StringSliceVar(&req.Hosts, "host", nil, "restrict access to this `HOST`; * is a wildcard (repeatable)")
+	cmd.Flags().Var((*userList)(&req.Users), "uid", "restrict access to processes of this `UID` (repeatable)")
 	cmd.RunE = s.asking(func(cmd *cobra.Command, client *api.Client, args []string) (err error) {
 		if err := someHost(cmd, req.Hosts); err != nil {
 			return err

@@ -14,13 +14,12 @@ import (
 func newWatch(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "watch ID",
-		Short: "Follow a migration until it has ended",
-		Long: `Shows how a migration goes on until it has ended and both hosts have cleaned up,
-then what it cost. The exit code is that of the move: 0 done, 2 refused, 3
-aborted. Ctrl-C ends the watching and not the migration.
+		Short: "Follow a migration until it finishes",
+		Long: `Shows a migration's progress until it has finished and both hosts have cleaned up, then
+prints its timings. The exit code is that of the move: 0 done, 2 refused, 3 aborted.
+Ctrl-C stops watching but does not cancel the migration.
 
-With --json it prints the migration's document, on a line of its own, each time
-that something has changed.`,
+With --json, the migration is printed as one line of JSON whenever it changes.`,
 		Example: `  migratectl watch 01jd2k4x
   migratectl watch 01jd2k4x --json | jq .progress.dirty_rate_bytes`,
 		Args: one("ID"),
@@ -32,7 +31,7 @@ that something has changed.`,
 			for r, err := range client.Watch(cmd.Context(), args[0]) {
 				switch {
 				case err != nil && cmd.Context().Err() != nil:
-					return &exitError{exitUndecided, errors.New("interrupted: the migration goes on")}
+					return &exitError{exitUndecided, errors.New("interrupted: the migration continues")}
 				case err != nil:
 					return err
 				}
