@@ -121,7 +121,7 @@ func DrainListeners(m *image.Image, guests []forward.Flow, deferred *acceptqueue
 		}
 		own, err := h.borrow()
 		if err != nil {
-			queues.Lost = append(queues.Lost, fmt.Sprintf("what waits at %v: %v", f.TCP.Local, err))
+			queues.Lost = append(queues.Lost, fmt.Sprintf("the accept queue of %v: %v", f.TCP.Local, err))
 			return
 		}
 		defer unix.Close(own)
@@ -198,7 +198,7 @@ func (a *Arrival) Fill(filler *acceptqueue.Filler, queues *image.AcceptQueues, a
 	lost = FillListeners(filler, queues, along)
 	// Until now what comes for those that are at home was passed on to the source, which holds it.
 	if err := errors.Join(err, err1, withdraw(flows)); err != nil {
-		lost = append(lost, fmt.Errorf("connections at addresses of other hosts: %w", err))
+		lost = append(lost, fmt.Errorf("forwarded connections: %w", err))
 	}
 	return lost
 }
@@ -218,7 +218,7 @@ func FillListeners(filler *acceptqueue.Filler, queues *image.AcceptQueues, along
 	for _, q := range queues.Queues {
 		own, err := borrow(q.PID, q.FD)
 		if err != nil {
-			lost = append(lost, fmt.Errorf("%d connections that wait to be accepted: %w", len(q.Connections), err))
+			lost = append(lost, fmt.Errorf("%d connections in the accept queue: %w", len(q.Connections), err))
 			continue
 		}
 		late := 0
@@ -236,18 +236,18 @@ func FillListeners(filler *acceptqueue.Filler, queues *image.AcceptQueues, along
 			case errors.Is(err, errTooLate):
 				late++
 			case err != nil:
-				lost = append(lost, fmt.Errorf("the connection of %v and %v, which waits to be accepted: %w", s.Local, s.Remote, err))
+				lost = append(lost, fmt.Errorf("the connection between %v and %v in the accept queue: %w", s.Local, s.Remote, err))
 			}
 		}
 		if late > 0 {
-			lost = append(lost, fmt.Errorf("%d connections that wait to be accepted: %w", late, errTooLate))
+			lost = append(lost, fmt.Errorf("%d connections in the accept queue: %w", late, errTooLate))
 		}
 		unix.Close(own)
 	}
 	return lost
 }
 
-var errTooLate = errors.New("it takes too long")
+var errTooLate = errors.New("timed out")
 
 func put(filler *acceptqueue.Filler, listener int, s *tcprepair.Socket, guest bool) error {
 	if guest {

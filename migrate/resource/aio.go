@@ -21,7 +21,7 @@ import (
 // asyncIO: contexts of io_setup(2), with the events that the program has not fetched. It knows each by the address of its ring, which
 // is not among the mappings of an image. Requests that are under way are waited for, before anything is read that they change.
 var asyncIO = processKind{
-	name:   "contexts of asynchronous I/O",
+	name:   "AIO contexts",
 	partOf: image.SharesMemory,
 	dump: func(d *ProcessDump) error {
 		for i := range d.Process.Memory.AIO {
@@ -34,7 +34,7 @@ var asyncIO = processKind{
 	check: func(c *Check, p *image.Process) {
 		for _, a := range p.Memory.AIO {
 			if here := ringBytes(a.Requests); here > a.Ring.Bytes() {
-				c.Block(migrate.CodeMapping, "choose a host with fewer processors", "the ring of an AIO context of process %d has %d bytes, and would have %d there", p.PID, a.Ring.Bytes(), here)
+				c.Block(migrate.CodeMapping, "choose a host with fewer CPUs", "an AIO ring of process %d is %d bytes, but would need %d on the destination", p.PID, a.Ring.Bytes(), here)
 			}
 		}
 	},
@@ -88,7 +88,7 @@ func (d *TreeDump) dumpContexts(ctx context.Context, p procfs.Process) ([]image.
 	}
 	all, err := d.idleContexts(ctx, p)
 	if errors.Is(err, errors.ErrUnsupported) {
-		d.Block(migrate.CodeMapping, "have the program do without, or a kernel with BTF", "process %d maps the ring of an AIO context, whose requests this kernel does not show", p.PID)
+		d.Block(migrate.CodeMapping, "disable native AIO in the program, or use a kernel with BTF (CONFIG_DEBUG_INFO_BTF)", "process %d has an AIO context whose requests cannot be read on this kernel", p.PID)
 		return nil, nil
 	}
 	return all, err
@@ -101,7 +101,7 @@ func (d *TreeDump) idleContexts(ctx context.Context, p procfs.Process) ([]image.
 			return all, err
 		}
 		if time.Since(began) > requestsTake {
-			d.Block(migrate.CodeProcessState, "have the program cancel them (io_cancel(2))", "%d requests of AIO of process %d have not ended within %v", underWay, p.PID, requestsTake)
+			d.Block(migrate.CodeProcessState, "try again after the requests complete or the program cancels them (io_cancel(2))", "%d AIO requests of process %d did not complete within %v", underWay, p.PID, requestsTake)
 			return all, nil
 		}
 		select {
@@ -136,12 +136,12 @@ func (r *ProcessRestore) makeContext(a *image.AIOContext) error {
 	b.Call(unix.SYS_IO_SETUP, uintptr(a.Requests), out)
 	made := b.Call(unix.SYS_EVENTFD2, 0, 0)
 	if err := b.RunAll(r.Ctx); err != nil {
-		return fmt.Errorf("making one for %d requests (fs.aio-max-nr): %w", a.Requests, err)
+		return fmt.Errorf("creating an AIO context for %d requests (check fs.aio-max-nr): %w", a.Requests, err)
 	}
 	ready, _ := b.Result(made)
 	ring, bytes := uintptr(a.Ring.Start), uintptr(ringBytes(a.Requests))
 	if bytes > uintptr(a.Ring.Bytes()) {
-		return fmt.Errorf("its ring has %d bytes here instead of %d", bytes, a.Ring.Bytes())
+		return fmt.Errorf("the AIO ring is %d bytes on the destination, expected %d", bytes, a.Ring.Bytes())
 	}
 	s := r.script()
 	s.call(unix.SYS_MUNMAP, ring, uintptr(a.Ring.Bytes()))

@@ -21,7 +21,7 @@ import (
 // cutConnections leaves out what the connections with others consist of. They are not even halted for the image.
 func (d *TreeDump) cutConnections() error {
 	if HasAhead(d.image) && !d.Inspect { // who has sent it is in the image, and it is not
-		return fmt.Errorf("%w: what has been sent by a unix connection of the process with itself waits for the process to accept that", ErrTryAgain)
+		return fmt.Errorf("%w: a unix connection within the process tree has queued data but is not accepted yet", ErrTryAgain)
 	}
 	inside := make(map[forward.Flow]bool)
 	eachConnection(d.image, func(h heldFile) { inside[flowOf(h.TCP)] = true })
@@ -45,7 +45,7 @@ func resetOf(s *tcprepair.Socket) *tcprepair.Socket {
 // warnCut tells of them.
 func (d *TreeDump) warnCut(m *image.Image) {
 	if n := len(m.Cuts()); n > 0 {
-		d.Warn(migrate.CodeConnections, "nothing has to be done", "%d TCP connections with others go on here; a copy finds them reset", n)
+		d.Warn(migrate.CodeConnections, "no action needed", "%d external TCP connections are not saved in the checkpoint; a restored process will find them reset", n)
 	}
 }
 
@@ -58,15 +58,15 @@ func (c *Check) checkUnchanged(f *image.File) {
 	}
 	switch {
 	case errors.Is(err, os.ErrNotExist), errors.Is(err, unix.ENOTDIR):
-		c.Block(migrate.CodeFileMissing, "put it back, or install it there", "%s", f.Path)
+		c.Block(migrate.CodeFileMissing, "restore the file, or install it on the destination", "%s", f.Path)
 		return
 	case err != nil:
-		c.Block(migrate.CodeFileMissing, "make it accessible to the agent there", "%s: %v", f.Path, err)
+		c.Block(migrate.CodeFileMissing, "make it accessible to the destination agent", "%s: %v", f.Path, err)
 		return
 	}
 	id := f.Identity
 	if id.Mode&unix.S_IFMT != st.Mode&unix.S_IFMT {
-		c.Block(migrate.CodeFileDiffers, "put back what was there", "%s is another kind of file than at the time of the checkpoint", f.Path)
+		c.Block(migrate.CodeFileDiffers, "restore the original file", "the file type of %s has changed since the checkpoint", f.Path)
 		return
 	}
 	if id.Mode&unix.S_IFMT != unix.S_IFREG {
@@ -86,7 +86,7 @@ func (c *Check) checkUnchanged(f *image.File) {
 		digest, err = c.Digests.of(c.Ctx, descriptorPath(fd), &st)
 	}
 	if err != nil || len(digest) == 0 || string(digest) != string(id.Digest) {
-		c.Block(migrate.CodeFileDiffers, "put back the version that it had", "%s has other content than at the time of the checkpoint", f.Path)
+		c.Block(migrate.CodeFileDiffers, "restore the version from the time of the checkpoint", "the content of %s has changed since the checkpoint", f.Path)
 	}
 }
 
@@ -97,8 +97,8 @@ func (c *Check) checkWritten(f *image.File, st *unix.Stat_t, untouched bool) {
 	switch {
 	case untouched:
 	case adds && st.Size >= f.Identity.Bytes:
-		c.Warn(migrate.CodeFileDiffers, "nothing has to be done", "%s has grown by %d bytes since the checkpoint, and the process goes on behind them", f.Path, st.Size-f.Identity.Bytes)
+		c.Warn(migrate.CodeFileDiffers, "no action needed", "%s has grown by %d bytes since the checkpoint; the process will append after them", f.Path, st.Size-f.Identity.Bytes)
 	default:
-		c.Degrade(c.AllowDegraded, migrate.CodeFileDiffers, "put it back as it was", "%s, which the process writes, may have changed since the checkpoint", f.Path)
+		c.Degrade(c.AllowDegraded, migrate.CodeFileDiffers, "restore the version from the time of the checkpoint", "%s is open for writing and may have changed since the checkpoint", f.Path)
 	}
 }

@@ -48,7 +48,7 @@ func noteClamps(s *image.Scheduling, attr *unix.SchedAttr, clamps bool) {
 func checkClamps(c *Check, p *image.Process) {
 	for i := range p.Threads {
 		if s := &p.Threads[i].Scheduling; s.Clamps && !clampsUtilization() {
-			c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "choose a host whose kernel has them", "the utilization of thread %d is clamped between %d and %d, which the kernel there does not do", p.Threads[i].TID, s.UtilMin, s.UtilMax)
+			c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "choose a host whose kernel has CONFIG_UCLAMP_TASK", "thread %d has its utilization clamped between %d and %d, which the destination kernel does not support", p.Threads[i].TID, s.UtilMin, s.UtilMax)
 		}
 	}
 }

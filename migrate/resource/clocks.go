@@ -99,7 +99,7 @@ func parseOffsets(text string) (clockOffsets, error) {
 		}
 		const most = 1 << 33 // some 270 years
 		if max(seconds, -seconds) > most || nanoseconds < 0 || nanoseconds >= 1e9 {
-			return o, fmt.Errorf("line %q: an offset that no clock can have", line)
+			return o, fmt.Errorf("line %q: clock offset out of range", line)
 		}
 		switch words[0] {
 		case "monotonic":

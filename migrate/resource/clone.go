@@ -29,7 +29,7 @@ var shareable = []struct {
 	{image.SharesHandlers, kcmpSighand, "its signal handlers"},
 }
 
-const withoutSharing = "start it without sharing (clone(2))"
+const withoutSharing = "start the program without the clone(2) flags that share this state"
 
 // Shares is what a process has in common with another one.
 func Shares(pid, other int) (all image.Shares) {
@@ -62,7 +62,7 @@ func (d *TreeDump) checkShared(pid, other int) {
 	shares := Shares(pid, other)
 	for _, s := range shareable {
 		if shares&s.flag != 0 {
-			d.Block(migrate.CodeSharedKernel, "move both, or "+withoutSharing, "process %d shares %s with process %d", pid, s.name, other)
+			d.Block(migrate.CodeSharedKernel, "migrate a tree that contains both processes, or "+withoutSharing, "process %d shares %s with process %d", pid, s.name, other)
 		}
 	}
 }
@@ -89,7 +89,7 @@ func (d *TreeDump) checkInherited() {
 				return [...]int{0, -1, 1}[order]
 			})
 			if same {
-				d.Block(migrate.CodeSharedKernel, withoutSharing, "process %d shares %s with process %d, and not with its parent", p.PID, s.name, owners[at])
+				d.Block(migrate.CodeSharedKernel, withoutSharing, "process %d shares %s with process %d but not with its parent", p.PID, s.name, owners[at])
 			}
 			owners = slices.Insert(owners, at, p.PID)
 		}

@@ -43,7 +43,7 @@ func (r *ProcessRestore) connectFiles() error {
 		f := &r.Image.Files[index]
 		if fileKinds[f.Kind].connect != nil || f.Flags&unix.O_ASYNC != 0 {
 			if err := r.connectPassed(index, f); err != nil {
-				return fmt.Errorf("a descriptor on its way, %s: %w", f.Kind, err)
+				return fmt.Errorf("in-flight descriptor (%s): %w", f.Kind, err)
 			}
 		}
 		if slices.ContainsFunc(f.Locks, isLease) {
@@ -66,7 +66,7 @@ func (r *ProcessRestore) connectFile(f *image.File, fd int) error {
 		return nil
 	}
 	if err := r.turnOnSignals(f, fd); err != nil {
-		return fmt.Errorf("turning on its signals: %w", err)
+		return fmt.Errorf("enabling signal-driven I/O: %w", err)
 	}
 	return nil
 }

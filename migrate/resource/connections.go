@@ -55,7 +55,7 @@ func (c Connection) String() string {
 	if c.Rest == nil {
 		return fmt.Sprintf("the TCP connection at %v", c.Place)
 	}
-	return fmt.Sprintf("the TCP connection of %v and %v (%v)", c.Rest.Local, c.Rest.Remote, c.Place)
+	return fmt.Sprintf("the TCP connection between %v and %v (%v)", c.Rest.Local, c.Rest.Remote, c.Place)
 }
 
 // ToResume lists those of an image that are to be halted, for ResumeConnections: each wherever it is found.
@@ -96,18 +96,15 @@ func (d *TreeDump) WarnConnections(m *image.Image) {
 		return
 	}
 	if n := len(heldFiles(m, isConnection)); n > 0 {
-		d.Warn(migrate.CodeRecreated, "nothing has to be done", "of %d TCP connections the kernel hands over all but the congestion window, "+
-			"the estimate of the round-trip time, explicit congestion notification (ECN) and segments out of order: they begin anew, and the peer sends the last again. "+
-			"What waits in the queue of errors (MSG_ERRQUEUE) and the peer's SYN (TCP_SAVED_SYN) stay behind", n)
+		d.Warn(migrate.CodeRecreated, "no action needed", "%d TCP connections restart their congestion window and round-trip estimate, and lose ECN state, the error queue (MSG_ERRQUEUE) and the saved SYN (TCP_SAVED_SYN); peers retransmit out-of-order segments", n)
 	}
 	if n := len(Listeners(m)); n > 0 {
-		d.Warn(migrate.CodeRecreated, "nothing has to be done", "connections to %d TCP listeners that are just being made (SYN-RECEIVED) are not handed over: who is just connecting does that again", n)
+		d.Warn(migrate.CodeRecreated, "no action needed", "half-open connections (SYN-RECEIVED) to %d TCP listeners are not migrated; those clients must retry", n)
 	}
 	d.warnStaying(m)
 	d.warnUnread(m)
 	if n := len(slices.DeleteFunc(slices.Clone(m.Files), func(f image.File) bool { return f.UDP == nil })); n > 0 {
-		d.Warn(migrate.CodeRecreated, "nothing has to be done", "of %d UDP sockets the kernel hands over all but errors that were not told yet (ICMP), "+
-			"and of what was not read yet when and through which device it came", n)
+		d.Warn(migrate.CodeRecreated, "no action needed", "%d UDP sockets lose pending ICMP errors, and the timestamps and incoming interface of unread datagrams", n)
 	}
 }
 
@@ -143,7 +140,7 @@ func (d *TreeDump) DumpConnections() error {
 			}
 			defer unix.Close(own)
 			if err := tcprepair.DumpRest(own, c.TCP); err != nil {
-				return fmt.Errorf("reading the TCP connection of %v and %v: %w", c.TCP.Local, c.TCP.Remote, err)
+				return fmt.Errorf("reading the TCP connection between %v and %v: %w", c.TCP.Local, c.TCP.Remote, err)
 			}
 		}
 		if stays(m, c.File) && !here.has(c.TCP.Local.Addr()) {
@@ -264,12 +261,12 @@ func (r *TreeRestore) findPassedConnections() error {
 		if !isConnection(f) || ok && at.Passed == 0 {
 			continue
 		}
-		err := errors.New("nobody would look for it")
+		err := errors.New("no descriptor in the image leads to it")
 		if ok && !isEarly(f) {
 			err = processes.mustFind(at, made)
 		}
 		if err != nil {
-			return fmt.Errorf("the TCP connection of %v and %v, which is on its way in a unix socket: %w", f.TCP.Local, f.TCP.Remote, err)
+			return fmt.Errorf("the TCP connection between %v and %v, in flight (SCM_RIGHTS) on a unix socket: %w", f.TCP.Local, f.TCP.Remote, err)
 		}
 	}
 	return nil
@@ -427,7 +424,7 @@ func (u *Unsettled) AddUnfillable(m *image.Image) {
 			continue
 		}
 		if at := slices.IndexFunc(u.waiting, func(f forward.Flow) bool { return hears(l.Local, f.Local) }); at >= 0 {
-			u.Stuck = append(u.Stuck, ends(u.waiting[at])+" (in a listener of MPTCP that shares its port, or has no SO_REUSEADDR)")
+			u.Stuck = append(u.Stuck, ends(u.waiting[at])+" (on an MPTCP listener that shares its port or lacks SO_REUSEADDR)")
 		}
 	}
 }

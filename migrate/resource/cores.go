@@ -34,7 +34,7 @@ var cores = processKind{
 	check: func(c *Check, p *image.Process) {
 		for i := range p.Threads {
 			if t := &p.Threads[i]; t.CoreCookie != 0 && errors.Is(coreScheduling(), unix.EINVAL) {
-				c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "choose a host whose kernel has core scheduling", "thread %d shares processor cores with chosen threads alone, which the kernel there does not see to", t.TID)
+				c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "choose a host whose kernel has CONFIG_SCHED_CORE", "thread %d uses core scheduling, which the destination kernel does not support", t.TID)
 			}
 		}
 	},

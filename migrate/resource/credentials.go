@@ -29,16 +29,16 @@ var credentials = processKind{
 	},
 	check: func(c *Check, p *image.Process) {
 		// The agent cannot give what it does not have.
-		const hint = "let the agent there keep all capabilities"
+		const hint = "run the destination agent with these capabilities"
 		var held, bounding uint64
 		for i := range p.Threads {
 			t := &p.Threads[i].Credentials
 			held, bounding = held|t.Permitted|t.Inherit, bounding|t.Bounding
 		}
 		if own := ownCapabilities(); held&^own != 0 {
-			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, hint, "process %d has capabilities that the agent there lacks: %s", p.PID, capabilityNames(held&^own))
+			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, hint, "process %d has capabilities that the destination agent lacks: %s", p.PID, capabilityNames(held&^own))
 		} else if bounding&^own != 0 {
-			c.Warn(migrate.CodePrivilege, hint, "programs that process %d executes cannot get capabilities that the agent there lacks: %s", p.PID, capabilityNames(bounding&^own))
+			c.Warn(migrate.CodePrivilege, hint, "the bounding set of process %d will lose capabilities that the destination agent lacks: %s", p.PID, capabilityNames(bounding&^own))
 		}
 	},
 	restore: func(r *ProcessRestore) error {
@@ -84,7 +84,7 @@ func (r *ProcessRestore) mustNotHaveGained() error {
 			return err
 		}
 		if what := gained(t, &now); what != "" {
-			return fmt.Errorf("thread %d would have gained by the move: %s", t.TID, what)
+			return fmt.Errorf("thread %d would gain privileges from the migration: %s", t.TID, what)
 		}
 	}
 	return nil
@@ -95,11 +95,11 @@ func gained(was *image.Thread, now *procfs.Status) string {
 	c := &was.Credentials
 	switch more := now.CapEff&^c.Effective | now.CapPrm&^c.Permitted | now.CapInh&^c.Inherit | now.CapBnd&^c.Bounding | now.CapAmb&^c.Ambient; {
 	case now.UIDs != c.UIDs || now.GIDs != c.GIDs || !slices.Equal(slices.Sorted(slices.Values(now.Groups)), slices.Sorted(slices.Values(c.Groups))):
-		return fmt.Sprintf("it has the users %v and the groups %v and %v", now.UIDs, now.GIDs, now.Groups)
+		return fmt.Sprintf("it has UIDs %v, GIDs %v and supplementary groups %v", now.UIDs, now.GIDs, now.Groups)
 	case more != 0:
 		return "it has " + capabilityNames(more)
 	case c.NoNewPrivs && !now.NoNewPrivs:
-		return "it may get new privileges"
+		return "no_new_privs is not set"
 	case len(was.Filters) > 0 && now.Seccomp != unix.SECCOMP_MODE_FILTER:
 		return "it has no seccomp filter"
 	}

@@ -66,7 +66,7 @@ func deliverDatagrams(all []udp.Datagram, anywhere bool) (lost int, err error) {
 		if !known {
 			routes, err := netlink.RouteGet(from.AsSlice())
 			if err != nil || len(routes) == 0 {
-				errs = append(errs, fmt.Errorf("looking for the way to %v: %w", from, err))
+				errs = append(errs, fmt.Errorf("looking up the route to %v: %w", from, err))
 				continue
 			}
 			by = endpointOf(routes[0].Src, 0).Addr()

@@ -16,7 +16,7 @@ import (
 // endedChildren: those that a process has not asked for their status yet (wait(2)). Nothing else is left of
 // them. That their parent got a signal is among what is pending, or it has been delivered.
 var endedChildren = processKind{
-	name:        "ended children",
+	name:        "zombie children",
 	dumpsInTurn: true,
 	dump: func(d *ProcessDump) error {
 		// The kernel lists children thread by thread, of which there may be thousands.
@@ -39,7 +39,7 @@ var endedChildren = processKind{
 
 func dumpEnded(d *ProcessDump) error {
 	const passing = 100 * time.Millisecond
-	ctx, cancel := context.WithTimeoutCause(d.Ctx, passing, fmt.Errorf("%w: a child of process %d is neither in the tree nor at its end", ErrTryAgain, d.Proc.PID))
+	ctx, cancel := context.WithTimeoutCause(d.Ctx, passing, fmt.Errorf("%w: a child of process %d is neither in the tree nor a zombie", ErrTryAgain, d.Proc.PID))
 	defer cancel()
 	children, err := d.Proc.Children()
 	if err != nil {
@@ -81,7 +81,7 @@ func (r *TreeRestore) makeEnded(ctx context.Context) error {
 				continue
 			}
 			if _, err := shell.Thread(e.PID).Syscall(ctx, unix.SYS_SETSID); err != nil {
-				return fmt.Errorf("making process %d the leader of a session: %w", e.PID, err)
+				return fmt.Errorf("making process %d a session leader: %w", e.PID, err)
 			}
 		}
 	}
@@ -101,7 +101,7 @@ func (r *TreeRestore) endChildren() error {
 		for i := range p.Process.Ended {
 			e := &p.Process.Ended[i]
 			if err := ended[i].endAs(e); err != nil {
-				return fmt.Errorf("ending process %d, a child of process %d: %w", e.PID, p.Process.PID, err)
+				return fmt.Errorf("recreating zombie process %d, a child of process %d: %w", e.PID, p.Process.PID, err)
 			}
 		}
 		ended = ended[len(p.Process.Ended):]
@@ -130,7 +130,7 @@ func (r *ProcessRestore) endAs(e *image.Ended) error {
 	status := unix.WaitStatus(e.Status)
 	if status.Exited() {
 		if _, err := r.Shell.First().Syscall(r.Ctx, unix.SYS_EXIT_GROUP, uintptr(status.ExitStatus())); !errors.Is(err, parasite.ErrGone) {
-			return fmt.Errorf("it has not exited: %w", err)
+			return fmt.Errorf("it did not exit: %w", err)
 		}
 		return r.Shell.Kill() // which lets go of it
 	}

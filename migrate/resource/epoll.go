@@ -24,7 +24,7 @@ var epollFile = fileKind{
 		fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 		if err == nil && f.BusyPoll != 0 {
 			if err := ioctlSet(fd, epollSetParameters, &f.BusyPoll); err != nil {
-				return 0, errors.Join(fmt.Errorf("setting how it polls: %w", err), unix.Close(fd))
+				return 0, errors.Join(fmt.Errorf("setting busy-poll parameters: %w", err), unix.Close(fd))
 			}
 		}
 		return flagged(f, fd, err)
@@ -67,12 +67,12 @@ func dumpEpoll(d *ProcessDump, open []openFile, o *openFile, f *image.File) erro
 			return err
 		}
 		if w.File == image.None {
-			d.Block(migrate.CodeDescriptor, "have the program unregister it", "%v, an epoll descriptor, watches a file that no process of the tree has open any more", o)
+			d.Block(migrate.CodeDescriptor, "make the program remove the file from the epoll set", "%v (epoll) watches a file that no process in the tree has open", o)
 			continue
 		}
 		if d.image.Files[w.File].Kind == image.FileSignal { // which hears of the signals of who registers it (signalfd(2), "epoll(7) semantics")
 			if _, has := descriptorOf(d.Process, w.File); !has {
-				d.Degrade(d.AllowDegraded, migrate.CodeDescriptor, "have this process close the set", "%v, an epoll descriptor, watches a signalfd of another process, and would not wake for that one's signals", o)
+				d.Degrade(d.AllowDegraded, migrate.CodeDescriptor, "make this process close the epoll descriptor", "%v (epoll) watches a signalfd of another process and would no longer report its signals", o)
 			}
 		}
 		f.Epoll = append(f.Epoll, w)
@@ -186,7 +186,7 @@ func restoreEpoll(r *ProcessRestore, f *image.File, fd int) error {
 	for i := range f.Epoll {
 		w := f.Epoll[i]
 		if _, ok := r.files[w.File]; !ok {
-			return fmt.Errorf("it watches file %d, which nobody has", w.File)
+			return fmt.Errorf("the epoll set watches file %d, which no process has open", w.File)
 		}
 		if !isSilent(w.Events) {
 			continue
@@ -248,7 +248,7 @@ func takeReports(pid, fd, count int) error {
 			continue
 		}
 		if err != nil || n == 0 {
-			return errors.Join(err, fmt.Errorf("%d files that are ready are not reported", count))
+			return errors.Join(err, fmt.Errorf("epoll did not report %d ready files", count))
 		}
 		count -= n
 	}

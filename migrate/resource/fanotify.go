@@ -22,7 +22,7 @@ var fanotifyFile = fileKind{
 		f.Fanotify = &image.Fanotify{}
 		for _, line := range o.info.Lines {
 			if line.Name == "fanotify" && !d.addFanotify(f.Fanotify, line.Value) {
-				d.Block(migrate.CodeDescriptor, "have the program remove the mark", "%v (fanotify) watches what has no path on this host (%s)", o, line.Value)
+				d.Block(migrate.CodeDescriptor, "make the program remove the mark", "%v (fanotify) watches an object that has no path on this host (%s)", o, line.Value)
 			}
 		}
 		fd, err := o.borrow()
@@ -30,14 +30,14 @@ var fanotifyFile = fileKind{
 			return err
 		}
 		defer unix.Close(fd)
-		const restart = "end the program here, and start it on the new host"
+		const restart = "restart the program on the destination instead"
 		switch {
 		case f.Fanotify.Flags&(unix.FAN_CLASS_CONTENT|unix.FAN_CLASS_PRE_CONTENT) != 0:
-			d.Block(migrate.CodeDescriptor, restart, "%v (fanotify) decides who may use files of this host", o)
+			d.Block(migrate.CodeDescriptor, restart, "%v (fanotify) makes file access decisions for this host", o)
 		case !d.readers.Pending.Privileged(fd):
-			d.Block(migrate.CodeDescriptor, restart, "%v (fanotify) may have been made without CAP_SYS_ADMIN: a group of the agent's making would tell too much", o)
+			d.Block(migrate.CodeDescriptor, restart, "%v (fanotify) may have been created without CAP_SYS_ADMIN, and recreating it would give it more privileges", o)
 		}
-		d.Warn(migrate.CodeDegraded, "", "events that %v (fanotify) has not read in several tries, or would get while the process stands still, are lost", o)
+		d.Warn(migrate.CodeDegraded, "", "%v (fanotify) will lose events that remain unread after several freeze attempts or occur during the freeze", o)
 		unread, err := unix.IoctlGetInt(fd, unix.TIOCINQ)
 		if unread > 0 && !d.Inspect && !d.Last {
 			err = fmt.Errorf("it has unread events: %w", ErrTryAgain)

@@ -15,7 +15,7 @@ func (d *ProcessDump) dumpFIFO(o *openFile, f *image.File) (err error) {
 	f.Path = o.link
 	d.need(o.link)
 	if !d.reachable(o.link, &o.st) {
-		d.Block(migrate.CodeFileGone, "close it, or put the file back", "%v: %s was removed, renamed, replaced or is hidden by a mount", o, o.link)
+		d.Block(migrate.CodeFileGone, "make the program close it, or move the file back to its path", "%v: %s was removed, renamed, replaced or is hidden by a mount", o, o.link)
 	}
 	f.Identity, err = d.identity(o.path(), o.link, &o.st, false, false)
 	return err
@@ -28,7 +28,7 @@ func (d *ProcessDump) checkNextReader(o *openFile, fd int) error {
 	}
 	held, err := unix.IoctlGetInt(fd, unix.TIOCINQ)
 	if held > 0 {
-		d.Block(migrate.CodeDescriptor, "read it, or end who writes", "%v, the named pipe %s, has %d bytes for the next one who reads it", o, o.link, held)
+		d.Block(migrate.CodeDescriptor, "drain the pipe, or stop the writer", "%v (named pipe %s) holds %d unread bytes and has no reader", o, o.link, held)
 	}
 	return err
 }
@@ -60,7 +60,7 @@ func (c *Check) checkUnused(path string) {
 		links, _ := procfs.Process{PID: pid}.FDLinks() // who has exited has none
 		for _, l := range links {
 			if l.Target == path {
-				c.Block(migrate.CodeOutsideEnd, "close it there", "process %d there has the named pipe %s open", pid, path)
+				c.Block(migrate.CodeOutsideEnd, "close it in the other process", "process %d on the destination has the named pipe %s open", pid, path)
 				return
 			}
 		}

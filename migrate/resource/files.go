@@ -76,7 +76,7 @@ type openFile struct {
 
 func (o *openFile) String() string {
 	if o.in != nil {
-		return fmt.Sprintf("a descriptor that is on its way in %v", o.in)
+		return fmt.Sprintf("a descriptor in flight (SCM_RIGHTS) on %v", o.in)
 	}
 	return fmt.Sprintf("descriptor %d of process %d", o.fd, o.pid)
 }
@@ -268,7 +268,7 @@ func (d *ProcessDump) dumpFile(o *openFile) (image.Index, error) {
 
 // blockAlone reports what is on its way, and cannot move if no process has it open as well.
 func (d *TreeDump) blockAlone(o *openFile) {
-	d.Block(migrate.CodeDescriptor, "let the program receive it first, or keep it open until it is received", "%v is %s, which no process has open", o, o.link)
+	d.Block(migrate.CodeDescriptor, "try again after the program has received it, or make the sender keep it open until then", "%v is %s, which no process in the tree has open", o, o.link)
 }
 
 // dumpEpolls reads the registrations of epoll sets, which needs all other descriptions to be known.
@@ -311,7 +311,7 @@ func restoreDescriptors(r *ProcessRestore) error {
 		return nil
 	}
 	if err := r.handOver(); err != nil {
-		return fmt.Errorf("handing descriptors over: %w", err)
+		return fmt.Errorf("passing descriptors to the skeleton process: %w", err)
 	}
 	return nil
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // ErrTryAgain says that what stands in the way of a dump will soon be gone.
-var ErrTryAgain = errors.New("not at this moment")
+var ErrTryAgain = errors.New("temporarily unable to migrate")
 
 // Findings collects what stands in the way and what the operator should know.
 type Findings struct {
@@ -55,7 +55,7 @@ func (f *Findings) Degrade(accepted bool, code migrate.Code, hint, format string
 		f.Warn(code, hint, format, args...)
 		return
 	}
-	f.Block(code, hint+"; --allow-degraded accepts it", format, args...)
+	f.Block(code, hint+"; use --allow-degraded to proceed anyway", format, args...)
 }
 
 // Shorten leaves as many findings as a report can hold: there may be one for each of thousands of files.

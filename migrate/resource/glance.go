@@ -53,7 +53,7 @@ func (d *ProcessDump) glance(o *openFile, x *procfs.Descriptor) error {
 		return nil
 	}
 	if err := d.settings.Complete(g, func() (int, error) { return o.borrow() }); err != nil {
-		return fmt.Errorf("descriptor %d, the TCP connection of %v and %v: %w", x.FD, g.Socket.Local, g.Socket.Remote, err)
+		return fmt.Errorf("descriptor %d (TCP connection between %v and %v): %w", x.FD, g.Socket.Local, g.Socket.Remote, err)
 	}
 	o.connection(x, g.Socket)
 	return nil

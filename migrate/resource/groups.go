@@ -14,7 +14,7 @@ import (
 // controlGroups: what the control groups of a tree hold it to (cgroups(7)). At the destination it is in a group of its
 // own, which has the limits of the inventory.
 var controlGroups = processKind{
-	name:        "control groups",
+	name:        "cgroups",
 	dumpsInTurn: true,
 	dump: func(d *ProcessDump) error {
 		if !d.Inspect {
@@ -32,19 +32,19 @@ var controlGroups = processKind{
 		// That of the session, "/autogroup-12 nice 5", if the kernel makes groups of sessions (sched(7)).
 		text, err := d.Proc.Read("autogroup")
 		if _, nice, ok := strings.Cut(strings.TrimSpace(string(text)), " nice "); err == nil && ok && nice != "0" {
-			left = append(left, "nice "+nice+" of its session")
+			left = append(left, "autogroup nice "+nice+" of its session")
 		}
-		hint := "limit its control group there"
+		hint := "set the limits on its cgroup after the restore"
 		if d.CarryLimits {
 			d.image.Limits = limits
 		} else if len(limits) > 0 {
 			left = append(left, limits.String())
 			if !d.Checkpoint {
-				hint = "--carry-limits has those of memory, processors and threads go along"
+				hint = "--carry-limits migrates the memory, CPU and PID limits; set any others on the destination"
 			}
 		}
 		if len(left) > 0 {
-			d.Warn(migrate.CodeLost, hint, "control groups hold process %d to limits that stay behind: %s", d.Proc.PID, strings.Join(left, ", "))
+			d.Warn(migrate.CodeLost, hint, "process %d has cgroup limits that are not migrated: %s", d.Proc.PID, strings.Join(left, ", "))
 		}
 		return nil
 	},
@@ -63,7 +63,7 @@ func (d *ProcessDump) compareGroups(first int) error {
 	common, err := cgroup.Of(first)
 	for _, g := range groups {
 		if !slices.ContainsFunc(common, func(c cgroup.Group) bool { return c.Mount == g.Mount && c.Path == g.Path }) {
-			d.Warn(migrate.CodeLost, "limit it there", "process %d is in a control group of its own, %s, which stays behind", d.Proc.PID, filepath.Join(g.Mount, g.Path))
+			d.Warn(migrate.CodeLost, "set its limits on the destination after the migration", "process %d is in a separate cgroup, %s, which is not migrated", d.Proc.PID, filepath.Join(g.Mount, g.Path))
 		}
 	}
 	return err

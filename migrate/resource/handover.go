@@ -28,7 +28,7 @@ func openChute(ctx context.Context, shell *parasite.Process) (chute, error) {
 	at := parasite.Struct(b, &ends)
 	b.Call(unix.SYS_SOCKETPAIR, unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0, at)
 	if err := b.RunAll(ctx); err != nil {
-		return chute{}, fmt.Errorf("making a way for descriptors to the shell: %w", err)
+		return chute{}, fmt.Errorf("creating a descriptor-passing socketpair in the skeleton process: %w", err)
 	}
 	parasite.Into(b, at, &ends)
 	ours, err := borrow(shell.PID(), int(ends[1]))
@@ -48,7 +48,7 @@ func give(ctx context.Context, shell *parasite.Process, own ...int) (uintptr, er
 	p.send()
 	p.script.call(unix.SYS_CLOSE, c.theirs)
 	if err := p.script.run(); err != nil {
-		return 0, fmt.Errorf("handing a descriptor to the shell: %w", err)
+		return 0, fmt.Errorf("passing a descriptor to the skeleton process: %w", err)
 	}
 	return c.spare, nil
 }
@@ -171,7 +171,7 @@ func (p *parcel) send() {
 		b.Call(unix.SYS_RECVMSG, p.to, at, flags)
 		p.script.then(func() error {
 			if parasite.Into(b, at, &m); m.flags&unix.MSG_CTRUNC != 0 {
-				return errors.New("the shell has not received all descriptors")
+				return errors.New("the skeleton process did not receive all descriptors")
 			}
 			return nil
 		})
@@ -196,7 +196,7 @@ func GrowTable(ctx context.Context, shell *parasite.Process, p *image.Process) e
 func (r *ProcessRestore) raiseDescriptorLimit(n int) error {
 	limit := limitABI{soft: ownHardLimit(unix.RLIMIT_NOFILE), hard: ownHardLimit(unix.RLIMIT_NOFILE)}
 	if uint64(n) > limit.hard {
-		return fmt.Errorf("%d descriptors are needed, the agent's limit is %d", n, limit.hard)
+		return fmt.Errorf("%d descriptors are needed, but the agent's hard limit is %d; raise its RLIMIT_NOFILE", n, limit.hard)
 	}
 	b := r.batch()
 	b.Call(unix.SYS_PRLIMIT64, 0, unix.RLIMIT_NOFILE, parasite.Struct(b, &limit), 0)

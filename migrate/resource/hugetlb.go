@@ -63,7 +63,7 @@ func checkHugePages(c *Check) {
 			return n
 		}
 		if left := count("free") - count("resv") + max(count("nr_overcommit")-count("surplus"), 0); int64(pages) > left {
-			c.Block(migrate.CodeMemory, "raise "+pool+"nr_hugepages there", "the process has %d huge pages of %d KiB (hugetlbfs), the destination has %d left", pages, page>>10, left)
+			c.Block(migrate.CodeMemory, "raise "+pool+"nr_hugepages on the destination", "the process needs %d huge pages of %d KiB (hugetlbfs), but the destination has %d available", pages, page>>10, left)
 		}
 	}
 }
@@ -77,7 +77,7 @@ func WriteHuge(file *os.File, page uint64, content []byte, at uint64) (err error
 	}
 	defer func() { _ = unix.Munmap(window) }()                             // which cannot fail
 	if err := unix.Madvise(window, unix.MADV_POPULATE_WRITE); err != nil { // instead of SIGBUS
-		return fmt.Errorf("getting huge pages: %w", err)
+		return fmt.Errorf("allocating huge pages: %w", err)
 	}
 	// Its user can give them back meanwhile.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))

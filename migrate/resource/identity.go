@@ -67,13 +67,13 @@ func (d *ProcessDump) checkNamespaces(who, dir string, names ...string) error {
 		}
 		theirs, err := d.Proc.Link(dir + ns)
 		if errors.Is(err, os.ErrNotExist) && ns == "pid_for_children" {
-			theirs, err = "without a process", nil // it has no name before the first child
+			theirs, err = "(empty)", nil // it has no name before the first child
 		}
 		if err != nil {
 			return err
 		}
 		if ours != theirs {
-			d.Block(migrate.CodeNamespace, "move it from the host that it sees, or start it outside the container", "%s is in %s namespace %s, its host in %s", who, ns, theirs, ours)
+			d.Block(migrate.CodeNamespace, "run the program in the same namespaces as the agent, outside any container or sandbox", "%s is in %s namespace %s, but the agent is in %s", who, ns, theirs, ours)
 		}
 	}
 	current, err := d.Proc.Link(dir + "time")
@@ -85,7 +85,7 @@ func (d *ProcessDump) checkNamespaces(who, dir string, names ...string) error {
 	}
 	children, err := d.Proc.Link(dir + "time_for_children")
 	if err == nil && current != children {
-		d.Block(migrate.CodeNamespace, "start it without", "%s has prepared another time namespace for its children", who)
+		d.Block(migrate.CodeNamespace, "restart the program with this feature disabled", "%s has unshared a time namespace for its children", who)
 	}
 	return err
 }
@@ -94,13 +94,13 @@ func (d *ProcessDump) checkNamespaces(who, dir string, names ...string) error {
 // have in common (unshare(2), CLONE_FILES and CLONE_FS): it is read and rebuilt
 // once for all.
 func (d *ProcessDump) checkTables(tid int) error {
-	for kind, name := range map[int]string{kcmpFiles: "descriptors", kcmpFS: "a root, working directory and umask"} {
+	for kind, name := range map[int]string{kcmpFiles: "descriptors", kcmpFS: "root, working directory and umask"} {
 		order, err := kcmp(d.first(), tid, kind, 0, 0)
 		if err != nil {
 			return fmt.Errorf("comparing thread %d with process %d: %w", tid, d.Proc.PID, err)
 		}
 		if order != 0 {
-			d.Block(migrate.CodeProcessState, "restart it: its threads have to share that", "thread %d has %s of its own", tid, name)
+			d.Block(migrate.CodeProcessState, "restart the program on the destination instead; all threads must share this state", "thread %d has its own %s (unshare(2))", tid, name)
 		}
 	}
 	return nil
@@ -135,7 +135,7 @@ var directories = processKind{
 			}
 			*dir.path = path
 			if !samePath(path, d.Proc.Path(dir.link)) {
-				d.Block(migrate.CodeFileGone, "change to another directory first", "%s of process %d, %s, was removed, renamed or is hidden by a mount", dir.link, d.Proc.PID, path)
+				d.Block(migrate.CodeFileGone, "make the program change to an existing directory", "%s of process %d (%s) was removed, renamed or is hidden by a mount", dir.link, d.Proc.PID, path)
 				*dir.path = "/"
 			}
 			d.need(*dir.path)
@@ -151,9 +151,9 @@ var directories = processKind{
 			switch {
 			case errors.Is(err, os.ErrNotExist):
 				f := &image.File{Kind: image.FileDirectory, Path: path, Identity: &image.Identity{Mode: unix.S_IFDIR}}
-				c.lack(f, migrate.CodeFileMissing, "make the directory there", "directory %s", path)
+				c.lack(f, migrate.CodeFileMissing, "create the directory on the destination", "directory %s", path)
 			case err != nil || !info.IsDir():
-				c.Block(migrate.CodeFileMissing, "make the directory there", "directory %s", path)
+				c.Block(migrate.CodeFileMissing, "create the directory on the destination", "directory %s", path)
 			}
 		}
 	},

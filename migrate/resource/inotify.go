@@ -28,7 +28,7 @@ var inotifyFile = fileKind{
 				return err
 			}
 			if w.Path = watched.path(); w.Path == "" {
-				d.Block(migrate.CodeDescriptor, "have the program remove the watch", "%v (inotify) watches a file that has no path any more (%s)", o, line.Value)
+				d.Block(migrate.CodeDescriptor, "make the program remove the watch", "%v (inotify) watches a file that no longer has a path (%s)", o, line.Value)
 				continue
 			}
 			f.Inotify.Watches = append(f.Inotify.Watches, w)
@@ -47,14 +47,14 @@ var inotifyFile = fileKind{
 			return fmt.Errorf("inotify descriptor %d has unread events: %w", o.fd, ErrTryAgain)
 		}
 		if len(f.Inotify.Watches) > 0 {
-			d.Warn(migrate.CodeDegraded, "", "events that %v (inotify) would get while the process stands still are lost", o)
+			d.Warn(migrate.CodeDegraded, "", "%v (inotify) will miss events that occur while the process is frozen", o)
 		}
 		return nil
 	},
 	check: func(c *Check, f *image.File) {
 		if f.Inotify.Missed || len(f.Inotify.Events) > 0 {
 			if _, err := inotify.Capacity(); err != nil {
-				c.Block(migrate.CodeDescriptor, "lower fs.inotify.max_queued_events there, or have the program read its events", "the program cannot be told of its unread inotify events: %v", err)
+				c.Block(migrate.CodeDescriptor, "lower fs.inotify.max_queued_events on the destination, or try again after the program has read its events", "cannot restore unread inotify events: %v", err)
 			}
 		}
 		for _, w := range f.Inotify.Watches {
@@ -141,7 +141,7 @@ func newInotify(user *rights.Limit, in *image.Inotify) (fd int, err error) {
 	case err != nil:
 	case in.Missed:
 		if err := inotify.Overflow(fd); err != nil {
-			return 0, errors.Join(fmt.Errorf("saying that events were lost: %w", err), unix.Close(fd))
+			return 0, errors.Join(fmt.Errorf("queuing an overflow event: %w", err), unix.Close(fd))
 		}
 	case len(in.Events) > 0 && inotify.Refill(fd, in.Events) != nil:
 		unix.Close(fd)

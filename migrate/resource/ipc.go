@@ -50,10 +50,10 @@ func (c *IPC) Remove() error {
 		}
 	}
 	for _, id := range c.Semaphores {
-		tried("semaphores of System V,", id, removeSemaphores(id))
+		tried("System V semaphore set", id, removeSemaphores(id))
 	}
 	for _, id := range c.Queues {
-		tried("message queue of System V,", id, removeQueue(id))
+		tried("System V message queue", id, removeQueue(id))
 	}
 	for _, q := range c.Posix {
 		tried("POSIX message queue", q.Name, q.remove())
@@ -92,14 +92,14 @@ func IPCFree(m *image.Image) error {
 
 func semaphoresFree(o *image.SystemV) error {
 	if err := sysvFree("sem", "semid", o.ID, o.Key); err != nil {
-		return fmt.Errorf("semaphores %d of System V: %w", o.ID, err)
+		return fmt.Errorf("the System V semaphore set %d: %w", o.ID, err)
 	}
 	return nil
 }
 
 func queueFree(o *image.SystemV) error {
 	if err := sysvFree("msg", "msqid", o.ID, o.Key); err != nil {
-		return fmt.Errorf("message queue %d of System V: %w", o.ID, err)
+		return fmt.Errorf("the System V message queue %d: %w", o.ID, err)
 	}
 	return nil
 }
@@ -113,7 +113,7 @@ func posixQueueFree(q *image.PosixQueue) error {
 		return nil
 	}
 	if err == nil {
-		err = errors.Join(unix.Close(fd), errors.New("there is another one of that name"))
+		err = errors.Join(unix.Close(fd), errors.New("a queue with that name already exists"))
 	}
 	return fmt.Errorf("POSIX message queue /%s: %w", q.Name, err)
 }
@@ -122,12 +122,12 @@ func posixQueueFree(q *image.PosixQueue) error {
 func (r *TreeRestore) makeSystemV() error {
 	for i := range r.Image.Semaphores {
 		if err := r.makeSemaphores(&r.Image.Semaphores[i]); err != nil {
-			return fmt.Errorf("semaphores %d of System V: %w", r.Image.Semaphores[i].ID, err)
+			return fmt.Errorf("the System V semaphore set %d: %w", r.Image.Semaphores[i].ID, err)
 		}
 	}
 	for i := range r.Image.Queues {
 		if err := r.makeMessages(&r.Image.Queues[i]); err != nil {
-			return fmt.Errorf("message queue %d of System V: %w", r.Image.Queues[i].ID, err)
+			return fmt.Errorf("the System V message queue %d: %w", r.Image.Queues[i].ID, err)
 		}
 	}
 	return nil

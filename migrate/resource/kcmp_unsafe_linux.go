@@ -35,7 +35,7 @@ func isWatched(pid, fd int, epoll *openFile, number, occurrence int) (bool, erro
 		return false, nil
 	}
 	if errno != 0 {
-		return false, fmt.Errorf("comparing descriptor %d with what %v, an epoll descriptor, watches as %d: %w", fd, epoll, number, errno)
+		return false, fmt.Errorf("comparing descriptor %d with the file that %v (epoll) watches as %d: %w", fd, epoll, number, errno)
 	}
 	return order == 0, nil
 }

@@ -33,7 +33,7 @@ var keyrings = processKind{
 				rings[task.SessionKeyring] = d.first()
 			}
 			if task.PortLevel != 0 {
-				d.Block(migrate.CodeProcessState, "start it without access to the ports", "a thread of process %d may use all I/O ports (iopl(2))", d.Proc.PID)
+				d.Block(migrate.CodeProcessState, "restart the program without I/O port access", "a thread of process %d has access to all I/O ports (iopl(2))", d.Proc.PID)
 			}
 		}
 		for i := range d.Process.Threads {
@@ -60,7 +60,7 @@ var keyrings = processKind{
 			}
 			if len(left) > 0 {
 				slices.Sort(left)
-				d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "have it take its keys anew after the move", "process %d has keys of its own (keyctl show), which stay behind: %s", d.Proc.PID, strings.Join(slices.Compact(left), ", "))
+				d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "make the program reacquire its keys after the migration", "process %d has kernel keys (keyctl show) that are not migrated: %s", d.Proc.PID, strings.Join(slices.Compact(left), ", "))
 			}
 			return nil
 		})
@@ -69,7 +69,7 @@ var keyrings = processKind{
 }
 
 // hiddenKeys stands for what a thread has and may not look at.
-const hiddenKeys = "some that it may not look at"
+const hiddenKeys = "keys that it has no permission to view"
 
 // keysOf tells of the keys in a keyring of a thread's what would be missed.
 func (d *ProcessDump) keysOf(tid, ring int) ([]string, error) {
@@ -129,7 +129,7 @@ func LeaveKeyring(ctx context.Context, shell *parasite.Process) error {
 		return nil // a kernel without keys
 	}
 	if err != nil {
-		return fmt.Errorf("making a session keyring: %w", err)
+		return fmt.Errorf("creating a session keyring: %w", err)
 	}
 	return nil
 }

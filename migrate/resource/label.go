@@ -31,7 +31,7 @@ var label = processKind{
 	check: func(c *Check, p *image.Process) {
 		for i := range p.Threads {
 			if t := &p.Threads[i]; !sameLabel(t.Label, ownLabel()) && !canEnter(p, t.Label) {
-				c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "load that profile there, in that mode, or start the agent there with that label", "a security module confines thread %d as %q, and would as %q there", t.TID, t.Label, ownLabel())
+				c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "load the profile on the destination in the same mode, or start the destination agent with that label", "thread %d has the security label %q, but would have %q on the destination", t.TID, t.Label, ownLabel())
 				return // the others have the same one, as a rule
 			}
 		}
@@ -44,7 +44,7 @@ var label = processKind{
 			}
 			profile := t.Label[:max(strings.LastIndex(t.Label, " ("), 0)] // without its mode
 			if err := r.writeOwn(t.TID, "attr/apparmor/current", "changeprofile "+profile); err != nil {
-				return fmt.Errorf("confining thread %d as %q: %w", t.TID, t.Label, err)
+				return fmt.Errorf("setting the security label of thread %d to %q: %w", t.TID, t.Label, err)
 			}
 		}
 		return nil

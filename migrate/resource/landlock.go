@@ -29,7 +29,7 @@ var landlock = processKind{
 			}
 			pid, err := d.outsiders.launch(d.Ctx, idPair{status.UIDs[0], status.GIDs[0]})
 			if err != nil {
-				return fmt.Errorf("making a process for thread %d to look at: %w", t.TID, err)
+				return fmt.Errorf("starting a process for the Landlock probe of thread %d: %w", t.TID, err)
 			}
 			b := d.batch(t.TID)
 			look := b.Call(unix.SYS_KCMP, uintptr(pid), uintptr(pid), kcmpVM, 0, 0)
@@ -37,12 +37,12 @@ var landlock = processKind{
 				_, err := b.Result(look)
 				switch {
 				case errors.Is(err, unix.EPERM):
-					d.Block(migrate.CodeProcessState, "start it without its sandbox", "thread %d is in a Landlock domain, or confined by another security module", t.TID)
+					d.Block(migrate.CodeProcessState, "restart the program without its sandbox", "thread %d is in a Landlock domain, or confined by another security module", t.TID)
 				case errors.Is(err, unix.ESRCH) && len(d.Blockers) == 0: // somebody has killed it
 					clear(d.outsiders.pids)
-					return fmt.Errorf("what thread %d was to look at is gone: %w", t.TID, ErrTryAgain)
+					return fmt.Errorf("the process for the Landlock probe of thread %d exited: %w", t.TID, ErrTryAgain)
 				case err != nil && len(d.Blockers) == 0: // it is not, if it is in another PID namespace
-					return fmt.Errorf("thread %d cannot look at another process: %w", t.TID, err)
+					return fmt.Errorf("probing thread %d for a Landlock domain: %w", t.TID, err)
 				}
 				return nil
 			})
@@ -80,7 +80,7 @@ func (d *TreeDump) NoteIDs(ctx context.Context, pids []int) error {
 				_, err = d.outsiders.launch(ctx, idPair{status.UIDs[0], status.GIDs[0]})
 			}
 			if err != nil {
-				return fmt.Errorf("making a process for thread %d to look at: %w", tid, err)
+				return fmt.Errorf("starting a process for the Landlock probe of thread %d: %w", tid, err)
 			}
 		}
 	}

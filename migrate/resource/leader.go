@@ -11,7 +11,7 @@ import (
 // exitedLeader: a first thread that has exited while others live on. A shell has one all the same, as long as anything
 // needs its /proc/self. It exits before filters could forbid that, and before children ask for a signal at their parent's death.
 var exitedLeader = processKind{
-	name:           "the first thread",
+	name:           "the main thread",
 	restoresInTurn: true,
 	dump: func(d *ProcessDump) error {
 		if d.first() == d.Proc.PID {
@@ -27,7 +27,7 @@ var exitedLeader = processKind{
 	},
 	check: func(c *Check, p *image.Process) {
 		if p.Leader != nil && !procfs.OpensThreads() {
-			c.Block(migrate.CodeProcessState, "choose a host with Linux 6.9 or later", "the first thread of process %d has exited while others run on", p.PID)
+			c.Block(migrate.CodeProcessState, "choose a host with Linux 6.9 or later", "the main thread of process %d has exited while other threads are still running", p.PID)
 		}
 	},
 	restore: func(r *ProcessRestore) error {

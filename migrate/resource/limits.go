@@ -33,7 +33,7 @@ var limits = processKind{
 		}
 		for number, l := range p.Limits {
 			if most := ownHardLimit(number); l.Hard > most {
-				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "raise the agent's own limit there, or give it CAP_SYS_RESOURCE", "hard limit %d of process %d is %s, the agent there may give %s", number, p.PID, limitText(l.Hard), limitText(most))
+				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "raise this limit for the destination agent, or give it CAP_SYS_RESOURCE", "hard limit %d of process %d is %s, but the destination agent can grant at most %s", number, p.PID, limitText(l.Hard), limitText(most))
 			}
 		}
 	},

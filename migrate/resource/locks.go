@@ -48,9 +48,9 @@ func (e *LockError) Error() string {
 	switch {
 	case e.Lock.Kind == image.LockFlock:
 	case e.Lock.Len == 0:
-		where = fmt.Sprintf(" from byte %d on", e.Lock.Start)
+		where = fmt.Sprintf(" from byte %d", e.Lock.Start)
 	default:
-		where = fmt.Sprintf(" of bytes %d to %d", e.Lock.Start, e.Lock.Start+e.Lock.Len-1)
+		where = fmt.Sprintf(", bytes %d to %d", e.Lock.Start, e.Lock.Start+e.Lock.Len-1)
 	}
 	why := e.Err.Error()
 	if e.taken() {
@@ -83,7 +83,7 @@ func (d *ProcessDump) dumpFileLocks(o *openFile, f *image.File) {
 			f.Locks = append(f.Locks, l)
 			d.checkLease(o, &held)
 		default:
-			d.Block(migrate.CodeDescriptor, "give it up before the move", "%v, %s, holds a lock of the kind %s", o, o.link, held.Kind)
+			d.Block(migrate.CodeDescriptor, "make the program release the lock first", "%v (%s) holds a lock of unsupported type %s", o, o.link, held.Kind)
 		}
 	}
 }
@@ -113,11 +113,11 @@ func (d *TreeDump) CheckMappedLocks(m *image.Image) error {
 		switch at := slices.IndexFunc(m.Files, func(f image.File) bool { return locked(&f) }); {
 		case at < 0:
 		case l.Kind == "OFDLCK": // the kernel does not say whose
-			d.Warn(migrate.CodeLost, "have the program keep the file open", "%s is locked (F_OFD_SETLK): if that is by the process's mapping of it, the lock is lost", m.Files[at].Path)
+			d.Warn(migrate.CodeLost, "make the program keep the file open", "%s has an OFD lock (F_OFD_SETLK), which will be lost if the process holds it only through a mapping", m.Files[at].Path)
 		case strings.Contains(m.Files[at].Path, "/hsperfdata_"): // as every JVM has; it guards what jps(1) and jstat(1) read, none of the program's data
-			d.Warn(migrate.CodeLost, "", "the lock of %s, the statistics of process %d: a JVM in another PID namespace may take that file for one that was left over", m.Files[at].Path, pid)
+			d.Warn(migrate.CodeLost, "", "the lock on %s (JVM statistics of process %d) will be lost; a JVM in another PID namespace may delete the file as stale", m.Files[at].Path, pid)
 		default:
-			d.Degrade(d.AllowDegraded, migrate.CodeDescriptor, "have the program keep the file open", "process %d holds a lock of %s by a mapping alone, which would be lost", pid, m.Files[at].Path)
+			d.Degrade(d.AllowDegraded, migrate.CodeDescriptor, "make the program keep the file open", "process %d holds a lock on %s only through a mapping, so the lock would be lost", pid, m.Files[at].Path)
 		}
 	}
 	return err
@@ -245,7 +245,7 @@ func RetakeLocks(ctx context.Context, m *image.Image, stopped []*parasite.Proces
 		}
 	}
 	if err := errors.Join(errs...); err != nil {
-		return taken, fmt.Errorf("taking file locks back: %w", err)
+		return taken, fmt.Errorf("reacquiring file locks: %w", err)
 	}
 	return taken, nil
 }
@@ -308,7 +308,7 @@ func setRecordLocks(ctx context.Context, p *image.Process, files []image.File, t
 			}
 			fd, ok := descriptorOf(p, rest[n].File)
 			if !ok {
-				return append(errs, &LockError{rest[n], files[rest[n].File].Path, errors.New("no descriptor of the file")})
+				return append(errs, &LockError{rest[n], files[rest[n].File].Path, errors.New("the process has no descriptor for the file")})
 			}
 			abi := lockABIOf(&rest[n])
 			if release {

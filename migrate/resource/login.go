@@ -22,7 +22,7 @@ var login = processKind{
 		for i := 1; i < len(d.Process.Threads) && d.Inspect && err == nil; i++ { // the freeze has no time for that
 			tid := d.Process.Threads[i].TID
 			if own, err := loginOf(d.Proc.Path(fmt.Sprintf("task/%d/loginuid", tid))); err == nil && own != d.Process.Login {
-				d.Warn(migrate.CodeDegraded, "", "thread %d has a login of its own for the audit log, and will have that of process %d", tid, d.Proc.PID)
+				d.Warn(migrate.CodeDegraded, "", "thread %d has its own audit login UID, which will be replaced by that of process %d", tid, d.Proc.PID)
 			}
 		}
 		return err
@@ -30,7 +30,7 @@ var login = processKind{
 	check: func(c *Check, p *image.Process) {
 		own, err := loginOf("/proc/self/loginuid")
 		if err == nil && own != image.NoLogin && own != p.Login && ownCapabilities()&(1<<unix.CAP_AUDIT_CONTROL) == 0 {
-			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "start the agent there as a service, or with CAP_AUDIT_CONTROL", "the audit log there would take process %d for one of user %d", p.PID, own)
+			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "run the destination agent as a system service, or give it CAP_AUDIT_CONTROL", "the destination's audit log would attribute process %d to user %d", p.PID, own)
 		}
 	},
 	restore: func(r *ProcessRestore) error {
@@ -41,7 +41,7 @@ var login = processKind{
 			err := r.writeOwn(tid, "loginuid", fmt.Sprint(r.Process.Login))
 			// The one: this kernel does not audit. The other was checked at preflight: degraded, and accepted.
 			if err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EPERM) {
-				return fmt.Errorf("setting that of thread %d to %d: %w", tid, r.Process.Login, err)
+				return fmt.Errorf("setting the login UID of thread %d to %d: %w", tid, r.Process.Login, err)
 			}
 		}
 		return nil

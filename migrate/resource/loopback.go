@@ -34,7 +34,7 @@ func unpaired(m *image.Image) []heldFile {
 	return slices.DeleteFunc(all, func(h heldFile) bool { return flows[reversed(flowOf(h.TCP))] })
 }
 
-const staysHere = "whose other end is on this host, and does not go along"
+const staysHere = "whose peer is on this host but outside the process tree"
 
 // checkUnpaired makes sure that one of them is a caller, or deserted.
 func (d *TreeDump) checkUnpaired(h heldFile) error {
@@ -48,17 +48,17 @@ func (d *TreeDump) checkUnpaired(h heldFile) error {
 	listener := slices.IndexFunc(d.image.Files, func(l image.File) bool {
 		return l.TCP != nil && l.TCP.State == tcprepair.Listen && hears(l.TCP.Local, other.Local)
 	})
-	what := fmt.Sprintf("%v is a TCP connection of %v and %v", h.Place, h.TCP.Local, h.TCP.Remote)
+	what := fmt.Sprintf("%v is a TCP connection between %v and %v", h.Place, h.TCP.Local, h.TCP.Remote)
 	switch {
 	case owned || !isLoopback(other) || (waits || state == unix.BPF_TCP_SYN_RECV) && listener < 0:
-		d.Block(migrate.CodeDescriptor, "close it before the move", "%s, %s", what, staysHere)
+		d.Block(migrate.CodeDescriptor, "make the program close it before the migration", "%s, %s", what, staysHere)
 	case waits && !inet.IsSet(d.image.Files[listener].TCP.Options, unix.SOL_SOCKET, unix.SO_REUSEPORT): // or it may wait in another's
 	case over && h.TCP.State == tcprepair.CloseWait:
-		d.Warn(migrate.CodeDegraded, "nothing has to be done", "%s, whose other end was closed: what has come can be read there, but it has no peer, and the first write fails, not the second", what)
+		d.Warn(migrate.CodeDegraded, "no action needed", "%s, which the peer has closed: received data stays readable, but the socket will be unconnected and the first write will fail instead of the second", what)
 	case d.Inspect:
-		d.Warn(migrate.CodeDescriptor, "nothing has to be done if the program attends to it", "%s, which is just beginning or ending: the freeze is tried again while one is", what)
+		d.Warn(migrate.CodeDescriptor, "no action needed if the program accepts or closes it soon", "%s, which is opening or closing; the freeze will be retried", what)
 	default:
-		return fmt.Errorf("%w: %s, which is just beginning or ending", ErrTryAgain, what)
+		return fmt.Errorf("%w: %s, which is opening or closing", ErrTryAgain, what)
 	}
 	return nil
 }
@@ -87,7 +87,7 @@ func settleUnpaired(m *image.Image) error {
 			h.TCP.Failed, h.TCP.Receive, h.TCP.Urgent, h.TCP.UrgentRead = false, s.Receive, s.Urgent, s.UrgentRead
 		case len(s.Send.Data) > s.Unsent || s.State == tcprepair.FinWait1 && !s.FINUnsent:
 			// If the decision took long it would send that again, and the listener there would answer with a reset.
-			return fmt.Errorf("%w: %v waits for an acknowledgement by a connection that is not accepted yet", ErrTryAgain, h.Place)
+			return fmt.Errorf("%w: %v is waiting for an ACK on a connection that is not accepted yet", ErrTryAgain, h.Place)
 		}
 	}
 	return nil
@@ -103,7 +103,7 @@ func (r *TreeRestore) arriveAtLoopback(all []heldFile) error {
 			return nil
 		}
 		if err := tcprepair.Arrive(fd, f.TCP.Rest()); err != nil {
-			return fmt.Errorf("restoring %v of %v and %v: %w", f.TCP.State, f.TCP.Local, f.TCP.Remote, err)
+			return fmt.Errorf("restoring the %v connection between %v and %v: %w", f.TCP.State, f.TCP.Local, f.TCP.Remote, err)
 		}
 		return nil
 	})

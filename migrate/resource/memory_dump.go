@@ -18,7 +18,7 @@ import (
 // memoryMarks: what the kernel remembers of an address space beside its
 // mappings. The mappings themselves are read when all remote calls are done.
 var memoryMarks = processKind{
-	name:   "memory marks",
+	name:   "memory map fields",
 	partOf: image.SharesMemory,
 	dump: func(d *ProcessDump) error {
 		stat, err := d.Proc.Stat()
@@ -150,7 +150,7 @@ func (d *TreeDump) mapping(p procfs.Process, v *procfs.VMA, flags procfs.VMFlags
 		m.Name = strings.TrimSuffix(name, "]")
 	}
 	refuse := func(what string) (image.Mapping, error) {
-		d.Block(migrate.CodeMapping, "have the program unmap it, or start it without", "process %d maps %s at %#x", p.PID, what, v.Start)
+		d.Block(migrate.CodeMapping, "disable the feature that creates this mapping, or restart the program on the destination", "process %d maps %s at %#x, which cannot be migrated", p.PID, what, v.Start)
 		m.Shared = false
 		return m, nil
 	}
@@ -159,7 +159,7 @@ func (d *TreeDump) mapping(p procfs.Process, v *procfs.VMA, flags procfs.VMFlags
 		m.Backing, m.Name = image.BackingKernel, v.Name
 		return m, nil
 	case flags.Has("ht") && isNamed(v.Name):
-		return refuse("a file of hugetlbfs (" + v.Name + ")")
+		return refuse("a hugetlbfs file (" + v.Name + ")")
 	case flags.Has("pf") || flags.Has("io"):
 		return refuse("device memory (" + v.Name + ")")
 	case !hasInode(v) && strings.HasPrefix(v.Name, "[") && !strings.HasPrefix(v.Name, "[anon:") && v.Name != "[heap]" && !strings.HasPrefix(v.Name, "[stack"):
@@ -171,7 +171,7 @@ func (d *TreeDump) mapping(p procfs.Process, v *procfs.VMA, flags procfs.VMFlags
 	case !hasInode(v), v.Name == "/dev/zero" && !v.Shared:
 		return m, nil
 	case strings.HasPrefix(v.Name, "/secretmem"):
-		return refuse("memory of memfd_secret")
+		return refuse("memfd_secret memory")
 	case strings.HasPrefix(v.Name, "anon_inode:"):
 		return refuse(v.Name)
 	}
@@ -201,7 +201,7 @@ func (d *TreeDump) mapping(p procfs.Process, v *procfs.VMA, flags procfs.VMFlags
 }
 
 // errNotMovable says that a file is of a kind that cannot be mapped elsewhere.
-var errNotMovable = errors.New("not movable")
+var errNotMovable = errors.New("unsupported file type")
 
 // mappedFile finds the place of the file behind a link of /proc: an object, or
 // a file that the destination opens by its path.
@@ -232,7 +232,7 @@ func (d *TreeDump) named(link, path string, st *unix.Stat_t, write bool) (file i
 	}
 	reachable := d.reachable(path, st)
 	if !reachable {
-		d.Block(migrate.CodeFileGone, "restart it, or put the file back", "mapped file %s was renamed, replaced or is hidden by a mount", path)
+		d.Block(migrate.CodeFileGone, "move the file back to its path, or restart the program", "mapped file %s was renamed, replaced or is hidden by a mount", path)
 	}
 	id, err := d.identity(link, path, st, write, true)
 	if err != nil {

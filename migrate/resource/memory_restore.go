@@ -21,7 +21,7 @@ import (
 func checkMemory(c *Check) {
 	memory, err := procfs.ReadMeminfo()
 	if err != nil {
-		c.Block(migrate.CodeMemory, "see that the agent there can read /proc/meminfo", "%v", err)
+		c.Block(migrate.CodeMemory, "make /proc/meminfo readable by the destination agent", "%v", err)
 		return
 	}
 	if !c.Frozen {
@@ -47,7 +47,7 @@ func checkMemory(c *Check) {
 		}
 	}
 	if available := memory.Available; needed > available {
-		c.Block(migrate.CodeMemory, "free memory there, or choose another host", "the process holds %d MiB, the destination has %d MiB available", needed>>20, available>>20)
+		c.Block(migrate.CodeMemory, "free memory on the destination, or choose another host", "the process needs %d MiB, but the destination has %d MiB available", needed>>20, available>>20)
 	}
 }
 
@@ -58,7 +58,7 @@ func checkDisk(c *Check, o *image.Object, dir string) {
 		return // that it is not there is reported where the file would be made
 	}
 	if left := fs.Bavail * uint64(fs.Bsize); o.Held > left {
-		c.Block(migrate.CodeMemory, "free space there, or choose another host", "the deleted file %s holds %d MiB, the destination has %d MiB left in %s", o.Name, o.Held>>20, left>>20, dir)
+		c.Block(migrate.CodeMemory, "free disk space on the destination, or choose another host", "the deleted file %s needs %d MiB, but the destination has %d MiB free in %s", o.Name, o.Held>>20, left>>20, dir)
 	}
 }
 

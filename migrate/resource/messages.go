@@ -44,7 +44,7 @@ func (d *sysvDump) dumpMessages(id int, use *procfs.QueueUse) error {
 	for n := range int64(status.count) {
 		length, err := receiveMessage(id, buf, n, msgCopy|unix.IPC_NOWAIT) // which leaves it there
 		if errors.Is(err, unix.ENOSYS) {
-			d.Block(migrate.CodeProcessState, "let the program receive them first, or start a kernel with CONFIG_CHECKPOINT_RESTORE", "%d messages are in message queue %d of System V, and this kernel does not copy them", status.count, id)
+			d.Block(migrate.CodeProcessState, "try again when the queue is empty, or use a kernel with CONFIG_CHECKPOINT_RESTORE", "this kernel cannot copy the %d messages in System V message queue %d", status.count, id)
 			break
 		}
 		if err != nil {
@@ -64,16 +64,16 @@ func (c *Check) checkMessages() {
 	for i := range c.Image.Queues {
 		q := &c.Image.Queues[i]
 		if err := queueFree(&q.SystemV); err != nil {
-			c.Block(migrate.CodeIPC, "remove it there with ipcrm, or choose another host", "%v", err)
+			c.Block(migrate.CodeIPC, "remove it from the destination with ipcrm if it is unused, or choose another host", "%v", err)
 			continue
 		}
 		id, _, errno := unix.Syscall(unix.SYS_MSGGET, unix.IPC_PRIVATE, 0o600, 0)
 		if errno != 0 {
-			c.Block(migrate.CodeIPC, "raise kernel.msgmni there, or choose another host", "a message queue of System V: %v", errno)
+			c.Block(migrate.CodeIPC, "raise kernel.msgmni on the destination, or choose another host", "cannot create a System V message queue on the destination: %v", errno)
 			continue
 		}
 		if err := widenQueue(int(id), q.Bytes); err != nil {
-			c.Block(migrate.CodePrivilege, "raise kernel.msgmnb there, or give the agent CAP_SYS_RESOURCE", "message queue %d of System V has room for %d bytes: %v", q.ID, q.Bytes, err)
+			c.Block(migrate.CodePrivilege, "raise kernel.msgmnb on the destination, or give its agent CAP_SYS_RESOURCE", "cannot set the capacity of System V message queue %d to %d bytes: %v", q.ID, q.Bytes, err)
 		}
 		_ = removeQueue(int(id)) // it has just been made
 	}
@@ -107,7 +107,7 @@ func (r *TreeRestore) makeMessages(q *image.MessageQueue) error {
 		held += uint64(len(m.Text))
 	}
 	if err := widenQueue(q.ID, max(room, held)); err != nil {
-		return fmt.Errorf("giving it room for %d bytes: %w", max(room, held), err)
+		return fmt.Errorf("setting its capacity to %d bytes: %w", max(room, held), err)
 	}
 	sender, receiver := r.makerOf(peer{pid: q.Sender}), r.makerOf(peer{pid: q.Receiver})
 	if q.Received {
@@ -117,7 +117,7 @@ func (r *TreeRestore) makeMessages(q *image.MessageQueue) error {
 		b := receiver.batch()
 		b.Call(unix.SYS_MSGRCV, uintptr(q.ID), b.Space(8), 0, 0, unix.IPC_NOWAIT)
 		if err := b.RunAll(receiver.Ctx); err != nil {
-			return fmt.Errorf("receiving in the name of process %d: %w", receiver.Process.PID, err)
+			return fmt.Errorf("receiving as process %d: %w", receiver.Process.PID, err)
 		}
 	}
 	for i, m := range q.Messages {
@@ -142,7 +142,7 @@ func (r *ProcessRestore) sendAs(queue int, m image.QueuedMessage) error {
 	at := b.Bytes(append(binary.NativeEndian.AppendUint64(nil, uint64(m.Type)), m.Text...))
 	b.Call(unix.SYS_MSGSND, uintptr(queue), at, uintptr(len(m.Text)), unix.IPC_NOWAIT)
 	if err := b.RunAll(r.Ctx); err != nil {
-		return fmt.Errorf("sending in the name of process %d: %w", r.Process.PID, err)
+		return fmt.Errorf("sending as process %d: %w", r.Process.PID, err)
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ var namespaceFile = fileKind{
 	dump: nil, // found out by regularFile
 	check: func(c *Check, f *image.File) {
 		if _, err := os.Stat("/proc/self/ns/" + f.Path); err != nil {
-			c.Block(migrate.CodeFileMissing, "have the program close it, or choose a host with such a kernel", "%s namespaces", f.Path)
+			c.Block(migrate.CodeFileMissing, "make the program close the namespace descriptor, or choose a host that supports this namespace type", "the destination kernel does not support %s namespaces", f.Path)
 		}
 	},
 	open: func(r *TreeRestore, f *image.File) (int, error) {
@@ -40,9 +40,9 @@ func (d *ProcessDump) dumpNamespace(o *openFile, f *image.File) error {
 		return fmt.Errorf("reading the namespaces of this host: %w", err)
 	}
 	if ours != o.link {
-		d.Block(migrate.CodeNamespace, "have the program close it", "%v is %s, a namespace that is not the host's own", o, o.link)
+		d.Block(migrate.CodeNamespace, "make the program close it before the migration", "%v is %s, which is not one of the host's namespaces", o, o.link)
 		return nil
 	}
-	d.Warn(migrate.CodeDegraded, "", "%v, %s, is of the new host's namespace from then on", o, o.link)
+	d.Warn(migrate.CodeDegraded, "", "%v (%s) will refer to the destination's namespace", o, o.link)
 	return nil
 }

@@ -19,9 +19,9 @@ var netlinkSocket = fileKind{
 	check: func(c *Check, f *image.File) {
 		err := tryNetlink(c.Rights, f.Netlink)
 		if errors.Is(err, unix.EADDRINUSE) {
-			c.Block(migrate.CodeAddressTaken, "end what uses it there, or choose another host", "a netlink socket of the process has the port %d, which is in use there", f.Netlink.Port)
+			c.Block(migrate.CodeAddressTaken, "stop the process that uses it on the destination, or choose another host", "netlink port ID %d is in use on the destination", f.Netlink.Port)
 		} else if err != nil {
-			c.Block(migrate.CodeDescriptor, "choose another host", "a netlink socket of the process cannot be made there: %v", err)
+			c.Block(migrate.CodeDescriptor, "choose another host", "cannot create a netlink socket on the destination: %v", err)
 		}
 	},
 	open: func(r *TreeRestore, f *image.File) (int, error) {
@@ -79,7 +79,7 @@ func dumpNetlink(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func
 		return err
 	}
 	if netlinkProtocols[protocol] == "" {
-		refuse(fmt.Sprintf("a netlink socket of protocol %d", protocol), "close it before the move")
+		refuse(fmt.Sprintf("a netlink socket of protocol %d", protocol), "make the program close it before the migration")
 		return nil
 	}
 	n := &image.Netlink{Protocol: protocol}
@@ -95,7 +95,7 @@ func dumpNetlink(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func
 	n.Filter, err = inet.ReadFilter(fd, "a netlink socket")
 	switch {
 	case errors.Is(err, inet.ErrUnsupported):
-		refuse(err.Error(), "have the program detach it")
+		refuse(err.Error(), "make the program detach the filter")
 		return nil
 	case err != nil:
 		return err
@@ -103,14 +103,14 @@ func dumpNetlink(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func
 	if !d.Inspect {
 		ready, err := inet.Ready(fd, unix.POLLIN) // takes nothing, not even an error
 		if err != nil {
-			return fmt.Errorf("looking for messages: %w", err)
+			return fmt.Errorf("polling for messages: %w", err)
 		}
 		if ready&(unix.POLLIN|unix.POLLERR) != 0 {
-			return fmt.Errorf("%w: process %d has not read what the kernel has told it (netlink, descriptor %d)", ErrTryAgain, d.Proc.PID, o.fd)
+			return fmt.Errorf("%w: process %d has unread netlink messages on descriptor %d", ErrTryAgain, d.Proc.PID, o.fd)
 		}
 	}
 	f.Kind, f.Netlink = image.FileNetlink, n
-	d.Warn(migrate.CodeRecreated, "have it look anew", "%v tells it of %s (netlink): what it knows of them is of the host that it leaves", o, netlinkProtocols[protocol])
+	d.Warn(migrate.CodeRecreated, "make the program reload this information after the migration", "%v is a netlink socket for %s: information already read from it describes the source host", o, netlinkProtocols[protocol])
 	return nil
 }
 
@@ -127,13 +127,13 @@ func readNetlinkAddresses(n *image.Netlink, fd int) error {
 	from, ok := local.(*unix.SockaddrNetlink)
 	to, too := remote.(*unix.SockaddrNetlink)
 	if !ok || !too {
-		return fmt.Errorf("addresses %T and %T", local, remote)
+		return fmt.Errorf("unexpected address types %T and %T", local, remote)
 	}
 	n.Port, n.ToPort, n.ToGroups = from.Pid, to.Pid, to.Groups
 	const most = 128 // bytes: groups are few
 	set, err := inet.Get(fd, unix.SOL_NETLINK, unix.NETLINK_LIST_MEMBERSHIPS, most)
 	if err != nil {
-		return fmt.Errorf("reading its groups: %w", err)
+		return fmt.Errorf("reading multicast groups: %w", err)
 	}
 	for i := 0; i+4 <= len(set); i += 4 {
 		word := binary.NativeEndian.Uint32(set[i:])
@@ -163,7 +163,7 @@ func makeNetlink(n *image.Netlink) (fd int, err error) {
 		err = unix.Connect(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Pid: n.ToPort, Groups: n.ToGroups})
 	}
 	if err != nil {
-		return -1, errors.Join(fmt.Errorf("making a netlink socket with port %d: %w", n.Port, err), unix.Close(fd))
+		return -1, errors.Join(fmt.Errorf("creating a netlink socket with port ID %d: %w", n.Port, err), unix.Close(fd))
 	}
 	return fd, nil
 }

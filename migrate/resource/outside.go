@@ -57,9 +57,9 @@ func (s *Streams) letsGo() bool {
 // hint is what to do if it may not.
 func (s *Streams) hint() string {
 	if s.Stdio == migrate.StdioRefuse && s.Relays != nil {
-		return "--stdio relay has the agents relay what is written and typed, --stdio detach has a log there instead"
+		return "use --stdio relay to relay input and output, or --stdio detach to write output to a log file"
 	}
-	return "--stdio detach has a log there instead"
+	return "use --stdio detach to write output to a log file instead"
 }
 
 // A pipeFound is a pipe of the image being taken.
@@ -163,7 +163,7 @@ func (d *TreeDump) settlePipes() error {
 				return err
 			}
 		}
-		d.Warn(migrate.CodeRelayed, "--stdio detach has a log instead", "others on %s go on with what %v leads to: the agents relay it, as long as both hosts run", p.Relay.Host, found.end())
+		d.Warn(migrate.CodeRelayed, "use --stdio detach to write output to a log file instead", "%[2]v is connected to a process on %[1]s; the agents relay it for as long as both hosts are up", p.Relay.Host, found.end())
 	}
 	return nil
 }
@@ -195,22 +195,22 @@ func (d *TreeDump) standardStreams() map[image.Index]Place {
 // refusePipe reports one that stands in the way.
 func (d *TreeDump) refusePipe(found *pipeFound, standard bool) bool {
 	o := found.end()
-	what, hint := fmt.Sprintf("%v, %s, is a pipe whose other end is in other hands", o, o.link), "close it there, or start the process without inheriting it"
+	what, hint := fmt.Sprintf("%v (%s) is a pipe whose other end is outside the process tree", o, o.link), "close it in the other process, or start the program without inheriting it"
 	if len(found.others) > 0 {
 		h := found.others[0]
-		what = fmt.Sprintf("%v, %s, is also held by process %d as %d", o, o.link, h.pid, h.fd)
+		what = fmt.Sprintf("%v (%s) is also held by process %d as descriptor %d", o, o.link, h.pid, h.fd)
 	}
 	switch {
 	case !standard || found.reads != nil && found.writes != nil:
 	case d.streams.Relays == nil && d.streams.Stdio != migrate.StdioDetach:
-		hint = "--stdio detach has a log instead"
+		hint = "use --stdio detach to write output to a log file instead"
 	case d.streams.Stdio == migrate.StdioRefuse:
-		hint = "--stdio relay has the agents relay what flows through it, --stdio detach has a log there instead"
+		hint = "use --stdio relay to relay input and output, or --stdio detach to write output to a log file"
 	case d.streams.Stdio == migrate.StdioDetach:
 		return false
 	case found.packets:
-		hint = "--stdio detach has a log there instead"
-		what += ", in packets"
+		hint = "use --stdio detach to write output to a log file instead"
+		what += "; a pipe in packet mode cannot be relayed"
 	default:
 		return false
 	}
@@ -223,8 +223,8 @@ func (d *TreeDump) relayPipe(p *image.Pipe, found *pipeFound, at Place) error {
 	input := found.reads != nil
 	if input {
 		if h, ok := found.reader(); ok {
-			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "move that process, or have there nothing to read (--stdio detach)",
-				"%v, %s, is also read by process %d, which would lack what is sent ahead to the other host", found.reads, found.reads.link, h.pid)
+			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "migrate a tree that contains both processes, or use --stdio detach to disconnect the input",
+				"%v (%s) is also read by process %d, which would miss the input relayed to the destination", found.reads, found.reads.link, h.pid)
 		}
 	}
 	return d.leave(p, at, input)
@@ -246,7 +246,7 @@ func (d *TreeDump) leave(p *image.Pipe, at Place, input bool) (err error) {
 // enterRelay hands the end of a pipe over that the tree does not have.
 func (r *TreeRestore) enterRelay(relay *image.Relay, ends [2]int) error {
 	if r.Entrance == nil {
-		return errors.New("nobody here relays what flows through a pipe")
+		return errors.New("no pipe relay is available on this host")
 	}
 	end := ends[0]
 	if relay.Input {
@@ -272,7 +272,7 @@ func (d *TreeDump) detachPipe(index image.Index, found *pipeFound) {
 	p := &d.image.Pipes[index]
 	p.Content, p.Left, p.Relay = nil, true, nil
 	if found.writes == nil {
-		d.Warn(migrate.CodeDegraded, "", "%v, %s, has nothing more to read there", found.reads, found.reads.link)
+		d.Warn(migrate.CodeDegraded, "", "%v (%s) will receive no more input on the destination", found.reads, found.reads.link)
 		return
 	}
 	d.detach(found.writes, index)
@@ -290,9 +290,9 @@ func (d *TreeDump) detach(o *openFile, pipe image.Index) {
 		if slices.ContainsFunc(d.image.Files, func(e image.File) bool {
 			return slices.ContainsFunc(e.Epoll, func(w image.Watch) bool { return w.File == i })
 		}) {
-			d.Block(migrate.CodeDescriptor, "have it relayed (--stdio relay)", "%v, %s, is in an epoll set, which takes no log", o, o.link)
+			d.Block(migrate.CodeDescriptor, "move it with --stdio relay", "%v (%s) is in an epoll set, so a log file cannot replace it", o, o.link)
 		}
 		*f = image.File{Kind: image.FileLog, Flags: f.Flags&unix.O_NONBLOCK | unix.O_WRONLY | unix.O_APPEND, Path: path, Object: image.None, Pipe: image.None, Socket: image.None}
 	}
-	d.Warn(migrate.CodeDegraded, "", "%v, %s, leads to %s there", o, o.link, path)
+	d.Warn(migrate.CodeDegraded, "", "%v (%s) will be redirected to %s on the destination", o, o.link, path)
 }

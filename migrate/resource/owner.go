@@ -31,7 +31,7 @@ func (d *ProcessDump) dumpOwner(o *openFile, f *image.File) error {
 	defer unix.Close(fd)
 	if o.st.Mode&unix.S_IFMT == unix.S_IFREG && f.Flags&unix.O_ACCMODE != unix.O_RDONLY {
 		if err := fcntlOf(fd, unix.F_GET_RW_HINT, &f.WriteHint); err != nil {
-			return fmt.Errorf("asking how long what is written stays: %w", err)
+			return fmt.Errorf("reading the write lifetime hint: %w", err)
 		}
 	}
 	owner, err := fileOwner(fd)
@@ -41,7 +41,7 @@ func (d *ProcessDump) dumpOwner(o *openFile, f *image.File) error {
 	if owner.ID != 0 {
 		d.atLast(func() error { // when it is known who is there, and in which group
 			if !d.isThere(&owner) {
-				d.Block(migrate.CodeOutsideEnd, "give its signals to the process itself (F_SETOWN)", "%v sends signals to %d", o, owner.ID)
+				d.Block(migrate.CodeOutsideEnd, "make the program set the owner (F_SETOWN) to a process in the tree", "%v sends signals to %d, which is outside the process tree", o, owner.ID)
 			}
 			return nil
 		})

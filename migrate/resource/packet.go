@@ -16,9 +16,9 @@ import (
 var packetSocket = fileKind{
 	check: func(c *Check, f *image.File) {
 		s := f.Packet
-		c.mustHaveDevices("a packet socket of the process", s.Devices())
+		c.mustHaveDevices("a packet socket", s.Devices())
 		if device, err := net.InterfaceByName(s.Device); err == nil && device.Flags&net.FlagUp == 0 {
-			c.Block(migrate.CodeDescriptor, "bring it up there, or choose another host", "a packet socket of the process is bound to the network device %s, which is down there", s.Device)
+			c.Block(migrate.CodeDescriptor, "bring the interface up on the destination, or choose another host", "a packet socket is bound to network interface %s, which is down on the destination", s.Device)
 		}
 	},
 	open: func(_ *TreeRestore, f *image.File) (int, error) {
@@ -35,7 +35,7 @@ func dumpPacket(d *ProcessDump, f *image.File, fd int, refuse func(what, hint st
 	s, err := packet.Look(fd)
 	switch {
 	case errors.Is(err, inet.ErrUnsupported):
-		refuse(err.Error(), "close it before the move")
+		refuse(err.Error(), "make the program close it before the migration")
 		return nil
 	case err != nil:
 		return fmt.Errorf("reading a packet socket: %w", err)

@@ -30,7 +30,7 @@ var processFile = fileKind{
 		}
 		d.atLast(func() error { // when it is known who has ended
 			if id > 0 && !d.hasThread(id) && !slices.Contains(d.image.Gone(), id) {
-				d.Block(migrate.CodeOutsideEnd, "close it before the move", "%v is a pidfd of process %d", o, id)
+				d.Block(migrate.CodeOutsideEnd, "make the program close it before the migration", "%v is a pidfd of process %d, which is outside the process tree", o, id)
 			}
 			return nil
 		})

@@ -46,8 +46,8 @@ var pipeEnd = fileKind{
 			return fmt.Errorf("reading its capacity: %w", err)
 		}
 		if p.Bytes > mostPipe() {
-			d.Degrade(d.AllowDegraded, migrate.CodePrivilege, "raise fs.pipe-max-size, or give the agent CAP_SYS_RESOURCE",
-				"%v, a pipe of %d bytes, this agent may copy %d of them", o, p.Bytes, mostPipe())
+			d.Degrade(d.AllowDegraded, migrate.CodePrivilege, "raise fs.pipe-max-size on the source, or give its agent CAP_SYS_RESOURCE",
+				"%v is a pipe of %d bytes, but the source agent can copy at most %d", o, p.Bytes, mostPipe())
 		}
 		if err := d.meetPipeEnd(o, f, fd); err != nil {
 			return err
@@ -77,8 +77,8 @@ var pipeEnd = fileKind{
 			c.checkFIFO(f)
 		}
 		if p := &c.Image.Pipes[f.Pipe]; p.Bytes > mostPipe() {
-			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "raise fs.pipe-max-size there, or give the agent CAP_SYS_RESOURCE",
-				"a pipe of %d bytes, the agent there may make them of %d, into which its content has to fit", p.Bytes, mostPipe())
+			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "raise fs.pipe-max-size on the destination, or give its agent CAP_SYS_RESOURCE",
+				"a pipe of %d bytes would shrink to the destination's limit of %d, and its content must fit", p.Bytes, mostPipe())
 		}
 	},
 	open: func(r *TreeRestore, f *image.File) (int, error) {
@@ -145,18 +145,18 @@ func copyOfPipe(fd, size int) ([][]byte, error) {
 	defer unix.Close(copied[0])
 	defer unix.Close(copied[1])
 	if _, err := unix.FcntlInt(uintptr(copied[1]), unix.F_SETPIPE_SZ, size); err != nil {
-		return nil, fmt.Errorf("making a pipe of %d bytes: %w", size, err)
+		return nil, fmt.Errorf("creating a pipe of %d bytes: %w", size, err)
 	}
 	n, err := unix.Tee(fd, copied[1], math.MaxInt32, unix.SPLICE_F_NONBLOCK)
 	if errors.Is(err, unix.EAGAIN) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("copying what is in the pipe: %w", err)
+		return nil, fmt.Errorf("copying the pipe's content: %w", err)
 	}
 	// Pieces take pages, of which the copy may have fewer.
 	if held, err := unix.IoctlGetInt(fd, unix.TIOCINQ); err != nil || int64(held) != n {
-		return nil, errors.Join(err, fmt.Errorf("%d of %d bytes in a pipe fit into one of %d: raise fs.pipe-max-size, or give the agent CAP_SYS_RESOURCE", n, held, size))
+		return nil, errors.Join(err, fmt.Errorf("only %d of %d buffered bytes fit in a pipe of %d bytes: raise fs.pipe-max-size, or give the agent CAP_SYS_RESOURCE", n, held, size))
 	}
 	var content [][]byte
 	for {
@@ -166,7 +166,7 @@ func copyOfPipe(fd, size int) ([][]byte, error) {
 			return content, nil
 		}
 		if err != nil {
-			return nil, fmt.Errorf("reading what is in the pipe: %w", err)
+			return nil, fmt.Errorf("reading the pipe's content: %w", err)
 		}
 		content = append(content, buf[:n:n])
 	}
@@ -200,7 +200,7 @@ func (r *TreeRestore) pipe(f *image.File) ([2]int, error) {
 	}
 	r.pipes[index] = ends
 	if err := errors.Join(unix.Fchown(ends[0], int(p.UID), int(p.GID)), unix.Fchmod(ends[0], cmp.Or(p.Mode, 0o600))); err != nil {
-		return ends, fmt.Errorf("giving a pipe to user %d: %w", p.UID, err)
+		return ends, fmt.Errorf("changing the owner of a pipe to user %d: %w", p.UID, err)
 	}
 	if err := fillPipe(ends[1], p); err != nil || p.Relay == nil {
 		return ends, err
@@ -212,11 +212,11 @@ func (r *TreeRestore) pipe(f *image.File) ([2]int, error) {
 func fillPipe(end int, p *image.Pipe) error {
 	// Less than it had has been accepted at preflight.
 	if _, err := unix.FcntlInt(uintptr(end), unix.F_SETPIPE_SZ, min(p.Bytes, mostPipe())); err != nil {
-		return fmt.Errorf("making a pipe of %d bytes: %w", p.Bytes, err)
+		return fmt.Errorf("creating a pipe of %d bytes: %w", p.Bytes, err)
 	}
 	for _, piece := range p.Content {
 		if n, err := unix.Write(end, piece); err != nil || n != len(piece) {
-			return errors.Join(err, fmt.Errorf("filling a pipe that had %d bytes: %d of %d written", p.Bytes, n, len(piece)))
+			return errors.Join(err, fmt.Errorf("refilling a pipe of %d bytes: wrote %d of %d bytes", p.Bytes, n, len(piece)))
 		}
 	}
 	return nil

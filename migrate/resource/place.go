@@ -24,7 +24,7 @@ type Place struct {
 
 func (p Place) String() string {
 	if p.Passed != 0 {
-		return fmt.Sprintf("number %d of what is on its way in descriptor %d of process %d", p.Passed, p.FD, p.PID)
+		return fmt.Sprintf("in-flight descriptor number %d on descriptor %d of process %d", p.Passed, p.FD, p.PID)
 	}
 	return fmt.Sprintf("descriptor %d of process %d", p.FD, p.PID)
 }
@@ -72,7 +72,7 @@ func (l *lender) borrow(p Place) (own int, err error) {
 		own, err = l.borrowPassed(p)
 	}
 	if err != nil {
-		return 0, fmt.Errorf("getting %v: %w", p, err)
+		return 0, fmt.Errorf("duplicating %v: %w", p, err)
 	}
 	return own, nil
 }
@@ -89,7 +89,7 @@ func (l *lender) mustFind(p Place, socket int) error {
 	defer unix.Close(there)
 	var want, is unix.Stat_t
 	if err = errors.Join(unix.Fstat(socket, &want), unix.Fstat(there, &is)); err == nil && idOf(&want) != idOf(&is) {
-		err = fmt.Errorf("%v is something else", p)
+		err = fmt.Errorf("%v refers to a different file", p)
 	}
 	return err
 }
@@ -116,7 +116,7 @@ func (l *lender) borrowPassed(p Place) (int, error) {
 		l.passed[in] = all
 	}
 	if p.Passed > len(all) {
-		return 0, errors.New("it is not on its way any more")
+		return 0, errors.New("the descriptor is no longer in flight")
 	}
 	return unix.FcntlInt(uintptr(all[p.Passed-1]), unix.F_DUPFD_CLOEXEC, 0)
 }

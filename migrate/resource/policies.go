@@ -42,7 +42,7 @@ var memoryPolicies = processKind{
 		report := func(what string, policy image.MemoryPolicy) bool {
 			lost := lostNodes(policy)
 			if lost {
-				c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "choose a host with these nodes, or change its policy with numactl", "%s is bound to NUMA nodes %#b, of which the host there lacks some", what, policy.Nodes)
+				c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "choose a host with these NUMA nodes, or restart the program with another policy (numactl)", "%s is bound to NUMA nodes %#b, some of which the destination lacks", what, policy.Nodes)
 			}
 			return lost
 		}

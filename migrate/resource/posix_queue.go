@@ -26,7 +26,7 @@ var posixQueue = fileKind{
 	open: func(r *TreeRestore, f *image.File) (int, error) {
 		fd, ok := r.queues[f]
 		if !ok {
-			return 0, errors.New("it was not made")
+			return 0, errors.New("the message queue was not created")
 		}
 		delete(r.queues, f)
 		return fd, nil
@@ -46,7 +46,7 @@ const (
 func (d *ProcessDump) dumpPosixQueue(o *openFile, f *image.File) error {
 	name, _ := procfs.CutDeleted(o.link)
 	if d.readers.IPC == nil {
-		d.Block(migrate.CodeDescriptor, "have the program close it (mq_close(3)), or start a kernel with BTF", "%v is the POSIX message queue %s, whose content this kernel does not show", o, name)
+		d.Block(migrate.CodeDescriptor, "make the program close it (mq_close(3)), or use a kernel with BTF (CONFIG_DEBUG_INFO_BTF)", "%v is the POSIX message queue %s, whose content cannot be read on this kernel", o, name)
 		f.Kind, f.Path = image.FileDevice, os.DevNull // so that reading can go on
 		return nil
 	}
@@ -77,7 +77,7 @@ func (d *ProcessDump) dumpPosixQueue(o *openFile, f *image.File) error {
 		}
 	}
 	if !q.Removed {
-		d.Warn(migrate.CodeDegraded, "", "what others send to the POSIX message queue /%s while the process stands still is lost", q.Name)
+		d.Warn(migrate.CodeDegraded, "", "messages sent to the POSIX message queue /%s while the process is frozen will be lost", q.Name)
 	}
 	f.Queue = len(d.image.PosixQueues)
 	d.image.PosixQueues = append(d.image.PosixQueues, q)
@@ -110,15 +110,15 @@ func (d *TreeDump) checkPosixQueue(o *openFile, index image.Index) error {
 		}
 	}
 	if all > ours {
-		d.Block(migrate.CodeOutsideEnd, "close it there", "%v, the POSIX message queue /%s, is also open in %s", o, q.Name, d.sharing.whoHolds(&o.st))
+		d.Block(migrate.CodeOutsideEnd, "close it in the other process", "%v (POSIX message queue /%s) is also open in %s", o, q.Name, d.sharing.whoHolds(&o.st))
 	}
 	n := q.Notifies
 	switch {
 	case n == nil:
 	case !slices.ContainsFunc(d.image.Processes, func(p image.Process) bool { return p.PID == n.PID }):
-		d.Block(migrate.CodeOutsideEnd, "end the other process first", "process %d is told of messages in the POSIX message queue /%s (mq_notify(3))", n.PID, q.Name)
+		d.Block(migrate.CodeOutsideEnd, "stop the other process, or migrate a tree that contains both", "process %d, outside the tree, is registered for notifications from the POSIX message queue /%s (mq_notify(3))", n.PID, q.Name)
 	case n.Way != sigevSignal && n.Way != sigevNone:
-		d.Block(migrate.CodeDescriptor, "have the program ask for a signal instead (SIGEV_SIGNAL)", "process %d is told of messages in the POSIX message queue /%s by a thread (mq_notify(3))", n.PID, q.Name)
+		d.Block(migrate.CodeDescriptor, "make the program use SIGEV_SIGNAL instead", "process %d uses SIGEV_THREAD notifications from the POSIX message queue /%s (mq_notify(3))", n.PID, q.Name)
 	}
 	return nil
 }
@@ -129,7 +129,7 @@ func (s *sharing) whoHolds(file *unix.Stat_t) string {
 		for _, all := range s.fds {
 			for _, h := range all {
 				if h.holds(file) {
-					return fmt.Sprintf("process %d as %d", h.pid, h.fd)
+					return fmt.Sprintf("process %d as descriptor %d", h.pid, h.fd)
 				}
 			}
 		}
@@ -142,12 +142,12 @@ func (c *Check) checkPosixQueues() {
 	for i := range c.Image.PosixQueues {
 		q := &c.Image.PosixQueues[i]
 		if err := posixQueueFree(q); err != nil {
-			c.Block(migrate.CodeIPC, "remove it there (mq_unlink(3)), or choose another host", "%v", err)
+			c.Block(migrate.CodeIPC, "remove it from the destination (mq_unlink(3)) if it is unused, or choose another host", "%v", err)
 		}
 		name := rand.Text()
 		fd, err := tryPosixQueue(q, name)
 		if err != nil {
-			c.Block(migrate.CodePrivilege, "raise the limits in /proc/sys/fs/mqueue there, and RLIMIT_MSGQUEUE of the agent", "the POSIX message queue /%s has room for %d messages of %d bytes: %v", q.Name, q.Most, q.Bytes, err)
+			c.Block(migrate.CodePrivilege, "raise the limits in /proc/sys/fs/mqueue on the destination, and its agent's RLIMIT_MSGQUEUE", "cannot create the POSIX message queue /%s for %d messages of %d bytes: %v", q.Name, q.Most, q.Bytes, err)
 			continue
 		}
 		defer unix.Close(fd) // all of them have to fit
@@ -183,7 +183,7 @@ func (r *TreeRestore) makePosixQueues() error {
 		for i := range r.Image.PosixQueues {
 			if q := &r.Image.PosixQueues[i]; q.Removed == removed {
 				if err := r.makePosixQueue(i, q); err != nil {
-					return fmt.Errorf("making the POSIX message queue /%s: %w", q.Name, err)
+					return fmt.Errorf("creating the POSIX message queue /%s: %w", q.Name, err)
 				}
 			}
 		}
@@ -263,7 +263,7 @@ func (r *TreeRestore) makePosixQueue(index image.Index, q *image.PosixQueue) (er
 // notifications: who is told of the next message in a queue registers itself (mq_notify(3)). It has all its descriptors
 // by then: to close one of the queue would end that.
 var notifications = processKind{
-	name: "notifications of message queues",
+	name: "message queue notifications",
 	restore: func(r *ProcessRestore) error {
 		for i := range r.Image.PosixQueues {
 			n := r.Image.PosixQueues[i].Notifies
@@ -275,10 +275,10 @@ var notifications = processKind{
 				return f.Kind == image.FileQueue && f.Queue == i
 			})
 			if at < 0 {
-				return fmt.Errorf("it does not have the queue /%s open", r.Image.PosixQueues[i].Name)
+				return fmt.Errorf("the process does not have the queue /%s open", r.Image.PosixQueues[i].Name)
 			}
 			if n.Way != sigevSignal && n.Way != sigevNone {
-				return fmt.Errorf("it is told of messages in the way %d", n.Way)
+				return fmt.Errorf("unsupported notification method %d", n.Way)
 			}
 			b := r.batch()
 			event := sigeventABI{value: n.Value, signo: int32(n.Signal), notify: int32(n.Way)}

@@ -25,7 +25,7 @@ var procFile = fileKind{
 			return
 		}
 		if _, err := os.Stat(f.Path); err != nil {
-			c.Block(migrate.CodeFileMissing, "have the program close it, or choose a host with such a kernel", "%s", f.Path)
+			c.Block(migrate.CodeFileMissing, "make the program close the namespace descriptor, or choose a host that supports this namespace type", "%s", f.Path)
 		}
 	},
 	open: func(r *TreeRestore, f *image.File) (int, error) {
@@ -99,14 +99,14 @@ func (d *ProcessDump) dumpKernelFile(o *openFile, f *image.File, fs int64) error
 	foreign := pid != 0 && !d.knowsThread(pid)
 	early := pid != 0 && filepath.Base(filepath.Dir(path)) == "fdinfo" // it would be opened before the shell has that descriptor
 	if f.Flags&unix.O_ACCMODE != unix.O_RDONLY || foreign || early {
-		d.Block(migrate.CodeDescriptor, "have the program close it: it belongs to the kernel of this host", "%v is %s", o, o.link)
+		d.Block(migrate.CodeDescriptor, "make the program close it: the file is specific to the source host's kernel", "%v is %s", o, o.link)
 		f.Kind, f.Path = image.FileDevice, os.DevNull // so that reading can go on
 		return nil
 	}
 	if !isGroupFile(fs) {
 		f.Kind, f.Path = image.FileKernel, path
 		if pid == 0 {
-			d.Warn(migrate.CodeDegraded, "", "%v, %s, tells of the new host from then on", o, path)
+			d.Warn(migrate.CodeDegraded, "", "%v (%s) will describe the destination host after the migration", o, path)
 		}
 		return nil
 	}

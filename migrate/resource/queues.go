@@ -180,7 +180,7 @@ func (d *TreeDump) connectPassedSockets() error {
 // blockLoose reports connections whose other ends were not found.
 func (d *TreeDump) blockLoose() {
 	for _, e := range d.loose {
-		d.Block(migrate.CodeOutsideEnd, "close it there first", "%v, %s, is connected to a socket of another process", e.file, e.file.link)
+		d.Block(migrate.CodeOutsideEnd, "close the connection before the migration", "%v (%s) is connected to a socket of another process", e.file, e.file.link)
 	}
 }
 

@@ -19,7 +19,7 @@ var rawSocket = fileKind{
 	check: func(c *Check, f *image.File) {
 		err := raw.CanBind(f.Raw, comesAlong(c.Image, f))
 		if f.Raw.Ping && errors.Is(err, unix.EACCES) {
-			c.Block(migrate.CodeDescriptor, "widen net.ipv4.ping_group_range there, or choose another host", "the process has %v, and the host lets no process of the agent's group have one", f.Raw)
+			c.Block(migrate.CodeDescriptor, "add the agent's group to net.ipv4.ping_group_range on the destination, or choose another host", "the process has %v, which the destination agent's group is not allowed to create", f.Raw)
 			return
 		}
 		c.mustBind(f.Raw.Local, err)
@@ -39,7 +39,7 @@ func dumpRaw(d *ProcessDump, f *image.File, fd int, refuse func(what, hint strin
 	s, err := raw.Look(fd)
 	switch {
 	case errors.Is(err, inet.ErrUnsupported):
-		refuse(err.Error(), "close it before the move")
+		refuse(err.Error(), "make the program close it before the migration")
 		return nil
 	case err != nil:
 		return fmt.Errorf("reading a raw or ping socket: %w", err)
@@ -63,7 +63,7 @@ func unread(m *image.Image) (all []string) {
 		}
 	}
 	if sockets > 0 {
-		all = append(all, fmt.Sprintf("packets that %d raw, ping or packet sockets had not read (%d bytes of memory)", sockets, bytes))
+		all = append(all, fmt.Sprintf("unread packets on %d raw, ping or packet sockets (%d bytes of memory)", sockets, bytes))
 	}
 	return all
 }
@@ -72,7 +72,6 @@ func unread(m *image.Image) (all []string) {
 func (d *TreeDump) warnUnread(m *image.Image) {
 	n := len(slices.DeleteFunc(slices.Clone(m.Files), func(f image.File) bool { return f.Raw == nil && f.Packet == nil }))
 	if n > 0 {
-		d.Warn(migrate.CodeDegraded, "", "of %d raw, ping or packet sockets, packets that were not read when the process is stopped are lost, "+
-			"and those that come while it stands still; IP_ROUTER_ALERT is not set any more, and what PACKET_STATISTICS counts begins anew", n)
+		d.Warn(migrate.CodeDegraded, "", "%d raw, ping or packet sockets will lose unread packets and packets that arrive during the freeze; IP_ROUTER_ALERT is cleared and PACKET_STATISTICS is reset", n)
 	}
 }

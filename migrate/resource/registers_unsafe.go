@@ -16,7 +16,7 @@ func registerBytes(regs *parasite.Registers) []byte {
 func registersOf(raw []byte) (parasite.Registers, error) {
 	var regs parasite.Registers
 	if len(raw) != int(unsafe.Sizeof(regs)) {
-		return regs, fmt.Errorf("registers of %d bytes", len(raw))
+		return regs, fmt.Errorf("invalid register set size of %d bytes", len(raw))
 	}
 	copy(unsafe.Slice((*byte)(unsafe.Pointer(&regs)), unsafe.Sizeof(regs)), raw)
 	return regs, nil

@@ -44,11 +44,11 @@ func (r *TreeRestore) removedDirectory(path string, was *image.Removed) (int, er
 		return os.Mkdir(name, 0o700)
 	})
 	if err != nil {
-		return -1, fmt.Errorf("making a directory in the place of %s: %w", path, err)
+		return -1, fmt.Errorf("creating a placeholder for the deleted directory %s: %w", path, err)
 	}
 	fd, err := removeOpened(name)
 	if err != nil {
-		return -1, fmt.Errorf("removing the directory %s, which is in the place of %s: %w", name, path, err)
+		return -1, fmt.Errorf("removing directory %s, the placeholder for %s: %w", name, path, err)
 	}
 	r.removed[id] = fd
 	uid, gid := r.Rights.Owner(was.UID, was.GID)
@@ -64,7 +64,7 @@ func removeOpened(name string) (int, error) {
 	}
 	var st unix.Stat_t
 	if err = errors.Join(unix.Rmdir(name), unix.Fstat(fd, &st)); err == nil && st.Nlink != 0 {
-		err = errors.New("somebody has replaced it")
+		err = errors.New("another process replaced it")
 	}
 	if err != nil {
 		return -1, errors.Join(err, unix.Close(fd))

@@ -20,57 +20,55 @@ type residue struct {
 var residues = []residue{
 	{
 		process: func(*image.Process) bool { return true },
-		what: "processor time, page faults and other accounts begin at zero (getrusage(2), clock(3)); so do the default timer slack and PR_FUTEX_HASH; " +
-			"a child counts as not having executed a program (setpgid(2))",
+		what:    "CPU time, page faults and other counters restart at zero (getrusage(2), clock(3)); the default timer slack and PR_FUTEX_HASH are reset; setpgid(2) treats children as if they had not called exec",
 	},
 	{
 		process: func(p *image.Process) bool { return p.JobStopped },
-		what:    "the parent of a stopped process is told of that once more, and that it was by SIGSTOP",
+		what:    "the parent of a stopped process is notified of the stop again, with SIGSTOP as the signal",
 	},
 	{
 		process: func(p *image.Process) bool { return len(p.Ended) > 0 },
-		what:    "children that have ended count as having sent SIGCHLD for that (wait(2), __WCLONE)",
+		what:    "the exit signal of zombie children becomes SIGCHLD (wait(2), __WCLONE)",
 	},
 	{
 		process: func(p *image.Process) bool { return len(p.Timers) > 0 },
-		what:    "a timer's pending signal stays when the timer is deleted, and ids of deleted timers are given out again",
+		what:    "deleting a timer does not cancel a signal that was pending during the migration, and the IDs of deleted timers may be reused",
 	},
 	{
 		process: func(p *image.Process) bool {
 			return slices.ContainsFunc(p.Switches, func(s image.Switch) bool { return s.Name == "memory-merge" && s.Value != 0 })
 		},
-		what: "under PR_SET_MEMORY_MERGE what was exempted (MADV_UNMERGEABLE) is not any more",
+		what: "with PR_SET_MEMORY_MERGE, ranges marked MADV_UNMERGEABLE become mergeable again",
 	},
 	{
 		file: func(_ *image.Image, f *image.File) bool {
 			return slices.ContainsFunc(f.Epoll, func(w image.Watch) bool { return w.Events&unix.EPOLLET != 0 })
 		},
-		what: "epoll may tell an edge (EPOLLET) once more",
+		what: "epoll may repeat an edge-triggered event (EPOLLET)",
 	},
 	{
 		file: func(_ *image.Image, f *image.File) bool { return f.Flags&unix.O_ASYNC != 0 },
-		what: "SIGIO may come once too often, or with the number of a duplicate",
+		what: "SIGIO may be delivered one extra time, or report the number of a duplicate descriptor",
 	},
 	{
 		file: func(m *image.Image, f *image.File) bool {
 			return f.Kind == image.FileObject && m.Objects[f.Object].Held > 0
 		},
-		what: "of files without a name, blocks that were only allocated (fallocate(2)) are not any more",
+		what: "unlinked files lose blocks that were preallocated but never written (fallocate(2))",
 	},
 	{
 		file: func(_ *image.Image, f *image.File) bool { return f.Kind == image.FileTerminal },
-		what: "a terminal's column begins at 0, and its settings are not locked (TIOCSLCKTRMIOS)",
+		what: "a terminal's column is reset to 0, and its settings are unlocked (TIOCSLCKTRMIOS)",
 	},
 	{
 		file: func(_ *image.Image, f *image.File) bool { return f.TCP != nil },
-		what: "a TCP socket keeps its port until it is closed, which others with SO_REUSEADDR may bind unless it listens; " +
-			"a connect(2) that asks whether an earlier one has succeeded answers EISCONN",
+		what: "a TCP socket keeps its port until it is closed, and unless it is listening, other sockets can bind that port with SO_REUSEADDR; repeating a non-blocking connect(2) returns EISCONN",
 	},
 	{
 		file: func(m *image.Image, f *image.File) bool {
 			return f.Kind == image.FileSocket && m.Sockets[f.Socket].Ended
 		},
-		what: "a unix socket does not know the name of its closed peer any more",
+		what: "a unix socket no longer reports the name of a peer that has closed",
 	},
 }
 

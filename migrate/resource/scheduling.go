@@ -42,12 +42,12 @@ var scheduling = processKind{
 	check: func(c *Check, p *image.Process) {
 		if ownCapabilities()&(1<<unix.CAP_SYS_RESOURCE) == 0 {
 			if own, err := ownOOMScore(); err == nil && p.OOMScoreAdj < own {
-				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "give the agent there CAP_SYS_RESOURCE or a lower oom_score_adj", "oom_score_adj %d of process %d, the agent there may give %d", p.OOMScoreAdj, p.PID, own)
+				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "give the destination agent CAP_SYS_RESOURCE or a lower oom_score_adj", "oom_score_adj %d of process %d is below the destination agent's minimum of %d", p.OOMScoreAdj, p.PID, own)
 			}
 		}
 		for i := range p.Threads {
 			if lost := lostProcessors(p.Threads[i].Affinity); lost != "" {
-				c.Degrade(c.AllowDegraded, migrate.CodeCPU, "widen its affinity, or choose a host with these processors", "thread %d is bound to processors that are not there: %s", p.Threads[i].TID, lost)
+				c.Degrade(c.AllowDegraded, migrate.CodeCPU, "widen its CPU affinity with taskset, or choose a host with these CPUs", "thread %d is pinned to CPUs that the destination lacks: %s", p.Threads[i].TID, lost)
 			}
 		}
 		checkClamps(c, p)

@@ -73,7 +73,7 @@ func dumpFilters(d *ProcessDump, t *image.Thread) error {
 		}
 		for _, in := range program {
 			if in.Code == unix.BPF_RET|unix.BPF_K && in.K&unix.SECCOMP_RET_ACTION_FULL == unix.SECCOMP_RET_USER_NOTIF {
-				d.Block(migrate.CodeProcessState, "end the supervisor of its system calls first", "seccomp filter of thread %d asks another process (SECCOMP_RET_USER_NOTIF)", t.TID)
+				d.Block(migrate.CodeProcessState, "restart the program without the seccomp supervisor; a filter cannot be removed from a running process", "the seccomp filter of thread %d delegates to a supervisor process (SECCOMP_RET_USER_NOTIF)", t.TID)
 			}
 		}
 		t.Filters = append(t.Filters, image.Filter{Program: encodeFilter(program), Flags: flags & keptFilterFlags})

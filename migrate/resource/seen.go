@@ -31,7 +31,7 @@ func reopenAs(limit *rights.Limit, at, flags int) (int, error) {
 	if st := new(unix.Stat_t); limit != nil && unix.Fstat(at, st) == nil {
 		switch kind := st.Mode & unix.S_IFMT; {
 		case kind == unix.S_IFIFO && flags&unix.O_NONBLOCK == 0:
-			return -1, errors.New("it is a named pipe, which would keep us waiting")
+			return -1, errors.New("it is a named pipe, and opening it would block")
 		case kind == unix.S_IFCHR || kind == unix.S_IFBLK: // /dev/tty would be our own terminal
 			return -1, errors.New("it is a device")
 		}
@@ -172,7 +172,7 @@ func (s *Seen) Still(f *image.File) bool {
 }
 
 // errReplaced says that a path leads to another file than when it was looked at.
-var errReplaced = errors.New("another file was put there meanwhile")
+var errReplaced = errors.New("the file was replaced during the migration")
 
 // Open opens what was seen.
 func (s *Seen) Open(f *image.File, flags int) (int, error) {

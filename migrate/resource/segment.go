@@ -69,7 +69,7 @@ func (d *TreeDump) findDetached() error {
 				continue
 			}
 			if !d.sharing.joined(last) {
-				d.Block(migrate.CodeOutsideEnd, "end the other process first", "System V shared memory %d was used last by process %d", o.number("shmid"), last)
+				d.Block(migrate.CodeOutsideEnd, "stop the other process, or migrate a tree that contains both", "System V shared memory %d was last used by process %d, which is outside the tree", o.number("shmid"), last)
 				continue
 			}
 		}
@@ -109,7 +109,7 @@ func (d *TreeDump) checkAttached() error {
 			return fmt.Errorf("reading System V shared memory %d: %w", id, err)
 		}
 		if desc.Nattch > own {
-			d.Block(migrate.CodeOutsideEnd, "end the other process first", "System V shared memory %d is attached %d times, by the process only %d times", id, desc.Nattch, own)
+			d.Block(migrate.CodeOutsideEnd, "stop the other process, or migrate a tree that contains both", "System V shared memory %d is attached %d times, but only %d times by the process tree", id, desc.Nattch, own)
 		}
 	}
 	return nil
@@ -160,7 +160,7 @@ func mustBeOf(creator uint32, id int) error {
 	var desc unix.SysvShmDesc
 	_, err := unix.SysvShmCtl(id, unix.IPC_STAT, &desc)
 	if err == nil && desc.Perm.Cuid != creator {
-		err = fmt.Errorf("segment %d of System V is another one by now, made by user %d", id, desc.Perm.Cuid)
+		err = fmt.Errorf("the System V shared memory %d was replaced by a segment created by user %d", id, desc.Perm.Cuid)
 	}
 	return err
 }
@@ -190,7 +190,7 @@ func makeSegment(o *image.Object, creator uint32, get func(flags int) (int, erro
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("making System V shared memory %d: %w", o.ID, err)
+		return nil, fmt.Errorf("creating System V shared memory %d: %w", o.ID, err)
 	}
 	return file, nil
 }
@@ -198,7 +198,7 @@ func makeSegment(o *image.Object, creator uint32, get func(flags int) (int, erro
 // checkSegment reports one that cannot be made here.
 func checkSegment(c *Check, o *image.Object) {
 	if err := SegmentFree(o); err != nil {
-		c.Block(migrate.CodeIPC, "remove it there with ipcrm, or choose another host", "System V shared memory %d: %v", o.ID, err)
+		c.Block(migrate.CodeIPC, "remove it from the destination with ipcrm if it is unused, or choose another host", "System V shared memory %d: %v", o.ID, err)
 	}
 }
 
@@ -259,7 +259,7 @@ func attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id i
 	page := max(huge, image.PageSize)
 	whole := (desc.Segsz + page - 1) / page * page
 	if m.Offset+m.Bytes() > whole { // what lies behind it would be moved
-		return fmt.Errorf("segment %d of System V has %d bytes", id, desc.Segsz)
+		return fmt.Errorf("the System V shared memory %d has only %d bytes", id, desc.Segsz)
 	}
 	at, err := shell.First().Syscall(ctx, unix.SYS_SHMAT, uintptr(id), 0, flags)
 	if err == nil {
@@ -296,7 +296,7 @@ func (r *TreeRestore) setSegments() error {
 			err = RemoveSegmentsOf(creator, []int{o.ID})
 		}
 		if err != nil {
-			return fmt.Errorf("setting System V shared memory %d: %w", o.ID, err)
+			return fmt.Errorf("setting the attributes of System V shared memory %d: %w", o.ID, err)
 		}
 	}
 	return nil

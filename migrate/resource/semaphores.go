@@ -16,7 +16,7 @@ import (
 
 // semaphoreSets are those of System V (semget(2)).
 var semaphoreSets = sysvKind{
-	name: "semaphores", file: "sem", id: "semid", remove: "-s",
+	name: "semaphore set", file: "sem", id: "semid", remove: "-s",
 	calls: []int{unix.SYS_SEMOP, unix.SYS_SEMTIMEDOP},
 	last: func(d *sysvDump, id int, o sysvObject) []int {
 		pids := slices.Clone(d.undone[id])
@@ -101,12 +101,12 @@ func (c *Check) checkSemaphores() {
 	for i := range c.Image.Semaphores {
 		s := &c.Image.Semaphores[i]
 		if err := semaphoresFree(&s.SystemV); err != nil {
-			c.Block(migrate.CodeIPC, "remove them there with ipcrm, or choose another host", "%v", err)
+			c.Block(migrate.CodeIPC, "remove it from the destination with ipcrm if it is unused, or choose another host", "%v", err)
 			continue
 		}
 		id, _, errno := unix.Syscall(unix.SYS_SEMGET, unix.IPC_PRIVATE, uintptr(len(s.Semaphores)), 0o600)
 		if errno != 0 {
-			c.Block(migrate.CodeIPC, "raise kernel.sem there, or choose another host", "%d semaphores of System V: %v", len(s.Semaphores), errno)
+			c.Block(migrate.CodeIPC, "raise kernel.sem on the destination, or choose another host", "cannot create a set of %d System V semaphores on the destination: %v", len(s.Semaphores), errno)
 			continue
 		}
 		_ = removeSemaphores(int(id)) // it has just been made
@@ -206,7 +206,7 @@ func (r *TreeRestore) makeIdentified(o *image.SystemV, next string, remove func(
 	creator := peer{uid: o.CreatorUID, gid: o.CreatorGID}
 	err := makeSysV(next, o.ID, func() (int, error) { return creator.get(r.all[0].Ctx, r.all[0].Shell, get) }, remove)
 	if err != nil {
-		return fmt.Errorf("making it: %w", err)
+		return fmt.Errorf("creating it: %w", err)
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func (d *TreeDump) AddressesAlong(m *image.Image, service []netip.Prefix, o migr
 	asked := o.WithAddresses
 	for _, a := range asked {
 		if !IsAmong(service, a) {
-			d.Block(migrate.CodeAddressMissing, "see migratectl address ls", "%v is not a service address of the host that the process is on", a)
+			d.Block(migrate.CodeAddressMissing, "list the service addresses with migratectl address ls", "%v is not a service address of the source host", a)
 		}
 	}
 	for _, p := range service {
@@ -35,14 +35,14 @@ func (d *TreeDump) AddressesAlong(m *image.Image, service []netip.Prefix, o migr
 		if bound || slices.Contains(asked, p.Addr()) {
 			along = append(along, p)
 			if o.Unprivileged() && !slices.Contains(asked, p.Addr()) { // anybody can bind a socket to it
-				d.Block(migrate.CodeNotAllowed, "a move that is limited to some users takes those along that an operator of all users names (--with-address)", "service address %v would go along", p.Addr())
+				d.Block(migrate.CodeNotAllowed, "ask an operator who is not restricted to specific users to name the address with --with-address", "a user-restricted migration cannot move service address %v implicitly", p.Addr())
 			}
 			continue
 		}
 		for i := range m.Files {
 			if takes(&m.Files[i], p.Addr()) {
-				d.Warn(migrate.CodeAddressStays, fmt.Sprintf("if it is for this process: --with-address %v", p.Addr()),
-					"the process has a socket at port %d of all addresses; service address %v does not go along", localOf(&m.Files[i]).Port(), p.Addr())
+				d.Warn(migrate.CodeAddressStays, fmt.Sprintf("if clients reach this process at that address, add --with-address %v", p.Addr()),
+					"the process has a wildcard socket on port %d, but service address %v is not migrated", localOf(&m.Files[i]).Port(), p.Addr())
 			}
 		}
 	}
@@ -98,7 +98,7 @@ func (d *TreeDump) CheckAddressesAlong(along []netip.Prefix, pids []int) error {
 			d.unowned = true // it may be: the freeze tells
 			continue
 		}
-		d.Block(migrate.CodeAddressInUse, "end what has it, or give it an address of its own", "%s", fmt.Sprintf(what, cmp.Or(owner, "somebody")))
+		d.Block(migrate.CodeAddressInUse, "stop the other process, or give it its own service address", "%s", fmt.Sprintf(what, cmp.Or(owner, "another process")))
 	}
 	return err
 }
@@ -153,7 +153,7 @@ func foreignSockets(along []netip.Prefix, pids []int) (map[uint32]string, error)
 				if s.INode == 0 || own[s.INode] || !IsAmong(along, at.Addr()) {
 					continue
 				}
-				foreign[s.INode] = fmt.Sprintf("service address %v would go along, and %%s has a %s socket at %v", at.Addr(), protocol, at)
+				foreign[s.INode] = fmt.Sprintf("service address %v would be migrated, but %%s has a %s socket at %v", at.Addr(), protocol, at)
 			}
 		}
 	}
@@ -163,7 +163,7 @@ func foreignSockets(along []netip.Prefix, pids []int) (map[uint32]string, error)
 	}
 	for _, l := range listed {
 		if inode := uint32(l.Inode); inode != 0 && !own[inode] && IsAmong(along, l.Local) {
-			foreign[inode] = fmt.Sprintf("service address %v would go along, and %%s has a raw or ping socket at it", l.Local)
+			foreign[inode] = fmt.Sprintf("service address %v would be migrated, but %%s has a raw or ping socket bound to it", l.Local)
 		}
 	}
 	if len(foreign) == 0 {

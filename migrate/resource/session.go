@@ -39,7 +39,7 @@ func (d *TreeDump) settleSessions() {
 	first := &all[0]
 	b := behind{first.PID, first.SID, first.PGID}
 	if b.session != b.leader {
-		d.Warn(migrate.CodeDegraded, "start it with setsid to keep the numbers", "session %d and process group %d stay behind: process %d will lead a session of its own", b.session, b.group, b.leader)
+		d.Warn(migrate.CodeDegraded, "start the program with setsid to keep its session and process group IDs", "session %d and process group %d are not migrated: process %d will lead a new session", b.session, b.group, b.leader)
 	}
 	left := func(group int) bool { // by its leader, who is still there
 		leader := memberOf(d.image, group)
@@ -49,21 +49,21 @@ func (d *TreeDump) settleSessions() {
 	for i := range all {
 		p := &all[i]
 		if parent := memberOf(d.image, p.PPID); parent != nil && p.SID != p.PID && p.SID != parent.SID && !allBelow(d.image, p.SID, parent) && early()[p.PID] == 0 {
-			d.Block(migrate.CodeProcessState, "restart it", "process %d is in session %d, and its parent, process %d, in another", p.PID, p.SID, parent.PID)
+			d.Block(migrate.CodeProcessState, "restart the program on the destination instead", "process %d is in session %d, but its parent, process %d, is in a different session", p.PID, p.SID, parent.PID)
 		}
 		// Somebody has to be in a group while its leader leaves it.
 		if left(p.PGID) && !slices.ContainsFunc(all, func(o image.Process) bool { return o.PGID == p.PGID && !hasLeft(all, &o) }) {
-			d.Block(migrate.CodeProcessState, "restart it", "process %d has left the process group that it has led for group %d, whose leader has done the same", p.PID, p.PGID)
+			d.Block(migrate.CodeProcessState, "restart the program on the destination instead", "process %d left the process group it led for group %d, whose leader also left its own group", p.PID, p.PGID)
 		}
 		for j := range p.Ended {
 			e := &p.Ended[j]
 			// Nobody can be born any more in a session that the parent has left.
 			if e.SID != e.PID && (e.SID != p.SID || left(e.PGID)) {
-				d.Warn(migrate.CodeDegraded, "have its parent ask for its status", "process %d, which has ended, will be in its parent's session, and in a process group of its own", e.PID)
+				d.Warn(migrate.CodeDegraded, "try again after its parent has reaped it", "zombie process %d will be in its parent's session and in its own process group", e.PID)
 				e.SID, e.PGID = p.SID, e.PID
 			}
 			if at := slices.IndexFunc(all, func(o image.Process) bool { return o.SID == e.PID }); at >= 0 {
-				d.Block(migrate.CodeProcessState, "have its parent ask for its status", "process %d has ended, and process %d is in the session that it has led", e.PID, all[at].PID)
+				d.Block(migrate.CodeProcessState, "try again after its parent has reaped it", "zombie process %d is the session leader of process %d", e.PID, all[at].PID)
 			}
 		}
 	}
@@ -156,7 +156,7 @@ func (r *TreeRestore) joinGroups(ctx context.Context) error {
 
 func joinGroup(ctx context.Context, shell *parasite.Process, group int) error {
 	if _, err := shell.First().Syscall(ctx, unix.SYS_SETPGID, 0, uintptr(shell.Inner(group))); err != nil {
-		return fmt.Errorf("putting process %d into process group %d: %w", shell.PID(), group, err)
+		return fmt.Errorf("moving process %d to process group %d: %w", shell.PID(), group, err)
 	}
 	return nil
 }

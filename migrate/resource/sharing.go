@@ -149,7 +149,7 @@ func (d *TreeDump) checkTraced(tree []int, p procfs.Process) {
 	}
 	// That is the thread which traces.
 	if tracer, err := (procfs.Process{PID: traced.TracerPID}).Status(); err == nil && slices.Contains(tree, tracer.TGID) {
-		d.Block(migrate.CodeTraced, "have the debugger let go of it", "process %d traces process %d", tracer.TGID, p.PID)
+		d.Block(migrate.CodeTraced, "detach the debugger", "process %d is tracing process %d", tracer.TGID, p.PID)
 	}
 }
 
@@ -189,7 +189,7 @@ func (s *sharing) checkHolders(findings *Findings, o *openFile, f *image.File) {
 		if f.Identity != nil && f.Identity.Written && h.holds(&o.st) {
 			f.Identity.Holder = h.pid
 		}
-		other := fmt.Sprintf("%v, %s, is also held by process %d as %d", o, o.link, h.pid, h.fd)
+		other := fmt.Sprintf("%v (%s) is also held by process %d as descriptor %d", o, o.link, h.pid, h.fd)
 		switch {
 		case !same && (f.Kind == image.FileRegular || f.Kind == image.FileKernel || f.Kind == image.FileGroup):
 			continue // another description of the same file
@@ -198,18 +198,18 @@ func (s *sharing) checkHolders(findings *Findings, o *openFile, f *image.File) {
 		case !same && f.Kind == image.FileTerminal:
 			continue // who has the other end is looked at later
 		case (f.Kind == image.FileRegular || f.Kind == image.FileLog) && f.Flags&(unix.O_APPEND|unix.O_ACCMODE) == unix.O_APPEND|unix.O_WRONLY:
-			findings.Warn(migrate.CodeOutsideEnd, "", "%s; both go on appending", other)
+			findings.Warn(migrate.CodeOutsideEnd, "", "%s; both will continue to append", other)
 		case strings.HasPrefix(o.link, "anon_inode:") && !same:
 			continue
 		case (f.Kind == image.FileObject || f.Kind == image.FilePipe && f.Path != "") && !h.holds(&o.st):
 			continue // another one of the same name
 		default:
-			findings.Block(migrate.CodeOutsideEnd, "close it there, or start the process without inheriting it", "%s", other)
+			findings.Block(migrate.CodeOutsideEnd, "close it in the other process, or start the program without inheriting it", "%s", other)
 		}
 		return // one is enough
 	}
 	if pid, ok := s.held[fileKey(o.link, unix.Major(o.st.Dev), unix.Minor(o.st.Dev), o.st.Ino)]; ok && f.Kind == image.FileObject {
-		findings.Block(migrate.CodeOutsideEnd, "end the other process first", "%v, %s, is of memory that process %d has, too", o, o.link, pid)
+		findings.Block(migrate.CodeOutsideEnd, "stop the other process, or migrate a tree that contains both", "%v (%s) refers to memory shared with process %d, which is outside the tree", o, o.link, pid)
 	}
 }
 
@@ -250,7 +250,7 @@ func (d *TreeDump) checkObjects(p procfs.Process) error {
 		key := fileKey(v.Name, v.Major, v.Minor, v.Inode)
 		if pid, ok := d.sharing.held[key]; ok && !reported[key] {
 			reported[key] = true
-			d.Block(migrate.CodeOutsideEnd, "end the other process first", "memory %s at %#x of process %d is in the hands of process %d, too", v.Name, v.Start, p.PID, pid)
+			d.Block(migrate.CodeOutsideEnd, "stop the other process, or migrate a tree that contains both", "memory %s at %#x of process %d is shared with process %d, which is outside the tree", v.Name, v.Start, p.PID, pid)
 		}
 	}
 	return nil

@@ -28,7 +28,7 @@ func dumpSocket(d *ProcessDump, o *openFile, f *image.File) error {
 	}
 	family, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)
 	if err != nil {
-		return fmt.Errorf("asking for its family: %w", err)
+		return fmt.Errorf("reading its address family: %w", err)
 	}
 	kind, err := inetKindOf(fd, family)
 	switch {
@@ -39,7 +39,7 @@ func dumpSocket(d *ProcessDump, o *openFile, f *image.File) error {
 	case family == unix.AF_NETLINK:
 		return dumpNetlink(d, o, f, fd, refuse)
 	case family != unix.AF_UNIX:
-		refuse(familyName(family, kind.protocol), "close it before the move: it is of a kind that cannot move yet")
+		refuse(familyName(family, kind.protocol), "make the program close it before the migration: this socket type is not supported")
 		return nil
 	}
 	return dumpUnix(d, o, f, fd, refuse)
@@ -50,10 +50,10 @@ func dumpNetworkSocket(d *ProcessDump, o *openFile, f *image.File, fd int, kind 
 	hidden, err := d.readers.Hidden.Read(fd)
 	switch {
 	case errors.Is(err, inet.ErrUnsupported):
-		refuse(err.Error(), "close it before the move")
+		refuse(err.Error(), "make the program close it before the migration")
 		return nil
 	case err != nil:
-		return fmt.Errorf("reading options that the kernel does not tell: %w", err)
+		return fmt.Errorf("reading socket options from kernel memory: %w", err)
 	case kind.isTCP():
 		err = dumpTCP(d, o, f, fd, refuse)
 	case kind.isUDP():
@@ -68,7 +68,7 @@ func dumpNetworkSocket(d *ProcessDump, o *openFile, f *image.File, fd int, kind 
 	case f.TCP != nil:
 		f.TCP.Options = append(hidden, f.TCP.Options...)
 		if becomes, exact := f.TCP.Failure(); !exact {
-			d.Warn(migrate.CodeDegraded, "nothing has to be done", "%v has an error that the program was not told yet, and that cannot be brought about there: it becomes %s", o, unix.ErrnoName(becomes))
+			d.Warn(migrate.CodeDegraded, "no action needed", "%v has a pending error that cannot be reproduced on the destination; it becomes %s", o, unix.ErrnoName(becomes))
 		}
 	case f.UDP != nil:
 		f.UDP.Options = append(hidden, f.UDP.Options...)
@@ -145,7 +145,7 @@ func familyName(family, protocol int) string {
 	}
 	names := map[int]string{
 		unix.AF_INET: "an IPv4 socket", unix.AF_INET6: "an IPv6 socket",
-		unix.AF_VSOCK: "a vsock socket", unix.AF_ALG: "a socket of the crypto API",
+		unix.AF_VSOCK: "a vsock socket", unix.AF_ALG: "a crypto API socket",
 		unix.AF_XDP: "an XDP socket", unix.AF_CAN: "a CAN socket", unix.AF_KEY: "a key management socket", unix.AF_TIPC: "a TIPC socket",
 		unix.AF_BLUETOOTH: "a Bluetooth socket", unix.AF_RDS: "an RDS socket", unix.AF_SMC: "an SMC socket",
 	}

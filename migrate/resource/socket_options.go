@@ -36,7 +36,7 @@ func readSocketOptions(fd int, names []optionName) ([]image.Option, error) {
 func setSocketOptions(fd int, known []optionName, options []image.Option) error {
 	for _, o := range options {
 		if !slices.Contains(known, optionName{o.Level, o.Name}) {
-			return fmt.Errorf("option %d of level %d is none that goes along", o.Name, o.Level)
+			return fmt.Errorf("unsupported socket option %d at level %d", o.Name, o.Level)
 		}
 		if have, err := inet.Get(fd, o.Level, o.Name, inet.Longest); err == nil && bytes.Equal(have, o.Value) {
 			continue
@@ -46,7 +46,7 @@ func setSocketOptions(fd int, known []optionName, options []image.Option) error 
 			// The kernel doubles what it is given (socket(7)), and the limits on it
 			// do not hold for what it was able to have at the source.
 			if len(o.Value) != 4 {
-				return fmt.Errorf("option %d has %d bytes", name, len(o.Value))
+				return fmt.Errorf("option %d has an invalid length of %d bytes", name, len(o.Value))
 			}
 			name = map[int]int{unix.SO_SNDBUF: unix.SO_SNDBUFFORCE, unix.SO_RCVBUF: unix.SO_RCVBUFFORCE}[name]
 			value = string(binary.NativeEndian.AppendUint32(nil, binary.NativeEndian.Uint32(o.Value)/2))

@@ -30,7 +30,7 @@ func (d *TreeDump) settleStandIn() (err error) {
 		return err
 	}
 	if !canStandIn(first) {
-		d.Warn(migrate.CodeDegraded, "", "who has started process %d hears that it was killed, as its system calls are filtered, or its first thread has exited", first.PID)
+		d.Warn(migrate.CodeDegraded, "", "the parent of process %d will see it as killed: a process with a seccomp filter or an exited main thread cannot leave a proxy process", first.PID)
 		return nil
 	}
 	if d.Inspect {

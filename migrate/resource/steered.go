@@ -50,8 +50,8 @@ func (d *TreeDump) warnSteered(m *image.Image) {
 	for _, s := range all {
 		p := port{localOf(s.File), s.TCP != nil}
 		if n, ok := along[p]; ok && n < int(s.rank.Of) {
-			d.Warn(migrate.CodeDegraded, "move a tree that has all of them",
-				"a program chooses among %d sockets at %v by their numbers (SO_ATTACH_REUSEPORT_CBPF): the %d that move are numbered anew", s.rank.Of, p.local, n)
+			d.Warn(migrate.CodeDegraded, "migrate a tree that contains all of these sockets",
+				"a BPF program selects among %d sockets at %v by index (SO_ATTACH_REUSEPORT_CBPF); the %d migrated sockets will be renumbered", s.rank.Of, p.local, n)
 			delete(along, p)
 		}
 	}

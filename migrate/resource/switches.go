@@ -84,7 +84,7 @@ func (d *ProcessDump) warnParentThread(child *image.Process) {
 		return
 	}
 	if own, err := d.Proc.Read(fmt.Sprintf("task/%d/children", d.first())); err == nil && !slices.Contains(strings.Fields(string(own)), fmt.Sprint(child.PID)) {
-		d.Warn(migrate.CodeDegraded, "", "process %d gets a signal when the thread ends that has started it (PR_SET_PDEATHSIG): there that is thread %d", child.PID, d.first())
+		d.Warn(migrate.CodeDegraded, "", "the parent-death signal of process %d (PR_SET_PDEATHSIG) will be tied to thread %d instead of the thread that created it", child.PID, d.first())
 	}
 }
 

@@ -110,8 +110,8 @@ func (d *TreeDump) dumpSystemV() error {
 		byEnded := s.isOurs(o.number("cpid")) && !slices.Contains(d.looksAt, o.number("cpid"))
 		used := s.isOurs(o.number("lpid")) && int64(max(o.number("atime"), o.number("dtime"))) >= s.began
 		if o.number("nattch") == 0 && !d.hasMade(o) && (byEnded || used) {
-			d.Block(migrate.CodeProcessState, fmt.Sprintf("end the process, or remove it if it is left over (ipcrm -m %d)", o.number("shmid")),
-				"the process uses shared memory that it has neither made nor attached, %d of System V", o.number("shmid"))
+			d.Block(migrate.CodeProcessState, fmt.Sprintf("restart the program on the destination, or remove the segment if it is stale (ipcrm -m %d)", o.number("shmid")),
+				"the process uses System V shared memory %d, which it did not create and has not attached", o.number("shmid"))
 		}
 	}
 	return s.each(s.dump)
@@ -130,7 +130,7 @@ func (d *sysvDump) each(f func(*sysvKind, int, sysvObject) error) error {
 		for _, o := range all {
 			id := o.number(k.id)
 			if err := f(k, id, o); err != nil {
-				return fmt.Errorf("%s %d of System V: %w", k.name, id, err)
+				return fmt.Errorf("the System V %s %d: %w", k.name, id, err)
 			}
 		}
 	}
@@ -149,7 +149,7 @@ func (d *sysvDump) findUndone() {
 			continue
 		}
 		if other, ok := d.undoes[owner]; ok {
-			d.Block(migrate.CodeSharedKernel, withoutSharing, "process %d shares what is undone at its end (SEM_UNDO) with process %d", pid, other)
+			d.Block(migrate.CodeSharedKernel, withoutSharing, "process %d shares its semaphore undo list (SEM_UNDO) with process %d", pid, other)
 		}
 		d.undoes[owner] = pid
 		for _, set := range sets {
@@ -166,12 +166,12 @@ func (d *sysvDump) dump(k *sysvKind, id int, o sysvObject) error {
 	if !seen && !made {
 		return nil
 	}
-	leftOver := fmt.Sprintf("remove them if they are left over (ipcrm %s %d)", k.remove, id)
+	leftOver := fmt.Sprintf("remove the object if it is stale (ipcrm %s %d)", k.remove, id)
 	if d.readers.IPC == nil {
 		if seen {
-			d.Block(migrate.CodeProcessState, "start a kernel with BTF", "%s %d of System V, of which this kernel does not show who else uses them", k.name, id)
+			d.Block(migrate.CodeProcessState, "use a kernel with BTF (CONFIG_DEBUG_INFO_BTF)", "cannot determine on this kernel which other processes use System V %s %d", k.name, id)
 		} else {
-			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "start a kernel with BTF, or "+leftOver, "%s %d of System V may be the process's, and would stay: this kernel does not show who uses them", k.name, id)
+			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "use a kernel with BTF (CONFIG_DEBUG_INFO_BTF), or "+leftOver, "System V %s %d may belong to the process but would not be migrated: its users cannot be determined on this kernel", k.name, id)
 		}
 		return nil
 	}
@@ -191,20 +191,20 @@ func (d *sysvDump) dump(k *sysvKind, id int, o sysvObject) error {
 	other := slices.IndexFunc(users, func(pid int) bool { return pid != 0 && pid != os.Getpid() && !d.isOurs(pid) })
 	switch {
 	case ours && other >= 0:
-		d.Block(migrate.CodeOutsideEnd, "end that first, or "+leftOver, "%s %d of System V are used by the process, and by %s", k.name, id, nameOf(users[other]))
+		d.Block(migrate.CodeOutsideEnd, "stop the other process, or "+leftOver, "System V %s %d is used by both the process and %s", k.name, id, nameOf(users[other]))
 	case ours:
 		if !made {
-			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "make sure that nobody else needs them", "%s %d of System V would go along, but were there before the process, or are of another user: who else uses them now and then is not known", k.name, id)
+			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "make sure that no other process needs it", "System V %s %d would be migrated, but it predates the process or belongs to another user, so other processes may use it", k.name, id)
 		}
 		if o.number("key") != unix.IPC_PRIVATE {
-			d.Warn(migrate.CodeDegraded, "", "what others do with %s %d of System V while the process stands still is lost", k.name, id)
+			d.Warn(migrate.CodeDegraded, "", "changes that other processes make to System V %s %d during the freeze will be lost", k.name, id)
 		}
 		return dump()
 	case !made: // who has used them had the number of one of the tree
 	case other < 0:
-		d.Degrade(d.AllowDegraded, migrate.CodeDegraded, leftOver, "%s %d of System V may be the process's, and would stay: who has used them has ended", k.name, id)
+		d.Degrade(d.AllowDegraded, migrate.CodeDegraded, leftOver, "System V %s %d may belong to the process but would not be migrated: its last user has exited", k.name, id)
 	default:
-		d.Warn(migrate.CodeDegraded, "", "%s %d of System V stay: the process may use them, too, but %s was last", k.name, id, nameOf(users[other]))
+		d.Warn(migrate.CodeDegraded, "", "System V %s %d is not migrated: the process may use it, but its last user was %s", k.name, id, nameOf(users[other]))
 	}
 	return nil
 }
@@ -249,7 +249,7 @@ func beginning(pid int) int64 {
 
 func nameOf(pid int) string {
 	if pid == procfs.Unseen {
-		return "a process or thread that cannot be named here"
+		return "an unidentified process or thread"
 	}
 	return fmt.Sprintf("process %d", pid)
 }
@@ -306,10 +306,10 @@ func sysvFree(file, column string, id int, key int32) error {
 	for _, o := range all {
 		other := o.number(column)
 		if other%places == id%places {
-			return fmt.Errorf("%d is there already, in its place", other)
+			return fmt.Errorf("ID %d already occupies its slot on the destination", other)
 		}
 		if key != unix.IPC_PRIVATE && o.number("key") == int(key) {
-			return fmt.Errorf("%d is there already, with its key %#x", other, key)
+			return fmt.Errorf("ID %d already uses its key %#x on the destination", other, key)
 		}
 	}
 	return nil
@@ -333,7 +333,7 @@ func makeSysV(next string, wanted int, get func() (int, error), remove func(int)
 		}
 		// Its place is taken, or another program's was the next one.
 		if err := remove(id); err != nil || !again {
-			return errors.Join(fmt.Errorf("its identifier is in use, it would be %d", id), err)
+			return errors.Join(fmt.Errorf("its ID is in use; the kernel assigned %d instead", id), err)
 		}
 	}
 }

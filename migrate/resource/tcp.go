@@ -34,12 +34,12 @@ var tcpSocket = fileKind{
 func (c *Check) mustBind(local netip.AddrPort, err error) {
 	switch {
 	case errors.Is(err, unix.EADDRINUSE):
-		c.Block(migrate.CodeAddressTaken, "end what uses the port there (without SO_REUSEADDR a closed connection does, for a minute), or choose another host", "a socket of the process is bound to %v, which is in use there", local)
+		c.Block(migrate.CodeAddressTaken, "free the port on the destination (without SO_REUSEADDR, a closed connection holds it for a minute), or choose another host", "a socket is bound to %v, which is in use on the destination", local)
 	case errors.Is(err, unix.EADDRNOTAVAIL):
-		c.Block(migrate.CodeAddressMissing, "bind it to no particular address, or to a service address (migratectl address), or choose a host that has this one",
-			"a socket of the process is bound to, or connected from, %v, an address that the host does not have", local)
+		c.Block(migrate.CodeAddressMissing, "bind the program to the wildcard address or to a service address (migratectl address add), or choose a host that has this address",
+			"a socket has the local address %v, which the destination does not have", local)
 	case err != nil:
-		c.Block(migrate.CodeDescriptor, "choose another host", "a socket of the process that is bound to %v cannot be made there: %v", local, err)
+		c.Block(migrate.CodeDescriptor, "choose another host", "cannot create a socket bound to %v on the destination: %v", local, err)
 	}
 }
 
@@ -57,7 +57,7 @@ func checkCongestionControl(c *Check) {
 			}
 			tried[name] = true
 			if err := canControl(name); err != nil {
-				c.Block(migrate.CodeDescriptor, "load it there (modprobe tcp_"+name+"), or choose another host", "a TCP socket of the process has the congestion control %s, which the host does not have: %v", name, err)
+				c.Block(migrate.CodeDescriptor, "load the module on the destination (modprobe tcp_"+name+"), or choose another host", "a TCP socket uses congestion control %s, which the destination does not have: %v", name, err)
 			}
 		}
 	}
@@ -84,7 +84,7 @@ func (c *Check) mustComeBy(local netip.Addr, device string) bool {
 	if device == "" {
 		return true
 	}
-	what := fmt.Sprintf("a socket of the process at %v, bound to it,", local)
+	what := fmt.Sprintf("a socket at %v (SO_BINDTODEVICE)", local)
 	if !c.mustHaveDevices(what, []string{device}) {
 		return false
 	}
@@ -93,10 +93,10 @@ func (c *Check) mustComeBy(local netip.Addr, device string) bool {
 	}
 	by, err := deviceOf(local)
 	if err == nil && by.Name != device {
-		err = fmt.Errorf("that is %s", by.Name)
+		err = fmt.Errorf("the destination uses %s", by.Name)
 	}
 	if err != nil {
-		c.Block(migrate.CodeDescriptor, "choose another host", "a socket of the process is bound to the network device %s, which is not there the one for its address, %v: %v", device, local, err)
+		c.Block(migrate.CodeDescriptor, "choose another host", "a socket is bound to network interface %s, which is not the destination's interface for %v: %v", device, local, err)
 	}
 	return err == nil
 }
@@ -119,7 +119,7 @@ func deviceOf(a netip.Addr) (*net.Interface, error) {
 func deviceToward(there netip.Addr) (*net.Interface, error) {
 	routes, err := netlink.RouteGet(there.Unmap().AsSlice())
 	if err != nil || len(routes) == 0 {
-		return nil, fmt.Errorf("looking for the way to %v: %w", there, err)
+		return nil, fmt.Errorf("looking up the route to %v: %w", there, err)
 	}
 	return net.InterfaceByIndex(routes[0].LinkIndex)
 }
@@ -178,28 +178,28 @@ func dumpTCP(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(wha
 	s, waiting, err := tcprepair.Look(fd)
 	switch {
 	case errors.Is(err, tcprepair.ErrConnecting) && !d.Inspect: // it passes
-		return fmt.Errorf("%w: %v is a socket that is just connecting", ErrTryAgain, o)
+		return fmt.Errorf("%w: %v is still connecting", ErrTryAgain, o)
 	case errors.Is(err, tcprepair.ErrConnecting):
-		d.Warn(migrate.CodeDescriptor, "nothing has to be done if its peer answers", "%v is just connecting: the freeze is tried again while one is", o)
+		d.Warn(migrate.CodeDescriptor, "no action needed if the peer responds", "%v is still connecting; the freeze will be retried", o)
 		f.Kind, f.Path = image.FileDevice, os.DevNull // so that reading can go on
 		return nil
 	case errors.Is(err, tcprepair.ErrUnsupported):
-		refuse(err.Error(), "close it before the move")
+		refuse(err.Error(), "make the program close it before the migration")
 		return nil
 	case err != nil:
 		return fmt.Errorf("reading a TCP socket: %w", err)
 	case d.Checkpoint: // what it has with others stays here
 	case s.Ended && s.Local.Port() == 0:
-		refuse("a TCP socket that was shut down without ever having had a connection", "close it before the move")
+		refuse("a TCP socket that was shut down without ever being connected", "make the program close it before the migration")
 		return nil
 	case s.Ended && !d.isAlong(s.Local.Addr()) && !s.Local.Addr().Unmap().IsLoopback():
-		d.Warn(migrate.CodeDegraded, "nothing has to be done", "%v had a connection at %v, which has ended: its address is %v there", o, s.Local, atLoopback(*s).Local)
+		d.Warn(migrate.CodeDegraded, "no action needed", "%v is a closed connection at %v; its local address will be %v on the destination", o, s.Local, atLoopback(*s).Local)
 	case waiting > 0 && d.Inspect && CanFillListeners() != nil:
-		d.Block(migrate.CodeDescriptor, "try again when the program has accepted them, or have Linux 6.8 or later", "%d connections wait in %v, which listens at %v: %v", waiting, o, s.Local, CanFillListeners())
+		d.Block(migrate.CodeDescriptor, "try again after the program has accepted them, or upgrade to Linux 6.8 or later", "%d connections are in the accept queue of %v, listening on %v: %v", waiting, o, s.Local, CanFillListeners())
 	case waiting > 0 && o.in != nil, waiting > s.Backlog+1 && !d.Inspect: // nobody could hand them over, or there would be no room
-		return fmt.Errorf("%w: %d connections wait for the process to accept them, at %v, in %v", ErrTryAgain, waiting, s.Local, o)
+		return fmt.Errorf("%w: %d connections are in the accept queue of %v (%v)", ErrTryAgain, waiting, s.Local, o)
 	case waiting > 0 && d.Inspect && !d.canWait(s.Local.Addr()): // they may have been accepted by the time of the freeze
-		d.Warn(migrate.CodeDescriptor, "let the program accept them first", "%d connections wait in %v, which listens at %v", waiting, o, s.Local)
+		d.Warn(migrate.CodeDescriptor, "wait for the program to accept them", "%d connections are in the accept queue of %v, listening on %v", waiting, o, s.Local)
 	}
 	f.Kind, f.TCP = image.FileTCP, s
 	return nil
@@ -213,7 +213,7 @@ func (d *TreeDump) isElsewhere(fd int, what string, refuse func(what, hint strin
 	}
 	ours, err := d.isOwnNetwork(network)
 	if err == nil && !ours {
-		refuse(what+" of another network namespace", "close it before the move")
+		refuse(what+" in another network namespace", "make the program close it before the migration")
 	}
 	return !ours, err
 }
@@ -237,7 +237,7 @@ func (d *TreeDump) isOwnNetwork(network uint64) (bool, error) {
 func networkOf(fd int) (uint64, error) {
 	cookie, err := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_NETNS_COOKIE)
 	if err != nil {
-		return 0, fmt.Errorf("asking for a socket's network: %w", err)
+		return 0, fmt.Errorf("reading the socket's network namespace: %w", err)
 	}
 	return cookie, nil
 }

@@ -44,12 +44,12 @@ var terminalFile = fileKind{
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("asking whether it is exclusive: %w", err)
+			return fmt.Errorf("reading the terminal's exclusive mode: %w", err)
 		}
 		f.Exclusive, f.Master = exclusive != 0, o.st.Rdev == ptmx
 		device, err := unix.IoctlGetInt(fd, unix.TIOCGDEV)
 		if err != nil {
-			return fmt.Errorf("asking for its number: %w", err)
+			return fmt.Errorf("reading the terminal's device number: %w", err)
 		}
 		number := int(unix.Minor(uint64(device)))
 		if unix.Major(uint64(device)) != slaveMajor { // a console, or a serial line
@@ -74,7 +74,7 @@ var terminalFile = fileKind{
 	check: func(c *Check, f *image.File) {
 		path := slavePath(c.Image.Terminals[f.Terminal].Number)
 		if _, err := os.Stat(path); err == nil && f.Master {
-			c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "close that one first", "terminal %s has another number there, where somebody has one of that name", path)
+			c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "close that terminal on the destination", "terminal %s is in use on the destination, so the migrated terminal would get a different number", path)
 		}
 	},
 	open: func(r *TreeRestore, f *image.File) (int, error) {
@@ -103,12 +103,12 @@ func slavePath(number int) string { return fmt.Sprintf("/dev/pts/%d", number) }
 // dumpTerminal reads a pair by its master.
 func (d *ProcessDump) dumpTerminal(o *openFile, fd int, t *image.Terminal) error {
 	if d.readers.Terminals == nil {
-		d.Block(migrate.CodeDescriptor, "close it before the move, or start a kernel with BTF", "%v is a terminal, whose content this kernel does not show", o)
+		d.Block(migrate.CodeDescriptor, "make the program close it, or use a kernel with BTF (CONFIG_DEBUG_INFO_BTF)", "%v is a terminal whose buffers cannot be read on this kernel", o)
 		return nil
 	}
 	var st unix.Stat_t
 	if err := unix.Stat(slavePath(t.Number), &st); err != nil {
-		d.Block(migrate.CodeFileGone, "see that /dev/pts of this host is mounted there", "%v is a terminal whose other end, %s, cannot be found", o, slavePath(t.Number))
+		d.Block(migrate.CodeFileGone, "run the program and the agent with the same /dev/pts mount", "%v is a pseudoterminal master whose slave, %s, cannot be found", o, slavePath(t.Number))
 		return nil
 	}
 	t.Mode, t.UID, t.GID = st.Mode&0o7777, st.Uid, st.Gid
@@ -117,7 +117,7 @@ func (d *ProcessDump) dumpTerminal(o *openFile, fd int, t *image.Terminal) error
 		return fmt.Errorf("reading its settings: %w", err)
 	}
 	if settings.Line != 0 { // N_TTY
-		d.Block(migrate.CodeDescriptor, "have the program set the usual one (TIOCSETD)", "%v is a terminal with line discipline %d", o, settings.Line)
+		d.Block(migrate.CodeDescriptor, "make the program switch back to N_TTY (TIOCSETD)", "%v is a terminal with line discipline %d", o, settings.Line)
 	}
 	t.Settings = image.TerminalSettings{
 		Input: settings.Iflag, Output: settings.Oflag, Control: settings.Cflag, Local: settings.Lflag,
@@ -139,7 +139,7 @@ func (d *ProcessDump) dumpTerminal(o *openFile, fd int, t *image.Terminal) error
 		return err
 	}
 	if told, err := tells(fd, unix.POLLPRI); err != nil || told && !d.Inspect {
-		return errors.Join(err, fmt.Errorf("%w: the program has not read yet what has become of %s (TIOCPKT, %v)", ErrTryAgain, slavePath(t.Number), o))
+		return errors.Join(err, fmt.Errorf("%w: the program has an unread status change for %s (TIOCPKT, %v)", ErrTryAgain, slavePath(t.Number), o))
 	}
 	// Only who has it as controlling terminal may ask by the slave. It fails if nobody has.
 	t.Session, _ = unix.IoctlGetInt(fd, unix.TIOCGSID)
@@ -170,20 +170,20 @@ func (d *TreeDump) checkTerminals() {
 		}
 		d.sharing.checkHolders(d.Findings, o, f)
 		if f.Path != "" && !slices.ContainsFunc(d.image.Processes, func(p image.Process) bool { return controls(&p, number) }) {
-			d.Warn(migrate.CodeDegraded, "", "%v, %s, will be called %s: no process has it as controlling terminal any more", o, f.Path, slavePath(number))
+			d.Warn(migrate.CodeDegraded, "", "%v (%s) will appear as %s, because it is no longer the controlling terminal of any process", o, f.Path, slavePath(number))
 		}
 	}
 	for number, o := range d.masters {
 		t, path := &d.image.Terminals[d.image.Files[o.index].Terminal], slavePath(number)
 		if t.Session != 0 && memberOf(d.image, t.Session) == nil {
-			d.Block(migrate.CodeOutsideEnd, "end it first", "%s, the other end of %v, is the controlling terminal of session %d", path, o, t.Session)
+			d.Block(migrate.CodeOutsideEnd, "stop the processes outside the tree that use this terminal", "%s, the slave of %v, is the controlling terminal of session %d, which is outside the tree", path, o, t.Session)
 		}
 		var st unix.Stat_t
 		if d.sharing == nil || unix.Stat(path, &st) != nil {
 			continue
 		}
 		if others := d.sharing.fds[path]; slices.ContainsFunc(others, func(h holder) bool { return h.holds(&st) }) {
-			d.Block(migrate.CodeOutsideEnd, "end it first", "process %d has %s open, the other end of %v", others[0].pid, path, o)
+			d.Block(migrate.CodeOutsideEnd, "stop the processes outside the tree that use this terminal", "process %d, outside the tree, has %s open, the slave of %v", others[0].pid, path, o)
 		}
 	}
 }
@@ -209,7 +209,7 @@ var controllingTerminal = processKind{
 			}
 			err = onTerminal(r.Ctx, r.Shell, ends.slave, unix.TIOCSPGRP, int32(r.Shell.Inner(t.Foreground)))
 			if err != nil && !errors.Is(err, unix.ESRCH) { // nobody is in it any more
-				return fmt.Errorf("putting process group %d into the foreground: %w", t.Foreground, err)
+				return fmt.Errorf("setting foreground process group %d: %w", t.Foreground, err)
 			}
 		}
 		return nil
@@ -246,7 +246,7 @@ func (t Terminals) Control(ctx context.Context, shell *parasite.Process, device 
 	if _, ok := t[number]; !ok {
 		master, _, err := newTerminal(number)
 		if err != nil {
-			return fmt.Errorf("making terminal %d: %w", number, err)
+			return fmt.Errorf("creating terminal %d: %w", number, err)
 		}
 		slave, err := openSlave(master, unix.O_RDWR|unix.O_NONBLOCK)
 		if err != nil {
@@ -255,7 +255,7 @@ func (t Terminals) Control(ctx context.Context, shell *parasite.Process, device 
 		t[number] = terminalEnds{master, slave}
 	}
 	if err := onTerminal(ctx, shell, t[number].slave, unix.TIOCSCTTY, 0); err != nil {
-		return fmt.Errorf("making terminal %d that of session %d: %w", number, shell.PID(), err)
+		return fmt.Errorf("making terminal %d the controlling terminal of session %d: %w", number, shell.PID(), err)
 	}
 	return nil
 }
@@ -264,7 +264,7 @@ func (t Terminals) Control(ctx context.Context, shell *parasite.Process, device 
 func (t Terminals) Leave(ctx context.Context, shell *parasite.Process, device int) error {
 	err := onTerminal(ctx, shell, t[int(unix.Minor(uint64(device)))].slave, unix.TIOCNOTTY, 0)
 	if err != nil && !errors.Is(err, unix.ENOTTY) { // it went with who led the session
-		return fmt.Errorf("leaving a controlling terminal: %w", err)
+		return fmt.Errorf("detaching from the controlling terminal: %w", err)
 	}
 	return forget(ctx, shell, unix.SIGHUP, unix.SIGCONT)
 }
@@ -293,7 +293,7 @@ func (r *TreeRestore) terminal(index image.Index) (terminalEnds, error) {
 	if !there {
 		master, _, err := newTerminal(t.Number)
 		if err != nil {
-			return terminalEnds{}, fmt.Errorf("making terminal %d: %w", t.Number, err)
+			return terminalEnds{}, fmt.Errorf("creating terminal %d: %w", t.Number, err)
 		}
 		ends = terminalEnds{master, -1}
 		// Once a slave was open, the master is told that nobody has it.
@@ -315,7 +315,7 @@ func (r *TreeRestore) terminal(index image.Index) (terminalEnds, error) {
 		return ends, err
 	}
 	if err := fillTerminal(ends, t); err != nil {
-		return ends, fmt.Errorf("filling terminal %d: %w", t.Number, err)
+		return ends, fmt.Errorf("restoring the buffers of terminal %d: %w", t.Number, err)
 	}
 	size := unix.Winsize{Row: t.Rows, Col: t.Columns, Xpixel: t.Width, Ypixel: t.Height}
 	return ends, errors.Join(
@@ -362,7 +362,7 @@ func openSlave(master, flags int) (int, error) {
 	defer syscall.ForkLock.RUnlock()
 	fd, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(master), unix.TIOCGPTPEER, uintptr(flags|unix.O_NOCTTY))
 	if errno != 0 {
-		return -1, fmt.Errorf("opening the other end of a terminal: %w", errno)
+		return -1, fmt.Errorf("opening a pseudoterminal slave: %w", errno)
 	}
 	unix.CloseOnExec(int(fd))
 	return int(fd), nil
@@ -450,7 +450,7 @@ func typeLines(slave int, t *image.Terminal, plain unix.Termios, set func(*unix.
 // typeIn puts a character into what one end has to read.
 func typeIn(fd int, c byte) error {
 	if err := ioctlSet(fd, unix.TIOCSTI, &c); err != nil {
-		return fmt.Errorf("typing a character: %w", err)
+		return fmt.Errorf("injecting terminal input (TIOCSTI): %w", err)
 	}
 	return nil
 }
@@ -467,7 +467,7 @@ func writeAll(fd int, b []byte) error {
 		}
 		n, err := unix.Write(fd, b[written:end])
 		if err != nil {
-			return fmt.Errorf("writing %d bytes more: %w", len(b)-written, err)
+			return fmt.Errorf("writing the remaining %d bytes: %w", len(b)-written, err)
 		}
 		written += n
 	}

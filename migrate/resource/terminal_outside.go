@@ -24,7 +24,7 @@ import (
 //
 // It is nobody's controlling terminal there.
 
-const withoutTerminal = "start it with its standard streams in files, or detached from the terminal"
+const withoutTerminal = "start the program with setsid and with its standard streams redirected to files"
 
 // outsideTerminals are the devices of the controlling terminals of running processes whose masters none of them has.
 func outsideTerminals(pids []int) map[int]bool {
@@ -65,7 +65,7 @@ func (d *TreeDump) settleTerminals() error {
 			case !d.streams.letsGo():
 				d.Block(migrate.CodeDescriptor, d.streams.hint(), "%v is %s, a terminal of another process", o, o.link)
 			case o.st.Rdev == ownTerminal && d.streams.Stdio == migrate.StdioRelay:
-				d.Block(migrate.CodeDescriptor, moveTheTerminal, "%v is %s, by which the program controls a terminal of another process", o, o.link)
+				d.Block(migrate.CodeDescriptor, moveTheTerminal, "%v is %s, through which the program controls a terminal of another process", o, o.link)
 			default:
 				slaves = append(slaves, o)
 			}
@@ -83,7 +83,7 @@ func (d *TreeDump) settleTerminals() error {
 			return d.masters[t.Number] != nil && t.Session == p.SID && controls(p, t.Number)
 		}):
 		case d.streams.letsGo():
-			d.Warn(migrate.CodeLost, "", "process %d has no controlling terminal any more there", p.PID)
+			d.Warn(migrate.CodeLost, "", "process %d will lose its controlling terminal", p.PID)
 			p.TTY = 0
 		default:
 			d.Block(migrate.CodeProcessState, d.streams.hint(), "process %d has a controlling terminal", p.PID)
@@ -92,7 +92,7 @@ func (d *TreeDump) settleTerminals() error {
 	return nil
 }
 
-const moveTheTerminal = "run it in tmux and move that, or have a log there instead (--stdio detach)"
+const moveTheTerminal = "run the program in tmux and migrate the tmux server, or use --stdio detach to write output to a log file"
 
 // replaceTerminal puts two pipes in the place of a terminal, of which the tree has these descriptions. One description is
 // all three standard streams as a rule, so its number tells what a descriptor is for.
@@ -139,18 +139,18 @@ func (d *TreeDump) replaceTerminal(number int, slaves []*openFile) error {
 			}
 			place, pipe := Place{PID: p.PID, FD: at.FD}, &d.image.Pipes[pipes[u.input]]
 			if at.FD > unix.Stderr && d.image.Files[u.slave].Flags&unix.O_ACCMODE == unix.O_RDWR {
-				d.Warn(migrate.CodeDegraded, "", "%v, %s, can only be written there", place, slavePath(number))
+				d.Warn(migrate.CodeDegraded, "", "%v (%s) will be write-only on the destination", place, slavePath(number))
 			}
 			switch {
 			case pipe.Relay != nil:
 			// Whether what is typed is meant for the tree only who stands in for it can tell.
 			case u.input && (!relayed || p != first || !controls(first, number) || !canStandIn(first)):
-				d.Warn(migrate.CodeDegraded, "", "%v, %s, has nothing more to read there", place, slavePath(number))
+				d.Warn(migrate.CodeDegraded, "", "%v (%s) will receive no more input on the destination", place, slavePath(number))
 			case relayed:
 				if err := d.leave(pipe, place, u.input); err != nil {
 					return err
 				}
-				d.Warn(migrate.CodeRelayed, "--stdio detach has a log instead", "%v, terminal %s, is a pipe there: the agents relay it, as long as both hosts run", place, slavePath(number))
+				d.Warn(migrate.CodeRelayed, "use --stdio detach to write output to a log file instead", "%v (terminal %s) becomes a pipe on the destination; the agents relay it for as long as both hosts are up", place, slavePath(number))
 			}
 		}
 	}
@@ -183,7 +183,7 @@ func (d *TreeDump) checkLines(o *openFile) error {
 	defer unix.Close(fd)
 	settings, err := unix.IoctlGetTermios(fd, unix.TCGETS)
 	if err == nil && settings.Lflag&unix.ICANON == 0 {
-		d.Degrade(d.AllowDegraded, migrate.CodeDegraded, moveTheTerminal, "%v is %s, a terminal of another process that the program reads key by key, and could not control any more", o, o.link)
+		d.Degrade(d.AllowDegraded, migrate.CodeDegraded, moveTheTerminal, "%v is %s, a terminal of another process that the program uses in raw mode and could no longer control", o, o.link)
 	}
 	return err
 }

@@ -38,7 +38,7 @@ func (a *Arrival) Adopt() (lost []error) {
 	errs := make([]error, len(all))
 	_ = inParallel(len(all), func(i int) error { // has nothing to tell
 		if err := restorer.RestoreClosed(all[i]); err != nil && !errors.Is(err, tcprepair.ErrConnected) {
-			errs[i] = fmt.Errorf("the connection of %v and %v, which the process had closed: %w", all[i].Local, all[i].Remote, err)
+			errs[i] = fmt.Errorf("the closed connection between %v and %v: %w", all[i].Local, all[i].Remote, err)
 		}
 		return nil
 	})
@@ -55,16 +55,16 @@ func (a *Arrival) Remember() (lost []error) {
 	w := a.TimeWaits
 	a.TimeWaits = image.TimeWaits{}
 	if w.Failed != "" {
-		lost = append(lost, fmt.Errorf("connections that have ended are not remembered here: %s", w.Failed))
+		lost = append(lost, fmt.Errorf("TIME-WAIT sockets were not restored: %s", w.Failed))
 	}
 	if w.Others > 0 {
-		lost = append(lost, fmt.Errorf("%d connections that have ended are not remembered here: they are beyond the first %d, or signed by TCP-AO", w.Others, image.MaxTimeWaits))
+		lost = append(lost, fmt.Errorf("%d TIME-WAIT sockets were not restored: they exceed the limit of %d or use TCP-AO", w.Others, image.MaxTimeWaits))
 	}
 	if len(w.All) == 0 {
 		return lost
 	}
 	if failed, err := remember(w.All, time.Now().Add(rememberFor)); failed > 0 {
-		lost = append(lost, fmt.Errorf("%d connections that have ended are not remembered here: %w", failed, err))
+		lost = append(lost, fmt.Errorf("%d TIME-WAIT sockets were not restored: %w", failed, err))
 	}
 	return lost
 }
@@ -77,7 +77,7 @@ func remember(all []tcprepair.TimeWait, until time.Time) (failed int, why error)
 	}
 	var mu sync.Mutex
 	_ = inParallel(len(all), func(i int) error { // has nothing to tell
-		err := errors.New("it takes too long")
+		err := errors.New("timed out")
 		// The peer may say something in between.
 		for try := 0; try < 2 && err != nil && !errors.Is(err, tcprepair.ErrConnected) && time.Now().Before(until); try++ {
 			err = restorer.RestoreTimeWait(&all[i])

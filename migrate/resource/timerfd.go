@@ -26,7 +26,7 @@ var timerFile = fileKind{
 			d.disarmed = append(d.disarmed, o)
 		} else if t.Flags&unix.TFD_TIMER_CANCEL_ON_SET != 0 && t.Ticks > 0 && t.Value > 0 && t.Interval == 0 && !d.Inspect {
 			// It has not expired, so this is how the kernel says that the clock was set. It does not say it twice.
-			return fmt.Errorf("%w: the program has not read yet that the clock was set (%v)", ErrTryAgain, o)
+			return fmt.Errorf("%w: the program has an unread clock change notification (%v)", ErrTryAgain, o)
 		}
 		return nil
 	},
@@ -102,7 +102,7 @@ func (d *TreeDump) readTimerFD(fd int, look func() (*procfs.FDInfo, error)) (*im
 			return err
 		})
 		if err != nil {
-			return nil, fmt.Errorf("asking for its time: %w", err)
+			return nil, fmt.Errorf("reading its remaining time: %w", err)
 		}
 		t, err := ticksOf(look)
 		if err != nil {

@@ -74,13 +74,13 @@ func dumpPOSIXTimers(d *ProcessDump) error {
 	for _, p := range all {
 		t := image.Timer{ID: p.ID, Clock: p.Clock, Notify: p.Notify, Signal: p.Signal, SigVal: p.SigVal, Thread: p.Thread}
 		if t.Clock < 0 && clockOwner(t.Clock) != 0 && !d.knowsThread(clockOwner(t.Clock)) {
-			d.Block(migrate.CodeOutsideEnd, "have the program delete it first", "timer %d of process %d runs on the processor time of process %d", t.ID, d.Proc.PID, clockOwner(t.Clock))
+			d.Block(migrate.CodeOutsideEnd, "make the program delete the timer first", "timer %d of process %d uses the CPU clock of process %d, which is outside the tree", t.ID, d.Proc.PID, clockOwner(t.Clock))
 		}
 		if t.Notify&sigevThreadID != 0 && !hasThread(d.Process, t.Thread) { // it has exited: nobody is told
 			t.Notify, t.Thread = sigevNone, 0
 		}
 		if countsMaker(&t) && t.Notify&sigevThreadID == 0 && len(d.Process.Threads) > 1 {
-			d.Warn(migrate.CodeDegraded, "", "timer %d of process %d counts the processor time of a thread that the kernel does not name: there it is thread %d", t.ID, d.Proc.PID, d.first())
+			d.Warn(migrate.CodeDegraded, "", "timer %d of process %d uses the CPU clock of an unidentified thread; it will use that of thread %d on the destination", t.ID, d.Proc.PID, d.first())
 		}
 		if d.Inspect {
 			d.warnMissed(t.ID)
@@ -146,7 +146,7 @@ func (d *ProcessDump) warnMissed(id int) {
 	missed := b.Call(unix.SYS_TIMER_GETOVERRUN, uintptr(id))
 	d.then(func() error {
 		if n, err := b.Result(missed); d.hasSignalled(id) || err == nil && n > 0 {
-			d.Warn(migrate.CodeRecreated, "nothing has to be done", "how often timer %d of process %d has expired beside its last signal (timer_getoverrun(2)) is counted anew", id, d.Proc.PID)
+			d.Warn(migrate.CodeRecreated, "no action needed", "the overrun count of timer %d of process %d (timer_getoverrun(2)) will be reset", id, d.Proc.PID)
 		}
 		return nil
 	})
@@ -243,7 +243,7 @@ func createTimersInTurn(r *ProcessRestore) error {
 	next := 0
 	for _, t := range r.Process.Timers {
 		if t.ID > most {
-			return fmt.Errorf("timer %d: this kernel can only count up to its id: %w", t.ID, errors.ErrUnsupported)
+			return fmt.Errorf("timer %d: the ID is too high for a kernel that only assigns timer IDs sequentially: %w", t.ID, errors.ErrUnsupported)
 		}
 		for ; next <= t.ID; next++ {
 			b := r.timerMaker(&t).Batch(r.Ctx)
@@ -261,7 +261,7 @@ func createTimersInTurn(r *ProcessRestore) error {
 				return fmt.Errorf("timer %d: %w", t.ID, err)
 			}
 			if id != next {
-				return fmt.Errorf("timer %d: this kernel gave out id %d instead of %d", t.ID, id, next)
+				return fmt.Errorf("timer %d: the kernel assigned ID %d instead of %d", t.ID, id, next)
 			}
 		}
 	}

@@ -138,7 +138,7 @@ func (r *TreeRestore) Processes(ctx context.Context, shells []*parasite.Process)
 // makeCommon makes what does not belong to one process, while all have all privileges.
 func (r *TreeRestore) makeCommon(ctx context.Context) error {
 	if err := r.makeEnded(ctx); err != nil {
-		return fmt.Errorf("making children that have ended: %w", err)
+		return fmt.Errorf("recreating zombie children: %w", err)
 	}
 	if err := errors.Join(r.joinGroups(ctx), r.countOn()); err != nil {
 		return err
@@ -190,13 +190,13 @@ func (r *ProcessRestore) finish() error {
 		return fmt.Errorf("setting the timers of process %d: %w", r.Process.PID, err)
 	}
 	if err := r.resumeWaits(passed); err != nil {
-		return fmt.Errorf("resuming what process %d waits in: %w", r.Process.PID, err)
+		return fmt.Errorf("resuming the interrupted system calls of process %d: %w", r.Process.PID, err)
 	}
 	if err := r.settleTraps(); err != nil {
 		return err
 	}
 	if err := r.enterStrict(); err != nil {
-		return fmt.Errorf("entering strict mode: %w", err)
+		return fmt.Errorf("entering seccomp strict mode: %w", err)
 	}
 	if r.Process.JobStopped {
 		if err := unix.Kill(r.Process.PID, unix.SIGSTOP); err != nil {
@@ -225,7 +225,7 @@ func (r *ProcessRestore) putThread(t *image.Thread, thread *parasite.Thread) err
 		return err
 	}
 	if len(t.XState) > len(own) {
-		return fmt.Errorf("vector state of %d bytes, this processor has %d", len(t.XState), len(own))
+		return fmt.Errorf("the XSAVE state is %d bytes, but this CPU supports %d", len(t.XState), len(own))
 	}
 	// The format is the standard one, in which every component has its place:
 	// what this processor has more stays in its initial state.
@@ -248,7 +248,7 @@ func (r *ProcessRestore) putThread(t *image.Thread, thread *parasite.Thread) err
 	}
 	if t.Scheduling.Policy == unix.SCHED_DEADLINE {
 		if err := setPolicy(t); err != nil {
-			return fmt.Errorf("reserving processor time (SCHED_DEADLINE): %w", err)
+			return fmt.Errorf("reserving CPU time (SCHED_DEADLINE): %w", err)
 		}
 	}
 	return thread.SetSignalMask(t.SignalMask)

@@ -23,7 +23,7 @@ var udpSocket = fileKind{
 			c.mustBind(f.UDP.Local, udp.CanBind(f.UDP, comesAlong(c.Image, f)))
 			c.mustBeAlone(f.UDP.Local, f.UDP.Options, netlink.SocketDiagUDP)
 		}
-		c.mustHaveDevices(fmt.Sprintf("a UDP socket of the process, at %v,", f.UDP.Local), devicesOf(f.UDP.Devices, f.UDP.Memberships))
+		c.mustHaveDevices(fmt.Sprintf("a UDP socket at %v", f.UDP.Local), devicesOf(f.UDP.Devices, f.UDP.Memberships))
 	},
 	open: (*TreeRestore).openSocket,
 }
@@ -48,7 +48,7 @@ func (c *Check) mustHaveDevices(what string, names []string) (all bool) {
 	for _, name := range names {
 		if _, err := net.InterfaceByName(name); err != nil {
 			all = false
-			c.Block(migrate.CodeDescriptor, "choose a host that has it", "%s uses the network device %s, which the host does not have", what, name)
+			c.Block(migrate.CodeDescriptor, "choose a host that has this interface", "%s uses network interface %s, which the destination does not have", what, name)
 		}
 	}
 	return all
@@ -62,7 +62,7 @@ func dumpUDP(d *ProcessDump, f *image.File, fd int, refuse func(what, hint strin
 	s, err := udp.Look(fd)
 	switch {
 	case errors.Is(err, udp.ErrUnsupported):
-		refuse(err.Error(), "close it before the move")
+		refuse(err.Error(), "make the program close it before the migration")
 		return nil
 	case err != nil:
 		return fmt.Errorf("reading a UDP socket: %w", err)
@@ -89,8 +89,8 @@ func (d *TreeDump) letChoose(o *openFile, s *udp.Socket) {
 		return
 	}
 	if !at.Unmap().IsLoopback() && !d.Checkpoint {
-		d.Degrade(d.AllowDegraded, migrate.CodeAddressMissing, "have the program bind it to a service address (migratectl address)",
-			"%v is a UDP socket that is connected to %v from %v: it sends from the new host's address, and what comes to this one is lost", o, s.Remote, at)
+		d.Degrade(d.AllowDegraded, migrate.CodeAddressMissing, "make the program bind it to a service address (migratectl address add)",
+			"%v is a UDP socket connected to %v from %v: it would send from the destination's address and miss datagrams sent to the old one", o, s.Remote, at)
 	}
 	if at = netip.IPv4Unspecified(); s.IPv6 {
 		at = netip.IPv6Unspecified()
@@ -104,7 +104,7 @@ func (d *TreeDump) warnSharedPorts(m *image.Image) {
 	for i := range m.Files {
 		if s := m.Files[i].UDP; s != nil && s.Local.IsValid() && !s.Remote.IsValid() {
 			if hear[s.Local]++; hear[s.Local] == 2 {
-				d.Warn(migrate.CodeRecreated, "nothing has to be done", "several UDP sockets are at %v: what waits in one may wait in another there, which may get what comes, too", s.Local)
+				d.Warn(migrate.CodeRecreated, "no action needed", "several UDP sockets share %v; queued and future datagrams may be distributed differently among them", s.Local)
 			}
 		}
 	}
@@ -121,5 +121,5 @@ func sent(fd, held int, what string) error {
 		}
 		<-time.After(500 * time.Microsecond) // the network takes what was sent
 	}
-	return fmt.Errorf("%w: %s has sent what is not on its way: the process holds it back (UDP_CORK, MSG_MORE), or a device or a neighbour does not take it", ErrTryAgain, what)
+	return fmt.Errorf("%w: %s has unsent data, either corked (UDP_CORK, MSG_MORE) or waiting for the interface or neighbour resolution", ErrTryAgain, what)
 }

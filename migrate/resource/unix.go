@@ -28,7 +28,7 @@ var unixSocket = fileKind{
 	open: func(r *TreeRestore, f *image.File) (int, error) {
 		fd, ok := r.sockets[f.Socket]
 		if !ok {
-			return 0, errors.New("it was not made")
+			return 0, errors.New("the message queue was not created")
 		}
 		if err := setStatusFlags(fd, f.Flags); err != nil {
 			return 0, err
@@ -63,14 +63,14 @@ const soPassPIDFD = 76 // SO_PASSPIDFD (Linux 6.5)
 func dumpUnix(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(what, hint string)) error {
 	state, err := unixsock.Look(uint32(o.st.Ino))
 	if errors.Is(err, fs.ErrNotExist) {
-		refuse("a unix socket of another network namespace", "close it before the move")
+		refuse("a unix socket in another network namespace", "make the program close it before the migration")
 		return nil
 	}
 	if err != nil {
 		return err
 	}
 	if o.in != nil && (o.in.Passed != 0 || state.Status == unixsock.Listening || !state.HasPeer || state.Type == unix.SOCK_DGRAM && len(state.Name) > 0) {
-		refuse("a unix socket that no process has open, and no end of a connection", "let the program receive it first, or keep it open until it is received")
+		refuse("a unix socket that no process has open and that is not a plain connection endpoint", "try again after the program has received it, or make the sender keep it open until then")
 		return nil
 	}
 	s := image.Socket{
@@ -87,7 +87,7 @@ func dumpUnix(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(wh
 	if state.HasPeer && state.Peer == 0 && !datagrams && state.Shutdown != shutReceive|shutSend {
 		d.atLast(func() error {
 			if !d.waitsForTree(state.Inode) {
-				d.Block(migrate.CodeOutsideEnd, "close it before the move", "%v, %s, is a connection that its other end has not accepted yet", o, o.link)
+				d.Block(migrate.CodeOutsideEnd, "make the program close it before the migration", "%v (%s) is a connection that its peer has not accepted yet", o, o.link)
 			}
 			return nil
 		})
@@ -97,7 +97,7 @@ func dumpUnix(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(wh
 	passes := ok && passed != "0"
 	d.passing = d.passing || passes
 	if passes && d.Inspect {
-		d.Warn(migrate.CodeDescriptor, "let the program receive them first, should one of them be in the way", "%s descriptors are on their way in %v: what they are of is seen when the process stands still", passed, o)
+		d.Warn(migrate.CodeDescriptor, "if one of them blocks the migration, try again after the program has received it", "%s descriptors are in flight (SCM_RIGHTS) on %v; they can only be checked during the freeze", passed, o)
 	}
 	s.Backlog = int(state.Backlog)
 	if err := d.dumpUnixFile(&s, fd, connected && !datagrams); err != nil {
@@ -108,10 +108,10 @@ func dumpUnix(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(wh
 	}
 	filtered, err := hasFilter(fd)
 	if err != nil {
-		return fmt.Errorf("asking for its filter: %w", err)
+		return fmt.Errorf("reading its socket filter: %w", err)
 	}
 	if filtered {
-		d.Block(migrate.CodeDescriptor, "have the program detach it (SO_DETACH_FILTER)", "%v is a unix socket with a filter (%s)", o, o.link)
+		d.Block(migrate.CodeDescriptor, "make the program detach the filter (SO_DETACH_FILTER)", "%v is a unix socket with a filter (%s)", o, o.link)
 	}
 	if s.Options, err = readSocketOptions(fd, unixOptions); err != nil {
 		return err
@@ -125,7 +125,7 @@ func dumpUnix(d *ProcessDump, o *openFile, f *image.File, fd int, refuse func(wh
 
 // dumpExceptions looks for an error and for urgent data. Messages cannot be looked at without taking the error that is told before them.
 func (d *ProcessDump) dumpExceptions(o *openFile, s *image.Socket, fd int) error {
-	const hint = "try again when the program has read it"
+	const hint = "try again after the program has read from the socket"
 	ready, err := inet.Ready(fd, unix.POLLPRI)
 	if ready&unix.POLLPRI != 0 {
 		d.Block(migrate.CodeDescriptor, hint, "%v is a unix socket with urgent data (MSG_OOB)", o)
@@ -135,7 +135,7 @@ func (d *ProcessDump) dumpExceptions(o *openFile, s *image.Socket, fd int) error
 	}
 	waits, err := unix.IoctlGetInt(fd, unix.SIOCINQ)
 	if waits > 0 || !s.Ended || s.Type == unix.SOCK_DGRAM {
-		d.Block(migrate.CodeDescriptor, hint, "%v is a unix socket with an error ahead of its messages", o)
+		d.Block(migrate.CodeDescriptor, hint, "%v is a unix socket with a pending error", o)
 	}
 	return err
 }
@@ -163,13 +163,13 @@ func (d *TreeDump) connectUnix(o *openFile, state unixsock.State, index image.In
 	peer, inside := d.sockets[state.Peer]
 	switch {
 	case inside && peer.index == index:
-		d.Block(migrate.CodeDescriptor, "close it before the move", "%v, %s, is a unix socket that is connected to itself", o, o.link)
+		d.Block(migrate.CodeDescriptor, "make the program close it before the migration", "%v (%s) is a unix socket connected to itself", o, o.link)
 		return nil
 	case inside && peer.peer == state.Inode && !d.byName(index, peer.index):
 		s.Peer = peer.index
 		return nil
 	case inside && len(d.image.Sockets[peer.index].Name) == 0:
-		d.Block(migrate.CodeDescriptor, "close it before the move", "%v, %s, sends to a unix socket without a name, which does not send to it", o, o.link)
+		d.Block(migrate.CodeDescriptor, "make the program close it before the migration", "%v (%s) has a one-way connection to an unnamed unix socket", o, o.link)
 		return nil
 	case inside: // of datagrams alone
 		s.To = peer.index
@@ -227,26 +227,26 @@ func checkUnix(c *Check, f *image.File) {
 	s := &c.Image.Sockets[f.Socket]
 	if len(s.ToName) > 0 {
 		if err := tryUnix(s.Type, func(fd int) error { return unixsock.Connect(fd, s.ToName) }); err != nil {
-			c.Block(migrate.CodeFileMissing, "start what takes that there, or have the program find it closed: --syslog close", "a socket of the process sends to %s, to which there is no way there: %v", printable(s.ToName), err)
+			c.Block(migrate.CodeFileMissing, "start the service that listens on that socket on the destination, or use --syslog close to close the connection", "a socket sends to %s, which is unreachable on the destination: %v", printable(s.ToName), err)
 		}
 	}
 	name, err := stage(s, nil, c.Rights)
 	switch {
 	case errors.Is(err, rights.ErrNotHis):
-		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "the socket %s: %v there", s.File.Path, err)
+		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "unix socket %s on the destination: %v", s.File.Path, err)
 	case errors.Is(err, fs.ErrNotExist) && s.File != nil:
 		dir := &image.File{Kind: image.FileDirectory, Path: filepath.Dir(s.File.Path), Identity: &image.Identity{Mode: unix.S_IFDIR}}
-		c.lack(dir, migrate.CodeFileMissing, "make it there", "a socket of the process is at %s, and its directory is not there", s.File.Path)
+		c.lack(dir, migrate.CodeFileMissing, "create the directory on the destination", "the directory of unix socket %s does not exist on the destination", s.File.Path)
 	case err != nil:
-		c.Block(migrate.CodeDescriptor, "choose another host", "a socket of the process cannot be made there: %v", err)
+		c.Block(migrate.CodeDescriptor, "choose another host", "cannot create a unix socket on the destination: %v", err)
 	case s.File != nil:
 		c.checkUnixFile(s)
 	case isAbstract(s.Name):
 		err := tryUnix(s.Type, func(fd int) error { return name.Bind(fd, unixsock.Access{}) })
 		if errors.Is(err, unix.EADDRINUSE) {
-			c.Block(migrate.CodeAddressTaken, "end what uses it there, or choose another host", "a socket of the process has the abstract name %s, which is in use there", printable(s.Name))
+			c.Block(migrate.CodeAddressTaken, "stop the process that uses it on the destination, or choose another host", "the abstract socket name %s is in use on the destination", printable(s.Name))
 		} else if err != nil {
-			c.Block(migrate.CodeDescriptor, "choose another host", "a socket of the process cannot be made there: %v", err)
+			c.Block(migrate.CodeDescriptor, "choose another host", "cannot create a unix socket on the destination: %v", err)
 		}
 	}
 }
@@ -266,7 +266,7 @@ func (c *Check) checkUnixFile(s *image.Socket) {
 			return
 		}
 	}
-	c.Block(migrate.CodeAddressTaken, "end what uses it there, remove it, or choose another host", "a socket of the process is at %s, where there is something else", s.File.Path)
+	c.Block(migrate.CodeAddressTaken, "stop the process that uses the path on the destination and remove the file, or choose another host", "the unix socket path %s is in use on the destination", s.File.Path)
 }
 
 // inUse reports whether a socket has the file that is in the way. To connect to it would be
@@ -275,7 +275,7 @@ func (c *Check) checkUnixFile(s *image.Socket) {
 func inUse(s *image.Socket, info fs.FileInfo) (bool, error) {
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {
-		return false, errors.New("a file without an inode")
+		return false, errors.New("no inode information for the file")
 	}
 	all, err := unixsock.List()
 	if err != nil {
@@ -332,7 +332,7 @@ func (n *Name) withdraw() error {
 		return err
 	}
 	if _, err := os.Lstat(path); err != nil {
-		return fmt.Errorf("no socket is at %s there, nor for the process if the hosts share that", path)
+		return fmt.Errorf("the socket file %s is missing on the destination, and also on the source if the hosts share that file system", path)
 	}
 	return nil
 }

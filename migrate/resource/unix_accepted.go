@@ -89,7 +89,7 @@ func (d *TreeDump) noteAccepted(e *unixSocketFound) error {
 		}
 	}
 	if others > 0 {
-		d.Block(migrate.CodeDescriptor, "close it before the move", "%v, %s, is one of several connections with the abstract name %s, one of which was bound to it", e.file, e.file.link, printable(s.Name))
+		d.Block(migrate.CodeDescriptor, "make the program close it before the migration", "%v (%s) is one of several connections with the abstract name %s, one of which was explicitly bound to it", e.file, e.file.link, printable(s.Name))
 	}
 	return nil
 }
@@ -120,7 +120,7 @@ func (r *TreeRestore) makeOrphans() error {
 			continue
 		}
 		if err := r.makeOrphansOf(s); err != nil {
-			return fmt.Errorf("making connections of the unix socket %q: %w", s.Name, err)
+			return fmt.Errorf("recreating the connections of unix socket %q: %w", s.Name, err)
 		}
 	}
 	return nil
@@ -164,7 +164,7 @@ func (r *TreeRestore) makeListeners() error {
 			continue
 		}
 		if err := r.makeSocket(i); err != nil {
-			return fmt.Errorf("making the unix socket %q: %w", s.Name, err)
+			return fmt.Errorf("creating unix socket %q: %w", s.Name, err)
 		}
 	}
 	return nil

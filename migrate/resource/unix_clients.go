@@ -33,10 +33,10 @@ func (d *TreeDump) noteClients(e *unixSocketFound) error {
 	passed, _ := e.file.info.Value("scm_fds")
 	switch all := len(clients) == int(e.state.Waiting) && (passed == "" || passed == "0"); {
 	case !all && d.Inspect:
-		d.Warn(migrate.CodeDescriptor, "let the program accept them first", "%d connections wait in %v, which listens at %s", e.state.Waiting, e.file, printable(s.Name))
+		d.Warn(migrate.CodeDescriptor, "wait for the program to accept them", "%d connections are in the accept queue of %v, listening on %s", e.state.Waiting, e.file, printable(s.Name))
 		return nil
 	case !all:
-		return fmt.Errorf("%w: %d connections wait for process %d to accept them, at %s", ErrTryAgain, e.state.Waiting, e.file.pid, printable(s.Name))
+		return fmt.Errorf("%w: %d connections are in the accept queue of process %d at %s", ErrTryAgain, e.state.Waiting, e.file.pid, printable(s.Name))
 	}
 	s.Clients = clients
 	for i := range d.unixEnds {
@@ -72,7 +72,7 @@ func (r *TreeRestore) makeClients(listener int, s *image.Socket) error {
 			return err
 		}
 		if err := r.connect(peer{c.Client.PID, c.Client.UID, c.Client.GID}, client, listener, s.Name); err != nil {
-			return fmt.Errorf("connecting a client that waits: %w", err)
+			return fmt.Errorf("reconnecting a queued client: %w", err)
 		}
 	}
 	return nil
@@ -114,7 +114,7 @@ func drainClients(m *image.Image, queues *image.AcceptQueues) {
 		for _, c := range clients {
 			sent, err := acceptClient(places[i], places[c], &m.Sockets[c])
 			if err != nil {
-				queues.Lost = append(queues.Lost, fmt.Sprintf("what was sent to the unix socket %s before it was accepted: %v", printable(m.Sockets[i].Name), err))
+				queues.Lost = append(queues.Lost, fmt.Sprintf("data sent to unix socket %s before the connection was accepted: %v", printable(m.Sockets[i].Name), err))
 				break
 			}
 			queues.Sent = append(queues.Sent, image.SentAhead{Socket: c, Queue: sent})
@@ -144,7 +144,7 @@ func acceptClient(listener, client heldFile, s *image.Socket) (sent []image.Mess
 	defer closePassed(queue)
 	for _, a := range queue {
 		if len(a.passed) > 0 { // kernels before Linux 6.3 do not tell of them in time
-			return nil, errors.New("descriptors are on their way with it")
+			return nil, errors.New("the data includes in-flight descriptors (SCM_RIGHTS)")
 		}
 		sent = append(sent, a.Message)
 	}
@@ -163,7 +163,7 @@ func SendAhead(clients []AheadClient, all []image.SentAhead) (lost []error) {
 			err = errors.Join(sendAhead(own, &c, all), unix.Close(own))
 		}
 		if err != nil {
-			lost = append(lost, fmt.Errorf("a connection of the process with itself that waits to be accepted (%v): %w", c.Place, err))
+			lost = append(lost, fmt.Errorf("a queued connection within the process tree (%v): %w", c.Place, err))
 		}
 	}
 	return lost
@@ -172,7 +172,7 @@ func SendAhead(clients []AheadClient, all []image.SentAhead) (lost []error) {
 func sendAhead(fd int, c *AheadClient, all []image.SentAhead) error {
 	at := slices.IndexFunc(all, func(s image.SentAhead) bool { return s.Socket == c.Socket })
 	if at < 0 {
-		return errors.Join(errors.New("what was sent has not come"), unix.Shutdown(fd, unix.SHUT_RDWR))
+		return errors.Join(errors.New("its data was not received from the source"), unix.Shutdown(fd, unix.SHUT_RDWR))
 	}
 	room, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUF)
 	if err != nil {

@@ -38,26 +38,26 @@ func (d *TreeDump) connectOutside(e unixSocketFound) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	policy, hint := d.UnixSockets, "close it there first, or have the program find it closed: --unix-sockets close"
+	policy, hint := d.UnixSockets, "close the connection first, or use --unix-sockets close if the program can reconnect"
 	switch {
 	case isLogger(&other):
-		policy, hint = cmp.Or(d.Syslog, migrate.OutsideReconnect), "--syslog reconnect has it go on with the new host's"
+		policy, hint = cmp.Or(d.Syslog, migrate.OutsideReconnect), "use --syslog reconnect to connect it to the same socket on the destination"
 	case d.mayBePassed(e.state.Peer):
 		d.loose = append(d.loose, e)
 		return nil
 	}
 	s := &d.image.Sockets[e.index]
-	what := fmt.Sprintf("%v, %s, is connected to a socket of another process%s", e.file, e.file.link, d.ownerOf(e.state.Peer))
+	what := fmt.Sprintf("%v (%s) is connected to a socket of another process%s", e.file, e.file.link, d.ownerOf(e.state.Peer))
 	if name := cmp.Or(printable(other.Name), printable(s.Name)); name != "" {
-		what += " by " + name
+		what += " at " + name
 	}
 	switch policy {
 	case migrate.OutsideReconnect:
 		s.ToName = other.Name
-		d.Warn(migrate.CodeRecreated, "nothing has to be done", "%s: it is connected to who has that name on the new host", what)
+		d.Warn(migrate.CodeRecreated, "no action needed", "%s; it will be reconnected to the socket with that name on the destination", what)
 	case migrate.OutsideClose:
 		s.Ended = true
-		d.Warn(migrate.CodeLost, "", "%s: each finds the other's end closed, and what that sends in the freeze is lost", what)
+		d.Warn(migrate.CodeLost, "", "%s; the connection will be closed, and data that the peer sends during the freeze will be lost", what)
 	default:
 		d.Block(migrate.CodeOutsideEnd, hint, "%s", what)
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // errManyDescriptors says that not all descriptors that are on their way could be looked at.
-var errManyDescriptors = errors.New("more descriptors are on their way in it (SCM_RIGHTS) than the agent may have open")
+var errManyDescriptors = errors.New("the in-flight descriptors (SCM_RIGHTS) exceed the agent's open file limit; raise its RLIMIT_NOFILE")
 
 // arrived is a message as it is found in a queue, with descriptors of ours of what is on its
 // way with it.

@@ -37,7 +37,7 @@ func (r *TreeRestore) makeUnixSockets() error {
 			make, what = r.makeSocketPair, "pair"
 		}
 		if err := make(i); err != nil {
-			return fmt.Errorf("making the unix socket %q: %w", what, err)
+			return fmt.Errorf("creating unix socket %q: %w", what, err)
 		}
 	}
 	return nil
@@ -99,7 +99,7 @@ func (r *TreeRestore) connect(p peer, client, listener int, name []byte) error {
 	if !isAbstract(name) {
 		file, err := unix.IoctlRetInt(listener, unixsock.SIOCUNIXFILE)
 		if err != nil {
-			return fmt.Errorf("asking for its file: %w", err)
+			return fmt.Errorf("opening its socket file: %w", err)
 		}
 		defer unix.Close(file)
 		files, name = append(files, file), []byte("/proc/self/fd/2")
@@ -129,7 +129,7 @@ func (r *TreeRestore) fillUnixSockets() error {
 	for i := range r.Image.Sockets {
 		r.Rights.Vouch(r.Image.Sockets[i].Queue, tree)
 		if err := r.fillSocket(i); err != nil {
-			return fmt.Errorf("filling a unix socket: %w", err)
+			return fmt.Errorf("restoring the queue of a unix socket: %w", err)
 		}
 	}
 	// All queues are filled before any end is shut down or connected: others can send
@@ -313,7 +313,7 @@ func (r *TreeRestore) rightsOf(m *image.Message) ([]byte, error) {
 func sendWith(peer int, m *image.Message, control []byte) error {
 	n, err := transmit(peer, m.Data, control, unix.MSG_DONTWAIT)
 	if err != nil || n != len(m.Data) {
-		return fmt.Errorf("%d of %d bytes: %w", n, len(m.Data), err)
+		return fmt.Errorf("sent %d of %d bytes: %w", n, len(m.Data), err)
 	}
 	return nil
 }
@@ -352,7 +352,7 @@ func (r *TreeRestore) finishSocket(index image.Index) error {
 	var err error
 	switch {
 	case s.To != image.None && s.Type != unix.SOCK_DGRAM: // which could wait for ever
-		err = fmt.Errorf("one of type %d sends datagrams", s.Type)
+		err = fmt.Errorf("a socket of type %d cannot have a datagram destination", s.Type)
 	case s.To != image.None:
 		err = unixsock.ConnectTo(fd, r.sockets[s.To])
 	case len(s.ToName) > 0 && s.Type == unix.SOCK_DGRAM:

@@ -20,61 +20,61 @@ type unmovable struct {
 }
 
 const (
-	withoutTheRing   = "have the program do without it: many have a setting for that"
-	endThatProfiler  = "end the profiler, and begin anew on the new host"
-	loadThemThere    = "have the program unload what it has loaded, and load it on the new host"
-	moveTheMachine   = "move the virtual machine by its own means (of QEMU: migrate)"
-	withoutGraphics  = "have the program do without the graphics processor, or restart it on the new host"
-	withoutTheDevice = "have the program close it: the device stays here"
+	withoutTheRing   = "restart the program with io_uring disabled (for Node.js, set UV_USE_IO_URING=0)"
+	endThatProfiler  = "stop the profiler, and start it again after the migration"
+	loadThemThere    = "make the program unload its eBPF objects, and load them again after the migration"
+	moveTheMachine   = "use the hypervisor's own live migration (in QEMU: migrate)"
+	withoutGraphics  = "disable hardware acceleration in the program, or restart it on the destination"
+	withoutTheDevice = "make the program close it: devices cannot be migrated"
 )
 
 // unmovables are those that are known by name. The first one that fits counts. Those that are not among them cannot move
 // either, and are reported by what /proc says alone.
 var unmovables = []unmovable{
-	{"anon_inode:[io_uring]", "a ring of io_uring", withoutTheRing},
-	{"anon_inode:[userfaultfd]", "a userfaultfd, by which page faults are handled", "have the program close it"},
+	{"anon_inode:[io_uring]", "an io_uring instance", withoutTheRing},
+	{"anon_inode:[userfaultfd]", "a user-space page fault handler", "make the program close it before the migration"},
 	{"anon_inode:[perf_event]", "a performance counter (perf)", endThatProfiler},
 	{"anon_inode:bpf", "an eBPF program, map or link", loadThemThere},
 	{"anon_inode:btf", "eBPF type information", loadThemThere},
 	{"anon_inode:kvm", "a virtual machine (KVM)", moveTheMachine},
-	{"anon_inode:[vfio", "a device that the program drives itself (VFIO)", withoutTheDevice},
-	{"anon_inode:[landlock-ruleset]", "a set of Landlock's rules that is not in force yet", "try again when the program has begun to work"},
-	{"anon_inode:[fscontext]", "a file system that is being mounted", "try again when it is mounted"},
-	{"anon_inode:seccomp notify", "a supervisor of other processes' system calls (seccomp)", "end what it supervises first"},
-	{"anon_inode:sync_file", "a fence of a graphics processor", withoutGraphics},
-	{"/dmabuf:", "memory of a device (dma-buf)", withoutGraphics},
-	{"/secretmem", "memory that the kernel hides from everybody else (memfd_secret)", "have the program do without secret memory"},
+	{"anon_inode:[vfio", "a passthrough device (VFIO)", withoutTheDevice},
+	{"anon_inode:[landlock-ruleset]", "a Landlock ruleset that is not enforced yet", "try again after the program has finished starting"},
+	{"anon_inode:[fscontext]", "a file system that is being mounted", "try again after the mount has completed"},
+	{"anon_inode:seccomp notify", "a seccomp notification listener", "stop the supervised processes, and make the program close the listener"},
+	{"anon_inode:sync_file", "a GPU fence", withoutGraphics},
+	{"/dmabuf:", "device memory (dma-buf)", withoutGraphics},
+	{"/secretmem", "secret memory (memfd_secret)", "restart the program with memfd_secret disabled"},
 
-	{"/dev/kvm", "the door to virtual machines (KVM)", moveTheMachine},
-	{"/dev/vhost", "the door to a virtual machine's devices (vhost)", moveTheMachine},
-	{"/dev/vfio/", "a device that the program drives itself (VFIO)", withoutTheDevice},
-	{"/dev/iommu", "a device that the program drives itself (IOMMUFD)", withoutTheDevice},
-	{"/dev/dri/", "a graphics processor", withoutGraphics},
-	{"/dev/nvidia", "a graphics processor", withoutGraphics},
-	{"/dev/kfd", "a graphics processor", withoutGraphics},
+	{"/dev/kvm", "the hypervisor device (KVM)", moveTheMachine},
+	{"/dev/vhost", "a virtio back end (vhost)", moveTheMachine},
+	{"/dev/vfio/", "a passthrough device (VFIO)", withoutTheDevice},
+	{"/dev/iommu", "a passthrough device (IOMMUFD)", withoutTheDevice},
+	{"/dev/dri/", "a GPU", withoutGraphics},
+	{"/dev/nvidia", "a GPU", withoutGraphics},
+	{"/dev/kfd", "a GPU", withoutGraphics},
 	{"/dev/accel/", "an accelerator", withoutGraphics},
-	{"/dev/infiniband/", "an adapter for RDMA", "have the program use TCP instead"},
-	{"/dev/fuse", "a file system that the program serves (FUSE)", "unmount it first"},
-	{"/dev/net/tun", "a network device of the program's (TUN, TAP)", "have the program remove the device first"},
-	{"/dev/tap", "a network device of the program's (macvtap)", "have the program remove the device first"},
-	{"/dev/userfaultfd", "the door to userfaultfds", "have the program close it"},
-	{"/dev/kmsg", "the kernel's log of this host", "have the program close it, or start it on the new host"},
-	{"/dev/watchdog", "what resets this host when the program is gone", "leave the program where it is: each host has its own"},
+	{"/dev/infiniband/", "an RDMA adapter", "configure the program to use TCP instead"},
+	{"/dev/fuse", "a file system served by the program (FUSE)", "unmount the file system first"},
+	{"/dev/net/tun", "a virtual network interface (TUN, TAP)", "make the program remove the interface first"},
+	{"/dev/tap", "a virtual network interface (macvtap)", "make the program remove the interface first"},
+	{"/dev/userfaultfd", "the userfaultfd device", "make the program close it before the migration"},
+	{"/dev/kmsg", "the kernel log", "make the program close it, or restart the program on the destination"},
+	{"/dev/watchdog", "the host's watchdog", "do not migrate this program: each host needs its own watchdog daemon"},
 	{"/dev/snd/", "a sound card", withoutTheDevice},
-	{"/dev/video", "a camera, or a codec", withoutTheDevice},
-	{"/dev/input/", "a keyboard, a mouse or the like", withoutTheDevice},
-	{"/dev/uinput", "a keyboard, a mouse or the like of the program's", withoutTheDevice},
+	{"/dev/video", "a camera or video codec", withoutTheDevice},
+	{"/dev/input/", "an input device", withoutTheDevice},
+	{"/dev/uinput", "a virtual input device", withoutTheDevice},
 	{"/dev/bus/usb/", "a USB device", withoutTheDevice},
-	{"/dev/mem", "the memory of this host", withoutTheDevice},
-	{"/dev/cpu", "a setting of this host's processors", withoutTheDevice},
-	{"/dev/console", "the console of this host", withoutTerminal},
-	{"/dev/tty", "a terminal of this host", withoutTerminal},
+	{"/dev/mem", "the host's physical memory", withoutTheDevice},
+	{"/dev/cpu", "a CPU control device", withoutTheDevice},
+	{"/dev/console", "the system console", withoutTerminal},
+	{"/dev/tty", "a console or serial terminal", withoutTerminal},
 	{"/dev/pts/", "a terminal of another process", withoutTerminal},
 }
 
 // blockFile reports a descriptor of a kind that cannot move, by the name that /proc gives it and, if it is known, by what it is.
 func (d *TreeDump) blockFile(o *openFile) {
-	u := unmovable{hint: "close it before the move"}
+	u := unmovable{hint: "make the program close it before the migration"}
 	for _, known := range unmovables {
 		if strings.HasPrefix(o.link, known.prefix) {
 			u = known
@@ -83,10 +83,10 @@ func (d *TreeDump) blockFile(o *openFile) {
 	}
 	if u.what == "" {
 		u.what = map[uint32]string{
-			unix.S_IFBLK: "a disk, or a part of one",
-			unix.S_IFCHR: "a device of this host",
-			unix.S_IFREG: "a file of huge pages (hugetlbfs)",
-			unix.S_IFDIR: "a mount that has no place (open_tree(2), fsmount(2))",
+			unix.S_IFBLK: "a block device",
+			unix.S_IFCHR: "a character device",
+			unix.S_IFREG: "a hugetlbfs file",
+			unix.S_IFDIR: "a detached mount (open_tree(2), fsmount(2))",
 		}[o.st.Mode&unix.S_IFMT]
 	}
 	if u.what != "" {

@@ -25,7 +25,7 @@ func (f *Findings) CheckUsers(m *image.Image, o migrate.Options) {
 				return
 			}
 			if o.Unprivileged() && (c.Permitted|c.Inherit != 0 || slices.Contains(c.GIDs[:], 0) || slices.Contains(c.Groups, 0)) {
-				f.Blockers = append(f.Blockers, migrate.Findingf(migrate.CodeNotAllowed, migrate.HintUnlimited, "process %d has capabilities, or is in the group of root", p.PID))
+				f.Blockers = append(f.Blockers, migrate.Findingf(migrate.CodeNotAllowed, migrate.HintUnlimited, "process %d has capabilities or is in the root group", p.PID))
 				return
 			}
 		}

@@ -67,7 +67,7 @@ func (a *Arrival) Watch(init int) (lost []error) {
 
 func (c *Check) mustHaveWatched(path, by string) {
 	if _, err := os.Lstat(path); err != nil && !c.comes(path) {
-		c.Block(migrate.CodeFileMissing, "make it there, or share the file system", "%s, which is watched by %s", path, by)
+		c.Block(migrate.CodeFileMissing, "create it on the destination, or use a shared file system", "%s is watched by %s but does not exist on the destination", path, by)
 	}
 }
 

@@ -30,7 +30,7 @@ func (l *Limit) Check(m *image.Image) []string {
 		c.refuse(!l.HasUser(t.UID), "terminal %d belongs to user %d", t.Number, t.UID)
 	}
 	for _, p := range m.Addresses {
-		c.refuse(!slices.Contains(l.addresses, p.Addr()), "service address %v would go along", p.Addr())
+		c.refuse(!slices.Contains(l.addresses, p.Addr()), "a user-restricted migration cannot move service address %v implicitly", p.Addr())
 	}
 	// With those, watches are made after the decision, by root.
 	c.refuse(len(m.Directories) > 0, "directories would go along")

@@ -92,7 +92,7 @@ func (m *Migration) awaitClosed(ctx context.Context) (long bool, err error) {
 	}
 	left, err := m.untilSettled(ctx, closedTake, slow)
 	if err == nil {
-		err = unsettledError("connections that the process has closed have not come to their end", left)
+		err = unsettledError("connections closed by the process have not finished closing", left)
 	}
 	return time.Since(began) > longWait, err
 }
@@ -146,7 +146,7 @@ func unsettledError(what string, left []string) error {
 	if len(left) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s: %s, %d in all", what, strings.Join(left[:min(len(left), 3)], ", "), len(left))
+	return fmt.Errorf("%s: %s (%d in total)", what, strings.Join(left[:min(len(left), 3)], ", "), len(left))
 }
 
 // A begun hold is what is known when everything is held.
@@ -219,8 +219,8 @@ func (m *Migration) mustBeSettled() error {
 	}
 	u.Without(flowsOf(orphans))
 	err := errors.Join(
-		unsettledError("connections that the process has closed have not come to their end", u.Closed),
-		unsettledError("connections wait for the process to accept them", u.Stuck))
+		unsettledError("connections closed by the process have not finished closing", u.Closed),
+		unsettledError("connections are still in the accept queue", u.Stuck))
 	if err != nil {
 		return fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
 	}
@@ -298,7 +298,7 @@ func (m *Migration) resumeConnections() {
 	connections := slices.DeleteFunc(slices.Clone(m.plan.Connections), func(c resource.Connection) bool { return !slices.Contains(pids, c.PID) })
 	looked := slices.DeleteFunc(slices.Clone(m.plan.Looked), func(l resource.Looked) bool { return !slices.Contains(pids, l.PID) })
 	m.lose("connections lost: ", resource.ResumeConnections(connections)...)
-	m.lose("options of sockets lost: ", resource.Unlook(looked)...)
+	m.lose("socket options lost: ", resource.Unlook(looked)...)
 	m.unforward()
 	m.letOut()
 }
@@ -390,7 +390,7 @@ func (m *Migration) handOverWaiting() {
 		err = m.sender.Message(ctx, wire.KindQueues, payload)
 	}
 	if err != nil { // the destination does not wait for ever, and tells
-		m.lose("connections that waited to be accepted were not sent: ", err)
+		m.lose("connections in accept queues were not transferred: ", err)
 	}
 }
 
@@ -398,7 +398,7 @@ func (m *Migration) handOverWaiting() {
 func (m *Migration) putWaitingBack() {
 	waiting := m.waiting
 	if waiting != nil && len(waiting.Sent) > 0 {
-		m.lose("connections lost: ", fmt.Errorf("%d of unix sockets that waited to be accepted", len(waiting.Sent)))
+		m.lose("connections lost: ", fmt.Errorf("%d in the accept queues of unix sockets", len(waiting.Sent)))
 		waiting.Sent = nil
 	}
 	if waiting == nil || len(waiting.Queues) == 0 {

@@ -30,14 +30,14 @@ func (m *Migration) dispose(ctx context.Context) error {
 		return nil
 	}
 	if !m.recovered && !m.promised {
-		return errors.New("disposing of a process that was not promised to the destination")
+		return errors.New("cannot remove the source process: it was not promised to the destination")
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
 	m.endOrphans() // while the resets of that are dropped for certain
 	m.forwardHeld()
 	if err := m.forwardStaying(ctx); err != nil { // to be tried again
-		return fmt.Errorf("disposing of the source's copy: %w", err)
+		return fmt.Errorf("removing the source process: %w", err)
 	}
 	errs := []error{m.forwardSignals(ctx)}
 	whole := !m.killing && len(m.processes) == len(m.plan.Processes) && !slices.ContainsFunc(m.processes, (*process).exited)
@@ -83,12 +83,12 @@ func (m *Migration) dispose(ctx context.Context) error {
 		m.forwarding = nil
 	}
 	if err := m.endHold(); err != nil { // to be tried again
-		return fmt.Errorf("disposing of the source's copy: %w", errors.Join(append(errs, err)...))
+		return fmt.Errorf("removing the source process: %w", errors.Join(append(errs, err)...))
 	}
 	m.awaitSignalled()
 	errs = append(errs, m.thaw(), m.leave(ctx))
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("disposing of the source's copy: %w", err)
+		return fmt.Errorf("removing the source process: %w", err)
 	}
 	return nil
 }

@@ -69,7 +69,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 
 // flush has other hosts see what the tree has written to files that they see, too.
 func (m *Migration) flush(ctx context.Context, patience time.Duration) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, patience, fmt.Errorf("their server has not answered for %v", patience))
+	ctx, cancel := context.WithTimeoutCause(ctx, patience, fmt.Errorf("the file server did not respond within %v", patience))
 	defer cancel()
 	return resource.FlushShared(ctx, m.pids())
 }
@@ -91,7 +91,7 @@ func (m *Migration) withinDowntime(ctx context.Context) (context.Context, contex
 	allowed := m.config.Options.MaxDowntime
 	stands := max(allowed-decisionTakes, allowed/2)
 	return context.WithDeadlineCause(ctx, m.frozen.Add(stands), fmt.Errorf(
-		"%w: it has stood still for %v, has to be decided on yet, and %v are allowed", ErrDowntime, stands, allowed))
+		"%w: the process was frozen for %v and is not committed yet, and the limit is %v; raise --max-downtime or omit --strict", ErrDowntime, stands, allowed))
 }
 
 // standStill is the freeze from the first thread stopped on.
@@ -104,7 +104,7 @@ func (m *Migration) standStill(ctx context.Context, heard *replies, events Event
 	if young, err := m.carryYoung(); err != nil {
 		return err
 	} else if young && !m.last {
-		return fmt.Errorf("%w: a process with much memory has just begun", resource.ErrTryAgain)
+		return fmt.Errorf("%w: a new process has a large amount of memory that is not pre-copied yet", resource.ErrTryAgain)
 	}
 	if err := m.beginHold(ctx); err != nil {
 		return err
@@ -133,7 +133,7 @@ func (m *Migration) standStill(ctx context.Context, heard *replies, events Event
 		return err
 	}
 	if len(stats.Missing) > 0 { // nothing is unmapped any more
-		return fmt.Errorf("%d pages of memory cannot be read, as at page %#x (proc_mem.force_override= of the kernel's command line)", stats.MissingPages, stats.Missing[0].First)
+		return fmt.Errorf("cannot read %d memory pages, starting at page %#x; check that proc_mem.force_override= on the kernel command line does not restrict /proc/PID/mem", stats.MissingPages, stats.Missing[0].First)
 	}
 	m.gauges.mu.Lock()
 	m.noteRoundLocked(stats, time.Since(found), true)
@@ -185,7 +185,7 @@ func (m *Migration) planFreeze() error {
 
 // patient ends when the rest takes too long.
 func (m *Migration) patient(ctx context.Context, s *survey) (context.Context, context.CancelFunc) {
-	return context.WithTimeoutCause(ctx, m.patience(s), errors.New("the destination takes too long over the last round"))
+	return context.WithTimeoutCause(ctx, m.patience(s), errors.New("timed out waiting for the destination to finish the final round"))
 }
 
 // patience is how long the rest may take.
@@ -222,7 +222,7 @@ func (m *Migration) takeImage(ctx context.Context) error {
 	}
 	var err error
 	if m.image, err = m.dump.Dump(ctx, targets); err != nil {
-		return fmt.Errorf("reading the state of the process: %w", err)
+		return fmt.Errorf("reading the process state: %w", err)
 	}
 	m.withoutScratch(m.image)
 	m.image.Addresses = m.config.Addresses
@@ -299,7 +299,7 @@ func (m *Migration) sendState(ctx context.Context) error {
 	if m.verifies() {
 		if m.sums == nil {
 			if m.sums, err = m.verify(ctx); err != nil {
-				return fmt.Errorf("summing up the memory: %w", err)
+				return fmt.Errorf("computing memory checksums: %w", err)
 			}
 		}
 		state.Verify = m.sums
@@ -320,11 +320,11 @@ const maxRepairs = 20
 func (m *Migration) sendAgain(ctx context.Context, n uint32, runs []wire.Run) error {
 	switch m.repairs++; {
 	case !m.mayHaveMissed() || len(runs) == 0:
-		return errors.New("the destination asks for pages once more without a reason")
+		return errors.New("the destination unexpectedly requested a retransmission of pages")
 	case m.sums == nil || !m.sums.Covers(runs):
-		return errors.New("the destination asks for pages that were not compared")
+		return errors.New("the destination requested pages outside the verified ranges")
 	case m.repairs > maxRepairs:
-		return fmt.Errorf("the destination still lacks pages that the tracker has missed, after %d tries", maxRepairs)
+		return fmt.Errorf("the destination still lacks pages missed by dirty tracking after %d attempts", maxRepairs)
 	}
 	again := make([]pageserver.Run, len(runs))
 	for i, r := range runs {

@@ -82,11 +82,11 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 	var loses error
 	if kind == dirty.KindSoftDirty {
 		if h.losesWrites, err = dirty.LosesWrites(); err != nil {
-			return nil, fmt.Errorf("trying soft-dirty bits: %w", err)
+			return nil, fmt.Errorf("probing soft-dirty bits: %w", err)
 		}
 	}
 	if h.losesWrites {
-		loses = errors.New("this kernel's soft-dirty bits miss pages that were written, so all memory is compared while a process stands still")
+		loses = errors.New("this kernel's soft-dirty bits miss some writes, so all memory is compared while the process is frozen")
 	}
 	if h.config.CgroupRoot == "" {
 		if h.config.CgroupRoot, err = freezer.Mount(); err != nil {
@@ -95,7 +95,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 	}
 	defer runtime.KeepAlive(kernel.Cache()) // many need it now, and nobody later
 	if h.image, err = resource.LocalHost(ctx); err != nil {
-		return nil, fmt.Errorf("looking at this host: %w", err)
+		return nil, fmt.Errorf("inspecting this host: %w", err)
 	}
 	var noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noTimeWaits, noOrphans, noDeferred error
 	h.readers.Flags, noFlags = procfs.NewFlagReader()
@@ -168,4 +168,4 @@ func (h *Host) learn(fixed time.Duration) {
 
 // ErrProcess says that the migration failed by what the process did itself: it
 // exited, or executed another program.
-var ErrProcess = errors.New("process changed under the migration")
+var ErrProcess = errors.New("process changed during the migration")

@@ -151,7 +151,7 @@ func (h *Host) refuse(pid int, o migrate.Options) []migrate.Finding {
 		return []migrate.Finding{migrate.Findingf(code, hint, format, args...)}
 	}
 	if pid <= 0 {
-		return one(migrate.CodeNoSuchProcess, "migratectl ps lists those that there are", "%d is no process id", pid)
+		return one(migrate.CodeNoSuchProcess, "list the processes with migratectl ps", "%d is not a valid PID", pid)
 	}
 	proc := procfs.Process{PID: pid}
 	stat, err := proc.Stat()
@@ -164,25 +164,25 @@ func (h *Host) refuse(pid int, o migrate.Options) []migrate.Finding {
 	}
 	switch {
 	case errors.Is(err, procfs.ErrGone), errors.Is(err, os.ErrNotExist):
-		return one(migrate.CodeNoSuchProcess, "migratectl ps lists those that there are", "there is no process %d", pid)
+		return one(migrate.CodeNoSuchProcess, "list the processes with migratectl ps", "process %d does not exist", pid)
 	case err != nil:
 		return one(migrate.CodeProcessState, "try again", "process %d: %v", pid, err)
 	case pid == 1:
-		return one(migrate.CodeInit, "name another process", "process 1 is its host's first process")
+		return one(migrate.CodeInit, "choose another process", "process 1 is the host's init process")
 	case stat.Command == resource.InitName:
-		return one(migrate.CodeInit, "name its child", "process %d is the first process of a PID namespace", pid)
+		return one(migrate.CodeInit, "use the PID of its child process", "process %d is the init process of a PID namespace", pid)
 	case stat.KernelThread():
-		return one(migrate.CodeKernelThread, "name another process", "process %d is the kernel thread %s", pid, stat.Command)
+		return one(migrate.CodeKernelThread, "choose another process", "process %d is the kernel thread %s", pid, stat.Command)
 	case stat.Command == resource.StandInName:
-		return one(migrate.CodeOwnDaemon, "have it come home, or end it", "process %d has moved to another host, and what is left stands in for it", pid)
+		return one(migrate.CodeOwnDaemon, "find the migrated process with migratectl ps, and move it from its current host with --from", "process %d is only a proxy for a process that has migrated to another host", pid)
 	case h.config.Own != nil && h.config.Own(pid):
-		return one(migrate.CodeOwnDaemon, "name another process", "process %d is one of the daemons that move processes", pid)
+		return one(migrate.CodeOwnDaemon, "choose another process", "process %d is a Pagurus daemon", pid)
 	case status.TGID != pid:
-		return one(migrate.CodeNoSuchProcess, fmt.Sprintf("name the process, %d", status.TGID), "%d is a thread of process %d", pid, status.TGID)
+		return one(migrate.CodeNoSuchProcess, fmt.Sprintf("use the PID of its process, %d", status.TGID), "%d is a thread of process %d", pid, status.TGID)
 	case stat.State == 'Z' || stat.State == 'X':
-		return one(migrate.CodeZombie, "there is nothing left to move", "process %d has exited, and its parent has not asked for its status yet", pid)
+		return one(migrate.CodeZombie, "choose a running process", "process %d is a zombie: it has exited, and its parent has not reaped it yet", pid)
 	case status.PID != pid && !procfs.OpensThreads():
-		return one(migrate.CodeProcessState, "restart it, or have Linux 6.9 or later", "the first thread of process %d has exited while others run on", pid)
+		return one(migrate.CodeProcessState, "upgrade the source to Linux 6.9 or later, or restart the program on the destination", "the main thread of process %d has exited while other threads are still running", pid)
 	case status.TracerPID != 0:
 		return one(migrate.CodeTraced, "detach the debugger", "process %d is traced by process %d", pid, status.TracerPID)
 	}

@@ -34,7 +34,7 @@ func (m *memory) Read(space pageserver.SpaceID, ranges []pageserver.Range, buf [
 	if o := m.objects[space]; o != nil {
 		return o.read(ranges, buf)
 	}
-	return nil, fmt.Errorf("there is no space %d", space)
+	return nil, fmt.Errorf("unknown memory space %d", space)
 }
 
 // read reads private memory. What process_vm_readv(2) cannot read, because it

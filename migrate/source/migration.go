@@ -50,10 +50,10 @@ type Config struct {
 
 func (c *Config) validate() error {
 	if c.Migration == "" || filepath.Base(c.Migration) != c.Migration {
-		return fmt.Errorf("%q cannot name a control group", c.Migration)
+		return fmt.Errorf("migration ID %q is not a valid cgroup name", c.Migration)
 	}
 	if c.Save == nil {
-		return errors.New("no place to save the plan")
+		return errors.New("no function is configured to save the undo journal")
 	}
 	return c.Options.Validate()
 }
@@ -231,7 +231,7 @@ const groupPrefix = "pagurus-"
 
 func (m *Migration) save() error {
 	if err := m.config.Save(m.plan); err != nil {
-		return fmt.Errorf("saving the plan: %w", err)
+		return fmt.Errorf("saving the undo journal: %w", err)
 	}
 	return nil
 }
@@ -256,4 +256,4 @@ func (m *Migration) blocked() error {
 // cannot be moved.
 type BlockedError struct{ Blockers []migrate.Finding }
 
-func (e *BlockedError) Error() string { return "the process cannot move: " + e.Blockers[0].String() }
+func (e *BlockedError) Error() string { return "cannot migrate the process: " + e.Blockers[0].String() }

@@ -16,8 +16,8 @@ const (
 
 // Why rounds were futile.
 const (
-	reasonNotPaying = "the process writes its memory as fast as it can be sent"
-	reasonRounds    = "the limit on rounds was reached"
+	reasonNotPaying = "the process dirties memory as fast as it can be transferred"
+	reasonRounds    = "the limit on pre-copy rounds (--max-rounds) was reached"
 )
 
 const (

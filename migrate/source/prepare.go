@@ -77,7 +77,7 @@ func (m *Migration) stop(ctx context.Context) error {
 // child meanwhile, the next try does without it.
 func (m *Migration) seize(ctx context.Context) error {
 	if len(m.processes) > image.MaxProcesses {
-		return fmt.Errorf("it is a tree of %d processes, and %d can move together", len(m.processes), image.MaxProcesses)
+		return fmt.Errorf("the tree has %d processes, more than the limit of %d", len(m.processes), image.MaxProcesses)
 	}
 	var group errgroup.Group
 	for _, p := range m.processes {
@@ -236,8 +236,8 @@ func (m *Migration) checkTables(inventory *image.Image) {
 		}
 		// They are in order.
 		if most := p.Limits[unix.RLIMIT_NOFILE].Soft; most == 0 || most <= uint64(len(p.Descriptors)) && uint64(p.Descriptors[most-1].FD) == most-1 {
-			m.dump.Block(migrate.CodeProcessState, fmt.Sprintf("allow it one more (prlimit --pid %d --nofile=%d:)", p.PID, most+1),
-				"process %d has all the %d descriptors that it may have, and it takes one for a moment to track its memory", p.PID, most)
+			m.dump.Block(migrate.CodeProcessState, fmt.Sprintf("raise its open file limit (prlimit --pid %d --nofile=%d:)", p.PID, most+1),
+				"process %d has reached its limit of %d open files, and dirty tracking briefly needs one more", p.PID, most)
 		}
 	}
 }
@@ -246,18 +246,18 @@ func (m *Migration) checkTables(inventory *image.Image) {
 func (p *process) inject(ctx context.Context) error {
 	fd, err := p.stopped.First().Syscall(ctx, unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|dirty.UserModeOnly)
 	if errors.Is(err, unix.EMFILE) {
-		err = fmt.Errorf("%w: allow it one more (prlimit --pid %d --nofile)", err, p.pid)
+		err = fmt.Errorf("%w: raise its open file limit (prlimit --pid %d --nofile=LIMIT:)", err, p.pid)
 	}
 	if err != nil {
-		return fmt.Errorf("making a userfaultfd in it: %w", err)
+		return fmt.Errorf("creating a userfaultfd in the process: %w", err)
 	}
 	own, err := unix.PidfdGetfd(int(p.table.Fd()), int(fd), 0)
 	if err != nil {
-		err = fmt.Errorf("taking its userfaultfd over: %w", err)
+		err = fmt.Errorf("duplicating the userfaultfd: %w", err)
 	}
 	// Whatever has happened: it is not to stay there.
 	if _, closeErr := p.stopped.First().Syscall(ctx, unix.SYS_CLOSE, fd); closeErr != nil {
-		err = errors.Join(err, fmt.Errorf("closing its userfaultfd in it: %w", closeErr))
+		err = errors.Join(err, fmt.Errorf("closing the userfaultfd in the process: %w", closeErr))
 	}
 	if err != nil {
 		return err

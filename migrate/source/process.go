@@ -176,11 +176,11 @@ func (p *process) awaitExit(ctx context.Context) error {
 		n, err := unix.Poll(poll, lookAgain)
 		switch {
 		case err != nil && !errors.Is(err, unix.EINTR):
-			return fmt.Errorf("waiting for the end of process %d: %w", p.pid, err)
+			return fmt.Errorf("waiting for process %d to exit: %w", p.pid, err)
 		case n > 0:
 			return nil
 		case ctx.Err() != nil:
-			return fmt.Errorf("process %d does not die: %w", p.pid, context.Cause(ctx))
+			return fmt.Errorf("process %d did not exit after SIGKILL: %w", p.pid, context.Cause(ctx))
 		}
 	}
 }

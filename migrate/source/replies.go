@@ -35,10 +35,10 @@ func listen(ctx context.Context, conn net.Conn, fail context.CancelCauseFunc) *r
 			reply, err := wire.ReadReply(conn)
 			switch {
 			case errors.Is(err, io.EOF):
-				fail(errors.New("the destination has closed the connection"))
+				fail(errors.New("the destination closed the connection"))
 				return
 			case err != nil:
-				fail(fmt.Errorf("listening to the destination: %w", err))
+				fail(fmt.Errorf("reading from the destination: %w", err))
 				return
 			case reply.Kind == wire.Failed:
 				fail(&RefusedError{reply.Reason})
@@ -61,7 +61,7 @@ func (r *replies) await(ctx context.Context, kind wire.ReplyKind, round uint32, 
 		return wire.Reply{}, context.Cause(ctx)
 	case reply := <-r.said:
 		if (reply.Kind != kind || reply.Round != round) && !slices.Contains(or, reply.Kind) {
-			return reply, fmt.Errorf("the destination says %q (round %d) instead of %q (round %d)", reply.Kind, reply.Round, kind, round)
+			return reply, fmt.Errorf("unexpected reply %q (round %d) from the destination, expected %q (round %d)", reply.Kind, reply.Round, kind, round)
 		}
 		return reply, nil
 	}

@@ -95,10 +95,10 @@ func (m *Migration) resume(ctx context.Context) error {
 	var errs []error
 	taken, lockErr := m.retakeLocks(ctx)
 	if !killed && !m.ended() { // before the plan forgets the locks
-		m.lose("killed while it stood still: ", killedInPart...)
+		m.lose("killed while frozen: ", killedInPart...)
 		m.lose("file locks lost: ", taken...)
 		if m.plan.Unlocked {
-			m.lose("", errors.New("an agent died while it handled the file locks: the process may have run without them for a while, and has those again that it gave up meanwhile"))
+			m.lose("", errors.New("the agent died while transferring file locks: the process may have run without them for a while, and any that it released in that time were reacquired"))
 		}
 		if lockErr != nil {
 			m.lose("", lockErr)
@@ -210,7 +210,7 @@ func (m *Migration) retakeLocks(ctx context.Context) (taken []error, err error) 
 			continue
 		}
 		if p.stopped == nil {
-			return nil, fmt.Errorf("taking file locks back: process %d is not stopped", p.pid)
+			return nil, fmt.Errorf("reacquiring file locks: process %d is not stopped", p.pid)
 		}
 		left, locks.Processes = append(left, p.stopped), append(locks.Processes, m.plan.Locks.Processes[at])
 	}
@@ -293,7 +293,7 @@ func (m *Migration) leave(ctx context.Context) error {
 				return err
 			}
 			// Others wait for the end of this, and the process runs.
-			m.lose("it stays in a control group of ours: ", err)
+			m.lose("the process remains in the migration's cgroup: ", err)
 		}
 		m.grouped = false
 	}
@@ -433,7 +433,7 @@ func (m *Migration) catch(ctx context.Context) error {
 	if time.Since(m.caught) < mendFor {
 		return err
 	}
-	m.lose("it could not be mended: ", err)
+	m.lose("the process could not be repaired after the agent restarted: ", err)
 	return nil
 }
 
@@ -478,7 +478,7 @@ func (m *Migration) stopOutside(ctx context.Context, tries int) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("a thread does not return from a remote call: %w", context.Cause(ctx))
+			return fmt.Errorf("a thread did not return from an injected system call: %w", context.Cause(ctx))
 		case <-time.After(inCallFor):
 		}
 	}

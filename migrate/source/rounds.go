@@ -18,7 +18,7 @@ import (
 )
 
 // ErrDowntime says that a strict migration was given up, before the freeze or in it.
-var ErrDowntime = errors.New("the downtime cannot be kept")
+var ErrDowntime = errors.New("cannot meet the downtime limit")
 
 const (
 	// greetingTimeout is how long the destination may take to welcome us.
@@ -41,7 +41,7 @@ func (m *Migration) Run(ctx context.Context, conn net.Conn, events Events) error
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.recovered || m.conn != nil || m.over {
-		return errors.New("the migration has run already")
+		return errors.New("the migration has already run")
 	}
 	m.conn = conn
 	ctx, fail := context.WithCancelCause(ctx)
@@ -81,11 +81,11 @@ func (m *Migration) greet(ctx context.Context, fail context.CancelCauseFunc) (*r
 	reply, err := wire.ReadReply(m.conn)
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("waiting for the destination's welcome: %w", err)
+		return nil, fmt.Errorf("waiting for the destination's handshake: %w", err)
 	case reply.Kind == wire.Failed:
 		return nil, &RefusedError{reply.Reason}
 	case reply.Kind != wire.Welcome:
-		return nil, fmt.Errorf("the destination says %q instead of %q", reply.Kind, wire.Welcome)
+		return nil, fmt.Errorf("unexpected reply %q from the destination, expected %q", reply.Kind, wire.Welcome)
 	}
 	m.trip, m.otherKernel = time.Since(start), reply.OtherKernel
 	if !stop() {
@@ -169,7 +169,7 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 		return err
 	}
 	if err := events.Promise(m.Measured()); err != nil {
-		return fmt.Errorf("giving the promise: %w", err)
+		return fmt.Errorf("promising the process to the destination: %w", err)
 	}
 	m.promised = true
 	return nil
@@ -229,7 +229,7 @@ func (m *Migration) precopy(ctx context.Context, heard *replies, events Events, 
 		case verdict == verdictFreeze:
 			return n, nil
 		case verdict == verdictFutile && m.config.Options.Strict:
-			return n, fmt.Errorf("%w: %s; frozen now it would stand still for %v, and %v are allowed", ErrDowntime, why, left.Round(time.Millisecond), m.config.Options.MaxDowntime)
+			return n, fmt.Errorf("%w: %s; the estimated downtime is %v, and the limit is %v; raise --max-downtime or omit --strict", ErrDowntime, why, left.Round(time.Millisecond), m.config.Options.MaxDowntime)
 		case verdict == verdictFutile:
 			return n, nil
 		}

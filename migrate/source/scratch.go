@@ -25,7 +25,7 @@ func (m *Migration) mapScratch(ctx context.Context) error {
 		}
 		at, err := image.Hole(parasite.ScratchBytes, union(occupied, ours[m.ownerOf(p)]))
 		if err != nil {
-			return fmt.Errorf("mapping memory for remote calls in process %d: %w", p.pid, err)
+			return fmt.Errorf("mapping scratch memory in process %d: %w", p.pid, err)
 		}
 		scratch := parasite.ScratchAt(uintptr(at))
 		m.plan.Processes[i].Scratch = &scratch
@@ -37,7 +37,7 @@ func (m *Migration) mapScratch(ctx context.Context) error {
 	return parasite.Each(m.targets(), func(i int) error {
 		p := m.processes[i]
 		if err := p.stopped.First().MapScratch(ctx, *m.plan.Processes[i].Scratch); err != nil {
-			return fmt.Errorf("mapping memory for remote calls in process %d: %w", p.pid, err)
+			return fmt.Errorf("mapping scratch memory in process %d: %w", p.pid, err)
 		}
 		return nil
 	})

@@ -92,7 +92,7 @@ func (p *Plan) lostSignals() string {
 	if len(lost) == 0 {
 		return ""
 	}
-	return "signals that waited while it stood still may not have arrived: " + strings.Join(lost, ", ")
+	return "signals that were pending during the freeze may have been lost: " + strings.Join(lost, ", ")
 }
 
 func bitOf(signal syscall.Signal) uint64 { return 1 << (signal - 1) }

@@ -29,7 +29,7 @@ func (m *Migration) checkSupervisor() error {
 	if err != nil || s == nil {
 		return err
 	}
-	m.dump.Degrade(m.dump.AllowDegraded, migrate.CodeSupervised, s.release, "process %d would be started again when it has left, by %s", pid, s.what)
+	m.dump.Degrade(m.dump.AllowDegraded, migrate.CodeSupervised, s.release, "process %d would be restarted on the source after the migration by %s", pid, s.what)
 	return nil
 }
 
@@ -131,13 +131,15 @@ var keepers = []keeper{
 		return len(status) > 0 && status[len(status)-1]&wantedUp == 0
 	}},
 	{"supervisord", "supervisord", advice("set autorestart=false in its section and restart it; then move it with --allow-degraded"), nil},
-	{"containerd-shim", "the daemon of its container", containerCommand("docker", "-id"), nil},
+	{"containerd-shim", "the container runtime", containerCommand("docker", "-id"), nil},
 	{"conmon", "Podman", containerCommand("podman", "-c"), nil},
 	{"PM2", "PM2", advice("start it with pm2 start --no-autorestart; then move it with --allow-degraded"), nil},
 }
 
 func serviceCommand(command string) func(string, []string) string {
-	return func(dir string, _ []string) string { return fmt.Sprintf("have it let go: %s %s", command, quoted(dir)) }
+	return func(dir string, _ []string) string {
+		return fmt.Sprintf("disable automatic restart: %s %s", command, quoted(dir))
+	}
 }
 
 func advice(text string) func(string, []string) string {
@@ -151,7 +153,7 @@ func containerCommand(program, flag string) func(string, []string) string {
 		if i := slices.Index(args, flag); i >= 0 && i+1 < len(args) {
 			container = quoted(args[i+1])
 		}
-		return fmt.Sprintf("have it let go: %s update --restart=no %s; then move it with --allow-degraded", program, container)
+		return fmt.Sprintf("disable automatic restart: %s update --restart=no %s; then move it with --allow-degraded", program, container)
 	}
 }
 

@@ -45,7 +45,7 @@ func (m *Migration) collect(ctx context.Context, layout *image.Layout, final boo
 		case err == nil:
 			p.found = found{state: state, places: places, changes: changes}
 		case final || !p.hasEnded():
-			return fmt.Errorf("looking for changed pages of process %d: %w", p.pid, err)
+			return fmt.Errorf("scanning process %d for dirty pages: %w", p.pid, err)
 		}
 	}
 	return nil
@@ -92,7 +92,7 @@ func (m *Migration) survey(ctx context.Context, layout *image.Layout, at time.Ti
 			continue
 		}
 		if err := p.survey(s, p.found.state, written); err != nil && (final || !p.hasEnded()) {
-			return nil, fmt.Errorf("looking for changed pages of process %d: %w", p.pid, err)
+			return nil, fmt.Errorf("scanning process %d for dirty pages: %w", p.pid, err)
 		}
 	}
 	for i := range layout.Objects {

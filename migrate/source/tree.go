@@ -42,7 +42,7 @@ func (m *Migration) enclose(ctx context.Context) error {
 	}
 	m.grouped = true
 	if err := m.group.Make(); err != nil {
-		return fmt.Errorf("making a control group for the process: %w", err)
+		return fmt.Errorf("creating a cgroup for the process: %w", err)
 	}
 	if !m.dump.Inspect {
 		m.births, _ = m.group.CountBirths() // without it, shared memory is compared more often than it need be
@@ -101,7 +101,7 @@ func (m *Migration) join(ctx context.Context, pid int) (joined bool, err error) 
 			return err
 		}
 		if origin(now) != m.group.Parent() {
-			m.dump.Block(migrate.CodeProcessState, "move it by itself", "process %d, below process %d, is in a control group of its own, %s", pid, m.config.PID, now.Dir())
+			m.dump.Block(migrate.CodeProcessState, "put both processes in the same cgroup, or migrate the descendant separately", "process %d, a descendant of process %d, is in a different cgroup, %s", pid, m.config.PID, now.Dir())
 			return m.blocked()
 		}
 		err := m.group.Add(pid)
@@ -134,7 +134,7 @@ func (h *Host) apart(ctx context.Context, c *Config, pid int, f func(freezer.Gro
 		}
 		select {
 		case <-ctx.Done():
-			return &BlockedError{[]migrate.Finding{migrate.Findingf(migrate.CodeBusy, "wait for it or cancel it", "process %d is in migration %s", pid, other)}}
+			return &BlockedError{[]migrate.Finding{migrate.Findingf(migrate.CodeBusy, "wait for that migration to finish, or stop it with migratectl cancel", "process %d is already in migration %s", pid, other)}}
 		case <-time.After(time.Millisecond):
 		}
 	}
@@ -176,7 +176,7 @@ func (m *Migration) awaitEnded(ctx context.Context) error {
 			}
 			select {
 			case <-ctx.Done():
-				return fmt.Errorf("%w: process %d has been ending for %v", resource.ErrTryAgain, pid, endTimeout)
+				return fmt.Errorf("%w: process %d has been exiting for %v", resource.ErrTryAgain, pid, endTimeout)
 			case <-time.After(time.Millisecond):
 			}
 		}
@@ -196,7 +196,7 @@ func awaitExecuted(ctx context.Context, pids []int) error {
 			}
 			select {
 			case <-ctx.Done():
-				return fmt.Errorf("%w: process %d waits for its child, process %d, to execute a program (vfork(2))", resource.ErrTryAgain, parent, pid)
+				return fmt.Errorf("%w: process %d is blocked in vfork(2) until its child, process %d, executes a program", resource.ErrTryAgain, parent, pid)
 			case <-time.After(time.Millisecond):
 			}
 		}
@@ -231,7 +231,7 @@ func (m *Migration) checkMembers(members []int) error {
 		case gone && !p.below:
 			return fmt.Errorf("%w: process %d is exiting", ErrProcess, p.pid)
 		case !gone:
-			m.dump.Block(migrate.CodeProcessState, "try again", "somebody has moved process %d into another control group meanwhile", p.pid)
+			m.dump.Block(migrate.CodeProcessState, "try again", "process %d was moved to another cgroup during the migration", p.pid)
 			return m.blocked()
 		}
 	}

@@ -40,7 +40,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		}
 		if s.otherKernel() && !p.shares.Memory() {
 			if err := s.redirect(ctx, p, &m.Processes[i].Memory); err != nil {
-				return fmt.Errorf("leading process %d to this kernel's vDSO: %w", p.PID(), err)
+				return fmt.Errorf("redirecting process %d to this kernel's vDSO: %w", p.PID(), err)
 			}
 		}
 	}
@@ -67,7 +67,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		return errors.Join(err, s.save())
 	}
 	if err := parasite.Each(shells, func(i int) error { return shells[i].Strip(ctx) }); err != nil {
-		return fmt.Errorf("taking our memory out of the shell: %w", err)
+		return fmt.Errorf("unmapping scratch memory from the skeleton process: %w", err)
 	}
 	if err := s.group.Freeze(ctx); err != nil {
 		return err
@@ -78,7 +78,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	// From here on the shell does not die with us any more: the plan says that
 	// it is worth something only when all of it has been let go of.
 	if err := parasite.Each(shells, func(i int) error { return shells[i].Detach() }); err != nil {
-		return fmt.Errorf("letting go of the shell: %w", err)
+		return fmt.Errorf("detaching from the skeleton process: %w", err)
 	}
 	// They have left one kind of stop for another.
 	if err := s.group.Freeze(ctx); err != nil {
@@ -113,12 +113,12 @@ func (s *Shell) noteQueue(name string) error {
 // agrees compares the image with what was built of it so far.
 func (s *Shell) agrees(ctx context.Context, m *image.Image) error {
 	if len(m.Processes) != len(s.processes) || len(m.Objects) < len(s.objects) {
-		return fmt.Errorf("the state has %d processes and %d objects, the shell has %d and %d", len(m.Processes), len(m.Objects), len(s.processes), len(s.objects))
+		return fmt.Errorf("the final image has %d processes and %d objects, but the skeleton tree has %d and %d", len(m.Processes), len(m.Objects), len(s.processes), len(s.objects))
 	}
 	for i, p := range s.processes {
 		from := &m.Processes[i]
 		if from.PID != p.PID() || from.Memory.Space != p.space || from.Shares != p.shares {
-			return fmt.Errorf("process %d of the state is %d in the shell", from.PID, p.PID())
+			return fmt.Errorf("process %d in the final image does not match skeleton process %d", from.PID, p.PID())
 		}
 		wanted := slices.DeleteFunc(slices.Clone(from.Memory.Mappings), func(m image.Mapping) bool { return m.Backing == image.BackingKernel })
 		if c := image.Diff(p.mappings, wanted); len(c.Map) > 0 || len(c.Unmap) > 0 {
@@ -126,7 +126,7 @@ func (s *Shell) agrees(ctx context.Context, m *image.Image) error {
 		}
 	}
 	if !slices.Equal(m.Addresses, s.config.Inventory.Addresses) {
-		return fmt.Errorf("the state has the addresses %v, the shell was made for %v", m.Addresses, s.config.Inventory.Addresses)
+		return fmt.Errorf("the final image has service addresses %v, but the destination was prepared for %v", m.Addresses, s.config.Inventory.Addresses)
 	}
 	return s.growObjects(ctx, m.Objects)
 }
@@ -153,7 +153,7 @@ func (s *Shell) awaitClocks(ctx context.Context, pid int, then image.Clocks) err
 		return nil
 	}
 	if lag > maxClockLag {
-		return fmt.Errorf("the clocks of process %d would go back by %v", pid, lag)
+		return fmt.Errorf("the clocks of process %d would jump backwards by %v", pid, lag)
 	}
 	select {
 	case <-ctx.Done():

@@ -41,7 +41,7 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 		return s.cleared(), nil
 	}
 	if !s.plan.Prepared {
-		return Ran{}, errors.New("the shell is not prepared")
+		return Ran{}, errors.New("the skeleton process is not prepared")
 	}
 	start := time.Now()
 	var err error
@@ -132,7 +132,7 @@ func (s *Shell) retract() {
 		return
 	}
 	s.plan.Committed, s.plan.Retracted = false, true
-	s.plan.Lost = []string{"it had taken over the sockets: connections may be broken, and files that came along stay there"}
+	s.plan.Lost = []string{"the destination had already taken over the sockets: connections may be broken, and carried files remain there"}
 	_ = s.save() // else the next agent may take it for one that has run, unless the log has heard this one
 }
 
@@ -169,7 +169,7 @@ func lostText(lost []string) string {
 	if len(lost) == 0 {
 		return ""
 	}
-	return "lost on the way: " + strings.ReplaceAll(strings.Join(lost, "; "), "\n", "; ")
+	return "lost during migration: " + strings.ReplaceAll(strings.Join(lost, "; "), "\n", "; ")
 }
 
 // cleared says what is known of a shell that is gone, of which nothing is left.
@@ -235,16 +235,16 @@ func (s *Shell) ranOnce() {
 // attest says what is known of a shell that is gone.
 func (s *Shell) attest() Ran {
 	if s.plan.Thawed {
-		return Ran{Detail: "it has ended since"}
+		return Ran{Detail: "the process has since exited"}
 	}
-	return Ran{NeverRan: true, Detail: "the shell is gone"}
+	return Ran{NeverRan: true, Detail: "the skeleton process no longer exists"}
 }
 
 // Release removes the shell, in any state before Commit. It may be called
 // again after an error.
 func (s *Shell) Release(ctx context.Context) error {
 	if s.plan.Committed {
-		return errors.New("the process runs here: it cannot be removed")
+		return errors.New("cannot remove the process: it is already running on this host")
 	}
 	if s.plan.Retracted && !s.gone { // not all of it could be killed, so nothing was withdrawn
 		if _, err := s.wasKilled(ctx); err != nil {
@@ -269,7 +269,7 @@ func (s *Shell) kill(ctx context.Context) error {
 	}
 	for _, pid := range pids {
 		if err := unix.Kill(pid, unix.SIGKILL); err != nil && !errors.Is(err, unix.ESRCH) {
-			return fmt.Errorf("killing process %d of the shell: %w", pid, err)
+			return fmt.Errorf("killing skeleton process %d: %w", pid, err)
 		}
 	}
 	if err := s.group.Remove(ctx); err != nil {

@@ -42,10 +42,10 @@ type Host struct {
 // are made if they are not there.
 func New(ctx context.Context, groups, state string) (*Host, error) {
 	if err := os.MkdirAll(groups, 0o755); err != nil {
-		return nil, fmt.Errorf("making the control group of arriving processes: %w", err)
+		return nil, fmt.Errorf("creating the cgroup for incoming processes: %w", err)
 	}
 	if err := os.MkdirAll(state, 0o700); err != nil {
-		return nil, fmt.Errorf("making a directory for the state of connections: %w", err)
+		return nil, fmt.Errorf("creating the directory for connection state: %w", err)
 	}
 	machine, err := resource.LocalHost(ctx)
 	if err != nil {
@@ -53,7 +53,7 @@ func New(ctx context.Context, groups, state string) (*Host, error) {
 	}
 	h := &Host{groups: freezer.At(groups), state: state, machine: machine, digests: resource.NewDigests()}
 	if h.limits, err = cgroup.NewHome(groups); err != nil {
-		return nil, fmt.Errorf("looking at the control groups of this host: %w", err)
+		return nil, fmt.Errorf("inspecting this host's cgroups: %w", err)
 	}
 	h.alive, h.stop = context.WithCancel(context.WithoutCancel(ctx))
 	return h, nil
@@ -96,7 +96,7 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 	users, ok := h.admitted(o.Users)
 	if !ok {
 		c := h.newCheck(ctx, inventory, *o, nil)
-		c.Block(migrate.CodeNotAllowed, "choose another host", "the host takes no processes of the users %v", o.Users)
+		c.Block(migrate.CodeNotAllowed, "choose another host", "the destination does not accept processes of users %v", o.Users)
 		return c, nil
 	}
 	o.Users = users
@@ -107,7 +107,7 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 	c := h.newCheck(ctx, inventory, *o, limit)
 	c.Seen = resource.NewSeen(limit)
 	if limit != nil && o.CarryFiles != migrate.CarryNone {
-		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "files would go along")
+		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "a user-restricted migration cannot carry files")
 	}
 	if c.CheckRights(*o); len(c.Blockers) == 0 { // the other checks try things out, as root
 		h.checkFit(c, *o)
@@ -128,9 +128,9 @@ func (h *Host) checkFit(c *resource.Check, o migrate.Options) {
 		case inventory.Life == nil || tid != inventory.Processes[0].PID:
 			c.Block(migrate.CodePIDTaken, privateHint, "%s", taken(tid, pid))
 		case o.Rehearse:
-			c.Block(migrate.CodePIDTaken, "move it without a rehearsal", "to rehearse that process %d comes back, who has started it there would have to hear that it was killed", pid)
+			c.Block(migrate.CodePIDTaken, "use migratectl check instead, or move it without --rehearse", "cannot rehearse moving process %d back: its proxy process on the destination holds the PID and would have to be killed", pid)
 		default:
-			c.Warn(migrate.CodeDegraded, "", "who has started process %d there hears that it was killed, as soon as it begins to come back", pid)
+			c.Warn(migrate.CodeDegraded, "", "moving process %d back replaces its proxy process on the destination, so its original parent will see it as killed", pid)
 		}
 	}
 	for i := range inventory.Processes {
@@ -143,7 +143,7 @@ func (h *Host) checkFit(c *resource.Check, o migrate.Options) {
 	}
 }
 
-const privateHint = "--pids private has it keep its numbers in a PID namespace of its own"
+const privateHint = "use --pids private to keep the PIDs in a private PID namespace"
 
 func (h *Host) newCheck(ctx context.Context, inventory *image.Image, o migrate.Options, limit *rights.Limit) *resource.Check {
 	return &resource.Check{
@@ -154,15 +154,15 @@ func (h *Host) newCheck(ctx context.Context, inventory *image.Image, o migrate.O
 
 // taken says who has the id of a thread of process pid.
 func taken(tid, pid int) string {
-	what := fmt.Sprintf("thread id %d of process %d", tid, pid)
+	what := fmt.Sprintf("thread ID %d of process %d", tid, pid)
 	if tid == pid {
 		what = fmt.Sprintf("PID %d", pid)
 	}
 	comm, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", tid))
 	if err != nil {
-		return what + " is in use there"
+		return what + " is in use on the destination"
 	}
-	return fmt.Sprintf("%s is in use there, by %q", what, string(comm[:max(len(comm)-1, 0)]))
+	return fmt.Sprintf("%s is in use on the destination by %q", what, string(comm[:max(len(comm)-1, 0)]))
 }
 
 // Config says what is to be reserved.
@@ -213,7 +213,7 @@ type Plan struct {
 // there are blockers, or an error, nothing is left behind.
 func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warnings []migrate.Finding, err error) {
 	if c.Migration == "" || filepath.Base(c.Migration) != c.Migration {
-		return nil, nil, nil, fmt.Errorf("%q cannot name a control group", c.Migration)
+		return nil, nil, nil, fmt.Errorf("migration ID %q is not a valid cgroup name", c.Migration)
 	}
 	check, err := h.check(ctx, c.Inventory, &c.Options)
 	if err != nil {
@@ -314,7 +314,7 @@ func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*
 	if !plan.Prepared {
 		plan.Fleeting.Discard()
 		if err := errors.Join(s.kill(ctx), s.arrival.Discard(), resource.RemoveSegmentsOf(plan.Creator, plan.Segments), plan.IPC.Remove(), plan.FleetingQueue.Remove()); err != nil {
-			return nil, fmt.Errorf("removing an unfinished shell: %w", err)
+			return nil, fmt.Errorf("removing an unfinished skeleton process: %w", err)
 		}
 	}
 	s.gone = killed || !plan.Prepared

@@ -38,7 +38,7 @@ func (h *Host) Keep(dir string) error {
 		return &os.PathError{Op: "stat", Path: dir, Err: err}
 	}
 	if int(st.Uid) != os.Geteuid() || st.Mode&0o022 != 0 { // he could have anything removed
-		return fmt.Errorf("%s belongs to user %d, or others may write to it: %w", dir, st.Uid, fs.ErrPermission)
+		return fmt.Errorf("%s (owner %d) must be owned by the agent's user and not be writable by group or others: %w", dir, st.Uid, fs.ErrPermission)
 	}
 	h.kept = dir
 	all, err := filepath.Glob(filepath.Join(dir, "*"+keptSuffix+"*"))
@@ -47,7 +47,7 @@ func (h *Host) Keep(dir string) error {
 		errs = append(errs, h.sweepKept(path))
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("removing files that were to come along before the last boot: %w", err)
+		return fmt.Errorf("removing files staged before the last boot: %w", err)
 	}
 	return nil
 }
@@ -76,7 +76,7 @@ func (h *Host) sweepKept(path string) error {
 		return nil // the journal has it
 	}
 	if !k.Staging.Valid() {
-		return fmt.Errorf("%s names files that are not ours, %q", path, k.Staging.Name)
+		return fmt.Errorf("%s contains the invalid staging directory name %q", path, k.Staging.Name)
 	}
 	k.Fleeting.Discard()
 	if err := errors.Join(k.Visible.Discard(), k.Staging.Discard()); err != nil {
@@ -124,7 +124,7 @@ func (s *Shell) keep() error {
 		err = replaceSynced(s.keptPath(), data)
 	}
 	if err != nil {
-		return fmt.Errorf("writing down where files lie: %w", err)
+		return fmt.Errorf("recording the location of staged files: %w", err)
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ import (
 // round: what stays is not touched, its pages are there already.
 func (s *Shell) applyLayout(ctx context.Context, l *image.Layout) error {
 	if len(l.Processes) == 0 || len(l.Objects) < len(s.objects) {
-		return fmt.Errorf("it has %d processes and %d objects, the shell has %d objects", len(l.Processes), len(l.Objects), len(s.objects))
+		return fmt.Errorf("the layout has %d processes and %d objects, but the skeleton tree has %d objects", len(l.Processes), len(l.Objects), len(s.objects))
 	}
 	if err := beyondRights(s.rights.CheckLayout(l)); err != nil {
 		return err
@@ -84,7 +84,7 @@ func (s *Shell) growObjects(ctx context.Context, objects []image.Object) error {
 func (s *Shell) makeObject(ctx context.Context, o *image.Object) (*os.File, error) {
 	if o.Kind == image.ObjectCarried {
 		if !s.mayCome(o.Name) {
-			return nil, fmt.Errorf("%s comes along, which nobody has asked for", o.Name)
+			return nil, fmt.Errorf("the source sent %s, which was not requested", o.Name)
 		}
 		return s.stage.Make(len(s.objects), o)
 	}
@@ -92,7 +92,7 @@ func (s *Shell) makeObject(ctx context.Context, o *image.Object) (*os.File, erro
 		return resource.MakeObject(s.plan.Init, o, s.rights, s.namer())
 	}
 	if err := resource.SegmentFree(o); err != nil {
-		return nil, fmt.Errorf("making System V shared memory %d: %w", o.ID, err)
+		return nil, fmt.Errorf("creating System V shared memory %d: %w", o.ID, err)
 	}
 	before := s.plan.Segments
 	s.plan.Segments, s.plan.Creator = append(slices.Clone(before), o.ID), resource.SegmentCreator(s.rights)
@@ -125,7 +125,7 @@ func (s *Shell) applyMappings(ctx context.Context, p *process, all []image.Mappi
 		return err
 	}
 	if err := p.protect(ctx, wanted); err != nil {
-		return fmt.Errorf("protecting: %w", err)
+		return fmt.Errorf("setting memory protection: %w", err)
 	}
 	before := p.mappings
 	p.mappings = wanted

@@ -11,8 +11,8 @@ import (
 // checkLimits reports limits of control groups that come along and that cannot be had here.
 func (h *Host) checkLimits(c *resource.Check) {
 	if _, cannot := h.limits.Split(c.Image.Limits); len(cannot) > 0 {
-		c.Degrade(c.AllowDegraded, migrate.CodeLost, "enable their controllers in "+h.groups.Parent().Dir()+"/cgroup.subtree_control there",
-			"control groups there cannot hold the process to %v", cannot)
+		c.Degrade(c.AllowDegraded, migrate.CodeLost, "enable the controllers in "+h.groups.Parent().Dir()+"/cgroup.subtree_control on the destination",
+			"cgroups on the destination cannot enforce the limits %v", cannot)
 	}
 }
 

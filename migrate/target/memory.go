@@ -67,7 +67,7 @@ func (m *memory) copyProcess(id pageserver.SpaceID, p, from *process) error {
 	defer m.mu.Unlock()
 	s := m.spaces[pageserver.SpaceID(from.space)]
 	if s == nil {
-		return fmt.Errorf("it begins as a copy of process %d, for which nothing has come", from.PID())
+		return fmt.Errorf("cannot fork from process %d: none of its memory has been received", from.PID())
 	}
 	m.spaces[id] = &space{process: p, placed: s.placed.Clone(), vanish: make(pageserver.PageSet)}
 	return nil
@@ -92,7 +92,7 @@ func (m *memory) addObject(o *image.Object, file *os.File) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.spaces[id] != nil {
-		return fmt.Errorf("space %d is used twice", id)
+		return fmt.Errorf("memory space %d is used twice", id)
 	}
 	m.spaces[id] = &space{object: file, bytes: o.Bytes, huge: o.HugePage, placed: make(pageserver.PageSet), changed: true}
 	return nil
@@ -110,11 +110,11 @@ func (m *memory) find(id pageserver.SpaceID, ranges []pageserver.Range) (*space,
 	defer m.mu.RUnlock()
 	s := m.spaces[id]
 	if s == nil {
-		return nil, fmt.Errorf("there is no space %d", id)
+		return nil, fmt.Errorf("unknown memory space %d", id)
 	}
 	for _, r := range ranges {
 		if !s.hasRoom(addressRange(r)) {
-			return nil, fmt.Errorf("space %d has no room for pages %v", id, r)
+			return nil, fmt.Errorf("memory space %d does not contain pages %v", id, r)
 		}
 	}
 	return s, nil
@@ -308,7 +308,7 @@ func (s *space) punch(a image.AddressRange) error {
 		err = s.writeAt(make([]byte, min(a.End, s.bytes)-a.Start), a.Start)
 	}
 	if err != nil {
-		return fmt.Errorf("taking pages out of an object: %w", err)
+		return fmt.Errorf("punching a hole in a memory object: %w", err)
 	}
 	return nil
 }
@@ -351,7 +351,7 @@ func (m *memory) settle(ctx context.Context) error {
 			ranges = append(ranges, addressRange(r))
 		}
 		if err := s.process.each(ctx, ranges, unix.SYS_MADVISE, unix.MADV_DONTNEED); err != nil {
-			return fmt.Errorf("letting go of pages of process %d: %w", s.process.PID(), err)
+			return fmt.Errorf("discarding pages of process %d: %w", s.process.PID(), err)
 		}
 		for _, r := range ranges {
 			s.placed.Remove(pageRange(r))

@@ -127,7 +127,7 @@ func (s *Shell) seclude(ctx context.Context, launched *parasite.Process) (*paras
 	b := init.Thread(init.PID()).Batch(ctx)
 	b.Call(unix.SYS_MOUNT, 0, b.String("/"), 0, unix.MS_REC|unix.MS_SLAVE, 0) // what the host mounts arrives, and nothing goes back
 	if err := b.RunAll(ctx); err != nil {
-		return nil, fmt.Errorf("keeping mounts from the host: %w", err)
+		return nil, fmt.Errorf("disabling mount propagation to the host: %w", err)
 	}
 	b = init.Thread(init.PID()).Batch(ctx)
 	proc := b.String("proc")

@@ -29,7 +29,7 @@ func (s *Shell) prepareQueues(m *image.Image) (err error) {
 		return nil
 	}
 	if s.filler, err = acceptqueue.NewFiller(); err != nil {
-		return fmt.Errorf("preparing for %d connections that wait to be accepted: %w", m.Waiting, err)
+		return fmt.Errorf("preparing accept queues for %d connections: %w", m.Waiting, err)
 	}
 	return nil
 }
@@ -51,7 +51,7 @@ func (s *Shell) takeQueues() (lost []error) {
 		err = beyondRights(s.rights.CheckQueues(queues, s.listening))
 	}
 	if err != nil {
-		err = fmt.Errorf("%d connections that waited to be accepted: %w", waiting+len(ahead), err)
+		err = fmt.Errorf("%d connections in accept queues: %w", waiting+len(ahead), err)
 		return append(resource.SendAhead(ahead, nil), err)
 	}
 	ours, _ := s.group.Processes() // if that is not known, nobody is
@@ -78,7 +78,7 @@ func (s *Shell) takeQueues() (lost []error) {
 
 func (s *Shell) askForQueues() (*image.AcceptQueues, error) {
 	if s.conn == nil {
-		return nil, errors.New("the agent was lost that was to take them")
+		return nil, errors.New("the destination agent restarted before receiving them")
 	}
 	if err := s.conn.SetWriteDeadline(time.Now().Add(queuesTake)); err != nil {
 		return nil, err
@@ -90,6 +90,6 @@ func (s *Shell) askForQueues() (*image.AcceptQueues, error) {
 	case queues := <-s.queues:
 		return queues, nil
 	case <-time.After(queuesTake):
-		return nil, errors.New("the source has not sent them in time")
+		return nil, errors.New("timed out waiting for the source to send them")
 	}
 }

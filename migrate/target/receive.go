@@ -51,7 +51,7 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 	for {
 		m, err := receiver.Next(ctx)
 		if errors.Is(err, io.EOF) {
-			return errors.New("the source has ended the page stream")
+			return errors.New("the source closed the page stream")
 		}
 		if err != nil {
 			return fmt.Errorf("receiving pages: %w", err)
@@ -67,7 +67,7 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 				return err
 			}
 			if err := s.applyLayout(ctx, l.Renumbered(s.ids.numbering())); err != nil {
-				return fmt.Errorf("making the mappings of round %d: %w", l.Round, err)
+				return fmt.Errorf("creating the mappings of round %d: %w", l.Round, err)
 			}
 		case wire.KindBarrier:
 			round, err := wire.DecodeBarrier(m.Payload)
@@ -101,7 +101,7 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 				return err
 			}
 		default:
-			return fmt.Errorf("message of kind %d at this point", m.Kind)
+			return fmt.Errorf("unexpected message of kind %d", m.Kind)
 		}
 	}
 }
@@ -122,14 +122,14 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	if verify != nil {
 		differing, err := verify.Differing(ctx, s.memory)
 		if err != nil {
-			return false, fmt.Errorf("verifying the memory: %w", err)
+			return false, fmt.Errorf("verifying memory: %w", err)
 		}
 		switch {
 		case len(differing) == 0:
 		case verify.Repair:
 			return false, wire.WriteReply(s.conn, wire.Reply{Kind: wire.Differs, Runs: differing})
 		default:
-			return false, fmt.Errorf("verifying the memory: it differs from the source's within %v and %d other places", differing[0], len(differing)-1)
+			return false, fmt.Errorf("verifying memory: it differs from the source in %v and %d other ranges", differing[0], len(differing)-1)
 		}
 	}
 	if s.arrival, err = resource.ArrivalOf(m, s.config.Migration, &s.early, s.stage, s.rights); err != nil {

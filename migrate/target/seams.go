@@ -37,7 +37,7 @@ func (s *Shell) closeSeams(ctx context.Context, p *process, before []image.Mappi
 		// becomes one with another neighbour, or is of another kind: then it is
 		// mapped as a whole.
 		if err := s.join(ctx, p, m, pieces, s.largest(p, pieces)); err != nil {
-			return fmt.Errorf("joining %d pieces of %#x-%#x: %w", len(pieces), m.Start, m.End, err)
+			return fmt.Errorf("merging %d parts of mapping %#x-%#x: %w", len(pieces), m.Start, m.End, err)
 		}
 		now, err := procfs.Process{PID: p.PID()}.Maps()
 		if err != nil {
@@ -47,7 +47,7 @@ func (s *Shell) closeSeams(ctx context.Context, p *process, before []image.Mappi
 			continue
 		}
 		if err := s.join(ctx, p, m, pieces, none); err != nil {
-			return fmt.Errorf("mapping %d pieces of %#x-%#x as one: %w", len(pieces), m.Start, m.End, err)
+			return fmt.Errorf("remapping %d parts of %#x-%#x as one mapping: %w", len(pieces), m.Start, m.End, err)
 		}
 	}
 	return nil
@@ -152,7 +152,7 @@ func (s *Shell) join(ctx context.Context, p *process, m *image.Mapping, pieces [
 			b.Call(unix.SYS_MREMAP, uintptr(r.Start), uintptr(r.Bytes()), uintptr(r.Bytes()), flags, uintptr(r.to))
 		}
 		if err := b.RunAll(ctx); err != nil {
-			return fmt.Errorf("moving them away: %w", err)
+			return fmt.Errorf("moving the parts aside: %w", err)
 		}
 	}
 	if err := resource.Map(ctx, p.Process, fresh, nil, nil, nil); err != nil {

@@ -144,7 +144,7 @@ func (s *Shell) follow(ctx context.Context, states []image.ProcessState) error {
 			}
 		}
 		if len(next) == len(left) {
-			return fmt.Errorf("process %d is its own ancestor, or in a session that is led from below it", left[0].PID)
+			return fmt.Errorf("process %d is its own ancestor, or its session leader is one of its descendants", left[0].PID)
 		}
 		left = next
 	}
@@ -177,7 +177,7 @@ func (s *Shell) followOne(ctx context.Context, parent *process, state *image.Pro
 	moved := p != nil && (p.parent != parent || p.shares != state.Shares || p.session != state.SID && state.SID != state.PID)
 	switch {
 	case known && moved:
-		return nil, fmt.Errorf("process %d has another parent, or is in another session, than when its memory began to arrive", state.PID)
+		return nil, fmt.Errorf("process %d changed its parent or session during pre-copy", state.PID)
 	case !known:
 		if moved || p != nil && state.Forked {
 			if err := s.endLeader(ctx, p); err != nil {
@@ -187,7 +187,7 @@ func (s *Shell) followOne(ctx context.Context, parent *process, state *image.Pro
 		}
 		var err error
 		if p, err = s.makeProcess(ctx, p, parent, state); err != nil {
-			return nil, fmt.Errorf("making the shell of process %d: %w", state.PID, err)
+			return nil, fmt.Errorf("creating skeleton process %d: %w", state.PID, err)
 		}
 	}
 	return p, nil
@@ -211,7 +211,7 @@ func (s *Shell) followTerminal(ctx context.Context, p *process, state *image.Pro
 // lead makes a process the leader of a session.
 func (p *process) lead(ctx context.Context) error {
 	if _, err := p.First().Syscall(ctx, unix.SYS_SETSID); err != nil {
-		return fmt.Errorf("making process %d the leader of a session: %w", p.PID(), err)
+		return fmt.Errorf("making process %d a session leader: %w", p.PID(), err)
 	}
 	p.session, p.tty = p.PID(), 0
 	return nil
@@ -248,7 +248,7 @@ func (s *Shell) end(ctx context.Context, p *process) error {
 		err = errors.Join(err, t.Close())
 	}
 	if err != nil {
-		return fmt.Errorf("ending the shell of process %d: %w", p.PID(), err)
+		return fmt.Errorf("terminating skeleton process %d: %w", p.PID(), err)
 	}
 	return nil
 }
@@ -341,7 +341,7 @@ func (s *Shell) cloneProcess(ctx context.Context, parent *process, state *image.
 // first process of the namespace does.
 func (s *Shell) cloneOrphan(ctx context.Context, parent *process, state *image.ProcessState) (_ *process, err error) {
 	if state.Forked || state.Shares != 0 {
-		return nil, errors.New("it has something in common with a parent that is not there, or is in another session")
+		return nil, errors.New("it shares state with a parent that is missing or in another session")
 	}
 	if parent != nil {
 		adopts := func(does uintptr) error {
@@ -363,7 +363,7 @@ func (s *Shell) cloneOrphan(ctx context.Context, parent *process, state *image.P
 	}
 	stat, err := procfs.Process{PID: state.PID}.Stat()
 	if err == nil && stat.PPID != parent.PID() {
-		err = fmt.Errorf("it is in session %d, of which not all is below its parent", state.SID)
+		err = fmt.Errorf("its session, %d, has members that are not descendants of its parent", state.SID)
 	}
 	return made, err
 }
@@ -395,7 +395,7 @@ func (s *Shell) makeFirst(ctx context.Context, parent *process, state *image.Pro
 		first, err := s.launch(ctx)
 		if err == nil && s.ids != nil {
 			if first, err = s.seclude(ctx, first); err != nil {
-				err = fmt.Errorf("making a PID namespace: %w", err)
+				err = fmt.Errorf("creating a PID namespace: %w", err)
 			}
 		}
 		return &process{Process: first}, err
@@ -452,7 +452,7 @@ func (s *Shell) clocks() image.Clocks {
 // on from the given clocks (time_namespaces(7)).
 func setClocks(ctx context.Context, p *parasite.Process, then image.Clocks) error {
 	if _, err := p.First().Syscall(ctx, unix.SYS_UNSHARE, unix.CLONE_NEWTIME); err != nil {
-		return fmt.Errorf("making a time namespace: %w", err)
+		return fmt.Errorf("creating a time namespace: %w", err)
 	}
 	offsets, err := resource.OffsetsFor(then)
 	if err != nil {
@@ -505,10 +505,10 @@ func (p *process) setThreads(ctx context.Context, tids []int) error {
 			continue
 		}
 		if tid == p.PID() {
-			return fmt.Errorf("process %d without its leading thread: %w", tid, errors.ErrUnsupported)
+			return fmt.Errorf("removing the main thread of process %d: %w", tid, errors.ErrUnsupported)
 		}
 		if _, err := p.Thread(tid).Syscall(ctx, unix.SYS_EXIT, 0); !errors.Is(err, parasite.ErrGone) {
-			return fmt.Errorf("ending thread %d of the shell: %w", tid, err)
+			return fmt.Errorf("terminating thread %d of the skeleton process: %w", tid, err)
 		}
 	}
 	for _, tid := range tids {

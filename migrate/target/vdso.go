@@ -35,7 +35,7 @@ func (p *process) putKernelMappingsAside(ctx context.Context, wanted []image.Map
 		return err
 	}
 	if len(have) == 0 {
-		return errors.New("a process here has no vDSO")
+		return errors.New("the destination kernel provides no vDSO")
 	}
 	span := image.AddressRange{Start: have[0].Start, End: have[len(have)-1].End}
 	if !slices.ContainsFunc(wanted, func(m image.Mapping) bool {
@@ -64,10 +64,10 @@ func (p *process) moveKernelMappings(ctx context.Context, wanted []image.Mapping
 	}
 	want := slices.DeleteFunc(slices.Clone(wanted), func(m image.Mapping) bool { return m.Backing != image.BackingKernel })
 	if len(want) == 0 {
-		return errors.New("the program has no vDSO")
+		return errors.New("the process has no vDSO")
 	}
 	if len(want) != len(have) {
-		return fmt.Errorf("the program has %d mappings of the kernel's, a process here has %d", len(want), len(have))
+		return fmt.Errorf("the process has %d kernel-provided mappings, but the destination kernel provides %d", len(want), len(have))
 	}
 	// By way of a place that is free in both worlds: where they are to go may
 	// overlap with where they are.
@@ -79,7 +79,7 @@ func (p *process) moveKernelMappings(ctx context.Context, wanted []image.Mapping
 	const flags = unix.MREMAP_MAYMOVE | unix.MREMAP_FIXED
 	for i := range have {
 		if have[i].Name != want[i].Name || have[i].Bytes() != want[i].Bytes() {
-			return fmt.Errorf("the program has %s of %d bytes where a process here has %s of %d bytes", want[i].Name, want[i].Bytes(), have[i].Name, have[i].Bytes())
+			return fmt.Errorf("the process maps %s (%d bytes) where the destination kernel provides %s (%d bytes)", want[i].Name, want[i].Bytes(), have[i].Name, have[i].Bytes())
 		}
 		size := uintptr(have[i].Bytes())
 		b.Call(unix.SYS_MREMAP, uintptr(have[i].Start), size, size, flags, uintptr(between+have[i].Start-have[0].Start))
@@ -100,7 +100,7 @@ func (s *Shell) redirect(ctx context.Context, p *process, m *image.Memory) error
 	}
 	here := slices.IndexFunc(kernels, isVDSO)
 	if here < 0 {
-		return errors.New("a process here has no vDSO")
+		return errors.New("the destination kernel provides no vDSO")
 	}
 	lead := func(code []byte, at uint64) error {
 		redirected, err := vdso.Redirect(code, s.host.machine.VDSO.Code, kernels[here].Start)
@@ -124,11 +124,11 @@ func (s *Shell) redirect(ctx context.Context, p *process, m *image.Memory) error
 	}
 	place, thread := m.Mappings[at].AddressRange, p.First()
 	if code := s.config.Inventory.Host.VDSO.Code; uint64(len(code)) > place.Bytes() { // behind it may be the code of our calls
-		return fmt.Errorf("the source's has %d bytes, and the program %d of it", len(code), place.Bytes())
+		return fmt.Errorf("the source vDSO is %d bytes, but the process maps only %d", len(code), place.Bytes())
 	}
 	const flags = unix.MAP_PRIVATE | unix.MAP_ANONYMOUS | unix.MAP_FIXED_NOREPLACE
 	if _, err := thread.Syscall(ctx, unix.SYS_MMAP, uintptr(place.Start), uintptr(place.Bytes()), unix.PROT_READ|unix.PROT_WRITE, flags, ^uintptr(0), 0); err != nil {
-		return fmt.Errorf("making room for the source's: %w", err)
+		return fmt.Errorf("mapping memory for the source vDSO: %w", err)
 	}
 	if err := lead(s.config.Inventory.Host.VDSO.Code, place.Start); err != nil {
 		return err

@@ -203,11 +203,11 @@ func (f *Filler) mtuTo(s *tcprepair.Socket, guest bool) (int, error) {
 	}
 	ways, err := routes.RouteGet(s.Local.Addr().Unmap().AsSlice())
 	if err != nil || len(ways) == 0 {
-		return 0, fmt.Errorf("looking for the way to %v: %w", s.Local.Addr(), errors.Join(err, unix.ENETUNREACH))
+		return 0, fmt.Errorf("looking up the route to %v: %w", s.Local.Addr(), errors.Join(err, unix.ENETUNREACH))
 	}
 	link, err := routes.LinkByIndex(ways[0].LinkIndex)
 	if err != nil {
-		return 0, fmt.Errorf("looking for the way to %v: %w", s.Local.Addr(), err)
+		return 0, fmt.Errorf("looking up the route to %v: %w", s.Local.Addr(), err)
 	}
 	return min(f.mtu, link.Attrs().MTU), nil
 }

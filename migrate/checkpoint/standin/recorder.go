@@ -64,7 +64,7 @@ func (r *Recorder) record(ctx context.Context, conn net.Conn, receiver *pageserv
 	for {
 		m, err := receiver.Next(ctx)
 		if errors.Is(err, io.EOF) {
-			return errors.New("the source has ended the page stream")
+			return errors.New("the source closed the page stream")
 		}
 		if err != nil {
 			return fmt.Errorf("receiving pages: %w", err)
@@ -98,7 +98,7 @@ func (r *Recorder) record(ctx context.Context, conn net.Conn, receiver *pageserv
 				return err
 			}
 		default:
-			return fmt.Errorf("message of kind %d at this point", m.Kind)
+			return fmt.Errorf("unexpected message of kind %d", m.Kind)
 		}
 	}
 }
