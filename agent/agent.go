@@ -157,7 +157,7 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 	select {
 	case <-quiet:
 	case <-ctx.Done():
-		err = fmt.Errorf("stopping: what has not been resumed in time is left to the next agent: %w", ctx.Err())
+		err = fmt.Errorf("shutdown timed out; remaining processes are recovered when the agent restarts: %w", ctx.Err())
 	}
 	if a.group != nil {
 		err = errors.Join(err, a.group.Leave(ctx))
@@ -254,7 +254,7 @@ func (a *Agent) takeUp(e entry) {
 	s := a.newSession(e)
 	s.recovered = true
 	close(s.reserved)
-	s.failed = errors.New("the agent was lost and with it the reservation")
+	s.failed = errors.New("the reservation was lost when the agent restarted")
 	s.logger.Info("recovering", keyPhase, string(e.Phase), keyOutcome, string(e.Outcome))
 	if e.Side == migrate.SideSource && e.Phase != phaseOver || e.Phase == phasePrepared {
 		a.addresses.markSilent(e.Addresses)
@@ -349,6 +349,6 @@ func (a *Agent) sweep(entries []entry) {
 		}
 	}
 	if err := a.config.Source.Sweep(leaving, arriving); err != nil {
-		a.logger.Warn("taking away what is left of earlier migrations", keyError, err)
+		a.logger.Warn("failed to clean up after earlier migrations", keyError, err)
 	}
 }

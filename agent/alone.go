@@ -29,7 +29,7 @@ func (o orders) Talk(stream migratev1.Agent_TalkServer) error {
 	talk := checkpoint.NewTalk(migratev1.TalkAtAgent(stream))
 	var order checkpoint.Order
 	if err := talk.HearJSON(checkpoint.WordOrder, &order); err != nil {
-		return status.Errorf(codes.InvalidArgument, "reading what is wanted: %v", err)
+		return status.Errorf(codes.InvalidArgument, "reading the request: %v", err)
 	}
 	// An agent that is to stop leaves nobody frozen for a client's sake.
 	ctx, cancel := context.WithCancelCause(stream.Context())
@@ -43,10 +43,10 @@ func (o orders) Talk(stream migratev1.Agent_TalkServer) error {
 	case order.Restore != nil && order.Checkpoint == nil:
 		report = o.agent.restore(ctx, talk, order.Restore)
 	default:
-		return status.Error(codes.InvalidArgument, "neither a checkpoint nor a restore is wanted, or both")
+		return status.Error(codes.InvalidArgument, "the request must specify exactly one of checkpoint and restore")
 	}
 	if o.agent.alive.Err() != nil { // what was decided, the next one carries out
-		return status.Error(codes.Unavailable, "the agent stops")
+		return status.Error(codes.Unavailable, "the agent is shutting down")
 	}
 	report.Settled, report.TotalMS = true, migrate.Milliseconds(time.Since(began))
 	return talk.SayJSON(checkpoint.WordReport, report)
@@ -101,7 +101,7 @@ func (s *session) settleAlone(drive func()) func() {
 		if s.is().Committed {
 			s.hearCommit()
 		} else {
-			s.hear(migrate.DecisionAbort, "the agent was lost", 0)
+			s.hear(migrate.DecisionAbort, "the agent was restarted", 0)
 		}
 		drive()
 		s.forgetIfOver()

@@ -105,7 +105,7 @@ func checkSpool(m *image.Image) *migrate.Finding {
 	if needed <= left {
 		return nil
 	}
-	f := migrate.Findingf(migrate.CodeMemory, "free space there", "the process holds %d MiB, and %d MiB are left in %s, where they lie until the file is written", needed>>20, left>>20, spoolDir)
+	f := migrate.Findingf(migrate.CodeMemory, "free space in that directory", "the checkpoint needs %d MiB of temporary space, but only %d MiB are free in %s", needed>>20, left>>20, spoolDir)
 	return &f
 }
 
@@ -206,7 +206,7 @@ func (c *checkpointing) write(ctx context.Context, talk *checkpoint.Talk, r *mig
 		now.State, now.Progress = migrate.StatePrepared, &migrate.Progress{RoundPages: pages, RoundSent: written.Pages, Bytes: written.Bytes, WireBytes: written.WireBytes}
 		_ = talk.SayJSON(checkpoint.WordReport, now) // if it fails, so does the file
 	})
-	idle := time.AfterFunc(keeping, func() { c.giveUp(fmt.Errorf("whoever takes the file has not said anything for %v", keeping)) })
+	idle := time.AfterFunc(keeping, func() { c.giveUp(fmt.Errorf("the client receiving the checkpoint has not responded for %v", keeping)) })
 	defer idle.Stop()
 	taken := &taking{idle: idle}
 	err := c.recorder.Write(ctx, io.MultiWriter(talk.Data(), taken), about, codec, c.agent.config.Credentials.Signer())
@@ -243,7 +243,7 @@ func (c *checkpointing) end(r *migrate.Report, failed error) {
 	}
 	c.recording.Wait()
 	if err := c.recorder.Close(); err != nil {
-		c.logger.Warn("closing the recorder", keyError, err)
+		c.logger.Warn("failed to close the checkpoint recorder", keyError, err)
 	}
 	e := c.is()
 	r.Rounds, r.Bytes, r.DowntimeMS = append(r.Rounds, e.Measured.Rounds...), e.Measured.Bytes, e.DowntimeMS

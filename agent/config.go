@@ -100,21 +100,21 @@ func (t Timing) pause(n int) time.Duration {
 func (c Config) Validate() error {
 	var errs []error
 	if c.Credentials == nil {
-		errs = append(errs, errors.New("credentials are needed"))
+		errs = append(errs, errors.New("TLS credentials are required"))
 	} else if want := (trust.Identity{Role: trust.RoleAgent, Name: c.Host}); c.Credentials.Self() != want {
-		errs = append(errs, fmt.Errorf("the certificate is of %s, and the configuration of %s", c.Credentials.Self(), want))
+		errs = append(errs, fmt.Errorf("the certificate is for %s, but the configuration is for %s", c.Credentials.Self(), want))
 	}
 	if c.Host == migrate.AnyHost {
-		errs = append(errs, fmt.Errorf("a host cannot be called %s: that has the coordinator choose one", c.Host))
+		errs = append(errs, fmt.Errorf("the host name %s is reserved for automatic placement", c.Host))
 	}
 	if c.Operator != nil && c.Operator.Self().Role != trust.RoleOperator {
-		errs = append(errs, fmt.Errorf("the operator's certificate is of %s", c.Operator.Self()))
+		errs = append(errs, fmt.Errorf("[operator] requires an operator certificate, but this one is for %s", c.Operator.Self()))
 	}
 	if !c.Advertise.IsValid() || c.Advertise.IsUnspecified() {
-		errs = append(errs, errors.New("advertise needs the IP address at which the others reach this host"))
+		errs = append(errs, errors.New("advertise must be an IP address at which other hosts can reach this host"))
 	}
 	if len(c.Join) == 0 {
-		errs = append(errs, errors.New("join needs the gossip address of at least one coordinator"))
+		errs = append(errs, errors.New("join must list the gossip address of at least one coordinator"))
 	}
 	if len(c.Key) != member.KeyBytes {
 		errs = append(errs, fmt.Errorf("the gossip key has %d bytes instead of %d", len(c.Key), member.KeyBytes))

@@ -40,7 +40,7 @@ type link struct {
 	conn    *grpc.ClientConn
 }
 
-var errNoCoordinator = errors.New("this agent has not heard of any coordinator yet")
+var errNoCoordinator = errors.New("this agent has not discovered a coordinator yet")
 
 // known are the coordinators to ask, in that order: the one that answered
 // last, others that are alive, and the rest, which may only not gossip.

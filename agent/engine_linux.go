@@ -61,11 +61,11 @@ func Probe(ctx context.Context) error {
 // probe also returns what [Engines.Slow] would.
 func probe(ctx context.Context) (slow, err error) {
 	if os.Geteuid() != 0 {
-		return nil, errors.New("it takes root to stop and rebuild processes: try again with sudo")
+		return nil, errors.New("freezing and restoring processes requires root: try again with sudo")
 	}
 	// A process that arrives goes on with the clocks that it had.
 	if _, err := os.Stat("/proc/self/ns/time_for_children"); err != nil {
-		return nil, fmt.Errorf("no time namespaces, which need Linux 5.6 with CONFIG_TIME_NS: %w", err)
+		return nil, fmt.Errorf("time namespaces are unavailable (they require Linux 5.6 with CONFIG_TIME_NS): %w", err)
 	}
 	h, err := source.New(ctx, source.HostConfig{})
 	if err != nil {
@@ -129,7 +129,7 @@ func (e *Engines) Target() Target { return targetEngine{e.target} }
 func planOf[P any](data json.RawMessage) (P, error) {
 	var p P
 	if err := json.Unmarshal(data, &p); err != nil {
-		return p, fmt.Errorf("reading a plan back: %w", err)
+		return p, fmt.Errorf("decoding the undo journal: %w", err)
 	}
 	return p, nil
 }
@@ -139,7 +139,7 @@ func saver[P any](save func(json.RawMessage) error) func(P) error {
 	return func(p P) error {
 		data, err := json.Marshal(p)
 		if err != nil {
-			return fmt.Errorf("saving a plan: %w", err)
+			return fmt.Errorf("encoding the undo journal: %w", err)
 		}
 		return save(data)
 	}

@@ -14,19 +14,19 @@ func Examine(ctx context.Context) []doctor.Check {
 	slow, err := probe(ctx)
 	switch {
 	case err != nil && os.Geteuid() != 0:
-		return []doctor.Check{doctor.Kernel.Fail("try again with sudo", "it takes root to try what the kernel can do")}
+		return []doctor.Check{doctor.Kernel.Fail("try again with sudo", "probing kernel features requires root")}
 	case err != nil:
 		return []doctor.Check{doctor.Kernel.Fail(
-			"it takes Linux 6.7 or CONFIG_MEM_SOFT_DIRTY, cgroup v2, time namespaces, and ptrace (kernel.yama.ptrace_scope below 3)", "%v", err)}
+			"use Linux 6.7 or later (or CONFIG_MEM_SOFT_DIRTY) with cgroup v2, time namespaces and ptrace (kernel.yama.ptrace_scope below 3)", "%v", err)}
 	}
 	tracker, _ := dirty.Detect() // the probe has seen it work
-	checks := []doctor.Check{doctor.Kernel.Pass("ptrace, cgroup v2 and time namespaces are there; written pages are found by %s", tracker)}
+	checks := []doctor.Check{doctor.Kernel.Pass("ptrace, cgroup v2 and time namespaces are available; dirty page tracking uses %s", tracker)}
 	if slow != nil {
 		checks = append(checks, doctor.Kernel.Warn("boot Linux 6.8 or later with CONFIG_DEBUG_INFO_BTF, and without lockdown=confidentiality",
-			"freezes take longer than they need to, or less of a process is seen: %v", slow))
+			"missing kernel features increase downtime or limit inspection: %v", slow))
 	}
 	if _, err := hold.Names(); err != nil {
-		checks = append(checks, doctor.Kernel.Warn("modprobe nf_tables", "packets cannot be held, so no connection moves: %v", err))
+		checks = append(checks, doctor.Kernel.Warn("modprobe nf_tables", "cannot hold packets, so connections cannot be migrated: %v", err))
 	}
 	return checks
 }

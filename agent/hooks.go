@@ -34,7 +34,7 @@ func (o orders) Freeze(_ context.Context, req *migratev1.FreezeRequest) (*migrat
 		return nil, err
 	}
 	if s == nil {
-		return nil, status.Errorf(codes.NotFound, "migration %s is not known here", req.GetRef().GetMigration())
+		return nil, status.Errorf(codes.NotFound, "migration %s is unknown to this agent", req.GetRef().GetMigration())
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

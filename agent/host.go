@@ -29,7 +29,7 @@ func bootClock() (int64, error) {
 func describe() (*migratev1.DescribeResponse, error) {
 	var name unix.Utsname
 	if err := unix.Uname(&name); err != nil {
-		return nil, fmt.Errorf("asking for the kernel's name: %w", err)
+		return nil, fmt.Errorf("uname: %w", err)
 	}
 	resp := &migratev1.DescribeResponse{
 		Kernel: string(name.Release[:bytes.IndexByte(name.Release[:], 0)]), Cpus: uint32(runtime.NumCPU()),

@@ -13,7 +13,7 @@ import (
 )
 
 // errStoppingTarget ends what nothing depends on yet.
-var errStoppingTarget = errors.New("the agent on the destination was told to stop")
+var errStoppingTarget = errors.New("the destination agent is shutting down")
 
 // An incoming is a session's goroutine at the destination.
 type incoming struct {
@@ -33,7 +33,7 @@ func (i *incoming) begin() {
 		return // killed: the next agent finds the journal
 	}
 	if err != nil {
-		i.logger.Info("giving up", keyReason, err)
+		i.logger.Info("aborting migration", keyReason, err)
 		i.release(err)
 		return
 	}
@@ -47,7 +47,7 @@ func (i *incoming) resumeRecovered() {
 		i.standing(prepared())
 		i.prepared()
 	default:
-		i.release(errors.New("the agent on the destination was lost"))
+		i.release(errors.New("the destination agent was restarted"))
 	}
 }
 
@@ -85,7 +85,7 @@ func (i *incoming) receive() error {
 	case <-i.aborted:
 		return errAborted
 	case <-expiry.C:
-		return fmt.Errorf("%s has not connected within %v", i.is().Peer, i.agent.timing.Reserved)
+		return fmt.Errorf("%s did not connect within %v", i.is().Peer, i.agent.timing.Reserved)
 	case <-i.agent.stopping.Done():
 		return errStoppingTarget
 	case <-i.agent.alive.Done():
@@ -117,7 +117,7 @@ func (i *incoming) receive() error {
 		return context.Cause(ctx)
 	}
 	if err == nil && i.is().Phase != phasePrepared {
-		return errors.New("the engine has ended without being prepared")
+		return errors.New("the restore ended before the process was prepared")
 	}
 	return err
 }
@@ -177,12 +177,12 @@ func (i *incoming) commit() {
 	})
 	var ran Ran
 	arrived, failures := len(addresses) == 0, 0
-	done := i.persist("running the process", i.aborted, func(ctx context.Context) (err error) {
+	done := i.persist("starting the restored process", i.aborted, func(ctx context.Context) (err error) {
 		if !arrived { // its connections cannot live without them
 			here, err = i.agent.addresses.arrive(i.heardUpTo(), addresses)
 			if errors.Is(err, errNotPut) {
 				if failures++; failures == putTries {
-					i.logger.Error("the process runs without a service address", keyError, err)
+					i.logger.Error("failed to add a service address; the process is running without it", keyError, err)
 					err = nil
 				}
 			}
@@ -196,7 +196,7 @@ func (i *incoming) commit() {
 			return err
 		}
 		if i.shell == nil {
-			return errors.New("the journal has no plan of its shell")
+			return errors.New("the journal has no record of the skeleton process")
 		}
 		ran, err = i.shell.Commit(ctx, announce)
 		i.agent.journal.hold(holdRan)
@@ -266,7 +266,7 @@ func (i *incoming) giveAddressesBack() error {
 func (i *incoming) release(err error) {
 	i.hangUp()
 	i.agent.journal.hold(holdReleasing)
-	done := i.persist("removing the shell", nil, func(ctx context.Context) error {
+	done := i.persist("removing the skeleton process", nil, func(ctx context.Context) error {
 		if err := i.recoverEngine(ctx); err != nil {
 			return err
 		}

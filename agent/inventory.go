@@ -224,7 +224,7 @@ func (a *Agent) undoInspection(id string, plan json.RawMessage, free func()) {
 			err = a.journal.removeInspection(id)
 		}
 		if err != nil {
-			a.logger.Error("undoing an inspection", keyMigration, id, keyError, err)
+			a.logger.Error("failed to roll back an inspection", keyMigration, id, keyError, err)
 		}
 		return err
 	}
@@ -260,10 +260,10 @@ func (a *Agent) glance(pid int, busy string) (look Inspection, ok bool) {
 		block(migrate.CodeNoSuchProcess, "see migratectl ps", "there is no process %d on %s", pid, host)
 		return look, false
 	case err != nil:
-		block(migrate.CodeProcessVanished, "try again", "looking at process %d on %s: %v", pid, host, err)
+		block(migrate.CodeProcessVanished, "try again", "inspecting process %d on %s: %v", pid, host, err)
 		return look, false
 	case status.TGID != pid:
-		block(migrate.CodeNoSuchProcess, fmt.Sprintf("name the process, %d", status.TGID),
+		block(migrate.CodeNoSuchProcess, fmt.Sprintf("use the process ID, %d", status.TGID),
 			"%d is a thread of process %d on %s", pid, status.TGID, host)
 		return look, false
 	}
@@ -274,20 +274,20 @@ func (a *Agent) glance(pid int, busy string) (look Inspection, ok bool) {
 	}
 	switch {
 	case pid == 1:
-		block(migrate.CodeInit, "it belongs to the host; name a process that it started", "process 1 is the init process of %s", host)
+		block(migrate.CodeInit, "init cannot be migrated; choose one of its descendants", "process 1 is the init process of %s", host)
 	case kernel:
-		block(migrate.CodeKernelThread, "it is part of the kernel", "process %d (%s) is a kernel thread", pid, status.Name)
+		block(migrate.CodeKernelThread, "choose a user-space process", "process %d (%s) is a kernel thread", pid, status.Name)
 	case dead(string(status.State)):
-		block(migrate.CodeZombie, fmt.Sprintf("its parent, process %d, has not asked for its exit status", status.PPID),
+		block(migrate.CodeZombie, fmt.Sprintf("it is a zombie that its parent, process %d, has not reaped; choose a running process", status.PPID),
 			"process %d (%s) has exited", pid, status.Name)
 	}
 	if len(look.Blockers) > 0 {
 		return look, false
 	}
 	if standsIn(pid) {
-		block(migrate.CodeOwnDaemon, "name the host that it is on now", "process %d has moved away from %s, where its streams and who has started it are", pid, host)
+		block(migrate.CodeOwnDaemon, "specify the process's current host with --from", "process %d has already moved from %s; this PID is a proxy for its parent and standard streams", pid, host)
 	} else if program, own := ownDaemon(pid); own {
-		block(migrate.CodeOwnDaemon, "start another one on the other host instead", "process %d (%s) is a daemon that carries out migrations", pid, program)
+		block(migrate.CodeOwnDaemon, "start a separate daemon on the other host instead", "process %d (%s) is a Pagurus daemon", pid, program)
 	}
 	if busy != "" {
 		look.Blockers = append(look.Blockers, migrate.Busy(busy, host, pid))

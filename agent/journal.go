@@ -164,7 +164,7 @@ func (j *journal) read() ([]entry, error) {
 				return nil, err
 			}
 		case e.Version != journalVersion || !idPattern.MatchString(e.Migration) || e.file() != name || !e.Phase.of(e.Side):
-			return nil, j.unreadable(name, fmt.Errorf("it is not an entry of version %d", journalVersion))
+			return nil, j.unreadable(name, fmt.Errorf("not a valid version %d entry", journalVersion))
 		default:
 			entries = append(entries, e)
 		}

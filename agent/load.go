@@ -17,7 +17,7 @@ import (
 func (o orders) MeasureLoad(ctx context.Context, req *migratev1.MeasureLoadRequest) (*migratev1.MeasureLoadResponse, error) {
 	window := req.GetWindow().AsDuration()
 	if window <= 0 || window > time.Minute {
-		return nil, status.Errorf(codes.InvalidArgument, "a window of %v is not between nothing and a minute", window)
+		return nil, status.Errorf(codes.InvalidArgument, "measurement window %v must be greater than 0 and at most one minute", window)
 	}
 	resp, err := o.agent.measureLoad(ctx, window)
 	if err != nil {

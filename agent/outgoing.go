@@ -12,7 +12,7 @@ import (
 )
 
 // errStopping ends what an agent that is to stop may give up by itself.
-var errStopping = errors.New("the agent on the source was told to stop")
+var errStopping = errors.New("the source agent is shutting down")
 
 // An outgoing is a session's goroutine on the source.
 type outgoing struct {
@@ -52,7 +52,7 @@ func (o *outgoing) begin() {
 		return
 	}
 	if err != nil {
-		o.logger.Info("giving up", keyReason, err)
+		o.logger.Info("aborting migration", keyReason, err)
 	}
 	o.giveUp(err)
 }
@@ -64,7 +64,7 @@ func (o *outgoing) resumeRecovered() {
 		o.promised()
 		return
 	}
-	o.giveUp(errors.New("the agent on the source was lost"))
+	o.giveUp(errors.New("the source agent was restarted"))
 }
 
 // move runs the engine until the process is frozen and the destination
@@ -109,7 +109,7 @@ func (o *outgoing) run(ctx context.Context) (err error) {
 	if o.config.Options.Rehearse || o.is().Phase == phasePromised {
 		return nil
 	}
-	return errors.New("the engine has ended without a promise")
+	return errors.New("the transfer ended before the source was ready to commit")
 }
 
 // hangUp closes the page stream. The destination learns by it that there is
@@ -157,7 +157,7 @@ func (o *outgoing) Promise(m migrate.Measured) error {
 	defer o.mu.Unlock()
 	switch {
 	case o.config.Options.Rehearse:
-		return errors.New("a rehearsal promises nothing")
+		return errors.New("a rehearsal cannot commit")
 	case o.decision == migrate.DecisionAbort:
 		return errAborted
 	case o.agent.stopping.Err() != nil:
@@ -179,7 +179,7 @@ func (o *outgoing) Unfrozen() {
 	o.bear(o.agent.timing.Broken)
 	if err := o.stay(); err != nil {
 		o.hushed.ended = err // so that the next try ends: the host is neither silent nor can it be made so
-		o.logger.Error("ending the silence about service addresses", keyError, err)
+		o.logger.Error("failed to resume ARP/NDP for service addresses", keyError, err)
 		return
 	}
 	o.hushed = nil
@@ -201,7 +201,7 @@ func (o *outgoing) awaitHush() error {
 	case <-o.aborted:
 		return errAborted
 	case <-timer.C:
-		return errors.New("this host could not be made silent about the service addresses in time")
+		return errors.New("timed out suppressing ARP/NDP for the service addresses")
 	}
 }
 
@@ -218,7 +218,7 @@ func (o *outgoing) stay() error {
 	}
 	err := o.agent.addresses.stay(e.Migration, o.heardUpTo(), e.Addresses)
 	if failed && err != nil {
-		o.logger.Warn("ending a silence that was none", keyError, err)
+		o.logger.Warn("failed to undo incomplete ARP/NDP suppression", keyError, err)
 		return nil
 	}
 	return err
@@ -310,7 +310,7 @@ func (o *outgoing) resume(why func(*entry)) {
 		return
 	}
 	if resumed.Lost != "" {
-		o.logger.Error("the process runs on without what it had", "lost", resumed.Lost)
+		o.logger.Error("the process is running but lost some resources", "lost", resumed.Lost)
 	}
 	o.finish(func(e *entry) {
 		e.Outcome, e.Lost = migrate.OutcomeResumed, resumed.Lost
@@ -339,7 +339,7 @@ func (o *outgoing) takeAddressesBack() {
 func (o *outgoing) dispose() {
 	o.agent.journal.hold(holdDisposing)
 	e, disposed, lost := o.is(), false, ""
-	done := o.persist("ending the frozen copy", nil, func(ctx context.Context) (err error) {
+	done := o.persist("terminating the frozen copy", nil, func(ctx context.Context) (err error) {
 		// Without its address nobody here refuses what comes in late, and what was held
 		// goes to where it is.
 		if len(e.Addresses) > 0 {
@@ -372,7 +372,7 @@ func (o *outgoing) dispose() {
 		return
 	}
 	if lost != "" {
-		o.logger.Error("the process runs on without what it had", "lost", lost)
+		o.logger.Error("the process is running but lost some resources", "lost", lost)
 	}
 	o.finish(func(e *entry) { e.Outcome, e.Lost = migrate.OutcomeDisposed, lost })
 }

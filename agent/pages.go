@@ -62,7 +62,7 @@ func (a *Agent) dialPages(ctx context.Context, host, address string) (net.Conn, 
 	config := pageTLS(a.config.Credentials.Client(trust.AllowOnly(trust.Identity{Role: trust.RoleAgent, Name: host})))
 	conn, err := (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", address)
 	if err != nil {
-		return nil, fmt.Errorf("connecting to the agent of %s: %w", host, err)
+		return nil, fmt.Errorf("connecting to the agent on %s: %w", host, err)
 	}
 	if err := limitSilence(conn.(*tls.Conn).NetConn()); err != nil {
 		conn.Close()
@@ -71,7 +71,7 @@ func (a *Agent) dialPages(ctx context.Context, host, address string) (net.Conn, 
 	return conn, nil
 }
 
-var errNoReservation = errors.New("there is no reservation with this migration, epoch and token")
+var errNoReservation = errors.New("no reservation matches this migration, epoch and token")
 
 // Greet reads what a connection is about, which the agent of that host has made, and hands it to its session. After an error it is
 // the caller's to close.
@@ -121,7 +121,7 @@ func (s *session) accept(conn net.Conn, hello wire.Hello, peer string) (continue
 	case again && !first:
 		return s.pages, nil
 	case s.pages != nil || e.Phase != phaseReserved:
-		return nil, errors.New("the reservation had its connection already")
+		return nil, errors.New("the reservation has already been used")
 	}
 	s.key, s.pages = hello.Key, s.resumable(conn, nil)
 	s.connections <- s.pages
@@ -142,7 +142,7 @@ func (o *outgoing) dial(ctx context.Context) (net.Conn, error) {
 		}
 		if err := wire.WriteHello(conn, wire.Hello{Migration: e.Migration, Epoch: e.Epoch, Token: token, Key: key}); err != nil {
 			conn.Close()
-			return nil, fmt.Errorf("greeting the agent of %s: %w", e.Peer, err)
+			return nil, fmt.Errorf("handshake with the agent on %s: %w", e.Peer, err)
 		}
 		return conn, nil
 	}
@@ -175,7 +175,7 @@ func (s *session) resumable(conn net.Conn, redial func(context.Context) (net.Con
 	return resumable.New(conn, resumable.Config{
 		Redial: redial, Patience: s.agent.timing.Broken, Greeting: s.agent.timing.Greeting,
 		Resumed: func(cause error, again uint64) {
-			s.logger.Warn("the page stream goes on", keyReason, cause, "bytes_again", again)
+			s.logger.Warn("page stream reconnected", keyReason, cause, "bytes_again", again)
 		},
 	})
 }

@@ -57,7 +57,7 @@ func (a *Agent) serveSockets() error {
 		},
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			if r.Context().Err() == nil {
-				a.logger.Warn("passing a request on", keyError, err)
+				a.logger.Warn("failed to forward a request", keyError, err)
 			}
 			writeUnavailable(w, err)
 		},
@@ -70,7 +70,7 @@ func (a *Agent) serveSockets() error {
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
 			uid, err := peerUID(c)
 			if err != nil {
-				a.logger.Warn("asking who is at the socket", keyError, err)
+				a.logger.Warn("failed to read socket peer credentials", keyError, err)
 				return ctx
 			}
 			return context.WithValue(ctx, uidKey{}, uid)
@@ -85,7 +85,7 @@ func (a *Agent) serveSockets() error {
 		}
 		a.running.Go(func() {
 			if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-				a.logger.Error("serving a socket", "path", path, keyError, err)
+				a.logger.Error("socket server failed", "path", path, keyError, err)
 			}
 		})
 	}
@@ -99,7 +99,7 @@ type uidKey struct{}
 // other one runs.
 func listenUnix(path string) (net.Listener, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return nil, fmt.Errorf("making a socket's directory: %w", err)
+		return nil, fmt.Errorf("creating the socket directory: %w", err)
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("replacing the socket: %w", err)
@@ -123,7 +123,7 @@ func writeUnavailable(w http.ResponseWriter, err error) {
 	w.WriteHeader(http.StatusServiceUnavailable)
 	_ = json.NewEncoder(w).Encode(map[string]any{ // the client is gone if this fails
 		"status": http.StatusServiceUnavailable, "title": http.StatusText(http.StatusServiceUnavailable),
-		"code": "no-leader", "detail": "this host's agent reaches no coordinator: " + err.Error(),
+		"code": "no-leader", "detail": "this host's agent cannot reach a coordinator: " + err.Error(),
 	})
 }
 
@@ -174,7 +174,7 @@ func (r *anyCoordinator) send(req *http.Request, m member.Member, content []byte
 	defer close(answered)
 	go func() {
 		if r.coordinators.awaitLost(m, answered) {
-			cancel(fmt.Errorf("%s does not answer any more", m.Name))
+			cancel(fmt.Errorf("%s stopped responding", m.Name))
 		}
 	}()
 	out := req.Clone(ctx)

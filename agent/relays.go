@@ -43,8 +43,8 @@ func (a *Agent) unreachableHomes(ctx context.Context, inventory *image.Image) (b
 		}
 		known[r.Host] = true
 		if err := a.relays.Reach(ctx, *r); err != nil {
-			blockers = append(blockers, migrate.Findingf(migrate.CodeHostDown, "let it through, or have a log there instead (--stdio detach)",
-				"standard streams lead to %s, whose agent cannot be reached from %s: %v", r.Host, a.config.Host, err))
+			blockers = append(blockers, migrate.Findingf(migrate.CodeHostDown, "allow traffic to that agent's page_port, or redirect output to a log with --stdio detach",
+				"standard streams must be relayed to %s, but its agent cannot be reached from %s: %v", r.Host, a.config.Host, err))
 		}
 	}
 	return blockers

@@ -149,7 +149,7 @@ func (s *session) askLog(ctx context.Context) error {
 		return err
 	}
 	if !resp.GetKnown() {
-		return status.Error(codes.NotFound, "the log holds no such migration")
+		return status.Error(codes.NotFound, "the migration is not in the Raft log")
 	}
 	s.answered(resp)
 	return nil
@@ -185,7 +185,7 @@ func (a *Agent) decision(ctx context.Context, e entry) (*migratev1.DecisionRespo
 func (s *session) heard(d migratev1.Decision, reason string, index uint64) {
 	decision, err := decisionOf(d)
 	if err != nil {
-		s.logger.Error("reading a coordinator's answer", keyError, err)
+		s.logger.Error("invalid response from a coordinator", keyError, err)
 		return
 	}
 	if decision == migrate.DecisionNone {
@@ -196,7 +196,7 @@ func (s *session) heard(d migratev1.Decision, reason string, index uint64) {
 	s.hearLocked(decision, reason, index)
 	if s.entry.Phase == phaseOver && !s.entry.Announced {
 		if err := s.noteLocked(func(e *entry) { e.Announced = true }); err != nil {
-			s.logger.Warn("noting that the end was heard of", keyError, err)
+			s.logger.Warn("failed to record the coordinator's acknowledgement in the journal", keyError, err)
 		}
 	}
 }
@@ -219,14 +219,14 @@ func (s *session) unheard(ctx context.Context, err error) codes.Code {
 			s.logger.Error("forgetting", keyError, err)
 		}
 	case phaseRunning, phaseReserved:
-		s.hear(migrate.DecisionAbort, "the coordinators' log holds no such migration", 0)
+		s.hear(migrate.DecisionAbort, "the coordinators have no record of the migration", 0)
 	default:
 		if !loud {
 			break
 		}
 		// It may have held one, and said COMMIT. Only a person can tell.
-		s.logger.Error("the process stays frozen: its migration is not in the coordinators' log, so it cannot be known "+
-			"whether the other host runs it", keyPhase, string(e.Phase), keyHost, e.Peer)
+		s.logger.Error("the process stays frozen: the coordinators have no record of its migration, so "+
+			"it may be running on the other host", keyPhase, string(e.Phase), keyHost, e.Peer)
 	}
 	return code
 }
@@ -247,4 +247,4 @@ func (s *session) complain(err error) bool {
 	return true
 }
 
-var errAborted = errors.New("the coordinators' log says that it is aborted")
+var errAborted = errors.New("the coordinator aborted the migration")

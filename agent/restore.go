@@ -29,16 +29,16 @@ func (a *Agent) restore(ctx context.Context, talk *checkpoint.Talk, order *check
 	r.PID, r.Command, r.From = file.About.PID, file.About.Command, file.About.Host
 	if !order.Unverified {
 		if err := file.Authenticate(a.verifier(cmp.Or(order.From, file.About.Host))); err != nil {
-			refuse(&r, migrate.Findingf(migrate.CodeNotAllowed, "--unverified restores it all the same: who has written it can have it run anything, as root", "%v", err))
+			refuse(&r, migrate.Findingf(migrate.CodeNotAllowed, "use --unverified only if you trust the file: its author can run any code as root", "%v", err))
 			return r
 		}
 	}
 	inventory, err := image.Decode(file.Inventory, nil)
 	if err == nil && !inventory.Checkpoint {
-		err = errors.New("the image is not of a checkpoint")
+		err = errors.New("the image is not a checkpoint")
 	}
 	if err != nil {
-		refuse(&r, migrate.Findingf(migrate.CodeUnreadable, "restore it where that program is", "the checkpoint was written by migrate-agent %s: %v", file.About.Program, err))
+		refuse(&r, migrate.Findingf(migrate.CodeUnreadable, "restore it on a host that runs that agent version", "the checkpoint was written by migrate-agent %s: %v", file.About.Program, err))
 		return r
 	}
 	options := r.Options.WithDefaults()
@@ -49,8 +49,8 @@ func (a *Agent) restore(ctx context.Context, talk *checkpoint.Talk, order *check
 			return r
 		}
 		r.Warnings = append(r.Warnings, warnings...)
-		refuse(&r, append(blockers, migrate.Findingf(migrate.CodeConnections, "--drop-connections has the process find them reset",
-			"it had %d TCP connections with others, which have gone on without it: %s", len(cut), connectionText(cut[0])))...)
+		refuse(&r, append(blockers, migrate.Findingf(migrate.CodeConnections, "use --drop-connections to reset them",
+			"the checkpoint has %d external TCP connections that cannot be restored, including %s", len(cut), connectionText(cut[0])))...)
 		return r
 	}
 	i, err := a.reserveAlone(ctx, &r, inventory, options)
@@ -98,9 +98,9 @@ func (a *Agent) verifier(host string) func(certificate []byte) (func(digest, sig
 
 func connectionText(c image.Cut) string {
 	if !c.Remote.IsValid() {
-		return fmt.Sprintf("one at %v that had come to its end", c.Local)
+		return fmt.Sprintf("a closed connection at %v", c.Local)
 	}
-	return fmt.Sprintf("%v and %v", c.Local, c.Remote)
+	return fmt.Sprintf("%v to %v", c.Local, c.Remote)
 }
 
 // reserveAlone makes the shell. If it is refused, the report says so, and there is none.

@@ -160,12 +160,12 @@ func (s *session) giveWay() error {
 	defer s.mu.Unlock()
 	switch e := s.entry; {
 	case e.Phase == phasePromised, e.Phase == phasePrepared:
-		return status.Errorf(codes.FailedPrecondition, "migration %s is %s in epoch %d: only the log decides", e.Migration, e.Phase, e.Epoch)
+		return status.Errorf(codes.FailedPrecondition, "migration %s is %s in epoch %d and must wait for the coordinator's decision", e.Migration, e.Phase, e.Epoch)
 	case e.Outcome == migrate.OutcomeRunning, e.Outcome == migrate.OutcomeNeverRan, e.Outcome == migrate.OutcomeDisposed:
 		// No attempt follows a COMMIT, and the log may be yet to hear what has come of it.
-		return status.Errorf(codes.FailedPrecondition, "migration %s was carried out in epoch %d", e.Migration, e.Epoch)
+		return status.Errorf(codes.FailedPrecondition, "migration %s was already committed in epoch %d", e.Migration, e.Epoch)
 	}
-	s.hearLocked(migrate.DecisionAbort, "a newer attempt has taken its place", 0)
+	s.hearLocked(migrate.DecisionAbort, "superseded by a newer attempt", 0)
 	return nil
 }
 
@@ -177,7 +177,7 @@ func (s *session) orderDisposal(index uint64) error {
 	case s.entry.Phase == phaseOver && s.entry.Outcome == migrate.OutcomeDisposed:
 		return nil
 	case s.entry.Side != migrate.SideSource || s.entry.Phase != phasePromised || s.decision == migrate.DecisionAbort:
-		return status.Errorf(codes.FailedPrecondition, "the %s is %s %s, there is nothing to dispose of",
+		return status.Errorf(codes.FailedPrecondition, "cannot terminate the frozen copy: the %s is %s %s",
 			s.entry.Side, s.entry.Phase, s.entry.Outcome)
 	}
 	s.hearLocked(migrate.DecisionCommit, "", index)
@@ -203,7 +203,7 @@ func (s *session) finish(how func(*entry)) {
 	if err := s.noteLocked(change); err != nil {
 		// It is so all the same. An agent that starts again undoes what is
 		// undone, which changes nothing.
-		s.logger.Error("noting the end", keyError, err)
+		s.logger.Error("failed to record the outcome in the journal", keyError, err)
 		change(&s.entry)
 	}
 	s.trouble = nil
@@ -248,7 +248,7 @@ func (s *session) persist(what string, give <-chan struct{}, try func(context.Co
 		s.mu.Lock()
 		s.trouble = fmt.Errorf("%s: %w", what, err)
 		s.mu.Unlock()
-		s.logger.Error("trying again", "what", what, keyError, err)
+		s.logger.Error("operation failed; retrying", "what", what, keyError, err)
 		timer := time.NewTimer(timing.pause(n))
 		select {
 		case <-timer.C:
@@ -268,7 +268,7 @@ func (s *session) await(ctx context.Context) error {
 	case <-s.over:
 		return nil
 	case <-s.agent.alive.Done():
-		return status.Error(codes.Unavailable, "the agent stops")
+		return status.Error(codes.Unavailable, "the agent is shutting down")
 	case <-ctx.Done():
 	}
 	s.mu.Lock()

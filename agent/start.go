@@ -20,7 +20,7 @@ func Start(c Config) (*Agent, error) {
 		return nil, err
 	}
 	if c.Source == nil || c.Target == nil || c.Addresses == nil {
-		return nil, errors.New("both engines and a way to put on addresses are needed")
+		return nil, errors.New("the source engine, target engine and address manager are required")
 	}
 	a := newAgent(c)
 	if err := a.start(); err != nil {

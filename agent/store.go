@@ -34,7 +34,7 @@ func openJournal(path string) (*journal, error) {
 	}
 	for _, dir := range []string{sessionsDir, inspectionsDir, streamsDir} {
 		if err := os.MkdirAll(filepath.Join(path, dir), 0o700); err != nil {
-			return nil, fmt.Errorf("making the journal: %w", err)
+			return nil, fmt.Errorf("creating the journal: %w", err)
 		}
 	}
 	lock, err := os.OpenFile(filepath.Join(path, "agent.lock"), os.O_RDWR|os.O_CREATE, 0o600)
@@ -44,7 +44,7 @@ func openJournal(path string) (*journal, error) {
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		lock.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, fmt.Errorf("another agent has its journal in %s: give each its own state_dir", path)
+			return nil, fmt.Errorf("another agent is using the journal in %s: give each agent its own state_dir", path)
 		}
 		return nil, fmt.Errorf("locking %s: %w", lock.Name(), err)
 	}

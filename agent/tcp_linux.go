@@ -19,7 +19,7 @@ const pageSilence = 10 * time.Second
 func limitSilence(conn net.Conn) error {
 	tcp, ok := conn.(*net.TCPConn)
 	if !ok {
-		return fmt.Errorf("%T is no TCP connection", conn)
+		return fmt.Errorf("%T is not a TCP connection", conn)
 	}
 	raw, err := tcp.SyscallConn()
 	if err != nil {
@@ -30,7 +30,7 @@ func limitSilence(conn net.Conn) error {
 		optErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(pageSilence.Milliseconds()))
 	})
 	if err := errors.Join(err, optErr); err != nil {
-		return fmt.Errorf("limiting the silence of a connection: %w", err)
+		return fmt.Errorf("setting TCP timeouts: %w", err)
 	}
 	// The side that only reads asks by probes.
 	return tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: pageSilence / 2, Interval: time.Second, Count: 5})

@@ -18,7 +18,7 @@ func allKnown(o *migratev1.Options) error {
 		return nil
 	}
 	number, _, _ := protowire.ConsumeTag(unknown)
-	return fmt.Errorf("option %d is of a later release: %w", number, errors.ErrUnsupported)
+	return fmt.Errorf("option %d requires a newer release: %w", number, errors.ErrUnsupported)
 }
 
 // notUnderstood is the answer to an order that cannot be read. For one of another release it has the code that gRPC has for a call

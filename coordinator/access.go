@@ -68,9 +68,9 @@ func authenticate(next http.Handler) http.Handler {
 		switch {
 		case err != nil, r.Method == http.MethodGet:
 		case id.Role == trust.RoleViewer:
-			err = errors.New("a viewer changes nothing: use an operator's " + who.proof())
+			err = errors.New("permission denied: viewers have read-only access; use an operator " + who.proof())
 		case id.Role == trust.RoleAgent:
-			err = errors.New("an agent changes nothing: use an operator's certificate (--server, --cert), or give the agent one for its socket ([operator] in its configuration)")
+			err = errors.New("permission denied: agents have read-only access; use an operator certificate (--server, --cert), or add one to the [operator] section of the agent's configuration")
 		}
 		if err != nil {
 			writeProblem(w, http.StatusForbidden, api.CodeForbidden, err.Error())
@@ -126,7 +126,7 @@ func (r requester) proof() string {
 // source is the host that a process is on: where it is not named, the one that the request was made on.
 func (r requester) source(from string) (string, error) {
 	if from == "" && r.host == "" {
-		return "", invalid(errors.New("from is missing: name the host that the process is on"))
+		return "", invalid(errors.New("from is required: specify the source host"))
 	}
 	if from == "" {
 		from = r.host
@@ -139,14 +139,14 @@ func (r requester) hasHost(name string) bool {
 }
 
 func (r requester) forbidden(format string, args ...any) error {
-	return newProblem(http.StatusForbidden, api.CodeForbidden, fmt.Sprintf("the %s of %s is limited: ", r.proof(), r.Name)+fmt.Sprintf(format, args...))
+	return newProblem(http.StatusForbidden, api.CodeForbidden, fmt.Sprintf("permission denied for the %s of %s: ", r.proof(), r.Name)+fmt.Sprintf(format, args...))
 }
 
 // mayUse reports hosts that are not his; empty ones are none.
 func (r requester) mayUse(hosts ...string) error {
 	for _, host := range hosts {
 		if host != "" && !r.hasHost(host) {
-			return r.forbidden("%s is not among its hosts", host)
+			return r.forbidden("host %s is outside its scope", host)
 		}
 	}
 	return nil
@@ -155,7 +155,7 @@ func (r requester) mayUse(hosts ...string) error {
 // mayManage reports that he may not do with hosts what takes the rights of root there.
 func (r requester) mayManage(what string, hosts ...string) error {
 	if len(r.Scope.UIDs()) > 0 {
-		return r.forbidden("it is for the processes of some users, not to %s", what)
+		return r.forbidden("it is restricted to specific users and cannot %s", what)
 	}
 	return r.mayUse(hosts...)
 }
@@ -163,7 +163,7 @@ func (r requester) mayManage(what string, hosts ...string) error {
 // mayManageAll reports that he may not do what concerns the whole cluster.
 func (r requester) mayManageAll(what string) error {
 	if !r.seesAll() || r.Role == trust.RoleViewer {
-		return r.forbidden("it takes an operator of all hosts and users to %s", what)
+		return r.forbidden("only an unrestricted operator can %s", what)
 	}
 	return nil
 }
@@ -171,7 +171,7 @@ func (r requester) mayManageAll(what string) error {
 // mayKeepSecrets reports that he may not do what would outlast a token.
 func (r requester) mayKeepSecrets(what string) error {
 	if r.secret != "" {
-		return r.forbidden("it takes a certificate to %s", what)
+		return r.forbidden("a certificate is required to %s", what)
 	}
 	return r.mayManageAll(what)
 }
@@ -182,12 +182,12 @@ func (r requester) mayMove(from, to string, o migrate.Options) (migrate.Options,
 		return o, invalid(err)
 	}
 	if o.CarryFiles != migrate.CarryNone || len(o.WithAddresses) > 0 {
-		if err := r.mayManage("put files or addresses on a host"); err != nil {
+		if err := r.mayManage("copy files or move addresses to a host"); err != nil {
 			return o, err
 		}
 	}
 	if at := slices.IndexFunc(o.Users, func(uid uint32) bool { return !r.Scope.HasUser(uid) }); at >= 0 {
-		return o, r.forbidden("user %d is not among its users", o.Users[at])
+		return o, r.forbidden("user %d is outside its scope", o.Users[at])
 	}
 	if len(o.Users) == 0 {
 		o.Users = r.Scope.UIDs()
@@ -219,7 +219,7 @@ func (r requester) seesDrain(host string) bool { return r.hasHost(host) && len(r
 // maySeeRules reports who may not read policies and limits. All may whose requests are held to them.
 func (r requester) maySeeRules() error {
 	if r.Role == trust.RoleAgent {
-		return r.forbidden("an agent looks at its own host alone")
+		return r.forbidden("an agent can only view its own host")
 	}
 	return nil
 }

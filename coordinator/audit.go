@@ -75,7 +75,7 @@ func openAudit(path string, logger *slog.Logger) *audit {
 				owed, whole = auditLines{}, false
 			}
 			if err != nil {
-				logger.Error("writing the audit log", "line", string(batch.text), logline.KeyError, err)
+				logger.Error("failed to write the audit log", "line", string(batch.text), logline.KeyError, err)
 			}
 		}
 	}()

@@ -67,7 +67,7 @@ func (s *Server) bearers(refused func(net.Addr, error), next http.Handler) http.
 		id, err := s.bearer(r.Context(), secretOf(r))
 		status, code := http.StatusUnauthorized, api.CodeUnauthorized
 		if errors.Is(err, tokens.ErrUnknown) && s.behind() {
-			status, code, err = http.StatusServiceUnavailable, api.CodeNoLeader, errors.New("this coordinator does not know the token, and has not caught up with a leader")
+			status, code, err = http.StatusServiceUnavailable, api.CodeNoLeader, errors.New("cannot verify the token: this coordinator has not caught up with a leader")
 		} else if err == nil {
 			status, code, err = http.StatusTooManyRequests, api.CodeForbidden, trust.Vouch(conn, id)
 		}
@@ -91,7 +91,7 @@ func (s *Server) behind() bool {
 // bearer is who has a secret.
 func (s *Server) bearer(ctx context.Context, secret string) (trust.Identity, error) {
 	if secret == "" {
-		return trust.Identity{}, errors.New("this port takes a token, in the header Authorization: Bearer SECRET (migratectl token issue)")
+		return trust.Identity{}, errors.New("this port requires a token in the header Authorization: Bearer SECRET (see migratectl token issue)")
 	}
 	for heard := time.After(catchUp); ; {
 		_, more := s.log.Latest()

@@ -104,13 +104,13 @@ func (s *Server) agreed(ctx context.Context, founders []replog.Server) error {
 		status, err := s.statusOf(ctx, m)
 		switch {
 		case err != nil:
-			return fmt.Errorf("asking %s for its status: %w", m.Name, err)
+			return fmt.Errorf("querying the status of %s: %w", m.Name, err)
 		case status.Bootstrapped:
-			return fmt.Errorf("%s is part of a cluster already", m.Name)
+			return fmt.Errorf("%s already belongs to a cluster", m.Name)
 		case status.Expect != s.config.Expect:
-			return fmt.Errorf("%s expects %d servers, and this one %d", m.Name, status.Expect, s.config.Expect)
+			return fmt.Errorf("%s expects %d servers, but this server expects %d", m.Name, status.Expect, s.config.Expect)
 		case !slices.Equal(status.Founders, names(founders)):
-			return fmt.Errorf("%s sees the founders %v, and this one %v", m.Name, status.Founders, names(founders))
+			return fmt.Errorf("%s sees the initial servers %v, but this server sees %v", m.Name, status.Founders, names(founders))
 		}
 	}
 	return nil
@@ -123,7 +123,7 @@ func (s *Server) addServers(ctx context.Context) {
 		changed := s.group.Changed()
 		for _, m := range servers(s.group.Members()) {
 			if err := s.add(ctx, m); err != nil && ctx.Err() == nil {
-				s.logger.Warn("not adding a server", logline.KeyHost, m.Name, logline.KeyError, err)
+				s.logger.Warn("failed to add a server", logline.KeyHost, m.Name, logline.KeyError, err)
 			}
 		}
 		if !await(ctx, changed, addInterval) {
@@ -141,10 +141,10 @@ func (s *Server) add(ctx context.Context, m member.Member) error {
 	if i < 0 {
 		status, err := s.statusOf(ctx, m)
 		if err != nil {
-			return fmt.Errorf("asking for its status: %w", err)
+			return fmt.Errorf("querying its status: %w", err)
 		}
 		if status.Bootstrapped {
-			return errors.New("its data_dir is that of another cluster; empty it if it is to join this one")
+			return errors.New("its data_dir belongs to another cluster; empty it to join this one")
 		}
 	}
 	s.logger.Info("adding a server", logline.KeyHost, m.Name, logline.KeyAddress, m.Meta.Raft)

@@ -76,7 +76,7 @@ func limitHandlers() grpc.UnaryServerInterceptor {
 }
 
 func errTooManyCalls(caller trust.Identity) error {
-	return status.Errorf(codes.ResourceExhausted, "%s has %d calls under way", caller, maxAgentCalls)
+	return status.Errorf(codes.ResourceExhausted, "%s has reached the limit of %d concurrent calls", caller, maxAgentCalls)
 }
 
 // auditRefusals notes calls about others' migrations. What comes of the others is noted as a decision.
@@ -120,17 +120,17 @@ func pass[Req interface{ GetHost() string }, Resp any](ctx context.Context, s *S
 	}
 	// The coordinator that passes a call on has checked who made it.
 	if caller.Role == trust.RoleAgent && caller.Name != req.GetHost() {
-		return none, status.Errorf(codes.PermissionDenied, "%s cannot speak for %.100q", caller, req.GetHost())
+		return none, status.Errorf(codes.PermissionDenied, "%s cannot act on behalf of %.100q", caller, req.GetHost())
 	}
 	if _, err := s.scheduler.Leading(); err == nil {
 		return here(ctx, req)
 	}
 	leader, _ := s.log.Leader()
 	if leader == "" || leader == s.config.Name || caller.Role == trust.RoleCoordinator {
-		return none, status.Error(codes.Unavailable, "no coordinator leads at present")
+		return none, status.Error(codes.Unavailable, "the cluster currently has no leader")
 	}
 	if !s.passing.take(caller.Name) {
-		return none, status.Errorf(codes.Unavailable, "%d calls of %s are being passed on", maxPassed, caller)
+		return none, status.Errorf(codes.Unavailable, "limit of %d forwarded calls reached for %s", maxPassed, caller)
 	}
 	defer s.passing.giveBack(caller.Name)
 	client, err := s.conns.Coordinator(leader)

@@ -76,7 +76,7 @@ func listenUnix(path string) (net.Listener, error) {
 		return nil, fmt.Errorf("listening on the socket: %w", err)
 	}
 	if err := os.Chmod(path, 0o600); err != nil {
-		return nil, errors.Join(fmt.Errorf("closing the socket to others: %w", err), l.Close())
+		return nil, errors.Join(fmt.Errorf("setting socket permissions: %w", err), l.Close())
 	}
 	return l, nil
 }
@@ -126,11 +126,11 @@ func unknown(muxes ...*http.ServeMux) http.HandlerFunc {
 			})
 		})
 		if len(allowed) == 0 {
-			writeProblem(w, http.StatusNotFound, api.CodeNotFound, fmt.Sprintf("there is no %.200s: /docs tells what there is", r.URL.Path))
+			writeProblem(w, http.StatusNotFound, api.CodeNotFound, fmt.Sprintf("no such path %.200s: see /docs for the API reference", r.URL.Path))
 			return
 		}
 		w.Header().Set("Allow", strings.Join(allowed, ", "))
-		writeProblem(w, http.StatusMethodNotAllowed, api.CodeInvalid, fmt.Sprintf("%.200s takes %s, not %.20s", r.URL.Path, strings.Join(allowed, " or "), r.Method))
+		writeProblem(w, http.StatusMethodNotAllowed, api.CodeInvalid, fmt.Sprintf("%.200s supports %s, not %.20s", r.URL.Path, strings.Join(allowed, " or "), r.Method))
 	}
 }
 
@@ -179,7 +179,7 @@ func init() {
 	validation.MsgExpectedMaximumNumber = "expected number <= %.f"
 	huma.NewError = func(status int, detail string, errs ...error) huma.StatusError {
 		if detail == "validation failed" {
-			detail = "the request is not as /docs describes it"
+			detail = "invalid request (see /docs)"
 		}
 		problem := newProblem(status, codeOf(status), detail)
 		for _, err := range errs {

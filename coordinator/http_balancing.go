@@ -16,24 +16,24 @@ import (
 
 func (s *Server) registerLoad(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "load", Method: http.MethodGet, Path: "/v1/load", Summary: "How busy all hosts are",
-		Description: "The latest measurement. Hosts are measured only while somebody asks, so the first answer takes a second.",
+		OperationID: "load", Method: http.MethodGet, Path: "/v1/load", Summary: "Get the load of all hosts",
+		Description: "Returns the latest measurement. Hosts are measured on demand, so the first request takes a second.",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Load], error) {
 		load, err := s.recentLoad(ctx)
 		return answer(requesterOf(ctx).shownLoad(load), err)
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "host-load", Method: http.MethodGet, Path: "/v1/hosts/{host}/load", Summary: "How busy one host is, and each of its processes",
+		OperationID: "host-load", Method: http.MethodGet, Path: "/v1/hosts/{host}/load", Summary: "Get the load of a host and its processes",
 	}, func(ctx context.Context, in *onHost) (*document[api.HostLoad], error) {
 		return answer(s.hostLoad(ctx, in.Host))
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "load-events", Method: http.MethodGet, Path: "/v1/load/events", Summary: "Follow the load of all hosts",
-		Description: "Server-sent events, each with a Load as data, at the interval of /v1/balancing, whether that is on or not. " +
-			"They have no ids: one that was missed is of no use any more.",
-		Responses: textResponse("text/event-stream", "a Load an event"),
+		OperationID: "load-events", Method: http.MethodGet, Path: "/v1/load/events", Summary: "Stream the load of all hosts",
+		Description: "Streams Load objects as server-sent events, at the interval set in /v1/balancing, even if the balancer is off. " +
+			"Events have no IDs and cannot be replayed.",
+		Responses: textResponse("text/event-stream", "One Load object per event"),
 	}, func(context.Context, *struct{}) (*huma.StreamResponse, error) {
 		return s.streaming(s.sendLoads)
 	})
@@ -41,17 +41,17 @@ func (s *Server) registerLoad(a huma.API) {
 
 func (s *Server) registerBalancing(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "balancing", Method: http.MethodGet, Path: "/v1/balancing", Summary: "What the balancer goes by",
+		OperationID: "balancing", Method: http.MethodGet, Path: "/v1/balancing", Summary: "Get the balancer settings",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Balancing], error) {
 		return answer(s.balancer.Settings(), requesterOf(ctx).maySeeRules())
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "set-balancing", Method: http.MethodPut, Path: "/v1/balancing", Summary: "Turn the balancer on or off, and say what it goes by",
-		Description: "What is left out, or 0, is the default. When it is turned off, those of its migrations that have begun go on.",
+		OperationID: "set-balancing", Method: http.MethodPut, Path: "/v1/balancing", Summary: "Replace the balancer settings",
+		Description: "Omitted or zero fields take their defaults. Turning the balancer off does not cancel migrations that have started.",
 	}, func(ctx context.Context, in *struct{ Body api.Balancing }) (*document[api.Balancing], error) {
 		note(ctx, "balancing", in.Body)
-		if err := requesterOf(ctx).mayManageAll("set the balancer"); err != nil {
+		if err := requesterOf(ctx).mayManageAll("configure the balancer"); err != nil {
 			return nil, err
 		}
 		if err := in.Body.Validate(); err != nil {
@@ -62,11 +62,11 @@ func (s *Server) registerBalancing(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "proposals", Method: http.MethodGet, Path: "/v1/balancing/proposals", Summary: "What the balancer would move, and why",
-		Description: "Whether it is on or not. No process is touched, so preflight may yet refuse one.",
+		OperationID: "proposals", Method: http.MethodGet, Path: "/v1/balancing/proposals", Summary: "List the balancer's proposed migrations",
+		Description: "Available even if the balancer is off. Processes are not inspected, so preflight may still refuse a proposal.",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Proposals], error) {
 		if who := requesterOf(ctx); !who.seesAll() {
-			return nil, who.forbidden("proposals tell of all hosts and users")
+			return nil, who.forbidden("viewing proposals requires access to all hosts and users")
 		}
 		load, err := s.recentLoad(ctx)
 		return answer(s.balancer.Propose(load), err)

@@ -59,14 +59,14 @@ func textResponse(kind, description string) map[string]*huma.Response {
 func (s *Server) registerEvents(a huma.API) {
 	a.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[api.Event](), true, "") // which no JSON answer brings into the description
 	huma.Register(a, huma.Operation{
-		OperationID: "events", Method: http.MethodGet, Path: "/v1/events", Summary: "Follow all changes",
-		Description: "Server-sent events, each with an Event as data: every change of a migration's record, a service address, labels, a policy, " +
-			"the limits, balancing, a drain, a hook or its deliveries, a token, the servers, of who is alive and who leads, once and in order. The first is of the kind begin, and tells from where they follow: list what there is after that. " +
-			"Ids are the same on all servers. 410 events-gone: the server cannot go on from that one, so begin and list anew.",
-		Responses: textResponse("text/event-stream", "an Event an event"),
+		OperationID: "events", Method: http.MethodGet, Path: "/v1/events", Summary: "Stream cluster events",
+		Description: "Streams Event objects as server-sent events, once and in order, for every change to migrations, service addresses, labels, policies, " +
+			"limits, balancing, drains, hooks, deliveries, tokens, servers, membership and leadership. The first event has the kind begin and marks the starting point; list the current state after receiving it. " +
+			"IDs are identical on all servers. 410 events-gone means that the server cannot resume from the given ID: start a new stream and list the state again.",
+		Responses: textResponse("text/event-stream", "One Event object per event"),
 	}, func(ctx context.Context, in *struct {
-		After string `query:"after" pattern:"^[0-9]{1,19}$" patternDescription:"the id of an event" doc:"go on behind this event; without it, from now"`
-		Last  string `header:"Last-Event-ID" pattern:"^[0-9]{1,19}$" patternDescription:"the id of an event" doc:"likewise, as a browser says it; it comes before after"`
+		After string `query:"after" pattern:"^[0-9]{1,19}$" patternDescription:"the id of an event" doc:"Resume after this event ID. If omitted, only new events are sent"`
+		Last  string `header:"Last-Event-ID" pattern:"^[0-9]{1,19}$" patternDescription:"the id of an event" doc:"Resume after this event ID; takes precedence over the after parameter"`
 	},
 	) (*huma.StreamResponse, error) {
 		after, _ := s.log.Latest()

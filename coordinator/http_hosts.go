@@ -15,22 +15,22 @@ import (
 
 // onHost names a host in a path.
 type onHost struct {
-	Host string `path:"host" maxLength:"63" doc:"its name"`
+	Host string `path:"host" maxLength:"63" doc:"Host name"`
 }
 
 func (s *Server) registerHosts(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "hosts", Method: http.MethodGet, Path: "/v1/hosts", Summary: "All hosts",
-		Description: "Those that are dead or have left are listed with what is known of them.",
+		OperationID: "hosts", Method: http.MethodGet, Path: "/v1/hosts", Summary: "List hosts",
+		Description: "Includes dead and departed hosts with their last known details.",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Hosts], error) {
 		return answer(api.Hosts{Hosts: s.listed.Hosts(ctx, requesterOf(ctx).hasHost)}, nil)
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "label", Method: http.MethodPut, Path: "/v1/hosts/{host}/labels", Summary: "Give a host labels",
-		Description: "In the place of all that it has. Policies and placement go by them.",
+		OperationID: "label", Method: http.MethodPut, Path: "/v1/hosts/{host}/labels", Summary: "Set a host's labels",
+		Description: "Replaces all of the host's labels. Policies and placement use them.",
 	}, func(ctx context.Context, in *struct {
-		Host string `path:"host" maxLength:"63" doc:"its name"`
+		Host string `path:"host" maxLength:"63" doc:"Host name"`
 		Body api.Labels
 	},
 	) (*document[api.Labels], error) {
@@ -49,9 +49,9 @@ func (s *Server) registerHosts(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "processes", Method: http.MethodGet, Path: "/v1/processes", Summary: "Processes that could be moved",
+		OperationID: "processes", Method: http.MethodGet, Path: "/v1/processes", Summary: "List processes",
 	}, func(ctx context.Context, in *struct {
-		Host string `query:"host" maxLength:"63" doc:"only those of this host"`
+		Host string `query:"host" maxLength:"63" doc:"Return only processes on this host"`
 	},
 	) (*document[api.Processes], error) {
 		return answer(s.processes(ctx, in.Host))
@@ -77,7 +77,7 @@ func (s *Server) processes(ctx context.Context, host string) (list api.Processes
 // registerStatus is what each server answers for itself.
 func (s *Server) registerStatus(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "status", Method: http.MethodGet, Path: "/v1/status", Summary: "The view of the server that is asked",
+		OperationID: "status", Method: http.MethodGet, Path: "/v1/status", Summary: "Get the status of this coordinator",
 	}, func(context.Context, *struct{}) (*document[api.Status], error) {
 		return answer(s.status(), nil)
 	})

@@ -16,7 +16,7 @@ import (
 
 func (s *Server) registerInventory(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "host", Method: http.MethodGet, Path: "/v1/hosts/{host}", Summary: "One host, with its capabilities",
+		OperationID: "host", Method: http.MethodGet, Path: "/v1/hosts/{host}", Summary: "Get a host and its capabilities",
 	}, func(ctx context.Context, in *onHost) (*document[api.HostDetails], error) {
 		if err := cmp.Or(requesterOf(ctx).mayUse(in.Host), s.fleet.Has(in.Host)); err != nil {
 			return nil, problemOf(err)
@@ -29,11 +29,11 @@ func (s *Server) registerInventory(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "check-host", Method: http.MethodPost, Path: "/v1/hosts/{host}/check", Summary: "The processes of a host, and whether each could move",
-		Description: "What a check says of the tree below each. They are stopped for a moment, one after the other, so it is not for viewers, and not to be polled. " +
-			"A page at a time: as long as an answer has next, ask again with that as after.",
+		OperationID: "check-host", Method: http.MethodPost, Path: "/v1/hosts/{host}/check", Summary: "Check which of a host's processes can be migrated",
+		Description: "Checks the tree of each process, stopping each one briefly. Requires the operator role; do not poll this endpoint. " +
+			"Results are paginated: pass next as after to get the following page.",
 	}, func(ctx context.Context, in *struct {
-		Host string `path:"host" maxLength:"63" doc:"its name"`
+		Host string `path:"host" maxLength:"63" doc:"Host name"`
 		Body api.HostCheckRequest
 	},
 	) (*document[api.CheckedProcesses], error) {

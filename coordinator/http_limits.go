@@ -27,7 +27,7 @@ func limited(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if who := requesterOf(r.Context()); who.Role == trust.RoleAgent {
 			if !agents.take(who.Name) {
-				writeProblem(w, http.StatusTooManyRequests, api.CodeBusy, fmt.Sprintf("%s has %d requests under way: ask with a viewer's certificate", who.Identity, maxAgentRequests))
+				writeProblem(w, http.StatusTooManyRequests, api.CodeBusy, fmt.Sprintf("%s has reached the limit of %d concurrent requests: use a viewer certificate", who.Identity, maxAgentRequests))
 				return
 			}
 			defer agents.giveBack(who.Name)

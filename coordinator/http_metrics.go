@@ -13,11 +13,11 @@ import (
 // registerMetrics is what each server answers for itself.
 func (s *Server) registerMetrics(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "metrics", Method: http.MethodGet, Path: "/metrics", Summary: "Metrics of the server that is asked, for Prometheus",
-		Responses: textResponse("text/plain", "the text format of Prometheus"),
+		OperationID: "metrics", Method: http.MethodGet, Path: "/metrics", Summary: "Get this coordinator's Prometheus metrics",
+		Responses: textResponse("text/plain", "Prometheus text format"),
 	}, func(ctx context.Context, _ *struct{}) (*huma.StreamResponse, error) {
 		if who := requesterOf(ctx); !who.seesAll() {
-			return nil, who.forbidden("it takes a viewer of all hosts and users to read metrics")
+			return nil, who.forbidden("reading metrics requires access to all hosts and users")
 		}
 		return &huma.StreamResponse{Body: func(c huma.Context) {
 			r, w := humago.Unwrap(c)

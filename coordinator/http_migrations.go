@@ -50,7 +50,7 @@ func problemOf(err error) error {
 	}
 	switch {
 	case errors.Is(err, replog.ErrGone):
-		return newProblem(http.StatusGone, api.CodeEventsGone, err.Error()+": follow from now, and list what there is")
+		return newProblem(http.StatusGone, api.CodeEventsGone, err.Error()+": start a new stream and list the current state")
 	case errors.Is(err, scheduler.ErrNoSuchMigration), errors.Is(err, scheduler.ErrNoSuchHost):
 		return newProblem(http.StatusNotFound, api.CodeNotFound, err.Error())
 	case errors.Is(err, scheduler.ErrTooLate):
@@ -73,15 +73,15 @@ func invalid(err error) error {
 
 // one names a migration in a path.
 type one struct {
-	ID string `path:"id" maxLength:"64" doc:"of the migration"`
+	ID string `path:"id" maxLength:"64" doc:"Migration ID"`
 }
 
 func (s *Server) registerMigrations(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "move", Method: http.MethodPost, Path: "/v1/migrations", Summary: "Move a process",
-		Description: "Answers as soon as the migration is written down. One that is refused has an ID and a report too.",
+		OperationID: "move", Method: http.MethodPost, Path: "/v1/migrations", Summary: "Start a migration",
+		Description: "Returns as soon as the migration is recorded. A refused migration also has an ID and a report.",
 	}, func(ctx context.Context, in *struct {
-		Key  string `header:"Idempotency-Key" maxLength:"200" doc:"requests with the same key are the same request"`
+		Key  string `header:"Idempotency-Key" maxLength:"200" doc:"Retries with the same key return the same migration"`
 		Body api.MoveRequest
 	},
 	) (*document[migrate.Report], error) {
@@ -94,13 +94,13 @@ func (s *Server) registerMigrations(a huma.API) {
 			return nil, invalid(errors.New("the header and the body have different idempotency keys"))
 		}
 		if strings.HasPrefix(move.Key, drain.KeyPrefix) {
-			return nil, invalid(fmt.Errorf("idempotency keys that begin with %s are those of drains", drain.KeyPrefix))
+			return nil, invalid(fmt.Errorf("idempotency keys starting with %s are reserved for drains", drain.KeyPrefix))
 		}
 		if strings.HasPrefix(move.Key, balance.KeyPrefix) {
-			return nil, invalid(fmt.Errorf("idempotency keys that begin with %s are those of the coordinators' balancer", balance.KeyPrefix))
+			return nil, invalid(fmt.Errorf("idempotency keys starting with %s are reserved for the balancer", balance.KeyPrefix))
 		}
 		if b.Priority > 0 && len(requesterOf(ctx).Scope.UIDs()) > 0 {
-			return nil, requesterOf(ctx).forbidden("it is for the processes of some users, not to go before others")
+			return nil, requesterOf(ctx).forbidden("it is restricted to specific users and cannot set a priority above 0")
 		}
 		created, err := s.planner.Move(ctx, move)
 		note(ctx, "options", move.Options, logline.KeyMigration, created.ID)
@@ -108,19 +108,19 @@ func (s *Server) registerMigrations(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "migrations", Method: http.MethodGet, Path: "/v1/migrations", Summary: "Migrations, oldest first",
-		Description: "A page at a time: as long as an answer has next, ask again with that as after.",
+		OperationID: "migrations", Method: http.MethodGet, Path: "/v1/migrations", Summary: "List migrations, oldest first",
+		Description: "Results are paginated: pass next as after to get the following page.",
 	}, func(ctx context.Context, in *struct {
-		State string `query:"state" doc:"only those in this state"`
-		Host  string `query:"host" maxLength:"63" doc:"only those from or to this host"`
-		PID   int    `query:"pid" minimum:"0" doc:"only those of this process"`
-		After string `query:"after" maxLength:"64" doc:"only those behind this id"`
-		Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"1000" doc:"at most so many"`
+		State string `query:"state" doc:"Return only migrations in this state"`
+		Host  string `query:"host" maxLength:"63" doc:"Return only migrations from or to this host"`
+		PID   int    `query:"pid" minimum:"0" doc:"Return only migrations with this source PID"`
+		After string `query:"after" maxLength:"64" doc:"Return only migrations after this ID"`
+		Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"1000" doc:"Maximum number of results"`
 	},
 	) (*document[api.Migrations], error) {
 		filter := api.Filter{State: migrate.State(in.State), Host: in.Host, PID: in.PID}
 		if filter.State != "" && !filter.State.Valid() {
-			return nil, invalid(fmt.Errorf("%q is not a state of a migration", in.State))
+			return nil, invalid(fmt.Errorf("%q is not a migration state", in.State))
 		}
 		list := api.Migrations{Migrations: []migrate.Report{}}
 		who, size := requesterOf(ctx), 0
@@ -144,14 +144,14 @@ func (s *Server) registerMigrations(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "migration", Method: http.MethodGet, Path: "/v1/migrations/{id}", Summary: "One migration",
+		OperationID: "migration", Method: http.MethodGet, Path: "/v1/migrations/{id}", Summary: "Get a migration",
 	}, func(ctx context.Context, in *one) (*document[migrate.Report], error) {
 		return answer(s.migration(ctx, in.ID))
 	})
 
 	huma.Register(a, huma.Operation{
 		OperationID: "cancel", Method: http.MethodPost, Path: "/v1/migrations/{id}/cancel", Summary: "Cancel a migration",
-		Description: "The process goes on at the source. Once there is a decision the answer is 409 too-late.",
+		Description: "The process keeps running on the source. Returns 409 too-late if the migration is already decided.",
 	}, func(ctx context.Context, in *one) (*document[migrate.Report], error) {
 		who := requesterOf(ctx)
 		r, err := s.migration(ctx, in.ID)
@@ -167,18 +167,18 @@ func (s *Server) registerMigrations(a huma.API) {
 
 	huma.Register(a, huma.Operation{
 		OperationID: "fence", Method: http.MethodPost, Path: "/v1/migrations/{id}/fence",
-		Summary: "Vouch that a host is lost for good",
-		Description: "For a migration that is decided and awaits that host, which is off, for instance: it ends without. If the host was to run " +
-			"the process, the source does again. Should the host run it all the same, there are two of it after that.",
+		Summary: "Fence a permanently lost host",
+		Description: "Finishes a decided migration without waiting for the host, which must be known to be down. If the host was to run " +
+			"the process, the source resumes it. If the fenced host is in fact running the process, there will be two copies.",
 	}, func(ctx context.Context, in *struct {
-		ID   string `path:"id" maxLength:"64" doc:"of the migration"`
+		ID   string `path:"id" maxLength:"64" doc:"Migration ID"`
 		Body api.FenceRequest
 	},
 	) (*document[migrate.Report], error) {
 		who := requesterOf(ctx)
 		note(ctx, logline.KeyHost, in.Body.Host)
 		r, _ := s.scheduler.Migration(in.ID) // to fence says that there is none
-		if err := who.mayManage("vouch for a host", in.Body.Host, r.From, r.To); err != nil {
+		if err := who.mayManage("fence a host", in.Body.Host, r.From, r.To); err != nil {
 			return nil, err
 		}
 		r, err := s.scheduler.Fence(ctx, in.ID, in.Body.Host, who.name())
@@ -186,9 +186,9 @@ func (s *Server) registerMigrations(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "watch", Method: http.MethodGet, Path: "/v1/migrations/{id}/watch", Summary: "Follow a migration",
-		Description: "Server-sent events, each with the report as data: at once, after each change, and at the end the settled one.",
-		Responses:   textResponse("text/event-stream", "a report an event"),
+		OperationID: "watch", Method: http.MethodGet, Path: "/v1/migrations/{id}/watch", Summary: "Stream a migration's progress",
+		Description: "Streams the report as server-sent events: immediately, after each change, and finally when cleanup is complete.",
+		Responses:   textResponse("text/event-stream", "One Report object per event"),
 	}, func(ctx context.Context, in *one) (*huma.StreamResponse, error) {
 		if _, err := s.migration(ctx, in.ID); err != nil {
 			return nil, problemOf(err)
@@ -197,8 +197,8 @@ func (s *Server) registerMigrations(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "check", Method: http.MethodPost, Path: "/v1/check", Summary: "Whether a process could move",
-		Description: "Looks at both hosts and leaves nothing behind.",
+		OperationID: "check", Method: http.MethodPost, Path: "/v1/check", Summary: "Check whether a process can be migrated",
+		Description: "Runs the preflight checks on both hosts without changing anything. The process is stopped briefly.",
 	}, func(ctx context.Context, in *struct{ Body api.CheckRequest }) (*document[migrate.Check], error) {
 		check, err := requestOf(ctx, in.Body)
 		if err != nil {

@@ -16,14 +16,14 @@ const maxPolicies = 1000
 
 func (s *Server) registerPolicies(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "policies", Method: http.MethodGet, Path: "/v1/policies", Summary: "All policies, by name",
+		OperationID: "policies", Method: http.MethodGet, Path: "/v1/policies", Summary: "List policies by name",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Policies], error) {
 		return answer(api.Policies{Policies: s.settings.Policies.All()}, requesterOf(ctx).maySeeRules())
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "set-policy", Method: http.MethodPut, Path: "/v1/policies/{name}", Summary: "Set a policy",
-		Description: "In the place of the one of that name. A migration that waits, and has not come under it, is refused at its turn if it does then.",
+		OperationID: "set-policy", Method: http.MethodPut, Path: "/v1/policies/{name}", Summary: "Create or replace a policy",
+		Description: "A queued migration that newly matches the policy is refused when it reaches the front of the queue.",
 	}, func(ctx context.Context, in *struct {
 		Name string `path:"name" maxLength:"63"`
 		Body migrate.Policy
@@ -35,21 +35,21 @@ func (s *Server) registerPolicies(a huma.API) {
 		}
 		p := in.Body
 		if p.Name != "" && p.Name != in.Name {
-			return nil, invalid(fmt.Errorf("the path names the policy %s, and the body %.70q", in.Name, p.Name))
+			return nil, invalid(fmt.Errorf("the policy name is %s in the path but %.70q in the body", in.Name, p.Name))
 		}
 		p.Name = in.Name
 		if err := p.Validate(); err != nil {
 			return nil, invalid(err)
 		}
 		if _, there := s.settings.Policies.Find(p.Name); !there && len(s.settings.Policies.All()) >= maxPolicies {
-			return nil, invalid(fmt.Errorf("there are %d policies already", maxPolicies))
+			return nil, invalid(fmt.Errorf("the limit of %d policies is reached: remove one first", maxPolicies))
 		}
 		return answer(p, s.settings.Policies.Put(ctx, p.Name, p))
 	})
 
 	huma.Register(a, huma.Operation{
 		OperationID: "remove-policy", Method: http.MethodDelete, Path: "/v1/policies/{name}", Summary: "Remove a policy",
-		Description: "Answers with what it was.",
+		Description: "Returns the removed policy.",
 	}, func(ctx context.Context, in *removing) (*document[migrate.Policy], error) {
 		if err := requesterOf(ctx).mayManageAll("remove a policy"); err != nil {
 			return nil, err
@@ -58,15 +58,15 @@ func (s *Server) registerPolicies(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "limits", Method: http.MethodGet, Path: "/v1/limits", Summary: "How much may be under way at a time",
+		OperationID: "limits", Method: http.MethodGet, Path: "/v1/limits", Summary: "Get the concurrency and bandwidth limits",
 	}, func(ctx context.Context, _ *struct{}) (*document[migrate.Limits], error) {
 		limits, _ := s.settings.Limits.Find("")
 		return answer(limits, requesterOf(ctx).maySeeRules())
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "set-limits", Method: http.MethodPut, Path: "/v1/limits", Summary: "Set the limits",
-		Description: "What is left out, or 0, is no limit. Migrations that are under way go on as they are.",
+		OperationID: "set-limits", Method: http.MethodPut, Path: "/v1/limits", Summary: "Replace the concurrency and bandwidth limits",
+		Description: "Omitted or zero fields mean unlimited. Migrations in progress are not affected.",
 	}, func(ctx context.Context, in *struct{ Body migrate.Limits }) (*document[migrate.Limits], error) {
 		note(ctx, "limits", in.Body)
 		if err := requesterOf(ctx).mayManageAll("set limits"); err != nil {

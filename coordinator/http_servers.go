@@ -15,14 +15,14 @@ import (
 
 func (s *Server) registerServers(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "servers", Method: http.MethodGet, Path: "/v1/servers", Summary: "The coordinators, as the leader sees them",
+		OperationID: "servers", Method: http.MethodGet, Path: "/v1/servers", Summary: "List coordinators as seen by the leader",
 	}, func(context.Context, *struct{}) (*document[api.Servers], error) {
 		return answer(s.cluster(), nil)
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "remove-server", Method: http.MethodDelete, Path: "/v1/servers/{name}", Summary: "Take a coordinator out of the cluster",
-		Description: "Refused if those that are alive would be no majority of the rest. One that starts with an empty data_dir is added by itself.",
+		OperationID: "remove-server", Method: http.MethodDelete, Path: "/v1/servers/{name}", Summary: "Remove a coordinator from the cluster",
+		Description: "Refused if the remaining servers would have no live majority. A coordinator that starts with an empty data_dir joins automatically.",
 	}, func(ctx context.Context, in *removing) (*document[api.Servers], error) {
 		if err := requesterOf(ctx).mayManageAll("remove a server"); err != nil {
 			return nil, err
@@ -32,8 +32,8 @@ func (s *Server) registerServers(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "snapshot", Method: http.MethodGet, Path: "/v1/snapshot", Summary: "All that the replicated log holds", Security: byCertificate,
-		Description: "But for the oldest migrations, if it would be too large to be restored with them.",
+		OperationID: "snapshot", Method: http.MethodGet, Path: "/v1/snapshot", Summary: "Get a snapshot of the cluster state", Security: byCertificate,
+		Description: "The oldest migrations are omitted if the snapshot would otherwise be too large to restore.",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Snapshot], error) {
 		if err := requesterOf(ctx).mayKeepSecrets("take a snapshot"); err != nil {
 			return nil, err
@@ -43,8 +43,8 @@ func (s *Server) registerServers(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "restore-snapshot", Method: http.MethodPut, Path: "/v1/snapshot", Summary: "Have the replicated log hold what a snapshot does",
-		Description:  "Refused while a migration is under way. Those that were under way in the snapshot are left out, and service addresses go back to where they were.",
+		OperationID: "restore-snapshot", Method: http.MethodPut, Path: "/v1/snapshot", Summary: "Replace the cluster state with a snapshot",
+		Description:  "Refused while a migration is in progress. Migrations in progress in the snapshot are dropped, and service addresses return to the hosts recorded in it.",
 		MaxBodyBytes: api.MaxDocumentBytes, BodyReadTimeout: time.Minute, Security: byCertificate,
 	}, func(ctx context.Context, in *struct{ Body api.Snapshot }) (*document[api.Restored], error) {
 		if err := requesterOf(ctx).mayKeepSecrets("restore a snapshot"); err != nil {
@@ -82,7 +82,7 @@ func (s *Server) removeServer(ctx context.Context, name string, receipt receipt[
 		}
 	}
 	if alive <= rest/2 {
-		return newProblem(http.StatusConflict, api.CodeNoMajority, fmt.Sprintf("without %s there would be %d servers, of which %d are alive: nothing could be decided any more", name, rest, alive))
+		return newProblem(http.StatusConflict, api.CodeNoMajority, fmt.Sprintf("removing %s would leave no majority: %d servers, of which %d are alive", name, rest, alive))
 	}
 	if err := receipt.write(ctx, struct{}{}); err != nil {
 		return err

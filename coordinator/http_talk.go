@@ -26,17 +26,17 @@ import (
 // passes it on.
 func (s *Server) registerTalk(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "talk", Method: http.MethodPost, Path: "/v1/talk", Summary: "Keep a process in a file, or restore one",
-		Description:   "Switches to the protocol " + api.TalkProtocol + ", by which migratectl and the host's agent send each other the file.",
+		OperationID: "talk", Method: http.MethodPost, Path: "/v1/talk", Summary: "Checkpoint or restore a process",
+		Description:   "Upgrades the connection to the protocol " + api.TalkProtocol + ", which transfers the checkpoint between the client and the host's agent.",
 		DefaultStatus: http.StatusSwitchingProtocols,
-		Responses:     map[string]*huma.Response{"101": {Description: "the protocol is " + api.TalkProtocol + " from now on"}},
+		Responses:     map[string]*huma.Response{"101": {Description: "Switched to the " + api.TalkProtocol + " protocol"}},
 	}, func(ctx context.Context, in *struct {
-		Host    string `query:"host" maxLength:"63" example:"host-a" doc:"the host that it is about; a request by way of an agent's socket may leave it out"`
-		Upgrade string `header:"Upgrade" example:"pagurus-checkpoint" doc:"the protocol"`
+		Host    string `query:"host" maxLength:"63" example:"host-a" doc:"Host to checkpoint or restore on; optional for requests through an agent socket"`
+		Upgrade string `header:"Upgrade" example:"pagurus-checkpoint" doc:"Protocol to switch to"`
 	},
 	) (*huma.StreamResponse, error) {
 		if in.Upgrade != api.TalkProtocol {
-			return nil, newProblem(http.StatusUpgradeRequired, api.CodeInvalid, "this takes a connection that switches to the protocol "+api.TalkProtocol)
+			return nil, newProblem(http.StatusUpgradeRequired, api.CodeInvalid, "this endpoint requires the header Upgrade: "+api.TalkProtocol)
 		}
 		who := requesterOf(ctx)
 		host, err := who.source(in.Host)
@@ -53,12 +53,12 @@ func (s *Server) registerTalk(a huma.API) {
 			cancel()
 			return nil, err
 		}
-		s.logger.Info("passing on what is said about a checkpoint", "host", host, "requester", who.name())
+		s.logger.Info("proxying a checkpoint stream", "host", host, "requester", who.name())
 		return &huma.StreamResponse{Body: func(c huma.Context) {
 			defer cancel()
 			audit := s.audit.With("who", who.String(), "by", who.name(), logline.KeyHost, host)
 			if err := s.passOn(c.BodyWriter().(http.ResponseWriter), stream, audit, cancel); err != nil {
-				s.logger.Warn("passing on what is said about a checkpoint", "host", host, logline.KeyError, err)
+				s.logger.Warn("proxying a checkpoint stream", "host", host, logline.KeyError, err)
 			}
 		}}, nil
 	})
@@ -80,7 +80,7 @@ func (s *Server) talkTo(ctx context.Context, host string) (talkStream, error) {
 		_, err = stream.Header()
 	}
 	if err != nil {
-		return nil, newProblem(http.StatusBadGateway, api.CodeUnreachable, fmt.Sprintf("%s does not answer: %v", host, err))
+		return nil, newProblem(http.StatusBadGateway, api.CodeUnreachable, fmt.Sprintf("%s is not responding: %v", host, err))
 	}
 	return stream, nil
 }
@@ -176,7 +176,7 @@ func passReports(client io.Writer, agent io.Reader, audit *slog.Logger) error {
 		}
 		var r auditedReport
 		if json.Unmarshal(last, &r) != nil || !r.Settled {
-			r.State, r.Reason = "", "it was broken off: the agent's log has the end"
+			r.State, r.Reason = "", "the stream was interrupted: see the agent's log for the outcome"
 		}
 		audit.Info("outcome", logline.KeyMigration, scheduler.Name(r.ID), "pid", cmp.Or(r.ToPID, r.PID), "command", scheduler.Name(migrate.Program(r.Command)),
 			logline.KeyState, scheduler.Name(string(r.State)), logline.KeyReason, migrate.Clip(r.Reason, 400), "blockers", len(r.Blockers))

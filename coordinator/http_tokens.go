@@ -21,23 +21,23 @@ var byCertificate = []map[string][]string{{"certificate": {}}}
 // describeSecurity says in the OpenAPI document that each request takes one of the two.
 func describeSecurity(description *huma.OpenAPI) {
 	description.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
-		"certificate": {Type: "mutualTLS", Description: "On a coordinator's http_port, 7413: a certificate of the cluster's authority, which says a role and perhaps a scope."},
-		"token":       {Type: "http", Scheme: "bearer", Description: "On a coordinator's token_port, if it has one: the secret of a token, which has a role and a scope as a certificate does."},
+		"certificate": {Type: "mutualTLS", Description: "A client certificate from the cluster CA, with a role and an optional scope. Accepted on a coordinator's http_port (default 7413)."},
+		"token":       {Type: "http", Scheme: "bearer", Description: "A bearer token, with a role and an optional scope. Accepted on a coordinator's token_port, if configured."},
 	}
 	description.Security = []map[string][]string{{"certificate": {}}, {"token": {}}}
 }
 
 func (s *Server) registerTokens(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "tokens", Method: http.MethodGet, Path: "/v1/tokens", Summary: "All bearer tokens, by name, without their secrets",
+		OperationID: "tokens", Method: http.MethodGet, Path: "/v1/tokens", Summary: "List bearer tokens by name, without secrets",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Tokens], error) {
 		return answer(api.Tokens{Tokens: s.tokens.All()}, requesterOf(ctx).mayManageAll("list tokens"))
 	})
 
 	huma.Register(a, huma.Operation{
 		OperationID: "issue-token", Method: http.MethodPut, Path: "/v1/tokens/{name}", Summary: "Issue a bearer token",
-		Description: "In the place of the one of that name, whose secret is worth nothing from then on. The answer alone has the new one. " +
-			"It takes a certificate: a token that made others would never expire.",
+		Description: "Replaces and revokes any token with the same name. The secret is returned only in this response. " +
+			"Requires a client certificate, so that a token cannot extend its own lifetime.",
 		Security: byCertificate,
 	}, func(ctx context.Context, in *struct {
 		Name string `path:"name" maxLength:"63"`
@@ -50,7 +50,7 @@ func (s *Server) registerTokens(a huma.API) {
 
 	huma.Register(a, huma.Operation{
 		OperationID: "revoke-token", Method: http.MethodDelete, Path: "/v1/tokens/{name}", Summary: "Revoke a bearer token",
-		Description: "Its streams end. Answers with what it was.",
+		Description: "Closes the token's open streams and returns the revoked token.",
 	}, func(ctx context.Context, in *removing) (*document[api.Token], error) {
 		if err := requesterOf(ctx).mayManageAll("revoke a token"); err != nil {
 			return nil, err
@@ -65,7 +65,7 @@ func (s *Server) issueToken(ctx context.Context, name string, r api.TokenRequest
 		return issued, err
 	}
 	if r.Lifetime > api.MaxTokenLifetime {
-		return issued, invalid(fmt.Errorf("lifetime_ns: a token is valid for %d days at most", api.MaxTokenLifetime/(24*time.Hour)))
+		return issued, invalid(fmt.Errorf("lifetime_ns: the maximum token lifetime is %d days", api.MaxTokenLifetime/(24*time.Hour)))
 	}
 	now := time.Now().UTC()
 	issued.Token = api.Token{
@@ -76,7 +76,7 @@ func (s *Server) issueToken(ctx context.Context, name string, r api.TokenRequest
 		return issued, invalid(err)
 	}
 	if _, there := s.tokens.Find(name); !there && len(s.tokens.All()) >= maxTokens {
-		return issued, invalid(fmt.Errorf("there are %d tokens already: revoke those that have expired", maxTokens))
+		return issued, invalid(fmt.Errorf("the limit of %d tokens is reached: revoke expired tokens first", maxTokens))
 	}
 	issued.Secret, err = s.tokens.Issue(ctx, issued.Token)
 	return issued, err

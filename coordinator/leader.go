@@ -30,7 +30,7 @@ func (s *Server) atLeader(next http.Handler) http.Handler {
 		leading, leader, err := s.awaitLeader(ctx)
 		switch {
 		case err != nil:
-			writeProblem(w, http.StatusServiceUnavailable, api.CodeNoLeader, "no coordinator leads at present")
+			writeProblem(w, http.StatusServiceUnavailable, api.CodeNoLeader, "the cluster currently has no leader")
 		case leading != nil:
 			if r.Method == http.MethodGet {
 				s.scheduler.GiveWay(r.Context())
@@ -38,7 +38,7 @@ func (s *Server) atLeader(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 		case r.Header.Get(onBehalfOf) != "":
 			// Passed on already, by a server that knew less than this one.
-			writeProblem(w, http.StatusServiceUnavailable, api.CodeNoLeader, leader+" leads by now")
+			writeProblem(w, http.StatusServiceUnavailable, api.CodeNoLeader, leader+" is now the leader")
 		default:
 			ctx, stop := s.whileLeads(r.Context(), leader)
 			defer stop()
@@ -119,8 +119,8 @@ func (s *Server) proxy() http.Handler {
 			}
 		},
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
-			s.logger.Warn("passing a request on to the leader", logline.KeyError, err)
-			writeProblem(w, http.StatusServiceUnavailable, api.CodeNoLeader, fmt.Sprintf("the leader was lost: %v", err))
+			s.logger.Warn("failed to forward a request to the leader", logline.KeyError, err)
+			writeProblem(w, http.StatusServiceUnavailable, api.CodeNoLeader, fmt.Sprintf("lost the connection to the leader: %v", err))
 		},
 		ErrorLog: slog.NewLogLogger(s.logger.Handler(), slog.LevelWarn),
 	}

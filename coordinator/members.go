@@ -20,7 +20,7 @@ const membersInterval = time.Second
 func (s *Server) recordMembers(ctx context.Context) {
 	for {
 		if err := s.writeMembers(ctx); err != nil && ctx.Err() == nil {
-			s.logger.Warn("writing down who has come and gone", logline.KeyError, err)
+			s.logger.Warn("failed to record membership changes", logline.KeyError, err)
 		}
 		if !await(ctx, nil, membersInterval) {
 			return

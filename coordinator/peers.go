@@ -36,7 +36,7 @@ func (s *Server) recall() []string {
 		err = json.Unmarshal(content, &peers)
 	}
 	if err != nil {
-		s.logger.Warn("not recalling members", logline.KeyError, err)
+		s.logger.Warn("failed to load the saved member list", logline.KeyError, err)
 	}
 	return peers
 }
@@ -56,7 +56,7 @@ func (s *Server) remember(ctx context.Context) {
 		// best guess.
 		if len(peers) > 0 && !slices.Equal(peers, last) {
 			if err := s.writePeers(peers); err != nil {
-				s.logger.Warn("not remembering members", logline.KeyError, err)
+				s.logger.Warn("failed to save the member list", logline.KeyError, err)
 			} else {
 				last = peers
 			}
@@ -80,7 +80,7 @@ func (s *Server) writePeers(peers []string) error {
 	// Replaced in one step, so that a reader never sees half of it.
 	temporary := s.peersFile() + ".new"
 	if err := os.WriteFile(temporary, content, 0o600); err != nil {
-		return fmt.Errorf("writing the members: %w", err)
+		return fmt.Errorf("writing the member list: %w", err)
 	}
 	return os.Rename(temporary, s.peersFile())
 }

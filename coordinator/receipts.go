@@ -25,7 +25,7 @@ const (
 // removing is a DELETE of something with a name.
 type removing struct {
 	Name string `path:"name" maxLength:"63"`
-	Key  string `header:"Idempotency-Key" maxLength:"200" doc:"a repetition with the same key gets the same answer"`
+	Key  string `header:"Idempotency-Key" maxLength:"200" doc:"Retries with the same key return the same response"`
 }
 
 // A receipt is the place in the log for the answer to one request.
@@ -58,7 +58,7 @@ func (r receipt[T]) write(ctx context.Context, answer T) error {
 	}
 	text, err := json.Marshal(answer)
 	if err != nil {
-		return fmt.Errorf("encoding a receipt: %w", err)
+		return fmt.Errorf("encoding the idempotent response: %w", err)
 	}
 	all := r.table.All()
 	slices.SortFunc(all, func(a, b settings.Receipt) int { return a.At.Compare(b.At) })

@@ -13,9 +13,9 @@ import (
 // diskFull tells the other servers, of which one may lead, whether this one's log lives on its ballast.
 func (s *Server) diskFull(full bool) {
 	if full {
-		s.logger.Error("the disk is full: the log goes on in its ballast, and this server ends when that is used up", "data_dir", s.config.DataDir)
+		s.logger.Error("the disk is full: the Raft log is using reserved space, and this server will exit when that runs out", "data_dir", s.config.DataDir)
 	} else {
-		s.logger.Info("the disk has room again")
+		s.logger.Info("disk space is available again")
 	}
 	s.group.SetFull(full)
 }
@@ -40,5 +40,5 @@ func (s *Server) needRoom() error {
 		return nil
 	}
 	return newProblem(http.StatusInsufficientStorage, api.CodeDiskFull,
-		fmt.Sprintf("the coordinators' disks are full on %s: no migration begins until there is room in their data_dir", strings.Join(full, ", ")))
+		fmt.Sprintf("the coordinator disk is full on %s: free space in data_dir to allow new migrations", strings.Join(full, ", ")))
 }

@@ -77,5 +77,5 @@ type Port struct {
 
 // Rejected is what a daemon finds that would not start with the configuration at path.
 func Rejected(program, path string, err error) Check {
-	return Configuration.Fail(fmt.Sprintf(`correct %s, or the files that it names ("%s --help")`, path, program), "%s: %v", program, err)
+	return Configuration.Fail(fmt.Sprintf(`correct %s or the files it refers to (see "%s --help")`, path, program), "%s: %v", program, err)
 }

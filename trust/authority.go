@@ -41,7 +41,7 @@ func NewAuthority(cluster string, lifetime time.Duration) (*Authority, error) {
 	template.KeyUsage = x509.KeyUsageCertSign
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("making the authority's certificate: %w", err)
+		return nil, fmt.Errorf("creating the CA certificate: %w", err)
 	}
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
@@ -54,19 +54,19 @@ func NewAuthority(cluster string, lifetime time.Duration) (*Authority, error) {
 func ParseAuthority(certPEM, keyPEM []byte) (*Authority, error) {
 	cert, err := parseCertificate(certPEM)
 	if err != nil {
-		return nil, fmt.Errorf("authority's certificate: %w", err)
+		return nil, fmt.Errorf("CA certificate: %w", err)
 	}
 	block, _ := pem.Decode(keyPEM)
 	if block == nil {
-		return nil, errors.New("authority's key: no PEM block")
+		return nil, errors.New("CA key: no PEM block")
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
-		return nil, fmt.Errorf("authority's key: %w", err)
+		return nil, fmt.Errorf("CA key: %w", err)
 	}
 	signer, ok := key.(crypto.Signer)
 	if !ok {
-		return nil, fmt.Errorf("authority's key: a %T cannot sign", key)
+		return nil, fmt.Errorf("CA key: type %T cannot sign", key)
 	}
 	return &Authority{cert: cert, der: cert.Raw, key: signer}, nil
 }
@@ -101,7 +101,7 @@ func (a *Authority) Renew(certPEM []byte, lifetime time.Duration) ([]byte, error
 		return nil, err
 	}
 	if err := cert.CheckSignatureFrom(a.cert); err != nil {
-		return nil, fmt.Errorf("it is another authority's: %w", err)
+		return nil, fmt.Errorf("the certificate was issued by a different CA: %w", err)
 	}
 	id, err := identityOf(cert)
 	if err != nil {
@@ -154,7 +154,7 @@ func Describe(certPEM []byte) (Description, error) {
 func parseCertificate(certPEM []byte) (*x509.Certificate, error) {
 	block, _ := pem.Decode(certPEM)
 	if block == nil || block.Type != "CERTIFICATE" {
-		return nil, errors.New("no certificate in PEM form")
+		return nil, errors.New("no PEM certificate found")
 	}
 	return x509.ParseCertificate(block.Bytes)
 }

@@ -28,7 +28,7 @@ func BearerClient(ca string) (*tls.Config, error) {
 	}
 	trusted := &loaded{pool: x509.NewCertPool()}
 	if !trusted.pool.AppendCertsFromPEM(content) {
-		return nil, fmt.Errorf("%s: no certificate in PEM form", ca)
+		return nil, fmt.Errorf("%s: no PEM certificate found", ca)
 	}
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
@@ -45,7 +45,7 @@ func LoadToken(path string) (string, error) {
 	}
 	token := strings.TrimSpace(string(content))
 	if len(strings.Fields(token)) != 1 {
-		return "", fmt.Errorf("%s has to have a token in it, and nothing else", path)
+		return "", fmt.Errorf("%s must contain exactly one token", path)
 	}
 	return token, mustBePrivate(path)
 }

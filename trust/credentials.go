@@ -22,7 +22,7 @@ type Files struct {
 // Validate reports paths that are missing.
 func (f Files) Validate() error {
 	if f.CA == "" || f.Cert == "" || f.Key == "" {
-		return errors.New("ca, cert and key are all needed")
+		return errors.New("ca, cert and key are all required")
 	}
 	return nil
 }
@@ -83,7 +83,7 @@ func (f Files) load() (*loaded, Identity, error) {
 	}
 	l := &loaded{pool: x509.NewCertPool()}
 	if !l.pool.AppendCertsFromPEM(ca) {
-		return nil, Identity{}, fmt.Errorf("%s: no certificate in PEM form", f.CA)
+		return nil, Identity{}, fmt.Errorf("%s: no PEM certificate found", f.CA)
 	}
 	if l.cert, err = tls.LoadX509KeyPair(f.Cert, f.Key); err != nil {
 		return nil, Identity{}, fmt.Errorf("loading %s with %s: %w", f.Cert, f.Key, err)
@@ -102,7 +102,7 @@ func (f Files) load() (*loaded, Identity, error) {
 func mustBePrivate(path string) error {
 	info, err := os.Stat(path)
 	if err == nil && info.Mode().Perm()&0o006 != 0 {
-		err = fmt.Errorf("%s is a secret, and open to every user (mode %#o): chmod 600 it", path, info.Mode().Perm())
+		err = fmt.Errorf("%s contains a secret but is accessible to all users (mode %#o): run chmod 600 on it", path, info.Mode().Perm())
 	}
 	return err
 }
@@ -129,7 +129,7 @@ func (c *Credentials) current() *loaded {
 	}
 	l, self, err := c.files.load()
 	if err == nil && (self.Role != c.self.Role || self.Name != c.self.Name) {
-		err = fmt.Errorf("%s is of %s by now, not of %s", c.files.Cert, self, c.self)
+		err = fmt.Errorf("%s changed identity: it is for %s, expected %s", c.files.Cert, self, c.self)
 	}
 	if c.stamps, c.failed = stamps, err != nil; !c.failed {
 		c.loaded = l
@@ -149,7 +149,7 @@ func (l *loaded) verify(leaf *x509.Certificate) (Identity, error) {
 }
 
 // ErrRefused says that the peer is who it claims to be, and is not allowed here.
-var ErrRefused = errors.New("peer is not allowed here")
+var ErrRefused = errors.New("peer is not authorized")
 
 // AllowRoles lets every holder of one of the roles in.
 func AllowRoles(roles ...Role) func(Identity) error {

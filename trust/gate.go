@@ -115,7 +115,7 @@ func (g *Gate) handOn(ctx context.Context, conn *tls.Conn, known <-chan struct{}
 	case <-known:
 		return nil
 	case <-ctx.Done():
-		return errors.New("it has not said who it is")
+		return errors.New("the client did not authenticate in time")
 	}
 }
 
@@ -130,7 +130,7 @@ func Vouch(conn *tls.Conn, peer Identity) error {
 		return nil
 	}
 	if g.open[peer] == maxPeerConns {
-		return fmt.Errorf("%s has %d connections already", peer, maxPeerConns)
+		return fmt.Errorf("%s has reached the limit of %d connections", peer, maxPeerConns)
 	}
 	g.open[peer]++
 	c.peer = &peer

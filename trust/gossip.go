@@ -22,7 +22,7 @@ func NewGossipKey() []byte {
 // LoadGossipKey reads such a file, which must not be everybody's to read. Who uses the key looks at its length.
 func LoadGossipKey(path string) ([]byte, error) {
 	if path == "" {
-		return nil, errors.New("gossip_key_file is needed")
+		return nil, errors.New("gossip_key_file is required")
 	}
 	content, err := os.ReadFile(path)
 	if err == nil {
@@ -33,7 +33,7 @@ func LoadGossipKey(path string) ([]byte, error) {
 	}
 	key, err := base64.StdEncoding.DecodeString(string(bytes.TrimSpace(content)))
 	if err != nil {
-		return nil, fmt.Errorf("reading the gossip key: %s: not in base64: %w", path, err)
+		return nil, fmt.Errorf("reading the gossip key: %s: invalid base64: %w", path, err)
 	}
 	return key, nil
 }

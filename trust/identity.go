@@ -48,13 +48,13 @@ var ErrNoIdentity = errors.New("no identity")
 // digits, dots, underscores or hyphens, and a scope that cannot be.
 func (id Identity) Validate() error {
 	if !id.Role.valid() {
-		return fmt.Errorf("role %q is none of coordinator, agent, operator, viewer", id.Role)
+		return fmt.Errorf("invalid role %q: must be coordinator, agent, operator or viewer", id.Role)
 	}
 	if !namePattern.MatchString(id.Name) {
-		return fmt.Errorf("name %q is not 1 to 63 letters, digits, dots, underscores or hyphens", id.Name)
+		return fmt.Errorf("invalid name %q: must be 1 to 63 letters, digits, dots, underscores or hyphens", id.Name)
 	}
 	if id.Scope != "" && id.Role != RoleOperator && id.Role != RoleViewer {
-		return fmt.Errorf("only operators and viewers are limited to hosts or users, and this is the role %s", id.Role)
+		return fmt.Errorf("only operators and viewers can be restricted to hosts or users, not role %s", id.Role)
 	}
 	return id.Scope.validate()
 }

@@ -21,7 +21,7 @@ func NewScope(hosts []string, uids []uint32) (Scope, error) {
 	query := make(url.Values)
 	for _, host := range hosts {
 		if !hostPattern.MatchString(host) {
-			return "", fmt.Errorf("%q is no name of a host, nor one with * in it", host)
+			return "", fmt.Errorf("%q is not a valid host name or wildcard pattern", host)
 		}
 		query.Add("host", host)
 	}
@@ -35,7 +35,7 @@ func NewScope(hosts []string, uids []uint32) (Scope, error) {
 func (s Scope) validate() error {
 	again, err := NewScope(s.Hosts(), s.UIDs())
 	if err == nil && again != s {
-		err = fmt.Errorf("the scope %q is not understood", s)
+		err = fmt.Errorf("invalid scope %q", s)
 	}
 	return err
 }

@@ -25,7 +25,7 @@ func (s Signer) Certificate() []byte { return s.loaded.cert.Leaf.Raw }
 func (s Signer) Sign(digest []byte) ([]byte, error) {
 	key, ok := s.loaded.cert.PrivateKey.(crypto.Signer)
 	if !ok || s.loaded.cert.Leaf.PublicKeyAlgorithm != x509.ECDSA {
-		return nil, errors.New("signing takes a key of ECDSA")
+		return nil, errors.New("signing requires an ECDSA key")
 	}
 	return crypto.SignMessage(key, rand.Reader, signedText(digest), crypto.SHA256)
 }

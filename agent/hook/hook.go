@@ -37,7 +37,7 @@ func (v *Veto) Error() string { return "vetoed: " + v.Reason }
 // error is a [*Veto], or tells how it has failed and what it has said last.
 func Run(ctx context.Context, dir, program string, point migrate.Point, call []byte) error {
 	if !slices.Contains(migrate.Points, point) {
-		return fmt.Errorf("%.30q is no point at which hooks are called", point)
+		return fmt.Errorf("unknown hook point %.30q", point)
 	}
 	path, err := find(dir, program)
 	if err != nil {
@@ -56,7 +56,7 @@ func Run(ctx context.Context, dir, program string, point migrate.Point, call []b
 	case cmd.ProcessState.ExitCode() == exitVeto:
 		return &Veto{said.lastLine()}
 	default:
-		return fmt.Errorf("%s: %w: %s", program, cmp.Or(ctx.Err(), err), cmp.Or(said.lastLine(), "it has said nothing"))
+		return fmt.Errorf("%s: %w: %s", program, cmp.Or(ctx.Err(), err), cmp.Or(said.lastLine(), "no output"))
 	}
 }
 
@@ -66,12 +66,12 @@ func find(dir, program string) (string, error) {
 		return "", errors.New("the agent has no hooks_dir")
 	}
 	if !migrate.IsProgramName(program) {
-		return "", fmt.Errorf("%.70q is not the name of a file", program)
+		return "", fmt.Errorf("%.70q is not a valid file name", program)
 	}
 	path := filepath.Join(dir, program)
 	target, err := filepath.EvalSymlinks(path)
 	if err != nil {
-		return "", fmt.Errorf("there is no program %s in the agent's hooks_dir %s: %w", program, dir, err)
+		return "", fmt.Errorf("program %s not found in the agent's hooks_dir %s: %w", program, dir, err)
 	}
 	for _, name := range []string{dir, filepath.Dir(target), target} {
 		var stat unix.Stat_t
@@ -79,7 +79,7 @@ func find(dir, program string) (string, error) {
 			return "", fmt.Errorf("%s: %w", name, err)
 		}
 		if stat.Uid != 0 && int(stat.Uid) != os.Geteuid() || stat.Mode&0o022 != 0 {
-			return "", fmt.Errorf("others than root can change %s: chown root, chmod go-w", name)
+			return "", fmt.Errorf("%s is writable by users other than root: run chown root and chmod go-w on it", name)
 		}
 	}
 	return path, nil

@@ -10,7 +10,7 @@ import (
 )
 
 // errNoReader says that nobody reads from a pipe any more.
-var errNoReader = errors.New("nobody reads any more")
+var errNoReader = errors.New("the pipe has no reader")
 
 // take moves what comes out of a pipe into the empty store, and waits for it. errDry: nobody writes
 // to the pipe any more. An error of may, which is asked just before, ends it.

@@ -68,10 +68,10 @@ func readFrame(r io.Reader) (kind, []byte, error) {
 		least, most = statusBytes, statusBytes
 	case end, gone, over:
 	default:
-		return 0, nil, fmt.Errorf("a frame of unknown kind %d", k)
+		return 0, nil, fmt.Errorf("unknown frame type %d", k)
 	}
 	if length < least || length > most {
-		return 0, nil, fmt.Errorf("a frame of kind %d with %d bytes", k, length)
+		return 0, nil, fmt.Errorf("frame type %d has invalid length %d", k, length)
 	}
 	payload := make([]byte, length)
 	_, err := io.ReadFull(r, payload)

@@ -69,7 +69,7 @@ func Open(c Config) (*Host, error) {
 		}
 		if s.record.Keeper.PID != 0 {
 			if err := s.takeOver(); err != nil {
-				c.Logger.Error("a stream has ended, as who kept it open was ended", keyStream, name, keyError, err)
+				c.Logger.Error("relayed stream lost: its helper process was killed", keyStream, name, keyError, err)
 				s.finish()
 				continue
 			}
@@ -105,7 +105,7 @@ func (h *Host) endStrays() {
 		}
 	}
 	if err != nil {
-		h.config.Logger.Warn("ending processes that are left of streams", keyError, err)
+		h.config.Logger.Warn("failed to terminate leftover relay helper processes", keyError, err)
 	}
 }
 
@@ -254,7 +254,7 @@ func (h *Host) enter(r record, open func(*stream) error) (err error) {
 	h.entering.Lock()
 	defer h.entering.Unlock()
 	if h.find(func(s *stream) bool { return s.record.name() == r.name() }) != nil {
-		return fmt.Errorf("stream %s is on this host already", r.ID)
+		return fmt.Errorf("stream %s already exists on this host", r.ID)
 	}
 	s := h.newStream(r)
 	defer func() {
@@ -267,7 +267,7 @@ func (h *Host) enter(r record, open func(*stream) error) (err error) {
 	}
 	if len(relay.Unsent) > 0 {
 		if n, err := s.store.put(relay.Unsent); err != nil || n != len(relay.Unsent) {
-			return fmt.Errorf("%d of %d bytes that are on their way: %w", n, len(relay.Unsent), err)
+			return fmt.Errorf("buffered only %d of %d in-flight bytes: %w", n, len(relay.Unsent), err)
 		}
 	}
 	if err := open(s); err != nil {

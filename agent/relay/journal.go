@@ -48,7 +48,7 @@ type record struct {
 }
 
 // errGone says that the process of a stream is not there any more.
-var errGone = errors.New("its process is gone")
+var errGone = errors.New("the stream's process has exited")
 
 // process tells of the process: errGone if another one has its id by now.
 func (r *record) process() (procfs.Stat, error) {
@@ -84,7 +84,7 @@ func (r *record) validate() error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%q, %s, is no record", r.ID, r.Phase)
+	return fmt.Errorf("invalid stream record %q in phase %s", r.ID, r.Phase)
 }
 
 // undecided reports one about which a migration decides.
@@ -95,7 +95,7 @@ func (r *record) sends() bool { return r.Input != r.Away }
 
 func (h *Host) write(r *record) error {
 	if err := h.config.Journal.WriteStream(r.name(), r); err != nil {
-		return fmt.Errorf("noting a stream: %w", err)
+		return fmt.Errorf("writing a stream to the journal: %w", err)
 	}
 	return nil
 }

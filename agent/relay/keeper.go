@@ -79,17 +79,17 @@ func (k keeper) there() bool {
 func (k keeper) take() (pipe *os.File, s *store, err error) {
 	process, err := unix.PidfdOpen(k.PID, 0)
 	if err == nil && !k.there() {
-		err = errors.Join(errors.New("another process has its PID"), unix.Close(process))
+		err = errors.Join(errors.New("its PID was reused"), unix.Close(process))
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("looking for who keeps a stream open: %w", err)
+		return nil, nil, fmt.Errorf("finding the relay helper process: %w", err)
 	}
 	defer unix.Close(process)
 	var files [keptNote + 1]*os.File
 	for i := range files {
 		fd, err := unix.PidfdGetfd(process, i, 0)
 		if err != nil {
-			return nil, nil, errors.Join(fmt.Errorf("taking a stream over: %w", err), closeAll(files[:i]))
+			return nil, nil, errors.Join(fmt.Errorf("taking over a stream: %w", err), closeAll(files[:i]))
 		}
 		files[i] = os.NewFile(uintptr(fd), KeeperName)
 	}
@@ -113,7 +113,7 @@ func (k keeper) end() error {
 		return nil
 	}
 	if err := unix.Kill(k.PID, unix.SIGKILL); err != nil && !errors.Is(err, unix.ESRCH) {
-		return fmt.Errorf("ending who keeps a stream open: %w", err)
+		return fmt.Errorf("terminating the relay helper process: %w", err)
 	}
 	for {
 		_, err := unix.Wait4(k.PID, nil, 0, nil)

@@ -25,7 +25,7 @@ import (
 type endedError struct{ status unix.WaitStatus }
 
 func (e endedError) Error() string {
-	return fmt.Sprintf("the process has ended with status %#x", uint32(e.status))
+	return fmt.Sprintf("the process exited with status %#x", uint32(e.status))
 }
 
 // unknownEnd is told of a process whose end nobody has seen.

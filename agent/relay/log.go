@@ -21,7 +21,7 @@ func isLog(end int) bool {
 func share(log int) (*os.File, error) {
 	own, err := unix.FcntlInt(uintptr(log), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
-		return nil, os.NewSyscallError("duplicating a log", err)
+		return nil, os.NewSyscallError("duplicating a log descriptor", err)
 	}
 	return os.NewFile(uintptr(own), "log"), nil
 }

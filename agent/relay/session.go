@@ -14,9 +14,9 @@ var (
 	// errEnd says that the other side has come to the stream's end, and waits to hear that this one knows.
 	errEnd = errors.New("the stream has ended")
 	// errDry says that nothing more will come out of a pipe. It is not io.EOF, with which a connection ends, and so a wait for the pipe.
-	errDry = errors.New("nobody writes any more")
+	errDry = errors.New("the pipe has no writer")
 	// errOver says that both know it.
-	errOver = errors.New("the stream is over")
+	errOver = errors.New("the stream is closed on both sides")
 )
 
 // session goes on with the stream over a connection. errOver: there is nothing to go on with any more.
@@ -144,7 +144,7 @@ func (s *stream) listen(ctx context.Context, l *link, awaited kind, payloads cha
 		case k == ended && s.record.Life && !s.record.Away:
 			return endedError{statusOf(payload)}
 		case k != awaited:
-			return fmt.Errorf("a frame of kind %d instead of %d", k, awaited)
+			return fmt.Errorf("unexpected frame type %d (expected %d)", k, awaited)
 		}
 		select {
 		case payloads <- payload:

@@ -54,7 +54,7 @@ func reopen(fd, access int) (*os.File, error) {
 	path := fmt.Sprintf("/proc/self/fd/%d", fd)
 	own, err := unix.Open(path, access|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("opening the end of a stream: %w", err)
+		return nil, fmt.Errorf("reopening a stream: %w", err)
 	}
 	return os.NewFile(uintptr(own), path), nil
 }
@@ -64,7 +64,7 @@ func openStore(pipe, note *os.File) (*store, error) {
 	s := &store{pipe: pipe, note: note}
 	var text [noteBytes]byte
 	if _, err := note.ReadAt(text[:], 0); err != nil {
-		return nil, fmt.Errorf("reading the place in a stream: %w", err)
+		return nil, fmt.Errorf("reading the stream offset: %w", err)
 	}
 	s.end = binary.LittleEndian.Uint64(text[:])
 	if text[placeBytes] == 0 {
@@ -89,7 +89,7 @@ func (s *store) write(filling bool) error {
 		text = append(text, 0)
 	}
 	if _, err := s.note.WriteAt(text, 0); err != nil {
-		return fmt.Errorf("noting the place in a stream: %w", err)
+		return fmt.Errorf("saving the stream offset: %w", err)
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func (s *store) content() ([]byte, error) {
 		_, err = io.ReadFull(copied, b)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("copying what waits in a stream: %w", err)
+		return nil, fmt.Errorf("copying buffered stream data: %w", err)
 	}
 	return b, nil
 }
@@ -169,7 +169,7 @@ func (s *store) forget(place uint64) error {
 		return err
 	}
 	if place < first || place > s.end {
-		return fmt.Errorf("the other side is at %d, and what waits here is from %d to %d", place, first, s.end)
+		return fmt.Errorf("peer offset %d is outside the buffered range %d to %d", place, first, s.end)
 	}
 	_, err = io.CopyN(io.Discard, s.pipe, int64(place-first))
 	return err

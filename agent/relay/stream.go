@@ -97,12 +97,12 @@ func (s *stream) begin() error {
 		err := s.takeLeft()
 		// A terminal that was hung up cannot be opened, nor one that has gone since.
 		if errors.Is(err, unix.EIO) || errors.Is(err, unix.ENXIO) || errors.Is(err, errReplaced) || err != nil && errors.Is(s.record.there(), errGone) {
-			s.host.config.Logger.Warn("a stream has ended, as the process that has left, or its terminal, was ended before its end could be taken", keyStream, s.record.ID, keyMigration, s.record.Migration, keyError, err)
+			s.host.config.Logger.Warn("relayed stream lost: the source process or its terminal went away before the relay started", keyStream, s.record.ID, keyMigration, s.record.Migration, keyError, err)
 			s.finish()
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("taking a stream from process %d, which has left: %w", s.record.PID, err)
+			return fmt.Errorf("taking over a stream from migrated process %d: %w", s.record.PID, err)
 		}
 	}
 	s.goOn()
@@ -138,7 +138,7 @@ func (s *stream) takeLeft() (err error) {
 }
 
 // errReplaced says that the user of a stand-in, which runs before its pipe is taken, has put something else there for root to open.
-var errReplaced = errors.New("who stands in for the process has no pipe to read from")
+var errReplaced = errors.New("the proxy process has no pipe to read from")
 
 func isReadEnd(fd int) bool {
 	_, notPipe := unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0) // also of O_PATH
@@ -166,7 +166,7 @@ func (s *stream) note(p phase, undecided string) error {
 // goOn begins, or goes on after it was suspended.
 func (s *stream) goOn() {
 	if err := s.note(phaseOpen, ""); err != nil { // it would stand still after the next start of an agent, until that is decided once more
-		s.host.config.Logger.Error("noting that a stream goes on", keyStream, s.record.ID, keyError, err)
+		s.host.config.Logger.Error("failed to record a resumed stream in the journal", keyStream, s.record.ID, keyError, err)
 		s.setPhase(phaseOpen, "")
 	}
 	s.start()
@@ -222,7 +222,7 @@ func (s *stream) endHere() {
 	s.pipe, s.store, s.inode, s.process = nil, nil, 0, nil
 	s.host.mu.Unlock()
 	if err != nil {
-		s.host.config.Logger.Warn("ending a stream", keyStream, s.record.ID, keyError, err)
+		s.host.config.Logger.Warn("failed to close a stream", keyStream, s.record.ID, keyError, err)
 	}
 }
 
@@ -238,12 +238,12 @@ func (s *stream) finish() {
 	s.host.mu.Unlock()
 	err = errors.Join(err, s.close(), s.record.Keeper.end(), s.host.config.Journal.RemoveStream(s.record.name()))
 	if err != nil {
-		s.host.config.Logger.Warn("ending a stream", keyStream, s.record.ID, keyError, err)
+		s.host.config.Logger.Warn("failed to close a stream", keyStream, s.record.ID, keyError, err)
 	}
 }
 
 // errUnknown says that the host where a stream is at home does not know it any more.
-var errUnknown = errors.New("the stream has ended there")
+var errUnknown = errors.New("the stream was closed on its origin host")
 
 // run goes on with the stream over one connection after the other.
 func (s *stream) run(ctx context.Context) {
@@ -258,20 +258,20 @@ func (s *stream) run(ctx context.Context) {
 		}
 		switch {
 		case errors.Is(err, errOver):
-			logger.Info("a relayed stream has come to its end")
+			logger.Info("relayed stream finished")
 			return
 		case ctx.Err() != nil:
 			return
 		case errors.Is(err, errUnknown):
-			logger.Info("a relayed stream has ended at home")
+			logger.Info("relayed stream closed by its origin host")
 			s.finish()
 			return
 		case time.Since(last) > s.host.config.Patience:
-			logger.Warn("a relayed stream is given up", keyError, err)
+			logger.Warn("relayed stream timed out", keyError, err)
 			s.finish()
 			return
 		case try == 0:
-			logger.Info("a relayed stream is interrupted", keyError, err)
+			logger.Info("relayed stream interrupted", keyError, err)
 		}
 		if s.record.Away {
 			select {
@@ -335,7 +335,7 @@ func (s *stream) connect(ctx context.Context, last time.Time) (*link, error) {
 		}
 		return l, nil
 	case <-giveUp.C:
-		return nil, errors.New("the host of the process has not been heard of for long")
+		return nil, errors.New("timed out waiting for the process's host")
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}

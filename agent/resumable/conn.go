@@ -100,8 +100,8 @@ func (c *Conn) Read(p []byte) (int, error) {
 }
 
 var (
-	errProtocol    = errors.New("the other side breaks the protocol")
-	errClosedThere = errors.New("the other side has closed the connection")
+	errProtocol    = errors.New("protocol violation by the peer")
+	errClosedThere = errors.New("the peer closed the connection")
 )
 
 func (c *Conn) readFrom(carrier net.Conn, p []byte) (int, error) {
@@ -134,7 +134,7 @@ func (c *Conn) take(head uint64) error {
 	}
 	if head&acknowledges == 0 {
 		if head > chunkBytes {
-			return fmt.Errorf("%w: a frame of %d bytes", errProtocol, head)
+			return fmt.Errorf("%w: oversized frame of %d bytes", errProtocol, head)
 		}
 		c.left = head
 		return nil
@@ -142,7 +142,7 @@ func (c *Conn) take(head uint64) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if head &^= acknowledges; head > c.backlog.end {
-		return fmt.Errorf("%w: it has read %d bytes of %d", errProtocol, head, c.backlog.end)
+		return fmt.Errorf("%w: it acknowledged %d bytes, but only %d were sent", errProtocol, head, c.backlog.end)
 	}
 	c.backlog.forget(head)
 	return nil

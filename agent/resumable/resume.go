@@ -12,7 +12,7 @@ import (
 )
 
 // ErrRefused says that the other side does not go on with a connection.
-var ErrRefused = errors.New("the other side knows it no more")
+var ErrRefused = errors.New("the peer refused to resume it")
 
 // The pauses between tries to dial.
 const (
@@ -40,7 +40,7 @@ func (c *Conn) broke(carrier net.Conn, why error) {
 	ctx, cancel := context.WithCancelCause(c.alive)
 	began := time.Now()
 	overdue := time.AfterFunc(c.patience, func() {
-		cancel(fmt.Errorf("no other one could be made within %v", time.Since(began).Round(time.Second)))
+		cancel(fmt.Errorf("reconnecting timed out after %v", time.Since(began).Round(time.Second)))
 	})
 	c.overdue = overdue
 	c.mending.Go(func() {
@@ -136,7 +136,7 @@ func (c *Conn) adopt(ctx context.Context, carrier net.Conn) (pieces [][]byte, er
 		}
 	}
 	last, _ := c.present()
-	c.broke(last, errors.New("the other side has lost it"))
+	c.broke(last, errors.New("the peer lost the connection"))
 	_ = abandon(last) // it may be closed already
 	c.reading.Lock()
 	defer c.reading.Unlock()
@@ -170,7 +170,7 @@ func (c *Conn) install(carrier net.Conn, theirs uint64) ([][]byte, error) {
 	}
 	pieces, ok := c.backlog.since(theirs)
 	if !ok {
-		return nil, fmt.Errorf("%w: it has read %d bytes, and those from %d to %d are kept", errProtocol, theirs, c.backlog.first, c.backlog.end)
+		return nil, fmt.Errorf("%w: offset %d is outside the buffered range %d to %d", errProtocol, theirs, c.backlog.first, c.backlog.end)
 	}
 	if c.config.Resumed != nil {
 		c.config.Resumed(c.broken, c.backlog.end-theirs)

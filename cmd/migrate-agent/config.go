@@ -18,26 +18,25 @@ import (
 )
 
 // configHelp explains the file to a reader of --help.
-const configHelp = `  host = "host-a"                   # of this host, for ever; its certificate's
-  advertise = "10.77.0.1"           # IP address where the others reach it
-  join = ["10.77.0.1:7410"]         # gossip of coordinators, any that are known
-  gossip_key_file = "gossip.key"    # 32 bytes in base64, the same everywhere
-  sockets = ["/run/pagurus/agent.sock"]  # the coordinators' API for whoever may
-                                    # open them; migratectl looks for this one
-  state_dir = "/run/pagurus"        # the journal; has to go with the next boot
-  data_dir = "/var/lib/pagurus-agent"  # has to outlive it, and to be root's alone: what
-                                    # was being made for a process when the machine failed. While it
-                                    # is full, none arrives that has files, socket files or a log made
-  cgroup = ""                       # directory of a cgroup2 file system below which
-                                    # arrived processes get groups of their own;
-                                    # default: pagurus at the top of the hierarchy
-  users = []                        # if there are any: it takes the processes of these
-                                    # users alone, by number, and unless 0 is among them
-                                    # no other host gets root here (SECURITY.md)
-  hooks_dir = "/etc/pagurus/hooks"  # the programs that hooks may run here, as root;
-                                    # "" for none
+const configHelp = `  host = "host-a"                   # permanent name; must match the certificate
+  advertise = "10.77.0.1"           # IP address that other hosts connect to
+  join = ["10.77.0.1:7410"]         # gossip addresses of one or more coordinators
+  gossip_key_file = "gossip.key"    # 32 bytes in base64, identical on all hosts
+  sockets = ["/run/pagurus/agent.sock"]  # local access to the coordinator API;
+                                    # migratectl uses this path by default
+  state_dir = "/run/pagurus"        # journal; must be cleared on reboot
+  data_dir = "/var/lib/pagurus-agent"  # records temporary files for cleanup after a
+                                    # crash; must be persistent and root-only. If it is
+                                    # full, incoming migrations that create files fail
+  cgroup = ""                       # parent cgroup v2 directory for migrated
+                                    # processes; default: pagurus under the root
+  users = []                        # accept only processes of these UIDs (empty: all);
+                                    # a list without 0 keeps other hosts from gaining
+                                    # root on this one (SECURITY.md)
+  hooks_dir = "/etc/pagurus/hooks"  # programs that hooks may run as root;
+                                    # "" disables hook programs
   log_level = "info"                # debug, info, warn or error
-  gossip_port = 7420                # these three are the defaults
+  gossip_port = 7420                # default ports
   grpc_port = 7421
   page_port = 7422
 
@@ -46,9 +45,9 @@ const configHelp = `  host = "host-a"                   # of this host, for ever
   cert = "agent.pem"
   key = "agent.key"
 
-  [operator]                        # optional: in whose name those act who open the
-  cert = "operator.pem"             # sockets; without it they can only look. Who takes
-  key = "operator.key"              # this host over can do what this certificate may
+  [operator]                        # optional: identity for clients of the sockets,
+  cert = "operator.pem"             # which are otherwise read-only. Anyone with root
+  key = "operator.key"              # on this host gains this certificate's permissions
 `
 
 // settings are what the configuration file says.

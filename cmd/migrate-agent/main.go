@@ -69,12 +69,11 @@ func newCommand(stderr io.Writer) *cobra.Command {
 	)
 	command := &cobra.Command{
 		Use:   "migrate-agent --config FILE | --probe",
-		Short: "Move processes from and to this host as the coordinators order",
-		Long: `Migrate-agent runs as root on every host whose processes are to move. It carries
-out the coordinators' orders, sends the memory of processes that leave straight
-to the agent of the other host, and passes the coordinators' API on to whoever
-may open its sockets. Stop and start it at will: what has arrived here runs on
-without it, and what it had to leave half done the next one takes up.
+		Short: "Migrate processes to and from this host",
+		Long: `migrate-agent runs as root on every host that sends or receives processes. It executes
+the coordinators' commands, sends process memory directly to the destination agent, and
+exposes the coordinator API on local Unix sockets. It is safe to restart: migrated
+processes keep running, and interrupted migrations are recovered from its journal.
 
 The configuration is a TOML file:
 
@@ -92,8 +91,8 @@ The configuration is a TOML file:
 		},
 	}
 	command.SetVersionTemplate("migrate-agent {{.Version}}\n")
-	command.Flags().StringVar(&path, "config", "", "the configuration, a TOML file")
-	command.Flags().BoolVar(&alone, "probe", false, "only say, in one line, what this machine lacks: exit code 2")
+	command.Flags().StringVar(&path, "config", "", "path to the TOML configuration file")
+	command.Flags().BoolVar(&alone, "probe", false, "check this machine's requirements and exit (code 2 if any are missing)")
 	command.MarkFlagsOneRequired("config", "probe")
 	command.MarkFlagsMutuallyExclusive("config", "probe")
 	command.AddCommand(newSelfCheck(), manual.Command(8))
@@ -107,7 +106,7 @@ func probe(ctx context.Context, look func(context.Context) error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("this machine cannot take part in migrations: %s", strings.ReplaceAll(err.Error(), "\n", "; "))
+	return fmt.Errorf("this machine does not support migration: %s", strings.ReplaceAll(err.Error(), "\n", "; "))
 }
 
 // serve is the life of an agent, from boot to shutdown.
@@ -131,12 +130,12 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 	}
 	engines, err := agent.NewEngines(ctx, groups, config.StateDir)
 	if err != nil {
-		return failure{fmt.Errorf("this machine cannot take part in migrations: %w", err)}
+		return failure{fmt.Errorf("this machine does not support migration: %w", err)}
 	}
 	defer engines.Close()
 	engines.Admit(settings.Users)
 	if err := engines.Keep(settings.DataDir); err != nil {
-		config.Logger.Warn("looking for files that another boot has left", logline.KeyError, err)
+		config.Logger.Warn("failed to clean up files from a previous boot", logline.KeyError, err)
 	}
 	config.Source, config.Target = engines.Source(), engines.Target()
 	config.Capabilities = engines.Capabilities()
@@ -152,7 +151,7 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 	}
 	config.Logger.Info("up", "version", config.Version, "gossip", a.GossipAddress(), "groups", groups)
 	if why := engines.Slow(); why != nil {
-		config.Logger.Warn("freezes of large processes take longer than they need to, or relative time-outs start over", "why", why)
+		config.Logger.Warn("missing kernel features: downtime may be longer, or relative timeouts may restart", "why", why)
 	}
 
 	<-ctx.Done()

@@ -16,7 +16,7 @@ import (
 func newSelfCheck() *cobra.Command {
 	return &cobra.Command{
 		Use:    "self-check FILE",
-		Short:  `Tell "migratectl doctor" of a configuration and of this kernel`,
+		Short:  `Check a configuration and the kernel for "migratectl doctor"`,
 		Hidden: true,
 		Args:   cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -15,17 +15,17 @@ import (
 )
 
 // configHelp explains the file to a reader of --help.
-const configHelp = `  name = "host-a"                   # of this server, for ever; its certificate's
-  advertise = "10.77.0.1"           # IP address where the others reach it
-  expect = 3                        # servers that form a new cluster, 1 or 3, the
-                                    # same on all; leave it out to be added to one
-  join = ["10.77.0.2:7410"]         # gossip of other servers, any that are known
-  data_dir = "/var/lib/pagurus-coordinator"  # of raft's log and snapshots
-  gossip_key_file = "gossip.key"    # 32 bytes in base64, the same everywhere
-  http_socket = "coordinator.sock"  # optional: the API for whoever may open it
-  token_port = 7414                 # optional: the API for whoever has a token
+const configHelp = `  name = "host-a"                   # permanent name; must match the certificate
+  advertise = "10.77.0.1"           # IP address that other hosts connect to
+  expect = 3                        # servers in a new cluster (1 or 3), identical
+                                    # on all; omit to join an existing cluster
+  join = ["10.77.0.2:7410"]         # gossip addresses of one or more other servers
+  data_dir = "/var/lib/pagurus-coordinator"  # Raft log and snapshots
+  gossip_key_file = "gossip.key"    # 32 bytes in base64, identical on all hosts
+  http_socket = "coordinator.sock"  # optional: Unix socket for local API access
+  token_port = 7414                 # optional: API port for bearer tokens
   log_level = "info"                # debug, info, warn or error
-  gossip_port = 7410                # these four are the defaults
+  gossip_port = 7410                # default ports
   raft_port = 7411
   grpc_port = 7412
   http_port = 7413

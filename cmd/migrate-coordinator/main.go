@@ -62,11 +62,11 @@ func newCommand(stderr io.Writer) *cobra.Command {
 	var path string
 	command := &cobra.Command{
 		Use:   "migrate-coordinator --config FILE",
-		Short: "Keep the record of all migrations, decide them and carry them out",
-		Long: `Migrate-coordinator is one of the one or three servers of a cluster that keep the
-record of all migrations, replicated by raft, and carry them out by way of the
-agents. Operators ask any of them by HTTP, agents by gRPC; the one that leads
-answers. It needs no privileges.
+		Short: "Schedule, commit and record a cluster's migrations",
+		Long: `migrate-coordinator is the control plane of a Pagurus cluster. One or three coordinators
+replicate the state of all migrations with Raft and direct the agents. Operators connect
+over HTTP and agents over gRPC; any coordinator forwards requests to the leader. It needs
+no privileges.
 
 The configuration is a TOML file:
 
@@ -81,7 +81,7 @@ The configuration is a TOML file:
 		},
 	}
 	command.SetVersionTemplate("migrate-coordinator {{.Version}}\n")
-	command.Flags().StringVar(&path, "config", "", "the configuration, a TOML file")
+	command.Flags().StringVar(&path, "config", "", "path to the TOML configuration file")
 	_ = command.MarkFlagRequired("config") // fails only for a flag that does not exist
 	command.AddCommand(newSelfCheck(), manual.Command(8))
 	command.CompletionOptions.HiddenDefaultCmd = true
@@ -115,7 +115,7 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 	case <-ctx.Done():
 		config.Logger.Info("shutting down")
 	case err = <-server.Failed():
-		config.Logger.Error("giving up", logline.KeyError, err)
+		config.Logger.Error("exiting after a fatal error", logline.KeyError, err)
 	}
 
 	// Politely: no more requests, leadership handed over, a word to the others.

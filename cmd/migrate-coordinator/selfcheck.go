@@ -14,7 +14,7 @@ import (
 func newSelfCheck() *cobra.Command {
 	return &cobra.Command{
 		Use:    "self-check FILE",
-		Short:  `Tell "migratectl doctor" of a configuration`,
+		Short:  `Check a configuration for "migratectl doctor"`,
 		Hidden: true,
 		Args:   cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -12,17 +12,17 @@ import (
 
 // Balancing is what the balancer goes by. A number that is 0 stands for its default.
 type Balancing struct {
-	On bool `json:"on,omitempty" doc:"it moves processes; else it only proposes, when it is asked"`
+	On bool `json:"on,omitempty" doc:"Whether the balancer migrates processes. When off, it only makes proposals on request"`
 
-	CPUThreshold    float64       `json:"cpu_threshold,omitempty" minimum:"0" maximum:"100" doc:"a host is overloaded if more than this share of its processors is wanted; 0.8"`
-	MemoryThreshold float64       `json:"memory_threshold,omitempty" minimum:"0" maximum:"1" doc:"or if more of its memory is used; 0.9"`
-	Hold            time.Duration `json:"hold_ns,omitempty" minimum:"0" maximum:"86400000000000" doc:"for so long without a break, before anything leaves it; a minute"`
-	CoolDown        time.Duration `json:"cool_down_ns,omitempty" minimum:"0" maximum:"86400000000000" doc:"for which a process stays where it has moved, or has failed to leave; ten minutes"`
-	Payback         time.Duration `json:"payback_ns,omitempty" minimum:"0" maximum:"86400000000000" doc:"within which a move has to be worth its cost; five minutes"`
-	Budget          int           `json:"budget,omitempty" minimum:"0" maximum:"5000" doc:"migrations in any hour, those that fail included; 20"`
-	Interval        time.Duration `json:"interval_ns,omitempty" minimum:"0" maximum:"60000000000" doc:"of measurements, also those for others, from 100 ms; ten seconds"`
+	CPUThreshold    float64       `json:"cpu_threshold,omitempty" minimum:"0" maximum:"100" doc:"CPU demand per CPU above which a host is overloaded; default 0.8"`
+	MemoryThreshold float64       `json:"memory_threshold,omitempty" minimum:"0" maximum:"1" doc:"Fraction of memory in use above which a host is overloaded; default 0.9"`
+	Hold            time.Duration `json:"hold_ns,omitempty" minimum:"0" maximum:"86400000000000" doc:"How long a host must stay overloaded before a process is moved; default 1 min"`
+	CoolDown        time.Duration `json:"cool_down_ns,omitempty" minimum:"0" maximum:"86400000000000" doc:"Minimum time between migration attempts for the same process; default 10 min"`
+	Payback         time.Duration `json:"payback_ns,omitempty" minimum:"0" maximum:"86400000000000" doc:"Time within which a migration's benefit must exceed its cost; default 5 min"`
+	Budget          int           `json:"budget,omitempty" minimum:"0" maximum:"5000" doc:"Maximum migrations per hour, including failed ones; default 20"`
+	Interval        time.Duration `json:"interval_ns,omitempty" minimum:"0" maximum:"60000000000" doc:"Time between load measurements, also for /v1/load; minimum 100 ms, default 10 s"`
 
-	Among   migrate.Labels  `json:"among,omitempty" doc:"only hosts with these labels take part"`
+	Among   migrate.Labels  `json:"among,omitempty" doc:"Balance only hosts with these labels"`
 	Options migrate.Options `json:"options,omitzero"`
 }
 
@@ -38,19 +38,19 @@ func (b Balancing) WithDefaults() Balancing {
 func (b Balancing) Validate() error {
 	errs := []error{b.Among.Validate(), b.Options.Validate()}
 	if b.Interval != 0 && b.Interval < 100*time.Millisecond {
-		errs = append(errs, errors.New("the interval is 100 ms at least"))
+		errs = append(errs, errors.New("the interval must be at least 100 ms"))
 	}
 	if b.Options.Rehearse || len(b.Options.WithAddresses) > 0 {
-		errs = append(errs, errors.New("the balancer does not rehearse, and has no addresses that go along with each process"))
+		errs = append(errs, errors.New("the balancer does not support the rehearse and with-address options"))
 	}
 	return errors.Join(errs...)
 }
 
 // Proposals are what the balancer makes of a measurement.
 type Proposals struct {
-	Proposals  []Proposal `json:"proposals" doc:"the most urgent first; no host is in two"`
-	Unhelped   []HostNote `json:"unhelped" doc:"overloaded hosts for which there is none, and hosts that have not told their load"`
-	BudgetLeft int        `json:"budget_left" doc:"migrations that it may ask for now"`
+	Proposals  []Proposal `json:"proposals" doc:"Proposed migrations, most urgent first. Each host appears at most once"`
+	Unhelped   []HostNote `json:"unhelped" doc:"Overloaded hosts without a proposal, and hosts that did not report their load"`
+	BudgetLeft int        `json:"budget_left" doc:"Migrations remaining in the hourly budget"`
 }
 
 // A Proposal is a move that is worth its cost.
@@ -60,13 +60,13 @@ type Proposal struct {
 	From    Shift  `json:"from"`
 	To      Shift  `json:"to"`
 
-	Benefit    float64 `json:"benefit" doc:"overload that it does away with within the payback time, in seconds of a processor"`
-	Cost       float64 `json:"cost" doc:"predicted, in the same unit"`
+	Benefit    float64 `json:"benefit" doc:"Overload avoided within the payback time, in CPU seconds"`
+	Cost       float64 `json:"cost" doc:"Predicted cost in CPU seconds"`
 	CopyMS     float64 `json:"copy_ms" doc:"predicted"`
 	DowntimeMS float64 `json:"downtime_ms" doc:"predicted"`
 
-	Why   string `json:"why" doc:"in a sentence, which becomes the cause of the migration"`
-	Waits string `json:"waits,omitempty" doc:"why it is not carried out yet"`
+	Why   string `json:"why" doc:"Explanation, recorded as the migration's cause"`
+	Waits string `json:"waits,omitempty" doc:"Why the migration has not started yet"`
 }
 
 // A Shift is what a move would do to a host's shares of processors and of memory.

@@ -50,7 +50,7 @@ const (
 const MaxDocumentBytes = 64 << 20
 
 // ErrNoAnswer says that no coordinator answered.
-var ErrNoAnswer = errors.New("no coordinator answers")
+var ErrNoAnswer = errors.New("no response from any coordinator")
 
 // A Client asks the coordinators. It may be used by many goroutines.
 type Client struct {
@@ -74,7 +74,7 @@ func NewClient(c Config) (*Client, error) {
 	}
 	switch {
 	case c.Socket != "" && c.Token != "":
-		return nil, errors.New("a socket takes no token: name the coordinators' ports for tokens as servers")
+		return nil, errors.New("tokens cannot be used with a socket: connect to a coordinator's token_port")
 	case c.Socket != "" && len(c.Servers) == 0:
 		transport.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return dialer.DialContext(ctx, "unix", c.Socket)
@@ -86,12 +86,12 @@ func NewClient(c Config) (*Client, error) {
 		}
 		for _, server := range c.Servers {
 			if _, _, err := net.SplitHostPort(server); err != nil {
-				return nil, fmt.Errorf("address of a coordinator: %w", err)
+				return nil, fmt.Errorf("invalid coordinator address: %w", err)
 			}
 			client.bases = append(client.bases, "https://"+server)
 		}
 	default:
-		return nil, errors.New("either a socket, or servers with TLS, are needed to reach a coordinator")
+		return nil, errors.New("either a socket or server addresses with a TLS configuration are required")
 	}
 	return client, nil
 }
@@ -236,7 +236,7 @@ func do[T any](ctx context.Context, c *Client, method, path string, body any) (a
 			err = json.Unmarshal(document, &answer)
 		}
 		if err != nil {
-			return again{fmt.Errorf("reading the coordinator's answer: %w", err)}
+			return again{fmt.Errorf("reading the coordinator's response: %w", err)}
 		}
 		return nil
 	})
@@ -312,7 +312,7 @@ func (c *Client) exchange(req *http.Request) (*http.Response, error) {
 	defer resp.Body.Close()
 	problem := &Error{}
 	if err := json.NewDecoder(io.LimitReader(resp.Body, MaxDocumentBytes)).Decode(problem); err != nil || problem.Code == "" {
-		problem = &Error{Status: resp.StatusCode, Code: CodeInternal, Detail: "the coordinator answered " + resp.Status}
+		problem = &Error{Status: resp.StatusCode, Code: CodeInternal, Detail: "the coordinator returned " + resp.Status}
 	}
 	if problem.Code == CodeNoLeader {
 		return nil, again{problem}

@@ -11,9 +11,9 @@ import (
 
 // An Event is one change of what the coordinators keep. It has the field of its kind, as that is after the change.
 type Event struct {
-	ID   uint64    `json:"id" doc:"the same on all servers; they grow, with gaps"`
+	ID   uint64    `json:"id" doc:"Event ID, identical on all servers. IDs increase but may have gaps"`
 	Kind EventKind `json:"kind" enum:"begin,alive,migration,address,labels,drain,policy,token,limits,hook,deliveries,balancing,servers,member"`
-	Name string    `json:"name,omitempty" doc:"of the migration, address, host, policy or hook; of a member NAME/ROLE"`
+	Name string    `json:"name,omitempty" doc:"Name of the migration, address, host, policy or hook; NAME/ROLE for a member"`
 	// Removed says that there is no such thing any more.
 	Removed bool `json:"removed,omitempty"`
 
@@ -27,18 +27,18 @@ type Event struct {
 	Limits     *migrate.Limits  `json:"limits,omitempty"`
 	Hook       *migrate.Hook    `json:"hook,omitempty"`
 	Deliveries *migrate.HookLog `json:"deliveries,omitempty"`
-	Servers    []string         `json:"servers,omitempty" doc:"the names of the coordinators that make up the cluster"`
+	Servers    []string         `json:"servers,omitempty" doc:"Names of the cluster's coordinators"`
 	Balancing  *Balancing       `json:"balancing,omitempty"`
 	Member     *Member          `json:"member,omitempty"`
 }
 
 // A Member is an agent or a coordinator as the leader knows it, who looks once a second. That one is dead is a hint, and no fence.
 type Member struct {
-	Name    string     `json:"name" doc:"of its host"`
+	Name    string     `json:"name" doc:"Host name"`
 	Role    trust.Role `json:"role" enum:"agent,coordinator"`
-	Status  string     `json:"status" doc:"of gossip: alive, dead or left"`
+	Status  string     `json:"status" doc:"Gossip status: alive, dead or left"`
 	Version string     `json:"version"`
-	Leads   bool       `json:"leads,omitempty" doc:"of two that say so, the later one does"`
+	Leads   bool       `json:"leads,omitempty" doc:"Whether this member is the leader. The most recent event takes precedence"`
 }
 
 // EventKind is what an event is about. Later releases may have more.

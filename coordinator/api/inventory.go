@@ -11,16 +11,16 @@ import (
 // HostDetails are all that is known of one host.
 type HostDetails struct {
 	migrate.Host
-	Capabilities *migrate.Capabilities `json:"capabilities,omitempty" doc:"not if it does not answer, or its agent is of an earlier release"`
+	Capabilities *migrate.Capabilities `json:"capabilities,omitempty" doc:"Omitted if the agent is unreachable or too old to report capabilities"`
 }
 
 // HostCheckRequest asks of the processes of a host whether each could move.
 type HostCheckRequest struct {
-	To      string          `json:"to,omitempty" maxLength:"63" doc:"the host that they would go to, or any; without it only the source is looked at"`
-	Require migrate.Labels  `json:"require,omitempty" doc:"labels that the host has to have"`
+	To      string          `json:"to,omitempty" maxLength:"63" doc:"Destination host, or any. If omitted, only the source is checked"`
+	Require migrate.Labels  `json:"require,omitempty" doc:"Labels that the destination must have"`
 	Options migrate.Options `json:"options,omitzero"`
-	After   int             `json:"after,omitempty" minimum:"0" maximum:"2147483647" doc:"only those with a higher PID"`
-	Limit   int             `json:"limit,omitempty" minimum:"0" maximum:"100" doc:"at most so many; 0: twenty"`
+	After   int             `json:"after,omitempty" minimum:"0" maximum:"2147483647" doc:"Return only processes with a higher PID"`
+	Limit   int             `json:"limit,omitempty" minimum:"0" maximum:"100" doc:"Maximum number of processes; default 20"`
 }
 
 // DefaultCheckLimit keeps an answer within seconds.
@@ -32,13 +32,13 @@ type CheckedProcess struct {
 	Movable  bool              `json:"movable"`
 	Blockers []migrate.Finding `json:"blockers"`
 	Warnings []migrate.Finding `json:"warnings"`
-	Policies []string          `json:"policies,omitempty" doc:"the names of those that apply"`
+	Policies []string          `json:"policies,omitempty" doc:"Names of the matching policies"`
 }
 
 // CheckedProcesses is a list of them by PID.
 type CheckedProcesses struct {
 	Processes []CheckedProcess `json:"processes"`
-	Next      int              `json:"next,omitempty" doc:"there are more, behind this PID"`
+	Next      int              `json:"next,omitempty" doc:"Value of after for the next page; omitted on the last page"`
 }
 
 // Host returns one host; see CodeNotFound.

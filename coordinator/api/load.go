@@ -14,10 +14,10 @@ import (
 
 // Load is one measurement of all hosts that are alive, by name.
 type Load struct {
-	Since  time.Time  `json:"since" doc:"when it began"`
-	At     time.Time  `json:"at" doc:"when it ended"`
+	Since  time.Time  `json:"since" doc:"Start of the measurement"`
+	At     time.Time  `json:"at" doc:"End of the measurement"`
 	Hosts  []HostLoad `json:"hosts"`
-	Silent []HostNote `json:"silent" doc:"hosts that have not told theirs"`
+	Silent []HostNote `json:"silent" doc:"Hosts that did not report their load"`
 }
 
 // A HostNote says why something is so with a host.
@@ -28,8 +28,8 @@ type HostNote struct {
 
 // Demand is for processors. One that is full runs no more than one that is just busy: what waits tells them apart.
 type Demand struct {
-	Running float64 `json:"running" doc:"threads on a processor, on average"`
-	Waiting float64 `json:"waiting" doc:"threads that waited for one, on average"`
+	Running float64 `json:"running" doc:"Average number of threads running on a CPU"`
+	Waiting float64 `json:"waiting" doc:"Average number of threads waiting for a CPU"`
 }
 
 // Wanted is the processors that it would have taken for none to wait.
@@ -37,9 +37,9 @@ func (d Demand) Wanted() float64 { return d.Running + d.Waiting }
 
 // Pressure is the kernel's pressure stall information.
 type Pressure struct {
-	CPU    float64 `json:"cpu" doc:"share of the time, from 0 to 1, in which some task waited for a processor"`
-	Memory float64 `json:"memory" doc:"likewise for memory"`
-	IO     float64 `json:"io" doc:"likewise for a disk"`
+	CPU    float64 `json:"cpu" doc:"Fraction of time (0 to 1) in which some task was stalled on CPU"`
+	Memory float64 `json:"memory" doc:"Fraction of time (0 to 1) in which some task was stalled on memory"`
+	IO     float64 `json:"io" doc:"Fraction of time (0 to 1) in which some task was stalled on I/O"`
 }
 
 // MaxTrees is how many trees a [HostLoad] tells of.
@@ -49,14 +49,14 @@ const MaxTrees = 50
 type HostLoad struct {
 	Name          string         `json:"name"`
 	Labels        migrate.Labels `json:"labels,omitempty"`
-	Unschedulable bool           `json:"unschedulable" doc:"it is drained"`
+	Unschedulable bool           `json:"unschedulable" doc:"Whether the host is drained"`
 	CPUs          int            `json:"cpus"`
 	Demand
 	MemoryBytes uint64        `json:"memory_bytes"`
 	FreeBytes   uint64        `json:"free_bytes"`
-	Pressure    *Pressure     `json:"pressure,omitempty" doc:"absent if its kernel does not keep it"`
-	Trees       []TreeLoad    `json:"trees" doc:"the 50 that have most of its processors or of its memory, in that order"`
-	Processes   []ProcessLoad `json:"processes,omitempty" doc:"each by itself, where one host is asked for"`
+	Pressure    *Pressure     `json:"pressure,omitempty" doc:"Pressure stall information; omitted if the kernel does not provide it"`
+	Trees       []TreeLoad    `json:"trees" doc:"The 50 process trees with the largest share of CPU or memory, largest first"`
+	Processes   []ProcessLoad `json:"processes,omitempty" doc:"Per-process load; included only in requests for a single host"`
 }
 
 // CPULoad is the share of its processors that is wanted; above 1 there are too few.
@@ -86,11 +86,11 @@ type TreeLoad struct {
 	Command string `json:"command"`
 	UID     int    `json:"uid"`
 	Demand
-	ResidentBytes uint64 `json:"resident_bytes" doc:"what its processes share counts for each"`
+	ResidentBytes uint64 `json:"resident_bytes" doc:"Sum of resident memory; shared pages count once per process"`
 	Processes     int    `json:"processes"`
 	Threads       int    `json:"threads"`
 	Sockets       int    `json:"sockets"`
-	Migration     string `json:"migration,omitempty" doc:"one that a process of it is in"`
+	Migration     string `json:"migration,omitempty" doc:"ID of an active migration that involves this tree"`
 }
 
 // ProcessLoad is that of one process, and of the children that it has waited for.

@@ -32,7 +32,7 @@ func (c *Client) Talk(ctx context.Context, host string) (io.ReadWriteCloser, err
 		}
 		var ok bool
 		if conn, ok = resp.Body.(io.ReadWriteCloser); !ok {
-			return errors.Join(errors.New("the coordinator does not know checkpoints: it is older than this program"), resp.Body.Close())
+			return errors.Join(errors.New("the coordinator does not support checkpoints: upgrade it"), resp.Body.Close())
 		}
 		return nil
 	})

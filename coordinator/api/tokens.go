@@ -18,18 +18,18 @@ const (
 // TokenRequest asks for a bearer token, which can do what a certificate of that role and scope can.
 type TokenRequest struct {
 	Role     trust.Role    `json:"role" enum:"operator,viewer"`
-	Hosts    []string      `json:"hosts,omitempty" maxItems:"100" doc:"those that it is limited to, in which * stands for any text; without any, all"`
-	Users    []uint32      `json:"users,omitempty" maxItems:"100" doc:"those whose processes it is limited to; without any, all"`
-	Lifetime time.Duration `json:"lifetime_ns,omitempty" minimum:"0" doc:"366 days at most; 0: 30 days"`
+	Hosts    []string      `json:"hosts,omitempty" maxItems:"100" doc:"Hosts that the token may access; * is a wildcard. Empty means all"`
+	Users    []uint32      `json:"users,omitempty" maxItems:"100" doc:"UIDs whose processes the token may access. Empty means all"`
+	Lifetime time.Duration `json:"lifetime_ns,omitempty" minimum:"0" doc:"Validity period; default 30 days, maximum 366 days"`
 }
 
 // A Token is what is known of one, which does not let anybody in.
 type Token struct {
 	Name    string     `json:"name"`
 	Role    trust.Role `json:"role" enum:"operator,viewer"`
-	Hosts   []string   `json:"hosts,omitempty" doc:"those that it is limited to"`
-	Users   []uint32   `json:"users,omitempty" doc:"those whose processes it is limited to"`
-	By      string     `json:"by" doc:"who has issued it"`
+	Hosts   []string   `json:"hosts,omitempty" doc:"Hosts that the token is restricted to"`
+	Users   []uint32   `json:"users,omitempty" doc:"UIDs that the token is restricted to"`
+	By      string     `json:"by" doc:"Identity that issued the token"`
 	Created time.Time  `json:"created"`
 	Expires time.Time  `json:"expires"`
 }
@@ -47,7 +47,7 @@ func (t Token) Identity() (trust.Identity, error) {
 // An IssuedToken has the secret, which is told this once.
 type IssuedToken struct {
 	Token
-	Secret string `json:"secret" doc:"for the header Authorization: Bearer; the coordinators keep only its hash"`
+	Secret string `json:"secret" doc:"Value for the Authorization: Bearer header. The coordinators store only its hash"`
 }
 
 // Tokens is a list of tokens by name, the expired ones too.

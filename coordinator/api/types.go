@@ -10,34 +10,34 @@ import (
 
 // MoveRequest asks for a migration.
 type MoveRequest struct {
-	PID      int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"the PID as seen on the source"`
-	From     string          `json:"from,omitempty" maxLength:"63" example:"host-a" doc:"the host that it is on; a request by way of an agent's socket may leave it out"`
-	To       string          `json:"to" minLength:"1" maxLength:"63" doc:"the host that it is to go to; any: the one that fits best"`
-	Require  migrate.Labels  `json:"require,omitempty" doc:"labels that the host has to have"`
-	Priority int             `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"in the queue, where the highest goes first; ten seconds of waiting count as one"`
-	Cause    string          `json:"cause,omitempty" maxLength:"200" doc:"why it is asked for; it is kept with the migration"`
+	PID      int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"PID on the source host"`
+	From     string          `json:"from,omitempty" maxLength:"63" example:"host-a" doc:"Source host; optional for requests through an agent socket"`
+	To       string          `json:"to" minLength:"1" maxLength:"63" doc:"Destination host, or any to choose the best fit"`
+	Require  migrate.Labels  `json:"require,omitempty" doc:"Labels that the destination must have"`
+	Priority int             `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"Queue priority. Higher values start first; ten seconds of waiting add one"`
+	Cause    string          `json:"cause,omitempty" maxLength:"200" doc:"Reason for the request, recorded with the migration"`
 	Options  migrate.Options `json:"options,omitzero"`
-	Key      string          `json:"key,omitempty" maxLength:"200" doc:"requests with the same key are the same request; the header Idempotency-Key does as well"`
+	Key      string          `json:"key,omitempty" maxLength:"200" doc:"Idempotency key; equivalent to the Idempotency-Key header"`
 }
 
 // CheckRequest asks whether a process could move, and changes nothing.
 type CheckRequest struct {
-	PID     int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"the PID as seen on the source"`
-	From    string          `json:"from,omitempty" maxLength:"63" example:"host-a" doc:"the host that it is on; a request by way of an agent's socket may leave it out"`
-	To      string          `json:"to,omitempty" maxLength:"63" doc:"the host that it would go to, or any; without it only the source is looked at"`
-	Require migrate.Labels  `json:"require,omitempty" doc:"labels that the host has to have"`
+	PID     int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"PID on the source host"`
+	From    string          `json:"from,omitempty" maxLength:"63" example:"host-a" doc:"Source host; optional for requests through an agent socket"`
+	To      string          `json:"to,omitempty" maxLength:"63" doc:"Destination host, or any. If omitted, only the source is checked"`
+	Require migrate.Labels  `json:"require,omitempty" doc:"Labels that the destination must have"`
 	Options migrate.Options `json:"options,omitzero"`
 }
 
 // FenceRequest vouches that a host is lost for good.
 type FenceRequest struct {
-	Host string `json:"host" minLength:"1" maxLength:"63" doc:"the source or the destination"`
+	Host string `json:"host" minLength:"1" maxLength:"63" doc:"Host to fence: the migration's source or destination"`
 }
 
 // Migrations is a list of migrations, oldest first.
 type Migrations struct {
 	Migrations []migrate.Report `json:"migrations"`
-	Next       string           `json:"next,omitempty" doc:"there are more, behind this id"`
+	Next       string           `json:"next,omitempty" doc:"Value of after for the next page; omitted on the last page"`
 }
 
 // A Filter chooses the migrations of which all is true that it says.
@@ -72,13 +72,13 @@ const DefaultDrainParallel = 2
 
 // DrainRequest asks for a host to be emptied.
 type DrainRequest struct {
-	MaxParallel int             `json:"max_parallel,omitempty" minimum:"0" maximum:"1000" doc:"migrations at a time; 0: two"`
-	Within      time.Duration   `json:"within_ns,omitempty" minimum:"0" doc:"after so long it gives up what is not decided; 0: never"`
-	To          []string        `json:"to,omitempty" maxItems:"1000" doc:"the hosts to choose from; without any, all"`
-	Require     migrate.Labels  `json:"require,omitempty" doc:"labels that they have to have"`
-	Priority    int             `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"of its migrations in the queue"`
+	MaxParallel int             `json:"max_parallel,omitempty" minimum:"0" maximum:"1000" doc:"Maximum concurrent migrations; default 2"`
+	Within      time.Duration   `json:"within_ns,omitempty" minimum:"0" doc:"Time after which uncommitted migrations are cancelled; 0 means no deadline"`
+	To          []string        `json:"to,omitempty" maxItems:"1000" doc:"Candidate destination hosts. Empty means all"`
+	Require     migrate.Labels  `json:"require,omitempty" doc:"Labels that the destinations must have"`
+	Priority    int             `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"Queue priority of the drain's migrations"`
 	Options     migrate.Options `json:"options,omitzero"`
-	MarkOnly    bool            `json:"mark_only,omitempty" doc:"nothing moves there any more, and nothing is moved away"`
+	MarkOnly    bool            `json:"mark_only,omitempty" doc:"Mark the host unschedulable without migrating its processes"`
 }
 
 // Hosts is a list of hosts by name.
@@ -93,8 +93,8 @@ type Addresses struct {
 
 // AddressRequest gives a host a service address.
 type AddressRequest struct {
-	Address string `json:"address" maxLength:"64" doc:"with the length of its network's prefix, as in 10.0.0.100/24"`
-	Host    string `json:"host" minLength:"1" maxLength:"63" doc:"the host that is to have it, which is in that network"`
+	Address string `json:"address" maxLength:"64" doc:"IP address with prefix length, such as 10.0.0.100/24"`
+	Host    string `json:"host" minLength:"1" maxLength:"63" doc:"Host to assign the address to; must be in the same subnet"`
 }
 
 // Processes is a list of processes by host and PID.
@@ -113,13 +113,13 @@ type Status struct {
 	Leader string `json:"leader"`
 	// Leads says that this server leads and has taken up all migrations.
 	Leads   bool   `json:"leads"`
-	State   string `json:"state" doc:"of raft: Leader, Follower, Candidate or Shutdown"`
+	State   string `json:"state" doc:"Raft state: Leader, Follower, Candidate or Shutdown"`
 	Term    uint64 `json:"term"`
 	Last    uint64 `json:"last_index"`
 	Applied uint64 `json:"applied_index"`
 	// Bootstrapped says that the server is or was part of a cluster.
 	Bootstrapped bool `json:"bootstrapped"`
-	Expect       int  `json:"expect" doc:"number of servers that form a new cluster, 0 to wait to be added"`
+	Expect       int  `json:"expect" doc:"Number of servers needed to bootstrap a cluster; 0 to join an existing one"`
 	// Founders are the servers that this one would form a new cluster with now.
 	Founders []string `json:"founders"`
 	Servers  []Server `json:"servers"`
@@ -130,9 +130,9 @@ type Status struct {
 // Server is a coordinator that is part of the cluster or has been heard of.
 type Server struct {
 	Name    string `json:"name"`
-	Address string `json:"address" doc:"of raft"`
-	Voter   bool   `json:"voter" doc:"part of the cluster"`
-	Status  string `json:"status" doc:"of gossip: alive, dead, left or unknown"`
+	Address string `json:"address" doc:"Raft address"`
+	Voter   bool   `json:"voter" doc:"Whether the server is a voting member"`
+	Status  string `json:"status" doc:"Gossip status: alive, dead, left or unknown"`
 }
 
 // Servers are the coordinators, as the leader sees them.
@@ -155,7 +155,7 @@ type Restored struct {
 // HostStatus is a host as gossip knows its agent.
 type HostStatus struct {
 	Name    string `json:"name"`
-	Status  string `json:"status" doc:"of gossip: alive, dead or left"`
+	Status  string `json:"status" doc:"Gossip status: alive, dead or left"`
 	Version string `json:"version"`
 }
 
@@ -186,10 +186,10 @@ const (
 
 // Error is a request that failed, as problem+json.
 type Error struct {
-	Status int    `json:"status" doc:"HTTP status"`
-	Title  string `json:"title" doc:"the HTTP status in words"`
-	Code   string `json:"code" doc:"what is wrong, for programs"`
-	Detail string `json:"detail" doc:"what is wrong, for people"`
+	Status int    `json:"status" doc:"HTTP status code"`
+	Title  string `json:"title" doc:"HTTP status text"`
+	Code   string `json:"code" doc:"Stable machine-readable error code"`
+	Detail string `json:"detail" doc:"Human-readable error message"`
 	// Errors are the single findings of a request that is not valid.
 	Errors []string `json:"errors,omitempty"`
 }

@@ -88,7 +88,7 @@ func stream[T any](ctx context.Context, c *Client, url string, each func(T) bool
 	case told:
 		return nil
 	case err == nil:
-		err = errors.New("the coordinator ended the stream before it began")
+		err = errors.New("the coordinator closed the stream before the first event")
 	}
 	return again{err}
 }

@@ -88,11 +88,11 @@ func (b *Balancer) Propose(w World) api.Proposals {
 			all.Unhelped = append(all.Unhelped, api.HostNote{Host: from.Name, Why: from.state(s) + ", but " + why})
 			continue
 		case from.held < s.Hold:
-			p.Waits = fmt.Sprintf("%s has been overloaded for %v of the hold time of %v", from.Name, from.held.Round(time.Second), s.Hold)
+			p.Waits = fmt.Sprintf("%s has been overloaded for %v; the hold time is %v", from.Name, from.held.Round(time.Second), s.Hold)
 		case ready >= all.BudgetLeft:
-			p.Waits = fmt.Sprintf("the budget of %d an hour is spent", s.Budget)
+			p.Waits = fmt.Sprintf("the budget of %d migrations per hour is exhausted", s.Budget)
 		case w.Limits.Cluster > 0 && ready+r.underWay >= w.Limits.Cluster: // in the queue it would grow stale
-			p.Waits = fmt.Sprintf("the limit is %d at a time in the cluster", w.Limits.Cluster)
+			p.Waits = fmt.Sprintf("the cluster limit of %d concurrent migrations is reached", w.Limits.Cluster)
 		default:
 			ready++
 		}
@@ -132,9 +132,9 @@ func (r *round) sort(trends map[string]trend) (sources []*host) {
 // state says in what a host is overloaded.
 func (h *host) state(s *api.Balancing) string {
 	if h.cpu > s.CPUThreshold {
-		return fmt.Sprintf("%.0f%% of its processors are wanted", 100*h.cpu)
+		return fmt.Sprintf("CPU load is %.0f%%", 100*h.cpu)
 	}
-	return fmt.Sprintf("%.0f%% of its memory is used", 100*h.memory)
+	return fmt.Sprintf("memory load is %.0f%%", 100*h.memory)
 }
 
 // shift is what becomes of it if a tree comes (1) or goes (-1), and how much more strain that is.
@@ -148,7 +148,7 @@ func (h *host) shift(s *api.Balancing, t *api.TreeLoad, sign float64) (api.Shift
 // relieve takes the best move from a host, or says why there is none.
 func (r *round) relieve(from *host) (best api.Proposal, why string) {
 	if r.changing[from.Name] || from.taken {
-		return best, "it is measured anew after a migration from or to it"
+		return best, "a new measurement is needed after its latest migration"
 	}
 	var chosen *host
 	stay := make(map[string]int) // trees, by the reason
@@ -164,7 +164,7 @@ func (r *round) relieve(from *host) (best api.Proposal, why string) {
 		for _, why := range slices.Sorted(maps.Keys(stay)) {
 			reasons = append(reasons, fmt.Sprintf("%s (%d)", why, stay[why]))
 		}
-		return best, "no tree of processes moves: " + cmp.Or(strings.Join(reasons, ", "), "it has none")
+		return best, "no process tree can be moved: " + cmp.Or(strings.Join(reasons, ", "), "it has none")
 	}
 	from.taken, chosen.taken = true, true
 	best.Why = fmt.Sprintf("%s is overloaded: %s; benefit %.0f against cost %.0f", from.Name, from.state(&r.Settings), best.Benefit, best.Cost)
@@ -209,7 +209,7 @@ func (r *round) weigh(from *host, t *api.TreeLoad) (p api.Proposal, best *host, 
 		}
 	}
 	if weighed == 0 {
-		return p, nil, "no host can take it"
+		return p, nil, "no suitable destination"
 	}
 	return p, best, noGain
 }
@@ -230,9 +230,9 @@ func (r *round) terms(from *host, t *api.TreeLoad) (terms terms, why string) {
 	o, stay := r.Settings.Options, r.stays[place{from.Name, t.PID}]
 	switch rested, rest := r.Load.At.Sub(stay.since), stay.rest(r.Settings.CoolDown); {
 	case stay.moving || t.Migration != "":
-		return terms, "in a migration"
+		return terms, "already migrating"
 	case rested < rest && len(stay.failed) > 0:
-		return terms, "cooling down after a move that failed"
+		return terms, "cooling down after a failed move"
 	case rested < rest:
 		return terms, "cooling down after a move"
 	case rested < 2*rest:
@@ -250,13 +250,13 @@ func (r *round) terms(from *host, t *api.TreeLoad) (terms terms, why string) {
 		users = append(users, uint32(p.UID))
 	}
 	if _, forbidden := o.Forbids(t.PID, users); forbidden {
-		return terms, "of another user"
+		return terms, "owned by another user"
 	}
 	for _, policy := range r.Policies {
 		switch _, matches := policy.Match.Find(tree, from.Labels); {
 		case !matches:
 		case policy.Never:
-			return terms, "kept by policy " + policy.Name
+			return terms, "pinned by policy " + policy.Name
 		case !policy.Hours.Has(r.Load.At):
 			return terms, "outside the hours of policy " + policy.Name
 		default:

@@ -83,7 +83,7 @@ func (k *Keeper) withdraw(ctx context.Context) {
 		}
 		if now, _ := k.Planner.Scheduler.Migration(r.ID); now.State == migrate.StatePending {
 			if _, err := k.Planner.Scheduler.Cancel(ctx, r.ID, by); err != nil {
-				k.Logger.Warn("withdrawing a migration", logline.KeyMigration, r.ID, logline.KeyError, err)
+				k.Logger.Warn("failed to cancel a queued migration", logline.KeyMigration, r.ID, logline.KeyError, err)
 			}
 		}
 	}

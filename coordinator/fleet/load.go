@@ -44,7 +44,7 @@ func (f *Fleet) Load(ctx context.Context, window time.Duration) api.Load {
 	for i, h := range hosts {
 		switch err := errs[i]; {
 		case status.Code(err) == codes.Unimplemented:
-			load.Silent = append(load.Silent, api.HostNote{Host: h.Name, Why: "its agent is of a release that tells no load: upgrade it"})
+			load.Silent = append(load.Silent, api.HostNote{Host: h.Name, Why: "its agent is too old to report load: upgrade it"})
 		case err != nil:
 			load.Silent = append(load.Silent, api.HostNote{Host: agents[i].Name, Why: migrate.Clip(scheduler.Message(err), reasonBytes)})
 		default:

@@ -11,10 +11,10 @@ import (
 func Certificate(logger *slog.Logger) func(expires time.Time, err error) {
 	return func(expires time.Time, err error) {
 		if err != nil {
-			logger.Error("going on with the old certificate", "expires", expires, KeyError, err)
+			logger.Error("certificate reload failed; keeping the old certificate", "expires", expires, KeyError, err)
 			return
 		}
-		logger.Info("certificates were read again", "expires", expires)
+		logger.Info("certificates reloaded", "expires", expires)
 	}
 }
 

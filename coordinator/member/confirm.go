@@ -144,7 +144,7 @@ func introduced(m Member, resp *migratev1.IntroduceResponse) (Member, error) {
 	case err != nil:
 		return Member{}, err
 	case answer.Meta.GRPC != m.Meta.GRPC: // somebody passes the connection on, or it names an address that is not its own
-		return Member{}, fmt.Errorf("it says that it is at %s", answer.Meta.GRPC)
+		return Member{}, fmt.Errorf("the member reports a different address: %s", answer.Meta.GRPC)
 	case leaving:
 		answer.Status = Left
 	}
@@ -161,13 +161,13 @@ func (g *Group) learn(q question, answer Member, err error) {
 	case err == nil:
 		g.knowLocked(answer)
 		if rumoured && answer.Status == Alive && answer != heard && ok && answer == known {
-			g.warnLocked(heard, "gossip is wrong about a member", "status", heard.Status, "full", heard.Meta.Full)
+			g.warnLocked(heard, "gossip disagrees with a member's own status", "status", heard.Status, "full", heard.Meta.Full)
 		}
 	case ok && q.address == known.Meta.GRPC && rumoured && heard.Status != Alive && known.Status == Alive:
 		known.Status = heard.Status
 		g.knowLocked(known)
 	case !ok && q.address == heard.Meta.GRPC:
-		g.warnLocked(heard, "a member does not count before it has said who it is", logline.KeyError, fmt.Sprintf("%.500s", err))
+		g.warnLocked(heard, "ignoring a member until its identity is verified", logline.KeyError, fmt.Sprintf("%.500s", err))
 	}
 }
 
@@ -211,8 +211,8 @@ func (c claims) NotifyAlive(n *memberlist.Node) error {
 }
 
 var (
-	errCrowd = fmt.Errorf("%d members have been heard of that had not said who they are", maxRumoured)
-	errBusy  = fmt.Errorf("more than %d a second are heard", maxAlive)
+	errCrowd = fmt.Errorf("the limit of %d unverified members is reached", maxRumoured)
+	errBusy  = fmt.Errorf("more than %d announcements per second", maxAlive)
 )
 
 // admit says whether gossip may keep a member in mind.

@@ -89,7 +89,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 		return nil, errKey
 	}
 	if c.Credentials == nil && !c.Credulous {
-		return nil, errors.New("credentials are needed to ask members whether gossip is true")
+		return nil, errors.New("TLS credentials are required to verify gossip members")
 	}
 	if _, err := encode(c, true); err != nil {
 		return nil, err

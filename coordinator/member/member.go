@@ -62,7 +62,7 @@ func encode(c Config, leaving bool) ([]byte, error) {
 		return nil, err
 	}
 	if len(data) > memberlist.MetaMaxSize {
-		return nil, fmt.Errorf("what the member tells of itself takes %d bytes, more than %d", len(data), memberlist.MetaMaxSize)
+		return nil, fmt.Errorf("member metadata is too large: %d bytes (maximum %d)", len(data), memberlist.MetaMaxSize)
 	}
 	return data, nil
 }
@@ -73,21 +73,21 @@ func nodeName(role trust.Role, name string) string { return name + "/" + string(
 // decode makes a member out of what gossip says.
 func decode(n *memberlist.Node) (m Member, leaving bool, err error) {
 	if len(n.Meta) > memberlist.MetaMaxSize {
-		return m, false, fmt.Errorf("%.100q tells %d bytes of itself", n.Name, len(n.Meta))
+		return m, false, fmt.Errorf("metadata of member %.100q is too large: %d bytes", n.Name, len(n.Meta))
 	}
 	var w wire
 	if err := json.Unmarshal(n.Meta, &w); err != nil {
-		return m, false, fmt.Errorf("reading what %q tells of itself: %w", n.Name, err)
+		return m, false, fmt.Errorf("decoding metadata of member %q: %w", n.Name, err)
 	}
 	if err := (trust.Identity{Role: w.Role, Name: w.Name}).Validate(); err != nil {
 		return m, false, fmt.Errorf("member %q: %w", n.Name, err)
 	}
 	if n.Name != nodeName(w.Role, w.Name) {
-		return m, false, fmt.Errorf("member %q calls itself %s", n.Name, nodeName(w.Role, w.Name))
+		return m, false, fmt.Errorf("member %q has metadata for %s", n.Name, nodeName(w.Role, w.Name))
 	}
 	ip, ok := netip.AddrFromSlice(n.Addr)
 	if !ok {
-		return m, false, fmt.Errorf("member %q: address %v", n.Name, n.Addr)
+		return m, false, fmt.Errorf("member %q: invalid address %v", n.Name, n.Addr)
 	}
 	return Member{
 		Name: w.Name, Role: w.Role, Status: Alive,
@@ -99,4 +99,4 @@ func decode(n *memberlist.Node) (m Member, leaving bool, err error) {
 // KeyBytes is the length of the key that encrypts gossip.
 const KeyBytes = trust.GossipKeyBytes
 
-var errKey = errors.New("gossip key: 32 bytes are needed")
+var errKey = errors.New("the gossip key must be 32 bytes long")

@@ -50,8 +50,8 @@ const (
 )
 
 var (
-	errSeal  = errors.New("it is not encrypted by the gossip key of this cluster")
-	errShape = errors.New("it is no message of gossip")
+	errSeal  = errors.New("message is not encrypted with this cluster's gossip key")
+	errShape = errors.New("malformed gossip message")
 )
 
 // These have to be as memberlist's are, in the order of their fields, too: MessagePack may give them by their positions.
@@ -195,7 +195,7 @@ func inflate(m []byte, most int) ([]byte, error) {
 		}
 	}
 	if len(m) == 0 || len(m) > most {
-		return nil, fmt.Errorf("%w: it is empty, or has more than %d bytes", errShape, most)
+		return nil, fmt.Errorf("%w: empty or larger than %d bytes", errShape, most)
 	}
 	return m, nil
 }

@@ -55,7 +55,7 @@ func (t *transport) listen(logger *log.Logger) {
 		pass(t.NetTransport.PacketCh(), t.packets, t.stop, func(p *memberlist.Packet) (*memberlist.Packet, bool) {
 			err := t.screen.packet(p.Buf)
 			if err != nil {
-				logger.Printf("[WARN] a datagram from %v is dropped: %v", p.From, err)
+				logger.Printf("[WARN] dropped a datagram from %v: %v", p.From, err)
 			}
 			return p, err == nil
 		})

@@ -48,24 +48,24 @@ func New(now func() Moment) *Metrics {
 	m := &Metrics{
 		Handler: promhttp.HandlerFor(registry, promhttp.HandlerOpts{}),
 		ended: with.NewCounterVec(prometheus.CounterOpts{
-			Name: "pagurus_migrations_ended_total", Help: "Migrations that have ended, by their last state.",
+			Name: "pagurus_migrations_ended_total", Help: "Finished migrations, by final state.",
 		}, []string{"state"}),
-		bytes:     with.NewCounter(prometheus.CounterOpts{Name: "pagurus_page_bytes_total", Help: "Memory that ended migrations have copied."}),
-		wireBytes: with.NewCounter(prometheus.CounterOpts{Name: "pagurus_wire_bytes_total", Help: "What has crossed the network for that."}),
+		bytes:     with.NewCounter(prometheus.CounterOpts{Name: "pagurus_page_bytes_total", Help: "Bytes of memory copied by finished migrations."}),
+		wireBytes: with.NewCounter(prometheus.CounterOpts{Name: "pagurus_wire_bytes_total", Help: "Bytes sent over the network by finished migrations."}),
 		downtime: with.NewHistogram(prometheus.HistogramOpts{
-			Name: "pagurus_downtime_seconds", Help: "How long processes that have moved stood still.", Buckets: prometheus.ExponentialBuckets(0.002, 2, 13),
+			Name: "pagurus_downtime_seconds", Help: "Downtime of successful migrations.", Buckets: prometheus.ExponentialBuckets(0.002, 2, 13),
 		}),
 		total: with.NewHistogram(prometheus.HistogramOpts{
-			Name: "pagurus_migration_seconds", Help: "From the request to the end of a move, with its wait in the queue.", Buckets: prometheus.ExponentialBuckets(0.1, 2, 16),
+			Name: "pagurus_migration_seconds", Help: "Duration of successful migrations, including time in the queue.", Buckets: prometheus.ExponentialBuckets(0.1, 2, 16),
 		}),
 		phases: with.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "pagurus_phase_seconds", Help: "The phases of moves.", Buckets: prometheus.ExponentialBuckets(0.0005, 4, 11),
+			Name: "pagurus_phase_seconds", Help: "Duration of each phase of successful migrations.", Buckets: prometheus.ExponentialBuckets(0.0005, 4, 11),
 		}, []string{"phase"}),
 		deliveries: with.NewCounterVec(prometheus.CounterOpts{
-			Name: "pagurus_hook_deliveries_total", Help: "Calls of hooks, by what has come of all their tries.",
+			Name: "pagurus_hook_deliveries_total", Help: "Hook deliveries, by hook point and final result.",
 		}, []string{"point", "result"}),
 		hooks: with.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "pagurus_hook_seconds", Help: "From the first of those tries to the end of the last.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 11),
+			Name: "pagurus_hook_seconds", Help: "Duration of hook deliveries, including retries.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 11),
 		}, []string{"point"}),
 	}
 	// A rate does not see the first step of a series that begins above zero.
@@ -112,16 +112,16 @@ func (m *Metrics) Turned(record migrate.Record) {
 }
 
 var (
-	build     = prometheus.NewDesc("pagurus_build_info", "1, with the version of this coordinator.", []string{"version"}, nil)
-	leads     = prometheus.NewDesc("pagurus_raft_leader", "1 if this coordinator leads.", nil, nil)
-	term      = prometheus.NewDesc("pagurus_raft_term", "Its term, which grows with each election.", nil, nil)
-	last      = prometheus.NewDesc("pagurus_raft_last_index", "The last entry in its log.", nil, nil)
-	applied   = prometheus.NewDesc("pagurus_raft_applied_index", "The last that it has applied.", nil, nil)
-	members   = prometheus.NewDesc("pagurus_members", "Daemons as gossip shows them to it.", []string{"role", "status"}, nil)
-	underWay  = prometheus.NewDesc("pagurus_migrations", "Migrations that have not ended. PENDING ones are in the queue.", []string{"state"}, nil)
-	rate      = prometheus.NewDesc("pagurus_copy_bytes_per_second", "Memory that they copy at present.", nil, nil)
-	dirtyRate = prometheus.NewDesc("pagurus_dirty_bytes_per_second", "What their processes write meanwhile.", nil, nil)
-	trees     = prometheus.NewDesc("pagurus_drain_trees", "Trees of processes of drained hosts.", []string{"host", "state"}, nil)
+	build     = prometheus.NewDesc("pagurus_build_info", "Always 1, labelled with the coordinator's version.", []string{"version"}, nil)
+	leads     = prometheus.NewDesc("pagurus_raft_leader", "1 if this coordinator is the Raft leader, otherwise 0.", nil, nil)
+	term      = prometheus.NewDesc("pagurus_raft_term", "Current Raft term.", nil, nil)
+	last      = prometheus.NewDesc("pagurus_raft_last_index", "Index of the last entry in this coordinator's Raft log.", nil, nil)
+	applied   = prometheus.NewDesc("pagurus_raft_applied_index", "Index of the last Raft log entry applied by this coordinator.", nil, nil)
+	members   = prometheus.NewDesc("pagurus_members", "Cluster members known to this coordinator, by role and gossip status.", []string{"role", "status"}, nil)
+	underWay  = prometheus.NewDesc("pagurus_migrations", "Unfinished migrations, by state. PENDING migrations are queued.", []string{"state"}, nil)
+	rate      = prometheus.NewDesc("pagurus_copy_bytes_per_second", "Current memory copy rate of active migrations.", nil, nil)
+	dirtyRate = prometheus.NewDesc("pagurus_dirty_bytes_per_second", "Current rate at which migrating processes dirty memory.", nil, nil)
+	trees     = prometheus.NewDesc("pagurus_drain_trees", "Process trees on drained hosts, by host and state.", []string{"host", "state"}, nil)
 )
 
 type gauges func() Moment

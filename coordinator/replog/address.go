@@ -23,7 +23,7 @@ func encodeAddress(event migrate.AddressEvent) ([]byte, error) {
 	case migrate.AddressRemoved:
 		entry.Event = &raftlogv1.Entry_AddressRemoved{AddressRemoved: &raftlogv1.AddressRemoved{Address: e.Address.String(), Host: e.Host}}
 	default:
-		return nil, fmt.Errorf("encoding %T: no such entry", event)
+		return nil, fmt.Errorf("encoding %T: unknown entry type", event)
 	}
 	data, err := proto.Marshal(entry)
 	if err != nil {

@@ -18,8 +18,8 @@ import (
 
 // Errors of [Log.Restore].
 var (
-	ErrNoSnapshot = errors.New("it is no snapshot of a replicated log")
-	ErrUnsettled  = errors.New("a migration is under way")
+	ErrNoSnapshot = errors.New("not a valid cluster snapshot")
+	ErrUnsettled  = errors.New("a migration is in progress")
 )
 
 // Snapshot returns all that the log holds, no older than the call, for [Log.Restore]; but not the oldest migrations, as far as it would
@@ -68,7 +68,7 @@ func (l *Log) Restore(ctx context.Context, content []byte, check func(Setting) e
 		return err
 	}
 	if now := l.Unsettled(); len(now) > 0 {
-		return fmt.Errorf("%w, whose decision would be lost: %s", ErrUnsettled, now[0].ID)
+		return fmt.Errorf("%w: wait for %s to finish before restoring", ErrUnsettled, now[0].ID)
 	}
 	s.records = slices.DeleteFunc(s.records, func(r migrate.Record) bool { return !r.Settled() })
 	// Hosts tell newer lists of addresses by the log's index, and may have heard of entries that neither this log nor the snapshot

@@ -23,7 +23,7 @@ func abridged(all []migrate.Finding) []migrate.Finding {
 	bytes := 0
 	for i, f := range all {
 		if bytes += len(f.Code) + len(f.Detail) + len(f.Hint); bytes > maxFindingsBytes {
-			return append(all[:i:i], migrate.Findingf(f.Code, "migratectl check tells them", "and %d more, of this kind or others", len(all)-i))
+			return append(all[:i:i], migrate.Findingf(f.Code, "run migratectl check --all for the full list", "and %d more findings, possibly with other codes", len(all)-i))
 		}
 	}
 	return all
@@ -70,7 +70,7 @@ func encodeEntry(id string, event migrate.Event) ([]byte, error) {
 	case migrate.Forgotten:
 		entry.Event = &raftlogv1.Entry_Forgotten{Forgotten: &raftlogv1.Forgotten{}}
 	default:
-		return nil, fmt.Errorf("encoding %T: no such entry", event)
+		return nil, fmt.Errorf("encoding %T: unknown entry type", event)
 	}
 	data, err := proto.Marshal(entry)
 	if err != nil {
@@ -144,5 +144,5 @@ func decodeEvent(entry *raftlogv1.Entry) (migrate.Event, error) {
 	case *raftlogv1.Entry_Forgotten:
 		return migrate.Forgotten{}, nil
 	}
-	return nil, fmt.Errorf("%w: an event of a kind that it does not know", errUnreadable)
+	return nil, fmt.Errorf("%w: unknown event type", errUnreadable)
 }

@@ -20,7 +20,7 @@ type Change struct {
 }
 
 // ErrGone says that this server cannot tell what has changed since an entry.
-var ErrGone = errors.New("those changes are no longer known")
+var ErrGone = errors.New("the requested events are no longer available")
 
 // The latest keptChanges are remembered, or fewer if their settings have more than keptBytes. They are in memory: a server that starts
 // knows those behind its snapshot.

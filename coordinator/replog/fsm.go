@@ -266,7 +266,7 @@ func readSnapshot(r *bufio.Reader) (s snapshot, err error) {
 		s.settings = append(s.settings, settingFromProto(&m))
 	}
 	if _, err := r.ReadByte(); !errors.Is(err, io.EOF) {
-		return s, fmt.Errorf("%w: something follows the last of them", errUnreadable)
+		return s, fmt.Errorf("%w: trailing data", errUnreadable)
 	}
 	return s, nil
 }

@@ -102,7 +102,7 @@ func (l *Log) TransferLeadership() error {
 		return nil
 	}
 	if err := l.raft.LeadershipTransfer().Error(); err != nil {
-		return fmt.Errorf("handing over leadership: %w", err)
+		return fmt.Errorf("transferring leadership: %w", err)
 	}
 	return nil
 }
@@ -136,7 +136,7 @@ func (l *Log) Bootstrap(servers []Server) error {
 		conf.Servers = append(conf.Servers, raft.Server{ID: raft.ServerID(s.Name), Address: raft.ServerAddress(s.Address)})
 	}
 	if err := l.raft.BootstrapCluster(conf).Error(); err != nil {
-		return fmt.Errorf("making a cluster of %d servers: %w", len(servers), err)
+		return fmt.Errorf("bootstrapping a cluster of %d servers: %w", len(servers), err)
 	}
 	return nil
 }

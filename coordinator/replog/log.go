@@ -65,7 +65,7 @@ type Transport interface {
 // Errors of a Log.
 var (
 	// ErrNotLeader says that this server may not write, and has not.
-	ErrNotLeader = errors.New("this coordinator does not lead")
+	ErrNotLeader = errors.New("this coordinator is not the leader")
 	// ErrUnknownResult says that an entry may or may not be in the log.
 	ErrUnknownResult = errors.New("leadership was lost while writing: the result is unknown")
 )
@@ -108,14 +108,14 @@ func New(c Config, p Parts) (*Log, error) {
 	}
 	last, err := p.Store.LastIndex()
 	if err != nil {
-		return nil, fmt.Errorf("reading the log: %w", err)
+		return nil, fmt.Errorf("reading the Raft log: %w", err)
 	}
 	l.fsm.turned, l.fsm.told = c.Turned, min(c.Told, last) // more was of another log
 	d := &disk{Store: p.Store, ballast: p.Ballast, silence: p.Transport.Close, short: c.Full, fail: c.Failed}
 	d.refill()
 	cache, err := raft.NewLogCache(512, d)
 	if err != nil {
-		return nil, fmt.Errorf("opening the log: %w", err)
+		return nil, fmt.Errorf("opening the Raft log: %w", err)
 	}
 	conf := *p.Raft
 	conf.LocalID = raft.ServerID(c.Name)

@@ -50,7 +50,7 @@ func Open(c Config, at Place) (_ *Log, err error) {
 	}()
 
 	if err := os.MkdirAll(at.Dir, 0o700); err != nil {
-		return nil, fmt.Errorf("making the log's directory: %w", err)
+		return nil, fmt.Errorf("creating the Raft directory: %w", err)
 	}
 	path := filepath.Join(at.Dir, "log.db")
 	// A second coordinator on the same directory is told so instead of waiting.
@@ -61,7 +61,7 @@ func Open(c Config, at Place) (_ *Log, err error) {
 		store, err = raftboltdb.New(options)
 	}
 	if errors.Is(err, bolterrors.ErrTimeout) {
-		return nil, fmt.Errorf("opening %s, is another coordinator running?: %w", path, err)
+		return nil, fmt.Errorf("opening %s (is another coordinator running?): %w", path, err)
 	} else if err != nil {
 		return nil, fmt.Errorf("opening %s: %w", path, err)
 	}
@@ -97,5 +97,5 @@ func (a addresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 		return raft.ServerAddress(address), nil
 	}
 	// The transport falls back to the address in raft's configuration.
-	return "", fmt.Errorf("no member is the server %s", id)
+	return "", fmt.Errorf("server %s is not a known member", id)
 }

@@ -58,7 +58,7 @@ const maxValueBytes = 3 << 20
 
 func encodeSetting(s Setting) ([]byte, error) {
 	if len(s.Value) > maxValueBytes {
-		return nil, fmt.Errorf("%s %q has %d bytes, which is more than %d", s.Kind, s.Name, len(s.Value), maxValueBytes)
+		return nil, fmt.Errorf("%s %q is too large: %d bytes (maximum %d)", s.Kind, s.Name, len(s.Value), maxValueBytes)
 	}
 	data, err := proto.Marshal(&raftlogv1.Entry{Event: &raftlogv1.Entry_Setting{Setting: settingToProto(s)}})
 	if err != nil {

@@ -102,9 +102,9 @@ func (w *worker) deadline(r migrate.Record, a migrate.Attempt) (allowed time.Dur
 	allowed = w.s.timing.Stall
 	switch {
 	case a.Promised:
-		return w.s.timing.Prepared, fmt.Sprintf("%s was not prepared within %v of the source's promise", r.To, w.s.timing.Prepared)
+		return w.s.timing.Prepared, fmt.Sprintf("%s did not finish restoring within %v after the transfer", r.To, w.s.timing.Prepared)
 	case !a.Frozen:
-		return allowed, fmt.Sprintf("no page has crossed for %v", allowed)
+		return allowed, fmt.Sprintf("no pages were transferred for %v", allowed)
 	}
 	// Of the last round nothing is told, and it can be long. The source has a limit of its own, unless it hangs.
 	const margin, longest = 10, time.Hour
@@ -113,7 +113,7 @@ func (w *worker) deadline(r migrate.Record, a migrate.Attempt) (allowed time.Dur
 	} else {
 		allowed += time.Duration(min(margin*a.Progress.EstimateMS, migrate.Milliseconds(longest))) * time.Millisecond
 	}
-	return allowed, fmt.Sprintf("%s has not come to the end of the freeze within %v", r.From, allowed)
+	return allowed, fmt.Sprintf("%s did not finish the final transfer within %v", r.From, allowed)
 }
 
 // decide writes a proposal; what the log says then is the record's business.
@@ -155,9 +155,9 @@ func (w *worker) attend(ctx context.Context, r migrate.Record) (reason string) {
 		switch {
 		case err == nil || ctx.Err() != nil || w.silence() < w.s.timing.Silence:
 		case status.Code(err) == codes.NotFound:
-			return r.From + " has lost the migration"
+			return r.From + " has no record of the migration"
 		default:
-			return fmt.Sprintf("%s has been silent for %v", r.From, w.s.timing.Silence)
+			return fmt.Sprintf("%s has not responded for %v", r.From, w.s.timing.Silence)
 		}
 	}
 }
@@ -171,11 +171,11 @@ func (w *worker) start(ctx context.Context, r migrate.Record, req *migratev1.Sta
 		case ctx.Err() != nil:
 			return ""
 		case status.Code(err) == codes.NotFound && req.GetPageAddress() == "":
-			return "the coordinator was lost before it could start the migration on " + r.From
+			return "the leader changed before it could start the migration on " + r.From
 		case !transient(err):
-			return fmt.Sprintf("%s could not start: %s", r.From, Message(err))
+			return fmt.Sprintf("%s could not start the migration: %s", r.From, Message(err))
 		case w.silence() >= w.s.timing.Silence:
-			return fmt.Sprintf("%s has been silent for %v", r.From, w.s.timing.Silence)
+			return fmt.Sprintf("%s has not responded for %v", r.From, w.s.timing.Silence)
 		}
 		if !sleep(ctx, w.s.timing.pause(n)) {
 			return ""

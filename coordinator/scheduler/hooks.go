@@ -38,9 +38,9 @@ func (w *worker) beforeMove(ctx context.Context, r migrate.Record) (bool, error)
 	switch {
 	case err != nil || len(f.blockers) > 0:
 	case !f.hookable && len(w.s.hooks.Matching(r.From, f.tree)) > 0:
-		f.block(migrate.CodeVersion, "upgrade it", "the agent of %s, version %.60q, would not wait for the hooks of the migration", r.From, w.s.versionOf(ctx, r.From))
+		f.block(migrate.CodeVersion, "upgrade the agent", "the agent on %s, version %.60q, does not support hooks", r.From, w.s.versionOf(ctx, r.From))
 	default:
-		w.update(func(a *migrate.Attempt) { a.Waiting = "it waits for its hooks" })
+		w.update(func(a *migrate.Attempt) { a.Waiting = "waiting for hooks" })
 		f.blockers, err = w.s.hooks.Begin(ctx, r, f.tree, f.addresses)
 		w.waiting("")
 	}
@@ -85,8 +85,8 @@ func (w *worker) beforeResume(ctx context.Context, r migrate.Record, a migrate.A
 	}
 	found, err := w.s.hooks.Call(limited, w.id, a.PredictedMS, migrate.PostFreeze, migrate.PreResume)
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		return []migrate.Finding{migrate.Findingf(migrate.CodeHookFailed, "allow more with --max-downtime",
-			"with its hooks it would stand still for more than %v", r.Options.MaxDowntime)}, nil
+		return []migrate.Finding{migrate.Findingf(migrate.CodeHookFailed, "increase --max-downtime",
+			"hooks would extend the downtime beyond %v", r.Options.MaxDowntime)}, nil
 	}
 	return found, err
 }

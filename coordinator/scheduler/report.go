@@ -31,7 +31,7 @@ func (s *Scheduler) Report(ctx context.Context, req *migratev1.ReportRequest) (*
 		return nil, status.Error(codes.Unavailable, ErrNotLeading.Error())
 	}
 	if r.State != migrate.StatePrecopy || req.GetRef().GetEpoch() != r.Epoch {
-		return nil, status.Errorf(codes.FailedPrecondition, "migration %s is in %s of epoch %d", r.ID, r.State, r.Epoch)
+		return nil, status.Errorf(codes.FailedPrecondition, "migration %s is in state %s, epoch %d", r.ID, r.State, r.Epoch)
 	}
 	if err := w.tell(r, side, req); err != nil {
 		return nil, err
@@ -86,7 +86,7 @@ func (w *worker) tell(r migrate.Record, side migrate.Side, req *migratev1.Report
 				Blockers: findings(e.Ended.GetBlockers()), Outcome: sourceOutcomes[e.Ended.GetOutcome()], Lost: clip(e.Ended.GetLost()),
 			}
 		} else {
-			a.Gone = "lost at " + r.To + ": " + clip(e.Ended.GetReason())
+			a.Gone = "failed on " + r.To + ": " + clip(e.Ended.GetReason())
 		}
 	default:
 		return w.impossible(side, req)
@@ -99,7 +99,7 @@ func (w *worker) tell(r migrate.Record, side migrate.Side, req *migratev1.Report
 }
 
 func (w *worker) impossible(side migrate.Side, req *migratev1.ReportRequest) error {
-	w.logger.Warn("impossible report", logline.KeyHost, req.GetHost(), logline.KeySide, side)
+	w.logger.Warn("invalid report from an agent", logline.KeyHost, req.GetHost(), logline.KeySide, side)
 	return status.Errorf(codes.InvalidArgument, "the %s cannot report %T", side, req.GetEvent())
 }
 
@@ -147,14 +147,14 @@ func (s *Scheduler) find(ctx context.Context, ref *migratev1.Ref, host string) (
 	case r.To:
 		return r, migrate.SideTarget, nil
 	}
-	return r, "", status.Errorf(codes.PermissionDenied, "%s is no part of migration %s", host, r.ID)
+	return r, "", status.Errorf(codes.PermissionDenied, "%s is not involved in migration %s", host, r.ID)
 }
 
 // decisionFor is the record's decision as far as it concerns the asker's
 // attempt. One that was overtaken by a newer one will never be committed.
 func decisionFor(r migrate.Record, ref *migratev1.Ref) (migrate.Decision, string) {
 	if ref.GetEpoch() < r.Epoch {
-		return migrate.DecisionAbort, "a newer attempt has taken its place"
+		return migrate.DecisionAbort, "superseded by a newer attempt"
 	}
 	return r.Decision(), r.Reason
 }

@@ -17,7 +17,7 @@ import (
 var (
 	ErrNoSuchMigration = errors.New("no such migration")
 	ErrTooLate         = errors.New("too late")
-	ErrNoPart          = errors.New("the host has no part")
+	ErrNoPart          = errors.New("the host is neither source nor destination")
 	ErrKeyReused       = errors.New("the idempotency key belongs to another request")
 )
 
@@ -57,14 +57,14 @@ func (s *Scheduler) Create(ctx context.Context, m Move) (migrate.Report, error) 
 	}
 	r, err := s.write(ctx, created.ID, created)
 	if err != nil {
-		return migrate.Report{}, fmt.Errorf("writing down the migration: %w", err)
+		return migrate.Report{}, fmt.Errorf("recording the migration: %w", err)
 	}
 	same := r.Digest == created.Digest
 	if r.Digest == "" { // of an earlier release
 		same = r.PID == m.PID && r.From == m.From && r.To == m.To && r.Options.Equal(created.Options)
 	}
 	if !same {
-		return migrate.Report{}, fmt.Errorf("%w, which is migration %s", ErrKeyReused, r.ID)
+		return migrate.Report{}, fmt.Errorf("%w (migration %s)", ErrKeyReused, r.ID)
 	}
 	return s.overlay(r), nil
 }
@@ -115,7 +115,7 @@ func (s *Scheduler) Fence(ctx context.Context, id, host, who string) (migrate.Re
 	}
 	r, err = s.propose(ctx, id, migrate.Fenced{Source: host == r.From, By: who, At: now()})
 	if errors.Is(err, migrate.ErrOutOfPlace) {
-		return s.overlay(r), fmt.Errorf("%w: migration %s is %s, and does not wait for %s", ErrTooLate, id, r.State, host)
+		return s.overlay(r), fmt.Errorf("%w: migration %s is %s and is not waiting for %s", ErrTooLate, id, r.State, host)
 	}
 	if err != nil {
 		return migrate.Report{}, err
@@ -130,7 +130,7 @@ func (s *Scheduler) propose(ctx context.Context, id string, event migrate.Event)
 	}
 	r, err := s.write(ctx, id, event)
 	if err != nil {
-		return r, fmt.Errorf("writing to the log: %w", err)
+		return r, fmt.Errorf("writing to the Raft log: %w", err)
 	}
 	return r, nil
 }

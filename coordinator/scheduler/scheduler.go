@@ -39,7 +39,7 @@ type Agents interface {
 var ErrNoSuchHost = errors.New("no agent of that name has joined")
 
 // ErrNotLeading says that another server has to be asked.
-var ErrNotLeading = errors.New("this coordinator does not lead")
+var ErrNotLeading = errors.New("this coordinator is not the leader")
 
 // A Scheduler carries migrations out while its server leads.
 type Scheduler struct {
@@ -105,7 +105,7 @@ func (s *Scheduler) Lead(ctx context.Context, number uint64) {
 	s.wakeAllLocked()
 	s.mu.Unlock()
 	t.running.Wait()
-	s.logger.Info("no longer leading", logline.KeyEpoch, number)
+	s.logger.Info("no longer the leader", logline.KeyEpoch, number)
 }
 
 // Leading returns a context that ends when this server stops to lead.

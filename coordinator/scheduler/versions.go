@@ -22,11 +22,11 @@ func (s *Scheduler) blockedByVersion(ctx context.Context, f *found, err error, h
 	if code == codes.InvalidArgument && (own == "" || sources == "" || own == sources) {
 		return false
 	}
-	who := fmt.Sprintf("the agent of %s, version %.60q,", host, own)
+	who := fmt.Sprintf("the agent on %s, version %.60q,", host, own)
 	if own != sources {
-		who += fmt.Sprintf(" beside version %.60q on %s,", sources, source)
+		who += fmt.Sprintf(" unlike version %.60q on %s,", sources, source)
 	}
-	f.block(migrate.CodeVersion, "upgrade the agent that is behind", "%s does not understand what it is asked: %s", who, Message(err))
+	f.block(migrate.CodeVersion, "upgrade the older agent", "%s does not support the request: %s", who, Message(err))
 	return true
 }
 

@@ -64,7 +64,7 @@ func New(log Log) *Store {
 func (s *Store) Check(setting replog.Setting) error {
 	named := func(name string) error {
 		if name != setting.Name {
-			return fmt.Errorf("it is that of %.70q", name)
+			return fmt.Errorf("the value has a different name: %.70q", name)
 		}
 		return nil
 	}

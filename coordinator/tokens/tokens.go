@@ -24,8 +24,8 @@ const prefix = "pagurus_"
 
 // Errors of secrets. None of them quotes one.
 var (
-	ErrMalformed = errors.New("that is no token: one begins with " + prefix)
-	ErrUnknown   = errors.New("the token was revoked or replaced, or is not of this cluster: have another one issued (migratectl token issue)")
+	ErrMalformed = errors.New("malformed token: tokens start with " + prefix)
+	ErrUnknown   = errors.New("the token was revoked or replaced, or belongs to another cluster: issue a new one (migratectl token issue)")
 	ErrExpired   = errors.New("the token has expired")
 )
 
@@ -69,7 +69,7 @@ func (s *Store) Verify(secret string, now time.Time) (api.Token, error) {
 	case subtle.ConstantTimeCompare(k.Hash, hash(secret)) != 1:
 		return api.Token{}, ErrUnknown
 	case !now.Before(k.Expires):
-		return api.Token{}, fmt.Errorf("%w: %s was valid until %s; have another one issued (migratectl token issue)", ErrExpired, k.Name, k.Expires.Format(time.RFC3339))
+		return api.Token{}, fmt.Errorf("%w: %s was valid until %s; issue a new one (migratectl token issue)", ErrExpired, k.Name, k.Expires.Format(time.RFC3339))
 	}
 	return k.Token, nil
 }

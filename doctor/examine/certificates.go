@@ -25,7 +25,7 @@ func Certificates(now time.Time, paths ...string) (checks []doctor.Check) {
 }
 
 func certificate(now time.Time, path string) doctor.Check {
-	const issue = `copy it here from where "migratectl tls" has made it`
+	const issue = `copy the certificate created by "migratectl tls" to this host`
 	rest, err := os.ReadFile(path)
 	if err != nil {
 		return doctor.Certificates.Fail(issue, "%v", err)
@@ -37,17 +37,17 @@ func certificate(now time.Time, path string) doctor.Check {
 		}
 	}
 	if c == nil {
-		return doctor.Certificates.Fail(issue, "%s has no certificate", path)
+		return doctor.Certificates.Fail(issue, "%s contains no certificate", path)
 	}
-	renew := `"migratectl tls renew" it where the authority is, and copy it here: nothing has to be started again`
+	renew := `run "migratectl tls renew" on the machine with the CA and copy the result here; no restart is needed`
 	if c.IsCA {
-		renew = "make a new authority, add it to ca.pem on all hosts, then issue all certificates anew (SECURITY.md)"
+		renew = "create a new CA, add it to ca.pem on all hosts, then reissue all certificates (SECURITY.md)"
 	}
 	switch end := c.NotAfter.Format(time.DateTime + " MST"); {
 	case now.Before(c.NotBefore):
-		return doctor.Certificates.Fail("set the clock, here or where it was issued", "%s is not valid before %s", path, c.NotBefore.Format(time.DateTime+" MST"))
+		return doctor.Certificates.Fail("correct the clock on this host or on the issuing machine", "%s is not valid before %s", path, c.NotBefore.Format(time.DateTime+" MST"))
 	case now.After(c.NotAfter):
-		return doctor.Certificates.Fail(renew, "%s has expired on %s", path, end)
+		return doctor.Certificates.Fail(renew, "%s expired on %s", path, end)
 	case c.NotAfter.Sub(now) < min(notice, c.NotAfter.Sub(c.NotBefore)/3):
 		return doctor.Certificates.Warn(renew, "%s expires on %s", path, end)
 	default:

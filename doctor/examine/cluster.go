@@ -13,11 +13,11 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-const fixClock = "have all hosts run NTP: timedatectl set-ntp true, or chrony"
+const fixClock = "enable NTP on all hosts: timedatectl set-ntp true, or chrony"
 
 // Unreached is the check of a cluster that cannot be asked.
 func Unreached(err error) doctor.Check {
-	return doctor.Cluster.Fail("start this host's agent and the coordinators, or name one with --server", "no coordinator is reached: %v", err)
+	return doctor.Cluster.Fail("start this host's agent and the coordinators, or specify a coordinator with --server", "cannot reach a coordinator: %v", err)
 }
 
 // Cluster checks how the cluster looks from here, and this host's clock against a coordinator's.
@@ -33,8 +33,8 @@ func Cluster(ctx context.Context, client *api.Client) []doctor.Check {
 	case err != nil:
 		return append(checks, Unreached(err))
 	case hostsErr != nil:
-		return append(checks, doctor.Cluster.Fail("start most of the coordinators, and let them reach each other at raft_port and http_port",
-			"%s answers, and no leader does: %v", status.Name, hostsErr))
+		return append(checks, doctor.Cluster.Fail("start a majority of the coordinators and allow traffic between them on raft_port and http_port",
+			"%s responds, but no leader is available: %v", status.Name, hostsErr))
 	}
 	return append(checks, members(status, hosts)...)
 }
@@ -46,7 +46,7 @@ func skew(ahead time.Duration) doctor.Check {
 	case ahead < -time.Second:
 		return doctor.Time.Warn(fixClock, "the clock is %v behind a coordinator's", -ahead.Round(time.Second))
 	}
-	return doctor.Time.Pass("the clock agrees with a coordinator's, as far as whole seconds tell")
+	return doctor.Time.Pass("the clock agrees with a coordinator's to within a second")
 }
 
 func members(status api.Status, hosts []migrate.Host) []doctor.Check {
@@ -68,22 +68,22 @@ func members(status api.Status, hosts []migrate.Host) []doctor.Check {
 			versions[h.Agent] = append(versions[h.Agent], h.Name)
 		}
 	}
-	checks := []doctor.Check{doctor.Cluster.Pass("%s leads; coordinators: %d, hosts: %d", status.Leader, len(status.Servers), len(hosts))}
+	checks := []doctor.Check{doctor.Cluster.Pass("leader: %s; coordinators: %d, hosts: %d", status.Leader, len(status.Servers), len(hosts))}
 	if len(away) > 0 {
-		checks = append(checks, doctor.Cluster.Warn(`start them, or "migratectl servers rm" those that are gone for good`, "coordinators that are not there: %s", some(away)))
+		checks = append(checks, doctor.Cluster.Warn(`start them, or remove permanently lost ones with "migratectl servers rm"`, "unavailable coordinators: %s", some(away)))
 	}
 	if len(dead) > 0 {
-		checks = append(checks, doctor.Cluster.Warn("run this there", "agents that are dead: %s", some(dead)))
+		checks = append(checks, doctor.Cluster.Warn("run \"migratectl doctor\" on those hosts", "dead agents: %s", some(dead)))
 	}
 	if len(silent) > 0 {
-		checks = append(checks, doctor.Cluster.Warn("let the coordinators through to their grpc_port", "agents that gossip, and do not answer: %s", some(silent)))
+		checks = append(checks, doctor.Cluster.Warn("allow traffic from the coordinators to these agents' grpc_port", "agents alive in gossip but not responding: %s", some(silent)))
 	}
 	if len(versions) > 1 {
 		var each []string
 		for _, v := range slices.Sorted(maps.Keys(versions)) {
 			each = append(each, fmt.Sprintf("%.60s on %s", v, some(versions[v])))
 		}
-		checks = append(checks, doctor.Cluster.Warn("finish the upgrade: until then moves may be refused as "+string(migrate.CodeVersion), "versions differ: %s", some(each)))
+		checks = append(checks, doctor.Cluster.Warn("finish the upgrade; until then, migrations may be refused with "+string(migrate.CodeVersion), "versions differ: %s", some(each)))
 	}
 	return checks
 }

@@ -54,13 +54,13 @@ func (s Service) Examine(ctx context.Context) (doctor.Daemon, []doctor.Check) {
 func (s Service) selfCheck(ctx context.Context) (d doctor.Daemon, failure *doctor.Check) {
 	path, err := find(s.Program)
 	if err != nil {
-		return d, new(doctor.Configuration.Fail("install it beside migratectl", "there is a %s, and no %s", s.Config, s.Program))
+		return d, new(doctor.Configuration.Fail("install it in the same directory as migratectl", "%s exists, but %s is not installed", s.Config, s.Program))
 	}
 	cmd := exec.CommandContext(ctx, path, "self-check", s.Config)
 	if s.User != "" && os.Geteuid() == 0 {
 		rights, err := rightsOf(s.User)
 		if err != nil {
-			return d, new(doctor.Configuration.Fail("run systemd-sysusers, or say with --coordinator-user who it runs as", "%s: %v", s.Program, err))
+			return d, new(doctor.Configuration.Fail("run systemd-sysusers, or specify the coordinator's user with --coordinator-user", "%s: %v", s.Program, err))
 		}
 		cmd.SysProcAttr, cmd.Env = &syscall.SysProcAttr{Credential: rights, Setsid: true}, []string{} // what root has there is not for him, nor his terminal
 	}
@@ -71,7 +71,7 @@ func (s Service) selfCheck(ctx context.Context) (d doctor.Daemon, failure *docto
 		err = json.Unmarshal(out, &d)
 	}
 	if err != nil {
-		return d, new(doctor.Configuration.Fail("install the one that came with this migratectl, for all to run", "%s does not check itself: %v", path, err))
+		return d, new(doctor.Configuration.Fail("install the same version as migratectl and make it executable by all users", "%s self-check failed: %v", path, err))
 	}
 	return d, nil
 }

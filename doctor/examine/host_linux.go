@@ -62,11 +62,11 @@ var confined = regexp.MustCompile(`(?m)^(NoNewPrivs|Seccomp):\s+[1-9]`)
 func agentProcess(root string, pid int) []doctor.Check {
 	who := "the agent"
 	if pid == 0 {
-		who, pid = "an agent that was started from here", os.Getpid()
+		who, pid = "an agent started from this shell", os.Getpid()
 	}
 	checks, err := rights(root, pid, who)
 	if err != nil {
-		checks = append(checks, doctor.Capabilities.Warn("try again, as root", "looking at %s: %v", who, err))
+		checks = append(checks, doctor.Capabilities.Warn("try again as root", "inspecting %s: %v", who, err))
 	}
 	return checks
 }
@@ -95,28 +95,28 @@ func rights(root string, pid int, who string) (checks []doctor.Check, err error)
 			lacks, vital = append(lacks, c.name), vital || c.vital
 		}
 	}
-	const give = "run it as root, with these in CapabilityBoundingSet= of its unit, and of its container if it has one"
+	const give = "run it as root and grant these capabilities in its unit (CapabilityBoundingSet=) and its container, if any"
 	switch {
 	case vital:
 		checks = append(checks, doctor.Capabilities.Fail(give, "%s lacks %s", who, strings.Join(lacks, ", ")))
 	case len(lacks) > 0:
-		checks = append(checks, doctor.Capabilities.Warn(give, "%s lacks %s: processes that need that are refused", who, strings.Join(lacks, ", ")))
+		checks = append(checks, doctor.Capabilities.Warn(give, "%s lacks %s: processes that depend on these capabilities cannot be migrated", who, strings.Join(lacks, ", ")))
 	default:
-		checks = append(checks, doctor.Capabilities.Pass("%s has all %d that it needs", who, len(capabilities)))
+		checks = append(checks, doctor.Capabilities.Pass("%s has all %d required capabilities", who, len(capabilities)))
 	}
 	for _, m := range confined.FindAllSubmatch(text, -1) {
-		checks = append(checks, doctor.Capabilities.Warn(`take NoNewPrivileges=, SystemCallFilter= and what implies them out of its unit ("systemctl cat migrate-agent")`,
-			"%s is under %s, which processes that arrive would keep", who, m[1]))
+		checks = append(checks, doctor.Capabilities.Warn(`remove NoNewPrivileges=, SystemCallFilter= and settings that imply them from its unit ("systemctl cat migrate-agent")`,
+			"%s is confined by %s, which migrated processes would inherit", who, m[1]))
 	}
 
 	if limits.OpenFiles < leastFiles {
-		checks = append(checks, doctor.Limits.Warn("set LimitNOFILE=1048576 in its unit", "%s may open %d files: a tree with as many does not move", who, limits.OpenFiles))
+		checks = append(checks, doctor.Limits.Warn("set LimitNOFILE=1048576 in its unit", "%s may open only %d files: process trees with that many cannot be migrated", who, limits.OpenFiles))
 	} else {
 		checks = append(checks, doctor.Limits.Pass("%s may open %d files", who, limits.OpenFiles))
 	}
 	if len(pids) == 1 && pids[0] < mostPIDs {
-		checks = append(checks, doctor.Limits.Warn(fmt.Sprintf("sysctl kernel.pid_max=%d, on all hosts", mostPIDs),
-			"kernel.pid_max is %d: no process with a higher PID can come here, and lower ones are often taken", pids[0]))
+		checks = append(checks, doctor.Limits.Warn(fmt.Sprintf("run sysctl kernel.pid_max=%d on all hosts", mostPIDs),
+			"kernel.pid_max is %d: higher PIDs cannot be restored on this host, and PID conflicts are likely", pids[0]))
 	}
 	return checks, nil
 }
@@ -132,11 +132,11 @@ func room(directories []string) (checks []doctor.Check) {
 		}
 		switch free := st.Bavail * uint64(st.Bsize); {
 		case err != nil:
-			checks = append(checks, doctor.Limits.Fail("name a directory", "%s: %v", dir, err))
+			checks = append(checks, doctor.Limits.Fail("configure a valid directory", "%s: %v", dir, err))
 		case st.Flags&unix.ST_RDONLY != 0:
-			checks = append(checks, doctor.Limits.Fail("name another directory, or mount it for writing", "%s cannot be written to", dir))
+			checks = append(checks, doctor.Limits.Fail("configure another directory, or remount it read-write", "%s is on a read-only file system", dir))
 		case free < leastRoomBytes && free < st.Blocks*uint64(st.Bsize)/10: // /run is small
-			checks = append(checks, doctor.Limits.Warn("make room there", "%s has %d MiB left", dir, free>>20))
+			checks = append(checks, doctor.Limits.Warn("free space on that file system", "%s has %d MiB left", dir, free>>20))
 		}
 	}
 	return checks
@@ -151,9 +151,9 @@ func Clock() doctor.Check {
 func clock(state int, err error) doctor.Check {
 	switch {
 	case err != nil:
-		return doctor.Time.Warn("see that it is (timedatectl)", "whether the clock is synchronized cannot be told: %v", err)
+		return doctor.Time.Warn("check it with timedatectl", "cannot determine whether the clock is synchronized: %v", err)
 	case state == unix.TIME_ERROR:
-		return doctor.Time.Warn(fixClock, "the clock is not synchronized: a process that moves may see the time of day jump, also back")
+		return doctor.Time.Warn(fixClock, "the clock is not synchronized: a migrated process may see the time jump forward or backward")
 	}
 	return doctor.Time.Pass("the clock is synchronized")
 }

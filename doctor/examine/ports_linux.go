@@ -25,7 +25,7 @@ func ports(program string, all []doctor.Port) (checks []doctor.Check, pid int) {
 	address := all[0].Address.Addr()
 	l, err := net.Listen("tcp", netip.AddrPortFrom(address, 0).String())
 	if err != nil {
-		return []doctor.Check{doctor.Ports.Fail(`set advertise to an address of this host ("ip address")`, "%s cannot listen at %s: %v", program, address, err)}, 0
+		return []doctor.Check{doctor.Ports.Fail(`set advertise to an address of this host ("ip address")`, "%s cannot listen on %s: %v", program, address, err)}, 0
 	}
 	_ = l.Close() // nothing was written
 	var numbers []uint16
@@ -38,8 +38,8 @@ func ports(program string, all []doctor.Port) (checks []doctor.Check, pid int) {
 			if holder, name := holderOf(inode); name == program {
 				pid = holder
 			} else {
-				checks = append(checks, doctor.Ports.Fail(fmt.Sprintf(`end that ("ss -lntup"), or set %s`, p.Setting),
-					"%s needs %s, and %s has it", program, p.Address, describe(holder, name)))
+				checks = append(checks, doctor.Ports.Fail(fmt.Sprintf(`stop that process (see "ss -lntup"), or change %s`, p.Setting),
+					"%s needs %s, which is in use by %s", program, p.Address, describe(holder, name)))
 				break
 			}
 		}
@@ -48,14 +48,14 @@ func ports(program string, all []doctor.Port) (checks []doctor.Check, pid int) {
 	case len(checks) > 0:
 		return checks, pid
 	case pid == 0:
-		return []doctor.Check{doctor.Ports.Warn("systemctl enable --now "+program, "%s does not run; its ports at %s are free: %v", program, address, numbers)}, 0
+		return []doctor.Check{doctor.Ports.Warn("systemctl enable --now "+program, "%s is not running; its ports on %s are free: %v", program, address, numbers)}, 0
 	}
-	return []doctor.Check{doctor.Ports.Pass("%s (%d) listens at %s: %v", program, pid, address, numbers)}, pid
+	return []doctor.Check{doctor.Ports.Pass("%s (%d) is listening on %s: %v", program, pid, address, numbers)}, pid
 }
 
 func describe(pid int, name string) string {
 	if pid == 0 {
-		return "a process that is not to be seen from here"
+		return "an unidentified process"
 	}
 	return fmt.Sprintf("process %d (%s)", pid, name)
 }
@@ -116,11 +116,11 @@ func seeds(ctx context.Context, join []string) []doctor.Check {
 	var checks []doctor.Check
 	for i, err := range errs {
 		if err != nil {
-			checks = append(checks, doctor.Ports.Warn("start its coordinator, let TCP and UDP through to it, or correct join", "no gossip at %s: %v", join[i], err))
+			checks = append(checks, doctor.Ports.Warn("start that coordinator, allow TCP and UDP traffic to it, or correct the join setting", "cannot reach gossip at %s: %v", join[i], err))
 		}
 	}
 	if len(checks) == 0 && len(join) > 0 {
-		return []doctor.Check{doctor.Ports.Pass("gossip is reached at %s", strings.Join(join, ", "))}
+		return []doctor.Check{doctor.Ports.Pass("gossip is reachable at %s", strings.Join(join, ", "))}
 	}
 	return checks
 }

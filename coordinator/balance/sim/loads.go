@@ -57,19 +57,19 @@ func generated(hosts, processes int, seed uint64) []*scenario {
 	return []*scenario{
 		generate("uneven: steady demand, badly placed", hosts, processes, seed, 0.6, uneven, steady),
 		generate("new hosts: a fifth of them are empty", hosts, processes, seed, 0.65, func(_ *rand.Rand, host int) float64 { return float64(min(1, host%5)) }, steady),
-		generate("shift: after 30 minutes a tenth of the processes want four times as much", hosts, processes, seed, 0.48, alike, func(p, at int) float64 {
+		generate("shift: after 30 minutes, demand quadruples for a tenth of the processes", hosts, processes, seed, 0.48, alike, func(p, at int) float64 {
 			if p%10 == 0 && time.Duration(at)*step >= 30*time.Minute {
 				return 4
 			}
 			return 1
 		}),
-		generate("bursts: each process wants four times as much for 20 seconds, a twentieth of the time", hosts, processes, seed, 0.48, alike, func(p, at int) float64 {
+		generate("bursts: each process's demand quadruples for 20 seconds, a twentieth of the time", hosts, processes, seed, 0.48, alike, func(p, at int) float64 {
 			if chance(seed+1, p, (at+p)/2) < 0.05 {
 				return 4
 			}
 			return 1
 		}),
-		generate("tides: each demand rises and falls by 80% within two hours, so there is nothing to settle on", hosts, processes, seed, 0.6, alike, func(p, at int) float64 {
+		generate("tides: demand rises and falls by 80% over two hours, with no steady state", hosts, processes, seed, 0.6, alike, func(p, at int) float64 {
 			return 1 + 0.8*math.Sin(2*math.Pi*(chance(seed+2, p, 0)+float64(at)*step.Hours()/2))
 		}),
 	}
@@ -114,7 +114,7 @@ func replay(path string, hosts int, seed uint64) (*scenario, error) {
 	}
 	n := len(loads)
 	if n < 2 || len(loads[0].Hosts) == 0 || !loads[n-1].At.After(loads[0].At) {
-		return nil, errors.New("a recording is two measurements of hosts at least, in order")
+		return nil, errors.New("a recording must contain at least two host measurements in chronological order")
 	}
 	// A track is the use of one tree or, without a PID, the rest of a host's.
 	type key struct{ host, pid int }

@@ -25,19 +25,19 @@ import (
 
 func main() {
 	s := api.Balancing{}.WithDefaults()
-	hosts := flag.Int("hosts", 1000, "how many; 0: those of the recordings, and no generated loads")
-	processes := flag.Int("processes", 20_000, "how many, in generated loads")
-	seed := flag.Uint64("seed", 1, "of chance")
+	hosts := flag.Int("hosts", 1000, "number of hosts; 0 uses the recorded hosts and skips generated loads")
+	processes := flag.Int("processes", 20_000, "number of processes in generated loads")
+	seed := flag.Uint64("seed", 1, "random seed")
 	lasts := flag.Duration("for", 2*time.Hour, "simulated time")
-	flag.Float64Var(&s.CPUThreshold, "cpu", s.CPUThreshold, "the balancer's threshold, and greedy's")
-	flag.DurationVar(&s.Hold, "hold", s.Hold, "its hold time")
-	flag.DurationVar(&s.CoolDown, "cool-down", s.CoolDown, "its cool-down")
-	flag.DurationVar(&s.Payback, "payback", s.Payback, "its payback time")
-	flag.IntVar(&s.Budget, "budget", 2000, "its migrations an hour")
+	flag.Float64Var(&s.CPUThreshold, "cpu", s.CPUThreshold, "CPU threshold for the balancer and the greedy strategy")
+	flag.DurationVar(&s.Hold, "hold", s.Hold, "balancer hold time")
+	flag.DurationVar(&s.CoolDown, "cool-down", s.CoolDown, "balancer cool-down time")
+	flag.DurationVar(&s.Payback, "payback", s.Payback, "balancer payback time")
+	flag.IntVar(&s.Budget, "budget", 2000, "maximum balancer migrations per hour")
 	flag.Parse()
 	log.SetFlags(0)
 	if *hosts < 0 || *processes < 1 || *lasts < time.Minute {
-		log.Fatal("it takes hosts, processes, and a minute at least")
+		log.Fatal("-hosts must not be negative, -processes must be at least 1, and -for must be at least 1m")
 	}
 	var all []*scenario
 	if *hosts > 0 {
@@ -56,13 +56,15 @@ func main() {
 	}
 }
 
-const legend = `%v each; threshold %.0f%%, hold %v, cool-down %v, budget %d an hour.
-
-settles   after that there is at most one more move for 100 hosts; "no" if that is in the last quarter
+const legend = `%v per run; threshold %.0f%%, hold %v, cool-down %v, budget %d per hour.
+settles   time after which at most one move per 100 hosts follows; "no" if in the last quarter
 late      moves in the last quarter
-again     moves of a process that has moved before
-Of the last quarter: spread, the standard deviation of hosts' shares of processors; peak, the highest;
-over, hosts above the threshold; unserved, the part of the demand for which its host has no processor.
+again     repeated moves of the same process
+Measured over the last quarter:
+spread    standard deviation of host CPU load
+peak      highest host CPU load
+over      hosts above the threshold
+unserved  share of CPU demand that exceeds host capacity
 `
 
 func report(w io.Writer, s *scenario, results []result) {
