@@ -40,7 +40,7 @@ func ParseCodec(s string) (Codec, error) {
 			return c, nil
 		}
 	}
-	return 0, fmt.Errorf("compression %q is none of auto, none, s2, zstd", s)
+	return 0, fmt.Errorf("invalid compression %q: must be auto, none, s2 or zstd", s)
 }
 
 // bound returns how long dst must be for compress to write n bytes of any content.
@@ -80,11 +80,11 @@ func (c compressor) compress(codec Codec, dst, src []byte) ([]byte, error) {
 	case Zstd:
 		enc, err := c.zstd()
 		if err != nil {
-			return nil, fmt.Errorf("making a zstd encoder: %w", err)
+			return nil, fmt.Errorf("creating a zstd encoder: %w", err)
 		}
 		return enc.EncodeAll(src, dst[:0]), nil
 	default:
-		return nil, fmt.Errorf("compressing by %v: %w", codec, errors.ErrUnsupported)
+		return nil, fmt.Errorf("compressing with %v: %w", codec, errors.ErrUnsupported)
 	}
 }
 
@@ -121,7 +121,7 @@ func (d decompressor) decompress(codec Codec, dst, src []byte) error {
 	case Zstd:
 		dec, err := d.zstd()
 		if err != nil {
-			return fmt.Errorf("making a zstd decoder: %w", err)
+			return fmt.Errorf("creating a zstd decoder: %w", err)
 		}
 		out, err := dec.DecodeAll(src, dst[:0:len(dst)])
 		if err != nil {
@@ -132,6 +132,6 @@ func (d decompressor) decompress(codec Codec, dst, src []byte) error {
 		}
 		return nil
 	default:
-		return fmt.Errorf("decompressing by %v: %w", codec, errors.ErrUnsupported)
+		return fmt.Errorf("decompressing with %v: %w", codec, errors.ErrUnsupported)
 	}
 }

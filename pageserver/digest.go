@@ -100,7 +100,7 @@ func DigestChunks(ctx context.Context, src Source, runs []Run, chunk uint64) ([]
 	var total uint64
 	for _, run := range runs {
 		if !run.valid() {
-			return nil, fmt.Errorf("summing up %v: there is no such range of pages", run)
+			return nil, fmt.Errorf("computing the digest of %v: invalid page range", run)
 		}
 		total += run.Pages
 	}
@@ -178,7 +178,7 @@ func Differing(runs []Run, chunk uint64, a, b []Digest) ([]Run, error) {
 		for run.Pages > 0 {
 			i := first / chunk
 			if i >= uint64(len(a)) || i >= uint64(len(b)) {
-				return nil, fmt.Errorf("comparing %d digests with %d: there are pages for more", len(a), len(b))
+				return nil, fmt.Errorf("comparing %d digests with %d: too few for the page ranges", len(a), len(b))
 			}
 			n := min(run.Pages, chunk-first%chunk)
 			if a[i] != b[i] {

@@ -57,13 +57,13 @@ func appendPreface(b []byte) []byte {
 
 func checkPreface(b []byte) error {
 	if string(b[:8]) != magic {
-		return fmt.Errorf("%w: it begins with % x", ErrCorrupt, b[:8])
+		return fmt.Errorf("%w: bad magic number % x", ErrCorrupt, b[:8])
 	}
 	if binary.LittleEndian.Uint32(b[12:]) != crc32.Checksum(b[:12], castagnoli) {
-		return fmt.Errorf("%w: checksum of the preface", ErrCorrupt)
+		return fmt.Errorf("%w: checksum mismatch in the preface", ErrCorrupt)
 	}
 	if v := binary.LittleEndian.Uint16(b[8:]); v != version {
-		return fmt.Errorf("page stream version %d: %w (this is version %d)", v, errors.ErrUnsupported, version)
+		return fmt.Errorf("page stream version %d: %w (this program supports version %d)", v, errors.ErrUnsupported, version)
 	}
 	if f := binary.LittleEndian.Uint16(b[10:]); f != 0 {
 		return fmt.Errorf("page stream flags %#x: %w", f, errors.ErrUnsupported)
@@ -118,7 +118,7 @@ func parseHeader(b []byte) (header, error) {
 		body:    binary.LittleEndian.Uint32(b[12:]),
 	}
 	if binary.LittleEndian.Uint32(b[16:]) != crc32.Checksum(b[:16], castagnoli) {
-		return header{}, fmt.Errorf("%w: checksum of a header", ErrCorrupt)
+		return header{}, fmt.Errorf("%w: checksum mismatch in a frame header", ErrCorrupt)
 	}
 	var ranges, number, code bool // may be other than zero
 	var maxPayload uint32
@@ -126,7 +126,7 @@ func parseHeader(b []byte) (header, error) {
 	case frameBlock:
 		ranges, number, code, maxPayload = true, true, true, maxBlockBytes
 		if !Codec(h.code).onWire() {
-			return header{}, fmt.Errorf("%w: codec %d", ErrCorrupt, h.code)
+			return header{}, fmt.Errorf("%w: unknown codec %d", ErrCorrupt, h.code)
 		}
 	case frameZero, frameDrop:
 		ranges, number = true, true
@@ -154,7 +154,7 @@ func parseRanges(ranges []Range, b []byte) ([]Range, error) {
 		v := binary.LittleEndian.Uint64(b)
 		r := Range{PageNo(v / PageSize), v%PageSize + 1}
 		if !r.valid() {
-			return nil, fmt.Errorf("%w: range %v", ErrCorrupt, r)
+			return nil, fmt.Errorf("%w: invalid range %v", ErrCorrupt, r)
 		}
 		ranges = append(ranges, r)
 	}

@@ -64,7 +64,7 @@ func (b *outBlock) prepare(ctx context.Context, s *Sender, r *round) {
 	}
 	for _, r := range b.ranges {
 		if !r.valid() {
-			b.err = fmt.Errorf("sending %v: there is no such range of pages", Run{b.space, r})
+			b.err = fmt.Errorf("sending %v: invalid page range", Run{b.space, r})
 			return
 		}
 	}

@@ -148,7 +148,7 @@ func readPages(src Source, space SpaceID, ranges []Range, buf []byte, gone []boo
 		tried := 0
 		for ; !ranges[next].contains(m); tried++ {
 			if tried == len(ranges) {
-				return fmt.Errorf("reading %s: %v is said to be missing and was not asked for", describe(space, ranges), m)
+				return fmt.Errorf("reading %s: %v was reported missing but was not requested", describe(space, ranges), m)
 			}
 			nextAt += int(ranges[next].Pages)
 			if next++; next == len(ranges) {

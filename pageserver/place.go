@@ -84,7 +84,7 @@ type inBlock struct {
 // place checks the block, decompresses it and gives it to v's sink.
 func (b *inBlock) place(v *Receiver) (roundTotals, error) {
 	if v.sink == nil {
-		return roundTotals{}, errors.New("there is no sink for pages")
+		return roundTotals{}, errors.New("no page sink is configured")
 	}
 	ranges, err := parseRanges(b.ranges[:0], b.table)
 	if err != nil {
@@ -110,7 +110,7 @@ func (b *inBlock) place(v *Receiver) (roundTotals, error) {
 		err = v.sink.Drop(space, ranges)
 	}
 	if err != nil {
-		return roundTotals{}, fmt.Errorf("placing (%v) %s: %w", b.header.typ, describe(space, ranges), err)
+		return roundTotals{}, fmt.Errorf("applying a %v frame to %s: %w", b.header.typ, describe(space, ranges), err)
 	}
 	return totals, nil
 }
@@ -136,7 +136,7 @@ func (b *inBlock) placeContent(v *Receiver, space SpaceID) (roundTotals, error) 
 		return roundTotals{}, err
 	}
 	if err := v.sink.Write(space, b.ranges, content); err != nil {
-		return roundTotals{}, fmt.Errorf("placing %s: %w", describe(space, b.ranges), err)
+		return roundTotals{}, fmt.Errorf("writing %s: %w", describe(space, b.ranges), err)
 	}
 	return totals, nil
 }
@@ -144,7 +144,7 @@ func (b *inBlock) placeContent(v *Receiver, space SpaceID) (roundTotals, error) 
 // check compares the checksum of the body, which covers tail besides the range table.
 func (b *inBlock) check(tail []byte) error {
 	if bodyChecksum(b.table, tail) != b.header.body {
-		return fmt.Errorf("%w: checksum of a %v of %s", ErrCorrupt, b.header.typ, describe(SpaceID(b.header.number), b.ranges))
+		return fmt.Errorf("%w: checksum mismatch in a %v frame for %s", ErrCorrupt, b.header.typ, describe(SpaceID(b.header.number), b.ranges))
 	}
 	return nil
 }

@@ -157,7 +157,7 @@ func (v *Receiver) read(ctx context.Context, c *crew) (Message, error) {
 				return Message{}, fmt.Errorf("%w: it ends in round %d", ErrCorrupt, v.last)
 			}
 			if h.body != 0 {
-				return Message{}, fmt.Errorf("%w: checksum of an %v", ErrCorrupt, h.typ)
+				return Message{}, fmt.Errorf("%w: checksum mismatch in an %v frame", ErrCorrupt, h.typ)
 			}
 			return Message{}, io.EOF
 		}
@@ -190,7 +190,7 @@ func (v *Receiver) readPayload(h header) ([]byte, error) {
 		return nil, fmt.Errorf("reading: %w", err)
 	}
 	if bodyChecksum(nil, buf.Bytes()) != h.body {
-		return nil, fmt.Errorf("%w: checksum of a %v", ErrCorrupt, h.typ)
+		return nil, fmt.Errorf("%w: checksum mismatch in a %v frame", ErrCorrupt, h.typ)
 	}
 	return buf.Bytes(), nil
 }
@@ -200,7 +200,7 @@ func (v *Receiver) beginRound(h header) error {
 		return fmt.Errorf("%w: round %d begins after round %d (unfinished: %t)", ErrCorrupt, h.number, v.last, v.open)
 	}
 	if h.body != 0 {
-		return fmt.Errorf("%w: checksum of a %v", ErrCorrupt, h.typ)
+		return fmt.Errorf("%w: checksum mismatch in a %v frame", ErrCorrupt, h.typ)
 	}
 	v.rounds, v.open, v.last = true, true, h.number
 	v.mu.Lock()

@@ -56,7 +56,7 @@ type round struct {
 // but no other round.
 func (s *Sender) Round(ctx context.Context, spec RoundSpec) (RoundStats, error) {
 	if s.rounds && (s.open || spec.N <= s.last) {
-		return RoundStats{}, fmt.Errorf("sending round %d: round %d came before it (unfinished: %t)", spec.N, s.last, s.open)
+		return RoundStats{}, fmt.Errorf("sending round %d: it cannot follow round %d (unfinished: %t)", spec.N, s.last, s.open)
 	}
 	start := time.Now()
 	r := &round{

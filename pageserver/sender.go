@@ -72,7 +72,7 @@ func (s *Sender) Progress() Progress {
 // everything sent before. The bandwidth limit does not hold it up.
 func (s *Sender) Message(ctx context.Context, kind uint8, payload []byte) error {
 	if len(payload) > MaxMessageBytes {
-		return fmt.Errorf("sending a message of %d bytes: more than %d", len(payload), MaxMessageBytes)
+		return fmt.Errorf("a message of %d bytes exceeds the limit of %d", len(payload), MaxMessageBytes)
 	}
 	return s.writing(ctx, func() error {
 		head := appendHead(nil, header{typ: frameMessage, code: kind, payload: uint32(len(payload))}, nil, payload)
@@ -91,7 +91,7 @@ func (s *Sender) Message(ctx context.Context, kind uint8, payload []byte) error 
 // round is unfinished has no proper end: then Close only says so.
 func (s *Sender) Close(ctx context.Context) error {
 	if s.open {
-		return fmt.Errorf("ending page stream: round %d is unfinished", s.last)
+		return fmt.Errorf("closing page stream: round %d is unfinished", s.last)
 	}
 	return s.writing(ctx, func() error {
 		s.closed = true

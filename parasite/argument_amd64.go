@@ -19,7 +19,7 @@ var ErrInUse = errors.New("the program may still use it")
 func (t *Thread) SetFourthArgument(value uint64) error {
 	return t.process.tracer.Do(func() error {
 		if !t.interrupted.InSystemCall() {
-			return fmt.Errorf("thread %d sleeps in no system call", t.tid)
+			return fmt.Errorf("thread %d is not blocked in a system call", t.tid)
 		}
 		code := make([]byte, 2*lookBytes)
 		at := lookBytes

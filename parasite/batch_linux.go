@@ -121,7 +121,7 @@ type CallError struct {
 }
 
 func (e *CallError) Error() string {
-	return fmt.Sprintf("remote call %d (system call %d): %v", e.Index, e.Nr, e.Err)
+	return fmt.Sprintf("injected call %d (system call %d): %v", e.Index, e.Nr, e.Err)
 }
 
 func (e *CallError) Unwrap() error { return e.Err }

@@ -138,7 +138,7 @@ func (t *Thread) runUntilWritten(ctx callContext, addr uintptr) error {
 		return binary.NativeEndian.Uint64(word) != 0, nil
 	})
 	if err != nil {
-		return fmt.Errorf("remote calls in thread %d: %w", t.tid, err)
+		return fmt.Errorf("injecting system calls into thread %d: %w", t.tid, err)
 	}
 	return nil
 }
@@ -231,7 +231,7 @@ func (t *Thread) toPassOn(s stop) (unix.Signal, error) {
 	case t.process.launched && s.event() == unix.PTRACE_EVENT_EXEC: // which may have made it root again
 		return 0, fmt.Errorf("thread %d has executed another program", t.tid)
 	case synchronous[s.signal()]:
-		return 0, fmt.Errorf("remote call in thread %d: %v", t.tid, s)
+		return 0, fmt.Errorf("injected system call in thread %d: %v", t.tid, s)
 	}
 	return s.signal(), nil
 }

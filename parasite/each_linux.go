@@ -97,7 +97,7 @@ func (t *Tracer) Adopt(ctx context.Context, p *Process) error {
 		})
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("giving process %d another tracer: %w", p.pid, err), p.Kill())
+		return errors.Join(fmt.Errorf("transferring process %d to another tracer: %w", p.pid, err), p.Kill())
 	}
 	return nil
 }

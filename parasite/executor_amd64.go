@@ -33,7 +33,7 @@ func codeAt(addr uintptr) []byte {
 			return append([]byte(nil), text[:i]...)
 		}
 	}
-	panic("parasite: code without an end")
+	panic("parasite: code has no end marker")
 }
 
 // breakpointOffset is where, from the start of the code, a thread stands that

@@ -211,7 +211,7 @@ func (p *Process) CloneThread(ctx context.Context, tid int) (*Thread, error) {
 	err := p.tracer.Do(func() error {
 		child, err := p.clone(ctx, CloneArgs{Flags: flags, TID: tid}, p.inner)
 		if err != nil {
-			return fmt.Errorf("making thread %d of process %d: %w", tid, p.pid, err)
+			return fmt.Errorf("creating thread %d of process %d: %w", tid, p.pid, err)
 		}
 		if err := p.awaitStop(ctx, child); err != nil {
 			return err
@@ -233,7 +233,7 @@ func (p *Process) cloneProcess(ctx context.Context, args CloneArgs, inner func(i
 	err := p.tracer.Do(func() error {
 		child, err := p.clone(ctx, args, inner)
 		if err != nil {
-			return fmt.Errorf("making process %d: %w", args.TID, err)
+			return fmt.Errorf("creating process %d: %w", args.TID, err)
 		}
 		copied, err = p.tracer.newLaunched(child)
 		if err != nil {

@@ -61,7 +61,7 @@ func (p *Process) EndLeader(ctx context.Context) error {
 		for !dead(p.pid, p.pid) {
 			select {
 			case <-ctx.Done():
-				return fmt.Errorf("thread %d does not exit: %w", p.pid, context.Cause(ctx))
+				return fmt.Errorf("thread %d did not exit: %w", p.pid, context.Cause(ctx))
 			case <-time.After(50 * time.Microsecond):
 			}
 		}

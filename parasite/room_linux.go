@@ -30,7 +30,7 @@ func roomBytes() int {
 }
 
 // ErrNoRoom says that no executable mapping of the target has room for the executor.
-var ErrNoRoom = errors.New("no room for remote calls in any executable mapping")
+var ErrNoRoom = errors.New("no executable mapping has room for system call injection")
 
 // findRoom looks for room, in the vDSO first: every process has one, and no
 // file is behind it. Memory without a name is none: it may be a compiler's, or
@@ -89,7 +89,7 @@ func parseMapping(line string) (mapping, error) {
 		return mapping{}, fmt.Errorf("line %q: %w", line, err)
 	}
 	if start >= end {
-		return mapping{}, fmt.Errorf("line %q: it ends before it begins", line)
+		return mapping{}, fmt.Errorf("line %q: invalid address range", line)
 	}
 	m := mapping{
 		start: uintptr(start), end: uintptr(end),

@@ -7,7 +7,7 @@ import (
 )
 
 // ErrVeiled says that a thread's restartable sequences are registered in memory that only it and the kernel reach (memfd_secret(2)).
-var ErrVeiled = errors.New("its restartable sequences are out of reach")
+var ErrVeiled = errors.New("its rseq area is not readable")
 
 // Rseq is a thread's registration of a restartable sequence area (rseq(2)).
 type Rseq struct {

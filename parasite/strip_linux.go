@@ -50,5 +50,5 @@ func (p *Process) syscallInVDSO() (uintptr, error) {
 			return m.start + uintptr(i), nil
 		}
 	}
-	return 0, fmt.Errorf("process %d has no vDSO with a system call in it", p.pid)
+	return 0, fmt.Errorf("process %d has no vDSO with a syscall instruction", p.pid)
 }

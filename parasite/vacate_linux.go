@@ -45,7 +45,7 @@ func (p *Process) Vacate(ctx context.Context, name string) error {
 				continue
 			}
 			if _, err := p.threads[tid].Syscall(ctx, unix.SYS_EXIT, 0); !errors.Is(err, ErrGone) {
-				return fmt.Errorf("ending thread %d: %w", tid, err)
+				return fmt.Errorf("terminating thread %d: %w", tid, err)
 			}
 			delete(p.threads, tid)
 		}
@@ -151,7 +151,7 @@ func (t *Thread) forgetChildren(ctx context.Context) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("asking for the status of children: %w", err)
+			return fmt.Errorf("reaping children: %w", err)
 		}
 	}
 }

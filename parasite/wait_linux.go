@@ -10,7 +10,7 @@ import (
 )
 
 // ErrGone says that the thread or process has exited.
-var ErrGone = errors.New("process is gone")
+var ErrGone = errors.New("process no longer exists")
 
 // stop is one ptrace-stop of a thread, decoded from wait4's status.
 type stop struct {
@@ -43,15 +43,15 @@ func (s stop) signal() unix.Signal {
 func (s stop) String() string {
 	switch {
 	case s.status.Exited():
-		return fmt.Sprintf("exit with status %d", s.status.ExitStatus())
+		return fmt.Sprintf("exited with status %d", s.status.ExitStatus())
 	case s.status.Signaled():
-		return fmt.Sprintf("death by %v", s.status.Signal())
+		return fmt.Sprintf("terminated by signal: %v", s.status.Signal())
 	case s.syscall():
 		return "system call stop"
 	case s.event() != 0:
 		return fmt.Sprintf("event %d, %v", s.event(), s.status.StopSignal())
 	}
-	return fmt.Sprintf("stop by %v", s.status.StopSignal())
+	return fmt.Sprintf("stopped by signal: %v", s.status.StopSignal())
 }
 
 // How long to spin before sleeping, and how the sleeps grow. A remote system

@@ -28,14 +28,14 @@ func (s *Socket) listen(fd int) error {
 	defer raised.Unlock()
 	was, err := os.ReadFile(backlogSetting)
 	if err != nil {
-		return fmt.Errorf("reading a setting: %w", err)
+		return fmt.Errorf("reading a sysctl: %w", err)
 	}
 	if err := os.WriteFile(backlogSetting, []byte(strconv.Itoa(s.Backlog)), 0); err != nil {
-		return fmt.Errorf("allowing a backlog of %d: %w", s.Backlog, err)
+		return fmt.Errorf("raising net.core.somaxconn to %d: %w", s.Backlog, err)
 	}
 	err = unix.Listen(fd, s.Backlog)
 	if err1 := os.WriteFile(backlogSetting, bytes.TrimSpace(was), 0); err == nil && err1 != nil {
-		err = fmt.Errorf("changing a setting back: %w", err1)
+		err = fmt.Errorf("restoring net.core.somaxconn: %w", err1)
 	}
 	return err
 }

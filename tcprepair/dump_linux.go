@@ -16,7 +16,7 @@ var ErrUnsupported = inet.ErrUnsupported
 
 // ErrConnecting is an ErrUnsupported that passes: the socket waits for an answer to its SYN, or, accepted early (TCP Fast Open),
 // to its SYN-ACK.
-var ErrConnecting = fmt.Errorf("a socket that is just connecting %w", ErrUnsupported)
+var ErrConnecting = fmt.Errorf("a socket that is still connecting %w", ErrUnsupported)
 
 // Look reads what of a socket can be read without repair mode, and disturbs
 // nothing: of one without a connection that is everything, of one with a connection
@@ -131,16 +131,16 @@ func (s *Socket) identify(fd int) (i info, err error) {
 		return i, ErrConnecting
 	}
 	if _, ok := stateNames[s.State]; !ok {
-		return i, fmt.Errorf("a socket in %v %w", s.State, ErrUnsupported)
+		return i, fmt.Errorf("a socket in state %v %w", s.State, ErrUnsupported)
 	}
 	if s.MPTCP && s.State != Listen && !isUnused(fd) {
-		return i, fmt.Errorf("a connection that can use several paths (MPTCP), for which the kernel has no repair mode, %w", ErrUnsupported)
+		return i, fmt.Errorf("a Multipath TCP connection (MPTCP) %w", ErrUnsupported)
 	}
 	if err := s.readAddresses(fd); err != nil {
 		return i, err
 	}
 	if layer, err := inet.Get(fd, unix.SOL_TCP, unix.TCP_ULP, inet.Longest); !s.MPTCP && err == nil && len(layer) > 0 {
-		return i, fmt.Errorf("a socket with the protocol %s on top %w", bytes.TrimRight(layer, "\x00"), ErrUnsupported)
+		return i, fmt.Errorf("a socket with the upper-layer protocol %s (TCP_ULP) %w", bytes.TrimRight(layer, "\x00"), ErrUnsupported)
 	}
 	if s.State == Listen {
 		s.Backlog = int(i.sacked)
@@ -212,7 +212,7 @@ func readInfo(fd int) (info, error) {
 		return info{}, fmt.Errorf("reading TCP_INFO: %w", err)
 	}
 	if len(raw) < 32 {
-		return info{}, fmt.Errorf("TCP_INFO of %d bytes", len(raw))
+		return info{}, fmt.Errorf("truncated TCP_INFO of %d bytes", len(raw))
 	}
 	i := info{state: State(raw[0])}
 	i.negotiated = Negotiated{
@@ -279,7 +279,7 @@ func (s *Socket) readConnection(fd int) error {
 	}
 	w := &s.Window
 	if !decode(raw, &w.SendWL1, &w.SendWindow, &w.MaxWindow, &w.ReceiveWindow, &w.ReceiveWindowT) {
-		return fmt.Errorf("TCP_REPAIR_WINDOW of %d bytes", len(raw))
+		return fmt.Errorf("unexpected TCP_REPAIR_WINDOW size of %d bytes", len(raw))
 	}
 	if err := s.readReceiveQueue(fd); err != nil {
 		return fmt.Errorf("reading the receive queue: %w", err)
@@ -331,7 +331,7 @@ func (s *Socket) readSendQueue(fd int) error {
 		return err
 	}
 	if got != n-fin {
-		return fmt.Errorf("%d bytes of %d", got, n-fin)
+		return fmt.Errorf("read %d of %d bytes", got, n-fin)
 	}
 	s.Send.Seq = end - uint32(n)
 	if s.State == FinWait2 {
@@ -364,7 +364,7 @@ func peek(fd, queue, n int, q *Queue) (end uint32, got int, err error) {
 		return 0, 0, err
 	}
 	if n < 0 {
-		return 0, 0, fmt.Errorf("%d bytes", n)
+		return 0, 0, fmt.Errorf("invalid queue length of %d bytes", n)
 	}
 	if n == 0 {
 		return end, 0, nil

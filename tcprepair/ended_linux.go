@@ -113,7 +113,7 @@ func (s *Socket) endLate(fd int) error {
 	}
 	if i.state != Closed { // somebody did not come to the end of this
 		if err := disconnect(fd); err != nil {
-			return fmt.Errorf("starting over: %w", err)
+			return fmt.Errorf("disconnecting: %w", err)
 		}
 		return s.end(fd)
 	}
@@ -158,7 +158,7 @@ func (s *Socket) mute() (fd int, err error) {
 		return unix.Connect(fd, to)
 	}()
 	if err != nil {
-		return -1, errors.Join(fmt.Errorf("making a peer: %w", err), unix.Close(fd))
+		return -1, errors.Join(fmt.Errorf("creating a temporary peer: %w", err), unix.Close(fd))
 	}
 	return fd, nil
 }

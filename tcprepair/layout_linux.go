@@ -86,7 +86,7 @@ func NewLayout() (*Layout, error) {
 	l.imprint6 = kernel.Join(all)
 	l.imprint4 = kernel.Join(slices.DeleteFunc(all, func(f kernel.Field) bool { return f.Offset() >= at }))
 	if r.err != nil {
-		return nil, fmt.Errorf("looking at how sockets lie in memory: %w", r.err)
+		return nil, fmt.Errorf("determining the kernel's socket layout: %w", r.err)
 	}
 	return l, nil
 }

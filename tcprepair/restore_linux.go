@@ -29,7 +29,7 @@ func NewRestorer() (*Restorer, error) {
 		switch {
 		case errors.Is(err, unix.EAFNOSUPPORT): // and none of that kind can be made
 		case err != nil:
-			return nil, fmt.Errorf("looking at a new socket: %w", err)
+			return nil, fmt.Errorf("inspecting a new socket: %w", err)
 		case ipv6:
 			r.six = made
 		default:
@@ -78,7 +78,7 @@ func (r *Restorer) Restore(s *Socket, early bool) (fd int, err error) {
 		if s.Remote.IsValid() {
 			ends += " and " + s.Remote.String()
 		}
-		return -1, errors.Join(fmt.Errorf("restoring %v of %s: %w", s.State, ends, err), unix.Close(fd))
+		return -1, errors.Join(fmt.Errorf("restoring a %v socket (%s): %w", s.State, ends, err), unix.Close(fd))
 	}
 	return fd, nil
 }
@@ -410,7 +410,7 @@ func (s *Socket) hears() bool {
 // reach brings a connection from where it is established to where it was.
 func (s *Socket) reach(fd int) error {
 	if err := s.fillUrgent(fd); err != nil {
-		return fmt.Errorf("filling the receive queue from the urgent byte on: %w", err)
+		return fmt.Errorf("restoring urgent data to the receive queue: %w", err)
 	}
 	if s.State == Established { // it is there
 		return s.Window.set(fd)
@@ -534,7 +534,7 @@ func (s *Socket) reached(fd int) error {
 			return err
 		}
 		if time.Since(begun) > reachTakes {
-			return fmt.Errorf("it is in %v instead of %v", i.state, wanted)
+			return fmt.Errorf("the socket is in state %v, expected %v", i.state, wanted)
 		}
 	}
 }
@@ -605,7 +605,7 @@ func (s *Socket) goOn(fd int) error {
 			return fmt.Errorf("raising TCP_NOTSENT_LOWAT: %w", err)
 		}
 		if err := write(fd, unsent); err != nil {
-			return fmt.Errorf("sending what was not sent: %w", err)
+			return fmt.Errorf("sending unsent data: %w", err)
 		}
 	}
 	if s.FINUnsent {

@@ -201,7 +201,7 @@ type Negotiated struct {
 const maxQueue = 1 << 30
 
 // ErrInvalid says that a Socket cannot have come from Dump.
-var ErrInvalid = errors.New("not a socket's state")
+var ErrInvalid = errors.New("invalid socket state")
 
 // Validate checks a Socket from elsewhere before anything is made of it.
 func (s *Socket) Validate() error {
@@ -231,12 +231,12 @@ func (s *Socket) Validate() error {
 	case s.MPTCP && (ended || s.State.Connected()):
 		return fmt.Errorf("%w: MPTCP in %v", ErrInvalid, s.State)
 	case ended && (s.State != Closed || !s.Local.IsValid()):
-		return fmt.Errorf("%w: %v at %v after a connection", ErrInvalid, s.State, s.Local)
+		return fmt.Errorf("%w: a terminated connection in state %v at %v", ErrInvalid, s.State, s.Local)
 	case len(s.Receive.Data) > 0 && !ended && !s.State.Connected(),
 		(len(s.Send.Data) > 0 || s.FINUnsent) && !s.State.Connected():
 		return fmt.Errorf("%w: data in %v", ErrInvalid, s.State)
 	case s.Receive.Skipped != 0 || s.Send.Skipped != 0:
-		return fmt.Errorf("%w: queues without their beginning", ErrInvalid)
+		return fmt.Errorf("%w: the start of a queue is missing", ErrInvalid)
 	case uint64(s.Urgent) > uint64(len(s.Receive.Data)), s.Urgent == 0 && s.UrgentRead:
 		return fmt.Errorf("%w: urgent byte %d of %d", ErrInvalid, s.Urgent, len(s.Receive.Data))
 	case s.Unsent < 0 || s.Unsent > len(s.Send.Data):
@@ -246,15 +246,15 @@ func (s *Socket) Validate() error {
 	case len(s.Receive.Data) > maxQueue, len(s.Send.Data) > maxQueue:
 		return fmt.Errorf("%w: queues of %d and %d bytes", ErrInvalid, len(s.Receive.Data), len(s.Send.Data))
 	case s.FINUnsent && s.State != FinWait1 && s.State != LastAck:
-		return fmt.Errorf("%w: a FIN to be sent in %v", ErrInvalid, s.State)
+		return fmt.Errorf("%w: an unsent FIN in state %v", ErrInvalid, s.State)
 	case s.Unsent > 0 && s.State.Shut() && !s.FINUnsent:
-		return fmt.Errorf("%w: a FIN sent before %d bytes", ErrInvalid, s.Unsent)
+		return fmt.Errorf("%w: FIN sent ahead of %d unsent bytes", ErrInvalid, s.Unsent)
 	case s.State == FinWait2 && len(s.Send.Data) > 0:
 		return fmt.Errorf("%w: data in %v", ErrInvalid, s.State)
 	case s.Negotiated.SendScale > maxScale || s.Negotiated.ReceiveScale > maxScale:
 		return fmt.Errorf("%w: window scales %d and %d", ErrInvalid, s.Negotiated.SendScale, s.Negotiated.ReceiveScale)
 	case s.Negotiated.MSS == 0 || s.Negotiated.MSS > maxMSS:
-		return fmt.Errorf("%w: segments of %d bytes", ErrInvalid, s.Negotiated.MSS)
+		return fmt.Errorf("%w: MSS of %d bytes", ErrInvalid, s.Negotiated.MSS)
 	}
 	return nil
 }
@@ -280,7 +280,7 @@ func (s *Socket) validateAddresses() error {
 	case connected != s.Remote.IsValid():
 		return fmt.Errorf("%w: %v with the peer %v", ErrInvalid, s.State, s.Remote)
 	case connected && (s.Local.Port() == 0 || s.Remote.Port() == 0 || s.mapped() != s.Remote.Addr().Is4In6()):
-		return fmt.Errorf("%w: connection of %v and %v", ErrInvalid, s.Local, s.Remote)
+		return fmt.Errorf("%w: connection between %v and %v", ErrInvalid, s.Local, s.Remote)
 	}
 	return nil
 }

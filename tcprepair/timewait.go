@@ -40,7 +40,7 @@ type TimeWait struct {
 
 // ErrConnected says that the host has another connection of the same two ends: a time-wait is
 // over when it begins.
-var ErrConnected = errors.New("there is such a connection already")
+var ErrConnected = errors.New("the connection already exists")
 
 // Bounds of what the kernel lets be in these states (TCP_TIMEWAIT_LEN, include/net/tcp.h).
 const longestWait = time.Minute
@@ -48,7 +48,7 @@ const longestWait = time.Minute
 // Validate checks one from elsewhere.
 func (w *TimeWait) Validate() error {
 	if w.Left < 0 || w.Left > 24*time.Hour {
-		return fmt.Errorf("%w: %v left", ErrInvalid, w.Left)
+		return fmt.Errorf("%w: remaining time %v is out of range", ErrInvalid, w.Left)
 	}
 	return w.before().Validate()
 }

@@ -35,7 +35,7 @@ func (r *Restorer) RestoreTimeWait(w *TimeWait) (err error) {
 	}
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("restoring the end of the connection of %v and %v: %w", w.Local, w.Remote, err)
+			err = fmt.Errorf("restoring the TIME-WAIT socket between %v and %v: %w", w.Local, w.Remote, err)
 		}
 		err = errors.Join(err, unix.Close(fd))
 	}()
@@ -116,7 +116,7 @@ func (w *TimeWait) say(fd int, s *Socket, g segment, to State) error {
 			return err
 		}
 		if i.state == Closed || time.Now().After(deadline) {
-			return fmt.Errorf("it is in %v instead of %v", i.state, to)
+			return fmt.Errorf("the socket is in state %v, expected %v", i.state, to)
 		}
 	}
 }

@@ -43,7 +43,7 @@ func (s *Socket) readUrgent(fd, got int) error {
 	} else {
 		err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF, got)
 		if errors.Is(err, unix.EOPNOTSUPP) {
-			return fmt.Errorf("a connection with urgent data behind other data that was not read yet, before Linux 6.9, %w", ErrUnsupported)
+			return fmt.Errorf("a connection with urgent data behind unread data (supported from Linux 6.9) %w", ErrUnsupported)
 		}
 		if err != nil {
 			return fmt.Errorf("setting SO_PEEK_OFF: %w", err)
@@ -54,7 +54,7 @@ func (s *Socket) readUrgent(fd, got int) error {
 			return err
 		}
 		if n != len(rest) {
-			return fmt.Errorf("%d bytes of %d from the urgent one on", n, len(rest))
+			return fmt.Errorf("read %d of %d bytes after the urgent mark", n, len(rest))
 		}
 	}
 	s.Urgent = uint32(got) + 1
@@ -109,7 +109,7 @@ func (s *Socket) fillUrgent(fd int) error {
 			return err
 		}
 		if there, err := awaitUrgent(fd, time.Second); err != nil || !there { // it is there already, as a rule
-			return errors.Join(errors.New("the kernel has not taken an urgent byte"), err)
+			return errors.Join(errors.New("the kernel did not accept the urgent byte"), err)
 		}
 		if next, err = position(fd, receiveQueue); err != nil {
 			return err

@@ -174,7 +174,7 @@ func (h *Home) Join(group string, pid int, limits Limits) error {
 			err = enter(filepath.Join(h.legacy[controller], legacyPrefix+group), pid)
 		}
 		if err != nil {
-			return fmt.Errorf("preparing for %s: %w", name, err)
+			return fmt.Errorf("preparing a cgroup for %s: %w", name, err)
 		}
 	}
 	return nil

@@ -44,9 +44,9 @@ var (
 	// ErrDamaged says that a file is not what was written, or not all of it.
 	ErrDamaged = errors.New("the checkpoint is damaged")
 	// ErrForeign says that a file is no checkpoint at all.
-	ErrForeign = errors.New("this is no checkpoint")
+	ErrForeign = errors.New("not a checkpoint file")
 	// ErrUnverified says that it is not known to be as somebody who is trusted has written it.
-	ErrUnverified = errors.New("the checkpoint is not signed by the right agent of this cluster")
+	ErrUnverified = errors.New("the checkpoint is not signed by the expected agent of this cluster")
 )
 
 // A VersionError is a file of another version than this program reads.
@@ -57,14 +57,14 @@ type VersionError struct {
 }
 
 func (e *VersionError) Error() string {
-	what := fmt.Sprintf("the checkpoint is of version %d", e.Version)
+	what := fmt.Sprintf("the checkpoint has format version %d", e.Version)
 	if e.Flags != 0 {
 		what += fmt.Sprintf(" with flags %#x", e.Flags)
 	}
 	if e.Program != "" {
 		what += fmt.Sprintf(", written by migrate-agent %s", e.Program)
 	}
-	return fmt.Sprintf("%s, and this program reads version %d: restore it with a program of that version", what, Version)
+	return fmt.Sprintf("%s, but this program reads version %d: restore it with the release that wrote it", what, Version)
 }
 
 // Unwrap says that the file may be right all the same.
@@ -155,7 +155,7 @@ func (f *Writer) section(k kind, payload []byte) error {
 
 func (f *Writer) bareSection(k kind, payload []byte) error {
 	if len(payload) > int(maxBytes[k]) {
-		return fmt.Errorf("a section of kind %d with %d bytes: more than %d", k, len(payload), maxBytes[k])
+		return fmt.Errorf("a section of kind %d has %d bytes, more than the limit of %d", k, len(payload), maxBytes[k])
 	}
 	head := append(make([]byte, 0, headBytes), byte(k), 0, 0, 0)
 	head = binary.LittleEndian.AppendUint32(head, uint32(len(payload)))
@@ -199,7 +199,7 @@ func NewReader(r io.Reader) (*Reader, error) {
 	var first signedAbout
 	about, err := f.expect(kindAbout)
 	if err == nil && json.Unmarshal(about, &first) != nil {
-		err = f.damaged("it does not say what it is")
+		err = f.damaged("invalid metadata")
 	}
 	f.About, f.certificate = first.About, first.Certificate
 	if version != Version || flags&^flagSigned != 0 { // whatever else is different
@@ -228,7 +228,7 @@ func (f *Reader) Authenticate(verifier func(certificate []byte) (func(digest, si
 
 func (f *Reader) checkSignature() error {
 	if f.verify != nil && f.verify(f.digest, f.signature.Bytes()) != nil {
-		return fmt.Errorf("%w: somebody has changed it, before byte %d", ErrUnverified, f.at)
+		return fmt.Errorf("%w: it was modified before byte %d", ErrUnverified, f.at)
 	}
 	return nil
 }
@@ -243,7 +243,7 @@ func Verify(r io.Reader) (About, error) {
 		return f.About, err
 	}
 	if n, err := io.ReadFull(r, make([]byte, 1)); n > 0 {
-		return f.About, f.damaged("it goes on behind its end")
+		return f.About, f.damaged("unexpected data after the last section")
 	} else if !errors.Is(err, io.EOF) {
 		return f.About, err
 	}
@@ -251,7 +251,7 @@ func Verify(r io.Reader) (About, error) {
 }
 
 func (f *Reader) damaged(format string, args ...any) error {
-	return fmt.Errorf("%w: at byte %d %s", ErrDamaged, f.at, fmt.Sprintf(format, args...))
+	return fmt.Errorf("%w at byte %d: %s", ErrDamaged, f.at, fmt.Sprintf(format, args...))
 }
 
 func (f *Reader) preface() (version, flags uint16, err error) {
@@ -265,7 +265,7 @@ func (f *Reader) preface() (version, flags uint16, err error) {
 	case err != nil:
 		return 0, 0, f.cutOff(err)
 	case binary.LittleEndian.Uint32(p[12:]) != crc32.Checksum(p[:12], castagnoli):
-		return 0, 0, f.damaged("its beginning has another checksum")
+		return 0, 0, f.damaged("checksum mismatch in the file header")
 	}
 	f.took(p[:])
 	return binary.LittleEndian.Uint16(p[8:]), binary.LittleEndian.Uint16(p[10:]), nil
@@ -280,7 +280,7 @@ func (f *Reader) took(p []byte) {
 // cutOff is an error of reading where there should have been more.
 func (f *Reader) cutOff(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return f.damaged("it ends, and is not whole")
+		return f.damaged("the file is truncated")
 	}
 	return err
 }
@@ -313,10 +313,10 @@ func (f *Reader) bareSection(into *bytes.Buffer) (kind, []byte, error) {
 	}
 	k, size := kind(head[0]), binary.LittleEndian.Uint32(head[4:])
 	if binary.LittleEndian.Uint32(head[12:]) != crc32.Checksum(head[:12], castagnoli) {
-		return 0, nil, f.damaged("a section begins with another checksum")
+		return 0, nil, f.damaged("checksum mismatch in a section header")
 	}
 	if most, known := maxBytes[k]; !known || size > most || head[1]|head[2]|head[3] != 0 {
-		return 0, nil, f.damaged("there is a section of kind %d with %d bytes", k, size)
+		return 0, nil, f.damaged("invalid section of kind %d with %d bytes", k, size)
 	}
 	before := f.sum.Sum(nil)
 	f.took(head[:])
@@ -326,10 +326,10 @@ func (f *Reader) bareSection(into *bytes.Buffer) (kind, []byte, error) {
 	}
 	payload := into.Bytes()
 	if crc32.Checksum(payload, castagnoli) != binary.LittleEndian.Uint32(head[8:]) {
-		return 0, nil, f.damaged("a section of kind %d has another checksum", k)
+		return 0, nil, f.damaged("checksum mismatch in a section of kind %d", k)
 	}
 	if k == kindEnd && !bytes.Equal(before, payload) {
-		return 0, nil, f.damaged("it is not what was written: its digest is another one")
+		return 0, nil, f.damaged("file digest mismatch")
 	}
 	f.took(payload)
 	return k, payload, nil
@@ -338,7 +338,7 @@ func (f *Reader) bareSection(into *bytes.Buffer) (kind, []byte, error) {
 func (f *Reader) expect(wanted kind) ([]byte, error) {
 	k, payload, err := f.section()
 	if err == nil && k != wanted {
-		err = f.damaged("there was a section of kind %d in the place of one of kind %d", k, wanted)
+		err = f.damaged("unexpected section of kind %d, expected kind %d", k, wanted)
 	}
 	return bytes.Clone(payload), err
 }
@@ -355,7 +355,7 @@ func (f *Reader) Read(p []byte) (int, error) {
 		case kindEnd:
 			f.rest, f.err = nil, io.EOF
 		default:
-			f.rest, f.err = nil, f.damaged("there was a section of kind %d among the pages", k)
+			f.rest, f.err = nil, f.damaged("unexpected section of kind %d in the page data", k)
 		}
 	}
 	if len(f.rest) == 0 {

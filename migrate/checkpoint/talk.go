@@ -75,7 +75,7 @@ func NewTalk(rw io.ReadWriter) *Talk { return &Talk{rw: rw} }
 // Say sends a word and what belongs to it.
 func (t *Talk) Say(w Word, payload []byte) error {
 	if len(payload) > maxTalk {
-		return fmt.Errorf("a message of %d bytes is longer than %d", len(payload), maxTalk)
+		return fmt.Errorf("a message of %d bytes exceeds the limit of %d", len(payload), maxTalk)
 	}
 	message := binary.LittleEndian.AppendUint32([]byte{byte(w)}, uint32(len(payload)))
 	t.mu.Lock()
@@ -101,7 +101,7 @@ func (t *Talk) Hear() (Word, []byte, error) {
 	}
 	size := binary.LittleEndian.Uint32(head[1:])
 	if size > maxTalk {
-		return 0, nil, fmt.Errorf("a message of %d bytes is longer than %d", size, maxTalk)
+		return 0, nil, fmt.Errorf("a message of %d bytes exceeds the limit of %d", size, maxTalk)
 	}
 	payload := make([]byte, size)
 	_, err := io.ReadFull(t.rw, payload)
@@ -126,7 +126,7 @@ func (t *Talk) HearKept() error {
 func (t *Talk) expect(wanted Word) ([]byte, error) {
 	w, payload, err := t.Hear()
 	if err == nil && w != wanted {
-		err = fmt.Errorf("the other end says %d instead of %d", w, wanted)
+		err = fmt.Errorf("unexpected message type %d from the peer, expected %d", w, wanted)
 	}
 	return payload, err
 }

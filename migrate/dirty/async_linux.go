@@ -44,7 +44,7 @@ func NewAsync(uffd *os.File, pid int) (*Async, error) {
 	// target wait for a reader.
 	arg := uffdioAPIArg{api: uffdAPI, features: uffdFeatureWPFault | uffdFeatureWPUnpopulated | uffdFeatureWPAsync}
 	if err := openAPI(int(uffd.Fd()), &arg); err != nil {
-		return nil, fmt.Errorf("asking userfaultfd for asynchronous write protection: %w", err)
+		return nil, fmt.Errorf("enabling asynchronous userfaultfd write protection: %w", err)
 	}
 	a, err := NewUntracked(pid)
 	if err == nil {
@@ -448,7 +448,7 @@ func (a *Async) walk(r Range, arg scanArg, found func(*pageRegion)) error {
 			found(&vec[i])
 		}
 		if arg.walkEnd <= at {
-			return fmt.Errorf("scan stands still at %#x", at)
+			return fmt.Errorf("PAGEMAP_SCAN made no progress at %#x", at)
 		}
 		at = arg.walkEnd
 	}

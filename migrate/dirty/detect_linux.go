@@ -22,7 +22,7 @@ const (
 )
 
 // ErrNoTracker says that this kernel can tell in no way which pages change.
-var ErrNoTracker = fmt.Errorf("no dirty tracking: it needs PAGEMAP_SCAN with asynchronous userfaultfd write protection (Linux 6.7) or CONFIG_MEM_SOFT_DIRTY: %w", errors.ErrUnsupported)
+var ErrNoTracker = fmt.Errorf("dirty tracking is unavailable: it needs PAGEMAP_SCAN with asynchronous userfaultfd write protection (Linux 6.7) or CONFIG_MEM_SOFT_DIRTY: %w", errors.ErrUnsupported)
 
 // Detect tries the trackers on memory of its own and returns the better one
 // that works. The answer does not change while the kernel runs.
@@ -87,7 +87,7 @@ func tryAsync() error {
 	}
 	want := Range{Start: start + image.PageSize, End: start + 2*image.PageSize}
 	if c := changes[0]; len(c.Fresh) != 0 || len(c.Content) != 1 || c.Content[0] != want {
-		return fmt.Errorf("userfaultfd write protection: %+v instead of %+v", changes[0], want)
+		return fmt.Errorf("userfaultfd write protection reported %+v, expected %+v", changes[0], want)
 	}
 	return nil
 }
@@ -121,11 +121,11 @@ func trySoftDirty() error {
 		return err
 	}
 	if before, err := bits(); err != nil || before != 0 {
-		return errors.Join(err, fmt.Errorf("soft-dirty bits %b after clearing", before))
+		return errors.Join(err, fmt.Errorf("unexpected soft-dirty bits %b after clearing", before))
 	}
 	memory[image.PageSize] = 2
 	if after, err := bits(); err != nil || after != 1<<1 {
-		return errors.Join(err, fmt.Errorf("soft-dirty bits %b after a write", after))
+		return errors.Join(err, fmt.Errorf("unexpected soft-dirty bits %b after a write", after))
 	}
 	return nil
 }

@@ -85,7 +85,7 @@ func (s *SoftDirty) read(ctx context.Context, mappings []image.Mapping) ([]Chang
 		}
 		c, there, err := s.readMapping(&mappings[i], buf)
 		if err != nil {
-			return nil, nil, fmt.Errorf("reading the entries of %#x-%#x: %w", mappings[i].Start, mappings[i].End, err)
+			return nil, nil, fmt.Errorf("reading the pagemap entries of %#x-%#x: %w", mappings[i].Start, mappings[i].End, err)
 		}
 		all[i] = c
 		for _, r := range there {
@@ -175,7 +175,7 @@ func (s *SoftDirty) readMapping(m *image.Mapping, buf []byte) (Changes, []Range,
 		want := min(uint64(len(buf)), (m.End-at)/image.PageSize*entryBytes)
 		n, err := s.pagemap.ReadAt(buf[:want], int64(at/image.PageSize*entryBytes))
 		if n < entryBytes {
-			return c, nil, fmt.Errorf("reading pagemap: %d bytes of an entry: %w", n, err)
+			return c, nil, fmt.Errorf("reading pagemap: short read of %d bytes: %w", n, err)
 		}
 		for entries := buf[:n-n%entryBytes]; len(entries) > 0; entries = entries[entryBytes:] {
 			entry := binary.LittleEndian.Uint64(entries)

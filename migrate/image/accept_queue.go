@@ -33,15 +33,15 @@ func (q *AcceptQueues) Encode() ([]byte, error) { return encode(q) }
 func DecodeAcceptQueues(data []byte) (*AcceptQueues, error) {
 	var q AcceptQueues
 	if err := decode(data, &q); err != nil {
-		return nil, fmt.Errorf("decoding connections that wait: %w", err)
+		return nil, fmt.Errorf("decoding accept queues: %w", err)
 	}
 	for _, queue := range q.Queues {
 		for _, s := range queue.Connections {
 			if s == nil || !s.State.Connected() {
-				return nil, invalid("a connection that waits and is none")
+				return nil, invalid("an accept queue entry is not a connection")
 			}
 			if err := s.Validate(); err != nil {
-				return nil, fmt.Errorf("decoding connections that wait: %w", err)
+				return nil, fmt.Errorf("decoding accept queues: %w", err)
 			}
 		}
 	}

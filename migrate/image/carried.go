@@ -54,7 +54,7 @@ func validateSurroundings(s *Surroundings) error {
 			return err
 		}
 		if len(d.Attributes) > maxAttributes {
-			return invalid("directory %s with %d attributes", d.Path, len(d.Attributes))
+			return invalid("directory %s has too many extended attributes (%d)", d.Path, len(d.Attributes))
 		}
 	}
 	for i := range s.Links {
@@ -63,7 +63,7 @@ func validateSurroundings(s *Surroundings) error {
 			return err
 		}
 		if l.Mode > 0o777 || len(l.To) > maxPath || strings.ContainsRune(l.To, 0) {
-			return invalid("link %s to %q", l.Path, l.To)
+			return invalid("symbolic link %s to %q has an invalid mode or target", l.Path, l.To)
 		}
 	}
 	return nil
@@ -86,7 +86,7 @@ func DecodeNeeds(data []byte) (*Needs, error) {
 		err = n.validate()
 	}
 	if err != nil {
-		return nil, fmt.Errorf("decoding what files are needed: %w", err)
+		return nil, fmt.Errorf("decoding the list of required files: %w", err)
 	}
 	return &n, nil
 }
@@ -95,7 +95,7 @@ func (n *Needs) validate() error {
 	for i := range n.Files {
 		f := &n.Files[i]
 		if f.Identity == nil || f.Kind != FileRegular {
-			return invalid("%q among regular files", f.Kind)
+			return invalid("file of kind %q is not a regular file with an identity", f.Kind)
 		}
 		if err := validatePath(f.Path); err != nil {
 			return err
@@ -114,7 +114,7 @@ func (c *Carried) validate() error {
 		}
 	}
 	if len(c.Attributes) > maxAttributes {
-		return invalid("%d attributes", len(c.Attributes))
+		return invalid("too many extended attributes (%d)", len(c.Attributes))
 	}
 	return nil
 }

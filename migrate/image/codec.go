@@ -88,7 +88,7 @@ func decode(data []byte, v any) error {
 	}
 	err := decMode().Unmarshal(data, v)
 	if _, ok := errors.AsType[*cbor.UnknownFieldError](err); ok {
-		return fmt.Errorf("another release has written it (%w): %w", err, errors.ErrUnsupported)
+		return fmt.Errorf("it was written by another release (%w): %w", err, errors.ErrUnsupported)
 	}
 	return err
 }

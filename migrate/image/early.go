@@ -24,18 +24,18 @@ func (e *Early) Encode() ([]byte, error) { return encode(e) }
 func DecodeEarly(data []byte) (*Early, error) {
 	var e Early
 	if err := decode(data, &e); err != nil {
-		return nil, fmt.Errorf("decoding connections ahead of the freeze: %w", err)
+		return nil, fmt.Errorf("decoding pre-staged connections: %w", err)
 	}
 	for i := range e.Connections {
 		s := e.Connections[i].TCP
 		if s == nil {
-			return nil, invalid("a connection ahead of the freeze that is none")
+			return nil, invalid("a pre-staged connection is empty")
 		}
 		if err := s.Validate(); err != nil {
-			return nil, fmt.Errorf("decoding connections ahead of the freeze: %w", err)
+			return nil, fmt.Errorf("decoding pre-staged connections: %w", err)
 		}
 		if s.State != tcprepair.Established || s.Settled() == nil {
-			return nil, invalid("a connection ahead of the freeze that owes something")
+			return nil, invalid("a pre-staged connection is not established and idle")
 		}
 	}
 	return &e, nil

@@ -94,7 +94,7 @@ const (
 
 func (o *SystemV) validate() error {
 	if o.ID < 0 || o.ID > math.MaxInt32 {
-		return invalid("identifier %d", o.ID)
+		return invalid("ID %d is out of range", o.ID)
 	}
 	return nil
 }
@@ -110,7 +110,7 @@ func (m *Image) validateIPC() error {
 	}
 	for i := range m.Semaphores {
 		if err := m.Semaphores[i].validate(pids); err != nil {
-			return fmt.Errorf("semaphores %d: %w", i, err)
+			return fmt.Errorf("semaphore set %d: %w", i, err)
 		}
 	}
 	for i := range m.Queues {
@@ -119,7 +119,7 @@ func (m *Image) validateIPC() error {
 			return fmt.Errorf("message queue %d: %w", i, err)
 		}
 		if !pids[q.Sender] || !pids[q.Receiver] || slices.ContainsFunc(q.Messages, func(t QueuedMessage) bool { return t.Type < 1 || len(t.Text) > MaxQueuedMessage }) {
-			return invalid("message queue %d with messages of processes %d and %d", i, q.Sender, q.Receiver)
+			return invalid("message queue %d has an invalid message, sender (%d) or receiver (%d)", i, q.Sender, q.Receiver)
 		}
 	}
 	for i := range m.PosixQueues {
@@ -135,16 +135,16 @@ func (s *SemaphoreSet) validate(pids map[int]bool) error {
 		return err
 	}
 	if len(s.Semaphores) == 0 || len(s.Semaphores) > maxSemaphores {
-		return invalid("%d semaphores", len(s.Semaphores))
+		return invalid("semaphore count %d is out of range", len(s.Semaphores))
 	}
 	for _, one := range s.Semaphores {
 		if one.Value < 0 || one.Value > maxSemaphore || !pids[one.PID] {
-			return invalid("a semaphore with the value %d of process %d", one.Value, one.PID)
+			return invalid("a semaphore has an invalid value (%d) or process (%d)", one.Value, one.PID)
 		}
 	}
 	for _, u := range s.Undo {
 		if u.PID == 0 || !pids[u.PID] || u.Semaphore < 0 || u.Semaphore >= len(s.Semaphores) || u.Value < -maxSemaphore-1 || u.Value > maxSemaphore {
-			return invalid("%d to be added to semaphore %d of %d at the end of process %d", u.Value, u.Semaphore, len(s.Semaphores), u.PID)
+			return invalid("invalid undo entry %d for semaphore %d of %d in process %d", u.Value, u.Semaphore, len(s.Semaphores), u.PID)
 		}
 	}
 	return nil
@@ -152,18 +152,18 @@ func (s *SemaphoreSet) validate(pids map[int]bool) error {
 
 func (q *PosixQueue) validate(pids map[int]bool) error {
 	if q.Name == "" || len(q.Name) > maxName || q.Name == "." || q.Name == ".." || strings.ContainsAny(q.Name, "/\x00") {
-		return invalid("name %q", q.Name)
+		return invalid("invalid name %q", q.Name)
 	}
 	if q.Most < 1 || q.Most > maxPosixQueued || q.Bytes < 1 || q.Bytes > MaxQueuedMessage || len(q.Messages) > q.Most {
-		return invalid("%d messages of %d, of %d bytes", len(q.Messages), q.Most, q.Bytes)
+		return invalid("queue size out of range: %d of %d messages, %d bytes each", len(q.Messages), q.Most, q.Bytes)
 	}
 	for _, t := range q.Messages {
 		if t.Type < 0 || t.Type >= maxPriority || len(t.Text) > q.Bytes {
-			return invalid("a message of %d bytes with priority %d", len(t.Text), t.Type)
+			return invalid("message size %d or priority %d is out of range", len(t.Text), t.Type)
 		}
 	}
 	if n := q.Notifies; n != nil && (n.PID == 0 || !pids[n.PID] || n.Signal < 0 || n.Signal > maxSignal) {
-		return invalid("signal %d for process %d", n.Signal, n.PID)
+		return invalid("invalid notification: signal %d for process %d", n.Signal, n.PID)
 	}
 	return nil
 }

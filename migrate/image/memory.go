@@ -63,7 +63,7 @@ func Hole(size uint64, occupied []AddressRange) (uint64, error) {
 		at = r.End + HoleGap
 	}
 	if at+size > holeTo {
-		return 0, fmt.Errorf("no %d bytes of address space are free", size)
+		return 0, fmt.Errorf("no free address range of %d bytes", size)
 	}
 	return at, nil
 }

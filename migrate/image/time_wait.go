@@ -16,7 +16,7 @@ type TimeWaits struct {
 
 func (w *TimeWaits) validate() error {
 	if len(w.All) > MaxTimeWaits || w.Others < 0 {
-		return invalid("%d connections that have ended, and %d others", len(w.All), w.Others)
+		return invalid("TIME-WAIT socket count out of range: %d, and %d omitted", len(w.All), w.Others)
 	}
 	for i := range w.All {
 		if err := w.All[i].Validate(); err != nil {

@@ -47,10 +47,10 @@ func invalid(format string, args ...any) error {
 // Validate checks every range, order and reference.
 func (m *Image) Validate() error {
 	if m.Version != Version {
-		return fmt.Errorf("image has format version %d, this program knows %d: %w", m.Version, Version, errors.ErrUnsupported)
+		return fmt.Errorf("the image has format version %d, but this program supports version %d: %w", m.Version, Version, errors.ErrUnsupported)
 	}
 	if len(m.Processes) == 0 || len(m.Processes) > MaxProcesses {
-		return invalid("%d processes", len(m.Processes))
+		return invalid("process count %d is out of range", len(m.Processes))
 	}
 	spaces := make(map[uint32]bool)
 	if err := validateObjects(m.Objects, spaces); err != nil {
@@ -89,10 +89,10 @@ func (m *Image) Validate() error {
 		}
 	}
 	if relays > maxRelays {
-		return invalid("%d standard streams are to be relayed, and %d can be (--stdio detach has logs instead)", relays, maxRelays)
+		return invalid("%d standard streams need a relay, more than the limit of %d; use --stdio detach to write output to log files instead", relays, maxRelays)
 	}
 	if err := m.Life.validate(); err != nil || m.Life != nil && !m.Life.Input {
-		return errors.Join(invalid("the life of the first process"), err)
+		return errors.Join(invalid("invalid relay to the proxy process"), err)
 	}
 	for i := range m.Terminals {
 		if err := m.Terminals[i].validate(); err != nil {
@@ -106,14 +106,14 @@ func (m *Image) Validate() error {
 		return err
 	}
 	if m.Waiting < 0 {
-		return invalid("%d connections that wait", m.Waiting)
+		return invalid("negative accept queue length %d", m.Waiting)
 	}
 	if err := m.TimeWaits.validate(); err != nil {
 		return err
 	}
 	for _, s := range m.Orphans {
 		if s == nil || !s.State.Shut() {
-			return invalid("a closed connection that is none")
+			return invalid("a closed connection is empty or not shut down")
 		}
 		if err := s.Validate(); err != nil {
 			return fmt.Errorf("a closed connection: %w", err)
@@ -121,7 +121,7 @@ func (m *Image) Validate() error {
 	}
 	for _, p := range m.Addresses {
 		if !p.IsValid() {
-			return invalid("a service address that is none")
+			return invalid("invalid service address")
 		}
 	}
 	ids, outside := make(map[int]bool), make(map[int]bool)
@@ -147,19 +147,19 @@ func (r *Relay) validate() error {
 		return invalid("stream %.40q has names that are too long", r.ID)
 	}
 	if len(r.ID) > maxRelayID || strings.Trim(r.ID, letters) != "" || len(r.Unsent) > MaxUnsent || r.Input && len(r.Unsent) > 0 {
-		return invalid("stream %.40q is relayed with %d bytes under way", r.ID, len(r.Unsent))
+		return invalid("stream %.40q has an invalid ID or amount of unsent data (%d bytes)", r.ID, len(r.Unsent))
 	}
 	return nil
 }
 
 func (t *Terminal) validate() error {
 	if t.Number < 0 || t.Number > maxTerminals || len(t.Settings.Characters) != controlCharacters {
-		return invalid("number %d, %d control characters", t.Number, len(t.Settings.Characters))
+		return invalid("invalid terminal number (%d) or control character count (%d)", t.Number, len(t.Settings.Characters))
 	}
 	for _, q := range []*TerminalQueue{&t.Input, &t.Output} {
 		if len(q.Taken) > MaxTerminal || len(q.Behind) > MaxTerminal || !slices.IsSorted(q.Ends) ||
 			len(q.Ends) > 0 && (q.Ends[0] < 0 || q.Ends[len(q.Ends)-1] >= len(q.Taken)) {
-			return invalid("a queue of %d and %d bytes, with %d ends", len(q.Taken), len(q.Behind), len(q.Ends))
+			return invalid("invalid terminal buffer: %d and %d bytes, %d line ends", len(q.Taken), len(q.Behind), len(q.Ends))
 		}
 	}
 	return nil
@@ -168,7 +168,7 @@ func (t *Terminal) validate() error {
 // Validate checks every range, order and reference of a layout.
 func (l *Layout) Validate() error {
 	if l.Round < 0 || len(l.Processes) > MaxProcesses {
-		return invalid("round %d of %d processes", l.Round, len(l.Processes))
+		return invalid("round %d or process count %d is out of range", l.Round, len(l.Processes))
 	}
 	spaces := make(map[uint32]bool)
 	if err := validateObjects(l.Objects, spaces); err != nil {
@@ -191,7 +191,7 @@ func (l *Layout) Validate() error {
 			return fmt.Errorf("process %d: %w", p.PID, err)
 		}
 		if p.Space == 0 && (p.Forked || len(p.Mappings) > 0) {
-			return invalid("process %d has memory without a space", p.PID)
+			return invalid("process %d has mappings but no memory space", p.PID)
 		}
 		if p.Space != 0 {
 			if err := claimSpace(spaces, p.Space); err != nil {
@@ -222,13 +222,13 @@ func validateObjects(objects []Object, spaces map[uint32]bool) error {
 			return invalid("object %d is of unknown kind %q", i, o.Kind)
 		}
 		if o.ID < 0 || o.ID > math.MaxInt32 {
-			return invalid("object %d has the identifier %d", i, o.ID)
+			return invalid("object %d has the invalid ID %d", i, o.ID)
 		}
 		if o.Bytes > 1<<62 || o.Held > 1<<62 || !isPageSize(o.HugePage) {
-			return invalid("object %d has %d bytes and holds %d", i, o.Bytes, o.Held)
+			return invalid("object %d has an invalid size (%d bytes, %d allocated) or page size", i, o.Bytes, o.Held)
 		}
 		if len(o.Name) > maxPath || strings.ContainsRune(o.Name, 0) {
-			return invalid("object %d has an unusable name", i)
+			return invalid("object %d has an invalid name", i)
 		}
 		if o.Kind == ObjectDeletedFile || o.Kind == ObjectCarried {
 			if err := validatePath(o.Name); err != nil {
@@ -250,14 +250,14 @@ func validateObjects(objects []Object, spaces map[uint32]bool) error {
 // validate wants no other flag of clone(2), and somebody to share with.
 func (s Shares) validate(hasParent bool, space uint32) error {
 	if s&^(SharesMemory|SharesDirectories|SharesFiles|SharesHandlers) != 0 || s != 0 && !hasParent || s.Memory() && space != 0 {
-		return invalid("it shares %#x with its parent", s)
+		return invalid("invalid clone flags %#x", s)
 	}
 	return nil
 }
 
 func claimSpace(spaces map[uint32]bool, space uint32) error {
 	if space == 0 || spaces[space] {
-		return invalid("space %d is used twice or zero", space)
+		return invalid("memory space %d is zero or used twice", space)
 	}
 	spaces[space] = true
 	return nil
@@ -270,7 +270,7 @@ func claimParent(outside, ids map[int]bool, pid, ppid int) error {
 		outside[ppid] = true
 	}
 	if outside[pid] {
-		return invalid("process %d comes after its child", pid)
+		return invalid("process %d is listed after its child", pid)
 	}
 	return nil
 }
@@ -279,11 +279,11 @@ func claimParent(outside, ids map[int]bool, pid, ppid int) error {
 // are in range and used once.
 func claimIDs(ids map[int]bool, pid int, tids []int) error {
 	if len(tids) == 0 || tids[0] != pid {
-		return invalid("process %d: its first thread is not its leader", pid)
+		return invalid("process %d: the first thread listed is not the main thread", pid)
 	}
 	for _, tid := range tids {
 		if tid <= 1 || tid >= maxID || ids[tid] {
-			return invalid("id %d is used twice or out of range", tid)
+			return invalid("thread ID %d is used twice or out of range", tid)
 		}
 		ids[tid] = true
 	}
@@ -293,14 +293,14 @@ func claimIDs(ids map[int]bool, pid int, tids []int) error {
 // validatePath accepts absolute, clean paths.
 func validatePath(p string) error {
 	if len(p) == 0 || len(p) > maxPath || strings.ContainsRune(p, 0) || !path.IsAbs(p) || path.Clean(p) != p {
-		return invalid("path %q", p)
+		return invalid("path %q is not a clean absolute path", p)
 	}
 	return nil
 }
 
 func validateRange(r AddressRange) error {
 	if r.Start >= r.End || r.End > maxAddress || r.Start%PageSize != 0 || r.End%PageSize != 0 {
-		return invalid("address range %#x-%#x", r.Start, r.End)
+		return invalid("address range %#x-%#x is empty, unaligned or out of bounds", r.Start, r.End)
 	}
 	return nil
 }
@@ -313,15 +313,15 @@ func validateMappings(mappings []Mapping, files, objects int) error {
 			return err
 		}
 		if m.Start < end {
-			return invalid("mapping at %#x overlaps the one before", m.Start)
+			return invalid("mapping at %#x overlaps the previous mapping", m.Start)
 		}
 		end = m.End
 		if m.Prot&^7 != 0 || m.Flags >= flagsEnd || !isPageSize(m.HugePage) || m.Offset%PageSize != 0 || m.Offset > 1<<62 || m.Key < 0 || m.Key >= protectionKeys || m.Policy.Home < 0 || m.Policy.Home > 64 || len(m.Name) > maxPath || strings.ContainsRune(m.Name, 0) {
-			return invalid("mapping at %#x has impossible properties", m.Start)
+			return invalid("mapping at %#x has invalid attributes", m.Start)
 		}
 		for j, f := range m.Fresh {
 			if err := validateRange(f); err != nil || j > 0 && f.Start < m.Fresh[j-1].End || f.Start < m.Start || f.End > m.End {
-				return invalid("mapping at %#x has a fresh range %#x-%#x", m.Start, f.Start, f.End)
+				return invalid("mapping at %#x has an invalid newly mapped range %#x-%#x", m.Start, f.Start, f.End)
 			}
 		}
 		ok := false
@@ -336,7 +336,7 @@ func validateMappings(mappings []Mapping, files, objects int) error {
 			ok = strings.HasPrefix(m.Name, "[")
 		}
 		if !ok {
-			return invalid("mapping at %#x has backing %q that does not fit", m.Start, m.Backing)
+			return invalid("mapping at %#x is inconsistent with its backing %q", m.Start, m.Backing)
 		}
 	}
 	return nil
@@ -398,7 +398,7 @@ func (m *Image) validateFile(f *File) error {
 	ok = ok && only(FileTCP, f.TCP != nil) && only(FileUDP, f.UDP != nil) && only(FileInotify, f.Inotify != nil) && only(FileFanotify, f.Fanotify != nil)
 	ok = ok && (f.Owner == nil || f.Owner.ID >= 0 && f.Owner.ID < maxID)
 	if !ok || f.Position < 0 || f.Flags&creating != 0 || f.Removed != nil && f.Flags&unnamed != 0 {
-		return invalid("%q with parts missing or out of range", f.Kind)
+		return invalid("file of kind %q has missing or out-of-range fields", f.Kind)
 	}
 	if f.Inotify != nil {
 		if err := f.Inotify.Validate(); err != nil {
@@ -411,7 +411,7 @@ func (m *Image) validateFile(f *File) error {
 func validateLocks(locks []Lock, files int, posix bool) error {
 	for _, l := range locks {
 		if (l.Kind == LockPOSIX) != posix || l.Start < 0 || l.Len < 0 || posix && (l.File < 0 || l.File >= files) {
-			return invalid("lock of kind %q at %d for %d bytes", l.Kind, l.Start, l.Len)
+			return invalid("invalid %q lock at offset %d for %d bytes", l.Kind, l.Start, l.Len)
 		}
 	}
 	return nil
@@ -419,7 +419,7 @@ func validateLocks(locks []Lock, files int, posix bool) error {
 
 func (p *Process) validate(m *Image, spaces map[uint32]bool, ids map[int]bool) error {
 	if len(p.Threads) == 0 {
-		return invalid("no thread")
+		return invalid("the process has no threads")
 	}
 	tids := p.ThreadIDs()
 	if err := claimIDs(ids, p.PID, tids); err != nil {
@@ -442,7 +442,7 @@ func (p *Process) validate(m *Image, spaces map[uint32]bool, ids map[int]bool) e
 	last := -1
 	for _, d := range p.Descriptors {
 		if d.FD <= last || d.FD >= maxFD || d.File < 0 || d.File >= len(m.Files) {
-			return invalid("descriptor %d of file %d", d.FD, d.File)
+			return invalid("descriptor %d (file %d) is out of order or out of range", d.FD, d.File)
 		}
 		last = d.FD
 	}
@@ -454,12 +454,12 @@ func (p *Process) validate(m *Image, spaces map[uint32]bool, ids map[int]bool) e
 			return err
 		}
 		if !endsProcess(e.Status) {
-			return invalid("process %d has ended with status %#x", e.PID, e.Status)
+			return invalid("zombie process %d has the invalid exit status %#x", e.PID, e.Status)
 		}
 	}
 	for _, a := range p.Actions {
 		if a.Signal < 1 || a.Signal > maxSignal {
-			return invalid("action of signal %d", a.Signal)
+			return invalid("action for invalid signal %d", a.Signal)
 		}
 	}
 	if err := validateSignals(p.Pending); err != nil {
@@ -467,16 +467,16 @@ func (p *Process) validate(m *Image, spaces map[uint32]bool, ids map[int]bool) e
 	}
 	for _, t := range p.IntervalTimers {
 		if t.Which < 0 || t.Which > 2 || t.Value < 0 || t.Interval < 0 {
-			return invalid("interval timer %d", t.Which)
+			return invalid("invalid interval timer %d", t.Which)
 		}
 	}
 	for _, t := range p.Timers {
 		if t.ID < 0 || t.Value < 0 || t.Interval < 0 {
-			return invalid("timer %d", t.ID)
+			return invalid("invalid timer %d", t.ID)
 		}
 	}
 	if len(p.Limits) > 64 || len(p.Switches) > 64 {
-		return invalid("%d limits, %d switches", len(p.Limits), len(p.Switches))
+		return invalid("too many resource limits (%d) or prctl settings (%d)", len(p.Limits), len(p.Switches))
 	}
 	for i := range p.Threads {
 		if err := p.Threads[i].validate(); err != nil {
@@ -502,7 +502,7 @@ func (mem *Memory) validate(m *Image) error {
 		return err
 	}
 	if mem.Exe < None || mem.Exe >= len(m.Files) {
-		return invalid("executable is file %d", mem.Exe)
+		return invalid("the executable's file index %d is out of range", mem.Exe)
 	}
 	for _, g := range mem.Guards {
 		if err := validateRange(g); err != nil {
@@ -511,32 +511,32 @@ func (mem *Memory) validate(m *Image) error {
 	}
 	for _, a := range mem.AIO {
 		if validateRange(a.Ring) != nil || a.Requests <= 0 || a.Requests > math.MaxInt32 || len(a.Events)%AIOEventBytes != 0 || uint64(len(a.Events)) >= a.Ring.Bytes() {
-			return invalid("AIO context at %#x for %d requests, with %d bytes of events", a.Ring.Start, a.Requests, len(a.Events))
+			return invalid("invalid AIO context at %#x for %d requests, with %d bytes of events", a.Ring.Start, a.Requests, len(a.Events))
 		}
 	}
 	if len(mem.Auxv) > 16*64 {
-		return invalid("auxiliary vector of %d bytes", len(mem.Auxv))
+		return invalid("auxiliary vector of %d bytes is too large", len(mem.Auxv))
 	}
 	if len(mem.Segments) > maxSegments {
-		return invalid("%d entries of the local descriptor table", len(mem.Segments))
+		return invalid("too many local descriptor table entries (%d)", len(mem.Segments))
 	}
 	return nil
 }
 
 func (t *Thread) validate() error {
 	if len(t.Name) > 15 || len(t.XState) > maxXState || len(t.Affinity) > 1024 {
-		return invalid("name of %d bytes, vector state of %d, affinity of %d", len(t.Name), len(t.XState), len(t.Affinity))
+		return invalid("thread name (%d bytes), XSAVE state (%d) or affinity mask (%d) is too large", len(t.Name), len(t.XState), len(t.Affinity))
 	}
 	if t.Policy.Home != 0 { // only mappings have one (set_mempolicy_home_node(2))
-		return invalid("home node %d", t.Policy.Home)
+		return invalid("a thread's memory policy cannot have a home node (%d)", t.Policy.Home)
 	}
 	if len(t.Credentials.Groups) > 65536 {
-		return invalid("%d groups", len(t.Credentials.Groups))
+		return invalid("too many groups (%d)", len(t.Credentials.Groups))
 	}
 	for _, f := range t.Filters {
 		// BPF_MAXINSNS instructions of eight bytes (include/uapi/linux/bpf_common.h).
 		if len(f.Program) == 0 || len(f.Program)%8 != 0 || len(f.Program) > 4096*8 {
-			return invalid("seccomp filter of %d bytes", len(f.Program))
+			return invalid("invalid seccomp filter size of %d bytes", len(f.Program))
 		}
 	}
 	return validateSignals(t.Pending)
@@ -545,7 +545,7 @@ func (t *Thread) validate() error {
 func validateSignals(infos [][]byte) error {
 	for _, info := range infos {
 		if len(info) != sigInfoSize {
-			return invalid("signal of %d bytes", len(info))
+			return invalid("invalid siginfo size of %d bytes", len(info))
 		}
 	}
 	return nil

@@ -16,32 +16,32 @@ const (
 func (m *Image) validateSockets() error {
 	for i, s := range m.Sockets {
 		if s.Type != sockStream && s.Type != sockDatagram && s.Type != sockPackets {
-			return invalid("socket %d is of type %d", i, s.Type)
+			return invalid("socket %d has the unknown type %d", i, s.Type)
 		}
 		if s.Peer < None || s.Peer >= len(m.Sockets) || s.Peer != None && (m.Sockets[s.Peer].Listens || m.Sockets[s.Peer].Client != nil) {
-			return invalid("socket %d has peer %d of %d, or one without a connection", i, s.Peer, len(m.Sockets))
+			return invalid("socket %d: peer %d of %d is out of range or not connected", i, s.Peer, len(m.Sockets))
 		}
 		// Both are made at once, and what is known of one is taken for the other.
 		if s.Peer != None && (s.Peer == i || m.Sockets[s.Peer].Peer != i || m.Sockets[s.Peer].Type != s.Type) {
-			return invalid("socket %d has peer %d, which has another peer or type", i, s.Peer)
+			return invalid("socket %d has peer %d, which has a different peer or type", i, s.Peer)
 		}
 		if s.To < None || s.To >= len(m.Sockets) || s.Backlog < 0 || s.Listens && (s.Ended || s.Peer != None) {
-			return invalid("socket %d sends to %d of %d, or listens with a connection", i, s.To, len(m.Sockets))
+			return invalid("socket %d has an invalid destination (%d of %d) or listening state", i, s.To, len(m.Sockets))
 		}
 		if len(s.Name) > maxSocketName || len(s.ToName) > maxSocketName {
-			return invalid("socket %d has a name of %d bytes, and sends to one of %d", i, len(s.Name), len(s.ToName))
+			return invalid("socket %d: its name (%d bytes) or destination name (%d bytes) is too long", i, len(s.Name), len(s.ToName))
 		}
 		for _, q := range s.Queue {
 			if len(q.Passed) > maxPassed || slices.ContainsFunc(q.Passed, func(f Index) bool { return f < 0 || f >= len(m.Files) }) {
-				return invalid("socket %d has a message with %d descriptors of %d files", i, len(q.Passed), len(m.Files))
+				return invalid("socket %d has a message with invalid in-flight descriptors (%d descriptors, %d files)", i, len(q.Passed), len(m.Files))
 			}
 		}
 		if len(s.Clients) > 0 && (!s.Listens || slices.ContainsFunc(s.Clients, func(c Index) bool { return !m.canWait(c, s.Type) })) {
-			return invalid("socket %d has clients that wait for nobody", i)
+			return invalid("socket %d has an invalid accept queue", i)
 		}
 		connected := s.Ended || s.Peer != None
 		if s.Accepted && (!connected || len(s.Name) == 0 || s.Name[0] != 0 || s.Peer != None && m.Sockets[s.Peer].Accepted) {
-			return invalid("socket %d was accepted without a connection or a name, or as its peer was", i)
+			return invalid("socket %d is marked as accepted, which is inconsistent with its name or peer", i)
 		}
 		if s.File != nil {
 			if err := validatePath(s.File.Path); err != nil {
@@ -71,7 +71,7 @@ func (m *Image) validateClients() error {
 	}
 	for i, n := range waits {
 		if m.Sockets[i].Client != nil && n != 1 {
-			return invalid("socket %d waits in %d listeners", i, n)
+			return invalid("socket %d is in %d accept queues, expected 1", i, n)
 		}
 	}
 	return nil

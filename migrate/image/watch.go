@@ -37,15 +37,15 @@ const (
 func (in *Inotify) Validate() error {
 	for _, w := range in.Watches {
 		if err := validatePath(w.Path); err != nil || w.Number <= 0 {
-			return invalid("inotify watch %d on %q", w.Number, w.Path)
+			return invalid("invalid inotify watch %d on %q", w.Number, w.Path)
 		}
 	}
 	if len(in.Events) > MaxInotifyEvents {
-		return invalid("%d inotify events", len(in.Events))
+		return invalid("too many inotify events (%d)", len(in.Events))
 	}
 	for _, e := range in.Events {
 		if e.Watch <= 0 || e.Mask&^InotifyBits != 0 || e.Name == "." || e.Name == ".." || strings.ContainsAny(e.Name, "/\x00") {
-			return invalid("inotify event %#x of watch %d, %q", e.Mask, e.Watch, e.Name)
+			return invalid("invalid inotify event %#x for watch %d, name %q", e.Mask, e.Watch, e.Name)
 		}
 	}
 	return nil

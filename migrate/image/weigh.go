@@ -38,7 +38,7 @@ func Weigh(data []byte, v any) error {
 			parts++
 		}
 		if parts > most {
-			return fmt.Errorf("it has more than %d parts", most)
+			return fmt.Errorf("the encoding has more than %d items", most)
 		}
 	}
 	return nil

@@ -94,24 +94,24 @@ func (w *writtenImage) image(early *Early) (*Image, error) {
 	for i := range m.Files {
 		s := m.Files[i].TCP
 		if m.Files[i].Early != 0 {
-			return nil, invalid("a connection that came early among the others")
+			return nil, invalid("a pre-staged connection is listed among the ordinary files")
 		}
 		if s == nil {
 			continue
 		}
 		if len(used) == 0 {
-			return nil, invalid("a TCP socket without a word about its options")
+			return nil, invalid("a TCP socket has no option list")
 		}
 		options, ok := known[string(used[0])]
 		if !ok {
 			if room -= len(used[0]); room < 0 {
-				return nil, invalid("more than %d options of sockets", maxOptions)
+				return nil, invalid("more than %d socket options", maxOptions)
 			}
 		}
 		for rest := used[0]; !ok && len(rest) > 0; {
 			place, n := binary.Uvarint(rest)
 			if n <= 0 || place >= uint64(len(w.Options)) {
-				return nil, invalid("options of file %d that are not there", i)
+				return nil, invalid("file %d refers to socket options that do not exist", i)
 			}
 			options, rest = append(options, w.Options[place]), rest[n:]
 		}
@@ -119,7 +119,7 @@ func (w *writtenImage) image(early *Early) (*Image, error) {
 		s.Options, used = options, used[1:]
 	}
 	if len(used) > 0 {
-		return nil, invalid("options of %d sockets that are not there", len(used))
+		return nil, invalid("options are listed for %d sockets that do not exist", len(used))
 	}
 	return m, w.fillIn(early)
 }
@@ -129,7 +129,7 @@ func (w *writtenImage) fillIn(early *Early) error {
 		return nil
 	}
 	if early == nil {
-		return invalid("a connection that did not come early")
+		return invalid("reference to a connection that was not pre-staged")
 	}
 	others, all := w.Files, make([]File, 0, len(w.Files)+min(len(w.Same)/2, len(early.Connections)))
 	taken := make([]bool, len(early.Connections))
@@ -137,10 +137,10 @@ func (w *writtenImage) fillIn(early *Early) error {
 		between, n := binary.Uvarint(rest)
 		number, k := binary.Uvarint(rest[max(n, 0):])
 		if n <= 0 || k <= 0 || between > uint64(len(others)) || number == 0 || number > uint64(len(early.Connections)) {
-			return invalid("a connection that did not come early")
+			return invalid("reference to a connection that was not pre-staged")
 		}
 		if taken[number-1] {
-			return invalid("connection %d of those that came early is two files", number)
+			return invalid("pre-staged connection %d is used by two files", number)
 		}
 		taken[number-1], rest = true, rest[n+k:]
 		c := &early.Connections[number-1]

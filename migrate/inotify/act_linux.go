@@ -29,7 +29,7 @@ const (
 func actOut(fd int, events []image.InotifyEvent) error {
 	mount, err := newFileSystem()
 	if err != nil {
-		return fmt.Errorf("making a file system: %w", err)
+		return fmt.Errorf("creating a temporary file system: %w", err)
 	}
 	defer unix.Close(mount)
 	s := stage{fd: fd, top: pathOf(mount), files: make(map[int]bool)}
@@ -45,13 +45,13 @@ func actOut(fd int, events []image.InotifyEvent) error {
 	for len(events) > 0 {
 		e, n := events[0], 1
 		if e.Cookie != 0 && renames[e.Cookie] {
-			return errors.New("another event lies between the two of a rename")
+			return errors.New("the two events of a rename are not adjacent")
 		}
 		if renames[e.Cookie] = true; e.Cookie != 0 && len(events) > 1 && events[1].Cookie == e.Cookie {
 			n = 2
 		}
 		if err := s.act(events[:n]); err != nil {
-			return fmt.Errorf("acting out event %#x of %q: %w", e.Mask, e.Name, err)
+			return fmt.Errorf("replaying event %#x for %q: %w", e.Mask, e.Name, err)
 		}
 		events = events[n:]
 	}

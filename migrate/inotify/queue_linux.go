@@ -23,7 +23,7 @@ func Capacity() (int, error) {
 	}
 	most, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	if err == nil && most > maxCapacity {
-		err = fmt.Errorf("fs.inotify.max_queued_events is %d, more than %d", most, maxCapacity)
+		err = fmt.Errorf("fs.inotify.max_queued_events is %d, more than the supported %d", most, maxCapacity)
 	}
 	return most, err
 }
@@ -32,7 +32,7 @@ func Capacity() (int, error) {
 func Unread(fd int) (int, error) {
 	n, err := unix.IoctlGetInt(fd, unix.TIOCINQ)
 	if err != nil {
-		return 0, fmt.Errorf("asking for unread events: %w", err)
+		return 0, fmt.Errorf("reading the size of the event queue: %w", err)
 	}
 	return n, nil
 }
@@ -41,7 +41,7 @@ func Unread(fd int) (int, error) {
 func CountFrom(fd, number int) error {
 	const setNextWD = 0x40044900 // INOTIFY_IOC_SETNEXTWD (include/uapi/linux/inotify.h)
 	if err := unix.IoctlSetInt(fd, setNextWD, number); err != nil {
-		return fmt.Errorf("asking for number %d: %w", number, err)
+		return fmt.Errorf("setting the next watch descriptor to %d: %w", number, err)
 	}
 	return nil
 }
@@ -53,7 +53,7 @@ func Watch(fd int, w image.InotifyWatch) error {
 	}
 	got, err := unix.InotifyAddWatch(fd, w.Path, w.Mask|unix.IN_DONT_FOLLOW)
 	if err == nil && got != w.Number {
-		err = fmt.Errorf("number %d instead of %d", got, w.Number)
+		err = fmt.Errorf("got watch descriptor %d, expected %d", got, w.Number)
 	}
 	return err
 }
@@ -75,7 +75,7 @@ func Refill(fd int, events []image.InotifyEvent) error {
 		return err
 	}
 	if len(events) >= junk {
-		return fmt.Errorf("%d events are more than fs.inotify.max_queued_events allows", len(events))
+		return fmt.Errorf("%d events exceed fs.inotify.max_queued_events", len(events))
 	}
 	if err := discard(fd, len(events)+1); err != nil {
 		return err
@@ -135,7 +135,7 @@ func mustHave(fd int, events []image.InotifyEvent) error {
 	}
 	has, err := Unread(fd)
 	if err == nil && has != wanted {
-		err = fmt.Errorf("%d bytes of events instead of %d", has, wanted)
+		err = fmt.Errorf("%d bytes of events are queued, expected %d", has, wanted)
 	}
 	return err
 }

@@ -56,10 +56,10 @@ type OpenFile struct {
 func NewDescriptorReader() (*DescriptorReader, error) {
 	r := &DescriptorReader{}
 	if err := r.load(); err != nil {
-		return &DescriptorReader{}, errors.Join(fmt.Errorf("loading the iterator over descriptors: %w", err), r.Close())
+		return &DescriptorReader{}, errors.Join(fmt.Errorf("loading the BPF descriptor iterator: %w", err), r.Close())
 	}
 	if err := r.Each(Process{PID: os.Getpid()}, func(*Descriptor) error { return nil }); err != nil {
-		return &DescriptorReader{}, errors.Join(fmt.Errorf("trying the iterator over descriptors: %w", err), r.Close())
+		return &DescriptorReader{}, errors.Join(fmt.Errorf("testing the BPF descriptor iterator: %w", err), r.Close())
 	}
 	return r, nil
 }
@@ -89,7 +89,7 @@ func (r *DescriptorReader) Each(p Process, visit func(*Descriptor) error) error 
 	defer r.mu.Unlock()
 	iterator, err := openTaskIterator(r.program.FD(), p.PID)
 	if err != nil {
-		return fmt.Errorf("iterating over the descriptors of %d: %w", p.PID, err)
+		return fmt.Errorf("iterating over the descriptors of process %d: %w", p.PID, err)
 	}
 	defer iterator.Close()
 	if r.buffer == nil {
@@ -101,7 +101,7 @@ func (r *DescriptorReader) Each(p Process, visit func(*Descriptor) error) error 
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("iterating over the descriptors of %d: %w", p.PID, err)
+			return fmt.Errorf("iterating over the descriptors of process %d: %w", p.PID, err)
 		}
 		data := r.buffer[:kept+n]
 		for {

@@ -116,7 +116,7 @@ func parseLock(value string) (Lock, error) {
 		return Lock{Waiting: true}, nil
 	}
 	if len(words) != 8 {
-		return Lock{}, fmt.Errorf("%d words", len(words))
+		return Lock{}, fmt.Errorf("unexpected field count %d", len(words))
 	}
 	l := Lock{Kind: words[1], Write: words[3] == "WRITE" || words[3] == "RW", Breaking: words[2] == "BREAKING"}
 	var err error

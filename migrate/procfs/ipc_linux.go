@@ -214,7 +214,7 @@ func (r *IPCReader) list(head uint64, link kernel.Field, size structBytes, f fun
 			next, err = r.follow(next, kernel.Field{})
 		}
 	}
-	return errors.New("a list without an end")
+	return errors.New("unterminated list in kernel memory")
 }
 
 // object finds the part that System V objects have in common (struct kern_ipc_perm), with which they begin. The kernel has
@@ -235,7 +235,7 @@ func (r *IPCReader) object(kind, id int) (uint64, error) {
 		perm, err = r.copy(entry, r.perm)
 	}
 	if err != nil || int(r.permID.Number(perm)) != id {
-		return 0, errors.Join(fmt.Errorf("the kernel's memory has no System V object %d where it should", id), err)
+		return 0, errors.Join(fmt.Errorf("cannot find System V object %d in kernel memory", id), err)
 	}
 	return entry, nil
 }

@@ -18,7 +18,7 @@ func fieldOffset(types *btf.Spec, name, field string) (int16, error) {
 	}
 	f, ok := kernel.Find(s, field)
 	if !ok || f.Offset() > 1<<15-1 {
-		return 0, fmt.Errorf("struct %s has no %s within reach", name, field)
+		return 0, fmt.Errorf("struct %s has no field %s at a usable offset", name, field)
 	}
 	return int16(f.Offset()), nil
 }

@@ -23,7 +23,7 @@ type VMA struct {
 }
 
 // errOverlap says that two lines are of different moments.
-var errOverlap = errors.New("overlaps the one before")
+var errOverlap = errors.New("overlaps the previous mapping")
 
 // deletedSuffix marks a path that leads nowhere any more. A file may really be
 // called so: only its link count tells.
@@ -62,7 +62,7 @@ func parseVMA(line string) (VMA, error) {
 		return VMA{}, p.err
 	}
 	if len(perms) != 4 || v.Start >= v.End {
-		return VMA{}, fmt.Errorf("permissions %q of %#x-%#x", perms, v.Start, v.End)
+		return VMA{}, fmt.Errorf("invalid permissions %q or range %#x-%#x", perms, v.Start, v.End)
 	}
 	for i, prot := range []int{unix.PROT_READ, unix.PROT_WRITE, unix.PROT_EXEC} {
 		if perms[i] == "rwx"[i] {

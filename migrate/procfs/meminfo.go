@@ -44,7 +44,7 @@ func ParseMeminfo(data []byte) (Meminfo, error) {
 		delete(fields, name)
 	}
 	for name := range fields {
-		return Meminfo{}, fmt.Errorf("no %s", name)
+		return Meminfo{}, fmt.Errorf("missing field %s", name)
 	}
 	return m, nil
 }

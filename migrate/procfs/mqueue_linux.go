@@ -42,7 +42,7 @@ func (l *posixLayout) find(s *finder) {
 }
 
 // errMixed says that a queue was read while it changed.
-var errMixed = errors.New("what is in a POSIX message queue does not come to rest")
+var errMixed = errors.New("the queue's content keeps changing")
 
 // PosixMessages reads what is in the queue that a descriptor of the calling thread is of, in the order of reception. Nobody
 // is to use it meanwhile.

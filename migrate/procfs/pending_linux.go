@@ -97,7 +97,7 @@ func (r *PendingReader) Events(fd, most int) ([]image.InotifyEvent, error) {
 		return nil, err
 	}
 	if again, err := r.events(fd, len(all)); err != nil || !slices.Equal(all, again) {
-		return nil, errors.Join(errors.New("somebody reads the events"), err)
+		return nil, errors.Join(errors.New("another process is reading the events"), err)
 	}
 	return all, nil
 }
@@ -137,7 +137,7 @@ func (r *PendingReader) Contexts(p Process) (all []image.AIOContext, underWay in
 	case err != nil:
 		return nil, 0, err
 	case mm.Number("start_stack") != stat.StartStack:
-		return nil, 0, fmt.Errorf("the address space is not where it was looked for: %w", errors.ErrUnsupported)
+		return nil, 0, fmt.Errorf("cannot find the address space in kernel memory: %w", errors.ErrUnsupported)
 	case !mm.IsSet("ioctx_table"):
 		return nil, 0, mm.Err()
 	}

@@ -21,12 +21,12 @@ func (r *FlagReader) Policies(p Process) (map[uint64]image.MemoryPolicy, error) 
 	}
 	iterator, err := openTaskIterator(r.policies.FD(), p.PID)
 	if err != nil {
-		return nil, fmt.Errorf("iterating over the memory policies of %d: %w", p.PID, err)
+		return nil, fmt.Errorf("iterating over the memory policies of process %d: %w", p.PID, err)
 	}
 	defer iterator.Close()
 	data, err := io.ReadAll(io.LimitReader(iterator, maxKernelVMAs*policyBytes))
 	if err != nil {
-		return nil, fmt.Errorf("iterating over the memory policies of %d: %w", p.PID, err)
+		return nil, fmt.Errorf("iterating over the memory policies of process %d: %w", p.PID, err)
 	}
 	return kernelPolicies(data), nil
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // ErrGone says that the process has exited.
-var ErrGone = errors.New("process is gone")
+var ErrGone = errors.New("process no longer exists")
 
 // A Process is a process seen through /proc.
 type Process struct{ PID int }
@@ -211,7 +211,7 @@ func (p Process) Children() ([]int, error) {
 		for word := range strings.FieldsSeq(string(data)) {
 			pid, err := strconv.Atoi(word)
 			if err != nil {
-				return nil, fmt.Errorf("reading children of %d: %w", tid, err)
+				return nil, fmt.Errorf("reading the children of thread %d: %w", tid, err)
 			}
 			all = append(all, pid)
 		}

@@ -33,7 +33,7 @@ func parseRollup(text string) (r Rollup, err error) {
 		}
 	}
 	if len(values) != 3 {
-		return r, fmt.Errorf("parsing smaps_rollup: %d of three fields are there", len(values))
+		return r, fmt.Errorf("parsing smaps_rollup: found %d of 3 fields", len(values))
 	}
 	return Rollup{Own: (values["Private_Dirty"] + values["SwapPss"]) << 10, Share: (values["Pss_Anon"] + values["SwapPss"]) << 10}, nil
 }

@@ -51,10 +51,10 @@ type Sleep struct {
 func NewSleepReader() (*SleepReader, error) {
 	r := &SleepReader{}
 	if err := r.load(); err != nil {
-		return &SleepReader{}, errors.Join(fmt.Errorf("loading the iterator over threads: %w", err), r.Close())
+		return &SleepReader{}, errors.Join(fmt.Errorf("loading the BPF thread iterator: %w", err), r.Close())
 	}
 	if err := r.learn(); err != nil {
-		return &SleepReader{}, errors.Join(fmt.Errorf("trying the iterator over threads: %w", err), r.Close())
+		return &SleepReader{}, errors.Join(fmt.Errorf("testing the BPF thread iterator: %w", err), r.Close())
 	}
 	return r, nil
 }
@@ -232,12 +232,12 @@ func (r *SleepReader) read(p Process) ([]sleepRecord, error) {
 	defer r.mu.Unlock()
 	iterator, err := openTaskIterator(r.program.FD(), p.PID)
 	if err != nil {
-		return nil, fmt.Errorf("iterating over the threads of %d: %w", p.PID, err)
+		return nil, fmt.Errorf("iterating over the threads of process %d: %w", p.PID, err)
 	}
 	defer iterator.Close()
 	data, err := io.ReadAll(io.LimitReader(iterator, maxThreads*recordBytes))
 	if err != nil {
-		return nil, fmt.Errorf("iterating over the threads of %d: %w", p.PID, err)
+		return nil, fmt.Errorf("iterating over the threads of process %d: %w", p.PID, err)
 	}
 	return sleepRecords(data), nil
 }

@@ -66,7 +66,7 @@ func ParseStat(data []byte) (Stat, error) {
 	// Fields are numbered as in proc(5), the state being the third.
 	words := strings.Fields(text[shut+1:])
 	if len(words) < 50 || len(words[0]) != 1 {
-		return Stat{}, fmt.Errorf("parsing stat: %d fields behind the command", len(words))
+		return Stat{}, fmt.Errorf("parsing stat: %d fields after the command", len(words))
 	}
 	s.State = words[0][0]
 	var firstErr error

@@ -30,7 +30,7 @@ func (r *IPCReader) Semaphores(id int) (*SemaphoreUse, error) {
 	}
 	use, err := r.semaphores(at)
 	if err != nil {
-		return nil, fmt.Errorf("reading the use of System V semaphores %d: %w", id, err)
+		return nil, fmt.Errorf("finding the users of System V semaphore set %d: %w", id, err)
 	}
 	return use, nil
 }
@@ -43,7 +43,7 @@ func (r *IPCReader) semaphores(at uint64) (*SemaphoreUse, error) {
 	const most = 1 << 16
 	count := int(r.setCount.Number(set))
 	if count > most {
-		return nil, errors.New("a number that makes no sense")
+		return nil, errors.New("semaphore count out of range")
 	}
 	first := at + uint64(r.setSems.Offset())
 	sems, err := r.copy(first, structBytes(count)*r.sem)
@@ -148,7 +148,7 @@ func (r *IPCReader) Queue(id int) (*QueueUse, error) {
 		err = r.waiting(at+uint64(r.queueReceivers.Offset()), r.receiverTask, &use.Waits)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("reading the use of System V message queue %d: %w", id, err)
+		return nil, fmt.Errorf("finding the users of System V message queue %d: %w", id, err)
 	}
 	return use, nil
 }

@@ -29,12 +29,12 @@ type Task struct {
 func NewTaskReader() (*TaskReader, error) {
 	program, err := loadTaskIterator()
 	if err != nil {
-		return &TaskReader{}, fmt.Errorf("loading the iterator over threads: %w", err)
+		return &TaskReader{}, fmt.Errorf("loading the BPF thread iterator: %w", err)
 	}
 	r := &TaskReader{program}
 	if _, err := r.Tasks(Process{os.Getpid()}); err != nil {
 		program.Close()
-		return &TaskReader{}, fmt.Errorf("trying the iterator over threads: %w", err)
+		return &TaskReader{}, fmt.Errorf("testing the BPF thread iterator: %w", err)
 	}
 	return r, nil
 }
@@ -56,12 +56,12 @@ func (r *TaskReader) Tasks(p Process) ([]Task, error) {
 	}
 	iterator, err := openTaskIterator(r.program.FD(), p.PID)
 	if err != nil {
-		return nil, fmt.Errorf("iterating over the threads of %d: %w", p.PID, err)
+		return nil, fmt.Errorf("iterating over the threads of process %d: %w", p.PID, err)
 	}
 	defer iterator.Close()
 	data, err := io.ReadAll(io.LimitReader(iterator, maxThreads*taskBytes))
 	if err != nil {
-		return nil, fmt.Errorf("iterating over the threads of %d: %w", p.PID, err)
+		return nil, fmt.Errorf("iterating over the threads of process %d: %w", p.PID, err)
 	}
 	var all []Task
 	for ; len(data) >= taskBytes; data = data[taskBytes:] {

@@ -84,7 +84,7 @@ func (r *TerminalReader) Close() error {
 }
 
 // errMoving says that the kernel moves what was written from one buffer to the next.
-var errMoving = errors.New("what waits in a terminal does not come to rest")
+var errMoving = errors.New("the terminal's buffers keep changing")
 
 // Read reads the pair of which fd is the master, which nobody writes to meanwhile. What looks the
 // same twice stands.
@@ -100,7 +100,7 @@ func (r *TerminalReader) Read(fd int) (*TerminalState, error) {
 			err = errMoving
 		}
 		if !errors.Is(err, errMoving) || time.Since(began) > patience {
-			return nil, fmt.Errorf("reading what waits in a terminal: %w", err)
+			return nil, fmt.Errorf("reading terminal buffers: %w", err)
 		}
 	}
 }
@@ -161,7 +161,7 @@ func (r *TerminalReader) queue(tty []byte) (q image.TerminalQueue, err error) {
 		}
 		from, to := r.read.Number(head), r.committed.Number(head)
 		if to < from || to-from > image.MaxTerminal {
-			return q, errors.New("a buffer that makes no sense")
+			return q, errors.New("buffer offsets out of range")
 		}
 		piece := make([]byte, to-from)
 		if err := r.memory.Read(next+uint64(r.bufferData.Offset())+from, piece); err != nil {

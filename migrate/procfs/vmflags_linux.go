@@ -38,16 +38,16 @@ func NewFlagReader() (*FlagReader, error) {
 	r := &FlagReader{learned: make(map[uint64]VMFlags)}
 	program, err := loadVMAIterator()
 	if err != nil {
-		return r, fmt.Errorf("loading the iterator over mappings: %w", err)
+		return r, fmt.Errorf("loading the BPF mapping iterator: %w", err)
 	}
 	r.program = program
 	if r.policies, err = loadPolicyIterator(); err != nil {
-		return r, fmt.Errorf("loading the iterator over memory policies: %w", err)
+		return r, fmt.Errorf("loading the BPF memory policy iterator: %w", err)
 	}
 	if _, err := r.kernelFlags(Process{os.Getpid()}); err != nil {
 		program.Close()
 		r.program = nil
-		return r, fmt.Errorf("trying the iterator over mappings: %w", err)
+		return r, fmt.Errorf("testing the BPF mapping iterator: %w", err)
 	}
 	return r, nil
 }
@@ -139,12 +139,12 @@ const (
 func (r *FlagReader) kernelFlags(p Process) (map[uint64]kernelVMA, error) {
 	iterator, err := openTaskIterator(r.program.FD(), p.PID)
 	if err != nil {
-		return nil, fmt.Errorf("iterating over the mappings of %d: %w", p.PID, err)
+		return nil, fmt.Errorf("iterating over the mappings of process %d: %w", p.PID, err)
 	}
 	defer iterator.Close()
 	data, err := io.ReadAll(io.LimitReader(iterator, maxKernelVMAs*kernelVMABytes))
 	if err != nil {
-		return nil, fmt.Errorf("iterating over the mappings of %d: %w", p.PID, err)
+		return nil, fmt.Errorf("iterating over the mappings of process %d: %w", p.PID, err)
 	}
 	return kernelVMAs(data), nil
 }

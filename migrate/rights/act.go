@@ -11,7 +11,7 @@ import (
 )
 
 // ErrNotHis says that a user could not do with a file himself what was asked for.
-var ErrNotHis = errors.New("its user may not open it so")
+var ErrNotHis = errors.New("the process's user may not open it in this mode")
 
 // Do calls f on a thread that has the actor's effective ids and groups, and no capability. What f opens remembers that, and not root:
 // some files and sockets ask who has opened them (file_ns_capable, kernel/capability.c). Goroutines that f starts are root's.

@@ -33,9 +33,9 @@ func (l *Limit) Check(m *image.Image) []string {
 		c.refuse(!slices.Contains(l.addresses, p.Addr()), "a user-restricted migration cannot move service address %v implicitly", p.Addr())
 	}
 	// With those, watches are made after the decision, by root.
-	c.refuse(len(m.Directories) > 0, "directories would go along")
+	c.refuse(len(m.Directories) > 0, "a user-restricted migration cannot carry directories")
 	const usualWeight = 100 // CGROUP_WEIGHT_DFL
-	c.refuse(m.Limits["cpu.weight"] > usualWeight, "its control group would have a raised priority (cpu.weight)")
+	c.refuse(m.Limits["cpu.weight"] > usualWeight, "the process's cgroup would have a raised priority (cpu.weight)")
 	return c.found
 }
 
@@ -69,7 +69,7 @@ func (c *check) refuse(is bool, format string, args ...any) {
 
 // lowest refuses what is below the usual vm.mmap_min_addr, and root's alone, as it turns the kernel's mistakes into exploits.
 func (c *check) lowest(pid int, mappings []image.Mapping) {
-	c.refuse(len(mappings) > 0 && mappings[0].Start < 64<<10, "process %d has memory at the lowest addresses", pid)
+	c.refuse(len(mappings) > 0 && mappings[0].Start < 64<<10, "process %d maps memory in the lowest 64 KiB", pid)
 }
 
 func (c *check) process(p *image.Process) {
@@ -89,8 +89,8 @@ func (c *check) process(p *image.Process) {
 	for _, a := range p.Memory.AIO {
 		c.lowest(p.PID, []image.Mapping{{AddressRange: a.Ring}})
 	}
-	c.refuse(p.Login != image.NoLogin && !c.HasUser(p.Login), "the audit log would take process %d for one of user %d", p.PID, p.Login)
-	c.refuse(p.OOMScoreAdj < 0, "process %d is spared when memory runs out (oom_score_adj)", p.PID)
+	c.refuse(p.Login != image.NoLogin && !c.HasUser(p.Login), "the audit log would attribute process %d to user %d", p.PID, p.Login)
+	c.refuse(p.OOMScoreAdj < 0, "process %d has a negative oom_score_adj", p.PID)
 	for _, number := range []int{unix.RLIMIT_NICE, unix.RLIMIT_RTPRIO} {
 		c.refuse(number >= len(p.Limits) || p.Limits[number].Hard > 0, "process %d may raise its priority (RLIMIT_NICE, RLIMIT_RTPRIO)", p.PID)
 	}
@@ -106,12 +106,12 @@ func wakes(clock int) bool {
 func (c *check) ids(pid int, uids, gids []uint32) {
 	for _, uid := range uids {
 		if !c.HasUser(uid) {
-			c.refuse(true, "process %d is of user %d", pid, uid)
+			c.refuse(true, "process %d belongs to user %d", pid, uid)
 			return
 		}
 	}
 	for _, gid := range gids {
-		c.refuse(!slices.ContainsFunc(uids, func(uid uint32) bool { return c.has(uid, gid) }), "process %d is in group %d, and user %d is not there", pid, gid, uids[0])
+		c.refuse(!slices.ContainsFunc(uids, func(uid uint32) bool { return c.has(uid, gid) }), "process %d is in group %d, of which user %d is not a member on the destination", pid, gid, uids[0])
 	}
 }
 
@@ -124,15 +124,15 @@ func (c *check) credentials(pid int, t *image.Thread, rooted bool) {
 	has := &t.Credentials
 	c.ids(pid, has.UIDs[:], slices.Concat(has.GIDs[:], has.Groups))
 	c.refuse(has.Effective|has.Permitted|has.Inherit|has.Ambient != 0, "process %d has capabilities", pid)
-	c.refuse(slices.ContainsFunc(t.Filters, func(f image.Filter) bool { return f.Flags&^ownFlags != 0 }), "process %d has a seccomp filter for other threads", pid)
+	c.refuse(slices.ContainsFunc(t.Filters, func(f image.Filter) bool { return f.Flags&^ownFlags != 0 }), "process %d has a seccomp filter with flags that can affect other threads", pid)
 	// By each of these a setuid program can be deceived, which is why they are root's to set (no_new_privs in Documentation/userspace-api).
 	deceives := func(is bool, what string) {
-		c.refuse(is && !has.NoNewPrivs, "process %d has %s, and could execute setuid programs with that", pid, what)
+		c.refuse(is && !has.NoNewPrivs, "process %d has %s without no_new_privs, which could mislead setuid programs", pid, what)
 	}
-	deceives(rooted, "a root directory of its own")
+	deceives(rooted, "its own root directory")
 	deceives(len(t.Filters) > 0, "a seccomp filter")
-	deceives(has.SecureBits&^keepCaps != 0, "secure bits")
-	deceives(Bounding()&oldCaps&^has.Bounding != 0, "a smaller bounding set of capabilities")
+	deceives(has.SecureBits&^keepCaps != 0, "securebits set")
+	deceives(Bounding()&oldCaps&^has.Bounding != 0, "a reduced capability bounding set")
 }
 
 func (c *check) priority(pid int, t *image.Thread) {
@@ -155,16 +155,16 @@ func (c *check) file(f *image.File) {
 		c.refuse(f.Of != 0 && !slices.ContainsFunc(c.image.Processes, func(p image.Process) bool { return slices.Contains(p.ThreadIDs(), f.Of) }),
 			"the process has a namespace of process %d open", f.Of)
 	default:
-		c.refuse(true, "the process has a descriptor of the kind %s", f.Kind)
+		c.refuse(true, "the process has a descriptor of kind %s", f.Kind)
 	}
 	c.refuse(f.Timer != nil && wakes(f.Timer.Clock), "the process has a timerfd that wakes the host")
 	c.refuse(slices.ContainsFunc(f.Epoll, func(w image.Watch) bool { return w.Events&unix.EPOLLWAKEUP != 0 }), "the process keeps the host awake (EPOLLWAKEUP)")
 	const budgetShift, usualBudget = 32, 64 // of struct epoll_params; NAPI_POLL_WEIGHT
-	c.refuse(uint16(f.BusyPoll>>budgetShift) > usualBudget, "the process polls with a budget that is root's to set (EPIOCSPARAMS)")
+	c.refuse(uint16(f.BusyPoll>>budgetShift) > usualBudget, "the process has a busy-poll budget that requires root (EPIOCSPARAMS)")
 	if o := f.Owner; o != nil && o.ID != 0 {
-		c.refuse(!c.HasUser(o.UID) || !c.HasUser(o.EUID), "a descriptor of the process sends signals in the name of user %d", o.EUID)
+		c.refuse(!c.HasUser(o.UID) || !c.HasUser(o.EUID), "a descriptor of the process sends signals as user %d", o.EUID)
 	}
-	c.refuse(slices.ContainsFunc(f.Locks, func(l image.Lock) bool { return l.Kind == image.LockLease }), "the process has a lease of %s", f.Path)
+	c.refuse(slices.ContainsFunc(f.Locks, func(l image.Lock) bool { return l.Kind == image.LockLease }), "the process holds a lease on %s", f.Path)
 }
 
 // objects looks at those that others can find: the rest get an [Limit.Owner]. Only an image tells whose segments are.
@@ -179,14 +179,14 @@ func (c *check) objects(all []image.Object, segments bool) {
 			c.refuse(!c.has(o.UID, o.GID), "shared memory %s belongs to user %d and group %d", o.Name, o.UID, o.GID)
 		}
 		for _, a := range attributes {
-			c.refuse(!strings.HasPrefix(a.Name, "user.") && a.Name != "system.posix_acl_access", "%s has the attribute %s", o.Name, a.Name)
+			c.refuse(!strings.HasPrefix(a.Name, "user.") && a.Name != "system.posix_acl_access", "%s has the extended attribute %s", o.Name, a.Name)
 		}
 	}
 }
 
 func (c *check) ipc() {
 	systemV := func(o *image.SystemV) {
-		c.refuse(!c.has(o.UID, o.GID) || !c.has(o.CreatorUID, o.CreatorGID), "semaphores or queue %d of System V belong to user %d, and were made by %d", o.ID, o.UID, o.CreatorUID)
+		c.refuse(!c.has(o.UID, o.GID) || !c.has(o.CreatorUID, o.CreatorGID), "System V semaphore set or message queue %d belongs to user %d and was created by user %d", o.ID, o.UID, o.CreatorUID)
 	}
 	for i := range c.image.Semaphores {
 		systemV(&c.image.Semaphores[i].SystemV)

@@ -71,7 +71,7 @@ func groupsOf(ctx context.Context, uid uint32) (all []uint32, err error) {
 		all = append(all, uint32(gid))
 	}
 	if len(all) == 0 {
-		return nil, errors.Join(errors.New("id -G tells none"), err)
+		return nil, errors.Join(errors.New("id -G returned no groups"), err)
 	}
 	return all, nil
 }

@@ -20,7 +20,7 @@ func (l *Limit) CheckQueues(queues *image.AcceptQueues, ports map[uint16]bool) [
 	c := check{Limit: l}
 	for _, q := range queues.Queues {
 		for _, s := range q.Connections {
-			c.refuse(!ports[s.Local.Port()], "a connection waits at %v, where the process does not listen", s.Local) // it would be reset
+			c.refuse(!ports[s.Local.Port()], "a connection is queued at %v, where the process does not listen", s.Local) // it would be reset
 			c.connection(s)
 		}
 	}
@@ -56,17 +56,17 @@ func (c *check) sockets() {
 		switch f := &m.Files[i]; {
 		case f.TCP != nil:
 			c.end(f.TCP.Local, f.TCP.UID, f.TCP.GID, held[i])
-			c.refuse(f.Cut != nil, "the connection at %v was cut by a checkpoint", f.TCP.Local)
+			c.refuse(f.Cut != nil, "the connection at %v was dropped by a checkpoint", f.TCP.Local)
 			c.connection(f.TCP)
 		case f.UDP != nil:
 			c.end(f.UDP.Local, f.UDP.UID, f.UDP.GID, held[i])
 			c.options(f.UDP.Local, f.UDP.Options, f.UDP.Headers)
-			c.refuse(f.UDP.Unfinished != nil && f.UDP.Unfinished.Mark != 0, "the socket at %v has begun a datagram with a mark", f.UDP.Local)
+			c.refuse(f.UDP.Unfinished != nil && f.UDP.Unfinished.Mark != 0, "the socket at %v has a corked datagram with a mark (SO_MARK)", f.UDP.Local)
 			for _, d := range f.UDP.Queue {
 				c.refuse(!takes(f.UDP, d.To), "the socket at %v has a datagram for %v", f.UDP.Local, d.To)
 			}
 		case f.Netlink != nil:
-			c.refuse(slices.ContainsFunc(f.Netlink.Options, func(o image.Option) bool { return privileged(o.Level, o.Name, o.Value) }), "a netlink socket has an option that is root's to set")
+			c.refuse(slices.ContainsFunc(f.Netlink.Options, func(o image.Option) bool { return privileged(o.Level, o.Name, o.Value) }), "a netlink socket has an option that requires root")
 		}
 	}
 	for _, s := range m.Orphans {
@@ -88,8 +88,8 @@ func isSet(value []byte) bool { return slices.ContainsFunc(value, func(b byte) b
 
 // end looks at what a socket takes up. Those of one user may share a port (SO_REUSEPORT), and a connection can become a listener again.
 func (c *check) end(local netip.AddrPort, uid, gid uint32, held bool) {
-	c.refuse(!held, "nobody has the socket at %v open", local)
-	c.refuse(!c.has(uid, gid), "the socket at %v was made by user %d and group %d", local, uid, gid)
+	c.refuse(!held, "no process has the socket at %v open", local)
+	c.refuse(!c.has(uid, gid), "the socket at %v was created by user %d and group %d", local, uid, gid)
 	c.refuse(local.Port() != 0 && local.Port() < c.firstPort && !slices.Contains(c.addresses, local.Addr().Unmap()), "the socket at %v has a port below %d", local, c.firstPort)
 }
 
@@ -100,7 +100,7 @@ func (c *check) connection(s *tcprepair.Socket) {
 
 func (c *check) options(local netip.AddrPort, options, headers []inet.Option) {
 	if len(headers) > 0 || slices.ContainsFunc(options, func(o inet.Option) bool { return privileged(o.Level, o.Name, o.Value) }) {
-		c.refuse(true, "the socket at %v has an option that is root's to set", local)
+		c.refuse(true, "the socket at %v has an option that requires root", local)
 	}
 }
 
@@ -128,16 +128,16 @@ var logs = []string{"/dev/log", "/run/systemd/journal/dev-log", "/run/systemd/jo
 func (c *check) unixSocket(s *image.Socket) {
 	if len(s.ToName) > 0 {
 		abstract := s.ToName[0] == 0 && s.Type == unix.SOCK_DGRAM
-		c.refuse(!abstract && !slices.Contains(logs, string(s.ToName)), "a socket of the process is connected to %q, which is no log", s.ToName)
+		c.refuse(!abstract && !slices.Contains(logs, string(s.ToName)), "a socket of the process is connected to %q, which is not a system log socket", s.ToName)
 		// Or others would send what is in their queues by way of this one.
 		inside := s.Peer != image.None || s.Ended || s.Listens || s.Client != nil
-		c.refuse(inside, "the socket that is connected to %q has another connection", s.ToName)
+		c.refuse(inside, "the socket connected to %q has a second connection", s.ToName)
 	}
 	if s.Peer != image.None {
-		c.refuse(len(c.image.Sockets[s.Peer].ToName) > 0, "the socket that is connected to %q has another connection", c.image.Sockets[s.Peer].ToName)
+		c.refuse(len(c.image.Sockets[s.Peer].ToName) > 0, "the socket connected to %q has a second connection", c.image.Sockets[s.Peer].ToName)
 	}
 	if s.Peer != image.None || s.Listens {
-		c.refuse(!c.has(s.PeerUID, s.PeerGID), "a unix socket of the process was made by user %d and group %d", s.PeerUID, s.PeerGID)
+		c.refuse(!c.has(s.PeerUID, s.PeerGID), "a unix socket of the process was created by user %d and group %d", s.PeerUID, s.PeerGID)
 	}
 	if s.Client != nil {
 		c.refuse(!c.has(s.Client.UID, s.Client.GID), "a unix socket of the process was connected by user %d and group %d", s.Client.UID, s.Client.GID)
@@ -166,6 +166,6 @@ func (l *Limit) Vouch(queue []image.Message, tree []int) {
 
 func (c *check) messages(queue []image.Message) {
 	for _, m := range queue {
-		c.refuse(m.Known && !c.has(m.UID, m.GID), "a message of user %d and group %d waits in a unix socket", m.UID, m.GID)
+		c.refuse(m.Known && !c.has(m.UID, m.GID), "a message from user %d and group %d is queued on a unix socket", m.UID, m.GID)
 	}
 }

@@ -13,20 +13,20 @@ import (
 func Accept(listener, client int) (int, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(client, &st); err != nil {
-		return -1, fmt.Errorf("looking at a unix socket: %w", err)
+		return -1, fmt.Errorf("inspecting a unix socket: %w", err)
 	}
 	for { // connections are accepted in their order, so it comes
 		// Others may have accepted it meanwhile, and the listener is as blocking as the program wants it.
 		poll := []unix.PollFd{{Fd: int32(listener), Events: unix.POLLIN}}
 		if n, err := unix.Ppoll(poll, &unix.Timespec{}, nil); err == nil && n == 0 {
-			return -1, fmt.Errorf("a connection of a unix socket does not wait any more: %w", unix.EAGAIN)
+			return -1, fmt.Errorf("the unix connection is no longer in the accept queue: %w", unix.EAGAIN)
 		}
 		fd, _, err := unix.Accept4(listener, unix.SOCK_CLOEXEC)
 		if errors.Is(err, unix.EINTR) {
 			continue
 		}
 		if err != nil {
-			return -1, fmt.Errorf("accepting a connection of a unix socket: %w", err)
+			return -1, fmt.Errorf("accepting a unix connection: %w", err)
 		}
 		ours, err := isConnectedTo(fd, uint32(st.Ino))
 		if ours && err == nil {
@@ -42,7 +42,7 @@ func Accept(listener, client int) (int, error) {
 func isConnectedTo(fd int, inode uint32) (bool, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
-		return false, fmt.Errorf("looking at a unix socket: %w", err)
+		return false, fmt.Errorf("inspecting a unix socket: %w", err)
 	}
 	s, err := Look(uint32(st.Ino))
 	return err == nil && s.Peer == inode, err

@@ -31,7 +31,7 @@ func (s *Staged) Bind(fd int, access Access) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("giving a unix socket the name %q: %w", s.Name, err)
+		return fmt.Errorf("binding a unix socket to %q: %w", s.Name, err)
 	}
 	return nil
 }
@@ -88,13 +88,13 @@ func (s *Staged) make(fd int, access Access) error {
 	}
 	var st unix.Stat_t
 	if err := unix.Fstatat(at, base, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
-		return fmt.Errorf("looking at its file: %w", err)
+		return fmt.Errorf("inspecting the socket file: %w", err)
 	}
 	s.Device, s.Inode = st.Dev, st.Ino
 	return nil
 }
 
-var errNotMade = fmt.Errorf("not what was made: %w", fs.ErrPermission)
+var errNotMade = fmt.Errorf("not the one that the agent created: %w", fs.ErrPermission)
 
 // enter opens the staging directory. Whoever Dir belongs to can put another one in
 // its place, but none of ours, nor a link to one: below it nobody else can make links for us to
@@ -124,7 +124,7 @@ func (s *Staged) enter(root *os.Root) (*os.Root, error) {
 func bindBelow(dir, fd int, name []byte) error {
 	return osthread.Do(func() error {
 		if err := unix.Unshare(unix.CLONE_FS); err != nil {
-			return fmt.Errorf("parting from the root of the other threads: %w", err)
+			return fmt.Errorf("unsharing the thread's root directory (CLONE_FS): %w", err)
 		}
 		if err := unix.Fchdir(dir); err != nil {
 			return err

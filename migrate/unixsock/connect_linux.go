@@ -20,7 +20,7 @@ func Connect(fd int, name []byte) error {
 // Disconnect ends the connection of a datagram socket.
 func Disconnect(fd int) error {
 	if err := disconnect(fd); err != nil {
-		return fmt.Errorf("ending the connection of a unix socket: %w", err)
+		return fmt.Errorf("disconnecting a unix socket: %w", err)
 	}
 	return nil
 }
@@ -35,7 +35,7 @@ func ConnectTo(fd, other int) error {
 	if errors.Is(err, fs.ErrNotExist) { // an abstract name
 		var st unix.Stat_t
 		if err := unix.Fstat(other, &st); err != nil {
-			return fmt.Errorf("looking at a unix socket: %w", err)
+			return fmt.Errorf("inspecting a unix socket: %w", err)
 		}
 		state, err := Look(uint32(st.Ino))
 		if err != nil {
@@ -44,7 +44,7 @@ func ConnectTo(fd, other int) error {
 		return Connect(fd, state.Name)
 	}
 	if err != nil {
-		return fmt.Errorf("asking for the file of a unix socket: %w", err)
+		return fmt.Errorf("opening the file of a unix socket: %w", err)
 	}
 	defer unix.Close(file)
 	return Connect(fd, []byte(path.Join("/proc/self/fd", fmt.Sprint(file))))
@@ -56,7 +56,7 @@ func sameType(fd, other int) error {
 	ours, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
 	theirs, err2 := unix.GetsockoptInt(other, unix.SOL_SOCKET, unix.SO_TYPE)
 	if err := errors.Join(err, err2); err != nil {
-		return fmt.Errorf("asking for the type of a unix socket: %w", err)
+		return fmt.Errorf("reading the type of a unix socket: %w", err)
 	}
 	if ours != theirs {
 		return fmt.Errorf("connecting a unix socket of type %d to one of type %d: %w", ours, theirs, unix.EPROTOTYPE)

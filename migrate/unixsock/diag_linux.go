@@ -84,13 +84,13 @@ func List() ([]State, error) {
 	// kernel's answer without an error.
 	messages, err := conn.Execute(question(0, showAll&^udiagShowIcons, netlink.Dump))
 	if err != nil {
-		return nil, fmt.Errorf("asking for all unix sockets: %w", err)
+		return nil, fmt.Errorf("listing unix sockets: %w", err)
 	}
 	var all []State
 	for _, m := range messages {
 		s, err := parse(m.Data)
 		if err != nil {
-			return nil, fmt.Errorf("asking for all unix sockets: %w", err)
+			return nil, fmt.Errorf("listing unix sockets: %w", err)
 		}
 		if s.Status == Listening && s.Waiting > 0 {
 			s, err = look(conn, s.Inode)
@@ -111,7 +111,7 @@ const showAll = udiagShowName | udiagShowVFS | udiagShowPeer | udiagShowIcons | 
 func dial() (*netlink.Conn, error) {
 	conn, err := netlink.Dial(unix.NETLINK_SOCK_DIAG, nil)
 	if err != nil {
-		return nil, fmt.Errorf("asking for unix sockets: %w", err)
+		return nil, fmt.Errorf("opening sock_diag for unix sockets: %w", err)
 	}
 	return conn, nil
 }
@@ -136,7 +136,7 @@ func look(conn *netlink.Conn, inode uint32) (State, error) {
 		s.PendingCut = true
 	}
 	if err != nil {
-		return State{}, fmt.Errorf("asking for unix socket %d: %w", inode, err)
+		return State{}, fmt.Errorf("querying unix socket %d: %w", inode, err)
 	}
 	return s, nil
 }
@@ -147,7 +147,7 @@ func ask(conn *netlink.Conn, inode, show uint32) (State, error) {
 		return State{}, err
 	}
 	if len(messages) != 1 {
-		return State{}, fmt.Errorf("%d answers", len(messages))
+		return State{}, fmt.Errorf("got %d replies, expected 1", len(messages))
 	}
 	return parse(messages[0].Data)
 }
@@ -156,10 +156,10 @@ func ask(conn *netlink.Conn, inode, show uint32) (State, error) {
 // and the attributes behind it.
 func parse(data []byte) (State, error) {
 	if len(data) < unixDiagMsgBytes {
-		return State{}, fmt.Errorf("an answer of %d bytes", len(data))
+		return State{}, fmt.Errorf("truncated reply of %d bytes", len(data))
 	}
 	if data[0] != unix.AF_UNIX {
-		return State{}, fmt.Errorf("an answer about family %d", data[0])
+		return State{}, fmt.Errorf("unexpected address family %d in the reply", data[0])
 	}
 	s := State{Type: int(data[1]), Status: Status(data[2]), Inode: binary.NativeEndian.Uint32(data[4:])}
 	attributes, err := netlink.NewAttributeDecoder(data[unixDiagMsgBytes:])
@@ -206,7 +206,7 @@ func parse(data []byte) (State, error) {
 func numbers(count int, put func([]uint32)) func([]byte) error {
 	return func(b []byte) error {
 		if len(b)%4 != 0 || count >= 0 && len(b) != 4*count {
-			return fmt.Errorf("an attribute of %d bytes", len(b))
+			return fmt.Errorf("invalid attribute length of %d bytes", len(b))
 		}
 		var all []uint32
 		for ; len(b) > 0; b = b[4:] {

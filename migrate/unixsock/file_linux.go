@@ -29,7 +29,7 @@ func aclOf(path string) (string, error) {
 		return "", nil
 	}
 	if err != nil {
-		return "", fmt.Errorf("reading the access control list of the file of a unix socket: %w", err)
+		return "", fmt.Errorf("reading the access control list of a unix socket file: %w", err)
 	}
 	return string(value[:n]), nil
 }
@@ -64,12 +64,12 @@ func FileOf(fd int) (File, error) {
 	// A descriptor with O_PATH of the very dentry (unix_open_file, net/unix/af_unix.c).
 	file, err := unix.IoctlRetInt(fd, SIOCUNIXFILE)
 	if err != nil {
-		return File{}, fmt.Errorf("asking for the file of a unix socket: %w", err)
+		return File{}, fmt.Errorf("opening the file of a unix socket: %w", err)
 	}
 	defer unix.Close(file)
 	var st unix.Stat_t
 	if err := unix.Fstat(file, &st); err != nil {
-		return File{}, fmt.Errorf("looking at the file of a unix socket: %w", err)
+		return File{}, fmt.Errorf("inspecting a unix socket file: %w", err)
 	}
 	f := File{Device: st.Dev, Inode: st.Ino, Access: Access{Mode: st.Mode & 0o7777, UID: st.Uid, GID: st.Gid}}
 	if f.ACL, err = aclOf(fmt.Sprintf("/proc/self/fd/%d", file)); err != nil {
@@ -79,7 +79,7 @@ func FileOf(fd int) (File, error) {
 	// namespace it tells the path there (d_path, fs/d_path.c): only trying tells.
 	path, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", file))
 	if err != nil {
-		return File{}, fmt.Errorf("looking for the file of a unix socket: %w", err)
+		return File{}, fmt.Errorf("resolving the path of a unix socket file: %w", err)
 	}
 	for _, path := range []string{path, strings.TrimSuffix(path, " (deleted)")} { // and was put back: see Staged.Withdraw
 		if reaches, err := Reaches(path, f.Device, f.Inode); err == nil && reaches {
@@ -99,7 +99,7 @@ func Reaches(path string, device, inode uint64) (bool, error) {
 	case leadsNowhere(err) || errors.Is(err, unix.ELOOP):
 		return false, nil
 	case err != nil:
-		return false, fmt.Errorf("looking where %s leads: %w", path, err)
+		return false, fmt.Errorf("resolving %s: %w", path, err)
 	}
 	return isSocket(&st, device, inode), nil
 }
@@ -163,7 +163,7 @@ func isDead(file *os.File, device, inode uint64) (bool, error) {
 	}
 	probe, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return false, fmt.Errorf("asking who is at %s: %w", file.Name(), err)
+		return false, fmt.Errorf("checking whether socket %s is in use: %w", file.Name(), err)
 	}
 	defer unix.Close(probe)
 	return errors.Is(connectTo(probe, fmt.Appendf(nil, "/proc/self/fd/%d", file.Fd())), unix.ECONNREFUSED), nil

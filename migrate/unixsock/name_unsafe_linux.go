@@ -25,7 +25,7 @@ func disconnect(fd int) error {
 
 func byName(call uintptr, fd int, name []byte) error {
 	if len(name) == 0 || len(name) > maxNameBytes {
-		return fmt.Errorf("a name of %d bytes: %w", len(name), unix.EINVAL) // none at all would be unix_autobind
+		return fmt.Errorf("invalid socket name length of %d bytes: %w", len(name), unix.EINVAL) // none at all would be unix_autobind
 	}
 	address := unix.RawSockaddrUnix{Family: unix.AF_UNIX}
 	for i, c := range name {

@@ -30,7 +30,7 @@ func (s Staged) Publish() error {
 		err = s.remove()
 	}
 	if err != nil {
-		return fmt.Errorf("putting a unix socket at %s: %w", s.Path(), err)
+		return fmt.Errorf("moving a unix socket file to %s: %w", s.Path(), err)
 	}
 	return nil
 }
@@ -69,7 +69,7 @@ func (s Staged) put(stage, root *os.Root, there fs.FileInfo) error {
 		return err
 	}
 	if !s.is(staged) {
-		return fmt.Errorf("another file was put at %s: %w", path.Join(s.Stage, file), fs.ErrExist)
+		return fmt.Errorf("the staged socket %s was replaced: %w", path.Join(s.Stage, file), fs.ErrExist)
 	}
 	if there != nil {
 		if err := s.mayReplace(there); err != nil {
@@ -83,9 +83,9 @@ func (s Staged) put(stage, root *os.Root, there fs.FileInfo) error {
 func (s Staged) mayReplace(there fs.FileInfo) error {
 	switch {
 	case there.Mode().Type() != fs.ModeSocket:
-		return fmt.Errorf("what is there is no socket: %w", fs.ErrExist)
+		return fmt.Errorf("the existing file is not a socket: %w", fs.ErrExist)
 	case len(s.Replaces) > 0 && !slices.Contains(s.Replaces, there.Sys().(*syscall.Stat_t).Uid):
-		return fmt.Errorf("another user's socket is there: %w", fs.ErrExist)
+		return fmt.Errorf("the existing socket belongs to another user: %w", fs.ErrExist)
 	}
 	return nil
 }
@@ -98,7 +98,7 @@ func (s Staged) Withdraw() error {
 		return nil
 	}
 	if err := s.withdraw(); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("giving %s back to the unix socket that had it: %w", s.Path(), err)
+		return fmt.Errorf("restoring the original unix socket at %s: %w", s.Path(), err)
 	}
 	return nil
 }

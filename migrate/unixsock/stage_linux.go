@@ -48,7 +48,7 @@ func Plan(name []byte, cwd string) (Staged, error) {
 	to := string(name)
 	if !strings.HasPrefix(to, "/") {
 		if !strings.HasPrefix(cwd, "/") && hasFile(name) {
-			return Staged{}, planning(name, fmt.Errorf("it is relative to %q, which is no absolute path: %w", cwd, fs.ErrInvalid))
+			return Staged{}, planning(name, fmt.Errorf("it is relative to %q, which is not an absolute path: %w", cwd, fs.ErrInvalid))
 		}
 		to = cwd + "/" + to // not path.Join, which takes "link/.." for nothing
 	}
@@ -65,7 +65,7 @@ func PlanAt(name []byte, to string) (Staged, error) {
 	}
 	dir, base := path.Split(to)
 	if !strings.HasPrefix(dir, "/") || base == "" || base == "." || base == ".." {
-		return s, planning(name, fmt.Errorf("%q is no place for its file: %w", to, fs.ErrInvalid))
+		return s, planning(name, fmt.Errorf("%q is not a valid socket path: %w", to, fs.ErrInvalid))
 	}
 	s.Base = []byte(base)
 	return s, planning(name, s.in(dir))
@@ -84,7 +84,7 @@ func PlanUnlinked(name []byte, scratch string) (Staged, error) {
 
 func planning(name []byte, err error) error {
 	if err != nil {
-		return fmt.Errorf("planning for a unix socket with the name %q: %w", name, err)
+		return fmt.Errorf("preparing to bind a unix socket to %q: %w", name, err)
 	}
 	return nil
 }
@@ -104,20 +104,20 @@ func (s *Staged) in(dir string) error {
 	// The same one without links, which may lead elsewhere later.
 	resolved, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", fd))
 	if err != nil {
-		return fmt.Errorf("looking for the directory %s: %w", dir, err)
+		return fmt.Errorf("resolving directory %s: %w", dir, err)
 	}
 	var st, again unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
-		return fmt.Errorf("looking at the directory %s: %w", dir, err)
+		return fmt.Errorf("inspecting directory %s: %w", dir, err)
 	}
 	if err := unix.Stat(resolved, &again); err != nil {
-		return fmt.Errorf("looking at the directory %s: %w", resolved, err) // removed
+		return fmt.Errorf("inspecting directory %s: %w", resolved, err) // removed
 	}
 	if st.Dev != again.Dev || st.Ino != again.Ino {
 		return fmt.Errorf("the directory %s has no path: %w", dir, fs.ErrNotExist)
 	}
 	if err := unix.Faccessat(unix.AT_FDCWD, resolved, unix.W_OK|unix.X_OK, unix.AT_EACCESS); err != nil {
-		return fmt.Errorf("making files in %s: %w", resolved, err)
+		return fmt.Errorf("checking write access to %s: %w", resolved, err)
 	}
 	s.Dir, s.DirDevice, s.DirInode = []byte(resolved), st.Dev, st.Ino
 	s.Stage = stagePrefix + rand.Text()
@@ -131,11 +131,11 @@ func walk(name []byte) (dirs []string, file string, err error) {
 	last := parts[len(parts)-1]
 	switch {
 	case len(name) > maxNameBytes:
-		return nil, "", fmt.Errorf("it has %d bytes, more than %d: %w", len(name), maxNameBytes, fs.ErrInvalid)
+		return nil, "", fmt.Errorf("the name has %d bytes, more than the limit of %d: %w", len(name), maxNameBytes, fs.ErrInvalid)
 	case bytes.IndexByte(name, 0) >= 0:
-		return nil, "", fmt.Errorf("NUL ends a path: %w", fs.ErrInvalid)
+		return nil, "", fmt.Errorf("the path contains a NUL byte: %w", fs.ErrInvalid)
 	case last == "" || last == "." || last == "..":
-		return nil, "", fmt.Errorf("it is that of a directory: %w", fs.ErrInvalid)
+		return nil, "", fmt.Errorf("the path names a directory: %w", fs.ErrInvalid)
 	}
 	at := "."
 	for _, part := range parts[:len(parts)-1] {
@@ -152,7 +152,7 @@ func walk(name []byte) (dirs []string, file string, err error) {
 	file = path.Join(at, last)
 	if slices.Contains(dirs, file) {
 		// "x/../x", where x is a link: here it would have to be a directory and a socket.
-		return nil, "", fmt.Errorf("it leads through its own last part: %w", errors.ErrUnsupported)
+		return nil, "", fmt.Errorf("the path also uses its last component as a directory: %w", errors.ErrUnsupported)
 	}
 	return dirs, file, nil
 }
@@ -177,7 +177,7 @@ func (s Staged) open() (*os.Root, error) {
 	info, err := root.Stat(".")
 	if err == nil {
 		if st, ok := info.Sys().(*syscall.Stat_t); !ok || st.Dev != s.DirDevice || st.Ino != s.DirInode {
-			err = fmt.Errorf("another directory is at %s by now: %w", s.Dir, fs.ErrNotExist)
+			err = fmt.Errorf("directory %s was replaced: %w", s.Dir, fs.ErrNotExist)
 		}
 	}
 	if err != nil {

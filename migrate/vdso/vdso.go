@@ -24,7 +24,7 @@ import (
 func functions(code []byte) (map[string]elf.Symbol, error) {
 	symbols, names, err := dynamicSymbols(code)
 	if err != nil {
-		return nil, fmt.Errorf("reading a vDSO's symbols: %w", err)
+		return nil, fmt.Errorf("reading vDSO symbols: %w", err)
 	}
 	all := make(map[string]elf.Symbol)
 	for _, s := range symbols {
@@ -35,7 +35,7 @@ func functions(code []byte) (map[string]elf.Symbol, error) {
 			continue
 		}
 		if s.Value >= uint64(len(code)) || s.Size > uint64(len(code))-s.Value {
-			return nil, fmt.Errorf("function %s of a vDSO lies outside of it", text)
+			return nil, fmt.Errorf("vDSO function %s is out of bounds", text)
 		}
 		all[name] = elf.Symbol{Value: s.Value, Size: s.Size}
 	}
@@ -46,7 +46,7 @@ func functions(code []byte) (map[string]elf.Symbol, error) {
 func dynamicSymbols(code []byte) (symbols []elf.Sym64, names []byte, err error) {
 	var header elf.Header64
 	if _, err := binary.Decode(code, littleEndian, &header); err != nil || !bytes.HasPrefix(code, []byte(elf.ELFMAG)) {
-		return nil, nil, errors.New("it is no ELF file")
+		return nil, nil, errors.New("not an ELF file")
 	}
 	sections := make([]elf.Section64, header.Shnum)
 	if _, err := binary.Decode(part(code, header.Shoff, uint64(len(code))), littleEndian, sections); err != nil {
@@ -87,7 +87,7 @@ func Redirect(old, here []byte, at uint64) ([]byte, error) {
 			instructions = jump(at + target.Value)
 		}
 		if uint64(len(instructions)) > f.Size {
-			return nil, fmt.Errorf("function %s of a vDSO has %d bytes only", name, f.Size)
+			return nil, fmt.Errorf("vDSO function %s is too short to patch (%d bytes)", name, f.Size)
 		}
 		copy(redirected[f.Value:], instructions)
 	}

@@ -35,7 +35,7 @@ func EncodeBarrier(round uint32) []byte { return binary.LittleEndian.AppendUint3
 // DecodeBarrier reads the number of a round.
 func DecodeBarrier(data []byte) (uint32, error) {
 	if len(data) != 4 {
-		return 0, fmt.Errorf("decoding a barrier of %d bytes", len(data))
+		return 0, fmt.Errorf("decoding a barrier: invalid length of %d bytes", len(data))
 	}
 	return binary.LittleEndian.Uint32(data), nil
 }
@@ -193,7 +193,7 @@ func ReadHello(r io.Reader) (Hello, error) {
 		return h, err
 	}
 	if (h.Migration == "") == (h.Stream == "") || len(h.Token) == 0 {
-		return h, errors.New("reading a greeting: it names no migration, or brings no token")
+		return h, errors.New("reading the handshake: it must contain a token and either a migration ID or a stream ID")
 	}
 	return h, nil
 }
@@ -220,7 +220,7 @@ func ReadReply(r io.Reader) (Reply, error) {
 	case Welcome, Placed, Lacking, Differs, Prepared, Accepting, Running, Signalled, Failed, Ended:
 		return reply, nil
 	}
-	return reply, fmt.Errorf("reading a reply: its kind %q is unknown", reply.Kind)
+	return reply, fmt.Errorf("reading a reply: unknown kind %q", reply.Kind)
 }
 
 func writeFrame(w io.Writer, v any) error {
@@ -229,7 +229,7 @@ func writeFrame(w io.Writer, v any) error {
 		return err
 	}
 	if len(body) > maxFrameBytes {
-		return fmt.Errorf("a frame of %d bytes is longer than %d", len(body), maxFrameBytes)
+		return fmt.Errorf("a frame of %d bytes exceeds the limit of %d", len(body), maxFrameBytes)
 	}
 	_, err = w.Write(append(binary.LittleEndian.AppendUint32(nil, uint32(len(body))), body...))
 	return err
@@ -242,7 +242,7 @@ func readFrame(r io.Reader, v any) error {
 	}
 	n := binary.LittleEndian.Uint32(size[:])
 	if n > maxFrameBytes {
-		return fmt.Errorf("reading a frame: %d bytes are more than %d", n, maxFrameBytes)
+		return fmt.Errorf("reading a frame: %d bytes exceed the limit of %d", n, maxFrameBytes)
 	}
 	body := make([]byte, n)
 	if _, err := io.ReadFull(r, body); err != nil {
@@ -261,7 +261,7 @@ func (s *State) Encode() ([]byte, error) { return cbor.Marshal(s) }
 func DecodeState(data []byte, early *image.Early) (*image.Image, *Verify, error) {
 	var s State
 	if err := decode(data, &s); err != nil {
-		return nil, nil, fmt.Errorf("decoding a state: %w", err)
+		return nil, nil, fmt.Errorf("decoding the process state: %w", err)
 	}
 	m, err := image.Decode(s.Image, early)
 	if err != nil {
@@ -269,7 +269,7 @@ func DecodeState(data []byte, early *image.Early) (*image.Image, *Verify, error)
 	}
 	if v := s.Verify; v != nil {
 		if err := v.validate(); err != nil {
-			return nil, nil, fmt.Errorf("decoding a state: %w", err)
+			return nil, nil, fmt.Errorf("decoding the process state: %w", err)
 		}
 	}
 	return m, s.Verify, nil
@@ -317,7 +317,7 @@ func (v *Verify) Covers(runs []Run) bool {
 
 func (v *Verify) validate() error {
 	if v.ChunkPages == 0 || v.ChunkPages > maxPages {
-		return errors.New("chunks to compare have no pages, or too many")
+		return errors.New("verification chunk size out of range")
 	}
 	if err := validateRuns(v.Runs); err != nil {
 		return err
@@ -328,7 +328,7 @@ func (v *Verify) validate() error {
 	}
 	chunks := (pages + v.ChunkPages - 1) / v.ChunkPages
 	if chunks != uint64(len(v.Digests)) {
-		return fmt.Errorf("%d digests for %d chunks to compare", len(v.Digests), chunks)
+		return fmt.Errorf("got %d digests for %d verification chunks", len(v.Digests), chunks)
 	}
 	return nil
 }
@@ -363,7 +363,7 @@ func DecodeSignals(data []byte) (*Signals, error) {
 		for _, list := range lists {
 			for _, info := range list {
 				if len(info) != siginfoBytes {
-					return nil, fmt.Errorf("decoding signals: a siginfo of %d bytes", len(info))
+					return nil, fmt.Errorf("decoding signals: invalid siginfo size of %d bytes", len(info))
 				}
 			}
 		}

@@ -32,7 +32,7 @@ type Deferred struct {
 func NewDeferred() (*Deferred, error) {
 	d := &Deferred{}
 	if err := d.load(); err != nil {
-		return nil, errors.Join(fmt.Errorf("loading the iterator over connections that are kept back: %w", unsupported(err)), d.Close())
+		return nil, errors.Join(fmt.Errorf("loading the BPF iterator for deferred connections (TCP_DEFER_ACCEPT): %w", unsupported(err)), d.Close())
 	}
 	return d, nil
 }
@@ -73,12 +73,12 @@ func (d *Deferred) Close() error {
 func (d *Deferred) Drain(held func(local, remote netip.AddrPort) bool) (waiting []*tcprepair.Socket, lost []error) {
 	file, err := d.iterator.Open()
 	if err != nil {
-		return nil, []error{fmt.Errorf("looking for connections that are kept back: %w", err)}
+		return nil, []error{fmt.Errorf("listing deferred connections (TCP_DEFER_ACCEPT): %w", err)}
 	}
 	defer file.Close()
 	data, err := io.ReadAll(file)
 	if err != nil {
-		return nil, []error{fmt.Errorf("looking for connections that are kept back: %w", err)}
+		return nil, []error{fmt.Errorf("listing deferred connections (TCP_DEFER_ACCEPT): %w", err)}
 	}
 	clock, err := tcprepair.Clock()
 	if err != nil {
@@ -99,13 +99,13 @@ func (d *Deferred) Drain(held func(local, remote netip.AddrPort) bool) (waiting 
 		}
 		err := fits(s)
 		if l.capable.Number(data) != 0 || l.micro.Number(data) != 0 {
-			err = fmt.Errorf("a connection that can use several paths, or whose timestamps count microseconds, %w", tcprepair.ErrUnsupported)
+			err = fmt.Errorf("a connection with MPTCP or microsecond timestamps %w", tcprepair.ErrUnsupported)
 		}
 		if err == nil {
 			err = forget(diag, s, uint32(l.device.Number(data)))
 		}
 		if err != nil {
-			lost = append(lost, fmt.Errorf("the connection from %v, which has said nothing yet: %w", s.Remote, err))
+			lost = append(lost, fmt.Errorf("the deferred connection from %v: %w", s.Remote, err))
 			continue
 		}
 		waiting = append(waiting, s)
@@ -142,7 +142,7 @@ type requestLayout struct {
 func requestLayoutOf(types *btf.Spec) (l requestLayout, err error) {
 	var s, multipath *btf.Struct
 	if err := types.TypeByName("tcp_request_sock", &s); err != nil {
-		return l, fmt.Errorf("looking for struct tcp_request_sock: %w", err)
+		return l, fmt.Errorf("looking up struct tcp_request_sock: %w", err)
 	}
 	l.bytes = int(s.Size)
 	const inet, common = "req.", "req.req.__req_common."

@@ -79,7 +79,7 @@ const (
 	pause    = 50 * time.Microsecond
 )
 
-var errLate = fmt.Errorf("not within %v", patience)
+var errLate = fmt.Errorf("timed out after %v", patience)
 
 func await(done func() (bool, error)) error {
 	for begun := time.Now(); ; <-time.After(pause) {

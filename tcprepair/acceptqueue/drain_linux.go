@@ -12,7 +12,7 @@ import (
 )
 
 // ErrEnded says of a connection that its peer has reset it before it was accepted.
-var ErrEnded = errors.New("it has ended")
+var ErrEnded = errors.New("the peer reset the connection")
 
 // Drain accepts the connections that wait in a listener, the first to be accepted first,
 // reads each (tcprepair.Dump) and closes it without its peer being told. What is returned as
@@ -107,12 +107,12 @@ func fits(s *tcprepair.Socket) error {
 	case s.State == tcprepair.Closed:
 		return ErrEnded
 	case s.State != tcprepair.Established && s.State != tcprepair.CloseWait:
-		return fmt.Errorf("a connection in %v %w", s.State, tcprepair.ErrUnsupported)
+		return fmt.Errorf("a connection in state %v %w", s.State, tcprepair.ErrUnsupported)
 	case len(s.Send.Data) > 0: // nobody had a descriptor to write to
-		return fmt.Errorf("%w: %d bytes to be sent before it was accepted", tcprepair.ErrInvalid, len(s.Send.Data))
+		return fmt.Errorf("%w: an unaccepted connection has %d bytes in its send queue", tcprepair.ErrInvalid, len(s.Send.Data))
 	case s.Local.Addr().Zone() != "" || s.Remote.Addr().Zone() != "":
 		// The kernel would think that the peer is beyond the loopback device.
-		return fmt.Errorf("a connection of link-local addresses, %v and %v, %w", s.Local, s.Remote, tcprepair.ErrUnsupported)
+		return fmt.Errorf("a connection between the link-local addresses %v and %v %w", s.Local, s.Remote, tcprepair.ErrUnsupported)
 	}
 	return nil
 }

@@ -56,18 +56,18 @@ func (f *Filler) open() error {
 		return fmt.Errorf("making a map: %w", err)
 	}
 	if f.program, err = kernel.Load(program(k, f.orders, f.listeners)); err != nil {
-		return fmt.Errorf("loading the program: %w", err)
+		return fmt.Errorf("loading the BPF program: %w", err)
 	}
 	lo, err := routes.LinkByName("lo")
 	if err != nil {
-		return fmt.Errorf("looking for the loopback device: %w", err)
+		return fmt.Errorf("looking up the loopback interface: %w", err)
 	}
 	f.mtu = lo.Attrs().MTU
 	f.link, err = link.AttachTCX(link.TCXOptions{
 		Interface: lo.Attrs().Index, Program: f.program, Attach: ebpf.AttachTCXIngress, Anchor: link.Head(),
 	})
 	if err != nil {
-		return fmt.Errorf("attaching the program to the loopback device: %w", err)
+		return fmt.Errorf("attaching the BPF program to the loopback interface: %w", err)
 	}
 	if f.diag, err = sockdiag.Dial(); err != nil {
 		return err

@@ -25,9 +25,9 @@ func lookListener(fd int) (l listening, err error) {
 	case err != nil:
 		return l, fmt.Errorf("reading TCP_INFO: %w", err)
 	case len(raw) < 32:
-		return l, fmt.Errorf("TCP_INFO of %d bytes", len(raw))
+		return l, fmt.Errorf("truncated TCP_INFO of %d bytes", len(raw))
 	case tcprepair.State(raw[0]) != tcprepair.Listen:
-		return l, fmt.Errorf("%w: it does not listen, it is in %v", ErrRefused, tcprepair.State(raw[0]))
+		return l, fmt.Errorf("%w: the socket is in state %v, not listening", ErrRefused, tcprepair.State(raw[0]))
 	}
 	l.waiting, l.backlog = binary.NativeEndian.Uint32(raw[24:]), binary.NativeEndian.Uint32(raw[28:])
 	if l.device, err = inet.GetInt(fd, unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX); err != nil {

@@ -35,13 +35,13 @@ func (f *Filler) putByHelper(listener int, s *tcprepair.Socket, guest bool) erro
 	}
 	switch {
 	case isAlone(err):
-		return fmt.Errorf("a listener of MPTCP that shares its port with others %w", tcprepair.ErrUnsupported)
+		return fmt.Errorf("an MPTCP listener that shares its port %w", tcprepair.ErrUnsupported)
 	case err != nil:
 		return err
 	}
 	_, now, err := tcprepair.Look(listener)
 	if err == nil && now != waiting+1 {
-		err = fmt.Errorf("%w: %d connections wait after %d", ErrIncomplete, now, waiting)
+		err = fmt.Errorf("%w: the accept queue has %d connections, expected one more than %d", ErrIncomplete, now, waiting)
 	}
 	return err
 }
@@ -53,7 +53,7 @@ func isAlone(err error) bool { return errors.Is(err, unix.EXDEV) || errors.Is(er
 func (f *Filler) putBeside(listener int, is *tcprepair.Socket, uid uint32, s *tcprepair.Socket, guest bool) error {
 	helper, err := beside(listener, is, uid, s)
 	if err != nil {
-		return fmt.Errorf("making a listener beside it: %w", err)
+		return fmt.Errorf("creating a helper listener: %w", err)
 	}
 	// Allowed before there is a connection: without that, to close the helper is to reset it.
 	forbid, err := allow(migrateSetting)

@@ -35,11 +35,11 @@ type known struct {
 func lookUpKernel() (k known, err error) {
 	types, err := kernel.Types()
 	if err != nil {
-		return k, fmt.Errorf("filling accept queues needs a kernel that describes its types (CONFIG_DEBUG_INFO_BTF): %w", unsupported(err))
+		return k, fmt.Errorf("restoring accept queues needs a kernel with BTF (CONFIG_DEBUG_INFO_BTF): %w", unsupported(err))
 	}
 	var f *btf.Func
 	if err := types.TypeByName(kfunc, &f); err != nil {
-		return k, fmt.Errorf("filling accept queues needs Linux 6.8 with CONFIG_SYN_COOKIES, for %s: %w", kfunc, unsupported(err))
+		return k, fmt.Errorf("restoring accept queues needs %s (Linux 6.8 or later with CONFIG_SYN_COOKIES): %w", kfunc, unsupported(err))
 	}
 	if k.function, err = types.TypeID(f); err != nil {
 		return k, err
@@ -54,7 +54,7 @@ func lookUpKernel() (k known, err error) {
 func offsetOf(types *btf.Spec, name, member string) (int16, error) {
 	var s *btf.Struct
 	if err := types.TypeByName(name, &s); err != nil {
-		return 0, fmt.Errorf("looking for struct %s: %w", name, unsupported(err))
+		return 0, fmt.Errorf("looking up struct %s: %w", name, unsupported(err))
 	}
 	for _, m := range s.Members {
 		if m.Name == member {

@@ -18,12 +18,12 @@ var (
 	// ErrFull: as many connections wait in the listener as its backlog allows.
 	ErrFull = errors.New("the accept queue is full")
 	// ErrExists: the host has this connection already.
-	ErrExists = errors.New("there is such a connection")
+	ErrExists = errors.New("the connection already exists")
 	// ErrRefused: the kernel has not made a connection, for a reason that it does not tell or
 	// that is told with this.
-	ErrRefused = errors.New("the kernel has not made the connection")
+	ErrRefused = errors.New("the kernel did not create the connection")
 	// ErrIncomplete: it was in the queue, but not as it was, and has been reset.
-	ErrIncomplete = errors.New("the connection was put but is not complete")
+	ErrIncomplete = errors.New("the connection was queued but not fully restored")
 )
 
 // Put puts a connection that Drain has returned, or one like it, behind those that wait in a
@@ -47,7 +47,7 @@ func (f *Filler) put(listener int, s *tcprepair.Socket, guest bool) error {
 		err = f.putChecked(listener, s, guest)
 	}
 	if err != nil {
-		return fmt.Errorf("putting the connection of %v and %v into an accept queue: %w", s.Local, s.Remote, err)
+		return fmt.Errorf("adding the connection between %v and %v to an accept queue: %w", s.Local, s.Remote, err)
 	}
 	return nil
 }
@@ -105,19 +105,19 @@ func (f *Filler) check(listener int, s *tcprepair.Socket, guest bool) error {
 	}
 	f.device = l.device
 	if l.port != s.Local.Port() {
-		return fmt.Errorf("%w: it listens at port %d", ErrRefused, l.port)
+		return fmt.Errorf("%w: the listener is on port %d", ErrRefused, l.port)
 	}
 	if l.waiting > l.backlog {
-		return fmt.Errorf("%w: %d wait, the backlog is %d", ErrFull, l.waiting, l.backlog)
+		return fmt.Errorf("%w: %d connections are queued, and the backlog is %d", ErrFull, l.waiting, l.backlog)
 	}
 	// To an address that is not the host's own, our acknowledgement would leave it.
 	ways, err := routes.RouteGet(s.Local.Addr().Unmap().AsSlice())
 	if !guest && (err != nil || len(ways) == 0 || ways[0].Type != unix.RTN_LOCAL) {
-		return fmt.Errorf("%w: the address is not this host's: %w", ErrRefused, errors.Join(err, unix.EADDRNOTAVAIL))
+		return fmt.Errorf("%w: the address is not local: %w", ErrRefused, errors.Join(err, unix.EADDRNOTAVAIL))
 	}
 	have, err := look(f.diag, s, f.device)
 	if err == nil && have != (found{}) {
-		err = fmt.Errorf("%w, in %v", ErrExists, have.state)
+		err = fmt.Errorf("%w in state %v", ErrExists, have.state)
 	}
 	return err
 }
@@ -133,13 +133,13 @@ func (f *Filler) connect(listener int, s *tcprepair.Socket, group uint32) (err e
 	}
 	key := tupleOf(s)
 	if err := f.listeners.Put(uint32(0), uint64(listener)); err != nil {
-		return fmt.Errorf("telling the program the listener: %w", err)
+		return fmt.Errorf("passing the listener to the BPF program: %w", err)
 	}
 	defer func() { err = errors.Join(err, f.listeners.Delete(uint32(0))) }()
 	o := orderFor(s)
 	o.Group = group
 	if err := f.orders.Put(key, o); err != nil {
-		return fmt.Errorf("telling the program the connection: %w", err)
+		return fmt.Errorf("passing the connection to the BPF program: %w", err)
 	}
 	late := false
 	defer func() {
@@ -158,11 +158,11 @@ func (f *Filler) connect(listener int, s *tcprepair.Socket, group uint32) (err e
 	switch {
 	case errors.Is(err, errLate): // it may come yet, and is to be dropped then
 		late, o.Group = true, nobody
-		return fmt.Errorf("%w: the program has not seen our packet: %w", ErrRefused, errors.Join(err, f.orders.Put(key, o)))
+		return fmt.Errorf("%w: the injected packet did not reach the BPF program: %w", ErrRefused, errors.Join(err, f.orders.Put(key, o)))
 	case err != nil:
 		return err
 	case o.Result == -int32(unix.EINVAL):
-		return fmt.Errorf("%w: its segments are too small, %d bytes: %w",
+		return fmt.Errorf("%w: the MSS of %d bytes is too small: %w",
 			ErrRefused, s.Negotiated.MSS, unix.EINVAL)
 	case o.Result != 0:
 		return fmt.Errorf("%w: %w", ErrRefused, unix.Errno(-o.Result))
@@ -250,7 +250,7 @@ func (f *Filler) awaitState(s *tcprepair.Socket, state tcprepair.State, queued i
 	case !errors.Is(err, errLate):
 		return err
 	case have == found{}:
-		return fmt.Errorf("there is none: %w", err)
+		return fmt.Errorf("connection not found: %w", err)
 	}
-	return fmt.Errorf("it is in %v with %d bytes of %d, inode %d: %w", have.state, have.queued, queued, have.inode, err)
+	return fmt.Errorf("the connection is in state %v with %d of %d bytes queued, inode %d: %w", have.state, have.queued, queued, have.inode, err)
 }

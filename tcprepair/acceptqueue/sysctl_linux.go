@@ -26,7 +26,7 @@ var allowed = struct {
 func isOff(setting string) (bool, error) {
 	is, err := os.ReadFile(setting)
 	if err != nil {
-		return false, fmt.Errorf("reading a setting: %w", err)
+		return false, fmt.Errorf("reading a sysctl: %w", err)
 	}
 	return string(bytes.TrimSpace(is)) == "0", nil
 }
@@ -36,7 +36,7 @@ func isOff(setting string) (bool, error) {
 func allow(setting string) (undo func() error, err error) {
 	namespace, err := os.Readlink("/proc/thread-self/ns/net")
 	if err != nil {
-		return nil, fmt.Errorf("looking for the network namespace: %w", err)
+		return nil, fmt.Errorf("identifying the network namespace: %w", err)
 	}
 	key := namespace + setting
 	allowed.Lock()
@@ -46,7 +46,7 @@ func allow(setting string) (undo func() error, err error) {
 			return func() error { return nil }, err
 		}
 		if err := os.WriteFile(setting, []byte("1"), 0); err != nil {
-			return nil, fmt.Errorf("changing a setting: %w", err)
+			return nil, fmt.Errorf("setting a sysctl: %w", err)
 		}
 	}
 	allowed.users[key]++
@@ -58,7 +58,7 @@ func allow(setting string) (undo func() error, err error) {
 		}
 		delete(allowed.users, key)
 		if err := os.WriteFile(setting, []byte("0"), 0); err != nil {
-			return fmt.Errorf("changing a setting: %w", err)
+			return fmt.Errorf("setting a sysctl: %w", err)
 		}
 		return nil
 	}, nil

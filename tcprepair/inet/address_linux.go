@@ -43,7 +43,7 @@ func Sockaddr(a netip.AddrPort, ipv6 bool) (unix.Sockaddr, error) {
 		if device, err := net.InterfaceByName(zone); err == nil {
 			sa.ZoneId = uint32(device.Index)
 		} else if _, err := fmt.Sscan(zone, &sa.ZoneId); err != nil {
-			return nil, fmt.Errorf("address %v: there is no device %s", a, zone)
+			return nil, fmt.Errorf("address %v: interface %s does not exist", a, zone)
 		}
 	}
 	return sa, nil

@@ -26,7 +26,7 @@ func ReadDevices(fd int, ipv6 bool) (d Devices, err error) {
 	}
 	index, err := GetInt(fd, level, name)
 	if err != nil {
-		return d, fmt.Errorf("reading the device that it sends through: %w", err)
+		return d, fmt.Errorf("reading the outgoing interface: %w", err)
 	}
 	// In the order of the network, to be mistaken for an address (ip(7)).
 	if d.Any, err = deviceName(swap(index)); err != nil {
@@ -43,7 +43,7 @@ func ReadDevices(fd int, ipv6 bool) (d Devices, err error) {
 		}
 	}
 	if err != nil {
-		return d, fmt.Errorf("reading the device for groups: %w", err)
+		return d, fmt.Errorf("reading the multicast interface: %w", err)
 	}
 	return d, nil
 }
@@ -61,7 +61,7 @@ func deviceName(index uint32) (string, error) {
 	}
 	d, err := net.InterfaceByIndex(int(index))
 	if err != nil {
-		return "", fmt.Errorf("a socket that sends through device %d, which is gone, %w", index, ErrUnsupported)
+		return "", fmt.Errorf("a socket whose outgoing interface %d no longer exists %w", index, ErrUnsupported)
 	}
 	return d.Name, nil
 }
@@ -83,7 +83,7 @@ func deviceWith(a netip.Addr) (string, error) {
 			}
 		}
 	}
-	return "", fmt.Errorf("a socket that sends to groups from %v, an address which is gone, %w", a, ErrUnsupported)
+	return "", fmt.Errorf("a socket whose multicast source address %v no longer exists %w", a, ErrUnsupported)
 }
 
 // Set is the other half of ReadDevices.
@@ -91,14 +91,14 @@ func (d Devices) Set(fd int, ipv6 bool) error {
 	if d.Any != "" {
 		device, err := net.InterfaceByName(d.Any)
 		if err != nil {
-			return fmt.Errorf("sending through %s: %w", d.Any, err)
+			return fmt.Errorf("setting the outgoing interface to %s: %w", d.Any, err)
 		}
 		level, name := unix.SOL_IP, unix.IP_UNICAST_IF
 		if ipv6 {
 			level, name = unix.SOL_IPV6, ipv6UnicastIF
 		}
 		if err := SetInt(fd, level, name, swap(uint32(device.Index))); err != nil {
-			return fmt.Errorf("sending through %s: %w", d.Any, err)
+			return fmt.Errorf("setting the outgoing interface to %s: %w", d.Any, err)
 		}
 	}
 	if d.Groups == "" {
@@ -113,7 +113,7 @@ func (d Devices) Set(fd int, ipv6 bool) error {
 		err = setGroupDevice(fd, device)
 	}
 	if err != nil {
-		return fmt.Errorf("sending to groups through %s: %w", d.Groups, err)
+		return fmt.Errorf("setting the multicast interface to %s: %w", d.Groups, err)
 	}
 	return nil
 }

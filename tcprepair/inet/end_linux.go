@@ -20,7 +20,7 @@ const (
 func Ready(fd int, events int16) (int16, error) {
 	poll := []unix.PollFd{{Fd: int32(fd), Events: events}}
 	if _, err := unix.Poll(poll, 0); err != nil && !errors.Is(err, unix.EINTR) { // that is said where there is nothing
-		return 0, fmt.Errorf("asking what there is: %w", err)
+		return 0, fmt.Errorf("polling the socket: %w", err)
 	}
 	return poll[0].Revents, nil
 }

@@ -47,7 +47,7 @@ func readLeases(h hidden) (all []Option, err error) {
 		lease := entry.Follow("fl", "ip6_flowlabel")
 		share := lease.Number("share")
 		if share != shareExclusive && share != shareAny || lease.IsSet("opt") {
-			return nil, refusal("a flow label that has headers, or is leased to a process or a user (IPV6_FLOWLABEL_MGR),")
+			return nil, refusal("a flow label that has extension headers or is leased to a process or user (IPV6_FLOWLABEL_MGR)")
 		}
 		value := []byte{leaseShare: byte(share), leaseFlags: flagCreate, leaseBytes - 1: 0}
 		copy(value, lease.Bytes("dst"))
@@ -67,9 +67,9 @@ func manageFlowLabel(fd int, request []byte) error {
 	case !errors.Is(err, unix.EPERM):
 		return err
 	case reflect:
-		return fmt.Errorf("net.ipv6.flowlabel_consistency forbids answers with the peer's label: %w", err)
+		return fmt.Errorf("net.ipv6.flowlabel_consistency forbids reflecting the peer's flow label: %w", err)
 	default:
-		return fmt.Errorf("another socket has the label, or had it seconds ago (/proc/net/ip6_flowlabel): %w", err)
+		return fmt.Errorf("another socket holds the flow label or released it only recently (/proc/net/ip6_flowlabel): %w", err)
 	}
 }
 

@@ -30,11 +30,11 @@ type Membership struct {
 // Validate checks a Membership from elsewhere, of a socket of AF_INET6 or not.
 func (m *Membership) Validate(ipv6 bool) error {
 	if !m.Group.IsMulticast() || m.Group.Is6() && !ipv6 || len(m.Sources) > maxSources {
-		return fmt.Errorf("the group %v with %d sources", m.Group, len(m.Sources))
+		return fmt.Errorf("invalid multicast group %v with %d sources", m.Group, len(m.Sources))
 	}
 	for _, a := range m.Sources {
 		if a.Is4() != m.Group.Is4() {
-			return fmt.Errorf("the group %v with the source %v", m.Group, a)
+			return fmt.Errorf("multicast group %v and source %v have different address families", m.Group, a)
 		}
 	}
 	return nil
@@ -105,7 +105,7 @@ func ReadMemberships(fd int, ipv6 bool) ([]Membership, error) {
 	}
 	devices, err := net.Interfaces()
 	if err != nil {
-		return nil, fmt.Errorf("listing network devices: %w", err)
+		return nil, fmt.Errorf("listing network interfaces: %w", err)
 	}
 	numbers := make(map[string]int)
 	for _, d := range devices {
@@ -122,7 +122,7 @@ func ReadMemberships(fd int, ipv6 bool) ([]Membership, error) {
 			continue // it has not
 		}
 		if err != nil {
-			return nil, fmt.Errorf("asking for the group %v at %s: %w", c.Group, c.Device, err)
+			return nil, fmt.Errorf("querying multicast group %v on %s: %w", c.Group, c.Device, err)
 		}
 		m, err := decodeGroup(answer)
 		if err != nil {
@@ -137,17 +137,17 @@ func ReadMemberships(fd int, ipv6 bool) ([]Membership, error) {
 
 func decodeGroup(b []byte) (m Membership, err error) {
 	if len(b) < sourcesOffset {
-		return m, fmt.Errorf("a group's filter of %d bytes", len(b))
+		return m, fmt.Errorf("truncated multicast source filter of %d bytes", len(b))
 	}
 	m.Only = binary.NativeEndian.Uint32(b[modeOffset:]) == modeOnly
 	n := int(binary.NativeEndian.Uint32(b[modeOffset+4:]))
 	if n > maxSources || len(b) < sourcesOffset+n*storageBytes {
-		return m, fmt.Errorf("a group with %d sources %w", n, ErrUnsupported)
+		return m, fmt.Errorf("a member of a multicast group with %d sources %w", n, ErrUnsupported)
 	}
 	for i := range n {
 		a := ParseSockaddr(b[sourcesOffset+i*storageBytes:])
 		if !a.Addr().IsValid() {
-			return m, fmt.Errorf("source %d of a group is no address", i)
+			return m, fmt.Errorf("multicast source %d is not a valid address", i)
 		}
 		m.Sources = append(m.Sources, a.Addr())
 	}
@@ -158,17 +158,17 @@ func decodeGroup(b []byte) (m Membership, err error) {
 func (m *Membership) Join(fd int) error {
 	device, err := net.InterfaceByName(m.Device)
 	if err != nil {
-		return fmt.Errorf("joining %v at %s: %w", m.Group, m.Device, err)
+		return fmt.Errorf("joining multicast group %v on %s: %w", m.Group, m.Device, err)
 	}
 	g := groupFilter{device: uint32(device.Index), group: m.Group, only: m.Only, sources: m.Sources}
 	if err := Set(fd, g.level(), mcastJoinGroup, g.encode(0)[:groupRequestSize]); err != nil {
-		return fmt.Errorf("joining %v at %s: %w", m.Group, m.Device, err)
+		return fmt.Errorf("joining multicast group %v on %s: %w", m.Group, m.Device, err)
 	}
 	if !m.Only && len(m.Sources) == 0 {
 		return nil
 	}
 	if err := Set(fd, g.level(), mcastMSFilter, g.encode(0)); err != nil {
-		return fmt.Errorf("choosing the sources of %v: %w", m.Group, err)
+		return fmt.Errorf("setting the source filter of %v: %w", m.Group, err)
 	}
 	return nil
 }

@@ -44,7 +44,7 @@ func ReadHeaders(fd int, ipv6 bool) (all []Option, err error) {
 func SetHeaders(fd int, all []Option) error {
 	for _, o := range all {
 		if err := Set(fd, o.Level, o.Name, o.Value); err != nil {
-			return fmt.Errorf("setting header option %d of level %d: %w", o.Name, o.Level, err)
+			return fmt.Errorf("setting header option %d at level %d: %w", o.Name, o.Level, err)
 		}
 	}
 	return nil
@@ -59,7 +59,7 @@ next:
 				continue next
 			}
 		}
-		return fmt.Errorf("header option %d of level %d, %d bytes", o.Name, o.Level, len(o.Value))
+		return fmt.Errorf("invalid header option %d at level %d (%d bytes)", o.Name, o.Level, len(o.Value))
 	}
 	return nil
 }

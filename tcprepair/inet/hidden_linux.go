@@ -35,7 +35,7 @@ var HiddenFields = []HiddenField{
 	{"sock", "sk_policy", readPolicies},
 	{"sock", "sk_err", readError},
 	{"sock", "sk_tskey", readStampBase},
-	{"sock", "sk_zckey", unmovable("a count of what it has sent from the program's own memory (MSG_ZEROCOPY), which cannot be set,")},
+	{"sock", "sk_zckey", unmovable("a nonzero zero-copy send counter (MSG_ZEROCOPY)")},
 	{"inet_sock", "ipv6_fl_list", readLeases},
 	{"ipv6_pinfo", "ipv6_fl_list", readLeases}, // on older kernels
 	{"ipv6_pinfo", "flow_label", number(unix.SOL_IPV6, flowLabel)},
@@ -44,7 +44,7 @@ var HiddenFields = []HiddenField{
 	{"ipv6_pinfo", "ipv6_ac_list", readAnycast},
 	{"tcp_sock", "rx_opt.user_mss", number(unix.SOL_TCP, unix.TCP_MAXSEG)}, // connections tell another size
 	{"tcp_sock", "md5sig_info", readKeys},
-	{"tcp_sock", "ao_info", unmovable("keys to sign its segments with (TCP-AO)")},
+	{"tcp_sock", "ao_info", unmovable("authentication keys (TCP-AO)")},
 }
 
 // behindHidden is what else is read.
@@ -164,7 +164,7 @@ func readStampBase(h hidden) ([]Option, error) {
 	case h.tcp:
 		return number(unix.SOL_SOCKET, StampBase)(h)
 	}
-	return nil, refusal("a count of the datagrams whose times it was told (SOF_TIMESTAMPING_OPT_ID), which cannot be set,")
+	return nil, refusal("a nonzero timestamp counter (SOF_TIMESTAMPING_OPT_ID)")
 }
 
 // readError reads what a connection has ended with.
@@ -220,7 +220,7 @@ const deviceBytes = 4 // of such a number
 func addNamed(all []Option, level, name int, value []byte) ([]Option, error) {
 	place := withDevice[[2]int{level, name}]
 	if len(value) != place.bytes {
-		return nil, fmt.Errorf("option %d of level %d has %d bytes", name, level, len(value))
+		return nil, fmt.Errorf("option %d at level %d has an unexpected length of %d bytes", name, level, len(value))
 	}
 	device, err := deviceName(binary.NativeEndian.Uint32(value[place.at:]))
 	return append(all, Option{Level: level, Name: name, Value: slices.Concat(value[:place.at], value[place.at+deviceBytes:], []byte(device))}), err
@@ -234,7 +234,7 @@ func numbered(o *Option) ([]byte, error) {
 	}
 	end := place.bytes - deviceBytes
 	if len(o.Value) < end {
-		return nil, fmt.Errorf("it has %d bytes", len(o.Value))
+		return nil, fmt.Errorf("the value is too short (%d bytes)", len(o.Value))
 	}
 	index := 0
 	if name := string(o.Value[end:]); name != "" {

@@ -101,9 +101,9 @@ func (t *Table) Validate(o *Option) error {
 	k := t.Kind(o.Level, o.Name)
 	switch {
 	case k == nil:
-		return fmt.Errorf("option %d of level %d", o.Name, o.Level)
+		return fmt.Errorf("unknown option %d at level %d", o.Name, o.Level)
 	case len(o.Value) > cmp.Or(k.Bytes, Longest): // the kernel refuses what is too short
-		return fmt.Errorf("%s of %d bytes", k.Label, len(o.Value))
+		return fmt.Errorf("%s is too long (%d bytes)", k.Label, len(o.Value))
 	}
 	return nil
 }

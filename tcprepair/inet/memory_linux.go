@@ -24,7 +24,7 @@ func memory(fd, which int) (int, error) {
 		return 0, fmt.Errorf("reading SO_MEMINFO: %w", err)
 	}
 	if len(b) < 4*(which+1) {
-		return 0, fmt.Errorf("SO_MEMINFO of %d bytes", len(b))
+		return 0, fmt.Errorf("truncated SO_MEMINFO of %d bytes", len(b))
 	}
 	return int(binary.NativeEndian.Uint32(b[4*which:])), nil
 }

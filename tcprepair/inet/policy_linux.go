@@ -30,7 +30,7 @@ func readPolicies(h hidden) (all []Option, err error) {
 		}
 		p := h.Other("xfrm_policy", at)
 		if p.Number("xfrm_nr") != 0 || p.IsSet("security") {
-			return nil, refusal("a policy that asks for IPsec (IP_XFRM_POLICY, IPV6_XFRM_POLICY), whose security associations are the host's,")
+			return nil, refusal("an IPsec policy (IP_XFRM_POLICY, IPV6_XFRM_POLICY)")
 		}
 		value := make([]byte, policyBytes)
 		copy(value, p.Bytes("selector"))

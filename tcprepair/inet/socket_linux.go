@@ -10,7 +10,7 @@ import (
 )
 
 // ErrUnsupported says that a socket cannot be taken apart, with the reason.
-var ErrUnsupported = errors.New("cannot be moved")
+var ErrUnsupported = errors.New("cannot be migrated")
 
 // An Identity is what a socket is from its making on, and whose.
 type Identity struct {
@@ -59,7 +59,7 @@ func Open(typ int, i Identity) (fd int, err error) {
 		return -1, err
 	}
 	if err := unix.Fchown(fd, int(i.UID), int(i.GID)); err != nil {
-		return -1, errors.Join(fmt.Errorf("giving the socket to user %d: %w", i.UID, err), unix.Close(fd))
+		return -1, errors.Join(fmt.Errorf("changing the socket's owner to user %d: %w", i.UID, err), unix.Close(fd))
 	}
 	return fd, nil
 }

@@ -35,7 +35,7 @@ func readSteering(h hidden) ([]Option, error) {
 	}
 	program := group.Follow("prog", "bpf_prog")
 	if program.Number("orig_prog") == 0 {
-		return nil, refusal("an eBPF program that chooses among the sockets of its port (SO_ATTACH_REUSEPORT_EBPF), which the kernel does not keep as it was loaded,")
+		return nil, refusal("an eBPF socket selection program (SO_ATTACH_REUSEPORT_EBPF)")
 	}
 	const pointer = 8
 	rank := Rank{Of: uint16(group.Number("num_socks"))}
@@ -54,7 +54,7 @@ func readSteering(h hidden) ([]Option, error) {
 // setSteering gives it to the group that a socket is in by now: one that has a program before does not join any.
 func setSteering(fd int, value []byte) error {
 	if len(value) < rankBytes {
-		return fmt.Errorf("it has %d bytes", len(value))
+		return fmt.Errorf("the value is too short (%d bytes)", len(value))
 	}
 	program := make(Filter, len(value[rankBytes:])/unix.SizeofSockFilter)
 	if _, err := binary.Decode(value[rankBytes:], binary.NativeEndian, []uint64(program)); err != nil {

@@ -41,7 +41,7 @@ func ReadFilter(fd int, what string) (Filter, error) {
 		case errno != 0 && Unknown(errno): // it can have none
 			return nil, nil
 		case errno == unix.EACCES:
-			return nil, fmt.Errorf("%s with an eBPF filter (SO_ATTACH_BPF), which the kernel does not keep as it was loaded, %w", what, ErrUnsupported)
+			return nil, fmt.Errorf("%s with an eBPF filter (SO_ATTACH_BPF) %w", what, ErrUnsupported)
 		case errno != 0:
 			return nil, fmt.Errorf("reading the filter: %w", errno)
 		case int(n) <= most:

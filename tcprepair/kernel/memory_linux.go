@@ -29,7 +29,7 @@ const pieceBytes = 4096
 func NewMemory(types *btf.Spec) (*Memory, error) {
 	m := &Memory{}
 	if err := m.load(types); err != nil {
-		return nil, errors.Join(fmt.Errorf("loading the programs that read the kernel's memory: %w", err), m.Close())
+		return nil, errors.Join(fmt.Errorf("loading the BPF programs that read kernel memory: %w", err), m.Close())
 	}
 	return m, nil
 }
@@ -159,7 +159,7 @@ func (m *Memory) Read(at uint64, b []byte) error {
 		n := min(len(b), pieceBytes)
 		piece, err := m.run(m.read, at, uint64(n))
 		if err != nil {
-			return fmt.Errorf("reading the kernel's memory: %w", err)
+			return fmt.Errorf("reading kernel memory: %w", err)
 		}
 		copy(b, piece[:n])
 		at, b = at+uint64(n), b[n:]
@@ -178,7 +178,7 @@ func (m *Memory) follow(p *ebpf.Program, fd int) (uint64, error) {
 	defer m.mu.Unlock()
 	piece, err := m.run(p, uint64(fd))
 	if err != nil {
-		return 0, fmt.Errorf("looking for descriptor %d in the kernel's memory: %w", fd, err)
+		return 0, fmt.Errorf("locating descriptor %d in kernel memory: %w", fd, err)
 	}
 	return binary.NativeEndian.Uint64(piece), nil
 }

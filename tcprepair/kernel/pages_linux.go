@@ -31,7 +31,7 @@ var unaccepted = regexp.MustCompile(`Unaccepted: +[1-9]`)
 // NewPages looks for a page. The caller needs CAP_SYS_ADMIN, which may know its number (/proc/PID/pagemap).
 func NewPages(types *btf.Spec, m *Memory) (*Pages, error) {
 	if memory, err := os.ReadFile("/proc/meminfo"); err != nil || unaccepted.Match(memory) {
-		return nil, errors.Join(fmt.Errorf("searching memory that this machine has not accepted yet: %w", errors.ErrUnsupported), err)
+		return nil, errors.Join(fmt.Errorf("cannot search kernel memory on a machine with unaccepted memory: %w", errors.ErrUnsupported), err)
 	}
 	p := &Pages{}
 	err := p.find(types, m)
@@ -39,7 +39,7 @@ func NewPages(types *btf.Spec, m *Memory) (*Pages, error) {
 		err = p.find(types, m)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("looking for a page in the kernel's memory: %w", err)
+		return nil, fmt.Errorf("locating a page in kernel memory: %w", err)
 	}
 	return p, nil
 }

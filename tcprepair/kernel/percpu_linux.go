@@ -36,7 +36,7 @@ func PerCPU(types *btf.Spec) ([]uint64, error) {
 		asm.Return(),
 	})
 	if err != nil {
-		return nil, fmt.Errorf("loading the program that finds the processors' variables: %w", err)
+		return nil, fmt.Errorf("loading the BPF program that locates per-CPU variables: %w", err)
 	}
 	defer where.Close()
 	at, err := structs.Private(variable.FD())

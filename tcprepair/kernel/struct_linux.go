@@ -121,7 +121,7 @@ func (s Struct) List(first, name, next string) iter.Seq[Struct] {
 		at := s.Number(first)
 		for n := 0; at != 0; n++ {
 			if n == most {
-				s.fail(fmt.Errorf("a list of struct %s does not end", name))
+				s.fail(fmt.Errorf("unterminated list of struct %s", name))
 			}
 			one := s.Other(name, at)
 			if s.Err() != nil || !yield(one) {

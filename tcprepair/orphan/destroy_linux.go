@@ -96,7 +96,7 @@ func canDestroy() error {
 	defer conn.Close()
 	left, err := sockdiag.Ask(conn, sockdiag.End{Local: ends.Local, Remote: ends.Remote})
 	if err == nil && left != nil && tcprepair.State(left[1]) != tcprepair.Listen {
-		err = fmt.Errorf("this kernel does not let go of connections that were closed: %w", errors.ErrUnsupported)
+		err = fmt.Errorf("this kernel cannot destroy orphaned connections: %w", errors.ErrUnsupported)
 	}
 	return err
 }

@@ -37,7 +37,7 @@ func queueLayoutOf(types *btf.Spec) (*queueLayout, error) {
 	for _, name := range []string{"sock", "sk_buff", "sk_buff_head", "rb_node", "tcp_skb_cb", "skb_shared_info"} {
 		var s *btf.Struct
 		if err := types.TypeByName(name, &s); err != nil {
-			return nil, fmt.Errorf("looking for struct %s: %w", name, err)
+			return nil, fmt.Errorf("looking up struct %s: %w", name, err)
 		}
 		structs[name] = s
 	}
@@ -75,15 +75,15 @@ func queueLayoutOf(types *btf.Spec) (*queueLayout, error) {
 		l.fragmentBytes = int(fragment.Size)
 		for i, to := range []*kernel.Field{&l.page, &l.size, &l.offset} {
 			if *to, ok = kernel.Find(fragment, fragment.Members[i].Name); !ok {
-				return nil, fmt.Errorf("fragments of packets are unlike others: %w", errors.ErrUnsupported)
+				return nil, fmt.Errorf("unknown packet fragment layout in this kernel: %w", errors.ErrUnsupported)
 			}
 		}
 		return l, nil
 	}
-	return nil, fmt.Errorf("fragments of packets are unlike others: %w", errors.ErrUnsupported)
+	return nil, fmt.Errorf("unknown packet fragment layout in this kernel: %w", errors.ErrUnsupported)
 }
 
-var errChanged = errors.New("it has changed meanwhile")
+var errChanged = errors.New("the connection changed while it was being read")
 
 // mostPackets can be in a queue: the kernel allows no more than a GiB of memory, which it counts.
 const mostPackets = 1 << 20

@@ -25,7 +25,7 @@ type told struct {
 func ask(inode uint32) (told, error) {
 	conn, err := netlink.Dial(unix.NETLINK_SOCK_DIAG, nil)
 	if err != nil {
-		return told{}, fmt.Errorf("asking for packet sockets: %w", err)
+		return told{}, fmt.Errorf("listing packet sockets: %w", err)
 	}
 	defer conn.Close()
 	request := make([]byte, diagReqBytes)
@@ -33,7 +33,7 @@ func ask(inode uint32) (told, error) {
 	binary.NativeEndian.PutUint32(request[8:], showInfo|showMCList|showRings|showFanout)
 	messages, err := conn.Execute(netlink.Message{Header: netlink.Header{Type: sockDiagByFamily, Flags: netlink.Request | netlink.Dump}, Data: request})
 	if err != nil {
-		return told{}, fmt.Errorf("asking for packet sockets: %w", err)
+		return told{}, fmt.Errorf("listing packet sockets: %w", err)
 	}
 	for _, m := range messages {
 		if len(m.Data) < diagMsgBytes || binary.NativeEndian.Uint32(m.Data[4:]) != inode {
@@ -41,11 +41,11 @@ func ask(inode uint32) (told, error) {
 		}
 		t, err := parse(m.Data[diagMsgBytes:])
 		if err != nil {
-			return t, fmt.Errorf("asking for packet sockets: %w", err)
+			return t, fmt.Errorf("listing packet sockets: %w", err)
 		}
 		return t, nil
 	}
-	return told{}, fmt.Errorf("asking for packet socket %d: %w", inode, fs.ErrNotExist)
+	return told{}, fmt.Errorf("querying packet socket %d: %w", inode, fs.ErrNotExist)
 }
 
 // parse reads the attributes behind a struct packet_diag_msg.
@@ -61,7 +61,7 @@ func parse(data []byte) (told, error) {
 		switch attributes.Type() {
 		case diagInfo:
 			if len(b) < infoBytes {
-				return t, fmt.Errorf("%d bytes about a packet socket", len(b))
+				return t, fmt.Errorf("truncated packet socket information of %d bytes", len(b))
 			}
 			t.copyThreshold = binary.NativeEndian.Uint32(b[infoCopyThresh:])
 			known++
@@ -80,7 +80,7 @@ func parse(data []byte) (told, error) {
 		return t, err
 	}
 	if known != 2 {
-		return t, errors.New("an answer without a socket's memberships")
+		return t, errors.New("the reply lacks the socket's memberships")
 	}
 	return t, nil
 }
@@ -91,7 +91,7 @@ func parseMemberships(b []byte) (all []Membership, err error) {
 		m := Membership{Count: binary.NativeEndian.Uint32(b[4:]), Type: binary.NativeEndian.Uint16(b[8:])}
 		device, err := net.InterfaceByIndex(int(binary.NativeEndian.Uint32(b)))
 		if err != nil {
-			return nil, fmt.Errorf("a packet socket with a membership of a device that is gone %w", inet.ErrUnsupported)
+			return nil, fmt.Errorf("a packet socket with a membership on a removed interface %w", inet.ErrUnsupported)
 		}
 		m.Device = device.Name
 		if n := min(int(binary.NativeEndian.Uint16(b[10:])), addressBytes); n > 0 {

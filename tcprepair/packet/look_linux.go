@@ -34,13 +34,13 @@ func Look(fd int) (*Socket, error) {
 	t, err := ask(uint32(st.Ino))
 	switch {
 	case errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.EINVAL):
-		return nil, fmt.Errorf("a packet socket, of which this kernel does not tell all (CONFIG_PACKET_DIAG), %w", inet.ErrUnsupported)
+		return nil, fmt.Errorf("a packet socket on a kernel without CONFIG_PACKET_DIAG %w", inet.ErrUnsupported)
 	case err != nil:
 		return nil, err
 	case t.group:
-		return nil, fmt.Errorf("a packet socket of a group that shares packets (PACKET_FANOUT) %w", inet.ErrUnsupported)
+		return nil, fmt.Errorf("a packet socket in a fanout group (PACKET_FANOUT) %w", inet.ErrUnsupported)
 	case t.rings:
-		return nil, fmt.Errorf("a packet socket with a ring in memory (PACKET_RX_RING, PACKET_TX_RING) %w", inet.ErrUnsupported)
+		return nil, fmt.Errorf("a packet socket with a ring buffer (PACKET_RX_RING, PACKET_TX_RING) %w", inet.ErrUnsupported)
 	}
 	s.CopyThreshold, s.Memberships = t.copyThreshold, t.memberships
 	if s.Options, err = inet.Packet.Read(fd, false); err != nil {
@@ -63,7 +63,7 @@ func (s *Socket) readAddress(fd int) error {
 	}
 	address, ok := sa.(*unix.SockaddrLinklayer)
 	if !ok {
-		return fmt.Errorf("a packet socket at a %T", sa)
+		return fmt.Errorf("unexpected address type %T for a packet socket", sa)
 	}
 	s.Protocol = network(address.Protocol)
 	if address.Ifindex == 0 {
@@ -71,7 +71,7 @@ func (s *Socket) readAddress(fd int) error {
 	}
 	device, err := net.InterfaceByIndex(address.Ifindex)
 	if err != nil { // -1, since packet_notifier has told it
-		return fmt.Errorf("a packet socket whose device %d is gone %w", address.Ifindex, inet.ErrUnsupported)
+		return fmt.Errorf("a packet socket whose interface %d no longer exists %w", address.Ifindex, inet.ErrUnsupported)
 	}
 	s.Device = device.Name
 	return nil

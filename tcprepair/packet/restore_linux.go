@@ -32,7 +32,7 @@ func Restore(s *Socket) (fd int, err error) {
 
 func (s *Socket) build(fd int) error {
 	if err := unix.Fchown(fd, int(s.UID), int(s.GID)); err != nil {
-		return fmt.Errorf("giving the socket to user %d: %w", s.UID, err)
+		return fmt.Errorf("changing the socket's owner to user %d: %w", s.UID, err)
 	}
 	if len(s.Filter) > 0 {
 		if err := s.Filter.Attach(fd); err != nil {
@@ -87,7 +87,7 @@ func (s *Socket) bind(fd int) error {
 func (m *Membership) join(fd int) error {
 	device, err := net.InterfaceByName(m.Device)
 	if err != nil {
-		return fmt.Errorf("a membership of %s: %w", m.Device, err)
+		return fmt.Errorf("adding a membership on %s: %w", m.Device, err)
 	}
 	// struct packet_mreq: ifindex, type[2], alen[2], address[8 or more].
 	request := make([]byte, 8+max(8, len(m.Address)))
@@ -97,7 +97,7 @@ func (m *Membership) join(fd int) error {
 	copy(request[8:], m.Address)
 	for range m.Count {
 		if err := inet.Set(fd, unix.SOL_PACKET, unix.PACKET_ADD_MEMBERSHIP, request); err != nil {
-			return fmt.Errorf("membership %d of %s: %w", m.Type, m.Device, err)
+			return fmt.Errorf("adding a membership of type %d on %s: %w", m.Type, m.Device, err)
 		}
 	}
 	return nil

@@ -33,7 +33,7 @@ type Membership struct {
 }
 
 // ErrInvalid says that a Socket cannot have come from Look.
-var ErrInvalid = errors.New("not a socket's state")
+var ErrInvalid = errors.New("invalid socket state")
 
 // maxCount is more often than programs ask for one membership.
 const maxCount = 1 << 16

@@ -87,7 +87,7 @@ func parseAddress(text string) (netip.Addr, uint16, error) {
 	raw, err := hex.DecodeString(digits)
 	number, also := strconv.ParseUint(behind, 16, 16)
 	if err != nil || also != nil || len(raw) != 4 && len(raw) != 16 {
-		return netip.Addr{}, 0, fmt.Errorf("address %q", text)
+		return netip.Addr{}, 0, fmt.Errorf("invalid address %q", text)
 	}
 	for i := 0; i < len(raw); i += 4 {
 		binary.NativeEndian.PutUint32(raw[i:], binary.BigEndian.Uint32(raw[i:]))

@@ -33,7 +33,7 @@ func Look(fd int) (*Socket, error) {
 		return nil, err
 	}
 	if routes {
-		return nil, fmt.Errorf("%v on a host on which a program routes multicast (MRT_INIT), which may be its, %w", s, inet.ErrUnsupported)
+		return nil, fmt.Errorf("%v that may be the host's multicast routing socket (MRT_INIT) %w", s, inet.ErrUnsupported)
 	}
 	if err := s.readAddresses(fd); err != nil {
 		return nil, err

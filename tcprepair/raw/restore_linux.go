@@ -110,7 +110,7 @@ func (s *Socket) build(fd int, early bool) error {
 // shut has a socket take nothing, and throws away what it has taken since it was made.
 func shut(fd int) error {
 	if err := (inet.Filter{unix.BPF_RET | unix.BPF_K}).Attach(fd); err != nil {
-		return fmt.Errorf("keeping packets out: %w", err)
+		return fmt.Errorf("attaching a temporary drop filter: %w", err)
 	}
 	for {
 		_, _, err := unix.Recvfrom(fd, nil, unix.MSG_DONTWAIT)
@@ -118,7 +118,7 @@ func shut(fd int) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("throwing away what came too early: %w", err)
+			return fmt.Errorf("discarding packets received during the restore: %w", err)
 		}
 	}
 }
@@ -132,7 +132,7 @@ func (s *Socket) open(fd int) error {
 		return nil
 	}
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0); err != nil {
-		return fmt.Errorf("letting packets in: %w", err)
+		return fmt.Errorf("detaching the temporary drop filter: %w", err)
 	}
 	return nil
 }

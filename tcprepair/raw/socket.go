@@ -37,7 +37,7 @@ type Socket struct {
 }
 
 // ErrInvalid says that a Socket cannot have come from Look.
-var ErrInvalid = errors.New("not a socket's state")
+var ErrInvalid = errors.New("invalid socket state")
 
 // String names its kind.
 func (s *Socket) String() string {
@@ -59,7 +59,7 @@ func (s *Socket) Validate() error {
 		}
 	}
 	if s.Remote.IsValid() && !s.Local.IsValid() {
-		return fmt.Errorf("%w: connected to %v from nowhere", ErrInvalid, s.Remote)
+		return fmt.Errorf("%w: connected to %v without a local address", ErrInvalid, s.Remote)
 	}
 	for i := range s.Options {
 		if err := inet.Raw.Validate(&s.Options[i]); err != nil {

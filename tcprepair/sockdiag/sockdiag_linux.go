@@ -68,9 +68,9 @@ func Ask(conn *netlink.Conn, e End) ([]byte, error) {
 	case errors.Is(err, unix.ENOENT):
 		return nil, nil
 	case err != nil:
-		return nil, fmt.Errorf("asking for the connection of %v and %v: %w", e.Local, e.Remote, err)
+		return nil, fmt.Errorf("querying the connection between %v and %v: %w", e.Local, e.Remote, err)
 	case len(answers) != 1 || len(answers[0].Data) < MessageBytes:
-		return nil, fmt.Errorf("asking for the connection of %v and %v: %d answers", e.Local, e.Remote, len(answers))
+		return nil, fmt.Errorf("querying the connection between %v and %v: unexpected reply (%d messages)", e.Local, e.Remote, len(answers))
 	}
 	return answers[0].Data, nil
 }
@@ -116,7 +116,7 @@ func DestroyOrphans(conn *netlink.Conn, at []netip.Addr) (found int, err error) 
 func end(conn *netlink.Conn, request []byte) error {
 	_, err := conn.Execute(netlink.Message{Header: netlink.Header{Type: destroy, Flags: netlink.Request | netlink.Acknowledge}, Data: request})
 	if err != nil && !errors.Is(err, unix.ENOENT) {
-		return fmt.Errorf("ending a connection: %w", err)
+		return fmt.Errorf("destroying a connection: %w", err)
 	}
 	return nil
 }

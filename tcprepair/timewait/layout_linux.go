@@ -37,7 +37,7 @@ func unsupported(err error) error {
 func layoutOf(types *btf.Spec) (*layout, error) {
 	var s *btf.Struct
 	if err := types.TypeByName("tcp_timewait_sock", &s); err != nil {
-		return nil, fmt.Errorf("looking for struct tcp_timewait_sock: %w", unsupported(err))
+		return nil, fmt.Errorf("looking up struct tcp_timewait_sock: %w", unsupported(err))
 	}
 	l := &layout{bytes: s.Size}
 	const tw, common = "tw_sk.", "tw_sk.__tw_common."

@@ -41,7 +41,7 @@ type Lister struct {
 func NewLister() (*Lister, error) {
 	l := &Lister{}
 	if err := l.load(); err != nil {
-		return nil, errors.Join(fmt.Errorf("loading the iterator over TCP sockets: %w", unsupported(err)), l.Close())
+		return nil, errors.Join(fmt.Errorf("loading the BPF TCP socket iterator: %w", unsupported(err)), l.Close())
 	}
 	return l, nil
 }
@@ -60,7 +60,7 @@ func (l *Lister) load() error {
 	// The coarse clocks go by jiffies (KTIME_LOW_RES, include/linux/hrtimer_defs.h).
 	var tick unix.Timespec
 	if err := unix.ClockGetres(unix.CLOCK_MONOTONIC_COARSE, &tick); err != nil {
-		return fmt.Errorf("asking for the length of a jiffy: %w", err)
+		return fmt.Errorf("reading the length of a jiffy: %w", err)
 	}
 	l.tick = time.Duration(tick.Nano())
 	l.addresses, err = ebpf.NewMap(&ebpf.MapSpec{Name: "pagurus_along", Type: ebpf.Hash, KeySize: addressBytes, ValueSize: 4, MaxEntries: MaxAddresses})
@@ -114,20 +114,20 @@ func (l *Lister) List(local []netip.Addr, limit int) (all []tcprepair.TimeWait, 
 	defer func() { err = errors.Join(err, l.forget(local)) }()
 	for _, a := range local {
 		if err := l.addresses.Put(key(a), uint32(1)); err != nil {
-			return nil, 0, fmt.Errorf("asking for %v: %w", a, err)
+			return nil, 0, fmt.Errorf("adding %v to the address filter: %w", a, err)
 		}
 	}
 	counts := make([]byte, countBytes)
 	binary.NativeEndian.PutUint64(counts[countLimit:], uint64(max(limit, 0)))
 	if err := l.counts.Put(uint32(0), counts); err != nil {
-		return nil, 0, fmt.Errorf("preparing to count: %w", err)
+		return nil, 0, fmt.Errorf("resetting the socket counters: %w", err)
 	}
 	data, err := l.read()
 	if err != nil {
 		return nil, 0, fmt.Errorf("iterating over TCP sockets: %w", err)
 	}
 	if err := l.counts.Lookup(uint32(0), &counts); err != nil {
-		return nil, 0, fmt.Errorf("asking how many there are: %w", err)
+		return nil, 0, fmt.Errorf("reading the socket counters: %w", err)
 	}
 	others = int(binary.NativeEndian.Uint64(counts[countMore:]))
 	devices := sync.OnceValues(net.Interfaces)

@@ -55,7 +55,7 @@ func key(a netip.Addr) [addressBytes]byte { return a.WithZone("").As16() }
 func program(l *layout, addresses, counts *ebpf.Map) (*ebpf.ProgramSpec, error) {
 	record := l.record()
 	if record > maxRecord {
-		return nil, fmt.Errorf("struct tcp_timewait_sock has %d bytes", l.bytes)
+		return nil, fmt.Errorf("struct tcp_timewait_sock is too large (%d bytes)", l.bytes)
 	}
 	frame := int16(-record)
 	at := func(f kernel.Field) int16 { return frame + recordSocket + int16(f.Offset()) }

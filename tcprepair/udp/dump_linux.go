@@ -24,7 +24,7 @@ func Look(fd int) (*Socket, error) {
 		return nil, err
 	}
 	if kind, err := unix.GetsockoptInt(fd, unix.SOL_UDP, unix.UDP_ENCAP); err == nil && kind != 0 {
-		return nil, fmt.Errorf("a UDP socket that the kernel takes packets out of (UDP_ENCAP) %w", ErrUnsupported)
+		return nil, fmt.Errorf("a UDP socket with kernel encapsulation (UDP_ENCAP) %w", ErrUnsupported)
 	}
 	if s.Options, err = inet.UDP.Read(fd, s.IPv6); err != nil {
 		return nil, err
@@ -113,7 +113,7 @@ func Queue(fd int) (queue []Datagram, err error) {
 			err = inet.SetInt(fd, e.level, e.ask, 1)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("asking for more of each datagram: %w", err)
+			return nil, fmt.Errorf("enabling ancillary data: %w", err)
 		}
 		asked[e] = was
 	}
@@ -186,7 +186,7 @@ func datagrams(from unix.Sockaddr, data, control []byte) ([]Datagram, error) {
 	}
 	d.From = netip.AddrPortFrom(d.From.Addr().Unmap(), d.From.Port())
 	if !d.To.IsValid() {
-		return nil, errors.New("a datagram of which the kernel does not tell to whom it was sent")
+		return nil, errors.New("the kernel did not report a datagram's destination address")
 	}
 	if segment <= 0 || segment >= len(data) {
 		d.Data = slices.Clone(data)

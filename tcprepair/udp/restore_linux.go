@@ -106,7 +106,7 @@ func (s *Socket) Begin(fd int) error {
 		}
 	}
 	if err != nil {
-		err = fmt.Errorf("what the UDP socket at %v has not finished to %v: %w", s.Local, s.Unfinished.To, err)
+		err = fmt.Errorf("restoring the corked datagram from %v to %v: %w", s.Local, s.Unfinished.To, err)
 	}
 	return errors.Join(err, s.Buffers.Settle(fd), s.Shutdown.Apply(fd))
 }

@@ -54,7 +54,7 @@ type Unfinished struct {
 }
 
 // ErrInvalid says that a Socket cannot have come from Dump.
-var ErrInvalid = errors.New("not a socket's state")
+var ErrInvalid = errors.New("invalid socket state")
 
 // ErrUnsupported says that a socket cannot be taken apart, with the reason.
 var ErrUnsupported = inet.ErrUnsupported
@@ -70,7 +70,7 @@ func (s *Socket) Validate() error {
 		}
 	}
 	if s.Remote.IsValid() && !s.Local.IsValid() {
-		return fmt.Errorf("%w: connected to %v from nowhere", ErrInvalid, s.Remote)
+		return fmt.Errorf("%w: connected to %v without a local address", ErrInvalid, s.Remote)
 	}
 	for i := range s.Options {
 		if err := inet.UDP.Validate(&s.Options[i]); err != nil {
@@ -96,7 +96,7 @@ func (s *Socket) Validate() error {
 	if u := s.Unfinished; u != nil {
 		from, to := u.From, u.To.Addr()
 		if !from.IsValid() || !to.IsValid() || from.Is4() != to.Is4() || to.Is6() && !s.IPv6 || len(u.Data) > maxData || u.Class < -1 || u.Class > 255 {
-			return fmt.Errorf("%w: an unfinished datagram of %d bytes from %v to %v, class %d", ErrInvalid, len(u.Data), from, u.To, u.Class)
+			return fmt.Errorf("%w: a corked datagram of %d bytes from %v to %v, class %d", ErrInvalid, len(u.Data), from, u.To, u.Class)
 		}
 	}
 	return nil

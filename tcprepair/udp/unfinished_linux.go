@@ -28,7 +28,7 @@ type UnfinishedReader struct {
 func NewUnfinishedReader() (*UnfinishedReader, error) {
 	r := &UnfinishedReader{}
 	if err := r.load(); err != nil {
-		return nil, errors.Join(fmt.Errorf("preparing to read unfinished datagrams: %w", err), r.Close())
+		return nil, errors.Join(fmt.Errorf("preparing to read corked datagrams: %w", err), r.Close())
 	}
 	return r, nil
 }
@@ -97,7 +97,7 @@ func (r *UnfinishedReader) Read(fd int) (*Unfinished, int, error) {
 		u.Hops, u.Class, options = uint8(l.hops6.Number(more)), int16(l.class6.Number(more)), l.options6.Number(more)
 	}
 	if options != 0 || l.time.Number(sock) != 0 {
-		return nil, 0, fmt.Errorf("an unfinished datagram with options in the IP header or a time of sending %w", ErrUnsupported)
+		return nil, 0, fmt.Errorf("a corked datagram with IP options or a transmit time %w", ErrUnsupported)
 	}
 	var memory int
 	skip := headerBytes
@@ -112,7 +112,7 @@ func (r *UnfinishedReader) Read(fd int) (*Unfinished, int, error) {
 		return nil, 0, err
 	}
 	if length := int(l.length.Number(sock)) - headerBytes; length != len(u.Data) {
-		return nil, 0, fmt.Errorf("an unfinished datagram of %d bytes, of which %d are found, %w", length, len(u.Data), ErrUnsupported)
+		return nil, 0, fmt.Errorf("a corked datagram of %d bytes (only %d readable) %w", length, len(u.Data), ErrUnsupported)
 	}
 	return u, memory, nil
 }
@@ -173,14 +173,14 @@ func (r *UnfinishedReader) eachPacket(at uint64, sock []byte, f func(*packetMemo
 			return err
 		}
 	}
-	return errors.New("a write queue without an end")
+	return errors.New("unterminated write queue")
 }
 
 // data is what a packet has behind the IP header and some bytes more.
 func (r *UnfinishedReader) data(p *packetMemory, skip int) ([]byte, error) {
 	n := p.linear - skip
 	if n < 0 || n > maxData {
-		return nil, fmt.Errorf("an unfinished datagram with a packet of %d bytes %w", p.linear, ErrUnsupported)
+		return nil, fmt.Errorf("a corked datagram with a packet of %d bytes %w", p.linear, ErrUnsupported)
 	}
 	data := make([]byte, n)
 	if err := r.memory.Read(p.at+uint64(skip), data); err != nil {
@@ -188,7 +188,7 @@ func (r *UnfinishedReader) data(p *packetMemory, skip int) ([]byte, error) {
 	}
 	for _, f := range p.fragments {
 		if f.page%2 != 0 || f.length > maxData { // not the kernel's memory (struct net_iov)
-			return nil, fmt.Errorf("an unfinished datagram in a device's memory %w", ErrUnsupported)
+			return nil, fmt.Errorf("a corked datagram in device memory %w", ErrUnsupported)
 		}
 		piece := make([]byte, f.length)
 		if err := r.memory.Read(r.pages.Address(f.page)+f.offset, piece); err != nil {

@@ -42,7 +42,7 @@ func listen(conn net.Conn, prepared chan<- error) {
 		reply, err := wire.ReadReply(conn)
 		switch {
 		case err != nil:
-			err = fmt.Errorf("listening to the shell: %w", err)
+			err = fmt.Errorf("reading the restore's reply: %w", err)
 		case reply.Kind == wire.Failed:
 			err = errors.New(reply.Reason)
 		case reply.Kind != wire.Prepared:

@@ -38,11 +38,11 @@ const piecePages = 512
 func newSpool(dir string) (*spool, error) {
 	file, err := os.CreateTemp(dir, "pagurus-checkpoint-")
 	if err != nil {
-		return nil, fmt.Errorf("making a place for the memory: %w", err)
+		return nil, fmt.Errorf("creating the memory spool file: %w", err)
 	}
 	// Nobody else is to find it, and nothing is left of it when we end.
 	if err := os.Remove(file.Name()); err != nil {
-		return nil, errors.Join(fmt.Errorf("making a place for the memory: %w", err), file.Close())
+		return nil, errors.Join(fmt.Errorf("creating the memory spool file: %w", err), file.Close())
 	}
 	return &spool{file: file, spaces: make(map[pageserver.SpaceID]*area)}, nil
 }
@@ -96,7 +96,7 @@ func (s *spool) Write(id pageserver.SpaceID, ranges []pageserver.Range, buf []by
 	s.mu.Unlock()
 	for _, part := range all {
 		if _, err := s.file.WriteAt(part.content, part.at); err != nil {
-			return fmt.Errorf("keeping the memory: %w", err)
+			return fmt.Errorf("writing the memory spool file: %w", err)
 		}
 	}
 	return nil
@@ -152,7 +152,7 @@ func (s *spool) Read(id pageserver.SpaceID, ranges []pageserver.Range, buf []byt
 			if errors.Is(err, io.EOF) { // all of it was written
 				err = io.ErrUnexpectedEOF
 			}
-			return nil, fmt.Errorf("reading the memory back: %w", err)
+			return nil, fmt.Errorf("reading the memory spool file: %w", err)
 		}
 	}
 	return nil, nil
