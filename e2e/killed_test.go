@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -42,6 +43,7 @@ func TestShellKilled(t *testing.T) {
 
 // TestShellKilledLate: once its sockets live, their peers hear of its end. The process goes on at the source all the same.
 func TestShellKilledLate(t *testing.T) {
+	testenv.Long(t)
 	for _, c := range []struct {
 		pids  string
 		agent bool // is killed, too, as when memory runs out
@@ -69,6 +71,7 @@ func TestShellKilledLate(t *testing.T) {
 
 // TestShellKilledShared: on a file system that the hosts share, the path of its unix socket leads to the process again, and goes along later.
 func TestShellKilledShared(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	const program = `import socket, sys
 s = socket.socket(socket.AF_UNIX)
@@ -119,6 +122,7 @@ while True:
 
 // TestShellKilledInPart: no tree runs at the destination without one of its processes, for the source has all of them.
 func TestShellKilledInPart(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	for _, dies := range []bool{false, true} {
 		t.Run(fmt.Sprint("the agent, too: ", dies), func(t *testing.T) {
@@ -145,6 +149,7 @@ func TestShellKilledInPart(t *testing.T) {
 
 // TestFrozenCopyKilled: after its promise the process is the destination's, with its connections.
 func TestFrozenCopyKilled(t *testing.T) {
+	testenv.Long(t)
 	for point, held := range map[string]string{"promised": "host-a", "committing": "host-b", "disposing": "host-a"} {
 		t.Run(point, func(t *testing.T) {
 			f := newFault(t, held, point)
