@@ -25,6 +25,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/certtest"
 	"github.com/pagurus-project/pagurus/coordinator/member"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
@@ -130,7 +131,7 @@ func (l *log) lose(id string) {
 // awaitQuestions waits until a decision has been asked for so often.
 func (l *log) awaitQuestions(t *testing.T, n int) {
 	t.Helper()
-	timeout := time.After(10 * time.Second)
+	timeout := time.After(testenv.Timeout)
 	l.mu.Lock()
 	for l.asked < n {
 		news := l.news
@@ -154,7 +155,7 @@ func (l *log) setDown(down bool) {
 // await returns the first report, from the n-th on, that is wanted.
 func (l *log) await(t *testing.T, n int, what string, wanted func(*migratev1.ReportRequest) bool) *migratev1.ReportRequest {
 	t.Helper()
-	timeout := time.After(10 * time.Second)
+	timeout := time.After(testenv.Timeout)
 	for {
 		l.mu.Lock()
 		reports, news := l.reports, l.news
@@ -345,7 +346,7 @@ func (h *host) stop() {
 	t := h.cluster.t
 	t.Helper()
 	h.conn.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.Timeout)
 	defer cancel()
 	if err := h.agent.Shutdown(ctx); err != nil {
 		t.Error(err)
@@ -375,7 +376,7 @@ func (h *host) awaitEmptyJournal() {
 
 func (h *host) awaitJournal(is func(entries int) bool) {
 	h.cluster.t.Helper()
-	timeout := time.After(10 * time.Second)
+	timeout := time.After(testenv.Timeout)
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for !is(len(h.journal())) {
@@ -538,7 +539,7 @@ func (g *gate) reach(t *testing.T) {
 	t.Helper()
 	select {
 	case <-g.reached:
-	case <-time.After(10 * time.Second):
+	case <-time.After(testenv.Timeout):
 		t.Fatal("no engine has come to the gate")
 	}
 }

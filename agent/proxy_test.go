@@ -17,6 +17,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator"
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/certtest"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -94,7 +95,7 @@ func (r *realCluster) settled(t *testing.T, report migrate.Report, err error) mi
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.Timeout)
 	defer cancel()
 	for n, err := range r.client.Watch(ctx, report.ID) {
 		if err != nil {
@@ -176,7 +177,7 @@ func TestWithCoordinator(t *testing.T) {
 		if who.Match(audit) {
 			break
 		}
-		if time.Since(began) > 10*time.Second {
+		if time.Since(began) > testenv.Timeout {
 			t.Fatalf("the audit log does not say who has cancelled: %s%v", audit, err)
 		}
 	}

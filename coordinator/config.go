@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/coordinator/replog"
@@ -31,6 +32,9 @@ type Config struct {
 	HTTPSocket string
 	// TokenPort, if it is not zero, serves the HTTP API to whoever shows a bearer token, by TLS without a certificate of his.
 	TokenPort uint16
+
+	// MinQueryTimeout extends the timeouts of inventory and load queries to agents. Zero keeps the defaults.
+	MinQueryTimeout time.Duration
 
 	Keep       int // settled migrations to remember; zero means DefaultKeep
 	Timing     scheduler.Timing

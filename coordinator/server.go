@@ -177,7 +177,7 @@ func Start(c Config) (_ *Server, err error) {
 	s.addresses = addresses.New(s.log, s.conns, s.group.Members, s.logger)
 	tellAddresses.Store(s.addresses)
 	s.guests = guests.New(s.log, s.conns, s.group.Members, s.logger)
-	s.fleet = &fleet.Fleet{Agents: s.conns, Members: s.group.Members, Unsettled: s.log.Unsettled, Settings: s.settings}
+	s.fleet = &fleet.Fleet{Agents: s.conns, Members: s.group.Members, Unsettled: s.log.Unsettled, Settings: s.settings, MinTimeout: s.config.MinQueryTimeout}
 	s.listed = s.fleet.Shared(s.scheduler.AwaitFreezes)
 	s.planner = &plan.Planner{Scheduler: s.scheduler, Fleet: s.fleet, Introduced: s.conns.introduced, Room: s.needRoom}
 	s.drains = drain.New(s.log, s.planner, s.logger)

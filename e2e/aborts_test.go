@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -21,6 +22,7 @@ var aborts = flag.Int("aborts", 20, "how many moves in a row TestAborts aborts")
 // TestAborts aborts move after move of a server with a hundred connections: at the end of the freeze, after the promise, or when chance has it.
 // The server and its clients are as before, nobody is reset, and none of its calls is interrupted.
 func TestAborts(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, time.Minute+time.Duration(*aborts)*5*time.Second)
 	address := netip.MustParsePrefix("10.77.0.108/24")
 	at := netip.AddrPortFrom(address.Addr(), 7345)

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -125,6 +126,7 @@ func (s *slow) mustLeave(ctx context.Context, t *testing.T) {
 // TestAcceptQueue: clients that wait to be accepted wait on the new host, in their order and
 // with what they have said, and the program accepts them there.
 func TestAcceptQueue(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	for i, test := range []struct{ name, service, protocol string }{
 		{"IPv4", "10.77.0.112/24", "tcp"},
@@ -189,7 +191,7 @@ func TestAcceptQueue(t *testing.T) {
 // where it is until it is accepted, and is served.
 func (s *slow) mustStay(ctx context.Context, t *testing.T) {
 	t.Helper()
-	dialer := net.Dialer{Timeout: 5 * time.Second}
+	dialer := net.Dialer{Timeout: testenv.Timeout}
 	dialer.SetMultipathTCP(true)
 	var conn net.Conn
 	if err := within(t, "client", func() (err error) {
@@ -215,6 +217,7 @@ func (s *slow) mustStay(ctx context.Context, t *testing.T) {
 // TestGuestsWait: those who wait at the host's own address do so, too, also when the server moves on
 // and comes back before it has accepted them.
 func TestGuestsWait(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	for i, test := range []struct {
 		name, listen, protocol string
@@ -273,6 +276,7 @@ func TestGuestsWait(t *testing.T) {
 // TestDeferredClients: who has said nothing yet to a listener that waits for that (TCP_DEFER_ACCEPT) is connected
 // all the same, and says it on the new host, or the one after that.
 func TestDeferredClients(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	for i, test := range []struct{ name, service string }{
 		{"IPv4", "10.77.0.114/24"}, {"IPv6", "fd77::114/64"}, {"at home", ""},
@@ -308,6 +312,7 @@ func TestDeferredClients(t *testing.T) {
 // TestGuestsWaitNear: those who wait may be on the host that the server comes to, but not on the one that
 // it leaves.
 func TestGuestsWaitNear(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 2*time.Minute)
 	at := netip.AddrPortFrom(host(t, "host-a").Address(), 7407)
@@ -338,6 +343,7 @@ func TestGuestsWaitNear(t *testing.T) {
 // TestGuestsNew: whoever connects to the host's own address while the server leaves is served, or refused
 // as it has left, without a second SYN.
 func TestGuestsNew(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, 4*time.Minute)
 	at := netip.AddrPortFrom(host(t, "host-a").Address(), 7388)
 	server := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "16MiB", "-echo", fmt.Sprint(":", at.Port()), "-ask", "$ASK")
@@ -384,6 +390,7 @@ func TestGuestsNew(t *testing.T) {
 // TestGuestsWaitKilled kills agents while clients wait at the host's own address: they are as they were
 // where the process stays, and reset where nobody could hand them over.
 func TestGuestsWaitKilled(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	for i, test := range []struct {
 		held, point, victim string

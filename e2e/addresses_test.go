@@ -11,6 +11,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -104,7 +105,7 @@ func TestServiceAddresses(t *testing.T) {
 				return got
 			}
 			t.Cleanup(func() {
-				ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
+				ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), testenv.Timeout)
 				defer cancel()
 				_, _, _ = bed.Run(ctx, nil, "address", "rm", a.String()) // a test that failed has left it
 			})

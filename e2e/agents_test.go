@@ -9,12 +9,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // TestAgentsComeAndGo: a process that has arrived does not need the agent that
 // brought it, which may be stopped, started, and replaced by another build; and
 // the next one knows how to move the process on.
 func TestAgentsComeAndGo(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, 2*time.Minute)
 	p := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "64MiB", "-churn", "-ask", "$ASK")
 	moved(ctx, t, p, "host-b")
@@ -34,8 +37,8 @@ func TestAgentsComeAndGo(t *testing.T) {
 
 	old := executable(ctx, t, "host-b")
 	upgraded := filepath.Join(t.TempDir(), "migrate-agent")
-	// It differs in what it has for debuggers.
-	build := exec.CommandContext(ctx, "go", "build", "-ldflags=-s -w", "-o", upgraded, "github.com/pagurus-project/pagurus/cmd/migrate-agent")
+	// Unlike the lab's agent, it has a symbol table.
+	build := exec.CommandContext(ctx, "go", "build", "-ldflags=-w", "-o", upgraded, "github.com/pagurus-project/pagurus/cmd/migrate-agent")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("building another agent: %v\n%s", err, out)
@@ -45,7 +48,7 @@ func TestAgentsComeAndGo(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), testenv.Timeout)
 		defer cancel()
 		if err := agent.Run(ctx, arguments...); err != nil {
 			t.Error(err)

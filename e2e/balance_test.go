@@ -11,6 +11,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -19,6 +20,7 @@ import (
 // Four shells that never sleep are bound to one processor. They want four, however many the machine has and whoever else uses it: what
 // they do not run, they wait. The threshold is just below three, so that two trees of them are too many for a host, and one is not.
 func TestBalance(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, 4*time.Minute)
 	anotherLab(ctx, t)
 	run := func(document any, args ...string) {

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -40,6 +41,7 @@ func (k talker) mustGoOn(ctx context.Context, t *testing.T) {
 
 // TestBothEnds moves a process that talks to itself, and one that talks to its child.
 func TestBothEnds(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	for _, server := range []string{"self", "child"} {
 		t.Run(server, func(t *testing.T) { testBothEnds(t, server) })
@@ -89,7 +91,7 @@ func endBoth(ctx context.Context, t *testing.T, processes *[2]*testbed.Process) 
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), testenv.Timeout)
 		defer cancel()
 		for _, p := range slices.Backward(processes[:]) {
 			if p == nil {
@@ -106,6 +108,7 @@ func endBoth(ctx context.Context, t *testing.T, processes *[2]*testbed.Process) 
 // TestBothMove moves a server and its client, each from a host to another one, at the
 // same time.
 func TestBothMove(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 3*time.Minute)
 	here, there := netip.MustParsePrefix("10.77.0.108/24"), netip.MustParsePrefix("10.77.0.109/24")
@@ -137,6 +140,7 @@ func TestBothMove(t *testing.T) {
 // TestGuestsBothMove moves both ends of a connection between two hosts' own addresses at the same time, to
 // everywhere, also each to the other's host. Both send all the time.
 func TestGuestsBothMove(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	for _, ipv6 := range []bool{false, true} {
 		t.Run(map[bool]string{false: "IPv4", true: "IPv6"}[ipv6], func(t *testing.T) {

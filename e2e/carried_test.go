@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -74,6 +75,7 @@ func TestCarryDatabase(t *testing.T) {
 
 // TestCarryDirectory: the database goes with all that lies beside it, and home again with what has changed meanwhile.
 func TestCarryDirectory(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, 2*time.Minute)
 	p, top := startDatabase(ctx, t, "wal")
 	in := func(host, command string) string {
@@ -115,6 +117,7 @@ func TestCarryDirectory(t *testing.T) {
 
 // SQLite knows a database by its inode, unless it has a write-ahead log.
 func TestCarryRollbackDatabase(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, time.Minute)
 	p, top := startDatabase(ctx, t, "delete")
 	r, err := bed.Move(ctx, p, "host-b", "--carry-files")
@@ -126,6 +129,7 @@ func TestCarryRollbackDatabase(t *testing.T) {
 
 // What an agent that is killed has made of files that come along is removed by the next one, or goes to its place.
 func TestCarryKilled(t *testing.T) {
+	testenv.Long(t)
 	for point, becomes := range map[string]migrate.State{"built": migrate.StateAborted, "committing": migrate.StateDone} {
 		t.Run(point, func(t *testing.T) {
 			ctx := limit(t, 90*time.Second)
@@ -162,6 +166,7 @@ func TestCarryKilled(t *testing.T) {
 
 // TestCarryPipes: named pipes that the destination lacks are made there.
 func TestCarryPipes(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, time.Minute)
 	const pipes = " /srv/local/both /srv/local/alone /srv/local/left"
@@ -180,6 +185,7 @@ func TestCarryPipes(t *testing.T) {
 // TestSharedMemory: what a tree alone has in /dev/shm goes along without being asked for, and is not left behind. What another
 // process has, too, does not.
 func TestSharedMemory(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, time.Minute)
 	const path = "/dev/shm/common"

@@ -23,6 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -66,15 +67,18 @@ func eachDaemon(troubles ...string) [][]blow {
 }
 
 func TestChaosKills(t *testing.T) {
+	testenv.Long(t)
 	chaos(t, anyTime, eachDaemon("kill -9"))
 }
 
 func TestChaosStops(t *testing.T) {
+	testenv.Long(t)
 	chaos(t, anyTime, append(eachDaemon("SIGSTOP"), []blow{{"cancel", leader}}))
 }
 
 // TestChaosLeader kills and stops each of them at the leader's points (package scheduler).
 func TestChaosLeader(t *testing.T) {
+	testenv.Long(t)
 	var points []instant
 	for _, point := range []string{
 		"before-begin", "after-begin", "before-reserve", "after-reserve", "frozen", "prepared", "before-commit", "after-commit",
@@ -87,6 +91,7 @@ func TestChaosLeader(t *testing.T) {
 
 // TestChaosLinks has each host's link be well, slow or cut.
 func TestChaosLinks(t *testing.T) {
+	testenv.Long(t)
 	plots := [][]blow{nil}
 	for _, victim := range []string{source, destination, bystander} {
 		for _, others := range plots {
@@ -98,6 +103,7 @@ func TestChaosLinks(t *testing.T) {
 
 // TestChaosPartitions has what any host sends to any other be lost, or not.
 func TestChaosPartitions(t *testing.T) {
+	testenv.Long(t)
 	plots := [][]blow{nil}
 	for _, b := range []blow{
 		{"not to host-b", source},
@@ -116,6 +122,7 @@ func TestChaosPartitions(t *testing.T) {
 
 // TestChaosSecondBlow kills and stops each of them when an agent has done what it has not noted, in a rollback, and in a recovery.
 func TestChaosSecondBlow(t *testing.T) {
+	testenv.Long(t)
 	after := func(trouble, first, point, held string) instant {
 		at := instants[slices.IndexFunc(instants, func(i instant) bool { return i.point == first })]
 		return instant{point: point, held: held, after: &detour{at, trouble}}
@@ -131,12 +138,14 @@ func TestChaosSecondBlow(t *testing.T) {
 }
 
 func TestChaosDisks(t *testing.T) {
+	testenv.Long(t)
 	smallDisks(t)
 	chaos(t, anyTime, singly("disk full"))
 }
 
 // TestChaosPairs has two troubles come to two of them at once.
 func TestChaosPairs(t *testing.T) {
+	testenv.Long(t)
 	smallDisks(t)
 	var plots [][]blow
 	all := append(singly("kill -9", "SIGSTOP", "link cut"), singly("disk full")[:2]...)

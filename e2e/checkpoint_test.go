@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -130,6 +131,7 @@ func TestCheckpoint(t *testing.T) {
 
 // The peers of a process that is kept do not notice, and a copy of it has none.
 func TestCheckpointOfConnections(t *testing.T) {
+	testenv.Long(t)
 	const port = "7391"
 	need(t, "python3")
 	ctx := limit(t, 2*time.Minute)
@@ -160,7 +162,7 @@ func TestCheckpointOfConnections(t *testing.T) {
 		t.Errorf("afterwards the connection is in state %d", got)
 	}
 	_, _ = k.keep("--stop")
-	if err := client.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
+	if err := client.SetReadDeadline(time.Now().Add(testenv.Timeout)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := client.Read(make([]byte, 1)); !errors.Is(err, io.EOF) && !errors.Is(err, unix.ECONNRESET) {
@@ -188,6 +190,7 @@ func TestCheckpointOfConnections(t *testing.T) {
 
 // What cannot be restored is refused by name, and nothing is made.
 func TestRefusedRestores(t *testing.T) {
+	testenv.Long(t)
 	k := newKeeping(t)
 	k.step(1)
 	file, _ := k.keep()
@@ -254,6 +257,7 @@ func appendTo(t *testing.T, path, text string) {
 
 // An agent that is killed while it takes a checkpoint leaves the process running, and no file.
 func TestCheckpointKilled(t *testing.T) {
+	testenv.Long(t)
 	for _, c := range []struct {
 		point string
 		flags []string

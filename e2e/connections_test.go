@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -34,7 +35,7 @@ func dialOnce(t *testing.T, to netip.AddrPort) net.Conn {
 
 func dialBy(t *testing.T, to netip.AddrPort, dialer net.Dialer) net.Conn {
 	t.Helper()
-	dialer.Timeout = 5 * time.Second
+	dialer.Timeout = testenv.Timeout
 	var conn net.Conn
 	if err := within(t, "client", func() (err error) {
 		conn, err = dialer.Dial("tcp", to.String())
@@ -59,6 +60,7 @@ func mustServe(t *testing.T, clients testbed.Clients, f func()) testbed.Seen {
 // TestNewConnections: clients that connect, ask and end, again and again, are served
 // without a second SYN, whatever the server is just doing.
 func TestNewConnections(t *testing.T) {
+	testenv.Long(t)
 	for i, service := range []string{"10.77.0.105/24", "fd77::105/64"} {
 		t.Run([]string{"IPv4", "IPv6"}[i], func(t *testing.T) {
 			ctx := limit(t, 3*time.Minute)
@@ -202,6 +204,7 @@ func TestConnections(t *testing.T) {
 
 // TestClosingMeanwhile: to look at a running process does not keep open what it closes.
 func TestClosingMeanwhile(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 2*time.Minute)
 	addAddress(ctx, t, alongFault, "host-a")

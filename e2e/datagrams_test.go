@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -83,7 +84,7 @@ func (c *datagramClient) hear(before int, sent <-chan int) error {
 			continue
 		default:
 		}
-		if err := c.conn.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
+		if err := c.conn.SetReadDeadline(time.Now().Add(testenv.Timeout)); err != nil {
 			return err
 		}
 		n, err := c.conn.Read(buf)
@@ -159,6 +160,7 @@ func TestDatagrams(t *testing.T) {
 // TestDatagramsWait: what has come and was not read goes along, with its senders;
 // groups and peers do, too. A rehearsal leaves all where it is.
 func TestDatagramsWait(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 3*time.Minute)
 	const port = 7361
@@ -200,7 +202,7 @@ func TestDatagramsWait(t *testing.T) {
 			t.Fatal(err)
 		}
 		buf := make([]byte, 2000)
-		if err := heard.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
+		if err := heard.SetReadDeadline(time.Now().Add(testenv.Timeout)); err != nil {
 			t.Fatal(err)
 		}
 		n, from, err := heard.ReadFromUDPAddrPort(buf)
@@ -213,6 +215,7 @@ func TestDatagramsWait(t *testing.T) {
 // TestDatagramsUnfinished: a datagram that the program has begun (MSG_MORE, UDP_CORK) when it is
 // moved is finished on the new host, and the client gets all of it at once.
 func TestDatagramsUnfinished(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	for i, service := range []string{"10.77.0.121/24", "fd77::121/64"} {
 		p := netip.MustParsePrefix(service)
@@ -228,7 +231,7 @@ func TestDatagramsUnfinished(t *testing.T) {
 			hear := func(conn *net.UDPConn, want string) {
 				t.Helper()
 				buf := make([]byte, 1<<16)
-				if err := conn.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
+				if err := conn.SetReadDeadline(time.Now().Add(testenv.Timeout)); err != nil {
 					t.Fatal(err)
 				}
 				if n, err := conn.Read(buf); err != nil || string(buf[:n]) != want {
@@ -273,7 +276,7 @@ func order(t *testing.T, server *testbed.Process, port uint16) string {
 		t.Fatal(err)
 	}
 	buf := make([]byte, 1<<16)
-	if err := conn.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
+	if err := conn.SetReadDeadline(time.Now().Add(testenv.Timeout)); err != nil {
 		t.Fatal(err)
 	}
 	n, err := conn.Read(buf)
@@ -302,6 +305,7 @@ func without(lines, end string) string {
 // TestDatagramClient: one that has connected from its host's own address moves if it may get another one. What cannot
 // be delivered after the decision is told.
 func TestDatagramClient(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, time.Minute)
 	p := start(ctx, t, "host-a", "python3", "-uc", `

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -54,6 +55,7 @@ func filled(f *fault, name, daemon string) func() {
 
 // TestFailingDisk: a server that cannot write its log ends, before the decision as it is. The others decide, and it comes back.
 func TestFailingDisk(t *testing.T) {
+	testenv.Long(t)
 	for _, victim := range []string{leader, follower} {
 		t.Run(victim, func(t *testing.T) {
 			f := newFault(t, "host-a", "promising")
@@ -80,6 +82,7 @@ func TestFailingDisk(t *testing.T) {
 
 // TestFullDisks: when those of all coordinators are, no migration begins, and one that is under way comes to its end.
 func TestFullDisks(t *testing.T) {
+	testenv.Long(t)
 	smallDisks(t)
 	f := newFault(t, "host-a", "promised")
 	f.begin()
@@ -136,6 +139,7 @@ func TestFullDisks(t *testing.T) {
 
 // TestFullJournal: an agent that cannot write anything any more leaves nobody frozen for that.
 func TestFullJournal(t *testing.T) {
+	testenv.Long(t)
 	smallDisks(t)
 	for _, at := range instants[2:6] {
 		t.Run(at.point, func(t *testing.T) {
@@ -144,7 +148,7 @@ func TestFullJournal(t *testing.T) {
 			f.await("the migration to be held", f.isHeld)
 			end := filled(f, at.held, "agent")
 			f.letGo()
-			ctx, cancel := context.WithTimeout(f.ctx, 20*time.Second)
+			ctx, cancel := context.WithTimeout(f.ctx, testenv.Timeout)
 			defer cancel()
 			if err := testbed.Await(ctx, "the process to go on", func() (bool, error) {
 				return show(ctx, t, f.id).State.Final() && !f.frozen(), nil

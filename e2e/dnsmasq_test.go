@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // dnsmasq answers by UDP, and asks the kernel for devices and addresses by netlink.
@@ -21,7 +23,7 @@ var dnsmasq = server{
 				return c.numbered(4*time.Millisecond, func(text string) error {
 					question := new(dns.Msg)
 					question.SetQuestion(fmt.Sprintf("n%s.c%d.moved.test.", text, i), dns.TypeA)
-					if err := conn.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
+					if err := conn.SetDeadline(time.Now().Add(testenv.Timeout)); err != nil {
 						return err
 					}
 					if err := conn.WriteMsg(question); err != nil { // once: no answer is an error

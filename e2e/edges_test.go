@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -204,6 +205,7 @@ var alongFault6 = netip.MustParsePrefix("fd77::110/64")
 // served as if nothing had happened, and nobody is reset: when the server has moved, and
 // when it could not. One client does it by IPv4, and one by IPv6.
 func TestEdges(t *testing.T) {
+	testenv.Long(t)
 	for _, e := range edges {
 		t.Run(e.name, func(t *testing.T) { e.move(t, "host-a", "promised", migrate.StateDone) })
 		t.Run(e.name+", aborted", func(t *testing.T) { e.move(t, "host-b", "built", migrate.StateAborted) })
@@ -213,6 +215,7 @@ func TestEdges(t *testing.T) {
 // TestEarlyClient: who asks where the address is when the destination has just got it is led there before the process runs. What he
 // sends is held there, too: nothing acknowledges it, and it is answered without having been sent again.
 func TestEarlyClient(t *testing.T) {
+	testenv.Long(t)
 	awaitAnswers(t)
 	e := edge{
 		before: func(k *talk) error { return errors.Join(k.dial(nil), k.ask("one", 1)) },
@@ -325,6 +328,7 @@ func (e *edge) move(t *testing.T, held, point string, outcome migrate.State) {
 // TestClosedBefore: what a program has said before it has closed a connection arrives, however slow its client is, and nobody waits
 // for that: the connection goes on where the address is, without the program.
 func TestClosedBefore(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	const bytes = 300_000
 	for i, service := range []string{"10.77.0.111/24", "fd77::111/64"} {
@@ -381,6 +385,7 @@ func TestClosedBefore(t *testing.T) {
 // TestManyConnections moves a thousand. Hundreds of them ask all the time, the others have nothing to
 // say meanwhile.
 func TestManyConnections(t *testing.T) {
+	testenv.Long(t)
 	const many, busy = 1000, 300
 	ctx := limit(t, 3*time.Minute)
 	p := netip.MustParsePrefix("10.77.0.106/24")

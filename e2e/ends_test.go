@@ -3,6 +3,8 @@ package e2e
 import (
 	"encoding/binary"
 	"testing"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // Control bits of a segment (RFC 9293, 3.1).
@@ -51,6 +53,7 @@ func (e ends) closed(tcp []byte) bool {
 
 // TestEnds: a reset counts until the last FIN is acknowledged, and again when the ports are used anew.
 func TestEnds(t *testing.T) {
+	testenv.Long(t)
 	const client, server = 0x1111_2222, 0x2222_1111
 	e := ends{}
 	for i, s := range []struct {

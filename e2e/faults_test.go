@@ -21,6 +21,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -121,6 +122,9 @@ func TestKills(t *testing.T) {
 	for _, instant := range instants {
 		for i, victim := range []string{source, destination, leader} {
 			t.Run(instant.point+" "+victim, func(t *testing.T) {
+				if instant.point != "promising" {
+					testenv.Long(t)
+				}
 				f := newFault(t, instant.held, instant.point)
 				f.begin(instant.flags...)
 				mustServe(t, f.clients, func() {
@@ -139,6 +143,7 @@ func TestKills(t *testing.T) {
 
 // TestSignalWhileFrozen: it arrives, or the result says that it may not have.
 func TestSignalWhileFrozen(t *testing.T) {
+	testenv.Long(t)
 	for _, victim := range []string{leader, source, destination} {
 		t.Run(victim, func(t *testing.T) {
 			f := newFault(t, "host-b", "committing")
@@ -167,6 +172,7 @@ func TestSignalWhileFrozen(t *testing.T) {
 
 // TestHangingDestination: the source does not wait for it, nor for a word about it. The process serves again while it still hangs.
 func TestHangingDestination(t *testing.T) {
+	testenv.Long(t)
 	f := newFault(t, "host-b", "built")
 	f.begin()
 	f.await("the migration to be held", f.isHeld)
@@ -392,7 +398,7 @@ func (f *fault) mustAnswer(other string) {
 		buf := make([]byte, 100)
 		_, err := conn.Write([]byte("still there\n"))
 		if err == nil {
-			err = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
+			err = conn.SetReadDeadline(time.Now().Add(testenv.Timeout))
 		}
 		n := 0
 		if err == nil {

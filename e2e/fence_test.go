@@ -5,11 +5,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // TestFence: an agent is lost after the decision, and does not come back until an operator has fenced its host. Then it takes away what it has.
 func TestFence(t *testing.T) {
+	testenv.Long(t)
 	for _, tt := range []struct {
 		lost, point, risk string
 		outcome           migrate.State

@@ -13,6 +13,7 @@ import (
 
 	"github.com/google/nftables"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -23,7 +24,7 @@ func addAddress(ctx context.Context, t *testing.T, p netip.Prefix, name string) 
 		t.Fatalf("adding %s: exit code %d, %v: %s", p, code, err, stderr)
 	}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), testenv.Timeout)
 		defer cancel()
 		if code, stderr, err := bed.Run(ctx, nil, "address", "rm", p.Addr().String()); err != nil || code != 0 {
 			t.Errorf("removing %s: exit code %d, %v: %s", p, code, err, stderr)
@@ -80,6 +81,7 @@ func mustBeAt(ctx context.Context, t *testing.T, p netip.Prefix, name string) {
 // TestAddressFollows: a service address goes where the process goes that listens
 // there, and who connects to it finds the same program.
 func TestAddressFollows(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	for _, service := range []string{"10.77.0.101/24", "fd77::101/64"} {
 		p := netip.MustParsePrefix(service)
@@ -129,6 +131,7 @@ func TestAddressFollows(t *testing.T) {
 // TestAddressFollowsNot: what keeps a service address from going along is told
 // before anything is touched.
 func TestAddressFollowsNot(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 2*time.Minute)
 	p := netip.MustParsePrefix("10.77.0.102/24")

@@ -15,13 +15,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // awaitPassed waits until a migration tells that its connections are passed on just so.
 func awaitPassed(ctx context.Context, t *testing.T, id string, want ...migrate.PassedOn) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, testenv.Timeout)
 	defer cancel()
 	var r migrate.Report
 	err := testbed.Await(ctx, "connections to be passed on otherwise", func() (bool, error) {
@@ -155,6 +156,7 @@ func TestGuests(t *testing.T) {
 // TestGuestsKilled kills agents in moves of a program with connections at a service address and at
 // its host's own: both go on.
 func TestGuestsKilled(t *testing.T) {
+	testenv.Long(t)
 	for _, instant := range instants {
 		if instant.source != "promised" { // before that, nothing differs
 			continue
@@ -183,6 +185,7 @@ func TestGuestsKilled(t *testing.T) {
 // TestGuestsGainNothing: a user's program finds no way to use the socket of a guest for a connection from another host's address,
 // whether it has brought it along or accepted it there. Nor does the next host, at home, take that for an option of its own.
 func TestGuestsGainNothing(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 2*time.Minute)
 	at, victim := netip.AddrPortFrom(host(t, "host-a").Address(), 7397), netip.AddrPortFrom(host(t, "client").Address(), 7398)
@@ -208,7 +211,7 @@ func TestGuestsGainNothing(t *testing.T) {
 	}
 	order("accept")
 	order("connect")
-	if err := wire.SetDeadline(time.Now().Add(time.Minute)); err != nil {
+	if err := wire.SetDeadline(time.Now().Add(testenv.Timeout)); err != nil {
 		t.Fatal(err)
 	}
 	for segment := make([]byte, 1500); ; {
@@ -228,6 +231,7 @@ func TestGuestsGainNothing(t *testing.T) {
 // TestGuestsAsk: a program that has connected from its host's own address goes on, too, also
 // where it talks to a program on the host that it comes to, or to itself.
 func TestGuestsAsk(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	home := host(t, "host-a").Address().String()
 	for name, c := range map[string]struct{ from, to, server string }{

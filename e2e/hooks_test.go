@@ -20,6 +20,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -90,6 +91,7 @@ func toldAll(ctx context.Context, t *testing.T, id string) {
 
 // TestHookExamples moves a server that has no address of its own from behind HAProxy, with all of examples/hooks.
 func TestHookExamples(t *testing.T) {
+	testenv.Long(t)
 	for _, program := range []string{"python3", "haproxy", "dnsmasq"} {
 		need(t, program)
 	}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
@@ -26,6 +27,7 @@ import (
 // TestHostileAgent has the key of host-c's agent, and knows all about a migration between the other two but its token. It tries each
 // door, before the destination has its page stream and when it is prepared. The migration does not notice.
 func TestHostileAgent(t *testing.T) {
+	testenv.Long(t)
 	for _, point := range []string{"reserving", "promising"} {
 		t.Run(point, func(t *testing.T) {
 			held := map[string]string{"reserving": "host-b", "promising": "host-a"}[point]

@@ -7,11 +7,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // TestKinds moves programs that have one kind of kernel state each, and that check it in detail
 // after each move.
 func TestKinds(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	for _, k := range []struct {
 		name    string // in the script
@@ -64,6 +67,7 @@ func TestKinds(t *testing.T) {
 
 // TestHugePages: memory of hugetlbfs moves.
 func TestHugePages(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 2*time.Minute)
 	const pool = "/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages" // of the whole machine

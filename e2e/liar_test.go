@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/member/membertest"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -20,6 +21,7 @@ import (
 // TestHostileGossip has the key of gossip, and tells each daemon lies about all others from the freeze of a migration on. That comes to its
 // end all the same, also with another leader, and so does the next one.
 func TestHostileGossip(t *testing.T) {
+	testenv.Long(t)
 	anotherLab(limit(t, time.Minute), t) // gossip never gets over it
 	key, err := trust.LoadGossipKey(filepath.Join(filepath.Dir(host(t, "host-c").Daemon("agent").Log()), "../gossip.key"))
 	if err != nil {

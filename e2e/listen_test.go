@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -29,12 +30,12 @@ func ask(t *testing.T, from string, to netip.AddrPort) string {
 
 func tryAsk(t *testing.T, from string, to netip.AddrPort) (answer string, err error) {
 	err = within(t, from, func() error {
-		conn, err := net.DialTimeout("tcp", to.String(), 5*time.Second)
+		conn, err := net.DialTimeout("tcp", to.String(), testenv.Timeout)
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
-		if err := conn.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
+		if err := conn.SetDeadline(time.Now().Add(testenv.Timeout)); err != nil {
 			return err
 		}
 		if _, err := io.WriteString(conn, "next\n"); err != nil {
@@ -58,6 +59,7 @@ func tryAsk(t *testing.T, from string, to netip.AddrPort) (answer string, err er
 // TestListeners moves programs that listen, and connects to them where they are.
 // What they are asked for in the meantime shows that they are the same ones.
 func TestListeners(t *testing.T) {
+	testenv.Long(t)
 	t.Run("python", func(t *testing.T) {
 		need(t, "python3")
 		ctx := limit(t, 3*time.Minute)
@@ -118,6 +120,7 @@ func TestListeners(t *testing.T) {
 // TestEarlyCaller: who connects to the destination's own address before the decision waits for that. He is served if the process
 // comes, and refused if not: never accepted by a listener that goes away.
 func TestEarlyCaller(t *testing.T) {
+	testenv.Long(t)
 	for outcome, want := range map[migrate.State]error{migrate.StateDone: nil, migrate.StateRehearsed: unix.ECONNREFUSED} {
 		t.Run(string(outcome), func(t *testing.T) {
 			need(t, "python3")

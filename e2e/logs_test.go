@@ -11,12 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // TestLogs: connections with the journal and syslog go on with the new host's, in the program's own name. One with another service
 // is in the way, by name and owner, unless it may end.
 func TestLogs(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx, heard := limit(t, time.Minute), t.TempDir()
 	root := "/srv/local/" + filepath.Base(filepath.Dir(heard))

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // bed is the one lab of all tests that this process runs (labs_test.go). It takes seconds to make, and that a lab
@@ -32,6 +33,7 @@ func TestMain(m *testing.M) {
 	flag.BoolVar(&vanishEverywhere, "vanish", false, "have hosts vanish at each instant, which takes minutes")
 	labs := flag.Int("labs", 3, "in how many labs tests run at a time")
 	flag.Parse()
+	trips = testenv.Size(1, trips)
 	switch {
 	case flag.Lookup("test.list").Value.String() != "":
 		os.Exit(m.Run())
@@ -117,10 +119,10 @@ func saveLogs() {
 	fmt.Fprintln(os.Stderr, "e2e: the daemons' logs are in", dir, err)
 }
 
-// limit bounds what a test waits for.
+// limit returns a context that expires if the test hangs: long after d, the most that it takes on an idle machine.
 func limit(t *testing.T, d time.Duration) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), d)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*d+testenv.Timeout)
 	t.Cleanup(cancel)
 	return ctx
 }

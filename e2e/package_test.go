@@ -25,12 +25,14 @@ import (
 	"github.com/pagurus-project/pagurus/doctor"
 	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // TestPackage sets three servers and three agents up as OPERATING.md says, two hosts from the Debian package and one from the tarball,
 // and starts one after the other again while processes move.
 func TestPackage(t *testing.T) {
+	testenv.Long(t)
 	for _, program := range []string{"dpkg-deb", "systemd-analyze", "systemd-sysusers", "man"} {
 		need(t, program)
 	}

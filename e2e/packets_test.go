@@ -13,6 +13,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -43,6 +44,7 @@ func letPing(t *testing.T, name string) {
 // TestPackets: raw, ping and packet sockets go on, with all that their program has chosen,
 // whatever host they are on.
 func TestPackets(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 2*time.Minute)
 	for _, name := range []string{"host-a", "host-b"} {
@@ -83,6 +85,7 @@ func TestPackets(t *testing.T) {
 // TestPacketsRefused: what the destination does not have for them is told before anything is
 // touched.
 func TestPacketsRefused(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, time.Minute)
 	letPing(t, "host-a")

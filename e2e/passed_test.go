@@ -9,12 +9,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // TestPassedSockets: TCP, UDP and unix sockets that are on their way in a unix socket alone go along: their
 // peers go on with them, at a service address and at the host's own.
 func TestPassedSockets(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 3*time.Minute)
 	p := netip.MustParsePrefix("10.77.0.127/24")
@@ -24,7 +26,7 @@ func TestPassedSockets(t *testing.T) {
 	server := start(ctx, t, "host-a", "python3", script(t, "handing.py"), p.Addr().String(), fmt.Sprint(port), "$ASK")
 	patient := func(conn net.Conn) {
 		t.Helper()
-		if err := conn.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
+		if err := conn.SetDeadline(time.Now().Add(testenv.Timeout)); err != nil {
 			t.Fatal(err)
 		}
 	}

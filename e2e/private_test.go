@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -58,6 +59,7 @@ func TestPrivatePIDs(t *testing.T) {
 
 // TestPrivateKills: a namespace neither depends on the agent that has made it, nor is left behind by it.
 func TestPrivateKills(t *testing.T) {
+	testenv.Long(t)
 	for point, outcome := range map[string]migrate.State{"built": migrate.StateAborted, "arriving": migrate.StateDone} {
 		t.Run(point, func(t *testing.T) {
 			f := newFault(t, "host-b", point)
@@ -74,6 +76,7 @@ func TestPrivateKills(t *testing.T) {
 
 // TestPrivateCopies: copies of a checkpoint run beside the original.
 func TestPrivateCopies(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, time.Minute)
 	k := &keeping{t, ctx, start(ctx, t, "host-a", "sh", "-c", `echo ready; while :; do sleep 1000; done`, "$ASK")}
 	file, _ := k.keep()

@@ -10,12 +10,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // TestLeastPrivilege: coordinators are nobody, agents have the capabilities that deploy/ lists, and a user's server moves with its
 // connections. What the daemons write is theirs alone, and tells no secret.
 func TestLeastPrivilege(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, 2*time.Minute)
 	anotherLab(ctx, t)
 	list, err := os.ReadFile("../deploy/migrate-agent-capabilities.conf")

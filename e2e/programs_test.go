@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -56,6 +57,9 @@ func TestPrograms(t *testing.T) {
 		{name: "java", needs: "javac", args: []string{"java", "-Xmx128m", "-cp", "$DIR/..", "Threads", "$ASK", "$DIR"}},
 	} {
 		t.Run(p.name, func(t *testing.T) {
+			if p.name == "memory of 1 GiB" || p.name == "java" {
+				testenv.Long(t)
+			}
 			if p.needs != "" {
 				need(t, p.needs)
 			}
@@ -64,7 +68,7 @@ func TestPrograms(t *testing.T) {
 			}
 			ctx := limit(t, time.Duration(2+manyTrips)*time.Minute)
 			process := start(ctx, t, "host-a", p.args...)
-			for range manyTrips {
+			for range testenv.Size(1, manyTrips) {
 				for _, to := range []string{"host-b", "host-a"} {
 					moved(ctx, t, process, to, p.flags...)
 				}
@@ -74,12 +78,10 @@ func TestPrograms(t *testing.T) {
 	}
 }
 
-// need skips a test for which a program is missing.
+// need skips a test for which a program is missing, or fails it if CI=true.
 func need(t *testing.T, program string) {
 	t.Helper()
-	if _, err := exec.LookPath(program); err != nil {
-		t.Skipf("there is no %s on this machine", program)
-	}
+	testenv.Tool(t, program)
 }
 
 // script is the path of a program that lies beside the tests.
@@ -112,7 +114,7 @@ func start(ctx context.Context, t *testing.T, host string, args ...string) *test
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), testenv.Timeout)
 		defer cancel()
 		if err := p.End(ctx, unix.SIGKILL); err != nil {
 			t.Error(err)

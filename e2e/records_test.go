@@ -9,10 +9,12 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // TestLogRecords: a migration's id finds its story in the logs of both agents and the leader, each line of which a program can read.
 func TestLogRecords(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, 2*time.Minute)
 	p := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "1MiB", "-ask", "$ASK")
 	id := moved(ctx, t, p, "host-b").ID

@@ -13,12 +13,14 @@ import (
 
 	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // TestRefusals asks for what cannot be done: exit code 2, one line that says
 // why, and nothing is touched. Kernel threads cannot be seen from a lab's hosts.
 func TestRefusals(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, 2*time.Minute)
 	p := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "8MiB", "-ask", "$ASK")
 	agent, err := host(t, "host-a").Daemon("agent").PID(ctx)
@@ -89,6 +91,7 @@ func TestRefusals(t *testing.T) {
 
 // TestDebugger: what gdb has attached to stays where it is, and so does gdb; afterwards it moves.
 func TestDebugger(t *testing.T) {
+	testenv.Long(t)
 	need(t, "gdb")
 	ctx := limit(t, time.Minute)
 	p := start(ctx, t, "host-a", "sh", script(t, "loop.sh"), "$ASK", "$DIR")
@@ -147,6 +150,7 @@ func TestRefusalListsEverything(t *testing.T) {
 // TestRehearsals rehearses often enough that each of the program's waits has
 // been interrupted: it must not notice.
 func TestRehearsals(t *testing.T) {
+	testenv.Long(t)
 	const rehearsals = 100
 	ctx := limit(t, 4*time.Minute)
 	p := start(ctx, t, "host-a", "$BIN/workload", "epoll", "-file", "$DIR/watched", "-ask", "$ASK")
@@ -165,6 +169,7 @@ func TestRehearsals(t *testing.T) {
 
 // TestArrivedProcessOutlivesItsAgent stops and starts agents around a process.
 func TestArrivedProcessOutlivesItsAgent(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, time.Minute)
 	p := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "8MiB", "-ask", "$ASK")
 	moved(ctx, t, p, "host-b")

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // A server is a program that everybody knows.
@@ -39,6 +40,9 @@ type server struct {
 func TestServers(t *testing.T) {
 	for i, s := range []server{redis, memcached, nginx, mosquitto, iperf, node, asyncio, goServer, dnsmasq, nginxWorkers, apache, nodeCluster, sshd} {
 		t.Run(s.name, func(t *testing.T) {
+			if s.name != redis.name && s.name != nginxWorkers.name {
+				testenv.Long(t)
+			}
 			need(t, s.needs)
 			ctx := limit(t, 3*time.Minute)
 			if !s.floods { // it would have a page stream wait, too, that has lost a segment beside it
@@ -150,7 +154,7 @@ func (l *load) start(s server) *testbed.Process {
 // dial connects to the server. A client that waits in vain ends at some time.
 func (l *load) dial() (conn net.Conn, err error) {
 	err = within(l.t, "client", func() error {
-		conn, err = net.DialTimeout("tcp", l.at.String(), 10*time.Second)
+		conn, err = net.DialTimeout("tcp", l.at.String(), testenv.Timeout)
 		return err
 	})
 	if err == nil {

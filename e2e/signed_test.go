@@ -10,12 +10,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
 
 // TestSigned: a server that takes nothing without a signature (TCP-MD5), as routers do, moves with a connection, with clients that
 // wait to be accepted, and with its key for the next ones.
 func TestSigned(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	for name, service := range map[string]string{"IPv4": "10.77.0.170/24", "IPv6": "fd77::170/64"} {
 		t.Run(name, func(t *testing.T) {

@@ -14,11 +14,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // TestStrangers looks which ports a host has open, and what each answers to who has no certificate: nothing but TLS's refusal, or
 // gossip's in its cipher. Who is slow is dropped, and a process moves while hundreds of them wait at each port and say nothing.
 func TestStrangers(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, 2*time.Minute)
 	const flood = 600
 	raiseDescriptors(t, 10*flood)

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -119,6 +120,7 @@ func TestStreams(t *testing.T) {
 
 // TestStarter: who has started a program that answers by its standard streams does not notice that it moves: it hears its end, and has it end.
 func TestStarter(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 2*time.Minute)
 	p := startAround(ctx, t, "python3", script(t, "parent.py"), "$ASK")
@@ -143,6 +145,7 @@ func TestStarter(t *testing.T) {
 // TestJob moves jobs that somebody has started at a shell, in the foreground and in the background. What he types, Ctrl-C
 // and Ctrl-D reach who they are meant for, and the shell hears how a job ends.
 func TestJob(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 2*time.Minute)
 	p := startAround(ctx, t, "python3", script(t, "job.py"), "$ASK", "typist")
@@ -183,6 +186,7 @@ func awaitStreams(ctx context.Context, t *testing.T, id string, want int) {
 
 // TestStreamsEnd: who writes hears that nobody reads any more, on another host.
 func TestStreamsEnd(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, time.Minute)
 	p := startPipeline(ctx, t, "cat", "-")
@@ -199,6 +203,7 @@ func TestStreamsEnd(t *testing.T) {
 
 // TestStreamsOtherwise: they need not be relayed.
 func TestStreamsOtherwise(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, time.Minute)
 	p := startPipeline(ctx, t, "cat", "-")
@@ -232,6 +237,7 @@ func TestStreamsOtherwise(t *testing.T) {
 
 // TestLogsOfOthers: a program of a script moves, and both go on writing to the script's log: no line is lost, or written over.
 func TestLogsOfOthers(t *testing.T) {
+	testenv.Long(t)
 	for name, tt := range map[string]struct {
 		opening string
 		flags   []string

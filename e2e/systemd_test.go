@@ -12,6 +12,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -79,6 +80,7 @@ func (c container) fail(ctx context.Context, format string, args ...any) {
 // TestSystemd runs the package's units under a real systemd, with their sandboxes. A service with clients moves, and lives through what
 // systemd and dpkg do to the agents.
 func TestSystemd(t *testing.T) {
+	testenv.Long(t)
 	for _, program := range []string{"dpkg-deb", "/lib/systemd/systemd"} {
 		need(t, program)
 	}

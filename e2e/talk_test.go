@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // A talk is one client's, with the process of a fault.
@@ -32,7 +33,7 @@ type talk struct {
 // dial connects once more; set may set options of the socket first.
 func (k *talk) dial(set func(fd int) error) error {
 	return within(k.f.t, "client", func() error {
-		d := net.Dialer{Timeout: 20 * time.Second, Control: func(_, _ string, c syscall.RawConn) error {
+		d := net.Dialer{Timeout: testenv.Timeout, Control: func(_, _ string, c syscall.RawConn) error {
 			if set == nil {
 				return nil
 			}
@@ -45,7 +46,7 @@ func (k *talk) dial(set func(fd int) error) error {
 			return err
 		}
 		k.TCPConn, k.lines = conn.(*net.TCPConn), bufio.NewReader(conn)
-		return conn.SetDeadline(time.Now().Add(time.Minute))
+		return conn.SetDeadline(time.Now().Add(testenv.Timeout))
 	})
 }
 

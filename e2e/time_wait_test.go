@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // strayFor is more than the time for which resets do not leave a host to which addresses have come.
@@ -32,6 +34,7 @@ func control(t *testing.T, c net.Conn, f func(fd int) error) {
 // TestClosedFirst: a server closes its connections first, and moves right after. What its clients send again,
 // and their ends, which come when the source knows nothing of them any more, are acknowledged.
 func TestClosedFirst(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	for i, service := range []string{"10.77.0.118/24", "fd77::118/64"} {
 		t.Run([]string{"IPv4", "IPv6"}[i], func(t *testing.T) {
@@ -45,7 +48,7 @@ func TestClosedFirst(t *testing.T) {
 				var half, ended []net.Conn
 				for i := range 20 {
 					c := dialOnce(t, at)
-					if err := c.SetDeadline(time.Now().Add(time.Minute)); err != nil {
+					if err := c.SetDeadline(time.Now().Add(testenv.Timeout)); err != nil {
 						t.Fatal(err)
 					}
 					if _, err := io.WriteString(c, "hello\n"); err != nil {
@@ -84,7 +87,7 @@ func TestClosedFirst(t *testing.T) {
 				for i, c := range append(half, ended...) {
 					const closed = 7 // TCP_CLOSE (include/net/tcp_states.h)
 					var state uint8
-					for deadline := time.Now().Add(30 * time.Second); state != closed; <-time.After(10 * time.Millisecond) {
+					for deadline := time.Now().Add(testenv.Timeout); state != closed; <-time.After(10 * time.Millisecond) {
 						control(t, c, func(fd int) error {
 							info, err := unix.GetsockoptTCPInfo(fd, unix.SOL_TCP, unix.TCP_INFO)
 							if err == nil {

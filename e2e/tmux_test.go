@@ -9,11 +9,13 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // TestTmux moves a tmux server that nobody is attached to: a shell that writes all the time, one with jobs in the foreground
 // and in the background, and an editor with text that is not saved yet.
 func TestTmux(t *testing.T) {
+	testenv.Long(t)
 	need(t, "tmux")
 	need(t, "vi")
 	ctx := limit(t, 2*time.Minute)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // TestWorkers moves a process with workers that have its memory in common since they were forked: it crosses once, and takes up as
@@ -36,6 +37,7 @@ func TestWorkers(t *testing.T) {
 
 // TestTrees moves trees of processes while they work on something that has one right result.
 func TestTrees(t *testing.T) {
+	testenv.Long(t)
 	numbers := sha256.New()
 	for i := range 20000 {
 		fmt.Fprintln(numbers, i+1)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -36,12 +37,12 @@ func askUnix(t *testing.T, host, network, name string) unixAnswer {
 	t.Helper()
 	var a unixAnswer
 	err := within(t, host, func() error {
-		conn, err := net.DialTimeout(network, name, 5*time.Second)
+		conn, err := net.DialTimeout(network, name, testenv.Timeout)
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
-		if err := conn.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
+		if err := conn.SetDeadline(time.Now().Add(testenv.Timeout)); err != nil {
 			return err
 		}
 		if _, err := conn.Write([]byte("next\n")); err != nil {
@@ -116,7 +117,7 @@ func TestUnixSockets(t *testing.T) {
 				if diff := cmp.Diff(want, got); diff != "" {
 					t.Fatalf("on %s (-want +got):\n%s", p.Host, diff)
 				}
-				for deadline := time.Now().Add(10 * time.Second); ; <-time.After(time.Millisecond) {
+				for deadline := time.Now().Add(testenv.Timeout); ; <-time.After(time.Millisecond) {
 					lines, err := os.ReadFile(filepath.Join(heard, p.Host))
 					if strings.HasSuffix("\n"+string(lines), fmt.Sprintf("\n%d\n", number)) {
 						break
@@ -172,6 +173,7 @@ func TestUnixSockets(t *testing.T) {
 // TestUnixPassed: descriptors that are on their way in unix sockets arrive on the new host, those
 // that the program holds, too, as duplicates of what it holds.
 func TestUnixPassed(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 3*time.Minute)
 	top := t.TempDir()
@@ -239,6 +241,7 @@ func send(t *testing.T, from, to, data string) {
 
 // TestUnixRefused: what is in the way of unix sockets is told before anything is touched.
 func TestUnixRefused(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	ctx := limit(t, 3*time.Minute)
 	const top, log = "/srv/local/refused", "/srv/local/log-refused"

@@ -11,10 +11,13 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // TestUrgentData: what waits in a connection goes along, the urgent byte in its place, and the signal for it (SIGURG) comes once.
 func TestUrgentData(t *testing.T) {
+	testenv.Long(t)
 	need(t, "python3")
 	service := netip.MustParsePrefix("10.77.0.106/24")
 	for name, address := range map[string]netip.Addr{"service address": service.Addr(), "host's own": host(t, "host-a").Address()} {

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -20,6 +21,7 @@ var vanishEverywhere bool
 // and may; if not, nothing of it is left there. Either way, what its clients have heard is linearizable. The third host is the
 // leader's when it is lost, and the others are at every second point.
 func TestVanish(t *testing.T) {
+	testenv.Long(t)
 	results := table{}
 	for i, at := range instants {
 		if !vanishEverywhere && at.point != "committing" {
@@ -136,6 +138,7 @@ func vanish(t *testing.T, at instant, lost string, leads bool, n tally) {
 
 // TestBrokenStream: a link is cut in pre-copy for longer than TCP is allowed to try. The pages that have crossed do not cross again.
 func TestBrokenStream(t *testing.T) {
+	testenv.Long(t)
 	f := newFault(t, "host-a", "copying")
 	f.begin("--bandwidth", "200Mbit")
 	f.await("the migration to be held", f.isHeld)

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/parasite"
 	"github.com/pagurus-project/pagurus/parasite/parasitetest"
 )
@@ -213,7 +214,7 @@ func awaitGone(t *testing.T, pid int) {
 	}
 	defer unix.Close(fd)
 	poll := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
-	if n, err := unix.Poll(poll, 10_000); err != nil || n != 1 {
+	if n, err := unix.Poll(poll, int(testenv.Timeout.Milliseconds())); err != nil || n != 1 {
 		t.Fatalf("process %d is still there (%v)", pid, err)
 	}
 }

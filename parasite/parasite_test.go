@@ -19,6 +19,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/parasite"
 	"github.com/pagurus-project/pagurus/parasite/parasitetest"
 )
@@ -417,7 +418,7 @@ func send(t *testing.T, pid int, sig unix.Signal) {
 func awaitState(t *testing.T, pid int, want string) {
 	t.Helper()
 	var state string
-	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); {
+	for deadline := time.Now().Add(testenv.Timeout); time.Now().Before(deadline); {
 		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		if err != nil {
 			t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -82,9 +83,7 @@ func TestVeiled(t *testing.T) {
 // startPython returns when a program has said a word.
 func startPython(t *testing.T, program string, environment ...string) (pid int, word string) {
 	t.Helper()
-	if _, err := exec.LookPath("python3"); err != nil {
-		t.Skip(err)
-	}
+	testenv.Tool(t, "python3")
 	cmd := exec.Command("python3", "-c", program)
 	cmd.Env = append(os.Environ(), environment...)
 	said, _ := cmd.StdoutPipe() // Start says what is wrong

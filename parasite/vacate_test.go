@@ -12,15 +12,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // TestVacate empties a program with threads, which is still its parent's child then, and ends as it is told.
 func TestVacate(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := testenv.Tool(t, "python3")
 	const program = "import os, signal, threading\n" +
 		"ended = os.fork()\n" +
 		"if ended == 0: os._exit(0)\n" +

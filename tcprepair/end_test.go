@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
 
@@ -90,7 +91,7 @@ func (f netFamily) socket(t *testing.T, protocol int) end {
 		}
 	}
 	// Nothing may hang.
-	second := unix.Timeval{Sec: 5}
+	second := unix.NsecToTimeval(int64(testenv.Timeout))
 	for _, name := range []int{unix.SO_RCVTIMEO, unix.SO_SNDTIMEO} {
 		if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, name, &second); err != nil {
 			t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
 
@@ -86,7 +87,7 @@ func TestFullQueues(t *testing.T) {
 // awaitRoom waits until an end knows that the other one takes something.
 func (e end) awaitRoom() bool {
 	e.t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); <-time.After(time.Millisecond) {
+	for deadline := time.Now().Add(testenv.Timeout); time.Now().Before(deadline); <-time.After(time.Millisecond) {
 		i, err := unix.GetsockoptTCPInfo(e.fd, unix.SOL_TCP, unix.TCP_INFO)
 		if err != nil {
 			e.t.Fatal(err)

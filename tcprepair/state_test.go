@@ -11,6 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
@@ -43,7 +44,7 @@ func (e end) state() State {
 
 func (e end) awaitState(want State) {
 	e.t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); e.state() != want; {
+	for deadline := time.Now().Add(testenv.Timeout); e.state() != want; {
 		if time.Now().After(deadline) {
 			e.t.Fatalf("%v instead of %v", e.state(), want)
 		}

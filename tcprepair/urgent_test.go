@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
 
@@ -196,7 +197,7 @@ func TestUrgentOvertaken(t *testing.T) {
 // acknowledged waits until the other end has all that was sent.
 func (e end) acknowledged() {
 	e.t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); must(unix.IoctlGetInt(e.fd, unix.SIOCOUTQ)) != 0; {
+	for deadline := time.Now().Add(testenv.Timeout); must(unix.IoctlGetInt(e.fd, unix.SIOCOUTQ)) != 0; {
 		if time.Now().After(deadline) {
 			e.t.Fatal("not everything has arrived")
 		}

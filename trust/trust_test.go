@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // issue writes credentials for id and loads them again.
@@ -64,7 +66,7 @@ func handshake(server, client *tls.Config) (serverErr, clientErr error) {
 	}
 	defer s.Close()
 	defer c.Close()
-	deadline := time.Now().Add(10 * time.Second)
+	deadline := time.Now().Add(testenv.Timeout)
 	_ = s.SetDeadline(deadline)
 	_ = c.SetDeadline(deadline)
 	done := make(chan error, 1)

@@ -14,6 +14,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // A network is a host, in which the test's goroutine is, and a neighbour.
@@ -122,7 +124,7 @@ func (n *network) ask() (state int, at net.HardwareAddr) {
 		if _, err := conn.Write([]byte("?")); err != nil {
 			return err
 		}
-		deadline := time.Now().Add(20 * time.Second)
+		deadline := time.Now().Add(testenv.Timeout)
 		for time.Now().Before(deadline) {
 			found, err := n.entry(device)
 			if err != nil {
@@ -300,7 +302,7 @@ func TestAnnounce(t *testing.T) {
 			if err := Announce(n.service); err != nil {
 				t.Fatal(err)
 			}
-			deadline := time.Now().Add(20 * time.Second)
+			deadline := time.Now().Add(testenv.Timeout)
 			var at net.HardwareAddr
 			for !bytes.Equal(at, n.device.Attrs().HardwareAddr) && time.Now().Before(deadline) {
 				if err := n.neighbour(func(device netlink.Link) error {

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 func TestSince(t *testing.T) {
@@ -60,7 +62,7 @@ func TestRead(t *testing.T) {
 
 // How much a process gets is up to the machine: in some window one that works is seen to, and one that sleeps not to.
 func TestMeasure(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.Timeout)
 	defer cancel()
 	start := func(args ...string) int {
 		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)

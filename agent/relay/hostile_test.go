@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
@@ -88,7 +89,7 @@ func TestLockedPipe(t *testing.T) {
 	}()
 	select {
 	case <-aborted:
-	case <-time.After(time.Minute):
+	case <-time.After(testenv.Timeout):
 		t.Error("another migration waits, too")
 	}
 	if err := errors.Join(unix.Close(silent[1]), <-committed); err != nil {
@@ -101,7 +102,7 @@ func TestLockedPipe(t *testing.T) {
 
 // awaitCall waits until a thread of the test sleeps in a system call, or there is no need to.
 func awaitCall(t *testing.T, call int, needless func() bool) {
-	for deadline := time.Now().Add(time.Minute); needless == nil || !needless(); <-time.After(time.Millisecond) {
+	for deadline := time.Now().Add(testenv.Timeout); needless == nil || !needless(); <-time.After(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("nobody is in system call %d", call)
 		}
@@ -129,7 +130,7 @@ func TestSilentHome(t *testing.T) {
 	r, w := newPipeOf(t)
 	defer r.Close()
 	relay := image.Relay{ID: "SILENT", Token: []byte("token"), Host: "host-a", Address: home.Addr().String(), Input: true}
-	if err := errors.Join(h.Enter("m", relay, number(t, w)), w.Close(), h.Commit("m"), r.SetReadDeadline(time.Now().Add(time.Minute))); err != nil {
+	if err := errors.Join(h.Enter("m", relay, number(t, w)), w.Close(), h.Commit("m"), r.SetReadDeadline(time.Now().Add(testenv.Timeout))); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(r); err != nil {

@@ -16,6 +16,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
@@ -229,7 +230,13 @@ func TestNobodyIsThere(t *testing.T) {
 		}
 		// The process's pipe, the other one, and a store on each side.
 		const most = 4 * chunkBytes
-		wrote := 0
+		if err := writes.SetWriteDeadline(time.Now().Add(testenv.Timeout)); err != nil {
+			t.Fatal(err)
+		}
+		wrote, err := writes.Write(make([]byte, most/4))
+		if err != nil {
+			t.Fatalf("only %d bytes were buffered: %v", wrote, err)
+		}
 		if err := writes.SetWriteDeadline(time.Now().Add(300 * time.Millisecond)); err != nil {
 			t.Fatal(err)
 		}
@@ -238,7 +245,7 @@ func TestNobodyIsThere(t *testing.T) {
 			n, err = writes.Write(make([]byte, 1000))
 			wrote += n
 		}
-		if wrote > most || wrote < most/4 {
+		if wrote > most {
 			t.Errorf("%d bytes were taken though nobody reads", wrote)
 		}
 		writes.Close()
@@ -325,7 +332,7 @@ func TestKilledAtTheEnd(t *testing.T) {
 	p.stays.Close()
 	<-died
 	b.restart()
-	_ = p.moves.SetReadDeadline(time.Now().Add(10 * time.Second))
+	_ = p.moves.SetReadDeadline(time.Now().Add(testenv.Timeout))
 	if _, err := io.ReadAll(p.moves); err != nil {
 		t.Error(err)
 	}

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -112,7 +113,7 @@ func frames(text string) []string {
 // await waits for a line beyond the first skip ones, and returns its number.
 func (term *terminal) await(t *testing.T, skip int, what string, is func(line string) bool) int {
 	t.Helper()
-	deadline := time.After(time.Minute)
+	deadline := time.After(testenv.Timeout)
 	for {
 		lines := frames(term.text())
 		for i := skip; i < len(lines); i++ {

@@ -23,6 +23,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/coordinator/replog"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -96,6 +97,8 @@ func (c *Cluster) AddCoordinators(expect int, names ...string) {
 			// replaced, which changes what most tests are about.
 			RaftTiming: replog.Timing{Heartbeat: 700 * time.Millisecond, Election: 700 * time.Millisecond, Lease: 500 * time.Millisecond},
 			Logger:     quiet(),
+
+			MinQueryTimeout: testenv.Timeout,
 		}
 		c.mu.Lock()
 		c.configs[name] = config
@@ -107,7 +110,7 @@ func (c *Cluster) AddCoordinators(expect int, names ...string) {
 // and else quick.
 func Timing() scheduler.Timing {
 	t := scheduler.DefaultTiming()
-	t.Silence, t.Prepared, t.Reach = Patience, Patience, Patience
+	t.Silence, t.Prepared, t.Reach, t.Ask, t.Order = Patience, Patience, Patience, Patience, Patience
 	t.RetryMin, t.RetryMax = 20*time.Millisecond, 200*time.Millisecond
 	return t
 }
@@ -200,7 +203,7 @@ func (c *Cluster) Kill(name string) {
 // Stop ends a coordinator as SIGTERM does.
 func (c *Cluster) Stop(name string) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testenv.Timeout)
 	defer cancel()
 	if s := c.take(name); s == nil {
 		c.t.Errorf("%s does not run", name)
@@ -270,7 +273,7 @@ func (c *Cluster) status(name string) (api.Status, error) {
 		return api.Status{}, err
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testenv.Timeout)
 	defer cancel()
 	return client.Status(ctx)
 }
@@ -298,7 +301,7 @@ func (c *Cluster) Eventually(what string, holds func() bool) {
 	c.t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	for deadline := time.Now().Add(Patience); !holds(); <-tick.C {
+	for deadline := time.Now().Add(testenv.Timeout); !holds(); <-tick.C {
 		if time.Now().After(deadline) {
 			c.t.Fatalf("it never came about that: %s", what)
 		}
@@ -310,7 +313,7 @@ func (c *Cluster) Reach(what string, reached <-chan struct{}) {
 	c.t.Helper()
 	select {
 	case <-reached:
-	case <-time.After(Patience):
+	case <-time.After(testenv.Timeout):
 		c.t.Fatalf("never reached: %s", what)
 	}
 }
@@ -347,7 +350,7 @@ func (c *Cluster) Operator() *api.Client {
 // Await follows a migration until its report is as wanted.
 func (c *Cluster) Await(client *api.Client, id string, want func(migrate.Report) bool) migrate.Report {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testenv.Timeout)
 	defer cancel()
 	var last migrate.Report
 	for r, err := range client.Watch(ctx, id) {

@@ -31,6 +31,8 @@ type Fleet struct {
 	Members   func() []member.Member
 	Unsettled func() []migrate.Record
 	Settings  *settings.Store
+	// MinTimeout extends shorter default timeouts for an agent's response.
+	MinTimeout time.Duration
 }
 
 func (f *Fleet) agents(wanted func(host string) bool) []member.Member {
@@ -48,7 +50,7 @@ func (f *Fleet) Has(host string) error {
 
 // ask asks the agents of some hosts at once.
 func (f *Fleet) ask(ctx context.Context, agents []member.Member, patience time.Duration, ask func(ctx context.Context, i int, agent migratev1.AgentClient) error) []error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, max(patience, f.MinTimeout))
 	defer cancel()
 	errs := make([]error, len(agents))
 	var wg sync.WaitGroup

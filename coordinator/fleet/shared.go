@@ -25,7 +25,7 @@ const (
 // called just before, and may put that off.
 func (f *Fleet) Shared(giveWay func(context.Context)) *Fleet {
 	shared := *f
-	shared.Agents = &sharedAgents{agents: f.Agents, giveWay: giveWay}
+	shared.Agents = &sharedAgents{agents: f.Agents, giveWay: giveWay, minTimeout: f.MinTimeout}
 	return &shared
 }
 
@@ -34,6 +34,8 @@ type sharedAgents struct {
 	giveWay func(context.Context)
 	waiting singleflight.Group
 	limits  sync.Map // of limit, by the same keys
+
+	minTimeout time.Duration
 }
 
 // A limit is that of one question. An answer that a host is slow to end is in memory meanwhile.
@@ -53,7 +55,7 @@ func (s *sharedAgents) Agent(host string) (migratev1.AgentClient, error) {
 // share returns the answer to a call that begins after now. Nobody may write to it.
 func share[T any](ctx context.Context, s *sharedAgents, key string, call func(context.Context) (*T, error)) (*T, error) {
 	answered := s.waiting.DoChan(key, func() (any, error) {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), hostPatience) // others may wait when he has gone
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), max(hostPatience, s.minTimeout)) // others may wait when he has gone
 		defer cancel()
 		stored, _ := s.limits.LoadOrStore(key, limit{rate.NewLimiter(rate.Every(sharedEvery), sharedBurst), semaphore.NewWeighted(sharedBurst)})
 		l := stored.(limit)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/certtest"
 	"github.com/pagurus-project/pagurus/coordinator/member/membertest"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -71,7 +72,7 @@ func TestLies(t *testing.T) {
 	conn := dial(t, "udp", g)
 	until := func(what string, holds func() bool, lie []byte) {
 		t.Helper()
-		for deadline, tick := time.Now().Add(30*time.Second), time.Tick(10*time.Millisecond); !holds(); <-tick {
+		for deadline, tick := time.Now().Add(testenv.Timeout), time.Tick(10*time.Millisecond); !holds(); <-tick {
 			if time.Now().After(deadline) {
 				t.Fatalf("never %s: %+v", what, g.Members())
 			}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pagurus-project/pagurus/coordinator/member/membertest"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -48,7 +49,7 @@ func join(t *testing.T, c Config) *Group {
 // await returns once g sees exactly these members, written name/role=status.
 func await(t *testing.T, g *Group, want ...string) {
 	t.Helper()
-	timeout := time.After(30 * time.Second)
+	timeout := time.After(testenv.Timeout)
 	for {
 		changed := g.Changed()
 		var got []string
@@ -94,7 +95,7 @@ func TestGroup(t *testing.T) {
 	}
 
 	// One goes with a word, one without.
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.Timeout)
 	defer cancel()
 	if err := agent.Leave(ctx); err != nil {
 		t.Error(err)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/certtest"
 	"github.com/pagurus-project/pagurus/coordinator/member/membertest"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -89,7 +90,7 @@ func TestStreamFlood(t *testing.T) {
 	join(t, config("host-b", trust.RoleAgent, g.Address().String()))
 	await(t, g, "host-a/coordinator=alive", "host-b/agent=alive")
 	for i, conn := range all[:2*maxStreams] {
-		_ = conn.SetDeadline(time.Now().Add(30 * time.Second))
+		_ = conn.SetDeadline(time.Now().Add(testenv.Timeout))
 		if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatalf("connection %d is still open", i)
 		}
@@ -109,7 +110,7 @@ func TestInventedMembers(t *testing.T) {
 		}
 		_, _ = g.list.Ping("host-a/coordinator", net.UDPAddrFromAddrPort(g.Address())) // few are lost at this pace
 	}
-	for deadline := time.Now().Add(time.Minute); len(g.Heard()) <= maxRumoured; invent() {
+	for deadline := time.Now().Add(testenv.Timeout); len(g.Heard()) <= maxRumoured; invent() {
 		if time.Now().After(deadline) {
 			t.Fatalf("%d are heard of", len(g.Heard()))
 		}

@@ -297,8 +297,25 @@ func FuzzReadSnapshot(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Add(buf.Bytes())
-	f.Fuzz(func(_ *testing.T, data []byte) {
+	f.Fuzz(func(t *testing.T, data []byte) {
 		fsm := newFSM(1, func(migrate.Record, []migrate.Effect) {}, func() {})
-		_ = fsm.Restore(readCloser(data))
+		if err := fsm.Restore(readCloser(buf.Bytes())); err != nil {
+			t.Fatal(err)
+		}
+		// A rejected snapshot changes nothing. An accepted one survives a round trip.
+		want := fsm.snapshot()
+		if fsm.Restore(readCloser(data)) == nil {
+			want = fsm.snapshot()
+			var again bytes.Buffer
+			if err := want.write(&again); err != nil {
+				t.Fatal(err)
+			}
+			if err := fsm.Restore(readCloser(again.Bytes())); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if diff := cmp.Diff(want, fsm.snapshot(), cmp.Exporter(func(reflect.Type) bool { return true }), cmpopts.EquateEmpty(), cmpopts.EquateNaNs()); diff != "" {
+			t.Errorf("state differs (-want +got):\n%s", diff)
+		}
 	})
 }

@@ -20,6 +20,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/certtest"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -45,7 +46,7 @@ func open(t *testing.T, ca *certtest.Authority, dir string) (*Log, error) {
 // lead runs f while l leads and returns when f has returned.
 func lead(t *testing.T, l *Log, f func(ctx context.Context, term uint64)) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.Timeout)
 	defer cancel()
 	ran := false
 	l.Lead(ctx, func(ctx context.Context, term uint64) {

@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -19,7 +20,7 @@ func (wholeBallast) Fill() bool { return true }
 // The test is a leader that does not hear the answer to the first entry behind a snapshot.
 func TestEntriesBehindSnapshotAgain(t *testing.T) {
 	address, follower := raft.NewInmemTransport("")
-	_, leader := raft.NewInmemTransportWithTimeout("", time.Minute)
+	_, leader := raft.NewInmemTransportWithTimeout("", testenv.Timeout)
 	leader.Connect(address, follower)
 	conf := raft.DefaultConfig()
 	conf.Logger = hclog.NewNullLogger()

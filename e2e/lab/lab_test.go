@@ -16,6 +16,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // up makes a lab for the time of a test.
@@ -71,7 +73,7 @@ func eventually(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
-	deadline := time.After(20 * time.Second)
+	deadline := time.After(testenv.Timeout)
 	for !done() {
 		select {
 		case <-tick.C:

@@ -23,6 +23,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pagurus-project/pagurus/e2e/sim/seeded"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 var (
@@ -80,6 +81,7 @@ func TestSchedules(t *testing.T) {
 		}
 		return
 	}
+	*schedules = testenv.Size(min(*schedules, batch), *schedules)
 	began, results := time.Now(), make(chan result)
 	go func() {
 		var workers errgroup.Group

@@ -26,15 +26,17 @@ type Bed struct {
 // Build builds all programs from source into a directory.
 func Build(ctx context.Context, dir string) error {
 	const module = "github.com/pagurus-project/pagurus/"
-	args := []string{"build", "-o", dir + "/"}
-	for _, p := range []string{"cmd/migratectl", "cmd/migrate-agent", "cmd/migrate-coordinator", "e2e/workload"} {
-		args = append(args, module+p)
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
 	}
-	build := exec.CommandContext(ctx, "go", args...)
-	// The race detector, which tests may run under, would slow down what is tested.
-	build.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := build.CombinedOutput(); err != nil {
-		return fmt.Errorf("building the programs: %w\n%s", err, out)
+	for _, p := range []string{"cmd/migratectl", "cmd/migrate-agent", "cmd/migrate-coordinator", "e2e/workload"} {
+		// Unlike go build, go run keeps the linked program in the build cache.
+		build := exec.CommandContext(ctx, "go", "run", "-exec", `sh -c 'cp -f "$0" "$PAGURUS_BIN"'`, module+p)
+		// The race detector, which tests may run under, would slow down what is tested.
+		build.Env = append(os.Environ(), "CGO_ENABLED=0", "PAGURUS_BIN="+dir)
+		if out, err := build.CombinedOutput(); err != nil {
+			return fmt.Errorf("building %s: %w\n%s", p, err, out)
+		}
 	}
 	return nil
 }

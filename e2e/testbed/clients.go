@@ -69,7 +69,7 @@ type Client struct {
 }
 
 // patience is that of a new client.
-const patience = 40 * time.Second
+const patience = 3 * time.Minute
 
 // Dial connects from a host.
 func (b *Bed) Dial(ctx context.Context, from string, to netip.AddrPort, q Question) (*Client, error) {

@@ -5,6 +5,8 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // Each entry stands at a multiple of four bytes and is as long as it says.
@@ -43,7 +45,7 @@ func TestArchive(t *testing.T) {
 
 	cpio, err := exec.LookPath("cpio")
 	if err != nil {
-		return // what follows is only a second opinion
+		testenv.Missing(t, err)
 	}
 	cmd := exec.Command(cpio, "-t", "--quiet")
 	cmd.Stdin = &buf

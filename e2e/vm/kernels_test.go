@@ -5,23 +5,19 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pagurus-project/pagurus/e2e/lab"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // TestTwoKernels moves programs from one kernel to an older one, and back, several times: between two guests, each with an agent.
 func TestTwoKernels(t *testing.T) {
-	if testing.Short() {
-		t.Skip("boots machines by software emulation")
-	}
-	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
-		t.Skipf("no tests on another kernel: %v (Debian: qemu-system-x86)", err)
-	}
+	testenv.Long(t)
+	testenv.Tool(t, "qemu-system-x86_64")
 	configuration, err := lab.Configure(lab.Options{Hosts: 2, Coordinators: 1})
 	if err != nil {
 		t.Fatal(err)
@@ -63,7 +59,7 @@ func TestTwoKernels(t *testing.T) {
 		})
 	}
 	if err := guests.Wait(); errors.Is(err, ErrUnavailable) {
-		t.Skip(err)
+		testenv.Missing(t, err)
 	} else if err != nil {
 		t.Error(err)
 	}

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 const module = "github.com/pagurus-project/pagurus/"
@@ -122,7 +124,7 @@ func debianKernel(t *testing.T, suite string) *Kernel {
 	}
 	kernel, err := DebianKernel(t.Context(), "linux-image-cloud-amd64", suite, filepath.Join(cache, "pagurus", "kernels"))
 	if errors.Is(err, ErrUnavailable) {
-		t.Skipf("no tests on another kernel: %v", err)
+		testenv.Missing(t, err)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -133,12 +135,8 @@ func debianKernel(t *testing.T, suite string) *Kernel {
 // The kernel of the distribution has soft-dirty and lacks what newer ones have:
 // everything that touches the kernel works there too.
 func TestDebianKernel(t *testing.T) {
-	if testing.Short() {
-		t.Skip("boots a machine by software emulation")
-	}
-	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
-		t.Skipf("no tests on another kernel: %v (Debian: qemu-system-x86)", err)
-	}
+	testenv.Long(t)
+	testenv.Tool(t, "qemu-system-x86_64")
 	kernel := debianKernel(t, "")
 	config, err := kernel.Config()
 	if err != nil {
@@ -209,7 +207,7 @@ func runOn(t *testing.T, guest Guest, suites []suite) {
 		})
 	})
 	if errors.Is(err, ErrUnavailable) {
-		t.Skip(err)
+		testenv.Missing(t, err)
 	}
 	if err != nil {
 		t.Error(err)
@@ -284,9 +282,7 @@ func TestUnknownKernel(t *testing.T) {
 
 // A guest outlives its kernel's patching itself, which it does whenever a test makes the first packet hold or drops the last.
 func TestPatchedKernel(t *testing.T) {
-	if testing.Short() {
-		t.Skip("boots a machine by software emulation")
-	}
+	testenv.Long(t)
 	dir := t.TempDir()
 	patcher := filepath.Join(dir, "patcher")
 	build(t, "build", "-o", patcher, "./e2e/vm/patcher")
@@ -299,7 +295,7 @@ func TestPatchedKernel(t *testing.T) {
 		}
 	})
 	if errors.Is(err, ErrUnavailable) {
-		t.Skip(err)
+		testenv.Missing(t, err)
 	}
 	if err != nil {
 		t.Error(err)

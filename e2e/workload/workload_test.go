@@ -11,11 +11,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/workload/verdict"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 const asWorkload = "TEST_AS_WORKLOAD"
@@ -59,7 +59,7 @@ func TestPrograms(t *testing.T) {
 			if line, err := lines.ReadString('\n'); err != nil || !strings.HasPrefix(line, "ready "+tt.args[0]) {
 				t.Fatalf("it says %q, %v", line, err)
 			}
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			ctx, cancel := context.WithTimeout(t.Context(), testenv.Timeout)
 			defer cancel()
 			for range 2 {
 				v, err := verdict.Ask(ctx, ask)

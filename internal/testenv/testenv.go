@@ -13,10 +13,14 @@ import (
 // hang, so it is far longer than any such wait takes on a slow, busy machine.
 const Timeout = 3 * time.Minute
 
+// shortTier reports whether this is the short tier. Emulated guests pass -short
+// to shrink data, and set PAGURUS_TEST_FULL so that no test is left out.
+func shortTier() bool { return testing.Short() && os.Getenv("PAGURUS_TEST_FULL") == "" }
+
 // Long skips the test under -short, which leaves it to `make test-full`.
 func Long(t testing.TB) {
 	t.Helper()
-	if testing.Short() {
+	if shortTier() {
 		t.Skip("long test: run without -short, or use make test-full")
 	}
 }
@@ -24,7 +28,7 @@ func Long(t testing.TB) {
 // Size returns short under -short and full otherwise. Use it for repetition
 // counts, data sizes and lists of cases.
 func Size[T any](short, full T) T {
-	if testing.Short() {
+	if shortTier() {
 		return short
 	}
 	return full

@@ -5,15 +5,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
 // A mapping that grows and shrinks while it is registered, by what was listed
 // some time before, can be resized at any moment.
 func TestResizedWhileRegistered(t *testing.T) {
-	if err := tryAsync(); err != nil {
-		t.Skip("not on this kernel: ", err)
-	}
+	testenv.Feature(t, 6, 7, tryAsync())
 	const few, most = 4, 60
 	at := func(first, n int) image.AddressRange {
 		const base = 0x600000000000 // far from where anything else is mapped
@@ -63,9 +62,7 @@ func TestResizedWhileRegistered(t *testing.T) {
 // A mapping that came since the others were listed, where one of them ended, is
 // registered as a whole.
 func TestReplacedWhileRegistered(t *testing.T) {
-	if err := tryAsync(); err != nil {
-		t.Skip("not on this kernel: ", err)
-	}
+	testenv.Feature(t, 6, 7, tryAsync())
 	at := func(first, n int) image.AddressRange {
 		const base = 0x610000000000 // far from where anything else is mapped
 		start := uint64(base + first*image.PageSize)

@@ -2,6 +2,7 @@ package dirty
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -12,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
@@ -20,6 +22,9 @@ func forEachTracker(t *testing.T, test func(t *testing.T, new func(t *testing.T)
 	ran := false
 	for kind, try := range map[Kind]func() error{KindAsync: tryAsync, KindSoftDirty: trySoftDirty} {
 		if err := try(); err != nil {
+			if kernelHas(t, kind) {
+				t.Errorf("this kernel supports %s, but its probe failed: %v", kind, err)
+			}
 			t.Logf("%s: not on this kernel: %v", kind, err)
 			continue
 		}
@@ -31,6 +36,24 @@ func forEachTracker(t *testing.T, test func(t *testing.T, new func(t *testing.T)
 	if !ran {
 		t.Error("this kernel has neither tracker")
 	}
+}
+
+// kernelHas reports whether the kernel supports a tracker, without using the tracker's probe.
+func kernelHas(t *testing.T, kind Kind) bool {
+	t.Helper()
+	if kind == KindAsync {
+		return testenv.KernelAtLeast(t, 6, 7)
+	}
+	// With CONFIG_MEM_SOFT_DIRTY, every new mapping has the flag "sd".
+	memory, err := unix.Mmap(-1, 0, image.PageSize, unix.PROT_READ, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	if err != nil {
+		t.Fatal(err)
+	}
+	smaps, err := os.ReadFile("/proc/self/smaps")
+	if err := errors.Join(err, unix.Munmap(memory)); err != nil {
+		t.Fatal(err)
+	}
+	return bytes.Contains(smaps, []byte(" sd "))
 }
 
 func newTracker(t *testing.T, kind Kind) Tracker {
@@ -420,7 +443,7 @@ func TestGuardPages(t *testing.T) {
 		fill(memory, 1)
 		err := unix.Madvise(memory[4*image.PageSize:6*image.PageSize], guardInstall)
 		if err == unix.EINVAL {
-			t.Skip("this kernel has no guard pages")
+			testenv.Feature(t, 6, 13, err)
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -469,9 +492,7 @@ func TestReservation(t *testing.T) {
 // Pages that were never touched, between others that were, are not looked at
 // one by one in the last look, and are found once something is in them.
 func TestHoles(t *testing.T) {
-	if err := tryAsync(); err != nil {
-		t.Skip("soft-dirty compares what is there:", err)
-	}
+	testenv.Feature(t, 6, 7, tryAsync())
 	const pages = 4096
 	memory := anonymous(t, pages)
 	if err := unix.Madvise(memory, unix.MADV_NOHUGEPAGE); err != nil {
@@ -662,9 +683,7 @@ func TestRanges(t *testing.T) {
 
 // A process may have thousands of mappings, and be looked at in a freeze.
 func TestManyMappings(t *testing.T) {
-	if err := tryAsync(); err != nil {
-		t.Skip("soft-dirty reads into one buffer:", err)
-	}
+	testenv.Feature(t, 6, 7, tryAsync())
 	memory := anonymous(t, 1)
 	memory[0] = 1
 	mappings := slices.Repeat([]image.Mapping{mapping(memory)}, 2000)

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // A freeze that hangs does not let the agent's heap grow for ever.
@@ -22,7 +24,7 @@ func TestQuietEnds(t *testing.T) {
 	}
 	KeepQuiet(time.Millisecond)
 	stop()
-	for deadline := time.Now().Add(time.Minute); isOff(); <-time.After(time.Millisecond) {
+	for deadline := time.Now().Add(testenv.Timeout); isOff(); <-time.After(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("it stays off")
 		}

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
@@ -71,9 +72,7 @@ func TestIPC(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	if _, err := exec.LookPath("python3"); err != nil {
-		t.Skip(err)
-	}
+	testenv.Tool(t, "python3")
 	c := exec.Command("python3", "-c", talker)
 	c.Stderr = os.Stderr
 	in, err := c.StdinPipe()

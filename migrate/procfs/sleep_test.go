@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // A sleeping thread's time-out is found whatever the call is, and none where
@@ -66,7 +68,7 @@ func TestSleepReader(t *testing.T) {
 				test.call(fd)
 			}()
 			tid := <-tids
-			for deadline := time.Now().Add(5 * time.Second); ; runtime.Gosched() {
+			for deadline := time.Now().Add(testenv.Timeout); ; runtime.Gosched() {
 				sleeps, err := reader.Sleeps(Process{os.Getpid()})
 				if err != nil {
 					t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
@@ -83,7 +84,7 @@ func TestDatagramsToBound(t *testing.T) {
 		}
 		if lost == 0 {
 			buf := make([]byte, 100)
-			err := errors.Join(unix.SetNonblock(fd, false), unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: 10}))
+			err := errors.Join(unix.SetNonblock(fd, false), unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, new(unix.NsecToTimeval(int64(testenv.Timeout)))))
 			n, _, err1 := unix.Recvfrom(fd, buf, 0)
 			for errors.Is(err1, unix.EINTR) {
 				n, _, err1 = unix.Recvfrom(fd, buf, 0)

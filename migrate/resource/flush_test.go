@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
@@ -31,7 +32,7 @@ func TestFlushFile(t *testing.T) {
 		t.Helper()
 		var stat unix.Cachestat_t
 		if err := unix.Cachestat(uint(f.Fd()), &unix.CachestatRange{}, &stat, 0); err != nil {
-			t.Skip("this kernel does not tell what is to be written yet: ", err)
+			testenv.Feature(t, 6, 5, err)
 		}
 		return stat.Dirty + stat.Writeback
 	}

@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
@@ -70,7 +71,7 @@ func awaitTick(t *testing.T, o *openFile, ticks uint64) {
 			t.Fatal(err)
 		case now.Ticks > ticks || left.Value.Nano() > 0:
 			return
-		case time.Since(begun) > 10*time.Second:
+		case time.Since(begun) > testenv.Timeout:
 			t.Fatalf("%+v: it does not expire", now)
 		}
 	}

@@ -8,15 +8,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // TestEndingChild: who takes long to end is in no control group of ours, and no stranger either, though he has the tree's descriptors.
 func TestEndingChild(t *testing.T) {
 	h := newHost(t)
-	if _, err := exec.LookPath("python3"); err != nil {
-		t.Skip(err)
-	}
+	testenv.Tool(t, "python3")
 	cmd := exec.Command("python3", "-c", `
 import mmap, os, signal
 os.closerange(3, 1024)

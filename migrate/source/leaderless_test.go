@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
@@ -97,7 +98,7 @@ func TestLeaderlessIsKilled(t *testing.T) {
 	if members, err := m.group.Processes(); !slices.Contains(members, child) {
 		t.Errorf("%v, %v", members, err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.Timeout)
 	defer cancel()
 	if err := errors.Join(m.group.Kill(), m.group.Remove(ctx)); err != nil {
 		t.Error(err)
@@ -106,7 +107,7 @@ func TestLeaderlessIsKilled(t *testing.T) {
 
 // One whose first thread has stayed inside is missed when somebody takes the others out.
 func TestLeaderlessIsTakenOut(t *testing.T) {
-	if !procfs.OpensThreads() {
+	if !procfs.OpensThreads() && !testenv.KernelAtLeast(t, 6, 9) {
 		t.Skip("refused before Linux 6.9")
 	}
 	h := newHost(t)

@@ -5,6 +5,8 @@ import (
 	"net"
 	"testing"
 	"time"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // acknowledging writes as it reads, as a connection that can be resumed does.
@@ -29,7 +31,7 @@ func TestDeafDestination(t *testing.T) {
 	}()
 	select {
 	case <-stopped:
-	case <-time.After(30 * time.Second):
+	case <-time.After(testenv.Timeout):
 		t.Fatal("the source listens on")
 	}
 }

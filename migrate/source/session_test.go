@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -98,7 +99,7 @@ if ctypes.PyDLL(None).vfork() == 0:
 	await := func(what string, holds func() bool) {
 		t.Helper()
 		for began := time.Now(); !holds(); <-time.After(time.Millisecond) {
-			if time.Since(began) > time.Minute {
+			if time.Since(began) > testenv.Timeout {
 				t.Fatal("waiting in vain for", what)
 			}
 		}

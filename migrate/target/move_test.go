@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/workload/verdict"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/source"
@@ -204,15 +206,36 @@ func startWorkload(t *testing.T, args ...string) *workload {
 func buildWorkload(t *testing.T, dir string) string {
 	t.Helper()
 	binary := filepath.Join(dir, "workload")
-	if out, err := exec.Command("go", "build", "-o", binary, "github.com/pagurus-project/pagurus/e2e/workload").CombinedOutput(); err != nil {
-		t.Fatalf("building the workload: %v\n%s", err, out)
+	program, err := workloadProgram()
+	if err != nil {
+		t.Fatal(err)
+	}
+	// A child forked while the file is open for writing would make exec fail with ETXTBSY.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	if err := os.WriteFile(binary, program, 0o755); err != nil {
+		t.Fatal(err)
 	}
 	return binary
 }
 
+// workloadProgram builds the workload once for all tests.
+var workloadProgram = sync.OnceValues(func() ([]byte, error) {
+	dir, err := os.MkdirTemp("", "pagurus-bin-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	binary := filepath.Join(dir, "workload")
+	if out, err := exec.Command("go", "build", "-o", binary, "github.com/pagurus-project/pagurus/e2e/workload").CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("building the workload: %w\n%s", err, out)
+	}
+	return os.ReadFile(binary)
+})
+
 func (w *workload) ask() {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(w.t.Context(), testenv.Timeout)
 	defer cancel()
 	v, err := verdict.Ask(ctx, w.question)
 	if err != nil {
@@ -464,9 +487,6 @@ except BaseException:
 // needPython is the path of python3, which plays most programs here. Without it a test is left out, as make test says; CI installs it.
 func needPython(t *testing.T) string {
 	t.Helper()
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("no python3")
-	}
+	python := testenv.Tool(t, "python3")
 	return python
 }

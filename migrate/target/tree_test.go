@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -25,7 +26,7 @@ func TestMoveBriefChildren(t *testing.T) { moveTree(t, briefProgram, true, false
 
 // TestMoveLeaderless moves a process that goes on writing its memory without its first thread.
 func TestMoveLeaderless(t *testing.T) {
-	if !procfs.OpensThreads() {
+	if !procfs.OpensThreads() && !testenv.KernelAtLeast(t, 6, 9) {
 		t.Skip("refused before Linux 6.9 (TestLeaderless of the source)")
 	}
 	moveTree(t, `
@@ -272,9 +273,7 @@ func TestMoveKin(t *testing.T) { moveTree(t, kinProgram, false) }
 
 // TestMoveJobs moves a shell in a terminal, with its jobs, and who has the terminal's other end.
 func TestMoveJobs(t *testing.T) {
-	if _, err := exec.LookPath("bash"); err != nil {
-		t.Skip("no bash")
-	}
+	testenv.Tool(t, "bash")
 	moveTree(t, jobsProgram, true, false) // the terminal's number is in use here
 }
 

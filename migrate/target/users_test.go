@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // ordinaryProgram has what any user can have, and tries it out when it is asked to.
@@ -54,7 +56,7 @@ func startHis(t *testing.T, args ...string) int {
 func TestMoveLimited(t *testing.T) {
 	const python = "/usr/bin/python3" // which all may run
 	if _, err := os.Stat(python); err != nil {
-		t.Skip("no python3")
+		testenv.Missing(t, err)
 	}
 	host := newSource(t)
 	dir := filepath.Join(scene(t), "his")

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
@@ -22,9 +23,7 @@ import (
 func TestWaits(t *testing.T) {
 	host := newSource(t)
 	reader, err := procfs.NewSleepReader()
-	if err != nil {
-		t.Skip("time-outs start over here: ", err)
-	}
+	testenv.Feature(t, 6, 1, err) // BPF iterators over the threads of one process
 	defer reader.Close()
 	dir := t.TempDir()
 	pid := startProgram(t, filepath.Join(dir, "log"), buildWorkload(t, dir), "epoll", "-period", "1h")

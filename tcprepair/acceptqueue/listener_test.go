@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
@@ -189,7 +190,7 @@ func TestWoken(t *testing.T) {
 			go func() {
 				for begun := time.Now(); ; {
 					n, err := unix.EpollWait(e, make([]unix.EpollEvent, 1), 5000)
-					if errors.Is(err, unix.EINTR) && time.Since(begun) < 5*time.Second {
+					if errors.Is(err, unix.EINTR) && time.Since(begun) < testenv.Timeout {
 						continue
 					}
 					if err == nil && n != 1 {

@@ -14,6 +14,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
@@ -134,7 +135,7 @@ func socket(t *testing.T, domain, protocol int) end {
 // limit keeps calls on a socket from hanging.
 func limit(t *testing.T, fd int) {
 	t.Helper()
-	second := unix.Timeval{Sec: 10}
+	second := unix.NsecToTimeval(int64(testenv.Timeout))
 	err := errors.Join(unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &second),
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_SNDTIMEO, &second))
 	if err != nil {
@@ -356,7 +357,7 @@ func (p *pair) noResets() {
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for begun := time.Now(); !ok(); <-time.After(time.Millisecond) {
-		if time.Since(begun) > 10*time.Second {
+		if time.Since(begun) > testenv.Timeout {
 			t.Fatalf("%s: not within %v", what, time.Since(begun))
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
@@ -280,7 +281,7 @@ func TestDrainWaitsForNothing(t *testing.T) {
 						t.Errorf("%d wait instead of %d, lost: %v", len(waiting), want, lost)
 					}
 				}
-				if took := time.Since(begun); took > 2*time.Second {
+				if took := time.Since(begun); took >= testenv.Timeout { // the listener's SO_RCVTIMEO
 					t.Errorf("it took %v", took)
 				}
 				if after, err := unix.FcntlInt(uintptr(l.fd), unix.F_GETFL, 0); err != nil || after != before {

@@ -17,6 +17,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
 
@@ -160,7 +161,7 @@ func (l *lab) socket() (int, error) {
 
 func (l *lab) end(fd int) end {
 	l.t.Helper()
-	limit := unix.Timeval{Sec: 10}
+	limit := unix.NsecToTimeval(int64(testenv.Timeout))
 	err := errors.Join(
 		unix.SetNonblock(fd, false),
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &limit),
@@ -298,7 +299,7 @@ func (h *host) count(protocol, name string) (n int) {
 func eventually(t *testing.T, what string, f func() bool) {
 	t.Helper()
 	for begun := time.Now(); !f(); {
-		if time.Since(begun) > 10*time.Second {
+		if time.Since(begun) > testenv.Timeout {
 			t.Fatalf("%s is never so", what)
 		}
 		<-time.After(time.Millisecond)

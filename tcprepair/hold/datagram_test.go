@@ -11,6 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
@@ -21,7 +22,7 @@ func (p *pair) datagrams() (server, client end) {
 	p.t.Helper()
 	open := func() end {
 		fd, err := unix.Socket(p.domain, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-		limit := unix.Timeval{Sec: 10}
+		limit := unix.NsecToTimeval(int64(testenv.Timeout))
 		if err == nil {
 			err = errors.Join(
 				unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &limit),
@@ -204,7 +205,7 @@ func TestDatagramsForwarded(t *testing.T) {
 
 // awaitDatagrams waits for these from another host: in order, with right checksums.
 func (h heir) awaitDatagrams(s sent) error {
-	limit := unix.Timeval{Sec: 10}
+	limit := unix.NsecToTimeval(int64(testenv.Timeout))
 	if err := unix.SetsockoptTimeval(h.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &limit); err != nil {
 		return err
 	}
@@ -298,7 +299,7 @@ func TestPingPasses(t *testing.T) {
 			fd, err = unix.Socket(p.domain, unix.SOCK_RAW|unix.SOCK_CLOEXEC, protocol)
 			return err
 		})
-		limit := unix.Timeval{Sec: 10}
+		limit := unix.NsecToTimeval(int64(testenv.Timeout))
 		err = errors.Join(err, unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &limit), unix.Sendto(fd, ping, 0, p.address(0)))
 		if err != nil {
 			t.Fatal(err)

@@ -15,6 +15,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
 
@@ -313,7 +314,7 @@ func (p *pair) watch() heir {
 
 // await waits for a segment with this text from another host, with a right checksum.
 func (h heir) await(text string) error {
-	limit := unix.Timeval{Sec: 10}
+	limit := unix.NsecToTimeval(int64(testenv.Timeout))
 	if err := unix.SetsockoptTimeval(h.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &limit); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
@@ -146,7 +147,7 @@ func TestHalfClosedEarly(t *testing.T) {
 					if s.State == wanted {
 						break
 					}
-					if time.Since(begun) > 10*time.Second {
+					if time.Since(begun) > testenv.Timeout {
 						t.Fatalf("it is in %v", s.State)
 					}
 				}
@@ -218,7 +219,7 @@ func (p *pair) comeBack() {
 		if err == nil && routes[0].Type == unix.RTN_LOCAL {
 			return
 		}
-		if time.Since(begun) > 10*time.Second {
+		if time.Since(begun) > testenv.Timeout {
 			p.t.Fatal("the address does not come back")
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
 
@@ -123,7 +124,7 @@ func (p *pair) address(port int) unix.Sockaddr {
 func (p *pair) socket() end {
 	p.t.Helper()
 	fd, err := unix.Socket(p.domain, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
-	limit := unix.Timeval{Sec: 10}
+	limit := unix.NsecToTimeval(int64(testenv.Timeout))
 	if err == nil {
 		err = errors.Join(
 			unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &limit),
@@ -232,7 +233,7 @@ func (p *pair) hold() *Hold {
 
 func (h *Hold) awaitHeld(t *testing.T, packets int) {
 	t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); ; {
+	for deadline := time.Now().Add(testenv.Timeout); ; {
 		held, lost := h.Held()
 		if lost > 0 {
 			t.Fatalf("%d packets lost", lost)

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
@@ -93,7 +94,7 @@ func testMove(t *testing.T, at string, bytes int, half bool) {
 	}
 	hear := inettest.Silence(t, tcprepair.Priority) // a delayed acknowledgement would shorten the queue, or be answered with a reset
 	var all []*tcprepair.Socket
-	for deadline := time.Now().Add(10 * time.Second); len(all) != 1; <-time.After(time.Millisecond) { // it may be sending
+	for deadline := time.Now().Add(testenv.Timeout); len(all) != 1; <-time.After(time.Millisecond) { // it may be sending
 		if all, err = r.List([]netip.Addr{netip.MustParseAddr(at)}, bytes); err != nil || time.Now().After(deadline) {
 			t.Fatalf("listed are %v, %v", all, err)
 		}
@@ -137,7 +138,7 @@ func testMove(t *testing.T, at string, bytes int, half bool) {
 	} else {
 		defer again.Close()
 	}
-	if err := client.SetReadDeadline(time.Now().Add(20 * time.Second)); err != nil {
+	if err := client.SetReadDeadline(time.Now().Add(testenv.Timeout)); err != nil {
 		t.Fatal(err)
 	}
 	got, err := io.ReadAll(client)

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"net"
+	"reflect"
 	"slices"
 	"testing"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
@@ -163,7 +165,7 @@ func TestCaptures(t *testing.T) {
 	send(200)
 	for _, fd := range []int{fd, anew} {
 		poll := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
-		if n, err := unix.Poll(poll, 5000); n != 1 || err != nil {
+		if n, err := unix.Poll(poll, int(testenv.Timeout.Milliseconds())); n != 1 || err != nil {
 			t.Fatalf("nothing comes: %v", err)
 		}
 		if must(inet.Unread(fd)) == 0 {
@@ -222,5 +224,21 @@ func TestGarbage(t *testing.T) {
 
 func FuzzParse(f *testing.F) {
 	f.Add(make([]byte, 100))
-	f.Fuzz(func(_ *testing.T, data []byte) { _, _ = parse(data) })
+	attribute := func(kind uint16, size int) []byte {
+		header := binary.NativeEndian.AppendUint16(binary.NativeEndian.AppendUint16(nil, uint16(4+size)), kind)
+		return append(header, make([]byte, size)...)
+	}
+	f.Add(slices.Concat(attribute(diagInfo, infoBytes), attribute(diagMCList, 0)))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		// An unknown attribute, as a later kernel may add, changes nothing. A ring is always noticed.
+		want, wantErr := parse(data)
+		const unknown = 1000
+		for _, kind := range []uint16{unknown, diagRXRing} {
+			want.rings = want.rings || kind == diagRXRing
+			got, err := parse(append(attribute(kind, 4), data...))
+			if (err == nil) != (wantErr == nil) || err == nil && !reflect.DeepEqual(got, want) {
+				t.Errorf("with attribute %d: %+v, %v; want %+v, %v", kind, got, err, want, wantErr)
+			}
+		}
+	})
 }

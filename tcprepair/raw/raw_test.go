@@ -1,10 +1,13 @@
 package raw
 
 import (
+	"encoding/binary"
 	"errors"
+	"fmt"
 	"net/netip"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -12,6 +15,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
@@ -182,7 +186,7 @@ func TestUnread(t *testing.T) {
 			}
 			echo(t, fd)
 			poll := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
-			if n, err := unix.Poll(poll, 5000); n != 1 || err != nil {
+			if n, err := unix.Poll(poll, int(testenv.Timeout.Milliseconds())); n != 1 || err != nil {
 				t.Fatalf("no answer: %v", err)
 			}
 			if n := must(inet.Unread(fd)); n == 0 {
@@ -194,7 +198,7 @@ func TestUnread(t *testing.T) {
 			}
 			echo(t, anew)
 			poll[0].Fd = int32(anew)
-			if n, err := unix.Poll(poll, 5000); n != 1 || err != nil {
+			if n, err := unix.Poll(poll, int(testenv.Timeout.Milliseconds())); n != 1 || err != nil {
 				t.Errorf("the new one gets no answer: %v", err)
 			}
 		})
@@ -310,5 +314,31 @@ func TestGarbage(t *testing.T) {
 func FuzzParseList(f *testing.F) {
 	f.Add("head\n 193: 0100007F:0001 0100007F:0000 01 00000000:00000000 00:00000000 00000000     0        0 9407700 2 0000 0\n")
 	f.Add("head\n 1: 00000000000000000000000001000000:003A 00000000000000000000000001000000:0000 01 0:0 0:0 0 0 0 9407701 2 0 0\n")
-	f.Fuzz(func(_ *testing.T, content string) { _, _ = parseList(content) })
+	f.Fuzz(func(t *testing.T, content string) {
+		all, err := parseList(content)
+		if err != nil {
+			if all != nil {
+				t.Errorf("partial result %v with error %v", all, err)
+			}
+			return
+		}
+		// Each row gives one socket, whose numbers print as the row has them.
+		rows := slices.DeleteFunc(strings.Split(content, "\n")[1:], func(row string) bool { return strings.TrimSpace(row) == "" })
+		if len(all) != len(rows) {
+			t.Fatalf("%d sockets from %d rows", len(all), len(rows))
+		}
+		hasAddress := func(field string, a netip.Addr) bool {
+			var digits []byte
+			for word := range slices.Chunk(a.AsSlice(), 4) {
+				digits = fmt.Appendf(digits, "%08X", binary.NativeEndian.Uint32(word))
+			}
+			return strings.HasPrefix(strings.ToUpper(field), string(digits)+":")
+		}
+		for i, l := range all {
+			fields := strings.Fields(rows[i])
+			if !hasAddress(fields[1], l.Local) || !hasAddress(fields[2], l.Remote) || strings.TrimLeft(fields[9], "0") != fmt.Sprintf("%.0d", l.Inode) {
+				t.Errorf("row %q gives %+v", rows[i], l)
+			}
+		}
+	})
 }

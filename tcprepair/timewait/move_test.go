@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
@@ -41,7 +42,7 @@ func socket(ipv6 bool) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	second := unix.Timeval{Sec: 10} // nothing may hang
+	second := unix.NsecToTimeval(int64(testenv.Timeout)) // nothing may hang
 	return fd, errors.Join(
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &second),
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_SNDTIMEO, &second),

@@ -13,6 +13,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // A host is a network of its own.
@@ -227,7 +229,7 @@ func parse(ip []byte) (s seen, ok bool) {
 // await waits for something that does not take long.
 func await(t *testing.T, what string, f func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !f(); <-time.After(time.Millisecond) {
+	for deadline := time.Now().Add(testenv.Timeout); !f(); <-time.After(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("waited in vain for %s", what)
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
@@ -44,7 +45,7 @@ func addAddresses(t *testing.T, addresses ...string) {
 // awaitRoute waits for one by a device, or by any: those of IPv6 come later (addrconf_dad_work and addrconf_notify, net/ipv6/addrconf.c).
 func awaitRoute(t *testing.T, to []byte, device string, kind int) {
 	t.Helper()
-	for deadline := time.Now().Add(5 * time.Second); ; <-time.After(time.Millisecond) {
+	for deadline := time.Now().Add(testenv.Timeout); ; <-time.After(time.Millisecond) {
 		routes, err := netlink.RouteGetWithOptions(to, &netlink.RouteGetOptions{Oif: device})
 		if err == nil && len(routes) > 0 && routes[0].Type == kind {
 			return
@@ -197,7 +198,7 @@ func mustRead(t *testing.T, fd int, from netip.AddrPort, sent [][]byte) {
 	buf := make([]byte, 1<<16)
 	for i, want := range sent {
 		poll := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
-		if _, err := unix.Poll(poll, 5000); err != nil { // the kernel may take its time
+		if _, err := unix.Poll(poll, int(testenv.Timeout.Milliseconds())); err != nil { // the kernel may take its time
 			t.Fatal(err)
 		}
 		n, sa, err := unix.Recvfrom(fd, buf, unix.MSG_DONTWAIT)

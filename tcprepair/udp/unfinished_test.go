@@ -15,6 +15,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
@@ -144,7 +145,7 @@ func TestUnfinishedSettings(t *testing.T) {
 				check(t, s.Begin(fd))
 				check(t, unix.Send(fd, []byte("end"), 0)) // nobody asks to whom
 				queue := must(Queue(peer))
-				for deadline := time.Now().Add(5 * time.Second); len(queue) < 3 && time.Now().Before(deadline); queue = must(Queue(peer)) {
+				for deadline := time.Now().Add(testenv.Timeout); len(queue) < 3 && time.Now().Before(deadline); queue = must(Queue(peer)) {
 					<-time.After(time.Millisecond) // the kernel takes its time
 				}
 				var got []string

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 func needRoot(t *testing.T) {
@@ -55,7 +57,7 @@ func TestClearAndRemove(t *testing.T) {
 	if err := os.MkdirAll(below, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	soon := func() time.Time { return time.Now().Add(10 * time.Second) }
+	soon := func() time.Time { return time.Now().Add(testenv.Timeout) }
 	t.Cleanup(func() {
 		if err := Remove(top, soon()); err != nil {
 			t.Error(err)
@@ -118,7 +120,7 @@ func TestMountOutOfSight(t *testing.T) {
 		}
 		defer mount.Close()
 		group := fmt.Sprintf("/proc/self/fd/%d/pagurus-cgroup-test-hidden-%d", mount.Fd(), os.Getpid())
-		result <- errors.Join(os.Mkdir(group, 0o755), Remove(group, time.Now().Add(time.Second)))
+		result <- errors.Join(os.Mkdir(group, 0o755), Remove(group, time.Now().Add(testenv.Timeout)))
 	}()
 	if err := <-result; err != nil {
 		t.Error(err)

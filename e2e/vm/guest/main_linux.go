@@ -83,7 +83,7 @@ func boot() error {
 		}
 	}
 	runner, err := os.StartProcess("/init", []string{"/init", "run"}, &os.ProcAttr{
-		Dir: "/", Env: []string{"PATH=/bin", "HOME=/root", "TMPDIR=/tmp"}, Files: []*os.File{os.Stdin, os.Stdout, os.Stderr},
+		Dir: "/", Env: []string{"PATH=/bin", "HOME=/root", "TMPDIR=/tmp", "PAGURUS_TEST_FULL=1"}, Files: []*os.File{os.Stdin, os.Stdout, os.Stderr},
 	})
 	if err != nil {
 		return err
