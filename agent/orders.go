@@ -303,7 +303,7 @@ func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*mi
 
 // pidsOf are those of this host that a tree needs.
 func pidsOf(m *image.Image, o migrate.Options) []int {
-	if o.PIDs == migrate.PIDsPrivate {
+	if o.PIDs == migrate.PIDsPrivate || o.PIDs == migrate.PIDsAuto {
 		return nil
 	}
 	var pids []int

@@ -54,6 +54,7 @@ type PIDs string
 const (
 	PIDsHost    PIDs = "host"    // they have to be free there
 	PIDsPrivate PIDs = "private" // in a PID namespace of its own, with a /proc of that; the host knows it by others
+	PIDsAuto    PIDs = "auto"    // PIDsHost if all of them are free, otherwise PIDsPrivate
 )
 
 // Defaults and bounds of Options.
@@ -183,9 +184,9 @@ func (o Options) Validate() error {
 		errs = append(errs, fmt.Errorf("invalid unix-sockets mode %q: must be refuse or close", o.UnixSockets))
 	}
 	switch o.PIDs {
-	case "", PIDsHost, PIDsPrivate:
+	case "", PIDsHost, PIDsPrivate, PIDsAuto:
 	default:
-		errs = append(errs, fmt.Errorf("invalid pids mode %q: must be host or private", o.PIDs))
+		errs = append(errs, fmt.Errorf("invalid pids mode %q: must be host, private or auto", o.PIDs))
 	}
 	if len(o.CarryDirectories) > maxDirectories || len(o.CarryDirectories) > 0 && o.CarryFiles == CarryNone {
 		errs = append(errs, fmt.Errorf("cannot carry %d directories: the maximum is %d, and carry-files must be enabled", len(o.CarryDirectories), maxDirectories))

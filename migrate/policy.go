@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
@@ -28,6 +29,8 @@ type Policy struct {
 	Hours Hours `json:"hours,omitempty"`
 	// Require are labels that the destination has to have.
 	Require Labels `json:"require,omitempty"`
+	// PIDs is the mode for migrations that do not specify one. Of several policies, the first by name sets it.
+	PIDs PIDs `json:"pids,omitempty"`
 }
 
 // A Match chooses the processes of which all is true that it says.
@@ -44,7 +47,7 @@ const maxExpressionBytes = 1000
 
 // Validate reports all values that are out of range.
 func (p Policy) Validate() error {
-	errs := []error{p.Match.Validate(), p.Require.Validate(), Options{MaxDowntime: p.MaxDowntime}.Validate(), validateName(p.Name)}
+	errs := []error{p.Match.Validate(), p.Require.Validate(), Options{MaxDowntime: p.MaxDowntime, PIDs: p.PIDs}.Validate(), validateName(p.Name)}
 	if p.Parallel < 0 {
 		errs = append(errs, fmt.Errorf("parallel migration limit %d must not be negative", p.Parallel))
 	}
@@ -90,6 +93,7 @@ func (m Match) Find(tree []Process, host Labels) (Process, bool) {
 func (p Policy) Bound(o Options) Options {
 	o.MaxDowntime, o.BandwidthBytes = AtMost(o.MaxDowntime, p.MaxDowntime), AtMost(o.BandwidthBytes, p.BandwidthBytes)
 	o.Strict = o.Strict || p.Strict
+	o.PIDs = cmp.Or(o.PIDs, p.PIDs)
 	return o
 }
 

@@ -111,6 +111,10 @@ type Check struct {
 	Policies []string `json:"policies,omitempty"`
 	// Placement is what was found of the hosts, if any would do.
 	Placement []Candidate `json:"placement,omitempty"`
+	// ServedAddresses are service addresses that the tree alone serves through a wildcard listener. A drain migrates them with it.
+	ServedAddresses []netip.Addr `json:"served_addresses,omitempty"`
+	// AmbiguousAddresses are service addresses that wildcard listeners of both this tree and another one may serve.
+	AmbiguousAddresses []netip.Addr `json:"ambiguous_addresses,omitempty"`
 }
 
 // A Host is one host as `hosts` shows it.

@@ -50,6 +50,7 @@ Both hosts are then measured again. Policies, drains and limits apply.
 	flags.Var((*labelList)(&wanted.Among), "among", "balance only hosts with this label (repeatable)")
 	flags.Var((*userList)(&wanted.Options.Users), "user", "move only processes of this `UID`, as with \"move --user\" (repeatable)")
 	flags.BoolVar(&wanted.Options.CarryLimits, "carry-limits", false, "preserve cgroup memory, CPU and task limits, as with \"move --carry-limits\"")
+	addPIDs(cmd, &wanted.Options.PIDs)
 	flags.BoolVar(&all, "all", false, "clear the --among and --user filters")
 	cmd.RunE = s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 		if min(wanted.Hold, wanted.CoolDown, wanted.Payback, wanted.Interval) <= 0 || wanted.Budget <= 0 {
@@ -72,6 +73,7 @@ Both hosts are then measured again. Policies, drains and limits apply.
 		b.Interval, b.Among = either(cmd, "interval", wanted.Interval, b.Interval), either(cmd, "among", wanted.Among, b.Among)
 		b.Options.Users = either(cmd, "user", wanted.Options.Users, b.Options.Users)
 		b.Options.CarryLimits = either(cmd, "carry-limits", wanted.Options.CarryLimits, b.Options.CarryLimits)
+		b.Options.PIDs = either(cmd, "pids", wanted.Options.PIDs, b.Options.PIDs)
 		switch changed := !reflect.DeepEqual(b, before); {
 		case dryRun && changed:
 			return errors.New("--dry-run uses the saved settings: change them first (nothing moves while the balancer is off)")
@@ -114,6 +116,7 @@ func balancerState(b api.Balancing) string {
 	}
 	state.add(len(b.Among) > 0, "among hosts with %s", b.Among)
 	state.add(len(b.Options.Users) > 0, "for users %v", b.Options.Users)
+	state.add(b.Options.PIDs != "", "with --pids %s", b.Options.PIDs)
 	return state.String()
 }
 

@@ -155,7 +155,7 @@ func addSockets(cmd *cobra.Command, o *migrate.Options) {
 
 // addPIDs adds the flag about process ids.
 func addPIDs(cmd *cobra.Command, pids *migrate.PIDs) {
-	cmd.Flags().StringVar((*string)(pids), "pids", "", "PID namespace `MODE`: host (default; the PIDs must be free) or private (a new namespace)")
+	cmd.Flags().StringVar((*string)(pids), "pids", "", "PID namespace `MODE`: host (default; the PIDs must be free), private (a new namespace) or auto (host if free, else private)")
 }
 
 // addUsers adds the flag that limits a move to some users.

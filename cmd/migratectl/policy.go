@@ -77,6 +77,7 @@ other flags set its rules.`,
 	flags.IntVar(&p.Parallel, "parallel", 0, "maximum concurrent migrations")
 	flags.StringVar((*string)(&p.Hours), "hours", "", "UTC time window `FROM-TO` in which migrations may start, such as 22:00-06:00; others are queued")
 	addRequire(cmd, &p.Require)
+	addPIDs(cmd, &p.PIDs)
 	return cmd
 }
 
@@ -92,6 +93,7 @@ func listPolicies(w io.Writer, all ...migrate.Policy) {
 		rules.add(p.Parallel > 0, "parallel %d", p.Parallel)
 		rules.add(p.Hours != "", "hours %s UTC", p.Hours)
 		rules.add(len(p.Require) > 0, "require %s", p.Require)
+		rules.add(p.PIDs != "", "pids %s", p.PIDs)
 		rows = append(rows, []string{p.Name, matching(p.Match), cmp.Or(rules.String(), "none")})
 	}
 	table(w, []string{"POLICY", "FOR", "RULES"}, rows)

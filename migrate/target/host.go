@@ -91,7 +91,7 @@ func (h *Host) admitted(users []uint32) (both []uint32, ok bool) {
 	return both, len(both) > 0
 }
 
-// check also narrows the options to the users that this host admits.
+// check also narrows the options to the users that this host admits, and resolves migrate.PIDsAuto.
 func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Options) (*resource.Check, error) {
 	users, ok := h.admitted(o.Users)
 	if !ok {
@@ -110,6 +110,7 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "a user-restricted migration cannot carry files")
 	}
 	if c.CheckRights(*o); len(c.Blockers) == 0 { // the other checks try things out, as root
+		o.PIDs = resolvePIDs(c, *o)
 		h.checkFit(c, *o)
 	}
 	return c, nil
@@ -143,7 +144,7 @@ func (h *Host) checkFit(c *resource.Check, o migrate.Options) {
 	}
 }
 
-const privateHint = "use --pids private to keep the PIDs in a private PID namespace"
+const privateHint = "use --pids auto or --pids private to keep the PIDs in a new PID namespace"
 
 func (h *Host) newCheck(ctx context.Context, inventory *image.Image, o migrate.Options, limit *rights.Limit) *resource.Check {
 	return &resource.Check{
@@ -215,6 +216,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	if c.Migration == "" || filepath.Base(c.Migration) != c.Migration {
 		return nil, nil, nil, fmt.Errorf("migration ID %q is not a valid cgroup name", c.Migration)
 	}
+	requested := c
 	check, err := h.check(ctx, c.Inventory, &c.Options)
 	if err != nil {
 		return nil, nil, nil, err
@@ -250,6 +252,11 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	if err != nil {
 		err = errors.Join(err, s.Release(context.WithoutCancel(ctx)))
 		if conflict, ok := errors.AsType[*pidTakenError](err); ok {
+			if requested.Options.PIDs == migrate.PIDsAuto && ids == nil { // taken since the check
+				requested.Options.PIDs = migrate.PIDsPrivate
+				s, blockers, warnings, err = h.Reserve(ctx, requested)
+				return s, blockers, append(warnings, privateFallback(conflict.tid)), err
+			}
 			return nil, []migrate.Finding{migrate.Findingf(migrate.CodePIDTaken, "try again; "+privateHint, "%s", conflict)}, warnings, nil
 		}
 		return nil, nil, warnings, err

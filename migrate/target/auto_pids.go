@@ -1,0 +1,33 @@
+package target
+
+import (
+	"slices"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/resource"
+)
+
+// resolvePIDs turns migrate.PIDsAuto into host or private mode, and warns if it chooses private.
+func resolvePIDs(c *resource.Check, o migrate.Options) migrate.PIDs {
+	if o.PIDs != migrate.PIDsAuto {
+		return o.PIDs
+	}
+	var needed []int
+	for i := range c.Image.Processes {
+		needed = append(needed, c.Image.Processes[i].ThreadIDs()...)
+	}
+	for _, id := range slices.Concat(needed, c.Image.Gone()) {
+		// A returning process takes over the PID of its proxy process.
+		proxy := c.Image.Life != nil && id == c.Image.Processes[0].PID && !o.Rehearse
+		if !proxy && inUse(id) {
+			c.Warnings = append(c.Warnings, privateFallback(id))
+			return migrate.PIDsPrivate
+		}
+	}
+	return migrate.PIDsHost
+}
+
+func privateFallback(id int) migrate.Finding {
+	return migrate.Findingf(migrate.CodePIDTaken, "do not signal it through a PID file; migratectl ps shows its host PID",
+		"PID %d is in use on the destination, so the process gets a private PID namespace", id)
+}
