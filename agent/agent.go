@@ -327,7 +327,7 @@ func (a *Agent) tidy() {
 				continue
 			}
 			if err := a.forget(s); err != nil {
-				s.logger.Error("forgetting", keyError, err)
+				s.logger.Error("failed to remove a journal entry", keyError, err)
 			}
 		}
 		old = over

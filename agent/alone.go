@@ -114,6 +114,6 @@ func (s *session) forgetIfOver() {
 		return // the agent ends before it does
 	}
 	if err := s.agent.forget(s); err != nil {
-		s.logger.Error("forgetting", keyError, err)
+		s.logger.Error("failed to remove a journal entry", keyError, err)
 	}
 }

@@ -65,7 +65,7 @@ func (i *incoming) reserve() bool {
 		i.blockers, i.warnings, i.failed = blockers, warnings, err
 		i.finish(func(e *entry) { e.Outcome, e.Announced = migrate.OutcomeReleased, true })
 		if err := i.agent.forget(i.session); err != nil {
-			i.logger.Error("forgetting", keyError, err)
+			i.logger.Error("failed to remove a journal entry", keyError, err)
 		}
 		close(i.reserved)
 		return false

@@ -40,7 +40,7 @@ func (a *Agent) serveOrders(l net.Listener) {
 	a.closeLast("gRPC", func() error { a.grpc.Stop(); return nil })
 	a.running.Go(func() {
 		if err := a.grpc.Serve(l); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
-			a.logger.Error("serving gRPC", keyError, err)
+			a.logger.Error("gRPC server failed", keyError, err)
 		}
 	})
 }
@@ -59,7 +59,7 @@ var _ migratev1.AgentServer = orders{}
 // attempt checks which one an order is about.
 func attempt(ref *migratev1.Ref) error {
 	if !idPattern.MatchString(ref.GetMigration()) || ref.GetEpoch() == 0 {
-		return status.Errorf(codes.InvalidArgument, "%q epoch %d names no attempt of a migration", ref.GetMigration(), ref.GetEpoch())
+		return status.Errorf(codes.InvalidArgument, "invalid migration reference: ID %q, epoch %d", ref.GetMigration(), ref.GetEpoch())
 	}
 	return nil
 }
@@ -130,7 +130,7 @@ func (a *Agent) admitOnce(s *session, drive func()) (*session, error) {
 		return old, nil
 	}
 	if a.stopping.Err() != nil {
-		return nil, status.Error(codes.Unavailable, "the agent stops")
+		return nil, status.Error(codes.Unavailable, "the agent is shutting down")
 	}
 	if busy := a.busyLocked(e.PIDs, e.Migration); busy != "" {
 		return nil, status.Errorf(codes.FailedPrecondition, "process %d is in migration %s", e.PIDs[0], busy)
@@ -270,7 +270,7 @@ func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*mi
 		return nil, err
 	}
 	if len(req.GetToken()) < minTokenBytes {
-		return nil, status.Errorf(codes.InvalidArgument, "a token of %d bytes is shorter than %d", len(req.GetToken()), minTokenBytes)
+		return nil, status.Errorf(codes.InvalidArgument, "the token is too short: %d bytes (minimum %d)", len(req.GetToken()), minTokenBytes)
 	}
 	s := a.newSession(entry{
 		Migration: ref.GetMigration(), Epoch: ref.GetEpoch(), Side: migrate.SideTarget, PIDs: pidsOf(inventory, options),
@@ -291,7 +291,7 @@ func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*mi
 	case <-ctx.Done():
 		return nil, status.FromContextError(ctx.Err()).Err()
 	case <-a.alive.Done():
-		return nil, status.Error(codes.Unavailable, "the agent stops")
+		return nil, status.Error(codes.Unavailable, "the agent is shutting down")
 	}
 	if s.failed != nil {
 		return nil, status.Error(codes.Internal, s.failed.Error())
@@ -320,7 +320,7 @@ func (o orders) Start(ctx context.Context, req *migratev1.StartRequest) (*migrat
 	if req.GetPageAddress() == "" {
 		s, err := a.find(ref)
 		if err == nil && s == nil {
-			err = status.Errorf(codes.NotFound, "migration %s is not known here", ref.GetMigration())
+			err = status.Errorf(codes.NotFound, "migration %s is unknown to this agent", ref.GetMigration())
 		}
 		return &migratev1.StartResponse{}, err
 	}
@@ -366,7 +366,7 @@ func (o orders) Start(ctx context.Context, req *migratev1.StartRequest) (*migrat
 func (o orders) Decide(ctx context.Context, req *migratev1.DecideRequest) (*migratev1.DecideResponse, error) {
 	decision, err := decisionOf(req.GetDecision())
 	if err != nil || decision == migrate.DecisionNone {
-		return nil, status.Errorf(codes.InvalidArgument, "%v is no decision", req.GetDecision())
+		return nil, status.Errorf(codes.InvalidArgument, "invalid decision %v", req.GetDecision())
 	}
 	if err := attempt(req.GetRef()); err != nil {
 		return nil, err
@@ -442,7 +442,7 @@ func (o orders) Forget(_ context.Context, req *migratev1.ForgetRequest) (*migrat
 		return nil, err
 	}
 	if e := s.is(); e.Phase != phaseOver {
-		return nil, status.Errorf(codes.FailedPrecondition, "migration %s is %s on the %s, not over", e.Migration, e.Phase, e.Side)
+		return nil, status.Errorf(codes.FailedPrecondition, "migration %s has not finished: it is %s on the %s", e.Migration, e.Phase, e.Side)
 	}
 	if err := o.agent.forget(s); err != nil {
 		return nil, status.Error(codes.Internal, err.Error())
@@ -454,7 +454,7 @@ func (o orders) Forget(_ context.Context, req *migratev1.ForgetRequest) (*migrat
 func (o orders) find(ref *migratev1.Ref) (*session, error) {
 	s, err := o.agent.find(ref)
 	if err == nil && s == nil {
-		err = status.Errorf(codes.NotFound, "migration %s is not known here", ref.GetMigration())
+		err = status.Errorf(codes.NotFound, "migration %s is unknown to this agent", ref.GetMigration())
 	}
 	return s, err
 }

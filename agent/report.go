@@ -216,7 +216,7 @@ func (s *session) unheard(ctx context.Context, err error) codes.Code {
 	case phaseOver:
 		// Nobody will ever ask for it.
 		if err := s.agent.forget(s); err != nil {
-			s.logger.Error("forgetting", keyError, err)
+			s.logger.Error("failed to remove a journal entry", keyError, err)
 		}
 	case phaseRunning, phaseReserved:
 		s.hear(migrate.DecisionAbort, "the coordinators have no record of the migration", 0)
@@ -243,7 +243,7 @@ func (s *session) complain(err error) bool {
 		return false
 	}
 	s.complained.code, s.complained.at = code, now
-	s.logger.Warn("reporting", keyError, err)
+	s.logger.Warn("failed to report to the coordinator", keyError, err)
 	return true
 }
 

@@ -50,21 +50,21 @@ const DefaultKeep = 10_000
 func (c Config) Validate() error {
 	var errs []error
 	if c.Credentials == nil {
-		errs = append(errs, errors.New("credentials are needed"))
+		errs = append(errs, errors.New("TLS credentials are required"))
 	} else if want := (trust.Identity{Role: trust.RoleCoordinator, Name: c.Name}); c.Credentials.Self() != want {
-		errs = append(errs, fmt.Errorf("the certificate is of %s, and the configuration of %s", c.Credentials.Self(), want))
+		errs = append(errs, fmt.Errorf("the certificate is for %s, but the configuration is for %s", c.Credentials.Self(), want))
 	}
 	if !c.Advertise.IsValid() || c.Advertise.IsUnspecified() {
-		errs = append(errs, errors.New("advertise needs the IP address at which the others reach this server"))
+		errs = append(errs, errors.New("advertise must be an IP address at which other hosts can reach this server"))
 	}
 	if c.Expect < 0 || c.Expect > 0 && c.Expect%2 == 0 {
-		errs = append(errs, fmt.Errorf("expect is %d: an odd number is needed, so that a majority can outvote the rest", c.Expect))
+		errs = append(errs, fmt.Errorf("expect is %d: it must be a positive odd number, or 0 to join an existing cluster", c.Expect))
 	}
 	if c.Expect != 1 && len(c.Join) == 0 {
-		errs = append(errs, fmt.Errorf("with expect = %d, join needs the addresses of other servers", c.Expect))
+		errs = append(errs, fmt.Errorf("with expect = %d, join must list the addresses of other servers", c.Expect))
 	}
 	if c.DataDir == "" {
-		errs = append(errs, errors.New("data_dir is needed"))
+		errs = append(errs, errors.New("data_dir is required"))
 	}
 	if len(c.Key) != member.KeyBytes {
 		errs = append(errs, fmt.Errorf("the gossip key has %d bytes instead of %d", len(c.Key), member.KeyBytes))

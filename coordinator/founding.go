@@ -83,7 +83,7 @@ func (s *Server) found(ctx context.Context) {
 				}
 				told = err.Error()
 			} else if err := s.log.Bootstrap(founders); err != nil {
-				s.logger.Error("forming a cluster", logline.KeyError, err)
+				s.logger.Error("failed to form a cluster", logline.KeyError, err)
 			} else {
 				s.logger.Info("forming a cluster", "servers", names(founders))
 				return

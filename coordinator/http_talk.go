@@ -58,7 +58,7 @@ func (s *Server) registerTalk(a huma.API) {
 			defer cancel()
 			audit := s.audit.With("who", who.String(), "by", who.name(), logline.KeyHost, host)
 			if err := s.passOn(c.BodyWriter().(http.ResponseWriter), stream, audit, cancel); err != nil {
-				s.logger.Warn("proxying a checkpoint stream", "host", host, logline.KeyError, err)
+				s.logger.Warn("checkpoint stream failed", "host", host, logline.KeyError, err)
 			}
 		}}, nil
 	})

@@ -129,13 +129,13 @@ func showBalancing(w io.Writer, b api.Balancing) {
 }
 
 func explainProposals(w io.Writer, b api.Balancing, all api.Proposals) {
-	fmt.Fprintf(w, "%s. It proposes %s, and has %d left of its budget.\n", balancerState(b), plural(len(all.Proposals), "move"), all.BudgetLeft)
+	fmt.Fprintf(w, "%s. It proposes %s; remaining hourly budget: %d.\n", balancerState(b), plural(len(all.Proposals), "move"), all.BudgetLeft)
 	for _, p := range all.Proposals {
 		fmt.Fprintf(w, "\n%d (%s) from %s to %s\n  why      %s\n", p.PID, oneLine(migrate.Program(p.Command)), p.From.Host, p.To.Host, p.Why)
 		for _, h := range []api.Shift{p.From, p.To} {
-			fmt.Fprintf(w, "  %-8s processors %s to %s, memory %s to %s\n", h.Host, percent(h.CPUBefore), percent(h.CPUAfter), percent(h.MemoryBefore), percent(h.MemoryAfter))
+			fmt.Fprintf(w, "  %-8s CPU %s to %s, memory %s to %s\n", h.Host, percent(h.CPUBefore), percent(h.CPUAfter), percent(h.MemoryBefore), percent(h.MemoryAfter))
 		}
-		fmt.Fprintf(w, "  benefit  %.0f processor-seconds less overload within %v\n", p.Benefit, b.Payback)
+		fmt.Fprintf(w, "  benefit  %.0f CPU seconds of overload avoided within %v\n", p.Benefit, b.Payback)
 		fmt.Fprintf(w, "  cost     %.0f, with about %s of copying and %s of downtime\n", p.Cost, duration(p.CopyMS), duration(p.DowntimeMS))
 		if !b.On {
 			fmt.Fprintf(w, "  waits    for the balancer to be on, and then for the hold time of %v\n", b.Hold)

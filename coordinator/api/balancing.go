@@ -62,8 +62,8 @@ type Proposal struct {
 
 	Benefit    float64 `json:"benefit" doc:"Overload avoided within the payback time, in CPU seconds"`
 	Cost       float64 `json:"cost" doc:"Predicted cost in CPU seconds"`
-	CopyMS     float64 `json:"copy_ms" doc:"predicted"`
-	DowntimeMS float64 `json:"downtime_ms" doc:"predicted"`
+	CopyMS     float64 `json:"copy_ms" doc:"Predicted copy time"`
+	DowntimeMS float64 `json:"downtime_ms" doc:"Predicted downtime"`
 
 	Why   string `json:"why" doc:"Explanation, recorded as the migration's cause"`
 	Waits string `json:"waits,omitempty" doc:"Why the migration has not started yet"`

@@ -118,7 +118,7 @@ func (k *Keeper) Lead(ctx context.Context) {
 		last = l.At
 		k.observe(l)
 		if err := k.act(ctx, l); err != nil && ctx.Err() == nil {
-			k.Logger.Warn("balancing", logline.KeyError, err)
+			k.Logger.Warn("balancing failed", logline.KeyError, err)
 		}
 	}
 }

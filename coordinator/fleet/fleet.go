@@ -138,7 +138,9 @@ type SilentError struct {
 	Err  error
 }
 
-func (e *SilentError) Error() string { return e.Host + " does not answer: " + scheduler.Message(e.Err) }
+func (e *SilentError) Error() string {
+	return e.Host + " is not responding: " + scheduler.Message(e.Err)
+}
 
 // ProcessesOf are those of one host, by PID. Its errors are those of Has, and [*SilentError].
 func (f *Fleet) ProcessesOf(ctx context.Context, host string) ([]migrate.Process, error) {

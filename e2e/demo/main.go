@@ -47,13 +47,13 @@ func main() {
 }
 
 func run(ctx context.Context, out io.Writer) (err error) {
-	step(out, "Making a lab: three hosts in this machine, a coordinator and an agent on each")
+	step(out, "Starting a lab: three hosts on this machine, each with a coordinator and an agent")
 	bed, err := testbed.Up(ctx, lab.Options{Progress: func(what string) { fmt.Fprintln(out, "  "+what) }})
 	if err != nil {
 		return err
 	}
 	defer func() {
-		step(out, "Taking the lab down")
+		step(out, "Removing the lab")
 		err = errors.Join(err, bed.Down(context.WithoutCancel(ctx)))
 	}()
 
@@ -70,7 +70,7 @@ func run(ctx context.Context, out io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "  %d clients on another host are connected to it, and ask about once a millisecond\n", len(asking))
+	fmt.Fprintf(out, "  %d clients on another host are connected, each sending about one request per millisecond\n", len(asking))
 
 	for _, to := range route {
 		step(out, fmt.Sprintf("migratectl move %d --from %s --to %s", s.PID, s.Host, to))
@@ -81,7 +81,7 @@ func run(ctx context.Context, out io.Writer) (err error) {
 			return fmt.Errorf("moving process %d from %s to %s: %w", s.PID, s.Host, to, err)
 		}
 		s.Host = to
-		fmt.Fprintf(out, "\n  the clients: %d requests, %d errors, the longest stall was %v\n", seen.Requests, len(seen.Errors), seen.Longest.Round(100*time.Microsecond))
+		fmt.Fprintf(out, "\n  clients: %d requests, %d errors, longest stall %v\n", seen.Requests, len(seen.Errors), seen.Longest.Round(100*time.Microsecond))
 		if err := errors.Join(seen.Errors...); err != nil {
 			return err
 		}
@@ -112,7 +112,7 @@ type server struct {
 func start(ctx context.Context, bed *testbed.Bed, out io.Writer, a netip.Addr) (*server, error) {
 	s := &server{at: netip.AddrPortFrom(a, port)}
 	args := []string{"$BIN/workload", "memory", "-size", "64MiB", "-echo", s.at.String(), "-ask", "$ASK"}
-	what := "a server of our own (Redis is not installed)"
+	what := "a built-in echo server (Redis is not installed)"
 	if redis, err := exec.LookPath("redis-server"); err == nil {
 		s.redis, what = true, "Redis"
 		args = []string{
@@ -125,7 +125,7 @@ func start(ctx context.Context, bed *testbed.Bed, out io.Writer, a netip.Addr) (
 	if s.Process, err = bed.Start(ctx, "host-a", args...); err != nil {
 		return nil, err
 	}
-	fmt.Fprintf(out, "  it is process %d\n", s.PID)
+	fmt.Fprintf(out, "  PID %d\n", s.PID)
 	return s, nil
 }
 

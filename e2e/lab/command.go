@@ -39,7 +39,7 @@ func (c Command) request(detach bool) (*control.Request, error) {
 	if e.Dir == "" {
 		var err error
 		if e.Dir, err = os.Getwd(); err != nil {
-			return nil, fmt.Errorf("looking for the working directory: %w", err)
+			return nil, fmt.Errorf("getting the working directory: %w", err)
 		}
 	}
 	return &control.Request{Exec: e}, nil
@@ -82,7 +82,7 @@ func (h *Host) Run(ctx context.Context, c Command) (int, error) {
 	reply, err := receive(connection)
 	switch {
 	case err != nil && errors.Is(err, io.EOF):
-		return 0, fmt.Errorf("%s went down while %s ran", h.Name(), c.Args[0])
+		return 0, fmt.Errorf("%s went down while %s was running", h.Name(), c.Args[0])
 	case err != nil:
 		return 0, err
 	case ctx.Err() != nil:

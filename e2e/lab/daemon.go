@@ -42,7 +42,7 @@ func (d *Daemon) Signal(ctx context.Context, signal syscall.Signal) error {
 		return err
 	}
 	if pid == 0 {
-		return fmt.Errorf("%s of %s does not run", d.name, d.host.Name())
+		return fmt.Errorf("%s on %s is not running", d.name, d.host.Name())
 	}
 	return d.host.Kill(ctx, pid, signal)
 }

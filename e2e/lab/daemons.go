@@ -70,7 +70,7 @@ const arrivedGroup = "/sys/fs/cgroup/arrived"
 func checkPrograms(bin string) error {
 	for _, name := range []string{agentProgram, coordinatorProgram} {
 		if info, err := os.Stat(filepath.Join(bin, name)); err != nil || info.Mode().Perm()&0o111 == 0 {
-			return fmt.Errorf("there is no program %s in %s: build all with \"make build\"", name, bin)
+			return fmt.Errorf("program %s not found in %s: build it with \"make build\"", name, bin)
 		}
 	}
 	return nil
@@ -91,7 +91,7 @@ func probe(ctx context.Context, bin string) error {
 func (l *Lab) writeConfiguration() error {
 	authority, err := trust.NewAuthority("lab "+l.plan.ID, certificateLifetime)
 	if err != nil {
-		return fmt.Errorf("making an authority: %w", err)
+		return fmt.Errorf("creating a CA: %w", err)
 	}
 	if err := os.WriteFile(l.plan.file("ca.pem"), authority.CertificatePEM(), 0o600); err != nil {
 		return err

@@ -12,7 +12,7 @@ import (
 )
 
 // ErrNone says that there is no lab, or none of that name.
-var ErrNone = errors.New("no lab is up: make one with \"migratectl lab up\"")
+var ErrNone = errors.New("no lab is up: start one with \"migratectl lab up\"")
 
 // IDs lists the labs of this machine, also those that are half made.
 func IDs() ([]string, error) {
@@ -47,14 +47,14 @@ func Find(id string) (*Lab, error) {
 	}
 	content, err := os.ReadFile(filepath.Join(directory(id), "lab.json"))
 	if errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("there is no lab %s, or it is not complete: %w", id, ErrNone)
+		return nil, fmt.Errorf("there is no lab %s, or it is incomplete: %w", id, ErrNone)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("opening lab %s: %w", id, err)
 	}
 	l := &Lab{}
 	if err := json.Unmarshal(content, &l.plan); err != nil {
-		return nil, fmt.Errorf("reading the plan of lab %s: %w", id, err)
+		return nil, fmt.Errorf("reading the configuration of lab %s: %w", id, err)
 	}
 	return l, nil
 }
@@ -64,7 +64,7 @@ func Find(id string) (*Lab, error) {
 func Resolve(id string) (string, error) {
 	if id != "" {
 		if !idPattern.MatchString(id) {
-			return "", fmt.Errorf("%q cannot be the name of a lab", id)
+			return "", fmt.Errorf("%q is not a valid lab name", id)
 		}
 		return id, nil
 	}
@@ -75,7 +75,7 @@ func Resolve(id string) (string, error) {
 	case len(ids) == 0:
 		return "", ErrNone
 	case len(ids) > 1:
-		return "", fmt.Errorf("there are several labs, say which with --lab or MIGRATE_LAB: %s", strings.Join(ids, ", "))
+		return "", fmt.Errorf("there are several labs; select one with --lab or MIGRATE_LAB: %s", strings.Join(ids, ", "))
 	}
 	return ids[0], nil
 }

@@ -36,7 +36,7 @@ func (g *groups) host(name string) string { return filepath.Join(g.path, name) }
 func (g *groups) make(hosts []hostPlan) error {
 	for _, h := range hosts {
 		if err := os.MkdirAll(g.host(h.Name), 0o755); err != nil {
-			return fmt.Errorf("making a control group: %w", err)
+			return fmt.Errorf("creating a cgroup: %w", err)
 		}
 	}
 	return nil
@@ -46,11 +46,11 @@ func (g *groups) make(hosts []hostPlan) error {
 func (g *groups) init(host string) (int, error) {
 	content, err := os.ReadFile(filepath.Join(g.host(host), "init", "cgroup.procs"))
 	if err != nil {
-		return 0, fmt.Errorf("looking for the first process of %s: %w", host, err)
+		return 0, fmt.Errorf("finding the init process of %s: %w", host, err)
 	}
 	pid, err := strconv.Atoi(strings.TrimSpace(string(content)))
 	if err != nil {
-		return 0, fmt.Errorf("%s does not run", host)
+		return 0, fmt.Errorf("%s is not running", host)
 	}
 	return pid, nil
 }

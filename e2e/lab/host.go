@@ -25,7 +25,7 @@ func (l *Lab) Host(name string) (*Host, error) {
 		for _, h := range l.plan.Hosts {
 			names = append(names, h.Name)
 		}
-		return nil, fmt.Errorf("lab %s has no host %q, but %s", l.plan.ID, name, strings.Join(names, ", "))
+		return nil, fmt.Errorf("lab %s has no host %q; its hosts are %s", l.plan.ID, name, strings.Join(names, ", "))
 	}
 	return &Host{lab: l, plan: h}, nil
 }
@@ -59,7 +59,7 @@ func (h *Host) Kill(ctx context.Context, pid int, signal syscall.Signal) error {
 func (h *Host) dial() (*control.Conn, error) {
 	connection, err := control.Dial(h.lab.plan.control(h.Name()))
 	if err != nil {
-		return nil, fmt.Errorf("%s does not answer, see %s: %w", h.Name(), h.lab.plan.hostFile(h.Name(), "init.log"), err)
+		return nil, fmt.Errorf("%s is not responding (see %s): %w", h.Name(), h.lab.plan.hostFile(h.Name(), "init.log"), err)
 	}
 	return connection, nil
 }
@@ -73,7 +73,7 @@ func (h *Host) ask(ctx context.Context, r *control.Request) (control.Reply, erro
 	defer connection.Close()
 	defer context.AfterFunc(ctx, connection.Abort)()
 	if err := connection.Send(r); err != nil {
-		return control.Reply{}, fmt.Errorf("asking %s: %w", h.Name(), err)
+		return control.Reply{}, fmt.Errorf("sending a request to %s: %w", h.Name(), err)
 	}
 	reply, err := receive(connection)
 	if ctx.Err() != nil {
@@ -85,7 +85,7 @@ func (h *Host) ask(ctx context.Context, r *control.Request) (control.Reply, erro
 func receive(c *control.Conn) (control.Reply, error) {
 	var reply control.Reply
 	if err := c.Receive(&reply); err != nil {
-		return reply, fmt.Errorf("waiting for a host's answer: %w", err)
+		return reply, fmt.Errorf("waiting for the host's response: %w", err)
 	}
 	if reply.Error != nil {
 		return reply, reply.Error

@@ -28,7 +28,7 @@ func inNetwork(pid int, fn func() error) error {
 		}
 		defer ns.Close()
 		if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-			return fmt.Errorf("entering the network of process %d: %w", pid, err)
+			return fmt.Errorf("entering the network namespace of process %d: %w", pid, err)
 		}
 		return fn()
 	})
@@ -41,7 +41,7 @@ func makeSwitch() error {
 	snooping := false
 	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: bridgeName, MTU: mtu}, MulticastSnooping: &snooping}
 	if err := netlink.LinkAdd(bridge); err != nil {
-		return fmt.Errorf("making a bridge: %w", explainLink(err, "bridge", "CONFIG_BRIDGE"))
+		return fmt.Errorf("creating a bridge: %w", explainLink(err, "bridge", "CONFIG_BRIDGE"))
 	}
 	return netlink.LinkSetUp(bridge)
 }
@@ -60,7 +60,7 @@ func plugIn(h hostPlan, pid int) error {
 		PeerHardwareAddr: hardwareAddr(h.Address.Addr()), PeerNamespace: netlink.NsPid(pid),
 	}
 	if err := netlink.LinkAdd(cable); err != nil {
-		return fmt.Errorf("laying a cable to %s: %w", h.Name, explainLink(err, "veth", "CONFIG_VETH"))
+		return fmt.Errorf("creating a veth pair for %s: %w", h.Name, explainLink(err, "veth", "CONFIG_VETH"))
 	}
 	return netlink.LinkSetUp(cable)
 }
@@ -126,7 +126,7 @@ func explainLink(err error, module, option string) error {
 func setLink(host string, up bool) error {
 	port, err := netlink.LinkByName(host)
 	if err != nil {
-		return fmt.Errorf("looking for the cable to %s: %w", host, err)
+		return fmt.Errorf("finding the veth device of %s: %w", host, err)
 	}
 	if up {
 		return netlink.LinkSetUp(port)
@@ -172,7 +172,7 @@ func limitLink(name string, bytesPerSecond uint64) error {
 func removeLimit(link netlink.Link) error {
 	all, err := netlink.QdiscList(link)
 	if err != nil {
-		return fmt.Errorf("looking for limits of %s: %w", link.Attrs().Name, err)
+		return fmt.Errorf("listing the qdiscs of %s: %w", link.Attrs().Name, err)
 	}
 	for _, q := range all {
 		if q.Type() == "tbf" {

@@ -76,7 +76,7 @@ func spawn(h hostPlan, group string, log *os.File) (_ *birth, err error) {
 func inNewTime(h hostPlan, fn func() (int, error)) (pid int, err error) {
 	err = osthread.Do(func() (err error) {
 		if err := unix.Unshare(unix.CLONE_NEWTIME); err != nil {
-			return fmt.Errorf("making a time namespace: %w", err)
+			return fmt.Errorf("creating a time namespace: %w", err)
 		}
 		offsets := fmt.Sprintf("monotonic %s\nboottime %s\n", offset(h.Monotonic), offset(h.Boottime))
 		// Not /proc/self, which is the process's first thread.
@@ -98,7 +98,7 @@ func offset(d time.Duration) string {
 // program, the pipe stays open as a sign of life.
 func (b *birth) configure(c pid1.Config) error {
 	if err := json.NewEncoder(b.orders).Encode(c); err != nil {
-		return fmt.Errorf("telling %s who it is: %w", b.host, err)
+		return fmt.Errorf("sending the configuration to %s: %w", b.host, err)
 	}
 	return nil
 }
@@ -109,7 +109,7 @@ func (b *birth) await() error {
 	var report pid1.Report
 	if err := json.NewDecoder(b.report).Decode(&report); err != nil {
 		if errors.Is(err, io.EOF) {
-			return fmt.Errorf("%s died while coming up: its log is below the lab's directory", b.host)
+			return fmt.Errorf("%s exited during startup: see its init.log in the lab's directory", b.host)
 		}
 		return fmt.Errorf("waiting for %s: %w", b.host, err)
 	}
@@ -135,7 +135,7 @@ func (b *birth) letGo() error {
 func explain(err error) error {
 	switch {
 	case errors.Is(err, unix.EPERM):
-		return fmt.Errorf("%w: making namespaces needs CAP_SYS_ADMIN: run this as root, and not in an unprivileged container", err)
+		return fmt.Errorf("%w: creating namespaces requires CAP_SYS_ADMIN: run as root, outside unprivileged containers", err)
 	case errors.Is(err, unix.ENOSPC):
 		return fmt.Errorf("%w: too many namespaces: see /proc/sys/user/max_*_namespaces", err)
 	}
@@ -145,7 +145,7 @@ func explain(err error) error {
 // checkMachine says in one line what the machine lacks for a lab.
 func checkMachine() error {
 	if os.Geteuid() != 0 {
-		return errors.New("a lab needs root, to make namespaces and control groups: try again with sudo")
+		return errors.New("a lab needs root to create namespaces and cgroups: try again with sudo")
 	}
 	var missing []string
 	for kind, option := range map[string]string{
@@ -157,7 +157,7 @@ func checkMachine() error {
 		}
 	}
 	if len(missing) > 0 {
-		return fmt.Errorf("this kernel has no namespaces for: %s; a lab needs Linux 5.7 or later with all of them built in", strings.Join(missing, ", "))
+		return fmt.Errorf("this kernel lacks namespace types: %s; a lab needs Linux 5.7 or later with all of them enabled", strings.Join(missing, ", "))
 	}
 	return nil
 }

@@ -85,7 +85,7 @@ func askStatus(ctx context.Context, socket string) (api.Status, error) {
 	defer cancel()
 	status, err := client.Status(ctx)
 	if err != nil {
-		return api.Status{}, fmt.Errorf("asking %s: %w", socket, err)
+		return api.Status{}, fmt.Errorf("querying %s: %w", socket, err)
 	}
 	return status, nil
 }
@@ -136,9 +136,9 @@ func (l *Lab) missing(ctx context.Context, progress func(string)) []lack {
 		}
 		c, err := askStatus(ctx, l.plan.coordinatorSocket(h.Name))
 		if err != nil {
-			lacks = append(lacks, lack{"coordinator of " + h.Name + " does not answer", h.Name, coordinatorDaemon})
+			lacks = append(lacks, lack{"coordinator on " + h.Name + " is not responding", h.Name, coordinatorDaemon})
 		} else if c.Leader == "" {
-			lacks = append(lacks, lack{"coordinator of " + h.Name + " knows no leader", h.Name, coordinatorDaemon})
+			lacks = append(lacks, lack{"coordinator on " + h.Name + " has no leader", h.Name, coordinatorDaemon})
 		} else if c.Leads || cluster.Name == "" {
 			cluster = c
 		}
@@ -147,7 +147,7 @@ func (l *Lab) missing(ctx context.Context, progress func(string)) []lack {
 		return lacks
 	}
 	if !cluster.Leads {
-		return []lack{{"coordinator of " + cluster.Leader + " has not taken up its duties", cluster.Leader, coordinatorDaemon}}
+		return []lack{{"coordinator on " + cluster.Leader + " is not ready to lead yet", cluster.Leader, coordinatorDaemon}}
 	}
 	progress("leader is " + cluster.Leader)
 	for _, h := range l.plan.Hosts {
@@ -155,11 +155,11 @@ func (l *Lab) missing(ctx context.Context, progress func(string)) []lack {
 			continue
 		}
 		if agentStatus(cluster, h.Name) != joined {
-			lacks = append(lacks, lack{"agent of " + h.Name + " has not joined", h.Name, agentDaemon})
+			lacks = append(lacks, lack{"agent on " + h.Name + " has not joined", h.Name, agentDaemon})
 		} else if _, err := askStatus(ctx, l.plan.apiSocket(h.Name)); err != nil {
-			lacks = append(lacks, lack{"agent of " + h.Name + " does not answer", h.Name, agentDaemon})
+			lacks = append(lacks, lack{"agent on " + h.Name + " is not responding", h.Name, agentDaemon})
 		} else {
-			progress("agent of " + h.Name + " has joined")
+			progress("agent on " + h.Name + " has joined")
 		}
 	}
 	return lacks
@@ -173,9 +173,9 @@ func (l *Lab) blame(cause error, missing []lack) error {
 	var text strings.Builder
 	for _, m := range missing {
 		log := l.plan.daemonLog(m.host, m.daemon)
-		fmt.Fprintf(&text, "\n%s; the end of its log, %s:\n%s", m.what, log, lastLines(log, 10))
+		fmt.Fprintf(&text, "\n%s; last lines of %s:\n%s", m.what, log, lastLines(log, 10))
 	}
-	return fmt.Errorf("daemons did not find each other in time:%s", text.String())
+	return fmt.Errorf("timed out waiting for the cluster to form:%s", text.String())
 }
 
 // lastLines are the last lines of a file, indented.

@@ -35,7 +35,7 @@ func Clear(path string, deadline time.Time) error {
 		}
 		left := time.Until(deadline)
 		if left <= 0 {
-			return fmt.Errorf("processes in %s do not die: %w", path, os.ErrDeadlineExceeded)
+			return fmt.Errorf("processes in %s did not exit: %w", path, os.ErrDeadlineExceeded)
 		}
 		// Every change of the file is reported (cgroup-v2.rst, "cgroup.events").
 		// What was forked between the look and the kill does not change it, so

@@ -72,15 +72,15 @@ func unescape(path string) string {
 func mountOutOfSight() (*os.File, error) {
 	fsfd, err := unix.Fsopen("cgroup2", unix.FSOPEN_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("opening cgroup2, which is mounted nowhere and which this kernel may lack (CONFIG_CGROUPS): %w", err)
+		return nil, fmt.Errorf("cgroup2 is not mounted and cannot be opened (the kernel needs CONFIG_CGROUPS): %w", err)
 	}
 	defer unix.Close(fsfd)
 	if err := unix.FsconfigCreate(fsfd); err != nil {
-		return nil, fmt.Errorf("making a view of cgroup2: %w", err)
+		return nil, fmt.Errorf("creating a cgroup2 superblock: %w", err)
 	}
 	fd, err := unix.Fsmount(fsfd, unix.FSMOUNT_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("mounting cgroup2 out of sight: %w", err)
+		return nil, fmt.Errorf("creating a detached cgroup2 mount: %w", err)
 	}
 	return os.NewFile(uintptr(fd), "cgroup2"), nil
 }

@@ -61,7 +61,7 @@ func (h *host) startCommand(e *control.Exec, files []uintptr) (*child, *control.
 		return nil, control.Errorf("no command given")
 	}
 	if info, err := os.Stat(e.Dir); err != nil || !info.IsDir() {
-		return nil, control.Errorf("%s has no directory %s to work in", h.Host, e.Dir)
+		return nil, control.Errorf("%s: working directory %s does not exist", h.Host, e.Dir)
 	}
 	env := h.commandEnv(e.Env)
 	path, err := lookPath(e.Args[0], env, e.Dir)
@@ -106,7 +106,7 @@ func (h *host) detach(e *control.Exec) control.Reply {
 	defer log.Close()
 	null, err := os.Open(os.DevNull)
 	if err != nil {
-		return control.Reply{Error: control.Errorf("opening an empty input: %v", err)}
+		return control.Reply{Error: control.Errorf("opening /dev/null: %v", err)}
 	}
 	defer null.Close()
 	c, refusal := h.startCommand(e, []uintptr{null.Fd(), log.Fd(), log.Fd()})

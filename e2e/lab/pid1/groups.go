@@ -19,7 +19,7 @@ func groupOfDaemon(name string) string { return filepath.Join(groupRoot, "daemon
 // starting processes in it.
 func openGroup(path string) (*os.File, error) {
 	if err := os.MkdirAll(path, 0o755); err != nil {
-		return nil, fmt.Errorf("making a control group: %w", err)
+		return nil, fmt.Errorf("creating a cgroup: %w", err)
 	}
 	return os.Open(path)
 }
@@ -27,7 +27,7 @@ func openGroup(path string) (*os.File, error) {
 // joinGroup moves this process.
 func joinGroup(path string) error {
 	if err := os.Mkdir(path, 0o755); err != nil {
-		return fmt.Errorf("making a control group: %w", err)
+		return fmt.Errorf("creating a cgroup: %w", err)
 	}
 	if err := os.WriteFile(filepath.Join(path, "cgroup.procs"), []byte("0"), 0); err != nil {
 		return fmt.Errorf("joining a control group: %w", err)

@@ -29,7 +29,7 @@ func (h *host) serve(l *net.UnixListener) {
 	for {
 		connection, err := l.AcceptUnix()
 		if err != nil {
-			slog.Error("host stops listening", "err", err)
+			slog.Error("control socket failed", "err", err)
 			os.Exit(1)
 		}
 		go h.answer(control.NewConn(connection))
@@ -47,7 +47,7 @@ func (h *host) answer(c *control.Conn) {
 		return
 	}
 	if err := c.Send(h.reply(&request)); err != nil {
-		slog.Warn("caller did not wait for its answer", "err", err)
+		slog.Warn("failed to send a reply", "err", err)
 	}
 }
 
@@ -71,7 +71,7 @@ func (h *host) command(c *control.Conn, e *control.Exec) {
 		fds[i] = f.Fd()
 	}
 	if len(fds) != 3 {
-		_ = c.Send(control.Reply{Error: control.Errorf("%d descriptors came along, not 3", len(fds))})
+		_ = c.Send(control.Reply{Error: control.Errorf("received %d descriptors, expected 3", len(fds))})
 		return
 	}
 	child, refusal := h.startCommand(e, fds)
@@ -112,7 +112,7 @@ func forwardSignals(c *control.Conn, child *child) {
 func kill(k *control.Kill) control.Reply {
 	// Other negative numbers are groups; 1 would be this process.
 	if k.PID >= -1 && k.PID <= 1 {
-		return control.Reply{Error: control.Errorf("%d is no process to send signals to", k.PID)}
+		return control.Reply{Error: control.Errorf("refusing to signal PID %d", k.PID)}
 	}
 	if err := unix.Kill(k.PID, k.Signal); err != nil {
 		return control.Reply{Error: control.Errorf("sending %s to process %d: %v", unix.SignalName(k.Signal), k.PID, err)}
@@ -128,7 +128,7 @@ func (h *host) daemon(r *control.Daemon) control.Reply {
 	d := h.daemons[r.Name]
 	h.mu.Unlock()
 	if d == nil {
-		return control.Reply{Error: control.Errorf("%s runs no %s", h.Host, r.Name)}
+		return control.Reply{Error: control.Errorf("%s has no %s daemon", h.Host, r.Name)}
 	}
 	switch r.Do {
 	case control.DaemonStart:
@@ -139,7 +139,7 @@ func (h *host) daemon(r *control.Daemon) control.Reply {
 		d.stop()
 	case control.DaemonPID:
 	default:
-		return control.Reply{Error: control.Errorf("%q is nothing that can be done to a daemon", r.Do)}
+		return control.Reply{Error: control.Errorf("unknown daemon action %q", r.Do)}
 	}
 	return control.Reply{PID: d.pid()}
 }

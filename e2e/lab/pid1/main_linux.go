@@ -56,7 +56,7 @@ func Main() {
 		answer.Error = err.Error()
 	}
 	if err := errors.Join(err, json.NewEncoder(report).Encode(answer), report.Close()); err != nil {
-		slog.Error("host does not come up", "err", err)
+		slog.Error("host failed to start", "err", err)
 		os.Exit(1)
 	}
 	go diesWithMaker(io.MultiReader(decoder.Buffered(), orders))
@@ -71,10 +71,10 @@ func (h *host) boot(orders *json.Decoder) (*net.UnixListener, error) {
 		return nil, err
 	}
 	if err := orders.Decode(&h.Config); err != nil {
-		return nil, fmt.Errorf("reading what to be: %w", err)
+		return nil, fmt.Errorf("reading the host configuration: %w", err)
 	}
 	if os.Getpid() != 1 {
-		return nil, errors.New("not the first process of a PID namespace: the lab starts this program by itself")
+		return nil, errors.New("not running as PID 1: this program is started internally by \"migratectl lab up\"")
 	}
 	if err := unix.Sethostname([]byte(h.Host)); err != nil {
 		return nil, fmt.Errorf("setting the host's name: %w", err)
@@ -115,7 +115,7 @@ func (h *host) countPIDs() error {
 	first := lowest + h.Number*min(100_000, (end-lowest)/h.Hosts)
 	last := strconv.Itoa(first - 1)
 	if err := os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte(last), 0); err != nil {
-		return fmt.Errorf("counting PIDs from %d: %w", first, err)
+		return fmt.Errorf("setting the next PID to %d: %w", first, err)
 	}
 	return nil
 }
@@ -125,7 +125,7 @@ func (h *host) countPIDs() error {
 func diesWithMaker(orders io.Reader) {
 	// The newline behind the JSON document comes first.
 	if _, err := io.ReadFull(orders, make([]byte, 2)); err != nil {
-		slog.Warn("who made this host is gone")
+		slog.Warn("the process that created this host has exited")
 		os.Exit(1)
 	}
 }

@@ -35,7 +35,7 @@ var own = []struct {
 // machine's.
 func mountOwn() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
-		return fmt.Errorf("cutting off mount propagation: %w", err)
+		return fmt.Errorf("disabling mount propagation: %w", err)
 	}
 	for _, m := range own {
 		// Away with the machine's own: nothing is left mounted on it then.
@@ -44,7 +44,7 @@ func mountOwn() error {
 	}
 	for _, m := range own {
 		if err := mountPoint(m.path); err != nil {
-			return fmt.Errorf("making a mount point of %s: %w", m.path, err)
+			return fmt.Errorf("creating mount point %s: %w", m.path, err)
 		}
 		if err := unix.Mount(m.kind, m.path, m.kind, m.flags, m.options); err != nil {
 			if errors.Is(err, unix.ENODEV) {
@@ -74,10 +74,10 @@ func mountPoint(path string) error {
 	}
 	parent := filepath.Dir(path)
 	if info, err := os.Stat(parent); err != nil || !info.IsDir() {
-		return fmt.Errorf("%s is not a directory: make it first", parent)
+		return fmt.Errorf("%s is not a directory: create it first", parent)
 	}
 	if err := cover(parent); err != nil {
-		return fmt.Errorf("covering %s: %w", parent, err)
+		return fmt.Errorf("mounting over %s: %w", parent, err)
 	}
 	return os.Mkdir(path, 0o755)
 }
@@ -106,7 +106,7 @@ func cover(dir string) error {
 	covered := fmt.Sprintf("/proc/self/fd/%d", below.Fd())
 	for _, e := range entries {
 		if err := show(filepath.Join(covered, e.Name()), filepath.Join(dir, e.Name())); err != nil {
-			return fmt.Errorf("showing %s: %w", e.Name(), err)
+			return fmt.Errorf("bind-mounting %s: %w", e.Name(), err)
 		}
 	}
 	return nil

@@ -96,7 +96,7 @@ func (d *daemon) supervise(r *run, c *child) {
 			return
 		}
 		r.set(nil)
-		slog.Warn("daemon ended, starting it again", "daemon", d.name, "pid", c.pid, "status", describe(c.status))
+		slog.Warn("daemon exited; restarting", "daemon", d.name, "pid", c.pid, "status", describe(c.status))
 		d.clear()
 		for c = nil; c == nil; {
 			select {
@@ -106,7 +106,7 @@ func (d *daemon) supervise(r *run, c *child) {
 			}
 			var err error
 			if c, err = d.launch(); err != nil {
-				slog.Error("daemon does not start", "daemon", d.name, "err", err)
+				slog.Error("daemon failed to start", "daemon", d.name, "err", err)
 			}
 		}
 		r.set(c)
@@ -134,7 +134,7 @@ func (d *daemon) end(c *child) {
 // clear kills what is left in the daemon's group.
 func (d *daemon) clear() {
 	if err := cgroup.Clear(d.group.Name(), time.Now().Add(stopTimeout)); err != nil {
-		slog.Error("killing what a daemon left behind", "daemon", d.name, "err", err)
+		slog.Error("failed to kill a daemon's leftover processes", "daemon", d.name, "err", err)
 	}
 }
 
