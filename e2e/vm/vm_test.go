@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pagurus-project/pagurus/internal/testenv"
 )
@@ -51,7 +50,7 @@ var onGuests = [][]suite{{
 	{pkg: "migrate/unixsock", must: []string{"TestPublish", "TestAbstract", "TestList"}},
 	{
 		pkg: "migrate/target", run: "^(TestMoveWorkloads|TestMoveKeys|TestMoveConfined|TestWaits)$", skip: "^TestMoveWorkloads$/^(float|epoll|gosched)$",
-		must: []string{"TestMoveWorkloads/memory", "TestMoveKeys", "TestMoveConfined"},
+		must: []string{"TestMoveWorkloads/memory", "TestMoveKeys", "TestMoveConfined", "TestWaits"},
 	},
 }}
 
@@ -161,6 +160,19 @@ func TestDebianKernel(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Debian's backported kernel, Linux 6.12, has both dirty-page trackers.
+func TestBackportsKernel(t *testing.T) {
+	testenv.Long(t)
+	testenv.Tool(t, "qemu-system-x86_64")
+	kernel := debianKernel(t, "bookworm-backports")
+	t.Logf("kernel %s", kernel.Release)
+	trackers := suite{pkg: "migrate/dirty"}
+	for _, test := range []string{"TestWrittenPagesOnly/", "TestPagesThatVanish/", "TestRandomOperations/"} {
+		trackers.must = append(trackers.must, test+"soft-dirty", test+"userfaultfd")
+	}
+	runOn(t, Guest{Kernel: kernel, MemoryMB: 3072, CPUs: 2}, []suite{trackers})
 }
 
 func runOn(t *testing.T, guest Guest, suites []suite) {
@@ -287,7 +299,7 @@ func TestPatchedKernel(t *testing.T) {
 	patcher := filepath.Join(dir, "patcher")
 	build(t, "build", "-o", patcher, "./e2e/vm/patcher")
 	guest := Guest{Kernel: debianKernel(t, ""), MemoryMB: 512, CPUs: 2, Tests: []TestBinary{{Package: "patcher", File: patcher}}}
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*testenv.Timeout)
 	defer cancel()
 	err := guest.Boot(ctx, dir, func(line string) { t.Log(line) }, func(o Outcome) {
 		if o.Status != "0" {
