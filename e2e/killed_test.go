@@ -58,7 +58,7 @@ func TestShellKilledLate(t *testing.T) {
 			}
 			f.letGo()
 			f.judge([]migrate.State{migrate.StateReverted})
-			if r := f.report(); !strings.Contains(r.Reason, "connections may be broken") {
+			if r := f.report(); !strings.Contains(r.Reason, "connections may be broken") || !strings.Contains(r.Reason, f.unix) {
 				t.Errorf("the result says %q", r.Reason)
 			}
 			f.mustHaveNoOrphans("host-b")

@@ -133,6 +133,12 @@ func (s *Shell) retract() {
 	}
 	s.plan.Committed, s.plan.Retracted = false, true
 	s.plan.Lost = []string{"the destination had already taken over the sockets: connections may be broken, and carried files remain there"}
+	for i := range s.arrival.Names {
+		if name := &s.arrival.Names[i].Staged; len(name.Base) > 0 {
+			path := filepath.Join(string(name.Dir), string(name.Base))
+			s.plan.Lost = append(s.plan.Lost, "clients that connected to Unix socket "+path+" on the destination must reconnect")
+		}
+	}
 	_ = s.save() // else the next agent may take it for one that has run, unless the log has heard this one
 }
 
