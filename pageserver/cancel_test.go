@@ -169,7 +169,7 @@ func TestFailureOfTheSource(t *testing.T) {
 func TestSourceThatNamesOtherPages(t *testing.T) {
 	s := pageserver.NewSender(io.Discard, misleading{}, pageserver.SenderOptions{})
 	_, err := s.Round(t.Context(), pageserver.RoundSpec{Runs: slices.Values([]pageserver.Run{run(0, 10, 5), run(0, 20, 5)})})
-	if err == nil || !strings.Contains(err.Error(), "not asked for") {
+	if err == nil || !strings.Contains(err.Error(), "not requested") {
 		t.Error(err)
 	}
 }

@@ -192,7 +192,7 @@ func TestMalformedStreamsAreRefused(t *testing.T) {
 		want   error
 		text   string
 	}{
-		{"other magic", bad, pageserver.ErrCorrupt, "begins with"},
+		{"other magic", bad, pageserver.ErrCorrupt, "bad magic number"},
 		{"newer version", preface(2, 0), errors.ErrUnsupported, "version 2"},
 		{"unknown flag", preface(1, 4), errors.ErrUnsupported, "flags 0x4"},
 		{"type 0", streamOf(frame{}), pageserver.ErrCorrupt, "unknown"},

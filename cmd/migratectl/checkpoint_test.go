@@ -96,7 +96,7 @@ func TestCheckpoint(t *testing.T) {
 		t.Fatal(err)
 	}
 	out, problem = migratectl(exitRefused, "restore", file, "--host", "host-a", "--json")
-	if r := decode[migrate.Report](t, out); len(r.Blockers) != 1 || r.Blockers[0].Code != migrate.CodeUnreadable || !strings.Contains(problem, "it ends, and is not whole") {
+	if r := decode[migrate.Report](t, out); len(r.Blockers) != 1 || r.Blockers[0].Code != migrate.CodeUnreadable || !strings.Contains(problem, "the file is truncated") {
 		t.Errorf("it says %+v and %q", r, problem)
 	}
 	migratectl(exitUsage, "restore", filepath.Join(dir, "none"), "--host", "host-a")

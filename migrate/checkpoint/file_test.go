@@ -120,9 +120,9 @@ func TestOtherVersion(t *testing.T) {
 		rest           int
 		want           string
 	}{
-		{2, 0, len(file), "the checkpoint is of version 2, written by migrate-agent v1.2.3, and this program reads version 1: restore it with a program of that version"},
-		{1, 4, len(file), "the checkpoint is of version 1 with flags 0x4, written by migrate-agent v1.2.3, and this program reads version 1: restore it with a program of that version"},
-		{9, 0, 20, "the checkpoint is of version 9, and this program reads version 1: restore it with a program of that version"},
+		{2, 0, len(file), "the checkpoint has format version 2, written by migrate-agent v1.2.3, but this program reads version 1: restore it with the release that wrote it"},
+		{1, 4, len(file), "the checkpoint has format version 1 with flags 0x4, written by migrate-agent v1.2.3, but this program reads version 1: restore it with the release that wrote it"},
+		{9, 0, 20, "the checkpoint has format version 9, but this program reads version 1: restore it with the release that wrote it"},
 	} {
 		other := bytes.Clone(file)
 		binary.LittleEndian.PutUint16(other[8:], c.version)

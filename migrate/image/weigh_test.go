@@ -20,7 +20,7 @@ func TestEmptyPartsAreRefused(t *testing.T) {
 	const processes, threads = 8, 1 << 19
 	for _, thread := range []byte{0xa0, 0xf6, 0} { // empty, null, and of another type
 		process := append(list("threads", threads), bytes.Repeat([]byte{thread}, threads)...)
-		if _, err := Decode(append(list("processes", processes), bytes.Repeat(process, processes)...), nil); err == nil || !strings.Contains(err.Error(), "parts") {
+		if _, err := Decode(append(list("processes", processes), bytes.Repeat(process, processes)...), nil); err == nil || !strings.Contains(err.Error(), "items") {
 			t.Errorf("threads of %#x: %.100v", thread, err)
 		}
 	}

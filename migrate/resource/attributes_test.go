@@ -25,7 +25,7 @@ func TestCheckThread(t *testing.T) {
 		{"nothing", image.Thread{}, false, "", ""},
 		{"speculation", image.Thread{Switches: []image.Switch{{Name: "speculation-store-bypass", Value: unix.PR_SPEC_PRCTL | unix.PR_SPEC_DISABLE}}}, !spared.changes() && (err != nil || !protected(own)), migrate.CodeCPU, "speculation-store-bypass"},
 		{"clamps", image.Thread{Scheduling: image.Scheduling{Clamps: true, UtilMax: 100}}, !clampsUtilization(), migrate.CodeDegraded, "between 0 and 100"},
-		{"cores", image.Thread{CoreCookie: 1}, errors.Is(coreScheduling(), unix.EINVAL), migrate.CodeDegraded, "processor cores"},
+		{"cores", image.Thread{CoreCookie: 1}, errors.Is(coreScheduling(), unix.EINVAL), migrate.CodeDegraded, "core scheduling"},
 		{"I/O flusher", image.Thread{IOFlusher: true}, !maySetIOFlusher(), migrate.CodePrivilege, "PR_SET_IO_FLUSHER"},
 		{"nodes", image.Thread{Policy: image.MemoryPolicy{Mode: unix.MPOL_BIND, Nodes: 1 << 63}}, true, migrate.CodeDegraded, "NUMA nodes"},
 		{"relative nodes", image.Thread{Policy: image.MemoryPolicy{Mode: unix.MPOL_BIND | unix.MPOL_F_RELATIVE_NODES, Nodes: 1 << 63}}, false, "", ""},

@@ -211,7 +211,7 @@ func TestCheckSegment(t *testing.T) {
 	} {
 		c := &Check{Findings: &Findings{}}
 		checkSegment(c, &tt.o)
-		onlyBlocker(t, c.Blockers, tt.code, "is there already")
+		onlyBlocker(t, c.Blockers, tt.code, " already ")
 	}
 	remove()
 	c := &Check{Findings: &Findings{}}

@@ -94,7 +94,7 @@ func (d *ProcessDump) checkNamespaces(who, dir string, names ...string) error {
 // have in common (unshare(2), CLONE_FILES and CLONE_FS): it is read and rebuilt
 // once for all.
 func (d *ProcessDump) checkTables(tid int) error {
-	for kind, name := range map[int]string{kcmpFiles: "descriptors", kcmpFS: "root, working directory and umask"} {
+	for kind, name := range map[int]string{kcmpFiles: "descriptor table", kcmpFS: "root, working directory and umask"} {
 		order, err := kcmp(d.first(), tid, kind, 0, 0)
 		if err != nil {
 			return fmt.Errorf("comparing thread %d with process %d: %w", tid, d.Proc.PID, err)

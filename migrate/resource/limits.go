@@ -33,7 +33,7 @@ var limits = processKind{
 		}
 		for number, l := range p.Limits {
 			if most := ownHardLimit(number); l.Hard > most {
-				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "raise this limit for the destination agent, or give it CAP_SYS_RESOURCE", "hard limit %d of process %d is %s, but the destination agent can grant at most %s", number, p.PID, limitText(l.Hard), limitText(most))
+				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "raise this limit for the destination agent, or give it CAP_SYS_RESOURCE", "the hard %s of process %d is %s, but the destination agent can grant at most %s", limitName(number), p.PID, limitText(l.Hard), limitText(most))
 			}
 		}
 	},
@@ -79,6 +79,18 @@ func ownHardLimit(number int) uint64 {
 		return math.MaxUint64
 	}
 	return l.Max
+}
+
+// limitName returns the name of a resource limit (include/uapi/asm-generic/resource.h).
+func limitName(number int) string {
+	names := [procfs.LimitCount]string{
+		"CPU", "FSIZE", "DATA", "STACK", "CORE", "RSS", "NPROC", "NOFILE",
+		"MEMLOCK", "AS", "LOCKS", "SIGPENDING", "MSGQUEUE", "NICE", "RTPRIO", "RTTIME",
+	}
+	if number >= len(names) {
+		return "limit " + strconv.Itoa(number)
+	}
+	return "RLIMIT_" + names[number]
 }
 
 func limitText(n uint64) string {

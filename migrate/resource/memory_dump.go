@@ -150,7 +150,8 @@ func (d *TreeDump) mapping(p procfs.Process, v *procfs.VMA, flags procfs.VMFlags
 		m.Name = strings.TrimSuffix(name, "]")
 	}
 	refuse := func(what string) (image.Mapping, error) {
-		d.Block(migrate.CodeMapping, "disable the feature that creates this mapping, or restart the program on the destination", "process %d maps %s at %#x, which cannot be migrated", p.PID, what, v.Start)
+		code, hint := mappingRemedy(v.Name)
+		d.Block(code, hint, "process %d maps %s at %#x, which cannot be migrated", p.PID, what, v.Start)
 		m.Shared = false
 		return m, nil
 	}

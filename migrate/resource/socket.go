@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -23,7 +24,9 @@ func dumpSocket(d *ProcessDump, o *openFile, f *image.File) error {
 	}
 	defer unix.Close(fd)
 	refuse := func(what, hint string) {
-		d.Block(migrate.CodeDescriptor, hint, "%v is %s (%s)", o, what, o.link)
+		// Errors from tcprepair end with the verdict, which this message already gives.
+		what = strings.TrimSuffix(what, " "+inet.ErrUnsupported.Error())
+		d.Block(migrate.CodeDescriptor, hint, "cannot migrate %v (%s): it is %s", o, o.link, what)
 		f.Kind, f.Path = image.FileDevice, "/dev/null" // so that reading can go on
 	}
 	family, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)

@@ -113,32 +113,32 @@ func TestSystemV(t *testing.T) {
 		{
 			"its own", makeSet(t, 0, 1), nil, tree,
 			found{},
-			found{migrate.CodeProcessState, "does not show who else uses them"},
+			found{migrate.CodeProcessState, "cannot determine on this kernel which other processes use"},
 			true,
 		},
 		{
 			"used by another one before", makeSet(t, 0, 1), other, tree,
-			found{migrate.CodeOutsideEnd, fmt.Sprintf("and by process %d", other.pid)},
-			found{migrate.CodeProcessState, "does not show who else uses them"},
+			found{migrate.CodeOutsideEnd, fmt.Sprintf("both the process and process %d", other.pid)},
+			found{migrate.CodeProcessState, "cannot determine on this kernel which other processes use"},
 			false,
 		},
 		{
 			"another user's", makeSet(t, stranger, 1), nil, tree,
-			found{migrate.CodeDegraded, "are of another user"},
-			found{migrate.CodeProcessState, "does not show who else uses them"},
+			found{migrate.CodeDegraded, "belongs to another user"},
+			found{migrate.CodeProcessState, "cannot determine on this kernel which other processes use"},
 			true,
 		},
 		{
 			"used by who had the number of one of the tree", makeSet(t, stranger, 1), nil, gone,
 			found{},
-			found{migrate.CodeProcessState, "does not show who else uses them"},
+			found{migrate.CodeProcessState, "cannot determine on this kernel which other processes use"},
 			false,
 		},
 		{"too many of another user's", makeSet(t, stranger, 5000), nil, tree, found{}, found{}, false},
 		{
 			"not used", makeSet(t, 0, 1), nil, nil,
-			found{migrate.CodeDegraded, "who has used them has ended"},
-			found{migrate.CodeDegraded, "does not show who uses them"},
+			found{migrate.CodeDegraded, "its last user has exited"},
+			found{migrate.CodeDegraded, "its users cannot be determined"},
 			false,
 		},
 	}
@@ -177,7 +177,7 @@ func TestSystemV(t *testing.T) {
 			}
 			var got []migrate.Finding
 			for _, f := range d.Blockers {
-				if strings.HasPrefix(f.Detail, fmt.Sprintf("semaphores %d ", s.id)) {
+				if strings.Contains(f.Detail+" ", fmt.Sprintf("semaphore set %d ", s.id)) {
 					got = append(got, f)
 				}
 			}

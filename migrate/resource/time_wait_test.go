@@ -31,7 +31,7 @@ func TestRemember(t *testing.T) {
 	}
 	a.TimeWaits.All = nil
 	told := errors.Join(a.Remember()...)
-	if told == nil || !strings.Contains(told.Error(), "4 connections") || !strings.Contains(told.Error(), "no reason") {
+	if told == nil || !strings.Contains(told.Error(), "4 TIME-WAIT sockets") || !strings.Contains(told.Error(), "no reason") {
 		t.Errorf("what stays behind is told as %v", told)
 	}
 	if again := a.Remember(); len(again) > 0 {

@@ -19,8 +19,11 @@ type unmovable struct {
 	hint   string
 }
 
+// ioUringLink is the name that /proc gives to io_uring descriptors and mappings.
+const ioUringLink = "anon_inode:[io_uring]"
+
 const (
-	withoutTheRing   = "restart the program with io_uring disabled (for Node.js, set UV_USE_IO_URING=0)"
+	withoutTheRing   = "restart the program with io_uring disabled in its settings (Node.js 20: UV_USE_IO_URING=0)"
 	endThatProfiler  = "stop the profiler, and start it again after the migration"
 	loadThemThere    = "make the program unload its eBPF objects, and load them again after the migration"
 	moveTheMachine   = "use the hypervisor's own live migration (in QEMU: migrate)"
@@ -31,7 +34,7 @@ const (
 // unmovables are those that are known by name. The first one that fits counts. Those that are not among them cannot move
 // either, and are reported by what /proc says alone.
 var unmovables = []unmovable{
-	{"anon_inode:[io_uring]", "an io_uring instance", withoutTheRing},
+	{ioUringLink, "an io_uring instance", withoutTheRing},
 	{"anon_inode:[userfaultfd]", "a user-space page fault handler", "make the program close it before the migration"},
 	{"anon_inode:[perf_event]", "a performance counter (perf)", endThatProfiler},
 	{"anon_inode:bpf", "an eBPF program, map or link", loadThemThere},
@@ -92,7 +95,21 @@ func (d *TreeDump) blockFile(o *openFile) {
 	if u.what != "" {
 		u.what = ", " + u.what
 	}
-	d.Block(migrate.CodeDescriptor, u.hint, "%v is %s%s", o, o.link, u.what)
+	d.Block(migrate.CodeDescriptor, u.hint, "%v is %s%s, which cannot be migrated", o, o.link, u.what)
+}
+
+// mappingRemedy returns the code and hint for an unsupported mapping. A mapping of a known file type gets the
+// hint of its descriptor. io_uring mappings also get its code, so that the CLI reports them as one cause.
+func mappingRemedy(name string) (migrate.Code, string) {
+	if name == ioUringLink {
+		return migrate.CodeDescriptor, withoutTheRing
+	}
+	for _, known := range unmovables {
+		if strings.HasPrefix(name, known.prefix) {
+			return migrate.CodeMapping, known.hint
+		}
+	}
+	return migrate.CodeMapping, "disable the feature that creates this mapping, or restart the program on the destination"
 }
 
 // passOver does that, and notes a file in its place that every host has: so reading can go on.

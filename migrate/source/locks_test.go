@@ -55,9 +55,9 @@ func (l fileLock) where() string {
 	case l.kind == "flock":
 		return ""
 	case l.bytes == 0:
-		return fmt.Sprintf(" from byte %d on", l.start)
+		return fmt.Sprintf(" from byte %d", l.start)
 	}
-	return fmt.Sprintf(" of bytes %d to %d", l.start, l.start+l.bytes-1)
+	return fmt.Sprintf(", bytes %d to %d", l.start, l.start+l.bytes-1)
 }
 
 // set takes or releases the lock by an open file, and does not wait for it.

@@ -97,7 +97,7 @@ var changes = []struct {
 			return err
 		}
 		return unix.Chdir("/tmp")
-	}, migrate.CodeProcessState, "a root, working directory and umask of its own"},
+	}, migrate.CodeProcessState, "its own root, working directory and umask"},
 	{"descriptors of a thread", func(string) error { return unix.Unshare(unix.CLONE_FILES) }, migrate.CodeProcessState, "descriptors of its own"},
 	{"socket", func(string) error {
 		_, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_GENERIC)
@@ -110,7 +110,7 @@ var changes = []struct {
 	{"socket on its way with an empty message", func(string) error {
 		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 		return errors.Join(err, passAlone(fd, ""))
-	}, migrate.CodeDescriptor, "which no process has open"},
+	}, migrate.CodeDescriptor, "which no process in the tree has open"},
 	{"device on its way", func(string) error {
 		fd, err := unix.Open("/dev/kmsg", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		return errors.Join(err, passAlone(fd, "x"))
@@ -269,7 +269,7 @@ func TestSegmentOfOthers(t *testing.T) {
 		}
 	}
 	err = m.Run(t.Context(), r.connect(t), &recorder{})
-	want := fmt.Sprintf("System V shared memory %d is attached 2 times, by the process only 1 times", id)
+	want := fmt.Sprintf("System V shared memory %d is attached 2 times, but only 1 times by the process tree", id)
 	if blocked, ok := errors.AsType[*BlockedError](err); !ok || len(blocked.Blockers) != 1 || blocked.Blockers[0].Detail != want {
 		t.Errorf("run ends with %v", err)
 	}

@@ -119,7 +119,7 @@ func TestHostileDestination(t *testing.T) {
 				was := look(t, h, v.pid)
 				m, r, events := start(t, h, v.pid, migrate.Options{Verify: verify}), newReplica(), &recorder{}
 				r.lie = &lie
-				if err := m.Run(t.Context(), r.connect(t), events); err == nil || strings.Contains(err.Error(), "too long") || len(events.promised) > 0 {
+				if err := m.Run(t.Context(), r.connect(t), events); err == nil || strings.Contains(err.Error(), "timed out") || len(events.promised) > 0 {
 					t.Errorf("%v, after %d promises", err, len(events.promised))
 				}
 				if _, err := m.Resume(t.Context()); err != nil {

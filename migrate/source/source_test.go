@@ -316,7 +316,7 @@ func TestSandboxed(t *testing.T) {
 // What a socket has that not every kernel knows stands in the way by its name.
 func TestRareSockets(t *testing.T) {
 	h := newHost(t)
-	for kind, want := range map[string]string{"SCTP": "an SCTP socket", "kTLS": "a socket with the protocol tls on top"} {
+	for kind, want := range map[string]string{"SCTP": "an SCTP socket", "kTLS": "a socket with the upper-layer protocol tls"} {
 		t.Run(kind, func(t *testing.T) {
 			fds, err := rareSockets[kind]()
 			for _, fd := range fds {

@@ -103,7 +103,7 @@ while open("/proc/%d/comm" % child).read().strip() != "`+resource.StandInName+`"
 	t.Cleanup(func() { _ = unix.Kill(onlyChild(t, parent), unix.SIGKILL) })
 	before := groupOf(t, h, parent)
 	in, err := h.Inspect(t.Context(), inspection(parent))
-	if err != nil || len(in.Blockers) != 1 || in.Blockers[0].Code != migrate.CodeOwnDaemon || !strings.Contains(in.Blockers[0].Detail, "stands in") {
+	if err != nil || len(in.Blockers) != 1 || in.Blockers[0].Code != migrate.CodeOwnDaemon || !strings.Contains(in.Blockers[0].Detail, "is only a proxy") {
 		t.Errorf("%+v, %v", in, err)
 	}
 	if now := groupOf(t, h, onlyChild(t, parent)); now != before {

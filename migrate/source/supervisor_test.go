@@ -103,7 +103,7 @@ func TestSupervisors(t *testing.T) {
 		{"s6, released", below("s6-supervise", "s6-supervise\x00web\x00", nil), map[string]string{"etc/service/web/supervise/status": strings.Repeat("\x00", 34) + "\x08"}, "", ""},
 		{"supervisord", below("supervisord", "/usr/bin/python3\x00/usr/bin/supervisord\x00-n\x00", nil), nil, "supervisord", "autorestart=false"},
 		{"OpenRC", below("supervise-daemo", "supervise-daemon\x00web\x00", nil), nil, "OpenRC", "without supervise-daemon"},
-		{"Docker", below("containerd-shim", "/usr/bin/containerd-shim-runc-v2\x00-namespace\x00moby\x00-id\x004bf7\x00-address\x00x\x00", nil), nil, "the daemon of its container", "docker update --restart=no 4bf7"},
+		{"Docker", below("containerd-shim", "/usr/bin/containerd-shim-runc-v2\x00-namespace\x00moby\x00-id\x004bf7\x00-address\x00x\x00", nil), nil, "the container runtime", "docker update --restart=no 4bf7"},
 		{"Podman", below("conmon", "/usr/bin/conmon\x00--api-version\x001\x00-c\x004bf7\x00", nil), nil, "Podman", "podman update --restart=no 4bf7"},
 		{"PM2", below("PM2 v5.3.0: God", "PM2 v5.3.0: God Daemon (/root/.pm2)\x00", nil), nil, "PM2", "--no-autorestart"},
 		{"a shell", below("bash", "bash\x00", nil), nil, "", ""},

@@ -47,10 +47,10 @@ func gains(dir string) []lie {
 	}
 	setuid := image.Attribute{Name: "security.capability", Value: []byte{1, 0, 0, 2, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0}} // cap_setuid=ep
 	return []lie{
-		{"root", "is of user 0", func(f *forgery) { f.thread.Credentials.UIDs[2] = 0 }},
+		{"root", "belongs to user 0", func(f *forgery) { f.thread.Credentials.UIDs[2] = 0 }},
 		{"a group", "is in group 6", func(f *forgery) { f.thread.Credentials.Groups = []uint32{6} }},
 		{"a capability", "has capabilities", func(f *forgery) { f.thread.Credentials.Permitted = 1 << unix.CAP_SETUID }},
-		{"secure bits", "secure bits", func(f *forgery) { f.thread.Credentials.SecureBits = 4 }},
+		{"secure bits", "securebits", func(f *forgery) { f.thread.Credentials.SecureBits = 4 }},
 		{"setuid programs that stay root", "bounding set", func(f *forgery) { f.thread.Credentials.Bounding &^= 1 << unix.CAP_SETUID }},
 		{"a filter for setuid programs", "seccomp filter", func(f *forgery) { f.thread.Filters = []image.Filter{allow} }},
 		{"a root for setuid programs", "root directory", func(f *forgery) { f.process.Root = at("tmp") }},
@@ -63,10 +63,10 @@ func gains(dir string) []lie {
 			f.open(image.File{Kind: image.FileEvent, Event: &image.Event{}})
 			f.open(image.File{Kind: image.FileEpoll, Epoll: []image.Watch{{FD: 100, File: len(f.Files) - 1, Events: unix.EPOLLWAKEUP}}})
 		}},
-		{"a budget for polling", "polls with a budget", func(f *forgery) { f.open(image.File{Kind: image.FileEpoll, BusyPoll: 65 << 32}) }},
+		{"a budget for polling", "busy-poll budget", func(f *forgery) { f.open(image.File{Kind: image.FileEpoll, BusyPoll: 65 << 32}) }},
 		{"a device", "is a device", func(f *forgery) { f.open(image.File{Kind: image.FileKernel, Path: "/dev/null"}) }}, // as /dev/tty, which is the agent's
 		{"another's login", "audit log", func(f *forgery) { f.process.Login = 0 }},
-		{"a child of root's", "is of user 0", func(f *forgery) {
+		{"a child of root's", "belongs to user 0", func(f *forgery) {
 			f.process.Ended = []image.Ended{{PID: f.process.PID + 1, PGID: f.process.PGID, SID: f.process.SID}}
 		}},
 		{"a secret", "may not open", func(f *forgery) { f.open(f.named(image.FileRegular, at("secret"), unix.O_RDONLY)) }},
@@ -100,7 +100,7 @@ func gains(dir string) []lie {
 			f.open(image.File{Kind: image.FileInotify, Inotify: &image.Inotify{Watches: []image.InotifyWatch{{Number: 1, Path: at("closed"), Mask: unix.IN_CREATE}}}})
 		}},
 		{"fanotify", "kind fanotify", func(f *forgery) { f.open(image.File{Kind: image.FileFanotify, Fanotify: &image.Fanotify{}}) }},
-		{"a lease", "a lease of", func(f *forgery) {
+		{"a lease", "a lease on", func(f *forgery) {
 			file := f.named(image.FileRegular, at("public"), unix.O_RDONLY)
 			file.Locks = []image.Lock{{Kind: image.LockLease}}
 			f.open(file)
@@ -126,11 +126,11 @@ func gains(dir string) []lie {
 			f.open(image.File{Kind: image.FileNetlink, Netlink: &image.Netlink{Type: unix.SOCK_RAW, Protocol: unix.NETLINK_ROUTE, Port: uint32(os.Getpid()) << 8, ToPort: 1}})
 		}},
 		{"a low port", "port below", func(f *forgery) { f.listener("127.0.0.77:513", his) }},
-		{"a share of root's port", "made by user 0", func(f *forgery) { f.listener("127.0.0.77:5130", 0) }},
-		{"a mark", "root's to set", func(f *forgery) {
+		{"a share of root's port", "created by user 0", func(f *forgery) { f.listener("127.0.0.77:5130", 0) }},
+		{"a mark", "requires root", func(f *forgery) {
 			f.listener("127.0.0.77:5130", his, inet.Option{Level: unix.SOL_SOCKET, Name: unix.SO_MARK, Value: make([]byte, 4)}, inet.Option{Level: unix.SOL_SOCKET, Name: unix.SO_MARK, Value: []byte{1, 0, 0, 0}})
 		}},
-		{"polling that keeps a processor", "root's to set", func(f *forgery) {
+		{"polling that keeps a processor", "requires root", func(f *forgery) {
 			f.listener("127.0.0.77:5130", his, inet.Option{Level: unix.SOL_SOCKET, Name: unix.SO_PREFER_BUSY_POLL, Value: []byte{1, 0, 0, 0}})
 		}},
 		{"a datagram for another", "has a datagram for", func(f *forgery) {
@@ -145,15 +145,15 @@ func gains(dir string) []lie {
 			own := netip.MustParseAddrPort("127.0.0.77:5130")
 			f.open(image.File{Kind: image.FileUDP, UDP: &udp.Socket{Local: own, UID: his, GID: his, Unfinished: &udp.Unfinished{From: own.Addr(), To: own, Mark: 1}}})
 		}},
-		{"repair mode", "cut by a checkpoint", func(f *forgery) {
+		{"repair mode", "dropped by a checkpoint", func(f *forgery) {
 			f.listener("127.0.0.77:5130", his)
 			f.Files[len(f.Files)-1].Cut = &image.Cut{}
 		}},
-		{"a daemon's socket", "which is no log", func(f *forgery) { f.socket(image.Socket{Type: unix.SOCK_DGRAM, ToName: []byte(at("daemon"))}) }},
-		{"a listener in root's name", "made by user 0", func(f *forgery) { f.socket(listens(at("tmp/own"), 0)) }},
+		{"a daemon's socket", "which is not a system log socket", func(f *forgery) { f.socket(image.Socket{Type: unix.SOCK_DGRAM, ToName: []byte(at("daemon"))}) }},
+		{"a listener in root's name", "created by user 0", func(f *forgery) { f.socket(listens(at("tmp/own"), 0)) }},
 		{"a socket in root's directory", "may not open", func(f *forgery) { f.socket(listens(at("new"), his)) }},
 		{"a socket in the place of root's", "may not open", func(f *forgery) { f.socket(listens(at("tmp/socket"), his)) }},
-		{"a message of root's", "a message of user 0", func(f *forgery) {
+		{"a message of root's", "a message from user 0", func(f *forgery) {
 			f.socket(image.Socket{Type: unix.SOCK_DGRAM, Name: []byte("\x00pagurus-hostile"), Queue: []image.Message{{Known: true}}})
 		}},
 	}
@@ -208,10 +208,10 @@ func TestImpossibleImages(t *testing.T) {
 	for _, lie := range []lie{
 		{"a file that is emptied", "invalid image", func(f *forgery) { f.open(f.named(image.FileRegular, public, unix.O_RDONLY|unix.O_TRUNC)) }},
 		{"datagrams without a socket", "invalid image", func(f *forgery) { f.open(image.File{Kind: image.FileSignal, UDP: &udp.Socket{}}) }},
-		{"an option with an address", "none that goes along", func(f *forgery) {
+		{"an option with an address", "unsupported socket option", func(f *forgery) {
 			f.socket(image.Socket{Type: unix.SOCK_DGRAM, Options: []image.Option{{Level: unix.SOL_SOCKET, Name: unix.SO_ATTACH_FILTER, Value: make([]byte, 16)}}})
 		}},
-		{"a stream that sends datagrams", "sends datagrams", func(f *forgery) {
+		{"a stream that sends datagrams", "cannot have a datagram destination", func(f *forgery) {
 			f.socket(image.Socket{Type: unix.SOCK_STREAM, Listens: true, Name: []byte("\x00pagurus-hostile")})
 			for i := range 2 { // of which the second would wait
 				f.socket(image.Socket{Type: unix.SOCK_STREAM})
@@ -221,7 +221,7 @@ func TestImpossibleImages(t *testing.T) {
 		{"a stream that has got datagrams", "to one of type", func(f *forgery) {
 			f.socket(image.Socket{Type: unix.SOCK_STREAM, Name: []byte(victim), Queue: []image.Message{{Data: []byte("from root")}}})
 		}},
-		{"a connection on its way in what is on its way", "nobody would look for it", func(f *forgery) {
+		{"a connection on its way in what is on its way", "no descriptor in the image leads to it", func(f *forgery) {
 			inner, _ := f.pair(f.connection())
 			outer, _ := f.pair(inner)
 			f.hold(outer)
@@ -238,11 +238,11 @@ func TestImpossibleImages(t *testing.T) {
 				f.open(image.File{Kind: image.FileTerminal, Master: true, Flags: unix.O_RDWR})
 			}
 		}},
-		{"a watch of what nobody has", "nobody has", func(f *forgery) {
+		{"a watch of what nobody has", "no process has open", func(f *forgery) {
 			f.open(image.File{Kind: image.FileEpoll, Epoll: []image.Watch{{FD: 100, File: len(f.Files) + 1, Events: unix.EPOLLIN}}})
 			f.Files = append(f.Files, image.File{Kind: image.FileEvent, Event: &image.Event{}})
 		}},
-		{"more processes than an agent has threads", "4001 processes", func(f *forgery) {
+		{"more processes than an agent has threads", "process count 4001", func(f *forgery) {
 			f.Processes = slices.Repeat(f.Processes, image.MaxProcesses+1)
 		}},
 		{"more streams than an agent keeps", "257 standard streams", func(f *forgery) {
@@ -251,7 +251,7 @@ func TestImpossibleImages(t *testing.T) {
 		{"a stream that fills the journal", "too long", func(f *forgery) { f.Pipes = []image.Pipe{{Relay: &image.Relay{Token: make([]byte, 1<<20)}}} }},
 		{"a thread's home node", "home node -1", func(f *forgery) { f.process.Threads[0].Policy.Home = -1 }},
 		{"huge pages that are none", "invalid image", func(f *forgery) { f.object(image.Object{Kind: image.ObjectMemfd, Name: "huge", HugePage: 1}) }},
-		{"fresh ranges that overlap", "fresh range", func(f *forgery) {
+		{"fresh ranges that overlap", "newly mapped range", func(f *forgery) {
 			m := &f.process.Memory.Mappings[0]
 			m.Fresh = []image.AddressRange{m.AddressRange, m.AddressRange}
 		}},
@@ -263,7 +263,7 @@ func TestImpossibleImages(t *testing.T) {
 			layout.object(segment(others + 1000))
 			f.object(segment(others))
 		}},
-		{"what is behind a segment", "has 4096 bytes", func(f *forgery) {
+		{"what is behind a segment", "has only 4096 bytes", func(f *forgery) {
 			for _, f := range []*forgery{layout, f} {
 				behind := image.Mapping{AddressRange: image.AddressRange{Start: 1 << 20, End: 1<<20 + image.PageSize}, Shared: true, Backing: image.BackingObject, Object: len(f.Objects), Offset: image.PageSize, HugePage: 1 << 30}
 				f.object(segment(others + 1000))
@@ -282,7 +282,7 @@ func TestImpossibleImages(t *testing.T) {
 	}
 	var is unix.SysvShmDesc
 	if _, err := unix.SysvShmCtl(others, unix.IPC_STAT, &is); err != nil || is.Perm.Uid != 0 || read(t, public) != "kept" {
-		t.Errorf("the segment is of user %d, %v; the file has %q", is.Perm.Uid, err, read(t, public))
+		t.Errorf("the segment belongs to user %d, %v; the file has %q", is.Perm.Uid, err, read(t, public))
 	}
 }
 
@@ -292,7 +292,7 @@ func TestLongVDSO(t *testing.T) {
 	vdso := &forged.Host.VDSO
 	vdso.Digest[0]++
 	vdso.Code = append(vdso.Code, make([]byte, image.PageSize)...)
-	if _, refused := newDestination(t).tell(limited, forged, forged, forged); !strings.Contains(refused, fmt.Sprintf("the source's has %d bytes", len(vdso.Code))) {
+	if _, refused := newDestination(t).tell(limited, forged, forged, forged); !strings.Contains(refused, fmt.Sprintf("the source vDSO is %d bytes", len(vdso.Code))) {
 		t.Errorf("the destination says %q", refused)
 	}
 }
@@ -335,7 +335,7 @@ func TestDeletedFileOfAnother(t *testing.T) {
 	}
 	var st unix.Stat_t
 	if err := unix.Stat(fmt.Sprintf("/proc/%d/root/proc/%d/fd/3", d.pid, forged.process.PID), &st); err != nil || st.Uid != his || st.Gid != his {
-		t.Errorf("it is of user %d and group %d, %v", st.Uid, st.Gid, err)
+		t.Errorf("it belongs to user %d and group %d, %v", st.Uid, st.Gid, err)
 	}
 }
 
@@ -351,7 +351,7 @@ func TestRemovedOfAnother(t *testing.T) {
 	fds := fmt.Sprintf("/proc/%d/fd/", d.arrived(forged.process.PID))
 	var st unix.Stat_t
 	if err := unix.Stat(fds+"3", &st); err != nil || st.Uid != his || st.Gid != his {
-		t.Errorf("the directory is of user %d and group %d, %v", st.Uid, st.Gid, err)
+		t.Errorf("the directory belongs to user %d and group %d, %v", st.Uid, st.Gid, err)
 	}
 	if link, err := os.Readlink(fds + "4"); err != nil || filepath.Dir(link) != dir {
 		t.Errorf("the file is %s, %v", link, err)
@@ -361,7 +361,7 @@ func TestRemovedOfAnother(t *testing.T) {
 // A connection may be on its way in a socket that the process has. In one that is on its way itself, preflight refuses it.
 func TestPassedConnection(t *testing.T) {
 	truth := honest(t)
-	for depth, want := range map[int]string{1: "", 2: "nobody has the socket"} {
+	for depth, want := range map[int]string{1: "", 2: "no process has the socket"} {
 		t.Run(fmt.Sprint(depth), func(t *testing.T) {
 			forged := truth(t)
 			file := forged.connection()
@@ -455,12 +455,12 @@ func TestSegmentReplaced(t *testing.T) {
 			use(forged)
 			l.say(wire.KindLayout, forged.Layout(2))
 			_ = l.sender.Message(t.Context(), wire.KindState, encodedState(t, forged)) // it may have hung up
-			if refused := d.answer().Error; !strings.Contains(refused, "made by user 0") {
+			if refused := d.answer().Error; !strings.Contains(refused, "created by user 0") {
 				t.Errorf("the destination says %q", refused)
 			}
 			d.do(order{Do: "release"})
 			if err := stat(); err != nil || is.Perm.Uid != 0 {
-				t.Errorf("it is of user %d, %v", is.Perm.Uid, err)
+				t.Errorf("it belongs to user %d, %v", is.Perm.Uid, err)
 			}
 		})
 	}
@@ -535,10 +535,10 @@ func TestAdmit(t *testing.T) {
 		refused string
 	}{
 		"his":                    {migrate.Options{}, his, ""},
-		"root's":                 {migrate.Options{}, 0, "is of user 0"},
-		"root's, who is allowed": {migrate.Options{Users: []uint32{0, his}}, 0, "is of user 0"},
-		"for others":             {migrate.Options{Users: []uint32{0}}, 0, "takes no processes of the users [0]"},
-		"with files":             {migrate.Options{CarryFiles: migrate.CarryOverwrite}, his, "files would go along"},
+		"root's":                 {migrate.Options{}, 0, "belongs to user 0"},
+		"root's, who is allowed": {migrate.Options{Users: []uint32{0, his}}, 0, "belongs to user 0"},
+		"for others":             {migrate.Options{Users: []uint32{0}}, 0, "does not accept processes of users [0]"},
+		"with files":             {migrate.Options{CarryFiles: migrate.CarryOverwrite}, his, "cannot carry files"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d, state := newDestination(t), truth(t)
@@ -635,7 +635,7 @@ func TestNobodyStaysRoot(t *testing.T) {
 	truth := honest(t)
 	forged := truth(t)
 	forged.thread.Credentials.UIDs[2] = 1<<32 - 1
-	if _, refused := newDestination(t).tell(migrate.Options{}, forged, forged, forged); !strings.Contains(refused, "would have gained") {
+	if _, refused := newDestination(t).tell(migrate.Options{}, forged, forged, forged); !strings.Contains(refused, "would gain privileges") {
 		t.Errorf("the destination says %q", refused)
 	}
 }

@@ -76,7 +76,7 @@ func TestLockTaken(t *testing.T) {
 				runErr := m.Run(t.Context(), wire, events{func() { t.Error("promised") }})
 				wire.Close()
 				there := d.answer()
-				where := " of bytes 100 to 149"
+				where := ", bytes 100 to 149"
 				if kind == "flock" {
 					where = ""
 				}

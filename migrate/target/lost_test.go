@@ -52,7 +52,7 @@ while not os.path.exists(sys.argv[1]): time.sleep(0.01)`, filepath.Join(dir, "en
 		return err == nil && len(pids) == 0
 	})
 	d.do(order{Do: "recover"})
-	if a := d.do(order{Do: "commit"}); a.Error != "" || a.Ran.NeverRan || a.Ran.Detail != "it has ended since" {
+	if a := d.do(order{Do: "commit"}); a.Error != "" || a.Ran.NeverRan || a.Ran.Detail != "the process has since exited" {
 		t.Errorf("the next agent says %+v", a)
 	}
 }
