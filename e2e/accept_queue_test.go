@@ -334,7 +334,7 @@ func TestGuestsWaitNear(t *testing.T) {
 	moved(ctx, t, server.Process, "host-a")
 	local := dial("host-a")
 	r, err := bed.Move(ctx, server.Process, "host-b")
-	if name := local.LocalAddr().String(); err != nil || r.State != migrate.StateAborted || !strings.Contains(r.Reason, "accept them: "+at.String()+" and "+name) {
+	if name := local.LocalAddr().String(); err != nil || r.State != migrate.StateAborted || !strings.Contains(r.Reason, "still in the accept queue: "+at.String()+" and "+name) {
 		t.Fatalf("with a client on its host: %v, %s, %s", err, r.State, r.Reason)
 	}
 	server.accept(t, local)

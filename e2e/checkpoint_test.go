@@ -201,7 +201,7 @@ func TestRefusedRestores(t *testing.T) {
 			t.Errorf("%s: exit code %d, blockers %v: %s", what, exit, r.Blockers, stderr)
 		}
 	}
-	refused("is in use there", migrate.CodePIDTaken, file, "host-a")
+	refused("is in use on the destination", migrate.CodePIDTaken, file, "host-a")
 	content, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -214,13 +214,13 @@ func TestRefusedRestores(t *testing.T) {
 		}
 	}
 	write(content[:len(content)/2])
-	refused("it ends, and is not whole", migrate.CodeUnreadable, damaged, "host-b")
+	refused("the file is truncated", migrate.CodeUnreadable, damaged, "host-b")
 	other := bytes.Clone(content)
 	other[len(other)/2] ^= 1
 	write(other)
 	refused("the checkpoint is damaged", migrate.CodeUnreadable, damaged, "host-b")
 	write([]byte("#!/bin/sh\n"))
-	refused("this is no checkpoint", migrate.CodeUnreadable, damaged, "host-b")
+	refused("not a checkpoint file", migrate.CodeUnreadable, damaged, "host-b")
 	k.step(2)
 	k.end()
 
@@ -231,7 +231,7 @@ func TestRefusedRestores(t *testing.T) {
 		t.Fatal(err)
 	}
 	appendTo(t, notes, "more\n")
-	refused("notes, which the process writes, may have changed since the checkpoint", migrate.CodeFileDiffers, file, "host-b")
+	refused("notes is open for writing and may have changed since the checkpoint", migrate.CodeFileDiffers, file, "host-b")
 	if err := errors.Join(os.Truncate(notes, before.Size()), os.Chtimes(notes, time.Time{}, before.ModTime())); err != nil {
 		t.Fatal(err)
 	}

@@ -180,7 +180,7 @@ func TestConnections(t *testing.T) {
 					if !slices.Equal(r.Addresses, []netip.Prefix{p}) {
 						t.Errorf("%v went along, and not %s", r.Addresses, p)
 					}
-					for _, what := range []string{"the congestion window, the estimate of the round-trip time", "who is just connecting does that again"} {
+					for _, what := range []string{"congestion window and round-trip estimate", "those clients must retry"} {
 						if !slices.ContainsFunc(r.Warnings, func(f migrate.Finding) bool {
 							return f.Code == migrate.CodeRecreated && strings.Contains(f.Detail, what)
 						}) {

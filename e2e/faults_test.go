@@ -179,7 +179,7 @@ func TestHangingDestination(t *testing.T) {
 	f.await("the process to go on", func() bool { return !f.frozen() })
 	mustServe(t, f.clients, func() {})
 	f.await("the abort", func() bool { return f.report().State.Final() })
-	if r := f.report(); !strings.Contains(r.Reason, "the destination takes too long") || !f.isHeld() {
+	if r := f.report(); !strings.Contains(r.Reason, "timed out waiting for the destination") || !f.isHeld() {
 		t.Errorf("%s: %s", r.State, r.Reason)
 	}
 	f.letGo()

@@ -68,7 +68,7 @@ func TestPackets(t *testing.T) {
 				t.Errorf("%v went along, and not %s", r.Addresses, p)
 			}
 			if !slices.ContainsFunc(r.Warnings, func(f migrate.Finding) bool {
-				return f.Code == migrate.CodeDegraded && strings.Contains(f.Detail, "of 3 raw, ping or packet sockets")
+				return f.Code == migrate.CodeDegraded && strings.HasPrefix(f.Detail, "3 raw, ping or packet sockets")
 			}) {
 				t.Errorf("no word of what is lost: %v", r.Warnings)
 			}
@@ -120,9 +120,9 @@ signal.pause()
 		t.Fatalf("%v, %s, %s", err, r.State, r.Stderr)
 	}
 	for text, code := range map[string]migrate.Code{
-		"a ping socket (protocol 1), and": migrate.CodeDescriptor,
-		own.String():                      migrate.CodeAddressMissing,
-		device:                            migrate.CodeDescriptor,
+		"a ping socket (protocol 1), which": migrate.CodeDescriptor,
+		own.String():                        migrate.CodeAddressMissing,
+		device:                              migrate.CodeDescriptor,
 	} {
 		if !slices.ContainsFunc(r.Blockers, func(b migrate.Finding) bool { return b.Code == code && strings.Contains(b.Detail, text) }) {
 			t.Errorf("no %s with %q in %v", code, text, r.Blockers)

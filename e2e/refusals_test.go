@@ -109,7 +109,7 @@ func TestDebugger(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	traces := fmt.Sprintf("process %d traces process %d", gdb.PID, p.PID)
+	traces := fmt.Sprintf("process %d is tracing process %d", gdb.PID, p.PID)
 	if r.Code != 2 || !slices.ContainsFunc(r.Blockers, func(f migrate.Finding) bool { return f.Code == migrate.CodeTraced && f.Detail == traces }) {
 		t.Errorf("gdb itself: exit code %d, %v", r.Code, r.Blockers)
 	}

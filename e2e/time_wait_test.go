@@ -72,7 +72,7 @@ func TestClosedFirst(t *testing.T) {
 					}
 				}
 				r := moved(ctx, t, server, to)
-				if strings.Contains(r.Reason, "remembered") {
+				if strings.Contains(r.Reason, "TIME-WAIT") {
 					t.Errorf("the move has lost something: %s", r.Reason)
 				}
 				<-time.After(strayFor)

@@ -273,7 +273,7 @@ func TestUnixRefused(t *testing.T) {
 			}
 		}
 	}
-	refused(map[string]migrate.Code{"its directory is not there": migrate.CodeFileMissing, log: migrate.CodeFileMissing})
+	refused(map[string]migrate.Code{"the directory of unix socket": migrate.CodeFileMissing, log: migrate.CodeFileMissing})
 	if err := os.MkdirAll(filepath.Join(root("host-b"), top), 0o755); err != nil {
 		t.Fatal(err)
 	}

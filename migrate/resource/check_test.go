@@ -71,7 +71,7 @@ func TestCheckPrivilege(t *testing.T) {
 		text  string
 	}{
 		"score": {image.Image{Processes: []image.Process{{PID: 7, OOMScoreAdj: own - 1}}}, "oom_score_adj"},
-		"limit": {image.Image{Processes: []image.Process{{PID: 7, OOMScoreAdj: own, Limits: limit(unix.RLIMIT_NOFILE, math.MaxUint64)}}}, "hard limit"},
+		"limit": {image.Image{Processes: []image.Process{{PID: 7, OOMScoreAdj: own, Limits: limit(unix.RLIMIT_NOFILE, math.MaxUint64)}}}, "hard RLIMIT_NOFILE"},
 		"pipe":  {image.Image{Files: []image.File{{Kind: image.FilePipe}}, Pipes: []image.Pipe{{Bytes: larger}}}, "pipe"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -56,7 +56,7 @@ func TestLeaderless(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !procfs.OpensThreads() {
-		if !slices.ContainsFunc(in.Blockers, func(f migrate.Finding) bool { return strings.Contains(f.Detail, "the first thread") }) {
+		if !slices.ContainsFunc(in.Blockers, func(f migrate.Finding) bool { return strings.Contains(f.Detail, "the main thread") }) {
 			t.Errorf("on this kernel: %+v", in.Blockers)
 		}
 		return

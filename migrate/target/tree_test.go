@@ -618,7 +618,7 @@ func TestCheckComesHome(t *testing.T) {
 			t.Fatal(err)
 		}
 		taken := slices.ContainsFunc(blockers, func(f migrate.Finding) bool { return f.Code == migrate.CodePIDTaken })
-		warned := slices.ContainsFunc(warnings, func(f migrate.Finding) bool { return strings.Contains(f.Detail, "to come back") })
+		warned := slices.ContainsFunc(warnings, func(f migrate.Finding) bool { return strings.Contains(f.Detail, "back replaces its proxy process") })
 		if taken != tt.taken || warned == taken {
 			t.Errorf("%s: %v, %v", name, blockers, warnings)
 		}
