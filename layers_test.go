@@ -70,7 +70,7 @@ var layers = []layer{
 	// The daemons.
 	{"agent/...", []string{
 		"agent/...", "coordinator/logline", "coordinator/member", "doctor", "migrate/...", "pageserver", "parasite",
-		"proto/migrate/...", "tcprepair", "tcprepair/forward", "tcprepair/hold", "trust",
+		"proto/migrate/...", "tcprepair", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "trust",
 	}},
 	{"coordinator/logline", nil},
 	{"coordinator/member", []string{"coordinator/logline", "proto/migrate/...", "trust"}},

@@ -35,6 +35,11 @@ type Addresses interface {
 	Speak(name string) error
 }
 
+// An addressProber is an Addresses that can detect another machine using an address.
+type addressProber interface {
+	probe(p netip.Prefix) (conflict string, err error)
+}
+
 // announcePauses are those between announcements: one may be lost, and a switch
 // that has just learned of a new link may not pass the first ones on.
 var announcePauses = []time.Duration{
@@ -113,6 +118,17 @@ func (s *serviceAddresses) unfit(p netip.Prefix) (string, error) {
 	return s.agent.config.Addresses.Check(p)
 }
 
+// conflict describes another machine that answers for an address that is about to be added, or returns "".
+func (s *serviceAddresses) conflict(p netip.Prefix) (string, error) {
+	s.mu.Lock()
+	owned := slices.Contains(s.known.Prefixes, p)
+	s.mu.Unlock()
+	if prober, ok := s.agent.config.Addresses.(addressProber); ok && !owned {
+		return prober.probe(p)
+	}
+	return "", nil
+}
+
 // expect notes that an address which the log does not have is about to be added: a list that names it is no old one.
 func (s *serviceAddresses) expect(p netip.Prefix) error {
 	s.mu.Lock()
@@ -129,8 +145,8 @@ func (s *serviceAddresses) blockers(prefixes []netip.Prefix) ([]migrate.Finding,
 			return nil, err
 		}
 		if unfit != "" {
-			all = append(all, migrate.Findingf(migrate.CodeAddressMissing, "choose a host in the network of the address",
-				"service address %v would go along, and %s cannot have it: %s", p.Addr(), s.agent.config.Host, unfit))
+			all = append(all, migrate.Findingf(migrate.CodeAddressMissing, "choose a host in the address's subnet",
+				"cannot migrate service address %v to %s: %s", p.Addr(), s.agent.config.Host, unfit))
 		}
 	}
 	return all, nil
@@ -168,7 +184,7 @@ func (s *serviceAddresses) catchUp(ctx context.Context) error {
 		select {
 		case <-time.After(s.agent.timing.pause(n)):
 		case <-ctx.Done():
-			return status.Errorf(codes.Unavailable, "asking a coordinator whether the list is the latest: %v", err)
+			return status.Errorf(codes.Unavailable, "checking with a coordinator that the address list is current: %v", err)
 		}
 	}
 }
@@ -183,7 +199,7 @@ func (s *serviceAddresses) set(ctx context.Context, index uint64, wanted, moving
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
 	if index < s.known.Index {
-		return nil, status.Errorf(codes.FailedPrecondition, "a list as of entry %d is older than what is known, %d", index, s.known.Index)
+		return nil, status.Errorf(codes.FailedPrecondition, "stale address list: log index %d is older than %d", index, s.known.Index)
 	}
 	had, returned := s.known.Prefixes, without(s.known.Returned, without(s.known.Returned, wanted))
 	wanted = without(without(wanted, returned), without(moving, had))
@@ -234,7 +250,7 @@ func without(a, b []netip.Prefix) []netip.Prefix {
 func (s *serviceAddresses) putLocked(p netip.Prefix) (put bool, err error) {
 	put, err = s.agent.config.Addresses.Put(p)
 	if put {
-		s.agent.logger.Info("service address put on", keyAddress, p.Addr().String())
+		s.agent.logger.Info("service address added", keyAddress, p.Addr().String())
 	}
 	return put, err
 }
@@ -243,7 +259,7 @@ func (s *serviceAddresses) removeLocked(p netip.Prefix) error {
 	delete(s.announced, p)
 	err := s.agent.config.Addresses.Remove(p.Addr())
 	if err == nil {
-		s.agent.logger.Info("service address taken off", keyAddress, p.Addr().String())
+		s.agent.logger.Info("service address removed", keyAddress, p.Addr().String())
 	}
 	return err
 }
@@ -257,9 +273,9 @@ func (s *serviceAddresses) arrive(index uint64, prefixes []netip.Prefix) (here [
 	e := addressEntry{max(index, s.known.Index), union(s.known.Prefixes, prefixes), without(s.known.Returned, prefixes)}
 	if err := s.saveLocked(e); err != nil {
 		if len(e.Prefixes) != len(s.known.Prefixes) || len(e.Returned) != len(s.known.Returned) { // what is not noted could not be taken off
-			return nil, fmt.Errorf("noting service addresses: %w", err)
+			return nil, fmt.Errorf("saving service addresses: %w", err)
 		}
-		s.agent.logger.Error("noting how far the log has come", keyError, err) // for which no process waits
+		s.agent.logger.Error("saving the log index", keyError, err) // for which no process waits
 		s.known = e
 	}
 	for _, p := range prefixes {
@@ -272,7 +288,7 @@ func (s *serviceAddresses) arrive(index uint64, prefixes []netip.Prefix) (here [
 	return here, err
 }
 
-var errNotPut = errors.New("a service address cannot be put on")
+var errNotPut = errors.New("cannot add a service address")
 
 // putTries is how often a frozen process waits for that. Its connections suffer without it; but the network may be gone for good.
 const putTries = 5
@@ -298,7 +314,7 @@ func (s *serviceAddresses) giveBack(index uint64, prefixes []netip.Prefix) error
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if index != 0 && index < s.known.Index { // they may have come once more since
-		return fmt.Errorf("an order as of entry %d is older than what is known, %d", index, s.known.Index)
+		return fmt.Errorf("stale command: log index %d is older than %d", index, s.known.Index)
 	}
 	return s.departLocked(index, prefixes, union(s.known.Returned, prefixes))
 }
@@ -371,7 +387,7 @@ func (s *serviceAddresses) stay(name string, index uint64, prefixes []netip.Pref
 	}
 	here, err := s.arrive(index, prefixes)
 	if err != nil { // which does not keep the process waiting: as a rule they are here still, and else the next list brings them
-		s.agent.logger.Error("keeping service addresses", keyError, err)
+		s.agent.logger.Error("restoring service addresses", keyError, err)
 	}
 	s.announce(here)
 	return nil
@@ -410,6 +426,9 @@ func (o orders) CheckAddress(_ context.Context, req *migratev1.CheckAddressReque
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	unfit, err := o.agent.addresses.unfit(p)
+	if err == nil && unfit == "" {
+		unfit, err = o.agent.addresses.conflict(p)
+	}
 	if err == nil {
 		err = o.agent.addresses.expect(p)
 	}

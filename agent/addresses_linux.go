@@ -2,6 +2,7 @@ package agent
 
 import (
 	"errors"
+	"fmt"
 	"net/netip"
 
 	"github.com/pagurus-project/pagurus/agent/address"
@@ -14,8 +15,20 @@ type hostAddresses struct{}
 
 func (hostAddresses) Check(p netip.Prefix) (unfit string, err error) {
 	err = address.Check(p)
-	if errors.Is(err, address.ErrNoNetwork) || errors.Is(err, address.ErrPresent) {
+	if errors.Is(err, address.ErrNoNetwork) {
+		return fmt.Sprintf("%v; to use it across subnets, add it as the routed address %s/%d", err, p.Addr(), p.Addr().BitLen()), nil
+	}
+	if errors.Is(err, address.ErrPresent) {
 		return err.Error(), nil
+	}
+	return "", err
+}
+
+var _ addressProber = hostAddresses{}
+
+func (hostAddresses) probe(p netip.Prefix) (conflict string, err error) {
+	if err = address.Probe(p); errors.Is(err, address.ErrInUse) {
+		return err.Error() + "; choose a free address, or remove it from that machine", nil
 	}
 	return "", err
 }

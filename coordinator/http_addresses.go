@@ -22,6 +22,9 @@ func (s *Server) registerAddresses(a huma.API) {
 		OperationID: "addresses", Method: http.MethodGet, Path: "/v1/addresses", Summary: "All service addresses",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Addresses], error) {
 		all := append([]migrate.Address{}, s.addresses.Addresses()...)
+		for i := range all {
+			all[i].RouteError = s.router.Failure(all[i].Prefix.Addr())
+		}
 		return answer(api.Addresses{Addresses: slices.DeleteFunc(all, func(a migrate.Address) bool { return !requesterOf(ctx).hasHost(a.Host) })}, nil)
 	})
 
@@ -40,7 +43,7 @@ func (s *Server) registerAddresses(a huma.API) {
 		if err := migrate.ValidateAddress(p); err != nil {
 			return nil, invalid(err)
 		}
-		return answer(s.addresses.Add(ctx, p, in.Body.Host))
+		return answer(s.addAddress(ctx, p, in.Body.Host))
 	})
 
 	huma.Register(a, huma.Operation{
@@ -58,6 +61,23 @@ func (s *Server) registerAddresses(a huma.API) {
 		}
 		return answer(s.removeAddress(ctx, address, in.Key))
 	})
+}
+
+func (s *Server) addAddress(ctx context.Context, p netip.Prefix, host string) (migrate.Address, error) {
+	a, err := s.addresses.Add(ctx, p, host)
+	if err != nil || !p.IsSingleIP() {
+		return a, err
+	}
+	return a, routePending(p.Addr(), "added", s.router.Refresh(ctx, p.Addr()))
+}
+
+// routePending reports an address hook that failed after the address was added or removed.
+func routePending(a netip.Addr, action string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return newProblem(http.StatusBadGateway, api.CodeAddressPending,
+		fmt.Sprintf("%s was %s, but its route was not: %v (fix the hook; the coordinator keeps retrying)", a, action, err))
 }
 
 func (s *Server) removeAddress(ctx context.Context, address netip.Addr, key string) (migrate.Address, error) {
@@ -79,7 +99,11 @@ func (s *Server) removeAddress(ctx context.Context, address netip.Addr, key stri
 	if err := receipt.write(ctx, was); err != nil {
 		return was, err
 	}
-	return s.addresses.Remove(ctx, address)
+	removed, err := s.addresses.Remove(ctx, address)
+	if err != nil || !was.Prefix.IsSingleIP() {
+		return removed, err
+	}
+	return removed, routePending(address, "removed", s.router.Reconcile(ctx, address))
 }
 
 // problemOfAddress says in HTTP what is wrong with a request about an address, or

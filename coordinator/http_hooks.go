@@ -21,6 +21,7 @@ const maxHooks = 500
 
 func (s *Server) registerHooks(a huma.API) {
 	a.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[migrate.HookCall](), true, "") // which no answer brings into the description
+	a.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[migrate.AddressCall](), true, "")
 	huma.Register(a, huma.Operation{
 		OperationID: "hooks", Method: http.MethodGet, Path: "/v1/hooks", Summary: "All hooks, by name, without their secrets",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Hooks], error) {

@@ -57,6 +57,7 @@ type Server struct {
 	planner   *plan.Planner
 	drains    *drain.Keeper
 	hooks     *hooks.Keeper
+	router    *hooks.Router
 	monitor   *load.Monitor
 	balancer  *balance.Keeper
 	metrics   *metrics.Metrics
@@ -173,6 +174,8 @@ func Start(c Config) (_ *Server, err error) {
 	s.settings, s.metrics = settings.New(s.log), metrics.New(s.moment)
 	s.hooks = hooks.New(hooks.Config{Log: s.log, Settings: s.settings, Agents: s.conns, Address: s.addressOf, Ended: s.metrics.Delivered, Logger: s.logger})
 	s.scheduler = scheduler.New(s.log, s.conns, plan.Rules{Settings: s.settings}, s.hooks, c.Timing, s.hold, s.logger)
+	s.router = hooks.NewRouter(s.hooks, s.log)
+	s.scheduler.UseRouter(s.router)
 	tell.Store(s.scheduler)
 	s.addresses = addresses.New(s.log, s.conns, s.group.Members, s.logger)
 	tellAddresses.Store(s.addresses)
@@ -202,6 +205,7 @@ func (s *Server) lead(ctx context.Context, term uint64) {
 	wg.Go(func() { s.addServers(ctx) })
 	wg.Go(func() { s.recordMembers(ctx) })
 	wg.Go(func() { s.addresses.Lead(ctx) })
+	wg.Go(func() { s.router.Lead(ctx) })
 	wg.Go(func() { s.guests.Lead(ctx) })
 	wg.Go(func() { s.drains.Lead(ctx) })
 	wg.Go(func() { s.monitor.Lead(ctx) })

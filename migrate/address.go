@@ -10,7 +10,7 @@ import (
 )
 
 // An Address is a service address: the local end of connections, which one host
-// has at a time.
+// has at a time. A /32 or /128 address is routed; see [AddressAssign].
 type Address struct {
 	Prefix netip.Prefix `json:"address"` // with the length of its network's prefix
 	Host   string       `json:"host"`    // that has it, or is to have it
@@ -20,6 +20,8 @@ type Address struct {
 	Leaving bool `json:"leaving"`
 	// Moving says that it goes along with a process, whose migration the host has not ended yet. Only [Ledger.Addresses] tells.
 	Moving bool `json:"-"`
+	// RouteError says why the address hook has not routed the address to Host. Only the HTTP API sets it.
+	RouteError string `json:"route_error,omitempty"`
 }
 
 // Errors of an event of an address that changes nothing.
@@ -36,8 +38,6 @@ func ValidateAddress(p netip.Prefix) error {
 	switch {
 	case !p.IsValid() || a.Is4In6():
 		return errors.New("expected an IP address with a prefix length, such as 10.0.0.100/24")
-	case p.IsSingleIP():
-		return fmt.Errorf("%s: specify the prefix length of the subnet, such as %s/24", p, a)
 	case !a.IsGlobalUnicast():
 		return fmt.Errorf("%s is not a routable unicast address", a)
 	case a.BitLen()-p.Bits() > 1 && p.Masked().Addr() == a:

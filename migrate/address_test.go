@@ -61,7 +61,7 @@ func TestAddresses(t *testing.T) {
 func TestValidateAddress(t *testing.T) {
 	for text, valid := range map[string]bool{
 		"10.0.0.100/24": true, "fd00::100/64": true, "192.0.2.0/31": true, "192.0.2.1/31": true, "fd00::/127": true, "10.0.0.254/24": true, "10.0.0.255/24": false, "fd00::/64": false,
-		"10.0.0.100/32": false, "fd00::100/128": false, "10.0.0.0/24": false, "127.0.0.1/8": false,
+		"10.0.0.100/32": true, "fd00::100/128": true, "10.0.0.0/24": false, "127.0.0.1/8": false,
 		"224.0.0.1/4": false, "fe80::1/64": false, "::ffff:10.0.0.1/120": false,
 	} {
 		p, err := netip.ParsePrefix(text)

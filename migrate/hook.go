@@ -36,8 +36,10 @@ func (p Point) Last() bool { return p == PostMove || p == Aborted }
 // A Hook tells somebody of migrations: a receiver of HTTP requests, or a program on a host. It gets a [HookCall].
 type Hook struct {
 	Name   string  `json:"name,omitempty"`
-	Points []Point `json:"points" enum:"pre-move,pre-freeze,post-freeze,pre-resume,post-move,aborted" minItems:"1" example:"[\"post-move\"]"`
+	Points []Point `json:"points" enum:"pre-move,pre-freeze,post-freeze,pre-resume,post-move,aborted,address-check,address-assign,address-release" minItems:"1" example:"[\"post-move\"]"`
 	Match  Match   `json:"match,omitzero"`
+
+	Networks []netip.Prefix `json:"networks,omitempty" doc:"Address hooks only: networks of the routed addresses to handle (default: all)"`
 
 	URL     string `json:"url,omitempty" maxLength:"2000" doc:"Webhook URL, called with POST"`
 	Secret  string `json:"secret,omitempty" doc:"Webhook signing secret: whsec_ followed by 24 to 64 bytes in base64. Never returned"`
@@ -88,9 +90,9 @@ func (h Hook) WithDefaults() Hook {
 
 // Validate reports all that is out of range in a hook with its defaults. No error has the secret in it.
 func (h Hook) Validate() error {
-	errs := []error{h.Match.Validate(), h.validateReceiver(), validateName(h.Name)}
-	if len(h.Points) == 0 || len(h.Points) > len(Points) || slices.ContainsFunc(h.Points, func(p Point) bool { return !slices.Contains(Points, p) }) {
-		errs = append(errs, fmt.Errorf("hook points must be one or more of %s", Points))
+	errs := []error{h.Match.Validate(), h.validateReceiver(), h.validateAddressHook(), validateName(h.Name)}
+	if len(h.Points) == 0 || len(h.Points) > len(Points) || slices.ContainsFunc(h.Points, func(p Point) bool { return !slices.Contains(Points, p) && !p.ForAddress() }) {
+		errs = append(errs, fmt.Errorf("hook points must be one or more of %s, or of %s", Points, []Point{AddressCheck, AddressAssign, AddressRelease}))
 	}
 	if _, most := h.timeouts(); h.Timeout < time.Millisecond || h.Timeout > most {
 		errs = append(errs, fmt.Errorf("timeout %v must be between 1ms and %v for these hook points", h.Timeout, most))

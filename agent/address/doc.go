@@ -12,5 +12,8 @@
 // nor takes a network's route along when it goes. Everything stands in the
 // network namespace of the calling thread and outlives the process.
 //
+// A routed address, given as /32 or /128, goes on the loopback device and is not announced:
+// an address hook directs its traffic here. Probe finds another machine that uses an address.
+//
 // Sources: RFC 826 and 5227 (ARP), RFC 4861 (neighbour discovery), nft(8).
 package address

@@ -16,8 +16,8 @@ import (
 
 // What keeps a host from having an address.
 var (
-	ErrNoNetwork = errors.New("no device of this host is in its network")
-	ErrPresent   = errors.New("the host has it for itself")
+	ErrNoNetwork = errors.New("the host has no interface in subnet")
+	ErrPresent   = errors.New("already configured on the host")
 )
 
 // Check reports what keeps the host from having an address whose network has this
@@ -38,8 +38,8 @@ func Check(p netip.Prefix) error {
 	return nil
 }
 
-// Put gives the host an address, whose network has this prefix: shorter than all of
-// the address. One that is there already is not put on, which is no error; a host
+// Put gives the host an address, whose network has this prefix.
+// One that is there already is not put on, which is no error; a host
 // that is not in the network has ErrNoNetwork.
 func Put(p netip.Prefix) (put bool, err error) {
 	device, err := deviceOf(p)
@@ -59,7 +59,7 @@ func Put(p netip.Prefix) (put bool, err error) {
 	case errors.Is(err, unix.EEXIST):
 		return false, nil
 	case err != nil:
-		return false, fmt.Errorf("putting %s on %s: %w", p, device.Attrs().Name, err)
+		return false, fmt.Errorf("adding %s to %s: %w", p, device.Attrs().Name, err)
 	}
 	return true, awaitLocal(p.Addr())
 }
@@ -76,7 +76,7 @@ func awaitLocal(a netip.Addr) error {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("%s is not in use after %v: %w", a, localTimeout, err)
+			return fmt.Errorf("%s is still not usable after %v: %w", a, localTimeout, err)
 		}
 		<-time.After(100 * time.Microsecond)
 	}
@@ -100,14 +100,20 @@ func Remove(a netip.Addr) error {
 			err = netlink.AddrDel(device, &netlink.Addr{IPNet: hostNet(a)})
 		}
 		if err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) {
-			return fmt.Errorf("taking %s off: %w", a, err)
+			return fmt.Errorf("removing %s: %w", a, err)
 		}
 	}
 	return nil
 }
 
-// deviceOf finds the device that has an address in the network of p.
+// loopbackIndex is the same in every network namespace (LOOPBACK_IFINDEX, include/net/flow.h).
+const loopbackIndex = 1
+
+// deviceOf finds the device that has an address in the network of p. A routed address belongs on the loopback device.
 func deviceOf(p netip.Prefix) (netlink.Link, error) {
+	if p.IsSingleIP() {
+		return netlink.LinkByIndex(loopbackIndex)
+	}
 	all, err := dump.Addresses(family(p.Addr()))
 	if err != nil {
 		return nil, fmt.Errorf("listing addresses: %w", err)

@@ -44,7 +44,7 @@ func Silence(name string, addresses []netip.Addr) error {
 		conn.AddRule(&nftables.Rule{Table: inet, Chain: out, Exprs: neighbourFrom(a)})
 	}
 	if err := conn.Flush(); err != nil {
-		return fmt.Errorf("keeping silent about %v: %w", addresses, err)
+		return fmt.Errorf("suppressing ARP and NDP for %v: %w", addresses, err)
 	}
 	return nil
 }

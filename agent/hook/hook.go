@@ -36,7 +36,7 @@ func (v *Veto) Error() string { return "vetoed: " + v.Reason }
 // Run runs a program with the point as its argument and the call as its input. When ctx ends it is killed, with its process group. The
 // error is a [*Veto], or tells how it has failed and what it has said last.
 func Run(ctx context.Context, dir, program string, point migrate.Point, call []byte) error {
-	if !slices.Contains(migrate.Points, point) {
+	if !slices.Contains(migrate.Points, point) && !point.ForAddress() {
 		return fmt.Errorf("unknown hook point %.30q", point)
 	}
 	path, err := find(dir, program)

@@ -9,14 +9,16 @@ import (
 func newAddress(s *settings) *cobra.Command {
 	address := &cobra.Command{
 		Use:   "address",
-		Short: "Give hosts service addresses, and take them away",
-		Long: `A service address is the local end of connections that are to move: an address
-that no host has for itself. The coordinators record which host has it; that
-host's agent puts it on the device that is in its network, and announces it.
+		Short: "Manage service addresses",
+		Long: `A service address is an IP address that migrates with a process, so that clients keep
+their connections and the old host can be switched off. It migrates when the process
+has a socket bound to it, or when "migratectl move --with-address" names it.
 
-An address outlives the agent, and is put on again after the host has started
-anew. It goes along with a process that has a socket bound to it, or when
-"migratectl move --with-address" names it.`,
+An address in the hosts' subnet, such as 10.77.0.100/24, is announced with ARP or NDP.
+A /32 or /128 address is routed: an address hook moves its route or cloud IP (see
+"migratectl hook --help").
+
+Addresses survive an agent restart and are restored after a reboot.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}

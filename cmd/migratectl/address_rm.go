@@ -11,15 +11,15 @@ import (
 func newAddressRm(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "rm ADDRESS",
-		Short: "Take a service address away",
-		Long: `Takes a service address from the host that has it. A host that does not answer
-has it until it has said that it has not: the address is listed as leaving.`,
+		Short: "Remove a service address",
+		Long: `Removes a service address from its host. If the host is not responding, the address is
+listed as leaving until the host confirms the removal.`,
 		Example: `  migratectl address rm 10.77.0.100`,
 		Args:    one("ADDRESS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			address, err := netip.ParseAddr(args[0])
 			if err != nil {
-				return &exitError{exitRefused, fmt.Errorf("%q is no address", args[0])}
+				return &exitError{exitRefused, fmt.Errorf("invalid address %q: expected an IP address without a prefix length", args[0])}
 			}
 			client, _, err := s.client(cmd.Context())
 			if err != nil {
@@ -32,10 +32,10 @@ has it until it has said that it has not: the address is listed as leaving.`,
 			}
 			return s.output(cmd).write(a, func(w io.Writer) {
 				if a.Leaving {
-					fmt.Fprintf(w, "%s leaves %s as soon as its agent has taken it off.\n", address, a.Host)
+					fmt.Fprintf(w, "%s will be removed from %s when its agent responds.\n", address, a.Host)
 					return
 				}
-				fmt.Fprintf(w, "%s is no longer on %s.\n", address, a.Host)
+				fmt.Fprintf(w, "Removed %s from %s.\n", address, a.Host)
 			})
 		},
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -37,7 +38,14 @@ migration at any of these points:
   aborted       the process was not migrated
 
 At the first four points, the migration waits for its hooks, and any of them can veto
-it. Every pre-move is followed by either post-move or aborted.`,
+it. Every pre-move is followed by either post-move or aborted.
+
+An address hook moves the route or cloud IP of a routed (/32 or /128) service address.
+It uses these points instead:
+
+  address-check     preflight: could the address be assigned to the host? (optional)
+  address-assign    deliver the address's traffic to the host
+  address-release   the address was removed (optional)`,
 		Args: cobra.NoArgs,
 		RunE: list,
 	}
@@ -58,7 +66,7 @@ it. Every pre-move is followed by either post-move or aborted.`,
 
 func newHookSet(s *settings) *cobra.Command {
 	var h migrate.Hook
-	var points []string
+	var points, networks []string
 	var secretFile string
 	cmd := &cobra.Command{
 		Use:   "set NAME",
@@ -72,6 +80,7 @@ A program is an executable in the agent's hooks_dir. It receives the hook point 
 argument and JSON on standard input. It exits with 0 for success, or prints a reason
 and exits with 77 to veto. Any other result is retried.`,
 		Example: `  migratectl hook set web.app1 --user 33 --command app1.conf --at pre-move,post-move,aborted --program haproxy --host lb-1
+  migratectl hook set route --at address-check,address-assign,address-release --program route
   head -c 32 /dev/urandom | base64 >secret
   migratectl hook set db.example --user 999 --at post-move,aborted --url https://registry.example/moved --secret-file secret`,
 		Args: one("NAME"),
@@ -79,6 +88,13 @@ and exits with 77 to veto. Any other result is retried.`,
 			h.Name = args[0]
 			for _, p := range points {
 				h.Points = append(h.Points, migrate.Point(p))
+			}
+			for _, text := range networks {
+				p, err := netip.ParsePrefix(text)
+				if err != nil {
+					return fmt.Errorf("invalid --network %q: expected a prefix such as 10.99.0.0/24", text)
+				}
+				h.Networks = append(h.Networks, p)
 			}
 			if secretFile != "" {
 				secret, err := os.ReadFile(secretFile)
@@ -101,10 +117,11 @@ and exits with 77 to veto. Any other result is retried.`,
 	flags.SortFlags = false
 	flags.StringSliceVar(&points, "at", nil, "comma-separated hook `POINTS` (see \"migratectl hook --help\")")
 	addMatch(cmd, &h.Match)
+	flags.StringSliceVar(&networks, "network", nil, "limit an address hook to the addresses in these `PREFIXES` (default all)")
 	flags.StringVar(&h.URL, "url", "", "webhook `URL`")
 	flags.StringVar(&secretFile, "secret-file", "", "`FILE` containing the webhook secret: 24 to 64 bytes in base64")
 	flags.StringVar(&h.Program, "program", "", "`NAME` of a program in hooks_dir to run instead of a webhook")
-	flags.StringVar(&h.Host, "host", "", "`HOST` that runs the program, @source or @destination (default: @destination for pre-resume and post-move, otherwise @source)")
+	flags.StringVar(&h.Host, "host", "", "`HOST` that runs the program, @source or @destination (default: @destination for pre-resume, post-move and address hooks, otherwise @source)")
 	flags.DurationVar(&h.Timeout, "timeout", 0, "how long a migration waits for the hook (default 10s, or 1s if it runs during the freeze)")
 	flags.StringVar((*string)(&h.OnFailure), "on-failure", string(migrate.FailureAborts), "action if the hook has not succeeded by the timeout: abort or continue")
 	flags.DurationVar(&h.RetryFor, "retry-for", 0, "how long to retry post-move and aborted calls (default 10m)")
@@ -119,7 +136,11 @@ func listHooks(w io.Writer, all ...migrate.Hook) {
 			calls += " on " + h.Host
 		}
 		points := strings.ReplaceAll(strings.Trim(fmt.Sprint(h.Points), "[]"), " ", ",")
-		rows = append(rows, []string{h.Name, matching(h.Match), points, h.Timeout.String(), string(h.OnFailure), calls})
+		selects := matching(h.Match)
+		if len(h.Networks) > 0 {
+			selects = "network " + strings.Trim(fmt.Sprint(h.Networks), "[]")
+		}
+		rows = append(rows, []string{h.Name, selects, points, h.Timeout.String(), string(h.OnFailure), calls})
 	}
 	table(w, []string{"HOOK", "FOR", "AT", "TIMEOUT", "ON FAILURE", "CALLS"}, rows)
 }

@@ -45,13 +45,13 @@ type Log interface {
 var (
 	ErrNoSuchAddress = errors.New("no such service address")
 	// ErrUnfit says that the host cannot have the address.
-	ErrUnfit = errors.New("cannot have this address")
+	ErrUnfit = errors.New("cannot use this address")
 	// ErrUnreachable says that the host did not answer.
-	ErrUnreachable = errors.New("does not answer")
+	ErrUnreachable = errors.New("is not responding")
 )
 
 // ErrPending says that an address is written down, and not yet on its host.
-var ErrPending = errors.New("is written down, and the host will have it as soon as it can")
+var ErrPending = errors.New("is registered but not yet configured on its host (the coordinator keeps retrying)")
 
 const (
 	// askTimeout is how long a host may take to answer.
@@ -120,7 +120,7 @@ func (k *Keeper) Lead(ctx context.Context) {
 		for _, host := range k.hosts() {
 			telling.Go(func() {
 				if _, err := k.tell(ctx, host); err != nil && ctx.Err() == nil {
-					k.logger.Warn("telling a host its service addresses", "host", host, logline.KeyError, scheduler.Message(err))
+					k.logger.Warn("sending service addresses to a host", "host", host, logline.KeyError, scheduler.Message(err))
 				}
 			})
 		}
@@ -193,12 +193,12 @@ func (k *Keeper) tellOnce(ctx context.Context, host string) (failed map[netip.Ad
 		for _, f := range resp.GetFailures() {
 			a, err := netip.ParseAddr(f.GetAddress())
 			if err != nil {
-				return fmt.Errorf("the agent's answer: %w", err)
+				return fmt.Errorf("invalid response from the agent: %w", err)
 			}
 			failed[a] = migrate.Clip(f.GetReason(), reasonBytes)
 		}
 		if all := resp.GetFailures(); len(all) > 0 { // in one short line, whatever it says
-			k.logger.Warn("a service address of a host", "host", host, "address", fmt.Sprintf("%.50s", all[0].GetAddress()),
+			k.logger.Warn("host failed to configure a service address", "host", host, "address", fmt.Sprintf("%.50s", all[0].GetAddress()),
 				logline.KeyError, migrate.Clip(all[0].GetReason(), reasonBytes), "failures", len(all))
 		}
 		return err
@@ -250,7 +250,7 @@ func (k *Keeper) Add(ctx context.Context, p netip.Prefix, host string) (migrate.
 	if a.Since.Equal(added.At) {
 		for _, m := range k.members() {
 			if m.Address.Addr() == p.Addr() {
-				return migrate.Address{}, fmt.Errorf("%s %w: %s is that of %s %s", host, ErrUnfit, p.Addr(), m.Role, m.Name)
+				return migrate.Address{}, fmt.Errorf("%s %w: %s is the address of %s %s", host, ErrUnfit, p.Addr(), m.Role, m.Name)
 			}
 		}
 		err := k.check(ctx, p, host)
@@ -274,7 +274,7 @@ func (k *Keeper) Add(ctx context.Context, p netip.Prefix, host string) (migrate.
 	case ctx.Err() != nil:
 		return a, fmt.Errorf("%w: %w", scheduler.ErrNotLeading, ctx.Err())
 	case err != nil:
-		return a, fmt.Errorf("%s %w: the agent on %s does not answer: %s", p.Addr(), ErrPending, host, scheduler.Message(err))
+		return a, fmt.Errorf("%s %w: the agent on %s is not responding: %s", p.Addr(), ErrPending, host, scheduler.Message(err))
 	case failed[p.Addr()] != "":
 		return a, fmt.Errorf("%s %w: %s", p.Addr(), ErrPending, failed[p.Addr()])
 	}
@@ -321,7 +321,7 @@ func (k *Keeper) Remove(ctx context.Context, address netip.Addr) (migrate.Addres
 	case ctx.Err() != nil:
 		return a, fmt.Errorf("%w: %w", scheduler.ErrNotLeading, ctx.Err())
 	case err != nil:
-		k.logger.Warn("telling a host its service addresses", "host", a.Host, logline.KeyError, err)
+		k.logger.Warn("sending service addresses to a host", "host", a.Host, logline.KeyError, err)
 	}
 	a.Leaving = err != nil || failed[address] != ""
 	return a, nil

@@ -137,11 +137,15 @@ func (k *Keeper) runProgram(ctx context.Context, h migrate.Hook, call migrate.Ho
 	case host == migrate.AtSource, host == "":
 		host = call.From.Host
 	}
+	return k.runOn(ctx, host, &migratev1.RunHookRequest{Program: h.Program, Point: string(call.Point), Call: body, Migration: call.Migration})
+}
+
+func (k *Keeper) runOn(ctx context.Context, host string, req *migratev1.RunHookRequest) error {
 	agent, err := k.config.Agents.Agent(host)
 	if err != nil {
 		return err
 	}
-	resp, err := agent.RunHook(ctx, &migratev1.RunHookRequest{Program: h.Program, Point: string(call.Point), Call: body, Migration: call.Migration})
+	resp, err := agent.RunHook(ctx, req)
 	switch {
 	case status.Code(err) == codes.Unimplemented:
 		return fmt.Errorf("the agent on %s is of a release without hooks: upgrade it", host)

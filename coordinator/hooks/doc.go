@@ -9,5 +9,7 @@
 // of its end, from whatever leader. What has come of a call is written after it: a call is made at least once, and under a new
 // leader perhaps again. A courier takes one point after the other, and calls all hooks of a point at once.
 //
+// Address hooks follow service addresses instead of migrations; see [Router].
+//
 // All methods may be called from any goroutine. Keeper.mu and courier.mu are never held together.
 package hooks

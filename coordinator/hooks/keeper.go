@@ -104,8 +104,10 @@ func (k *Keeper) prune(ctx context.Context) {
 	}
 }
 
-// Any reports whether there is a hook at all.
-func (k *Keeper) Any() bool { return len(k.config.Settings.Hooks.Names()) > 0 }
+// Any reports whether there is any hook other than address hooks.
+func (k *Keeper) Any() bool {
+	return slices.ContainsFunc(k.config.Settings.Hooks.All(), func(h migrate.Hook) bool { return !h.ForAddresses() })
+}
 
 // Has reports whether a migration has hooks that are yet to hear of its end.
 func (k *Keeper) Has(id string) bool { return k.courier(id) != nil }
@@ -114,7 +116,7 @@ func (k *Keeper) Has(id string) bool { return k.courier(id) != nil }
 func (k *Keeper) Matching(host string, tree []migrate.Process) (names []string) {
 	labels, _ := k.config.Settings.Labels.Find(host)
 	for _, h := range k.config.Settings.Hooks.All() {
-		if _, matches := h.Match.Find(tree, labels); matches {
+		if _, matches := h.Match.Find(tree, labels); matches && !h.ForAddresses() {
 			names = append(names, h.Name)
 		}
 	}

@@ -50,6 +50,13 @@ func (w *worker) lead(ctx context.Context, r migrate.Record) error {
 					d = refuse(a, found)
 				}
 			}
+			if d.Decision == migrate.DecisionCommit {
+				if found, err := w.moveRoutes(ctx, r, a); err != nil {
+					return err
+				} else if len(found) > 0 {
+					d = refuse(a, found)
+				}
+			}
 			return w.decide(ctx, d)
 		}
 		if a.Converged && !converged {

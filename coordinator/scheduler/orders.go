@@ -113,6 +113,7 @@ func (w *worker) dispose(ctx context.Context, r migrate.Record) error {
 
 // abort tells both sides that the source runs the process.
 func (w *worker) abort(ctx context.Context, r migrate.Record, effects []migrate.Effect) error {
+	awaitRoutes := w.restoreRoutes(ctx, r)
 	return each(effects, func(side migrate.Side) error {
 		var event migrate.Event
 		err := w.order(ctx, r, side, "take the abort", func(ctx context.Context, agent migratev1.AgentClient) (err error) {
@@ -131,6 +132,9 @@ func (w *worker) abort(ctx context.Context, r migrate.Record, effects []migrate.
 		})
 		if err != nil {
 			return err
+		}
+		if settled, ok := event.(migrate.SourceSettled); ok {
+			event = awaitRoutes(settled)
 		}
 		return w.write(ctx, event)
 	})

@@ -217,6 +217,9 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 		}
 		return
 	}
+	if routed := s.routed(f.addresses); len(routed) > 0 {
+		f.blockers = append(f.blockers, s.router.Check(ctx, routed, l.to)...)
+	}
 	checkOnly := l.ref == nil || len(f.blockers) > 0
 	err := s.reach(ctx, l.to, func(ctx context.Context, agent migratev1.AgentClient) error {
 		// Until it is known that it was not made.

@@ -47,6 +47,7 @@ type Scheduler struct {
 	agents Agents
 	rules  Rules
 	hooks  Hooks
+	router Router
 	timing Timing
 	hold   func(point string)
 	logger *slog.Logger
