@@ -97,7 +97,7 @@ func Start(c Config) (_ *Server, err error) {
 
 	c.Credentials.OnChange(logline.Certificate(s.logger))
 	if err := os.MkdirAll(c.DataDir, 0o700); err != nil {
-		return nil, fmt.Errorf("making the data directory: %w", err)
+		return nil, fmt.Errorf("creating the data directory: %w", err)
 	}
 	s.audit = openAudit(filepath.Join(c.DataDir, "audit.log"), s.logger)
 	s.closeLast("audit log", s.audit.close)
@@ -249,7 +249,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop()
 	// What the others are not told they find out by themselves, only later.
 	if err := errors.Join(s.http.Shutdown(ctx), s.log.TransferLeadership()); err != nil {
-		s.logger.Warn("not a polite shutdown", logline.KeyError, err)
+		s.logger.Warn("graceful shutdown failed", logline.KeyError, err)
 	}
 	stopped := make(chan struct{})
 	go func() {
@@ -261,7 +261,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 	if err := s.group.Leave(ctx); err != nil {
-		s.logger.Warn("not a polite shutdown", logline.KeyError, err)
+		s.logger.Warn("graceful shutdown failed", logline.KeyError, err)
 	}
 	err := s.Close()
 	<-stopped // Close has made an end of it

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -63,7 +64,7 @@ The exit code is 0 if the process can be migrated and 2 if it cannot.`,
 				return err
 			}
 			if !c.Movable {
-				return &exitError{exitRefused, fmt.Errorf("process %d cannot move: %s", req.PID, oneEach(c.Blockers))}
+				return &exitError{exitRefused, fmt.Errorf("process %d cannot move: %s", req.PID, formatBlockers(c.Blockers, all))}
 			}
 			return nil
 		},
@@ -91,8 +92,9 @@ func explainCheck(w io.Writer, req api.CheckRequest, c migrate.Check, all bool) 
 	if all {
 		listObjects(w, c.Objects)
 	}
-	for _, f := range c.Warnings {
-		fmt.Fprintln(w, "warning:", oneLine(f.String()))
+	shown := slices.DeleteFunc(slices.Clone(c.Warnings), func(f migrate.Finding) bool { return !all && !needsAttention(f) })
+	for _, line := range findingLines(shown, all) {
+		fmt.Fprintln(w, "warning:", line)
 	}
 	defer placement(w, c.Placement)
 	if !c.Movable {
@@ -123,6 +125,6 @@ func listObjects(w io.Writer, objects []migrate.Object) {
 		}
 		rows = append(rows, []string{string(o.Class), pid, fd, oneLine(o.Kind), oneLine(cmp.Or(o.Name, o.Why))})
 	}
-	table(w, []string{"CLASS", "PID", "FD", "KIND", "WHAT"}, rows)
+	table(w, []string{"CLASS", "PID", "FD", "KIND", "NAME"}, rows)
 	fmt.Fprintln(w)
 }

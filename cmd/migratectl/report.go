@@ -16,7 +16,7 @@ func outcome(r migrate.Report) error {
 	case migrate.StateDone, migrate.StateRehearsed:
 		return nil
 	case migrate.StateRefused:
-		return &exitError{exitRefused, fmt.Errorf("refused: %s", oneEach(r.Blockers))}
+		return &exitError{exitRefused, fmt.Errorf("refused: %s", formatBlockers(r.Blockers, false))}
 	case migrate.StateAborted, migrate.StateReverted:
 		now := fmt.Sprintf("process %d is still running on %s", r.PID, r.From)
 		if r.Ended {
@@ -25,18 +25,6 @@ func outcome(r migrate.Report) error {
 		return &exitError{exitAborted, fmt.Errorf("%s: %s; %s", strings.ToLower(string(r.State)), oneLine(r.Reason), now)}
 	}
 	return &exitError{exitUndecided, fmt.Errorf("migration %s is %s: see \"migratectl show %s\"", r.ID, r.State, r.ID)}
-}
-
-// oneEach puts findings on a line each, a single one on the line that is there.
-func oneEach(findings []migrate.Finding) string {
-	lines := make([]string, len(findings))
-	for i, f := range findings {
-		lines[i] = oneLine(f.String())
-	}
-	if len(lines) == 1 {
-		return lines[0]
-	}
-	return plural(len(lines), "blocker") + "\n  " + strings.Join(lines, "\n  ")
 }
 
 // name is a process as people know it.

@@ -205,7 +205,7 @@ func (s *settings) finishRestore(cmd *cobra.Command, r migrate.Report) error {
 	case r.State == migrate.StateDone:
 		return nil
 	case r.State == migrate.StateRefused:
-		return &exitError{exitRefused, fmt.Errorf("refused: %s", oneEach(r.Blockers))}
+		return &exitError{exitRefused, fmt.Errorf("refused: %s", formatBlockers(r.Blockers, false))}
 	}
 	return &exitError{exitAborted, fmt.Errorf("%s: %s; the restore on %s was rolled back", strings.ToLower(string(r.State)), oneLine(r.Reason), r.To)}
 }
