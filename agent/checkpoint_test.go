@@ -304,7 +304,7 @@ func TestRestoreWithoutConnections(t *testing.T) {
 	}
 	c.b.blockers = []migrate.Finding{{Code: migrate.CodeMemory}}
 	r := restore(file(m), checkpoint.Bring{})
-	if r.State != migrate.StateRefused || !slices.Equal(codesOf(r), []migrate.Code{migrate.CodeMemory, migrate.CodeConnections}) || !strings.Contains(r.Blockers[1].Detail, "10.0.0.1:80 and 10.0.0.2:4711") {
+	if r.State != migrate.StateRefused || !slices.Equal(codesOf(r), []migrate.Code{migrate.CodeMemory, migrate.CodeConnections}) || !strings.Contains(r.Blockers[1].Detail, "10.0.0.1:80 to 10.0.0.2:4711") {
 		t.Errorf("reported: %+v", r)
 	}
 	c.b.blockers = nil

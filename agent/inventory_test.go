@@ -72,7 +72,7 @@ func TestInspectSeesAtOnce(t *testing.T) {
 	check(0, migrate.CodeNoSuchProcess, "there is no process 0 on host-a")
 	check(-1, migrate.CodeNoSuchProcess, "there is no process -1 on host-a")
 	check(1, migrate.CodeInit, "init process of host-a")
-	check(os.Getpid(), migrate.CodeOwnDaemon, "carries out migrations")
+	check(os.Getpid(), migrate.CodeOwnDaemon, "is a Pagurus daemon")
 	sleep := child(t, "sleep", "1000").Process.Pid
 
 	// A thread has a directory in /proc, too.
@@ -99,7 +99,7 @@ func TestInspectSeesAtOnce(t *testing.T) {
 	if err := os.WriteFile(own, program, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	check(child(t, own, "1000").Process.Pid, migrate.CodeOwnDaemon, "carries out migrations")
+	check(child(t, own, "1000").Process.Pid, migrate.CodeOwnDaemon, "is a Pagurus daemon")
 
 	// Whoever has a debugger.
 	traced := make(chan error)

@@ -351,7 +351,7 @@ func TestFenced(t *testing.T) {
 func TestReservationExpires(t *testing.T) {
 	m := newCluster(t, func(t *Timing) { t.Reserved = 20 * time.Millisecond }).newMove("m1")
 	m.reserve()
-	if got := m.awaitEnded(m.b).GetReason(); got != "host-a has not connected within 20ms" {
+	if got := m.awaitEnded(m.b).GetReason(); got != "host-a did not connect within 20ms" {
 		t.Errorf("ended with %q", got)
 	}
 	m.mustRunAt(m.a)

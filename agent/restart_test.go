@@ -26,7 +26,7 @@ func TestSourceRestarts(t *testing.T) {
 			g.reach(t)
 			m.a.kill()
 			m.a.start()
-			if got := m.awaitEnded(m.a).GetReason(); got != "the agent on the source was lost" {
+			if got := m.awaitEnded(m.a).GetReason(); got != "the source agent was restarted" {
 				t.Errorf("ended with %q", got)
 			}
 			m.a.must(map[int]string{pid: "running"})
@@ -185,7 +185,7 @@ func TestTargetRestarts(t *testing.T) {
 		m.reserve()
 		m.b.kill()
 		m.b.start()
-		if got := m.awaitEnded(m.b).GetReason(); got != "the agent on the destination was lost" {
+		if got := m.awaitEnded(m.b).GetReason(); got != "the destination agent was restarted" {
 			t.Errorf("ended with %q", got)
 		}
 		m.mustRunAt(m.a)
@@ -423,7 +423,7 @@ func TestJournal(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer j.close()
-	if _, err := openJournal(dir); err == nil || !strings.Contains(err.Error(), "another agent has its journal in "+dir) {
+	if _, err := openJournal(dir); err == nil || !strings.Contains(err.Error(), "another agent is using the journal in "+dir) {
 		t.Errorf("a second agent gets %v", err)
 	}
 	write := func(name, content string) string {

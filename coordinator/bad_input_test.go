@@ -291,9 +291,9 @@ func TestBadInputOnEveryRoute(t *testing.T) {
 				stranger.refuses(t, "without a token", right, "Authorization: Bearer", 401)
 				forger.refuses(t, "with a wrong token", right, "token issue", 401)
 				if right.method != http.MethodGet {
-					viewer.refuses(t, "by a viewer", right, "operator's certificate", 403)
+					viewer.refuses(t, "by a viewer", right, "operator certificate", 403)
 					onlooker.refuses(t, "by a viewer's token", right, "operator's token", 403)
-					agent.refuses(t, "by an agent", right, "operator's certificate", 403)
+					agent.refuses(t, "by an agent", right, "operator certificate", 403)
 					elsewhere.refuses(t, "by an operator of other hosts", right, "", 403, 404)
 				}
 			})

@@ -50,7 +50,7 @@ func TestBalancing(t *testing.T) {
 	on := eager
 	on.On = true
 	must(t, second(client.SetBalancing(ctx, on)))
-	if r := migrations(1)[0]; r.By != "the balancer" || !strings.HasPrefix(r.Terms.Cause, "host-a is overloaded: 100% of its processors") {
+	if r := migrations(1)[0]; r.By != "the balancer" || !strings.HasPrefix(r.Terms.Cause, "host-a is overloaded: CPU load is 100%") {
 		t.Errorf("%+v", r)
 	}
 	c.World.MustRunOnlyOn("host-b", 3)
@@ -61,7 +61,7 @@ func TestBalancing(t *testing.T) {
 	c.World.SetDemand(20, 1.5)
 	c.World.SetDemand(2, 0)
 	proposes("3 cools down", func(all api.Proposals) bool {
-		return len(all.Unhelped) == 1 && strings.HasSuffix(all.Unhelped[0].Why, "cooling down after a move (1), kept by policy stay (1)") && all.BudgetLeft == 1
+		return len(all.Unhelped) == 1 && strings.HasSuffix(all.Unhelped[0].Why, "cooling down after a move (1), pinned by policy stay (1)") && all.BudgetLeft == 1
 	})
 	must(t, second(client.RemovePolicy(ctx, "stay")))
 	migrations(2)

@@ -24,7 +24,7 @@ func TestValidate(t *testing.T) {
 		change func(*Config)
 		want   string
 	}{
-		{"no credentials", func(c *Config) { c.Credentials = nil }, "credentials are needed"},
+		{"no credentials", func(c *Config) { c.Credentials = nil }, "credentials are required"},
 		{"an agent's credentials", func(c *Config) { c.Credentials = ca.Credentials(t, trust.RoleAgent, "one") }, "pagurus://agent/one"},
 		{"another's name", func(c *Config) { c.Name = "two" }, "pagurus://coordinator/two"},
 		{"no address", func(c *Config) { c.Advertise = netip.Addr{} }, "advertise"},

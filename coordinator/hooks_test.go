@@ -215,7 +215,7 @@ func TestHooksThatFail(t *testing.T) {
 	listen(t, client, migrate.Hook{Points: []migrate.Point{migrate.PreResume}, Timeout: 50 * time.Millisecond}, hangs)
 	fails(7, migrate.Options{}, migrate.StateAborted, "at pre-resume: no answer within 50ms")
 	listen(t, client, migrate.Hook{Points: []migrate.Point{migrate.PostFreeze}, Timeout: time.Second}, hangs)
-	fails(7, migrate.Options{Strict: true}, migrate.StateAborted, "would stand still for more than")
+	fails(7, migrate.Options{Strict: true}, migrate.StateAborted, "would extend the downtime beyond")
 
 	dead := migrate.Hook{Name: "it", Points: []migrate.Point{migrate.PreMove, migrate.PostMove}, URL: "http://127.0.0.1:1/private", Secret: secret, Timeout: time.Second, RetryFor: time.Second}
 	must(t, second(client.SetHook(t.Context(), dead)))
@@ -239,7 +239,7 @@ func TestHooksAndOldAgents(t *testing.T) {
 	c.World.AddProcess("host-b", 8)
 	web := listen(t, client, migrate.Hook{}, at("", 0))
 	r := c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b"}).ID, migrate.StateRefused)
-	if migrate.Briefly(r.Blockers) != `version-mismatch: the agent of host-a, version "test", would not wait for the hooks of the migration` || web.heard() != "" {
+	if migrate.Briefly(r.Blockers) != `version-mismatch: the agent on host-a, version "test", does not support hooks` || web.heard() != "" {
 		t.Errorf("%+v, after %s", r, web.heard())
 	}
 	must(t, second(client.SetHook(t.Context(), migrate.Hook{Name: "it", Points: migrate.Points[:1], Program: "tell", Host: migrate.AtDestination, Timeout: 3 * time.Second})))

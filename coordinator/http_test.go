@@ -201,7 +201,7 @@ func TestRequests(t *testing.T) {
 			second(client.Move(t.Context(), api.MoveRequest{PID: 7, To: "host-a"})),
 			second(client.Check(t.Context(), api.CheckRequest{PID: 7})),
 		} {
-			if code(err) != api.CodeInvalid || !strings.Contains(err.Error(), "from is missing") {
+			if code(err) != api.CodeInvalid || !strings.Contains(err.Error(), "from is required") {
 				t.Errorf("without a source: %v", err)
 			}
 		}
@@ -266,11 +266,11 @@ func TestBadRequests(t *testing.T) {
 		{"unknown state", "GET", "/v1/migrations?state=LOST", "", nil, 422, api.CodeInvalid, "LOST"},
 		{"unknown parameter", "GET", "/v1/migrations?sate=DONE", "", nil, 422, api.CodeInvalid, "sate"},
 		{"priority", "POST", "/v1/migrations", `{"pid":7,"from":"a","to":"b","priority":101}`, nil, 422, api.CodeInvalid, "priority 101"},
-		{"a drain's key", "POST", "/v1/migrations", `{"pid":7,"from":"a","to":"b","key":"drain/x/0"}`, nil, 422, api.CodeInvalid, "those of drains"},
+		{"a drain's key", "POST", "/v1/migrations", `{"pid":7,"from":"a","to":"b","key":"drain/x/0"}`, nil, 422, api.CodeInvalid, "reserved for drains"},
 		{"no label", "POST", "/v1/check", `{"pid":7,"from":"a","to":"any","require":{"a b":"c"}}`, nil, 422, api.CodeInvalid, "a b=c"},
 		{"page too large", "GET", "/v1/migrations?limit=1001", "", nil, 422, api.CodeInvalid, "limit"},
 		{"a number as a label", "PUT", "/v1/hosts/a/labels", `{"labels":{"a":1}}`, nil, 422, api.CodeInvalid, "expected string"},
-		{"policy of two names", "PUT", "/v1/policies/a", `{"name":"b"}`, nil, 422, api.CodeInvalid, "the path names"},
+		{"policy of two names", "PUT", "/v1/policies/a", `{"name":"b"}`, nil, 422, api.CodeInvalid, "in the path but"},
 		{"no expression", "PUT", "/v1/policies/a", `{"match":{"command":"("}}`, nil, 422, api.CodeInvalid, "missing closing"},
 		{"no hours", "PUT", "/v1/policies/a", `{"hours":"at night"}`, nil, 422, api.CodeInvalid, "22:00-06:00"},
 		{"oversized", "PUT", "/v1/policies/a", `{"name":"` + strings.Repeat("a", 1<<20) + `"}`, nil, 413, api.CodeInvalid, "too large"},
@@ -280,7 +280,7 @@ func TestBadRequests(t *testing.T) {
 		{"drain to a pattern", "PUT", "/v1/drains/host-a", `{"to":["*"]}`, nil, 422, api.CodeInvalid, "*"},
 		{"rehearsed drain", "PUT", "/v1/drains/host-a", `{"options":{"rehearse":true}}`, nil, 422, api.CodeInvalid, "not rehearsed"},
 		{"no event", "GET", "/v1/events?after=x", "", nil, 422, api.CodeInvalid, "the id of an event"},
-		{"event of the future", "GET", "/v1/events", "", http.Header{"Last-Event-Id": {"999"}}, 410, api.CodeEventsGone, "follow from now"},
+		{"event of the future", "GET", "/v1/events", "", http.Header{"Last-Event-Id": {"999"}}, 410, api.CodeEventsGone, "start a new stream"},
 		{"unknown path", "GET", "/v2", "", nil, 404, api.CodeNotFound, "/v2"},
 		{"on behalf of others", "GET", "/v1/hosts", "", http.Header{"Pagurus-On-Behalf-Of": {"pagurus://operator/otto"}}, 403, api.CodeForbidden, "anna"},
 	} {

@@ -146,10 +146,10 @@ func TestWhoHasNoValidToken(t *testing.T) {
 	url := "https://" + c.TokenAddress("one") + "/v1/status"
 	withCertificate := c.CA.Credentials(t, trust.RoleOperator, "anna").Client(trust.AllowRoles(trust.RoleCoordinator))
 	for header, says := range map[string]string{
-		"":                      "this port takes a token",
-		"Basic " + valid:        "this port takes a token",
-		"Bearer x":              "that is no token",
-		"Bearer pagurus_":       "that is no token",
+		"":                      "this port requires a token",
+		"Basic " + valid:        "this port requires a token",
+		"Bearer x":              "malformed token",
+		"Bearer pagurus_":       "malformed token",
 		"Bearer pagurus__":      "revoked or replaced",
 		"Bearer pagurus_eve_":   "revoked or replaced",
 		"Bearer " + valid + "A": "revoked or replaced",

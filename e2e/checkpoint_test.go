@@ -278,7 +278,7 @@ func TestCheckpointKilled(t *testing.T) {
 			f.await("the agent to hold", f.isHeld)
 			f.await("the agent to be back", f.kill(source))
 			_ = asked.Wait() // the exit code tells
-			if code := asked.ProcessState.ExitCode(); code != 3 || !strings.Contains(stderr.String(), fmt.Sprintf("process %d runs on", k.process.PID)) {
+			if code := asked.ProcessState.ExitCode(); code != 3 || !strings.Contains(stderr.String(), fmt.Sprintf("process %d is still running", k.process.PID)) {
 				t.Errorf("exit code %d: %s", code, stderr.String())
 			}
 			if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {

@@ -121,7 +121,7 @@ func TestFullDisks(t *testing.T) {
 		if err == nil && d.Migrations > 0 {
 			err = fmt.Errorf("it has begun a migration: %+v", d)
 		}
-		return strings.Contains(d.Waiting, "disks are full"), err
+		return strings.Contains(d.Waiting, "coordinator disk is full"), err
 	})
 	if _, undoErr := client.Undrain(f.ctx, "host-b"); err != nil || undoErr != nil {
 		t.Fatal(err, undoErr)
@@ -132,7 +132,7 @@ func TestFullDisks(t *testing.T) {
 	}
 	await("migrations to be taken again", false)
 	f.end()
-	if logs := bed.Logs("host-a", "host-b", "host-c"); strings.Contains(logs, "giving up") {
+	if logs := bed.Logs("host-a", "host-b", "host-c"); strings.Contains(logs, "exiting after a fatal error") || strings.Contains(logs, "aborting migration") {
 		t.Error(logs)
 	}
 }

@@ -16,7 +16,7 @@ func TestFence(t *testing.T) {
 		lost, point, risk string
 		outcome           migrate.State
 	}{
-		{"host-b", "committing", "there are TWO of it", migrate.StateReverted},
+		{"host-b", "committing", "there will be TWO copies", migrate.StateReverted},
 		{"host-a", "disposing", "do not thaw it", migrate.StateDone},
 	} {
 		t.Run(tt.lost, func(t *testing.T) {

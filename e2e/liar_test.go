@@ -85,7 +85,7 @@ func (f *fault) lie(about func(id trust.Identity, gossip netip.AddrPort) []byte,
 		f.await("the coordinator of "+name+" to notice", func() bool {
 			log, _ := os.ReadFile(host(f.t, name).Daemon("coordinator").Log())
 			for line := range strings.Lines(string(log)) {
-				if strings.Contains(line, "gossip is wrong") && strings.Contains(line, noticed) {
+				if strings.Contains(line, "gossip disagrees") && strings.Contains(line, noticed) {
 					return true
 				}
 			}

@@ -154,7 +154,7 @@ func TestBrokenStream(t *testing.T) {
 	f.end()
 	log, err := os.ReadFile(host(t, "host-a").Daemon("agent").Log())
 	if err != nil || !slices.ContainsFunc(strings.Split(string(log), "\n"), func(line string) bool {
-		return strings.Contains(line, f.id) && strings.Contains(line, "the page stream goes on")
+		return strings.Contains(line, f.id) && strings.Contains(line, "page stream reconnected")
 	}) {
 		t.Errorf("it was not resumed: %v%s", err, bed.Logs("host-a"))
 	}

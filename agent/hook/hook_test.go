@@ -31,7 +31,7 @@ func TestEnds(t *testing.T) {
 		`sleep 2 & exit 0`:                         "",
 		`yes | head -n 100000; echo busy; exit 77`: "vetoed: busy",
 		`echo broken >&2; exit 1`:                  "it: exit status 1: broken",
-		`kill -9 $$`:                               "it: signal: killed: it has said nothing",
+		`kill -9 $$`:                               "it: signal: killed: no output",
 	} {
 		err := Run(t.Context(), install(t, script), "it", migrate.PreMove, []byte("{}"))
 		if _, vetoed := errors.AsType[*Veto](err); err != nil && err.Error() != want || err == nil && want != "" || vetoed != strings.HasPrefix(want, "vetoed") {
@@ -70,13 +70,13 @@ func TestOnlyRootsProgramsRun(t *testing.T) {
 	}
 	for _, c := range []struct{ dir, program, point, want string }{
 		{"", "it", "aborted", "no hooks_dir"},
-		{dir, "../" + filepath.Base(dir) + "/it", "aborted", "not the name of a file"},
-		{dir, "/bin/true", "aborted", "not the name of a file"},
+		{dir, "../" + filepath.Base(dir) + "/it", "aborted", "not a valid file name"},
+		{dir, "/bin/true", "aborted", "not a valid file name"},
 		{dir, "none", "aborted", "no such file"},
-		{dir, "it", "--help", "no point"},
-		{dir, "link", "aborted", "others than root"},
-		{open, "it", "aborted", "others than root"},
-		{writable, "it", "aborted", "others than root"},
+		{dir, "it", "--help", "unknown hook point"},
+		{dir, "link", "aborted", "users other than root"},
+		{open, "it", "aborted", "users other than root"},
+		{writable, "it", "aborted", "users other than root"},
 	} {
 		if err := Run(t.Context(), c.dir, c.program, migrate.Point(c.point), nil); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%+v: %v", c, err)

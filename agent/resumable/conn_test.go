@@ -187,7 +187,7 @@ func TestEnds(t *testing.T) {
 		p.dialled.SetPatience(0)
 		defer time.AfterFunc(10*time.Millisecond, func() { p.dialler.SetPatience(time.Millisecond) }).Stop()
 		for _, c := range []*Conn{p.dialler, p.dialled} {
-			if err := read(c); err == nil || !strings.Contains(err.Error(), "no other one could be made") {
+			if err := read(c); err == nil || !strings.Contains(err.Error(), "reconnecting timed out") {
 				t.Error(err)
 			}
 		}

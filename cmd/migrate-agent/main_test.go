@@ -142,13 +142,13 @@ func TestRefusesWhatCannotWork(t *testing.T) {
 		{"unknown key in a table", replace("ca =", "caa ="), "unknown keys: tls.caa"},
 		{"no TOML", replace(`host = "host-a"`, "host"), "reading the configuration"},
 		{"address", replace("127.0.0.1", "localhost"), "localhost"},
-		{"unspecified address", replace("127.0.0.1", "0.0.0.0"), "advertise needs the IP address"},
+		{"unspecified address", replace("127.0.0.1", "0.0.0.0"), "advertise must be an IP address"},
 		{"log level", replace(`"error"`, `"loud"`), "loud"},
 		{"another's certificate", replace(`"host-a"`, `"host-b"`), "pagurus://agent/host-a"},
 		{"no key", replace("gossip.key", "gossip.kee"), "reading the gossip key"},
-		{"key that is none", replace("gossip.key", "agent.toml"), "not in base64"},
+		{"key that is none", replace("gossip.key", "agent.toml"), "invalid base64"},
 		{"certificate", replace("host-a.pem", "host-b.pem"), "tls: "},
-		{"nobody to join", replace(`["127.0.0.1:1"]`, "[]"), "join needs the gossip address"},
+		{"nobody to join", replace(`["127.0.0.1:1"]`, "[]"), "join must list the gossip address"},
 		{"relative directory", replace(`state_dir = "/`, `state_dir = "`), "is not an absolute path"},
 		{"relative directory of data", replace(`data_dir = "/`, `data_dir = "`), "is not an absolute path"},
 		{"relative socket", replace(`sockets = ["/`, `sockets = ["`), "is not an absolute path"},
@@ -169,7 +169,7 @@ func TestRefusesWhatCannotWork(t *testing.T) {
 // What a machine lacks is said in one line, with what to do.
 func TestProbe(t *testing.T) {
 	err := probe(t.Context(), func(context.Context) error { return errors.Join(dirty.ErrNoTracker, errors.New("and more")) })
-	const want = "this machine cannot take part in migrations: no dirty tracking: it needs PAGEMAP_SCAN with asynchronous " +
+	const want = "this machine does not support migration: no dirty tracking: it needs PAGEMAP_SCAN with asynchronous " +
 		"userfaultfd write protection (Linux 6.7) or CONFIG_MEM_SOFT_DIRTY: unsupported operation; and more"
 	if err == nil || err.Error() != want {
 		t.Errorf("says %v", err)
@@ -177,7 +177,7 @@ func TestProbe(t *testing.T) {
 	var out bytes.Buffer
 	code, said := run(t.Context(), []string{"--probe"}, &out, &out), "" // this machine lacks nothing
 	if os.Getuid() != 0 {
-		code, said = code-exitConfig, "migrate-agent: this machine cannot take part in migrations: it takes root to stop and rebuild processes: try again with sudo\n"
+		code, said = code-exitConfig, "migrate-agent: this machine does not support migration: freezing and restoring processes requires root: try again with sudo\n"
 	}
 	if code != exitDone || out.String() != said {
 		t.Errorf("--probe here ends with %d and says %q", code, out.String())

@@ -104,15 +104,15 @@ func TestRefusesWhatCannotWork(t *testing.T) {
 		{"unknown key in a table", replace("ca =", "caa ="), "unknown keys: tls.caa"},
 		{"no TOML", replace(`name = "one"`, "name"), "reading the configuration"},
 		{"address", replace("127.0.0.1", "localhost"), "localhost"},
-		{"unspecified address", replace("127.0.0.1", "0.0.0.0"), "advertise needs the IP address"},
+		{"unspecified address", replace("127.0.0.1", "0.0.0.0"), "advertise must be an IP address"},
 		{"log level", replace(`"warn"`, `"loud"`), "loud"},
 		{"another's certificate", replace(`"one"`, `"two"`), "pagurus://coordinator/one"},
 		{"no key", replace("gossip.key", "gossip.kee"), "reading the gossip key"},
-		{"key that is none", replace("gossip.key", "coordinator.toml"), "not in base64"},
+		{"key that is none", replace("gossip.key", "coordinator.toml"), "invalid base64"},
 		{"certificate", replace("one.pem", "two.pem"), "tls: "},
-		{"nobody to join", replace("expect = 1", "expect = 3"), "join needs the addresses"},
+		{"nobody to join", replace("expect = 1", "expect = 3"), "join must list the addresses"},
 		{"even number", replace("expect = 1", "expect = 2\njoin = [\"127.0.0.1:1\"]"), "expect is 2"},
-		{"no directory", replace("data_dir", "#"), "data_dir is needed"},
+		{"no directory", replace("data_dir", "#"), "data_dir is required"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			path, _ := write(t, tt.change)

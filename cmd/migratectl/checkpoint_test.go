@@ -48,7 +48,7 @@ func TestCheckpoint(t *testing.T) {
 	if !strings.Contains(problem, "host-z") {
 		t.Errorf("of an unknown host: %q", problem)
 	}
-	if code, _, problem := runWith(t, env(viewer), "checkpoint", "42", "--from", "host-a", "--out", file); code != exitRefused || !strings.Contains(problem, "a viewer changes nothing") {
+	if code, _, problem := runWith(t, env(viewer), "checkpoint", "42", "--from", "host-a", "--out", file); code != exitRefused || !strings.Contains(problem, "permission denied: viewers have read-only access") {
 		t.Errorf("for a viewer: exit code %d, %q", code, problem)
 	}
 	mustHold := func(content string) {
@@ -64,7 +64,7 @@ func TestCheckpoint(t *testing.T) {
 	mustHold("an older one")
 
 	out, _ := migratectl(exitDone, "checkpoint", "42", "--from", "host-a", "--out", file)
-	if !strings.HasPrefix(out, "Kept 42 (program) of host-a in "+file) || !strings.HasSuffix(out, "it stood still for 3.0 ms, and runs on.\n") {
+	if !strings.HasPrefix(out, "Saved 42 (program) on host-a to "+file) || !strings.HasSuffix(out, "it was frozen for 3.0 ms and is still running.\n") {
 		t.Errorf("it says %q", out)
 	}
 	info, err := os.Stat(file)
@@ -100,7 +100,7 @@ func TestCheckpoint(t *testing.T) {
 		t.Errorf("it says %+v and %q", r, problem)
 	}
 	migratectl(exitUsage, "restore", filepath.Join(dir, "none"), "--host", "host-a")
-	if _, problem := migratectl(exitUsage, "checkpoint", "42", "--from", "host-a", "--out", dir); !strings.Contains(problem, "no file that could be replaced") {
+	if _, problem := migratectl(exitUsage, "checkpoint", "42", "--from", "host-a", "--out", dir); !strings.Contains(problem, "not a regular file") {
 		t.Errorf("onto a directory: %q", problem)
 	}
 }

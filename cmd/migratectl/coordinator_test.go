@@ -110,8 +110,8 @@ func TestRealCoordinator(t *testing.T) {
 	}
 	long := strings.Repeat("h", 64)
 	for _, bad := range []struct{ pid, from, to, want string }{
-		{"42", long, "host-b", "migratectl: the request is not as /docs describes it: from " + long + ": expected length <= 63\n"},
-		{"42", "host-a", long, "migratectl: the request is not as /docs describes it: to " + long + ": expected length <= 63\n"},
+		{"42", long, "host-b", "migratectl: invalid request (see /docs): from " + long + ": expected length <= 63\n"},
+		{"42", "host-a", long, "migratectl: invalid request (see /docs): to " + long + ": expected length <= 63\n"},
 	} {
 		for _, verb := range []string{"move", "check"} {
 			if _, problem := migratectl(exitRefused, verb, bad.pid, "--from", bad.from, "--to", bad.to); problem != bad.want {
@@ -133,7 +133,7 @@ func TestRealCoordinator(t *testing.T) {
 
 	// Certificates of another authority get no answer and change nothing.
 	stranger := certtest.New(t).Files(t, trust.RoleOperator, "op")
-	for ca, want := range map[string]string{files.CA: "loading the certificate", stranger.CA: "no coordinator answers"} {
+	for ca, want := range map[string]string{files.CA: "loading the client certificate", stranger.CA: "no response from any coordinator"} {
 		_, problem := migratectl(exitUsage, "move", "42", "--from", "host-a", "--to", "host-b",
 			"--server", server, "--ca", ca, "--cert", stranger.Cert, "--key", stranger.Key, "--patience", "1ms")
 		if !strings.Contains(problem, want) || strings.Count(problem, "\n") != 1 {
@@ -160,7 +160,7 @@ func TestUndecided(t *testing.T) {
 		}
 	})
 	code, stdout, stderr := runWith(t, env, "move", "42", "--from", "host-a", "--to", "host-b", "--patience", "100ms")
-	told := regexp.MustCompile(`(?m)^migratectl: lost sight of migration (\w+), last seen [A-Z]+: .*; ask "migratectl show \w+"$`).FindStringSubmatch(stderr)
+	told := regexp.MustCompile(`(?m)^migratectl: lost track of migration (\w+) in state [A-Z]+: .*; see "migratectl show \w+"$`).FindStringSubmatch(stderr)
 	if code != exitUndecided || told == nil || stdout != "" {
 		t.Fatalf("exit code %d\n%s%s", code, stdout, stderr)
 	}

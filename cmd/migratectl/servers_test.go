@@ -32,7 +32,7 @@ func TestServers(t *testing.T) {
 		{"servers", exitDone, `\n` + other + ` +127\.0\.0\.1:\d+ +alive +voter\n`},
 		{"servers --json", exitDone, `"leader": "` + leader + `"`},
 		{"servers rm nine", exitRefused, `there is no server nine`},
-		{"servers rm " + other, exitDone, `^` + other + ` is no part of the cluster any more`},
+		{"servers rm " + other, exitDone, `^Removed ` + other + ` from the cluster`},
 	} {
 		mustSay(t, env, step.args, step.code, step.says)
 	}
@@ -55,7 +55,7 @@ func TestServersSnapshot(t *testing.T) {
 		code int
 		says string
 	}{
-		{"servers rm one", exitRefused, `nothing could be decided any more`},
+		{"servers rm one", exitRefused, `would leave no majority`},
 		{"move 42 --from host-a --to host-b", exitDone, `Moved 42`},
 		{"label host-a rack=then", exitDone, ``},
 		{"servers snapshot new", exitDone, `^Wrote new \(\d`},

@@ -225,7 +225,7 @@ func TestBarFitsTheTerminal(t *testing.T) {
 				t.Fatalf("nothing was drawn anew: %q", text)
 			}
 			narrow(t, frames(text[:drawn]), width)
-			const want = "Moved 42 (python3) from host-a to host-b in 2.3 s; it stood still for 12.5 ms.\n"
+			const want = "Moved 42 (python3) from host-a to host-b in 2.3 s; downtime 12.5 ms.\n"
 			summary := text[drawn+len(erase):]
 			if !strings.HasPrefix(summary, want) || strings.Contains(summary, "\x1b") || strings.Contains(summary, "[") {
 				t.Errorf("in the end the terminal shows %q", summary)

@@ -60,7 +60,7 @@ func summary(all api.Proposals) string {
 }
 
 func TestPropose(t *testing.T) {
-	const stuck = "a: 100% of its processors are wanted, but "
+	const stuck = "a: CPU load is 100%, but "
 	arrived := func(pid int, ago time.Duration) Move {
 		return Move{From: "z", To: "a", PID: 99, ToPID: pid, Asked: noon.Add(-ago), Ended: noon.Add(-ago), Arrived: true}
 	}
@@ -90,10 +90,10 @@ func TestPropose(t *testing.T) {
 		{"others wait beside idle processors", func(w *World) {
 			w.Load.Hosts[0] = machine("a", tree(2, 1, 0))
 			w.Load.Hosts[0].Waiting = 3
-		}, stuck + "no tree of processes moves: not worth the cost (1)"},
-		{"too dear", func(w *World) { w.Settings.Payback = 30 * time.Second }, stuck + "no tree of processes moves: not worth the cost (3)"},
-		{"too slow a link", func(w *World) { w.Limits.BandwidthBytes = 1e6 }, stuck + "no tree of processes moves: not worth the cost (3)"},
-		{"a link that has shown to be slow", moves(slow(time.Hour), slow(time.Hour), slow(time.Hour)), stuck + "no tree of processes moves: not worth the cost (3)"},
+		}, stuck + "no process tree can be moved: not worth the cost (1)"},
+		{"too dear", func(w *World) { w.Settings.Payback = 30 * time.Second }, stuck + "no process tree can be moved: not worth the cost (3)"},
+		{"too slow a link", func(w *World) { w.Limits.BandwidthBytes = 1e6 }, stuck + "no process tree can be moved: not worth the cost (3)"},
+		{"a link that has shown to be slow", moves(slow(time.Hour), slow(time.Hour), slow(time.Hour)), stuck + "no process tree can be moved: not worth the cost (3)"},
 		{"once", moves(slow(time.Hour)), "2 a>b"},
 		{"long ago", moves(slow(25*time.Hour), slow(25*time.Hour), slow(25*time.Hour)), "2 a>b"},
 		{"two others have not got there", moves(refused(7), refused(8)), "2 a>b"},
@@ -103,8 +103,8 @@ func TestPropose(t *testing.T) {
 			a := &w.Load.Hosts[0]
 			w.Settings.Options.Users, a.Processes = []uint32{2, 3}, append(a.Processes, api.ProcessLoad{Process: migrate.Process{PID: 20, PPID: 2}})
 		}, "3 a>b"},
-		{"only shifts the load", hosts(machine("a", tree(2, 4, gib)), machine("b")), stuck + "no tree of processes moves: not worth the cost (1)"},
-		{"between two that are overloaded", hosts(machine("a", tree(2, 1, 0), tree(3, 9, 0)), machine("b", tree(4, 4, 0))), "2 a>b; b: 100% of its processors are wanted, but it is measured anew after a migration from or to it"},
+		{"only shifts the load", hosts(machine("a", tree(2, 4, gib)), machine("b")), stuck + "no process tree can be moved: not worth the cost (1)"},
+		{"between two that are overloaded", hosts(machine("a", tree(2, 1, 0), tree(3, 9, 0)), machine("b", tree(4, 4, 0))), "2 a>b; b: CPU load is 100%, but a new measurement is needed after its latest migration"},
 		{"memory", hosts(machine("a", tree(2, 0, 8*gib), tree(3, 0, 90*gib)), machine("b")), "2 a>b"},
 		{"no memory there", func(w *World) { w.Load.Hosts[1].FreeBytes = 10 * gib }, "2 a>c"},
 		{"pressure on memory there", func(w *World) { w.Load.Hosts[1].Pressure = &api.Pressure{Memory: 0.9} }, "2 a>c"},
@@ -116,14 +116,14 @@ func TestPropose(t *testing.T) {
 		{"then elsewhere", moves(failed("b", 11*time.Minute)), "2 a>c"},
 		{"then there again", moves(failed("b", 21*time.Minute)), "2 a>b"},
 		{"has failed twice", moves(failed("b", time.Hour), failed("z", 19*time.Minute)), "3 a>b"},
-		{"measured during a move", moves(arrived(4, 5*time.Second)), stuck + "it is measured anew after a migration from or to it"},
+		{"measured during a move", moves(arrived(4, 5*time.Second)), stuck + "a new measurement is needed after its latest migration"},
 		{"something is on its way there", moves(Move{From: "z", To: "b"}), "2 a>c"},
 		{"somebody's in the queue", moves(Move{From: "a", To: "b", PID: 2, Queued: true}), "3 a>b"},
-		{"budget", func(w *World) { w.Settings.Budget, w.Moves = 1, []Move{failed("z", 59*time.Minute)} }, "2 a>b the budget of 1 an hour is spent"},
+		{"budget", func(w *World) { w.Settings.Budget, w.Moves = 1, []Move{failed("z", 59*time.Minute)} }, "2 a>b the budget of 1 migrations per hour is exhausted"},
 		{"budget of the next hour", func(w *World) {
 			w.Settings.Budget, w.Moves = 1, []Move{failed("z", 61*time.Minute), arrived(4, time.Minute)}
 		}, "2 a>b"},
-		{"limit", func(w *World) { w.Limits.Cluster, w.Moves = 1, []Move{{From: "y", To: "z"}} }, "2 a>b the limit is 1 at a time in the cluster"},
+		{"limit", func(w *World) { w.Limits.Cluster, w.Moves = 1, []Move{{From: "y", To: "z"}} }, "2 a>b the cluster limit of 1 concurrent migrations is reached"},
 
 		{"drained there", func(w *World) { w.Load.Hosts[1].Unschedulable = true }, "2 a>c"},
 		{"drained here", func(w *World) { w.Load.Hosts[0].Unschedulable = true }, ""},
@@ -133,9 +133,9 @@ func TestPropose(t *testing.T) {
 		}, "2 a>c"},
 		{"users", func(w *World) { w.Settings.Options.Users = []uint32{3} }, "3 a>b"},
 		{"never", policy(migrate.Policy{Match: migrate.Match{Command: "2"}, Never: true}), "3 a>b"},
-		{"hours", policy(migrate.Policy{Hours: "22:00-06:00"}), stuck + "no tree of processes moves: not worth the cost (1), outside the hours of policy p (2)"},
+		{"hours", policy(migrate.Policy{Hours: "22:00-06:00"}), stuck + "no process tree can be moved: not worth the cost (1), outside the hours of policy p (2)"},
 		{"require", policy(migrate.Policy{Require: migrate.Labels{"disk": "ssd"}}), "2 a>c"},
-		{"nowhere", policy(migrate.Policy{Require: migrate.Labels{"disk": "tape"}}), stuck + "no tree of processes moves: no host can take it (2), not worth the cost (1)"},
+		{"nowhere", policy(migrate.Policy{Require: migrate.Labels{"disk": "tape"}}), stuck + "no process tree can be moved: no suitable destination (2), not worth the cost (1)"},
 	} {
 		w := world()
 		if tt.change(&w); summary(held(w)) != tt.want {
@@ -170,11 +170,11 @@ func TestHold(t *testing.T) {
 		times int
 		want  string
 	}{
-		{busy, 5, "2 a>b a has been overloaded for 50s of the hold time of 1m0s"},
+		{busy, 5, "2 a>b a has been overloaded for 50s; the hold time is 1m0s"},
 		{lull, 1, ""},
-		{busy, 5, "2 a>b a has been overloaded for 50s of the hold time of 1m0s"},
+		{busy, 5, "2 a>b a has been overloaded for 50s; the hold time is 1m0s"},
 		{gone, 1, ""},
-		{busy, 5, "2 a>b a has been overloaded for 50s of the hold time of 1m0s"},
+		{busy, 5, "2 a>b a has been overloaded for 50s; the hold time is 1m0s"},
 		{busy, 1, "2 a>b"},
 		// Nor is a host idle for being so at the moment.
 		{[]api.HostLoad{busy[0], machine("b", tree(6, 3, 0)), busy[2]}, 10, "2 a>c"},

@@ -197,7 +197,7 @@ func TestTimeOuts(t *testing.T) {
 		{
 			"source silent and gone", func(x *fixture) {
 				x.once("host-a", agenttest.Progress, func() { x.a.Kill() })
-			}, timing.Silence, "host-a has been silent for 30s",
+			}, timing.Silence, "host-a has not responded for 30s",
 		},
 		{
 			"destination lost at the promise", func(x *fixture) {
@@ -210,7 +210,7 @@ func TestTimeOuts(t *testing.T) {
 						x.lead()
 					}
 				})
-			}, timing.Prepared, "host-b was not prepared within 1m0s of the source's promise",
+			}, timing.Prepared, "host-b did not finish restoring within 1m0s after the transfer",
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -241,7 +241,7 @@ func TestFreezeWithoutEnd(t *testing.T) {
 			id := x.create(migrate.Options{})
 			<-time.After(allowed - time.Second)
 			r := x.await(id, func(r migrate.Report) bool { return r.State.Final() })
-			if took := time.Since(began); r.State != migrate.StateAborted || took < allowed || took > allowed+time.Second || !strings.Contains(r.Reason, "end of the freeze") {
+			if took := time.Since(began); r.State != migrate.StateAborted || took < allowed || took > allowed+time.Second || !strings.Contains(r.Reason, "did not finish the final transfer") {
 				t.Errorf("%s after %v, not %v: %s", r.State, took, allowed, r.Reason)
 			}
 		})

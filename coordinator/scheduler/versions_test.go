@@ -43,9 +43,9 @@ func TestOtherReleasesAreRefusedByName(t *testing.T) {
 		want     migrate.Code
 		says     string
 	}{
-		{release{version: "v1", answer: codes.Unimplemented}, release{version: "v2"}, migrate.CodeVersion, `host-a, version "v1", does not understand what it is asked: what is that?`},
+		{release{version: "v1", answer: codes.Unimplemented}, release{version: "v2"}, migrate.CodeVersion, `host-a, version "v1", does not support the request: what is that?`},
 		{release{version: "v1"}, release{version: "v1", answer: codes.Unimplemented}, migrate.CodeVersion, `host-b, version "v1", does not`},
-		{release{version: "v2"}, release{version: "v1", answer: codes.InvalidArgument}, migrate.CodeVersion, `host-b, version "v1", beside version "v2" on host-a`},
+		{release{version: "v2"}, release{version: "v1", answer: codes.InvalidArgument}, migrate.CodeVersion, `host-b, version "v1", unlike version "v2" on host-a`},
 		{release{version: "v2"}, release{version: "v2", answer: codes.InvalidArgument}, migrate.CodeReserve, "what is that?"},
 		{release{version: "v2"}, release{version: "v1", answer: codes.Internal}, migrate.CodeReserve, "what is that?"},
 	} {

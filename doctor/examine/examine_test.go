@@ -64,7 +64,7 @@ func TestCertificates(t *testing.T) {
 	mustSay(t, Certificates(now.Add(-2*day), year), "failure .* is not valid before")
 	mustSay(t, Certificates(now.Add(day), of("short-lived", 7*day)), "ok")
 	mustSay(t, Certificates(now.Add(2*day), of("being replaced", day, 365*day, day)), "ok")
-	mustSay(t, Certificates(now, of("empty"), dir+"/none"), "failure .* has no certificate", "failure .*no such file")
+	mustSay(t, Certificates(now, of("empty"), dir+"/none"), "failure .* contains no certificate", "failure .*no such file")
 }
 
 func TestPorts(t *testing.T) {
@@ -79,7 +79,7 @@ func TestPorts(t *testing.T) {
 			t.Errorf("%s is process %d, not %d", program, pid, wantPID)
 		}
 	}
-	taken := fmt.Sprintf(`failure other needs 127.9.8.7:\d+, and process %d \(%s\) has it`, os.Getpid(), self)
+	taken := fmt.Sprintf(`failure other needs 127.9.8.7:\d+, which is in use by process %d \(%s\)`, os.Getpid(), self)
 	for _, address := range []string{"127.9.8.7:0", ":0"} {
 		tcp := must(net.Listen("tcp", address))
 		defer tcp.Close()
@@ -92,9 +92,9 @@ func TestPorts(t *testing.T) {
 	udp := must(net.ListenPacket("udp", "127.9.8.7:0"))
 	defer udp.Close()
 	check("other", at(udp.LocalAddr()), 0, "failure other needs")
-	check("other", doctor.Port{Address: netip.MustParseAddrPort("127.9.8.7:0")}, 0, "warning other does not run")
+	check("other", doctor.Port{Address: netip.MustParseAddrPort("127.9.8.7:0")}, 0, "warning other is not running")
 	check("other", doctor.Port{Address: netip.MustParseAddrPort("[2001:db8::9]:1")}, 0, "failure other cannot listen")
-	mustSay(t, seeds(t.Context(), []string{"127.9.8.7:0"}), "warning no gossip at 127.9.8.7:0")
+	mustSay(t, seeds(t.Context(), []string{"127.9.8.7:0"}), "warning cannot reach gossip at 127.9.8.7:0")
 }
 
 func TestRights(t *testing.T) {
@@ -109,7 +109,7 @@ func TestRights(t *testing.T) {
 	mustSay(t, examine(1<<unix.CAP_SYS_RESOURCE, "NoNewPrivs:\t1\nSeccomp:\t2\nSeccomp_filters:\t1\n", 1024, 32768),
 		"warning the agent lacks CAP_SYS_RESOURCE:", "warning .* NoNewPrivs", "warning .* Seccomp", "warning .* 1024 files", "warning kernel.pid_max is 32768")
 	mustSay(t, examine(1<<unix.CAP_SYS_PTRACE|1<<unix.CAP_BPF, "", 1<<20, 1<<22), "failure the agent lacks CAP_SYS_PTRACE, CAP_BPF$", "ok")
-	mustSay(t, agentProcess(t.TempDir(), 7), "warning looking at the agent")
+	mustSay(t, agentProcess(t.TempDir(), 7), "warning inspecting the agent")
 }
 
 func TestCapabilitiesAreThoseOfTheUnit(t *testing.T) {
@@ -140,7 +140,7 @@ func TestClock(t *testing.T) {
 			fmt.Fprint(w, `{"name": "one"}`)
 		})}
 		go server.Serve(must(net.Listen("unix", socket)))
-		mustSay(t, Cluster(t.Context(), must(api.NewClient(api.Config{Socket: socket}))), want, "failure one answers, and no leader does")
+		mustSay(t, Cluster(t.Context(), must(api.NewClient(api.Config{Socket: socket}))), want, "failure one responds, but no leader is available")
 		server.Close()
 	}
 }
@@ -154,6 +154,6 @@ func TestMembers(t *testing.T) {
 	for name := range strings.FieldsSeq("d e f g h i j") {
 		hosts = append(hosts, migrate.Host{Name: name, Status: "alive", Kernel: "6", Agent: "v1"})
 	}
-	mustSay(t, members(status, hosts), "ok", "warning .*not there: two$", "warning .*dead: b$", "warning .*do not answer: c$",
+	mustSay(t, members(status, hosts), "ok", "warning unavailable coordinators: two$", "warning dead agents: b$", "warning .*not responding: c$",
 		"warning versions differ: v1 on d, e, f, g, h and 2 more, v2 on coordinator one, a$")
 }

@@ -65,7 +65,7 @@ func TestPlan(t *testing.T) {
 // What the agent says that the machine lacks is the lab's error, and nothing is
 // made.
 func TestProbe(t *testing.T) {
-	const line = "migrate-agent: this machine cannot take part in migrations: no dirty tracking"
+	const line = "migrate-agent: this machine does not support migration: no dirty tracking"
 	agent := func(script string) string {
 		bin := t.TempDir()
 		for _, name := range []string{agentProgram, coordinatorProgram} {

@@ -58,12 +58,12 @@ func TestUpSaysWhoIsMissing(t *testing.T) {
 	if err == nil {
 		t.Fatal("a lab came up without one of its agents", l.Down(t.Context()))
 	}
-	for _, want := range []string{"agent of host-b has not joined", "this agent never joins"} {
+	for _, want := range []string{"agent on host-b has not joined", "this agent never joins"} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("the error lacks %q: %v", want, err)
 		}
 	}
-	if strings.Contains(err.Error(), "agent of host-a") {
+	if strings.Contains(err.Error(), "agent on host-a") {
 		t.Errorf("the wrong one is blamed: %v", err)
 	}
 	if left := tracesOf(t, id, nil); left.Directory || left.Groups || left.Processes != nil {
