@@ -62,7 +62,7 @@ func TestMetrics(t *testing.T) {
 		t.Errorf("the viewer of one host gets %d", status)
 	}
 
-	for _, file := range []string{"../OPERATING.md", "../deploy/grafana.json"} {
+	for _, file := range []string{"../docs/metrics.md", "../deploy/grafana.json"} {
 		content, err := os.ReadFile(file)
 		must(t, err)
 		if strings.HasSuffix(file, ".json") && !json.Valid(content) {

@@ -29,7 +29,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-// TestPackage sets three servers and three agents up as OPERATING.md says, two hosts from the Debian package and one from the tarball,
+// TestPackage sets three servers and three agents up as docs/cluster.md says, two hosts from the Debian package and one from the tarball,
 // and starts one after the other again while processes move.
 func TestPackage(t *testing.T) {
 	testenv.Long(t)

@@ -1,4 +1,4 @@
-// Package metrics is what one coordinator tells Prometheus; OPERATING.md has the list. Migrations are counted by the server that leads
+// Package metrics is what one coordinator tells Prometheus; docs/metrics.md has the list. Migrations are counted by the server that leads
 // when they end, so the sum over all servers is the cluster's. Its methods may be called from any goroutine.
 package metrics
 

@@ -39,6 +39,6 @@ func TestBalance(t *testing.T) {
 
 func TestIsShort(t *testing.T) {
 	if text, err := os.ReadFile("main.go"); err != nil || bytes.Count(text, []byte("\n")) >= 100 {
-		t.Errorf("OPERATING.md promises less than a hundred lines (%v)", err)
+		t.Errorf("docs/balancing.md promises less than a hundred lines (%v)", err)
 	}
 }
