@@ -27,6 +27,7 @@ require (
 	github.com/spf13/cobra v1.10.2
 	github.com/spf13/pflag v1.0.10
 	github.com/vishvananda/netlink v1.3.1
+	github.com/yuin/goldmark v1.8.8
 	go.etcd.io/bbolt v1.4.4
 	go.uber.org/goleak v1.3.0
 	golang.org/x/arch v0.33.0
