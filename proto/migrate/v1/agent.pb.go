@@ -1377,8 +1377,12 @@ type InspectResponse struct {
 	Objects []*Object `protobuf:"bytes,7,rep,name=objects,proto3" json:"objects,omitempty"`
 	// The agent knows await_freeze: one of an earlier release passes over it.
 	CanAwaitFreeze bool `protobuf:"varint,8,opt,name=can_await_freeze,json=canAwaitFreeze,proto3" json:"can_await_freeze,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Checks only: service addresses that the tree serves through a wildcard
+	// listener, alone or possibly together with another process.
+	ServedAddresses    []string `protobuf:"bytes,20,rep,name=served_addresses,json=servedAddresses,proto3" json:"served_addresses,omitempty"`
+	AmbiguousAddresses []string `protobuf:"bytes,21,rep,name=ambiguous_addresses,json=ambiguousAddresses,proto3" json:"ambiguous_addresses,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *InspectResponse) Reset() {
@@ -1465,6 +1469,20 @@ func (x *InspectResponse) GetCanAwaitFreeze() bool {
 		return x.CanAwaitFreeze
 	}
 	return false
+}
+
+func (x *InspectResponse) GetServedAddresses() []string {
+	if x != nil {
+		return x.ServedAddresses
+	}
+	return nil
+}
+
+func (x *InspectResponse) GetAmbiguousAddresses() []string {
+	if x != nil {
+		return x.AmbiguousAddresses
+	}
+	return nil
 }
 
 type ReserveRequest struct {
@@ -3957,7 +3975,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x125\n" +
 	"\aoptions\x18\x03 \x01(\v2\x1b.pagurus.migrate.v1.OptionsR\aoptions\x12+\n" +
-	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\xfa\x02\n" +
+	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\xd6\x03\n" +
 	"\x0fInspectResponse\x12/\n" +
 	"\x04tree\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.ProcessR\x04tree\x127\n" +
 	"\bblockers\x18\x02 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x127\n" +
@@ -3966,7 +3984,9 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x10inventory_age_ns\x18\x05 \x01(\x03R\x0einventoryAgeNs\x12\x1c\n" +
 	"\taddresses\x18\x06 \x03(\tR\taddresses\x124\n" +
 	"\aobjects\x18\a \x03(\v2\x1a.pagurus.migrate.v1.ObjectR\aobjects\x12(\n" +
-	"\x10can_await_freeze\x18\b \x01(\bR\x0ecanAwaitFreeze\"\x90\x02\n" +
+	"\x10can_await_freeze\x18\b \x01(\bR\x0ecanAwaitFreeze\x12)\n" +
+	"\x10served_addresses\x18\x14 \x03(\tR\x0fservedAddresses\x12/\n" +
+	"\x13ambiguous_addresses\x18\x15 \x03(\tR\x12ambiguousAddresses\"\x90\x02\n" +
 	"\x0eReserveRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x1f\n" +
 	"\vsource_host\x18\x02 \x01(\tR\n" +
