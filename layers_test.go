@@ -30,6 +30,7 @@ type layer struct {
 
 // Of several layers that a package fits, the first counts.
 var layers = []layer{
+	{"internal/scope", []string{"migrate/freezer", "parasite"}},
 	{"internal/...", nil}, // what Go itself lacks; all may import it
 
 	// Libraries on their own, and the test twins beside them.
@@ -54,6 +55,10 @@ var layers = []layer{
 	// The engine. Its halves meet over the wire alone.
 	{"migrate/freezer", []string{"migrate/procfs"}},
 	{"migrate/vdso", nil},
+	{"migrate/internal/restart", []string{"migrate/procfs"}},
+	{"migrate/internal/cpu", []string{"migrate/image"}},
+	{"migrate/internal/lease", []string{"migrate/procfs", "tcprepair/kernel"}},
+	{"migrate/internal/persist", nil},
 	{"migrate/unixsock", nil},
 	{"migrate/inotify", []string{"migrate/image"}},
 	{"migrate/wire", []string{"migrate/image", "pageserver"}},
@@ -61,7 +66,7 @@ var layers = []layer{
 	{"migrate/dirty", []string{"migrate/image", "migrate/procfs", "pageserver"}},
 	{"migrate/cgroup", []string{"migrate/procfs"}},
 	{"migrate/rights", []string{"migrate", "migrate/image", "tcprepair", "tcprepair/inet", "tcprepair/udp"}},
-	{"migrate/resource", []string{"migrate", "migrate/rights", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/procfs", "migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/orphan", "tcprepair/packet", "tcprepair/raw", "tcprepair/sockdiag", "tcprepair/udp"}},
+	{"migrate/resource", []string{"migrate", "migrate/internal/...", "migrate/rights", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/procfs", "migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/orphan", "tcprepair/packet", "tcprepair/raw", "tcprepair/sockdiag", "tcprepair/udp"}},
 	{"migrate/checkpoint", []string{"migrate"}},
 	{"migrate/checkpoint/standin", []string{"migrate/checkpoint", "migrate/image", "migrate/wire", "pageserver"}},
 	{"migrate/source", engine},
@@ -88,7 +93,7 @@ var layers = []layer{
 }
 
 var engine = []string{
-	"migrate", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/image", "migrate/procfs", "migrate/resource", "migrate/rights",
+	"migrate", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/image", "migrate/internal/...", "migrate/procfs", "migrate/resource", "migrate/rights",
 	"migrate/vdso", "migrate/wire", "pageserver", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/kernel", "tcprepair/orphan", "tcprepair/timewait", "tcprepair/udp",
 }
 
@@ -106,7 +111,7 @@ var reserved = []layer{
 	{"log/...", []string{"agent/...", "cmd/...", "coordinator/...", "e2e/...", "examples/..."}},
 	// The rest needs no system calls of its own.
 	{"golang.org/x/sys/unix", []string{
-		"agent/...", "cmd/...", "doctor/examine", "e2e/...", "internal/...", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/procfs",
+		"agent/...", "cmd/...", "doctor/examine", "e2e/...", "internal/...", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/internal/...", "migrate/procfs",
 		"migrate/resource", "migrate/rights", "migrate/source", "migrate/target", "migrate/unixsock", "migrate/vdso", "parasite/...", "tcprepair/...",
 	}},
 }

@@ -38,6 +38,9 @@ func (t *Thread) Interrupted() Interrupted { return t.interrupted }
 // like those that do not: it restarts, unless a signal handler runs first.
 func (t *Thread) noteInterrupted() error {
 	t.interrupted = Interrupted{Nr: -1}
+	if err := t.undoRewind(); err != nil {
+		return err
+	}
 	nr, result := int(int64(t.regs.Orig_rax)), int64(t.regs.Rax)
 	if nr < 0 || result >= 0 || result < -int64(RestartRemainder) {
 		return nil
@@ -65,6 +68,24 @@ func (t *Thread) noteInterrupted() error {
 	return nil
 }
 
+// undoRewind handles a thread that stopped after the kernel had rewound it to
+// call restart_syscall(2), but before it executed the instruction. Such a thread
+// looks like running code, yet depends on this kernel's restart block. It gets
+// the equivalent registers of a thread that was interrupted inside the call.
+func (t *Thread) undoRewind() error {
+	if t.regs.Rax != unix.SYS_RESTART_SYSCALL || !t.Runs64Bit() {
+		return nil
+	}
+	next := make([]byte, len(syscallInstruction))
+	if t.process.ReadMemory(uintptr(t.regs.Rip), next) != nil || string(next) != string(syscallInstruction) {
+		return nil
+	}
+	code := RestartRemainder
+	t.regs.Rip += uint64(len(next))
+	t.regs.Orig_rax, t.regs.Rax = unix.SYS_RESTART_SYSCALL, -uint64(code)
+	return t.writeRegisters(&t.regs)
+}
+
 // beforeCall are the thread's registers set back to just before the system
 // call that it sleeps in, as the kernel itself does it when no handler runs
 // (arch_do_signal_or_restart, arch/x86/kernel/signal.c).
@@ -85,7 +106,8 @@ func (t *Thread) beforeCall() Registers {
 // returnsEINTRAfterStop are the calls that return EINTR after a mere stop
 // (signal(7)). Those on sockets do when a time-out is set (sock_intr_errno,
 // include/net/sock.h); had they transferred anything they would return that.
-// connect(2) is not among them: made again, it answers EALREADY.
+// A restarted TCP connect(2) keeps waiting for the same handshake; if that times
+// out, it reports EALREADY instead of EINPROGRESS.
 var returnsEINTRAfterStop = map[int]bool{
 	unix.SYS_EPOLL_WAIT:      true,
 	unix.SYS_EPOLL_PWAIT:     true,
@@ -107,6 +129,10 @@ var returnsEINTRAfterStop = map[int]bool{
 	unix.SYS_SENDMMSG:        true,
 	unix.SYS_SENDFILE:        true,
 	unix.SYS_SPLICE:          true,
+	unix.SYS_PREADV2:         true,
+	unix.SYS_PWRITEV2:        true,
+	unix.SYS_IO_URING_ENTER:  true,
+	unix.SYS_CONNECT:         true,
 	unix.SYS_ACCEPT:          true,
 	unix.SYS_ACCEPT4:         true,
 }

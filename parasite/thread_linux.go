@@ -163,7 +163,7 @@ func (t *Thread) UserDispatch() (UserDispatch, error) {
 }
 
 // ErrDispatch says that a thread has its system calls handled by itself at present, as emulators do.
-var ErrDispatch = errors.New("its system calls go to a signal handler of its own")
+var ErrDispatch = errors.New("syscall user dispatch is active")
 
 // CanCall is why no system call can be made in the thread at present, or nil.
 func (t *Thread) CanCall() error {

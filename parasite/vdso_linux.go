@@ -32,13 +32,13 @@ func (t *Thread) LeaveVDSO(ctx context.Context, start, end uintptr) error {
 		for pause := runsOn; inside(&t.regs); pause = min(2*pause, runsOnMost) {
 			err := ctx.Err()
 			if t.jobStopped {
-				err = errors.New("it is stopped by a signal")
+				err = errors.New("it is stopped by a signal; send it SIGCONT")
 			}
 			if err == nil {
 				err = t.runOn(ctx, pause, inside)
 			}
 			if err != nil {
-				return fmt.Errorf("thread %d does not leave the vDSO: %w", t.tid, err)
+				return fmt.Errorf("thread %d cannot be stepped out of the vDSO: %w", t.tid, err)
 			}
 		}
 		return nil

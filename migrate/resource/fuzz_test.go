@@ -166,18 +166,3 @@ func FuzzParseProcessors(f *testing.F) {
 		}
 	})
 }
-
-func FuzzParseRestarted(f *testing.F) {
-	f.Add("219 0x7ffd 0x1 0x0 0x0 0x0 0x0 0x7ffd1234 0x7f0012345678\n")
-	f.Add("running\n")
-	f.Add("-1 0x7ffd1234 0x7f0012345678\n")
-	f.Fuzz(func(t *testing.T, text string) {
-		first, restarts, err := parseRestarted(text)
-		if err != nil || !restarts {
-			return
-		}
-		if again, restarts, err := parseRestarted(fmt.Sprintf("219 %#x", first)); again != first || !restarts || err != nil {
-			t.Errorf("%q: %#x, and written again %#x, %t, %v", text, first, again, restarts, err)
-		}
-	})
-}

@@ -5,13 +5,12 @@ import (
 	"fmt"
 	"math"
 	"os"
-	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/restart"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -36,13 +35,15 @@ type waits struct {
 	sleeps map[int]procfs.Sleep
 	// restarted is the call that a thread goes on with by restart_syscall(2): its
 	// registers do not say any more which that is.
-	restarted map[int]int
+	restarted map[int]restart.Call
 }
+
+func newWaits() waits { return waits{make(map[int]procfs.Sleep), make(map[int]restart.Call)} }
 
 // NoteWaits looks in what calls the threads of running processes sleep, and for
 // how long. It is to be called just before the processes are stopped.
 func (d *TreeDump) NoteWaits(pids []int) error {
-	d.waits = waits{make(map[int]procfs.Sleep), make(map[int]int)}
+	d.waits = newWaits()
 	for _, pid := range pids {
 		p := procfs.Process{PID: pid}
 		tids, err := p.Threads()
@@ -54,12 +55,12 @@ func (d *TreeDump) NoteWaits(pids []int) error {
 			return err
 		}
 		for _, tid := range tids {
-			nr, err := restartedCall(p, tid)
+			call, ok, err := restart.Identify(p, tid)
 			if err != nil && !errors.Is(err, os.ErrNotExist) && !isGone(err) { // also all of the process may have ended
-				return fmt.Errorf("looking where thread %d sleeps: %w", tid, err)
+				return fmt.Errorf("reading the system call of thread %d: %w", tid, err)
 			}
-			if nr >= 0 {
-				d.waits.restarted[tid] = nr
+			if ok {
+				d.waits.restarted[tid] = call
 			}
 		}
 	}
@@ -149,62 +150,14 @@ func (d *TreeDump) left(tid int) int64 {
 	return max(s.Until.Sub(d.clocksRead).Nanoseconds(), 0)
 }
 
-// restartedCall is the call that a thread goes on with, or -1.
-func restartedCall(p procfs.Process, tid int) (int, error) {
-	text, err := p.Read(fmt.Sprintf("task/%d/syscall", tid))
-	if err != nil {
-		return -1, err
-	}
-	first, restarts, err := parseRestarted(string(text))
-	if err != nil || !restarts {
-		return -1, err
-	}
-	where, err := p.Read(fmt.Sprintf("task/%d/wchan", tid))
-	if err != nil {
-		return -1, err
-	}
-	return callOf(string(where), first), nil
-}
-
-// parseRestarted reads the first argument of a call that restarts, from
-// "219 0x7ffd..." and five more arguments, stack and instruction pointers
-// (proc_pid_syscall(5)).
-func parseRestarted(text string) (first uint64, restarts bool, err error) {
-	words := strings.Fields(text)
-	if len(words) < 2 || words[0] != strconv.Itoa(unix.SYS_RESTART_SYSCALL) {
-		return 0, false, nil
-	}
-	first, err = strconv.ParseUint(strings.TrimPrefix(words[1], "0x"), 16, 64)
-	return first, err == nil, err
-}
-
-// callOf tells by the kernel function in which a thread sleeps, and by the
-// call's first argument, which of the calls that restart this way it is: there
-// are futex, poll and the two that sleep. The functions of the last are left
-// out of what the kernel shows (wchan looks past scheduling functions).
-func callOf(where string, first uint64) int {
-	switch {
-	case where == "0":
-		return -1 // it does not sleep
-	case strings.Contains(where, "futex"):
-		return unix.SYS_FUTEX
-	case strings.Contains(where, "poll"):
-		return unix.SYS_POLL
-	case int64(first) < image.PageSize:
-		return unix.SYS_CLOCK_NANOSLEEP // on a clock; the other one's argument is an address
-	}
-	return unix.SYS_NANOSLEEP
-}
-
-// nameCall puts the right number to a call that was being restarted. One that
-// stays unknown returns EINTR at the destination.
+// nameCall replaces restart_syscall with the original call (see IdentifyRestarts).
 func (d *TreeDump) nameCall(tid int, call *image.SystemCall, regs *parasite.Registers) {
 	if call.Nr != unix.SYS_RESTART_SYSCALL {
 		return
 	}
-	if nr, ok := d.waits.restarted[tid]; ok {
-		call.Nr = nr
-		regs.Orig_rax = uint64(nr)
+	if original, ok := d.waits.restarted[tid]; ok {
+		call.Nr = original.Nr
+		regs.Orig_rax = uint64(original.Nr)
 	}
 }
 

@@ -217,6 +217,9 @@ func (m *Migration) takeImage(ctx context.Context) error {
 	if err := m.dump.CheckCode(targets); err != nil {
 		return errors.Join(m.blocked(), err)
 	}
+	if err := m.dump.IdentifyRestarts(ctx, targets); err != nil {
+		return err
+	}
 	if err := m.mapScratch(ctx); err != nil {
 		return err
 	}
