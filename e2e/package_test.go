@@ -70,7 +70,7 @@ func TestPackage(t *testing.T) {
 	}
 	for _, c := range found { // of the others the machine may give reason to warn
 		if c.Verdict == doctor.Failure || c.Verdict == doctor.Warning && slices.Contains([]doctor.Topic{doctor.Configuration, doctor.Certificates}, c.Topic) ||
-			strings.Contains(c.Detail, "does not run") || strings.Contains(c.Detail, "started from here") {
+			strings.Contains(c.Detail, "is not running") || strings.Contains(c.Detail, "started from this shell") {
 			t.Errorf("the doctor finds %+v", c)
 		}
 	}

@@ -169,7 +169,7 @@ func TestRefusesWhatCannotWork(t *testing.T) {
 // What a machine lacks is said in one line, with what to do.
 func TestProbe(t *testing.T) {
 	err := probe(t.Context(), func(context.Context) error { return errors.Join(dirty.ErrNoTracker, errors.New("and more")) })
-	const want = "this machine does not support migration: no dirty tracking: it needs PAGEMAP_SCAN with asynchronous " +
+	const want = "this machine does not support migration: dirty tracking is unavailable: it needs PAGEMAP_SCAN with asynchronous " +
 		"userfaultfd write protection (Linux 6.7) or CONFIG_MEM_SOFT_DIRTY: unsupported operation; and more"
 	if err == nil || err.Error() != want {
 		t.Errorf("says %v", err)

@@ -24,9 +24,9 @@ func TestBalance(t *testing.T) {
 		{"balance --hold 1h --interval 100ms", exitDone, `\n80% +90% +1h0m0s .* 100ms\n$`},
 		{"load", exitDone, `\nhost-a +2 +2\.00 +1\.00 +150% +50% +- +3 \(work\)\nhost-b `},
 		{"load host-a", exitDone, `\n2 +1 +0 +0\.83 +0\.42 +1\.0 MiB +work 2\n`},
-		{"load host-a --follow", exitUsage, `leave host-a out`},
-		{"balance --dry-run", exitDone, `proposes 1 move, .*\n\n3 \(work\) from host-a to host-b\n  why +host-a is overloaded: 150% .*\n` +
-			`  host-a +processors 150% to 75%.*\n  host-b +processors 0% to 75%.*\n  benefit .*\n  cost .* downtime\n  waits .* hold time of 1h0m0s\n$`},
+		{"load host-a --follow", exitUsage, `omit host-a`},
+		{"balance --dry-run", exitDone, `proposes 1 move; .*\n\n3 \(work\) from host-a to host-b\n  why +host-a is overloaded: CPU load is 150%; .*\n` +
+			`  host-a +CPU 150% to 75%.*\n  host-b +CPU 0% to 75%.*\n  benefit .*\n  cost .* downtime\n  waits .* hold time of 1h0m0s\n$`},
 		{"balance --dry-run --cpu 50%", exitUsage, `change them first`},
 		{"balance --cpu 0.8", exitUsage, `not a valid percentage \(example: 80%\)`},
 		{"balance --budget 0", exitUsage, `balance off`},
