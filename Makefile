@@ -100,8 +100,9 @@ chaos: ## 104 times ROUNDS migrations in which daemons are killed and stopped, l
 	$(GO) test -count=1 -v -run '^TestStrangers$$' ./e2e -labs 1
 
 .PHONY: generate
-generate: ## the Go code of the .proto files
+generate: ## regenerate the protobuf code and docs/cli.md
 	cd proto && $(TOOL) buf generate
+	reference=$$(tools/cli-reference) && printf '%s\n' "$$reference" >docs/cli.md
 
 .PHONY: lint
 lint: ## formatting, static analysis; generated code and go.mod as they must be
@@ -110,6 +111,7 @@ lint: ## formatting, static analysis; generated code and go.mod as they must be
 		(cd "$$dir" && find . -name '*.go') | while read -r f; do \
 			cmp -s "$$dir/$$f" "proto/$$f" || { echo "proto/$$f is not what its .proto file gives: make generate"; exit 1; }; \
 		done
+	@tools/cli-reference | diff -u docs/cli.md - || { echo "docs/cli.md is out of date: run make generate"; exit 1; }
 	$(GO) mod tidy -diff
 	$(GO) vet ./...
 	$(TOOL) golangci-lint run ./...

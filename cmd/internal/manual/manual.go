@@ -1,4 +1,4 @@
-// Package manual writes man pages of what --help says, so that there is one text. Cobra's own generator takes that text for Markdown,
+// Package manual writes man pages and the CLI reference from what --help says, so that there is one text. Cobra's own generator takes that text for Markdown,
 // and runs its tables and listings together. It keeps no state.
 package manual
 
@@ -15,13 +15,15 @@ import (
 
 // Command is a hidden one that writes a page of some section for its program, and one for each command of that.
 func Command(section int) *cobra.Command {
-	return &cobra.Command{
+	command := &cobra.Command{
 		Use:    "manual DIR",
 		Short:  "Write man pages into a directory",
 		Hidden: true,
 		Args:   cobra.ExactArgs(1),
 		RunE:   func(cmd *cobra.Command, args []string) error { return write(cmd.Root(), section, args[0]) },
 	}
+	command.AddCommand(markdownCommand())
+	return command
 }
 
 func write(cmd *cobra.Command, section int, dir string) error {
