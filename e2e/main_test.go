@@ -20,6 +20,9 @@ import (
 // still works after everything that tests have done to it is a test by itself.
 var bed *testbed.Bed
 
+// profile is the profile of that lab.
+var profile = lab.ProfilePlain
+
 func TestMain(m *testing.M) {
 	lab.Main()
 	if os.Geteuid() != 0 {
@@ -32,6 +35,7 @@ func TestMain(m *testing.M) {
 	flag.Uint64Var(&chaosSeed, "seed", chaosSeed, "of the first of these, as its name has it; 0: the time")
 	flag.BoolVar(&vanishEverywhere, "vanish", false, "have hosts vanish at each instant, which takes minutes")
 	labs := flag.Int("labs", 3, "in how many labs tests run at a time")
+	flag.StringVar((*string)(&profile), "profile", string(profile), "lab profile: plain or production")
 	flag.Parse()
 	trips = testenv.Size(1, trips)
 	switch {
@@ -63,7 +67,7 @@ func inLab(run func() int) int {
 		fmt.Fprintln(os.Stderr, "e2e:", err)
 		return 1
 	}
-	bed, err = testbed.Up(ctx, lab.Options{Hosts: 3})
+	bed, err = testbed.Up(ctx, lab.Options{Profile: profile, Hosts: 3})
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "e2e: making a lab:", err)
 		return 1
@@ -83,7 +87,7 @@ func inLab(run func() int) int {
 // anotherLab is in the place of the common one until the test is over, for what no lab recovers from.
 func anotherLab(ctx context.Context, t *testing.T) {
 	t.Helper()
-	anotherLabWith(ctx, t, lab.Options{Bin: bed.Bin})
+	anotherLabWith(ctx, t, lab.Options{Bin: bed.Bin, Profile: profile})
 }
 
 func anotherLabWith(ctx context.Context, t *testing.T, o lab.Options) {

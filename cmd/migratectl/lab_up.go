@@ -14,14 +14,24 @@ func newLabUp(s *settings) *cobra.Command {
 	o := lab.Options{Outlive: true}
 	cmd := &cobra.Command{
 		Use:   "up",
-		Short: "Make a lab and start its daemons",
-		Long: `Makes host-a, host-b, ... with the addresses 10.77.0.1, .2, ... and fd77::1, ::2,
-..., and client with 10.77.0.250, joined by a bridge; makes certificates; starts
-a coordinator on the first hosts and an agent on each. The daemons are those that
-lie beside this program. It returns when the coordinators have a leader and all
-agents have joined; if that fails, or is interrupted, everything is taken down.`,
+		Short: "Create a lab and start its daemons",
+		Long: `Creates the hosts host-a, host-b, ... and client in namespaces on this machine,
+issues certificates, and starts an agent on every host and a coordinator on the
+first ones. The daemons are taken from this program's directory. The command
+returns when all agents have joined. On failure it removes the lab.
+
+Profiles:
+  plain       One bridge. The hosts are 10.77.0.1, 10.77.0.2, ... and fd77::1,
+              fd77::2, ...; the client is 10.77.0.250.
+  production  Like plain, and each host has a stateful default-drop firewall
+              (ports up to 32767 are open), strict rp_filter and 200 extra
+              veth devices.
+  cloud       Like production, with a subnet per host: 10.77.0.1, 10.77.1.2,
+              10.77.2.3, ...; the client is 10.77.250.250. The host "router"
+              connects them and drops packets with a foreign source address.`,
 		Example: `  migratectl lab up
-  migratectl lab up --hosts 5 --name big`,
+  migratectl lab up --hosts 5 --name big
+  migratectl lab up --profile cloud`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o.Progress = func(what string) { fmt.Fprintln(cmd.ErrOrStderr(), what) }
@@ -34,11 +44,12 @@ agents have joined; if that fails, or is interrupted, everything is taken down.`
 		},
 	}
 	flags := cmd.Flags()
-	flags.IntVar(&o.Hosts, "hosts", 3, "how many hosts, 1 to 26, besides the client")
-	flags.StringVar(&o.Name, "name", "", "name of the lab (default one made up)")
-	flags.IntVar(&o.Coordinators, "coordinators", 0, "how many hosts run a coordinator, an odd number (default 3, or what the hosts allow)")
+	flags.IntVar(&o.Hosts, "hosts", 3, "number of hosts, 1 to 26, not counting the client")
+	flags.StringVar(&o.Name, "name", "", "name of the lab (default random)")
+	flags.StringVar((*string)(&o.Profile), "profile", string(lab.ProfilePlain), "network environment: plain, production or cloud")
+	flags.IntVar(&o.Coordinators, "coordinators", 0, "number of hosts that run a coordinator; must be odd (default 3, or 1 with fewer than 3 hosts)")
 	flags.BoolVar(&o.NoDaemons, "bare", false, "hosts only, without daemons")
-	flags.DurationVar(&o.Timeout, "timeout", time.Minute, "how long the daemons may take to find each other")
+	flags.DurationVar(&o.Timeout, "timeout", time.Minute, "time allowed for the daemons to form a cluster")
 	return cmd
 }
 
@@ -54,9 +65,9 @@ func explainLab(w io.Writer, status lab.Status) {
 		second = status.Hosts[1].Name
 	}
 	fmt.Fprintf(w, `
-  migratectl lab exec -d %s -- COMMAND     start something, prints its PID
+  migratectl lab exec -d %s -- COMMAND     start a process and print its PID
   migratectl move PID --from %s --to %s
-  migratectl lab exec client -- COMMAND        be the outside world
+  migratectl lab exec client -- COMMAND        run a client
   migratectl lab down
 `, first, first, second)
 }

@@ -222,7 +222,7 @@ func (l *Lab) connect(ctx context.Context) error {
 			return fmt.Errorf("connecting %s: %w", h.Name, err)
 		}
 	}
-	return nil
+	return l.plan.applyProfile(pids)
 }
 
 // initPID is the PID, as this program sees it, of a host's first process.

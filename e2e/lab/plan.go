@@ -29,6 +29,7 @@ type Options struct {
 	Name         string        // "" for one made up
 	Hosts        int           // 0 for 3
 	Coordinators int           // 0 for the odd number up to 3 that fits the hosts
+	Profile      Profile       // "" for ProfilePlain
 	Bin          string        // directory of the daemons and migratectl; "" for the running program's
 	NoDaemons    bool          // hosts only, nothing started on them
 	Outlive      bool          // the lab goes on when the program that made it ends
@@ -47,6 +48,8 @@ func (o Options) resolved() (Options, error) {
 		o.Progress = func(string) {}
 	}
 	switch {
+	case !o.Profile.valid():
+		return o, fmt.Errorf("unknown profile %q: use plain, production or cloud", o.Profile)
 	case o.Hosts < 1 || o.Hosts > maxHosts:
 		return o, fmt.Errorf("%d hosts: a lab has 1 to %d", o.Hosts, maxHosts)
 	case o.Coordinators < 1 || o.Coordinators > o.Hosts || o.Coordinators%2 == 0:
@@ -63,6 +66,8 @@ type plan struct {
 	ID    string     `json:"id"`
 	Bin   string     `json:"bin"`
 	Hosts []hostPlan `json:"hosts"` // host-a, host-b, ..., client, switch
+
+	Profile Profile `json:"profile,omitempty"`
 }
 
 // A hostPlan is one host of a plan. The switch, which holds the bridge, is
@@ -81,7 +86,7 @@ type hostPlan struct {
 
 // newPlan lays out a lab.
 func newPlan(id string, o Options) plan {
-	p := plan{ID: id, Bin: o.Bin}
+	p := plan{ID: id, Bin: o.Bin, Profile: o.Profile}
 	for i := range o.Hosts {
 		p.add("host-"+string(rune('a'+i)), i+1)
 		p.Hosts[i].Agent = true
@@ -95,9 +100,7 @@ func newPlan(id string, o Options) plan {
 func (p *plan) add(name string, number int) {
 	h := hostPlan{Name: name}
 	if number != 0 {
-		h.Address = netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 77, 0, byte(number)}), 24)
-		// The digits read the same: fd77::250 beside 10.77.0.250.
-		h.Address6 = netip.PrefixFrom(netip.MustParseAddr(fmt.Sprintf("fd77::%d", number)), 64)
+		h.Address, h.Address6 = addresses(p.Profile.subnet(number), number)
 	}
 	// Far apart, in no order that a host could rely on, and with nanoseconds
 	// that carry when a clock is added or subtracted.
@@ -108,6 +111,9 @@ func (p *plan) add(name string, number int) {
 }
 
 func (p *plan) host(name string) (hostPlan, bool) {
+	if name == routerName && p.Profile == ProfileCloud {
+		name = switchName
+	}
 	i := slices.IndexFunc(p.Hosts, func(h hostPlan) bool { return h.Name == name })
 	if i < 0 {
 		return hostPlan{}, false
