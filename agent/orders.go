@@ -225,6 +225,9 @@ func (o orders) Inspect(ctx context.Context, req *migratev1.InspectRequest) (*mi
 	}
 	if req.GetRef().GetMigration() == "" {
 		resp.Objects = objectsToProto(look.Objects)
+		if resp.ServedAddresses, resp.AmbiguousAddresses, err = wildcardAddresses(look, service); err != nil {
+			return nil, status.Error(codes.Internal, err.Error())
+		}
 	}
 	if look.Inventory != nil {
 		for _, p := range look.Inventory.Addresses {

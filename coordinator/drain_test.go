@@ -183,7 +183,7 @@ func TestDrainsSideBySide(t *testing.T) {
 	must(t, second(client.Drain(ctx, "host-a", api.DrainRequest{})))
 	awaitDrain(t, c, client, "one moves", moving(1))
 	must(t, second(client.Drain(ctx, "host-a", api.DrainRequest{Within: time.Second})))
-	if d := awaitDrain(t, c, client, "it ends", ended); d.State != migrate.DrainExpired || !strings.Contains(d.Trees[0].Why, "the deadline of the drain") {
+	if d := awaitDrain(t, c, client, "it ends", ended); d.State != migrate.DrainExpired || !strings.Contains(d.Trees[0].Why, "the drain deadline") {
 		t.Errorf("%+v", d)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -20,7 +21,13 @@ func (s *Server) registerDrains(a huma.API) {
 		OperationID: "drains", Method: http.MethodGet, Path: "/v1/drains", Summary: "All drains, by host",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Drains], error) {
 		who := requesterOf(ctx)
-		return answer(api.Drains{Drains: slices.DeleteFunc(s.settings.Drains.All(), func(d migrate.Drain) bool { return !who.seesDrain(d.Host) })}, nil)
+		all := slices.DeleteFunc(s.settings.Drains.All(), func(d migrate.Drain) bool { return !who.seesDrain(d.Host) })
+		var wg sync.WaitGroup
+		for i, d := range all {
+			wg.Go(func() { all[i] = s.drains.WithRemaining(ctx, d) })
+		}
+		wg.Wait()
+		return answer(api.Drains{Drains: all}, nil)
 	})
 
 	huma.Register(a, huma.Operation{
@@ -30,7 +37,7 @@ func (s *Server) registerDrains(a huma.API) {
 		if !there || !requesterOf(ctx).seesDrain(in.Host) {
 			return nil, newProblem(http.StatusNotFound, api.CodeNotFound, in.Host+" is not drained")
 		}
-		return answer(d, nil)
+		return answer(s.drains.WithFindings(s.drains.WithRemaining(ctx, d)), nil)
 	})
 
 	huma.Register(a, huma.Operation{
@@ -78,7 +85,7 @@ func (s *Server) registerDrains(a huma.API) {
 func drainOf(who requester, host string, r api.DrainRequest) (migrate.Drain, error) {
 	d := migrate.Drain{
 		Host: host, By: who.name(), State: migrate.DrainRunning, MaxParallel: cmp.Or(r.MaxParallel, api.DefaultDrainParallel),
-		To: r.To, Require: r.Require, Priority: r.Priority, Options: r.Options,
+		To: r.To, Require: r.Require, Priority: r.Priority, Options: r.Options, Wait: r.Wait,
 	}
 	if err := who.mayManage("drain a host", append([]string{host}, r.To...)...); err != nil {
 		return d, err

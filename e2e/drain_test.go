@@ -88,7 +88,7 @@ func TestDrain(t *testing.T) {
 			}
 		}
 		exit, _ := errors.AsType[*exec.ExitError](drain.Wait())
-		if t.Log(&out); exit == nil || exit.ExitCode() != 2 || !killed || !strings.HasPrefix(out.String(), "Drained host-a: 9 moved, 1 staying.") {
+		if t.Log(&out); exit == nil || exit.ExitCode() != 2 || !killed || !strings.HasPrefix(out.String(), "Drain of host-a finished: 9 moved, 1 staying.") {
 			t.Errorf("it ends with %v%s", exit, bed.Logs("host-a"))
 		}
 	})

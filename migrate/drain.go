@@ -1,6 +1,11 @@
 package migrate
 
-import "time"
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+)
 
 // A Drain empties a host. As long as there is one, in whatever state, no process moves there.
 type Drain struct {
@@ -28,6 +33,54 @@ type Drain struct {
 	Migrations int `json:"migrations" minimum:"0"`
 	// Trees are what it has found there, and is still there or has moved.
 	Trees []DrainedTree `json:"trees"`
+
+	Wait bool `json:"wait,omitempty" doc:"Keep running until the host forwards no connections and relays no streams"`
+	// SafeToReboot and Remaining are stored when the drain is done. GET requests refresh them unless the drain is running.
+	SafeToReboot bool       `json:"safe_to_reboot,omitempty" doc:"No process, forwarded connection or relayed stream depends on the host. State done alone does not imply this"`
+	Remaining    *Remaining `json:"remaining,omitempty" doc:"What is left on the host; absent while the drain is running"`
+	// Findings are not stored: GET /v1/drains/{host} reads them from the migration records.
+	Findings []TreeFindings `json:"findings,omitempty" doc:"Blockers and warnings of each tree's last migration"`
+}
+
+// Remaining is what is left on a drained host.
+type Remaining struct {
+	Processes   int            `json:"processes"`
+	Connections int            `json:"connections" doc:"Connections that the host forwards to migrated processes"`
+	Streams     int            `json:"streams" doc:"Standard streams that the host relays for migrated processes"`
+	Addresses   []netip.Prefix `json:"addresses,omitempty" doc:"Service addresses that the host still owns"`
+	Error       string         `json:"error,omitempty" doc:"Why the host could not be queried; the counts are then unknown"`
+}
+
+// SafeToReboot reports whether nothing depends on the host. A service address without a process does not.
+func (r Remaining) SafeToReboot() bool {
+	return r.Error == "" && r.Processes+r.Connections+r.Streams == 0
+}
+
+// TreeFindings are the blockers and warnings that a move of one tree would print.
+type TreeFindings struct {
+	PID       int          `json:"pid"`
+	Command   string       `json:"command"`
+	Migration string       `json:"migration,omitempty"`
+	Blockers  []Finding    `json:"blockers,omitempty"`
+	Warnings  []Finding    `json:"warnings,omitempty"`
+	Addresses []netip.Addr `json:"addresses,omitempty" doc:"Service addresses that migrate with the tree"`
+}
+
+// DrainAddresses returns the service addresses that a drain migrates with the checked tree. It returns blockers if an address
+// may belong to the tree but cannot be taken, because migrating without it could cut off the tree's clients.
+func (c Check) DrainAddresses(pid int, host string, o Options) (take []netip.Addr, blockers []Finding) {
+	undecided, why := c.AmbiguousAddresses, "another process listens on all addresses too"
+	if o.Unprivileged() {
+		undecided, why = slices.Concat(undecided, c.ServedAddresses), "a user-restricted drain does not migrate addresses"
+	}
+	for _, a := range undecided {
+		hint := fmt.Sprintf("if it does, run \"migratectl move %d --from %s --to any --with-address %v\"; if no process does, remove the address; then drain again", pid, host, a)
+		blockers = append(blockers, Findingf(CodeAddressStays, hint, "process %d may serve service address %v, but %s", pid, a, why))
+	}
+	if len(blockers) > 0 {
+		return nil, blockers
+	}
+	return c.ServedAddresses, nil
 }
 
 // MaxDrainedTrees bounds a drain, which is written into the replicated log as a whole at each step, whatever its host may list.
@@ -57,6 +110,8 @@ type DrainedTree struct {
 	ToPID     int    `json:"to_pid,omitempty"`
 	// Why it stays, or has so far.
 	Why string `json:"why,omitempty"`
+	// Start distinguishes the process from a later one with the same PID; see [Process].
+	Start uint64 `json:"start,omitempty"`
 }
 
 // TreeState is what a drain has made of a tree.

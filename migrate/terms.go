@@ -22,7 +22,7 @@ type Terms struct {
 	Policies []string `json:"policies,omitempty"`
 	// Placement is what was found of the hosts, if any would do: the chosen one first.
 	Placement []Candidate `json:"placement,omitempty"`
-	// Start is that of the [Process] which had the PID then, if the migration may have to wait.
+	// Start is that of the [Process] which had the PID then; 0 if unknown.
 	Start uint64 `json:"-"`
 }
 

@@ -22,32 +22,38 @@ func newDrain(s *settings) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "drain HOST",
-		Short: "Move all processes away from a host, and let none move there",
-		Long: `Marks a host, so that no process moves there any more, and moves each tree of
-processes that is on it to the host that fits best, within the cluster's limits
-and policies. What cannot move stays, and is named with the reason.
+		Short: "Migrate all processes off a host and report whether it can be rebooted",
+		Long: `Marks a host as unschedulable and migrates each process tree on it to the best host,
+within the cluster's limits and policies. Trees that cannot migrate stay, and are listed
+with the cause and a remedy.
 
-That is every process, the host's own daemons included, unless something would
-start them again. Look at --dry-run first, and keep those that belong to the host
-there by a policy: migratectl policy set daemons --command 'sshd|cron' --never
+This includes the host's own daemons, unless a supervisor would restart them. Run
+--dry-run first, and pin those daemons with a policy:
+  migratectl policy set daemons --command 'sshd|cron' --never
 
-The coordinators do it, also when this command or their leader is gone:
-"migratectl drains" tells how far it is, "migratectl undrain" ends it. To drain
-a host once more tries again what has stayed.
+An empty host may still forward connections to its own address, or relay standard
+streams. The drain then fails, or with --wait runs until they have ended. A service
+address migrates with the process that is bound to it, or with the only process that
+listens on all addresses.
 
-Exit codes: 0 the host is empty, 2 something cannot move, 3 the deadline has come
-or it was undone, 4 it goes on unwatched.`,
+The coordinators run the drain, so it continues if this command exits. Use "migratectl
+drains" to see its status and "migratectl undrain" to end it. Draining again retries
+the trees that stayed.
+
+Exit codes: 0 the host is safe to reboot, 2 processes, connections or streams remain,
+3 the deadline passed or the drain was cancelled, 4 the drain continues unwatched.`,
 		Example: `  migratectl drain host-a --dry-run
   migratectl drain host-a
+  migratectl drain host-a --pids auto --wait --deadline 1h && ssh host-a reboot
   migratectl drain host-a --max-parallel 4 --deadline 30m --to host-b,host-c
   migratectl drain host-a --mark-only`,
 		Args: one("HOST"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			if req.MaxParallel <= 0 || req.Within < 0 || o.MaxDowntime <= 0 {
-				return errors.New("--max-parallel, --deadline and --max-downtime are above 0")
+				return errors.New("--max-parallel, --deadline and --max-downtime must be greater than 0")
 			}
 			if dryRun {
-				return s.foresee(cmd, client, args[0], req)
+				return s.drainDryRun(cmd, client, args[0], req)
 			}
 			d, err := client.Drain(cmd.Context(), args[0], req)
 			if err != nil {
@@ -59,7 +65,7 @@ or it was undone, 4 it goes on unwatched.`,
 					progress = io.Discard
 				}
 				if d, err = followDrain(cmd.Context(), client, d, progress); err != nil {
-					return &exitError{exitUndecided, &hintError{err, fmt.Sprintf("the drain goes on: see \"migratectl drains\", or \"migratectl undrain %s\"", d.Host)}}
+					return &exitError{exitUndecided, &hintError{err, fmt.Sprintf("the drain continues: see \"migratectl drains\", or cancel it with \"migratectl undrain %s\"", d.Host)}}
 				}
 			}
 			if err := s.output(cmd).write(d, func(w io.Writer) { describeDrain(w, d) }); err != nil {
@@ -69,16 +75,17 @@ or it was undone, 4 it goes on unwatched.`,
 		}),
 	}
 	flags := cmd.Flags()
-	flags.IntVar(&req.MaxParallel, "max-parallel", api.DefaultDrainParallel, "how many move at a time")
-	flags.DurationVar(&req.Within, "deadline", 0, "give up after so long; what is under way then goes on where it was")
-	flags.StringSliceVar(&req.To, "to", nil, "the `HOSTS` to choose from (default all)")
-	flags.BoolVar(&req.MarkOnly, "mark-only", false, "let no process move there, and move none away")
-	flags.BoolVar(&detach, "detach", false, "do not wait")
-	flags.BoolVar(&dryRun, "dry-run", false, "change nothing: tell what could move now; each is stopped for a moment, as by \"check\"")
-	flags.DurationVar(&o.MaxDowntime, "max-downtime", migrate.DefaultMaxDowntime, "as for \"move\"")
-	flags.BoolVar(&o.Strict, "strict", false, "give up a move rather than stand still for longer than --max-downtime")
-	flags.Var((*bitRate)(&o.BandwidthBytes), "bandwidth", "limit of each move, as 500Mbit or 1Gbit")
-	flags.BoolVar(&o.AllowDegraded, "allow-degraded", false, "accept what cannot be restored as it was, or would be started again here")
+	flags.IntVar(&req.MaxParallel, "max-parallel", api.DefaultDrainParallel, "maximum number of concurrent migrations")
+	flags.DurationVar(&req.Within, "deadline", 0, "give up after this long and abort the migrations in progress")
+	flags.StringSliceVar(&req.To, "to", nil, "candidate destination `HOSTS` (default all)")
+	flags.BoolVar(&req.MarkOnly, "mark-only", false, "mark the host unschedulable without migrating anything")
+	flags.BoolVar(&detach, "detach", false, "start the drain and exit")
+	flags.BoolVar(&req.Wait, "wait", false, "also wait until forwarded connections and relayed streams have ended")
+	flags.BoolVar(&dryRun, "dry-run", false, "show what would migrate; briefly pauses each process, like \"check\"")
+	flags.DurationVar(&o.MaxDowntime, "max-downtime", migrate.DefaultMaxDowntime, "downtime target for each migration")
+	flags.BoolVar(&o.Strict, "strict", false, "abort a migration rather than exceed --max-downtime")
+	flags.Var((*bitRate)(&o.BandwidthBytes), "bandwidth", "bandwidth limit per migration, such as 500Mbit or 1Gbit")
+	flags.BoolVar(&o.AllowDegraded, "allow-degraded", false, "accept state that cannot be restored exactly, and processes that a supervisor would restart")
 	addRequire(cmd, &req.Require)
 	addPriority(cmd, &req.Priority)
 	addCarry(cmd, o)
@@ -87,6 +94,7 @@ or it was undone, 4 it goes on unwatched.`,
 	addUsers(cmd, o)
 	cmd.MarkFlagsMutuallyExclusive("dry-run", "mark-only", "detach")
 	cmd.MarkFlagsMutuallyExclusive("dry-run", "to")
+	cmd.MarkFlagsMutuallyExclusive("mark-only", "wait")
 	return cmd
 }
 
@@ -138,11 +146,11 @@ func tellDrain(w io.Writer, before, now migrate.Drain) {
 func fate(t migrate.DrainedTree) string {
 	switch t.State {
 	case migrate.TreeMoving:
-		return fmt.Sprintf("moves to %s in migration %s", t.To, t.Migration)
+		return fmt.Sprintf("is moving to %s (migration %s)", t.To, t.Migration)
 	case migrate.TreeMoved:
 		return "has moved to " + t.To
 	case migrate.TreeWaiting:
-		return "is tried again: " + oneLine(t.Why)
+		return "will be retried: " + oneLine(t.Why)
 	}
 	return "stays: " + oneLine(t.Why)
 }
@@ -159,73 +167,10 @@ func tally(d migrate.Drain) string {
 	return parts.String()
 }
 
-func describeDrain(w io.Writer, d migrate.Drain) {
-	switch d.State {
-	case migrate.DrainMarked:
-		fmt.Fprintf(w, "No process moves to %s until \"migratectl undrain %s\".\n", d.Host, d.Host)
-		return
-	case migrate.DrainRunning:
-		fmt.Fprintf(w, "Draining %s: see \"migratectl drains\".\n", d.Host)
-		return
-	case migrate.DrainDone:
-		fmt.Fprintf(w, "Drained %s: %s.\n", d.Host, tally(d))
-	default:
-		fmt.Fprintf(w, "The drain of %s is %s: %s.\n", d.Host, d.State, tally(d))
-	}
-	if len(d.Trees) > 0 {
-		fmt.Fprintln(w)
-		listTrees(w, d.Trees)
-	}
-}
-
 func listTrees(w io.Writer, trees []migrate.DrainedTree) {
 	var rows [][]string
 	for _, t := range trees {
 		rows = append(rows, []string{fmt.Sprint(t.PID), program(t.Command), string(t.State), cmp.Or(t.To, "-"), cmp.Or(t.Migration, "-"), t.Why})
 	}
-	table(w, []string{"PID", "COMMAND", "STATE", "TO", "MIGRATION", "WHY"}, rows)
-}
-
-func drainOutcome(d migrate.Drain) error {
-	switch stay := d.Count(migrate.TreeStays); {
-	case d.State == migrate.DrainExpired:
-		return &exitError{exitAborted, fmt.Errorf("the deadline has come before %s was drained", d.Host)}
-	case d.State == migrate.DrainUndone:
-		return &exitError{exitAborted, fmt.Errorf("%s was undrained meanwhile", d.Host)}
-	case d.State == migrate.DrainDone && d.Overflows:
-		return &exitError{exitRefused, fmt.Errorf("%s is not empty: one drain takes up %d trees of processes; drain it again", d.Host, migrate.MaxDrainedTrees)}
-	case d.State == migrate.DrainDone && stay > 0:
-		return &exitError{exitRefused, fmt.Errorf("%s is not empty: %s of processes cannot move", d.Host, plural(stay, "tree"))}
-	}
-	return nil
-}
-
-// foresee checks each tree of a host by itself.
-func (s *settings) foresee(cmd *cobra.Command, client *api.Client, host string, req api.DrainRequest) error {
-	list, err := client.Processes(cmd.Context(), host)
-	if err != nil {
-		return refusedFor(err, api.CodeNotFound)
-	}
-	d := migrate.Drain{Host: host, State: migrate.DrainDone, Trees: []migrate.DrainedTree{}}
-	for _, p := range migrate.Roots(list.Processes) {
-		c, err := client.Check(cmd.Context(), api.CheckRequest{PID: p.PID, From: host, To: migrate.AnyHost, Require: req.Require, Options: req.Options})
-		if err != nil {
-			return refused(err)
-		}
-		t := migrate.DrainedTree{PID: p.PID, Command: p.Command, State: migrate.TreeWaiting}
-		if c.Movable {
-			t.To = c.Placement[0].Host
-		} else {
-			t.State, t.Why = migrate.TreeStays, migrate.Briefly(c.Blockers)
-		}
-		d.Trees = append(d.Trees, t)
-	}
-	err = s.output(cmd).write(map[string]any{"trees": d.Trees}, func(w io.Writer) {
-		fmt.Fprintf(w, "A drain of %s would move %d of %s, each perhaps to another host than it could now.\n\n", host, d.Count(migrate.TreeWaiting), plural(len(d.Trees), "tree"))
-		listTrees(w, d.Trees)
-	})
-	if err == nil && d.Count(migrate.TreeStays) > 0 {
-		return &exitError{exitRefused, nil}
-	}
-	return err
+	table(w, []string{"PID", "COMMAND", "STATE", "TO", "MIGRATION", "REASON"}, rows)
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"io"
 	"time"
 
@@ -14,7 +13,7 @@ import (
 func newDrains(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:     "drains [HOST]",
-		Short:   "List the hosts that are drained, or what has become of the processes of one",
+		Short:   "List drained hosts, or show whether one can be rebooted",
 		Example: "  migratectl drains\n  migratectl drains host-a",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
@@ -25,8 +24,7 @@ func newDrains(s *settings) *cobra.Command {
 				}
 				return s.output(cmd).write(d, func(w io.Writer) {
 					listDrains(w, d)
-					fmt.Fprintln(w)
-					listTrees(w, d.Trees)
+					drainDetails(w, d)
 				})
 			}
 			all, err := client.Drains(cmd.Context())
@@ -41,7 +39,7 @@ func newDrains(s *settings) *cobra.Command {
 func listDrains(w io.Writer, all ...migrate.Drain) {
 	var rows [][]string
 	for _, d := range all {
-		rows = append(rows, []string{d.Host, string(d.State), d.Since.Local().Format(time.DateTime), d.By, tally(d), d.Waiting})
+		rows = append(rows, []string{d.Host, string(d.State), d.Since.Local().Format(time.DateTime), d.By, tally(d), rebootable(d), d.Waiting})
 	}
-	table(w, []string{"HOST", "STATE", "SINCE", "BY", "TREES", "WAITING"}, rows)
+	table(w, []string{"HOST", "STATE", "SINCE", "BY", "TREES", "SAFE TO REBOOT", "WAITING"}, rows)
 }

@@ -46,14 +46,14 @@ func TestOperating(t *testing.T) {
 		{"hook rm lb", exitDone, `^Removed hook lb`},
 		{"move 3 --from host-a --to host-b", exitRefused, `refused: policy: by policy stay process 3 never moves`},
 		{"drain host-a --dry-run", exitRefused, `(?s)would move 1 of 2 trees.*\n3 +work +stays .*\n4 +work +waiting +host-b`},
-		{"drain host-a", exitRefused, `(?s)Drained host-a: 1 moved, 1 staying\..*\[2/2\] 4 \(work\) has moved to host-b\n.*host-a is not empty: 1 tree of processes cannot move`},
+		{"drain host-a", exitRefused, `(?s)Drain of host-a finished: 1 moved, 1 staying\..*\[2/2\] 4 \(work\) has moved to host-b\n.*host-a is not safe to reboot: 1 process tree cannot migrate`},
 		{"drains", exitDone, `\nhost-a +done .* local +1 moved, 1 staying`},
 		{"hosts", exitDone, `(?s)host-a .* alive,drained .*host-b .* disk=ssd`},
 		{"migrations --pid 4 --host host-b", exitDone, `^ID.*\n.* 4 +work +host-a +host-b +DONE.*\n$`},
-		{"undrain host-a --move-back", exitAborted, `4 \(work\) on host-b is not back: refused: policy: host-a lacks disk=ssd`},
+		{"undrain host-a --move-back", exitAborted, `4 \(work\) on host-b did not move back: refused: policy: host-a lacks disk=ssd`},
 		{"undrain host-a", exitDone, `^host-a was not drained\.\n$`},
-		{"drain host-b --mark-only", exitDone, `^No process moves to host-b until`},
-		{"drain host-b --deadline 1ns", exitAborted, `(?s)\n2 +work +stays .* the deadline has come before its turn.*before host-b was drained`},
+		{"drain host-b --mark-only", exitDone, `^host-b is unschedulable until`},
+		{"drain host-b --deadline 1ns", exitAborted, `(?s)\n2 +work +stays .* not started before the deadline.*before host-b was drained`},
 	} {
 		code, stdout, stderr := runWith(t, []string{"MIGRATE_SERVER=" + server}, strings.Fields(step.args)...)
 		if t.Logf("$ migratectl %s\n%s%s", step.args, stdout, stderr); code != step.code || !regexp.MustCompile(step.says).MatchString(stdout+stderr) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -24,11 +25,12 @@ func newUndrain(s *settings) *cobra.Command {
 	var back bool
 	cmd := &cobra.Command{
 		Use:   "undrain HOST",
-		Short: "End a drain, and let processes move to the host again",
-		Long: `Ends the drain of a host: what it has under way is cancelled, and processes may
-move there again. What has moved stays where it is. With --move-back it returns,
-one after the other, if it is still where the drain has put it; the exit code is 3
-if one that is there does not.`,
+		Short: "End a drain and make the host schedulable again",
+		Long: `Ends the drain of a host, cancels its migrations in progress and makes the host
+schedulable again. Migrated processes stay where they are.
+
+With --move-back, each process that is still on the host the drain chose returns, with
+its service addresses. The exit code is 3 if any of them fails to.`,
 		Example: "  migratectl undrain host-a\n  migratectl undrain host-a --move-back",
 		Args:    one("HOST"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
@@ -48,12 +50,12 @@ if one that is there does not.`,
 				if d.ID == "" {
 					fmt.Fprintf(w, "%s was not drained.\n", d.Host)
 				} else {
-					fmt.Fprintf(w, "Processes may move to %s again.\n", d.Host)
+					fmt.Fprintf(w, "%s is schedulable again.\n", d.Host)
 				}
 			}), err)
 		}),
 	}
-	cmd.Flags().BoolVar(&back, "move-back", false, "move what has left back, by the same options")
+	cmd.Flags().BoolVar(&back, "move-back", false, "migrate the drained processes back, with the drain's options")
 	return cmd
 }
 
@@ -70,12 +72,12 @@ func moveBack(ctx context.Context, client *api.Client, d migrate.Drain, progress
 		}
 		switch {
 		case err != nil:
-			fmt.Fprintf(progress, "%d (%s) on %s is not back: %v\n", pid, program(t.Command), t.To, err)
-			failed = &exitError{exitAborted, fmt.Errorf("not all are back on %s", d.Host)}
+			fmt.Fprintf(progress, "%d (%s) on %s did not move back: %v\n", pid, program(t.Command), t.To, err)
+			failed = &exitError{exitAborted, fmt.Errorf("some processes did not move back to %s", d.Host)}
 		case r.ID == "":
-			fmt.Fprintf(progress, "%d (%s) is not on %s any more\n", pid, program(t.Command), t.To)
+			fmt.Fprintf(progress, "%d (%s) is no longer on %s\n", pid, program(t.Command), t.To)
 		default:
-			fmt.Fprintf(progress, "%d (%s) is back from %s\n", pid, program(t.Command), t.To)
+			fmt.Fprintf(progress, "%d (%s) moved back from %s\n", pid, program(t.Command), t.To)
 		}
 	}
 	return all, failed
@@ -92,17 +94,35 @@ func moveOneBack(ctx context.Context, client *api.Client, d migrate.Drain, t mig
 	if err != nil || !slices.ContainsFunc(there.Processes, same) {
 		return r, err
 	}
+	if d.Options.WithAddresses, err = takenAddresses(ctx, client, t); err != nil {
+		return r, err
+	}
 	r, err = client.Move(ctx, api.MoveRequest{PID: pid, From: t.To, To: d.Host, Options: d.Options, Priority: d.Priority, Cause: "undrain of " + d.Host})
 	if err != nil {
 		return r, err
 	}
 	for now, err := range client.Watch(ctx, r.ID) {
 		if err != nil {
-			return r, fmt.Errorf("lost sight of migration %s: %w", r.ID, err)
+			return r, fmt.Errorf("lost track of migration %s: %w", r.ID, err)
 		}
 		if r = now; r.State.Final() {
 			break
 		}
 	}
 	return r, outcome(r)
+}
+
+// takenAddresses returns the service addresses that a drain migrated for a tree's wildcard listeners and that are still with it.
+func takenAddresses(ctx context.Context, client *api.Client, t migrate.DrainedTree) ([]netip.Addr, error) {
+	r, err := client.Migration(ctx, t.Migration)
+	if hasCode(err, api.CodeNotFound) { // the record has expired
+		return nil, nil
+	}
+	if err != nil || len(r.Options.WithAddresses) == 0 {
+		return nil, err
+	}
+	all, err := client.Addresses(ctx)
+	return slices.DeleteFunc(r.Options.WithAddresses, func(taken netip.Addr) bool {
+		return !slices.ContainsFunc(all, func(a migrate.Address) bool { return a.Prefix.Addr() == taken && a.Host == t.To && !a.Leaving })
+	}), err
 }

@@ -79,6 +79,7 @@ type DrainRequest struct {
 	Priority    int             `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"Queue priority of the drain's migrations"`
 	Options     migrate.Options `json:"options,omitzero"`
 	MarkOnly    bool            `json:"mark_only,omitempty" doc:"Mark the host unschedulable without migrating its processes"`
+	Wait        bool            `json:"wait,omitempty" doc:"Keep running until the host forwards no connections and relays no streams"`
 }
 
 // Hosts is a list of hosts by name.

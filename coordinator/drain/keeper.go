@@ -173,7 +173,7 @@ func (k *Keeper) Lead(ctx context.Context) {
 			steps.Go(func() {
 				defer stepping.Store(false)
 				if err := k.change(ctx, d.Host, k.step); err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, scheduler.ErrNotLeading) {
-					k.logger.Warn("a step of a drain is tried again", logline.KeyHost, d.Host, logline.KeyError, err)
+					k.logger.Warn("drain step failed; retrying", logline.KeyHost, d.Host, logline.KeyError, err)
 				}
 			})
 		}
@@ -230,17 +230,18 @@ func (k *Keeper) advance(ctx context.Context, d *migrate.Drain) error {
 	}
 	busy := other >= 0 || slices.ContainsFunc(processes, func(p migrate.Process) bool { return p.Migration != "" })
 	closed := func(pid int) string { return k.planner.Closed(d.Host, migrate.Tree(processes, pid)) }
+	if err == nil && !busy && d.Count(migrate.TreeWaiting)+d.Count(migrate.TreeMoving) == 0 && k.finish(ctx, d, processes) {
+		return nil
+	}
 	switch t := next(d, k.log.Record, closed, time.Now()); {
-	case err == nil && !busy && d.Count(migrate.TreeWaiting)+d.Count(migrate.TreeMoving) == 0:
-		d.State = migrate.DrainDone
 	case !d.Deadline.IsZero() && time.Now().After(d.Deadline):
 		return k.expire(ctx, d)
 	case err != nil:
-		d.Waiting = d.Host + " does not answer"
+		d.Waiting = d.Host + " is not responding"
 	case t != nil:
 		return k.move(ctx, d, t)
 	case other >= 0:
-		d.Waiting = fmt.Sprintf("migration %s from %s to %s has not ended", all[other].ID, all[other].From, all[other].To)
+		d.Waiting = fmt.Sprintf("migration %s from %s to %s is still in progress", all[other].ID, all[other].From, all[other].To)
 	}
 	return nil
 }
@@ -276,7 +277,7 @@ func (k *Keeper) move(ctx context.Context, d *migrate.Drain, t *migrate.DrainedT
 	defer time.AfterFunc(patience, release).Stop()
 	_, err = k.planner.Move(ctx, plan.Request{
 		PID: t.PID, From: d.Host, To: migrate.AnyHost, Options: d.Options, Require: d.Require, Among: among.HasHost,
-		Priority: d.Priority, Cause: "drain of " + d.Host, By: d.By, Key: nextKey(d),
+		Priority: d.Priority, Cause: "drain of " + d.Host, By: d.By, Key: nextKey(d), Start: t.Start, TakeAddresses: true,
 	})
 	adopt(d, k.log.ByKey)
 	follow(d, k.log.Record) // it may be refused already
@@ -284,12 +285,12 @@ func (k *Keeper) move(ctx context.Context, d *migrate.Drain, t *migrate.DrainedT
 }
 
 func (k *Keeper) expire(ctx context.Context, d *migrate.Drain) error {
-	if err := k.stop(ctx, d, "the deadline of the drain"); err != nil {
+	if err := k.stop(ctx, d, "the drain deadline"); err != nil {
 		return err
 	}
 	for i, t := range d.Trees {
 		if t.State == migrate.TreeWaiting {
-			d.Trees[i].State, d.Trees[i].Why = migrate.TreeStays, strings.TrimSuffix("the deadline has come before its turn: "+t.Why, ": ")
+			d.Trees[i].State, d.Trees[i].Why = migrate.TreeStays, strings.TrimSuffix("not started before the deadline: "+t.Why, ": ")
 		}
 	}
 	d.State = migrate.DrainExpired

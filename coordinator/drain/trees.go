@@ -41,7 +41,7 @@ func adopt(d *migrate.Drain, byKey records) {
 	}
 	i := slices.IndexFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.PID == r.PID && t.State == migrate.TreeWaiting })
 	if i < 0 {
-		i, d.Trees = len(d.Trees), append(d.Trees, migrate.DrainedTree{PID: r.PID})
+		i, d.Trees = len(d.Trees), append(d.Trees, migrate.DrainedTree{PID: r.PID, Start: r.Terms.Start})
 	}
 	t := &d.Trees[i]
 	t.State, t.Migration, t.To = migrate.TreeMoving, r.ID, r.To
@@ -85,11 +85,11 @@ func compare(d *migrate.Drain, processes []migrate.Process) {
 	roots := slices.DeleteFunc(migrate.Roots(processes), func(p migrate.Process) bool { return p.Migration != "" })
 	d.Trees = slices.DeleteFunc(d.Trees, func(t migrate.DrainedTree) bool {
 		here := t.State == migrate.TreeWaiting || t.State == migrate.TreeStays
-		return here && !slices.ContainsFunc(roots, func(p migrate.Process) bool { return p.PID == t.PID })
+		return here && !slices.ContainsFunc(roots, func(p migrate.Process) bool { return isRoot(t, p) })
 	})
 	for _, p := range roots {
 		// One that has moved is another process, which has got the number, or is back.
-		if slices.ContainsFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.PID == p.PID && t.State != migrate.TreeMoved }) {
+		if slices.ContainsFunc(d.Trees, func(t migrate.DrainedTree) bool { return isRoot(t, p) && t.State != migrate.TreeMoved }) {
 			continue
 		}
 		if d.Found == migrate.MaxDrainedTrees {
@@ -97,8 +97,13 @@ func compare(d *migrate.Drain, processes []migrate.Process) {
 			return
 		}
 		d.Found++
-		d.Trees = append(d.Trees, migrate.DrainedTree{PID: p.PID, Command: migrate.Clip(p.Command, commandBytes), State: migrate.TreeWaiting})
+		d.Trees = append(d.Trees, migrate.DrainedTree{PID: p.PID, Start: p.Start, Command: migrate.Clip(p.Command, commandBytes), State: migrate.TreeWaiting})
 	}
+}
+
+// isRoot reports whether p is the root process of t. Drains stored by earlier releases have no start times.
+func isRoot(t migrate.DrainedTree, p migrate.Process) bool {
+	return t.PID == p.PID && (t.Start == 0 || t.Start == p.Start)
 }
 
 // next is the tree to move now, or nil. One whose hours have not come takes no room from the others; closed says so.

@@ -63,6 +63,7 @@ func rank(all []contender) {
 type placement struct {
 	passed, barred []migrate.Candidate // could have been chosen, and could not
 	blockers       []migrate.Finding   // one for each that was asked in vain
+	further        []migrate.Finding   // the other blockers of the best of those
 }
 
 func (p *placement) bar(host, why string) {
@@ -73,6 +74,12 @@ func (p *placement) bar(host, why string) {
 func (p *placement) refuse(host string, blockers ...migrate.Finding) {
 	// Before those that were never in question.
 	p.barred = slices.Insert(p.barred, len(p.blockers), migrate.Candidate{Host: host, Why: migrate.Briefly(blockers)})
+	if len(p.blockers) == 0 {
+		for _, f := range blockers[1:] {
+			f.Detail = host + ": " + f.Detail
+			p.further = append(p.further, f)
+		}
+	}
 	first := blockers[0]
 	first.Detail = host + ": " + first.Detail
 	p.blockers = append(p.blockers, first)
@@ -128,7 +135,7 @@ func (p *Planner) place(ctx context.Context, d *draft, inspection *scheduler.Ins
 	}
 	none := migrate.Findingf(migrate.CodeNoHost, "see migratectl hosts", "no host can take process %d", d.PID)
 	away.Movable, away.Placement = false, found.told()
-	away.Blockers = append([]migrate.Finding{none}, found.blockers[:min(len(found.blockers), mostTold)]...)
+	away.Blockers = slices.Concat([]migrate.Finding{none}, found.blockers[:min(len(found.blockers), mostTold)], found.further)
 	return away, nil
 }
 

@@ -33,6 +33,10 @@ type Request struct {
 	Among func(host string) bool
 	// Spare has a check leave a process alone that the settings do not let move.
 	Spare bool
+	// Start is the start time of the process, if the caller knows it.
+	Start uint64
+	// TakeAddresses migrates the service addresses that the tree's wildcard listeners serve. It needs migrate.AnyHost.
+	TakeAddresses bool
 
 	Priority int
 	Cause    string
@@ -48,6 +52,11 @@ func (p *Planner) Move(ctx context.Context, r Request) (migrate.Report, error) {
 	if err != nil {
 		return migrate.Report{}, err
 	}
+	if !p.Scheduler.Knows(r.Key) {
+		if err := p.identify(ctx, d); err != nil {
+			return migrate.Report{}, err
+		}
+	}
 	m := scheduler.Move{
 		PID: r.PID, From: r.From, To: r.To, Options: d.options, Key: r.Key, By: r.By, Blockers: d.blockers,
 		Terms:  migrate.Terms{Priority: r.Priority, Cause: r.Cause, Policies: d.policies, Start: d.start},
@@ -60,7 +69,7 @@ func (p *Planner) Move(ctx context.Context, r Request) (migrate.Report, error) {
 			return migrate.Report{}, err
 		}
 		if m.Blockers, m.Terms.Placement = c.Blockers, c.Placement; c.Movable {
-			m.To = c.Placement[0].Host
+			m.To, m.Options = c.Placement[0].Host, d.options
 		}
 	}
 	return p.Scheduler.Create(ctx, m)
@@ -87,6 +96,18 @@ func (p *Planner) Check(ctx context.Context, r Request) (migrate.Check, error) {
 // check is what the hosts say.
 func (p *Planner) check(ctx context.Context, d *draft) (migrate.Check, error) {
 	inspection, err := p.Scheduler.Inspect(ctx, d.PID, d.From, d.options)
+	if err == nil && d.TakeAddresses {
+		away := inspection.Away()
+		take, blockers := away.DrainAddresses(d.PID, d.From, d.options)
+		if len(blockers) > 0 {
+			away.Movable, away.Blockers = false, append(away.Blockers, blockers...)
+			return away, nil
+		}
+		if len(take) > 0 { // destinations must be checked against an inventory that has them
+			d.options.WithAddresses = take
+			inspection, err = p.Scheduler.Inspect(ctx, d.PID, d.From, d.options)
+		}
+	}
 	switch {
 	case err != nil:
 		return migrate.Check{}, err
@@ -103,6 +124,7 @@ type draft struct {
 	Request
 	options  migrate.Options
 	start    uint64 // of the process
+	unlisted bool   // the source has answered and does not list the process
 	policies []string
 	demands  []demand
 	blockers []migrate.Finding
@@ -134,6 +156,7 @@ func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 		if len(tree) > 0 {
 			d.start = tree[0].Start
 		}
+		d.unlisted = err == nil && len(tree) == 0
 	}
 	d.options = limits.Bound(d.options)
 	if r.To != "" && r.To != migrate.AnyHost {

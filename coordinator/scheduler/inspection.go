@@ -48,5 +48,7 @@ func (f found) check() migrate.Check {
 		Warnings: append([]migrate.Finding{}, f.warnings...),
 		Tree:     append([]migrate.Process{}, f.tree...),
 		Objects:  migrate.Classify(f.objects, f.blockers, f.warnings),
+
+		ServedAddresses: f.served, AmbiguousAddresses: f.ambiguous,
 	}
 }

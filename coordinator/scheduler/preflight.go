@@ -39,6 +39,8 @@ type found struct {
 	blockers  []migrate.Finding
 	warnings  []migrate.Finding
 	addresses []netip.Prefix // that go along
+	// served and ambiguous are the addresses of wildcard listeners; see migrate.Check.
+	served, ambiguous []netip.Addr
 	// reserved says that the destination may have made a reservation.
 	reserved    bool
 	hookable    bool // the source can wait for hooks
@@ -169,6 +171,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 		if f.addresses, err = prefixes(resp.GetAddresses(), service); err != nil {
 			return err
 		}
+		f.served, f.ambiguous = selected(resp.GetServedAddresses(), service), selected(resp.GetAmbiguousAddresses(), service)
 		f.hookable = resp.GetCanAwaitFreeze()
 		f.tree, f.objects = Processes(resp.GetTree(), l.from), objects(resp.GetObjects())
 		f.blockers = append(f.blockers, findings(resp.GetBlockers())...)
@@ -188,13 +191,20 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 	return inv
 }
 
-// addressesOf are the service addresses that could go along from a host.
-func (s *Scheduler) addressesOf(host string) (service []string) {
+// AddressesOf returns the service addresses that could migrate from a host.
+func (s *Scheduler) AddressesOf(host string) (service []netip.Prefix) {
 	all, _ := s.log.Addresses()
 	for _, a := range all {
 		if a.Host == host && !a.Leaving {
-			service = append(service, a.Prefix.String())
+			service = append(service, a.Prefix)
 		}
+	}
+	return service
+}
+
+func (s *Scheduler) addressesOf(host string) (service []string) {
+	for _, p := range s.AddressesOf(host) {
+		service = append(service, p.String())
 	}
 	return service
 }
@@ -285,6 +295,16 @@ func prefixes(list, offered []string) ([]netip.Prefix, error) {
 		all = append(all, p)
 	}
 	return all, nil
+}
+
+// selected returns the offered addresses that a source has listed.
+func selected(list, offered []string) (all []netip.Addr) {
+	for _, text := range offered {
+		if p, err := netip.ParsePrefix(text); err == nil && slices.Contains(list, text) {
+			all = append(all, p.Addr())
+		}
+	}
+	return all
 }
 
 func unreachable(err error) bool { return err != nil && transient(err) }

@@ -1,0 +1,112 @@
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+func describeDrain(w io.Writer, d migrate.Drain) {
+	switch d.State {
+	case migrate.DrainMarked:
+		fmt.Fprintf(w, "%s is unschedulable until \"migratectl undrain %s\".\n", d.Host, d.Host)
+		return
+	case migrate.DrainRunning:
+		fmt.Fprintf(w, "Draining %s: see \"migratectl drains\".\n", d.Host)
+		return
+	case migrate.DrainDone:
+		fmt.Fprintf(w, "Drain of %s finished: %s.\n", d.Host, tally(d))
+	case migrate.DrainUndone:
+		fmt.Fprintf(w, "Drain of %s cancelled: %s.\n", d.Host, tally(d))
+	default:
+		fmt.Fprintf(w, "Drain of %s %s: %s.\n", d.Host, d.State, tally(d))
+	}
+	drainDetails(w, d)
+}
+
+// drainDetails writes the trees of a drain, their findings, and what is left on the host.
+func drainDetails(w io.Writer, d migrate.Drain) {
+	if len(d.Trees) > 0 {
+		fmt.Fprintln(w)
+		listTrees(w, d.Trees)
+	}
+	for _, f := range d.Findings {
+		var text bytes.Buffer
+		if i := slices.IndexFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.Migration == f.Migration && t.ToPID != 0 }); i >= 0 {
+			fmt.Fprintf(&text, "PID on %s: %d\n", d.Trees[i].To, d.Trees[i].ToPID)
+		}
+		for _, a := range f.Addresses {
+			fmt.Fprintln(&text, "with service address", a)
+		}
+		for _, b := range f.Blockers {
+			fmt.Fprintln(&text, "blocker:", oneLine(b.String()))
+		}
+		if warnings(&text, f.Warnings); text.Len() > 0 {
+			fmt.Fprintf(w, "\n%d (%s):\n", f.PID, program(f.Command))
+		}
+		for line := range strings.Lines(text.String()) {
+			fmt.Fprint(w, "  ", line)
+		}
+	}
+	if d.Remaining != nil {
+		fmt.Fprintln(w)
+		describeRemaining(w, d.Host, *d.Remaining)
+	}
+}
+
+func describeRemaining(w io.Writer, host string, left migrate.Remaining) {
+	for _, p := range left.Addresses {
+		fmt.Fprintf(w, "warning: service address %v remains on %s (to reassign it: migratectl address rm %[1]v && migratectl address add %[3]v --host HOST)\n", p.Addr(), host, p)
+	}
+	if left.Connections > 0 {
+		fmt.Fprintf(w, "%s still forwards %s for migrated processes.\n", host, plural(left.Connections, "connection"))
+	}
+	if left.Streams > 0 {
+		fmt.Fprintf(w, "%s still relays %s for migrated processes.\n", host, plural(left.Streams, "standard stream"))
+	}
+	switch {
+	case left.Error != "":
+		fmt.Fprintf(w, "The state of %s is unknown: %s.\n", host, oneLine(left.Error))
+	case left.SafeToReboot():
+		fmt.Fprintf(w, "%s is safe to reboot.\n", host)
+	case left.Connections+left.Streams == 0:
+		fmt.Fprintf(w, "No migrated process depends on %s, but a reboot would stop the processes left on it (%d).\n", host, left.Processes)
+	}
+}
+
+// rebootable is the short answer to whether a drained host can be rebooted.
+func rebootable(d migrate.Drain) string {
+	if d.State != migrate.DrainRunning && (d.Remaining == nil || d.Remaining.Error != "") {
+		return "unknown"
+	}
+	return yesNo(d.SafeToReboot)
+}
+
+func drainOutcome(d migrate.Drain) error {
+	unsafe := func(format string, args ...any) error {
+		return &exitError{exitRefused, fmt.Errorf("%s is not safe to reboot: %s", d.Host, fmt.Sprintf(format, args...))}
+	}
+	switch stay, left := d.Count(migrate.TreeStays), d.Remaining; {
+	case d.State == migrate.DrainExpired:
+		return &exitError{exitAborted, fmt.Errorf("the deadline passed before %s was drained", d.Host)}
+	case d.State == migrate.DrainUndone:
+		return &exitError{exitAborted, fmt.Errorf("the drain of %s was cancelled by undrain", d.Host)}
+	case d.State != migrate.DrainDone, d.SafeToReboot:
+		return nil
+	case d.Overflows:
+		return unsafe("one drain handles at most %d process trees; drain it again", migrate.MaxDrainedTrees)
+	case stay > 0:
+		return unsafe("%s cannot migrate", plural(stay, "process tree"))
+	case left == nil: // a coordinator of an earlier release
+		return nil
+	case left.Error != "":
+		return unsafe("its state is unknown; check its agent and drain it again")
+	case left.Processes > 0:
+		return unsafe("new processes have started; drain it again")
+	}
+	return unsafe("forwarded connections or relayed streams depend on it; wait for them to end with \"migratectl drain %s --wait\"", d.Host)
+}
