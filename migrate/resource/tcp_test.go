@@ -42,9 +42,9 @@ func TestBoundToDevice(t *testing.T) {
 		{"10.9.0.1", "wire", "", ""},
 		{"10.9.0.7", "wire", "", ""}, // a service address, or another host's own
 		{"127.0.0.1", "lo", "", ""},
-		{"10.9.0.1", "missing", migrate.CodeDescriptor, "the network device missing"},
-		{"10.9.0.1", "other", migrate.CodeDescriptor, "10.9.0.1: that is wire"},
-		{"10.9.0.7", "other", migrate.CodeDescriptor, "10.9.0.7: that is wire"},
+		{"10.9.0.1", "missing", migrate.CodeDescriptor, "network interface missing"},
+		{"10.9.0.1", "other", migrate.CodeDescriptor, "10.9.0.1: the destination uses wire"},
+		{"10.9.0.7", "other", migrate.CodeDescriptor, "10.9.0.7: the destination uses wire"},
 		{"10.8.0.1", "wire", migrate.CodeDescriptor, "10.8.0.1"}, // which nobody reaches
 	} {
 		s := &tcprepair.Socket{State: tcprepair.Established, Local: netip.AddrPortFrom(netip.MustParseAddr(test.local), 7000)}

@@ -16,7 +16,7 @@ const (
 
 // Why rounds were futile.
 const (
-	reasonNotPaying = "the process dirties memory as fast as it can be transferred"
+	reasonNotPaying = "more pre-copy rounds would not shorten the freeze"
 	reasonRounds    = "the limit on pre-copy rounds (--max-rounds) was reached"
 )
 

@@ -98,7 +98,7 @@ var changes = []struct {
 		}
 		return unix.Chdir("/tmp")
 	}, migrate.CodeProcessState, "its own root, working directory and umask"},
-	{"descriptors of a thread", func(string) error { return unix.Unshare(unix.CLONE_FILES) }, migrate.CodeProcessState, "descriptors of its own"},
+	{"descriptors of a thread", func(string) error { return unix.Unshare(unix.CLONE_FILES) }, migrate.CodeProcessState, "its own descriptor table"},
 	{"socket", func(string) error {
 		_, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_GENERIC)
 		return err

@@ -249,7 +249,7 @@ func TestImpossibleImages(t *testing.T) {
 			f.Pipes = slices.Repeat([]image.Pipe{{Relay: &image.Relay{}}}, 257)
 		}},
 		{"a stream that fills the journal", "too long", func(f *forgery) { f.Pipes = []image.Pipe{{Relay: &image.Relay{Token: make([]byte, 1<<20)}}} }},
-		{"a thread's home node", "home node -1", func(f *forgery) { f.process.Threads[0].Policy.Home = -1 }},
+		{"a thread's home node", "home node (-1)", func(f *forgery) { f.process.Threads[0].Policy.Home = -1 }},
 		{"huge pages that are none", "invalid image", func(f *forgery) { f.object(image.Object{Kind: image.ObjectMemfd, Name: "huge", HugePage: 1}) }},
 		{"fresh ranges that overlap", "newly mapped range", func(f *forgery) {
 			m := &f.process.Memory.Mappings[0]
