@@ -55,7 +55,7 @@ func installHooks(t *testing.T) string {
 	t.Helper()
 	dir := bed.Lab.HooksDir()
 	err := errors.Join(os.CopyFS(dir, os.DirFS("../examples/hooks")), os.WriteFile(filepath.Join(dir, "witness"), []byte(witness), 0o700))
-	for _, name := range []string{"", "haproxy", "veto"} {
+	for _, name := range []string{"", "haproxy", "route", "veto"} {
 		err = errors.Join(err, os.Chmod(filepath.Join(dir, name), 0o755)) // whatever the umask is
 	}
 	if err != nil {
@@ -140,7 +140,7 @@ func TestHookExamples(t *testing.T) {
 	// Vetoed, it gets its weight back.
 	launch("host-a", "echo the backup runs >/run/pagurus-veto && echo ready && exec sleep 1000")
 	r, err := bed.Move(ctx, p, "host-b")
-	if err != nil || r.State != migrate.StateRefused || r.Blockers[0].Code != migrate.CodeVetoed || !strings.Contains(r.Stderr, "hook backup says no at pre-move: the backup runs") {
+	if err != nil || r.State != migrate.StateRefused || r.Blockers[0].Code != migrate.CodeVetoed || !strings.Contains(r.Stderr, "hook backup vetoed the migration at pre-move: the backup runs") {
 		t.Fatalf("%+v, %v", r, err)
 	}
 	toldAll(ctx, t, r.ID)

@@ -1,10 +1,10 @@
-// Balancer takes the place of the coordinators' own: it follows the load events, and asks for migrations with a reason. When a host has
-// been the busiest, and full, three times running, its largest tree of processes that fits on the idlest host goes there.
+// Balancer replaces the built-in balancer. It follows the load events. When a host is the busiest and overloaded in three
+// consecutive measurements, it migrates the largest process tree that fits to the least loaded host.
 //
 //	migratectl balance off
 //	go run ./examples/balancer /run/pagurus/agent.sock
 //
-// The socket has to be one that gives an operator's rights. Policies, drains and limits hold for it as for anybody.
+// The socket must grant the operator role. Policies, drains and limits apply as for any client.
 package main
 
 import (
@@ -77,8 +77,8 @@ func balance(ctx context.Context, client *api.Client) error {
 				return err
 			}
 		}
-		moved = r.Created.Add(time.Duration(r.TotalMS * float64(time.Millisecond))) // what was measured before is no longer so
-		log.Printf("process %d, as %s: %s %s", pid, cause, r.State, r.Reason)
+		moved = r.Created.Add(time.Duration(r.TotalMS * float64(time.Millisecond))) // earlier measurements are stale
+		log.Printf("process %d (%s): %s %s", pid, cause, r.State, r.Reason)
 	}
 	return nil
 }
