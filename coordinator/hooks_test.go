@@ -162,7 +162,7 @@ func TestVetoes(t *testing.T) {
 		}
 		r := c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b"}).ID, want)
 		awaitLog(t, c, client, r.ID, over)
-		reason := fmt.Sprintf("hook it says no at %s: not now", point)
+		reason := fmt.Sprintf("hook it vetoed the migration at %s: not now", point)
 		if call := web.last(); r.Blockers[0].Code != migrate.CodeVetoed || r.Blockers[0].Detail != reason || !strings.Contains(call.Reason, reason) || call.Now.Host != "host-a" ||
 			web.heard() != strings.Join(append(strings.Fields(allTheWay)[:i+1], "aborted"), " ") {
 			t.Errorf("%+v; %s; %+v", r, web.heard(), call)
@@ -219,7 +219,7 @@ func TestHooksThatFail(t *testing.T) {
 
 	dead := migrate.Hook{Name: "it", Points: []migrate.Point{migrate.PreMove, migrate.PostMove}, URL: "http://127.0.0.1:1/private", Secret: secret, Timeout: time.Second, RetryFor: time.Second}
 	must(t, second(client.SetHook(t.Context(), dead)))
-	fails(7, migrate.Options{}, migrate.StateRefused, "hook it has failed at pre-move: ")
+	fails(7, migrate.Options{}, migrate.StateRefused, "hook it failed at pre-move: ")
 	dead.OnFailure = migrate.FailureContinues
 	must(t, second(client.SetHook(t.Context(), dead)))
 	r := c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b"}).ID, migrate.StateDone)
@@ -244,7 +244,7 @@ func TestHooksAndOldAgents(t *testing.T) {
 	}
 	must(t, second(client.SetHook(t.Context(), migrate.Hook{Name: "it", Points: migrate.Points[:1], Program: "tell", Host: migrate.AtDestination, Timeout: 3 * time.Second})))
 	r, err := client.Move(t.Context(), api.MoveRequest{PID: 8, From: "host-b", To: "host-a"})
-	if must(t, err); !strings.Contains(c.Settle(client, r.ID, migrate.StateRefused).Blockers[0].Detail, "host-a is of a release without hooks") {
+	if must(t, err); !strings.Contains(c.Settle(client, r.ID, migrate.StateRefused).Blockers[0].Detail, "host-a does not support hooks") {
 		t.Errorf("%+v", r)
 	}
 }
@@ -334,7 +334,7 @@ func TestHooksOfOneProcessAreInOrder(t *testing.T) {
 	must(t, err)
 	awaitLog(t, c, client, back.ID, func(l migrate.HookLog) bool { return end(l, "it").Result == migrate.ResultDelivered })
 	l := awaitLog(t, c, client, there.ID, func(migrate.HookLog) bool { return true })
-	if d := end(l, "it"); d.Result != migrate.ResultSuperseded || d.Detail != "it answers 502 Bad Gateway" || end(l, "dead").Result != migrate.ResultPending || web.heard() != allTheWay+" "+allTheWay {
+	if d := end(l, "it"); d.Result != migrate.ResultSuperseded || d.Detail != "HTTP status 502 Bad Gateway" || end(l, "dead").Result != migrate.ResultPending || web.heard() != allTheWay+" "+allTheWay {
 		t.Errorf("%+v: %s", l, web.heard())
 	}
 	must(t, second(client.RemoveHook(t.Context(), "dead")))

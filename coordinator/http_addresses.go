@@ -19,7 +19,7 @@ import (
 
 func (s *Server) registerAddresses(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "addresses", Method: http.MethodGet, Path: "/v1/addresses", Summary: "All service addresses",
+		OperationID: "addresses", Method: http.MethodGet, Path: "/v1/addresses", Summary: "List service addresses",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Addresses], error) {
 		all := append([]migrate.Address{}, s.addresses.Addresses()...)
 		for i := range all {
@@ -29,8 +29,8 @@ func (s *Server) registerAddresses(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "add-address", Method: http.MethodPost, Path: "/v1/addresses", Summary: "Give a host a service address",
-		Description: "Answers when the host has it. To add it once more to the same host changes nothing.",
+		OperationID: "add-address", Method: http.MethodPost, Path: "/v1/addresses", Summary: "Add a service address",
+		Description: "Returns once the address is configured. Safe to repeat; for a routed address, that calls the address hook again.",
 	}, func(ctx context.Context, in *struct{ Body api.AddressRequest }) (*document[migrate.Address], error) {
 		note(ctx, "service_address", in.Body.Address, logline.KeyHost, in.Body.Host)
 		if err := requesterOf(ctx).mayManage("add an address", in.Body.Host); err != nil {
@@ -38,7 +38,7 @@ func (s *Server) registerAddresses(a huma.API) {
 		}
 		p, err := netip.ParsePrefix(in.Body.Address)
 		if err != nil {
-			return nil, invalid(errors.New("address: an address and the length of its network's prefix are needed, as in 10.0.0.100/24"))
+			return nil, invalid(errors.New("address: expected an IP address with a prefix length, such as 10.0.0.100/24"))
 		}
 		if err := migrate.ValidateAddress(p); err != nil {
 			return nil, invalid(err)
@@ -47,12 +47,12 @@ func (s *Server) registerAddresses(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "remove-address", Method: http.MethodDelete, Path: "/v1/addresses/{address}", Summary: "Take a service address away",
-		Description: "Answers when the host has it no longer, or, with leaving set, when it does not answer or cannot take it off: " +
-			"then it will be told again.",
+		OperationID: "remove-address", Method: http.MethodDelete, Path: "/v1/addresses/{address}", Summary: "Remove a service address",
+		Description: "Returns once the address is removed. If the host does not respond or fails, leaving is set " +
+			"and the coordinator keeps retrying.",
 	}, func(ctx context.Context, in *struct {
-		Address string `path:"address" maxLength:"64" example:"10.0.0.100" doc:"without the length of its network's prefix"`
-		Key     string `header:"Idempotency-Key" maxLength:"200" doc:"a repetition with the same key gets the same answer"`
+		Address string `path:"address" maxLength:"64" example:"10.0.0.100" doc:"IP address without a prefix length"`
+		Key     string `header:"Idempotency-Key" maxLength:"200" doc:"A retry with the same key returns the same response"`
 	},
 	) (*document[migrate.Address], error) {
 		address, err := netip.ParseAddr(in.Address)

@@ -18,7 +18,7 @@ import (
 
 func (s *Server) registerDrains(a huma.API) {
 	huma.Register(a, huma.Operation{
-		OperationID: "drains", Method: http.MethodGet, Path: "/v1/drains", Summary: "All drains, by host",
+		OperationID: "drains", Method: http.MethodGet, Path: "/v1/drains", Summary: "List drains",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Drains], error) {
 		who := requesterOf(ctx)
 		all := slices.DeleteFunc(s.settings.Drains.All(), func(d migrate.Drain) bool { return !who.seesDrain(d.Host) })
@@ -31,7 +31,7 @@ func (s *Server) registerDrains(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "drain", Method: http.MethodGet, Path: "/v1/drains/{host}", Summary: "The drain of one host",
+		OperationID: "drain", Method: http.MethodGet, Path: "/v1/drains/{host}", Summary: "Get a drain, and whether its host is safe to reboot",
 	}, func(ctx context.Context, in *onHost) (*document[migrate.Drain], error) {
 		d, there := s.settings.Drains.Find(in.Host)
 		if !there || !requesterOf(ctx).seesDrain(in.Host) {
@@ -41,11 +41,11 @@ func (s *Server) registerDrains(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "begin-drain", Method: http.MethodPut, Path: "/v1/drains/{host}", Summary: "Empty a host",
-		Description: "No process moves there any more, and all leave that can. Answers as soon as that is written down. " +
-			"A drain that runs goes on by the new terms; one that has ended tries again what has stayed.",
+		OperationID: "begin-drain", Method: http.MethodPut, Path: "/v1/drains/{host}", Summary: "Drain a host",
+		Description: "Marks the host unschedulable and migrates its processes. Returns once the drain is recorded. " +
+			"A running drain adopts the new settings; a finished one retries the trees that stayed.",
 	}, func(ctx context.Context, in *struct {
-		Host string `path:"host" maxLength:"63" doc:"its name"`
+		Host string `path:"host" maxLength:"63" doc:"Host name"`
 		Body api.DrainRequest
 	},
 	) (*document[migrate.Drain], error) {
@@ -61,12 +61,12 @@ func (s *Server) registerDrains(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "undrain", Method: http.MethodDelete, Path: "/v1/drains/{host}", Summary: "Let processes move to a host again",
-		Description: "Cancels what its drain has under way, and answers with that as it was last: what has moved stays where it is. " +
-			"Of a host that is not drained the id is empty.",
+		OperationID: "undrain", Method: http.MethodDelete, Path: "/v1/drains/{host}", Summary: "Make a host schedulable again",
+		Description: "Cancels the drain's migrations and returns its last state. Migrated processes stay where they are. " +
+			"The id is empty if the host was not drained.",
 	}, func(ctx context.Context, in *struct {
-		Host string `path:"host" maxLength:"63" doc:"its name"`
-		Key  string `header:"Idempotency-Key" maxLength:"200" doc:"a repetition with the same key gets the same answer"`
+		Host string `path:"host" maxLength:"63" doc:"Host name"`
+		Key  string `header:"Idempotency-Key" maxLength:"200" doc:"A retry with the same key returns the same response"`
 	},
 	) (*document[migrate.Drain], error) {
 		who, receipt := requesterOf(ctx), receiptOf[migrate.Drain](ctx, s, "drain", in.Host, in.Key)
@@ -95,7 +95,7 @@ func drainOf(who requester, host string, r api.DrainRequest) (migrate.Drain, err
 		errs = append(errs, trust.Identity{Role: trust.RoleAgent, Name: to}.Validate())
 	}
 	if r.Options.Rehearse || len(r.Options.WithAddresses) > 0 {
-		errs = append(errs, errors.New("a drain is not rehearsed, and has no addresses that go along with each process"))
+		errs = append(errs, errors.New("a drain does not accept the options rehearse and with_addresses"))
 	}
 	if err := errors.Join(errs...); err != nil {
 		return d, invalid(err)

@@ -23,7 +23,7 @@ func (s *Server) registerHooks(a huma.API) {
 	a.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[migrate.HookCall](), true, "") // which no answer brings into the description
 	a.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[migrate.AddressCall](), true, "")
 	huma.Register(a, huma.Operation{
-		OperationID: "hooks", Method: http.MethodGet, Path: "/v1/hooks", Summary: "All hooks, by name, without their secrets",
+		OperationID: "hooks", Method: http.MethodGet, Path: "/v1/hooks", Summary: "List hooks, without their secrets",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Hooks], error) {
 		all := s.settings.Hooks.All()
 		for i := range all {
@@ -34,8 +34,8 @@ func (s *Server) registerHooks(a huma.API) {
 
 	huma.Register(a, huma.Operation{
 		OperationID: "set-hook", Method: http.MethodPut, Path: "/v1/hooks/{name}", Summary: "Set a hook",
-		Description: "In the place of the one of that name. It gets a HookCall at its points of the migrations that begin from now on. " +
-			"A webhook is signed as by Standard Webhooks, and answers 2xx, or 409 with the reason of a veto; a program ends with 0, or with 77 after a line with the reason.",
+		Description: "Creates or replaces a hook. It receives a HookCall for migrations that start afterwards; an address hook receives an AddressCall. " +
+			"Webhooks are signed according to Standard Webhooks and return 2xx, or 409 with a reason to veto. Programs exit with 0, or print a reason and exit with 77.",
 	}, func(ctx context.Context, in *struct {
 		Name string `path:"name" maxLength:"63"`
 		Body migrate.Hook
@@ -47,21 +47,21 @@ func (s *Server) registerHooks(a huma.API) {
 		}
 		h := in.Body.WithDefaults()
 		if h.Name != "" && h.Name != in.Name {
-			return nil, invalid(fmt.Errorf("the path names the hook %s, and the body %.70q", in.Name, h.Name))
+			return nil, invalid(fmt.Errorf("the hook is named %s in the path but %.70q in the body", in.Name, h.Name))
 		}
 		h.Name = in.Name
 		if err := h.Validate(); err != nil {
 			return nil, invalid(err)
 		}
 		if !s.settings.Hooks.Has(h.Name) && len(s.settings.Hooks.Names()) >= maxHooks {
-			return nil, invalid(fmt.Errorf("there are %d hooks already", maxHooks))
+			return nil, invalid(fmt.Errorf("the limit of %d hooks is reached", maxHooks))
 		}
 		return answer(told(h), s.settings.Hooks.Put(ctx, h.Name, h))
 	})
 
 	huma.Register(a, huma.Operation{
 		OperationID: "remove-hook", Method: http.MethodDelete, Path: "/v1/hooks/{name}", Summary: "Remove a hook",
-		Description: "It is not called any more, nor for migrations that are under way. Answers with what it was.",
+		Description: "Also stops calls for migrations in progress. Returns the removed hook.",
 	}, func(ctx context.Context, in *removing) (*document[migrate.Hook], error) {
 		if err := requesterOf(ctx).mayManageAll("remove a hook"); err != nil {
 			return nil, err
@@ -73,12 +73,12 @@ func (s *Server) registerHooks(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
-		OperationID: "deliveries", Method: http.MethodGet, Path: "/v1/deliveries", Summary: "What hooks were told, and what came of it",
-		Description: "Of the last 1,000 migrations that had hooks, the newest first.",
+		OperationID: "deliveries", Method: http.MethodGet, Path: "/v1/deliveries", Summary: "List hook deliveries",
+		Description: "Covers the last 1,000 migrations that had hooks, newest first.",
 	}, func(ctx context.Context, in *struct {
-		Migration string `query:"migration" maxLength:"64" doc:"only of this one"`
-		Hook      string `query:"hook" maxLength:"63" doc:"only those of this hook"`
-		Limit     int    `query:"limit" minimum:"1" maximum:"1000" default:"20" doc:"of how many migrations"`
+		Migration string `query:"migration" maxLength:"64" doc:"Filter by migration ID"`
+		Hook      string `query:"hook" maxLength:"63" doc:"Filter by hook name"`
+		Limit     int    `query:"limit" minimum:"1" maximum:"1000" default:"20" doc:"Maximum number of migrations"`
 	},
 	) (*document[api.Deliveries], error) {
 		if err := requesterOf(ctx).maySeeHooks(); err != nil {
@@ -117,7 +117,7 @@ func told(h migrate.Hook) migrate.Hook {
 // maySeeHooks reports who may not: they tell of all hosts and users.
 func (r requester) maySeeHooks() error {
 	if !r.seesAll() {
-		return r.forbidden("it takes a viewer of all hosts and users to see hooks")
+		return r.forbidden("viewing hooks requires access to all hosts and users")
 	}
 	return nil
 }

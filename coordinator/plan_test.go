@@ -83,8 +83,8 @@ func TestPlacement(t *testing.T) {
 
 	req := api.MoveRequest{PID: 2, To: migrate.AnyHost, Require: ssd, Key: "k"}
 	first := c.Settle(client, ask(t, client, req).ID, migrate.StateDone)
-	const want = "[{host-c true 50% of its memory and 75% of its processors are free} {host-b false file-missing: because of file-missing} " +
-		"{host-d false no better: 50% of its memory and 75% of its processors are free} {host-e false it is drained} " +
+	const want = "[{host-c true 50% memory and 75% CPU free} {host-b false file-missing: because of file-missing} " +
+		"{host-d false no better: 50% memory and 75% CPU free} {host-e false it is drained} " +
 		"{host-f false it lacks disk=ssd, which the request requires}]"
 	if got := fmt.Sprint(first.Terms.Placement); first.To != "host-c" || got != want {
 		t.Errorf("to %s, as %s", first.To, got)
@@ -133,7 +133,7 @@ func TestPlacementAmongMany(t *testing.T) {
 	must(t, second(c.Operator().Drain(t.Context(), "host-b", api.DrainRequest{MarkOnly: true})))
 	check, err := c.Operator().Check(t.Context(), api.CheckRequest{PID: 2, From: "host-a", To: migrate.AnyHost})
 	must(t, err)
-	if p := check.Placement; len(p) != 20 || p[0].Host != "host-c20" || p[19].Why != "3 more: 0 do not fit or answer, 2 are no better, 1 are not alive, are drained or lack labels" {
+	if p := check.Placement; len(p) != 20 || p[0].Host != "host-c20" || p[19].Why != "3 more: 0 unsuitable or not responding, 2 no better, 1 down, drained or missing labels" {
 		t.Error(p)
 	}
 }
@@ -173,7 +173,7 @@ func TestPolicies(t *testing.T) {
 	if o := r.Options; o.MaxDowntime != 20*time.Millisecond || !o.Strict || o.BandwidthBytes != 1000 || fmt.Sprint(r.Terms.Policies) != "[db slow]" {
 		t.Errorf("%+v, under %v", o, r.Terms.Policies)
 	}
-	if r := ask(t, client, api.MoveRequest{PID: 8, To: "host-b"}); r.State != migrate.StateRefused || migrate.Briefly(r.Blockers) != string(migrate.CodePolicy)+": by policy stay process 8 never moves" {
+	if r := ask(t, client, api.MoveRequest{PID: 8, To: "host-b"}); r.State != migrate.StateRefused || migrate.Briefly(r.Blockers) != string(migrate.CodePolicy)+": policy stay forbids migrating process 8" {
 		t.Errorf("%+v", r)
 	}
 	must(t, client.SetPolicy(ctx, migrate.Policy{Name: "stay", Match: migrate.Match{Command: "work 8$"}, Require: migrate.Labels{"pool": "db"}}))
@@ -200,7 +200,7 @@ func TestPolicies(t *testing.T) {
 	r = ask(t, client, api.MoveRequest{PID: 11, To: "host-b"})
 	c.World.AddProcess("host-a", 11)
 	letGo()
-	if r = c.Settle(client, r.ID, migrate.StateRefused); !strings.HasPrefix(migrate.Briefly(r.Blockers), "policy: policy db has come to apply") {
+	if r = c.Settle(client, r.ID, migrate.StateRefused); !strings.HasPrefix(migrate.Briefly(r.Blockers), "policy: policy db took effect") {
 		t.Errorf("%+v", r)
 	}
 
@@ -236,7 +236,7 @@ func TestPIDTakenMeanwhile(t *testing.T) {
 	r := ask(t, client, api.MoveRequest{PID: 3, To: "host-b"})
 	c.World.AddProcess("host-a", 3)
 	letGo()
-	if r = c.Settle(client, r.ID, migrate.StateRefused); !strings.HasSuffix(migrate.Briefly(r.Blockers), "another one has its PID") {
+	if r = c.Settle(client, r.ID, migrate.StateRefused); !strings.HasSuffix(migrate.Briefly(r.Blockers), "its PID was reused") {
 		t.Errorf("%+v", r)
 	}
 	c.World.MustRunOnlyOn("host-a", 3)
@@ -256,7 +256,7 @@ func TestQueue(t *testing.T) {
 	}
 	c.Kill(c.Leader())
 	for _, id := range ids[1:] {
-		c.Await(client, id, func(r migrate.Report) bool { return r.Reason == "it waits for its turn: 1 at a time leave host-a" })
+		c.Await(client, id, func(r migrate.Report) bool { return r.Reason == "queued: at most 1 at a time may leave host-a" })
 	}
 	must(t, second(client.Cancel(ctx, ids[1])))
 	c.Settle(client, ids[1], migrate.StateAborted)

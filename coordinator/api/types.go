@@ -95,7 +95,7 @@ type Addresses struct {
 // AddressRequest gives a host a service address.
 type AddressRequest struct {
 	Address string `json:"address" maxLength:"64" doc:"IP address with prefix length, such as 10.0.0.100/24"`
-	Host    string `json:"host" minLength:"1" maxLength:"63" doc:"Host to assign the address to; must be in the same subnet"`
+	Host    string `json:"host" minLength:"1" maxLength:"63" doc:"Host to assign the address to; must be in its subnet unless the address is routed (/32 or /128)"`
 }
 
 // Processes is a list of processes by host and PID.

@@ -66,7 +66,7 @@ func (k *Keeper) now(r migrate.Record) *migrate.Place {
 // A veto is a hook's word that a migration is not to go on, and its reason.
 type veto string
 
-func (v veto) Error() string { return cmp.Or(string(v), "it gives no reason") }
+func (v veto) Error() string { return cmp.Or(string(v), "no reason given") }
 
 // try calls a hook once. The error is a veto, or says how it has failed.
 func (k *Keeper) try(ctx context.Context, limit time.Duration, h migrate.Hook, call migrate.HookCall, body []byte) (err error) {
@@ -120,7 +120,7 @@ func (k *Keeper) post(ctx context.Context, h migrate.Hook, id string, body []byt
 	case resp.StatusCode == http.StatusConflict:
 		return veto(strings.Join(strings.Fields(strings.ToValidUTF8(string(said), "?")), " "))
 	}
-	return fmt.Errorf("it answers %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
+	return fmt.Errorf("HTTP status %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
 }
 
 func sign(key []byte, id, timestamp string, body []byte) string {
@@ -148,7 +148,7 @@ func (k *Keeper) runOn(ctx context.Context, host string, req *migratev1.RunHookR
 	resp, err := agent.RunHook(ctx, req)
 	switch {
 	case status.Code(err) == codes.Unimplemented:
-		return fmt.Errorf("the agent on %s is of a release without hooks: upgrade it", host)
+		return fmt.Errorf("the agent on %s does not support hooks: upgrade it", host)
 	case err != nil:
 		return fmt.Errorf("on %s: %s", host, scheduler.Message(err))
 	case resp.GetVetoed():

@@ -166,9 +166,9 @@ func (c *courier) reach(ctx context.Context, r migrate.Record, point migrate.Poi
 func (c *courier) objection(h migrate.Hook, d migrate.Delivery) []migrate.Finding {
 	switch {
 	case d.Result == migrate.ResultVetoed:
-		return []migrate.Finding{migrate.Findingf(migrate.CodeVetoed, "ask again when that is no longer so", "hook %s says no at %s: %s", d.Hook, d.Point, d.Detail)}
+		return []migrate.Finding{migrate.Findingf(migrate.CodeVetoed, "retry when the hook allows it", "hook %s vetoed the migration at %s: %s", d.Hook, d.Point, d.Detail)}
 	case d.Result == migrate.ResultFailed && h.OnFailure == migrate.FailureAborts:
-		return []migrate.Finding{migrate.Findingf(migrate.CodeHookFailed, "see migratectl hook log "+c.id, "hook %s has failed at %s: %s", d.Hook, d.Point, d.Detail)}
+		return []migrate.Finding{migrate.Findingf(migrate.CodeHookFailed, "see migratectl hook log "+c.id, "hook %s failed at %s: %s", d.Hook, d.Point, d.Detail)}
 	}
 	return nil
 }
@@ -283,7 +283,7 @@ func (c *courier) save(ctx context.Context) {
 		if err == nil {
 			return
 		}
-		c.logger.Warn("writing down what hooks were told", logline.KeyError, err)
+		c.logger.Warn("saving hook deliveries", logline.KeyError, err)
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():

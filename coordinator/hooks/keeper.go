@@ -98,7 +98,7 @@ func (k *Keeper) prune(ctx context.Context) {
 	for _, name := range names[:max(0, len(names)-keptLogs)] {
 		if l, _ := k.config.Settings.HookLogs.Find(name); l.Over && ctx.Err() == nil {
 			if err := k.config.Settings.HookLogs.Remove(ctx, name); err != nil {
-				k.config.Logger.Warn("forgetting old deliveries", logline.KeyMigration, name, logline.KeyError, err)
+				k.config.Logger.Warn("pruning old hook deliveries", logline.KeyMigration, name, logline.KeyError, err)
 			}
 		}
 	}

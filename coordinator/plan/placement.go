@@ -23,7 +23,7 @@ const (
 )
 
 // errNotIntroduced is worth another try.
-var errNotIntroduced = errors.New("this coordinator has just come up, and may not have heard of the host that fits")
+var errNotIntroduced = errors.New("this coordinator has just started and may not know all hosts yet")
 
 // A contender is a host that could be the destination, for all that is known without asking it.
 type contender struct {
@@ -45,12 +45,12 @@ func (c contender) score() float64 {
 
 func (c contender) String() string {
 	memory, processors := c.room()
-	text := fmt.Sprintf("%.0f%% of its memory and %.0f%% of its processors are free", 100*memory, 100*max(0, processors))
+	text := fmt.Sprintf("%.0f%% memory and %.0f%% CPU free", 100*memory, 100*max(0, processors))
 	if c.twins > 0 {
-		text += fmt.Sprintf(", it has %d of that program", c.twins)
+		text += fmt.Sprintf(", already runs %d of this program", c.twins)
 	}
 	if c.incoming > 0 {
-		text += fmt.Sprintf(", %d on the way there", c.incoming)
+		text += fmt.Sprintf(", %d incoming", c.incoming)
 	}
 	return text
 }
@@ -94,7 +94,7 @@ func (p *placement) told(chosen ...migrate.Candidate) []migrate.Candidate {
 	shown := mostTold - 1
 	unfit := max(0, len(chosen)+asked-shown)
 	barred := min(len(p.barred)-asked, len(all)-shown)
-	return append(all[:shown], migrate.Candidate{Why: fmt.Sprintf("%d more: %d do not fit or answer, %d are no better, %d are not alive, are drained or lack labels",
+	return append(all[:shown], migrate.Candidate{Why: fmt.Sprintf("%d more: %d unsuitable or not responding, %d no better, %d down, drained or missing labels",
 		len(all)-shown, unfit, len(all)-shown-unfit-barred, barred)})
 }
 
@@ -150,7 +150,7 @@ func (d *draft) contenders(hosts []migrate.Host, incoming []migrate.Record, foun
 		case unmet != "":
 			found.bar(h.Name, "it "+unmet)
 		case h.CPUs <= 0:
-			found.refuse(h.Name, migrate.Findingf(migrate.CodeHostDown, "see that it runs and can be reached", "its agent does not answer"))
+			found.refuse(h.Name, migrate.Findingf(migrate.CodeHostDown, "check that its agent is running and reachable", "its agent does not answer"))
 		default:
 			all = append(all, contender{Host: h, incoming: count(incoming, func(r migrate.Record) bool { return r.To == h.Name })})
 		}

@@ -144,7 +144,7 @@ func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 	if policies := store.Policies.All(); len(policies) > 0 || limits != (migrate.Limits{}) { // so it may wait
 		all, err := p.Fleet.ProcessesOf(ctx, r.From)
 		if _, silent := errors.AsType[*fleet.SilentError](err); silent { // it may answer preflight, and is not to get past the policies so
-			d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeHostDown, "see that its agent runs and can be reached", "%v", err))
+			d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeHostDown, "check that its agent is running and reachable", "%v", err))
 		} else if err != nil && !errors.Is(err, scheduler.ErrNoSuchHost) { // which preflight says
 			return nil, err
 		}
@@ -162,7 +162,7 @@ func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 	if r.To != "" && r.To != migrate.AnyHost {
 		labels, _ := store.Labels.Find(r.To)
 		if code, why := d.unmet(labels); why != "" {
-			d.blockers = append(d.blockers, migrate.Findingf(code, "name another host, or any", "%s %s", r.To, why))
+			d.blockers = append(d.blockers, migrate.Findingf(code, "choose another host, or use --to any", "%s %s", r.To, why))
 		}
 	}
 	return d, nil
@@ -180,7 +180,7 @@ func (d *draft) obey(policies []migrate.Policy, tree []migrate.Process, host mig
 		d.policies, d.options = append(d.policies, policy.Name), policy.Bound(d.options)
 		d.demands = append(d.demands, demand{policy.Require, migrate.CodePolicy, "policy " + policy.Name})
 		if policy.Never {
-			d.blockers = append(d.blockers, migrate.Findingf(migrate.CodePolicy, "see migratectl policy ls", "by policy %s process %d never moves", policy.Name, process.PID))
+			d.blockers = append(d.blockers, migrate.Findingf(migrate.CodePolicy, "see migratectl policy ls", "policy %s forbids migrating process %d", policy.Name, process.PID))
 		}
 	}
 	d.blockers = append(d.blockers, byHours(obeyed, time.Now()).Blockers...)
@@ -192,7 +192,7 @@ func (d *draft) mustOwn(tree []migrate.Process) {
 		return
 	}
 	if len(tree) == 0 {
-		d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeNoSuchProcess, "see migratectl ps", "there is no process %d on %s that could move", d.PID, d.From))
+		d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeNoSuchProcess, "see migratectl ps", "no migratable process %d on %s", d.PID, d.From))
 	} else if blocker, is := d.options.Forbids(d.PID, []uint32{uint32(tree[0].UID)}); is {
 		d.blockers = append(d.blockers, blocker)
 	}
@@ -218,5 +218,5 @@ func (d *draft) unmet(host migrate.Labels) (code migrate.Code, why string) {
 }
 
 func unschedulable(host string) migrate.Finding {
-	return migrate.Findingf(migrate.CodeUnschedulable, "name another host, or: migratectl undrain "+host, "%s is drained", host)
+	return migrate.Findingf(migrate.CodeUnschedulable, "choose another host, or run migratectl undrain "+host, "%s is drained", host)
 }

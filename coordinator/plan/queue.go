@@ -30,7 +30,7 @@ func (r Rules) Queue(waiting, begun []migrate.Record) map[string]scheduler.Verdi
 // policy is new or stricter, or the destination has lost a label.
 func (r Rules) Vet(m migrate.Record, tree []migrate.Process) []migrate.Finding {
 	if slices.ContainsFunc(tree, func(p migrate.Process) bool { return p.PID == m.PID && m.Terms.Start != 0 && p.Start != m.Terms.Start }) {
-		return []migrate.Finding{migrate.Findingf(migrate.CodeNoSuchProcess, "see migratectl ps", "process %d has ended while the migration waited, and another one has its PID", m.PID)}
+		return []migrate.Finding{migrate.Findingf(migrate.CodeNoSuchProcess, "see migratectl ps", "process %d exited while the migration was queued, and its PID was reused", m.PID)}
 	}
 	from, _ := r.Settings.Labels.Find(m.From)
 	to, _ := r.Settings.Labels.Find(m.To)
@@ -48,7 +48,7 @@ func (r Rules) Vet(m migrate.Record, tree []migrate.Process) []migrate.Finding {
 }
 
 func overtaken(by string) migrate.Finding {
-	return migrate.Findingf(migrate.CodePolicy, "ask again", "%s has come to apply since the migration was asked for", by)
+	return migrate.Findingf(migrate.CodePolicy, "retry the migration", "%s took effect after the migration was requested", by)
 }
 
 type queue struct {
@@ -81,7 +81,7 @@ func (q queue) judge(waiting, begun []migrate.Record, now time.Time) map[string]
 		claims := q.claims(r)
 		full := slices.IndexFunc(claims, func(c claim) bool { return c.need > c.limit-taken[c.what] })
 		if full >= 0 {
-			verdicts[r.ID] = scheduler.Verdict{Wait: "it waits for its turn: " + claims[full].what}
+			verdicts[r.ID] = scheduler.Verdict{Wait: "queued: " + claims[full].what}
 		}
 		if full < 0 || !reserved {
 			take(claims)
@@ -98,7 +98,7 @@ func (q queue) keeps(r migrate.Record, now time.Time) (scheduler.Verdict, bool) 
 		return scheduler.Verdict{Blockers: []migrate.Finding{unschedulable(r.To)}}, true
 	}
 	if migrate.AtMost(r.Options.BandwidthBytes, q.limits.BandwidthBytes) != r.Options.BandwidthBytes {
-		return scheduler.Verdict{Blockers: []migrate.Finding{overtaken("a lower limit of bandwidth")}}, true
+		return scheduler.Verdict{Blockers: []migrate.Finding{overtaken("a lower bandwidth limit")}}, true
 	}
 	v := byHours(slices.DeleteFunc(slices.Clone(q.policies), func(p migrate.Policy) bool { return !slices.Contains(r.Terms.Policies, p.Name) }), now)
 	return v, v.Wait != "" || len(v.Blockers) > 0
@@ -114,7 +114,7 @@ func byHours(policies []migrate.Policy, now time.Time) (v scheduler.Verdict) {
 		}
 		hours, named = append(hours, p.Hours), append(named, fmt.Sprintf("%s (%s)", p.Name, p.Hours))
 		if v.Wait == "" && !p.Hours.Has(now) {
-			v.Wait = fmt.Sprintf("it waits for the hours of policy %s, %s UTC", p.Name, p.Hours)
+			v.Wait = fmt.Sprintf("waiting for the hours of policy %s, %s UTC", p.Name, p.Hours)
 		}
 	}
 	if migrate.Overlap(hours...) {
@@ -134,20 +134,20 @@ type claim struct {
 func (q queue) claims(r migrate.Record) (all []claim) {
 	one := func(limit int, format string, args ...any) {
 		if limit > 0 {
-			all = append(all, claim{fmt.Sprintf("%d at a time ", limit) + fmt.Sprintf(format, args...), 1, uint64(limit)})
+			all = append(all, claim{fmt.Sprintf("at most %d at a time may ", limit) + fmt.Sprintf(format, args...), 1, uint64(limit)})
 		}
 	}
 	one(q.limits.Cluster, "move in the cluster")
 	one(q.limits.Outgoing, "leave %s", r.From)
-	one(q.limits.Incoming, "come to %s", r.To)
+	one(q.limits.Incoming, "move to %s", r.To)
 	for _, p := range q.policies {
 		if slices.Contains(r.Terms.Policies, p.Name) {
-			one(p.Parallel, "move by policy %s", p.Name)
+			one(p.Parallel, "move under policy %s", p.Name)
 		}
 	}
 	if budget := q.limits.BandwidthBytes; budget > 0 {
 		need := migrate.AtMost(r.Options.BandwidthBytes, budget) // of one that has begun before the budget: all of it
-		all = append(all, claim{"others have the bandwidth from " + r.From, need, budget}, claim{"others have the bandwidth to " + r.To, need, budget})
+		all = append(all, claim{"other migrations use all bandwidth from " + r.From, need, budget}, claim{"other migrations use all bandwidth to " + r.To, need, budget})
 	}
 	return all
 }

@@ -77,7 +77,7 @@ func (w *worker) commit(ctx context.Context, r migrate.Record) error {
 			event = running(resp)
 			return nil
 		case migratev1.Outcome_OUTCOME_NEVER_RAN:
-			event = migrate.NeverRan{Reason: fmt.Sprintf("%s could not run it: %s", r.To, clip(resp.GetDetail())), At: now()}
+			event = migrate.NeverRan{Reason: fmt.Sprintf("%s could not resume the process: %s", r.To, clip(resp.GetDetail())), At: now()}
 			return nil
 		case migratev1.Outcome_OUTCOME_UNKNOWN:
 			// It may have run the process and lost its memory together with
@@ -99,7 +99,7 @@ func running(resp *migratev1.DecideResponse) migrate.Running {
 // dispose tells the source to end its frozen copy.
 func (w *worker) dispose(ctx context.Context, r migrate.Record) error {
 	var lost string
-	err := w.order(ctx, r, migrate.SideSource, "end its copy", func(ctx context.Context, agent migratev1.AgentClient) error {
+	err := w.order(ctx, r, migrate.SideSource, "kill its frozen copy", func(ctx context.Context, agent migratev1.AgentClient) error {
 		resp, err := agent.Dispose(ctx, &migratev1.DisposeRequest{Ref: w.ref(r), AddressesIndex: w.s.addressesIndex()})
 		lost = clip(resp.GetLost())
 		return unlessNotFound(err)
@@ -116,7 +116,7 @@ func (w *worker) abort(ctx context.Context, r migrate.Record, effects []migrate.
 	awaitRoutes := w.restoreRoutes(ctx, r)
 	return each(effects, func(side migrate.Side) error {
 		var event migrate.Event
-		err := w.order(ctx, r, side, "take the abort", func(ctx context.Context, agent migratev1.AgentClient) (err error) {
+		err := w.order(ctx, r, side, "roll back", func(ctx context.Context, agent migratev1.AgentClient) (err error) {
 			resp, err := agent.Decide(ctx, &migratev1.DecideRequest{
 				Ref: w.ref(r), Decision: migratev1.Decision_DECISION_ABORT, Reason: r.Reason, AddressesIndex: w.s.addressesIndex(),
 			})
@@ -174,7 +174,7 @@ func targetSettled(resp *migratev1.DecideResponse) (migrate.Event, error) {
 func (w *worker) forget(ctx context.Context, r migrate.Record, effects []migrate.Effect) error {
 	w.logger.Info("settled", logline.KeyState, r.State, logline.KeyReason, r.Reason)
 	err := each(effects, func(side migrate.Side) error {
-		return w.order(ctx, r, side, "forget it", func(ctx context.Context, agent migratev1.AgentClient) error {
+		return w.order(ctx, r, side, "discard its migration state", func(ctx context.Context, agent migratev1.AgentClient) error {
 			_, err := agent.Forget(ctx, &migratev1.ForgetRequest{Ref: w.ref(r)})
 			return unlessNotFound(err)
 		})

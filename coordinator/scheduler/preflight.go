@@ -119,7 +119,7 @@ func (s *Scheduler) awaitArrivals(ctx context.Context, host string, f *found) {
 	defer cancel()
 	for _, r := range s.log.Unsettled() {
 		if r.To == host && arrives(r) && !s.awaitArrival(ctx, r.ID) {
-			f.block(migrate.CodeBusy, "try again when it has: migratectl watch "+r.ID, "%s has not yet said that it runs the process of migration %s", host, r.ID)
+			f.block(migrate.CodeBusy, "retry after it has: migratectl watch "+r.ID, "%s has not yet confirmed that it resumed the process of migration %s", host, r.ID)
 			return
 		}
 	}
@@ -166,7 +166,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 		}
 		// The process may have arrived meanwhile, and would leave without what it has brought.
 		if slices.ContainsFunc(s.addressesOf(l.from), func(a string) bool { return !slices.Contains(service, a) }) {
-			return status.Error(codes.Aborted, "it gets one service address after the other")
+			return status.Error(codes.Aborted, "its service addresses changed during the inspection")
 		}
 		if f.addresses, err = prefixes(resp.GetAddresses(), service); err != nil {
 			return err
@@ -186,7 +186,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 	case s.blockedByVersion(ctx, f, err, l.from, l.from):
 	default:
 		f.block(migrate.CodeProcessState, "see the agent's log on "+l.from,
-			"%s could not look at process %d: %s", l.from, l.pid, Message(err))
+			"%s could not inspect process %d: %s", l.from, l.pid, Message(err))
 	}
 	return inv
 }
@@ -213,7 +213,7 @@ func (s *Scheduler) addressesOf(host string) (service []string) {
 // otherwise for what else would.
 func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *found) {
 	if l.from == l.to {
-		f.blockers = slices.Insert(f.blockers, 0, migrate.Findingf(migrate.CodeSameHost, "name another host", "process %d is on %s already", l.pid, l.to))
+		f.blockers = slices.Insert(f.blockers, 0, migrate.Findingf(migrate.CodeSameHost, "choose another host", "process %d is already on %s", l.pid, l.to))
 		return
 	}
 	if inv.encoded == nil {
@@ -314,6 +314,6 @@ func (f *found) unreachable(host string, err error) {
 		f.block(migrate.CodeNoSuchHost, "see migratectl hosts", "%s: no agent of that name has joined", host)
 		return
 	}
-	f.block(migrate.CodeHostDown, fmt.Sprintf("see that the agent on %s runs and can be reached", host),
+	f.block(migrate.CodeHostDown, fmt.Sprintf("check that the agent on %s is running and reachable", host),
 		"the agent on %s does not answer: %s", host, Message(err))
 }

@@ -232,7 +232,7 @@ func TestNeverRan(t *testing.T) {
 	run(t, func(t *testing.T, x *fixture) {
 		x.b.NeverRuns = true
 		r := x.settle(x.create(migrate.Options{}), migrate.StateReverted)
-		if r.Reason != "host-b could not run it: because" || r.Measured.DowntimeMS != 9 {
+		if r.Reason != "host-b could not resume the process: because" || r.Measured.DowntimeMS != 9 {
 			t.Errorf("reason %q, downtime %v", r.Reason, r.Measured.DowntimeMS)
 		}
 	})

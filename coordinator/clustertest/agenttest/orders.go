@@ -3,6 +3,7 @@ package agenttest
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -75,6 +76,10 @@ func (a *Agent) Inspect(_ context.Context, req *migratev1.InspectRequest) (*migr
 	return &migratev1.InspectResponse{
 		Tree: a.world.tree(req.GetPid()), Blockers: blockers(a.InspectBlockers), Inventory: fmt.Append(nil, req.GetPid()),
 		InventoryAgeNs: int64(inventoryAge), CanAwaitFreeze: a.Hook != nil,
+		Addresses: slices.DeleteFunc(slices.Clone(req.GetServiceAddresses()), func(prefix string) bool {
+			address, _, _ := strings.Cut(prefix, "/")
+			return !slices.Contains(req.GetOptions().GetWithAddresses(), address)
+		}),
 	}, nil
 }
 
@@ -279,9 +284,9 @@ func (a *Agent) Forget(_ context.Context, req *migratev1.ForgetRequest) (*migrat
 	return &migratev1.ForgetResponse{}, nil
 }
 
-// CheckAddress takes hosts to be in all networks of 24 bits.
+// CheckAddress takes hosts to be in all networks of 24 bits, and accepts routed addresses.
 func (a *Agent) CheckAddress(_ context.Context, req *migratev1.CheckAddressRequest) (*migratev1.CheckAddressResponse, error) {
-	if !strings.HasSuffix(req.GetPrefix(), "/24") {
+	if !strings.HasSuffix(req.GetPrefix(), "/24") && !strings.HasSuffix(req.GetPrefix(), "/32") {
 		return nil, status.Error(codes.FailedPrecondition, "no device of this host is in its network")
 	}
 	return &migratev1.CheckAddressResponse{}, a.dead()
