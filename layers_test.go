@@ -66,6 +66,7 @@ var layers = []layer{
 	{"migrate/dirty", []string{"migrate/image", "migrate/procfs", "pageserver"}},
 	{"migrate/cgroup", []string{"migrate/procfs"}},
 	{"migrate/rights", []string{"migrate", "migrate/image", "tcprepair", "tcprepair/inet", "tcprepair/udp"}},
+	{"migrate/internal/datadir", []string{"migrate/image"}},
 	{"migrate/resource", []string{"migrate", "migrate/internal/...", "migrate/rights", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/procfs", "migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/orphan", "tcprepair/packet", "tcprepair/raw", "tcprepair/sockdiag", "tcprepair/udp"}},
 	{"migrate/checkpoint", []string{"migrate"}},
 	{"migrate/checkpoint/standin", []string{"migrate/checkpoint", "migrate/image", "migrate/wire", "pageserver"}},

@@ -41,7 +41,7 @@ func (d *TreeDump) identity(link, path string, st *unix.Stat_t, written, mapped 
 	// Content decides only for files that are read, between hosts that do not see
 	// the same file. To read it takes time: what has been read by now has to do.
 	if written && (d.Inspect || d.carriesAll()) {
-		id.ByNumber = isRollbackDatabase(link, st)
+		id.ByNumber = isSQLite(link, st)
 	}
 	if d.Inspect {
 		id.ACL = accessListOf(link)
@@ -57,18 +57,17 @@ func (d *TreeDump) identity(link, path string, st *unix.Stat_t, written, mapped 
 	return id, nil
 }
 
-// isRollbackDatabase reports an SQLite database without a write-ahead log. Before each transaction SQLite compares the
-// inode at its path with the one that it has opened, and refuses to write to another one (SQLITE_READONLY_DBMOVED).
-func isRollbackDatabase(link string, st *unix.Stat_t) bool {
-	const magic, writeVersion, rollback = "SQLite format 3\x00", 18, 1 // https://www.sqlite.org/fileformat.html
+// isSQLite reports an SQLite database, which SQLite identifies by device and inode number.
+func isSQLite(link string, st *unix.Stat_t) bool {
+	const magic = "SQLite format 3\x00" // https://www.sqlite.org/fileformat.html
 	file, err := openSame(link, unix.O_RDONLY|unix.O_NONBLOCK, new(*st))
 	if err != nil {
 		return false
 	}
 	defer file.Close()
-	var head [writeVersion + 1]byte
+	var head [len(magic)]byte
 	_, err = file.ReadAt(head[:], 0)
-	return err == nil && string(head[:len(magic)]) == magic && head[writeVersion] == rollback
+	return err == nil && string(head[:]) == magic
 }
 
 // AddDigests sums up the files of an inventory that were not yet. It reads them,

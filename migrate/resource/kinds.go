@@ -211,6 +211,7 @@ type Check struct {
 	// Carry says what may go along, and Lacking lists what does, as this host lacks it.
 	Carry   migrate.CarryFiles
 	Lacking []*image.File
+	Storage Storage
 	lacking map[string]int // places among them, by path
 	logs    []string       // of others, which this host lacks, too
 	Rights  *rights.Limit  // of the migration
@@ -245,6 +246,7 @@ func (c *Check) CheckImage() {
 			}
 		}
 	}
+	c.checkLeftBehind()
 	c.Shorten()
 	c.checkCarried()
 	c.CheckHomes()

@@ -26,37 +26,40 @@ func checkIdentity(c *Check, f *image.File) {
 	switch {
 	case errors.Is(err, os.ErrNotExist) && c.changedSince(f):
 	case errors.Is(err, os.ErrNotExist) && isLink(f.Path):
-		c.lack(f, migrate.CodeFileDiffers, "remove it, or put there what it leads to", "%s is a symbolic link there that leads nowhere", f.Path)
+		c.lack(f, migrate.CodeFileDiffers, "remove the link, or create its target", "%s is a dangling symbolic link on the destination", f.Path)
 	case errors.Is(err, os.ErrNotExist):
-		c.lack(f, migrate.CodeFileMissing, "install it there, or share the file system", "%s", f.Path)
+		c.lack(f, migrate.CodeFileMissing, "install it on the destination, or use shared storage", "%s does not exist on the destination", f.Path)
 	case errors.Is(err, unix.ENOTDIR):
-		c.Block(migrate.CodeFileMissing, "install it there, or share the file system", "%s, where a part of the path is a file", f.Path)
+		c.Block(migrate.CodeFileMissing, "install it on the destination, or use shared storage", "%s: a component of the path is not a directory on the destination", f.Path)
 	case errors.Is(err, rights.ErrNotHis):
-		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "%s: %v there", f.Path, rights.ErrNotHis)
+		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "%s on the destination: %v", f.Path, rights.ErrNotHis)
 	case err != nil:
-		c.Block(migrate.CodeFileMissing, "make it accessible to the agent there", "%s: %v", f.Path, err)
+		c.Block(migrate.CodeFileMissing, "make it accessible to the destination's agent", "%s: %v", f.Path, err)
 	case id.Mode&unix.S_IFMT != own.Mode&unix.S_IFMT:
-		c.Block(migrate.CodeFileDiffers, "make it the same there", "%s is another kind of file", f.Path)
+		c.Block(migrate.CodeFileDiffers, "make it the same on both hosts", "%s has a different file type on the destination", f.Path)
 	case id.Listed && id.Mode&unix.S_IFMT == unix.S_IFLNK && string(id.Digest) != string(own.Digest):
-		c.lack(f, migrate.CodeFileDiffers, "make it the same there", "the symbolic link %s leads to %s, and to %s there", f.Path, id.Digest, own.Digest)
+		c.lack(f, migrate.CodeFileDiffers, "make it the same on both hosts", "the symbolic link %s points to %s on the source and to %s on the destination", f.Path, id.Digest, own.Digest)
+	case id.ByNumber && sameFile(&c.Source, &c.Host, id, own) && (id.Device != own.Device || id.Inode != own.Inode):
+		c.refuseSQLite(c.AllowDegraded, f.Path)
 	case sameFile(&c.Source, &c.Host, id, own), id.Mode&unix.S_IFMT != unix.S_IFREG, c.changedSince(f):
 	case id.Listed && id.Bytes == own.Bytes && id.MTime == own.MTime:
 	case id.Written:
-		c.lack(f, migrate.CodeFileNotShared, "put it on a file system that both hosts see", "%s is written by the process, and the file there is another one", f.Path)
+		c.lack(f, migrate.CodeFileNotShared, "put it on shared storage", "%s is open for writing, and the destination has a different file at that path", f.Path)
 	case id.Bytes != own.Bytes:
-		c.lack(f, migrate.CodeFileDiffers, "install the same version there", "%s has other content: %d bytes, and %d there", f.Path, id.Bytes, own.Bytes)
+		c.lack(f, migrate.CodeFileDiffers, "install the same version on the destination", "%s has different content: %d bytes on the source, %d on the destination", f.Path, id.Bytes, own.Bytes)
 	case id.Bytes > maxDigested && id.MTime == own.MTime:
-		c.Warn(migrate.CodeFileUnread, "", "%s, of %d GiB, was compared by its size and the time of its last change alone", f.Path, id.Bytes>>30)
+		c.Warn(migrate.CodeFileUnread, "", "%s (%d GiB) was compared only by size and modification time", f.Path, id.Bytes>>30)
 	case id.Bytes > maxDigested:
-		c.lack(f, migrate.CodeFileDiffers, "copy it there with its times, or share the file system", "%s has another time of change there, and is too large to be read", f.Path)
+		c.lack(f, migrate.CodeFileDiffers, "copy it to the destination with its timestamps, or use shared storage", "%s has a different modification time on the destination and is too large to compare", f.Path)
 	case len(id.Digest) == 0 || string(id.Digest) != string(own.Digest):
-		c.lack(f, migrate.CodeFileDiffers, "install the same version there", "%s has other content", f.Path)
+		c.lack(f, migrate.CodeFileDiffers, "install the same version on the destination", "%s has different content on the destination", f.Path)
 	}
 }
 
 // lack reports a file that this host does not have as the source has it, unless it is to come along.
 func (c *Check) lack(f *image.File, code migrate.Code, hint, format string, args ...any) {
 	missing := code == migrate.CodeFileMissing
+	usage := c.Storage.Report.Usage(f.Path)
 	able := !isKernelFile(f.Identity.FSType)
 	switch f.Identity.Mode & unix.S_IFMT {
 	case unix.S_IFREG, unix.S_IFLNK:
@@ -69,7 +72,7 @@ func (c *Check) lack(f *image.File, code migrate.Code, hint, format string, args
 	case !able:
 	case f.Identity.Log:
 		c.logs = append(c.logs, f.Path)
-		c.Warn(migrate.CodeRelayed, "--stdio detach has a log instead", "the log %s is not there: the agents relay what is written to it, as long as both hosts run", f.Path)
+		c.Warn(migrate.CodeRelayed, "use --stdio detach to write to a log on the destination instead", "the log %s does not exist on the destination: the agents relay output to it while both hosts are up", f.Path)
 		return
 	case c.Carry == migrate.CarryOverwrite, missing && (c.Carry == migrate.CarryMissing || f.Identity.Memory && IsPosixMemory(f.Path)):
 		if at, known := c.lacking[f.Path]; known { // by another descriptor
@@ -84,16 +87,19 @@ func (c *Check) lack(f *image.File, code migrate.Code, hint, format string, args
 		c.lacking[f.Path] = len(c.Lacking)
 		c.Lacking = append(c.Lacking, f)
 		if !missing {
-			c.Warn(migrate.CodeCarried, "", "%s is replaced there for all who open it from then on: it is another one", f.Path)
+			c.Warn(migrate.CodeCarried, "", "%s differs on the destination and is replaced for every process that opens it later", f.Path)
 		}
 		if f.Identity.ByNumber {
-			c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "have the program use a write-ahead log (PRAGMA journal_mode=WAL)", "%s would have another inode there, and SQLite would refuse to write to it", f.Path)
+			c.refuseSQLite(c.AllowDegraded, f.Path)
 		}
 		return
+	case len(usage.Siblings) > 0 && !c.carriesDirectoryOf(f.Path):
+		hint = hintDirectory(usage.Directory)
+		format, args = format+"; related files, such as %s, must migrate with it", append(args, usage.Siblings[0])
 	case missing:
-		hint += ", or have it go along (--carry-files)"
+		hint += ", or copy it with the process (--carry-files)"
 	default:
-		hint += ", or have the process's take its place (--carry-files=overwrite)"
+		hint += ", or replace the destination's file (--carry-files=overwrite)"
 	}
 	b := c.finding(code, hint, format, args...)
 	if at := slices.IndexFunc(c.Blockers, func(told migrate.Finding) bool { return told.Detail == b.Detail }); at >= 0 {
@@ -191,23 +197,22 @@ func (c *Check) checkCarried() {
 	}
 	rooms := make(map[uint64]*room) // by file system
 	var names, nfs []string
-	var held, written uint64
+	var held uint64
 	for _, f := range c.Lacking {
 		id := f.Identity
 		if id.Listed && id.Mode&unix.S_IFMT != unix.S_IFREG {
 			continue
 		}
 		if f.Kind == image.FileDirectory {
-			c.Warn(migrate.CodeCarried, "", "the directory %s is made there, with nothing of what is in it but what the process has open or mapped", f.Path)
+			if !c.carriesDirectoryOf(f.Path) {
+				c.Warn(migrate.CodeCarried, "", "directory %s is created on the destination with only the files that the process has open or mapped", f.Path)
+			}
 			continue
 		}
 		names = append(names, f.Path)
 		held += id.Held
-		if id.Written {
-			written += id.Held
-		}
 		if id.Holder != 0 {
-			c.Warn(migrate.CodeCarried, "", "process %d, which stays, has %s open, too: both go on with a file of their own", id.Holder, f.Path)
+			c.Warn(migrate.CodeCarried, "", "process %d stays on the source and also has %s open: the two copies will diverge", id.Holder, f.Path)
 		}
 		dir, st := nearestDirectory(f.Path), unix.Stat_t{}
 		if id.ACL != "" {
@@ -216,7 +221,7 @@ func (c *Check) checkCarried() {
 			case id.ACL == nfsACL:
 				nfs = append(nfs, f.Path)
 			default:
-				c.Block(migrate.CodeCarried, "mount it there so that it has them, or copy the file there before", "%s has an access control list, which the file system of %s does not know", f.Path, dir)
+				c.Block(migrate.CodeCarried, "enable ACLs on the destination's file system, or copy the file beforehand", "%s has an access control list, which the file system of %s on the destination does not support", f.Path, dir)
 			}
 		}
 		_ = unix.Stat(dir, &st) // it was there just now
@@ -233,23 +238,20 @@ func (c *Check) checkCarried() {
 	}
 	for _, r := range rooms {
 		if r.needed > r.left {
-			c.Block(migrate.CodeMemory, "free space there, or choose another host", "files of %d MiB would go along, and %d MiB are left in %s", r.needed>>20, r.left>>20, r.dir)
+			c.Block(migrate.CodeMemory, "free disk space on the destination, or choose another host", "the carried files need %d MiB, but only %d MiB are free in %s on the destination", r.needed>>20, r.left>>20, r.dir)
 		}
 	}
 	if len(nfs) > 0 {
-		c.Warn(migrate.CodeCarried, "", "access control lists of NFS are not kept, modes are, of %s", someOf(nfs))
+		c.Warn(migrate.CodeCarried, "", "NFSv4 access control lists are not preserved (file modes are): %s", someOf(nfs))
 	}
 	if len(names) == 0 {
 		return
 	}
 	again := ""
-	if written > 0 {
-		again = fmt.Sprintf("; %d MiB that it may write to are read once more while it stands still", (written+1<<20-1)>>20)
-	}
 	if slices.ContainsFunc(c.Lacking, func(f *image.File) bool { return f.Identity.Memory }) {
-		again += "; its own in " + posixMemory + " are removed from the old host"
+		again += "; those in " + posixMemory + " are removed from the source"
 	}
-	c.Warn(migrate.CodeCarried, "", "%d files that are not there go along, %d MiB%s: %s", len(names), (held+1<<20-1)>>20, again, someOf(names))
+	c.Warn(migrate.CodeCarried, "", "%d files (%d MiB) are copied to the destination, where their inode numbers change%s: %s", len(names), (held+1<<20-1)>>20, again, someOf(names))
 }
 
 // someOf names the first ones, and says how many more there are.

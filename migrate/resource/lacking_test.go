@@ -123,7 +123,7 @@ func TestCheckLargeFile(t *testing.T) {
 	}
 	id.MTime++
 	c.CheckFile(&c.Image.Files[0])
-	onlyBlocker(t, c.Blockers, migrate.CodeFileDiffers, "time of change")
+	onlyBlocker(t, c.Blockers, migrate.CodeFileDiffers, "modification time")
 }
 
 // Programs that are mapped are told apart by what their linker has written into them.

@@ -128,7 +128,7 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := m.dump.CheckAddressesAlong(inventory.Addresses, m.pids()); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(m.dump.CheckMappedLocks(inventory), m.dump.AddListed(inventory)); err != nil {
+	if err := errors.Join(m.dump.CheckMappedLocks(inventory), m.dump.AttachLocalData(inventory), m.dump.AddListed(inventory)); err != nil {
 		return nil, err
 	}
 	err = m.dump.AddDigests(ctx, inventory.Files)

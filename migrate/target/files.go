@@ -9,6 +9,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
@@ -102,4 +103,9 @@ func blocked(c *resource.Check) error {
 		all = append(all, b.String())
 	}
 	return fmt.Errorf("since the process was looked at it has got what it cannot have here, or the host has changed: %s", strings.Join(all, "; "))
+}
+
+func (h *Host) newStorage(inventory *image.Image, o migrate.Options) (resource.Storage, error) {
+	report, err := datadir.Attached(inventory)
+	return resource.Storage{Report: report, Directories: o.CarryDirectories}, err
 }

@@ -49,13 +49,13 @@ func TestFilesOpenedSince(t *testing.T) {
 		want        string // in the error
 	}{
 		"same content":           {nil, same, ""},
-		"other content":          {nil, file(func(id *image.Identity) { id.Digest = []byte("other") }), "has other content"},
-		"not summed up":          {nil, file(func(id *image.Identity) { id.Digest = nil }), "has other content"},
-		"written":                {nil, file(func(id *image.Identity) { id.Written = true }), "the file there is another one"},
+		"other content":          {nil, file(func(id *image.Identity) { id.Digest = []byte("other") }), "has different content"},
+		"not summed up":          {nil, file(func(id *image.Identity) { id.Digest = nil }), "has different content"},
+		"written":                {nil, file(func(id *image.Identity) { id.Written = true }), "a different file at that path"},
 		"checked before":         {same, file(func(id *image.Identity) { id.Digest = nil }), ""},
-		"changed since":          {same, file(func(id *image.Identity) { id.Digest, id.MTime = nil, id.MTime+1 }), "has other content"},
-		"written since":          {same, file(func(id *image.Identity) { id.Written = true }), "the file there is another one"},
-		"another one since":      {same, file(func(id *image.Identity) { id.Digest, id.Inode = nil, id.Inode+1 }), "has other content"},
+		"changed since":          {same, file(func(id *image.Identity) { id.Digest, id.MTime = nil, id.MTime+1 }), "has different content"},
+		"written since":          {same, file(func(id *image.Identity) { id.Written = true }), "a different file at that path"},
+		"another one since":      {same, file(func(id *image.Identity) { id.Digest, id.Inode = nil, id.Inode+1 }), "has different content"},
 		"written, bigger by now": {file(func(id *image.Identity) { id.Written = true }), file(func(id *image.Identity) { id.Written, id.Bytes = true, 100 }), ""},
 	} {
 		t.Run(name, func(t *testing.T) {

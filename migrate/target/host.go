@@ -106,6 +106,9 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 	}
 	c := h.newCheck(ctx, inventory, *o, limit)
 	c.Seen = resource.NewSeen(limit)
+	if c.Storage, err = h.newStorage(inventory, *o); err != nil {
+		return nil, err
+	}
 	if limit != nil && o.CarryFiles != migrate.CarryNone {
 		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "a user-restricted migration cannot carry files")
 	}

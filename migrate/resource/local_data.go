@@ -1,0 +1,97 @@
+package resource
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"strings"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
+)
+
+// AttachLocalData adds a report on the files that the tree depends on, but does
+// not have open, to an inventory. The tree may be running.
+func (d *TreeDump) AttachLocalData(inventory *image.Image) error {
+	if d.Checkpoint {
+		return nil
+	}
+	return datadir.Inspect(inventory, d.clocksRead, func(pid int) []string {
+		line, _ := procfs.Process{PID: pid}.Read("cmdline") // it may have exited
+		return strings.Split(strings.TrimRight(string(line), "\x00"), "\x00")
+	}).Attach(inventory)
+}
+
+// carriesDirectoryOf reports a path inside a carried directory.
+func (c *Check) carriesDirectoryOf(path string) bool {
+	return datadir.Enclosing(c.Storage.Directories, path) != ""
+}
+
+// hintDirectory is the remedy for files that would stay behind in a directory.
+func hintDirectory(dir string) string {
+	if dir == "" {
+		return "keep the program's files in a directory of their own and carry that, or use shared storage"
+	}
+	return "add " + migrate.CarryDirectoryFlag(dir)
+}
+
+// checkLeftBehind reports the files that the tree would miss on this host.
+func (c *Check) checkLeftBehind() {
+	for _, f := range c.Lacking {
+		c.checkSiblings(f)
+	}
+	c.checkArguments()
+}
+
+// checkSiblings reports the related files that a carried file would leave behind.
+func (c *Check) checkSiblings(f *image.File) {
+	if c.carriesDirectoryOf(f.Path) || f.Identity.Memory {
+		return
+	}
+	u := c.Storage.Report.Usage(f.Path)
+	switch {
+	case f.Kind == image.FileDirectory && len(u.Siblings) > 0:
+		c.Warn(migrate.CodeLost, hintDirectory(u.Directory), "files in %s that the process does not have open stay behind, such as %s", f.Path, someOf(u.Siblings))
+	case len(u.Siblings) > 0:
+		c.Degrade(c.AllowDegraded, migrate.CodeLost, hintDirectory(u.Directory), "the process writes to %s, and related files that it does not have open would stay behind, such as %s", f.Path, someOf(u.Siblings))
+	case u.Linked:
+		c.Warn(migrate.CodeDegraded, "carry a directory that contains all of them", "%s has other hard links, which stay behind", f.Path)
+	}
+}
+
+// checkArguments warns of paths in the command lines that this host lacks.
+func (c *Check) checkArguments() {
+	if c.Storage.Report == nil {
+		return
+	}
+	for _, a := range c.Storage.Report.Arguments {
+		if c.carriesDirectoryOf(a.Path) || c.comes(a.Path) {
+			continue
+		}
+		err := c.Rights.Do(func() error {
+			_, err := os.Stat(a.Path)
+			return err
+		})
+		if errors.Is(err, fs.ErrNotExist) {
+			hint := "create it on the destination"
+			if a.Directory != "" {
+				hint += ", or " + hintDirectory(a.Directory)
+			}
+			c.Warn(migrate.CodeFileMissing, hint, "the command line names %s, which does not exist on the destination", a.Path)
+		}
+	}
+}
+
+// refuseSQLite reports a database whose device or inode number would change.
+//
+// SQLite shares lock state between the connections of a process by those
+// numbers. A connection opened after the change does not see the older ones,
+// and POSIX locks do not conflict within a process, so on closing it deletes
+// the write-ahead log that they still use.
+func (f *Findings) refuseSQLite(accepted bool, path string) {
+	f.Degrade(accepted, migrate.CodeDegraded,
+		"have the program close the database first; an open one is safe only in WAL mode and if the process never opens another connection to it",
+		"the SQLite database %s would get a new device or inode number: SQLite then silently loses commits (WAL mode) or refuses to write (other modes)", path)
+}
