@@ -20,30 +20,24 @@ const tablePrefix = "pagurus-silent-"
 // them pass. The name is of letters, digits, - and _. To be silent twice under one
 // name is an error.
 func Silence(name string, addresses []netip.Addr) error {
-	conn, err := firewall.New()
-	if err != nil {
-		return err
-	}
-	arp := conn.AddTable(&nftables.Table{Family: nftables.TableFamilyARP, Name: tablePrefix + name})
-	inet := conn.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv6, Name: tablePrefix + name})
-	chain := func(table *nftables.Table, name string, hook *nftables.ChainHook) *nftables.Chain {
-		return conn.AddChain(&nftables.Chain{
-			Table: table, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: nftables.ChainPriorityFilter,
-		})
-	}
-	arpIn, arpOut := chain(arp, "in", arpHook(0)), chain(arp, "out", arpHook(1))
-	in, out := chain(inet, "in", nftables.ChainHookInput), chain(inet, "out", nftables.ChainHookOutput)
+	arpTable, ndpTable := silenceTables(name)
+	arp, ndp := firewall.Batch{Table: arpTable, Create: true}, firewall.Batch{Table: ndpTable, Create: true}
+	const in, out = "in", "out"
+	arp.AddChain(firewall.Chain{Name: in, Hook: arpHook(0)})
+	arp.AddChain(firewall.Chain{Name: out, Hook: arpHook(1)})
+	ndp.AddChain(firewall.Chain{Name: in, Hook: nftables.ChainHookInput})
+	ndp.AddChain(firewall.Chain{Name: out, Hook: nftables.ChainHookOutput})
 	for _, a := range addresses {
 		if a.Is4() {
-			conn.AddRule(&nftables.Rule{Table: arp, Chain: arpIn, Exprs: arpAbout(a, arpTarget)})
-			conn.AddRule(&nftables.Rule{Table: arp, Chain: arpOut, Exprs: arpAbout(a, arpSender)})
+			arp.AddRule(in, arpAbout(a, arpTarget))
+			arp.AddRule(out, arpAbout(a, arpSender))
 			continue
 		}
-		conn.AddRule(&nftables.Rule{Table: inet, Chain: in, Exprs: neighbourAbout(a, neighbourSolicitation)})
-		conn.AddRule(&nftables.Rule{Table: inet, Chain: out, Exprs: neighbourAbout(a, neighbourAdvertisement)})
-		conn.AddRule(&nftables.Rule{Table: inet, Chain: out, Exprs: neighbourFrom(a)})
+		ndp.AddRule(in, neighbourAbout(a, neighbourSolicitation))
+		ndp.AddRule(out, neighbourAbout(a, neighbourAdvertisement))
+		ndp.AddRule(out, neighbourFrom(a))
 	}
-	if err := conn.Flush(); err != nil {
+	if err := firewall.Commit(&arp, &ndp); err != nil {
 		return fmt.Errorf("suppressing ARP and NDP for %v: %w", addresses, err)
 	}
 	return nil
@@ -51,26 +45,16 @@ func Silence(name string, addresses []netip.Addr) error {
 
 // Speak ends a silence. To end one that is not there is no error.
 func Speak(name string) error {
-	conn, err := firewall.New()
-	if err != nil {
-		return err
-	}
-	for _, family := range []nftables.TableFamily{nftables.TableFamilyARP, nftables.TableFamilyIPv6} {
-		tables, err := conn.ListTablesOfFamily(family)
-		if err != nil {
-			return fmt.Errorf("listing firewall tables: %w", err)
-		}
-		for _, t := range tables {
-			if t.Name != tablePrefix+name {
-				continue
-			}
-			conn.DelTable(t)
-			if err := conn.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
-				return fmt.Errorf("removing firewall table %s: %w", t.Name, err)
-			}
-		}
+	arp, ndp := silenceTables(name)
+	if err := errors.Join(firewall.Remove(arp), firewall.Remove(ndp)); err != nil {
+		return fmt.Errorf("removing nftables table %s: %w", arp.Name, err)
 	}
 	return nil
+}
+
+func silenceTables(name string) (arp, ndp *nftables.Table) {
+	return &nftables.Table{Family: nftables.TableFamilyARP, Name: tablePrefix + name},
+		&nftables.Table{Family: nftables.TableFamilyIPv6, Name: tablePrefix + name}
 }
 
 // arpHook is one of NF_ARP_IN and NF_ARP_OUT (include/uapi/linux/netfilter_arp.h).

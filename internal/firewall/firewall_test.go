@@ -21,28 +21,15 @@ func deafen(socket *netlink.Conn) error {
 }
 
 func TestNoAnswer(t *testing.T) {
-	defer func(before time.Duration) { patience = before }(patience)
-	patience = 10 * time.Millisecond
+	defer func(before time.Duration) { timeout = before }(timeout)
+	timeout = 10 * time.Millisecond
 	passing, err := New()
 	if err != nil {
 		t.Fatal(err)
 	}
 	nftables.WithSockOptions(deafen)(passing)
-	lasting, err := NewLasting()
-	if err == nil {
-		err = deafen(lasting.socket)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer lasting.CloseLasting()
-	for _, conn := range []interface {
-		DelTable(*nftables.Table)
-		Flush() error
-	}{passing, lasting} {
-		conn.DelTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: "pagurus-there-is-none"})
-		if err := conn.Flush(); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("%T: %v", conn, err)
-		}
+	passing.DelTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: "pagurus-there-is-none"})
+	if err := passing.Flush(); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Error(err)
 	}
 }

@@ -7,8 +7,4 @@ const (
 	nftaFwdSregDev  = unix.NFTA_FWD_SREG_DEV
 	nftaFwdSregAddr = 2
 	nftaFwdNfproto  = 3
-
-	nftSetConcat      = 0x80
-	nftaSetDescConcat = 2
-	nftaSetFieldLen   = 1
 )

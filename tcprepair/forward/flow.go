@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 
+	"github.com/pagurus-project/pagurus/internal/firewall"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
 )
 
@@ -49,23 +50,17 @@ func (f *family) keys(flows []Flow) [][]byte {
 	seen := make(map[Flow]bool)
 	for _, flow := range flows {
 		flow = Plain(flow)
-		if f.has(flow.Local.Addr()) && !seen[flow] {
+		if f.Has(flow.Local.Addr()) && !seen[flow] {
 			seen[flow] = true
-			keys = append(keys, append(field(flow.Remote), field(flow.Local)...))
+			keys = append(keys, firewall.Key(flow.Remote, flow.Local))
 		}
 	}
 	return keys
 }
 
-// field is an address and a port, each filling registers of four bytes.
-func field(a netip.AddrPort) []byte {
-	b := binary.BigEndian.AppendUint16(a.Addr().AsSlice(), a.Port())
-	return append(b, 0, 0)
-}
-
 // flow is what a key is of.
 func (f *family) flow(key []byte) (Flow, bool) {
-	n := int(f.addressBytes)
+	n := int(f.AddressBytes)
 	if len(key) != 2*(n+4) {
 		return Flow{}, false
 	}

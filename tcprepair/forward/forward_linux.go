@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
@@ -16,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/firewall"
-	"github.com/pagurus-project/pagurus/tcprepair"
+	"github.com/pagurus-project/pagurus/internal/tunnel"
 )
 
 // homeTable has a forward's name behind it.
@@ -55,73 +54,62 @@ func Set(f Forward) error {
 	if len(f.Devices) == 0 {
 		return fmt.Errorf("%w: no devices", ErrInvalid)
 	}
-	for _, device := range f.Devices { // newer kernels take any name, and wait for it
-		if _, err := rtnetlink.LinkByName(device); err != nil {
-			return fmt.Errorf("looking for the device %q: %w", device, err)
-		}
+	existing, err := firewall.Existing(f.Devices)
+	if err != nil {
+		return err
+	}
+	if len(existing) < len(f.Devices) {
+		missing := slices.DeleteFunc(slices.Clone(f.Devices), func(d string) bool { return slices.Contains(existing, d) })
+		return fmt.Errorf("looking up the devices %q: %w", missing, unix.ENODEV)
 	}
 	link, err := f.To.link()
 	if err != nil {
 		return err
 	}
 	for i := range families {
-		if v := &families[i]; len(v.keys(f.Flows)) > 0 && !v.has(f.To.address(v)) {
-			return fmt.Errorf("%w: some flows are of a version of IP in which the neighbour has no address", ErrInvalid)
+		if v := &families[i]; len(v.keys(f.Flows)) > 0 && !v.Has(f.To.address(v)) {
+			return fmt.Errorf("%w: the next host has no address of the same IP version as the connections", ErrInvalid)
 		}
 	}
-	old, err := chains(table(f.Name))
-	if err != nil {
-		return err
+	var rules []firewall.Rule
+	for i := range families {
+		v := &families[i]
+		if to := f.To.address(v); v.Has(to) {
+			for _, match := range v.matches() {
+				rules = append(rules, slices.Concat(firewall.NotInjected, match, send(v, link.Attrs().Index, to)))
+			}
+		}
 	}
-	return replace(table(f.Name), f.Flows, func(b *batch) {
-		// Chains that go on are kept. A new one in an old one's place would be called only by
-		// packets that look for it after it was made.
-		for _, device := range f.Devices {
-			chain := inChain + device
-			b.addChain(hook{chain, nftables.ChainTypeFilter, nftables.ChainHookIngress, priority, device})
-			b.flushChain(chain)
-			for i := range families {
-				v := &families[i]
-				if to := f.To.address(v); v.has(to) {
-					for _, match := range v.matches() {
-						b.addRule(chain, slices.Concat(fresh, match, send(v, link.Attrs().Index, to))...)
-					}
-				}
-			}
+	for i := range families { // replies that the tunnel is to send on to the peer
+		v := &families[i]
+		rules = append(rules, slices.Concat(firewall.From(tunnel.Device), v.Protocol(unix.IPPROTO_TCP),
+			firewall.In(v.set(), v.Destination(), v.Source()), firewall.SetUntracked))
+	}
+	attaching.Lock()
+	defer attaching.Unlock()
+	return replace(table(f.Name), f.Flows, func(b *firewall.Batch) error {
+		old, err := chains(b.Table)
+		if err != nil {
+			return err
 		}
-		for _, chain := range old {
-			if !slices.Contains(f.Devices, strings.TrimPrefix(chain, inChain)) {
-				b.deleteChain(chain)
-			}
-		}
+		b.SetChain(firewall.Chain{Name: flowChain}, rules...)
+		return attach(b, old, existing)
 	})
-}
-
-// fresh begins a rule for packets that come from somewhere: those that are sent to this host's own
-// sockets in a peer's name pass.
-var fresh = []any{
-	&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: 1},
-	&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binaryutil.NativeEndian.PutUint32(tcprepair.Priority)},
 }
 
 // send ends a rule: the packet is counted and goes out.
-func send(f *family, device int, to netip.Addr) []any {
+func send(f *family, device int, to netip.Addr) firewall.Rule {
 	const deviceRegister, addressRegister = unix.NFT_REG_1, unix.NFT_REG_2
-	e := netlink.NewAttributeEncoder()
-	e.ByteOrder = binary.BigEndian
-	e.String(unix.NFTA_EXPR_NAME, "fwd")
-	e.Nested(unix.NFTA_EXPR_DATA, func(e *netlink.AttributeEncoder) error {
+	fwd := firewall.Custom{Name: "fwd", Data: func(e *netlink.AttributeEncoder) {
 		e.Uint32(nftaFwdSregDev, deviceRegister)
 		e.Uint32(nftaFwdSregAddr, addressRegister)
 		e.Uint32(nftaFwdNfproto, uint32(f.domain))
-		return nil
-	})
-	encoded, _ := e.Encode() // of what never fails
-	return []any{
+	}}
+	return firewall.Rule{
 		&expr.Counter{},
 		&expr.Immediate{Register: deviceRegister, Data: binaryutil.NativeEndian.PutUint32(uint32(device))},
 		&expr.Immediate{Register: addressRegister, Data: to.AsSlice()},
-		encoded,
+		fwd,
 	}
 }
 
@@ -151,12 +139,12 @@ func Drop(name string, gone []Flow) error {
 	if len(left) == 0 {
 		return Remove(name)
 	}
-	b := batch{table: table(name)}
+	b := firewall.Batch{Table: table(name)}
 	for i := range families {
 		f := &families[i]
-		b.deleteElements(f, f.keys(without(all, left)))
+		b.DeleteElements(f.set(), f.keys(without(all, left)))
 	}
-	if err := b.commit(); err != nil && !errors.Is(err, unix.ENOENT) { // somebody else did
+	if err := firewall.Commit(&b); err != nil && !errors.Is(err, unix.ENOENT) { // somebody else did
 		return fmt.Errorf("emptying the firewall's sets: %w", err)
 	}
 	return nil
@@ -196,8 +184,11 @@ func (f *Forward) read(conn *nftables.Conn) error {
 	if err != nil {
 		return err
 	}
+	f.Devices = devicesOf(names)
+	if slices.Contains(names, flowChain) {
+		names = []string{flowChain}
+	}
 	for _, name := range names {
-		f.Devices = append(f.Devices, strings.TrimPrefix(name, inChain))
 		rules, err := conn.GetRules(table(f.Name), &nftables.Chain{Name: name})
 		if there, err1 := exists(conn, table(f.Name)); err != nil && err1 == nil && !there {
 			return nil // it was just removed
@@ -206,12 +197,15 @@ func (f *Forward) read(conn *nftables.Conn) error {
 			return fmt.Errorf("listing rules: %w", err)
 		}
 		for _, rule := range rules {
+			sends := false // a counter comes before the neighbour
 			for _, e := range rule.Exprs {
 				switch e := e.(type) {
 				case *expr.Counter:
-					f.Packets += e.Packets
+					f.Packets, sends = f.Packets+e.Packets, true
 				case *expr.Immediate:
-					f.To.note(e)
+					if sends {
+						f.To.note(e)
+					}
 				}
 			}
 		}

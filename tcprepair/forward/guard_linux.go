@@ -2,6 +2,7 @@ package forward
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
@@ -15,7 +16,11 @@ import (
 // GuardTable is the name of the table that Guard makes.
 const GuardTable = "pagurus-guard"
 
-const guardChain = "out"
+const (
+	guardChain     = "out"
+	untrackedChain = "injected"
+	guardPriority  = -301 // before connection tracking, and before the host's rules change marks
+)
 
 // Guard keeps the sockets of guests from beginning connections, unless that is seen to already. They are transparent, and a
 // program can dissolve a connection (connect(2), AF_UNSPEC) and use its socket anew: from the home's address or, if
@@ -23,24 +28,34 @@ const guardChain = "out"
 //
 // Nothing tells when the last such socket is closed, as one without a connection is in no list. So the rule is the host's,
 // not some guests', and stays until the boot. Admit calls Guard, too.
+//
+// A second rule exempts the segments that a restore injects from connection tracking,
+// which would translate them or find them invalid.
 func Guard() error {
 	table := &nftables.Table{Family: nftables.TableFamilyINet, Name: GuardTable}
 	conn, err := firewall.New()
 	if err != nil {
 		return err
 	}
-	if rules, _ := conn.GetRules(table, &nftables.Chain{Name: guardChain}); len(rules) > 0 { // to replace it takes milliseconds
+	installed := func(chain string) bool { // to replace it takes milliseconds
+		rules, _ := conn.GetRules(table, &nftables.Chain{Name: chain})
+		return len(rules) > 0
+	}
+	if !installed(untrackedChain) {
+		b := firewall.Batch{Table: table, Create: true}
+		b.SetChain(firewall.Chain{Name: untrackedChain, Hook: nftables.ChainHookOutput, Priority: guardPriority},
+			slices.Concat(firewall.IsUntracked, firewall.Rule{&expr.Notrack{}}))
+		_ = firewall.Commit(&b) // fails on a kernel without connection tracking
+	}
+	if installed(guardChain) {
 		return nil
 	}
 	const (
 		flags    = 13 // where they stand in the header of TCP (RFC 9293, 3.1)
 		syn, ack = 0x02, 0x10
 	)
-	b := batch{table: table}
-	b.addTable()
-	b.addChain(hook{guardChain, nftables.ChainTypeFilter, nftables.ChainHookOutput, int32(*nftables.ChainPriorityRaw) - 1, ""}) // before anybody changes marks
-	b.flushChain(guardChain)
-	b.addRule(guardChain,
+	b := firewall.Batch{Table: table, Create: true}
+	b.SetChain(firewall.Chain{Name: guardChain, Hook: nftables.ChainHookOutput, Priority: guardPriority}, firewall.Rule{
 		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binaryutil.NativeEndian.PutUint32(inet.GuestMark)},
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
@@ -49,9 +64,9 @@ func Guard() error {
 		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{syn | ack}, Xor: []byte{0}},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{syn}},
 		&expr.Verdict{Kind: expr.VerdictDrop},
-	)
-	if err := b.commit(); err != nil {
-		return fmt.Errorf("installing the firewall's rule for the sockets of guests: %w", err)
+	})
+	if err := firewall.Commit(&b); err != nil {
+		return fmt.Errorf("installing the nftables rule for forwarded sockets: %w", err)
 	}
 	return nil
 }

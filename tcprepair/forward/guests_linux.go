@@ -2,14 +2,14 @@ package forward
 
 import (
 	"errors"
+	"net/netip"
 	"slices"
 	"sync"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/binaryutil"
-	"github.com/google/nftables/expr"
 
 	"github.com/pagurus-project/pagurus/internal/firewall"
+	"github.com/pagurus-project/pagurus/internal/tunnel"
 )
 
 // guestTable has the name of some guests behind it.
@@ -49,34 +49,39 @@ func admit(name string, flows []Flow) error {
 	if err := acceptOwn(flows); err != nil {
 		return err
 	}
-	return replace(guests(name), flows, func(b *batch) {
-		// Before the way is looked for; what goes out has one, and looks again if it is marked.
-		for _, h := range []hook{
-			{"in", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, int32(*nftables.ChainPriorityMangle), ""},
-			{"out", nftables.ChainTypeRoute, nftables.ChainHookOutput, int32(*nftables.ChainPriorityMangle), ""},
-		} {
-			b.addChain(h)
-			b.flushChain(h.chain)
-			for i := range families {
-				for _, match := range families[i].matches() {
-					b.addRule(h.chain, append(match, mark()...)...)
-				}
-			}
+	var rules []firewall.Rule
+	for i := range families {
+		for _, match := range families[i].matches() {
+			rules = append(rules, slices.Concat(match, firewall.SetDelivered))
 		}
+	}
+	err := replace(guests(name), flows, func(b *firewall.Batch) error {
+		b.SetChain(firewall.Chain{Name: "received", Hook: nftables.ChainHookPrerouting, Priority: markPriority}, rules...)
+		b.SetChain(firewall.Chain{Name: "sent", Type: nftables.ChainTypeRoute, Hook: nftables.ChainHookOutput, Priority: markPriority}, rules...)
+		return nil
 	})
+	if err != nil {
+		return err
+	}
+	return routeReplies("")
 }
 
-// mark ends a rule: the packet has MarkBit, too.
-func mark() []any {
-	bit := uint32(MarkBit)
-	return []any{
-		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
-		&expr.Bitwise{
-			SourceRegister: 1, DestRegister: 1, Len: 4,
-			Mask: binaryutil.NativeEndian.PutUint32(^bit), Xor: binaryutil.NativeEndian.PutUint32(bit),
-		},
-		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1, SourceRegister: true},
-	}
+// markPriority comes after NAT, which yields the socket's addresses, and after the
+// host's own rules, which may overwrite the mark or use it to check the reverse path.
+const markPriority = tunnel.FilterPriority - 100
+
+// routeReplies updates the tunnel's routing for all guests but the named ones.
+func routeReplies(except string) error {
+	return tunnel.RouteReplies(func() (addresses []netip.Addr, err error) {
+		all, err := Guests()
+		delete(all, except)
+		for _, flows := range all {
+			for _, f := range flows {
+				addresses = append(addresses, f.Local.Addr())
+			}
+		}
+		return addresses, err
+	})
 }
 
 // Dismiss ends that for the guests of this name, if there are any.
@@ -87,7 +92,7 @@ func Dismiss(name string) error {
 	routing.Lock()
 	defer routing.Unlock()
 	// First: if the caller dies here, the table tells the next one that there is something to do.
-	if err := removeRoutingUnless(func(other string) bool { return other != name }); err != nil {
+	if err := errors.Join(routeReplies(name), removeRoutingUnless(func(other string) bool { return other != name })); err != nil {
 		return err
 	}
 	return remove(guests(name))

@@ -17,7 +17,7 @@ type Neighbor struct {
 
 // ErrNotNeighbor says that a host is on no link of this one: there is a router between
 // them, or no way, or it is this one.
-var ErrNotNeighbor = errors.New("not a neighbour")
+var ErrNotNeighbor = errors.New("not on a directly connected network")
 
 // Reach tells how to get to a host with these addresses. Of each version of IP the first
 // one counts that the host can be reached at without a router, of IPv6 by the same device
@@ -46,7 +46,7 @@ func Reach(addrs []netip.Addr) (Neighbor, error) {
 		}
 	}
 	if n.Device == "" {
-		return Neighbor{}, fmt.Errorf("a host with the addresses %v: %w", addrs, ErrNotNeighbor)
+		return Neighbor{}, fmt.Errorf("the host with the addresses %v: %w", addrs, ErrNotNeighbor)
 	}
 	return n, nil
 }
@@ -60,14 +60,14 @@ func leads(a netip.Addr) (string, error) {
 	case errors.As(err, &netlink.LinkNotFoundError{}):
 		return "", nil
 	case err != nil:
-		return "", fmt.Errorf("looking for the way to %v: %w", a, err)
+		return "", fmt.Errorf("looking up the route to %v: %w", a, err)
 	}
 	if len(routes) == 0 || routes[0].Type != unix.RTN_UNICAST || routes[0].Gw != nil || routes[0].Via != nil {
 		return "", nil
 	}
 	link, err := netlink.LinkByIndex(routes[0].LinkIndex)
 	if err != nil {
-		return "", fmt.Errorf("looking for the way to %v: %w", a, err)
+		return "", fmt.Errorf("looking up the route to %v: %w", a, err)
 	}
 	const alone = unix.IFF_NOARP | unix.IFF_POINTOPOINT | unix.IFF_LOOPBACK // has no neighbours to tell apart
 	if link.Attrs().RawFlags&alone != 0 {
@@ -79,7 +79,7 @@ func leads(a netip.Addr) (string, error) {
 func (n *Neighbor) link() (netlink.Link, error) {
 	link, err := netlink.LinkByName(n.Device)
 	if err != nil {
-		return nil, fmt.Errorf("looking for the device %q that leads to the neighbour: %w", n.Device, err)
+		return nil, fmt.Errorf("looking up the device %q for the next host: %w", n.Device, err)
 	}
 	return link, nil
 }

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/dump"
+	"github.com/pagurus-project/pagurus/internal/firewall"
 	"github.com/pagurus-project/pagurus/tcprepair"
 )
 
@@ -21,7 +22,6 @@ import (
 //
 //	100: from all fwmark 0x8000000/0x8000000 lookup 28775
 //	local 10.77.0.1 dev eth0 table 28775
-//	local default dev lo table 28775
 //
 // The device of an address is that by which its packets come. What this host itself says to it counts as from
 // there (ip_route_output_key_hash_rcu, ip6_rcv_core): sockets that are bound to a device take nothing else.
@@ -31,7 +31,7 @@ const (
 	// MarkBit is the one of a packet's mark (SO_MARK, nft "meta mark") that says that it is
 	// for a guest. All others are left as they are. Kubernetes has bits 14 and 15,
 	// Tailscale 16 to 23, Cilium 0 to 15 and identities above.
-	MarkBit = 1 << 27
+	MarkBit = firewall.DeliverMark
 	// RoutingTable has a route for whatever is marked.
 	RoutingTable = 0x7067
 	// RulePriority is that of the rule that leads there. It comes after the host's own
@@ -47,7 +47,8 @@ func (f *family) rule() *netlink.Rule {
 	return r
 }
 
-// routes lead all packets of a version of IP to this host itself, those to the addresses of flows by their devices.
+// routes deliver packets for the flows' addresses locally. A default route would make
+// every peer look local, and so martian, on a host with src_valid_mark.
 func (f *family) routes(flows []Flow) ([]netlink.Route, error) {
 	lo, err := netlink.LinkByName("lo")
 	if err != nil {
@@ -56,20 +57,22 @@ func (f *family) routes(flows []Flow) ([]netlink.Route, error) {
 	local := func(device int, ip net.IP, bits int) netlink.Route {
 		return netlink.Route{
 			LinkIndex: device, Table: RoutingTable, Type: unix.RTN_LOCAL, Scope: netlink.SCOPE_HOST,
-			Dst: &net.IPNet{IP: ip, Mask: net.CIDRMask(bits, 8*int(f.addressBytes))},
+			Dst: &net.IPNet{IP: ip, Mask: net.CIDRMask(bits, 8*int(f.AddressBytes))},
 		}
 	}
-	all := []netlink.Route{local(lo.Attrs().Index, make(net.IP, f.addressBytes), 0)}
+	var all []netlink.Route
 	seen := make(map[netip.Addr]bool)
 	for _, flow := range flows {
 		home := flow.Local.Addr().Unmap()
-		if seen[home] || home.BitLen() != 8*int(f.addressBytes) {
+		if seen[home] || home.BitLen() != 8*int(f.AddressBytes) {
 			continue
 		}
 		seen[home] = true
-		if ways, err := netlink.RouteGet(home.AsSlice()); err == nil && len(ways) > 0 { // else nothing comes from there
-			all = append(all, local(ways[0].LinkIndex, home.AsSlice(), home.BitLen()))
+		device := lo.Attrs().Index
+		if ways, err := netlink.RouteGet(home.AsSlice()); err == nil && len(ways) > 0 {
+			device = ways[0].LinkIndex
 		}
+		all = append(all, local(device, home.AsSlice(), home.BitLen()))
 	}
 	return all, nil
 }
@@ -81,10 +84,10 @@ func (f *family) addRouting(flows []Flow) error {
 		err = errors.Join(err, netlink.RouteReplace(&routes[i]))
 	}
 	if err != nil {
-		return fmt.Errorf("adding the routes to this host's guests: %w", err)
+		return fmt.Errorf("adding routes for forwarded connections: %w", err)
 	}
 	if err := netlink.RuleAdd(f.rule()); err != nil && !errors.Is(err, unix.EEXIST) {
-		return fmt.Errorf("adding the rule for this host's guests: %w", err)
+		return fmt.Errorf("adding the routing rule for forwarded connections: %w", err)
 	}
 	return nil
 }
@@ -108,16 +111,10 @@ func acceptOwn(flows []Flow) error {
 	if !slices.ContainsFunc(flows, func(f Flow) bool { a := f.Remote.Addr().Unmap(); return a.Is4() && here[a] }) {
 		return nil
 	}
-	const chain = "in"
-	bit := binaryutil.NativeEndian.PutUint32(MarkBit)
-	b := batch{table: own}
-	b.addTable()
-	b.addChain(hook{chain, nftables.ChainTypeFilter, nftables.ChainHookPrerouting, int32(*nftables.ChainPriorityMangle) + 1, ""}) // when guests' packets are marked
-	b.flushChain(chain)
-	b.addRule(chain,
-		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: bit, Xor: make([]byte, 4)},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: bit},
+	b := firewall.Batch{Table: own, Create: true}
+	chain := firewall.Chain{Name: "received", Hook: nftables.ChainHookPrerouting, Priority: markPriority + 10}
+	b.SetChain(chain)
+	b.AddRule(chain.Name, firewall.IsDelivered, firewall.Rule{
 		&expr.Meta{Key: expr.MetaKeyIIFTYPE, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binaryutil.NativeEndian.PutUint16(unix.ARPHRD_LOOPBACK)},
 		&expr.Fib{Register: 1, FlagSADDR: true, ResultADDRTYPE: true},
@@ -128,9 +125,9 @@ func acceptOwn(flows []Flow) error {
 		&expr.Immediate{Register: 1, Data: []byte{127, 0, 0, 1}},
 		&expr.Dup{RegAddr: 1},
 		&expr.Verdict{Kind: expr.VerdictDrop},
-	)
-	if err := b.commit(); err != nil {
-		return fmt.Errorf("installing the firewall's rule for what guests get from this host's own address: %w", err)
+	})
+	if err := firewall.Commit(&b); err != nil {
+		return fmt.Errorf("installing the nftables rule for forwarded connections with a local peer: %w", err)
 	}
 	return nil
 }
@@ -153,7 +150,7 @@ func removeRouting() error {
 		return errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESRCH) || errors.Is(err, unix.EAFNOSUPPORT) || errors.Is(err, unix.EOPNOTSUPP)
 	})
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("removing the way to this host's guests: %w", err)
+		return fmt.Errorf("removing routes for forwarded connections: %w", err)
 	}
 	return nil
 }

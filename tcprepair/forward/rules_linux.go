@@ -1,11 +1,9 @@
 package forward
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
-	"net/netip"
 	"slices"
 	"strings"
 
@@ -18,14 +16,11 @@ import (
 
 // A family is a version of IP, and where it has addresses.
 type family struct {
-	domain       uint8
-	network      uint16
-	addresses    uint32 // where the source address begins in the header; the destination's follows
-	addressBytes uint32
-	protocol     uint32 // where the protocol stands in the header
-	headerBytes  uint32 // of one without options
-	datatype     nftables.SetDatatype
-	icmp         icmp
+	firewall.IP
+	domain      uint8
+	protocol    uint32 // where the protocol stands in the header
+	headerBytes uint32 // of one without options
+	icmp        icmp
 }
 
 // icmp is how errors are told: in messages whose type, without some bits, is this one.
@@ -33,84 +28,48 @@ type icmp struct{ protocol, without, typ byte }
 
 var families = []family{
 	{
-		domain: unix.AF_INET, network: unix.ETH_P_IP, addresses: 12, addressBytes: 4, protocol: 9, headerBytes: 20, datatype: nftables.TypeIPAddr,
+		domain: unix.AF_INET, IP: firewall.IPv4, protocol: 9, headerBytes: 20,
 		icmp: icmp{unix.IPPROTO_ICMP, 8, 3}, // destination unreachable (3), as by a path with a smaller MTU, and time exceeded (11)
 	},
 	{
-		domain: unix.AF_INET6, network: unix.ETH_P_IPV6, addresses: 8, addressBytes: 16, protocol: 6, headerBytes: 40, datatype: nftables.TypeIP6Addr,
+		domain: unix.AF_INET6, IP: firewall.IPv6, protocol: 6, headerBytes: 40,
 		icmp: icmp{unix.IPPROTO_ICMPV6, 3, 0}, // destination unreachable (1), packet too big (2), time exceeded (3)
 	},
 }
 
-func (f *family) has(a netip.Addr) bool { return uint32(a.BitLen()) == 8*f.addressBytes }
-
 // set is the name of the set with the family's flows.
-func (f *family) set() string { return fmt.Sprint("flows", 8*f.addressBytes) }
+func (f *family) set() string { return fmt.Sprint("flows", 8*f.AddressBytes) }
 
-func (f *family) types() []nftables.SetDatatype {
-	return []nftables.SetDatatype{f.datatype, nftables.TypeInetService, f.datatype, nftables.TypeInetService}
-}
-
-func (f *family) keyType() nftables.SetDatatype { return nftables.MustConcatSetType(f.types()...) }
-
-// matches begin the rules for a set's flows: one for what their peers send, and one for what is said of packets to
-// the peers (ICMP), on the way or at its end.
-func (f *family) matches() [][]any {
-	network := func(offset uint32) *expr.Payload {
-		return &expr.Payload{Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: f.addressBytes}
-	}
-	transport := func(offset, length uint32) *expr.Payload {
-		return &expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: length}
-	}
+// matches begin the rules for a set's flows: one for segments from their peers, and
+// one for ICMP errors about segments to the peers.
+func (f *family) matches() []firewall.Rule {
 	const (
 		quoted = 8 // where the packet begins that an error is about (RFC 792, RFC 4443)
 		port   = 2 // bytes
 	)
-	ports := quoted + f.headerBytes
-	return [][]any{
+	at, addresses, ports := firewall.Transport, quoted+f.SourceAt, quoted+f.headerBytes
+	return []firewall.Rule{
+		slices.Concat(f.Protocol(unix.IPPROTO_TCP), firewall.In(f.set(), f.Source(), f.Destination())),
 		slices.Concat(
-			f.of(unix.IPPROTO_TCP),
-			f.among(network(f.addresses), transport(0, port), network(f.addresses+f.addressBytes), transport(port, port)),
-		),
-		slices.Concat(
-			f.of(f.icmp.protocol),
-			[]any{
-				transport(0, 1),
+			f.Protocol(f.icmp.protocol),
+			firewall.Rule{
+				firewall.Load(at(0, 1)),
 				&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{^f.icmp.without}, Xor: []byte{0}},
 				&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{f.icmp.typ}},
-				transport(quoted+f.protocol, 1),
+				firewall.Load(at(quoted+f.protocol, 1)),
 				&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{unix.IPPROTO_TCP}},
 			},
-			f.among( // it went the other way
-				transport(quoted+f.addresses+f.addressBytes, f.addressBytes), transport(ports+port, port),
-				transport(quoted+f.addresses, f.addressBytes), transport(ports, port)),
+			firewall.In(f.set(), []firewall.Field{ // it went the other way
+				at(addresses+f.AddressBytes, f.AddressBytes), at(ports+port, port), at(addresses, f.AddressBytes), at(ports, port),
+			}),
 		),
 	}
-}
-
-// of lets packets of a protocol pass.
-func (f *family) of(protocol byte) []any {
-	return []any{
-		&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binary.BigEndian.AppendUint16(nil, f.network)},
-		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{protocol}},
-	}
-}
-
-// among lets those pass whose ends, the peer's first, are in the set.
-func (f *family) among(source, sourcePort, destination, destinationPort *expr.Payload) []any {
-	const first = uint32(unix.NFT_REG32_00)
-	address := f.addressBytes / 4 // registers
-	source.DestRegister, sourcePort.DestRegister = first, first+address
-	destination.DestRegister, destinationPort.DestRegister = first+address+1, first+2*address+1
-	return []any{source, sourcePort, destination, destinationPort, &expr.Lookup{SourceRegister: first, SetName: f.set()}}
 }
 
 // replace makes a table, unless it is there, with these flows and no others, and with what else add puts into the batch.
 // Flows that stay are not touched: before Linux 6.17, a packet that looks for one while another takes its place finds
 // neither.
-func replace(t *nftables.Table, wanted []Flow, add func(*batch)) error {
+func replace(t *nftables.Table, wanted []Flow, add func(*firewall.Batch) error) error {
 	for try := 1; ; try++ {
 		conn, err := firewall.New()
 		if err != nil {
@@ -120,16 +79,17 @@ func replace(t *nftables.Table, wanted []Flow, add func(*batch)) error {
 		if err != nil {
 			return err
 		}
-		b := batch{table: t}
-		b.addTable()
+		b := firewall.Batch{Table: t, Create: true}
 		for i := range families {
 			f := &families[i]
-			b.addSet(f)
-			b.deleteElements(f, f.keys(without(there, wanted)))
-			b.addElements(f, f.keys(without(wanted, there)))
+			b.AddSet(f.set(), 0, f.KeyTypes(2)...)
+			b.DeleteElements(f.set(), f.keys(without(there, wanted)))
+			b.AddElements(f.set(), f.keys(without(wanted, there)))
 		}
-		add(&b)
-		if err = b.commit(); err == nil {
+		if err := add(&b); err != nil {
+			return err
+		}
+		if err = firewall.Commit(&b); err == nil {
 			return nil
 		}
 		if !errors.Is(err, unix.ENOENT) || try == mostTries { // somebody else may have deleted some
@@ -178,7 +138,7 @@ func (f *family) read(conn *nftables.Conn, t *nftables.Table) ([]Flow, error) {
 		}
 		last = found
 	}
-	return nil, errors.New("it changes all the time")
+	return nil, errors.New("the set keeps changing")
 }
 
 // mostReads bounds that.
@@ -191,9 +151,7 @@ func exists(conn *nftables.Conn, t *nftables.Table) (bool, error) {
 
 // remove takes a table away, if it is there.
 func remove(t *nftables.Table) error {
-	b := batch{table: t}
-	b.deleteTable()
-	if err := b.commit(); err != nil && !errors.Is(err, unix.ENOENT) {
+	if err := firewall.Remove(t); err != nil {
 		return fmt.Errorf("removing the firewall's rules: %w", err)
 	}
 	return nil

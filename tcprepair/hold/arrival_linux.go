@@ -19,7 +19,6 @@ import (
 // Its rules outlive the process, as those of a Hold do. One goroutine at a time uses it.
 type Arrival struct {
 	hold   *Hold
-	rules  *firewall.Lasting // kept open: who closes one after a set was emptied waits for all processors (nft_rcv_nl_event)
 	sender sender
 
 	admitted bool
@@ -34,13 +33,10 @@ func PrepareArrival(c Config) (*Arrival, error) {
 		return nil, err
 	}
 	a := &Arrival{hold: h, closed: make(chan struct{})}
-	if a.sender, err = newSender(); err != nil {
+	if a.sender, err = newSender(firewall.Replayed); err != nil {
 		return nil, errors.Join(err, h.Close())
 	}
-	if a.rules, err = firewall.NewLasting(); err == nil {
-		err = h.LetOut()
-	}
-	if err != nil {
+	if err := h.LetOut(); err != nil {
 		return nil, errors.Join(err, a.Close())
 	}
 	return a, nil
@@ -54,14 +50,13 @@ func (a *Arrival) Begin(ends ...netip.AddrPort) error {
 	for _, end := range ends {
 		held[handshakes] = append(held[handshakes], Flow{Local: end})
 	}
+	b := firewall.Batch{Table: table(c.Name, incoming)}
 	for f, width := range c.kinds() {
 		for stage, flows := range held {
-			if err := add(a.rules.Conn, f.set(table(c.Name, incoming), width, stage), f.elements(flows, width, incoming)); err != nil {
-				return err
-			}
+			b.AddElements(f.set(width, stage), f.keys(flows, width))
 		}
 	}
-	if err := a.rules.Flush(); err != nil {
+	if err := firewall.Commit(&b); err != nil {
 		return fmt.Errorf("filling the firewall's sets: %w", err)
 	}
 	return nil
@@ -75,12 +70,13 @@ func (a *Arrival) Admit() error {
 	}
 	c := &a.hold.config
 	a.deliver()
+	b := firewall.Batch{Table: table(c.Name, incoming)}
 	for f, width := range c.kinds() {
 		for _, stage := range []stage{handshakes, everything} {
-			a.rules.FlushSet(f.set(table(c.Name, incoming), width, stage))
+			b.FlushSet(f.set(width, stage))
 		}
 	}
-	if err := a.rules.Flush(); err != nil && !errors.Is(err, unix.ENOENT) { // who reloads a firewall removes all rules
+	if err := firewall.Commit(&b); err != nil && !errors.Is(err, unix.ENOENT) { // who reloads a firewall removes all rules
 		return fmt.Errorf("letting packets through: %w", err)
 	}
 	a.admitted = true
@@ -110,9 +106,5 @@ func (a *Arrival) Close() error {
 	close(a.closed)
 	a.late.Wait()
 	a.sender.close()
-	err := a.hold.Close()
-	if a.rules != nil {
-		err = errors.Join(err, a.rules.CloseLasting())
-	}
-	return err
+	return a.hold.Close()
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/firewall"
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
@@ -342,7 +343,7 @@ func TestDatagramsAsTheyAre(t *testing.T) {
 		clear(unsummed.checksum()) // not right with IPv6 (RFC 8200, 8.1)
 		packets := []packet{damaged, unsummed, right}
 		err := p.client(func() error {
-			s, err := newSender()
+			s, err := newSender(firewall.Replayed)
 			if err != nil {
 				return err
 			}

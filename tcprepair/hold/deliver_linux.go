@@ -7,15 +7,14 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
-
-	"github.com/pagurus-project/pagurus/tcprepair"
 )
 
 // A sender delivers packets on this host, by way of its loopback device, or sends them
 // to the host that has their address.
 type sender struct{ fd4, fd6 int }
 
-func newSender() (s sender, err error) {
+// newSender labels packets with a priority: firewall.Replayed or firewall.Untracked.
+func newSender(priority int) (s sender, err error) {
 	s = sender{-1, -1}
 	if s.fd4, err = unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW); err == nil {
 		s.fd6, err = unix.Socket(unix.AF_INET6, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
@@ -25,7 +24,7 @@ func newSender() (s sender, err error) {
 	}
 	for _, fd := range []int{s.fd4, s.fd6} {
 		if err == nil && fd >= 0 {
-			err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PRIORITY, tcprepair.Priority)
+			err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PRIORITY, priority)
 		}
 	}
 	if err != nil {
@@ -124,14 +123,14 @@ func (s sender) sendCut(p packet) error {
 func mtuTo(p packet) (int, error) {
 	routes, err := netlink.RouteGet(p.destination().AsSlice())
 	if err != nil || len(routes) == 0 {
-		return 0, fmt.Errorf("looking for the way: %w", err)
+		return 0, fmt.Errorf("looking up the route: %w", err)
 	}
 	if routes[0].MTU > 0 {
 		return routes[0].MTU, nil
 	}
 	link, err := netlink.LinkByIndex(routes[0].LinkIndex)
 	if err != nil {
-		return 0, fmt.Errorf("looking for the way: %w", err)
+		return 0, fmt.Errorf("looking up the route: %w", err)
 	}
 	return link.Attrs().MTU, nil
 }

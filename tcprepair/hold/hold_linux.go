@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/dump"
+	"github.com/pagurus-project/pagurus/internal/firewall"
 	"github.com/pagurus-project/pagurus/internal/osthread"
 )
 
@@ -55,7 +56,7 @@ func Prepare(c Config) (*Hold, error) {
 	h := &Hold{config: c, more: make(chan struct{})}
 	var err error
 	if h.device, err = h.pair(); err != nil {
-		return nil, errors.Join(fmt.Errorf("making a place to hold packets: %w", err), h.Close())
+		return nil, errors.Join(fmt.Errorf("creating the veth pair that holds packets: %w", err), h.Close())
 	}
 	h.reading.Go(h.read)
 	if err := install(&h.config, h.device); err != nil {
@@ -98,7 +99,7 @@ func (h *Hold) BeginFlows(flows []Flow) error {
 		return err
 	}
 	if !c.Peers || slices.ContainsFunc(flows, func(f Flow) bool { return f.width() != withPeers }) {
-		return fmt.Errorf("%w: not flows with peers alone, or it was not prepared for them", ErrInvalid)
+		return fmt.Errorf("%w: every flow needs a peer, and Config.Peers must be set", ErrInvalid)
 	}
 	h.config.Flows = flows
 	return h.Begin()
@@ -187,7 +188,7 @@ func (h *Hold) takeIf(wanted func(packet) bool) (taken []packet) {
 // Deliver gives what is held to the sockets of this host, in order, then lets
 // new packets through. The sockets must be ready by now. The hold may begin again.
 func (h *Hold) Deliver(ctx context.Context) error {
-	sender, err := newSender()
+	sender, err := newSender(firewall.Replayed)
 	if err != nil {
 		return errors.Join(err, letThrough(h.config.Name, outgoing), letThrough(h.config.Name, incoming))
 	}
@@ -230,7 +231,7 @@ func (h *Hold) LetOut() error { return letOut(&h.config) }
 // them is here again, or half a minute has gone by. Until LetOut this host sends nothing
 // in their name. Nothing is held when it has returned: an address may come back just then. It tells the first thing that has failed.
 func (h *Hold) Forward(ctx context.Context, quiet time.Duration) (failed error) {
-	sender, err := newSender()
+	sender, err := newSender(firewall.Untracked) // the next host translates them
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func (h *Hold) Device() string { return nearDevice + h.config.Name }
 func (h *Hold) Reinject(ctx context.Context, mtu int, redirect func() error) error {
 	for _, f := range h.config.Flows {
 		if f.width() != withPeers {
-			return fmt.Errorf("%w: reinjecting what anybody sends to %v", ErrInvalid, f.Local)
+			return fmt.Errorf("%w: the flow at %v has no peer", ErrInvalid, f.Local)
 		}
 	}
 	errs := []error{h.reinject(mtu)}

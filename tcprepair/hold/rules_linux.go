@@ -1,14 +1,11 @@
 package hold
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"iter"
-	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
@@ -27,20 +24,15 @@ const (
 )
 
 // priority comes before connection tracking and whatever the host has.
-var priority = nftables.ChainPriorityRef(-500)
+const priority = -500
+
+// holdChain has the rules that the chains of all devices jump to.
+const holdChain = "hold"
 
 // sets are the flows in the forms in which packets can be looked up.
-type sets struct {
-	network      uint16
-	addresses    uint32 // where the source address begins in the IP header; the destination's follows
-	addressBytes uint32
-	datatype     nftables.SetDatatype
-}
+type sets struct{ firewall.IP }
 
-var families = []sets{
-	{network: unix.ETH_P_IP, addresses: 12, addressBytes: 4, datatype: nftables.TypeIPAddr},
-	{network: unix.ETH_P_IPV6, addresses: 8, addressBytes: 16, datatype: nftables.TypeIP6Addr},
-}
+var families = []sets{{firewall.IPv4}, {firewall.IPv6}}
 
 // A stage is what is held back of the flows.
 type stage string
@@ -51,85 +43,80 @@ const (
 	strays     stage = "-rst" // of what goes out: resets that answer segments without a socket
 )
 
-// installing is held while sets are made: the library numbers them by a variable that
-// nothing else guards (nftables.allocSetID).
-var installing sync.Mutex
-
-// install puts rules in that match nothing yet. Packets that are to be held go to
-// the device with this index.
+// install adds rules that match nothing yet. Held packets go to the device with
+// this index. Devices that have disappeared are left out.
 func install(c *Config, device int) error {
-	installing.Lock()
-	defer installing.Unlock()
-	conn, err := firewall.New()
-	if err != nil {
-		return err
-	}
-	in, out := conn.AddTable(table(c.Name, incoming)), conn.AddTable(table(c.Name, outgoing))
-	drop := []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}}
-	keep := append([]expr.Any{
-		&expr.Counter{},
-		&expr.Immediate{Register: 1, Data: binaryutil.NativeEndian.PutUint32(uint32(device))},
-		&expr.Dup{RegDev: 1, IsRegDevSet: true},
-	}, drop...)
-
-	var chains []*nftables.Chain
-	for i, device := range c.Devices {
-		chains = append(chains, conn.AddChain(&nftables.Chain{
-			Table: in, Name: fmt.Sprint("in-", i), Type: nftables.ChainTypeFilter,
-			Hooknum: nftables.ChainHookIngress, Priority: priority, Device: device,
-		}))
-	}
-	output := conn.AddChain(&nftables.Chain{
-		Table: out, Name: "out", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput, Priority: priority,
-	})
-	for f, width := range c.kinds() {
-		for _, stage := range []stage{handshakes, everything} {
-			set := f.set(in, width, stage)
-			if err := conn.AddSet(set, nil); err != nil {
-				return err
-			}
-			for _, protocol := range width.protocols(stage) {
-				for _, chain := range chains {
-					conn.AddRule(&nftables.Rule{Table: in, Chain: chain, Exprs: slices.Concat(fresh, f.match(set, protocol, width, incoming), stage.match(), keep)})
-				}
-			}
+	for devices := c.Devices; ; {
+		err := firewall.Commit(captureRules(c, devices, device), dropRules(c))
+		if err == nil {
+			return nil
 		}
-		for _, stage := range []stage{everything, strays} {
-			set := f.set(out, width, stage)
-			if err := conn.AddSet(set, nil); err != nil {
-				return err
-			}
-			conn.AddRule(&nftables.Rule{Table: out, Chain: output, Exprs: slices.Concat(fresh, f.match(set, protocolTCP, width, outgoing), stage.match(), drop)})
-			if stage == strays {
-				conn.AddRule(&nftables.Rule{Table: out, Chain: output, Exprs: slices.Concat(mute, f.match(set, protocolTCP, width, outgoing), drop)})
-			}
+		left, listErr := firewall.Existing(devices)
+		if listErr != nil || len(left) == len(devices) || len(left) == 0 {
+			return fmt.Errorf("installing nftables rules: %w", err)
 		}
+		devices = left
 	}
-	if err := conn.Flush(); err != nil {
-		return fmt.Errorf("installing the firewall's rules: %w", err)
-	}
-	return nil
 }
 
-// fresh begins a rule for packets that were not held before, at the loopback device, and that have not come here
-// from a connection that has left, for a guest (package forward).
-var fresh = []expr.Any{
-	&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: 1},
-	&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binaryutil.NativeEndian.PutUint32(tcprepair.Priority)},
+func captureRules(c *Config, devices []string, to int) *firewall.Batch {
+	b := &firewall.Batch{Table: table(c.Name, incoming), Create: true}
+	capture := firewall.Rule{
+		&expr.Counter{},
+		&expr.Immediate{Register: 1, Data: binaryutil.NativeEndian.PutUint32(uint32(to))},
+		&expr.Dup{RegDev: 1, IsRegDevSet: true},
+	}
+	b.AddChain(firewall.Chain{Name: holdChain})
+	for f, width := range c.kinds() {
+		for _, stage := range []stage{handshakes, everything} {
+			set := f.set(width, stage)
+			b.AddSet(set, 0, f.types(width)...)
+			for _, protocol := range width.protocols(stage) {
+				b.AddRule(holdChain, f.Protocol(protocol), f.among(set, width, f.Destination(), f.Source()), stage.match(), capture, firewall.Drop)
+			}
+		}
+	}
+	for i, device := range devices {
+		name := fmt.Sprint("in-", i)
+		b.AddChain(firewall.Chain{Name: name, Hook: nftables.ChainHookIngress, Priority: priority, Device: device})
+		b.AddRule(name, firewall.NotInjected, firewall.Jump(holdChain))
+	}
+	return b
+}
+
+// dropRules drops the segments that the held sockets send. It also drops segments
+// for them from a device that is newer than the hold, which TCP then retransmits.
+func dropRules(c *Config) *firewall.Batch {
+	b := &firewall.Batch{Table: table(c.Name, outgoing), Create: true}
+	const out, uncaptured = "out", "uncaptured"
+	b.AddChain(firewall.Chain{Name: out, Hook: nftables.ChainHookOutput, Priority: priority})
+	b.AddChain(firewall.Chain{Name: uncaptured, Hook: nftables.ChainHookPrerouting, Priority: priority})
+	for f, width := range c.kinds() {
+		tcp := f.Protocol(protocolTCP)
+		for _, stage := range []stage{everything, strays} {
+			set := f.set(width, stage)
+			b.AddSet(set, 0, f.types(width)...)
+			sent := f.among(set, width, f.Source(), f.Destination())
+			b.AddRule(out, firewall.NotInjected, tcp, sent, stage.match(), firewall.Drop)
+			if stage == strays {
+				b.AddRule(out, mute, tcp, sent, firewall.Drop)
+			} else {
+				b.AddRule(uncaptured, firewall.NotInjected, tcp, f.among(set, width, f.Destination(), f.Source()), firewall.Drop)
+			}
+		}
+	}
+	return b
 }
 
 // mute begins a rule for packets that nobody is to get.
-var mute = []expr.Any{
-	&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: 1},
-	&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binaryutil.NativeEndian.PutUint32(tcprepair.Mute)},
-}
+var mute = firewall.Meta(expr.MetaKeyPRIORITY, tcprepair.Mute)
 
 // kinds are the forms that the flows have.
 func (c *Config) kinds() iter.Seq2[*sets, width] {
 	return func(yield func(*sets, width) bool) {
 		for i := range families {
 			for _, width := range []width{withPeers, withPorts, addressesOnly} {
-				wanted := c.Peers && width != addressesOnly || len(families[i].elements(c.Flows, width, incoming)) > 0
+				wanted := c.Peers && width != addressesOnly || len(families[i].keys(c.Flows, width)) > 0
 				if wanted && !yield(&families[i], width) {
 					return
 				}
@@ -158,55 +145,28 @@ func (s stage) match() []expr.Any {
 
 // begin makes the rules match what a stage is about, at once.
 func begin(c *Config, s stage) error {
-	conn, err := firewall.New()
-	if err != nil {
-		return err
-	}
-	in, out := table(c.Name, incoming), table(c.Name, outgoing)
+	in, out := firewall.Batch{Table: table(c.Name, incoming)}, firewall.Batch{Table: table(c.Name, outgoing)}
 	for f, width := range c.kinds() {
-		if err := add(conn, f.set(in, width, s), f.elements(c.Flows, width, incoming)); err != nil {
-			return err
-		}
-		if s == handshakes {
-			continue
-		}
-		if err := add(conn, f.set(out, width, s), f.elements(c.Flows, width, outgoing)); err != nil {
-			return err
+		keys := f.keys(c.Flows, width)
+		in.AddElements(f.set(width, s), keys)
+		if s != handshakes {
+			out.AddElements(f.set(width, s), keys)
 		}
 	}
-	if err := conn.Flush(); err != nil {
-		return fmt.Errorf("filling the firewall's sets: %w", err)
+	if err := firewall.Commit(&in, &out); err != nil {
+		return fmt.Errorf("filling nftables sets: %w", err)
 	}
 	return nil
 }
-
-// add puts elements into a set, if there are any.
-func add(conn *nftables.Conn, set *nftables.Set, elements []nftables.SetElement) error {
-	for some := range slices.Chunk(elements, mostElements) {
-		if err := conn.SetAddElements(set, some); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// mostElements is how many fit into one attribute of netlink, which has 64 KiB at most.
-const mostElements = 500
 
 // letOut makes the rules for what goes out match but strays, at once.
 func letOut(c *Config) error {
-	conn, err := firewall.New()
-	if err != nil {
-		return err
-	}
-	out := table(c.Name, outgoing)
+	out := firewall.Batch{Table: table(c.Name, outgoing)}
 	for f, width := range c.kinds() {
-		conn.FlushSet(f.set(out, width, everything))
-		if err := add(conn, f.set(out, width, strays), f.elements(c.Flows, width, outgoing)); err != nil {
-			return err
-		}
+		out.FlushSet(f.set(width, everything))
+		out.AddElements(f.set(width, strays), f.keys(c.Flows, width))
 	}
-	if err := conn.Flush(); err != nil && !errors.Is(err, unix.ENOENT) { // it is gone
+	if err := firewall.Commit(&out); err != nil && !errors.Is(err, unix.ENOENT) { // it is gone
 		return fmt.Errorf("letting packets out: %w", err)
 	}
 	return nil
@@ -223,12 +183,13 @@ func letThrough(name string, d direction) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("listing what is held: %w", err)
+		return fmt.Errorf("listing nftables sets: %w", err)
 	}
+	b := firewall.Batch{Table: table(name, d)}
 	for _, set := range sets {
-		conn.FlushSet(set)
+		b.FlushSet(set.Name)
 	}
-	if err := conn.Flush(); err != nil {
+	if err := firewall.Commit(&b); err != nil {
 		return fmt.Errorf("letting packets through: %w", err)
 	}
 	return nil
@@ -240,24 +201,14 @@ func counted(name string) (held int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	in := table(name, incoming)
-	chains, err := conn.ListChainsOfTableFamily(nftables.TableFamilyNetdev)
+	rules, err := conn.GetRules(table(name, incoming), &nftables.Chain{Name: holdChain})
 	if err != nil {
-		return 0, fmt.Errorf("listing chains: %w", err)
+		return 0, fmt.Errorf("listing rules: %w", err)
 	}
-	for _, chain := range chains {
-		if chain.Table.Name != in.Name {
-			continue
-		}
-		rules, err := conn.GetRules(in, chain)
-		if err != nil {
-			return 0, fmt.Errorf("listing rules: %w", err)
-		}
-		for _, rule := range rules {
-			for _, e := range rule.Exprs {
-				if counter, ok := e.(*expr.Counter); ok {
-					held += int(counter.Packets)
-				}
+	for _, rule := range rules {
+		for _, e := range rule.Exprs {
+			if counter, ok := e.(*expr.Counter); ok {
+				held += int(counter.Packets)
 			}
 		}
 	}
@@ -295,12 +246,7 @@ func table(name string, d direction) *nftables.Table {
 
 // uninstall takes the rules for one direction away, if they are there.
 func uninstall(name string, d direction) error {
-	conn, err := firewall.New()
-	if err != nil {
-		return err
-	}
-	conn.DelTable(table(name, d))
-	if err := conn.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
+	if err := firewall.Remove(table(name, d)); err != nil {
 		return fmt.Errorf("removing the firewall's rules: %w", err)
 	}
 	return nil
@@ -342,77 +288,32 @@ func (w width) protocols(s stage) []byte {
 	return []byte{protocolTCP}
 }
 
-// set is a set of the local ends of flows of that width.
-func (f *sets) set(t *nftables.Table, w width, s stage) *nftables.Set {
-	name := fmt.Sprintf("ip%d%s", 8*f.addressBytes, s)
-	types := []nftables.SetDatatype{f.datatype, nftables.TypeInetService}
-	switch w {
-	case withPeers:
-		name += "-peers"
-		types = append(types, types...)
-	case addressesOnly:
-		return &nftables.Set{Table: t, Name: name + "-all", KeyType: f.datatype}
-	}
-	return &nftables.Set{Table: t, Name: name, KeyType: nftables.MustConcatSetType(types...), Concatenation: true}
+// set names the set of flows of that width. Its keys begin with the local end.
+func (f *sets) set(w width, s stage) string {
+	return fmt.Sprintf("ip%d%s%s", 8*f.AddressBytes, s, [...]string{withPeers: "-peers", addressesOnly: "-all"}[w])
 }
 
-func (f *sets) elements(flows []Flow, w width, d direction) []nftables.SetElement {
-	var all []nftables.SetElement
-	seen := make(map[string]bool)
+// fields is how many of local address, local port, remote address and remote port a key has.
+func (w width) fields() int { return [...]int{withPeers: 4, withPorts: 2, addressesOnly: 1}[w] }
+
+func (f *sets) types(w width) []nftables.SetDatatype { return f.KeyTypes(2)[:w.fields()] }
+
+func (f *sets) keys(flows []Flow, w width) (all [][]byte) {
 	for _, flow := range flows {
-		local := flow.Local.Addr().Unmap()
-		if flow.width() != w || local.Is4() != (f.addressBytes == 4) {
-			continue
-		}
-		key := field(flow.Local)
-		switch {
+		switch local := flow.Local.Addr().Unmap(); {
+		case flow.width() != w || !f.Has(local):
 		case w == addressesOnly:
-			key = local.AsSlice()
-		case w == withPeers && d == incoming:
-			key = append(field(flow.Remote), key...)
-		case w == withPeers:
-			key = append(key, field(flow.Remote)...)
-		}
-		if !seen[string(key)] {
-			seen[string(key)] = true
-			all = append(all, nftables.SetElement{Key: key})
+			all = append(all, local.AsSlice())
+		case w == withPorts:
+			all = append(all, firewall.Key(flow.Local))
+		default:
+			all = append(all, firewall.Key(flow.Local, flow.Remote))
 		}
 	}
 	return all
 }
 
-// field is an address and a port, each filling registers of four bytes.
-func field(a netip.AddrPort) []byte {
-	b := binary.BigEndian.AppendUint16(a.Addr().Unmap().AsSlice(), a.Port())
-	return append(b, 0, 0)
-}
-
-// match begins a rule for what flows in the set have of a protocol.
-func (f *sets) match(set *nftables.Set, protocol byte, w width, d direction) []expr.Any {
-	exprs := []expr.Any{
-		&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binary.BigEndian.AppendUint16(nil, f.network)},
-		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{protocol}},
-	}
-	// Registers of four bytes are numbered from 8 on (NFT_REG32_00).
-	register := uint32(unix.NFT_REG32_00)
-	load := func(source bool) {
-		address, port := f.addresses, uint32(0)
-		if !source {
-			address, port = address+f.addressBytes, 2
-		}
-		exprs = append(exprs, &expr.Payload{DestRegister: register, Base: expr.PayloadBaseNetworkHeader, Offset: address, Len: f.addressBytes})
-		if w != addressesOnly {
-			exprs = append(exprs, &expr.Payload{DestRegister: register + f.addressBytes/4, Base: expr.PayloadBaseTransportHeader, Offset: port, Len: 2})
-		}
-		register += f.addressBytes/4 + 1
-	}
-	if w == withPeers || d == outgoing {
-		load(true)
-	}
-	if w == withPeers || d == incoming {
-		load(false)
-	}
-	return append(exprs, &expr.Lookup{SourceRegister: unix.NFT_REG32_00, SetName: set.Name, SetID: set.ID})
+// among matches the packets of a set's flows, given where they have each end.
+func (f *sets) among(set string, w width, local, remote []firewall.Field) firewall.Rule {
+	return firewall.In(set, slices.Concat(local, remote)[:w.fields()])
 }
