@@ -24,7 +24,8 @@ func optionsOf(o *migratev1.Options) (migrate.Options, error) {
 		Strict: o.GetStrict(), Rehearse: o.GetRehearse(), Verify: o.GetVerify(), AllowDegraded: o.GetAllowDegraded(),
 		Stdio: migrate.Stdio(o.GetStdio()), PIDs: migrate.PIDs(o.GetPids()), CarryLimits: o.GetCarryLimits(),
 		Syslog: migrate.Outside(o.GetSyslog()), UnixSockets: migrate.Outside(o.GetUnixSockets()), Users: o.GetUsers(),
-		CarryFiles: migrate.CarryFiles(o.GetCarryFiles()), CarryDirectories: o.GetCarryDirectories(),
+		DropConnections: o.GetDropConnections(),
+		CarryFiles:      migrate.CarryFiles(o.GetCarryFiles()), CarryDirectories: o.GetCarryDirectories(),
 	}
 	for _, text := range o.GetWithAddresses() {
 		a, err := netip.ParseAddr(text)

@@ -109,6 +109,9 @@ const (
 	CodeCarried        Code = "carried"         // the destination lacks it, and it goes along
 	CodeAddressTaken   Code = "address-taken"   // a socket there has the address and port
 	CodeAddressMissing Code = "address-missing" // of a socket or to go along, and the host does not have it or cannot
+	CodeNetworkPath    Code = "network-path"    // pages or forwarded connections cannot reach the destination
+	CodePortFiltered   Code = "port-filtered"   // a firewall blocks a port of the service at the destination
+	CodeConntrack      Code = "conntrack"       // the destination cannot take the connection tracking entries
 	CodeIPC            Code = "ipc-taken"       // a System V object there has the identifier or the key
 	CodeReserve        Code = "reservation-failed"
 	CodeUnreadable     Code = "checkpoint-unreadable" // a file of a version that the agent there does not know

@@ -92,6 +92,8 @@ type Options struct {
 	Syslog Outside `json:"syslog,omitempty"`
 	// UnixSockets is for all others, which cannot be reconnected; OutsideRefuse if it is empty.
 	UnixSockets Outside `json:"unix_sockets,omitempty"`
+	// DropConnections resets the TCP connections whose local address does not migrate, instead of forwarding them.
+	DropConnections bool `json:"drop_connections,omitempty"`
 	// PIDs: PIDsHost if it is empty.
 	PIDs PIDs `json:"pids,omitempty"`
 	// CarryFiles has what the process has open or mapped go along where the destination lacks it.

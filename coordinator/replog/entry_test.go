@@ -31,6 +31,7 @@ var (
 		Strict: true, Rehearse: true, Verify: true, AllowDegraded: true, WithAddresses: []netip.Addr{prefix.Addr()}, Stdio: "detach",
 		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate, CarryLimits: true,
 		Syslog: migrate.OutsideRefuse, UnixSockets: migrate.OutsideClose, Users: []uint32{1000},
+		DropConnections: true,
 	}
 	terms    = migrate.Terms{Start: 9, Priority: -1, Cause: "c", Policies: []string{"p"}, Placement: []migrate.Candidate{{Host: "b", Chosen: true, Why: "w"}}}
 	setting  = Setting{Kind: "policy", Name: "p", Value: []byte("{}")}
@@ -150,6 +151,7 @@ func TestFilesOfEarlierReleases(t *testing.T) {
 // withoutLaterOptions are options without those that earlier releases did not have.
 func withoutLaterOptions(o migrate.Options) migrate.Options {
 	o.WithAddresses, o.Stdio, o.CarryFiles, o.CarryDirectories = nil, "", migrate.CarryNone, nil
+	o.DropConnections = false
 	o.PIDs, o.CarryLimits, o.Syslog, o.UnixSockets, o.Users = "", false, "", "", nil
 	return o
 }

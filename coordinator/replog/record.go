@@ -55,6 +55,7 @@ func optionsToProto(o migrate.Options) *raftlogv1.Options {
 		AllowDegraded: o.AllowDegraded, WithAddresses: with, Stdio: string(o.Stdio), CarryFiles: string(o.CarryFiles),
 		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits,
 		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets), Users: o.Users,
+		DropConnections: o.DropConnections,
 	}
 }
 
@@ -73,7 +74,8 @@ func optionsFromProto(m *raftlogv1.Options) (migrate.Options, error) {
 		Rehearse: m.GetRehearse(), Verify: m.GetVerify(), AllowDegraded: m.GetAllowDegraded(), WithAddresses: with,
 		Stdio: migrate.Stdio(m.GetStdio()), PIDs: migrate.PIDs(m.GetPids()), CarryLimits: m.GetCarryLimits(),
 		Syslog: migrate.Outside(m.GetSyslog()), UnixSockets: migrate.Outside(m.GetUnixSockets()), Users: m.GetUsers(),
-		CarryFiles: migrate.CarryFiles(m.GetCarryFiles()), CarryDirectories: m.GetCarryDirectories(),
+		DropConnections: m.GetDropConnections(),
+		CarryFiles:      migrate.CarryFiles(m.GetCarryFiles()), CarryDirectories: m.GetCarryDirectories(),
 	}, nil
 }
 

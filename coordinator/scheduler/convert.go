@@ -139,6 +139,7 @@ func optionsToProto(o migrate.Options) *migratev1.Options {
 		AllowDegraded: o.AllowDegraded, WithAddresses: with, Stdio: string(o.Stdio), CarryFiles: string(o.CarryFiles),
 		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits,
 		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets), Users: o.Users,
+		DropConnections: o.DropConnections,
 	}
 }
 

@@ -53,6 +53,8 @@ type Image struct {
 	TimeWaits TimeWaits `cbor:"time_waits"`
 	// Orphans are connections at addresses that go along which their programs have closed, and the kernel has not come to the end of.
 	Orphans []*tcprepair.Socket `cbor:"orphans,omitempty"`
+	// Tracked are connection tracking entries of the sockets, accept queues included.
+	Tracked []Tracked `cbor:"tracked,omitempty"`
 	// Checkpoint says that the image is for a file: its tree goes on by itself, and what is made of the file
 	// later is a copy.
 	Checkpoint bool `cbor:"checkpoint,omitempty"`

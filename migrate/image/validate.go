@@ -111,6 +111,11 @@ func (m *Image) Validate() error {
 	if err := m.TimeWaits.validate(); err != nil {
 		return err
 	}
+	for i := range m.Tracked {
+		if err := m.Tracked[i].validate(); err != nil {
+			return err
+		}
+	}
 	for _, s := range m.Orphans {
 		if s == nil || !s.State.Shut() {
 			return invalid("a closed connection is empty or not shut down")

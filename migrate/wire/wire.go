@@ -49,6 +49,8 @@ type Hello struct {
 	Key []byte `cbor:"key,omitempty"`
 	// Stream names one that is relayed (package agent/relay): the connection is about that, and no migration.
 	Stream string `cbor:"stream,omitempty"`
+	// Probe says that the connection coordinates a path probe. It needs no token.
+	Probe bool `cbor:"probe,omitempty"`
 }
 
 // ReplyKind says what a Reply is.
@@ -192,7 +194,7 @@ func ReadHello(r io.Reader) (Hello, error) {
 	if err := readFrame(r, &h); err != nil {
 		return h, err
 	}
-	if (h.Migration == "") == (h.Stream == "") || len(h.Token) == 0 {
+	if !h.Probe && ((h.Migration == "") == (h.Stream == "") || len(h.Token) == 0) {
 		return h, errors.New("reading the handshake: it must contain a token and either a migration ID or a stream ID")
 	}
 	return h, nil

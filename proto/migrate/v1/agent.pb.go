@@ -455,6 +455,7 @@ type Options struct {
 	Syslog           string                 `protobuf:"bytes,15,opt,name=syslog,proto3" json:"syslog,omitempty"`
 	UnixSockets      string                 `protobuf:"bytes,16,opt,name=unix_sockets,json=unixSockets,proto3" json:"unix_sockets,omitempty"`
 	Users            []uint32               `protobuf:"varint,17,rep,packed,name=users,proto3" json:"users,omitempty"`
+	DropConnections  bool                   `protobuf:"varint,18,opt,name=drop_connections,json=dropConnections,proto3" json:"drop_connections,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -606,6 +607,13 @@ func (x *Options) GetUsers() []uint32 {
 		return x.Users
 	}
 	return nil
+}
+
+func (x *Options) GetDropConnections() bool {
+	if x != nil {
+		return x.DropConnections
+	}
+	return false
 }
 
 type Process struct {
@@ -780,7 +788,9 @@ type DescribeResponse struct {
 	Load1        float64                `protobuf:"fixed64,7,opt,name=load1,proto3" json:"load1,omitempty"`
 	Migrations   uint32                 `protobuf:"varint,8,opt,name=migrations,proto3" json:"migrations,omitempty"`
 	// Not from an agent of an earlier release.
-	Capabilities  *Capabilities `protobuf:"bytes,15,opt,name=capabilities,proto3" json:"capabilities,omitempty"`
+	Capabilities *Capabilities `protobuf:"bytes,15,opt,name=capabilities,proto3" json:"capabilities,omitempty"`
+	// host:port of its page listener. Empty if the agent cannot answer path probes.
+	PageAddress   string `protobuf:"bytes,16,opt,name=page_address,json=pageAddress,proto3" json:"page_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -876,6 +886,13 @@ func (x *DescribeResponse) GetCapabilities() *Capabilities {
 		return x.Capabilities
 	}
 	return nil
+}
+
+func (x *DescribeResponse) GetPageAddress() string {
+	if x != nil {
+		return x.PageAddress
+	}
+	return ""
 }
 
 // What an agent has found out about its machine when it started: migrate.Capabilities.
@@ -1376,7 +1393,8 @@ type InspectResponse struct {
 	// For a mere check alone.
 	Objects []*Object `protobuf:"bytes,7,rep,name=objects,proto3" json:"objects,omitempty"`
 	// The agent knows await_freeze: one of an earlier release passes over it.
-	CanAwaitFreeze bool `protobuf:"varint,8,opt,name=can_await_freeze,json=canAwaitFreeze,proto3" json:"can_await_freeze,omitempty"`
+	CanAwaitFreeze bool        `protobuf:"varint,8,opt,name=can_await_freeze,json=canAwaitFreeze,proto3" json:"can_await_freeze,omitempty"`
+	Network        *NetworkUse `protobuf:"bytes,16,opt,name=network,proto3" json:"network,omitempty"`
 	// Checks only: service addresses that the tree serves through a wildcard
 	// listener, alone or possibly together with another process.
 	ServedAddresses    []string `protobuf:"bytes,20,rep,name=served_addresses,json=servedAddresses,proto3" json:"served_addresses,omitempty"`
@@ -1471,6 +1489,13 @@ func (x *InspectResponse) GetCanAwaitFreeze() bool {
 	return false
 }
 
+func (x *InspectResponse) GetNetwork() *NetworkUse {
+	if x != nil {
+		return x.Network
+	}
+	return nil
+}
+
 func (x *InspectResponse) GetServedAddresses() []string {
 	if x != nil {
 		return x.ServedAddresses
@@ -1481,6 +1506,61 @@ func (x *InspectResponse) GetServedAddresses() []string {
 func (x *InspectResponse) GetAmbiguousAddresses() []string {
 	if x != nil {
 		return x.AmbiguousAddresses
+	}
+	return nil
+}
+
+// NetworkUse is what a process needs of the network at its destination.
+type NetworkUse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A sample of the connections that would be forwarded, with every local address.
+	Forwarded []*Connection `protobuf:"bytes,1,rep,name=forwarded,proto3" json:"forwarded,omitempty"`
+	// TCP ports on which other hosts can connect to it.
+	Ports         []uint32 `protobuf:"varint,2,rep,packed,name=ports,proto3" json:"ports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NetworkUse) Reset() {
+	*x = NetworkUse{}
+	mi := &file_migrate_v1_agent_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NetworkUse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NetworkUse) ProtoMessage() {}
+
+func (x *NetworkUse) ProtoReflect() protoreflect.Message {
+	mi := &file_migrate_v1_agent_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NetworkUse.ProtoReflect.Descriptor instead.
+func (*NetworkUse) Descriptor() ([]byte, []int) {
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *NetworkUse) GetForwarded() []*Connection {
+	if x != nil {
+		return x.Forwarded
+	}
+	return nil
+}
+
+func (x *NetworkUse) GetPorts() []uint32 {
+	if x != nil {
+		return x.Ports
 	}
 	return nil
 }
@@ -1503,7 +1583,7 @@ type ReserveRequest struct {
 
 func (x *ReserveRequest) Reset() {
 	*x = ReserveRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[18]
+	mi := &file_migrate_v1_agent_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1515,7 +1595,7 @@ func (x *ReserveRequest) String() string {
 func (*ReserveRequest) ProtoMessage() {}
 
 func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[18]
+	mi := &file_migrate_v1_agent_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1528,7 +1608,7 @@ func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveRequest.ProtoReflect.Descriptor instead.
 func (*ReserveRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{18}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ReserveRequest) GetRef() *Ref {
@@ -1594,7 +1674,7 @@ type ReserveResponse struct {
 
 func (x *ReserveResponse) Reset() {
 	*x = ReserveResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[19]
+	mi := &file_migrate_v1_agent_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1606,7 +1686,7 @@ func (x *ReserveResponse) String() string {
 func (*ReserveResponse) ProtoMessage() {}
 
 func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[19]
+	mi := &file_migrate_v1_agent_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1619,7 +1699,7 @@ func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveResponse.ProtoReflect.Descriptor instead.
 func (*ReserveResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{19}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ReserveResponse) GetBlockers() []*Finding {
@@ -1668,7 +1748,7 @@ type StartRequest struct {
 
 func (x *StartRequest) Reset() {
 	*x = StartRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[20]
+	mi := &file_migrate_v1_agent_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1680,7 +1760,7 @@ func (x *StartRequest) String() string {
 func (*StartRequest) ProtoMessage() {}
 
 func (x *StartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[20]
+	mi := &file_migrate_v1_agent_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1693,7 +1773,7 @@ func (x *StartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRequest.ProtoReflect.Descriptor instead.
 func (*StartRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{20}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StartRequest) GetRef() *Ref {
@@ -1760,7 +1840,7 @@ type StartResponse struct {
 
 func (x *StartResponse) Reset() {
 	*x = StartResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[21]
+	mi := &file_migrate_v1_agent_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1772,7 +1852,7 @@ func (x *StartResponse) String() string {
 func (*StartResponse) ProtoMessage() {}
 
 func (x *StartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[21]
+	mi := &file_migrate_v1_agent_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1785,7 +1865,7 @@ func (x *StartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartResponse.ProtoReflect.Descriptor instead.
 func (*StartResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{21}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{22}
 }
 
 type FreezeRequest struct {
@@ -1797,7 +1877,7 @@ type FreezeRequest struct {
 
 func (x *FreezeRequest) Reset() {
 	*x = FreezeRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[22]
+	mi := &file_migrate_v1_agent_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1809,7 +1889,7 @@ func (x *FreezeRequest) String() string {
 func (*FreezeRequest) ProtoMessage() {}
 
 func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[22]
+	mi := &file_migrate_v1_agent_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1822,7 +1902,7 @@ func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeRequest.ProtoReflect.Descriptor instead.
 func (*FreezeRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{22}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *FreezeRequest) GetRef() *Ref {
@@ -1840,7 +1920,7 @@ type FreezeResponse struct {
 
 func (x *FreezeResponse) Reset() {
 	*x = FreezeResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[23]
+	mi := &file_migrate_v1_agent_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1852,7 +1932,7 @@ func (x *FreezeResponse) String() string {
 func (*FreezeResponse) ProtoMessage() {}
 
 func (x *FreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[23]
+	mi := &file_migrate_v1_agent_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1865,7 +1945,7 @@ func (x *FreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeResponse.ProtoReflect.Descriptor instead.
 func (*FreezeResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{23}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{24}
 }
 
 type RunHookRequest struct {
@@ -1883,7 +1963,7 @@ type RunHookRequest struct {
 
 func (x *RunHookRequest) Reset() {
 	*x = RunHookRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[24]
+	mi := &file_migrate_v1_agent_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1895,7 +1975,7 @@ func (x *RunHookRequest) String() string {
 func (*RunHookRequest) ProtoMessage() {}
 
 func (x *RunHookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[24]
+	mi := &file_migrate_v1_agent_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1908,7 +1988,7 @@ func (x *RunHookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunHookRequest.ProtoReflect.Descriptor instead.
 func (*RunHookRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{24}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RunHookRequest) GetProgram() string {
@@ -1949,7 +2029,7 @@ type RunHookResponse struct {
 
 func (x *RunHookResponse) Reset() {
 	*x = RunHookResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[25]
+	mi := &file_migrate_v1_agent_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1961,7 +2041,7 @@ func (x *RunHookResponse) String() string {
 func (*RunHookResponse) ProtoMessage() {}
 
 func (x *RunHookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[25]
+	mi := &file_migrate_v1_agent_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1974,7 +2054,7 @@ func (x *RunHookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunHookResponse.ProtoReflect.Descriptor instead.
 func (*RunHookResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{25}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RunHookResponse) GetVetoed() bool {
@@ -2004,7 +2084,7 @@ type DecideRequest struct {
 
 func (x *DecideRequest) Reset() {
 	*x = DecideRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[26]
+	mi := &file_migrate_v1_agent_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2096,7 @@ func (x *DecideRequest) String() string {
 func (*DecideRequest) ProtoMessage() {}
 
 func (x *DecideRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[26]
+	mi := &file_migrate_v1_agent_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2109,7 @@ func (x *DecideRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideRequest.ProtoReflect.Descriptor instead.
 func (*DecideRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{26}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DecideRequest) GetRef() *Ref {
@@ -2078,7 +2158,7 @@ type DecideResponse struct {
 
 func (x *DecideResponse) Reset() {
 	*x = DecideResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[27]
+	mi := &file_migrate_v1_agent_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2090,7 +2170,7 @@ func (x *DecideResponse) String() string {
 func (*DecideResponse) ProtoMessage() {}
 
 func (x *DecideResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[27]
+	mi := &file_migrate_v1_agent_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2103,7 +2183,7 @@ func (x *DecideResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideResponse.ProtoReflect.Descriptor instead.
 func (*DecideResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{27}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DecideResponse) GetOutcome() Outcome {
@@ -2151,7 +2231,7 @@ type DisposeRequest struct {
 
 func (x *DisposeRequest) Reset() {
 	*x = DisposeRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[28]
+	mi := &file_migrate_v1_agent_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2163,7 +2243,7 @@ func (x *DisposeRequest) String() string {
 func (*DisposeRequest) ProtoMessage() {}
 
 func (x *DisposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[28]
+	mi := &file_migrate_v1_agent_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2176,7 +2256,7 @@ func (x *DisposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisposeRequest.ProtoReflect.Descriptor instead.
 func (*DisposeRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{28}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DisposeRequest) GetRef() *Ref {
@@ -2203,7 +2283,7 @@ type DisposeResponse struct {
 
 func (x *DisposeResponse) Reset() {
 	*x = DisposeResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	mi := &file_migrate_v1_agent_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2215,7 +2295,7 @@ func (x *DisposeResponse) String() string {
 func (*DisposeResponse) ProtoMessage() {}
 
 func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	mi := &file_migrate_v1_agent_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2228,7 +2308,7 @@ func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisposeResponse.ProtoReflect.Descriptor instead.
 func (*DisposeResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DisposeResponse) GetLost() string {
@@ -2247,7 +2327,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	mi := &file_migrate_v1_agent_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2259,7 +2339,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	mi := &file_migrate_v1_agent_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2272,7 +2352,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ForgetRequest) GetRef() *Ref {
@@ -2290,7 +2370,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[31]
+	mi := &file_migrate_v1_agent_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2302,7 +2382,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[31]
+	mi := &file_migrate_v1_agent_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2315,7 +2395,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{31}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{32}
 }
 
 type Round struct {
@@ -2332,7 +2412,7 @@ type Round struct {
 
 func (x *Round) Reset() {
 	*x = Round{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[32]
+	mi := &file_migrate_v1_agent_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2344,7 +2424,7 @@ func (x *Round) String() string {
 func (*Round) ProtoMessage() {}
 
 func (x *Round) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[32]
+	mi := &file_migrate_v1_agent_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2357,7 +2437,7 @@ func (x *Round) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Round.ProtoReflect.Descriptor instead.
 func (*Round) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{32}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Round) GetN() uint32 {
@@ -2419,7 +2499,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[33]
+	mi := &file_migrate_v1_agent_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2431,7 +2511,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[33]
+	mi := &file_migrate_v1_agent_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2444,7 +2524,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{33}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Progress) GetRound() uint32 {
@@ -2521,7 +2601,7 @@ type Converged struct {
 
 func (x *Converged) Reset() {
 	*x = Converged{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[34]
+	mi := &file_migrate_v1_agent_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2533,7 +2613,7 @@ func (x *Converged) String() string {
 func (*Converged) ProtoMessage() {}
 
 func (x *Converged) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[34]
+	mi := &file_migrate_v1_agent_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2546,7 +2626,7 @@ func (x *Converged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Converged.ProtoReflect.Descriptor instead.
 func (*Converged) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{34}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Converged) GetEstimateMs() float64 {
@@ -2565,7 +2645,7 @@ type Frozen struct {
 
 func (x *Frozen) Reset() {
 	*x = Frozen{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[35]
+	mi := &file_migrate_v1_agent_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2577,7 +2657,7 @@ func (x *Frozen) String() string {
 func (*Frozen) ProtoMessage() {}
 
 func (x *Frozen) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[35]
+	mi := &file_migrate_v1_agent_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2590,7 +2670,7 @@ func (x *Frozen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Frozen.ProtoReflect.Descriptor instead.
 func (*Frozen) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{35}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{36}
 }
 
 // The destination has built everything and could resume it.
@@ -2602,7 +2682,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[36]
+	mi := &file_migrate_v1_agent_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2614,7 +2694,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[36]
+	mi := &file_migrate_v1_agent_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2627,7 +2707,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{36}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{37}
 }
 
 // The source will not resume without the log's word. Carries what the source
@@ -2647,7 +2727,7 @@ type Promised struct {
 
 func (x *Promised) Reset() {
 	*x = Promised{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[37]
+	mi := &file_migrate_v1_agent_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2659,7 +2739,7 @@ func (x *Promised) String() string {
 func (*Promised) ProtoMessage() {}
 
 func (x *Promised) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[37]
+	mi := &file_migrate_v1_agent_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2672,7 +2752,7 @@ func (x *Promised) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Promised.ProtoReflect.Descriptor instead.
 func (*Promised) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{37}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Promised) GetRounds() []*Round {
@@ -2728,7 +2808,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[38]
+	mi := &file_migrate_v1_agent_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2740,7 +2820,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[38]
+	mi := &file_migrate_v1_agent_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2753,7 +2833,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{38}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Ended) GetRehearsed() bool {
@@ -2817,7 +2897,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[39]
+	mi := &file_migrate_v1_agent_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2829,7 +2909,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[39]
+	mi := &file_migrate_v1_agent_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2842,7 +2922,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{39}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ReportRequest) GetRef() *Ref {
@@ -2972,7 +3052,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[40]
+	mi := &file_migrate_v1_agent_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2984,7 +3064,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[40]
+	mi := &file_migrate_v1_agent_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2997,7 +3077,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{40}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ReportResponse) GetDecision() Decision {
@@ -3031,7 +3111,7 @@ type DecisionRequest struct {
 
 func (x *DecisionRequest) Reset() {
 	*x = DecisionRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[41]
+	mi := &file_migrate_v1_agent_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3043,7 +3123,7 @@ func (x *DecisionRequest) String() string {
 func (*DecisionRequest) ProtoMessage() {}
 
 func (x *DecisionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[41]
+	mi := &file_migrate_v1_agent_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3056,7 +3136,7 @@ func (x *DecisionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionRequest.ProtoReflect.Descriptor instead.
 func (*DecisionRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{41}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DecisionRequest) GetRef() *Ref {
@@ -3091,7 +3171,7 @@ type DecisionResponse struct {
 
 func (x *DecisionResponse) Reset() {
 	*x = DecisionResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[42]
+	mi := &file_migrate_v1_agent_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3103,7 +3183,7 @@ func (x *DecisionResponse) String() string {
 func (*DecisionResponse) ProtoMessage() {}
 
 func (x *DecisionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[42]
+	mi := &file_migrate_v1_agent_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3116,7 +3196,7 @@ func (x *DecisionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionResponse.ProtoReflect.Descriptor instead.
 func (*DecisionResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{42}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DecisionResponse) GetDecision() Decision {
@@ -3178,7 +3258,7 @@ type CheckAddressRequest struct {
 
 func (x *CheckAddressRequest) Reset() {
 	*x = CheckAddressRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[43]
+	mi := &file_migrate_v1_agent_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3190,7 +3270,7 @@ func (x *CheckAddressRequest) String() string {
 func (*CheckAddressRequest) ProtoMessage() {}
 
 func (x *CheckAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[43]
+	mi := &file_migrate_v1_agent_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3203,7 +3283,7 @@ func (x *CheckAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAddressRequest.ProtoReflect.Descriptor instead.
 func (*CheckAddressRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{43}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CheckAddressRequest) GetPrefix() string {
@@ -3221,7 +3301,7 @@ type CheckAddressResponse struct {
 
 func (x *CheckAddressResponse) Reset() {
 	*x = CheckAddressResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[44]
+	mi := &file_migrate_v1_agent_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3233,7 +3313,7 @@ func (x *CheckAddressResponse) String() string {
 func (*CheckAddressResponse) ProtoMessage() {}
 
 func (x *CheckAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[44]
+	mi := &file_migrate_v1_agent_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3246,7 +3326,7 @@ func (x *CheckAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAddressResponse.ProtoReflect.Descriptor instead.
 func (*CheckAddressResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{44}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{45}
 }
 
 type SetAddressesRequest struct {
@@ -3264,7 +3344,7 @@ type SetAddressesRequest struct {
 
 func (x *SetAddressesRequest) Reset() {
 	*x = SetAddressesRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[45]
+	mi := &file_migrate_v1_agent_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3276,7 +3356,7 @@ func (x *SetAddressesRequest) String() string {
 func (*SetAddressesRequest) ProtoMessage() {}
 
 func (x *SetAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[45]
+	mi := &file_migrate_v1_agent_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3289,7 +3369,7 @@ func (x *SetAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressesRequest.ProtoReflect.Descriptor instead.
 func (*SetAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{45}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SetAddressesRequest) GetIndex() uint64 {
@@ -3323,7 +3403,7 @@ type SetAddressesResponse struct {
 
 func (x *SetAddressesResponse) Reset() {
 	*x = SetAddressesResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[46]
+	mi := &file_migrate_v1_agent_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3335,7 +3415,7 @@ func (x *SetAddressesResponse) String() string {
 func (*SetAddressesResponse) ProtoMessage() {}
 
 func (x *SetAddressesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[46]
+	mi := &file_migrate_v1_agent_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3348,7 +3428,7 @@ func (x *SetAddressesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressesResponse.ProtoReflect.Descriptor instead.
 func (*SetAddressesResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{46}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SetAddressesResponse) GetFailures() []*AddressFailure {
@@ -3369,7 +3449,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[47]
+	mi := &file_migrate_v1_agent_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3381,7 +3461,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[47]
+	mi := &file_migrate_v1_agent_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3394,7 +3474,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{47}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Connection) GetLocal() string {
@@ -3419,7 +3499,7 @@ type ListGuestsRequest struct {
 
 func (x *ListGuestsRequest) Reset() {
 	*x = ListGuestsRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[48]
+	mi := &file_migrate_v1_agent_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3431,7 +3511,7 @@ func (x *ListGuestsRequest) String() string {
 func (*ListGuestsRequest) ProtoMessage() {}
 
 func (x *ListGuestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[48]
+	mi := &file_migrate_v1_agent_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3444,7 +3524,7 @@ func (x *ListGuestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGuestsRequest.ProtoReflect.Descriptor instead.
 func (*ListGuestsRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{48}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{49}
 }
 
 type ListGuestsResponse struct {
@@ -3461,7 +3541,7 @@ type ListGuestsResponse struct {
 
 func (x *ListGuestsResponse) Reset() {
 	*x = ListGuestsResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[49]
+	mi := &file_migrate_v1_agent_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3473,7 +3553,7 @@ func (x *ListGuestsResponse) String() string {
 func (*ListGuestsResponse) ProtoMessage() {}
 
 func (x *ListGuestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[49]
+	mi := &file_migrate_v1_agent_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3486,7 +3566,7 @@ func (x *ListGuestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGuestsResponse.ProtoReflect.Descriptor instead.
 func (*ListGuestsResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{49}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListGuestsResponse) GetPassed() []*Passed {
@@ -3530,7 +3610,7 @@ type Relayed struct {
 
 func (x *Relayed) Reset() {
 	*x = Relayed{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[50]
+	mi := &file_migrate_v1_agent_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3542,7 +3622,7 @@ func (x *Relayed) String() string {
 func (*Relayed) ProtoMessage() {}
 
 func (x *Relayed) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[50]
+	mi := &file_migrate_v1_agent_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3555,7 +3635,7 @@ func (x *Relayed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relayed.ProtoReflect.Descriptor instead.
 func (*Relayed) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{50}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Relayed) GetMigration() string {
@@ -3592,7 +3672,7 @@ type Passed struct {
 
 func (x *Passed) Reset() {
 	*x = Passed{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[51]
+	mi := &file_migrate_v1_agent_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3604,7 +3684,7 @@ func (x *Passed) String() string {
 func (*Passed) ProtoMessage() {}
 
 func (x *Passed) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[51]
+	mi := &file_migrate_v1_agent_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3617,7 +3697,7 @@ func (x *Passed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Passed.ProtoReflect.Descriptor instead.
 func (*Passed) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{51}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Passed) GetMigration() string {
@@ -3652,7 +3732,7 @@ type PassOnRequest struct {
 
 func (x *PassOnRequest) Reset() {
 	*x = PassOnRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[52]
+	mi := &file_migrate_v1_agent_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3664,7 +3744,7 @@ func (x *PassOnRequest) String() string {
 func (*PassOnRequest) ProtoMessage() {}
 
 func (x *PassOnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[52]
+	mi := &file_migrate_v1_agent_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3677,7 +3757,7 @@ func (x *PassOnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassOnRequest.ProtoReflect.Descriptor instead.
 func (*PassOnRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{52}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PassOnRequest) GetConnections() []*Connection {
@@ -3702,7 +3782,7 @@ type PassOnResponse struct {
 
 func (x *PassOnResponse) Reset() {
 	*x = PassOnResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[53]
+	mi := &file_migrate_v1_agent_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3714,7 +3794,7 @@ func (x *PassOnResponse) String() string {
 func (*PassOnResponse) ProtoMessage() {}
 
 func (x *PassOnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[53]
+	mi := &file_migrate_v1_agent_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3727,7 +3807,7 @@ func (x *PassOnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassOnResponse.ProtoReflect.Descriptor instead.
 func (*PassOnResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{53}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{54}
 }
 
 type AddressFailure struct {
@@ -3741,7 +3821,7 @@ type AddressFailure struct {
 
 func (x *AddressFailure) Reset() {
 	*x = AddressFailure{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[54]
+	mi := &file_migrate_v1_agent_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3753,7 +3833,7 @@ func (x *AddressFailure) String() string {
 func (*AddressFailure) ProtoMessage() {}
 
 func (x *AddressFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[54]
+	mi := &file_migrate_v1_agent_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3766,7 +3846,7 @@ func (x *AddressFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressFailure.ProtoReflect.Descriptor instead.
 func (*AddressFailure) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{54}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AddressFailure) GetAddress() string {
@@ -3792,7 +3872,7 @@ type TalkRequest struct {
 
 func (x *TalkRequest) Reset() {
 	*x = TalkRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[55]
+	mi := &file_migrate_v1_agent_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3804,7 +3884,7 @@ func (x *TalkRequest) String() string {
 func (*TalkRequest) ProtoMessage() {}
 
 func (x *TalkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[55]
+	mi := &file_migrate_v1_agent_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3817,7 +3897,7 @@ func (x *TalkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TalkRequest.ProtoReflect.Descriptor instead.
 func (*TalkRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{55}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *TalkRequest) GetData() []byte {
@@ -3836,7 +3916,7 @@ type TalkResponse struct {
 
 func (x *TalkResponse) Reset() {
 	*x = TalkResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[56]
+	mi := &file_migrate_v1_agent_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3848,7 +3928,7 @@ func (x *TalkResponse) String() string {
 func (*TalkResponse) ProtoMessage() {}
 
 func (x *TalkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[56]
+	mi := &file_migrate_v1_agent_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3861,7 +3941,7 @@ func (x *TalkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TalkResponse.ProtoReflect.Descriptor instead.
 func (*TalkResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{56}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *TalkResponse) GetData() []byte {
@@ -3894,7 +3974,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
-	"\x03_fd\"\xb1\x04\n" +
+	"\x03_fd\"\xdc\x04\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -3915,7 +3995,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\fcarry_limits\x18\x0e \x01(\bR\vcarryLimits\x12\x16\n" +
 	"\x06syslog\x18\x0f \x01(\tR\x06syslog\x12!\n" +
 	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\x12\x14\n" +
-	"\x05users\x18\x11 \x03(\rR\x05users\"\x80\x02\n" +
+	"\x05users\x18\x11 \x03(\rR\x05users\x12)\n" +
+	"\x10drop_connections\x18\x12 \x01(\bR\x0fdropConnections\"\x80\x02\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +
@@ -3929,7 +4010,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x05start\x18\n" +
 	" \x01(\x04R\x05start\"5\n" +
 	"\x0fDescribeRequest\x12\"\n" +
-	"\fcapabilities\x18\x01 \x01(\bR\fcapabilities\"\xb5\x02\n" +
+	"\fcapabilities\x18\x01 \x01(\bR\fcapabilities\"\xd8\x02\n" +
 	"\x10DescribeResponse\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x16\n" +
 	"\x06kernel\x18\x02 \x01(\tR\x06kernel\x12#\n" +
@@ -3942,7 +4023,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\n" +
 	"migrations\x18\b \x01(\rR\n" +
 	"migrations\x12D\n" +
-	"\fcapabilities\x18\x0f \x01(\v2 .pagurus.migrate.v1.CapabilitiesR\fcapabilities\"\xa1\x01\n" +
+	"\fcapabilities\x18\x0f \x01(\v2 .pagurus.migrate.v1.CapabilitiesR\fcapabilities\x12!\n" +
+	"\fpage_address\x18\x10 \x01(\tR\vpageAddress\"\xa1\x01\n" +
 	"\fCapabilities\x12\x1d\n" +
 	"\n" +
 	"cpu_vendor\x18\x01 \x01(\tR\tcpuVendor\x12!\n" +
@@ -3975,7 +4057,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x125\n" +
 	"\aoptions\x18\x03 \x01(\v2\x1b.pagurus.migrate.v1.OptionsR\aoptions\x12+\n" +
-	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\xd6\x03\n" +
+	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\x90\x04\n" +
 	"\x0fInspectResponse\x12/\n" +
 	"\x04tree\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.ProcessR\x04tree\x127\n" +
 	"\bblockers\x18\x02 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x127\n" +
@@ -3984,9 +4066,14 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x10inventory_age_ns\x18\x05 \x01(\x03R\x0einventoryAgeNs\x12\x1c\n" +
 	"\taddresses\x18\x06 \x03(\tR\taddresses\x124\n" +
 	"\aobjects\x18\a \x03(\v2\x1a.pagurus.migrate.v1.ObjectR\aobjects\x12(\n" +
-	"\x10can_await_freeze\x18\b \x01(\bR\x0ecanAwaitFreeze\x12)\n" +
+	"\x10can_await_freeze\x18\b \x01(\bR\x0ecanAwaitFreeze\x128\n" +
+	"\anetwork\x18\x10 \x01(\v2\x1e.pagurus.migrate.v1.NetworkUseR\anetwork\x12)\n" +
 	"\x10served_addresses\x18\x14 \x03(\tR\x0fservedAddresses\x12/\n" +
-	"\x13ambiguous_addresses\x18\x15 \x03(\tR\x12ambiguousAddresses\"\x90\x02\n" +
+	"\x13ambiguous_addresses\x18\x15 \x03(\tR\x12ambiguousAddresses\"`\n" +
+	"\n" +
+	"NetworkUse\x12<\n" +
+	"\tforwarded\x18\x01 \x03(\v2\x1e.pagurus.migrate.v1.ConnectionR\tforwarded\x12\x14\n" +
+	"\x05ports\x18\x02 \x03(\rR\x05ports\"\x90\x02\n" +
 	"\x0eReserveRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x1f\n" +
 	"\vsource_host\x18\x02 \x01(\tR\n" +
@@ -4207,7 +4294,7 @@ func file_migrate_v1_agent_proto_rawDescGZIP() []byte {
 }
 
 var file_migrate_v1_agent_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_migrate_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
+var file_migrate_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
 var file_migrate_v1_agent_proto_goTypes = []any{
 	(Decision)(0),                 // 0: pagurus.migrate.v1.Decision
 	(Outcome)(0),                  // 1: pagurus.migrate.v1.Outcome
@@ -4229,54 +4316,55 @@ var file_migrate_v1_agent_proto_goTypes = []any{
 	(*ProcessLoad)(nil),           // 17: pagurus.migrate.v1.ProcessLoad
 	(*InspectRequest)(nil),        // 18: pagurus.migrate.v1.InspectRequest
 	(*InspectResponse)(nil),       // 19: pagurus.migrate.v1.InspectResponse
-	(*ReserveRequest)(nil),        // 20: pagurus.migrate.v1.ReserveRequest
-	(*ReserveResponse)(nil),       // 21: pagurus.migrate.v1.ReserveResponse
-	(*StartRequest)(nil),          // 22: pagurus.migrate.v1.StartRequest
-	(*StartResponse)(nil),         // 23: pagurus.migrate.v1.StartResponse
-	(*FreezeRequest)(nil),         // 24: pagurus.migrate.v1.FreezeRequest
-	(*FreezeResponse)(nil),        // 25: pagurus.migrate.v1.FreezeResponse
-	(*RunHookRequest)(nil),        // 26: pagurus.migrate.v1.RunHookRequest
-	(*RunHookResponse)(nil),       // 27: pagurus.migrate.v1.RunHookResponse
-	(*DecideRequest)(nil),         // 28: pagurus.migrate.v1.DecideRequest
-	(*DecideResponse)(nil),        // 29: pagurus.migrate.v1.DecideResponse
-	(*DisposeRequest)(nil),        // 30: pagurus.migrate.v1.DisposeRequest
-	(*DisposeResponse)(nil),       // 31: pagurus.migrate.v1.DisposeResponse
-	(*ForgetRequest)(nil),         // 32: pagurus.migrate.v1.ForgetRequest
-	(*ForgetResponse)(nil),        // 33: pagurus.migrate.v1.ForgetResponse
-	(*Round)(nil),                 // 34: pagurus.migrate.v1.Round
-	(*Progress)(nil),              // 35: pagurus.migrate.v1.Progress
-	(*Converged)(nil),             // 36: pagurus.migrate.v1.Converged
-	(*Frozen)(nil),                // 37: pagurus.migrate.v1.Frozen
-	(*Prepared)(nil),              // 38: pagurus.migrate.v1.Prepared
-	(*Promised)(nil),              // 39: pagurus.migrate.v1.Promised
-	(*Ended)(nil),                 // 40: pagurus.migrate.v1.Ended
-	(*ReportRequest)(nil),         // 41: pagurus.migrate.v1.ReportRequest
-	(*ReportResponse)(nil),        // 42: pagurus.migrate.v1.ReportResponse
-	(*DecisionRequest)(nil),       // 43: pagurus.migrate.v1.DecisionRequest
-	(*DecisionResponse)(nil),      // 44: pagurus.migrate.v1.DecisionResponse
-	(*CheckAddressRequest)(nil),   // 45: pagurus.migrate.v1.CheckAddressRequest
-	(*CheckAddressResponse)(nil),  // 46: pagurus.migrate.v1.CheckAddressResponse
-	(*SetAddressesRequest)(nil),   // 47: pagurus.migrate.v1.SetAddressesRequest
-	(*SetAddressesResponse)(nil),  // 48: pagurus.migrate.v1.SetAddressesResponse
-	(*Connection)(nil),            // 49: pagurus.migrate.v1.Connection
-	(*ListGuestsRequest)(nil),     // 50: pagurus.migrate.v1.ListGuestsRequest
-	(*ListGuestsResponse)(nil),    // 51: pagurus.migrate.v1.ListGuestsResponse
-	(*Relayed)(nil),               // 52: pagurus.migrate.v1.Relayed
-	(*Passed)(nil),                // 53: pagurus.migrate.v1.Passed
-	(*PassOnRequest)(nil),         // 54: pagurus.migrate.v1.PassOnRequest
-	(*PassOnResponse)(nil),        // 55: pagurus.migrate.v1.PassOnResponse
-	(*AddressFailure)(nil),        // 56: pagurus.migrate.v1.AddressFailure
-	(*TalkRequest)(nil),           // 57: pagurus.migrate.v1.TalkRequest
-	(*TalkResponse)(nil),          // 58: pagurus.migrate.v1.TalkResponse
-	nil,                           // 59: pagurus.migrate.v1.DecideResponse.PhasesMsEntry
-	nil,                           // 60: pagurus.migrate.v1.Promised.PhasesMsEntry
-	(*durationpb.Duration)(nil),   // 61: google.protobuf.Duration
+	(*NetworkUse)(nil),            // 20: pagurus.migrate.v1.NetworkUse
+	(*ReserveRequest)(nil),        // 21: pagurus.migrate.v1.ReserveRequest
+	(*ReserveResponse)(nil),       // 22: pagurus.migrate.v1.ReserveResponse
+	(*StartRequest)(nil),          // 23: pagurus.migrate.v1.StartRequest
+	(*StartResponse)(nil),         // 24: pagurus.migrate.v1.StartResponse
+	(*FreezeRequest)(nil),         // 25: pagurus.migrate.v1.FreezeRequest
+	(*FreezeResponse)(nil),        // 26: pagurus.migrate.v1.FreezeResponse
+	(*RunHookRequest)(nil),        // 27: pagurus.migrate.v1.RunHookRequest
+	(*RunHookResponse)(nil),       // 28: pagurus.migrate.v1.RunHookResponse
+	(*DecideRequest)(nil),         // 29: pagurus.migrate.v1.DecideRequest
+	(*DecideResponse)(nil),        // 30: pagurus.migrate.v1.DecideResponse
+	(*DisposeRequest)(nil),        // 31: pagurus.migrate.v1.DisposeRequest
+	(*DisposeResponse)(nil),       // 32: pagurus.migrate.v1.DisposeResponse
+	(*ForgetRequest)(nil),         // 33: pagurus.migrate.v1.ForgetRequest
+	(*ForgetResponse)(nil),        // 34: pagurus.migrate.v1.ForgetResponse
+	(*Round)(nil),                 // 35: pagurus.migrate.v1.Round
+	(*Progress)(nil),              // 36: pagurus.migrate.v1.Progress
+	(*Converged)(nil),             // 37: pagurus.migrate.v1.Converged
+	(*Frozen)(nil),                // 38: pagurus.migrate.v1.Frozen
+	(*Prepared)(nil),              // 39: pagurus.migrate.v1.Prepared
+	(*Promised)(nil),              // 40: pagurus.migrate.v1.Promised
+	(*Ended)(nil),                 // 41: pagurus.migrate.v1.Ended
+	(*ReportRequest)(nil),         // 42: pagurus.migrate.v1.ReportRequest
+	(*ReportResponse)(nil),        // 43: pagurus.migrate.v1.ReportResponse
+	(*DecisionRequest)(nil),       // 44: pagurus.migrate.v1.DecisionRequest
+	(*DecisionResponse)(nil),      // 45: pagurus.migrate.v1.DecisionResponse
+	(*CheckAddressRequest)(nil),   // 46: pagurus.migrate.v1.CheckAddressRequest
+	(*CheckAddressResponse)(nil),  // 47: pagurus.migrate.v1.CheckAddressResponse
+	(*SetAddressesRequest)(nil),   // 48: pagurus.migrate.v1.SetAddressesRequest
+	(*SetAddressesResponse)(nil),  // 49: pagurus.migrate.v1.SetAddressesResponse
+	(*Connection)(nil),            // 50: pagurus.migrate.v1.Connection
+	(*ListGuestsRequest)(nil),     // 51: pagurus.migrate.v1.ListGuestsRequest
+	(*ListGuestsResponse)(nil),    // 52: pagurus.migrate.v1.ListGuestsResponse
+	(*Relayed)(nil),               // 53: pagurus.migrate.v1.Relayed
+	(*Passed)(nil),                // 54: pagurus.migrate.v1.Passed
+	(*PassOnRequest)(nil),         // 55: pagurus.migrate.v1.PassOnRequest
+	(*PassOnResponse)(nil),        // 56: pagurus.migrate.v1.PassOnResponse
+	(*AddressFailure)(nil),        // 57: pagurus.migrate.v1.AddressFailure
+	(*TalkRequest)(nil),           // 58: pagurus.migrate.v1.TalkRequest
+	(*TalkResponse)(nil),          // 59: pagurus.migrate.v1.TalkResponse
+	nil,                           // 60: pagurus.migrate.v1.DecideResponse.PhasesMsEntry
+	nil,                           // 61: pagurus.migrate.v1.Promised.PhasesMsEntry
+	(*durationpb.Duration)(nil),   // 62: google.protobuf.Duration
 }
 var file_migrate_v1_agent_proto_depIdxs = []int32{
-	61, // 0: pagurus.migrate.v1.Options.max_downtime:type_name -> google.protobuf.Duration
+	62, // 0: pagurus.migrate.v1.Options.max_downtime:type_name -> google.protobuf.Duration
 	11, // 1: pagurus.migrate.v1.DescribeResponse.capabilities:type_name -> pagurus.migrate.v1.Capabilities
 	8,  // 2: pagurus.migrate.v1.ListProcessesResponse.processes:type_name -> pagurus.migrate.v1.Process
-	61, // 3: pagurus.migrate.v1.MeasureLoadRequest.window:type_name -> google.protobuf.Duration
+	62, // 3: pagurus.migrate.v1.MeasureLoadRequest.window:type_name -> google.protobuf.Duration
 	16, // 4: pagurus.migrate.v1.MeasureLoadResponse.pressure:type_name -> pagurus.migrate.v1.Pressure
 	17, // 5: pagurus.migrate.v1.MeasureLoadResponse.processes:type_name -> pagurus.migrate.v1.ProcessLoad
 	8,  // 6: pagurus.migrate.v1.ProcessLoad.process:type_name -> pagurus.migrate.v1.Process
@@ -4286,84 +4374,86 @@ var file_migrate_v1_agent_proto_depIdxs = []int32{
 	5,  // 10: pagurus.migrate.v1.InspectResponse.blockers:type_name -> pagurus.migrate.v1.Finding
 	5,  // 11: pagurus.migrate.v1.InspectResponse.warnings:type_name -> pagurus.migrate.v1.Finding
 	6,  // 12: pagurus.migrate.v1.InspectResponse.objects:type_name -> pagurus.migrate.v1.Object
-	4,  // 13: pagurus.migrate.v1.ReserveRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	7,  // 14: pagurus.migrate.v1.ReserveRequest.options:type_name -> pagurus.migrate.v1.Options
-	5,  // 15: pagurus.migrate.v1.ReserveResponse.blockers:type_name -> pagurus.migrate.v1.Finding
-	5,  // 16: pagurus.migrate.v1.ReserveResponse.warnings:type_name -> pagurus.migrate.v1.Finding
-	4,  // 17: pagurus.migrate.v1.StartRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	7,  // 18: pagurus.migrate.v1.StartRequest.options:type_name -> pagurus.migrate.v1.Options
-	4,  // 19: pagurus.migrate.v1.FreezeRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	4,  // 20: pagurus.migrate.v1.DecideRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	0,  // 21: pagurus.migrate.v1.DecideRequest.decision:type_name -> pagurus.migrate.v1.Decision
-	1,  // 22: pagurus.migrate.v1.DecideResponse.outcome:type_name -> pagurus.migrate.v1.Outcome
-	59, // 23: pagurus.migrate.v1.DecideResponse.phases_ms:type_name -> pagurus.migrate.v1.DecideResponse.PhasesMsEntry
-	4,  // 24: pagurus.migrate.v1.DisposeRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	4,  // 25: pagurus.migrate.v1.ForgetRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	34, // 26: pagurus.migrate.v1.Progress.rounds:type_name -> pagurus.migrate.v1.Round
-	34, // 27: pagurus.migrate.v1.Promised.rounds:type_name -> pagurus.migrate.v1.Round
-	60, // 28: pagurus.migrate.v1.Promised.phases_ms:type_name -> pagurus.migrate.v1.Promised.PhasesMsEntry
-	5,  // 29: pagurus.migrate.v1.Ended.blockers:type_name -> pagurus.migrate.v1.Finding
-	39, // 30: pagurus.migrate.v1.Ended.measured:type_name -> pagurus.migrate.v1.Promised
-	1,  // 31: pagurus.migrate.v1.Ended.outcome:type_name -> pagurus.migrate.v1.Outcome
-	4,  // 32: pagurus.migrate.v1.ReportRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	35, // 33: pagurus.migrate.v1.ReportRequest.progress:type_name -> pagurus.migrate.v1.Progress
-	37, // 34: pagurus.migrate.v1.ReportRequest.frozen:type_name -> pagurus.migrate.v1.Frozen
-	38, // 35: pagurus.migrate.v1.ReportRequest.prepared:type_name -> pagurus.migrate.v1.Prepared
-	39, // 36: pagurus.migrate.v1.ReportRequest.promised:type_name -> pagurus.migrate.v1.Promised
-	40, // 37: pagurus.migrate.v1.ReportRequest.ended:type_name -> pagurus.migrate.v1.Ended
-	36, // 38: pagurus.migrate.v1.ReportRequest.converged:type_name -> pagurus.migrate.v1.Converged
-	0,  // 39: pagurus.migrate.v1.ReportResponse.decision:type_name -> pagurus.migrate.v1.Decision
-	4,  // 40: pagurus.migrate.v1.DecisionRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	0,  // 41: pagurus.migrate.v1.DecisionResponse.decision:type_name -> pagurus.migrate.v1.Decision
-	56, // 42: pagurus.migrate.v1.SetAddressesResponse.failures:type_name -> pagurus.migrate.v1.AddressFailure
-	53, // 43: pagurus.migrate.v1.ListGuestsResponse.passed:type_name -> pagurus.migrate.v1.Passed
-	49, // 44: pagurus.migrate.v1.ListGuestsResponse.guests:type_name -> pagurus.migrate.v1.Connection
-	52, // 45: pagurus.migrate.v1.ListGuestsResponse.relayed:type_name -> pagurus.migrate.v1.Relayed
-	49, // 46: pagurus.migrate.v1.Passed.connections:type_name -> pagurus.migrate.v1.Connection
-	49, // 47: pagurus.migrate.v1.PassOnRequest.connections:type_name -> pagurus.migrate.v1.Connection
-	9,  // 48: pagurus.migrate.v1.Agent.Describe:input_type -> pagurus.migrate.v1.DescribeRequest
-	12, // 49: pagurus.migrate.v1.Agent.ListProcesses:input_type -> pagurus.migrate.v1.ListProcessesRequest
-	14, // 50: pagurus.migrate.v1.Agent.MeasureLoad:input_type -> pagurus.migrate.v1.MeasureLoadRequest
-	18, // 51: pagurus.migrate.v1.Agent.Inspect:input_type -> pagurus.migrate.v1.InspectRequest
-	20, // 52: pagurus.migrate.v1.Agent.Reserve:input_type -> pagurus.migrate.v1.ReserveRequest
-	22, // 53: pagurus.migrate.v1.Agent.Start:input_type -> pagurus.migrate.v1.StartRequest
-	24, // 54: pagurus.migrate.v1.Agent.Freeze:input_type -> pagurus.migrate.v1.FreezeRequest
-	26, // 55: pagurus.migrate.v1.Agent.RunHook:input_type -> pagurus.migrate.v1.RunHookRequest
-	28, // 56: pagurus.migrate.v1.Agent.Decide:input_type -> pagurus.migrate.v1.DecideRequest
-	30, // 57: pagurus.migrate.v1.Agent.Dispose:input_type -> pagurus.migrate.v1.DisposeRequest
-	32, // 58: pagurus.migrate.v1.Agent.Forget:input_type -> pagurus.migrate.v1.ForgetRequest
-	45, // 59: pagurus.migrate.v1.Agent.CheckAddress:input_type -> pagurus.migrate.v1.CheckAddressRequest
-	47, // 60: pagurus.migrate.v1.Agent.SetAddresses:input_type -> pagurus.migrate.v1.SetAddressesRequest
-	50, // 61: pagurus.migrate.v1.Agent.ListGuests:input_type -> pagurus.migrate.v1.ListGuestsRequest
-	54, // 62: pagurus.migrate.v1.Agent.PassOn:input_type -> pagurus.migrate.v1.PassOnRequest
-	57, // 63: pagurus.migrate.v1.Agent.Talk:input_type -> pagurus.migrate.v1.TalkRequest
-	41, // 64: pagurus.migrate.v1.Coordinator.Report:input_type -> pagurus.migrate.v1.ReportRequest
-	43, // 65: pagurus.migrate.v1.Coordinator.Decision:input_type -> pagurus.migrate.v1.DecisionRequest
-	2,  // 66: pagurus.migrate.v1.Member.Introduce:input_type -> pagurus.migrate.v1.IntroduceRequest
-	10, // 67: pagurus.migrate.v1.Agent.Describe:output_type -> pagurus.migrate.v1.DescribeResponse
-	13, // 68: pagurus.migrate.v1.Agent.ListProcesses:output_type -> pagurus.migrate.v1.ListProcessesResponse
-	15, // 69: pagurus.migrate.v1.Agent.MeasureLoad:output_type -> pagurus.migrate.v1.MeasureLoadResponse
-	19, // 70: pagurus.migrate.v1.Agent.Inspect:output_type -> pagurus.migrate.v1.InspectResponse
-	21, // 71: pagurus.migrate.v1.Agent.Reserve:output_type -> pagurus.migrate.v1.ReserveResponse
-	23, // 72: pagurus.migrate.v1.Agent.Start:output_type -> pagurus.migrate.v1.StartResponse
-	25, // 73: pagurus.migrate.v1.Agent.Freeze:output_type -> pagurus.migrate.v1.FreezeResponse
-	27, // 74: pagurus.migrate.v1.Agent.RunHook:output_type -> pagurus.migrate.v1.RunHookResponse
-	29, // 75: pagurus.migrate.v1.Agent.Decide:output_type -> pagurus.migrate.v1.DecideResponse
-	31, // 76: pagurus.migrate.v1.Agent.Dispose:output_type -> pagurus.migrate.v1.DisposeResponse
-	33, // 77: pagurus.migrate.v1.Agent.Forget:output_type -> pagurus.migrate.v1.ForgetResponse
-	46, // 78: pagurus.migrate.v1.Agent.CheckAddress:output_type -> pagurus.migrate.v1.CheckAddressResponse
-	48, // 79: pagurus.migrate.v1.Agent.SetAddresses:output_type -> pagurus.migrate.v1.SetAddressesResponse
-	51, // 80: pagurus.migrate.v1.Agent.ListGuests:output_type -> pagurus.migrate.v1.ListGuestsResponse
-	55, // 81: pagurus.migrate.v1.Agent.PassOn:output_type -> pagurus.migrate.v1.PassOnResponse
-	58, // 82: pagurus.migrate.v1.Agent.Talk:output_type -> pagurus.migrate.v1.TalkResponse
-	42, // 83: pagurus.migrate.v1.Coordinator.Report:output_type -> pagurus.migrate.v1.ReportResponse
-	44, // 84: pagurus.migrate.v1.Coordinator.Decision:output_type -> pagurus.migrate.v1.DecisionResponse
-	3,  // 85: pagurus.migrate.v1.Member.Introduce:output_type -> pagurus.migrate.v1.IntroduceResponse
-	67, // [67:86] is the sub-list for method output_type
-	48, // [48:67] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	20, // 13: pagurus.migrate.v1.InspectResponse.network:type_name -> pagurus.migrate.v1.NetworkUse
+	50, // 14: pagurus.migrate.v1.NetworkUse.forwarded:type_name -> pagurus.migrate.v1.Connection
+	4,  // 15: pagurus.migrate.v1.ReserveRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	7,  // 16: pagurus.migrate.v1.ReserveRequest.options:type_name -> pagurus.migrate.v1.Options
+	5,  // 17: pagurus.migrate.v1.ReserveResponse.blockers:type_name -> pagurus.migrate.v1.Finding
+	5,  // 18: pagurus.migrate.v1.ReserveResponse.warnings:type_name -> pagurus.migrate.v1.Finding
+	4,  // 19: pagurus.migrate.v1.StartRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	7,  // 20: pagurus.migrate.v1.StartRequest.options:type_name -> pagurus.migrate.v1.Options
+	4,  // 21: pagurus.migrate.v1.FreezeRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	4,  // 22: pagurus.migrate.v1.DecideRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	0,  // 23: pagurus.migrate.v1.DecideRequest.decision:type_name -> pagurus.migrate.v1.Decision
+	1,  // 24: pagurus.migrate.v1.DecideResponse.outcome:type_name -> pagurus.migrate.v1.Outcome
+	60, // 25: pagurus.migrate.v1.DecideResponse.phases_ms:type_name -> pagurus.migrate.v1.DecideResponse.PhasesMsEntry
+	4,  // 26: pagurus.migrate.v1.DisposeRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	4,  // 27: pagurus.migrate.v1.ForgetRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	35, // 28: pagurus.migrate.v1.Progress.rounds:type_name -> pagurus.migrate.v1.Round
+	35, // 29: pagurus.migrate.v1.Promised.rounds:type_name -> pagurus.migrate.v1.Round
+	61, // 30: pagurus.migrate.v1.Promised.phases_ms:type_name -> pagurus.migrate.v1.Promised.PhasesMsEntry
+	5,  // 31: pagurus.migrate.v1.Ended.blockers:type_name -> pagurus.migrate.v1.Finding
+	40, // 32: pagurus.migrate.v1.Ended.measured:type_name -> pagurus.migrate.v1.Promised
+	1,  // 33: pagurus.migrate.v1.Ended.outcome:type_name -> pagurus.migrate.v1.Outcome
+	4,  // 34: pagurus.migrate.v1.ReportRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	36, // 35: pagurus.migrate.v1.ReportRequest.progress:type_name -> pagurus.migrate.v1.Progress
+	38, // 36: pagurus.migrate.v1.ReportRequest.frozen:type_name -> pagurus.migrate.v1.Frozen
+	39, // 37: pagurus.migrate.v1.ReportRequest.prepared:type_name -> pagurus.migrate.v1.Prepared
+	40, // 38: pagurus.migrate.v1.ReportRequest.promised:type_name -> pagurus.migrate.v1.Promised
+	41, // 39: pagurus.migrate.v1.ReportRequest.ended:type_name -> pagurus.migrate.v1.Ended
+	37, // 40: pagurus.migrate.v1.ReportRequest.converged:type_name -> pagurus.migrate.v1.Converged
+	0,  // 41: pagurus.migrate.v1.ReportResponse.decision:type_name -> pagurus.migrate.v1.Decision
+	4,  // 42: pagurus.migrate.v1.DecisionRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	0,  // 43: pagurus.migrate.v1.DecisionResponse.decision:type_name -> pagurus.migrate.v1.Decision
+	57, // 44: pagurus.migrate.v1.SetAddressesResponse.failures:type_name -> pagurus.migrate.v1.AddressFailure
+	54, // 45: pagurus.migrate.v1.ListGuestsResponse.passed:type_name -> pagurus.migrate.v1.Passed
+	50, // 46: pagurus.migrate.v1.ListGuestsResponse.guests:type_name -> pagurus.migrate.v1.Connection
+	53, // 47: pagurus.migrate.v1.ListGuestsResponse.relayed:type_name -> pagurus.migrate.v1.Relayed
+	50, // 48: pagurus.migrate.v1.Passed.connections:type_name -> pagurus.migrate.v1.Connection
+	50, // 49: pagurus.migrate.v1.PassOnRequest.connections:type_name -> pagurus.migrate.v1.Connection
+	9,  // 50: pagurus.migrate.v1.Agent.Describe:input_type -> pagurus.migrate.v1.DescribeRequest
+	12, // 51: pagurus.migrate.v1.Agent.ListProcesses:input_type -> pagurus.migrate.v1.ListProcessesRequest
+	14, // 52: pagurus.migrate.v1.Agent.MeasureLoad:input_type -> pagurus.migrate.v1.MeasureLoadRequest
+	18, // 53: pagurus.migrate.v1.Agent.Inspect:input_type -> pagurus.migrate.v1.InspectRequest
+	21, // 54: pagurus.migrate.v1.Agent.Reserve:input_type -> pagurus.migrate.v1.ReserveRequest
+	23, // 55: pagurus.migrate.v1.Agent.Start:input_type -> pagurus.migrate.v1.StartRequest
+	25, // 56: pagurus.migrate.v1.Agent.Freeze:input_type -> pagurus.migrate.v1.FreezeRequest
+	27, // 57: pagurus.migrate.v1.Agent.RunHook:input_type -> pagurus.migrate.v1.RunHookRequest
+	29, // 58: pagurus.migrate.v1.Agent.Decide:input_type -> pagurus.migrate.v1.DecideRequest
+	31, // 59: pagurus.migrate.v1.Agent.Dispose:input_type -> pagurus.migrate.v1.DisposeRequest
+	33, // 60: pagurus.migrate.v1.Agent.Forget:input_type -> pagurus.migrate.v1.ForgetRequest
+	46, // 61: pagurus.migrate.v1.Agent.CheckAddress:input_type -> pagurus.migrate.v1.CheckAddressRequest
+	48, // 62: pagurus.migrate.v1.Agent.SetAddresses:input_type -> pagurus.migrate.v1.SetAddressesRequest
+	51, // 63: pagurus.migrate.v1.Agent.ListGuests:input_type -> pagurus.migrate.v1.ListGuestsRequest
+	55, // 64: pagurus.migrate.v1.Agent.PassOn:input_type -> pagurus.migrate.v1.PassOnRequest
+	58, // 65: pagurus.migrate.v1.Agent.Talk:input_type -> pagurus.migrate.v1.TalkRequest
+	42, // 66: pagurus.migrate.v1.Coordinator.Report:input_type -> pagurus.migrate.v1.ReportRequest
+	44, // 67: pagurus.migrate.v1.Coordinator.Decision:input_type -> pagurus.migrate.v1.DecisionRequest
+	2,  // 68: pagurus.migrate.v1.Member.Introduce:input_type -> pagurus.migrate.v1.IntroduceRequest
+	10, // 69: pagurus.migrate.v1.Agent.Describe:output_type -> pagurus.migrate.v1.DescribeResponse
+	13, // 70: pagurus.migrate.v1.Agent.ListProcesses:output_type -> pagurus.migrate.v1.ListProcessesResponse
+	15, // 71: pagurus.migrate.v1.Agent.MeasureLoad:output_type -> pagurus.migrate.v1.MeasureLoadResponse
+	19, // 72: pagurus.migrate.v1.Agent.Inspect:output_type -> pagurus.migrate.v1.InspectResponse
+	22, // 73: pagurus.migrate.v1.Agent.Reserve:output_type -> pagurus.migrate.v1.ReserveResponse
+	24, // 74: pagurus.migrate.v1.Agent.Start:output_type -> pagurus.migrate.v1.StartResponse
+	26, // 75: pagurus.migrate.v1.Agent.Freeze:output_type -> pagurus.migrate.v1.FreezeResponse
+	28, // 76: pagurus.migrate.v1.Agent.RunHook:output_type -> pagurus.migrate.v1.RunHookResponse
+	30, // 77: pagurus.migrate.v1.Agent.Decide:output_type -> pagurus.migrate.v1.DecideResponse
+	32, // 78: pagurus.migrate.v1.Agent.Dispose:output_type -> pagurus.migrate.v1.DisposeResponse
+	34, // 79: pagurus.migrate.v1.Agent.Forget:output_type -> pagurus.migrate.v1.ForgetResponse
+	47, // 80: pagurus.migrate.v1.Agent.CheckAddress:output_type -> pagurus.migrate.v1.CheckAddressResponse
+	49, // 81: pagurus.migrate.v1.Agent.SetAddresses:output_type -> pagurus.migrate.v1.SetAddressesResponse
+	52, // 82: pagurus.migrate.v1.Agent.ListGuests:output_type -> pagurus.migrate.v1.ListGuestsResponse
+	56, // 83: pagurus.migrate.v1.Agent.PassOn:output_type -> pagurus.migrate.v1.PassOnResponse
+	59, // 84: pagurus.migrate.v1.Agent.Talk:output_type -> pagurus.migrate.v1.TalkResponse
+	43, // 85: pagurus.migrate.v1.Coordinator.Report:output_type -> pagurus.migrate.v1.ReportResponse
+	45, // 86: pagurus.migrate.v1.Coordinator.Decision:output_type -> pagurus.migrate.v1.DecisionResponse
+	3,  // 87: pagurus.migrate.v1.Member.Introduce:output_type -> pagurus.migrate.v1.IntroduceResponse
+	69, // [69:88] is the sub-list for method output_type
+	50, // [50:69] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_migrate_v1_agent_proto_init() }
@@ -4372,7 +4462,7 @@ func file_migrate_v1_agent_proto_init() {
 		return
 	}
 	file_migrate_v1_agent_proto_msgTypes[4].OneofWrappers = []any{}
-	file_migrate_v1_agent_proto_msgTypes[39].OneofWrappers = []any{
+	file_migrate_v1_agent_proto_msgTypes[40].OneofWrappers = []any{
 		(*ReportRequest_Progress)(nil),
 		(*ReportRequest_Frozen)(nil),
 		(*ReportRequest_Prepared)(nil),
@@ -4386,7 +4476,7 @@ func file_migrate_v1_agent_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_migrate_v1_agent_proto_rawDesc), len(file_migrate_v1_agent_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   59,
+			NumMessages:   60,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -1304,6 +1304,7 @@ type Options struct {
 	Syslog           string                 `protobuf:"bytes,15,opt,name=syslog,proto3" json:"syslog,omitempty"`
 	UnixSockets      string                 `protobuf:"bytes,16,opt,name=unix_sockets,json=unixSockets,proto3" json:"unix_sockets,omitempty"`
 	Users            []uint32               `protobuf:"varint,17,rep,packed,name=users,proto3" json:"users,omitempty"`
+	DropConnections  bool                   `protobuf:"varint,18,opt,name=drop_connections,json=dropConnections,proto3" json:"drop_connections,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -1455,6 +1456,13 @@ func (x *Options) GetUsers() []uint32 {
 		return x.Users
 	}
 	return nil
+}
+
+func (x *Options) GetDropConnections() bool {
+	if x != nil {
+		return x.DropConnections
+	}
+	return false
 }
 
 type Finding struct {
@@ -2147,7 +2155,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\xb1\x04\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\xdc\x04\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -2168,7 +2176,8 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\fcarry_limits\x18\x0e \x01(\bR\vcarryLimits\x12\x16\n" +
 	"\x06syslog\x18\x0f \x01(\tR\x06syslog\x12!\n" +
 	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\x12\x14\n" +
-	"\x05users\x18\x11 \x03(\rR\x05users\"I\n" +
+	"\x05users\x18\x11 \x03(\rR\x05users\x12)\n" +
+	"\x10drop_connections\x18\x12 \x01(\bR\x0fdropConnections\"I\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +

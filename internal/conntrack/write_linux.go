@@ -1,0 +1,163 @@
+package conntrack
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/mdlayher/netlink"
+	ct "github.com/ti-mo/conntrack"
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/nfnetlink"
+)
+
+// Requests are encoded here because the library can neither set a NAT binding nor
+// batch requests, and entries are created during the freeze.
+
+// Replace creates entries in place of any that have the same tuples.
+func Replace(entries []Entry) error { return create(entries, established(), true) }
+
+// Add creates the entries that do not exist yet.
+func Add(entries []Entry) error { return create(entries, established(), false) }
+
+// ReplaceClosed is Replace for connections in TIME-WAIT.
+func ReplaceClosed(entries []Entry) error {
+	return create(entries, state{tcp: nl.TCP_CONNTRACK_TIME_WAIT, tcpSeconds: sysctl("tcp_timeout_time_wait", 120)}, true)
+}
+
+// Delete removes the entries of these sockets, where they exist.
+func Delete(sockets []Entry) error {
+	var r requests
+	for i := range sockets {
+		r.delete(&sockets[i], sockets[i].sent())
+	}
+	if err := r.send(); err != nil {
+		return fmt.Errorf("deleting conntrack entries: %w", err)
+	}
+	return nil
+}
+
+type state struct {
+	tcp                    uint8
+	tcpSeconds, udpSeconds uint32
+}
+
+func established() state {
+	return state{nl.TCP_CONNTRACK_ESTABLISHED, sysctl("tcp_timeout_established", 432000), sysctl("udp_timeout_stream", 120)}
+}
+
+func create(entries []Entry, s state, replace bool) error {
+	var r requests
+	for i := range entries {
+		e := &entries[i]
+		if replace {
+			r.delete(e, e.sent())
+		}
+		if replace && e.Translated() {
+			r.delete(e, e.received())
+		}
+		r.create(e, s)
+	}
+	if err := errors.Join(enableNAT(entries), r.send()); err != nil {
+		return fmt.Errorf("creating conntrack entries: %w", err)
+	}
+	return nil
+}
+
+type requests struct {
+	messages []nfnetlink.Message
+	err      error
+}
+
+func (r *requests) add(e *Entry, operation, flags uint16, attributes func(*netlink.AttributeEncoder)) {
+	data, err := nfnetlink.Encode(attributes)
+	r.err = errors.Join(r.err, err)
+	m := nfnetlink.Message{Type: unix.NFNL_SUBSYS_CTNETLINK<<8 | operation, Flags: flags, Family: unix.AF_INET, Attributes: data}
+	if e.Local.Addr().Is6() {
+		m.Family = unix.AF_INET6
+	}
+	r.messages = append(r.messages, m)
+}
+
+func (r *requests) delete(e *Entry, t tuple) {
+	r.add(e, ipctnlMsgCtDelete, 0, func(a *netlink.AttributeEncoder) { t.encode(a, nl.CTA_TUPLE_ORIG, e.protocol()) })
+}
+
+func (r *requests) create(e *Entry, s state) {
+	r.add(e, ipctnlMsgCtNew, unix.NLM_F_CREATE|unix.NLM_F_EXCL, func(a *netlink.AttributeEncoder) {
+		// The kernel derives the real reply tuple from the NAT attributes.
+		original, reply := e.tuples()
+		original.encode(a, nl.CTA_TUPLE_ORIG, e.protocol())
+		original.reversed().encode(a, nl.CTA_TUPLE_REPLY, e.protocol())
+		if e.Translated() {
+			encodeNAT(a, ctaNatDst, reply.from)
+			encodeNAT(a, ctaNatSrc, reply.to)
+		}
+		a.Uint32(nl.CTA_STATUS, uint32(ct.StatusConfirmed|ct.StatusSeenReply|ct.StatusAssured))
+		a.Uint32(nl.CTA_MARK, e.Mark)
+		if e.UDP {
+			a.Uint32(nl.CTA_TIMEOUT, s.udpSeconds)
+			return
+		}
+		a.Uint32(nl.CTA_TIMEOUT, s.tcpSeconds)
+		nfnetlink.Nest(a, nl.CTA_PROTOINFO, func(a *netlink.AttributeEncoder) {
+			nfnetlink.Nest(a, nl.CTA_PROTOINFO_TCP, func(a *netlink.AttributeEncoder) {
+				const flags = ipCtTCPFlagSackPerm | ipCtTCPFlagBeLiberal
+				a.Uint8(nl.CTA_PROTOINFO_TCP_STATE, s.tcp)
+				a.Bytes(nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, []byte{flags, flags}) // value and mask
+				a.Bytes(nl.CTA_PROTOINFO_TCP_FLAGS_REPLY, []byte{flags, flags})
+			})
+		})
+	})
+}
+
+func (t tuple) encode(a *netlink.AttributeEncoder, kind uint16, protocol uint8) {
+	var from, to uint16 = nl.CTA_IP_V4_SRC, nl.CTA_IP_V4_DST
+	if t.from.Addr().Is6() {
+		from, to = nl.CTA_IP_V6_SRC, nl.CTA_IP_V6_DST
+	}
+	nfnetlink.Nest(a, kind, func(a *netlink.AttributeEncoder) {
+		nfnetlink.Nest(a, nl.CTA_TUPLE_IP, func(a *netlink.AttributeEncoder) {
+			a.Bytes(from, t.from.Addr().AsSlice())
+			a.Bytes(to, t.to.Addr().AsSlice())
+		})
+		nfnetlink.Nest(a, nl.CTA_TUPLE_PROTO, func(a *netlink.AttributeEncoder) {
+			a.Uint8(nl.CTA_PROTO_NUM, protocol)
+			a.Uint16(nl.CTA_PROTO_SRC_PORT, t.from.Port())
+			a.Uint16(nl.CTA_PROTO_DST_PORT, t.to.Port())
+		})
+	})
+}
+
+func encodeNAT(a *netlink.AttributeEncoder, kind uint16, to netip.AddrPort) {
+	address := uint16(ctaNatV4Minip)
+	if to.Addr().Is6() {
+		address = ctaNatV6Minip
+	}
+	nfnetlink.Nest(a, kind, func(a *netlink.AttributeEncoder) {
+		a.Bytes(address, to.Addr().AsSlice())
+		nfnetlink.Nest(a, ctaNatProto, func(a *netlink.AttributeEncoder) { a.Uint16(ctaProtonatPort, to.Port()) })
+	})
+}
+
+func (r *requests) send() error {
+	if r.err != nil || len(r.messages) == 0 {
+		return r.err
+	}
+	socket, err := nfnetlink.Open()
+	if err != nil {
+		return err
+	}
+	defer socket.Close()
+	const perCall = 100 // an error for each must fit into the socket's buffer
+	var first error
+	for some := range slices.Chunk(r.messages, perCall) {
+		if _, err := socket.Do(some, unix.ENOENT, unix.EEXIST); first == nil {
+			first = err
+		}
+	}
+	return first
+}
