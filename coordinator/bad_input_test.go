@@ -292,7 +292,7 @@ func TestBadInputOnEveryRoute(t *testing.T) {
 				forger.refuses(t, "with a wrong token", right, "token issue", 401)
 				if right.method != http.MethodGet {
 					viewer.refuses(t, "by a viewer", right, "operator certificate", 403)
-					onlooker.refuses(t, "by a viewer's token", right, "operator's token", 403)
+					onlooker.refuses(t, "by a viewer's token", right, "operator token", 403)
 					agent.refuses(t, "by an agent", right, "operator certificate", 403)
 					elsewhere.refuses(t, "by an operator of other hosts", right, "", 403, 404)
 				}

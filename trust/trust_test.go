@@ -241,5 +241,5 @@ func TestReload(t *testing.T) {
 	}
 	replace(c.files.Cert, cert, 0o644)
 	replace(c.files.Key, key, 0o600)
-	mustBe("somebody else's", next, "not of pagurus://agent/host-a")
+	mustBe("somebody else's", next, "expected pagurus://agent/host-a")
 }

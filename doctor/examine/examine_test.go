@@ -60,7 +60,7 @@ func TestCertificates(t *testing.T) {
 	year := of("year", 365*day)
 	mustSay(t, Certificates(now.Add(day), year, "", year), "ok .*/year is valid until")
 	mustSay(t, Certificates(now.Add(340*day), year), "warning .* expires on")
-	mustSay(t, Certificates(now.Add(367*day), year), "failure .* has expired")
+	mustSay(t, Certificates(now.Add(367*day), year), "failure .* expired on")
 	mustSay(t, Certificates(now.Add(-2*day), year), "failure .* is not valid before")
 	mustSay(t, Certificates(now.Add(day), of("short-lived", 7*day)), "ok")
 	mustSay(t, Certificates(now.Add(2*day), of("being replaced", day, 365*day, day)), "ok")
@@ -85,7 +85,7 @@ func TestPorts(t *testing.T) {
 		defer tcp.Close()
 		p := at(tcp.Addr())
 		p.UDP = false
-		check(self, p, os.Getpid(), "ok .* listens")
+		check(self, p, os.Getpid(), "ok .* is listening")
 		check("other", p, 0, taken)
 		mustSay(t, seeds(t.Context(), []string{p.Address.String()}), "ok")
 	}
@@ -129,7 +129,7 @@ func TestRoom(t *testing.T) {
 
 func TestClock(t *testing.T) {
 	mustSay(t, []doctor.Check{clock(unix.TIME_OK, nil), clock(unix.TIME_INS, nil), clock(unix.TIME_ERROR, nil), clock(-1, unix.EPERM)},
-		"ok", "ok", "warning the clock is not", "warning whether")
+		"ok", "ok", "warning the clock is not", "warning cannot determine whether")
 	for ahead, want := range map[time.Duration]string{0: "ok", time.Hour: "warning .* behind", -time.Hour: "warning .* ahead"} {
 		socket := filepath.Join(t.TempDir(), "s")
 		server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -148,7 +148,7 @@ func TestClock(t *testing.T) {
 func TestMembers(t *testing.T) {
 	status := api.Status{Name: "one", Leader: "one", Version: "v2", Servers: []api.Server{{Name: "one", Voter: true, Status: "alive"}, {Name: "removed", Status: "left"}}}
 	hosts := []migrate.Host{{Name: "a", Status: "alive", Kernel: "6", Agent: "v2"}, {Name: "retired", Status: "left"}}
-	mustSay(t, members(status, hosts), "ok one leads")
+	mustSay(t, members(status, hosts), "ok leader: one")
 	status.Servers = append(status.Servers, api.Server{Name: "two", Voter: true, Status: "dead"})
 	hosts = append(hosts, migrate.Host{Name: "b", Status: "dead"}, migrate.Host{Name: "c", Status: "alive"})
 	for name := range strings.FieldsSeq("d e f g h i j") {

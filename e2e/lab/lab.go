@@ -96,7 +96,7 @@ func claim(o Options) (*Lab, error) {
 	l := &Lab{plan: newPlan(id, o)}
 	if err := os.Mkdir(l.plan.dir(), 0o700); err != nil {
 		if errors.Is(err, fs.ErrExist) {
-			return nil, fmt.Errorf("there is a lab %s already: take it down with \"migratectl lab down --name %s\"", id, id)
+			return nil, fmt.Errorf("lab %s already exists: remove it with \"migratectl lab down --name %s\"", id, id)
 		}
 		return nil, err
 	}
@@ -107,7 +107,7 @@ func (l *Lab) up(ctx context.Context, o Options) error {
 	if err := l.writeFiles(o); err != nil {
 		return err
 	}
-	o.Progress(fmt.Sprintf("making lab %s: %d hosts and a client", l.plan.ID, o.Hosts))
+	o.Progress(fmt.Sprintf("creating lab %s: %d hosts and a client", l.plan.ID, o.Hosts))
 	if err := l.makeHosts(ctx); err != nil {
 		return err
 	}
@@ -124,7 +124,7 @@ func (l *Lab) up(ctx context.Context, o Options) error {
 	}
 	for _, b := range l.births {
 		if err := b.letGo(); err != nil {
-			return fmt.Errorf("letting %s go: %w", b.host, err)
+			return fmt.Errorf("detaching from %s: %w", b.host, err)
 		}
 	}
 	return nil
@@ -166,7 +166,7 @@ func (l *Lab) makeHosts(ctx context.Context) error {
 			return err
 		}
 		if err := l.makeHost(i, h, groups); err != nil {
-			return fmt.Errorf("making %s: %w", h.Name, err)
+			return fmt.Errorf("creating %s: %w", h.Name, err)
 		}
 	}
 	var failed []error
@@ -260,7 +260,7 @@ func remove(ctx context.Context, id string, groups *groups) error {
 		deadline = d
 	}
 	if err := cgroup.Remove(groups.path, deadline); err != nil {
-		return fmt.Errorf("ending lab %s: %w", id, err)
+		return fmt.Errorf("stopping lab %s: %w", id, err)
 	}
 	if err := os.RemoveAll(directory(id)); err != nil {
 		return fmt.Errorf("removing the directory of lab %s: %w", id, err)

@@ -51,11 +51,11 @@ func (o Options) resolved() (Options, error) {
 	case !o.Profile.valid():
 		return o, fmt.Errorf("unknown profile %q: use plain, production or cloud", o.Profile)
 	case o.Hosts < 1 || o.Hosts > maxHosts:
-		return o, fmt.Errorf("%d hosts: a lab has 1 to %d", o.Hosts, maxHosts)
+		return o, fmt.Errorf("%d hosts: a lab must have 1 to %d", o.Hosts, maxHosts)
 	case o.Coordinators < 1 || o.Coordinators > o.Hosts || o.Coordinators%2 == 0:
-		return o, fmt.Errorf("%d coordinators on %d hosts: an odd number up to the number of hosts is needed, so that a majority can outvote the rest", o.Coordinators, o.Hosts)
+		return o, fmt.Errorf("%d coordinators on %d hosts: must be an odd number no greater than the number of hosts", o.Coordinators, o.Hosts)
 	case o.Name != "" && !idPattern.MatchString(o.Name):
-		return o, errors.New("a lab's name is 1 to 32 lower-case letters, digits and hyphens, and does not begin with a hyphen")
+		return o, errors.New("a lab name must be 1 to 32 lower-case letters, digits or hyphens, and must not start with a hyphen")
 	}
 	return o, nil
 }
