@@ -201,6 +201,7 @@ func (k *keeper) hear(file io.Writer, d display) (r migrate.Report, err error) {
 			if r, err = reportOf(payload); err != nil {
 				return r, err
 			}
+			r.To = k.file.path // the agent does not know the path
 			d.show(r)
 		default:
 			return r, fmt.Errorf("unexpected message type %d from the agent", word)
