@@ -1,0 +1,74 @@
+package agent
+
+import (
+	"encoding/json"
+	"io/fs"
+	"os"
+	"path"
+	"testing"
+
+	"github.com/pagurus-project/pagurus/internal/compat"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/source"
+	"github.com/pagurus-project/pagurus/migrate/target"
+)
+
+// An upgraded agent reads everything that a release recorded about a migration in progress.
+func TestReleasedJournal(t *testing.T) {
+	compat.ForEachRelease(t, func(t *testing.T, r compat.Release) {
+		for _, name := range r.Match(t, "journal/*/migrations/*.json") {
+			e := readReleasedEntry(t, r, name)
+			if e.Side == migrate.SideSource {
+				e.Plan = reencodePlan[source.Plan](t, e.Plan)
+			} else {
+				e.Plan = reencodePlan[target.Plan](t, e.Plan)
+			}
+			compat.Preserved(t, name, r.File(t, name), e)
+		}
+		for _, name := range r.Match(t, "journal/*/"+addressesFile) {
+			var addresses addressEntry
+			if err := json.Unmarshal(r.File(t, name), &addresses); err != nil {
+				t.Fatal(err)
+			}
+			compat.Preserved(t, name, r.File(t, name), addresses)
+		}
+	})
+}
+
+// readReleasedEntry opens a copy of the journal that holds an entry, as if the host had not rebooted since.
+func readReleasedEntry(t *testing.T, r compat.Release, name string) entry {
+	t.Helper()
+	dir := t.TempDir()
+	files, err := fs.Sub(r, path.Dir(path.Dir(name)))
+	if err == nil {
+		err = os.CopyFS(dir, files)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	j, err := openJournal(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer j.close()
+	if err := json.Unmarshal(r.File(t, name), &struct{ Boot *string }{&j.boot}); err != nil {
+		t.Fatal(err)
+	}
+	entries, err := j.read()
+	if err != nil || len(entries) != 1 {
+		t.Fatalf("%s: read %d entries, error %v", name, len(entries), err)
+	}
+	return entries[0]
+}
+
+func reencodePlan[P any](t *testing.T, stored json.RawMessage) json.RawMessage {
+	t.Helper()
+	plan, err := planOf[P](stored)
+	if err == nil {
+		stored, err = json.Marshal(plan)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return stored
+}
