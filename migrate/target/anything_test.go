@@ -14,6 +14,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -31,7 +32,7 @@ func TestAnything(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
+	for seed := *firstSeed; seed < *firstSeed+testenv.Size(4, *seeds); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			dir := t.TempDir()
 			root := startProgram(t, filepath.Join(dir, "log"), python, program, dir, fmt.Sprint(seed))

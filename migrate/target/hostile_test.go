@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/rights"
@@ -174,6 +175,9 @@ func TestHostileSource(t *testing.T) {
 			refused string
 		}{"believed": {}, "early": {limited, true, lie.refused}, "late": {limited, false, lie.refused}} {
 			t.Run(lie.name+", "+when, func(t *testing.T) {
+				if when == "believed" {
+					testenv.Long(t)
+				}
 				inventory, forged := truth(t), truth(t)
 				if lie.tell(forged); tt.early {
 					inventory = forged

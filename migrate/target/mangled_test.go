@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
@@ -22,6 +23,7 @@ var (
 
 // Fuzzing ends where an image is decoded. This goes on: whatever is made of one that chance has mangled, the agent lives and answers.
 func TestMangledImages(t *testing.T) {
+	testenv.Long(t)
 	truth, dir := honest(t), scene(t)
 	prepared := 0
 	for seed := range uint64(*mangled) {
@@ -48,6 +50,7 @@ func TestMangledImages(t *testing.T) {
 
 // Chance seldom finds one number among a thousand. Here each is -1 in its turn, and then the largest that it can be.
 func TestExtremeNumbers(t *testing.T) {
+	testenv.Long(t)
 	truth, dir := honest(t), scene(t)
 	furnished := func() (*forgery, []number) {
 		f := truth(t)

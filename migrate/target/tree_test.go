@@ -278,11 +278,13 @@ func TestMoveJobs(t *testing.T) {
 }
 
 const jobsProgram = `
-import fcntl, os, pty, struct, sys, time, traceback
+import fcntl, os, pty, signal, struct, sys, time, traceback
 
 dir = sys.argv[1]
 shell, master = pty.fork()
 if shell == 0:
+    for key in signal.SIGINT, signal.SIGTSTP:  # ignored if a script runs the tests in the background
+        signal.signal(key, signal.SIG_DFL)
     os.execvp("bash", ["bash", "--noprofile", "--norc", "-i"])
 said = b""
 
