@@ -1,63 +1,87 @@
 # Pagurus: see CONTRIBUTING.md for what each target is for.
 GO       ?= go
-TOOL     := $(GO) tool -modfile=$(CURDIR)/tools/go.mod
+# Unlike go tool, go run honours -trimpath and so shares the tests' build cache.
+TOOL     := $(GO) run -modfile=$(CURDIR)/tools/go.mod
+BUF      := $(TOOL) github.com/bufbuild/buf/cmd/buf
 BIN      := $(CURDIR)/bin
 COMMANDS := migratectl migrate-agent migrate-coordinator
 
-# Packages whose tests touch nothing but their own memory and loopback: they run
-# under the race detector where there is a C compiler for it. The tests of the
-# others stop processes, join control groups and bring labs up: one package
-# after the other. Only three of them have a reason to take long.
-PURE := . ./agent ./coordinator/... ./doctor/... ./cmd/internal/... ./migrate ./migrate/image ./migrate/wire ./pageserver/... ./trust
-LONG := ./e2e ./e2e/sim ./e2e/vm
-REST  = $(filter-out $(shell $(GO) list $(PURE) $(LONG)),$(shell $(GO) list ./...))
+# UNIT packages use only memory and loopback. KERNEL packages, which are all the
+# others, trace processes and create cgroups and namespaces.
+UNIT   := . ./agent ./coordinator/... ./docs ./doctor/... ./cmd/internal/... ./migrate ./migrate/image ./migrate/wire ./pageserver/... ./trust
+KERNEL  = $(filter-out $(shell $(GO) list -e $(UNIT) ./e2e ./e2e/sim ./e2e/vm),$(shell $(GO) list -e ./...))
 
 export CGO_ENABLED ?= 0
+# With -trimpath, all checkouts share build cache entries.
+export GOFLAGS := $(shell $(GO) env GOFLAGS) -trimpath
 
 .PHONY: build
-build: ## the three programs, into bin/
-	$(GO) build -trimpath -o $(BIN)/ $(addprefix ./cmd/,$(COMMANDS))
+build: ## build the three programs into bin/
+	$(GO) build -o $(BIN)/ $(addprefix ./cmd/,$(COMMANDS))
 
 # Of a package, and what its programs tell as theirs.
 VERSION ?= 0.0~$(shell TZ=UTC git log -1 --date=format-local:%Y%m%d.%H%M%S --format=git%cd.%h 2>/dev/null || echo unknown)
 
 .PHONY: package
 package: ## a Debian package and a tarball, into dist/; VERSION=1.2.3 names them
-	$(GO) build -trimpath -ldflags '-X $(shell $(GO) list ./cmd/internal/release).name=$(VERSION)' -o dist/bin/ $(addprefix ./cmd/,$(COMMANDS))
+	$(GO) build -ldflags '-X $(shell $(GO) list ./cmd/internal/release).name=$(VERSION)' -o dist/bin/ $(addprefix ./cmd/,$(COMMANDS))
 	deploy/package dist/bin dist $(VERSION)
 
-# The second half is never taken from the cache, which does not know what programs
-# the tests build and run.
-.PHONY: test
-test: ## all tests, end to end included; without root those that do not need it
-	@[ "$$(id -u)" = 0 ] || echo "Not root: tests that stop processes, join control groups or bring a lab up are left out."
-	@command -v qemu-system-x86_64 >/dev/null || echo "No qemu-system-x86_64 (Debian: qemu-system-x86): tests on another kernel are left out."
-	@apt-cache show linux-image-cloud-amd64 >/dev/null 2>&1 || echo "No package linux-image-cloud-amd64 (apt-get update?): tests on another kernel are left out."
-	@for p in python3 node javac redis-server memcached nginx mosquitto dnsmasq iperf3; do command -v $$p >/dev/null || echo "No $$p: moves of programs that need it are left out."; done
-	@command -v cc >/dev/null || echo "No C compiler: the race detector and the small programs are left out."
-	if command -v cc >/dev/null; then \
-		CGO_ENABLED=1 $(GO) test -race -timeout 15m $(PURE); \
-	else \
-		$(GO) test -timeout 15m $(PURE); \
-	fi
-	$(GO) test -count=1 -p 1 -timeout 12m $(REST)
-	$(GO) test -count=1 -timeout 15m ./e2e/sim
-	$(GO) test -count=1 -timeout 30m ./e2e
-	$(GO) test -count=1 -timeout 25m ./e2e/vm
+.PHONY: deps
+deps: ## install the Debian packages that the tests need (root)
+	@tools/install-deps
 
-.PHONY: test-vm
-test-vm: ## the tests on Debian's own kernel in qemu: the soft-dirty tracker, another kernel's interfaces
-	$(GO) test -v -count=1 -timeout 50m ./e2e/vm
+# Results are never cached, because the cache cannot see the programs that tests
+# build and run. The timeout only catches hangs. `make lint` runs vet.
+GOTEST = $(GO) test -count=1 -vet=off -timeout 2h $(TESTFLAGS)
+SUITES := test-unit test-kernel test-sim test-e2e test-vm
+
+# Programs that tests build link faster without DWARF. System programs come
+# before wrappers such as pyenv's python3.
+$(SUITES): export GOFLAGS += -ldflags=-w
+$(SUITES): export PATH := $(shell $(GO) env GOROOT)/bin:/usr/bin:$(PATH):/usr/sbin
+$(SUITES): deps
+
+.PHONY: test test-full $(SUITES)
+test: ## the short tier: every package and one real migration of each main kind (root)
+	@$(MAKE) --no-print-directory -j1 -k $(SUITES) TESTFLAGS="-short $(TESTFLAGS)"
+
+test-full: ## every test: the next five targets and the demo (root)
+	@$(MAKE) --no-print-directory -j1 -k $(SUITES) demo
+
+test-unit: ## packages that need no privileges, under the race detector
+	@if command -v cc >/dev/null || [ "$$CI" = true ]; then \
+		CGO_ENABLED=1 $(GOTEST) -race $(UNIT); \
+	else \
+		echo "No C compiler: running without the race detector."; $(GOTEST) $(UNIT); \
+	fi
+
+test-kernel: ## the migration engine, the commands and stored-data compatibility (root)
+	@$(GOTEST) -p 1 $(KERNEL)
+
+test-sim: ## the migration protocol under simulated faults
+	$(GOTEST) ./e2e/sim
+
+test-e2e: ## real migrations between lab hosts (root)
+	$(GOTEST) ./e2e
+
+test-vm: ## kernel-dependent tests on Debian's kernels in QEMU
+	$(GOTEST) ./e2e/vm
+
+.PHONY: compat
+compat: ## all compatibility gates; lint and test each run a part
+	tools/compat
+	$(GOTEST) -run '^TestReleased' ./internal/compat ./agent ./cmd/migrate-agent ./cmd/migrate-coordinator
 
 # The oldest revision that this one is known to work with.
 OLD ?= 6ea4285
 
 .PHONY: test-versions
-test-versions: ## the daemons of this tree with those of the revision OLD, each way round, and with an agent of a later format (root, git)
+test-versions: ## run a cluster that mixes this tree with revision OLD (root, git)
 	$(GO) test -v -count=1 -timeout 30m -run '^(TestMixedVersions|TestLaterFormat)$$' ./e2e -labs 1 -old $(OLD)
 
 .PHONY: demo
-demo: ## three hosts in this machine and a process that moves between them (root)
+demo: ## migrate a process between three lab hosts (root)
 	$(GO) run ./e2e/demo
 
 .PHONY: bench
@@ -67,15 +91,14 @@ bench: ## downtime over resident size and under clients of the API (root), page 
 
 # How often the targets below repeat their tests, and how long each decoder is fuzzed.
 ROUNDS   ?= 10
-FUZZTIME ?= 1h
-# Packages that decode what comes from the network or from a file of somebody's.
-DECODERS ?= ./agent/... ./cmd/migratectl ./coordinator/... ./migrate/checkpoint ./migrate/image ./migrate/resource ./migrate/unixsock ./migrate/vdso ./migrate/wire ./pageserver ./parasite ./tcprepair/... ./trust
+FUZZTIME ?= 1m
+DECODERS ?= ./...
 
 .PHONY: soak
-soak: soak-moves simulate fuzz ## the next three
+soak: soak-moves simulate fuzz ## soak-moves, simulate and fuzz
 
 .PHONY: soak-moves
-soak-moves: ## real programs back and forth, ROUNDS times (root), each in a lab of its own, whose PIDs are far apart; before, 100 times as many trees that chance has made, and twice as many images that it has mangled
+soak-moves: ## repeat migrations of real programs, random trees and corrupted images ROUNDS times (root)
 	$(GO) test -count=1 -timeout 0 -run '^TestAnything$$' ./migrate/target -seeds $$((100 * $(ROUNDS)))
 	$(GO) test -count=1 -timeout 0 -run '^(TestMangledImages|TestExtremeNumbers)$$' ./migrate/target -mangled $$((200 * $(ROUNDS))) -every 1
 	$(GO) test -count=1 -timeout 0 -run '^(TestConnections|TestGuests)$$' ./e2e -trips 5 -rto 200ms
@@ -83,39 +106,40 @@ soak-moves: ## real programs back and forth, ROUNDS times (root), each in a lab 
 	for n in $$(seq $(ROUNDS)); do $(GO) test -count=1 -timeout 0 -run '^(TestSmallPrograms|TestPrograms|TestRehearsals|TestServers|TestConnections|TestNewConnections|TestAcceptQueue|TestGuestsWait|TestDatagrams)$$' ./e2e -trips 5 || exit 1; done
 
 .PHONY: simulate
-simulate: ## 100,000 times ROUNDS schedules of the simulated protocol; a table of their faults and ends
+simulate: ## run 100,000 x ROUNDS schedules of the simulated protocol
 	cd e2e/sim && $(GO) test -count=1 -timeout 0 -v -run '^TestSchedules$$' -schedules $$((100000 * $(ROUNDS)))
 
 .PHONY: sim
-sim: ## the balancer over 1,000 simulated hosts, beside doing nothing and greedy choice; RECORDING=FILE replays yours
+sim: ## compare the balancer with two baselines on 1,000 simulated hosts; RECORDING=FILE replays your load
 	$(GO) run ./coordinator/balance/sim $(or $(RECORDING),coordinator/balance/sim/testdata/lab.jsonl.gz)
 
 .PHONY: fuzz
-fuzz: ## each decoder for FUZZTIME on a processor of its own, which is 30 hours on two; a table of what was found
+fuzz: ## run each fuzz target in DECODERS for FUZZTIME, JOBS at a time (default: one per CPU)
 	tools/fuzz $(FUZZTIME) $(DECODERS)
 
 .PHONY: chaos
-chaos: ## 104 times ROUNDS migrations in which daemons are killed and stopped, links cut and slowed, disks filled; tables of what came of it; hosts that vanish; what each port answers to a stranger (root)
+chaos: ## inject faults into 104 x ROUNDS migrations and tabulate the outcomes (root)
 	cd e2e && $(GO) test -count=1 -timeout 0 -run '^(TestChaos|TestVanish)' -labs 9 -seed 0 -chaos $$((13 * $(ROUNDS))) -vanish
 	$(GO) test -count=1 -v -run '^TestStrangers$$' ./e2e -labs 1
 
 .PHONY: generate
 generate: ## regenerate the protobuf code and docs/cli.md
-	cd proto && $(TOOL) buf generate
+	cd proto && $(BUF) generate
 	reference=$$(tools/cli-reference) && printf '%s\n' "$$reference" >docs/cli.md
 
 .PHONY: lint
-lint: ## formatting, static analysis; generated code and go.mod as they must be
-	cd proto && $(TOOL) buf lint
-	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && (cd proto && $(TOOL) buf generate -o "$$dir") && \
+lint: ## check formatting, static analysis, generated files, go.mod and API compatibility
+	cd proto && $(BUF) lint
+	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && (cd proto && $(BUF) generate -o "$$dir") && \
 		(cd "$$dir" && find . -name '*.go') | while read -r f; do \
 			cmp -s "$$dir/$$f" "proto/$$f" || { echo "proto/$$f is not what its .proto file gives: make generate"; exit 1; }; \
 		done
 	@tools/cli-reference | diff -u docs/cli.md - || { echo "docs/cli.md is out of date: run make generate"; exit 1; }
 	$(GO) mod tidy -diff
+	tools/compat
 	$(GO) vet ./...
-	$(TOOL) golangci-lint run ./...
+	$(TOOL) github.com/golangci/golangci-lint/v2/cmd/golangci-lint run ./...
 
 .PHONY: help
 help: ## this list
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 16
+	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 16
