@@ -114,7 +114,10 @@ func (e *Engines) Close() error {
 }
 
 // Keep says where to write down what migrations make on disks, and removes what another boot has left of that.
-func (e *Engines) Keep(dir string) error { return e.target.Keep(dir) }
+func (e *Engines) Keep(dir string) error {
+	e.source.Keep(dir)
+	return e.target.Keep(dir)
+}
 
 // Admit has this host take the processes of some users alone; none: of all. It comes before the agent starts.
 func (e *Engines) Admit(users []uint32) { e.target.Admit(users) }

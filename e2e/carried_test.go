@@ -57,20 +57,19 @@ func TestCarryDatabase(t *testing.T) {
 		}
 	}
 	refused(migrate.CodeFileMissing, "--carry-files")
-	carry := "--carry-files"
 	for range trips {
 		for _, to := range []string{"host-b", "host-a"} {
-			moved(ctx, t, p, to, carry)
+			moved(ctx, t, p, to, "--carry-files", "--allow-degraded") // it has only one connection
 			content(ctx, t, p)
 			if there := files(ctx, t, to); slices.ContainsFunc(there, func(name string) bool { return strings.Contains(name, "pagurus") }) {
 				t.Errorf("on %s there is %v", to, there)
 			}
-			if carry == "--carry-files" { // what it has left behind is not to be written over by chance
-				refused(migrate.CodeFileNotShared, "--carry-files=overwrite", carry)
-				carry = "--carry-files=overwrite"
-			}
 		}
 	}
+	on(ctx, t, "host-b", "sh", "-c", "echo modified >> "+top+"/db")
+	refused(migrate.CodeFileNotShared, "--carry-files=overwrite", "--carry-files", "--allow-degraded")
+	moved(ctx, t, p, "host-b", "--carry-files=overwrite", "--allow-degraded")
+	content(ctx, t, p)
 }
 
 // TestCarryDirectory: the database goes with all that lies beside it, and home again with what has changed meanwhile.
@@ -85,22 +84,23 @@ func TestCarryDirectory(t *testing.T) {
 	const list = `find static -printf '%p %m %U %s %T@ %l\n' | sort; cat static/deep/*`
 	in("host-a", "mkdir -m 711 -p static/deep static/empty; echo first > static/deep/page; echo second > static/deep/other; ln -s deep/page static/link; chown 12 static/link")
 	before, there := in("host-a", list), files(ctx, t, "host-b")
-	r, err := bed.Move(ctx, p, "host-b", "--carry-directory", top+"/none")
+	r, err := bed.Move(ctx, p, "host-b", "--allow-degraded", "--carry-directory", top+"/none")
 	if err != nil || r.Code != 2 || len(r.Blockers) == 0 || r.Blockers[0].Code != migrate.CodeFileGone {
 		t.Errorf("with a directory that is not there: %v, exit code %d, blockers %v", err, r.Code, r.Blockers)
 	}
-	moved(ctx, t, p, "host-b", "--carry-directory", top, "--rehearse")
+	moved(ctx, t, p, "host-b", "--allow-degraded", "--carry-directory", top, "--rehearse")
 	if diff := cmp.Diff(there, files(ctx, t, "host-b")); diff != "" {
 		t.Errorf("a rehearsal has left on host-b: %s", diff)
 	}
-	moved(ctx, t, p, "host-b", "--carry-directory", top)
+	moved(ctx, t, p, "host-b", "--allow-degraded", "--carry-directory", top)
 	content(ctx, t, p)
 	if diff := cmp.Diff(before, in("host-b", list)); diff != "" {
 		t.Errorf("on host-b: %s", diff)
 	}
 
 	in("host-b", "echo changed > static/deep/page; ln -sfn deep/other static/link; rm static/deep/other; mkdir static/new")
-	r, err = bed.Move(ctx, p, "host-a", "--carry-directory", top)
+	in("host-a", "echo edited > static/deep/page; ln -sfn deep static/link")
+	r, err = bed.Move(ctx, p, "host-a", "--allow-degraded", "--carry-directory", top)
 	for _, name := range []string{"/static/deep/page", "/static/link"} {
 		if err != nil || r.Code != 2 || !slices.ContainsFunc(r.Blockers, func(b migrate.Finding) bool {
 			return b.Code == migrate.CodeFileDiffers && strings.Contains(b.Detail, top+name) && strings.Contains(b.Hint, "--carry-files=overwrite")
@@ -108,14 +108,14 @@ func TestCarryDirectory(t *testing.T) {
 			t.Errorf("%s is another one there: %v, exit code %d, blockers %v", name, err, r.Code, r.Blockers)
 		}
 	}
-	moved(ctx, t, p, "host-a", "--carry-files=overwrite", "--carry-directory", top)
+	moved(ctx, t, p, "host-a", "--carry-files=overwrite", "--allow-degraded", "--carry-directory", top)
 	content(ctx, t, p)
-	if is := in("host-a", "cat static/deep/page static/deep/other; readlink static/link; ls static"); is != "changed\nsecond\ndeep/other\ndeep\nempty\nlink\nnew" {
+	if is := in("host-a", "cat static/deep/*; readlink static/link; ls static"); is != "changed\ndeep/other\ndeep\nempty\nlink\nnew" {
 		t.Errorf("on host-a there is %q", is)
 	}
 }
 
-// SQLite knows a database by its inode, unless it has a write-ahead log.
+// SQLite knows a database by its inode.
 func TestCarryRollbackDatabase(t *testing.T) {
 	testenv.Long(t)
 	ctx := limit(t, time.Minute)
@@ -137,7 +137,7 @@ func TestCarryKilled(t *testing.T) {
 			before := files(ctx, t, "host-b")
 			f := &fault{t: t, ctx: ctx, process: p}
 			f.holdAt("host-b", point)
-			f.begin("--carry-files")
+			f.begin("--carry-files", "--allow-degraded")
 			f.await("the migration to be held", f.isHeld)
 			if there := files(ctx, t, "host-b"); len(there) <= len(before) || slices.Contains(there, top+"/db") {
 				t.Errorf("before the decision there are %v on host-b", there)

@@ -66,9 +66,12 @@ type Progress struct {
 	RoundSent      uint64  `json:"round_sent"`  // of these, sent
 	Bytes          uint64  `json:"bytes"`
 	WireBytes      uint64  `json:"wire_bytes"`
-	RateBytes      float64 `json:"rate_bytes"`       // page content a second
-	DirtyRateBytes float64 `json:"dirty_rate_bytes"` // written by the process a second
-	EstimateMS     float64 `json:"estimate_ms"`      // downtime if it were frozen now
+	RateBytes      float64 `json:"rate_bytes"`                // page content a second
+	DirtyRateBytes float64 `json:"dirty_rate_bytes"`          // written by the process a second
+	EstimateMS     float64 `json:"estimate_ms"`               // downtime if it were frozen now
+	Files          uint64  `json:"files,omitempty"`           // that are carried
+	FileBytes      uint64  `json:"file_bytes,omitempty"`      // of their content, counting rewritten parts again
+	FileBytesDone  uint64  `json:"file_bytes_done,omitempty"` // of these, copied
 }
 
 // Keys of Report.PhasesMS. The first three are wall time from the start of a

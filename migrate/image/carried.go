@@ -118,3 +118,15 @@ func (c *Carried) validate() error {
 	}
 	return nil
 }
+
+// A Tree summarizes a directory that is to be carried with all its content.
+type Tree struct {
+	Path   string `cbor:"path"`
+	Device uint64 `cbor:"device"`
+	Inode  uint64 `cbor:"inode"`
+	FSType int64  `cbor:"fs_type"`
+	Files  uint64 `cbor:"files"`
+	Bytes  uint64 `cbor:"bytes"` // of disk space
+	// Manifest has a hash of the path and a signature for each entry.
+	Manifest []byte `cbor:"manifest"`
+}

@@ -59,6 +59,8 @@ type Image struct {
 	// later is a copy.
 	Checkpoint bool `cbor:"checkpoint,omitempty"`
 	Surroundings
+	// Trees, of an inventory, are the directories to carry.
+	Trees []Tree `cbor:"trees,omitempty"`
 }
 
 // Host is what of a machine matters to a process that was born there.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
@@ -24,7 +25,7 @@ import (
 func (d *TreeDump) carriesAll() bool { return d.Ask != nil && d.CarryFiles }
 
 func (d *TreeDump) mayCarry(path string) bool {
-	return d.carriesAll() || d.Ask != nil && d.ownsMemory(path)
+	return d.carriesAll() || d.Ask != nil && (d.ownsMemory(path) || slices.Contains(d.Logs, path))
 }
 
 // askedFile is what must not have changed of a file for the answer to hold.
@@ -57,7 +58,7 @@ func (d *TreeDump) crossing(link, path string, st *unix.Stat_t, write, mapped bo
 		return index, ok, err
 	}
 	if write {
-		d.written[index] = true
+		d.written[index], d.mappedShared[index] = true, d.mappedShared[index] || mapped
 	}
 	if d.objects[index].Kind == image.ObjectCarried && isNamed(path) {
 		d.need(filepath.Dir(path))
@@ -67,6 +68,9 @@ func (d *TreeDump) crossing(link, path string, st *unix.Stat_t, write, mapped bo
 
 // lacks reports whether the destination does.
 func (d *TreeDump) lacks(link, path string, st *unix.Stat_t, write, mapped bool) (bool, error) {
+	if isNamed(path) && d.mirrors(path) {
+		return true, nil
+	}
 	if d.asked[askedFileOf(path, st, true)] { // then it crosses for who reads it, too
 		return true, nil
 	}
@@ -125,10 +129,10 @@ func (d *TreeDump) ask(ctx context.Context, q *image.Needs) error {
 	for part := range slices.Chunk(q.Files, atOnce) {
 		lacks, err := d.Ask(&image.Needs{Files: part, Frozen: d.frozen})
 		if err == nil && len(lacks) != len(part) {
-			err = fmt.Errorf("%d answers to %d questions", len(lacks), len(part))
+			err = fmt.Errorf("it answered for %d of %d files", len(lacks), len(part))
 		}
 		if err != nil {
-			return fmt.Errorf("asking the destination for files: %w", err)
+			return fmt.Errorf("asking the destination which files it lacks: %w", err)
 		}
 		for i := range part {
 			f, id := &part[i], part[i].Identity
@@ -142,7 +146,7 @@ func (d *TreeDump) ask(ctx context.Context, q *image.Needs) error {
 	return nil
 }
 
-// askAhead asks, once in a look, about everything that the processes have open or mapped, or that is listed, and that was
+// askAhead asks, once in a look, about everything that the processes have open or mapped, and that was
 // not asked about yet.
 func (d *TreeDump) askAhead(ctx context.Context) error {
 	if !d.carriesAll() || d.askedAhead {
@@ -155,7 +159,7 @@ func (d *TreeDump) askAhead(ctx context.Context) error {
 		key := askedFileOf(path, st, write)
 		_, known := d.asked[key]
 		_, crosses := d.objectIndex[idOf(st)]
-		if known || crosses || found[key] || !isNamed(path) {
+		if known || crosses || found[key] || !isNamed(path) || d.mirrors(path) {
 			return nil
 		}
 		found[key] = true
@@ -171,25 +175,12 @@ func (d *TreeDump) askAhead(ctx context.Context) error {
 			return err
 		}
 	}
-	for i := range d.listed {
-		l := &d.listed[i]
-		if l.kind != unix.S_IFREG {
-			continue
-		}
-		before := len(q.Files)
-		if err := need(l.path, l.path, &l.st, false, false); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return err
-		}
-		for i := range q.Files[before:] {
-			q.Files[before+i].Identity.Listed = true
-		}
-	}
 	return d.ask(ctx, q)
 }
 
 // need notes that the tree needs a directory, a link or a named pipe, and all directories above it.
 func (d *TreeDump) need(path string) {
-	for ; d.carriesAll() && !d.needed[path]; path = filepath.Dir(path) {
+	for ; (d.carriesAll() || len(d.Logs) > 0) && !d.needed[path] && !d.mirrors(path); path = filepath.Dir(path) {
 		d.needed[path] = true
 	}
 }
@@ -205,7 +196,7 @@ func (d *TreeDump) surroundings() (s image.Surroundings, err error) {
 		there[path] = true
 		switch st.Mode & unix.S_IFMT {
 		case unix.S_IFDIR:
-			attributes, err := attributesOf(path)
+			attributes, err := fsmeta.Attributes(path)
 			if err != nil && !errors.Is(err, os.ErrNotExist) {
 				return s, fmt.Errorf("reading the attributes of %s: %w", path, err)
 			}
@@ -310,51 +301,14 @@ func regular(link string) (*unix.Stat_t, bool) {
 	return &st, !isKernelFile(fs.Type) && fs.Type != mqueueMagic
 }
 
-// Names of access control lists (xattr(7)): those of POSIX, of a directory also what is made in it gets, and that of NFS.
-const (
-	accessACL  = "system.posix_acl_access"
-	defaultACL = "system.posix_acl_default"
-	nfsACL     = "system.nfs4_acl"
-)
-
 // accessListOf is which of them a file has; empty: none.
 func accessListOf(path string) string {
-	for _, name := range []string{accessACL, nfsACL} {
+	for _, name := range []string{fsmeta.AccessACL, fsmeta.NFSACL} {
 		if n, err := unix.Getxattr(path, name, nil); err == nil && n > 0 {
 			return name
 		}
 	}
 	return ""
-}
-
-// attributesOf reads what a file or a directory has been given beside its mode (xattr(7)).
-func attributesOf(path string) (all []image.Attribute, err error) {
-	n, err := unix.Listxattr(path, nil)
-	if n == 0 || errors.Is(err, unix.EOPNOTSUPP) { // as most have none
-		return nil, nil
-	}
-	names := make([]byte, 64<<10) // XATTR_LIST_MAX (include/uapi/linux/limits.h)
-	if err == nil {
-		n, err = unix.Listxattr(path, names)
-	}
-	if err != nil {
-		return nil, err
-	}
-	for name := range strings.SplitSeq(strings.TrimSuffix(string(names[:n]), "\x00"), "\x00") {
-		if name == "" {
-			continue
-		}
-		value := make([]byte, 64<<10) // XATTR_SIZE_MAX
-		n, err := unix.Getxattr(path, name, value)
-		if errors.Is(err, unix.ENODATA) {
-			continue // removed since
-		}
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", name, err)
-		}
-		all = append(all, image.Attribute{Name: name, Value: slices.Clone(value[:n])})
-	}
-	return all, nil
 }
 
 // disarm takes from a file that goes along what its mount keeps from having an effect here: who executes it would get the

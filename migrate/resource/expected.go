@@ -22,8 +22,15 @@ type Expected struct {
 // Expected is what comes along by this look.
 func (c *Check) Expected(directories []string) *Expected {
 	e := &Expected{Paths: make(map[string]bool), Directories: directories}
+	var paths []string
 	for _, f := range c.Lacking {
-		for path := f.Path; !e.Paths[path]; path = filepath.Dir(path) {
+		paths = append(paths, f.Path)
+	}
+	for _, g := range c.Storage.Trees {
+		paths = append(paths, g.Path)
+	}
+	for _, path := range paths {
+		for ; !e.Paths[path]; path = filepath.Dir(path) {
 			e.Paths[path] = true
 			if nearestDirectory(path) == filepath.Dir(path) {
 				break

@@ -48,17 +48,17 @@ func FlushShared(ctx context.Context, pids []int) error {
 	case err := <-done:
 		return err
 	case <-ctx.Done(): // a server may never answer
-		return fmt.Errorf("flushing files that other hosts see: %w", context.Cause(ctx))
+		return fmt.Errorf("flushing files on shared storage: %w", context.Cause(ctx))
 	}
 }
 
-// networkTypes are the names of networkFileSystems.
-var networkTypes = []string{"nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "9p", "afs", "gfs2", "ocfs2"}
+// networkTypes are file systems that other hosts may share. FUSE types have a subtype after a dot.
+var networkTypes = []string{"nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "9p", "afs", "gfs2", "ocfs2", "fuse", "virtiofs", "gpfs", "beegfs", "pvfs2", "panfs", "wekafs", "vboxsf"}
 
 // networkMounts are where network file systems are mounted, by /proc/PID/mountinfo.
 func networkMounts(mountinfo string) (points []string) {
 	for m := range mountEntries(mountinfo) {
-		if slices.Contains(networkTypes, m.fsType) {
+		if kind, _, _ := strings.Cut(m.fsType, "."); slices.Contains(networkTypes, kind) {
 			points = append(points, m.point)
 		}
 	}
@@ -103,7 +103,11 @@ func flushFile(link string) error {
 		return nil // closed, or nothing that is written there
 	}
 	sync := unix.Fsync
-	fd, err := unix.Open(link, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	var fd int
+	err := ownerCredentials(&st).Try(func() (err error) {
+		fd, err = unix.Open(link, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+		return err
+	})
 	if errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM) { // root is nobody there: all of the file system, then
 		sync = unix.Syncfs
 		path, linkErr := os.Readlink(link)

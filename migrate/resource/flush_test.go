@@ -19,7 +19,7 @@ func TestNetworkMounts(t *testing.T) {
 42 22 0:53 /a /mnt/share rw,relatime - cifs //server/a rw
 43 22 0:54 / /mnt/ssh rw,nosuid,nodev,relatime - fuse.sshfs user@server:/ rw
 `
-	if got, want := networkMounts(mountinfo), []string{"/srv/common data", "/mnt/share"}; !slices.Equal(got, want) {
+	if got, want := networkMounts(mountinfo), []string{"/srv/common data", "/mnt/share", "/mnt/ssh"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
 }

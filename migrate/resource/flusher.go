@@ -36,7 +36,7 @@ var ioFlusher = processKind{
 	check: func(c *Check, p *image.Process) {
 		for i := range p.Threads {
 			if p.Threads[i].IOFlusher && !maySetIOFlusher() {
-				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "give the agent there CAP_SYS_RESOURCE", "thread %d is one by which memory is written out (PR_SET_IO_FLUSHER)", p.Threads[i].TID)
+				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "give the destination's agent CAP_SYS_RESOURCE", "thread %d is an I/O flusher (PR_SET_IO_FLUSHER)", p.Threads[i].TID)
 			}
 		}
 	},

@@ -134,7 +134,7 @@ var directories = processKind{
 				}
 			}
 			*dir.path = path
-			if !samePath(path, d.Proc.Path(dir.link)) {
+			if !samePath(path, d.Proc.Path(dir.link), d.Proc.PID) {
 				d.Block(migrate.CodeFileGone, "make the program change to an existing directory", "%s of process %d (%s) was removed, renamed or is hidden by a mount", dir.link, d.Proc.PID, path)
 				*dir.path = "/"
 			}
@@ -147,11 +147,15 @@ var directories = processKind{
 			if path == p.Cwd && p.CwdRemoved != nil || !c.mayOpen(path, unix.O_PATH) {
 				continue
 			}
-			info, err := os.Stat(path)
+			var info os.FileInfo
+			err := c.Seen.try(func() (err error) {
+				info, err = os.Stat(path)
+				return err
+			})
 			switch {
 			case errors.Is(err, os.ErrNotExist):
 				f := &image.File{Kind: image.FileDirectory, Path: path, Identity: &image.Identity{Mode: unix.S_IFDIR}}
-				c.lack(f, migrate.CodeFileMissing, "create the directory on the destination", "directory %s", path)
+				c.lack(f, migrate.CodeFileMissing, "create the directory on the destination", "directory %s does not exist on the destination", path)
 			case err != nil || !info.IsDir():
 				c.Block(migrate.CodeFileMissing, "create the directory on the destination", "directory %s", path)
 			}
@@ -190,7 +194,10 @@ func (r *ProcessRestore) enter(call uintptr, path string, removed *image.Removed
 	if own < 0 {
 		b := r.batch()
 		b.Call(call, b.String(path))
-		return b.RunAll(r.Ctx)
+		if err := b.RunAll(r.Ctx); call != unix.SYS_CHDIR || !errors.Is(err, unix.EACCES) {
+			return err
+		}
+		return r.enterAsUser(path)
 	}
 	theirs, err := give(r.Ctx, r.Shell, own)
 	if err != nil {
@@ -217,9 +224,9 @@ var root = processKind{
 }
 
 // samePath reports whether a path leads to what a link of /proc leads to.
-func samePath(path, link string) bool {
+func samePath(path, link string, as ...int) bool {
 	var a, b unix.Stat_t
-	if unix.Stat(path, &a) != nil || unix.Stat(link, &b) != nil {
+	if statAs(as, path, &a) != nil || unix.Stat(link, &b) != nil {
 		return false
 	}
 	return a.Dev == b.Dev && a.Ino == b.Ino

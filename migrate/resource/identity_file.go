@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/sharedfs"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
@@ -60,7 +61,7 @@ func (d *TreeDump) identity(link, path string, st *unix.Stat_t, written, mapped 
 // isSQLite reports an SQLite database, which SQLite identifies by device and inode number.
 func isSQLite(link string, st *unix.Stat_t) bool {
 	const magic = "SQLite format 3\x00" // https://www.sqlite.org/fileformat.html
-	file, err := openSame(link, unix.O_RDONLY|unix.O_NONBLOCK, new(*st))
+	file, err := openAsOwner(link, unix.O_RDONLY|unix.O_NONBLOCK, new(*st))
 	if err != nil {
 		return false
 	}
@@ -72,7 +73,7 @@ func isSQLite(link string, st *unix.Stat_t) bool {
 
 // AddDigests sums up the files of an inventory that were not yet. It reads them,
 // and is not to be called for large ones while the process stands still. What is another file by
-// now is passed over, and what is large and only listed.
+// now is passed over.
 func (d *TreeDump) AddDigests(ctx context.Context, files []image.File) error {
 	return d.addDigests(ctx, files, maxDigested)
 }
@@ -81,14 +82,14 @@ func (d *TreeDump) AddDigests(ctx context.Context, files []image.File) error {
 func (d *TreeDump) addDigests(ctx context.Context, files []image.File, most int64) error {
 	return inParallel(len(files), func(i int) error {
 		f := &files[i]
-		if f.Carried || f.Identity == nil || f.Identity.Written || f.Identity.Mode&unix.S_IFMT != unix.S_IFREG || len(f.Identity.Digest) > 0 || slices.ContainsFunc(f.Locks, isWriteLease) {
+		if f.Carried || d.mirrors(f.Path) || f.Identity == nil || f.Identity.Written || f.Identity.Mode&unix.S_IFMT != unix.S_IFREG || len(f.Identity.Digest) > 0 || slices.ContainsFunc(f.Locks, isWriteLease) {
 			return nil
 		}
-		if f.Identity.Bytes > most || f.Identity.Listed && f.Identity.Bytes > maxFrozenDigested {
+		if f.Identity.Bytes > most {
 			return nil
 		}
 		var st unix.Stat_t
-		if unix.Stat(f.Path, &st) != nil || st.Dev != f.Identity.Device || st.Ino != f.Identity.Inode {
+		if statAs(d.looksAt, f.Path, &st) != nil || st.Dev != f.Identity.Device || st.Ino != f.Identity.Inode {
 			return nil
 		}
 		sum, err := d.digests.of(ctx, f.Path, &st)
@@ -108,7 +109,7 @@ func (d *TreeDump) sumUp(ctx context.Context, p procfs.Process) error {
 		return err
 	}
 	for _, l := range links {
-		if !strings.HasPrefix(l.Target, "/") || d.summedUp[l.Target] {
+		if !strings.HasPrefix(l.Target, "/") || d.summedUp[l.Target] || d.mirrors(l.Target) {
 			continue
 		}
 		d.summedUp[l.Target] = true
@@ -150,7 +151,13 @@ func (c *Check) changedSince(f *image.File) bool {
 	var st unix.Stat_t
 	var fs unix.Statfs_t
 	dir := filepath.Dir(f.Path)
-	if unix.Stat(dir, &st) != nil || unix.Statfs(dir, &fs) != nil || st.Ino != id.Parent {
+	if unix.Stat(dir, &st) != nil || unix.Statfs(dir, &fs) != nil {
+		return false
+	}
+	if c.Storage.Proofs.Proved(sharedfs.Devices{Source: id.Device, Destination: st.Dev}) {
+		return true
+	}
+	if st.Ino != id.Parent {
 		return false
 	}
 	if c.Source.BootID == c.Host.BootID {
@@ -203,7 +210,7 @@ func (d *Digests) of(ctx context.Context, path string, st *unix.Stat_t) ([]byte,
 	if sum := d.cached(st); sum != nil {
 		return sum, nil
 	}
-	file, err := openSame(path, unix.O_RDONLY, st)
+	file, err := openAsOwner(path, unix.O_RDONLY, st)
 	if err != nil {
 		return nil, err
 	}

@@ -225,6 +225,7 @@ type Check struct {
 // CheckImage reports everything that would not work at this host.
 func (c *Check) CheckImage() {
 	checkHost(c)
+	c.checkTrees()
 	checkMemory(c)
 	checkCongestionControl(c)
 	for i := range c.Image.Processes {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 
@@ -19,6 +20,10 @@ import (
 func checkIdentity(c *Check, f *image.File) {
 	if c.Image != nil && c.Image.Checkpoint {
 		c.checkUnchanged(f)
+		return
+	}
+	if c.Storage.mirrors(f.Path) {
+		c.checkCopied(f)
 		return
 	}
 	own, err := c.ownIdentity(f)
@@ -39,9 +44,12 @@ func checkIdentity(c *Check, f *image.File) {
 		c.Block(migrate.CodeFileDiffers, "make it the same on both hosts", "%s has a different file type on the destination", f.Path)
 	case id.Listed && id.Mode&unix.S_IFMT == unix.S_IFLNK && string(id.Digest) != string(own.Digest):
 		c.lack(f, migrate.CodeFileDiffers, "make it the same on both hosts", "the symbolic link %s points to %s on the source and to %s on the destination", f.Path, id.Digest, own.Digest)
-	case id.ByNumber && sameFile(&c.Source, &c.Host, id, own) && (id.Device != own.Device || id.Inode != own.Inode):
-		c.refuseSQLite(c.AllowDegraded, f.Path)
-	case sameFile(&c.Source, &c.Host, id, own), id.Mode&unix.S_IFMT != unix.S_IFREG, c.changedSince(f):
+	case id.Mode&unix.S_IFMT != unix.S_IFREG:
+	case c.sharesFile(f, own):
+		if id.ByNumber && (id.Device != own.Device || id.Inode != own.Inode) {
+			c.refuseSQLite(c.AllowDegraded, f.Path)
+		}
+	case c.changedSince(f):
 	case id.Listed && id.Bytes == own.Bytes && id.MTime == own.MTime:
 	case id.Written:
 		c.lack(f, migrate.CodeFileNotShared, "put it on shared storage", "%s is open for writing, and the destination has a different file at that path", f.Path)
@@ -58,7 +66,11 @@ func checkIdentity(c *Check, f *image.File) {
 
 // lack reports a file that this host does not have as the source has it, unless it is to come along.
 func (c *Check) lack(f *image.File, code migrate.Code, hint, format string, args ...any) {
+	if c.Storage.mirrors(f.Path) {
+		return
+	}
 	missing := code == migrate.CodeFileMissing
+	vacant := missing || c.Storage.Stale.Has(f.Path)
 	usage := c.Storage.Report.Usage(f.Path)
 	able := !isKernelFile(f.Identity.FSType)
 	switch f.Identity.Mode & unix.S_IFMT {
@@ -72,31 +84,21 @@ func (c *Check) lack(f *image.File, code migrate.Code, hint, format string, args
 	case !able:
 	case f.Identity.Log:
 		c.logs = append(c.logs, f.Path)
-		c.Warn(migrate.CodeRelayed, "use --stdio detach to write to a log on the destination instead", "the log %s does not exist on the destination: the agents relay output to it while both hosts are up", f.Path)
+		c.Warn(migrate.CodeRelayed, "use --stdio detach to write output to a log file instead", "the log %s does not exist on the destination: the agents relay output to it while both hosts are up", f.Path)
 		return
-	case c.Carry == migrate.CarryOverwrite, missing && (c.Carry == migrate.CarryMissing || f.Identity.Memory && IsPosixMemory(f.Path)):
-		if at, known := c.lacking[f.Path]; known { // by another descriptor
-			if f.Identity.Written {
-				c.Lacking[at] = f
-			}
-			return
+	case c.Carry == migrate.CarryOverwrite, vacant && c.Carry == migrate.CarryMissing, missing && f.Identity.Memory && IsPosixMemory(f.Path):
+		c.carry(f, missing, vacant)
+		return
+	case vacant && usage.Log && f.Identity.Holder == 0 && c.Rights == nil:
+		if !slices.Contains(c.Storage.Logs, f.Path) {
+			c.Storage.Logs = append(slices.Clip(c.Storage.Logs), f.Path)
 		}
-		if c.lacking == nil {
-			c.lacking = make(map[string]int)
-		}
-		c.lacking[f.Path] = len(c.Lacking)
-		c.Lacking = append(c.Lacking, f)
-		if !missing {
-			c.Warn(migrate.CodeCarried, "", "%s differs on the destination and is replaced for every process that opens it later", f.Path)
-		}
-		if f.Identity.ByNumber {
-			c.refuseSQLite(c.AllowDegraded, f.Path)
-		}
+		c.carry(f, missing, vacant)
 		return
 	case len(usage.Siblings) > 0 && !c.carriesDirectoryOf(f.Path):
 		hint = hintDirectory(usage.Directory)
 		format, args = format+"; related files, such as %s, must migrate with it", append(args, usage.Siblings[0])
-	case missing:
+	case vacant:
 		hint += ", or copy it with the process (--carry-files)"
 	default:
 		hint += ", or replace the destination's file (--carry-files=overwrite)"
@@ -109,10 +111,29 @@ func (c *Check) lack(f *image.File, code migrate.Code, hint, format string, args
 	}
 }
 
+// carry adds a file to Lacking. vacant says that it is missing here, or a stale copy.
+func (c *Check) carry(f *image.File, missing, vacant bool) {
+	c.checkCopied(f)
+	if at, known := c.lacking[f.Path]; known { // by another descriptor
+		if f.Identity.Written {
+			c.Lacking[at] = f
+		}
+		return
+	}
+	if c.lacking == nil {
+		c.lacking = make(map[string]int)
+	}
+	c.lacking[f.Path], c.Lacking = len(c.Lacking), append(c.Lacking, f)
+	c.Storage.Replaces = c.Storage.Replaces || !missing
+	if !vacant {
+		c.Warn(migrate.CodeCarried, "", "%s differs on the destination and is replaced for every process that opens it later", f.Path)
+	}
+}
+
 // Lacks reports whether what is at that path is to come along, or to be relayed.
 func (c *Check) Lacks(path string) bool {
 	_, ok := c.lacking[path]
-	return ok || slices.Contains(c.logs, path)
+	return ok || slices.Contains(c.logs, path) || c.Storage.mirrors(path)
 }
 
 func isLink(path string) bool {
@@ -186,16 +207,13 @@ func (c *Check) readAhead() {
 
 // comes reports whether a path will be there when the process runs, though it is not yet.
 func (c *Check) comes(path string) bool {
-	return c.Lacks(path) || slices.ContainsFunc(c.Lacking, func(f *image.File) bool { return strings.HasPrefix(f.Path, path+"/") })
+	return c.Lacks(path) || slices.ContainsFunc(c.Lacking, func(f *image.File) bool { return strings.HasPrefix(f.Path, path+"/") }) ||
+		slices.ContainsFunc(c.Storage.Directories, func(dir string) bool { return strings.HasPrefix(dir, path+"/") })
 }
 
 // checkCarried says what goes along, and whether there is room for it.
 func (c *Check) checkCarried() {
-	type room struct {
-		dir          string // one that is there
-		needed, left uint64
-	}
-	rooms := make(map[uint64]*room) // by file system
+	c.checkSpace()
 	var names, nfs []string
 	var held uint64
 	for _, f := range c.Lacking {
@@ -211,34 +229,15 @@ func (c *Check) checkCarried() {
 		}
 		names = append(names, f.Path)
 		held += id.Held
-		if id.Holder != 0 {
-			c.Warn(migrate.CodeCarried, "", "process %d stays on the source and also has %s open: the two copies will diverge", id.Holder, f.Path)
-		}
-		dir, st := nearestDirectory(f.Path), unix.Stat_t{}
+		dir := nearestDirectory(f.Path)
 		if id.ACL != "" {
 			switch _, err := unix.Getxattr(dir, id.ACL, nil); {
 			case !errors.Is(err, unix.EOPNOTSUPP):
-			case id.ACL == nfsACL:
+			case id.ACL == fsmeta.NFSACL:
 				nfs = append(nfs, f.Path)
 			default:
 				c.Block(migrate.CodeCarried, "enable ACLs on the destination's file system, or copy the file beforehand", "%s has an access control list, which the file system of %s on the destination does not support", f.Path, dir)
 			}
-		}
-		_ = unix.Stat(dir, &st) // it was there just now
-		r := rooms[st.Dev]
-		if r == nil {
-			var fs unix.Statfs_t
-			if unix.Statfs(dir, &fs) != nil {
-				continue // where nothing can be made the first file says so
-			}
-			r = &room{dir: dir, left: fs.Bavail * uint64(fs.Bsize)}
-			rooms[st.Dev] = r
-		}
-		r.needed += id.Held
-	}
-	for _, r := range rooms {
-		if r.needed > r.left {
-			c.Block(migrate.CodeMemory, "free disk space on the destination, or choose another host", "the carried files need %d MiB, but only %d MiB are free in %s on the destination", r.needed>>20, r.left>>20, r.dir)
 		}
 	}
 	if len(nfs) > 0 {
@@ -255,8 +254,9 @@ func (c *Check) checkCarried() {
 }
 
 // someOf names the first ones, and says how many more there are.
-func someOf(names []string) string {
-	const named = 5
+func someOf(names []string) string { return listOf(names, 5) }
+
+func listOf(names []string, named int) string {
 	text := strings.Join(names[:min(named, len(names))], ", ")
 	if more := len(names) - named; more > 0 {
 		text += fmt.Sprintf(" and %d more", more)

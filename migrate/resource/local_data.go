@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -43,6 +44,22 @@ func (c *Check) checkLeftBehind() {
 		c.checkSiblings(f)
 	}
 	c.checkArguments()
+	var dirs []string
+	for i := range c.Image.Processes {
+		dirs = append(dirs, c.Image.Processes[i].Cwd)
+	}
+	working := slices.Clone(dirs)
+	if c.Storage.Report != nil {
+		for _, a := range c.Storage.Report.Arguments {
+			dirs = append(dirs, a.Directory)
+		}
+	}
+	slices.Sort(dirs)
+	for _, dir := range slices.DeleteFunc(slices.Compact(dirs), c.carriesDirectoryOf) {
+		if c.wantProbe(dir); c.Storage.Stale.Has(dir) {
+			c.Degrade(c.AllowDegraded || !slices.Contains(working, dir), migrate.CodeFileDiffers, hintDirectory(dir), "the process uses %s, which on the destination is an outdated copy left by an earlier migration", dir)
+		}
+	}
 }
 
 // checkSiblings reports the related files that a carried file would leave behind.
@@ -91,7 +108,11 @@ func (c *Check) checkArguments() {
 // and POSIX locks do not conflict within a process, so on closing it deletes
 // the write-ahead log that they still use.
 func (f *Findings) refuseSQLite(accepted bool, path string) {
+	subject := "the SQLite database " + path + " "
+	if told := func(f migrate.Finding) bool { return strings.HasPrefix(f.Detail, subject) }; slices.ContainsFunc(f.Blockers, told) || slices.ContainsFunc(f.Warnings, told) {
+		return // by another descriptor
+	}
 	f.Degrade(accepted, migrate.CodeDegraded,
 		"have the program close the database first; an open one is safe only in WAL mode and if the process never opens another connection to it",
-		"the SQLite database %s would get a new device or inode number: SQLite then silently loses commits (WAL mode) or refuses to write (other modes)", path)
+		"%swould get a new device or inode number: SQLite then silently loses commits (WAL mode) or refuses to write (other modes)", subject)
 }

@@ -54,7 +54,7 @@ func (d *ProcessDump) meetLog(o *openFile, f *image.File) bool {
 	case is && d.streams.letsGo():
 		d.logsFound = append(d.logsFound, o)
 	case is:
-		d.Block(migrate.CodeOutsideEnd, d.streams.hint(), "%v, %s, is a log of process %d", o, o.link, holder)
+		d.Block(migrate.CodeOutsideEnd, d.streams.hint(), "%v (%s) is a log of process %d", o, o.link, holder)
 	}
 	return is
 }
@@ -80,7 +80,7 @@ func (d *TreeDump) settleLogs() error {
 		if err := d.leave(&d.image.Pipes[index], Place{PID: o.pid, FD: o.fd}, false); err != nil {
 			return fmt.Errorf("relaying %s: %w", o.link, err)
 		}
-		d.Warn(migrate.CodeRelayed, "--stdio detach has a log instead", "%v, the log %s, is a pipe there: the agents relay it, as long as both hosts run", o, o.link)
+		d.Warn(migrate.CodeRelayed, "use --stdio detach to write output to a log file instead", "%v (the log %s) becomes a pipe on the destination: the agents relay it while both hosts are up", o, o.link)
 	}
 	return nil
 }
@@ -122,7 +122,7 @@ var logFile = fileKind{
 	dump: nil, // found out by regularFile
 	open: func(r *TreeRestore, f *image.File) (int, error) {
 		if filepath.Dir(f.Path) != LogDirectory {
-			return 0, fmt.Errorf("%s is no log of ours", f.Path)
+			return 0, fmt.Errorf("%s is not in the directory for detached output", f.Path)
 		}
 		if err := os.MkdirAll(LogDirectory, 0o755); err != nil {
 			return 0, err

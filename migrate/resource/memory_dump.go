@@ -259,5 +259,5 @@ func (d *TreeDump) mappedTime(st *unix.Stat_t) int64 {
 // reachable reports whether path leads to the file that st describes.
 func (d *TreeDump) reachable(path string, st *unix.Stat_t) bool {
 	var there unix.Stat_t
-	return unix.Stat(path, &there) == nil && idOf(&there) == idOf(st)
+	return statAs(d.looksAt, path, &there) == nil && idOf(&there) == idOf(st)
 }

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 )
@@ -26,7 +27,11 @@ func heldBy(st *unix.Stat_t) uint64 { return uint64(st.Blocks) * 512 }
 func (d *TreeDump) object(link, name string, st *unix.Stat_t) (image.Index, bool, error) {
 	id := idOf(st)
 	id.segment = isSegment(name)
-	if index, ok := d.objectIndex[id]; ok {
+	if index, ok := d.objectIndex[id]; ok && d.objects[index].Kind == image.ObjectDeletedFile && st.Nlink > 0 && d.carriesAll() {
+		// An O_TMPFILE file was linked, and must stay one file with its new name. dropObjects closes the old object.
+		delete(d.objectIndex, id)
+		d.objectIndex[fileID{inode: uint64(index)}] = index
+	} else if ok {
 		return index, true, d.lookAgain(index, link, name, st)
 	}
 	var o image.Object
@@ -103,7 +108,7 @@ func (d *TreeDump) lookAgain(index image.Index, link, name string, st *unix.Stat
 	d.objectHeld[index] = true
 	o.Bytes, o.Held, o.Mode, o.UID, o.GID = uint64(st.Size), heldBy(st), st.Mode&0o7777, st.Uid, st.Gid
 	if d.frozen && !before && (o.Kind == image.ObjectMemfd || o.Kind == image.ObjectDeletedFile) {
-		all, err := attributesOf(descriptorPath(int(d.objectFiles[index].Fd())))
+		all, err := fsmeta.Attributes(descriptorPath(int(d.objectFiles[index].Fd())))
 		if err != nil {
 			return fmt.Errorf("reading the attributes of %s: %w", o.Name, err)
 		}
@@ -123,7 +128,7 @@ func (d *TreeDump) lookAgain(index image.Index, link, name string, st *unix.Stat
 	case image.ObjectCarried:
 		if !before { // in this look
 			o.Carried = &image.Carried{ATime: st.Atim.Nano(), MTime: st.Mtim.Nano()}
-			if o.Carried.Attributes, err = attributesOf(descriptorPath(int(d.objectFiles[index].Fd()))); err != nil {
+			if o.Carried.Attributes, err = fsmeta.Attributes(descriptorPath(int(d.objectFiles[index].Fd()))); err != nil {
 				return fmt.Errorf("reading the attributes of %s: %w", o.Name, err)
 			}
 		}
@@ -163,22 +168,22 @@ func MakeObject(init int, o *image.Object, limit *rights.Limit, namer Namer) (*o
 			fd, err = unix.MemfdCreate(o.Name, flags)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("making memfd %q: %w", o.Name, err)
+			return nil, fmt.Errorf("creating memfd %q: %w", o.Name, err)
 		}
 		file = os.NewFile(uintptr(fd), "memfd:"+o.Name)
 	case image.ObjectDeletedFile:
 		var err error
 		if file, err = deletedFile(init, o, limit, namer); err != nil {
-			return nil, fmt.Errorf("making a file in place of the deleted %s: %w", o.Name, err)
+			return nil, fmt.Errorf("recreating the deleted file %s: %w", o.Name, err)
 		}
 	case image.ObjectSharedAnonymous:
 		var err error
 		if file, err = sharedAnonymous(o.Bytes, o.HugePage); err != nil {
-			return nil, fmt.Errorf("making shared memory of %d bytes: %w", o.Bytes, err)
+			return nil, fmt.Errorf("creating shared memory of %d bytes: %w", o.Bytes, err)
 		}
 		return file, nil
 	default:
-		return nil, fmt.Errorf("making an object of the kind %s: %w", o.Kind, errors.ErrUnsupported)
+		return nil, fmt.Errorf("creating an object of kind %s: %w", o.Kind, errors.ErrUnsupported)
 	}
 	if err := file.Truncate(int64(o.Bytes)); err != nil {
 		return nil, errors.Join(err, file.Close())
@@ -261,7 +266,7 @@ func FinishObject(file *os.File, o *image.Object, limit *rights.Limit) error {
 	}
 	for _, a := range o.Attributes {
 		if err := unix.Fsetxattr(int(file.Fd()), a.Name, a.Value, 0); err != nil {
-			return fmt.Errorf("giving %s the attribute %s: %w", file.Name(), a.Name, err)
+			return fmt.Errorf("%s: setting attribute %s: %w", file.Name(), a.Name, err)
 		}
 	}
 	if o.MTime != 0 {

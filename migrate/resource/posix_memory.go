@@ -55,7 +55,7 @@ func (d *TreeDump) NotePosixMemory(m *image.Image) {
 		}
 	}
 	if len(unused) > 0 {
-		d.Warn(migrate.CodeLost, "--carry-files --carry-directory "+posixMemory+" has all of it go along", "shared memory that nobody has open may be the process's, and stays: %s", someOf(unused))
+		d.Warn(migrate.CodeLost, "use --carry-directory "+posixMemory+" to migrate all shared memory", "shared memory that no process has open stays behind, although the process may use it: %s", someOf(unused))
 	}
 }
 
@@ -74,7 +74,7 @@ func (d *TreeDump) CheckPosixMemory(tree []int, joined func(pid int) bool) error
 	})
 	for _, f := range along {
 		if now.holds(string(f.Path), f.Device, f.Inode) {
-			d.Block(migrate.CodeOutsideEnd, "end the other process first", "another process has opened the shared memory %s meanwhile", f.Path)
+			d.Block(migrate.CodeOutsideEnd, "stop the other process first", "another process has opened the shared memory %s during the migration", f.Path)
 		}
 	}
 	return err

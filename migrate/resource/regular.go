@@ -54,7 +54,7 @@ var regularFile = fileKind{
 			}
 		}
 		if f.Kind == image.FileDirectory && f.Owner != nil && f.Owner.ID != 0 { // for what else would it have one?
-			d.Block(migrate.CodeDescriptor, "have the program close it, and use inotify(7)", "%v, %s, is watched by signals (F_NOTIFY)", o, o.link)
+			d.Block(migrate.CodeDescriptor, "have the program close it, and use inotify(7)", "%v (%s) is watched with dnotify (F_NOTIFY)", o, o.link)
 		}
 		if f.Removed != nil {
 			return nil
@@ -70,6 +70,9 @@ var regularFile = fileKind{
 		}
 		var err error
 		f.Identity, err = d.identity(link, f.Path, &o.st, writes, false)
+		if err == nil && f.Carried && f.Identity.ByNumber { // it may have been opened since preflight
+			d.refuseSQLite(d.AllowDegraded, f.Path)
+		}
 		return err
 	},
 	check: func(c *Check, f *image.File) {
@@ -78,8 +81,8 @@ var regularFile = fileKind{
 		}
 		checkIdentity(c, f)
 		if f.Kind == image.FileDirectory && f.Position > 0 {
-			if own, err := c.ownIdentity(f); err == nil && !sameFile(&c.Source, &c.Host, f.Identity, own) {
-				c.Warn(migrate.CodeDegraded, "", "directory %s is being read: what has been read of it, and what not, is not the same there", f.Path)
+			if own, err := c.ownIdentity(f); c.Lacks(f.Path) || err == nil && !c.sharesFile(f, own) {
+				c.Warn(migrate.CodeDegraded, "", "directory %s is being read: the process may skip or repeat entries on the destination", f.Path)
 			}
 		}
 	},
@@ -120,7 +123,7 @@ func goOn(fd int, err error, f *image.File) (int, error) {
 	}
 	if f.WriteHint != 0 {
 		if err := fcntlOf(fd, unix.F_SET_RW_HINT, &f.WriteHint); err != nil {
-			return 0, errors.Join(fmt.Errorf("saying how long what is written stays: %w", err), unix.Close(fd))
+			return 0, errors.Join(fmt.Errorf("setting the write lifetime hint: %w", err), unix.Close(fd))
 		}
 	}
 	return fd, nil
@@ -151,7 +154,7 @@ var deviceFile = fileKind{
 	},
 	check: func(c *Check, f *image.File) {
 		if fd, err := openPlainDevice(f.Path, unix.O_PATH); err != nil {
-			c.Block(migrate.CodeFileMissing, "make the device there", "device %s", f.Path)
+			c.Block(migrate.CodeFileMissing, "create the device on the destination", "device %s does not exist on the destination", f.Path)
 		} else {
 			unix.Close(fd)
 		}

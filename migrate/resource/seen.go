@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/sharedfs"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 
@@ -71,6 +72,7 @@ func openSame(path string, flags int, st *unix.Stat_t) (*os.File, error) {
 // goroutines.
 type Seen struct {
 	limit *rights.Limit
+	users sharedfs.Users // see ActAs
 
 	mu    sync.Mutex
 	files map[seenPath]seenFile
@@ -118,11 +120,15 @@ func seenFileAt(dir int, path string, flags int) (seenFile, error) {
 }
 
 // find opens a path to be looked at alone, for one who wants to open it by other flags afterwards.
-func (s *Seen) find(path string, flags, wanted int) (int, error) {
+func (s *Seen) find(path string, flags, wanted int) (fd int, err error) {
 	if s.limit != nil {
 		return s.limit.Find("/", path, flags, wanted)
 	}
-	return unix.Open(path, unix.O_PATH|unix.O_CLOEXEC|flags, 0)
+	err = s.try(func() error {
+		fd, err = unix.Open(path, unix.O_PATH|unix.O_CLOEXEC|flags, 0)
+		return err
+	})
+	return fd, err
 }
 
 // look opens what is at the path of a file to be looked at alone, and remembers it.
@@ -189,5 +195,5 @@ func (s *Seen) Open(f *image.File, flags int) (int, error) {
 		unix.Close(fd)
 		return -1, &os.PathError{Op: "open", Path: f.Path, Err: err}
 	}
-	return reopenAs(s.limit, fd, flags)
+	return s.reopen(fd, flags)
 }

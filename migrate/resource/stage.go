@@ -13,6 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
+	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
 )
 
 // A Stage makes ready what comes along with a process, as its Staging says. On a nil one there is nothing.
@@ -27,6 +29,10 @@ type Stage struct {
 	files map[int]*stagedFile // by object
 	names map[string]bool     // of these
 	dirty map[string]bool     // directories that have got another time by what was done in them
+
+	storage  Storage
+	mirror   *mirror.Receiver // nil: see Mirror
+	replaced []int            // descriptors of files that Publish replaces
 }
 
 type stagedLink struct {
@@ -59,12 +65,21 @@ func (s *Stage) Close() error {
 }
 
 // comes reports whether a directory comes along.
-func (s *Stage) comes(dir string) bool { return s != nil && s.dirs[dir] != nil }
+func (s *Stage) comes(dir string) bool {
+	if s != nil && s.mirror.Covers(dir) {
+		return s.mirroredType(dir) == unix.S_IFDIR
+	}
+	return s != nil && s.dirs[dir] != nil
+}
 
 // now is where a path leads until everything is in its place.
 func (s *Stage) now(path string) string {
 	if !s.comes(filepath.Dir(path)) {
 		return path
+	}
+	if s.mirror.Covers(filepath.Dir(path)) {
+		pool, dir, _ := s.mirror.Find(filepath.Dir(path))
+		return filepath.Join(descriptorPath(pool), dir, filepath.Base(path))
 	}
 	top := s.top(path)
 	return filepath.Join(descriptorPath(s.ours[top]), s.plan.tree(), strings.TrimPrefix(path, top))
@@ -105,7 +120,7 @@ func (s *Stage) Enter(paths ...string) error {
 	for _, top := range tops {
 		fd, err := s.plan.make(top)
 		if err != nil {
-			return fmt.Errorf("making a directory in %s for files that come along: %w", top, err)
+			return fmt.Errorf("creating a staging directory in %s: %w", top, err)
 		}
 		s.ours[top] = fd
 	}
@@ -151,7 +166,7 @@ func (s *Stage) in(path string, f func(dir int, base string) error) error {
 		unix.Close(dir)
 	}
 	if err != nil {
-		return fmt.Errorf("%s, which comes along: %w", path, err)
+		return fmt.Errorf("staging %s: %w", path, err)
 	}
 	return nil
 }
@@ -167,12 +182,18 @@ func (s *Stage) Has(path string) bool {
 	if s == nil {
 		return false
 	}
+	if s.mirror.Covers(path) {
+		return s.mirroredType(path) != 0
+	}
 	link, ok := s.links[path]
 	return s.names[path] || s.comes(path) || ok && !link.here
 }
 
 // Open opens that where it is now.
 func (s *Stage) Open(path string, flags int) (fd int, err error) {
+	if s.mirror.Covers(path) {
+		return s.openMirrored(path, flags)
+	}
 	err = s.in(path, func(dir int, base string) error {
 		if fd, err = unix.Openat(dir, base, unix.O_PATH|unix.O_CLOEXEC|flags&pathFlags, 0); err == nil {
 			fd, err = reopen(fd, flags)
@@ -190,7 +211,7 @@ func (s *Stage) Make(number int, o *image.Object) (*os.File, error) {
 	top := s.top(o.Name)
 	fd, err := unix.Openat(s.ours[top], s.plan.nameless(number), unix.O_RDWR|unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("making %s, which comes along: %w", o.Name, err)
+		return nil, fmt.Errorf("creating the copy of %s: %w", o.Name, err)
 	}
 	s.files[number] = &stagedFile{top: top}
 	file := os.NewFile(uintptr(fd), o.Name)
@@ -205,6 +226,9 @@ func (s *Stage) Make(number int, o *image.Object) (*os.File, error) {
 // still that is an error.
 func (s *Stage) Arrange(objects []image.Object, around *image.Surroundings, frozen bool) error {
 	names, err := namesOf(objects, frozen)
+	if err == nil {
+		err = s.adopt(objects, names)
+	}
 	if err != nil {
 		return err
 	}
@@ -218,7 +242,7 @@ func (s *Stage) Arrange(objects []image.Object, around *image.Surroundings, froz
 		}
 		if objects[number].Carried == nil { // the tree has it no longer
 			if err := unix.Unlinkat(s.ours[f.top], s.plan.nameless(number), 0); err != nil {
-				return fmt.Errorf("removing %s, which was to come along: %w", objects[number].Name, err)
+				return fmt.Errorf("removing the staged copy of %s: %w", objects[number].Name, err)
 			}
 			delete(s.files, number)
 		}
@@ -242,7 +266,10 @@ func (s *Stage) Arrange(objects []image.Object, around *image.Surroundings, froz
 			}
 		}
 	}
-	return s.furnishAround(around)
+	if err := s.furnishAround(around); err != nil || !frozen {
+		return err
+	}
+	return s.approveReplacements()
 }
 
 // namesOf are the names of objects. Two cannot have the same, but one may have given it to the other while they were looked at.
@@ -255,7 +282,7 @@ func namesOf(objects []image.Object, frozen bool) ([][]string, error) {
 		}
 		if at := slices.IndexFunc(c.Paths, func(path string) bool { return taken[path] }); at >= 0 {
 			if frozen {
-				return nil, fmt.Errorf("two files that come along are %s", c.Paths[at])
+				return nil, fmt.Errorf("two carried files have the path %s", c.Paths[at])
 			}
 			continue
 		}
@@ -311,13 +338,13 @@ func (s *Stage) free(path string) error {
 		return nil
 	}
 	if !s.expected.allows(path) {
-		return fmt.Errorf("%s, which nobody was told of when the move was asked for (try again), would come along to where its users may not put it: %w", path, fs.ErrPermission)
+		return fmt.Errorf("cannot carry %s: it was opened after preflight, and the process's user cannot create it on the destination (try again): %w", path, fs.ErrPermission)
 	}
 	there, err := os.Lstat(path)
-	if err != nil || s.plan.Over && (there.Mode().IsRegular() || there.Mode().Type() == fs.ModeSymlink) {
+	if err != nil || there.Mode().IsRegular() && s.storage.Stale.Has(path) || s.plan.Over && (there.Mode().IsRegular() || there.Mode().Type() == fs.ModeSymlink) {
 		return nil
 	}
-	return fmt.Errorf("%s would come along, and is there by now: %w", path, fs.ErrExist)
+	return fmt.Errorf("cannot carry %s: it was created or modified on the destination during the migration: %w", path, fs.ErrExist)
 }
 
 // removeOthers removes links and directories that are not at the source any more, or not so.
@@ -372,7 +399,7 @@ func (s *Stage) makeAround(around *image.Surroundings, names [][]string, frozen 
 		if !s.comes(filepath.Dir(path)) {
 			info, err := os.Stat(path)
 			if _, there := os.Lstat(path); err == nil && !info.IsDir() || err != nil && there == nil {
-				return fmt.Errorf("the directory %s would come along, and something else is there: %w", path, fs.ErrExist)
+				return fmt.Errorf("cannot create the directory %s: the destination has another type of file at that path: %w", path, fs.ErrExist)
 			}
 			here = err == nil
 		}
@@ -469,7 +496,7 @@ func (s *Stage) furnishAround(around *image.Surroundings) error {
 			return err
 		}
 		if err := errors.Join(furnish(fd, d), unix.Close(fd)); err != nil {
-			return fmt.Errorf("the directory %s, which comes along: %w", d.Path, err)
+			return fmt.Errorf("setting the metadata of directory %s: %w", d.Path, err)
 		}
 		s.dirs[d.Path] = d
 	}
@@ -482,7 +509,7 @@ func furnish(fd int, d *image.Directory) error {
 	if err := unix.Fchown(fd, int(d.UID), int(d.GID)); err != nil {
 		return err
 	}
-	if err := setAttributes(fd, d.Attributes); err != nil {
+	if err := fsmeta.SetAttributes(descriptorPath(fd), d.Attributes); err != nil {
 		return err
 	}
 	if err := unix.Fchmod(fd, d.Mode); err != nil { // after the owner, whose change takes bits away
@@ -493,34 +520,6 @@ func furnish(fd int, d *image.Directory) error {
 	}
 	times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, unix.NsecToTimespec(d.MTime)}
 	return unix.UtimesNanoAt(unix.AT_FDCWD, descriptorPath(fd), times, 0)
-}
-
-// setAttributes gives a file these attributes, and takes away those that it had before, or has from its directory.
-func setAttributes(fd int, all []image.Attribute) error {
-	has, err := attributesOf(descriptorPath(fd))
-	if err != nil {
-		return err
-	}
-	for _, a := range has {
-		given := strings.HasPrefix(a.Name, "user.") || strings.HasPrefix(a.Name, "trusted.") || // and not by the file system itself
-			a.Name == accessACL || a.Name == defaultACL || a.Name == "security.capability"
-		if !given || slices.ContainsFunc(all, func(other image.Attribute) bool { return other.Name == a.Name }) {
-			continue
-		}
-		if err := unix.Fremovexattr(fd, a.Name); err != nil && !errors.Is(err, unix.ENODATA) {
-			return fmt.Errorf("removing attribute %s: %w", a.Name, err)
-		}
-	}
-	for _, a := range all {
-		err := unix.Fsetxattr(fd, a.Name, a.Value, 0)
-		if errors.Is(err, unix.EOPNOTSUPP) && a.Name == nfsACL {
-			continue // preflight has said so
-		}
-		if err != nil {
-			return fmt.Errorf("setting attribute %s: %w", a.Name, err)
-		}
-	}
-	return nil
 }
 
 // FinishCarried gives a file that is complete what it has beside its content, and sees that it is on the disk.
@@ -535,7 +534,7 @@ func FinishCarried(file *os.File, o *image.Object) error {
 		err = file.Sync()
 	}
 	if err != nil {
-		return fmt.Errorf("finishing %s, which comes along: %w", o.Name, err)
+		return fmt.Errorf("finishing the copy of %s: %w", o.Name, err)
 	}
 	return nil
 }

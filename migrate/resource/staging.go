@@ -6,10 +6,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
+	"github.com/pagurus-project/pagurus/migrate/internal/replace"
 )
 
 // A Staging is where files lie that come along with a process, until it runs here. Beside their places are directories that
@@ -27,10 +31,14 @@ type Staging struct {
 	Name string   `json:"name,omitempty"` // of each of these directories
 	Over bool     `json:"over,omitempty"` // other files are replaced
 	Dirs [][]byte `json:"dirs,omitempty"` // in which there may be one
+	// Replace are files that are replaced even without Over.
+	Replace [][]byte `json:"replace,omitempty"`
+	// Swaps are the carried directories.
+	Swaps []replace.Swap `json:"swaps,omitempty"`
 }
 
 // stagingPrefix begins the names of our directories.
-const stagingPrefix = ".pagurus-"
+const stagingPrefix = fsmeta.StagingPrefix
 
 // NewStaging starts with nothing.
 func NewStaging(migration string, over bool) Staging {
@@ -97,8 +105,12 @@ func (s *Staging) Publish() (lost []error) {
 			err = s.move(tree, outer, path)
 			unix.Close(tree)
 		}
+		swapErr := s.publishSwaps(path, ours) // after their parents
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("files that came along, and are in %s still: %w", filepath.Join(path, s.Name, s.tree()), err)
+			return errors.Join(fmt.Errorf("carried files could not be put in place and remain in %s: %w", filepath.Join(path, s.Name, s.tree()), err), swapErr)
+		}
+		if swapErr != nil {
+			return swapErr
 		}
 		return s.clear(outer, ours)
 	})
@@ -109,7 +121,7 @@ func (s *Staging) move(from, to int, path string) error {
 	names, err := namesIn(from)
 	errs := []error{err}
 	for _, name := range names {
-		err := s.moveOne(from, to, name)
+		err := s.moveOne(from, to, name, filepath.Join(path, name))
 		if errors.Is(err, fs.ErrExist) {
 			err = s.merge(from, to, name, filepath.Join(path, name))
 		}
@@ -120,12 +132,13 @@ func (s *Staging) move(from, to int, path string) error {
 	return errors.Join(errs...)
 }
 
-func (s *Staging) moveOne(from, to int, name string) error {
+func (s *Staging) moveOne(from, to int, name, path string) error {
 	var st, there unix.Stat_t
 	if err := unix.Fstatat(from, name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return err
 	}
-	if s.Over && st.Mode&unix.S_IFMT != unix.S_IFDIR {
+	replaces := s.Over || slices.ContainsFunc(s.Replace, func(p []byte) bool { return string(p) == path })
+	if replaces && st.Mode&unix.S_IFMT != unix.S_IFDIR {
 		return unix.Renameat(from, name, to, name)
 	}
 	err := unix.Renameat2(from, name, to, name, unix.RENAME_NOREPLACE)
@@ -167,6 +180,11 @@ func (s *Staging) Sync(others ...string) error {
 	for _, dir := range s.Dirs {
 		paths = append(paths, string(dir))
 	}
+	for _, swap := range s.Swaps {
+		if !slices.Contains(paths, swap.Parent()) {
+			paths = append(paths, swap.Parent())
+		}
+	}
 	done := make(chan error, len(paths))
 	for _, path := range paths {
 		go func() { done <- SyncDirectory(path) }()
@@ -179,7 +197,7 @@ func (s *Staging) Sync(others ...string) error {
 		case err := <-done:
 			errs = append(errs, err)
 		case <-timer.C:
-			return fmt.Errorf("files that came along were not on the disk after %v, should the machine fail now", patience)
+			return fmt.Errorf("the names of the carried files had not reached the disk after %v; a crash of the destination now could lose them", patience)
 		}
 	}
 	return errors.Join(errs...)
@@ -205,7 +223,7 @@ func SyncDirectory(path string) error {
 func (s *Staging) Discard() error {
 	return errors.Join(s.each(func(path string, outer, ours int) error {
 		if err := s.clear(outer, ours); err != nil {
-			return fmt.Errorf("removing files that were to come along from %s: %w", path, err)
+			return fmt.Errorf("removing staged files from %s: %w", path, err)
 		}
 		return nil
 	})...)
@@ -268,7 +286,7 @@ func followLink(path string) (string, error) {
 			continue
 		}
 		if st.Uid != 0 {
-			return "", fmt.Errorf("the symbolic link %s is user %d's, which is not followed: %w", at, st.Uid, fs.ErrPermission)
+			return "", fmt.Errorf("refusing to follow the symbolic link %s, which belongs to user %d: %w", at, st.Uid, fs.ErrPermission)
 		}
 		to, err := os.Readlink(at)
 		if err != nil {
@@ -280,4 +298,15 @@ func followLink(path string) (string, error) {
 		return filepath.Join(append([]string{to}, parts[i+1:]...)...), nil
 	}
 	return path, nil // it was one
+}
+
+// namesIn lists what is in an open directory.
+func namesIn(fd int) ([]string, error) {
+	own, err := unix.Openat(fd, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	dir := os.NewFile(uintptr(own), ".")
+	defer dir.Close()
+	return dir.Readdirnames(-1)
 }

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 )
 
 // A stageTest is what a migration makes of files that come along.
@@ -205,18 +206,18 @@ func TestStageAccessLists(t *testing.T) {
 	acl := []byte("\x02\x00\x00\x00" + "\x01\x00\x07\x00\xff\xff\xff\xff" + "\x02\x00\x07\x00\xd2\x04\x00\x00" + // user::rwx, user:1234:rwx
 		"\x04\x00\x00\x00\xff\xff\xff\xff" + "\x10\x00\x07\x00\xff\xff\xff\xff" + "\x20\x00\x00\x00\xff\xff\xff\xff") // group::, mask::rwx, other::
 	s := newStageTest(t, false)
-	if err := unix.Setxattr(s.top, defaultACL, acl, 0); errors.Is(err, unix.EOPNOTSUPP) {
+	if err := unix.Setxattr(s.top, fsmeta.DefaultACL, acl, 0); errors.Is(err, unix.EOPNOTSUPP) {
 		t.Skip("the file system has no access control lists")
 	} else if err != nil {
 		t.Fatal(err)
 	}
 	s.dirs("", "open", "open/plain")
-	s.around.Directories[1].Attributes = []image.Attribute{{Name: accessACL, Value: acl}, {Name: defaultACL, Value: acl}}
+	s.around.Directories[1].Attributes = []image.Attribute{{Name: fsmeta.AccessACL, Value: acl}, {Name: fsmeta.DefaultACL, Value: acl}}
 	s.file("content", "open/file")
 	s.arrange()
 	s.publish()
 	for name, want := range map[string]int{"open": 2, "open/plain": 0, "open/file": 0} {
-		if has, err := attributesOf(s.path(name)); err != nil || len(has) != want {
+		if has, err := fsmeta.Attributes(s.path(name)); err != nil || len(has) != want {
 			t.Errorf("%s has %v, %v", name, has, err)
 		}
 	}

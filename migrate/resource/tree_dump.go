@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -40,6 +41,8 @@ type TreeDump struct {
 	CarryFiles bool
 	// Directories go along with all that is in them.
 	Directories []string
+	// Mirrored are those of them that the destination does not share. Logs are carried even without CarryFiles.
+	Mirrored, Logs []string
 	// CarryLimits has those of control groups go along.
 	CarryLimits bool
 	// Syslog and UnixSockets are as in migrate.Options.
@@ -65,9 +68,9 @@ type TreeDump struct {
 	objectHeld    map[image.Index]bool // by what the present layout, or the image, consists of
 	objectsSent   int                  // how many the layouts had
 	written       map[image.Index]bool // objects that the tree has, or had, open for writing
+	mappedShared  map[image.Index]bool // or mapped for writing
 	asked         map[askedFile]bool   // whether the destination lacks them
 	needed        map[string]bool      // directories and links that what goes along needs, of the present look
-	listed        []listedFile         // what is in Directories, likewise
 	looksAt       []int                // the processes, likewise
 	askedAhead    bool                 // about what is new, likewise
 	frozen        bool                 // the tree stands still
@@ -139,7 +142,7 @@ func NewTreeDump(host image.Host, readers Readers, digests *Digests) *TreeDump {
 		spaces: make(map[int]uint32), nextSpace: processSpace, summedUp: make(map[string]bool),
 		objectIndex: make(map[fileID]image.Index), objectHeld: make(map[image.Index]bool),
 		written: make(map[image.Index]bool), asked: make(map[askedFile]bool), needed: make(map[string]bool),
-		otherNames: make(map[fileID]string),
+		mappedShared: make(map[image.Index]bool), otherNames: make(map[fileID]string),
 	}
 }
 
@@ -164,13 +167,14 @@ type Object struct {
 	image.Object
 	File    *os.File
 	Written bool // the tree has, or had, it open for writing
+	Mapped  bool // or a shared mapping through which it can write
 }
 
 // Objects lists all objects that were ever met.
 func (d *TreeDump) Objects() []Object {
 	all := make([]Object, len(d.objects))
 	for i := range all {
-		all[i] = Object{d.objects[i], d.objectFiles[i], d.written[i]}
+		all[i] = Object{d.objects[i], d.objectFiles[i], d.written[i], d.mappedShared[i]}
 	}
 	return all
 }
@@ -208,13 +212,11 @@ func (d *TreeDump) Forget(pid int) {
 func (d *TreeDump) Layout(ctx context.Context, round int, pids, young []int) (*image.Layout, error) {
 	l := &image.Layout{Round: round}
 	d.frozen = false
-	if err := d.beginLook(slices.Concat(pids, young)); err != nil {
-		return nil, err
-	}
+	d.beginLook(slices.Concat(pids, young))
 	if err := d.askAhead(ctx); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(d.findListed(), d.findDetached()); err != nil {
+	if err := d.findDetached(); err != nil {
 		return nil, err
 	}
 	objects := 0
@@ -259,14 +261,13 @@ func (d *TreeDump) Layout(ctx context.Context, round int, pids, young []int) (*i
 }
 
 // beginLook forgets what the last look has found.
-func (d *TreeDump) beginLook(pids []int) (err error) {
+func (d *TreeDump) beginLook(pids []int) {
 	clear(d.objectHeld)
 	clear(d.needed)
-	d.looksAt, d.askedAhead, d.listed = pids, false, nil
-	if d.carriesAll() {
-		d.listed, err = d.list()
+	d.looksAt, d.askedAhead = pids, false
+	for _, dir := range d.Mirrored {
+		d.need(filepath.Dir(dir))
 	}
-	return err
 }
 
 func noteMapped(mapped map[image.Index]bool, mappings []image.Mapping) {
@@ -336,9 +337,7 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 	for _, target := range stopped {
 		pids = append(pids, target.PID())
 	}
-	if err := d.beginLook(pids); err != nil {
-		return nil, err
-	}
+	d.beginLook(pids)
 	for i, target := range stopped {
 		d.image.Processes = append(d.image.Processes, image.Process{PID: target.PID()})
 		p := &d.image.Processes[i]
@@ -397,7 +396,7 @@ func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*imag
 	if err := errors.Join(d.settlePipes(), d.settleTerminals(), d.settleLogs(), d.settleStandIn()); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(d.findListed(), d.findDetached(), d.dropObjects()); err != nil {
+	if err := errors.Join(d.findDetached(), d.dropObjects()); err != nil {
 		return nil, err
 	}
 	d.image.Objects = slices.Clone(d.objects)

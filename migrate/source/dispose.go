@@ -86,6 +86,7 @@ func (m *Migration) dispose(ctx context.Context) error {
 		return fmt.Errorf("removing the source process: %w", errors.Join(append(errs, err)...))
 	}
 	m.awaitSignalled()
+	defer m.recordStaleCopies()
 	errs = append(errs, m.thaw(), m.leave(ctx))
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("removing the source process: %w", err)

@@ -10,6 +10,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
@@ -132,6 +133,9 @@ func (m *Migration) standStill(ctx context.Context, heard *replies, events Event
 	if err != nil {
 		return err
 	}
+	if len(stats.Missing) > 0 && mirror.Owns(stats.Missing[0].Space) {
+		return errors.New("another process renamed or removed a carried file during the freeze; stop that process and try again")
+	}
 	if len(stats.Missing) > 0 { // nothing is unmapped any more
 		return fmt.Errorf("cannot read %d memory pages, starting at page %#x; check that proc_mem.force_override= on the kernel command line does not restrict /proc/PID/mem", stats.MissingPages, stats.Missing[0].First)
 	}
@@ -142,6 +146,9 @@ func (m *Migration) standStill(ctx context.Context, heard *replies, events Event
 		return err
 	}
 	sent := time.Now()
+	if err := m.planStaleCopies(); err != nil {
+		return err
+	}
 	reply, err := heard.await(patient, wire.Prepared, 0, wire.Differs)
 	for ; err == nil && reply.Kind == wire.Differs; n++ {
 		patient, cancel := m.patient(ctx, s)

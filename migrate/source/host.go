@@ -12,6 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/stale"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/tcprepair"
@@ -38,6 +39,7 @@ type Host struct {
 	image   image.Host
 	readers resource.Readers
 	digests *resource.Digests
+	stale   stale.Store
 	// Slow says why flags of mappings have to be read from smaps, or all memory has
 	// to be compared, either of which makes freezes of large processes longer, or
 	// why relative time-outs start over; nil: none of it is so.

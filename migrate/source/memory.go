@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
@@ -16,7 +17,8 @@ import (
 type memory struct {
 	processes map[pageserver.SpaceID]*process
 	objects   map[pageserver.SpaceID]*object
-	still     bool // the tree stands still: none of it may end any more
+	files     *mirror.Sender // nil: none are mirrored
+	still     bool           // the tree stands still: none of it may end any more
 }
 
 var _ pageserver.Source = (*memory)(nil)
@@ -30,6 +32,9 @@ func (m *memory) Read(space pageserver.SpaceID, ranges []pageserver.Range, buf [
 			return ranges, nil
 		}
 		return missing, err
+	}
+	if m.files != nil && mirror.Owns(space) {
+		return m.files.Read(space, ranges, buf)
 	}
 	if o := m.objects[space]; o != nil {
 		return o.read(ranges, buf)

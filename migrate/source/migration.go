@@ -99,6 +99,7 @@ type Migration struct {
 	dump      *resource.TreeDump
 	objects   []*object // in the order of the image
 	memory    *memory
+	storage   storage
 
 	conn     net.Conn
 	sender   *pageserver.Sender

@@ -25,14 +25,15 @@ import (
 // what was sent; in the freeze that costs the reading of all of it. So is any that processes may have written
 // to before they were tracked: most have not, and to send it all takes several times as long.
 type object struct {
-	space  uint32
-	file   *os.File // nil: nobody has it any more
-	hashes *hashes  // of what was sent
-	told   bool     // the trackers tell everything, of processes that they know
-	timed  bool     // a file with a name that the tree does not write to: its times tell
-	size   uint64   // that the destination was told last, in bytes
-	sent   ranges   // offsets of what the destination holds
-	seen   change   // when the content was last compared
+	space    uint32
+	file     *os.File // nil: nobody has it any more, or it is mirrored
+	mirrored bool     // a carried file whose content package mirror sends
+	hashes   *hashes  // of what was sent
+	told     bool     // the trackers tell everything, of processes that they know
+	timed    bool     // a file with a name that the tree does not write to: its times tell
+	size     uint64   // that the destination was told last, in bytes
+	sent     ranges   // offsets of what the destination holds
+	seen     change   // when the content was last compared
 }
 
 // change is what changes when a file is written to.
@@ -93,7 +94,7 @@ const sameTime = 50 * time.Millisecond
 func (o *object) lastChange() (change, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(int(o.file.Fd()), &st); err != nil {
-		return change{}, fmt.Errorf("looking at object %s: %w", o.file.Name(), err)
+		return change{}, fmt.Errorf("reading the status of object %s: %w", o.file.Name(), err)
 	}
 	return change{mtime: st.Mtim.Nano(), ctime: st.Ctim.Nano(), bytes: st.Size}, nil
 }
@@ -119,7 +120,7 @@ func (o *object) extents(size uint64) (ranges, error) {
 			break // it has shrunk since
 		}
 		if err != nil {
-			return nil, fmt.Errorf("looking for data in object %s: %w", o.file.Name(), err)
+			return nil, fmt.Errorf("finding data in object %s: %w", o.file.Name(), err)
 		}
 		found = append(found, image.AddressRange{
 			Start: uint64(start) &^ (image.PageSize - 1),

@@ -42,6 +42,7 @@ type pace struct {
 	allowed   time.Duration // downtime
 	maxRounds int
 	fixed     time.Duration // what a freeze costs beside its pages
+	files     time.Duration // and what finding the changes of carried files adds
 
 	rounds   int
 	speed    float64       // of the stream, bytes a second; 0: not known
@@ -107,12 +108,12 @@ func (p *pace) estimate(now time.Time) (time.Duration, bool) {
 	}
 	left := p.dirtyRate() * now.Sub(p.looked).Seconds()
 	if left == 0 {
-		return p.fixed, true
+		return p.fixed + p.files, true
 	}
 	if p.speed == 0 {
 		return 0, false
 	}
-	return p.fixed + time.Duration(left/p.speed*float64(time.Second)), true
+	return p.fixed + p.files + time.Duration(left/p.speed*float64(time.Second)), true
 }
 
 // carry reports whether what no round has carried yet, so many bytes, is to cross in one more rather than in the freeze.

@@ -50,6 +50,9 @@ type Plan struct {
 	Segments []int `json:"segments,omitempty"`
 	// PosixMemory is that of POSIX, likewise.
 	PosixMemory []resource.LeftFile `json:"posix_memory,omitempty"`
+	// Carried are the files and directories whose copies here become stale, as they were at CarriedAt (Unix nanoseconds).
+	Carried   [][]byte `json:"carried,omitempty"`
+	CarriedAt int64    `json:"carried_at,omitempty"`
 	// IPC are semaphores and message queues, which go, too.
 	IPC resource.IPC `json:"ipc,omitzero"`
 	// SignalsNoted says that the copy was asked for its last signals. Signals are those that are not known to have reached

@@ -303,6 +303,7 @@ func (m *Migration) leave(ctx context.Context) error {
 	for _, p := range m.processes {
 		errs = append(errs, p.close())
 	}
+	m.closeStorage()
 	if m.dump != nil {
 		errs = append(errs, m.dump.Close())
 	}

@@ -88,6 +88,7 @@ func (m *Migration) greet(ctx context.Context, fail context.CancelCauseFunc) (*r
 		return nil, fmt.Errorf("unexpected reply %q from the destination, expected %q", reply.Kind, wire.Welcome)
 	}
 	m.trip, m.otherKernel = time.Since(start), reply.OtherKernel
+	m.storage.offer = reply.Storage
 	if !stop() {
 		return nil, context.Cause(ctx)
 	}
@@ -111,6 +112,9 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 		return err
 	}
 	if err := m.prepareHold(); err != nil {
+		return err
+	}
+	if err := m.startStorage(ctx, heard); err != nil {
 		return err
 	}
 	n, err := m.awaitFreeze(ctx, heard, events)
@@ -306,6 +310,9 @@ func (m *Migration) sendEarly(ctx context.Context, heard *replies, n uint32) (so
 
 // round carries what has changed while the process runs.
 func (m *Migration) round(ctx context.Context, heard *replies, n uint32) error {
+	if err := m.beforeRound(ctx); err != nil {
+		return err
+	}
 	if slices.ContainsFunc(m.processes, func(p *process) bool { return p.untracked() && !p.hasEnded() }) {
 		if err := m.track(ctx); err != nil {
 			return errors.Join(m.checkTree(), err)
@@ -481,7 +488,7 @@ func (m *Migration) tellProgress(events Events) (stop func()) {
 			case <-ctx.Done():
 				return
 			case now := <-ticker.C:
-				p := m.progress(now)
+				p := m.storage.addProgress(m.progress(now))
 				p.RateBytes = float64(p.Bytes-last) / now.Sub(at).Seconds()
 				last, at = p.Bytes, now
 				events.Progress(p)

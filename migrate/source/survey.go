@@ -103,6 +103,9 @@ func (m *Migration) survey(ctx context.Context, layout *image.Layout, at time.Ti
 		}
 		s.runs, s.drops = appendRuns(s.runs, o.space, send), appendRuns(s.drops, o.space, drop)
 	}
+	if err := m.surveyFiles(ctx, s, written, final); err != nil {
+		return nil, err
+	}
 	for _, r := range s.runs {
 		s.pages += r.Pages
 	}
@@ -119,6 +122,9 @@ func (m *Migration) meetObjects() {
 	}
 	for i, o := range m.objects {
 		o.file, o.timed = all[i].File, all[i].Kind == image.ObjectCarried && !all[i].Written
+		if o.mirrored = m.storage.mirror != nil && all[i].Kind == image.ObjectCarried; o.mirrored {
+			o.file = nil
+		}
 	}
 }
 

@@ -19,7 +19,8 @@ import (
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
-// Files that this host lacks come along as objects do, in rounds:
+// Open files that this host lacks are objects of the image. If there is a mirror (storage.go), it supplies their content
+// and metadata; otherwise those arrive as for other objects:
 //
 //	answerNeeds   says which these are
 //	growObjects   makes each beside its place, before the first layout that has it
@@ -65,15 +66,24 @@ func (s *Shell) answerNeeds(ctx context.Context, payload []byte) error {
 // arrange gives what comes along the names that it has by now.
 func (s *Shell) arrange(objects []image.Object, around *image.Surroundings, frozen bool) error {
 	unasked := func(o image.Object) bool { return o.Carried != nil && !s.mayCome(o.Carried.Paths...) }
-	if s.config.Options.CarryFiles == migrate.CarryNone && len(around.Directories)+len(around.Links) > 0 || slices.ContainsFunc(objects, unasked) {
-		return errors.New("files come along that nobody has asked for")
+	if !s.carries() && len(around.Directories)+len(around.Links) > 0 || slices.ContainsFunc(objects, unasked) {
+		return errUnrequested
 	}
 	return s.stage.Arrange(objects, around, frozen)
 }
 
 // mayCome reports whether files may come to these paths: shared memory does without being asked for.
 func (s *Shell) mayCome(paths ...string) bool {
-	return s.config.Options.CarryFiles != migrate.CarryNone || !slices.ContainsFunc(paths, func(path string) bool { return !resource.IsPosixMemory(path) })
+	return s.config.Options.CarryFiles != migrate.CarryNone || !slices.ContainsFunc(paths, func(path string) bool {
+		return !resource.IsPosixMemory(path) && !slices.Contains(s.storage.Logs, path)
+	})
+}
+
+var errUnrequested = errors.New("the source sent files that the migration did not request")
+
+// mirrored reports an object whose content and metadata the mirror maintains.
+func (s *Shell) mirrored(o *image.Object) bool {
+	return o.Kind == image.ObjectCarried && s.storage.mirror.Bound(o.Space)
 }
 
 // finishFiles makes the files complete that have changed since it was called last.
@@ -82,7 +92,7 @@ func (s *Shell) finishFiles(objects []image.Object) error {
 	group.SetLimit(64) // each waits for the disk in a thread of its own
 	for i, file := range s.objects {
 		o := &objects[i]
-		if o.Carried == nil {
+		if o.Carried == nil || s.mirrored(o) {
 			delete(s.finished, i) // or a source could have each layout's kept
 			continue
 		}
@@ -97,6 +107,11 @@ func (s *Shell) finishFiles(objects []image.Object) error {
 
 // placeFiles has everything as it will be when the process runs.
 func (s *Shell) placeFiles(m *image.Image) error {
+	for _, g := range s.storage.Trees {
+		if s.storage.mirror == nil || !s.stage.Has(g.Path) {
+			return fmt.Errorf("the source did not send the carried directory %s", g.Path)
+		}
+	}
 	if err := s.arrange(m.Objects, &m.Surroundings, true); err != nil {
 		return err
 	}
@@ -105,7 +120,7 @@ func (s *Shell) placeFiles(m *image.Image) error {
 	}
 	for i := range m.Files {
 		if f := &m.Files[i]; f.Carried && !s.stage.Has(f.Path) {
-			return fmt.Errorf("%s comes along, and its content does not", f.Path)
+			return fmt.Errorf("the source did not send the carried file %s", f.Path)
 		}
 	}
 	return s.closeForWriting(m.Objects)

@@ -57,6 +57,7 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	_ = s.save() // that it was thawed: or the next agent goes by the group
 	s.lose(s.arrival.Settle())
 	s.lose(s.arrival.Remember())
+	s.lose([]error{s.releaseStorage()})
 	r := Ran{Detail: lostText(s.plan.Lost)}
 	s.tidy()
 	if !s.preparedAt.IsZero() {
@@ -199,7 +200,7 @@ func (s *Shell) clear() error {
 		err = errors.Join(err, resource.RemoveSegmentsOf(s.plan.Creator, s.plan.Segments), s.plan.IPC.Remove(), s.discardFiles())
 	}
 	s.tidy()
-	return err
+	return errors.Join(err, s.releaseStorage())
 }
 
 // tidy takes away what was needed until the decision: late segments soon.

@@ -3,13 +3,13 @@ package target
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
@@ -43,7 +43,7 @@ func (s *Shell) noteChecked(files []image.File) {
 // newCheck is the host's, which remembers what it looks at for who opens it.
 func (s *Shell) newCheck(ctx context.Context) *resource.Check {
 	c := s.host.newCheck(ctx, s.config.Inventory, s.config.Options, s.rights)
-	c.Seen = s.seen
+	c.Seen, c.Storage = s.seen, s.storage.Storage
 	return c
 }
 
@@ -52,6 +52,7 @@ func (s *Shell) newCheck(ctx context.Context) *resource.Check {
 func (s *Shell) checkFiles(ctx context.Context, files []image.File, frozen bool) error {
 	c := s.newCheck(ctx)
 	c.Frozen, c.Carry = frozen, migrate.CarryNone // what goes along is known
+	c.Storage.Report = nil
 	for i := range files {
 		if f := &files[i]; f.Identity != nil && !f.Carried && !s.stage.Has(f.Path) && (!s.checked[checkedFileOf(f)] || !s.seen.Still(f)) {
 			c.CheckNamed(f)
@@ -83,7 +84,7 @@ func beyondRights(found []string) error {
 // it had at preflight, and so may the host.
 func (s *Shell) checkState(ctx context.Context, m *image.Image) error {
 	c := s.host.newCheck(ctx, m, s.config.Options, s.rights)
-	c.Frozen = true
+	c.Frozen, c.Storage = true, s.storage.Storage
 	for i := range m.Files {
 		if m.Files[i].Kind == image.FileSocket {
 			c.CheckFile(&m.Files[i])
@@ -102,10 +103,10 @@ func blocked(c *resource.Check) error {
 	for _, b := range c.Blockers {
 		all = append(all, b.String())
 	}
-	return fmt.Errorf("since the process was looked at it has got what it cannot have here, or the host has changed: %s", strings.Join(all, "; "))
+	return fmt.Errorf("the process or the destination has changed since preflight: %s", strings.Join(all, "; "))
 }
 
-func (h *Host) newStorage(inventory *image.Image, o migrate.Options) (resource.Storage, error) {
-	report, err := datadir.Attached(inventory)
-	return resource.Storage{Report: report, Directories: o.CarryDirectories}, err
+// noteInventory remembers the files of the inventory that a check has found here.
+func (s *Shell) noteInventory(c *resource.Check) {
+	s.noteChecked(slices.DeleteFunc(slices.Clone(s.config.Inventory.Files), func(f image.File) bool { return c.Lacks(f.Path) }))
 }

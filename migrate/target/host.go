@@ -106,6 +106,7 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 	}
 	c := h.newCheck(ctx, inventory, *o, limit)
 	c.Seen = resource.NewSeen(limit)
+	c.Seen.ActAs(inventory)
 	if c.Storage, err = h.newStorage(inventory, *o); err != nil {
 		return nil, err
 	}
@@ -236,12 +237,13 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	}
 	s = &Shell{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), seen: check.Seen, rights: check.Rights, checked: make(map[checkedFile]bool), finished: make(map[int]image.Object)}
 	s.plan = Plan{Migration: c.Migration, Group: s.group.Dir(), Staging: resource.NewStaging(c.Migration, c.Options.CarryFiles == migrate.CarryOverwrite)}
-	s.stage = resource.NewStage(&s.plan.Staging, check.Expected(c.Options.CarryDirectories), s.saveSynced)
+	s.storage = storage{Storage: check.Storage, expected: check.Expected(c.Options.CarryDirectories)}
+	s.stage = resource.NewStage(&s.plan.Staging, s.storage.expected, s.saveSynced)
 	for i := range c.Inventory.Processes {
 		s.plan.PIDs = append(s.plan.PIDs, c.Inventory.Processes[i].PID)
 	}
 	s.limits, _ = h.limits.Split(c.Inventory.Limits)
-	s.noteChecked(slices.DeleteFunc(slices.Clone(c.Inventory.Files), func(f image.File) bool { return check.Lacks(f.Path) }))
+	s.noteInventory(check)
 	s.plan.Fleeting.Foresee(c.Inventory)
 	if err := s.save(); err != nil {
 		return nil, nil, warnings, err

@@ -41,6 +41,7 @@ func (h *Host) Keep(dir string) error {
 		return fmt.Errorf("%s (owner %d) must be owned by the agent's user and not be writable by group or others: %w", dir, st.Uid, fs.ErrPermission)
 	}
 	h.kept = dir
+	h.resumePurges()
 	all, err := filepath.Glob(filepath.Join(dir, "*"+keptSuffix+"*"))
 	errs := []error{err}
 	for _, path := range all {

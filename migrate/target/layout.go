@@ -58,7 +58,7 @@ func (s *Shell) growObjects(ctx context.Context, objects []image.Object) error {
 			if o.Kind != s.known[i].Kind || o.Space != s.known[i].Space || o.ID != s.known[i].ID {
 				return fmt.Errorf("object %d changed from %v to %v", i, s.known[i], *o)
 			}
-			if o.Bytes != s.known[i].Bytes {
+			if o.Bytes != s.known[i].Bytes && !s.mirrored(o) {
 				if err := s.objects[i].Truncate(int64(o.Bytes)); err != nil {
 					return fmt.Errorf("resizing object %d: %w", i, err)
 				}
@@ -85,6 +85,9 @@ func (s *Shell) makeObject(ctx context.Context, o *image.Object) (*os.File, erro
 	if o.Kind == image.ObjectCarried {
 		if !s.mayCome(o.Name) {
 			return nil, fmt.Errorf("the source sent %s, which was not requested", o.Name)
+		}
+		if s.mirrored(o) {
+			return s.storage.mirror.OpenObject(o.Space)
 		}
 		return s.stage.Make(len(s.objects), o)
 	}

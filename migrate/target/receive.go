@@ -31,8 +31,9 @@ import (
 // COMMIT is taken in the background, until the connection ends.
 func (s *Shell) Receive(ctx context.Context, conn net.Conn, prepared func() error) error {
 	s.conn = conn
-	receiver := pageserver.NewReceiver(conn, s.memory, pageserver.ReceiverOptions{})
+	receiver := pageserver.NewReceiver(conn, pageSink{s}, pageserver.ReceiverOptions{})
 	err := s.receive(ctx, receiver, prepared)
+	s.storage.removeProbes()
 	if err != nil {
 		// The source is told why, if it still listens.
 		_ = conn.SetWriteDeadline(time.Now().Add(2 * time.Second))
@@ -45,7 +46,7 @@ func (s *Shell) Receive(ctx context.Context, conn net.Conn, prepared func() erro
 }
 
 func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prepared func() error) error {
-	if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Welcome, OtherKernel: s.otherKernel()}); err != nil {
+	if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Welcome, OtherKernel: s.otherKernel(), Storage: s.offerStorage()}); err != nil {
 		return err
 	}
 	for {
@@ -74,10 +75,18 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 			if err != nil {
 				return err
 			}
-			if err := s.finishFiles(s.known); err != nil {
+			if err := errors.Join(s.storage.finishRound(), s.finishFiles(s.known), s.storage.awaitDurable()); err != nil {
 				return err
 			}
 			if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Placed, Round: round}); err != nil {
+				return err
+			}
+		case wire.KindStorage:
+			if err := s.settleStorage(ctx, m.Payload); err != nil {
+				return err
+			}
+		case wire.KindFiles:
+			if err := s.applyFiles(m.Payload); err != nil {
 				return err
 			}
 		case wire.KindNeeds:
@@ -119,6 +128,9 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	if err := s.checkRights(ctx, m); err != nil {
 		return false, err
 	}
+	if err := s.storage.finishRound(); err != nil {
+		return false, err
+	}
 	if verify != nil {
 		differing, err := verify.Differing(ctx, s.memory)
 		if err != nil {
@@ -150,7 +162,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	if err = s.beginHold(m); err == nil {
 		err = s.build(ctx, m)
 	}
-	if err := errors.Join(err, preparing.Wait()); err != nil {
+	if err := errors.Join(err, preparing.Wait(), s.storage.awaitDurable()); err != nil {
 		return false, err
 	}
 	if len(s.arrival.Names) > 0 { // of which more is known now

@@ -47,6 +47,7 @@ type Shell struct {
 	checked   map[checkedFile]bool
 	paths     resource.PathBudget // of that
 	seen      *resource.Seen
+	storage   storage
 	stage     *resource.Stage      // what comes along
 	finished  map[int]image.Object // files of that, as finishFiles has left them
 	left      bool                 // some of it could not be removed

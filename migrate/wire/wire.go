@@ -87,6 +87,8 @@ type Reply struct {
 	Runs []Run `cbor:"runs,omitempty"`
 	// Lacks says, of Lacking, which files are to go along.
 	Lacks []bool `cbor:"lacks,omitempty"`
+	// Storage is set in Carrying, and in a Welcome that expects KindStorage.
+	Storage *Storage `cbor:"storage,omitempty"`
 }
 
 // MaxRuns is how many a reply can name.
@@ -219,7 +221,7 @@ func ReadReply(r io.Reader) (Reply, error) {
 		return reply, fmt.Errorf("reading a reply: %w", err)
 	}
 	switch reply.Kind {
-	case Welcome, Placed, Lacking, Differs, Prepared, Accepting, Running, Signalled, Failed, Ended:
+	case Welcome, Carrying, Placed, Lacking, Differs, Prepared, Accepting, Running, Signalled, Failed, Ended:
 		return reply, nil
 	}
 	return reply, fmt.Errorf("reading a reply: unknown kind %q", reply.Kind)

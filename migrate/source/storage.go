@@ -1,0 +1,223 @@
+package source
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
+	"github.com/pagurus-project/pagurus/migrate/internal/dirwatch"
+	"github.com/pagurus-project/pagurus/migrate/internal/extent"
+	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
+	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
+	"github.com/pagurus-project/pagurus/migrate/internal/stale"
+	"github.com/pagurus-project/pagurus/migrate/internal/writetrack"
+	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/wire"
+)
+
+// storage is the state of a migration's local data.
+type storage struct {
+	offer    *wire.Storage  // nil: nothing is carried, or the destination is of an older release
+	mirror   *mirror.Sender // nil: carried files are sent as objects
+	surveyed time.Time      // when the last round began to look at the files
+}
+
+// Keep sets the directory, which must survive reboots, that records the copies
+// of carried files left on this host. Call it before the first migration.
+func (h *Host) Keep(dir string) { h.stale = stale.In(dir) }
+
+// startStorage answers the destination's probes, learns what to carry, and starts tracking it.
+func (m *Migration) startStorage(ctx context.Context, heard *replies) error {
+	if m.storage.offer == nil {
+		if len(m.config.Options.CarryDirectories) > 0 && !m.config.Checkpoint {
+			return errors.New("the destination cannot receive directories from this release; upgrade its agent")
+		}
+		return nil
+	}
+	decision, err := m.answerProbes(ctx, heard)
+	if err != nil {
+		return err
+	}
+	for _, dir := range decision.Directories {
+		if !slices.Contains(m.config.Options.CarryDirectories, string(dir)) {
+			return fmt.Errorf("the destination asks for the directory %q, which the migration does not name", dir)
+		}
+		m.dump.Mirrored = append(m.dump.Mirrored, string(dir))
+	}
+	if len(decision.Logs) > 0 && m.config.Options.Unprivileged() {
+		return errors.New("the destination asks for files, which a user-restricted migration cannot carry")
+	}
+	for _, path := range decision.Logs {
+		m.dump.Logs = append(m.dump.Logs, string(path))
+	}
+	if !m.dump.CarryFiles && len(m.dump.Logs) == 0 {
+		return nil
+	}
+	writes, _ := writetrack.Start() // without it files are compared, which the estimate shows
+	m.storage.mirror = mirror.NewSender(mirror.SenderConfig{
+		Directories: m.dump.Mirrored, Reuse: decision.Reuse, Writes: writes, Names: dirwatch.New(),
+		Send: func(ctx context.Context, message []byte, wait bool) ([]bool, error) {
+			if err := m.sender.Message(ctx, wire.KindFiles, message); err != nil || !wait {
+				return nil, err
+			}
+			reply, err := heard.await(ctx, wire.Lacking, 0)
+			return reply.Lacks, err
+		},
+	})
+	m.memory.files = m.storage.mirror
+	m.noteForeignMappings()
+	return m.settleWrites(ctx) // the tracker does not see calls that began before it did
+}
+
+func (m *Migration) answerProbes(ctx context.Context, heard *replies) (*wire.Storage, error) {
+	results := make([]wire.ProbeResult, len(m.storage.offer.Probes))
+	for i, path := range m.storage.offer.Probes {
+		if strings.HasPrefix(filepath.Base(string(path)), fsmeta.StagingPrefix) {
+			results[i].Seen, results[i].Device = resource.SeesProbe(m.pids(), string(path))
+		}
+	}
+	payload, err := wire.EncodeProbeResults(results)
+	if err != nil {
+		return nil, err
+	}
+	if err := m.sender.Message(ctx, wire.KindStorage, payload); err != nil {
+		return nil, err
+	}
+	reply, err := heard.await(ctx, wire.Carrying, 0)
+	if err == nil && reply.Storage == nil {
+		err = errors.New("the destination did not say which files to carry")
+	}
+	return reply.Storage, err
+}
+
+// noteForeignMappings finds the files that processes outside the tree can modify without a system call.
+func (m *Migration) noteForeignMappings() {
+	pids, _ := procfs.All()
+	for _, pid := range slices.DeleteFunc(pids, m.group.Was) {
+		vmas, _ := procfs.Process{PID: pid}.Maps() // it may have exited
+		for _, v := range vmas {
+			if v.Shared && v.Prot&unix.PROT_WRITE != 0 {
+				m.storage.mirror.Volatile(writetrack.KeyOf(v.Major, v.Minor, v.Inode), extent.Of(v.Offset, v.Offset+v.End-v.Start))
+			}
+		}
+	}
+}
+
+// settleWrites stops the tree until its system calls and AIO requests have completed.
+func (m *Migration) settleWrites(ctx context.Context) error {
+	err := m.standing(ctx, func() error {
+		return errors.Join(m.dump.AwaitRequests(ctx, m.pids()), m.blocked(), m.storage.mirror.Settle())
+	})
+	if err != nil {
+		return errors.Join(m.checkTree(), err)
+	}
+	return nil
+}
+
+// beforeRound keeps the ranges of AIO requests from accumulating.
+func (m *Migration) beforeRound(ctx context.Context) error {
+	if m.storage.mirror == nil || !m.storage.mirror.Unsettled() {
+		return nil
+	}
+	return m.settleWrites(ctx)
+}
+
+// surveyFiles adds the changes of carried files to a round. written has the
+// stores that the dirty trackers saw, for the objects of the layout.
+func (m *Migration) surveyFiles(ctx context.Context, s *survey, written []stores, final bool) error {
+	first := m.storage.surveyed.IsZero()
+	if m.storage.surveyed = time.Now(); m.storage.mirror == nil {
+		return nil
+	}
+	var open []mirror.OpenFile
+	for i, o := range m.dump.Objects() {
+		if !m.objects[i].mirrored || o.File == nil {
+			continue
+		}
+		f := mirror.OpenFile{Object: o.Space, File: o.File, Path: o.Name, Writable: o.Written, Mapped: o.Mapped}
+		switch {
+		case !o.Mapped:
+		case i >= len(written), written[i].anywhere, m.objects[i].seen.lives != m.lives, !m.processes[0].tracker.SeesSharedWrites():
+			f.Stores = extent.Of(0, extent.Max)
+		default:
+			for _, r := range written[i].at {
+				f.Stores = append(f.Stores, extent.Range{Start: r.Start, End: r.End})
+			}
+		}
+		open, m.objects[i].seen.lives = append(open, f), m.lives
+	}
+	if final {
+		if m.config.Options.Verify {
+			m.storage.mirror.CompareAll()
+		}
+		allowed := silenceTimeout + time.Duration(m.storage.mirror.Progress().TotalBytes/slowestBytes)*time.Second
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, allowed, fmt.Errorf("the last changes of the carried files took more than %v", allowed))
+		defer cancel()
+	}
+	runs, err := m.storage.mirror.Survey(ctx, open, final)
+	if s.runs = append(s.runs, runs...); !first { // the freeze repeats this work
+		m.gauges.mu.Lock()
+		defer m.gauges.mu.Unlock()
+		m.gauges.pace.files = time.Since(m.storage.surveyed)
+	}
+	return err
+}
+
+func (s *storage) addProgress(p migrate.Progress) migrate.Progress {
+	if s.mirror != nil {
+		files := s.mirror.Progress()
+		p.Files, p.FileBytes, p.FileBytesDone = files.Files, files.TotalBytes, files.DoneBytes
+	}
+	return p
+}
+
+// planStaleCopies notes which files the migration supersedes: the carried
+// directories and the files that the tree writes to, but no programs or libraries.
+func (m *Migration) planStaleCopies() error {
+	paths := slices.Clone(m.dump.Mirrored)
+	for i := range m.image.Files {
+		if f := &m.image.Files[i]; f.Carried && f.Identity.Written {
+			paths = append(paths, f.Path)
+		}
+	}
+	for _, o := range m.dump.Objects() {
+		if o.Kind == image.ObjectCarried && o.Mapped && o.Carried != nil {
+			paths = append(paths, o.Carried.Paths...)
+		}
+	}
+	if len(paths) == 0 {
+		return nil
+	}
+	slices.Sort(paths)
+	m.plan.Carried, m.plan.CarriedAt = nil, m.storage.surveyed.UnixNano()
+	for _, path := range slices.Compact(paths) {
+		if dir := datadir.Enclosing(m.dump.Mirrored, path); dir == "" || dir == path {
+			m.plan.Carried = append(m.plan.Carried, []byte(path))
+		}
+	}
+	return m.save()
+}
+
+func (m *Migration) recordStaleCopies() {
+	for _, path := range m.plan.Carried {
+		_ = m.host.stale.Record(string(path), m.plan.CarriedAt) // without a record, the return trip is refused and lists the files
+	}
+}
+
+func (m *Migration) closeStorage() {
+	if m.storage.mirror != nil {
+		m.host.inBackground(m.storage.mirror.Close)
+		m.storage.mirror, m.memory.files = nil, nil
+	}
+}
