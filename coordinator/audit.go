@@ -4,19 +4,16 @@ package coordinator
 // it was about and what came of it, and every change of a migration's state in the replicated log.
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -153,41 +150,4 @@ func (a *audit) turned(entry uint64, r migrate.Record) {
 	a.Info("migration", logline.KeyMigration, r.ID, "by", r.By, "pid", r.PID, "from", r.From, "to", r.To,
 		logline.KeyState, r.State, "decision", r.Decision(), logline.KeyReason, r.Reason, "blockers", len(r.Blockers), "entry", entry)
 	_ = a.send(auditLines{entry: entry}) // if it is closed, the next start writes the line
-}
-
-// notes are what is known of a request by now.
-type notes struct {
-	http.ResponseWriter
-	status int
-	attrs  []any
-}
-
-type notesKey struct{}
-
-// note adds keys and values to what the audit log will say of a request.
-func note(ctx context.Context, attrs ...any) {
-	if n, ok := ctx.Value(notesKey{}).(*notes); ok {
-		n.attrs = append(n.attrs, attrs...)
-	}
-}
-
-func (n *notes) WriteHeader(status int) {
-	n.status = status
-	n.ResponseWriter.WriteHeader(status)
-}
-
-// Unwrap lets an [http.ResponseController] flush and hijack.
-func (n *notes) Unwrap() http.ResponseWriter { return n.ResponseWriter }
-
-// audited notes each request when it is answered.
-func (s *Server) audited(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		const longest = 200
-		n, began := &notes{ResponseWriter: w, status: http.StatusOK}, time.Now()
-		defer func() { // also of one that is broken off
-			what := r.Method + " " + r.URL.RequestURI()
-			s.audit.Info("request", append(n.attrs, "what", what[:min(len(what), longest)], logline.KeyAddress, r.RemoteAddr, "began", began, "status", n.status)...)
-		}()
-		next.ServeHTTP(n, r.WithContext(context.WithValue(r.Context(), notesKey{}, n)))
-	})
 }

@@ -7,4 +7,4 @@ const (
 )
 
 // BeginPassing counts a call of a host's agent as being passed on, for good.
-func (s *Server) BeginPassing(host string) { s.passing.take(host) }
+func (s *Server) BeginPassing(host string) { s.passing.Acquire(host) }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 
+	"github.com/pagurus-project/pagurus/coordinator/internal/quota"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
@@ -47,29 +48,29 @@ const maxPassed = maxStreams / 4
 
 // limitCalls refuses more before anything of them is read. Agents repeat their calls.
 func limitCalls() tap.ServerInHandle {
-	calls := quota{most: maxAgentCalls}
+	calls := quota.Counter{Limit: maxAgentCalls}
 	return func(ctx context.Context, _ *tap.Info) (context.Context, error) {
 		caller, err := callerOf(ctx)
 		if err != nil || caller.Role != trust.RoleAgent {
 			return ctx, err
 		}
-		if !calls.take(caller.Name) {
+		if !calls.Acquire(caller.Name) {
 			return ctx, errTooManyCalls(caller)
 		}
-		context.AfterFunc(ctx, func() { calls.giveBack(caller.Name) })
+		context.AfterFunc(ctx, func() { calls.Release(caller.Name) })
 		return ctx, nil
 	}
 }
 
 // limitHandlers counts them once more, until they have been handled: one that its caller has cancelled may still wait for the log.
 func limitHandlers() grpc.UnaryServerInterceptor {
-	handlers := quota{most: maxAgentCalls}
+	handlers := quota.Counter{Limit: maxAgentCalls}
 	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 		if caller, _ := callerOf(ctx); caller.Role == trust.RoleAgent {
-			if !handlers.take(caller.Name) {
+			if !handlers.Acquire(caller.Name) {
 				return nil, errTooManyCalls(caller)
 			}
-			defer handlers.giveBack(caller.Name)
+			defer handlers.Release(caller.Name)
 		}
 		return handle(ctx, req)
 	}
@@ -129,10 +130,10 @@ func pass[Req interface{ GetHost() string }, Resp any](ctx context.Context, s *S
 	if leader == "" || leader == s.config.Name || caller.Role == trust.RoleCoordinator {
 		return none, status.Error(codes.Unavailable, "the cluster currently has no leader")
 	}
-	if !s.passing.take(caller.Name) {
+	if !s.passing.Acquire(caller.Name) {
 		return none, status.Errorf(codes.Unavailable, "limit of %d forwarded calls reached for %s", maxPassed, caller)
 	}
-	defer s.passing.giveBack(caller.Name)
+	defer s.passing.Release(caller.Name)
 	client, err := s.conns.Coordinator(leader)
 	if err != nil {
 		return none, status.Error(codes.Unavailable, status.Convert(err).Message())

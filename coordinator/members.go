@@ -5,6 +5,7 @@ package coordinator
 
 import (
 	"context"
+	"net"
 	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
@@ -62,4 +63,11 @@ func (s *Server) writeMembers(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// addressOf is that of a host's agent; empty if gossip knows none.
+func (s *Server) addressOf(host string) string {
+	m, _ := s.group.Member(trust.RoleAgent, host)
+	address, _, _ := net.SplitHostPort(m.Meta.GRPC)
+	return address
 }

@@ -2,6 +2,9 @@ package coordinator
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"net/url"
 	"testing"
 
 	"google.golang.org/grpc/codes"
@@ -14,8 +17,12 @@ import (
 
 // An agent does not get more calls by cancelling those that are still being handled.
 func TestCancelledCallsCount(t *testing.T) {
+	agent, err := url.Parse(trust.Identity{Role: trust.RoleAgent, Name: "host-a"}.String())
+	if err != nil {
+		t.Fatal(err)
+	}
 	ctx, cancel := context.WithCancel(peer.NewContext(t.Context(), &peer.Peer{
-		AuthInfo: credentials.TLSInfo{State: *from(t, trust.Identity{Role: trust.RoleAgent, Name: "host-a"}).TLS},
+		AuthInfo: credentials.TLSInfo{State: tls.ConnectionState{PeerCertificates: []*x509.Certificate{{URIs: []*url.URL{agent}}}}},
 	}))
 	cancel()
 	limit := limitHandlers()

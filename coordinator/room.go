@@ -39,6 +39,8 @@ func (s *Server) needRoom() error {
 	if len(full) == 0 || fit > voters/2 {
 		return nil
 	}
-	return newProblem(http.StatusInsufficientStorage, api.CodeDiskFull,
-		fmt.Sprintf("the coordinator disk is full on %s: free space in data_dir to allow new migrations", strings.Join(full, ", ")))
+	return &api.Error{
+		Status: http.StatusInsufficientStorage, Title: http.StatusText(http.StatusInsufficientStorage), Code: api.CodeDiskFull,
+		Detail: fmt.Sprintf("the coordinator disk is full on %s: free space in data_dir to allow new migrations", strings.Join(full, ", ")),
+	}
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/fleet"
 	"github.com/pagurus-project/pagurus/coordinator/guests"
 	"github.com/pagurus-project/pagurus/coordinator/hooks"
+	"github.com/pagurus-project/pagurus/coordinator/internal/quota"
 	"github.com/pagurus-project/pagurus/coordinator/load"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/coordinator/member"
@@ -45,7 +46,7 @@ type Server struct {
 	audit     *audit
 	group     *member.Group
 	conns     *conns
-	passing   quota // agents' calls, to the leader
+	passing   quota.Counter // agents' calls, to the leader
 	log       *replog.Log
 	scheduler *scheduler.Scheduler
 	addresses *addresses.Keeper
@@ -87,7 +88,7 @@ func Start(c Config) (_ *Server, err error) {
 		return nil, err
 	}
 	c = c.withDefaults()
-	s := &Server{config: c, logger: c.Logger.With(logline.KeyServer, c.Name), failed: make(chan error, 1), passing: quota{most: maxPassed}}
+	s := &Server{config: c, logger: c.Logger.With(logline.KeyServer, c.Name), failed: make(chan error, 1), passing: quota.Counter{Limit: maxPassed}}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	defer func() {
 		if err != nil {

@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"cmp"
@@ -36,7 +36,7 @@ func (s eventStream) flush() bool { return http.NewResponseController(s.w).Flush
 // streaming answers with what f sends. Its context ends when the client goes, or this server no longer leads: the client then asks the
 // next leader.
 func (s *Server) streaming(f func(context.Context, eventStream)) (*huma.StreamResponse, error) {
-	leading, err := s.scheduler.Leading()
+	leading, err := s.Scheduler.Leading()
 	if err != nil {
 		return nil, problemOf(err)
 	}
@@ -69,11 +69,11 @@ func (s *Server) registerEvents(a huma.API) {
 		Last  string `header:"Last-Event-ID" pattern:"^[0-9]{1,19}$" patternDescription:"the id of an event" doc:"Resume after this event ID; takes precedence over the after parameter"`
 	},
 	) (*huma.StreamResponse, error) {
-		after, _ := s.log.Latest()
+		after, _ := s.Log.Latest()
 		if id := cmp.Or(in.Last, in.After); id != "" {
 			after, _ = strconv.ParseUint(id, 10, 64) // it has the pattern
 		}
-		if _, _, err := s.log.Changes(after); err != nil {
+		if _, _, err := s.Log.Changes(after); err != nil {
 			return nil, problemOf(err)
 		}
 		return s.streaming(func(ctx context.Context, to eventStream) { s.sendEvents(ctx, to, after) })
@@ -87,8 +87,8 @@ func (s *Server) sendEvents(ctx context.Context, to eventStream, after uint64) {
 	}
 	who, keepAlive := requesterOf(ctx), time.Tick(api.KeepAlive)
 	for ok := send(api.Event{ID: after, Kind: api.EventBegin}); ok; {
-		s.scheduler.GiveWay(ctx)
-		changes, more, err := s.log.Changes(after)
+		s.Scheduler.GiveWay(ctx)
+		changes, more, err := s.Log.Changes(after)
 		if err != nil {
 			return // he is too slow, and is told so when he asks again
 		}
@@ -99,7 +99,7 @@ func (s *Server) sendEvents(ctx context.Context, to eventStream, after uint64) {
 			after = c.Index
 		}
 		// What changes in the next moment goes out together.
-		if !to.flush() || !await(ctx, nil, streamInterval) {
+		if !to.flush() || !pause(ctx) {
 			return
 		}
 		select {
@@ -132,29 +132,29 @@ func (s *Server) eventOf(who requester, c replog.Change) (e api.Event, his bool)
 	e.Kind, e.Name = api.EventKind(c.Setting.Kind), c.Setting.Name
 	switch e.Kind {
 	case api.EventLabels:
-		e.Labels, _ = s.settings.Labels.Of(*c.Setting)
+		e.Labels, _ = s.Settings.Labels.Of(*c.Setting)
 		return e, who.hasHost(e.Name)
 	case api.EventDrain:
-		e.Drain = present(s.settings.Drains.Of(*c.Setting))
+		e.Drain = present(s.Settings.Drains.Of(*c.Setting))
 		return e, who.seesDrain(e.Name)
 	case api.EventToken:
-		e.Token = present(s.tokens.Of(*c.Setting))
+		e.Token = present(s.Tokens.Of(*c.Setting))
 		return e, who.mayManageAll("") == nil
 	case api.EventPolicy:
-		e.Policy = present(s.settings.Policies.Of(*c.Setting))
+		e.Policy = present(s.Settings.Policies.Of(*c.Setting))
 	case api.EventLimits:
-		e.Limits = present(s.settings.Limits.Of(*c.Setting))
+		e.Limits = present(s.Settings.Limits.Of(*c.Setting))
 	case api.EventHook:
-		h, there := s.settings.Hooks.Of(*c.Setting)
+		h, there := s.Settings.Hooks.Of(*c.Setting)
 		e.Hook = present(told(h), there)
 		return e, who.maySeeHooks() == nil
 	case api.EventDeliveries:
-		e.Deliveries = present(s.settings.HookLogs.Of(*c.Setting))
+		e.Deliveries = present(s.Settings.HookLogs.Of(*c.Setting))
 		return e, who.maySeeHooks() == nil
 	case api.EventBalancing:
-		e.Balancing = present(s.settings.Balancing.Of(*c.Setting))
+		e.Balancing = present(s.Settings.Balancing.Of(*c.Setting))
 	case api.EventMember:
-		e.Member = present(s.settings.Members.Of(*c.Setting))
+		e.Member = present(s.Settings.Members.Of(*c.Setting))
 		return e, true // as the status shows them
 	default: // a receipt, or of a later release
 		return e, false
@@ -167,4 +167,14 @@ func present[T any](value T, ok bool) *T {
 		return nil
 	}
 	return &value
+}
+
+// pause waits for streamInterval, so that changes are batched, and reports whether ctx is still live.
+func pause(ctx context.Context) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(streamInterval):
+		return true
+	}
 }

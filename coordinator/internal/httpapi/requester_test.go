@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"crypto/tls"

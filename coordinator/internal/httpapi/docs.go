@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"cmp"
@@ -11,7 +11,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 )
 
-//go:embed http_docs.html
+//go:embed docs.html
 var docsPage string
 
 // docs is the OpenAPI document as a page for people. Those that huma has load scripts from the internet, into a browser that shows an

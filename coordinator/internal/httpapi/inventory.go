@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"cmp"
@@ -18,14 +18,14 @@ func (s *Server) registerInventory(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "host", Method: http.MethodGet, Path: "/v1/hosts/{host}", Summary: "Get a host and its capabilities",
 	}, func(ctx context.Context, in *onHost) (*document[api.HostDetails], error) {
-		if err := cmp.Or(requesterOf(ctx).mayUse(in.Host), s.fleet.Has(in.Host)); err != nil {
+		if err := cmp.Or(requesterOf(ctx).mayUse(in.Host), s.Fleet.Has(in.Host)); err != nil {
 			return nil, problemOf(err)
 		}
-		hosts := s.listed.Hosts(ctx, func(name string) bool { return name == in.Host })
+		hosts := s.Listed.Hosts(ctx, func(name string) bool { return name == in.Host })
 		if len(hosts) == 0 { // gossip has just forgotten it
 			return nil, problemOf(fmt.Errorf("%s: %w", in.Host, scheduler.ErrNoSuchHost))
 		}
-		return answer(api.HostDetails{Host: hosts[0], Capabilities: s.listed.CapabilitiesOf(ctx, in.Host)}, nil)
+		return answer(api.HostDetails{Host: hosts[0], Capabilities: s.Listed.CapabilitiesOf(ctx, in.Host)}, nil)
 	})
 
 	huma.Register(a, huma.Operation{
@@ -57,7 +57,7 @@ func (s *Server) checkHost(ctx context.Context, host string, b api.HostCheckRequ
 	}
 	for _, p := range processes { // not at once: a tree that is being looked at is busy
 		request.PID, request.Spare = p.PID, true
-		c, err := s.planner.Check(ctx, request)
+		c, err := s.Planner.Check(ctx, request)
 		if err != nil {
 			return page, err
 		}

@@ -1,90 +1,26 @@
-package coordinator
+package httpapi
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
-	"net"
 	"net/http"
-	"os"
 	"reflect"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 	"github.com/danielgtaylor/huma/v2/validation"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
-	"github.com/pagurus-project/pagurus/trust"
 )
-
-// serveHTTP answers operators, viewers, agents' sockets and other coordinators,
-// by TLS and, if there is to be one, by the unix socket.
-func (s *Server) serveHTTP(l net.Listener) error {
-	handler := s.audited(authenticate(limited(s.leaderForTokens(s.routes()))))
-	s.http = s.httpServer(handler)
-	s.closeLast("HTTP", s.http.Close)
-	listeners := []net.Listener{s.gate("HTTP", l, s.config.Credentials.Server(
-		trust.AllowRoles(trust.RoleOperator, trust.RoleViewer, trust.RoleAgent, trust.RoleCoordinator)))}
-	if s.config.HTTPSocket != "" {
-		socket, err := listenUnix(s.config.HTTPSocket)
-		if err != nil {
-			return err
-		}
-		listeners = append(listeners, socket)
-	}
-	for _, l := range listeners {
-		s.serve(s.http, l)
-	}
-	return s.serveTokens(handler)
-}
-
-func (s *Server) httpServer(handler http.Handler) *http.Server {
-	return &http.Server{
-		Handler:           handler,
-		ReadHeaderTimeout: 10 * time.Second,
-		IdleTimeout:       2 * time.Minute,
-		MaxHeaderBytes:    64 << 10,
-		// What is under way ends with the server, streams above all.
-		BaseContext: func(net.Listener) context.Context { return s.stopping },
-		ErrorLog:    slog.NewLogLogger(s.logger.Handler(), slog.LevelDebug),
-	}
-}
-
-func (s *Server) serve(server *http.Server, l net.Listener) {
-	s.running.Go(func() {
-		if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) && s.stopping.Err() == nil {
-			s.fail(fmt.Errorf("serving HTTP: %w", err))
-		}
-	})
-}
-
-// listenUnix makes a socket that only its owner may open. One that is left
-// from a coordinator that was killed is in the way and nobody's any more: the
-// data directory's lock has shown that no other one runs.
-func listenUnix(path string) (net.Listener, error) {
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("replacing the socket: %w", err)
-	}
-	l, err := net.Listen("unix", path)
-	if err != nil {
-		return nil, fmt.Errorf("listening on the socket: %w", err)
-	}
-	if err := os.Chmod(path, 0o600); err != nil {
-		return nil, errors.Join(fmt.Errorf("setting socket permissions: %w", err), l.Close())
-	}
-	return l, nil
-}
 
 // routes are what can be asked: of this server itself, and of the leader.
 func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux()
-	config := huma.DefaultConfig("Pagurus coordinator", s.config.Version)
+	config := huma.DefaultConfig("Pagurus coordinator", s.Version)
 	config.Info.Description = "Live migration of running processes between hosts. Errors are problem+json with a stable code."
 	config.DocsPath = ""     // we have our own
 	config.CreateHooks = nil // would add $schema to every document

@@ -1,9 +1,8 @@
-package coordinator
+package httpapi
 
 import (
 	"context"
 	"fmt"
-	"net"
 	"net/http"
 	"reflect"
 	"slices"
@@ -13,7 +12,6 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/trust"
 )
 
 // maxHooks bounds what one migration can have to call, and its log.
@@ -25,7 +23,7 @@ func (s *Server) registerHooks(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "hooks", Method: http.MethodGet, Path: "/v1/hooks", Summary: "List hooks, without their secrets",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Hooks], error) {
-		all := s.settings.Hooks.All()
+		all := s.Settings.Hooks.All()
 		for i := range all {
 			all[i] = told(all[i])
 		}
@@ -53,10 +51,10 @@ func (s *Server) registerHooks(a huma.API) {
 		if err := h.Validate(); err != nil {
 			return nil, invalid(err)
 		}
-		if !s.settings.Hooks.Has(h.Name) && len(s.settings.Hooks.Names()) >= maxHooks {
+		if !s.Settings.Hooks.Has(h.Name) && len(s.Settings.Hooks.Names()) >= maxHooks {
 			return nil, invalid(fmt.Errorf("the limit of %d hooks is reached", maxHooks))
 		}
-		return answer(told(h), s.settings.Hooks.Put(ctx, h.Name, h))
+		return answer(told(h), s.Settings.Hooks.Put(ctx, h.Name, h))
 	})
 
 	huma.Register(a, huma.Operation{
@@ -67,9 +65,9 @@ func (s *Server) registerHooks(a huma.API) {
 			return nil, err
 		}
 		return removeSetting(ctx, s, "hook", in, func(name string) (migrate.Hook, bool) {
-			h, there := s.settings.Hooks.Find(name)
+			h, there := s.Settings.Hooks.Find(name)
 			return told(h), there
-		}, s.settings.Hooks.Remove)
+		}, s.Settings.Hooks.Remove)
 	})
 
 	huma.Register(a, huma.Operation{
@@ -84,7 +82,7 @@ func (s *Server) registerHooks(a huma.API) {
 		if err := requesterOf(ctx).maySeeHooks(); err != nil {
 			return nil, err
 		}
-		if _, known := s.log.Record(in.Migration); !known && in.Migration != "" && !s.settings.HookLogs.Has(in.Migration) {
+		if _, known := s.Log.Record(in.Migration); !known && in.Migration != "" && !s.Settings.HookLogs.Has(in.Migration) {
 			return nil, problemOf(fmt.Errorf("%w: %s", scheduler.ErrNoSuchMigration, in.Migration))
 		}
 		return answer(api.Deliveries{Migrations: s.deliveries(in.Migration, in.Hook, in.Limit)}, nil)
@@ -94,11 +92,11 @@ func (s *Server) registerHooks(a huma.API) {
 func (s *Server) deliveries(migration, hook string, limit int) []migrate.HookLog {
 	ids := []string{migration}
 	if migration == "" {
-		ids = s.settings.HookLogs.Names()
+		ids = s.Settings.HookLogs.Names()
 	}
 	all := []migrate.HookLog{}
 	for _, id := range slices.Backward(ids) {
-		if l, there := s.hooks.Log(id); there && (hook == "" || slices.Contains(l.Hooks, hook)) {
+		if l, there := s.Hooks.Log(id); there && (hook == "" || slices.Contains(l.Hooks, hook)) {
 			l.Deliveries = slices.DeleteFunc(l.Deliveries, func(d migrate.Delivery) bool { return hook != "" && d.Hook != hook })
 			if all = append(all, l); len(all) == limit {
 				break
@@ -120,11 +118,4 @@ func (r requester) maySeeHooks() error {
 		return r.forbidden("viewing hooks requires access to all hosts and users")
 	}
 	return nil
-}
-
-// addressOf is that of a host's agent; empty if gossip knows none.
-func (s *Server) addressOf(host string) string {
-	m, _ := s.group.Member(trust.RoleAgent, host)
-	address, _, _ := net.SplitHostPort(m.Meta.GRPC)
-	return address
 }

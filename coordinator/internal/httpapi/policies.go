@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"context"
@@ -18,7 +18,7 @@ func (s *Server) registerPolicies(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "policies", Method: http.MethodGet, Path: "/v1/policies", Summary: "List policies by name",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Policies], error) {
-		return answer(api.Policies{Policies: s.settings.Policies.All()}, requesterOf(ctx).maySeeRules())
+		return answer(api.Policies{Policies: s.Settings.Policies.All()}, requesterOf(ctx).maySeeRules())
 	})
 
 	huma.Register(a, huma.Operation{
@@ -41,10 +41,10 @@ func (s *Server) registerPolicies(a huma.API) {
 		if err := p.Validate(); err != nil {
 			return nil, invalid(err)
 		}
-		if _, there := s.settings.Policies.Find(p.Name); !there && len(s.settings.Policies.All()) >= maxPolicies {
+		if _, there := s.Settings.Policies.Find(p.Name); !there && len(s.Settings.Policies.All()) >= maxPolicies {
 			return nil, invalid(fmt.Errorf("the limit of %d policies is reached: remove one first", maxPolicies))
 		}
-		return answer(p, s.settings.Policies.Put(ctx, p.Name, p))
+		return answer(p, s.Settings.Policies.Put(ctx, p.Name, p))
 	})
 
 	huma.Register(a, huma.Operation{
@@ -54,13 +54,13 @@ func (s *Server) registerPolicies(a huma.API) {
 		if err := requesterOf(ctx).mayManageAll("remove a policy"); err != nil {
 			return nil, err
 		}
-		return removeSetting(ctx, s, "policy", in, s.settings.Policies.Find, s.settings.Policies.Remove)
+		return removeSetting(ctx, s, "policy", in, s.Settings.Policies.Find, s.Settings.Policies.Remove)
 	})
 
 	huma.Register(a, huma.Operation{
 		OperationID: "limits", Method: http.MethodGet, Path: "/v1/limits", Summary: "Get the concurrency and bandwidth limits",
 	}, func(ctx context.Context, _ *struct{}) (*document[migrate.Limits], error) {
-		limits, _ := s.settings.Limits.Find("")
+		limits, _ := s.Settings.Limits.Find("")
 		return answer(limits, requesterOf(ctx).maySeeRules())
 	})
 
@@ -72,6 +72,6 @@ func (s *Server) registerPolicies(a huma.API) {
 		if err := requesterOf(ctx).mayManageAll("set limits"); err != nil {
 			return nil, err
 		}
-		return answer(in.Body, s.settings.Limits.Put(ctx, "", in.Body))
+		return answer(in.Body, s.Settings.Limits.Put(ctx, "", in.Body))
 	})
 }

@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"context"
@@ -6,8 +6,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
-
-	"github.com/pagurus-project/pagurus/coordinator/metrics"
 )
 
 // registerMetrics is what each server answers for itself.
@@ -21,15 +19,7 @@ func (s *Server) registerMetrics(a huma.API) {
 		}
 		return &huma.StreamResponse{Body: func(c huma.Context) {
 			r, w := humago.Unwrap(c)
-			s.metrics.ServeHTTP(w, r)
+			s.Metrics.ServeHTTP(w, r)
 		}}, nil
 	})
-}
-
-func (s *Server) moment() metrics.Moment {
-	now := metrics.Moment{Status: s.status()}
-	if now.Status.Leads {
-		now.Migrations, now.Drains = s.scheduler.Unsettled(), s.settings.Drains.All()
-	}
-	return now
 }

@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"bytes"
@@ -102,7 +102,7 @@ func (s *Server) registerMigrations(a huma.API) {
 		if b.Priority > 0 && len(requesterOf(ctx).Scope.UIDs()) > 0 {
 			return nil, requesterOf(ctx).forbidden("it is restricted to specific users and cannot set a priority above 0")
 		}
-		created, err := s.planner.Move(ctx, move)
+		created, err := s.Planner.Move(ctx, move)
 		note(ctx, "options", move.Options, logline.KeyMigration, created.ID)
 		return answer(created, err)
 	})
@@ -132,7 +132,7 @@ func (s *Server) registerMigrations(a huma.API) {
 				list.Next = list.Migrations[n-1].ID
 				break
 			}
-			r.PassedOn = s.guests.PassedOn(r.ID)
+			r.PassedOn = s.Guests.PassedOn(r.ID)
 			text, err := json.Marshal(r)
 			if err != nil {
 				return nil, err
@@ -161,7 +161,7 @@ func (s *Server) registerMigrations(a huma.API) {
 		if err := who.mayUse(r.From, r.To); err != nil {
 			return nil, err
 		}
-		r, err = s.scheduler.Cancel(ctx, in.ID, who.name())
+		r, err = s.Scheduler.Cancel(ctx, in.ID, who.name())
 		return answer(who.shown(r), err)
 	})
 
@@ -177,11 +177,11 @@ func (s *Server) registerMigrations(a huma.API) {
 	) (*document[migrate.Report], error) {
 		who := requesterOf(ctx)
 		note(ctx, logline.KeyHost, in.Body.Host)
-		r, _ := s.scheduler.Migration(in.ID) // to fence says that there is none
+		r, _ := s.Scheduler.Migration(in.ID) // to fence says that there is none
 		if err := who.mayManage("fence a host", in.Body.Host, r.From, r.To); err != nil {
 			return nil, err
 		}
-		r, err := s.scheduler.Fence(ctx, in.ID, in.Body.Host, who.name())
+		r, err := s.Scheduler.Fence(ctx, in.ID, in.Body.Host, who.name())
 		return answer(who.shown(r), err)
 	})
 
@@ -204,7 +204,7 @@ func (s *Server) registerMigrations(a huma.API) {
 		if err != nil {
 			return nil, err
 		}
-		return answer(s.planner.Check(ctx, check))
+		return answer(s.Planner.Check(ctx, check))
 	})
 }
 
@@ -215,9 +215,9 @@ const pageBytes = api.MaxDocumentBytes / 16
 // process, do not have reports made of the whole history.
 func (s *Server) candidates(f api.Filter, after string) iter.Seq[migrate.Report] {
 	if f.State != "" && !f.State.Final() {
-		return slices.Values(s.scheduler.Unsettled())
+		return slices.Values(s.Scheduler.Unsettled())
 	}
-	return s.scheduler.Migrations(after, func(r *migrate.Record) bool {
+	return s.Scheduler.Migrations(after, func(r *migrate.Record) bool {
 		return f.Has(&migrate.Report{State: r.State, From: r.From, To: r.To, PID: r.PID})
 	})
 }
@@ -239,11 +239,11 @@ func requestOf(ctx context.Context, b api.CheckRequest) (r plan.Request, err err
 
 // migration is one that the requester may see.
 func (s *Server) migration(ctx context.Context, id string) (migrate.Report, error) {
-	r, ok := s.scheduler.Migration(id)
+	r, ok := s.Scheduler.Migration(id)
 	if !ok || !requesterOf(ctx).sees(&r) {
 		return migrate.Report{}, fmt.Errorf("%w: %s", scheduler.ErrNoSuchMigration, id)
 	}
-	r.PassedOn = s.guests.PassedOn(id)
+	r.PassedOn = s.Guests.PassedOn(id)
 	return requesterOf(ctx).shown(r), nil
 }
 
@@ -252,14 +252,14 @@ const streamInterval = 100 * time.Millisecond
 
 // sendReports sends a migration's report whenever it has changed, until it is settled.
 func (s *Server) sendReports(ctx context.Context, to eventStream, id string) {
-	wake, stop := s.scheduler.Watch(id)
+	wake, stop := s.Scheduler.Watch(id)
 	defer stop()
 	keepAlive := time.NewTicker(api.KeepAlive)
 	defer keepAlive.Stop()
 	var last []byte
 	for {
-		s.scheduler.GiveWay(ctx)
-		r, ok := s.scheduler.Migration(id)
+		s.Scheduler.GiveWay(ctx)
+		r, ok := s.Scheduler.Migration(id)
 		if !ok {
 			return
 		}
@@ -272,7 +272,7 @@ func (s *Server) sendReports(ctx context.Context, to eventStream, id string) {
 		}
 		last = data
 		// What changes in the next moment goes out together.
-		if !await(ctx, nil, streamInterval) {
+		if !pause(ctx) {
 			return
 		}
 		select {

@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 // An answer is in memory until it is read. So who is answered has to read, and an agent, whose certificate goes with its host, gets few
 // answers at a time.
@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/internal/quota"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -23,14 +24,14 @@ const (
 
 // limited holds authenticated requests to that.
 func limited(next http.Handler) http.Handler {
-	agents := quota{most: maxAgentRequests}
+	agents := quota.Counter{Limit: maxAgentRequests}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if who := requesterOf(r.Context()); who.Role == trust.RoleAgent {
-			if !agents.take(who.Name) {
+			if !agents.Acquire(who.Name) {
 				writeProblem(w, http.StatusTooManyRequests, api.CodeBusy, fmt.Sprintf("%s has reached the limit of %d concurrent requests: use a viewer certificate", who.Identity, maxAgentRequests))
 				return
 			}
-			defer agents.giveBack(who.Name)
+			defer agents.Release(who.Name)
 		}
 		next.ServeHTTP(impatient{w}, r)
 	})

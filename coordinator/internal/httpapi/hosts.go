@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"context"
@@ -10,7 +10,6 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/fleet"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/trust"
 )
 
 // onHost names a host in a path.
@@ -23,7 +22,7 @@ func (s *Server) registerHosts(a huma.API) {
 		OperationID: "hosts", Method: http.MethodGet, Path: "/v1/hosts", Summary: "List hosts",
 		Description: "Includes dead and departed hosts with their last known details.",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Hosts], error) {
-		return answer(api.Hosts{Hosts: s.listed.Hosts(ctx, requesterOf(ctx).hasHost)}, nil)
+		return answer(api.Hosts{Hosts: s.Listed.Hosts(ctx, requesterOf(ctx).hasHost)}, nil)
 	})
 
 	huma.Register(a, huma.Operation{
@@ -42,10 +41,10 @@ func (s *Server) registerHosts(a huma.API) {
 		if err := in.Body.Labels.Validate(); err != nil {
 			return nil, invalid(err)
 		}
-		if err := s.fleet.Has(in.Host); err != nil {
+		if err := s.Fleet.Has(in.Host); err != nil {
 			return nil, problemOf(err)
 		}
-		return answer(in.Body, s.settings.Labels.Put(ctx, in.Host, in.Body.Labels))
+		return answer(in.Body, s.Settings.Labels.Put(ctx, in.Host, in.Body.Labels))
 	})
 
 	huma.Register(a, huma.Operation{
@@ -64,10 +63,10 @@ func (s *Server) processes(ctx context.Context, host string) (list api.Processes
 		return list, err
 	}
 	if host == "" {
-		list.Processes, list.Unreachable = s.listed.Processes(ctx, who.hasHost)
+		list.Processes, list.Unreachable = s.Listed.Processes(ctx, who.hasHost)
 	} else {
 		list.Unreachable = []string{}
-		list.Processes, err = s.listed.ProcessesOf(ctx, host)
+		list.Processes, err = s.Listed.ProcessesOf(ctx, host)
 	}
 	list.Processes = slices.DeleteFunc(list.Processes, func(p migrate.Process) bool { return !who.Scope.HasUser(uint32(p.UID)) })
 	fleet.Abridge(list.Processes)
@@ -79,34 +78,6 @@ func (s *Server) registerStatus(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "status", Method: http.MethodGet, Path: "/v1/status", Summary: "Get the status of this coordinator",
 	}, func(context.Context, *struct{}) (*document[api.Status], error) {
-		return answer(s.status(), nil)
+		return answer(s.Status(), nil)
 	})
-}
-
-func (s *Server) status() api.Status {
-	raft := s.log.Status()
-	leader, _ := s.log.Leader()
-	_, err := s.scheduler.Leading()
-	status := api.Status{
-		Name: s.config.Name, Version: s.config.Version, Leader: leader, Leads: err == nil,
-		State: raft.State, Term: raft.Term, Last: raft.LastIndex, Applied: raft.Applied,
-		Bootstrapped: s.log.Bootstrapped(), Expect: s.config.Expect, Founders: names(s.founders()),
-		Servers: []api.Server{}, Hosts: []api.HostStatus{},
-	}
-	for _, server := range s.log.Servers() {
-		status.Servers = append(status.Servers, api.Server{
-			Name: server.Name, Address: server.Address, Voter: server.Voter, Status: "unknown",
-		})
-	}
-	for _, m := range s.group.Members() {
-		switch i := slices.IndexFunc(status.Servers, func(s api.Server) bool { return s.Name == m.Name }); {
-		case m.Role == trust.RoleAgent:
-			status.Hosts = append(status.Hosts, api.HostStatus{Name: m.Name, Status: string(m.Status), Version: m.Meta.Version})
-		case i >= 0:
-			status.Servers[i].Status = string(m.Status)
-		default:
-			status.Servers = append(status.Servers, api.Server{Name: m.Name, Address: m.Meta.Raft, Status: string(m.Status)})
-		}
-	}
-	return status
 }

@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"cmp"
@@ -21,10 +21,10 @@ func (s *Server) registerDrains(a huma.API) {
 		OperationID: "drains", Method: http.MethodGet, Path: "/v1/drains", Summary: "List drains",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Drains], error) {
 		who := requesterOf(ctx)
-		all := slices.DeleteFunc(s.settings.Drains.All(), func(d migrate.Drain) bool { return !who.seesDrain(d.Host) })
+		all := slices.DeleteFunc(s.Settings.Drains.All(), func(d migrate.Drain) bool { return !who.seesDrain(d.Host) })
 		var wg sync.WaitGroup
 		for i, d := range all {
-			wg.Go(func() { all[i] = s.drains.WithRemaining(ctx, d) })
+			wg.Go(func() { all[i] = s.Drains.WithRemaining(ctx, d) })
 		}
 		wg.Wait()
 		return answer(api.Drains{Drains: all}, nil)
@@ -33,11 +33,11 @@ func (s *Server) registerDrains(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "drain", Method: http.MethodGet, Path: "/v1/drains/{host}", Summary: "Get a drain, and whether its host is safe to reboot",
 	}, func(ctx context.Context, in *onHost) (*document[migrate.Drain], error) {
-		d, there := s.settings.Drains.Find(in.Host)
+		d, there := s.Settings.Drains.Find(in.Host)
 		if !there || !requesterOf(ctx).seesDrain(in.Host) {
 			return nil, newProblem(http.StatusNotFound, api.CodeNotFound, in.Host+" is not drained")
 		}
-		return answer(s.drains.WithFindings(s.drains.WithRemaining(ctx, d)), nil)
+		return answer(s.Drains.WithFindings(s.Drains.WithRemaining(ctx, d)), nil)
 	})
 
 	huma.Register(a, huma.Operation{
@@ -52,12 +52,12 @@ func (s *Server) registerDrains(a huma.API) {
 		note(ctx, "drain", in.Body)
 		d, err := drainOf(requesterOf(ctx), in.Host, in.Body)
 		for _, to := range in.Body.To {
-			err = cmp.Or(err, s.fleet.Has(to))
+			err = cmp.Or(err, s.Fleet.Has(to))
 		}
-		if err := cmp.Or(err, s.needRoom()); err != nil {
+		if err := cmp.Or(err, s.NeedRoom()); err != nil {
 			return nil, problemOf(err)
 		}
-		return answer(s.drains.Begin(ctx, d))
+		return answer(s.Drains.Begin(ctx, d))
 	})
 
 	huma.Register(a, huma.Operation{
@@ -73,11 +73,11 @@ func (s *Server) registerDrains(a huma.API) {
 		if err := who.mayManage("undrain a host", in.Host); err != nil {
 			return nil, err
 		}
-		now, _ := s.settings.Drains.Find(in.Host)
+		now, _ := s.Settings.Drains.Find(in.Host)
 		if was, repeated := receipt.read(); repeated && was.ID != now.ID {
 			return answer(was, nil)
 		}
-		return answer(s.drains.Undo(ctx, in.Host, who.name(), receipt.write))
+		return answer(s.Drains.Undo(ctx, in.Host, who.name(), receipt.write))
 	})
 }
 

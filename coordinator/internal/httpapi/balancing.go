@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"context"
@@ -43,7 +43,7 @@ func (s *Server) registerBalancing(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "balancing", Method: http.MethodGet, Path: "/v1/balancing", Summary: "Get the balancer settings",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Balancing], error) {
-		return answer(s.balancer.Settings(), requesterOf(ctx).maySeeRules())
+		return answer(s.Balancer.Settings(), requesterOf(ctx).maySeeRules())
 	})
 
 	huma.Register(a, huma.Operation{
@@ -58,7 +58,7 @@ func (s *Server) registerBalancing(a huma.API) {
 			return nil, invalid(err)
 		}
 		b := in.Body.WithDefaults()
-		return answer(b, s.settings.Balancing.Put(ctx, "", b))
+		return answer(b, s.Settings.Balancing.Put(ctx, "", b))
 	})
 
 	huma.Register(a, huma.Operation{
@@ -69,17 +69,17 @@ func (s *Server) registerBalancing(a huma.API) {
 			return nil, who.forbidden("viewing proposals requires access to all hosts and users")
 		}
 		load, err := s.recentLoad(ctx)
-		return answer(s.balancer.Propose(load), err)
+		return answer(s.Balancer.Propose(load), err)
 	})
 }
 
 func (s *Server) recentLoad(ctx context.Context) (api.Load, error) {
-	ctx, stop, err := s.scheduler.WhileLeading(ctx)
+	ctx, stop, err := s.Scheduler.WhileLeading(ctx)
 	if err != nil {
 		return api.Load{}, err
 	}
 	defer stop()
-	return s.monitor.Recent(ctx)
+	return s.Monitor.Recent(ctx)
 }
 
 func (s *Server) hostLoad(ctx context.Context, host string) (api.HostLoad, error) {
@@ -87,7 +87,7 @@ func (s *Server) hostLoad(ctx context.Context, host string) (api.HostLoad, error
 	if err := who.mayUse(host); err != nil {
 		return api.HostLoad{}, err
 	}
-	if err := s.fleet.Has(host); err != nil {
+	if err := s.Fleet.Has(host); err != nil {
 		return api.HostLoad{}, err
 	}
 	load, err := s.recentLoad(ctx)
@@ -105,14 +105,14 @@ func (s *Server) hostLoad(ctx context.Context, host string) (api.HostLoad, error
 }
 
 func (s *Server) sendLoads(ctx context.Context, to eventStream) {
-	for last, ok := time.Now().Add(-s.balancer.Settings().Interval), to.send(": measuring\n\n"); ok && ctx.Err() == nil; {
+	for last, ok := time.Now().Add(-s.Balancer.Settings().Interval), to.send(": measuring\n\n"); ok && ctx.Err() == nil; {
 		waiting, cancel := context.WithTimeout(ctx, api.KeepAlive)
-		load, err := s.monitor.After(waiting, last)
+		load, err := s.Monitor.After(waiting, last)
 		if cancel(); err != nil {
 			ok = to.send(": still there\n\n")
 			continue
 		}
-		s.scheduler.GiveWay(ctx)
+		s.Scheduler.GiveWay(ctx)
 		data, err := json.Marshal(requesterOf(ctx).shownLoad(load))
 		last, ok = load.At, err == nil && to.send("data: %s\n\n", data)
 	}

@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 // Who may ask for what (SECURITY.md):
 //

@@ -1,10 +1,10 @@
-package coordinator
+package httpapi
 
 // The port for bearer tokens has a server of its own, on which nothing but a token says who asks:
 //
-//	handshake ─► bearers ─► audited ─► authenticate ─► the routes ─► atLeader ─► whileValid
+//	handshake ─► Bearers ─► audited ─► authenticate ─► the routes ─► atLeader ─► whileValid
 //
-// bearers goes by what this server has applied. A server that is cut off from the others has not heard of a revocation, so the leader
+// Bearers goes by what this server has applied. A server that is cut off from the others has not heard of a revocation, so the leader
 // is shown the secret too, and has the last word. Without it a token gets no more than status, metrics and the description.
 
 import (
@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
-	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/coordinator/tokens"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -31,24 +30,9 @@ type (
 	bearerKey struct{}
 )
 
-// serveTokens answers those who show a token, if there is a port for them.
-func (s *Server) serveTokens(handler http.Handler) error {
-	if s.config.TokenPort == 0 {
-		return nil
-	}
-	const what = "HTTP with tokens"
-	l, err := s.listen(what, s.config.TokenPort)
-	if err != nil {
-		return err
-	}
-	refused := logline.Refused(s.logger, what)
-	server := s.httpServer(s.bearers(refused, handler))
-	server.ConnContext = func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) }
-	s.closeLast(what, server.Close)
-	gate := trust.NewBearerGate(l, s.config.Credentials.BearerServer(), refused)
-	s.closeLast(what, gate.Close)
-	s.serve(server, gate)
-	return nil
+// ConnContext must be the ConnContext of the [http.Server] that serves [Server.Bearers].
+func ConnContext(ctx context.Context, c net.Conn) context.Context {
+	return context.WithValue(ctx, connKey{}, c)
 }
 
 // secretOf is the bearer token of a request (RFC 6750, section 2.1), if it has one.
@@ -59,9 +43,9 @@ func secretOf(r *http.Request) string {
 	return ""
 }
 
-// bearers lets those through who have a valid token. The others lose their connection, and get no line of the audit log: they could
+// Bearers lets those through who have a valid token. The others lose their connection, and get no line of the audit log: they could
 // fill it.
-func (s *Server) bearers(refused func(net.Addr, error), next http.Handler) http.Handler {
+func (s *Server) Bearers(refused func(net.Addr, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		conn := r.Context().Value(connKey{}).(*tls.Conn)
 		id, err := s.bearer(r.Context(), secretOf(r))
@@ -77,15 +61,15 @@ func (s *Server) bearers(refused func(net.Addr, error), next http.Handler) http.
 			writeProblem(w, status, code, err.Error())
 			return
 		}
-		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), bearerKey{}, id)))
+		s.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), bearerKey{}, id)))
 	})
 }
 
 // behind reports that this server may not have heard all: after its start it knows who leads long before it knows what is committed.
 func (s *Server) behind() bool {
-	leader, _ := s.log.Leader()
-	log := s.log.Status()
-	return leader == "" || leader != s.config.Name && log.Applied < log.LastIndex
+	leader, _ := s.Log.Leader()
+	log := s.Log.Status()
+	return leader == "" || leader != s.Name && log.Applied < log.LastIndex
 }
 
 // bearer is who has a secret.
@@ -94,9 +78,9 @@ func (s *Server) bearer(ctx context.Context, secret string) (trust.Identity, err
 		return trust.Identity{}, errors.New("this port requires a token in the header Authorization: Bearer SECRET (see migratectl token issue)")
 	}
 	for heard := time.After(catchUp); ; {
-		_, more := s.log.Latest()
-		_, follows := s.scheduler.Leading()
-		t, err := s.tokens.Verify(secret, time.Now())
+		_, more := s.Log.Latest()
+		_, follows := s.Scheduler.Leading()
+		t, err := s.Tokens.Verify(secret, time.Now())
 		if err == nil {
 			return t.Identity()
 		}
@@ -132,13 +116,13 @@ func (s *Server) whileValid(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		_, more := s.log.Latest()
-		t, err := s.tokens.Verify(secret, time.Now())
+		_, more := s.Log.Latest()
+		t, err := s.Tokens.Verify(secret, time.Now())
 		if err != nil {
 			writeProblem(w, http.StatusUnauthorized, api.CodeUnauthorized, err.Error())
 			return
 		}
-		leading, err := s.scheduler.Leading()
+		leading, err := s.Scheduler.Leading()
 		if err != nil {
 			writeProblem(w, http.StatusServiceUnavailable, api.CodeNoLeader, err.Error())
 			return
@@ -150,16 +134,16 @@ func (s *Server) whileValid(next http.Handler) http.Handler {
 		defer cancel()
 		looking.Go(func() {
 			defer cancel()
-			for valid := error(nil); valid == nil; _, valid = s.tokens.Verify(secret, time.Now()) {
+			for valid := error(nil); valid == nil; _, valid = s.Tokens.Verify(secret, time.Now()) {
 				select {
 				case <-ctx.Done():
 					return
 				case <-more:
 				}
-				if !await(ctx, nil, streamInterval) { // not at each change of a busy log
+				if !pause(ctx) { // not at each change of a busy log
 					return
 				}
-				_, more = s.log.Latest()
+				_, more = s.Log.Latest()
 			}
 		})
 		next.ServeHTTP(w, r.WithContext(ctx))

@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"context"
@@ -33,7 +33,7 @@ func (s *Server) atLeader(next http.Handler) http.Handler {
 			writeProblem(w, http.StatusServiceUnavailable, api.CodeNoLeader, "the cluster currently has no leader")
 		case leading != nil:
 			if r.Method == http.MethodGet {
-				s.scheduler.GiveWay(r.Context())
+				s.Scheduler.GiveWay(r.Context())
 			}
 			next.ServeHTTP(w, r)
 		case r.Header.Get(onBehalfOf) != "":
@@ -53,12 +53,12 @@ type leaderKey struct{}
 // of the server that leads, as soon as there is one.
 func (s *Server) awaitLeader(ctx context.Context) (leading context.Context, leader string, err error) {
 	for {
-		turn := s.scheduler.Turn()
-		if leading, err := s.scheduler.Leading(); err == nil {
+		turn := s.Scheduler.Turn()
+		if leading, err := s.Scheduler.Leading(); err == nil {
 			return leading, "", nil
 		}
-		leader, changed := s.log.Leader()
-		if leader != "" && leader != s.config.Name {
+		leader, changed := s.Log.Leader()
+		if leader != "" && leader != s.Name {
 			return nil, leader, nil
 		}
 		select {
@@ -79,7 +79,7 @@ func (s *Server) whileLeads(ctx context.Context, leader string) (_ context.Conte
 	looking.Go(func() {
 		defer cancel()
 		for {
-			now, changed := s.log.Leader()
+			now, changed := s.Log.Leader()
 			if now != "" && now != leader {
 				return
 			}
@@ -95,21 +95,13 @@ func (s *Server) whileLeads(ctx context.Context, leader string) (_ context.Conte
 
 // proxy passes requests on to the leader that their context names.
 func (s *Server) proxy() http.Handler {
-	transport := &http.Transport{
-		DialContext:         (&net.Dialer{Timeout: leaderPatience}).DialContext,
-		TLSClientConfig:     s.config.Credentials.Client(trust.AllowRoles(trust.RoleCoordinator)),
-		TLSHandshakeTimeout: leaderPatience,
-		IdleConnTimeout:     time.Minute,
-		MaxIdleConnsPerHost: 512, // or each of many who poll costs a handshake
-	}
-	s.closeLast("proxy", func() error { transport.CloseIdleConnections(); return nil })
 	return &httputil.ReverseProxy{
-		Transport: transport,
+		Transport: s.transport,
 		Rewrite: func(r *httputil.ProxyRequest) {
 			leader := r.In.Context().Value(leaderKey{}).(string)
 			// A leader that gossip does not know has an empty address, which
 			// fails as one that cannot be reached.
-			m, _ := s.group.Member(trust.RoleCoordinator, leader)
+			m, _ := s.Group.Member(trust.RoleCoordinator, leader)
 			r.SetURL(&url.URL{Scheme: "https", Host: m.Meta.HTTP})
 			who := requesterOf(r.In.Context())
 			r.Out.Header.Set(onBehalfOf, who.String())
@@ -119,9 +111,19 @@ func (s *Server) proxy() http.Handler {
 			}
 		},
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
-			s.logger.Warn("failed to forward a request to the leader", logline.KeyError, err)
+			s.Logger.Warn("failed to forward a request to the leader", logline.KeyError, err)
 			writeProblem(w, http.StatusServiceUnavailable, api.CodeNoLeader, fmt.Sprintf("lost the connection to the leader: %v", err))
 		},
-		ErrorLog: slog.NewLogLogger(s.logger.Handler(), slog.LevelWarn),
+		ErrorLog: slog.NewLogLogger(s.Logger.Handler(), slog.LevelWarn),
+	}
+}
+
+func leaderTransport(credentials *trust.Credentials) *http.Transport {
+	return &http.Transport{
+		DialContext:         (&net.Dialer{Timeout: leaderPatience}).DialContext,
+		TLSClientConfig:     credentials.Client(trust.AllowRoles(trust.RoleCoordinator)),
+		TLSHandshakeTimeout: leaderPatience,
+		IdleConnTimeout:     time.Minute,
+		MaxIdleConnsPerHost: 512, // or each of many who poll costs a handshake
 	}
 }

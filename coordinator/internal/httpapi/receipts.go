@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 // Who repeats a DELETE whose answer was lost with a leader finds nothing to remove. So if he has given it an Idempotency-Key, its answer is
 // written into the log before anything is removed, and is given again if that is gone, or something else has its name by now.
@@ -39,7 +39,7 @@ func receiptOf[T any](ctx context.Context, s *Server, kind, name, key string) re
 	if key == "" {
 		return receipt[T]{}
 	}
-	return receipt[T]{s.settings.Receipts, scheduler.DigestOf(requesterOf(ctx).String(), kind, name, key)}
+	return receipt[T]{s.Settings.Receipts, scheduler.DigestOf(requesterOf(ctx).String(), kind, name, key)}
 }
 
 // read returns the answer that this request has had before.

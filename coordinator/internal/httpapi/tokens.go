@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"cmp"
@@ -31,7 +31,7 @@ func (s *Server) registerTokens(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "tokens", Method: http.MethodGet, Path: "/v1/tokens", Summary: "List bearer tokens by name, without secrets",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Tokens], error) {
-		return answer(api.Tokens{Tokens: s.tokens.All()}, requesterOf(ctx).mayManageAll("list tokens"))
+		return answer(api.Tokens{Tokens: s.Tokens.All()}, requesterOf(ctx).mayManageAll("list tokens"))
 	})
 
 	huma.Register(a, huma.Operation{
@@ -55,7 +55,7 @@ func (s *Server) registerTokens(a huma.API) {
 		if err := requesterOf(ctx).mayManageAll("revoke a token"); err != nil {
 			return nil, err
 		}
-		return removeSetting(ctx, s, "token", in, s.tokens.Find, s.tokens.Revoke)
+		return removeSetting(ctx, s, "token", in, s.Tokens.Find, s.Tokens.Revoke)
 	})
 }
 
@@ -75,9 +75,9 @@ func (s *Server) issueToken(ctx context.Context, name string, r api.TokenRequest
 	if _, err := issued.Identity(); err != nil {
 		return issued, invalid(err)
 	}
-	if _, there := s.tokens.Find(name); !there && len(s.tokens.All()) >= maxTokens {
+	if _, there := s.Tokens.Find(name); !there && len(s.Tokens.All()) >= maxTokens {
 		return issued, invalid(fmt.Errorf("the limit of %d tokens is reached: revoke expired tokens first", maxTokens))
 	}
-	issued.Secret, err = s.tokens.Issue(ctx, issued.Token)
+	issued.Secret, err = s.Tokens.Issue(ctx, issued.Token)
 	return issued, err
 }

@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"context"
@@ -38,7 +38,7 @@ func (s *Server) registerServers(a huma.API) {
 		if err := requesterOf(ctx).mayKeepSecrets("take a snapshot"); err != nil {
 			return nil, err
 		}
-		content, err := s.log.Snapshot(ctx, snapshotBytes)
+		content, err := s.Log.Snapshot(ctx, snapshotBytes)
 		return answer(api.Snapshot{Content: content}, err)
 	})
 
@@ -50,8 +50,8 @@ func (s *Server) registerServers(a huma.API) {
 		if err := requesterOf(ctx).mayKeepSecrets("restore a snapshot"); err != nil {
 			return nil, err
 		}
-		err := s.log.Restore(ctx, in.Body.Content, s.settings.Check)
-		return answer(api.Restored{Migrations: len(s.log.Records()), Addresses: len(s.addresses.Addresses())}, err)
+		err := s.Log.Restore(ctx, in.Body.Content, s.Settings.Check)
+		return answer(api.Restored{Migrations: len(s.Log.Records()), Addresses: len(s.Addresses.Addresses())}, err)
 	})
 }
 
@@ -59,13 +59,13 @@ func (s *Server) registerServers(a huma.API) {
 const snapshotBytes = api.MaxDocumentBytes/4*3 - 1024
 
 func (s *Server) cluster() api.Servers {
-	status := s.status()
+	status := s.Status()
 	return api.Servers{Leader: status.Leader, Servers: status.Servers}
 }
 
 // removeServer believes gossip only in what speaks against it.
 func (s *Server) removeServer(ctx context.Context, name string, receipt receipt[struct{}]) error {
-	servers := s.status().Servers
+	servers := s.Status().Servers
 	if !slices.ContainsFunc(servers, func(server api.Server) bool { return server.Name == name }) {
 		if _, repeated := receipt.read(); repeated {
 			return nil
@@ -87,5 +87,5 @@ func (s *Server) removeServer(ctx context.Context, name string, receipt receipt[
 	if err := receipt.write(ctx, struct{}{}); err != nil {
 		return err
 	}
-	return s.log.RemoveServer(name)
+	return s.Log.RemoveServer(name)
 }

@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"cmp"
@@ -21,9 +21,9 @@ func (s *Server) registerAddresses(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "addresses", Method: http.MethodGet, Path: "/v1/addresses", Summary: "List service addresses",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.Addresses], error) {
-		all := append([]migrate.Address{}, s.addresses.Addresses()...)
+		all := append([]migrate.Address{}, s.Addresses.Addresses()...)
 		for i := range all {
-			all[i].RouteError = s.router.Failure(all[i].Prefix.Addr())
+			all[i].RouteError = s.Router.Failure(all[i].Prefix.Addr())
 		}
 		return answer(api.Addresses{Addresses: slices.DeleteFunc(all, func(a migrate.Address) bool { return !requesterOf(ctx).hasHost(a.Host) })}, nil)
 	})
@@ -64,11 +64,11 @@ func (s *Server) registerAddresses(a huma.API) {
 }
 
 func (s *Server) addAddress(ctx context.Context, p netip.Prefix, host string) (migrate.Address, error) {
-	a, err := s.addresses.Add(ctx, p, host)
+	a, err := s.Addresses.Add(ctx, p, host)
 	if err != nil || !p.IsSingleIP() {
 		return a, err
 	}
-	return a, routePending(p.Addr(), "added", s.router.Refresh(ctx, p.Addr()))
+	return a, routePending(p.Addr(), "added", s.Router.Refresh(ctx, p.Addr()))
 }
 
 // routePending reports an address hook that failed after the address was added or removed.
@@ -83,7 +83,7 @@ func routePending(a netip.Addr, action string, err error) error {
 func (s *Server) removeAddress(ctx context.Context, address netip.Addr, key string) (migrate.Address, error) {
 	const what = "remove an address"
 	who, receipt := requesterOf(ctx), receiptOf[migrate.Address](ctx, s, "address", address.String(), key)
-	all := s.addresses.Addresses()
+	all := s.Addresses.Addresses()
 	at := slices.IndexFunc(all, func(a migrate.Address) bool { return a.Prefix.Addr() == address })
 	if before, repeated := receipt.read(); repeated && (at < 0 || !before.Since.Equal(all[at].Since)) {
 		return before, nil
@@ -99,11 +99,11 @@ func (s *Server) removeAddress(ctx context.Context, address netip.Addr, key stri
 	if err := receipt.write(ctx, was); err != nil {
 		return was, err
 	}
-	removed, err := s.addresses.Remove(ctx, address)
+	removed, err := s.Addresses.Remove(ctx, address)
 	if err != nil || !was.Prefix.IsSingleIP() {
 		return removed, err
 	}
-	return removed, routePending(address, "removed", s.router.Reconcile(ctx, address))
+	return removed, routePending(address, "removed", s.Router.Reconcile(ctx, address))
 }
 
 // problemOfAddress says in HTTP what is wrong with a request about an address, or

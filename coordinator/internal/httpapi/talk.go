@@ -1,4 +1,4 @@
-package coordinator
+package httpapi
 
 import (
 	"cmp"
@@ -53,12 +53,12 @@ func (s *Server) registerTalk(a huma.API) {
 			cancel()
 			return nil, err
 		}
-		s.logger.Info("proxying a checkpoint stream", "host", host, "requester", who.name())
+		s.Logger.Info("proxying a checkpoint stream", "host", host, "requester", who.name())
 		return &huma.StreamResponse{Body: func(c huma.Context) {
 			defer cancel()
-			audit := s.audit.With("who", who.String(), "by", who.name(), logline.KeyHost, host)
+			audit := s.Audit.With("who", who.String(), "by", who.name(), logline.KeyHost, host)
 			if err := s.passOn(c.BodyWriter().(http.ResponseWriter), stream, audit, cancel); err != nil {
-				s.logger.Warn("checkpoint stream failed", "host", host, logline.KeyError, err)
+				s.Logger.Warn("checkpoint stream failed", "host", host, logline.KeyError, err)
 			}
 		}}, nil
 	})
@@ -68,7 +68,7 @@ type talkStream = migratev1.Agent_TalkClient
 
 // talkTo begins a talk with an agent that is there.
 func (s *Server) talkTo(ctx context.Context, host string) (talkStream, error) {
-	agent, err := s.conns.Agent(host)
+	agent, err := s.Agents.Agent(host)
 	if errors.Is(err, scheduler.ErrNoSuchHost) {
 		return nil, problemOf(fmt.Errorf("%s: %w", host, scheduler.ErrNoSuchHost))
 	}
@@ -96,7 +96,7 @@ func (s *Server) passOn(w http.ResponseWriter, stream talkStream, audit *slog.Lo
 		return err
 	}
 	defer conn.Close()
-	defer context.AfterFunc(s.stopping, func() { conn.Close() })()
+	defer s.OnStop(func() { conn.Close() })()
 	if _, err := fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n", api.TalkProtocol); err != nil {
 		return err
 	}

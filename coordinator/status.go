@@ -1,0 +1,45 @@
+package coordinator
+
+import (
+	"slices"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/metrics"
+	"github.com/pagurus-project/pagurus/trust"
+)
+
+func (s *Server) status() api.Status {
+	raft := s.log.Status()
+	leader, _ := s.log.Leader()
+	_, err := s.scheduler.Leading()
+	status := api.Status{
+		Name: s.config.Name, Version: s.config.Version, Leader: leader, Leads: err == nil,
+		State: raft.State, Term: raft.Term, Last: raft.LastIndex, Applied: raft.Applied,
+		Bootstrapped: s.log.Bootstrapped(), Expect: s.config.Expect, Founders: names(s.founders()),
+		Servers: []api.Server{}, Hosts: []api.HostStatus{},
+	}
+	for _, server := range s.log.Servers() {
+		status.Servers = append(status.Servers, api.Server{
+			Name: server.Name, Address: server.Address, Voter: server.Voter, Status: "unknown",
+		})
+	}
+	for _, m := range s.group.Members() {
+		switch i := slices.IndexFunc(status.Servers, func(s api.Server) bool { return s.Name == m.Name }); {
+		case m.Role == trust.RoleAgent:
+			status.Hosts = append(status.Hosts, api.HostStatus{Name: m.Name, Status: string(m.Status), Version: m.Meta.Version})
+		case i >= 0:
+			status.Servers[i].Status = string(m.Status)
+		default:
+			status.Servers = append(status.Servers, api.Server{Name: m.Name, Address: m.Meta.Raft, Status: string(m.Status)})
+		}
+	}
+	return status
+}
+
+func (s *Server) moment() metrics.Moment {
+	now := metrics.Moment{Status: s.status()}
+	if now.Status.Leads {
+		now.Migrations, now.Drains = s.scheduler.Unsettled(), s.settings.Drains.All()
+	}
+	return now
+}
