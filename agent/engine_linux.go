@@ -138,9 +138,9 @@ func planOf[P any](data json.RawMessage) (P, error) {
 }
 
 // saver makes an engine's Save of a session's.
-func saver[P any](save func(json.RawMessage) error) func(P) error {
+func saver[P json.Marshaler](save func(json.RawMessage) error) func(P) error {
 	return func(p P) error {
-		data, err := json.Marshal(p)
+		data, err := p.MarshalJSON() // json.Marshal would scan the output again, during the freeze
 		if err != nil {
 			return fmt.Errorf("encoding the undo journal: %w", err)
 		}

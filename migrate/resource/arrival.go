@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/persist"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
@@ -154,7 +155,7 @@ func (a *Arrival) Mend() (lost []error) {
 		})...)
 	}
 	if n := len(a.Datagrams) + len(a.Anywhere); n > 0 {
-		lost = append(lost, fmt.Errorf("%d datagrams that were not read yet may have come twice", n))
+		lost = append(lost, fmt.Errorf("%d unread datagrams may have been delivered twice", n))
 	}
 	return lost
 }
@@ -169,7 +170,7 @@ func (a *Arrival) Arrive(early *EarlyConnections) (lost []error) {
 	}
 	guests, err := a.Lodging.enter()
 	if err != nil {
-		lost = append(lost, fmt.Errorf("connections at addresses of other hosts: %w", err))
+		lost = append(lost, fmt.Errorf("forwarded connections: %w", err))
 	}
 	restorer, err := tcprepair.NewRestorer()
 	if err != nil {
@@ -206,7 +207,7 @@ func (a *Arrival) Arrive(early *EarlyConnections) (lost []error) {
 		lost = append(lost, err)
 	}
 	if n := a.Lost + homeless; n > 0 {
-		lost = append(lost, fmt.Errorf("%d datagrams that were not read yet, and that this host cannot deliver as they came", n))
+		lost = append(lost, fmt.Errorf("%d unread datagrams that the destination cannot deliver unchanged", n))
 	}
 	for _, what := range a.Unread {
 		lost = append(lost, errors.New(what))
@@ -246,7 +247,7 @@ func arrive(fd int, s *tcprepair.Socket) error {
 		_, err = unix.FcntlInt(uintptr(fd), unix.F_SETOWN, 0)
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("keeping the signal from its owner: %w", err), tcprepair.Reset(fd))
+		return errors.Join(fmt.Errorf("suppressing SIGURG: %w", err), tcprepair.Reset(fd))
 	}
 	err = tcprepair.Arrive(fd, s)
 	if failed := setFileOwner(fd, &owner); failed != nil {
@@ -269,7 +270,7 @@ func (a *Arrival) Save(path string) error {
 		err = os.Rename(path+half, path)
 	}
 	if err != nil {
-		return fmt.Errorf("keeping the state of sockets: %w", err)
+		return fmt.Errorf("saving socket state: %w", err)
 	}
 	return nil
 }
@@ -291,10 +292,10 @@ func LoadArrival(path string) (a Arrival, err error) {
 		return a, nil
 	}
 	if err == nil {
-		err = cbor.Unmarshal(data, &a)
+		err = persist.UnmarshalCBOR(data, &a)
 	}
 	if err != nil {
-		return a, fmt.Errorf("reading the state of sockets back: %w", err)
+		return a, fmt.Errorf("loading saved socket state: %w", err)
 	}
 	return a, nil
 }

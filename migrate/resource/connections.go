@@ -14,6 +14,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/persist"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
@@ -48,7 +49,7 @@ func (all *Connections) UnmarshalJSON(text []byte) error {
 	if err := json.Unmarshal(text, &data); err != nil {
 		return err
 	}
-	return cbor.Unmarshal(data, (*[]Connection)(all))
+	return persist.UnmarshalCBOR(data, (*[]Connection)(all))
 }
 
 func (c Connection) String() string {

@@ -1,7 +1,6 @@
 package target
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/persist"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
@@ -70,7 +70,7 @@ func (h *Host) sweepKept(path string) error {
 		return err
 	}
 	var k kept
-	if err := json.Unmarshal(data, &k); err != nil {
+	if err := persist.UnmarshalJSON(data, &k); err != nil {
 		return fmt.Errorf("reading %s: %w", path, err)
 	}
 	if k.Boot == h.machine.BootID {
@@ -120,7 +120,7 @@ func (s *Shell) keep() error {
 	if s.host.kept == "" {
 		return nil
 	}
-	data, err := json.Marshal(kept{s.host.machine.BootID, s.plan.Staging, s.visible, s.plan.Fleeting})
+	data, err := persist.MarshalJSON(kept{s.host.machine.BootID, s.plan.Staging, s.visible, s.plan.Fleeting})
 	if err == nil {
 		err = replaceSynced(s.keptPath(), data)
 	}
