@@ -116,6 +116,7 @@ func (c *coordinators) connect(m member.Member) (*grpc.ClientConn, error) {
 	}
 	allow := trust.AllowOnly(trust.Identity{Role: trust.RoleCoordinator, Name: m.Name})
 	conn, err := grpc.NewClient("passthrough:///"+m.Meta.GRPC,
+		grpc.WithNoProxy(), // cluster traffic ignores HTTPS_PROXY
 		grpc.WithTransportCredentials(credentials.NewTLS(c.credentials.Client(allow))),
 		// A promise may wait for this connection: try again soon, for ever.
 		grpc.WithConnectParams(grpc.ConnectParams{

@@ -90,6 +90,7 @@ func (c *conns) to(id trust.Identity) (*grpc.ClientConn, error) {
 		delete(c.open, id)
 	}
 	conn, err := grpc.NewClient("passthrough:///"+m.Meta.GRPC,
+		grpc.WithNoProxy(), // cluster traffic ignores HTTPS_PROXY
 		grpc.WithTransportCredentials(credentials.NewTLS(c.credentials.Client(trust.AllowOnly(id)))),
 		grpc.WithMaxHeaderListSize(migratev1.MaxAnswerHeaderBytes),
 		// Inventories pass through here.

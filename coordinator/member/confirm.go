@@ -119,7 +119,7 @@ func (g *Group) ask(ctx context.Context, m Member) (Member, error) {
 		return Member{}, err
 	}
 	config := g.config.Credentials.Client(trust.AllowOnly(trust.Identity{Role: m.Role, Name: m.Name}))
-	conn, err := grpc.NewClient("passthrough:///"+m.Meta.GRPC, grpc.WithTransportCredentials(credentials.NewTLS(config)), grpc.WithMaxHeaderListSize(migratev1.MaxAnswerHeaderBytes))
+	conn, err := grpc.NewClient("passthrough:///"+m.Meta.GRPC, grpc.WithNoProxy(), grpc.WithTransportCredentials(credentials.NewTLS(config)), grpc.WithMaxHeaderListSize(migratev1.MaxAnswerHeaderBytes))
 	if err != nil {
 		return Member{}, err
 	}
