@@ -14,6 +14,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/hook"
 	"github.com/pagurus-project/pagurus/agent/relay"
+	"github.com/pagurus-project/pagurus/internal/scope"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/resource"
@@ -21,8 +22,8 @@ import (
 )
 
 // ownPrograms are the daemons that no coordinator may move: it could not give
-// the next order any more. The last one has no file, and keeps streams open for the agent.
-var ownPrograms = []string{"migrate-agent", "migrate-coordinator", "memfd:" + relay.KeeperName}
+// the next order any more. The last two have no file: they keep streams and the systemd scope open.
+var ownPrograms = []string{"migrate-agent", "migrate-coordinator", "memfd:" + relay.KeeperName, "memfd:" + scope.AnchorName}
 
 // OwnDaemon reports whether a process is one of the project's daemons.
 func OwnDaemon(pid int) bool {

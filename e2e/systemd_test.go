@@ -35,6 +35,7 @@ const units = `rm -f /usr/sbin/policy-rc.d; cp $1/workload /usr/local/bin; cp $2
 	ln -s /usr/lib/systemd/system/migrate-*.service .
 	for target in default sysinit basic; do printf '[Unit]\nDefaultDependencies=no\nAllowIsolate=yes\n' >$target.target; done
 	printf '[Service]\nStandardOutput=append:/run/%%N.log\n' >migrate-.service.d/log.conf
+	printf '[Service]\nEnvironment=HTTPS_PROXY=http://127.0.0.1:1\n' >migrate-.service.d/proxy.conf # the daemons must ignore it
 	printf '[Service]\nRestart=always\nStandardOutput=null\nExecStart=script -qc "workload memory -size 8MiB -ask /run/ask -echo %s" /dev/null\n' $3 >server.service`
 
 // A container is a host of the lab as its systemd sees it.
@@ -125,15 +126,20 @@ func TestSystemd(t *testing.T) {
 	a.await(ctx, "ss -Hltn src "+at.String()+" | grep -q .")
 	pid := a.run(ctx, "systemctl show -P MainPID server")
 	refusal, err := a.try(ctx, "migratectl check --to host-b "+pid)
-	_, remedy, found := strings.Cut(refusal, "have it let go: ")
+	_, remedy, found := strings.Cut(refusal, "disable the restart: ")
 	if remedy, _, _ = strings.Cut(remedy, "daemon-reload"); err == nil || !found {
 		t.Fatalf("of a service that would be started again: %s", refusal)
 	}
 	a.run(ctx, remedy+"daemon-reload")
 
+	// The agent replaces a scope that was stopped.
+	b.run(ctx, "systemctl stop pagurus.scope")
+	b.await(ctx, "grep -q . /sys/fs/cgroup/system.slice/pagurus.scope/anchor/cgroup.procs")
+
 	clients := dialAll(ctx, t, at, 3)
 	mustServe(t, clients, func() {
 		a.run(ctx, "migratectl move --to host-b "+pid)
+		b.run(ctx, "grep ^0::/system.slice/pagurus.scope/ /proc/"+pid+"/cgroup; test $(systemctl show -P Delegate pagurus.scope) = yes; test ! -e /sys/fs/cgroup/pagurus")
 		if said := b.run(ctx, fmt.Sprintf(opensDisk, pid)); !strings.Contains(said, "No such device") {
 			t.Errorf("what has arrived is confined as the agent is: %s", said)
 		}
@@ -163,4 +169,8 @@ func TestSystemd(t *testing.T) {
 	if err := clients.End(); err != nil {
 		t.Error(err)
 	}
+
+	// An unused scope ends with the agent.
+	a.run(ctx, "systemctl stop migrate-agent")
+	a.await(ctx, "! systemctl is-active pagurus.scope")
 }

@@ -29,7 +29,8 @@ const configHelp = `  host = "host-a"                   # permanent name; must m
                                     # crash; must be persistent and root-only. If it is
                                     # full, incoming migrations that create files fail
   cgroup = ""                       # parent cgroup v2 directory for migrated
-                                    # processes; default: pagurus under the root
+                                    # processes; default: the systemd scope pagurus.scope,
+                                    # or pagurus under the root without systemd
   users = []                        # accept only processes of these UIDs (empty: all);
                                     # a list without 0 keeps other hosts from gaining
                                     # root on this one (SECURITY.md)

@@ -124,10 +124,11 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 
 	// The engines look at the machine once; a kernel that lacks something is
 	// told here, and not at the first migration.
-	groups, err := settings.groups()
+	groups, releaseCgroup, err := settings.acquireCgroup(ctx, config.Logger)
 	if err != nil {
 		return failure{err}
 	}
+	defer releaseCgroup()
 	engines, err := agent.NewEngines(ctx, groups, config.StateDir)
 	if err != nil {
 		return failure{fmt.Errorf("this machine does not support migration: %w", err)}

@@ -83,7 +83,7 @@ func parseMembership(content string) (string, error) {
 		case !strings.HasPrefix(within, "/"):
 			return "", fmt.Errorf("group %q", within)
 		case slices.Contains(strings.Split(within, "/"), ".."):
-			return "", fmt.Errorf("group %s lies outside of this cgroup namespace", within)
+			return "", fmt.Errorf("cgroup %s is outside this cgroup namespace", within)
 		}
 		return within, nil
 	}
@@ -118,7 +118,7 @@ func (g Group) Add(pid int) error {
 		err = fmt.Errorf("%w: it is part of a threaded subtree", err)
 	}
 	if err != nil {
-		return fmt.Errorf("moving process %d into control group %s: %w", pid, g.dir, err)
+		return fmt.Errorf("moving process %d into cgroup %s: %w", pid, g.dir, err)
 	}
 	return nil
 }
@@ -183,7 +183,7 @@ func (g Group) Freeze(ctx context.Context) error {
 		return err
 	}
 	if err := g.await(ctx, events, "frozen 1"); err != nil {
-		return fmt.Errorf("freezing control group %s: %w", g.dir, err)
+		return fmt.Errorf("freezing cgroup %s: %w", g.dir, err)
 	}
 	return nil
 }
@@ -194,7 +194,7 @@ func (g Group) Thaw() error { return g.write("cgroup.freeze", "0") }
 // Kill kills all processes of the group, frozen or not. A group that does not exist has none.
 func (g Group) Kill() error {
 	if err := g.write("cgroup.kill", "1"); err != nil && !notThere(err) {
-		return fmt.Errorf("killing what is in control group %s: %w", g.dir, err)
+		return fmt.Errorf("killing the processes of cgroup %s: %w", g.dir, err)
 	}
 	pids, err := g.Processes() // of which that has passed over those whose first thread is elsewhere
 	for _, pid := range pids {
@@ -240,7 +240,7 @@ func (g Group) Remove(ctx context.Context) error {
 		if notThere(err) {
 			return nil
 		}
-		return fmt.Errorf("removing control group %s: %w", g.dir, err)
+		return fmt.Errorf("removing cgroup %s: %w", g.dir, err)
 	}
 	if err := os.Remove(g.dir); !notThere(err) {
 		return err
@@ -284,7 +284,7 @@ func (g Group) await(ctx context.Context, events *os.File, line string) error {
 			return nil
 		}
 		if ctx.Err() != nil {
-			return fmt.Errorf("%s did not come to say %q: %w", events.Name(), line, context.Cause(ctx))
+			return fmt.Errorf("waiting for %s to report %q: %w", events.Name(), line, context.Cause(ctx))
 		}
 		poll := []unix.PollFd{{Fd: int32(events.Fd()), Events: unix.POLLPRI}}
 		timeout := unix.NsecToTimespec(int64(wait))

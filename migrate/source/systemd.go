@@ -40,7 +40,7 @@ func (m machine) service(pid, manager int) (*supervisor, error) {
 	}
 	return &supervisor{
 		fmt.Sprintf("systemd, as the main process of %s (Restart=%s)", unit, restart),
-		fmt.Sprintf(`have it let go: mkdir -p %s && printf '[Service]\nRestart=no\n' >%s && systemctl%s daemon-reload`,
+		fmt.Sprintf(`disable the restart: mkdir -p %s && printf '[Service]\nRestart=no\n' >%s && systemctl%s daemon-reload`,
 			quoted(config+"/"+unit+".d"), quoted(config+"/"+unit+".d/zz-moved.conf"), user),
 	}, nil
 }
