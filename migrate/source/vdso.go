@@ -10,7 +10,8 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// A destination with another kernel has other code in its vDSO (package vdso): nobody may be in the middle of this one's.
+// No thread may be inside the vDSO when it migrates to another kernel instance. The code there may differ (package vdso), and
+// even identical code would combine this host's clock reading with the destination's time namespace offset.
 
 func isVDSO(m image.Mapping) bool { return m.Backing == image.BackingKernel && m.Name == "[vdso]" }
 
@@ -33,7 +34,7 @@ func (m *Migration) leaveVDSO(ctx context.Context) error {
 		}
 		for _, tid := range p.stopped.ThreadIDs() {
 			if err := p.stopped.Thread(tid).LeaveVDSO(ctx, uintptr(known[at].Start), uintptr(known[at].End)); err != nil {
-				return fmt.Errorf("%w: the destination has another kernel: %w", resource.ErrTryAgain, err)
+				return fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
 			}
 		}
 	}
@@ -65,7 +66,7 @@ func (m *Migration) mustNotReturn() error {
 				continue // it has no stack, and so no handler
 			}
 			if parasite.ReturnsTo(stack, code.Start, code.End) {
-				return fmt.Errorf("%w: the destination has another kernel, and a signal handler of thread %d is about to return to the vDSO of this one", resource.ErrTryAgain, t.TID)
+				return fmt.Errorf("%w: thread %d is in a signal handler that will return into the vDSO", resource.ErrTryAgain, t.TID)
 			}
 		}
 	}

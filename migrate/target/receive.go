@@ -46,7 +46,7 @@ func (s *Shell) Receive(ctx context.Context, conn net.Conn, prepared func() erro
 }
 
 func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prepared func() error) error {
-	if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Welcome, OtherKernel: s.otherKernel(), Storage: s.offerStorage()}); err != nil {
+	if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Welcome, OtherKernel: s.mustLeaveVDSO(), Storage: s.offerStorage()}); err != nil {
 		return err
 	}
 	for {

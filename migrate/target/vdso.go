@@ -19,6 +19,12 @@ func (s *Shell) otherKernel() bool {
 	return !s.config.Inventory.Host.VDSO.Same(&s.host.machine.VDSO)
 }
 
+// mustLeaveVDSO reports whether the source must step its threads out of the vDSO.
+// A clock reading from another boot is meaningless here, even under the same code.
+func (s *Shell) mustLeaveVDSO() bool {
+	return s.otherKernel() || s.config.Inventory.Host.BootID != s.host.machine.BootID
+}
+
 // placeKernelMappings puts the vDSO and its data to where the program knows them to be. If it knows others, they go
 // where nobody is in their way, and Redirect's code will lead there (redirect).
 func (s *Shell) placeKernelMappings(ctx context.Context, p *process, wanted []image.Mapping) error {
