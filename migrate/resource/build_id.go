@@ -19,10 +19,12 @@ func (d *Digests) buildID(path string, st *unix.Stat_t) []byte {
 	if known {
 		return id
 	}
-	if file, err := openSame(path, unix.O_RDONLY|unix.O_NONBLOCK, new(*st)); err == nil {
-		id = readBuildID(file)
-		_ = file.Close() // it was read
+	file, err := openSame(path, unix.O_RDONLY|unix.O_NONBLOCK, new(*st))
+	if err != nil {
+		return nil // not cached: the cause, such as a lease, may pass
 	}
+	defer file.Close()
+	id = readBuildID(file)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.builds[key] = id

@@ -103,18 +103,14 @@ func flushFile(link string) error {
 		return nil // closed, or nothing that is written there
 	}
 	sync := unix.Fsync
-	var fd int
-	err := ownerCredentials(&st).Try(func() (err error) {
-		fd, err = unix.Open(link, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
-		return err
-	})
+	file, err := openAsOwner(link, unix.O_RDONLY|unix.O_NONBLOCK, &st)
 	if errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM) { // root is nobody there: all of the file system, then
 		sync = unix.Syncfs
 		path, linkErr := os.Readlink(link)
 		if linkErr != nil {
 			return nil // it was closed
 		}
-		fd, err = unix.Open(filepath.Dir(path), unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+		file, err = os.OpenFile(filepath.Dir(path), unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	}
 	if errors.Is(err, unix.ENOENT) {
 		return nil // closed, or removed
@@ -122,8 +118,8 @@ func flushFile(link string) error {
 	if err != nil {
 		return fmt.Errorf("flushing %s: %w", link, err)
 	}
-	defer unix.Close(fd)
-	if err := sync(fd); err != nil && !errors.Is(err, unix.EINVAL) { // not a file that is written anywhere
+	defer file.Close()
+	if err := sync(int(file.Fd())); err != nil && !errors.Is(err, unix.EINVAL) { // not a file that is written anywhere
 		return fmt.Errorf("flushing %s: %w", link, err)
 	}
 	return nil

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/lease"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/vdso"
 	"github.com/pagurus-project/pagurus/parasite"
@@ -22,6 +23,7 @@ import (
 // LocalHost describes this machine. It looks at an empty process of its own
 // making, since the processor's vector state and the vDSO are the same in all.
 func LocalHost(ctx context.Context) (image.Host, error) {
+	lease.Prepare()
 	var h image.Host
 	var uts unix.Utsname
 	if err := unix.Uname(&uts); err != nil {
@@ -44,7 +46,7 @@ func LocalHost(ctx context.Context) (image.Host, error) {
 		err = describeShell(p, &h)
 	}
 	if err = errors.Join(err, tracer.Close()); err != nil {
-		return h, fmt.Errorf("looking at an empty process: %w", err)
+		return h, fmt.Errorf("reading CPU and vDSO details from an empty process: %w", err)
 	}
 	return h, nil
 }
@@ -170,11 +172,11 @@ func checkHost(c *Check) {
 func checkKernel(c *Check) {
 	if !c.Source.VDSO.Same(&c.Host.VDSO) {
 		if _, err := vdso.Redirect(c.Source.VDSO.Code, c.Host.VDSO.Code, 0); err != nil {
-			c.Block(migrate.CodeVDSO, "run the same kernel on both hosts", "the kernel there (%s) maps another vDSO than that of the source (%s), which cannot be replaced: %v", c.Host.Kernel, c.Source.Kernel, err)
+			c.Block(migrate.CodeVDSO, "run the same kernel on both hosts", "the vDSO of the destination's kernel (%s) cannot replace that of the source (%s): %v", c.Host.Kernel, c.Source.Kernel, err)
 		}
 	}
 	if olderKernel(c.Host.Kernel, c.Source.Kernel) {
-		c.Warn(migrate.CodeDegraded, "", "the kernel there (%s) is older than that of the source (%s): the process may have found out that it has system calls which are missing there", c.Host.Kernel, c.Source.Kernel)
+		c.Warn(migrate.CodeDegraded, "", "the destination's kernel (%s) is older than the source's (%s) and may lack system calls that the process has already detected", c.Host.Kernel, c.Source.Kernel)
 	}
 }
 

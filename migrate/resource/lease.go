@@ -9,6 +9,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/lease"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
@@ -31,9 +32,9 @@ func breaksLease(info *procfs.FDInfo) bool {
 func (d *ProcessDump) checkLease(o *openFile, held *procfs.Lock) {
 	switch {
 	case held.Breaking:
-		d.Block(migrate.CodeDescriptor, "try again", "%v, %s, holds a lease that somebody waits for the end of", o, o.link)
+		d.Block(migrate.CodeDescriptor, "try again", "%v, %s, holds a lease that is being broken", o, o.link)
 	case held.Write:
-		d.Block(migrate.CodeDescriptor, "have the program give it up (F_SETLEASE)", "%v, %s, holds a write lease, which would end when the new host opens the file", o, o.link)
+		d.Block(migrate.CodeDescriptor, lease.Hint, "%v, %s, holds a write lease, which would break when the destination opens the file", o, o.link)
 	}
 }
 
@@ -47,10 +48,10 @@ func (r *ProcessRestore) takeLease(f *image.File, fd int) error {
 
 func leaseError(f *image.File, err error) error {
 	if errors.Is(err, unix.EAGAIN) {
-		err = errors.New("somebody has it open for writing")
+		err = errors.New("another process has it open for writing")
 	}
 	if err != nil {
-		return fmt.Errorf("taking a lease of %s: %w", f.Path, err)
+		return fmt.Errorf("taking a lease on %s: %w", f.Path, err)
 	}
 	return nil
 }

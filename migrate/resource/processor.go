@@ -19,7 +19,7 @@ var processor = processKind{
 			return err
 		}
 		if status.UntagMask != allAddressBits {
-			d.Block(migrate.CodeProcessState, "start it without", "process %d has data in the upper bits of addresses (linear address masking)", d.Proc.PID)
+			d.Block(migrate.CodeProcessState, "restart the program without tagged addresses", "process %d uses linear address masking", d.Proc.PID)
 		}
 		for i := range d.Process.Threads {
 			tid := d.Process.Threads[i].TID
@@ -27,7 +27,7 @@ var processor = processKind{
 			get := b.Call(unix.SYS_ARCH_PRCTL, archGetCPUID)
 			d.then(func() error {
 				if allowed, err := b.Result(get); err == nil && allowed == 0 { // or the kernel does not know it
-					d.Block(migrate.CodeProcessState, "start it without", "thread %d gets a signal from the instruction CPUID (ARCH_SET_CPUID)", tid)
+					d.Block(migrate.CodeProcessState, "restart the program without CPUID faulting", "thread %d has CPUID faulting enabled (ARCH_SET_CPUID)", tid)
 				}
 				return nil
 			})
@@ -51,7 +51,7 @@ var processor = processKind{
 		for feature := range 64 {
 			if r.Process.XFeatures&(1<<feature) != 0 {
 				if _, err := r.Shell.First().Syscall(r.Ctx, unix.SYS_ARCH_PRCTL, archReqXCompPerm, uintptr(feature)); err != nil {
-					return fmt.Errorf("asking for vector state %d: %w", feature, err)
+					return fmt.Errorf("requesting permission for XSAVE component %d: %w", feature, err)
 				}
 			}
 		}

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/lease"
 	"github.com/pagurus-project/pagurus/migrate/internal/sharedfs"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 )
@@ -47,25 +48,42 @@ func reopenAs(limit *rights.Limit, at, flags int) (int, error) {
 func descriptorPath(fd int) string { return fmt.Sprintf("/proc/self/fd/%d", fd) }
 
 // openSame opens what st was read of, by a path that has led there, and reads st again. If it does not lead there any more,
-// the error is fs.ErrNotExist.
+// the error is fs.ErrNotExist. It avoids side effects: it breaks no write lease (lease.HeldError), opens no FIFO or device, and
+// leaves the access time alone where permitted.
 func openSame(path string, flags int, st *unix.Stat_t) (*os.File, error) {
 	at, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
+	defer unix.Close(at)
 	before := idOf(st)
 	if err = unix.Fstat(at, st); err == nil && idOf(st) != before {
 		err = unix.ENOENT
 	}
-	if err != nil {
-		unix.Close(at)
-		return nil, &os.PathError{Op: "open", Path: path, Err: err}
+	fd := -1
+	if err == nil {
+		fd, err = reopenHarmlessly(at, flags, st.Mode)
 	}
-	fd, err := reopen(at, flags)
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
 	return os.NewFile(uintptr(fd), path), nil
+}
+
+// reopenHarmlessly opens the file behind an O_PATH descriptor, as described at openSame.
+func reopenHarmlessly(at, flags int, mode uint32) (int, error) {
+	if kind := mode & unix.S_IFMT; kind == unix.S_IFIFO || kind == unix.S_IFCHR || kind == unix.S_IFBLK {
+		return -1, errors.New("not a regular file")
+	}
+	if err := lease.Check(at); err != nil {
+		return -1, err
+	}
+	flags = flags&^(unix.O_NOFOLLOW|unix.O_NOATIME) | unix.O_CLOEXEC
+	fd, err := unix.Open(descriptorPath(at), flags|unix.O_NOATIME, 0)
+	if errors.Is(err, unix.EPERM) {
+		return unix.Open(descriptorPath(at), flags, 0)
+	}
+	return fd, err
 }
 
 // Seen remembers what this host had at the paths of files when they were compared with the source's. It may be shared among

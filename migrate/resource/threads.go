@@ -53,9 +53,9 @@ func (d *TreeDump) CheckCode(stopped []*parasite.Process) error {
 			case err == nil:
 				continue
 			case errors.Is(err, parasite.ErrCompat):
-				d.Block(migrate.CodeCompat, "run a 64-bit build of it", "thread %d of process %d runs 32-bit code", tid, p.PID())
+				d.Block(migrate.CodeCompat, "run a 64-bit build of the program", "thread %d of process %d runs 32-bit code", tid, p.PID())
 			case errors.Is(err, parasite.ErrVeiled):
-				d.Block(migrate.CodeProcessState, "start it without secret memory", "thread %d of process %d has its restartable sequences in memory that cannot be read", tid, p.PID())
+				d.Block(migrate.CodeProcessState, "restart the program without secret memory", "thread %d of process %d has its restartable sequences (rseq) in unreadable memory", tid, p.PID())
 			case errors.Is(err, parasite.ErrDispatch):
 				d.Block(migrate.CodeProcessState, "try again when it is idle", "thread %d of process %d handles its system calls itself (PR_SET_SYSCALL_USER_DISPATCH)", tid, p.PID())
 			}
@@ -92,10 +92,10 @@ func dumpThread(d *ProcessDump, t *image.Thread) error {
 	}
 	t.Dispatch = image.UserDispatch(dispatch)
 	if has, err := thread.HasShadowStack(); err != nil || has {
-		d.Block(migrate.CodeProcessState, "start it without shadow stacks (GLIBC_TUNABLES)", "thread %d has a shadow stack", t.TID)
+		d.Block(migrate.CodeProcessState, "restart the program without shadow stacks (GLIBC_TUNABLES)", "thread %d has a shadow stack", t.TID)
 	}
 	if has, err := thread.HasIOPermissions(); err != nil || has {
-		d.Block(migrate.CodeProcessState, "start it without access to the ports", "thread %d may use I/O ports", t.TID)
+		d.Block(migrate.CodeProcessState, "restart the program without ioperm or iopl", "thread %d may use I/O ports", t.TID)
 	}
 	name, err := d.Proc.Read(fmt.Sprintf("task/%d/comm", t.TID))
 	if err != nil {
@@ -165,7 +165,7 @@ func (r *ProcessRestore) turnOnDispatch() error {
 		if d := t.Dispatch; d.Mode != 0 {
 			_, err := r.Shell.Thread(t.TID).Syscall(r.Ctx, unix.SYS_PRCTL, prSetSyscallUserDispatch, uintptr(d.Mode), uintptr(d.Offset), uintptr(d.Len), uintptr(d.Selector))
 			if err != nil {
-				return fmt.Errorf("having the system calls of thread %d dispatched: %w", t.TID, err)
+				return fmt.Errorf("enabling syscall user dispatch for thread %d: %w", t.TID, err)
 			}
 		}
 	}

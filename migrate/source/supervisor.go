@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/internal/lease"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
@@ -53,6 +54,9 @@ func read(path string) ([]byte, error) {
 	defer unix.Close(fd)
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
+		return nil, err
+	}
+	if err := lease.Check(fd); err != nil {
 		return nil, err
 	}
 	file, err := os.Open(fmt.Sprintf("/proc/self/fd/%d", fd))
