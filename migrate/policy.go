@@ -29,6 +29,8 @@ type Policy struct {
 	Hours Hours `json:"hours,omitempty"`
 	// Require are labels that the destination has to have.
 	Require Labels `json:"require,omitempty"`
+	// CarryDirectories are carried in addition to those of the [Options].
+	CarryDirectories []string `json:"carry_directories,omitempty"`
 	// PIDs is the mode for migrations that do not specify one. Of several policies, the first by name sets it.
 	PIDs PIDs `json:"pids,omitempty"`
 }
@@ -48,6 +50,7 @@ const maxExpressionBytes = 1000
 // Validate reports all values that are out of range.
 func (p Policy) Validate() error {
 	errs := []error{p.Match.Validate(), p.Require.Validate(), Options{MaxDowntime: p.MaxDowntime, PIDs: p.PIDs}.Validate(), validateName(p.Name)}
+	errs = append(errs, Options{CarryFiles: CarryMissing, CarryDirectories: p.CarryDirectories}.Validate())
 	if p.Parallel < 0 {
 		errs = append(errs, fmt.Errorf("parallel migration limit %d must not be negative", p.Parallel))
 	}
@@ -94,6 +97,11 @@ func (p Policy) Bound(o Options) Options {
 	o.MaxDowntime, o.BandwidthBytes = AtMost(o.MaxDowntime, p.MaxDowntime), AtMost(o.BandwidthBytes, p.BandwidthBytes)
 	o.Strict = o.Strict || p.Strict
 	o.PIDs = cmp.Or(o.PIDs, p.PIDs)
+	for _, dir := range p.CarryDirectories {
+		if !slices.Contains(o.CarryDirectories, dir) {
+			o.CarryFiles, o.CarryDirectories = cmp.Or(o.CarryFiles, CarryMissing), append(slices.Clip(o.CarryDirectories), dir)
+		}
+	}
 	return o
 }
 

@@ -46,6 +46,7 @@ Profiles:
 	flags := cmd.Flags()
 	flags.IntVar(&o.Hosts, "hosts", 3, "number of hosts, 1 to 26, not counting the client")
 	flags.StringVar(&o.Name, "name", "", "name of the lab (default random)")
+	flags.StringVar(&o.Disk, "disk", "", "keep each host's /srv/local in this `DIRECTORY` instead of in memory; \"lab down\" deletes that data")
 	flags.StringVar((*string)(&o.Profile), "profile", string(lab.ProfilePlain), "network environment: plain, production or cloud")
 	flags.IntVar(&o.Coordinators, "coordinators", 0, "number of hosts that run a coordinator; must be odd (default 3, or 1 with fewer than 3 hosts)")
 	flags.BoolVar(&o.NoDaemons, "bare", false, "hosts only, without daemons")

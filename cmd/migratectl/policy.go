@@ -46,6 +46,7 @@ matches. If several policies match, all of them are enforced.`,
 
 func newPolicySet(s *settings) *cobra.Command {
 	var p migrate.Policy
+	var carried directoryList
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Create or replace a policy",
@@ -57,7 +58,7 @@ other flags set its rules.`,
   migratectl policy set batch --label pool=batch --hours 22:00-06:00 --parallel 4`,
 		Args: one("NAME"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
-			p.Name = args[0]
+			p.Name, p.CarryDirectories = args[0], carried.CarryDirectories
 			if err := p.Validate(); err != nil {
 				return err
 			}
@@ -78,6 +79,7 @@ other flags set its rules.`,
 	flags.StringVar((*string)(&p.Hours), "hours", "", "UTC time window `FROM-TO` in which migrations may start, such as 22:00-06:00; others are queued")
 	addRequire(cmd, &p.Require)
 	addPIDs(cmd, &p.PIDs)
+	flags.Var(&carried, "carry-directory", "`DIRECTORY` to copy with every matching process (repeatable)")
 	return cmd
 }
 
@@ -94,6 +96,9 @@ func listPolicies(w io.Writer, all ...migrate.Policy) {
 		rules.add(p.Hours != "", "hours %s UTC", p.Hours)
 		rules.add(len(p.Require) > 0, "require %s", p.Require)
 		rules.add(p.PIDs != "", "pids %s", p.PIDs)
+		for _, dir := range p.CarryDirectories {
+			rules.add(true, "carry-directory %s", dir)
+		}
 		rows = append(rows, []string{p.Name, matching(p.Match), cmp.Or(rules.String(), "none")})
 	}
 	table(w, []string{"POLICY", "FOR", "RULES"}, rows)

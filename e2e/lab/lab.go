@@ -107,6 +107,9 @@ func (l *Lab) up(ctx context.Context, o Options) error {
 	if err := l.writeFiles(o); err != nil {
 		return err
 	}
+	if err := l.makeDisk(o.Disk); err != nil {
+		return err
+	}
 	o.Progress(fmt.Sprintf("creating lab %s: %d hosts and a client", l.plan.ID, o.Hosts))
 	if err := l.makeHosts(ctx); err != nil {
 		return err
@@ -191,7 +194,7 @@ func (l *Lab) makeHost(number int, h hostPlan, groups *groups) error {
 	return b.configure(pid1.Config{
 		Lab: l.plan.ID, Host: h.Name, Agent: h.Agent,
 		Number: number, Hosts: len(l.plan.Hosts),
-		Socket: l.plan.control(h.Name), Logs: l.plan.logs(),
+		Socket: l.plan.control(h.Name), Logs: l.plan.logs(), Local: diskOf(l.plan.ID, h.Name),
 	})
 }
 
@@ -261,6 +264,9 @@ func remove(ctx context.Context, id string, groups *groups) error {
 	}
 	if err := cgroup.Remove(groups.path, deadline); err != nil {
 		return fmt.Errorf("stopping lab %s: %w", id, err)
+	}
+	if err := os.RemoveAll(diskOf(id, "")); err != nil {
+		return fmt.Errorf("removing the local storage of lab %s: %w", id, err)
 	}
 	if err := os.RemoveAll(directory(id)); err != nil {
 		return fmt.Errorf("removing the directory of lab %s: %w", id, err)

@@ -31,6 +31,7 @@ type Options struct {
 	Coordinators int           // 0 for the odd number up to 3 that fits the hosts
 	Profile      Profile       // "" for ProfilePlain
 	Bin          string        // directory of the daemons and migratectl; "" for the running program's
+	Disk         string        // directory in which the hosts keep their /srv/local; "" for memory
 	NoDaemons    bool          // hosts only, nothing started on them
 	Outlive      bool          // the lab goes on when the program that made it ends
 	Timeout      time.Duration // for the daemons to find each other; 0 for a minute

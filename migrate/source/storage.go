@@ -210,6 +210,9 @@ func (m *Migration) planStaleCopies() error {
 }
 
 func (m *Migration) recordStaleCopies() {
+	if len(m.plan.Carried) > 0 {
+		m.host.stale.Prune()
+	}
 	for _, path := range m.plan.Carried {
 		_ = m.host.stale.Record(string(path), m.plan.CarriedAt) // without a record, the return trip is refused and lists the files
 	}

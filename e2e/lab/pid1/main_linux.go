@@ -29,11 +29,12 @@ const (
 type Config struct {
 	Lab    string `json:"lab"`
 	Host   string `json:"host"`
-	Number int    `json:"number"` // which of the lab's hosts this is, from 0
-	Hosts  int    `json:"hosts"`  // and how many there are
-	Agent  bool   `json:"agent"`  // an agent will run here
-	Socket string `json:"socket"` // to listen on for package control
-	Logs   string `json:"logs"`   // directory for logs of detached commands
+	Number int    `json:"number"`          // which of the lab's hosts this is, from 0
+	Hosts  int    `json:"hosts"`           // and how many there are
+	Agent  bool   `json:"agent"`           // an agent will run here
+	Socket string `json:"socket"`          // to listen on for package control
+	Logs   string `json:"logs"`            // directory for logs of detached commands
+	Local  string `json:"local,omitempty"` // directory to mount on /srv/local; "" for a tmpfs
 }
 
 // Report is what the process answers.
@@ -79,7 +80,7 @@ func (h *host) boot(orders *json.Decoder) (*net.UnixListener, error) {
 	if err := unix.Sethostname([]byte(h.Host)); err != nil {
 		return nil, fmt.Errorf("setting the host's name: %w", err)
 	}
-	if err := mountOwn(); err != nil {
+	if err := mountOwn(h.Local); err != nil {
 		return nil, err
 	}
 	if err := os.WriteFile("/proc/self/comm", []byte("lab-host"), 0); err != nil {

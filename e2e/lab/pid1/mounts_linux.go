@@ -32,8 +32,8 @@ var own = []struct {
 }
 
 // mountOwn gives the host its own file systems. Everything else stays the
-// machine's.
-func mountOwn() error {
+// machine's. local is as in Config.
+func mountOwn(local string) error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("disabling mount propagation: %w", err)
 	}
@@ -51,6 +51,11 @@ func mountOwn() error {
 				return fmt.Errorf("mounting %s: this kernel has no %s: %w", m.path, m.kind, err)
 			}
 			return fmt.Errorf("mounting %s: %w", m.path, err)
+		}
+	}
+	if local != "" {
+		if err := unix.Mount(local, "/srv/local", "", unix.MS_BIND, ""); err != nil {
+			return fmt.Errorf("mounting %s on /srv/local: %w", local, err)
 		}
 	}
 	// Programs expect it; it is world-writable on every distribution.

@@ -1,9 +1,9 @@
 // Package stale records the copies of carried files that a migration leaves on
 // its source, so that a later migration back may replace them.
 //
-// A record is a file named after the SHA-256 of the carried path. It holds a
-// 64-bit little-endian fingerprint of each entry: its path, inode, size and
-// times, including the change time, which programs cannot set. An entry that is
+// A record is a file named after the SHA-256 of the carried path. It holds
+// that path, a zero byte, and a 64-bit little-endian fingerprint of each entry:
+// its path, inode, size and times, including the change time. An entry that is
 // modified afterwards no longer matches. A lost or torn record only causes a
 // refusal, so records are not synced.
 //

@@ -1,6 +1,7 @@
 package stale
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
@@ -47,7 +48,7 @@ func (s Store) Record(path string, copied int64) error {
 	if s == "" {
 		return nil
 	}
-	var data []byte
+	data := []byte(path + "\x00")
 	err := fsmeta.Walk(path, func(e *fsmeta.Entry) error {
 		unchanged := e.CTime <= copied || e.IsDir() && e.BTime <= copied
 		if unchanged && !e.Foreign && !e.IsDevice() {
@@ -68,6 +69,18 @@ func (s Store) Record(path string, copied int64) error {
 func (s Store) Forget(path string) {
 	if s != "" {
 		_ = os.Remove(filepath.Join(string(s), recordName(path))) // if it stays, it matches no file
+	}
+}
+
+// Prune removes the records of copies that have been deleted.
+func (s Store) Prune() {
+	entries, _ := os.ReadDir(string(s)) // there may be none
+	for _, e := range entries {
+		data, _ := os.ReadFile(filepath.Join(string(s), e.Name()))
+		path, _, _ := bytes.Cut(data, []byte{0})
+		if _, err := os.Lstat(string(path)); errors.Is(err, fs.ErrNotExist) {
+			s.Forget(string(path))
+		}
 	}
 }
 
@@ -101,7 +114,7 @@ func (x *Index) Matches(path string, info *fsmeta.Info) bool {
 		}
 		delete(x.unread, name)
 		data, _ := os.ReadFile(filepath.Join(string(x.store), name))
-		for ; len(data) >= 8; data = data[8:] {
+		for _, data, _ = bytes.Cut(data, []byte{0}); len(data) >= 8; data = data[8:] {
 			x.fingerprints[binary.LittleEndian.Uint64(data)] = true
 		}
 	}
