@@ -63,7 +63,10 @@ func TestCheckpoint(t *testing.T) {
 	}
 	mustHold("an older one")
 
-	out, _ := migratectl(exitDone, "checkpoint", "42", "--from", "host-a", "--out", file)
+	out, progress := migratectl(exitDone, "checkpoint", "42", "--from", "host-a", "--out", file)
+	if !strings.Contains(progress, " to "+file+"\n") {
+		t.Errorf("the progress output does not name the file: %q", progress)
+	}
 	if !strings.HasPrefix(out, "Saved 42 (program) on host-a to "+file) || !strings.HasSuffix(out, "it was frozen for 3.0 ms and is still running.\n") {
 		t.Errorf("it says %q", out)
 	}

@@ -40,7 +40,7 @@ func TestOperating(t *testing.T) {
 		{"hook set lb --at pre-flight --program haproxy", exitUsage, `must be one or more of \[pre-move `},
 		{"hook set lb --at aborted --url http://lb/", exitUsage, `needs a secret`},
 		{"hook set lb --at pre-resume --program /bin/true --timeout 1m", exitUsage, `(?s)without a directory.*must be between 1ms and 10s`},
-		{"check 2 --from host-a --to any", exitDone, `Process 2 can move to host-b\.\n\nHOST +CHOSEN +WHY\nhost-b +yes +50% of its memory`},
+		{"check 2 --from host-a --to any", exitDone, `Process 2 can move to host-b\.\n\nHOST +CHOSEN +WHY\nhost-b +yes +50% memory`},
 		{"move 2 --from host-a --to any --cause why", exitDone, `(?s)Moved 2 \(work\) from host-a to host-b.*Policies applied: all\..*host-b +yes`},
 		{"hook log", exitDone, ` lb +pre-move +delivered +1 `},
 		{"hook rm lb", exitDone, `^Removed hook lb`},
