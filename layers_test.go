@@ -69,7 +69,7 @@ var layers = []layer{
 	{"migrate/internal/datadir", []string{"migrate/image"}},
 	{"migrate/internal/extent", nil},
 	{"migrate/internal/sharedfs", nil},
-	{"migrate/internal/fsmeta", []string{"migrate/image"}},
+	{"migrate/internal/fsmeta", []string{"migrate/image", "migrate/internal/lease"}},
 	{"migrate/internal/dirwatch", []string{"migrate/internal/fsmeta"}},
 	{"migrate/internal/stale", []string{"migrate/internal/fsmeta"}},
 	{"migrate/internal/writetrack", []string{"migrate/internal/extent", "tcprepair/kernel"}},

@@ -121,6 +121,9 @@ func (d *TreeDump) sumUp(ctx context.Context, p procfs.Process) error {
 		if unix.Stat(l.Path, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
 			continue
 		}
+		if fs := new(unix.Statfs_t); unix.Statfs(l.Path, fs) != nil || isKernelFile(fs.Type) {
+			continue // opening or reading a file in /proc or /sys can have side effects
+		}
 		// One that cannot be read is not known; whether it has to be is not said yet.
 		if _, err := d.digests.of(ctx, l.Path, &st); err != nil && ctx.Err() != nil {
 			return err

@@ -60,7 +60,7 @@ func (h *Host) Inspect(ctx context.Context, c Config) (*Inspection, error) {
 			return nil, errors.Join(err, undone)
 		}
 	}
-	blocked, _ := errors.AsType[*BlockedError](err)
+	blocked, _ := errors.AsType[*BlockedError](blockedByLease(err))
 	switch {
 	case blocked != nil:
 		in.Blockers = distinct(append(in.Blockers, blocked.Blockers...))
@@ -85,6 +85,9 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 		if err := m.checkSupervisor(); err != nil {
 			return nil, err
 		}
+	}
+	if err := m.checkAccessMonitors(); err != nil {
+		return nil, err
 	}
 	// What is learned from the running process makes the stop shorter.
 	if _, err := m.look(ctx, 0); err != nil {

@@ -1,10 +1,6 @@
 package source
 
-import (
-	"testing"
-
-	"golang.org/x/sys/unix"
-)
+import "testing"
 
 // blockedCalls starts threads in socket calls with timeouts, which the kernel
 // ends with EINTR after a mere stop. On exit it checks that they still wait.
@@ -33,10 +29,5 @@ func TestInspectionRestartsSocketCalls(t *testing.T) {
 	if _, err := newHost(t).Inspect(t.Context(), inspection(holder.Process.Pid)); err != nil {
 		t.Fatal(err)
 	}
-	if err := holder.Process.Signal(unix.SIGUSR1); err != nil {
-		t.Fatal(err)
-	}
-	if err := holder.Wait(); holder.ProcessState.ExitCode() != 42 {
-		t.Errorf("a call was interrupted: %v", err)
-	}
+	checkUnharmed(t, holder)
 }

@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate/internal/lease"
 )
 
 // StagingPrefix begins the names of Pagurus's own temporary files.
@@ -56,7 +58,11 @@ func Open(dir int, path string, flags int) (int, error) {
 }
 
 // Reopen opens the regular file or directory of an O_PATH descriptor for reading, without updating its access time.
+// It fails rather than break a write lease.
 func Reopen(fd int) (int, error) {
+	if err := lease.Check(fd); err != nil {
+		return -1, err
+	}
 	const flags = unix.O_RDONLY | unix.O_NONBLOCK | unix.O_CLOEXEC
 	opened, err := unix.Open(Path(fd), flags|unix.O_NOATIME, 0)
 	if errors.Is(err, unix.EPERM) {
