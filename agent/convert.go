@@ -22,7 +22,7 @@ func optionsOf(o *migratev1.Options) (migrate.Options, error) {
 		MaxDowntime: o.GetMaxDowntime().AsDuration(), BandwidthBytes: o.GetBandwidthBytes(),
 		Compress: migrate.Compression(o.GetCompress()), MaxRounds: int(o.GetMaxRounds()),
 		Strict: o.GetStrict(), Rehearse: o.GetRehearse(), Verify: o.GetVerify(), AllowDegraded: o.GetAllowDegraded(),
-		Stdio: migrate.Stdio(o.GetStdio()), PIDs: migrate.PIDs(o.GetPids()), CarryLimits: o.GetCarryLimits(),
+		Stdio: migrate.Stdio(o.GetStdio()), PIDs: migrate.PIDs(o.GetPids()), CarryLimits: o.GetCarryLimits(), IgnoreCPUFeatures: o.GetIgnoreCpuFeatures(),
 		Syslog: migrate.Outside(o.GetSyslog()), UnixSockets: migrate.Outside(o.GetUnixSockets()), Users: o.GetUsers(),
 		DropConnections: o.GetDropConnections(),
 		CarryFiles:      migrate.CarryFiles(o.GetCarryFiles()), CarryDirectories: o.GetCarryDirectories(),

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"strings"
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -21,6 +22,9 @@ import (
 func (a *Agent) restore(ctx context.Context, talk *checkpoint.Talk, order *checkpoint.Bring) migrate.Report {
 	r := newReport("restore")
 	r.To, r.Options = a.config.Host, migrate.Options{AllowDegraded: order.AllowDegraded, PIDs: order.PIDs}
+	if order.IgnoreCPUFeatures != "" {
+		r.Options.IgnoreCPUFeatures = strings.Split(order.IgnoreCPUFeatures, ",")
+	}
 	file, err := checkpoint.NewReader(talk.Data())
 	if err = errors.Join(err, r.Options.Validate()); err != nil {
 		abort(&r, err.Error())

@@ -86,6 +86,8 @@ type Options struct {
 	Verify bool `json:"verify,omitempty"`
 	// AllowDegraded accepts what would be restored with less than it had.
 	AllowDegraded bool `json:"allow_degraded,omitempty"`
+	// IgnoreCPUFeatures are /proc/cpuinfo flags that the destination may lack; at most 100.
+	IgnoreCPUFeatures []string `json:"ignore_cpu_features,omitempty"`
 	// Stdio: StdioRelay if it is empty.
 	Stdio Stdio `json:"stdio,omitempty"`
 	// Syslog is for sockets to syslog, the journal, and whoever else takes datagrams by a name; OutsideReconnect if it is empty.
@@ -148,7 +150,7 @@ func (o Options) WithDefaults() Options {
 
 // Validate reports all values that are out of range.
 func (o Options) Validate() error {
-	var errs []error
+	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures)}
 	if o.MaxDowntime < 0 || o.MaxDowntime > maxMaxDowntime {
 		errs = append(errs, fmt.Errorf("maximum downtime %v must be between 0 and %v", o.MaxDowntime, maxMaxDowntime))
 	}

@@ -77,6 +77,7 @@ The exit code is 0 if the process can be migrated and 2 if it cannot.`,
 	addCarry(cmd, &req.Options)
 	addWithAddress(cmd, &req.Options)
 	addOutside(cmd, &req.Options)
+	addIgnoreCPUFeatures(cmd, &req.Options.IgnoreCPUFeatures)
 	addPIDs(cmd, &req.Options.PIDs)
 	addUsers(cmd, &req.Options)
 	flags.BoolVar(&req.Options.AllowDegraded, "allow-degraded", false, "accept resources that cannot be restored exactly")

@@ -90,6 +90,7 @@ Exit codes: 0 the host is safe to reboot, 2 processes, connections or streams re
 	addPriority(cmd, &req.Priority)
 	addCarry(cmd, o)
 	addOutside(cmd, o)
+	addIgnoreCPUFeatures(cmd, &o.IgnoreCPUFeatures)
 	addPIDs(cmd, &o.PIDs)
 	addUsers(cmd, o)
 	cmd.MarkFlagsMutuallyExclusive("dry-run", "mark-only", "detach")

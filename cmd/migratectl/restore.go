@@ -20,8 +20,9 @@ import (
 
 func newRestore(s *settings) *cobra.Command {
 	var (
-		bring checkpoint.Bring
-		host  string
+		ignored []string
+		bring   checkpoint.Bring
+		host    string
 	)
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
@@ -48,7 +49,8 @@ failed later and was rolled back.`,
   pid=$(migratectl restore server.checkpoint --drop-connections)`,
 		Args: one("FILE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := (migrate.Options{PIDs: bring.PIDs}).Validate(); err != nil {
+			bring.IgnoreCPUFeatures = strings.Join(ignored, ",")
+			if err := (migrate.Options{PIDs: bring.PIDs, IgnoreCPUFeatures: ignored}).Validate(); err != nil {
 				return err
 			}
 			file, err := os.Open(args[0])
@@ -90,6 +92,7 @@ failed later and was rolled back.`,
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&host, "host", "", "`HOST` to restore on (default: this host; required outside a cluster host)")
+	addIgnoreCPUFeatures(cmd, &ignored)
 	addPIDs(cmd, &bring.PIDs)
 	flags.BoolVar(&bring.DropConnections, "drop-connections", false, "reset the process's external TCP connections")
 	flags.StringVar(&bring.From, "from", "", "require the file to be signed by the agent on this `HOST`")

@@ -29,7 +29,7 @@ var (
 	options  = migrate.Options{
 		MaxDowntime: time.Second, BandwidthBytes: 1, Compress: "s2", MaxRounds: 2,
 		Strict: true, Rehearse: true, Verify: true, AllowDegraded: true, WithAddresses: []netip.Addr{prefix.Addr()}, Stdio: "detach",
-		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate, CarryLimits: true,
+		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate, CarryLimits: true, IgnoreCPUFeatures: []string{"rtm"},
 		Syslog: migrate.OutsideRefuse, UnixSockets: migrate.OutsideClose, Users: []uint32{1000},
 		DropConnections: true,
 	}
@@ -152,6 +152,7 @@ func TestFilesOfEarlierReleases(t *testing.T) {
 func withoutLaterOptions(o migrate.Options) migrate.Options {
 	o.WithAddresses, o.Stdio, o.CarryFiles, o.CarryDirectories = nil, "", migrate.CarryNone, nil
 	o.DropConnections = false
+	o.IgnoreCPUFeatures = nil
 	o.PIDs, o.CarryLimits, o.Syslog, o.UnixSockets, o.Users = "", false, "", "", nil
 	return o
 }

@@ -53,7 +53,7 @@ func optionsToProto(o migrate.Options) *raftlogv1.Options {
 		MaxDowntime: durationpb.New(o.MaxDowntime), BandwidthBytes: o.BandwidthBytes, Compress: string(o.Compress),
 		MaxRounds: int64(o.MaxRounds), Strict: o.Strict, Rehearse: o.Rehearse, Verify: o.Verify,
 		AllowDegraded: o.AllowDegraded, WithAddresses: with, Stdio: string(o.Stdio), CarryFiles: string(o.CarryFiles),
-		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits,
+		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits, IgnoreCpuFeatures: o.IgnoreCPUFeatures,
 		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets), Users: o.Users,
 		DropConnections: o.DropConnections,
 	}
@@ -72,7 +72,7 @@ func optionsFromProto(m *raftlogv1.Options) (migrate.Options, error) {
 		MaxDowntime: m.GetMaxDowntime().AsDuration(), BandwidthBytes: m.GetBandwidthBytes(),
 		Compress: migrate.Compression(m.GetCompress()), MaxRounds: int(m.GetMaxRounds()), Strict: m.GetStrict(),
 		Rehearse: m.GetRehearse(), Verify: m.GetVerify(), AllowDegraded: m.GetAllowDegraded(), WithAddresses: with,
-		Stdio: migrate.Stdio(m.GetStdio()), PIDs: migrate.PIDs(m.GetPids()), CarryLimits: m.GetCarryLimits(),
+		Stdio: migrate.Stdio(m.GetStdio()), PIDs: migrate.PIDs(m.GetPids()), CarryLimits: m.GetCarryLimits(), IgnoreCPUFeatures: m.GetIgnoreCpuFeatures(),
 		Syslog: migrate.Outside(m.GetSyslog()), UnixSockets: migrate.Outside(m.GetUnixSockets()), Users: m.GetUsers(),
 		DropConnections: m.GetDropConnections(),
 		CarryFiles:      migrate.CarryFiles(m.GetCarryFiles()), CarryDirectories: m.GetCarryDirectories(),

@@ -137,7 +137,7 @@ func optionsToProto(o migrate.Options) *migratev1.Options {
 		MaxDowntime: durationpb.New(o.MaxDowntime), BandwidthBytes: o.BandwidthBytes, Compress: string(o.Compress),
 		MaxRounds: uint32(max(o.MaxRounds, 0)), Strict: o.Strict, Rehearse: o.Rehearse, Verify: o.Verify,
 		AllowDegraded: o.AllowDegraded, WithAddresses: with, Stdio: string(o.Stdio), CarryFiles: string(o.CarryFiles),
-		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits,
+		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits, IgnoreCpuFeatures: o.IgnoreCPUFeatures,
 		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets), Users: o.Users,
 		DropConnections: o.DropConnections,
 	}

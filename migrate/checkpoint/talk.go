@@ -55,6 +55,8 @@ type Bring struct {
 	From string `json:"from,omitempty"`
 	// Unverified accepts a file that no agent of this cluster has signed as it is.
 	Unverified bool `json:"unverified,omitempty"`
+	// IgnoreCPUFeatures is as in migrate.Options, but comma-separated so that Bring stays comparable.
+	IgnoreCPUFeatures string `json:"ignore_cpu_features,omitempty"`
 }
 
 const (

@@ -80,6 +80,15 @@ type CPU struct {
 	// XStateMask is XCR0, the vector state that the kernel saves.
 	XStateMask  uint64 `cbor:"xstate_mask"`
 	XStateBytes int    `cbor:"xstate_bytes"`
+	// XStateLayout locates the XSAVE components by number. It is omitted for the
+	// usual Intel and AMD layouts, which the mask and size identify.
+	XStateLayout map[int]XStateComponent `cbor:"xstate_layout,omitempty"`
+}
+
+// XStateComponent is the position of one register set in an XSAVE area (CPUID leaf 0xD).
+type XStateComponent struct {
+	Offset uint32 `cbor:"offset"`
+	Bytes  uint32 `cbor:"bytes"`
 }
 
 // VDSO identifies the code that the kernel maps into every process. Programs

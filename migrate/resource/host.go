@@ -3,7 +3,6 @@ package resource
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -35,11 +34,6 @@ func LocalHost(ctx context.Context) (image.Host, error) {
 	if h.BootID, err = bootID(); err != nil {
 		return h, err
 	}
-	cpus, err := os.ReadFile("/proc/cpuinfo")
-	if err != nil {
-		return h, err
-	}
-	h.CPU.Vendor, h.CPU.Flags = parseCPUInfo(string(cpus))
 	tracer := parasite.NewTracer()
 	p, err := tracer.Launch(ctx)
 	if err == nil {
@@ -74,18 +68,9 @@ func parseCPUInfo(text string) (vendor string, flags []string) {
 	return vendor, nil
 }
 
-// xstateMaskOffset is where in the XSAVE area the kernel puts XCR0 for readers
-// of NT_X86_XSTATE (USER_XSTATE_XCR0_WORD, arch/x86/include/asm/user.h).
-const xstateMaskOffset = 464
-
-func describeShell(p *parasite.Process, h *image.Host) error {
-	state, err := p.First().XState()
-	if err != nil {
+func describeShell(p *parasite.Process, h *image.Host) (err error) {
+	if h.CPU, err = describeCPU(p.First()); err != nil {
 		return err
-	}
-	h.CPU.XStateBytes = len(state)
-	if len(state) >= xstateMaskOffset+8 {
-		h.CPU.XStateMask = binary.LittleEndian.Uint64(state[xstateMaskOffset:])
 	}
 	parts, err := KernelMappings(p.PID())
 	if err != nil {
@@ -128,43 +113,10 @@ func IsKernelMapping(name string) bool {
 	return name == "[vdso]" || strings.HasPrefix(name, "[vvar")
 }
 
-// ignoredFlags are features that no program can use.
-var ignoredFlags = wordSet(`
-	pse pge mtrr pat pse36 mce mca apic x2apic smep smap pcid invpcid tsc_deadline_timer tsc_adjust wbnoinvd amd_ppin
-	vmx svm npt lbrv vnmi hypervisor md_clear flush_l1d arch_capabilities spec_ctrl intel_stibp
-`, // What the kernel tells of itself, or has found out about the processor by other means: another kernel says something else of the same one
-	// (words 3, 7, 8 and 11 of arch/x86/include/asm/cpufeatures.h).
-	`constant_tsc nonstop_tsc nonstop_tsc_s3 tsc_reliable tsc_known_freq art arch_perfmon pebs bts rep_good nopl cpuid xtopology acc_power up
-	extd_apicid amd_dcm aperfmperf rapl amd_lbr_v2
-	cpuid_fault cpb epb cat_l3 cat_l2 cdp_l3 cdp_l2 invpcid_single hw_pstate proc_feedback pti retpoline intel_ppin ssbd virt_ssbd mba ibrs ibpb
-	stibp ibrs_enhanced perfmon_v2
-	tpr_shadow flexpriority ept ept_ad vpid vmmcall
-	cqm_llc cqm_occup_llc cqm_mbm_total cqm_mbm_local split_lock_detect per_thread_mba user_shstk
-`)
-
-func wordSet(lists ...string) map[string]bool {
-	all := make(map[string]bool)
-	for word := range strings.FieldsSeq(strings.Join(lists, " ")) {
-		all[word] = true
-	}
-	return all
-}
-
 // checkHost compares the machines: what a program has found out about its
 // processor and its vDSO must still be true.
 func checkHost(c *Check) {
-	var missing []string
-	for _, flag := range c.Source.CPU.Flags {
-		if _, found := slices.BinarySearch(c.Host.CPU.Flags, flag); !found && !ignoredFlags[flag] {
-			missing = append(missing, flag)
-		}
-	}
-	if len(missing) > 0 {
-		c.Block(migrate.CodeCPU, "choose a host with the same kind of processor", "the processor there lacks %s", strings.Join(missing, " "))
-	}
-	if lost := c.Source.CPU.XStateMask &^ c.Host.CPU.XStateMask; lost != 0 {
-		c.Block(migrate.CodeCPU, "choose a host with the same kind of processor", "the processor there lacks vector state %#x", lost)
-	}
+	checkCPU(c)
 	checkKernel(c)
 }
 

@@ -208,6 +208,8 @@ type Check struct {
 	AllowDegraded bool
 	Image         *image.Image
 	Digests       *Digests
+	// IgnoreCPUFeatures is as in migrate.Options.
+	IgnoreCPUFeatures []string
 	// Carry says what may go along, and Lacking lists what does, as this host lacks it.
 	Carry   migrate.CarryFiles
 	Lacking []*image.File

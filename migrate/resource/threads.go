@@ -25,11 +25,7 @@ var threadRegistrations = processKind{
 		}
 		return nil
 	},
-	check: func(c *Check, p *image.Process) {
-		if have := c.Host.CPU.XStateBytes; len(p.Threads[0].XState) > have {
-			c.Block(migrate.CodeCPU, "choose a host with the same kind of processor", "vector state of %d bytes, the processor there has %d", len(p.Threads[0].XState), have)
-		}
-	},
+	check: checkRegisters,
 	restore: func(r *ProcessRestore) error {
 		for i := range r.Process.Threads {
 			t := &r.Process.Threads[i]

@@ -220,17 +220,7 @@ func (r *TreeRestore) PutThreads(index int) error {
 }
 
 func (r *ProcessRestore) putThread(t *image.Thread, thread *parasite.Thread) error {
-	own, err := thread.XState()
-	if err != nil {
-		return err
-	}
-	if len(t.XState) > len(own) {
-		return fmt.Errorf("the XSAVE state is %d bytes, but this CPU supports %d", len(t.XState), len(own))
-	}
-	// The format is the standard one, in which every component has its place:
-	// what this processor has more stays in its initial state.
-	clear(own[copy(own, t.XState):])
-	if err := thread.SetXState(own); err != nil {
+	if err := r.restoreXState(t, thread); err != nil {
 		return err
 	}
 	regs, err := registersOf(t.Registers)

@@ -437,27 +437,28 @@ func (x *Object) GetSubject() string {
 }
 
 type Options struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	MaxDowntime      *durationpb.Duration   `protobuf:"bytes,1,opt,name=max_downtime,json=maxDowntime,proto3" json:"max_downtime,omitempty"`
-	BandwidthBytes   uint64                 `protobuf:"varint,2,opt,name=bandwidth_bytes,json=bandwidthBytes,proto3" json:"bandwidth_bytes,omitempty"`
-	Compress         string                 `protobuf:"bytes,3,opt,name=compress,proto3" json:"compress,omitempty"`
-	MaxRounds        uint32                 `protobuf:"varint,4,opt,name=max_rounds,json=maxRounds,proto3" json:"max_rounds,omitempty"`
-	Strict           bool                   `protobuf:"varint,5,opt,name=strict,proto3" json:"strict,omitempty"`
-	Rehearse         bool                   `protobuf:"varint,6,opt,name=rehearse,proto3" json:"rehearse,omitempty"`
-	Verify           bool                   `protobuf:"varint,7,opt,name=verify,proto3" json:"verify,omitempty"`
-	AllowDegraded    bool                   `protobuf:"varint,8,opt,name=allow_degraded,json=allowDegraded,proto3" json:"allow_degraded,omitempty"`
-	WithAddresses    []string               `protobuf:"bytes,9,rep,name=with_addresses,json=withAddresses,proto3" json:"with_addresses,omitempty"`
-	Stdio            string                 `protobuf:"bytes,10,opt,name=stdio,proto3" json:"stdio,omitempty"`
-	CarryFiles       string                 `protobuf:"bytes,11,opt,name=carry_files,json=carryFiles,proto3" json:"carry_files,omitempty"`
-	CarryDirectories []string               `protobuf:"bytes,12,rep,name=carry_directories,json=carryDirectories,proto3" json:"carry_directories,omitempty"`
-	Pids             string                 `protobuf:"bytes,13,opt,name=pids,proto3" json:"pids,omitempty"`
-	CarryLimits      bool                   `protobuf:"varint,14,opt,name=carry_limits,json=carryLimits,proto3" json:"carry_limits,omitempty"`
-	Syslog           string                 `protobuf:"bytes,15,opt,name=syslog,proto3" json:"syslog,omitempty"`
-	UnixSockets      string                 `protobuf:"bytes,16,opt,name=unix_sockets,json=unixSockets,proto3" json:"unix_sockets,omitempty"`
-	Users            []uint32               `protobuf:"varint,17,rep,packed,name=users,proto3" json:"users,omitempty"`
-	DropConnections  bool                   `protobuf:"varint,18,opt,name=drop_connections,json=dropConnections,proto3" json:"drop_connections,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	MaxDowntime       *durationpb.Duration   `protobuf:"bytes,1,opt,name=max_downtime,json=maxDowntime,proto3" json:"max_downtime,omitempty"`
+	BandwidthBytes    uint64                 `protobuf:"varint,2,opt,name=bandwidth_bytes,json=bandwidthBytes,proto3" json:"bandwidth_bytes,omitempty"`
+	Compress          string                 `protobuf:"bytes,3,opt,name=compress,proto3" json:"compress,omitempty"`
+	MaxRounds         uint32                 `protobuf:"varint,4,opt,name=max_rounds,json=maxRounds,proto3" json:"max_rounds,omitempty"`
+	Strict            bool                   `protobuf:"varint,5,opt,name=strict,proto3" json:"strict,omitempty"`
+	Rehearse          bool                   `protobuf:"varint,6,opt,name=rehearse,proto3" json:"rehearse,omitempty"`
+	Verify            bool                   `protobuf:"varint,7,opt,name=verify,proto3" json:"verify,omitempty"`
+	AllowDegraded     bool                   `protobuf:"varint,8,opt,name=allow_degraded,json=allowDegraded,proto3" json:"allow_degraded,omitempty"`
+	WithAddresses     []string               `protobuf:"bytes,9,rep,name=with_addresses,json=withAddresses,proto3" json:"with_addresses,omitempty"`
+	Stdio             string                 `protobuf:"bytes,10,opt,name=stdio,proto3" json:"stdio,omitempty"`
+	CarryFiles        string                 `protobuf:"bytes,11,opt,name=carry_files,json=carryFiles,proto3" json:"carry_files,omitempty"`
+	CarryDirectories  []string               `protobuf:"bytes,12,rep,name=carry_directories,json=carryDirectories,proto3" json:"carry_directories,omitempty"`
+	Pids              string                 `protobuf:"bytes,13,opt,name=pids,proto3" json:"pids,omitempty"`
+	CarryLimits       bool                   `protobuf:"varint,14,opt,name=carry_limits,json=carryLimits,proto3" json:"carry_limits,omitempty"`
+	Syslog            string                 `protobuf:"bytes,15,opt,name=syslog,proto3" json:"syslog,omitempty"`
+	UnixSockets       string                 `protobuf:"bytes,16,opt,name=unix_sockets,json=unixSockets,proto3" json:"unix_sockets,omitempty"`
+	Users             []uint32               `protobuf:"varint,17,rep,packed,name=users,proto3" json:"users,omitempty"`
+	DropConnections   bool                   `protobuf:"varint,18,opt,name=drop_connections,json=dropConnections,proto3" json:"drop_connections,omitempty"`
+	IgnoreCpuFeatures []string               `protobuf:"bytes,25,rep,name=ignore_cpu_features,json=ignoreCpuFeatures,proto3" json:"ignore_cpu_features,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Options) Reset() {
@@ -614,6 +615,13 @@ func (x *Options) GetDropConnections() bool {
 		return x.DropConnections
 	}
 	return false
+}
+
+func (x *Options) GetIgnoreCpuFeatures() []string {
+	if x != nil {
+		return x.IgnoreCpuFeatures
+	}
+	return nil
 }
 
 type Process struct {
@@ -1399,6 +1407,7 @@ type InspectResponse struct {
 	// listener, alone or possibly together with another process.
 	ServedAddresses    []string `protobuf:"bytes,20,rep,name=served_addresses,json=servedAddresses,proto3" json:"served_addresses,omitempty"`
 	AmbiguousAddresses []string `protobuf:"bytes,21,rep,name=ambiguous_addresses,json=ambiguousAddresses,proto3" json:"ambiguous_addresses,omitempty"`
+	Cpus               uint32   `protobuf:"varint,25,opt,name=cpus,proto3" json:"cpus,omitempty"` // on this host
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -1508,6 +1517,13 @@ func (x *InspectResponse) GetAmbiguousAddresses() []string {
 		return x.AmbiguousAddresses
 	}
 	return nil
+}
+
+func (x *InspectResponse) GetCpus() uint32 {
+	if x != nil {
+		return x.Cpus
+	}
+	return 0
 }
 
 // NetworkUse is what a process needs of the network at its destination.
@@ -1667,7 +1683,8 @@ type ReserveResponse struct {
 	// Where the page stream of this migration is to be sent: host:port.
 	PageAddress string `protobuf:"bytes,3,opt,name=page_address,json=pageAddress,proto3" json:"page_address,omitempty"`
 	// By which this host knows the process that was named.
-	Pid           int32 `protobuf:"varint,4,opt,name=pid,proto3" json:"pid,omitempty"`
+	Pid           int32  `protobuf:"varint,4,opt,name=pid,proto3" json:"pid,omitempty"`
+	Cpus          uint32 `protobuf:"varint,25,opt,name=cpus,proto3" json:"cpus,omitempty"` // on this host
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1726,6 +1743,13 @@ func (x *ReserveResponse) GetPageAddress() string {
 func (x *ReserveResponse) GetPid() int32 {
 	if x != nil {
 		return x.Pid
+	}
+	return 0
+}
+
+func (x *ReserveResponse) GetCpus() uint32 {
+	if x != nil {
+		return x.Cpus
 	}
 	return 0
 }
@@ -3974,7 +3998,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
-	"\x03_fd\"\xdc\x04\n" +
+	"\x03_fd\"\x8c\x05\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -3996,7 +4020,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x06syslog\x18\x0f \x01(\tR\x06syslog\x12!\n" +
 	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\x12\x14\n" +
 	"\x05users\x18\x11 \x03(\rR\x05users\x12)\n" +
-	"\x10drop_connections\x18\x12 \x01(\bR\x0fdropConnections\"\x80\x02\n" +
+	"\x10drop_connections\x18\x12 \x01(\bR\x0fdropConnections\x12.\n" +
+	"\x13ignore_cpu_features\x18\x19 \x03(\tR\x11ignoreCpuFeatures\"\x80\x02\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +
@@ -4057,7 +4082,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x125\n" +
 	"\aoptions\x18\x03 \x01(\v2\x1b.pagurus.migrate.v1.OptionsR\aoptions\x12+\n" +
-	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\x90\x04\n" +
+	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\xa4\x04\n" +
 	"\x0fInspectResponse\x12/\n" +
 	"\x04tree\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.ProcessR\x04tree\x127\n" +
 	"\bblockers\x18\x02 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x127\n" +
@@ -4069,7 +4094,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x10can_await_freeze\x18\b \x01(\bR\x0ecanAwaitFreeze\x128\n" +
 	"\anetwork\x18\x10 \x01(\v2\x1e.pagurus.migrate.v1.NetworkUseR\anetwork\x12)\n" +
 	"\x10served_addresses\x18\x14 \x03(\tR\x0fservedAddresses\x12/\n" +
-	"\x13ambiguous_addresses\x18\x15 \x03(\tR\x12ambiguousAddresses\"`\n" +
+	"\x13ambiguous_addresses\x18\x15 \x03(\tR\x12ambiguousAddresses\x12\x12\n" +
+	"\x04cpus\x18\x19 \x01(\rR\x04cpus\"`\n" +
 	"\n" +
 	"NetworkUse\x12<\n" +
 	"\tforwarded\x18\x01 \x03(\v2\x1e.pagurus.migrate.v1.ConnectionR\tforwarded\x12\x14\n" +
@@ -4083,12 +4109,13 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12\x1d\n" +
 	"\n" +
 	"check_only\x18\x06 \x01(\bR\tcheckOnly\x12(\n" +
-	"\x10inventory_age_ns\x18\a \x01(\x03R\x0einventoryAgeNs\"\xb8\x01\n" +
+	"\x10inventory_age_ns\x18\a \x01(\x03R\x0einventoryAgeNs\"\xcc\x01\n" +
 	"\x0fReserveResponse\x127\n" +
 	"\bblockers\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x127\n" +
 	"\bwarnings\x18\x02 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bwarnings\x12!\n" +
 	"\fpage_address\x18\x03 \x01(\tR\vpageAddress\x12\x10\n" +
-	"\x03pid\x18\x04 \x01(\x05R\x03pid\"\xa7\x02\n" +
+	"\x03pid\x18\x04 \x01(\x05R\x03pid\x12\x12\n" +
+	"\x04cpus\x18\x19 \x01(\rR\x04cpus\"\xa7\x02\n" +
 	"\fStartRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x125\n" +

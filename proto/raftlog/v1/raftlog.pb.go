@@ -1286,27 +1286,28 @@ func (x *AddressRemoved) GetHost() string {
 }
 
 type Options struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	MaxDowntime      *durationpb.Duration   `protobuf:"bytes,1,opt,name=max_downtime,json=maxDowntime,proto3" json:"max_downtime,omitempty"`
-	BandwidthBytes   uint64                 `protobuf:"varint,2,opt,name=bandwidth_bytes,json=bandwidthBytes,proto3" json:"bandwidth_bytes,omitempty"`
-	Compress         string                 `protobuf:"bytes,3,opt,name=compress,proto3" json:"compress,omitempty"`
-	MaxRounds        int64                  `protobuf:"varint,4,opt,name=max_rounds,json=maxRounds,proto3" json:"max_rounds,omitempty"`
-	Strict           bool                   `protobuf:"varint,5,opt,name=strict,proto3" json:"strict,omitempty"`
-	Rehearse         bool                   `protobuf:"varint,6,opt,name=rehearse,proto3" json:"rehearse,omitempty"`
-	Verify           bool                   `protobuf:"varint,7,opt,name=verify,proto3" json:"verify,omitempty"`
-	AllowDegraded    bool                   `protobuf:"varint,8,opt,name=allow_degraded,json=allowDegraded,proto3" json:"allow_degraded,omitempty"`
-	WithAddresses    []string               `protobuf:"bytes,9,rep,name=with_addresses,json=withAddresses,proto3" json:"with_addresses,omitempty"`
-	Stdio            string                 `protobuf:"bytes,10,opt,name=stdio,proto3" json:"stdio,omitempty"`
-	CarryFiles       string                 `protobuf:"bytes,11,opt,name=carry_files,json=carryFiles,proto3" json:"carry_files,omitempty"`
-	CarryDirectories []string               `protobuf:"bytes,12,rep,name=carry_directories,json=carryDirectories,proto3" json:"carry_directories,omitempty"`
-	Pids             string                 `protobuf:"bytes,13,opt,name=pids,proto3" json:"pids,omitempty"`
-	CarryLimits      bool                   `protobuf:"varint,14,opt,name=carry_limits,json=carryLimits,proto3" json:"carry_limits,omitempty"`
-	Syslog           string                 `protobuf:"bytes,15,opt,name=syslog,proto3" json:"syslog,omitempty"`
-	UnixSockets      string                 `protobuf:"bytes,16,opt,name=unix_sockets,json=unixSockets,proto3" json:"unix_sockets,omitempty"`
-	Users            []uint32               `protobuf:"varint,17,rep,packed,name=users,proto3" json:"users,omitempty"`
-	DropConnections  bool                   `protobuf:"varint,18,opt,name=drop_connections,json=dropConnections,proto3" json:"drop_connections,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	MaxDowntime       *durationpb.Duration   `protobuf:"bytes,1,opt,name=max_downtime,json=maxDowntime,proto3" json:"max_downtime,omitempty"`
+	BandwidthBytes    uint64                 `protobuf:"varint,2,opt,name=bandwidth_bytes,json=bandwidthBytes,proto3" json:"bandwidth_bytes,omitempty"`
+	Compress          string                 `protobuf:"bytes,3,opt,name=compress,proto3" json:"compress,omitempty"`
+	MaxRounds         int64                  `protobuf:"varint,4,opt,name=max_rounds,json=maxRounds,proto3" json:"max_rounds,omitempty"`
+	Strict            bool                   `protobuf:"varint,5,opt,name=strict,proto3" json:"strict,omitempty"`
+	Rehearse          bool                   `protobuf:"varint,6,opt,name=rehearse,proto3" json:"rehearse,omitempty"`
+	Verify            bool                   `protobuf:"varint,7,opt,name=verify,proto3" json:"verify,omitempty"`
+	AllowDegraded     bool                   `protobuf:"varint,8,opt,name=allow_degraded,json=allowDegraded,proto3" json:"allow_degraded,omitempty"`
+	WithAddresses     []string               `protobuf:"bytes,9,rep,name=with_addresses,json=withAddresses,proto3" json:"with_addresses,omitempty"`
+	Stdio             string                 `protobuf:"bytes,10,opt,name=stdio,proto3" json:"stdio,omitempty"`
+	CarryFiles        string                 `protobuf:"bytes,11,opt,name=carry_files,json=carryFiles,proto3" json:"carry_files,omitempty"`
+	CarryDirectories  []string               `protobuf:"bytes,12,rep,name=carry_directories,json=carryDirectories,proto3" json:"carry_directories,omitempty"`
+	Pids              string                 `protobuf:"bytes,13,opt,name=pids,proto3" json:"pids,omitempty"`
+	CarryLimits       bool                   `protobuf:"varint,14,opt,name=carry_limits,json=carryLimits,proto3" json:"carry_limits,omitempty"`
+	Syslog            string                 `protobuf:"bytes,15,opt,name=syslog,proto3" json:"syslog,omitempty"`
+	UnixSockets       string                 `protobuf:"bytes,16,opt,name=unix_sockets,json=unixSockets,proto3" json:"unix_sockets,omitempty"`
+	Users             []uint32               `protobuf:"varint,17,rep,packed,name=users,proto3" json:"users,omitempty"`
+	DropConnections   bool                   `protobuf:"varint,18,opt,name=drop_connections,json=dropConnections,proto3" json:"drop_connections,omitempty"`
+	IgnoreCpuFeatures []string               `protobuf:"bytes,25,rep,name=ignore_cpu_features,json=ignoreCpuFeatures,proto3" json:"ignore_cpu_features,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Options) Reset() {
@@ -1463,6 +1464,13 @@ func (x *Options) GetDropConnections() bool {
 		return x.DropConnections
 	}
 	return false
+}
+
+func (x *Options) GetIgnoreCpuFeatures() []string {
+	if x != nil {
+		return x.IgnoreCpuFeatures
+	}
+	return nil
 }
 
 type Finding struct {
@@ -2155,7 +2163,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\xdc\x04\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\x8c\x05\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -2177,7 +2185,8 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x06syslog\x18\x0f \x01(\tR\x06syslog\x12!\n" +
 	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\x12\x14\n" +
 	"\x05users\x18\x11 \x03(\rR\x05users\x12)\n" +
-	"\x10drop_connections\x18\x12 \x01(\bR\x0fdropConnections\"I\n" +
+	"\x10drop_connections\x18\x12 \x01(\bR\x0fdropConnections\x12.\n" +
+	"\x13ignore_cpu_features\x18\x19 \x03(\tR\x11ignoreCpuFeatures\"I\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
