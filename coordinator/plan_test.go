@@ -186,7 +186,7 @@ func TestPolicies(t *testing.T) {
 	must(t, second(client.RemovePolicy(ctx, "later")))
 	c.Settle(client, r.ID, migrate.StateDone)
 
-	// Nobody holds others' processes by waiting, or gets past a policy by a process that is not there yet.
+	// Nobody holds others' processes by waiting, or gets past a policy that is set while the migration waits.
 	user := c.Client(trust.RoleOperator, "user?uid=1000")
 	for pid, want := range map[int]migrate.Code{8: migrate.CodeNotAllowed, 19: migrate.CodeNoSuchProcess} {
 		if r := ask(t, user, api.MoveRequest{PID: pid, To: "host-b"}); r.State != migrate.StateRefused || r.Blockers[0].Code != want {
@@ -197,10 +197,11 @@ func TestPolicies(t *testing.T) {
 	must(t, client.SetLimits(ctx, migrate.Limits{Cluster: 1}))
 	letGo := holdSources(t, c)
 	c.Await(client, ask(t, client, api.MoveRequest{PID: 10, To: "host-b"}).ID, inState(migrate.StatePrecopy))
-	r = ask(t, client, api.MoveRequest{PID: 11, To: "host-b"})
-	c.World.AddProcess("host-a", 11)
+	c.World.AddProcess("host-a", 20)
+	r = ask(t, client, api.MoveRequest{PID: 20, To: "host-b"})
+	must(t, client.SetPolicy(ctx, migrate.Policy{Name: "late", Match: migrate.Match{Command: "20"}}))
 	letGo()
-	if r = c.Settle(client, r.ID, migrate.StateRefused); !strings.HasPrefix(migrate.Briefly(r.Blockers), "policy: policy db took effect") {
+	if r = c.Settle(client, r.ID, migrate.StateRefused); !strings.HasPrefix(migrate.Briefly(r.Blockers), "policy: policy late took effect") {
 		t.Errorf("%+v", r)
 	}
 
