@@ -150,8 +150,7 @@ func (d *TreeDump) mapping(p procfs.Process, v *procfs.VMA, flags procfs.VMFlags
 		m.Name = strings.TrimSuffix(name, "]")
 	}
 	refuse := func(what string) (image.Mapping, error) {
-		code, hint := mappingRemedy(v.Name)
-		d.Block(code, hint, "process %d maps %s at %#x, which cannot be migrated", p.PID, what, v.Start)
+		d.Block(migrate.CodeMapping, mappingHint(v.Name), "process %d maps %s at %#x, which cannot be migrated", p.PID, what, v.Start)
 		m.Shared = false
 		return m, nil
 	}

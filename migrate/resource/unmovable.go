@@ -98,18 +98,14 @@ func (d *TreeDump) blockFile(o *openFile) {
 	d.Block(migrate.CodeDescriptor, u.hint, "%v is %s%s, which cannot be migrated", o, o.link, u.what)
 }
 
-// mappingRemedy returns the code and hint for an unsupported mapping. A mapping of a known file type gets the
-// hint of its descriptor. io_uring mappings also get its code, so that the CLI reports them as one cause.
-func mappingRemedy(name string) (migrate.Code, string) {
-	if name == ioUringLink {
-		return migrate.CodeDescriptor, withoutTheRing
-	}
+// mappingHint returns the hint for an unsupported mapping: that of its descriptor, if the file type is known.
+func mappingHint(name string) string {
 	for _, known := range unmovables {
 		if strings.HasPrefix(name, known.prefix) {
-			return migrate.CodeMapping, known.hint
+			return known.hint
 		}
 	}
-	return migrate.CodeMapping, "disable the feature that creates this mapping, or restart the program on the destination"
+	return "disable the feature that creates this mapping, or restart the program on the destination"
 }
 
 // passOver does that, and notes a file in its place that every host has: so reading can go on.
