@@ -31,6 +31,7 @@ type layer struct {
 // Of several layers that a package fits, the first counts.
 var layers = []layer{
 	{"internal/scope", []string{"migrate/freezer", "parasite"}},
+	{"internal/hostnet", []string{"migrate/image", "tcprepair", "tcprepair/forward", "tcprepair/hold"}},
 	{"internal/...", nil}, // what Go itself lacks; all may import it
 
 	// Libraries on their own, and the test twins beside them.

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"net/netip"
 
 	"google.golang.org/grpc/codes"
@@ -60,17 +61,9 @@ func (o orders) ListGuests(context.Context, *migratev1.ListGuestsRequest) (*migr
 
 // PassOn tells where connections live by now.
 func (o orders) PassOn(_ context.Context, req *migratev1.PassOnRequest) (*migratev1.PassOnResponse, error) {
-	var connections []Connection
-	for _, c := range req.GetConnections() {
-		local, err := netip.ParseAddrPort(c.GetLocal())
-		if err != nil {
-			return nil, status.Error(codes.InvalidArgument, err.Error())
-		}
-		remote, err := netip.ParseAddrPort(c.GetRemote())
-		if err != nil {
-			return nil, status.Error(codes.InvalidArgument, err.Error())
-		}
-		connections = append(connections, Connection{local, remote})
+	connections, err := connectionsOf[Connection](req.GetConnections())
+	if err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	var to []netip.Addr
 	for _, text := range req.GetAddresses() {
@@ -84,16 +77,34 @@ func (o orders) PassOn(_ context.Context, req *migratev1.PassOnRequest) (*migrat
 		return nil, status.Error(codes.Unavailable, err.Error())
 	}
 	if len(to) == 0 {
-		o.agent.logger.Info("connections have ended, or are passed on by others", "connections", len(connections))
+		o.agent.logger.Info("stopped forwarding connections", "connections", len(connections))
 	} else {
-		o.agent.logger.Info("connections are passed on to another host", "connections", len(connections), keyAddress, to[0].String())
+		o.agent.logger.Info("forwarding connections to another host", "connections", len(connections), keyAddress, to[0].String())
 	}
 	return &migratev1.PassOnResponse{}, nil
 }
 
-func connectionsToProto(list []Connection) []*migratev1.Connection {
-	var all []*migratev1.Connection
+type endpoints interface {
+	~struct{ Local, Remote netip.AddrPort }
+}
+
+func connectionsOf[C endpoints](list []*migratev1.Connection) ([]C, error) {
+	var all []C
 	for _, c := range list {
+		local, err1 := netip.ParseAddrPort(c.GetLocal())
+		remote, err2 := netip.ParseAddrPort(c.GetRemote())
+		if err := errors.Join(err1, err2); err != nil {
+			return nil, err
+		}
+		all = append(all, C{local, remote})
+	}
+	return all, nil
+}
+
+func connectionsToProto[C endpoints](list []C) []*migratev1.Connection {
+	var all []*migratev1.Connection
+	for i := range list {
+		c := Connection(list[i])
 		all = append(all, &migratev1.Connection{Local: c.Local.String(), Remote: c.Remote.String()})
 	}
 	return all

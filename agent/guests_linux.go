@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 )
 
@@ -21,7 +21,7 @@ func (hostGuests) PassedOn() ([]PassedOn, error) {
 	var all []PassedOn
 	for _, f := range list {
 		p := PassedOn{To: addressesOf(f.To)}
-		p.Migration = resource.MigrationOf(f)
+		p.Migration = hostnet.MigrationOf(f)
 		for _, flow := range f.Flows {
 			p.Connections = append(p.Connections, Connection(flow))
 		}
@@ -35,7 +35,7 @@ func addressesOf(n forward.Neighbor) []netip.Addr {
 }
 
 func (hostGuests) Here() ([]Connection, error) {
-	flows, err := resource.SweepGuests() // those that have just left are not here
+	flows, err := hostnet.Sweep() // those that have just left are not here
 	if err != nil {
 		return nil, err
 	}
@@ -47,7 +47,7 @@ func (hostGuests) Here() ([]Connection, error) {
 }
 
 func (hostGuests) Addresses(best netip.Addr) ([]netip.Addr, error) {
-	return resource.HostAddresses(best)
+	return hostnet.Reachable(best)
 }
 
 func (hostGuests) PassOn(connections []Connection, to []netip.Addr) error {
@@ -55,5 +55,5 @@ func (hostGuests) PassOn(connections []Connection, to []netip.Addr) error {
 	for _, c := range connections {
 		flows = append(flows, forward.Flow(c))
 	}
-	return resource.PassOn(flows, to)
+	return hostnet.Redirect(flows, to)
 }

@@ -36,6 +36,9 @@ func (a *Agent) serveOrders(l net.Listener) {
 		}),
 	)
 	migratev1.RegisterAgentServer(a.grpc, a.Orders())
+	if a.managesHostNetwork() {
+		migratev1.RegisterNetworkServer(a.grpc, network{agent: a})
+	}
 	a.group.Register(a.grpc)
 	a.closeLast("gRPC", func() error { a.grpc.Stop(); return nil })
 	a.running.Go(func() {
@@ -178,6 +181,9 @@ func (o orders) Describe(_ context.Context, req *migratev1.DescribeRequest) (*mi
 		return nil, status.Error(codes.Internal, err.Error())
 	}
 	resp.Host, resp.AgentVersion = o.agent.config.Host, o.agent.config.Version
+	if o.agent.managesHostNetwork() {
+		resp.PageAddress = o.agent.around.PageAddress
+	}
 	if c := o.agent.config.Capabilities; req.GetCapabilities() {
 		resp.Capabilities = &migratev1.Capabilities{
 			CpuVendor: c.CPUVendor, CpuFeatures: c.CPUFeatures, DirtyTracker: c.DirtyTracker, Lacks: c.Lacks, Users: c.Users,
@@ -230,6 +236,7 @@ func (o orders) Inspect(ctx context.Context, req *migratev1.InspectRequest) (*mi
 		}
 	}
 	if look.Inventory != nil {
+		resp.Network = networkUse(look.Inventory)
 		for _, p := range look.Inventory.Addresses {
 			resp.Addresses = append(resp.Addresses, p.String())
 		}

@@ -89,6 +89,9 @@ func (a *Agent) Greet(conn net.Conn, peer string) error {
 	if err := conn.SetDeadline(time.Time{}); err != nil {
 		return err
 	}
+	if hello.Probe {
+		return a.answerProbe(conn, peer)
+	}
 	if hello.Stream != "" {
 		a.relays.Accept(conn, hello, peer)
 		return nil

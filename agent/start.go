@@ -71,6 +71,9 @@ func (a *Agent) start() error {
 	a.closeLast("connections", a.coordinators.close)
 	a.running.Go(a.stayConnected)
 
+	if a.managesHostNetwork() {
+		a.keepNetwork()
+	}
 	around := Surroundings{Ask: a.coordinators.ask, Dial: a.dialPages, PageAddress: pages.Addr().String(), Glance: a.glance}
 	if err := a.begin(around, entries); err != nil {
 		return err

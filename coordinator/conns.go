@@ -58,6 +58,15 @@ func (c *conns) Agent(host string) (migratev1.AgentClient, error) {
 	return migratev1.NewAgentClient(conn), nil
 }
 
+// Network returns a client of the path probes of a host's agent.
+func (c *conns) Network(host string) (migratev1.NetworkClient, error) {
+	conn, err := c.to(trust.Identity{Role: trust.RoleAgent, Name: host})
+	if err != nil {
+		return nil, err
+	}
+	return migratev1.NewNetworkClient(conn), nil
+}
+
 // Coordinator returns a client of another coordinator.
 func (c *conns) Coordinator(name string) (migratev1.CoordinatorClient, error) {
 	conn, err := c.to(trust.Identity{Role: trust.RoleCoordinator, Name: name})

@@ -144,6 +144,7 @@ const logs = "/var/log/pagurus/stdio/NAME-PID.log"
 // addOutside adds the flags about what leads to who does not move.
 func addOutside(cmd *cobra.Command, o *migrate.Options) {
 	addSockets(cmd, o)
+	cmd.Flags().BoolVar(&o.DropConnections, "drop-connections", false, "reset TCP connections whose local address does not migrate, instead of forwarding them")
 	cmd.Flags().StringVar((*string)(&o.Stdio), "stdio", string(migrate.StdioRelay), "`MODE` for standard streams connected outside the process tree: relay, detach or refuse")
 }
 

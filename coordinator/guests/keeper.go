@@ -138,7 +138,7 @@ func (k *Keeper) look(ctx context.Context) {
 			for to, connections := range orders {
 				req := &migratev1.PassOnRequest{Connections: connections, Addresses: views[to].addresses}
 				if err := k.tell(limited, host, req); err != nil && ctx.Err() == nil {
-					k.logger.Warn("telling a host where connections live", "host", host, "to", to, logline.KeyError, scheduler.Message(err))
+					k.logger.Warn("cannot redirect forwarded connections", "host", host, "to", to, logline.KeyError, scheduler.Message(err))
 				}
 			}
 		})

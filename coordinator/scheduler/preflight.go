@@ -153,6 +153,7 @@ func (f *found) block(code migrate.Code, hint, format string, args ...any) {
 type inventory struct {
 	encoded []byte    // nil: there is none
 	read    time.Time // when its clocks were, but for the time on the way
+	network *migratev1.NetworkUse
 }
 
 func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inventory) {
@@ -176,7 +177,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 		f.tree, f.objects = Processes(resp.GetTree(), l.from), objects(resp.GetObjects())
 		f.blockers = append(f.blockers, findings(resp.GetBlockers())...)
 		f.warnings = append(f.warnings, findings(resp.GetWarnings())...)
-		inv = inventory{resp.GetInventory(), time.Now().Add(-time.Duration(resp.GetInventoryAgeNs()))}
+		inv = inventory{resp.GetInventory(), time.Now().Add(-time.Duration(resp.GetInventoryAgeNs())), resp.GetNetwork()}
 		return nil
 	})
 	switch {
@@ -229,6 +230,9 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 	}
 	if routed := s.routed(f.addresses); len(routed) > 0 {
 		f.blockers = append(f.blockers, s.router.Check(ctx, routed, l.to)...)
+	}
+	if !l.awayOnly && !s.probePaths(ctx, l, inv.network, f) {
+		return
 	}
 	checkOnly := l.ref == nil || len(f.blockers) > 0
 	err := s.reach(ctx, l.to, func(ctx context.Context, agent migratev1.AgentClient) error {

@@ -3,6 +3,7 @@ package conntrack
 // From include/uapi/linux/netfilter/nfnetlink_conntrack.h.
 const (
 	ipctnlMsgCtNew    = 0
+	ipctnlMsgCtGet    = 1
 	ipctnlMsgCtDelete = 2
 
 	ctaNatSrc       = 6

@@ -5,4 +5,8 @@
 // does not expose the tracked sequence numbers, and TCP checks them anyway. Only
 // the default zone is used. Functions work in the network namespace of the calling
 // thread, and never scan the whole table.
+//
+// ti-mo/conntrack decodes entries. Requests go through package nfnetlink, because
+// that library can neither set a NAT binding nor batch requests, and its Get blocks
+// forever with mdlayher/netlink 1.11.
 package conntrack

@@ -1,7 +1,6 @@
 package conntrack
 
 import (
-	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -38,29 +37,48 @@ func Lookup(sockets []Entry) ([]Entry, error) {
 	if len(sockets) == 0 || !Active() {
 		return nil, nil
 	}
-	conn, err := ct.Dial(nil)
-	if err != nil {
-		return nil, fmt.Errorf("opening a conntrack socket: %w", err)
+	var r requests
+	for i := range sockets {
+		r.byTuple(ipctnlMsgCtGet, &sockets[i], sockets[i].sent()) // the kernel finds an entry by either tuple
 	}
-	defer conn.Close()
+	answers, err := r.send()
+	if err != nil {
+		return nil, fmt.Errorf("reading conntrack entries (needs the module nf_conntrack_netlink): %w", err)
+	}
+	type key struct {
+		udp  bool
+		sent tuple
+	}
+	entries := make(map[key]Entry)
+	for _, m := range answers {
+		var event ct.Event
+		if err := event.Unmarshal(m.Netlink()); err != nil {
+			return nil, fmt.Errorf("decoding a conntrack entry: %w", err)
+		}
+		for _, inbound := range []bool{false, true} {
+			e := entryOf(event.Flow, inbound)
+			entries[key{e.UDP, e.sent()}] = e
+		}
+	}
 	var found []Entry
-	for _, e := range sockets {
-		// The kernel finds an entry by either of its tuples.
-		flow, err := conn.Get(ct.NewFlow(e.protocol(), 0, e.Local.Addr(), e.Remote.Addr(), e.Local.Port(), e.Remote.Port(), 0, 0))
-		if errors.Is(err, unix.ENOENT) {
-			continue
+	for _, s := range sockets {
+		if e, ok := entries[key{s.UDP, s.sent()}]; ok {
+			found = append(found, e)
 		}
-		if err != nil {
-			return nil, fmt.Errorf("reading the conntrack entry of %v and %v (needs the module nf_conntrack_netlink): %w", e.Local, e.Remote, err)
-		}
-		received := tupleOf(flow.TupleOrig)
-		if e.Inbound = received != e.sent(); !e.Inbound {
-			received = tupleOf(flow.TupleReply)
-		}
-		e.WireRemote, e.WireLocal, e.Mark = received.from, received.to, flow.Mark
-		found = append(found, e)
 	}
 	return found, nil
+}
+
+// entryOf describes a flow as the end that accepted it sees it, or the end that opened it.
+func entryOf(flow *ct.Flow, inbound bool) Entry {
+	sent, received := tupleOf(flow.TupleOrig), tupleOf(flow.TupleReply)
+	if inbound {
+		sent, received = received, sent
+	}
+	return Entry{
+		UDP: flow.TupleOrig.Proto.Protocol == unix.IPPROTO_UDP, Inbound: inbound, Mark: flow.Mark,
+		Local: sent.from, Remote: sent.to, WireLocal: received.to, WireRemote: received.from,
+	}
 }
 
 func tupleOf(t ct.Tuple) tuple {

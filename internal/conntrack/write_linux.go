@@ -1,6 +1,7 @@
 package conntrack
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -14,27 +15,24 @@ import (
 	"github.com/pagurus-project/pagurus/internal/nfnetlink"
 )
 
-// Requests are encoded here because the library can neither set a NAT binding nor
-// batch requests, and entries are created during the freeze.
-
 // Replace creates entries in place of any that have the same tuples.
 func Replace(entries []Entry) error { return create(entries, established(), true) }
 
 // Add creates the entries that do not exist yet.
 func Add(entries []Entry) error { return create(entries, established(), false) }
 
-// ReplaceClosed is Replace for connections in TIME-WAIT.
-func ReplaceClosed(entries []Entry) error {
-	return create(entries, state{tcp: nl.TCP_CONNTRACK_TIME_WAIT, tcpSeconds: sysctl("tcp_timeout_time_wait", 120)}, true)
+// AddClosed is Add for connections in TIME-WAIT.
+func AddClosed(entries []Entry) error {
+	return create(entries, state{tcp: nl.TCP_CONNTRACK_TIME_WAIT, tcpSeconds: sysctl("tcp_timeout_time_wait", 120)}, false)
 }
 
 // Delete removes the entries of these sockets, where they exist.
 func Delete(sockets []Entry) error {
 	var r requests
 	for i := range sockets {
-		r.delete(&sockets[i], sockets[i].sent())
+		r.byTuple(ipctnlMsgCtDelete, &sockets[i], sockets[i].sent())
 	}
-	if err := r.send(); err != nil {
+	if _, err := r.send(); err != nil {
 		return fmt.Errorf("deleting conntrack entries: %w", err)
 	}
 	return nil
@@ -54,14 +52,16 @@ func create(entries []Entry, s state, replace bool) error {
 	for i := range entries {
 		e := &entries[i]
 		if replace {
-			r.delete(e, e.sent())
+			r.byTuple(ipctnlMsgCtDelete, e, e.sent())
 		}
 		if replace && e.Translated() {
-			r.delete(e, e.received())
+			r.byTuple(ipctnlMsgCtDelete, e, e.received())
 		}
 		r.create(e, s)
 	}
-	if err := errors.Join(enableNAT(entries), r.send()); err != nil {
+	enabled := enableNAT(entries)
+	_, sent := r.send()
+	if err := errors.Join(enabled, sent); err != nil {
 		return fmt.Errorf("creating conntrack entries: %w", err)
 	}
 	return nil
@@ -82,8 +82,8 @@ func (r *requests) add(e *Entry, operation, flags uint16, attributes func(*netli
 	r.messages = append(r.messages, m)
 }
 
-func (r *requests) delete(e *Entry, t tuple) {
-	r.add(e, ipctnlMsgCtDelete, 0, func(a *netlink.AttributeEncoder) { t.encode(a, nl.CTA_TUPLE_ORIG, e.protocol()) })
+func (r *requests) byTuple(operation uint16, e *Entry, t tuple) {
+	r.add(e, operation, 0, func(a *netlink.AttributeEncoder) { t.encode(a, nl.CTA_TUPLE_ORIG, e.protocol()) })
 }
 
 func (r *requests) create(e *Entry, s state) {
@@ -143,21 +143,20 @@ func encodeNAT(a *netlink.AttributeEncoder, kind uint16, to netip.AddrPort) {
 	})
 }
 
-func (r *requests) send() error {
+// send goes on after a failure, and returns the first.
+func (r *requests) send() (answers []nfnetlink.Message, first error) {
 	if r.err != nil || len(r.messages) == 0 {
-		return r.err
+		return nil, r.err
 	}
 	socket, err := nfnetlink.Open()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer socket.Close()
-	const perCall = 100 // an error for each must fit into the socket's buffer
-	var first error
+	const perCall = 32 // an answer to each must fit into the socket's buffer
 	for some := range slices.Chunk(r.messages, perCall) {
-		if _, err := socket.Do(some, unix.ENOENT, unix.EEXIST); first == nil {
-			first = err
-		}
+		got, err := socket.Do(some, unix.ENOENT, unix.EEXIST)
+		answers, first = append(answers, got...), cmp.Or(first, err)
 	}
-	return first
+	return answers, first
 }

@@ -32,6 +32,11 @@ func (m *Message) appendTo(b []byte) []byte {
 	return append(b, m.Attributes...)
 }
 
+// Netlink converts a message for the decoders of other libraries.
+func (m *Message) Netlink() netlink.Message {
+	return netlink.Message{Header: netlink.Header{Type: netlink.HeaderType(m.Type)}, Data: m.appendTo(nil)[unix.SizeofNlMsghdr:]}
+}
+
 // Encode encodes attributes in netfilter's byte order.
 func Encode(attributes func(*netlink.AttributeEncoder)) ([]byte, error) {
 	e := netlink.NewAttributeEncoder()

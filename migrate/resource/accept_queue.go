@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
@@ -40,7 +41,7 @@ func (d *TreeDump) canWait(a netip.Addr) bool {
 // a tree's listeners. Those that wait there are guests on the next host (guests.go).
 type Doors struct {
 	ends   map[netip.AddrPort]bool
-	own    hostAddresses
+	own    hostnet.Addresses
 	guests map[forward.Flow]bool
 	called map[forward.Flow]bool // by the tree itself (loopback.go)
 }
@@ -51,18 +52,16 @@ func doorsOf(listeners []netip.AddrPort, next netip.Addr) (d Doors, err error) {
 	if len(listeners) == 0 || !next.IsValid() || CanFillListeners() != nil {
 		return d, nil
 	}
-	if d.own, err = ownAddresses(); err != nil {
+	if d.own, err = hostnet.LocalAddresses(); err != nil {
 		return d, err
 	}
 	here, err := addressesToward(next)
 	if err != nil {
 		return d, err
 	}
-	all, err := forward.Guests()
-	if err != nil {
+	if d.guests, err = hostnet.Accepted(); err != nil {
 		return d, err
 	}
-	d.guests = setOf(flowsOf(all))
 	for f := range d.guests { // they may not have been accepted on this host, either
 		here = append(here, f.Local.Addr())
 	}
@@ -93,7 +92,7 @@ func addressesToward(there netip.Addr) ([]netip.Addr, error) {
 			at[p.Addr()] = true
 		}
 	}
-	all, err := HostAddresses(netip.Addr{})
+	all, err := hostnet.Reachable(netip.Addr{})
 	return slices.DeleteFunc(all, func(a netip.Addr) bool { return !at[a] }), err
 }
 
@@ -102,7 +101,7 @@ func (d Doors) Ends() []netip.AddrPort { return slices.Collect(maps.Keys(d.ends)
 
 // letIn reports a connection that has come by one of them, and whose other end is on another host, or goes along.
 func (d Doors) letIn(f forward.Flow) bool {
-	return d.called[f] || d.ends[f.Local] && !d.own.has(f.Remote.Addr()) && !d.guests[reversed(f)]
+	return d.called[f] || d.ends[f.Local] && !d.own.Has(f.Remote.Addr()) && !d.guests[hostnet.Reversed(f)]
 }
 
 // DrainListeners accepts what waits in the listeners of an image at the source, where the process
@@ -110,7 +109,7 @@ func (d Doors) letIn(f forward.Flow) bool {
 // has come is reset. Where deferred is nil, those are left that have said nothing yet to a listener which
 // waits for that.
 func DrainListeners(m *image.Image, guests []forward.Flow, deferred *acceptqueue.Deferred) *image.AcceptQueues {
-	queues, isGuest := &image.AcceptQueues{}, setOf(guests)
+	queues, isGuest := &image.AcceptQueues{}, hostnet.SetOf(guests)
 	held := func(local, remote netip.AddrPort) bool {
 		return IsAmong(m.Addresses, local.Addr()) || isGuest[forward.Flow{Local: local, Remote: remote}]
 	}
@@ -160,7 +159,7 @@ func drainDeferred(m *image.Image, queues *image.AcceptQueues, deferred *acceptq
 		queues.Lost = append(queues.Lost, err.Error())
 	}
 	for _, s := range waiting {
-		at := listeners[listenerOf(flowOf(s).Local)]
+		at := listeners[listenerOf(hostnet.FlowOf(s).Local)]
 		s.InheritKey(at.TCP)
 		queues.Queues = append(queues.Queues, image.AcceptQueue{PID: at.PID, FD: at.FD, Connections: []*tcprepair.Socket{s}})
 	}
@@ -171,33 +170,24 @@ func defers(s *tcprepair.Socket) bool {
 	return s.State == tcprepair.Listen && inet.IsSet(s.Options, unix.SOL_TCP, unix.TCP_DEFER_ACCEPT)
 }
 
-// WaitingGuests are those at addresses that do not go along.
-func WaitingGuests(queues *image.AcceptQueues, along []netip.Prefix) (all []forward.Flow) {
-	for _, q := range queues.Queues {
-		for _, s := range q.Connections {
-			if !IsAmong(along, s.Local.Addr()) && !isLoopback(flowOf(s)) {
-				all = append(all, flowOf(s))
-			}
-		}
-	}
-	return all
-}
-
 // Fill puts what waited at the source into the queues of the arrived processes' listeners. The guests
 // among it belong to the arrival from now on, which keep saves. What is lost is returned.
 func (a *Arrival) Fill(filler *acceptqueue.Filler, queues *image.AcceptQueues, along []netip.Prefix, keep func() error) (lost []error) {
-	flows := WaitingGuests(queues, along)
-	if len(flows) == 0 {
-		return FillListeners(filler, queues, along)
+	queued := hostnet.Queued(queues)
+	if err := hostnet.TrackQueued(queued, a.Tracked); err != nil {
+		lost = append(lost, err)
 	}
-	expecting.Lock()
-	defer expecting.Unlock()
+	flows := hostnet.External(hostnet.NewView(along, a.Tracked).Staying(queued))
+	if len(flows) == 0 {
+		return append(lost, FillListeners(filler, queues, along)...)
+	}
+	defer hostnet.PauseSweep()()
 	a.Lodging.Flows = slices.Concat(a.Lodging.Flows, flows)
 	err := keep()
-	_, err1 := a.Lodging.admit()
-	lost = FillListeners(filler, queues, along)
+	_, err1 := hostnet.Accept(a.Lodging.Name, a.Lodging.Flows)
+	lost = append(lost, FillListeners(filler, queues, along)...)
 	// Until now what comes for those that are at home was passed on to the source, which holds it.
-	if err := errors.Join(err, err1, withdraw(flows)); err != nil {
+	if err := errors.Join(err, err1, hostnet.Redirect(flows, nil)); err != nil {
 		lost = append(lost, fmt.Errorf("forwarded connections: %w", err))
 	}
 	return lost
@@ -210,7 +200,7 @@ const fillFor = 5 * time.Second
 // this host. It has the addresses that go along, and those at other hosts' are its guests. What is
 // lost is returned.
 func FillListeners(filler *acceptqueue.Filler, queues *image.AcceptQueues, along []netip.Prefix) (lost []error) {
-	here, err := ownAddresses()
+	here, err := hostnet.LocalAddresses()
 	if err != nil {
 		return []error{err}
 	}
@@ -223,7 +213,7 @@ func FillListeners(filler *acceptqueue.Filler, queues *image.AcceptQueues, along
 		}
 		late := 0
 		for _, s := range q.Connections {
-			guest := !IsAmong(along, s.Local.Addr()) && !here.has(s.Local.Addr())
+			guest := !IsAmong(along, s.Local.Addr()) && !here.Has(s.Local.Addr())
 			err := errTooLate
 			if time.Now().Before(until) {
 				err = put(filler, own, s, guest)

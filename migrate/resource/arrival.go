@@ -11,6 +11,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/persist"
 	"github.com/pagurus-project/pagurus/migrate/rights"
@@ -41,7 +42,8 @@ type Arrival struct {
 	Logs        []string // that are made for detached processes
 	Watches     []Watching
 	Touched     []TouchedSocket
-	Addresses   []netip.Addr // that come along
+	Addresses   []netip.Addr    // that come along
+	Tracked     []image.Tracked `cbor:",omitempty"` // conntrack entries to create
 }
 
 // A TouchedSocket is a connection of which Arrive changes something for an instant, with what that is to be.
@@ -102,6 +104,11 @@ func ArrivalOf(m *image.Image, name string, early *EarlyConnections, along *Stag
 	a.Datagrams, a.Anywhere, a.Lost = datagrams(m)
 	a.Unread = unread(m)
 	a.Names, err = names(m, along, limit)
+	carried := m.Tracked
+	if limit != nil { // only root may set a mark or a NAT binding
+		carried = nil
+	}
+	a.Tracked = hostnet.Entries(m, carried)
 	a.Lodging = Lodging{name, StayingFlows(m)}
 	a.Waiting, a.Ahead = m.Waiting, aheadClients(m)
 	a.TimeWaits, a.Orphans, a.Logs, a.Watches = timeWaits(m), orphans(m), newLogs(m), watchings(m)
@@ -110,7 +117,7 @@ func ArrivalOf(m *image.Image, name string, early *EarlyConnections, along *Stag
 
 func (a *Arrival) empty() bool {
 	return len(a.Connections) == 0 && len(a.Settled) == 0 && len(a.Begun) == 0 && len(a.Datagrams)+len(a.Anywhere) == 0 && a.Lost == 0 && len(a.Unread) == 0 && len(a.Names) == 0 &&
-		a.Waiting == 0 && len(a.Callers) == 0 && len(a.Ahead) == 0 && len(a.Logs) == 0 && len(a.Watches) == 0
+		a.Waiting == 0 && len(a.Callers) == 0 && len(a.Ahead) == 0 && len(a.Logs) == 0 && len(a.Watches) == 0 && len(a.Tracked) == 0
 }
 
 // Stages reports something that others can see before it is decided.
@@ -135,7 +142,8 @@ func (a *Arrival) Settle() (left []error) {
 // where they did before. What the kernel keeps of its connections, for minutes, is ended: it would be in the way of the next move.
 // It may be repeated. What is lost, or may be, is returned.
 func (a *Arrival) Withdraw() (lost []error) {
-	_ = orphan.DestroyAt(a.Addresses) // or the kernel does, in its time
+	_ = orphan.DestroyAt(a.Addresses)                          // or the kernel does, in its time
+	_ = hostnet.Untrack(&image.Image{Tracked: a.Tracked}, nil) // likewise
 	for i := range a.Names {
 		if err := a.Names[i].withdraw(); err != nil {
 			lost = append(lost, err)
@@ -168,6 +176,9 @@ func (a *Arrival) Arrive(early *EarlyConnections) (lost []error) {
 	if a.empty() {
 		return nil
 	}
+	if err := hostnet.Track(a.Tracked); err != nil {
+		lost = append(lost, err)
+	}
 	guests, err := a.Lodging.enter()
 	if err != nil {
 		lost = append(lost, fmt.Errorf("forwarded connections: %w", err))
@@ -177,7 +188,7 @@ func (a *Arrival) Arrive(early *EarlyConnections) (lost []error) {
 		restorer = &tcprepair.Restorer{} // slower
 	}
 	lost = append(lost, forEach(a.Connections, func(fd int, s *tcprepair.Socket) error {
-		if guests[flowOf(s)] {
+		if guests[hostnet.FlowOf(s)] {
 			if err := inet.MakeGuest(fd, s.IPv6); err != nil {
 				return errors.Join(err, tcprepair.Reset(fd))
 			}

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair"
@@ -24,9 +25,9 @@ func (d *TreeDump) cutConnections() error {
 		return fmt.Errorf("%w: a unix connection within the process tree has queued data but is not accepted yet", ErrTryAgain)
 	}
 	inside := make(map[forward.Flow]bool)
-	eachConnection(d.image, func(h heldFile) { inside[flowOf(h.TCP)] = true })
+	eachConnection(d.image, func(h heldFile) { inside[hostnet.FlowOf(h.TCP)] = true })
 	for _, h := range heldFiles(d.image, isConnection) {
-		if s := h.TCP; !s.State.Connected() || !inside[reversed(flowOf(s))] {
+		if s := h.TCP; !s.State.Connected() || !inside[hostnet.Reversed(hostnet.FlowOf(s))] {
 			h.Cut = &image.Cut{Local: s.Local, Remote: s.Remote}
 			h.TCP = resetOf(s)
 		}

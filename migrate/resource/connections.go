@@ -12,6 +12,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/persist"
@@ -103,6 +104,9 @@ func (d *TreeDump) WarnConnections(m *image.Image) {
 		d.Warn(migrate.CodeRecreated, "no action needed", "half-open connections (SYN-RECEIVED) to %d TCP listeners are not migrated; those clients must retry", n)
 	}
 	d.warnStaying(m)
+	if n := len(m.Cuts()); n > 0 {
+		d.Warn(migrate.CodeConnections, "their peers must reconnect", "%d TCP connections are reset because of --drop-connections", n)
+	}
 	d.warnUnread(m)
 	if n := len(slices.DeleteFunc(slices.Clone(m.Files), func(f image.File) bool { return f.UDP == nil })); n > 0 {
 		d.Warn(migrate.CodeRecreated, "no action needed", "%d UDP sockets lose pending ICMP errors, and the timestamps and incoming interface of unread datagrams", n)
@@ -113,10 +117,10 @@ func (d *TreeDump) WarnConnections(m *image.Image) {
 // processes do not run any more: they stay in repair mode, until ResumeConnections.
 func (d *TreeDump) DumpConnections() error {
 	m := d.image
-	var here hostAddresses
+	var here hostnet.Addresses
 	if len(StayingFlows(m)) > 0 { // else it is not to cost anything
 		var err error
-		if here, err = ownAddresses(); err != nil {
+		if here, err = hostnet.LocalAddresses(); err != nil {
 			return err
 		}
 	}
@@ -144,7 +148,7 @@ func (d *TreeDump) DumpConnections() error {
 				return fmt.Errorf("reading the TCP connection between %v and %v: %w", c.TCP.Local, c.TCP.Remote, err)
 			}
 		}
-		if stays(m, c.File) && !here.has(c.TCP.Local.Addr()) {
+		if stays(m, c.File) && !here.Has(c.TCP.Local.Addr()) {
 			hideTransparency(c.TCP)
 		}
 		if c.TCP.Ended && !comesAlong(m, c.File) {
@@ -317,6 +321,7 @@ type Unsettled struct {
 	Guests         []forward.Flow // those that wait at doors
 
 	begun, waiting []forward.Flow // the handshakes, and those of Waiting
+	deferred       []forward.Flow // handshakes that count as waiting
 }
 
 // Unowned are the TCP sockets of this host that no process has.
@@ -405,12 +410,16 @@ func (u *Unsettled) AddDeferred(m *image.Image, along []netip.Prefix) {
 		if !heard {
 			continue
 		}
+		u.deferred = append(u.deferred, f)
 		u.Waiting = append(u.Waiting, fmt.Sprintf("%v and %v", f.Local, f.Remote))
 		if !goes {
 			u.Guests = append(u.Guests, f)
 		}
 	}
 }
+
+// Queued lists the connections that wait in accept queues and can migrate.
+func (u *Unsettled) Queued() []forward.Flow { return slices.Concat(u.waiting, u.deferred) }
 
 // AddUnfillable adds to those that are stuck the ones that wait in listeners of an image into which nothing can be put: one of MPTCP
 // takes a helper beside it (package acceptqueue), in whose way are other listeners, and connections without SO_REUSEADDR.
@@ -453,7 +462,7 @@ func ListensHere(m *image.Image) ([]netip.AddrPort, error) {
 	if len(listeners) == 0 {
 		return nil, nil
 	}
-	own, err := ownAddresses()
+	own, err := hostnet.LocalAddresses()
 	var ends []netip.AddrPort
 	for _, l := range listeners {
 		if !l.Addr().Unmap().IsUnspecified() {

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair"
@@ -24,21 +25,21 @@ func isLoopback(f forward.Flow) bool { return f.Local.Addr().IsLoopback() }
 // unpaired are the connections at loopback addresses whose other ends are not in the image.
 func unpaired(m *image.Image) []heldFile {
 	all := heldFiles(m, func(f *image.File) bool {
-		return isConnection(f) && f.TCP.State.Connected() && isLoopback(flowOf(f.TCP))
+		return isConnection(f) && f.TCP.State.Connected() && isLoopback(hostnet.FlowOf(f.TCP))
 	})
 	if len(all) == 0 {
 		return nil
 	}
 	flows := make(map[forward.Flow]bool)
-	eachConnection(m, func(h heldFile) { flows[flowOf(h.TCP)] = true })
-	return slices.DeleteFunc(all, func(h heldFile) bool { return flows[reversed(flowOf(h.TCP))] })
+	eachConnection(m, func(h heldFile) { flows[hostnet.FlowOf(h.TCP)] = true })
+	return slices.DeleteFunc(all, func(h heldFile) bool { return flows[hostnet.Reversed(hostnet.FlowOf(h.TCP))] })
 }
 
 const staysHere = "whose peer is on this host but outside the process tree"
 
 // checkUnpaired makes sure that one of them is a caller, or deserted.
 func (d *TreeDump) checkUnpaired(h heldFile) error {
-	other := reversed(flowOf(h.TCP))
+	other := hostnet.Reversed(hostnet.FlowOf(h.TCP))
 	state, owned, err := askEnd(other)
 	if err != nil {
 		return err
@@ -51,7 +52,7 @@ func (d *TreeDump) checkUnpaired(h heldFile) error {
 	what := fmt.Sprintf("%v is a TCP connection between %v and %v", h.Place, h.TCP.Local, h.TCP.Remote)
 	switch {
 	case owned || !isLoopback(other) || (waits || state == unix.BPF_TCP_SYN_RECV) && listener < 0:
-		d.Block(migrate.CodeDescriptor, "make the program close it before the migration", "%s, %s", what, staysHere)
+		d.Block(migrate.CodeDescriptor, hintDropConnection, "%s, %s", what, staysHere)
 	case waits && !inet.IsSet(d.image.Files[listener].TCP.Options, unix.SOL_SOCKET, unix.SO_REUSEPORT): // or it may wait in another's
 	case over && h.TCP.State == tcprepair.CloseWait:
 		d.Warn(migrate.CodeDegraded, "no action needed", "%s, which the peer has closed: received data stays readable, but the socket will be unconnected and the first write will fail instead of the second", what)
@@ -99,7 +100,7 @@ func (r *TreeRestore) arriveAtLoopback(all []heldFile) error {
 	return inParallel(len(all), func(i int) error {
 		f := all[i].File
 		fd, made := r.premade[f]
-		if !made || !stays(r.Image, f) || !isLoopback(flowOf(f.TCP)) {
+		if !made || !stays(r.Image, f) || !isLoopback(hostnet.FlowOf(f.TCP)) {
 			return nil
 		}
 		if err := tcprepair.Arrive(fd, f.TCP.Rest()); err != nil {
@@ -113,7 +114,7 @@ func (r *TreeRestore) arriveAtLoopback(all []heldFile) error {
 func (d Doors) WithCallers(m *image.Image) Doors {
 	d.called = make(map[forward.Flow]bool)
 	for _, h := range unpaired(m) {
-		d.called[reversed(flowOf(h.TCP))] = true
+		d.called[hostnet.Reversed(hostnet.FlowOf(h.TCP))] = true
 	}
 	return d
 }

@@ -31,7 +31,8 @@ func (d *TreeDump) AddressesAlong(m *image.Image, service []netip.Prefix, o migr
 		}
 	}
 	for _, p := range service {
-		bound := slices.ContainsFunc(m.Files, func(f image.File) bool { return localOf(&f).Addr().Unmap() == p.Addr() })
+		bound := slices.ContainsFunc(m.Files, func(f image.File) bool { return localOf(&f).Addr().Unmap() == p.Addr() }) ||
+			slices.ContainsFunc(m.Tracked, func(t image.Tracked) bool { return t.WireLocal.Addr() == p.Addr() })
 		if bound || slices.Contains(asked, p.Addr()) {
 			along = append(along, p)
 			if o.Unprivileged() && !slices.Contains(asked, p.Addr()) { // anybody can bind a socket to it

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair"
 )
@@ -62,6 +63,9 @@ func (a *Arrival) Remember() (lost []error) {
 	}
 	if len(w.All) == 0 {
 		return lost
+	}
+	if err := hostnet.TrackClosed(w.All); err != nil {
+		lost = append(lost, err)
 	}
 	if failed, err := remember(w.All, time.Now().Add(rememberFor)); failed > 0 {
 		lost = append(lost, fmt.Errorf("%d TIME-WAIT sockets were not restored: %w", failed, err))

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
@@ -45,6 +46,10 @@ type TreeDump struct {
 	Mirrored, Logs []string
 	// CarryLimits has those of control groups go along.
 	CarryLimits bool
+	// DropConnections is as in migrate.Options.
+	DropConnections bool
+	// Tracker reads the conntrack entries of the tree's connections.
+	Tracker hostnet.Tracker
 	// Syslog and UnixSockets are as in migrate.Options.
 	Syslog, UnixSockets migrate.Outside
 

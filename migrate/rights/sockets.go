@@ -69,6 +69,9 @@ func (c *check) sockets() {
 			c.refuse(slices.ContainsFunc(f.Netlink.Options, func(o image.Option) bool { return privileged(o.Level, o.Name, o.Value) }), "a netlink socket has an option that requires root")
 		}
 	}
+	for _, t := range m.Tracked {
+		c.refuse(t.Translated(), "the connection at %v has a NAT binding", t.Local)
+	}
 	for _, s := range m.Orphans {
 		c.connection(s)
 	}

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/migrate/wire"
@@ -57,7 +58,7 @@ func (m *Migration) prepareHold() error {
 	}
 	c := hold.Config{Name: hold.NameOf(fmt.Sprint(m.config.Migration, " ", m.config.Epoch))}
 	var err error
-	if c.Devices, err = resource.Devices(); err != nil {
+	if c.Devices, err = hostnet.Devices(); err != nil {
 		return err
 	}
 	for _, p := range m.config.Addresses {
@@ -102,6 +103,9 @@ const longWait = 50 * time.Millisecond
 
 // settleConnections holds new connections, and waits for those that have begun.
 func (m *Migration) settleConnections(ctx context.Context) error {
+	if err := m.dump.NoteTracking(m.pids()); err != nil {
+		return errors.Join(m.checkTree(), err)
+	}
 	if err := m.closeDoors(); err != nil {
 		return err
 	}
@@ -226,7 +230,7 @@ func (m *Migration) mustBeSettled() error {
 	}
 	m.image.Waiting, m.image.TimeWaits, m.image.Orphans, m.guests = len(u.Waiting), b.timeWaits, b.orphans, u.Guests
 	m.plan.Orphans = orphans
-	return nil
+	return m.noteQueued(u.Queued())
 }
 
 // dumpConnections reads the sockets with connections, and what waits in others. The tree does
@@ -264,7 +268,13 @@ func (m *Migration) dumpConnections(ctx context.Context) error {
 	if err := m.dump.DumpDatagrams(); err != nil {
 		return err
 	}
-	return m.dump.DumpConnections()
+	if err := m.dump.DumpConnections(); err != nil {
+		return err
+	}
+	if m.plan.Dropped = m.dump.TakeDropped(m.image); len(m.plan.Dropped) == 0 {
+		return nil
+	}
+	return m.save()
 }
 
 // notePassed does for sockets and locks of what is on its way in unix sockets, and known since these were

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
@@ -75,6 +76,9 @@ func (m *Migration) dispose(ctx context.Context) error {
 		errs = append(errs, resource.RemoveDeadSocketFiles(m.plan.SocketFiles))
 	}
 	errs = append(errs, resource.RemoveSegments(m.plan.Segments), resource.RemovePosixMemory(m.plan.PosixMemory))
+	if m.image != nil && !m.plan.Checkpoint {
+		_ = hostnet.Untrack(m.image, m.queued) // stale entries expire, and a return replaces them
+	}
 	if m.staying != nil { // nobody listens any more: who has connected meanwhile is told so at once
 		_ = m.staying.Deliver(ctx) // or when they have sent another SYN
 	}
@@ -96,6 +100,7 @@ func (m *Migration) dispose(ctx context.Context) error {
 
 // silence has the peers not hear of the end of connections that live at the destination by now.
 func (m *Migration) silence() {
+	m.resetDropped()
 	for _, p := range m.processes {
 		_ = resource.Silence(p.pid, p.table) // it has ended, or what it says is dropped as long as packets are held
 	}

@@ -128,6 +128,7 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	}
 	inventory.Addresses = m.dump.AddressesAlong(inventory, m.config.Addresses, m.config.Options)
 	m.dump.WarnConnections(inventory)
+	m.dump.TakeDropped(inventory)
 	if err := m.dump.CheckAddressesAlong(inventory.Addresses, m.pids()); err != nil {
 		return nil, err
 	}

@@ -118,6 +118,7 @@ type Migration struct {
 	passing    bool       // what comes for them is passed on
 	doors      resource.Doors
 	guests     []forward.Flow // of them, those that nobody has accepted
+	queued     []forward.Flow // all connections in accept queues that migrate
 
 	resuming bool                // the process runs on here, or is about to
 	early    bool                // connections were sent ahead of the freeze, if there are many
@@ -217,6 +218,7 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 	m.dump.Addresses, m.dump.Directories, m.dump.CarryLimits = c.Addresses, c.Options.CarryDirectories, c.Options.CarryLimits && !c.Checkpoint
 	m.dump.CarryFiles = c.Options.CarryFiles != migrate.CarryNone
 	m.dump.Checkpoint, m.dump.GoesOn = c.Checkpoint, c.Options.Rehearse
+	m.dump.DropConnections = c.Options.DropConnections
 	m.dump.Syslog, m.dump.UnixSockets = c.Options.Syslog, c.Options.UnixSockets
 	m.dump.SetStreams(resource.Streams{Migration: c.Migration, Stdio: c.Options.Stdio, Relays: c.Relays})
 	m.gauges.measured.PhasesMS = make(map[string]float64)

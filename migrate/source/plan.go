@@ -38,6 +38,8 @@ type Plan struct {
 	// Passing says that they may be, and that those that are guests here are not any more.
 	Passing bool             `json:"passing,omitempty"`
 	Forward *forward.Forward `json:"forward,omitempty"`
+	// Dropped are the connections to reset once the process runs at the destination.
+	Dropped resource.Connections `json:"dropped,omitempty"`
 	// Connections are those that may be in repair mode.
 	Connections resource.Connections `json:"connections,omitempty"`
 	// Orphans are connections that were closed before, and are to live at the destination.
@@ -78,6 +80,7 @@ type PlanProcess struct {
 // control group.
 func (p Plan) settled() Plan {
 	p.Injecting, p.Locks, p.Connections, p.Orphans, p.Looked, p.SocketFiles, p.FrozenAt = false, nil, nil, nil, nil, nil, 0
+	p.Dropped = nil
 	p.Forward, p.Passing, p.Segments, p.PosixMemory, p.IPC = nil, false, nil, nil, resource.IPC{}
 	p.Processes = slices.Clone(p.Processes)
 	for i := range p.Processes {

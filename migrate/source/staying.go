@@ -4,10 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
+	"github.com/pagurus-project/pagurus/internal/tunnel"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
@@ -38,7 +39,7 @@ func (m *Migration) prepareStaying() error {
 		return errors.Join(m.checkTree(), err)
 	}
 	c := hold.Config{Name: hold.NameOf(fmt.Sprint(m.config.Migration, " ", m.config.Epoch, " staying")), Peers: true}
-	if c.Devices, err = resource.Devices(); err != nil {
+	if c.Devices, err = hostnet.Devices(); err != nil {
 		return err
 	}
 	m.plan.StayingHold = c.Name
@@ -71,15 +72,39 @@ func (m *Migration) closeDoors() (err error) {
 	return nil
 }
 
+func (m *Migration) view() hostnet.View { return hostnet.NewView(m.config.Addresses, m.image.Tracked) }
+
+// noteQueued records the connections in accept queues, with their conntrack entries.
+func (m *Migration) noteQueued(queued []forward.Flow) error {
+	if m.plan.Checkpoint {
+		return nil
+	}
+	if m.config.Options.DropConnections { // DrainListeners resets the others
+		m.guests, queued = nil, slices.DeleteFunc(queued, m.view().Stays)
+	}
+	m.queued = queued
+	if len(queued)+len(m.image.Orphans) == 0 {
+		return nil
+	}
+	return m.dump.Tracker.Dump(m.image, m.config.Addresses, queued)
+}
+
+// resetDropped resets the connections that the process has left behind. A peer that
+// misses the reset gets another for its next segment.
+func (m *Migration) resetDropped() {
+	pids := m.pids()
+	resource.ResetConnections(slices.DeleteFunc(slices.Clone(m.plan.Dropped), func(c resource.Connection) bool { return !slices.Contains(pids, c.PID) }))
+}
+
 // beginStaying holds their packets. All threads are stopped.
 func (m *Migration) beginStaying() error {
-	flows := slices.Concat(resource.StayingFlows(m.image), m.guests)
+	flows := slices.Concat(resource.StayingFlows(m.image), m.view().Staying(m.queued))
 	if len(flows) == 0 {
 		return nil
 	}
 	if m.staying == nil {
 		m.connected = true
-		return fmt.Errorf("%w: the process has a new connection at an address that does not go along", resource.ErrTryAgain)
+		return fmt.Errorf("%w: the process has a new connection at an address that does not migrate", resource.ErrTryAgain)
 	}
 	if err := m.staying.BeginFlows(flows); err != nil {
 		return fmt.Errorf("holding packets: %w", err)
@@ -89,14 +114,17 @@ func (m *Migration) beginStaying() error {
 
 // planForward notes how to pass their packets on to the destination, which has these addresses.
 func (m *Migration) planForward(there []netip.Addr) error {
-	flows := resource.FromElsewhere(resource.StayingFlows(m.image))
-	all := slices.Concat(flows, resource.FromElsewhere(m.guests))
+	flows := hostnet.Forwarded(m.image)
+	all := slices.Concat(flows, m.view().Forwarded(m.queued))
 	if len(all) == 0 {
 		return nil
 	}
-	to, err := resource.ReachFor(all, there)
+	to, err := hostnet.Path(all, there)
+	if err == nil && to.Device == tunnel.Device {
+		err = hostnet.ExpectReplies(all)
+	}
 	if err != nil {
-		return fmt.Errorf("connections at addresses that do not go along cannot be passed on to the destination: %w", err)
+		return fmt.Errorf("cannot forward connections to the destination (--drop-connections resets them instead): %w", err)
 	}
 	m.plan.Forward = &forward.Forward{Name: m.config.Migration, Flows: flows, To: to}
 	return m.save()
@@ -105,7 +133,7 @@ func (m *Migration) planForward(there []netip.Addr) error {
 // forwardWaiting notes those that were taken out of accept queues: until then another process's may
 // be among them.
 func (m *Migration) forwardWaiting() error {
-	flows := resource.WaitingGuests(m.waiting, m.config.Addresses)
+	flows := m.view().Forwarded(hostnet.Queued(m.waiting))
 	if len(flows) == 0 {
 		return nil
 	}
@@ -129,7 +157,7 @@ func (m *Migration) forwardStaying(ctx context.Context) error {
 		}
 	}
 	f, h := *m.plan.Forward, m.staying
-	if err := resource.DismissGuests(f.Flows); err != nil {
+	if err := hostnet.Dismiss(f.Flows); err != nil {
 		return err
 	}
 	var err error
@@ -139,13 +167,13 @@ func (m *Migration) forwardStaying(ctx context.Context) error {
 		err = m.passHeldOn(ctx, f, h)
 	}
 	if !m.passing {
-		return fmt.Errorf("passing connections on: %w", err)
+		return fmt.Errorf("forwarding connections: %w", err)
 	}
 	return nil // what was held and is lost is sent again
 }
 
 func (m *Migration) passHeldOn(ctx context.Context, f forward.Forward, h *hold.Hold) error {
-	link, err := net.InterfaceByName(f.To.Device)
+	mtu, err := hostnet.MTU(f.To)
 	if err != nil {
 		return err
 	}
@@ -154,15 +182,12 @@ func (m *Migration) passHeldOn(ctx context.Context, f forward.Forward, h *hold.H
 		return err
 	}
 	// What was held until then still comes in at the hold's device.
-	return h.Reinject(ctx, link.MTU, func() error { return m.passOn(f, h.Device()) })
+	return h.Reinject(ctx, mtu, func() error { return m.passOn(f, h.Device()) })
 }
 
 // passOn takes what comes from now on, also at a hold's device.
 func (m *Migration) passOn(f forward.Forward, held ...string) (err error) {
-	if f.Devices, err = resource.Devices(); err == nil {
-		f.Devices = append(f.Devices, held...)
-		err = forward.Set(f)
-	}
+	err = hostnet.Forward(f, held...)
 	m.passing = err == nil
 	return err
 }
@@ -172,9 +197,10 @@ func (m *Migration) unforward() {
 	if !m.plan.Passing {
 		return
 	}
-	err := errors.Join(forward.Remove(m.plan.Forward.Name), resource.AdmitGuests(m.config.Migration, m.plan.Forward.Flows))
-	if err != nil {
-		m.lose("connections are still passed on: ", err)
+	removed := forward.Remove(m.plan.Forward.Name)
+	_, accepted := hostnet.Accept(m.config.Migration, m.plan.Forward.Flows)
+	if err := errors.Join(removed, accepted); err != nil {
+		m.lose("connections are still forwarded: ", err)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
@@ -43,7 +44,7 @@ func (s *Shell) prepareHold(inventory *image.Image) error {
 	for _, p := range inventory.Addresses {
 		c.Flows = append(c.Flows, hold.Flow{Local: netip.AddrPortFrom(p.Addr(), 0)})
 	}
-	if c.Devices, err = resource.Devices(); err == nil {
+	if c.Devices, err = hostnet.Devices(); err == nil {
 		s.held, err = hold.PrepareArrival(c)
 	}
 	if err != nil && len(c.Flows) > 0 {

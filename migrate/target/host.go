@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/cgroup"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
@@ -305,7 +306,7 @@ func (h *Host) Sweep() {
 }
 
 // SweepGuests forgets connections at other hosts' addresses that have ended. What fails is for the next time.
-func (h *Host) SweepGuests() { _, _ = resource.SweepGuests() }
+func (h *Host) SweepGuests() { _, _ = hostnet.Sweep() }
 
 // Recover takes up what an agent that died has left of a shell, by the plan
 // that was saved last. One that was not prepared is removed.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
@@ -174,7 +175,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	if len(s.arrival.Lodging.Flows) > 0 || m.Waiting > 0 {
 		// Where the source has found it, the network does.
 		best, _ := netip.ParseAddrPort(s.conn.LocalAddr().String())
-		if addresses, err = resource.HostAddresses(best.Addr().Unmap()); err != nil {
+		if addresses, err = hostnet.Reachable(best.Addr().Unmap()); err != nil {
 			return false, err
 		}
 	}

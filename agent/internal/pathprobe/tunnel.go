@@ -1,0 +1,86 @@
+package pathprobe
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/hostnet"
+	"github.com/pagurus-project/pagurus/internal/tunnel"
+)
+
+var (
+	probingMu sync.Mutex
+	probing   = make(map[netip.Addr]int) // running probes by peer
+)
+
+// addPeer adds a peer to the tunnel. Once the last probe has called done, the peer
+// stays only if it was selected.
+func addPeer(self netip.AddrPort, peer netip.Addr) (done func(), err error) {
+	probingMu.Lock()
+	defer probingMu.Unlock()
+	probing[peer]++
+	return func() {
+		probingMu.Lock()
+		defer probingMu.Unlock()
+		if probing[peer]--; probing[peer] > 0 {
+			return
+		}
+		delete(probing, peer)
+		if selected, err := tunnel.Selected(); err == nil && !selected[peer].IsValid() {
+			_ = tunnel.RemovePeer(peer) // an unselected peer carries nothing
+		}
+	}, tunnel.AddPeer(self, peer)
+}
+
+// probeTunnel selects the tunnel, or returns why it does not work.
+func (s *session) probeTunnel() string {
+	if s.ours.Port != s.theirs.Port {
+		return fmt.Sprintf("the agents need the same page_port, and have %d and %d", s.ours.Port, s.theirs.Port)
+	}
+	route, link, err := routeTo(s.Peer)
+	if err == nil {
+		var done func()
+		done, err = addPeer(s.Self, s.Peer)
+		defer done()
+	}
+	if problem := s.agree(cmp.Or(err, s.canSendReplies()), nil).Problem; problem != "" {
+		return problem
+	}
+	mtu := cmp.Or(route.MTU, link.MTU)
+	for _, probe := range []struct {
+		size int
+		lost error
+	}{
+		{0, fmt.Errorf("UDP port %d on %v is not reachable from %v", s.Self.Port(), s.Self.Addr(), s.Peer)},
+		{mtu, fmt.Errorf("full-size packets from %v do not reach %v: the network drops IP fragments or has a smaller MTU than the hosts", s.Peer, s.Self.Addr())},
+	} {
+		s.ours.Nonce[0]++ // a late copy of an earlier probe must not count
+		s.theirs.Nonce[0]++
+		if problem := s.cross(tunnel.Device, probePacket(s.Self.Addr(), s.Peer, s.ours.Nonce, probe.size), probe.lost); problem != "" {
+			return problem
+		}
+	}
+	return s.agree(hostnet.UseTunnel(s.Peer, s.theirs.Addresses, mtu-tunnel.Overhead), nil).Problem
+}
+
+// canSendReplies checks that the host's firewall lets replies from the tunnel out.
+// They are untracked, so a rule for established connections does not match them.
+func (s *session) canSendReplies() error {
+	tried := make(map[netip.AddrPort]bool)
+	for _, f := range s.ours.Flows {
+		if tried[f.Local] || !slices.Contains(s.ours.Addresses, f.Local.Addr()) {
+			continue
+		}
+		tried[f.Local] = true
+		if errors.Is(sendUntracked(f.Remote.Addr(), inertSegment(f.Local, f.Remote)), unix.EPERM) {
+			return fmt.Errorf(`the firewall of %v drops relayed replies: its output chain must accept "ct state untracked"`, s.Self.Addr())
+		}
+	}
+	return nil
+}
