@@ -11,6 +11,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -77,6 +78,7 @@ func TestEvents(t *testing.T) {
 
 // Daemons that come and go are told of, and who leads, each once.
 func TestMemberEvents(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*clustertest.Patience)

@@ -18,6 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/agenttest"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
@@ -281,6 +282,7 @@ func TestCancelDuringHook(t *testing.T) {
 
 // The leader is killed while it calls a hook.
 func TestHooksOutliveTheLeader(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for _, point := range []migrate.Point{migrate.PreMove, migrate.PreFreeze, migrate.PreResume, migrate.PostMove} {
 		t.Run(string(point), func(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
@@ -89,6 +90,7 @@ func TestManyLongRecords(t *testing.T) {
 
 // An agent that asks and does not read has few answers wait for it, and not for long. Others are answered meanwhile.
 func TestAnswersThatAreNotRead(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	c := withHosts(t, 1, nil)
 	ctx, own := t.Context(), c.Client(trust.RoleAgent, "host-a")

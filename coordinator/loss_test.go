@@ -8,6 +8,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/agenttest"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -25,6 +26,7 @@ func once(w *agenttest.World, host string, step agenttest.Step, f func()) {
 // The next leader carries on by the log, and as the agents repeat what they
 // have to say, the process moves all the same.
 func TestLeaderLostInEveryPhase(t *testing.T) {
+	testenv.Long(t)
 	c := clustertest.Start(t, 3)
 	client := c.Operator()
 	pid := 100

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -44,6 +45,7 @@ func through(t *testing.T, c *clustertest.Cluster, operator, key string, answere
 
 // Each request is carried out, and then its answer is lost with all that the servers have in memory. The client does not notice.
 func TestLostAnswers(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	c := withHosts(t, 3, []int{7, 8})
 	ctx, direct := t.Context(), c.Operator()

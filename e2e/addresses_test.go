@@ -3,11 +3,14 @@ package e2e
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
@@ -63,9 +66,20 @@ func mustReach(t *testing.T, from, to string, a netip.Addr) {
 	}
 	defer listener.Close()
 	err = within(t, from, func() error {
-		conn, err := net.DialTimeout("tcp", listener.Addr().String(), 900*time.Millisecond)
-		if err == nil {
-			err = conn.Close()
+		conn, err := net.DialTimeout("tcp", listener.Addr().String(), testenv.Timeout)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		// The kernel's view of the handshake does not depend on when this test is scheduled.
+		socket, err := conn.(*net.TCPConn).File()
+		if err != nil {
+			return err
+		}
+		defer socket.Close()
+		info, err := unix.GetsockoptTCPInfo(int(socket.Fd()), unix.SOL_TCP, unix.TCP_INFO)
+		if err == nil && (info.Total_retrans > 0 || info.Rtt > 900_000) {
+			err = fmt.Errorf("the handshake took %d retransmissions and a round trip of %d µs", info.Total_retrans, info.Rtt)
 		}
 		return err
 	})

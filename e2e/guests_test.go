@@ -56,7 +56,7 @@ func dialHalf(t *testing.T, at netip.AddrPort) net.Conn {
 // TestGuests: connections at a host's own address go on wherever their server moves, and
 // nobody else's at that address are touched.
 func TestGuests(t *testing.T) {
-	for _, ipv6 := range []bool{false, true} {
+	for _, ipv6 := range testenv.Size([]bool{false}, []bool{false, true}) {
 		t.Run(map[bool]string{false: "IPv4", true: "IPv6"}[ipv6], func(t *testing.T) {
 			ctx := limit(t, 4*time.Minute)
 			awaitAnswers(t)

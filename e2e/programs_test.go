@@ -169,7 +169,7 @@ func moved(ctx context.Context, t *testing.T, p *testbed.Process, to string, fla
 // tour moves a process from host-a to and fro, into a PID namespace of its own, from there to another one, and out again.
 func tour(ctx context.Context, t *testing.T, p *testbed.Process, after func()) {
 	t.Helper()
-	for i, pids := range []string{"host", "host", "private", "private", "host", "host"} {
+	for i, pids := range testenv.Size([]string{"private", "host"}, []string{"host", "host", "private", "private", "host", "host"}) {
 		moved(ctx, t, p, []string{"host-b", "host-a"}[i%2], "--pids", pids)
 		after()
 	}

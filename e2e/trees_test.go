@@ -17,6 +17,7 @@ import (
 // TestWorkers moves a process with workers that have its memory in common since they were forked: it crosses once, and takes up as
 // much on the new host as before.
 func TestWorkers(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, 3*time.Minute)
 	const size = 500 << 20
 	p := start(ctx, t, "host-a", "$BIN/workload", "memory", "-threads", "1", "-rate", "1", "-size", "500MiB", "-workers", "20", "-ask", "$ASK")

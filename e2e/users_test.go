@@ -16,7 +16,7 @@ func TestUsers(t *testing.T) {
 	for _, tt := range []struct{ name, script, refused string }{
 		{"his", "exec " + his + idle, ""},
 		{"his, with a capability", "exec " + his + "--inh-caps +chown --ambient-caps +chown " + idle, "has capabilities"},
-		{"his, with a file that he could not open", "exec 3</etc/shadow " + his + idle, "/etc/shadow: the process's user may not open it"},
+		{"his, with a file that he could not open", "exec 3</etc/shadow " + his + idle, "/etc/shadow on the destination: the process's user may not open it"},
 		{"his, in a directory that he could not reach", "mkdir -p -m 700 $0.closed; mkdir $0.closed/d; cd $0.closed/d; exec " + his + idle, ".closed/d: the process's user may not open it"},
 		{"his, in a group that is not his there", "exec setpriv --reuid 1000 --regid 1000 --groups 6 " + idle, "is in group 6"},
 		{"root's", "exec " + idle, "belongs to user 0"},

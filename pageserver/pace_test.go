@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/pageserver"
 	"github.com/pagurus-project/pagurus/pageserver/pagetest"
 )
@@ -46,6 +47,7 @@ func TestBandwidthLimit(t *testing.T) {
 // cost no time, so the link alone decides and the outcome is always the same;
 // choose_test.go has the cases where processors count.
 func TestAutoFollowsTheLink(t *testing.T) {
+	testenv.Long(t)
 	const pages = 1 << 14 // 64 MiB
 	for _, test := range []struct {
 		name    string

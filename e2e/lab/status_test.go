@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // fakeDaemons makes a directory with stand-ins for the daemons.
@@ -54,9 +56,17 @@ func TestUpSaysWhoIsMissing(t *testing.T) {
 		t.Fatal(err)
 	}
 	const id = "one-missing"
-	l, err := Up(t.Context(), Options{Name: id, Bin: bin, Hosts: 2, Timeout: 2 * time.Second})
-	if err == nil {
-		t.Fatal("a lab came up without one of its agents", l.Down(t.Context()))
+	// On a slow machine the timeout can expire before the healthy daemons are up.
+	var err error
+	for timeout := 2 * time.Second; timeout < testenv.Timeout; timeout *= 2 {
+		var l *Lab
+		l, err = Up(t.Context(), Options{Name: id, Bin: bin, Hosts: 2, Timeout: timeout})
+		if err == nil {
+			t.Fatal("a lab came up without one of its agents", l.Down(t.Context()))
+		}
+		if strings.Contains(err.Error(), "this agent never joins") && !strings.Contains(err.Error(), "agent on host-a") {
+			break
+		}
 	}
 	for _, want := range []string{"agent on host-b has not joined", "this agent never joins"} {
 		if !strings.Contains(err.Error(), want) {

@@ -16,6 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -291,6 +292,7 @@ func TestLocksOfClosedFiles(t *testing.T) {
 
 // So it is wherever the agent dies, between giving them away and taking them back.
 func TestKilledAmongLocks(t *testing.T) {
+	testenv.Long(t)
 	h := newHost(t)
 	v := startVictim(t, "locked")
 	was, executable, results := look(t, h, v.pid), countExecutable(t, v.pid), make(map[string]int)

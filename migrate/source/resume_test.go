@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/wire"
@@ -162,6 +163,7 @@ func TestResumeEarly(t *testing.T) {
 
 // A program that stands many rehearsals without a system call interrupted.
 func TestManyRehearsals(t *testing.T) {
+	testenv.Long(t)
 	h := newHost(t)
 	v := startVictim(t, "idle")
 	was := look(t, h, v.pid)

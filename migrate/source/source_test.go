@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/procfs"
@@ -206,6 +207,7 @@ func TestInspect(t *testing.T) {
 
 // A look that is given up while threads are on their way into the freezer interrupts none of their calls.
 func TestInspectCancelled(t *testing.T) {
+	testenv.Long(t)
 	h := newHost(t)
 	v := startVictim(t, "churn")
 	was := look(t, h, v.pid)

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
@@ -468,6 +469,7 @@ func TestWrittenUntracked(t *testing.T) {
 
 // The memory of a large process that begins just before the freeze does not cross in it, and what it shares with others not again.
 func TestLargeChild(t *testing.T) {
+	testenv.Long(t)
 	h := newHost(t)
 	const private, shared = 256 << 20, 64 << 20
 	parent := startHolder(t, fmt.Sprintf(`

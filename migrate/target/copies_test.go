@@ -1,16 +1,24 @@
 package target_test
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
+)
 
 // TestMoveForked moves a process with children that have most of its memory in common with it, while it writes: afterwards
 // each has what it had, and together they take up as much memory as before.
 func TestMoveForked(t *testing.T) { moveTree(t, forkedLibrary+forkedProgram, true, false) }
 
 // TestMoveForking moves a process that has one child after the other meanwhile, which stay.
-func TestMoveForking(t *testing.T) { moveTree(t, forkedLibrary+forkingProgram, true, false) }
+func TestMoveForking(t *testing.T) {
+	testenv.Long(t)
+	moveTree(t, forkedLibrary+forkingProgram, true, false)
+}
 
 // TestMoveUnmapping moves a process that unmaps and maps again what its children have, while nobody knows when it is looked at.
 func TestMoveUnmapping(t *testing.T) {
+	testenv.Long(t)
 	moveTree(t, forkedLibrary+unmappingProgram, true, true, true, false)
 }
 
