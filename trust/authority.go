@@ -11,8 +11,10 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
-	"net/url"
+	"net/netip"
 	"time"
+
+	"github.com/pagurus-project/pagurus/internal/textfile"
 )
 
 // Clocks of hosts may differ by this much when a certificate is new.
@@ -56,17 +58,9 @@ func ParseAuthority(certPEM, keyPEM []byte) (*Authority, error) {
 	if err != nil {
 		return nil, fmt.Errorf("CA certificate: %w", err)
 	}
-	block, _ := pem.Decode(keyPEM)
-	if block == nil {
-		return nil, errors.New("CA key: no PEM block")
-	}
-	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
+	signer, err := parseKey(keyPEM)
 	if err != nil {
 		return nil, fmt.Errorf("CA key: %w", err)
-	}
-	signer, ok := key.(crypto.Signer)
-	if !ok {
-		return nil, fmt.Errorf("CA key: type %T cannot sign", key)
 	}
 	return &Authority{cert: cert, der: cert.Raw, key: signer}, nil
 }
@@ -79,18 +73,20 @@ func (a *Authority) KeyPEM() ([]byte, error) { return encodeKey(a.key) }
 
 // Issue makes a key and a certificate for id, good for both ends of a connection.
 func (a *Authority) Issue(id Identity, lifetime time.Duration) (certPEM, keyPEM []byte, err error) {
-	if err := id.Validate(); err != nil {
-		return nil, nil, err
-	}
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	return a.IssueWithAddresses(id, lifetime)
+}
+
+// IssueWithAddresses is Issue for a coordinator that clients verify by IP address.
+func (a *Authority) IssueWithAddresses(id Identity, lifetime time.Duration, addresses ...netip.Addr) (certPEM, keyPEM []byte, err error) {
+	key, keyPEM, err := NewKey()
 	if err != nil {
 		return nil, nil, err
 	}
-	if certPEM, err = a.certify(id, key.Public(), lifetime); err != nil {
+	now := time.Now()
+	if certPEM, err = a.Sign(Claims{Identity: id, Key: key.Public(), Addresses: addresses, Issued: now, Expires: now.Add(lifetime)}); err != nil {
 		return nil, nil, err
 	}
-	keyPEM, err = encodeKey(key)
-	return certPEM, keyPEM, err
+	return certPEM, keyPEM, nil
 }
 
 // Renew makes another certificate for the identity and the key of one that this authority has issued, valid from now on. So one file
@@ -103,32 +99,13 @@ func (a *Authority) Renew(certPEM []byte, lifetime time.Duration) ([]byte, error
 	if err := cert.CheckSignatureFrom(a.cert); err != nil {
 		return nil, fmt.Errorf("the certificate was issued by a different CA: %w", err)
 	}
-	id, err := identityOf(cert)
+	claims, err := claimsOf(cert)
 	if err != nil {
 		return nil, err
 	}
-	return a.certify(id, cert.PublicKey, lifetime)
-}
-
-func (a *Authority) certify(id Identity, key crypto.PublicKey, lifetime time.Duration) ([]byte, error) {
-	template, err := newTemplate(id.Name, lifetime)
-	if err != nil {
-		return nil, err
-	}
-	if template.NotAfter.After(a.cert.NotAfter) { // it would be worth nothing from then on
-		template.NotAfter = a.cert.NotAfter
-	}
-	template.URIs = []*url.URL{id.uri()}
-	if id.Role == RoleCoordinator {
-		template.DNSNames = []string{CoordinatorName}
-	}
-	template.KeyUsage = x509.KeyUsageDigitalSignature
-	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}
-	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key, a.key)
-	if err != nil {
-		return nil, fmt.Errorf("issuing a certificate for %s: %w", id, err)
-	}
-	return encodePEM("CERTIFICATE", der), nil
+	claims.Issued = time.Now()
+	claims.Expires = claims.Issued.Add(lifetime)
+	return a.Sign(claims)
 }
 
 // A Description is what a certificate says, whoever has signed it.
@@ -152,7 +129,7 @@ func Describe(certPEM []byte) (Description, error) {
 }
 
 func parseCertificate(certPEM []byte) (*x509.Certificate, error) {
-	block, _ := pem.Decode(certPEM)
+	block, _ := pem.Decode(textfile.Decode(certPEM))
 	if block == nil || block.Type != "CERTIFICATE" {
 		return nil, errors.New("no PEM certificate found")
 	}

@@ -2,10 +2,10 @@ package trust
 
 import (
 	"crypto/tls"
-	"crypto/x509"
 	"fmt"
-	"os"
 	"strings"
+
+	"github.com/pagurus-project/pagurus/internal/textfile"
 )
 
 // CoordinatorName is a DNS name in the certificates of coordinators and in no others. It is for clients that know nothing of roles,
@@ -22,14 +22,11 @@ func (c *Credentials) BearerServer() *tls.Config {
 // BearerClient is the TLS configuration of who shows a token instead of a certificate, to coordinators of the authorities in a PEM file
 // and to nobody else.
 func BearerClient(ca string) (*tls.Config, error) {
-	content, err := os.ReadFile(ca)
+	pool, err := loadPool(ca)
 	if err != nil {
 		return nil, err
 	}
-	trusted := &loaded{pool: x509.NewCertPool()}
-	if !trusted.pool.AppendCertsFromPEM(content) {
-		return nil, fmt.Errorf("%s: no PEM certificate found", ca)
-	}
+	trusted := &loaded{pool: pool}
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		InsecureSkipVerify: true, // as in Credentials.Client
@@ -39,7 +36,7 @@ func BearerClient(ca string) (*tls.Config, error) {
 
 // LoadToken reads one from a file, which must not be everybody's to read.
 func LoadToken(path string) (string, error) {
-	content, err := os.ReadFile(path)
+	content, err := textfile.Read(path)
 	if err != nil {
 		return "", err
 	}

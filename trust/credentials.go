@@ -30,8 +30,9 @@ func (f Files) Validate() error {
 // Credentials are a certificate, its key and the authorities that it trusts, as their files have them at each handshake. Files that
 // are not usable, as while one of them is replaced and the other not yet, or that are somebody else's, leave it at what was before.
 type Credentials struct {
-	files Files
-	self  Identity
+	files   Files
+	self    Identity
+	revoked revocationList
 
 	mu      sync.Mutex
 	loaded  *loaded
@@ -41,8 +42,9 @@ type Credentials struct {
 }
 
 type loaded struct {
-	cert tls.Certificate
-	pool *x509.CertPool
+	cert   tls.Certificate
+	pool   *x509.CertPool
+	issuer *x509.Certificate // of cert
 }
 
 // A stamp changes with a file.
@@ -68,7 +70,7 @@ func Load(f Files) (*Credentials, error) {
 	if err := f.Validate(); err != nil {
 		return nil, err
 	}
-	c := &Credentials{files: f, stamps: f.stamps()}
+	c := &Credentials{files: f, stamps: f.stamps(), revoked: revocationList{changed: make(chan struct{})}}
 	var err error
 	if c.loaded, c.self, err = f.load(); err != nil {
 		return nil, err
@@ -77,21 +79,21 @@ func Load(f Files) (*Credentials, error) {
 }
 
 func (f Files) load() (*loaded, Identity, error) {
-	ca, err := os.ReadFile(f.CA)
+	pool, err := loadPool(f.CA)
 	if err != nil {
 		return nil, Identity{}, err
 	}
-	l := &loaded{pool: x509.NewCertPool()}
-	if !l.pool.AppendCertsFromPEM(ca) {
-		return nil, Identity{}, fmt.Errorf("%s: no PEM certificate found", f.CA)
-	}
-	if l.cert, err = tls.LoadX509KeyPair(f.Cert, f.Key); err != nil {
+	l := &loaded{pool: pool}
+	if l.cert, err = loadKeyPair(f.Cert, f.Key); err != nil {
 		return nil, Identity{}, fmt.Errorf("loading %s with %s: %w", f.Cert, f.Key, err)
 	}
 	if err := mustBePrivate(f.Key); err != nil {
 		return nil, Identity{}, err
 	}
-	self, err := l.verify(l.cert.Leaf)
+	var self Identity
+	if l.issuer, err = issuerOf(l.cert.Leaf, pool, time.Now()); err == nil {
+		self, err = identityOf(l.cert.Leaf)
+	}
 	if err != nil {
 		return nil, Identity{}, fmt.Errorf("%s: %w", f.Cert, err)
 	}
@@ -140,9 +142,17 @@ func (c *Credentials) current() *loaded {
 	return c.loaded
 }
 
-func (l *loaded) verify(leaf *x509.Certificate) (Identity, error) {
-	_, err := leaf.Verify(x509.VerifyOptions{Roots: l.pool, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+// issuerOf verifies a certificate at a given time and returns its CA.
+func issuerOf(leaf *x509.Certificate, pool *x509.CertPool, at time.Time) (*x509.Certificate, error) {
+	chains, err := leaf.Verify(x509.VerifyOptions{Roots: pool, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: at})
 	if err != nil {
+		return nil, err
+	}
+	return chains[0][len(chains[0])-1], nil
+}
+
+func (l *loaded) verify(leaf *x509.Certificate) (Identity, error) {
+	if _, err := issuerOf(leaf, l.pool, time.Now()); err != nil {
 		return Identity{}, err
 	}
 	return identityOf(leaf)
@@ -191,7 +201,12 @@ func (c *Credentials) config(allow func(Identity) error) *tls.Config {
 		GetCertificate:       func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &c.current().cert, nil },
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &c.current().cert, nil },
 		ClientAuth:           tls.RequireAnyClientCert,
-		VerifyConnection:     func(state tls.ConnectionState) error { return c.current().admit(state, allow) },
+		VerifyConnection: func(state tls.ConnectionState) error {
+			if err := c.current().admit(state, allow); err != nil {
+				return err
+			}
+			return c.CheckRevocation(state.PeerCertificates[0])
+		},
 	}
 }
 

@@ -1,8 +1,10 @@
 package trust
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -28,6 +30,8 @@ type Gate struct {
 	ready    chan net.Conn
 	bearers  bool // see NewBearerGate
 
+	credentials *Credentials // nil: revocations leave connections open
+
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
 	running sync.WaitGroup
@@ -35,6 +39,7 @@ type Gate struct {
 	lobby Lobby
 	mu    sync.Mutex
 	open  map[Identity]int
+	peers map[*countedConn]*x509.Certificate
 }
 
 var _ net.Listener = (*Gate)(nil)
@@ -99,7 +104,7 @@ func (g *Gate) handOn(ctx context.Context, conn *tls.Conn, known <-chan struct{}
 		if err != nil {
 			return err
 		}
-		if err := Vouch(conn, peer); err != nil {
+		if err := cmp.Or(Vouch(conn, peer), g.track(conn)); err != nil {
 			return err
 		}
 	}
@@ -166,6 +171,7 @@ func (c *countedConn) Close() error {
 	if !c.isKnown() {
 		c.knowLocked()
 	}
+	delete(g.peers, c)
 	if c.peer != nil {
 		if g.open[*c.peer]--; g.open[*c.peer] == 0 {
 			delete(g.open, *c.peer)

@@ -6,7 +6,8 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"os"
+
+	"github.com/pagurus-project/pagurus/internal/textfile"
 )
 
 // GossipKeyBytes is the length of the key that encrypts gossip: AES-256.
@@ -24,7 +25,7 @@ func LoadGossipKey(path string) ([]byte, error) {
 	if path == "" {
 		return nil, errors.New("gossip_key_file is required")
 	}
-	content, err := os.ReadFile(path)
+	content, err := textfile.Read(path)
 	if err == nil {
 		err = mustBePrivate(path)
 	}

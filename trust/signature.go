@@ -1,6 +1,7 @@
 package trust
 
 import (
+	"cmp"
 	"crypto"
 	"crypto/rand"
 	"crypto/x509"
@@ -33,21 +34,46 @@ func (s Signer) Sign(digest []byte) ([]byte, error) {
 // Verifier returns what checks the signatures of a certificate's holder, if he is allowed. Files outlive certificates: it is enough
 // that it has been valid.
 func (c *Credentials) Verifier(certificate []byte, allow func(Identity) error) (func(digest, signature []byte) error, error) {
-	leaf, err := x509.ParseCertificate(certificate)
+	author, err := ParseAuthor(certificate)
 	if err != nil {
-		return nil, fmt.Errorf("reading the signer's certificate: %w", err)
-	}
-	if _, err := leaf.Verify(x509.VerifyOptions{Roots: c.current().pool, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: leaf.NotAfter}); err != nil {
 		return nil, err
 	}
-	id, err := identityOf(leaf)
+	_, err = issuerOf(author.cert, c.current().pool, author.cert.NotAfter)
+	if err = cmp.Or(err, c.CheckRevocation(author.cert)); err == nil {
+		err = allow(author.Identity)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return author.Verify, nil
+}
+
+// An Author is the claimed signer of a file.
+type Author struct {
+	Identity Identity
+	cert     *x509.Certificate
+}
+
+// ParseAuthor reads a [Signer.Certificate] without verifying it.
+func ParseAuthor(certificate []byte) (Author, error) {
+	cert, err := x509.ParseCertificate(certificate)
+	if err != nil {
+		return Author{}, fmt.Errorf("reading the signer's certificate: %w", err)
+	}
+	id, err := identityOf(cert)
+	return Author{id, cert}, err
+}
+
+// IssuedBy checks the author's certificate, which may have expired, against the CAs in a PEM file.
+func (a Author) IssuedBy(caPath string) error {
+	pool, err := loadPool(caPath)
 	if err == nil {
-		err = allow(id)
+		_, err = issuerOf(a.cert, pool, a.cert.NotAfter)
 	}
-	if err != nil {
-		return nil, err
-	}
-	return func(digest, signature []byte) error {
-		return leaf.CheckSignature(x509.ECDSAWithSHA256, signedText(digest), signature)
-	}, nil
+	return err
+}
+
+// Verify checks a signature from [Signer.Sign].
+func (a Author) Verify(digest, signature []byte) error {
+	return a.cert.CheckSignature(x509.ECDSAWithSHA256, signedText(digest), signature)
 }

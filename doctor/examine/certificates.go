@@ -3,11 +3,11 @@ package examine
 import (
 	"crypto/x509"
 	"encoding/pem"
-	"os"
 	"slices"
 	"time"
 
 	"github.com/pagurus-project/pagurus/doctor"
+	"github.com/pagurus-project/pagurus/internal/textfile"
 )
 
 // notice is how long before its end a certificate is to be renewed, unless that is more than a third of its life.
@@ -26,7 +26,7 @@ func Certificates(now time.Time, paths ...string) (checks []doctor.Check) {
 
 func certificate(now time.Time, path string) doctor.Check {
 	const issue = `copy the certificate created by "migratectl tls" to this host`
-	rest, err := os.ReadFile(path)
+	rest, err := textfile.Read(path)
 	if err != nil {
 		return doctor.Certificates.Fail(issue, "%v", err)
 	}

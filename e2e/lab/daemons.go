@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -120,7 +121,7 @@ func (l *Lab) writeConfiguration() error {
 
 func (l *Lab) configureCoordinator(authority *trust.Authority, h hostPlan) error {
 	join := l.plan.join()
-	files, err := l.issue(authority, trust.Identity{Role: trust.RoleCoordinator, Name: h.Name}, l.plan.hostFile(h.Name, coordinatorDaemon))
+	files, err := l.issue(authority, trust.Identity{Role: trust.RoleCoordinator, Name: h.Name}, l.plan.hostFile(h.Name, coordinatorDaemon), h.Address.Addr())
 	if err != nil {
 		return err
 	}
@@ -159,8 +160,8 @@ func (p *plan) join() []string {
 }
 
 // issue writes a certificate and its key to path with .pem and .key.
-func (l *Lab) issue(authority *trust.Authority, id trust.Identity, path string) (trust.Files, error) {
-	cert, key, err := authority.Issue(id, certificateLifetime)
+func (l *Lab) issue(authority *trust.Authority, id trust.Identity, path string, addresses ...netip.Addr) (trust.Files, error) {
+	cert, key, err := authority.IssueWithAddresses(id, certificateLifetime, addresses...)
 	if err != nil {
 		return trust.Files{}, err
 	}
