@@ -97,7 +97,7 @@ var layers = []layer{
 	{"coordinator/...", []string{"coordinator/...", "migrate", "migrate/checkpoint", "proto/...", "trust"}},
 	{"cmd/migrate-agent", []string{"agent", "cmd/internal/...", "coordinator/logline", "doctor", "migrate/...", "trust"}},
 	{"cmd/migrate-coordinator", []string{"cmd/internal/...", "coordinator", "coordinator/logline", "doctor", "trust"}},
-	{"cmd/migratectl", []string{"cmd/internal/...", "coordinator/api", "doctor/...", "e2e/lab", "migrate", "migrate/checkpoint", "trust"}},
+	{"cmd/migratectl", []string{"cmd/internal/...", "coordinator/api", "doctor/...", "e2e/lab", "migrate", "migrate/checkpoint", "migrate/image", "trust"}},
 	{"examples/...", []string{"coordinator/api", "migrate", "trust"}}, // what anybody has
 
 	// The lab, which starts the daemons as programs, and what is tested in it.

@@ -48,7 +48,7 @@ Both hosts are then measured again. Policies, drains and limits apply.
 	flags.IntVar(&wanted.Budget, "budget", wanted.Budget, "maximum migrations per hour, including failed ones")
 	flags.DurationVar(&wanted.Interval, "interval", wanted.Interval, "time between load measurements")
 	flags.Var((*labelList)(&wanted.Among), "among", "balance only hosts with this label (repeatable)")
-	flags.Var((*userList)(&wanted.Options.Users), "user", "move only processes of this `UID`, as with \"move --user\" (repeatable)")
+	flags.Var((*userList)(&wanted.Options.Users), "user", "move only processes of this `UID` or local user name, as with \"move --user\" (repeatable)")
 	flags.BoolVar(&wanted.Options.CarryLimits, "carry-limits", false, "preserve cgroup memory, CPU and task limits, as with \"move --carry-limits\"")
 	addPIDs(cmd, &wanted.Options.PIDs)
 	flags.BoolVar(&all, "all", false, "clear the --among and --user filters")

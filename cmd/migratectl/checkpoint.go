@@ -72,6 +72,9 @@ means that it was aborted: the process keeps running and no file is written.`,
 			defer conn.Close()
 			k := &keeper{talk: checkpoint.NewTalk(conn), hangUp: conn.Close, file: file}
 			r, err := k.keep(take, newDisplay(cmd.ErrOrStderr(), s.json))
+			if file.replaced {
+				fmt.Fprintf(cmd.ErrOrStderr(), "Replaced the existing file %s.\n", out)
+			}
 			if err != nil {
 				return k.failed(cmd.Context(), take, err)
 			}
@@ -97,7 +100,8 @@ means that it was aborted: the process keeps running and no file is written.`,
 // A part is a file that is not complete yet, and has a name that says so.
 type part struct {
 	*os.File
-	path string // that it is to have
+	path     string // that it is to have
+	replaced bool   // keep overwrote a file
 }
 
 func newPart(path string) (*part, error) {
@@ -106,7 +110,7 @@ func newPart(path string) (*part, error) {
 	}
 	// Nobody else may read it, and nobody's link is followed.
 	file, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".part-")
-	return &part{file, path}, err
+	return &part{File: file, path: path}, err
 }
 
 // discard removes what was not kept.
@@ -119,6 +123,7 @@ func (p *part) discard() {
 
 // keep puts the complete file in its place, and returns when it is on its disk.
 func (p *part) keep() error {
+	_, missing := os.Lstat(p.path)
 	err := errors.Join(p.Sync(), p.Close())
 	if err == nil {
 		err = os.Rename(p.Name(), p.path)
@@ -126,7 +131,7 @@ func (p *part) keep() error {
 	if err != nil {
 		return err
 	}
-	p.File = nil
+	p.File, p.replaced = nil, missing == nil
 	dir, err := os.Open(filepath.Dir(p.path))
 	if err != nil {
 		return err
@@ -202,12 +207,21 @@ func (k *keeper) hear(file io.Writer, d display) (r migrate.Report, err error) {
 				return r, err
 			}
 			r.To = k.file.path // the agent does not know the path
-			d.show(r)
+			d.show(checkpointProgress(r, k.file.path))
 		default:
 			return r, fmt.Errorf("unexpected message type %d from the agent", word)
 		}
 	}
 	return r, nil
+}
+
+// checkpointProgress adapts an agent's report, which is worded as a migration's, for display.
+func checkpointProgress(r migrate.Report, path string) migrate.Report {
+	r.To = path
+	if r.State == migrate.StatePrepared {
+		r.State = "WRITING"
+	}
+	return r
 }
 
 // failed says what has become of a checkpoint of which no last word was heard.

@@ -23,7 +23,8 @@ const defaultTLS = "/etc/pagurus"
 // socketPatience is for one of several sockets on the same machine.
 const socketPatience = 2 * time.Second
 
-// client connects to a coordinator; the caller closes it.
+// client connects to a coordinator; the caller closes it. It also resolves host names and
+// ID prefixes in the flags and arguments, so read those afterwards.
 func (s *settings) client(ctx context.Context) (*api.Client, target, error) {
 	t, err := s.target(lab.AgentSocket)
 	if err != nil {
@@ -39,7 +40,9 @@ func (s *settings) client(ctx context.Context) (*api.Client, target, error) {
 	case strings.HasPrefix(t.server, "/"):
 		config.Socket = t.server
 	default:
-		config.Servers = strings.Split(t.server, ",")
+		if config.Servers, err = serverAddresses(t.server, config.Token != ""); err != nil {
+			return nil, t, err
+		}
 		if config.Token == "" {
 			config.TLS, err = s.tls()
 		} else if config.TLS, err = trust.BearerClient(s.files().CA); err != nil {
@@ -50,7 +53,14 @@ func (s *settings) client(ctx context.Context) (*api.Client, target, error) {
 		return nil, t, err
 	}
 	c, err := api.NewClient(config)
-	return c, t, err
+	if err != nil {
+		return nil, t, err
+	}
+	if err := s.running.resolve(ctx, c); err != nil {
+		c.Close()
+		return nil, t, err
+	}
+	return c, t, nil
 }
 
 // asking is a verb that needs a client.

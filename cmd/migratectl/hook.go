@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/internal/textfile"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -97,7 +97,7 @@ and exits with 77 to veto. Any other result is retried.`,
 				h.Networks = append(h.Networks, p)
 			}
 			if secretFile != "" {
-				secret, err := os.ReadFile(secretFile)
+				secret, err := textfile.Read(secretFile)
 				if err != nil {
 					return fmt.Errorf("reading the secret: %w", err)
 				}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
@@ -44,7 +45,7 @@ on that host is printed.`,
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			name, command := args[0], args[1:]
+			name, command := strings.ToLower(args[0]), args[1:]
 			if len(command) > 0 && command[0] == "--" {
 				command = command[1:]
 			}

@@ -108,7 +108,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 	flags.DurationVar(&o.MaxDowntime, "max-downtime", migrate.DefaultMaxDowntime, "freeze the process once the estimated downtime is within this limit")
 	flags.BoolVar(&o.Strict, "strict", false, "abort rather than exceed --max-downtime")
 	flags.IntVar(&o.MaxRounds, "max-rounds", migrate.DefaultMaxRounds, "maximum number of pre-copy rounds before the freeze")
-	flags.Var(&bandwidth, "bandwidth", "network bandwidth limit, such as 500Mbit or 1Gbit")
+	flags.Var(&bandwidth, "bandwidth", "network bandwidth limit, such as 500Mbit, 1Gbps or 100MB/s")
 	flags.StringVar((*string)(&o.Compress), "compress", string(migrate.CompressAuto), "compression `CODEC`: auto, none, s2 or zstd")
 	flags.BoolVar(&o.Rehearse, "rehearse", false, "dry run: copy and freeze the process, resume it on the source, and report the cost")
 	flags.BoolVar(&o.Verify, "verify", false, "compare all memory on both hosts while the process is frozen (slow)")
@@ -161,7 +161,7 @@ func addPIDs(cmd *cobra.Command, pids *migrate.PIDs) {
 
 // addUsers adds the flag that limits a move to some users.
 func addUsers(cmd *cobra.Command, o *migrate.Options) {
-	cmd.Flags().Var((*userList)(&o.Users), "user", "require the process to belong to this `UID`, and restore it with only that user's privileges (repeatable)")
+	cmd.Flags().Var((*userList)(&o.Users), "user", "require the process to belong to this `UID` or local user name, and restore it with only that user's privileges (repeatable)")
 }
 
 // A userList is a flag that may be repeated.
@@ -170,13 +170,15 @@ type userList []uint32
 func (l *userList) Type() string   { return "UID" }
 func (l *userList) String() string { return strings.Trim(fmt.Sprint(*l), "[]") }
 
-// Set takes a number: the user of a name may be another one on the host where this runs.
+// Set takes comma-separated UIDs or user names.
 func (l *userList) Set(text string) error {
-	uid, err := strconv.ParseUint(text, 10, 32)
-	if err != nil {
-		return fmt.Errorf("%q is not a numeric user ID; look it up with \"id -u NAME\"", text)
+	for name := range strings.SplitSeq(text, ",") {
+		uid, err := parseUser(strings.TrimSpace(name))
+		if err != nil {
+			return err
+		}
+		*l = append(*l, uid)
 	}
-	*l = append(*l, uint32(uid))
 	return nil
 }
 

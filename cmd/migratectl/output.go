@@ -93,3 +93,8 @@ func clip(line string, width int) string {
 	}
 	return line
 }
+
+// field prints one labelled line of a summary.
+func field(w io.Writer, label, format string, args ...any) {
+	fmt.Fprintf(w, "%-14s%s\n", label+":", oneLine(fmt.Sprintf(format, args...)))
+}

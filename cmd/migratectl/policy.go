@@ -108,7 +108,7 @@ func listPolicies(w io.Writer, all ...migrate.Policy) {
 func addMatch(cmd *cobra.Command, m *migrate.Match) {
 	flags := cmd.Flags()
 	flags.Var((*labelList)(&m.Labels), "label", "match processes on hosts with this label (repeatable)")
-	flags.Var((*userList)(&m.Users), "user", "match processes of this `UID` (repeatable)")
+	flags.Var((*userList)(&m.Users), "user", "match processes of this `UID` or local user name (repeatable)")
 	flags.StringVar(&m.Command, "command", "", "match command lines against this `REGEXP`, like pgrep -f")
 }
 

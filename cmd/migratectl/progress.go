@@ -46,6 +46,9 @@ func (l *lines) say(line string) { fmt.Fprintln(l.to, line) }
 func (l *lines) end()            {}
 
 func (l *lines) show(r migrate.Report) {
+	if r.Progress != nil && r.Progress.RoundPages == 0 {
+		r.Progress = nil // the pages have not been counted yet
+	}
 	// How it ended is told by others, and at more length.
 	switch {
 	case r.State.Final():

@@ -22,6 +22,8 @@ type settings struct {
 	tlsFiles  trust.Files
 	tokenFile string
 	patience  time.Duration
+
+	running invocation
 }
 
 // tls are the credentials for a coordinator that is reached by address.
@@ -62,15 +64,14 @@ Exit codes:
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	}
-	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return fmt.Errorf("%w (see \"%s --help\")", err, cmd.CommandPath())
-	})
+	root.PersistentPreRun = func(cmd *cobra.Command, args []string) { s.running = invocation{cmd, args} }
+	root.SetFlagErrorFunc(explainFlagError)
 	root.SetUsageTemplate(root.UsageTemplate() + `{{if .HasParent}}
 See "migratectl --help" for coordinator selection and exit codes.
 {{end}}`)
 	root.SetVersionTemplate("migratectl {{.Version}}\n")
 	flags := root.PersistentFlags()
-	flags.StringVar(&s.server, "server", "", "coordinator addresses (host:port, comma-separated) or a socket path")
+	flags.StringVar(&s.server, "server", "", "coordinator addresses (host[:port], comma-separated) or a socket path")
 	flags.StringVar(&s.lab, "lab", "", "name of the lab to connect to")
 	flags.StringVar(&s.tlsFiles.CA, "ca", "", "CA certificate in PEM format (default $MIGRATE_CA or /etc/pagurus/ca.pem)")
 	flags.StringVar(&s.tlsFiles.Cert, "cert", "", "client certificate (default $MIGRATE_CERT or /etc/pagurus/operator.pem)")
@@ -85,10 +86,11 @@ See "migratectl --help" for coordinator selection and exit codes.
 		newDrain(s), newUndrain(s), newDrains(s), newPolicy(s), newLimits(s), newLabel(s), newEvents(s),
 		newHook(s),
 		newLoad(s), newBalance(s),
-		newCheckpoint(s), newRestore(s),
+		newCheckpoint(s), newInspect(s), newRestore(s),
 		newAddress(s), newServers(s), newTLS(s), newToken(s), newLab(s),
 	)
-	root.AddCommand(newDoctor(s), newDebug(s), manual.Command(1))
+	root.AddCommand(newDoctor(s), newDebug(s), newVersion(s), manual.Command(1))
+	groupCommands(root)
 	return root
 }
 

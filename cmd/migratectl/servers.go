@@ -30,11 +30,11 @@ must not vote without the old one's Raft log.`,
 		}),
 	}
 	servers.AddCommand(&cobra.Command{
-		Use:   "rm NAME",
+		Use:   "rm HOST",
 		Short: "Remove a coordinator from the cluster",
 		Long: `Removes a live or dead coordinator from the cluster. To add it again, start it with
 an empty data_dir.`,
-		Args: one("NAME"),
+		Args: one("HOST"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			rest, err := client.RemoveServer(cmd.Context(), args[0])
 			if err != nil {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"math"
 	"os"
 	"path/filepath"
 	"time"
@@ -102,17 +101,13 @@ processes of specific users.`,
 	}
 	days := lifetimeOf(cmd, 365)
 	hosts := cmd.Flags().StringSlice("host", nil, "restrict access to this `HOST`; * is a wildcard (repeatable)")
-	users := cmd.Flags().UintSlice("uid", nil, "restrict access to processes of this `UID` (repeatable)")
+	var uids userList
+	cmd.Flags().Var(&uids, "uid", "restrict access to processes of this `UID` or local user name (repeatable)")
+	var addresses addrList
+	cmd.Flags().Var(&addresses, "ip", "`ADDRESS` of a coordinator, so that clients such as curl can verify it (repeatable)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if err := someHost(cmd, *hosts); err != nil {
 			return err
-		}
-		var uids []uint32
-		for _, uid := range *users {
-			if uid >= math.MaxUint32 {
-				return fmt.Errorf("--uid: %d is not a valid user ID", uid)
-			}
-			uids = append(uids, uint32(uid))
 		}
 		id := trust.Identity{Role: trust.Role(args[0]), Name: args[1]}
 		if id.Scope, err = trust.NewScope(*hosts, uids); err != nil {
@@ -122,7 +117,7 @@ processes of specific users.`,
 		if err != nil {
 			return err
 		}
-		cert, key, err := authority.Issue(id, valid)
+		cert, key, err := authority.IssueWithAddresses(id, valid, addresses...)
 		if err != nil {
 			return err
 		}

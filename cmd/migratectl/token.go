@@ -19,7 +19,7 @@ func (s *settings) token() (string, error) {
 	if path := cmp.Or(s.tokenFile, os.Getenv("MIGRATE_TOKEN_FILE")); path != "" {
 		return trust.LoadToken(path)
 	}
-	return strings.TrimSpace(os.Getenv("MIGRATE_TOKEN")), nil
+	return strings.TrimSpace(strings.TrimPrefix(os.Getenv("MIGRATE_TOKEN"), "\ufeff")), nil
 }
 
 func newToken(s *settings) *cobra.Command {
@@ -70,7 +70,7 @@ store only its hash. An existing token with the same name is revoked.`,
 	}
 	days := lifetimeOf(cmd, uint16(api.DefaultTokenLifetime/day))
 	cmd.Flags().StringSliceVar(&req.Hosts, "host", nil, "restrict access to this `HOST`; * is a wildcard (repeatable)")
-	cmd.Flags().Var((*userList)(&req.Users), "uid", "restrict access to processes of this `UID` (repeatable)")
+	cmd.Flags().Var((*userList)(&req.Users), "uid", "restrict access to processes of this `UID` or local user name (repeatable)")
 	cmd.RunE = s.asking(func(cmd *cobra.Command, client *api.Client, args []string) (err error) {
 		if err := someHost(cmd, req.Hosts); err != nil {
 			return err

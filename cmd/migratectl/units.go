@@ -2,10 +2,8 @@ package main
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 )
 
@@ -30,20 +28,11 @@ type rateUnit struct {
 var rateUnits = []rateUnit{{"Tbit", 1e12}, {"Gbit", 1e9}, {"Mbit", 1e6}, {"kbit", 1e3}, {"bit", 1}}
 
 func (r *bitRate) Set(s string) error {
-	for _, unit := range rateUnits {
-		number, ok := strings.CutSuffix(strings.ToLower(strings.TrimSuffix(s, "/s")), strings.ToLower(unit.name))
-		if !ok {
-			continue
-		}
-		n, err := strconv.ParseFloat(strings.TrimSpace(number), 64)
-		bytes := n * unit.bits / 8
-		if err != nil || !(bytes >= 1) || bytes >= math.MaxUint64 {
-			break
-		}
-		*r = bitRate(bytes)
-		return nil
+	rate, err := parseRate(s)
+	if err == nil {
+		*r = bitRate(rate)
 	}
-	return fmt.Errorf("%q is not a rate like 500Mbit or 1Gbit", s)
+	return err
 }
 
 // bits is a rate in bytes a second, as a flag would have it.

@@ -1,0 +1,60 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// commandGroups orders the top-level help by task.
+var commandGroups = []struct{ title, commands string }{
+	{"Set up a cluster:", "init join join-token doctor lab"},
+	{"View the cluster:", "status ui hosts ps load events"},
+	{"Migrate processes:", "check move watch show cancel migrations"},
+	{"Save processes to files:", "checkpoint inspect restore"},
+	{"Maintain hosts:", "drain drains undrain fence"},
+	{"Configure placement and networking:", "address label policy limits balance hook"},
+	{"Administer the cluster:", "servers tls token debug"},
+}
+
+func groupCommands(root *cobra.Command) {
+	for _, group := range commandGroups {
+		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title})
+		for _, cmd := range root.Commands() {
+			if slices.Contains(strings.Fields(group.commands), cmd.Name()) {
+				cmd.GroupID = group.title
+			}
+		}
+	}
+}
+
+// explainFlagError points to the help, and spells out a duration that Go cannot parse.
+func explainFlagError(cmd *cobra.Command, err error) error {
+	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok && bad.GetFlag().Value.Type() == "duration" {
+		err = fmt.Errorf("--%s %s", bad.GetFlag().Name, durationAdvice(bad.GetFlag().Name, bad.GetValue()))
+	}
+	return fmt.Errorf("%w (see \"%s --help\")", err, cmd.CommandPath())
+}
+
+func durationAdvice(flag, text string) string {
+	n, unit, ok := splitQuantity(text)
+	unit = strings.ToLower(unit)
+	switch {
+	case ok && unit == "" && (flag == "max-downtime" || flag == "timeout"):
+		return fmt.Sprintf("%s needs a unit: write %[2]gms for milliseconds or %[2]gs for seconds", text, n)
+	case ok && unit == "":
+		return fmt.Sprintf("%s needs a unit: write %[2]gs for seconds, %[2]gm for minutes or %[2]gh for hours", text, n)
+	case slices.Contains([]string{"d", "day", "days"}, unit):
+		n, unit = 24*n, "h"
+	}
+	for _, names := range []string{"ms msec millis milliseconds", "s sec secs second seconds", "m min mins minute minutes", "h hr hrs hour hours"} {
+		if names := strings.Fields(names); slices.Contains(names, unit) {
+			return fmt.Sprintf("%q is not a duration: write %g%s", text, n, names[0])
+		}
+	}
+	return fmt.Sprintf("%q is not a duration like 50ms, 1.5s or 2h30m", text)
+}
