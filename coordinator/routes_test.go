@@ -166,3 +166,23 @@ func TestRouteFollowsTheOutcome(t *testing.T) {
 		})
 	}
 }
+
+func TestStrictDoesNotWaitForAddressHook(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	c := withHosts(t, 1, []int{7})
+	client := c.Operator()
+	router := newFakeRouter(t, client)
+	release := router.hang()
+	defer release()
+	must(t, second(client.AddAddress(t.Context(), routedAddress)))
+	strict := routedMove
+	strict.Options.Strict, strict.Options.MaxDowntime = true, time.Second
+	id := ask(t, client, strict).ID
+	c.Await(client, id, inState(migrate.StateAborted))
+	release()
+	if r := c.Settle(client, id, migrate.StateAborted); !strings.Contains(r.Reason, "downtime limit") {
+		t.Errorf("%+v", r)
+	}
+	router.mustServe(t, c, "host-a")
+}

@@ -201,7 +201,9 @@ func TestAddressEventsComeBack(t *testing.T) {
 			t.Errorf("%s: %s", path, diff)
 		}
 	}
-	complete(t, "address", reflect.ValueOf(address))
+	served := address
+	served.RouteError = "set by the HTTP API, not stored with the address"
+	complete(t, "address", reflect.ValueOf(served))
 	got, err := addressFromProto(addressToProto(address))
 	if diff := cmp.Diff(address, got, addrs); err != nil || diff != "" {
 		t.Errorf("%v %s", err, diff)
