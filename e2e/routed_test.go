@@ -68,7 +68,13 @@ func TestRoutedRedis(t *testing.T) {
 	setHook(ctx, t, routeHook+"route")
 	service := netip.MustParsePrefix("10.99.0.1/32")
 	addAddress(ctx, t, service, "host-a")
-	l := &load{t: t, ctx: ctx, at: netip.AddrPortFrom(service.Addr(), 7400), over: make(chan struct{})}
+	redisRoundTrip(ctx, t, redis, service.Addr())
+}
+
+// redisRoundTrip migrates Redis from host-a by way of the others and back, under 50 verifying clients.
+func redisRoundTrip(ctx context.Context, t *testing.T, redis server, at netip.Addr) {
+	t.Helper()
+	l := &load{t: t, ctx: ctx, at: netip.AddrPortFrom(at, 7400), over: make(chan struct{})}
 	process := l.start(redis)
 	t.Cleanup(func() { l.stop(ctx) })
 	redis.load(l)

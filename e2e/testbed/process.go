@@ -287,7 +287,8 @@ func (b *Bed) Traces() ([]string, error) {
 		err = errors.Join(err, b.Within(h.Name(), func() error {
 			tables, err := new(nftables.Conn).ListTables()
 			for _, t := range tables {
-				if strings.HasPrefix(t.Name, "pagurus-") && t.Name != "pagurus-guard" { // which an agent makes when it starts
+				shared := t.Name == "pagurus-guard" || t.Name == "pagurus-tunnel" && b.Lab.Profile() == lab.ProfileCloud // by all migrations
+				if strings.HasPrefix(t.Name, "pagurus-") && !shared {
 					found = append(found, h.Name()+" table "+t.Name)
 				}
 			}

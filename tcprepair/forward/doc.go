@@ -1,7 +1,7 @@
 // Package forward lets TCP connections live on another host than the one that has their
 // local address, and keeps that address: the one, their home, passes the packets of just
 // these connections on, and the other delivers them, as to guests. All else at the address
-// goes on as before. Both hosts have to be on one link.
+// goes on as before. The hosts must share a link, which may be the agents' tunnel.
 //
 //	         home, has 10.77.0.1                    host of the guests
 //	client ──▶ eth0 ──▶ ingress: fwd to 10.77.0.2 ──▶ eth0 ──▶ prerouting: mark
