@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"runtime"
 	"slices"
 	"time"
 
@@ -228,6 +229,7 @@ func (o orders) Inspect(ctx context.Context, req *migratev1.InspectRequest) (*mi
 	}
 	resp := &migratev1.InspectResponse{
 		Tree: processesToProto(look.Tree), Blockers: findingsToProto(look.Blockers), Warnings: findingsToProto(look.Warnings), CanAwaitFreeze: true,
+		Cpus: uint32(runtime.NumCPU()),
 	}
 	if req.GetRef().GetMigration() == "" {
 		resp.Objects = objectsToProto(look.Objects)
@@ -273,7 +275,7 @@ func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*mi
 		if err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
 		}
-		return &migratev1.ReserveResponse{Blockers: findingsToProto(append(unfit, blockers...)), Warnings: findingsToProto(warnings)}, nil
+		return &migratev1.ReserveResponse{Blockers: findingsToProto(append(unfit, blockers...)), Warnings: findingsToProto(warnings), Cpus: uint32(runtime.NumCPU())}, nil
 	}
 	ref := req.GetRef()
 	if err := attempt(ref); err != nil {
@@ -308,6 +310,7 @@ func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*mi
 	}
 	return &migratev1.ReserveResponse{
 		Blockers: findingsToProto(s.blockers), Warnings: findingsToProto(s.warnings), PageAddress: a.around.PageAddress, Pid: int32(s.pid),
+		Cpus: uint32(runtime.NumCPU()),
 	}, nil
 }
 

@@ -50,6 +50,7 @@ Both hosts are then measured again. Policies, drains and limits apply.
 	flags.Var((*labelList)(&wanted.Among), "among", "balance only hosts with this label (repeatable)")
 	flags.Var((*userList)(&wanted.Options.Users), "user", "move only processes of this `UID` or local user name, as with \"move --user\" (repeatable)")
 	flags.BoolVar(&wanted.Options.CarryLimits, "carry-limits", false, "preserve cgroup memory, CPU and task limits, as with \"move --carry-limits\"")
+	addIgnoreCPUFeatures(cmd, &wanted.Options.IgnoreCPUFeatures)
 	addPIDs(cmd, &wanted.Options.PIDs)
 	flags.BoolVar(&all, "all", false, "clear the --among and --user filters")
 	cmd.RunE = s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
@@ -72,6 +73,7 @@ Both hosts are then measured again. Policies, drains and limits apply.
 		b.Payback, b.Budget = either(cmd, "payback", wanted.Payback, b.Payback), either(cmd, "budget", wanted.Budget, b.Budget)
 		b.Interval, b.Among = either(cmd, "interval", wanted.Interval, b.Interval), either(cmd, "among", wanted.Among, b.Among)
 		b.Options.Users = either(cmd, "user", wanted.Options.Users, b.Options.Users)
+		b.Options.IgnoreCPUFeatures = either(cmd, ignoreCPUFeaturesFlag, wanted.Options.IgnoreCPUFeatures, b.Options.IgnoreCPUFeatures)
 		b.Options.CarryLimits = either(cmd, "carry-limits", wanted.Options.CarryLimits, b.Options.CarryLimits)
 		b.Options.PIDs = either(cmd, "pids", wanted.Options.PIDs, b.Options.PIDs)
 		switch changed := !reflect.DeepEqual(b, before); {

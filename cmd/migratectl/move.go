@@ -116,6 +116,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 	addCarry(cmd, o)
 	addWithAddress(cmd, o)
 	addOutside(cmd, o)
+	addIgnoreCPUFeatures(cmd, &o.IgnoreCPUFeatures)
 	addPIDs(cmd, &o.PIDs)
 	addUsers(cmd, o)
 	flags.BoolVar(&detach, "detach", false, "print the migration ID and exit without waiting")

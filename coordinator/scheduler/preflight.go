@@ -46,6 +46,7 @@ type found struct {
 	hookable    bool // the source can wait for hooks
 	answered    bool // it has, to whatever
 	pageAddress string
+	sourceCPUs  uint32
 	toPID       int // as of a record
 }
 
@@ -173,6 +174,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 			return err
 		}
 		f.served, f.ambiguous = selected(resp.GetServedAddresses(), service), selected(resp.GetAmbiguousAddresses(), service)
+		f.sourceCPUs = resp.GetCpus()
 		f.hookable = resp.GetCanAwaitFreeze()
 		f.tree, f.objects = Processes(resp.GetTree(), l.from), objects(resp.GetObjects())
 		f.blockers = append(f.blockers, findings(resp.GetBlockers())...)
@@ -251,6 +253,7 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 		if len(resp.GetBlockers()) > 0 {
 			f.reserved = false
 		}
+		f.compareCPUs(f.sourceCPUs, resp.GetCpus())
 		f.answered, f.pageAddress = true, clip(resp.GetPageAddress())
 		if pid := int(resp.GetPid()); pid != l.pid {
 			f.toPID = pid

@@ -154,7 +154,7 @@ const privateHint = "use --pids auto or --pids private to keep the PIDs in a new
 func (h *Host) newCheck(ctx context.Context, inventory *image.Image, o migrate.Options, limit *rights.Limit) *resource.Check {
 	return &resource.Check{
 		Findings: &resource.Findings{}, Ctx: ctx, Host: h.machine, Source: inventory.Host,
-		AllowDegraded: o.AllowDegraded, Image: inventory, Digests: h.digests, Carry: o.CarryFiles, Rights: limit,
+		AllowDegraded: o.AllowDegraded, IgnoreCPUFeatures: o.IgnoreCPUFeatures, Image: inventory, Digests: h.digests, Carry: o.CarryFiles, Rights: limit,
 	}
 }
 
