@@ -60,10 +60,20 @@ func main() {
 	moves := flag.Int("moves", 5, "how often each program is moved")
 	largest := flag.Int("largest", 4096, "largest size, in MiB; below the smallest: trees and clients; 0: clients alone")
 	alone := flag.Bool("pollers", false, "only the downtime while clients poll and watch the HTTP API")
+	data := flag.Bool("storage", false, "only the downtime with carried data, against shared storage")
+	dataMiB := flag.Int("storage-mib", 5120, "size of the large file for -storage")
+	dataFiles := flag.Int("storage-files", 100_000, "number of small files for -storage")
+	disk := flag.String("disk", "/var/tmp", "directory for the hosts' local storage for -storage; empty: in memory")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	defer stop()
-	if err := run(ctx, os.Stdout, *moves, *largest, *alone); err != nil {
+	var err error
+	if *data {
+		err = storage(ctx, os.Stdout, *moves, *dataMiB, *dataFiles, *disk)
+	} else {
+		err = run(ctx, os.Stdout, *moves, *largest, *alone)
+	}
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		os.Exit(1)
 	}

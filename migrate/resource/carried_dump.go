@@ -47,6 +47,10 @@ func askedFileOf(path string, st *unix.Stat_t, write bool) askedFile {
 // crossing finds the place of the object that a file crosses as: one without a name, or one that goes along. Write says
 // that the tree may write to it.
 func (d *TreeDump) crossing(link, path string, st *unix.Stat_t, write, mapped bool) (image.Index, bool, error) {
+	if !d.frozen && isNamed(path) && d.mayCarry(path) && !d.reachable(path, st) {
+		// The running tree has renamed the file or reused the descriptor, so path may be that of another file.
+		return image.None, false, os.ErrNotExist
+	}
 	index, ok, err := d.object(link, path, st)
 	if !ok && err == nil && d.mayCarry(path) {
 		var lacks bool
@@ -93,7 +97,11 @@ func (d *TreeDump) lacks(link, path string, st *unix.Stat_t, write, mapped bool)
 		return false, err
 	}
 	err := d.ask(context.Background(), q)
-	return d.asked[key], err
+	lacks, answered := d.asked[key]
+	if err == nil && !answered {
+		err = os.ErrNotExist // renamed meanwhile
+	}
+	return lacks, err
 }
 
 // addNeed adds a file to a question.
@@ -140,7 +148,10 @@ func (d *TreeDump) ask(ctx context.Context, q *image.Needs) error {
 			if !id.Written {
 				key.bytes, key.mtime = id.Bytes, id.MTime
 			}
-			d.asked[key] = lacks[i]
+			// A file on shared storage that was renamed meanwhile only seems to be missing.
+			if !lacks[i] || d.frozen || d.reachable(f.Path, &unix.Stat_t{Dev: id.Device, Ino: id.Inode}) {
+				d.asked[key] = lacks[i]
+			}
 		}
 	}
 	return nil
@@ -159,7 +170,7 @@ func (d *TreeDump) askAhead(ctx context.Context) error {
 		key := askedFileOf(path, st, write)
 		_, known := d.asked[key]
 		_, crosses := d.objectIndex[idOf(st)]
-		if known || crosses || found[key] || !isNamed(path) || d.mirrors(path) {
+		if known || crosses || found[key] || !isNamed(path) || d.mirrors(path) || !d.reachable(path, st) {
 			return nil
 		}
 		found[key] = true

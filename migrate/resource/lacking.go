@@ -33,7 +33,7 @@ func checkIdentity(c *Check, f *image.File) {
 	case errors.Is(err, os.ErrNotExist) && isLink(f.Path):
 		c.lack(f, migrate.CodeFileDiffers, "remove the link, or create its target", "%s is a dangling symbolic link on the destination", f.Path)
 	case errors.Is(err, os.ErrNotExist):
-		c.lack(f, migrate.CodeFileMissing, "install it on the destination, or use shared storage", "%s does not exist on the destination", f.Path)
+		c.lack(f, migrate.CodeFileMissing, "install it on the destination", "%s does not exist on the destination", f.Path)
 	case errors.Is(err, unix.ENOTDIR):
 		c.Block(migrate.CodeFileMissing, "install it on the destination, or use shared storage", "%s: a component of the path is not a directory on the destination", f.Path)
 	case errors.Is(err, rights.ErrNotHis):

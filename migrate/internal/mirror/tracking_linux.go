@@ -192,7 +192,7 @@ func (s *Sender) noteStatus(n *node, info *fsmeta.Info, reported bool) {
 	switch {
 	case n.kind != unix.S_IFREG || !n.synced:
 	case !n.tracked:
-		s.suspect(n, everything)
+		s.dirty[n], s.reshaped[n] = everything, true
 	default:
 		s.touched[n] = s.round
 		if _, known := s.modified[n]; !known && info.MTime != n.mtime {
@@ -228,7 +228,7 @@ func (s *Sender) suspectUntracked(final bool) {
 		case !final && round == s.round:
 			continue
 		default:
-			s.suspect(n, everything)
+			s.dirty[n], s.reshaped[n] = everything, true
 		}
 		delete(s.modified, n)
 	}
