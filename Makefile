@@ -137,6 +137,7 @@ lint: ## check formatting, static analysis, generated files, go.mod and API comp
 	@tools/cli-reference | diff -u docs/cli.md - || { echo "docs/cli.md is out of date: run make generate"; exit 1; }
 	$(GO) mod tidy -diff
 	tools/compat
+	tools/dashboard lint
 	$(GO) vet ./...
 	$(TOOL) github.com/golangci/golangci-lint/v2/cmd/golangci-lint run ./...
 

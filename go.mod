@@ -2,6 +2,9 @@ module github.com/pagurus-project/pagurus
 
 go 1.26.0
 
+// Some of the dashboard's lint tools ship Go files.
+ignore node_modules
+
 require (
 	github.com/BurntSushi/toml v1.6.0
 	github.com/anishathalye/porcupine v1.3.1

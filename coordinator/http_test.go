@@ -278,7 +278,7 @@ func TestBadRequests(t *testing.T) {
 		{"negative limit", "PUT", "/v1/limits", `{"cluster":-1}`, nil, 422, api.CodeInvalid, "cluster -1"},
 		{"not drained", "GET", "/v1/drains/host-a", "", nil, 404, api.CodeNotFound, "host-a is not drained"},
 		{"drain to a pattern", "PUT", "/v1/drains/host-a", `{"to":["*"]}`, nil, 422, api.CodeInvalid, "*"},
-		{"rehearsed drain", "PUT", "/v1/drains/host-a", `{"options":{"rehearse":true}}`, nil, 422, api.CodeInvalid, "not rehearsed"},
+		{"rehearsed drain", "PUT", "/v1/drains/host-a", `{"options":{"rehearse":true}}`, nil, 422, api.CodeInvalid, "does not accept the options rehearse"},
 		{"no event", "GET", "/v1/events?after=x", "", nil, 422, api.CodeInvalid, "the id of an event"},
 		{"event of the future", "GET", "/v1/events", "", http.Header{"Last-Event-Id": {"999"}}, 410, api.CodeEventsGone, "start a new stream"},
 		{"unknown path", "GET", "/v2", "", nil, 404, api.CodeNotFound, "/v2"},

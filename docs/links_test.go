@@ -47,7 +47,7 @@ func pages(t *testing.T, tree fs.FS) map[string]*page {
 		switch {
 		case err != nil:
 			return err
-		case entry.IsDir() && (name == "dist" || name == "vendor" || name != "." && name[0] == '.'):
+		case entry.IsDir() && (name == "dist" || name == "vendor" || entry.Name() == "node_modules" || name != "." && name[0] == '.'):
 			return fs.SkipDir
 		case path.Ext(name) == ".md":
 			source := read(t, tree, name)

@@ -3,8 +3,10 @@ package httpapi
 import (
 	"context"
 	"net/http"
+	"strings"
 	"time"
 
+	"github.com/pagurus-project/pagurus/coordinator/internal/dashboard"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 )
 
@@ -35,6 +37,11 @@ func (n *notes) Unwrap() http.ResponseWriter { return n.ResponseWriter }
 // audited notes each request when it is answered.
 func (s *Server) audited(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// "migratectl ui" fetches static files for browsers that have not signed in, which must not fill the log.
+		if r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, dashboard.Prefix) {
+			next.ServeHTTP(w, r)
+			return
+		}
 		const longest = 200
 		n, began := &notes{ResponseWriter: w, status: http.StatusOK}, time.Now()
 		defer func() { // also of one that is broken off

@@ -18,9 +18,18 @@ func (s *Server) registerLoad(a huma.API) {
 	huma.Register(a, huma.Operation{
 		OperationID: "load", Method: http.MethodGet, Path: "/v1/load", Summary: "Get the load of all hosts",
 		Description: "Returns the latest measurement. Hosts are measured on demand, so the first request takes a second.",
-	}, func(ctx context.Context, _ *struct{}) (*document[api.Load], error) {
+	}, func(ctx context.Context, in *struct {
+		Summary bool `query:"summary" doc:"Leave the list of process trees empty"`
+	},
+	) (*document[api.Load], error) {
 		load, err := s.recentLoad(ctx)
-		return answer(requesterOf(ctx).shownLoad(load), err)
+		load = requesterOf(ctx).shownLoad(load)
+		if in.Summary {
+			for i := range load.Hosts {
+				load.Hosts[i].Trees = []api.TreeLoad{}
+			}
+		}
+		return answer(load, err)
 	})
 
 	huma.Register(a, huma.Operation{

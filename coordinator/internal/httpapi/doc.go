@@ -4,7 +4,7 @@
 //
 // A request passes through these handlers:
 //
-//	Bearers (token port only) ─► audited ─► authenticate ─► limited ─► routes
+//	Bearers (token port only) ─► audited ─► authenticate ─► sameOrigin ─► limited ─► routes
 //
 // Most routes run on the leader; other coordinators proxy them (leader.go).
 // Each resource has one file with a register method, which routes.go calls.

@@ -103,6 +103,7 @@ func (s *Server) proxy() http.Handler {
 			// fails as one that cannot be reached.
 			m, _ := s.Group.Member(trust.RoleCoordinator, leader)
 			r.SetURL(&url.URL{Scheme: "https", Host: m.Meta.HTTP})
+			r.Out.Header.Del("Origin") // already checked, and it would not match the leader's address
 			who := requesterOf(r.In.Context())
 			r.Out.Header.Set(onBehalfOf, who.String())
 			// One that stands beside a certificate has counted for nothing, and one that Connection names has not been copied.

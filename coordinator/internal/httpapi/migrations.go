@@ -115,6 +115,7 @@ func (s *Server) registerMigrations(a huma.API) {
 		Host  string `query:"host" maxLength:"63" doc:"Return only migrations from or to this host"`
 		PID   int    `query:"pid" minimum:"0" doc:"Return only migrations with this source PID"`
 		After string `query:"after" maxLength:"64" doc:"Return only migrations after this ID"`
+		Last  int    `query:"last" minimum:"0" maximum:"1000" doc:"Skip all but this many of the newest matching migrations; 0 skips none"`
 		Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"1000" doc:"Maximum number of results"`
 	},
 	) (*document[api.Migrations], error) {
@@ -124,8 +125,12 @@ func (s *Server) registerMigrations(a huma.API) {
 		}
 		list := api.Migrations{Migrations: []migrate.Report{}}
 		who, size := requesterOf(ctx), 0
+		matches := func(r *migrate.Report) bool { return r.ID > in.After && filter.Has(r) && who.sees(r) }
+		if in.Last > 0 {
+			in.After = max(in.After, idBeforeLast(in.Last, s.candidates(filter, in.After), matches))
+		}
 		for r := range s.candidates(filter, in.After) {
-			if r.ID <= in.After || !filter.Has(&r) || !who.sees(&r) {
+			if !matches(&r) {
 				continue
 			}
 			if n := len(list.Migrations); n == in.Limit || size > pageBytes {
@@ -220,6 +225,18 @@ func (s *Server) candidates(f api.Filter, after string) iter.Seq[migrate.Report]
 	return s.Scheduler.Migrations(after, func(r *migrate.Record) bool {
 		return f.Has(&migrate.Report{State: r.State, From: r.From, To: r.To, PID: r.PID})
 	})
+}
+
+// idBeforeLast returns the ID that precedes the last n matching reports, or "" if there are at most n.
+func idBeforeLast(n int, reports iter.Seq[migrate.Report], matches func(*migrate.Report) bool) string {
+	ids := []string{""}
+	var r migrate.Report // escapes, so it is shared by all iterations
+	for r = range reports {
+		if matches(&r) {
+			ids = append(ids, r.ID)
+		}
+	}
+	return ids[max(len(ids)-1-n, 0)]
 }
 
 // requestOf is what somebody asks about a process, if he may.

@@ -15,6 +15,7 @@ import (
 	"github.com/danielgtaylor/huma/v2/validation"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/internal/dashboard"
 )
 
 // routes are what can be asked: of this server itself, and of the leader.
@@ -31,6 +32,8 @@ func (s *Server) routes() http.Handler {
 	s.registerStatus(here)
 	s.registerTalk(here)
 	s.registerMetrics(here)
+	registerIdentity(here)
+	mux.HandleFunc("GET "+dashboard.Prefix, dashboard.Serve)
 	mux.Handle("GET /docs", docs(here.OpenAPI()))
 
 	leader := http.NewServeMux()

@@ -66,7 +66,7 @@ type Server struct {
 // New returns a server, which the caller must close.
 func New(c Config) *Server {
 	s := &Server{Config: c, transport: leaderTransport(c.Credentials)}
-	s.handler = s.audited(authenticate(limited(s.leaderForTokens(s.routes()))))
+	s.handler = s.audited(authenticate(sameOrigin(limited(s.leaderForTokens(s.routes())))))
 	return s
 }
 

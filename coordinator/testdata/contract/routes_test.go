@@ -206,7 +206,7 @@ func (s session) balancing() {
 	proposals := ok(s.ProposalsWithResponse(s.ctx)).JSON200
 	s.want(proposals.BudgetLeft == 20, proposals)
 	// A host that is slow to answer is left out of a measurement.
-	eventually(s.T, "all are measured", func() bool { return len(*ok(s.LoadWithResponse(s.ctx)).JSON200.Hosts) == 3 })
+	eventually(s.T, "all are measured", func() bool { return len(*ok(s.LoadWithResponse(s.ctx, nil)).JSON200.Hosts) == 3 })
 	eventually(s.T, "host-a is", func() bool {
 		host, err := s.HostLoadWithResponse(s.ctx, "host-a")
 		check(s.T, err)
@@ -260,6 +260,8 @@ func (s session) events() {
 func (s session) server() {
 	status := ok(s.StatusWithResponse(s.ctx)).JSON200
 	s.want(status.Leads, status)
+	identity := ok(s.IdentityWithResponse(s.ctx)).JSON200
+	s.want(identity.Role == "operator", identity)
 	metrics := string(ok(s.MetricsWithResponse(s.ctx)).Body)
 	s.want(strings.Contains(metrics, "pagurus_raft_leader 1"), metrics)
 }

@@ -1,0 +1,114 @@
+// Starting a drain and showing its progress.
+
+import { h } from "../lib/preact.js";
+import { send } from "../api.js";
+import { plural, timestamp } from "../format.js";
+import { useAction } from "../resources.js";
+import { drainStatus } from "../status.js";
+import { badge, button, card, errorNotice, group, hostLink, migrationLink, notice, processName } from "./elements.js";
+import { FormDialog, checkbox, numberField, optionFields, readOptions } from "./form.js";
+import { table } from "./table.js";
+
+/** @import { Session } from "../api.js" */
+/** @import { Status } from "../status.js" */
+/** @import { Drain, DrainedTree } from "../types.js" */
+
+/** @param {{ host: string, onClose: () => void }} props */
+export function DrainDialog({ host, onClose }) {
+  const action = useAction();
+  /** @param {FormData} form */
+  const onSubmit = (form) =>
+    action.run(async () => {
+      await send("PUT", `drains/${host}`, {
+        max_parallel: Number(form.get("parallel")),
+        mark_only: form.has("mark_only"),
+        options: readOptions(form),
+      });
+      onClose();
+    });
+  return h(
+    FormDialog,
+    { title: `Drain ${host}`, buttons: ["Start drain"], action, onSubmit, onClose },
+    h(
+      "p",
+      { class: "muted" },
+      "Marks the host unschedulable and migrates its processes. Blocked processes keep running on it.",
+    ),
+    numberField("Concurrent migrations", "parallel"),
+    checkbox("Only mark the host unschedulable", "mark_only"),
+    optionFields(),
+  );
+}
+
+/**
+ * In the order of the table: most urgent first.
+ * @type {Record<string, Status>}
+ */
+const TREE_STATES = {
+  stays: { label: "Not moved", tone: "bad" },
+  moving: { label: "Moving", tone: "active" },
+  waiting: { label: "Waiting", tone: "neutral" },
+  moved: { label: "Moved", tone: "good" },
+};
+
+/** @param {DrainedTree[]} trees */
+function treeProgress(trees) {
+  /** @param {string} state */
+  const inState = (state) => trees.filter((tree) => tree.state === state);
+  const segments = ["moved", "stays", "moving"].map((state) =>
+    h("span", {
+      class: TREE_STATES[state]?.tone,
+      style: { width: `${(100 * inState(state).length) / trees.length}%` },
+    }),
+  );
+  return group(
+    h("p", null, `${inState("moved").length} of ${plural(trees.length, "process tree")} moved`),
+    h("div", { class: "track" }, segments),
+    table({
+      noun: "process trees",
+      items: Object.keys(TREE_STATES).flatMap(inState),
+      id: (tree) => `${tree.pid}/${tree.migration}`,
+      pageSize: 5,
+      columns: [
+        {
+          title: "Process",
+          cell: (tree) => (tree.migration ? migrationLink(tree.migration, processName(tree)) : processName(tree)),
+        },
+        { title: "State", cell: (tree) => badge(TREE_STATES[tree.state] ?? { label: tree.state, tone: "neutral" }) },
+        { title: "Details", class: "wrap", cell: (tree) => tree.why ?? (tree.to && group("To ", hostLink(tree.to))) },
+      ],
+    }),
+  );
+}
+
+/** @param {Drain} drain */
+function verdict({ remaining, safe_to_reboot, waiting }) {
+  if (!remaining) return waiting && notice("active", `Waiting: ${waiting}`);
+  if (remaining.error) return notice("warn", `Cannot tell what is left on the host: ${remaining.error}`);
+  const addresses = remaining.addresses && ` It still owns ${remaining.addresses.join(", ")}.`;
+  if (safe_to_reboot)
+    return notice("good", "No process, forwarded connection or relayed stream depends on this host.", addresses);
+  const dependents = [
+    remaining.processes && plural(remaining.processes, "process", "processes"),
+    remaining.connections && plural(remaining.connections, "forwarded connection"),
+    remaining.streams && plural(remaining.streams, "relayed stream"),
+  ];
+  return notice("warn", `A reboot would end ${dependents.filter(Boolean).join(", ")}.`, addresses);
+}
+
+/** @param {{ drain: Drain, session: Session }} props */
+export function DrainCard({ drain, session }) {
+  const { run, busy, error } = useAction();
+  const undrain = () => run(() => send("DELETE", `drains/${drain.host}`));
+  return card(
+    group(h("span", null, "Drain of ", hostLink(drain.host)), badge(drainStatus(drain))),
+    group(
+      `Started ${timestamp(drain.since)} by ${drain.by}`,
+      session.canDrain && button(drain.state === "running" ? "Cancel drain" : "Undrain", undrain, { busy }),
+    ),
+    errorNotice(error),
+    drain.state === "expired" && notice("warn", "The deadline passed before the drain finished."),
+    verdict(drain),
+    drain.trees?.length ? treeProgress(drain.trees) : null,
+  );
+}

@@ -1,0 +1,86 @@
+// Derives what to show from the API's states and measurements.
+
+/** @import { Drain, Host, HostLoad, Report } from "./types.js" */
+/** @typedef {"good" | "warn" | "bad" | "active" | "neutral"} Tone */
+/** @typedef {{ label: string, tone: Tone }} Status */
+
+const PAGE_BYTES = 4096;
+
+/** @type {Record<string, Status>} */
+const MIGRATION_STATES = {
+  PENDING: { label: "Queued", tone: "active" },
+  PREFLIGHT: { label: "Preflight", tone: "active" },
+  PRECOPY: { label: "Pre-copy", tone: "active" },
+  FROZEN: { label: "Frozen", tone: "active" },
+  PREPARED: { label: "Prepared", tone: "active" },
+  COMMITTED: { label: "Committed", tone: "active" },
+  DONE: { label: "Done", tone: "good" },
+  REHEARSED: { label: "Dry run", tone: "neutral" },
+  REFUSED: { label: "Refused", tone: "warn" },
+  ABORTED: { label: "Aborted", tone: "bad" },
+  REVERTED: { label: "Reverted", tone: "bad" },
+};
+
+/** @type {(state: string) => Status} */
+export const migrationStatus = (state) => MIGRATION_STATES[state] ?? { label: state, tone: "neutral" };
+
+/** @param {Report} report */
+export const isRunning = (report) => migrationStatus(report.state).tone === "active";
+
+/** @type {(drain: Drain) => Status} */
+export const drainStatus = (drain) => {
+  if (drain.state === "running") return { label: "Draining", tone: "active" };
+  return drain.safe_to_reboot
+    ? { label: "Safe to reboot", tone: "good" }
+    : { label: "Not safe to reboot", tone: "warn" };
+};
+
+/** @type {(host: Host, drain?: Drain) => Status} */
+export const hostStatus = (host, drain) => {
+  if (host.status === "left") return { label: "Left", tone: "neutral" };
+  if (host.status !== "alive") return { label: "Down", tone: "bad" };
+  if (host.cpus === 0) return { label: "Not responding", tone: "bad" };
+  if (drain) return drainStatus(drain);
+  return host.unschedulable ? { label: "Unschedulable", tone: "warn" } : { label: "Ready", tone: "good" };
+};
+
+/** @param {HostLoad} [load] */
+export const cpuDemand = (load) => (load ? (load.running + load.waiting) / load.cpus : NaN);
+
+/** @param {Host} host */
+export const memoryUse = (host) => 1 - host.free_bytes / host.memory_bytes;
+
+/** @type {(fraction: number) => Tone} */
+export const loadTone = (fraction) => (fraction > 0.95 ? "bad" : fraction > 0.8 ? "warn" : "active");
+
+/**
+ * Returns the finished rounds and the current one, with rates in bytes per second.
+ * Reports keep no dirty rate, so it is estimated from the pages left for the next round.
+ * @param {Report} report
+ */
+export function roundsOf({ rounds, progress, state }) {
+  const finished = rounds ?? [];
+  const live = state === "PRECOPY" && progress && progress.round > (finished.at(-1)?.n ?? 0) ? progress : undefined;
+  const rows = finished.map((round, i) => {
+    const dirtied = finished[i + 1]?.pages ?? live?.round_pages;
+    // In shorter rounds, the time between rounds would dominate the rates.
+    const timed = round.ms >= 10 && !round.frozen;
+    return {
+      label: round.frozen ? "Frozen" : String(round.n),
+      frozen: Boolean(round.frozen),
+      pages: round.pages,
+      copyRate: timed ? (round.bytes * 1000) / round.ms : null,
+      dirtyRate: timed && dirtied !== undefined ? (dirtied * PAGE_BYTES * 1000) / round.ms : null,
+    };
+  });
+  if (live) {
+    rows.push({
+      label: String(live.round),
+      frozen: false,
+      pages: live.round_sent,
+      copyRate: live.rate_bytes,
+      dirtyRate: live.dirty_rate_bytes || null,
+    });
+  }
+  return rows;
+}
