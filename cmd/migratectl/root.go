@@ -85,7 +85,7 @@ See "migratectl --help" for coordinator selection and exit codes.
 		newMigrations(s), newShow(s), newWatch(s), newCancel(s), newFence(s),
 		newDrain(s), newUndrain(s), newDrains(s), newPolicy(s), newLimits(s), newLabel(s), newEvents(s),
 		newHook(s),
-		newLoad(s), newBalance(s),
+		newLoad(s), newBalance(s), newUI(s),
 		newCheckpoint(s), newInspect(s), newRestore(s),
 		newAddress(s), newServers(s), newTLS(s), newToken(s), newLab(s),
 	)
