@@ -54,7 +54,7 @@ var regularFile = fileKind{
 			}
 		}
 		if f.Kind == image.FileDirectory && f.Owner != nil && f.Owner.ID != 0 { // for what else would it have one?
-			d.Block(migrate.CodeDescriptor, "have the program close it, and use inotify(7)", "%v (%s) is watched with dnotify (F_NOTIFY)", o, o.link)
+			d.Block(migrate.CodeDescriptor, "make the program close it before the migration", "%v (%s) is watched with dnotify (F_NOTIFY)", o, o.link)
 		}
 		if f.Removed != nil {
 			return nil
@@ -66,7 +66,7 @@ var regularFile = fileKind{
 			f.Flags |= unix.O_NOFOLLOW
 		}
 		if !d.reachable(f.Path, &o.st) && f.Flags&unix.O_NOFOLLOW == 0 {
-			d.Block(migrate.CodeFileGone, "close it, or put the file back", "%v: %s was removed, renamed, replaced or is hidden by a mount", o, o.link)
+			d.Block(migrate.CodeFileGone, "make the program close it, or restore the file", "%v: %s was removed, renamed, replaced or is hidden by a mount", o, o.link)
 		}
 		var err error
 		f.Identity, err = d.identity(link, f.Path, &o.st, writes, false)

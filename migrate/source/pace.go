@@ -17,6 +17,7 @@ const (
 // Why rounds were futile.
 const (
 	reasonNotPaying = "more pre-copy rounds would not shorten the freeze"
+	reasonFiles     = "comparing the carried files takes too long"
 	reasonRounds    = "the limit on pre-copy rounds (--max-rounds) was reached"
 )
 
@@ -136,6 +137,8 @@ func (p *pace) next(now time.Time) (verdict, string) {
 	// good to be true. The next interval will be as short as this one.
 	case known && left <= p.allowed && p.interval <= lengthsApart*max(now.Sub(p.looked), p.fixed):
 		return verdictFreeze, ""
+	case p.files > p.allowed && (p.rounds >= p.maxRounds || p.stale >= leastGain):
+		return verdictFutile, reasonFiles
 	case p.rounds >= p.maxRounds:
 		if known && left <= p.allowed {
 			return verdictFreeze, ""

@@ -115,3 +115,14 @@ func TestPaceHalves(t *testing.T) {
 		}
 	}
 }
+
+// Files that have to be compared in the freeze count toward the estimate.
+func TestPaceIncludesFiles(t *testing.T) {
+	p, now := pace{allowed: 50 * time.Millisecond, maxRounds: 2, fixed: 5 * time.Millisecond, files: time.Second}, time.Unix(10, 0)
+	p.looking(now.Add(-time.Second), 0)
+	p.looking(now, 0)
+	estimate, _ := p.estimate(now)
+	if verdict, why := p.next(now); estimate != 1005*time.Millisecond || verdict != verdictFutile || why != reasonFiles {
+		t.Errorf("estimate %v, verdict %v: %s", estimate, verdict, why)
+	}
+}

@@ -48,6 +48,7 @@ func honest(t *testing.T) func(*testing.T) *forgery {
 		if err != nil {
 			t.Fatal(err)
 		}
+		m.Links = nil // the report on local data, which only an inventory has
 		p := &m.Processes[0]
 		return &forgery{m, t, p, &p.Threads[0]}
 	}
