@@ -62,8 +62,12 @@ test-kernel: ## the migration engine, the commands and stored-data compatibility
 test-sim: ## the migration protocol under simulated faults
 	$(GOTEST) ./e2e/sim
 
+# The main connection tests run behind firewalls.
+CONNECTIONS := '^Test(Connections|NewConnections|AcceptQueue|Guests|GuestsWait)$$'
+
 test-e2e: ## real migrations between lab hosts (root)
-	$(GOTEST) ./e2e
+	$(GOTEST) ./e2e -skip $(CONNECTIONS)
+	$(GOTEST) ./e2e -run $(CONNECTIONS) -profile production
 
 test-vm: ## kernel-dependent tests on Debian's kernels in QEMU
 	$(GOTEST) ./e2e/vm
@@ -119,7 +123,7 @@ fuzz: ## run each fuzz target in DECODERS for FUZZTIME, JOBS at a time (default:
 
 .PHONY: chaos
 chaos: ## inject faults into 104 x ROUNDS migrations and tabulate the outcomes (root)
-	cd e2e && $(GO) test -count=1 -timeout 0 -run '^(TestChaos|TestVanish)' -labs 9 -seed 0 -chaos $$((13 * $(ROUNDS))) -vanish
+	cd e2e && $(GO) test -count=1 -timeout 0 -run '^(TestChaos|TestVanish)' -profile production -labs 9 -seed 0 -chaos $$((13 * $(ROUNDS))) -vanish
 	$(GO) test -count=1 -v -run '^TestStrangers$$' ./e2e -labs 1
 
 .PHONY: generate

@@ -58,7 +58,8 @@ func mustReach(t *testing.T, from, to string, a netip.Addr) {
 	}
 	var listener net.Listener
 	err := within(t, to, func() (err error) {
-		listener, err = net.Listen("tcp", netip.AddrPortFrom(a, 0).String())
+		const openPort = 7299 // the lab's firewalls block ephemeral ports
+		listener, err = net.Listen("tcp", netip.AddrPortFrom(a, openPort).String())
 		return err
 	})
 	if err != nil {

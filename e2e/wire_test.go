@@ -186,6 +186,9 @@ func (w *tap) take(b []byte, at time.Time) {
 		return
 	}
 	tcp := carried
+	if refusal := tcp[13]&flagRST != 0 && binary.BigEndian.Uint32(tcp[4:]) == 0; refusal && w.home && w.macs[[6]byte(b[:6])] != "" {
+		return // another agent's preflight tests the port before the server returns
+	}
 	var timeout time.Duration
 	switch w.server {
 	case netip.AddrPortFrom(from, binary.BigEndian.Uint16(tcp)):
