@@ -106,6 +106,7 @@ func progressToProto(p migrate.Progress, rounds []migrate.Round) *migratev1.Prog
 	return &migratev1.Progress{
 		Round: uint32(p.Round), RoundPages: p.RoundPages, RoundSent: p.RoundSent, Bytes: p.Bytes, WireBytes: p.WireBytes,
 		RateBytes: p.RateBytes, DirtyRateBytes: p.DirtyRateBytes, EstimateMs: p.EstimateMS, Rounds: roundsToProto(rounds),
+		Files: p.Files, FileBytes: p.FileBytes, FileBytesDone: p.FileBytesDone,
 	}
 }
 

@@ -118,6 +118,22 @@ func TestStorageReturnTrip(t *testing.T) {
 	d.mustHave("host-a", d.listing("host-b"))
 }
 
+func TestStorageProgress(t *testing.T) {
+	testenv.Long(t)
+	d := newLocalData(t, "head -c 64M /dev/urandom >large; echo small >small")
+	f := &fault{t: t, ctx: d.ctx, process: d.sleeper("cd $0")}
+	f.begin("--bandwidth", "1Mbit", "--carry-directory", d.dir)
+	f.await("progress of the files", func() bool {
+		p := f.report().Progress
+		return p != nil && p.Files == 2 && p.FileBytes == 64<<20+4096
+	})
+	_ = bed.Command(d.ctx, "cancel", f.id).Run() // the state shows its effect
+	if r := settled(d.ctx, t, f.id); r.State != migrate.StateAborted {
+		t.Errorf("the migration is %s", r.State)
+	}
+	d.mustHave("host-b", "")
+}
+
 // Nothing but an unchanged stale copy is deleted or replaced without being asked for.
 func TestStorageConflicts(t *testing.T) {
 	testenv.Long(t)

@@ -20,3 +20,8 @@ func withCarryCommand(refusal error, blockers []migrate.Finding, args []string) 
 	}
 	return fmt.Errorf("%w\nTo migrate the process with its data, run:\n  %s", refusal, oneLine(strings.Join(append(words, flags...), " ")))
 }
+
+// fileProgress says how much of the carried files has been copied.
+func fileProgress(p *migrate.Progress) string {
+	return fmt.Sprintf("%s of %s in %s", size(p.FileBytesDone), size(p.FileBytes), plural(int(p.Files), "file"))
+}

@@ -66,6 +66,9 @@ func (l *lines) show(r migrate.Report) {
 // speed is what can be said of a round under way.
 func speed(p *migrate.Progress) string {
 	words := []string{fmt.Sprintf("%d of %d pages", p.RoundSent, p.RoundPages), size(p.Bytes) + " total"}
+	if p.Files > 0 {
+		words = append(words, fileProgress(p))
+	}
 	if p.RateBytes > 0 {
 		words = append(words, size(uint64(p.RateBytes))+"/s")
 	}
@@ -82,6 +85,9 @@ func speed(p *migrate.Progress) string {
 // a little more.
 func figures(p *migrate.Progress) string {
 	words := []string{size(p.Bytes)}
+	if p.FileBytesDone < p.FileBytes || p.Files > 0 && p.Round == 0 {
+		words[0] = fileProgress(p)
+	}
 	if p.RateBytes > 0 {
 		words = append(words, size(uint64(p.RateBytes))+"/s")
 	}

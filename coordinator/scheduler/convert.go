@@ -125,6 +125,7 @@ func progress(p *migratev1.Progress) *migrate.Progress {
 		Round: int(p.GetRound()), RoundPages: p.GetRoundPages(), RoundSent: p.GetRoundSent(),
 		Bytes: p.GetBytes(), WireBytes: p.GetWireBytes(), RateBytes: Finite(p.GetRateBytes()),
 		DirtyRateBytes: Finite(p.GetDirtyRateBytes()), EstimateMS: Finite(p.GetEstimateMs()),
+		Files: p.GetFiles(), FileBytes: p.GetFileBytes(), FileBytesDone: p.GetFileBytesDone(),
 	}
 }
 

@@ -114,7 +114,7 @@ func gains(dir string) []lie {
 		{"a deleted program with capabilities", "security.capability", func(f *forgery) {
 			f.object(image.Object{Kind: image.ObjectDeletedFile, Name: at("gone"), UID: his, GID: his, Mode: 0o755, Attributes: []image.Attribute{setuid}})
 		}},
-		{"a deleted file by way of a process", "in place of the deleted", func(f *forgery) {
+		{"a deleted file by way of a process", "recreating the deleted", func(f *forgery) {
 			f.object(image.Object{Kind: image.ObjectDeletedFile, Name: "/proc/1/root" + at("closed/gone"), UID: his, GID: his})
 		}},
 		{"root's queue", "belongs to user 0", func(f *forgery) {

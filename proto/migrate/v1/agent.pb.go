@@ -2517,8 +2517,12 @@ type Progress struct {
 	DirtyRateBytes float64                `protobuf:"fixed64,7,opt,name=dirty_rate_bytes,json=dirtyRateBytes,proto3" json:"dirty_rate_bytes,omitempty"`
 	EstimateMs     float64                `protobuf:"fixed64,8,opt,name=estimate_ms,json=estimateMs,proto3" json:"estimate_ms,omitempty"`
 	Rounds         []*Round               `protobuf:"bytes,9,rep,name=rounds,proto3" json:"rounds,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Carried files, their content, and how much of it has been copied.
+	Files         uint64 `protobuf:"varint,10,opt,name=files,proto3" json:"files,omitempty"`
+	FileBytes     uint64 `protobuf:"varint,11,opt,name=file_bytes,json=fileBytes,proto3" json:"file_bytes,omitempty"`
+	FileBytesDone uint64 `protobuf:"varint,12,opt,name=file_bytes_done,json=fileBytesDone,proto3" json:"file_bytes_done,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Progress) Reset() {
@@ -2612,6 +2616,27 @@ func (x *Progress) GetRounds() []*Round {
 		return x.Rounds
 	}
 	return nil
+}
+
+func (x *Progress) GetFiles() uint64 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
+func (x *Progress) GetFileBytes() uint64 {
+	if x != nil {
+		return x.FileBytes
+	}
+	return 0
+}
+
+func (x *Progress) GetFileBytesDone() uint64 {
+	if x != nil {
+		return x.FileBytesDone
+	}
+	return 0
 }
 
 // The source would stop the process now, and waits for Freeze.
@@ -4167,7 +4192,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\n" +
 	"wire_bytes\x18\x04 \x01(\x04R\twireBytes\x12\x0e\n" +
 	"\x02ms\x18\x05 \x01(\x01R\x02ms\x12\x16\n" +
-	"\x06frozen\x18\x06 \x01(\bR\x06frozen\"\xb2\x02\n" +
+	"\x06frozen\x18\x06 \x01(\bR\x06frozen\"\x8f\x03\n" +
 	"\bProgress\x12\x14\n" +
 	"\x05round\x18\x01 \x01(\rR\x05round\x12\x1f\n" +
 	"\vround_pages\x18\x02 \x01(\x04R\n" +
@@ -4182,7 +4207,12 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x10dirty_rate_bytes\x18\a \x01(\x01R\x0edirtyRateBytes\x12\x1f\n" +
 	"\vestimate_ms\x18\b \x01(\x01R\n" +
 	"estimateMs\x121\n" +
-	"\x06rounds\x18\t \x03(\v2\x19.pagurus.migrate.v1.RoundR\x06rounds\",\n" +
+	"\x06rounds\x18\t \x03(\v2\x19.pagurus.migrate.v1.RoundR\x06rounds\x12\x14\n" +
+	"\x05files\x18\n" +
+	" \x01(\x04R\x05files\x12\x1d\n" +
+	"\n" +
+	"file_bytes\x18\v \x01(\x04R\tfileBytes\x12&\n" +
+	"\x0ffile_bytes_done\x18\f \x01(\x04R\rfileBytesDone\",\n" +
 	"\tConverged\x12\x1f\n" +
 	"\vestimate_ms\x18\x01 \x01(\x01R\n" +
 	"estimateMs\"\b\n" +
