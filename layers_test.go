@@ -32,7 +32,12 @@ type layer struct {
 var layers = []layer{
 	{"internal/scope", []string{"migrate/freezer", "parasite"}},
 	{"internal/hostnet", []string{"migrate/image", "tcprepair", "tcprepair/forward", "tcprepair/hold"}},
+	{"internal/procfs", []string{"migrate/image"}},
 	{"internal/...", nil}, // what Go itself lacks; all may import it
+
+	// Deprecated forwarders.
+	{"migrate/procfs", []string{"migrate/internal/kstate"}},
+	{"tcprepair/kernel", nil},
 
 	// Libraries on their own, and the test twins beside them.
 	{"migrate", nil},
@@ -41,11 +46,10 @@ var layers = []layer{
 	{"pageserver/...", []string{"pageserver"}},
 	{"parasite", nil},
 	{"parasite/...", []string{"parasite"}},
-	{"tcprepair", []string{"tcprepair/inet", "tcprepair/kernel"}},
-	{"tcprepair/inet", []string{"tcprepair/kernel"}},
-	{"tcprepair/kernel", nil},
+	{"tcprepair", []string{"tcprepair/inet"}},
+	{"tcprepair/inet", nil},
 	{"tcprepair/forward", []string{"tcprepair", "tcprepair/hold", "tcprepair/inet"}},
-	{"tcprepair/...", []string{"tcprepair", "tcprepair/inet", "tcprepair/kernel", "tcprepair/sockdiag"}},
+	{"tcprepair/...", []string{"tcprepair", "tcprepair/inet", "tcprepair/sockdiag"}},
 	{"trust", nil},
 	{"proto/...", nil},
 	{"doctor", nil},
@@ -54,18 +58,18 @@ var layers = []layer{
 	{"cmd/internal/...", nil},
 
 	// The engine. Its halves meet over the wire alone.
-	{"migrate/freezer", []string{"migrate/procfs"}},
+	{"migrate/freezer", nil},
 	{"migrate/vdso", nil},
-	{"migrate/internal/restart", []string{"migrate/procfs"}},
+	{"migrate/internal/restart", nil},
 	{"migrate/internal/cpu", []string{"migrate/image"}},
-	{"migrate/internal/lease", []string{"migrate/procfs", "tcprepair/kernel"}},
+	{"migrate/internal/lease", nil},
+	{"migrate/internal/kstate", []string{"migrate/image"}},
 	{"migrate/internal/persist", nil},
 	{"migrate/unixsock", nil},
 	{"migrate/inotify", []string{"migrate/image"}},
 	{"migrate/wire", []string{"migrate/image", "pageserver"}},
-	{"migrate/procfs", []string{"migrate/image", "tcprepair/kernel"}},
-	{"migrate/dirty", []string{"migrate/image", "migrate/procfs", "pageserver"}},
-	{"migrate/cgroup", []string{"migrate/procfs"}},
+	{"migrate/dirty", []string{"migrate/image", "pageserver"}},
+	{"migrate/cgroup", nil},
 	{"migrate/rights", []string{"migrate", "migrate/image", "tcprepair", "tcprepair/inet", "tcprepair/udp"}},
 	{"migrate/internal/datadir", []string{"migrate/image"}},
 	{"migrate/internal/extent", nil},
@@ -73,13 +77,13 @@ var layers = []layer{
 	{"migrate/internal/fsmeta", []string{"migrate/image", "migrate/internal/lease"}},
 	{"migrate/internal/dirwatch", []string{"migrate/internal/fsmeta"}},
 	{"migrate/internal/stale", []string{"migrate/internal/fsmeta"}},
-	{"migrate/internal/writetrack", []string{"migrate/internal/extent", "tcprepair/kernel"}},
+	{"migrate/internal/writetrack", []string{"migrate/internal/extent"}},
 	{"migrate/internal/replace", []string{"migrate/image", "migrate/internal/dirwatch", "migrate/internal/fsmeta", "migrate/internal/sharedfs", "migrate/internal/stale"}},
 	{"migrate/internal/mirror", []string{
 		"migrate/image", "migrate/internal/datadir", "migrate/internal/dirwatch", "migrate/internal/extent", "migrate/internal/fsmeta",
 		"migrate/internal/sharedfs", "migrate/internal/writetrack", "pageserver",
 	}},
-	{"migrate/resource", []string{"migrate", "migrate/internal/...", "migrate/rights", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/procfs", "migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/orphan", "tcprepair/packet", "tcprepair/raw", "tcprepair/sockdiag", "tcprepair/udp"}},
+	{"migrate/resource", []string{"migrate", "migrate/internal/...", "migrate/rights", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/orphan", "tcprepair/packet", "tcprepair/raw", "tcprepair/sockdiag", "tcprepair/udp"}},
 	{"migrate/checkpoint", []string{"migrate"}},
 	{"migrate/checkpoint/standin", []string{"migrate/checkpoint", "migrate/image", "migrate/wire", "pageserver"}},
 	{"migrate/source", engine},
@@ -106,8 +110,8 @@ var layers = []layer{
 }
 
 var engine = []string{
-	"migrate", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/image", "migrate/internal/...", "migrate/procfs", "migrate/resource", "migrate/rights",
-	"migrate/vdso", "migrate/wire", "pageserver", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/kernel", "tcprepair/orphan", "tcprepair/timewait", "tcprepair/udp",
+	"migrate", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/image", "migrate/internal/...", "migrate/resource", "migrate/rights",
+	"migrate/vdso", "migrate/wire", "pageserver", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/orphan", "tcprepair/timewait", "tcprepair/udp",
 }
 
 // reserved are packages from elsewhere that only some layers know.
@@ -124,7 +128,7 @@ var reserved = []layer{
 	{"log/...", []string{"agent/...", "cmd/...", "coordinator/...", "e2e/...", "examples/..."}},
 	// The rest needs no system calls of its own.
 	{"golang.org/x/sys/unix", []string{
-		"agent/...", "cmd/...", "doctor/examine", "e2e/...", "internal/...", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/internal/...", "migrate/procfs",
+		"agent/...", "cmd/...", "doctor/examine", "e2e/...", "internal/...", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/internal/...",
 		"migrate/resource", "migrate/rights", "migrate/source", "migrate/target", "migrate/unixsock", "migrate/vdso", "parasite/...", "tcprepair/...",
 	}},
 }

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pagurus-project/pagurus/internal/atomicfile"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
@@ -296,7 +297,7 @@ func TestAddressGoesAlong(t *testing.T) {
 		h.mu.Unlock()
 	}
 	unwritable := func(t *testing.T, h *host) (inTheWay string) {
-		inTheWay = filepath.Join(h.dir, addressesFile+newSuffix)
+		inTheWay = filepath.Join(h.dir, addressesFile+atomicfile.PartialSuffix)
 		if err := os.MkdirAll(filepath.Join(inTheWay, "of", "writing"), 0o700); err != nil {
 			t.Fatal(err)
 		}

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 

@@ -14,9 +14,9 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/hook"
 	"github.com/pagurus-project/pagurus/agent/relay"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/internal/scope"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/parasite"
 )

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/pagurus-project/pagurus/agent/relay"
+	"github.com/pagurus-project/pagurus/internal/atomicfile"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -128,7 +129,7 @@ func (j *journal) files(dir string) (map[string][]byte, error) {
 	all := make(map[string][]byte, len(listed))
 	for _, f := range listed {
 		name := path.Join(dir, f.Name())
-		if strings.HasSuffix(name, newSuffix) { // the agent died before it counted
+		if strings.HasSuffix(name, atomicfile.PartialSuffix) { // the agent died before it counted
 			if err := j.forget(name); err != nil {
 				return nil, err
 			}

@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/atomicfile"
 )
 
 // A Store keeps the journal's files for as long as the host is up. Names are as in package fs.
@@ -51,15 +53,8 @@ func openJournal(path string) (*journal, error) {
 	return &journal{store: directory{os.DirFS(path), path}, where: path, boot: strings.TrimSpace(string(boot)), close: lock.Close}, nil
 }
 
-// newSuffix ends the name of a file that does not count yet.
-const newSuffix = ".new"
-
 func (d directory) Write(name string, content []byte) error {
-	path := filepath.Join(d.path, name)
-	if err := os.WriteFile(path+newSuffix, content, 0o600); err != nil {
-		return errors.Join(err, d.Remove(name+newSuffix))
-	}
-	return os.Rename(path+newSuffix, path)
+	return atomicfile.WriteUnsynced(filepath.Join(d.path, name), content, 0o600)
 }
 
 func (d directory) Remove(name string) error {

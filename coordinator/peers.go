@@ -12,6 +12,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/coordinator/member"
+	"github.com/pagurus-project/pagurus/internal/atomicfile"
 )
 
 // A coordinator that comes back knows the other coordinators by its
@@ -77,10 +78,8 @@ func (s *Server) writePeers(peers []string) error {
 	if err != nil {
 		return err
 	}
-	// Replaced in one step, so that a reader never sees half of it.
-	temporary := s.peersFile() + ".new"
-	if err := os.WriteFile(temporary, content, 0o600); err != nil {
+	if err := atomicfile.Write(s.peersFile(), content, 0o600); err != nil {
 		return fmt.Errorf("writing the member list: %w", err)
 	}
-	return os.Rename(temporary, s.peersFile())
+	return nil
 }

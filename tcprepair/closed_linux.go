@@ -6,8 +6,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
 )
 
 // Closed is a connection that its program has closed and that the kernel brings to its end (an orphan: tcp_close, net/ipv4/tcp.c), by a
@@ -19,7 +19,7 @@ func (l *Layout) Closed(sock []byte, clock uint32) (s *Socket, bytes int) {
 	if g == nil || !g.Socket.State.Shut() || !l.owner.IsZero(sock) || !q.microseconds.IsZero(sock) {
 		return nil, 0
 	}
-	number := func(f kernel.Field) uint32 { return uint32(f.Number(sock)) }
+	number := func(f kmem.Field) uint32 { return uint32(f.Number(sock)) }
 	s = g.Socket
 	s.Own, s.ReadShut = nil, false
 	for _, o := range []struct {

@@ -11,8 +11,8 @@ import (
 	"github.com/cilium/ebpf/btf"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
 )
 
 // A Layout is how the sockets of TCP lie in the memory of this kernel (struct tcp6_sock,
@@ -24,24 +24,24 @@ import (
 type Layout struct {
 	Bytes int // of a socket of AF_INET6
 
-	family, typ, protocol, state          kernel.Field
-	remote4, local4, remotePort, portHere kernel.Field
-	remote6, local6                       kernel.Field
-	sendBuffer, receiveBuffer, locks      kernel.Field
-	clamp, cpu, shut, hops                kernel.Field
-	owner, reuse, reusePort, mark, tos    kernel.Field // of those that no program has any more
-	user                                  kernel.Field // likewise
+	family, typ, protocol, state          kmem.Field
+	remote4, local4, remotePort, portHere kmem.Field
+	remote6, local6                       kmem.Field
+	sendBuffer, receiveBuffer, locks      kmem.Field
+	clamp, cpu, shut, hops                kmem.Field
+	owner, reuse, reusePort, mark, tos    kmem.Field // of those that no program has any more
+	user                                  kmem.Field // likewise
 	negotiated                            negotiatedLayout
 	quiet                                 quietLayout
-	plain, plain6                         []kernel.Field // zero, in sockets that are nothing special; the others in those of AF_INET6
-	settings4, settings6                  []kernel.Field // what options depend on
-	imprint4, imprint6                    []kernel.Field // all of these
+	plain, plain6                         []kmem.Field // zero, in sockets that are nothing special; the others in those of AF_INET6
+	settings4, settings6                  []kmem.Field // what options depend on
+	imprint4, imprint6                    []kmem.Field // all of these
 }
 
 // NewLayout reads it from the kernel's BTF (/sys/kernel/btf). The error says what of it is not
 // as it has to be; sockets can be read by system calls then.
 func NewLayout() (*Layout, error) {
-	types, err := kernel.Types()
+	types, err := kmem.Types()
 	if err != nil {
 		return nil, err
 	}
@@ -58,18 +58,18 @@ func NewLayout() (*Layout, error) {
 		plain: r.fields(special),
 	}
 	l.negotiated, l.quiet = r.negotiated(), r.quiet()
-	l.owner, _ = kernel.Find(r.structure("sock"), "sk_socket")
-	l.user, _ = kernel.Find(r.structure("sock"), "sk_uid")
-	l.reuse, _ = kernel.Find(r.structure("sock_common"), "skc_reuse")
-	l.reusePort, _ = kernel.Find(r.structure("sock_common"), "skc_reuseport")
-	l.mark, _ = kernel.Find(r.structure("sock"), "sk_mark")
-	l.tos, _ = kernel.Find(r.structure("inet_sock"), "tos")
-	l.settings4 = append(r.fields(settings), kernel.Rest(r.structure("inet_sock"), settingsOfInet)...)
+	l.owner, _ = kmem.Find(r.structure("sock"), "sk_socket")
+	l.user, _ = kmem.Find(r.structure("sock"), "sk_uid")
+	l.reuse, _ = kmem.Find(r.structure("sock_common"), "skc_reuse")
+	l.reusePort, _ = kmem.Find(r.structure("sock_common"), "skc_reuseport")
+	l.mark, _ = kmem.Find(r.structure("sock"), "sk_mark")
+	l.tos, _ = kmem.Find(r.structure("inet_sock"), "tos")
+	l.settings4 = append(r.fields(settings), kmem.Rest(r.structure("inet_sock"), settingsOfInet)...)
 	if kernelHas(unix.SOL_TCP, inet.TCPRTOMaxMS) {
 		l.settings4 = append(l.settings4, r.field("inet_connection_sock", "icsk_rto_max"))
 	}
 	l.settings6 = append(l.settings6, l.settings4...)
-	l.hops, l.plain6 = r.field("tcp6_sock", "inet6.hop_limit"), []kernel.Field{r.field("tcp6_sock", "inet6.opt")}
+	l.hops, l.plain6 = r.field("tcp6_sock", "inet6.hop_limit"), []kmem.Field{r.field("tcp6_sock", "inet6.opt")}
 	for _, h := range inet.HiddenFields {
 		switch h.Struct {
 		case "sock", "inet_sock", "tcp_sock":
@@ -79,12 +79,12 @@ func NewLayout() (*Layout, error) {
 		}
 	}
 	at := r.field("tcp6_sock", "inet6").Offset()
-	for _, f := range kernel.Rest(r.structure("ipv6_pinfo"), settingsOfIPv6) {
+	for _, f := range kmem.Rest(r.structure("ipv6_pinfo"), settingsOfIPv6) {
 		l.settings6 = append(l.settings6, f.Within(at))
 	}
 	all := append(r.found, l.settings6...)
-	l.imprint6 = kernel.Join(all)
-	l.imprint4 = kernel.Join(slices.DeleteFunc(all, func(f kernel.Field) bool { return f.Offset() >= at }))
+	l.imprint6 = kmem.Join(all)
+	l.imprint4 = kmem.Join(slices.DeleteFunc(all, func(f kmem.Field) bool { return f.Offset() >= at }))
 	if r.err != nil {
 		return nil, fmt.Errorf("determining the kernel's socket layout: %w", r.err)
 	}
@@ -140,7 +140,7 @@ var (
 // layoutReader keeps the first error.
 type layoutReader struct {
 	types *btf.Spec
-	found []kernel.Field
+	found []kmem.Field
 	err   error
 }
 
@@ -153,8 +153,8 @@ func (r *layoutReader) structure(name string) *btf.Struct {
 	return s
 }
 
-func (r *layoutReader) fields(wanted map[string][]string) []kernel.Field {
-	var all []kernel.Field
+func (r *layoutReader) fields(wanted map[string][]string) []kmem.Field {
+	var all []kmem.Field
 	for name, members := range wanted {
 		for _, m := range members {
 			all = append(all, r.field(name, m))
@@ -163,7 +163,7 @@ func (r *layoutReader) fields(wanted map[string][]string) []kernel.Field {
 	return all
 }
 
-func (r *layoutReader) field(structure, name string) kernel.Field {
+func (r *layoutReader) field(structure, name string) kmem.Field {
 	f, ok := r.find(structure, name)
 	if !ok && r.err == nil {
 		r.err = fmt.Errorf("struct %s has no %s", structure, name)
@@ -172,8 +172,8 @@ func (r *layoutReader) field(structure, name string) kernel.Field {
 }
 
 // find looks for one that not every kernel has.
-func (r *layoutReader) find(structure, name string) (kernel.Field, bool) {
-	f, ok := kernel.Find(r.structure(structure), name)
+func (r *layoutReader) find(structure, name string) (kmem.Field, bool) {
+	f, ok := kmem.Find(r.structure(structure), name)
 	if ok {
 		r.found = append(r.found, f)
 	}
@@ -181,7 +181,7 @@ func (r *layoutReader) find(structure, name string) (kernel.Field, bool) {
 }
 
 // addFound adds one to a list, if this kernel has it.
-func (r *layoutReader) addFound(all []kernel.Field, structure, name string) []kernel.Field {
+func (r *layoutReader) addFound(all []kmem.Field, structure, name string) []kmem.Field {
 	if f, ok := r.find(structure, name); ok {
 		all = append(all, f)
 	}
@@ -208,7 +208,7 @@ func (l *Layout) Glance(sock []byte, uid, gid uint32) *Glance {
 		uint32(l.typ.Number(sock)) != unix.SOCK_STREAM || uint32(l.protocol.Number(sock)) != unix.IPPROTO_TCP {
 		return nil
 	}
-	special := func(f kernel.Field) bool { return !f.IsZero(sock) }
+	special := func(f kmem.Field) bool { return !f.IsZero(sock) }
 	ipv6 := family == unix.AF_INET6
 	if slices.ContainsFunc(l.plain, special) || ipv6 && slices.ContainsFunc(l.plain6, special) {
 		return nil
@@ -270,7 +270,7 @@ func (l *Layout) HasImprint(sock, imprint []byte) bool {
 	return len(imprint) == 0
 }
 
-func (l *Layout) imprint(sock []byte) []kernel.Field {
+func (l *Layout) imprint(sock []byte) []kmem.Field {
 	if l.family.Number(sock) == unix.AF_INET6 {
 		return l.imprint6
 	}

@@ -5,30 +5,30 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
 )
 
 // quietLayout is where a connection that has nothing in its queues says the rest of what it is
 // (struct tcp_sock, include/linux/tcp.h).
 type quietLayout struct {
-	urgent                         kernel.Field
-	microseconds                   kernel.Field // timestamps are of those; older kernels do not know it
-	received, read                 kernel.Field // rcv_nxt, copied_seq
-	written, sent, acknowledged    kernel.Field // write_seq, snd_nxt, snd_una
-	update, window, maxWindow      kernel.Field
-	receiveWindow, receiveWindowAt kernel.Field
-	timestamp                      kernel.Field // what is added to the kernel's clock
+	urgent                         kmem.Field
+	microseconds                   kmem.Field // timestamps are of those; older kernels do not know it
+	received, read                 kmem.Field // rcv_nxt, copied_seq
+	written, sent, acknowledged    kmem.Field // write_seq, snd_nxt, snd_una
+	update, window, maxWindow      kmem.Field
+	receiveWindow, receiveWindowAt kmem.Field
+	timestamp                      kmem.Field // what is added to the kernel's clock
 }
 
 // negotiatedLayout is where a connection says what was negotiated.
 type negotiatedLayout struct {
-	mss, timestamps, sack           kernel.Field
-	scaled, sendScale, receiveScale kernel.Field
+	mss, timestamps, sack           kmem.Field
+	scaled, sendScale, receiveScale kmem.Field
 }
 
 func (l *negotiatedLayout) read(sock []byte) Negotiated {
-	number := func(f kernel.Field) uint32 { return uint32(f.Number(sock)) }
+	number := func(f kmem.Field) uint32 { return uint32(f.Number(sock)) }
 	n := Negotiated{MSS: number(l.mss), Timestamps: number(l.timestamps) != 0, SACK: number(l.sack) != 0, Scaled: number(l.scaled) != 0}
 	if n.Scaled {
 		n.SendScale, n.ReceiveScale = uint8(number(l.sendScale)), uint8(number(l.receiveScale))
@@ -37,7 +37,7 @@ func (l *negotiatedLayout) read(sock []byte) Negotiated {
 }
 
 func (r *layoutReader) quiet() quietLayout {
-	tcp := func(name string) kernel.Field { return r.field("tcp_sock", name) }
+	tcp := func(name string) kmem.Field { return r.field("tcp_sock", name) }
 	q := quietLayout{
 		urgent:   tcp("urg_data"),
 		received: tcp("rcv_nxt"), read: tcp("copied_seq"),
@@ -51,7 +51,7 @@ func (r *layoutReader) quiet() quietLayout {
 }
 
 func (r *layoutReader) negotiated() negotiatedLayout {
-	option := func(name string) kernel.Field { return r.field("tcp_sock", "rx_opt."+name) }
+	option := func(name string) kmem.Field { return r.field("tcp_sock", "rx_opt."+name) }
 	return negotiatedLayout{
 		mss: option("mss_clamp"), timestamps: option("tstamp_ok"), sack: option("sack_ok"),
 		scaled: option("wscale_ok"), sendScale: option("snd_wscale"), receiveScale: option("rcv_wscale"),
@@ -92,7 +92,7 @@ func (l *Layout) DumpQuiet(s *Socket, sock []byte, clock uint32) (bool, error) {
 		return false, nil
 	}
 	q := &l.quiet
-	number := func(f kernel.Field) uint32 { return uint32(f.Number(sock)) }
+	number := func(f kmem.Field) uint32 { return uint32(f.Number(sock)) }
 	received, written := number(q.received), number(q.written)
 	if State(l.state.Number(sock)) != Established ||
 		number(q.read) != received || number(q.sent) != written || number(q.acknowledged) != written ||
@@ -106,7 +106,7 @@ func (l *Layout) DumpQuiet(s *Socket, sock []byte, clock uint32) (bool, error) {
 }
 
 func (l *Layout) window(sock []byte) Window {
-	number := func(f kernel.Field) uint32 { return uint32(f.Number(sock)) }
+	number := func(f kmem.Field) uint32 { return uint32(f.Number(sock)) }
 	q := &l.quiet
 	return Window{
 		SendWL1: number(q.update), SendWindow: number(q.window), MaxWindow: number(q.maxWindow),

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // A Sample is averages over a window.

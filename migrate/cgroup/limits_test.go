@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
 func TestRead(t *testing.T) {
@@ -30,11 +32,15 @@ func TestRead(t *testing.T) {
 		}
 	}
 	mounts := fmt.Sprintf("1 0 0:1 / %[1]s/two rw - cgroup2 none rw\n2 0 0:2 / %[1]s/o\\040ne rw - cgroup none rw,cpu,memory\n", mount)
+	table, err := procfs.ParseMounts([]byte(mounts))
+	if err != nil {
+		t.Fatal(err)
+	}
 	for groups, want := range map[string]string{
 		"0::/system/a/ours\n":                  "cpu.max 50000, cpu.weight 300, memory.swap.max 0, pids.max 4915 [io.max 8:0 rbps=1 wbps=max; 8:16 rbps=max wbps=2 memory.low 4096]",
 		"2:pids:/a\n1:cpu,memory:/a/b\n0::/\n": "cpu.max 200000, cpu.weight 50, memory.max 4096 [cpuset.cpus 2]",
 	} {
-		if got := fmt.Sprint(Read(parse(groups, mounts))); got != want {
+		if got := fmt.Sprint(Read(parse(groups, table))); got != want {
 			t.Errorf("%q: %s, want %s", groups, got, want)
 		}
 	}

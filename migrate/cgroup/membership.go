@@ -2,12 +2,11 @@ package cgroup
 
 import (
 	"iter"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
 // A Group is the one of a hierarchy that a process is in.
@@ -23,33 +22,28 @@ func Of(pid int) ([]Group, error) {
 	if err != nil {
 		return nil, err
 	}
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
-	return parse(string(groups), string(mounts)), err
+	mounts, err := procfs.Mounts()
+	return parse(string(groups), mounts), err
 }
 
-func parse(groups, mountinfo string) (all []Group) {
+func parse(groups string, mounts []*procfs.Mount) (all []Group) {
 	for line := range strings.Lines(groups) {
 		words := strings.SplitN(strings.TrimSuffix(line, "\n"), ":", 3) // hierarchy, controllers, group
 		if len(words) < 3 {
 			continue
 		}
 		g := Group{Controllers: strings.FieldsFunc(words[1], func(r rune) bool { return r == ',' }), Path: filepath.Clean("/" + words[2])}
-		if g.Mount = mountOf(mountinfo, g.Controllers); g.Mount != "" {
+		if g.Mount = mountOf(mounts, g.Controllers); g.Mount != "" {
 			all = append(all, g)
 		}
 	}
 	return all
 }
 
-func mountOf(mountinfo string, controllers []string) string {
-	for line := range strings.Lines(mountinfo) {
-		head, tail, _ := strings.Cut(line, " - ")
-		at, about := strings.Fields(head), strings.Fields(tail)
-		if len(at) < 5 || len(about) < 3 {
-			continue
-		}
-		if len(controllers) == 0 && about[0] == "cgroup2" || len(controllers) > 0 && about[0] == "cgroup" && slices.Contains(strings.Split(about[2], ","), controllers[0]) {
-			return procfs.Unescape(at[4])
+func mountOf(mounts []*procfs.Mount, controllers []string) string {
+	for _, m := range mounts {
+		if len(controllers) == 0 && m.FSType == "cgroup2" || len(controllers) > 0 && m.FSType == "cgroup" && slices.Contains(strings.Split(m.VFSOptions, ","), controllers[0]) {
+			return m.Mountpoint
 		}
 	}
 	return ""

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
 func TestFindMount(t *testing.T) {
@@ -24,7 +26,8 @@ func TestFindMount(t *testing.T) {
 		"none":           {"22 1 8:1 / / rw - ext4 /dev/sda1 rw\n", "", false},
 		"broken":         {" - cgroup2 \n31 - cgroup2 x\n", "", false},
 	} {
-		if got, found := findMount(test.mountinfo); got != test.want || found != test.found {
+		mounts, _ := procfs.ParseMounts([]byte(test.mountinfo)) // a malformed table has no mounts
+		if got, found := findMount(mounts); got != test.want || found != test.found {
 			t.Errorf("%s: %q, %v", name, got, found)
 		}
 	}
@@ -62,7 +65,8 @@ func FuzzFindMount(f *testing.F) {
 	f.Add("36 32 0:31 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n")
 	f.Add("31 25 0:27 / /mnt/my\\040groups rw - cgroup2 none rw\n")
 	f.Fuzz(func(t *testing.T, mountinfo string) {
-		if mount, ok := findMount(mountinfo); ok != (mount != "") {
+		mounts, _ := procfs.ParseMounts([]byte(mountinfo)) // a malformed table has no mounts
+		if mount, ok := findMount(mounts); ok != (mount != "") {
 			t.Errorf("%q: %q, %v", mountinfo, mount, ok)
 		}
 	})

@@ -15,42 +15,29 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
 // Mount finds out where the version 2 hierarchy is mounted.
 func Mount() (string, error) {
-	const path = "/proc/self/mountinfo"
-	content, err := os.ReadFile(path)
+	mounts, err := procfs.Mounts()
 	if err != nil {
 		return "", err
 	}
-	if mount, ok := findMount(string(content)); ok {
+	if mount, ok := findMount(mounts); ok {
 		return mount, nil
 	}
-	return "", fmt.Errorf("no cgroup v2 hierarchy in %s: mount one, as in mount -t cgroup2 none /sys/fs/cgroup: %w", path, errors.ErrUnsupported)
+	return "", fmt.Errorf("no cgroup v2 hierarchy in /proc/self/mountinfo: mount one, as in mount -t cgroup2 none /sys/fs/cgroup: %w", errors.ErrUnsupported)
 }
 
-// findMount looks for
-//
-//	36 32 0:31 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw
-//
-// of which the whole hierarchy is mounted, as far as this cgroup namespace
-// shows it.
-func findMount(mountinfo string) (string, bool) {
-	for line := range strings.Lines(mountinfo) {
-		mount, system, ok := strings.Cut(line, " - ")
-		words := strings.Fields(mount)
-		if ok && strings.HasPrefix(system, "cgroup2 ") && len(words) >= 5 && words[3] == "/" {
-			return unescape(words[4]), true
+// findMount looks for a mount of the whole hierarchy, as far as this cgroup namespace shows it.
+func findMount(mounts []*procfs.Mount) (string, bool) {
+	for _, m := range mounts {
+		if m.FSType == "cgroup2" && m.Root == "/" && m.Mountpoint != "" {
+			return m.Mountpoint, true
 		}
 	}
 	return "", false
-}
-
-// unescape puts back what the kernel writes in octal (mangle_path, fs/seq_file.c).
-func unescape(path string) string {
-	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(path)
 }
 
 // A Group is a control group.

@@ -11,6 +11,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/atomicfile"
 	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/persist"
@@ -274,11 +275,8 @@ func (a *Arrival) Save(path string) error {
 		return nil
 	}
 	data, err := cbor.Marshal(a)
-	if err == nil { // as a whole or not at all
-		err = os.WriteFile(path+half, data, 0o600)
-	}
 	if err == nil {
-		err = os.Rename(path+half, path)
+		err = atomicfile.WriteUnsynced(path, data, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("saving socket state: %w", err)
@@ -286,12 +284,9 @@ func (a *Arrival) Save(path string) error {
 	return nil
 }
 
-// half ends the name of one that is being written.
-const half = ".new"
-
 // RemoveArrival removes the file, if there is one.
 func RemoveArrival(path string) {
-	for _, name := range []string{path, path + half} {
+	for _, name := range []string{path, path + atomicfile.PartialSuffix} {
 		_ = os.Remove(name) // may not be there
 	}
 }

@@ -13,10 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/hostnet"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/migrate/internal/persist"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
@@ -207,7 +208,7 @@ func (d *TreeDump) dumpQuiet(all []heldFile, processes *lender) (quiet map[*imag
 	quiet = make(map[*image.File]bool, len(all))
 	for pid := range processes.open {
 		var failed error
-		err := d.readers.Descriptors.Each(procfs.Process{PID: pid}, func(x *procfs.Descriptor) error {
+		err := d.readers.Descriptors.Each(procfs.Process{PID: pid}, func(x *kstate.Descriptor) error {
 			f := places[Place{PID: pid, FD: x.FD}]
 			if f == nil {
 				return nil

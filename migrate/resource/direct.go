@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
 // ReadsDirectly reports whether running processes may have files open that are read past the page cache (open(2), O_DIRECT): a device

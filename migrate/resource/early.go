@@ -8,8 +8,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
@@ -30,7 +31,7 @@ type sentEarly struct {
 
 type sentConnection struct {
 	number  int // among them, from 1 on
-	file    procfs.OpenFile
+	file    kstate.OpenFile
 	imprint []byte
 	is      *tcprepair.Socket
 }
@@ -57,7 +58,7 @@ func (d *TreeDump) LookEarly(pids []int) (*image.Early, error) {
 	seen := &image.Early{}
 	settings := make(tcprepair.Settings)
 	for _, pid := range pids {
-		err := d.readers.Descriptors.Each(procfs.Process{PID: pid}, func(x *procfs.Descriptor) error {
+		err := d.readers.Descriptors.Each(procfs.Process{PID: pid}, func(x *kstate.Descriptor) error {
 			if s := d.quietConnection(pid, x, settings); s != nil {
 				seen.Connections = append(seen.Connections, image.EarlyConnection{Flags: x.Flags, TCP: s})
 				c := sentConnection{number: len(seen.Connections), file: x.OpenFile, imprint: d.readers.Sockets.Imprint(x.TCP), is: s}
@@ -78,7 +79,7 @@ func (d *TreeDump) LookEarly(pids []int) (*image.Early, error) {
 }
 
 // quietConnection is what a descriptor refers to, if that can be made ahead of the freeze; otherwise nil.
-func (d *TreeDump) quietConnection(pid int, x *procfs.Descriptor, settings tcprepair.Settings) *tcprepair.Socket {
+func (d *TreeDump) quietConnection(pid int, x *kstate.Descriptor, settings tcprepair.Settings) *tcprepair.Socket {
 	if x.TCP == nil || x.Special {
 		return nil
 	}
@@ -99,7 +100,7 @@ func (d *TreeDump) quietConnection(pid int, x *procfs.Descriptor, settings tcpre
 }
 
 // isAsSent finds a connection among those that crossed, if nothing has changed since.
-func (d *TreeDump) isAsSent(pid int, x *procfs.Descriptor) (c sentConnection, ok bool) {
+func (d *TreeDump) isAsSent(pid int, x *kstate.Descriptor) (c sentConnection, ok bool) {
 	c, ok = d.early.all[Place{PID: pid, FD: x.FD}]
 	now, then := &x.OpenFile, &c.file
 	return c, ok && now.Inode == then.Inode && now.UID == then.UID && now.GID == then.GID && now.Flags == then.Flags && !now.Special &&
@@ -108,7 +109,7 @@ func (d *TreeDump) isAsSent(pid int, x *procfs.Descriptor) (c sentConnection, ok
 
 // glanceEarly is such a connection of a process that stands still, and its number; nil: it is none. Its options were asked
 // for while packets could change it: so one of those that have the same ones is asked again.
-func (d *ProcessDump) glanceEarly(x *procfs.Descriptor) (s *tcprepair.Socket, number int, err error) {
+func (d *ProcessDump) glanceEarly(x *kstate.Descriptor) (s *tcprepair.Socket, number int, err error) {
 	c, ok := d.isAsSent(d.Proc.PID, x)
 	if !ok || len(c.is.Options) == 0 {
 		return nil, 0, nil
@@ -148,7 +149,7 @@ func (d *TreeDump) ConfirmEarly() error {
 	d.image.EarlySince = (clock - d.early.clock + 1) &^ 1 // as DumpQuiet has it
 	for i := range d.image.Processes {
 		pid := d.image.Processes[i].PID
-		err := d.readers.Descriptors.Each(procfs.Process{PID: pid}, func(x *procfs.Descriptor) error {
+		err := d.readers.Descriptors.Each(procfs.Process{PID: pid}, func(x *kstate.Descriptor) error {
 			at := Place{PID: pid, FD: x.FD}
 			if all[at] != nil {
 				if _, same := d.isAsSent(pid, x); same {

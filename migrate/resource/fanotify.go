@@ -5,14 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // fanotifyFile: a group of fanotify(7) that is only told what happens. Its marks are made again on the same paths, when the process
@@ -73,11 +72,11 @@ func (d *TreeDump) addFanotify(group *image.Fanotify, line string) bool {
 	case "ino":
 		m.Path = words.file().path()
 	case "mnt_id":
-		id := strconv.FormatUint(words.number("mnt_id", 32), 10)
-		m.Flags, m.Path = m.Flags|unix.FAN_MARK_MOUNT, d.findMount(func(e mountEntry) bool { return e.id == id })
+		id := int(words.number("mnt_id", 32))
+		m.Flags, m.Path = m.Flags|unix.FAN_MARK_MOUNT, d.findMount(func(e *procfs.Mount) bool { return e.ID == id })
 	case "sdev":
 		device := words.device()
-		m.Flags, m.Path = m.Flags|unix.FAN_MARK_FILESYSTEM, d.findMount(func(e mountEntry) bool { return e.isOf(device) })
+		m.Flags, m.Path = m.Flags|unix.FAN_MARK_FILESYSTEM, d.findMount(func(e *procfs.Mount) bool { return procfs.MountDevice(e) == device })
 	}
 	if m.Path == "" || words.err != nil {
 		return false
@@ -87,12 +86,12 @@ func (d *TreeDump) addFanotify(group *image.Fanotify, line string) bool {
 }
 
 // findMount is where the first mount is that is wanted, and is not hidden; empty: there is none.
-func (d *TreeDump) findMount(wanted func(mountEntry) bool) string {
-	mounts, _ := procfs.Process{PID: cmp.Or(d.init, os.Getpid())}.Read("mountinfo") // or there is none
-	for m := range mountEntries(string(mounts)) {
+func (d *TreeDump) findMount(wanted func(*procfs.Mount) bool) string {
+	mounts, _ := procfs.Process{PID: cmp.Or(d.init, os.Getpid())}.Mounts() // or there is none
+	for _, m := range mounts {
 		var st unix.Statx_t
-		if wanted(m) && unix.Statx(unix.AT_FDCWD, seenBy(d.init, m.point), 0, unix.STATX_MNT_ID, &st) == nil && strconv.FormatUint(st.Mnt_id, 10) == m.id {
-			return m.point
+		if wanted(m) && unix.Statx(unix.AT_FDCWD, seenBy(d.init, m.Mountpoint), 0, unix.STATX_MNT_ID, &st) == nil && int(st.Mnt_id) == m.ID {
+			return m.Mountpoint
 		}
 	}
 	return ""

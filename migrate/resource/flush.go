@@ -12,18 +12,18 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
 // FlushShared has the servers of network file systems get what processes have written to files there, by write(2) or a
 // mapping: another host sees no more. It is to be called before they stand still, which makes the second time short, and
 // when they do.
 func FlushShared(ctx context.Context, pids []int) error {
-	mountinfo, err := os.ReadFile("/proc/self/mountinfo")
+	table, err := procfs.Mounts()
 	if err != nil {
 		return err
 	}
-	mounts := networkMounts(string(mountinfo))
+	mounts := networkMounts(table)
 	if len(mounts) == 0 {
 		return nil
 	}
@@ -55,11 +55,11 @@ func FlushShared(ctx context.Context, pids []int) error {
 // networkTypes are file systems that other hosts may share. FUSE types have a subtype after a dot.
 var networkTypes = []string{"nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "9p", "afs", "gfs2", "ocfs2", "fuse", "virtiofs", "gpfs", "beegfs", "pvfs2", "panfs", "wekafs", "vboxsf"}
 
-// networkMounts are where network file systems are mounted, by /proc/PID/mountinfo.
-func networkMounts(mountinfo string) (points []string) {
-	for m := range mountEntries(mountinfo) {
-		if kind, _, _ := strings.Cut(m.fsType, "."); slices.Contains(networkTypes, kind) {
-			points = append(points, m.point)
+// networkMounts are where network file systems are mounted.
+func networkMounts(table []*procfs.Mount) (points []string) {
+	for _, m := range table {
+		if kind, _, _ := strings.Cut(m.FSType, "."); slices.Contains(networkTypes, kind) {
+			points = append(points, m.Mountpoint)
 		}
 	}
 	return points

@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/internal/testenv"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 func TestNetworkMounts(t *testing.T) {
@@ -19,7 +19,11 @@ func TestNetworkMounts(t *testing.T) {
 42 22 0:53 /a /mnt/share rw,relatime - cifs //server/a rw
 43 22 0:54 / /mnt/ssh rw,nosuid,nodev,relatime - fuse.sshfs user@server:/ rw
 `
-	if got, want := networkMounts(mountinfo), []string{"/srv/common data", "/mnt/share", "/mnt/ssh"}; !slices.Equal(got, want) {
+	table, err := procfs.ParseMounts([]byte(mountinfo))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, want := networkMounts(table), []string{"/srv/common data", "/mnt/share", "/mnt/ssh"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
 func FuzzParseWatch(f *testing.F) {
@@ -82,8 +82,12 @@ func FuzzMountPoints(f *testing.F) {
 	f.Fuzz(func(t *testing.T, mountinfo string, major, minor uint32) {
 		line := fmt.Sprintf("1 2 %d:%d / /here rw - x y z\n", major&0xfff, minor&0xfffff)
 		device := unix.Mkdev(major&0xfff, minor&0xfffff)
-		before := mountPoints(mountinfo, device)
-		if after := mountPoints(line+mountinfo, device); !slices.Equal(after, append([]string{"/here"}, before...)) {
+		table, err := procfs.ParseMounts([]byte(line + mountinfo))
+		if err != nil {
+			return
+		}
+		before := mountPoints(table[1:], device)
+		if after := mountPoints(table, device); !slices.Equal(after, append([]string{"/here"}, before...)) {
 			t.Errorf("%q: %q, and with one more %q", mountinfo, before, after)
 		}
 	})

@@ -5,7 +5,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/tcprepair"
 )
 
@@ -16,7 +17,7 @@ func (d *ProcessDump) lookAtOnce(open []openFile) error {
 		return nil
 	}
 	var failed error
-	err := d.readers.Descriptors.Each(d.Proc, func(x *procfs.Descriptor) error {
+	err := d.readers.Descriptors.Each(d.Proc, func(x *kstate.Descriptor) error {
 		for len(open) > 0 && open[0].fd < x.FD {
 			open = open[1:]
 		}
@@ -32,7 +33,7 @@ func (d *ProcessDump) lookAtOnce(open []openFile) error {
 }
 
 // glance fills one in, if it is a plain connection.
-func (d *ProcessDump) glance(o *openFile, x *procfs.Descriptor) error {
+func (d *ProcessDump) glance(o *openFile, x *kstate.Descriptor) error {
 	switch s, number, err := d.glanceEarly(x); {
 	case err != nil:
 		return err
@@ -60,7 +61,7 @@ func (d *ProcessDump) glance(o *openFile, x *procfs.Descriptor) error {
 }
 
 // connection says that it is one, and all that was seen of it.
-func (o *openFile) connection(x *procfs.Descriptor, s *tcprepair.Socket) {
+func (o *openFile) connection(x *kstate.Descriptor, s *tcprepair.Socket) {
 	o.link, o.socket = fmt.Sprintf("socket:[%d]", x.Inode), s
 	o.st.Ino, o.st.Mode, o.st.Uid, o.st.Gid = x.Inode, x.Mode, x.UID, x.GID
 	o.info = procfs.FDInfo{Flags: x.Flags, Inode: x.Inode}

@@ -13,7 +13,8 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
@@ -27,7 +28,7 @@ func TestGlance(t *testing.T) {
 	glance := func(fd int) *tcprepair.Glance {
 		var g *tcprepair.Glance
 		found := false
-		err := descriptors.Each(procfs.Process{PID: os.Getpid()}, func(d *procfs.Descriptor) error {
+		err := descriptors.Each(procfs.Process{PID: os.Getpid()}, func(d *kstate.Descriptor) error {
 			if d.FD == fd {
 				g, found, memory = layout.Glance(d.TCP, d.UID, d.GID), true, slices.Clone(d.TCP)
 			}
@@ -166,7 +167,7 @@ func TestQuietConnections(t *testing.T) {
 			fd := accepted(t, test.at, test.to, test.ipv6)
 			look := func() (copied []byte) {
 				t.Helper()
-				err := descriptors.Each(procfs.Process{PID: os.Getpid()}, func(d *procfs.Descriptor) error {
+				err := descriptors.Each(procfs.Process{PID: os.Getpid()}, func(d *kstate.Descriptor) error {
 					if d.FD == fd {
 						copied = slices.Clone(d.TCP)
 					}
@@ -254,12 +255,12 @@ var ways = []struct {
 }
 
 // newReaders are what shows connections at once.
-func newReaders(t *testing.T) (*procfs.DescriptorReader, *tcprepair.Layout) {
+func newReaders(t *testing.T) (*kstate.DescriptorReader, *tcprepair.Layout) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
-	descriptors, err := procfs.NewDescriptorReader()
+	descriptors, err := kstate.NewDescriptorReader()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/cgroup"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // controlGroups: what the control groups of a tree hold it to (cgroups(7)). At the destination it is in a group of its

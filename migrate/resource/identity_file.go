@@ -14,9 +14,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/sharedfs"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // identity describes a file so that another host can tell whether its own

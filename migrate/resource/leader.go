@@ -3,9 +3,9 @@ package resource
 import (
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // exitedLeader: a first thread that has exited while others live on. A shell has one all the same, as long as anything

@@ -7,10 +7,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/lease"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // Leases (fcntl(2), "Leases"): who holds one is told by a signal before somebody else opens the file: for writing if it is

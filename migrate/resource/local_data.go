@@ -7,10 +7,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // AttachLocalData adds a report on the files that the tree depends on, but does

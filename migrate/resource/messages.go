@@ -10,7 +10,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -28,7 +28,7 @@ var messageQueues = sysvKind{
 	},
 }
 
-func (d *sysvDump) dumpMessages(id int, use *procfs.QueueUse) error {
+func (d *sysvDump) dumpMessages(id int, use *kstate.QueueUse) error {
 	var status queueABI
 	if err := controlQueue(id, unix.IPC_STAT, &status); err != nil {
 		return err

@@ -8,9 +8,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -58,17 +59,17 @@ func (d *sysvDump) undoer(owner uint64) int {
 	}
 	all, err := procfs.All()
 	if err != nil {
-		return procfs.Unseen
+		return kstate.Unseen
 	}
 	for _, pid := range all {
 		if other, _, err := d.readers.IPC.Undoes(procfs.Process{PID: pid}); err == nil && other == owner {
 			return pid
 		}
 	}
-	return procfs.Unseen
+	return kstate.Unseen
 }
 
-func (d *sysvDump) dumpSemaphores(id int, use *procfs.SemaphoreUse) error {
+func (d *sysvDump) dumpSemaphores(id int, use *kstate.SemaphoreUse) error {
 	var status semaphoresABI
 	values := make([]uint16, len(use.Last))
 	_, err := controlSemaphores(id, 0, unix.IPC_STAT, &status)

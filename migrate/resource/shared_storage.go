@@ -8,10 +8,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/sharedfs"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // mayBeShared reports whether a path that exists on both hosts has to be treated

@@ -7,13 +7,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
 	"github.com/pagurus-project/pagurus/migrate/internal/replace"
 	"github.com/pagurus-project/pagurus/migrate/internal/sharedfs"
 	"github.com/pagurus-project/pagurus/migrate/internal/stale"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // Storage is what the destination knows about the local data of one migration.

@@ -12,9 +12,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 )
 
 // Semaphores and message queues of System V (sysvipc(7)) belong to nobody: who knows an identifier or a key may use them.
@@ -248,7 +249,7 @@ func beginning(pid int) int64 {
 }
 
 func nameOf(pid int) string {
-	if pid == procfs.Unseen {
+	if pid == kstate.Unseen {
 		return "an unidentified process or thread"
 	}
 	return fmt.Sprintf("process %d", pid)

@@ -16,7 +16,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -92,7 +92,7 @@ func TestSystemV(t *testing.T) {
 	if err := unix.Unshare(unix.CLONE_NEWIPC); err != nil {
 		t.Fatal(err)
 	}
-	reader, err := procfs.NewIPCReader()
+	reader, err := kstate.NewIPCReader()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 )
 
 // What the master is told of the slave (TIOCPKT) is told once: a move waits until the program has read it.
@@ -16,7 +16,7 @@ func TestTerminalThatTells(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
-	reader, err := procfs.NewTerminalReader()
+	reader, err := kstate.NewTerminalReader()
 	if err != nil {
 		t.Fatal(err)
 	}

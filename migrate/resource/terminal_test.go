@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 )
 
 // What waits in a terminal is the same in one that is made from what was read of it.
@@ -17,7 +17,7 @@ func TestTerminalQueues(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
-	reader, err := procfs.NewTerminalReader()
+	reader, err := kstate.NewTerminalReader()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -57,7 +57,7 @@ func TestTerminalQueues(t *testing.T) {
 					break
 				}
 			}
-			var want *procfs.TerminalState
+			var want *kstate.TerminalState
 			for settled := false; !settled; {
 				if want, err = reader.Read(first.master); err != nil {
 					t.Fatal(err)

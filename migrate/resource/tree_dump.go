@@ -12,9 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/hostnet"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/parasite"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
@@ -124,17 +125,17 @@ type mappedKey struct {
 
 // Readers read what the kernel does not show in files.
 type Readers struct {
-	Flags  *procfs.FlagReader
-	Sleeps *procfs.SleepReader
+	Flags  *kstate.FlagReader
+	Sleeps *kstate.SleepReader
 	// Both or none: what descriptors of sockets show at once.
-	Descriptors *procfs.DescriptorReader
+	Descriptors *kstate.DescriptorReader
 	Sockets     *tcprepair.Layout
 	Hidden      *inet.HiddenReader
 	Unfinished  *udp.UnfinishedReader
-	Terminals   *procfs.TerminalReader
-	Tasks       *procfs.TaskReader
-	IPC         *procfs.IPCReader
-	Pending     *procfs.PendingReader
+	Terminals   *kstate.TerminalReader
+	Tasks       *kstate.TaskReader
+	IPC         *kstate.IPCReader
+	Pending     *kstate.PendingReader
 }
 
 // NewTreeDump starts with nothing known. The readers and the digests may be

@@ -2,14 +2,14 @@ package resource
 
 import (
 	"os"
-	"strconv"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // An unmovable kind of descriptor is one whose state belongs to the kernel or the devices of one host.
@@ -116,14 +116,6 @@ func (d *TreeDump) passOver(o *openFile, f *image.File) {
 
 // isMounted reports a mount of a process's mount namespace (proc_pid_mountinfo(5)).
 func isMounted(pid, id int) bool {
-	mounts, err := procfs.Process{PID: pid}.Read("mountinfo")
-	if err != nil {
-		return true
-	}
-	for m := range mountEntries(string(mounts)) {
-		if m.id == strconv.Itoa(id) {
-			return true
-		}
-	}
-	return false
+	mounts, err := procfs.Process{PID: pid}.Mounts()
+	return err != nil || slices.ContainsFunc(mounts, func(m *procfs.Mount) bool { return m.ID == id })
 }

@@ -9,9 +9,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/migrate/internal/restart"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -26,19 +27,19 @@ import (
 //	                        (SetFourthArgument), else from the beginning
 //	others                  made again from the beginning
 //
-// What is left is known of threads that sleep (procfs.SleepReader), so it is
+// What is left is known of threads that sleep (kstate.SleepReader), so it is
 // noted before a process is stopped, and holds if the thread has not woken up
 // before it was.
 
 // waits is what is known of the threads of processes that are about to be stopped.
 type waits struct {
-	sleeps map[int]procfs.Sleep
+	sleeps map[int]kstate.Sleep
 	// restarted is the call that a thread goes on with by restart_syscall(2): its
 	// registers do not say any more which that is.
 	restarted map[int]restart.Call
 }
 
-func newWaits() waits { return waits{make(map[int]procfs.Sleep), make(map[int]restart.Call)} }
+func newWaits() waits { return waits{make(map[int]kstate.Sleep), make(map[int]restart.Call)} }
 
 // NoteWaits looks in what calls the threads of running processes sleep, and for
 // how long. It is to be called just before the processes are stopped.
@@ -114,7 +115,7 @@ func (d *TreeDump) ContinueWaits(stopped []*parasite.Process, frozen time.Time) 
 // interrupted on its way into the freezer does not sleep there, and so another sleep
 // of the program's could be taken for that. What would have ended before the thread
 // was frozen has ended.
-func stillSleeps(noted, now procfs.Sleep, frozen time.Time) bool {
+func stillSleeps(noted, now kstate.Sleep, frozen time.Time) bool {
 	const stops = 2
 	return now.Switches == noted.Switches+stops && noted.NotBefore.After(frozen)
 }

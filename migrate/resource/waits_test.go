@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 )
 
 // A sleep that is over is not taken for one that goes on: what is left of it would
@@ -24,8 +24,8 @@ func TestStillSleeps(t *testing.T) {
 		"timed out at the moment of freezing": {0, 2, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			noted := procfs.Sleep{Switches: 7, NotBefore: frozen.Add(tt.until), Until: frozen.Add(tt.until + time.Millisecond)}
-			if got := stillSleeps(noted, procfs.Sleep{Switches: 7 + tt.switches}, frozen); got != tt.want {
+			noted := kstate.Sleep{Switches: 7, NotBefore: frozen.Add(tt.until), Until: frozen.Add(tt.until + time.Millisecond)}
+			if got := stillSleeps(noted, kstate.Sleep{Switches: 7 + tt.switches}, frozen); got != tt.want {
 				t.Errorf("%v", got)
 			}
 		})

@@ -9,9 +9,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // watchesLater reports that files may come along with the tree. They get to their places after COMMIT, of which programs that
@@ -106,11 +106,11 @@ type watchedFile struct {
 // path finds a path to the file by its handle on one of the mounts of its device
 // (open_by_handle_at(2)). It is empty if there is none.
 func (w watchedFile) path() string {
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := procfs.Mounts()
 	if err != nil {
 		return ""
 	}
-	for _, point := range mountPoints(string(mounts), w.device) {
+	for _, point := range mountPoints(mounts, w.device) {
 		mount, err := unix.Open(point, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 		if err != nil {
 			continue
@@ -130,12 +130,12 @@ func (w watchedFile) path() string {
 	return ""
 }
 
-// mountPoints are where a device is mounted, by mountinfo (proc_pid_mountinfo(5)).
-func mountPoints(mountinfo string, device uint64) []string {
+// mountPoints are where a device is mounted.
+func mountPoints(mounts []*procfs.Mount, device uint64) []string {
 	var points []string
-	for m := range mountEntries(mountinfo) {
-		if m.isOf(device) {
-			points = append(points, m.point)
+	for _, m := range mounts {
+		if procfs.MountDevice(m) == device {
+			points = append(points, m.Mountpoint)
 		}
 	}
 	return points

@@ -5,8 +5,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // moveFamily moves a program with 16 MiB of memory, which has children, into a replica, and returns how many MiB have crossed.

@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/internal/testenv"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // TestEndingChild: who takes long to end is in no control group of ours, and no stranger either, though he has the tree's descriptors.

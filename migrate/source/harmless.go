@@ -7,9 +7,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/internal/lease"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // blockedByLease turns the refusal to open a leased file into a blocker.

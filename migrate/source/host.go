@@ -9,16 +9,16 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/migrate/internal/stale"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
 	"github.com/pagurus-project/pagurus/tcprepair/orphan"
 	"github.com/pagurus-project/pagurus/tcprepair/timewait"
 	"github.com/pagurus-project/pagurus/tcprepair/udp"
@@ -95,22 +95,22 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 			return nil, err
 		}
 	}
-	defer runtime.KeepAlive(kernel.Cache()) // many need it now, and nobody later
+	defer runtime.KeepAlive(kmem.Cache()) // many need it now, and nobody later
 	if h.image, err = resource.LocalHost(ctx); err != nil {
 		return nil, fmt.Errorf("inspecting this host: %w", err)
 	}
 	var noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noTimeWaits, noOrphans, noDeferred error
-	h.readers.Flags, noFlags = procfs.NewFlagReader()
-	h.readers.Sleeps, noSleeps = procfs.NewSleepReader()
+	h.readers.Flags, noFlags = kstate.NewFlagReader()
+	h.readers.Sleeps, noSleeps = kstate.NewSleepReader()
 	if h.readers.Sockets, noSockets = tcprepair.NewLayout(); noSockets == nil {
-		h.readers.Descriptors, noDescriptors = procfs.NewDescriptorReader()
+		h.readers.Descriptors, noDescriptors = kstate.NewDescriptorReader()
 	}
 	h.readers.Hidden, noHidden = inet.NewHiddenReader()
 	h.readers.Unfinished, noUnfinished = udp.NewUnfinishedReader()
-	h.readers.Terminals, noTerminals = procfs.NewTerminalReader()
-	h.readers.Tasks, noTasks = procfs.NewTaskReader()
-	h.readers.IPC, noIPC = procfs.NewIPCReader()
-	h.readers.Pending, noPending = procfs.NewPendingReader()
+	h.readers.Terminals, noTerminals = kstate.NewTerminalReader()
+	h.readers.Tasks, noTasks = kstate.NewTaskReader()
+	h.readers.IPC, noIPC = kstate.NewIPCReader()
+	h.readers.Pending, noPending = kstate.NewPendingReader()
 	h.timeWaits, noTimeWaits = timewait.NewLister()
 	h.orphans, noOrphans = orphan.NewReader()
 	if resource.CanFillListeners() == nil { // it takes a while the first time, which is not to be in a freeze

@@ -8,9 +8,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -93,7 +94,7 @@ func inThread(t *testing.T, pid int, name string, nr uintptr, args ...uintptr) {
 // policiesOf are the memory policies of a process's mappings.
 func policiesOf(t *testing.T, pid int) map[uint64]image.MemoryPolicy {
 	t.Helper()
-	reader, err := procfs.NewFlagReader()
+	reader, err := kstate.NewFlagReader()
 	if err != nil {
 		t.Fatal(err)
 	}

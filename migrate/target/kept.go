@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/atomicfile"
 	"github.com/pagurus-project/pagurus/migrate/internal/persist"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 )
@@ -55,8 +56,8 @@ func (h *Host) Keep(dir string) error {
 
 const keptSuffix = ".json"
 
-// halfKept is the name of one while it is written (replaceSynced).
-var halfKept = regexp.MustCompile(`\.json\.\d+$`)
+// halfKept matches the temporary files of [atomicfile.Write] and, with the dot, of earlier releases.
+var halfKept = regexp.MustCompile(`\.json\.?\d+$`)
 
 func (h *Host) sweepKept(path string) error {
 	switch {
@@ -122,28 +123,12 @@ func (s *Shell) keep() error {
 	}
 	data, err := persist.MarshalJSON(kept{s.host.machine.BootID, s.plan.Staging, s.visible, s.plan.Fleeting})
 	if err == nil {
-		err = replaceSynced(s.keptPath(), data)
+		err = atomicfile.Write(s.keptPath(), data, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("recording the location of staged files: %w", err)
 	}
 	return nil
-}
-
-// replaceSynced writes a file so that it is there as a whole, or as it was, whenever the machine fails.
-func replaceSynced(path string, data []byte) error {
-	file, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
-	if err != nil {
-		return err
-	}
-	_, err = file.Write(data)
-	if err = errors.Join(err, file.Sync(), file.Close()); err == nil {
-		err = os.Rename(file.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(file.Name()))
-	}
-	return resource.SyncDirectory(filepath.Dir(path))
 }
 
 // publishFiles puts the files in their places. It may be repeated. Whatever comes of it, the process works with them from now

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/atomicfile"
 	"github.com/pagurus-project/pagurus/migrate/internal/replace"
 	"github.com/pagurus-project/pagurus/migrate/internal/stale"
 )
@@ -28,7 +29,7 @@ func (s *Shell) recordSwaps() error {
 	if err != nil {
 		return err
 	}
-	return replaceSynced(s.swapsPath(), data)
+	return atomicfile.Write(s.swapsPath(), data, 0o600)
 }
 
 // releaseStorage ends the handling of local data, after a commit or an abort. It may be repeated.

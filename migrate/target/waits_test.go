@@ -12,9 +12,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 )
 
 // What is left of a time-out stays what it was: the calls end when they were to
@@ -22,7 +23,7 @@ import (
 // after a move. Each had waited for longer than either takes.
 func TestWaits(t *testing.T) {
 	host := newSource(t)
-	reader, err := procfs.NewSleepReader()
+	reader, err := kstate.NewSleepReader()
 	testenv.Feature(t, 6, 1, err) // BPF iterators over the threads of one process
 	defer reader.Close()
 	dir := t.TempDir()
@@ -71,7 +72,7 @@ type ending struct {
 // endings are those of the threads that were not made by the Go runtime for
 // itself: of these, only the ones in the calls of interest have a time-out of an
 // hour.
-func endings(t *testing.T, reader *procfs.SleepReader, pid int) map[int]ending {
+func endings(t *testing.T, reader *kstate.SleepReader, pid int) map[int]ending {
 	t.Helper()
 	sleeps, err := reader.Sleeps(procfs.Process{PID: pid})
 	if err != nil {

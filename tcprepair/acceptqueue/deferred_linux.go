@@ -14,8 +14,8 @@ import (
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/tcprepair"
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
 	"github.com/pagurus-project/pagurus/tcprepair/sockdiag"
 )
 
@@ -38,14 +38,14 @@ func NewDeferred() (*Deferred, error) {
 }
 
 func (d *Deferred) load() error {
-	types, err := kernel.Types()
+	types, err := kmem.Types()
 	if err != nil {
 		return err
 	}
 	if d.layout, err = requestLayoutOf(types); err != nil {
 		return err
 	}
-	if d.program, err = kernel.Load(d.layout.program()); err != nil {
+	if d.program, err = kmem.Load(d.layout.program()); err != nil {
 		return err
 	}
 	d.iterator, err = link.AttachIter(link.IterOptions{Program: d.program})
@@ -128,15 +128,15 @@ func forget(diag *netlink.Conn, s *tcprepair.Socket, device uint32) error {
 type requestLayout struct {
 	bytes, more int // of it, and of what is behind it
 
-	state, family, device        kernel.Field
-	daddr, saddr, daddr6, saddr6 kernel.Field
-	dport, port                  kernel.Field
-	received, sent               kernel.Field // sequence numbers of the two SYNs
-	acknowledged                 kernel.Field // the peer has, and the kernel has kept the connection back
-	mss, timestamps, sack        kernel.Field
-	scaled, sendScale, scale     kernel.Field
-	offset, micro                kernel.Field // of timestamps
-	multipath, capable           kernel.Field
+	state, family, device        kmem.Field
+	daddr, saddr, daddr6, saddr6 kmem.Field
+	dport, port                  kmem.Field
+	received, sent               kmem.Field // sequence numbers of the two SYNs
+	acknowledged                 kmem.Field // the peer has, and the kernel has kept the connection back
+	mss, timestamps, sack        kmem.Field
+	scaled, sendScale, scale     kmem.Field
+	offset, micro                kmem.Field // of timestamps
+	multipath, capable           kmem.Field
 }
 
 func requestLayoutOf(types *btf.Spec) (l requestLayout, err error) {
@@ -146,7 +146,7 @@ func requestLayoutOf(types *btf.Spec) (l requestLayout, err error) {
 	}
 	l.bytes = int(s.Size)
 	const inet, common = "req.", "req.req.__req_common."
-	for path, to := range map[string]*kernel.Field{
+	for path, to := range map[string]*kmem.Field{
 		common + "skc_state": &l.state, common + "skc_family": &l.family, common + "skc_bound_dev_if": &l.device,
 		common + "skc_daddr": &l.daddr, common + "skc_rcv_saddr": &l.saddr, common + "skc_dport": &l.dport, common + "skc_num": &l.port,
 		"req.req.mss": &l.mss, inet + "acked": &l.acknowledged, inet + "tstamp_ok": &l.timestamps, inet + "sack_ok": &l.sack,
@@ -154,18 +154,18 @@ func requestLayoutOf(types *btf.Spec) (l requestLayout, err error) {
 		"rcv_isn": &l.received, "snt_isn": &l.sent, "ts_off": &l.offset,
 	} {
 		var ok bool
-		if *to, ok = kernel.Find(s, path); !ok {
+		if *to, ok = kmem.Find(s, path); !ok {
 			return l, fmt.Errorf("struct tcp_request_sock has no %s: %w", path, errors.ErrUnsupported)
 		}
 	}
 	// What kernels of some configuration or age do not have.
-	l.daddr6, _ = kernel.Find(s, common+"skc_v6_daddr")
-	l.saddr6, _ = kernel.Find(s, common+"skc_v6_rcv_saddr")
-	l.micro, _ = kernel.Find(s, "req_usec_ts")
+	l.daddr6, _ = kmem.Find(s, common+"skc_v6_daddr")
+	l.saddr6, _ = kmem.Find(s, common+"skc_v6_rcv_saddr")
+	l.micro, _ = kmem.Find(s, "req_usec_ts")
 	if err := types.TypeByName("mptcp_subflow_request_sock", &multipath); err == nil {
 		l.more = int(multipath.Size) - l.bytes
-		l.multipath, _ = kernel.Find(s, "is_mptcp")
-		l.capable, _ = kernel.Find(multipath, "mp_capable")
+		l.multipath, _ = kmem.Find(s, "is_mptcp")
+		l.capable, _ = kmem.Find(multipath, "mp_capable")
 	}
 	return l, nil
 }
@@ -232,7 +232,7 @@ func (l *requestLayout) program() *ebpf.ProgramSpec {
 
 // socket is what the connection would be if it had been accepted, as far as Put needs to know.
 func (l *requestLayout) socket(b []byte, clock uint32) *tcprepair.Socket {
-	number := func(f kernel.Field) uint32 { return uint32(f.Number(b)) }
+	number := func(f kmem.Field) uint32 { return uint32(f.Number(b)) }
 	n := tcprepair.Negotiated{
 		MSS: number(l.mss), Timestamps: number(l.timestamps) != 0, SACK: number(l.sack) != 0,
 		Scaled: number(l.scaled) != 0, SendScale: uint8(number(l.sendScale)), ReceiveScale: uint8(number(l.scale)),

@@ -9,7 +9,7 @@ import (
 	"github.com/mdlayher/netlink"
 	routes "github.com/vishvananda/netlink"
 
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
+	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/tcprepair/sockdiag"
 )
 
@@ -55,7 +55,7 @@ func (f *Filler) open() error {
 	if err != nil {
 		return fmt.Errorf("making a map: %w", err)
 	}
-	if f.program, err = kernel.Load(program(k, f.orders, f.listeners)); err != nil {
+	if f.program, err = kmem.Load(program(k, f.orders, f.listeners)); err != nil {
 		return fmt.Errorf("loading the BPF program: %w", err)
 	}
 	lo, err := routes.LinkByName("lo")

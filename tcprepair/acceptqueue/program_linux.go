@@ -10,8 +10,8 @@ import (
 	"github.com/cilium/ebpf/btf"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/tcprepair"
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
 )
 
 // kfunc makes an acknowledgement of a listener the last packet of a handshake whose results
@@ -33,7 +33,7 @@ type known struct {
 }
 
 func lookUpKernel() (k known, err error) {
-	types, err := kernel.Types()
+	types, err := kmem.Types()
 	if err != nil {
 		return k, fmt.Errorf("restoring accept queues needs a kernel with BTF (CONFIG_DEBUG_INFO_BTF): %w", unsupported(err))
 	}

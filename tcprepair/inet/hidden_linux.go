@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
+	"github.com/pagurus-project/pagurus/internal/kmem"
 )
 
 // A HiddenField is a part of a socket in the kernel's memory that is zero unless a program has set
@@ -23,7 +23,7 @@ type HiddenField struct {
 
 // hidden is one that is set.
 type hidden struct {
-	kernel.Struct
+	kmem.Struct
 	member    string
 	ipv6, tcp bool
 }
@@ -66,11 +66,11 @@ var behindHidden = map[string][]string{
 
 // A HiddenReader reads options that the kernel takes and never tells again, from its memory. It may
 // be used from any goroutine.
-type HiddenReader struct{ structs *kernel.Structs }
+type HiddenReader struct{ structs *kmem.Structs }
 
 // NewHiddenReader loads what it takes. The caller needs CAP_BPF and CAP_PERFMON.
 func NewHiddenReader() (*HiddenReader, error) {
-	types, err := kernel.Types()
+	types, err := kmem.Types()
 	if err != nil {
 		return nil, err
 	}
@@ -78,7 +78,7 @@ func NewHiddenReader() (*HiddenReader, error) {
 	for _, f := range HiddenFields {
 		wanted[f.Struct] = append(slices.Clip(wanted[f.Struct]), f.Member)
 	}
-	structs, err := kernel.NewStructs(types, wanted)
+	structs, err := kmem.NewStructs(types, wanted)
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func (r *HiddenReader) Read(fd int) (all []Option, err error) {
 		return err == nil && value == wanted
 	}
 	sock := r.structs.Struct("sock", at)
-	parts := map[string]kernel.Struct{"sock": sock}
+	parts := map[string]kmem.Struct{"sock": sock}
 	h := hidden{ipv6: is(unix.SO_DOMAIN, unix.AF_INET6)}
 	if h.ipv6 || is(unix.SO_DOMAIN, unix.AF_INET) {
 		parts["inet_sock"] = sock.Other("inet_sock", at)

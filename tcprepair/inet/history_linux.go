@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
+	"github.com/pagurus-project/pagurus/internal/kmem"
 )
 
 // History is how a connected UDP socket, or a closed one of TCP, has come by its name, which decides what the next connect(2) or bind(2)
@@ -29,7 +29,7 @@ func HistoryOf(options []Option) History {
 // Has reports all of some.
 func (h History) Has(some History) bool { return h&some == some }
 
-func readHistory(sock kernel.Struct, tcp bool) []Option {
+func readHistory(sock kmem.Struct, tcp bool) []Option {
 	const addressLock, connecting = 4, 2 // SOCK_BINDADDR_LOCK (include/net/sock.h), SS_CONNECTING (include/uapi/linux/net.h)
 	var h History
 	switch state := sock.Number("__sk_common.skc_state"); {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cilium/ebpf/btf"
 
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
+	"github.com/pagurus-project/pagurus/internal/kmem"
 )
 
 // A queueLayout is where what lies of what a socket of TCP has to send (include/linux/skbuff.h):
@@ -16,19 +16,19 @@ import (
 //	tcp_rtx_queue   a tree of packets that were sent, by their sequence numbers
 //	sk_write_queue  a list of those that were not
 type queueLayout struct {
-	state, sent     kernel.Field // of struct sock
-	unsent, waiting kernel.Field // the first packet of the list, and how many there are
+	state, sent     kmem.Field // of struct sock
+	unsent, waiting kmem.Field // the first packet of the list, and how many there are
 
 	packetBytes            int // struct sk_buff
 	node                   int // in struct sk_buff, where the tree leads to
-	next, right, left      kernel.Field
-	length, paged          kernel.Field
-	head, data, end        kernel.Field
-	seq                    kernel.Field
+	next, right, left      kmem.Field
+	length, paged          kmem.Field
+	head, data, end        kmem.Field
+	seq                    kmem.Field
 	sharedBytes            int // struct skb_shared_info
-	count, more, fragments kernel.Field
+	count, more, fragments kmem.Field
 	fragmentBytes          int
-	page, size, offset     kernel.Field // of a fragment
+	page, size, offset     kmem.Field // of a fragment
 }
 
 func queueLayoutOf(types *btf.Spec) (*queueLayout, error) {
@@ -42,8 +42,8 @@ func queueLayoutOf(types *btf.Spec) (*queueLayout, error) {
 		structs[name] = s
 	}
 	var lacking error
-	find := func(name, member string) kernel.Field {
-		f, ok := kernel.Find(structs[name], member)
+	find := func(name, member string) kmem.Field {
+		f, ok := kmem.Find(structs[name], member)
 		if !ok && lacking == nil {
 			lacking = fmt.Errorf("struct %s has no %s: %w", name, member, errors.ErrUnsupported)
 		}
@@ -73,8 +73,8 @@ func queueLayoutOf(types *btf.Spec) (*queueLayout, error) {
 			break
 		}
 		l.fragmentBytes = int(fragment.Size)
-		for i, to := range []*kernel.Field{&l.page, &l.size, &l.offset} {
-			if *to, ok = kernel.Find(fragment, fragment.Members[i].Name); !ok {
+		for i, to := range []*kmem.Field{&l.page, &l.size, &l.offset} {
+			if *to, ok = kmem.Find(fragment, fragment.Members[i].Name); !ok {
 				return nil, fmt.Errorf("unknown packet fragment layout in this kernel: %w", errors.ErrUnsupported)
 			}
 		}

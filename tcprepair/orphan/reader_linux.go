@@ -12,16 +12,16 @@ import (
 	"github.com/cilium/ebpf/asm"
 	"github.com/cilium/ebpf/link"
 
+	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/tcprepair"
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
 )
 
 // A Reader lists orphans.
 type Reader struct {
 	sockets *tcprepair.Layout
 	queues  *queueLayout
-	memory  *kernel.Memory
-	pages   *kernel.Pages
+	memory  *kmem.Memory
+	pages   *kmem.Pages
 
 	program  *ebpf.Program
 	iterator *link.Iter
@@ -40,7 +40,7 @@ func (r *Reader) load() error {
 	if err := canDestroy(); err != nil {
 		return err
 	}
-	types, err := kernel.Types()
+	types, err := kmem.Types()
 	if err != nil {
 		return err
 	}
@@ -50,13 +50,13 @@ func (r *Reader) load() error {
 	if r.queues, err = queueLayoutOf(types); err != nil {
 		return err
 	}
-	if r.memory, err = kernel.NewMemory(types); err != nil {
+	if r.memory, err = kmem.NewMemory(types); err != nil {
 		return err
 	}
-	if r.pages, err = kernel.NewPages(types, r.memory); err != nil {
+	if r.pages, err = kmem.NewPages(types, r.memory); err != nil {
 		return err
 	}
-	if r.program, err = kernel.Load(program(r.queues)); err != nil {
+	if r.program, err = kmem.Load(program(r.queues)); err != nil {
 		return err
 	}
 	r.iterator, err = link.AttachIter(link.IterOptions{Program: r.program})

@@ -7,23 +7,23 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/btf"
 
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
+	"github.com/pagurus-project/pagurus/internal/kmem"
 )
 
 // A layout is where what lies in struct tcp_timewait_sock.
 type layout struct {
 	bytes uint32
 
-	family, state, reuse, reusePort, device kernel.Field
-	daddr, saddr, daddr6, saddr6            kernel.Field
-	dport, port                             kernel.Field
-	sendNext, receiveNext                   kernel.Field
-	mark, substate, scale                   kernel.Field
-	micro, tos, priority                    kernel.Field
-	expires                                 kernel.Field
-	window, offset, recent, stamp           kernel.Field
-	md5                                     kernel.Field // a pointer; so is
-	ao                                      kernel.Field
+	family, state, reuse, reusePort, device kmem.Field
+	daddr, saddr, daddr6, saddr6            kmem.Field
+	dport, port                             kmem.Field
+	sendNext, receiveNext                   kmem.Field
+	mark, substate, scale                   kmem.Field
+	micro, tos, priority                    kmem.Field
+	expires                                 kmem.Field
+	window, offset, recent, stamp           kmem.Field
+	md5                                     kmem.Field // a pointer; so is
+	ao                                      kmem.Field
 }
 
 func unsupported(err error) error {
@@ -41,7 +41,7 @@ func layoutOf(types *btf.Spec) (*layout, error) {
 	}
 	l := &layout{bytes: s.Size}
 	const tw, common = "tw_sk.", "tw_sk.__tw_common."
-	for path, to := range map[string]*kernel.Field{
+	for path, to := range map[string]*kmem.Field{
 		common + "skc_family": &l.family, common + "skc_state": &l.state, common + "skc_reuse": &l.reuse, common + "skc_reuseport": &l.reusePort,
 		common + "skc_bound_dev_if": &l.device, common + "skc_daddr": &l.daddr, common + "skc_rcv_saddr": &l.saddr,
 		common + "skc_dport": &l.dport, common + "skc_num": &l.port,
@@ -51,16 +51,16 @@ func layoutOf(types *btf.Spec) (*layout, error) {
 		"tw_rcv_wnd": &l.window, "tw_ts_offset": &l.offset, "tw_ts_recent": &l.recent, "tw_ts_recent_stamp": &l.stamp,
 	} {
 		var ok bool
-		if *to, ok = kernel.Find(s, path); !ok {
+		if *to, ok = kmem.Find(s, path); !ok {
 			return nil, fmt.Errorf("struct tcp_timewait_sock has no %s: %w", path, errors.ErrUnsupported)
 		}
 	}
 	// What kernels of some configuration or age do not have.
-	l.daddr6, _ = kernel.Find(s, common+"skc_v6_daddr")
-	l.saddr6, _ = kernel.Find(s, common+"skc_v6_rcv_saddr")
-	l.micro, _ = kernel.Find(s, tw+"tw_usec_ts")
-	l.priority, _ = kernel.Find(s, tw+"tw_priority")
-	l.md5, _ = kernel.Find(s, "tw_md5_key")
-	l.ao, _ = kernel.Find(s, "ao_info")
+	l.daddr6, _ = kmem.Find(s, common+"skc_v6_daddr")
+	l.saddr6, _ = kmem.Find(s, common+"skc_v6_rcv_saddr")
+	l.micro, _ = kmem.Find(s, tw+"tw_usec_ts")
+	l.priority, _ = kmem.Find(s, tw+"tw_priority")
+	l.md5, _ = kmem.Find(s, "tw_md5_key")
+	l.ao, _ = kmem.Find(s, "ao_info")
 	return l, nil
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
 )
 
 // MaxAddresses is for how many local addresses can be asked at once.
@@ -26,7 +26,7 @@ const MaxAddresses = 1024
 // A Lister lists what is in TIME-WAIT.
 type Lister struct {
 	layout *layout
-	keys   *kernel.Structs
+	keys   *kmem.Structs
 	tick   time.Duration // a jiffy
 
 	mu        sync.Mutex // one list at a time
@@ -47,14 +47,14 @@ func NewLister() (*Lister, error) {
 }
 
 func (l *Lister) load() error {
-	types, err := kernel.Types()
+	types, err := kmem.Types()
 	if err != nil {
 		return err
 	}
 	if l.layout, err = layoutOf(types); err != nil {
 		return err
 	}
-	if l.keys, err = kernel.NewStructs(types, map[string][]string{"tcp_md5sig_key": {"key", "keylen"}}); err != nil {
+	if l.keys, err = kmem.NewStructs(types, map[string][]string{"tcp_md5sig_key": {"key", "keylen"}}); err != nil {
 		return err
 	}
 	// The coarse clocks go by jiffies (KTIME_LOW_RES, include/linux/hrtimer_defs.h).
@@ -74,7 +74,7 @@ func (l *Lister) load() error {
 	if err != nil {
 		return err
 	}
-	if l.program, err = kernel.Load(spec); err != nil {
+	if l.program, err = kmem.Load(spec); err != nil {
 		return err
 	}
 	l.iterator, err = link.AttachIter(link.IterOptions{Program: l.program})

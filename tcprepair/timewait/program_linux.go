@@ -9,7 +9,7 @@ import (
 	"github.com/cilium/ebpf/asm"
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
+	"github.com/pagurus-project/pagurus/internal/kmem"
 )
 
 // A record is what the program writes of one socket: two clocks and the struct, padded.
@@ -58,7 +58,7 @@ func program(l *layout, addresses, counts *ebpf.Map) (*ebpf.ProgramSpec, error) 
 		return nil, fmt.Errorf("struct tcp_timewait_sock is too large (%d bytes)", l.bytes)
 	}
 	frame := int16(-record)
-	at := func(f kernel.Field) int16 { return frame + recordSocket + int16(f.Offset()) }
+	at := func(f kmem.Field) int16 { return frame + recordSocket + int16(f.Offset()) }
 	address := frame - addressBytes
 	is := asm.Instructions{
 		// struct bpf_iter__tcp { meta, sk_common, uid }
@@ -82,7 +82,7 @@ func program(l *layout, addresses, counts *ebpf.Map) (*ebpf.ProgramSpec, error) 
 		asm.LoadMem(asm.R1, asm.RFP, at(l.family), asm.Half),
 		asm.JEq.Imm(asm.R1, unix.AF_INET, "ip4"),
 	}
-	if l.saddr6 != (kernel.Field{}) {
+	if l.saddr6 != (kmem.Field{}) {
 		is = append(is,
 			asm.LoadMem(asm.R1, asm.RFP, at(l.saddr6), asm.DWord),
 			asm.StoreMem(asm.RFP, address, asm.R1, asm.DWord),

@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
 )
 
 // An UnfinishedReader reads datagrams that programs have not finished. No system call shows
@@ -19,9 +19,9 @@ import (
 //
 // It may be used from any goroutine.
 type UnfinishedReader struct {
-	memory *kernel.Memory
+	memory *kmem.Memory
 	layout queueLayout
-	pages  *kernel.Pages
+	pages  *kmem.Pages
 }
 
 // NewUnfinishedReader loads what it takes. The caller needs CAP_BPF, CAP_PERFMON and CAP_SYS_ADMIN.
@@ -34,17 +34,17 @@ func NewUnfinishedReader() (*UnfinishedReader, error) {
 }
 
 func (r *UnfinishedReader) load() error {
-	types, err := kernel.Types()
+	types, err := kmem.Types()
 	if err != nil {
 		return err
 	}
 	if r.layout, err = queueLayoutOf(types); err != nil {
 		return err
 	}
-	if r.memory, err = kernel.NewMemory(types); err != nil {
+	if r.memory, err = kmem.NewMemory(types); err != nil {
 		return err
 	}
-	r.pages, err = kernel.NewPages(types, r.memory)
+	r.pages, err = kmem.NewPages(types, r.memory)
 	return err
 }
 

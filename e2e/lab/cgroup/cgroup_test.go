@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -128,7 +129,7 @@ func TestMountOutOfSight(t *testing.T) {
 }
 
 func TestUnescape(t *testing.T) {
-	if got := unescape(`/a\040b\134c`); got != `/a b\c` {
-		t.Errorf("got %q", got)
+	if got, err := cgroup2In(strings.NewReader(`1 0 0:1 / /a\040b\134c rw - cgroup2 none rw`)); got != `/a b\c` {
+		t.Errorf("got %q, %v", got, err)
 	}
 }

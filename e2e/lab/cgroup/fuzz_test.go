@@ -1,39 +1,27 @@
 package cgroup
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
 // What is found is a mount point of cgroup2 that is in the list.
 func FuzzMounts(f *testing.F) {
-	f.Add("proc /proc proc rw 0 0\ncgroup2 /sys/fs/cgroup cgroup2 rw,nsdelegate 0 0\n")
-	f.Add("cgroup /sys/fs/cgroup/cpu cgroup rw,cpu 0 0\ncgroup2 /sys/fs/cgroup/unified cgroup2 rw 0 0\nnone /a\\040b\\134c cgroup2 rw 0 0")
+	f.Add("1 0 0:1 / /proc rw - proc proc rw\n2 0 0:2 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate\n")
+	f.Add("1 0 0:1 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n2 0 0:2 / /a\\040b\\134c rw - cgroup2 none rw")
 	f.Add("cgroup2 /cgroup2")
 	f.Add("\n \n")
 	f.Fuzz(func(t *testing.T, mounts string) {
 		path, err := cgroup2In(strings.NewReader(mounts))
-		if err != nil {
-			if path != "" || len(mounts) < 1<<20 {
-				t.Fatalf("%q, %v", path, err)
-			}
-			return
+		all, _ := mountinfo.GetMountsFromReader(strings.NewReader(mounts), nil) // a malformed table has no mounts
+		listed := slices.ContainsFunc(all, func(m *mountinfo.Info) bool { return m.FSType == "cgroup2" && m.Mountpoint == path })
+		if path != "" && (err != nil || !listed) {
+			t.Errorf("%q, %v in %q", path, err, mounts)
 		}
-		if path == "" {
-			return
-		}
-		for line := range strings.Lines(mounts) {
-			fields := strings.Split(strings.TrimSuffix(strings.TrimSuffix(line, "\n"), "\r"), " ")
-			if len(fields) > 2 && fields[2] == "cgroup2" {
-				if unescape(fields[1]) != path {
-					t.Errorf("%q instead of %q", path, fields[1])
-				}
-				return
-			}
-		}
-		t.Errorf("%q is nowhere in the list", path)
 	})
 }
 
@@ -53,7 +41,7 @@ func FuzzMountPoint(f *testing.F) {
 		if len(escaped) > 4*unix.PathMax || escaped == "" {
 			t.Skip()
 		}
-		list := "proc /proc proc rw 0 0\n /tmp tmpfs rw 0 0\ncgroup2 " + escaped + " cgroup2 rw 0 0\n"
+		list := "1 0 0:1 / /tmp rw - tmpfs  rw\n2 0 0:2 / " + escaped + " rw - cgroup2 cgroup2 rw\n"
 		if got, err := cgroup2In(strings.NewReader(list)); err != nil || got != path {
 			t.Errorf("%q, %v instead of %q", got, err, path)
 		}

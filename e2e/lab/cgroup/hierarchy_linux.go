@@ -1,12 +1,11 @@
 package cgroup
 
 import (
-	"bufio"
 	"fmt"
 	"io"
 	"os"
-	"strings"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -40,7 +39,7 @@ func (h *Hierarchy) Close() error {
 // mountedAt is where cgroup2 is mounted on this machine, or "". It may be
 // beside the hierarchies of version 1 or alone.
 func mountedAt() (string, error) {
-	mounts, err := os.Open("/proc/self/mounts")
+	mounts, err := os.Open("/proc/self/mountinfo")
 	if err != nil {
 		return "", err
 	}
@@ -50,20 +49,11 @@ func mountedAt() (string, error) {
 
 // cgroup2In is where the first cgroup2 in a list of mounts is mounted, or "".
 func cgroup2In(mounts io.Reader) (string, error) {
-	lines := bufio.NewScanner(mounts)
-	lines.Buffer(nil, 1<<20) // paths and options are longer than one thinks
-	for lines.Scan() {
-		// The kernel writes one blank between fields, and escapes those in them.
-		if f := strings.Split(lines.Text(), " "); len(f) > 2 && f[2] == "cgroup2" {
-			return unescape(f[1]), nil
-		}
+	found, err := mountinfo.GetMountsFromReader(mounts, mountinfo.FSTypeFilter("cgroup2"))
+	if err != nil || len(found) == 0 {
+		return "", err
 	}
-	return "", lines.Err()
-}
-
-// unescape undoes what the kernel does to blanks in paths (proc_pid_mounts(5)).
-func unescape(path string) string {
-	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(path)
+	return found[0].Mountpoint, nil
 }
 
 // mountOutOfSight mounts cgroup2 without putting it anywhere. It is for

@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/procfs"
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
+	"github.com/pagurus-project/pagurus/internal/kmem"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
 // Hint is the remedy for a HeldError.
@@ -65,20 +65,20 @@ func Prepare() { _, _ = loadReader() } // Check works without them
 
 // A reader reads the kernel's lease lists (include/linux/filelock.h).
 type reader struct {
-	structs      *kernel.Structs
+	structs      *kmem.Structs
 	lock, prefix string // the struct on these lists, and the prefix of its members
 }
 
 var loadReader = sync.OnceValues(func() (reader, error) {
-	types, err := kernel.Types()
+	types, err := kmem.Types()
 	if err != nil {
 		return reader{}, err
 	}
 	r := reader{lock: "file_lock_core", prefix: "flc_"}
-	if !kernel.Has(types, r.lock, "flc_list") { // before Linux 6.9
+	if !kmem.Has(types, r.lock, "flc_list") { // before Linux 6.9
 		r.lock, r.prefix = "file_lock", "fl_"
 	}
-	r.structs, err = kernel.NewStructs(types, map[string][]string{
+	r.structs, err = kmem.NewStructs(types, map[string][]string{
 		"file":              {"f_inode"},
 		"inode":             {"i_flctx"},
 		"file_lock_context": {"flc_lease"},

@@ -9,7 +9,7 @@ import (
 	"github.com/cilium/ebpf/btf"
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
+	"github.com/pagurus-project/pagurus/internal/kmem"
 )
 
 const (
@@ -71,7 +71,7 @@ func (a *assembler) member(to, from asm.Register, structure, name string, size a
 		a.err = errors.Join(a.err, err)
 		return
 	}
-	field, ok := kernel.Find(s, name)
+	field, ok := kmem.Find(s, name)
 	if !ok {
 		a.err = errors.Join(a.err, fmt.Errorf("struct %s has no member %s", structure, name))
 	}

@@ -6,7 +6,6 @@ import (
 	"os"
 	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -16,8 +15,9 @@ import (
 	"github.com/cilium/ebpf/ringbuf"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/kmem"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/internal/extent"
-	"github.com/pagurus-project/pagurus/tcprepair/kernel"
 )
 
 const (
@@ -75,8 +75,8 @@ type Tracker struct {
 
 // Start attaches the programs. It needs BTF, CAP_BPF and CAP_PERFMON.
 func Start() (*Tracker, error) {
-	defer runtime.KeepAlive(kernel.Cache())
-	types, err := kernel.Types()
+	defer runtime.KeepAlive(kmem.Cache())
+	types, err := kmem.Types()
 	if err != nil {
 		return nil, err
 	}
@@ -150,19 +150,13 @@ func (t *Tracker) attach(types *btf.Spec, tracepoint string, build func(*assembl
 var fileSystems = []string{"ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "tmpfs"}
 
 func (t *Tracker) readMounts() error {
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := procfs.Mounts()
 	if err != nil {
 		return err
 	}
-	for line := range strings.Lines(string(mounts)) {
-		var id, parent uint64
-		var major, minor uint32
-		if _, err := fmt.Sscanf(line, "%d %d %d:%d", &id, &parent, &major, &minor); err != nil {
-			return fmt.Errorf("parsing /proc/self/mountinfo: %w", err)
-		}
-		_, tail, _ := strings.Cut(line, " - ")
-		if kind, _, _ := strings.Cut(tail, " "); slices.Contains(fileSystems, kind) {
-			t.devices[id] = KeyOf(major, minor, 0).Device
+	for _, m := range mounts {
+		if slices.Contains(fileSystems, m.FSType) {
+			t.devices[uint64(m.ID)] = KeyOf(uint32(m.Major), uint32(m.Minor), 0).Device
 		}
 	}
 	return nil

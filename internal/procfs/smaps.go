@@ -1,0 +1,108 @@
+package procfs
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+)
+
+// VMFlags are the two-letter words behind "VmFlags:" in /proc/PID/smaps.
+type VMFlags string
+
+// Has reports whether the words contain flag.
+func (f VMFlags) Has(flag string) bool {
+	for word := range strings.FieldsSeq(string(f)) {
+		if word == flag {
+			return true
+		}
+	}
+	return false
+}
+
+// restorable maps the words to what an image carries. The words lf, um and uw
+// do not appear: the first has no word of its own, the others are our own
+// dirty tracking.
+var restorable = map[string]image.VMFlags{
+	"gd": image.FlagGrowsDown,
+	"lo": image.FlagLocked,
+	"lf": image.FlagLockOnFault,
+	"sr": image.FlagSequential,
+	"rr": image.FlagRandom,
+	"dc": image.FlagDontFork,
+	"dd": image.FlagDontDump,
+	"wf": image.FlagWipeOnFork,
+	"hg": image.FlagHugePage,
+	"nh": image.FlagNoHugePage,
+	"mg": image.FlagMergeable,
+	"nr": image.FlagNoReserve,
+	"mw": image.FlagMayWrite,
+	"sl": image.FlagSealed,
+	"dp": image.FlagDroppable,
+}
+
+// Image is what of the flags a moved process gets back.
+func (f VMFlags) Image() image.VMFlags {
+	var flags image.VMFlags
+	for word := range strings.FieldsSeq(string(f)) {
+		flags |= restorable[word]
+	}
+	return flags
+}
+
+// keyWord begins a word of ours for the protection key of a mapping (pkeys(7)), which is among the kernel's flags.
+const keyWord = " key="
+
+// Key is the mapping's protection key; 0: that of all others.
+func (f VMFlags) Key() int {
+	_, text, ok := strings.Cut(string(f), string(keyWord))
+	if !ok {
+		return 0
+	}
+	text, _, _ = strings.Cut(text, " ")
+	key, _ := strconv.Atoi(text) // the kernel's word
+	return key
+}
+
+// ParseSmaps takes the flags of each mapping, by its start, out of
+// /proc/PID/smaps.
+func ParseSmaps(data []byte) (map[uint64]VMFlags, error) {
+	all := make(map[uint64]VMFlags)
+	var current *VMA
+	key := ""
+	for line := range strings.Lines(string(data)) {
+		line = strings.TrimSuffix(line, "\n")
+		name, value, isField := strings.Cut(line, ":")
+		// A field's name is one word; a mapping's line has a range in front.
+		if !isField || strings.ContainsAny(name, " -") {
+			v, err := parseVMA(line)
+			if err != nil {
+				return nil, fmt.Errorf("parsing smaps: line %q: %w", line, err)
+			}
+			current = &v
+			continue
+		}
+		if current == nil {
+			return nil, fmt.Errorf("parsing smaps: line %q before any mapping", line)
+		}
+		switch name {
+		case "ProtectionKey": // before the flags, if the processor has them
+			key = strings.TrimSpace(value)
+		case "VmFlags":
+			all[current.Start] = VMFlags(strings.TrimSpace(value))
+			if key != "" && key != "0" {
+				all[current.Start] += keyWord + VMFlags(key)
+			}
+			key = ""
+		}
+	}
+	return all, nil
+}
+
+// PolicySuffix ends the flags of a mapping that has a memory policy. It is added
+// by kstate.FlagReader; smaps does not show policies.
+const PolicySuffix = " policy"
+
+// HasPolicy reports whether the mapping has a memory policy.
+func (f VMFlags) HasPolicy() bool { return strings.HasSuffix(string(f), PolicySuffix) }
