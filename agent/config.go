@@ -27,6 +27,10 @@ type Config struct {
 	// on to whoever may open them, in the name of Operator. Without one that is in this agent's, who may only look.
 	Sockets  []string
 	Operator *trust.Credentials
+	// Renew lists certificate files to renew through the coordinators. Missing files are skipped.
+	Renew []string
+	// SeedsFile, if set, keeps the coordinators' gossip addresses across restarts.
+	SeedsFile string
 	// StateDir holds the journal. It has to go with the next boot, as /run does.
 	StateDir string
 	// Streams is the directory of a control group for what keeps relayed streams open while no agent runs; empty: this

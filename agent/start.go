@@ -58,7 +58,7 @@ func (a *Agent) start() error {
 	}
 	a.group, err = member.Join(a.alive, member.Config{
 		Name: c.Host, Role: trust.RoleAgent, Bind: netip.AddrPortFrom(c.Advertise, c.GossipPort),
-		Seeds: c.Join, Key: c.Key, Credentials: c.Credentials, Logger: a.logger,
+		Seeds: c.Join, Known: a.savedSeeds(), Key: c.Key, Credentials: c.Credentials, Logger: a.logger,
 		Meta: member.Meta{GRPC: orders.Addr().String(), Version: c.Version},
 	})
 	if err != nil {
@@ -70,6 +70,7 @@ func (a *Agent) start() error {
 	}
 	a.closeLast("connections", a.coordinators.close)
 	a.running.Go(a.stayConnected)
+	a.running.Go(a.keepCertificates)
 
 	if a.managesHostNetwork() {
 		a.keepNetwork()
@@ -105,7 +106,7 @@ func (a *Agent) listen(what string, port uint16) (net.Listener, error) {
 
 // gate lets those in who prove who they are.
 func (a *Agent) gate(what string, l net.Listener, config *tls.Config) net.Listener {
-	gate := trust.NewGate(l, config, logline.Refused(a.logger, what))
+	gate := a.config.Credentials.NewGate(l, config, logline.Refused(a.logger, what))
 	a.closeLast(what, gate.Close)
 	return gate
 }

@@ -27,6 +27,8 @@ type Config struct {
 	Key     []byte // of gossip, member.KeyBytes long
 
 	Credentials *trust.Credentials // of the role coordinator and this name
+	// Authority, if set, signs the certificates of joining hosts and renews them.
+	Authority *trust.Authority
 	// HTTPSocket, if set, is the path of a unix socket that serves the HTTP
 	// API to whoever may open it, as an operator.
 	HTTPSocket string

@@ -28,6 +28,7 @@ func (s *Server) serveGRPC(l net.Listener) {
 	s.grpc = migratev1.NewServer(maxStreams, grpc.InTapHandle(limitCalls()), grpc.ForceServerCodecV2(migratev1.Counting(migratev1.MaxReportParts)),
 		grpc.ChainUnaryInterceptor(limitHandlers(), s.auditRefusals))
 	migratev1.RegisterCoordinatorServer(s.grpc, agentCalls{server: s})
+	migratev1.RegisterEnrollmentServer(s.grpc, s.enroller)
 	s.group.Register(s.grpc)
 	s.closeLast("gRPC", func() error { s.grpc.Stop(); return nil })
 	s.running.Go(func() {

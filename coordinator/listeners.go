@@ -23,11 +23,11 @@ func (s *Server) serveHTTP(l net.Listener) error {
 		Group: s.group, Agents: s.conns, Log: s.log, Settings: s.settings, Tokens: s.tokens, Fleet: s.fleet, Listed: s.listed,
 		Scheduler: s.scheduler, Planner: s.planner, Addresses: s.addresses, Router: s.router, Guests: s.guests,
 		Drains: s.drains, Hooks: s.hooks, Monitor: s.monitor, Balancer: s.balancer, Metrics: s.metrics,
-		Status: s.status, NeedRoom: s.needRoom,
+		Enrollment: s.enroller, Dial: s.conns.to, Status: s.status, NeedRoom: s.needRoom,
 		OnStop: func(f func()) func() bool { return context.AfterFunc(s.stopping, f) },
 	})
 	s.closeLast("proxy", handler.Close)
-	s.http = s.httpServer(handler)
+	s.http = s.httpServer(handler.WithHealth(handler))
 	s.closeLast("HTTP", s.http.Close)
 	listeners := []net.Listener{s.gate("HTTP", l, s.config.Credentials.Server(
 		trust.AllowRoles(trust.RoleOperator, trust.RoleViewer, trust.RoleAgent, trust.RoleCoordinator)))}
@@ -55,7 +55,7 @@ func (s *Server) serveTokens(handler *httpapi.Server) error {
 		return err
 	}
 	refused := logline.Refused(s.logger, what)
-	server := s.httpServer(handler.Bearers(refused))
+	server := s.httpServer(handler.WithHealth(s.enroller.Handler(handler.Bearers(refused))))
 	server.ConnContext = httpapi.ConnContext
 	s.closeLast(what, server.Close)
 	gate := trust.NewBearerGate(l, s.config.Credentials.BearerServer(), refused)

@@ -25,6 +25,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/fleet"
 	"github.com/pagurus-project/pagurus/coordinator/guests"
 	"github.com/pagurus-project/pagurus/coordinator/hooks"
+	"github.com/pagurus-project/pagurus/coordinator/internal/enrollment"
 	"github.com/pagurus-project/pagurus/coordinator/internal/quota"
 	"github.com/pagurus-project/pagurus/coordinator/load"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
@@ -53,6 +54,7 @@ type Server struct {
 	guests    *guests.Keeper
 	settings  *settings.Store
 	tokens    *tokens.Store
+	enroller  *enrollment.Service
 	fleet     *fleet.Fleet
 	listed    *fleet.Fleet // the same, as clients are shown it
 	planner   *plan.Planner
@@ -99,6 +101,9 @@ func Start(c Config) (_ *Server, err error) {
 	c.Credentials.OnChange(logline.Certificate(s.logger))
 	if err := os.MkdirAll(c.DataDir, 0o700); err != nil {
 		return nil, fmt.Errorf("creating the data directory: %w", err)
+	}
+	if err := c.Credentials.KeepRevocations(filepath.Join(c.DataDir, "revoked-hosts")); err != nil {
+		return nil, err
 	}
 	s.audit = openAudit(filepath.Join(c.DataDir, "audit.log"), s.logger)
 	s.closeLast("audit log", s.audit.close)
@@ -187,11 +192,13 @@ func Start(c Config) (_ *Server, err error) {
 	s.drains = drain.New(s.log, s.planner, s.logger)
 	s.monitor = load.NewMonitor(s.fleet.Load, func() time.Duration { return s.balancer.Settings().Interval })
 	s.balancer = &balance.Keeper{Log: s.log, Planner: s.planner, Monitor: s.monitor, Logger: s.logger}
+	s.enroller = s.newEnrollment()
 
 	s.serveGRPC(grpcListener)
 	if err := s.serveHTTP(httpListener); err != nil {
 		return nil, err
 	}
+	s.running.Go(func() { s.enroller.FollowRevocations(s.stopping) })
 	s.running.Go(func() { s.remember(s.stopping) })
 	s.running.Go(func() { s.found(s.stopping) })
 	s.running.Go(func() { s.log.Lead(s.stopping, s.lead) })
@@ -233,7 +240,7 @@ func (s *Server) listen(what string, port uint16) (net.Listener, error) {
 
 // gate lets those in who prove who they are.
 func (s *Server) gate(what string, l net.Listener, config *tls.Config) net.Listener {
-	gate := trust.NewGate(l, config, logline.Refused(s.logger, what))
+	gate := s.config.Credentials.NewGate(l, config, logline.Refused(s.logger, what))
 	s.closeLast(what, gate.Close)
 	return gate
 }

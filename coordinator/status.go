@@ -37,7 +37,7 @@ func (s *Server) status() api.Status {
 }
 
 func (s *Server) moment() metrics.Moment {
-	now := metrics.Moment{Status: s.status()}
+	now := metrics.Moment{Status: s.status(), Expiries: s.enroller.Expiries()}
 	if now.Status.Leads {
 		now.Migrations, now.Drains = s.scheduler.Unsettled(), s.settings.Drains.All()
 	}

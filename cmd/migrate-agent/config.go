@@ -36,6 +36,8 @@ const configHelp = `  host = "host-a"                   # permanent name; must m
                                     # root on this one (SECURITY.md)
   hooks_dir = "/etc/pagurus/hooks"  # programs that hooks may run as root;
                                     # "" disables hook programs
+  renew = []                        # certificate files from "migratectl init" or "join"
+                                    # to renew automatically; missing files are skipped
   log_level = "info"                # debug, info, warn or error
   gossip_port = 7420                # default ports
   grpc_port = 7421
@@ -66,6 +68,7 @@ type settings struct {
 	Cgroup        string      `toml:"cgroup"`
 	HooksDir      string      `toml:"hooks_dir"`
 	Users         []uint32    `toml:"users"`
+	Renew         []string    `toml:"renew"`
 	LogLevel      slog.Level  `toml:"log_level"`
 	TLS           trust.Files `toml:"tls"`
 	Operator      trust.Files `toml:"operator"`
@@ -100,6 +103,9 @@ func (s settings) agent(stderr io.Writer) (agent.Config, error) {
 		Host: s.Host, Advertise: s.Advertise, GRPCPort: s.GRPCPort, PagePort: s.PagePort, GossipPort: s.GossipPort,
 		Join: s.Join, Sockets: s.Sockets, StateDir: s.StateDir, HooksDir: s.HooksDir, Version: version(),
 		Logger: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: s.LogLevel})),
+	}
+	if c.Renew = s.Renew; len(s.Renew) > 0 { // an enrolled host, whose join list nobody maintains
+		c.SeedsFile = filepath.Join(s.DataDir, "coordinators")
 	}
 	var keyErr, tlsErr error
 	c.Key, keyErr = trust.LoadGossipKey(s.GossipKeyFile)

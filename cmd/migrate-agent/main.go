@@ -138,6 +138,10 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 	if err := engines.Keep(settings.DataDir); err != nil {
 		config.Logger.Warn("failed to clean up files from a previous boot", logline.KeyError, err)
 	}
+	if err := config.Credentials.KeepRevocations(filepath.Join(settings.DataDir, "revoked-hosts")); err != nil {
+		// Frozen processes may be waiting for this agent, and the coordinators have the list.
+		config.Logger.Error("failed to load revocations", logline.KeyError, err)
+	}
 	config.Source, config.Target = engines.Source(), engines.Target()
 	config.Capabilities = engines.Capabilities()
 	config.Capabilities.Users = settings.Users

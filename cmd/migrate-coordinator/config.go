@@ -23,7 +23,9 @@ const configHelp = `  name = "host-a"                   # permanent name; must m
   data_dir = "/var/lib/pagurus-coordinator"  # Raft log and snapshots
   gossip_key_file = "gossip.key"    # 32 bytes in base64, identical on all hosts
   http_socket = "coordinator.sock"  # optional: Unix socket for local API access
-  token_port = 7414                 # optional: API port for bearer tokens
+  token_port = 7414                 # optional: port for bearer tokens and joining
+  ca_key_file = ""                  # optional: CA key, to enroll hosts and renew
+                                    # their certificates (SECURITY.md)
   log_level = "info"                # debug, info, warn or error
   gossip_port = 7410                # default ports
   raft_port = 7411
@@ -50,6 +52,7 @@ type settings struct {
 	GossipKeyFile string      `toml:"gossip_key_file"`
 	HTTPSocket    string      `toml:"http_socket"`
 	TokenPort     uint16      `toml:"token_port"`
+	CAKeyFile     string      `toml:"ca_key_file"`
 	LogLevel      slog.Level  `toml:"log_level"`
 	TLS           trust.Files `toml:"tls"`
 }
@@ -87,7 +90,13 @@ func (s settings) coordinator(stderr io.Writer) (coordinator.Config, error) {
 	if tlsErr != nil {
 		tlsErr = fmt.Errorf("tls: %w", tlsErr)
 	}
-	if err := errors.Join(keyErr, tlsErr); err != nil {
+	var caErr error
+	if s.CAKeyFile != "" {
+		if c.Authority, caErr = trust.LoadAuthority(s.TLS.CA, s.CAKeyFile); caErr != nil {
+			caErr = fmt.Errorf("ca_key_file: %w", caErr)
+		}
+	}
+	if err := errors.Join(keyErr, tlsErr, caErr); err != nil {
 		return c, err
 	}
 	return c, c.Validate()

@@ -101,6 +101,9 @@ func (c *Cluster) AddCoordinators(expect int, names ...string) {
 			MinQueryTimeout: testenv.Timeout,
 		}
 		c.mu.Lock()
+		if len(c.configs) == 0 {
+			config.Authority = c.CA.Issuer() // as after "migratectl init"
+		}
 		c.configs[name] = config
 		c.mu.Unlock()
 	}

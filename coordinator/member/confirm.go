@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
 
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
@@ -126,10 +127,12 @@ func (g *Group) ask(ctx context.Context, m Member) (Member, error) {
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(ctx, tcpTimeout)
 	defer cancel()
-	resp, err := migratev1.NewMemberClient(conn).Introduce(ctx, &migratev1.IntroduceRequest{}, grpc.MaxCallRecvMsgSize(maxAnswerBytes))
+	var remote peer.Peer
+	resp, err := migratev1.NewMemberClient(conn).Introduce(ctx, &migratev1.IntroduceRequest{}, grpc.MaxCallRecvMsgSize(maxAnswerBytes), grpc.Peer(&remote))
 	if err != nil {
 		return Member{}, err
 	}
+	g.noteCertificate(m, &remote)
 	return introduced(m, resp)
 }
 

@@ -3,6 +3,7 @@ package member
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log"
@@ -76,6 +77,8 @@ type Group struct {
 	changed  chan struct{}     // closed at the next change, and replaced
 	leaving  bool
 	full     bool
+
+	certificates map[string]*x509.Certificate // by node name: from the last answer
 }
 
 // Join makes this daemon a member. Seeds need not be there yet: they are tried
@@ -101,6 +104,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	g := &Group{
 		config: c, claims: make(chan Member, maxClaims), alive: rate.NewLimiter(maxAlive, maxNodes), changed: make(chan struct{}),
 		heard: map[string]Member{}, members: map[string]Member{}, warned: map[string]Member{}, rumoured: map[string]bool{},
+		certificates: map[string]*x509.Certificate{},
 	}
 
 	conf := memberlist.DefaultLANConfig()
@@ -289,7 +293,7 @@ func (g *Group) isSelf(m Member) bool { return m.Role == g.config.Role && m.Name
 
 // knowLocked notes what has been found out about a member.
 func (g *Group) knowLocked(m Member) {
-	if g.members[m.node()] != m {
+	if g.members[m.node()] != m && !g.revokedLocked(m.node()) {
 		g.members[m.node()] = m
 		g.changeLocked()
 	}

@@ -4,6 +4,7 @@ package metrics
 
 import (
 	"net/http"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/trust"
 )
 
 // A Moment is how things stand. Only the leader tells of migrations and drains.
@@ -19,6 +21,7 @@ type Moment struct {
 	Status     api.Status
 	Migrations []migrate.Report
 	Drains     []migrate.Drain
+	Expiries   map[trust.Identity]time.Time // of certificates
 }
 
 // Metrics serves them.
@@ -118,6 +121,7 @@ var (
 	last      = prometheus.NewDesc("pagurus_raft_last_index", "Index of the last entry in this coordinator's Raft log.", nil, nil)
 	applied   = prometheus.NewDesc("pagurus_raft_applied_index", "Index of the last Raft log entry applied by this coordinator.", nil, nil)
 	members   = prometheus.NewDesc("pagurus_members", "Cluster members known to this coordinator, by role and gossip status.", []string{"role", "status"}, nil)
+	expiry    = prometheus.NewDesc("pagurus_certificate_expiry_timestamp_seconds", "Expiry time of the certificates of the CA, this coordinator and the agents.", []string{"role", "name"}, nil)
 	underWay  = prometheus.NewDesc("pagurus_migrations", "Unfinished migrations, by state. PENDING migrations are queued.", []string{"state"}, nil)
 	rate      = prometheus.NewDesc("pagurus_copy_bytes_per_second", "Current memory copy rate of active migrations.", nil, nil)
 	dirtyRate = prometheus.NewDesc("pagurus_dirty_bytes_per_second", "Current rate at which migrating processes dirty memory.", nil, nil)
@@ -127,7 +131,7 @@ var (
 type gauges func() Moment
 
 func (g gauges) Describe(to chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{build, leads, term, last, applied, members, underWay, rate, dirtyRate, trees} {
+	for _, d := range []*prometheus.Desc{build, leads, term, last, applied, members, expiry, underWay, rate, dirtyRate, trees} {
 		to <- d
 	}
 }
@@ -142,6 +146,9 @@ func (g gauges) Collect(to chan<- prometheus.Metric) {
 	tell(term, float64(status.Term))
 	tell(last, float64(status.Last))
 	tell(applied, float64(status.Applied))
+	for id, expires := range now.Expiries {
+		tell(expiry, float64(expires.Unix()), string(id.Role), id.Name)
+	}
 	heard := make(map[[2]string]float64)
 	for _, s := range status.Servers {
 		heard[[2]string{"coordinator", s.Status}]++

@@ -64,7 +64,7 @@ var _ raft.StreamLayer = (*stream)(nil)
 
 func newStream(l net.Listener, c *trust.Credentials, logger *slog.Logger) *stream {
 	allow := trust.AllowRoles(trust.RoleCoordinator)
-	return &stream{Gate: trust.NewGate(l, c.Server(allow), logline.Refused(logger, "raft")), client: c.Client(allow), conns: map[*streamConn]struct{}{}}
+	return &stream{Gate: c.NewGate(l, c.Server(allow), logline.Refused(logger, "raft")), client: c.Client(allow), conns: map[*streamConn]struct{}{}}
 }
 
 // Accept returns the next peer that has proved to be a coordinator.

@@ -29,6 +29,9 @@ func New(t testing.TB) *Authority {
 	return &Authority{authority: a, dir: t.TempDir()}
 }
 
+// Issuer returns the CA with its key.
+func (a *Authority) Issuer() *trust.Authority { return a.authority }
+
 // Files writes the certificate and key of an identity, whose name may end with "?" and a scope.
 func (a *Authority) Files(t testing.TB, role trust.Role, name string) trust.Files {
 	t.Helper()

@@ -4,6 +4,8 @@ import (
 	"log/slog"
 	"net/http"
 
+	"google.golang.org/grpc"
+
 	"github.com/pagurus-project/pagurus/coordinator/addresses"
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/balance"
@@ -11,6 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/fleet"
 	"github.com/pagurus-project/pagurus/coordinator/guests"
 	"github.com/pagurus-project/pagurus/coordinator/hooks"
+	"github.com/pagurus-project/pagurus/coordinator/internal/enrollment"
 	"github.com/pagurus-project/pagurus/coordinator/load"
 	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/coordinator/metrics"
@@ -48,6 +51,10 @@ type Config struct {
 	Balancer  *balance.Keeper
 	Metrics   *metrics.Metrics
 
+	Enrollment *enrollment.Service
+
+	// Dial returns a shared connection to a daemon.
+	Dial func(trust.Identity) (*grpc.ClientConn, error)
 	// Status returns this coordinator's view of the cluster.
 	Status func() api.Status
 	// NeedRoom returns an error if too few coordinators have disk space for new work.

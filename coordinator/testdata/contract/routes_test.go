@@ -85,6 +85,7 @@ func TestRoutes(t *testing.T) {
 	s.events()
 	s.server()
 	certified.snapshots()
+	certified.enrollment()
 	tokens := *ok(s.TokensWithResponse(ctx)).JSON200.Tokens
 	s.want(len(tokens) == 1 && tokens[0].Expires.Equal(issued.Expires), tokens)
 	ok(certified.RevokeTokenWithResponse(ctx, "contract", nil))
@@ -283,4 +284,14 @@ func (s session) servers() {
 		check(s.T, err)
 		return removed.JSON200 != nil
 	})
+}
+
+func (s session) enrollment() {
+	token := ok(s.CreateJoinTokenWithResponse(s.ctx, client.JoinTokenRequest{})).JSON200
+	all := *ok(s.JoinTokensWithResponse(s.ctx)).JSON200.Tokens
+	s.want(len(all) == 1 && all[0].Id == token.Id, all)
+	ok(s.RevokeJoinTokenWithResponse(s.ctx, token.Id, nil))
+	ok(s.RemoveHostWithResponse(s.ctx, "host-c", &client.RemoveHostParams{Force: new(true)}))
+	paths := ok(s.PathsWithResponse(s.ctx, "host-a")).JSON200
+	s.want(paths.Peers == 1 && len(*paths.Paths) == 2, paths)
 }
