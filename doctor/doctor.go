@@ -29,6 +29,7 @@ const (
 	Ports         Topic = "ports"
 	Certificates  Topic = "certificates"
 	Cluster       Topic = "cluster"
+	Permission    Topic = "permission"
 )
 
 // A Check is one thing that was looked at.

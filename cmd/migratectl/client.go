@@ -27,6 +27,9 @@ const socketPatience = 2 * time.Second
 // ID prefixes in the flags and arguments, so read those afterwards.
 func (s *settings) client(ctx context.Context) (*api.Client, target, error) {
 	t, err := s.target(lab.AgentSocket)
+	if errors.Is(err, lab.ErrNone) && cmp.Or(s.lab, os.Getenv("MIGRATE_LAB")) == "" {
+		err = fmt.Errorf("no agent is running on this host (start it, run \"migratectl init\" or \"join\", or use --server), and %w", err)
+	}
 	if err != nil {
 		return nil, t, err
 	}
@@ -56,7 +59,10 @@ func (s *settings) client(ctx context.Context) (*api.Client, target, error) {
 	if err != nil {
 		return nil, t, err
 	}
-	if err := s.running.resolve(ctx, c); err != nil {
+	if err = s.running.resolve(ctx, c); err == nil {
+		err = s.running.noteRestriction(ctx, c)
+	}
+	if err != nil {
 		c.Close()
 		return nil, t, err
 	}

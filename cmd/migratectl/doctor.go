@@ -8,14 +8,18 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"os/user"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/pagurus-project/pagurus/cmd/internal/setup"
 	"github.com/pagurus-project/pagurus/doctor"
 	"github.com/pagurus-project/pagurus/doctor/examine"
 	"github.com/pagurus-project/pagurus/e2e/lab"
+	"github.com/pagurus-project/pagurus/trust"
 )
 
 // examinePatience bounds all of an examination, beyond the patience with coordinators.
@@ -38,6 +42,9 @@ func (h *services) all() (all []examine.Service) {
 	}
 	agent := examine.Service{Program: examine.Agent, Config: cmp.Or(h.agent, defaultTLS+"/agent.toml")}
 	coordinator := examine.Service{Program: examine.Coordinator, Config: cmp.Or(h.coordinator, defaultTLS+"/coordinator.toml"), User: h.user}
+	if _, err := user.Lookup(h.user); err != nil && h.user == "pagurus" && setup.Enrolled() {
+		coordinator.User = "" // without the package, init and join run it as root
+	}
 	if configured(h.coordinator, coordinator.Config) {
 		all = append(all, coordinator)
 	}
@@ -49,8 +56,9 @@ func (h *services) all() (all []examine.Service) {
 
 // An examination is all that the doctor has found.
 type examination struct {
-	Checks  []doctor.Check           `json:"checks"`
-	daemons map[string]doctor.Daemon // by program
+	Checks    []doctor.Check           `json:"checks"`
+	Firewalls []examine.Firewall       `json:"firewalls,omitempty"`
+	daemons   map[string]doctor.Daemon // by program
 }
 
 func (s *settings) examine(ctx context.Context, h services) examination {
@@ -87,10 +95,40 @@ func (s *settings) examine(ctx context.Context, h services) examination {
 		add(examine.Unreached(err))
 	default:
 		defer client.Close()
-		add(examine.Cluster(ctx, client)...)
+		cluster := examine.Cluster(ctx, client)
+		if add(cluster...); (examination{Checks: cluster}).count(doctor.Failure) == 0 {
+			add(examine.Migration(ctx, client, e.agentCertificate())...)
+		}
 	}
+	e.Firewalls = examine.Firewalls(slices.Concat(e.daemons[examine.Coordinator].Ports, e.daemons[examine.Agent].Ports))
 	slices.SortStableFunc(e.Checks, func(a, b doctor.Check) int { return cmp.Compare(a.Topic, b.Topic) })
 	return e
+}
+
+// agentCertificate returns the claims of this host's agent, if it has one.
+func (e examination) agentCertificate() trust.Claims {
+	for _, path := range e.daemons[examine.Agent].Certificates {
+		if claims, err := trust.LoadClaims(path); err == nil && claims.Identity.Role == trust.RoleAgent {
+			return claims
+		}
+	}
+	return trust.Claims{}
+}
+
+func (e examination) printFirewalls(w io.Writer) {
+	for i, f := range e.Firewalls {
+		switch {
+		case i > 0:
+		case f.Detected:
+			fmt.Fprintln(w, "\nFirewall commands that open this host's ports to all sources:")
+		default:
+			fmt.Fprintln(w, "\nNo firewall was detected on this host. These commands open its ports in one:")
+		}
+		if strings.HasSuffix(f.Tool, "tables") {
+			f.Tool += " (lasts until reboot; also add the rules to the saved ruleset)"
+		}
+		fmt.Fprintf(w, "  # %s\n  %s\n", f.Tool, strings.Join(f.Commands, "\n  "))
+	}
 }
 
 func (e examination) count(v doctor.Verdict) (n int) {
@@ -109,6 +147,7 @@ func (e examination) print(w io.Writer) {
 			fmt.Fprintf(w, "%24sfix: %s\n", "", oneLine(c.Fix))
 		}
 	}
+	e.printFirewalls(w)
 	fmt.Fprintf(w, "\n%s, %s.\n", plural(e.count(doctor.Failure), "failure"), plural(e.count(doctor.Warning), "warning"))
 }
 
@@ -125,11 +164,14 @@ Run it as root.
   capabilities   the running agent has its capabilities and is not confined
   limits         open files, PIDs and free space in the daemons' directories
   time           the clock is synchronized and agrees with a coordinator's
-  ports          the daemons' ports are free or in use by them; gossip is reachable
+  ports          the daemons' ports are free or in use by them; gossip is reachable;
+                 this host and up to 16 others reach each other's page ports
+  permission     your credentials allow migrations
   certificates   remaining validity
   cluster        leader, unreachable daemons and version differences
 
-To test memory transfer between two hosts, use "migratectl move --rehearse".
+It also prints the firewall commands for this host. The UDP tunnel between two hosts
+is tested by "migratectl check PID --to HOST", if that process needs it.
 The exit code is 2 if a check fails and 0 otherwise, even with warnings.`,
 		Example: `  sudo migratectl doctor
   sudo migratectl doctor --json | jq '.checks[] | select(.verdict != "ok")'`,

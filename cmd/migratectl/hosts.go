@@ -12,9 +12,9 @@ import (
 )
 
 func newHosts(s *settings) *cobra.Command {
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "hosts [HOST]",
-		Short: "List hosts, or show one host's capabilities",
+		Short: "List or remove hosts, or show one host's capabilities",
 		Example: `  migratectl hosts
   migratectl hosts host-a
   migratectl hosts --json | jq -r '.hosts[] | select(.status == "alive") | .name'`,
@@ -42,4 +42,6 @@ func newHosts(s *settings) *cobra.Command {
 			})
 		}),
 	}
+	cmd.AddCommand(newHostsRemove(s))
+	return cmd
 }

@@ -43,7 +43,8 @@ func newRoot() *cobra.Command {
 		Long: `migratectl live-migrates a process tree between Linux hosts, with its memory, threads,
 open files and network connections.
 
-To try it on one machine, start a lab of three hosts:
+To set up a cluster, run "migratectl init" on one host and the command that it prints
+on the next. To try it on one machine, start a lab of three hosts:
 
   migratectl lab up
   migratectl lab exec -d host-a -- sleep 1000
@@ -81,6 +82,7 @@ See "migratectl --help" for coordinator selection and exit codes.
 	flags.BoolVar(&s.json, "json", false, "print JSON output")
 	root.MarkFlagsMutuallyExclusive("server", "lab")
 	root.AddCommand(
+		newInit(s), newJoin(s), newJoinToken(s), newStatus(s),
 		newMove(s), newCheck(s), newPs(s), newHosts(s),
 		newMigrations(s), newShow(s), newWatch(s), newCancel(s), newFence(s),
 		newDrain(s), newUndrain(s), newDrains(s), newPolicy(s), newLimits(s), newLabel(s), newEvents(s),

@@ -29,6 +29,7 @@ func newTLS(s *settings) *cobra.Command {
 		Short: "Manage the cluster CA and certificates",
 		Long: `Daemons and clients authenticate with certificates from the cluster's own certificate
 authority (CA). Each certificate has a role and a name; SECURITY.md describes the roles.
+These commands manage an offline CA by hand; "migratectl init" creates an online one.
 
   migratectl tls init                        # ca.pem, ca.key, gossip.key
   migratectl tls issue coordinator host-a    # coordinator-host-a.pem and .key

@@ -38,7 +38,7 @@ func TestToken(t *testing.T) {
 		{local, "token issue viewer x --host=", exitUsage, `--host must not be empty`},
 		{local, "token issue viewer x --uid=", exitUsage, `--uid`},
 		{local, "hosts --token-file " + private, exitUsage, `tokens cannot be used with a socket`},
-		{remote, "hosts --token-file " + private, exitDone, `^HOST.*\nhost-b .*\n$`},
+		{remote, "hosts --token-file " + private, exitDone, `^HOST.*\nhost-b .*\nmigratectl: this list is limited by permissions.*\n$`},
 		{append(remote, "MIGRATE_TOKEN="+secret), "label host-b a=b", exitRefused, `use an operator token`},
 		{remote, "hosts --token-file " + public, exitUsage, `chmod 600`},
 		{local, "token revoke board", exitDone, `^Token board is revoked`},

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/doctor"
 	"github.com/pagurus-project/pagurus/internal/textfile"
+	"github.com/pagurus-project/pagurus/trust"
 )
 
 // notice is how long before its end a certificate is to be renewed, unless that is more than a third of its life.
@@ -40,6 +41,10 @@ func certificate(now time.Time, path string) doctor.Check {
 		return doctor.Certificates.Fail(issue, "%s contains no certificate", path)
 	}
 	renew := `run "migratectl tls renew" on the machine with the CA and copy the result here; no restart is needed`
+	claims, _ := trust.ParseClaims(rest) // a CA has none
+	if claims.Enrolled {
+		renew = `start this host's agent and the coordinator that has the CA key; after expiry, repeat "migratectl init", or "migratectl join" with a new token`
+	}
 	if c.IsCA {
 		renew = "create a new CA, add it to ca.pem on all hosts, then reissue all certificates (SECURITY.md)"
 	}
@@ -50,6 +55,8 @@ func certificate(now time.Time, path string) doctor.Check {
 		return doctor.Certificates.Fail(renew, "%s expired on %s", path, end)
 	case c.NotAfter.Sub(now) < min(notice, c.NotAfter.Sub(c.NotBefore)/3):
 		return doctor.Certificates.Warn(renew, "%s expires on %s", path, end)
+	case claims.Enrolled && now.Sub(claims.RenewAt()) > 24*time.Hour:
+		return doctor.Certificates.Warn(renew, "%s is overdue for renewal and expires on %s", path, end)
 	default:
 		return doctor.Certificates.Pass("%s is valid until %s", path, end)
 	}

@@ -17,7 +17,7 @@ const fixClock = "enable NTP on all hosts: timedatectl set-ntp true, or chrony"
 
 // Unreached is the check of a cluster that cannot be asked.
 func Unreached(err error) doctor.Check {
-	return doctor.Cluster.Fail("start this host's agent and the coordinators, or specify a coordinator with --server", "cannot reach a coordinator: %v", err)
+	return doctor.Cluster.Fail("start this host's agent and the coordinators, open their ports, or specify a coordinator with --server", "cannot reach a coordinator: %v", err)
 }
 
 // Cluster checks how the cluster looks from here, and this host's clock against a coordinator's.
