@@ -33,6 +33,7 @@ var layers = []layer{
 	{"internal/scope", []string{"migrate/freezer", "parasite"}},
 	{"internal/hostnet", []string{"migrate/image", "tcprepair", "tcprepair/forward", "tcprepair/hold"}},
 	{"internal/procfs", []string{"migrate/image"}},
+	{"internal/join", []string{"migrate", "trust"}},
 	{"internal/...", nil}, // what Go itself lacks; all may import it
 
 	// Deprecated forwarders.
@@ -55,6 +56,7 @@ var layers = []layer{
 	{"doctor", nil},
 	{"doctor/examine", []string{"coordinator/api", "doctor", "migrate", "trust"}},
 	{"doctor/bundle", []string{"migrate"}},
+	{"cmd/internal/setup", []string{"coordinator/api", "trust"}},
 	{"cmd/internal/...", nil},
 
 	// The engine. Its halves meet over the wire alone.
