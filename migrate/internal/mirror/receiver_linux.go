@@ -114,6 +114,8 @@ func (r *Receiver) Apply(message []byte) (lacks []bool, err error) {
 	if err != nil {
 		return nil, err
 	}
+	var u reuser
+	defer u.close()
 	for i := range ops {
 		o, c := &ops[i], r.replicas[ops[i].Node]
 		switch {
@@ -123,7 +125,7 @@ func (r *Receiver) Apply(message []byte) (lacks []bool, err error) {
 			}
 		case o.Kind == opReuse:
 			var reused bool
-			reused, err = r.reuse(c, o)
+			reused, err = r.reuse(&u, c, o)
 			lacks = append(lacks, !reused)
 		default:
 			err = r.apply(c, o)

@@ -66,24 +66,48 @@ func (c *replica) zero(fd int, r extent.Range) error {
 	return nil
 }
 
-// reuse copies a block from the file that is at the replica's path now, if its checksum matches.
-func (r *Receiver) reuse(c *replica, o *op) (bool, error) {
+// A reuser copies blocks from the file that is at a replica's path now. It keeps the last file open.
+type reuser struct {
+	of          *replica
+	old, staged int // -1: not open
+}
+
+func (u *reuser) close() {
+	if u.of != nil && u.old >= 0 {
+		unix.Close(u.old)
+	}
+	if u.of != nil && u.staged >= 0 {
+		unix.Close(u.staged)
+	}
+	*u = reuser{old: -1, staged: -1}
+}
+
+// reuse reports whether the old copy has the block that the source offers.
+func (r *Receiver) reuse(u *reuser, c *replica, o *op) (reused bool, err error) {
 	if c.kind != unix.S_IFREG || o.Length > blockBytes || o.Value >= c.size {
 		return false, errInvalid
 	}
-	old, err := fsmeta.OpenRegular(unix.AT_FDCWD, c.path())
-	if err != nil {
-		return false, nil // the block is sent instead
+	if u.of != c {
+		u.close()
+		u.of = c
+		u.old, _ = fsmeta.OpenRegular(unix.AT_FDCWD, c.path()) // without it, the blocks are sent
 	}
-	defer unix.Close(old)
+	if u.old < 0 {
+		return false, nil
+	}
 	buf := blocks.Get().(*block)
 	defer blocks.Put(buf)
 	content := buf[:min(o.Length, c.size-o.Value)]
-	err = readPadded(old, content, o.Value, c.size)
+	err = readPadded(u.old, content, o.Value, c.size)
 	if sum := sha256.Sum256(content); err != nil || string(sum[:]) != o.Data {
 		return false, r.config.Differs(c.path())
 	}
-	return true, r.use(c, unix.O_WRONLY, func(fd int) error { return c.write(fd, content, o.Value) })
+	if u.staged < 0 {
+		if u.staged, err = r.open(c, unix.O_WRONLY); err != nil {
+			return false, err
+		}
+	}
+	return true, c.write(u.staged, content, o.Value)
 }
 
 var _ pageserver.Sink = (*Receiver)(nil)
