@@ -15,6 +15,9 @@ import (
 
 var zeros block
 
+// writebackBytes is the size from which a file is written to disk as its pages arrive.
+const writebackBytes = 1 << 20
+
 func (c *replica) reshape(fd int, o *op) error {
 	if o.Value > extent.Max || o.Length > extent.Max {
 		return errInvalid
@@ -139,6 +142,10 @@ func (r *Receiver) place(space pageserver.SpaceID, ranges []pageserver.Range, wr
 			if err := write(c, fd, bytesOf(pages)); err != nil {
 				return err
 			}
+		}
+		if c.size >= writebackBytes && len(ranges) > 0 { // the disk works while the rest arrives; Finish reports errors
+			start, end := bytesOf(ranges[0]).Start, bytesOf(ranges[len(ranges)-1]).End
+			_ = unix.SyncFileRange(fd, int64(start), int64(end-start), unix.SYNC_FILE_RANGE_WRITE)
 		}
 		return nil
 	}))
