@@ -93,7 +93,7 @@ func simulateHistory(random *rand.Rand) (history []migrate.Report) {
 			PhasesMS: map[string]float64{migrate.PhaseDump: downtime / 4, migrate.PhaseTransfer: downtime / 4, migrate.PhaseRestore: downtime / 2},
 		}
 		for pages := 1000 + random.Uint64N(1<<20); pages > 100; pages /= 3 {
-			round := migrate.Round{N: len(r.Rounds) + 1, Pages: pages, Bytes: pages << 12, MS: float64(pages) / 200, Frozen: pages/3 <= 100}
+			round := migrate.Round{N: len(r.Rounds), Pages: pages, Bytes: pages << 12, MS: float64(pages) / 200, Frozen: pages/3 <= 100}
 			r.Rounds, r.Bytes, r.TotalMS = append(r.Rounds, round), r.Bytes+round.Bytes, r.TotalMS+round.MS
 		}
 		if r.WireBytes = r.Bytes; i%30 == 5 {
@@ -127,7 +127,7 @@ func simulateProposals(loads []api.HostLoad) api.Proposals {
 			all.Proposals = append(all.Proposals, api.Proposal{
 				PID: 100 + i, Command: command(i), CopyMS: 2400, DowntimeMS: 35, Why: host.Name + " is overloaded; benefit 310 against cost 4",
 				From: api.Shift{Host: host.Name, CPUBefore: load, CPUAfter: load - 0.2, MemoryBefore: 0.6, MemoryAfter: 0.5},
-				To:   api.Shift{Host: hostName(i + 1), CPUBefore: 0.1, CPUAfter: 0.3, MemoryBefore: 0.2, MemoryAfter: 0.3},
+				To:   api.Shift{Host: hostName(i + 300), CPUBefore: 0.1, CPUAfter: 0.3, MemoryBefore: 0.2, MemoryAfter: 0.3},
 			})
 		}
 	}

@@ -30,9 +30,7 @@ export const isRunning = (report) => migrationStatus(report.state).tone === "act
 /** @type {(drain: Drain) => Status} */
 export const drainStatus = (drain) => {
   if (drain.state === "running") return { label: "Draining", tone: "active" };
-  return drain.safe_to_reboot
-    ? { label: "Safe to reboot", tone: "good" }
-    : { label: "Not safe to reboot", tone: "warn" };
+  return drain.safe_to_reboot ? { label: "Safe to reboot", tone: "good" } : { label: "Do not reboot", tone: "warn" };
 };
 
 /** @type {(host: Host, drain?: Drain) => Status} */
@@ -60,11 +58,11 @@ export const loadTone = (fraction) => (fraction > 0.95 ? "bad" : fraction > 0.8 
  */
 export function roundsOf({ rounds, progress, state }) {
   const finished = rounds ?? [];
-  const live = state === "PRECOPY" && progress && progress.round > (finished.at(-1)?.n ?? 0) ? progress : undefined;
+  const live = state === "PRECOPY" && progress && progress.round > (finished.at(-1)?.n ?? -1) ? progress : undefined;
   const rows = finished.map((round, i) => {
     const dirtied = finished[i + 1]?.pages ?? live?.round_pages;
     // In shorter rounds, the time between rounds would dominate the rates.
-    const timed = round.ms >= 10 && !round.frozen;
+    const timed = round.ms >= 50 && !round.frozen;
     return {
       label: round.frozen ? "Frozen" : String(round.n),
       frozen: Boolean(round.frozen),

@@ -21,13 +21,46 @@ test("every page handles a large cluster", async () => {
   }
 });
 
+test("a live migration shows its prediction and survives a broken stream", async () => {
+  const done = await page.evaluate(async () => (await fetch("/v1/migrations/m999")).json());
+  const progress = {
+    round: 2,
+    round_pages: 100_000,
+    round_sent: 60_000,
+    bytes: 2 ** 32,
+    wire_bytes: 2 ** 32,
+    rate_bytes: 800 * 2 ** 20,
+    dirty_rate_bytes: 250 * 2 ** 20,
+    estimate_ms: 170,
+  };
+  const running = {
+    ...done,
+    state: "PRECOPY",
+    settled: false,
+    rounds: done.rounds.slice(0, 2),
+    phases_ms: {},
+    progress,
+  };
+  let streamed = running;
+  await page.route("**/v1/migrations/live", (route) => route.fulfill({ json: running }));
+  await page.route("**/v1/migrations/live/watch", (route) =>
+    route.fulfill({ body: `: comment\n\ndata: ${JSON.stringify(streamed)}\n\n` }),
+  );
+  await visit("migrations/live");
+  for (const text of ["170 ms", "250 MiB/s", "Round 2: 60,000 of 100,000 pages"]) await see(text);
+  await checkLayout("1000-migration-live");
+  streamed = done;
+  await see("Moved to");
+});
+
 test("tables page, sort and filter by keyboard", async () => {
   await visit("hosts");
   await see("1–25 of 1,000 hosts");
+  await see("Down", rows("hosts").first());
+  await button("Host").press("Enter");
+  await see("node-0000", rows("hosts").first());
   await button("Next").press("Enter");
   await see("node-0025", rows("hosts").first());
-  await button("Status").press("Enter");
-  await see("Down", rows("hosts").first());
   await page.keyboard.type("/RACK=r12");
   await see("1–25 of 40 hosts");
   await page.keyboard.type(" down");

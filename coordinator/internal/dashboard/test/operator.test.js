@@ -33,6 +33,7 @@ test("a check shows what blocks each process", async () => {
   await button("Check all").click();
   await see("Movable", processRow(MOVABLE_PID));
   await see("namespace", processRow(BLOCKED_PID));
+  assert.equal(await processRow(BLOCKED_PID).locator(".finding").count(), 1, "one cause for all threads");
   await checkLayout("3-host");
 });
 
@@ -44,17 +45,18 @@ test("a blocked process is refused", async () => {
 });
 
 test("a running migration shows progress and can be cancelled", async () => {
-  // The process dirties memory faster than this limit, so pre-copy cannot converge.
+  // At this limit, the first round outlasts the test's timeout.
   await openMoveDialog(MOVABLE_PID, "0.1");
   await button("Move").click();
-  await see(/Round 1: [\d,]+ of [1-9]/);
+  await see(/Round 0: [1-9][\d,]* of [1-9]/);
+  await page.getByRole("img", { name: /Pages per round: [1-9]/ }).waitFor();
   await checkLayout("3-migration-live");
   await button("Cancel migration").click();
   await see("The process was not moved from host-a");
 });
 
 test("a moved process arrives", async () => {
-  await openMoveDialog(MOVABLE_PID, "16");
+  await openMoveDialog(MOVABLE_PID, "8");
   await button("Check").click();
   await see("1 process can be migrated");
   await checkLayout("3-move");

@@ -22,7 +22,7 @@ const darkMode = matchMedia("(prefers-color-scheme: dark)");
 /** @param {string} name */
 const color = (name) => getComputedStyle(document.body).getPropertyValue(`--${name}`);
 
-/** @type {(title: string, gridLines: boolean, format?: (value: number) => string) => object} */
+/** @type {(title: string, gridLines: boolean, format?: (value: number) => string) => Record<string, object>} */
 const axis = (title, gridLines, format) => ({
   title: { display: title !== "", text: title, color: color("muted") },
   grid: { display: gridLines, color: color("line") },
@@ -35,6 +35,25 @@ const axis = (title, gridLines, format) => ({
     ...(format && { callback: format }),
   },
 });
+
+/**
+ * Returns an axis with ticks at whole minutes or hours. Chart.js's own time scale needs a date library.
+ * @param {number} first
+ * @param {number} last
+ * @returns {object}
+ */
+function timeAxis(first, last) {
+  const needed = (last - first) / 60_000 / 6;
+  const step =
+    60_000 * ([1, 5, 15, 60, 180, 360].find((minutes) => minutes >= needed) ?? Math.ceil(needed / 1440) * 1440);
+  const base = axis("", false, (time) => timestamp(time).replace(/:00$/, ""));
+  return {
+    ...base,
+    min: Math.floor(first / step) * step,
+    max: Math.ceil((last + 1) / step) * step,
+    ticks: { ...base.ticks, stepSize: step, maxTicksLimit: 9, align: "inner" },
+  };
+}
 
 /** @param {{ description: string, configure: () => ChartConfiguration }} props */
 function Canvas({ description, configure }) {
@@ -79,7 +98,7 @@ export function roundsChart(rounds) {
     data: {
       labels: rounds.map((round) => round.label),
       datasets: [
-        rate("Dirty rate", "dirtyRate", "brand"),
+        { ...rate("Dirty rate (estimated)", "dirtyRate", "brand"), borderDash: [6, 3] },
         rate("Copy rate", "copyRate", "good"),
         {
           label: "Pages sent",
@@ -99,7 +118,7 @@ export function roundsChart(rounds) {
         rate: { ...axis("", false, (mib) => `${bytes(mib * MIB)}/s`), position: "right", beginAtZero: true },
       },
       plugins: {
-        legend: { labels: { color: color("muted"), boxWidth: 10, boxHeight: 10 } },
+        legend: { labels: { color: color("muted"), usePointStyle: true, boxHeight: 7 } },
         tooltip: {
           callbacks: {
             label: ({ dataset, raw }) =>
@@ -116,8 +135,6 @@ export function roundsChart(rounds) {
 export function downtimeChart(reports) {
   const points = reports.map((report) => ({ x: Date.parse(report.created), y: report.downtime_ms }));
   const times = points.map((point) => point.x);
-  const [first, last] = [Math.min(...times), Math.max(...times)];
-  const margin = Math.max((last - first) / 50, 5000);
   /** @returns {ChartConfiguration} */
   const configure = () => ({
     type: "scatter",
@@ -134,7 +151,7 @@ export function downtimeChart(reports) {
     },
     options: {
       scales: {
-        x: { ...axis("", false, timestamp), min: first - margin, max: last + margin },
+        x: timeAxis(Math.min(...times), Math.max(...times)),
         y: { ...axis("", true, (ms) => (ms ? duration(ms) : "0")), beginAtZero: true, grace: "5%" },
       },
       onClick: (_, [point]) => {

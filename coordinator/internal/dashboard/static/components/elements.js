@@ -102,15 +102,29 @@ export const labelTexts = (labels = {}) => Object.entries(labels).map(([key, val
 /** @param {Record<string, string>} [labels] */
 export const labelChips = (labels) => row(labelTexts(labels).map((text) => h("code", { class: "chip" }, text)));
 
-/** @type {(tone: Tone, list: Finding[] | null) => Content} */
-export const findings = (tone, list) =>
-  list?.map(({ code, detail, hint }) =>
-    h(
+/**
+ * Renders findings grouped by cause. Warnings that need no action are not highlighted.
+ * @param {"bad" | "warn"} severity
+ * @param {Finding[] | null} list
+ */
+export function findings(severity, list) {
+  /** @type {Map<string, Finding & { similar: string[] }>} */
+  const causes = new Map();
+  for (const finding of list ?? []) {
+    const key = `${finding.code} ${finding.hint}`;
+    const cause = causes.get(key);
+    if (cause) cause.similar.push(finding.detail);
+    else causes.set(key, { ...finding, similar: [] });
+  }
+  return [...causes.values()].map(({ code, detail, hint, similar }) => {
+    const informational = severity === "warn" && (hint === "no action needed" || (code === "recreated" && !hint));
+    const more = similar.map((text) => h("p", null, text));
+    return h(
       "div",
-      { class: `finding ${tone}` },
-      h("code", null, code),
-      " ",
-      detail,
+      { class: `finding ${informational ? "neutral" : severity}` },
+      h("p", null, h("code", null, code), " ", detail),
       hint && h("p", { class: "muted" }, "Hint: ", hint),
-    ),
-  );
+      more.length > 0 && h("details", null, h("summary", null, `${more.length} more`), more),
+    );
+  });
+}

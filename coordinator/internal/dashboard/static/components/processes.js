@@ -82,7 +82,7 @@ export function ProcessesCard({ host, load, session }) {
     },
     { title: "Memory", class: "number optional", value: (p) => p.resident_bytes, cell: (p) => bytes(p.resident_bytes) },
     { title: "Sockets", class: "number optional", value: (p) => p.sockets },
-    { title: "Status", class: "optional", cell: status },
+    { title: "Status", cell: status },
   ];
   if (session.canMove)
     columns.push({

@@ -45,7 +45,7 @@ function proposalTable(proposals, onMove) {
       class: "wrap",
       cell: (p) =>
         group(
-          h("strong", null, processName(p)),
+          h("strong", null, `${processName(p)} to ${p.to.host}`),
           h("p", null, p.why),
           p.waits && h("p", { class: "muted" }, `Waiting: ${p.waits}`),
         ),

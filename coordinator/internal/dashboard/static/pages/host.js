@@ -37,7 +37,11 @@ export function HostPage({ name, session }) {
       host.cpus > 0 &&
         stats(
           ["CPU demand", percent(cpuDemand(load.data)), `of ${plural(host.cpus, "CPU")}`],
-          ["Memory in use", percent(memoryUse(host)), `${bytes(host.free_bytes)} of ${bytes(host.memory_bytes)} free`],
+          [
+            "Memory in use",
+            percent(memoryUse(host)),
+            `${bytes(host.memory_bytes - host.free_bytes)} of ${bytes(host.memory_bytes)}`,
+          ],
           ["Load average", host.load1.toFixed(2), "Last minute"],
           ["Active migrations", count(host.migrations), "Incoming and outgoing"],
         ),

@@ -86,11 +86,14 @@ function heatMap(hosts) {
   );
 }
 
+/** @param {HostRow} host */
+const urgency = (host) => (host.health.tone === "bad" ? 2 : Number(host.unschedulable));
+
 /** @param {HostRow[]} hosts */
 const hostTable = (hosts) =>
   table({
     noun: "hosts",
-    items: hosts,
+    items: [...hosts].sort((a, b) => urgency(b) - urgency(a)),
     id: (host) => host.name,
     search: (host) => [host.name, host.address, host.health.label, ...labelTexts(host.labels)],
     columns: [

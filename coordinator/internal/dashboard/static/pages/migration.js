@@ -85,7 +85,11 @@ function figures(report) {
     /** @param {number} [n] */
     const rate = (n) => (n ? `${bytes(n)}/s` : UNKNOWN);
     return stats(
-      ["Predicted downtime", duration(progress?.estimate_ms), target],
+      [
+        "Predicted downtime",
+        duration(progress?.estimate_ms),
+        progress?.estimate_ms ? target : "Known after the first round",
+      ],
       ["Copy rate", rate(progress?.rate_bytes), "Before compression"],
       ["Dirty rate", rate(progress?.dirty_rate_bytes), "Written by the process"],
       copied,
