@@ -90,8 +90,8 @@ func TestInitAndJoinUnderSystemd(t *testing.T) {
 	b(0, "host-b is ready at 10.77.0.2", joinB+patiently)
 
 	at := netip.MustParseAddrPort("10.77.0.1:7351")
-	pid := a(0, `\d+`, "mkdir /sys/fs/cgroup/login; echo $$ >/sys/fs/cgroup/login/cgroup.procs; "+ // nsenter stays outside the container's cgroups
-		"cd /; setsid /usr/local/bin/workload memory -size 8MiB -ask /run/ask -echo 0.0.0.0:7351 </dev/null >/dev/null 2>&1 & echo $!")
+	pid := a(0, `\d+`, "mkdir /sys/fs/cgroup/login; echo $$ >/sys/fs/cgroup/login/cgroup.procs; "+ // nsenter keeps its cgroup and capabilities
+		"cd /; setpriv --bounding-set -sys_module setsid /usr/local/bin/workload memory -size 8MiB -ask /run/ask -echo 0.0.0.0:7351 </dev/null >/dev/null 2>&1 & echo $!")
 	a(0, "LISTEN", untilSuccess("ss -Hltn sport 7351 | grep ."))
 	clients := dialAll(ctx, t, at, 3)
 	mustServe(t, clients, func() {
@@ -104,8 +104,8 @@ func TestInitAndJoinUnderSystemd(t *testing.T) {
 
 	a(0, `(?s)migrate-agent.*migrate-coordinator`, "ls /etc/systemd/system/multi-user.target.wants")
 	a(0, "pagurus", "ps -o user= -p $(systemctl show -P MainPID migrate-coordinator)")
-	a(0, `^ok`, "curl -sS --cacert /etc/pagurus/ca.pem https://10.77.0.1:7414/healthz")
-	a(0, `expiry.*host-b`, "cd /etc/pagurus; "+untilSuccess("curl -sS --cacert ca.pem --cert operator.pem --key operator.key https://10.77.0.1:7413/metrics | grep 'expiry.*host-b'"))
+	a(0, `^ok`, "curl -sS --noproxy '*' --cacert /etc/pagurus/ca.pem https://10.77.0.1:7414/healthz")
+	a(0, `expiry.*host-b`, "cd /etc/pagurus; "+untilSuccess("curl -sS --noproxy '*' --cacert ca.pem --cert operator.pem --key operator.key https://10.77.0.1:7413/metrics | grep 'expiry.*host-b'"))
 	a(0, "host-b", "migratectl --server https://10.77.0.1 hosts")
 
 	c(2, "already used by host-b", joinB)
@@ -160,7 +160,7 @@ func TestInitAndJoinWithoutSystemd(t *testing.T) {
 
 	b(0, "Restarting", "echo "+a(0, joinPattern, "migratectl join-token --role operator")+" >/run/token; migratectl join 10.77.0.1 --token-file /run/token"+patiently)
 	pid := b(0, `\d+`, "cd /; setsid sleep 10000 </dev/null >/dev/null 2>&1 & echo $!")
-	b(0, "Replaced the existing file", "touch /run/saved; migratectl checkpoint --out /run/saved "+pid)
+	b(0, "Replaced the existing file", untilSuccess("grep sleep /proc/"+pid+"/comm")+"; touch /run/saved; migratectl checkpoint --out /run/saved "+pid)
 	b(0, `(?s)issued by this cluster's CA.*/sleep`, "migratectl inspect /run/saved")
 	b(0, "Moved", "migratectl move --to HOST-A --user root "+pid)
 
