@@ -172,7 +172,10 @@ func (a *Async) protectAnew(m *image.Mapping, stale []Range) error {
 // page tables for it are there: a page that was never touched counts as written,
 // and in fragmented memory those would make the last scan look at everything.
 func (a *Async) protectHoles(m *image.Mapping, c *Changes) error {
-	if m.Shared || m.Backing != image.BackingAnonymous {
+	if m.Shared {
+		return a.protectUnmapped(m, c)
+	}
+	if m.Backing != image.BackingAnonymous {
 		return nil
 	}
 	// What is no longer tracked is passed over, and fresh the next time.
@@ -193,6 +196,17 @@ func (a *Async) protectHoles(m *image.Mapping, c *Changes) error {
 	c.Content, c.Guards = join(append(subtract(c.Content, found.Guards), found.Content...)), join(append(subtract(c.Guards, found.Content), found.Guards...))
 	a.tables = join(append(a.tables, met...))
 	return nil
+}
+
+// protectUnmapped reports and protects the pages of a shared mapping whose page
+// table entries are empty. Linux 6.12 counts these as written only in a scan for
+// that category alone, so they would all be left to Final, during the freeze.
+func (a *Async) protectUnmapped(m *image.Mapping, c *Changes) error {
+	var written []Range
+	arg := scanArg{flags: scanWPMatching, categoryMask: pageIsWritten, returnMask: pageIsWritten}
+	err := a.walk(m.AddressRange, arg, func(r *pageRegion) { written = push(written, r.start, r.end) })
+	c.Content = join(append(c.Content, subtract(written, c.Guards)...))
+	return err
 }
 
 // tableBytes is what a page table maps.

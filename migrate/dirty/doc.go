@@ -26,5 +26,8 @@
 // Of a shared mapping, Content are the pages that may have been written through
 // it; whether they hold something is for the object to say.
 //
+// Gone may include pages that never held anything. On Linux 6.12, Async's final
+// scan lists every such hole in fragmented private memory, which costs downtime.
+//
 // A tracker belongs to one address space and one goroutine at a time.
 package dirty
