@@ -17,6 +17,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -210,6 +211,7 @@ func (who asker) refuses(t *testing.T, what string, a attempt, says string, stat
 }
 
 func TestBadInputOnEveryRoute(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	c := clustertest.Start(t, 1)
 	var d description

@@ -121,6 +121,7 @@ func TestAnswersThatAreNotRead(t *testing.T) {
 
 // An empty message is two bytes on the wire, and a hundred in memory.
 func TestManyEmptyMessages(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	c := withHosts(t, 1, nil)
 	liar := c.Agent("host-a")

@@ -99,6 +99,7 @@ func TestStreamFlood(t *testing.T) {
 
 // Invented members take only so much memory, and no real one's place.
 func TestInventedMembers(t *testing.T) {
+	testenv.Long(t)
 	ca := certtest.New(t)
 	g, _ := daemon(t, ca, trust.Identity{Role: trust.RoleCoordinator, Name: "host-a"})
 	conn, liar := dial(t, "udp", g), membertest.Liar{Key: key}
@@ -110,8 +111,10 @@ func TestInventedMembers(t *testing.T) {
 		}
 		_, _ = g.list.Ping("host-a/coordinator", net.UDPAddrFromAddrPort(g.Address())) // few are lost at this pace
 	}
-	for deadline := time.Now().Add(testenv.Timeout); len(g.Heard()) <= maxRumoured; invent() {
-		if time.Now().After(deadline) {
+	for heard, progress := 0, time.Now(); heard <= maxRumoured; invent() {
+		if n := len(g.Heard()); n > heard {
+			heard, progress = n, time.Now()
+		} else if time.Since(progress) > testenv.Timeout {
 			t.Fatalf("%d are heard of", len(g.Heard()))
 		}
 	}

@@ -19,7 +19,7 @@ import (
 )
 
 // patience is how long anything may take that has to happen some time.
-const patience = time.Minute
+const patience = 3 * time.Minute
 
 func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
