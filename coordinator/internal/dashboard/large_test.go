@@ -117,6 +117,7 @@ func simulateDrains() api.Drains {
 		running.Trees = append(running.Trees, tree)
 	}
 	running.Trees[0].State = migrate.TreeMoving
+	running.Trees[1].State, running.Trees[1].Why = migrate.TreeStays, "namespace: process 101 is not in the agent's network namespace"
 	return api.Drains{Drains: []migrate.Drain{running, safe, forwarding}}
 }
 

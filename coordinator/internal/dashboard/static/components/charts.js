@@ -80,8 +80,11 @@ function Canvas({ description, configure }) {
   return h("div", { class: "chart" }, h("canvas", { ref: canvas, role: "img", "aria-label": description }));
 }
 
-/** @param {ReturnType<typeof roundsOf>} rounds */
-export function roundsChart(rounds) {
+/**
+ * @param {ReturnType<typeof roundsOf>} rounds
+ * @param {number} [plannedPages] Size of the current round, so that its bar grows on a steady axis.
+ */
+export function roundsChart(rounds, plannedPages) {
   /** @type {(label: string, field: "copyRate" | "dirtyRate", tone: string) => import("chart.js").ChartDataset<"line">} */
   const rate = (label, field, tone) => ({
     type: "line",
@@ -114,7 +117,7 @@ export function roundsChart(rounds) {
       interaction: { mode: "index", intersect: false },
       scales: {
         x: axis("Round", false),
-        y: axis("Pages", true, count),
+        y: { ...axis("Pages", true, count), suggestedMax: plannedPages },
         rate: { ...axis("", false, (mib) => `${bytes(mib * MIB)}/s`), position: "right", beginAtZero: true },
       },
       plugins: {

@@ -51,6 +51,13 @@ const TREE_STATES = {
   moved: { label: "Moved", tone: "good" },
 };
 
+/** @param {DrainedTree} tree */
+const treeDescription = (tree) =>
+  group(
+    tree.migration ? migrationLink(tree.migration, processName(tree)) : processName(tree),
+    tree.why ? h("p", { class: "muted" }, tree.why) : tree.to && group(" to ", hostLink(tree.to)),
+  );
+
 /** @param {DrainedTree[]} trees */
 function treeProgress(trees) {
   /** @param {string} state */
@@ -70,12 +77,12 @@ function treeProgress(trees) {
       id: (tree) => `${tree.pid}/${tree.migration}`,
       pageSize: 5,
       columns: [
+        { title: "Process", class: "wrap", cell: treeDescription },
         {
-          title: "Process",
-          cell: (tree) => (tree.migration ? migrationLink(tree.migration, processName(tree)) : processName(tree)),
+          title: "State",
+          class: "number",
+          cell: (tree) => badge(TREE_STATES[tree.state] ?? { label: tree.state, tone: "neutral" }),
         },
-        { title: "State", cell: (tree) => badge(TREE_STATES[tree.state] ?? { label: tree.state, tone: "neutral" }) },
-        { title: "Details", class: "wrap", cell: (tree) => tree.why ?? (tree.to && group("To ", hostLink(tree.to))) },
       ],
     }),
   );

@@ -100,7 +100,8 @@ export const processName = ({ pid, command }) => `${program(command).slice(0, 40
 export const labelTexts = (labels = {}) => Object.entries(labels).map(([key, value]) => `${key}=${value}`);
 
 /** @param {Record<string, string>} [labels] */
-export const labelChips = (labels) => row(labelTexts(labels).map((text) => h("code", { class: "chip" }, text)));
+export const labelChips = (labels) =>
+  labels && row(labelTexts(labels).map((text) => h("code", { class: "chip" }, text)));
 
 /**
  * Renders findings grouped by cause. Warnings that need no action are not highlighted.

@@ -111,7 +111,9 @@ function memoryCard(report) {
   return card(
     "Pages per round",
     live && `Round ${live.round}: ${count(live.round_sent)} of ${plural(live.round_pages, "page")}`,
-    rounds.length > 0 ? roundsChart(rounds) : empty("No rounds yet", "Copying starts after preflight."),
+    rounds.length > 0
+      ? roundsChart(rounds, report.progress?.round_pages)
+      : empty("No rounds yet", "Copying starts after preflight."),
   );
 }
 
