@@ -84,6 +84,10 @@ func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
 // and on their ports; each knows the others, and those that were there before.
 func (c *Cluster) AddCoordinators(expect int, names ...string) {
 	c.t.Helper()
+	timeout := 700 * time.Millisecond
+	if expect > 1 {
+		timeout = testenv.Stretch(timeout)
+	}
 	for _, name := range names {
 		ports := reserve(c.t, 5)
 		config := coordinator.Config{
@@ -95,7 +99,7 @@ func (c *Cluster) AddCoordinators(expect int, names ...string) {
 			Timing:      Timing(),
 			// A leader that a busy machine keeps from its heartbeats would be
 			// replaced, which changes what most tests are about.
-			RaftTiming: replog.Timing{Heartbeat: 700 * time.Millisecond, Election: 700 * time.Millisecond, Lease: 500 * time.Millisecond},
+			RaftTiming: replog.Timing{Heartbeat: timeout, Election: timeout, Lease: timeout},
 			Logger:     quiet(),
 
 			MinQueryTimeout: testenv.Timeout,

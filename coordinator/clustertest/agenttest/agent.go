@@ -205,7 +205,10 @@ func (a *Agent) repeat(ctx context.Context, h *half, event *migratev1.ReportRequ
 	for {
 		resp, err := a.report(ctx, h, event)
 		if err == nil && resp.GetDecision() != 0 {
-			a.decided(h, resp.GetDecision())
+			// A destination runs the process only on an order, so that no test's Run step is skipped.
+			if h.source || resp.GetDecision() != migratev1.Decision_DECISION_COMMIT {
+				a.decided(h, resp.GetDecision())
+			}
 			return
 		}
 		select {
