@@ -91,6 +91,7 @@ demo: ## migrate a process between three lab hosts (root)
 .PHONY: bench
 bench: ## downtime over resident size and under clients of the API (root), page stream against memory copy and raw TCP
 	$(GO) run ./e2e/bench
+	$(GO) run ./e2e/bench -storage
 	$(GO) test -run '^$$' -bench . ./pageserver
 
 # How often the targets below repeat their tests, and how long each decoder is fuzzed.
