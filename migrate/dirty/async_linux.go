@@ -477,9 +477,11 @@ type piece struct {
 
 // cut divides mappings into pieces for n processors to work on.
 func cut(mappings []image.Mapping, n int) []piece {
-	const most = 256 << 20 // so that the pieces of one large mapping spread
+	const unit = 256 << 20 // so that the pieces of one large mapping spread
+	const maxPieces = 256  // per mapping: programs reserve terabytes that they never use
 	var pieces []piece
 	for i := range mappings {
+		most := unit * (1 + mappings[i].Bytes()/(unit*maxPieces))
 		for at := mappings[i].Start; at < mappings[i].End; {
 			end := min(mappings[i].End, at+most)
 			if n == 1 {
