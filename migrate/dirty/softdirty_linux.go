@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/procfs"
 )
 
 // SoftDirty tracks by the soft-dirty bit (Documentation/admin-guide/mm/soft-dirty.rst).

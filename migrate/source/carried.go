@@ -31,7 +31,7 @@ func (m *Migration) askFiles(ctx context.Context, heard *replies) func(*image.Ne
 		if err != nil {
 			return nil, err
 		}
-		if err := m.sender.Message(ctx, wire.KindNeeds, payload); err != nil {
+		if err := m.stream.sender.Message(ctx, wire.KindNeeds, payload); err != nil {
 			return nil, err
 		}
 		reply, err := heard.await(ctx, wire.Lacking, 0)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -14,7 +13,6 @@ import (
 	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/resource"
-	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
@@ -52,30 +50,30 @@ const (
 )
 
 // prepareHold makes a place to hold the packets to addresses that go along.
-func (m *Migration) prepareHold() error {
-	if len(m.config.Addresses) == 0 {
+func (n *network) prepareHold() error {
+	if len(n.config.Addresses) == 0 {
 		return nil
 	}
-	c := hold.Config{Name: hold.NameOf(fmt.Sprint(m.config.Migration, " ", m.config.Epoch))}
+	c := hold.Config{Name: hold.NameOf(fmt.Sprint(n.config.Migration, " ", n.config.Epoch))}
 	var err error
 	if c.Devices, err = hostnet.Devices(); err != nil {
 		return err
 	}
-	for _, p := range m.config.Addresses {
+	for _, p := range n.config.Addresses {
 		c.Flows = append(c.Flows, hold.Flow{Local: netip.AddrPortFrom(p.Addr(), 0)})
 	}
-	m.plan.Hold = c.Name
-	if err := m.save(); err != nil {
+	n.plan.Hold = c.Name
+	if err := n.save(); err != nil {
 		return err
 	}
-	m.hold, err = hold.Prepare(c)
+	n.hold, err = hold.Prepare(c)
 	return err
 }
 
 // awaitClosed waits for connections that the program has closed and that cannot go along, and reports whether that
 // took so long that the process has written much meanwhile.
-func (m *Migration) awaitClosed(ctx context.Context) (long bool, err error) {
-	if m.hold == nil {
+func (n *network) awaitClosed(ctx context.Context) (long bool, err error) {
+	if n.hold == nil {
 		return false, nil
 	}
 	began := time.Now()
@@ -83,15 +81,15 @@ func (m *Migration) awaitClosed(ctx context.Context) (long bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	closed := m.stuckClosed(unowned.Unsettled(m.config.Addresses, nil, m.doors))
+	closed := n.stuckClosed(unowned.Unsettled(n.config.Addresses, nil, n.doors))
 	if len(closed) == 0 {
 		return false, nil
 	}
 	// Others may be closed all the time.
 	slow := func(now resource.Unsettled) []string {
-		return slices.DeleteFunc(m.stuckClosed(now), func(c string) bool { return !slices.Contains(closed, c) })
+		return slices.DeleteFunc(n.stuckClosed(now), func(c string) bool { return !slices.Contains(closed, c) })
 	}
-	left, err := m.untilSettled(ctx, closedTake, slow)
+	left, err := n.untilSettled(ctx, closedTake, slow)
 	if err == nil {
 		err = unsettledError("connections closed by the process have not finished closing", left)
 	}
@@ -102,31 +100,31 @@ func (m *Migration) awaitClosed(ctx context.Context) (long bool, err error) {
 const longWait = 50 * time.Millisecond
 
 // settleConnections holds new connections, and waits for those that have begun.
-func (m *Migration) settleConnections(ctx context.Context) error {
-	if err := m.dump.NoteTracking(m.pids()); err != nil {
-		return errors.Join(m.checkTree(), err)
+func (n *network) settleConnections(ctx context.Context) error {
+	if err := n.dump.NoteTracking(n.pids()); err != nil {
+		return errors.Join(n.checkTree(), err)
 	}
-	if err := m.closeDoors(); err != nil {
+	if err := n.closeDoors(); err != nil {
 		return err
 	}
-	if m.hold != nil {
-		if err := m.hold.BeginHandshakes(); err != nil {
+	if n.hold != nil {
+		if err := n.hold.BeginHandshakes(); err != nil {
 			return fmt.Errorf("holding new connections: %w", err)
 		}
 	}
-	if m.hold == nil && len(m.doors.Ends()) == 0 {
+	if n.hold == nil && len(n.doors.Ends()) == 0 {
 		return nil
 	}
 	// A client that does not answer is not waited for.
-	_, err := m.untilSettled(ctx, handshakesTake, func(u resource.Unsettled) []string {
-		m.closing = len(m.stuckClosed(u)) > 0
+	_, err := n.untilSettled(ctx, handshakesTake, func(u resource.Unsettled) []string {
+		n.closing = len(n.stuckClosed(u)) > 0
 		return slices.Concat(u.Handshakes, u.Waiting, u.Stuck)
 	})
 	return err
 }
 
 // untilSettled looks again and again for what of it is to pass, and returns what has not.
-func (m *Migration) untilSettled(ctx context.Context, patience time.Duration, what func(resource.Unsettled) []string) ([]string, error) {
+func (n *network) untilSettled(ctx context.Context, patience time.Duration, what func(resource.Unsettled) []string) ([]string, error) {
 	const first, longest = time.Millisecond, 50 * time.Millisecond
 	began := time.Now()
 	for pause := time.Duration(first); ; pause = min(2*pause, longest) {
@@ -134,7 +132,7 @@ func (m *Migration) untilSettled(ctx context.Context, patience time.Duration, wh
 		if err != nil {
 			return nil, err
 		}
-		left := what(unowned.Unsettled(m.config.Addresses, m.doors.Ends(), m.doors))
+		left := what(unowned.Unsettled(n.config.Addresses, n.doors.Ends(), n.doors))
 		if len(left) == 0 || time.Since(began) > patience {
 			return left, nil
 		}
@@ -164,24 +162,24 @@ type begun struct {
 // beginHold holds all packets, in the background, and looks for what the kernel has still
 // to do. What the program has closed until now may come to its end before: no more is
 // closed while it stands still.
-func (m *Migration) beginHold(ctx context.Context) error {
-	if m.hold == nil {
+func (n *network) beginHold(ctx context.Context) error {
+	if n.hold == nil {
 		return nil
 	}
-	if m.closing {
-		_, err := m.untilSettled(ctx, closingTakes, m.stuckClosed)
+	if n.closing {
+		_, err := n.untilSettled(ctx, closingTakes, n.stuckClosed)
 		if err != nil {
 			return err
 		}
 	}
 	done := make(chan begun, 1)
-	m.begun = done
+	n.begun = done
 	go func() {
-		b := begun{err: m.hold.Begin()}
+		b := begun{err: n.hold.Begin()}
 		if b.err == nil {
 			var listing sync.WaitGroup
-			listing.Go(func() { b.timeWaits = m.listTimeWaits() })
-			listing.Go(func() { b.orphans = m.listOrphans() })
+			listing.Go(func() { b.timeWaits = n.listTimeWaits() })
+			listing.Go(func() { b.orphans = n.listOrphans() })
 			b.unowned, b.err = resource.ListUnowned()
 			listing.Wait()
 		}
@@ -190,33 +188,33 @@ func (m *Migration) beginHold(ctx context.Context) error {
 	return nil
 }
 
-func (m *Migration) awaitBegun() begun {
-	if m.begun == nil {
+func (n *network) awaitBegun() begun {
+	if n.begun == nil {
 		return begun{}
 	}
-	b := <-m.begun
-	m.begun = nil
+	b := <-n.begun
+	n.begun = nil
 	return b
 }
 
 // mustBeSettled makes sure that all packets are held, and that the kernel has nothing
 // to do any more for connections that the image does not have. All threads are stopped.
-func (m *Migration) mustBeSettled() error {
-	b, listeners := m.awaitBegun(), resource.Listeners(m.image)
+func (n *network) mustBeSettled() error {
+	b, listeners := n.awaitBegun(), resource.Listeners(n.image)
 	if b.err != nil {
 		return fmt.Errorf("holding packets: %w", b.err)
 	}
-	if m.hold == nil && len(listeners) > 0 && !m.plan.Checkpoint { // who waits there goes on waiting
+	if n.hold == nil && len(listeners) > 0 && !n.plan.Checkpoint { // who waits there goes on waiting
 		var err error
 		if b.unowned, err = resource.ListUnowned(); err != nil {
 			return err
 		}
 	}
-	u := b.unowned.Unsettled(m.config.Addresses, listeners, m.doors.WithCallers(m.image))
-	if m.host.deferred != nil {
-		u.AddDeferred(m.image, m.config.Addresses)
+	u := b.unowned.Unsettled(n.config.Addresses, listeners, n.doors.WithCallers(n.image))
+	if n.host.deferred != nil {
+		u.AddDeferred(n.image, n.config.Addresses)
 	}
-	u.AddUnfillable(m.image)
+	u.AddUnfillable(n.image)
 	var orphans []orphan.Ends
 	for _, s := range b.orphans {
 		orphans = append(orphans, orphan.Ends{Local: s.Local, Remote: s.Remote})
@@ -228,110 +226,43 @@ func (m *Migration) mustBeSettled() error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
 	}
-	m.image.Waiting, m.image.TimeWaits, m.image.Orphans, m.guests = len(u.Waiting), b.timeWaits, b.orphans, u.Guests
-	m.plan.Orphans = orphans
-	return m.noteQueued(u.Queued())
-}
-
-// dumpConnections reads the sockets with connections, and what waits in others. The tree does
-// not run any more.
-func (m *Migration) dumpConnections(ctx context.Context) error {
-	if err := m.dump.ConfirmEarly(); err != nil {
-		return err
-	}
-	m.plan.Connections, m.plan.SocketFiles = resource.ToResume(m.image), resource.SocketFiles(m.image)
-	m.plan.Looked, m.plan.Segments = resource.ToLookAt(m.image), resource.Segments(m.image)
-	m.plan.IPC, m.plan.PosixMemory = resource.IPCOf(m.image), m.dump.PosixMemory()
-	if p := &m.plan; len(p.Orphans)+len(p.Segments)+len(p.PosixMemory)+len(p.Connections)+len(p.SocketFiles)+len(p.Looked) > 0 || !p.IPC.Empty() {
-		if err := m.save(); err != nil {
-			return err
-		}
-	}
-	err := m.dump.DumpQueues(ctx, func() error {
-		m.plan.Looked = resource.ToLookAt(m.image)
-		return m.save()
-	})
-	if err != nil {
-		return err
-	}
-	if err := m.dump.CheckPassed(m.config.Addresses, m.pids()); err != nil {
-		return err
-	}
-	if err := m.blocked(); err != nil {
-		return err
-	}
-	if resource.HasPassed(m.image) {
-		if err := m.notePassed(); err != nil {
-			return err
-		}
-	}
-	if err := m.dump.DumpDatagrams(); err != nil {
-		return err
-	}
-	if err := m.dump.DumpConnections(); err != nil {
-		return err
-	}
-	if m.plan.Dropped = m.dump.TakeDropped(m.image); len(m.plan.Dropped) == 0 {
-		return nil
-	}
-	return m.save()
-}
-
-// notePassed does for sockets and locks of what is on its way in unix sockets, and known since these were
-// looked at, what was done before for those of what the tree has open.
-func (m *Migration) notePassed() error {
-	if resource.HasPassedLocks(m.image) && !m.plan.Checkpoint {
-		m.plan.Locks = locksOf(m.image)
-		if err := m.save(); err != nil {
-			return err
-		}
-		if err := resource.ReleasePassedLocks(m.image); err != nil {
-			return err
-		}
-	}
-	connections, looked := resource.ToResume(m.image), resource.ToLookAt(m.image)
-	if len(connections) == len(m.plan.Connections) && len(looked) == len(m.plan.Looked) {
-		return nil
-	}
-	m.plan.Connections, m.plan.Looked = connections, looked
-	if err := m.save(); err != nil {
-		return err
-	}
-	return m.beginStaying()
+	n.image.Waiting, n.image.TimeWaits, n.image.Orphans, n.guests = len(u.Waiting), b.timeWaits, b.orphans, u.Guests
+	n.plan.Orphans = orphans
+	return n.noteQueued(u.Queued())
 }
 
 // resumeConnections takes the sockets out of repair mode, and makes those that were looked at
 // what they were. The tree stands still, and has
 // not run since they were read: later they are the program's.
-func (m *Migration) resumeConnections() {
-	pids := m.pids() // another process may have the id of one that has ended
-	connections := slices.DeleteFunc(slices.Clone(m.plan.Connections), func(c resource.Connection) bool { return !slices.Contains(pids, c.PID) })
-	looked := slices.DeleteFunc(slices.Clone(m.plan.Looked), func(l resource.Looked) bool { return !slices.Contains(pids, l.PID) })
-	m.lose("connections lost: ", resource.ResumeConnections(connections)...)
-	m.lose("socket options lost: ", resource.Unlook(looked)...)
-	m.unforward()
-	m.letOut()
+func (n *network) resumeConnections() {
+	pids := n.pids() // another process may have the id of one that has ended
+	connections := slices.DeleteFunc(slices.Clone(n.plan.Connections), func(c resource.Connection) bool { return !slices.Contains(pids, c.PID) })
+	looked := slices.DeleteFunc(slices.Clone(n.plan.Looked), func(l resource.Looked) bool { return !slices.Contains(pids, l.PID) })
+	n.lose("connections lost: ", resource.ResumeConnections(connections)...)
+	n.lose("socket options lost: ", resource.Unlook(looked)...)
+	n.unforward()
+	n.letOut()
 }
 
 // letOut ends the dropping of what the tree sends, before it runs again. What fails is
 // tried again when the hold is ended.
-func (m *Migration) letOut() {
-	m.awaitBegun() // what it says was told before, or is of no interest
+func (n *network) letOut() {
+	n.awaitBegun() // what it says was told before, or is of no interest
 	switch {
-	case m.hold != nil:
-		_ = m.hold.LetOut()
-	case m.forwarding != nil: // an operator has turned a decision round
-		_ = m.forwarding.LetOut()
-	case m.plan.Hold != "": // of an agent that has taken what was held along
-		_ = hold.LetThrough(m.plan.Hold)
+	case n.hold != nil:
+		_ = n.hold.LetOut()
+	case n.forwarding != nil: // an operator has turned a decision round
+		_ = n.forwarding.LetOut()
+	case n.plan.Hold != "": // of an agent that has taken what was held along
+		_ = hold.LetThrough(n.plan.Hold)
 	}
-	m.letStayingOut()
+	n.letStayingOut()
 }
 
 // deliverHeld delivers what was held to this host, on which the tree runs again, and
 // holds no more. What is lost TCP sends again.
-func (m *Migration) deliverHeld(ctx context.Context) {
-	for _, h := range []*hold.Hold{m.hold, m.staying} {
+func (n *network) deliverHeld(ctx context.Context) {
+	for _, h := range []*hold.Hold{n.hold, n.staying} {
 		if h != nil {
 			_ = h.Deliver(ctx)
 		}
@@ -340,14 +271,14 @@ func (m *Migration) deliverHeld(ctx context.Context) {
 
 // endHold takes the hold away: in the background, as that takes a tenth of a second, or,
 // if it is another agent's, at once.
-func (m *Migration) endHold() error {
-	if h := m.hold; h != nil {
-		m.hold, m.plan.Hold = nil, ""
-		m.host.inBackground(func() error { return m.host.persistently(h.Close) })
+func (n *network) endHold() error {
+	if h := n.hold; h != nil {
+		n.hold, n.plan.Hold = nil, ""
+		n.host.inBackground(func() error { return n.host.persistently(h.Close) })
 	}
-	m.endStaying()
+	n.endStaying()
 	var errs []error
-	for _, name := range []string{m.plan.Hold, m.plan.StayingHold} {
+	for _, name := range []string{n.plan.Hold, n.plan.StayingHold} {
 		if name != "" {
 			errs = append(errs, hold.Remove(name))
 		}
@@ -355,111 +286,35 @@ func (m *Migration) endHold() error {
 	return errors.Join(errs...)
 }
 
-// followDestination does what cannot wait for Dispose, which comes by way of the coordinator,
-// when the destination has heard COMMIT. It ends with the connection.
-func (m *Migration) followDestination(conn net.Conn) {
-	defer close(m.signalled)
-	if err := conn.SetReadDeadline(time.Time{}); err != nil {
-		return
-	}
-	defer context.AfterFunc(m.host.alive, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })() // to read is also to acknowledge
-	// Dispose may have the lock, and wait for what is read here.
-	running := sync.OnceFunc(func() { m.host.background.Go(m.forwardSoon) })
-	for {
-		reply, err := wire.ReadReply(conn)
-		switch {
-		case err != nil:
-			return
-		case reply.Kind == wire.Accepting:
-			m.handOverWaiting()
-		case reply.Kind == wire.Running:
-			running()
-		case reply.Kind == wire.Signalled:
-			m.signalled <- true
-			return
-		}
-	}
-}
-
-// handOverWaiting accepts what waits in the tree's listeners and sends it to the destination,
-// which waits for it. It is kept, should a decision be turned round.
-func (m *Migration) handOverWaiting() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.resuming || m.over || m.killing || m.waiting != nil {
-		return
-	}
-	m.waiting = resource.DrainListeners(m.image, m.guests, m.host.deferred)
-	payload, err := m.waiting.Renumbered(m.dump.Own()).Encode()
-	if err == nil {
-		err = m.forwardWaiting()
-	}
-	if err == nil {
-		ctx, cancel := context.WithTimeout(m.host.alive, forwardTimeout)
-		defer cancel()
-		err = m.sender.Message(ctx, wire.KindQueues, payload)
-	}
-	if err != nil { // the destination does not wait for ever, and tells
-		m.lose("connections in accept queues were not transferred: ", err)
-	}
-}
-
 // putWaitingBack undoes that.
-func (m *Migration) putWaitingBack() {
-	waiting := m.waiting
+func (n *network) putWaitingBack() {
+	waiting := n.waiting
 	if waiting != nil && len(waiting.Sent) > 0 {
-		m.lose("connections lost: ", fmt.Errorf("%d in the accept queues of unix sockets", len(waiting.Sent)))
+		n.lose("connections lost: ", fmt.Errorf("%d in the accept queues of unix sockets", len(waiting.Sent)))
 		waiting.Sent = nil
 	}
 	if waiting == nil || len(waiting.Queues) == 0 {
 		return
 	}
-	m.waiting = nil // later the listeners are the program's
-	m.unforward()
+	n.waiting = nil // later the listeners are the program's
+	n.unforward()
 	filler, err := acceptqueue.NewFiller()
 	if err != nil {
-		m.lose("connections lost: ", err)
+		n.lose("connections lost: ", err)
 		return
 	}
-	m.lose("connections lost: ", resource.FillListeners(filler, waiting, m.config.Addresses)...)
+	n.lose("connections lost: ", resource.FillListeners(filler, waiting, n.config.Addresses)...)
 	_ = filler.Close() // that was all
 }
 
-// forwardSoon forwards what was held, as soon as the addresses are not this host's any more.
-func (m *Migration) forwardSoon() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.resuming || m.over || m.killing {
-		return
-	}
-	ctx, cancel := context.WithTimeout(m.host.alive, forwardTimeout)
-	defer cancel()
-	_ = m.forwardStaying(ctx) // else Dispose does
-	// The addresses are taken off by the same decision, at about the same time.
-	for waited := time.Duration(0); m.hold != nil && waited < departTakes; waited += departPause {
-		if here, err := m.hold.IsHere(); err == nil && !here {
-			m.forwardHeld()
-			m.silence() // before that is over
-			return
-		}
-		<-time.After(departPause)
-	}
-}
-
-// departTakes is how long addresses may take to be taken off, before that is left to Dispose.
-const (
-	departTakes = 20 * time.Millisecond
-	departPause = 500 * time.Microsecond
-)
-
 // forwardHeld sends what was held, and what still comes, on to the host that has the
 // addresses by now.
-func (m *Migration) forwardHeld() {
-	if h := m.hold; h != nil {
-		m.hold, m.plan.Hold, m.forwarding = nil, "", h
-		m.host.inBackground(func() error {
-			err := h.Forward(m.host.alive, lateTake)
-			return errors.Join(err, m.host.persistently(h.Close))
+func (n *network) forwardHeld() {
+	if h := n.hold; h != nil {
+		n.hold, n.plan.Hold, n.forwarding = nil, "", h
+		n.host.inBackground(func() error {
+			err := h.Forward(n.host.alive, lateTake)
+			return errors.Join(err, n.host.persistently(h.Close))
 		})
 	}
 }

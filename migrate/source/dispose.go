@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pagurus-project/pagurus/internal/hostnet"
+	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
@@ -27,7 +27,7 @@ func (m *Migration) Dispose(ctx context.Context) (lost string, err error) {
 }
 
 func (m *Migration) dispose(ctx context.Context) error {
-	if m.over {
+	if m.phase == phaseOver {
 		return nil
 	}
 	if !m.recovered && !m.promised {
@@ -35,74 +35,56 @@ func (m *Migration) dispose(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
-	m.endOrphans() // while the resets of that are dropped for certain
-	m.forwardHeld()
-	if err := m.forwardStaying(ctx); err != nil { // to be tried again
+	m.network.endOrphans() // while the resets of that are dropped for certain
+	m.network.forwardHeld()
+	if err := m.network.forwardStaying(ctx); err != nil { // to be tried again
 		return fmt.Errorf("removing the source process: %w", err)
 	}
-	errs := []error{m.forwardSignals(ctx)}
-	whole := !m.killing && len(m.processes) == len(m.plan.Processes) && !slices.ContainsFunc(m.processes, (*process).exited)
+	errs := []error{m.signals.forwardSignals(ctx)}
+	whole := m.phase < phaseKilling && len(m.processes) == len(m.plan.Processes) && !slices.ContainsFunc(m.processes, (*tracee.Process).Exited)
 	if whole { // as long as the sockets are open no other file is taken for theirs
 		errs = append(errs, resource.RemoveSocketFiles(m.plan.SocketFiles))
 	}
 	errs = append(errs, m.plan.IPC.Remove()) // before the end of the copy undoes anything in them
-	m.killing = true
-	if m.waiting == nil && (m.recovered || len(m.guests) > 0) {
-		m.letStayingOut() // who waits here and was not handed over is told that nobody comes
+	m.phase = phaseKilling
+	if m.network.waiting == nil && (m.recovered || len(m.network.guests) > 0) {
+		m.network.letStayingOut() // who waits here and was not handed over is told that nobody comes
 	}
 	if !m.plan.Checkpoint { // nobody goes on with them otherwise
-		m.silence()
+		m.network.silence()
 	}
-	stays := m.standIn()
+	stays := m.tree.standIn()
 	for _, p := range m.processes {
 		if p == stays {
 			continue
 		}
-		if err := p.kill(); err != nil {
-			return errors.Join(append(errs, fmt.Errorf("killing process %d: %w", p.pid, err))...)
+		if err := p.Kill(); err != nil {
+			return errors.Join(append(errs, fmt.Errorf("killing process %d: %w", p.PID, err))...)
 		}
 	}
-	if err := m.killOthers(stays); err != nil { // nothing of the tree must run on here, even if the plan did not know it
+	if err := m.tree.killOthers(stays); err != nil { // nothing of the tree must run on here, even if the plan did not know it
 		return errors.Join(append(errs, err)...)
 	}
 	for _, p := range m.processes {
 		if p == stays {
-			errs = append(errs, m.vacate(ctx, p))
+			errs = append(errs, m.tree.vacate(ctx, p))
 			continue
 		}
-		errs = append(errs, p.release(), p.awaitExit(ctx))
+		errs = append(errs, p.Release(), p.AwaitExit(ctx))
 	}
 	if !whole {
 		errs = append(errs, resource.RemoveDeadSocketFiles(m.plan.SocketFiles))
 	}
 	errs = append(errs, resource.RemoveSegments(m.plan.Segments), resource.RemovePosixMemory(m.plan.PosixMemory))
-	if m.image != nil && !m.plan.Checkpoint {
-		_ = hostnet.Untrack(m.image, m.queued) // stale entries expire, and a return replaces them
-	}
-	if m.staying != nil { // nobody listens any more: who has connected meanwhile is told so at once
-		_ = m.staying.Deliver(ctx) // or when they have sent another SYN
-	}
-	if m.forwarding != nil { // the address may come back
-		errs = append(errs, m.forwarding.LetOut())
-		m.forwarding = nil
-	}
-	if err := m.endHold(); err != nil { // to be tried again
+	errs = append(errs, m.network.afterKill(ctx))
+	if err := m.network.endHold(); err != nil { // to be tried again
 		return fmt.Errorf("removing the source process: %w", errors.Join(append(errs, err)...))
 	}
-	m.awaitSignalled()
+	m.signals.awaitSignalled()
 	defer m.recordStaleCopies()
-	errs = append(errs, m.thaw(), m.leave(ctx))
+	errs = append(errs, m.tree.thaw(), m.leave(ctx))
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("removing the source process: %w", err)
 	}
 	return nil
-}
-
-// silence has the peers not hear of the end of connections that live at the destination by now.
-func (m *Migration) silence() {
-	m.resetDropped()
-	for _, p := range m.processes {
-		_ = resource.Silence(p.pid, p.table) // it has ended, or what it says is dropped as long as packets are held
-	}
-	m.endOrphans()
 }

@@ -5,15 +5,25 @@
 // # Flow
 //
 //	Start     quick checks; nothing is done to the process
-//	Run   1   ◀─ Welcome                                                 (replies.go)
-//	      2   a control group of its own, for the freeze; dirty tracking (prepare.go)
-//	      3   rounds while it runs: Layout, pages ─▶ Placed              (rounds.go, survey.go)
-//	          until the rest fits the downtime that is allowed           (pace.go)
+//	Run   1   ◀─ Welcome                                                 (run.go, replies.go)
+//	      2   a control group of its own, for the freeze; dirty tracking (tree.go, stop.go)
+//	      3   rounds while it runs: Layout, pages ─▶ Placed              (rounds.go)
+//	          until the rest fits the downtime that is allowed           (package precopy)
 //	      4   the freeze: stop, dump, release locks, freeze,             (freeze.go)
 //	          last Layout and pages, State ─▶ Prepared
 //	      5   the promise: from here on the log alone decides
 //	Dispose   ABORT did not come: forward late signals, kill             (dispose.go, signals.go)
-//	Resume    undo everything, from wherever it is                       (resume.go)
+//	Resume    undo everything, from wherever it is                       (resume.go, recover.go)
+//
+// # Parts
+//
+// A [Migration] only sequences these, which never call back:
+//
+//	processTree       cgroup membership, stops, injected calls, file locks
+//	precopy.Memory    the pages of each round
+//	network           packet holds and forwarding
+//	stream            the page connection
+//	signalForwarder   signals that arrive during the freeze
 //
 // # What keeps the process safe
 //

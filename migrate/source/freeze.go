@@ -4,17 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
+	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/migrate/wire"
-	"github.com/pagurus-project/pagurus/pageserver"
-	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // How long the destination may take over the last round and everything after
@@ -28,44 +26,180 @@ const (
 	slowestBytes = 64 << 20
 )
 
-// freeze makes the last round, numbered n, and waits until the destination is
-// prepared:
-//
-//  1. connections are settled; the plan says so; the group is frozen, all threads are seized, the group
-//     is thawed: held by ptrace, threads can make remote calls;  (stop)
-//  2. the image is taken;                                        (dump)
-//  3. file locks are released, the group is frozen for good:
-//     from here on our death leaves the process frozen; connections are read;
-//  4. the last changes are found;                                (stop)
-//  5. layout, pages and state are sent;                          (transfer)
-//  6. the destination says that it is prepared.
-func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n uint32) error {
+// finalRound is the state of the freeze.
+type finalRound struct {
+	last    bool         // the freeze will not be tried again
+	frozen  time.Time    // when the first thread was stopped; zero if none was
+	still   bool         // all threads are stopped
+	sums    *wire.Verify // checksums of the frozen memory; nil until computed
+	repairs int          // how often pages were retransmitted
+}
+
+// freeze runs the final round, numbered n, and returns when the destination is prepared.
+func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n uint32) (err error) {
 	defer freezer.KeepQuiet(quietAtMost)()
-	if err := m.settleConnections(ctx); err != nil {
+
+	// 1. Do all that is possible while the tree runs.
+	if err := m.network.settleConnections(ctx); err != nil {
 		return err
 	}
 	if err := m.planFreeze(); err != nil {
 		return err
 	}
-	err := m.flush(ctx, 10*time.Second)
-	if err == nil {
-		err = m.dump.NoteIDs(ctx, m.pids())
-	}
-	if err == nil {
-		err = m.dump.NoteWaits(m.pids())
-	}
-	if err != nil {
+	if err := m.prepareDump(ctx); err != nil {
 		return errors.Join(m.checkTree(), err)
 	}
-	m.frozen = time.Now()
+
+	// 2. Stop all threads and begin to hold packets. Downtime starts here.
+	m.final.frozen = time.Now()
 	ctx, cancel := m.withinDowntime(ctx)
 	defer cancel()
+	defer func() {
+		if cause := context.Cause(ctx); errors.Is(cause, ErrDowntime) {
+			err = cause
+		}
+	}()
 	m.mayAsk(ctx, heard)
-	err = m.standStill(ctx, heard, events, n)
-	if cause := context.Cause(ctx); errors.Is(cause, ErrDowntime) {
-		return cause // whatever came of it
+	if err := m.tree.stop(ctx); err != nil {
+		return errors.Join(m.checkTree(), err)
 	}
-	return err
+	m.final.still = true
+	events.Frozen()
+	if young, err := m.carryYoung(); err != nil {
+		return err
+	} else if young && !m.final.last {
+		return fmt.Errorf("%w: a new process has a large amount of memory that is not pre-copied yet", resource.ErrTryAgain)
+	}
+	if err := m.network.beginHold(ctx); err != nil {
+		return err
+	}
+	if err := m.checkTree(); err != nil {
+		return err
+	}
+	stopped := time.Now()
+
+	// 3. Take the image. Only ptrace holds the threads, so they can run injected calls.
+	if err := m.takeImage(ctx); err != nil {
+		return err
+	}
+	if err := m.tree.mustNotReturn(); err != nil {
+		return err
+	}
+	if err := m.network.mustBeSettled(); err != nil {
+		return err
+	}
+	if err := m.network.beginStaying(); err != nil {
+		return err
+	}
+	if err := m.tree.releaseLocks(ctx); err != nil {
+		return err
+	}
+
+	// 4. Freeze the cgroup, so that the tree stays frozen if the agent dies. Only
+	// then may its sockets be put into repair mode.
+	brief, cancelBrief := context.WithTimeout(ctx, standTimeout)
+	defer cancelBrief()
+	if err := m.tree.group.Freeze(brief); err != nil {
+		return err
+	}
+	if err := resource.FlushShared(brief, m.pids()); err != nil {
+		return err
+	}
+	if err := m.dumpConnections(brief); err != nil {
+		return err
+	}
+	dumped := time.Now()
+
+	// 5. Find the last dirty pages.
+	s, err := m.surveyFrozen(ctx, n)
+	if err != nil {
+		return err
+	}
+	found := time.Now()
+	m.spent(migrate.PhaseStop, stopped.Sub(m.final.frozen)+found.Sub(dumped))
+	m.spent(migrate.PhaseDump, dumped.Sub(stopped))
+
+	// 6. Send them and the image.
+	patient, cancelPatient := m.patient(ctx, s)
+	defer cancelPatient()
+	sending, err := m.sendFinal(patient, s, n, found)
+	if err != nil {
+		return err
+	}
+	if err := m.sendState(patient); err != nil {
+		return err
+	}
+	sent := time.Now()
+	if err := m.planStaleCopies(); err != nil {
+		return err
+	}
+
+	// 7. Wait for the destination, and retransmit pages that dirty tracking missed.
+	reply, err := heard.await(patient, wire.Prepared, 0, wire.Differs)
+	for ; err == nil && reply.Kind == wire.Differs; n++ {
+		patient, cancel := m.patient(ctx, s)
+		if err = m.sendAgain(patient, n+1, reply.Runs); err == nil {
+			sent = time.Now()
+			reply, err = heard.await(patient, wire.Prepared, 0, wire.Differs)
+		}
+		cancel()
+	}
+	if err == nil {
+		err = m.network.planForward(reply.Addresses)
+	}
+	if err != nil {
+		return err
+	}
+	m.recordDowntime(reply, found, sent, sending)
+	return nil
+}
+
+// prepareDump does the slow parts of the dump that do not need a stopped tree.
+func (m *Migration) prepareDump(ctx context.Context) error {
+	if err := m.flush(ctx, 10*time.Second); err != nil {
+		return err
+	}
+	if err := m.dump.NoteIDs(ctx, m.pids()); err != nil {
+		return err
+	}
+	return m.dump.NoteWaits(m.pids())
+}
+
+// sendFinal sends the pages of the final round and returns how long that took.
+func (m *Migration) sendFinal(ctx context.Context, s *precopy.Survey, n uint32, found time.Time) (time.Duration, error) {
+	m.memory.Frozen = true
+	stats, err := m.send(ctx, s, n, true)
+	if err != nil {
+		return 0, err
+	}
+	if len(stats.Missing) > 0 && mirror.Owns(stats.Missing[0].Space) {
+		return 0, errors.New("another process renamed or removed a carried file during the freeze; stop that process and try again")
+	}
+	if len(stats.Missing) > 0 { // nothing is unmapped any more
+		return 0, fmt.Errorf("cannot read %d memory pages, starting at page %#x; check that proc_mem.force_override= on the kernel command line does not restrict /proc/PID/mem", stats.MissingPages, stats.Missing[0].First)
+	}
+	m.gauges.mu.Lock()
+	m.noteRoundLocked(stats, time.Since(found), true)
+	m.gauges.mu.Unlock()
+	return stats.Duration, nil
+}
+
+// recordDowntime records the source's share of the downtime.
+func (m *Migration) recordDowntime(reply wire.Reply, found, sent time.Time, sending time.Duration) {
+	// What was in the buffers of the network still had to cross when we had sent it
+	// all: when the state had arrived is reckoned back from what the destination says
+	// it took since, so that no two clocks are compared.
+	arrived := time.Now().Add(-time.Duration(max(reply.Took, 0)) - m.stream.trip/2)
+	if arrived.Before(sent) {
+		arrived = sent
+	}
+	m.spent(migrate.PhaseTransfer, arrived.Sub(found))
+	m.gauges.mu.Lock()
+	m.gauges.measured.Downtime = arrived.Sub(m.final.frozen)
+	m.gauges.mu.Unlock()
+	if !m.verifies() {
+		m.host.learn(time.Since(m.final.frozen) - sending)
+	}
 }
 
 // flush has other hosts see what the tree has written to files that they see, too.
@@ -91,94 +225,8 @@ func (m *Migration) withinDowntime(ctx context.Context) (context.Context, contex
 	}
 	allowed := m.config.Options.MaxDowntime
 	stands := max(allowed-decisionTakes, allowed/2)
-	return context.WithDeadlineCause(ctx, m.frozen.Add(stands), fmt.Errorf(
+	return context.WithDeadlineCause(ctx, m.final.frozen.Add(stands), fmt.Errorf(
 		"%w: the process was frozen for %v and is not committed yet, and the limit is %v; raise --max-downtime or omit --strict", ErrDowntime, stands, allowed))
-}
-
-// standStill is the freeze from the first thread stopped on.
-func (m *Migration) standStill(ctx context.Context, heard *replies, events Events, n uint32) error {
-	if err := m.stop(ctx); err != nil {
-		return errors.Join(m.checkTree(), err)
-	}
-	m.still = true
-	events.Frozen()
-	if young, err := m.carryYoung(); err != nil {
-		return err
-	} else if young && !m.last {
-		return fmt.Errorf("%w: a new process has a large amount of memory that is not pre-copied yet", resource.ErrTryAgain)
-	}
-	if err := m.beginHold(ctx); err != nil {
-		return err
-	}
-	if err := m.checkTree(); err != nil {
-		return err
-	}
-	stopped := time.Now()
-	if err := m.takeImage(ctx); err != nil {
-		return err
-	}
-	dumped := time.Now()
-	s, err := m.surveyFrozen(ctx, n)
-	if err != nil {
-		return err
-	}
-	found := time.Now()
-	m.spent(migrate.PhaseStop, stopped.Sub(m.frozen)+found.Sub(dumped))
-	m.spent(migrate.PhaseDump, dumped.Sub(stopped))
-
-	patient, cancel := m.patient(ctx, s)
-	defer cancel()
-	m.memory.still = true
-	stats, err := m.send(patient, s, n, true)
-	if err != nil {
-		return err
-	}
-	if len(stats.Missing) > 0 && mirror.Owns(stats.Missing[0].Space) {
-		return errors.New("another process renamed or removed a carried file during the freeze; stop that process and try again")
-	}
-	if len(stats.Missing) > 0 { // nothing is unmapped any more
-		return fmt.Errorf("cannot read %d memory pages, starting at page %#x; check that proc_mem.force_override= on the kernel command line does not restrict /proc/PID/mem", stats.MissingPages, stats.Missing[0].First)
-	}
-	m.gauges.mu.Lock()
-	m.noteRoundLocked(stats, time.Since(found), true)
-	m.gauges.mu.Unlock()
-	if err := m.sendState(patient); err != nil {
-		return err
-	}
-	sent := time.Now()
-	if err := m.planStaleCopies(); err != nil {
-		return err
-	}
-	reply, err := heard.await(patient, wire.Prepared, 0, wire.Differs)
-	for ; err == nil && reply.Kind == wire.Differs; n++ {
-		patient, cancel := m.patient(ctx, s)
-		if err = m.sendAgain(patient, n+1, reply.Runs); err == nil {
-			sent = time.Now()
-			reply, err = heard.await(patient, wire.Prepared, 0, wire.Differs)
-		}
-		cancel()
-	}
-	if err == nil {
-		err = m.planForward(reply.Addresses)
-	}
-	if err != nil {
-		return err
-	}
-	// What was in the buffers of the network still had to cross when we had sent it
-	// all: when the state had arrived is reckoned back from what the destination says
-	// it took since, so that no two clocks are compared.
-	arrived := time.Now().Add(-time.Duration(max(reply.Took, 0)) - m.trip/2)
-	if arrived.Before(sent) {
-		arrived = sent
-	}
-	m.spent(migrate.PhaseTransfer, arrived.Sub(found))
-	m.gauges.mu.Lock()
-	m.gauges.measured.Downtime = arrived.Sub(m.frozen)
-	m.gauges.mu.Unlock()
-	if !m.verifies() {
-		m.host.learn(time.Since(m.frozen) - stats.Duration)
-	}
-	return nil
 }
 
 // planFreeze notes that the process is about to stand still.
@@ -191,109 +239,37 @@ func (m *Migration) planFreeze() error {
 }
 
 // patient ends when the rest takes too long.
-func (m *Migration) patient(ctx context.Context, s *survey) (context.Context, context.CancelFunc) {
+func (m *Migration) patient(ctx context.Context, s *precopy.Survey) (context.Context, context.CancelFunc) {
 	return context.WithTimeoutCause(ctx, m.patience(s), errors.New("timed out waiting for the destination to finish the final round"))
 }
 
 // patience is how long the rest may take.
-func (m *Migration) patience(s *survey) time.Duration {
+func (m *Migration) patience(s *precopy.Survey) time.Duration {
 	m.gauges.mu.Lock()
-	speed := m.gauges.pace.speed
+	speed := m.gauges.pace.Speed
 	m.gauges.mu.Unlock()
 	allowed := silenceTimeout
 	if speed > 0 {
-		allowed += silenceFactor * time.Duration(float64(s.pages*image.PageSize)/speed*float64(time.Second))
+		allowed += silenceFactor * time.Duration(float64(s.Pages()*image.PageSize)/speed*float64(time.Second))
 	}
 	if m.verifies() {
-		var all uint64
-		for _, p := range m.processes {
-			all += p.sent.Len() * image.PageSize
-		}
-		for _, o := range m.objects {
-			all += o.sent.bytes()
-		}
-		allowed += time.Duration(all/slowestBytes) * time.Second
+		private, shared := m.memory.SentBytes()
+		allowed += time.Duration((private+shared)/slowestBytes) * time.Second
 	}
 	return allowed
 }
 
-// takeImage reads everything but the memory, then makes sure that the process
-// stands still whatever becomes of us.
-func (m *Migration) takeImage(ctx context.Context) error {
-	targets := m.targets()
-	if err := m.dump.CheckCode(targets); err != nil {
-		return errors.Join(m.blocked(), err)
-	}
-	if err := m.dump.IdentifyRestarts(ctx, targets); err != nil {
-		return err
-	}
-	if err := m.mapScratch(ctx); err != nil {
-		return err
-	}
-	var err error
-	if m.image, err = m.dump.Dump(ctx, targets); err != nil {
-		return fmt.Errorf("reading the process state: %w", err)
-	}
-	m.withoutScratch(m.image)
-	m.image.Addresses = m.config.Addresses
-	if err := m.blocked(); err != nil {
-		return err
-	}
-	if err := m.mustNotReturn(); err != nil {
-		return err
-	}
-	if err := m.mustBeSettled(); err != nil {
-		return err
-	}
-	if err := m.beginStaying(); err != nil {
-		return err
-	}
-	if resource.HasLocks(m.image) && !m.plan.Checkpoint { // nobody else is to have them
-		m.plan.Locks = locksOf(m.image)
-		if err := m.mapScratch(ctx); err != nil {
-			return err
-		}
-		if err := resource.ReleaseLocks(ctx, m.image, targets); err != nil {
-			return err
-		}
-	}
-	ctx, cancel := context.WithTimeout(ctx, standTimeout)
-	defer cancel()
-	if err := m.group.Freeze(ctx); err != nil {
-		return err
-	}
-	if err := resource.FlushShared(ctx, m.pids()); err != nil {
-		return err
-	}
-	return m.dumpConnections(ctx)
-}
-
-func (m *Migration) targets() []*parasite.Process {
-	all := make([]*parasite.Process, len(m.processes))
-	for i, p := range m.processes {
-		all[i] = p.stopped
-	}
-	return all
-}
-
 // surveyFrozen looks for the last time. The layout is what the image says.
-func (m *Migration) surveyFrozen(ctx context.Context, n uint32) (*survey, error) {
+func (m *Migration) surveyFrozen(ctx context.Context, n uint32) (*precopy.Survey, error) {
 	layout := m.image.Layout(int(n))
-	at := time.Now()
-	if err := m.collect(ctx, layout, true); err != nil {
+	if err := m.memory.Collect(ctx, m.processes, layout, true); err != nil {
 		return nil, err
 	}
-	s, err := m.survey(ctx, layout, at, true)
+	s, err := m.survey(ctx, layout, true)
 	if err != nil {
 		return nil, err
 	}
-	for i, p := range m.processes {
-		var mapped []image.AddressRange
-		for _, mapping := range layout.Processes[i].Mappings {
-			mapped = append(mapped, mapping.AddressRange)
-		}
-		m.image.Processes[i].Memory.Guards = p.guards.within(union(mapped))
-	}
+	m.memory.RecordGuards(m.processes, layout, m.image)
 	return s, nil
 }
 
@@ -307,50 +283,19 @@ func (m *Migration) sendState(ctx context.Context) error {
 	}
 	state := wire.State{Image: encoded}
 	if m.verifies() {
-		if m.sums == nil {
-			if m.sums, err = m.verify(ctx); err != nil {
+		if m.final.sums == nil {
+			if m.final.sums, err = m.memory.Checksums(ctx, m.processes, m.image, m.config.Options.Verify || m.host.losesWrites); err != nil {
 				return fmt.Errorf("computing memory checksums: %w", err)
 			}
+			m.final.sums.Repair = m.mayHaveMissed()
 		}
-		state.Verify = m.sums
+		state.Verify = m.final.sums
 	}
 	payload, err := state.Encode()
 	if err != nil {
 		return fmt.Errorf("encoding the state: %w", err)
 	}
-	return m.sender.Message(ctx, wire.KindState, payload)
-}
-
-// maxRepairs bounds how often pages are sent again: a reply names no more than so
-// many, and the process waits.
-const maxRepairs = 20
-
-// sendAgain sends pages that the destination does not have as they are, as a round
-// numbered n, and the state.
-func (m *Migration) sendAgain(ctx context.Context, n uint32, runs []wire.Run) error {
-	switch m.repairs++; {
-	case !m.mayHaveMissed() || len(runs) == 0:
-		return errors.New("the destination unexpectedly requested a retransmission of pages")
-	case m.sums == nil || !m.sums.Covers(runs):
-		return errors.New("the destination requested pages outside the verified ranges")
-	case m.repairs > maxRepairs:
-		return fmt.Errorf("the destination still lacks pages missed by dirty tracking after %d attempts", maxRepairs)
-	}
-	again := make([]pageserver.Run, len(runs))
-	for i, r := range runs {
-		again[i] = pageserver.Run{Space: pageserver.SpaceID(r.Space), Range: pageserver.Range{First: pageserver.PageNo(r.First), Pages: r.Pages}}
-	}
-	began := time.Now()
-	none := slices.Values([]pageserver.Run(nil))
-	stats, err := m.sender.Round(ctx, pageserver.RoundSpec{N: m.numberRound(), Runs: slices.Values(again), Drops: none, Urgent: true})
-	if err != nil {
-		return err
-	}
-	stats.N = n
-	m.gauges.mu.Lock()
-	m.noteRoundLocked(stats, time.Since(began), true)
-	m.gauges.mu.Unlock()
-	return m.sendState(ctx)
+	return m.stream.sender.Message(ctx, wire.KindState, payload)
 }
 
 // unfreeze lets the process go on after a freeze that is to be tried again.
@@ -359,22 +304,22 @@ func (m *Migration) unfreeze(ctx context.Context) error {
 	if m.config.Relays != nil {
 		m.config.Relays.Abort(m.config.Migration)
 	}
-	m.resumeConnections()
-	if err := m.thaw(); err != nil {
+	m.network.resumeConnections()
+	if err := m.tree.thaw(); err != nil {
 		return err
 	}
-	taken, err := m.retakeLocks(ctx)
+	taken, err := m.tree.retakeLocks(ctx)
 	if err != nil {
 		return err
 	}
 	m.lose("file locks lost: ", taken...)
-	m.frozen, m.still, m.sums = time.Time{}, false, nil
+	m.final.frozen, m.final.still, m.final.sums = time.Time{}, false, nil
 	m.plan = m.plan.settled()
 	if err := m.save(); err != nil {
 		return err
 	}
-	err = m.release()
-	m.deliverHeld(ctx)
+	err = m.tree.release()
+	m.network.deliverHeld(ctx)
 	if err == nil && m.plan.Lost != "" {
 		err = errors.New(m.plan.Lost)
 	}

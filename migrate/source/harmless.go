@@ -10,6 +10,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/internal/lease"
+	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 )
 
 // blockedByLease turns the refusal to open a leased file into a blocker.
@@ -27,7 +28,7 @@ func (m *Migration) checkAccessMonitors() error {
 	for _, pid := range m.pids() {
 		p := procfs.Process{PID: pid}
 		links, err := p.FDLinks()
-		if err != nil && !gone(err) {
+		if err != nil && !tracee.Gone(err) {
 			return err
 		}
 		for _, link := range links {

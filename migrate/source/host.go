@@ -15,6 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/migrate/internal/stale"
+	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
@@ -170,4 +171,4 @@ func (h *Host) learn(fixed time.Duration) {
 
 // ErrProcess says that the migration failed by what the process did itself: it
 // exited, or executed another program.
-var ErrProcess = errors.New("process changed during the migration")
+var ErrProcess = tracee.ErrChanged

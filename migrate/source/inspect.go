@@ -13,7 +13,9 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/supervisor"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -53,7 +55,7 @@ func (h *Host) Inspect(ctx context.Context, c Config) (*Inspection, error) {
 			in.Objects = m.dump.List()
 		}
 		for _, p := range m.processes[1:] {
-			describe(p.pid)
+			describe(p.PID)
 		}
 		in.Blockers, in.Warnings = distinct(m.dump.Blockers), distinct(m.dump.Warnings)
 		if _, undone := m.Resume(ctx); undone != nil {
@@ -78,7 +80,7 @@ func (h *Host) Inspect(ctx context.Context, c Config) (*Inspection, error) {
 func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if err := m.enclose(ctx); err != nil {
+	if err := m.tree.enclose(ctx); err != nil {
 		return nil, err
 	}
 	if !m.config.Checkpoint || !m.config.Options.Rehearse { // it leaves
@@ -93,27 +95,27 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if _, err := m.look(ctx, 0); err != nil {
 		return nil, err
 	}
-	if err := m.dump.NoteHolders(m.pids(), m.group.Was); err != nil {
+	if err := m.dump.NoteHolders(m.pids(), m.tree.group.Was); err != nil {
 		return nil, err
 	}
 	if err := m.dump.NoteIDs(ctx, m.pids()); err != nil {
 		return nil, err
 	}
 	var inventory *image.Image
-	err := m.standing(ctx, func() error {
-		err := m.dump.CheckCode(m.targets())
+	err := m.tree.standing(ctx, func() error {
+		err := m.dump.CheckCode(m.processes.Targets())
 		if err == nil {
-			err = m.mapScratch(ctx)
+			err = m.tree.mapScratch(ctx)
 		}
 		if err == nil {
-			inventory, err = m.dump.Dump(ctx, m.targets())
+			inventory, err = m.dump.Dump(ctx, m.processes.Targets())
 		}
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	m.withoutScratch(inventory)
+	m.tree.withoutScratch(inventory)
 	m.checkTables(inventory)
 	m.dump.CheckUsers(inventory, m.config.Options)
 	m.dump.WarnResidue(inventory)
@@ -218,4 +220,30 @@ func Describe(pid int) (migrate.Process, error) {
 		}
 	}
 	return p, err
+}
+
+// checkSupervisor looks for a supervisor of the process that was named. All others of the tree have their parents in it.
+func (m *Migration) checkSupervisor() error {
+	pid := m.processes[0].PID
+	s, err := supervisor.Of(pid)
+	if err != nil || s == nil {
+		return err
+	}
+	m.dump.Degrade(m.dump.AllowDegraded, migrate.CodeSupervised, s.Hint, "process %d would be restarted on the source after the migration by %s", pid, s.Name)
+	return nil
+}
+
+// checkTables reports processes that have no room for a userfaultfd.
+func (m *Migration) checkTables(inventory *image.Image) {
+	for i := range inventory.Processes {
+		p := &inventory.Processes[i]
+		if m.host.tracker == dirty.KindSoftDirty || p.Shares.Memory() || len(p.Limits) <= unix.RLIMIT_NOFILE {
+			continue
+		}
+		// They are in order.
+		if most := p.Limits[unix.RLIMIT_NOFILE].Soft; most == 0 || most <= uint64(len(p.Descriptors)) && uint64(p.Descriptors[most-1].FD) == most-1 {
+			m.dump.Block(migrate.CodeProcessState, fmt.Sprintf("raise its open file limit (prlimit --pid %d --nofile=%d:)", p.PID, most+1),
+				"process %d has reached its limit of %d open files, and dirty tracking briefly needs one more", p.PID, most)
+		}
+	}
 }

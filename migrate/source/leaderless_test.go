@@ -74,14 +74,14 @@ func TestLeaderlessLeavesGroup(t *testing.T) {
 	h := newHost(t)
 	parent, child := startLeaving(t)
 	m := start(t, h, parent, migrate.Options{})
-	if err := m.enclose(t.Context()); err != nil {
+	if err := m.tree.enclose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	leave(t, child)
-	if err := m.leaveGroup(t.Context()); err != nil {
+	if err := m.tree.leaveGroup(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if _, err := os.Stat(m.group.Dir()); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(m.tree.group.Dir()); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("group is left over: %v", err)
 	}
 }
@@ -92,15 +92,15 @@ func TestLeaderlessIsKilled(t *testing.T) {
 	parent, child := startLeaving(t)
 	leave(t, child)
 	m := start(t, h, parent, migrate.Options{})
-	if err := m.enclose(t.Context()); err != nil {
+	if err := m.tree.enclose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if members, err := m.group.Processes(); !slices.Contains(members, child) {
+	if members, err := m.tree.group.Processes(); !slices.Contains(members, child) {
 		t.Errorf("%v, %v", members, err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.Timeout)
 	defer cancel()
-	if err := errors.Join(m.group.Kill(), m.group.Remove(ctx)); err != nil {
+	if err := errors.Join(m.tree.group.Kill(), m.tree.group.Remove(ctx)); err != nil {
 		t.Error(err)
 	}
 }
@@ -113,14 +113,14 @@ func TestLeaderlessIsTakenOut(t *testing.T) {
 	h := newHost(t)
 	parent, child := startLeaving(t)
 	m := start(t, h, parent, migrate.Options{})
-	if err := m.enclose(t.Context()); err != nil {
+	if err := m.tree.enclose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	leave(t, child)
-	if err := errors.Join(m.follow(), m.group.Parent().Add(child)); err != nil {
+	if err := errors.Join(m.tree.follow(), m.tree.group.Parent().Add(child)); err != nil {
 		t.Fatal(err)
 	}
-	if _, blocked := errors.AsType[*BlockedError](m.follow()); !blocked {
+	if _, blocked := errors.AsType[*BlockedError](m.tree.follow()); !blocked {
 		t.Error("it is taken for frozen with the others")
 	}
 }

@@ -204,7 +204,7 @@ func TestLocksComeBack(t *testing.T) {
 		rivals[0].awaitBack() // it has asked for the others too
 		// Should the agent die while it waits, the process is not to run.
 		for frozen := false; !frozen && resuming.Err() == nil; <-time.After(time.Millisecond) {
-			frozen, _ = m.group.Frozen()
+			frozen, _ = m.tree.group.Frozen()
 		}
 		for _, r := range rivals[1:] {
 			r.release()
@@ -232,10 +232,10 @@ func TestLocksAfterDeath(t *testing.T) {
 		lost := start(t, h, v.pid, migrate.Options{})
 		err := lost.Run(t.Context(), newReplica().connect(t), &recorder{})
 		if err == nil && thawed {
-			err = lost.thaw()
+			err = lost.tree.thaw()
 		}
-		lost.over = true
-		if err = errors.Join(err, lost.processes[0].release(), lost.closeAll()); err != nil { // as its death would
+		lost.phase = phaseOver
+		if err = errors.Join(err, lost.processes[0].Release(), lost.processes.Close()); err != nil { // as its death would
 			t.Fatal(err)
 		}
 		m, err := h.Recover(t.Context(), lost.plan, func(Plan) error { return nil })
@@ -260,7 +260,7 @@ func TestLocksOfClosedFiles(t *testing.T) {
 	v := startVictim(t, "locked")
 	lost := start(t, h, v.pid, migrate.Options{})
 	err := lost.Run(t.Context(), newReplica().connect(t), &recorder{})
-	if err = errors.Join(err, lost.thaw()); err != nil {
+	if err = errors.Join(err, lost.tree.thaw()); err != nil {
 		t.Fatal(err)
 	}
 	// What the program would do: a record lock's file is replaced by that of a flock, and that of the OFD locks closed.
@@ -268,11 +268,11 @@ func TestLocksOfClosedFiles(t *testing.T) {
 	for _, d := range lost.image.Processes[0].Descriptors {
 		fds[filepath.Base(lost.image.Files[d.File].Path)] = uintptr(d.FD)
 	}
-	thread := lost.processes[0].stopped.First()
+	thread := lost.processes[0].Stopped.First()
 	_, replaced := thread.Syscall(t.Context(), unix.SYS_DUP2, fds["flock-exclusive"], fds["posix"])
 	_, closed := thread.Syscall(t.Context(), unix.SYS_CLOSE, fds["ofd"])
-	lost.over = true
-	if err = errors.Join(replaced, closed, lost.processes[0].release(), lost.closeAll()); err != nil {
+	lost.phase = phaseOver
+	if err = errors.Join(replaced, closed, lost.processes[0].Release(), lost.processes.Close()); err != nil {
 		t.Fatal(err)
 	}
 	m, err := h.Recover(t.Context(), lost.plan, func(Plan) error { return nil })
@@ -308,7 +308,7 @@ func TestKilledAmongLocks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		frozen, _ := m.group.Frozen()
+		frozen, _ := m.tree.group.Frozen()
 		resumed, err := m.Resume(t.Context())
 		if err != nil || p.Locks != nil && !frozen && resumed.Lost == "" {
 			t.Errorf("frozen %t: %+v, %v", frozen, resumed, err)

@@ -4,11 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"net"
 	"net/netip"
 	"path/filepath"
-	"slices"
 	"sync"
 	"time"
 
@@ -16,12 +13,9 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
-	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 	"github.com/pagurus-project/pagurus/migrate/resource"
-	"github.com/pagurus-project/pagurus/migrate/wire"
-	"github.com/pagurus-project/pagurus/pageserver"
-	"github.com/pagurus-project/pagurus/tcprepair/forward"
-	"github.com/pagurus-project/pagurus/tcprepair/hold"
 )
 
 // Config says what is to be moved.
@@ -81,95 +75,48 @@ type Measured struct {
 	WireBytes uint64
 }
 
-// A Migration is one attempt to move a process away.
+// A Migration is one attempt to move a process away. It sequences its parts, which
+// share the attempt and never call back.
 type Migration struct {
-	host      *Host
-	config    Config
-	recovered bool // no more is known than the plan says
+	mu sync.Mutex // one method at a time; guards everything but gauges
+	*attempt
+	tree    processTree
+	memory  *precopy.Memory
+	storage storage
+	network network
+	stream  stream
+	signals signalForwarder
+	final   finalRound
 
-	mu        sync.Mutex // one method at a time; guards everything below
-	plan      Plan
-	group     freezer.Group
-	grouped   bool            // the group may exist
-	ending    []int           // who could not join the group any more
-	births    *freezer.Births // nil: they cannot be counted
-	lives     lives           // when the tree was looked at
-	unseen    int             // processes that may have written to shared memory before they were tracked, or ended
-	processes []*process
-	dump      *resource.TreeDump
-	objects   []*object // in the order of the image
-	memory    *memory
-	storage   storage
-
-	conn     net.Conn
-	sender   *pageserver.Sender
-	streamed uint32              // rounds of it
-	ahead    pageserver.Counters // of the present round: what has crossed before its layout
-	trip     time.Duration       // to the destination and back
-	// otherKernel says that the destination may have another vDSO.
-	otherKernel bool
-
-	hold       *hold.Hold // nil: there is none
-	begun      chan begun // of it, while that goes on beside something else; nil otherwise
-	closing    bool       // the program has closed connections just before the freeze
-	connected  bool       // a freeze has found a connection at an address that stays, which was too brief to be seen before
-	forwarding *hold.Hold // what became of it
-	staying    *hold.Hold // for connections at addresses that stay; nil: there are none
-	passing    bool       // what comes for them is passed on
-	doors      resource.Doors
-	guests     []forward.Flow // of them, those that nobody has accepted
-	queued     []forward.Flow // all connections in accept queues that migrate
-
-	resuming bool                // the process runs on here, or is about to
-	early    bool                // connections were sent ahead of the freeze, if there are many
-	waiting  *image.AcceptQueues // what waited in listeners, and was accepted for the destination
-
-	image    *image.Image // taken at the freeze
-	sums     *wire.Verify // of all memory, since it stands still; nil: not yet
-	repairs  int          // how often pages were sent again
-	last     bool         // the freeze is not tried again
-	frozen   time.Time    // when the first thread was stopped for good; zero: none was
-	still    bool         // all threads were
-	promised bool
-	over     bool // resumed or disposed of
+	phase    phase
+	promised bool // only the log may decide from now on; remains set in later phases
+	early    bool // connections were considered for pre-staging
 	resumed  Resumed
-	caught   time.Time // of one that was recovered: when its processes were first stopped
-	left     time.Time // when its control group was first to be left
-	killing  bool      // it is being disposed of
-
-	signalled  chan bool // says whether the destination has delivered late signals; closed when it says nothing any more
-	signalsDue time.Time // by when it should have; zero: none were sent
+	caught   time.Time // when a recovered tree was first stopped
+	left     time.Time // when leaving the cgroup was first tried
 
 	gauges gauges
 }
 
-// gauges are what others may look at while the migration runs.
-type gauges struct {
-	mu       sync.Mutex
-	measured Measured
-	pace     pace
-	round    uint32 // the present one
-	stream   uint32 // which that is of the sender's
-	pages    uint64 // that it has to carry
-}
+// A phase says how far the end of a migration has come. It never decreases, even
+// if an operator reverses a decision.
+type phase int
 
-// Measured tells what the migration has cost so far. It may be called at any time.
-func (m *Migration) Measured() Measured {
-	m.gauges.mu.Lock()
-	defer m.gauges.mu.Unlock()
-	c := m.gauges.measured
-	c.Rounds, c.PhasesMS = slices.Clone(c.Rounds), maps.Clone(c.PhasesMS)
-	return c
-}
+const (
+	phaseActive   phase = iota
+	phaseResuming       // Resume was called
+	phaseKilling        // Dispose has begun to kill the tree
+	phaseOver           // resumed or disposed of
+)
 
-// spent notes how long a phase took.
-func (m *Migration) spent(phase string, took time.Duration) {
-	m.gauges.mu.Lock()
-	defer m.gauges.mu.Unlock()
-	m.gauges.measured.PhasesMS[phase] += milliseconds(took)
+func newMigration(a *attempt, group freezer.Group) *Migration {
+	m := &Migration{attempt: a, network: network{attempt: a}}
+	m.memory = precopy.New(precopy.Config{Tracker: a.host.tracker, Checkpoint: a.plan.Checkpoint, SendAhead: m.stream.sendAhead})
+	m.tree = processTree{attempt: a, memory: m.memory, group: group, grouped: a.plan.Group != ""}
+	m.signals = signalForwarder{attempt: a, stream: &m.stream}
+	m.gauges.measured.PhasesMS = make(map[string]float64)
+	return m
 }
-
-func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
 // bootClock is a clock that goes on while the machine sleeps and that the next
 // agent will read too.
@@ -199,21 +146,19 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 	if err != nil {
 		return nil, err
 	}
-	p, err := openProcess(c.PID)
+	p, err := tracee.Open(c.PID)
 	if err != nil {
 		return nil, err
 	}
-	m := &Migration{
+	m := newMigration(&attempt{
 		host: h, config: c,
 		plan: Plan{
 			Migration: c.Migration, Epoch: c.Epoch, Checkpoint: c.Checkpoint,
-			Processes: []PlanProcess{{PID: c.PID, StartTime: p.start}},
+			Processes: []PlanProcess{{PID: c.PID, StartTime: p.Start}},
 		},
-		group:     group,
-		processes: []*process{p},
+		processes: tracee.Tree{p},
 		dump:      h.newDump(c.Options.AllowDegraded),
-		memory:    &memory{processes: make(map[pageserver.SpaceID]*process), objects: make(map[pageserver.SpaceID]*object)},
-	}
+	}, group)
 	m.dump.NoteNamespace(c.PID)
 	m.dump.Addresses, m.dump.Directories, m.dump.CarryLimits = c.Addresses, c.Options.CarryDirectories, c.Options.CarryLimits && !c.Checkpoint
 	m.dump.CarryFiles = c.Options.CarryFiles != migrate.CarryNone
@@ -221,39 +166,15 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 	m.dump.DropConnections = c.Options.DropConnections
 	m.dump.Syslog, m.dump.UnixSockets = c.Options.Syslog, c.Options.UnixSockets
 	m.dump.SetStreams(resource.Streams{Migration: c.Migration, Stdio: c.Options.Stdio, Relays: c.Relays})
-	m.gauges.measured.PhasesMS = make(map[string]float64)
-	m.gauges.pace = pace{
-		allowed: c.Options.MaxDowntime, maxRounds: c.Options.MaxRounds,
-		fixed: time.Duration(h.fixed.Load()),
+	m.gauges.pace = precopy.Pace{
+		Allowed: c.Options.MaxDowntime, MaxRounds: c.Options.MaxRounds,
+		Fixed: time.Duration(h.fixed.Load()),
 	}
 	return m, nil
 }
 
 // groupPrefix begins the names of our control groups.
 const groupPrefix = "pagurus-"
-
-func (m *Migration) save() error {
-	if err := m.config.Save(m.plan); err != nil {
-		return fmt.Errorf("saving the undo journal: %w", err)
-	}
-	return nil
-}
-
-func (m *Migration) pids() []int {
-	all := make([]int, len(m.processes))
-	for i, p := range m.processes {
-		all[i] = p.pid
-	}
-	return all
-}
-
-// blocked turns blockers that were found after preflight into an error.
-func (m *Migration) blocked() error {
-	if len(m.dump.Blockers) == 0 {
-		return nil
-	}
-	return &BlockedError{slices.Compact(slices.Clone(m.dump.Blockers))}
-}
 
 // A BlockedError says that the process has got something since preflight that
 // cannot be moved.

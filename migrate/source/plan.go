@@ -88,38 +88,3 @@ func (p Plan) settled() Plan {
 	}
 	return p
 }
-
-// locksOf is the part of an image that taking locks back needs.
-func locksOf(m *image.Image) *image.Image {
-	part := &image.Image{Version: m.Version, Files: make([]image.File, len(m.Files))}
-	locked := func(i image.Index) {
-		if id := m.Files[i].Identity; id != nil {
-			part.Files[i].Identity = &image.Identity{Device: id.Device, Inode: id.Inode}
-		}
-	}
-	for i := range m.Files {
-		part.Files[i].Locks, part.Files[i].Path = m.Files[i].Locks, m.Files[i].Path
-		if len(m.Files[i].Locks) > 0 {
-			locked(i)
-		}
-	}
-	if resource.HasPassedLocks(m) { // these are found by what they are on their way in
-		for i := range m.Files {
-			part.Files[i].Kind, part.Files[i].Socket = m.Files[i].Kind, m.Files[i].Socket
-		}
-		part.Sockets = make([]image.Socket, len(m.Sockets))
-		for i := range m.Sockets {
-			for _, q := range m.Sockets[i].Queue {
-				part.Sockets[i].Queue = append(part.Sockets[i].Queue, image.Message{Data: q.Data[:min(len(q.Data), 1)], Passed: q.Passed})
-			}
-		}
-	}
-	for i := range m.Processes {
-		p := &m.Processes[i]
-		part.Processes = append(part.Processes, image.Process{PID: p.PID, Descriptors: p.Descriptors, Locks: p.Locks})
-		for _, l := range p.Locks {
-			locked(l.File)
-		}
-	}
-	return part
-}

@@ -23,6 +23,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -125,7 +126,7 @@ func actAsAgent() error {
 
 // leaveOurs puts into a process what an agent may leave there.
 func leaveOurs(ctx context.Context, m *Migration) error {
-	for _, do := range []func(context.Context) error{m.enclose, m.stop, m.mapScratch} {
+	for _, do := range []func(context.Context) error{m.tree.enclose, m.tree.stop, m.tree.mapScratch} {
 		if err := do(ctx); err != nil {
 			return err
 		}
@@ -134,7 +135,7 @@ func leaveOurs(ctx context.Context, m *Migration) error {
 	if err := m.save(); err != nil {
 		return err
 	}
-	_, err := m.processes[0].stopped.First().Syscall(ctx, unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|dirty.UserModeOnly)
+	_, err := m.processes[0].Stopped.First().Syscall(ctx, unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|dirty.UserModeOnly)
 	return err
 }
 
@@ -187,7 +188,7 @@ func TestAgentKilled(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		frozen, err := m.group.Frozen()
+		frozen, err := m.tree.group.Frozen()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -287,7 +288,7 @@ func TestDisposeRecovered(t *testing.T) {
 	}
 	// As if the agent had died: its threads are gone, and nothing else happens.
 	for _, p := range m.processes {
-		if err := p.release(); err != nil {
+		if err := p.Release(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -332,7 +333,7 @@ func TestResumedInTwoTries(t *testing.T) {
 	if err := m.Run(t.Context(), newReplica().connect(t), &recorder{}); err != nil {
 		t.Fatal(err)
 	}
-	below := m.group.Child("below")
+	below := m.tree.group.Child("below")
 	if err := below.Make(); err != nil {
 		t.Fatal(err)
 	}
@@ -340,7 +341,7 @@ func TestResumedInTwoTries(t *testing.T) {
 	if err == nil || first.Downtime <= 0 || first.KilledAtSource {
 		t.Fatalf("with a group that cannot be removed: %+v, %v", first, err)
 	}
-	if frozen, err := m.group.Frozen(); err != nil || frozen {
+	if frozen, err := m.tree.group.Frozen(); err != nil || frozen {
 		t.Errorf("frozen: %v, %v", frozen, err)
 	}
 	if err := below.Remove(t.Context()); err != nil {
@@ -349,7 +350,7 @@ func TestResumedInTwoTries(t *testing.T) {
 	if again, err := m.Resume(t.Context()); err != nil || again.Downtime != first.Downtime || again.KilledAtSource {
 		t.Errorf("%+v, %v instead of %+v", again, err, first)
 	}
-	if _, err := os.Stat(m.group.Dir()); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(m.tree.group.Dir()); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("group is left over: %v", err)
 	}
 	was.untouched(t, h, v.pid)
@@ -365,8 +366,8 @@ func TestDisposedInTwoTries(t *testing.T) {
 		t.Fatal(err)
 	}
 	other := startHolder(t, "", nil)
-	below := m.group.Child("below")
-	if err := errors.Join(m.group.Add(other.Process.Pid), below.Make()); err != nil {
+	below := m.tree.group.Child("below")
+	if err := errors.Join(m.tree.group.Add(other.Process.Pid), below.Make()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := m.Dispose(t.Context()); err == nil {
@@ -385,7 +386,7 @@ func TestDisposedInTwoTries(t *testing.T) {
 		t.Error("victim ends well")
 	}
 	v.ended = true
-	if _, err := os.Stat(m.group.Dir()); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(m.tree.group.Dir()); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("group is left over: %v", err)
 	}
 }
@@ -401,7 +402,7 @@ func TestMendedLater(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, p := range lost.processes { // as its death would
-		if err := errors.Join(p.release(), p.close()); err != nil {
+		if err := errors.Join(p.Release(), p.Close()); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -421,7 +422,7 @@ func TestMendedLater(t *testing.T) {
 		if _, err := m.Resume(t.Context()); err == nil {
 			t.Fatal("resumed under a debugger")
 		}
-		if frozen, err := m.group.Frozen(); err != nil || !frozen {
+		if frozen, err := m.tree.group.Frozen(); err != nil || !frozen {
 			t.Fatalf("frozen: %v, %v", frozen, err)
 		}
 	}
@@ -449,7 +450,7 @@ func TestBornAfterDeath(t *testing.T) {
 			fork(t, parent)
 			family := []int{parent, onlyChild(t, parent)}
 			for _, pid := range family {
-				if fds, err := userfaultfds(pid); err != nil || len(fds) != 1 || countExecutable(t, pid) != executable+1 {
+				if fds, err := tracee.Userfaultfds(pid); err != nil || len(fds) != 1 || countExecutable(t, pid) != executable+1 {
 					t.Errorf("nothing is left in process %d: %v, %v", pid, fds, err)
 				}
 			}
@@ -472,7 +473,7 @@ func TestBornAfterDeath(t *testing.T) {
 				t.Errorf("%+v, %v", resumed, err)
 			}
 			for _, pid := range family {
-				if fds, err := userfaultfds(pid); err != nil || len(fds) > 0 || countExecutable(t, pid) != executable {
+				if fds, err := tracee.Userfaultfds(pid); err != nil || len(fds) > 0 || countExecutable(t, pid) != executable {
 					t.Errorf("something is left in process %d: %v, %v", pid, fds, err)
 				}
 			}
@@ -491,12 +492,12 @@ func TestEndedBeforeMending(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, p := range lost.processes { // as its death would
-				if err := errors.Join(p.release(), p.close()); err != nil {
+				if err := errors.Join(p.Release(), p.Close()); err != nil {
 					t.Fatal(err)
 				}
 			}
 			if !frozen {
-				if err := lost.group.Thaw(); err != nil {
+				if err := lost.tree.group.Thaw(); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -504,7 +505,7 @@ func TestEndedBeforeMending(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := errors.Join(unix.Kill(child, unix.SIGKILL), m.processes[1].awaitExit(t.Context())); err != nil {
+			if err := errors.Join(unix.Kill(child, unix.SIGKILL), m.processes[1].AwaitExit(t.Context())); err != nil {
 				t.Fatal(err)
 			}
 			if resumed, err := m.Resume(t.Context()); err != nil || resumed.KilledAtSource || (resumed.Lost != "") != frozen {
@@ -531,7 +532,7 @@ func TestMemoryIsNotOurs(t *testing.T) {
 	before := mapped()
 	at := slices.IndexFunc(before, func(r image.AddressRange) bool { return r.Bytes() >= 64<<20 })
 	lost := start(t, h, pid, migrate.Options{})
-	if err := lost.enclose(t.Context()); err != nil {
+	if err := lost.tree.enclose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	plan := lost.plan

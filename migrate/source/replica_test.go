@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 	"github.com/pagurus-project/pagurus/pageserver/pagetest"
@@ -164,7 +165,7 @@ func (r *replica) take(conn net.Conn, m pageserver.Message) error {
 // apply does to the pages what the destination's mappings do to them.
 func (r *replica) apply(l *image.Layout) {
 	r.rounds++
-	removed := make(map[uint32]ranges) // of each space
+	removed := make(map[uint32]addrset.Set) // of each space
 	known := make(map[uint32][]image.Mapping)
 	if r.layout != nil {
 		for _, p := range r.layout.Processes {
@@ -260,12 +261,12 @@ func (r *replica) compare(t testing.TB) {
 // compareMapping reads what the process sees in a mapping, and what it would
 // see at the destination.
 func (r *replica) compareMapping(memory *os.File, mem *image.Memory, m *image.Mapping, report func(string, ...any)) int {
-	guards := ranges(slices.Clone(mem.Guards))
+	guards := addrset.Set(slices.Clone(mem.Guards))
 	compared := 0
 	page := make([]byte, image.PageSize)
 	for at := m.Start; at < m.End; at += image.PageSize {
 		_, err := memory.ReadAt(page, int64(at))
-		guard := len(ranges{{Start: at, End: at + image.PageSize}}.within(guards)) > 0
+		guard := len(addrset.Set{{Start: at, End: at + image.PageSize}}.Within(guards)) > 0
 		if err != nil {
 			// Beyond the end of a file, or a guard page.
 			held := r.memory.Page(pageserver.SpaceID(mem.Space), pageserver.PageNo(at/image.PageSize))
@@ -359,4 +360,12 @@ func (s shown) Read(space pageserver.SpaceID, ranges []pageserver.Range, buf []b
 		return nil, nil
 	}
 	return s.memory.Read(space, ranges, buf)
+}
+
+func pageAlign(n uint64) uint64 { return (n + image.PageSize - 1) &^ (image.PageSize - 1) }
+
+// sharedSent is how many bytes of shared memory the destination holds.
+func sharedSent(m *Migration) uint64 {
+	_, shared := m.memory.SentBytes()
+	return shared
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -200,7 +201,7 @@ func TestProcessChanges(t *testing.T) {
 			if resumed, err := m.Resume(t.Context()); err != nil || resumed.KilledAtSource || resumed.Ended != (kind == "exit") {
 				t.Errorf("resumed: %+v, %v", resumed, err)
 			}
-			if _, err := os.Stat(m.group.Dir()); !errors.Is(err, os.ErrNotExist) {
+			if _, err := os.Stat(m.tree.group.Dir()); !errors.Is(err, os.ErrNotExist) {
 				t.Errorf("group is left over: %v", err)
 			}
 		})
@@ -371,14 +372,14 @@ func TestGuardsAndObjects(t *testing.T) {
 	}
 	r.compare(t)
 	checkVerify(t, r)
-	if n := union(r.image.Processes[0].Memory.Guards).bytes(); n != 16<<10 {
+	if n := addrset.Union(r.image.Processes[0].Memory.Guards).Bytes(); n != 16<<10 {
 		t.Errorf("%d bytes of guard pages", n)
 	}
-	if len(m.objects) != 1 || m.objects[0].sent.bytes() != 4*4096 {
-		t.Errorf("%d objects", len(m.objects))
+	if len(m.dump.Objects()) != 1 || sharedSent(m) != 4*4096 {
+		t.Errorf("%d objects", len(m.dump.Objects()))
 	}
-	for i, o := range m.objects {
-		r.compareObject(t, i, o.file)
+	for i, o := range m.dump.Objects() {
+		r.compareObject(t, i, o.File)
 	}
 	if _, err := m.Resume(t.Context()); err != nil {
 		t.Error(err)
@@ -439,7 +440,7 @@ func TestKilledAtSource(t *testing.T) {
 		t.Errorf("%+v, %v", resumed, err)
 	}
 	v.ended = true
-	if _, err := os.Stat(m.group.Dir()); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(m.tree.group.Dir()); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("group is left over: %v", err)
 	}
 }

@@ -7,15 +7,17 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
+	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // mapScratch maps memory for remote calls in the stopped processes, where the
 // plan says that it may be: so it does not stay there if we die.
-func (m *Migration) mapScratch(ctx context.Context) error {
-	ours := make(map[*process][]image.AddressRange)
-	for i, p := range m.processes {
-		vmas, err := procfs.Process{PID: p.pid}.Maps()
+func (t *processTree) mapScratch(ctx context.Context) error {
+	ours := make(map[*tracee.Process][]image.AddressRange)
+	for i, p := range t.processes {
+		vmas, err := procfs.Process{PID: p.PID}.Maps()
 		if err != nil {
 			return err
 		}
@@ -23,70 +25,54 @@ func (m *Migration) mapScratch(ctx context.Context) error {
 		for j := range vmas {
 			occupied[j] = image.AddressRange{Start: vmas[j].Start, End: vmas[j].End}
 		}
-		at, err := image.Hole(parasite.ScratchBytes, union(occupied, ours[m.ownerOf(p)]))
+		at, err := image.Hole(parasite.ScratchBytes, addrset.Union(occupied, ours[t.processes.OwnerOf(p)]))
 		if err != nil {
-			return fmt.Errorf("mapping scratch memory in process %d: %w", p.pid, err)
+			return fmt.Errorf("mapping scratch memory in process %d: %w", p.PID, err)
 		}
 		scratch := parasite.ScratchAt(uintptr(at))
-		m.plan.Processes[i].Scratch = &scratch
-		ours[m.ownerOf(p)] = append(ours[m.ownerOf(p)], scratchRanges(&scratch)...)
+		t.plan.Processes[i].Scratch = &scratch
+		ours[t.processes.OwnerOf(p)] = append(ours[t.processes.OwnerOf(p)], tracee.ScratchRanges(&scratch)...)
 	}
-	if err := m.save(); err != nil {
+	if err := t.save(); err != nil {
 		return err
 	}
-	return parasite.Each(m.targets(), func(i int) error {
-		p := m.processes[i]
-		if err := p.stopped.First().MapScratch(ctx, *m.plan.Processes[i].Scratch); err != nil {
-			return fmt.Errorf("mapping scratch memory in process %d: %w", p.pid, err)
+	return parasite.Each(t.processes.Targets(), func(i int) error {
+		p := t.processes[i]
+		if err := p.Stopped.First().MapScratch(ctx, *t.plan.Processes[i].Scratch); err != nil {
+			return fmt.Errorf("mapping scratch memory in process %d: %w", p.PID, err)
 		}
 		return nil
 	})
 }
 
 // mapScratchAgain maps it where the plan has it. If a process that has run has taken the place, remote calls find another.
-func (m *Migration) mapScratchAgain(ctx context.Context, p *parasite.Process) {
-	for _, planned := range m.plan.Processes {
+func (t *processTree) mapScratchAgain(ctx context.Context, p *parasite.Process) {
+	for _, planned := range t.plan.Processes {
 		if planned.PID == p.PID() && planned.Scratch != nil && p.Scratch() == (parasite.Scratch{}) {
 			_ = p.First().MapScratch(ctx, *planned.Scratch)
 		}
 	}
 }
 
-// ownerOf is the process in whose name the memory of one crosses.
-func (m *Migration) ownerOf(p *process) *process {
-	if parent := m.process(p.parent); parent != nil && p.shares.Memory() {
-		return m.ownerOf(parent)
-	}
-	return p
-}
-
 // withoutScratch takes memory of ours out of an image.
-func (m *Migration) withoutScratch(taken *image.Image) {
-	for i, p := range m.processes {
-		mem := &taken.Processes[slices.Index(m.processes, m.ownerOf(p))].Memory
-		mem.Mappings = withoutScratch(mem.Mappings, m.plan.Processes[i].Scratch)
+func (t *processTree) withoutScratch(taken *image.Image) {
+	for i, p := range t.processes {
+		mem := &taken.Processes[slices.Index(t.processes, t.processes.OwnerOf(p))].Memory
+		mem.Mappings = withoutScratch(mem.Mappings, t.plan.Processes[i].Scratch)
 	}
 }
 
 // withoutScratch takes memory of ours out of a list of mappings. The kernel may
 // have joined it with memory of the program's.
 func withoutScratch(mappings []image.Mapping, scratch *parasite.Scratch) []image.Mapping {
-	ours := union(scratchRanges(scratch))
+	ours := addrset.Union(tracee.ScratchRanges(scratch))
 	var all []image.Mapping
 	for i := range mappings {
-		for _, part := range (ranges{mappings[i].AddressRange}).without(ours) {
+		for _, part := range (addrset.Set{mappings[i].AddressRange}).Without(ours) {
 			m := mappings[i]
 			m.AddressRange = part // where that is less, the mapping is anonymous as ours is
 			all = append(all, m)
 		}
 	}
 	return all
-}
-
-func scratchRanges(s *parasite.Scratch) []image.AddressRange {
-	code, data := uint64(s.Code), uint64(s.Data)
-	return []image.AddressRange{
-		{Start: code, End: code + image.PageSize},
-		{Start: data, End: data + parasite.ScratchBytes - image.PageSize},
-	}
 }

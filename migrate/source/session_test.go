@@ -11,6 +11,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 )
 
 // Who is in the session of one who begins anew does so, too.
@@ -36,12 +37,12 @@ os.read(r, 1)
 	orphan := onlyChild(t, between)
 	t.Cleanup(func() { _ = errors.Join(unix.Kill(leader, unix.SIGKILL), unix.Kill(orphan, unix.SIGKILL)) })
 	m := start(t, h, parent, migrate.Options{})
-	if err := m.enclose(t.Context()); err != nil {
+	if err := m.tree.enclose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	known := func(pid int) *process {
+	known := func(pid int) *tracee.Process {
 		t.Helper()
-		if err := m.follow(); err != nil {
+		if err := m.tree.follow(); err != nil {
 			t.Fatal(err)
 		}
 		at := slices.Index(m.pids(), pid)
@@ -54,7 +55,7 @@ os.read(r, 1)
 	if err := unix.Kill(between, unix.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	for !before.orphaned() {
+	for !orphaned(before) {
 		<-time.After(time.Millisecond)
 	}
 	before = known(orphan)
@@ -62,7 +63,7 @@ os.read(r, 1)
 	if err := unix.Kill(leader, unix.SIGUSR2); err != nil {
 		t.Fatal(err)
 	}
-	for !leads.leftMemory() {
+	for !leads.LeftMemory() {
 		<-time.After(time.Millisecond)
 	}
 	if known(orphan) == before {
@@ -93,7 +94,7 @@ if ctypes.PyDLL(None).vfork() == 0:
 `, nil)
 	parent := c.Process.Pid
 	m := start(t, h, parent, migrate.Options{})
-	if err := errors.Join(m.enclose(t.Context()), unix.Kill(parent, unix.SIGUSR2)); err != nil {
+	if err := errors.Join(m.tree.enclose(t.Context()), unix.Kill(parent, unix.SIGUSR2)); err != nil {
 		t.Fatal(err)
 	}
 	await := func(what string, holds func() bool) {
@@ -121,7 +122,7 @@ if ctypes.PyDLL(None).vfork() == 0:
 		t.Fatal(err)
 	}
 	await("the leader", func() bool { return slices.Contains(round(), leader) })
-	if err := m.track(t.Context()); err != nil {
+	if err := m.tree.track(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if pids := round(); len(pids) != 3 {

@@ -20,58 +20,66 @@ import (
 // either agent. So they are in the plan before the copy is killed, and until the destination says that it has delivered them:
 // what is left there in the end is told of.
 
+// A signalForwarder sends late signals to the destination.
+type signalForwarder struct {
+	*attempt
+	stream     *stream
+	signalled  chan bool // reports their delivery; closed when the destination stops replying
+	signalsDue time.Time // deadline for that report; zero if none were sent
+}
+
 // forwardSignals notes those signals, sends them and ends the stream.
-func (m *Migration) forwardSignals(ctx context.Context) error {
-	if m.plan.SignalsNoted {
+func (f *signalForwarder) forwardSignals(ctx context.Context) error {
+	if f.plan.SignalsNoted {
 		return nil
 	}
-	if m.recovered { // there is no stream, and no image that tells which of them are late
-		m.noteSignals(m.pendingSignals())
+	if f.recovered { // there is no stream, and no image that tells which of them are late
+		f.noteSignals(f.pendingSignals())
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()
-	late, err := m.lateSignals()
+	late, err := f.lateSignals()
 	if err != nil {
-		m.noteSignals(m.pendingSignals())
+		f.noteSignals(f.pendingSignals())
 		return err
 	}
-	m.noteSignals(m.setsOf(late))
+	f.noteSignals(f.setsOf(late))
 	if !late.Empty() {
 		payload, err := late.Encode()
 		if err != nil {
 			return fmt.Errorf("encoding late signals: %w", err)
 		}
-		if err := m.sender.Message(ctx, wire.KindSignals, payload); err != nil {
+		if err := f.stream.sender.Message(ctx, wire.KindSignals, payload); err != nil {
 			return fmt.Errorf("forwarding late signals: %w", err)
 		}
-		m.signalsDue = time.Now().Add(forwardTimeout)
+		f.signalsDue = time.Now().Add(forwardTimeout)
 	}
-	_ = m.sender.Close(ctx) // a destination that cannot deliver them hangs up: they stay in the plan
+	_ = f.stream.sender.Close(ctx) // a destination that cannot deliver them hangs up: they stay in the plan
 	return nil
 }
 
-func (m *Migration) noteSignals(sets map[int]uint64) {
-	m.plan.SignalsNoted = true
-	if !m.plan.Checkpoint { // which has ended the process
-		m.plan.Signals = sets
+func (f *signalForwarder) noteSignals(sets map[int]uint64) {
+	f.plan.SignalsNoted = true
+	if !f.plan.Checkpoint { // which has ended the process
+		f.plan.Signals = sets
 	}
-	_ = m.save() // or the next agent looks for itself
+	_ = f.save() // or the next agent looks for itself
 }
 
 // awaitSignalled waits for the destination's word about signals that were sent.
-func (m *Migration) awaitSignalled() {
-	if len(m.plan.Signals) == 0 || m.signalsDue.IsZero() {
+func (f *signalForwarder) awaitSignalled() {
+	if len(f.plan.Signals) == 0 || f.signalsDue.IsZero() {
 		return
 	}
 	var delivered bool
 	select {
-	case delivered = <-m.signalled:
-	case <-time.After(time.Until(m.signalsDue)):
-		delivered = len(m.signalled) > 0 && <-m.signalled // a word that has waited counts
+	case delivered = <-f.signalled:
+	case <-time.After(time.Until(f.signalsDue)):
+		delivered = len(f.signalled) > 0 && <-f.signalled // a word that has waited counts
 	}
 	if delivered {
-		m.noteSignals(nil)
+		f.noteSignals(nil)
 	}
 }
 
@@ -98,14 +106,14 @@ func (p *Plan) lostSignals() string {
 func bitOf(signal syscall.Signal) uint64 { return 1 << (signal - 1) }
 
 // pendingSignals are all that wait for the tree, as Plan.Signals has them. Who is gone has none.
-func (m *Migration) pendingSignals() map[int]uint64 {
+func (f *signalForwarder) pendingSignals() map[int]uint64 {
 	sets := make(map[int]uint64)
-	for _, p := range m.processes {
-		proc := procfs.Process{PID: p.pid}
+	for _, p := range f.processes {
+		proc := procfs.Process{PID: p.PID}
 		threads, _ := proc.Threads()
 		for _, tid := range threads {
 			if status, err := proc.ThreadStatus(tid); err == nil && status.SigPnd|status.ShdPnd != 0 {
-				sets[p.pid] |= status.SigPnd | status.ShdPnd
+				sets[p.PID] |= status.SigPnd | status.ShdPnd
 			}
 		}
 	}
@@ -113,10 +121,10 @@ func (m *Migration) pendingSignals() map[int]uint64 {
 }
 
 // setsOf returns signals as Plan.Signals has them.
-func (m *Migration) setsOf(late *wire.Signals) map[int]uint64 {
-	here := make(map[int]int, len(m.processes))
-	for _, p := range m.processes {
-		here[m.dump.Own().Of(p.pid)] = p.pid
+func (f *signalForwarder) setsOf(late *wire.Signals) map[int]uint64 {
+	here := make(map[int]int, len(f.processes))
+	for _, p := range f.processes {
+		here[f.dump.Own().Of(p.PID)] = p.PID
 	}
 	sets := make(map[int]uint64)
 	for _, p := range late.Processes {
@@ -132,26 +140,26 @@ func (m *Migration) setsOf(late *wire.Signals) map[int]uint64 {
 }
 
 // lateSignals are those that are pending now and not in the image.
-func (m *Migration) lateSignals() (*wire.Signals, error) {
+func (f *signalForwarder) lateSignals() (*wire.Signals, error) {
 	late := &wire.Signals{}
-	for i, p := range m.processes {
-		if p.exited() {
+	for i, p := range f.processes {
+		if p.Exited() {
 			continue // killed by somebody; it takes its signals along
 		}
-		known := &m.image.Processes[i]
-		shared, err := p.stopped.First().PendingSignals(true)
+		known := &f.image.Processes[i]
+		shared, err := p.Stopped.First().PendingSignals(true)
 		if err != nil {
 			return nil, err
 		}
-		signals := wire.ProcessSignals{PID: m.dump.Own().Of(p.pid), Shared: lateOf(shared, known.Pending)}
+		signals := wire.ProcessSignals{PID: f.dump.Own().Of(p.PID), Shared: lateOf(shared, known.Pending)}
 		for j := range known.Threads {
 			t := &known.Threads[j]
-			own, err := p.stopped.Thread(t.TID).PendingSignals(false)
+			own, err := p.Stopped.Thread(t.TID).PendingSignals(false)
 			if err != nil {
 				return nil, err
 			}
 			if l := lateOf(own, t.Pending); len(l) > 0 {
-				signals.Threads = append(signals.Threads, wire.ThreadSignals{TID: m.dump.Own().Of(t.TID), Pending: l})
+				signals.Threads = append(signals.Threads, wire.ThreadSignals{TID: f.dump.Own().Of(t.TID), Pending: l})
 			}
 		}
 		late.Processes = append(late.Processes, signals)

@@ -21,6 +21,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
+	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 	"github.com/pagurus-project/pagurus/parasite/parasitetest"
@@ -93,7 +94,7 @@ func (r *recorder) Promise(m Measured) error {
 type before struct {
 	group    string
 	fds      []int
-	mappings ranges
+	mappings addrset.Set
 }
 
 func look(t testing.TB, h *Host, pid int) before {
@@ -356,8 +357,8 @@ func TestReplica(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.compare(t)
-	for i, o := range m.objects {
-		r.compareObject(t, i, o.file)
+	for i, o := range m.dump.Objects() {
+		r.compareObject(t, i, o.File)
 	}
 	checkVerify(t, r)
 	if r.rounds < 3 || events.frozen != 1 || len(events.promised) != 1 {
@@ -388,7 +389,7 @@ func TestReplica(t *testing.T) {
 	if err := unix.Kill(v.pid, 0); !errors.Is(err, unix.ESRCH) {
 		t.Errorf("the victim is still there: %v", err)
 	}
-	if _, err := os.Stat(m.group.Dir()); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(m.tree.group.Dir()); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("group is left over: %v", err)
 	}
 }

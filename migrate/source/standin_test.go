@@ -60,7 +60,7 @@ func TestStandInStays(t *testing.T) {
 			t.Errorf("%s: %+v, %v", when, stat, err)
 		}
 	}
-	below := m.group.Child("below")
+	below := m.tree.group.Child("below")
 	if err := below.Make(); err != nil {
 		t.Fatal(err)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/extent"
 	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
+	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/stale"
 	"github.com/pagurus-project/pagurus/migrate/internal/writetrack"
 	"github.com/pagurus-project/pagurus/migrate/resource"
@@ -67,14 +68,14 @@ func (m *Migration) startStorage(ctx context.Context, heard *replies) error {
 	m.storage.mirror = mirror.NewSender(mirror.SenderConfig{
 		Directories: m.dump.Mirrored, Reuse: decision.Reuse, Writes: writes, Names: dirwatch.New(),
 		Send: func(ctx context.Context, message []byte, wait bool) ([]bool, error) {
-			if err := m.sender.Message(ctx, wire.KindFiles, message); err != nil || !wait {
+			if err := m.stream.sender.Message(ctx, wire.KindFiles, message); err != nil || !wait {
 				return nil, err
 			}
 			reply, err := heard.await(ctx, wire.Lacking, 0)
 			return reply.Lacks, err
 		},
 	})
-	m.memory.files = m.storage.mirror
+	m.memory.Files = m.storage.mirror
 	m.noteForeignMappings()
 	return m.settleWrites(ctx) // the tracker does not see calls that began before it did
 }
@@ -90,7 +91,7 @@ func (m *Migration) answerProbes(ctx context.Context, heard *replies) (*wire.Sto
 	if err != nil {
 		return nil, err
 	}
-	if err := m.sender.Message(ctx, wire.KindStorage, payload); err != nil {
+	if err := m.stream.sender.Message(ctx, wire.KindStorage, payload); err != nil {
 		return nil, err
 	}
 	reply, err := heard.await(ctx, wire.Carrying, 0)
@@ -103,7 +104,7 @@ func (m *Migration) answerProbes(ctx context.Context, heard *replies) (*wire.Sto
 // noteForeignMappings finds the files that processes outside the tree can modify without a system call.
 func (m *Migration) noteForeignMappings() {
 	pids, _ := procfs.All()
-	for _, pid := range slices.DeleteFunc(pids, m.group.Was) {
+	for _, pid := range slices.DeleteFunc(pids, m.tree.group.Was) {
 		vmas, _ := procfs.Process{PID: pid}.Maps() // it may have exited
 		for _, v := range vmas {
 			if v.Shared && v.Prot&unix.PROT_WRITE != 0 {
@@ -115,7 +116,7 @@ func (m *Migration) noteForeignMappings() {
 
 // settleWrites stops the tree until its system calls and AIO requests have completed.
 func (m *Migration) settleWrites(ctx context.Context) error {
-	err := m.standing(ctx, func() error {
+	err := m.tree.standing(ctx, func() error {
 		return errors.Join(m.dump.AwaitRequests(ctx, m.pids()), m.blocked(), m.storage.mirror.Settle())
 	})
 	if err != nil {
@@ -132,29 +133,11 @@ func (m *Migration) beforeRound(ctx context.Context) error {
 	return m.settleWrites(ctx)
 }
 
-// surveyFiles adds the changes of carried files to a round. written has the
-// stores that the dirty trackers saw, for the objects of the layout.
-func (m *Migration) surveyFiles(ctx context.Context, s *survey, written []stores, final bool) error {
+// surveyFiles adds the changes of carried files to a round.
+func (m *Migration) surveyFiles(ctx context.Context, s *precopy.Survey, final bool) error {
 	first := m.storage.surveyed.IsZero()
 	if m.storage.surveyed = time.Now(); m.storage.mirror == nil {
 		return nil
-	}
-	var open []mirror.OpenFile
-	for i, o := range m.dump.Objects() {
-		if !m.objects[i].mirrored || o.File == nil {
-			continue
-		}
-		f := mirror.OpenFile{Object: o.Space, File: o.File, Path: o.Name, Writable: o.Written, Mapped: o.Mapped}
-		switch {
-		case !o.Mapped:
-		case i >= len(written), written[i].anywhere, m.objects[i].seen.lives != m.lives, !m.processes[0].tracker.SeesSharedWrites():
-			f.Stores = extent.Of(0, extent.Max)
-		default:
-			for _, r := range written[i].at {
-				f.Stores = append(f.Stores, extent.Range{Start: r.Start, End: r.End})
-			}
-		}
-		open, m.objects[i].seen.lives = append(open, f), m.lives
 	}
 	if final {
 		if m.config.Options.Verify {
@@ -165,11 +148,11 @@ func (m *Migration) surveyFiles(ctx context.Context, s *survey, written []stores
 		ctx, cancel = context.WithTimeoutCause(ctx, allowed, fmt.Errorf("the last changes of the carried files took more than %v", allowed))
 		defer cancel()
 	}
-	runs, err := m.storage.mirror.Survey(ctx, open, final)
-	if s.runs = append(s.runs, runs...); !first { // the freeze repeats this work
+	runs, err := m.storage.mirror.Survey(ctx, s.Files, final)
+	if s.Runs = append(s.Runs, runs...); !first { // the freeze repeats this work
 		m.gauges.mu.Lock()
 		defer m.gauges.mu.Unlock()
-		m.gauges.pace.files = time.Since(m.storage.surveyed)
+		m.gauges.pace.Files = time.Since(m.storage.surveyed)
 	}
 	return err
 }
@@ -221,6 +204,6 @@ func (m *Migration) recordStaleCopies() {
 func (m *Migration) closeStorage() {
 	if m.storage.mirror != nil {
 		m.host.inBackground(m.storage.mirror.Close)
-		m.storage.mirror, m.memory.files = nil, nil
+		m.storage.mirror, m.memory.Files = nil, nil
 	}
 }

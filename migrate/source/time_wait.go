@@ -13,11 +13,11 @@ import (
 // listTimeWaits lists connections at the addresses that go along that have ended: what their peers send
 // again reaches the destination. All packets are held. On kernels that do not show them they stay
 // behind, as nobody knows of them.
-func (m *Migration) listTimeWaits() image.TimeWaits {
-	if m.host.timeWaits == nil {
+func (n *network) listTimeWaits() image.TimeWaits {
+	if n.host.timeWaits == nil {
 		return image.TimeWaits{}
 	}
-	all, others, err := m.host.timeWaits.List(m.addresses(), image.MaxTimeWaits)
+	all, others, err := n.host.timeWaits.List(n.addresses(), image.MaxTimeWaits)
 	if err != nil {
 		return image.TimeWaits{Failed: err.Error()}
 	}
@@ -29,11 +29,11 @@ const mostOrphaned = 16 << 20
 
 // listOrphans reads the connections at these addresses that programs have closed, and that still have something to send or to hear.
 // All packets are held. Those that cannot go along are waited for.
-func (m *Migration) listOrphans() []*tcprepair.Socket {
-	if m.host.orphans == nil {
+func (n *network) listOrphans() []*tcprepair.Socket {
+	if n.host.orphans == nil {
 		return nil
 	}
-	all, err := m.host.orphans.List(m.addresses(), mostOrphaned)
+	all, err := n.host.orphans.List(n.addresses(), mostOrphaned)
 	if err != nil {
 		return nil
 	}
@@ -41,11 +41,11 @@ func (m *Migration) listOrphans() []*tcprepair.Socket {
 }
 
 // stuckClosed are closed connections that cannot go along, as it looks while packets flow, and have to come to their end.
-func (m *Migration) stuckClosed(u resource.Unsettled) []string {
-	if len(u.Closed) == 0 || m.host.orphans == nil {
+func (n *network) stuckClosed(u resource.Unsettled) []string {
+	if len(u.Closed) == 0 || n.host.orphans == nil {
 		return u.Closed
 	}
-	along, err := m.host.orphans.Foresee(m.addresses(), mostOrphaned)
+	along, err := n.host.orphans.Foresee(n.addresses(), mostOrphaned)
 	if err == nil {
 		u.Without(flowsOf(along))
 	}
@@ -61,15 +61,15 @@ func flowsOf(all []orphan.Ends) []forward.Flow {
 }
 
 // endOrphans has this host forget those that live at the destination by now: what is sent for them here is dropped.
-func (m *Migration) endOrphans() {
-	if orphan.Destroy(m.plan.Orphans) == nil { // else they give up by themselves
-		m.plan.Orphans = nil // the address may come back, and these ends with it
+func (n *network) endOrphans() {
+	if orphan.Destroy(n.plan.Orphans) == nil { // else they give up by themselves
+		n.plan.Orphans = nil // the address may come back, and these ends with it
 	}
 }
 
-func (m *Migration) addresses() []netip.Addr {
-	all := make([]netip.Addr, len(m.config.Addresses))
-	for i, p := range m.config.Addresses {
+func (n *network) addresses() []netip.Addr {
+	all := make([]netip.Addr, len(n.config.Addresses))
+	for i, p := range n.config.Addresses {
 		all[i] = p.Addr()
 	}
 	return all

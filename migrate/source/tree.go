@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -18,8 +17,9 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 	"github.com/pagurus-project/pagurus/migrate/resource"
-	"github.com/pagurus-project/pagurus/pageserver"
 )
 
 // The tree is the process that was named and everything below it. It goes on starting and ending
@@ -31,51 +31,66 @@ import (
 //	track      the second time that a process is met; who is younger costs no stop, and is sent in the freeze
 //
 // What one of them has written to memory that it shared with others, and nobody has looked at before it ended,
-// is found by comparing that memory (object.go, lives).
+// is found by comparing that memory (precopy.Lives).
+
+// A processTree keeps the list of processes current, and stops and releases them.
+type processTree struct {
+	*attempt
+	memory *precopy.Memory
+
+	group   freezer.Group
+	grouped bool            // the cgroup may exist
+	ending  []int           // processes that were exiting and could not join it
+	births  *freezer.Births // nil if they cannot be counted
+	lives   precopy.Lives   // at the last inspection
+	unseen  int             // see [precopy.Lives]
+
+	otherKernel bool // the destination may have another vDSO
+}
 
 // enclose puts the tree into a control group of its own, below the one that all of it is in, so that
 // all limits stay in force.
-func (m *Migration) enclose(ctx context.Context) error {
-	m.plan.Group = m.group.Dir()
-	if err := m.save(); err != nil {
+func (t *processTree) enclose(ctx context.Context) error {
+	t.plan.Group = t.group.Dir()
+	if err := t.save(); err != nil {
 		return err
 	}
-	m.grouped = true
-	if err := m.group.Make(); err != nil {
+	t.grouped = true
+	if err := t.group.Make(); err != nil {
 		return fmt.Errorf("creating a cgroup for the process: %w", err)
 	}
-	if !m.dump.Inspect {
-		m.births, _ = m.group.CountBirths() // without it, shared memory is compared more often than it need be
+	if !t.dump.Inspect {
+		t.births, _ = t.group.CountBirths() // without it, shared memory is compared more often than it need be
 	}
 	for joined := true; joined; { // who was looked at before may have got others' children since
 		var err error
-		if joined, err = m.joinAll(ctx); err != nil {
-			return errors.Join(m.checkTree(), err)
+		if joined, err = t.joinAll(ctx); err != nil {
+			return errors.Join(t.checkTree(), err)
 		}
 	}
-	if err := m.follow(); err != nil {
+	if err := t.follow(); err != nil {
 		return err
 	}
-	for _, p := range m.processes {
-		p.early = !m.plan.Checkpoint // which begins nothing as a copy
+	for _, p := range t.processes {
+		p.Early = !t.plan.Checkpoint // which begins nothing as a copy
 	}
 	return nil
 }
 
 // joinAll puts all of the tree into the control group, as far as it can be seen now, and reports whether some were not there.
-func (m *Migration) joinAll(ctx context.Context) (some bool, err error) {
-	members, err := m.group.Processes()
+func (t *processTree) joinAll(ctx context.Context) (some bool, err error) {
+	members, err := t.group.Processes()
 	if err != nil {
 		return false, err
 	}
-	all := append([]int{m.config.PID}, members...)
+	all := append([]int{t.config.PID}, members...)
 	for i := 0; i < len(all); i++ {
 		// Now, as who ends while he joins leaves them to others.
 		children, err := procfs.Process{PID: all[i]}.Children()
-		if err != nil && !gone(err) {
+		if err != nil && !tracee.Gone(err) {
 			return some, err
 		}
-		joined, err := m.join(ctx, all[i])
+		joined, err := t.join(ctx, all[i])
 		if err != nil {
 			return some, err
 		}
@@ -91,24 +106,24 @@ func (m *Migration) joinAll(ctx context.Context) (some bool, err error) {
 
 // join puts a process into the control group of the migration, if it has not ended, and reports whether it was not there.
 // The group that it leaves is not emptied by that: whoever has made it may remove it then.
-func (m *Migration) join(ctx context.Context, pid int) (joined bool, err error) {
-	err = m.host.apart(ctx, &m.config, pid, func(now freezer.Group) error {
-		if now == m.group {
+func (t *processTree) join(ctx context.Context, pid int) (joined bool, err error) {
+	err = t.host.apart(ctx, &t.config, pid, func(now freezer.Group) error {
+		if now == t.group {
 			return nil
 		}
 		if stat, err := (procfs.Process{PID: pid}).Stat(); err != nil || stat.Exiting() {
-			m.ending = append(m.ending, pid)
+			t.ending = append(t.ending, pid)
 			return err
 		}
-		if origin(now) != m.group.Parent() {
-			m.dump.Block(migrate.CodeProcessState, "put both processes in the same cgroup, or migrate the descendant separately", "process %d, a descendant of process %d, is in a different cgroup, %s", pid, m.config.PID, now.Dir())
-			return m.blocked()
+		if origin(now) != t.group.Parent() {
+			t.dump.Block(migrate.CodeProcessState, "put both processes in the same cgroup, or migrate the descendant separately", "process %d, a descendant of process %d, is in a different cgroup, %s", pid, t.config.PID, now.Dir())
+			return t.blocked()
 		}
-		err := m.group.Add(pid)
+		err := t.group.Add(pid)
 		joined = err == nil
 		return err
 	})
-	if pid != m.config.PID && gone(err) {
+	if pid != t.config.PID && tracee.Gone(err) {
 		err = nil
 	}
 	return joined, err
@@ -144,7 +159,7 @@ func (h *Host) tryApart(c *Config, pid int, f func(freezer.Group) error) (other 
 	h.joining.Lock()
 	defer h.joining.Unlock()
 	group, err := freezer.Of(h.config.CgroupRoot, pid)
-	if gone(err) {
+	if tracee.Gone(err) {
 		err = fmt.Errorf("%w: process %d has exited", ErrProcess, pid)
 	}
 	if err != nil {
@@ -161,14 +176,14 @@ func (h *Host) tryApart(c *Config, pid int, f func(freezer.Group) error) (other 
 
 // awaitEnded waits for those that are ending: to let go of much memory takes long, and who does that cannot be frozen,
 // while all others stand still already.
-func (m *Migration) awaitEnded(ctx context.Context) error {
+func (t *processTree) awaitEnded(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, endTimeout)
 	defer cancel()
-	members, err := m.group.Processes()
+	members, err := t.group.Processes()
 	if err != nil {
 		return err
 	}
-	for _, pid := range append(members, m.ending...) {
+	for _, pid := range append(members, t.ending...) {
 		for {
 			stat, err := procfs.Process{PID: pid}.Stat()
 			if err != nil || !stat.Exiting() || stat.State == 'Z' {
@@ -205,34 +220,34 @@ func awaitExecuted(ctx context.Context, pids []int) error {
 }
 
 // follow takes in what the tree has started, and lets go of what has ended. None of it is stopped by ptrace.
-func (m *Migration) follow() error {
-	if err := m.checkTree(); err != nil {
+func (t *processTree) follow() error {
+	if err := t.checkTree(); err != nil {
 		return err
 	}
-	members, err := m.group.Processes()
+	members, err := t.group.Processes()
 	if err != nil {
 		return err
 	}
-	m.drop((*process).hasEnded)
-	if err := m.checkMembers(members); err != nil {
+	t.drop((*tracee.Process).HasEnded)
+	if err := t.checkMembers(members); err != nil {
 		return err
 	}
-	return m.take(members)
+	return t.take(members)
 }
 
 // checkMembers reports a process that is not among those in the control group: it is not frozen with the others.
-func (m *Migration) checkMembers(members []int) error {
-	for _, p := range m.processes {
-		if p.living == p.pid && slices.Contains(members, p.pid) || m.group.Was(p.pid) { // a first thread that has exited stays listed
+func (t *processTree) checkMembers(members []int) error {
+	for _, p := range t.processes {
+		if p.Living == p.PID && slices.Contains(members, p.PID) || t.group.Was(p.PID) { // a first thread that has exited stays listed
 			continue
 		}
-		stat, err := procfs.Process{PID: p.pid}.Stat()
+		stat, err := procfs.Process{PID: p.PID}.Stat()
 		switch gone := err != nil || stat.Exiting(); { // who is about to exit is in no group any more
-		case gone && !p.below:
-			return fmt.Errorf("%w: process %d is exiting", ErrProcess, p.pid)
+		case gone && !p.Descendant:
+			return fmt.Errorf("%w: process %d is exiting", ErrProcess, p.PID)
 		case !gone:
-			m.dump.Block(migrate.CodeProcessState, "try again", "process %d was moved to another cgroup during the migration", p.pid)
-			return m.blocked()
+			t.dump.Block(migrate.CodeProcessState, "try again", "process %d was moved to another cgroup during the migration", p.PID)
+			return t.blocked()
 		}
 	}
 	return nil
@@ -241,37 +256,37 @@ func (m *Migration) checkMembers(members []int) error {
 // drop lets go of processes, of those that have another parent than before, and of all below them. Who is still there,
 // if only with the memory of another program, is met as a new process, and so are all in a session that he leads: the
 // destination cannot make him before they are gone.
-func (m *Migration) drop(which func(*process) bool) {
+func (t *processTree) drop(which func(*tracee.Process) bool) {
 	dropped, again := make(map[int]bool), make(map[int]bool)
-	for _, p := range m.processes {
-		if p.below && (which(p) || p.orphaned()) {
-			dropped[p.pid], again[p.pid] = true, !p.exited()
+	for _, p := range t.processes {
+		if p.Descendant && (which(p) || orphaned(p)) {
+			dropped[p.PID], again[p.PID] = true, !p.Exited()
 		}
 	}
 	for before := 0; before < len(dropped); {
 		before = len(dropped)
-		for _, p := range m.processes {
-			if p.below && !dropped[p.pid] && (dropped[p.parent] || again[p.session]) {
-				dropped[p.pid], again[p.pid] = true, !p.exited()
+		for _, p := range t.processes {
+			if p.Descendant && !dropped[p.PID] && (dropped[p.Parent] || again[p.Session]) {
+				dropped[p.PID], again[p.PID] = true, !p.Exited()
 			}
 		}
 	}
-	m.processes = slices.DeleteFunc(m.processes, func(p *process) bool {
-		if !dropped[p.pid] {
+	t.processes = slices.DeleteFunc(t.processes, func(p *tracee.Process) bool {
+		if !dropped[p.PID] {
 			return false
 		}
-		maps.DeleteFunc(m.memory.processes, func(_ pageserver.SpaceID, of *process) bool { return of == p })
-		_ = p.close() // if it fails, that is as it was tracked, and has ended
-		m.dump.Forget(p.pid)
-		m.unseen++
+		t.memory.Forget(p)
+		_ = p.Close() // if it fails, that is as it was tracked, and has ended
+		t.dump.Forget(p.PID)
+		t.unseen++
 		return true
 	})
 }
 
 // take takes processes in that are not known yet, if they are still there. Those that are about to execute a program
 // are met when they have.
-func (m *Migration) take(pids []int) error {
-	known := m.pids()
+func (t *processTree) take(pids []int) error {
+	known := t.pids()
 	for _, pid := range pids {
 		if slices.Contains(known, pid) {
 			continue
@@ -279,44 +294,44 @@ func (m *Migration) take(pids []int) error {
 		if _, is := resource.Executing(pid, true); is {
 			continue
 		}
-		p, err := m.meet(pid)
+		p, err := t.meet(pid)
 		if err != nil {
 			return err
 		}
 		if p != nil {
-			m.processes = append(m.processes, p)
+			t.processes = append(t.processes, p)
 		}
 	}
-	m.sort()
-	states := make([]image.ProcessState, len(m.processes))
-	for i, p := range m.processes {
-		states[i] = image.ProcessState{PID: p.pid, PPID: p.parent, SID: p.session}
+	t.processes.Sort()
+	states := make([]image.ProcessState, len(t.processes))
+	for i, p := range t.processes {
+		states[i] = image.ProcessState{PID: p.PID, PPID: p.Parent, SID: p.Session}
 	}
 	early := image.EarlyBirths(states)
-	for _, p := range m.processes {
-		p.forked = p.forked && (early[p.pid] == 0 || early[p.parent] == 0) // else its shell is made before its parent's has memory
-		p.kin = p.kin || p.forked
-		if parent := m.process(p.parent); parent != nil {
-			owner := m.ownerOf(parent)
-			owner.kin, owner.lends = owner.kin || p.forked, owner.lends || p.shares.Memory()
-			p.forked = p.forked && parent == owner && !p.shares.Memory()
+	for _, p := range t.processes {
+		p.Forked = p.Forked && (early[p.PID] == 0 || early[p.Parent] == 0) // else its shell is made before its parent's has memory
+		p.Kin = p.Kin || p.Forked
+		if parent := t.processes.Find(p.Parent); parent != nil {
+			owner := t.processes.OwnerOf(parent)
+			owner.Kin, owner.Lends = owner.Kin || p.Forked, owner.Lends || p.Shares.Memory()
+			p.Forked = p.Forked && parent == owner && !p.Shares.Memory()
 		}
 	}
-	if slices.EqualFunc(m.processes, m.plan.Processes, func(p *process, planned PlanProcess) bool {
-		return p.pid == planned.PID && p.start == planned.StartTime
+	if slices.EqualFunc(t.processes, t.plan.Processes, func(p *tracee.Process, planned PlanProcess) bool {
+		return p.PID == planned.PID && p.Start == planned.StartTime
 	}) {
 		return nil
 	}
-	return m.replan()
+	return t.replan()
 }
 
 // meet opens a process of the tree; nil if it has ended.
-func (m *Migration) meet(pid int) (*process, error) {
-	refused := m.host.refuse(pid, m.config.Options)
+func (t *processTree) meet(pid int) (*tracee.Process, error) {
+	refused := t.host.refuse(pid, t.config.Options)
 	proc := procfs.Process{PID: pid}
-	if stat, err := proc.ThreadStat(pid); gone(err) || err == nil && stat.Exiting() && (len(refused) > 0 || !proc.Leaderless()) { // by now, if not when it was looked at
+	if stat, err := proc.ThreadStat(pid); tracee.Gone(err) || err == nil && stat.Exiting() && (len(refused) > 0 || !proc.Leaderless()) { // by now, if not when it was looked at
 		// Its first thread may be the first to go. Those that are left when all stand still live on without it.
-		if frozen, err := m.group.Frozen(); err != nil || !frozen {
+		if frozen, err := t.group.Frozen(); err != nil || !frozen {
 			return nil, err
 		}
 	}
@@ -325,88 +340,48 @@ func (m *Migration) meet(pid int) (*process, error) {
 		case migrate.CodeNoSuchProcess, migrate.CodeZombie: // the dump finds those that are not asked for
 			return nil, nil
 		}
-		m.dump.Blockers = append(m.dump.Blockers, f)
+		t.dump.Blockers = append(t.dump.Blockers, f)
 	}
-	if err := m.blocked(); err != nil {
+	if err := t.blocked(); err != nil {
 		return nil, err
 	}
-	p, err := openProcess(pid)
-	if gone(err) {
+	p, err := tracee.Open(pid)
+	if tracee.Gone(err) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	p.below, p.shares = true, resource.Shares(pid, p.parent)
+	p.Descendant, p.Shares = true, resource.Shares(pid, p.Parent)
 	return p, nil
 }
 
-// gone reports that something was not there as its process has ended.
-func gone(err error) bool {
-	return errors.Is(err, ErrProcess) || errors.Is(err, procfs.ErrGone) || errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH)
-}
-
-// sort puts parents before their children.
-func (m *Migration) sort() {
-	parents := make(map[int]int)
-	for _, p := range m.processes {
-		parents[p.pid] = p.parent
-	}
-	depth := func(pid int) (n int) {
-		for parent, inside := parents[pid]; inside && n < len(parents); parent, inside = parents[parent] {
-			n++
-		}
-		return n
-	}
-	slices.SortStableFunc(m.processes[1:], func(a, b *process) int { return depth(a.pid) - depth(b.pid) })
-}
-
-// process is the process of the tree that has an id; nil: none has.
-func (m *Migration) process(pid int) *process {
-	if i := slices.IndexFunc(m.processes, func(p *process) bool { return p.pid == pid }); i >= 0 {
-		return m.processes[i]
-	}
-	return nil
-}
-
 // replan notes what the tree consists of.
-func (m *Migration) replan() error {
-	before := m.plan.Processes
-	m.plan.Processes = make([]PlanProcess, len(m.processes))
-	for i, p := range m.processes {
-		planned := PlanProcess{PID: p.pid, StartTime: p.start}
+func (t *processTree) replan() error {
+	before := t.plan.Processes
+	t.plan.Processes = make([]PlanProcess, len(t.processes))
+	for i, p := range t.processes {
+		planned := PlanProcess{PID: p.PID, StartTime: p.Start}
 		at := slices.IndexFunc(before, func(b PlanProcess) bool { return b.PID == planned.PID && b.StartTime == planned.StartTime })
 		if at >= 0 {
 			planned = before[at]
 		}
-		m.plan.Processes[i] = planned
+		t.plan.Processes[i] = planned
 	}
-	return m.save()
+	return t.save()
 }
-
-// checkTree reports that the process that was named is not what it was.
-func (m *Migration) checkTree() error { return m.processes[0].check() }
-
-// hasEnded reports whether a process is gone that may end without harm to the migration.
-func (p *process) hasEnded() bool { return p.below && p.check() != nil }
 
 // orphaned reports whether a process has another parent than when it was met, or less in common with that.
-func (p *process) orphaned() bool {
-	stat, err := procfs.Process{PID: p.pid}.Stat()
-	return err != nil || stat.PPID != p.parent || p.shares != 0 && p.shares != resource.Shares(p.pid, p.parent)
+func orphaned(p *tracee.Process) bool {
+	stat, err := procfs.Process{PID: p.PID}.Stat()
+	return err != nil || stat.PPID != p.Parent || p.Shares != 0 && p.Shares != resource.Shares(p.PID, p.Parent)
 }
 
-// lives changes when something may have written to shared memory of which no tracker tells.
-type lives struct {
-	started uint64 // by the tree, or if that cannot be counted the id that the kernel has given out last
-	unseen  int
-}
-
-func (m *Migration) countLives() lives {
+func (t *processTree) countLives() precopy.Lives {
 	var started uint64
 	var err error
-	if m.births != nil {
-		started, err = m.births.Count()
+	if t.births != nil {
+		started, err = t.births.Count()
 	} else {
 		var newest []byte
 		if newest, err = os.ReadFile("/proc/sys/kernel/ns_last_pid"); err == nil {
@@ -414,7 +389,40 @@ func (m *Migration) countLives() lives {
 		}
 	}
 	if err != nil {
-		m.unseen++ // nobody knows
+		t.unseen++ // nobody knows
 	}
-	return lives{started, m.unseen}
+	return precopy.Lives{Started: started, Unseen: t.unseen}
+}
+
+// endedInPart lists the processes of which nothing is left.
+func (t *processTree) endedInPart() (ended []error) {
+	for _, planned := range t.plan.Processes {
+		at := slices.IndexFunc(t.processes, func(p *tracee.Process) bool { return p.PID == planned.PID })
+		if at < 0 || t.processes[at].Ending() {
+			ended = append(ended, fmt.Errorf("process %d", planned.PID))
+		}
+	}
+	return ended
+}
+
+// leaveGroup moves all that is in the control group to where it has come from, with what it starts meanwhile.
+func (t *processTree) leaveGroup(ctx context.Context) error {
+	moved := make(map[int]bool)
+	for {
+		members, err := t.group.Processes()
+		if err != nil {
+			return err
+		}
+		// A first thread that has exited does not move with the others, and is listed as long as they live.
+		members = slices.DeleteFunc(members, func(pid int) bool { return moved[pid] })
+		if len(members) == 0 {
+			return t.group.Remove(ctx)
+		}
+		for _, pid := range members {
+			if err := t.group.Parent().Add(pid); err != nil && !errors.Is(err, unix.ESRCH) {
+				return err
+			}
+			moved[pid] = true
+		}
+	}
 }

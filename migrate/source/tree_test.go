@@ -20,6 +20,8 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
@@ -88,7 +90,7 @@ func TestExecutingChild(t *testing.T) {
 	child := s.begin()
 	m := start(t, h, s.pid, migrate.Options{})
 	go func() {
-		for !m.group.Was(s.pid) {
+		for !m.tree.group.Was(s.pid) {
 			<-time.After(time.Millisecond)
 		}
 		s.end()
@@ -108,19 +110,19 @@ func TestFrozenWhileExecuting(t *testing.T) {
 	h := newHost(t)
 	s := startSpawner(t)
 	lost := start(t, h, s.pid, migrate.Options{})
-	if err := lost.enclose(t.Context()); err != nil {
+	if err := lost.tree.enclose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	child := s.begin()
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if err := lost.freezeTree(ctx); !errors.Is(err, resource.ErrTryAgain) {
+	if err := lost.tree.freezeTree(ctx); !errors.Is(err, resource.ErrTryAgain) {
 		t.Errorf("freezing it: %v", err)
 	}
-	if frozen, err := lost.group.Frozen(); err != nil || frozen {
+	if frozen, err := lost.tree.group.Frozen(); err != nil || frozen {
 		t.Errorf("frozen: %v, %v", frozen, err)
 	}
-	if err := lost.group.Freeze(t.Context()); err != nil {
+	if err := lost.tree.group.Freeze(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	m, err := h.Recover(t.Context(), lost.plan, func(Plan) error { return nil })
@@ -128,7 +130,7 @@ func TestFrozenWhileExecuting(t *testing.T) {
 		t.Fatal(err)
 	}
 	go func() {
-		for frozen := true; frozen; frozen, _ = m.group.Frozen() {
+		for frozen := true; frozen; frozen, _ = m.tree.group.Frozen() {
 			<-time.After(time.Millisecond)
 		}
 		s.end()
@@ -148,18 +150,18 @@ func TestLives(t *testing.T) {
 	h := newHost(t)
 	parent := startHolder(t, forker, nil).Process.Pid
 	m := start(t, h, parent, migrate.Options{})
-	if err := m.enclose(t.Context()); err != nil {
+	if err := m.tree.enclose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	before := m.countLives()
+	before := m.tree.countLives()
 	if err := exec.Command("true").Run(); err != nil {
 		t.Fatal(err)
 	}
-	if now := m.countLives(); now != before {
+	if now := m.tree.countLives(); now != before {
 		t.Errorf("%+v after %+v, though the tree has started nothing", now, before)
 	}
 	fork(t, parent)
-	if now := m.countLives(); now == before {
+	if now := m.tree.countLives(); now == before {
 		t.Errorf("still %+v, though the tree has started a process", now)
 	}
 }
@@ -217,7 +219,7 @@ func TestTwoMigrations(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, p := range m.processes { // as the agent's death would: its control group alone holds it
-		if err := p.release(); err != nil {
+		if err := p.Release(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -230,11 +232,11 @@ func TestTwoMigrations(t *testing.T) {
 		}
 	}
 	for _, pid := range []int{child, grandchild} {
-		if g := groupOf(t, h, pid); g != m.group {
+		if g := groupOf(t, h, pid); g != m.tree.group {
 			t.Errorf("process %d is in %s", pid, g.Dir())
 		}
 	}
-	if frozen, err := m.group.Frozen(); err != nil || !frozen {
+	if frozen, err := m.tree.group.Frozen(); err != nil || !frozen {
 		t.Errorf("frozen: %v, %v", frozen, err)
 	}
 }
@@ -274,7 +276,7 @@ func TestMovedOut(t *testing.T) {
 			parent, _, grandchild := startFamily(t)
 			m := start(t, h, parent, migrate.Options{})
 			moveOut := func() {
-				if err := m.group.Parent().Add(grandchild); err != nil {
+				if err := m.tree.group.Parent().Add(grandchild); err != nil {
 					t.Error(err)
 				}
 			}
@@ -302,7 +304,7 @@ func TestEndsWhileEnclosed(t *testing.T) {
 	parent, child, grandchild := startFamily(t)
 	m := start(t, h, parent, migrate.Options{})
 	m.config.Live = func(string) bool { // is asked before a process joins
-		if !m.group.Was(parent) {
+		if !m.tree.group.Was(parent) {
 			return false
 		}
 		if err := unix.Kill(child, unix.SIGKILL); err != nil {
@@ -314,7 +316,7 @@ func TestEndsWhileEnclosed(t *testing.T) {
 			}
 		}
 	}
-	if err := m.enclose(t.Context()); err != nil {
+	if err := m.tree.enclose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if !slices.Contains(m.pids(), grandchild) {
@@ -327,15 +329,15 @@ func TestOrphan(t *testing.T) {
 	h := newHost(t)
 	parent, child, grandchild := startFamily(t)
 	m := start(t, h, parent, migrate.Options{})
-	if err := m.enclose(t.Context()); err != nil {
+	if err := m.tree.enclose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	known := func() *process {
+	known := func() *tracee.Process {
 		t.Helper()
-		if err := m.follow(); err != nil {
+		if err := m.tree.follow(); err != nil {
 			t.Fatal(err)
 		}
-		if last := m.processes[len(m.processes)-1]; last.pid == grandchild {
+		if last := m.processes[len(m.processes)-1]; last.PID == grandchild {
 			return last
 		}
 		t.Fatalf("the tree consists of %v", m.pids())
@@ -345,14 +347,14 @@ func TestOrphan(t *testing.T) {
 	if err := unix.Kill(grandchild, unix.SIGUSR2); err != nil {
 		t.Fatal(err)
 	}
-	for !first.leftMemory() {
+	for !first.LeftMemory() {
 		<-time.After(time.Millisecond)
 	}
 	second := known()
 	if err := unix.Kill(child, unix.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	for !second.orphaned() {
+	for !orphaned(second) {
 		<-time.After(time.Millisecond)
 	}
 	if third := known(); first == second || second == third {
@@ -365,19 +367,19 @@ func TestKilledWhileFrozen(t *testing.T) {
 	h := newHost(t)
 	parent, child, _ := startFamily(t)
 	m := start(t, h, parent, migrate.Options{})
-	if err := errors.Join(m.enclose(t.Context()), m.freezeTree(t.Context())); err != nil {
+	if err := errors.Join(m.tree.enclose(t.Context()), m.tree.freezeTree(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(unix.Kill(child, unix.SIGKILL), m.processes[1].awaitExit(t.Context())); err != nil {
+	if err := errors.Join(unix.Kill(child, unix.SIGKILL), m.processes[1].AwaitExit(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.seize(t.Context()); !errors.Is(err, resource.ErrTryAgain) {
+	if err := m.tree.seize(t.Context()); !errors.Is(err, resource.ErrTryAgain) {
 		t.Errorf("stopping the others: %v", err)
 	}
-	if err := m.release(); err != nil {
+	if err := m.tree.release(); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.standing(t.Context(), func() error { return nil }); err != nil {
+	if err := m.tree.standing(t.Context(), func() error { return nil }); err != nil {
 		t.Errorf("stopping them again: %v", err)
 	}
 }
@@ -387,18 +389,18 @@ func TestEndedUntracked(t *testing.T) {
 	h := newHost(t)
 	parent, child, _ := startFamily(t)
 	m := start(t, h, parent, migrate.Options{})
-	if err := m.enclose(t.Context()); err != nil {
+	if err := m.tree.enclose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if err := unix.Kill(child, unix.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	for !m.processes[1].exited() {
+	for !m.processes[1].Exited() {
 		<-time.After(time.Millisecond)
 	}
 	h.tracker = dirty.KindSoftDirty
-	if err := m.track(t.Context()); err != nil || m.processes[1].tracker != nil {
-		t.Errorf("%v, %v", m.processes[1].tracker, err)
+	if err := m.tree.track(t.Context()); err != nil || m.processes[1].Tracker != nil {
+		t.Errorf("%v, %v", m.processes[1].Tracker, err)
 	}
 }
 
@@ -455,14 +457,14 @@ func TestWrittenUntracked(t *testing.T) {
 	h := newHost(t)
 	parent := startHolder(t, forker, nil).Process.Pid
 	m := start(t, h, parent, migrate.Options{})
-	if err := errors.Join(m.enclose(t.Context()), m.track(t.Context())); err != nil {
+	if err := errors.Join(m.tree.enclose(t.Context()), m.tree.track(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	fork(t, parent)
 	if _, err := m.surveyRunning(t.Context(), 0); err != nil {
 		t.Fatal(err)
 	}
-	if now := m.countLives(); now == m.lives {
+	if now := m.tree.countLives(); now == m.tree.lives {
 		t.Errorf("still %+v, though a process was not tracked", now)
 	}
 }
@@ -515,28 +517,28 @@ while not os.path.exists(path + ".mapped"):
 	pass
 `, nil).Process.Pid
 	m := start(t, h, parent, migrate.Options{})
-	if err := errors.Join(m.enclose(t.Context()), m.track(t.Context())); err != nil {
+	if err := errors.Join(m.tree.enclose(t.Context()), m.tree.track(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	look := func(n uint32) (mapped bool, s *survey) {
+	look := func(n uint32) (mapped bool, s *precopy.Survey) {
 		t.Helper()
 		s, err := m.surveyRunning(t.Context(), n)
-		if err != nil || len(m.objects) != 1 {
-			t.Fatalf("%d objects, %v", len(m.objects), err)
+		if err != nil || len(m.dump.Objects()) != 1 {
+			t.Fatalf("%d objects, %v", len(m.dump.Objects()), err)
 		}
-		return slices.ContainsFunc(s.layout.Files, func(f image.File) bool { return filepath.Base(f.Path) == "file" }), s
+		return slices.ContainsFunc(s.Layout.Files, func(f image.File) bool { return filepath.Base(f.Path) == "file" }), s
 	}
-	if mapped, _ := look(0); !mapped || m.objects[0].sent.bytes() != 1<<20 {
-		t.Errorf("before: %v, %d bytes", mapped, m.objects[0].sent.bytes())
+	if mapped, _ := look(0); !mapped || sharedSent(m) != 1<<20 {
+		t.Errorf("before: %v, %d bytes", mapped, sharedSent(m))
 	}
 	child := m.processes[1]
-	if err := errors.Join(unix.Kill(child.pid, unix.SIGKILL), child.awaitExit(t.Context())); err != nil {
+	if err := errors.Join(unix.Kill(child.PID, unix.SIGKILL), child.AwaitExit(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	mapped, s := look(1)
-	dropped := slices.ContainsFunc(s.drops, func(r pageserver.Run) bool { return uint32(r.Space) == m.objects[0].space && r.Pages == 256 })
-	if mapped || !dropped || m.objects[0].file != nil {
-		t.Errorf("after: %v, %v", mapped, s.drops)
+	dropped := slices.ContainsFunc(s.Drops, func(r pageserver.Run) bool { return uint32(r.Space) == m.dump.Objects()[0].Space && r.Pages == 256 })
+	if mapped || !dropped || m.dump.Objects()[0].File != nil {
+		t.Errorf("after: %v, %v", mapped, s.Drops)
 	}
 }
 
@@ -554,9 +556,9 @@ for _ in range(20):
 		t.Fatal(err)
 	}
 	for _, p := range m.processes[1:] {
-		t.Cleanup(func() { _ = unix.Kill(p.pid, unix.SIGKILL) })
+		t.Cleanup(func() { _ = unix.Kill(p.PID, unix.SIGKILL) })
 	}
-	if err := unix.Kill(m.processes[1].pid, unix.SIGTERM); err != nil {
+	if err := unix.Kill(m.processes[1].PID, unix.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
 	if resumed, err := m.Resume(t.Context()); err != nil || resumed.Lost != "" {
@@ -586,7 +588,7 @@ while True:
 	signal.pause()
 `, nil).Process.Pid
 	m := start(t, h, parent, migrate.Options{})
-	if err := errors.Join(m.enclose(t.Context()), m.track(t.Context())); err != nil {
+	if err := errors.Join(m.tree.enclose(t.Context()), m.tree.track(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	awaitDeleted := func(pid int) {
@@ -604,7 +606,7 @@ while True:
 		if err != nil {
 			t.Fatal(err)
 		}
-		return s.layout.Objects
+		return s.Layout.Objects
 	}
 	fork(t, parent)
 	child := onlyChild(t, parent)
@@ -612,24 +614,12 @@ while True:
 	if all := look(0); len(all) > 0 {
 		t.Errorf("before it is tracked: %+v", all)
 	}
-	if err := errors.Join(unix.Kill(child, unix.SIGKILL), m.processes[1].awaitExit(t.Context()), unix.Kill(parent, unix.SIGHUP)); err != nil {
+	if err := errors.Join(unix.Kill(child, unix.SIGKILL), m.processes[1].AwaitExit(t.Context()), unix.Kill(parent, unix.SIGHUP)); err != nil {
 		t.Fatal(err)
 	}
 	awaitDeleted(parent)
 	if all := look(1); len(all) != 2 || all[0].Kind != image.ObjectMemfd || all[1].Kind != image.ObjectDeletedFile {
 		t.Errorf("when it has ended: %+v", all)
-	}
-}
-
-// What a process has written to shared memory is looked for when it has unmapped that, too, and lives on.
-func TestUnmappedObject(t *testing.T) {
-	shared := image.Mapping{AddressRange: image.AddressRange{Start: 0x10000, End: 0x20000}, Shared: true, Backing: image.BackingObject}
-	p := &process{layout: []image.Mapping{shared}, sent: make(pageserver.PageSet)}
-	for _, mapped := range [][]image.Mapping{{shared}, nil} {
-		written := make([]stores, 1)
-		if err := p.survey(&survey{}, &image.ProcessState{Mappings: mapped}, written); err != nil || written[0].anywhere != (mapped == nil) {
-			t.Errorf("%d mappings: %+v, %v", len(mapped), written, err)
-		}
 	}
 }
 
@@ -640,11 +630,11 @@ func TestFrozenGoOn(t *testing.T) {
 			h := newHost(t)
 			v := startVictim(t, kind)
 			m := start(t, h, v.pid, migrate.Options{})
-			if err := m.enclose(t.Context()); err != nil {
+			if err := m.tree.enclose(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			for range 20 {
-				if err := errors.Join(m.freezeTree(t.Context()), m.release()); err != nil {
+				if err := errors.Join(m.tree.freezeTree(t.Context()), m.tree.release()); err != nil {
 					t.Fatal(err)
 				}
 			}

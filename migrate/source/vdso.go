@@ -16,15 +16,15 @@ import (
 func isVDSO(m image.Mapping) bool { return m.Backing == image.BackingKernel && m.Name == "[vdso]" }
 
 // leaveVDSO has threads that were stopped there go on until they are outside.
-func (m *Migration) leaveVDSO(ctx context.Context) error {
-	if !m.otherKernel {
+func (t *processTree) leaveVDSO(ctx context.Context) error {
+	if !t.otherKernel {
 		return nil
 	}
-	for _, p := range m.processes {
-		known := p.layout
+	for _, p := range t.processes {
+		known := p.Layout
 		if known == nil {
 			var err error
-			if known, err = resource.KernelMappings(p.pid); err != nil {
+			if known, err = resource.KernelMappings(p.PID); err != nil {
 				return err
 			}
 		}
@@ -32,8 +32,8 @@ func (m *Migration) leaveVDSO(ctx context.Context) error {
 		if at < 0 {
 			continue
 		}
-		for _, tid := range p.stopped.ThreadIDs() {
-			if err := p.stopped.Thread(tid).LeaveVDSO(ctx, uintptr(known[at].Start), uintptr(known[at].End)); err != nil {
+		for _, tid := range p.Stopped.ThreadIDs() {
+			if err := p.Stopped.Thread(tid).LeaveVDSO(ctx, uintptr(known[at].Start), uintptr(known[at].End)); err != nil {
 				return fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
 			}
 		}
@@ -48,25 +48,25 @@ const (
 )
 
 // mustNotReturn makes sure that no signal handler is about to return there: it was interrupted in the middle of it.
-func (m *Migration) mustNotReturn() error {
-	if !m.otherKernel {
+func (t *processTree) mustNotReturn() error {
+	if !t.otherKernel {
 		return nil
 	}
-	for i, p := range m.processes {
-		state := &m.image.Processes[i]
+	for i, p := range t.processes {
+		state := &t.image.Processes[i]
 		at := slices.IndexFunc(state.Memory.Mappings, isVDSO)
 		if at < 0 {
 			continue
 		}
 		code := state.Memory.Mappings[at].AddressRange
 		for j := range state.Threads {
-			t := &state.Threads[j]
-			stack := make([]byte, handlerStack(&state.Memory, t, p.stopped.Thread(t.TID).Registers().Rsp))
-			if err := p.stopped.ReadMemory(uintptr(p.stopped.Thread(t.TID).Registers().Rsp), stack); err != nil {
+			thread := &state.Threads[j]
+			stack := make([]byte, handlerStack(&state.Memory, thread, p.SP(thread.TID)))
+			if err := p.Stopped.ReadMemory(uintptr(p.SP(thread.TID)), stack); err != nil {
 				continue // it has no stack, and so no handler
 			}
 			if parasite.ReturnsTo(stack, code.Start, code.End) {
-				return fmt.Errorf("%w: thread %d is in a signal handler that will return into the vDSO", resource.ErrTryAgain, t.TID)
+				return fmt.Errorf("%w: thread %d is in a signal handler that will return into the vDSO", resource.ErrTryAgain, thread.TID)
 			}
 		}
 	}

@@ -2,16 +2,15 @@ package source
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
+	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
-
-// verifyChunk is how many pages are summed up together: a difference is found
-// that exactly.
-const verifyChunk = 256
 
 // verifies reports whether memory of the image is compared: if it was asked for, or if
 // the tracker may have missed something.
@@ -24,46 +23,34 @@ func (m *Migration) mayHaveMissed() bool {
 	})
 }
 
-// verify sums up that memory of the frozen tree: what holds something,
-// as the page tables say and not the trackers, and what was ever sent.
-func (m *Migration) verify(ctx context.Context) (*wire.Verify, error) {
-	var runs []pageserver.Run
-	whole := m.config.Options.Verify || m.host.losesWrites
-	for i, p := range m.processes {
-		mem := &m.image.Processes[i].Memory
-		var held, room []image.AddressRange
-		for j := range mem.Mappings {
-			mapping := &mem.Mappings[j]
-			if !mapping.Private() || !whole && mapping.HugePage == 0 {
-				continue
-			}
-			there, err := p.populated(mapping, mapping.AddressRange)
-			if err != nil {
-				return nil, err
-			}
-			held, room = append(held, there...), append(room, mapping.AddressRange)
-		}
-		all := union(held, inSet(p.sent, union(room))).without(union(mem.Guards))
-		runs = appendRuns(runs, mem.Space, all)
+// maxRepairs bounds how often pages are sent again: a reply names no more than so
+// many, and the process waits.
+const maxRepairs = 20
+
+// sendAgain sends pages that the destination does not have as they are, as a round
+// numbered n, and the state.
+func (m *Migration) sendAgain(ctx context.Context, n uint32, runs []wire.Run) error {
+	switch m.final.repairs++; {
+	case !m.mayHaveMissed() || len(runs) == 0:
+		return errors.New("the destination unexpectedly requested a retransmission of pages")
+	case m.final.sums == nil || !m.final.sums.Covers(runs):
+		return errors.New("the destination requested pages outside the verified ranges")
+	case m.final.repairs > maxRepairs:
+		return fmt.Errorf("the destination still lacks pages missed by dirty tracking after %d attempts", maxRepairs)
 	}
-	for i := 0; whole && i < len(m.image.Objects); i++ {
-		o := m.objects[i]
-		there, err := o.extents(m.image.Objects[i].Bytes)
-		if err != nil {
-			return nil, err
-		}
-		runs = appendRuns(runs, o.space, union(there, o.sent))
+	again := make([]pageserver.Run, len(runs))
+	for i, r := range runs {
+		again[i] = pageserver.Run{Space: pageserver.SpaceID(r.Space), Range: pageserver.Range{First: pageserver.PageNo(r.First), Pages: r.Pages}}
 	}
-	digests, err := pageserver.DigestChunks(ctx, m.memory, runs, verifyChunk)
+	began := time.Now()
+	none := slices.Values([]pageserver.Run(nil))
+	stats, err := m.stream.sender.Round(ctx, pageserver.RoundSpec{N: m.stream.numberRound(), Runs: slices.Values(again), Drops: none, Urgent: true})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	v := &wire.Verify{ChunkPages: verifyChunk, Repair: m.mayHaveMissed()}
-	for _, r := range runs {
-		v.Runs = append(v.Runs, wire.Run{Space: uint32(r.Space), First: uint64(r.First), Pages: r.Pages})
-	}
-	for _, d := range digests {
-		v.Digests = append(v.Digests, uint64(d))
-	}
-	return v, nil
+	stats.N = n
+	m.gauges.mu.Lock()
+	m.noteRoundLocked(stats, time.Since(began), true)
+	m.gauges.mu.Unlock()
+	return m.sendState(ctx)
 }

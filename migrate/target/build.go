@@ -22,29 +22,29 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	if err := s.agrees(ctx, m); err != nil {
 		return err
 	}
-	if err := s.placeFiles(m); err != nil {
+	if err := s.files.placeFiles(m); err != nil {
 		return err
 	}
-	if err := s.checkFiles(ctx, m.Files, true); err != nil {
+	if err := s.files.checkFiles(ctx, m.Files, true); err != nil {
 		return err
 	}
 	if err := s.checkState(ctx, m); err != nil {
 		return err
 	}
-	for i, p := range s.processes {
+	for i, p := range s.builder.processes {
 		if err := s.awaitClocks(ctx, p.PID(), m.Clocks); err != nil {
 			return err
 		}
 		if err := p.setThreads(ctx, m.Processes[i].ThreadIDs()); err != nil {
 			return err
 		}
-		if s.otherKernel() && !p.shares.Memory() {
-			if err := s.redirect(ctx, p, &m.Processes[i].Memory); err != nil {
+		if s.builder.otherKernel() && !p.shares.Memory() {
+			if err := s.builder.redirect(ctx, p, &m.Processes[i].Memory); err != nil {
 				return fmt.Errorf("redirecting process %d to this kernel's vDSO: %w", p.PID(), err)
 			}
 		}
 	}
-	for i, o := range s.objects {
+	for i, o := range s.files.objects {
 		if err := resource.FinishObject(o, &m.Objects[i], s.rights); err != nil {
 			return err
 		}
@@ -57,11 +57,11 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	if err := s.claimIPC(m); err != nil {
 		return err
 	}
-	r := resource.NewTreeRestore(m, &s.arrival, s.objects, &s.early, s.terminals)
-	r.Entrance, r.Seen, r.Stage, r.Init = s.config.Entrance, s.seen, s.stage, s.plan.Init
+	r := resource.NewTreeRestore(m, &s.arrival, s.files.objects, &s.early, s.builder.terminals)
+	r.Entrance, r.Seen, r.Stage, r.Init = s.config.Entrance, s.files.seen, s.files.stage, s.plan.Init
 	r.AllowDegraded, r.Rights = s.config.Options.AllowDegraded, s.rights
-	r.Namer, r.NoteQueue = s.namer(), s.noteQueue
-	shells := s.shells()
+	r.Namer, r.NoteQueue = s.files.namer(), s.noteQueue
+	shells := s.builder.shells()
 	if err := errors.Join(r.Processes(ctx, shells), r.Close()); err != nil {
 		s.plan.IPC = r.Made() // what was in the way is somebody else's
 		return errors.Join(err, s.save())
@@ -112,10 +112,10 @@ func (s *Shell) noteQueue(name string) error {
 
 // agrees compares the image with what was built of it so far.
 func (s *Shell) agrees(ctx context.Context, m *image.Image) error {
-	if len(m.Processes) != len(s.processes) || len(m.Objects) < len(s.objects) {
-		return fmt.Errorf("the final image has %d processes and %d objects, but the skeleton tree has %d and %d", len(m.Processes), len(m.Objects), len(s.processes), len(s.objects))
+	if len(m.Processes) != len(s.builder.processes) || len(m.Objects) < len(s.files.objects) {
+		return fmt.Errorf("the final image has %d processes and %d objects, but the skeleton tree has %d and %d", len(m.Processes), len(m.Objects), len(s.builder.processes), len(s.files.objects))
 	}
-	for i, p := range s.processes {
+	for i, p := range s.builder.processes {
 		from := &m.Processes[i]
 		if from.PID != p.PID() || from.Memory.Space != p.space || from.Shares != p.shares {
 			return fmt.Errorf("process %d in the final image does not match skeleton process %d", from.PID, p.PID())
@@ -129,14 +129,6 @@ func (s *Shell) agrees(ctx context.Context, m *image.Image) error {
 		return fmt.Errorf("the final image has service addresses %v, but the destination was prepared for %v", m.Addresses, s.config.Inventory.Addresses)
 	}
 	return s.growObjects(ctx, m.Objects)
-}
-
-func (s *Shell) shells() []*parasite.Process {
-	shells := make([]*parasite.Process, len(s.processes))
-	for i, p := range s.processes {
-		shells[i] = p.Process
-	}
-	return shells
 }
 
 // maxClockLag is how long a shell waits for its clocks to be where the
@@ -164,21 +156,25 @@ func (s *Shell) awaitClocks(ctx context.Context, pid int, then image.Clocks) err
 }
 
 // closeOurs lets go of what was only needed for building.
-func (s *Shell) closeOurs() error {
-	var errs []error
-	for _, p := range slices.Backward(s.processes) {
-		errs = append(errs, p.Tracer().Close())
+func (s *Shell) closeOurs() error { return errors.Join(s.builder.close(), s.files.close()) }
+
+// checkRights comes before anything is done that an image says.
+func (s *Shell) checkRights(ctx context.Context, m *image.Image) error {
+	c := s.host.newCheck(ctx, m, s.config.Options, s.rights)
+	c.CheckRights(s.config.Options)
+	return blocked(c)
+}
+
+// checkState checks an image's unix sockets, and where its connections are at home: the process may have others by now than
+// it had at preflight, and so may the host.
+func (s *Shell) checkState(ctx context.Context, m *image.Image) error {
+	c := s.host.newCheck(ctx, m, s.config.Options, s.rights)
+	c.Frozen, c.Storage = true, s.files.storage.Storage
+	for i := range m.Files {
+		if m.Files[i].Kind == image.FileSocket {
+			c.CheckFile(&m.Files[i])
+		}
 	}
-	if s.tracer != nil {
-		errs = append(errs, s.tracer.Close())
-	}
-	for _, o := range s.objects {
-		errs = append(errs, o.Close())
-	}
-	errs = append(errs, s.terminals.Close())
-	if s.stage != nil {
-		errs = append(errs, s.stage.Close())
-	}
-	s.tracer, s.objects, s.processes = nil, nil, nil
-	return errors.Join(errs...)
+	c.CheckHomes()
+	return blocked(c)
 }

@@ -14,8 +14,8 @@ func TestClocksOfHostsThatDisagree(t *testing.T) {
 	for _, ahead := range []time.Duration{0, 40 * time.Millisecond, 20 * time.Second, -20 * time.Second, time.Hour} {
 		now := time.Now()
 		then := image.Clocks{Realtime: now.Add(-passed - ahead).UnixNano(), Monotonic: 7, Boottime: int64(time.Hour)}
-		s := &Shell{config: Config{Inventory: &image.Image{Clocks: then}, InventoryRead: now.Add(-passed)}}
-		got := s.clocks()
+		s := newShell(&reservation{config: Config{Inventory: &image.Image{Clocks: then}, InventoryRead: now.Add(-passed)}})
+		got := s.builder.clocks()
 		went := time.Duration(got.Monotonic - then.Monotonic)
 		if went != time.Duration(got.Boottime-then.Boottime) {
 			t.Errorf("clocks of %+v after %+v", got, then)

@@ -4,11 +4,11 @@
 // told. It decides nothing, never logs, and keeps nothing but what the plan
 // that it hands to its caller says.
 //
-//	Host.Reserve    shell: PIDs taken, clocks continued          shell.go, private.go
+//	Host.Reserve    shell: PIDs taken, clocks continued          builder.go, private.go
 //	Shell.Receive   layouts and rounds ──▶ mappings and pages    layout.go, memory.go
 //	                state ──▶ everything else, then frozen       receive.go, build.go
-//	Shell.Commit    sockets live, packets let in, group thawed   decide.go, held.go
-//	Shell.Release   the shell is killed                          decide.go
+//	Shell.Commit    sockets live, packets let in, group thawed   commit.go, held.go
+//	Shell.Release   the shell is killed                          release.go
 //
 // Up to PREPARED the shell is traced and dies with the agent; from then on it
 // is frozen in a control group of its own and survives it. Host.Recover finds

@@ -2,7 +2,9 @@ package target
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 
@@ -12,6 +14,39 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 )
+
+// A fileSet checks the files that the tree needs on this host, stages those that
+// are carried, and holds the shared memory objects.
+type fileSet struct {
+	*reservation
+	memory *memory
+
+	objects []*os.File
+	known   []image.Object // the last description of each object
+
+	seen    *resource.Seen
+	checked map[checkedFile]bool
+	paths   resource.PathBudget // bounds checked
+
+	storage  storage
+	stage    *resource.Stage
+	finished map[int]image.Object // staged files, as finishFiles left them
+	visible  resource.Visible     // names to remove if the machine crashes
+	left     bool                 // some staged files could not be removed
+}
+
+// close closes the descriptors. Staged files remain until the decision.
+func (set *fileSet) close() error {
+	var errs []error
+	for _, o := range set.objects {
+		errs = append(errs, o.Close())
+	}
+	if set.stage != nil {
+		errs = append(errs, set.stage.Close())
+	}
+	set.objects = nil
+	return errors.Join(errs...)
+}
 
 // checkedFile is what must not have changed for a file that was checked once to
 // be the right one still.
@@ -32,44 +67,37 @@ func checkedFileOf(f *image.File) checkedFile {
 }
 
 // noteChecked remembers the files that this host has in the right version. What there is no room for is checked again.
-func (s *Shell) noteChecked(files []image.File) {
+func (set *fileSet) noteChecked(files []image.File) {
 	for i := range files {
-		if f := &files[i]; f.Identity != nil && !f.Carried && s.seen.Has(f) && !s.checked[checkedFileOf(f)] && s.paths.Take(f.Path) {
-			s.checked[checkedFileOf(f)] = true
+		if f := &files[i]; f.Identity != nil && !f.Carried && set.seen.Has(f) && !set.checked[checkedFileOf(f)] && set.paths.Take(f.Path) {
+			set.checked[checkedFileOf(f)] = true
 		}
 	}
 }
 
 // newCheck is the host's, which remembers what it looks at for who opens it.
-func (s *Shell) newCheck(ctx context.Context) *resource.Check {
-	c := s.host.newCheck(ctx, s.config.Inventory, s.config.Options, s.rights)
-	c.Seen, c.Storage = s.seen, s.storage.Storage
+func (set *fileSet) newCheck(ctx context.Context) *resource.Check {
+	c := set.host.newCheck(ctx, set.config.Inventory, set.config.Options, set.rights)
+	c.Seen, c.Storage = set.seen, set.storage.Storage
 	return c
 }
 
 // checkFiles checks those that the process has opened or mapped since preflight
 // as that has checked the others. frozen says that the process stands still.
-func (s *Shell) checkFiles(ctx context.Context, files []image.File, frozen bool) error {
-	c := s.newCheck(ctx)
+func (set *fileSet) checkFiles(ctx context.Context, files []image.File, frozen bool) error {
+	c := set.newCheck(ctx)
 	c.Frozen, c.Carry = frozen, migrate.CarryNone // what goes along is known
 	c.Storage.Report = nil
 	for i := range files {
-		if f := &files[i]; f.Identity != nil && !f.Carried && !s.stage.Has(f.Path) && (!s.checked[checkedFileOf(f)] || !s.seen.Still(f)) {
+		if f := &files[i]; f.Identity != nil && !f.Carried && !set.stage.Has(f.Path) && (!set.checked[checkedFileOf(f)] || !set.seen.Still(f)) {
 			c.CheckNamed(f)
 		}
 	}
 	if err := blocked(c); err != nil {
 		return err
 	}
-	s.noteChecked(files)
+	set.noteChecked(files)
 	return nil
-}
-
-// checkRights comes before anything is done that an image says.
-func (s *Shell) checkRights(ctx context.Context, m *image.Image) error {
-	c := s.host.newCheck(ctx, m, s.config.Options, s.rights)
-	c.CheckRights(s.config.Options)
-	return blocked(c)
 }
 
 // beyondRights is the error of what a limit has found.
@@ -78,20 +106,6 @@ func beyondRights(found []string) error {
 		return nil
 	}
 	return fmt.Errorf("%s: %s", strings.Join(found, "; "), migrate.HintUnlimited)
-}
-
-// checkState checks an image's unix sockets, and where its connections are at home: the process may have others by now than
-// it had at preflight, and so may the host.
-func (s *Shell) checkState(ctx context.Context, m *image.Image) error {
-	c := s.host.newCheck(ctx, m, s.config.Options, s.rights)
-	c.Frozen, c.Storage = true, s.storage.Storage
-	for i := range m.Files {
-		if m.Files[i].Kind == image.FileSocket {
-			c.CheckFile(&m.Files[i])
-		}
-	}
-	c.CheckHomes()
-	return blocked(c)
 }
 
 func blocked(c *resource.Check) error {
@@ -107,6 +121,6 @@ func blocked(c *resource.Check) error {
 }
 
 // noteInventory remembers the files of the inventory that a check has found here.
-func (s *Shell) noteInventory(c *resource.Check) {
-	s.noteChecked(slices.DeleteFunc(slices.Clone(s.config.Inventory.Files), func(f image.File) bool { return c.Lacks(f.Path) }))
+func (set *fileSet) noteInventory(c *resource.Check) {
+	set.noteChecked(slices.DeleteFunc(slices.Clone(set.config.Inventory.Files), func(f image.File) bool { return c.Lacks(f.Path) }))
 }

@@ -59,16 +59,16 @@ func TestFilesOpenedSince(t *testing.T) {
 		"written, bigger by now": {file(func(id *image.Identity) { id.Written = true }), file(func(id *image.Identity) { id.Written, id.Bytes = true, 100 }), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := &Shell{
-				host:    &Host{machine: image.Host{BootID: "here"}, digests: resource.NewDigests()},
-				config:  Config{Inventory: &image.Image{Host: image.Host{BootID: "there"}}},
-				checked: make(map[checkedFile]bool), seen: resource.NewSeen(nil),
-			}
+			s := newShell(&reservation{
+				host:   &Host{machine: image.Host{BootID: "here"}, digests: resource.NewDigests()},
+				config: Config{Inventory: &image.Image{Host: image.Host{BootID: "there"}}},
+			})
+			s.files.seen = resource.NewSeen(nil)
 			for i := range tt.before {
-				s.newCheck(t.Context()).CheckFile(&tt.before[i]) // whatever it says
+				s.files.newCheck(t.Context()).CheckFile(&tt.before[i]) // whatever it says
 			}
-			s.noteChecked(tt.before)
-			err := s.checkFiles(t.Context(), tt.now, true)
+			s.files.noteChecked(tt.before)
+			err := s.files.checkFiles(t.Context(), tt.now, true)
 			if tt.want == "" && err != nil || tt.want != "" && (err == nil || !strings.Contains(err.Error(), tt.want)) {
 				t.Errorf("%v instead of %q", err, tt.want)
 			}
@@ -93,19 +93,19 @@ func TestFileMadeAnew(t *testing.T) {
 		Device: st.Dev, Inode: st.Ino, Mode: st.Mode, Written: true,
 	}}}
 	here := image.Host{BootID: "here"} // both have the file
-	s := &Shell{
+	s := newShell(&reservation{
 		host: &Host{machine: here, digests: resource.NewDigests()}, config: Config{Inventory: &image.Image{Host: here}},
-		checked: make(map[checkedFile]bool), seen: resource.NewSeen(nil),
-	}
-	s.newCheck(t.Context()).CheckFile(&files[0])
-	s.noteChecked(files)
+	})
+	s.files.seen = resource.NewSeen(nil)
+	s.files.newCheck(t.Context()).CheckFile(&files[0])
+	s.files.noteChecked(files)
 	if err := os.Rename(path+".next", path); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.checkFiles(t.Context(), files, true); err != nil {
+	if err := s.files.checkFiles(t.Context(), files, true); err != nil {
 		t.Fatal(err)
 	}
-	fd, err := s.seen.Open(&files[0], unix.O_RDWR)
+	fd, err := s.files.seen.Open(&files[0], unix.O_RDWR)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,26 +115,26 @@ func TestFileMadeAnew(t *testing.T) {
 // A source can name one directory again and again, by other inodes and in other spellings. Not all of that is remembered.
 func TestFilesWithoutEnd(t *testing.T) {
 	const times = 70_000
-	s := &Shell{
-		host:    &Host{machine: image.Host{BootID: "here"}, digests: resource.NewDigests()},
-		config:  Config{Inventory: &image.Image{Host: image.Host{BootID: "there"}}},
-		checked: make(map[checkedFile]bool), seen: resource.NewSeen(nil),
-	}
+	s := newShell(&reservation{
+		host:   &Host{machine: image.Host{BootID: "here"}, digests: resource.NewDigests()},
+		config: Config{Inventory: &image.Image{Host: image.Host{BootID: "there"}}},
+	})
+	s.files.seen = resource.NewSeen(nil)
 	root := func(path string, inode uint64) []image.File {
 		return []image.File{{Kind: image.FileRegular, Path: path, Identity: &image.Identity{Inode: inode, Mode: unix.S_IFDIR}}}
 	}
 	long := strings.Repeat("/", 4000)
-	if err := s.checkFiles(t.Context(), root(long, 0), false); err != nil {
+	if err := s.files.checkFiles(t.Context(), root(long, 0), false); err != nil {
 		t.Fatal(err)
 	}
 	for inode := range uint64(times) {
-		s.noteChecked(root(long, inode))
+		s.files.noteChecked(root(long, inode))
 	}
-	if len(s.checked) == times {
+	if len(s.files.checked) == times {
 		t.Error("all inodes are remembered")
 	}
 	for n := range times {
-		if s.checkFiles(t.Context(), root(long+strings.NewReplacer("0", "/", "1", "./").Replace(strconv.FormatInt(int64(n), 2)), 0), false) != nil {
+		if s.files.checkFiles(t.Context(), root(long+strings.NewReplacer("0", "/", "1", "./").Replace(strconv.FormatInt(int64(n), 2)), 0), false) != nil {
 			return
 		}
 	}
@@ -143,7 +143,7 @@ func TestFilesWithoutEnd(t *testing.T) {
 
 // What was said of a file is forgotten when it does not come along any more.
 func TestFinishedForgotten(t *testing.T) {
-	s := &Shell{objects: make([]*os.File, 1), finished: map[int]image.Object{0: {Carried: new(image.Carried)}}}
+	s := &fileSet{objects: make([]*os.File, 1), finished: map[int]image.Object{0: {Carried: new(image.Carried)}}}
 	if err := s.finishFiles(make([]image.Object, 1)); err != nil || len(s.finished) > 0 {
 		t.Errorf("%v; %v", err, s.finished)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
 )
 
@@ -24,6 +25,26 @@ import (
 //	admit         all sockets live
 //	endHold       a while later, or with the shell
 
+// network holds packets until the sockets are live, and refills accept queues (queues.go).
+type network struct {
+	*reservation
+	arrival   *resource.Arrival
+	decided   bool                     // the commit has arrived, and with it the addresses
+	held      *hold.Arrival            // nil if nothing is held, or an earlier agent created the hold
+	filler    *acceptqueue.Filler      // nil if the source's accept queues are empty
+	listening map[uint16]bool          // the ports of the tree's listeners
+	queues    chan *image.AcceptQueues // from the source
+}
+
+// close releases the filler and ends the hold.
+func (n *network) close() {
+	if n.filler != nil {
+		_ = n.filler.Close() // nothing depends on it
+		n.filler = nil
+	}
+	n.endHold()
+}
+
 // strayFor is how long late segments are waited for: longer than it takes until the
 // source sends them on, if nothing goes wrong.
 const strayFor = 2 * time.Second
@@ -31,68 +52,68 @@ const strayFor = 2 * time.Second
 // HoldName is the name of a migration's rules for that (package hold).
 func HoldName(migration string) string { return hold.NameOf(migration + " arriving") }
 
-func (s *Shell) prepareHold(inventory *image.Image) error {
+func (n *network) prepareHold(inventory *image.Image) error {
 	ends, err := resource.ListensHere(inventory)
 	if err != nil || len(ends) == 0 && len(inventory.Addresses) == 0 {
 		return err
 	}
-	s.plan.Holds = true
-	if err := s.save(); err != nil {
+	n.plan.Holds = true
+	if err := n.save(); err != nil {
 		return err
 	}
-	c := hold.Config{Name: HoldName(s.config.Migration), Peers: len(ends) > 0}
+	c := hold.Config{Name: HoldName(n.config.Migration), Peers: len(ends) > 0}
 	for _, p := range inventory.Addresses {
 		c.Flows = append(c.Flows, hold.Flow{Local: netip.AddrPortFrom(p.Addr(), 0)})
 	}
 	if c.Devices, err = hostnet.Devices(); err == nil {
-		s.held, err = hold.PrepareArrival(c)
+		n.held, err = hold.PrepareArrival(c)
 	}
 	if err != nil && len(c.Flows) > 0 {
 		return fmt.Errorf("preparing to hold packets: %w", err)
 	}
-	s.plan.Holds = err == nil // listeners alone may come to a host without nftables
+	n.plan.Holds = err == nil // listeners alone may come to a host without nftables
 	return nil
 }
 
-func (s *Shell) beginHold(m *image.Image) error {
-	if s.held == nil {
+func (n *network) beginHold(m *image.Image) error {
+	if n.held == nil {
 		return nil
 	}
 	ends, err := resource.ListensHere(m)
 	if err != nil {
 		return err
 	}
-	return s.held.Begin(ends...)
+	return n.held.Begin(ends...)
 }
 
 // admit may be repeated, also by another agent.
-func (s *Shell) admit() error {
+func (n *network) admit() error {
 	switch {
-	case s.held != nil:
-		return s.held.Admit()
-	case s.plan.Holds:
-		return hold.Admit(HoldName(s.config.Migration))
+	case n.held != nil:
+		return n.held.Admit()
+	case n.plan.Holds:
+		return hold.Admit(HoldName(n.config.Migration))
 	}
 	return nil
 }
 
 // endHold takes it away; in the background if the addresses have come, also where the process never ran: nobody is to be
 // reset until they are given back. An agent that dies before, or fails, leaves it to who sweeps.
-func (s *Shell) endHold() {
-	if !s.plan.Holds {
+func (n *network) endHold() {
+	if !n.plan.Holds {
 		return
 	}
-	_ = s.admit() // of an abort: what has only passed by goes its way
-	end := func() error { return hold.Remove(HoldName(s.config.Migration)) }
-	if s.held != nil {
-		end, s.held = s.held.Close, nil
+	_ = n.admit() // of an abort: what has only passed by goes its way
+	end := func() error { return hold.Remove(HoldName(n.config.Migration)) }
+	if n.held != nil {
+		end, n.held = n.held.Close, nil
 	}
-	if !s.decided { // another attempt may want the name
+	if !n.decided { // another attempt may want the name
 		_ = end()
 		return
 	}
-	s.host.background.Go(func() {
-		ctx, cancel := context.WithTimeout(s.host.alive, strayFor)
+	n.host.background.Go(func() {
+		ctx, cancel := context.WithTimeout(n.host.alive, strayFor)
 		defer cancel()
 		<-ctx.Done()
 		_ = end()

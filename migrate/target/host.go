@@ -236,24 +236,25 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 		}
 		c.Inventory = c.Inventory.Renumbered(ids.numbering())
 	}
-	s = &Shell{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), seen: check.Seen, rights: check.Rights, checked: make(map[checkedFile]bool), finished: make(map[int]image.Object)}
+	s = newShell(&reservation{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), rights: check.Rights})
+	s.files.seen = check.Seen
 	s.plan = Plan{Migration: c.Migration, Group: s.group.Dir(), Staging: resource.NewStaging(c.Migration, c.Options.CarryFiles == migrate.CarryOverwrite)}
-	s.storage = storage{Storage: check.Storage, expected: check.Expected(c.Options.CarryDirectories)}
-	s.stage = resource.NewStage(&s.plan.Staging, s.storage.expected, s.saveSynced)
+	s.files.storage = storage{Storage: check.Storage, expected: check.Expected(c.Options.CarryDirectories)}
+	s.files.stage = resource.NewStage(&s.plan.Staging, s.files.storage.expected, s.files.saveSynced)
 	for i := range c.Inventory.Processes {
 		s.plan.PIDs = append(s.plan.PIDs, c.Inventory.Processes[i].PID)
 	}
 	s.limits, _ = h.limits.Split(c.Inventory.Limits)
-	s.noteInventory(check)
+	s.files.noteInventory(check)
 	s.plan.Fleeting.Foresee(c.Inventory)
 	if err := s.save(); err != nil {
 		return nil, nil, warnings, err
 	}
-	if err = errors.Join(s.foresee(), s.prepareHold(c.Inventory)); err == nil {
+	if err = errors.Join(s.files.foresee(), s.network.prepareHold(c.Inventory)); err == nil {
 		if life := c.Inventory.Life; life != nil && c.Entrance != nil && ids == nil && s.maySignal(s.plan.PIDs[0]) { // any host can know of others' lives
 			c.Entrance.GiveWay(ctx, life, s.plan.PIDs[0])
 		}
-		err = s.make(ctx)
+		err = s.builder.create(ctx)
 	}
 	if err != nil {
 		err = errors.Join(err, s.Release(context.WithoutCancel(ctx)))
@@ -268,19 +269,6 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 		return nil, nil, warnings, err
 	}
 	return s, nil, warnings, nil
-}
-
-// enter puts a process into the group of its migration.
-func (s *Shell) enter(pid int) error {
-	s.host.entry.Lock()
-	defer s.host.entry.Unlock()
-	if err := s.group.Make(); err != nil {
-		return err
-	}
-	if err := errors.Join(s.group.Add(pid), s.host.limits.Join(s.config.Migration, pid, s.limits)); err != nil {
-		return err
-	}
-	return s.limit(true)
 }
 
 // Sweep removes the groups of processes that arrived and have ended or moved on
@@ -311,7 +299,7 @@ func (h *Host) SweepGuests() { _, _ = hostnet.Sweep() }
 // Recover takes up what an agent that died has left of a shell, by the plan
 // that was saved last. One that was not prepared is removed.
 func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*Shell, error) {
-	s := &Shell{host: h, config: Config{Migration: plan.Migration, Save: save}, plan: plan, group: freezer.At(plan.Group)}
+	s := newShell(&reservation{host: h, config: Config{Migration: plan.Migration, Save: save}, plan: plan, group: freezer.At(plan.Group)})
 	frozen, err := s.group.Frozen()
 	if err != nil {
 		return nil, err

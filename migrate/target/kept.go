@@ -87,43 +87,45 @@ func (h *Host) sweepKept(path string) error {
 	return os.Remove(path)
 }
 
-func (s *Shell) keptPath() string { return filepath.Join(s.host.kept, s.plan.Migration+keptSuffix) }
+func (set *fileSet) keptPath() string {
+	return filepath.Join(set.host.kept, set.plan.Migration+keptSuffix)
+}
 
-func (s *Shell) namer() resource.Namer {
-	return resource.Namer{Plan: &s.plan.Fleeting, Save: s.saveSynced}
+func (set *fileSet) namer() resource.Namer {
+	return resource.Namer{Plan: &set.plan.Fleeting, Save: set.saveSynced}
 }
 
 // saveSynced saves the plan when it has more of what is made on disks.
-func (s *Shell) saveSynced() error {
-	if err := s.keep(); err != nil {
+func (set *fileSet) saveSynced() error {
+	if err := set.keep(); err != nil {
 		return err
 	}
-	return s.save()
+	return set.save()
 }
 
 // foresee writes down what the tree will have made, as far as that is known while it runs.
-func (s *Shell) foresee() error {
-	if s.visible = resource.Foresee(s.config.Inventory, s.stage, s.rights); s.visible.Empty() && len(s.plan.Fleeting) == 0 {
+func (set *fileSet) foresee() error {
+	if set.visible = resource.Foresee(set.config.Inventory, set.stage, set.rights); set.visible.Empty() && len(set.plan.Fleeting) == 0 {
 		return nil
 	}
-	return s.keep()
+	return set.keep()
 }
 
 // cover writes down the rest, in the freeze.
-func (s *Shell) cover() error {
-	if !s.visible.Cover(&s.arrival) {
+func (set *fileSet) cover(arrival *resource.Arrival) error {
+	if !set.visible.Cover(arrival) {
 		return nil
 	}
-	return s.keep()
+	return set.keep()
 }
 
-func (s *Shell) keep() error {
-	if s.host.kept == "" {
+func (set *fileSet) keep() error {
+	if set.host.kept == "" {
 		return nil
 	}
-	data, err := persist.MarshalJSON(kept{s.host.machine.BootID, s.plan.Staging, s.visible, s.plan.Fleeting})
+	data, err := persist.MarshalJSON(kept{set.host.machine.BootID, set.plan.Staging, set.visible, set.plan.Fleeting})
 	if err == nil {
-		err = atomicfile.Write(s.keptPath(), data, 0o600)
+		err = atomicfile.Write(set.keptPath(), data, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("recording the location of staged files: %w", err)
@@ -133,35 +135,35 @@ func (s *Shell) keep() error {
 
 // publishFiles puts the files in their places. It may be repeated. Whatever comes of it, the process works with them from now
 // on, and they are not to be removed after a failure of the machine. What was not done is returned.
-func (s *Shell) publishFiles() []error {
-	staging := &s.plan.Staging
+func (set *fileSet) publishFiles() []error {
+	staging := &set.plan.Staging
 	if len(staging.Dirs) == 0 {
 		return nil
 	}
 	lost, synced := staging.Publish(), []string(nil)
-	if s.host.kept != "" {
-		synced = append(synced, s.host.kept)
+	if set.host.kept != "" {
+		synced = append(synced, set.host.kept)
 	}
-	return slices.DeleteFunc(append(lost, s.forgetStaging(), staging.Sync(synced...)), func(err error) bool { return err == nil })
+	return slices.DeleteFunc(append(lost, set.forgetStaging(), staging.Sync(synced...)), func(err error) bool { return err == nil })
 }
 
 // discardFiles removes them. What cannot be removed is told once: nobody is to wait for it, and the next boot tries it again.
-func (s *Shell) discardFiles() error {
-	if s.left || len(s.plan.Staging.Dirs) == 0 {
+func (set *fileSet) discardFiles() error {
+	if set.left || len(set.plan.Staging.Dirs) == 0 {
 		return nil
 	}
-	if err := s.plan.Staging.Discard(); err != nil {
-		s.left = true
+	if err := set.plan.Staging.Discard(); err != nil {
+		set.left = true
 		return err
 	}
-	return s.forgetStaging()
+	return set.forgetStaging()
 }
 
-func (s *Shell) forgetStaging() error {
-	if s.host.kept == "" {
+func (set *fileSet) forgetStaging() error {
+	if set.host.kept == "" {
 		return nil
 	}
-	if err := os.Remove(s.keptPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(set.keptPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil

@@ -52,14 +52,14 @@ func (k *keptTest) left(dir string) int {
 // begin makes a file ready that is to come to top/new/file.
 func (k *keptTest) begin() *Shell {
 	k.t.Helper()
-	s := &Shell{
+	s := newShell(&reservation{
 		host: k.boot("first"), config: Config{Save: func(Plan) error { return nil }},
 		plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)},
-	}
-	s.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{Directories: []string{k.top}}, s.saveSynced)
+	})
+	s.files.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{Directories: []string{k.top}}, s.files.saveSynced)
 	path := filepath.Join(k.top, "new/file")
 	o := image.Object{Name: path, Carried: &image.Carried{Paths: []string{path}}}
-	file, err := s.stage.Make(0, &o)
+	file, err := s.files.stage.Make(0, &o)
 	if err != nil {
 		k.t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func (k *keptTest) begin() *Shell {
 		k.t.Fatal(err)
 	}
 	around := image.Surroundings{Directories: []image.Directory{{Path: filepath.Dir(path), Mode: 0o700, UID: uint32(os.Getuid()), GID: uint32(os.Getgid())}}}
-	if err := errors.Join(s.stage.Arrange([]image.Object{o}, &around, true), s.stage.Close()); err != nil {
+	if err := errors.Join(s.files.stage.Arrange([]image.Object{o}, &around, true), s.files.stage.Close()); err != nil {
 		k.t.Fatal(err)
 	}
 	return s
@@ -101,17 +101,17 @@ func TestKeptSockets(t *testing.T) {
 		return m
 	}
 	for _, frozen := range []*image.Image{tree("early"), tree("early", "late")} {
-		s := &Shell{host: k.boot("first"), config: Config{Inventory: tree("early")}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}}
-		s.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{}, s.saveSynced)
-		err := s.foresee()
-		before, _ := os.Stat(s.keptPath())
+		s := newShell(&reservation{host: k.boot("first"), config: Config{Inventory: tree("early")}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}})
+		s.files.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{}, s.files.saveSynced)
+		err := s.files.foresee()
+		before, _ := os.Stat(s.files.keptPath())
 		if err == nil {
-			s.arrival, err = resource.ArrivalOf(frozen, "test", &s.early, s.stage, nil)
+			s.arrival, err = resource.ArrivalOf(frozen, "test", &s.early, s.files.stage, nil)
 		}
-		if err = errors.Join(err, s.cover()); err != nil {
+		if err = errors.Join(err, s.files.cover(&s.arrival)); err != nil {
 			t.Fatal(err)
 		}
-		if after, _ := os.Stat(s.keptPath()); os.SameFile(before, after) != (len(frozen.Sockets) == 1) {
+		if after, _ := os.Stat(s.files.keptPath()); os.SameFile(before, after) != (len(frozen.Sockets) == 1) {
 			t.Errorf("of %d sockets one was known; the freeze has waited for the disk: %v", len(frozen.Sockets), !os.SameFile(before, after))
 		}
 		for _, name := range s.arrival.Names {
@@ -130,11 +130,11 @@ func TestKeptSockets(t *testing.T) {
 func TestKeptNotOfMemory(t *testing.T) {
 	k := newKeptTest(t)
 	tree := &image.Image{Sockets: []image.Socket{{Name: []byte("socket"), File: &image.SocketFile{Path: filepath.Join(tempIn(t, "/dev/shm"), "socket")}}}}
-	s := &Shell{host: k.boot("first"), config: Config{Inventory: tree}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}}
-	s.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{}, s.saveSynced)
+	s := newShell(&reservation{host: k.boot("first"), config: Config{Inventory: tree}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}})
+	s.files.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{}, s.files.saveSynced)
 	var err error
-	s.arrival, err = resource.ArrivalOf(tree, "test", &s.early, s.stage, nil)
-	if err = errors.Join(err, s.foresee(), s.cover()); err != nil || len(s.arrival.Names) != 1 || k.left(k.data) != 0 {
+	s.arrival, err = resource.ArrivalOf(tree, "test", &s.early, s.files.stage, nil)
+	if err = errors.Join(err, s.files.foresee(), s.files.cover(&s.arrival)); err != nil || len(s.arrival.Names) != 1 || k.left(k.data) != 0 {
 		t.Errorf("%v; of %d sockets %d notes are kept", err, len(s.arrival.Names), k.left(k.data))
 	}
 }
@@ -143,9 +143,9 @@ func TestKeptNotOfMemory(t *testing.T) {
 func TestKeptFleeting(t *testing.T) {
 	k := newKeptTest(t)
 	tree := &image.Image{Files: []image.File{{Path: filepath.Join(k.top, "gone"), Removed: &image.Removed{}}}}
-	s := &Shell{host: k.boot("first"), config: Config{Inventory: tree}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}}
+	s := newShell(&reservation{host: k.boot("first"), config: Config{Inventory: tree}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}})
 	s.plan.Fleeting.Foresee(tree)
-	if err := errors.Join(s.foresee(), os.Mkdir(string(s.plan.Fleeting[0]), 0o700)); err != nil {
+	if err := errors.Join(s.files.foresee(), os.Mkdir(string(s.plan.Fleeting[0]), 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	k.boot("second")
@@ -165,7 +165,7 @@ func TestKeptCommitted(t *testing.T) {
 			}
 			path = filepath.Join(k.top, ".pagurus-test/.pagurus-test.tree/new")
 		}
-		if lost := s.publishFiles(); taken != (len(lost) == 1) {
+		if lost := s.files.publishFiles(); taken != (len(lost) == 1) {
 			t.Errorf("with something in its place %v: %v", taken, lost)
 		}
 		k.boot("second")
@@ -179,7 +179,7 @@ func TestKeptCommitted(t *testing.T) {
 func TestKeptDiscarded(t *testing.T) {
 	k := newKeptTest(t)
 	s := k.begin()
-	if err := s.discardFiles(); err != nil || k.left(k.data) != 0 || k.left(k.top) != 0 {
+	if err := s.files.discardFiles(); err != nil || k.left(k.data) != 0 || k.left(k.top) != 0 {
 		t.Errorf("%v; %d files are left where they were written down, %d where they were made", err, k.left(k.data), k.left(k.top))
 	}
 }

@@ -17,25 +17,25 @@ import (
 // applyLayout makes the shell look as the source looked at the beginning of a
 // round: what stays is not touched, its pages are there already.
 func (s *Shell) applyLayout(ctx context.Context, l *image.Layout) error {
-	if len(l.Processes) == 0 || len(l.Objects) < len(s.objects) {
-		return fmt.Errorf("the layout has %d processes and %d objects, but the skeleton tree has %d objects", len(l.Processes), len(l.Objects), len(s.objects))
+	if len(l.Processes) == 0 || len(l.Objects) < len(s.files.objects) {
+		return fmt.Errorf("the layout has %d processes and %d objects, but the skeleton tree has %d objects", len(l.Processes), len(l.Objects), len(s.files.objects))
 	}
 	if err := beyondRights(s.rights.CheckLayout(l)); err != nil {
 		return err
 	}
-	if err := s.follow(ctx, l.Processes); err != nil {
+	if err := s.builder.follow(ctx, l.Processes); err != nil {
 		return err
 	}
-	if err := s.checkFiles(ctx, l.Files, false); err != nil {
+	if err := s.files.checkFiles(ctx, l.Files, false); err != nil {
 		return err
 	}
 	if err := s.growObjects(ctx, l.Objects); err != nil {
 		return err
 	}
-	if err := s.arrange(l.Objects, &l.Surroundings, false); err != nil {
+	if err := s.files.arrange(l.Objects, &l.Surroundings, false); err != nil {
 		return err
 	}
-	for i, p := range s.processes {
+	for i, p := range s.builder.processes {
 		state := &l.Processes[i]
 		if state.Space == 0 {
 			continue
@@ -54,25 +54,25 @@ func (s *Shell) applyLayout(ctx context.Context, l *image.Layout) error {
 func (s *Shell) growObjects(ctx context.Context, objects []image.Object) error {
 	for i := range objects {
 		o := &objects[i]
-		if i < len(s.objects) {
-			if o.Kind != s.known[i].Kind || o.Space != s.known[i].Space || o.ID != s.known[i].ID {
-				return fmt.Errorf("object %d changed from %v to %v", i, s.known[i], *o)
+		if i < len(s.files.objects) {
+			if o.Kind != s.files.known[i].Kind || o.Space != s.files.known[i].Space || o.ID != s.files.known[i].ID {
+				return fmt.Errorf("object %d changed from %v to %v", i, s.files.known[i], *o)
 			}
-			if o.Bytes != s.known[i].Bytes && !s.mirrored(o) {
-				if err := s.objects[i].Truncate(int64(o.Bytes)); err != nil {
+			if o.Bytes != s.files.known[i].Bytes && !s.files.mirrored(o) {
+				if err := s.files.objects[i].Truncate(int64(o.Bytes)); err != nil {
 					return fmt.Errorf("resizing object %d: %w", i, err)
 				}
 				s.memory.resizeObject(pageserver.SpaceID(o.Space), o.Bytes)
 			}
-			s.known[i] = *o
+			s.files.known[i] = *o
 			continue
 		}
 		file, err := s.makeObject(ctx, o)
 		if err != nil {
 			return err
 		}
-		s.objects = append(s.objects, file)
-		s.known = append(s.known, *o)
+		s.files.objects = append(s.files.objects, file)
+		s.files.known = append(s.files.known, *o)
 		if err := s.memory.addObject(o, file); err != nil {
 			return err
 		}
@@ -83,16 +83,16 @@ func (s *Shell) growObjects(ctx context.Context, objects []image.Object) error {
 // makeObject makes a new object. Where others find System V shared memory, the plan says that it is ours.
 func (s *Shell) makeObject(ctx context.Context, o *image.Object) (*os.File, error) {
 	if o.Kind == image.ObjectCarried {
-		if !s.mayCome(o.Name) {
+		if !s.files.mayCome(o.Name) {
 			return nil, fmt.Errorf("the source sent %s, which was not requested", o.Name)
 		}
-		if s.mirrored(o) {
-			return s.storage.mirror.OpenObject(o.Space)
+		if s.files.mirrored(o) {
+			return s.files.storage.mirror.OpenObject(o.Space)
 		}
-		return s.stage.Make(len(s.objects), o)
+		return s.files.stage.Make(len(s.files.objects), o)
 	}
 	if o.Kind != image.ObjectSegment {
-		return resource.MakeObject(s.plan.Init, o, s.rights, s.namer())
+		return resource.MakeObject(s.plan.Init, o, s.rights, s.files.namer())
 	}
 	if err := resource.SegmentFree(o); err != nil {
 		return nil, fmt.Errorf("creating System V shared memory %d: %w", o.ID, err)
@@ -102,7 +102,7 @@ func (s *Shell) makeObject(ctx context.Context, o *image.Object) (*os.File, erro
 	if err := s.save(); err != nil {
 		return nil, err
 	}
-	file, err := resource.MakeSegment(ctx, s.processes[0].Process, o, s.rights)
+	file, err := resource.MakeSegment(ctx, s.builder.processes[0].Process, o, s.rights)
 	if err != nil { // somebody else was faster, whose it is
 		s.plan.Segments = before
 		err = errors.Join(err, s.save())
@@ -115,7 +115,7 @@ func (s *Shell) applyMappings(ctx context.Context, p *process, all []image.Mappi
 	if err := p.moveScratchAway(ctx, wanted); err != nil {
 		return fmt.Errorf("moving scratch memory: %w", err)
 	}
-	if s.otherKernel() {
+	if s.builder.otherKernel() {
 		if err := p.putKernelMappingsAside(ctx, all); err != nil {
 			return fmt.Errorf("moving the vDSO: %w", err)
 		}
@@ -124,7 +124,7 @@ func (s *Shell) applyMappings(ctx context.Context, p *process, all []image.Mappi
 	if err := p.unmap(ctx, change.Unmap); err != nil {
 		return fmt.Errorf("unmapping: %w", err)
 	}
-	if err := resource.Map(ctx, p.Process, p.grow(ctx, change.Map, wanted), files, s.seen, s.objects); err != nil {
+	if err := resource.Map(ctx, p.Process, p.grow(ctx, change.Map, wanted), files, s.files.seen, s.files.objects); err != nil {
 		return err
 	}
 	if err := p.protect(ctx, wanted); err != nil {
@@ -133,7 +133,7 @@ func (s *Shell) applyMappings(ctx context.Context, p *process, all []image.Mappi
 	before := p.mappings
 	p.mappings = wanted
 	s.memory.setProcess(pageserver.SpaceID(p.space), p, change.Unmap)
-	return s.closeSeams(ctx, p, before)
+	return s.builder.closeSeams(ctx, p, before)
 }
 
 // grow has mappings take the place of pieces right behind them that are to be parts of them, as mremap(2) has done it at the

@@ -18,8 +18,8 @@ func (h *Host) checkLimits(c *resource.Check) {
 
 // limit sets those of memory, or the others. The former come before the first page, as to take memory back takes long. The others
 // would hold the building up, and come after it.
-func (s *Shell) limit(memory bool) error {
-	some := maps.Clone(s.limits)
+func (r *reservation) limit(memory bool) error {
+	some := maps.Clone(r.limits)
 	maps.DeleteFunc(some, func(name string, _ uint64) bool { return strings.HasPrefix(name, "memory.") != memory })
-	return s.host.limits.Set(s.config.Migration, some)
+	return r.host.limits.Set(r.config.Migration, some)
 }

@@ -111,38 +111,38 @@ func inUse(id int) bool {
 func (s *Shell) PID() int { return s.config.Inventory.Processes[0].PID }
 
 // seclude makes the namespace, and returns a process in it that takes the place of one that was launched.
-func (s *Shell) seclude(ctx context.Context, launched *parasite.Process) (*parasite.Process, error) {
-	s.plan.Init = s.ids.hostOf(1)
-	if err := s.save(); err != nil {
+func (b *builder) seclude(ctx context.Context, launched *parasite.Process) (*parasite.Process, error) {
+	b.plan.Init = b.ids.hostOf(1)
+	if err := b.save(); err != nil {
 		return nil, err
 	}
-	s.awaitFree(ctx, s.plan.Init) // if the first process is made again
-	init, err := launched.CloneInit(ctx, parasite.CloneArgs{Flags: unix.CLONE_NEWNS, TID: s.plan.Init, ExitSignal: unix.SIGCHLD}, s.ids.ownOf)
+	b.awaitFree(ctx, b.plan.Init) // if the first process is made again
+	init, err := launched.CloneInit(ctx, parasite.CloneArgs{Flags: unix.CLONE_NEWNS, TID: b.plan.Init, ExitSignal: unix.SIGCHLD}, b.ids.ownOf)
 	if err = errors.Join(err, launched.Kill()); err == nil {
-		err = s.enter(init.PID())
+		err = b.enter(init.PID())
 	}
 	if err != nil {
 		return nil, err
 	}
-	b := init.Thread(init.PID()).Batch(ctx)
-	b.Call(unix.SYS_MOUNT, 0, b.String("/"), 0, unix.MS_REC|unix.MS_SLAVE, 0) // what the host mounts arrives, and nothing goes back
-	if err := b.RunAll(ctx); err != nil {
+	batch := init.Thread(init.PID()).Batch(ctx)
+	batch.Call(unix.SYS_MOUNT, 0, batch.String("/"), 0, unix.MS_REC|unix.MS_SLAVE, 0) // what the host mounts arrives, and nothing goes back
+	if err := batch.RunAll(ctx); err != nil {
 		return nil, fmt.Errorf("disabling mount propagation to the host: %w", err)
 	}
-	b = init.Thread(init.PID()).Batch(ctx)
-	proc := b.String("proc")
-	b.Call(unix.SYS_MOUNT, proc, b.String("/proc"), proc, unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, 0)
-	b.Call(unix.SYS_CHDIR, b.String("/"))
-	if err := b.RunAll(ctx); err != nil {
+	batch = init.Thread(init.PID()).Batch(ctx)
+	proc := batch.String("proc")
+	batch.Call(unix.SYS_MOUNT, proc, batch.String("/proc"), proc, unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, 0)
+	batch.Call(unix.SYS_CHDIR, batch.String("/"))
+	if err := batch.RunAll(ctx); err != nil {
 		return nil, fmt.Errorf("mounting /proc: %w", err)
 	}
-	first, err := init.CloneProcess(ctx, parasite.CloneArgs{TID: s.ids.spare(), ExitSignal: unix.SIGCHLD})
+	first, err := init.CloneProcess(ctx, parasite.CloneArgs{TID: b.ids.spare(), ExitSignal: unix.SIGCHLD})
 	if err != nil {
 		return nil, err
 	}
-	b = init.Thread(init.PID()).Batch(ctx)
-	b.Call(unix.SYS_PRCTL, unix.PR_SET_NAME, b.String(resource.InitName))
-	if err := errors.Join(b.RunAll(ctx), init.Outlive()); err != nil {
+	batch = init.Thread(init.PID()).Batch(ctx)
+	batch.Call(unix.SYS_PRCTL, unix.PR_SET_NAME, batch.String(resource.InitName))
+	if err := errors.Join(batch.RunAll(ctx), init.Outlive()); err != nil {
 		return nil, errors.Join(err, first.Kill()) // before which init cannot end
 	}
 	return first, nil

@@ -19,37 +19,39 @@ const swapsSuffix = ".swaps"
 // purgeWait is how long the result of a migration waits for the deletion.
 const purgeWait = 2 * time.Second
 
-func (s *Shell) swapsPath() string { return filepath.Join(s.host.kept, s.plan.Migration+swapsSuffix) }
+func (set *fileSet) swapsPath() string {
+	return filepath.Join(set.host.kept, set.plan.Migration+swapsSuffix)
+}
 
-func (s *Shell) recordSwaps() error {
-	if s.host.kept == "" || len(s.plan.Staging.Swaps) == 0 {
+func (set *fileSet) recordSwaps() error {
+	if set.host.kept == "" || len(set.plan.Staging.Swaps) == 0 {
 		return nil
 	}
-	data, err := json.Marshal(s.plan.Staging.Swaps)
+	data, err := json.Marshal(set.plan.Staging.Swaps)
 	if err != nil {
 		return err
 	}
-	return atomicfile.Write(s.swapsPath(), data, 0o600)
+	return atomicfile.Write(set.swapsPath(), data, 0o600)
 }
 
 // releaseStorage ends the handling of local data, after a commit or an abort. It may be repeated.
-func (s *Shell) releaseStorage() error {
-	s.stage.Release()
-	s.storage = storage{}
-	swaps, record := s.plan.Staging.Swaps, s.swapsPath()
-	if s.plan.Committed {
+func (set *fileSet) releaseStorage() error {
+	set.stage.Release()
+	set.storage = storage{}
+	swaps, record := set.plan.Staging.Swaps, set.swapsPath()
+	if set.plan.Committed {
 		for _, swap := range swaps {
-			stale.In(s.host.kept).Forget(string(swap.Path))
+			stale.In(set.host.kept).Forget(string(swap.Path))
 		}
-		for _, path := range s.plan.Staging.Replace {
-			stale.In(s.host.kept).Forget(string(path))
+		for _, path := range set.plan.Staging.Replace {
+			stale.In(set.host.kept).Forget(string(path))
 		}
 	}
 	if len(swaps) == 0 {
 		return nil
 	}
 	done := make(chan error, 1)
-	s.host.background.Go(func() { done <- s.host.purge(swaps, record) })
+	set.host.background.Go(func() { done <- set.host.purge(swaps, record) })
 	select {
 	case err := <-done:
 		return err

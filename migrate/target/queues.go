@@ -18,17 +18,17 @@ import (
 const queuesTake = 5 * time.Second
 
 // prepareQueues gets ready for the connections that wait in the source's listeners.
-func (s *Shell) prepareQueues(m *image.Image) (err error) {
-	s.listening = make(map[uint16]bool)
+func (n *network) prepareQueues(m *image.Image) (err error) {
+	n.listening = make(map[uint16]bool)
 	for i := range m.Files {
 		if l := m.Files[i].TCP; l != nil && l.State == tcprepair.Listen {
-			s.listening[l.Local.Port()] = true
+			n.listening[l.Local.Port()] = true
 		}
 	}
-	if m.Waiting == 0 || s.filler != nil {
+	if m.Waiting == 0 || n.filler != nil {
 		return nil
 	}
-	if s.filler, err = acceptqueue.NewFiller(); err != nil {
+	if n.filler, err = acceptqueue.NewFiller(); err != nil {
 		return fmt.Errorf("preparing accept queues for %d connections: %w", m.Waiting, err)
 	}
 	return nil
@@ -36,33 +36,33 @@ func (s *Shell) prepareQueues(m *image.Image) (err error) {
 
 // takeQueues asks the source for them, and puts them into the listeners here. The process
 // stands still. What is lost is returned.
-func (s *Shell) takeQueues() (lost []error) {
-	waiting, ahead := s.arrival.Waiting, s.arrival.Ahead
+func (n *network) takeQueues() (lost []error) {
+	waiting, ahead := n.arrival.Waiting, n.arrival.Ahead
 	if waiting == 0 && len(ahead) == 0 {
 		return nil
 	}
-	s.arrival.Ahead = nil
+	n.arrival.Ahead = nil
 	defer func() { // the source says it once, and the next agent would end those of which it hears nothing
-		s.arrival.Waiting = 0
-		_ = s.arrival.Save(s.arrivalFile()) // a failure is no reason for the process not to run
+		n.arrival.Waiting = 0
+		_ = n.arrival.Save(n.arrivalFile()) // a failure is no reason for the process not to run
 	}()
-	queues, err := s.askForQueues()
+	queues, err := n.askForQueues()
 	if err == nil {
-		err = beyondRights(s.rights.CheckQueues(queues, s.listening))
+		err = beyondRights(n.rights.CheckQueues(queues, n.listening))
 	}
 	if err != nil {
 		err = fmt.Errorf("%d connections in accept queues: %w", waiting+len(ahead), err)
 		return append(resource.SendAhead(ahead, nil), err)
 	}
-	ours, _ := s.group.Processes() // if that is not known, nobody is
+	ours, _ := n.group.Processes() // if that is not known, nobody is
 	if len(ours) == 0 {
 		queues.Sent = nil
 	}
 	for _, sent := range queues.Sent {
 		for i := range sent.Queue { // the kernel gives each a sender, as nobody has accepted them: if we name none, us
-			sent.Queue[i].Known = sent.Queue[i].Known || s.rights != nil
+			sent.Queue[i].Known = sent.Queue[i].Known || n.rights != nil
 		}
-		s.rights.Vouch(sent.Queue, ours)
+		n.rights.Vouch(sent.Queue, ours)
 	}
 	lost = resource.SendAhead(ahead, queues.Sent)
 	for _, text := range queues.Lost {
@@ -72,22 +72,22 @@ func (s *Shell) takeQueues() (lost []error) {
 	if waiting == 0 {
 		return lost
 	}
-	keep := func() error { return s.arrival.Save(s.arrivalFile()) }
-	return append(lost, s.arrival.Fill(s.filler, queues, s.config.Inventory.Addresses, keep)...)
+	keep := func() error { return n.arrival.Save(n.arrivalFile()) }
+	return append(lost, n.arrival.Fill(n.filler, queues, n.config.Inventory.Addresses, keep)...)
 }
 
-func (s *Shell) askForQueues() (*image.AcceptQueues, error) {
-	if s.conn == nil {
+func (n *network) askForQueues() (*image.AcceptQueues, error) {
+	if n.conn == nil {
 		return nil, errors.New("the destination agent restarted before receiving them")
 	}
-	if err := s.conn.SetWriteDeadline(time.Now().Add(queuesTake)); err != nil {
+	if err := n.conn.SetWriteDeadline(time.Now().Add(queuesTake)); err != nil {
 		return nil, err
 	}
-	if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Accepting}); err != nil {
+	if err := wire.WriteReply(n.conn, wire.Reply{Kind: wire.Accepting}); err != nil {
 		return nil, err
 	}
 	select {
-	case queues := <-s.queues:
+	case queues := <-n.queues:
 		return queues, nil
 	case <-time.After(queuesTake):
 		return nil, errors.New("timed out waiting for the source to send them")

@@ -34,7 +34,7 @@ func (s *Shell) Receive(ctx context.Context, conn net.Conn, prepared func() erro
 	s.conn = conn
 	receiver := pageserver.NewReceiver(conn, pageSink{s}, pageserver.ReceiverOptions{})
 	err := s.receive(ctx, receiver, prepared)
-	s.storage.removeProbes()
+	s.files.storage.removeProbes()
 	if err != nil {
 		// The source is told why, if it still listens.
 		_ = conn.SetWriteDeadline(time.Now().Add(2 * time.Second))
@@ -47,7 +47,7 @@ func (s *Shell) Receive(ctx context.Context, conn net.Conn, prepared func() erro
 }
 
 func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prepared func() error) error {
-	if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Welcome, OtherKernel: s.mustLeaveVDSO(), Storage: s.offerStorage()}); err != nil {
+	if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Welcome, OtherKernel: s.builder.mustLeaveVDSO(), Storage: s.files.offerStorage()}); err != nil {
 		return err
 	}
 	for {
@@ -76,22 +76,22 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 			if err != nil {
 				return err
 			}
-			if err := errors.Join(s.storage.finishRound(), s.finishFiles(s.known), s.storage.awaitDurable()); err != nil {
+			if err := errors.Join(s.files.storage.finishRound(), s.files.finishFiles(s.files.known), s.files.storage.awaitDurable()); err != nil {
 				return err
 			}
 			if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Placed, Round: round}); err != nil {
 				return err
 			}
 		case wire.KindStorage:
-			if err := s.settleStorage(ctx, m.Payload); err != nil {
+			if err := s.files.settleStorage(ctx, m.Payload); err != nil {
 				return err
 			}
 		case wire.KindFiles:
-			if err := s.applyFiles(m.Payload); err != nil {
+			if err := s.files.applyFiles(m.Payload); err != nil {
 				return err
 			}
 		case wire.KindNeeds:
-			if err := s.answerNeeds(ctx, m.Payload); err != nil {
+			if err := s.files.answerNeeds(ctx, m.Payload); err != nil {
 				return err
 			}
 		case wire.KindEarly:
@@ -129,7 +129,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	if err := s.checkRights(ctx, m); err != nil {
 		return false, err
 	}
-	if err := s.storage.finishRound(); err != nil {
+	if err := s.files.storage.finishRound(); err != nil {
 		return false, err
 	}
 	if verify != nil {
@@ -145,10 +145,10 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 			return false, fmt.Errorf("verifying memory: it differs from the source in %v and %d other ranges", differing[0], len(differing)-1)
 		}
 	}
-	if s.arrival, err = resource.ArrivalOf(m, s.config.Migration, &s.early, s.stage, s.rights); err != nil {
+	if s.arrival, err = resource.ArrivalOf(m, s.config.Migration, &s.early, s.files.stage, s.rights); err != nil {
 		return false, err
 	}
-	if err := s.cover(); err != nil {
+	if err := s.files.cover(&s.arrival); err != nil {
 		return false, err
 	}
 	var preparing errgroup.Group // which takes about as long
@@ -159,11 +159,11 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	} else if err := save(); err != nil { // what it stages is to be known before
 		return false, err
 	}
-	preparing.Go(func() error { return s.prepareQueues(m) })
-	if err = s.beginHold(m); err == nil {
+	preparing.Go(func() error { return s.network.prepareQueues(m) })
+	if err = s.network.beginHold(m); err == nil {
 		err = s.build(ctx, m)
 	}
-	if err := errors.Join(err, preparing.Wait(), s.storage.awaitDurable()); err != nil {
+	if err := errors.Join(err, preparing.Wait(), s.files.storage.awaitDurable()); err != nil {
 		return false, err
 	}
 	if len(s.arrival.Names) > 0 { // of which more is known now
@@ -209,7 +209,7 @@ func (s *Shell) takeLate(receiver *pageserver.Receiver) {
 				return
 			}
 			select {
-			case s.queues <- queues.Renumbered(s.ids.numbering()):
+			case s.network.queues <- queues.Renumbered(s.ids.numbering()):
 			case <-s.ran: // nobody waits for them any more
 			}
 		case wire.KindSignals:

@@ -19,7 +19,7 @@ import (
 // (can_vma_merge_before, mm/vma.c). A mapping that grew over a gap to where another
 // one was is such a case: the source has one whose pages are new there, the shell
 // has two.
-func (s *Shell) closeSeams(ctx context.Context, p *process, before []image.Mapping) error {
+func (b *builder) closeSeams(ctx context.Context, p *process, before []image.Mapping) error {
 	candidates := grown(before, p.mappings)
 	if len(candidates) == 0 {
 		return nil
@@ -36,7 +36,7 @@ func (s *Shell) closeSeams(ctx context.Context, p *process, before []image.Mappi
 		// Most of it may stay where it is, unless what is mapped anew beside it
 		// becomes one with another neighbour, or is of another kind: then it is
 		// mapped as a whole.
-		if err := s.join(ctx, p, m, pieces, s.largest(p, pieces)); err != nil {
+		if err := b.join(ctx, p, m, pieces, b.largest(p, pieces)); err != nil {
 			return fmt.Errorf("merging %d parts of mapping %#x-%#x: %w", len(pieces), m.Start, m.End, err)
 		}
 		now, err := procfs.Process{PID: p.PID()}.Maps()
@@ -46,7 +46,7 @@ func (s *Shell) closeSeams(ctx context.Context, p *process, before []image.Mappi
 		if pieces = piecesOf(m, now); len(pieces) < 2 {
 			continue
 		}
-		if err := s.join(ctx, p, m, pieces, none); err != nil {
+		if err := b.join(ctx, p, m, pieces, none); err != nil {
 			return fmt.Errorf("remapping %d parts of %#x-%#x as one mapping: %w", len(pieces), m.Start, m.End, err)
 		}
 	}
@@ -94,8 +94,8 @@ func piecesOf(m *image.Mapping, vmas []procfs.VMA) []image.AddressRange {
 }
 
 // largest is the piece with the most pages.
-func (s *Shell) largest(p *process, pieces []image.AddressRange) int {
-	placed := s.memory.placed(pageserver.SpaceID(p.space))
+func (b *builder) largest(p *process, pieces []image.AddressRange) int {
+	placed := b.memory.placed(pageserver.SpaceID(p.space))
 	largest, most := 0, uint64(0)
 	for i, piece := range pieces {
 		var pages uint64
@@ -111,7 +111,7 @@ func (s *Shell) largest(p *process, pieces []image.AddressRange) int {
 
 // join moves all pieces of a mapping away but one, or all, maps their places anew,
 // and fills them from where the pieces are now.
-func (s *Shell) join(ctx context.Context, p *process, m *image.Mapping, pieces []image.AddressRange, stays int) error {
+func (b *builder) join(ctx context.Context, p *process, m *image.Mapping, pieces []image.AddressRange, stays int) error {
 	type moved struct {
 		image.AddressRange
 		to uint64
@@ -147,18 +147,18 @@ func (s *Shell) join(ctx context.Context, p *process, m *image.Mapping, pieces [
 	}
 	const flags = unix.MREMAP_MAYMOVE | unix.MREMAP_FIXED
 	for chunk := range slices.Chunk(moves, 1024) {
-		b := p.First().Batch(ctx)
+		batch := p.First().Batch(ctx)
 		for _, r := range chunk {
-			b.Call(unix.SYS_MREMAP, uintptr(r.Start), uintptr(r.Bytes()), uintptr(r.Bytes()), flags, uintptr(r.to))
+			batch.Call(unix.SYS_MREMAP, uintptr(r.Start), uintptr(r.Bytes()), uintptr(r.Bytes()), flags, uintptr(r.to))
 		}
-		if err := b.RunAll(ctx); err != nil {
+		if err := batch.RunAll(ctx); err != nil {
 			return fmt.Errorf("moving the parts aside: %w", err)
 		}
 	}
 	if err := resource.Map(ctx, p.Process, fresh, nil, nil, nil); err != nil {
 		return err
 	}
-	placed := s.memory.placed(pageserver.SpaceID(p.space))
+	placed := b.memory.placed(pageserver.SpaceID(p.space))
 	buf := make([]byte, 1<<20)
 	for _, r := range moves {
 		for pages := range placed.Within(pageRange(r.AddressRange)) {

@@ -43,10 +43,11 @@ func TestSegmentsOfOthers(t *testing.T) {
 	}
 	defer func() { _ = maker.Kill() }()
 	var saved [][]int
-	s := &Shell{processes: []*process{{Process: maker}}, config: Config{Save: func(p Plan) error {
+	s := newShell(&reservation{config: Config{Save: func(p Plan) error {
 		saved = append(saved, p.Segments)
 		return nil
-	}}}
+	}}})
+	s.builder.processes = []*process{{Process: maker}}
 	for _, o := range []image.Object{
 		{Kind: image.ObjectSegment, ID: theirs, Bytes: 1},
 		{Kind: image.ObjectSegment, ID: theirs + 1}, // the kernel refuses an empty one

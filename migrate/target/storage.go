@@ -50,24 +50,24 @@ func (h *Host) newStorage(inventory *image.Image, o migrate.Options) (resource.S
 	return s, err
 }
 
-func (s *Shell) carries() bool {
-	return s.config.Options.CarryFiles != migrate.CarryNone || len(s.storage.Logs) > 0
+func (set *fileSet) carries() bool {
+	return set.config.Options.CarryFiles != migrate.CarryNone || len(set.storage.Logs) > 0
 }
 
 // offerStorage returns nil if there is nothing to negotiate.
-func (s *Shell) offerStorage() *wire.Storage {
-	dirs := s.storage.Proofs.Close()
-	if s.storage.Report == nil || len(dirs) == 0 && !s.carries() {
+func (set *fileSet) offerStorage() *wire.Storage {
+	dirs := set.storage.Proofs.Close()
+	if set.storage.Report == nil || len(dirs) == 0 && !set.carries() {
 		return nil
 	}
-	s.storage.offered, s.storage.presumed = true, len(dirs) > 0
-	if s.storage.presumed {
-		clear(s.checked)
+	set.storage.offered, set.storage.presumed = true, len(dirs) > 0
+	if set.storage.presumed {
+		clear(set.checked)
 	}
 	offer := &wire.Storage{}
 	for _, dir := range dirs {
-		if path, device, remove, err := s.seen.Probe(dir, s.namer()); err == nil { // otherwise sharing stays unproved
-			offer.Probes, s.storage.probes = append(offer.Probes, []byte(path)), append(s.storage.probes, probe{filepath.Clean(dir), device, remove})
+		if path, device, remove, err := set.seen.Probe(dir, set.namer()); err == nil { // otherwise sharing stays unproved
+			offer.Probes, set.storage.probes = append(offer.Probes, []byte(path)), append(set.storage.probes, probe{filepath.Clean(dir), device, remove})
 		}
 	}
 	return offer
@@ -80,63 +80,63 @@ func (s *storage) removeProbes() {
 	s.probes = nil
 }
 
-func (s *Shell) settleStorage(ctx context.Context, payload []byte) error {
+func (set *fileSet) settleStorage(ctx context.Context, payload []byte) error {
 	results, err := wire.DecodeProbeResults(payload)
 	if err != nil {
 		return err
 	}
-	if !s.storage.offered || len(results) != len(s.storage.probes) {
+	if !set.storage.offered || len(results) != len(set.storage.probes) {
 		return errors.New("the source sent unexpected results of storage probes")
 	}
-	for i, p := range s.storage.probes {
+	for i, p := range set.storage.probes {
 		if r := results[i]; r.Device != 0 {
-			s.storage.Proofs.Record(p.dir, sharedfs.Devices{Source: r.Device, Destination: p.device}, r.Seen)
+			set.storage.Proofs.Record(p.dir, sharedfs.Devices{Source: r.Device, Destination: p.device}, r.Seen)
 		}
 	}
-	s.storage.removeProbes()
-	if s.storage.offered = false; s.storage.presumed {
-		if err := s.recheckStorage(ctx); err != nil {
+	set.storage.removeProbes()
+	if set.storage.offered = false; set.storage.presumed {
+		if err := set.recheckStorage(ctx); err != nil {
 			return err
 		}
 	}
-	if s.carries() {
-		if s.storage.mirror, err = s.stage.Mirror(&s.storage.Storage); err != nil {
+	if set.carries() {
+		if set.storage.mirror, err = set.stage.Mirror(&set.storage.Storage); err != nil {
 			return err
 		}
 	}
-	if err := s.recordSwaps(); err != nil {
+	if err := set.recordSwaps(); err != nil {
 		return err
 	}
-	decision := &wire.Storage{Reuse: s.storage.Replaces}
-	for _, g := range s.storage.Trees {
+	decision := &wire.Storage{Reuse: set.storage.Replaces}
+	for _, g := range set.storage.Trees {
 		decision.Directories = append(decision.Directories, []byte(g.Path))
 	}
-	for _, path := range s.storage.Logs {
+	for _, path := range set.storage.Logs {
 		decision.Logs = append(decision.Logs, []byte(path))
 	}
-	return wire.WriteReply(s.conn, wire.Reply{Kind: wire.Carrying, Storage: decision})
+	return wire.WriteReply(set.conn, wire.Reply{Kind: wire.Carrying, Storage: decision})
 }
 
-func (s *Shell) recheckStorage(ctx context.Context) error {
-	c := s.newCheck(ctx)
+func (set *fileSet) recheckStorage(ctx context.Context) error {
+	c := set.newCheck(ctx)
 	if c.CheckStorage(); len(c.Blockers) > 0 {
 		return fmt.Errorf("the hosts do not share the process's storage: %v", c.Blockers[0])
 	}
-	s.storage.Storage = c.Storage
-	maps.Copy(s.storage.expected.Paths, c.Expected(nil).Paths)
-	s.noteInventory(c)
+	set.storage.Storage = c.Storage
+	maps.Copy(set.storage.expected.Paths, c.Expected(nil).Paths)
+	set.noteInventory(c)
 	return nil
 }
 
-func (s *Shell) applyFiles(payload []byte) error {
-	if s.storage.mirror == nil {
+func (set *fileSet) applyFiles(payload []byte) error {
+	if set.storage.mirror == nil {
 		return errUnrequested
 	}
-	lacks, err := s.storage.mirror.Apply(payload)
+	lacks, err := set.storage.mirror.Apply(payload)
 	if err != nil || len(lacks) == 0 {
 		return err
 	}
-	return wire.WriteReply(s.conn, wire.Reply{Kind: wire.Lacking, Lacks: lacks})
+	return wire.WriteReply(set.conn, wire.Reply{Kind: wire.Lacking, Lacks: lacks})
 }
 
 // finishRound completes the mirrored files and starts writing them to disk.
@@ -159,8 +159,8 @@ func (s *storage) awaitDurable() error {
 type pageSink struct{ shell *Shell }
 
 func (p pageSink) of(space pageserver.SpaceID) pageserver.Sink {
-	if mirror.Owns(space) && p.shell.storage.mirror != nil {
-		return p.shell.storage.mirror
+	if mirror.Owns(space) && p.shell.files.storage.mirror != nil {
+		return p.shell.files.storage.mirror
 	}
 	return p.shell.memory
 }

@@ -15,20 +15,20 @@ import (
 )
 
 // otherKernel reports whether the program knows another vDSO than this host's.
-func (s *Shell) otherKernel() bool {
-	return !s.config.Inventory.Host.VDSO.Same(&s.host.machine.VDSO)
+func (b *builder) otherKernel() bool {
+	return !b.config.Inventory.Host.VDSO.Same(&b.host.machine.VDSO)
 }
 
 // mustLeaveVDSO reports whether the source must step its threads out of the vDSO.
 // A clock reading from another boot is meaningless here, even under the same code.
-func (s *Shell) mustLeaveVDSO() bool {
-	return s.otherKernel() || s.config.Inventory.Host.BootID != s.host.machine.BootID
+func (b *builder) mustLeaveVDSO() bool {
+	return b.otherKernel() || b.config.Inventory.Host.BootID != b.host.machine.BootID
 }
 
 // placeKernelMappings puts the vDSO and its data to where the program knows them to be. If it knows others, they go
 // where nobody is in their way, and Redirect's code will lead there (redirect).
-func (s *Shell) placeKernelMappings(ctx context.Context, p *process, wanted []image.Mapping) error {
-	if s.otherKernel() {
+func (b *builder) placeKernelMappings(ctx context.Context, p *process, wanted []image.Mapping) error {
+	if b.otherKernel() {
 		return p.putKernelMappingsAside(ctx, wanted)
 	}
 	return p.moveKernelMappings(ctx, wanted)
@@ -99,7 +99,7 @@ func (p *process) moveKernelMappings(ctx context.Context, wanted []image.Mapping
 
 // redirect has the vDSO that the program was born with lead to this kernel's. It is memory like other if the program has moved between
 // kernels before; otherwise it is the source's, whose place is free here.
-func (s *Shell) redirect(ctx context.Context, p *process, m *image.Memory) error {
+func (b *builder) redirect(ctx context.Context, p *process, m *image.Memory) error {
 	kernels, err := resource.KernelMappings(p.PID())
 	if err != nil {
 		return err
@@ -109,7 +109,7 @@ func (s *Shell) redirect(ctx context.Context, p *process, m *image.Memory) error
 		return errors.New("the destination kernel provides no vDSO")
 	}
 	lead := func(code []byte, at uint64) error {
-		redirected, err := vdso.Redirect(code, s.host.machine.VDSO.Code, kernels[here].Start)
+		redirected, err := vdso.Redirect(code, b.host.machine.VDSO.Code, kernels[here].Start)
 		if err != nil {
 			return err
 		}
@@ -129,14 +129,14 @@ func (s *Shell) redirect(ctx context.Context, p *process, m *image.Memory) error
 		return nil // the program has unmapped it
 	}
 	place, thread := m.Mappings[at].AddressRange, p.First()
-	if code := s.config.Inventory.Host.VDSO.Code; uint64(len(code)) > place.Bytes() { // behind it may be the code of our calls
+	if code := b.config.Inventory.Host.VDSO.Code; uint64(len(code)) > place.Bytes() { // behind it may be the code of our calls
 		return fmt.Errorf("the source vDSO is %d bytes, but the process maps only %d", len(code), place.Bytes())
 	}
 	const flags = unix.MAP_PRIVATE | unix.MAP_ANONYMOUS | unix.MAP_FIXED_NOREPLACE
 	if _, err := thread.Syscall(ctx, unix.SYS_MMAP, uintptr(place.Start), uintptr(place.Bytes()), unix.PROT_READ|unix.PROT_WRITE, flags, ^uintptr(0), 0); err != nil {
 		return fmt.Errorf("mapping memory for the source vDSO: %w", err)
 	}
-	if err := lead(s.config.Inventory.Host.VDSO.Code, place.Start); err != nil {
+	if err := lead(b.config.Inventory.Host.VDSO.Code, place.Start); err != nil {
 		return err
 	}
 	_, err = thread.Syscall(ctx, unix.SYS_MPROTECT, uintptr(place.Start), uintptr(place.Bytes()), unix.PROT_READ|unix.PROT_EXEC)

@@ -1,4 +1,4 @@
-package source
+package precopy
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
@@ -26,25 +27,25 @@ import (
 // to before they were tracked: most have not, and to send it all takes several times as long.
 type object struct {
 	space    uint32
-	file     *os.File // nil: nobody has it any more, or it is mirrored
-	mirrored bool     // a carried file whose content package mirror sends
-	hashes   *hashes  // of what was sent
-	told     bool     // the trackers tell everything, of processes that they know
-	timed    bool     // a file with a name that the tree does not write to: its times tell
-	size     uint64   // that the destination was told last, in bytes
-	sent     ranges   // offsets of what the destination holds
-	seen     change   // when the content was last compared
+	file     *os.File    // nil: nobody has it any more, or it is mirrored
+	mirrored bool        // a carried file whose content package mirror sends
+	hashes   *hashes     // of what was sent
+	told     bool        // the trackers tell everything, of processes that they know
+	timed    bool        // a file with a name that the tree does not write to: its times tell
+	size     uint64      // that the destination was told last, in bytes
+	sent     addrset.Set // offsets of what the destination holds
+	seen     change      // when the content was last compared
 }
 
 // change is what changes when a file is written to.
 type change struct {
 	mtime, ctime, bytes int64
-	lives               lives
+	lives               Lives
 }
 
 // stores are the offsets in an object where the trackers saw some.
 type stores struct {
-	at       ranges
+	at       addrset.Set
 	anywhere bool // perhaps, too, by way of a mapping that was not tracked
 }
 
@@ -54,7 +55,7 @@ func newObject(o *resource.Object, trackersTell bool) *object {
 
 // survey finds the pages of the object that are to be sent, and those that the
 // destination holds and that are not there any more. Size is what the destination takes for its size.
-func (o *object) survey(ctx context.Context, written stores, size uint64, l lives, final bool) (send, drop ranges, err error) {
+func (o *object) survey(ctx context.Context, written stores, size uint64, l Lives, final bool) (send, drop addrset.Set, err error) {
 	if o.file == nil {
 		drop, o.sent = o.sent, nil
 		return nil, drop, nil
@@ -72,14 +73,14 @@ func (o *object) survey(ctx context.Context, written stores, size uint64, l live
 	if err != nil {
 		return nil, nil, err
 	}
-	send = union(written.at.within(there), there.without(o.sent))
-	drop = o.sent.without(there).within(ranges{{Start: 0, End: pageAlign(size)}})
+	send = addrset.Union(written.at.Within(there), there.Without(o.sent))
+	drop = o.sent.Without(there).Within(addrset.Set{{Start: 0, End: pageAlign(size)}})
 	if final && !o.told && !o.timed || written.anywhere || now != o.seen {
-		other, err := o.compare(ctx, there.without(send))
+		other, err := o.compare(ctx, there.Without(send))
 		if err != nil {
 			return nil, nil, err
 		}
-		send = union(send, other)
+		send = addrset.Union(send, other)
 	}
 	o.seen, o.sent = now, there
 	if o.timed && time.Since(time.Unix(0, max(now.mtime, now.ctime))) < sameTime {
@@ -102,7 +103,7 @@ func (o *object) lastChange() (change, error) {
 func pageAlign(n uint64) uint64 { return (n + image.PageSize - 1) &^ (image.PageSize - 1) }
 
 // extents are the parts of the object that are not holes.
-func (o *object) extents(size uint64) (ranges, error) {
+func (o *object) extents(size uint64) (addrset.Set, error) {
 	if o.file == nil {
 		return nil, nil
 	}
@@ -128,11 +129,11 @@ func (o *object) extents(size uint64) (ranges, error) {
 		})
 		at = end
 	}
-	return union(found), nil
+	return addrset.Union(found), nil
 }
 
 // compare finds the pages that are not as they were sent.
-func (o *object) compare(ctx context.Context, which ranges) (ranges, error) {
+func (o *object) compare(ctx context.Context, which addrset.Set) (addrset.Set, error) {
 	const piece = 256 << 10
 	var mu sync.Mutex
 	var differ []image.AddressRange
@@ -157,7 +158,7 @@ func (o *object) compare(ctx context.Context, which ranges) (ranges, error) {
 		}
 	}
 	err := group.Wait()
-	return union(differ), err
+	return addrset.Union(differ), err
 }
 
 func (o *object) comparePiece(at uint64, buf []byte) ([]image.AddressRange, error) {
@@ -226,4 +227,10 @@ func (h *hashes) note(page uint64, content []byte) {
 // same reports whether a page is as it was noted.
 func (h *hashes) same(page uint64, content []byte) bool {
 	return h.chunk(page)[page%chunkPages] == h.of(content)
+}
+
+// Lives changes whenever an untracked process may have written to shared memory.
+type Lives struct {
+	Started uint64 // processes started by the tree or, if that is unknown, the kernel's last PID
+	Unseen  int    // processes that ran or exited before they were tracked
 }

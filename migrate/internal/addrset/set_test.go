@@ -1,4 +1,4 @@
-package source
+package addrset
 
 import (
 	"slices"
@@ -34,8 +34,8 @@ func setOf(all []image.AddressRange) set {
 func TestRanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		listA, listB := drawRanges(t, "a"), drawRanges(t, "b")
-		a, b := union(listA), union(listB)
-		check := func(what string, got ranges, member func(inA, inB bool) bool) {
+		a, b := Union(listA), Union(listB)
+		check := func(what string, got Set, member func(inA, inB bool) bool) {
 			for i, r := range got {
 				if r.Start >= r.End || i > 0 && got[i-1].End > r.Start {
 					t.Fatalf("%s of %v and %v is out of order: %v", what, a, b, got)
@@ -47,19 +47,19 @@ func TestRanges(t *testing.T) {
 					t.Fatalf("%s of %v and %v: %d is in it: %v", what, a, b, at, !want)
 				}
 			}
-			if got.bytes() != uint64(len(inGot)) {
-				t.Fatalf("%v has %d bytes", got, got.bytes())
+			if got.Bytes() != uint64(len(inGot)) {
+				t.Fatalf("%v has %d bytes", got, got.Bytes())
 			}
 		}
-		check("union", union(listA, listB), func(a, b bool) bool { return a || b })
-		check("difference", a.without(b), func(a, b bool) bool { return a && !b })
-		check("intersection", a.within(b), func(a, b bool) bool { return a && b })
+		check("union", Union(listA, listB), func(a, b bool) bool { return a || b })
+		check("difference", a.Without(b), func(a, b bool) bool { return a && !b })
+		check("intersection", a.Within(b), func(a, b bool) bool { return a && b })
 	})
 }
 
 func TestUnionJoins(t *testing.T) {
-	got := union([]image.AddressRange{{Start: 4, End: 6}, {Start: 0, End: 2}}, []image.AddressRange{{Start: 2, End: 4}, {Start: 9, End: 9}})
-	if want := (ranges{{Start: 0, End: 6}}); !slices.Equal(got, want) {
+	got := Union([]image.AddressRange{{Start: 4, End: 6}, {Start: 0, End: 2}}, []image.AddressRange{{Start: 2, End: 4}, {Start: 9, End: 9}})
+	if want := (Set{{Start: 0, End: 6}}); !slices.Equal(got, want) {
 		t.Errorf("%v instead of %v", got, want)
 	}
 }

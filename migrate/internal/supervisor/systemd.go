@@ -1,4 +1,4 @@
-package source
+package supervisor
 
 import (
 	"cmp"
@@ -9,15 +9,18 @@ import (
 	"os/exec"
 	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	unitfile "github.com/coreos/go-systemd/v22/unit"
 )
 
 // service reports systemd, the parent of a process, if that is the main process of a service that is to be restarted
 // (systemd.service(5)).
-func (m machine) service(pid, manager int) (*supervisor, error) {
+func (m machine) service(pid, manager int) (*Supervisor, error) {
 	unit := m.unit(pid)
 	if unit == "" || !m.isMain(pid, manager, unit) {
 		return nil, nil
@@ -38,7 +41,7 @@ func (m machine) service(pid, manager int) (*supervisor, error) {
 	case "no", "on-success", "on-watchdog":
 		return nil, nil
 	}
-	return &supervisor{
+	return &Supervisor{
 		fmt.Sprintf("systemd, as the main process of %s (Restart=%s)", unit, restart),
 		fmt.Sprintf(`disable the restart: mkdir -p %s && printf '[Service]\nRestart=no\n' >%s && systemctl%s daemon-reload`,
 			quoted(config+"/"+unit+".d"), quoted(config+"/"+unit+".d/zz-moved.conf"), user),
@@ -194,17 +197,25 @@ func prefixes(unit string) (all []string) {
 	return append(all, "service")
 }
 
-// restartIn is what a file says of restarts; if it says nothing, what was said before.
+// The parser differs from systemd: it continues a comment that ends in a backslash,
+// and it gives up at a long or malformed line.
+var (
+	commentLines = regexp.MustCompile(`(?m)^[ \t]*[#;].*\n?`)
+	restartLines = regexp.MustCompile(`(?m)^[ \t]*(\[.*\]|Restart[ \t]*=.*)`)
+)
+
+// restartIn returns a unit file's Restart setting, or before if it has none.
 func restartIn(text, before string) string {
-	section := ""
-	for line := range strings.Lines(text) {
-		line = strings.TrimSpace(line)
-		if strings.HasPrefix(line, "[") {
-			section = line
-		}
-		key, value, _ := strings.Cut(line, "=")
-		if section == "[Service]" && strings.TrimSpace(key) == "Restart" {
-			before = cmp.Or(strings.TrimSpace(value), "no")
+	options, err := unitfile.DeserializeOptions(strings.NewReader(commentLines.ReplaceAllString(text, "")))
+	if err != nil {
+		options, err = unitfile.DeserializeOptions(strings.NewReader(strings.Join(restartLines.FindAllString(text, -1), "\n")))
+	}
+	if err != nil {
+		return "unknown"
+	}
+	for _, o := range options {
+		if o.Section == "Service" && o.Name == "Restart" {
+			before = cmp.Or(o.Value, "no")
 		}
 	}
 	return before

@@ -1,4 +1,4 @@
-package source
+package supervisor
 
 import (
 	"errors"
@@ -13,26 +13,17 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
-	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/internal/lease"
 )
 
-// A supervisor starts a process again when it has gone: then there would be two, here and on the new host.
-type supervisor struct {
-	what    string // for people
-	release string // what makes it let go of the process, which runs on
+// A Supervisor restarts a process when it exits.
+type Supervisor struct {
+	Name string // for messages
+	Hint string // how to disable the restart while the process keeps running
 }
 
-// checkSupervisor looks for one of the process that was named. All others of the tree have their parents in it.
-func (m *Migration) checkSupervisor() error {
-	pid := m.processes[0].pid
-	s, err := machine("/").supervisorOf(pid)
-	if err != nil || s == nil {
-		return err
-	}
-	m.dump.Degrade(m.dump.AllowDegraded, migrate.CodeSupervised, s.release, "process %d would be restarted on the source after the migration by %s", pid, s.what)
-	return nil
-}
+// Of returns the supervisor of a process, or nil if nothing would restart it.
+func Of(pid int) (*Supervisor, error) { return machine("/").supervisorOf(pid) }
 
 // A machine is where its files are: "/", or what was recorded of another one.
 type machine string
@@ -82,7 +73,7 @@ func (m machine) words(pid int, name string) []string {
 }
 
 // supervisorOf finds the one of a process; nil: nobody starts it again.
-func (m machine) supervisorOf(pid int) (*supervisor, error) {
+func (m machine) supervisorOf(pid int) (*Supervisor, error) {
 	stat, err := m.stat(pid)
 	if err != nil || stat.PPID == 0 {
 		return nil, err
@@ -105,7 +96,7 @@ func (m machine) supervisorOf(pid int) (*supervisor, error) {
 					return nil, nil
 				}
 			}
-			return &supervisor{fmt.Sprintf("%s (process %d)", k.what, stat.PPID), k.release(dir, m.words(stat.PPID, "cmdline"))}, nil
+			return &Supervisor{fmt.Sprintf("%s (process %d)", k.what, stat.PPID), k.release(dir, m.words(stat.PPID, "cmdline"))}, nil
 		}
 	}
 	if slices.Contains(shells, parent.Command) { // a script that ends with the program

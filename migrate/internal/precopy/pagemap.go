@@ -1,4 +1,4 @@
-package source
+package precopy
 
 import (
 	"encoding/binary"
@@ -6,6 +6,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
 )
 
 // Bits of an entry of /proc/PID/pagemap (Documentation/admin-guide/mm/pagemap.rst).
@@ -30,26 +31,17 @@ func (e entries) at(i int) uint64 { return binary.LittleEndian.Uint64(e[i*entryB
 // readEntries reads the entries of the first pages of a range, as many as fit.
 func (p *process) readEntries(r image.AddressRange, buf []byte) (entries, error) {
 	want := min(uint64(len(buf)), r.Bytes()/image.PageSize*entryBytes)
-	n, err := p.pagemap.ReadAt(buf[:want], int64(r.Start/image.PageSize*entryBytes))
+	n, err := p.Pagemap.ReadAt(buf[:want], int64(r.Start/image.PageSize*entryBytes))
 	if n < entryBytes {
-		return nil, fmt.Errorf("reading the page table of process %d at %#x: %w", p.pid, r.Start, err)
+		return nil, fmt.Errorf("reading the page table of process %d at %#x: %w", p.PID, r.Start, err)
 	}
 	return buf[:n-n%entryBytes], nil
 }
 
-// appendPage appends a page that comes after those that are there.
-func (a ranges) appendPage(at uint64) ranges {
-	if n := len(a); n > 0 && a[n-1].End == at {
-		a[n-1].End += image.PageSize
-		return a
-	}
-	return append(a, image.AddressRange{Start: at, End: at + image.PageSize})
-}
-
 // pages are those of a part of memory whose entries are of some kind.
-func (p *process) pages(where ranges, wanted func(entry uint64) bool) (ranges, error) {
-	var found ranges
-	buf := make([]byte, min(64<<10, where.bytes()/image.PageSize*entryBytes))
+func (p *process) pages(where addrset.Set, wanted func(entry uint64) bool) (addrset.Set, error) {
+	var found addrset.Set
+	buf := make([]byte, min(64<<10, where.Bytes()/image.PageSize*entryBytes))
 	for _, r := range where {
 		for r.Start < r.End {
 			all, err := p.readEntries(r, buf)
@@ -58,7 +50,7 @@ func (p *process) pages(where ranges, wanted func(entry uint64) bool) (ranges, e
 			}
 			for i := range len(all) / entryBytes {
 				if wanted(all.at(i)) {
-					found = found.appendPage(r.Start)
+					found = found.AppendPage(r.Start)
 				}
 				r.Start += image.PageSize
 			}
@@ -69,8 +61,8 @@ func (p *process) pages(where ranges, wanted func(entry uint64) bool) (ranges, e
 
 // populated are the pages of a part of a private mapping that hold something of
 // their own, and perhaps some more that read as if they did not.
-func (p *process) populated(m *image.Mapping, part image.AddressRange) (ranges, error) {
-	return p.pages(ranges{part}, func(entry uint64) bool {
+func (p *process) populated(m *image.Mapping, part image.AddressRange) (addrset.Set, error) {
+	return p.pages(addrset.Set{part}, func(entry uint64) bool {
 		// The file's own pages are at the destination too.
 		own := m.Backing == image.BackingAnonymous || entry&entryFile == 0
 		return entry&(entryPresent|entrySwapped) != 0 && entry&entryGuard == 0 && own
@@ -78,7 +70,7 @@ func (p *process) populated(m *image.Mapping, part image.AddressRange) (ranges, 
 }
 
 // shared are pages that others have, too, since fork(2).
-func (p *process) shared(where ranges) (ranges, error) {
+func (p *process) shared(where addrset.Set) (addrset.Set, error) {
 	return p.pages(where, func(entry uint64) bool {
 		return entry&(entryPresent|entryFile|entryExclusive) == entryPresent && !dirty.IsZeros(entry)
 	})
@@ -90,9 +82,9 @@ func (p *process) shared(where ranges) (ranges, error) {
 //
 // Both may run. What the process writes after the call is for its own tracker to tell. Its entries are read before and after the
 // other one's, as the kernel may move a page to where another one was.
-func (p *process) common(other *process, where ranges, tracker dirty.Kind) (ranges, error) {
+func (p *process) common(other *process, where addrset.Set, tracker dirty.Kind) (addrset.Set, error) {
 	const kind = entryPresent | entrySwapped | entryFile | entryGuard
-	var found ranges
+	var found addrset.Set
 	var buffers [3][]byte
 	for i := range buffers {
 		buffers[i] = make([]byte, 64<<10)
@@ -114,7 +106,7 @@ func (p *process) common(other *process, where ranges, tracker dirty.Kind) (rang
 				written := tracker == dirty.KindAsync && entry&entryProtected == 0 || tracker == dirty.KindSoftDirty && entry&entrySoftDirty != 0
 				if entry&kind == entryPresent && frame != entryPresent && !dirty.IsZeros(entry) && !written &&
 					read[0].at(i)&(kind|entryFrame) == frame && read[2].at(i)&(kind|entryFrame) == frame {
-					found = found.appendPage(r.Start)
+					found = found.AppendPage(r.Start)
 				}
 				r.Start += image.PageSize
 			}

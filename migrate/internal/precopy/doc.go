@@ -1,0 +1,10 @@
+// Package precopy decides which pages each round transfers and reads them.
+//
+//	Memory.Collect   asks the dirty trackers for changes            survey.go
+//	Memory.Survey    turns them into pages to send and to drop      survey.go, object.go, copies.go
+//	Memory.Read      serves those pages to the page stream          memory.go
+//	Pace.Next        decides between another round and the freeze   pace.go
+//
+// It never stops a process or writes to one. Read may be called concurrently
+// during a round; other methods are called one at a time, between rounds.
+package precopy

@@ -1,0 +1,87 @@
+package source
+
+import (
+	"context"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/wire"
+)
+
+// followDestination does what cannot wait for Dispose, which comes by way of the coordinator,
+// when the destination has heard COMMIT. It ends with the connection.
+func (m *Migration) followDestination(conn net.Conn) {
+	defer close(m.signals.signalled)
+	if err := conn.SetReadDeadline(time.Time{}); err != nil {
+		return
+	}
+	defer context.AfterFunc(m.host.alive, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })() // to read is also to acknowledge
+	// Dispose may have the lock, and wait for what is read here.
+	running := sync.OnceFunc(func() { m.host.background.Go(m.forwardSoon) })
+	for {
+		reply, err := wire.ReadReply(conn)
+		switch {
+		case err != nil:
+			return
+		case reply.Kind == wire.Accepting:
+			m.handOverWaiting()
+		case reply.Kind == wire.Running:
+			running()
+		case reply.Kind == wire.Signalled:
+			m.signals.signalled <- true
+			return
+		}
+	}
+}
+
+// handOverWaiting accepts what waits in the tree's listeners and sends it to the destination,
+// which waits for it. It is kept, should a decision be turned round.
+func (m *Migration) handOverWaiting() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.phase != phaseActive || m.network.waiting != nil {
+		return
+	}
+	m.network.waiting = resource.DrainListeners(m.image, m.network.guests, m.host.deferred)
+	payload, err := m.network.waiting.Renumbered(m.dump.Own()).Encode()
+	if err == nil {
+		err = m.network.forwardWaiting()
+	}
+	if err == nil {
+		ctx, cancel := context.WithTimeout(m.host.alive, forwardTimeout)
+		defer cancel()
+		err = m.stream.sender.Message(ctx, wire.KindQueues, payload)
+	}
+	if err != nil { // the destination does not wait for ever, and tells
+		m.lose("connections in accept queues were not transferred: ", err)
+	}
+}
+
+// forwardSoon forwards what was held, as soon as the addresses are not this host's any more.
+func (m *Migration) forwardSoon() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.phase != phaseActive {
+		return
+	}
+	ctx, cancel := context.WithTimeout(m.host.alive, forwardTimeout)
+	defer cancel()
+	_ = m.network.forwardStaying(ctx) // else Dispose does
+	// The addresses are taken off by the same decision, at about the same time.
+	for waited := time.Duration(0); m.network.hold != nil && waited < departTakes; waited += departPause {
+		if here, err := m.network.hold.IsHere(); err == nil && !here {
+			m.network.forwardHeld()
+			m.network.silence() // before that is over
+			return
+		}
+		<-time.After(departPause)
+	}
+}
+
+// departTakes is how long addresses may take to be taken off, before that is left to Dispose.
+const (
+	departTakes = 20 * time.Millisecond
+	departPause = 500 * time.Microsecond
+)

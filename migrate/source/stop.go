@@ -1,0 +1,239 @@
+package source
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pagurus-project/pagurus/migrate/dirty"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
+	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// A process that does not stand still within this time sleeps uninterruptibly
+// in the kernel.
+const standTimeout = 2 * time.Second
+
+// stop stops all threads of the tree so that they do not notice. They are
+// frozen while they are being stopped: should we die before the system calls
+// that they sleep in are mended (package parasite), they stay frozen. When it
+// returns they are thawed, held by ptrace alone, and can make remote calls.
+func (t *processTree) stop(ctx context.Context) error {
+	if err := t.awaitEnded(ctx); err != nil {
+		return err
+	}
+	if err := context.Cause(ctx); err != nil {
+		return err
+	}
+	// It is not given up half way: of threads that were woken and have not come to stand yet, thaw cannot tell in what calls they were.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), standTimeout)
+	defer cancel()
+	if err := t.freezeTree(ctx); err != nil {
+		return err
+	}
+	frozen := time.Now()
+	if err := t.seize(ctx); err != nil {
+		return fmt.Errorf("stopping the process: %w", err)
+	}
+	if t.dump != nil {
+		if err := t.dump.ContinueWaits(t.processes.Targets(), frozen); err != nil {
+			return err
+		}
+	}
+	if err := t.group.Thaw(); err != nil {
+		return err
+	}
+	return t.leaveVDSO(ctx)
+}
+
+// seize stops all threads of the frozen tree by ptrace. If somebody has killed a
+// child meanwhile, the next try does without it.
+func (t *processTree) seize(ctx context.Context) error {
+	if len(t.processes) > image.MaxProcesses {
+		return fmt.Errorf("the tree has %d processes, more than the limit of %d", len(t.processes), image.MaxProcesses)
+	}
+	var group errgroup.Group
+	for _, p := range t.processes {
+		group.Go(func() error {
+			err := p.Stop(ctx)
+			if p.Descendant && errors.Is(err, ErrProcess) {
+				err = fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
+			}
+			return err
+		})
+	}
+	return group.Wait()
+}
+
+// freezeTree freezes the tree when all of it can be stopped, and finds out what it consists of.
+func (t *processTree) freezeTree(ctx context.Context) error {
+	for again := false; ; again = true {
+		if err := t.group.Freeze(ctx); err != nil {
+			if again { // the time was spent on waiting for others
+				err = fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
+			}
+			return err
+		}
+		members, err := t.group.Processes()
+		if err != nil {
+			return err
+		}
+		var executing []int
+		for _, pid := range members {
+			if parent, is := resource.Executing(pid, true); is && slices.Contains(members, parent) {
+				executing = append(executing, pid)
+			}
+		}
+		if len(executing) == 0 {
+			if t.recovered {
+				return t.gather(members)
+			}
+			break
+		}
+		// Whoever was stopped before runs since then, or there would be none of these: nothing is to be mended first.
+		if err := t.thaw(); err != nil {
+			return err
+		}
+		if err := awaitExecuted(ctx, executing); err != nil {
+			return err
+		}
+	}
+	for _, p := range t.processes {
+		if p.Descendant && p.Ending() { // then its children have the parent that they will have
+			if err := p.AwaitExit(ctx); err != nil {
+				return fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
+			}
+		}
+	}
+	err := t.follow()
+	t.lives = t.countLives()
+	return err
+}
+
+// gather finds out what a tree consists of by now that another agent has left: who has ended cannot be stopped, and who
+// was born since may have what is ours, as his parent has.
+func (t *processTree) gather(members []int) error {
+	t.processes = slices.DeleteFunc(t.processes, func(p *tracee.Process) bool {
+		if !p.Ending() {
+			return false
+		}
+		_ = p.Close()
+		return true
+	})
+	known := t.pids()
+	for _, pid := range members {
+		if slices.Contains(known, pid) {
+			continue
+		}
+		p, err := tracee.Open(pid)
+		if tracee.Gone(err) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		t.processes = append(t.processes, p)
+	}
+	return nil
+}
+
+// release lets the tree go on after stop, also if that has failed.
+func (t *processTree) release() error {
+	errs := []error{t.thaw()}
+	for _, p := range t.processes {
+		errs = append(errs, p.Release())
+	}
+	return errors.Join(errs...)
+}
+
+// standing calls f while the tree is stopped.
+func (t *processTree) standing(ctx context.Context, f func() error) error {
+	for try := 1; ; try++ {
+		err := t.dump.NoteWaits(t.pids())
+		if err == nil {
+			err = t.stop(ctx)
+		}
+		if err == nil {
+			return errors.Join(f(), t.release())
+		}
+		if err = errors.Join(err, t.release()); !errors.Is(err, resource.ErrTryAgain) || try == tries {
+			return err
+		}
+	}
+}
+
+// track begins to track what the processes write that are not tracked yet.
+func (t *processTree) track(ctx context.Context) error {
+	var untracked []*tracee.Process
+	for _, p := range t.processes {
+		if p.Untracked() {
+			untracked = append(untracked, p)
+		}
+	}
+	if t.host.tracker == dirty.KindSoftDirty {
+		for _, p := range untracked {
+			if err := p.TrackSoftDirty(); err != nil && !p.HasEnded() {
+				return err
+			}
+		}
+		return nil
+	}
+	t.plan.Injecting = true
+	if err := t.save(); err != nil {
+		return err
+	}
+	err := t.standing(ctx, func() error {
+		for _, p := range untracked {
+			if p.Stopped == nil {
+				continue // it has ended
+			}
+			if err := p.TrackAsync(ctx); err != nil {
+				return fmt.Errorf("tracking the memory of process %d: %w", p.PID, err)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	t.plan.Injecting = false
+	return t.save()
+}
+
+// thaw thaws the group, if it still exists. Threads that are frozen, but not stopped by ptrace, would see their system
+// calls interrupted: they are stopped for the moment.
+func (t *processTree) thaw() error {
+	if !t.grouped {
+		return nil
+	}
+	if frozen, err := t.group.Frozen(); err != nil || !frozen {
+		return err
+	}
+	members, err := t.group.Processes()
+	for _, p := range t.processes {
+		if p.Stopped != nil {
+			members = slices.DeleteFunc(members, func(pid int) bool { return pid == p.PID })
+		}
+	}
+	if len(members) == 0 {
+		return errors.Join(err, t.group.Thaw())
+	}
+	tracer := parasite.NewTracer()
+	errs := []error{err}
+	for _, pid := range members {
+		target, err := tracer.Seize(pid)
+		if err == nil {
+			err = target.StopWaiting(context.Background())
+		}
+		if !errors.Is(err, parasite.ErrGone) {
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(append(errs, t.group.Thaw(), tracer.Close())...)
+}

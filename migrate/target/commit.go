@@ -1,0 +1,135 @@
+package target
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/wire"
+)
+
+// Ran is what came of a COMMIT.
+type Ran struct {
+	// NeverRan attests that no thread of the shell ever executed an instruction
+	// of the program, and never will.
+	NeverRan bool
+	Detail   string
+	// Downtime is this host's part: from the arrival of the state to the last
+	// thread resumed. PhasesMS are its parts, in milliseconds by the keys of
+	// package migrate. After a Recover they are not known.
+	Downtime time.Duration
+	PhasesMS map[string]float64
+}
+
+// Commit lets the process run. It may be called again after an error, and then
+// says the same. The addresses that go along are the host's by now; announce tells the
+// network so, which is when all sockets live.
+func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
+	s.network.decided = true
+	if s.gone {
+		return s.cleared(), nil
+	}
+	if !s.plan.Prepared {
+		return Ran{}, errors.New("the skeleton process is not prepared")
+	}
+	start := time.Now()
+
+	// 1. Journal the commit, unless the skeleton has been killed.
+	var err error
+	if s.gone, err = s.wasKilled(ctx); s.gone || err != nil {
+		return s.notResumed(err)
+	}
+	again := s.plan.Committed
+	if !again {
+		s.plan.Committed = true
+		if err := s.save(); err != nil {
+			s.plan.Committed = false
+			return s.notResumed(err)
+		}
+	}
+
+	// 2. Activate sockets and publish files. Losses are reported but do not keep the
+	// process from running. After a thaw the sockets belong to the program.
+	if !s.plan.Thawed {
+		if again {
+			s.lose(s.arrival.Mend())
+		}
+		s.lose(s.arrival.Arrive(&s.early))
+		s.lose(s.arrival.Adopt())
+		s.lose(s.network.takeQueues())
+		s.lose(s.arrival.ActivateCallers())
+		s.lose(s.files.publishFiles())
+		s.lose(s.arrival.Watch(s.plan.Init))
+	}
+
+	// 3. Let packets in and announce the addresses.
+	if err := s.network.admit(); err != nil {
+		return s.notResumed(err)
+	}
+	announce()
+
+	// 4. Thaw. Steps 2 and 3 can take seconds, so check again first: until the thaw
+	// the source can still resume its copy.
+	if s.gone, err = s.wasKilled(ctx); s.gone || err != nil {
+		return s.notResumed(err)
+	}
+	s.plan.Thawed = true
+	if err := s.group.Thaw(); err != nil {
+		return s.notResumed(err)
+	}
+	s.tellRunning()
+	s.ranOnce()
+	now := time.Now()
+
+	// 5. Finish the work that need not add to the downtime.
+	_ = s.save() // that it was thawed: or the next agent goes by the group
+	s.lose(s.arrival.Settle())
+	s.lose(s.arrival.Remember())
+	s.lose([]error{s.files.releaseStorage()})
+	r := Ran{Detail: lostText(s.plan.Lost)}
+	s.tidy()
+	if !s.preparedAt.IsZero() {
+		r.Downtime = now.Sub(s.stateReceived)
+		r.PhasesMS = map[string]float64{
+			migrate.PhaseRestore: migrate.Milliseconds(s.preparedAt.Sub(s.stateReceived)),
+			migrate.PhaseDecide:  migrate.Milliseconds(start.Sub(s.preparedAt)),
+			migrate.PhaseResume:  migrate.Milliseconds(now.Sub(start)),
+		}
+	}
+	return r, nil
+}
+
+// notResumed is the result of a commit that failed or, if err is nil, found the skeleton killed.
+func (s *Shell) notResumed(err error) (Ran, error) {
+	if err != nil {
+		return Ran{}, fmt.Errorf("resuming the process: %w", err)
+	}
+	return s.cleared(), nil
+}
+
+// tellRunning tells the source, which may hold packets. It learns it by the log as well.
+func (s *Shell) tellRunning() {
+	if s.conn == nil {
+		return
+	}
+	_ = s.conn.SetWriteDeadline(time.Now().Add(time.Second))
+	_ = wire.WriteReply(s.conn, wire.Reply{Kind: wire.Running})
+}
+
+func (s *Shell) ranOnce() {
+	select {
+	case <-s.ran:
+	default:
+		close(s.ran)
+	}
+}
+
+func lostText(lost []string) string {
+	if len(lost) == 0 {
+		return ""
+	}
+	return "lost during migration: " + strings.ReplaceAll(strings.Join(lost, "; "), "\n", "; ")
+}
