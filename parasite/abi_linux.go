@@ -16,10 +16,7 @@ const (
 	ptraceOptionSuspendSeccomp = 1 << 21
 	ptraceEventStop            = 128
 
-	ntPrStatus   = 1
-	ntX86XState  = 0x202
-	nt386IOPerm  = 0x201
-	ntX86ShStack = 0x204
+	ntPrStatus = 1
 
 	// Flag of PTRACE_PEEKSIGINFO: the queue of the process, not of the thread.
 	peekSigInfoShared = 1

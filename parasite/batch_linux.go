@@ -214,8 +214,8 @@ func (t *Thread) runToBreakpoint(ctx context.Context, e execution, calls []Call)
 	if err := now.readRegisters(); err != nil {
 		return err
 	}
-	if want := uint64(e.code + breakpointOffset()); now.regs.Rip != want {
-		return fmt.Errorf("thread %d of launched process %d stopped at %#x instead of %#x", t.tid, t.process.pid, now.regs.Rip, want)
+	if want := uint64(e.code + breakpointOffset()); now.regs.PC() != want {
+		return fmt.Errorf("thread %d of launched process %d stopped at %#x instead of %#x", t.tid, t.process.pid, now.regs.PC(), want)
 	}
 	return nil
 }

@@ -153,7 +153,7 @@ func (t *Thread) putBack(e execution) error {
 	if err := now.readRegisters(); err != nil {
 		return err
 	}
-	if at := uintptr(now.regs.Rip) - e.code; at > uintptr(len(executorCode())) {
+	if at := uintptr(now.regs.PC()) - e.code; at > uintptr(len(executorCode())) {
 		t.regs = now.regs
 		return errors.Join(fmt.Errorf("thread %d did not wait for its tracer", t.tid), t.noteInterrupted())
 	}
@@ -353,9 +353,8 @@ func (t *Thread) enterCall(call *Call) error {
 		return err
 	}
 	regs := t.regs
-	regs.Rip = uint64(at)
+	jumpTo(&regs, at)
 	setCall(&regs, call)
-	regs.Eflags &^= flagDirection | flagTrap
 	return t.writeRegisters(&regs)
 }
 

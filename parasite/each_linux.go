@@ -70,7 +70,7 @@ func distinct(all []*Process, what uintptr) bool {
 // parent's at first. For a moment it has none, and would wait for ever if the caller died. After an error it is gone.
 func (t *Tracer) Adopt(ctx context.Context, p *Process) error {
 	err := p.tracer.Do(func() error {
-		if err := p.goOnWith(callABI{nr: unix.SYS_PAUSE}); err != nil {
+		if err := p.goOnWith(callABI{nr: sysPause}); err != nil {
 			return err
 		}
 		for tid := range p.threads {

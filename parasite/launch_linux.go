@@ -275,9 +275,6 @@ func (p *Process) clone(ctx context.Context, args CloneArgs, inner func(int) int
 // imageHeaderBytes are an Elf64_Ehdr and one Elf64_Phdr (elf(5)).
 const imageHeaderBytes = 64 + 56
 
-// idleCode is for { pause() }: mov $SYS_pause,%eax; syscall; jmp to the start.
-var idleCode = []byte{0xb8, unix.SYS_PAUSE, 0, 0, 0, 0x0f, 0x05, 0xeb, 0xf7}
-
 // image is an ELF executable of one page that waits for ever: the executor at
 // its start is never entered there before a tracer says so.
 func image() []byte {

@@ -48,7 +48,7 @@ func (p *Process) EndLeader(ctx context.Context) error {
 			return err
 		}
 		regs := t.regs
-		regs.Rip, regs.Rax, regs.Orig_rax, regs.Rdi = uint64(at), unix.SYS_EXIT, ^uint64(0), 0
+		setExit(&regs, at)
 		if err := errors.Join(t.writeRegisters(&regs), t.SetSignalMask(^uint64(0))); err != nil { // or a handler could run, unwatched
 			return err
 		}

@@ -142,7 +142,7 @@ func (p *Process) tailRoom(m mapping) (uintptr, bool) {
 // outside reports whether all threads are stopped, and none on its way through the executor in a room.
 func (p *Process) outside(room uintptr) bool {
 	for _, t := range p.threads {
-		if uintptr(t.regs.Rip)-room < uintptr(roomBytes()) {
+		if uintptr(t.regs.PC())-room < uintptr(roomBytes()) {
 			return false
 		}
 	}

@@ -44,9 +44,9 @@ func (t *Thread) leaveSequence() error {
 	var sequence [32]byte // struct rseq_cs: version, flags, start_ip, post_commit_offset, abort_ip
 	var signature [4]byte
 	word := binary.NativeEndian.Uint64
-	if t.process.ReadMemory(uintptr(word(pointer[:])), sequence[:]) == nil && t.regs.Rip-word(sequence[8:]) < word(sequence[16:]) &&
+	if t.process.ReadMemory(uintptr(word(pointer[:])), sequence[:]) == nil && t.regs.PC()-word(sequence[8:]) < word(sequence[16:]) &&
 		t.process.ReadMemory(uintptr(word(sequence[24:])-4), signature[:]) == nil && binary.NativeEndian.Uint32(signature[:]) == r.Signature {
-		t.regs.Rip = word(sequence[24:])
+		t.regs.SetPC(word(sequence[24:]))
 		if err := t.writeRegisters(&t.regs); err != nil {
 			return err
 		}

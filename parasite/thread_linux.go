@@ -35,36 +35,6 @@ func (t *Thread) writeRegisters(regs *Registers) error {
 	return t.regset(unix.PTRACE_SETREGSET, ntPrStatus, bytesOf(regs), nil)
 }
 
-// XState is the thread's floating-point and vector state in the standard
-// format of XSAVE (Intel SDM volume 1, chapter 13).
-func (t *Thread) XState() ([]byte, error) {
-	// The state with every component that exists today, AMX included, is 11 KiB.
-	buf := make([]byte, 16<<10)
-	var n int
-	err := t.process.tracer.Do(func() error {
-		return t.regset(unix.PTRACE_GETREGSET, ntX86XState, buf, &n)
-	})
-	return buf[:n:n], err
-}
-
-// SetXState sets the floating-point and vector state. The kernel wants the
-// size that this machine's own state has, which XState tells.
-func (t *Thread) SetXState(state []byte) error {
-	return t.process.tracer.Do(func() error {
-		return t.regset(unix.PTRACE_SETREGSET, ntX86XState, state, nil)
-	})
-}
-
-// HasIOPermissions reports that the thread may use I/O ports (ioperm(2)).
-func (t *Thread) HasIOPermissions() (bool, error) {
-	return t.hasRegset(nt386IOPerm)
-}
-
-// HasShadowStack reports that the thread runs with a user shadow stack.
-func (t *Thread) HasShadowStack() (bool, error) {
-	return t.hasRegset(ntX86ShStack)
-}
-
 func (t *Thread) hasRegset(note uintptr) (bool, error) {
 	var n int
 	err := t.process.tracer.Do(func() error {

@@ -201,9 +201,7 @@ func (t *Thread) attend() error {
 	if err := p.WriteMemory(p.room.addr, append(slices.Clone(code), bytesOf(&all)...)); err != nil {
 		return err
 	}
-	t.regs.Rip, t.regs.Orig_rax = uint64(p.room.addr), ^uint64(0)
-	t.regs.Rbx, t.regs.R12, t.regs.R13 = uint64(own[stack].start), uint64(p.room.addr)+uint64(len(code)), Signals+1
-	t.regs.Eflags &^= flagDirection | flagTrap
+	setAttendant(&t.regs, p.room.addr, uint64(own[stack].start), uint64(p.room.addr)+uint64(len(code)))
 	return errors.Join(t.SetSignalMask(all), t.writeRegisters(&t.regs))
 }
 

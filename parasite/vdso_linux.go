@@ -15,17 +15,11 @@ const (
 	runsOnMost = 5 * time.Millisecond
 )
 
-// vdsoCalls are what functions of the vDSO ask the kernel for when they cannot tell by themselves. None of them waits, or changes anything.
-var vdsoCalls = map[uint64]bool{
-	unix.SYS_CLOCK_GETTIME: true, unix.SYS_CLOCK_GETRES: true, unix.SYS_GETTIMEOFDAY: true, unix.SYS_TIME: true,
-	unix.SYS_GETCPU: true, unix.SYS_GETRANDOM: true,
-}
-
 // LeaveVDSO has a stopped thread of a process that runs on its own run on until it is outside of the vDSO, which lies at these addresses, as if
 // it had been stopped a little later. It makes no system call that is not the vDSO's own: filters (seccomp) do not judge a traced
 // thread, and nobody else is to be born or to end. A thread that a signal has stopped (JobStopped) cannot leave. Should the tracer die meanwhile, the thread runs on.
 func (t *Thread) LeaveVDSO(ctx context.Context, start, end uintptr) error {
-	inside := func(regs *Registers) bool { return start <= uintptr(regs.Rip) && uintptr(regs.Rip) < end }
+	inside := func(regs *Registers) bool { return start <= uintptr(regs.PC()) && uintptr(regs.PC()) < end }
 	return t.process.tracer.Do(func() error {
 		ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 		defer cancel()
@@ -76,11 +70,11 @@ func (t *Thread) runOn(ctx context.Context, pause time.Duration, inside func(*Re
 			if err := now.readRegisters(); err != nil {
 				return err
 			}
-			if inside(&now.regs) && vdsoCalls[now.regs.Orig_rax] {
+			if inside(&now.regs) && vdsoCalls[callNumber(&now.regs)] {
 				break
 			}
 			if inside(&now.regs) {
-				wrong = fmt.Errorf("the program uses it for system call %d", now.regs.Orig_rax)
+				wrong = fmt.Errorf("the program uses it for system call %d", callNumber(&now.regs))
 			}
 			if err := now.takeBack(); err != nil {
 				return err
@@ -92,11 +86,4 @@ func (t *Thread) runOn(ctx context.Context, pause time.Duration, inside func(*Re
 			return err
 		}
 	}
-}
-
-// takeBack has a system call that is about to be made not be made yet: the instruction is still to come.
-func (t *Thread) takeBack() error {
-	t.regs.Rip -= uint64(len(syscallInstruction))
-	t.regs.Rax, t.regs.Orig_rax = t.regs.Orig_rax, ^uint64(0)
-	return t.writeRegisters(&t.regs)
 }

@@ -291,9 +291,6 @@ func (r *SleepReader) load() error {
 	return err
 }
 
-// kernelStackBytes is THREAD_SIZE (arch/x86/include/asm/page_64_types.h).
-const kernelStackBytes = 16 << 10
-
 func (r *SleepReader) instructions(types *btf.Spec) (asm.Instructions, error) {
 	var err error
 	if r.buffer, err = ebpf.NewMap(&ebpf.MapSpec{Name: "pagurus_sleeps", Type: ebpf.Array, KeySize: 4, ValueSize: recordBytes, MaxEntries: 1}); err != nil {
