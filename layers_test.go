@@ -92,6 +92,8 @@ var layers = []layer{
 	{"migrate/internal/precopy", []string{"migrate/dirty", "migrate/image", "migrate/internal/...", "migrate/resource", "migrate/wire", "pageserver"}},
 	{"migrate/checkpoint", []string{"migrate"}},
 	{"migrate/checkpoint/standin", []string{"migrate/checkpoint", "migrate/image", "migrate/wire", "pageserver"}},
+	{"migrate/internal/undo", engine},
+	{"migrate/internal/traffic", engine},
 	{"migrate/source", engine},
 	{"migrate/target", engine},
 

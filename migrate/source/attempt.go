@@ -56,16 +56,10 @@ func (a *attempt) mayHaveRun() {
 	_ = a.save() // a failure is no reason for the process not to run
 }
 
-func (a *attempt) pids() []int {
-	all := make([]int, len(a.processes))
-	for i, p := range a.processes {
-		all[i] = p.PID
-	}
-	return all
-}
+func (a *attempt) pids() []int { return a.processes.PIDs() }
 
 // checkTree reports that the process that was named is not what it was.
-func (a *attempt) checkTree() error { return a.processes[0].Check() }
+func (a *attempt) checkTree() error { return a.processes.CheckRoot() }
 
 // blocked turns blockers that were found after preflight into an error.
 func (a *attempt) blocked() error {

@@ -23,7 +23,7 @@ func (m *Migration) Dispose(ctx context.Context) (lost string, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	err = m.dispose(ctx)
-	return m.plan.lostSignals(), err
+	return lostSignals(m.plan), err
 }
 
 func (m *Migration) dispose(ctx context.Context) error {
@@ -35,9 +35,9 @@ func (m *Migration) dispose(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
-	m.network.endOrphans() // while the resets of that are dropped for certain
-	m.network.forwardHeld()
-	if err := m.network.forwardStaying(ctx); err != nil { // to be tried again
+	m.network.EndOrphans() // while the resets of that are dropped for certain
+	m.network.ForwardHeld()
+	if err := m.network.ForwardStaying(ctx); err != nil { // to be tried again
 		return fmt.Errorf("removing the source process: %w", err)
 	}
 	errs := []error{m.signals.forwardSignals(ctx)}
@@ -47,11 +47,9 @@ func (m *Migration) dispose(ctx context.Context) error {
 	}
 	errs = append(errs, m.plan.IPC.Remove()) // before the end of the copy undoes anything in them
 	m.phase = phaseKilling
-	if m.network.waiting == nil && (m.recovered || len(m.network.guests) > 0) {
-		m.network.letStayingOut() // who waits here and was not handed over is told that nobody comes
-	}
+	m.network.RefuseWaiting(m.recovered)
 	if !m.plan.Checkpoint { // nobody goes on with them otherwise
-		m.network.silence()
+		m.network.Silence()
 	}
 	stays := m.tree.standIn()
 	for _, p := range m.processes {
@@ -76,8 +74,8 @@ func (m *Migration) dispose(ctx context.Context) error {
 		errs = append(errs, resource.RemoveDeadSocketFiles(m.plan.SocketFiles))
 	}
 	errs = append(errs, resource.RemoveSegments(m.plan.Segments), resource.RemovePosixMemory(m.plan.PosixMemory))
-	errs = append(errs, m.network.afterKill(ctx))
-	if err := m.network.endHold(); err != nil { // to be tried again
+	errs = append(errs, m.network.AfterKill(ctx))
+	if err := m.network.EndHold(); err != nil { // to be tried again
 		return fmt.Errorf("removing the source process: %w", errors.Join(append(errs, err)...))
 	}
 	m.signals.awaitSignalled()

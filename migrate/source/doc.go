@@ -21,7 +21,7 @@
 //
 //	processTree       cgroup membership, stops, injected calls, file locks
 //	precopy.Memory    the pages of each round
-//	network           packet holds and forwarding
+//	traffic.Network   packet holds and forwarding
 //	stream            the page connection
 //	signalForwarder   signals that arrive during the freeze
 //

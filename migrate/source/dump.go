@@ -93,5 +93,5 @@ func (m *Migration) notePassed() error {
 	if err := m.save(); err != nil {
 		return err
 	}
-	return m.network.beginStaying()
+	return m.network.BeginStaying()
 }

@@ -40,7 +40,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	defer freezer.KeepQuiet(quietAtMost)()
 
 	// 1. Do all that is possible while the tree runs.
-	if err := m.network.settleConnections(ctx); err != nil {
+	if err := m.network.SettleConnections(ctx); err != nil {
 		return err
 	}
 	if err := m.planFreeze(); err != nil {
@@ -70,7 +70,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	} else if young && !m.final.last {
 		return fmt.Errorf("%w: a new process has a large amount of memory that is not pre-copied yet", resource.ErrTryAgain)
 	}
-	if err := m.network.beginHold(ctx); err != nil {
+	if err := m.network.BeginHold(ctx); err != nil {
 		return err
 	}
 	if err := m.checkTree(); err != nil {
@@ -85,10 +85,10 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	if err := m.tree.mustNotReturn(); err != nil {
 		return err
 	}
-	if err := m.network.mustBeSettled(); err != nil {
+	if err := m.network.MustBeSettled(m.image); err != nil {
 		return err
 	}
-	if err := m.network.beginStaying(); err != nil {
+	if err := m.network.BeginStaying(); err != nil {
 		return err
 	}
 	if err := m.tree.releaseLocks(ctx); err != nil {
@@ -145,7 +145,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 		cancel()
 	}
 	if err == nil {
-		err = m.network.planForward(reply.Addresses)
+		err = m.network.PlanForward(reply.Addresses)
 	}
 	if err != nil {
 		return err
@@ -304,7 +304,7 @@ func (m *Migration) unfreeze(ctx context.Context) error {
 	if m.config.Relays != nil {
 		m.config.Relays.Abort(m.config.Migration)
 	}
-	m.network.resumeConnections()
+	m.network.ResumeConnections()
 	if err := m.tree.thaw(); err != nil {
 		return err
 	}
@@ -314,12 +314,12 @@ func (m *Migration) unfreeze(ctx context.Context) error {
 	}
 	m.lose("file locks lost: ", taken...)
 	m.final.frozen, m.final.still, m.final.sums = time.Time{}, false, nil
-	m.plan = m.plan.settled()
+	m.plan = settled(m.plan)
 	if err := m.save(); err != nil {
 		return err
 	}
 	err = m.tree.release()
-	m.network.deliverHeld(ctx)
+	m.network.DeliverHeld(ctx)
 	if err == nil && m.plan.Lost != "" {
 		err = errors.New(m.plan.Lost)
 	}

@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
@@ -41,13 +40,12 @@ func (m *Migration) followDestination(conn net.Conn) {
 func (m *Migration) handOverWaiting() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.phase != phaseActive || m.network.waiting != nil {
+	if m.phase != phaseActive || m.network.Drained() {
 		return
 	}
-	m.network.waiting = resource.DrainListeners(m.image, m.network.guests, m.host.deferred)
-	payload, err := m.network.waiting.Renumbered(m.dump.Own()).Encode()
+	payload, err := m.network.DrainListeners().Renumbered(m.dump.Own()).Encode()
 	if err == nil {
-		err = m.network.forwardWaiting()
+		err = m.network.ForwardWaiting()
 	}
 	if err == nil {
 		ctx, cancel := context.WithTimeout(m.host.alive, forwardTimeout)
@@ -68,20 +66,5 @@ func (m *Migration) forwardSoon() {
 	}
 	ctx, cancel := context.WithTimeout(m.host.alive, forwardTimeout)
 	defer cancel()
-	_ = m.network.forwardStaying(ctx) // else Dispose does
-	// The addresses are taken off by the same decision, at about the same time.
-	for waited := time.Duration(0); m.network.hold != nil && waited < departTakes; waited += departPause {
-		if here, err := m.network.hold.IsHere(); err == nil && !here {
-			m.network.forwardHeld()
-			m.network.silence() // before that is over
-			return
-		}
-		<-time.After(departPause)
-	}
+	m.network.ForwardSoon(ctx)
 }
-
-// departTakes is how long addresses may take to be taken off, before that is left to Dispose.
-const (
-	departTakes = 20 * time.Millisecond
-	departPause = 500 * time.Microsecond
-)

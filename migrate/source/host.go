@@ -129,22 +129,6 @@ func (h *Host) Close() error {
 	return errors.Join(h.failed, h.readers.Flags.Close(), h.readers.Sleeps.Close(), h.readers.Descriptors.Close(), h.readers.Hidden.Close(), h.readers.Unfinished.Close(), h.readers.Terminals.Close(), h.readers.Tasks.Close(), h.readers.IPC.Close(), h.readers.Pending.Close(), h.timeWaits.Close(), h.orphans.Close(), h.deferred.Close())
 }
 
-// persistently does something until it does not fail, or for some tries.
-func (h *Host) persistently(do func() error) error {
-	const tries, pause = 10, time.Second
-	for try := 1; ; try++ {
-		err := do()
-		if err == nil || try == tries {
-			return err
-		}
-		select {
-		case <-h.alive.Done():
-			return err
-		case <-time.After(pause):
-		}
-	}
-}
-
 // inBackground does something that nobody waits for before Close, which tells if it has
 // failed.
 func (h *Host) inBackground(do func() error) {

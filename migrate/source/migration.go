@@ -15,6 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/traffic"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
@@ -83,7 +84,7 @@ type Migration struct {
 	tree    processTree
 	memory  *precopy.Memory
 	storage storage
-	network network
+	network traffic.Network
 	stream  stream
 	signals signalForwarder
 	final   finalRound
@@ -110,7 +111,15 @@ const (
 )
 
 func newMigration(a *attempt, group freezer.Group) *Migration {
-	m := &Migration{attempt: a, network: network{attempt: a}}
+	m := &Migration{attempt: a}
+	m.network.Config = traffic.Config{
+		Tree: &a.processes, Dump: a.dump, Addresses: a.config.Addresses, DropConnections: a.config.Options.DropConnections,
+		Plan: &a.plan, Save: a.save, Lose: a.lose,
+		TimeWaits: a.host.timeWaits, Orphans: a.host.orphans, Deferred: a.host.deferred,
+		Background: func(do func(context.Context) error) {
+			a.host.inBackground(func() error { return do(a.host.alive) })
+		},
+	}
 	m.memory = precopy.New(precopy.Config{Tracker: a.host.tracker, Checkpoint: a.plan.Checkpoint, SendAhead: m.stream.sendAhead})
 	m.tree = processTree{attempt: a, memory: m.memory, group: group, grouped: a.plan.Group != ""}
 	m.signals = signalForwarder{attempt: a, stream: &m.stream}

@@ -66,7 +66,7 @@ func (m *Migration) catch(ctx context.Context) error {
 		return nil
 	}
 	frozen, err := m.tree.group.Frozen()
-	if err != nil || !frozen && !m.plan.mends() {
+	if err != nil || !frozen && !mends(m.plan) {
 		return err
 	}
 	members, err := m.tree.group.Processes()
@@ -77,7 +77,7 @@ func (m *Migration) catch(ctx context.Context) error {
 		m.caught = time.Now()
 	}
 	if frozen { // what follows may let it run for moments
-		m.network.resumeConnections()
+		m.network.ResumeConnections()
 	} else {
 		m.mayHaveRun()
 	}
@@ -185,7 +185,7 @@ func (t *processTree) inCall() (int, error) {
 }
 
 // mends reports whether something may have to be mended inside the processes.
-func (p *Plan) mends() bool {
+func mends(p Plan) bool {
 	return p.Injecting || p.Locks != nil ||
 		slices.ContainsFunc(p.Processes, func(p PlanProcess) bool { return p.Scratch != nil })
 }

@@ -70,8 +70,8 @@ func (m *Migration) resume(ctx context.Context) error {
 		return fmt.Errorf("resuming the process: %w", err)
 	}
 	if !m.recovered { // catch has done that otherwise, if it was still to be done
-		m.network.putWaitingBack()
-		m.network.resumeConnections()
+		m.network.PutWaitingBack()
+		m.network.ResumeConnections()
 	}
 	// Nobody ends by himself as long as the tree stands still.
 	var killed bool
@@ -95,7 +95,7 @@ func (m *Migration) resume(ctx context.Context) error {
 		}
 	}
 	// The plan must not say any more what would harm the process once it runs.
-	m.plan = m.plan.settled()
+	m.plan = settled(m.plan)
 	errs = append(errs, m.save())
 	for _, p := range m.processes {
 		errs = append(errs, p.Release())
@@ -116,8 +116,8 @@ func (m *Migration) resume(ctx context.Context) error {
 		m.spent(migrate.PhaseResume, time.Since(start))
 		m.resumed.PhasesMS = m.Measured().PhasesMS
 	}
-	m.network.deliverHeld(ctx)
-	if err := m.network.endHold(); err != nil { // to be tried again
+	m.network.DeliverHeld(ctx)
+	if err := m.network.EndHold(); err != nil { // to be tried again
 		return fmt.Errorf("resuming the process: %w", errors.Join(append(errs, err)...))
 	}
 	errs = append(errs, m.leave(ctx))

@@ -40,7 +40,7 @@ func (m *Migration) Run(ctx context.Context, conn net.Conn, events Events) error
 	if m.recovered || m.stream.conn != nil || m.phase == phaseOver {
 		return errors.New("the migration has already run")
 	}
-	m.stream.conn, m.network.destination = conn, conn.RemoteAddr()
+	m.stream.conn, m.network.Destination = conn, conn.RemoteAddr()
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	heard, err := m.greet(ctx, fail)
@@ -108,7 +108,7 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 	if err := m.checkAgain(ctx); err != nil {
 		return err
 	}
-	if err := m.network.prepareHold(); err != nil {
+	if err := m.network.PrepareHold(); err != nil {
 		return err
 	}
 	if err := m.startStorage(ctx, heard); err != nil {
@@ -119,7 +119,7 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 		return err
 	}
 	for try := 1; ; try++ {
-		if err := m.network.prepareStaying(); err != nil {
+		if err := m.network.PrepareStaying(); err != nil {
 			return err
 		}
 		if err := m.flush(ctx, flushPatience); err != nil { // what is left when it is time to freeze is little
@@ -130,7 +130,7 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 			if n, err = m.precopy(ctx, heard, events, n); err != nil {
 				return err
 			}
-			if long, err = m.network.awaitClosed(ctx); err != nil {
+			if long, err = m.network.AwaitClosed(ctx); err != nil {
 				return err
 			}
 		}

@@ -84,7 +84,7 @@ func (f *signalForwarder) awaitSignalled() {
 }
 
 // lostSignals tells people of those that are left in the plan; it is empty if none is.
-func (p *Plan) lostSignals() string {
+func lostSignals(p Plan) string {
 	var lost []string
 	for _, process := range p.Processes {
 		var names []string

@@ -72,3 +72,15 @@ func (p *Process) State(l *image.Layout) *image.ProcessState {
 	}
 	return nil
 }
+
+// PIDs lists the process IDs.
+func (t Tree) PIDs() []int {
+	all := make([]int, len(t))
+	for i, p := range t {
+		all[i] = p.PID
+	}
+	return all
+}
+
+// CheckRoot fails if the root has exited or executed another program.
+func (t Tree) CheckRoot() error { return t[0].Check() }

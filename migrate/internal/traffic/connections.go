@@ -1,4 +1,4 @@
-package source
+package traffic
 
 import (
 	"context"
@@ -22,19 +22,19 @@ import (
 // Connections at the addresses that go along have a way of their own through a
 // migration:
 //
-//	prepareHold            a place to hold packets; nothing is held
-//	awaitClosed            what the program has closed long ago comes to its end, if it cannot go along
-//	settleConnections      new connections are held, those that have begun come to be
-//	beginHold              it is stopped, what it has closed by now comes to its end; then,
+//	PrepareHold            a place to hold packets; nothing is held
+//	AwaitClosed            what the program has closed long ago comes to its end, if it cannot go along
+//	SettleConnections      new connections are held, those that have begun come to be
+//	BeginHold              it is stopped, what it has closed by now comes to its end; then,
 //	                       beside the dump, all packets are held
-//	mustBeSettled          it is still so
+//	MustBeSettled          it is still so
 //	dumpConnections        the tree does not run any more: sockets are read, in repair mode
-//	├─ resumeConnections   it runs on: out of repair mode, before the first thread runs,
+//	├─ ResumeConnections   it runs on: out of repair mode, before the first thread runs,
 //	│                      and nothing that the host sends is dropped any more
-//	│  deliverHeld         what was held is delivered
+//	│  DeliverHeld         what was held is delivered
 //	└─ followDestination   the destination has heard the decision first, and says so
 //	   handOverWaiting     what waits to be accepted goes there
-//	   forwardHeld         it runs there: what was held goes there, and what comes late, too
+//	   ForwardHeld         it runs there: what was held goes there, and what comes late, too
 const (
 	// closedTake is how long connections may take to end that the program has closed.
 	// A client can be slow with reading.
@@ -49,30 +49,30 @@ const (
 	lateTake = time.Second
 )
 
-// prepareHold makes a place to hold the packets to addresses that go along.
-func (n *network) prepareHold() error {
-	if len(n.config.Addresses) == 0 {
+// PrepareHold makes a place to hold the packets to addresses that go along.
+func (n *Network) PrepareHold() error {
+	if len(n.Addresses) == 0 {
 		return nil
 	}
-	c := hold.Config{Name: hold.NameOf(fmt.Sprint(n.config.Migration, " ", n.config.Epoch))}
+	c := hold.Config{Name: hold.NameOf(fmt.Sprint(n.Plan.Migration, " ", n.Plan.Epoch))}
 	var err error
 	if c.Devices, err = hostnet.Devices(); err != nil {
 		return err
 	}
-	for _, p := range n.config.Addresses {
+	for _, p := range n.Addresses {
 		c.Flows = append(c.Flows, hold.Flow{Local: netip.AddrPortFrom(p.Addr(), 0)})
 	}
-	n.plan.Hold = c.Name
-	if err := n.save(); err != nil {
+	n.Plan.Hold = c.Name
+	if err := n.Save(); err != nil {
 		return err
 	}
 	n.hold, err = hold.Prepare(c)
 	return err
 }
 
-// awaitClosed waits for connections that the program has closed and that cannot go along, and reports whether that
+// AwaitClosed waits for connections that the program has closed and that cannot go along, and reports whether that
 // took so long that the process has written much meanwhile.
-func (n *network) awaitClosed(ctx context.Context) (long bool, err error) {
+func (n *Network) AwaitClosed(ctx context.Context) (long bool, err error) {
 	if n.hold == nil {
 		return false, nil
 	}
@@ -81,7 +81,7 @@ func (n *network) awaitClosed(ctx context.Context) (long bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	closed := n.stuckClosed(unowned.Unsettled(n.config.Addresses, nil, n.doors))
+	closed := n.stuckClosed(unowned.Unsettled(n.Addresses, nil, n.doors))
 	if len(closed) == 0 {
 		return false, nil
 	}
@@ -99,10 +99,10 @@ func (n *network) awaitClosed(ctx context.Context) (long bool, err error) {
 // longWait is long for a process that is about to be frozen.
 const longWait = 50 * time.Millisecond
 
-// settleConnections holds new connections, and waits for those that have begun.
-func (n *network) settleConnections(ctx context.Context) error {
-	if err := n.dump.NoteTracking(n.pids()); err != nil {
-		return errors.Join(n.checkTree(), err)
+// SettleConnections holds new connections, and waits for those that have begun.
+func (n *Network) SettleConnections(ctx context.Context) error {
+	if err := n.Dump.NoteTracking(n.Tree.PIDs()); err != nil {
+		return errors.Join(n.Tree.CheckRoot(), err)
 	}
 	if err := n.closeDoors(); err != nil {
 		return err
@@ -124,7 +124,7 @@ func (n *network) settleConnections(ctx context.Context) error {
 }
 
 // untilSettled looks again and again for what of it is to pass, and returns what has not.
-func (n *network) untilSettled(ctx context.Context, patience time.Duration, what func(resource.Unsettled) []string) ([]string, error) {
+func (n *Network) untilSettled(ctx context.Context, patience time.Duration, what func(resource.Unsettled) []string) ([]string, error) {
 	const first, longest = time.Millisecond, 50 * time.Millisecond
 	began := time.Now()
 	for pause := time.Duration(first); ; pause = min(2*pause, longest) {
@@ -132,7 +132,7 @@ func (n *network) untilSettled(ctx context.Context, patience time.Duration, what
 		if err != nil {
 			return nil, err
 		}
-		left := what(unowned.Unsettled(n.config.Addresses, n.doors.Ends(), n.doors))
+		left := what(unowned.Unsettled(n.Addresses, n.doors.Ends(), n.doors))
 		if len(left) == 0 || time.Since(began) > patience {
 			return left, nil
 		}
@@ -159,10 +159,10 @@ type begun struct {
 	err       error
 }
 
-// beginHold holds all packets, in the background, and looks for what the kernel has still
+// BeginHold holds all packets, in the background, and looks for what the kernel has still
 // to do. What the program has closed until now may come to its end before: no more is
 // closed while it stands still.
-func (n *network) beginHold(ctx context.Context) error {
+func (n *Network) BeginHold(ctx context.Context) error {
 	if n.hold == nil {
 		return nil
 	}
@@ -188,7 +188,7 @@ func (n *network) beginHold(ctx context.Context) error {
 	return nil
 }
 
-func (n *network) awaitBegun() begun {
+func (n *Network) awaitBegun() begun {
 	if n.begun == nil {
 		return begun{}
 	}
@@ -197,22 +197,23 @@ func (n *network) awaitBegun() begun {
 	return b
 }
 
-// mustBeSettled makes sure that all packets are held, and that the kernel has nothing
+// MustBeSettled makes sure that all packets are held, and that the kernel has nothing
 // to do any more for connections that the image does not have. All threads are stopped.
-func (n *network) mustBeSettled() error {
+func (n *Network) MustBeSettled(img *image.Image) error {
+	n.image = img
 	b, listeners := n.awaitBegun(), resource.Listeners(n.image)
 	if b.err != nil {
 		return fmt.Errorf("holding packets: %w", b.err)
 	}
-	if n.hold == nil && len(listeners) > 0 && !n.plan.Checkpoint { // who waits there goes on waiting
+	if n.hold == nil && len(listeners) > 0 && !n.Plan.Checkpoint { // who waits there goes on waiting
 		var err error
 		if b.unowned, err = resource.ListUnowned(); err != nil {
 			return err
 		}
 	}
-	u := b.unowned.Unsettled(n.config.Addresses, listeners, n.doors.WithCallers(n.image))
-	if n.host.deferred != nil {
-		u.AddDeferred(n.image, n.config.Addresses)
+	u := b.unowned.Unsettled(n.Addresses, listeners, n.doors.WithCallers(n.image))
+	if n.Deferred != nil {
+		u.AddDeferred(n.image, n.Addresses)
 	}
 	u.AddUnfillable(n.image)
 	var orphans []orphan.Ends
@@ -227,41 +228,41 @@ func (n *network) mustBeSettled() error {
 		return fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
 	}
 	n.image.Waiting, n.image.TimeWaits, n.image.Orphans, n.guests = len(u.Waiting), b.timeWaits, b.orphans, u.Guests
-	n.plan.Orphans = orphans
+	n.Plan.Orphans = orphans
 	return n.noteQueued(u.Queued())
 }
 
-// resumeConnections takes the sockets out of repair mode, and makes those that were looked at
+// ResumeConnections takes the sockets out of repair mode, and makes those that were looked at
 // what they were. The tree stands still, and has
 // not run since they were read: later they are the program's.
-func (n *network) resumeConnections() {
-	pids := n.pids() // another process may have the id of one that has ended
-	connections := slices.DeleteFunc(slices.Clone(n.plan.Connections), func(c resource.Connection) bool { return !slices.Contains(pids, c.PID) })
-	looked := slices.DeleteFunc(slices.Clone(n.plan.Looked), func(l resource.Looked) bool { return !slices.Contains(pids, l.PID) })
-	n.lose("connections lost: ", resource.ResumeConnections(connections)...)
-	n.lose("socket options lost: ", resource.Unlook(looked)...)
+func (n *Network) ResumeConnections() {
+	pids := n.Tree.PIDs() // another process may have the id of one that has ended
+	connections := slices.DeleteFunc(slices.Clone(n.Plan.Connections), func(c resource.Connection) bool { return !slices.Contains(pids, c.PID) })
+	looked := slices.DeleteFunc(slices.Clone(n.Plan.Looked), func(l resource.Looked) bool { return !slices.Contains(pids, l.PID) })
+	n.Lose("connections lost: ", resource.ResumeConnections(connections)...)
+	n.Lose("socket options lost: ", resource.Unlook(looked)...)
 	n.unforward()
 	n.letOut()
 }
 
 // letOut ends the dropping of what the tree sends, before it runs again. What fails is
 // tried again when the hold is ended.
-func (n *network) letOut() {
+func (n *Network) letOut() {
 	n.awaitBegun() // what it says was told before, or is of no interest
 	switch {
 	case n.hold != nil:
 		_ = n.hold.LetOut()
 	case n.forwarding != nil: // an operator has turned a decision round
 		_ = n.forwarding.LetOut()
-	case n.plan.Hold != "": // of an agent that has taken what was held along
-		_ = hold.LetThrough(n.plan.Hold)
+	case n.Plan.Hold != "": // of an agent that has taken what was held along
+		_ = hold.LetThrough(n.Plan.Hold)
 	}
 	n.letStayingOut()
 }
 
-// deliverHeld delivers what was held to this host, on which the tree runs again, and
+// DeliverHeld delivers what was held to this host, on which the tree runs again, and
 // holds no more. What is lost TCP sends again.
-func (n *network) deliverHeld(ctx context.Context) {
+func (n *Network) DeliverHeld(ctx context.Context) {
 	for _, h := range []*hold.Hold{n.hold, n.staying} {
 		if h != nil {
 			_ = h.Deliver(ctx)
@@ -269,16 +270,16 @@ func (n *network) deliverHeld(ctx context.Context) {
 	}
 }
 
-// endHold takes the hold away: in the background, as that takes a tenth of a second, or,
+// EndHold takes the hold away: in the background, as that takes a tenth of a second, or,
 // if it is another agent's, at once.
-func (n *network) endHold() error {
+func (n *Network) EndHold() error {
 	if h := n.hold; h != nil {
-		n.hold, n.plan.Hold = nil, ""
-		n.host.inBackground(func() error { return n.host.persistently(h.Close) })
+		n.hold, n.Plan.Hold = nil, ""
+		n.Background(func(ctx context.Context) error { return persistently(ctx, h.Close) })
 	}
 	n.endStaying()
 	var errs []error
-	for _, name := range []string{n.plan.Hold, n.plan.StayingHold} {
+	for _, name := range []string{n.Plan.Hold, n.Plan.StayingHold} {
 		if name != "" {
 			errs = append(errs, hold.Remove(name))
 		}
@@ -286,11 +287,11 @@ func (n *network) endHold() error {
 	return errors.Join(errs...)
 }
 
-// putWaitingBack undoes that.
-func (n *network) putWaitingBack() {
+// PutWaitingBack undoes that.
+func (n *Network) PutWaitingBack() {
 	waiting := n.waiting
 	if waiting != nil && len(waiting.Sent) > 0 {
-		n.lose("connections lost: ", fmt.Errorf("%d in the accept queues of unix sockets", len(waiting.Sent)))
+		n.Lose("connections lost: ", fmt.Errorf("%d in the accept queues of unix sockets", len(waiting.Sent)))
 		waiting.Sent = nil
 	}
 	if waiting == nil || len(waiting.Queues) == 0 {
@@ -300,21 +301,21 @@ func (n *network) putWaitingBack() {
 	n.unforward()
 	filler, err := acceptqueue.NewFiller()
 	if err != nil {
-		n.lose("connections lost: ", err)
+		n.Lose("connections lost: ", err)
 		return
 	}
-	n.lose("connections lost: ", resource.FillListeners(filler, waiting, n.config.Addresses)...)
+	n.Lose("connections lost: ", resource.FillListeners(filler, waiting, n.Addresses)...)
 	_ = filler.Close() // that was all
 }
 
-// forwardHeld sends what was held, and what still comes, on to the host that has the
+// ForwardHeld sends what was held, and what still comes, on to the host that has the
 // addresses by now.
-func (n *network) forwardHeld() {
+func (n *Network) ForwardHeld() {
 	if h := n.hold; h != nil {
-		n.hold, n.plan.Hold, n.forwarding = nil, "", h
-		n.host.inBackground(func() error {
-			err := h.Forward(n.host.alive, lateTake)
-			return errors.Join(err, n.host.persistently(h.Close))
+		n.hold, n.Plan.Hold, n.forwarding = nil, "", h
+		n.Background(func(ctx context.Context) error {
+			err := h.Forward(ctx, lateTake)
+			return errors.Join(err, persistently(ctx, h.Close))
 		})
 	}
 }

@@ -1,4 +1,4 @@
-package source
+package traffic
 
 import (
 	"context"
@@ -17,54 +17,54 @@ import (
 // Connections at addresses that do not go along, most of all the host's own, leave their
 // address behind:
 //
-//	prepareStaying       a place to hold their packets, if there are any, or may be
+//	PrepareStaying       a place to hold their packets, if there are any, or may be
 //	closeDoors           nobody new comes in
-//	beginStaying         the image is taken and tells which they are: they are held
-//	planForward          the destination is prepared and has said where it is
-//	├─ deliverHeld       it runs on here
-//	└─ forwardWaiting    those that were not accepted here are accepted there
-//	   forwardStaying    it runs there: packets are passed on, held ones first, from now on
+//	BeginStaying         the image is taken and tells which they are: they are held
+//	PlanForward          the destination is prepared and has said where it is
+//	├─ DeliverHeld       it runs on here
+//	└─ ForwardWaiting    those that were not accepted here are accepted there
+//	   ForwardStaying    it runs there: packets are passed on, held ones first, from now on
 //	   Dispose           who wanted to connect meanwhile is refused
 //
 // The connections themselves are read and resumed as all others.
 
-// prepareStaying makes the place, unless there is one or nothing to hold.
-func (n *network) prepareStaying() error {
+// PrepareStaying makes the place, unless there is one or nothing to hold.
+func (n *Network) PrepareStaying() error {
 	if n.staying != nil {
 		return nil
 	}
 	connects, doors, err := n.lookStaying()
-	connects = connects || n.connected || resource.Passes(n.pids()) // one may be among what is on its way
+	connects = connects || n.connected || resource.Passes(n.Tree.PIDs()) // one may be among what is on its way
 	if err != nil || !connects && len(doors.Ends()) == 0 {
-		return errors.Join(n.checkTree(), err)
+		return errors.Join(n.Tree.CheckRoot(), err)
 	}
-	c := hold.Config{Name: hold.NameOf(fmt.Sprint(n.config.Migration, " ", n.config.Epoch, " staying")), Peers: true}
+	c := hold.Config{Name: hold.NameOf(fmt.Sprint(n.Plan.Migration, " ", n.Plan.Epoch, " staying")), Peers: true}
 	if c.Devices, err = hostnet.Devices(); err != nil {
 		return err
 	}
-	n.plan.StayingHold = c.Name
-	if err := n.save(); err != nil {
+	n.Plan.StayingHold = c.Name
+	if err := n.Save(); err != nil {
 		return err
 	}
-	if n.staying, err = hold.Prepare(c); err != nil && (!connects || n.plan.Checkpoint) {
+	if n.staying, err = hold.Prepare(c); err != nil && (!connects || n.Plan.Checkpoint) {
 		n.staying, err = nil, nil // nobody is there whose packets have to be held, and who comes at the last moment makes the freeze fail
 	}
 	return err
 }
 
-func (n *network) lookStaying() (connects bool, d resource.Doors, err error) {
-	next, _ := netip.ParseAddrPort(n.destination.String()) // without one nobody new can come along
-	return resource.LookStaying(n.pids(), n.config.Addresses, next.Addr())
+func (n *Network) lookStaying() (connects bool, d resource.Doors, err error) {
+	next, _ := netip.ParseAddrPort(n.Destination.String()) // without one nobody new can come along
+	return resource.LookStaying(n.Tree.PIDs(), n.Addresses, next.Addr())
 }
 
 // closeDoors holds who connects to the process at such an address. Should it have left then, nobody
 // listens there any more, and they are told so.
-func (n *network) closeDoors() (err error) {
+func (n *Network) closeDoors() (err error) {
 	if n.staying == nil {
 		return nil
 	}
 	if _, n.doors, err = n.lookStaying(); err != nil {
-		return errors.Join(n.checkTree(), err)
+		return errors.Join(n.Tree.CheckRoot(), err)
 	}
 	if err := n.staying.BeginHandshakes(n.doors.Ends()...); err != nil {
 		return fmt.Errorf("holding new connections: %w", err)
@@ -72,32 +72,32 @@ func (n *network) closeDoors() (err error) {
 	return nil
 }
 
-func (n *network) view() hostnet.View { return hostnet.NewView(n.config.Addresses, n.image.Tracked) }
+func (n *Network) view() hostnet.View { return hostnet.NewView(n.Addresses, n.image.Tracked) }
 
 // noteQueued records the connections in accept queues, with their conntrack entries.
-func (n *network) noteQueued(queued []forward.Flow) error {
-	if n.plan.Checkpoint {
+func (n *Network) noteQueued(queued []forward.Flow) error {
+	if n.Plan.Checkpoint {
 		return nil
 	}
-	if n.config.Options.DropConnections { // DrainListeners resets the others
+	if n.DropConnections { // DrainListeners resets the others
 		n.guests, queued = nil, slices.DeleteFunc(queued, n.view().Stays)
 	}
 	n.queued = queued
 	if len(queued)+len(n.image.Orphans) == 0 {
 		return nil
 	}
-	return n.dump.Tracker.Dump(n.image, n.config.Addresses, queued)
+	return n.Dump.Tracker.Dump(n.image, n.Addresses, queued)
 }
 
 // resetDropped resets the connections that the process has left behind. A peer that
 // misses the reset gets another for its next segment.
-func (n *network) resetDropped() {
-	pids := n.pids()
-	resource.ResetConnections(slices.DeleteFunc(slices.Clone(n.plan.Dropped), func(c resource.Connection) bool { return !slices.Contains(pids, c.PID) }))
+func (n *Network) resetDropped() {
+	pids := n.Tree.PIDs()
+	resource.ResetConnections(slices.DeleteFunc(slices.Clone(n.Plan.Dropped), func(c resource.Connection) bool { return !slices.Contains(pids, c.PID) }))
 }
 
-// beginStaying holds their packets. All threads are stopped.
-func (n *network) beginStaying() error {
+// BeginStaying holds their packets. All threads are stopped.
+func (n *Network) BeginStaying() error {
 	flows := slices.Concat(resource.StayingFlows(n.image), n.view().Staying(n.queued))
 	if len(flows) == 0 {
 		return nil
@@ -112,8 +112,8 @@ func (n *network) beginStaying() error {
 	return nil
 }
 
-// planForward notes how to pass their packets on to the destination, which has these addresses.
-func (n *network) planForward(there []netip.Addr) error {
+// PlanForward notes how to pass their packets on to the destination, which has these addresses.
+func (n *Network) PlanForward(there []netip.Addr) error {
 	flows := hostnet.Forwarded(n.image)
 	all := slices.Concat(flows, n.view().Forwarded(n.queued))
 	if len(all) == 0 {
@@ -126,37 +126,37 @@ func (n *network) planForward(there []netip.Addr) error {
 	if err != nil {
 		return fmt.Errorf("cannot forward connections to the destination (--drop-connections resets them instead): %w", err)
 	}
-	n.plan.Forward = &forward.Forward{Name: n.config.Migration, Flows: flows, To: to}
-	return n.save()
+	n.Plan.Forward = &forward.Forward{Name: n.Plan.Migration, Flows: flows, To: to}
+	return n.Save()
 }
 
-// forwardWaiting notes those that were taken out of accept queues: until then another process's may
+// ForwardWaiting notes those that were taken out of accept queues: until then another process's may
 // be among them.
-func (n *network) forwardWaiting() error {
+func (n *Network) ForwardWaiting() error {
 	flows := n.view().Forwarded(hostnet.Queued(n.waiting))
 	if len(flows) == 0 {
 		return nil
 	}
-	f := *n.plan.Forward
+	f := *n.Plan.Forward
 	f.Flows = slices.Concat(f.Flows, flows)
-	n.plan.Forward = &f
-	return n.save()
+	n.Plan.Forward = &f
+	return n.Save()
 }
 
-// forwardStaying passes them on, what was held first. It may be repeated, and is to be until it
+// ForwardStaying passes them on, what was held first. It may be repeated, and is to be until it
 // does not fail. The hold stays, as the sockets here still try to send something again: that is
 // for nobody.
-func (n *network) forwardStaying(ctx context.Context) error {
-	if n.plan.Forward == nil || len(n.plan.Forward.Flows) == 0 || n.passing {
+func (n *Network) ForwardStaying(ctx context.Context) error {
+	if n.Plan.Forward == nil || len(n.Plan.Forward.Flows) == 0 || n.passing {
 		return nil
 	}
-	if !n.plan.Passing {
-		n.plan.Passing = true
-		if err := n.save(); err != nil {
+	if !n.Plan.Passing {
+		n.Plan.Passing = true
+		if err := n.Save(); err != nil {
 			return err
 		}
 	}
-	f, h := *n.plan.Forward, n.staying
+	f, h := *n.Plan.Forward, n.staying
 	if err := hostnet.Dismiss(f.Flows); err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (n *network) forwardStaying(ctx context.Context) error {
 	return nil // what was held and is lost is sent again
 }
 
-func (n *network) passHeldOn(ctx context.Context, f forward.Forward, h *hold.Hold) error {
+func (n *Network) passHeldOn(ctx context.Context, f forward.Forward, h *hold.Hold) error {
 	mtu, err := hostnet.MTU(f.To)
 	if err != nil {
 		return err
@@ -186,38 +186,38 @@ func (n *network) passHeldOn(ctx context.Context, f forward.Forward, h *hold.Hol
 }
 
 // passOn takes what comes from now on, also at a hold's device.
-func (n *network) passOn(f forward.Forward, held ...string) (err error) {
+func (n *Network) passOn(f forward.Forward, held ...string) (err error) {
 	err = hostnet.Forward(f, held...)
 	n.passing = err == nil
 	return err
 }
 
 // unforward takes that back, where a decision was turned round.
-func (n *network) unforward() {
-	if !n.plan.Passing {
+func (n *Network) unforward() {
+	if !n.Plan.Passing {
 		return
 	}
-	removed := forward.Remove(n.plan.Forward.Name)
-	_, accepted := hostnet.Accept(n.config.Migration, n.plan.Forward.Flows)
+	removed := forward.Remove(n.Plan.Forward.Name)
+	_, accepted := hostnet.Accept(n.Plan.Migration, n.Plan.Forward.Flows)
 	if err := errors.Join(removed, accepted); err != nil {
-		n.lose("connections are still forwarded: ", err)
+		n.Lose("connections are still forwarded: ", err)
 	}
 }
 
 // letStayingOut ends the dropping of what the tree sends for them.
-func (n *network) letStayingOut() {
+func (n *Network) letStayingOut() {
 	switch {
 	case n.staying != nil:
 		_ = n.staying.LetOut()
-	case n.plan.StayingHold != "": // of an agent that has taken what was held along
-		_ = hold.LetThrough(n.plan.StayingHold)
+	case n.Plan.StayingHold != "": // of an agent that has taken what was held along
+		_ = hold.LetThrough(n.Plan.StayingHold)
 	}
 }
 
 // endStaying takes the hold away, in the background.
-func (n *network) endStaying() {
+func (n *Network) endStaying() {
 	if h := n.staying; h != nil {
-		n.staying, n.plan.StayingHold = nil, ""
-		n.host.inBackground(func() error { return n.host.persistently(h.Close) })
+		n.staying, n.Plan.StayingHold = nil, ""
+		n.Background(func(ctx context.Context) error { return persistently(ctx, h.Close) })
 	}
 }

@@ -1,4 +1,4 @@
-package source
+package undo
 
 import "github.com/pagurus-project/pagurus/migrate/internal/persist"
 

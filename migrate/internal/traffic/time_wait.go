@@ -1,4 +1,4 @@
-package source
+package traffic
 
 import (
 	"net/netip"
@@ -13,11 +13,11 @@ import (
 // listTimeWaits lists connections at the addresses that go along that have ended: what their peers send
 // again reaches the destination. All packets are held. On kernels that do not show them they stay
 // behind, as nobody knows of them.
-func (n *network) listTimeWaits() image.TimeWaits {
-	if n.host.timeWaits == nil {
+func (n *Network) listTimeWaits() image.TimeWaits {
+	if n.TimeWaits == nil {
 		return image.TimeWaits{}
 	}
-	all, others, err := n.host.timeWaits.List(n.addresses(), image.MaxTimeWaits)
+	all, others, err := n.TimeWaits.List(n.addresses(), image.MaxTimeWaits)
 	if err != nil {
 		return image.TimeWaits{Failed: err.Error()}
 	}
@@ -29,11 +29,11 @@ const mostOrphaned = 16 << 20
 
 // listOrphans reads the connections at these addresses that programs have closed, and that still have something to send or to hear.
 // All packets are held. Those that cannot go along are waited for.
-func (n *network) listOrphans() []*tcprepair.Socket {
-	if n.host.orphans == nil {
+func (n *Network) listOrphans() []*tcprepair.Socket {
+	if n.Orphans == nil {
 		return nil
 	}
-	all, err := n.host.orphans.List(n.addresses(), mostOrphaned)
+	all, err := n.Orphans.List(n.addresses(), mostOrphaned)
 	if err != nil {
 		return nil
 	}
@@ -41,11 +41,11 @@ func (n *network) listOrphans() []*tcprepair.Socket {
 }
 
 // stuckClosed are closed connections that cannot go along, as it looks while packets flow, and have to come to their end.
-func (n *network) stuckClosed(u resource.Unsettled) []string {
-	if len(u.Closed) == 0 || n.host.orphans == nil {
+func (n *Network) stuckClosed(u resource.Unsettled) []string {
+	if len(u.Closed) == 0 || n.Orphans == nil {
 		return u.Closed
 	}
-	along, err := n.host.orphans.Foresee(n.addresses(), mostOrphaned)
+	along, err := n.Orphans.Foresee(n.addresses(), mostOrphaned)
 	if err == nil {
 		u.Without(flowsOf(along))
 	}
@@ -60,16 +60,16 @@ func flowsOf(all []orphan.Ends) []forward.Flow {
 	return flows
 }
 
-// endOrphans has this host forget those that live at the destination by now: what is sent for them here is dropped.
-func (n *network) endOrphans() {
-	if orphan.Destroy(n.plan.Orphans) == nil { // else they give up by themselves
-		n.plan.Orphans = nil // the address may come back, and these ends with it
+// EndOrphans has this host forget those that live at the destination by now: what is sent for them here is dropped.
+func (n *Network) EndOrphans() {
+	if orphan.Destroy(n.Plan.Orphans) == nil { // else they give up by themselves
+		n.Plan.Orphans = nil // the address may come back, and these ends with it
 	}
 }
 
-func (n *network) addresses() []netip.Addr {
-	all := make([]netip.Addr, len(n.config.Addresses))
-	for i, p := range n.config.Addresses {
+func (n *Network) addresses() []netip.Addr {
+	all := make([]netip.Addr, len(n.Addresses))
+	for i, p := range n.Addresses {
 		all[i] = p.Addr()
 	}
 	return all
