@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"slices"
 	"sync"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/relay"
 	"github.com/pagurus-project/pagurus/coordinator/member"
+	"github.com/pagurus-project/pagurus/internal/cleanup"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -44,7 +44,7 @@ type Agent struct {
 
 	running  sync.WaitGroup // everything
 	sessions sync.WaitGroup // those goroutines that call the engines
-	closing  []closer
+	closing  cleanup.Stack
 
 	mu     sync.Mutex
 	known  map[string]*session  // by migration
@@ -55,12 +55,6 @@ type Agent struct {
 type barredRef struct {
 	epoch uint64
 	since time.Time
-}
-
-// A closer is one step of taking the agent apart.
-type closer struct {
-	what string
-	do   func() error
 }
 
 // Surroundings are what an agent reaches beside its engines and its journal.
@@ -139,7 +133,7 @@ func (a *Agent) begin(around Surroundings, entries []entry) error {
 
 // closeLast notes a step of Close; the last one noted is done first.
 func (a *Agent) closeLast(what string, do func() error) {
-	a.closing = append(a.closing, closer{what, do})
+	a.closing.Push(what, do)
 }
 
 // Shutdown stops as politely as ctx allows. What may be given up is, and its
@@ -210,16 +204,10 @@ func (a *Agent) Close() error {
 	// is dead, would give up in good order.
 	a.die()
 	a.admitNoMore()
-	var errs []error
-	for _, c := range slices.Backward(a.closing) {
-		if err := c.do(); err != nil {
-			errs = append(errs, fmt.Errorf("closing %s: %w", c.what, err))
-		}
-	}
-	a.closing = nil
+	err := a.closing.Close()
 	a.sessions.Wait()
 	a.running.Wait()
-	return errors.Join(errs...)
+	return err
 }
 
 // admitNoMore has no session begin any more after it has returned.

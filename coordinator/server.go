@@ -11,7 +11,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -36,6 +35,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/coordinator/settings"
 	"github.com/pagurus-project/pagurus/coordinator/tokens"
+	"github.com/pagurus-project/pagurus/internal/cleanup"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -74,13 +74,7 @@ type Server struct {
 	stop     context.CancelFunc
 	running  sync.WaitGroup
 	failed   chan error
-	closing  []closer
-}
-
-// A closer is one step of taking the server apart.
-type closer struct {
-	what string
-	do   func() error
+	closing  cleanup.Stack
 }
 
 // Start makes a server and returns when it answers requests, which is before
@@ -247,7 +241,7 @@ func (s *Server) gate(what string, l net.Listener, config *tls.Config) net.Liste
 
 // closeLast notes a step of Close; the last one noted is done first.
 func (s *Server) closeLast(what string, do func() error) {
-	s.closing = append(s.closing, closer{what, do})
+	s.closing.Push(what, do)
 }
 
 // Shutdown goes as politely as ctx allows: requests are no longer taken, the
@@ -279,15 +273,9 @@ func (s *Server) Shutdown(ctx context.Context) error {
 // Close ends the server without a word to anybody, as a crash would.
 func (s *Server) Close() error {
 	s.stop()
-	var errs []error
-	for _, c := range slices.Backward(s.closing) {
-		if err := c.do(); err != nil {
-			errs = append(errs, fmt.Errorf("closing %s: %w", c.what, err))
-		}
-	}
-	s.closing = nil
+	err := s.closing.Close()
 	s.running.Wait()
-	return errors.Join(errs...)
+	return err
 }
 
 // Failed receives an error when the server can no longer serve, for reasons of

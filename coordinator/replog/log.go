@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/pagurus-project/pagurus/internal/cleanup"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -82,7 +82,7 @@ type Log struct {
 	fsm     *fsm
 	raft    *raft.Raft
 	notify  chan bool // leadership won and lost, from raft
-	close   []func() error
+	close   cleanup.Stack
 	cancel  context.CancelFunc
 	watcher sync.WaitGroup
 	silence func() error // ends the transport
@@ -157,18 +157,8 @@ func (l *Log) Close() error {
 	l.writing.Lock()
 	l.closed = true
 	l.writing.Unlock()
-	err = errors.Join(err, closeAll(l.close))
-	l.close = nil
+	err = errors.Join(err, l.close.Close())
 	return err
-}
-
-// closeAll closes the last first.
-func closeAll(all []func() error) error {
-	var errs []error
-	for _, closer := range slices.Backward(all) {
-		errs = append(errs, closer())
-	}
-	return errors.Join(errs...)
 }
 
 // await asks raft for something and waits. raft is not shut down meanwhile: it would never answer what is in its queues then.

@@ -16,6 +16,7 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/internal/cleanup"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -42,10 +43,10 @@ const keptSnapshots = 2
 func Open(c Config, at Place) (_ *Log, err error) {
 	lines := logline.NewWriter(at.Logger)
 	stream := newStream(at.Listener, at.Credentials, at.Logger)
-	opened := []func() error{lines.Close, stream.Close}
+	opened := cleanup.Stack{lines.Close, stream.Close}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, closeAll(opened))
+			err = errors.Join(err, opened.Close())
 		}
 	}()
 

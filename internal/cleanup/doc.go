@@ -1,0 +1,2 @@
+// Package cleanup releases resources in the reverse order of their acquisition.
+package cleanup
