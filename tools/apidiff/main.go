@@ -1,0 +1,98 @@
+// Command apidiff lists incompatible changes between an API recorded by
+// "apidiff -m -w" and the module in the current directory.
+//
+// golang.org/x/exp/cmd/apidiff reports any type that has become an alias for a
+// type in another package as changed, although its users still compile. This
+// command compares the fields and methods of such types instead.
+package main
+
+import (
+	"archive/zip"
+	"bytes"
+	"errors"
+	"go/token"
+	"go/types"
+	"io/fs"
+	"log"
+	"os"
+	"strings"
+
+	"golang.org/x/exp/apidiff"
+	"golang.org/x/tools/go/gcexportdata"
+	"golang.org/x/tools/go/packages"
+)
+
+func main() {
+	log.SetFlags(0)
+	if len(os.Args) != 2 {
+		log.Fatal("usage: apidiff RECORDED.zip")
+	}
+	if err := run(os.Args[1]); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(recording string) error {
+	released, err := read(recording)
+	if err != nil {
+		return err
+	}
+	loaded, err := packages.Load(&packages.Config{Mode: packages.NeedName | packages.NeedTypes}, "./...")
+	if err != nil {
+		return err
+	}
+	if packages.PrintErrors(loaded) > 0 {
+		return errors.New("the module does not compile")
+	}
+	current := &apidiff.Module{Path: released.Path}
+	for _, p := range loaded {
+		current.Packages = append(current.Packages, p.Types)
+		for _, old := range released.Packages {
+			if old.Path() == p.PkgPath {
+				undoMoves(old, p.Types)
+			}
+		}
+	}
+	return apidiff.ModuleChanges(released, current).TextIncompatible(os.Stdout, false)
+}
+
+// read returns the public packages of a recording.
+func read(path string) (*apidiff.Module, error) {
+	archive, err := zip.OpenReader(path)
+	if err != nil {
+		return nil, err
+	}
+	defer archive.Close()
+	module := new(apidiff.Module)
+	for _, entry := range archive.File {
+		data, err := fs.ReadFile(archive, entry.Name)
+		if err != nil {
+			return nil, err
+		}
+		switch name := strings.TrimSuffix(entry.Name, ".x"); {
+		case name == "module":
+			module.Path = string(data)
+		case !strings.Contains(name+"/", "/internal/"):
+			p, err := gcexportdata.Read(bytes.NewReader(data), token.NewFileSet(), map[string]*types.Package{}, name)
+			if err != nil {
+				return nil, err
+			}
+			module.Packages = append(module.Packages, p)
+		}
+	}
+	return module, nil
+}
+
+// undoMoves gives each type that has moved behind an alias its released package and name.
+func undoMoves(released, current *types.Package) {
+	for _, name := range released.Scope().Names() {
+		was, _ := released.Scope().Lookup(name).(*types.TypeName)
+		now, _ := current.Scope().Lookup(name).(*types.TypeName)
+		if was == nil || now == nil || !was.Exported() || was.IsAlias() || !now.IsAlias() {
+			continue
+		}
+		if moved, ok := types.Unalias(now.Type()).(*types.Named); ok && moved.Obj().Pkg() != nil {
+			*moved.Obj() = *types.NewTypeName(now.Pos(), current, name, moved)
+		}
+	}
+}
