@@ -85,11 +85,27 @@ var layers = []layer{
 		"migrate/image", "migrate/internal/datadir", "migrate/internal/dirwatch", "migrate/internal/extent", "migrate/internal/fsmeta",
 		"migrate/internal/sharedfs", "migrate/internal/writetrack", "pageserver",
 	}},
-	{"migrate/resource", []string{"migrate", "migrate/internal/...", "migrate/rights", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/orphan", "tcprepair/packet", "tcprepair/raw", "tcprepair/sockdiag", "tcprepair/udp"}},
+
+	// Kinds of kernel state, from the bottom up.
+	{"migrate/internal/kind", kinds()},
+	{"migrate/internal/ns", kinds("kind")},
+	{"migrate/internal/stage", kinds("kind")},
+	{"migrate/internal/file", kinds("kind", "ns", "stage")},
+	{"migrate/internal/ipc", kinds("kind", "file")},
+	{"migrate/internal/mm", kinds("kind", "stage", "file", "ipc")},
+	{"migrate/internal/task", kinds("kind", "ns", "stage", "file", "mm")},
+	{"migrate/internal/anon", kinds("kind", "ns", "file", "task")},
+	{"migrate/internal/stdio", kinds("kind", "file", "task")},
+	{"migrate/internal/afunix", kinds("kind", "stage", "file", "task")},
+	{"migrate/internal/netsock", kinds("kind", "file", "afunix")},
+	{"migrate/internal/lifecycle", kinds("kind", "ns", "stage", "file", "ipc", "mm", "task", "anon", "stdio", "afunix", "netsock")},
+	{"migrate/internal/kind/kindtest", []string{"migrate", "migrate/image", "migrate/internal/kind", "tcprepair/..."}},
+	{"migrate/resource", engine},
+
 	{"migrate/internal/addrset", []string{"migrate/image"}},
 	{"migrate/internal/supervisor", []string{"migrate/internal/lease"}},
 	{"migrate/internal/tracee", []string{"migrate/dirty", "migrate/image", "parasite"}},
-	{"migrate/internal/precopy", []string{"migrate/dirty", "migrate/image", "migrate/internal/...", "migrate/resource", "migrate/wire", "pageserver"}},
+	{"migrate/internal/precopy", []string{"migrate/dirty", "migrate/image", "migrate/internal/...", "migrate/wire", "pageserver"}},
 	{"migrate/checkpoint", []string{"migrate"}},
 	{"migrate/checkpoint/standin", []string{"migrate/checkpoint", "migrate/image", "migrate/wire", "pageserver"}},
 	{"migrate/internal/undo", engine},
@@ -117,8 +133,23 @@ var layers = []layer{
 	{"e2e/...", []string{"coordinator/api", "e2e/...", "migrate", "trust"}},
 }
 
+// kinds allows the named kind packages and the libraries below all kinds.
+func kinds(names ...string) []string {
+	may := []string{
+		"migrate", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/internal/cpu", "migrate/internal/datadir",
+		"migrate/internal/fsmeta", "migrate/internal/kstate", "migrate/internal/lease", "migrate/internal/mirror", "migrate/internal/persist",
+		"migrate/internal/replace", "migrate/internal/restart", "migrate/internal/sharedfs", "migrate/internal/stale", "migrate/rights",
+		"migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/inet",
+		"tcprepair/orphan", "tcprepair/packet", "tcprepair/raw", "tcprepair/sockdiag", "tcprepair/udp",
+	}
+	for _, name := range names {
+		may = append(may, "migrate/internal/"+name)
+	}
+	return may
+}
+
 var engine = []string{
-	"migrate", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/image", "migrate/internal/...", "migrate/resource", "migrate/rights",
+	"migrate", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/image", "migrate/internal/...", "migrate/rights",
 	"migrate/vdso", "migrate/wire", "pageserver", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/orphan", "tcprepair/timewait", "tcprepair/udp",
 }
 

@@ -123,7 +123,7 @@ func TestDebugger(t *testing.T) {
 }
 
 // TestRefusalListsEverything has a tree with all that cannot move, as far as this kernel can make it: check names each of them.
-// What the others look like is recorded in TestUnmovable (migrate/resource).
+// What the others look like is recorded in TestUnmovable (package lifecycle).
 func TestRefusalListsEverything(t *testing.T) {
 	ctx := limit(t, time.Minute)
 	need(t, "python3")

@@ -139,7 +139,7 @@ func addWithAddress(cmd *cobra.Command, o *migrate.Options) {
 	cmd.Flags().Var((*addrList)(&o.WithAddresses), "with-address", "service `ADDRESS` to migrate even if no socket is bound to it (repeatable)")
 }
 
-// logs is where detached processes write to (migrate/resource).
+// logs is where detached processes write to (kind.LogDirectory).
 const logs = "/var/log/pagurus/stdio/NAME-PID.log"
 
 // addOutside adds the flags about what leads to who does not move.

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
 // An attempt is the state that all parts of a [Migration] share.
@@ -18,8 +18,8 @@ type attempt struct {
 	plan      Plan // the undo journal
 	recovered bool // only the journal is known
 	processes tracee.Tree
-	dump      *resource.TreeDump // nil if recovered
-	image     *image.Image       // taken at the freeze
+	dump      *kind.TreeDump // nil if recovered
+	image     *image.Image   // taken at the freeze
 }
 
 func (a *attempt) save() error {

@@ -18,7 +18,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 )
 
 // holder is what every program of TestBlockers begins and ends with: it says
@@ -111,9 +111,9 @@ func listening(t *testing.T, c *exec.Cmd) {
 
 // cannotFill has this kernel look like one before Linux 6.8.
 func cannotFill(t *testing.T, _ *exec.Cmd) {
-	before := resource.CanFillListeners
-	resource.CanFillListeners = func() error { return errors.ErrUnsupported }
-	t.Cleanup(func() { resource.CanFillListeners = before })
+	before := netsock.CanFillListeners
+	netsock.CanFillListeners = func() error { return errors.ErrUnsupported }
+	t.Cleanup(func() { netsock.CanFillListeners = before })
 }
 
 // listeningAbstract accepts connections of a unix socket with an abstract name.
@@ -191,7 +191,7 @@ func calls(nr uintptr) func(*testing.T, *exec.Cmd) {
 	}
 }
 
-// device skips a test where there is none of that name. TestUnmovable (package resource) knows what the others look like.
+// device skips a test where there is none of that name. TestUnmovable (package lifecycle) knows what the others look like.
 func device(path string) func(*testing.T, *exec.Cmd) {
 	return func(t *testing.T, _ *exec.Cmd) {
 		t.Helper()

@@ -7,8 +7,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/afunix"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
 // forwardTimeout is how long the sending of late signals may take.
@@ -43,7 +45,7 @@ func (m *Migration) dispose(ctx context.Context) error {
 	errs := []error{m.signals.forwardSignals(ctx)}
 	whole := m.phase < phaseKilling && len(m.processes) == len(m.plan.Processes) && !slices.ContainsFunc(m.processes, (*tracee.Process).Exited)
 	if whole { // as long as the sockets are open no other file is taken for theirs
-		errs = append(errs, resource.RemoveSocketFiles(m.plan.SocketFiles))
+		errs = append(errs, afunix.RemoveSocketFiles(m.plan.SocketFiles))
 	}
 	errs = append(errs, m.plan.IPC.Remove()) // before the end of the copy undoes anything in them
 	m.phase = phaseKilling
@@ -71,9 +73,9 @@ func (m *Migration) dispose(ctx context.Context) error {
 		errs = append(errs, p.Release(), p.AwaitExit(ctx))
 	}
 	if !whole {
-		errs = append(errs, resource.RemoveDeadSocketFiles(m.plan.SocketFiles))
+		errs = append(errs, afunix.RemoveDeadSocketFiles(m.plan.SocketFiles))
 	}
-	errs = append(errs, resource.RemoveSegments(m.plan.Segments), resource.RemovePosixMemory(m.plan.PosixMemory))
+	errs = append(errs, ipc.RemoveSegments(m.plan.Segments), file.RemovePosixMemory(m.plan.PosixMemory))
 	errs = append(errs, m.network.AfterKill(ctx))
 	if err := m.network.EndHold(); err != nil { // to be tried again
 		return fmt.Errorf("removing the source process: %w", errors.Join(append(errs, err)...))

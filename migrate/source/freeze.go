@@ -9,9 +9,13 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/anon"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
+	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
@@ -68,7 +72,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	if young, err := m.carryYoung(); err != nil {
 		return err
 	} else if young && !m.final.last {
-		return fmt.Errorf("%w: a new process has a large amount of memory that is not pre-copied yet", resource.ErrTryAgain)
+		return fmt.Errorf("%w: a new process has a large amount of memory that is not pre-copied yet", kind.ErrTryAgain)
 	}
 	if err := m.network.BeginHold(ctx); err != nil {
 		return err
@@ -102,7 +106,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	if err := m.tree.group.Freeze(brief); err != nil {
 		return err
 	}
-	if err := resource.FlushShared(brief, m.pids()); err != nil {
+	if err := file.FlushShared(brief, m.pids()); err != nil {
 		return err
 	}
 	if err := m.dumpConnections(brief); err != nil {
@@ -159,10 +163,10 @@ func (m *Migration) prepareDump(ctx context.Context) error {
 	if err := m.flush(ctx, 10*time.Second); err != nil {
 		return err
 	}
-	if err := m.dump.NoteIDs(ctx, m.pids()); err != nil {
+	if err := task.NoteIDs(ctx, m.dump, m.pids()); err != nil {
 		return err
 	}
-	return m.dump.NoteWaits(m.pids())
+	return task.NoteWaits(m.dump, m.pids())
 }
 
 // sendFinal sends the pages of the final round and returns how long that took.
@@ -206,7 +210,7 @@ func (m *Migration) recordDowntime(reply wire.Reply, found, sent time.Time, send
 func (m *Migration) flush(ctx context.Context, patience time.Duration) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, patience, fmt.Errorf("the file server did not respond within %v", patience))
 	defer cancel()
-	return resource.FlushShared(ctx, m.pids())
+	return file.FlushShared(ctx, m.pids())
 }
 
 // quietAtMost is longer than a freeze that goes well.
@@ -274,10 +278,10 @@ func (m *Migration) surveyFrozen(ctx context.Context, n uint32) (*precopy.Survey
 }
 
 func (m *Migration) sendState(ctx context.Context) error {
-	if err := m.dump.NoteEvents(); err != nil {
+	if err := anon.NoteEvents(m.dump); err != nil {
 		return err
 	}
-	encoded, err := m.image.Renumbered(m.dump.Own()).Encode()
+	encoded, err := m.image.Renumbered(ns.Own(m.dump)).Encode()
 	if err != nil {
 		return fmt.Errorf("encoding the image: %w", err)
 	}

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
@@ -43,7 +44,7 @@ func (m *Migration) handOverWaiting() {
 	if m.phase != phaseActive || m.network.Drained() {
 		return
 	}
-	payload, err := m.network.DrainListeners().Renumbered(m.dump.Own()).Encode()
+	payload, err := m.network.DrainListeners().Renumbered(ns.Own(m.dump)).Encode()
 	if err == nil {
 		err = m.network.ForwardWaiting()
 	}

@@ -13,10 +13,12 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/migrate/internal/stale"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
@@ -38,8 +40,8 @@ type HostConfig struct {
 type Host struct {
 	config  HostConfig
 	image   image.Host
-	readers resource.Readers
-	digests *resource.Digests
+	readers kind.Readers
+	digests *kind.Digests
 	stale   stale.Store
 	// Slow says why flags of mappings have to be read from smaps, or all memory has
 	// to be compared, either of which makes freezes of large processes longer, or
@@ -74,7 +76,7 @@ const (
 
 // New looks at the machine. Its error says what the machine lacks.
 func New(ctx context.Context, config HostConfig) (*Host, error) {
-	h := &Host{config: config, digests: resource.NewDigests()}
+	h := &Host{config: config, digests: kind.NewDigests()}
 	h.alive, h.stop = context.WithCancel(context.WithoutCancel(ctx))
 	h.fixed.Store(int64(fixedAtFirst))
 	kind, err := dirty.Detect()
@@ -97,7 +99,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 		}
 	}
 	defer runtime.KeepAlive(kmem.Cache()) // many need it now, and nobody later
-	if h.image, err = resource.LocalHost(ctx); err != nil {
+	if h.image, err = task.LocalHost(ctx); err != nil {
 		return nil, fmt.Errorf("inspecting this host: %w", err)
 	}
 	var noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noTimeWaits, noOrphans, noDeferred error
@@ -114,7 +116,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 	h.readers.Pending, noPending = kstate.NewPendingReader()
 	h.timeWaits, noTimeWaits = timewait.NewLister()
 	h.orphans, noOrphans = orphan.NewReader()
-	if resource.CanFillListeners() == nil { // it takes a while the first time, which is not to be in a freeze
+	if netsock.CanFillListeners() == nil { // it takes a while the first time, which is not to be in a freeze
 		h.deferred, noDeferred = acceptqueue.NewDeferred()
 	}
 	h.Slow = errors.Join(noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noTimeWaits, noOrphans, noDeferred, loses)
@@ -141,8 +143,8 @@ func (h *Host) inBackground(do func() error) {
 }
 
 // newDump starts taking the images of a tree.
-func (h *Host) newDump(allowDegraded bool) *resource.TreeDump {
-	d := resource.NewTreeDump(h.image, h.readers, h.digests)
+func (h *Host) newDump(allowDegraded bool) *kind.TreeDump {
+	d := kind.NewTreeDump(h.image, h.readers, h.digests)
 	d.AllowDegraded = allowDegraded
 	return d
 }

@@ -15,8 +15,14 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
 	"github.com/pagurus-project/pagurus/migrate/internal/supervisor"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -52,7 +58,7 @@ func (h *Host) Inspect(ctx context.Context, c Config) (*Inspection, error) {
 	if err == nil {
 		m.dump.Inspect = true
 		if in.Inventory, err = m.inspect(ctx); err == nil {
-			in.Objects = m.dump.List()
+			in.Objects = lifecycle.List(m.dump)
 		}
 		for _, p := range m.processes[1:] {
 			describe(p.PID)
@@ -68,7 +74,7 @@ func (h *Host) Inspect(ctx context.Context, c Config) (*Inspection, error) {
 		in.Blockers = distinct(append(in.Blockers, blocked.Blockers...))
 	case errors.Is(err, procfs.ErrGone), errors.Is(err, parasite.ErrGone), errors.Is(err, ErrProcess), errors.Is(err, unix.ESRCH):
 		in.Blockers = append(in.Blockers, migrate.Findingf(migrate.CodeProcessVanished, "try again", "process %d: %v", c.PID, err))
-	case errors.Is(err, resource.ErrTryAgain):
+	case errors.Is(err, kind.ErrTryAgain):
 		in.Blockers = append(in.Blockers, migrate.Findingf(migrate.CodeProcessState, "try again", "process %d: %v", c.PID, err))
 	case err != nil && len(in.Blockers) == 0:
 		return nil, fmt.Errorf("inspecting process %d: %w", c.PID, err)
@@ -95,20 +101,20 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if _, err := m.look(ctx, 0); err != nil {
 		return nil, err
 	}
-	if err := m.dump.NoteHolders(m.pids(), m.tree.group.Was); err != nil {
+	if err := lifecycle.NoteHolders(m.dump, m.pids(), m.tree.group.Was); err != nil {
 		return nil, err
 	}
-	if err := m.dump.NoteIDs(ctx, m.pids()); err != nil {
+	if err := task.NoteIDs(ctx, m.dump, m.pids()); err != nil {
 		return nil, err
 	}
 	var inventory *image.Image
 	err := m.tree.standing(ctx, func() error {
-		err := m.dump.CheckCode(m.processes.Targets())
+		err := task.CheckCode(m.dump, m.processes.Targets())
 		if err == nil {
 			err = m.tree.mapScratch(ctx)
 		}
 		if err == nil {
-			inventory, err = m.dump.Dump(ctx, m.processes.Targets())
+			inventory, err = lifecycle.Dump(ctx, m.dump, m.processes.Targets())
 		}
 		return err
 	})
@@ -118,8 +124,8 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	m.tree.withoutScratch(inventory)
 	m.checkTables(inventory)
 	m.dump.CheckUsers(inventory, m.config.Options)
-	m.dump.WarnResidue(inventory)
-	m.dump.NotePosixMemory(inventory)
+	lifecycle.WarnResidue(m.dump, inventory)
+	file.NotePosixMemory(m.dump, inventory)
 	if len(inventory.Processes) > 1 && !m.config.Checkpoint { // what they have in common since fork(2) counts once
 		for i := range inventory.Processes {
 			p := &inventory.Processes[i]
@@ -128,17 +134,17 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 			}
 		}
 	}
-	inventory.Addresses = m.dump.AddressesAlong(inventory, m.config.Addresses, m.config.Options)
-	m.dump.WarnConnections(inventory)
-	m.dump.TakeDropped(inventory)
-	if err := m.dump.CheckAddressesAlong(inventory.Addresses, m.pids()); err != nil {
+	inventory.Addresses = netsock.AddressesAlong(m.dump, inventory, m.config.Addresses, m.config.Options)
+	netsock.WarnConnections(m.dump, inventory)
+	netsock.TakeDropped(m.dump, inventory)
+	if err := netsock.CheckAddressesAlong(m.dump, inventory.Addresses, m.pids()); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(m.dump.CheckMappedLocks(inventory), m.dump.AttachLocalData(inventory), m.dump.AddListed(inventory)); err != nil {
+	if err := errors.Join(file.CheckMappedLocks(m.dump, inventory), file.AttachLocalData(m.dump, inventory), file.AddListed(m.dump, inventory)); err != nil {
 		return nil, err
 	}
-	err = m.dump.AddDigests(ctx, inventory.Files)
-	return inventory.Renumbered(m.dump.Own()), err
+	err = file.AddDigests(ctx, m.dump, inventory.Files)
+	return inventory.Renumbered(ns.Own(m.dump)), err
 }
 
 func distinct(findings []migrate.Finding) []migrate.Finding {
@@ -175,11 +181,11 @@ func (h *Host) refuse(pid int, o migrate.Options) []migrate.Finding {
 		return one(migrate.CodeProcessState, "try again", "process %d: %v", pid, err)
 	case pid == 1:
 		return one(migrate.CodeInit, "choose another process", "process 1 is the host's init process")
-	case stat.Command == resource.InitName:
+	case stat.Command == ns.InitName:
 		return one(migrate.CodeInit, "use the PID of its child process", "process %d is the init process of a PID namespace", pid)
 	case stat.KernelThread():
 		return one(migrate.CodeKernelThread, "choose another process", "process %d is the kernel thread %s", pid, stat.Command)
-	case stat.Command == resource.StandInName:
+	case stat.Command == stdio.StandInName:
 		return one(migrate.CodeOwnDaemon, "find the migrated process with migratectl ps, and move it from its current host with --from", "process %d is only a proxy for a process that has migrated to another host", pid)
 	case h.config.Own != nil && h.config.Own(pid):
 		return one(migrate.CodeOwnDaemon, "choose another process", "process %d is a Pagurus daemon", pid)

@@ -7,20 +7,20 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // releaseLocks releases the tree's file locks so that the destination can take them.
 func (t *processTree) releaseLocks(ctx context.Context) error {
-	if !resource.HasLocks(t.image) || t.plan.Checkpoint {
+	if !file.HasLocks(t.image) || t.plan.Checkpoint {
 		return nil
 	}
 	t.plan.Locks = locksOf(t.image)
 	if err := t.mapScratch(ctx); err != nil { // saves the journal
 		return err
 	}
-	return resource.ReleaseLocks(ctx, t.image, t.processes.Targets())
+	return file.ReleaseLocks(ctx, t.image, t.processes.Targets())
 }
 
 // retakeLocks takes file locks back that were released for the destination.
@@ -47,7 +47,7 @@ func (t *processTree) retakeLocks(ctx context.Context) (taken []error, err error
 		return nil, nil
 	}
 	if t.plan.Unlocked {
-		locks.Processes = resource.StillOpen(&locks)
+		locks.Processes = file.StillOpen(&locks)
 	}
 	// What came before may have used up the caller's time.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
@@ -59,7 +59,7 @@ func (t *processTree) retakeLocks(ctx context.Context) (taken []error, err error
 				t.mapScratchAgain(ctx, p)
 			}
 		}
-		taken, err = resource.RetakeLocks(ctx, &locks, left)
+		taken, err = file.RetakeLocks(ctx, &locks, left)
 		if err != nil || len(taken) == 0 {
 			return taken, err
 		}
@@ -97,7 +97,7 @@ func locksOf(m *image.Image) *image.Image {
 			locked(i)
 		}
 	}
-	if resource.HasPassedLocks(m) { // these are found by what they are on their way in
+	if file.HasPassedLocks(m) { // these are found by what they are on their way in
 		for i := range m.Files {
 			part.Files[i].Kind, part.Files[i].Socket = m.Files[i].Kind, m.Files[i].Socket
 		}

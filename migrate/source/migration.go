@@ -13,10 +13,11 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 	"github.com/pagurus-project/pagurus/migrate/internal/traffic"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
 // Config says what is to be moved.
@@ -32,7 +33,7 @@ type Config struct {
 	// with Dispose, and to its peers it is as if nothing had been read.
 	Checkpoint bool
 	// Relays carry what flows through pipes that others have an end of; nil: nobody does.
-	Relays resource.Relays
+	Relays kind.Relays
 	// Live reports whether a migration, or a look at a process, has its hands on processes of this host; nil: none has.
 	Live func(migration string) bool
 	// AwaitFreeze is called once, with the downtime that is to be expected, when it is first time to freeze, and returns when that may be
@@ -168,13 +169,13 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 		processes: tracee.Tree{p},
 		dump:      h.newDump(c.Options.AllowDegraded),
 	}, group)
-	m.dump.NoteNamespace(c.PID)
+	ns.NoteNamespace(m.dump, c.PID)
 	m.dump.Addresses, m.dump.Directories, m.dump.CarryLimits = c.Addresses, c.Options.CarryDirectories, c.Options.CarryLimits && !c.Checkpoint
 	m.dump.CarryFiles = c.Options.CarryFiles != migrate.CarryNone
 	m.dump.Checkpoint, m.dump.GoesOn = c.Checkpoint, c.Options.Rehearse
 	m.dump.DropConnections = c.Options.DropConnections
 	m.dump.Syslog, m.dump.UnixSockets = c.Options.Syslog, c.Options.UnixSockets
-	m.dump.SetStreams(resource.Streams{Migration: c.Migration, Stdio: c.Options.Stdio, Relays: c.Relays})
+	m.dump.SetStreams(kind.Streams{Migration: c.Migration, Stdio: c.Options.Stdio, Relays: c.Relays})
 	m.gauges.pace = precopy.Pace{
 		Allowed: c.Options.MaxDowntime, MaxRounds: c.Options.MaxRounds,
 		Fixed: time.Duration(h.fixed.Load()),

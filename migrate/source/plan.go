@@ -3,8 +3,8 @@ package source
 import (
 	"slices"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
 	"github.com/pagurus-project/pagurus/migrate/internal/undo"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
 // A Plan is the undo journal: plain data that encodes as JSON, to be kept where it
@@ -20,7 +20,7 @@ type PlanProcess = undo.PlanProcess
 func settled(p Plan) Plan {
 	p.Injecting, p.Locks, p.Connections, p.Orphans, p.Looked, p.SocketFiles, p.FrozenAt = false, nil, nil, nil, nil, nil, 0
 	p.Dropped = nil
-	p.Forward, p.Passing, p.Segments, p.PosixMemory, p.IPC = nil, false, nil, nil, resource.IPC{}
+	p.Forward, p.Passing, p.Segments, p.PosixMemory, p.IPC = nil, false, nil, nil, ipc.IPC{}
 	p.Processes = slices.Clone(p.Processes)
 	for i := range p.Processes {
 		p.Processes[i].Scratch = nil

@@ -17,6 +17,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -375,10 +376,10 @@ func TestGuardsAndObjects(t *testing.T) {
 	if n := addrset.Union(r.image.Processes[0].Memory.Guards).Bytes(); n != 16<<10 {
 		t.Errorf("%d bytes of guard pages", n)
 	}
-	if len(m.dump.Objects()) != 1 || sharedSent(m) != 4*4096 {
-		t.Errorf("%d objects", len(m.dump.Objects()))
+	if len(file.Objects(m.dump)) != 1 || sharedSent(m) != 4*4096 {
+		t.Errorf("%d objects", len(file.Objects(m.dump)))
 	}
-	for i, o := range m.dump.Objects() {
+	for i, o := range file.Objects(m.dump) {
 		r.compareObject(t, i, o.File)
 	}
 	if _, err := m.Resume(t.Context()); err != nil {

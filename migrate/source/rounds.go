@@ -9,9 +9,13 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/mm"
+	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
@@ -121,15 +125,15 @@ func (m *Migration) sendEarly(ctx context.Context, heard *replies, n uint32) (so
 		return false, nil
 	}
 	m.early = true
-	if !m.dump.MayHaveEarly(m.pids()) {
+	if !lifecycle.WantsPrestage(m.dump, m.pids()) {
 		return false, nil
 	}
 	var early *image.Early
 	err = m.tree.standing(ctx, func() (err error) {
-		early, err = m.dump.LookEarly(m.pids())
+		early, err = lifecycle.DumpPrestage(m.dump, m.pids())
 		return err
 	})
-	if errors.Is(err, resource.ErrTryAgain) { // then they are read in the freeze
+	if errors.Is(err, kind.ErrTryAgain) { // then they are read in the freeze
 		return false, nil
 	}
 	if err != nil || len(early.Connections) == 0 {
@@ -195,10 +199,10 @@ func (m *Migration) surveyRunning(ctx context.Context, n uint32) (*precopy.Surve
 	}
 	at := time.Now()
 	collect := func() error { return m.memory.Collect(ctx, m.processes, layout, false) }
-	written := func() error { return errors.Join(m.dump.AwaitRequests(ctx, m.pids()), m.blocked()) }
+	written := func() error { return errors.Join(mm.AwaitRequests(ctx, m.dump, m.pids()), m.blocked()) }
 	if m.processes[0].Tracker.NeedsStop() {
 		err = m.tree.standing(ctx, func() error { return errors.Join(written(), collect()) })
-	} else if err = collect(); err == nil && resource.ReadsDirectly(m.pids()) {
+	} else if err = collect(); err == nil && file.ReadsDirectly(m.pids()) {
 		// What devices were told to write before the look is there when all have stood still for a moment: what they are told after
 		// it counts as written.
 		err = m.tree.standing(ctx, written)
@@ -221,7 +225,7 @@ func (m *Migration) surveyRunning(ctx context.Context, n uint32) (*precopy.Surve
 
 // survey lists the memory and file pages that a round has to transfer.
 func (m *Migration) survey(ctx context.Context, layout *image.Layout, final bool) (*precopy.Survey, error) {
-	s, err := m.memory.Survey(ctx, m.processes, layout, m.dump.Objects(), m.tree.lives, final)
+	s, err := m.memory.Survey(ctx, m.processes, layout, file.Objects(m.dump), m.tree.lives, final)
 	if err != nil {
 		return nil, err
 	}
@@ -241,7 +245,7 @@ func (m *Migration) look(ctx context.Context, n uint32) (*image.Layout, error) {
 			tracked = append(tracked, p.PID)
 		}
 	}
-	layout, err := m.dump.Layout(ctx, int(n), tracked, young)
+	layout, err := lifecycle.Layout(ctx, m.dump, int(n), tracked, young)
 	if err != nil {
 		return nil, errors.Join(m.checkTree(), err)
 	}
@@ -280,7 +284,7 @@ func (m *Migration) send(ctx context.Context, s *precopy.Survey, n uint32, last 
 	m.gauges.mu.Lock()
 	m.gauges.round, m.gauges.stream, m.gauges.pages = n, stream, s.Pages()
 	m.gauges.mu.Unlock()
-	layout, err := s.Layout.Renumbered(m.dump.Own()).Encode()
+	layout, err := s.Layout.Renumbered(ns.Own(m.dump)).Encode()
 	if err != nil {
 		return pageserver.RoundStats{}, fmt.Errorf("encoding the layout: %w", err)
 	}

@@ -9,7 +9,11 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
@@ -134,14 +138,14 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 				return err
 			}
 		}
-		if err := cmp.Or(m.dump.CheckPosixMemory(m.pids(), m.tree.group.Was), m.blocked()); err != nil {
+		if err := cmp.Or(file.CheckPosixMemory(m.dump, m.pids(), m.tree.group.Was), m.blocked()); err != nil {
 			return err
 		}
 		m.spent(migrate.PhasePrecopy, time.Since(start))
 		m.final.last = try == tries
 		m.dump.Last = m.final.last
 		err = m.freeze(ctx, heard, events, n)
-		if !errors.Is(err, resource.ErrTryAgain) || try == tries {
+		if !errors.Is(err, kind.ErrTryAgain) || try == tries {
 			break
 		}
 		err = m.unfreeze(ctx)
@@ -179,13 +183,13 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 // checkAgain looks for what preflight has looked for and what the process has done
 // since: what it started before it was enclosed, and what that holds of its.
 func (m *Migration) checkAgain(ctx context.Context) error {
-	if err := m.dump.NoteHolders(m.pids(), m.tree.group.Was); err != nil {
+	if err := lifecycle.NoteHolders(m.dump, m.pids(), m.tree.group.Was); err != nil {
 		return errors.Join(m.checkTree(), err)
 	}
-	if err := m.dump.NoteIDs(ctx, m.pids()); err != nil {
+	if err := task.NoteIDs(ctx, m.dump, m.pids()); err != nil {
 		return errors.Join(m.checkTree(), err)
 	}
-	if err := m.dump.CheckAddressesAlong(m.config.Addresses, m.pids()); err != nil {
+	if err := netsock.CheckAddressesAlong(m.dump, m.config.Addresses, m.pids()); err != nil {
 		return errors.Join(m.checkTree(), err)
 	}
 	if err := m.checkTree(); err != nil {

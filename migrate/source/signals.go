@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -124,7 +125,7 @@ func (f *signalForwarder) pendingSignals() map[int]uint64 {
 func (f *signalForwarder) setsOf(late *wire.Signals) map[int]uint64 {
 	here := make(map[int]int, len(f.processes))
 	for _, p := range f.processes {
-		here[f.dump.Own().Of(p.PID)] = p.PID
+		here[ns.Own(f.dump).Of(p.PID)] = p.PID
 	}
 	sets := make(map[int]uint64)
 	for _, p := range late.Processes {
@@ -151,7 +152,7 @@ func (f *signalForwarder) lateSignals() (*wire.Signals, error) {
 		if err != nil {
 			return nil, err
 		}
-		signals := wire.ProcessSignals{PID: f.dump.Own().Of(p.PID), Shared: lateOf(shared, known.Pending)}
+		signals := wire.ProcessSignals{PID: ns.Own(f.dump).Of(p.PID), Shared: lateOf(shared, known.Pending)}
 		for j := range known.Threads {
 			t := &known.Threads[j]
 			own, err := p.Stopped.Thread(t.TID).PendingSignals(false)
@@ -159,7 +160,7 @@ func (f *signalForwarder) lateSignals() (*wire.Signals, error) {
 				return nil, err
 			}
 			if l := lateOf(own, t.Pending); len(l) > 0 {
-				signals.Threads = append(signals.Threads, wire.ThreadSignals{TID: f.dump.Own().Of(t.TID), Pending: l})
+				signals.Threads = append(signals.Threads, wire.ThreadSignals{TID: ns.Own(f.dump).Of(t.TID), Pending: l})
 			}
 		}
 		late.Processes = append(late.Processes, signals)

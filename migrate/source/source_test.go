@@ -22,6 +22,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 	"github.com/pagurus-project/pagurus/parasite/parasitetest"
@@ -357,7 +358,7 @@ func TestReplica(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.compare(t)
-	for i, o := range m.dump.Objects() {
+	for i, o := range file.Objects(m.dump) {
 		r.compareObject(t, i, o.File)
 	}
 	checkVerify(t, r)

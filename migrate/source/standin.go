@@ -7,14 +7,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
 // standIn is the process in whose place an empty one is to stay; nil: there is none, or it has been killed, or that is done. Another
 // agent knows of none: to make it, all threads have to be stopped since the freeze.
 func (t *processTree) standIn() *tracee.Process {
-	if t.dump == nil || !t.dump.StandsIn() || t.plan.Processes[0].Vacated || t.processes[0].Stopped == nil || t.processes[0].Exited() {
+	if t.dump == nil || !stdio.StandsIn(t.dump) || t.plan.Processes[0].Vacated || t.processes[0].Stopped == nil || t.processes[0].Exited() {
 		return nil
 	}
 	return t.processes[0]
@@ -50,7 +50,7 @@ func (t *processTree) vacate(ctx context.Context, p *tracee.Process) error {
 		err = t.thaw()
 	}
 	if err == nil {
-		err = p.Stopped.Vacate(ctx, resource.StandInName)
+		err = p.Stopped.Vacate(ctx, stdio.StandInName)
 	}
 	if err == nil {
 		err = t.group.Parent().Add(p.PID)

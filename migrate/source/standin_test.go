@@ -12,13 +12,14 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
 )
 
 // idleRelays prepare everything, and carry nothing.
 type idleRelays struct{}
 
-var _ resource.Relays = idleRelays{}
+var _ kind.Relays = idleRelays{}
 
 func (idleRelays) Here() image.Relay                             { return image.Relay{} }
 func (idleRelays) Holds(int) bool                                { return false }
@@ -56,7 +57,7 @@ func TestStandInStays(t *testing.T) {
 	}
 	stays := func(when string) {
 		t.Helper()
-		if stat, err := (procfs.Process{PID: cmd.Process.Pid}).Stat(); err != nil || stat.Exiting() || stat.Command != resource.StandInName {
+		if stat, err := (procfs.Process{PID: cmd.Process.Pid}).Stat(); err != nil || stat.Exiting() || stat.Command != stdio.StandInName {
 			t.Errorf("%s: %+v, %v", when, stat, err)
 		}
 	}
@@ -96,9 +97,9 @@ func TestStandInBelow(t *testing.T) {
 child = os.fork()
 if child == 0:
 	os.close(3)
-	with open("/proc/self/comm", "w") as f: f.write("`+resource.StandInName+`")
+	with open("/proc/self/comm", "w") as f: f.write("`+stdio.StandInName+`")
 	while True: signal.pause()
-while open("/proc/%d/comm" % child).read().strip() != "`+resource.StandInName+`": pass
+while open("/proc/%d/comm" % child).read().strip() != "`+stdio.StandInName+`": pass
 `, nil).Process.Pid
 	t.Cleanup(func() { _ = unix.Kill(onlyChild(t, parent), unix.SIGKILL) })
 	before := groupOf(t, h, parent)

@@ -11,8 +11,9 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -42,7 +43,7 @@ func (t *processTree) stop(ctx context.Context) error {
 		return fmt.Errorf("stopping the process: %w", err)
 	}
 	if t.dump != nil {
-		if err := t.dump.ContinueWaits(t.processes.Targets(), frozen); err != nil {
+		if err := task.ContinueWaits(t.dump, t.processes.Targets(), frozen); err != nil {
 			return err
 		}
 	}
@@ -63,7 +64,7 @@ func (t *processTree) seize(ctx context.Context) error {
 		group.Go(func() error {
 			err := p.Stop(ctx)
 			if p.Descendant && errors.Is(err, ErrProcess) {
-				err = fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
+				err = fmt.Errorf("%w: %w", kind.ErrTryAgain, err)
 			}
 			return err
 		})
@@ -76,7 +77,7 @@ func (t *processTree) freezeTree(ctx context.Context) error {
 	for again := false; ; again = true {
 		if err := t.group.Freeze(ctx); err != nil {
 			if again { // the time was spent on waiting for others
-				err = fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
+				err = fmt.Errorf("%w: %w", kind.ErrTryAgain, err)
 			}
 			return err
 		}
@@ -86,7 +87,7 @@ func (t *processTree) freezeTree(ctx context.Context) error {
 		}
 		var executing []int
 		for _, pid := range members {
-			if parent, is := resource.Executing(pid, true); is && slices.Contains(members, parent) {
+			if parent, is := task.Executing(pid, true); is && slices.Contains(members, parent) {
 				executing = append(executing, pid)
 			}
 		}
@@ -107,7 +108,7 @@ func (t *processTree) freezeTree(ctx context.Context) error {
 	for _, p := range t.processes {
 		if p.Descendant && p.Ending() { // then its children have the parent that they will have
 			if err := p.AwaitExit(ctx); err != nil {
-				return fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
+				return fmt.Errorf("%w: %w", kind.ErrTryAgain, err)
 			}
 		}
 	}
@@ -155,14 +156,14 @@ func (t *processTree) release() error {
 // standing calls f while the tree is stopped.
 func (t *processTree) standing(ctx context.Context, f func() error) error {
 	for try := 1; ; try++ {
-		err := t.dump.NoteWaits(t.pids())
+		err := task.NoteWaits(t.dump, t.pids())
 		if err == nil {
 			err = t.stop(ctx)
 		}
 		if err == nil {
 			return errors.Join(f(), t.release())
 		}
-		if err = errors.Join(err, t.release()); !errors.Is(err, resource.ErrTryAgain) || try == tries {
+		if err = errors.Join(err, t.release()); !errors.Is(err, kind.ErrTryAgain) || try == tries {
 			return err
 		}
 	}

@@ -17,12 +17,13 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
 	"github.com/pagurus-project/pagurus/migrate/internal/dirwatch"
 	"github.com/pagurus-project/pagurus/migrate/internal/extent"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
+	"github.com/pagurus-project/pagurus/migrate/internal/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/stale"
 	"github.com/pagurus-project/pagurus/migrate/internal/writetrack"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
@@ -84,7 +85,7 @@ func (m *Migration) answerProbes(ctx context.Context, heard *replies) (*wire.Sto
 	results := make([]wire.ProbeResult, len(m.storage.offer.Probes))
 	for i, path := range m.storage.offer.Probes {
 		if strings.HasPrefix(filepath.Base(string(path)), fsmeta.StagingPrefix) {
-			results[i].Seen, results[i].Device = resource.SeesProbe(m.pids(), string(path))
+			results[i].Seen, results[i].Device = file.SeesProbe(m.pids(), string(path))
 		}
 	}
 	payload, err := wire.EncodeProbeResults(results)
@@ -117,7 +118,7 @@ func (m *Migration) noteForeignMappings() {
 // settleWrites stops the tree until its system calls and AIO requests have completed.
 func (m *Migration) settleWrites(ctx context.Context) error {
 	err := m.tree.standing(ctx, func() error {
-		return errors.Join(m.dump.AwaitRequests(ctx, m.pids()), m.blocked(), m.storage.mirror.Settle())
+		return errors.Join(mm.AwaitRequests(ctx, m.dump, m.pids()), m.blocked(), m.storage.mirror.Settle())
 	})
 	if err != nil {
 		return errors.Join(m.checkTree(), err)
@@ -174,7 +175,7 @@ func (m *Migration) planStaleCopies() error {
 			paths = append(paths, f.Path)
 		}
 	}
-	for _, o := range m.dump.Objects() {
+	for _, o := range file.Objects(m.dump) {
 		if o.Kind == image.ObjectCarried && o.Mapped && o.Carried != nil {
 			paths = append(paths, o.Carried.Paths...)
 		}

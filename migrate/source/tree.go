@@ -17,9 +17,11 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 )
 
 // The tree is the process that was named and everything below it. It goes on starting and ending
@@ -191,7 +193,7 @@ func (t *processTree) awaitEnded(ctx context.Context) error {
 			}
 			select {
 			case <-ctx.Done():
-				return fmt.Errorf("%w: process %d has been exiting for %v", resource.ErrTryAgain, pid, endTimeout)
+				return fmt.Errorf("%w: process %d has been exiting for %v", kind.ErrTryAgain, pid, endTimeout)
 			case <-time.After(time.Millisecond):
 			}
 		}
@@ -201,17 +203,17 @@ func (t *processTree) awaitEnded(ctx context.Context) error {
 
 const endTimeout = 10 * time.Second
 
-// awaitExecuted waits until none of the processes is about to execute a program (resource.Executing).
+// awaitExecuted waits until none of the processes is about to execute a program (task.Executing).
 func awaitExecuted(ctx context.Context, pids []int) error {
 	for _, pid := range pids {
 		for {
-			parent, is := resource.Executing(pid, false)
+			parent, is := task.Executing(pid, false)
 			if !is {
 				break
 			}
 			select {
 			case <-ctx.Done():
-				return fmt.Errorf("%w: process %d is blocked in vfork(2) until its child, process %d, executes a program", resource.ErrTryAgain, parent, pid)
+				return fmt.Errorf("%w: process %d is blocked in vfork(2) until its child, process %d, executes a program", kind.ErrTryAgain, parent, pid)
 			case <-time.After(time.Millisecond):
 			}
 		}
@@ -277,7 +279,7 @@ func (t *processTree) drop(which func(*tracee.Process) bool) {
 		}
 		t.memory.Forget(p)
 		_ = p.Close() // if it fails, that is as it was tracked, and has ended
-		t.dump.Forget(p.PID)
+		mm.Forget(t.dump, p.PID)
 		t.unseen++
 		return true
 	})
@@ -291,7 +293,7 @@ func (t *processTree) take(pids []int) error {
 		if slices.Contains(known, pid) {
 			continue
 		}
-		if _, is := resource.Executing(pid, true); is {
+		if _, is := task.Executing(pid, true); is {
 			continue
 		}
 		p, err := t.meet(pid)
@@ -352,7 +354,7 @@ func (t *processTree) meet(pid int) (*tracee.Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.Descendant, p.Shares = true, resource.Shares(pid, p.Parent)
+	p.Descendant, p.Shares = true, task.Shares(pid, p.Parent)
 	return p, nil
 }
 
@@ -374,7 +376,7 @@ func (t *processTree) replan() error {
 // orphaned reports whether a process has another parent than when it was met, or less in common with that.
 func orphaned(p *tracee.Process) bool {
 	stat, err := procfs.Process{PID: p.PID}.Stat()
-	return err != nil || stat.PPID != p.Parent || p.Shares != 0 && p.Shares != resource.Shares(p.PID, p.Parent)
+	return err != nil || stat.PPID != p.Parent || p.Shares != 0 && p.Shares != task.Shares(p.PID, p.Parent)
 }
 
 func (t *processTree) countLives() precopy.Lives {

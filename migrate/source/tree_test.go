@@ -20,9 +20,11 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
@@ -64,7 +66,7 @@ func (s *spawner) begin() (child int) {
 		}
 		if len(children) == 1 {
 			s.t.Cleanup(func() { _ = unix.Kill(children[0], unix.SIGKILL) })
-			if _, shares := resource.Executing(children[0], false); shares {
+			if _, shares := task.Executing(children[0], false); shares {
 				return children[0]
 			}
 		}
@@ -116,7 +118,7 @@ func TestFrozenWhileExecuting(t *testing.T) {
 	child := s.begin()
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if err := lost.tree.freezeTree(ctx); !errors.Is(err, resource.ErrTryAgain) {
+	if err := lost.tree.freezeTree(ctx); !errors.Is(err, kind.ErrTryAgain) {
 		t.Errorf("freezing it: %v", err)
 	}
 	if frozen, err := lost.tree.group.Frozen(); err != nil || frozen {
@@ -373,7 +375,7 @@ func TestKilledWhileFrozen(t *testing.T) {
 	if err := errors.Join(unix.Kill(child, unix.SIGKILL), m.processes[1].AwaitExit(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.tree.seize(t.Context()); !errors.Is(err, resource.ErrTryAgain) {
+	if err := m.tree.seize(t.Context()); !errors.Is(err, kind.ErrTryAgain) {
 		t.Errorf("stopping the others: %v", err)
 	}
 	if err := m.tree.release(); err != nil {
@@ -523,8 +525,8 @@ while not os.path.exists(path + ".mapped"):
 	look := func(n uint32) (mapped bool, s *precopy.Survey) {
 		t.Helper()
 		s, err := m.surveyRunning(t.Context(), n)
-		if err != nil || len(m.dump.Objects()) != 1 {
-			t.Fatalf("%d objects, %v", len(m.dump.Objects()), err)
+		if err != nil || len(file.Objects(m.dump)) != 1 {
+			t.Fatalf("%d objects, %v", len(file.Objects(m.dump)), err)
 		}
 		return slices.ContainsFunc(s.Layout.Files, func(f image.File) bool { return filepath.Base(f.Path) == "file" }), s
 	}
@@ -536,8 +538,8 @@ while not os.path.exists(path + ".mapped"):
 		t.Fatal(err)
 	}
 	mapped, s := look(1)
-	dropped := slices.ContainsFunc(s.Drops, func(r pageserver.Run) bool { return uint32(r.Space) == m.dump.Objects()[0].Space && r.Pages == 256 })
-	if mapped || !dropped || m.dump.Objects()[0].File != nil {
+	dropped := slices.ContainsFunc(s.Drops, func(r pageserver.Run) bool { return uint32(r.Space) == file.Objects(m.dump)[0].Space && r.Pages == 256 })
+	if mapped || !dropped || file.Objects(m.dump)[0].File != nil {
 		t.Errorf("after: %v, %v", mapped, s.Drops)
 	}
 }

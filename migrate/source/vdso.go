@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -24,7 +24,7 @@ func (t *processTree) leaveVDSO(ctx context.Context) error {
 		known := p.Layout
 		if known == nil {
 			var err error
-			if known, err = resource.KernelMappings(p.PID); err != nil {
+			if known, err = kind.KernelMappings(p.PID); err != nil {
 				return err
 			}
 		}
@@ -34,7 +34,7 @@ func (t *processTree) leaveVDSO(ctx context.Context) error {
 		}
 		for _, tid := range p.Stopped.ThreadIDs() {
 			if err := p.Stopped.Thread(tid).LeaveVDSO(ctx, uintptr(known[at].Start), uintptr(known[at].End)); err != nil {
-				return fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
+				return fmt.Errorf("%w: %w", kind.ErrTryAgain, err)
 			}
 		}
 	}
@@ -66,7 +66,7 @@ func (t *processTree) mustNotReturn() error {
 				continue // it has no stack, and so no handler
 			}
 			if parasite.ReturnsTo(stack, code.Start, code.End) {
-				return fmt.Errorf("%w: thread %d is in a signal handler that will return into the vDSO", resource.ErrTryAgain, thread.TID)
+				return fmt.Errorf("%w: thread %d is in a signal handler that will return into the vDSO", kind.ErrTryAgain, thread.TID)
 			}
 		}
 	}

@@ -4,11 +4,11 @@ import (
 	"slices"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
 // resolvePIDs turns migrate.PIDsAuto into host or private mode, and warns if it chooses private.
-func resolvePIDs(c *resource.Check, o migrate.Options) migrate.PIDs {
+func resolvePIDs(c *kind.Check, o migrate.Options) migrate.PIDs {
 	if o.PIDs != migrate.PIDsAuto {
 		return o.PIDs
 	}

@@ -8,14 +8,19 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // build makes the shell into the process, up to the point where it stands
 // frozen in its control group and nothing of ours holds it any more:
 //
-//  1. every kind of resource is restored (package resource);
+//  1. every kind of resource is restored (package lifecycle);
 //  2. our memory is taken out, the group frozen;
 //  3. threads get their registers and are let go, into the freezer.
 func (s *Shell) build(ctx context.Context, m *image.Image) error {
@@ -45,11 +50,11 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		}
 	}
 	for i, o := range s.files.objects {
-		if err := resource.FinishObject(o, &m.Objects[i], s.rights); err != nil {
+		if err := file.FinishObject(o, &m.Objects[i], s.rights); err != nil {
 			return err
 		}
 	}
-	if err := s.early.Keep(m); err != nil {
+	if err := lifecycle.ReconcilePrestaged(&s.early, m); err != nil {
 		return err
 	}
 	s.plan.PIDs = append(s.plan.PIDs, m.Gone()...)
@@ -57,13 +62,14 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	if err := s.claimIPC(m); err != nil {
 		return err
 	}
-	r := resource.NewTreeRestore(m, &s.arrival, s.files.objects, &s.early, s.builder.terminals)
-	r.Entrance, r.Seen, r.Stage, r.Init = s.config.Entrance, s.files.seen, s.files.stage, s.plan.Init
-	r.AllowDegraded, r.Rights = s.config.Options.AllowDegraded, s.rights
-	r.Namer, r.NoteQueue = s.files.namer(), s.noteQueue
+	r := lifecycle.NewRestore(m, lifecycle.RestoreOptions{
+		Names: s.arrival.Names, Prestaged: &s.early, Terminals: s.builder.terminals, Namespace: kind.Namespace{Init: s.plan.Init},
+		Objects: s.files.objects, Seen: s.files.seen, Stage: s.files.stage, Namer: s.files.namer(), NoteQueue: s.noteQueue,
+		Entrance: s.config.Entrance, Rights: s.rights, AllowDegraded: s.config.Options.AllowDegraded,
+	})
 	shells := s.builder.shells()
-	if err := errors.Join(r.Processes(ctx, shells), r.Close()); err != nil {
-		s.plan.IPC = r.Made() // what was in the way is somebody else's
+	if err := errors.Join(lifecycle.Restore(ctx, r, shells), r.Close()); err != nil {
+		s.plan.IPC = ipc.Made(r) // what was in the way is somebody else's
 		return errors.Join(err, s.save())
 	}
 	if err := parasite.Each(shells, func(i int) error { return shells[i].Strip(ctx) }); err != nil {
@@ -72,7 +78,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	if err := s.group.Freeze(ctx); err != nil {
 		return err
 	}
-	if err := parasite.Each(shells, r.PutThreads); err != nil {
+	if err := parasite.Each(shells, func(i int) error { return lifecycle.PutThreads(r, i) }); err != nil {
 		return err
 	}
 	// From here on the shell does not die with us any more: the plan says that
@@ -89,11 +95,11 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 
 // claimIPC notes which semaphores and message queues are about to be made, where others find them.
 func (s *Shell) claimIPC(m *image.Image) error {
-	all := resource.IPCOf(m)
+	all := ipc.IPCOf(m)
 	if all.Empty() {
 		return nil
 	}
-	if err := resource.IPCFree(m); err != nil {
+	if err := ipc.IPCFree(m); err != nil {
 		return err
 	}
 	for i := range all.Posix {
@@ -105,7 +111,7 @@ func (s *Shell) claimIPC(m *image.Image) error {
 
 func (s *Shell) noteQueue(name string) error {
 	if s.plan.FleetingQueue.Posix = nil; name != "" {
-		s.plan.FleetingQueue.Posix = []resource.PosixName{{Name: name}}
+		s.plan.FleetingQueue.Posix = []ipc.PosixName{{Name: name}}
 	}
 	return s.save()
 }
@@ -136,7 +142,7 @@ func (s *Shell) agrees(ctx context.Context, m *image.Image) error {
 const maxClockLag = time.Second
 
 func (s *Shell) awaitClocks(ctx context.Context, pid int, then image.Clocks) error {
-	now, err := resource.ClocksOf(pid)
+	now, err := kind.ClocksOf(pid)
 	if err != nil {
 		return err
 	}
@@ -161,7 +167,7 @@ func (s *Shell) closeOurs() error { return errors.Join(s.builder.close(), s.file
 // checkRights comes before anything is done that an image says.
 func (s *Shell) checkRights(ctx context.Context, m *image.Image) error {
 	c := s.host.newCheck(ctx, m, s.config.Options, s.rights)
-	c.CheckRights(s.config.Options)
+	task.CheckRights(c, s.config.Options)
 	return blocked(c)
 }
 
@@ -172,9 +178,9 @@ func (s *Shell) checkState(ctx context.Context, m *image.Image) error {
 	c.Frozen, c.Storage = true, s.files.storage.Storage
 	for i := range m.Files {
 		if m.Files[i].Kind == image.FileSocket {
-			c.CheckFile(&m.Files[i])
+			lifecycle.CheckFile(c, &m.Files[i])
 		}
 	}
-	c.CheckHomes()
+	netsock.CheckHomes(c)
 	return blocked(c)
 }

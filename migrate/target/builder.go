@@ -13,7 +13,9 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/pageserver"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -25,13 +27,13 @@ type builder struct {
 	memory    *memory
 	tracer    *parasite.Tracer // of the first process; the others get their own
 	processes []*process
-	terminals resource.Terminals
+	terminals stdio.Terminals
 }
 
 // create makes all processes with all threads of the inventory.
 func (b *builder) create(ctx context.Context) error {
 	b.tracer = parasite.NewTracer()
-	b.terminals = make(resource.Terminals)
+	b.terminals = make(stdio.Terminals)
 	if err := b.follow(ctx, b.config.Inventory.Layout(0).Processes); err != nil {
 		return err
 	}
@@ -172,7 +174,7 @@ func (b *builder) end(ctx context.Context, p *process) error {
 	b.processes = slices.DeleteFunc(b.processes, func(other *process) bool { return other == p })
 	err := p.Kill()
 	if p.signal != unix.SIGCHLD && slices.Contains(b.processes, p.parent) {
-		err = errors.Join(err, resource.ForgetChild(ctx, p.parent.Process, p.PID(), p.signal))
+		err = errors.Join(err, task.ForgetChild(ctx, p.parent.Process, p.PID(), p.signal))
 	}
 	if t := p.Tracer(); t != b.tracer && !slices.ContainsFunc(b.processes, func(other *process) bool { return other.Tracer() == t }) {
 		err = errors.Join(err, t.Close())
@@ -216,7 +218,7 @@ func (b *builder) makeProcess(ctx context.Context, p, parent *process, state *im
 	p.space = state.Space
 	known := b.config.Inventory.Processes
 	if at := slices.IndexFunc(known, func(k image.Process) bool { return k.PID == state.PID }); at >= 0 && len(state.Threads) > 1 {
-		if err := resource.GrowTable(ctx, p.Process, &known[at]); err != nil {
+		if err := kind.GrowTable(ctx, p.Process, &known[at]); err != nil {
 			return nil, err
 		}
 	}
@@ -335,7 +337,7 @@ func (b *builder) launch(ctx context.Context) (*parasite.Process, error) {
 		return nil, err
 	}
 	// Whoever ends while the shell is made is forgotten at once, and its parent hears nothing of it.
-	if err = errors.Join(resource.IgnoreChildren(ctx, first), resource.LeaveKeyring(ctx, first)); err == nil {
+	if err = errors.Join(task.IgnoreChildren(ctx, first), task.LeaveKeyring(ctx, first)); err == nil {
 		err = setClocks(ctx, first, b.clocks())
 	}
 	if err != nil {
@@ -364,7 +366,7 @@ func setClocks(ctx context.Context, p *parasite.Process, then image.Clocks) erro
 	if _, err := p.First().Syscall(ctx, unix.SYS_UNSHARE, unix.CLONE_NEWTIME); err != nil {
 		return fmt.Errorf("creating a time namespace: %w", err)
 	}
-	offsets, err := resource.OffsetsFor(then)
+	offsets, err := kind.OffsetsFor(then)
 	if err != nil {
 		return err
 	}

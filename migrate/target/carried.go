@@ -14,7 +14,9 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/stage"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
@@ -24,7 +26,7 @@ import (
 //
 //	answerNeeds   says which these are
 //	growObjects   makes each beside its place, before the first layout that has it
-//	applyLayout   gives them their names, in directories that only we can enter (resource.Stage)
+//	applyLayout   gives them their names, in directories that only we can enter (stage.Stage)
 //	finishFiles   gives them what they have beside content, and syncs them, after each round and when the process stands still
 //	placeFiles    gives them the names that they have then; the process opens and executes them where they lie
 //	Commit        puts them in their places, before the process runs
@@ -45,8 +47,8 @@ func (set *fileSet) answerNeeds(ctx context.Context, payload []byte) error {
 		if set.checked[checkedFileOf(f)] {
 			continue
 		}
-		c.CheckFile(f)
-		if lacks[i] = c.Lacks(f.Path); !lacks[i] {
+		lifecycle.CheckFile(c, f)
+		if lacks[i] = file.Lacks(c, f.Path); !lacks[i] {
 			set.noteChecked(needs.Files[i : i+1])
 		}
 	}
@@ -75,7 +77,7 @@ func (set *fileSet) arrange(objects []image.Object, around *image.Surroundings, 
 // mayCome reports whether files may come to these paths: shared memory does without being asked for.
 func (set *fileSet) mayCome(paths ...string) bool {
 	return set.config.Options.CarryFiles != migrate.CarryNone || !slices.ContainsFunc(paths, func(path string) bool {
-		return !resource.IsPosixMemory(path) && !slices.Contains(set.storage.Logs, path)
+		return !file.IsPosixMemory(path) && !slices.Contains(set.storage.Logs, path)
 	})
 }
 
@@ -100,7 +102,7 @@ func (set *fileSet) finishFiles(objects []image.Object) error {
 			continue
 		}
 		set.finished[i] = *o
-		group.Go(func() error { return resource.FinishCarried(file, o) })
+		group.Go(func() error { return stage.FinishCarried(file, o) })
 	}
 	return group.Wait()
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
@@ -54,15 +56,10 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	// 2. Activate sockets and publish files. Losses are reported but do not keep the
 	// process from running. After a thaw the sockets belong to the program.
 	if !s.plan.Thawed {
-		if again {
-			s.lose(s.arrival.Mend())
-		}
-		s.lose(s.arrival.Arrive(&s.early))
-		s.lose(s.arrival.Adopt())
-		s.lose(s.network.takeQueues())
-		s.lose(s.arrival.ActivateCallers())
-		s.lose(s.files.publishFiles())
-		s.lose(s.arrival.Watch(s.plan.Init))
+		lifecycle.BeforeThaw(&s.arrival, lifecycle.Commit{
+			Repeated: again, Prestaged: &s.early, Namespace: kind.Namespace{Init: s.plan.Init},
+			FillQueues: s.network.takeQueues, PublishFiles: s.files.publishFiles,
+		}, s.lose)
 	}
 
 	// 3. Let packets in and announce the addresses.
@@ -86,8 +83,7 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 
 	// 5. Finish the work that need not add to the downtime.
 	_ = s.save() // that it was thawed: or the next agent goes by the group
-	s.lose(s.arrival.Settle())
-	s.lose(s.arrival.Remember())
+	lifecycle.AfterThaw(&s.arrival, s.lose)
 	s.lose([]error{s.files.releaseStorage()})
 	r := Ran{Detail: lostText(s.plan.Lost)}
 	s.tidy()

@@ -12,7 +12,10 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/stage"
 )
 
 // A fileSet checks the files that the tree needs on this host, stages those that
@@ -24,14 +27,14 @@ type fileSet struct {
 	objects []*os.File
 	known   []image.Object // the last description of each object
 
-	seen    *resource.Seen
+	seen    *kind.Seen
 	checked map[checkedFile]bool
-	paths   resource.PathBudget // bounds checked
+	paths   kind.PathBudget // bounds checked
 
 	storage  storage
-	stage    *resource.Stage
+	stage    *stage.Stage
 	finished map[int]image.Object // staged files, as finishFiles left them
-	visible  resource.Visible     // names to remove if the machine crashes
+	visible  lifecycle.Visible    // names to remove if the machine crashes
 	left     bool                 // some staged files could not be removed
 }
 
@@ -76,7 +79,7 @@ func (set *fileSet) noteChecked(files []image.File) {
 }
 
 // newCheck is the host's, which remembers what it looks at for who opens it.
-func (set *fileSet) newCheck(ctx context.Context) *resource.Check {
+func (set *fileSet) newCheck(ctx context.Context) *kind.Check {
 	c := set.host.newCheck(ctx, set.config.Inventory, set.config.Options, set.rights)
 	c.Seen, c.Storage = set.seen, set.storage.Storage
 	return c
@@ -90,7 +93,7 @@ func (set *fileSet) checkFiles(ctx context.Context, files []image.File, frozen b
 	c.Storage.Report = nil
 	for i := range files {
 		if f := &files[i]; f.Identity != nil && !f.Carried && !set.stage.Has(f.Path) && (!set.checked[checkedFileOf(f)] || !set.seen.Still(f)) {
-			c.CheckNamed(f)
+			lifecycle.CheckNamed(c, f)
 		}
 	}
 	if err := blocked(c); err != nil {
@@ -108,7 +111,7 @@ func beyondRights(found []string) error {
 	return fmt.Errorf("%s: %s", strings.Join(found, "; "), migrate.HintUnlimited)
 }
 
-func blocked(c *resource.Check) error {
+func blocked(c *kind.Check) error {
 	if len(c.Blockers) == 0 {
 		return nil
 	}
@@ -121,6 +124,6 @@ func blocked(c *resource.Check) error {
 }
 
 // noteInventory remembers the files of the inventory that a check has found here.
-func (set *fileSet) noteInventory(c *resource.Check) {
-	set.noteChecked(slices.DeleteFunc(slices.Clone(set.config.Inventory.Files), func(f image.File) bool { return c.Lacks(f.Path) }))
+func (set *fileSet) noteInventory(c *kind.Check) {
+	set.noteChecked(slices.DeleteFunc(slices.Clone(set.config.Inventory.Files), func(f image.File) bool { return file.Lacks(c, f.Path) }))
 }

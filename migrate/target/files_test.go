@@ -10,7 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 )
 
 // A file that the process has opened since preflight must be the right one, as
@@ -25,13 +27,13 @@ func TestFilesOpenedSince(t *testing.T) {
 	if err := unix.Stat(path, &st); err != nil {
 		t.Fatal(err)
 	}
-	dump := resource.NewTreeDump(image.Host{}, resource.Readers{}, resource.NewDigests())
+	dump := kind.NewTreeDump(image.Host{}, kind.Readers{}, kind.NewDigests())
 	file := func(change func(*image.Identity)) []image.File {
 		f := image.File{Kind: image.FileRegular, Path: path, Identity: &image.Identity{
 			Device: st.Dev, Inode: st.Ino, Mode: st.Mode, Bytes: st.Size, MTime: st.Mtim.Nano(),
 		}}
 		files := []image.File{f}
-		if err := dump.AddDigests(t.Context(), files); err != nil {
+		if err := file.AddDigests(t.Context(), dump, files); err != nil {
 			t.Fatal(err)
 		}
 		f.Identity.Inode++ // there
@@ -60,12 +62,12 @@ func TestFilesOpenedSince(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newShell(&reservation{
-				host:   &Host{machine: image.Host{BootID: "here"}, digests: resource.NewDigests()},
+				host:   &Host{machine: image.Host{BootID: "here"}, digests: kind.NewDigests()},
 				config: Config{Inventory: &image.Image{Host: image.Host{BootID: "there"}}},
 			})
-			s.files.seen = resource.NewSeen(nil)
+			s.files.seen = kind.NewSeen(nil)
 			for i := range tt.before {
-				s.files.newCheck(t.Context()).CheckFile(&tt.before[i]) // whatever it says
+				lifecycle.CheckFile(s.files.newCheck(t.Context()), &tt.before[i]) // whatever it says
 			}
 			s.files.noteChecked(tt.before)
 			err := s.files.checkFiles(t.Context(), tt.now, true)
@@ -94,10 +96,10 @@ func TestFileMadeAnew(t *testing.T) {
 	}}}
 	here := image.Host{BootID: "here"} // both have the file
 	s := newShell(&reservation{
-		host: &Host{machine: here, digests: resource.NewDigests()}, config: Config{Inventory: &image.Image{Host: here}},
+		host: &Host{machine: here, digests: kind.NewDigests()}, config: Config{Inventory: &image.Image{Host: here}},
 	})
-	s.files.seen = resource.NewSeen(nil)
-	s.files.newCheck(t.Context()).CheckFile(&files[0])
+	s.files.seen = kind.NewSeen(nil)
+	lifecycle.CheckFile(s.files.newCheck(t.Context()), &files[0])
 	s.files.noteChecked(files)
 	if err := os.Rename(path+".next", path); err != nil {
 		t.Fatal(err)
@@ -116,10 +118,10 @@ func TestFileMadeAnew(t *testing.T) {
 func TestFilesWithoutEnd(t *testing.T) {
 	const times = 70_000
 	s := newShell(&reservation{
-		host:   &Host{machine: image.Host{BootID: "here"}, digests: resource.NewDigests()},
+		host:   &Host{machine: image.Host{BootID: "here"}, digests: kind.NewDigests()},
 		config: Config{Inventory: &image.Image{Host: image.Host{BootID: "there"}}},
 	})
-	s.files.seen = resource.NewSeen(nil)
+	s.files.seen = kind.NewSeen(nil)
 	root := func(path string, inode uint64) []image.File {
 		return []image.File{{Kind: image.FileRegular, Path: path, Identity: &image.Identity{Inode: inode, Mode: unix.S_IFDIR}}}
 	}

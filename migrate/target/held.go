@@ -8,7 +8,8 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
 )
@@ -28,7 +29,7 @@ import (
 // network holds packets until the sockets are live, and refills accept queues (queues.go).
 type network struct {
 	*reservation
-	arrival   *resource.Arrival
+	arrival   *lifecycle.Arrival
 	decided   bool                     // the commit has arrived, and with it the addresses
 	held      *hold.Arrival            // nil if nothing is held, or an earlier agent created the hold
 	filler    *acceptqueue.Filler      // nil if the source's accept queues are empty
@@ -53,7 +54,7 @@ const strayFor = 2 * time.Second
 func HoldName(migration string) string { return hold.NameOf(migration + " arriving") }
 
 func (n *network) prepareHold(inventory *image.Image) error {
-	ends, err := resource.ListensHere(inventory)
+	ends, err := netsock.ListensHere(inventory)
 	if err != nil || len(ends) == 0 && len(inventory.Addresses) == 0 {
 		return err
 	}
@@ -79,7 +80,7 @@ func (n *network) beginHold(m *image.Image) error {
 	if n.held == nil {
 		return nil
 	}
-	ends, err := resource.ListensHere(m)
+	ends, err := netsock.ListensHere(m)
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,11 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/cgroup"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/stage"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 
@@ -28,7 +32,7 @@ type Host struct {
 	entry   sync.Mutex    // held by who makes a group until there is somebody in it
 	limits  *cgroup.Home
 	machine image.Host
-	digests *resource.Digests
+	digests *kind.Digests
 	users   []uint32 // whose processes alone it takes (Admit); none: all
 	kept    string   // a directory that outlives the boot; "": there is none (Keep)
 
@@ -48,11 +52,11 @@ func New(ctx context.Context, groups, state string) (*Host, error) {
 	if err := os.MkdirAll(state, 0o700); err != nil {
 		return nil, fmt.Errorf("creating the directory for connection state: %w", err)
 	}
-	machine, err := resource.LocalHost(ctx)
+	machine, err := task.LocalHost(ctx)
 	if err != nil {
 		return nil, err
 	}
-	h := &Host{groups: freezer.At(groups), state: state, machine: machine, digests: resource.NewDigests()}
+	h := &Host{groups: freezer.At(groups), state: state, machine: machine, digests: kind.NewDigests()}
 	if h.limits, err = cgroup.NewHome(groups); err != nil {
 		return nil, fmt.Errorf("inspecting this host's cgroups: %w", err)
 	}
@@ -93,7 +97,7 @@ func (h *Host) admitted(users []uint32) (both []uint32, ok bool) {
 }
 
 // check also narrows the options to the users that this host admits, and resolves migrate.PIDsAuto.
-func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Options) (*resource.Check, error) {
+func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Options) (*kind.Check, error) {
 	users, ok := h.admitted(o.Users)
 	if !ok {
 		c := h.newCheck(ctx, inventory, *o, nil)
@@ -106,7 +110,7 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 		return nil, err
 	}
 	c := h.newCheck(ctx, inventory, *o, limit)
-	c.Seen = resource.NewSeen(limit)
+	c.Seen = kind.NewSeen(limit)
 	c.Seen.ActAs(inventory)
 	if c.Storage, err = h.newStorage(inventory, *o); err != nil {
 		return nil, err
@@ -114,15 +118,15 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 	if limit != nil && o.CarryFiles != migrate.CarryNone {
 		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "a user-restricted migration cannot carry files")
 	}
-	if c.CheckRights(*o); len(c.Blockers) == 0 { // the other checks try things out, as root
+	if task.CheckRights(c, *o); len(c.Blockers) == 0 { // the other checks try things out, as root
 		o.PIDs = resolvePIDs(c, *o)
 		h.checkFit(c, *o)
 	}
 	return c, nil
 }
 
-func (h *Host) checkFit(c *resource.Check, o migrate.Options) {
-	c.CheckImage()
+func (h *Host) checkFit(c *kind.Check, o migrate.Options) {
+	lifecycle.CheckImage(c)
 	h.checkLimits(c)
 	if o.PIDs == migrate.PIDsPrivate {
 		return
@@ -151,9 +155,9 @@ func (h *Host) checkFit(c *resource.Check, o migrate.Options) {
 
 const privateHint = "use --pids auto or --pids private to keep the PIDs in a new PID namespace"
 
-func (h *Host) newCheck(ctx context.Context, inventory *image.Image, o migrate.Options, limit *rights.Limit) *resource.Check {
-	return &resource.Check{
-		Findings: &resource.Findings{}, Ctx: ctx, Host: h.machine, Source: inventory.Host,
+func (h *Host) newCheck(ctx context.Context, inventory *image.Image, o migrate.Options, limit *rights.Limit) *kind.Check {
+	return &kind.Check{
+		Findings: &kind.Findings{}, Ctx: ctx, Host: h.machine, Source: inventory.Host,
 		AllowDegraded: o.AllowDegraded, IgnoreCPUFeatures: o.IgnoreCPUFeatures, Image: inventory, Digests: h.digests, Carry: o.CarryFiles, Rights: limit,
 	}
 }
@@ -179,7 +183,7 @@ type Config struct {
 	// monotonic clock, but for the time that it was on its way.
 	InventoryRead time.Time
 	Options       migrate.Options
-	Entrance      resource.Entrance // nil: nobody here relays what leads out of the tree
+	Entrance      kind.Entrance // nil: nobody here relays what leads out of the tree
 	// Save keeps the plan by which a later Recover finds what is left.
 	Save func(Plan) error
 }
@@ -205,12 +209,12 @@ type Plan struct {
 	Segments []int  `json:"segments,omitempty"`
 	Creator  uint32 `json:"creator,omitempty"` // the user in whose name they are
 	// IPC are semaphores and message queues, likewise.
-	IPC resource.IPC `json:"ipc,omitzero"`
+	IPC ipc.IPC `json:"ipc,omitzero"`
 	// Staging is where files lie that come along.
-	Staging resource.Staging `json:"staging"`
+	Staging stage.Staging `json:"staging"`
 	// Fleeting are the names for an instant of what is to have none.
-	Fleeting      resource.Fleeting `json:"fleeting,omitempty"`
-	FleetingQueue resource.IPC      `json:"fleeting_queue,omitzero"`
+	Fleeting      stage.Fleeting `json:"fleeting,omitempty"`
+	FleetingQueue ipc.IPC        `json:"fleeting_queue,omitzero"`
 	// Lost is what the process has lost on arrival, for people.
 	Lost []string `json:"lost,omitempty"`
 }
@@ -238,9 +242,9 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	}
 	s = newShell(&reservation{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), rights: check.Rights})
 	s.files.seen = check.Seen
-	s.plan = Plan{Migration: c.Migration, Group: s.group.Dir(), Staging: resource.NewStaging(c.Migration, c.Options.CarryFiles == migrate.CarryOverwrite)}
-	s.files.storage = storage{Storage: check.Storage, expected: check.Expected(c.Options.CarryDirectories)}
-	s.files.stage = resource.NewStage(&s.plan.Staging, s.files.storage.expected, s.files.saveSynced)
+	s.plan = Plan{Migration: c.Migration, Group: s.group.Dir(), Staging: stage.NewStaging(c.Migration, c.Options.CarryFiles == migrate.CarryOverwrite)}
+	s.files.storage = storage{Storage: check.Storage, expected: stage.ExpectedBy(check, c.Options.CarryDirectories)}
+	s.files.stage = stage.NewStage(&s.plan.Staging, s.files.storage.expected, s.files.saveSynced)
 	for i := range c.Inventory.Processes {
 		s.plan.PIDs = append(s.plan.PIDs, c.Inventory.Processes[i].PID)
 	}
@@ -305,7 +309,7 @@ func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*
 		return nil, err
 	}
 	s.plan.Thawed = plan.Thawed || plan.Committed && !frozen // nothing of ours freezes this group again
-	if s.arrival, err = resource.LoadArrival(s.arrivalFile()); err != nil {
+	if s.arrival, err = lifecycle.LoadArrival(s.arrivalFile()); err != nil {
 		return nil, err
 	}
 	killed, err := s.wasKilled(ctx)
@@ -314,7 +318,7 @@ func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*
 	}
 	if !plan.Prepared {
 		plan.Fleeting.Discard()
-		if err := errors.Join(s.kill(ctx), s.arrival.Discard(), resource.RemoveSegmentsOf(plan.Creator, plan.Segments), plan.IPC.Remove(), plan.FleetingQueue.Remove()); err != nil {
+		if err := errors.Join(s.kill(ctx), s.arrival.Discard(), ipc.RemoveSegmentsOf(plan.Creator, plan.Segments), plan.IPC.Remove(), plan.FleetingQueue.Remove()); err != nil {
 			return nil, fmt.Errorf("removing an unfinished skeleton process: %w", err)
 		}
 	}

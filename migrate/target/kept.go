@@ -13,8 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/internal/persist"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/stage"
 )
 
 // The journal goes with the boot, and with it nearly all that it undoes. Files that come along do not, nor those of
@@ -24,9 +25,9 @@ import (
 // kept is one migration's.
 type kept struct {
 	Boot     string            `json:"boot"`
-	Staging  resource.Staging  `json:"staging"`
-	Visible  resource.Visible  `json:"visible,omitzero"`
-	Fleeting resource.Fleeting `json:"fleeting,omitempty"`
+	Staging  stage.Staging     `json:"staging"`
+	Visible  lifecycle.Visible `json:"visible,omitzero"`
+	Fleeting stage.Fleeting    `json:"fleeting,omitempty"`
 }
 
 // Keep has that written down in a directory, which is made if it is not there, and removes what another boot has left.
@@ -91,8 +92,8 @@ func (set *fileSet) keptPath() string {
 	return filepath.Join(set.host.kept, set.plan.Migration+keptSuffix)
 }
 
-func (set *fileSet) namer() resource.Namer {
-	return resource.Namer{Plan: &set.plan.Fleeting, Save: set.saveSynced}
+func (set *fileSet) namer() stage.Namer {
+	return stage.Namer{Plan: &set.plan.Fleeting, Save: set.saveSynced}
 }
 
 // saveSynced saves the plan when it has more of what is made on disks.
@@ -105,14 +106,14 @@ func (set *fileSet) saveSynced() error {
 
 // foresee writes down what the tree will have made, as far as that is known while it runs.
 func (set *fileSet) foresee() error {
-	if set.visible = resource.Foresee(set.config.Inventory, set.stage, set.rights); set.visible.Empty() && len(set.plan.Fleeting) == 0 {
+	if set.visible = lifecycle.Foresee(set.config.Inventory, set.stage, set.rights); set.visible.Empty() && len(set.plan.Fleeting) == 0 {
 		return nil
 	}
 	return set.keep()
 }
 
 // cover writes down the rest, in the freeze.
-func (set *fileSet) cover(arrival *resource.Arrival) error {
+func (set *fileSet) cover(arrival *lifecycle.Arrival) error {
 	if !set.visible.Cover(arrival) {
 		return nil
 	}

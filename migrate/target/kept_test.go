@@ -8,7 +8,9 @@ import (
 	"testing"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/stage"
 )
 
 // A keptTest has files come along, and the machine fail.
@@ -54,9 +56,9 @@ func (k *keptTest) begin() *Shell {
 	k.t.Helper()
 	s := newShell(&reservation{
 		host: k.boot("first"), config: Config{Save: func(Plan) error { return nil }},
-		plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)},
+		plan: Plan{Migration: "test", Staging: stage.NewStaging("test", false)},
 	})
-	s.files.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{Directories: []string{k.top}}, s.files.saveSynced)
+	s.files.stage = stage.NewStage(&s.plan.Staging, &stage.Expected{Directories: []string{k.top}}, s.files.saveSynced)
 	path := filepath.Join(k.top, "new/file")
 	o := image.Object{Name: path, Carried: &image.Carried{Paths: []string{path}}}
 	file, err := s.files.stage.Make(0, &o)
@@ -101,12 +103,12 @@ func TestKeptSockets(t *testing.T) {
 		return m
 	}
 	for _, frozen := range []*image.Image{tree("early"), tree("early", "late")} {
-		s := newShell(&reservation{host: k.boot("first"), config: Config{Inventory: tree("early")}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}})
-		s.files.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{}, s.files.saveSynced)
+		s := newShell(&reservation{host: k.boot("first"), config: Config{Inventory: tree("early")}, plan: Plan{Migration: "test", Staging: stage.NewStaging("test", false)}})
+		s.files.stage = stage.NewStage(&s.plan.Staging, &stage.Expected{}, s.files.saveSynced)
 		err := s.files.foresee()
 		before, _ := os.Stat(s.files.keptPath())
 		if err == nil {
-			s.arrival, err = resource.ArrivalOf(frozen, "test", &s.early, s.files.stage, nil)
+			s.arrival, err = lifecycle.ArrivalOf(frozen, "test", netsock.PrestagedConnections(&s.early), s.files.stage, nil)
 		}
 		if err = errors.Join(err, s.files.cover(&s.arrival)); err != nil {
 			t.Fatal(err)
@@ -130,10 +132,10 @@ func TestKeptSockets(t *testing.T) {
 func TestKeptNotOfMemory(t *testing.T) {
 	k := newKeptTest(t)
 	tree := &image.Image{Sockets: []image.Socket{{Name: []byte("socket"), File: &image.SocketFile{Path: filepath.Join(tempIn(t, "/dev/shm"), "socket")}}}}
-	s := newShell(&reservation{host: k.boot("first"), config: Config{Inventory: tree}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}})
-	s.files.stage = resource.NewStage(&s.plan.Staging, &resource.Expected{}, s.files.saveSynced)
+	s := newShell(&reservation{host: k.boot("first"), config: Config{Inventory: tree}, plan: Plan{Migration: "test", Staging: stage.NewStaging("test", false)}})
+	s.files.stage = stage.NewStage(&s.plan.Staging, &stage.Expected{}, s.files.saveSynced)
 	var err error
-	s.arrival, err = resource.ArrivalOf(tree, "test", &s.early, s.files.stage, nil)
+	s.arrival, err = lifecycle.ArrivalOf(tree, "test", netsock.PrestagedConnections(&s.early), s.files.stage, nil)
 	if err = errors.Join(err, s.files.foresee(), s.files.cover(&s.arrival)); err != nil || len(s.arrival.Names) != 1 || k.left(k.data) != 0 {
 		t.Errorf("%v; of %d sockets %d notes are kept", err, len(s.arrival.Names), k.left(k.data))
 	}
@@ -143,7 +145,7 @@ func TestKeptNotOfMemory(t *testing.T) {
 func TestKeptFleeting(t *testing.T) {
 	k := newKeptTest(t)
 	tree := &image.Image{Files: []image.File{{Path: filepath.Join(k.top, "gone"), Removed: &image.Removed{}}}}
-	s := newShell(&reservation{host: k.boot("first"), config: Config{Inventory: tree}, plan: Plan{Migration: "test", Staging: resource.NewStaging("test", false)}})
+	s := newShell(&reservation{host: k.boot("first"), config: Config{Inventory: tree}, plan: Plan{Migration: "test", Staging: stage.NewStaging("test", false)}})
 	s.plan.Fleeting.Foresee(tree)
 	if err := errors.Join(s.files.foresee(), os.Mkdir(string(s.plan.Fleeting[0]), 0o700)); err != nil {
 		t.Fatal(err)

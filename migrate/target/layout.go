@@ -10,7 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/mm"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
@@ -92,17 +94,17 @@ func (s *Shell) makeObject(ctx context.Context, o *image.Object) (*os.File, erro
 		return s.files.stage.Make(len(s.files.objects), o)
 	}
 	if o.Kind != image.ObjectSegment {
-		return resource.MakeObject(s.plan.Init, o, s.rights, s.files.namer())
+		return file.MakeObject(s.plan.Init, o, s.rights, s.files.namer())
 	}
-	if err := resource.SegmentFree(o); err != nil {
+	if err := ipc.SegmentFree(o); err != nil {
 		return nil, fmt.Errorf("creating System V shared memory %d: %w", o.ID, err)
 	}
 	before := s.plan.Segments
-	s.plan.Segments, s.plan.Creator = append(slices.Clone(before), o.ID), resource.SegmentCreator(s.rights)
+	s.plan.Segments, s.plan.Creator = append(slices.Clone(before), o.ID), ipc.SegmentCreator(s.rights)
 	if err := s.save(); err != nil {
 		return nil, err
 	}
-	file, err := resource.MakeSegment(ctx, s.builder.processes[0].Process, o, s.rights)
+	file, err := ipc.MakeSegment(ctx, s.builder.processes[0].Process, o, s.rights)
 	if err != nil { // somebody else was faster, whose it is
 		s.plan.Segments = before
 		err = errors.Join(err, s.save())
@@ -124,7 +126,7 @@ func (s *Shell) applyMappings(ctx context.Context, p *process, all []image.Mappi
 	if err := p.unmap(ctx, change.Unmap); err != nil {
 		return fmt.Errorf("unmapping: %w", err)
 	}
-	if err := resource.Map(ctx, p.Process, p.grow(ctx, change.Map, wanted), files, s.files.seen, s.files.objects); err != nil {
+	if err := mm.Map(ctx, p.Process, p.grow(ctx, change.Map, wanted), files, s.files.seen, s.files.objects); err != nil {
 		return err
 	}
 	if err := p.protect(ctx, wanted); err != nil {
@@ -143,7 +145,7 @@ func (p *process) grow(ctx context.Context, pieces, wanted []image.Mapping) (oth
 	before, now := image.Memory{Mappings: p.mappings}, image.Memory{Mappings: wanted}
 	for _, piece := range pieces {
 		old, whole := before.At(piece.Start-1), now.At(piece.Start)
-		if piece.Plain() && old != nil && whole.Start < piece.Start && resource.ShellProtection(old) == resource.ShellProtection(whole) {
+		if piece.Plain() && old != nil && whole.Start < piece.Start && mm.ShellProtection(old) == mm.ShellProtection(whole) {
 			const page = image.PageSize
 			_, err := p.First().Syscall(ctx, unix.SYS_MREMAP, uintptr(piece.Start-page), page, uintptr(page+piece.Bytes()), 0)
 			if err == nil {
@@ -176,7 +178,7 @@ func (p *process) protect(ctx context.Context, wanted []image.Mapping) error {
 				continue
 			}
 			end := min(old.End, now.End)
-			if protection := resource.ShellProtection(now); protection != resource.ShellProtection(old) {
+			if protection := mm.ShellProtection(now); protection != mm.ShellProtection(old) {
 				b.Call(unix.SYS_MPROTECT, uintptr(addr), uintptr(end-addr), uintptr(protection))
 			}
 			addr = end

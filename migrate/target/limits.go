@@ -5,11 +5,11 @@ import (
 	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
 // checkLimits reports limits of control groups that come along and that cannot be had here.
-func (h *Host) checkLimits(c *resource.Check) {
+func (h *Host) checkLimits(c *kind.Check) {
 	if _, cannot := h.limits.Split(c.Image.Limits); len(cannot) > 0 {
 		c.Degrade(c.AllowDegraded, migrate.CodeLost, "enable the controllers in "+h.groups.Parent().Dir()+"/cgroup.subtree_control on the destination",
 			"cgroups on the destination cannot enforce the limits %v", cannot)

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
@@ -212,7 +212,7 @@ func (s *space) writeObject(ranges []pageserver.Range, buf []byte) error {
 
 func (s *space) writeAt(content []byte, at uint64) error {
 	if s.huge != 0 {
-		return resource.WriteHuge(s.object, s.huge, content, at)
+		return file.WriteHuge(s.object, s.huge, content, at)
 	}
 	_, err := s.object.WriteAt(content, int64(at))
 	return err

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -21,7 +21,7 @@ import (
 // arrives is renumbered to these at once, so the rest of the engine knows no difference.
 //
 //	this host        the tree
-//	  812034            1      resource.InitName: ends when nobody else is left
+//	  812034            1      ns.InitName: ends when nobody else is left
 //	  812035         4711      └─ the process that was named
 //	  812036         4720         └─ ...
 
@@ -141,7 +141,7 @@ func (b *builder) seclude(ctx context.Context, launched *parasite.Process) (*par
 		return nil, err
 	}
 	batch = init.Thread(init.PID()).Batch(ctx)
-	batch.Call(unix.SYS_PRCTL, unix.PR_SET_NAME, batch.String(resource.InitName))
+	batch.Call(unix.SYS_PRCTL, unix.PR_SET_NAME, batch.String(ns.InitName))
 	if err := errors.Join(batch.RunAll(ctx), init.Outlive()); err != nil {
 		return nil, errors.Join(err, first.Kill()) // before which init cannot end
 	}

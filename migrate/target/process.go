@@ -11,7 +11,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -77,7 +77,7 @@ func (p *process) clearOut(ctx context.Context, wanted []image.Mapping) error {
 	var all []image.AddressRange
 	for i := range vmas {
 		v := &vmas[i]
-		if v.Start >= scratch && v.End <= scratch+parasite.ScratchBytes || v.Name == "[vsyscall]" || resource.IsKernelMapping(v.Name) {
+		if v.Start >= scratch && v.End <= scratch+parasite.ScratchBytes || v.Name == "[vsyscall]" || kind.IsKernelMapping(v.Name) {
 			continue
 		}
 		all = append(all, image.AddressRange{Start: v.Start, End: v.End})
@@ -120,7 +120,7 @@ func (p *process) moveScratchAway(ctx context.Context, wanted []image.Mapping) e
 	if free && len(p.mappings) > 0 {
 		return nil // it was moved before, from where it was launched
 	}
-	have, err := resource.KernelMappings(p.PID())
+	have, err := kind.KernelMappings(p.PID())
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/afunix"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
@@ -52,7 +52,7 @@ func (n *network) takeQueues() (lost []error) {
 	}
 	if err != nil {
 		err = fmt.Errorf("%d connections in accept queues: %w", waiting+len(ahead), err)
-		return append(resource.SendAhead(ahead, nil), err)
+		return append(afunix.SendAhead(ahead, nil), err)
 	}
 	ours, _ := n.group.Processes() // if that is not known, nobody is
 	if len(ours) == 0 {
@@ -64,7 +64,7 @@ func (n *network) takeQueues() (lost []error) {
 		}
 		n.rights.Vouch(sent.Queue, ours)
 	}
-	lost = resource.SendAhead(ahead, queues.Sent)
+	lost = afunix.SendAhead(ahead, queues.Sent)
 	for _, text := range queues.Lost {
 		lost = append(lost, errors.New(text))
 	}

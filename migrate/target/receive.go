@@ -17,7 +17,8 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
@@ -97,7 +98,7 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 		case wire.KindEarly:
 			seen, err := image.DecodeEarly(m.Payload)
 			if err == nil {
-				err = s.early.Make(seen, s.config.Inventory.Addresses)
+				err = lifecycle.CreatePrestaged(&s.early, seen, s.config.Inventory)
 			}
 			if err != nil {
 				return err
@@ -121,7 +122,7 @@ const decisionTakes = 300 * time.Millisecond
 
 // prepare builds the rest and says so, unless there are pages to be sent again first.
 func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() error) (done bool, err error) {
-	m, verify, err := wire.DecodeState(payload, s.early.Seen)
+	m, verify, err := wire.DecodeState(payload, s.early.Received)
 	if err != nil {
 		return false, err
 	}
@@ -145,7 +146,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 			return false, fmt.Errorf("verifying memory: it differs from the source in %v and %d other ranges", differing[0], len(differing)-1)
 		}
 	}
-	if s.arrival, err = resource.ArrivalOf(m, s.config.Migration, &s.early, s.files.stage, s.rights); err != nil {
+	if s.arrival, err = lifecycle.ArrivalOf(m, s.config.Migration, netsock.PrestagedConnections(&s.early), s.files.stage, s.rights); err != nil {
 		return false, err
 	}
 	if err := s.files.cover(&s.arrival); err != nil {

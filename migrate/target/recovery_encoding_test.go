@@ -7,7 +7,8 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/migrate/source"
 	"github.com/pagurus-project/pagurus/migrate/target"
 )
@@ -66,19 +67,19 @@ func checkJSONRoundTrip[T any](t *testing.T, want T) {
 func TestPlansRoundTrip(t *testing.T) {
 	checkJSONRoundTrip(t, filled[source.Plan]())
 	checkJSONRoundTrip(t, filled[target.Plan]())
-	checkJSONRoundTrip(t, source.Plan{Connections: make(resource.Connections, longList)})
+	checkJSONRoundTrip(t, source.Plan{Connections: make(netsock.Connections, longList)})
 }
 
 func TestArrivalRoundTrip(t *testing.T) {
-	for name, want := range map[string]resource.Arrival{
-		"names":     filled[resource.Arrival](),
-		"long list": {Connections: make([]resource.Connection, longList)},
+	for name, want := range map[string]lifecycle.Arrival{
+		"names":     filled[lifecycle.Arrival](),
+		"long list": {Connections: make([]netsock.Connection, longList)},
 	} {
 		path := filepath.Join(t.TempDir(), "arrival")
 		if err := want.Save(path); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := resource.LoadArrival(path); err != nil || !reflect.DeepEqual(got, want) {
+		if got, err := lifecycle.LoadArrival(path); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: the saved state does not load (error: %v)", name, err)
 		}
 	}

@@ -10,7 +10,8 @@ import (
 	"strings"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 )
 
 // wasKilled reports whether nobody of the tree is left. The first process of its namespace, which may be frozen, goes then, too.
@@ -76,7 +77,7 @@ func (s *Shell) clear() error {
 	if s.plan.Committed { // it may have run, and an agent died just before
 		err = errors.Join(append(s.files.publishFiles(), err)...)
 	} else {
-		err = errors.Join(err, resource.RemoveSegmentsOf(s.plan.Creator, s.plan.Segments), s.plan.IPC.Remove(), s.files.discardFiles())
+		err = errors.Join(err, ipc.RemoveSegmentsOf(s.plan.Creator, s.plan.Segments), s.plan.IPC.Remove(), s.files.discardFiles())
 	}
 	s.tidy()
 	return errors.Join(err, s.files.releaseStorage())
@@ -84,7 +85,7 @@ func (s *Shell) clear() error {
 
 // tidy takes away what was needed until the decision: late segments soon.
 func (s *Shell) tidy() {
-	resource.RemoveArrival(s.arrivalFile())
+	lifecycle.RemoveArrival(s.arrivalFile())
 	if len(s.plan.Staging.Dirs) == 0 { // else it goes with those
 		_ = s.files.forgetStaging() // or after the next boot
 	}

@@ -9,7 +9,8 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/mm"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
@@ -122,7 +123,7 @@ func (b *builder) join(ctx context.Context, p *process, m *image.Mapping, pieces
 			size += piece.Bytes()
 		}
 	}
-	kernels, err := resource.KernelMappings(p.PID())
+	kernels, err := kind.KernelMappings(p.PID())
 	if err != nil {
 		return err
 	}
@@ -155,7 +156,7 @@ func (b *builder) join(ctx context.Context, p *process, m *image.Mapping, pieces
 			return fmt.Errorf("moving the parts aside: %w", err)
 		}
 	}
-	if err := resource.Map(ctx, p.Process, fresh, nil, nil, nil); err != nil {
+	if err := mm.Map(ctx, p.Process, fresh, nil, nil, nil); err != nil {
 		return err
 	}
 	placed := b.memory.placed(pageserver.SpaceID(p.space))

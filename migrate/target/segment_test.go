@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -64,7 +64,7 @@ func TestSegmentsOfOthers(t *testing.T) {
 	if want := [][]int{{theirs + 1}, nil, {theirs + 2}}; !slices.EqualFunc(saved, want, slices.Equal) {
 		t.Errorf("the plans are of %v instead of %v", saved, want)
 	}
-	if err := resource.RemoveSegmentsOf(0, s.plan.Segments); err != nil {
+	if err := ipc.RemoveSegmentsOf(0, s.plan.Segments); err != nil {
 		t.Error(err)
 	}
 	if _, err := unix.SysvShmCtl(theirs, unix.IPC_STAT, new(unix.SysvShmDesc)); err != nil {

@@ -5,7 +5,8 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 )
 
 // A Shell is an empty, stopped process tree that a process moves into. It
@@ -17,9 +18,9 @@ type Shell struct {
 	files   fileSet
 	network network
 
-	early   resource.EarlyConnections // pre-staged connections
-	arrival resource.Arrival          // actions pending until Commit
-	gone    bool                      // nothing is left of it; it never ran unless the plan says otherwise
+	early   kind.Prestaged    // kernel state built during pre-copy
+	arrival lifecycle.Arrival // actions pending until Commit
+	gone    bool              // nothing is left of it; it never ran unless the plan says otherwise
 
 	signals       sync.WaitGroup // the goroutine that receives forwarded signals
 	stateReceived time.Time

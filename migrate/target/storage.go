@@ -10,10 +10,13 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
 	"github.com/pagurus-project/pagurus/migrate/internal/sharedfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/stage"
 	"github.com/pagurus-project/pagurus/migrate/internal/stale"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
@@ -26,8 +29,8 @@ import (
 //
 // A source of an older release gets no offer, and sends files as objects.
 type storage struct {
-	resource.Storage
-	expected *resource.Expected
+	kind.Storage
+	expected *stage.Expected
 	offered  bool
 	presumed bool // preflight took some directory to be shared
 	probes   []probe
@@ -41,9 +44,9 @@ type probe struct {
 	remove func()
 }
 
-func (h *Host) newStorage(inventory *image.Image, o migrate.Options) (resource.Storage, error) {
+func (h *Host) newStorage(inventory *image.Image, o migrate.Options) (kind.Storage, error) {
 	report, err := datadir.Attached(inventory)
-	s := resource.Storage{Report: report, Directories: o.CarryDirectories}
+	s := kind.Storage{Report: report, Directories: o.CarryDirectories}
 	if report != nil {
 		s.Stale, s.Proofs = stale.In(h.kept).Index(), new(sharedfs.Proofs)
 	}
@@ -66,7 +69,7 @@ func (set *fileSet) offerStorage() *wire.Storage {
 	}
 	offer := &wire.Storage{}
 	for _, dir := range dirs {
-		if path, device, remove, err := set.seen.Probe(dir, set.namer()); err == nil { // otherwise sharing stays unproved
+		if path, device, remove, err := file.Probe(set.seen, dir, set.namer()); err == nil { // otherwise sharing stays unproved
 			offer.Probes, set.storage.probes = append(offer.Probes, []byte(path)), append(set.storage.probes, probe{filepath.Clean(dir), device, remove})
 		}
 	}
@@ -119,11 +122,11 @@ func (set *fileSet) settleStorage(ctx context.Context, payload []byte) error {
 
 func (set *fileSet) recheckStorage(ctx context.Context) error {
 	c := set.newCheck(ctx)
-	if c.CheckStorage(); len(c.Blockers) > 0 {
+	if lifecycle.CheckStorage(c); len(c.Blockers) > 0 {
 		return fmt.Errorf("the hosts do not share the process's storage: %v", c.Blockers[0])
 	}
 	set.storage.Storage = c.Storage
-	maps.Copy(set.storage.expected.Paths, c.Expected(nil).Paths)
+	maps.Copy(set.storage.expected.Paths, stage.ExpectedBy(c, nil).Paths)
 	set.noteInventory(c)
 	return nil
 }

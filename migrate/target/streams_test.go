@@ -22,7 +22,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/relay"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
@@ -32,7 +32,7 @@ const streamsMigration = "arriving"
 // Streams that leave this process's host; nil: none can.
 var (
 	atHome *relay.Host
-	relays resource.Relays
+	relays kind.Relays
 )
 
 // streams are those of a host, with nothing kept for another agent.
@@ -193,7 +193,7 @@ func TestMoveFromTerminal(t *testing.T) {
 	if line, err := bufio.NewReader(master).ReadString('\n'); err != nil || line != "on and on\r\n" {
 		t.Fatalf("in the terminal there is %q, %v", line, err)
 	}
-	log := filepath.Join(resource.LogDirectory, fmt.Sprintf("sh-%d.log", cmd.Process.Pid))
+	log := filepath.Join(kind.LogDirectory, fmt.Sprintf("sh-%d.log", cmd.Process.Pid))
 	t.Cleanup(func() { removeLogAt(t, log) })
 	move(t, host, cmd.Process.Pid, migrate.Options{Stdio: migrate.StdioDetach}.WithDefaults())
 	await(t, func() bool {
@@ -203,7 +203,7 @@ func TestMoveFromTerminal(t *testing.T) {
 }
 
 func logOf(pid int) string {
-	return filepath.Join(resource.LogDirectory, fmt.Sprintf("cat-%d.log", pid))
+	return filepath.Join(kind.LogDirectory, fmt.Sprintf("cat-%d.log", pid))
 }
 
 func removeLog(t *testing.T, pid int) {
@@ -216,7 +216,7 @@ func removeLogAt(t *testing.T, path string) {
 	if err := os.Remove(path); err != nil {
 		t.Error(err)
 	}
-	for dir := resource.LogDirectory; dir != "/var/log"; dir = filepath.Dir(dir) {
+	for dir := kind.LogDirectory; dir != "/var/log"; dir = filepath.Dir(dir) {
 		_ = os.Remove(dir) // others may have logs there
 	}
 }

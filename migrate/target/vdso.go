@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/vdso"
 )
 
@@ -36,7 +36,7 @@ func (b *builder) placeKernelMappings(ctx context.Context, p *process, wanted []
 
 // putKernelMappingsAside moves them out of the way of others, and of what may grow, if they are not.
 func (p *process) putKernelMappingsAside(ctx context.Context, wanted []image.Mapping) error {
-	have, err := resource.KernelMappings(p.PID())
+	have, err := kind.KernelMappings(p.PID())
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func (p *process) putKernelMappingsAside(ctx context.Context, wanted []image.Map
 // moveKernelMappings moves the vDSO and its data to where the program knows
 // them to be.
 func (p *process) moveKernelMappings(ctx context.Context, wanted []image.Mapping) error {
-	have, err := resource.KernelMappings(p.PID())
+	have, err := kind.KernelMappings(p.PID())
 	if err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func (p *process) moveKernelMappings(ctx context.Context, wanted []image.Mapping
 // redirect has the vDSO that the program was born with lead to this kernel's. It is memory like other if the program has moved between
 // kernels before; otherwise it is the source's, whose place is free here.
 func (b *builder) redirect(ctx context.Context, p *process, m *image.Memory) error {
-	kernels, err := resource.KernelMappings(p.PID())
+	kernels, err := kind.KernelMappings(p.PID())
 	if err != nil {
 		return err
 	}

@@ -93,6 +93,12 @@ func undoMoves(released, current *types.Package) {
 		}
 		if moved, ok := types.Unalias(now.Type()).(*types.Named); ok && moved.Obj().Pkg() != nil {
 			*moved.Obj() = *types.NewTypeName(now.Pos(), current, name, moved)
+			// An unexported element type moves with its map and can have no alias.
+			if m, ok := moved.Underlying().(*types.Map); ok {
+				if elem, ok := m.Elem().(*types.Named); ok && !elem.Obj().Exported() && elem.Obj().Pkg() != nil {
+					*elem.Obj() = *types.NewTypeName(now.Pos(), current, elem.Obj().Name(), elem)
+				}
+			}
 		}
 	}
 }

@@ -70,7 +70,7 @@ func TestSleepReader(t *testing.T) {
 			}()
 			tid := <-tids
 			for deadline := time.Now().Add(testenv.Timeout); ; runtime.Gosched() {
-				sleeps, err := reader.Sleeps(procfs.Process{os.Getpid()})
+				sleeps, err := reader.Sleeps(procfs.Process{PID: os.Getpid()})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -99,7 +99,7 @@ func TestSleepReaderOfNobody(t *testing.T) {
 	}
 	defer reader.Close()
 	const nobody = 1<<22 - 1 // above what PIDs are by default
-	if sleeps, err := reader.Sleeps(procfs.Process{nobody}); err == nil {
+	if sleeps, err := reader.Sleeps(procfs.Process{PID: nobody}); err == nil {
 		t.Errorf("%v", sleeps)
 	}
 }

@@ -33,7 +33,7 @@ func NewTaskReader() (*TaskReader, error) {
 		return &TaskReader{}, fmt.Errorf("loading the BPF thread iterator: %w", err)
 	}
 	r := &TaskReader{program}
-	if _, err := r.Tasks(procfs.Process{os.Getpid()}); err != nil {
+	if _, err := r.Tasks(procfs.Process{PID: os.Getpid()}); err != nil {
 		program.Close()
 		return &TaskReader{}, fmt.Errorf("testing the BPF thread iterator: %w", err)
 	}

@@ -36,7 +36,7 @@ func TestTaskReader(t *testing.T) {
 		<-done
 	}()
 	id := <-joined
-	tasks, err := reader.Tasks(procfs.Process{os.Getpid()})
+	tasks, err := reader.Tasks(procfs.Process{PID: os.Getpid()})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -44,7 +44,7 @@ func NewFlagReader() (*FlagReader, error) {
 	if r.policies, err = loadPolicyIterator(); err != nil {
 		return r, fmt.Errorf("loading the BPF memory policy iterator: %w", err)
 	}
-	if _, err := r.kernelFlags(procfs.Process{os.Getpid()}); err != nil {
+	if _, err := r.kernelFlags(procfs.Process{PID: os.Getpid()}); err != nil {
 		program.Close()
 		r.program = nil
 		return r, fmt.Errorf("testing the BPF mapping iterator: %w", err)

@@ -32,7 +32,7 @@ func TestFlagReader(t *testing.T) {
 		t.Fatal(err)
 	}
 	start := uint64(uintptr(unsafe.Pointer(&memory[0])))
-	p := procfs.Process{os.Getpid()}
+	p := procfs.Process{PID: os.Getpid()}
 	for _, step := range []struct {
 		advice int
 		flag   image.VMFlags

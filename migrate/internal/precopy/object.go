@@ -15,7 +15,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
 )
 
 // An object is memory that has an identity of its own (image.Object). The
@@ -49,7 +49,7 @@ type stores struct {
 	anywhere bool // perhaps, too, by way of a mapping that was not tracked
 }
 
-func newObject(o *resource.Object, trackersTell bool) *object {
+func newObject(o *file.Object, trackersTell bool) *object {
 	return &object{space: o.Space, file: o.File, hashes: newHashes(), told: o.Kind == image.ObjectSharedAnonymous && o.HugePage == 0 && trackersTell}
 }
 

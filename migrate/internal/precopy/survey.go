@@ -8,9 +8,9 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
 	"github.com/pagurus-project/pagurus/migrate/internal/extent"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
@@ -71,7 +71,7 @@ type found struct {
 
 // Survey makes of what was collected what the round has to carry, and puts into
 // the layout what the destination has to know beside the mappings themselves.
-func (m *Memory) Survey(ctx context.Context, tree tracee.Tree, layout *image.Layout, objects []resource.Object, lives Lives, final bool) (*Survey, error) {
+func (m *Memory) Survey(ctx context.Context, tree tracee.Tree, layout *image.Layout, objects []file.Object, lives Lives, final bool) (*Survey, error) {
 	s := &Survey{Layout: layout}
 	m.meetObjects(tree, objects)
 	if err := m.fork(ctx, m.processes(tree), final); err != nil {
@@ -99,7 +99,7 @@ func (m *Memory) Survey(ctx context.Context, tree tracee.Tree, layout *image.Lay
 }
 
 // meetObjects takes in the objects that the dump has met since, and lets go of those that nobody has any more.
-func (m *Memory) meetObjects(tree tracee.Tree, all []resource.Object) {
+func (m *Memory) meetObjects(tree tracee.Tree, all []file.Object) {
 	for i := len(m.objects); i < len(all); i++ {
 		o := newObject(&all[i], tree[0].Tracker.SeesSharedWrites())
 		m.objects = append(m.objects, o)
@@ -206,7 +206,7 @@ func offsets(m *image.Mapping, addresses []image.AddressRange) addrset.Set {
 }
 
 // openFiles lists the mirrored objects with the stores that the dirty trackers saw.
-func (m *Memory) openFiles(tree tracee.Tree, objects []resource.Object, written []stores, lives Lives) []mirror.OpenFile {
+func (m *Memory) openFiles(tree tracee.Tree, objects []file.Object, written []stores, lives Lives) []mirror.OpenFile {
 	var open []mirror.OpenFile
 	for i, o := range objects {
 		if !m.objects[i].mirrored || o.File == nil {

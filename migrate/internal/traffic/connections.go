@@ -12,7 +12,9 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
@@ -77,7 +79,7 @@ func (n *Network) AwaitClosed(ctx context.Context) (long bool, err error) {
 		return false, nil
 	}
 	began := time.Now()
-	unowned, err := resource.ListUnowned()
+	unowned, err := netsock.ListUnowned()
 	if err != nil {
 		return false, err
 	}
@@ -86,7 +88,7 @@ func (n *Network) AwaitClosed(ctx context.Context) (long bool, err error) {
 		return false, nil
 	}
 	// Others may be closed all the time.
-	slow := func(now resource.Unsettled) []string {
+	slow := func(now netsock.Unsettled) []string {
 		return slices.DeleteFunc(n.stuckClosed(now), func(c string) bool { return !slices.Contains(closed, c) })
 	}
 	left, err := n.untilSettled(ctx, closedTake, slow)
@@ -101,7 +103,7 @@ const longWait = 50 * time.Millisecond
 
 // SettleConnections holds new connections, and waits for those that have begun.
 func (n *Network) SettleConnections(ctx context.Context) error {
-	if err := n.Dump.NoteTracking(n.Tree.PIDs()); err != nil {
+	if err := netsock.NoteTracking(n.Dump, n.Tree.PIDs()); err != nil {
 		return errors.Join(n.Tree.CheckRoot(), err)
 	}
 	if err := n.closeDoors(); err != nil {
@@ -116,7 +118,7 @@ func (n *Network) SettleConnections(ctx context.Context) error {
 		return nil
 	}
 	// A client that does not answer is not waited for.
-	_, err := n.untilSettled(ctx, handshakesTake, func(u resource.Unsettled) []string {
+	_, err := n.untilSettled(ctx, handshakesTake, func(u netsock.Unsettled) []string {
 		n.closing = len(n.stuckClosed(u)) > 0
 		return slices.Concat(u.Handshakes, u.Waiting, u.Stuck)
 	})
@@ -124,11 +126,11 @@ func (n *Network) SettleConnections(ctx context.Context) error {
 }
 
 // untilSettled looks again and again for what of it is to pass, and returns what has not.
-func (n *Network) untilSettled(ctx context.Context, patience time.Duration, what func(resource.Unsettled) []string) ([]string, error) {
+func (n *Network) untilSettled(ctx context.Context, patience time.Duration, what func(netsock.Unsettled) []string) ([]string, error) {
 	const first, longest = time.Millisecond, 50 * time.Millisecond
 	began := time.Now()
 	for pause := time.Duration(first); ; pause = min(2*pause, longest) {
-		unowned, err := resource.ListUnowned()
+		unowned, err := netsock.ListUnowned()
 		if err != nil {
 			return nil, err
 		}
@@ -153,7 +155,7 @@ func unsettledError(what string, left []string) error {
 
 // A begun hold is what is known when everything is held.
 type begun struct {
-	unowned   resource.Unowned // since then
+	unowned   netsock.Unowned // since then
 	timeWaits image.TimeWaits
 	orphans   []*tcprepair.Socket
 	err       error
@@ -180,7 +182,7 @@ func (n *Network) BeginHold(ctx context.Context) error {
 			var listing sync.WaitGroup
 			listing.Go(func() { b.timeWaits = n.listTimeWaits() })
 			listing.Go(func() { b.orphans = n.listOrphans() })
-			b.unowned, b.err = resource.ListUnowned()
+			b.unowned, b.err = netsock.ListUnowned()
 			listing.Wait()
 		}
 		done <- b
@@ -201,13 +203,13 @@ func (n *Network) awaitBegun() begun {
 // to do any more for connections that the image does not have. All threads are stopped.
 func (n *Network) MustBeSettled(img *image.Image) error {
 	n.image = img
-	b, listeners := n.awaitBegun(), resource.Listeners(n.image)
+	b, listeners := n.awaitBegun(), netsock.Listeners(n.image)
 	if b.err != nil {
 		return fmt.Errorf("holding packets: %w", b.err)
 	}
 	if n.hold == nil && len(listeners) > 0 && !n.Plan.Checkpoint { // who waits there goes on waiting
 		var err error
-		if b.unowned, err = resource.ListUnowned(); err != nil {
+		if b.unowned, err = netsock.ListUnowned(); err != nil {
 			return err
 		}
 	}
@@ -225,7 +227,7 @@ func (n *Network) MustBeSettled(img *image.Image) error {
 		unsettledError("connections closed by the process have not finished closing", u.Closed),
 		unsettledError("connections are still in the accept queue", u.Stuck))
 	if err != nil {
-		return fmt.Errorf("%w: %w", resource.ErrTryAgain, err)
+		return fmt.Errorf("%w: %w", kind.ErrTryAgain, err)
 	}
 	n.image.Waiting, n.image.TimeWaits, n.image.Orphans, n.guests = len(u.Waiting), b.timeWaits, b.orphans, u.Guests
 	n.Plan.Orphans = orphans
@@ -237,10 +239,10 @@ func (n *Network) MustBeSettled(img *image.Image) error {
 // not run since they were read: later they are the program's.
 func (n *Network) ResumeConnections() {
 	pids := n.Tree.PIDs() // another process may have the id of one that has ended
-	connections := slices.DeleteFunc(slices.Clone(n.Plan.Connections), func(c resource.Connection) bool { return !slices.Contains(pids, c.PID) })
-	looked := slices.DeleteFunc(slices.Clone(n.Plan.Looked), func(l resource.Looked) bool { return !slices.Contains(pids, l.PID) })
-	n.Lose("connections lost: ", resource.ResumeConnections(connections)...)
-	n.Lose("socket options lost: ", resource.Unlook(looked)...)
+	connections := slices.DeleteFunc(slices.Clone(n.Plan.Connections), func(c netsock.Connection) bool { return !slices.Contains(pids, c.PID) })
+	looked := slices.DeleteFunc(slices.Clone(n.Plan.Looked), func(l lifecycle.Looked) bool { return !slices.Contains(pids, l.PID) })
+	n.Lose("connections lost: ", netsock.ResumeConnections(connections)...)
+	n.Lose("socket options lost: ", lifecycle.Unlook(looked)...)
 	n.unforward()
 	n.letOut()
 }
@@ -304,7 +306,7 @@ func (n *Network) PutWaitingBack() {
 		n.Lose("connections lost: ", err)
 		return
 	}
-	n.Lose("connections lost: ", resource.FillListeners(filler, waiting, n.Addresses)...)
+	n.Lose("connections lost: ", netsock.FillListeners(filler, waiting, n.Addresses)...)
 	_ = filler.Close() // that was all
 }
 

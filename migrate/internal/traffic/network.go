@@ -8,9 +8,10 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 	"github.com/pagurus-project/pagurus/migrate/internal/undo"
-	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
@@ -21,8 +22,8 @@ import (
 // Config connects a [Network] to its migration.
 type Config struct {
 	Tree            *tracee.Tree
-	Dump            *resource.TreeDump // nil after a recovery
-	Addresses       []netip.Prefix     // the service addresses that migrate
+	Dump            *kind.TreeDump // nil after a recovery
+	Addresses       []netip.Prefix // the service addresses that migrate
 	DropConnections bool
 
 	Plan *undo.Plan
@@ -55,7 +56,7 @@ type Network struct {
 	staying   *hold.Hold // nil if the tree has no sockets there
 	connected bool       // a freeze found a connection too short-lived to be seen earlier
 	passing   bool       // packets are being forwarded
-	doors     resource.Doors
+	doors     netsock.Doors
 
 	// Accept queues.
 	queued  []forward.Flow      // all queued connections that migrate
@@ -67,7 +68,7 @@ type Network struct {
 func (n *Network) Silence() {
 	n.resetDropped()
 	for _, p := range *n.Tree {
-		_ = resource.Silence(p.PID, p.Table) // it has ended, or what it says is dropped as long as packets are held
+		_ = netsock.Silence(p.PID, p.Table) // it has ended, or what it says is dropped as long as packets are held
 	}
 	n.EndOrphans()
 }
@@ -89,7 +90,7 @@ func (n *Network) AfterKill(ctx context.Context) (err error) {
 
 // DrainListeners accepts the queued connections on behalf of the destination.
 func (n *Network) DrainListeners() *image.AcceptQueues {
-	n.waiting = resource.DrainListeners(n.image, n.guests, n.Deferred)
+	n.waiting = netsock.DrainListeners(n.image, n.guests, n.Deferred)
 	return n.waiting
 }
 

@@ -9,7 +9,8 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/internal/tunnel"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
 )
@@ -34,7 +35,7 @@ func (n *Network) PrepareStaying() error {
 		return nil
 	}
 	connects, doors, err := n.lookStaying()
-	connects = connects || n.connected || resource.Passes(n.Tree.PIDs()) // one may be among what is on its way
+	connects = connects || n.connected || netsock.Passes(n.Tree.PIDs()) // one may be among what is on its way
 	if err != nil || !connects && len(doors.Ends()) == 0 {
 		return errors.Join(n.Tree.CheckRoot(), err)
 	}
@@ -52,9 +53,9 @@ func (n *Network) PrepareStaying() error {
 	return err
 }
 
-func (n *Network) lookStaying() (connects bool, d resource.Doors, err error) {
+func (n *Network) lookStaying() (connects bool, d netsock.Doors, err error) {
 	next, _ := netip.ParseAddrPort(n.Destination.String()) // without one nobody new can come along
-	return resource.LookStaying(n.Tree.PIDs(), n.Addresses, next.Addr())
+	return netsock.LookStaying(n.Tree.PIDs(), n.Addresses, next.Addr())
 }
 
 // closeDoors holds who connects to the process at such an address. Should it have left then, nobody
@@ -93,18 +94,18 @@ func (n *Network) noteQueued(queued []forward.Flow) error {
 // misses the reset gets another for its next segment.
 func (n *Network) resetDropped() {
 	pids := n.Tree.PIDs()
-	resource.ResetConnections(slices.DeleteFunc(slices.Clone(n.Plan.Dropped), func(c resource.Connection) bool { return !slices.Contains(pids, c.PID) }))
+	netsock.ResetConnections(slices.DeleteFunc(slices.Clone(n.Plan.Dropped), func(c netsock.Connection) bool { return !slices.Contains(pids, c.PID) }))
 }
 
 // BeginStaying holds their packets. All threads are stopped.
 func (n *Network) BeginStaying() error {
-	flows := slices.Concat(resource.StayingFlows(n.image), n.view().Staying(n.queued))
+	flows := slices.Concat(netsock.StayingFlows(n.image), n.view().Staying(n.queued))
 	if len(flows) == 0 {
 		return nil
 	}
 	if n.staying == nil {
 		n.connected = true
-		return fmt.Errorf("%w: the process has a new connection at an address that does not migrate", resource.ErrTryAgain)
+		return fmt.Errorf("%w: the process has a new connection at an address that does not migrate", kind.ErrTryAgain)
 	}
 	if err := n.staying.BeginFlows(flows); err != nil {
 		return fmt.Errorf("holding packets: %w", err)

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 	"github.com/pagurus-project/pagurus/tcprepair/orphan"
@@ -41,7 +41,7 @@ func (n *Network) listOrphans() []*tcprepair.Socket {
 }
 
 // stuckClosed are closed connections that cannot go along, as it looks while packets flow, and have to come to their end.
-func (n *Network) stuckClosed(u resource.Unsettled) []string {
+func (n *Network) stuckClosed(u netsock.Unsettled) []string {
 	if len(u.Closed) == 0 || n.Orphans == nil {
 		return u.Closed
 	}

@@ -2,7 +2,10 @@ package undo
 
 import (
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/parasite"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 	"github.com/pagurus-project/pagurus/tcprepair/orphan"
@@ -37,24 +40,24 @@ type Plan struct {
 	Passing bool             `json:"passing,omitempty"`
 	Forward *forward.Forward `json:"forward,omitempty"`
 	// Dropped are the connections to reset once the process runs at the destination.
-	Dropped resource.Connections `json:"dropped,omitempty"`
+	Dropped netsock.Connections `json:"dropped,omitempty"`
 	// Connections are those that may be in repair mode.
-	Connections resource.Connections `json:"connections,omitempty"`
+	Connections netsock.Connections `json:"connections,omitempty"`
 	// Orphans are connections that were closed before, and are to live at the destination.
 	Orphans []orphan.Ends `json:"orphans,omitempty"`
 	// Looked are sockets whose queues are being looked at.
-	Looked []resource.Looked `json:"looked,omitempty"`
+	Looked []lifecycle.Looked `json:"looked,omitempty"`
 	// SocketFiles are those of the tree's unix sockets: where it has left, nobody is there.
 	SocketFiles []image.SocketFile `json:"socket_files,omitempty"`
 	// Segments are the System V shared memory of the tree, which goes with it.
 	Segments []int `json:"segments,omitempty"`
 	// PosixMemory is that of POSIX, likewise.
-	PosixMemory []resource.LeftFile `json:"posix_memory,omitempty"`
+	PosixMemory []file.LeftFile `json:"posix_memory,omitempty"`
 	// Carried are the files and directories whose copies here become stale, as they were at CarriedAt (Unix nanoseconds).
 	Carried   [][]byte `json:"carried,omitempty"`
 	CarriedAt int64    `json:"carried_at,omitempty"`
 	// IPC are semaphores and message queues, which go, too.
-	IPC resource.IPC `json:"ipc,omitzero"`
+	IPC ipc.IPC `json:"ipc,omitzero"`
 	// SignalsNoted says that the copy was asked for its last signals. Signals are those that are not known to have reached
 	// the process, by PID, as sigset_t has them.
 	SignalsNoted bool           `json:"signals_noted,omitempty"`

@@ -1,0 +1,2 @@
+// Package afunix dumps, checks and restores unix sockets and their queues.
+package afunix

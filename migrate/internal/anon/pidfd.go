@@ -1,0 +1,106 @@
+package anon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"structs"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// ProcessFile: pidfd_open(2) of a process or thread of the tree, or of one that is gone.
+var ProcessFile = kind.File{
+	Dump: func(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
+		text, _ := o.Info.Value("Pid")
+		id, err := strconv.Atoi(text)
+		if err != nil {
+			return fmt.Errorf("process %q in fdinfo: %w", text, err)
+		}
+		if f.Of = max(id, 0); f.Of == 0 {
+			if f.Status, err = exitStatus(o); err != nil {
+				return err
+			}
+		}
+		d.AtLast(func() error { // when it is known who has ended
+			if id > 0 && !d.HasThread(id) && !slices.Contains(d.Image.Gone(), id) {
+				d.Block(migrate.CodeOutsideEnd, "make the program close it before the migration", "%v is a pidfd of process %d, which is outside the process tree", o, id)
+			}
+			return nil
+		})
+		return nil
+	},
+	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
+		if f.Of == 0 {
+			fd, err := openDead(r.Context(), r.Namespace.Init, f.Flags&pidfdFlags, f.Status)
+			return kind.Flagged(f, fd, err)
+		}
+		fd, err := unix.PidfdOpen(f.Of, f.Flags&pidfdFlags)
+		return kind.Flagged(f, fd, err)
+	},
+}
+
+// pidfdFlags are PIDFD_NONBLOCK and PIDFD_THREAD (include/uapi/linux/pidfd.h).
+const pidfdFlags = unix.O_NONBLOCK | unix.O_EXCL
+
+// exitStatus reads how a process has ended that nobody else can be asked about; zero if the kernel does not tell (before
+// Linux 6.15).
+func exitStatus(o *kind.OpenFile) (int, error) {
+	fd, err := o.Duplicate()
+	if err != nil {
+		return 0, err
+	}
+	defer unix.Close(fd)
+	info := pidfdInfoABI{mask: pidfdInfoExit}
+	if kind.IoctlSet(fd, pidfdGetInfo, &info) != nil || info.mask&pidfdInfoExit == 0 {
+		return 0, nil
+	}
+	return int(info.exitCode), nil
+}
+
+// pidfdInfoABI is struct pidfd_info (include/uapi/linux/pidfd.h) as it was at first.
+type pidfdInfoABI struct {
+	_        structs.HostLayout
+	mask     uint64
+	_        uint64     // cgroupid
+	_        [11]uint32 // ids
+	exitCode int32
+}
+
+const (
+	pidfdInfoExit = 1 << 3     // PIDFD_INFO_EXIT
+	pidfdGetInfo  = 0xc040ff0b // PIDFD_GET_INFO
+)
+
+// openDead returns the descriptor of a process that has ended in this way, in the PID namespace of init; 0: in ours.
+func openDead(ctx context.Context, init, flags, status int) (fd int, err error) {
+	tracer := parasite.NewTracer()
+	defer func() { err = errors.Join(err, tracer.Close()) }() // which ends it, if need be
+	p, err := ns.LaunchBeside(ctx, tracer, init)
+	if err != nil {
+		return -1, err
+	}
+	pid := p.PID()
+	if fd, err = unix.PidfdOpen(pid, flags); err != nil {
+		return -1, err
+	}
+	brief := &kind.ProcessRestore{Ctx: ctx, Shell: p, Process: &image.Process{PID: pid}}
+	if err = task.EndAs(brief, &image.Ended{PID: pid, Status: status}); kind.IsGone(err) {
+		err = nil
+	}
+	if err != nil {
+		err = errors.Join(err, unix.Kill(pid, unix.SIGKILL), unix.Close(fd))
+		fd = -1
+	}
+	_, _ = unix.Wait4(pid, nil, unix.WALL, nil) // it was a child of ours, whose tracer may have done so
+	return fd, err
+}

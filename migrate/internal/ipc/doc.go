@@ -1,0 +1,2 @@
+// Package ipc dumps, checks and restores System V IPC objects and POSIX message queues.
+package ipc

@@ -1,0 +1,70 @@
+package kind
+
+import "github.com/pagurus-project/pagurus/migrate/image"
+
+// A Process is one kind of state that belongs to a process or its threads.
+// Each of its parts may be nil.
+type Process struct {
+	Name string
+	// PartOf is what it belongs to, if a process can have that in common with its parent. Then it is restored for the parent alone.
+	PartOf image.Shares
+	// Dump reads the state of a stopped process into its image, or reports why
+	// it cannot be moved.
+	Dump func(*ProcessDump) error
+	// Check says, at the destination's preflight, what would not work there.
+	Check func(*Check, *image.Process)
+	// Restore rebuilds it in a stopped shell.
+	Restore func(*ProcessRestore) error
+	// Both run for several processes at a time, and only read what is the tree's, unless these say otherwise.
+	DumpsInTurn, RestoresInTurn bool
+}
+
+// A File is one kind of thing that a descriptor may refer to.
+type File struct {
+	// Dump reads what is special about an open file description.
+	Dump func(*ProcessDump, *OpenFile, *image.File) error
+	// Check says, at the destination's preflight, what would not work there.
+	Check func(*Check, *image.File)
+	// Open makes the description in this process; the shell then takes it over.
+	Open func(*TreeRestore, *image.File) (int, error)
+	// Connect does what can be done only when the shell's table is complete;
+	// fd is a number that the description has there.
+	Connect func(r *ProcessRestore, f *image.File, fd int) error
+}
+
+// A Tree is a kind of state, or one step of it, that spans processes. Any part may be nil.
+type Tree struct {
+	// Dump completes the image after all processes have been read.
+	Dump func(*TreeDump) error
+	// Check reports in the destination's preflight what would not work there.
+	Check func(*Check)
+	// Prestage moves part of the work out of the freeze.
+	Prestage *Prestage
+	// Restore runs before the process kinds, while the skeletons have all privileges.
+	Restore func(*TreeRestore) error
+}
+
+// Prestage builds state on the destination during pre-copy, so that the freeze handles
+// only what has changed. The steps run in this order, and all are required. They must do
+// nothing that is irreversible or visible to other processes.
+type Prestage struct {
+	// Wanted reports, without stopping the processes, whether Dump is worth a stop.
+	Wanted func(d *TreeDump, pids []int) bool
+	// Dump adds the state of briefly stopped processes to the pre-stage message.
+	Dump func(d *TreeDump, pids []int, into *image.Early) error
+	// Create builds that state on the destination, given the inventory.
+	Create func(p *Prestaged, from *image.Early, inventory *image.Image) error
+	// Confirm runs in the freeze and puts whatever has changed into the image in full.
+	Confirm func(*TreeDump) error
+	// Reconcile discards on the destination what the final image does not use.
+	Reconcile func(*Prestaged, *image.Image) error
+}
+
+// Prestaged holds what the destination has built ahead of the freeze. The zero value is empty.
+type Prestaged struct {
+	Received *image.Early // nil if nothing was pre-staged
+	states   states
+}
+
+// Close discards the state that was not committed.
+func (p *Prestaged) Close() error { return p.states.close() }

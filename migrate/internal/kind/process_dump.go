@@ -1,0 +1,137 @@
+package kind
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// A ProcessDump is the taking of one process's image. It has three steps, so
+// that all remote calls of a thread are made in one batch: every kind's dump
+// reads /proc and adds its calls; the batches run; what dump has left to do
+// with the results (then) is done.
+type ProcessDump struct {
+	*TreeDump
+	Ctx     context.Context
+	Proc    procfs.Process
+	Target  *parasite.Process // all threads stopped
+	Process *image.Process
+
+	batches  map[int]*parasite.Batch
+	after    []func() error
+	statuses map[int]procfs.Status // that were read, by thread
+}
+
+// First is the thread that is asked on behalf of the process.
+func (d *ProcessDump) First() int { return d.Process.Threads[0].TID }
+
+// Batch is the batch of one thread.
+func (d *ProcessDump) Batch(tid int) *parasite.Batch {
+	b := d.batches[tid]
+	if b == nil {
+		b = d.Target.Thread(tid).Batch(d.Ctx)
+		d.batches[tid] = b
+	}
+	return b
+}
+
+// Status is what the kernel shows of a thread, which stands still: several kinds
+// look at it.
+func (d *ProcessDump) Status(tid int) (procfs.Status, error) {
+	if s, ok := d.statuses[tid]; ok {
+		return s, nil
+	}
+	s, err := d.Proc.ThreadStatus(tid)
+	if err == nil {
+		d.statuses[tid] = s
+	}
+	return s, err
+}
+
+// Then leaves f to be done when the batches of the process have run. Of a kind that is dumped in turn it makes no more calls.
+func (d *ProcessDump) Then(f func() error) { d.after = append(d.after, f) }
+
+// ReadProcesses reads all kinds of all of them, and releases our memory there.
+func (d *TreeDump) ReadProcesses(ctx context.Context, kinds []Process, stopped []*parasite.Process) error {
+	all := make([]ProcessDump, len(stopped))
+	err := parasite.InTurn(stopped, func(i int) error {
+		defer d.About(ProcessSubject(i))()
+		all[i] = ProcessDump{
+			TreeDump: d, Ctx: ctx, Proc: procfs.Process{PID: stopped[i].PID()}, Target: stopped[i], Process: &d.Image.Processes[i],
+			batches: make(map[int]*parasite.Batch), statuses: make(map[int]procfs.Status),
+		}
+		return all[i].ask(kinds, true)
+	})
+	if err != nil {
+		return err
+	}
+	found := make([]Findings, len(all))
+	err = parasite.Each(stopped, func(i int) error {
+		tree, apart := *d, all[i]
+		found[i].subject, tree.Findings, apart.TreeDump, apart.after = ProcessSubject(i), &found[i], &tree, nil
+		return apart.run(kinds)
+	})
+	for _, f := range found {
+		d.Blockers, d.Warnings = append(d.Blockers, f.Blockers...), append(d.Warnings, f.Warnings...)
+	}
+	for i := 0; i < len(all) && err == nil; i++ {
+		end := d.About(ProcessSubject(i))
+		err = all[i].RunAfter()
+		end()
+	}
+	return err
+}
+
+// ask has the kinds begin that are dumped in turn, or the others.
+func (d *ProcessDump) ask(kinds []Process, inTurn bool) error {
+	for _, k := range kinds {
+		if k.Dump == nil || k.DumpsInTurn != inTurn || (d.Process.Shares & k.PartOf).Memory() {
+			continue
+		}
+		done := len(d.after)
+		if err := k.Dump(d); err != nil {
+			return fmt.Errorf("reading %s of process %d: %w", k.Name, d.Proc.PID, err)
+		}
+		for i, f := range d.after[done:] {
+			d.after[done+i] = func() error {
+				if err := f(); err != nil {
+					return fmt.Errorf("reading %s of process %d: %w", k.Name, d.Proc.PID, err)
+				}
+				return nil
+			}
+		}
+	}
+	return nil
+}
+
+// run reads the kinds that are not dumped in turn, and makes the calls of all.
+func (d *ProcessDump) run(kinds []Process) error {
+	if err := d.ask(kinds, false); err != nil {
+		return err
+	}
+	for i := range slices.Backward(d.Process.Threads) { // the first one asks for timers: it is last, as they go on
+		tid := d.Process.Threads[i].TID
+		if err := d.Batch(tid).Run(d.Ctx); err != nil {
+			return fmt.Errorf("reading the state of thread %d: %w", tid, err)
+		}
+	}
+	if err := d.RunAfter(); err != nil {
+		return err
+	}
+	return d.Target.ReleaseScratch(d.Ctx)
+}
+
+// RunAfter does what Then has left.
+func (d *ProcessDump) RunAfter() error {
+	defer func() { d.after = nil }()
+	for _, f := range d.after {
+		if err := f(); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,82 @@
+package kind
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/rights"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// A TreeRestore is the rebuilding of a tree whose memory is in its place
+// already. It holds what the shells are given until they have it; Close lets go
+// of that and harms nothing in the shells.
+type TreeRestore struct {
+	Image         *image.Image
+	Namespace     Namespace
+	Prestaged     *Prestaged
+	Seen          *Seen         // the files that preflight checked
+	Rights        *rights.Limit // of the migration
+	Entrance      Entrance      // nil if this host relays nothing
+	AllowDegraded bool
+	// NoteQueue journals the temporary name of a deleted message queue, and "" afterwards.
+	NoteQueue func(name string) error
+	// Open returns the agent's descriptor for a file of any kind, creating it on first use.
+	Open func(image.Index) (int, error)
+
+	Processes []*ProcessRestore
+	Zombies   []*ProcessRestore   // skeletons that will become zombies
+	Objects   []*os.File          // by image index; owned by the caller
+	Files     map[image.Index]int // the agent's descriptors
+
+	states states
+}
+
+// NewTreeRestore starts with nothing rebuilt.
+func NewTreeRestore(m *image.Image) *TreeRestore {
+	return &TreeRestore{Image: m, Prestaged: &Prestaged{}, Files: make(map[image.Index]int), states: restoreScope.create()}
+}
+
+// Context returns the context of the running restore.
+func (r *TreeRestore) Context() context.Context { return r.Processes[0].Ctx }
+
+// Close closes all descriptors that the restore created in the agent.
+func (r *TreeRestore) Close() error {
+	maps.DeleteFunc(r.Files, func(i image.Index, _ int) bool { return r.Image.Files[i].Early != 0 }) // owned by Prestaged
+	all := Drain(r.Files)
+	for _, state := range r.states {
+		if h, ok := state.(Releaser); ok {
+			all = append(all, h.Release()...)
+		}
+	}
+	errs := make([]error, len(all))
+	_ = InParallel(len(all), func(i int) error { // never fails
+		errs[i] = unix.Close(all[i])
+		return nil
+	})
+	return errors.Join(errs...)
+}
+
+// RestoreProcesses restores the kinds, in order, in all skeletons.
+func (r *TreeRestore) RestoreProcesses(kinds []Process, shells []*parasite.Process) error {
+	// All have come through one stage before any begins the next.
+	for len(kinds) > 0 {
+		n, each := 1, parasite.Each
+		for n < len(kinds) && (len(shells) == 1 || kinds[n].RestoresInTurn == kinds[0].RestoresInTurn) {
+			n++
+		}
+		if kinds[0].RestoresInTurn {
+			each = parasite.InTurn
+		}
+		if err := each(shells, func(i int) error { return r.Processes[i].run(kinds[:n]) }); err != nil {
+			return err
+		}
+		kinds = kinds[n:]
+	}
+	return nil
+}

@@ -1,0 +1,156 @@
+package lifecycle
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/mm"
+	"github.com/pagurus-project/pagurus/migrate/internal/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// Layout reads how the address spaces of running processes look. Those are left out that have none, as they end,
+// or execute a program. Blockers count of the first process alone: others may have ended by the freeze, which looks again.
+//
+// Many a young process is gone soon. What such ones have is read, as that makes the freeze shorter, but the destination
+// need not make it.
+func Layout(ctx context.Context, d *kind.TreeDump, round int, pids, young []int) (*image.Layout, error) {
+	l := &image.Layout{Round: round}
+	d.Frozen = false
+	file.BeginScan(d, slices.Concat(pids, young))
+	if err := file.AskAhead(ctx, d); err != nil {
+		return nil, err
+	}
+	if err := ipc.FindDetached(d); err != nil {
+		return nil, err
+	}
+	objects := 0
+	for i, pid := range slices.Concat(pids, young) {
+		blockers := len(d.Blockers)
+		state, err := state(ctx, d, procfs.Process{PID: pid})
+		if i > 0 {
+			d.Blockers = d.Blockers[:blockers]
+		}
+		if err != nil && !kind.IsGone(err) {
+			return nil, err
+		}
+		if i >= len(pids) {
+			continue
+		}
+		objects = len(file.ObjectsOf(d).Objects)
+		if err == nil && (state.Shares.Memory() || slices.ContainsFunc(state.Mappings, func(m image.Mapping) bool { return m.Backing == image.BackingKernel })) {
+			l.Processes = append(l.Processes, state)
+		}
+	}
+	if err := errors.Join(file.DropObjects(d), ipc.NoticeSystemV(d, slices.Concat(pids, young)), file.AddDigests(ctx, d, mm.MappingsOf(d).Mapped)); err != nil {
+		return nil, err
+	}
+	var err error
+	if l.Surroundings, err = file.Surroundings(d); err != nil {
+		return nil, err
+	}
+	file.ObjectsOf(d).ObjectsSent = max(file.ObjectsOf(d).ObjectsSent, objects)
+	l.Files, l.Objects = mm.LayoutFiles(d, l), slices.Clone(file.ObjectsOf(d).Objects[:objects])
+	task.LayoutSessions(l)
+	return l, nil
+}
+
+// state reads what a round has to know of a process.
+func state(ctx context.Context, d *kind.TreeDump, p procfs.Process) (image.ProcessState, error) {
+	s := image.ProcessState{PID: p.PID}
+	stat, err := p.Stat()
+	if err != nil {
+		return s, err
+	}
+	s.PPID, s.SID, s.TTY, s.ExitSignal = stat.PPID, stat.SID, stat.TTY, stat.ExitSignal
+	if stdio.TerminalStays(d, s.TTY) {
+		s.TTY = 0
+	}
+	if s.Shares = task.SharesWithParent(d, p.PID, s.PPID); !s.Shares.Memory() {
+		s.Space = mm.Space(d, p.PID)
+		if s.Mappings, err = mm.Mappings(d, p); err != nil {
+			return s, err
+		}
+	}
+	if s.Threads, err = p.Threads(); err != nil {
+		return s, err
+	}
+	if s.Threads = leaderFirst(p.PID, ns.NoteOwn(d, s.Threads...)); len(s.Threads) == 0 || s.Threads[0] != p.PID {
+		return s, procfs.ErrGone
+	}
+	if err := file.FindObjects(d, p); err != nil {
+		return s, err
+	}
+	return s, file.SumUp(ctx, d, p)
+}
+
+func leaderFirst(pid int, tids []int) []int {
+	if i := slices.Index(tids, pid); i > 0 {
+		tids = slices.Insert(slices.Delete(tids, i, i+1), 0, pid)
+	}
+	return tids
+}
+
+// Dump takes the image of processes whose threads are all stopped. It makes
+// remote calls in them and has released its memory there when it returns.
+func Dump(ctx context.Context, d *kind.TreeDump, stopped []*parasite.Process) (*image.Image, error) {
+	d.BeginImage()
+	var pids []int
+	for _, target := range stopped {
+		pids = append(pids, target.PID())
+	}
+	file.BeginScan(d, pids)
+	for i, target := range stopped {
+		d.Image.Processes = append(d.Image.Processes, image.Process{PID: target.PID()})
+		p := &d.Image.Processes[i]
+		stat, err := procfs.Process{PID: p.PID}.Stat()
+		if err != nil {
+			return nil, err
+		}
+		p.PPID, p.PGID, p.SID, p.TTY, p.ExitSignal = stat.PPID, stat.PGID, stat.SID, stat.TTY, stat.ExitSignal
+		p.Shares, p.JobStopped, p.Memory.Exe = task.SharesWithParent(d, p.PID, p.PPID), target.First().JobStopped(), image.None
+		ns.NoteOwn(d, append(target.ThreadIDs(), p.PID)...) // which is not among them if it has exited
+		for _, tid := range leaderFirst(target.PID(), target.ThreadIDs()) {
+			p.Threads = append(p.Threads, image.Thread{TID: tid})
+		}
+	}
+	// The mappings come first: later ours are among them.
+	if err := mm.DumpAddressSpaces(ctx, d, stopped); err != nil {
+		return nil, err
+	}
+	if err := d.ReadClocks(stopped[0].PID()); err != nil {
+		return nil, err
+	}
+	if err := d.ReadProcesses(ctx, processKinds, stopped); err != nil {
+		for _, target := range stopped {
+			err = errors.Join(err, target.ReleaseScratch(ctx))
+		}
+		return nil, err
+	}
+	for _, k := range treeKinds {
+		if k.Dump == nil {
+			continue
+		}
+		if err := k.Dump(d); err != nil {
+			return nil, err
+		}
+	}
+	return d.Image, nil
+}
+
+// NoteHolders records what processes outside the tree share with it. See [kind.TreeDump.ScanHolders].
+func NoteHolders(d *kind.TreeDump, tree []int, joined func(pid int) bool) error {
+	if err := d.ScanHolders(tree, joined, func(member, other int) { task.CheckShared(d, member, other) }); err != nil {
+		return err
+	}
+	stdio.NoteTerminals(d, tree)
+	return nil
+}

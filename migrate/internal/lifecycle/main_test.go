@@ -1,0 +1,6 @@
+package lifecycle
+
+import "runtime"
+
+// Tests that change namespaces must not get the main thread, which cannot exit with them.
+func init() { runtime.LockOSThread() }

@@ -1,0 +1,115 @@
+package lifecycle
+
+import (
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/afunix"
+	"github.com/pagurus-project/pagurus/migrate/internal/anon"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/mm"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
+)
+
+// treeKinds lists the state that spans processes. Each phase runs from top to bottom.
+var treeKinds = []kind.Tree{
+	{Check: task.CheckHost},
+	{Check: file.CheckTrees},
+	{Check: mm.CheckMemory},
+	{Check: netsock.CheckCongestionControl},
+	{Check: checkProcesses}, // see processKinds
+	task.Zombies,
+	task.Sessions,
+	{Restore: ns.AdvancePIDs}, // needs empty descriptor tables
+	{Restore: descriptorStep(ipc.MakePosixQueues)},
+	{Restore: descriptorStep(afunix.MakeUnixSockets)},
+	{Dump: (*kind.TreeDump).RunLast, Check: checkFiles, Restore: descriptorStep(openFiles)}, // see fileTable
+	{Dump: afunix.PairSockets, Restore: descriptorStep(afunix.FillUnixSockets)},
+	stdio.OutsideStreams,
+	{Dump: ipc.FindDetached},
+	{Dump: file.FinishObjects},
+	{Check: netsock.CheckHomes},
+	ipc.SharedIPC,
+	{Restore: task.ExitZombies}, // zombies may have created sockets and IPC objects
+	{Restore: ipc.SetSegments},
+	{Dump: anon.RecheckTimers},
+	{Dump: netsock.CheckStaying, Prestage: netsock.PrestageTCP},
+}
+
+// processKinds are all of them, in the order of restoring: what needs
+// privileges comes before the credentials, and what a later step would undo
+// comes after it.
+var processKinds = []kind.Process{
+	ns.Namespaces,
+	ns.ControlGroups,
+	mm.MemoryMarks,
+	mm.AsyncIO,
+	descriptors,
+	connectedFiles,
+	task.Directories,
+	stdio.ControllingTerminal,
+	file.RecordLocks,
+	task.EndedChildren,
+	task.SignalActions,
+	task.Processor,
+	mm.MemoryPolicies,
+	task.ThreadRegistrations,
+	task.Scheduling,
+	task.Cores,
+	mm.ProtectionKeys,
+	mm.Protection,
+	task.Personality, // of which one changes how memory is protected from then on
+	ipc.SystemV,
+	ipc.Notifications,
+	task.Headroom,
+	task.PendingSignals,
+	task.Timers,
+	task.Membarrier,
+	task.Login,
+	task.Root,
+	task.ExitedLeader,
+	task.Seccomp,
+	task.IOFlusher,
+	task.Keyrings,
+	task.Credentials,
+	task.Landlock,
+	task.Switches,
+	task.Label, // which may forbid what the others do
+	task.Limits,
+}
+
+// fileTable lists what a descriptor can refer to. The first match wins. Kinds without
+// a match are assigned by the dump of a more general kind.
+var fileTable = []fileEntry{
+	{image.FileEvent, kind.AnonInode("[eventfd]"), anon.EventFile},
+	{image.FileEpoll, kind.AnonInode("[eventpoll]"), anon.EpollFile},
+	{image.FileTimer, kind.AnonInode("[timerfd]"), anon.TimerFile},
+	{image.FileSignal, kind.AnonInode("[signalfd]"), anon.SignalFile},
+	{image.FileProcess, kind.AnonInode("[pidfd]"), anon.ProcessFile},
+	{image.FileInotify, kind.AnonInode("inotify", "[inotify]"), anon.InotifyFile},
+	{image.FileFanotify, kind.AnonInode("[fanotify]"), anon.FanotifyFile},
+	{image.FileQueue, ipc.MatchQueue, ipc.PosixQueue},
+	{image.FilePath, kind.PathOnly, file.RegularFile},
+	{image.FileRegular, kind.FileType(unix.S_IFREG), file.RegularFile},
+	{image.FileDirectory, kind.FileType(unix.S_IFDIR), file.RegularFile},
+	{image.FilePipe, kind.FileType(unix.S_IFIFO), stdio.PipeEnd},
+	{image.FileTerminal, stdio.MatchTerminal, stdio.TerminalFile},
+	{image.FileDevice, file.MatchDevice, file.DeviceFile},
+	{image.FileSocket, kind.FileType(unix.S_IFSOCK), netsock.AnySocket},
+	{image.FileObject, nil, file.ObjectFile},
+	{image.FileKernel, nil, file.ProcFile},
+	{image.FileGroup, nil, file.GroupFile},
+	{image.FileNamespace, nil, ns.NamespaceFile},
+	{image.FileLog, nil, stdio.LogFile},
+	{image.FileHungUp, nil, stdio.HungUpTerminal},
+	{image.FileTCP, nil, netsock.TCP},
+	{image.FileUDP, nil, netsock.UDP},
+	{image.FileNetlink, nil, netsock.NetlinkSocket},
+	{image.FileRaw, nil, netsock.RawSocket},
+	{image.FilePacket, nil, netsock.PacketSocket},
+}

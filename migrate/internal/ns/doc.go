@@ -1,0 +1,2 @@
+// Package ns dumps, checks and restores membership of namespaces and cgroups.
+package ns

@@ -1,0 +1,256 @@
+package stdio
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+)
+
+// PipeEnd: one end of a pipe(2), or of a named one (fifo(7)). Both ends are made together; one
+// that nobody holds is closed when everything is in place.
+var PipeEnd = kind.File{
+	Dump: func(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
+		if !strings.HasPrefix(o.Link, "pipe:[") && o.Stat.Nlink > 0 { // one that was removed is a pipe like others
+			if err := dumpFIFO(d, o, f); err != nil {
+				return err
+			}
+		}
+		if index, ok := dumpedPipes(d).pipes[kind.IDOf(&o.Stat)]; ok {
+			f.Pipe = index
+		} else {
+			f.Pipe = len(d.Image.Pipes)
+			dumpedPipes(d).pipes[kind.IDOf(&o.Stat)] = f.Pipe
+			relay, err := meetPipe(d, o, f)
+			if err != nil {
+				return err
+			}
+			d.Image.Pipes = append(d.Image.Pipes, image.Pipe{Relay: relay, UID: o.Stat.Uid, GID: o.Stat.Gid, Mode: o.Stat.Mode & 0o777})
+		}
+		fd, err := o.Duplicate()
+		if err != nil {
+			return err
+		}
+		defer unix.Close(fd)
+		p := &d.Image.Pipes[f.Pipe]
+		if p.Bytes, err = unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0); err != nil {
+			return fmt.Errorf("reading its capacity: %w", err)
+		}
+		if p.Bytes > mostPipe() {
+			d.Degrade(d.AllowDegraded, migrate.CodePrivilege, "raise fs.pipe-max-size on the source, or give its agent CAP_SYS_RESOURCE",
+				"%v is a pipe of %d bytes, but the source agent can copy at most %d", o, p.Bytes, mostPipe())
+		}
+		if err := meetPipeEnd(d, o, f, fd); err != nil {
+			return err
+		}
+		if f.Flags&unix.O_ACCMODE == unix.O_WRONLY {
+			switch {
+			case f.Path != "":
+				return checkNextReader(d, o, fd)
+			case p.Relay != nil && p.Content == nil && !d.Inspect:
+				p.Content, err = relayedContent(fd, p.Bytes)
+			}
+			return err
+		}
+		left, err := tells(fd, unix.POLLHUP)
+		if err != nil {
+			return err
+		}
+		p.Left = p.Left || left
+		if p.Content != nil || d.Inspect {
+			return nil
+		}
+		p.Content, err = pipeContent(fd, p.Bytes)
+		return err
+	},
+	Check: func(c *kind.Check, f *image.File) {
+		if f.Path != "" {
+			CheckFIFO(c, f)
+		}
+		if p := &c.Image.Pipes[f.Pipe]; p.Bytes > mostPipe() {
+			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "raise fs.pipe-max-size on the destination, or give its agent CAP_SYS_RESOURCE",
+				"a pipe of %d bytes would shrink to the destination's limit of %d, and its content must fit", p.Bytes, mostPipe())
+		}
+	},
+	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
+		ends, err := pipe(r, f)
+		if err != nil {
+			return 0, err
+		}
+		access := f.Flags & unix.O_ACCMODE
+		which := 0
+		if access == unix.O_WRONLY {
+			which = 1
+		}
+		end := ends[which]
+		if used := (pipeUse{f.Pipe, which}); f.Path == "" && access != unix.O_RDWR && !restoredPipes(r).pipesUsed[used] {
+			restoredPipes(r).pipesUsed[used] = true
+			fd, err := unix.FcntlInt(uintptr(end), unix.F_DUPFD_CLOEXEC, 0)
+			return kind.Flagged(f, fd, err)
+		}
+		// Another description. Packet mode (O_DIRECT) can be set but not asked for at opening, and
+		// who opens the only end of a named pipe would wait for another one.
+		limit := r.Rights
+		if fs := new(unix.Statfs_t); unix.Fstatfs(ends[0], fs) == nil && fs.Type == unix.PIPEFS_MAGIC {
+			limit = nil // without a name it is the tree's alone, whoever has made it
+		}
+		fd, err := limit.Open(kind.DescriptorPath(ends[0]), f.Flags&^unix.O_DIRECT|unix.O_NONBLOCK|unix.O_CLOEXEC)
+		return kind.Flagged(f, fd, err)
+	},
+}
+
+// pipeUse is one end of a pipe.
+type pipeUse struct {
+	pipe image.Index
+	end  int
+}
+
+// pipeDump collects the pipes of an image.
+type pipeDump struct {
+	pipes      map[kind.FileID]image.Index // by inode
+	pipesFound []*pipeFound                // nil: a FIFO
+	leaves     bool                        // a stream will be relayed from this host
+}
+
+var dumpedPipes = kind.PerImage(func() *pipeDump {
+	return &pipeDump{pipes: make(map[kind.FileID]image.Index)}
+})
+
+// pipeRestore holds pipes until the skeletons have them.
+type pipeRestore struct {
+	pipes     map[image.Index][2]int // by inode
+	pipesUsed map[pipeUse]bool       // ends of which a description was given out
+}
+
+var restoredPipes = kind.PerRestore(func() *pipeRestore {
+	return &pipeRestore{pipes: make(map[image.Index][2]int), pipesUsed: make(map[pipeUse]bool)}
+})
+
+// Release implements [kind.Releaser].
+func (s *pipeRestore) Release() (fds []int) {
+	for _, ends := range kind.Drain(s.pipes) {
+		fds = append(fds, ends[0])
+		if ends[1] != ends[0] { // a FIFO may have one descriptor
+			fds = append(fds, ends[1])
+		}
+	}
+	return fds
+}
+
+// mostPipe is the largest pipe that this process may make (pipe(7)).
+func mostPipe() int {
+	if kind.OwnCapabilities()&(1<<unix.CAP_SYS_RESOURCE) != 0 {
+		return math.MaxInt
+	}
+	text, err := os.ReadFile("/proc/sys/fs/pipe-max-size")
+	if err != nil {
+		return math.MaxInt
+	}
+	most, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	if err != nil {
+		return math.MaxInt
+	}
+	return most
+}
+
+// pipeContent reads what is in a pipe and leaves it there: tee(2) makes
+// references in another pipe, which is then read.
+func pipeContent(fd, capacity int) ([][]byte, error) {
+	return copyOfPipe(fd, min(capacity, mostPipe()))
+}
+
+// copyOfPipe is pipeContent by way of a pipe of this size.
+func copyOfPipe(fd, size int) ([][]byte, error) {
+	var copied [2]int
+	if err := unix.Pipe2(copied[:], unix.O_CLOEXEC|unix.O_NONBLOCK); err != nil {
+		return nil, err
+	}
+	defer unix.Close(copied[0])
+	defer unix.Close(copied[1])
+	if _, err := unix.FcntlInt(uintptr(copied[1]), unix.F_SETPIPE_SZ, size); err != nil {
+		return nil, fmt.Errorf("creating a pipe of %d bytes: %w", size, err)
+	}
+	n, err := unix.Tee(fd, copied[1], math.MaxInt32, unix.SPLICE_F_NONBLOCK)
+	if errors.Is(err, unix.EAGAIN) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("copying the pipe's content: %w", err)
+	}
+	// Pieces take pages, of which the copy may have fewer.
+	if held, err := unix.IoctlGetInt(fd, unix.TIOCINQ); err != nil || int64(held) != n {
+		return nil, errors.Join(err, fmt.Errorf("only %d of %d buffered bytes fit in a pipe of %d bytes: raise fs.pipe-max-size, or give the agent CAP_SYS_RESOURCE", n, held, size))
+	}
+	var content [][]byte
+	for {
+		buf := make([]byte, size)
+		n, err := unix.Read(copied[0], buf)
+		if errors.Is(err, unix.EAGAIN) {
+			return content, nil
+		}
+		if err != nil {
+			return nil, fmt.Errorf("reading the pipe's content: %w", err)
+		}
+		content = append(content, buf[:n:n])
+	}
+}
+
+// inPackets reports whether a pipe is written packet by packet: another write
+// must not be joined with what is in it.
+func inPackets(r *kind.TreeRestore, index image.Index) bool {
+	return slices.ContainsFunc(r.Image.Files, func(f image.File) bool {
+		return f.Kind == image.FilePipe && f.Pipe == index && f.Flags&unix.O_DIRECT != 0
+	})
+}
+
+// pipe makes the pipe that a description is of, with its content, once.
+func pipe(r *kind.TreeRestore, f *image.File) ([2]int, error) {
+	index := f.Pipe
+	if ends, ok := restoredPipes(r).pipes[index]; ok {
+		return ends, nil
+	}
+	p := &r.Image.Pipes[index]
+	if f.Path != "" {
+		return fifo(r, f, p)
+	}
+	var ends [2]int
+	flags := unix.O_CLOEXEC | unix.O_NONBLOCK
+	if len(p.Content) > 1 || len(p.Content) == 1 && len(p.Content[0]) <= image.PageSize && inPackets(r, index) {
+		flags |= unix.O_DIRECT // packet by packet
+	}
+	if err := unix.Pipe2(ends[:], flags); err != nil {
+		return ends, err
+	}
+	restoredPipes(r).pipes[index] = ends
+	if err := errors.Join(unix.Fchown(ends[0], int(p.UID), int(p.GID)), unix.Fchmod(ends[0], cmp.Or(p.Mode, 0o600))); err != nil {
+		return ends, fmt.Errorf("changing the owner of a pipe to user %d: %w", p.UID, err)
+	}
+	if err := fillPipe(ends[1], p); err != nil || p.Relay == nil {
+		return ends, err
+	}
+	return ends, enterRelay(r, p.Relay, ends)
+}
+
+// fillPipe gives a pipe its size and its content.
+func fillPipe(end int, p *image.Pipe) error {
+	// Less than it had has been accepted at preflight.
+	if _, err := unix.FcntlInt(uintptr(end), unix.F_SETPIPE_SZ, min(p.Bytes, mostPipe())); err != nil {
+		return fmt.Errorf("creating a pipe of %d bytes: %w", p.Bytes, err)
+	}
+	for _, piece := range p.Content {
+		if n, err := unix.Write(end, piece); err != nil || n != len(piece) {
+			return errors.Join(err, fmt.Errorf("refilling a pipe of %d bytes: wrote %d of %d bytes", p.Bytes, n, len(piece)))
+		}
+	}
+	return nil
+}

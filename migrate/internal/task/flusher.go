@@ -1,0 +1,56 @@
+package task
+
+import (
+	"errors"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+)
+
+// IOFlusher: threads by which the kernel writes out memory, as those of a file system or block device in user space, and
+// whom it must not have wait for that (PR_SET_IO_FLUSHER). To ask takes CAP_SYS_RESOURCE, and so does setting it.
+var IOFlusher = kind.Process{
+	Name: "I/O flushers",
+	Dump: func(d *kind.ProcessDump) error {
+		for i := range d.Process.Threads {
+			t := &d.Process.Threads[i]
+			b := d.Batch(t.TID)
+			get := b.Call(unix.SYS_PRCTL, unix.PR_GET_IO_FLUSHER)
+			d.Then(func() error {
+				switch is, err := b.Result(get); {
+				case errors.Is(err, unix.EPERM):
+					stat, err := d.Proc.ThreadStat(t.TID)
+					t.IOFlusher = stat.IOFlusher()
+					return err
+				case !errors.Is(err, unix.EINVAL): // Linux before 5.6
+					t.IOFlusher = is == 1
+					return err
+				}
+				return nil
+			})
+		}
+		return nil
+	},
+	Check: func(c *kind.Check, p *image.Process) {
+		for i := range p.Threads {
+			if p.Threads[i].IOFlusher && !maySetIOFlusher() {
+				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "give the destination's agent CAP_SYS_RESOURCE", "thread %d is an I/O flusher (PR_SET_IO_FLUSHER)", p.Threads[i].TID)
+			}
+		}
+	},
+	Restore: func(r *kind.ProcessRestore) error {
+		for i := range r.Process.Threads {
+			if t := &r.Process.Threads[i]; t.IOFlusher && maySetIOFlusher() {
+				if _, err := r.Shell.Thread(t.TID).Syscall(r.Ctx, unix.SYS_PRCTL, unix.PR_SET_IO_FLUSHER, 1); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	},
+}
+
+func maySetIOFlusher() bool { return kind.OwnCapabilities()&(1<<unix.CAP_SYS_RESOURCE) != 0 }

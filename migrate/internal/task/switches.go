@@ -1,0 +1,149 @@
+package task
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// Switches: settings of prctl(2) that are one number, read with one call and
+// set with another.
+var Switches = kind.Process{
+	Name: "prctl settings",
+	Dump: func(d *kind.ProcessDump) error {
+		for _, s := range processSwitches {
+			s.dump(d, d.First(), &d.Process.Switches)
+		}
+		for i := range d.Process.Threads {
+			t := &d.Process.Threads[i]
+			for _, s := range threadSwitches {
+				s.dump(d, t.TID, &t.Switches)
+			}
+		}
+		return nil
+	},
+	Check: checkSpeculation,
+	Restore: func(r *kind.ProcessRestore) error {
+		for i := range r.Process.Threads {
+			t := &r.Process.Threads[i]
+			if err := setSwitches(r, t.TID, threadSwitches, t.Switches); err != nil {
+				return err
+			}
+		}
+		return setSwitches(r, r.Process.Threads[0].TID, processSwitches, r.Process.Switches)
+	},
+}
+
+// A prctlSwitch is one such setting.
+type prctlSwitch struct {
+	name     string
+	get, set []uintptr // what the two calls take before the value
+	byRef    bool      // get writes an int to where its last argument points
+	initial  uint64    // what a fresh process has
+	// control is set in a value that the process can change; set takes it without. Any other value is the host's.
+	control uint64
+}
+
+// Numbers that x/sys/unix lacks or that are not in all its versions
+// (include/uapi/linux/prctl.h).
+const (
+	prSetMDWE = 65
+	prGetMDWE = 66
+)
+
+var processSwitches = []prctlSwitch{
+	{name: "child-subreaper", get: []uintptr{unix.PR_GET_CHILD_SUBREAPER}, set: []uintptr{unix.PR_SET_CHILD_SUBREAPER}, byRef: true},
+	{name: "thp-disable", get: []uintptr{unix.PR_GET_THP_DISABLE}, set: []uintptr{unix.PR_SET_THP_DISABLE}},
+	{name: "memory-merge", get: []uintptr{unix.PR_GET_MEMORY_MERGE}, set: []uintptr{unix.PR_SET_MEMORY_MERGE}},
+	{name: "dumpable", get: []uintptr{unix.PR_GET_DUMPABLE}, set: []uintptr{unix.PR_SET_DUMPABLE}, initial: ^uint64(0)},
+	// Last: from then on memory cannot become executable.
+	{name: "mdwe", get: []uintptr{prGetMDWE}, set: []uintptr{prSetMDWE}},
+}
+
+var threadSwitches = []prctlSwitch{
+	{name: parentDeath, get: []uintptr{unix.PR_GET_PDEATHSIG}, set: []uintptr{unix.PR_SET_PDEATHSIG}, byRef: true},
+	{name: "tsc", get: []uintptr{unix.PR_GET_TSC}, set: []uintptr{unix.PR_SET_TSC}, byRef: true, initial: unix.PR_TSC_ENABLE},
+	{name: "memory-failure", get: []uintptr{unix.PR_MCE_KILL_GET}, set: []uintptr{unix.PR_MCE_KILL, unix.PR_MCE_KILL_SET}, initial: unix.PR_MCE_KILL_DEFAULT},
+	speculation("store-bypass", unix.PR_SPEC_STORE_BYPASS, unix.PR_SPEC_ENABLE),
+	speculation("indirect-branch", unix.PR_SPEC_INDIRECT_BRANCH, unix.PR_SPEC_ENABLE),
+	speculation("l1d-flush", unix.PR_SPEC_L1D_FLUSH, unix.PR_SPEC_DISABLE),
+}
+
+const parentDeath = "parent-death-signal"
+
+// warnParentThread tells of a child that wants to hear of the end of the thread that has made it: all shells are the first one's.
+func warnParentThread(d *kind.ProcessDump, child *image.Process) {
+	if !d.Inspect || !slices.ContainsFunc(child.Threads[0].Switches, func(s image.Switch) bool { return s.Name == parentDeath }) {
+		return
+	}
+	if own, err := d.Proc.Read(fmt.Sprintf("task/%d/children", d.First())); err == nil && !slices.Contains(strings.Fields(string(own)), fmt.Sprint(child.PID)) {
+		d.Warn(migrate.CodeDegraded, "", "the parent-death signal of process %d (PR_SET_PDEATHSIG) will be tied to thread %d instead of the thread that created it", child.PID, d.First())
+	}
+}
+
+// dump adds the call that reads the setting of a thread. One that the kernel
+// does not know has no value.
+func (s prctlSwitch) dump(d *kind.ProcessDump, tid int, into *[]image.Switch) {
+	b := d.Batch(tid)
+	var out uintptr
+	if s.byRef {
+		out = b.Space(8)
+	}
+	var args [3]uintptr
+	args[copy(args[:], s.get)] = out
+	get := b.Call(unix.SYS_PRCTL, args[:]...)
+	d.Then(func() error {
+		value, err := b.Result(get)
+		if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENODEV) {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("%s of thread %d: %w", s.name, tid, err)
+		}
+		v := uint64(value)
+		if s.byRef {
+			v = kind.Uint64s(b.Read(out, 8))[0]
+		}
+		if v != s.initial && v&s.control == s.control {
+			*into = append(*into, image.Switch{Name: s.name, Value: v})
+		}
+		return nil
+	})
+}
+
+// setSwitches sets those that have a value, in the order of the table.
+func setSwitches(r *kind.ProcessRestore, tid int, table []prctlSwitch, values []image.Switch) error {
+	b := r.Shell.Thread(tid).Batch(r.Ctx)
+	for _, s := range table {
+		for _, v := range values {
+			if v.Name == s.name && s.changes() {
+				s.addSet(b, v.Value)
+			}
+		}
+	}
+	if err := b.RunAll(r.Ctx); err != nil {
+		return fmt.Errorf("thread %d: %w", tid, err)
+	}
+	return nil
+}
+
+func (s prctlSwitch) addSet(b *parasite.Batch, value uint64) {
+	const suidDumpable = 2
+	if s.name == "dumpable" && value == suidDumpable {
+		value = 0 // prctl cannot give it; both keep users without privileges out
+	}
+	var flags uint64
+	if s.name == "thp-disable" {
+		// It is told as one number with its flags (Linux 6.18).
+		value, flags = value&1, value&^1
+	}
+	b.Call(unix.SYS_PRCTL, append(slices.Clone(s.set), uintptr(value&^s.control), uintptr(flags))...)
+}

@@ -1,0 +1,186 @@
+package task
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"structs"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/mm"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// ThreadRegistrations: what a thread has told the kernel about itself, and its
+// registers, which are read here and set last (PutThreads).
+var ThreadRegistrations = kind.Process{
+	Name: "threads",
+	Dump: func(d *kind.ProcessDump) error {
+		for i := range d.Process.Threads {
+			if err := dumpThread(d, &d.Process.Threads[i]); err != nil {
+				return fmt.Errorf("thread %d: %w", d.Process.Threads[i].TID, err)
+			}
+		}
+		return nil
+	},
+	Check: checkRegisters,
+	Restore: func(r *kind.ProcessRestore) error {
+		for i := range r.Process.Threads {
+			t := &r.Process.Threads[i]
+			if err := restoreThread(r, t); err != nil {
+				return fmt.Errorf("thread %d: %w", t.TID, err)
+			}
+		}
+		return nil
+	},
+}
+
+// CheckCode reports threads of stopped processes that run 32-bit code, or handle system calls by themselves. The error
+// says that there are some: no remote call can be made in them.
+func CheckCode(d *kind.TreeDump, stopped []*parasite.Process) error {
+	var found error
+	err := parasite.InTurn(stopped, func(i int) error {
+		p := stopped[i]
+		for _, tid := range p.ThreadIDs() {
+			err := p.Thread(tid).CanCall()
+			switch {
+			case err == nil:
+				continue
+			case errors.Is(err, parasite.ErrCompat):
+				d.Block(migrate.CodeCompat, "run a 64-bit build of the program", "thread %d of process %d runs 32-bit code", tid, p.PID())
+			case errors.Is(err, parasite.ErrVeiled):
+				d.Block(migrate.CodeProcessState, "restart the program without secret memory", "thread %d of process %d has its restartable sequences (rseq) in unreadable memory", tid, p.PID())
+			case errors.Is(err, parasite.ErrDispatch):
+				d.Block(migrate.CodeProcessState, "try again when it is idle", "thread %d of process %d handles its system calls itself (PR_SET_SYSCALL_USER_DISPATCH)", tid, p.PID())
+			}
+			found = err
+		}
+		return nil
+	})
+	return errors.Join(found, err)
+}
+
+func dumpThread(d *kind.ProcessDump, t *image.Thread) error {
+	thread := d.Target.Thread(t.TID)
+	regs := thread.Registers()
+	if call := thread.Interrupted(); call.InSystemCall() {
+		t.Call = &image.SystemCall{Nr: call.Nr, Args: call.Args, Restart: int(call.Restart), Remaining: left(d.TreeDump, t.TID)}
+		nameCall(d.TreeDump, t.TID, t.Call, &regs)
+	}
+	t.Registers = registerBytes(&regs)
+	var err error
+	if t.XState, err = thread.XState(); err != nil {
+		return err
+	}
+	if t.SignalMask, err = thread.SignalMask(); err != nil {
+		return err
+	}
+	rseq, err := thread.Rseq()
+	if err != nil {
+		return err
+	}
+	t.Rseq = image.Rseq{Address: rseq.Address, Bytes: rseq.Size, Signature: rseq.Signature}
+	dispatch, err := thread.UserDispatch()
+	if err != nil {
+		return err
+	}
+	t.Dispatch = image.UserDispatch(dispatch)
+	if has, err := thread.HasShadowStack(); err != nil || has {
+		d.Block(migrate.CodeProcessState, "restart the program without shadow stacks (GLIBC_TUNABLES)", "thread %d has a shadow stack", t.TID)
+	}
+	if has, err := thread.HasIOPermissions(); err != nil || has {
+		d.Block(migrate.CodeProcessState, "restart the program without ioperm or iopl", "thread %d may use I/O ports", t.TID)
+	}
+	name, err := d.Proc.Read(fmt.Sprintf("task/%d/comm", t.TID))
+	if err != nil {
+		return err
+	}
+	t.Name = strings.TrimSuffix(string(name), "\n")
+	return dumpRegistrations(d, t)
+}
+
+// dumpRegistrations adds the calls that only the thread itself can make.
+func dumpRegistrations(d *kind.ProcessDump, t *image.Thread) error {
+	b := d.Batch(t.TID)
+	stack := b.Space(stackBytes)
+	getStack := b.Call(unix.SYS_SIGALTSTACK, 0, stack)
+	clear := b.Space(8)
+	getClear := b.Call(unix.SYS_PRCTL, unix.PR_GET_TID_ADDRESS, clear, 0, 0, 0)
+	head, length := b.Space(8), b.Space(8)
+	getList := b.Call(unix.SYS_GET_ROBUST_LIST, 0, head, length)
+	d.Then(func() error {
+		for _, call := range []int{getStack, getClear, getList} {
+			if _, err := b.Result(call); err != nil {
+				return fmt.Errorf("thread %d: %w", t.TID, err)
+			}
+		}
+		var s stackABI
+		parasite.Into(b, stack, &s)
+		t.AltStack = image.AltStack{Pointer: s.pointer, Flags: int(s.flags), Bytes: s.size}
+		t.ClearTID = kind.Uint64s(b.Read(clear, 8))[0]
+		t.RobustList = kind.Uint64s(b.Read(head, 8))[0]
+		t.RobustLen = kind.Uint64s(b.Read(length, 8))[0]
+		return nil
+	})
+	return nil
+}
+
+// stackABI is struct sigaltstack.
+type stackABI struct {
+	_       structs.HostLayout
+	pointer uint64
+	flags   int32
+	_       int32
+	size    uint64
+}
+
+const stackBytes = 24
+
+func restoreThread(r *kind.ProcessRestore, t *image.Thread) error {
+	b := r.Shell.Thread(t.TID).Batch(r.Ctx)
+	b.Call(unix.SYS_PRCTL, unix.PR_SET_NAME, b.String(t.Name), 0, 0, 0)
+	mm.AddPolicy(b, t)
+	const onStack = 1 // SS_ONSTACK, only ever reported
+	stack := stackABI{pointer: t.AltStack.Pointer, flags: int32(t.AltStack.Flags &^ onStack), size: t.AltStack.Bytes}
+	b.Call(unix.SYS_SIGALTSTACK, parasite.Struct(b, &stack), 0)
+	b.Call(unix.SYS_SET_TID_ADDRESS, uintptr(t.ClearTID))
+	if t.RobustLen != 0 {
+		b.Call(unix.SYS_SET_ROBUST_LIST, uintptr(t.RobustList), uintptr(t.RobustLen))
+	}
+	return b.RunAll(r.Ctx)
+}
+
+// turnOnDispatch comes when no thread has privileges any more: a selector that cannot be read ends the process with a core, past
+// its tracer (syscall_user_dispatch, kernel/entry/syscall_user_dispatch.c).
+func turnOnDispatch(r *kind.ProcessRestore) error {
+	const prSetSyscallUserDispatch = 59
+	for i := range r.Process.Threads {
+		t := &r.Process.Threads[i]
+		if d := t.Dispatch; d.Mode != 0 {
+			_, err := r.Shell.Thread(t.TID).Syscall(r.Ctx, unix.SYS_PRCTL, prSetSyscallUserDispatch, uintptr(d.Mode), uintptr(d.Offset), uintptr(d.Len), uintptr(d.Selector))
+			if err != nil {
+				return fmt.Errorf("enabling syscall user dispatch for thread %d: %w", t.TID, err)
+			}
+		}
+	}
+	return nil
+}
+
+// registerSequences comes when no thread of the tree has privileges any more: by what it has in its memory a program can have the
+// kernel run its own code in the place of our calls (rseq(2)).
+func registerSequences(r *kind.ProcessRestore) error {
+	for i := range r.Process.Threads {
+		t := &r.Process.Threads[i]
+		if t.Rseq.Address == 0 {
+			continue
+		}
+		if _, err := r.Shell.Thread(t.TID).Syscall(r.Ctx, unix.SYS_RSEQ, uintptr(t.Rseq.Address), uintptr(t.Rseq.Bytes), 0, uintptr(t.Rseq.Signature)); err != nil {
+			return fmt.Errorf("registering the restartable sequences of thread %d: %w", t.TID, err)
+		}
+	}
+	return nil
+}
