@@ -140,7 +140,7 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := netsock.CheckAddressesAlong(m.dump, inventory.Addresses, m.pids()); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(file.CheckMappedLocks(m.dump, inventory), file.AttachLocalData(m.dump, inventory), file.AddListed(m.dump, inventory)); err != nil {
+	if err := errors.Join(file.CheckMappedLocks(m.dump, inventory), file.AttachLocalData(m.dump, inventory, m.host.stale.Superseded), file.AddListed(m.dump, inventory)); err != nil {
 		return nil, err
 	}
 	err = file.AddDigests(ctx, m.dump, inventory.Files)

@@ -22,17 +22,19 @@ const (
 type inode struct{ device, number uint64 }
 
 type inspection struct {
-	open     map[inode][]string // the paths by which the tree has files open or mapped
-	taken    time.Time
-	homes    []string            // directories that the tree names: candidates to carry
-	siblings map[string][]string // by directory
+	open       map[inode][]string // the paths by which the tree has files open or mapped
+	taken      time.Time
+	superseded func(path string) bool
+	homes      []string            // directories that the tree names: candidates to carry
+	siblings   map[string][]string // by directory
 }
 
 // Inspect reports on the tree of an inventory that was taken at the given time.
-// args returns the command line of a process.
-func Inspect(inventory *image.Image, taken time.Time, args func(pid int) []string) *Report {
+// args returns the command line of a process. superseded reports files that an
+// earlier migration has carried away, which are not siblings.
+func Inspect(inventory *image.Image, taken time.Time, args func(pid int) []string, superseded func(path string) bool) *Report {
 	r := &Report{Paths: make(map[string]Usage)}
-	in := &inspection{open: make(map[inode][]string), taken: taken, siblings: make(map[string][]string)}
+	in := &inspection{open: make(map[inode][]string), taken: taken, superseded: superseded, siblings: make(map[string][]string)}
 	var arguments []string
 	for i := range inventory.Processes {
 		p := &inventory.Processes[i]
@@ -194,7 +196,7 @@ func (in *inspection) closedFiles(dir string, related func(path string) bool) (f
 				continue
 			}
 			newer := time.Unix(st.Btime.Sec, int64(st.Btime.Nsec)).After(in.taken.Add(-clockTick)) // the tree may have it open by now
-			if newer || in.open[inode{unix.Mkdev(st.Dev_major, st.Dev_minor), st.Ino}] != nil {
+			if newer || in.open[inode{unix.Mkdev(st.Dev_major, st.Dev_minor), st.Ino}] != nil || in.superseded(path) {
 				continue
 			}
 			if found = append(found, path); len(found) == maxSiblings {

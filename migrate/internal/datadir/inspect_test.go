@@ -35,6 +35,7 @@ func TestInspect(t *testing.T) {
 		want      Usage
 	}{
 		"lone data file":       {"d/db", 3, unix.O_RDWR, Usage{Directory: "/d"}},
+		"superseded sibling":   {"d/db d/moved", 3, unix.O_RDWR, Usage{Directory: "/d"}},
 		"table":                {"cwd/d/t.MYD cwd/d/t.frm", 3, unix.O_RDWR, Usage{Directory: "/cwd", Siblings: []string{"/cwd/d/t.frm"}}},
 		"append-only database": {"cwd/aof/1.aof cwd/aof/manifest", 3, appends, Usage{Directory: "/cwd", Siblings: []string{"/cwd/aof/manifest"}}},
 		"segments":             {"d/2.log d/1.log", 3, appends, Usage{Directory: "/d", Siblings: []string{"/d/1.log"}}},
@@ -56,7 +57,8 @@ func TestInspect(t *testing.T) {
 					Identity: &image.Identity{Device: st.Dev, Inode: st.Ino, Mode: st.Mode, Written: true},
 				}},
 			}
-			if err := Inspect(inventory, time.Now().Add(time.Hour), func(int) []string { return nil }).Attach(inventory); err != nil {
+			superseded := func(path string) bool { return filepath.Base(path) == "moved" }
+			if err := Inspect(inventory, time.Now().Add(time.Hour), func(int) []string { return nil }, superseded).Attach(inventory); err != nil {
 				t.Fatal(err)
 			}
 			r, err := Attached(inventory)

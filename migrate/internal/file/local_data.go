@@ -16,14 +16,14 @@ import (
 
 // AttachLocalData adds a report on the files that the tree depends on, but does
 // not have open, to an inventory. The tree may be running.
-func AttachLocalData(d *kind.TreeDump, inventory *image.Image) error {
+func AttachLocalData(d *kind.TreeDump, inventory *image.Image, superseded func(path string) bool) error {
 	if d.Checkpoint {
 		return nil
 	}
 	return datadir.Inspect(inventory, d.ClocksRead, func(pid int) []string {
 		line, _ := procfs.Process{PID: pid}.Read("cmdline") // it may have exited
 		return strings.Split(strings.TrimRight(string(line), "\x00"), "\x00")
-	}).Attach(inventory)
+	}, superseded).Attach(inventory)
 }
 
 // carriesDirectoryOf reports a path inside a carried directory.

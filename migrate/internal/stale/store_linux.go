@@ -72,6 +72,12 @@ func (s Store) Forget(path string) {
 	}
 }
 
+// Superseded reports an unchanged file that was carried by itself, not as part of a directory.
+func (s Store) Superseded(path string) bool {
+	_, err := os.Stat(filepath.Join(string(s), recordName(path)))
+	return s != "" && err == nil && s.Index().Has(path)
+}
+
 // Prune removes the records of copies that have been deleted.
 func (s Store) Prune() {
 	entries, _ := os.ReadDir(string(s)) // there may be none
