@@ -185,7 +185,7 @@ func (s session) hooks() {
 	}))
 	defer receiver.Close()
 	secret := "whsec_" + base64.StdEncoding.EncodeToString(make([]byte, 32))
-	hook := client.Hook{Url: &receiver.URL, Secret: &secret, Points: &[]client.HookPoints{"pre-move", "pre-freeze"}, TimeoutNs: new(int64(patience))}
+	hook := client.Hook{Url: &receiver.URL, Secret: &secret, Points: &[]client.HookPoints{"pre-move", "pre-freeze"}, TimeoutNs: new(int64(2 * time.Minute))}
 	ok(s.SetHookWithResponse(s.ctx, "tell", hook))
 	all := *ok(s.HooksWithResponse(s.ctx)).JSON200.Hooks
 	s.want(len(all) == 1 && all[0].Secret == nil, all)
