@@ -1,6 +1,6 @@
 // Package image says what a process consists of: plain structs that can be
 // written down, without live handles. The same process gives the same image on
-// any host. How the parts are read and rebuilt stands in migrate/resource.
+// any host. The kinds in migrate/internal read and rebuild the parts.
 //
 //	Image ─┬─ Host        the machine that it was taken on
 //	       ├─ Processes ─┬─ Mappings ──▶ Files, Objects, Space

@@ -10,6 +10,8 @@ import (
 	"github.com/pagurus-project/pagurus/internal/kmem"
 )
 
+// Field is [kmem.Field].
+//
 // Deprecated: internal to Pagurus.
 type Field = kmem.Field
 
@@ -25,12 +27,16 @@ func Rest(s *btf.Struct, but []string) []Field { return kmem.Rest(s, but) }
 // Deprecated: internal to Pagurus.
 func Join(all []Field) []Field { return kmem.Join(all) }
 
+// Memory is [kmem.Memory].
+//
 // Deprecated: internal to Pagurus.
 type Memory = kmem.Memory
 
 // Deprecated: internal to Pagurus.
 func NewMemory(types *btf.Spec) (*Memory, error) { return kmem.NewMemory(types) }
 
+// Pages is [kmem.Pages].
+//
 // Deprecated: internal to Pagurus.
 type Pages = kmem.Pages
 
@@ -40,6 +46,8 @@ func NewPages(types *btf.Spec, m *Memory) (*Pages, error) { return kmem.NewPages
 // Deprecated: internal to Pagurus.
 func PerCPU(types *btf.Spec) ([]uint64, error) { return kmem.PerCPU(types) }
 
+// Structs is [kmem.Structs].
+//
 // Deprecated: internal to Pagurus.
 type Structs = kmem.Structs
 
@@ -48,6 +56,8 @@ func NewStructs(types *btf.Spec, wanted map[string][]string) (*Structs, error) {
 	return kmem.NewStructs(types, wanted)
 }
 
+// Struct is [kmem.Struct].
+//
 // Deprecated: internal to Pagurus.
 type Struct = kmem.Struct
 

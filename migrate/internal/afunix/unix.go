@@ -23,7 +23,7 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
-// UnixSocket: a unix socket (unix(7)): one that listens, one without a connection, one of a
+// UnixSocket handles a unix socket (unix(7)): one that listens, one without a connection, one of a
 // connected pair both of whose ends are inside the tree or whose other end was closed, a
 // datagram socket that sends to another one's name.
 var UnixSocket = kind.File{

@@ -17,7 +17,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// EpollFile: epoll(7). A registration belongs to an open file description and
+// EpollFile handles epoll(7). A registration belongs to an open file description and
 // to the number under which it was registered, which may be closed or another
 // description's by now.
 var EpollFile = kind.File{

@@ -12,7 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// EventFile: eventfd(2).
+// EventFile handles eventfd(2).
 var EventFile = kind.File{
 	Dump: func(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
 		text, ok := o.Info.Value("eventfd-count")

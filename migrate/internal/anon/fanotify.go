@@ -13,7 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// FanotifyFile: a group of fanotify(7) that is only told what happens. Its marks are made again on the same paths, when the process
+// FanotifyFile handles a group of fanotify(7) that is only told what happens. Its marks are made again on the same paths, when the process
 // is to run (Arrival.Watch): it would hear of its own making. Events name processes and files of one host, and stay there.
 var FanotifyFile = kind.File{
 	Dump: func(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {

@@ -15,7 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 
-// InotifyFile: inotify(7). Watches are made again on the same paths with the same numbers, and unread events are there again. Where
+// InotifyFile handles inotify(7). Watches are made again on the same paths with the same numbers, and unread events are there again. Where
 // that cannot be, the program is told that some were lost: it has to look for itself then.
 var InotifyFile = kind.File{
 	Dump: func(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {

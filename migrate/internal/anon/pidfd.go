@@ -18,7 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// ProcessFile: pidfd_open(2) of a process or thread of the tree, or of one that is gone.
+// ProcessFile handles pidfd_open(2) of a process or thread of the tree, or of one that is gone.
 var ProcessFile = kind.File{
 	Dump: func(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
 		text, _ := o.Info.Value("Pid")

@@ -18,7 +18,7 @@ import (
 // tfdIOCSetTicks is TFD_IOC_SET_TICKS (include/uapi/linux/timerfd.h).
 const tfdIOCSetTicks = 0x40085400
 
-// TimerFile: timerfd_create(2).
+// TimerFile handles timerfd_create(2).
 var TimerFile = kind.File{
 	Dump: func(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) (err error) {
 		if f.Timer, err = dumpTimerFD(d.TreeDump, o); err != nil {
@@ -212,7 +212,7 @@ func parseTimerFD(info *procfs.FDInfo) (*image.TimerFD, error) {
 	return &t, errors.Join(errs...)
 }
 
-// SignalFile: signalfd(2). It has no state but its mask: what is pending is
+// SignalFile handles signalfd(2). It has no state but its mask: what is pending is
 // pending for the process.
 var SignalFile = kind.File{
 	Dump: func(_ *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {

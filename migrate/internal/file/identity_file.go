@@ -167,7 +167,7 @@ func changedSince(c *kind.Check, f *image.File) bool {
 	return networkFileSystems[id.FSType] && fs.Type == id.FSType
 }
 
-// Files that are larger than this are not read while the process stands still.
+// MaxFrozenDigested is the size of the largest file that is read during the freeze.
 const MaxFrozenDigested = 8 << 20
 
 // networkFileSystems are those whose files several hosts see, by the magic

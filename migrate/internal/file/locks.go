@@ -18,7 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// RecordLocks: POSIX record locks (fcntl(2)), which belong to the process. The
+// RecordLocks handles POSIX record locks (fcntl(2)), which belong to the process. The
 // other kinds, OFD locks and flock(2), belong to descriptions and are taken
 // when these are opened (takeFileLocks).
 //

@@ -18,7 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 )
 
-// ProcFile: files in which the kernel tells something, in /proc and /sys. Who reads them is told
+// ProcFile handles files in which the kernel tells something, in /proc and /sys. Who reads them is told
 // of the host that it is on.
 var ProcFile = kind.File{
 	Dump: nil, // found out by RegularFile
@@ -55,7 +55,7 @@ func openKernelFile(r *kind.TreeRestore, f *image.File) (int, error) {
 	return kind.ReopenAs(r.Rights, at, f.Flags)
 }
 
-// GroupFile: a limit or figure of the control group that the process is in. Go's programs have
+// GroupFile handles a limit or figure of the control group that the process is in. Go's programs have
 // theirs open as long as they run, to know how many processors they may use.
 var GroupFile = kind.File{
 	Dump: nil, // found out by RegularFile

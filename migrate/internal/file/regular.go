@@ -13,7 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/stage"
 )
 
-// RegularFile: files and directories that the destination opens by the same
+// RegularFile handles files and directories that the destination opens by the same
 // path, O_PATH descriptors among them.
 var RegularFile = kind.File{
 	Dump: func(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
@@ -127,7 +127,7 @@ func goOn(fd int, err error, f *image.File) (int, error) {
 	return fd, nil
 }
 
-// ObjectFile: descriptors of memfds and deleted files.
+// ObjectFile handles descriptors of memfds and deleted files.
 var ObjectFile = kind.File{
 	Dump: nil, // found out by RegularFile
 	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
@@ -144,7 +144,7 @@ var plainDevices = map[uint64]bool{
 	unix.Mkdev(1, 3): true, unix.Mkdev(1, 5): true, unix.Mkdev(1, 7): true, unix.Mkdev(1, 8): true, unix.Mkdev(1, 9): true,
 }
 
-// DeviceFile: such a device.
+// DeviceFile handles such a device.
 var DeviceFile = kind.File{
 	Dump: func(_ *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
 		f.Path = o.Link

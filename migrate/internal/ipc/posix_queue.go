@@ -20,7 +20,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// PosixQueue: message queues of POSIX (mq_overview(7)) that nobody else has open. What is in them is known from the
+// PosixQueue handles message queues of POSIX (mq_overview(7)) that nobody else has open. What is in them is known from the
 // kernel's memory, as every system call takes it out. Names without anybody who has the queue open are files of a host.
 var PosixQueue = kind.File{
 	Dump: dumpPosixQueue,
@@ -252,7 +252,7 @@ func makePosixQueue(r *kind.TreeRestore, index image.Index, q *image.PosixQueue)
 	return errors.Join(unix.Fchown(fd, int(q.UID), int(q.GID)), unix.Fchmod(fd, q.Mode))
 }
 
-// Notifications: who is told of the next message in a queue registers itself (mq_notify(3)). It has all its descriptors
+// Notifications handles who is told of the next message in a queue registers itself (mq_notify(3)). It has all its descriptors
 // by then: to close one of the queue would end that.
 var Notifications = kind.Process{
 	Name: "message queue notifications",

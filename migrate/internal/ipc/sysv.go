@@ -29,7 +29,7 @@ import (
 // have used, too, is in the way. What none of the tree has, stays. There may be some that the tree has made, and of whose
 // users none lives: the operator has to say whether they are left over.
 
-// SystemV: what a tree has of System V beside the shared memory that it has attached.
+// SystemV handles what a tree has of System V beside the shared memory that it has attached.
 var SystemV = kind.Process{
 	Name:        "System V objects",
 	DumpsInTurn: true,

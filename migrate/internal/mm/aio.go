@@ -19,7 +19,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// AsyncIO: contexts of io_setup(2), with the events that the program has not fetched. It knows each by the address of its ring, which
+// AsyncIO handles contexts of io_setup(2), with the events that the program has not fetched. It knows each by the address of its ring, which
 // is not among the mappings of an image. Requests that are under way are waited for, before anything is read that they change.
 var AsyncIO = kind.Process{
 	Name:   "AIO contexts",

@@ -19,7 +19,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// MemoryMarks: what the kernel remembers of an address space beside its
+// MemoryMarks handles what the kernel remembers of an address space beside its
 // mappings. The mappings themselves are read when all remote calls are done.
 var MemoryMarks = kind.Process{
 	Name:   "memory map fields",

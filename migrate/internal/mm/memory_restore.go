@@ -117,7 +117,7 @@ func openProgram(r *kind.TreeRestore, f *image.File) (int, error) {
 	return file.OpenNamed(r, f, unix.O_RDONLY)
 }
 
-// Protection: what is done to mappings when their content is in its place:
+// Protection handles what is done to mappings when their content is in its place:
 // guard pages, advice, names, locks, the protection itself, seals.
 var Protection = kind.Process{
 	Name: "protection",

@@ -17,7 +17,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// MemoryPolicies: on which NUMA nodes memory is taken: for a thread (set_mempolicy(2)), or a mapping (mbind(2)). The
+// MemoryPolicies handles on which NUMA nodes memory is taken: for a thread (set_mempolicy(2)), or a mapping (mbind(2)). The
 // latter are in force when a mapping is made at the destination, so that its pages get to their places.
 var MemoryPolicies = kind.Process{
 	Name: "memory policies",

@@ -12,7 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// ProtectionKeys: those that a program has, by which each thread shuts itself out of some of its memory (pkeys(7)). Their
+// ProtectionKeys handles those that a program has, by which each thread shuts itself out of some of its memory (pkeys(7)). Their
 // rights are in a register, with the vector state; which mapping has which is restored with its protection.
 var ProtectionKeys = kind.Process{
 	Name:   "protection keys",

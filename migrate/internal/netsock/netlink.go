@@ -15,7 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
-// NetlinkSocket: a socket of netlink(7), of those protocols whose numbers mean the same on
+// NetlinkSocket handles a socket of netlink(7), of those protocols whose numbers mean the same on
 // every host. What its program knows of the host's devices and routes is the source's.
 var NetlinkSocket = kind.File{
 	Check: func(c *kind.Check, f *image.File) {

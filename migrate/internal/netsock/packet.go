@@ -12,7 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/packet"
 )
 
-// PacketSocket: a packet socket (packet(7)). It is left as it is at the source, with what it
+// PacketSocket handles a packet socket (packet(7)). It is left as it is at the source, with what it
 // has taken and was not read. At the destination it takes what that host's devices see.
 var PacketSocket = kind.File{
 	Check: func(c *kind.Check, f *image.File) {

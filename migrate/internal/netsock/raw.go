@@ -14,7 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/raw"
 )
 
-// RawSocket: a raw socket (raw(7)) or one of ping (icmp(7)). It is left as it is at the
+// RawSocket handles a raw socket (raw(7)) or one of ping (icmp(7)). It is left as it is at the
 // source, with what has come for it and was not read, which is lost when the process goes.
 var RawSocket = kind.File{
 	Check: func(c *kind.Check, f *image.File) {

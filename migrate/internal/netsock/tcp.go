@@ -18,7 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
-// TCP: a socket of TCP (tcp(7)). One that listens, is bound or new is left as it
+// TCP handles a socket of TCP (tcp(7)). One that listens, is bound or new is left as it
 // is at the source; those with connections follow later (connections.go).
 var TCP = kind.File{
 	Check: func(c *kind.Check, f *image.File) {

@@ -15,7 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
 
-// TestBoundToDevice: a socket goes to a host that has the device that it is bound to, and that has, or reaches, its
+// TestBoundToDevice handles a socket goes to a host that has the device that it is bound to, and that has, or reaches, its
 // address by that.
 func TestBoundToDevice(t *testing.T) {
 	kindtest.EnterWired(t)

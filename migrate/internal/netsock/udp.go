@@ -16,7 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/udp"
 )
 
-// UDP: a socket of UDP (udp(7)). It is left as it is at the source; what has come and
+// UDP handles a socket of UDP (udp(7)). It is left as it is at the source; what has come and
 // was not read is read when nothing comes any more (datagrams.go).
 var UDP = kind.File{
 	Check: func(c *kind.Check, f *image.File) {

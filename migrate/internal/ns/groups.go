@@ -12,7 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// ControlGroups: what the control groups of a tree hold it to (cgroups(7)). At the destination it is in a group of its
+// ControlGroups handles what the control groups of a tree hold it to (cgroups(7)). At the destination it is in a group of its
 // own, which has the limits of the inventory.
 var ControlGroups = kind.Process{
 	Name:        "cgroups",

@@ -16,7 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// NamespaceFile: a descriptor of a namespace (namespaces(7)). One of the host's own becomes the new host's.
+// NamespaceFile handles a descriptor of a namespace (namespaces(7)). One of the host's own becomes the new host's.
 var NamespaceFile = kind.File{
 	Dump: nil, // found out by RegularFile
 	Check: func(c *kind.Check, f *image.File) {
@@ -50,7 +50,7 @@ func DumpNamespace(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
 	return nil
 }
 
-// Namespaces: a process moves only between the namespaces that its hosts'
+// Namespaces handles a process moves only between the namespaces that its hosts'
 // agents are in. Time namespaces are different on purpose: each shell is made
 // in one that continues its clocks.
 var Namespaces = kind.Process{

@@ -13,7 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
-// TestUnasked: a mapping has grown, and a page of the new part is written just after the tracker has looked, and is given up before it
+// TestUnasked handles a mapping has grown, and a page of the new part is written just after the tracker has looked, and is given up before it
 // looks again. The destination does not keep it.
 func TestUnasked(t *testing.T) {
 	memory, err := unix.Mmap(-1, 0, 2*image.PageSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)

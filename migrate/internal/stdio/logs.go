@@ -103,7 +103,7 @@ func logName(p *image.Process) string {
 	}, p.Threads[0].Name)
 }
 
-// LogFile: what a detached process writes to. Each host has its own.
+// LogFile handles what a detached process writes to. Each host has its own.
 var LogFile = kind.File{
 	Dump: nil, // found out by RegularFile
 	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {

@@ -17,7 +17,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// PipeEnd: one end of a pipe(2), or of a named one (fifo(7)). Both ends are made together; one
+// PipeEnd handles one end of a pipe(2), or of a named one (fifo(7)). Both ends are made together; one
 // that nobody holds is closed when everything is in place.
 var PipeEnd = kind.File{
 	Dump: func(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {

@@ -25,7 +25,7 @@ func (leavingLife) LifeOf(int) *image.Relay { return nil }
 
 func (leavingLife) LeaveLife(string, int) (*image.Relay, error) { return &image.Relay{}, nil }
 
-// TestFilteredStandIn: an empty process cannot stand in for one whose system calls are filtered. It would be killed, and then
+// TestFilteredStandIn handles an empty process cannot stand in for one whose system calls are filtered. It would be killed, and then
 // so would be the one that has moved.
 func TestFilteredStandIn(t *testing.T) {
 	for name, tt := range map[string]struct {
@@ -52,7 +52,7 @@ func TestFilteredStandIn(t *testing.T) {
 	}
 }
 
-// TestLogOfOthers: the log of a process is for who has begun it, whatever somebody else calls a process of his.
+// TestLogOfOthers handles the log of a process is for who has begun it, whatever somebody else calls a process of his.
 func TestLogOfOthers(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root")

@@ -65,7 +65,7 @@ func isTerminal(device uint64) bool {
 	return device == ptmx || device == ownTerminal || unix.Major(device) == SlaveMajor
 }
 
-// TerminalFile: one end of a pair of pseudo-terminals (pty(7)) that has its master in the tree. What
+// TerminalFile handles one end of a pair of pseudo-terminals (pty(7)) that has its master in the tree. What
 // waits in it is known from the kernel's memory alone.
 var TerminalFile = kind.File{
 	Dump: func(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
@@ -224,7 +224,7 @@ func CheckTerminals(d *kind.TreeDump) {
 	}
 }
 
-// ControllingTerminal: which process group is in its foreground. The shells have it from their birth on (Terminals).
+// ControllingTerminal handles which process group is in its foreground. The shells have it from their birth on (Terminals).
 var ControllingTerminal = kind.Process{
 	Name:           "controlling terminal",
 	RestoresInTurn: true,

@@ -11,7 +11,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// HungUpTerminal: the slave of a terminal whose master is gone, as of who was left behind when a connection or a window was
+// HungUpTerminal handles the slave of a terminal whose master is gone, as of who was left behind when a connection or a window was
 // closed. Nothing can be read from it or written to it any more.
 var HungUpTerminal = kind.File{
 	Dump: nil, // found out by TerminalFile

@@ -10,7 +10,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// Cores: with whom a thread may share a processor core (Documentation/admin-guide/hw-vuln/core-scheduling.rst). The
+// Cores handles with whom a thread may share a processor core (Documentation/admin-guide/hw-vuln/core-scheduling.rst). The
 // kernel tells a cookie of each thread, which is another one wherever it is made; the same threads have the same one.
 var Cores = kind.Process{
 	Name:           "core scheduling",

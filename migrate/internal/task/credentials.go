@@ -14,7 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// Credentials: user and group ids, capabilities, secure bits and
+// Credentials handles user and group ids, capabilities, secure bits and
 // no_new_privs, for each thread (credentials(7), capabilities(7)). They are
 // restored late: what follows needs no privileges.
 var Credentials = kind.Process{

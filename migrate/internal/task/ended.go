@@ -15,7 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// EndedChildren: those that a process has not asked for their status yet (wait(2)). Nothing else is left of
+// EndedChildren handles those that a process has not asked for their status yet (wait(2)). Nothing else is left of
 // them. That their parent got a signal is among what is pending, or it has been delivered.
 var EndedChildren = kind.Process{
 	Name:        "zombie children",

@@ -10,7 +10,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// IOFlusher: threads by which the kernel writes out memory, as those of a file system or block device in user space, and
+// IOFlusher handles threads by which the kernel writes out memory, as those of a file system or block device in user space, and
 // whom it must not have wait for that (PR_SET_IO_FLUSHER). To ask takes CAP_SYS_RESOURCE, and so does setting it.
 var IOFlusher = kind.Process{
 	Name: "I/O flushers",

@@ -14,7 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/stage"
 )
 
-// Directories: working directory, root (which comes later) and umask.
+// Directories handles working directory, root (which comes later) and umask.
 var Directories = kind.Process{
 	Name:           "directories",
 	DumpsInTurn:    true,
@@ -117,7 +117,7 @@ func enter(r *kind.ProcessRestore, call uintptr, path string, removed *image.Rem
 	return b.RunAll(r.Ctx)
 }
 
-// Root: what the process takes for it. It is restored when no path has to be looked up any more, and by who may still
+// Root handles what the process takes for it. It is restored when no path has to be looked up any more, and by who may still
 // change it (chroot(2)).
 var Root = kind.Process{
 	Name:           "root",
@@ -131,7 +131,7 @@ var Root = kind.Process{
 	},
 }
 
-// Personality: execution domain flags of each thread (personality(2)).
+// Personality handles execution domain flags of each thread (personality(2)).
 var Personality = kind.Process{
 	Name: "personality",
 	Dump: func(d *kind.ProcessDump) error {
@@ -165,7 +165,7 @@ var Personality = kind.Process{
 // unchangedPersonality has personality(2) only tell what it is.
 const unchangedPersonality = 0xffffffff
 
-// Membarrier: commands that a process has registered its intent to use; unless
+// Membarrier handles commands that a process has registered its intent to use; unless
 // registered, they fail (membarrier(2)).
 var Membarrier = kind.Process{
 	Name: "membarrier registrations",

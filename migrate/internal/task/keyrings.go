@@ -15,7 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// Keyrings: keys that the kernel keeps for a thread, a process or a session (keyrings(7)). They have other numbers on
+// Keyrings handles keys that the kernel keeps for a thread, a process or a session (keyrings(7)). They have other numbers on
 // another host, and the kernel does not tell all of them: they stay behind. The tree has a session keyring of its own
 // there, with nothing in it. To look for them changes nothing, but takes a while: preflight does.
 var Keyrings = kind.Process{

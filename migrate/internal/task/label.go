@@ -11,7 +11,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// Label: as what a security module (AppArmor, SELinux, Smack) judges a thread. A shell has the agent's label. From
+// Label handles as what a security module (AppArmor, SELinux, Smack) judges a thread. A shell has the agent's label. From
 // there an unconfined one may enter any profile of AppArmor (aa_change_profile(2)); SELinux lets no process with threads change.
 var Label = kind.Process{
 	Name: "security label",

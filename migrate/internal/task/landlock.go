@@ -15,7 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// Landlock: a sandbox that threads have put themselves into (landlock(7)). It is
+// Landlock handles a sandbox that threads have put themselves into (landlock(7)). It is
 // inherited and never left, and nothing tells of it. But who is inside may not
 // look at a process outside (ptrace(2), "Ptrace access mode checking"), which
 // without a sandbox may look at each other if their ids are the same.

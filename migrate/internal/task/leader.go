@@ -9,7 +9,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// ExitedLeader: a first thread that has exited while others live on. A shell has one all the same, as long as anything
+// ExitedLeader handles a first thread that has exited while others live on. A shell has one all the same, as long as anything
 // needs its /proc/self. It exits before filters could forbid that, and before children ask for a signal at their parent's death.
 var ExitedLeader = kind.Process{
 	Name:           "the main thread",

@@ -13,7 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// Limits: resource limits (getrlimit(2)). Raising a hard limit needs
+// Limits handles resource limits (getrlimit(2)). Raising a hard limit needs
 // CAP_SYS_RESOURCE, which an agent need not have.
 var Limits = kind.Process{
 	Name: "resource limits",

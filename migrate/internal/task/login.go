@@ -14,7 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// Login: the user that somebody had logged in as who has started the process, for the audit log
+// Login handles the user that somebody had logged in as who has started the process, for the audit log
 // (/proc/PID/loginuid). It is inherited, so a shell has the agent's.
 var Login = kind.Process{
 	Name: "login",

@@ -11,7 +11,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// Processor: what a process has had set up for it in the processor beside registers.
+// Processor handles what a process has had set up for it in the processor beside registers.
 var Processor = kind.Process{
 	Name: "processor settings",
 	Dump: func(d *kind.ProcessDump) error {

@@ -17,7 +17,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// Scheduling: policy, priority, nice value, affinity, I/O priority and timer
+// Scheduling handles policy, priority, nice value, affinity, I/O priority and timer
 // slack of each thread; the out-of-memory score of the process. The agent sets
 // them from outside.
 var Scheduling = kind.Process{

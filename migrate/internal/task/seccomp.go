@@ -14,7 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// Seccomp: filters and strict mode. The tracer suspends them while it makes
+// Seccomp handles filters and strict mode. The tracer suspends them while it makes
 // remote calls; they hold again when it lets go.
 var Seccomp = kind.Process{
 	Name: "seccomp filters",

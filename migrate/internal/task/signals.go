@@ -15,7 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// SignalActions: what a process does with each signal (sigaction(2)).
+// SignalActions handles what a process does with each signal (sigaction(2)).
 var SignalActions = kind.Process{
 	Name: "signal actions",
 	Dump: func(d *kind.ProcessDump) error {
@@ -164,7 +164,7 @@ func actionABI(a *image.SignalAction) sigactionABI {
 	return sigactionABI{handler: a.Handler, flags: a.Flags, restorer: a.Restorer, mask: a.Mask}
 }
 
-// PendingSignals: signals that were sent and not delivered. While a shell is
+// PendingSignals handles signals that were sent and not delivered. While a shell is
 // built all signals are blocked in it, so they stay pending.
 var PendingSignals = kind.Process{
 	Name: "pending signals",

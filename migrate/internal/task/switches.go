@@ -14,7 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// Switches: settings of prctl(2) that are one number, read with one call and
+// Switches handles settings of prctl(2) that are one number, read with one call and
 // set with another.
 var Switches = kind.Process{
 	Name: "prctl settings",

@@ -15,7 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// ThreadRegistrations: what a thread has told the kernel about itself, and its
+// ThreadRegistrations handles what a thread has told the kernel about itself, and its
 // registers, which are read here and set last (PutThreads).
 var ThreadRegistrations = kind.Process{
 	Name: "threads",

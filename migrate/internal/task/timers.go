@@ -18,7 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// Timers: interval timers (getitimer(2)) and POSIX timers (timer_create(2)).
+// Timers handles interval timers (getitimer(2)) and POSIX timers (timer_create(2)).
 // They are made here and armed at the very end, with what is left by then.
 var Timers = kind.Process{
 	Name: "timers",
