@@ -77,8 +77,8 @@ compat: ## all compatibility gates; lint and test each run a part
 	tools/compat
 	$(GOTEST) -run '^TestReleased' ./internal/compat ./agent ./cmd/migrate-agent ./cmd/migrate-coordinator
 
-# The oldest revision that this one is known to work with.
-OLD ?= 6ea4285
+# The release that this tree must work with.
+OLD ?= 22f9855
 
 .PHONY: test-versions
 test-versions: ## run a cluster that mixes this tree with revision OLD (root, git)

@@ -85,7 +85,7 @@ func hookIsNotPassedOver(ctx context.Context, t *testing.T, p *testbed.Process) 
 	on(ctx, t, "host-c", bed.Bin+"/migratectl", "hook", "set", "h", "--at", "pre-freeze", "--program", "missing")
 	defer on(ctx, t, "host-c", bed.Bin+"/migratectl", "hook", "rm", "h")
 	r, err := bed.Move(ctx, p, "host-b")
-	told := regexp.MustCompile(`aborted: hook h has failed|refused: version-mismatch: the agent (of|on) host-a`)
+	told := regexp.MustCompile(`aborted: hook h failed|refused: version-mismatch: the agent (of|on) host-a`)
 	if t.Log("with a hook:", r.State, r.Reason); err != nil || r.Code == 0 || !told.MatchString(r.Stderr) {
 		t.Fatal(err, r.Stderr)
 	}

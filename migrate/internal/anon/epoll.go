@@ -289,7 +289,7 @@ func (s *registrar) add(w image.Watch) {
 	}
 	there, taken := s.occupant[w.FD]
 	if taken && there.File == w.File {
-		s.Script.Add(add)
+		s.Add(add)
 		return
 	}
 	number, ok := s.numbers[w.File]
@@ -304,7 +304,7 @@ func (s *registrar) add(w image.Watch) {
 	if number != w.FD {
 		s.Call(unix.SYS_DUP3, uintptr(number), uintptr(w.FD), 0)
 	}
-	s.Script.Add(add)
+	s.Add(add)
 	if taken {
 		s.Call(unix.SYS_DUP3, spare, uintptr(w.FD), kind.CloseOnExec(there.CloExec))
 		s.Call(unix.SYS_CLOSE, spare)

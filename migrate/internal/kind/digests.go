@@ -29,7 +29,7 @@ func NewDigests() *Digests {
 	return &Digests{known: make(map[digestKey][]byte), builds: make(map[digestKey][]byte)}
 }
 
-// Files that are larger than this must be seen by both hosts to count as equal.
+// MaxDigested is the size of the largest file that is compared by its content.
 const MaxDigested = 1 << 30
 
 // Cached returns the SHA-256 of a file if it is known.
