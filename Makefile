@@ -49,9 +49,13 @@ test: ## the short tier: every package and one real migration of each main kind 
 test-full: ## every test: the next five targets and the demo (root)
 	@$(MAKE) --no-print-directory -j1 -k $(SUITES) demo
 
+# The root package only reads source files. The race detector triples the time of
+# the other two, so they get it only in the full tier.
+NO_RACE = $(shell $(GO) list . $(if $(findstring -short,$(TESTFLAGS)),./coordinator ./pageserver))
+
 test-unit: ## packages that need no privileges, under the race detector
 	@if command -v cc >/dev/null || [ "$$CI" = true ]; then \
-		CGO_ENABLED=1 $(GOTEST) -race $(UNIT); \
+		CGO_ENABLED=1 $(GOTEST) -race $(filter-out $(NO_RACE),$(shell $(GO) list $(UNIT))) && $(GOTEST) $(NO_RACE); \
 	else \
 		echo "No C compiler: running without the race detector."; $(GOTEST) $(UNIT); \
 	fi

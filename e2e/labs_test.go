@@ -10,6 +10,8 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -33,7 +35,14 @@ func chosen() ([]string, error) {
 		return nil, nil
 	}
 	names, err := exec.Command(os.Args[0], "-test.list", "(?:"+pattern+")").Output()
-	return strings.Fields(string(names)), err
+	tests := strings.Fields(string(names))
+	if skip := flag.Lookup("test.skip").Value.String(); skip != "" && !strings.Contains(skip, "/") {
+		tests = slices.DeleteFunc(tests, func(name string) bool {
+			skipped, _ := regexp.MatchString(skip, name) // the workers report a bad pattern
+			return skipped
+		})
+	}
+	return tests, err
 }
 
 // work runs the tests that it is told to, and returns the exit code.

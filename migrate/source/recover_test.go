@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -359,6 +360,7 @@ func TestResumedInTwoTries(t *testing.T) {
 
 // So it is with the end of a frozen copy: what another try finds is dead already.
 func TestDisposedInTwoTries(t *testing.T) {
+	testenv.Long(t)
 	h := newHost(t)
 	v := startVictim(t, "churn")
 	m := start(t, h, v.pid, migrate.Options{})
@@ -394,6 +396,7 @@ func TestDisposedInTwoTries(t *testing.T) {
 // A process that an agent has left frozen, and that the next one cannot stop at
 // first, stays frozen until it can be mended.
 func TestMendedLater(t *testing.T) {
+	testenv.Long(t)
 	h := newHost(t)
 	v := startVictim(t, "churn")
 	was := look(t, h, v.pid)

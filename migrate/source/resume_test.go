@@ -107,6 +107,7 @@ func TestResume(t *testing.T) {
 
 // A destination that was taken over gets nothing by its answers but an abort.
 func TestHostileDestination(t *testing.T) {
+	testenv.Long(t)
 	elsewhere := []wire.Run{{Space: 1, First: 1 << 30, Pages: 1}}
 	for name, lie := range map[string]wire.Reply{
 		"pages that the process has not": {Kind: wire.Differs, Runs: elsewhere},

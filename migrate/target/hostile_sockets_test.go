@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/wire"
@@ -71,6 +72,7 @@ func TestSendersOfMessages(t *testing.T) {
 
 // A connection with a daemon of root's can have ended. Nobody is to take what is left of it for root's word.
 func TestPeerThatHasGone(t *testing.T) {
+	testenv.Long(t)
 	truth, d := honest(t), newDestination(t)
 	forged := truth(t)
 	forged.socket(image.Socket{Type: unix.SOCK_STREAM, Ended: true})
@@ -84,6 +86,7 @@ func TestPeerThatHasGone(t *testing.T) {
 
 // What a client has sent ahead goes by that client, though it is on its way in a socket that leads elsewhere; and not in root's name.
 func TestAheadOnItsWay(t *testing.T) {
+	testenv.Long(t)
 	truth, d := honest(t), newDestination(t)
 	name := func(what string) []byte { return fmt.Append(nil, "\x00pagurus-", what, os.Getpid()) }
 	victim, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
@@ -123,6 +126,7 @@ func TestAheadOnItsWay(t *testing.T) {
 
 // No image has the agent connect to a listener that is full, for which it would wait for ever.
 func TestFullListener(t *testing.T) {
+	testenv.Long(t)
 	truth := honest(t)
 	for name, lie := range map[string]func(*forgery){
 		"as the sender of its datagrams": func(f *forgery) {

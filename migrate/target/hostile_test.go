@@ -162,6 +162,7 @@ func gains(dir string) []lie {
 
 // Under a limit the lies get nowhere, whether they are told at preflight or only in the freeze. Without one they do: so they are well told.
 func TestHostileSource(t *testing.T) {
+	testenv.Long(t)
 	truth, dir := honest(t), scene(t)
 	t.Run("the truth", func(t *testing.T) {
 		if _, refused := newDestination(t).tell(limited, truth(t), truth(t), truth(t)); refused != "" {
@@ -192,6 +193,7 @@ func TestHostileSource(t *testing.T) {
 
 // What no process can have is refused without a limit, too.
 func TestImpossibleImages(t *testing.T) {
+	testenv.Long(t)
 	truth, dir := honest(t), scene(t)
 	public := filepath.Join(dir, "public")
 	others, err := unix.SysvShmGet(unix.IPC_PRIVATE, image.PageSize, 0o600)
