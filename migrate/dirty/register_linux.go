@@ -3,9 +3,11 @@ package dirty
 import (
 	"errors"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
@@ -22,7 +24,31 @@ func (a *Async) registerAll(mappings []image.Mapping, fresh []int) (map[int]bool
 	if len(fresh) == 0 {
 		return protectable, nil
 	}
+	vmas, err := a.proc.Maps()
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range stretches(vmas) {
+		_ = a.register(r) // registerRun deals with failures
+	}
 	return protectable, a.registerRun(mappings, 0, len(mappings), fresh, protectable)
+}
+
+// stretches divides the address space at the mappings that usually cannot be
+// registered: the vDSO and shared ones. No private mapping grows across these.
+// Registering the stretches first keeps registerRun, which cuts at listed bounds,
+// from splitting a mapping for a moment.
+func stretches(vmas []procfs.VMA) (all []Range) {
+	start := uint64(lowestAddress)
+	for _, v := range vmas {
+		if v.Start < endOfAddresses && (v.Shared || strings.HasPrefix(v.Name, "[v")) {
+			if start < v.Start {
+				all = append(all, Range{Start: start, End: v.Start})
+			}
+			start = v.End
+		}
+	}
+	return append(all, Range{Start: start, End: endOfAddresses})
 }
 
 // registerRun registers mappings from..to-1, of which some are fresh, and what
