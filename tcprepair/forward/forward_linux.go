@@ -58,9 +58,14 @@ func Set(f Forward) error {
 	if err != nil {
 		return err
 	}
-	if len(existing) < len(f.Devices) {
-		missing := slices.DeleteFunc(slices.Clone(f.Devices), func(d string) bool { return slices.Contains(existing, d) })
-		return fmt.Errorf("looking up the devices %q: %w", missing, unix.ENODEV)
+	for _, device := range f.Devices {
+		if slices.Contains(existing, device) {
+			continue
+		}
+		// Callers match netlink's LinkNotFoundError, which only netlink can create.
+		if _, err := rtnetlink.LinkByName(device); err != nil {
+			return fmt.Errorf("looking up device %q: %w (%w)", device, err, unix.ENODEV)
+		}
 	}
 	link, err := f.To.link()
 	if err != nil {

@@ -240,7 +240,7 @@ func TestDeviceComesAgain(t *testing.T) {
 				t.Errorf("%+v are forwarded: %v", all, err)
 			}
 			f.Devices = append(f.Devices, "nothing")
-			if err := Set(f); !errors.As(err, &netlink.LinkNotFoundError{}) {
+			if err := Set(f); !errors.As(err, &netlink.LinkNotFoundError{}) || !errors.Is(err, unix.ENODEV) {
 				t.Errorf("at a device that is not there: %v", err)
 			}
 			return Remove(name)
