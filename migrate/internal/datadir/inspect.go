@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -58,8 +59,14 @@ func Inspect(inventory *image.Image, taken time.Time, args func(pid int) []strin
 		r.Arguments = append(r.Arguments, Argument{path, in.toCarry(dir)})
 	}
 	written := in.noteFiles(inventory)
+	watched := watchedForReads(inventory)
 	for cwd := range r.Paths {
-		if dir := in.toCarry(cwd); dir != "" {
+		dir := in.toCarry(cwd)
+		switch {
+		case dir == "":
+		case slices.ContainsFunc(watched, func(w string) bool { return Contains(dir, w) || w == filepath.Dir(dir) }):
+			r.Paths[cwd] = Usage{Directory: dir} // a warning does not justify events that the process would see
+		default:
 			r.Paths[cwd] = Usage{Directory: dir, Siblings: in.siblingsIn(dir)}
 		}
 	}
@@ -67,6 +74,21 @@ func Inspect(inventory *image.Image, taken time.Time, args func(pid int) []strin
 		r.Paths[path] = in.usage(path, w)
 	}
 	return r
+}
+
+// watchedForReads returns the directories whose listing the tree's inotify watches would report.
+func watchedForReads(inventory *image.Image) (dirs []string) {
+	for i := range inventory.Files {
+		if inventory.Files[i].Inotify == nil {
+			continue
+		}
+		for _, w := range inventory.Files[i].Inotify.Watches {
+			if w.Mask&(unix.IN_OPEN|unix.IN_ACCESS|unix.IN_CLOSE_NOWRITE) != 0 && isDirectory(w.Path) {
+				dirs = append(dirs, w.Path)
+			}
+		}
+	}
+	return dirs
 }
 
 // writing is how the tree writes to a file.
@@ -209,7 +231,11 @@ func (in *inspection) closedFiles(dir string, related func(path string) bool) (f
 
 // someEntries lists a directory as far as it is readable.
 func someEntries(dir string) []fs.DirEntry {
-	file, err := os.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	const flags = os.O_RDONLY | unix.O_DIRECTORY | unix.O_NOFOLLOW
+	file, err := os.OpenFile(dir, flags|unix.O_NOATIME, 0)
+	if errors.Is(err, unix.EPERM) {
+		file, err = os.OpenFile(dir, flags, 0)
+	}
 	if err != nil {
 		return nil
 	}

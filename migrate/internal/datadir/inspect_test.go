@@ -92,3 +92,40 @@ func TestArgumentPaths(t *testing.T) {
 		}
 	}
 }
+
+func TestWatchedWorkingDirectoryIsNotListed(t *testing.T) {
+	for name, tt := range map[string]struct {
+		watched  string
+		mask     uint32
+		siblings int
+	}{
+		"itself":         {"cwd", unix.IN_ACCESS, 0},
+		"a subdirectory": {"cwd/d", unix.IN_ALL_EVENTS, 0},
+		"its parent":     {".", unix.IN_OPEN, 0},
+		"for writes":     {"cwd", unix.IN_MODIFY | unix.IN_CREATE, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			top := populate(t, "cwd/d/file")
+			watch := image.InotifyWatch{Path: filepath.Join(top, tt.watched), Mask: tt.mask}
+			fd, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer unix.Close(fd)
+			if _, err := unix.InotifyAddWatch(fd, watch.Path, watch.Mask); err != nil {
+				t.Fatal(err)
+			}
+			inventory := &image.Image{
+				Processes: []image.Process{{Cwd: top + "/cwd"}},
+				Files:     []image.File{{Kind: image.FileInotify, Inotify: &image.Inotify{Watches: []image.InotifyWatch{watch}}}},
+			}
+			r := Inspect(inventory, time.Now().Add(time.Hour), func(int) []string { return nil }, func(string) bool { return false })
+			if u := r.Usage(top + "/cwd"); u.Directory != top+"/cwd" || len(u.Siblings) != tt.siblings {
+				t.Errorf("usage %+v, want %d siblings", u, tt.siblings)
+			}
+			if n, err := unix.IoctlGetInt(fd, unix.TIOCINQ); n != 0 || err != nil {
+				t.Errorf("%d bytes of events are queued: %v", n, err)
+			}
+		})
+	}
+}
