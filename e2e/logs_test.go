@@ -26,7 +26,7 @@ func TestLogs(t *testing.T) {
 	start(ctx, t, "host-b", "python3", script(t, "logs.py"), "serve", root, heard+"/host-b")
 	p := start(ctx, t, "host-a", "python3", script(t, "logs.py"), "talk", root, "$ASK")
 	for want, flags := range map[string][]string{
-		fmt.Sprintf("(%d, python3) by %s/service", service.PID, root): nil,
+		fmt.Sprintf("(%d, python3) at %s/service", service.PID, root): nil,
 		root + "/dev/log": {"--unix-sockets", "close", "--syslog", "refuse"},
 	} {
 		if r, err := bed.Move(ctx, p, "host-b", flags...); err != nil || r.State != migrate.StateRefused || !strings.Contains(r.Stderr, want) {
