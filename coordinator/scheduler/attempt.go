@@ -95,13 +95,18 @@ type stage struct {
 	converged, frozen, promised bool
 	round                       int
 	pages, bytes                uint64
+	wire, files, fileBytes      uint64 // carried files can advance for minutes without sending a page
 }
 
 func stageOf(a migrate.Attempt) stage {
 	if a.Promised || a.Progress == nil {
 		return stage{converged: a.Converged, frozen: a.Frozen, promised: a.Promised}
 	}
-	return stage{converged: a.Converged, frozen: a.Frozen, round: a.Progress.Round, pages: a.Progress.RoundSent, bytes: a.Progress.Bytes}
+	p := a.Progress
+	return stage{
+		converged: a.Converged, frozen: a.Frozen, round: p.Round, pages: p.RoundSent, bytes: p.Bytes,
+		wire: p.WireBytes, files: p.Files, fileBytes: p.FileBytes + p.FileBytesDone,
+	}
 }
 
 // deadline is how long an attempt may stay at its stage, and the reason of the abort then.
