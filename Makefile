@@ -93,8 +93,12 @@ demo: ## migrate a process between three lab hosts (root)
 	$(GO) run ./e2e/demo
 
 .PHONY: bench
-bench: ## downtime over resident size and under clients of the API (root), page stream against memory copy and raw TCP
-	$(GO) run ./e2e/bench
+bench: ## downtime against revision BASELINE and CRIU, with a chart (root); BENCHFLAGS=-quick is shorter
+	$(GO) run ./e2e/bench -baseline $(or $(BASELINE),22f9855) -chart docs/downtime.svg $(BENCHFLAGS)
+
+.PHONY: bench-more
+bench-more: ## downtime by memory size, with clients and with carried data (root); page stream throughput
+	$(GO) run ./e2e/bench -sizes
 	$(GO) run ./e2e/bench -storage
 	$(GO) test -run '^$$' -bench . ./pageserver
 

@@ -64,8 +64,8 @@ func (f failure) Unwrap() error { return f.error }
 
 func newCommand(stderr io.Writer) *cobra.Command {
 	var (
-		path  string
-		alone bool
+		path, profile string
+		alone         bool
 	)
 	command := &cobra.Command{
 		Use:   "migrate-agent --config FILE | --probe",
@@ -87,12 +87,20 @@ The configuration is a TOML file:
 			if alone {
 				return probe(cmd.Context(), agent.Probe)
 			}
+			if profile != "" {
+				stop, err := serveProfiles(profile)
+				if err != nil {
+					return err
+				}
+				defer func() { _ = stop() }() // the next start replaces a leftover socket
+			}
 			return serve(cmd.Context(), path, stderr)
 		},
 	}
 	command.SetVersionTemplate("migrate-agent {{.Version}}\n")
 	command.Flags().StringVar(&path, "config", "", "path to the TOML configuration file")
 	command.Flags().BoolVar(&alone, "probe", false, "check this machine's requirements and exit (code 2 if any are missing)")
+	command.Flags().StringVar(&profile, "profile", "", "serve CPU profiles and execution traces on this Unix `socket`, for root only")
 	command.MarkFlagsOneRequired("config", "probe")
 	command.MarkFlagsMutuallyExclusive("config", "probe")
 	command.AddCommand(newSelfCheck(), manual.Command(8))

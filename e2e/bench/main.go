@@ -1,9 +1,8 @@
-// Bench measures moves in a lab and prints how long the process stands still,
-// by phase, over its size and that of its tree, what clients notice, and what clients of the HTTP API cost. "make bench" runs it; the page stream's throughput
-// against memory copy and raw TCP is in the benchmarks of package pageserver.
+// Bench measures migrations in a lab. By default it compares the downtime of this tree with a
+// baseline revision, and with CRIU if a working one is in PATH, as seen from inside each workload.
+// Flags select other measurements: downtime by memory size, clients of the HTTP API, carried data.
 //
-// Each size is moved several times; the run with the median downtime is shown.
-// Nothing is judged: what a number should be depends on the machine.
+// Nothing is judged: absolute figures depend on the machine.
 package main
 
 import (
@@ -64,14 +63,32 @@ func main() {
 	dataMiB := flag.Int("storage-mib", 5120, "size of the large file for -storage")
 	dataFiles := flag.Int("storage-files", 100_000, "number of small files for -storage")
 	disk := flag.String("disk", "/var/tmp", "directory for the hosts' local storage for -storage; empty: in memory")
+	bySize := flag.Bool("sizes", false, "only this tree: downtime by memory size, and what clients notice")
+	var c comparison
+	flag.StringVar(&c.baseline, "baseline", "22f9855", "revision, or directory of programs, to compare with; empty: none")
+	flag.StringVar(&c.current, "bin", "", "directory of programs to measure instead of this tree")
+	flag.StringVar(&c.rows, "rows", "", "rows to compare, of "+scenarioKeys())
+	flag.BoolVar(&c.quick, "quick", false, "compare only the rows that take seconds, with two moves each")
+	flag.StringVar(&c.chart, "chart", "", "SVG file to draw the comparison into")
+	flag.StringVar(&c.traces, "traces", "", "directory for the agents' execution traces of each row's last move")
 	flag.Parse()
+	if c.moves = *moves; c.quick {
+		c.moves = 2
+	}
+	if *moves < 1 {
+		fmt.Fprintln(os.Stderr, "bench: -moves must be at least 1")
+		os.Exit(2)
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	defer stop()
 	var err error
-	if *data {
+	switch {
+	case *data:
 		err = storage(ctx, os.Stdout, *moves, *dataMiB, *dataFiles, *disk)
-	} else {
+	case *bySize || *alone:
 		err = run(ctx, os.Stdout, *moves, *largest, *alone)
+	default:
+		err = c.run(ctx, os.Stdout)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
