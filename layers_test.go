@@ -95,10 +95,11 @@ var layers = []layer{
 	{"migrate/internal/mm", kinds("kind", "stage", "file", "ipc")},
 	{"migrate/internal/task", kinds("kind", "ns", "stage", "file", "mm")},
 	{"migrate/internal/anon", kinds("kind", "ns", "file", "task")},
+	{"migrate/internal/uring", append(kinds("kind", "mm", "anon"), "migrate/internal/addrset")},
 	{"migrate/internal/stdio", kinds("kind", "file", "task")},
 	{"migrate/internal/afunix", kinds("kind", "stage", "file", "task")},
 	{"migrate/internal/netsock", kinds("kind", "file", "afunix")},
-	{"migrate/internal/lifecycle", kinds("kind", "ns", "stage", "file", "ipc", "mm", "task", "anon", "stdio", "afunix", "netsock")},
+	{"migrate/internal/lifecycle", kinds("kind", "ns", "stage", "file", "ipc", "mm", "task", "anon", "uring", "stdio", "afunix", "netsock")},
 	{"migrate/internal/kind/kindtest", []string{"migrate", "migrate/image", "migrate/internal/kind", "tcprepair/..."}},
 	{"migrate/resource", engine},
 

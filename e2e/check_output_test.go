@@ -17,7 +17,8 @@ func TestCheckOutput(t *testing.T) {
 import ctypes, mmap, signal, socket
 listener = socket.create_server(("127.0.0.1", 0))
 libc = ctypes.CDLL(None)
-rings = [mmap.mmap(libc.syscall(425, 4, ctypes.create_string_buffer(120)), 4096) for _ in range(6)]
+fds = [libc.syscall(425, 4, ctypes.create_string_buffer(120)) for _ in range(6)]
+rings = [(mmap.mmap(fd, 4096), libc.syscall(427, fd, 9, None, 0)) for fd in fds] # with a registered personality
 print("ready", flush=True)
 signal.pause()`, "$ASK")
 	args := []string{"check", fmt.Sprint(p.PID), "--from", "host-a", "--to", "host-b"}

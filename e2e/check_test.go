@@ -20,7 +20,7 @@ libc = ctypes.CDLL(None)
 watches = libc.inotify_init()
 libc.inotify_add_watch(watches, b"/tmp", 2)
 for number, fd in {
-    10: socket.create_server(("127.0.0.1", 7391)).detach(), 11: libc.syscall(425, 4, ctypes.create_string_buffer(120)), 12: watches,
+    10: socket.create_server(("127.0.0.1", 7391)).detach(), 11: (ring := libc.syscall(425, 4, ctypes.create_string_buffer(120)), libc.syscall(427, ring, 9, None, 0))[0], 12: watches,
     13: os.open(b"/srv/local/here-\xff", os.O_CREAT), 14: os.open("/proc/meminfo", os.O_RDONLY),
     15: os.open(b"/srv/local/here-\xff", os.O_RDONLY),
 }.items():

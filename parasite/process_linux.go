@@ -19,7 +19,8 @@ type Process struct {
 	pid      int
 	launched bool // made here: empty, and dies with the tracer
 	threads  map[int]*Thread
-	memory   *os.File // /proc/PID/mem, of the address space at the time it was opened
+	workers  map[int]bool // io_uring threads, which are not stopped
+	memory   *os.File     // /proc/PID/mem, of the address space at the time it was opened
 	// seesTracer: our threads have the same ids for it, so that it can notice the
 	// tracer's end.
 	seesTracer bool
@@ -133,7 +134,7 @@ func (p *Process) StopWaiting(ctx context.Context) error {
 func (p *Process) stopThreads(ctx context.Context, tids []int) (bool, error) {
 	var fresh []int
 	for _, tid := range tids {
-		if p.threads[tid] != nil {
+		if p.threads[tid] != nil || p.workers[tid] {
 			continue
 		}
 		switch err := p.seizeThread(tid); {
@@ -194,6 +195,9 @@ func (p *Process) awaitStop(ctx context.Context, tid int) error {
 func (p *Process) adopt(tid int, s stop) error {
 	t := &Thread{process: p, tid: tid, jobStopped: s.status.StopSignal() != unix.SIGTRAP}
 	if err := t.readRegisters(); err != nil {
+		return err
+	}
+	if is, err := p.dismissWorker(t); is {
 		return err
 	}
 	p.threads[tid] = t

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -147,7 +148,10 @@ func (p *Process) outside(room uintptr) bool {
 		}
 	}
 	threads, err := os.ReadDir(p.path("task"))
-	return err == nil && len(threads) == len(p.threads)
+	return err == nil && !slices.ContainsFunc(threads, func(e os.DirEntry) bool {
+		tid, _ := strconv.Atoi(e.Name())
+		return p.threads[tid] == nil && !p.workers[tid]
+	})
 }
 
 // imageEnd is the size of an ELF image with its section headers.

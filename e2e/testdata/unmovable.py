@@ -77,7 +77,7 @@ for name, make in {
     "Landlock ruleset": lambda: call(444, struct.pack("Q", 1), 8, 0),
     "user hello": lambda: (call(250, 1, None), call(248, b"user", b"hello", b"payload", 7, -3)),
     "I/O ports": lambda: must(libc.ioperm(0x80, 1, 1)),
-    "io_uring": lambda: call(425, 4, ctypes.create_string_buffer(120)),
+    "io_uring": lambda: call(427, call(425, 4, ctypes.create_string_buffer(120)), 9, None, 0),  # with a personality
     "userfaultfd": lambda: call(323, 1),
     "a performance counter": lambda: call(298, struct.pack("IIQ", 1, 128, 0).ljust(128, b"\0"), 0, -1, -1, 0),
     "an eBPF program": program,

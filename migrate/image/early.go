@@ -9,6 +9,7 @@ import (
 // Early are connections as they were while their process still ran.
 type Early struct {
 	Connections []EarlyConnection `cbor:"connections"`
+	Rings       []EarlyRing       `cbor:"rings,omitempty"`
 }
 
 // An EarlyConnection is one that owes its peer nothing.
@@ -38,5 +39,5 @@ func DecodeEarly(data []byte) (*Early, error) {
 			return nil, invalid("a pre-staged connection is not established and idle")
 		}
 	}
-	return &e, nil
+	return &e, validateEarlyRings(e.Rings)
 }

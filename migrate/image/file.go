@@ -83,6 +83,7 @@ type File struct {
 	Exclusive  bool      `cbor:"exclusive,omitempty"` // likewise: that nobody else may open (TIOCEXCL)
 	Inotify    *Inotify  `cbor:"inotify,omitempty"`
 	Fanotify   *Fanotify `cbor:"fanotify,omitempty"`
+	Ring       *Ring     `cbor:"ring,omitempty"`
 
 	TCP     *tcprepair.Socket `cbor:"tcp,omitempty"`
 	Early   int               `cbor:"early,omitempty"` // TCP is still what has this number, from 1 on, in Early, to which it leads

@@ -17,9 +17,10 @@ type Memory struct {
 	// LockFuture are the flags of an mlockall(2) that new mappings obey.
 	LockFuture int `cbor:"lock_future"`
 	// Segments are the local descriptor table (modify_ldt(2)).
-	Segments []uint64     `cbor:"segments,omitempty"`
-	Keys     uint32       `cbor:"keys,omitempty"` // protection keys that the program has (pkey_alloc(2)), as a bit string
-	AIO      []AIOContext `cbor:"aio,omitempty"`
+	Segments []uint64      `cbor:"segments,omitempty"`
+	Keys     uint32        `cbor:"keys,omitempty"` // protection keys that the program has (pkey_alloc(2)), as a bit string
+	AIO      []AIOContext  `cbor:"aio,omitempty"`
+	Rings    []RingMapping `cbor:"rings,omitempty"`
 }
 
 // An AIOContext is one of io_setup(2), in which nothing is under way.

@@ -72,6 +72,9 @@ func (m *Image) Validate() error {
 			masters[f.Terminal] = true
 		}
 	}
+	if err := m.validateRings(); err != nil {
+		return err
+	}
 	relays := 0
 	for i, p := range m.Pipes {
 		if p.Relay != nil {
@@ -391,6 +394,8 @@ func (m *Image) validateFile(f *File) error {
 		ok = f.Inotify != nil
 	case FileProcess:
 		ok = (f.Of == 0 || f.Of > 1 && f.Of < maxID) && endsProcess(f.Status)
+	case FileRing:
+		ok = f.Ring != nil
 	case FileSignal:
 		ok = true
 	case FileEpoll:

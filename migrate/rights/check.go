@@ -144,7 +144,7 @@ func (c *check) priority(pid int, t *image.Thread) {
 // file knows each kind that is allowed: a new one is not, until somebody has thought about it.
 func (c *check) file(f *image.File) {
 	switch f.Kind {
-	case image.FileRegular, image.FileDirectory, image.FilePath, image.FilePipe, image.FileKernel, image.FileGroup, image.FileInotify:
+	case image.FileRegular, image.FileDirectory, image.FilePath, image.FilePipe, image.FileKernel, image.FileGroup, image.FileInotify, image.FileRing:
 		// The kernel judges.
 	case image.FileDevice, image.FileObject, image.FileEvent, image.FileEpoll, image.FileTimer, image.FileSignal, image.FileProcess, image.FileLog,
 		image.FileHungUp, image.FileSocket, image.FileQueue, image.FileTCP, image.FileUDP, image.FileNetlink:

@@ -416,8 +416,11 @@ while not signal.sigpending(): pass`, nil, "timer_getoverrun(2)"},
 		{"POSIX message queue that others have opened", nil, `q = must(libc.mq_open(b"/blocker", 0o102, 0o600, None))` + leftBehindAfter(`must(libc.mq_open(b"/blocker", 0)); libc.mq_unlink(b"/blocker"); os.close(q)`), []blocker{{migrate.CodeOutsideEnd, "(POSIX message queue /blocker) is also open in process "}}, ""},
 		{"POSIX message queue that a thread is told of", nil, `q = must(libc.mq_open(b"/blocker", 0o102, 0o600, None)); libc.mq_unlink(b"/blocker"); s = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0); c = ctypes.create_string_buffer(32); must(libc.mq_notify(q, struct.pack("Qii48x", ctypes.addressof(c), s.fileno(), 2)))`, []blocker{{migrate.CodeDescriptor, "uses SIGEV_THREAD notifications"}}, ""},
 		{"filtered socket pair", nil, `a, b = socket.socketpair(); f = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 100)); a.setsockopt(socket.SOL_SOCKET, 26, struct.pack("HxxxxxxQ", 1, ctypes.addressof(f)))`, []blocker{{migrate.CodeDescriptor, "with a filter"}}, ""},
-		{"io_uring", nil, `must(libc.syscall(425, 4, ctypes.create_string_buffer(120)))`, []blocker{{migrate.CodeDescriptor, "io_uring"}}, ""},
-		{"mapped io_uring", nil, `m = mmap.mmap(must(libc.syscall(425, 4, ctypes.create_string_buffer(120))), 64)`, []blocker{{migrate.CodeDescriptor, "an io_uring instance"}, {migrate.CodeMapping, "maps anon_inode:[io_uring]"}}, ""},
+		{"io_uring with a personality", nil, withRing + `must(libc.syscall(427, ring, 9, None, 0))`, []blocker{{migrate.CodeDescriptor, "an io_uring instance with registered personalities"}}, ""},
+		{"io_uring that is only mapped", nil, withRing + `os.closerange(ring, ring + 3)`, []blocker{{migrate.CodeMapping, "maps anon_inode:[io_uring]"}}, ""},
+		{"io_uring with a pending read", nil, withRing + `a, b = socket.socketpair(); submit(22, a.fileno(), ctypes.addressof(p), 1)`, []blocker{{migrate.CodeDescriptor, "IORING_OP_READ"}}, ""},
+		{"io_uring with a pending timeout", nil, withRing + `submit(11, -1, ctypes.addressof(p), 1)`, []blocker{{migrate.CodeDescriptor, "IORING_OP_TIMEOUT"}}, ""},
+		{"io_uring with a closed file", nil, withRing + `e = os.eventfd(0); must(libc.syscall(427, ring, 2, struct.pack("i", e), 1)); os.close(e)`, []blocker{{migrate.CodeDescriptor, "registered file (slot 0)"}}, ""},
 		{"userfaultfd", nil, `must(libc.syscall(323, 1))`, []blocker{{migrate.CodeDescriptor, "userfaultfd"}}, ""},
 		{"ports", ports, `must(libc.ioperm(0x80, 1, 1))`, []blocker{{migrate.CodeProcessState, "I/O ports"}}, ""},
 		{"calls that it handles itself", nil, dispatching, []blocker{{migrate.CodeProcessState, "handles its system calls itself"}}, ""},
@@ -599,3 +602,8 @@ func startHolder(t *testing.T, program string, prepare func(*testing.T, *exec.Cm
 	}
 	return c
 }
+
+// withRing is Python code that maps an io_uring instance and defines a function to submit one request.
+const withRing = `p = ctypes.create_string_buffer(120); ring = must(libc.syscall(425, 4, p)); tail = struct.unpack_from("I", p, 44)[0]; ` +
+	`queues = mmap.mmap(ring, 4096); entries = mmap.mmap(ring, 256, offset=0x10000000); ` +
+	`submit = lambda op, fd, addr, n: (struct.pack_into("BxxxiQQI", entries, 0, op, fd, 0, addr, n), struct.pack_into("I", queues, tail, 1), must(libc.syscall(426, ring, 1, 0, 0, None, 0))); `

@@ -16,6 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/task"
+	"github.com/pagurus-project/pagurus/migrate/internal/uring"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
@@ -267,6 +268,9 @@ func (m *Migration) patience(s *precopy.Survey) time.Duration {
 func (m *Migration) surveyFrozen(ctx context.Context, n uint32) (*precopy.Survey, error) {
 	layout := m.image.Layout(int(n))
 	if err := m.memory.Collect(ctx, m.processes, layout, true); err != nil {
+		return nil, err
+	}
+	if err := m.memory.AddPinned(m.processes, func(pid int) []image.AddressRange { return uring.Pinned(m.dump, pid) }); err != nil {
 		return nil, err
 	}
 	s, err := m.survey(ctx, layout, true)

@@ -102,7 +102,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 	if h.image, err = task.LocalHost(ctx); err != nil {
 		return nil, fmt.Errorf("inspecting this host: %w", err)
 	}
-	var noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noTimeWaits, noOrphans, noDeferred error
+	var noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noRings, noTimeWaits, noOrphans, noDeferred error
 	h.readers.Flags, noFlags = kstate.NewFlagReader()
 	h.readers.Sleeps, noSleeps = kstate.NewSleepReader()
 	if h.readers.Sockets, noSockets = tcprepair.NewLayout(); noSockets == nil {
@@ -114,12 +114,13 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 	h.readers.Tasks, noTasks = kstate.NewTaskReader()
 	h.readers.IPC, noIPC = kstate.NewIPCReader()
 	h.readers.Pending, noPending = kstate.NewPendingReader()
+	h.readers.Rings, noRings = kstate.NewRingReader()
 	h.timeWaits, noTimeWaits = timewait.NewLister()
 	h.orphans, noOrphans = orphan.NewReader()
 	if netsock.CanFillListeners() == nil { // it takes a while the first time, which is not to be in a freeze
 		h.deferred, noDeferred = acceptqueue.NewDeferred()
 	}
-	h.Slow = errors.Join(noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noTimeWaits, noOrphans, noDeferred, loses)
+	h.Slow = errors.Join(noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noRings, noTimeWaits, noOrphans, noDeferred, loses)
 	return h, nil
 }
 
@@ -128,7 +129,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 func (h *Host) Close() error {
 	h.stop()
 	h.background.Wait()
-	return errors.Join(h.failed, h.readers.Flags.Close(), h.readers.Sleeps.Close(), h.readers.Descriptors.Close(), h.readers.Hidden.Close(), h.readers.Unfinished.Close(), h.readers.Terminals.Close(), h.readers.Tasks.Close(), h.readers.IPC.Close(), h.readers.Pending.Close(), h.timeWaits.Close(), h.orphans.Close(), h.deferred.Close())
+	return errors.Join(h.failed, h.readers.Flags.Close(), h.readers.Sleeps.Close(), h.readers.Descriptors.Close(), h.readers.Hidden.Close(), h.readers.Unfinished.Close(), h.readers.Terminals.Close(), h.readers.Tasks.Close(), h.readers.IPC.Close(), h.readers.Pending.Close(), h.readers.Rings.Close(), h.timeWaits.Close(), h.orphans.Close(), h.deferred.Close())
 }
 
 // inBackground does something that nobody waits for before Close, which tells if it has

@@ -16,6 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/uring"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
@@ -136,7 +137,7 @@ func (m *Migration) sendEarly(ctx context.Context, heard *replies, n uint32) (so
 	if errors.Is(err, kind.ErrTryAgain) { // then they are read in the freeze
 		return false, nil
 	}
-	if err != nil || len(early.Connections) == 0 {
+	if err != nil || len(early.Connections)+len(early.Rings) == 0 {
 		return false, errors.Join(err, m.checkTree())
 	}
 	payload, err := early.Encode()
@@ -198,8 +199,14 @@ func (m *Migration) surveyRunning(ctx context.Context, n uint32) (*precopy.Surve
 		})
 	}
 	at := time.Now()
-	collect := func() error { return m.memory.Collect(ctx, m.processes, layout, false) }
-	written := func() error { return errors.Join(mm.AwaitRequests(ctx, m.dump, m.pids()), m.blocked()) }
+	collect := func() error {
+		uring.NotePinned(m.dump, m.pids())
+		defer uring.NotePinned(m.dump, m.pids())
+		return m.memory.Collect(ctx, m.processes, layout, false)
+	}
+	written := func() error {
+		return errors.Join(mm.AwaitRequests(ctx, m.dump, m.pids()), uring.AwaitRequests(ctx, m.dump, m.processes.Targets()), m.blocked())
+	}
 	if m.processes[0].Tracker.NeedsStop() {
 		err = m.tree.standing(ctx, func() error { return errors.Join(written(), collect()) })
 	} else if err = collect(); err == nil && file.ReadsDirectly(m.pids()) {

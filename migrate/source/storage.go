@@ -23,6 +23,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/stale"
+	"github.com/pagurus-project/pagurus/migrate/internal/uring"
 	"github.com/pagurus-project/pagurus/migrate/internal/writetrack"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
@@ -141,7 +142,7 @@ func (m *Migration) surveyFiles(ctx context.Context, s *precopy.Survey, final bo
 		return nil
 	}
 	if final {
-		if m.config.Options.Verify {
+		if m.config.Options.Verify || uring.InUse(m.dump, m.pids()) { // the tracker does not see its writes
 			m.storage.mirror.CompareAll()
 		}
 		allowed := silenceTimeout + time.Duration(m.storage.mirror.Progress().TotalBytes/slowestBytes)*time.Second

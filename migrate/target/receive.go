@@ -98,7 +98,7 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 		case wire.KindEarly:
 			seen, err := image.DecodeEarly(m.Payload)
 			if err == nil {
-				err = lifecycle.CreatePrestaged(&s.early, seen, s.config.Inventory)
+				err = lifecycle.CreatePrestaged(ctx, &s.early, seen, s.config.Inventory)
 			}
 			if err != nil {
 				return err

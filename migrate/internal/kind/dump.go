@@ -112,6 +112,7 @@ type Readers struct {
 	Tasks       *kstate.TaskReader
 	IPC         *kstate.IPCReader
 	Pending     *kstate.PendingReader
+	Rings       *kstate.RingReader
 }
 
 func MemberOf(m *image.Image, pid int) *image.Process {

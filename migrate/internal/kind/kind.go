@@ -1,6 +1,10 @@
 package kind
 
-import "github.com/pagurus-project/pagurus/migrate/image"
+import (
+	"context"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+)
 
 // A Process is one kind of state that belongs to a process or its threads.
 // Each of its parts may be nil.
@@ -53,7 +57,7 @@ type Prestage struct {
 	// Dump adds the state of briefly stopped processes to the pre-stage message.
 	Dump func(d *TreeDump, pids []int, into *image.Early) error
 	// Create builds that state on the destination, given the inventory.
-	Create func(p *Prestaged, from *image.Early, inventory *image.Image) error
+	Create func(ctx context.Context, p *Prestaged, from *image.Early, inventory *image.Image) error
 	// Confirm runs in the freeze and puts whatever has changed into the image in full.
 	Confirm func(*TreeDump) error
 	// Reconcile discards on the destination what the final image does not use.

@@ -23,7 +23,7 @@ type unmovable struct {
 const ioUringLink = "anon_inode:[io_uring]"
 
 const (
-	withoutTheRing   = "restart the program with io_uring disabled; for Node.js 20, set UV_USE_IO_URING=0"
+	withoutTheRing   = "restart the program with io_uring disabled"
 	endThatProfiler  = "stop the profiler, and start it again after the migration"
 	loadThemThere    = "make the program unload its eBPF objects, and load them again after the migration"
 	moveTheMachine   = "use the hypervisor's own live migration (in QEMU: migrate)"

@@ -14,6 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
 	"github.com/pagurus-project/pagurus/migrate/internal/task"
+	"github.com/pagurus-project/pagurus/migrate/internal/uring"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -80,7 +81,7 @@ func state(ctx context.Context, d *kind.TreeDump, p procfs.Process) (image.Proce
 			return s, err
 		}
 	}
-	if s.Threads, err = p.Threads(); err != nil {
+	if s.Threads, err = p.ProgramThreads(); err != nil {
 		return s, err
 	}
 	if s.Threads = leaderFirst(p.PID, ns.NoteOwn(d, s.Threads...)); len(s.Threads) == 0 || s.Threads[0] != p.PID {
@@ -124,6 +125,9 @@ func Dump(ctx context.Context, d *kind.TreeDump, stopped []*parasite.Process) (*
 	}
 	// The mappings come first: later ours are among them.
 	if err := mm.DumpAddressSpaces(ctx, d, stopped); err != nil {
+		return nil, err
+	}
+	if _, err := uring.Settle(ctx, d, stopped); err != nil {
 		return nil, err
 	}
 	if err := d.ReadClocks(stopped[0].PID()); err != nil {

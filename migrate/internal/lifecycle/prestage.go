@@ -1,6 +1,7 @@
 package lifecycle
 
 import (
+	"context"
 	"slices"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -31,9 +32,9 @@ func DumpPrestage(d *kind.TreeDump, pids []int) (*image.Early, error) {
 }
 
 // CreatePrestaged builds the result of DumpPrestage on the destination.
-func CreatePrestaged(p *kind.Prestaged, early *image.Early, inventory *image.Image) error {
+func CreatePrestaged(ctx context.Context, p *kind.Prestaged, early *image.Early, inventory *image.Image) error {
 	p.Received = early
-	return eachPrestage(func(k *kind.Prestage) error { return k.Create(p, early, inventory) })
+	return eachPrestage(func(k *kind.Prestage) error { return k.Create(ctx, p, early, inventory) })
 }
 
 // ReconcilePrestaged discards the pre-staged state that the final image does not use.

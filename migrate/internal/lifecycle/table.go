@@ -14,6 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
 	"github.com/pagurus-project/pagurus/migrate/internal/task"
+	"github.com/pagurus-project/pagurus/migrate/internal/uring"
 )
 
 // treeKinds lists the state that spans processes. Each phase runs from top to bottom.
@@ -31,6 +32,7 @@ var treeKinds = []kind.Tree{
 	{Dump: (*kind.TreeDump).RunLast, Check: checkFiles, Restore: descriptorStep(openFiles)}, // see fileTable
 	{Dump: afunix.PairSockets, Restore: descriptorStep(afunix.FillUnixSockets)},
 	stdio.OutsideStreams,
+	uring.Tree,
 	{Dump: ipc.FindDetached},
 	{Dump: file.FinishObjects},
 	{Check: netsock.CheckHomes},
@@ -66,6 +68,7 @@ var processKinds = []kind.Process{
 	task.Personality, // of which one changes how memory is protected from then on
 	ipc.SystemV,
 	ipc.Notifications,
+	uring.Lend,
 	task.Headroom,
 	task.PendingSignals,
 	task.Timers,
@@ -79,7 +82,8 @@ var processKinds = []kind.Process{
 	task.Credentials,
 	task.Landlock,
 	task.Switches,
-	task.Label, // which may forbid what the others do
+	task.Label,  // which may forbid what the others do
+	uring.Rings, // an SQPOLL thread inherits the credentials and the label
 	task.Limits,
 }
 
@@ -93,6 +97,7 @@ var fileTable = []fileEntry{
 	{image.FileProcess, kind.AnonInode("[pidfd]"), anon.ProcessFile},
 	{image.FileInotify, kind.AnonInode("inotify", "[inotify]"), anon.InotifyFile},
 	{image.FileFanotify, kind.AnonInode("[fanotify]"), anon.FanotifyFile},
+	{image.FileRing, kind.AnonInode("[io_uring]"), uring.File},
 	{image.FileQueue, ipc.MatchQueue, ipc.PosixQueue},
 	{image.FilePath, kind.PathOnly, file.RegularFile},
 	{image.FileRegular, kind.FileType(unix.S_IFREG), file.RegularFile},

@@ -144,6 +144,7 @@ func Mappings(d *kind.TreeDump, p procfs.Process) ([]image.Mapping, error) {
 		return nil, err
 	}
 	MappingsOf(d).flags[p.PID], MappingsOf(d).rings[p.PID] = flags, false
+	vmas = setRingsAside(d, p.PID, vmas, flags)
 	all := make([]image.Mapping, 0, len(vmas))
 	for i := range vmas {
 		v := &vmas[i]
@@ -338,6 +339,7 @@ func Forget(d *kind.TreeDump, pid int) {
 	delete(MappingsOf(d).spaces, pid)
 	delete(MappingsOf(d).flags, pid)
 	delete(MappingsOf(d).rings, pid)
+	delete(*ringMappingsOf(d), pid)
 }
 
 func noteMapped(mapped map[image.Index]bool, mappings []image.Mapping) {

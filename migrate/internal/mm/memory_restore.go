@@ -248,7 +248,7 @@ func restoreMemoryLocks(r *kind.ProcessRestore) error {
 			whole = append(whole, m.AddressRange)
 		}
 	}
-	if future := r.Process.Memory.LockFuture; future != 0 {
+	if future := r.Process.Memory.LockFuture; future != 0 && len(r.Process.Memory.Rings) == 0 { // otherwise after these are mapped
 		s.Call(unix.SYS_MLOCKALL, uintptr(future))
 	}
 	err := s.Run()

@@ -1,6 +1,8 @@
 package netsock
 
 import (
+	"context"
+
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
@@ -15,7 +17,7 @@ var PrestageTCP = &kind.Prestage{
 		}
 		return err
 	},
-	Create: func(p *kind.Prestaged, from *image.Early, inventory *image.Image) error {
+	Create: func(_ context.Context, p *kind.Prestaged, from *image.Early, inventory *image.Image) error {
 		return PrestagedConnections(p).Make(from, inventory.Addresses)
 	},
 	Confirm:   ConfirmEarly,
