@@ -25,7 +25,8 @@ func optionsOf(o *migratev1.Options) (migrate.Options, error) {
 		Stdio: migrate.Stdio(o.GetStdio()), PIDs: migrate.PIDs(o.GetPids()), CarryLimits: o.GetCarryLimits(), IgnoreCPUFeatures: o.GetIgnoreCpuFeatures(),
 		Syslog: migrate.Outside(o.GetSyslog()), UnixSockets: migrate.Outside(o.GetUnixSockets()), Users: o.GetUsers(),
 		DropConnections: o.GetDropConnections(),
-		CarryFiles:      migrate.CarryFiles(o.GetCarryFiles()), CarryDirectories: o.GetCarryDirectories(),
+		Mode:            migrate.Mode(o.GetMode()), AutoConverge: o.GetAutoConverge(), MaxThrottle: int(o.GetMaxThrottle()),
+		CarryFiles: migrate.CarryFiles(o.GetCarryFiles()), CarryDirectories: o.GetCarryDirectories(),
 	}
 	for _, text := range o.GetWithAddresses() {
 		a, err := netip.ParseAddr(text)
@@ -90,7 +91,7 @@ func roundsToProto(list []migrate.Round) []*migratev1.Round {
 	var out []*migratev1.Round
 	for _, r := range list {
 		out = append(out, &migratev1.Round{
-			N: uint32(r.N), Pages: r.Pages, Bytes: r.Bytes, WireBytes: r.WireBytes, Ms: r.MS, Frozen: r.Frozen,
+			N: uint32(r.N), Pages: r.Pages, Bytes: r.Bytes, WireBytes: r.WireBytes, Ms: r.MS, Frozen: r.Frozen, Throttle: uint32(r.Throttle),
 		})
 	}
 	return out
@@ -106,7 +107,7 @@ func progressToProto(p migrate.Progress, rounds []migrate.Round) *migratev1.Prog
 	return &migratev1.Progress{
 		Round: uint32(p.Round), RoundPages: p.RoundPages, RoundSent: p.RoundSent, Bytes: p.Bytes, WireBytes: p.WireBytes,
 		RateBytes: p.RateBytes, DirtyRateBytes: p.DirtyRateBytes, EstimateMs: p.EstimateMS, Rounds: roundsToProto(rounds),
-		Files: p.Files, FileBytes: p.FileBytes, FileBytesDone: p.FileBytesDone,
+		Files: p.Files, FileBytes: p.FileBytes, FileBytesDone: p.FileBytesDone, Throttle: uint32(p.Throttle),
 	}
 }
 

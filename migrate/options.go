@@ -80,6 +80,12 @@ type Options struct {
 	// MaxRounds bounds the pre-copy rounds; zero means DefaultMaxRounds, at most 1000.
 	MaxRounds int  `json:"max_rounds,omitempty"`
 	Strict    bool `json:"strict,omitempty"`
+	// Mode is ModePreCopy if it is empty.
+	Mode Mode `json:"mode,omitempty"`
+	// AutoConverge throttles the process until its remaining memory can be copied within MaxDowntime.
+	AutoConverge bool `json:"auto_converge,omitempty"`
+	// MaxThrottle is the percentage of time for which AutoConverge may stop the process; zero means DefaultMaxThrottle.
+	MaxThrottle int `json:"max_throttle,omitempty"`
 	// Rehearse goes through everything up to PREPARED and then aborts.
 	Rehearse bool `json:"rehearse,omitempty"`
 	// Verify compares all of the memory on both sides before PREPARED.
@@ -150,7 +156,7 @@ func (o Options) WithDefaults() Options {
 
 // Validate reports all values that are out of range.
 func (o Options) Validate() error {
-	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures)}
+	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures), validateMode(o.Mode, o.MaxThrottle)}
 	if o.MaxDowntime < 0 || o.MaxDowntime > maxMaxDowntime {
 		errs = append(errs, fmt.Errorf("maximum downtime %v must be between 0 and %v", o.MaxDowntime, maxMaxDowntime))
 	}

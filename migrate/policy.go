@@ -33,6 +33,11 @@ type Policy struct {
 	CarryDirectories []string `json:"carry_directories,omitempty"`
 	// PIDs is the mode for migrations that do not specify one. Of several policies, the first by name sets it.
 	PIDs PIDs `json:"pids,omitempty"`
+	// Mode is the mode for migrations that do not specify one. ModePreCopy also overrides any other.
+	Mode Mode `json:"mode,omitempty"`
+	// AutoConverge enables the option of that name, and MaxThrottle is an upper limit for its option.
+	AutoConverge bool `json:"auto_converge,omitempty"`
+	MaxThrottle  int  `json:"max_throttle,omitempty"`
 }
 
 // A Match chooses the processes of which all is true that it says.
@@ -51,6 +56,7 @@ const maxExpressionBytes = 1000
 func (p Policy) Validate() error {
 	errs := []error{p.Match.Validate(), p.Require.Validate(), Options{MaxDowntime: p.MaxDowntime, PIDs: p.PIDs}.Validate(), validateName(p.Name)}
 	errs = append(errs, Options{CarryFiles: CarryMissing, CarryDirectories: p.CarryDirectories}.Validate())
+	errs = append(errs, validateMode(p.Mode, p.MaxThrottle))
 	if p.Parallel < 0 {
 		errs = append(errs, fmt.Errorf("parallel migration limit %d must not be negative", p.Parallel))
 	}
@@ -97,6 +103,7 @@ func (p Policy) Bound(o Options) Options {
 	o.MaxDowntime, o.BandwidthBytes = AtMost(o.MaxDowntime, p.MaxDowntime), AtMost(o.BandwidthBytes, p.BandwidthBytes)
 	o.Strict = o.Strict || p.Strict
 	o.PIDs = cmp.Or(o.PIDs, p.PIDs)
+	o.Mode, o.AutoConverge, o.MaxThrottle = boundMode(o.Mode, p.Mode), o.AutoConverge || p.AutoConverge, AtMost(o.MaxThrottle, p.MaxThrottle)
 	for _, dir := range p.CarryDirectories {
 		if !slices.Contains(o.CarryDirectories, dir) {
 			o.CarryFiles, o.CarryDirectories = cmp.Or(o.CarryFiles, CarryMissing), append(slices.Clip(o.CarryDirectories), dir)

@@ -20,6 +20,9 @@ import (
 //	   ▼          ▼ blockers          ▼                      ▼ (only before Running)
 //	REFUSED    REFUSED      ABORTED or REHEARSED         REVERTED
 //
+// A migration in post-copy stays COMMITTED until the last page has arrived, and
+// ends as LOST if it never can.
+//
 // The first decision stands. FROZEN, PREPARED and the promise are not in the
 // log: see [Attempt].
 //
@@ -99,7 +102,7 @@ const (
 // turns into an ABORT when the record is REVERTED.
 func (r Record) Decision() Decision {
 	switch {
-	case r.State == StateCommitted, r.State == StateDone:
+	case r.State == StateCommitted, r.State == StateDone, r.State == StateLost:
 		return DecisionCommit
 	case r.State.Final():
 		return DecisionAbort
@@ -120,7 +123,9 @@ func (r Record) Advanced(from Record) bool {
 
 // Awaits reports whether it is decided, and cannot come to its end without that side.
 func (r Record) Awaits(s Side) bool {
-	return slices.ContainsFunc(r.Effects(), func(e Effect) bool { return e.Side == s && (e.Kind == EffectDecide || e.Kind == EffectDispose) })
+	return slices.ContainsFunc(r.Effects(), func(e Effect) bool {
+		return e.Side == s && (e.Kind == EffectDecide || e.Kind == EffectDispose || e.Kind == EffectAwaitMemory)
+	})
 }
 
 // Holds reports whether the migration still has its hands on the process of
@@ -152,6 +157,10 @@ func (r Record) Report() Report {
 		Created:    r.Created,
 		Options:    r.Options,
 		Terms:      r.Terms,
+		Advice:     r.missedDowntime(),
+	}
+	if r.InPostCopy() {
+		report.Reason = r.because(r.postCopyRisk()).Reason
 	}
 	for _, side := range []Side{SideSource, SideTarget} {
 		if r.Awaits(side) {
@@ -191,6 +200,9 @@ const (
 	EffectDecide    EffectKind = "decide"    // tell the side what Decision says
 	EffectDispose   EffectKind = "dispose"   // the source's frozen copy may go
 	EffectForget    EffectKind = "forget"    // the side may drop what it remembers
+
+	// EffectAwaitMemory asks the destination whether the last page of post-copy has arrived.
+	EffectAwaitMemory EffectKind = "await-memory"
 )
 
 // A Side is one of the two hosts of a migration.
@@ -227,6 +239,8 @@ func (r Record) Effects() []Effect {
 		return []Effect{{EffectStart, SideSource}}
 	case r.State == StateCommitted && r.Target == OutcomeOpen:
 		return []Effect{{EffectDecide, SideTarget}}
+	case r.InPostCopy():
+		return r.postCopyEffects()
 	case r.State == StateCommitted:
 		return []Effect{{EffectDispose, SideSource}}
 	case !r.State.Final() || r.Forgotten:

@@ -174,9 +174,12 @@ func (e Fenced) apply(r Record) (Record, error) {
 	if !r.Awaits(side) {
 		return r, outOfPlace(r, e)
 	}
+	postCopy := r.InPostCopy()
 	*outcome = OutcomeFenced
 	fenced := fmt.Sprintf("%s was fenced by %s", r.Host(side), e.By)
 	switch {
+	case postCopy:
+		return r.fencedInPostCopy(e, fenced), nil
 	case r.State != StateCommitted:
 		return r.because(fenced), nil
 	case e.Source:
@@ -193,6 +196,8 @@ func (e SourceSettled) apply(r Record) (Record, error) {
 	switch {
 	case r.ID == "":
 		return r, outOfPlace(r, e)
+	case r.InPostCopy() && e.Outcome == OutcomeDisposed:
+		return e.endPostCopy(r), nil
 	case r.Source != OutcomeOpen:
 		return r, nil
 	case r.State == StateCommitted:

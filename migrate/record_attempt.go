@@ -70,6 +70,8 @@ func (a Attempt) Overlay(r Report) Report {
 	}
 	if r.Reason == "" && !r.Settled {
 		r.Reason = a.Waiting
+	} else if a.Waiting != "" && r.State == StateCommitted && r.Options.Mode.Lazy() {
+		r.Reason += "; " + a.Waiting
 	}
 	if r.State.Final() {
 		return r

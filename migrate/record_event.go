@@ -101,6 +101,10 @@ type SourceSettled struct {
 	PhasesMS   map[string]float64
 	Lost       string // what the process does not have any more, though it runs on
 	At         time.Time
+
+	// PostCopy is what was transferred after the switch-over. ProcessLost says that some pages never arrived.
+	PostCopy    Round
+	ProcessLost bool
 }
 
 // TargetSettled says how the destination ended after an ABORT:

@@ -20,7 +20,8 @@ type Report struct {
 	Settled    bool               `json:"settled"`          // nothing is left to do or undo on either side
 	Awaits     []string           `json:"awaits,omitempty"` // hosts that have yet to carry the decision out
 	Reason     string             `json:"reason"`
-	Ended      bool               `json:"ended,omitempty"` // at the source: of an aborted migration, by itself or by somebody
+	Advice     string             `json:"advice,omitempty"` // set if the downtime exceeded its target
+	Ended      bool               `json:"ended,omitempty"`  // at the source: of an aborted migration, by itself or by somebody
 	Blockers   []Finding          `json:"blockers"`
 	Warnings   []Finding          `json:"warnings"`
 	Addresses  []netip.Prefix     `json:"addresses"` // service addresses that go along
@@ -55,7 +56,9 @@ type Round struct {
 	Bytes     uint64  `json:"bytes"`
 	WireBytes uint64  `json:"wire_bytes"`
 	MS        float64 `json:"ms"`
-	Frozen    bool    `json:"frozen,omitempty"` // the last round
+	Frozen    bool    `json:"frozen,omitempty"`    // the last round
+	Throttle  int     `json:"throttle,omitempty"`  // percentage of the time for which auto-converge stopped the process
+	PostCopy  bool    `json:"post_copy,omitempty"` // sent after the switch-over
 }
 
 // Progress is what a running migration does at this moment. It is never
@@ -72,6 +75,9 @@ type Progress struct {
 	Files          uint64  `json:"files,omitempty"`           // that are carried
 	FileBytes      uint64  `json:"file_bytes,omitempty"`      // of their content, counting rewritten parts again
 	FileBytesDone  uint64  `json:"file_bytes_done,omitempty"` // of these, copied
+	Throttle       int     `json:"throttle,omitempty"`        // as in Round
+	PostCopy       bool    `json:"post_copy,omitempty"`       // the process runs on the destination, and the round is its missing pages
+	Disconnected   bool    `json:"disconnected,omitempty"`    // in post-copy: no pages can arrive, so threads that need one wait
 }
 
 // Keys of Report.PhasesMS. The first three are wall time from the start of a

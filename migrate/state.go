@@ -19,12 +19,13 @@ const (
 	StateRefused   State = "REFUSED"   // preflight found blockers, nothing was touched
 	StateRehearsed State = "REHEARSED" // a rehearsal reached PREPARED; it runs at the source
 	StateReverted  State = "REVERTED"  // committed, but the destination never ran it; it runs at the source
+	StateLost      State = "LOST"      // a host failed during post-copy; it runs nowhere
 )
 
 // Final reports whether a migration in state s has ended.
 func (s State) Final() bool {
 	switch s {
-	case StateDone, StateAborted, StateRefused, StateRehearsed, StateReverted:
+	case StateDone, StateAborted, StateRefused, StateRehearsed, StateReverted, StateLost:
 		return true
 	}
 	return false

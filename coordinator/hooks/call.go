@@ -55,6 +55,8 @@ func (k *Keeper) destination(r migrate.Record) migrate.Place {
 // now is where the process is; nil if it has ended, or was lost with its host.
 func (k *Keeper) now(r migrate.Record) *migrate.Place {
 	switch {
+	case r.State == migrate.StateLost, r.InPostCopy() && r.Target == migrate.OutcomeFenced:
+		return nil
 	case r.Target == migrate.OutcomeRunning:
 		return new(k.destination(r))
 	case r.Source == migrate.OutcomeKilled, r.Source == migrate.OutcomeEnded, r.Source == migrate.OutcomeFenced:

@@ -98,7 +98,7 @@ func (c *courier) run(ctx context.Context) {
 // lastPoint is the one with which a migration has ended, if it has. Neither waits for the host that the process is not on.
 func lastPoint(r migrate.Record) (migrate.Point, bool) {
 	switch {
-	case r.Target == migrate.OutcomeRunning:
+	case r.Target == migrate.OutcomeRunning, r.InPostCopy(), r.State == migrate.StateLost:
 		return migrate.PostMove, true
 	case r.Decision() == migrate.DecisionAbort && r.Source != migrate.OutcomeOpen:
 		return migrate.Aborted, true

@@ -35,7 +35,7 @@ type Metrics struct {
 }
 
 var (
-	ends   = []migrate.State{migrate.StateDone, migrate.StateAborted, migrate.StateRefused, migrate.StateRehearsed, migrate.StateReverted}
+	ends   = []migrate.State{migrate.StateDone, migrate.StateAborted, migrate.StateRefused, migrate.StateRehearsed, migrate.StateReverted, migrate.StateLost}
 	ways   = []migrate.State{migrate.StatePending, migrate.StatePreflight, migrate.StatePrecopy, migrate.StateFrozen, migrate.StatePrepared, migrate.StateCommitted}
 	phases = []string{
 		migrate.PhasePreflight, migrate.PhasePrecopy, migrate.PhaseStop, migrate.PhaseDump, migrate.PhaseTransfer, migrate.PhaseRestore,

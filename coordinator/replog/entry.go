@@ -63,8 +63,11 @@ func encodeEntry(id string, event migrate.Event) ([]byte, error) {
 	case migrate.SourceSettled:
 		entry.At = timestamp(e.At)
 		entry.Event = &raftlogv1.Entry_SourceSettled{SourceSettled: &raftlogv1.SourceSettled{
-			Outcome: string(e.Outcome), DowntimeMs: e.DowntimeMS, PhasesMs: e.PhasesMS, Lost: e.Lost,
+			Outcome: string(e.Outcome), DowntimeMs: e.DowntimeMS, PhasesMs: e.PhasesMS, Lost: e.Lost, ProcessLost: e.ProcessLost,
 		}}
+		if e.PostCopy != (migrate.Round{}) {
+			entry.GetSourceSettled().PostCopy = roundToProto(e.PostCopy)
+		}
 	case migrate.TargetSettled:
 		entry.Event = &raftlogv1.Entry_TargetSettled{TargetSettled: &raftlogv1.TargetSettled{Outcome: string(e.Outcome)}}
 	case migrate.Forgotten:
@@ -138,6 +141,7 @@ func decodeEvent(entry *raftlogv1.Entry) (migrate.Event, error) {
 		m := e.SourceSettled
 		return migrate.SourceSettled{
 			Outcome: migrate.Outcome(m.GetOutcome()), DowntimeMS: m.GetDowntimeMs(), PhasesMS: m.GetPhasesMs(), Lost: m.GetLost(), At: at,
+			PostCopy: roundFromProto(m.GetPostCopy()), ProcessLost: m.GetProcessLost(),
 		}, nil
 	case *raftlogv1.Entry_TargetSettled:
 		return migrate.TargetSettled{Outcome: migrate.Outcome(e.TargetSettled.GetOutcome())}, nil

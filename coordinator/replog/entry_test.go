@@ -32,11 +32,12 @@ var (
 		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate, CarryLimits: true, IgnoreCPUFeatures: []string{"rtm"},
 		Syslog: migrate.OutsideRefuse, UnixSockets: migrate.OutsideClose, Users: []uint32{1000},
 		DropConnections: true,
+		Mode:            migrate.ModeHybrid, AutoConverge: true, MaxThrottle: 90,
 	}
 	terms    = migrate.Terms{Start: 9, Priority: -1, Cause: "c", Policies: []string{"p"}, Placement: []migrate.Candidate{{Host: "b", Chosen: true, Why: "w"}}}
 	setting  = Setting{Kind: "policy", Name: "p", Value: []byte("{}")}
 	measured = migrate.Measured{
-		Rounds:   []migrate.Round{{N: 1, Pages: 2, Bytes: 3, WireBytes: 4, MS: 5, Frozen: true}},
+		Rounds:   []migrate.Round{{N: 1, Pages: 2, Bytes: 3, WireBytes: 4, MS: 5, Frozen: true, Throttle: 50, PostCopy: true}},
 		PhasesMS: phases, DowntimeMS: 6, Bytes: 7, WireBytes: 8,
 	}
 	// One of each kind, with nothing left out.
@@ -53,7 +54,7 @@ var (
 		migrate.Running{Lost: "a datagram", DowntimeMS: 2, PhasesMS: phases},
 		migrate.NeverRan{Reason: "r", At: at},
 		migrate.Fenced{Source: true, By: "anna", At: at},
-		migrate.SourceSettled{Outcome: migrate.OutcomeResumed, DowntimeMS: 2, PhasesMS: phases, Lost: "l", At: at},
+		migrate.SourceSettled{Outcome: migrate.OutcomeResumed, DowntimeMS: 2, PhasesMS: phases, Lost: "l", At: at, PostCopy: measured.Rounds[0], ProcessLost: true},
 		migrate.TargetSettled{Outcome: migrate.OutcomeReleased},
 		migrate.Forgotten{},
 	}
@@ -143,6 +144,7 @@ func TestFilesOfEarlierReleases(t *testing.T) {
 	before := record
 	before.By, before.Addresses, before.ToPID, before.Options = "", nil, 0, withoutLaterOptions(before.Options)
 	before.Digest, before.Terms = "", migrate.Terms{}
+	before.Measured = withoutLaterRounds(before.Measured)
 	if diff := cmp.Diff([]migrate.Record{before}, f.records(), addrs); diff != "" {
 		t.Error(diff)
 	}
@@ -152,9 +154,19 @@ func TestFilesOfEarlierReleases(t *testing.T) {
 func withoutLaterOptions(o migrate.Options) migrate.Options {
 	o.WithAddresses, o.Stdio, o.CarryFiles, o.CarryDirectories = nil, "", migrate.CarryNone, nil
 	o.DropConnections = false
+	o.Mode, o.AutoConverge, o.MaxThrottle = "", false, 0
 	o.IgnoreCPUFeatures = nil
 	o.PIDs, o.CarryLimits, o.Syslog, o.UnixSockets, o.Users = "", false, "", "", nil
 	return o
+}
+
+// withoutLaterRounds clears the fields of rounds that earlier releases did not have.
+func withoutLaterRounds(m migrate.Measured) migrate.Measured {
+	m.Rounds = slices.Clone(m.Rounds)
+	for i := range m.Rounds {
+		m.Rounds[i].Throttle, m.Rounds[i].PostCopy = 0, false
+	}
+	return m
 }
 
 // withoutLater is an event without the fields that have come since.
@@ -173,10 +185,10 @@ func withoutLater(event migrate.Event) migrate.Event {
 		e.Lost = ""
 		return e
 	case migrate.Decided:
-		e.Lost = ""
+		e.Lost, e.Measured = "", withoutLaterRounds(e.Measured)
 		return e
 	case migrate.SourceSettled:
-		e.Lost = ""
+		e.Lost, e.PostCopy, e.ProcessLost = "", migrate.Round{}, false
 		return e
 	}
 	return event

@@ -56,6 +56,7 @@ func optionsToProto(o migrate.Options) *raftlogv1.Options {
 		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits, IgnoreCpuFeatures: o.IgnoreCPUFeatures,
 		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets), Users: o.Users,
 		DropConnections: o.DropConnections,
+		Mode:            string(o.Mode), AutoConverge: o.AutoConverge, MaxThrottle: int64(o.MaxThrottle),
 	}
 }
 
@@ -75,7 +76,8 @@ func optionsFromProto(m *raftlogv1.Options) (migrate.Options, error) {
 		Stdio: migrate.Stdio(m.GetStdio()), PIDs: migrate.PIDs(m.GetPids()), CarryLimits: m.GetCarryLimits(), IgnoreCPUFeatures: m.GetIgnoreCpuFeatures(),
 		Syslog: migrate.Outside(m.GetSyslog()), UnixSockets: migrate.Outside(m.GetUnixSockets()), Users: m.GetUsers(),
 		DropConnections: m.GetDropConnections(),
-		CarryFiles:      migrate.CarryFiles(m.GetCarryFiles()), CarryDirectories: m.GetCarryDirectories(),
+		Mode:            migrate.Mode(m.GetMode()), AutoConverge: m.GetAutoConverge(), MaxThrottle: int(m.GetMaxThrottle()),
+		CarryFiles: migrate.CarryFiles(m.GetCarryFiles()), CarryDirectories: m.GetCarryDirectories(),
 	}, nil
 }
 
@@ -98,9 +100,7 @@ func termsFromProto(m *raftlogv1.Terms) migrate.Terms {
 func measuredToProto(m migrate.Measured) *raftlogv1.Measured {
 	p := &raftlogv1.Measured{PhasesMs: m.PhasesMS, DowntimeMs: m.DowntimeMS, Bytes: m.Bytes, WireBytes: m.WireBytes}
 	for _, r := range m.Rounds {
-		p.Rounds = append(p.Rounds, &raftlogv1.Round{
-			N: int64(r.N), Pages: r.Pages, Bytes: r.Bytes, WireBytes: r.WireBytes, Ms: r.MS, Frozen: r.Frozen,
-		})
+		p.Rounds = append(p.Rounds, roundToProto(r))
 	}
 	return p
 }
@@ -110,11 +110,23 @@ func measuredFromProto(p *raftlogv1.Measured) migrate.Measured {
 		PhasesMS: p.GetPhasesMs(), DowntimeMS: p.GetDowntimeMs(), Bytes: p.GetBytes(), WireBytes: p.GetWireBytes(),
 	}
 	for _, r := range p.GetRounds() {
-		m.Rounds = append(m.Rounds, migrate.Round{
-			N: int(r.GetN()), Pages: r.GetPages(), Bytes: r.GetBytes(), WireBytes: r.GetWireBytes(), MS: r.GetMs(), Frozen: r.GetFrozen(),
-		})
+		m.Rounds = append(m.Rounds, roundFromProto(r))
 	}
 	return m
+}
+
+func roundToProto(r migrate.Round) *raftlogv1.Round {
+	return &raftlogv1.Round{
+		N: int64(r.N), Pages: r.Pages, Bytes: r.Bytes, WireBytes: r.WireBytes, Ms: r.MS, Frozen: r.Frozen,
+		Throttle: int64(r.Throttle), PostCopy: r.PostCopy,
+	}
+}
+
+func roundFromProto(r *raftlogv1.Round) migrate.Round {
+	return migrate.Round{
+		N: int(r.GetN()), Pages: r.GetPages(), Bytes: r.GetBytes(), WireBytes: r.GetWireBytes(), MS: r.GetMs(), Frozen: r.GetFrozen(),
+		Throttle: int(r.GetThrottle()), PostCopy: r.GetPostCopy(),
+	}
 }
 
 func findingsToProto(list []migrate.Finding) []*raftlogv1.Finding {

@@ -108,6 +108,7 @@ func rounds(list []*migratev1.Round) []migrate.Round {
 	for _, r := range first(list, maxRounds) {
 		out = append(out, migrate.Round{
 			N: int(r.GetN()), Pages: r.GetPages(), Bytes: r.GetBytes(), WireBytes: r.GetWireBytes(), MS: Finite(r.GetMs()), Frozen: r.GetFrozen(),
+			Throttle: int(min(r.GetThrottle(), 100)),
 		})
 	}
 	return out
@@ -126,6 +127,7 @@ func progress(p *migratev1.Progress) *migrate.Progress {
 		Bytes: p.GetBytes(), WireBytes: p.GetWireBytes(), RateBytes: Finite(p.GetRateBytes()),
 		DirtyRateBytes: Finite(p.GetDirtyRateBytes()), EstimateMS: Finite(p.GetEstimateMs()),
 		Files: p.GetFiles(), FileBytes: p.GetFileBytes(), FileBytesDone: p.GetFileBytesDone(),
+		Throttle: int(min(p.GetThrottle(), 100)),
 	}
 }
 
@@ -134,6 +136,12 @@ func optionsToProto(o migrate.Options) *migratev1.Options {
 	for _, a := range o.WithAddresses {
 		with = append(with, a.String())
 	}
+	if !o.Mode.Lazy() { // older agents refuse options that they do not know, even at their defaults
+		o.Mode = ""
+	}
+	if !o.AutoConverge {
+		o.MaxThrottle = 0
+	}
 	return &migratev1.Options{
 		MaxDowntime: durationpb.New(o.MaxDowntime), BandwidthBytes: o.BandwidthBytes, Compress: string(o.Compress),
 		MaxRounds: uint32(max(o.MaxRounds, 0)), Strict: o.Strict, Rehearse: o.Rehearse, Verify: o.Verify,
@@ -141,6 +149,7 @@ func optionsToProto(o migrate.Options) *migratev1.Options {
 		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits, IgnoreCpuFeatures: o.IgnoreCPUFeatures,
 		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets), Users: o.Users,
 		DropConnections: o.DropConnections,
+		Mode:            string(o.Mode), AutoConverge: o.AutoConverge, MaxThrottle: uint32(max(o.MaxThrottle, 0)),
 	}
 }
 

@@ -112,8 +112,11 @@ func (w *worker) step(ctx context.Context, r migrate.Record, effects []migrate.E
 	case migrate.EffectStart:
 		w.s.hold(holdAfterReserve)
 		return w.lead(ctx, r)
-	case migrate.EffectDispose:
+	case migrate.EffectDispose, migrate.EffectAwaitMemory:
 		w.s.hold(holdAfterRunning)
+		if r.InPostCopy() {
+			return w.postCopy(ctx, r)
+		}
 		return w.dispose(ctx, r)
 	case migrate.EffectForget:
 		w.s.hold(holdAfterEnd)

@@ -457,6 +457,9 @@ type Options struct {
 	Users             []uint32               `protobuf:"varint,17,rep,packed,name=users,proto3" json:"users,omitempty"`
 	DropConnections   bool                   `protobuf:"varint,18,opt,name=drop_connections,json=dropConnections,proto3" json:"drop_connections,omitempty"`
 	IgnoreCpuFeatures []string               `protobuf:"bytes,25,rep,name=ignore_cpu_features,json=ignoreCpuFeatures,proto3" json:"ignore_cpu_features,omitempty"`
+	Mode              string                 `protobuf:"bytes,30,opt,name=mode,proto3" json:"mode,omitempty"` // empty for pre-copy
+	AutoConverge      bool                   `protobuf:"varint,31,opt,name=auto_converge,json=autoConverge,proto3" json:"auto_converge,omitempty"`
+	MaxThrottle       uint32                 `protobuf:"varint,32,opt,name=max_throttle,json=maxThrottle,proto3" json:"max_throttle,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -622,6 +625,27 @@ func (x *Options) GetIgnoreCpuFeatures() []string {
 		return x.IgnoreCpuFeatures
 	}
 	return nil
+}
+
+func (x *Options) GetMode() string {
+	if x != nil {
+		return x.Mode
+	}
+	return ""
+}
+
+func (x *Options) GetAutoConverge() bool {
+	if x != nil {
+		return x.AutoConverge
+	}
+	return false
+}
+
+func (x *Options) GetMaxThrottle() uint32 {
+	if x != nil {
+		return x.MaxThrottle
+	}
+	return 0
 }
 
 type Process struct {
@@ -2102,8 +2126,12 @@ type DecideRequest struct {
 	Reason   string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// As in SetAddressesRequest: of the log that has the decision in it.
 	AddressesIndex uint64 `protobuf:"varint,4,opt,name=addresses_index,json=addressesIndex,proto3" json:"addresses_index,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// With COMMIT, to a destination that runs the process: report on post-copy when it ends, or after a short wait.
+	AwaitMemory bool `protobuf:"varint,10,opt,name=await_memory,json=awaitMemory,proto3" json:"await_memory,omitempty"`
+	// With await_memory: no more pages will arrive, so kill the process if it lacks any.
+	SourceLost    bool `protobuf:"varint,11,opt,name=source_lost,json=sourceLost,proto3" json:"source_lost,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DecideRequest) Reset() {
@@ -2164,6 +2192,20 @@ func (x *DecideRequest) GetAddressesIndex() uint64 {
 	return 0
 }
 
+func (x *DecideRequest) GetAwaitMemory() bool {
+	if x != nil {
+		return x.AwaitMemory
+	}
+	return false
+}
+
+func (x *DecideRequest) GetSourceLost() bool {
+	if x != nil {
+		return x.SourceLost
+	}
+	return false
+}
+
 type DecideResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Outcome Outcome                `protobuf:"varint,1,opt,name=outcome,proto3,enum=pagurus.migrate.v1.Outcome" json:"outcome,omitempty"`
@@ -2175,7 +2217,9 @@ type DecideResponse struct {
 	// (RESUMED after a freeze; otherwise zero).
 	DowntimeMs float64 `protobuf:"fixed64,4,opt,name=downtime_ms,json=downtimeMs,proto3" json:"downtime_ms,omitempty"`
 	// What the process does not have any more, though it runs on this host.
-	Lost          string `protobuf:"bytes,5,opt,name=lost,proto3" json:"lost,omitempty"`
+	Lost string `protobuf:"bytes,5,opt,name=lost,proto3" json:"lost,omitempty"`
+	// The answer to await_memory.
+	PostCopy      *PostCopy `protobuf:"bytes,10,opt,name=post_copy,json=postCopy,proto3" json:"post_copy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2245,17 +2289,122 @@ func (x *DecideResponse) GetLost() string {
 	return ""
 }
 
+func (x *DecideResponse) GetPostCopy() *PostCopy {
+	if x != nil {
+		return x.PostCopy
+	}
+	return nil
+}
+
+// The state of the pages that are transferred after the switch-over.
+type PostCopy struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	MissingPages uint64                 `protobuf:"varint,1,opt,name=missing_pages,json=missingPages,proto3" json:"missing_pages,omitempty"`
+	// What has arrived, and the time since the thaw.
+	Pages     uint64  `protobuf:"varint,2,opt,name=pages,proto3" json:"pages,omitempty"`
+	Bytes     uint64  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	WireBytes uint64  `protobuf:"varint,4,opt,name=wire_bytes,json=wireBytes,proto3" json:"wire_bytes,omitempty"`
+	Ms        float64 `protobuf:"fixed64,5,opt,name=ms,proto3" json:"ms,omitempty"`
+	// Why the process was killed; empty if it was not.
+	Lost string `protobuf:"bytes,6,opt,name=lost,proto3" json:"lost,omitempty"`
+	// The destination has no connection to the source.
+	Disconnected  bool `protobuf:"varint,7,opt,name=disconnected,proto3" json:"disconnected,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PostCopy) Reset() {
+	*x = PostCopy{}
+	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PostCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PostCopy) ProtoMessage() {}
+
+func (x *PostCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PostCopy.ProtoReflect.Descriptor instead.
+func (*PostCopy) Descriptor() ([]byte, []int) {
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *PostCopy) GetMissingPages() uint64 {
+	if x != nil {
+		return x.MissingPages
+	}
+	return 0
+}
+
+func (x *PostCopy) GetPages() uint64 {
+	if x != nil {
+		return x.Pages
+	}
+	return 0
+}
+
+func (x *PostCopy) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *PostCopy) GetWireBytes() uint64 {
+	if x != nil {
+		return x.WireBytes
+	}
+	return 0
+}
+
+func (x *PostCopy) GetMs() float64 {
+	if x != nil {
+		return x.Ms
+	}
+	return 0
+}
+
+func (x *PostCopy) GetLost() string {
+	if x != nil {
+		return x.Lost
+	}
+	return ""
+}
+
+func (x *PostCopy) GetDisconnected() bool {
+	if x != nil {
+		return x.Disconnected
+	}
+	return false
+}
+
 type DisposeRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Ref            *Ref                   `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	AddressesIndex uint64                 `protobuf:"varint,2,opt,name=addresses_index,json=addressesIndex,proto3" json:"addresses_index,omitempty"` // as in DecideRequest
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The destination needs no more pages. Without this, a source in post-copy waits to hear that from the destination.
+	PostCopyOver  bool `protobuf:"varint,10,opt,name=post_copy_over,json=postCopyOver,proto3" json:"post_copy_over,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DisposeRequest) Reset() {
 	*x = DisposeRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	mi := &file_migrate_v1_agent_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2267,7 +2416,7 @@ func (x *DisposeRequest) String() string {
 func (*DisposeRequest) ProtoMessage() {}
 
 func (x *DisposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	mi := &file_migrate_v1_agent_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2280,7 +2429,7 @@ func (x *DisposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisposeRequest.ProtoReflect.Descriptor instead.
 func (*DisposeRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DisposeRequest) GetRef() *Ref {
@@ -2297,17 +2446,26 @@ func (x *DisposeRequest) GetAddressesIndex() uint64 {
 	return 0
 }
 
+func (x *DisposeRequest) GetPostCopyOver() bool {
+	if x != nil {
+		return x.PostCopyOver
+	}
+	return false
+}
+
 type DisposeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// What has not followed the process, for people.
-	Lost          string `protobuf:"bytes,1,opt,name=lost,proto3" json:"lost,omitempty"`
+	Lost string `protobuf:"bytes,1,opt,name=lost,proto3" json:"lost,omitempty"`
+	// How post-copy ended, if the destination told the source or no page was left to it.
+	PostCopy      *PostCopy `protobuf:"bytes,10,opt,name=post_copy,json=postCopy,proto3" json:"post_copy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DisposeResponse) Reset() {
 	*x = DisposeResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	mi := &file_migrate_v1_agent_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2319,7 +2477,7 @@ func (x *DisposeResponse) String() string {
 func (*DisposeResponse) ProtoMessage() {}
 
 func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	mi := &file_migrate_v1_agent_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2332,7 +2490,7 @@ func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisposeResponse.ProtoReflect.Descriptor instead.
 func (*DisposeResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DisposeResponse) GetLost() string {
@@ -2340,6 +2498,13 @@ func (x *DisposeResponse) GetLost() string {
 		return x.Lost
 	}
 	return ""
+}
+
+func (x *DisposeResponse) GetPostCopy() *PostCopy {
+	if x != nil {
+		return x.PostCopy
+	}
+	return nil
 }
 
 type ForgetRequest struct {
@@ -2351,7 +2516,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[31]
+	mi := &file_migrate_v1_agent_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2363,7 +2528,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[31]
+	mi := &file_migrate_v1_agent_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2376,7 +2541,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{31}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ForgetRequest) GetRef() *Ref {
@@ -2394,7 +2559,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[32]
+	mi := &file_migrate_v1_agent_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2406,7 +2571,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[32]
+	mi := &file_migrate_v1_agent_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2419,7 +2584,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{32}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{33}
 }
 
 type Round struct {
@@ -2430,13 +2595,14 @@ type Round struct {
 	WireBytes     uint64                 `protobuf:"varint,4,opt,name=wire_bytes,json=wireBytes,proto3" json:"wire_bytes,omitempty"`
 	Ms            float64                `protobuf:"fixed64,5,opt,name=ms,proto3" json:"ms,omitempty"`
 	Frozen        bool                   `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"`
+	Throttle      uint32                 `protobuf:"varint,7,opt,name=throttle,proto3" json:"throttle,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Round) Reset() {
 	*x = Round{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[33]
+	mi := &file_migrate_v1_agent_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2448,7 +2614,7 @@ func (x *Round) String() string {
 func (*Round) ProtoMessage() {}
 
 func (x *Round) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[33]
+	mi := &file_migrate_v1_agent_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2461,7 +2627,7 @@ func (x *Round) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Round.ProtoReflect.Descriptor instead.
 func (*Round) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{33}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Round) GetN() uint32 {
@@ -2506,6 +2672,13 @@ func (x *Round) GetFrozen() bool {
 	return false
 }
 
+func (x *Round) GetThrottle() uint32 {
+	if x != nil {
+		return x.Throttle
+	}
+	return 0
+}
+
 type Progress struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Round          uint32                 `protobuf:"varint,1,opt,name=round,proto3" json:"round,omitempty"`
@@ -2521,13 +2694,14 @@ type Progress struct {
 	Files         uint64 `protobuf:"varint,10,opt,name=files,proto3" json:"files,omitempty"`
 	FileBytes     uint64 `protobuf:"varint,11,opt,name=file_bytes,json=fileBytes,proto3" json:"file_bytes,omitempty"`
 	FileBytesDone uint64 `protobuf:"varint,12,opt,name=file_bytes_done,json=fileBytesDone,proto3" json:"file_bytes_done,omitempty"`
+	Throttle      uint32 `protobuf:"varint,20,opt,name=throttle,proto3" json:"throttle,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[34]
+	mi := &file_migrate_v1_agent_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2539,7 +2713,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[34]
+	mi := &file_migrate_v1_agent_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2552,7 +2726,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{34}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Progress) GetRound() uint32 {
@@ -2639,6 +2813,13 @@ func (x *Progress) GetFileBytesDone() uint64 {
 	return 0
 }
 
+func (x *Progress) GetThrottle() uint32 {
+	if x != nil {
+		return x.Throttle
+	}
+	return 0
+}
+
 // The source would stop the process now, and waits for Freeze.
 type Converged struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2650,7 +2831,7 @@ type Converged struct {
 
 func (x *Converged) Reset() {
 	*x = Converged{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[35]
+	mi := &file_migrate_v1_agent_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2662,7 +2843,7 @@ func (x *Converged) String() string {
 func (*Converged) ProtoMessage() {}
 
 func (x *Converged) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[35]
+	mi := &file_migrate_v1_agent_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2675,7 +2856,7 @@ func (x *Converged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Converged.ProtoReflect.Descriptor instead.
 func (*Converged) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{35}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Converged) GetEstimateMs() float64 {
@@ -2694,7 +2875,7 @@ type Frozen struct {
 
 func (x *Frozen) Reset() {
 	*x = Frozen{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[36]
+	mi := &file_migrate_v1_agent_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2706,7 +2887,7 @@ func (x *Frozen) String() string {
 func (*Frozen) ProtoMessage() {}
 
 func (x *Frozen) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[36]
+	mi := &file_migrate_v1_agent_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2719,7 +2900,7 @@ func (x *Frozen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Frozen.ProtoReflect.Descriptor instead.
 func (*Frozen) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{36}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{37}
 }
 
 // The destination has built everything and could resume it.
@@ -2731,7 +2912,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[37]
+	mi := &file_migrate_v1_agent_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2743,7 +2924,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[37]
+	mi := &file_migrate_v1_agent_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2756,7 +2937,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{37}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{38}
 }
 
 // The source will not resume without the log's word. Carries what the source
@@ -2776,7 +2957,7 @@ type Promised struct {
 
 func (x *Promised) Reset() {
 	*x = Promised{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[38]
+	mi := &file_migrate_v1_agent_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +2969,7 @@ func (x *Promised) String() string {
 func (*Promised) ProtoMessage() {}
 
 func (x *Promised) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[38]
+	mi := &file_migrate_v1_agent_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +2982,7 @@ func (x *Promised) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Promised.ProtoReflect.Descriptor instead.
 func (*Promised) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{38}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Promised) GetRounds() []*Round {
@@ -2857,7 +3038,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[39]
+	mi := &file_migrate_v1_agent_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2869,7 +3050,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[39]
+	mi := &file_migrate_v1_agent_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2882,7 +3063,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{39}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Ended) GetRehearsed() bool {
@@ -2946,7 +3127,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[40]
+	mi := &file_migrate_v1_agent_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2958,7 +3139,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[40]
+	mi := &file_migrate_v1_agent_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2971,7 +3152,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{40}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ReportRequest) GetRef() *Ref {
@@ -3101,7 +3282,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[41]
+	mi := &file_migrate_v1_agent_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3113,7 +3294,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[41]
+	mi := &file_migrate_v1_agent_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3126,7 +3307,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{41}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ReportResponse) GetDecision() Decision {
@@ -3160,7 +3341,7 @@ type DecisionRequest struct {
 
 func (x *DecisionRequest) Reset() {
 	*x = DecisionRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[42]
+	mi := &file_migrate_v1_agent_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3172,7 +3353,7 @@ func (x *DecisionRequest) String() string {
 func (*DecisionRequest) ProtoMessage() {}
 
 func (x *DecisionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[42]
+	mi := &file_migrate_v1_agent_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3185,7 +3366,7 @@ func (x *DecisionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionRequest.ProtoReflect.Descriptor instead.
 func (*DecisionRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{42}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DecisionRequest) GetRef() *Ref {
@@ -3220,7 +3401,7 @@ type DecisionResponse struct {
 
 func (x *DecisionResponse) Reset() {
 	*x = DecisionResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[43]
+	mi := &file_migrate_v1_agent_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3232,7 +3413,7 @@ func (x *DecisionResponse) String() string {
 func (*DecisionResponse) ProtoMessage() {}
 
 func (x *DecisionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[43]
+	mi := &file_migrate_v1_agent_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3245,7 +3426,7 @@ func (x *DecisionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionResponse.ProtoReflect.Descriptor instead.
 func (*DecisionResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{43}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DecisionResponse) GetDecision() Decision {
@@ -3307,7 +3488,7 @@ type CheckAddressRequest struct {
 
 func (x *CheckAddressRequest) Reset() {
 	*x = CheckAddressRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[44]
+	mi := &file_migrate_v1_agent_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3319,7 +3500,7 @@ func (x *CheckAddressRequest) String() string {
 func (*CheckAddressRequest) ProtoMessage() {}
 
 func (x *CheckAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[44]
+	mi := &file_migrate_v1_agent_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3332,7 +3513,7 @@ func (x *CheckAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAddressRequest.ProtoReflect.Descriptor instead.
 func (*CheckAddressRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{44}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CheckAddressRequest) GetPrefix() string {
@@ -3350,7 +3531,7 @@ type CheckAddressResponse struct {
 
 func (x *CheckAddressResponse) Reset() {
 	*x = CheckAddressResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[45]
+	mi := &file_migrate_v1_agent_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3362,7 +3543,7 @@ func (x *CheckAddressResponse) String() string {
 func (*CheckAddressResponse) ProtoMessage() {}
 
 func (x *CheckAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[45]
+	mi := &file_migrate_v1_agent_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3375,7 +3556,7 @@ func (x *CheckAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAddressResponse.ProtoReflect.Descriptor instead.
 func (*CheckAddressResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{45}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{46}
 }
 
 type SetAddressesRequest struct {
@@ -3393,7 +3574,7 @@ type SetAddressesRequest struct {
 
 func (x *SetAddressesRequest) Reset() {
 	*x = SetAddressesRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[46]
+	mi := &file_migrate_v1_agent_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3405,7 +3586,7 @@ func (x *SetAddressesRequest) String() string {
 func (*SetAddressesRequest) ProtoMessage() {}
 
 func (x *SetAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[46]
+	mi := &file_migrate_v1_agent_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3418,7 +3599,7 @@ func (x *SetAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressesRequest.ProtoReflect.Descriptor instead.
 func (*SetAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{46}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SetAddressesRequest) GetIndex() uint64 {
@@ -3452,7 +3633,7 @@ type SetAddressesResponse struct {
 
 func (x *SetAddressesResponse) Reset() {
 	*x = SetAddressesResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[47]
+	mi := &file_migrate_v1_agent_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3464,7 +3645,7 @@ func (x *SetAddressesResponse) String() string {
 func (*SetAddressesResponse) ProtoMessage() {}
 
 func (x *SetAddressesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[47]
+	mi := &file_migrate_v1_agent_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3477,7 +3658,7 @@ func (x *SetAddressesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressesResponse.ProtoReflect.Descriptor instead.
 func (*SetAddressesResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{47}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SetAddressesResponse) GetFailures() []*AddressFailure {
@@ -3498,7 +3679,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[48]
+	mi := &file_migrate_v1_agent_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3510,7 +3691,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[48]
+	mi := &file_migrate_v1_agent_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3523,7 +3704,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{48}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Connection) GetLocal() string {
@@ -3548,7 +3729,7 @@ type ListGuestsRequest struct {
 
 func (x *ListGuestsRequest) Reset() {
 	*x = ListGuestsRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[49]
+	mi := &file_migrate_v1_agent_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3560,7 +3741,7 @@ func (x *ListGuestsRequest) String() string {
 func (*ListGuestsRequest) ProtoMessage() {}
 
 func (x *ListGuestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[49]
+	mi := &file_migrate_v1_agent_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3573,7 +3754,7 @@ func (x *ListGuestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGuestsRequest.ProtoReflect.Descriptor instead.
 func (*ListGuestsRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{49}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{50}
 }
 
 type ListGuestsResponse struct {
@@ -3590,7 +3771,7 @@ type ListGuestsResponse struct {
 
 func (x *ListGuestsResponse) Reset() {
 	*x = ListGuestsResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[50]
+	mi := &file_migrate_v1_agent_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3602,7 +3783,7 @@ func (x *ListGuestsResponse) String() string {
 func (*ListGuestsResponse) ProtoMessage() {}
 
 func (x *ListGuestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[50]
+	mi := &file_migrate_v1_agent_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3615,7 +3796,7 @@ func (x *ListGuestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGuestsResponse.ProtoReflect.Descriptor instead.
 func (*ListGuestsResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{50}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListGuestsResponse) GetPassed() []*Passed {
@@ -3659,7 +3840,7 @@ type Relayed struct {
 
 func (x *Relayed) Reset() {
 	*x = Relayed{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[51]
+	mi := &file_migrate_v1_agent_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3671,7 +3852,7 @@ func (x *Relayed) String() string {
 func (*Relayed) ProtoMessage() {}
 
 func (x *Relayed) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[51]
+	mi := &file_migrate_v1_agent_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3684,7 +3865,7 @@ func (x *Relayed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relayed.ProtoReflect.Descriptor instead.
 func (*Relayed) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{51}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Relayed) GetMigration() string {
@@ -3721,7 +3902,7 @@ type Passed struct {
 
 func (x *Passed) Reset() {
 	*x = Passed{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[52]
+	mi := &file_migrate_v1_agent_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +3914,7 @@ func (x *Passed) String() string {
 func (*Passed) ProtoMessage() {}
 
 func (x *Passed) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[52]
+	mi := &file_migrate_v1_agent_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,7 +3927,7 @@ func (x *Passed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Passed.ProtoReflect.Descriptor instead.
 func (*Passed) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{52}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Passed) GetMigration() string {
@@ -3781,7 +3962,7 @@ type PassOnRequest struct {
 
 func (x *PassOnRequest) Reset() {
 	*x = PassOnRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[53]
+	mi := &file_migrate_v1_agent_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3793,7 +3974,7 @@ func (x *PassOnRequest) String() string {
 func (*PassOnRequest) ProtoMessage() {}
 
 func (x *PassOnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[53]
+	mi := &file_migrate_v1_agent_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3806,7 +3987,7 @@ func (x *PassOnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassOnRequest.ProtoReflect.Descriptor instead.
 func (*PassOnRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{53}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PassOnRequest) GetConnections() []*Connection {
@@ -3831,7 +4012,7 @@ type PassOnResponse struct {
 
 func (x *PassOnResponse) Reset() {
 	*x = PassOnResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[54]
+	mi := &file_migrate_v1_agent_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3843,7 +4024,7 @@ func (x *PassOnResponse) String() string {
 func (*PassOnResponse) ProtoMessage() {}
 
 func (x *PassOnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[54]
+	mi := &file_migrate_v1_agent_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3856,7 +4037,7 @@ func (x *PassOnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassOnResponse.ProtoReflect.Descriptor instead.
 func (*PassOnResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{54}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{55}
 }
 
 type AddressFailure struct {
@@ -3870,7 +4051,7 @@ type AddressFailure struct {
 
 func (x *AddressFailure) Reset() {
 	*x = AddressFailure{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[55]
+	mi := &file_migrate_v1_agent_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3882,7 +4063,7 @@ func (x *AddressFailure) String() string {
 func (*AddressFailure) ProtoMessage() {}
 
 func (x *AddressFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[55]
+	mi := &file_migrate_v1_agent_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3895,7 +4076,7 @@ func (x *AddressFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressFailure.ProtoReflect.Descriptor instead.
 func (*AddressFailure) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{55}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *AddressFailure) GetAddress() string {
@@ -3921,7 +4102,7 @@ type TalkRequest struct {
 
 func (x *TalkRequest) Reset() {
 	*x = TalkRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[56]
+	mi := &file_migrate_v1_agent_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3933,7 +4114,7 @@ func (x *TalkRequest) String() string {
 func (*TalkRequest) ProtoMessage() {}
 
 func (x *TalkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[56]
+	mi := &file_migrate_v1_agent_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3946,7 +4127,7 @@ func (x *TalkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TalkRequest.ProtoReflect.Descriptor instead.
 func (*TalkRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{56}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *TalkRequest) GetData() []byte {
@@ -3965,7 +4146,7 @@ type TalkResponse struct {
 
 func (x *TalkResponse) Reset() {
 	*x = TalkResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[57]
+	mi := &file_migrate_v1_agent_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3977,7 +4158,7 @@ func (x *TalkResponse) String() string {
 func (*TalkResponse) ProtoMessage() {}
 
 func (x *TalkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[57]
+	mi := &file_migrate_v1_agent_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3990,7 +4171,7 @@ func (x *TalkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TalkResponse.ProtoReflect.Descriptor instead.
 func (*TalkResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{57}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *TalkResponse) GetData() []byte {
@@ -4023,7 +4204,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
-	"\x03_fd\"\x8c\x05\n" +
+	"\x03_fd\"\xe8\x05\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -4046,7 +4227,10 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\x12\x14\n" +
 	"\x05users\x18\x11 \x03(\rR\x05users\x12)\n" +
 	"\x10drop_connections\x18\x12 \x01(\bR\x0fdropConnections\x12.\n" +
-	"\x13ignore_cpu_features\x18\x19 \x03(\tR\x11ignoreCpuFeatures\"\x80\x02\n" +
+	"\x13ignore_cpu_features\x18\x19 \x03(\tR\x11ignoreCpuFeatures\x12\x12\n" +
+	"\x04mode\x18\x1e \x01(\tR\x04mode\x12#\n" +
+	"\rauto_converge\x18\x1f \x01(\bR\fautoConverge\x12!\n" +
+	"\fmax_throttle\x18  \x01(\rR\vmaxThrottle\"\x80\x02\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +
@@ -4161,30 +4345,49 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\tmigration\x18\x04 \x01(\tR\tmigration\"A\n" +
 	"\x0fRunHookResponse\x12\x16\n" +
 	"\x06vetoed\x18\x01 \x01(\bR\x06vetoed\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xb5\x01\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xf9\x01\n" +
 	"\rDecideRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x128\n" +
 	"\bdecision\x18\x02 \x01(\x0e2\x1c.pagurus.migrate.v1.DecisionR\bdecision\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12'\n" +
-	"\x0faddresses_index\x18\x04 \x01(\x04R\x0eaddressesIndex\"\xa0\x02\n" +
+	"\x0faddresses_index\x18\x04 \x01(\x04R\x0eaddressesIndex\x12!\n" +
+	"\fawait_memory\x18\n" +
+	" \x01(\bR\vawaitMemory\x12\x1f\n" +
+	"\vsource_lost\x18\v \x01(\bR\n" +
+	"sourceLost\"\xdb\x02\n" +
 	"\x0eDecideResponse\x125\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x1b.pagurus.migrate.v1.OutcomeR\aoutcome\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12M\n" +
 	"\tphases_ms\x18\x03 \x03(\v20.pagurus.migrate.v1.DecideResponse.PhasesMsEntryR\bphasesMs\x12\x1f\n" +
 	"\vdowntime_ms\x18\x04 \x01(\x01R\n" +
 	"downtimeMs\x12\x12\n" +
-	"\x04lost\x18\x05 \x01(\tR\x04lost\x1a;\n" +
+	"\x04lost\x18\x05 \x01(\tR\x04lost\x129\n" +
+	"\tpost_copy\x18\n" +
+	" \x01(\v2\x1c.pagurus.migrate.v1.PostCopyR\bpostCopy\x1a;\n" +
 	"\rPhasesMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"d\n" +
+	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\xc2\x01\n" +
+	"\bPostCopy\x12#\n" +
+	"\rmissing_pages\x18\x01 \x01(\x04R\fmissingPages\x12\x14\n" +
+	"\x05pages\x18\x02 \x01(\x04R\x05pages\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1d\n" +
+	"\n" +
+	"wire_bytes\x18\x04 \x01(\x04R\twireBytes\x12\x0e\n" +
+	"\x02ms\x18\x05 \x01(\x01R\x02ms\x12\x12\n" +
+	"\x04lost\x18\x06 \x01(\tR\x04lost\x12\"\n" +
+	"\fdisconnected\x18\a \x01(\bR\fdisconnected\"\x8a\x01\n" +
 	"\x0eDisposeRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12'\n" +
-	"\x0faddresses_index\x18\x02 \x01(\x04R\x0eaddressesIndex\"%\n" +
+	"\x0faddresses_index\x18\x02 \x01(\x04R\x0eaddressesIndex\x12$\n" +
+	"\x0epost_copy_over\x18\n" +
+	" \x01(\bR\fpostCopyOver\"`\n" +
 	"\x0fDisposeResponse\x12\x12\n" +
-	"\x04lost\x18\x01 \x01(\tR\x04lost\":\n" +
+	"\x04lost\x18\x01 \x01(\tR\x04lost\x129\n" +
+	"\tpost_copy\x18\n" +
+	" \x01(\v2\x1c.pagurus.migrate.v1.PostCopyR\bpostCopy\":\n" +
 	"\rForgetRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\"\x10\n" +
-	"\x0eForgetResponse\"\x88\x01\n" +
+	"\x0eForgetResponse\"\xa4\x01\n" +
 	"\x05Round\x12\f\n" +
 	"\x01n\x18\x01 \x01(\rR\x01n\x12\x14\n" +
 	"\x05pages\x18\x02 \x01(\x04R\x05pages\x12\x14\n" +
@@ -4192,7 +4395,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\n" +
 	"wire_bytes\x18\x04 \x01(\x04R\twireBytes\x12\x0e\n" +
 	"\x02ms\x18\x05 \x01(\x01R\x02ms\x12\x16\n" +
-	"\x06frozen\x18\x06 \x01(\bR\x06frozen\"\x8f\x03\n" +
+	"\x06frozen\x18\x06 \x01(\bR\x06frozen\x12\x1a\n" +
+	"\bthrottle\x18\a \x01(\rR\bthrottle\"\xab\x03\n" +
 	"\bProgress\x12\x14\n" +
 	"\x05round\x18\x01 \x01(\rR\x05round\x12\x1f\n" +
 	"\vround_pages\x18\x02 \x01(\x04R\n" +
@@ -4212,7 +4416,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	" \x01(\x04R\x05files\x12\x1d\n" +
 	"\n" +
 	"file_bytes\x18\v \x01(\x04R\tfileBytes\x12&\n" +
-	"\x0ffile_bytes_done\x18\f \x01(\x04R\rfileBytesDone\",\n" +
+	"\x0ffile_bytes_done\x18\f \x01(\x04R\rfileBytesDone\x12\x1a\n" +
+	"\bthrottle\x18\x14 \x01(\rR\bthrottle\",\n" +
 	"\tConverged\x12\x1f\n" +
 	"\vestimate_ms\x18\x01 \x01(\x01R\n" +
 	"estimateMs\"\b\n" +
@@ -4351,7 +4556,7 @@ func file_migrate_v1_agent_proto_rawDescGZIP() []byte {
 }
 
 var file_migrate_v1_agent_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_migrate_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_migrate_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_migrate_v1_agent_proto_goTypes = []any{
 	(Decision)(0),                 // 0: pagurus.migrate.v1.Decision
 	(Outcome)(0),                  // 1: pagurus.migrate.v1.Outcome
@@ -4384,44 +4589,45 @@ var file_migrate_v1_agent_proto_goTypes = []any{
 	(*RunHookResponse)(nil),       // 28: pagurus.migrate.v1.RunHookResponse
 	(*DecideRequest)(nil),         // 29: pagurus.migrate.v1.DecideRequest
 	(*DecideResponse)(nil),        // 30: pagurus.migrate.v1.DecideResponse
-	(*DisposeRequest)(nil),        // 31: pagurus.migrate.v1.DisposeRequest
-	(*DisposeResponse)(nil),       // 32: pagurus.migrate.v1.DisposeResponse
-	(*ForgetRequest)(nil),         // 33: pagurus.migrate.v1.ForgetRequest
-	(*ForgetResponse)(nil),        // 34: pagurus.migrate.v1.ForgetResponse
-	(*Round)(nil),                 // 35: pagurus.migrate.v1.Round
-	(*Progress)(nil),              // 36: pagurus.migrate.v1.Progress
-	(*Converged)(nil),             // 37: pagurus.migrate.v1.Converged
-	(*Frozen)(nil),                // 38: pagurus.migrate.v1.Frozen
-	(*Prepared)(nil),              // 39: pagurus.migrate.v1.Prepared
-	(*Promised)(nil),              // 40: pagurus.migrate.v1.Promised
-	(*Ended)(nil),                 // 41: pagurus.migrate.v1.Ended
-	(*ReportRequest)(nil),         // 42: pagurus.migrate.v1.ReportRequest
-	(*ReportResponse)(nil),        // 43: pagurus.migrate.v1.ReportResponse
-	(*DecisionRequest)(nil),       // 44: pagurus.migrate.v1.DecisionRequest
-	(*DecisionResponse)(nil),      // 45: pagurus.migrate.v1.DecisionResponse
-	(*CheckAddressRequest)(nil),   // 46: pagurus.migrate.v1.CheckAddressRequest
-	(*CheckAddressResponse)(nil),  // 47: pagurus.migrate.v1.CheckAddressResponse
-	(*SetAddressesRequest)(nil),   // 48: pagurus.migrate.v1.SetAddressesRequest
-	(*SetAddressesResponse)(nil),  // 49: pagurus.migrate.v1.SetAddressesResponse
-	(*Connection)(nil),            // 50: pagurus.migrate.v1.Connection
-	(*ListGuestsRequest)(nil),     // 51: pagurus.migrate.v1.ListGuestsRequest
-	(*ListGuestsResponse)(nil),    // 52: pagurus.migrate.v1.ListGuestsResponse
-	(*Relayed)(nil),               // 53: pagurus.migrate.v1.Relayed
-	(*Passed)(nil),                // 54: pagurus.migrate.v1.Passed
-	(*PassOnRequest)(nil),         // 55: pagurus.migrate.v1.PassOnRequest
-	(*PassOnResponse)(nil),        // 56: pagurus.migrate.v1.PassOnResponse
-	(*AddressFailure)(nil),        // 57: pagurus.migrate.v1.AddressFailure
-	(*TalkRequest)(nil),           // 58: pagurus.migrate.v1.TalkRequest
-	(*TalkResponse)(nil),          // 59: pagurus.migrate.v1.TalkResponse
-	nil,                           // 60: pagurus.migrate.v1.DecideResponse.PhasesMsEntry
-	nil,                           // 61: pagurus.migrate.v1.Promised.PhasesMsEntry
-	(*durationpb.Duration)(nil),   // 62: google.protobuf.Duration
+	(*PostCopy)(nil),              // 31: pagurus.migrate.v1.PostCopy
+	(*DisposeRequest)(nil),        // 32: pagurus.migrate.v1.DisposeRequest
+	(*DisposeResponse)(nil),       // 33: pagurus.migrate.v1.DisposeResponse
+	(*ForgetRequest)(nil),         // 34: pagurus.migrate.v1.ForgetRequest
+	(*ForgetResponse)(nil),        // 35: pagurus.migrate.v1.ForgetResponse
+	(*Round)(nil),                 // 36: pagurus.migrate.v1.Round
+	(*Progress)(nil),              // 37: pagurus.migrate.v1.Progress
+	(*Converged)(nil),             // 38: pagurus.migrate.v1.Converged
+	(*Frozen)(nil),                // 39: pagurus.migrate.v1.Frozen
+	(*Prepared)(nil),              // 40: pagurus.migrate.v1.Prepared
+	(*Promised)(nil),              // 41: pagurus.migrate.v1.Promised
+	(*Ended)(nil),                 // 42: pagurus.migrate.v1.Ended
+	(*ReportRequest)(nil),         // 43: pagurus.migrate.v1.ReportRequest
+	(*ReportResponse)(nil),        // 44: pagurus.migrate.v1.ReportResponse
+	(*DecisionRequest)(nil),       // 45: pagurus.migrate.v1.DecisionRequest
+	(*DecisionResponse)(nil),      // 46: pagurus.migrate.v1.DecisionResponse
+	(*CheckAddressRequest)(nil),   // 47: pagurus.migrate.v1.CheckAddressRequest
+	(*CheckAddressResponse)(nil),  // 48: pagurus.migrate.v1.CheckAddressResponse
+	(*SetAddressesRequest)(nil),   // 49: pagurus.migrate.v1.SetAddressesRequest
+	(*SetAddressesResponse)(nil),  // 50: pagurus.migrate.v1.SetAddressesResponse
+	(*Connection)(nil),            // 51: pagurus.migrate.v1.Connection
+	(*ListGuestsRequest)(nil),     // 52: pagurus.migrate.v1.ListGuestsRequest
+	(*ListGuestsResponse)(nil),    // 53: pagurus.migrate.v1.ListGuestsResponse
+	(*Relayed)(nil),               // 54: pagurus.migrate.v1.Relayed
+	(*Passed)(nil),                // 55: pagurus.migrate.v1.Passed
+	(*PassOnRequest)(nil),         // 56: pagurus.migrate.v1.PassOnRequest
+	(*PassOnResponse)(nil),        // 57: pagurus.migrate.v1.PassOnResponse
+	(*AddressFailure)(nil),        // 58: pagurus.migrate.v1.AddressFailure
+	(*TalkRequest)(nil),           // 59: pagurus.migrate.v1.TalkRequest
+	(*TalkResponse)(nil),          // 60: pagurus.migrate.v1.TalkResponse
+	nil,                           // 61: pagurus.migrate.v1.DecideResponse.PhasesMsEntry
+	nil,                           // 62: pagurus.migrate.v1.Promised.PhasesMsEntry
+	(*durationpb.Duration)(nil),   // 63: google.protobuf.Duration
 }
 var file_migrate_v1_agent_proto_depIdxs = []int32{
-	62, // 0: pagurus.migrate.v1.Options.max_downtime:type_name -> google.protobuf.Duration
+	63, // 0: pagurus.migrate.v1.Options.max_downtime:type_name -> google.protobuf.Duration
 	11, // 1: pagurus.migrate.v1.DescribeResponse.capabilities:type_name -> pagurus.migrate.v1.Capabilities
 	8,  // 2: pagurus.migrate.v1.ListProcessesResponse.processes:type_name -> pagurus.migrate.v1.Process
-	62, // 3: pagurus.migrate.v1.MeasureLoadRequest.window:type_name -> google.protobuf.Duration
+	63, // 3: pagurus.migrate.v1.MeasureLoadRequest.window:type_name -> google.protobuf.Duration
 	16, // 4: pagurus.migrate.v1.MeasureLoadResponse.pressure:type_name -> pagurus.migrate.v1.Pressure
 	17, // 5: pagurus.migrate.v1.MeasureLoadResponse.processes:type_name -> pagurus.migrate.v1.ProcessLoad
 	8,  // 6: pagurus.migrate.v1.ProcessLoad.process:type_name -> pagurus.migrate.v1.Process
@@ -4432,7 +4638,7 @@ var file_migrate_v1_agent_proto_depIdxs = []int32{
 	5,  // 11: pagurus.migrate.v1.InspectResponse.warnings:type_name -> pagurus.migrate.v1.Finding
 	6,  // 12: pagurus.migrate.v1.InspectResponse.objects:type_name -> pagurus.migrate.v1.Object
 	20, // 13: pagurus.migrate.v1.InspectResponse.network:type_name -> pagurus.migrate.v1.NetworkUse
-	50, // 14: pagurus.migrate.v1.NetworkUse.forwarded:type_name -> pagurus.migrate.v1.Connection
+	51, // 14: pagurus.migrate.v1.NetworkUse.forwarded:type_name -> pagurus.migrate.v1.Connection
 	4,  // 15: pagurus.migrate.v1.ReserveRequest.ref:type_name -> pagurus.migrate.v1.Ref
 	7,  // 16: pagurus.migrate.v1.ReserveRequest.options:type_name -> pagurus.migrate.v1.Options
 	5,  // 17: pagurus.migrate.v1.ReserveResponse.blockers:type_name -> pagurus.migrate.v1.Finding
@@ -4443,74 +4649,76 @@ var file_migrate_v1_agent_proto_depIdxs = []int32{
 	4,  // 22: pagurus.migrate.v1.DecideRequest.ref:type_name -> pagurus.migrate.v1.Ref
 	0,  // 23: pagurus.migrate.v1.DecideRequest.decision:type_name -> pagurus.migrate.v1.Decision
 	1,  // 24: pagurus.migrate.v1.DecideResponse.outcome:type_name -> pagurus.migrate.v1.Outcome
-	60, // 25: pagurus.migrate.v1.DecideResponse.phases_ms:type_name -> pagurus.migrate.v1.DecideResponse.PhasesMsEntry
-	4,  // 26: pagurus.migrate.v1.DisposeRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	4,  // 27: pagurus.migrate.v1.ForgetRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	35, // 28: pagurus.migrate.v1.Progress.rounds:type_name -> pagurus.migrate.v1.Round
-	35, // 29: pagurus.migrate.v1.Promised.rounds:type_name -> pagurus.migrate.v1.Round
-	61, // 30: pagurus.migrate.v1.Promised.phases_ms:type_name -> pagurus.migrate.v1.Promised.PhasesMsEntry
-	5,  // 31: pagurus.migrate.v1.Ended.blockers:type_name -> pagurus.migrate.v1.Finding
-	40, // 32: pagurus.migrate.v1.Ended.measured:type_name -> pagurus.migrate.v1.Promised
-	1,  // 33: pagurus.migrate.v1.Ended.outcome:type_name -> pagurus.migrate.v1.Outcome
-	4,  // 34: pagurus.migrate.v1.ReportRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	36, // 35: pagurus.migrate.v1.ReportRequest.progress:type_name -> pagurus.migrate.v1.Progress
-	38, // 36: pagurus.migrate.v1.ReportRequest.frozen:type_name -> pagurus.migrate.v1.Frozen
-	39, // 37: pagurus.migrate.v1.ReportRequest.prepared:type_name -> pagurus.migrate.v1.Prepared
-	40, // 38: pagurus.migrate.v1.ReportRequest.promised:type_name -> pagurus.migrate.v1.Promised
-	41, // 39: pagurus.migrate.v1.ReportRequest.ended:type_name -> pagurus.migrate.v1.Ended
-	37, // 40: pagurus.migrate.v1.ReportRequest.converged:type_name -> pagurus.migrate.v1.Converged
-	0,  // 41: pagurus.migrate.v1.ReportResponse.decision:type_name -> pagurus.migrate.v1.Decision
-	4,  // 42: pagurus.migrate.v1.DecisionRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	0,  // 43: pagurus.migrate.v1.DecisionResponse.decision:type_name -> pagurus.migrate.v1.Decision
-	57, // 44: pagurus.migrate.v1.SetAddressesResponse.failures:type_name -> pagurus.migrate.v1.AddressFailure
-	54, // 45: pagurus.migrate.v1.ListGuestsResponse.passed:type_name -> pagurus.migrate.v1.Passed
-	50, // 46: pagurus.migrate.v1.ListGuestsResponse.guests:type_name -> pagurus.migrate.v1.Connection
-	53, // 47: pagurus.migrate.v1.ListGuestsResponse.relayed:type_name -> pagurus.migrate.v1.Relayed
-	50, // 48: pagurus.migrate.v1.Passed.connections:type_name -> pagurus.migrate.v1.Connection
-	50, // 49: pagurus.migrate.v1.PassOnRequest.connections:type_name -> pagurus.migrate.v1.Connection
-	9,  // 50: pagurus.migrate.v1.Agent.Describe:input_type -> pagurus.migrate.v1.DescribeRequest
-	12, // 51: pagurus.migrate.v1.Agent.ListProcesses:input_type -> pagurus.migrate.v1.ListProcessesRequest
-	14, // 52: pagurus.migrate.v1.Agent.MeasureLoad:input_type -> pagurus.migrate.v1.MeasureLoadRequest
-	18, // 53: pagurus.migrate.v1.Agent.Inspect:input_type -> pagurus.migrate.v1.InspectRequest
-	21, // 54: pagurus.migrate.v1.Agent.Reserve:input_type -> pagurus.migrate.v1.ReserveRequest
-	23, // 55: pagurus.migrate.v1.Agent.Start:input_type -> pagurus.migrate.v1.StartRequest
-	25, // 56: pagurus.migrate.v1.Agent.Freeze:input_type -> pagurus.migrate.v1.FreezeRequest
-	27, // 57: pagurus.migrate.v1.Agent.RunHook:input_type -> pagurus.migrate.v1.RunHookRequest
-	29, // 58: pagurus.migrate.v1.Agent.Decide:input_type -> pagurus.migrate.v1.DecideRequest
-	31, // 59: pagurus.migrate.v1.Agent.Dispose:input_type -> pagurus.migrate.v1.DisposeRequest
-	33, // 60: pagurus.migrate.v1.Agent.Forget:input_type -> pagurus.migrate.v1.ForgetRequest
-	46, // 61: pagurus.migrate.v1.Agent.CheckAddress:input_type -> pagurus.migrate.v1.CheckAddressRequest
-	48, // 62: pagurus.migrate.v1.Agent.SetAddresses:input_type -> pagurus.migrate.v1.SetAddressesRequest
-	51, // 63: pagurus.migrate.v1.Agent.ListGuests:input_type -> pagurus.migrate.v1.ListGuestsRequest
-	55, // 64: pagurus.migrate.v1.Agent.PassOn:input_type -> pagurus.migrate.v1.PassOnRequest
-	58, // 65: pagurus.migrate.v1.Agent.Talk:input_type -> pagurus.migrate.v1.TalkRequest
-	42, // 66: pagurus.migrate.v1.Coordinator.Report:input_type -> pagurus.migrate.v1.ReportRequest
-	44, // 67: pagurus.migrate.v1.Coordinator.Decision:input_type -> pagurus.migrate.v1.DecisionRequest
-	2,  // 68: pagurus.migrate.v1.Member.Introduce:input_type -> pagurus.migrate.v1.IntroduceRequest
-	10, // 69: pagurus.migrate.v1.Agent.Describe:output_type -> pagurus.migrate.v1.DescribeResponse
-	13, // 70: pagurus.migrate.v1.Agent.ListProcesses:output_type -> pagurus.migrate.v1.ListProcessesResponse
-	15, // 71: pagurus.migrate.v1.Agent.MeasureLoad:output_type -> pagurus.migrate.v1.MeasureLoadResponse
-	19, // 72: pagurus.migrate.v1.Agent.Inspect:output_type -> pagurus.migrate.v1.InspectResponse
-	22, // 73: pagurus.migrate.v1.Agent.Reserve:output_type -> pagurus.migrate.v1.ReserveResponse
-	24, // 74: pagurus.migrate.v1.Agent.Start:output_type -> pagurus.migrate.v1.StartResponse
-	26, // 75: pagurus.migrate.v1.Agent.Freeze:output_type -> pagurus.migrate.v1.FreezeResponse
-	28, // 76: pagurus.migrate.v1.Agent.RunHook:output_type -> pagurus.migrate.v1.RunHookResponse
-	30, // 77: pagurus.migrate.v1.Agent.Decide:output_type -> pagurus.migrate.v1.DecideResponse
-	32, // 78: pagurus.migrate.v1.Agent.Dispose:output_type -> pagurus.migrate.v1.DisposeResponse
-	34, // 79: pagurus.migrate.v1.Agent.Forget:output_type -> pagurus.migrate.v1.ForgetResponse
-	47, // 80: pagurus.migrate.v1.Agent.CheckAddress:output_type -> pagurus.migrate.v1.CheckAddressResponse
-	49, // 81: pagurus.migrate.v1.Agent.SetAddresses:output_type -> pagurus.migrate.v1.SetAddressesResponse
-	52, // 82: pagurus.migrate.v1.Agent.ListGuests:output_type -> pagurus.migrate.v1.ListGuestsResponse
-	56, // 83: pagurus.migrate.v1.Agent.PassOn:output_type -> pagurus.migrate.v1.PassOnResponse
-	59, // 84: pagurus.migrate.v1.Agent.Talk:output_type -> pagurus.migrate.v1.TalkResponse
-	43, // 85: pagurus.migrate.v1.Coordinator.Report:output_type -> pagurus.migrate.v1.ReportResponse
-	45, // 86: pagurus.migrate.v1.Coordinator.Decision:output_type -> pagurus.migrate.v1.DecisionResponse
-	3,  // 87: pagurus.migrate.v1.Member.Introduce:output_type -> pagurus.migrate.v1.IntroduceResponse
-	69, // [69:88] is the sub-list for method output_type
-	50, // [50:69] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	61, // 25: pagurus.migrate.v1.DecideResponse.phases_ms:type_name -> pagurus.migrate.v1.DecideResponse.PhasesMsEntry
+	31, // 26: pagurus.migrate.v1.DecideResponse.post_copy:type_name -> pagurus.migrate.v1.PostCopy
+	4,  // 27: pagurus.migrate.v1.DisposeRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	31, // 28: pagurus.migrate.v1.DisposeResponse.post_copy:type_name -> pagurus.migrate.v1.PostCopy
+	4,  // 29: pagurus.migrate.v1.ForgetRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	36, // 30: pagurus.migrate.v1.Progress.rounds:type_name -> pagurus.migrate.v1.Round
+	36, // 31: pagurus.migrate.v1.Promised.rounds:type_name -> pagurus.migrate.v1.Round
+	62, // 32: pagurus.migrate.v1.Promised.phases_ms:type_name -> pagurus.migrate.v1.Promised.PhasesMsEntry
+	5,  // 33: pagurus.migrate.v1.Ended.blockers:type_name -> pagurus.migrate.v1.Finding
+	41, // 34: pagurus.migrate.v1.Ended.measured:type_name -> pagurus.migrate.v1.Promised
+	1,  // 35: pagurus.migrate.v1.Ended.outcome:type_name -> pagurus.migrate.v1.Outcome
+	4,  // 36: pagurus.migrate.v1.ReportRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	37, // 37: pagurus.migrate.v1.ReportRequest.progress:type_name -> pagurus.migrate.v1.Progress
+	39, // 38: pagurus.migrate.v1.ReportRequest.frozen:type_name -> pagurus.migrate.v1.Frozen
+	40, // 39: pagurus.migrate.v1.ReportRequest.prepared:type_name -> pagurus.migrate.v1.Prepared
+	41, // 40: pagurus.migrate.v1.ReportRequest.promised:type_name -> pagurus.migrate.v1.Promised
+	42, // 41: pagurus.migrate.v1.ReportRequest.ended:type_name -> pagurus.migrate.v1.Ended
+	38, // 42: pagurus.migrate.v1.ReportRequest.converged:type_name -> pagurus.migrate.v1.Converged
+	0,  // 43: pagurus.migrate.v1.ReportResponse.decision:type_name -> pagurus.migrate.v1.Decision
+	4,  // 44: pagurus.migrate.v1.DecisionRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	0,  // 45: pagurus.migrate.v1.DecisionResponse.decision:type_name -> pagurus.migrate.v1.Decision
+	58, // 46: pagurus.migrate.v1.SetAddressesResponse.failures:type_name -> pagurus.migrate.v1.AddressFailure
+	55, // 47: pagurus.migrate.v1.ListGuestsResponse.passed:type_name -> pagurus.migrate.v1.Passed
+	51, // 48: pagurus.migrate.v1.ListGuestsResponse.guests:type_name -> pagurus.migrate.v1.Connection
+	54, // 49: pagurus.migrate.v1.ListGuestsResponse.relayed:type_name -> pagurus.migrate.v1.Relayed
+	51, // 50: pagurus.migrate.v1.Passed.connections:type_name -> pagurus.migrate.v1.Connection
+	51, // 51: pagurus.migrate.v1.PassOnRequest.connections:type_name -> pagurus.migrate.v1.Connection
+	9,  // 52: pagurus.migrate.v1.Agent.Describe:input_type -> pagurus.migrate.v1.DescribeRequest
+	12, // 53: pagurus.migrate.v1.Agent.ListProcesses:input_type -> pagurus.migrate.v1.ListProcessesRequest
+	14, // 54: pagurus.migrate.v1.Agent.MeasureLoad:input_type -> pagurus.migrate.v1.MeasureLoadRequest
+	18, // 55: pagurus.migrate.v1.Agent.Inspect:input_type -> pagurus.migrate.v1.InspectRequest
+	21, // 56: pagurus.migrate.v1.Agent.Reserve:input_type -> pagurus.migrate.v1.ReserveRequest
+	23, // 57: pagurus.migrate.v1.Agent.Start:input_type -> pagurus.migrate.v1.StartRequest
+	25, // 58: pagurus.migrate.v1.Agent.Freeze:input_type -> pagurus.migrate.v1.FreezeRequest
+	27, // 59: pagurus.migrate.v1.Agent.RunHook:input_type -> pagurus.migrate.v1.RunHookRequest
+	29, // 60: pagurus.migrate.v1.Agent.Decide:input_type -> pagurus.migrate.v1.DecideRequest
+	32, // 61: pagurus.migrate.v1.Agent.Dispose:input_type -> pagurus.migrate.v1.DisposeRequest
+	34, // 62: pagurus.migrate.v1.Agent.Forget:input_type -> pagurus.migrate.v1.ForgetRequest
+	47, // 63: pagurus.migrate.v1.Agent.CheckAddress:input_type -> pagurus.migrate.v1.CheckAddressRequest
+	49, // 64: pagurus.migrate.v1.Agent.SetAddresses:input_type -> pagurus.migrate.v1.SetAddressesRequest
+	52, // 65: pagurus.migrate.v1.Agent.ListGuests:input_type -> pagurus.migrate.v1.ListGuestsRequest
+	56, // 66: pagurus.migrate.v1.Agent.PassOn:input_type -> pagurus.migrate.v1.PassOnRequest
+	59, // 67: pagurus.migrate.v1.Agent.Talk:input_type -> pagurus.migrate.v1.TalkRequest
+	43, // 68: pagurus.migrate.v1.Coordinator.Report:input_type -> pagurus.migrate.v1.ReportRequest
+	45, // 69: pagurus.migrate.v1.Coordinator.Decision:input_type -> pagurus.migrate.v1.DecisionRequest
+	2,  // 70: pagurus.migrate.v1.Member.Introduce:input_type -> pagurus.migrate.v1.IntroduceRequest
+	10, // 71: pagurus.migrate.v1.Agent.Describe:output_type -> pagurus.migrate.v1.DescribeResponse
+	13, // 72: pagurus.migrate.v1.Agent.ListProcesses:output_type -> pagurus.migrate.v1.ListProcessesResponse
+	15, // 73: pagurus.migrate.v1.Agent.MeasureLoad:output_type -> pagurus.migrate.v1.MeasureLoadResponse
+	19, // 74: pagurus.migrate.v1.Agent.Inspect:output_type -> pagurus.migrate.v1.InspectResponse
+	22, // 75: pagurus.migrate.v1.Agent.Reserve:output_type -> pagurus.migrate.v1.ReserveResponse
+	24, // 76: pagurus.migrate.v1.Agent.Start:output_type -> pagurus.migrate.v1.StartResponse
+	26, // 77: pagurus.migrate.v1.Agent.Freeze:output_type -> pagurus.migrate.v1.FreezeResponse
+	28, // 78: pagurus.migrate.v1.Agent.RunHook:output_type -> pagurus.migrate.v1.RunHookResponse
+	30, // 79: pagurus.migrate.v1.Agent.Decide:output_type -> pagurus.migrate.v1.DecideResponse
+	33, // 80: pagurus.migrate.v1.Agent.Dispose:output_type -> pagurus.migrate.v1.DisposeResponse
+	35, // 81: pagurus.migrate.v1.Agent.Forget:output_type -> pagurus.migrate.v1.ForgetResponse
+	48, // 82: pagurus.migrate.v1.Agent.CheckAddress:output_type -> pagurus.migrate.v1.CheckAddressResponse
+	50, // 83: pagurus.migrate.v1.Agent.SetAddresses:output_type -> pagurus.migrate.v1.SetAddressesResponse
+	53, // 84: pagurus.migrate.v1.Agent.ListGuests:output_type -> pagurus.migrate.v1.ListGuestsResponse
+	57, // 85: pagurus.migrate.v1.Agent.PassOn:output_type -> pagurus.migrate.v1.PassOnResponse
+	60, // 86: pagurus.migrate.v1.Agent.Talk:output_type -> pagurus.migrate.v1.TalkResponse
+	44, // 87: pagurus.migrate.v1.Coordinator.Report:output_type -> pagurus.migrate.v1.ReportResponse
+	46, // 88: pagurus.migrate.v1.Coordinator.Decision:output_type -> pagurus.migrate.v1.DecisionResponse
+	3,  // 89: pagurus.migrate.v1.Member.Introduce:output_type -> pagurus.migrate.v1.IntroduceResponse
+	71, // [71:90] is the sub-list for method output_type
+	52, // [52:71] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_migrate_v1_agent_proto_init() }
@@ -4519,7 +4727,7 @@ func file_migrate_v1_agent_proto_init() {
 		return
 	}
 	file_migrate_v1_agent_proto_msgTypes[4].OneofWrappers = []any{}
-	file_migrate_v1_agent_proto_msgTypes[40].OneofWrappers = []any{
+	file_migrate_v1_agent_proto_msgTypes[41].OneofWrappers = []any{
 		(*ReportRequest_Progress)(nil),
 		(*ReportRequest_Frozen)(nil),
 		(*ReportRequest_Prepared)(nil),
@@ -4533,7 +4741,7 @@ func file_migrate_v1_agent_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_migrate_v1_agent_proto_rawDesc), len(file_migrate_v1_agent_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   60,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -992,6 +992,8 @@ type SourceSettled struct {
 	PhasesMs   map[string]float64     `protobuf:"bytes,3,rep,name=phases_ms,json=phasesMs,proto3" json:"phases_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"`
 	// What the process does not have any more, though it runs on.
 	Lost          string `protobuf:"bytes,4,opt,name=lost,proto3" json:"lost,omitempty"`
+	PostCopy      *Round `protobuf:"bytes,10,opt,name=post_copy,json=postCopy,proto3" json:"post_copy,omitempty"`
+	ProcessLost   bool   `protobuf:"varint,11,opt,name=process_lost,json=processLost,proto3" json:"process_lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1052,6 +1054,20 @@ func (x *SourceSettled) GetLost() string {
 		return x.Lost
 	}
 	return ""
+}
+
+func (x *SourceSettled) GetPostCopy() *Round {
+	if x != nil {
+		return x.PostCopy
+	}
+	return nil
+}
+
+func (x *SourceSettled) GetProcessLost() bool {
+	if x != nil {
+		return x.ProcessLost
+	}
+	return false
 }
 
 type TargetSettled struct {
@@ -1306,6 +1322,9 @@ type Options struct {
 	Users             []uint32               `protobuf:"varint,17,rep,packed,name=users,proto3" json:"users,omitempty"`
 	DropConnections   bool                   `protobuf:"varint,18,opt,name=drop_connections,json=dropConnections,proto3" json:"drop_connections,omitempty"`
 	IgnoreCpuFeatures []string               `protobuf:"bytes,25,rep,name=ignore_cpu_features,json=ignoreCpuFeatures,proto3" json:"ignore_cpu_features,omitempty"`
+	Mode              string                 `protobuf:"bytes,30,opt,name=mode,proto3" json:"mode,omitempty"`
+	AutoConverge      bool                   `protobuf:"varint,31,opt,name=auto_converge,json=autoConverge,proto3" json:"auto_converge,omitempty"`
+	MaxThrottle       int64                  `protobuf:"varint,32,opt,name=max_throttle,json=maxThrottle,proto3" json:"max_throttle,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -1473,6 +1492,27 @@ func (x *Options) GetIgnoreCpuFeatures() []string {
 	return nil
 }
 
+func (x *Options) GetMode() string {
+	if x != nil {
+		return x.Mode
+	}
+	return ""
+}
+
+func (x *Options) GetAutoConverge() bool {
+	if x != nil {
+		return x.AutoConverge
+	}
+	return false
+}
+
+func (x *Options) GetMaxThrottle() int64 {
+	if x != nil {
+		return x.MaxThrottle
+	}
+	return 0
+}
+
 type Finding struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
@@ -1541,6 +1581,8 @@ type Round struct {
 	WireBytes     uint64                 `protobuf:"varint,4,opt,name=wire_bytes,json=wireBytes,proto3" json:"wire_bytes,omitempty"`
 	Ms            float64                `protobuf:"fixed64,5,opt,name=ms,proto3" json:"ms,omitempty"`
 	Frozen        bool                   `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"`
+	Throttle      int64                  `protobuf:"varint,7,opt,name=throttle,proto3" json:"throttle,omitempty"`
+	PostCopy      bool                   `protobuf:"varint,8,opt,name=post_copy,json=postCopy,proto3" json:"post_copy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1613,6 +1655,20 @@ func (x *Round) GetMs() float64 {
 func (x *Round) GetFrozen() bool {
 	if x != nil {
 		return x.Frozen
+	}
+	return false
+}
+
+func (x *Round) GetThrottle() int64 {
+	if x != nil {
+		return x.Throttle
+	}
+	return 0
+}
+
+func (x *Round) GetPostCopy() bool {
+	if x != nil {
+		return x.PostCopy
 	}
 	return false
 }
@@ -2143,13 +2199,16 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\"0\n" +
 	"\x06Fenced\x12\x0e\n" +
 	"\x02by\x18\x01 \x01(\tR\x02by\x12\x16\n" +
-	"\x06source\x18\x02 \x01(\bR\x06source\"\xe9\x01\n" +
+	"\x06source\x18\x02 \x01(\bR\x06source\"\xc4\x02\n" +
 	"\rSourceSettled\x12\x18\n" +
 	"\aoutcome\x18\x01 \x01(\tR\aoutcome\x12\x1f\n" +
 	"\vdowntime_ms\x18\x02 \x01(\x01R\n" +
 	"downtimeMs\x12L\n" +
 	"\tphases_ms\x18\x03 \x03(\v2/.pagurus.raftlog.v1.SourceSettled.PhasesMsEntryR\bphasesMs\x12\x12\n" +
-	"\x04lost\x18\x04 \x01(\tR\x04lost\x1a;\n" +
+	"\x04lost\x18\x04 \x01(\tR\x04lost\x126\n" +
+	"\tpost_copy\x18\n" +
+	" \x01(\v2\x19.pagurus.raftlog.v1.RoundR\bpostCopy\x12!\n" +
+	"\fprocess_lost\x18\v \x01(\bR\vprocessLost\x1a;\n" +
 	"\rPhasesMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\")\n" +
@@ -2163,7 +2222,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\x8c\x05\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\xe8\x05\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -2186,11 +2245,14 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\x12\x14\n" +
 	"\x05users\x18\x11 \x03(\rR\x05users\x12)\n" +
 	"\x10drop_connections\x18\x12 \x01(\bR\x0fdropConnections\x12.\n" +
-	"\x13ignore_cpu_features\x18\x19 \x03(\tR\x11ignoreCpuFeatures\"I\n" +
+	"\x13ignore_cpu_features\x18\x19 \x03(\tR\x11ignoreCpuFeatures\x12\x12\n" +
+	"\x04mode\x18\x1e \x01(\tR\x04mode\x12#\n" +
+	"\rauto_converge\x18\x1f \x01(\bR\fautoConverge\x12!\n" +
+	"\fmax_throttle\x18  \x01(\x03R\vmaxThrottle\"I\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
-	"\x04hint\x18\x03 \x01(\tR\x04hint\"\x88\x01\n" +
+	"\x04hint\x18\x03 \x01(\tR\x04hint\"\xc1\x01\n" +
 	"\x05Round\x12\f\n" +
 	"\x01n\x18\x01 \x01(\x03R\x01n\x12\x14\n" +
 	"\x05pages\x18\x02 \x01(\x04R\x05pages\x12\x14\n" +
@@ -2198,7 +2260,9 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\n" +
 	"wire_bytes\x18\x04 \x01(\x04R\twireBytes\x12\x0e\n" +
 	"\x02ms\x18\x05 \x01(\x01R\x02ms\x12\x16\n" +
-	"\x06frozen\x18\x06 \x01(\bR\x06frozen\"\x99\x02\n" +
+	"\x06frozen\x18\x06 \x01(\bR\x06frozen\x12\x1a\n" +
+	"\bthrottle\x18\a \x01(\x03R\bthrottle\x12\x1b\n" +
+	"\tpost_copy\x18\b \x01(\bR\bpostCopy\"\x99\x02\n" +
 	"\bMeasured\x121\n" +
 	"\x06rounds\x18\x01 \x03(\v2\x19.pagurus.raftlog.v1.RoundR\x06rounds\x12G\n" +
 	"\tphases_ms\x18\x02 \x03(\v2*.pagurus.raftlog.v1.Measured.PhasesMsEntryR\bphasesMs\x12\x1f\n" +
@@ -2317,22 +2381,23 @@ var file_raftlog_v1_raftlog_proto_depIdxs = []int32{
 	19, // 22: pagurus.raftlog.v1.Decided.measured:type_name -> pagurus.raftlog.v1.Measured
 	24, // 23: pagurus.raftlog.v1.Running.phases_ms:type_name -> pagurus.raftlog.v1.Running.PhasesMsEntry
 	25, // 24: pagurus.raftlog.v1.SourceSettled.phases_ms:type_name -> pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
-	28, // 25: pagurus.raftlog.v1.Options.max_downtime:type_name -> google.protobuf.Duration
-	18, // 26: pagurus.raftlog.v1.Measured.rounds:type_name -> pagurus.raftlog.v1.Round
-	26, // 27: pagurus.raftlog.v1.Measured.phases_ms:type_name -> pagurus.raftlog.v1.Measured.PhasesMsEntry
-	27, // 28: pagurus.raftlog.v1.Address.since:type_name -> google.protobuf.Timestamp
-	16, // 29: pagurus.raftlog.v1.Record.options:type_name -> pagurus.raftlog.v1.Options
-	17, // 30: pagurus.raftlog.v1.Record.blockers:type_name -> pagurus.raftlog.v1.Finding
-	17, // 31: pagurus.raftlog.v1.Record.warnings:type_name -> pagurus.raftlog.v1.Finding
-	19, // 32: pagurus.raftlog.v1.Record.measured:type_name -> pagurus.raftlog.v1.Measured
-	27, // 33: pagurus.raftlog.v1.Record.created:type_name -> google.protobuf.Timestamp
-	27, // 34: pagurus.raftlog.v1.Record.ended:type_name -> google.protobuf.Timestamp
-	2,  // 35: pagurus.raftlog.v1.Record.terms:type_name -> pagurus.raftlog.v1.Terms
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	18, // 25: pagurus.raftlog.v1.SourceSettled.post_copy:type_name -> pagurus.raftlog.v1.Round
+	28, // 26: pagurus.raftlog.v1.Options.max_downtime:type_name -> google.protobuf.Duration
+	18, // 27: pagurus.raftlog.v1.Measured.rounds:type_name -> pagurus.raftlog.v1.Round
+	26, // 28: pagurus.raftlog.v1.Measured.phases_ms:type_name -> pagurus.raftlog.v1.Measured.PhasesMsEntry
+	27, // 29: pagurus.raftlog.v1.Address.since:type_name -> google.protobuf.Timestamp
+	16, // 30: pagurus.raftlog.v1.Record.options:type_name -> pagurus.raftlog.v1.Options
+	17, // 31: pagurus.raftlog.v1.Record.blockers:type_name -> pagurus.raftlog.v1.Finding
+	17, // 32: pagurus.raftlog.v1.Record.warnings:type_name -> pagurus.raftlog.v1.Finding
+	19, // 33: pagurus.raftlog.v1.Record.measured:type_name -> pagurus.raftlog.v1.Measured
+	27, // 34: pagurus.raftlog.v1.Record.created:type_name -> google.protobuf.Timestamp
+	27, // 35: pagurus.raftlog.v1.Record.ended:type_name -> google.protobuf.Timestamp
+	2,  // 36: pagurus.raftlog.v1.Record.terms:type_name -> pagurus.raftlog.v1.Terms
+	37, // [37:37] is the sub-list for method output_type
+	37, // [37:37] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_raftlog_v1_raftlog_proto_init() }
