@@ -270,6 +270,9 @@ func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*mi
 	if life := inventory.Life; life != nil && !a.relays.StandsIn(life, inventory.Processes[0].PID) { // it does not come home
 		inventory.Life = nil
 	}
+	if inventory.Life != nil && inventory.HasRelayedTerminal() && options.PIDs == "" { // the proxy process must stay
+		options.PIDs = migrate.PIDsAuto
+	}
 	if req.GetCheckOnly() || len(unfit) > 0 {
 		blockers, warnings, err := a.config.Target.Check(ctx, inventory, options)
 		if err != nil {

@@ -36,9 +36,8 @@ func (a *Agent) settleRelays() {
 // unreachableHomes reports hosts from which streams would be relayed to a process here, and that do not answer.
 func (a *Agent) unreachableHomes(ctx context.Context, inventory *image.Image) (blockers []migrate.Finding) {
 	known := make(map[string]bool)
-	for i := range inventory.Pipes {
-		r := inventory.Pipes[i].Relay
-		if r == nil || known[r.Host] {
+	for _, r := range inventory.Relays() {
+		if known[r.Host] {
 			continue
 		}
 		known[r.Host] = true

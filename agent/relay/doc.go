@@ -20,6 +20,8 @@
 //	  gone  ───────────────────────▶  nobody reads from the pipe any more
 //	ended STATUS  ───────────────▶  likewise, of a life: how its process has ended, as wait(2) tells it (4 bytes)
 //	over  ◀──────────────────────▶  the answer to all three: nothing is left of it on this side
+//	  ◀─────────────────  size WINDOW  of a terminal's input: struct winsize (interactive.go)
+//	  ◀───────────────  modes SETTINGS  of a terminal's output: struct termios2
 //
 // Who is connected to cannot ask whether that has arrived, so who connects does until it has.
 //

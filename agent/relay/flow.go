@@ -69,7 +69,7 @@ func (s *store) splice(f func(store int) (int64, error)) (n int, err error) {
 
 // awaitNoReader returns errNoReader when nobody reads from a pipe any more.
 func awaitNoReader(ctx context.Context, to *os.File) error {
-	err := await(ctx, to, unix.POLLERR)
+	err := await(ctx, to, unix.POLLERR|unix.POLLHUP) // the latter of a terminal's master
 	if err == nil {
 		err = errNoReader
 	}

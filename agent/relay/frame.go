@@ -20,6 +20,8 @@ const (
 	gone
 	over
 	ended // of a life
+	size  // of a terminal
+	modes // likewise
 )
 
 const (
@@ -66,6 +68,10 @@ func readFrame(r io.Reader) (kind, []byte, error) {
 		least, most = 1, chunkBytes
 	case ended:
 		least, most = statusBytes, statusBytes
+	case size:
+		least, most = sizeBytes, sizeBytes
+	case modes:
+		least, most = modesBytes, modesBytes
 	case end, gone, over:
 	default:
 		return 0, nil, fmt.Errorf("unknown frame type %d", k)

@@ -148,7 +148,7 @@ func (h *Host) To(pipe uint64) *image.Relay {
 }
 
 func (h *Host) to(pipe uint64) *stream {
-	return h.find(func(s *stream) bool { return s.record.Away && !s.record.Life && s.inode == pipe })
+	return h.find(func(s *stream) bool { return s.record.Away && !s.record.Life && !s.record.Terminal && s.inode == pipe })
 }
 
 func (h *Host) find(which func(*stream) bool) *stream {
@@ -205,7 +205,7 @@ func (h *Host) add(s *stream) {
 // Suspend has a stream to a process stand still that may leave this host with a migration, and tells how to go on with
 // it. nil: the pipe is that of none.
 func (h *Host) Suspend(migration string, pipe uint64) (*image.Relay, error) {
-	return h.suspend(migration, func(s *stream) bool { return s.record.Away && !s.record.Life && s.inode == pipe })
+	return h.suspend(migration, func(s *stream) bool { return s.record.Away && !s.record.Life && !s.record.Terminal && s.inode == pipe })
 }
 
 func (h *Host) suspend(migration string, which func(*stream) bool) (relay *image.Relay, err error) {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
@@ -43,6 +45,10 @@ type record struct {
 	PID   int    `json:"pid,omitempty"`
 	Start uint64 `json:"start,omitempty"` // of the process: another one may have its id by then
 	FD    int    `json:"fd,omitempty"`
+
+	// Of a terminal: its number where the process is, and the program's settings at home.
+	Number int           `json:"number,omitempty"`
+	Modes  *unix.Termios `json:"modes,omitempty"`
 
 	Keeper keeper `json:"keeper"`
 }

@@ -165,6 +165,7 @@ func (s *stream) awaitLastWords(ctx context.Context) {
 
 // endStandIn ends who stands in for a process, as that has ended.
 func (s *stream) endStandIn(status unix.WaitStatus) error {
+	s.releaseTerminal()
 	stat, err := s.record.process()
 	if errors.Is(err, errGone) || err == nil && (stat.Exiting() || stat.Command != resource.StandInName) {
 		return nil // it was killed
@@ -189,7 +190,7 @@ func (s *stream) endStandIn(status unix.WaitStatus) error {
 func (s *stream) obey() error {
 	return s.store.eachSignal(func(signal unix.Signal, toJob bool) {
 		switch {
-		case s.record.there() != nil:
+		case s.record.there() != nil, signal == unix.SIGWINCH && s.hasTerminal():
 		case toJob:
 			s.record.signalGroup(signal)
 		default:

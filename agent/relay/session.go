@@ -72,6 +72,9 @@ func (s *stream) converse(ctx context.Context, l *link) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	heard := make(chan []byte)
 	var beside sync.WaitGroup
+	if s.record.Terminal {
+		beside.Go(func() { s.followTerminal(ctx, l) })
+	}
 	if s.record.sends() {
 		beside.Go(func() { cancel(s.listen(ctx, l, have, heard)) })
 		err = s.send(ctx, l, heard)
@@ -104,6 +107,9 @@ func (s *stream) send(ctx context.Context, l *link, places <-chan []byte) error 
 		held, err := s.store.held()
 		if err == nil && held == 0 {
 			err = s.take(ctx)
+		}
+		if err := s.syncTerminal(l); err != nil { // before the keys or text that follow a change
+			return err
 		}
 		if errors.Is(err, errDry) {
 			if err := l.write(end, nil); err != nil {
@@ -143,6 +149,11 @@ func (s *stream) listen(ctx context.Context, l *link, awaited kind, payloads cha
 			return errOver
 		case k == ended && s.record.Life && !s.record.Away:
 			return endedError{statusOf(payload)}
+		case k == size, k == modes:
+			if err := s.hearTerminal(k, payload); err != nil {
+				return err
+			}
+			continue
 		case k != awaited:
 			return fmt.Errorf("unexpected frame type %d (expected %d)", k, awaited)
 		}
@@ -197,7 +208,9 @@ func (s *stream) deliver(ctx context.Context, payload []byte) error {
 		case s.endsInLog():
 			err = s.store.log(s.pipe)
 		default:
-			err = s.store.move(ctx, s.pipe)
+			if err = s.syncTerminal(nil); err == nil { // a receiver sends nothing
+				err = s.store.move(ctx, s.pipe)
+			}
 		}
 		if err != nil {
 			return err

@@ -27,6 +27,8 @@ type stream struct {
 	pipe  *os.File // the end that is here; nil: not yet
 	store *store
 
+	terminal terminalState
+
 	connections chan *link // from the other side, the newest one
 
 	// deciding is held by who stops and starts it; before Host.mu. Each has its own, as who has the pipe's other end can make every
@@ -46,10 +48,13 @@ func (s *stream) open(end int) (err error) {
 	if s.record.sends() {
 		access = unix.O_RDONLY
 	}
-	if isLog(end) {
+	if isLog(end) || s.record.Terminal && s.record.Away { // a master cannot be opened again
 		s.pipe, err = share(end)
 	} else {
 		s.pipe, err = reopen(end, access)
+	}
+	if err == nil && s.record.Terminal {
+		err = s.noteTerminal(end)
 	}
 	if err != nil {
 		return err
@@ -228,6 +233,9 @@ func (s *stream) endHere() {
 
 // finish forgets the stream, too. Who still stands in for the process of a life has nothing to wait for any more.
 func (s *stream) finish() {
+	if s.record.Terminal && !s.record.Away && !s.record.Input {
+		s.releaseTerminal()
+	}
 	var err error
 	if s.record.Life && !s.record.Away && s.record.Phase != phaseLeaving {
 		// First of all: an agent that finds him ended, and knows of no reason, has the process end.

@@ -25,7 +25,7 @@ func (s *stream) take(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if info.Mode()&fs.ModeCharDevice == 0 {
+	if info.Mode()&fs.ModeCharDevice == 0 || s.record.Away {
 		return s.store.take(ctx, s.pipe, func() error { return nil })
 	}
 	for {

@@ -202,6 +202,8 @@ type Relay struct {
 	Address   string `cbor:"address" json:"address"`     // of its agent
 	Migration string `cbor:"migration" json:"migration"` // with which the tree has left it
 	Input     bool   `cbor:"input" json:"input"`         // the tree reads from the pipe
+	// Terminal says that the tree's side is a pseudo-terminal, not a pipe.
+	Terminal bool `cbor:"terminal,omitempty" json:"terminal,omitempty"`
 	// Place is how far the stream has come. Unsent follows: it was taken out of the pipe already, and may not have arrived.
 	Place  uint64 `cbor:"place" json:"-"`
 	Unsent []byte `cbor:"unsent,omitempty" json:"-"`
@@ -238,6 +240,8 @@ type Terminal struct {
 
 	Input  TerminalQueue `cbor:"input"`  // what the slave has to read
 	Output TerminalQueue `cbor:"output"` // what the master has to read
+
+	Relay *TerminalRelay `cbor:"relay,omitempty"` // instead of a master in the tree
 }
 
 // TerminalSettings are struct termios2 (include/uapi/asm-generic/termbits.h).

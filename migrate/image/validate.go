@@ -75,11 +75,8 @@ func (m *Image) Validate() error {
 	if err := m.validateRings(); err != nil {
 		return err
 	}
-	relays := 0
+	relays := len(m.Relays())
 	for i, p := range m.Pipes {
-		if p.Relay != nil {
-			relays++
-		}
 		held := 0
 		for _, piece := range p.Content {
 			held += len(piece)
@@ -170,7 +167,7 @@ func (t *Terminal) validate() error {
 			return invalid("invalid terminal buffer: %d and %d bytes, %d line ends", len(q.Taken), len(q.Behind), len(q.Ends))
 		}
 	}
-	return nil
+	return t.Relay.validate()
 }
 
 // Validate checks every range, order and reference of a layout.

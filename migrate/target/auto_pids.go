@@ -12,6 +12,11 @@ func resolvePIDs(c *kind.Check, o migrate.Options) migrate.PIDs {
 	if o.PIDs != migrate.PIDsAuto {
 		return o.PIDs
 	}
+	if c.Image.Life != nil && c.Image.HasRelayedTerminal() {
+		c.Warn(migrate.CodePIDTaken, "do not signal it through a PID file; migratectl ps shows its host PID",
+			"the proxy process keeps PID %d and the terminal on the destination, so the process gets a private PID namespace", c.Image.Processes[0].PID)
+		return migrate.PIDsPrivate
+	}
 	var needed []int
 	for i := range c.Image.Processes {
 		needed = append(needed, c.Image.Processes[i].ThreadIDs()...)

@@ -137,6 +137,8 @@ func (h *Host) checkFit(c *kind.Check, o migrate.Options) {
 		case !inUse(tid):
 		case inventory.Life == nil || tid != inventory.Processes[0].PID:
 			c.Block(migrate.CodePIDTaken, privateHint, "%s", taken(tid, pid))
+		case inventory.HasRelayedTerminal():
+			c.Block(migrate.CodePIDTaken, privateHint, "process %d would lose its terminal: its proxy process on the destination holds the PID and would have to be killed", pid)
 		case o.Rehearse:
 			c.Block(migrate.CodePIDTaken, "use migratectl check instead, or move it without --rehearse", "cannot rehearse moving process %d back: its proxy process on the destination holds the PID and would have to be killed", pid)
 		default:

@@ -3,6 +3,8 @@ package stdio
 import (
 	"errors"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -19,6 +21,19 @@ const StandInName = "pagurus-away"
 type remainState struct {
 	standsIn      bool         // a proxy process stays
 	leftTerminals map[int]bool // controlling terminals that stay behind, by their devices
+	interactive   int          // the device of the one that is relayed as a terminal; 0: none
+	masters       []int        // of relayed terminals; see Close
+}
+
+// Close implements [io.Closer]. The masters stay open until the copy is gone: their end
+// would send it SIGHUP, which would be forwarded to the migrated process.
+func (s *remainState) Close() error {
+	var errs []error
+	for _, fd := range s.masters {
+		errs = append(errs, unix.Close(fd))
+	}
+	s.masters = nil
+	return errors.Join(errs...)
 }
 
 var remainsOf = kind.PerMigration(kind.Zero[remainState])
@@ -66,8 +81,8 @@ var OutsideStreams = kind.Tree{
 		return errors.Join(settlePipes(d), settleTerminals(d), settleLogs(d), settleStandIn(d))
 	},
 	Restore: func(r *kind.TreeRestore) error {
-		if r.Image.Life == nil || r.Entrance == nil {
-			return nil
+		if err := enterTerminals(r); err != nil || r.Image.Life == nil || r.Entrance == nil {
+			return err
 		}
 		return r.Entrance.EnterLife(*r.Image.Life, r.Image.Processes[0].PID, r.Rights.Users())
 	},

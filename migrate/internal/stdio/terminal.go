@@ -148,22 +148,10 @@ func dumpTerminal(d *kind.ProcessDump, o *kind.OpenFile, fd int, t *image.Termin
 		return nil
 	}
 	t.Mode, t.UID, t.GID = st.Mode&0o7777, st.Uid, st.Gid
-	settings, err := unix.IoctlGetTermios(fd, unix.TCGETS2)
+	err := dumpSettings(d.TreeDump, o, fd, t)
 	if err != nil {
-		return fmt.Errorf("reading its settings: %w", err)
+		return err
 	}
-	if settings.Line != 0 { // N_TTY
-		d.Block(migrate.CodeDescriptor, "make the program switch back to N_TTY (TIOCSETD)", "%v is a terminal with line discipline %d", o, settings.Line)
-	}
-	t.Settings = image.TerminalSettings{
-		Input: settings.Iflag, Output: settings.Oflag, Control: settings.Cflag, Local: settings.Lflag,
-		Characters: slices.Clone(settings.Cc[:]), InputSpeed: settings.Ispeed, OutputSpeed: settings.Ospeed,
-	}
-	size, err := unix.IoctlGetWinsize(fd, unix.TIOCGWINSZ)
-	if err != nil {
-		return fmt.Errorf("reading its size: %w", err)
-	}
-	t.Rows, t.Columns, t.Width, t.Height = size.Row, size.Col, size.Xpixel, size.Ypixel
 	for request, to := range map[uint]*bool{unix.TIOCGPKT: &t.Packets, unix.TIOCGPTLCK: &t.Locked} {
 		set, err := unix.IoctlGetInt(fd, request)
 		if err != nil {
@@ -188,6 +176,27 @@ func dumpTerminal(d *kind.ProcessDump, o *kind.OpenFile, fd int, t *image.Termin
 		t.Input, t.Output, t.Stopped, t.Suspended = state.Input, state.Output, state.Stopped, state.Suspended
 	}
 	return err
+}
+
+// dumpSettings reads the modes and the window size through either end.
+func dumpSettings(d *kind.TreeDump, o *kind.OpenFile, fd int, t *image.Terminal) error {
+	settings, err := unix.IoctlGetTermios(fd, unix.TCGETS2)
+	if err != nil {
+		return fmt.Errorf("reading its settings: %w", err)
+	}
+	if settings.Line != 0 { // N_TTY
+		d.Block(migrate.CodeDescriptor, "make the program switch back to N_TTY (TIOCSETD)", "%v is a terminal with line discipline %d", o, settings.Line)
+	}
+	t.Settings = image.TerminalSettings{
+		Input: settings.Iflag, Output: settings.Oflag, Control: settings.Cflag, Local: settings.Lflag,
+		Characters: slices.Clone(settings.Cc[:]), InputSpeed: settings.Ispeed, OutputSpeed: settings.Ospeed,
+	}
+	size, err := unix.IoctlGetWinsize(fd, unix.TIOCGWINSZ)
+	if err != nil {
+		return fmt.Errorf("reading its size: %w", err)
+	}
+	t.Rows, t.Columns, t.Width, t.Height = size.Row, size.Col, size.Xpixel, size.Ypixel
+	return nil
 }
 
 // CheckTerminals looks at both ends of the terminals whose masters were found, and who else has them.

@@ -23,7 +23,7 @@ import (
 //	detach   what is written goes to a log there, and there is nothing to read
 //	refuse   it does not move
 //
-// It is nobody's controlling terminal there.
+// It is nobody's controlling terminal there. Interactive programs are the exception (interactive.go).
 
 // outsideTerminals are the devices of the controlling terminals of running processes whose masters none of them has.
 func outsideTerminals(pids []int) map[int]bool {
@@ -57,6 +57,12 @@ func settleTerminals(d *kind.TreeDump) error {
 		if dumpedTerminals(d).masters[number] != nil {
 			continue
 		}
+		if isInteractive(d, number) {
+			if err := relayTerminal(d, index); err != nil {
+				return err
+			}
+			continue
+		}
 		var slaves []*kind.OpenFile
 		for _, o := range dumpedTerminals(d).slaves {
 			switch f := &d.Image.Files[o.Index]; {
@@ -79,7 +85,7 @@ func settleTerminals(d *kind.TreeDump) error {
 		p := &d.Image.Processes[i]
 		switch {
 		case p.TTY == 0 || slices.ContainsFunc(d.Image.Terminals, func(t image.Terminal) bool {
-			return dumpedTerminals(d).masters[t.Number] != nil && t.Session == p.SID && controls(p, t.Number)
+			return (dumpedTerminals(d).masters[t.Number] != nil || t.Relay != nil) && t.Session == p.SID && controls(p, t.Number)
 		}):
 		case d.Streams.LetsGo():
 			d.Warn(migrate.CodeLost, "", "process %d will lose its controlling terminal", p.PID)
@@ -188,7 +194,12 @@ func checkLines(d *kind.TreeDump, o *kind.OpenFile) error {
 }
 
 // NoteTerminals records the tree's controlling terminals that stay on the source.
-func NoteTerminals(d *kind.TreeDump, tree []int) { remainsOf(d).leftTerminals = outsideTerminals(tree) }
+func NoteTerminals(d *kind.TreeDump, tree []int) {
+	r := remainsOf(d)
+	r.leftTerminals = outsideTerminals(tree)
+	r.interactive = interactiveTerminal(d, tree)
+	delete(r.leftTerminals, r.interactive)
+}
 
 // TerminalStays reports whether NoteTerminals found this device.
 func TerminalStays(d *kind.TreeDump, device int) bool { return remainsOf(d).leftTerminals[device] }
