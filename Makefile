@@ -28,8 +28,8 @@ package: ## a Debian package and a tarball, into dist/; VERSION=1.2.3 names them
 	deploy/package dist/bin dist $(VERSION)
 
 .PHONY: deps
-deps: ## install the Debian packages that the tests need (root)
-	@tools/install-deps
+deps: ## install the packages that the tests need (root)
+	@tools/install-deps $(if $(findstring -short,$(TESTFLAGS)),,--full)
 
 # Results are never cached, because the cache cannot see the programs that tests
 # build and run. The timeout only catches hangs. `make lint` runs vet.

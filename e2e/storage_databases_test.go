@@ -34,7 +34,7 @@ var localDatabases = []localDatabase{
 	{
 		name: "MariaDB", tool: "mariadb-install-db",
 		setup:  "mariadb-install-db --no-defaults --user=root --datadir=$0 --innodb-log-file-size=8M",
-		server: "/usr/sbin/mariadbd --no-defaults --user=root --datadir=$0 --socket=$0/sock --bind-address=$address --skip-grant-tables --skip-name-resolve --innodb-log-file-size=8M --innodb-use-native-aio=0",
+		server: "/usr/sbin/mariadbd --no-defaults --user=root --datadir=$0 --socket=$0/sock --bind-address=$address --skip-grant-tables --skip-name-resolve --innodb-log-file-size=8M",
 		client: "mariadb --no-defaults --unbuffered --skip-reconnect -N -h $address",
 		create: "create database d; create table d.t(i int primary key);", insert: "insert into d.t values(&); select &;", count: "select count(*) from d.t;",
 	},
