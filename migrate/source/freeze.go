@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime/trace"
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -57,6 +58,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 
 	// 2. Stop all threads and begin to hold packets. Downtime starts here.
 	m.final.frozen = time.Now()
+	defer trace.StartRegion(ctx, "freeze").End()
 	ctx, cancel := m.withinDowntime(ctx)
 	defer cancel()
 	defer func() {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime/trace"
 	"strings"
 	"time"
 
@@ -38,6 +39,7 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 		return Ran{}, errors.New("the skeleton process is not prepared")
 	}
 	start := time.Now()
+	defer trace.StartRegion(ctx, "freeze").End()
 
 	// 1. Journal the commit, unless the skeleton has been killed.
 	var err error

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"runtime/trace"
 	"slices"
 	"time"
 
@@ -122,6 +123,7 @@ const decisionTakes = 300 * time.Millisecond
 
 // prepare builds the rest and says so, unless there are pages to be sent again first.
 func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() error) (done bool, err error) {
+	defer trace.StartRegion(ctx, "freeze").End()
 	m, verify, err := wire.DecodeState(payload, s.early.Received)
 	if err != nil {
 		return false, err
