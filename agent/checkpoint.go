@@ -249,6 +249,7 @@ func (c *checkpointing) end(r *migrate.Report, failed error) {
 	r.Rounds, r.Bytes, r.DowntimeMS = append(r.Rounds, e.Measured.Rounds...), e.Measured.Bytes, e.DowntimeMS
 	maps.Copy(r.PhasesMS, e.Measured.PhasesMS)
 	maps.Copy(r.PhasesMS, e.PhasesMS)
+	r.SplitStops()
 	r.Ended = e.Outcome == migrate.OutcomeKilled || e.Outcome == migrate.OutcomeEnded
 	if r.State, r.Reason = migrate.StateDone, e.Lost; failed != nil {
 		abort(r, failed.Error())

@@ -162,6 +162,7 @@ func (r Record) Report() Report {
 	if r.InPostCopy() {
 		report.Reason = r.because(r.postCopyRisk()).Reason
 	}
+	report.SplitStops()
 	for _, side := range []Side{SideSource, SideTarget} {
 		if r.Awaits(side) {
 			report.Awaits = append(report.Awaits, r.Host(side))

@@ -9,32 +9,36 @@ import (
 // print and that the HTTP API serves. Field names are part of the contract;
 // times are milliseconds, sizes are bytes.
 type Report struct {
-	ID         string             `json:"id"`
-	PID        int                `json:"pid"`
-	Command    string             `json:"command,omitempty"`
-	From       string             `json:"from"`
-	To         string             `json:"to"`
-	ToPID      int                `json:"to_pid,omitempty"` // by which the destination knows the process; 0: it is PID
-	By         string             `json:"by,omitempty"`     // who has asked for it
-	State      State              `json:"state"`
-	Settled    bool               `json:"settled"`          // nothing is left to do or undo on either side
-	Awaits     []string           `json:"awaits,omitempty"` // hosts that have yet to carry the decision out
-	Reason     string             `json:"reason"`
-	Advice     string             `json:"advice,omitempty"` // set if the downtime exceeded its target
-	Ended      bool               `json:"ended,omitempty"`  // at the source: of an aborted migration, by itself or by somebody
-	Blockers   []Finding          `json:"blockers"`
-	Warnings   []Finding          `json:"warnings"`
-	Addresses  []netip.Prefix     `json:"addresses"` // service addresses that go along
-	Rounds     []Round            `json:"rounds"`
-	DowntimeMS float64            `json:"downtime_ms"`
-	TotalMS    float64            `json:"total_ms"`
-	Bytes      uint64             `json:"bytes"`      // page content, uncompressed
-	WireBytes  uint64             `json:"wire_bytes"` // what crossed the network for it
-	PhasesMS   map[string]float64 `json:"phases_ms"`
-	Created    time.Time          `json:"created"`
-	Options    Options            `json:"options"`
-	Terms      Terms              `json:"terms,omitzero"`
-	Progress   *Progress          `json:"progress,omitempty"` // of a running migration only
+	ID         string         `json:"id"`
+	PID        int            `json:"pid"`
+	Command    string         `json:"command,omitempty"`
+	From       string         `json:"from"`
+	To         string         `json:"to"`
+	ToPID      int            `json:"to_pid,omitempty"` // by which the destination knows the process; 0: it is PID
+	By         string         `json:"by,omitempty"`     // who has asked for it
+	State      State          `json:"state"`
+	Settled    bool           `json:"settled"`          // nothing is left to do or undo on either side
+	Awaits     []string       `json:"awaits,omitempty"` // hosts that have yet to carry the decision out
+	Reason     string         `json:"reason"`
+	Advice     string         `json:"advice,omitempty"` // set if the downtime exceeded its target
+	Ended      bool           `json:"ended,omitempty"`  // at the source: of an aborted migration, by itself or by somebody
+	Blockers   []Finding      `json:"blockers"`
+	Warnings   []Finding      `json:"warnings"`
+	Addresses  []netip.Prefix `json:"addresses"` // service addresses that go along
+	Rounds     []Round        `json:"rounds"`
+	DowntimeMS float64        `json:"downtime_ms"`
+	// LongestStopMS and StoppedMS are the longest stop of the process and the sum of all: the freeze, and the brief ones before it.
+	LongestStopMS float64            `json:"longest_stop_ms,omitempty"`
+	StoppedMS     float64            `json:"stopped_ms,omitempty"`
+	EstimateMS    float64            `json:"estimate_ms,omitempty"` // of the downtime, when the freeze began
+	TotalMS       float64            `json:"total_ms"`
+	Bytes         uint64             `json:"bytes"`      // page content, uncompressed
+	WireBytes     uint64             `json:"wire_bytes"` // what crossed the network for it
+	PhasesMS      map[string]float64 `json:"phases_ms"`
+	Created       time.Time          `json:"created"`
+	Options       Options            `json:"options"`
+	Terms         Terms              `json:"terms,omitzero"`
+	Progress      *Progress          `json:"progress,omitempty"` // of a running migration only
 	// PassedOn are connections that have moved and whose packets still come to another host, and streams whose other ends
 	// have not moved.
 	PassedOn []PassedOn `json:"passed_on,omitempty"`

@@ -209,12 +209,15 @@ func (t *Thread) runToBreakpoint(ctx context.Context, e execution, calls []Call)
 	if err := t.advance(ctx, unix.PTRACE_CONT, stop.trap); err != nil {
 		return err
 	}
-	var now Thread
-	now.process, now.tid = t.process, t.tid
+	return t.mustBeAtBreakpoint(e.code)
+}
+
+func (t *Thread) mustBeAtBreakpoint(code uintptr) error {
+	now := Thread{process: t.process, tid: t.tid}
 	if err := now.readRegisters(); err != nil {
 		return err
 	}
-	if want := uint64(e.code + breakpointOffset()); now.regs.PC() != want {
+	if want := uint64(code + breakpointOffset()); now.regs.PC() != want {
 		return fmt.Errorf("thread %d of launched process %d stopped at %#x instead of %#x", t.tid, t.process.pid, now.regs.PC(), want)
 	}
 	return nil

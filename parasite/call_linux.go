@@ -200,11 +200,15 @@ func (t *Thread) comeBack(mask uint64) error {
 // wanted. Signals that cannot be blocked are passed on; stops of the whole
 // process by SIGSTOP are recorded by the kernel and happen after Detach.
 func (t *Thread) advance(ctx callContext, request int, wanted func(stop) bool) error {
-	var signal unix.Signal
+	if err := ptrace(request, t.tid, 0, 0); err != nil {
+		return err
+	}
+	return t.awaitWanted(ctx, request, wanted)
+}
+
+// awaitWanted is advance for a thread that was resumed already.
+func (t *Thread) awaitWanted(ctx callContext, request int, wanted func(stop) bool) error {
 	for {
-		if err := ptrace(request, t.tid, 0, uintptr(signal)); err != nil {
-			return err
-		}
 		s, err := wait(ctx, t.tid)
 		if err != nil {
 			if ctx.Err() != nil {
@@ -215,7 +219,11 @@ func (t *Thread) advance(ctx callContext, request int, wanted func(stop) bool) e
 		if wanted(s) {
 			return nil
 		}
-		if signal, err = t.toPassOn(s); err != nil {
+		signal, err := t.toPassOn(s)
+		if err != nil {
+			return err
+		}
+		if err := ptrace(request, t.tid, 0, uintptr(signal)); err != nil {
 			return err
 		}
 	}
@@ -293,31 +301,9 @@ func (t *Thread) Syscall(ctx context.Context, nr uintptr, args ...uintptr) (uint
 // (SetRegisters) make the thread go on waiting after Detach, for what is left of
 // the time by then.
 func (t *Thread) BeginCall(ctx context.Context, nr int, args [6]uint64) (bool, error) {
-	var interrupted bool
-	err := t.process.tracer.Do(func() error {
-		call := Call{Nr: uintptr(nr)}
-		for i := range args {
-			call.Args[i] = uintptr(args[i])
-		}
-		if err := t.enterCall(&call); err != nil {
-			return err
-		}
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
-		defer cancel()
-		if err := t.advance(ctx, unix.PTRACE_SYSCALL, stop.syscall); err != nil {
-			return err
-		}
-		if err := t.leaveCall(ctx); err != nil {
-			return err
-		}
-		now := Thread{process: t.process, tid: t.tid}
-		if err := now.readRegisters(); err != nil {
-			return err
-		}
-		interrupted = int64(syscallResult(&now.regs)) == -int64(RestartRemainder)
-		return nil
-	})
-	return interrupted, err
+	waits := []Wait{{TID: t.tid, Nr: nr, Args: args}}
+	err := t.process.BeginCalls(ctx, waits)
+	return waits[0].Restarts, err
 }
 
 // PlainSyscall makes one system call in a thread of a launched process without

@@ -40,6 +40,12 @@ func (p *Process) findRoom() error {
 	if p.room.addr != 0 {
 		return nil
 	}
+	if m, ok := p.queryVDSO(); ok {
+		if addr, ok := p.tailRoom(m); ok {
+			p.room.addr = addr
+			return nil
+		}
+	}
 	path := p.path("maps")
 	maps, err := os.ReadFile(path)
 	if err != nil {

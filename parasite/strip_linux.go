@@ -29,26 +29,38 @@ func (p *Process) Strip(ctx context.Context) error {
 
 // syscallInVDSO is the address of an instruction in the target that enters the kernel.
 func (p *Process) syscallInVDSO() (uintptr, error) {
+	m, err := p.findVDSO()
+	if err != nil {
+		return 0, err
+	}
+	code := make([]byte, m.end-m.start)
+	if err := p.ReadMemory(m.start, code); err != nil {
+		return 0, err
+	}
+	if i := bytes.Index(code, syscallInstruction); i >= 0 {
+		return m.start + uintptr(i), nil
+	}
+	return 0, fmt.Errorf("process %d has no vDSO with a syscall instruction", p.pid)
+}
+
+// findVDSO returns an empty mapping if there is none.
+func (p *Process) findVDSO() (mapping, error) {
+	if m, ok := p.queryVDSO(); ok {
+		return m, nil
+	}
 	path := p.path("maps")
 	maps, err := os.ReadFile(path)
 	if err != nil {
-		return 0, err
+		return mapping{}, err
 	}
 	for line := range strings.Lines(string(maps)) {
 		m, err := parseMapping(line)
 		if err != nil {
-			return 0, fmt.Errorf("reading %s: %w", path, err)
+			return mapping{}, fmt.Errorf("reading %s: %w", path, err)
 		}
-		if m.name != "[vdso]" {
-			continue
-		}
-		code := make([]byte, m.end-m.start)
-		if err := p.ReadMemory(m.start, code); err != nil {
-			return 0, err
-		}
-		if i := bytes.Index(code, syscallInstruction); i >= 0 {
-			return m.start + uintptr(i), nil
+		if m.name == "[vdso]" {
+			return m, nil
 		}
 	}
-	return 0, fmt.Errorf("process %d has no vDSO with a syscall instruction", p.pid)
+	return mapping{}, nil
 }

@@ -51,6 +51,7 @@ func NewTracer() *Tracer {
 func (t *Tracer) serve(started chan struct{}) {
 	defer close(t.done)
 	t.tid = unix.Gettid()
+	unblockWakeSignal()
 	close(started)
 	for r := range t.requests {
 		if r.run == nil {

@@ -54,60 +54,76 @@ func (s stop) String() string {
 	return fmt.Sprintf("stopped by signal: %v", s.status.StopSignal())
 }
 
-// How long to spin before sleeping, and how the sleeps grow. A remote system
-// call takes microseconds; a thread in the kernel may take much longer to stop.
+// How the sleeps of poll grow. Neither it nor wait spins: on a busy host, a thread that yields
+// its processor loses a whole time slice for each injected call.
 const (
-	waitSpins    = 200
-	waitSleep    = 20 * time.Microsecond
-	waitSleepMax = time.Millisecond
+	pollFirst = 10 * time.Microsecond
+	pollLast  = time.Millisecond
 )
 
 // wait waits for the next stop of one thread. To be called by the tracer's thread.
 func wait(ctx context.Context, tid int) (stop, error) {
-	var s stop
-	err := poll(ctx, func() (stopped bool, err error) {
-		s, stopped, err = stopOf(tid)
-		return stopped, err
-	})
+	s, stopped, err := stopOf(tid)
+	switch {
+	case stopped || err != nil:
+	case canInterruptWaits():
+		s, err = blockUntilStop(ctx, tid)
+	default:
+		err = poll(ctx, func() (stopped bool, err error) {
+			s, stopped, err = stopOf(tid)
+			return stopped, err
+		})
+	}
 	if err != nil {
 		return stop{}, fmt.Errorf("waiting for thread %d: %w", tid, err)
 	}
 	return s, nil
 }
 
-// stopOf is the next stop of a thread, if it has come to one.
-func stopOf(tid int) (s stop, stopped bool, err error) {
+func blockUntilStop(ctx context.Context, tid int) (stop, error) {
+	defer interruptAfter(ctx)()
 	for {
-		got, err := unix.Wait4(tid, &s.status, unix.WALL|unix.WNOHANG, nil)
-		switch err {
-		case nil:
-			return s, got == tid, nil
-		case unix.EINTR:
-		case unix.ECHILD, unix.ESRCH:
-			return s, false, ErrGone
-		default:
-			return s, false, err
+		s, _, err := waitOnce(tid, 0)
+		if !errors.Is(err, unix.EINTR) {
+			return s, err
+		}
+		if ctx.Err() != nil {
+			return s, ctx.Err()
 		}
 	}
 }
 
-// poll asks until the answer is yes: a blocking wait could not be given up when
-// ctx ends. First in a tight loop that yields the processor, then with short sleeps.
+// stopOf is the next stop of a thread, if it has come to one.
+func stopOf(tid int) (s stop, stopped bool, err error) {
+	for {
+		if s, stopped, err = waitOnce(tid, unix.WNOHANG); !errors.Is(err, unix.EINTR) {
+			return s, stopped, err
+		}
+	}
+}
+
+func waitOnce(tid, options int) (s stop, stopped bool, err error) {
+	got, err := unix.Wait4(tid, &s.status, unix.WALL|options, nil)
+	if errors.Is(err, unix.ECHILD) || errors.Is(err, unix.ESRCH) {
+		err = ErrGone
+	}
+	return s, err == nil && got == tid, err
+}
+
+// poll asks until the answer is yes, for what the kernel does not report. To be called by the tracer's thread.
 func poll(ctx context.Context, done func() (bool, error)) error {
-	sleep := waitSleep
-	for n := 0; ; n++ {
+	// The default slack is longer than most waits. It is put back because launched processes inherit it.
+	if slack, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0); err == nil && unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0) == nil {
+		defer func() { _ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(slack), 0, 0, 0) }() // as it just did
+	}
+	for sleep := pollFirst; ; sleep = min(sleep+sleep/2, pollLast) {
 		if yes, err := done(); yes || err != nil {
 			return err
-		}
-		if n < waitSpins {
-			_, _, _ = unix.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
-			continue
 		}
 		if err := ctx.Err(); err != nil {
 			return err
 		}
 		pause := unix.NsecToTimespec(int64(sleep))
 		_ = unix.Nanosleep(&pause, nil) // EINTR only shortens it
-		sleep = min(sleep*2, waitSleepMax)
 	}
 }

@@ -88,6 +88,9 @@ func summarize(w io.Writer, r migrate.Report) {
 	if r.DowntimeMS > 0 || len(r.Rounds) > 0 {
 		fmt.Fprintln(w)
 		fmt.Fprintf(w, "downtime  %s%s\n", duration(r.DowntimeMS), parts(r.PhasesMS, downtimePhases))
+		if r.StoppedMS > r.DowntimeMS {
+			fmt.Fprintf(w, "stops     %s in all, with those before the freeze; longest %s\n", duration(r.StoppedMS), duration(r.LongestStopMS))
+		}
 		fmt.Fprintf(w, "total     %s%s\n", duration(r.TotalMS), parts(r.PhasesMS, []string{migrate.PhasePreflight, migrate.PhasePrecopy}))
 		fmt.Fprintf(w, "memory    %s, of which %s went over the network\n", size(r.Bytes), size(r.WireBytes))
 	}

@@ -37,7 +37,7 @@ var _ = register(
 	scenario{key: "membarrier", name: "membarrier registrations", local: true, start: subject("membarrier", 1)},
 )
 
-var withService = []string{"--address", service.Addr().String()}
+var withService = []string{"--with-address", service.Addr().String()}
 
 // serve gives host-a the service address for the trial.
 func (t *trial) serve(ctx context.Context) error {

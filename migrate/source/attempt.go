@@ -20,6 +20,7 @@ type attempt struct {
 	processes tracee.Tree
 	dump      *kind.TreeDump // nil if recovered
 	image     *image.Image   // taken at the freeze
+	stops     stopLog
 }
 
 func (a *attempt) save() error {

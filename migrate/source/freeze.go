@@ -57,13 +57,14 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	}
 
 	// 2. Stop all threads and begin to hold packets. Downtime starts here.
+	m.noteEstimate()
 	m.final.frozen = time.Now()
 	defer trace.StartRegion(ctx, "freeze").End()
-	ctx, cancel := m.withinDowntime(ctx)
+	ctx, cancel := m.withinLimit(ctx, m.final.frozen)
 	defer cancel()
 	defer func() {
-		if cause := context.Cause(ctx); errors.Is(cause, ErrDowntime) {
-			err = cause
+		if errors.Is(context.Cause(ctx), ErrDowntime) {
+			err = m.overLimit("the switch-over", time.Since(m.final.frozen))
 		}
 	}()
 	m.mayAsk(ctx, heard)
@@ -223,19 +224,6 @@ const quietAtMost = 10 * time.Second
 // promise, the decision in the log, the order to resume.
 const decisionTakes = 10 * time.Millisecond
 
-// withinDowntime ends a strict migration's context when the process has stood still
-// for so long that it cannot run again in the time that is allowed. It has not been
-// promised yet by then.
-func (m *Migration) withinDowntime(ctx context.Context) (context.Context, context.CancelFunc) {
-	if !m.config.Options.Strict {
-		return ctx, func() {}
-	}
-	allowed := m.config.Options.MaxDowntime
-	stands := max(allowed-decisionTakes, allowed/2)
-	return context.WithDeadlineCause(ctx, m.final.frozen.Add(stands), fmt.Errorf(
-		"%w: the process was frozen for %v and is not committed yet, and the limit is %v; raise --max-downtime or omit --strict", ErrDowntime, stands, allowed))
-}
-
 // planFreeze notes that the process is about to stand still.
 func (m *Migration) planFreeze() error {
 	var err error
@@ -323,12 +311,16 @@ func (m *Migration) unfreeze(ctx context.Context) error {
 		return err
 	}
 	m.lose("file locks lost: ", taken...)
+	frozen := m.final.frozen
 	m.final.frozen, m.final.still, m.final.sums = time.Time{}, false, nil
 	m.plan = settled(m.plan)
 	if err := m.save(); err != nil {
 		return err
 	}
 	err = m.tree.release()
+	if !frozen.IsZero() {
+		m.stops.add(time.Since(frozen))
+	}
 	m.network.DeliverHeld(ctx)
 	if err == nil && m.plan.Lost != "" {
 		err = errors.New(m.plan.Lost)

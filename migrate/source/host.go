@@ -64,6 +64,8 @@ type Host struct {
 	mu         sync.Mutex
 	failed     error // guarded by mu
 
+	inspected sync.Map // the latest inspectedStop of each PID
+
 	fixed atomic.Int64 // what a freeze costs beside its pages, as learned; nanoseconds
 }
 
@@ -111,6 +113,9 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 	h.readers.Hidden, noHidden = inet.NewHiddenReader()
 	h.readers.Unfinished, noUnfinished = udp.NewUnfinishedReader()
 	h.readers.Terminals, noTerminals = kstate.NewTerminalReader()
+	var noThreads, noFiles error
+	h.readers.Threads, noThreads = kstate.NewThreadReader()
+	h.readers.Files, noFiles = kstate.NewFileReader()
 	h.readers.Tasks, noTasks = kstate.NewTaskReader()
 	h.readers.IPC, noIPC = kstate.NewIPCReader()
 	h.readers.Pending, noPending = kstate.NewPendingReader()
@@ -120,7 +125,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 	if netsock.CanFillListeners() == nil { // it takes a while the first time, which is not to be in a freeze
 		h.deferred, noDeferred = acceptqueue.NewDeferred()
 	}
-	h.Slow = errors.Join(noFlags, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noRings, noTimeWaits, noOrphans, noDeferred, loses)
+	h.Slow = errors.Join(noFlags, noThreads, noFiles, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noRings, noTimeWaits, noOrphans, noDeferred, loses)
 	return h, nil
 }
 
@@ -129,7 +134,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 func (h *Host) Close() error {
 	h.stop()
 	h.background.Wait()
-	return errors.Join(h.failed, h.readers.Flags.Close(), h.readers.Sleeps.Close(), h.readers.Descriptors.Close(), h.readers.Hidden.Close(), h.readers.Unfinished.Close(), h.readers.Terminals.Close(), h.readers.Tasks.Close(), h.readers.IPC.Close(), h.readers.Pending.Close(), h.readers.Rings.Close(), h.timeWaits.Close(), h.orphans.Close(), h.deferred.Close())
+	return errors.Join(h.failed, h.readers.Flags.Close(), h.readers.Sleeps.Close(), h.readers.Descriptors.Close(), h.readers.Hidden.Close(), h.readers.Unfinished.Close(), h.readers.Terminals.Close(), h.readers.Tasks.Close(), h.readers.Threads.Close(), h.readers.Files.Close(), h.readers.IPC.Close(), h.readers.Pending.Close(), h.readers.Rings.Close(), h.timeWaits.Close(), h.orphans.Close(), h.deferred.Close())
 }
 
 // inBackground does something that nobody waits for before Close, which tells if it has

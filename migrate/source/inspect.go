@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -108,7 +109,10 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 		return nil, err
 	}
 	var inventory *image.Image
+	late := false
 	err := m.tree.standing(ctx, func() error {
+		ctx, cancel := m.withinLimit(ctx, m.tree.stopped)
+		defer cancel()
 		err := task.CheckCode(m.dump, m.processes.Targets())
 		if err == nil {
 			err = m.tree.mapScratch(ctx)
@@ -116,8 +120,13 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 		if err == nil {
 			inventory, err = lifecycle.Dump(ctx, m.dump, m.processes.Targets())
 		}
+		late = err != nil && errors.Is(context.Cause(ctx), ErrDowntime)
 		return err
 	})
+	if late { // the freeze would have to read the same
+		err = m.overLimit("preflight", time.Since(m.tree.stopped))
+	}
+	m.host.noteInspection(m.config.PID, m.processes[0].Start, m.stops.total)
 	if err != nil {
 		return nil, err
 	}

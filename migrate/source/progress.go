@@ -28,6 +28,7 @@ func (m *Migration) Measured() Measured {
 	defer m.gauges.mu.Unlock()
 	c := m.gauges.measured
 	c.Rounds, c.PhasesMS = slices.Clone(c.Rounds), maps.Clone(c.PhasesMS)
+	m.stops.addTo(c.PhasesMS)
 	return c
 }
 
@@ -82,7 +83,7 @@ func (m *Migration) progress(now time.Time) migrate.Progress {
 	sent := m.stream.sender.Progress()
 	m.gauges.mu.Lock()
 	defer m.gauges.mu.Unlock()
-	left, _ := m.gauges.pace.Estimate(now)
+	left := m.estimateLocked(now)
 	inRound := sent.Round.Pages
 	if sent.N != m.gauges.stream { // the sender has not begun with it
 		inRound = 0

@@ -34,7 +34,7 @@ func (m *Migration) awaitFreeze(ctx context.Context, heard *replies, events Even
 		return n, err
 	}
 	m.gauges.mu.Lock()
-	estimate, _ := m.gauges.pace.Estimate(time.Now())
+	estimate := m.estimateLocked(time.Now())
 	m.gauges.pace.Pause()
 	m.gauges.mu.Unlock()
 	return n, m.config.AwaitFreeze(ctx, estimate)
@@ -54,7 +54,7 @@ func (m *Migration) precopy(ctx context.Context, heard *replies, events Events, 
 		m.gauges.mu.Lock()
 		now := time.Now()
 		verdict, why := m.gauges.pace.Next(now)
-		left, _ := m.gauges.pace.Estimate(now)
+		left := m.estimateLocked(now)
 		m.gauges.mu.Unlock()
 		if verdict != precopy.Continue {
 			if err := m.tree.follow(); err != nil {

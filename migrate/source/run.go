@@ -44,6 +44,7 @@ func (m *Migration) Run(ctx context.Context, conn net.Conn, events Events) error
 	if m.recovered || m.stream.conn != nil || m.phase == phaseOver {
 		return errors.New("the migration has already run")
 	}
+	m.takePreflight()
 	m.stream.conn, m.network.Destination = conn, conn.RemoteAddr()
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)

@@ -17,15 +17,7 @@ import (
 func (t *processTree) mapScratch(ctx context.Context) error {
 	ours := make(map[*tracee.Process][]image.AddressRange)
 	for i, p := range t.processes {
-		vmas, err := procfs.Process{PID: p.PID}.Maps()
-		if err != nil {
-			return err
-		}
-		occupied := make([]image.AddressRange, len(vmas))
-		for j := range vmas {
-			occupied[j] = image.AddressRange{Start: vmas[j].Start, End: vmas[j].End}
-		}
-		at, err := image.Hole(parasite.ScratchBytes, addrset.Union(occupied, ours[t.processes.OwnerOf(p)]))
+		at, err := scratchPlace(p, ours[t.processes.OwnerOf(p)])
 		if err != nil {
 			return fmt.Errorf("mapping scratch memory in process %d: %w", p.PID, err)
 		}
@@ -43,6 +35,27 @@ func (t *processTree) mapScratch(ctx context.Context) error {
 		}
 		return nil
 	})
+}
+
+// scratchPlace finds a free range that is none of ours. The last round's layout usually saves reading all mappings.
+func scratchPlace(p *tracee.Process, ours []image.AddressRange) (uint64, error) {
+	occupied := make([]image.AddressRange, len(p.Layout))
+	for i := range p.Layout {
+		occupied[i] = p.Layout[i].AddressRange
+	}
+	at, err := image.Hole(parasite.ScratchBytes, addrset.Union(occupied, ours))
+	if err == nil && p.Stopped.Unmapped(at-image.HoleGap, at+parasite.ScratchBytes+image.HoleGap) {
+		return at, nil
+	}
+	vmas, err := procfs.Process{PID: p.PID}.Maps()
+	if err != nil {
+		return 0, err
+	}
+	occupied = make([]image.AddressRange, len(vmas))
+	for i := range vmas {
+		occupied[i] = image.AddressRange{Start: vmas[i].Start, End: vmas[i].End}
+	}
+	return image.Hole(parasite.ScratchBytes, addrset.Union(occupied, ours))
 }
 
 // mapScratchAgain maps it where the plan has it. If a process that has run has taken the place, remote calls find another.

@@ -157,13 +157,17 @@ func (t *processTree) release() error {
 func (t *processTree) standing(ctx context.Context, f func() error) error {
 	for try := 1; ; try++ {
 		err := task.NoteWaits(t.dump, t.pids())
+		t.stopped = time.Now()
 		if err == nil {
 			err = t.stop(ctx)
 		}
-		if err == nil {
-			return errors.Join(f(), t.release())
+		stopped := err == nil
+		if stopped {
+			err = f()
 		}
-		if err = errors.Join(err, t.release()); !errors.Is(err, kind.ErrTryAgain) || try == tries {
+		err = errors.Join(err, t.release())
+		t.stops.add(time.Since(t.stopped))
+		if stopped || !errors.Is(err, kind.ErrTryAgain) || try == tries {
 			return err
 		}
 	}

@@ -47,6 +47,8 @@ type processTree struct {
 	lives   precopy.Lives   // at the last inspection
 	unseen  int             // see [precopy.Lives]
 
+	stopped time.Time // when the latest brief stop began
+
 	otherKernel bool // the destination may have another vDSO
 }
 

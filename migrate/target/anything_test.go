@@ -25,17 +25,23 @@ var (
 
 // TestAnything moves trees of processes that chance has made, of everything that can move, and compares what each process says of itself
 // before and after.
-func TestAnything(t *testing.T) {
+func TestAnything(t *testing.T) { moveAnything(t, testenv.Size(4, *seeds), "still") }
+
+// TestAnythingChanges has the trees change every kind of state between pre-staging and the freeze, and reuse descriptor numbers and thread IDs.
+func TestAnythingChanges(t *testing.T) { moveAnything(t, testenv.Size(2, *seeds), "changing") }
+
+func moveAnything(t *testing.T, trees int, mode string) {
+	t.Helper()
 	python := needPython(t)
 	host := newSource(t)
 	program, err := filepath.Abs("testdata/anything.py")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for seed := *firstSeed; seed < *firstSeed+testenv.Size(4, *seeds); seed++ {
+	for seed := *firstSeed; seed < *firstSeed+trees; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			dir := t.TempDir()
-			root := startProgram(t, filepath.Join(dir, "log"), python, program, dir, fmt.Sprint(seed))
+			root := startProgram(t, filepath.Join(dir, "log"), python, program, dir, fmt.Sprint(seed), mode)
 			var all []int
 			await(t, func() bool {
 				all = treeOf(t, root)
@@ -52,8 +58,18 @@ func TestAnything(t *testing.T) {
 			options := migrate.Options{Verify: true, PIDs: []migrate.PIDs{migrate.PIDsHost, migrate.PIDsPrivate}[seed%2]}.WithDefaults()
 			d := startDestination(t, syscall.CLONE_NEWPID|syscall.CLONE_NEWNS|syscall.CLONE_NEWIPC)
 			d.reserve(inventoryOf(t, host, root, options), options)
+			question := 1
+			if mode == "changing" {
+				defer func() { beforeFreeze = nil }()
+				beforeFreeze = func() {
+					if slices.Equal(describe(t, dir, 1, all), before) {
+						t.Error("the tree has not changed")
+					}
+					before, question = describe(t, dir, 2, all), 3 // now that all have changed what they share
+				}
+			}
 			d.take(host, root, options, func() {})
-			if diff := cmp.Diff(before, describe(t, dir, 1, all)); diff != "" {
+			if diff := cmp.Diff(before, describe(t, dir, question, all)); diff != "" {
 				t.Errorf("after the move (-before +after):\n%s", diff)
 			}
 		})

@@ -36,10 +36,10 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	if err := s.checkState(ctx, m); err != nil {
 		return err
 	}
+	if err := s.awaitClocks(ctx, s.builder.processes[0].PID(), m.Clocks); err != nil { // all share a time namespace
+		return err
+	}
 	for i, p := range s.builder.processes {
-		if err := s.awaitClocks(ctx, p.PID(), m.Clocks); err != nil {
-			return err
-		}
 		if err := p.setThreads(ctx, m.Processes[i].ThreadIDs()); err != nil {
 			return err
 		}
@@ -183,4 +183,13 @@ func (s *Shell) checkState(ctx context.Context, m *image.Image) error {
 	}
 	netsock.CheckHomes(c)
 	return blocked(c)
+}
+
+// prestage applies the inventory's settings to the skeletons, so that the freeze has to set only what has changed.
+func (s *Shell) prestage(ctx context.Context) error {
+	s.early.Verify = s.config.Options.Verify
+	if s.rights != nil { // a restricted user's settings are checked with the final image
+		return nil
+	}
+	return lifecycle.PrestageSettings(ctx, &s.early, s.config.Inventory, s.builder.shells())
 }

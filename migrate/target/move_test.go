@@ -76,14 +76,24 @@ func moveWhile(t *testing.T, host *source.Host, pid int, options migrate.Options
 	return d.take(host, pid, options, promised)
 }
 
+// beforeFreeze, if a test sets it, is called once after pre-copy, when state is pre-staged.
+var beforeFreeze func()
+
 // take moves a process for which the shell was made.
 func (d *destination) take(host *source.Host, pid int, options migrate.Options, promised func()) *destination {
 	t := d.t
 	t.Helper()
 	ctx := t.Context()
 	d.send(order{Do: "receive"})
+	var awaitFreeze func(context.Context, time.Duration) error
+	if beforeFreeze != nil {
+		awaitFreeze = func(context.Context, time.Duration) error {
+			beforeFreeze()
+			return nil
+		}
+	}
 	m, err := host.Start(ctx, source.Config{
-		Migration: fmt.Sprintf("test-%d", pid), Epoch: 1, PID: pid, Options: options,
+		Migration: fmt.Sprintf("test-%d", pid), Epoch: 1, PID: pid, Options: options, AwaitFreeze: awaitFreeze,
 		Relays: relays, Save: func(source.Plan) error { return nil },
 	})
 	if err != nil {

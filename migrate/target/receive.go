@@ -81,6 +81,9 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 			if err := errors.Join(s.files.storage.finishRound(), s.files.finishFiles(s.files.known), s.files.storage.awaitDurable()); err != nil {
 				return err
 			}
+			if err := s.prestage(ctx); err != nil {
+				return err
+			}
 			if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Placed, Round: round}); err != nil {
 				return err
 			}

@@ -15,6 +15,10 @@ import (
 // EventFile handles eventfd(2).
 var EventFile = kind.File{
 	Dump: func(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
+		if o.Facts != nil && o.Facts.IsEvent {
+			f.Event = &image.Event{Count: o.Facts.Count, Semaphore: o.Facts.Semaphore}
+			return nil
+		}
 		text, ok := o.Info.Value("eventfd-count")
 		if !ok {
 			return errors.New("no count in fdinfo")

@@ -21,9 +21,9 @@ type epollSlot struct {
 	offset uint32
 }
 
-// isWatched reports whether a process's fd refers to what an epoll set watches under
-// number; of several under one number, to the one at occurrence.
-func isWatched(pid, fd int, epoll *kind.OpenFile, number, occurrence int) (bool, error) {
+// compareWatched orders, as kind.CompareFiles does, a process's fd and what an epoll set watches under
+// number; of several under one number, the one at occurrence.
+func compareWatched(pid, fd int, epoll *kind.OpenFile, number, occurrence int) (int, error) {
 	slot := epollSlot{epoll: uint32(epoll.FD), number: uint32(number), offset: uint32(occurrence)}
 	compare := func(tid, watcher int) (uintptr, unix.Errno) {
 		order, _, errno := unix.Syscall6(unix.SYS_KCMP, uintptr(tid), uintptr(watcher), kcmpEpollTFD, uintptr(fd), uintptr(unsafe.Pointer(&slot)), 0)
@@ -34,10 +34,10 @@ func isWatched(pid, fd int, epoll *kind.OpenFile, number, occurrence int) (bool,
 		order, errno = compare(kind.Living(pid), kind.Living(epoll.PID))
 	}
 	if errors.Is(errno, unix.ENOENT) {
-		return false, nil
+		return -1, nil
 	}
 	if errno != 0 {
-		return false, fmt.Errorf("comparing descriptor %d with the file that %v (epoll) watches as %d: %w", fd, epoll, number, errno)
+		return 0, fmt.Errorf("comparing descriptor %d with the file that %v (epoll) watches as %d: %w", fd, epoll, number, errno)
 	}
-	return order == 0, nil
+	return [...]int{0, -1, 1}[order], nil
 }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -20,20 +21,18 @@ import (
 // Identity describes a file so that another host can tell whether its own
 // file of that path is the same, or has the same content.
 func Identity(d *kind.TreeDump, link, path string, st *unix.Stat_t, written, mapped bool) (*image.Identity, error) {
+	dir, err := directoryOf(d, link, path, st.Dev)
+	if err != nil {
+		return nil, err
+	}
 	id := &image.Identity{
-		Parent: parentOf(path, st.Dev),
+		Parent: dir.inode, FSType: dir.fsType, FSID: dir.fsID,
 		Device: st.Dev, Inode: st.Ino, Mode: st.Mode, Bytes: st.Size, Held: heldBy(st), MTime: st.Mtim.Nano(),
 		Written: written, Mapped: mapped,
 	}
 	if written && mapped {
 		id.MTime = MappedTime(d, st)
 	}
-	var fs unix.Statfs_t
-	if err := unix.Statfs(link, &fs); err != nil {
-		return nil, fmt.Errorf("reading the file system of %s: %w", link, err)
-	}
-	id.FSType = fs.Type
-	id.FSID = uint64(uint32(fs.Fsid.Val[0])) | uint64(uint32(fs.Fsid.Val[1]))<<32
 	if handle, _, err := unix.NameToHandleAt(unix.AT_FDCWD, link, unix.AT_SYMLINK_FOLLOW); err == nil {
 		id.Handle = handle.Bytes()
 	}
@@ -56,9 +55,44 @@ func Identity(d *kind.TreeDump, link, path string, st *unix.Stat_t, written, map
 	return id, nil
 }
 
+// A directory is what the identities of its files on one device have in common.
+type directory struct {
+	inode, fsID uint64
+	fsType      int64
+}
+
+type directoryKey struct {
+	path   string
+	device uint64
+}
+
+// directoriesOf holds those of the stopped tree's files.
+var directoriesOf = kind.PerImage(kind.Zero[sync.Map])
+
+func directoryOf(d *kind.TreeDump, link, path string, device uint64) (directory, error) {
+	key := directoryKey{filepath.Dir(path), device}
+	if d.Frozen {
+		if known, ok := directoriesOf(d).Load(key); ok {
+			return known.(directory), nil
+		}
+	}
+	var fs unix.Statfs_t
+	if err := unix.Statfs(link, &fs); err != nil {
+		return directory{}, fmt.Errorf("reading the file system of %s: %w", link, err)
+	}
+	dir := directory{inode: parentOf(path, device), fsType: fs.Type, fsID: uint64(uint32(fs.Fsid.Val[0])) | uint64(uint32(fs.Fsid.Val[1]))<<32}
+	if d.Frozen {
+		directoriesOf(d).Store(key, dir)
+	}
+	return dir, nil
+}
+
 // isSQLite reports an SQLite database, which SQLite identifies by device and inode number.
 func isSQLite(link string, st *unix.Stat_t) bool {
 	const magic = "SQLite format 3\x00" // https://www.sqlite.org/fileformat.html
+	if st.Size < int64(len(magic)) {
+		return false
+	}
 	file, err := kind.OpenAsOwner(link, unix.O_RDONLY|unix.O_NONBLOCK, new(*st))
 	if err != nil {
 		return false

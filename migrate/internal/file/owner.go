@@ -25,6 +25,12 @@ func DumpOwner(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
 	if o.Info.Flags&unix.O_PATH != 0 {
 		return nil
 	}
+	if o.Facts != nil && o.Facts.Plain {
+		if o.Stat.Mode&unix.S_IFMT == unix.S_IFREG && f.Flags&unix.O_ACCMODE != unix.O_RDONLY {
+			f.WriteHint = o.Facts.WriteHint
+		}
+		return nil
+	}
 	fd, err := o.Duplicate()
 	if err != nil {
 		return err

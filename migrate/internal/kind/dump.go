@@ -27,6 +27,8 @@ type TreeDump struct {
 	// Inspect says that this is a preflight: nothing is done to the process that
 	// could disturb it.
 	Inspect bool
+	// Verify has everything that a BPF pass provides read again by the full path, and compared.
+	Verify bool
 	// Last says that nothing is gained by trying again.
 	Last bool
 	// Checkpoint says that the image is for a file (image.Checkpoint), GoesOn that the tree does.
@@ -109,6 +111,8 @@ type Readers struct {
 	Hidden      *inet.HiddenReader
 	Unfinished  *udp.UnfinishedReader
 	Terminals   *kstate.TerminalReader
+	Threads     *kstate.ThreadReader
+	Files       *kstate.FileReader
 	Tasks       *kstate.TaskReader
 	IPC         *kstate.IPCReader
 	Pending     *kstate.PendingReader

@@ -198,7 +198,10 @@ func (r *ProcessRestore) RaiseDescriptorLimit(n int) error {
 	if uint64(n) > limit.Hard {
 		return fmt.Errorf("%d descriptors are needed, but the agent's hard limit is %d; raise its RLIMIT_NOFILE", n, limit.Hard)
 	}
-	b := r.Batch()
+	if err := unix.Prlimit(r.Shell.PID(), unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: limit.Soft, Max: limit.Hard}, nil); !errors.Is(err, unix.EPERM) {
+		return err
+	}
+	b := r.Batch() // the skeleton has other user IDs than the agent
 	b.Call(unix.SYS_PRLIMIT64, 0, unix.RLIMIT_NOFILE, parasite.Struct(b, &limit), 0)
 	return b.RunAll(r.Ctx)
 }

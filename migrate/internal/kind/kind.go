@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // A Process is one kind of state that belongs to a process or its threads.
@@ -17,6 +18,10 @@ type Process struct {
 	Dump func(*ProcessDump) error
 	// Check says, at the destination's preflight, what would not work there.
 	Check func(*Check, *image.Process)
+	// Prestage does part of Restore during pre-copy, after each round, from the inventory. The process may have changed
+	// since, so Restore must compare and must reach the final image from any state that Prestage leaves.
+	// Prestage runs for several processes at a time. A kind without it is restored in full.
+	Prestage func(ctx context.Context, p *Prestaged, shell *parasite.Process, inventory *image.Process) error
 	// Restore rebuilds it in a stopped shell.
 	Restore func(*ProcessRestore) error
 	// Both run for several processes at a time, and only read what is the tree's, unless these say otherwise.
@@ -67,7 +72,15 @@ type Prestage struct {
 // Prestaged holds what the destination has built ahead of the freeze. The zero value is empty.
 type Prestaged struct {
 	Received *image.Early // nil if nothing was pre-staged
+	Verify   bool         // the restore reads back what it finds pre-staged
 	states   states
+}
+
+// Open creates the state of all kinds, which may then be reached from several goroutines.
+func (p *Prestaged) Open() {
+	if p.states == nil {
+		p.states = prestageScope.create()
+	}
 }
 
 // Close discards the state that was not committed.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strconv"
 
 	"golang.org/x/sys/unix"
 
@@ -28,7 +29,12 @@ type OpenFile struct {
 	Socket *tcprepair.Socket
 	Early  int // as of an image.File
 
-	fsType int64 // cached by FileSystem
+	// Facts are those of the BPF pass over the table; nil if there was none.
+	Facts *kstate.File
+
+	fsType int64  // cached by FileSystem
+	dir    string // /proc/PID/fd/, if known
+	table  tableHandle
 }
 
 // FileID identifies a file on this host.
@@ -55,6 +61,9 @@ func (o *OpenFile) Subject() string { return Place{PID: o.PID, FD: o.FD}.Subject
 
 // Path leads to the file itself.
 func (o *OpenFile) Path() string {
+	if o.dir != "" {
+		return o.dir + strconv.Itoa(o.FD)
+	}
 	return procfs.Process{PID: o.PID}.Path(fmt.Sprintf("fd/%d", o.FD))
 }
 
@@ -75,7 +84,14 @@ func (o *OpenFile) Inspect() (err error) {
 
 // Duplicate gets this process a descriptor of the same open file description. It
 // is to be closed soon.
-func (o *OpenFile) Duplicate() (int, error) { return Duplicate(o.PID, o.FD) }
+func (o *OpenFile) Duplicate() (int, error) {
+	if o.table.valid() {
+		if fd, err := unix.PidfdGetfd(o.table.pidfd, o.FD, 0); err == nil {
+			return fd, nil
+		}
+	}
+	return Duplicate(o.PID, o.FD)
+}
 
 // BlockAlone reports what is on its way, and cannot move if no process has it open as well.
 func (d *TreeDump) BlockAlone(o *OpenFile) {

@@ -24,6 +24,8 @@ type ProcessDump struct {
 	batches  map[int]*parasite.Batch
 	after    []func() error
 	statuses map[int]procfs.Status // that were read, by thread
+	threads  threadFacts
+	models   []int // for each thread, the index of the first one of its class
 }
 
 // First is the thread that is asked on behalf of the process.
@@ -57,6 +59,7 @@ func (d *ProcessDump) Then(f func() error) { d.after = append(d.after, f) }
 
 // ReadProcesses reads all kinds of all of them, and releases our memory there.
 func (d *TreeDump) ReadProcesses(ctx context.Context, kinds []Process, stopped []*parasite.Process) error {
+	defer tablesOf(d).Close()
 	all := make([]ProcessDump, len(stopped))
 	err := parasite.InTurn(stopped, func(i int) error {
 		defer d.About(ProcessSubject(i))()
@@ -64,6 +67,7 @@ func (d *TreeDump) ReadProcesses(ctx context.Context, kinds []Process, stopped [
 			TreeDump: d, Ctx: ctx, Proc: procfs.Process{PID: stopped[i].PID()}, Target: stopped[i], Process: &d.Image.Processes[i],
 			batches: make(map[int]*parasite.Batch), statuses: make(map[int]procfs.Status),
 		}
+		all[i].readThreads()
 		return all[i].ask(kinds, true)
 	})
 	if err != nil {
@@ -92,6 +96,9 @@ func (d *ProcessDump) ask(kinds []Process, inTurn bool) error {
 		if k.Dump == nil || k.DumpsInTurn != inTurn || (d.Process.Shares & k.PartOf).Memory() {
 			continue
 		}
+		if d.Ctx.Err() != nil {
+			return context.Cause(d.Ctx)
+		}
 		done := len(d.after)
 		if err := k.Dump(d); err != nil {
 			return fmt.Errorf("reading %s of process %d: %w", k.Name, d.Proc.PID, err)
@@ -108,21 +115,35 @@ func (d *ProcessDump) ask(kinds []Process, inTurn bool) error {
 	return nil
 }
 
-// run reads the kinds that are not dumped in turn, and makes the calls of all.
+// run completes the dump of one process.
 func (d *ProcessDump) run(kinds []Process) error {
+	if err := d.read(kinds); err != nil {
+		return err
+	}
+	if err := d.verifyThreads(kinds); err != nil {
+		return err
+	}
+	return d.Target.ReleaseScratch(d.Ctx)
+}
+
+// read reads the kinds that are not dumped in turn, and makes the calls of all.
+func (d *ProcessDump) read(kinds []Process) error {
 	if err := d.ask(kinds, false); err != nil {
 		return err
 	}
 	for i := range slices.Backward(d.Process.Threads) { // the first one asks for timers: it is last, as they go on
 		tid := d.Process.Threads[i].TID
-		if err := d.Batch(tid).Run(d.Ctx); err != nil {
+		if d.batches[tid] == nil {
+			continue
+		}
+		if d.Ctx.Err() != nil {
+			return context.Cause(d.Ctx)
+		}
+		if err := d.batches[tid].Run(d.Ctx); err != nil {
 			return fmt.Errorf("reading the state of thread %d: %w", tid, err)
 		}
 	}
-	if err := d.RunAfter(); err != nil {
-		return err
-	}
-	return d.Target.ReleaseScratch(d.Ctx)
+	return d.RunAfter()
 }
 
 // RunAfter does what Then has left.

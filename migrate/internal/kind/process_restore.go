@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -69,9 +71,17 @@ func (r *ProcessRestore) run(kinds []Process) error {
 // Passed is how many nanoseconds have gone by for the process since its clocks
 // were read at the source.
 func (r *ProcessRestore) Passed() (int64, error) {
-	now, err := ClocksOf(r.Process.PID)
-	if err != nil {
-		return 0, err
-	}
-	return max(now.Monotonic-r.Image.Clocks.Monotonic, 0), nil
+	c := skeletonClockOf(r)
+	c.once.Do(func() { c.then, c.read, c.err = clocksAt(r.Process.PID) })
+	return max(c.then.Monotonic+int64(time.Since(c.read))-r.Image.Clocks.Monotonic, 0), c.err
 }
+
+// A skeletonClock is one reading of the clocks, which all skeletons of a tree share.
+type skeletonClock struct {
+	once sync.Once
+	then image.Clocks
+	read time.Time
+	err  error
+}
+
+var skeletonClockOf = PerRestore(Zero[skeletonClock])

@@ -64,6 +64,7 @@ func (r *TreeRestore) Close() error {
 
 // RestoreProcesses restores the kinds, in order, in all skeletons.
 func (r *TreeRestore) RestoreProcesses(kinds []Process, shells []*parasite.Process) error {
+	r.Prestaged.Open()
 	// All have come through one stage before any begins the next.
 	for len(kinds) > 0 {
 		n, each := 1, parasite.Each

@@ -1,6 +1,7 @@
 package lifecycle
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -51,27 +52,23 @@ var descriptors = kind.Process{
 }
 
 func dumpDescriptors(d *kind.ProcessDump) error {
-	fds, err := d.Proc.FDs()
+	open, err := d.ListTable()
 	if err != nil {
 		return err
 	}
-	open := make([]kind.OpenFile, len(fds))
-	for i, fd := range fds {
-		open[i].PID, open[i].FD = d.Proc.PID, fd
-	}
-	if err := netsock.InspectBatch(d, open); err != nil {
-		return err
-	}
-	err = kind.InParallel(len(open), func(i int) error {
-		if open[i].Socket != nil {
-			return nil
+	if kind.MayHaveSockets(open) {
+		if err := netsock.InspectBatch(d, open); err != nil {
+			return err
 		}
-		return open[i].Inspect()
-	})
-	if err != nil {
+	}
+	if err := d.InspectTable(open); err != nil {
 		return err
 	}
+	d.Image.Files, d.Process.Descriptors = slices.Grow(d.Image.Files, len(open)), slices.Grow(d.Process.Descriptors, len(open))
 	for i := range open {
+		if d.Ctx.Err() != nil {
+			return context.Cause(d.Ctx)
+		}
 		o := &open[i]
 		if err := noteFile(d, o); err != nil {
 			return err
@@ -89,12 +86,11 @@ func dumpDescriptors(d *kind.ProcessDump) error {
 
 // noteFile finds a description's place in the image, a new one if it was not met before.
 func noteFile(d *kind.ProcessDump, o *kind.OpenFile) (err error) {
-	at, same, err := findOpen(d.TreeDump, o)
+	known, add, err := d.FindOpen(o)
 	if err != nil {
 		return err
 	}
-	if same {
-		known := d.Open[o.Link][at]
+	if known != nil {
 		o.Index = known.Index
 		if known.PID != o.PID { // whose record locks are others
 			file.DumpRecordLocks(d, o)
@@ -105,21 +101,8 @@ func noteFile(d *kind.ProcessDump, o *kind.OpenFile) (err error) {
 		return fmt.Errorf("%v, %s: %w", o, o.Link, err)
 	}
 	file.DumpRecordLocks(d, o)
-	d.Open[o.Link] = slices.Insert(d.Open[o.Link], at, o)
+	add()
 	return nil
-}
-
-// findOpen finds the same description among those that were met, or the place where it belongs. Only those that lead to
-// the same file can be. There may be many: they are in the kernel's order.
-func findOpen(d *kind.TreeDump, o *kind.OpenFile) (at int, same bool, err error) {
-	at, same = slices.BinarySearchFunc(d.Open[o.Link], o, func(other, o *kind.OpenFile) int {
-		order, failed := kind.CompareFiles(other.PID, o.PID, other.FD, o.FD)
-		if failed != nil {
-			err = fmt.Errorf("comparing %v and %v: %w", o, other, failed)
-		}
-		return [...]int{0, -1, 1}[order]
-	})
-	return at, same, err
 }
 
 // dumpFile adds a description to the image. One that cannot move is reported.

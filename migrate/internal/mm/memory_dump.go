@@ -201,15 +201,14 @@ func mapping(d *kind.TreeDump, p procfs.Process, v *procfs.VMA, flags procfs.VMF
 	case strings.HasPrefix(v.Name, "anon_inode:"):
 		return refuse(v.Name)
 	}
-	link := p.Path(fmt.Sprintf("map_files/%x-%x", v.Start, v.End))
 	if flags.Has("ht") {
-		m.HugePage, _ = file.HugePageOf(link) // or it was unmapped since
+		m.HugePage, _ = file.HugePageOf(linkOf(p, v)) // or it was unmapped since
 		if !m.Shared && strings.HasPrefix(v.Name, file.HugeAnonymous) {
 			return m, nil
 		}
 	}
 	m.Offset = v.Offset
-	file, object, err := mappedFile(d, link, v.Name, m.Shared && m.Flags&image.FlagMayWrite != 0)
+	file, object, err := backingOf(d, p, v, m.Shared && m.Flags&image.FlagMayWrite != 0)
 	switch {
 	case errors.Is(err, errNotMovable):
 		return refuse(v.Name)
@@ -224,6 +223,32 @@ func mapping(d *kind.TreeDump, p procfs.Process, v *procfs.VMA, flags procfs.VMF
 		m.Backing, m.File = image.BackingFile, file
 	}
 	return m, nil
+}
+
+func linkOf(p procfs.Process, v *procfs.VMA) string {
+	return p.Path(fmt.Sprintf("map_files/%x-%x", v.Start, v.End))
+}
+
+// A backingKey identifies a mapped file by its line in /proc/PID/maps.
+type backingKey struct {
+	major, minor uint32
+	inode        uint64
+	name         string
+	write        bool
+}
+
+// backingsOf remembers the results of mappedFile for a stopped tree, whose processes map the same files many times.
+var backingsOf = kind.PerImage(func() *map[backingKey][2]image.Index { return &map[backingKey][2]image.Index{} })
+
+func backingOf(d *kind.TreeDump, p procfs.Process, v *procfs.VMA, write bool) (backing, object image.Index, err error) {
+	key := backingKey{v.Major, v.Minor, v.Inode, v.Name, write}
+	if known, ok := (*backingsOf(d))[key]; ok && d.Frozen {
+		return known[0], known[1], nil
+	}
+	if backing, object, err = mappedFile(d, linkOf(p, v), v.Name, write); err == nil && d.Frozen {
+		(*backingsOf(d))[key] = [2]image.Index{backing, object}
+	}
+	return backing, object, err
 }
 
 // errNotMovable says that a file is of a kind that cannot be mapped elsewhere.
@@ -278,6 +303,9 @@ func DumpAddressSpaces(ctx context.Context, d *kind.TreeDump, stopped []*parasit
 		p, mem := procfs.Process{PID: target.PID()}, &d.Image.Processes[i].Memory
 		if d.Image.Processes[i].Shares.Memory() {
 			continue
+		}
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
 		}
 		mem.Space = Space(d, p.PID)
 		var err error

@@ -22,8 +22,7 @@ import (
 var MemoryPolicies = kind.Process{
 	Name: "memory policies",
 	Dump: func(d *kind.ProcessDump) error {
-		for i := range d.Process.Threads {
-			t := &d.Process.Threads[i]
+		for t := range d.Distinct(func(to, from *image.Thread) { to.Policy = from.Policy }) {
 			b := d.Batch(t.TID)
 			mode, nodes := b.Space(4), b.Space(maxNodes/8)
 			get := b.Call(unix.SYS_GET_MEMPOLICY, mode, nodes, maxNodes+1, 0, 0)

@@ -60,8 +60,8 @@ var Namespaces = kind.Process{
 			return err
 		}
 		// What a thread can leave or unshare by itself.
-		for i := range d.Process.Threads {
-			tid := d.Process.Threads[i].TID
+		for t := range d.Distinct(nil) {
+			tid := t.TID
 			if tid == d.First() {
 				continue
 			}

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"math"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -46,7 +46,7 @@ var PipeEnd = kind.File{
 		if p.Bytes, err = unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0); err != nil {
 			return fmt.Errorf("reading its capacity: %w", err)
 		}
-		if p.Bytes > mostPipe() {
+		if exceedsLimit(p.Bytes) {
 			d.Degrade(d.AllowDegraded, migrate.CodePrivilege, "raise fs.pipe-max-size on the source, or give its agent CAP_SYS_RESOURCE",
 				"%v is a pipe of %d bytes, but the source agent can copy at most %d", o, p.Bytes, mostPipe())
 		}
@@ -70,14 +70,14 @@ var PipeEnd = kind.File{
 		if p.Content != nil || d.Inspect {
 			return nil
 		}
-		p.Content, err = pipeContent(fd, p.Bytes)
+		p.Content, err = copierOf(d).content(fd, p.Bytes)
 		return err
 	},
 	Check: func(c *kind.Check, f *image.File) {
 		if f.Path != "" {
 			CheckFIFO(c, f)
 		}
-		if p := &c.Image.Pipes[f.Pipe]; p.Bytes > mostPipe() {
+		if p := &c.Image.Pipes[f.Pipe]; exceedsLimit(p.Bytes) {
 			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "raise fs.pipe-max-size on the destination, or give its agent CAP_SYS_RESOURCE",
 				"a pipe of %d bytes would shrink to the destination's limit of %d, and its content must fit", p.Bytes, mostPipe())
 		}
@@ -130,6 +130,7 @@ var dumpedPipes = kind.PerImage(func() *pipeDump {
 type pipeRestore struct {
 	pipes     map[image.Index][2]int // by inode
 	pipesUsed map[pipeUse]bool       // ends of which a description was given out
+	packets   map[image.Index]bool   // see inPackets
 }
 
 var restoredPipes = kind.PerRestore(func() *pipeRestore {
@@ -146,6 +147,22 @@ func (s *pipeRestore) Release() (fds []int) {
 	}
 	return fds
 }
+
+// defaultPipeBytes is the capacity of a new pipe.
+const defaultPipeBytes = 16 * image.PageSize
+
+// exceedsLimit reports a capacity that this process cannot give a pipe. Usual ones need no read of the limit.
+func exceedsLimit(bytes int) bool { return bytes > grantedBytes(bytes) }
+
+// grantedBytes is as much of a capacity as this process can give a pipe.
+func grantedBytes(bytes int) int {
+	if bytes <= defaultPipeBytes && defaultPipeFits() {
+		return bytes
+	}
+	return min(bytes, mostPipe())
+}
+
+var defaultPipeFits = sync.OnceValue(func() bool { return mostPipe() >= defaultPipeBytes })
 
 // mostPipe is the largest pipe that this process may make (pipe(7)).
 func mostPipe() int {
@@ -166,21 +183,56 @@ func mostPipe() int {
 // pipeContent reads what is in a pipe and leaves it there: tee(2) makes
 // references in another pipe, which is then read.
 func pipeContent(fd, capacity int) ([][]byte, error) {
-	return copyOfPipe(fd, min(capacity, mostPipe()))
+	return copyOfPipe(fd, grantedBytes(capacity))
 }
 
 // copyOfPipe is pipeContent by way of a pipe of this size.
 func copyOfPipe(fd, size int) ([][]byte, error) {
-	var copied [2]int
-	if err := unix.Pipe2(copied[:], unix.O_CLOEXEC|unix.O_NONBLOCK); err != nil {
-		return nil, err
+	var c copier
+	defer c.Close()
+	return c.copy(fd, size)
+}
+
+// A copier is the pipe through which others are read. It is empty between two copies.
+type copier struct {
+	ends  [2]int
+	bytes int // its capacity; 0: it is not open
+}
+
+var copierOf = kind.PerMigration(kind.Zero[copier])
+
+// Close closes the pipe.
+func (c *copier) Close() error {
+	if c.bytes == 0 {
+		return nil
 	}
-	defer unix.Close(copied[0])
-	defer unix.Close(copied[1])
-	if _, err := unix.FcntlInt(uintptr(copied[1]), unix.F_SETPIPE_SZ, size); err != nil {
-		return nil, fmt.Errorf("creating a pipe of %d bytes: %w", size, err)
+	c.bytes = 0
+	return errors.Join(unix.Close(c.ends[0]), unix.Close(c.ends[1]))
+}
+
+// content is pipeContent for one of many pipes.
+func (c *copier) content(fd, capacity int) ([][]byte, error) {
+	content, err := c.copy(fd, grantedBytes(capacity))
+	if err != nil {
+		err = errors.Join(err, c.Close()) // it may not be empty
 	}
-	n, err := unix.Tee(fd, copied[1], math.MaxInt32, unix.SPLICE_F_NONBLOCK)
+	return content, err
+}
+
+func (c *copier) copy(fd, size int) ([][]byte, error) {
+	if c.bytes == 0 {
+		if err := unix.Pipe2(c.ends[:], unix.O_CLOEXEC|unix.O_NONBLOCK); err != nil {
+			return nil, err
+		}
+		c.bytes = -1
+	}
+	if c.bytes != size {
+		if _, err := unix.FcntlInt(uintptr(c.ends[1]), unix.F_SETPIPE_SZ, size); err != nil {
+			return nil, fmt.Errorf("creating a pipe of %d bytes: %w", size, err)
+		}
+		c.bytes = size
+	}
+	n, err := unix.Tee(fd, c.ends[1], math.MaxInt32, unix.SPLICE_F_NONBLOCK)
 	if errors.Is(err, unix.EAGAIN) {
 		return nil, nil
 	}
@@ -192,25 +244,29 @@ func copyOfPipe(fd, size int) ([][]byte, error) {
 		return nil, errors.Join(err, fmt.Errorf("only %d of %d buffered bytes fit in a pipe of %d bytes: raise fs.pipe-max-size, or give the agent CAP_SYS_RESOURCE", n, held, size))
 	}
 	var content [][]byte
-	for {
-		buf := make([]byte, size)
-		n, err := unix.Read(copied[0], buf)
-		if errors.Is(err, unix.EAGAIN) {
-			return content, nil
-		}
+	for rest := make([]byte, n); len(rest) > 0; {
+		n, err := unix.Read(c.ends[0], rest)
 		if err != nil {
 			return nil, fmt.Errorf("reading the pipe's content: %w", err)
 		}
-		content = append(content, buf[:n:n])
+		content, rest = append(content, rest[:n:n]), rest[n:]
 	}
+	return content, nil
 }
 
 // inPackets reports whether a pipe is written packet by packet: another write
 // must not be joined with what is in it.
 func inPackets(r *kind.TreeRestore, index image.Index) bool {
-	return slices.ContainsFunc(r.Image.Files, func(f image.File) bool {
-		return f.Kind == image.FilePipe && f.Pipe == index && f.Flags&unix.O_DIRECT != 0
-	})
+	s := restoredPipes(r)
+	if s.packets == nil {
+		s.packets = make(map[image.Index]bool)
+		for i := range r.Image.Files {
+			if f := &r.Image.Files[i]; f.Kind == image.FilePipe && f.Flags&unix.O_DIRECT != 0 {
+				s.packets[f.Pipe] = true
+			}
+		}
+	}
+	return s.packets[index]
 }
 
 // pipe makes the pipe that a description is of, with its content, once.
@@ -244,7 +300,7 @@ func pipe(r *kind.TreeRestore, f *image.File) ([2]int, error) {
 // fillPipe gives a pipe its size and its content.
 func fillPipe(end int, p *image.Pipe) error {
 	// Less than it had has been accepted at preflight.
-	if _, err := unix.FcntlInt(uintptr(end), unix.F_SETPIPE_SZ, min(p.Bytes, mostPipe())); err != nil {
+	if _, err := unix.FcntlInt(uintptr(end), unix.F_SETPIPE_SZ, grantedBytes(p.Bytes)); err != nil {
 		return fmt.Errorf("creating a pipe of %d bytes: %w", p.Bytes, err)
 	}
 	for _, piece := range p.Content {

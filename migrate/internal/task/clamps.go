@@ -20,8 +20,8 @@ func ownSchedule() unix.SchedAttr {
 
 // ownRuntime is the time that a thread has asked for. A fair one may ask for slices of its own (Linux 6.12); else the
 // kernel tells its slices, which are others on other hosts.
-func ownRuntime(attr *unix.SchedAttr) uint64 {
-	if attr.Policy != unix.SCHED_DEADLINE && attr.Runtime == ownSchedule().Runtime {
+func ownRuntime(attr, own *unix.SchedAttr) uint64 {
+	if attr.Policy != unix.SCHED_DEADLINE && attr.Runtime == own.Runtime {
 		return 0
 	}
 	return attr.Runtime

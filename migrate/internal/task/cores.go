@@ -16,8 +16,7 @@ var Cores = kind.Process{
 	Name:           "core scheduling",
 	RestoresInTurn: true,
 	Dump: func(d *kind.ProcessDump) error {
-		for i := range d.Process.Threads {
-			t := &d.Process.Threads[i]
+		for t := range d.Distinct(func(to, from *image.Thread) { to.CoreCookie = from.CoreCookie }) {
 			b := d.Batch(t.TID)
 			out := b.Space(8)
 			get := b.Call(unix.SYS_PRCTL, unix.PR_SCHED_CORE, unix.PR_SCHED_CORE_GET, 0, unix.PR_SCHED_CORE_SCOPE_THREAD, out)

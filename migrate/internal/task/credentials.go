@@ -20,8 +20,8 @@ import (
 var Credentials = kind.Process{
 	Name: "credentials",
 	Dump: func(d *kind.ProcessDump) error {
-		for i := range d.Process.Threads {
-			if err := dumpCredentials(d, &d.Process.Threads[i]); err != nil {
+		for t := range d.Distinct(func(to, from *image.Thread) { to.Credentials = from.Credentials }) {
+			if err := dumpCredentials(d, t); err != nil {
 				return err
 			}
 		}
@@ -43,15 +43,7 @@ var Credentials = kind.Process{
 	},
 	Restore: func(r *kind.ProcessRestore) error {
 		own := kind.OwnCapabilities()
-		for i := range r.Process.Threads {
-			t := &r.Process.Threads[i]
-			b := r.Shell.Thread(t.TID).Batch(r.Ctx)
-			addCredentials(b, &t.Credentials, own)
-			if err := b.RunAll(r.Ctx); err != nil {
-				return fmt.Errorf("thread %d: %w", t.TID, err)
-			}
-		}
-		return nil
+		return r.EachThread(func(b *parasite.Batch, t *image.Thread) { addCredentials(b, &t.Credentials, own) })
 	},
 }
 
@@ -77,7 +69,7 @@ func dumpCredentials(d *kind.ProcessDump, t *image.Thread) error {
 
 // mustNotHaveGained asks the kernel whether each thread may do no more than it could, whatever our calls have come to.
 func mustNotHaveGained(r *kind.ProcessRestore) error {
-	for i := range r.Process.Threads {
+	return kind.InParallel(len(r.Process.Threads), func(i int) error {
 		t := &r.Process.Threads[i]
 		now, err := procfs.Process{PID: r.Process.PID}.ThreadStatus(t.TID)
 		if err != nil {
@@ -86,8 +78,8 @@ func mustNotHaveGained(r *kind.ProcessRestore) error {
 		if what := gained(t, &now); what != "" {
 			return fmt.Errorf("thread %d would gain privileges from the migration: %s", t.TID, what)
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // gained says in what a thread is freer than it was; empty: in nothing. Strict mode of seccomp comes later.

@@ -15,8 +15,7 @@ import (
 var IOFlusher = kind.Process{
 	Name: "I/O flushers",
 	Dump: func(d *kind.ProcessDump) error {
-		for i := range d.Process.Threads {
-			t := &d.Process.Threads[i]
+		for t := range d.Distinct(func(to, from *image.Thread) { to.IOFlusher = from.IOFlusher }) {
 			b := d.Batch(t.TID)
 			get := b.Call(unix.SYS_PRCTL, unix.PR_GET_IO_FLUSHER)
 			d.Then(func() error {

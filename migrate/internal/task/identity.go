@@ -135,8 +135,7 @@ var Root = kind.Process{
 var Personality = kind.Process{
 	Name: "personality",
 	Dump: func(d *kind.ProcessDump) error {
-		for i := range d.Process.Threads {
-			t := &d.Process.Threads[i]
+		for t := range d.Distinct(func(to, from *image.Thread) { to.Personality = from.Personality }) {
 			b := d.Batch(t.TID)
 			get := b.Call(unix.SYS_PERSONALITY, unchangedPersonality)
 			d.Then(func() error {
@@ -184,16 +183,8 @@ var Membarrier = kind.Process{
 		})
 		return nil
 	},
-	Restore: func(r *kind.ProcessRestore) error {
-		b := r.Batch()
-		for bit := range 32 {
-			if command := uint64(1) << bit; r.Process.Membarrier&command&registerAll != 0 {
-				b.Call(unix.SYS_MEMBARRIER, uintptr(command), 0, 0)
-			}
-		}
-		// One that this kernel does not offer was not of use at the source's either.
-		return b.Run(r.Ctx)
-	},
+	Prestage: registerBarriers,
+	Restore:  func(r *kind.ProcessRestore) error { return registerBarriers(r.Ctx, r.Prestaged, r.Shell, r.Process) },
 }
 
 // registerAll are the commands that register: GLOBAL_EXPEDITED, PRIVATE_EXPEDITED,

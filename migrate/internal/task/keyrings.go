@@ -37,8 +37,8 @@ var Keyrings = kind.Process{
 				d.Block(migrate.CodeProcessState, "restart the program without I/O port access", "a thread of process %d has access to all I/O ports (iopl(2))", d.Proc.PID)
 			}
 		}
-		for i := range d.Process.Threads {
-			tid := d.Process.Threads[i].TID
+		for t := range d.Distinct(nil) {
+			tid := t.TID
 			b := d.Batch(tid)
 			for _, own := range []int{unix.KEY_SPEC_THREAD_KEYRING, unix.KEY_SPEC_PROCESS_KEYRING} {
 				get := b.Call(unix.SYS_KEYCTL, unix.KEYCTL_GET_KEYRING_ID, uintptr(own), 0)

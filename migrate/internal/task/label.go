@@ -19,8 +19,7 @@ var Label = kind.Process{
 		if ownLabel() == "" {
 			return nil // no module of this host has labels
 		}
-		for i := range d.Process.Threads {
-			t := &d.Process.Threads[i]
+		for t := range d.Distinct(func(to, from *image.Thread) { to.Label = from.Label }) {
 			text, err := d.Proc.Read(fmt.Sprintf("task/%d/attr/current", t.TID))
 			if err != nil {
 				return err

@@ -23,8 +23,7 @@ var Landlock = kind.Process{
 	Name:        "Landlock domains",
 	DumpsInTurn: true,
 	Dump: func(d *kind.ProcessDump) error {
-		for i := range d.Process.Threads {
-			t := &d.Process.Threads[i]
+		for t := range d.Distinct(nil) {
 			status, err := d.Status(t.TID)
 			if err != nil {
 				return err

@@ -6,6 +6,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -20,8 +21,11 @@ var Login = kind.Process{
 	Name: "login",
 	Dump: func(d *kind.ProcessDump) (err error) {
 		d.Process.Login, err = loginOf(d.Proc.Path("loginuid"))
-		for i := 1; i < len(d.Process.Threads) && d.Inspect && err == nil; i++ { // the freeze has no time for that
-			tid := d.Process.Threads[i].TID
+		for t := range d.Distinct(nil) {
+			tid := t.TID
+			if tid == d.First() || !d.Inspect || err != nil { // the freeze has no time for that
+				continue
+			}
 			if own, err := loginOf(d.Proc.Path(fmt.Sprintf("task/%d/loginuid", tid))); err == nil && own != d.Process.Login {
 				d.Warn(migrate.CodeDegraded, "", "thread %d has its own audit login UID, which will be replaced by that of process %d", tid, d.Proc.PID)
 			}
@@ -35,7 +39,7 @@ var Login = kind.Process{
 		}
 	},
 	Restore: func(r *kind.ProcessRestore) error {
-		if own, err := loginOf("/proc/self/loginuid"); err != nil || own == r.Process.Login {
+		if own, err := ownLogin(); err != nil || own == r.Process.Login {
 			return err
 		}
 		for _, tid := range r.Shell.ThreadIDs() {
@@ -48,6 +52,8 @@ var Login = kind.Process{
 		return nil
 	},
 }
+
+var ownLogin = sync.OnceValues(func() (uint32, error) { return loginOf("/proc/self/loginuid") })
 
 func loginOf(path string) (uint32, error) {
 	text, err := os.ReadFile(path)

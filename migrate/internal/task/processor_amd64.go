@@ -22,8 +22,8 @@ var Processor = kind.Process{
 		if status.UntagMask != allAddressBits {
 			d.Block(migrate.CodeProcessState, "restart the program without tagged addresses", "process %d uses linear address masking", d.Proc.PID)
 		}
-		for i := range d.Process.Threads {
-			tid := d.Process.Threads[i].TID
+		for t := range d.Distinct(nil) {
+			tid := t.TID
 			b := d.Batch(tid)
 			get := b.Call(unix.SYS_ARCH_PRCTL, archGetCPUID)
 			d.Then(func() error {

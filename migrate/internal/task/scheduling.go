@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -31,10 +32,15 @@ var Scheduling = kind.Process{
 		if filter, err := d.Proc.Number("coredump_filter", 16); err == nil {
 			d.Process.CoredumpFilter = uint64(filter)
 		}
-		online := onlineProcessors()
+		for t := range d.Distinct(func(to, from *image.Thread) { to.TimerSlack = from.TimerSlack }) {
+			if err := dumpTimerSlack(t); err != nil {
+				return fmt.Errorf("thread %d: %w", t.TID, err)
+			}
+		}
+		host := (*hostSchedulingOf(d))()
 		for i := range d.Process.Threads {
 			t := &d.Process.Threads[i]
-			if err := dumpScheduling(t, online); err != nil {
+			if err := dumpScheduling(t, &host); err != nil {
 				return fmt.Errorf("thread %d: %w", t.TID, err)
 			}
 		}
@@ -53,11 +59,14 @@ var Scheduling = kind.Process{
 		}
 		checkClamps(c, p)
 	},
+	Prestage: prestageScheduling,
 	Restore: func(r *kind.ProcessRestore) error {
 		score := r.Process.OOMScoreAdj
 		err := r.Write("oom_score_adj", strconv.Itoa(score))
-		if own, ownErr := OwnOOMScore(); errors.Is(err, unix.EACCES) && ownErr == nil && score < own {
-			err = nil // checked at preflight: degraded, and accepted
+		if errors.Is(err, unix.EACCES) {
+			if own, ownErr := OwnOOMScore(); ownErr == nil && score < own {
+				err = nil // checked at preflight: degraded, and accepted
+			}
 		}
 		if err != nil {
 			return err
@@ -67,7 +76,11 @@ var Scheduling = kind.Process{
 		}
 		for i := range r.Process.Threads {
 			t := &r.Process.Threads[i]
-			if err := restoreScheduling(t); err != nil {
+			staged, err := hasScheduling(r, t)
+			if err == nil && !staged {
+				err = restoreScheduling(t)
+			}
+			if err != nil {
 				return fmt.Errorf("thread %d: %w", t.TID, err)
 			}
 		}
@@ -83,7 +96,17 @@ func OwnOOMScore() (int, error) {
 	return strconv.Atoi(strings.TrimSpace(string(text)))
 }
 
-func dumpScheduling(t *image.Thread, online []int) error {
+// hostScheduling is what the settings of each thread are compared with.
+type hostScheduling struct {
+	online []int
+	own    unix.SchedAttr
+}
+
+var hostSchedulingOf = kind.PerImage(func() *func() hostScheduling {
+	return new(sync.OnceValue(func() hostScheduling { return hostScheduling{onlineProcessors(), ownSchedule()} }))
+})
+
+func dumpScheduling(t *image.Thread, host *hostScheduling) error {
 	attr, err := unix.SchedGetAttr(t.TID, 0)
 	if err != nil {
 		return fmt.Errorf("sched_getattr: %w", err)
@@ -95,17 +118,21 @@ func dumpScheduling(t *image.Thread, online []int) error {
 	}
 	t.Scheduling = image.Scheduling{
 		Policy: attr.Policy, Flags: attr.Flags, Nice: int32(20 - inverse), Priority: attr.Priority,
-		Runtime: ownRuntime(attr), Deadline: attr.Deadline, Period: attr.Period,
+		Runtime: ownRuntime(attr, &host.own), Deadline: attr.Deadline, Period: attr.Period,
 	}
-	noteClamps(&t.Scheduling, attr, clampsUtilization())
+	noteClamps(&t.Scheduling, attr, host.own.Util_max != 0)
 	var set unix.CPUSet
 	if err := unix.SchedGetaffinity(t.TID, &set); err != nil {
 		return fmt.Errorf("sched_getaffinity: %w", err)
 	}
-	t.Affinity = affinityBytes(&set, online)
+	t.Affinity = affinityBytes(&set, host.online)
 	if t.IOPriority, err = ioPriority(t.TID); err != nil {
 		return fmt.Errorf("ioprio_get: %w", err)
 	}
+	return nil
+}
+
+func dumpTimerSlack(t *image.Thread) error {
 	slack, err := procfs.Process{PID: t.TID}.Read("timerslack_ns")
 	if err != nil {
 		return err

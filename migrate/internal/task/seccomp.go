@@ -19,8 +19,7 @@ import (
 var Seccomp = kind.Process{
 	Name: "seccomp filters",
 	Dump: func(d *kind.ProcessDump) error {
-		for i := range d.Process.Threads {
-			t := &d.Process.Threads[i]
+		for t := range d.Distinct(func(to, from *image.Thread) { to.SeccompStrict, to.Filters = from.SeccompStrict, from.Filters }) {
 			status, err := d.Status(t.TID)
 			if err != nil {
 				return err

@@ -22,8 +22,7 @@ var Switches = kind.Process{
 		for _, s := range processSwitches {
 			s.dump(d, d.First(), &d.Process.Switches)
 		}
-		for i := range d.Process.Threads {
-			t := &d.Process.Threads[i]
+		for t := range d.Distinct(func(to, from *image.Thread) { to.Switches = from.Switches }) {
 			for _, s := range threadSwitches {
 				s.dump(d, t.TID, &t.Switches)
 			}
@@ -68,6 +67,7 @@ var processSwitches = []prctlSwitch{
 	{name: "mdwe", get: []uintptr{prGetMDWE}, set: []uintptr{prSetMDWE}},
 }
 
+// threadSwitches are read once for each class of threads, so kstate's classProbes must cover them.
 var threadSwitches = []prctlSwitch{
 	{name: parentDeath, get: []uintptr{unix.PR_GET_PDEATHSIG}, set: []uintptr{unix.PR_SET_PDEATHSIG}, byRef: true},
 	{name: "tsc", get: []uintptr{unix.PR_GET_TSC}, set: []uintptr{unix.PR_SET_TSC}, byRef: true, initial: unix.PR_TSC_ENABLE},

@@ -1,6 +1,7 @@
 package task
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/migrate/internal/mm"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -20,23 +22,21 @@ import (
 var ThreadRegistrations = kind.Process{
 	Name: "threads",
 	Dump: func(d *kind.ProcessDump) error {
+		for t := range d.Distinct(nil) {
+			checkRegisterSets(d, t.TID)
+		}
 		for i := range d.Process.Threads {
+			if d.Ctx.Err() != nil {
+				return context.Cause(d.Ctx)
+			}
 			if err := dumpThread(d, &d.Process.Threads[i]); err != nil {
 				return fmt.Errorf("thread %d: %w", d.Process.Threads[i].TID, err)
 			}
 		}
 		return nil
 	},
-	Check: checkRegisters,
-	Restore: func(r *kind.ProcessRestore) error {
-		for i := range r.Process.Threads {
-			t := &r.Process.Threads[i]
-			if err := restoreThread(r, t); err != nil {
-				return fmt.Errorf("thread %d: %w", t.TID, err)
-			}
-		}
-		return nil
-	},
+	Check:   checkRegisters,
+	Restore: func(r *kind.ProcessRestore) error { return r.EachThread(addRegistrations) },
 }
 
 // CheckCode reports threads of stopped processes that run 32-bit code, or handle system calls by themselves. The error
@@ -89,11 +89,8 @@ func dumpThread(d *kind.ProcessDump, t *image.Thread) error {
 		return err
 	}
 	t.Dispatch = image.UserDispatch(dispatch)
-	if has, err := thread.HasShadowStack(); err != nil || has {
-		d.Block(migrate.CodeProcessState, "restart the program without shadow stacks (GLIBC_TUNABLES)", "thread %d has a shadow stack", t.TID)
-	}
-	if has, err := thread.HasIOPermissions(); err != nil || has {
-		d.Block(migrate.CodeProcessState, "restart the program without ioperm or iopl", "thread %d may use I/O ports", t.TID)
+	if facts, ok := d.Facts(t.TID); ok {
+		return useFacts(t, &facts, stackPointer(&regs))
 	}
 	name, err := d.Proc.Read(fmt.Sprintf("task/%d/comm", t.TID))
 	if err != nil {
@@ -101,6 +98,37 @@ func dumpThread(d *kind.ProcessDump, t *image.Thread) error {
 	}
 	t.Name = strings.TrimSuffix(string(name), "\n")
 	return dumpRegistrations(d, t)
+}
+
+func checkRegisterSets(d *kind.ProcessDump, tid int) {
+	thread := d.Target.Thread(tid)
+	if has, err := thread.HasShadowStack(); err != nil || has {
+		d.Block(migrate.CodeProcessState, "restart the program without shadow stacks (GLIBC_TUNABLES)", "thread %d has a shadow stack", tid)
+	}
+	if has, err := thread.HasIOPermissions(); err != nil || has {
+		d.Block(migrate.CodeProcessState, "restart the program without ioperm or iopl", "thread %d may use I/O ports", tid)
+	}
+}
+
+// Flags of sigaltstack(2) (include/uapi/linux/signal.h).
+const (
+	stackInUse      = 1 // SS_ONSTACK, only ever reported
+	stackDisabled   = 2
+	stackAutoDisarm = 1 << 31
+)
+
+// useFacts takes the name and the registrations from the BPF pass, which saves the thread's injected calls.
+func useFacts(t *image.Thread, facts *kstate.Thread, stackPointer uint64) error {
+	flags := facts.AltStackFlags & stackAutoDisarm
+	switch {
+	case facts.AltStackBytes == 0:
+		flags |= stackDisabled
+	case flags == 0 && stackPointer > facts.AltStack && stackPointer-facts.AltStack <= facts.AltStackBytes:
+		flags = stackInUse
+	}
+	t.Name, t.ClearTID = facts.Name, facts.ClearTID
+	t.AltStack = image.AltStack{Pointer: facts.AltStack, Flags: int(int32(flags)), Bytes: facts.AltStackBytes}
+	return readRobustList(t)
 }
 
 // dumpRegistrations adds the calls that only the thread itself can make.
@@ -140,18 +168,15 @@ type stackABI struct {
 
 const stackBytes = 24
 
-func restoreThread(r *kind.ProcessRestore, t *image.Thread) error {
-	b := r.Shell.Thread(t.TID).Batch(r.Ctx)
+func addRegistrations(b *parasite.Batch, t *image.Thread) {
 	b.Call(unix.SYS_PRCTL, unix.PR_SET_NAME, b.String(t.Name), 0, 0, 0)
 	mm.AddPolicy(b, t)
-	const onStack = 1 // SS_ONSTACK, only ever reported
-	stack := stackABI{pointer: t.AltStack.Pointer, flags: int32(t.AltStack.Flags &^ onStack), size: t.AltStack.Bytes}
+	stack := stackABI{pointer: t.AltStack.Pointer, flags: int32(t.AltStack.Flags &^ stackInUse), size: t.AltStack.Bytes}
 	b.Call(unix.SYS_SIGALTSTACK, parasite.Struct(b, &stack), 0)
 	b.Call(unix.SYS_SET_TID_ADDRESS, uintptr(t.ClearTID))
 	if t.RobustLen != 0 {
 		b.Call(unix.SYS_SET_ROBUST_LIST, uintptr(t.RobustList), uintptr(t.RobustLen))
 	}
-	return b.RunAll(r.Ctx)
 }
 
 // turnOnDispatch comes when no thread has privileges any more: a selector that cannot be read ends the process with a core, past
@@ -173,14 +198,13 @@ func turnOnDispatch(r *kind.ProcessRestore) error {
 // registerSequences comes when no thread of the tree has privileges any more: by what it has in its memory a program can have the
 // kernel run its own code in the place of our calls (rseq(2)).
 func registerSequences(r *kind.ProcessRestore) error {
-	for i := range r.Process.Threads {
-		t := &r.Process.Threads[i]
-		if t.Rseq.Address == 0 {
-			continue
+	err := r.EachThread(func(b *parasite.Batch, t *image.Thread) {
+		if t.Rseq.Address != 0 {
+			b.Call(unix.SYS_RSEQ, uintptr(t.Rseq.Address), uintptr(t.Rseq.Bytes), 0, uintptr(t.Rseq.Signature))
 		}
-		if _, err := r.Shell.Thread(t.TID).Syscall(r.Ctx, unix.SYS_RSEQ, uintptr(t.Rseq.Address), uintptr(t.Rseq.Bytes), 0, uintptr(t.Rseq.Signature)); err != nil {
-			return fmt.Errorf("registering the restartable sequences of thread %d: %w", t.TID, err)
-		}
+	})
+	if err != nil {
+		return fmt.Errorf("registering restartable sequences: %w", err)
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -171,14 +172,26 @@ func nameCall(d *kind.TreeDump, tid int, call *image.SystemCall, regs *parasite.
 // here does. Passed is how many nanoseconds have gone by since the image was
 // taken.
 func resumeWaits(r *kind.ProcessRestore, passed int64) error {
-	for i := range r.Process.Threads {
-		t := &r.Process.Threads[i]
+	const atOnce = 4096 // their timeouts fit the scratch memory
+	for threads := range slices.Chunk(r.Process.Threads, atOnce) {
+		if err := resumeSome(r, threads, passed); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func resumeSome(r *kind.ProcessRestore, threads []image.Thread, passed int64) error {
+	var calls []parasite.Wait
+	var timeouts []byte
+	for i := range threads {
+		t := &threads[i]
 		if t.Call == nil || t.Call.Restart != int(parasite.RestartRemainder) || t.Call.Remaining < 0 {
 			continue
 		}
 		left := unix.NsecToTimespec(max(t.Call.Remaining-passed, 0))
 		args := t.Call.Args
-		memory := r.Shell.Scratch().Data
+		memory := r.Shell.Scratch().Data + uintptr(len(timeouts))
 		switch t.Call.Nr {
 		case unix.SYS_NANOSLEEP:
 			args[0] = uint64(memory)
@@ -195,15 +208,16 @@ func resumeWaits(r *kind.ProcessRestore, passed int64) error {
 		default:
 			continue
 		}
-		if err := r.Shell.WriteMemory(memory, kind.BytesOf(&left)); err != nil {
-			return err
-		}
-		interrupted, err := r.Shell.Thread(t.TID).BeginCall(r.Ctx, t.Call.Nr, args)
-		if err != nil {
-			return fmt.Errorf("thread %d, system call %d: %w", t.TID, t.Call.Nr, err)
-		}
-		// One that does not wait any more is made again by the program's thread.
-		r.Waiting[t.TID] = interrupted
+		calls, timeouts = append(calls, parasite.Wait{TID: t.TID, Nr: t.Call.Nr, Args: args}), append(timeouts, kind.BytesOf(&left)...)
+	}
+	if err := r.Shell.WriteMemory(r.Shell.Scratch().Data, timeouts); err != nil {
+		return err
+	}
+	if err := r.Shell.BeginCalls(r.Ctx, calls); err != nil {
+		return err
+	}
+	for _, c := range calls {
+		r.Waiting[c.TID] = c.Restarts // a call that does not wait any more is made again by the program's thread
 	}
 	return nil
 }

@@ -1,13 +1,14 @@
 """Makes a tree of processes with a random choice of everything that a move has to keep, and describes it when asked.
 
-Usage: anything.py DIRECTORY SEED
+Usage: anything.py DIRECTORY SEED [still|changing]
 
 Every process describes itself in DIRECTORY/answer-N-PID when there is a file DIRECTORY/question-N, as JSON. Inodes are told as
-they are: what is one thing in several places has the same everywhere.
+they are: what is one thing in several places has the same everywhere. A changing tree changes before it answers question 1.
 """
-import ctypes, errno, fcntl, hashlib, json, mmap, os, random, re, resource, select, signal, socket, struct, sys, termios, threading, time
+import ctypes, errno, fcntl, hashlib, json, mmap, os, queue, random, re, resource, select, signal, socket, struct, sys, termios, threading, time
 
 directory, seed = sys.argv[1], int(sys.argv[2])
+changing = sys.argv[3:] == ["changing"]
 choice = random.Random(seed)
 libc = ctypes.CDLL(None, use_errno=True)
 libc.mmap.restype = ctypes.c_void_p
@@ -289,6 +290,105 @@ def grow(depth):
         threading.Thread(target=threading.Event().wait, daemon=True).start()
 
 
+class Worker(threading.Thread):
+    """A thread that runs functions on request."""
+
+    def __init__(self):
+        super().__init__(daemon=True)
+        self.requests, self.answers = queue.Queue(), queue.Queue()
+        self.start()
+        for _ in range(choice.randrange(3)):
+            self.do(thread_setting)
+
+    def run(self):
+        while function := self.requests.get():
+            try:
+                self.answers.put(function())
+            except Exception as problem:
+                self.answers.put(problem)
+
+    def do(self, function):
+        self.requests.put(function)
+        answer = self.answers.get()
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+
+workers = []
+
+
+def thread_setting():
+    def alternate_stack():
+        kept.append(ctypes.create_string_buffer(1 << 16))
+        call("sigaltstack", struct.pack("QI4xQ", ctypes.addressof(kept[-1]), choice.choice([0, 1 << 31]), 1 << 16), None)
+
+    choice.choice([
+        alternate_stack,
+        lambda: call("prctl", 15, b"thread %d" % choice.randrange(100), 0, 0, 0),
+        lambda: call("prctl", 29, choice.randrange(1000, 100000), 0, 0, 0),
+        lambda: call("prctl", 33, 1, choice.randrange(3), 0, 0),  # PR_MCE_KILL
+        lambda: call("prctl", 38, 1, 0, 0, 0),  # PR_SET_NO_NEW_PRIVS
+        lambda: call("personality", choice.choice([0, 0x40000])),
+        lambda: call("syscall", 119, -1, -1, choice.randrange(1, 99)),  # setresgid, of this thread only
+        lambda: call("syscall", 251, 1, 0, choice.choice([0, 2 << 13 | 3])),
+        lambda: os.setpriority(os.PRIO_PROCESS, 0, choice.randrange(10)),
+        lambda: os.sched_setscheduler(0, choice.choice([os.SCHED_OTHER, os.SCHED_BATCH]), os.sched_param(0)),
+        lambda: os.sched_setaffinity(0, choice.choice([{0}, range(os.cpu_count())])),
+        lambda: signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGRTMIN + choice.randrange(5, 9)}),
+    ])()
+
+
+def reuse_thread_id():
+    """Ends a worker, and gives its ID to a bare thread that only pauses."""
+    worker = workers.pop(choice.randrange(len(workers)))
+    worker.requests.put(None)
+    stack = (ctypes.c_void_p * 8192)(*[ctypes.cast(libc.pause, ctypes.c_void_p).value] * 8192)  # syscall(3) returns into pause
+    tid = ctypes.c_int(worker.native_id)
+    kept.append(stack)
+    # struct clone_args: CLONE_VM, _FS, _FILES, _SIGHAND, _THREAD and _SYSVSEM; the stack; set_tid
+    args = struct.pack("11Q", 0x50f00, 0, 0, 0, 0, ctypes.addressof(stack), 32768, 0, ctypes.addressof(tid), 1, 0)
+    mask = signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals())
+    while libc.syscall(435, args, ctypes.c_size_t(len(args))) == -1:
+        if ctypes.get_errno() != errno.EEXIST:
+            raise OSError(ctypes.get_errno(), "clone3")
+        time.sleep(0.001)
+    signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def reuse_descriptor():
+    """Moves a description to another number, and gives its old one to a new file."""
+    fd = choice.choice([int(fd) for fd in os.listdir("/proc/self/fd") if readlink(fd) and int(fd) > 2] or [None])
+    if fd is not None:
+        os.dup(fd)
+        new = choice.choice([lambda: os.eventfd(7), lambda: os.open("/etc/passwd", os.O_RDONLY)])()
+        os.dup2(new, fd)
+        os.close(new)
+
+
+def change():
+    for maker in choice.sample(sorted(set(makers), key=makers.index), 12):
+        maker()
+    for _ in range(4):
+        reuse_descriptor()
+    for worker in workers * 2:
+        worker.do(thread_setting)
+    reuse_thread_id()
+    workers.append(Worker())
+
+
+def describe_own_thread():
+    stack, address = ctypes.create_string_buffer(24), ctypes.c_void_p()
+    call("sigaltstack", None, stack)
+    call("prctl", 40, ctypes.byref(address), 0, 0, 0)  # PR_GET_TID_ADDRESS
+    return [struct.unpack("QI4xQ", stack.raw), address.value, call("prctl", 34, 0, 0, 0, 0), call("personality", -1)]
+
+
+def describe_thread(tid):
+    status = [line for line in open("/proc/self/task/%d/status" % tid) if re.match("Name|Gid|Groups|CapBnd|SigBlk|NoNewPrivs|Cpus_allowed:", line)]
+    return [status, os.getpriority(os.PRIO_PROCESS, tid), os.sched_getscheduler(tid), libc.syscall(252, 1, tid), open("/proc/%d/timerslack_ns" % tid).read()]
+
+
 def digest(data):
     return "%d bytes, %s" % (len(data), hashlib.sha256(data).hexdigest()[:16])
 
@@ -370,6 +470,9 @@ def describe():
         "policy": [os.sched_getscheduler(0), libc.syscall(252, 1, 0)], "timers": re.sub("ID:.*|notify:.*", "", open("/proc/self/timers").read()),
         "areas": [describe_area(*a) for a in areas],
     }
+    if changing:
+        process["each thread"] = {tid: describe_thread(int(tid)) for tid in process["threads"]}
+        process["workers"] = [worker.do(describe_own_thread) for worker in workers]
     for name in ("limits", "oom_score_adj", "timerslack_ns", "coredump_filter", "cmdline", "comm"):
         process[name] = open("/proc/self/" + name).read()
     return process
@@ -385,6 +488,8 @@ def readlink(fd):
 
 root = os.getpid()
 grow(0)
+if changing:
+    workers.extend(Worker() for _ in range(5))
 with open("%s/ready-%d" % (directory, os.getpid()), "w"):
     pass
 for n in range(1000):
@@ -392,6 +497,8 @@ for n in range(1000):
         time.sleep(0.01)
     name = "%s/answer-%d-%d" % (directory, n, os.getpid())
     try:
+        if changing and n == 1:
+            change()
         answer = json.dumps(describe(), sort_keys=True, indent=1)
     except Exception as problem:
         answer = repr(problem)

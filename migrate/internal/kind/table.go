@@ -1,0 +1,191 @@
+package kind
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
+)
+
+// ListTable lists the descriptors of a stopped process, with what one BPF pass tells about them.
+func (d *ProcessDump) ListTable() ([]OpenFile, error) {
+	var files []kstate.File
+	if d.First() == d.Proc.PID { // the iterator starts with the main thread
+		files, _ = d.Readers.Files.Files(d.Proc) // or /proc is read
+	}
+	if len(files) > 0 {
+		open := make([]OpenFile, len(files))
+		for i := range files {
+			open[i].PID, open[i].FD, open[i].Facts = d.Proc.PID, files[i].FD, &files[i]
+		}
+		return open, nil
+	}
+	fds, err := d.Proc.FDs()
+	open := make([]OpenFile, len(fds))
+	for i, fd := range fds {
+		open[i].PID, open[i].FD = d.Proc.PID, fd
+	}
+	return open, err
+}
+
+// MayHaveSockets reports whether a table from ListTable can contain a socket.
+func MayHaveSockets(open []OpenFile) bool {
+	return slices.ContainsFunc(open, func(o OpenFile) bool { return o.Facts == nil || o.Facts.Type == unix.S_IFSOCK })
+}
+
+// InspectTable is [OpenFile.Inspect] for all files of ListTable that are not known connections.
+func (d *ProcessDump) InspectTable(open []OpenFile) error {
+	table, err := d.Proc.OpenTable()
+	if err != nil {
+		return err
+	}
+	tablesOf(d).pidfds = append(tablesOf(d).pidfds, table)
+	held := &tablesOf(d).generation
+	path := d.Proc.Path("fd/")
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	at := int(dir.Fd())
+	var event *OpenFile // all eventfds have one inode
+	for i := range open {
+		o := &open[i]
+		o.dir, o.table = path, tableHandle{table, held, *held}
+		if event == nil && o.Facts != nil && o.Facts.IsEvent {
+			if event = new(*o); event.inspectAt(at) != nil {
+				event = nil
+			}
+		}
+	}
+	err = InParallel(len(open), func(i int) error {
+		switch o := &open[i]; {
+		case d.Ctx.Err() != nil:
+			return context.Cause(d.Ctx)
+		case o.Socket != nil:
+			return nil
+		case !o.needsNoInfo():
+			return o.Inspect()
+		case o.Facts.IsEvent && event != nil:
+			o.Link, o.Stat = event.Link, event.Stat
+			o.useFacts()
+			return nil
+		default:
+			o.useFacts()
+			return o.inspectAt(at)
+		}
+	})
+	if err != nil || !d.Verify {
+		return err
+	}
+	return d.verifyTable(open)
+}
+
+// needsNoInfo reports whether the file is of a type whose fdinfo holds nothing beyond Facts. Any other type is read from /proc.
+func (o *OpenFile) needsNoInfo() bool {
+	f := o.Facts
+	if f == nil || !f.Plain {
+		return false
+	}
+	switch f.FileSystem {
+	case unix.PIPEFS_MAGIC:
+		return true
+	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.TMPFS_MAGIC, unix.OVERLAYFS_SUPER_MAGIC, unix.NFS_SUPER_MAGIC:
+		return f.Type == unix.S_IFREG || f.Type == unix.S_IFDIR
+	}
+	return f.IsEvent
+}
+
+func (o *OpenFile) useFacts() {
+	f := o.Facts
+	o.Info = procfs.FDInfo{Position: f.Position, Flags: f.Flags, MountID: f.MountID, Inode: f.Inode}
+	o.fsType = f.FileSystem
+}
+
+// inspectAt reads the link and the inode through an open /proc/PID/fd.
+func (o *OpenFile) inspectAt(dir int) error {
+	name := strconv.Itoa(o.FD)
+	var link [unix.PathMax]byte
+	n, err := unix.Readlinkat(dir, name, link[:])
+	if err == nil {
+		o.Link = string(link[:n])
+		err = unix.Fstatat(dir, name, &o.Stat, 0)
+	}
+	if err != nil {
+		return fmt.Errorf("%v, %s: %w", o, o.Link, err)
+	}
+	return nil
+}
+
+// tables holds the pidfds through which a dump duplicates descriptors.
+type tables struct {
+	pidfds     []int
+	generation int // counts the calls of Close
+}
+
+var tablesOf = PerMigration(Zero[tables])
+
+// A tableHandle is a pidfd that is valid until its tables are closed.
+type tableHandle struct {
+	pidfd      int
+	current    *int
+	generation int
+}
+
+func (h tableHandle) valid() bool { return h.current != nil && *h.current == h.generation }
+
+// Close closes the pidfds.
+func (t *tables) Close() error {
+	closeAll(t.pidfds)
+	t.pidfds = nil
+	t.generation++
+	return nil
+}
+
+// descriptionIndex finds open file descriptions by their kernel addresses.
+type descriptionIndex struct {
+	byAddress map[uint64]*OpenFile
+	ordered   map[string]bool // links whose list in TreeDump.Open is in kcmp(2) order
+}
+
+var descriptionsOf = PerImage(func() *descriptionIndex {
+	return &descriptionIndex{make(map[uint64]*OpenFile), make(map[string]bool)}
+})
+
+// FindOpen finds the description that o refers to among those of the image. If there is none, add inserts o.
+func (d *TreeDump) FindOpen(o *OpenFile) (known *OpenFile, add func(), err error) {
+	index := descriptionsOf(d)
+	if o.Facts != nil && !index.ordered[o.Link] {
+		if known = index.byAddress[o.Facts.Address]; known != nil && d.Verify {
+			if order, err := CompareFiles(known.PID, o.PID, known.FD, o.FD); err != nil || order != 0 {
+				return nil, nil, errors.Join(fmt.Errorf("%w: %v and %v are different files", ErrInexact, known, o), err)
+			}
+		}
+		return known, func() {
+			index.byAddress[o.Facts.Address], d.Open[o.Link] = o, append(d.Open[o.Link], o)
+		}, nil
+	}
+	compare := func(a, b *OpenFile) int {
+		order, failed := CompareFiles(a.PID, b.PID, a.FD, b.FD)
+		if failed != nil {
+			err = fmt.Errorf("comparing %v and %v: %w", b, a, failed)
+		}
+		return [...]int{0, -1, 1}[order]
+	}
+	if !index.ordered[o.Link] {
+		index.ordered[o.Link] = true
+		slices.SortFunc(d.Open[o.Link], compare)
+	}
+	at, same := slices.BinarySearchFunc(d.Open[o.Link], o, compare)
+	if same {
+		known = d.Open[o.Link][at]
+	}
+	return known, func() { d.Open[o.Link] = slices.Insert(d.Open[o.Link], at, o) }, err
+}

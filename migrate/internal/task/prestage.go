@@ -1,0 +1,79 @@
+package task
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// threadScheduling is what restoreScheduling sets.
+type threadScheduling struct {
+	Scheduling image.Scheduling
+	IOPriority int
+	TimerSlack uint64
+	Pinned     bool
+}
+
+func schedulingOf(t *image.Thread) threadScheduling {
+	return threadScheduling{t.Scheduling, t.IOPriority, t.TimerSlack, len(t.Affinity) > 0}
+}
+
+// stagedScheduling maps skeleton threads to their threadScheduling. A thread that is created again has another key.
+var stagedScheduling = kind.PerPrestage(kind.Zero[sync.Map])
+
+// prestageScheduling sets only what a later restoreScheduling overwrites completely. It leaves the main thread alone,
+// because new threads and processes inherit from it.
+func prestageScheduling(_ context.Context, p *kind.Prestaged, shell *parasite.Process, from *image.Process) error {
+	for i := range from.Threads {
+		t := &from.Threads[i]
+		thread, s := shell.Thread(t.TID), schedulingOf(t)
+		if thread == nil || t.TID == shell.PID() || s.Pinned || s.Scheduling != (image.Scheduling{Nice: s.Scheduling.Nice}) {
+			continue
+		}
+		if _, done := stagedScheduling(p).Load(thread); !done && restoreScheduling(t) == nil { // the restore reports a failure
+			stagedScheduling(p).Store(thread, s)
+		}
+	}
+	return nil
+}
+
+// hasScheduling reports whether a skeleton thread was pre-staged with the settings of the final image.
+func hasScheduling(r *kind.ProcessRestore, t *image.Thread) (bool, error) {
+	want := schedulingOf(t)
+	if staged, _ := stagedScheduling(r.Prestaged).Load(r.Shell.Thread(t.TID)); staged != want {
+		return false, nil
+	}
+	if !r.Prestaged.Verify {
+		return true, nil
+	}
+	now := image.Thread{TID: t.TID}
+	if err := dumpScheduling(&now, &hostScheduling{own: ownSchedule()}); err != nil {
+		return false, err
+	}
+	if err := dumpTimerSlack(&now); err != nil {
+		return false, err
+	}
+	if err := kind.SameFields(new(schedulingOf(&now)), &want); err != nil {
+		return false, fmt.Errorf("thread %d: %w", t.TID, err)
+	}
+	return true, nil
+}
+
+// registerBarriers makes a process's membarrier(2) registrations. With several threads each first one waits for an RCU grace
+// period, and a repeated one returns at once. They cannot be undone, but they only permit further commands.
+func registerBarriers(ctx context.Context, _ *kind.Prestaged, shell *parasite.Process, p *image.Process) error {
+	b := shell.First().Batch(ctx)
+	for bit := range 32 {
+		if command := uint64(1) << bit; p.Membarrier&command&registerAll != 0 {
+			b.Call(unix.SYS_MEMBARRIER, uintptr(command), 0, 0)
+		}
+	}
+	// One that this kernel does not offer was not of use at the source's either.
+	return b.Run(ctx)
+}

@@ -1,0 +1,105 @@
+package source
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// Before the freeze a tree is stopped briefly: for preflight, to start dirty tracking, to pre-stage
+// connections, and for a freeze that is tried again. A stopLog accounts for all of these.
+type stopLog struct {
+	mu             sync.Mutex
+	longest, total time.Duration
+	preflight      time.Duration // the stop in which the inventory was taken
+	estimate       time.Duration // of the downtime, when the freeze began
+}
+
+func (l *stopLog) add(stop time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.longest, l.total = max(l.longest, stop), l.total+stop
+}
+
+func (l *stopLog) addTo(phases map[string]float64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for key, d := range map[string]time.Duration{migrate.KeyLongestEarlierStop: l.longest, migrate.KeyEarlierStops: l.total, migrate.KeyEstimate: l.estimate} {
+		if d > 0 {
+			phases[key] = milliseconds(d)
+		}
+	}
+}
+
+// An inspectedStop is the stop of an inspection, kept for the migration that may follow it.
+type inspectedStop struct {
+	start  uint64 // of the process
+	length time.Duration
+	at     time.Time
+}
+
+// inspectionLasts is how long after an inspection a migration counts it as its preflight.
+const inspectionLasts = time.Minute
+
+// noteInspection remembers the stop of the latest inspection of a process.
+func (h *Host) noteInspection(pid int, start uint64, length time.Duration) {
+	h.inspected.Range(func(pid, stop any) bool {
+		if time.Since(stop.(inspectedStop).at) > inspectionLasts {
+			h.inspected.Delete(pid)
+		}
+		return true
+	})
+	h.inspected.Store(pid, inspectedStop{start, length, time.Now()})
+}
+
+// takePreflight starts the log with the inspection that preceded the migration.
+func (m *Migration) takePreflight() {
+	known, _ := m.host.inspected.LoadAndDelete(m.config.PID)
+	if stop, ok := known.(inspectedStop); ok && stop.start == m.processes[0].Start && time.Since(stop.at) < inspectionLasts {
+		m.stops.preflight = stop.length
+		m.stops.add(stop.length)
+	}
+}
+
+// A freeze reads the kernel state as preflight did, then transfers and restores it. The benchmark's rows
+// give this ratio between all of that and the preflight's stop.
+const freezePerPreflight = 2.2
+
+// estimateLocked is the downtime if the tree were frozen now. The caller holds gauges.mu.
+func (m *Migration) estimateLocked(now time.Time) time.Duration {
+	pace := &m.gauges.pace
+	left, known := pace.Estimate(now)
+	if !known || m.stops.preflight == 0 {
+		return left
+	}
+	return left - pace.Fixed + time.Duration(freezePerPreflight*float64(m.stops.preflight)) + decisionTakes
+}
+
+// noteEstimate records the last estimate for the report.
+func (m *Migration) noteEstimate() {
+	m.gauges.mu.Lock()
+	estimate := m.estimateLocked(time.Now())
+	m.gauges.mu.Unlock()
+	m.stops.mu.Lock()
+	defer m.stops.mu.Unlock()
+	m.stops.estimate = estimate
+}
+
+// withinLimit ends the context of a strict migration's stop, which began at start, early enough for the
+// process to run again within the limit. Its cause is then ErrDowntime.
+func (m *Migration) withinLimit(ctx context.Context, start time.Time) (context.Context, context.CancelFunc) {
+	if !m.config.Options.Strict {
+		return ctx, func() {}
+	}
+	allowed := m.config.Options.MaxDowntime
+	return context.WithDeadlineCause(ctx, start.Add(max(allowed-decisionTakes, allowed/2)), ErrDowntime)
+}
+
+// overLimit is the error of a stop that withinLimit has ended.
+func (m *Migration) overLimit(step string, stopped time.Duration) error {
+	return fmt.Errorf("%w: %s was not finished when the process had been frozen for %v, and the limit is %v; raise --max-downtime or omit --strict",
+		ErrDowntime, step, stopped.Round(100*time.Microsecond), m.config.Options.MaxDowntime)
+}

@@ -1,0 +1,51 @@
+package source
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+func inspectWith(t *testing.T, h *Host, pid int, o migrate.Options) error {
+	t.Helper()
+	_, err := h.Inspect(t.Context(), Config{Migration: "inspection", PID: pid, Options: o, Save: func(Plan) error { return nil }})
+	return err
+}
+
+// A migration accounts for the stop of its preflight, and for the one that starts dirty tracking.
+func TestStopsBeforeTheFreezeAreCounted(t *testing.T) {
+	h := newHost(t)
+	v := startVictim(t, "idle")
+	if err := inspectWith(t, h, v.pid, migrate.Options{}); err != nil {
+		t.Fatal(err)
+	}
+	m := start(t, h, v.pid, migrate.Options{Rehearse: true})
+	if err := m.Run(t.Context(), newReplica().connect(t), &recorder{}); err != nil {
+		t.Fatal(err)
+	}
+	resumed, err := m.Resume(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	preflight, got := milliseconds(m.stops.preflight), resumed.PhasesMS
+	if preflight <= 0 || got[migrate.KeyLongestEarlierStop] < preflight || got[migrate.KeyEarlierStops] < got[migrate.KeyLongestEarlierStop] || got[migrate.KeyEstimate] <= preflight {
+		t.Errorf("preflight stopped it for %v ms, and the migration reports %v", preflight, got)
+	}
+	v.finish()
+}
+
+// The stop of a strict migration's preflight honours the limit, too.
+func TestStrictInPreflight(t *testing.T) {
+	h := newHost(t)
+	v := startVictim(t, "idle")
+	was := look(t, h, v.pid)
+	err := inspectWith(t, h, v.pid, migrate.Options{Strict: true, MaxDowntime: time.Microsecond})
+	if !errors.Is(err, ErrDowntime) || !strings.Contains(err.Error(), "preflight") || strings.Contains(err.Error(), "frozen for 0s") {
+		t.Errorf("the inspection ends with %v", err)
+	}
+	was.untouched(t, h, v.pid)
+	v.finish()
+}

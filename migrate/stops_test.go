@@ -1,0 +1,12 @@
+package migrate
+
+import "testing"
+
+func TestReportShowsAllStops(t *testing.T) {
+	r := Record{Measured: Measured{DowntimeMS: 20, PhasesMS: map[string]float64{PhaseDump: 5, KeyLongestEarlierStop: 30, KeyEarlierStops: 34, KeyEstimate: 25}}}
+	for range 2 { // the record keeps its keys
+		if got := r.Report(); got.LongestStopMS != 30 || got.StoppedMS != 54 || got.EstimateMS != 25 || len(got.PhasesMS) != 1 {
+			t.Errorf("longest %v, sum %v, estimate %v, phases %v", got.LongestStopMS, got.StoppedMS, got.EstimateMS, got.PhasesMS)
+		}
+	}
+}
