@@ -8,7 +8,8 @@ import (
 // thread. These run only kernel code, and must keep running for their requests to complete. The
 // kernel gives them neither an instruction pointer nor a stack (copy_thread, arch/x86/kernel/process.c).
 func (p *Process) dismissWorker(t *Thread) (bool, error) {
-	if p.launched || t.regs.PC() != 0 || t.regs.Rsp != 0 {
+	// The registers of a thread in 32-bit code have a shorter layout, which leaves these two fields zero too.
+	if p.launched || !t.Runs64Bit() || t.regs.PC() != 0 || t.regs.Rsp != 0 {
 		return false, nil
 	}
 	if p.workers == nil {
