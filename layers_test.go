@@ -86,6 +86,8 @@ var layers = []layer{
 		"migrate/internal/sharedfs", "migrate/internal/writetrack", "pageserver",
 	}},
 
+	{"migrate/internal/tuntap", []string{"migrate/image"}},
+
 	// Kinds of kernel state, from the bottom up.
 	{"migrate/internal/kind", kinds()},
 	{"migrate/internal/ns", kinds("kind")},
@@ -98,7 +100,7 @@ var layers = []layer{
 	{"migrate/internal/uring", append(kinds("kind", "mm", "anon"), "migrate/internal/addrset")},
 	{"migrate/internal/stdio", kinds("kind", "file", "task")},
 	{"migrate/internal/afunix", kinds("kind", "stage", "file", "task")},
-	{"migrate/internal/netsock", kinds("kind", "file", "afunix")},
+	{"migrate/internal/netsock", kinds("kind", "tuntap", "file", "afunix")},
 	{"migrate/internal/lifecycle", kinds("kind", "ns", "stage", "file", "ipc", "mm", "task", "anon", "uring", "stdio", "afunix", "netsock")},
 	{"migrate/internal/kind/kindtest", []string{"migrate", "migrate/image", "migrate/internal/kind", "tcprepair/..."}},
 	{"migrate/resource", engine},

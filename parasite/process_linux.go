@@ -36,8 +36,8 @@ type Thread struct {
 	tid         int
 	regs        Registers // what it resumes with
 	interrupted Interrupted
-	jobStopped  bool
-	veiled      bool // it may be in a restartable sequence that cannot be ended
+	stopSignal  unix.Signal // of a group stop; 0: none
+	veiled      bool        // it may be in a restartable sequence that cannot be ended
 }
 
 // A thread must stop within this time when it is interrupted; one that does
@@ -193,7 +193,7 @@ func (p *Process) awaitStop(ctx context.Context, tid int) error {
 
 // adopt takes a thread in that has just stopped.
 func (p *Process) adopt(tid int, s stop) error {
-	t := &Thread{process: p, tid: tid, jobStopped: s.status.StopSignal() != unix.SIGTRAP}
+	t := &Thread{process: p, tid: tid, stopSignal: s.groupStop()}
 	if err := t.readRegisters(); err != nil {
 		return err
 	}

@@ -73,7 +73,7 @@ type reentry struct {
 
 func (r *reentry) start() error {
 	t := r.thread
-	if t.jobStopped { // its signals must stay pending until SIGCONT
+	if t.JobStopped() { // its signals must stay pending until SIGCONT
 		own, ownErr := t.PendingSignals(false)
 		shared, sharedErr := t.PendingSignals(true)
 		mask, err := t.SignalMask()
@@ -122,7 +122,7 @@ func (r *reentry) finish(s stop) (err error) {
 			return err
 		}
 	}
-	t.jobStopped = s.status.StopSignal() != unix.SIGTRAP
+	t.stopSignal = s.groupStop()
 	if r.mask != nil {
 		err = t.SetSignalMask(*r.mask)
 	}

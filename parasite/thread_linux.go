@@ -13,7 +13,18 @@ func (t *Thread) TID() int { return t.tid }
 
 // JobStopped reports that the thread was stopped by a signal (SIGSTOP,
 // SIGTSTP, ...) before it was stopped here. It stops again after Detach.
-func (t *Thread) JobStopped() bool { return t.jobStopped }
+func (t *Thread) JobStopped() bool { return t.stopSignal != 0 }
+
+// StopSignal is the signal that has stopped the thread, or 0 unless [Thread.JobStopped].
+func (t *Thread) StopSignal() unix.Signal { return t.stopSignal }
+
+// groupStop returns the signal of a PTRACE_EVENT_STOP that reports a group stop, or 0.
+func (s stop) groupStop() unix.Signal {
+	if signal := s.status.StopSignal(); signal != unix.SIGTRAP {
+		return signal
+	}
+	return 0
+}
 
 // Registers are what the thread resumes with. If it sleeps in a system call
 // they say so: see [Interrupted].

@@ -25,7 +25,7 @@ func (t *Thread) LeaveVDSO(ctx context.Context, start, end uintptr) error {
 		defer cancel()
 		for pause := runsOn; inside(&t.regs); pause = min(2*pause, runsOnMost) {
 			err := ctx.Err()
-			if t.jobStopped {
+			if t.JobStopped() {
 				err = errors.New("it is stopped by a signal; send it SIGCONT")
 			}
 			if err == nil {
@@ -60,7 +60,7 @@ func (t *Thread) runOn(ctx context.Context, pause time.Duration, inside func(*Re
 			delete(t.process.threads, t.tid)
 			return ErrGone
 		case s.event() == ptraceEventStop:
-			t.jobStopped = s.status.StopSignal() != unix.SIGTRAP
+			t.stopSignal = s.groupStop()
 			if err := t.readRegisters(); err != nil {
 				return err
 			}

@@ -70,6 +70,9 @@ type Socket struct {
 	Ended  bool `cbor:"8,keyasint,omitzero" json:",omitzero"` // it had one: what is in Receive can be read, then comes the end
 	Failed bool `cbor:"9,keyasint,omitzero" json:",omitzero"` // there is an error to be told first (Failure)
 
+	// Connecting is the peer that has not answered a closed socket's SYN yet (see [LookConnecting]).
+	Connecting netip.AddrPort `cbor:"28,keyasint,omitzero" json:",omitzero"`
+
 	// Of a connection.
 	Remote     netip.AddrPort `cbor:"10,keyasint,omitzero" json:",omitzero"`
 	Receive    Queue          `cbor:"11,keyasint,omitzero" json:",omitzero"`
@@ -266,7 +269,7 @@ const (
 )
 
 func (s *Socket) validateAddresses() error {
-	for _, a := range []netip.AddrPort{s.Local, s.Remote} {
+	for _, a := range []netip.AddrPort{s.Local, s.Remote, s.Connecting} {
 		if !a.Addr().IsValid() {
 			continue
 		}
@@ -277,6 +280,8 @@ func (s *Socket) validateAddresses() error {
 	switch connected := s.State.Connected(); {
 	case (connected || s.State == Listen) && !s.Local.IsValid():
 		return fmt.Errorf("%w: %v without a local address", ErrInvalid, s.State)
+	case s.Connecting.IsValid() && (s.State != Closed || s.Ended || s.Failed || s.MPTCP):
+		return fmt.Errorf("%w: %v and connecting to %v", ErrInvalid, s.State, s.Connecting)
 	case connected != s.Remote.IsValid():
 		return fmt.Errorf("%w: %v with the peer %v", ErrInvalid, s.State, s.Remote)
 	case connected && (s.Local.Port() == 0 || s.Remote.Port() == 0 || s.mapped() != s.Remote.Addr().Is4In6()):

@@ -31,6 +31,14 @@ def program():
 
 def lease():
     fcntl.fcntl(f := os.open("leased", os.O_RDWR | os.O_CREAT), fcntl.F_SETLEASE, fcntl.F_WRLCK)
+    libc.mmap(None, 4096, 1, 2, f, None)  # a lease alone migrates
+    return f
+
+
+def filtered_tap():
+    fcntl.ioctl(f := os.open("/dev/net/tun", os.O_RDWR), 0x400454CA, struct.pack("16sH22x", b"", 2))  # TUNSETIFF, IFF_TAP
+    code = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))
+    fcntl.ioctl(f, 0x401054D5, struct.pack("H6xQ", 1, ctypes.addressof(code)))
     return f
 
 
@@ -93,9 +101,8 @@ for name, make in {
     "pidfd of process 1": lambda: os.pidfd_open(1),
     "/proc/1/stat": device("/proc/1/stat"),
     "(KVM)": device("/dev/kvm"),
-    "a GPU": device("/dev/dri/card0"),
     "(FUSE)": device("/dev/fuse"),
-    "(TUN, TAP)": device("/dev/net/tun"),
+    "TUNATTACHFILTER": filtered_tap,
     "the kernel log": device("/dev/kmsg"),
     "a block device": device("/dev/loop0"),
     "a vsock socket": lambda: socket.socket(40),
@@ -105,7 +112,7 @@ for name, make in {
     "a UDP-Lite socket": lambda: socket.socket(type=socket.SOCK_DGRAM, proto=136),
     "MPTCP": several_paths,
     "UDP_ENCAP": lambda: option(socket.socket(type=socket.SOCK_DGRAM), 17, 100, 2),
-    "PACKET_RX_RING": lambda: option(socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0), 263, 5, struct.pack("IIII", 4096, 1, 2048, 2)),
+    "PACKET_FANOUT_DATA": lambda: option(socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0xB588), 263, 18, 6 << 16 | 77),
     "a netlink socket of protocol 16": lambda: socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 16),
 }.items():
     try:

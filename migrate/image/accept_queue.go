@@ -17,6 +17,15 @@ type AcceptQueues struct {
 type SentAhead struct {
 	Socket Index     `cbor:"socket"` // of the image
 	Queue  []Message `cbor:"queue"`
+	// Closed describes a client that no longer exists. Socket is then its listener.
+	Closed *ClosedClient `cbor:"closed,omitempty"`
+}
+
+// A ClosedClient is a unix socket that was closed before its connection was accepted.
+type ClosedClient struct {
+	UID  uint32 `cbor:"uid"`
+	GID  uint32 `cbor:"gid"`
+	Name []byte `cbor:"name,omitempty"`
 }
 
 // An AcceptQueue is what waits in one listener, in order.

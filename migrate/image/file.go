@@ -48,6 +48,7 @@ const (
 	FileQueue     FileKind = "queue"     // Queue
 	FileGroup     FileKind = "group"     // Path: its name; Text: a file of the control group that the process is in
 	FileNamespace FileKind = "namespace" // Path: its name in /proc/PID/ns; Of: the process that is in it, 0: the host's own
+	FileTun       FileKind = "tun"       // Tun
 	FileHungUp    FileKind = "hung-up"   // a terminal whose other end has gone
 )
 
@@ -64,7 +65,10 @@ type File struct {
 	Removed  *Removed  `cbor:"removed,omitempty"`
 	// WriteHint is how long what is written to the file is likely to stay (F_SET_RW_HINT).
 	WriteHint uint64 `cbor:"write_hint,omitempty"`
-	Locks     []Lock `cbor:"locks,omitempty"` // flock and OFD locks and leases, which belong to the description
+	// WriteLease repeats what Locks say, so that the first release refuses the file instead of taking a read lease.
+	WriteLease bool   `cbor:"write_lease,omitempty"`
+	Reopened   bool   `cbor:"reopened,omitempty"` // of a memfd: opened for writing through /proc
+	Locks      []Lock `cbor:"locks,omitempty"`    // flock and OFD locks and leases, which belong to the description
 
 	Object     Index     `cbor:"object"`
 	Pipe       Index     `cbor:"pipe"`
@@ -79,6 +83,7 @@ type File struct {
 	Queue      Index     `cbor:"queue,omitempty"`     // of POSIX
 	Of         int       `cbor:"of,omitempty"`        // of a pidfd: the process or thread; 0: one that is gone
 	Status     int       `cbor:"status,omitempty"`    // of a pidfd of one that is gone: as wait(2) tells it
+	Reaped     int       `cbor:"reaped,omitempty"`    // of pidfds of one reaped process: a number that they share
 	Master     bool      `cbor:"master,omitempty"`    // of a terminal: that side of it
 	Exclusive  bool      `cbor:"exclusive,omitempty"` // likewise: that nobody else may open (TIOCEXCL)
 	Inotify    *Inotify  `cbor:"inotify,omitempty"`
@@ -92,7 +97,12 @@ type File struct {
 	Netlink *Netlink          `cbor:"netlink,omitempty"`
 	Raw     *raw.Socket       `cbor:"raw,omitempty"`
 	Packet  *packet.Socket    `cbor:"packet,omitempty"`
-	Unread  int               `cbor:"unread,omitempty"` // of Raw and Packet: bytes of memory of what has come and is left behind
+	// Freebind: the socket is bound to an address that its host does not have, although it lacks IP_FREEBIND.
+	Freebind bool `cbor:"freebind,omitempty"`
+	// Generic are options of a unix or netlink socket that programs rarely change.
+	Generic []Option  `cbor:"generic,omitempty"`
+	Tun     *TunQueue `cbor:"tun,omitempty"`
+	Unread  int       `cbor:"unread,omitempty"` // of Raw and Packet: bytes of memory of what has come and is left behind
 }
 
 // Cut is a TCP connection that a checkpoint leaves out, as its peer has it with the original. Remote is
@@ -122,8 +132,9 @@ type Owner struct {
 	EUID uint32 `cbor:"euid,omitempty"`
 }
 
-// Removed is a directory that was removed and is in use. Each has one, whoever uses it.
+// Removed is a directory or symbolic link that was removed and is still in use.
 type Removed struct {
+	Target string `cbor:"target,omitempty"` // of a link
 	Device uint64 `cbor:"device"`
 	Inode  uint64 `cbor:"inode"`
 	Mode   uint32 `cbor:"mode"`
@@ -177,6 +188,8 @@ type Lock struct {
 	Write bool     `cbor:"write"`
 	Start int64    `cbor:"start"`
 	Len   int64    `cbor:"len"` // 0: to the end
+	// Owner is the process that took a flock; 0: the first one that has the description open.
+	Owner int `cbor:"owner,omitempty"`
 }
 
 // A Pipe is a pipe whose ends are inside the tree, or one that is relayed.
@@ -304,14 +317,17 @@ type Socket struct {
 	// alone has it.
 	Accepted bool `cbor:"accepted,omitempty"`
 
-	Listens bool        `cbor:"listens,omitempty"` // with Backlog
-	Backlog int         `cbor:"backlog,omitempty"`
-	Clients []Index     `cbor:"clients,omitempty"` // whose connections wait in it to be accepted, in order
-	Client  *Client     `cbor:"client,omitempty"`  // of one of those
-	Name    []byte      `cbor:"name,omitempty"`    // as getsockname(2) tells it: a path, or NUL and an abstract name
-	File    *SocketFile `cbor:"file,omitempty"`    // if the name is a path, and the file is still there
-	To      Index       `cbor:"to"`                // of datagrams: the socket that it is connected to, which is not to it
-	ToName  []byte      `cbor:"to_name,omitempty"` // the same outside of the tree
+	Listens bool    `cbor:"listens,omitempty"` // with Backlog
+	Backlog int     `cbor:"backlog,omitempty"`
+	Clients []Index `cbor:"clients,omitempty"` // whose connections wait in it to be accepted, in order
+	Client  *Client `cbor:"client,omitempty"`  // of one of those
+	// ClosedClients counts further waiting connections, whose clients have closed. They follow as AcceptQueues.
+	ClosedClients int         `cbor:"closed_clients,omitempty"`
+	ToSelf        bool        `cbor:"to_self,omitempty"` // of datagrams: it is connected to itself
+	Name          []byte      `cbor:"name,omitempty"`    // as getsockname(2) tells it: a path, or NUL and an abstract name
+	File          *SocketFile `cbor:"file,omitempty"`    // if the name is a path, and the file is still there
+	To            Index       `cbor:"to"`                // of datagrams: the socket that it is connected to, which is not to it
+	ToName        []byte      `cbor:"to_name,omitempty"` // the same outside of the tree
 }
 
 // A Client is a unix socket of the tree whose connection a listener of the tree has not accepted yet.

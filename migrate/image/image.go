@@ -24,15 +24,16 @@ const None Index = -1
 // memory. An inventory, made at preflight, is an image too: of a moment that
 // has passed.
 type Image struct {
-	Version   int        `cbor:"version"`
-	Host      Host       `cbor:"host"`
-	Clocks    Clocks     `cbor:"clocks"`
-	Processes []Process  `cbor:"processes"` // parents before children
-	Files     []File     `cbor:"files"`
-	Objects   []Object   `cbor:"objects"`
-	Pipes     []Pipe     `cbor:"pipes"`
-	Sockets   []Socket   `cbor:"sockets"`
-	Terminals []Terminal `cbor:"terminals,omitempty"`
+	Version    int         `cbor:"version"`
+	Host       Host        `cbor:"host"`
+	Clocks     Clocks      `cbor:"clocks"`
+	Processes  []Process   `cbor:"processes"` // parents before children
+	Files      []File      `cbor:"files"`
+	Objects    []Object    `cbor:"objects"`
+	Pipes      []Pipe      `cbor:"pipes"`
+	Sockets    []Socket    `cbor:"sockets"`
+	Terminals  []Terminal  `cbor:"terminals,omitempty"`
+	TunDevices []TunDevice `cbor:"tun_devices,omitempty"`
 	// Life is how the first process gets signals from who has started it, and tells it of its end; nil: not at all.
 	Life *Relay `cbor:"life,omitempty"`
 	// What processes talk to each other by, and nobody else uses.

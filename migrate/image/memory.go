@@ -17,16 +17,25 @@ type Memory struct {
 	// LockFuture are the flags of an mlockall(2) that new mappings obey.
 	LockFuture int `cbor:"lock_future"`
 	// Segments are the local descriptor table (modify_ldt(2)).
-	Segments []uint64      `cbor:"segments,omitempty"`
-	Keys     uint32        `cbor:"keys,omitempty"` // protection keys that the program has (pkey_alloc(2)), as a bit string
-	AIO      []AIOContext  `cbor:"aio,omitempty"`
-	Rings    []RingMapping `cbor:"rings,omitempty"`
+	Segments    []uint64      `cbor:"segments,omitempty"`
+	Keys        uint32        `cbor:"keys,omitempty"` // protection keys that the program has (pkey_alloc(2)), as a bit string
+	AIO         []AIOContext  `cbor:"aio,omitempty"`
+	PacketRings []PacketRing  `cbor:"packet_rings,omitempty"`
+	Rings       []RingMapping `cbor:"rings,omitempty"`
+}
+
+// A PacketRing is a mapping of the rings of a packet socket. It is not among the other mappings.
+type PacketRing struct {
+	AddressRange
+	Prot int   `cbor:"prot"`
+	File Index `cbor:"file"`
 }
 
 // An AIOContext is one of io_setup(2), in which nothing is under way.
 type AIOContext struct {
 	Ring     AddressRange `cbor:"ring"`             // which is not among the mappings
 	Requests int          `cbor:"requests"`         // that it was made for
+	Head     int          `cbor:"head,omitempty"`   // the ring's index of the next event to fetch
 	Events   []byte       `cbor:"events,omitempty"` // that were not fetched, of AIOEventBytes each
 }
 

@@ -23,7 +23,8 @@ type Process struct {
 	Actions        []SignalAction  `cbor:"actions"`
 	Pending        [][]byte        `cbor:"pending"` // struct siginfo of signals for the process
 	JobStopped     bool            `cbor:"job_stopped"`
-	IntervalTimers []IntervalTimer `cbor:"interval_timers"` // ITIMER_REAL, _VIRTUAL, _PROF
+	StopSignal     int             `cbor:"stop_signal,omitempty"` // that stopped it; 0: SIGSTOP
+	IntervalTimers []IntervalTimer `cbor:"interval_timers"`       // ITIMER_REAL, _VIRTUAL, _PROF
 	Timers         []Timer         `cbor:"timers"`
 
 	Limits         []Limit  `cbor:"limits"` // by RLIMIT_ number

@@ -57,6 +57,7 @@ func (m *Image) Renumbered(n Numbering) *Image {
 		})
 		changeEach(&m.Files, func(f *File) {
 			n.set(&f.Of)
+			changeEach(&f.Locks, func(l *Lock) { n.set(&l.Owner) })
 			f.Owner = changed(f.Owner, func(o *Owner) { n.set(&o.ID) })
 		})
 		changeEach(&m.Sockets, func(s *Socket) {

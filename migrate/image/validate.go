@@ -102,6 +102,9 @@ func (m *Image) Validate() error {
 	if err := m.validateSockets(); err != nil {
 		return err
 	}
+	if err := m.validateTunDevices(); err != nil {
+		return err
+	}
 	if err := m.validateIPC(); err != nil {
 		return err
 	}
@@ -381,6 +384,8 @@ func (m *Image) validateFile(f *File) error {
 		ok = f.Raw != nil && f.Raw.Validate() == nil && f.Unread >= 0
 	case FilePacket:
 		ok = f.Packet != nil && f.Packet.Validate() == nil && f.Unread >= 0
+	case FileTun:
+		ok = f.Tun != nil && (f.Tun.Device == "" || m.TunDevice(f.Tun.Device) != nil)
 	case FileEvent:
 		ok = f.Event != nil
 	case FileTimer:
@@ -388,7 +393,9 @@ func (m *Image) validateFile(f *File) error {
 	case FileFanotify:
 		ok = f.Fanotify != nil && !slices.ContainsFunc(f.Fanotify.Marks, func(m FanotifyMark) bool { return validatePath(m.Path) != nil })
 	case FileInotify:
-		ok = f.Inotify != nil
+		ok = f.Inotify != nil && !slices.ContainsFunc(f.Inotify.Watches, func(w InotifyWatch) bool {
+			return w.Holder != nil && !within(w.Holder.Process, len(m.Processes))
+		})
 	case FileProcess:
 		ok = (f.Of == 0 || f.Of > 1 && f.Of < maxID) && endsProcess(f.Status)
 	case FileRing:
@@ -403,6 +410,8 @@ func (m *Image) validateFile(f *File) error {
 	}
 	only := func(kind FileKind, has bool) bool { return !has || f.Kind == kind } // others look for these parts, whatever the kind
 	ok = ok && only(FileTCP, f.TCP != nil) && only(FileUDP, f.UDP != nil) && only(FileInotify, f.Inotify != nil) && only(FileFanotify, f.Fanotify != nil)
+	ok = ok && (f.Removed == nil || f.Removed.Target == "" || f.Kind == FilePath)
+	ok = ok && only(FileTun, f.Tun != nil)
 	ok = ok && (f.Owner == nil || f.Owner.ID >= 0 && f.Owner.ID < maxID)
 	if !ok || f.Position < 0 || f.Flags&creating != 0 || f.Removed != nil && f.Flags&unnamed != 0 {
 		return invalid("file of kind %q has missing or out-of-range fields", f.Kind)
@@ -464,6 +473,10 @@ func (p *Process) validate(m *Image, spaces map[uint32]bool, ids map[int]bool) e
 			return invalid("zombie process %d has the invalid exit status %#x", e.PID, e.Status)
 		}
 	}
+	const firstJobStop, lastJobStop = 20, 22 // SIGTSTP, SIGTTIN, SIGTTOU
+	if p.StopSignal != 0 && (p.StopSignal < firstJobStop || p.StopSignal > lastJobStop) {
+		return invalid("signal %d does not stop a process", p.StopSignal)
+	}
 	for _, a := range p.Actions {
 		if a.Signal < 1 || a.Signal > maxSignal {
 			return invalid("action for invalid signal %d", a.Signal)
@@ -517,8 +530,13 @@ func (mem *Memory) validate(m *Image) error {
 		}
 	}
 	for _, a := range mem.AIO {
-		if validateRange(a.Ring) != nil || a.Requests <= 0 || a.Requests > math.MaxInt32 || len(a.Events)%AIOEventBytes != 0 || uint64(len(a.Events)) >= a.Ring.Bytes() {
+		if validateRange(a.Ring) != nil || a.Head < 0 || a.Requests <= 0 || a.Requests > math.MaxInt32 || len(a.Events)%AIOEventBytes != 0 || uint64(len(a.Events)) >= a.Ring.Bytes() {
 			return invalid("invalid AIO context at %#x for %d requests, with %d bytes of events", a.Ring.Start, a.Requests, len(a.Events))
+		}
+	}
+	for _, r := range mem.PacketRings {
+		if validateRange(r.AddressRange) != nil || r.Prot&^7 != 0 || r.File < 0 || r.File >= len(m.Files) || m.Files[r.File].Kind != FilePacket {
+			return invalid("invalid mapping of a packet ring at %#x", r.Start)
 		}
 	}
 	if len(mem.Auxv) > 16*64 {

@@ -39,6 +39,9 @@ func (m *Image) validateSockets() error {
 		if len(s.Clients) > 0 && (!s.Listens || slices.ContainsFunc(s.Clients, func(c Index) bool { return !m.canWait(c, s.Type) })) {
 			return invalid("socket %d has an invalid accept queue", i)
 		}
+		if s.ClosedClients < 0 || s.ClosedClients > 0 && !s.Listens || s.ToSelf && (s.Type != sockDatagram || len(s.Name) == 0) {
+			return invalid("socket %d has closed clients or is connected to itself, which its type or state does not allow", i)
+		}
 		connected := s.Ended || s.Peer != None
 		if s.Accepted && (!connected || len(s.Name) == 0 || s.Name[0] != 0 || s.Peer != None && m.Sockets[s.Peer].Accepted) {
 			return invalid("socket %d is marked as accepted, which is inconsistent with its name or peer", i)

@@ -16,6 +16,16 @@ type InotifyWatch struct {
 	Number int    `cbor:"number"`
 	Path   string `cbor:"path"`
 	Mask   uint32 `cbor:"mask"`
+	// Holder replaces Path if the file is unlinked.
+	Holder *FileHolder `cbor:"holder,omitempty"`
+}
+
+// A FileHolder is a process's reference to a file: its working directory, a mapping, or else a descriptor.
+type FileHolder struct {
+	Process Index  `cbor:"process"`
+	Cwd     bool   `cbor:"cwd,omitempty"`
+	Address uint64 `cbor:"address,omitempty"`
+	FD      int    `cbor:"fd,omitempty"`
 }
 
 // An InotifyEvent is a struct inotify_event.
@@ -36,7 +46,7 @@ const (
 // Validate checks one.
 func (in *Inotify) Validate() error {
 	for _, w := range in.Watches {
-		if err := validatePath(w.Path); err != nil || w.Number <= 0 {
+		if err := validatePath(w.Path); err != nil && w.Holder == nil || w.Number <= 0 {
 			return invalid("invalid inotify watch %d on %q", w.Number, w.Path)
 		}
 	}

@@ -48,10 +48,16 @@ func CountFrom(fd, number int) error {
 
 // Watch makes a watch with its number, or changes the mask of that.
 func Watch(fd int, w image.InotifyWatch) error {
+	w.Mask |= unix.IN_DONT_FOLLOW
+	return WatchTarget(fd, w)
+}
+
+// WatchTarget is like [Watch], but follows a symbolic link at the end of the path.
+func WatchTarget(fd int, w image.InotifyWatch) error {
 	if err := CountFrom(fd, w.Number); err != nil {
 		return err
 	}
-	got, err := unix.InotifyAddWatch(fd, w.Path, w.Mask|unix.IN_DONT_FOLLOW)
+	got, err := unix.InotifyAddWatch(fd, w.Path, w.Mask)
 	if err == nil && got != w.Number {
 		err = fmt.Errorf("got watch descriptor %d, expected %d", got, w.Number)
 	}

@@ -29,6 +29,7 @@ func (l *Limit) Check(m *image.Image) []string {
 	for _, t := range m.Terminals {
 		c.refuse(!l.HasUser(t.UID), "terminal %d belongs to user %d", t.Number, t.UID)
 	}
+	c.refuse(len(m.TunDevices) > 0, "a user-restricted migration cannot create network interfaces")
 	for _, p := range m.Addresses {
 		c.refuse(!slices.Contains(l.addresses, p.Addr()), "a user-restricted migration cannot move service address %v implicitly", p.Addr())
 	}
@@ -157,6 +158,8 @@ func (c *check) file(f *image.File) {
 	default:
 		c.refuse(true, "the process has a descriptor of kind %s", f.Kind)
 	}
+	c.refuse(f.Inotify != nil && slices.ContainsFunc(f.Inotify.Watches, func(w image.InotifyWatch) bool { return w.Holder != nil }),
+		"the process watches an unlinked file") // root would add the watch
 	c.refuse(f.Timer != nil && wakes(f.Timer.Clock), "the process has a timerfd that wakes the host")
 	c.refuse(slices.ContainsFunc(f.Epoll, func(w image.Watch) bool { return w.Events&unix.EPOLLWAKEUP != 0 }), "the process keeps the host awake (EPOLLWAKEUP)")
 	const budgetShift, usualBudget = 32, 64 // of struct epoll_params; NAPI_POLL_WEIGHT

@@ -26,6 +26,9 @@ func (l *Limit) CheckQueues(queues *image.AcceptQueues, ports map[uint16]bool) [
 	}
 	for _, sent := range queues.Sent {
 		c.messages(sent.Queue)
+		if client := sent.Closed; client != nil {
+			c.refuse(!c.has(client.UID, client.GID), "a connection of user %d and group %d is queued on a unix socket", client.UID, client.GID)
+		}
 	}
 	return c.found
 }
@@ -51,6 +54,9 @@ func (c *check) sockets() {
 		}
 	}
 	for i := range m.Files {
+		for _, o := range m.Files[i].Generic {
+			c.refuse(privileged(o.Level, o.Name, o.Value), "a unix or netlink socket has an option that requires root")
+		}
 		// One that is not made is not found to be in another one's way, whose packets would be held, or who would get its datagrams.
 		// One that is not found again, or counts as cut, would stay in repair mode, in which connections can be forged.
 		switch f := &m.Files[i]; {

@@ -22,10 +22,10 @@ const (
 func TestInspectionIsHarmless(t *testing.T) {
 	const leased = "holds a write lease"
 	for name, tt := range map[string]struct{ program, blocker string }{
-		"lease on a written file": {createFile + takeLease, leased},
+		"lease on a written file": {createFile + takeLease, ""},
 		"lease on a mapped file":  {createFile + takeLease + `m = mmap.mmap(f.fileno(), 0, mmap.MAP_PRIVATE)`, leased},
 		"lease on a deleted file": {createFile + takeLease + `os.unlink(p)`, leased},
-		"lease and O_PATH":        {createFile + takeLease + `os.open(p, os.O_PATH)`, leased},
+		"lease and O_PATH":        {createFile + takeLease + `os.open(p, os.O_PATH)`, ""},
 		"lease in flight":         {createFile + takeLease + `a, b = socket.socketpair(); socket.send_fds(a, [b"x"], [f.fileno()]); os.open(p, os.O_PATH); f.close()`, leased},
 		"lease released":          {createFile + takeLease + `fcntl.fcntl(f, fcntl.F_SETLEASE, fcntl.F_UNLCK)`, ""},
 		"access time":             {createFile + `f = open(p); os.utime(p, (1, 2)); ` + atEnd(`os.stat(p).st_atime == 1 or exit(1)`), ""},

@@ -95,6 +95,7 @@ func locksOf(m *image.Image) *image.Image {
 		part.Files[i].Locks, part.Files[i].Path = m.Files[i].Locks, m.Files[i].Path
 		if len(m.Files[i].Locks) > 0 {
 			locked(i)
+			part.Files[i].Owner = m.Files[i].Owner // releasing a lease clears it
 		}
 	}
 	if file.HasPassedLocks(m) { // these are found by what they are on their way in

@@ -16,6 +16,23 @@ func Accept(listener, client int) (int, error) {
 		return -1, fmt.Errorf("inspecting a unix socket: %w", err)
 	}
 	for { // connections are accepted in their order, so it comes
+		fd, err := AcceptQueued(listener)
+		if err != nil {
+			return -1, err
+		}
+		ours, err := isConnectedTo(fd, uint32(st.Ino))
+		if ours && err == nil {
+			return fd, nil
+		}
+		if err = errors.Join(err, unix.Close(fd)); err != nil {
+			return -1, err
+		}
+	}
+}
+
+// AcceptQueued accepts the first connection in the queue of a listener, without waiting for one.
+func AcceptQueued(listener int) (int, error) {
+	for {
 		// Others may have accepted it meanwhile, and the listener is as blocking as the program wants it.
 		poll := []unix.PollFd{{Fd: int32(listener), Events: unix.POLLIN}}
 		if n, err := unix.Ppoll(poll, &unix.Timespec{}, nil); err == nil && n == 0 {
@@ -28,13 +45,7 @@ func Accept(listener, client int) (int, error) {
 		if err != nil {
 			return -1, fmt.Errorf("accepting a unix connection: %w", err)
 		}
-		ours, err := isConnectedTo(fd, uint32(st.Ino))
-		if ours && err == nil {
-			return fd, nil
-		}
-		if err = errors.Join(err, unix.Close(fd)); err != nil {
-			return -1, err
-		}
+		return fd, nil
 	}
 }
 

@@ -31,23 +31,38 @@ func ConnectTo(fd, other int) error {
 	if err := sameType(fd, other); err != nil {
 		return err
 	}
-	file, err := unix.IoctlRetInt(other, SIOCUNIXFILE)
-	if errors.Is(err, fs.ErrNotExist) { // an abstract name
-		var st unix.Stat_t
-		if err := unix.Fstat(other, &st); err != nil {
-			return fmt.Errorf("inspecting a unix socket: %w", err)
-		}
-		state, err := Look(uint32(st.Ino))
-		if err != nil {
-			return err
-		}
-		return Connect(fd, state.Name)
+	name, release, err := Address(other)
+	if err != nil {
+		return err
+	}
+	defer release()
+	return Connect(fd, name)
+}
+
+// Address returns a name by which this process reaches a bound socket until it calls release. It needs CAP_NET_ADMIN.
+func Address(fd int) (name []byte, release func(), err error) {
+	file, err := unix.IoctlRetInt(fd, SIOCUNIXFILE)
+	if errors.Is(err, fs.ErrNotExist) {
+		name, err = AbstractName(fd)
+		return name, func() {}, err
 	}
 	if err != nil {
-		return fmt.Errorf("opening the file of a unix socket: %w", err)
+		return nil, nil, fmt.Errorf("opening the file of a unix socket: %w", err)
 	}
-	defer unix.Close(file)
-	return Connect(fd, []byte(path.Join("/proc/self/fd", fmt.Sprint(file))))
+	return []byte(path.Join("/proc/self/fd", fmt.Sprint(file))), func() { unix.Close(file) }, nil
+}
+
+// AbstractName returns the name of a socket that has no file.
+func AbstractName(fd int) ([]byte, error) {
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return nil, fmt.Errorf("inspecting a unix socket: %w", err)
+	}
+	state, err := Look(uint32(st.Ino))
+	if err == nil && (len(state.Name) == 0 || state.Name[0] != 0) {
+		err = fmt.Errorf("the unix socket has neither a file nor an abstract name: %w", unix.EINVAL)
+	}
+	return state.Name, err
 }
 
 // sameType fails for sockets of two types. Each type has abstract names of its own (unix_abstract_hash, net/unix/af_unix.c): that of the

@@ -1,6 +1,7 @@
 package unixsock
 
 import (
+	"bytes"
 	"fmt"
 	"unsafe"
 
@@ -21,6 +22,20 @@ func disconnect(fd int) error {
 		return errno
 	}
 	return nil
+}
+
+// PeerName returns the name of a connected socket's peer, also if that has closed. It is empty if the peer was not bound.
+func PeerName(fd int) ([]byte, error) {
+	var address [unix.SizeofSockaddrAny]byte
+	size := uint32(len(address))
+	if _, _, errno := unix.Syscall(unix.SYS_GETPEERNAME, uintptr(fd), uintptr(unsafe.Pointer(&address)), uintptr(unsafe.Pointer(&size))); errno != 0 {
+		return nil, fmt.Errorf("reading the name of a unix socket's peer: %w", errno)
+	}
+	name := address[2:size]
+	if len(name) > 0 && name[0] != 0 {
+		name = bytes.TrimRight(name, "\x00")
+	}
+	return name, nil
 }
 
 func byName(call uintptr, fd int, name []byte) error {

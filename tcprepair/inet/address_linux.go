@@ -14,6 +14,10 @@ import (
 func Endpoint(sa unix.Sockaddr) (netip.AddrPort, error) {
 	var a netip.AddrPort
 	switch sa := sa.(type) {
+	case *unix.SockaddrL2TPIP: // x/sys/unix takes every socket of protocol 115 for L2TP, also a raw one
+		return Endpoint(&unix.SockaddrInet4{Addr: sa.Addr})
+	case *unix.SockaddrL2TPIP6:
+		return Endpoint(&unix.SockaddrInet6{Addr: sa.Addr, ZoneId: sa.ZoneId})
 	case *unix.SockaddrInet4:
 		a = netip.AddrPortFrom(netip.AddrFrom4(sa.Addr), uint16(sa.Port))
 	case *unix.SockaddrInet6:

@@ -1,6 +1,7 @@
 package inet
 
 import (
+	"errors"
 	"fmt"
 
 	"golang.org/x/sys/unix"
@@ -55,16 +56,26 @@ func (b Buffers) Settle(fd int) error {
 	if err != nil {
 		return err
 	}
-	if have.Send != b.Send || have.Receive != b.Receive {
-		if err := b.Force(fd); err != nil {
-			return err
+	if have.Send != b.Send || b.Locks&^have.Locks&sendLocked != 0 {
+		if err := SetInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, b.Send/2); err != nil {
+			return fmt.Errorf("setting SO_SNDBUF: %w", err)
 		}
-		have.Locks = sendLocked | receiveLocked
+		have.Locks |= sendLocked
+	}
+	if have.Receive != b.Receive || b.Locks&^have.Locks&receiveLocked != 0 {
+		if err := SetInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, b.Receive/2); err != nil {
+			return fmt.Errorf("setting SO_RCVBUF: %w", err)
+		}
+		have.Locks |= receiveLocked
 	}
 	if have.Locks == b.Locks {
 		return nil
 	}
-	return b.Lock(fd)
+	// MPTCP cannot unlock a size, which is needed only if the two hosts have different defaults.
+	if err := b.Lock(fd); !errors.Is(err, unix.EOPNOTSUPP) {
+		return err
+	}
+	return nil
 }
 
 // Lock says which of them a program has chosen.

@@ -15,7 +15,11 @@ const ipv6UnicastIF = 76
 // Devices are those through which a socket sends, by their names: as it says itself
 // (IP_UNICAST_IF, IPV6_UNICAST_IF), and to groups (IP_MULTICAST_IF, IPV6_MULTICAST_IF).
 // Empty: any.
-type Devices struct{ Any, Groups string }
+type Devices struct {
+	Any, Groups string
+	// Any4 and Groups4 are for the IPv4 traffic of an IPv6 socket.
+	Any4, Groups4 string `json:",omitzero"`
+}
 
 // ReadDevices reads through which devices a socket sends. One that was named for groups by
 // its number to a socket of IPv4 is not told (struct ip_mreqn without an address).
@@ -88,6 +92,11 @@ func deviceWith(a netip.Addr) (string, error) {
 
 // Set is the other half of ReadDevices.
 func (d Devices) Set(fd int, ipv6 bool) error {
+	if d.Any4 != "" || d.Groups4 != "" {
+		if err := (Devices{Any: d.Any4, Groups: d.Groups4}).Set(fd, false); err != nil {
+			return err
+		}
+	}
 	if d.Any != "" {
 		device, err := net.InterfaceByName(d.Any)
 		if err != nil {

@@ -49,9 +49,9 @@ var HiddenFields = []HiddenField{
 
 // behindHidden is what else is read.
 var behindHidden = map[string][]string{
-	"sock":             {"__sk_common.skc_state", "__sk_common.skc_num", "sk_tsflags", "sk_userlocks", "sk_socket"},
+	"sock":             {"__sk_common.skc_state", "__sk_common.skc_num", "sk_tsflags", "sk_userlocks", "sk_socket", "sk_shutdown"},
 	"socket":           {"state"},
-	"inet_sock":        {"pinet6", "inet_sport"},
+	"inet_sock":        {"pinet6", "inet_sport", "mc_index", "uc_index"},
 	"tcp_sock":         {"bytes_acked"},
 	"sock_reuseport":   {"prog", "num_socks", "socks"},
 	"bpf_prog":         {"orig_prog"},

@@ -63,6 +63,7 @@ const (
 	IPv6
 	Unconnected // without a connection: in one it tells something else, or nothing
 	Hidden      // those that a HiddenReader has found it in: no socket tells it
+	IPv6IfSet   // like IPv6, but left out if it is 0: the first release does not know it
 )
 
 // A Table is what sockets of a protocol have. It does not change.

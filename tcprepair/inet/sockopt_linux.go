@@ -33,7 +33,7 @@ func Unknown(err error) bool {
 // Read reads all options of a socket that is not in repair mode, but for those of ReadUnconnected.
 // They are the program's: what MakeGuest has set is not among them.
 func (t *Table) Read(fd int, ipv6 bool) ([]Option, error) {
-	all, err := t.read(fd, func(only Family) bool { return only == Any || only == IPv6 && ipv6 })
+	all, err := t.read(fd, func(only Family) bool { return only == Any || (only == IPv6 || only == IPv6IfSet) && ipv6 })
 	if t == TCP {
 		hideGuest(all)
 	}
@@ -60,6 +60,9 @@ func (t *Table) read(fd int, wanted func(Family) bool) ([]Option, error) {
 			return nil, fmt.Errorf("reading %s: %w", k.Label, err)
 		}
 		if k.Bytes > 0 && len(value) == 0 { // there is no key
+			continue
+		}
+		if k.Only == IPv6IfSet && k.isAsBefore(value) {
 			continue
 		}
 		all = append(all, Option{Level: k.Level, Name: k.Name, Value: value})

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"slices"
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
@@ -15,17 +16,18 @@ import (
 
 // told is what the kernel tells of a socket only in its list (sock_diag(7)).
 type told struct {
-	copyThreshold uint32
-	memberships   []Membership
-	rings, group  bool // of memory, and of sockets that share packets
+	copyThreshold     uint32
+	memberships       []Membership
+	receive, transmit *Ring
+	group             *uint16 // the ID of its fanout group
 }
 
-// ask goes through the list: of a single packet socket the kernel cannot be asked
-// (packet_diag_handler_dump, net/packet/diag.c).
-func ask(inode uint32) (told, error) {
+// list describes all packet sockets. The kernel cannot be asked for a single one (packet_diag_handler_dump,
+// net/packet/diag.c).
+func list() ([]netlink.Message, error) {
 	conn, err := netlink.Dial(unix.NETLINK_SOCK_DIAG, nil)
 	if err != nil {
-		return told{}, fmt.Errorf("listing packet sockets: %w", err)
+		return nil, fmt.Errorf("listing packet sockets: %w", err)
 	}
 	defer conn.Close()
 	request := make([]byte, diagReqBytes)
@@ -33,7 +35,27 @@ func ask(inode uint32) (told, error) {
 	binary.NativeEndian.PutUint32(request[8:], showInfo|showMCList|showRings|showFanout)
 	messages, err := conn.Execute(netlink.Message{Header: netlink.Header{Type: sockDiagByFamily, Flags: netlink.Request | netlink.Dump}, Data: request})
 	if err != nil {
-		return told{}, fmt.Errorf("listing packet sockets: %w", err)
+		return nil, fmt.Errorf("listing packet sockets: %w", err)
+	}
+	return messages, nil
+}
+
+// GroupInUse reports whether a socket in the caller's network namespace is in the fanout group that s would join.
+func GroupInUse(s *Socket) (bool, error) {
+	if s.Fanout == nil {
+		return false, nil
+	}
+	messages, err := list()
+	return slices.ContainsFunc(messages, func(m netlink.Message) bool {
+		t, err := parse(m.Data[min(len(m.Data), diagMsgBytes):])
+		return err == nil && t.group != nil && *t.group == uint16(*s.Fanout)
+	}), err
+}
+
+func ask(inode uint32) (told, error) {
+	messages, err := list()
+	if err != nil {
+		return told{}, err
 	}
 	for _, m := range messages {
 		if len(m.Data) < diagMsgBytes || binary.NativeEndian.Uint32(m.Data[4:]) != inode {
@@ -70,10 +92,17 @@ func parse(data []byte) (told, error) {
 				return t, err
 			}
 			known++
-		case diagRXRing, diagTXRing:
-			t.rings = true
+		case diagRXRing:
+			t.receive = &Ring{}
+			_, err = binary.Decode(b, binary.NativeEndian, &t.receive.Request)
+		case diagTXRing:
+			t.transmit = &Ring{}
+			_, err = binary.Decode(b, binary.NativeEndian, &t.transmit.Request)
 		case diagFanout:
-			t.group = true
+			t.group = new(uint16(attributes.Uint32()))
+		}
+		if err != nil {
+			return t, err
 		}
 	}
 	if err := attributes.Err(); err != nil {

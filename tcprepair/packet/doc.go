@@ -11,8 +11,10 @@
 //     not see;
 //   - what PACKET_STATISTICS has counted, which begins anew: to read it is to clear it.
 //
-// Sockets with rings in memory (PACKET_RX_RING, PACKET_TX_RING), of a group that shares
-// packets (PACKET_FANOUT), with a filter of eBPF, of the type SOCK_PACKET, and those whose
+// [LookAll] also reads fanout groups (PACKET_FANOUT) and, with a [RingReader], rings
+// (PACKET_RX_RING, PACKET_TX_RING) with their unread packets.
+//
+// Sockets with an eBPF filter or a fanout program, of the type SOCK_PACKET, and those whose
 // device is gone are refused. It takes a kernel that lists packet sockets
 // (CONFIG_PACKET_DIAG).
 //

@@ -14,8 +14,17 @@ import (
 
 // Look reads all of a socket but its queue, and disturbs nothing. fd may be any descriptor of
 // the socket, which is in the network namespace of the caller's thread. What cannot be moved
-// is inet.ErrUnsupported.
+// is inet.ErrUnsupported. That includes rings and fanout groups, which take [LookAll].
 func Look(fd int) (*Socket, error) {
+	s, err := LookAll(fd)
+	if err == nil && (s.RingBytes() > 0 || s.Fanout != nil) {
+		return nil, fmt.Errorf("a packet socket with a ring or in a fanout group %w", inet.ErrUnsupported)
+	}
+	return s, err
+}
+
+// LookAll is [Look], and also reads the fanout group and the dimensions of the rings. A [RingReader] reads the rest of those.
+func LookAll(fd int) (*Socket, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
 		return nil, err
@@ -37,11 +46,17 @@ func Look(fd int) (*Socket, error) {
 		return nil, fmt.Errorf("a packet socket on a kernel without CONFIG_PACKET_DIAG %w", inet.ErrUnsupported)
 	case err != nil:
 		return nil, err
-	case t.group:
-		return nil, fmt.Errorf("a packet socket in a fanout group (PACKET_FANOUT) %w", inet.ErrUnsupported)
-	case t.rings:
-		return nil, fmt.Errorf("a packet socket with a ring buffer (PACKET_RX_RING, PACKET_TX_RING) %w", inet.ErrUnsupported)
+	case t.group != nil:
+		fanout, err := inet.GetInt(fd, unix.SOL_PACKET, unix.PACKET_FANOUT)
+		if err != nil {
+			return nil, fmt.Errorf("reading PACKET_FANOUT: %w", err)
+		}
+		if mode := uint8(fanout >> 16); mode == unix.PACKET_FANOUT_CBPF || mode == unix.PACKET_FANOUT_EBPF {
+			return nil, fmt.Errorf("a packet socket in a fanout group with a BPF program (PACKET_FANOUT_DATA) %w", inet.ErrUnsupported)
+		}
+		s.Fanout = &fanout
 	}
+	s.Receive, s.Transmit = t.receive, t.transmit
 	s.CopyThreshold, s.Memberships = t.copyThreshold, t.memberships
 	if s.Options, err = inet.Packet.Read(fd, false); err != nil {
 		return nil, err

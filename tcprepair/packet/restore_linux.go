@@ -34,11 +34,6 @@ func (s *Socket) build(fd int) error {
 	if err := unix.Fchown(fd, int(s.UID), int(s.GID)); err != nil {
 		return fmt.Errorf("changing the socket's owner to user %d: %w", s.UID, err)
 	}
-	if len(s.Filter) > 0 {
-		if err := s.Filter.Attach(fd); err != nil {
-			return fmt.Errorf("attaching the filter: %w", err)
-		}
-	}
 	for _, p := range []inet.Phase{inet.BeforeBind, inet.WhileSilent} {
 		if err := inet.Packet.Set(fd, s.Options, nil, p); err != nil {
 			return err
@@ -57,10 +52,52 @@ func (s *Socket) build(fd int) error {
 			return err
 		}
 	}
-	if err := inet.Packet.Set(fd, s.Options, nil, inet.AtLast); err != nil {
+	if s.RingBytes() > 0 || s.Fanout != nil {
+		return s.buildShared(fd)
+	}
+	if err := s.finish(fd); err != nil {
 		return err
 	}
 	return s.bind(fd)
+}
+
+// buildShared completes a socket with rings or a fanout group. Both need it bound, so it drops all packets until then.
+func (s *Socket) buildShared(fd int) error {
+	bind := s.bindSilently
+	if s.RingBytes() > 0 {
+		bind = s.buildRings
+	}
+	if err := bind(fd); err != nil {
+		return err
+	}
+	if s.Fanout != nil {
+		if err := inet.SetInt(fd, unix.SOL_PACKET, unix.PACKET_FANOUT, *s.Fanout); err != nil {
+			return fmt.Errorf("joining fanout group %d: %w", uint16(*s.Fanout), err)
+		}
+	}
+	if len(s.Filter) == 0 {
+		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0); err != nil {
+			return fmt.Errorf("detaching the temporary drop filter: %w", err)
+		}
+	}
+	return s.finish(fd)
+}
+
+func (s *Socket) bindSilently(fd int) error {
+	if err := (inet.Filter{unix.BPF_RET | unix.BPF_K}).Attach(fd); err != nil {
+		return fmt.Errorf("attaching a temporary drop filter: %w", err)
+	}
+	return s.bind(fd)
+}
+
+// finish attaches the program's filter, and sets the options that would forbid that.
+func (s *Socket) finish(fd int) error {
+	if len(s.Filter) > 0 {
+		if err := s.Filter.Attach(fd); err != nil {
+			return fmt.Errorf("attaching the filter: %w", err)
+		}
+	}
+	return inet.Packet.Set(fd, s.Options, nil, inet.AtLast)
 }
 
 // bind gives it its protocol and its device. One that is down is an error of the socket for

@@ -22,6 +22,10 @@ type Socket struct {
 	CopyThreshold uint32        `json:",omitzero"` // PACKET_COPY_THRESH, bytes
 	Filter        inet.Filter   `json:",omitzero"`
 	Memberships   []Membership  `json:",omitzero"`
+
+	Receive, Transmit *Ring `json:",omitzero"`
+	// Fanout is the value of PACKET_FANOUT: the group's ID, mode and flags. It is nil outside a group.
+	Fanout *uint32 `json:",omitzero"`
 }
 
 // A Membership has a device take more than what is for the host (PACKET_ADD_MEMBERSHIP).
@@ -54,6 +58,11 @@ func (s *Socket) Validate() error {
 	for _, m := range s.Memberships {
 		if m.Type > unix.PACKET_MR_UNICAST || len(m.Address) > addressBytes || m.Device == "" || m.Count == 0 || m.Count > maxCount {
 			return fmt.Errorf("%w: membership %d of %q, %d times, with an address of %d bytes", ErrInvalid, m.Type, m.Device, m.Count, len(m.Address))
+		}
+	}
+	for _, v := range s.views(nil) {
+		if err := v.validate(); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -130,6 +130,9 @@ func DumpUnix(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fd int, refu
 	if s.Options, err = ReadSocketOptions(fd, unixOptions); err != nil {
 		return err
 	}
+	if f.Generic, err = ReadGenericOptions(fd, unix.AF_UNIX, s.Type, s.Options); err != nil {
+		return err
+	}
 	f.Socket = len(d.Image.Sockets)
 	d.Image.Sockets = append(d.Image.Sockets, s)
 	dumpedSockets(d).sockets[state.Inode] = unixEnd{index: f.Socket, peer: state.Peer, pending: state.Pending}
@@ -177,7 +180,7 @@ func connectUnix(d *kind.TreeDump, o *kind.OpenFile, state unixsock.State, index
 	peer, inside := dumpedSockets(d).sockets[state.Peer]
 	switch {
 	case inside && peer.index == index:
-		d.Block(migrate.CodeDescriptor, "make the program close it before the migration", "%v (%s) is a unix socket connected to itself", o, o.Link)
+		s.ToSelf = true
 		return nil
 	case inside && peer.peer == state.Inode && !byName(d, index, peer.index):
 		s.Peer = peer.index

@@ -25,21 +25,28 @@ func noteClients(d *kind.TreeDump, e *unixSocketFound) error {
 	}
 	s := &d.Image.Sockets[e.index]
 	var clients []image.Index
+	closed := 0
 	for _, inode := range e.state.Pending {
+		if inode == 0 && d.Last && !d.Inspect { // earlier attempts give the program time to accept them, which changes nothing
+			closed++
+		}
 		if client, inside := dumpedSockets(d).sockets[inode]; inside {
 			clients = append(clients, client.index)
 		}
 	}
 	// Those that are on their way there could not be looked at before the decision.
 	passed, _ := e.file.Info.Value("scm_fds")
-	switch all := len(clients) == int(e.state.Waiting) && (passed == "" || passed == "0"); {
+	switch all := len(clients)+closed == int(e.state.Waiting) && (passed == "" || passed == "0"); {
 	case !all && d.Inspect:
 		d.Warn(migrate.CodeDescriptor, "wait for the program to accept them", "%d connections are in the accept queue of %v, listening on %s", e.state.Waiting, e.file, printable(s.Name))
+		if slices.Contains(e.state.Pending, 0) {
+			d.Warn(migrate.CodeRecreated, "", "connections of closed clients that are still queued on %v move to the end of the queue, and SO_PEERCRED reports another PID and no supplementary groups for them", e.file)
+		}
 		return nil
 	case !all:
 		return fmt.Errorf("%w: %d connections are in the accept queue of process %d at %s", kind.ErrTryAgain, e.state.Waiting, e.file.PID, printable(s.Name))
 	}
-	s.Clients = clients
+	s.Clients, s.ClosedClients = clients, closed
 	for i := range dumpedSockets(d).unixEnds {
 		if c := &dumpedSockets(d).unixEnds[i]; slices.Contains(clients, c.index) {
 			c.connection = false
@@ -85,12 +92,16 @@ type AheadClient struct {
 	Socket image.Index
 	kind.Place
 	Shutdown int // that comes after it
+	Closed   int `cbor:",omitempty"` // if not 0, the socket is a listener with this many closed clients
 }
 
 // AheadClients lists those of an image.
 func AheadClients(m *image.Image) (all []AheadClient) {
 	for _, h := range kind.HeldFiles(m, func(f *image.File) bool { return f.Kind == image.FileSocket && isAhead(&m.Sockets[f.Socket]) }) {
-		all = append(all, AheadClient{h.Socket, h.Place, m.Sockets[h.Socket].Shutdown})
+		all = append(all, AheadClient{Socket: h.Socket, Place: h.Place, Shutdown: m.Sockets[h.Socket].Shutdown})
+	}
+	for _, h := range kind.HeldFiles(m, func(f *image.File) bool { return f.Kind == image.FileSocket && m.Sockets[f.Socket].ClosedClients > 0 }) {
+		all = append(all, AheadClient{Socket: h.Socket, Place: h.Place, Closed: m.Sockets[h.Socket].ClosedClients})
 	}
 	return all
 }
@@ -108,6 +119,12 @@ func DrainClients(m *image.Image, queues *image.AcceptQueues) {
 		places[h.Socket] = h
 	}
 	for i := range m.Sockets {
+		if m.Sockets[i].ClosedClients > 0 {
+			if err := drainMixed(m, places[i], queues); err != nil {
+				queues.Lost = append(queues.Lost, fmt.Sprintf("the accept queue of unix socket %s: %v", printable(m.Sockets[i].Name), err))
+			}
+			continue
+		}
 		clients := m.Sockets[i].Clients
 		if !slices.ContainsFunc(clients, func(c image.Index) bool { return isAhead(&m.Sockets[c]) }) {
 			continue
@@ -135,10 +152,15 @@ func acceptClient(listener, client kind.HeldFile, s *image.Socket) (sent []image
 		return nil, err
 	}
 	defer unix.Close(own[2])
-	if err := unix.SetsockoptInt(own[2], unix.SOL_SOCKET, unix.SO_PASSCRED, 1); err != nil {
+	return readAccepted(own[2], s.Type, s.Shutdown&shutSend != 0)
+}
+
+// readAccepted reads what the client of an accepted connection has sent.
+func readAccepted(fd, typ int, ended bool) (sent []image.Message, err error) {
+	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1); err != nil {
 		return nil, err
 	}
-	queue, err := kind.SocketQueue(own[2], s.Type, s.Shutdown&shutSend != 0)
+	queue, err := kind.SocketQueue(fd, typ, ended)
 	if err != nil {
 		return nil, err
 	}
@@ -171,6 +193,9 @@ func SendAhead(clients []AheadClient, all []image.SentAhead) (lost []error) {
 }
 
 func sendAhead(fd int, c *AheadClient, all []image.SentAhead) error {
+	if c.Closed > 0 {
+		return requeueClosed(fd, c, all)
+	}
 	at := slices.IndexFunc(all, func(s image.SentAhead) bool { return s.Socket == c.Socket })
 	if at < 0 {
 		return errors.Join(errors.New("its data was not received from the source"), unix.Shutdown(fd, unix.SHUT_RDWR))
@@ -183,7 +208,7 @@ func sendAhead(fd int, c *AheadClient, all []image.SentAhead) error {
 		return err
 	}
 	for i := range all[at].Queue {
-		if err := sendAs(fd, &all[at].Queue[i], nil); err != nil {
+		if err := sendAs(fd, nil, &all[at].Queue[i], nil); err != nil {
 			return errors.Join(err, unix.Shutdown(fd, unix.SHUT_RDWR))
 		}
 	}

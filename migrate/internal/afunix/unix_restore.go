@@ -143,6 +143,13 @@ func FillUnixSockets(r *kind.TreeRestore) error {
 			return fmt.Errorf("setting up a unix socket: %w", err)
 		}
 	}
+	for i := range r.Image.Files {
+		if f := &r.Image.Files[i]; f.Kind == image.FileSocket {
+			if err := SetGenericOptions(restoredSockets(r).sockets[f.Socket], f.Generic); err != nil {
+				return fmt.Errorf("setting up a unix socket: %w", err)
+			}
+		}
+	}
 	return nil
 }
 
@@ -234,7 +241,7 @@ func fillSocket(r *kind.TreeRestore, index image.Index) error {
 	fd := restoredSockets(r).sockets[index]
 	peer, ok := restoredSockets(r).lostPeers[index]
 	if ok && s.Reset { // which its peer does not read (unix_release_sock, net/unix/af_unix.c)
-		if err := sendWith(fd, &image.Message{Data: []byte{0}}, nil); err != nil {
+		if err := sendWith(fd, nil, &image.Message{Data: []byte{0}}, nil); err != nil {
 			return err
 		}
 	}
@@ -252,12 +259,18 @@ func fillSocket(r *kind.TreeRestore, index image.Index) error {
 // sendTo puts a message into a socket's queue. No end has its options yet: with SO_PASSCRED at either, a message without
 // credentials would get ours (maybe_add_creds, net/unix/af_unix.c).
 func sendTo(r *kind.TreeRestore, fd, peer int, hasPeer bool, m *image.Message) (err error) {
+	var to []byte // a sender does not connect: disconnecting would empty its own queue
 	if !hasPeer {
 		var done func() error
-		if peer, done, err = senderTo(r, fd, m.From); err != nil {
+		if peer, done, err = senderOf(r, fd, m.From); err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, done()) }()
+		var release func()
+		if to, release, err = unixsock.Address(fd); err != nil {
+			return err
+		}
+		defer release()
 	}
 	if err := makeRoom(peer); err != nil { // the sender's own size is set at the end
 		return err
@@ -266,7 +279,7 @@ func sendTo(r *kind.TreeRestore, fd, peer int, hasPeer bool, m *image.Message) (
 	if err != nil {
 		return err
 	}
-	return sendAs(peer, m, rights)
+	return sendAs(peer, to, m, rights)
 }
 
 // makeRoom lets a socket send all that a queue may hold at once.
@@ -274,19 +287,19 @@ func makeRoom(fd int) error {
 	return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 1<<30)
 }
 
-// sendAs sends a message with the credentials that it had.
-func sendAs(peer int, m *image.Message, rights []byte) error {
+// sendAs sends a message with the credentials that it had, to a name unless that is nil.
+func sendAs(peer int, to []byte, m *image.Message, rights []byte) error {
 	if !m.Known {
-		return sendWith(peer, m, rights)
+		return sendWith(peer, to, m, rights)
 	}
 	credentials := unix.Ucred{Pid: int32(m.PID), Uid: m.UID, Gid: m.GID}
 	err := error(unix.ESRCH)
 	if m.PID != 0 {
-		err = sendWith(peer, m, append(unix.UnixCredentials(&credentials), rights...))
+		err = sendWith(peer, to, m, append(unix.UnixCredentials(&credentials), rights...))
 	}
 	if errors.Is(err, unix.ESRCH) { // of a process that this host does not have
 		credentials.Pid = int32(os.Getpid())
-		err = sendWith(peer, m, append(unix.UnixCredentials(&credentials), rights...))
+		err = sendWith(peer, to, m, append(unix.UnixCredentials(&credentials), rights...))
 	}
 	return err
 }
@@ -307,36 +320,28 @@ func rightsOf(r *kind.TreeRestore, m *image.Message) ([]byte, error) {
 	return unix.UnixRights(fds...), nil
 }
 
-func sendWith(peer int, m *image.Message, control []byte) error {
-	n, err := kind.Transmit(peer, m.Data, control, unix.MSG_DONTWAIT)
+func sendWith(peer int, to []byte, m *image.Message, control []byte) error {
+	n, err := kind.TransmitTo(peer, to, m.Data, control, unix.MSG_DONTWAIT)
 	if err != nil || n != len(m.Data) {
 		return fmt.Errorf("sent %d of %d bytes: %w", n, len(m.Data), err)
 	}
 	return nil
 }
 
-// senderTo finds or makes a datagram socket of that name, and connects it to another one until
-// done is called. A name that somebody else has here is left out.
-func senderTo(r *kind.TreeRestore, fd int, name []byte) (sender int, done func() error, err error) {
+// senderOf finds or creates a datagram socket with a name, which can send to fd until done is called.
+func senderOf(r *kind.TreeRestore, fd int, name []byte) (sender int, done func() error, err error) {
 	for i := range r.Image.Sockets {
 		own, ok := restoredSockets(r).sockets[i]
-		if s := &r.Image.Sockets[i]; ok && s.Type == unix.SOCK_DGRAM && isAbstract(name) && bytes.Equal(s.Name, name) { // a stream could wait for ever
-			return own, func() error { return unixsock.Disconnect(own) }, unixsock.ConnectTo(own, fd)
+		// A socket's messages to itself are exempt from the limit on the queue's length.
+		if s := &r.Image.Sockets[i]; ok && s.Type == unix.SOCK_DGRAM && (isAbstract(name) || own == fd) && bytes.Equal(s.Name, name) {
+			return own, func() error { return nil }, nil
 		}
 	}
-	staged, err := unixsock.PlanUnlinked(name, os.TempDir())
-	if err != nil {
-		return -1, nil, err
-	}
-	if sender, err = unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0); err != nil {
+	if sender, err = NewSocket(unix.SOCK_DGRAM); err != nil {
 		return -1, nil, err
 	}
 	done = func() error { return unix.Close(sender) }
-	err = staged.Bind(sender, unixsock.Access{})
-	if err == nil || errors.Is(err, unix.EADDRINUSE) {
-		err = unixsock.ConnectTo(sender, fd)
-	}
-	if err != nil {
+	if err := bindUnlinked(sender, name); err != nil {
 		return -1, nil, errors.Join(err, done())
 	}
 	return sender, done, nil
@@ -350,6 +355,8 @@ func finishSocket(r *kind.TreeRestore, index image.Index) error {
 	switch {
 	case s.To != image.None && s.Type != unix.SOCK_DGRAM: // which could wait for ever
 		err = fmt.Errorf("a socket of type %d cannot have a datagram destination", s.Type)
+	case s.ToSelf:
+		err = unixsock.ConnectTo(fd, fd)
 	case s.To != image.None:
 		err = unixsock.ConnectTo(fd, restoredSockets(r).sockets[s.To])
 	case len(s.ToName) > 0 && s.Type == unix.SOCK_DGRAM:

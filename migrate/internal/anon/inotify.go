@@ -29,7 +29,7 @@ var InotifyFile = kind.File{
 				return err
 			}
 			if w.Path = watched.path(); w.Path == "" {
-				d.Block(migrate.CodeDescriptor, "make the program remove the watch", "%v (inotify) watches a file that no longer has a path (%s)", o, line.Value)
+				noteUnlinked(d.TreeDump, o, f.Inotify, w, watched)
 				continue
 			}
 			f.Inotify.Watches = append(f.Inotify.Watches, w)
@@ -47,7 +47,7 @@ var InotifyFile = kind.File{
 		if f.Inotify.Missed && !d.Inspect && !d.Last {
 			return fmt.Errorf("inotify descriptor %d has unread events: %w", o.FD, kind.ErrTryAgain)
 		}
-		if len(f.Inotify.Watches) > 0 {
+		if _, watches := o.Info.Value("inotify"); watches {
 			d.Warn(migrate.CodeDegraded, "", "%v (inotify) will miss events that occur while the process is frozen", o)
 		}
 		return nil
@@ -59,7 +59,9 @@ var InotifyFile = kind.File{
 			}
 		}
 		for _, w := range f.Inotify.Watches {
-			mustHaveWatched(c, w.Path, "inotify")
+			if w.Holder == nil {
+				mustHaveWatched(c, w.Path, "inotify")
+			}
 		}
 	},
 	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
@@ -76,6 +78,9 @@ var InotifyFile = kind.File{
 // addWatches makes them, and may be repeated. The program's next one has no number that it is still to hear of.
 func addWatches(fd int, in *image.Inotify) (failed []error) {
 	for _, w := range in.Watches {
+		if w.Holder != nil {
+			continue // see UnlinkedWatch
+		}
 		if err := addWatch(fd, w); err != nil {
 			failed = append(failed, fmt.Errorf("watching %s: %w", w.Path, err))
 		}

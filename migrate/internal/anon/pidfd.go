@@ -1,7 +1,6 @@
 package anon
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -30,6 +29,7 @@ var ProcessFile = kind.File{
 			if f.Status, err = exitStatus(o); err != nil {
 				return err
 			}
+			noteReaped(d.TreeDump, o, f)
 		}
 		d.AtLast(func() error { // when it is known who has ended
 			if id > 0 && !d.HasThread(id) && !slices.Contains(d.Image.Gone(), id) {
@@ -41,7 +41,7 @@ var ProcessFile = kind.File{
 	},
 	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
 		if f.Of == 0 {
-			fd, err := openDead(r.Context(), r.Namespace.Init, f.Flags&pidfdFlags, f.Status)
+			fd, err := openReaped(r, f)
 			return kind.Flagged(f, fd, err)
 		}
 		fd, err := unix.PidfdOpen(f.Of, f.Flags&pidfdFlags)
@@ -81,26 +81,67 @@ const (
 	pidfdGetInfo  = 0xc040ff0b // PIDFD_GET_INFO
 )
 
-// openDead returns the descriptor of a process that has ended in this way, in the PID namespace of init; 0: in ours.
-func openDead(ctx context.Context, init, flags, status int) (fd int, err error) {
+// reapedPidfds maps an inode to the first pidfd of that reaped process in the image.
+var reapedPidfds = kind.PerImage(func() *map[uint64]image.Index { return &map[uint64]image.Index{} })
+
+// noteReaped groups the pidfds of one reaped process. Since Linux 6.9 they share an inode, which programs compare.
+func noteReaped(d *kind.TreeDump, o *kind.OpenFile, f *image.File) {
+	if fs, err := o.FileSystem(); err != nil || fs != unix.PID_FS_MAGIC {
+		return
+	}
+	firsts := *reapedPidfds(d)
+	if first, ok := firsts[o.Stat.Ino]; ok {
+		d.Image.Files[first].Reaped, f.Reaped = first+1, first+1
+	} else {
+		firsts[o.Stat.Ino] = len(d.Image.Files)
+	}
+}
+
+// reapedRestore holds pidfds that were created with another one of their group.
+type reapedRestore struct{ fds map[*image.File]int }
+
+var restoredReaped = kind.PerRestore(func() *reapedRestore { return &reapedRestore{make(map[*image.File]int)} })
+
+// Release implements [kind.Releaser].
+func (s *reapedRestore) Release() []int { return kind.Drain(s.fds) }
+
+// openReaped returns a pidfd of a process that has been reaped.
+func openReaped(r *kind.TreeRestore, f *image.File) (int, error) {
+	made := restoredReaped(r).fds
+	if _, ok := made[f]; !ok {
+		if err := createReaped(r, f, made); err != nil {
+			return -1, err
+		}
+	}
+	defer delete(made, f)
+	return made[f], nil
+}
+
+// createReaped starts a process in the tree's PID namespace, opens all pidfds of f's group and ends the process with f's status.
+func createReaped(r *kind.TreeRestore, f *image.File, made map[*image.File]int) (err error) {
 	tracer := parasite.NewTracer()
 	defer func() { err = errors.Join(err, tracer.Close()) }() // which ends it, if need be
-	p, err := ns.LaunchBeside(ctx, tracer, init)
+	p, err := ns.LaunchBeside(r.Context(), tracer, r.Namespace.Init)
 	if err != nil {
-		return -1, err
+		return err
 	}
 	pid := p.PID()
-	if fd, err = unix.PidfdOpen(pid, flags); err != nil {
-		return -1, err
+	for i := range r.Image.Files {
+		if other := &r.Image.Files[i]; other == f || f.Reaped != 0 && other.Reaped == f.Reaped {
+			fd, err := unix.PidfdOpen(pid, other.Flags&pidfdFlags)
+			if err != nil {
+				return err
+			}
+			made[other] = fd
+		}
 	}
-	brief := &kind.ProcessRestore{Ctx: ctx, Shell: p, Process: &image.Process{PID: pid}}
-	if err = task.EndAs(brief, &image.Ended{PID: pid, Status: status}); kind.IsGone(err) {
+	brief := &kind.ProcessRestore{Ctx: r.Context(), Shell: p, Process: &image.Process{PID: pid}}
+	if err = task.EndAs(brief, &image.Ended{PID: pid, Status: f.Status}); kind.IsGone(err) {
 		err = nil
 	}
 	if err != nil {
-		err = errors.Join(err, unix.Kill(pid, unix.SIGKILL), unix.Close(fd))
-		fd = -1
+		err = errors.Join(err, unix.Kill(pid, unix.SIGKILL))
 	}
 	_, _ = unix.Wait4(pid, nil, unix.WALL, nil) // it was a child of ours, whose tracer may have done so
-	return fd, err
+	return err
 }

@@ -37,19 +37,19 @@ var TimerFile = kind.File{
 		return kind.Flagged(f, fd, err)
 	},
 	Connect: func(r *kind.ProcessRestore, f *image.File, fd int) error {
-		ticks, err := armTimerFD(r, f.Timer, fd)
-		if err != nil || ticks == 0 {
-			return err
-		}
 		own, err := kind.Duplicate(r.Process.PID, fd)
 		if err != nil {
 			return err
 		}
 		defer unix.Close(own)
-		if err := kind.IoctlSet(own, tfdIOCSetTicks, &ticks); err != nil {
-			return fmt.Errorf("setting the ticks of a timerfd: %w", err)
+		if f.Timer.Value != 0 && f.Timer.Flags&task.TimerAbsolute == 0 {
+			return armRelative(r, f.Timer, own)
 		}
-		return nil
+		ticks, err := armTimerFD(r, f.Timer, fd)
+		if err != nil || ticks == 0 {
+			return err
+		}
+		return setTicks(own, ticks)
 	},
 }
 
@@ -138,7 +138,7 @@ func ticksOf(look func() (*procfs.FDInfo, error)) (*image.TimerFD, error) {
 // late interrupt has come.
 func isDisarmed(t *image.TimerFD) bool { return t.Value == 0 && (t.Ticks == 0 || t.Interval != 0) }
 
-// armTimerFD sets the timer, in the shell: its time namespace counts. It returns the ticks that
+// armTimerFD sets an absolute or disarmed timer, in the shell: its time namespace counts. It returns the ticks that
 // are to be set then.
 func armTimerFD(r *kind.ProcessRestore, t *image.TimerFD, fd int) (ticks uint64, err error) {
 	if t.Value == 0 && t.Interval == 0 && t.Flags == 0 {
@@ -152,13 +152,10 @@ func armTimerFD(r *kind.ProcessRestore, t *image.TimerFD, fd int) (ticks uint64,
 	if task.IsRealtime(t.Clock) && t.Flags&task.TimerAbsolute != 0 { // it expires by the clock, also if that is set
 		value, flags = task.Later(r.Image.Clocks.Realtime, t.Value), task.TimerAbsolute
 	}
-	switch {
-	case t.Value == 0: // disarmed, or expired for good; it may still tell that the clock was set
+	if t.Value == 0 { // disarmed, or expired for good; it may still tell that the clock was set
 		value, ticks, flags = 0, t.Ticks, uintptr(t.Flags&task.TimerAbsolute)
-	case flags&task.TimerAbsolute != 0:
+	} else {
 		value, ticks = countedFrom(value, t)
-	default:
-		value, ticks = countedUntil(passed, value, t)
 	}
 	var abi task.ItimerspecABI
 	abi.Value.Sec, abi.Value.Nsec = value/1e9, value%1e9

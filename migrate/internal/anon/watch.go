@@ -23,19 +23,22 @@ func watchesLater(m *image.Image) bool { return len(m.Directories) > 0 }
 // A Watching is an inotify instance that gets its watches then, or a group of fanotify.
 type Watching struct {
 	kind.Place
-	Inotify *image.Inotify
-	Marks   []image.FanotifyMark
+	Inotify  *image.Inotify
+	Marks    []image.FanotifyMark
+	Unlinked []UnlinkedWatch `cbor:",omitempty"`
 }
 
 func Watchings(m *image.Image) (all []Watching) {
 	for _, h := range kind.HeldFiles(m, func(f *image.File) bool { return f.Fanotify != nil }) {
 		all = append(all, Watching{Place: h.Place, Marks: h.Fanotify.Marks})
 	}
-	if !watchesLater(m) {
-		return all
-	}
 	for _, h := range kind.HeldFiles(m, func(f *image.File) bool { return f.Inotify != nil }) {
-		all = append(all, Watching{Place: h.Place, Inotify: h.Inotify})
+		switch unlinked := unlinkedWatches(m, h.Inotify); {
+		case watchesLater(m):
+			all = append(all, Watching{Place: h.Place, Inotify: h.Inotify, Unlinked: unlinked})
+		case len(unlinked) > 0:
+			all = append(all, Watching{Place: h.Place, Inotify: &image.Inotify{Next: h.Inotify.Next}, Unlinked: unlinked})
+		}
 	}
 	return all
 }
@@ -50,6 +53,11 @@ func RestoreWatches(all []Watching, in kind.Namespace) (lost []error) {
 		if err != nil {
 			lost = append(lost, fmt.Errorf("watches of %v: %w", instance.Place, err))
 			continue
+		}
+		for _, w := range instance.Unlinked {
+			if err := w.add(fd); err != nil {
+				lost = append(lost, err)
+			}
 		}
 		if instance.Inotify != nil {
 			lost = append(lost, addWatches(fd, instance.Inotify)...)

@@ -261,6 +261,9 @@ func eachOpen(d *kind.TreeDump, p procfs.Process, f func(link, path string, st *
 		if err != nil || isLog(l.Target, info.Flags) { // which each host has
 			continue
 		}
+		if breaksLease(&info) && IsNamed(l.Target) { // carried in the freeze
+			continue
+		}
 		if _, others := LogHolder(d, &kind.OpenFile{PID: p.PID, FD: l.FD, Link: l.Target, Info: info}); others {
 			continue
 		}

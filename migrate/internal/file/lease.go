@@ -11,7 +11,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/lease"
 )
 
 // Leases (fcntl(2), "Leases"): who holds one is told by a signal before somebody else opens the file: for writing if it is
@@ -30,19 +29,26 @@ func breaksLease(info *procfs.FDInfo) bool {
 	return slices.ContainsFunc(info.Locks, func(l procfs.Lock) bool { return l.Kind == leaseLock && l.Write })
 }
 
-func checkLease(d *kind.ProcessDump, o *kind.OpenFile, held *procfs.Lock) {
+func checkLease(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, held *procfs.Lock) {
 	switch {
 	case held.Breaking:
 		d.Block(migrate.CodeDescriptor, "try again", "%v, %s, holds a lease that is being broken", o, o.Link)
 	case held.Write:
-		d.Block(migrate.CodeDescriptor, lease.Hint, "%v, %s, holds a write lease, which would break when the destination opens the file", o, o.Link)
+		dumpWriteLease(d, o, f)
 	}
 }
 
-// TakeLease takes a read lease. The signal tells the number of the descriptor by which that was done (F_SETSIG), so the
+// TakeLease takes a lease. The signal tells the number of the descriptor by which that was done (F_SETSIG), so the
 // shell does it.
 func TakeLease(r *kind.ProcessRestore, f *image.File, fd int) error {
 	b := r.Batch()
+	if hasWriteLease(f) {
+		b.Call(unix.SYS_FCNTL, uintptr(fd), unix.F_SETLEASE, unix.F_WRLCK)
+		if err := b.RunAll(r.Ctx); !errors.Is(err, unix.EAGAIN) {
+			return LeaseError(f, err)
+		}
+		return nil // see TakeWriteLeases
+	}
 	b.Call(unix.SYS_FCNTL, uintptr(fd), unix.F_SETLEASE, unix.F_RDLCK)
 	return LeaseError(f, b.RunAll(r.Ctx))
 }

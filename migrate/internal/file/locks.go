@@ -20,7 +20,7 @@ import (
 
 // RecordLocks handles POSIX record locks (fcntl(2)), which belong to the process. The
 // other kinds, OFD locks and flock(2), belong to descriptions and are taken
-// when these are opened (takeFileLocks).
+// by [SetFileLocks] and [TakeFlocks].
 //
 // Both hosts may see the same file, so the source lets go of its locks inside
 // the freeze and the destination takes them before it is prepared; if it
@@ -41,13 +41,13 @@ type LockError struct {
 }
 
 func (e *LockError) Error() string {
-	kind := map[image.LockKind]string{image.LockPOSIX: "POSIX", image.LockOFD: "OFD", image.LockFlock: "flock"}[e.Lock.Kind]
+	kind := map[image.LockKind]string{image.LockPOSIX: "POSIX", image.LockOFD: "OFD", image.LockFlock: "flock", image.LockLease: "F_SETLEASE"}[e.Lock.Kind]
 	how, where := "read", ""
 	if e.Lock.Write {
 		how = "write"
 	}
 	switch {
-	case e.Lock.Kind == image.LockFlock:
+	case e.Lock.Kind == image.LockFlock, e.Lock.Kind == image.LockLease:
 	case e.Lock.Len == 0:
 		where = fmt.Sprintf(" from byte %d", e.Lock.Start)
 	default:
@@ -77,12 +77,12 @@ func DumpFileLocks(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) {
 			l.Kind = image.LockOFD
 			f.Locks = append(f.Locks, l)
 		case held.Kind == "FLOCK":
-			l.Kind = image.LockFlock
+			l.Kind, l.Owner = image.LockFlock, flockOwner(d, o, held.PID)
 			f.Locks = append(f.Locks, l)
 		case held.Kind == leaseLock:
 			l.Kind = image.LockLease
 			f.Locks = append(f.Locks, l)
-			checkLease(d, o, &held)
+			checkLease(d, o, f, &held)
 		default:
 			d.Block(migrate.CodeDescriptor, "make the program release the lock first", "%v (%s) holds a lock of unsupported type %s", o, o.Link, held.Kind)
 		}
@@ -155,12 +155,15 @@ func lockABIOf(l *image.Lock) lockABI {
 	return lockABI{typ: typ, whence: io.SeekStart, start: l.Start, length: l.Len}
 }
 
-// SetFileLocks takes or releases those that belong to a description, by a
-// descriptor of it. All are tried.
-func SetFileLocks(fd int, f *image.File, release bool) (errs []error) {
+// SetFileLocks takes or releases the OFD locks of a description, by a descriptor of it. All are tried.
+func SetFileLocks(fd int, f *image.File, release bool) []error {
+	return setLocksOfKind(fd, f, image.LockOFD, release)
+}
+
+func setLocksOfKind(fd int, f *image.File, only image.LockKind, release bool) (errs []error) {
 	for i := range f.Locks {
-		if f.Locks[i].Kind == image.LockLease {
-			continue // that of another host is in nobody's way (TakeLease)
+		if f.Locks[i].Kind != only {
+			continue
 		}
 		if err := setFileLock(fd, &f.Locks[i], release); err != nil {
 			errs = append(errs, &LockError{f.Locks[i], f.Path, err})
@@ -171,14 +174,7 @@ func SetFileLocks(fd int, f *image.File, release bool) (errs []error) {
 
 func setFileLock(fd int, l *image.Lock, release bool) error {
 	if l.Kind == image.LockFlock {
-		how := unix.LOCK_SH
-		switch {
-		case release:
-			how = unix.LOCK_UN
-		case l.Write:
-			how = unix.LOCK_EX
-		}
-		return unix.Flock(fd, how|unix.LOCK_NB)
+		return unix.Flock(fd, flockOperation(l, release))
 	}
 	abi := lockABIOf(l)
 	lock := unix.Flock_t{Type: abi.typ, Whence: abi.whence, Start: abi.start, Len: abi.length}
@@ -276,6 +272,9 @@ func setLocks(ctx context.Context, m *image.Image, stopped []*parasite.Process, 
 	if !HasLocks(m) {
 		return nil
 	}
+	if !release {
+		retakeFlocks(ctx, m, stopped)
+	}
 	for i := range m.Processes {
 		p, target := &m.Processes[i], stopped[i]
 		errs = append(errs, setRecordLocks(ctx, p, m.Files, target, release)...)
@@ -286,7 +285,7 @@ func setLocks(ctx context.Context, m *image.Image, stopped []*parasite.Process, 
 	for _, h := range kind.HeldFiles(m, func(f *image.File) bool { return len(f.Locks) > 0 }) {
 		errs = append(errs, setDescriptionLocks(h, release)...)
 	}
-	return errs
+	return append(errs, setWriteLeases(ctx, m, stopped, release)...)
 }
 
 func setDescriptionLocks(h kind.HeldFile, release bool) []error {
@@ -295,7 +294,7 @@ func setDescriptionLocks(h kind.HeldFile, release bool) []error {
 		return []error{err}
 	}
 	defer unix.Close(own)
-	return SetFileLocks(own, h.File, release)
+	return append(SetFileLocks(own, h.File, release), setLocksOfKind(own, h.File, image.LockFlock, release)...)
 }
 
 // setRecordLocks acts inside the process: record locks belong to its table of

@@ -29,6 +29,7 @@ type objectState struct {
 	ObjectsSent  int                    // how many the layouts had
 	written      map[image.Index]bool   // objects that the tree has, or had, open for writing
 	mappedShared map[image.Index]bool   // or mapped for writing
+	borrowed     map[image.Index]bool   // objects whose file is the program's own description
 	otherNames   map[kind.FileID]string // of files that have lost the one by which they were opened
 }
 
@@ -39,6 +40,7 @@ var ObjectsOf = kind.PerMigration(func() *objectState {
 		objectHeld:   make(map[image.Index]bool),
 		written:      make(map[image.Index]bool),
 		mappedShared: make(map[image.Index]bool),
+		borrowed:     make(map[image.Index]bool),
 		otherNames:   make(map[kind.FileID]string),
 	}
 })
@@ -336,9 +338,10 @@ func FinishObjects(d *kind.TreeDump) (err error) {
 // Object is an object and an open file to read it by; nil if nobody has it any more.
 type Object struct {
 	image.Object
-	File    *os.File
-	Written bool // the tree has, or had, it open for writing
-	Mapped  bool // or a shared mapping through which it can write
+	File     *os.File
+	Written  bool // the tree has, or had, it open for writing
+	Mapped   bool // or a shared mapping through which it can write
+	Borrowed bool // File is the program's own description, whose position must not change
 }
 
 // InMemory reports whether the files of a directory are kept in memory.
@@ -361,7 +364,7 @@ func dumpSegment(o *image.Object) error {
 func Objects(d *kind.TreeDump) []Object {
 	all := make([]Object, len(ObjectsOf(d).Objects))
 	for i := range all {
-		all[i] = Object{ObjectsOf(d).Objects[i], ObjectsOf(d).objectFiles[i], ObjectsOf(d).written[i], ObjectsOf(d).mappedShared[i]}
+		all[i] = Object{ObjectsOf(d).Objects[i], ObjectsOf(d).objectFiles[i], ObjectsOf(d).written[i], ObjectsOf(d).mappedShared[i], ObjectsOf(d).borrowed[i]}
 	}
 	return all
 }

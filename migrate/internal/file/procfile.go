@@ -31,6 +31,9 @@ var ProcFile = kind.File{
 		}
 	},
 	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
+		if tid, number, ok := parseFDInfoPath(f.Path); ok {
+			return openFDInfo(r, f, tid, number)
+		}
 		fd, err := openKernelFile(r, f)
 		if err != nil {
 			return 0, err
@@ -42,6 +45,7 @@ var ProcFile = kind.File{
 		}
 		return fd, nil
 	},
+	Connect: seekFDInfo,
 }
 
 func openKernelFile(r *kind.TreeRestore, f *image.File) (int, error) {
@@ -85,8 +89,7 @@ func dumpKernelFile(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fs int
 	path, _ := procfs.CutDeleted(o.Link)
 	pid := processOf(path)
 	foreign := pid != 0 && !ns.KnowsThread(d.TreeDump, pid)
-	early := pid != 0 && filepath.Base(filepath.Dir(path)) == "fdinfo" // it would be opened before the shell has that descriptor
-	if f.Flags&unix.O_ACCMODE != unix.O_RDONLY || foreign || early {
+	if f.Flags&unix.O_ACCMODE != unix.O_RDONLY || foreign {
 		d.Block(migrate.CodeDescriptor, "make the program close it: the file is specific to the source host's kernel", "%v is %s", o, o.Link)
 		f.Kind, f.Path = image.FileDevice, os.DevNull // so that reading can go on
 		return nil

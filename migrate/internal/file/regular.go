@@ -33,6 +33,11 @@ var RegularFile = kind.File{
 			return nil
 		}
 		f.Removed, f.Path = RemovedDirectory(NameOf(d.TreeDump, o.Link, &o.Stat), &o.Stat)
+		if linked {
+			if f.Removed, f.Path, err = removedLink(o); err != nil {
+				return err
+			}
+		}
 		if f.Path != o.Link && regular { // it has a name by now
 			f.Flags &^= unix.O_TMPFILE
 		}
@@ -49,7 +54,7 @@ var RegularFile = kind.File{
 			f.Carried = ok && ObjectsOf(d).Objects[index].Kind == image.ObjectCarried && IsNamed(f.Path)
 			if ok && !f.Carried {
 				f.Kind, f.Object = image.FileObject, index
-				return nil
+				return noteReopened(d, o, f)
 			}
 		}
 		if f.Kind == image.FileDirectory && f.Owner != nil && f.Owner.ID != 0 { // for what else would it have one?
@@ -75,9 +80,13 @@ var RegularFile = kind.File{
 	},
 	Check: func(c *kind.Check, f *image.File) {
 		if f.Removed != nil {
+			CheckRemoved(c, f.Path)
 			return
 		}
 		CheckIdentity(c, f)
+		if f.WriteLease {
+			checkWriteLease(c, f)
+		}
 		if f.Kind == image.FileDirectory && f.Position > 0 {
 			if own, err := ownIdentity(c, f); Lacks(c, f.Path) || err == nil && !sharesFile(c, f, own) {
 				c.Warn(migrate.CodeDegraded, "", "directory %s is being read: the process may skip or repeat entries on the destination", f.Path)
@@ -92,6 +101,9 @@ var RegularFile = kind.File{
 		removed, err := RecreateDirectory(r, f.Path, f.Removed)
 		if err != nil {
 			return 0, err
+		}
+		if f.Removed.Target != "" { // a link cannot be opened again with O_NOFOLLOW
+			return unix.FcntlInt(uintptr(removed), unix.F_DUPFD_CLOEXEC, 0)
 		}
 		fd, err := unix.Open(kind.DescriptorPath(removed)+"/.", f.Flags|unix.O_CLOEXEC, 0) // no link, which O_NOFOLLOW would not follow
 		return goOn(fd, err, f)
@@ -131,8 +143,7 @@ func goOn(fd int, err error, f *image.File) (int, error) {
 var ObjectFile = kind.File{
 	Dump: nil, // found out by RegularFile
 	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
-		// A description of its own, with its own position.
-		fd, err := unix.Open(kind.DescriptorPath(int(r.Objects[f.Object].Fd())), f.Flags&^(unix.O_TMPFILE|unix.O_NOFOLLOW)|unix.O_CLOEXEC, 0)
+		fd, err := openObject(r, f)
 		return goOn(fd, err, f)
 	},
 }

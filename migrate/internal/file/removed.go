@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/stage"
@@ -38,12 +39,64 @@ func RemovedDirectory(link string, st *unix.Stat_t) (*image.Removed, string) {
 	return &image.Removed{Device: st.Dev, Inode: st.Ino, Mode: st.Mode & 0o7777, UID: st.Uid, GID: st.Gid}, filepath.Clean(path)
 }
 
-// RecreateDirectory makes one in the place of one that was at path, once, and returns a descriptor of it.
-func RecreateDirectory(r *kind.TreeRestore, path string, was *image.Removed) (int, error) {
+// removedLink does the same for an O_PATH descriptor of a symbolic link.
+func removedLink(o *kind.OpenFile) (*image.Removed, string, error) {
+	path, deleted := procfs.CutDeleted(o.Link)
+	if !deleted || o.Stat.Nlink != 0 {
+		return nil, o.Link, nil
+	}
+	fd, err := o.Duplicate()
+	if err != nil {
+		return nil, "", err
+	}
+	defer unix.Close(fd)
+	target := make([]byte, unix.PathMax)
+	n, err := unix.Readlinkat(fd, "", target)
+	if err != nil {
+		return nil, "", fmt.Errorf("reading the link's target: %w", err)
+	}
+	return &image.Removed{Device: o.Stat.Dev, Inode: o.Stat.Ino, UID: o.Stat.Uid, GID: o.Stat.Gid, Target: string(target[:n])}, filepath.Clean(path), nil
+}
+
+// CheckRemoved warns if a removed directory or link cannot get its old name on this host.
+func CheckRemoved(c *kind.Check, path string) {
+	const changes = "the removed file %s will have another name in /proc, because %s"
+	if c.Rights != nil {
+		c.Warn(migrate.CodeRecreated, "", changes, path, "the migration is restricted to specific users")
+	} else if _, err := os.Lstat(path); err == nil {
+		c.Warn(migrate.CodeDegraded, "to keep the name, rename the other file on the destination", changes, path, "the path is in use on the destination")
+	}
+}
+
+// RecreateDirectory returns the agent's descriptor of a replacement for the removed directory or link that was at path.
+func RecreateDirectory(r *kind.TreeRestore, path string, was *image.Removed) (fd int, err error) {
 	id := kind.FileID{Device: was.Device, Inode: was.Inode}
 	if fd, ok := restoredDirectories(r).removed[id]; ok {
 		return fd, nil
 	}
+	if r.Rights == nil { // a restricted user must not choose names that root creates
+		fd, err = stage.StagedOf(r).Namer.Unlinked(path, was.Target)
+	}
+	if r.Rights != nil || err != nil {
+		if fd, err = recreateNameless(r, path, was.Target); err != nil {
+			return -1, err
+		}
+	}
+	restoredDirectories(r).removed[id] = fd
+	// Another process may have put its own file there in between.
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil || st.Nlink != 0 {
+		return -1, errors.Join(fmt.Errorf("another process replaced the placeholder for %s", path), err)
+	}
+	uid, gid := r.Rights.Owner(was.UID, was.GID)
+	if err := unix.Fchownat(fd, "", int(uid), int(gid), unix.AT_EMPTY_PATH); err != nil || was.Target != "" {
+		return fd, err
+	}
+	return fd, unix.Fchmod(fd, was.Mode)
+}
+
+// recreateNameless creates the replacement under a random name.
+func recreateNameless(r *kind.TreeRestore, path, target string) (fd int, err error) {
 	dir := stage.NearestDirectory(path)
 	above := dir
 	if r.Rights != nil { // ".." leads there
@@ -55,20 +108,26 @@ func RecreateDirectory(r *kind.TreeRestore, path string, was *image.Removed) (in
 		above = kind.DescriptorPath(at)
 	}
 	var name string
-	err := stage.StagedOf(r).Namer.Create(dir, func(base string) error {
+	err = stage.StagedOf(r).Namer.Create(dir, func(base string) error {
 		name = filepath.Join(above, base)
+		if target != "" {
+			return os.Symlink(target, name)
+		}
 		return os.Mkdir(name, 0o700)
 	})
 	if err != nil {
 		return -1, fmt.Errorf("creating a placeholder for the deleted directory %s: %w", path, err)
 	}
-	fd, err := removeOpened(name)
-	if err != nil {
-		return -1, fmt.Errorf("removing directory %s, the placeholder for %s: %w", name, path, err)
+	if target != "" {
+		fd, err = unix.Open(name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+		_ = unix.Unlink(name) // the caller checks the link count
+	} else {
+		fd, err = removeOpened(name)
 	}
-	restoredDirectories(r).removed[id] = fd
-	uid, gid := r.Rights.Owner(was.UID, was.GID)
-	return fd, errors.Join(unix.Fchown(fd, int(uid), int(gid)), unix.Fchmod(fd, was.Mode))
+	if err != nil {
+		return -1, fmt.Errorf("removing %s, the placeholder for %s: %w", name, path, err)
+	}
+	return fd, nil
 }
 
 // removeOpened removes a new directory and returns a descriptor of it. Where it is, a user may put something else in its place:

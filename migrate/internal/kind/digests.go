@@ -56,10 +56,15 @@ func (d *Digests) Of(ctx context.Context, path string, st *unix.Stat_t) ([]byte,
 		return nil, err
 	}
 	defer file.Close()
-	hash := sha256.New()
+	return d.OfOpen(ctx, file, st)
+}
+
+// OfOpen is like Of for an open file, and leaves its position unchanged.
+func (d *Digests) OfOpen(ctx context.Context, file io.ReaderAt, st *unix.Stat_t) ([]byte, error) {
+	hash, content := sha256.New(), io.NewSectionReader(file, 0, st.Size)
 	// No further than it was long: some that seem empty never end (tracefs).
 	for rest := st.Size; rest > 0; {
-		n, err := io.CopyN(hash, file, min(rest, 1<<20))
+		n, err := io.CopyN(hash, content, min(rest, 1<<20))
 		rest -= n
 		switch {
 		case errors.Is(err, io.EOF):

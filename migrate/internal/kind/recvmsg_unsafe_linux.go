@@ -1,6 +1,7 @@
 package kind
 
 import (
+	"encoding/binary"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -45,10 +46,19 @@ func receive(fd int, data, control []byte, flags int) (r received, err error) {
 
 // Transmit is sendmsg(2). That of unix puts a byte into an empty packet with control data.
 func Transmit(fd int, data, control []byte, flags int) (int, error) {
+	return TransmitTo(fd, nil, data, control, flags)
+}
+
+// TransmitTo is [Transmit] to the unix socket that has a name, unless that is nil.
+func TransmitTo(fd int, name, data, control []byte, flags int) (int, error) {
 	vector := unix.Iovec{Base: unsafe.SliceData(data)}
 	vector.SetLen(len(data))
 	header := unix.Msghdr{Iov: &vector, Iovlen: 1, Control: unsafe.SliceData(control)}
 	header.SetControllen(len(control))
+	if name != nil {
+		address := append(binary.NativeEndian.AppendUint16(nil, unix.AF_UNIX), name...)
+		header.Name, header.Namelen = &address[0], uint32(len(address))
+	}
 	n, _, errno := unix.Syscall(unix.SYS_SENDMSG, uintptr(fd), uintptr(unsafe.Pointer(&header)), uintptr(flags))
 	if errno != 0 {
 		return 0, errno

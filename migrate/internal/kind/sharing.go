@@ -195,7 +195,7 @@ func (s *sharing) CheckHolders(findings *Findings, o *OpenFile, f *image.File) {
 		switch {
 		case !same && (f.Kind == image.FileRegular || f.Kind == image.FileKernel || f.Kind == image.FileGroup):
 			continue // another description of the same file
-		case !same && f.Kind == image.FileQueue:
+		case !same && (f.Kind == image.FileQueue || f.Kind == image.FileTun):
 			continue // others are counted later
 		case !same && f.Kind == image.FileTerminal:
 			continue // who has the other end is looked at later

@@ -58,7 +58,6 @@ var unmovables = []unmovable{
 	{"/dev/accel/", "an accelerator", withoutGraphics},
 	{"/dev/infiniband/", "an RDMA adapter", "configure the program to use TCP instead"},
 	{"/dev/fuse", "a file system served by the program (FUSE)", "unmount the file system first"},
-	{"/dev/net/tun", "a virtual network interface (TUN, TAP)", "make the program remove the interface first"},
 	{"/dev/tap", "a virtual network interface (macvtap)", "make the program remove the interface first"},
 	{"/dev/userfaultfd", "the userfaultfd device", "make the program close it before the migration"},
 	{"/dev/kmsg", "the kernel log", "make the program close it, or restart the program on the destination"},

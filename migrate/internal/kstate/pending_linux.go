@@ -36,6 +36,7 @@ func NewPendingReader() (*PendingReader, error) {
 		"mm_struct":          {"ioctx_table", "start_stack"},
 		"kioctx_table":       {"nr", "table"},
 		"kioctx":             {"user_id", "mmap_size", "max_reqs", "reqs.percpu_count_ptr", "reqs.data"},
+		"file":               {"f_mode"},
 		"eventfd_ctx":        {"flags"},
 		"percpu_ref_data":    {"count"},
 	})

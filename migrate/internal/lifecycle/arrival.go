@@ -51,8 +51,11 @@ type Arrival struct {
 	Logs        []string // that are made for detached processes
 	Watches     []anon.Watching
 	Touched     []netsock.TouchedSocket
-	Addresses   []netip.Addr    // that come along
-	Tracked     []image.Tracked `cbor:",omitempty"` // conntrack entries to create
+	Addresses   []netip.Addr         // that come along
+	Tracked     []image.Tracked      `cbor:",omitempty"` // conntrack entries to create
+	Tuns        []netsock.PendingTun `cbor:",omitempty"`
+	Leases      []file.WriteLease    `cbor:",omitempty"`
+	Handshakes  []netsock.Handshake  `cbor:",omitempty"`
 }
 
 // ArrivalOf is that of an image's sockets, the name that of guests. It is to be kept before they
@@ -73,6 +76,7 @@ func ArrivalOf(m *image.Image, name string, early *netsock.EarlyConnections, alo
 		a.Addresses = append(a.Addresses, p.Addr())
 	}
 	a.Settled = netsock.Settled(m, early)
+	a.Handshakes, a.Tuns, a.Leases = netsock.Handshakes(m), netsock.PendingTuns(m), file.WriteLeases(m)
 	a.Begun = netsock.BegunSockets(m)
 	a.Datagrams, a.Anywhere, a.Lost = netsock.Datagrams(m)
 	a.Unread = netsock.Unread(m)
@@ -90,7 +94,8 @@ func ArrivalOf(m *image.Image, name string, early *netsock.EarlyConnections, alo
 
 func (a *Arrival) empty() bool {
 	return len(a.Connections) == 0 && len(a.Settled) == 0 && len(a.Begun) == 0 && len(a.Datagrams)+len(a.Anywhere) == 0 && a.Lost == 0 && len(a.Unread) == 0 && len(a.Names) == 0 &&
-		a.Waiting == 0 && len(a.Callers) == 0 && len(a.Ahead) == 0 && len(a.Logs) == 0 && len(a.Watches) == 0 && len(a.Tracked) == 0
+		a.Waiting == 0 && len(a.Callers) == 0 && len(a.Ahead) == 0 && len(a.Logs) == 0 && len(a.Watches) == 0 && len(a.Tracked) == 0 &&
+		len(a.Handshakes)+len(a.Tuns)+len(a.Leases) == 0
 }
 
 // Stages reports something that others can see before it is decided.

@@ -2,6 +2,7 @@ package lifecycle
 
 import (
 	"github.com/pagurus-project/pagurus/migrate/internal/anon"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 )
@@ -22,11 +23,14 @@ func BeforeThaw(a *Arrival, c Commit, lose func([]error)) {
 	if c.Repeated {
 		lose(a.Mend())
 	}
+	lose(netsock.FinishTuns(a.Tuns))
 	lose(a.Arrive(netsock.PrestagedConnections(c.Prestaged)))
 	lose(netsock.RestoreOrphans(a.Orphans))
 	lose(c.FillQueues())
 	lose(netsock.ActivateClients(a.Callers)) // their peers are in the accept queues
+	lose(netsock.Reconnect(a.Handshakes))
 	lose(c.PublishFiles())
+	lose(file.TakeWriteLeases(a.Leases))
 	if len(a.Watches) > 0 { // a watch would report the removal of the staging directories
 		lose(a.Settle())
 	}

@@ -118,6 +118,7 @@ func Dump(ctx context.Context, d *kind.TreeDump, stopped []*parasite.Process) (*
 		}
 		p.PPID, p.PGID, p.SID, p.TTY, p.ExitSignal = stat.PPID, stat.PGID, stat.SID, stat.TTY, stat.ExitSignal
 		p.Shares, p.JobStopped, p.Memory.Exe = task.SharesWithParent(d, p.PID, p.PPID), target.First().JobStopped(), image.None
+		p.StopSignal = int(target.First().StopSignal())
 		ns.NoteOwn(d, append(target.ThreadIDs(), p.PID)...) // which is not among them if it has exited
 		for _, tid := range leaderFirst(target.PID(), target.ThreadIDs()) {
 			p.Threads = append(p.Threads, image.Thread{TID: tid})

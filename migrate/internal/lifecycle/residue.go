@@ -25,7 +25,7 @@ var residues = []residue{
 	},
 	{
 		process: func(p *image.Process) bool { return p.JobStopped },
-		what:    "the parent of a stopped process is notified of the stop again, with SIGSTOP as the signal",
+		what:    "the parent of a stopped process is notified of the stop again",
 	},
 	{
 		process: func(p *image.Process) bool { return len(p.Ended) > 0 },
@@ -46,6 +46,10 @@ var residues = []residue{
 			return slices.ContainsFunc(f.Epoll, func(w image.Watch) bool { return w.Events&unix.EPOLLET != 0 })
 		},
 		what: "epoll may repeat an edge-triggered event (EPOLLET)",
+	},
+	{
+		file: func(_ *image.Image, f *image.File) bool { return f.Kind == image.FileProcess },
+		what: "pidfds get new inode numbers",
 	},
 	{
 		file: func(_ *image.Image, f *image.File) bool { return f.Flags&unix.O_ASYNC != 0 },

@@ -26,11 +26,14 @@ var treeKinds = []kind.Tree{
 	{Check: checkProcesses}, // see processKinds
 	task.Zombies,
 	task.Sessions,
+	task.StopSignals,
 	{Restore: ns.AdvancePIDs}, // needs empty descriptor tables
 	{Restore: descriptorStep(ipc.MakePosixQueues)},
 	{Restore: descriptorStep(afunix.MakeUnixSockets)},
+	netsock.TunDevices,
 	{Dump: (*kind.TreeDump).RunLast, Check: checkFiles, Restore: descriptorStep(openFiles)}, // see fileTable
 	{Dump: afunix.PairSockets, Restore: descriptorStep(afunix.FillUnixSockets)},
+	{Restore: descriptorStep(file.TakeFlocks)},
 	stdio.OutsideStreams,
 	uring.Tree,
 	{Dump: ipc.FindDetached},
@@ -51,6 +54,7 @@ var processKinds = []kind.Process{
 	ns.ControlGroups,
 	mm.MemoryMarks,
 	mm.AsyncIO,
+	mm.PacketRings,
 	descriptors,
 	connectedFiles,
 	task.Directories,
@@ -104,6 +108,7 @@ var fileTable = []fileEntry{
 	{image.FileDirectory, kind.FileType(unix.S_IFDIR), file.RegularFile},
 	{image.FilePipe, kind.FileType(unix.S_IFIFO), stdio.PipeEnd},
 	{image.FileTerminal, stdio.MatchTerminal, stdio.TerminalFile},
+	{image.FileTun, netsock.MatchTun, netsock.TunFile},
 	{image.FileDevice, file.MatchDevice, file.DeviceFile},
 	{image.FileSocket, kind.FileType(unix.S_IFSOCK), netsock.AnySocket},
 	{image.FileObject, nil, file.ObjectFile},

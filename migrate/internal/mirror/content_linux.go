@@ -76,9 +76,12 @@ func (s *Sender) diff(ctx context.Context, n *node, fd int, info *fsmeta.Info) (
 	if n.size = info.Size; whole {
 		n.used = info.Used
 	}
-	data, err := extent.Data(fd, n.size, suspect.Within(inside))
-	if err != nil {
-		return nil, nil, fmt.Errorf("finding data: %w", err)
+	data := suspect.Within(inside)
+	if n.open == nil || !n.open.Borrowed { // finding holes moves the file position
+		var err error
+		if data, err = extent.Data(fd, n.size, data); err != nil {
+			return nil, nil, fmt.Errorf("finding data: %w", err)
+		}
 	}
 	holes := suspect.Without(data)
 	if emptied := n.hashes.replace(holes, absent); emptied || reshaped {

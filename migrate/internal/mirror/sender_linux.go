@@ -36,6 +36,7 @@ type OpenFile struct {
 	File     *os.File // must stay open until the round's pages are read
 	Path     string
 	Writable bool
+	Borrowed bool       // File shares its position with the process
 	Mapped   bool       // shared and writable
 	Stores   extent.Set // what may have been written through those mappings since the last round
 }

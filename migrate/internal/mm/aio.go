@@ -36,6 +36,8 @@ var AsyncIO = kind.Process{
 		for _, a := range p.Memory.AIO {
 			if here := ringBytes(a.Requests); here > a.Ring.Bytes() {
 				c.Block(migrate.CodeMapping, "choose a host with fewer CPUs", "an AIO ring of process %d is %d bytes, but would need %d on the destination", p.PID, a.Ring.Bytes(), here)
+			} else if here < a.Ring.Bytes() {
+				c.Warn(migrate.CodeRecreated, "", "an AIO ring of process %d shrinks from %d to %d bytes on the destination, which has fewer CPUs; its indices wrap earlier", p.PID, a.Ring.Bytes(), here)
 			}
 		}
 	},
@@ -123,6 +125,7 @@ func readRing(p *parasite.Process, a *image.AIOContext) error {
 	place := func(at int) int {
 		return int(binary.NativeEndian.Uint32(ring[at:])) * image.AIOEventBytes % len(events)
 	}
+	a.Head = place(ringHead) / image.AIOEventBytes
 	if head, tail := place(ringHead), place(ringTail); head <= tail {
 		a.Events = slices.Clone(events[head:tail])
 	} else {
@@ -147,17 +150,37 @@ func makeContext(r *kind.ProcessRestore, a *image.AIOContext) error {
 	s := r.Script()
 	s.Call(unix.SYS_MUNMAP, ring, uintptr(a.Ring.Bytes()))
 	s.Call(unix.SYS_MREMAP, uintptr(kind.Uint64s(b.Read(out, 8))[0]), bytes, bytes, unix.MREMAP_MAYMOVE|unix.MREMAP_FIXED, ring)
-	// The kernel counts events as it makes them: so it makes as many, of requests that end at once.
-	const poll = 5 // IOCB_CMD_POLL, of a struct iocb (include/uapi/linux/aio_abi.h)
-	request := [8]uint64{2: poll | uint64(ready)<<32, 3: unix.POLLOUT}
-	for range len(a.Events) / image.AIOEventBytes {
-		s.Add(func(b *parasite.Batch) {
-			b.Call(unix.SYS_IO_SUBMIT, ring, 1, parasite.Struct(b, new(parasite.Struct(b, &request))))
-		})
-	}
+	// Only completions advance the kernel's tail index, and only fetching them advances the head.
+	slots := int(bytes-ringEvents) / image.AIOEventBytes
+	head := a.Head % slots
+	complete(s, a, ready, head, true)
+	complete(s, a, ready, len(a.Events)/image.AIOEventBytes, false)
 	s.Call(unix.SYS_CLOSE, ready)
 	if err := s.Run(); err != nil {
 		return err
 	}
-	return r.Shell.WriteMemory(ring+ringEvents, a.Events)
+	beforeWrap := min(len(a.Events), (slots-head)*image.AIOEventBytes)
+	return errors.Join(
+		r.Shell.WriteMemory(ring+ringEvents+uintptr(head*image.AIOEventBytes), a.Events[:beforeWrap]),
+		r.Shell.WriteMemory(ring+ringEvents, a.Events[beforeWrap:]))
+}
+
+// complete adds n events to a ring by polling a descriptor that is ready, and may fetch them again.
+func complete(s *kind.Script, a *image.AIOContext, ready uintptr, n int, fetch bool) {
+	const poll = 5 // IOCB_CMD_POLL, of a struct iocb (include/uapi/linux/aio_abi.h)
+	request := [8]uint64{2: poll | uint64(ready)<<32, 3: unix.POLLOUT}
+	ring, atOnce := uintptr(a.Ring.Start), 1 // io_submit(2) fails outright only for its first request
+	if fetch {
+		atOnce = min(a.Requests, 128)
+	}
+	for ; n > 0; n -= atOnce {
+		count := min(n, atOnce)
+		s.Add(func(b *parasite.Batch) {
+			pointer := binary.NativeEndian.AppendUint64(nil, uint64(parasite.Struct(b, &request)))
+			b.Call(unix.SYS_IO_SUBMIT, ring, uintptr(count), b.Bytes(slices.Repeat(pointer, count)))
+			if fetch {
+				b.Call(unix.SYS_IO_GETEVENTS, ring, 0, uintptr(count), b.Space(count*image.AIOEventBytes), 0)
+			}
+		})
+	}
 }

@@ -112,6 +112,9 @@ func WarnConnections(d *kind.TreeDump, m *image.Image) {
 	warnUnread(d, m)
 	if n := len(slices.DeleteFunc(slices.Clone(m.Files), func(f image.File) bool { return f.UDP == nil })); n > 0 {
 		d.Warn(migrate.CodeRecreated, "no action needed", "%d UDP sockets lose pending ICMP errors, and the timestamps and incoming interface of unread datagrams", n)
+		if d.Readers.Hidden == nil {
+			d.Warn(migrate.CodeRecreated, "use a kernel with BTF", "%d UDP sockets lose a send-only shutdown and write-only options, which this kernel does not reveal", n)
+		}
 	}
 }
 

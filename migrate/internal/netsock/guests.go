@@ -119,6 +119,8 @@ func CheckStaying(d *kind.TreeDump) error {
 			if err := checkUnpaired(d, h); err != nil {
 				return err
 			}
+		} else if device := d.Image.TunDeviceAt(h.TCP.Local.Addr()); device != nil {
+			d.Block(migrate.CodeDescriptor, hintDropConnection, "%v is a TCP connection between %v and %v, through the process's own interface %s", h.Place, h.TCP.Local, h.TCP.Remote, device.Name)
 		} else if why := whyNotForwarded(view.Wire(hostnet.FlowOf(h.TCP)), own, accepted); why != "" {
 			d.Block(migrate.CodeDescriptor, hintDropConnection, "%v is a TCP connection between %v and %v, %s", h.Place, h.TCP.Local, h.TCP.Remote, why)
 		}

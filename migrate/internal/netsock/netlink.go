@@ -36,7 +36,7 @@ var NetlinkSocket = kind.File{
 			err = f.Netlink.Filter.Attach(fd)
 		}
 		if err == nil {
-			err = kind.SetStatusFlags(fd, f.Flags)
+			err = errors.Join(afunix.SetGenericOptions(fd, f.Generic), kind.SetStatusFlags(fd, f.Flags))
 		}
 		if err != nil {
 			return 0, errors.Join(err, unix.Close(fd))
@@ -92,6 +92,9 @@ func dumpNetlink(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fd int, r
 		return err
 	}
 	if n.Options, err = afunix.ReadSocketOptions(fd, netlinkOptions); err != nil {
+		return err
+	}
+	if f.Generic, err = afunix.ReadGenericOptions(fd, unix.AF_NETLINK, n.Type, n.Options); err != nil {
 		return err
 	}
 	n.Filter, err = inet.ReadFilter(fd, "a netlink socket")

@@ -18,7 +18,10 @@ import (
 // source, with what has come for it and was not read, which is lost when the process goes.
 var RawSocket = kind.File{
 	Check: func(c *kind.Check, f *image.File) {
-		err := raw.CanBind(f.Raw, comesAlong(c.Image, f))
+		if c.Image.TunDevice(boundTo(f.Raw.Options)) != nil {
+			return
+		}
+		err := raw.CanBind(f.Raw, bindsFreely(c.Image, f))
 		if f.Raw.Ping && errors.Is(err, unix.EACCES) {
 			c.Block(migrate.CodeDescriptor, "add the agent's group to net.ipv4.ping_group_range on the destination, or choose another host", "the process has %v, which the destination agent's group is not allowed to create", f.Raw)
 			return
@@ -27,7 +30,7 @@ var RawSocket = kind.File{
 		mustHaveDevices(c, f.Raw.String(), devicesOf(f.Raw.Devices, f.Raw.Memberships))
 	},
 	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
-		fd, err := raw.Restore(f.Raw, comesAlong(r.Image, f))
+		fd, err := raw.Restore(f.Raw, bindsFreely(r.Image, f))
 		return kind.Flagged(f, fd, err)
 	},
 }
@@ -38,6 +41,9 @@ func dumpRaw(d *kind.ProcessDump, f *image.File, fd int, refuse func(what, hint 
 		return err
 	}
 	s, err := raw.Look(fd)
+	if err == nil {
+		err = d.Readers.Hidden.CompleteDatagram(fd, s.IPv6, &s.Shutdown, &s.Devices)
+	}
 	switch {
 	case errors.Is(err, inet.ErrUnsupported):
 		refuse(err.Error(), "make the program close it before the migration")

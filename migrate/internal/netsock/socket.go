@@ -112,12 +112,17 @@ func dumpNetworkSocket(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fd 
 		}
 	case f.UDP != nil:
 		f.UDP.Options = append(hidden, f.UDP.Options...)
-		letChoose(d.TreeDump, o, f.UDP)
+		s := f.UDP
+		d.AtLast(func() error { // when the tree's TUN devices are known
+			letChoose(d.TreeDump, o, s)
+			return nil
+		})
 	case f.Raw != nil:
 		f.Raw.Options = append(hidden, f.Raw.Options...)
 	case f.Packet != nil:
 		f.Packet.Options = append(hidden, f.Packet.Options...)
 	}
+	noteFreebind(d.TreeDump, f)
 	return err
 }
 
@@ -151,28 +156,29 @@ func restoreListeners(r *kind.TreeRestore) error {
 	for _, s := range steeredOf(r.Image) {
 		all = append(all, s.File)
 	}
+	cleared := clearedOptions(r.Image)
 	for i := range r.Image.Files {
-		if f := &r.Image.Files[i]; f.TCP != nil && f.TCP.State == tcprepair.Listen && !slices.Contains(all, f) {
+		if f := &r.Image.Files[i]; (f.TCP != nil && f.TCP.State == tcprepair.Listen || f.UDP != nil && len(cleared) > 0) && !slices.Contains(all, f) {
 			all = append(all, f)
 		}
 	}
 	for _, f := range all {
-		fd, err := restoreSocket(r, f)
+		fd, err := restoreSocket(r, withOptions(f, cleared[f]))
 		if err != nil {
 			return err
 		}
 		restoredNetwork(r).premade[f] = fd
 	}
-	return nil
+	return clearOptions(cleared, restoredNetwork(r).premade)
 }
 
 func restoreSocket(r *kind.TreeRestore, f *image.File) (int, error) {
 	if f.UDP != nil {
-		fd, err := udp.Restore(f.UDP, comesAlong(r.Image, f))
+		fd, err := udp.Restore(f.UDP, bindsFreely(r.Image, f))
 		return kind.Flagged(f, fd, err)
 	}
 	// One that comes home is still passed on from here, its own segments too. One at a loopback address waits for its other end.
-	fd, err := restoredNetwork(r).restorer.Restore(f.TCP, comesAlong(r.Image, f) || stays(r.Image, f))
+	fd, err := restoredNetwork(r).restorer.Restore(f.TCP, bindsFreely(r.Image, f) || stays(r.Image, f))
 	return kind.Flagged(f, fd, err)
 }
 

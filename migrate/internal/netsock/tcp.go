@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -25,7 +24,11 @@ var TCP = kind.File{
 		if !mustComeBy(c, f.TCP.Local.Addr(), boundTo(f.TCP.Options)) || hasConnection(f.TCP) {
 			return // the address and port of a connection may be another socket's, too
 		}
-		mustBind(c, f.TCP.Local, tcprepair.CanBind(f.TCP, comesAlong(c.Image, f)))
+		if f.TCP.Connecting.IsValid() {
+			checkHandshake(c, f.TCP)
+			return
+		}
+		mustBind(c, f.TCP.Local, tcprepair.CanBind(f.TCP, bindsFreely(c.Image, f)))
 		mustBeAlone(c, f.TCP.Local, f.TCP.Options, netlink.SocketDiagTCP)
 	},
 	Open: openSocket,
@@ -178,12 +181,8 @@ func dumpTCP(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fd int, refus
 	}
 	s, waiting, err := tcprepair.Look(fd)
 	switch {
-	case errors.Is(err, tcprepair.ErrConnecting) && !d.Inspect: // it passes
-		return fmt.Errorf("%w: %v is still connecting", kind.ErrTryAgain, o)
 	case errors.Is(err, tcprepair.ErrConnecting):
-		d.Warn(migrate.CodeDescriptor, "no action needed if the peer responds", "%v is still connecting; the freeze will be retried", o)
-		f.Kind, f.Path = image.FileDevice, os.DevNull // so that reading can go on
-		return nil
+		return dumpHandshake(d, o, f, fd)
 	case errors.Is(err, tcprepair.ErrUnsupported):
 		refuse(err.Error(), "make the program close it before the migration")
 		return nil

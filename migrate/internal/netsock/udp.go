@@ -21,7 +21,7 @@ import (
 var UDP = kind.File{
 	Check: func(c *kind.Check, f *image.File) {
 		if mustComeBy(c, f.UDP.Local.Addr(), boundTo(f.UDP.Options)) {
-			mustBind(c, f.UDP.Local, udp.CanBind(f.UDP, comesAlong(c.Image, f)))
+			mustBind(c, f.UDP.Local, udp.CanBind(f.UDP, bindsFreely(c.Image, f)))
 			mustBeAlone(c, f.UDP.Local, f.UDP.Options, netlink.SocketDiagUDP)
 		}
 		mustHaveDevices(c, fmt.Sprintf("a UDP socket at %v", f.UDP.Local), devicesOf(f.UDP.Devices, f.UDP.Memberships))
@@ -32,7 +32,7 @@ var UDP = kind.File{
 // devicesOf are the network devices that a socket names.
 func devicesOf(d inet.Devices, memberships []inet.Membership) []string {
 	var all []string
-	for _, name := range []string{d.Any, d.Groups} {
+	for _, name := range []string{d.Any, d.Groups, d.Any4, d.Groups4} {
 		if name != "" {
 			all = append(all, name)
 		}
@@ -47,7 +47,9 @@ func devicesOf(d inet.Devices, memberships []inet.Membership) []string {
 func mustHaveDevices(c *kind.Check, what string, names []string) (all bool) {
 	all = true
 	for _, name := range names {
-		if _, err := net.InterfaceByName(name); err != nil {
+		if c.Image.TunDevice(name) != nil { // it will be there, but nothing can be tried on it now
+			all = false
+		} else if _, err := net.InterfaceByName(name); err != nil {
 			all = false
 			c.Block(migrate.CodeDescriptor, "choose a host that has this interface", "%s uses network interface %s, which the destination does not have", what, name)
 		}
@@ -61,6 +63,9 @@ func dumpUDP(d *kind.ProcessDump, f *image.File, fd int, refuse func(what, hint 
 		return err
 	}
 	s, err := udp.Look(fd)
+	if err == nil {
+		err = d.Readers.Hidden.CompleteDatagram(fd, s.IPv6, &s.Shutdown, &s.Devices)
+	}
 	switch {
 	case errors.Is(err, udp.ErrUnsupported):
 		refuse(err.Error(), "make the program close it before the migration")
@@ -86,7 +91,7 @@ func dumpUDP(d *kind.ProcessDump, f *image.File, fd int, refuse func(what, hint 
 // letChoose has the next host choose the address of a connected socket, if this one has, and it does not go along.
 func letChoose(d *kind.TreeDump, o *kind.OpenFile, s *udp.Socket) {
 	at := s.Local.Addr()
-	if !inet.HistoryOf(s.Options).Has(inet.AddressChosen) || isAlong(d, at) {
+	if !inet.HistoryOf(s.Options).Has(inet.AddressChosen) || isAlong(d, at) || d.Image.TunDeviceAt(at) != nil {
 		return
 	}
 	if !at.Unmap().IsLoopback() && !d.Checkpoint {

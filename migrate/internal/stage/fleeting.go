@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -38,6 +37,7 @@ func (f *Fleeting) Foresee(inventory *image.Image) {
 		if dir := NearestDirectory(path); f.nameIn(dir) == "" {
 			f.choose(dir)
 		}
+		f.reserve(placeholders(path))
 	}
 	for i := range inventory.Files {
 		foresee(inventory.Files[i].Path, inventory.Files[i].Removed)
@@ -50,7 +50,7 @@ func (f *Fleeting) Foresee(inventory *image.Image) {
 // nameIn returns the last name that was chosen in a directory, or "".
 func (f *Fleeting) nameIn(dir string) string {
 	for _, path := range slices.Backward(*f) {
-		if filepath.Dir(string(path)) == dir {
+		if filepath.Dir(string(path)) == dir && isRandomName(string(path)) {
 			return filepath.Base(string(path))
 		}
 	}
@@ -65,8 +65,8 @@ func (f *Fleeting) choose(dir string) (name string) {
 
 // Discard removes what is there of them, unless somebody has put something into it. It may be repeated.
 func (f *Fleeting) Discard() {
-	for _, path := range *f {
-		if strings.HasPrefix(filepath.Base(string(path)), stagingPrefix) {
+	for _, path := range slices.Backward(*f) {
+		if isRandomName(string(path)) || isPlaceholder(string(path)) {
 			_ = os.Remove(string(path)) // as a rule it is not there
 		}
 	}
