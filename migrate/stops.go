@@ -11,8 +11,9 @@ const (
 // SplitStops fills LongestStopMS, StoppedMS and EstimateMS from DowntimeMS and those keys, which it
 // removes from PhasesMS. The report must own that map.
 func (r *Report) SplitStops() {
-	r.LongestStopMS = max(r.PhasesMS[KeyLongestEarlierStop], r.DowntimeMS)
-	r.StoppedMS = r.PhasesMS[KeyEarlierStops] + r.DowntimeMS
+	if earlier, measured := r.PhasesMS[KeyEarlierStops]; measured { // an older source does not
+		r.LongestStopMS, r.StoppedMS = max(r.PhasesMS[KeyLongestEarlierStop], r.DowntimeMS), earlier+r.DowntimeMS
+	}
 	r.EstimateMS = r.PhasesMS[KeyEstimate]
 	for _, key := range []string{KeyLongestEarlierStop, KeyEarlierStops, KeyEstimate} {
 		delete(r.PhasesMS, key)

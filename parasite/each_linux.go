@@ -13,18 +13,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Each calls f for each of some processes on the thread of its tracer, for as many at a time as there are processors, until one
+// Each calls f for each of some processes on the thread of its tracer, for two at a time per processor (a tracer often waits), until one
 // fails. If any two have their memory or their descriptors in common, remote calls would be in each other's way: then it is InTurn.
 // It is not to be called on a tracer's thread.
 func Each(all []*Process, f func(i int) error) error {
-	const memory, descriptors = 1, 2 // KCMP_VM, KCMP_FILES
-	if len(all) < 2 || !distinct(all, memory) || !distinct(all, descriptors) {
+	if len(all) < 2 || !independent(all) {
 		return InTurn(all, f)
 	}
 	errs := make([]error, len(all))
 	var next atomic.Int64
 	var group sync.WaitGroup
-	for range min(len(all), runtime.GOMAXPROCS(0)) {
+	for range min(len(all), 2*runtime.GOMAXPROCS(0)) {
 		group.Go(func() {
 			for i := int(next.Add(1)) - 1; i < len(all); i = int(next.Add(1)) - 1 {
 				if errs[i] = all[i].tracer.Do(func() error { return f(i) }); errs[i] != nil {
@@ -45,6 +44,20 @@ func InTurn(all []*Process, f func(i int) error) error {
 		}
 	}
 	return nil
+}
+
+// independent reports that no two share memory or descriptors. Sharing starts only with a new process, so a positive answer lasts.
+func independent(all []*Process) bool {
+	const memory, descriptors = 1, 2 // KCMP_VM, KCMP_FILES
+	known := &all[0].tracer.independent
+	if last := known.Load(); last != nil && slices.Equal(*last, all) {
+		return true
+	}
+	if !distinct(all, memory) || !distinct(all, descriptors) {
+		return false
+	}
+	known.Store(new(slices.Clone(all)))
+	return true
 }
 
 // distinct reports that it is known that each has something for itself (kcmp(2)).

@@ -3,7 +3,6 @@ package parasite
 import (
 	"encoding/binary"
 	"errors"
-	"os"
 	"runtime"
 	"structs"
 	"unsafe"
@@ -52,8 +51,7 @@ func (p *Process) Unmapped(start, end uint64) bool {
 
 // queryVDSO finds the vDSO if it is where the auxiliary vector says.
 func (p *Process) queryVDSO() (mapping, bool) {
-	auxv, _ := os.ReadFile(p.path("auxv")) // or the caller reads all mappings
-	for ; len(auxv) >= 16; auxv = auxv[16:] {
+	for auxv := readSmall(p.path("auxv")); len(auxv) >= 16; auxv = auxv[16:] {
 		if binary.NativeEndian.Uint64(auxv) != atSysinfoEhdr {
 			continue
 		}
@@ -69,4 +67,16 @@ func (p *Process) queryVDSO() (mapping, bool) {
 		return mapping{start: uintptr(q.start), end: uintptr(q.end), executable: true, name: "[vdso]"}, err == nil && unix.ByteSliceToString(name[:]) == "[vdso]"
 	}
 	return mapping{}, false
+}
+
+// readSmall reads the first KiB of a file of /proc; nothing after an error.
+func readSmall(path string) []byte {
+	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil
+	}
+	defer unix.Close(fd)
+	content := make([]byte, 1<<10)
+	n, _ := unix.Read(fd, content)
+	return content[:max(n, 0)]
 }

@@ -101,11 +101,14 @@ func (p *Process) dropScratch(ctx context.Context) error {
 	for _, t := range p.threads {
 		// The code goes last: who finds it knows that the data is ours, too.
 		calls := []Call{unmap(p.scratch.Data, scratchBytes), unmap(p.scratch.Code, pageSize)}
+		if *p.scratch == ScratchAt(p.scratch.Code) {
+			calls = []Call{unmap(p.scratch.Code, ScratchBytes)}
+		}
 		if err := t.callInRoom(ctx, calls); err != nil {
 			return fmt.Errorf("unmapping scratch memory: %w", err)
 		}
 		*p.scratch = Scratch{}
-		return errors.Join(calls[0].Err(), calls[1].Err())
+		return errors.Join(calls[0].Err(), calls[len(calls)-1].Err())
 	}
 	return fmt.Errorf("unmapping scratch memory: %w", ErrGone)
 }

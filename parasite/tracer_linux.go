@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -18,6 +19,8 @@ type Tracer struct {
 	done     chan struct{} // closed when the thread has ended
 	tid      int
 	close    sync.Once
+	// independent is the last list that began with a process of this tracer and that Each could run in parallel.
+	independent atomic.Pointer[[]*Process]
 
 	// Owned by the thread.
 	processes map[int]*Process

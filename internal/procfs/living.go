@@ -14,6 +14,9 @@ import (
 
 // Living is the thread by which the process can be looked at: its first one, or, if that has exited and the process goes on, the oldest other.
 func (p Process) Living() int {
+	if p.Thread != 0 {
+		return p.Thread
+	}
 	var first [1]byte
 	if _, err := unix.Readlink(directory(p.PID)+"root", first[:]); !errors.Is(err, unix.ENOENT) {
 		return p.PID

@@ -15,7 +15,11 @@ import (
 var ErrGone = errors.New("process no longer exists")
 
 // A Process is a process seen through /proc.
-type Process struct{ PID int }
+type Process struct {
+	PID int
+	// Thread, if not 0, is the result of Living for a process that is stopped.
+	Thread int
+}
 
 // Path is the path of one of the process's files, by way of its [Process.Living] thread.
 func (p Process) Path(name string) string {
@@ -59,7 +63,9 @@ func readFile(path string) ([]byte, error) {
 			return data, nil
 		}
 		data = data[:len(data)+n]
-		data = slices.Grow(data, 4096)
+		if cap(data)-len(data) < 1024 {
+			data = slices.Grow(data, len(data))
+		}
 	}
 }
 
@@ -242,3 +248,16 @@ func All() ([]int, error) {
 
 // CutDeleted takes the mark of a deleted file off a path.
 func CutDeleted(path string) (string, bool) { return strings.CutSuffix(path, deletedSuffix) }
+
+// Write writes a value to a file of /proc, in three system calls; os.WriteFile takes nine.
+func Write(path, content string) error {
+	fd, err := ignoringEINTR(func() (int, error) { return unix.Open(path, unix.O_WRONLY|unix.O_CLOEXEC, 0) })
+	if err != nil {
+		return &os.PathError{Op: "open", Path: path, Err: err}
+	}
+	defer unix.Close(fd)
+	if _, err := ignoringEINTR(func() (int, error) { return unix.Write(fd, []byte(content)) }); err != nil {
+		return &os.PathError{Op: "write", Path: path, Err: err}
+	}
+	return nil
+}

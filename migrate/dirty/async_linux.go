@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
@@ -236,12 +237,16 @@ func unwritable(m *image.Mapping) bool { return m.Shared && m.Flags&image.FlagMa
 // Final implements [Tracker]. The mappings are divided among the processors.
 func (a *Async) Final(ctx context.Context, mappings []image.Mapping) ([]Changes, error) {
 	all := make([]Changes, len(mappings))
-	pieces := cut(mappings, runtime.GOMAXPROCS(0))
+	clean := a.cleanMappings(ctx, mappings)
+	pieces := slices.DeleteFunc(cut(mappings, runtime.GOMAXPROCS(0)), func(p piece) bool { return clean[p.mapping] })
 	results := make([]Changes, len(pieces))
 	group, _ := errgroup.WithContext(ctx)
 	group.SetLimit(runtime.GOMAXPROCS(0))
 	for i, p := range pieces {
 		group.Go(func() error {
+			if ctx.Err() != nil {
+				return context.Cause(ctx)
+			}
 			m := mappings[p.mapping]
 			m.AddressRange = p.Range
 			var err error

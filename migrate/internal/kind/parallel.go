@@ -10,6 +10,9 @@ import (
 // InParallel calls f for 0 to n-1, several at a time, until one fails. The calls are
 // short, so that to start a goroutine for each, or to hand each over, would cost more.
 func InParallel(n int, f func(i int) error) error {
+	if n == 1 {
+		return f(0)
+	}
 	var next atomic.Int64
 	var group errgroup.Group
 	for range min(n, runtime.GOMAXPROCS(0)) {

@@ -64,7 +64,7 @@ func (d *TreeDump) ReadProcesses(ctx context.Context, kinds []Process, stopped [
 	err := parasite.InTurn(stopped, func(i int) error {
 		defer d.About(ProcessSubject(i))()
 		all[i] = ProcessDump{
-			TreeDump: d, Ctx: ctx, Proc: procfs.Process{PID: stopped[i].PID()}, Target: stopped[i], Process: &d.Image.Processes[i],
+			TreeDump: d, Ctx: ctx, Proc: StoppedProcess(stopped[i]), Target: stopped[i], Process: &d.Image.Processes[i],
 			batches: make(map[int]*parasite.Batch), statuses: make(map[int]procfs.Status),
 		}
 		all[i].readThreads()
@@ -155,4 +155,13 @@ func (d *ProcessDump) RunAfter() error {
 		}
 	}
 	return nil
+}
+
+// StoppedProcess is the /proc view of a stopped process, until one of its threads exits.
+func StoppedProcess(p *parasite.Process) procfs.Process {
+	view := procfs.Process{PID: p.PID()}
+	if first := p.First(); first != nil && first.TID() == view.PID {
+		view.Thread = view.PID
+	}
+	return view
 }

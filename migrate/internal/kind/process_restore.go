@@ -3,7 +3,6 @@ package kind
 import (
 	"context"
 	"fmt"
-	"os"
 	"sync"
 	"time"
 
@@ -27,11 +26,11 @@ type ProcessRestore struct {
 func (r *ProcessRestore) Batch() *parasite.Batch { return r.Shell.First().Batch(r.Ctx) }
 
 // proc is the shell seen through /proc.
-func (r *ProcessRestore) proc() procfs.Process { return procfs.Process{PID: r.Process.PID} }
+func (r *ProcessRestore) proc() procfs.Process { return StoppedProcess(r.Shell) }
 
 // Write writes one of the shell's files in /proc.
 func (r *ProcessRestore) Write(name, content string) error {
-	return os.WriteFile(r.proc().Path(name), []byte(content), 0)
+	return procfs.Write(r.proc().Path(name), content)
 }
 
 // WriteOwn has a thread write one of its files in /proc that nobody else may.

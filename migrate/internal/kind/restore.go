@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -24,6 +25,7 @@ type TreeRestore struct {
 	Rights        *rights.Limit // of the migration
 	Entrance      Entrance      // nil if this host relays nothing
 	AllowDegraded bool
+	Threads       *kstate.ThreadReader // nil without BPF
 	// NoteQueue journals the temporary name of a deleted message queue, and "" afterwards.
 	NoteQueue func(name string) error
 	// Open returns the agent's descriptor for a file of any kind, creating it on first use.

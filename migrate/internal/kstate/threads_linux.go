@@ -28,10 +28,8 @@ type Thread struct {
 	ClearTID                uint64
 }
 
-// classProbes cover all state that kinds read once for a class.
+// classProbes and credentialProbes cover all state that kinds read once for a class.
 var classProbes = []probe{
-	{path: "task_struct.cred"}, // IDs, capabilities, keyrings, security label and Landlock domain
-	{path: "task_struct.real_cred"},
 	{path: "task_struct.nsproxy"},
 	{path: "task_struct.files"},
 	{path: "task_struct.fs"},
@@ -59,7 +57,7 @@ const (
 	threadAltStackBytes
 	threadAltStackFlags
 	threadClearTID
-	threadClass
+	threadCredentials
 )
 
 // NewThreadReader loads the BPF program.
@@ -75,7 +73,7 @@ func NewThreadReader() (*ThreadReader, error) {
 			{path: "task_struct.sas_ss_size"},
 			{path: "task_struct.sas_ss_flags"},
 			{path: "task_struct.clear_child_tid"},
-		}, classProbes))
+		}, credentialProbes(), classProbes))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("loading the BPF thread settings iterator: %w", err)
@@ -119,17 +117,26 @@ func (r *ThreadReader) Threads(p procfs.Process) (map[int]Thread, error) {
 	if r == nil {
 		return nil, nil
 	}
-	all := make(map[int]Thread)
+	var records []record
 	err := r.prober.each(p.PID, func(r record) bool {
-		all[int(r.word(threadNumber))] = Thread{
-			Class: string(r[8*threadClass:]), Name: unix.ByteSliceToString(r[8*threadName : 8*threadAltStack]),
-			AltStack: r.word(threadAltStack), AltStackBytes: r.word(threadAltStackBytes), AltStackFlags: uint32(r.word(threadAltStackFlags)),
-			ClearTID: r.word(threadClearTID),
-		}
+		records = append(records, slices.Clone(r))
 		return true
 	})
 	if err != nil {
 		return nil, fmt.Errorf("iterating over the threads of process %d: %w", p.PID, err)
+	}
+	credentials := make([]record, len(records))
+	for i, r := range records {
+		credentials[i] = r[8*threadCredentials:]
+	}
+	normalizeCredentials(credentials)
+	all := make(map[int]Thread, len(records))
+	for _, r := range records {
+		all[int(r.word(threadNumber))] = Thread{
+			Class: string(r[8*threadCredentials:]), Name: unix.ByteSliceToString(r[8*threadName : 8*threadAltStack]),
+			AltStack: r.word(threadAltStack), AltStackBytes: r.word(threadAltStackBytes), AltStackFlags: uint32(r.word(threadAltStackFlags)),
+			ClearTID: r.word(threadClearTID),
+		}
 	}
 	return all, nil
 }

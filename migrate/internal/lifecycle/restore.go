@@ -11,6 +11,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/afunix"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/migrate/internal/stage"
 	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
@@ -34,6 +35,7 @@ type RestoreOptions struct {
 	Entrance      kind.Entrance
 	NoteQueue     func(name string) error
 	AllowDegraded bool
+	Threads       *kstate.ThreadReader
 }
 
 // NewRestore prepares to restore an image. The caller must close the result.
@@ -41,6 +43,7 @@ func NewRestore(m *image.Image, o RestoreOptions) *kind.TreeRestore {
 	r := kind.NewTreeRestore(m)
 	r.Objects, r.Prestaged, r.Namespace, r.Seen = o.Objects, cmp.Or(o.Prestaged, r.Prestaged), o.Namespace, o.Seen
 	r.Rights, r.Entrance, r.NoteQueue, r.AllowDegraded = o.Rights, o.Entrance, o.NoteQueue, o.AllowDegraded
+	r.Threads = o.Threads
 	r.Open = func(index image.Index) (int, error) {
 		err := openFile(r, index)
 		return r.Files[index], err

@@ -135,17 +135,33 @@ func executable(d *kind.TreeDump, p procfs.Process) (image.Index, error) {
 
 // Mappings reads the mappings of a process as an image has them.
 func Mappings(d *kind.TreeDump, p procfs.Process) ([]image.Mapping, error) {
-	vmas, err := p.Maps()
+	space, err := readSpace(d, p)
 	if err != nil {
 		return nil, err
 	}
-	flags, err := d.Readers.Flags.Flags(p)
-	if err != nil {
-		return nil, err
+	return space.mappings(d, p)
+}
+
+// A rawSpace is an address space as the kernel shows it.
+type rawSpace struct {
+	vmas  []procfs.VMA
+	flags map[uint64]procfs.VMFlags
+}
+
+// readSpace may be called for several processes at a time.
+func readSpace(d *kind.TreeDump, p procfs.Process) (s rawSpace, err error) {
+	if s.vmas, err = p.Maps(); err == nil {
+		s.flags, err = d.Readers.Flags.Flags(p)
 	}
+	return s, err
+}
+
+func (s rawSpace) mappings(d *kind.TreeDump, p procfs.Process) ([]image.Mapping, error) {
+	vmas, flags := s.vmas, s.flags
 	MappingsOf(d).flags[p.PID], MappingsOf(d).rings[p.PID] = flags, false
 	vmas = setRingsAside(d, p.PID, vmas, flags)
 	all := make([]image.Mapping, 0, len(vmas))
+	plain := make(map[plainKey]image.Mapping) // saves parsing the flags of thousands
 	for i := range vmas {
 		v := &vmas[i]
 		if v.Name == "[vsyscall]" {
@@ -155,13 +171,31 @@ func Mappings(d *kind.TreeDump, p procfs.Process) ([]image.Mapping, error) {
 			MappingsOf(d).rings[p.PID] = true
 			continue
 		}
-		m, err := mapping(d, p, v, flags[v.Start])
+		words := flags[v.Start]
+		if m, ok := plain[plainKey{words, v.Prot}]; ok && isPlain(v) {
+			m.AddressRange = image.AddressRange{Start: v.Start, End: v.End}
+			all = append(all, m)
+			continue
+		}
+		blockers := len(d.Blockers)
+		m, err := mapping(d, p, v, words)
+		if isPlain(v) && len(d.Blockers) == blockers {
+			plain[plainKey{words, v.Prot}] = m
+		}
 		if err != nil {
 			return nil, fmt.Errorf("mapping %#x-%#x of process %d: %w", v.Start, v.End, p.PID, err)
 		}
 		all = append(all, m)
 	}
 	return all, readPolicies(d, p, all)
+}
+
+// isPlain reports private anonymous memory without a name. Its plainKey decides everything but its addresses.
+func isPlain(v *procfs.VMA) bool { return v.Name == "" && v.Inode == 0 && !v.Shared }
+
+type plainKey struct {
+	flags procfs.VMFlags
+	prot  int
 }
 
 // mapping classifies one mapping. What cannot move is reported, and taken for
@@ -299,8 +333,18 @@ func named(d *kind.TreeDump, link, path string, st *unix.Stat_t, write bool) (ba
 
 // DumpAddressSpaces reads the mappings of all processes, and starts the image's files with the mapped ones.
 func DumpAddressSpaces(ctx context.Context, d *kind.TreeDump, stopped []*parasite.Process) error {
+	spaces := make([]rawSpace, len(stopped))
+	err := kind.InParallel(len(stopped), func(i int) (err error) {
+		if err = context.Cause(ctx); err == nil && !d.Image.Processes[i].Shares.Memory() {
+			spaces[i], err = readSpace(d, kind.StoppedProcess(stopped[i]))
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
 	for i, target := range stopped {
-		p, mem := procfs.Process{PID: target.PID()}, &d.Image.Processes[i].Memory
+		p, mem := kind.StoppedProcess(target), &d.Image.Processes[i].Memory
 		if d.Image.Processes[i].Shares.Memory() {
 			continue
 		}
@@ -309,7 +353,7 @@ func DumpAddressSpaces(ctx context.Context, d *kind.TreeDump, stopped []*parasit
 		}
 		mem.Space = Space(d, p.PID)
 		var err error
-		if mem.Mappings, err = Mappings(d, p); err != nil {
+		if mem.Mappings, err = spaces[i].mappings(d, p); err != nil {
 			return err
 		}
 		if mem.AIO, err = dumpContexts(ctx, d, p); err != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -69,17 +70,27 @@ func dumpCredentials(d *kind.ProcessDump, t *image.Thread) error {
 
 // mustNotHaveGained asks the kernel whether each thread may do no more than it could, whatever our calls have come to.
 func mustNotHaveGained(r *kind.ProcessRestore) error {
-	return kind.InParallel(len(r.Process.Threads), func(i int) error {
+	p := procfs.Process{PID: r.Process.PID}
+	var facts map[int]kstate.Thread
+	if len(r.Process.Threads) > 1 {
+		facts, _ = r.Threads.Threads(p) // or each status is read
+	}
+	classes := make(map[string]*procfs.Status)
+	for i := range r.Process.Threads {
 		t := &r.Process.Threads[i]
-		now, err := procfs.Process{PID: r.Process.PID}.ThreadStatus(t.TID)
-		if err != nil {
-			return err
+		class := facts[t.TID].Class
+		if class == "" || classes[class] == nil {
+			now, err := p.ThreadStatus(t.TID)
+			if err != nil {
+				return err
+			}
+			classes[class] = &now
 		}
-		if what := gained(t, &now); what != "" {
+		if what := gained(t, classes[class]); what != "" {
 			return fmt.Errorf("thread %d would gain privileges from the migration: %s", t.TID, what)
 		}
-		return nil
-	})
+	}
+	return nil
 }
 
 // gained says in what a thread is freer than it was; empty: in nothing. Strict mode of seccomp comes later.

@@ -60,7 +60,11 @@ func setLimits(r *kind.ProcessRestore, wide bool) error {
 		if wide && number == unix.RLIMIT_CORE { // root would write it, wherever the image says that it is
 			l.Soft = 0
 		}
-		b.Call(unix.SYS_PRLIMIT64, 0, uintptr(number), parasite.Struct(b, &kind.LimitABI{Soft: min(l.Soft, l.Hard), Hard: l.Hard}), 0)
+		limit := unix.Rlimit{Cur: min(l.Soft, l.Hard), Max: l.Hard}
+		// From outside this takes no switch to the skeleton, but needs its user IDs or CAP_SYS_RESOURCE.
+		if b.Len() > 0 || unix.Prlimit(r.Shell.First().TID(), number, &limit, nil) != nil {
+			b.Call(unix.SYS_PRLIMIT64, 0, uintptr(number), parasite.Struct(b, &kind.LimitABI{Soft: limit.Cur, Hard: limit.Max}), 0)
+		}
 	}
 	return b.RunAll(r.Ctx)
 }

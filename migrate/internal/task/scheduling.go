@@ -177,7 +177,7 @@ func restoreScheduling(t *image.Thread) error {
 	if err := setIOPriority(t.TID, t.IOPriority); err != nil {
 		return fmt.Errorf("ioprio_set: %w", err)
 	}
-	return os.WriteFile(fmt.Sprintf("/proc/%d/timerslack_ns", t.TID), []byte(strconv.FormatUint(t.TimerSlack, 10)), 0)
+	return procfs.Write(fmt.Sprintf("/proc/%d/timerslack_ns", t.TID), strconv.FormatUint(t.TimerSlack, 10))
 }
 
 // affinityBytes is the set as a bit string, one byte for eight processors;
