@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 
@@ -114,7 +113,7 @@ func AddDigests(ctx context.Context, d *kind.TreeDump, files []image.File) error
 func addDigests(ctx context.Context, d *kind.TreeDump, files []image.File, most int64) error {
 	return kind.InParallel(len(files), func(i int) error {
 		f := &files[i]
-		if f.Carried || mirrors(d, f.Path) || f.Identity == nil || f.Identity.Written || f.Identity.Mode&unix.S_IFMT != unix.S_IFREG || len(f.Identity.Digest) > 0 || slices.ContainsFunc(f.Locks, isWriteLease) {
+		if f.Carried || mirrors(d, f.Path) || f.Identity == nil || f.Identity.Written || f.Identity.Mode&unix.S_IFMT != unix.S_IFREG || len(f.Identity.Digest) > 0 {
 			return nil
 		}
 		if f.Identity.Bytes > most {
@@ -124,7 +123,7 @@ func addDigests(ctx context.Context, d *kind.TreeDump, files []image.File, most 
 		if kind.StatAs(d.PIDs, f.Path, &st) != nil || st.Dev != f.Identity.Device || st.Ino != f.Identity.Inode {
 			return nil
 		}
-		sum, err := d.Digests.Of(ctx, f.Path, &st)
+		sum, err := digestOf(ctx, d, f.Path, &st)
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("reading %s: %w", f.Path, err)
 		}
@@ -146,7 +145,7 @@ func SumUp(ctx context.Context, d *kind.TreeDump, p procfs.Process) error {
 		}
 		CarryOf(d).summedUp[l.Target] = true
 		info, err := p.FDInfo(l.FD)
-		if err != nil || info.Flags&unix.O_ACCMODE != unix.O_RDONLY && info.Flags&unix.O_PATH == 0 || breaksLease(&info) {
+		if err != nil || info.Flags&unix.O_ACCMODE != unix.O_RDONLY && info.Flags&unix.O_PATH == 0 {
 			continue
 		}
 		var st unix.Stat_t
@@ -157,7 +156,7 @@ func SumUp(ctx context.Context, d *kind.TreeDump, p procfs.Process) error {
 			continue // opening or reading a file in /proc or /sys can have side effects
 		}
 		// One that cannot be read is not known; whether it has to be is not said yet.
-		if _, err := d.Digests.Of(ctx, l.Path, &st); err != nil && ctx.Err() != nil {
+		if _, err := digestOf(ctx, d, l.Path, &st); err != nil && ctx.Err() != nil {
 			return err
 		}
 	}

@@ -1,6 +1,7 @@
 package task
 
 import (
+	"cmp"
 	"fmt"
 
 	"golang.org/x/sys/unix"
@@ -37,7 +38,7 @@ func Finish(r *kind.ProcessRestore) error {
 		return fmt.Errorf("entering seccomp strict mode: %w", err)
 	}
 	if r.Process.JobStopped {
-		if err := unix.Kill(r.Process.PID, unix.SIGSTOP); err != nil {
+		if err := unix.Kill(r.Process.PID, cmp.Or(unix.Signal(r.Process.StopSignal), unix.SIGSTOP)); err != nil {
 			return err
 		}
 	}

@@ -51,6 +51,9 @@ var Directories = kind.Process{
 		return nil
 	},
 	Check: func(c *kind.Check, p *image.Process) {
+		if p.CwdRemoved != nil {
+			file.CheckRemoved(c, p.Cwd)
+		}
 		for _, path := range []string{p.Root, p.Cwd} {
 			if path == p.Cwd && p.CwdRemoved != nil || !c.MayOpen(path, unix.O_PATH) {
 				continue

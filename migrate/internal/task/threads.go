@@ -43,6 +43,7 @@ var ThreadRegistrations = kind.Process{
 // says that there are some: no remote call can be made in them.
 func CheckCode(d *kind.TreeDump, stopped []*parasite.Process) error {
 	var found error
+	compat := false
 	err := parasite.InTurn(stopped, func(i int) error {
 		p := stopped[i]
 		for _, tid := range p.ThreadIDs() {
@@ -51,7 +52,10 @@ func CheckCode(d *kind.TreeDump, stopped []*parasite.Process) error {
 			case err == nil:
 				continue
 			case errors.Is(err, parasite.ErrCompat):
-				d.Block(migrate.CodeCompat, "run a 64-bit build of the program", "thread %d of process %d runs 32-bit code", tid, p.PID())
+				if !compat { // the remedy is the same for all threads
+					d.Block(migrate.CodeCompat, "run a 64-bit build of the program", "thread %d of process %d runs 32-bit code", tid, p.PID())
+				}
+				compat = true
 			case errors.Is(err, parasite.ErrVeiled):
 				d.Block(migrate.CodeProcessState, "restart the program without secret memory", "thread %d of process %d has its restartable sequences (rseq) in unreadable memory", tid, p.PID())
 			case errors.Is(err, parasite.ErrDispatch):
