@@ -98,6 +98,9 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := m.checkAccessMonitors(); err != nil {
 		return nil, err
 	}
+	if err := m.checkUnsupported(); err != nil {
+		return nil, err
+	}
 	// What is learned from the running process makes the stop shorter.
 	if _, err := m.look(ctx, 0); err != nil {
 		return nil, err
@@ -149,7 +152,7 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := netsock.CheckAddressesAlong(m.dump, inventory.Addresses, m.pids()); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(file.CheckMappedLocks(m.dump, inventory), file.AttachLocalData(m.dump, inventory, m.host.stale.Superseded), file.AddListed(m.dump, inventory)); err != nil {
+	if err := errors.Join(netsock.CheckTunSockets(m.dump, inventory, m.pids()), file.CheckMappedLocks(m.dump, inventory), file.AttachLocalData(m.dump, inventory, m.host.stale.Superseded), file.AddListed(m.dump, inventory)); err != nil {
 		return nil, err
 	}
 	err = file.AddDigests(ctx, m.dump, inventory.Files)
