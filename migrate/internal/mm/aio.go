@@ -159,6 +159,14 @@ func makeContext(r *kind.ProcessRestore, a *image.AIOContext) error {
 	if err := s.Run(); err != nil {
 		return err
 	}
+	var indices [8]byte
+	if err := r.Shell.ReadMemory(ring+ringHead, indices[:]); err != nil {
+		return err
+	}
+	tail := (head + len(a.Events)/image.AIOEventBytes) % slots
+	if gotHead, gotTail := binary.NativeEndian.Uint32(indices[:]), binary.NativeEndian.Uint32(indices[4:]); int(gotHead) != head || int(gotTail) != tail {
+		return fmt.Errorf("the AIO ring has head %d and tail %d, expected %d and %d", gotHead, gotTail, head, tail)
+	}
 	beforeWrap := min(len(a.Events), (slots-head)*image.AIOEventBytes)
 	return errors.Join(
 		r.Shell.WriteMemory(ring+ringEvents+uintptr(head*image.AIOEventBytes), a.Events[:beforeWrap]),
