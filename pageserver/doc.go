@@ -52,7 +52,7 @@
 //
 //	frame
 //	offset  size  field
-//	0       1     type: 1 block, 2 zero, 3 drop, 4 round begin, 5 round end, 6 message, 7 end of stream
+//	0       1     type: 1 block, 2 zero, 3 drop, 4 round begin, 5 round end, 6 message, 7 end of stream, 16 delta
 //	1       1     block: codec (1 none, 2 s2, 3 zstd); message: kind; else 0
 //	2       2     n, entries of the range table: 1 to 256 in a block, zero or drop, else 0
 //	4       4     block, zero, drop: space; round begin, round end: number of the round; else 0
@@ -69,6 +69,9 @@
 //	frame           payload                                     m at most     checksum of the body: CRC32C of
 //	block           the pages of the ranges, back to back,      raw size      range table, then the CRC32C of
 //	                through the codec; at most 256 pages                      each page (4 bytes each)
+//	delta           a bitmap of 32 bytes, then as a block; a    raw size      as a block, of the resulting pages
+//	                page whose bit is set is XORed with the
+//	                one that was placed before
 //	zero, drop      none                                        0             range table
 //	round begin     none                                        0             nothing
 //	round end       pages with content, zero pages, dropped     32            payload

@@ -25,12 +25,16 @@ const (
 	frameRoundEnd   frameType = 5
 	frameMessage    frameType = 6
 	frameEnd        frameType = 7
+	frameDelta      frameType = 16
 )
 
 func (t frameType) String() string {
 	names := [...]string{"frame 0", "block", "zero", "drop", "round begin", "round end", "message", "end of stream"}
 	if int(t) < len(names) {
 		return names[t]
+	}
+	if t == frameDelta {
+		return "delta"
 	}
 	return fmt.Sprintf("frame %d", uint8(t))
 }
@@ -123,8 +127,11 @@ func parseHeader(b []byte) (header, error) {
 	var ranges, number, code bool // may be other than zero
 	var maxPayload uint32
 	switch h.typ {
-	case frameBlock:
+	case frameBlock, frameDelta:
 		ranges, number, code, maxPayload = true, true, true, maxBlockBytes
+		if h.typ == frameDelta && h.payload < deltaMapBytes {
+			return header{}, fmt.Errorf("%w: delta frame of %d bytes", ErrCorrupt, h.payload)
+		}
 		if !Codec(h.code).onWire() {
 			return header{}, fmt.Errorf("%w: unknown codec %d", ErrCorrupt, h.code)
 		}

@@ -32,6 +32,7 @@ type outBlock struct {
 	err      error
 	wire     []byte // the finished frames, in one of the buffers below
 	codec    Codec
+	deltas   uint64 // a bit for each kept page that is sent as a delta
 	totals   roundTotals
 	missing  []Run
 	gone     [blockPages]bool
@@ -69,6 +70,9 @@ func (b *outBlock) prepare(ctx context.Context, s *Sender, r *round) {
 		}
 	}
 	if b.typ == frameDrop {
+		for _, r := range b.ranges {
+			s.deltas.Forget(b.space, r)
+		}
 		b.totals.dropped = countPages(b.ranges)
 		b.totals.digest = dropDigest(b.space, b.ranges)
 		b.plain = sized(b.plain, headroom)
@@ -86,12 +90,16 @@ func (b *outBlock) preparePages(s *Sender, r *round) error {
 		return err
 	}
 	content := b.classify()
+	b.subtractCached(s.deltas, content, &r.spec)
 	read := time.Since(start)
 
 	b.codec = None
 	payload := content
 	if len(content) > 0 {
 		use, try := s.chooser.pick(r.limited, r.spec.Urgent)
+		if use == None && b.deltas != 0 { // a delta is small only when compressed
+			use = S2
+		}
 		var used, tried packing
 		var err error
 		if used, payload, err = b.pack(s.compressor, use, content); err != nil {
@@ -176,7 +184,13 @@ func (b *outBlock) frame(payload []byte) {
 	if b.codec != None {
 		buf = b.packed
 	}
-	start := headroom
+	start, typ := headroom, frameBlock
+	if b.deltas != 0 {
+		start, typ = start-deltaMapBytes, frameDelta
+		clear(buf[start:headroom])
+		binary.LittleEndian.PutUint64(buf[start:], b.deltas)
+	}
+	payloadBytes := headroom - start + len(payload)
 	if len(b.zero) > 0 {
 		start -= headBytes(b.zero)
 	}
@@ -189,10 +203,10 @@ func (b *outBlock) frame(payload []byte) {
 	}
 	if len(b.kept) > 0 {
 		appendHead(h, header{
-			typ:     frameBlock,
+			typ:     typ,
 			code:    uint8(b.codec),
 			number:  uint32(b.space),
-			payload: uint32(len(payload)),
+			payload: uint32(payloadBytes),
 		}, b.kept, b.sums)
 	}
 	b.wire = buf[start : headroom+len(payload)]

@@ -79,6 +79,7 @@ type inBlock struct {
 	ranges []Range
 	sums   []byte
 	raw    []byte // decompressed content
+	bases  []byte // previous versions of the pages that came as deltas
 }
 
 // place checks the block, decompresses it and gives it to v's sink.
@@ -94,7 +95,7 @@ func (b *inBlock) place(v *Receiver) (roundTotals, error) {
 	space := SpaceID(b.header.number)
 	var totals roundTotals
 	switch b.header.typ {
-	case frameBlock:
+	case frameBlock, frameDelta:
 		return b.placeContent(v, space)
 	case frameZero:
 		if err := b.check(nil); err != nil {
@@ -121,14 +122,22 @@ func (b *inBlock) placeContent(v *Receiver, space SpaceID) (roundTotals, error) 
 		return roundTotals{}, fmt.Errorf("%w: block of %d pages", ErrCorrupt, pages)
 	}
 	content := b.payload
+	if b.header.typ == frameDelta {
+		content = content[deltaMapBytes:]
+	}
 	if codec := Codec(b.header.code); codec != None {
 		b.raw = sized(b.raw, int(pages)*PageSize)
-		if err := v.decompressor.decompress(codec, b.raw, b.payload); err != nil {
+		if err := v.decompressor.decompress(codec, b.raw, content); err != nil {
 			return roundTotals{}, fmt.Errorf("decompressing %s: %w", describe(space, b.ranges), err)
 		}
 		content = b.raw
 	} else if len(content) != int(pages)*PageSize {
 		return roundTotals{}, fmt.Errorf("%w: %d bytes for %d pages", ErrCorrupt, len(content), pages)
+	}
+	if b.header.typ == frameDelta {
+		if err := b.addPlaced(v.sink, space, b.payload[:deltaMapBytes], content); err != nil {
+			return roundTotals{}, err
+		}
 	}
 	totals := roundTotals{pages: pages}
 	b.sums, totals.digest = sumPages(b.sums[:0], space, b.ranges, content)

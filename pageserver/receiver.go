@@ -139,7 +139,7 @@ func (v *Receiver) read(ctx context.Context, c *crew) (Message, error) {
 			return Message{}, err
 		}
 		switch h.typ {
-		case frameBlock, frameZero, frameDrop:
+		case frameBlock, frameDelta, frameZero, frameDrop:
 			err = v.readPages(ctx, c, h)
 		case frameRoundBegin:
 			err = v.beginRound(h)

@@ -30,6 +30,8 @@ type RoundSpec struct {
 	// it that is for later rounds, as the last one must be: the process stands
 	// still for it.
 	Urgent bool
+	// Rewritten says that the pages have been sent before and may be again, so a [DeltaCache] should keep them.
+	Rewritten bool
 }
 
 // RoundStats is how a round went.

@@ -15,6 +15,8 @@ type SenderOptions struct {
 	Workers    int    // goroutines that prepare blocks; 0: one for each core
 	Codec      Codec  // Auto by default
 	LimitBytes uint64 // bandwidth, in bytes on the wire a second; 0: no limit
+	// Deltas enables delta frames, which receivers of the first release refuse.
+	Deltas *DeltaCache
 }
 
 // Sender writes a stream. It is cheap until the first Round.
@@ -23,6 +25,7 @@ type Sender struct {
 	link       *link
 	chooser    *chooser
 	compressor compressor
+	deltas     *DeltaCache // may be nil
 	workers    int
 
 	setDeadline func(time.Time) error // of w's writes; may be nil
@@ -51,6 +54,7 @@ func NewSender(w io.Writer, src Source, options SenderOptions) *Sender {
 		link:       newLink(w, options.LimitBytes),
 		chooser:    newChooser(options.Codec, workers),
 		compressor: newCompressor(workers),
+		deltas:     options.Deltas,
 		workers:    workers,
 	}
 	if d, ok := w.(interface{ SetWriteDeadline(time.Time) error }); ok {
