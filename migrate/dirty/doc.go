@@ -11,7 +11,8 @@
 //     (CONFIG_MEM_SOFT_DIRTY). Reading and clearing it is not atomic, so the
 //     target must stand still while it is done.
 //
-// [Detect] says which of them work here, by trying.
+// [Detect] says which of them work here, by trying. Where soft-dirty bits can miss
+// writes, [Suspects] says in which ranges.
 //
 // # What a tracker tells
 //

@@ -19,7 +19,7 @@ import (
 // when it joins it with another mapping (vma_merge, mm/mmap.c). It is tried out, on
 // memory of ours; the answer does not change while the kernel runs.
 //
-// What is missed shows when all of the memory is compared.
+// [Suspects] finds the ranges that have to be compared.
 var LosesWrites = sync.OnceValues(tryMerging)
 
 func tryMerging() (bool, error) {

@@ -79,9 +79,17 @@ func (s *SoftDirty) read(ctx context.Context, mappings []image.Mapping) ([]Chang
 	all := make([]Changes, len(mappings))
 	var present []Range
 	buf := make([]byte, 128<<10)
+	empty := EmptyMappings(s.pid, mappings)
 	for i := range mappings {
 		if err := ctx.Err(); err != nil {
 			return nil, nil, err
+		}
+		if fresh, is := empty[mappings[i].AddressRange]; fresh {
+			all[i].Fresh = []Range{mappings[i].AddressRange}
+			continue
+		} else if is {
+			all[i].Gone = clip(s.present, mappings[i].AddressRange)
+			continue
 		}
 		c, there, err := s.readMapping(&mappings[i], buf)
 		if err != nil {
