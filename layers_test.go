@@ -108,6 +108,8 @@ var layers = []layer{
 	{"migrate/internal/addrset", []string{"migrate/image"}},
 	{"migrate/internal/supervisor", []string{"migrate/internal/lease"}},
 	{"migrate/internal/tracee", []string{"migrate/dirty", "migrate/image", "parasite"}},
+	{"migrate/internal/uffd", []string{"migrate/image"}},
+	{"migrate/internal/postcopy", []string{"migrate", "migrate/freezer", "migrate/image", "migrate/internal/addrset", "migrate/internal/uffd", "pageserver", "parasite"}},
 	{"migrate/internal/precopy", []string{"migrate/dirty", "migrate/image", "migrate/internal/...", "migrate/wire", "pageserver"}},
 	{"migrate/checkpoint", []string{"migrate"}},
 	{"migrate/checkpoint/standin", []string{"migrate/checkpoint", "migrate/image", "migrate/wire", "pageserver"}},

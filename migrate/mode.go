@@ -67,3 +67,14 @@ func (r Record) missedDowntime() string {
 	}
 	return text + "; --auto-converge slows the process until its memory can be copied in time, and --mode hybrid copies the rest after the switch-over"
 }
+
+// PostCopy is the progress or the outcome of the transfer after the switch-over.
+type PostCopy struct {
+	MissingPages uint64  `json:"missing_pages"`
+	Pages        uint64  `json:"pages"` // that have arrived
+	Bytes        uint64  `json:"bytes"`
+	WireBytes    uint64  `json:"wire_bytes"`
+	MS           float64 `json:"ms"`                     // since the thaw
+	Lost         string  `json:"lost,omitempty"`         // why the process was killed
+	Disconnected bool    `json:"disconnected,omitempty"` // the destination has no connection to the source
+}
