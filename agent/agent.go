@@ -254,7 +254,7 @@ func (a *Agent) takeUp(e entry) {
 		if !e.Announced {
 			s.standing(ended(&e))
 		}
-		drive = func() {}
+		drive = func() { s.lacksMemory() } // which resumes the handling of faults
 	case e.Side == migrate.SideSource:
 		drive = (&outgoing{session: s}).resumeRecovered
 	}
@@ -268,9 +268,17 @@ func (a *Agent) takeUp(e entry) {
 
 // forget drops a session that is over.
 func (a *Agent) forget(s *session) error {
+	id := s.is().Migration
+	a.mu.Lock()
+	known := a.known[id] == s
+	a.mu.Unlock()
+	if known {
+		if err := s.forgetMemory(); err != nil {
+			return err
+		}
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	id := s.is().Migration
 	if a.known[id] != s {
 		return nil // forgotten already
 	}

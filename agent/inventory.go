@@ -18,12 +18,13 @@ import (
 	"github.com/pagurus-project/pagurus/internal/scope"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/resource"
+	"github.com/pagurus-project/pagurus/migrate/target"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // ownPrograms are the daemons that no coordinator may move: it could not give
-// the next order any more. The last two have no file: they keep streams and the systemd scope open.
-var ownPrograms = []string{"migrate-agent", "migrate-coordinator", "memfd:" + relay.KeeperName, "memfd:" + scope.AnchorName}
+// the next order any more. The last three have no file: they keep streams, userfaultfds and the systemd scope open.
+var ownPrograms = []string{"migrate-agent", "migrate-coordinator", "memfd:" + relay.KeeperName, "memfd:" + target.PagerName, "memfd:" + scope.AnchorName}
 
 // OwnDaemon reports whether a process is one of the project's daemons.
 func OwnDaemon(pid int) bool {

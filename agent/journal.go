@@ -64,6 +64,7 @@ type entry struct {
 	Phase     phase           `json:"phase"`
 	Plan      json.RawMessage `json:"plan,omitempty"`      // of the engine
 	Addresses []netip.Prefix  `json:"addresses,omitempty"` // service addresses that go along
+	PostCopy  *postCopyEntry  `json:"post_copy,omitempty"` // nil in pre-copy mode
 
 	// Alone: no coordinator knows of it, as it is a checkpoint, or made of one. Committed
 	// is what the log would say: COMMIT, or else ABORT.

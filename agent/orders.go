@@ -170,9 +170,9 @@ func (a *Agent) live(migration string) bool {
 		return a.looks.under(pid)
 	}
 	a.mu.Lock()
-	defer a.mu.Unlock()
 	s := a.known[migration]
-	return s != nil && s.is().Phase != phaseOver
+	a.mu.Unlock()
+	return s != nil && (s.is().Phase != phaseOver || s.lacksMemory())
 }
 
 // Describe tells what the host is and has.
@@ -289,7 +289,7 @@ func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*mi
 	}
 	s := a.newSession(entry{
 		Migration: ref.GetMigration(), Epoch: ref.GetEpoch(), Side: migrate.SideTarget, PIDs: pidsOf(inventory, options),
-		Peer: req.GetSourceHost(), Phase: phaseReserved, Addresses: inventory.Addresses,
+		Peer: req.GetSourceHost(), Phase: phaseReserved, Addresses: inventory.Addresses, PostCopy: newPostCopyEntry(options, req.GetToken(), ""),
 	})
 	s.token = req.GetToken()
 	config := TargetConfig{
@@ -365,7 +365,7 @@ func (o orders) Start(ctx context.Context, req *migratev1.StartRequest) (*migrat
 	defer free()
 	s := a.newSession(entry{
 		Migration: ref.GetMigration(), Epoch: ref.GetEpoch(), Side: migrate.SideSource, PIDs: []int{int(req.GetPid())},
-		Peer: req.GetDestinationHost(), Phase: phaseRunning, Addresses: addresses,
+		Peer: req.GetDestinationHost(), Phase: phaseRunning, Addresses: addresses, PostCopy: newPostCopyEntry(options, req.GetToken(), req.GetPageAddress()),
 	})
 	out := &outgoing{session: s, pageAddress: req.GetPageAddress(), token: req.GetToken(), config: SourceConfig{
 		Migration: ref.GetMigration(), Epoch: ref.GetEpoch(), PID: int(req.GetPid()), Options: options,
@@ -423,8 +423,12 @@ func (o orders) Decide(ctx context.Context, req *migratev1.DecideRequest) (*migr
 			return nil, status.Error(codes.Unavailable, err.Error())
 		}
 	}
+	memory, err := s.reportMemory(ctx, req)
+	if err != nil {
+		return nil, err
+	}
 	return &migratev1.DecideResponse{
-		Outcome: outcomeToProto(e.Outcome), Detail: e.Reason, DowntimeMs: e.DowntimeMS, PhasesMs: e.PhasesMS, Lost: e.Lost,
+		Outcome: outcomeToProto(e.Outcome), Detail: e.Reason, DowntimeMs: e.DowntimeMS, PhasesMs: e.PhasesMS, Lost: e.Lost, PostCopy: memory,
 	}, nil
 }
 
@@ -442,13 +446,17 @@ func (o orders) Dispose(ctx context.Context, req *migratev1.DisposeRequest) (*mi
 	if err != nil {
 		return nil, err
 	}
+	if req.GetPostCopyOver() {
+		s.postCopyOver.close()
+	}
 	if err := s.orderDisposal(req.GetAddressesIndex()); err != nil {
 		return nil, err
 	}
 	if err := s.await(ctx); err != nil {
 		return nil, err
 	}
-	return &migratev1.DisposeResponse{Lost: s.is().Lost}, nil
+	e := s.is()
+	return &migratev1.DisposeResponse{Lost: e.Lost, PostCopy: e.postCopyResult()}, nil
 }
 
 // Forget drops a session that is over.

@@ -23,7 +23,8 @@ type outgoing struct {
 	pageAddress string
 	token       []byte
 	conn        net.Conn
-	hushed      *hush // nil: this agent has not silenced the host
+	hushed      *hush    // nil: this agent has not silenced the host
+	serving     *serving // nil unless the mode allows post-copy
 
 	// Of a checkpoint, whose destination is in this agent (checkpoint.go).
 	connect func() net.Conn
@@ -43,6 +44,7 @@ var _ SourceEvents = (*outgoing)(nil)
 // begin starts a migration away from here and takes it to its end.
 func (o *outgoing) begin() {
 	defer o.hangUp()
+	defer o.stopServing()
 	err := o.move()
 	if o.agent.alive.Err() != nil {
 		return // killed: the next agent finds the journal
@@ -59,8 +61,10 @@ func (o *outgoing) begin() {
 
 // resumeRecovered takes up what an agent that died has left.
 func (o *outgoing) resumeRecovered() {
+	defer o.stopServing()
 	if e := o.is(); e.Phase == phasePromised {
 		o.standing(promised(e.Measured))
+		o.resumeServing()
 		o.promised()
 		return
 	}
@@ -103,6 +107,7 @@ func (o *outgoing) run(ctx context.Context) (err error) {
 	} else if o.conn, err = o.dial(ctx); err != nil {
 		return err
 	}
+	o.serveMemory()
 	if err := o.migration.Run(ctx, o.conn, events); err != nil {
 		return err
 	}
@@ -235,7 +240,9 @@ func (o *outgoing) promised() {
 	case <-o.aborted:
 		o.resume(func(*entry) {})
 	case <-o.disposal:
-		o.dispose()
+		if o.awaitLastPage(left) {
+			o.dispose()
+		}
 	case <-left.Done():
 		// It stays as it is, for the next agent on this host.
 	}
@@ -260,7 +267,8 @@ func (o *outgoing) askForEnd(ctx context.Context) {
 			continue
 		}
 		o.answered(resp)
-		if (resp.GetFenced() || migrate.State(resp.GetState()) == migrate.StateDone) && resp.GetDecision() == migratev1.Decision_DECISION_COMMIT {
+		if (resp.GetFenced() || migrate.State(resp.GetState()).Final()) && resp.GetDecision() == migratev1.Decision_DECISION_COMMIT {
+			o.postCopyOver.close()
 			_ = o.orderDisposal(resp.GetAddressesIndex()) // or it is over by now
 		}
 	}
@@ -340,17 +348,7 @@ func (o *outgoing) dispose() {
 	o.agent.journal.hold(holdDisposing)
 	e, disposed, lost := o.is(), false, ""
 	done := o.persist("terminating the frozen copy", nil, func(ctx context.Context) (err error) {
-		// Without its address nobody here refuses what comes in late, and what was held
-		// goes to where it is.
-		if len(e.Addresses) > 0 {
-			if err := o.agent.addresses.depart(o.heardUpTo(), e.Addresses); err != nil {
-				return err
-			}
-		}
-		if err := o.recoverEngine(ctx); err != nil {
-			return err
-		}
-		if err := o.agent.relays.Commit(e.Migration); err != nil { // which takes from the copy what stays here
+		if err := o.handOver(ctx, &e); err != nil {
 			return err
 		}
 		if o.migration != nil && !disposed {
@@ -375,6 +373,21 @@ func (o *outgoing) dispose() {
 		o.logger.Error("the process is running but lost some resources", "lost", lost)
 	}
 	o.finish(func(e *entry) { e.Outcome, e.Lost = migrate.OutcomeDisposed, lost })
+}
+
+// handOver gives up the service addresses and streams. It may be repeated.
+func (o *outgoing) handOver(ctx context.Context, e *entry) error {
+	// Without its address nobody here refuses what comes in late, and what was held
+	// goes to where it is.
+	if len(e.Addresses) > 0 {
+		if err := o.agent.addresses.depart(o.heardUpTo(), e.Addresses); err != nil {
+			return err
+		}
+	}
+	if err := o.recoverEngine(ctx); err != nil {
+		return err
+	}
+	return o.agent.relays.Commit(e.Migration) // which takes from the copy what stays here
 }
 
 // recoverEngine makes the engine's migration of a recovered session. One that

@@ -60,15 +60,19 @@ func (a *Agent) dialPages(ctx context.Context, host, address string) (net.Conn, 
 	ctx, cancel := context.WithTimeout(ctx, a.timing.Greeting)
 	defer cancel()
 	config := pageTLS(a.config.Credentials.Client(trust.AllowOnly(trust.Identity{Role: trust.RoleAgent, Name: host})))
-	conn, err := (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", address)
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, fmt.Errorf("connecting to the agent on %s: %w", host, err)
 	}
-	if err := limitSilence(conn.(*tls.Conn).NetConn()); err != nil {
-		conn.Close()
-		return nil, err
+	secured := coalescedClient(conn, config)
+	if err = limitSilence(conn); err == nil {
+		err = secured.HandshakeContext(ctx)
 	}
-	return conn, nil
+	if err != nil {
+		conn.Close()
+		return nil, fmt.Errorf("connecting to the agent on %s: %w", host, err)
+	}
+	return secured, nil
 }
 
 var errNoReservation = errors.New("no reservation matches this migration, epoch and token")
@@ -101,6 +105,9 @@ func (a *Agent) Greet(conn net.Conn, peer string) error {
 	a.mu.Unlock()
 	if s == nil {
 		return errNoReservation
+	}
+	if hello.PostCopy {
+		return s.fetchMemory(conn, hello, peer)
 	}
 	continued, err := s.accept(conn, hello, peer)
 	if continued != nil {

@@ -34,6 +34,8 @@ type session struct {
 	over      chan struct{} // closed once it is over
 	dropped   chan struct{} // closed when it is forgotten
 
+	postCopyOver latch // closed once the coordinators say that the destination needs no more pages
+
 	complained struct { // last, of reports that failed
 		code codes.Code
 		at   time.Time
@@ -76,9 +78,10 @@ func (a *Agent) newSession(e entry) *session {
 			keyPID, first(e.PIDs)),
 		freezable: make(chan struct{}), aborted: make(chan struct{}), committed: make(chan struct{}), disposal: make(chan struct{}),
 		over: make(chan struct{}), dropped: make(chan struct{}), reserved: make(chan struct{}),
-		connections: make(chan net.Conn, 1),
-		entry:       e,
-		news:        news{interrupt: func() {}, wake: make(chan struct{}, 1)},
+		connections:  make(chan net.Conn, 1),
+		postCopyOver: newLatch(),
+		entry:        e,
+		news:         news{interrupt: func() {}, wake: make(chan struct{}, 1)},
 	}
 }
 

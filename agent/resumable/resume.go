@@ -2,7 +2,6 @@ package resumable
 
 import (
 	"context"
-	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -156,7 +155,7 @@ func (c *Conn) adopt(ctx context.Context, carrier net.Conn) (pieces [][]byte, er
 
 // abandon closes a carrier at once, where TLS would wait for seconds to say so.
 func abandon(carrier net.Conn) error {
-	if secured, ok := carrier.(*tls.Conn); ok {
+	if secured, ok := carrier.(interface{ NetConn() net.Conn }); ok {
 		carrier = secured.NetConn()
 	}
 	return carrier.Close()

@@ -49,6 +49,7 @@ func (m *Migration) dispose(ctx context.Context) error {
 	}
 	errs = append(errs, m.plan.IPC.Remove()) // before the end of the copy undoes anything in them
 	m.phase = phaseKilling
+	m.withdrawMemory()
 	m.network.RefuseWaiting(m.recovered)
 	if !m.plan.Checkpoint { // nobody goes on with them otherwise
 		m.network.Silence()

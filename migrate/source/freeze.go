@@ -52,6 +52,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	if err := m.planFreeze(); err != nil {
 		return err
 	}
+	m.tree.throttle.lift()
 	if err := m.prepareDump(ctx); err != nil {
 		return errors.Join(m.checkTree(), err)
 	}
@@ -134,11 +135,14 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	if err != nil {
 		return err
 	}
+	if err := m.sendMissing(patient); err != nil {
+		return err
+	}
 	if err := m.sendState(patient); err != nil {
 		return err
 	}
 	sent := time.Now()
-	if err := m.planStaleCopies(); err != nil {
+	if err := errors.Join(m.planStaleCopies(), m.planPostCopy()); err != nil {
 		return err
 	}
 
@@ -257,6 +261,7 @@ func (m *Migration) patience(s *precopy.Survey) time.Duration {
 // surveyFrozen looks for the last time. The layout is what the image says.
 func (m *Migration) surveyFrozen(ctx context.Context, n uint32) (*precopy.Survey, error) {
 	layout := m.image.Layout(int(n))
+	m.noteSuspects()
 	if err := m.memory.Collect(ctx, m.processes, layout, true); err != nil {
 		return nil, err
 	}
@@ -267,6 +272,7 @@ func (m *Migration) surveyFrozen(ctx context.Context, n uint32) (*precopy.Survey
 	if err != nil {
 		return nil, err
 	}
+	m.scheduleFinal(s)
 	m.memory.RecordGuards(m.processes, layout, m.image)
 	return s, nil
 }
@@ -282,7 +288,7 @@ func (m *Migration) sendState(ctx context.Context) error {
 	state := wire.State{Image: encoded}
 	if m.verifies() {
 		if m.final.sums == nil {
-			if m.final.sums, err = m.memory.Checksums(ctx, m.processes, m.image, m.config.Options.Verify || m.host.losesWrites); err != nil {
+			if m.final.sums, err = m.checksums(ctx); err != nil {
 				return fmt.Errorf("computing memory checksums: %w", err)
 			}
 			m.final.sums.Repair = m.mayHaveMissed()

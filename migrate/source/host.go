@@ -93,7 +93,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 		}
 	}
 	if h.losesWrites {
-		loses = errors.New("this kernel's soft-dirty bits miss some writes, so all memory is compared while the process is frozen")
+		loses = probeSuspects()
 	}
 	if h.config.CgroupRoot == "" {
 		if h.config.CgroupRoot, err = freezer.Mount(); err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/postcopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 	"github.com/pagurus-project/pagurus/migrate/internal/traffic"
@@ -89,6 +90,10 @@ type Migration struct {
 	stream  stream
 	signals signalForwarder
 	final   finalRound
+
+	converge convergence
+	suspects suspects
+	server   *postcopy.Server // nil in pre-copy mode; not guarded, as it never changes
 
 	phase    phase
 	promised bool // only the log may decide from now on; remains set in later phases
@@ -176,6 +181,7 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 	m.dump.DropConnections, m.dump.Verify = c.Options.DropConnections, c.Options.Verify
 	m.dump.Syslog, m.dump.UnixSockets = c.Options.Syslog, c.Options.UnixSockets
 	m.dump.SetStreams(kind.Streams{Migration: c.Migration, Stdio: c.Options.Stdio, Relays: c.Relays})
+	m.preparePostCopy()
 	m.gauges.pace = precopy.Pace{
 		Allowed: c.Options.MaxDowntime, MaxRounds: c.Options.MaxRounds,
 		Fixed: time.Duration(h.fixed.Load()),

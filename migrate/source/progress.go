@@ -47,7 +47,7 @@ func (m *Migration) noteRoundLocked(stats pageserver.RoundStats, took time.Durat
 	c.Bytes, c.WireBytes = total.Bytes, total.WireBytes
 	c.Rounds = append(c.Rounds, migrate.Round{
 		N: int(stats.N), Pages: stats.Pages + m.stream.ahead.Pages, Bytes: stats.Bytes + m.stream.ahead.Bytes, WireBytes: stats.WireBytes + m.stream.ahead.WireBytes,
-		MS: milliseconds(took), Frozen: frozen,
+		MS: milliseconds(took), Frozen: frozen, Throttle: m.tree.throttle.level(),
 	})
 	m.stream.ahead = pageserver.Counters{}
 }
@@ -91,6 +91,6 @@ func (m *Migration) progress(now time.Time) migrate.Progress {
 	return migrate.Progress{
 		Round: int(m.gauges.round), RoundPages: m.gauges.pages, RoundSent: inRound,
 		Bytes: sent.Total.Bytes, WireBytes: sent.Total.WireBytes,
-		DirtyRateBytes: m.gauges.pace.DirtyRate(), EstimateMS: milliseconds(left),
+		DirtyRateBytes: m.gauges.pace.DirtyRate(), EstimateMS: milliseconds(left), Throttle: m.tree.throttle.level(),
 	}
 }

@@ -41,6 +41,7 @@ func (h *Host) Recover(_ context.Context, plan Plan, save func(Plan) error) (*Mi
 		p.Leftover = planned.Scratch
 		m.processes = append(m.processes, p)
 	}
+	m.offerMemory()
 	if plan.FrozenAt != 0 {
 		// An agent that dies while it takes the image leaves a tree that runs on.
 		frozen, err := m.tree.group.Frozen()

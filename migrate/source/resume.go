@@ -64,6 +64,7 @@ func (m *Migration) resume(ctx context.Context) error {
 		m.host.background.Go(func() { _ = m.stream.conn.Close() })
 	}
 	m.phase = max(m.phase, phaseResuming)
+	m.withdrawMemory()
 	frozenAt := m.plan.FrozenAt
 	start := time.Now()
 	if err := m.catch(ctx); err != nil {
@@ -159,6 +160,7 @@ func (m *Migration) leave(ctx context.Context) error {
 		errs = append(errs, p.Close())
 	}
 	m.closeStorage()
+	m.closeSuspects()
 	if m.dump != nil {
 		errs = append(errs, m.dump.Close())
 	}

@@ -37,6 +37,7 @@ func (m *Migration) awaitFreeze(ctx context.Context, heard *replies, events Even
 	estimate := m.estimateLocked(time.Now())
 	m.gauges.pace.Pause()
 	m.gauges.mu.Unlock()
+	defer m.tree.throttle.suspend()() // hooks can take minutes
 	return n, m.config.AwaitFreeze(ctx, estimate)
 }
 
@@ -56,7 +57,7 @@ func (m *Migration) precopy(ctx context.Context, heard *replies, events Events, 
 		verdict, why := m.gauges.pace.Next(now)
 		left := m.estimateLocked(now)
 		m.gauges.mu.Unlock()
-		if verdict != precopy.Continue {
+		if verdict = m.reconsider(verdict); verdict != precopy.Continue {
 			if err := m.tree.follow(); err != nil {
 				return n, err
 			}
@@ -75,7 +76,7 @@ func (m *Migration) precopy(ctx context.Context, heard *replies, events Events, 
 		case verdict == precopy.Freeze:
 			return n, nil
 		case verdict == precopy.Futile && m.config.Options.Strict:
-			return n, fmt.Errorf("%w: %s; the estimated downtime is %v, and the limit is %v; raise --max-downtime or omit --strict", ErrDowntime, why, left.Round(time.Millisecond), m.config.Options.MaxDowntime)
+			return n, fmt.Errorf("%w: %s; the estimated downtime is %v, and the limit is %v; try --auto-converge or --mode hybrid, or raise --max-downtime or omit --strict", ErrDowntime, why, left.Round(time.Millisecond), m.config.Options.MaxDowntime)
 		case verdict == precopy.Futile:
 			return n, nil
 		}
@@ -178,7 +179,8 @@ func (m *Migration) round(ctx context.Context, heard *replies, n uint32) error {
 	took := time.Since(start)
 	m.gauges.mu.Lock()
 	defer m.gauges.mu.Unlock()
-	m.gauges.pace.Sent(stats.Bytes, max(took-m.stream.trip, 0))
+	m.gauges.pace.Sent(stats.Bytes, max(took-m.stream.trip-m.stream.paused, 0))
+	m.converge.yielded = m.stream.paused > took/2
 	m.noteRoundLocked(stats, took, false)
 	return nil
 }
@@ -198,6 +200,7 @@ func (m *Migration) surveyRunning(ctx context.Context, n uint32) (*precopy.Surve
 			return mapping.Shared && mapping.Backing == image.BackingAnonymous
 		})
 	}
+	m.noteSuspects()
 	at := time.Now()
 	collect := func() error {
 		uring.NotePinned(m.dump, m.pids())
@@ -224,9 +227,7 @@ func (m *Migration) surveyRunning(ctx context.Context, n uint32) (*precopy.Surve
 	if slices.ContainsFunc(m.processes, (*tracee.Process).Young) {
 		m.tree.unseen++ // what it writes to shared memory, and unmaps before it is tracked
 	}
-	m.gauges.mu.Lock()
-	defer m.gauges.mu.Unlock()
-	m.gauges.pace.Scanned(at, s.Pages()*image.PageSize)
+	m.schedule(s, n, at)
 	return s, nil
 }
 
@@ -298,8 +299,12 @@ func (m *Migration) send(ctx context.Context, s *precopy.Survey, n uint32, last 
 	if err := m.stream.sender.Message(ctx, wire.KindLayout, layout); err != nil {
 		return pageserver.RoundStats{}, err
 	}
+	runs := slices.Values(s.Runs)
+	if m.stream.paused = 0; m.converge.yields && !last {
+		runs = yielding(ctx, m.tree.group.Dir(), s.Runs, &m.stream.paused)
+	}
 	stats, err := m.stream.sender.Round(ctx, pageserver.RoundSpec{
-		N: stream, Runs: slices.Values(s.Runs), Drops: slices.Values(s.Drops), Urgent: last,
+		N: stream, Runs: runs, Drops: slices.Values(s.Drops), Urgent: last, Rewritten: n > 0 && !last,
 	})
 	stats.N = n
 	return stats, err

@@ -105,11 +105,13 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 	if err != nil {
 		return err
 	}
-	m.stream.sender = pageserver.NewSender(m.stream.conn, m.memory, pageserver.SenderOptions{Codec: codec, LimitBytes: m.config.Options.BandwidthBytes})
+	m.stream.sender = pageserver.NewSender(m.stream.conn, m.memory, pageserver.SenderOptions{Codec: codec, LimitBytes: m.config.Options.BandwidthBytes, Deltas: m.startConverging()})
+	defer m.tree.throttle.lift()
 	start := time.Now()
 	if err := m.tree.enclose(ctx); err != nil {
 		return err
 	}
+	m.watchSuspects()
 	if err := m.checkAgain(ctx); err != nil {
 		return err
 	}
@@ -117,6 +119,9 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 		return err
 	}
 	if err := m.startStorage(ctx, heard); err != nil {
+		return err
+	}
+	if err := cmp.Or(m.askCompares(ctx, heard), m.awaitServer(ctx)); err != nil {
 		return err
 	}
 	n, err := m.awaitFreeze(ctx, heard, events)

@@ -155,6 +155,7 @@ func (t *processTree) release() error {
 
 // standing calls f while the tree is stopped.
 func (t *processTree) standing(ctx context.Context, f func() error) error {
+	defer t.throttle.suspend()()
 	for try := 1; ; try++ {
 		err := task.NoteWaits(t.dump, t.pids())
 		t.stopped = time.Now()

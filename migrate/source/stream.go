@@ -17,6 +17,8 @@ type stream struct {
 	streamed uint32              // rounds of the sender so far
 	ahead    pageserver.Counters // sent before the layout of the current round
 	trip     time.Duration       // round-trip time
+	paused   time.Duration       // for how long the last round yielded the CPU
+	compares bool                // the destination knows wire.KindCompare
 }
 
 // awaitPlaced waits until all that was sent up to now, in round n at last, is in its place.

@@ -47,6 +47,8 @@ type processTree struct {
 	lives   precopy.Lives   // at the last inspection
 	unseen  int             // see [precopy.Lives]
 
+	throttle throttle
+
 	stopped time.Time // when the latest brief stop began
 
 	otherKernel bool // the destination may have another vDSO
@@ -225,6 +227,7 @@ func awaitExecuted(ctx context.Context, pids []int) error {
 
 // follow takes in what the tree has started, and lets go of what has ended. None of it is stopped by ptrace.
 func (t *processTree) follow() error {
+	defer t.throttle.suspend()() // a new process must not be found traced
 	if err := t.checkTree(); err != nil {
 		return err
 	}

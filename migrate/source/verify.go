@@ -23,6 +23,37 @@ func (m *Migration) mayHaveMissed() bool {
 	})
 }
 
+// askCompares finds out whether the destination can hash its memory while this host does, if much may have to be compared.
+func (m *Migration) askCompares(ctx context.Context, heard *replies) error {
+	if m.config.Checkpoint || !m.config.Options.Verify && !m.host.losesWrites {
+		return nil
+	}
+	if err := m.stream.sender.Message(ctx, wire.KindBarrier, wire.EncodeBarrier(wire.AskCompare)); err != nil {
+		return err
+	}
+	reply, err := heard.await(ctx, wire.Placed, wire.AskCompare)
+	m.stream.compares = reply.Compares
+	return err
+}
+
+// checksums sums the frozen memory that has to be compared.
+func (m *Migration) checksums(ctx context.Context) (*wire.Verify, error) {
+	v, err := m.memory.ToCompare(m.processes, m.image, m.config.Options.Verify)
+	if err != nil {
+		return nil, err
+	}
+	if m.stream.compares {
+		runs, err := v.EncodeRuns()
+		if err == nil {
+			err = m.stream.sender.Message(ctx, wire.KindCompare, runs)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return v, v.Sum(ctx, m.memory)
+}
+
 // maxRepairs bounds how often pages are sent again: a reply names no more than so
 // many, and the process waits.
 const maxRepairs = 20

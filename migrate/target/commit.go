@@ -79,6 +79,7 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	if err := s.group.Thaw(); err != nil {
 		return s.notResumed(err)
 	}
+	s.lazy.start()
 	s.tellRunning()
 	s.ranOnce()
 	now := time.Now()

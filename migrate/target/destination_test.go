@@ -43,6 +43,7 @@ type answer struct {
 	Blockers []migrate.Finding
 	Ran      target.Ran
 	PID      int
+	Memory   migrate.PostCopy
 	Plans    []target.Plan // all that were saved
 }
 
@@ -101,6 +102,21 @@ func serveDestination() error {
 			shell, err = host.Recover(ctx, plans[len(plans)-1], save)
 		case "recover from": // as if that plan had been the last
 			shell, err = host.Recover(ctx, o.Plan, save)
+		case "fetch": // post-copy, over a connection to the socket at Path
+			var pages net.Conn
+			if pages, err = net.Dial("unix", o.Path); err == nil {
+				go func(host *target.Host) { _ = host.FetchMemory(ctx, "test", pages) }(host)
+			}
+		case "memory":
+			now, cancel := context.WithCancel(ctx)
+			cancel()
+			a.Memory, err = host.AwaitMemory(now, "test")
+		case "stop": // as an agent that dies
+			host.Close()
+		case "restart":
+			host, err = target.New(ctx, os.Getenv("PAGURUS_TEST_GROUPS"), os.Getenv("PAGURUS_TEST_STATE"))
+		case "forget":
+			err = host.ForgetMemory("test")
 		case "plans":
 			a.Plans = plans
 		case "reserve":

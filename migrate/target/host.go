@@ -35,6 +35,7 @@ type Host struct {
 	digests *kind.Digests
 	users   []uint32 // whose processes alone it takes (Admit); none: all
 	kept    string   // a directory that outlives the boot; "": there is none (Keep)
+	pagers  pagers
 
 	// What goes on for a while after a process has arrived, until alive ends.
 	background sync.WaitGroup
@@ -68,6 +69,7 @@ func New(ctx context.Context, groups, state string) (*Host, error) {
 func (h *Host) Close() {
 	h.stop()
 	h.background.Wait()
+	h.pagers.close()
 }
 
 // Check compares what a tree needs with what this host has. It changes nothing. If the inventory has a life, the tree comes
@@ -128,6 +130,7 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 func (h *Host) checkFit(c *kind.Check, o migrate.Options) {
 	lifecycle.CheckImage(c)
 	h.checkLimits(c)
+	checkPostCopy(c, o)
 	if o.PIDs == migrate.PIDsPrivate {
 		return
 	}
@@ -256,7 +259,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	if err := s.save(); err != nil {
 		return nil, nil, warnings, err
 	}
-	if err = errors.Join(s.files.foresee(), s.network.prepareHold(c.Inventory)); err == nil {
+	if err = errors.Join(s.preparePostCopy(), s.files.foresee(), s.network.prepareHold(c.Inventory)); err == nil {
 		if life := c.Inventory.Life; life != nil && c.Entrance != nil && ids == nil && s.maySignal(s.plan.PIDs[0]) { // any host can know of others' lives
 			c.Entrance.GiveWay(ctx, life, s.plan.PIDs[0])
 		}

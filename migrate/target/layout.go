@@ -132,6 +132,9 @@ func (s *Shell) applyMappings(ctx context.Context, p *process, all []image.Mappi
 	if err := p.protect(ctx, wanted); err != nil {
 		return fmt.Errorf("setting memory protection: %w", err)
 	}
+	if err := p.adviseHuge(ctx, wanted); err != nil {
+		return fmt.Errorf("enabling huge pages: %w", err)
+	}
 	before := p.mappings
 	p.mappings = wanted
 	s.memory.setProcess(pageserver.SpaceID(p.space), p, change.Unmap)

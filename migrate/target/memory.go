@@ -36,6 +36,8 @@ type space struct {
 	bytes   uint64          // of an object
 	huge    uint64          // likewise: the size of its pages, if they are
 
+	populator populator
+
 	mu      sync.Mutex
 	placed  pageserver.PageSet
 	changed bool               // of an object: since takeChanged
@@ -171,6 +173,9 @@ func (m *memory) Write(id pageserver.SpaceID, ranges []pageserver.Range, buf []b
 	s.markPlaced(ranges)
 	if s.object != nil {
 		return s.writeObject(ranges, buf)
+	}
+	if done, err := s.populator.place(ranges, buf, s); done || err != nil {
+		return err
 	}
 	return s.process.write(ranges, buf)
 }

@@ -54,6 +54,7 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 	}
 	for {
 		m, err := receiver.Next(ctx)
+		s.memory.stopPopulating()
 		if errors.Is(err, io.EOF) {
 			return errors.New("the source closed the page stream")
 		}
@@ -73,10 +74,30 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 			if err := s.applyLayout(ctx, l.Renumbered(s.ids.numbering())); err != nil {
 				return fmt.Errorf("creating the mappings of round %d: %w", l.Round, err)
 			}
+			if l.Round == 0 {
+				s.startPopulating(ctx)
+			}
+		case wire.KindMissing:
+			if err := s.lazy.noteMissing(m.Payload); err != nil {
+				return err
+			}
+		case wire.KindCompare:
+			if s.summed, err = wire.DecodeRuns(m.Payload); err == nil {
+				err = s.summed.Sum(ctx, s.memory)
+			}
+			if err != nil {
+				return fmt.Errorf("verifying memory: %w", err)
+			}
 		case wire.KindBarrier:
 			round, err := wire.DecodeBarrier(m.Payload)
 			if err != nil {
 				return err
+			}
+			if round == wire.AskCompare {
+				if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Placed, Round: round, Compares: true}); err != nil {
+					return err
+				}
+				continue
 			}
 			if err := errors.Join(s.files.storage.finishRound(), s.files.finishFiles(s.files.known), s.files.storage.awaitDurable()); err != nil {
 				return err
@@ -139,7 +160,8 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 		return false, err
 	}
 	if verify != nil {
-		differing, err := verify.Differing(ctx, s.memory)
+		differing, err := verify.DifferingFrom(ctx, s.summed, s.memory)
+		s.summed = nil
 		if err != nil {
 			return false, fmt.Errorf("verifying memory: %w", err)
 		}
@@ -167,7 +189,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	}
 	preparing.Go(func() error { return s.network.prepareQueues(m) })
 	if err = s.network.beginHold(m); err == nil {
-		err = s.build(ctx, m)
+		err = s.withPostCopy(ctx, func() error { return s.build(ctx, m) })
 	}
 	if err := errors.Join(err, preparing.Wait(), s.files.storage.awaitDurable()); err != nil {
 		return false, err

@@ -111,7 +111,7 @@ func (s *Shell) Release(ctx context.Context) error {
 			return err
 		}
 	}
-	errs := []error{s.closeOurs(), s.kill(ctx), s.clear()}
+	errs := []error{s.closeOurs(), s.kill(ctx), s.clear(), s.discardPostCopy()}
 	s.gone = true
 	s.ranOnce()
 	if s.conn != nil {

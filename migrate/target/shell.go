@@ -7,6 +7,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
 // A Shell is an empty, stopped process tree that a process moves into. It
@@ -17,7 +18,9 @@ type Shell struct {
 	memory  *memory // outlives the builder
 	files   fileSet
 	network network
+	lazy    lazyMemory
 
+	summed  *wire.Verify      // digests for the next state, computed while the source computes its own
 	early   kind.Prestaged    // kernel state built during pre-copy
 	arrival lifecycle.Arrival // actions pending until Commit
 	gone    bool              // nothing is left of it; it never ran unless the plan says otherwise

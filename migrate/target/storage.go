@@ -179,3 +179,8 @@ func (p pageSink) Zero(space pageserver.SpaceID, ranges []pageserver.Range) erro
 func (p pageSink) Drop(space pageserver.SpaceID, ranges []pageserver.Range) error {
 	return p.of(space).Drop(space, ranges)
 }
+
+// Read lets the page stream apply deltas, which are sent only for private memory.
+func (p pageSink) Read(space pageserver.SpaceID, ranges []pageserver.Range, buf []byte) ([]pageserver.Range, error) {
+	return p.shell.memory.Read(space, ranges, buf)
+}

@@ -51,6 +51,8 @@ type Hello struct {
 	Stream string `cbor:"stream,omitempty"`
 	// Probe says that the connection coordinates a path probe. It needs no token.
 	Probe bool `cbor:"probe,omitempty"`
+	// PostCopy says that the connection serves the missing pages of the migration.
+	PostCopy bool `cbor:"post_copy,omitempty"`
 }
 
 // ReplyKind says what a Reply is.
@@ -89,6 +91,8 @@ type Reply struct {
 	Lacks []bool `cbor:"lacks,omitempty"`
 	// Storage is set in Carrying, and in a Welcome that expects KindStorage.
 	Storage *Storage `cbor:"storage,omitempty"`
+	// Compares is set in the answer to AskCompare.
+	Compares bool `cbor:"compares,omitempty"`
 }
 
 // MaxRuns is how many a reply can name.
@@ -281,24 +285,7 @@ func DecodeState(data []byte, early *image.Early) (*image.Image, *Verify, error)
 
 // Differing returns the pages that are not as the other side has them.
 func (v *Verify) Differing(ctx context.Context, ours pageserver.Source) ([]Run, error) {
-	runs := make([]pageserver.Run, len(v.Runs))
-	for i, r := range v.Runs {
-		runs[i] = pageserver.Run{Space: pageserver.SpaceID(r.Space), Range: pageserver.Range{First: pageserver.PageNo(r.First), Pages: r.Pages}}
-	}
-	theirs := make([]pageserver.Digest, len(v.Digests))
-	for i, d := range v.Digests {
-		theirs[i] = pageserver.Digest(d)
-	}
-	found, err := pageserver.DigestChunks(ctx, ours, runs, v.ChunkPages)
-	if err != nil {
-		return nil, err
-	}
-	differing, err := pageserver.Differing(runs, v.ChunkPages, theirs, found)
-	all := make([]Run, len(differing))
-	for i, r := range differing {
-		all[i] = Run{Space: uint32(r.Space), First: uint64(r.First), Pages: r.Pages}
-	}
-	return all, err
+	return v.DifferingFrom(ctx, nil, ours)
 }
 
 // Covers reports whether all pages of these runs are among those that are compared.

@@ -94,7 +94,7 @@ func (p *process) placed() addrset.Set {
 			written = slices.Concat(written, c.Content, c.Fresh, c.Gone, c.Guards)
 		}
 	}
-	return inSet(p.sent, private(p.Layout)).Without(addrset.Union(written))
+	return inSet(p.sent.Without(p.pending), private(p.Layout)).Without(addrset.Union(written))
 }
 
 // private is where mappings are that pages can be placed in.

@@ -2,6 +2,7 @@
 //
 //	Memory.Collect   asks the dirty trackers for changes            survey.go
 //	Memory.Survey    turns them into pages to send and to drop      survey.go, object.go, copies.go
+//	Memory.Withhold  or HoldHot leaves some of them for later       backlog.go
 //	Memory.Read      serves those pages to the page stream          memory.go
 //	Pace.Next        decides between another round and the freeze   pace.go
 //

@@ -29,14 +29,17 @@ type Config struct {
 // Memory is the memory of a tree, and the record of which pages the destination
 // holds. Spaces are added only between rounds, so reading needs no lock.
 type Memory struct {
-	Files  *mirror.Sender // nil: no files are mirrored
-	Frozen bool           // the tree is frozen, so the exit of any process is an error
+	Files  *mirror.Sender         // nil: no files are mirrored
+	Frozen bool                   // the tree is frozen, so the exit of any process is an error
+	Deltas *pageserver.DeltaCache // of the page stream, set before the first round; may be nil
 
 	config  Config
 	known   map[*tracee.Process]*process
 	objects []*object // in the order of the image
 	private map[pageserver.SpaceID]*process
 	shared  map[pageserver.SpaceID]*object
+
+	suspects addrset.Set // see Suspect
 }
 
 // A process is the transfer state of one address space.
@@ -46,6 +49,11 @@ type process struct {
 	guards  addrset.Set
 	unasked addrset.Set        // sent in the last round although the tracker did not report them
 	sent    pageserver.PageSet // all pages that the destination may hold
+
+	pending pageserver.PageSet // of sent, those that rounds have left out (backlog.go)
+	dropped pageserver.PageSet // of pending, those that the destination was told to drop
+	written pageserver.PageSet // found by the previous survey, if hot pages are held
+	deltas  *pageserver.DeltaCache
 }
 
 // New returns a Memory of which nothing has been sent.
@@ -63,7 +71,7 @@ func (m *Memory) processes(tree tracee.Tree) []*process {
 	all := make([]*process, len(tree))
 	for i, p := range tree {
 		if m.known[p] == nil {
-			m.known[p] = &process{Process: p, sent: make(pageserver.PageSet)}
+			m.known[p] = &process{Process: p, sent: make(pageserver.PageSet), pending: make(pageserver.PageSet), deltas: m.Deltas}
 		}
 		all[i] = m.known[p]
 	}

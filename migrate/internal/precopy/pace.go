@@ -18,6 +18,7 @@ const (
 const (
 	reasonNotPaying = "more pre-copy rounds would not shorten the freeze"
 	reasonFiles     = "comparing the carried files takes too long"
+	reasonCompare   = "comparing the memory in which soft-dirty tracking may have missed writes takes too long"
 	reasonRounds    = "the limit on pre-copy rounds (--max-rounds) was reached"
 )
 
@@ -44,10 +45,12 @@ type Pace struct {
 	MaxRounds int
 	Fixed     time.Duration // what a freeze costs beside its pages
 	Files     time.Duration // and what finding the changes of carried files adds
+	Compare   time.Duration // and comparing suspect memory
 
 	rounds   int
 	Speed    float64       // of the stream, bytes a second; 0: not known
 	total    uint64        // bytes sent, all rounds
+	lastSent uint64        // bytes sent in the last round
 	took     time.Duration // for that
 	looked   time.Time     // at the page tables
 	interval time.Duration // between the last two looks; 0: there was one only
@@ -75,7 +78,7 @@ func (p *Pace) Scanned(at time.Time, dirty uint64) {
 
 // Sent tells how long a round's pages took until they were in their place.
 func (p *Pace) Sent(bytes uint64, took time.Duration) {
-	p.total += bytes
+	p.total, p.lastSent = p.total+bytes, bytes
 	p.took += took
 	switch {
 	case bytes >= tellingBytes && took > 0:
@@ -109,12 +112,12 @@ func (p *Pace) Estimate(now time.Time) (time.Duration, bool) {
 	}
 	left := p.DirtyRate() * now.Sub(p.looked).Seconds()
 	if left == 0 {
-		return p.Fixed + p.Files, true
+		return p.Fixed + p.Files + p.Compare, true
 	}
 	if p.Speed == 0 {
 		return 0, false
 	}
-	return p.Fixed + p.Files + time.Duration(left/p.Speed*float64(time.Second)), true
+	return p.Fixed + p.Files + p.Compare + time.Duration(left/p.Speed*float64(time.Second)), true
 }
 
 // Carry reports whether what no round has carried yet, so many bytes, is to cross in one more rather than in the freeze.
@@ -139,6 +142,8 @@ func (p *Pace) Next(now time.Time) (Verdict, string) {
 		return Freeze, ""
 	case p.Files > p.Allowed && (p.rounds >= p.MaxRounds || p.stale >= leastGain):
 		return Futile, reasonFiles
+	case p.Compare > p.Allowed && (p.rounds >= p.MaxRounds || p.stale >= leastGain):
+		return Futile, reasonCompare
 	case p.rounds >= p.MaxRounds:
 		if known && left <= p.Allowed {
 			return Freeze, ""

@@ -164,6 +164,10 @@ func (p *process) survey(s *Survey, state *image.ProcessState, written []stores)
 			}
 		}
 	}
+	for _, r := range addrset.Union(void, change.Unmap) {
+		p.pending.Remove(pagesOf(r))
+		p.deltas.Forget(pageserver.SpaceID(state.Space), pagesOf(r))
+	}
 	p.settle(s, state, addrset.Union(content), addrset.Union(void), addrset.Union(gone), addrset.Union(guards))
 	return nil
 }
@@ -179,6 +183,7 @@ func (p *process) settle(s *Survey, state *image.ProcessState, content, void, go
 	// is worth telling.
 	drops := inSet(p.sent, addrset.Union(gone, guards)).Without(content)
 	each(drops, p.sent.Remove)
+	each(drops, p.pending.Remove)
 	each(content, p.sent.Add)
 	p.guards = addrset.Union(p.guards.Without(void).Without(content).Without(gone), guards)
 	p.Layout = state.Mappings

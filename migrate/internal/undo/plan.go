@@ -65,6 +65,21 @@ type Plan struct {
 	// FrozenAt is set from just before the final freeze on: CLOCK_BOOTTIME of the
 	// agent, in nanoseconds.
 	FrozenAt int64 `json:"frozen_at,omitempty"`
+	// PostCopy is nil in pre-copy mode.
+	PostCopy *PostCopy `json:"post_copy,omitempty"`
+}
+
+// PostCopy is what the next agent needs to go on serving pages.
+type PostCopy struct {
+	Spaces         []WithheldSpace `json:"spaces,omitempty"`
+	Compress       string          `json:"compress"`
+	BandwidthBytes uint64          `json:"bandwidth_bytes,omitempty"`
+}
+
+// A WithheldSpace is the memory of a process of which pages were left to post-copy.
+type WithheldSpace struct {
+	Space uint32 `json:"space"`
+	PID   int    `json:"pid"`
 }
 
 // A PlanProcess is one process of the tree.

@@ -1,0 +1,302 @@
+package target_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/freezer"
+	"github.com/pagurus-project/pagurus/migrate/source"
+)
+
+// A lazyMove is a migration that has been committed and may still be in post-copy.
+type lazyMove struct {
+	*destination
+	host      *source.Host
+	migration *source.Migration
+	plan      source.Plan
+	listener  net.Listener
+	cut       func() // breaks the post-copy connection
+	outcome   chan migrate.PostCopy
+}
+
+// moveLazily returns when the process runs at the destination.
+func moveLazily(t *testing.T, pid int, options migrate.Options) *lazyMove {
+	t.Helper()
+	options = options.WithDefaults()
+	l := &lazyMove{host: newSource(t), destination: newDestination(t), outcome: make(chan migrate.PostCopy, 1)}
+	var err error
+	if l.listener, err = net.Listen("unix", fmt.Sprintf("@pagurus-test-%d", pid)); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.listener.Close() })
+	l.reserve(inventoryOf(t, l.host, pid, options), options)
+	l.migration, err = l.host.Start(t.Context(), source.Config{
+		Migration: fmt.Sprintf("test-%d", pid), Epoch: 1, PID: pid, Options: options, Save: func(p source.Plan) error { l.plan = p; return nil },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.connect()
+	l.send(order{Do: "receive"})
+	if err := l.migration.Run(t.Context(), l.pages, events{func() {}}); err != nil {
+		l.pages.Close()
+		_, undone := l.migration.Resume(t.Context())
+		t.Fatalf("moving: %v (the destination: %q; resuming: %v)", err, l.answer().Error, undone)
+	}
+	moved := l.migration
+	t.Cleanup(func() {
+		l.cut()
+		if _, err := moved.Dispose(context.Background()); err != nil {
+			t.Error("disposing:", err)
+		}
+	})
+	if a := l.answer(); a.Error != "" {
+		t.Fatal("receiving:", a.Error)
+	}
+	if a := l.must("commit"); a.Ran.NeverRan {
+		t.Fatal("committing:", a.Ran)
+	}
+	return l
+}
+
+func (l *lazyMove) must(do string) answer {
+	l.t.Helper()
+	a := l.do(order{Do: do, Path: l.listener.Addr().String()})
+	if a.Error != "" {
+		l.t.Fatalf("%s: %s", do, a.Error)
+	}
+	return a
+}
+
+func (l *lazyMove) connect() {
+	l.t.Helper()
+	l.must("fetch")
+	conn, err := l.listener.Accept()
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	var serving sync.WaitGroup
+	migration := l.migration
+	serving.Go(func() {
+		if outcome, err := migration.ServeMemory(context.Background(), conn); err == nil {
+			l.outcome <- outcome
+		}
+	})
+	l.cut = func() {
+		conn.Close()
+		serving.Wait()
+	}
+}
+
+func (l *lazyMove) awaitOutcome() migrate.PostCopy {
+	l.t.Helper()
+	select {
+	case outcome := <-l.outcome:
+		return outcome
+	case <-time.After(testenv.Timeout):
+		l.t.Fatalf("post-copy has not ended: %+v", l.must("memory").Memory)
+		return migrate.PostCopy{}
+	}
+}
+
+func (l *lazyMove) members(group string) []int {
+	pids, err := freezer.At(filepath.Join(l.groups, group)).Processes()
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	return pids
+}
+
+// awaitBlocked waits until a thread of the process waits for the pager.
+func (l *lazyMove) awaitBlocked() {
+	l.t.Helper()
+	await(l.t, func() bool {
+		return slices.ContainsFunc(l.members("test"), func(pid int) bool { return strings.Contains(threadsOf(fmt.Sprint(pid)), "userfault") })
+	})
+}
+
+func (l *lazyMove) killKeeper() {
+	l.t.Helper()
+	keepers := l.members("test.pages")
+	if len(keepers) != 1 {
+		l.t.Fatalf("the keepers are %v", keepers)
+	}
+	if err := unix.Kill(keepers[0], unix.SIGKILL); err != nil {
+		l.t.Fatal(err)
+	}
+	await(l.t, func() bool { return len(l.members("test.pages")) == 0 })
+}
+
+// A changer is the program of testdata/postcopy.c.
+type changer struct {
+	t   *testing.T
+	dir string
+	pid int
+}
+
+func startChanger(t *testing.T, binary string) *changer {
+	t.Helper()
+	c := &changer{t: t, dir: t.TempDir()}
+	c.pid = startProgram(t, filepath.Join(c.dir, "log"), binary, c.dir)
+	c.await("ready")
+	return c
+}
+
+func (c *changer) has(name string) bool {
+	_, err := os.Stat(filepath.Join(c.dir, name))
+	return err == nil
+}
+
+func (c *changer) tell(name string) {
+	if err := os.WriteFile(filepath.Join(c.dir, name), nil, 0o644); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+func (c *changer) await(name string) {
+	c.t.Helper()
+	if await(c.t, func() bool { return c.has(name) || c.has("failed") }); c.has("failed") {
+		c.t.Fatal("the program has failed")
+	}
+}
+
+func TestPostCopy(t *testing.T) {
+	binary := filepath.Join(t.TempDir(), "postcopy")
+	if out, err := exec.Command(testenv.Tool(t, "cc"), "-O1", "-pthread", "-o", binary, "testdata/postcopy.c").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	// The background transfer is so slow that the program finds its pages missing.
+	start := func(t *testing.T) (*changer, *lazyMove) {
+		c := startChanger(t, binary)
+		l := moveLazily(t, c.pid, migrate.Options{Mode: migrate.ModePostCopy, BandwidthBytes: 256 << 10, Verify: true})
+		if memory := l.must("memory").Memory; memory.MissingPages == 0 {
+			t.Fatalf("no page is missing after the thaw: %+v", memory)
+		}
+		return c, l
+	}
+	for name, disturb := range map[string]func(*changer, *lazyMove){
+		"undisturbed": func(c *changer, _ *lazyMove) { c.tell("check") },
+		"broken link": func(c *changer, l *lazyMove) {
+			l.cut()
+			c.tell("check")
+			l.awaitBlocked()
+			l.connect()
+		},
+		"destination agent restarts": func(c *changer, l *lazyMove) {
+			l.must("stop")
+			l.cut()
+			c.tell("check")
+			l.awaitBlocked()
+			l.must("restart")
+			l.connect()
+		},
+		"source agent restarts": func(c *changer, l *lazyMove) {
+			l.cut()
+			c.tell("check")
+			l.awaitBlocked()
+			var err error
+			if l.migration, err = l.host.Recover(l.t.Context(), l.plan, func(source.Plan) error { return nil }); err != nil {
+				l.t.Fatal(err)
+			}
+			l.connect()
+		},
+		"keeper is killed": func(c *changer, l *lazyMove) {
+			l.cut()
+			await(l.t, func() bool { return l.must("memory").Memory.Disconnected })
+			l.killKeeper()
+			l.connect()
+			c.tell("check")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if name != "destination agent restarts" {
+				testenv.Long(t)
+			}
+			c, l := start(t)
+			c.tell("change")
+			c.await("changed")
+			disturb(c, l)
+			c.await("checked")
+			if outcome := l.awaitOutcome(); outcome.Lost != "" || outcome.MissingPages != 0 || outcome.Pages == 0 {
+				t.Errorf("the outcome is %+v", outcome)
+			}
+			if keepers := l.members("test.pages"); len(keepers) > 0 {
+				t.Errorf("the keeper %v is left", keepers)
+			}
+			if l.must("forget"); len(l.members("test")) != 1 {
+				t.Error("the process has not survived the end of post-copy")
+			}
+		})
+	}
+	t.Run("source copy is killed", func(t *testing.T) {
+		c, l := start(t)
+		if err := unix.Kill(c.pid, unix.SIGKILL); err != nil {
+			t.Fatal(err)
+		}
+		if outcome := l.awaitOutcome(); !strings.Contains(outcome.Lost, "frozen copy on the source was killed") {
+			t.Errorf("the outcome is %+v", outcome)
+		}
+		await(t, func() bool { return len(l.members("test")) == 0 })
+	})
+	t.Run("agent and keeper die", func(t *testing.T) {
+		c, l := start(t)
+		l.must("stop")
+		l.killKeeper()
+		await(t, func() bool { return len(l.members("test")) == 0 })
+		l.must("restart")
+		if memory := l.must("memory").Memory; memory.Lost == "" || c.has("failed") {
+			t.Errorf("the outcome is %+v; the program has seen wrong pages: %t", memory, c.has("failed"))
+		}
+	})
+}
+
+// A process that writes faster than its pages are sent.
+func TestWriteHeavy(t *testing.T) {
+	args := []string{"memory", "-size", "16MiB", "-rate", "20000", "-threads", "2", "-churn"}
+	options := migrate.Options{BandwidthBytes: 4 << 20, MaxDowntime: 10 * time.Millisecond, Verify: true}
+	testenv.Long(t)
+	t.Run("hybrid", func(t *testing.T) {
+		w, options := startWorkload(t, args...), options
+		options.Mode, options.MaxRounds = migrate.ModeHybrid, 2
+		l := moveLazily(t, w.pid, options)
+		w.ask()
+		if outcome := l.awaitOutcome(); outcome.Lost != "" || outcome.Pages == 0 {
+			t.Errorf("the outcome is %+v", outcome)
+		}
+		w.ask()
+	})
+	t.Run("auto-converge", func(t *testing.T) {
+		w, options := startWorkload(t, args...), options
+		options.AutoConverge, options.MaxThrottle, options.MaxRounds = true, 90, 12
+		rounds := move(t, newSource(t), w.pid, options.WithDefaults()).measured.Rounds
+		w.ask()
+		most := slices.MaxFunc(rounds, func(a, b migrate.Round) int { return a.Throttle - b.Throttle }).Throttle
+		if most == 0 || most > options.MaxThrottle || rounds[len(rounds)-1].Throttle != 0 {
+			t.Errorf("the rounds are %+v", rounds)
+		}
+	})
+}
+
+// A Go program that keeps changing its mappings.
+func TestPostCopyWorkload(t *testing.T) {
+	w := startWorkload(t, "memory", "-size", "16MiB", "-rate", "1000", "-threads", "2", "-churn", "-workers", "1")
+	l := moveLazily(t, w.pid, migrate.Options{Mode: migrate.ModePostCopy, MaxRounds: 4})
+	w.ask()
+	if outcome := l.awaitOutcome(); outcome.Lost != "" || outcome.Pages == 0 {
+		t.Errorf("the outcome is %+v", outcome)
+	}
+	w.ask()
+}

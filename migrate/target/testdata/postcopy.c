@@ -1,0 +1,119 @@
+// Changes its address space while its pages are still on the source, and checks every page.
+// Each step waits for a file in the directory argv[1], and reports by creating another.
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <pthread.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+enum { PAGE = 4096, WORDS = PAGE / 8, PAGES = 256, THREADS = 3, ZERO = 0 };
+#define SIZE ((size_t)PAGES * PAGE)
+
+static void say(const char *name) { close(open(name, O_CREAT | O_WRONLY, 0644)); }
+
+static void await(const char *name) {
+	while (access(name, F_OK) != 0)
+		usleep(2000);
+}
+
+static void must(int ok, const char *what) {
+	if (ok)
+		return;
+	fprintf(stderr, "failed: %s\n", what);
+	say("failed");
+	_exit(1);
+}
+
+// Every eighth page stays untouched, and every seventh is written with zeros.
+static uint64_t word(uint64_t tag, size_t page, size_t i) {
+	return tag == ZERO || page % 8 == 5 || page % 7 == 3 ? 0 : (tag << 32 | page << 10 | i) * 0x9e3779b97f4a7c15;
+}
+
+static uint64_t *reserve(size_t size) {
+	char *p = mmap(NULL, size + 2 * PAGE, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+	must(p != MAP_FAILED, "mmap");
+	return (uint64_t *)(p + PAGE);
+}
+
+static uint64_t *make(uint64_t tag, size_t pages, int advice) {
+	uint64_t *p = reserve(pages * PAGE);
+	must(mprotect(p, pages * PAGE, PROT_READ | PROT_WRITE) == 0, "mprotect");
+	madvise(p, pages * PAGE, advice);
+	for (size_t page = 0; page < pages; page++)
+		for (size_t i = 0; i < WORDS && page % 8 != 5; i++)
+			p[page * WORDS + i] = word(tag, page, i);
+	return p;
+}
+
+static void check(const uint64_t *p, uint64_t tag, size_t first, size_t end, const char *what) {
+	for (size_t page = first; page < end; page++)
+		for (size_t i = 0; i < WORDS; i++)
+			must(p[page * WORDS + i] == word(tag, page, i), what);
+}
+
+// The threads move their blocks to and fro, into the gaps that the others leave.
+static void *shuffle(void *block) {
+	uint64_t **p = block;
+	size_t size = SIZE;
+	for (int i = 0; i < 20; i++, size += PAGE) {
+		*p = mremap(*p, size, size + PAGE, MREMAP_MAYMOVE);
+		must(*p != MAP_FAILED, "mremap in a thread");
+	}
+	return NULL;
+}
+
+int main(int argc, char **argv) {
+	must(argc == 2 && chdir(argv[1]) == 0, "chdir");
+	uint64_t *forked = make(1, PAGES, MADV_NORMAL), *moved = make(2, PAGES, MADV_NORMAL), *shrunk = make(3, PAGES, MADV_NORMAL);
+	uint64_t *dropped = make(4, PAGES, MADV_NORMAL), *sent = make(5, PAGES, MADV_NORMAL), *wiped = make(6, 8, MADV_WIPEONFORK);
+	uint64_t *huge = make(7, 5 * PAGES, MADV_HUGEPAGE), *split = make(8, PAGES, MADV_NORMAL), *blocks[THREADS];
+	for (int i = 0; i < THREADS; i++)
+		blocks[i] = make(10 + i, PAGES, MADV_NORMAL);
+	say("ready");
+
+	await("change");
+	pid_t child = fork();
+	if (child == 0) {
+		await("check");
+		check(forked, 1, 0, PAGES, "the child's copy");
+		check(dropped, 4, 0, PAGES, "the child's copy of what the parent dropped");
+		check(wiped, ZERO, 0, 8, "MADV_WIPEONFORK in the child");
+		_exit(0);
+	}
+	moved = mremap(moved, SIZE, 2 * SIZE, MREMAP_MAYMOVE | MREMAP_FIXED, reserve(2 * SIZE));
+	must(moved != MAP_FAILED, "mremap");
+	must(munmap((char *)shrunk + SIZE / 2, SIZE / 2) == 0 && mremap(shrunk, SIZE / 2, SIZE, 0) == shrunk, "growing in place");
+	must(madvise(dropped, SIZE / 2, MADV_DONTNEED) == 0, "madvise");
+	must(mprotect(split + 9 * WORDS, 3 * PAGE, PROT_READ) == 0, "mprotect");
+	pthread_t threads[THREADS];
+	for (int i = 0; i < THREADS; i++)
+		must(pthread_create(&threads[i], NULL, shuffle, &blocks[i]) == 0, "pthread_create");
+	for (int i = 0; i < THREADS; i++)
+		pthread_join(threads[i], NULL);
+	say("changed");
+
+	await("check");
+	int file = open("copy", O_CREAT | O_RDWR, 0644), status;
+	uint64_t *copy = make(ZERO, PAGES, MADV_NORMAL);
+	must(write(file, sent, SIZE) == SIZE && pread(file, copy, SIZE, 0) == SIZE, "a system call on missing pages");
+	check(copy, 5, 0, PAGES, "what the kernel has read");
+	check(moved, 2, 0, PAGES, "moved pages");
+	check(moved, ZERO, PAGES, 2 * PAGES, "the growth of a moved mapping");
+	check(shrunk, 3, 0, PAGES / 2, "the rest of a shrunk mapping");
+	check(shrunk, ZERO, PAGES / 2, PAGES, "unmapped and regrown pages");
+	check(dropped, ZERO, 0, PAGES / 2, "dropped pages");
+	check(dropped, 4, PAGES / 2, PAGES, "pages behind dropped ones");
+	check(wiped, 6, 0, 8, "MADV_WIPEONFORK in the parent");
+	check(huge, 7, 0, 5 * PAGES, "huge pages");
+	check(split, 8, 0, PAGES, "a split mapping");
+	for (int i = 0; i < THREADS; i++)
+		check(blocks[i], 10 + i, 0, PAGES, "pages that threads moved concurrently");
+	must(waitpid(child, &status, 0) == child && status == 0, "the child");
+	check(forked, 1, 0, PAGES, "the parent's copy");
+	say("checked");
+	pause();
+}
