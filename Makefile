@@ -95,6 +95,7 @@ demo: ## migrate a process between three lab hosts (root)
 .PHONY: bench
 bench: ## downtime against revision BASELINE and CRIU, with a chart (root); BENCHFLAGS=-quick is shorter
 	$(GO) run ./e2e/bench -baseline $(or $(BASELINE),22f9855) -chart docs/downtime.svg $(BENCHFLAGS)
+	$(if $(BENCHFLAGS),,$(GO) run ./e2e/bench -memory -moves 3 -baseline $(or $(BASELINE),22f9855))
 
 .PHONY: bench-more
 bench-more: ## downtime by memory size, with clients and with carried data (root); page stream throughput

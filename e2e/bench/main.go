@@ -64,6 +64,7 @@ func main() {
 	dataFiles := flag.Int("storage-files", 100_000, "number of small files for -storage")
 	disk := flag.String("disk", "/var/tmp", "directory for the hosts' local storage for -storage; empty: in memory")
 	bySize := flag.Bool("sizes", false, "only this tree: downtime by memory size, and what clients notice")
+	memory := flag.Bool("memory", false, "only the copy of memory: write-heavy processes, copy time, throughput in pre-copy, agent memory")
 	var c comparison
 	flag.StringVar(&c.baseline, "baseline", "22f9855", "revision, or directory of programs, to compare with; empty: none")
 	flag.StringVar(&c.current, "bin", "", "directory of programs to measure instead of this tree")
@@ -83,6 +84,8 @@ func main() {
 	defer stop()
 	var err error
 	switch {
+	case *memory:
+		err = c.memory(ctx, os.Stdout)
 	case *data:
 		err = storage(ctx, os.Stdout, *moves, *dataMiB, *dataFiles, *disk)
 	case *bySize || *alone:

@@ -75,6 +75,7 @@ type plan struct {
 	Group     string
 	PID       int
 	Committed bool
+	Withheld  bool // pages were left to post-copy
 }
 
 func (h *half) keep() error {
@@ -111,6 +112,9 @@ type source struct{ kernel }
 func (source) Sweep([]json.RawMessage, []string) error { return nil }
 
 func (s source) Start(_ context.Context, c agent.SourceConfig) (agent.Outgoing, error) {
+	if err := s.mustBeWhole(c); err != nil {
+		return nil, err
+	}
 	if err := s.try("starts to move"); err != nil {
 		return nil, err
 	}
@@ -124,6 +128,9 @@ func (s source) Recover(_ context.Context, data json.RawMessage, save func(json.
 
 func (s source) Inspect(ctx context.Context, c agent.SourceConfig) (agent.Inspection, error) {
 	o := &outgoing{half: half{s.kernel, plan{Group: c.Migration, PID: c.PID}, c.Save}}
+	if err := s.mustBeWhole(c); err != nil {
+		return agent.Inspection{}, err
+	}
 	copied, err := o.enclose()
 	if err != nil {
 		return agent.Inspection{}, err
@@ -183,6 +190,11 @@ func (o *outgoing) Run(ctx context.Context, conn net.Conn, events agent.SourceEv
 		events.Unfrozen()
 	}
 	defer time.AfterFunc(10*time.Second, func() { _ = conn.SetDeadline(time.Unix(1, 0)) }).Stop()
+	if o.plan.Withheld = o.options.Mode.Lazy(); o.plan.Withheld {
+		if err := o.keep(); err != nil {
+			return err
+		}
+	}
 	if err := o.exchange(conn, stateWord+c.counted); err != nil {
 		return err
 	}
@@ -242,6 +254,7 @@ func (o *outgoing) Dispose(context.Context) (string, error) {
 		return "", err
 	}
 	if o.ours() != nil {
+		o.w.judgeDisposal(o.plan.Group, o.plan.PID)
 		delete(o.copies, o.plan.PID)
 	}
 	return "", o.life.step("has disposed")
@@ -267,6 +280,9 @@ func (t target) Reserve(ctx context.Context, c agent.TargetConfig) (_ agent.Inco
 	}
 	p := t.w.programs[slices.IndexFunc(t.w.programs, func(p *program) bool { return p.pid == pid })]
 	t.copies[pid] = &instance{program: p, state: empty, group: c.Migration}
+	if c.Options.Mode.Lazy() {
+		t.pagers[c.Migration] = newPager()
+	}
 	return i, nil, nil, nil
 }
 
@@ -293,6 +309,7 @@ func (i *incoming) Receive(_ context.Context, conn net.Conn, notePrepared func()
 			return errors.New("the shell is gone")
 		case word >= stateWord:
 			c.state, c.counted = prepared, word-stateWord
+			i.arm(i.plan.Group, c)
 			if err := errors.Join(i.try("has built"), i.keep()); err != nil {
 				return err
 			}
@@ -319,6 +336,9 @@ func (i *incoming) Commit(_ context.Context, announce func()) (agent.Ran, error)
 	}
 	c := i.ours()
 	if c == nil {
+		if i.plan.Committed {
+			closeOnce(i.pager(i.plan.Group).started)
+		}
 		return agent.Ran{NeverRan: !i.plan.Committed}, nil
 	}
 	c.committed = true // who kills it from now on has killed the process
@@ -334,6 +354,7 @@ func (i *incoming) Commit(_ context.Context, announce func()) (agent.Ran, error)
 		return agent.Ran{}, err
 	}
 	c.state, c.group, c.committed = running, "", false
+	closeOnce(i.pager(i.plan.Group).started)
 	return agent.Ran{Downtime: time.Millisecond}, i.life.step("has thawed")
 }
 

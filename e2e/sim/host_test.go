@@ -24,6 +24,7 @@ import (
 type host struct {
 	node
 	copies    map[int]*instance // by PID
+	pagers    map[string]*pager // by migration
 	journal   fstest.MapFS
 	addresses map[netip.Addr]bool
 	silent    map[string][]netip.Addr
@@ -51,6 +52,7 @@ func (h *host) lose(power bool) {
 		}
 	}
 	if power {
+		h.pagers = map[string]*pager{}
 		h.copies, h.journal, h.addresses, h.silent = map[int]*instance{}, fstest.MapFS{}, map[netip.Addr]bool{}, map[string][]netip.Addr{}
 	}
 }

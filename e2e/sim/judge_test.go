@@ -107,6 +107,7 @@ func (w *world) judgeRecord(r migrate.Record) {
 		return
 	}
 	w.records[r.ID] = r
+	w.judgePostCopy(r)
 	w.tell("log", fmt.Sprintf("%s is %s, source %q, target %q: %s", r.ID, r.State, r.Source, r.Target, r.Reason))
 	c := w.host(r.From).copies[r.PID]
 	if r.Source != known.Source && r.Source != migrate.OutcomeUnknown && c != nil && c.group == r.ID && c.state == frozen {
@@ -126,6 +127,9 @@ func (w *world) unrest() string {
 			if name != "addresses.json" {
 				return fmt.Sprintf("I4: %s has %s in its journal", h.name, name)
 			}
+		}
+		if len(h.pagers) > 0 {
+			return fmt.Sprintf("I4: %s has state of post-copy", h.name)
 		}
 		if len(h.silent) > 0 {
 			return fmt.Sprintf("I4: %s is silent about %v", h.name, h.silent)

@@ -81,7 +81,7 @@ func (w *world) operate() {
 			from = pick(w, w.hosts...)
 		}
 		to := pick(w, slices.DeleteFunc(slices.Clone(w.hosts), func(h *host) bool { return h == from })...)
-		id := w.move(p, from, to, migrate.Options{Rehearse: w.oneIn(10)})
+		id := w.move(p, from, to, migrate.Options{Rehearse: w.oneIn(10), Mode: pick(w, "", "", migrate.ModePostCopy)})
 		if w.oneIn(3) {
 			sleep(w.ctx, w.upTo(60*time.Millisecond))
 			continue

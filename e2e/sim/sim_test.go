@@ -113,7 +113,7 @@ func TestSchedules(t *testing.T) {
 		}
 	}
 	all.print(t.Output(), time.Since(began), len(again))
-	names := []string{"message lost", "message late", "message twice", "unsynced write lost", "fence"}
+	names := []string{"message lost", "message late", "message twice", "unsynced write lost", "fence", "post-copy page"}
 	for _, f := range allFaults() {
 		names = append(names, f.name)
 	}

@@ -35,7 +35,7 @@ type suite struct {
 
 // onGuests are those of each guest. They run side by side, on one processor of this machine each, and take about as long.
 var onGuests = [][]suite{{
-	{pkg: "migrate/dirty", must: []string{"TestWrittenPagesOnly/soft-dirty", "TestPagesThatVanish/soft-dirty", "TestRandomOperations/soft-dirty"}},
+	{pkg: "migrate/dirty", must: []string{"TestWrittenPagesOnly/soft-dirty", "TestPagesThatVanish/soft-dirty", "TestRandomOperations/soft-dirty", "TestSuspects"}},
 	{pkg: "migrate/freezer", run: "^TestBirths$", must: []string{"TestBirths"}},
 	{pkg: "migrate/cgroup", must: []string{"TestSet"}},
 	{pkg: "internal/procfs"},
@@ -51,8 +51,8 @@ var onGuests = [][]suite{{
 	{pkg: "tcprepair/forward", skip: "^TestMany$", must: []string{"TestMovedAway", "TestMovedOn", "TestBothGuests", "TestBothAnywhere"}},
 	{pkg: "migrate/unixsock", must: []string{"TestPublish", "TestAbstract", "TestList"}},
 	{
-		pkg: "migrate/target", run: "^(TestMoveWorkloads|TestMoveKeys|TestMoveConfined|TestWaits)$", skip: "^TestMoveWorkloads$/^(float|epoll|gosched)$",
-		must: []string{"TestMoveWorkloads/memory", "TestMoveKeys", "TestMoveConfined", "TestWaits"},
+		pkg: "migrate/target", run: "^(TestMoveWorkloads|TestMoveKeys|TestMoveConfined|TestMissedWrites|TestPostCopyWorkload|TestWaits)$", skip: "^TestMoveWorkloads$/^(float|epoll|gosched)$",
+		must: []string{"TestMoveWorkloads/memory", "TestMoveKeys", "TestMoveConfined", "TestMissedWrites", "TestPostCopyWorkload", "TestWaits"},
 	},
 }}
 

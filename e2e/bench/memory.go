@@ -1,0 +1,198 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// A memoryRow is one ratio of -memory. Its measure returns one pair of values.
+type memoryRow struct {
+	key, name, target string
+	measure           func(ctx context.Context, current, baseline *testbed.Bed) (value, reference float64, err error)
+}
+
+const (
+	gigabit   = 125_000_000 // bytes a second
+	pageWords = 512
+)
+
+var memoryRows = []memoryRow{
+	{"converge", "longest stall (ms), one word a page, --auto-converge", "≤ 0.1", longestStall(1, "--auto-converge")},
+	{"hybrid", "longest stall (ms), one word a page, --mode hybrid", "≤ 0.1", longestStall(1, "--mode", "hybrid")},
+	{"converge-random", "longest stall (ms), whole pages, --auto-converge", "≤ 0.1", longestStall(pageWords, "--auto-converge")},
+	{"hybrid-random", "longest stall (ms), whole pages, --mode hybrid", "≤ 0.1", longestStall(pageWords, "--mode", "hybrid")},
+	{"copy", "total time (ms), 1 GiB of random data", "≤ 0.6", func(ctx context.Context, current, baseline *testbed.Bed) (float64, float64, error) {
+		reference, err := moveIdle(ctx, baseline, 1024)
+		value, again := moveIdle(ctx, current, 1024)
+		return value.TotalMS, reference.TotalMS, cmp.Or(err, again)
+	}},
+	{"redis", "Redis requests a second in pre-copy, against undisturbed", "≥ 0.8", redisThroughput},
+	{"agent", "peak agent memory (MiB) at 8 GiB, against 1 GiB", "≤ 1.5", func(ctx context.Context, current, _ *testbed.Bed) (float64, float64, error) {
+		reference, err := agentPeak(ctx, current, 1024)
+		value, again := agentPeak(ctx, current, 8192)
+		return value, reference, cmp.Or(err, again)
+	}},
+}
+
+// memory measures the rows that depend on copying memory, and prints the pair with the median ratio of each.
+func (c *comparison) memory(ctx context.Context, out io.Writer) (err error) {
+	rows := slices.DeleteFunc(slices.Clone(memoryRows), func(r memoryRow) bool {
+		return c.rows != "" && !slices.Contains(strings.Split(c.rows, ","), r.key)
+	})
+	if len(rows) == 0 || c.baseline == "" {
+		return errors.New("-memory needs a baseline and some of the rows converge, hybrid, converge-random, hybrid-random, copy, redis and agent")
+	}
+	var beds [2]*testbed.Bed
+	for i, from := range []string{c.current, c.baseline} {
+		if beds[i], err = upWith(ctx, from); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, beds[i].Down(context.WithoutCancel(ctx))) }()
+		cc := exec.CommandContext(ctx, "cc", "-O2", "-o", filepath.Join(beds[i].Bin, "writer"), "-xc", "-")
+		cc.Stdin, cc.Stderr = strings.NewReader(writerSource), os.Stderr
+		if err := cc.Run(); err != nil {
+			return fmt.Errorf("compiling the writer: %w", err)
+		}
+	}
+	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	defer func() { err = errors.Join(err, table.Flush()) }()
+	fmt.Fprintln(table, "measurement\tvalue\treference\tratio\ttarget")
+	for _, row := range rows {
+		pairs := make([][2]float64, c.moves)
+		for i := range pairs {
+			if pairs[i][0], pairs[i][1], err = row.measure(ctx, beds[0], beds[1]); err != nil {
+				return fmt.Errorf("%s: %w", row.key, err)
+			}
+			fmt.Fprintf(os.Stderr, "%s: %.1f against %.1f\n", row.key, pairs[i][0], pairs[i][1])
+		}
+		slices.SortFunc(pairs, func(a, b [2]float64) int { return cmp.Compare(a[0]/a[1], b[0]/b[1]) })
+		median := pairs[len(pairs)/2]
+		fmt.Fprintf(table, "%s\t%.1f\t%.1f\t%.2f\t%s\n", row.name, median[0], median[1], median[0]/median[1], row.target)
+	}
+	return nil
+}
+
+//go:embed testdata/writer.c
+var writerSource string
+
+// moveOnce moves a process to host-b.
+func (t *trial) moveOnce(ctx context.Context, p *testbed.Process, flags ...string) (migrate.Report, error) {
+	r, err := t.Move(ctx, p, "host-b", flags...)
+	if err == nil && r.Code != 0 {
+		err = errors.New(r.Stderr)
+	}
+	return r.Report, err
+}
+
+// longestStall measures the longest stop of a process of 256 MiB that dirties 100,000 pages a second, over a link of 1 Gbit/s.
+func longestStall(words int, flags ...string) func(context.Context, *testbed.Bed, *testbed.Bed) (float64, float64, error) {
+	measure := func(ctx context.Context, bed *testbed.Bed, flags []string) (ms float64, err error) {
+		t := &trial{Bed: bed}
+		defer func() { err = errors.Join(err, t.undo.Close()) }()
+		link, err := t.Lab.Host("host-b")
+		if err != nil {
+			return 0, err
+		}
+		t.undo.Push("the link's limit", func() error { return link.LimitLink(0) })
+		p, err := t.launch(ctx, clocked("$BIN/writer", "256", "100000", fmt.Sprint(words))...)
+		if err = cmp.Or(err, link.LimitLink(gigabit)); err != nil {
+			return 0, err
+		}
+		seen := len(parseGaps(p.Output()))
+		if _, err := t.moveOnce(ctx, p, flags...); err != nil {
+			return 0, err
+		}
+		var longest time.Duration
+		err = testbed.Await(ctx, "the workload to run on host-b", func() (bool, error) {
+			gaps := parseGaps(p.Output())[seen:]
+			for _, g := range gaps {
+				longest = max(longest, g.length)
+			}
+			_, _, arrived := splitGaps(gaps, "host-b")
+			return arrived, nil
+		})
+		return migrate.Milliseconds(longest), err
+	}
+	return func(ctx context.Context, current, baseline *testbed.Bed) (float64, float64, error) {
+		reference, err := measure(ctx, baseline, nil)
+		value, again := measure(ctx, current, flags)
+		return value, reference, cmp.Or(err, again)
+	}
+}
+
+func moveIdle(ctx context.Context, bed *testbed.Bed, mib int) (r migrate.Report, err error) {
+	t := &trial{Bed: bed}
+	defer func() { err = errors.Join(err, t.undo.Close()) }()
+	p, err := t.launch(ctx, "$BIN/writer", fmt.Sprint(mib), "0", "0")
+	if err != nil {
+		return r, err
+	}
+	return t.moveOnce(ctx, p)
+}
+
+// agentPeak returns the larger of the two agents' peak memory during one migration, in MiB.
+func agentPeak(ctx context.Context, bed *testbed.Bed, mib int) (peak float64, err error) {
+	const agent = "/proc/$(pgrep -o -x migrate-agent)"
+	if _, err := onBoth(ctx, bed, "echo 5 >"+agent+"/clear_refs"); err != nil {
+		return 0, err
+	}
+	if _, err := moveIdle(ctx, bed, mib); err != nil {
+		return 0, err
+	}
+	peaks, err := onBoth(ctx, bed, `awk '/VmHWM/ { printf "%f", $2 / 1024 }' `+agent+"/status")
+	for _, text := range peaks {
+		one, parseErr := strconv.ParseFloat(text, 64)
+		peak, err = max(peak, one), cmp.Or(err, parseErr)
+	}
+	return peak, err
+}
+
+// redisThroughput compares the requests a second during a migration with those before it.
+func redisThroughput(ctx context.Context, bed, _ *testbed.Bed) (during, before float64, err error) {
+	t := &trial{Bed: bed}
+	defer func() { err = errors.Join(err, t.undo.Close()) }()
+	p, err := startRedis(ctx, t)
+	if err != nil {
+		return 0, 0, err
+	}
+	client, err := t.Lab.Host("client")
+	if err != nil {
+		return 0, 0, err
+	}
+	rate := func(while func() error) (float64, error) {
+		var counts [2]float64
+		var at [2]time.Time
+		for i, wait := range []func() error{func() error { return nil }, while} {
+			if err := wait(); err != nil {
+				return 0, err
+			}
+			info, err := client.Exec(ctx, "redis-cli", "-h", service.Addr().String(), "info", "stats")
+			_, count, _ := strings.Cut(info, "total_commands_processed:")
+			if _, scanErr := fmt.Sscan(count, &counts[i]); err != nil || scanErr != nil {
+				return 0, cmp.Or(err, scanErr)
+			}
+			at[i] = time.Now()
+		}
+		return (counts[1] - counts[0]) / at[1].Sub(at[0]).Seconds(), nil
+	}
+	if before, err = rate(func() error { <-time.After(5 * time.Second); return nil }); err != nil {
+		return 0, 0, err
+	}
+	during, err = rate(func() error { _, err := t.moveOnce(ctx, p); return err })
+	return during, before, err
+}
