@@ -49,6 +49,9 @@ Exit codes: 0 the host is safe to reboot, 2 processes, connections or streams re
   migratectl drain host-a --mark-only`,
 		Args: one("HOST"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
+			if err := checkMaxThrottle(cmd, o.MaxThrottle); err != nil {
+				return err
+			}
 			if req.MaxParallel <= 0 || req.Within < 0 || o.MaxDowntime <= 0 {
 				return errors.New("--max-parallel, --deadline and --max-downtime must be greater than 0")
 			}
@@ -83,6 +86,7 @@ Exit codes: 0 the host is safe to reboot, 2 processes, connections or streams re
 	flags.BoolVar(&req.Wait, "wait", false, "also wait until forwarded connections and relayed streams have ended")
 	flags.BoolVar(&dryRun, "dry-run", false, "show what would migrate; briefly pauses each process, like \"check\"")
 	flags.DurationVar(&o.MaxDowntime, "max-downtime", migrate.DefaultMaxDowntime, "downtime target for each migration")
+	addConvergence(cmd, &o.Mode, &o.AutoConverge, &o.MaxThrottle)
 	flags.BoolVar(&o.Strict, "strict", false, "abort a migration rather than exceed --max-downtime")
 	flags.Var((*bitRate)(&o.BandwidthBytes), "bandwidth", "bandwidth limit per migration, such as 500Mbit or 1Gbit")
 	flags.BoolVar(&o.AllowDegraded, "allow-degraded", false, "accept state that cannot be restored exactly, and processes that a supervisor would restart")
@@ -149,6 +153,9 @@ func fate(t migrate.DrainedTree) string {
 	case migrate.TreeMoving:
 		return fmt.Sprintf("is moving to %s (migration %s)", t.To, t.Migration)
 	case migrate.TreeMoved:
+		if t.Why != "" {
+			return "was lost: " + oneLine(t.Why)
+		}
 		return "has moved to " + t.To
 	case migrate.TreeWaiting:
 		return "will be retried: " + oneLine(t.Why)

@@ -17,6 +17,7 @@ const (
 	exitRefused   = 2 // by preflight, nothing was touched
 	exitAborted   = 3 // the process runs at the source
 	exitUndecided = 4 // ask "show ID"
+	exitLost      = 5 // a host failed during post-copy
 )
 
 // An exitError ends the program with a code of its own. With a nil err there

@@ -63,6 +63,9 @@ they time out, or can be stopped with "migratectl cancel".`,
 
 // risk is what comes of fencing a host that a migration waits for.
 func risk(r migrate.Report, host string) string {
+	if risk := postCopyRisk(r, host); risk != "" {
+		return risk
+	}
 	switch committed := r.State == migrate.StateCommitted; {
 	case committed && host == r.To:
 		return fmt.Sprintf("%s would resume the process from its frozen state. If %s is also running it, there will be TWO copies; any work it did there is lost.", r.From, host)

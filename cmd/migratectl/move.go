@@ -43,6 +43,12 @@ If preflight finds blockers, they are listed and nothing is changed (exit code 2
 If the migration fails before it commits, the process keeps running on the source
 (exit code 3).
 
+A process that writes memory faster than it can be copied misses --max-downtime.
+--auto-converge slows it until the copy catches up. --mode hybrid instead resumes it on
+the destination and copies the remaining pages afterwards; --mode post-copy does that
+with nearly all pages. Until the last page has arrived, losing the source host loses
+the process (exit code 5).
+
 The process keeps its PID, which must be free on the destination. With --pids private,
 it keeps its PID inside a new PID namespace, and its new host PID is printed.
 
@@ -65,6 +71,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
   migratectl move 4711 --to host-b --rehearse          # measure without moving
   migratectl move 4711 --to host-b --max-downtime 20ms --strict
   migratectl move 4711 --to host-b --bandwidth 1Gbit
+  migratectl move 4711 --to host-b --auto-converge     # for a write-heavy process
   migratectl move 4711 --to host-b --with-address 10.0.0.100
   migratectl move 4711 --to host-b --stdio detach
   migratectl move 4711 --to host-b --pids private      # PID 4711 is in use on host-b
@@ -81,7 +88,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 			if o.MaxDowntime <= 0 || o.MaxRounds <= 0 {
 				return errors.New("--max-downtime and --max-rounds must be greater than 0")
 			}
-			if err := o.Validate(); err != nil {
+			if err := errors.Join(o.Validate(), checkMaxThrottle(cmd, o.MaxThrottle)); err != nil {
 				return err
 			}
 			client, target, err := s.client(cmd.Context())
@@ -113,6 +120,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 	flags.BoolVar(&o.Rehearse, "rehearse", false, "dry run: copy and freeze the process, resume it on the source, and report the cost")
 	flags.BoolVar(&o.Verify, "verify", false, "compare all memory on both hosts while the process is frozen (slow)")
 	flags.BoolVar(&o.AllowDegraded, "allow-degraded", false, "accept resources that cannot be restored exactly")
+	addConvergence(cmd, &o.Mode, &o.AutoConverge, &o.MaxThrottle)
 	addCarry(cmd, o)
 	addWithAddress(cmd, o)
 	addOutside(cmd, o)

@@ -52,14 +52,15 @@ func newPolicySet(s *settings) *cobra.Command {
 		Short: "Create or replace a policy",
 		Long: `Creates or replaces a policy. --label, --user and --command select processes; a process
 must match all that are given. Without them, the policy applies to every process. The
-other flags set its rules.`,
+other flags set its rules. --mode applies to migrations that specify none, except that
+pre-copy is always enforced.`,
 		Example: `  migratectl policy set daemons --command 'sshd|systemd|cron' --never
   migratectl policy set db --user 999 --max-downtime 20ms --strict --require disk=ssd
   migratectl policy set batch --label pool=batch --hours 22:00-06:00 --parallel 4`,
 		Args: one("NAME"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 			p.Name, p.CarryDirectories = args[0], carried.CarryDirectories
-			if err := p.Validate(); err != nil {
+			if err := cmp.Or(p.Validate(), checkMaxThrottle(cmd, p.MaxThrottle)); err != nil {
 				return err
 			}
 			if err := client.SetPolicy(cmd.Context(), p); err != nil {
@@ -79,6 +80,7 @@ other flags set its rules.`,
 	flags.StringVar((*string)(&p.Hours), "hours", "", "UTC time window `FROM-TO` in which migrations may start, such as 22:00-06:00; others are queued")
 	addRequire(cmd, &p.Require)
 	addPIDs(cmd, &p.PIDs)
+	addConvergence(cmd, &p.Mode, &p.AutoConverge, &p.MaxThrottle)
 	flags.Var(&carried, "carry-directory", "`DIRECTORY` to copy with every matching process (repeatable)")
 	return cmd
 }
@@ -96,6 +98,9 @@ func listPolicies(w io.Writer, all ...migrate.Policy) {
 		rules.add(p.Hours != "", "hours %s UTC", p.Hours)
 		rules.add(len(p.Require) > 0, "require %s", p.Require)
 		rules.add(p.PIDs != "", "pids %s", p.PIDs)
+		rules.add(p.Mode != "", "mode %s", p.Mode)
+		rules.add(p.AutoConverge, "auto-converge")
+		rules.add(p.MaxThrottle > 0, "max-throttle %d%%", p.MaxThrottle)
 		for _, dir := range p.CarryDirectories {
 			rules.add(true, "carry-directory %s", dir)
 		}

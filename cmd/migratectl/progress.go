@@ -57,8 +57,8 @@ func (l *lines) show(r migrate.Report) {
 	case stateOf(r) != stateOf(l.last):
 		fmt.Fprintf(l.to, "%s  %s\n", r.ID, stateOf(r))
 	}
-	if p := r.Progress; p != nil && (l.last.Progress == nil || p.Round != l.last.Progress.Round) {
-		fmt.Fprintf(l.to, "%s  round %d: %s\n", r.ID, p.Round, speed(p))
+	if p := r.Progress; p != nil && (l.last.Progress == nil || roundName(p) != roundName(l.last.Progress)) {
+		fmt.Fprintf(l.to, "%s  %s: %s\n", r.ID, roundName(p), speed(p))
 	}
 	l.last, l.begun = r, true
 }
@@ -118,7 +118,7 @@ func (b *bar) show(r migrate.Report) {
 	width := columns(b.to) - 1
 	phase, detail := stateOf(r), fmt.Sprintf("%s: %s to %s", name(r), r.From, r.To)
 	if p := r.Progress; p != nil && p.RoundPages > 0 {
-		phase, detail = fmt.Sprintf("%s round %d", r.State, p.Round), figures(p)
+		phase, detail = fmt.Sprintf("%s %s", r.State, roundName(p)), figures(p)
 		cells := min(barCells, width-len(phase)-len(detail)-len(" [] "))
 		if cells >= fewCells {
 			full := int(uint64(cells) * min(p.RoundSent, p.RoundPages) / p.RoundPages)

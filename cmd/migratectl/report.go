@@ -17,6 +17,8 @@ func outcome(r migrate.Report) error {
 		return nil
 	case migrate.StateRefused:
 		return &exitError{exitRefused, fmt.Errorf("refused: %s", formatBlockers(r.Blockers, false))}
+	case migrate.StateLost:
+		return &exitError{exitLost, fmt.Errorf("lost: %s; process %d is not running on any host", oneLine(r.Reason), r.PID)}
 	case migrate.StateAborted, migrate.StateReverted:
 		now := fmt.Sprintf("process %d is still running on %s", r.PID, r.From)
 		if r.Ended {
@@ -52,6 +54,8 @@ func summarize(w io.Writer, r migrate.Report) {
 		return // nothing was touched, and why is an error
 	case migrate.StateAborted, migrate.StateReverted:
 		fmt.Fprintf(w, "Did not move %s from %s to %s: %s.\n", name(r), r.From, r.To, oneLine(r.Reason))
+	case migrate.StateLost:
+		fmt.Fprintf(w, "Lost %s in post-copy from %s to %s: %s.\n", name(r), r.From, r.To, oneLine(r.Reason))
 	default:
 		fmt.Fprintf(w, "Moving %s from %s to %s: %s.\n", name(r), r.From, r.To, stateOf(r))
 	}
@@ -76,6 +80,9 @@ func summarize(w io.Writer, r migrate.Report) {
 	if (r.State == migrate.StateRehearsed || r.State == migrate.StateDone) && r.Reason != "" {
 		fmt.Fprintln(w, "warning:", oneLine(r.Reason))
 	}
+	if r.Advice != "" {
+		fmt.Fprintln(w, "note:", oneLine(r.Advice))
+	}
 	if len(r.Terms.Policies) > 0 {
 		fmt.Fprintf(w, "Policies applied: %s.\n", strings.Join(r.Terms.Policies, ", "))
 	}
@@ -91,7 +98,7 @@ func summarize(w io.Writer, r migrate.Report) {
 		if r.StoppedMS > r.DowntimeMS {
 			fmt.Fprintf(w, "stops     %s in all, with those before the freeze; longest %s\n", duration(r.StoppedMS), duration(r.LongestStopMS))
 		}
-		fmt.Fprintf(w, "total     %s%s\n", duration(r.TotalMS), parts(r.PhasesMS, []string{migrate.PhasePreflight, migrate.PhasePrecopy}))
+		fmt.Fprintf(w, "total     %s%s\n", duration(r.TotalMS), parts(r.PhasesMS, []string{migrate.PhasePreflight, migrate.PhasePrecopy, migrate.PhasePostCopy}))
 		fmt.Fprintf(w, "memory    %s, of which %s went over the network\n", size(r.Bytes), size(r.WireBytes))
 	}
 	if r.State.Final() && !r.Settled {
@@ -121,12 +128,8 @@ func parts(phases map[string]float64, names []string) string {
 func rounds(w io.Writer, rounds []migrate.Round) {
 	var rows [][]string
 	for _, r := range rounds {
-		when := "running"
-		if r.Frozen {
-			when = "frozen"
-		}
 		rows = append(rows, []string{
-			fmt.Sprint(r.N), fmt.Sprint(r.Pages), size(r.Bytes), size(r.WireBytes), duration(r.MS), when,
+			fmt.Sprint(r.N), fmt.Sprint(r.Pages), size(r.Bytes), size(r.WireBytes), duration(r.MS), processDuring(r),
 		})
 	}
 	table(w, []string{"ROUND", "PAGES", "MEMORY", "WIRE", "TIME", "PROCESS"}, rows)
@@ -163,7 +166,7 @@ func yesNo(is bool) string {
 
 // stateOf is the state of a migration, and in the queue what it waits for.
 func stateOf(r migrate.Report) string {
-	if r.State == migrate.StatePending && r.Reason != "" {
+	if (r.State == migrate.StatePending || r.State == migrate.StateCommitted && r.Options.Mode.Lazy()) && r.Reason != "" {
 		return fmt.Sprintf("%s, %s", r.State, oneLine(r.Reason))
 	}
 	return string(r.State)

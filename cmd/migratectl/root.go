@@ -60,7 +60,8 @@ Exit codes:
   1  usage error, or no response
   2  refused; nothing was changed
   3  aborted; the process remains on the source
-  4  outcome unknown; see "migratectl show ID"`,
+  4  outcome unknown; see "migratectl show ID"
+  5  the process was lost in post-copy`,
 		Version:       version(),
 		SilenceUsage:  true,
 		SilenceErrors: true,

@@ -56,7 +56,7 @@ func follow(d *migrate.Drain, record records) {
 		case t.State != migrate.TreeMoving:
 		case !ok: // a snapshot was restored
 			d.Trees[i].State = migrate.TreeWaiting
-		case r.Source != migrate.OutcomeOpen: // a destination that is lost may never say that it has cleaned up
+		case r.Source != migrate.OutcomeOpen && !r.InPostCopy(): // a destination that is lost may never say that it has cleaned up
 			d.Trees[i] = decided(t, r)
 		}
 	}
@@ -66,6 +66,9 @@ func follow(d *migrate.Drain, record records) {
 func decided(t migrate.DrainedTree, r migrate.Record) migrate.DrainedTree {
 	if r.Decision() == migrate.DecisionCommit {
 		t.State, t.Command, t.To, t.ToPID, t.Why = migrate.TreeMoved, migrate.Clip(r.Command, commandBytes), r.To, r.ToPID, ""
+		if r.State == migrate.StateLost {
+			t.Why = migrate.Clip(r.Reason, reasonBytes)
+		}
 		return t
 	}
 	t.State, t.To, t.Why = migrate.TreeStays, "", cmp.Or(migrate.Briefly(r.Blockers), migrate.Clip(r.Reason, reasonBytes))

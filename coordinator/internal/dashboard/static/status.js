@@ -19,6 +19,7 @@ const MIGRATION_STATES = {
   REFUSED: { label: "Refused", tone: "warn" },
   ABORTED: { label: "Aborted", tone: "bad" },
   REVERTED: { label: "Reverted", tone: "bad" },
+  LOST: { label: "Lost", tone: "bad" },
 };
 
 /** @type {(state: string) => Status} */

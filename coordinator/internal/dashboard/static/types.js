@@ -95,6 +95,9 @@
  * @property {string} [pids]
  * @property {string} [stdio]
  * @property {string} [carry_files]
+ * @property {string} [mode]
+ * @property {boolean} [auto_converge]
+ * @property {number} [max_throttle]
  * @property {boolean} [allow_degraded]
  * @property {boolean} [drop_connections]
  * @property {boolean} [rehearse]
@@ -120,6 +123,9 @@
  * @property {number} rate_bytes
  * @property {number} dirty_rate_bytes
  * @property {number} estimate_ms
+ * @property {number} [throttle]
+ * @property {boolean} [post_copy]
+ * @property {boolean} [disconnected]
  */
 
 /**
@@ -137,6 +143,7 @@
 
 /**
  * @typedef {object} Report
+ * @property {string} [advice]
  * @property {string} id
  * @property {number} pid
  * @property {number} [to_pid]

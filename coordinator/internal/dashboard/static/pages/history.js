@@ -30,7 +30,7 @@ function overview(reports) {
       ["95th percentile", duration(percentile(downtimes, 0.95)), `Longest: ${duration(percentile(downtimes, 1))}`],
       [
         "Aborted or reverted",
-        count(inState("ABORTED", "REVERTED").length),
+        count(inState("ABORTED", "REVERTED", "LOST").length),
         `${count(inState("REFUSED").length)} refused in preflight`,
       ],
     ),

@@ -52,6 +52,11 @@ function outcome(report) {
   const { state, reason, awaits } = report;
   const { label, tone } = migrationStatus(state);
   const why = reason && h("p", null, `${label}: ${reason}`);
+  if (report.progress?.post_copy) {
+    const { round_sent: sent, round_pages: pages, disconnected } = report.progress;
+    const arrived = `${count(sent)} of ${plural(pages, "missing page")} have arrived.`;
+    return notice("warn", disconnected ? `${arrived} Waiting for ${report.from}.` : arrived, why);
+  }
   if (awaits?.length) return notice("active", `Waiting for ${awaits.join(" and ")} to apply the decision.`, why);
   if (isRunning(report)) return why && notice(tone, why);
   if (state === "DONE")
@@ -61,7 +66,9 @@ function outcome(report) {
       hostLink(report.to),
       ` as PID ${report.to_pid ?? report.pid}.`,
       why,
+      report.advice && h("p", null, `Note: ${report.advice}.`),
     );
+  if (state === "LOST") return notice(tone, "The process was lost in post-copy.", why);
   if (state === "REFUSED") return notice(tone, "Preflight refused the migration. Nothing was changed.", why);
   return notice(
     tone,
@@ -91,7 +98,11 @@ function figures(report) {
         progress?.estimate_ms ? target : "Known after the first round",
       ],
       ["Copy rate", rate(progress?.rate_bytes), "Before compression"],
-      ["Dirty rate", rate(progress?.dirty_rate_bytes), "Written by the process"],
+      [
+        "Dirty rate",
+        rate(progress?.dirty_rate_bytes),
+        progress?.throttle ? `Throttled by ${progress.throttle}%` : "Written by the process",
+      ],
       copied,
     );
   }
