@@ -460,6 +460,8 @@ type Options struct {
 	Mode              string                 `protobuf:"bytes,30,opt,name=mode,proto3" json:"mode,omitempty"` // empty for pre-copy
 	AutoConverge      bool                   `protobuf:"varint,31,opt,name=auto_converge,json=autoConverge,proto3" json:"auto_converge,omitempty"`
 	MaxThrottle       uint32                 `protobuf:"varint,32,opt,name=max_throttle,json=maxThrottle,proto3" json:"max_throttle,omitempty"`
+	Workloads         []string               `protobuf:"bytes,50,rep,name=workloads,proto3" json:"workloads,omitempty"` // patterns such as container/web-* or unit/nginx.service
+	TransferBoot      bool                   `protobuf:"varint,51,opt,name=transfer_boot,json=transferBoot,proto3" json:"transfer_boot,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -648,6 +650,20 @@ func (x *Options) GetMaxThrottle() uint32 {
 	return 0
 }
 
+func (x *Options) GetWorkloads() []string {
+	if x != nil {
+		return x.Workloads
+	}
+	return nil
+}
+
+func (x *Options) GetTransferBoot() bool {
+	if x != nil {
+		return x.TransferBoot
+	}
+	return false
+}
+
 type Process struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`
@@ -659,7 +675,8 @@ type Process struct {
 	ResidentBytes uint64                 `protobuf:"varint,7,opt,name=resident_bytes,json=residentBytes,proto3" json:"resident_bytes,omitempty"`
 	Sockets       uint32                 `protobuf:"varint,8,opt,name=sockets,proto3" json:"sockets,omitempty"`
 	Migration     string                 `protobuf:"bytes,9,opt,name=migration,proto3" json:"migration,omitempty"`
-	Start         uint64                 `protobuf:"varint,10,opt,name=start,proto3" json:"start,omitempty"` // in clock ticks since the boot
+	Start         uint64                 `protobuf:"varint,10,opt,name=start,proto3" json:"start,omitempty"`      // in clock ticks since the boot
+	Workload      string                 `protobuf:"bytes,20,opt,name=workload,proto3" json:"workload,omitempty"` // the container or unit whose main process it is
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -762,6 +779,13 @@ func (x *Process) GetStart() uint64 {
 		return x.Start
 	}
 	return 0
+}
+
+func (x *Process) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
 }
 
 type DescribeRequest struct {
@@ -4204,7 +4228,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
-	"\x03_fd\"\xe8\x05\n" +
+	"\x03_fd\"\xab\x06\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -4230,7 +4254,9 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x13ignore_cpu_features\x18\x19 \x03(\tR\x11ignoreCpuFeatures\x12\x12\n" +
 	"\x04mode\x18\x1e \x01(\tR\x04mode\x12#\n" +
 	"\rauto_converge\x18\x1f \x01(\bR\fautoConverge\x12!\n" +
-	"\fmax_throttle\x18  \x01(\rR\vmaxThrottle\"\x80\x02\n" +
+	"\fmax_throttle\x18  \x01(\rR\vmaxThrottle\x12\x1c\n" +
+	"\tworkloads\x182 \x03(\tR\tworkloads\x12#\n" +
+	"\rtransfer_boot\x183 \x01(\bR\ftransferBoot\"\x9c\x02\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +
@@ -4242,7 +4268,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\asockets\x18\b \x01(\rR\asockets\x12\x1c\n" +
 	"\tmigration\x18\t \x01(\tR\tmigration\x12\x14\n" +
 	"\x05start\x18\n" +
-	" \x01(\x04R\x05start\"5\n" +
+	" \x01(\x04R\x05start\x12\x1a\n" +
+	"\bworkload\x18\x14 \x01(\tR\bworkload\"5\n" +
 	"\x0fDescribeRequest\x12\"\n" +
 	"\fcapabilities\x18\x01 \x01(\bR\fcapabilities\"\xd8\x02\n" +
 	"\x10DescribeResponse\x12\x12\n" +

@@ -1325,6 +1325,8 @@ type Options struct {
 	Mode              string                 `protobuf:"bytes,30,opt,name=mode,proto3" json:"mode,omitempty"`
 	AutoConverge      bool                   `protobuf:"varint,31,opt,name=auto_converge,json=autoConverge,proto3" json:"auto_converge,omitempty"`
 	MaxThrottle       int64                  `protobuf:"varint,32,opt,name=max_throttle,json=maxThrottle,proto3" json:"max_throttle,omitempty"`
+	Workloads         []string               `protobuf:"bytes,50,rep,name=workloads,proto3" json:"workloads,omitempty"` // patterns such as container/web-* or unit/nginx.service
+	TransferBoot      bool                   `protobuf:"varint,51,opt,name=transfer_boot,json=transferBoot,proto3" json:"transfer_boot,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -1511,6 +1513,20 @@ func (x *Options) GetMaxThrottle() int64 {
 		return x.MaxThrottle
 	}
 	return 0
+}
+
+func (x *Options) GetWorkloads() []string {
+	if x != nil {
+		return x.Workloads
+	}
+	return nil
+}
+
+func (x *Options) GetTransferBoot() bool {
+	if x != nil {
+		return x.TransferBoot
+	}
+	return false
 }
 
 type Finding struct {
@@ -2222,7 +2238,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\xe8\x05\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\xab\x06\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -2248,7 +2264,9 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x13ignore_cpu_features\x18\x19 \x03(\tR\x11ignoreCpuFeatures\x12\x12\n" +
 	"\x04mode\x18\x1e \x01(\tR\x04mode\x12#\n" +
 	"\rauto_converge\x18\x1f \x01(\bR\fautoConverge\x12!\n" +
-	"\fmax_throttle\x18  \x01(\x03R\vmaxThrottle\"I\n" +
+	"\fmax_throttle\x18  \x01(\x03R\vmaxThrottle\x12\x1c\n" +
+	"\tworkloads\x182 \x03(\tR\tworkloads\x12#\n" +
+	"\rtransfer_boot\x183 \x01(\bR\ftransferBoot\"I\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
