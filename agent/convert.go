@@ -22,6 +22,7 @@ func optionsOf(o *migratev1.Options) (migrate.Options, error) {
 		MaxDowntime: o.GetMaxDowntime().AsDuration(), BandwidthBytes: o.GetBandwidthBytes(),
 		Compress: migrate.Compression(o.GetCompress()), MaxRounds: int(o.GetMaxRounds()),
 		Strict: o.GetStrict(), Rehearse: o.GetRehearse(), Verify: o.GetVerify(), AllowDegraded: o.GetAllowDegraded(),
+		Workloads: o.GetWorkloads(), TransferBoot: o.GetTransferBoot(),
 		Stdio: migrate.Stdio(o.GetStdio()), PIDs: migrate.PIDs(o.GetPids()), CarryLimits: o.GetCarryLimits(), IgnoreCPUFeatures: o.GetIgnoreCpuFeatures(),
 		Syslog: migrate.Outside(o.GetSyslog()), UnixSockets: migrate.Outside(o.GetUnixSockets()), Users: o.GetUsers(),
 		DropConnections: o.GetDropConnections(),
@@ -82,6 +83,7 @@ func processesToProto(list []migrate.Process) []*migratev1.Process {
 		out = append(out, &migratev1.Process{
 			Pid: int32(p.PID), Ppid: int32(p.PPID), Command: text(p.Command), Uid: uint32(p.UID), State: p.State,
 			Threads: uint32(p.Threads), ResidentBytes: p.ResidentBytes, Sockets: uint32(p.Sockets), Migration: p.Migration, Start: p.Start,
+			Workload: text(p.Workload),
 		})
 	}
 	return out

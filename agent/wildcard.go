@@ -17,7 +17,7 @@ func wildcardAddresses(in Inspection, service []netip.Prefix) (served, ambiguous
 	for _, p := range in.Tree {
 		pids = append(pids, p.PID)
 	}
-	alone, shared, err := resource.WildcardAddresses(in.Inventory, service, pids)
+	alone, shared, err := resource.WildcardAddresses(in.Inventory.HostView(), service, pids)
 	for _, p := range alone {
 		served = append(served, p.String())
 	}

@@ -39,7 +39,7 @@ func (h Hook) validateAddressHook() error {
 		return nil
 	case !slices.Contains(h.Points, AddressAssign) || slices.ContainsFunc(h.Points, func(p Point) bool { return !p.ForAddress() }):
 		return fmt.Errorf("an address hook needs the point %s, and may only add %s and %s", AddressAssign, AddressCheck, AddressRelease)
-	case h.Match.Command != "" || len(h.Match.Users)+len(h.Match.Labels) > 0:
+	case h.Match.Command != "" || len(h.Match.Users)+len(h.Match.Labels)+len(h.Match.Workloads) > 0:
 		return errors.New("an address hook selects addresses by network, not by command, user or label")
 	case h.Host == AtSource:
 		return fmt.Errorf("an address hook cannot run on %s, which may be down: use %s or a host name", AtSource, AtDestination)

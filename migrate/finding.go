@@ -93,6 +93,7 @@ const (
 	CodeRelayed      Code = "relayed"        // pipes that others have an end of: the agents carry what flows through them
 	CodeRecreated    Code = "recreated"      // the kernel does not hand something over, and begins it anew
 	CodeConnections  Code = "connections"    // of a checkpoint: TCP connections with others, which a copy finds reset; --drop-connections accepts it
+	CodeWorkload     Code = "workload"       // the container or unit cannot migrate, or the destination cannot start it
 	CodeAddressStays Code = "address-stays"  // a socket listens on all addresses, and a service address does not go along
 )
 

@@ -113,6 +113,11 @@ type Options struct {
 	// WithAddresses are service addresses of the source that go along though no
 	// socket of the process is bound to them; at most 100.
 	WithAddresses []netip.Addr `json:"with_addresses,omitempty"`
+	// Workloads are patterns of names such as container/web-* and unit/redis-server.service; at most 100. The main
+	// process of a matching unit migrates as that unit. A drain or the balancer takes only the workloads that match.
+	Workloads []string `json:"workloads,omitempty"`
+	// TransferBoot disables an enabled unit on the source and enables it on the destination.
+	TransferBoot bool `json:"transfer_boot,omitempty"`
 	// Users, if there are any, are the only ones whose processes the tree may consist of, by all their ids; at most 100. Both hosts see to that.
 	// Unless root is among them, the destination gives the tree nothing that they could not have there, whatever the source says (package rights).
 	// The coordinators set those that a certificate is limited to.
@@ -156,7 +161,7 @@ func (o Options) WithDefaults() Options {
 
 // Validate reports all values that are out of range.
 func (o Options) Validate() error {
-	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures), validateMode(o.Mode, o.MaxThrottle)}
+	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures), validateWorkloads(o.Workloads...), validateMode(o.Mode, o.MaxThrottle)}
 	if o.MaxDowntime < 0 || o.MaxDowntime > maxMaxDowntime {
 		errs = append(errs, fmt.Errorf("maximum downtime %v must be between 0 and %v", o.MaxDowntime, maxMaxDowntime))
 	}

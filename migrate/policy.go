@@ -16,6 +16,8 @@ type Policy struct {
 	Name  string `json:"name,omitempty"`
 	Match Match  `json:"match,omitzero"`
 
+	// Automatic lets drains and the balancer take the matching containers and units.
+	Automatic bool `json:"automatic,omitempty"`
 	// Never refuses the migration.
 	Never bool `json:"never,omitempty"`
 	// MaxDowntime and BandwidthBytes are the most that the [Options] of these names can be; zero: any.
@@ -48,6 +50,8 @@ type Match struct {
 	Users []uint32 `json:"users,omitempty"`
 	// Command is a regular expression (RE2) that is found in the first 256 bytes of its command line.
 	Command string `json:"command,omitempty"`
+	// Workloads are patterns as in [Options], one of which matches the container or unit whose main process it is.
+	Workloads []string `json:"workloads,omitempty"`
 }
 
 const maxExpressionBytes = 1000
@@ -75,7 +79,7 @@ func validateName(name string) error {
 
 // Validate reports all values that are out of range.
 func (m Match) Validate() error {
-	errs := []error{m.Labels.Validate(), Options{Users: m.Users}.Validate()}
+	errs := []error{m.Labels.Validate(), Options{Users: m.Users, Workloads: m.Workloads}.Validate()}
 	if len(m.Command) > maxExpressionBytes {
 		errs = append(errs, fmt.Errorf("the command pattern is longer than %d bytes", maxExpressionBytes))
 	} else if _, err := regexp.Compile(m.Command); err != nil {
@@ -91,6 +95,9 @@ func (m Match) Find(tree []Process, host Labels) (Process, bool) {
 		return Process{}, false
 	}
 	for _, p := range tree {
+		if len(m.Workloads) > 0 && !MatchesWorkload(m.Workloads, p.Workload) {
+			continue
+		}
 		if command.MatchString(p.Command) && (len(m.Users) == 0 || slices.Contains(m.Users, uint32(p.UID))) {
 			return p, true
 		}

@@ -33,10 +33,15 @@ func Tree(all []Process, pid int) (tree []Process) {
 }
 
 // Roots are those of one host's processes whose parents are not among them: to move these is to move all.
+// A container's init is a root too, and replaces its parent if that is only the runtime's monitor.
 func Roots(all []Process) []Process {
-	there := make(map[int]bool, len(all))
+	there, monitors := make(map[int]bool, len(all)), make(map[int]bool)
 	for _, p := range all {
-		there[p.PID] = true
+		if there[p.PID] = true; p.IsContainer() {
+			monitors[p.PPID] = true
+		}
 	}
-	return slices.DeleteFunc(slices.Clone(all), func(p Process) bool { return there[p.PPID] })
+	return slices.DeleteFunc(slices.Clone(all), func(p Process) bool {
+		return !p.IsContainer() && (there[p.PPID] || monitors[p.PID] && p.Workload == "")
+	})
 }

@@ -109,6 +109,8 @@ type Process struct {
 	Sockets       int    `json:"sockets"`
 	Host          string `json:"host"`
 	Migration     string `json:"migration,omitempty"` // the one it is in
+	// Workload names the container or unit whose main process it is, such as container/web or unit/nginx.service.
+	Workload string `json:"workload,omitempty"`
 	// Start tells it from others that have had its PID: clock ticks since the boot (starttime, proc_pid_stat(5)); 0: unknown.
 	Start uint64 `json:"-"`
 }

@@ -239,7 +239,7 @@ func (p *Process) cloneProcess(ctx context.Context, args CloneArgs, inner func(i
 		if err != nil {
 			return errors.Join(err, unix.Kill(child, unix.SIGKILL))
 		}
-		*copied.scratch, copied.inner = *p.scratch, inner
+		*copied.scratch, copied.inner, copied.noSetTID = *p.scratch, inner, p.noSetTID
 		if args.Flags&unix.CLONE_VM != 0 {
 			copied.scratch = p.scratch
 		}
@@ -255,6 +255,9 @@ func (p *Process) cloneProcess(ctx context.Context, args CloneArgs, inner func(i
 // clone has the leader call clone3 and returns the child's id, which the
 // kernel has already made a tracee of this thread.
 func (p *Process) clone(ctx context.Context, args CloneArgs, inner func(int) int) (int, error) {
+	if p.noSetTID && args.TID != 0 {
+		return p.cloneByLastPID(ctx, args)
+	}
 	t := p.threads[p.pid]
 	b := t.Batch(ctx)
 	abi := cloneABI{flags: args.Flags, exitSignal: uint64(args.ExitSignal)}

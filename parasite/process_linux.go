@@ -27,6 +27,7 @@ type Process struct {
 	room       room              // where the executor can stand before anything is mapped
 	scratch    *Scratch          // launched ones with one address space have one
 	inner      func(tid int) int // of a launched one in a PID namespace of its own (CloneInit)
+	noSetTID   bool              // see DropSetTID
 }
 
 // A Thread is one stopped thread of a process. Its methods, like those of its
@@ -218,14 +219,16 @@ func (p *Process) detach() error {
 	if !p.launched && p.scratch.mapped() {
 		errs = append(errs, p.dropScratch(context.Background()))
 	}
+	var killed []int
 	for _, tid := range leaderLast(p.ThreadIDs(), p.pid) {
-		err := ptrace(unix.PTRACE_DETACH, tid, 0, 0)
-		if errors.Is(err, ErrGone) {
-			err = reap(tid)
+		if err := ptrace(unix.PTRACE_DETACH, tid, 0, 0); errors.Is(err, ErrGone) {
+			killed = append(killed, tid)
+		} else {
+			errs = append(errs, err)
 		}
-		errs = append(errs, err)
 		delete(p.threads, tid)
 	}
+	errs = append(errs, reap(killed))
 	delete(p.tracer.processes, p.pid)
 	errs = append(errs, p.memory.Close())
 	return errors.Join(errs...)
@@ -252,20 +255,29 @@ func (p *Process) kill() error {
 	return errors.Join(err, p.detach())
 }
 
-// reap collects a thread that was killed while it was traced: before its
-// tracer has done so, the process's parent does not hear of its end.
-func reap(tid int) error {
+// reap collects threads that were killed while they were traced. Until then the parent does not learn of the exit.
+// It takes them in any order, because the last thread of a PID namespace's init exits only after the others are collected.
+func reap(tids []int) error {
+	if len(tids) == 0 {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
-	for {
-		s, err := wait(ctx, tid)
-		if errors.Is(err, ErrGone) || err == nil && s.gone() {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
+	err := poll(ctx, func() (done bool, failed error) {
+		tids = slices.DeleteFunc(tids, func(tid int) bool {
+			s, stopped, err := stopOf(tid)
+			if errors.Is(err, ErrGone) {
+				return true
+			}
+			failed = errors.Join(failed, err)
+			return stopped && s.gone()
+		})
+		return len(tids) == 0, failed
+	})
+	if err != nil {
+		return fmt.Errorf("waiting for threads %v to exit: %w", tids, err)
 	}
+	return nil
 }
 
 // ThreadIDs are the stopped threads in ascending order.

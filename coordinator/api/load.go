@@ -91,6 +91,7 @@ type TreeLoad struct {
 	Threads       int    `json:"threads"`
 	Sockets       int    `json:"sockets"`
 	Migration     string `json:"migration,omitempty" doc:"ID of an active migration that involves this tree"`
+	Workload      string `json:"workload,omitempty" doc:"Container or unit that the tree belongs to"`
 }
 
 // ProcessLoad is that of one process, and of the children that it has waited for.

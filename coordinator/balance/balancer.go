@@ -239,11 +239,14 @@ func (r *round) terms(from *host, t *api.TreeLoad) (terms terms, why string) {
 		terms.avoid = stay.failed
 	}
 	var tree []migrate.Process
-	if len(r.Policies) > 0 || len(o.Users) > 0 {
+	if len(r.Policies) > 0 || len(o.Users) > 0 || t.Workload != "" {
 		for _, p := range from.Processes {
 			tree = append(tree, p.Process)
 		}
 		tree = migrate.Tree(tree, t.PID)
+	}
+	if migrate.Excluded(tree, from.Labels, o, r.Policies) != "" {
+		return terms, "a container or unit that is not opted in"
 	}
 	users := []uint32{uint32(t.UID)}
 	for _, p := range tree {

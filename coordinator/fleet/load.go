@@ -88,7 +88,7 @@ func trees(all []api.ProcessLoad, roots []migrate.Process) []api.TreeLoad {
 	}
 	sums := []api.TreeLoad{}
 	for _, root := range roots {
-		t := api.TreeLoad{PID: root.PID, Command: migrate.Clip(root.Command, commandBytes), UID: root.UID}
+		t := api.TreeLoad{PID: root.PID, Command: migrate.Clip(root.Command, commandBytes), UID: root.UID, Workload: root.Workload}
 		for left := []int{root.PID}; len(left) > 0; left = left[1:] {
 			p, there := byPID[left[0]]
 			if !there {

@@ -24,11 +24,13 @@ type Planner struct {
 
 // A Request asks for a process to move.
 type Request struct {
-	PID     int
-	From    string
-	To      string // may be migrate.AnyHost; in a check empty, too
-	Options migrate.Options
-	Require migrate.Labels // of the destination
+	PID int
+	// Workload names a container or unit instead of PID. Options.Workloads must match it.
+	Workload string
+	From     string
+	To       string // may be migrate.AnyHost; in a check empty, too
+	Options  migrate.Options
+	Require  migrate.Labels // of the destination
 	// Among are the hosts that may be chosen.
 	Among func(host string) bool
 	// Spare has a check leave a process alone that the settings do not let move.
@@ -58,7 +60,7 @@ func (p *Planner) Move(ctx context.Context, r Request) (migrate.Report, error) {
 		}
 	}
 	m := scheduler.Move{
-		PID: r.PID, From: r.From, To: r.To, Options: d.options, Key: r.Key, By: r.By, Blockers: d.blockers,
+		PID: d.PID, From: r.From, To: r.To, Options: d.options, Key: r.Key, By: r.By, Blockers: d.blockers,
 		Terms:  migrate.Terms{Priority: r.Priority, Cause: r.Cause, Policies: d.policies, Start: d.start},
 		Digest: scheduler.DigestOf(r.PID, r.From, r.To, r.Options.WithDefaults(), r.Require.String(), r.Priority),
 	}
@@ -81,7 +83,7 @@ func (p *Planner) Check(ctx context.Context, r Request) (migrate.Check, error) {
 	if err != nil {
 		return migrate.Check{}, err
 	}
-	if r.Spare && len(d.blockers) > 0 {
+	if (r.Spare || r.Workload != "" && d.PID == 0) && len(d.blockers) > 0 {
 		return migrate.Check{Blockers: d.blockers, Warnings: []migrate.Finding{}, Policies: d.policies}, nil
 	}
 	c, err := p.check(ctx, d)
@@ -140,6 +142,9 @@ type demand struct {
 func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 	store := p.Fleet.Settings
 	d := &draft{Request: r, options: r.Options.WithDefaults(), demands: []demand{{r.Require, migrate.CodeNoHost, "the request"}}}
+	if err := p.resolve(ctx, d); err != nil || len(d.blockers) > 0 {
+		return d, err
+	}
 	limits, _ := store.Limits.Find("")
 	if policies := store.Policies.All(); len(policies) > 0 || limits != (migrate.Limits{}) { // so it may wait
 		all, err := p.Fleet.ProcessesOf(ctx, r.From)
@@ -149,7 +154,7 @@ func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 			return nil, err
 		}
 		labels, _ := store.Labels.Find(r.From)
-		tree := migrate.Tree(all, r.PID)
+		tree := migrate.Tree(all, d.PID)
 		if d.obey(policies, tree, labels); err == nil {
 			d.mustOwn(tree)
 		}
@@ -179,6 +184,9 @@ func (d *draft) obey(policies []migrate.Policy, tree []migrate.Process, host mig
 		obeyed = append(obeyed, policy)
 		d.policies, d.options = append(d.policies, policy.Name), policy.Bound(d.options)
 		d.demands = append(d.demands, demand{policy.Require, migrate.CodePolicy, "policy " + policy.Name})
+		if name := tree[0].Workload; policy.Automatic && name != "" && !migrate.MatchesWorkload(d.options.Workloads, name) {
+			d.options.Workloads = []string{name}
+		}
 		if policy.Never {
 			d.blockers = append(d.blockers, migrate.Findingf(migrate.CodePolicy, "see migratectl policy ls", "policy %s forbids migrating process %d", policy.Name, process.PID))
 		}
@@ -205,6 +213,12 @@ func (p *Planner) Closed(host string, tree []migrate.Process) string {
 		_, matches := policy.Match.Find(tree, labels)
 		return !matches
 	}), time.Now()).Wait
+}
+
+// Excluded returns why a drain leaves a container or unit on its host, or nothing if it may take the tree.
+func (p *Planner) Excluded(host string, tree []migrate.Process, o migrate.Options) string {
+	labels, _ := p.Fleet.Settings.Labels.Find(host)
+	return migrate.Excluded(tree, labels, o, p.Fleet.Settings.Policies.All())
 }
 
 // unmet says why a host with these labels cannot be the destination; nothing if it can.

@@ -59,6 +59,7 @@ func Processes(list []*migratev1.Process, host string) []migrate.Process {
 			PID: int(p.GetPid()), PPID: int(p.GetPpid()), Command: clip(p.GetCommand()), UID: int(p.GetUid()),
 			State: Name(p.GetState()), Threads: int(p.GetThreads()), ResidentBytes: p.GetResidentBytes(),
 			Sockets: int(p.GetSockets()), Migration: Name(p.GetMigration()), Host: host, Start: p.GetStart(),
+			Workload: clip(p.GetWorkload()),
 		})
 	}
 	return out
@@ -146,6 +147,7 @@ func optionsToProto(o migrate.Options) *migratev1.Options {
 		MaxDowntime: durationpb.New(o.MaxDowntime), BandwidthBytes: o.BandwidthBytes, Compress: string(o.Compress),
 		MaxRounds: uint32(max(o.MaxRounds, 0)), Strict: o.Strict, Rehearse: o.Rehearse, Verify: o.Verify,
 		AllowDegraded: o.AllowDegraded, WithAddresses: with, Stdio: string(o.Stdio), CarryFiles: string(o.CarryFiles),
+		Workloads: o.Workloads, TransferBoot: o.TransferBoot,
 		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits, IgnoreCpuFeatures: o.IgnoreCPUFeatures,
 		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets), Users: o.Users,
 		DropConnections: o.DropConnections,

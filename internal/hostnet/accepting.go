@@ -79,7 +79,8 @@ func Sweep() ([]Flow, error) {
 	}
 	all := flatten(groups)
 	gone := SetOf(all)
-	for _, find := range []func([]Flow) ([]Flow, error){forward.Alive, aliveBehindNAT} {
+	behindNAT := func(flows []Flow) ([]Flow, error) { return aliveBehindNAT(flows, SetOf(all)) }
+	for _, find := range []func([]Flow) ([]Flow, error){forward.Alive, behindNAT} {
 		alive, err := find(slices.Collect(maps.Keys(gone)))
 		if err != nil {
 			return nil, err
@@ -91,8 +92,9 @@ func Sweep() ([]Flow, error) {
 	return slices.DeleteFunc(all, func(f Flow) bool { return gone[f] }), dismiss(groups, gone)
 }
 
-// aliveBehindNAT returns the wire flows that are translated to a live socket.
-func aliveBehindNAT(flows []Flow) ([]Flow, error) {
+// aliveBehindNAT returns the wire flows that are translated to a live socket. A container's socket
+// is not visible here, so it counts as alive for as long as its conntrack entry exists.
+func aliveBehindNAT(flows []Flow, accepted map[Flow]bool) ([]Flow, error) {
 	// Seen from the peer's end, the far side of the translation is our socket.
 	var peers []conntrack.Entry
 	for _, f := range flows {
@@ -108,7 +110,16 @@ func aliveBehindNAT(flows []Flow) ([]Flow, error) {
 	if len(wire) == 0 {
 		return nil, err
 	}
+	own, err := LocalAddresses()
+	if err != nil {
+		return nil, err
+	}
 	alive, err := forward.Alive(slices.Collect(maps.Keys(wire)))
+	for socket := range wire {
+		if !own.Has(socket.Local.Addr()) && !accepted[socket] {
+			alive = append(alive, socket)
+		}
+	}
 	for i, socket := range alive {
 		alive[i] = wire[socket]
 	}

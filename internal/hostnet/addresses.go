@@ -17,6 +17,12 @@ var advertised atomic.Value // netip.Addr
 // single-address prefix, as some clouds assign it.
 func Advertise(a netip.Addr) { advertised.Store(a.Unmap()) }
 
+// Advertised returns the agent's address, or an invalid one if none was recorded.
+func Advertised() netip.Addr {
+	a, _ := advertised.Load().(netip.Addr)
+	return a
+}
+
 // Addresses has the host's addresses as keys. The value is false for service
 // addresses, which have a single-address prefix.
 type Addresses map[netip.Addr]bool

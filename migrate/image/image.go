@@ -62,6 +62,8 @@ type Image struct {
 	Surroundings
 	// Trees, of an inventory, are the directories to carry.
 	Trees []Tree `cbor:"trees,omitempty"`
+	// Workload is nil unless the tree migrates as a container or systemd unit.
+	Workload *Workload `cbor:"workload,omitempty"`
 }
 
 // Host is what of a machine matters to a process that was born there.

@@ -178,6 +178,8 @@ type Layout struct {
 	Files     []File         `cbor:"files"`
 	Objects   []Object       `cbor:"objects"`
 	Surroundings
+	// Container says that the first process is PID 1 of a container.
+	Container bool `cbor:"container,omitempty"`
 }
 
 // ProcessState is what of a process is rebuilt while it still runs.

@@ -142,7 +142,7 @@ func (m *Image) Validate() error {
 			return fmt.Errorf("process %d: %w", p.PID, err)
 		}
 	}
-	return nil
+	return errors.Join(m.Workload.validate(), validateInit(ids, m.Workload.Container()))
 }
 
 // validate accepts that there is none, too. The ID becomes part of a file's name.
@@ -213,7 +213,7 @@ func (l *Layout) Validate() error {
 			return err
 		}
 	}
-	return nil
+	return validateInit(ids, l.Container)
 }
 
 // isPageSize reports a size that huge pages can have, or 0.
@@ -290,7 +290,7 @@ func claimIDs(ids map[int]bool, pid int, tids []int) error {
 		return invalid("process %d: the first thread listed is not the main thread", pid)
 	}
 	for _, tid := range tids {
-		if tid <= 1 || tid >= maxID || ids[tid] {
+		if tid < 1 || tid >= maxID || ids[tid] {
 			return invalid("thread ID %d is used twice or out of range", tid)
 		}
 		ids[tid] = true
@@ -357,7 +357,9 @@ func (m *Image) validateFile(f *File) error {
 	case FileRegular, FileDirectory, FilePath:
 		ok = (f.Identity != nil || f.Removed != nil && f.Kind != FileRegular) && validatePath(f.Path) == nil
 	case FileNamespace:
-		ok = slices.Contains(Namespaces, f.Path) && (f.Of == 0 || f.Of > 1 && f.Of < maxID)
+		ok = slices.Contains(Namespaces, f.Path) && (f.Of == 0 || f.Of > 1 && f.Of < maxID || f.Of == 1 && m.Workload.Container())
+	case FileInherited:
+		ok = slices.Contains(StreamNames, f.Path)
 	case FileHungUp:
 		ok = true
 	case FileGroup:
@@ -397,7 +399,7 @@ func (m *Image) validateFile(f *File) error {
 			return w.Holder != nil && !within(w.Holder.Process, len(m.Processes))
 		})
 	case FileProcess:
-		ok = (f.Of == 0 || f.Of > 1 && f.Of < maxID) && endsProcess(f.Status)
+		ok = (f.Of == 0 || f.Of > 1 && f.Of < maxID || f.Of == 1 && m.Workload.Container()) && endsProcess(f.Status)
 	case FileRing:
 		ok = f.Ring != nil
 	case FileSignal:

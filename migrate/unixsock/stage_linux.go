@@ -37,6 +37,8 @@ type Staged struct {
 	// Device and Inode are of the socket's file, from Bind on.
 	Device uint64 `json:"device,omitempty" cbor:"device,omitempty"`
 	Inode  uint64 `json:"inode,omitempty" cbor:"inode,omitempty"`
+	// Root leads to the root directory of the mount namespace in which Bind makes the file; empty: the caller's.
+	Root string `json:"-" cbor:"-"`
 }
 
 // Plan says how a socket gets a name, whose file is to be where the name leads
@@ -170,7 +172,7 @@ const directory = "/."
 
 // open opens Dir, if it still is that.
 func (s Staged) open() (*os.Root, error) {
-	root, err := os.OpenRoot(string(s.Dir) + directory)
+	root, err := os.OpenRoot(s.Root + string(s.Dir) + directory)
 	if err != nil {
 		return nil, err
 	}

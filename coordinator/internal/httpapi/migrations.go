@@ -86,7 +86,7 @@ func (s *Server) registerMigrations(a huma.API) {
 	},
 	) (*document[migrate.Report], error) {
 		b := in.Body
-		move, err := requestOf(ctx, api.CheckRequest{PID: b.PID, From: b.From, To: b.To, Options: b.Options, Require: b.Require})
+		move, err := requestOf(ctx, api.CheckRequest{PID: b.PID, Workload: b.Workload, From: b.From, To: b.To, Options: b.Options, Require: b.Require})
 		if err != nil {
 			return nil, err
 		}
@@ -242,11 +242,17 @@ func idBeforeLast(n int, reports iter.Seq[migrate.Report], matches func(*migrate
 // requestOf is what somebody asks about a process, if he may.
 func requestOf(ctx context.Context, b api.CheckRequest) (r plan.Request, err error) {
 	who := requesterOf(ctx)
-	r = plan.Request{PID: b.PID, To: b.To, Require: b.Require, Among: who.hasHost, By: who.name()}
+	r = plan.Request{PID: b.PID, Workload: b.Workload, To: b.To, Require: b.Require, Among: who.hasHost, By: who.name()}
 	if r.From, err = who.source(b.From); err != nil {
 		return r, err
 	}
 	note(ctx, "pid", r.PID, "from", r.From, "to", r.To)
+	if b.Workload != "" {
+		if b.PID != 0 {
+			return r, invalid(errors.New("pid and workload cannot be combined"))
+		}
+		b.Options.Workloads = []string{b.Workload}
+	}
 	if err := r.Require.Validate(); err != nil {
 		return r, invalid(err)
 	}

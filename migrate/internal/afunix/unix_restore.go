@@ -190,6 +190,10 @@ func nameSocket(r *kind.TreeRestore, index image.Index, fd int) error {
 		if f := r.Image.Sockets[index].File; f != nil {
 			access = unixsock.Access{Mode: f.Mode, UID: f.UID, GID: f.GID, ACL: string(f.ACL)}
 		}
+		if r.Namespace.Managed() {
+			n.Staged.Root = r.Namespace.Path("")
+			defer func() { n.Staged.Root = "" }()
+		}
 		return n.Staged.Bind(fd, access)
 	}
 	return nil

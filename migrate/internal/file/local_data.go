@@ -28,7 +28,7 @@ func AttachLocalData(d *kind.TreeDump, inventory *image.Image, superseded func(p
 
 // carriesDirectoryOf reports a path inside a carried directory.
 func carriesDirectoryOf(c *kind.Check, path string) bool {
-	return datadir.Enclosing(c.Storage.Directories, path) != ""
+	return datadir.Enclosing(c.Storage.Directories, path) != "" || c.Storage.Stale.Disposable(path)
 }
 
 // hintDirectory is the remedy for files that would stay behind in a directory.

@@ -27,7 +27,7 @@ func IsPosixMemory(path string) bool { return filepath.Dir(path) == posixMemory 
 // ownsMemory reports one that the tree may have made, and that nobody else has. Where the whole directory goes along, they
 // are files like others.
 func ownsMemory(d *kind.TreeDump, path string) bool {
-	if !IsPosixMemory(path) || d.Checkpoint || d.Sharing == nil || slices.Contains(d.Directories, posixMemory) {
+	if !IsPosixMemory(path) || d.Checkpoint || d.Namespace.Managed() && d.Namespace.Private() || d.Sharing == nil || slices.Contains(d.Directories, posixMemory) {
 		return false
 	}
 	var st unix.Statx_t

@@ -168,7 +168,12 @@ var DeviceFile = kind.File{
 			unix.Close(fd)
 		}
 	},
-	Open: func(_ *kind.TreeRestore, f *image.File) (int, error) { return openPlainDevice(f.Path, f.Flags) },
+	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
+		if r.Namespace.Managed() {
+			return openPlainDevice(r.Namespace.Path(f.Path), f.Flags)
+		}
+		return openPlainDevice(f.Path, f.Flags)
+	},
 }
 
 // openPlainDevice opens one, and no other.

@@ -90,7 +90,9 @@ func reopenHarmlessly(at, flags int, mode uint32) (int, error) {
 // goroutines.
 type Seen struct {
 	Limit *rights.Limit
-	users sharedfs.Users // see ActAs
+	// Namespace is set for a container or unit, in whose mounts Open opens files.
+	Namespace Namespace
+	users     sharedfs.Users // see ActAs
 
 	mu    sync.Mutex
 	files map[seenPath]seenFile
@@ -201,7 +203,7 @@ var ErrReplaced = errors.New("the file was replaced during the migration")
 // Open opens what was seen.
 func (s *Seen) Open(f *image.File, flags int) (int, error) {
 	before, ok := s.before(f)
-	fd, err := s.Find(f.Path, flags&PathFlags, flags)
+	fd, err := s.Find(s.Namespace.Path(f.Path), flags&PathFlags, flags)
 	if err != nil {
 		return -1, &os.PathError{Op: "open", Path: f.Path, Err: err}
 	}

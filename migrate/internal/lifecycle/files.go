@@ -116,6 +116,7 @@ func dumpFile(d *kind.ProcessDump, o *kind.OpenFile) (image.Index, error) {
 	case o.Socket != nil:
 		f.Kind, f.TCP, f.Early = image.FileTCP, o.Socket, o.Early
 		d.Sharing.Check(d.Findings, o, &f)
+	case stdio.MeetInherited(d, o, &f):
 	case !known:
 		d.PassOver(o, &f)
 	default:

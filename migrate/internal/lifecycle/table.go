@@ -115,6 +115,7 @@ var fileTable = []fileEntry{
 	{image.FileKernel, nil, file.ProcFile},
 	{image.FileGroup, nil, file.GroupFile},
 	{image.FileNamespace, nil, ns.NamespaceFile},
+	{image.FileInherited, nil, stdio.InheritedStream},
 	{image.FileLog, nil, stdio.LogFile},
 	{image.FileHungUp, nil, stdio.HungUpTerminal},
 	{image.FileTCP, nil, netsock.TCP},

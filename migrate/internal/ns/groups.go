@@ -18,7 +18,7 @@ var ControlGroups = kind.Process{
 	Name:        "cgroups",
 	DumpsInTurn: true,
 	Dump: func(d *kind.ProcessDump) error {
-		if !d.Inspect {
+		if !d.Inspect || d.Namespace.Managed() { // its manager sets the limits
 			return nil
 		}
 		defer d.About("")() // the process itself moves as it is

@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -101,6 +102,9 @@ func KnowsThread(d *kind.TreeDump, own int) bool {
 
 // hostNamespace is the name of the namespace of a kind that the tree is to be in; empty: this kernel has none.
 func hostNamespace(d *kind.TreeDump, kind string) (string, error) {
+	if own, err := ownNamespaces(); err == nil && own[kind] != "" && d.Namespace.Managed() {
+		return procfs.Process{PID: d.Namespace.Member}.Link("ns/" + strings.TrimSuffix(kind, "_for_children"))
+	}
 	if d.Namespace.Private() && (kind == "mnt" || kind == "pid" || kind == "pid_for_children") {
 		return procfs.Process{PID: d.Namespace.Init}.Link("ns/" + kind)
 	}
@@ -128,7 +132,7 @@ func LaunchBeside(ctx context.Context, tracer *parasite.Tracer, init int) (child
 // have no working directory (getcwd(3), "(unreachable)"), and could neither link nor rename (EXDEV).
 func InTheirMounts(r *kind.TreeRestore, fd, flags int) (int, error) {
 	var ours, theirs unix.Stat_t
-	if !r.Namespace.Private() || unix.Fstat(fd, &ours) != nil || ours.Mode&unix.S_IFMT == unix.S_IFIFO { // which counts who has opened it
+	if !r.Namespace.OwnMounts() || unix.Fstat(fd, &ours) != nil || ours.Mode&unix.S_IFMT == unix.S_IFIFO { // which counts who has opened it
 		return fd, nil
 	}
 	defer unix.Close(fd)
@@ -159,8 +163,15 @@ func AdvancePIDs(r *kind.TreeRestore) error {
 		}
 	}
 	text := strconv.Itoa(last)
+	if r.Namespace.Managed() {
+		if err := openLastPID(first); err != nil {
+			return fmt.Errorf("opening kernel.ns_last_pid: %w", err)
+		}
+	}
 	b := first.Batch()
-	b.Call(kind.SysOpen, b.String("/proc/sys/kernel/ns_last_pid"), unix.O_WRONLY) // becomes 0
+	if !r.Namespace.Managed() {
+		b.Call(kind.SysOpen, b.String("/proc/sys/kernel/ns_last_pid"), unix.O_WRONLY) // becomes 0
+	}
 	b.Call(unix.SYS_WRITE, 0, b.String(text), uintptr(len(text)))
 	b.Call(unix.SYS_CLOSE, 0)
 	if err := b.RunAll(first.Ctx); err != nil {

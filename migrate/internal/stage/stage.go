@@ -335,7 +335,7 @@ func (s *Stage) name(number int, f *stagedFile, names []string) error {
 
 // free reports as an error that a file or a link cannot come to a path, as something else is there, or nobody expects it.
 func (s *Stage) free(path string) error {
-	if s.Comes(filepath.Dir(path)) {
+	if s.Comes(filepath.Dir(path)) || s.storage.Stale.Disposable(path) {
 		return nil
 	}
 	if !s.expected.allows(path) {

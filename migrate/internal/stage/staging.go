@@ -207,7 +207,11 @@ func (s *Staging) Sync(others ...string) error {
 
 // SyncDirectory has the disk get what was made and removed in a directory.
 func SyncDirectory(path string) error {
-	at, err := openDirectory(path)
+	open := openDirectory
+	if strings.HasPrefix(path, "/proc/") { // the agent's own directory, as seen from a container's mounts
+		open = func(path string) (int, error) { return unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0) }
+	}
+	at, err := open(path)
 	if err != nil {
 		return err
 	}

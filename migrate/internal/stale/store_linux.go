@@ -92,6 +92,9 @@ func (s Store) Prune() {
 
 // An Index looks up entries, reading records as needed. A nil Index has none.
 type Index struct {
+	// Fresh reports paths that were created for this migration. They match without a record. It may be nil.
+	Fresh func(path string) bool
+
 	store        Store
 	unread       map[string]bool // names of records
 	fingerprints map[uint64]bool
@@ -112,6 +115,9 @@ func (x *Index) Matches(path string, info *fsmeta.Info) bool {
 	if x == nil || !filepath.IsAbs(path) {
 		return false
 	}
+	if x.Disposable(path) {
+		return true
+	}
 	fingerprint := Fingerprint(path, info)
 	for ; !x.fingerprints[fingerprint] && len(x.unread) > 0 && path != "/"; path = filepath.Dir(path) {
 		name := recordName(path)
@@ -126,6 +132,9 @@ func (x *Index) Matches(path string, info *fsmeta.Info) bool {
 	}
 	return x.fingerprints[fingerprint]
 }
+
+// Disposable reports a path for which Fresh is true.
+func (x *Index) Disposable(path string) bool { return x != nil && x.Fresh != nil && x.Fresh(path) }
 
 // Has is Matches for what is at a path now.
 func (x *Index) Has(path string) bool {
