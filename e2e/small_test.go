@@ -6,10 +6,13 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 var (
@@ -20,13 +23,8 @@ var (
 // TestSmallPrograms moves those of testdata/kinds, which have one kind of kernel state each and check it after each move: those
 // of one file as one tree.
 func TestSmallPrograms(t *testing.T) {
-	need(t, "cc")
 	const dir, table = "testdata/kinds/", "testdata/kinds/README.md"
-	sources, _ := filepath.Glob(dir + "*.c") // the pattern is well-formed
-	program := filepath.Join(bed.Bin, "kinds")
-	if out, err := exec.Command("cc", append([]string{"-Wall", "-pthread", "-o", program}, sources...)...).CombinedOutput(); err != nil {
-		t.Fatalf("compiling: %v\n%s", err, out)
-	}
+	program, sources := compileKinds(t)
 	want, err := exec.Command(program).Output()
 	if err == nil && *update {
 		err = os.WriteFile(table, want, 0o644)
@@ -37,15 +35,34 @@ func TestSmallPrograms(t *testing.T) {
 	if have, err := os.ReadFile(table); err != nil || string(have) != string(want) {
 		t.Errorf("%s is not what -update would write: %v\n%s", table, err, cmp.Diff(string(have), string(want)))
 	}
-	trees := slices.DeleteFunc(sources, func(path string) bool { return path == dir+"main.c" })
+	trees := slices.DeleteFunc(sources, func(path string) bool { return path == dir+"main.c" || path == dir+"refused.c" })
 	if *onlyKind != "" {
 		trees = []string{*onlyKind}
 	}
 	for _, tree := range trees {
 		t.Run(filepath.Base(tree), func(t *testing.T) {
 			ctx := limit(t, 3*time.Minute)
+			if name := filepath.Base(tree); name == "options.c" || strings.HasPrefix(name, "ping") {
+				testenv.Long(t) // two thousand sockets
+				letPing(t, "host-a")
+				letPing(t, "host-b")
+			}
 			p := start(ctx, t, "host-a", program, "$ASK", filepath.Base(tree))
 			tour(ctx, t, p, func() { content(ctx, t, p) })
 		})
 	}
+}
+
+func compileKinds(t *testing.T) (program string, sources []string) {
+	t.Helper()
+	need(t, "cc")
+	sources, _ = filepath.Glob("testdata/kinds/*.c") // the pattern is well-formed
+	program = filepath.Join(bed.Bin, "kinds")
+	if _, err := os.Stat(program); err == nil {
+		return program, sources
+	}
+	if out, err := exec.Command("cc", append([]string{"-Wall", "-pthread", "-o", program}, sources...)...).CombinedOutput(); err != nil {
+		t.Fatalf("compiling: %v\n%s", err, out)
+	}
+	return program, sources
 }

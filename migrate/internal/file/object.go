@@ -101,6 +101,11 @@ func addObject(d *kind.TreeDump, id kind.FileID, o image.Object, link, name stri
 		flags |= unix.O_NOATIME | unix.O_NONBLOCK // it stays, as it is, and nobody is to give up a lease
 	}
 	file, err := kind.OpenSame(link, flags, st)
+	if err != nil && o.Kind == image.ObjectCarried && d.Frozen && carriesAll(d) {
+		if file, err = borrowLeased(d, st, err); err == nil {
+			ObjectsOf(d).borrowed[len(ObjectsOf(d).Objects)] = true
+		}
+	}
 	if err != nil {
 		return image.None, false, err
 	}

@@ -160,12 +160,18 @@ func (s rawSpace) mappings(d *kind.TreeDump, p procfs.Process) ([]image.Mapping,
 	vmas, flags := s.vmas, s.flags
 	MappingsOf(d).flags[p.PID], MappingsOf(d).rings[p.PID] = flags, false
 	vmas = setRingsAside(d, p.PID, vmas, flags)
+	sockets := *socketMappings(d)
+	delete(sockets, p.PID)
 	all := make([]image.Mapping, 0, len(vmas))
 	plain := make(map[plainKey]image.Mapping) // saves parsing the flags of thousands
 	for i := range vmas {
 		v := &vmas[i]
 		if v.Name == "[vsyscall]" {
 			continue // at the same place in every process
+		}
+		if isSocketMapping(v) {
+			sockets[p.PID] = append(sockets[p.PID], *v)
+			continue
 		}
 		if isRing(v) {
 			MappingsOf(d).rings[p.PID] = true

@@ -217,7 +217,7 @@ func (m *Memory) openFiles(tree tracee.Tree, objects []file.Object, written []st
 		if !m.objects[i].mirrored || o.File == nil {
 			continue
 		}
-		f := mirror.OpenFile{Object: o.Space, File: o.File, Path: o.Name, Writable: o.Written, Mapped: o.Mapped}
+		f := mirror.OpenFile{Object: o.Space, File: o.File, Path: o.Name, Writable: o.Written, Mapped: o.Mapped, Borrowed: o.Borrowed}
 		switch {
 		case !o.Mapped:
 		case i >= len(written), written[i].anywhere, m.objects[i].seen.lives != lives, !tree[0].Tracker.SeesSharedWrites():
