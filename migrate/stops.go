@@ -8,6 +8,9 @@ const (
 	KeyEstimate           = "estimate"             // of the downtime, when the freeze began
 )
 
+// CodeDowntimeLimit says that reading the state takes longer than a strict migration allows.
+const CodeDowntimeLimit Code = "downtime-limit"
+
 // SplitStops fills LongestStopMS, StoppedMS and EstimateMS from DowntimeMS and those keys, which it
 // removes from PhasesMS. The report must own that map.
 func (r *Report) SplitStops() {

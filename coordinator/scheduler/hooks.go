@@ -47,6 +47,9 @@ func (w *worker) beforeMove(ctx context.Context, r migrate.Record) (bool, error)
 	if err != nil {
 		return false, err
 	}
+	if abort, is := f.overLimit(); is {
+		return false, w.write(ctx, abort)
+	}
 	if len(f.blockers) > 0 {
 		return false, w.write(ctx, migrate.PreflightDone{
 			Command: f.command(r.PID), Blockers: f.blockers, Warnings: f.warnings, Reserved: w.inherited && f.answered, At: now(),

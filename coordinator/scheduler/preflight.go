@@ -65,6 +65,9 @@ func (w *worker) preflight(ctx context.Context, r migrate.Record) error {
 	if err != nil {
 		return err
 	}
+	if abort, is := f.overLimit(); is {
+		return w.write(ctx, abort)
+	}
 	w.reservation = &reservation{pageAddress: f.pageAddress, token: token}
 	event := migrate.PreflightDone{
 		Epoch: w.epoch, ToPID: f.toPID, Command: f.command(r.PID), Blockers: f.blockers, Warnings: f.warnings,

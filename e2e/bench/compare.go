@@ -32,6 +32,7 @@ type sample struct {
 	downtime time.Duration // seen from inside
 	earlier  time.Duration // the longest stop before the freeze
 	phases   map[string]float64
+	estimate float64 // the engine's, divided by the downtime that it reports; 0: none
 }
 
 // A result is one scenario's samples.
@@ -171,7 +172,7 @@ func mover(flags []string, traces string) engine {
 		if err != nil || r.Code != 0 {
 			return s, errors.Join(err, errors.New(r.Stderr))
 		}
-		s.phases = r.PhasesMS
+		s.phases, s.estimate = r.PhasesMS, r.EstimateMS/r.DowntimeMS
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
 		err = testbed.Await(ctx, "the workload to run on "+to, func() (arrived bool, _ error) {

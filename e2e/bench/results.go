@@ -39,9 +39,9 @@ func (r *result) series() []series {
 
 func printResults(out io.Writer, results []result) error {
 	fmt.Fprint(out, "Milliseconds, measured inside the workload. Phases are the engine's own, for the median migration.\n"+
-		"\"earlier\" is the longest stop before the freeze. Ratios are to the baseline.\n\n")
+		"\"earlier\" is the longest stop before the freeze. Ratios are to the baseline. \"estimate\" is the predicted share of the downtime.\n\n")
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintf(t, "workload\tengine\tmedian\tworst\tratio\ttarget\t%s\tearlier\tratio\t\n", strings.Join(phases, "\t"))
+	fmt.Fprintf(t, "workload\tengine\tmedian\tworst\tratio\ttarget\t%s\tearlier\tratio\testimate\t\n", strings.Join(phases, "\t"))
 	for _, r := range results {
 		for i, s := range r.series() {
 			ratio := func(value func(sample) time.Duration) string {
@@ -65,10 +65,19 @@ func printResults(out io.Writer, results []result) error {
 				}
 				fmt.Fprint(t, "\t")
 			}
-			fmt.Fprintf(t, "%.1f\t%s\t\n", medianMS(s.samples, earlierOf), ratio(earlierOf))
+			fmt.Fprintf(t, "%.1f\t%s\t%s\t\n", medianMS(s.samples, earlierOf), ratio(earlierOf), estimates(s.samples))
 		}
 	}
 	return t.Flush()
+}
+
+// estimates is the range of the estimates, as percentages of the downtime.
+func estimates(all []sample) string {
+	byEstimate := func(a, b sample) int { return cmp.Compare(a.estimate, b.estimate) }
+	if most := slices.MaxFunc(all, byEstimate).estimate; most > 0 {
+		return fmt.Sprintf("%.0f-%.0f%%", 100*slices.MinFunc(all, byEstimate).estimate, 100*most)
+	}
+	return ""
 }
 
 // drawChart draws the median downtimes as SVG bars on a logarithmic scale from 1 ms to 10 s.

@@ -16,6 +16,7 @@ type Change struct {
 // and flags do not count, they are set at the end.
 func Diff(before, after []Mapping) Change {
 	var c Change
+	before, after = withoutCommon(before, after)
 	for _, edge := range segments(before, after) {
 		old, now := at(before, edge.Start), at(after, edge.Start)
 		if old != nil && now != nil && !now.fresh(edge) && continues(old, now) {
@@ -29,6 +30,21 @@ func Diff(before, after []Mapping) Change {
 		}
 	}
 	return c
+}
+
+// withoutCommon drops the mappings that stay as they are, which most do, in one pass over both lists.
+func withoutCommon(before, after []Mapping) (old, now []Mapping) {
+	for len(before) > 0 && len(after) > 0 {
+		switch a, b := &before[0], &after[0]; {
+		case a.AddressRange == b.AddressRange && len(b.Fresh) == 0 && continues(a, b):
+			before, after = before[1:], after[1:]
+		case a.Start <= b.Start:
+			old, before = append(old, *a), before[1:]
+		default:
+			now, after = append(now, *b), after[1:]
+		}
+	}
+	return append(old, before...), append(now, after...)
 }
 
 // segments cuts the address space at every edge of a mapping or fresh range.

@@ -79,8 +79,12 @@ func (t *processTree) withoutScratch(taken *image.Image) {
 // have joined it with memory of the program's.
 func withoutScratch(mappings []image.Mapping, scratch *parasite.Scratch) []image.Mapping {
 	ours := addrset.Union(tracee.ScratchRanges(scratch))
-	var all []image.Mapping
+	all := make([]image.Mapping, 0, len(mappings))
 	for i := range mappings {
+		if mappings[i].End <= ours[0].Start || mappings[i].Start >= ours[len(ours)-1].End {
+			all = append(all, mappings[i])
+			continue
+		}
 		for _, part := range (addrset.Set{mappings[i].AddressRange}).Without(ours) {
 			m := mappings[i]
 			m.AddressRange = part // where that is less, the mapping is anonymous as ours is

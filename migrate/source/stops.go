@@ -100,6 +100,11 @@ func (m *Migration) withinLimit(ctx context.Context, start time.Time) (context.C
 
 // overLimit is the error of a stop that withinLimit has ended.
 func (m *Migration) overLimit(step string, stopped time.Duration) error {
-	return fmt.Errorf("%w: %s was not finished when the process had been frozen for %v, and the limit is %v; raise --max-downtime or omit --strict",
+	const hint = "raise --max-downtime or omit --strict"
+	err := fmt.Errorf("%w: %s was not finished when the process had been frozen for %v, and the limit is %v",
 		ErrDowntime, step, stopped.Round(100*time.Microsecond), m.config.Options.MaxDowntime)
+	if m.dump.Inspect {
+		return &BlockedError{[]migrate.Finding{migrate.Findingf(migrate.CodeDowntimeLimit, hint, "%v", err)}}
+	}
+	return fmt.Errorf("%w; %s", err, hint)
 }

@@ -1,7 +1,6 @@
 package source
 
 import (
-	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -9,19 +8,20 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-func inspectWith(t *testing.T, h *Host, pid int, o migrate.Options) error {
+func inspectWith(t *testing.T, h *Host, pid int, o migrate.Options) []migrate.Finding {
 	t.Helper()
-	_, err := h.Inspect(t.Context(), Config{Migration: "inspection", PID: pid, Options: o, Save: func(Plan) error { return nil }})
-	return err
+	in, err := h.Inspect(t.Context(), Config{Migration: "inspection", PID: pid, Options: o, Save: func(Plan) error { return nil }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return in.Blockers
 }
 
 // A migration accounts for the stop of its preflight, and for the one that starts dirty tracking.
 func TestStopsBeforeTheFreezeAreCounted(t *testing.T) {
 	h := newHost(t)
 	v := startVictim(t, "idle")
-	if err := inspectWith(t, h, v.pid, migrate.Options{}); err != nil {
-		t.Fatal(err)
-	}
+	inspectWith(t, h, v.pid, migrate.Options{})
 	m := start(t, h, v.pid, migrate.Options{Rehearse: true})
 	if err := m.Run(t.Context(), newReplica().connect(t), &recorder{}); err != nil {
 		t.Fatal(err)
@@ -42,9 +42,9 @@ func TestStrictInPreflight(t *testing.T) {
 	h := newHost(t)
 	v := startVictim(t, "idle")
 	was := look(t, h, v.pid)
-	err := inspectWith(t, h, v.pid, migrate.Options{Strict: true, MaxDowntime: time.Microsecond})
-	if !errors.Is(err, ErrDowntime) || !strings.Contains(err.Error(), "preflight") || strings.Contains(err.Error(), "frozen for 0s") {
-		t.Errorf("the inspection ends with %v", err)
+	found := inspectWith(t, h, v.pid, migrate.Options{Strict: true, MaxDowntime: time.Microsecond})
+	if len(found) != 1 || found[0].Code != migrate.CodeDowntimeLimit || strings.Contains(found[0].Detail, "frozen for 0s") {
+		t.Errorf("the inspection finds %v", found)
 	}
 	was.untouched(t, h, v.pid)
 	v.finish()

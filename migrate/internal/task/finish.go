@@ -15,7 +15,7 @@ func Finish(r *kind.ProcessRestore) error {
 	if err := mustNotHaveGained(r); err != nil {
 		return err
 	}
-	if err := registerSequences(r); err != nil {
+	if err := registerThreads(r); err != nil {
 		return err
 	}
 	if err := turnOnDispatch(r); err != nil {

@@ -35,8 +35,15 @@ var ThreadRegistrations = kind.Process{
 		}
 		return nil
 	},
-	Check:   checkRegisters,
-	Restore: func(r *kind.ProcessRestore) error { return r.EachThread(addRegistrations) },
+	Check: checkRegisters,
+	// The rest is set by registerThreads. A policy is needed now, as it decides where locked memory is placed.
+	Restore: func(r *kind.ProcessRestore) error {
+		return r.EachThread(func(b *parasite.Batch, t *image.Thread) {
+			if t.Policy != (image.MemoryPolicy{}) {
+				mm.AddPolicy(b, t)
+			}
+		})
+	},
 }
 
 // CheckCode reports threads of stopped processes that run 32-bit code, or handle system calls by themselves. The error
@@ -199,16 +206,17 @@ func turnOnDispatch(r *kind.ProcessRestore) error {
 	return nil
 }
 
-// registerSequences comes when no thread of the tree has privileges any more: by what it has in its memory a program can have the
+// registerThreads comes when no thread of the tree has privileges any more: by what it has in its memory a program can have the
 // kernel run its own code in the place of our calls (rseq(2)).
-func registerSequences(r *kind.ProcessRestore) error {
+func registerThreads(r *kind.ProcessRestore) error {
 	err := r.EachThread(func(b *parasite.Batch, t *image.Thread) {
+		addRegistrations(b, t)
 		if t.Rseq.Address != 0 {
 			b.Call(unix.SYS_RSEQ, uintptr(t.Rseq.Address), uintptr(t.Rseq.Bytes), 0, uintptr(t.Rseq.Signature))
 		}
 	})
 	if err != nil {
-		return fmt.Errorf("registering restartable sequences: %w", err)
+		return fmt.Errorf("restoring thread registrations: %w", err)
 	}
 	return nil
 }
