@@ -141,8 +141,11 @@ func (m *Migration) surveyFiles(ctx context.Context, s *precopy.Survey, final bo
 	if m.storage.surveyed = time.Now(); m.storage.mirror == nil {
 		return nil
 	}
+	if uring.InUse(m.dump, m.pids()) {
+		m.storage.mirror.Untraced()
+	}
 	if final {
-		if m.config.Options.Verify || uring.InUse(m.dump, m.pids()) { // the tracker does not see its writes
+		if m.config.Options.Verify {
 			m.storage.mirror.CompareAll()
 		}
 		allowed := silenceTimeout + time.Duration(m.storage.mirror.Progress().TotalBytes/slowestBytes)*time.Second

@@ -33,6 +33,9 @@ type tracking struct {
 
 	lostWrites bool // until the next Settle, as AIO may be among them
 	blind      bool // for good
+
+	began    time.Time
+	untraced bool // see Untraced
 }
 
 func newTracking() tracking {
@@ -40,7 +43,7 @@ func newTracking() tracking {
 		dirty: make(map[*node]extent.Set), reshaped: make(map[*node]bool), names: make(map[*node]map[string]bool), polled: make(map[*node]bool),
 		keys: make(map[writetrack.Key]*node), watches: make(map[int32]*node),
 		volatile: make(map[writetrack.Key]extent.Set), submitted: make(map[writetrack.Key]extent.Set),
-		touched: make(map[*node]int), modified: make(map[*node]int),
+		touched: make(map[*node]int), modified: make(map[*node]int), began: time.Now(),
 	}
 }
 
@@ -96,6 +99,21 @@ func (s *Sender) CompareAll() {
 	for _, n := range s.nodes {
 		if s.explain(n, everything); n.kind == unix.S_IFDIR {
 			s.markName(n, allNames)
+		}
+	}
+}
+
+// Untraced says that the process can write without a system call, through io_uring. From now on,
+// every round compares the whole of each file that has changed since the Sender was created.
+func (s *Sender) Untraced() { s.untraced = true }
+
+// suspectChanged does that. A write updates the change time before its data arrives, so an earlier comparison proves nothing.
+func (s *Sender) suspectChanged() {
+	since := s.began.Add(-2 * time.Second).UnixNano() // for requests that were in flight, and coarse timestamps
+	for _, n := range s.nodes {
+		if _, reported := s.dirty[n]; n.kind == unix.S_IFREG && (reported || n.ctime == 0 || n.ctime >= since) {
+			s.explain(n, everything)
+			s.reshaped[n] = true
 		}
 	}
 }
@@ -207,6 +225,9 @@ func (s *Sender) noteStatus(n *node, info *fsmeta.Info, reported bool) {
 
 // suspectUntracked adds the changes that have no event with a file and a range.
 func (s *Sender) suspectUntracked(final bool) {
+	if s.untraced {
+		s.suspectChanged()
+	}
 	for key, ranges := range s.volatile {
 		s.explain(s.keys[key], ranges)
 	}
