@@ -31,6 +31,9 @@ var prestage = &kind.Prestage{
 
 // earlyRings returns lower bounds of the final counters. A ring that cannot be read now is left to the freeze.
 func earlyRings(d *kind.TreeDump, pids []int) (all []image.EarlyRing) {
+	if d.Checkpoint { // its recorder builds nothing
+		return nil
+	}
 	_ = eachRing(d, pids, func(_ uint64, at kind.Place, fd int) error { // only closing can fail
 		s, err := d.Readers.Rings.Read(fd)
 		status, gone := procfs.Process{PID: at.PID}.Status()
