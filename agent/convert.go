@@ -25,8 +25,8 @@ func optionsOf(o *migratev1.Options) (migrate.Options, error) {
 		Workloads: o.GetWorkloads(), TransferBoot: o.GetTransferBoot(),
 		Stdio: migrate.Stdio(o.GetStdio()), PIDs: migrate.PIDs(o.GetPids()), CarryLimits: o.GetCarryLimits(), IgnoreCPUFeatures: o.GetIgnoreCpuFeatures(),
 		Syslog: migrate.Outside(o.GetSyslog()), UnixSockets: migrate.Outside(o.GetUnixSockets()), Users: o.GetUsers(),
-		DropConnections: o.GetDropConnections(),
-		Mode:            migrate.Mode(o.GetMode()), AutoConverge: o.GetAutoConverge(), MaxThrottle: int(o.GetMaxThrottle()),
+		DropConnections: o.GetDropConnections(), With: migrate.ConvertPIDs[int](o.GetWithPids()),
+		Mode: migrate.Mode(o.GetMode()), AutoConverge: o.GetAutoConverge(), MaxThrottle: int(o.GetMaxThrottle()),
 		CarryFiles: migrate.CarryFiles(o.GetCarryFiles()), CarryDirectories: o.GetCarryDirectories(),
 	}
 	for _, text := range o.GetWithAddresses() {

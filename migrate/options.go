@@ -110,6 +110,9 @@ type Options struct {
 	CarryDirectories []string `json:"carry_directories,omitempty"`
 	// CarryLimits gives its control group there the limits of memory, processors and threads that those here hold it to.
 	CarryLimits bool `json:"carry_limits,omitempty"`
+	// With are the PIDs of further processes of the source that migrate in the same freeze, with their
+	// descendants and the connections between them; at most 100.
+	With []int `json:"with,omitempty"`
 	// WithAddresses are service addresses of the source that go along though no
 	// socket of the process is bound to them; at most 100.
 	WithAddresses []netip.Addr `json:"with_addresses,omitempty"`
@@ -161,7 +164,7 @@ func (o Options) WithDefaults() Options {
 
 // Validate reports all values that are out of range.
 func (o Options) Validate() error {
-	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures), validateWorkloads(o.Workloads...), validateMode(o.Mode, o.MaxThrottle)}
+	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures), validateWith(o.With), validateWorkloads(o.Workloads...), validateMode(o.Mode, o.MaxThrottle)}
 	if o.MaxDowntime < 0 || o.MaxDowntime > maxMaxDowntime {
 		errs = append(errs, fmt.Errorf("maximum downtime %v must be between 0 and %v", o.MaxDowntime, maxMaxDowntime))
 	}

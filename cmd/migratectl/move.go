@@ -142,8 +142,9 @@ func addPriority(cmd *cobra.Command, priority *int) {
 	cmd.Flags().IntVar(priority, "priority", 0, "queue priority from -100 to 100; higher values start first")
 }
 
-// addWithAddress adds the flag that names service addresses.
+// addWithAddress adds the flags that name further processes and service addresses.
 func addWithAddress(cmd *cobra.Command, o *migrate.Options) {
+	cmd.Flags().IntSliceVar(&o.With, "with", nil, "`PID` of another process of the same host to migrate in the same freeze, such as a local peer (repeatable)")
 	cmd.Flags().Var((*addrList)(&o.WithAddresses), "with-address", "service `ADDRESS` to migrate even if no socket is bound to it (repeatable)")
 }
 

@@ -43,6 +43,9 @@ func (b Balancing) Validate() error {
 	if b.Options.Rehearse || len(b.Options.WithAddresses) > 0 {
 		errs = append(errs, errors.New("the balancer does not support the rehearse and with-address options"))
 	}
+	if len(b.Options.With) > 0 {
+		errs = append(errs, errors.New("the balancer does not support the with option"))
+	}
 	return errors.Join(errs...)
 }
 

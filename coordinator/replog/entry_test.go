@@ -31,8 +31,8 @@ var (
 		Strict: true, Rehearse: true, Verify: true, AllowDegraded: true, WithAddresses: []netip.Addr{prefix.Addr()}, Stdio: "detach",
 		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate, CarryLimits: true, IgnoreCPUFeatures: []string{"rtm"},
 		Syslog: migrate.OutsideRefuse, UnixSockets: migrate.OutsideClose, Users: []uint32{1000},
-		DropConnections: true,
-		Mode:            migrate.ModeHybrid, AutoConverge: true, MaxThrottle: 90,
+		DropConnections: true, With: []int{7},
+		Mode: migrate.ModeHybrid, AutoConverge: true, MaxThrottle: 90,
 	}
 	terms    = migrate.Terms{Start: 9, Priority: -1, Cause: "c", Policies: []string{"p"}, Placement: []migrate.Candidate{{Host: "b", Chosen: true, Why: "w"}}}
 	setting  = Setting{Kind: "policy", Name: "p", Value: []byte("{}")}
@@ -153,7 +153,7 @@ func TestFilesOfEarlierReleases(t *testing.T) {
 // withoutLaterOptions are options without those that earlier releases did not have.
 func withoutLaterOptions(o migrate.Options) migrate.Options {
 	o.WithAddresses, o.Stdio, o.CarryFiles, o.CarryDirectories = nil, "", migrate.CarryNone, nil
-	o.DropConnections = false
+	o.DropConnections, o.With = false, nil
 	o.Mode, o.AutoConverge, o.MaxThrottle = "", false, 0
 	o.IgnoreCPUFeatures = nil
 	o.PIDs, o.CarryLimits, o.Syslog, o.UnixSockets, o.Users = "", false, "", "", nil

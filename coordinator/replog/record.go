@@ -56,8 +56,8 @@ func optionsToProto(o migrate.Options) *raftlogv1.Options {
 		Workloads: o.Workloads, TransferBoot: o.TransferBoot,
 		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits, IgnoreCpuFeatures: o.IgnoreCPUFeatures,
 		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets), Users: o.Users,
-		DropConnections: o.DropConnections,
-		Mode:            string(o.Mode), AutoConverge: o.AutoConverge, MaxThrottle: int64(o.MaxThrottle),
+		DropConnections: o.DropConnections, WithPids: migrate.ConvertPIDs[int32](o.With),
+		Mode: string(o.Mode), AutoConverge: o.AutoConverge, MaxThrottle: int64(o.MaxThrottle),
 	}
 }
 
@@ -77,8 +77,8 @@ func optionsFromProto(m *raftlogv1.Options) (migrate.Options, error) {
 		Workloads: m.GetWorkloads(), TransferBoot: m.GetTransferBoot(),
 		Stdio: migrate.Stdio(m.GetStdio()), PIDs: migrate.PIDs(m.GetPids()), CarryLimits: m.GetCarryLimits(), IgnoreCPUFeatures: m.GetIgnoreCpuFeatures(),
 		Syslog: migrate.Outside(m.GetSyslog()), UnixSockets: migrate.Outside(m.GetUnixSockets()), Users: m.GetUsers(),
-		DropConnections: m.GetDropConnections(),
-		Mode:            migrate.Mode(m.GetMode()), AutoConverge: m.GetAutoConverge(), MaxThrottle: int(m.GetMaxThrottle()),
+		DropConnections: m.GetDropConnections(), With: migrate.ConvertPIDs[int](m.GetWithPids()),
+		Mode: migrate.Mode(m.GetMode()), AutoConverge: m.GetAutoConverge(), MaxThrottle: int(m.GetMaxThrottle()),
 		CarryFiles: migrate.CarryFiles(m.GetCarryFiles()), CarryDirectories: m.GetCarryDirectories(),
 	}, nil
 }

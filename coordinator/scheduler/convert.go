@@ -150,8 +150,8 @@ func optionsToProto(o migrate.Options) *migratev1.Options {
 		Workloads: o.Workloads, TransferBoot: o.TransferBoot,
 		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits, IgnoreCpuFeatures: o.IgnoreCPUFeatures,
 		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets), Users: o.Users,
-		DropConnections: o.DropConnections,
-		Mode:            string(o.Mode), AutoConverge: o.AutoConverge, MaxThrottle: uint32(max(o.MaxThrottle, 0)),
+		DropConnections: o.DropConnections, WithPids: migrate.ConvertPIDs[int32](o.With),
+		Mode: string(o.Mode), AutoConverge: o.AutoConverge, MaxThrottle: uint32(max(o.MaxThrottle, 0)),
 	}
 }
 

@@ -180,8 +180,8 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 		f.sourceCPUs = resp.GetCpus()
 		f.hookable = resp.GetCanAwaitFreeze()
 		f.tree, f.objects = Processes(resp.GetTree(), l.from), objects(resp.GetObjects())
-		f.blockers = append(f.blockers, findings(resp.GetBlockers())...)
-		f.warnings = append(f.warnings, findings(resp.GetWarnings())...)
+		f.blockers = append(f.blockers, migrate.WithRoute(findings(resp.GetBlockers()), l.from, l.to)...)
+		f.warnings = append(f.warnings, migrate.WithRoute(findings(resp.GetWarnings()), l.from, l.to)...)
 		inv = inventory{resp.GetInventory(), time.Now().Add(-time.Duration(resp.GetInventoryAgeNs())), resp.GetNetwork()}
 		return nil
 	})

@@ -43,7 +43,7 @@ type Inspection struct {
 // migration; the plan is worth nothing any more when Inspect has returned
 // without an error.
 func (h *Host) Inspect(ctx context.Context, c Config) (*Inspection, error) {
-	in := &Inspection{Blockers: h.refuse(c.PID, c.Options)}
+	in := &Inspection{Blockers: h.refuseRoots(&c)}
 	describe := func(pid int) {
 		if p, err := Describe(pid); err == nil {
 			in.Tree = append(in.Tree, p)
@@ -91,10 +91,13 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 		return nil, err
 	}
 	if !m.config.Checkpoint || !m.config.Options.Rehearse { // it leaves
-		if err := m.checkSupervisor(); err != nil {
-			return nil, err
+		for _, pid := range append([]int{m.config.PID}, m.config.Options.With...) {
+			if err := m.checkSupervisor(pid); err != nil {
+				return nil, err
+			}
 		}
 	}
+	m.checkClocks()
 	if err := m.checkAccessMonitors(); err != nil {
 		return nil, err
 	}
@@ -240,9 +243,8 @@ func Describe(pid int) (migrate.Process, error) {
 	return p, err
 }
 
-// checkSupervisor looks for a supervisor of the process that was named. All others of the tree have their parents in it.
-func (m *Migration) checkSupervisor() error {
-	pid := m.processes[0].PID
+// checkSupervisor looks for a supervisor of a process that was named. All others of the tree have their parents in it.
+func (m *Migration) checkSupervisor(pid int) error {
 	s, err := supervisor.Of(pid)
 	if err != nil || s == nil {
 		return err

@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/postcopy"
@@ -116,7 +115,7 @@ const (
 	phaseOver           // resumed or disposed of
 )
 
-func newMigration(a *attempt, group freezer.Group) *Migration {
+func newMigration(a *attempt, group groupSet) *Migration {
 	m := &Migration{attempt: a}
 	m.network.Config = traffic.Config{
 		Tree: &a.processes, Dump: a.dump, Addresses: a.config.Addresses, DropConnections: a.config.Options.DropConnections,
@@ -147,17 +146,13 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 	if err := c.validate(); err != nil {
 		return nil, err
 	}
-	if findings := h.refuse(c.PID, c.Options); len(findings) > 0 {
+	if findings := h.refuseRoots(&c); len(findings) > 0 {
 		return nil, fmt.Errorf("%v", findings[0])
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	var group freezer.Group
-	err := h.apart(ctx, &c, c.PID, func(now freezer.Group) error {
-		group = origin(now).Child(groupPrefix + c.Migration)
-		return nil
-	})
+	group, err := h.groupsFor(ctx, &c)
 	if err != nil {
 		return nil, err
 	}
@@ -179,6 +174,7 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 	m.dump.CarryFiles = c.Options.CarryFiles != migrate.CarryNone
 	m.dump.Checkpoint, m.dump.GoesOn = c.Checkpoint, c.Options.Rehearse
 	m.dump.DropConnections, m.dump.Verify = c.Options.DropConnections, c.Options.Verify
+	m.dump.With = c.Options.With
 	m.dump.Syslog, m.dump.UnixSockets = c.Options.Syslog, c.Options.UnixSockets
 	m.dump.SetStreams(kind.Streams{Migration: c.Migration, Stdio: c.Options.Stdio, Relays: c.Relays})
 	m.preparePostCopy()

@@ -15,6 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/postcopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/undo"
+	"github.com/pagurus-project/pagurus/migrate/internal/uring"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
@@ -107,7 +108,7 @@ func (m *Migration) scheduleFinal(s *precopy.Survey) {
 }
 
 // neededAtOnce returns the pages that are accessed where a fault cannot wait: by the
-// restore through /proc/PID/mem, and by the kernel when a thread exits.
+// restore through /proc/PID/mem, and by the kernel when a thread exits or io_uring pins a buffer.
 func (m *Migration) neededAtOnce() addrset.Set {
 	const page = image.PageSize
 	var needed []image.AddressRange
@@ -117,6 +118,7 @@ func (m *Migration) neededAtOnce() addrset.Set {
 		}
 	}
 	for i, p := range m.processes {
+		needed = append(needed, uring.Pinned(m.dump, p.PID)...)
 		for j := range m.image.Processes[i].Threads {
 			t := &m.image.Processes[i].Threads[j]
 			around(p.SP(t.TID), page, deepest)

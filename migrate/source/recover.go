@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
-	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 )
@@ -19,7 +18,7 @@ import (
 // Recover takes up what an agent that died has left of a migration, by the plan
 // that was saved last. Only Resume and Dispose can be called.
 func (h *Host) Recover(_ context.Context, plan Plan, save func(Plan) error) (*Migration, error) {
-	m := newMigration(&attempt{host: h, config: Config{Migration: plan.Migration, Epoch: plan.Epoch, Save: save}, recovered: true, plan: plan}, freezer.At(plan.Group))
+	m := newMigration(&attempt{host: h, config: Config{Migration: plan.Migration, Epoch: plan.Epoch, Save: save}, recovered: true, plan: plan}, groupsOf(&plan))
 	for _, planned := range plan.Processes {
 		if planned.Vacated {
 			continue

@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/task"
@@ -94,7 +93,7 @@ func (th *throttle) suspend() (resume func()) {
 }
 
 // pauseTree stops all processes of a cgroup for a while.
-func pauseTree(ctx context.Context, group freezer.Group, waits *kind.TreeDump, pause time.Duration) error {
+func pauseTree(ctx context.Context, group groupSet, waits *kind.TreeDump, pause time.Duration) error {
 	members, err := group.Processes()
 	if err != nil || ctx.Err() != nil {
 		return err

@@ -40,7 +40,7 @@ type processTree struct {
 	*attempt
 	memory *precopy.Memory
 
-	group   freezer.Group
+	group   groupSet
 	grouped bool            // the cgroup may exist
 	ending  []int           // processes that were exiting and could not join it
 	births  *freezer.Births // nil if they cannot be counted
@@ -57,7 +57,7 @@ type processTree struct {
 // enclose puts the tree into a control group of its own, below the one that all of it is in, so that
 // all limits stay in force.
 func (t *processTree) enclose(ctx context.Context) error {
-	t.plan.Group = t.group.Dir()
+	t.group.record(&t.plan)
 	if err := t.save(); err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func (t *processTree) enclose(ctx context.Context) error {
 	if err := t.group.Make(); err != nil {
 		return fmt.Errorf("creating a cgroup for the process: %w", err)
 	}
-	if !t.dump.Inspect {
+	if !t.dump.Inspect && len(t.group.more) == 0 {
 		t.births, _ = t.group.CountBirths() // without it, shared memory is compared more often than it need be
 	}
 	for joined := true; joined; { // who was looked at before may have got others' children since
@@ -89,7 +89,7 @@ func (t *processTree) joinAll(ctx context.Context) (some bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	all := append([]int{t.config.PID}, members...)
+	all := slices.Concat([]int{t.config.PID}, t.config.Options.With, members)
 	for i := 0; i < len(all); i++ {
 		// Now, as who ends while he joins leaves them to others.
 		children, err := procfs.Process{PID: all[i]}.Children()
@@ -114,18 +114,19 @@ func (t *processTree) joinAll(ctx context.Context) (some bool, err error) {
 // The group that it leaves is not emptied by that: whoever has made it may remove it then.
 func (t *processTree) join(ctx context.Context, pid int) (joined bool, err error) {
 	err = t.host.apart(ctx, &t.config, pid, func(now freezer.Group) error {
-		if now == t.group {
+		group, fits := t.group.below(origin(now))
+		if now == group {
 			return nil
 		}
 		if stat, err := (procfs.Process{PID: pid}).Stat(); err != nil || stat.Exiting() {
 			t.ending = append(t.ending, pid)
 			return err
 		}
-		if origin(now) != t.group.Parent() {
+		if !fits {
 			t.dump.Block(migrate.CodeProcessState, "put both processes in the same cgroup, or migrate the descendant separately", "process %d, a descendant of process %d, is in a different cgroup, %s", pid, t.config.PID, now.Dir())
 			return t.blocked()
 		}
-		err := t.group.Add(pid)
+		err := group.Add(pid)
 		joined = err == nil
 		return err
 	})
@@ -414,19 +415,23 @@ func (t *processTree) endedInPart() (ended []error) {
 
 // leaveGroup moves all that is in the control group to where it has come from, with what it starts meanwhile.
 func (t *processTree) leaveGroup(ctx context.Context) error {
+	return t.group.each(func(g freezer.Group) error { return dissolve(ctx, g) })
+}
+
+func dissolve(ctx context.Context, group freezer.Group) error {
 	moved := make(map[int]bool)
 	for {
-		members, err := t.group.Processes()
+		members, err := group.Processes()
 		if err != nil {
 			return err
 		}
 		// A first thread that has exited does not move with the others, and is listed as long as they live.
 		members = slices.DeleteFunc(members, func(pid int) bool { return moved[pid] })
 		if len(members) == 0 {
-			return t.group.Remove(ctx)
+			return group.Remove(ctx)
 		}
 		for _, pid := range members {
-			if err := t.group.Parent().Add(pid); err != nil && !errors.Is(err, unix.ESRCH) {
+			if err := group.Parent().Add(pid); err != nil && !errors.Is(err, unix.ESRCH) {
 				return err
 			}
 			moved[pid] = true

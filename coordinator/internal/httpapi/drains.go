@@ -97,6 +97,9 @@ func drainOf(who requester, host string, r api.DrainRequest) (migrate.Drain, err
 	if r.Options.Rehearse || len(r.Options.WithAddresses) > 0 {
 		errs = append(errs, errors.New("a drain does not accept the options rehearse and with_addresses"))
 	}
+	if len(r.Options.With) > 0 {
+		errs = append(errs, errors.New("a drain does not accept the option with"))
+	}
 	if err := errors.Join(errs...); err != nil {
 		return d, invalid(err)
 	}

@@ -39,7 +39,10 @@ func connectOutside(d *kind.TreeDump, e unixSocketFound) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	policy, hint := d.UnixSockets, "close the connection first, or use --unix-sockets close if the program can reconnect"
+	policy, hint := d.UnixSockets, d.WithHint(d.PeerOf(e.state.Peer))+"close the connection first, or use --unix-sockets close if the program can reconnect"
+	if policy == "" && d.AllowDegraded {
+		policy = migrate.OutsideClose
+	}
 	switch {
 	case isLogger(&other):
 		policy, hint = cmp.Or(d.Syslog, migrate.OutsideReconnect), "use --syslog reconnect to connect it to the same socket on the destination"

@@ -45,8 +45,9 @@ type TreeDump struct {
 	Mirrored, Logs []string
 	// CarryLimits has those of control groups go along.
 	CarryLimits bool
-	// DropConnections is as in migrate.Options.
+	// DropConnections and With are as in migrate.Options.
 	DropConnections bool
+	With            []int
 	// Tracker reads the conntrack entries of the tree's connections.
 	Tracker hostnet.Tracker
 	// Syslog and UnixSockets are as in migrate.Options.

@@ -60,7 +60,7 @@ func Layout(ctx context.Context, d *kind.TreeDump, round int, pids, young []int)
 	}
 	file.ObjectsOf(d).ObjectsSent = max(file.ObjectsOf(d).ObjectsSent, objects)
 	l.Files, l.Objects = mm.LayoutFiles(d, l), slices.Clone(file.ObjectsOf(d).Objects[:objects])
-	task.LayoutSessions(l)
+	task.LayoutSessions(l, d.With)
 	return l, nil
 }
 

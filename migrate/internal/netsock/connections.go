@@ -106,7 +106,7 @@ func WarnConnections(d *kind.TreeDump, m *image.Image) {
 		d.Warn(migrate.CodeRecreated, "no action needed", "half-open connections (SYN-RECEIVED) to %d TCP listeners are not migrated; those clients must retry", n)
 	}
 	warnStaying(d, m)
-	if n := len(m.Cuts()); n > 0 {
+	if n := len(m.Cuts()); n > 0 && d.DropConnections {
 		d.Warn(migrate.CodeConnections, "their peers must reconnect", "%d TCP connections are reset because of --drop-connections", n)
 	}
 	warnUnread(d, m)

@@ -114,18 +114,23 @@ func CheckStaying(d *kind.TreeDump) error {
 	if err := errors.Join(err1, err2); err != nil {
 		return err
 	}
+	var local []kind.HeldFile
 	for _, h := range staying {
 		if isLoopback(hostnet.FlowOf(h.TCP)) {
-			if err := checkUnpaired(d, h); err != nil {
+			if outside, err := checkUnpaired(d, h); err != nil {
 				return err
+			} else if outside {
+				local = append(local, h)
 			}
 		} else if device := d.Image.TunDeviceAt(h.TCP.Local.Addr()); device != nil {
 			d.Block(migrate.CodeDescriptor, hintDropConnection, "%v is a TCP connection between %v and %v, through the process's own interface %s", h.Place, h.TCP.Local, h.TCP.Remote, device.Name)
-		} else if why := whyNotForwarded(view.Wire(hostnet.FlowOf(h.TCP)), own, accepted); why != "" {
+		} else if why := whyNotForwarded(view.Wire(hostnet.FlowOf(h.TCP)), own, accepted); why == staysHere {
+			local = append(local, h)
+		} else if why != "" {
 			d.Block(migrate.CodeDescriptor, hintDropConnection, "%v is a TCP connection between %v and %v, %s", h.Place, h.TCP.Local, h.TCP.Remote, why)
 		}
 	}
-	return nil
+	return settleLocalPeers(d, local)
 }
 
 const hintDropConnection = "make the program close it before the migration, or reset it with --drop-connections"

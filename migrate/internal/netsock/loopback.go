@@ -38,12 +38,12 @@ func Unpaired(m *image.Image) []kind.HeldFile {
 
 const staysHere = "whose peer is on this host but outside the process tree"
 
-// checkUnpaired makes sure that one of them is a caller, or deserted.
-func checkUnpaired(d *kind.TreeDump, h kind.HeldFile) error {
+// checkUnpaired makes sure that one of them is a caller, or deserted, unless another process has its other end.
+func checkUnpaired(d *kind.TreeDump, h kind.HeldFile) (outside bool, err error) {
 	other := hostnet.Reversed(hostnet.FlowOf(h.TCP))
-	state, owned, err := askEnd(other)
+	state, inode, err := askEnd(other)
 	if err != nil {
-		return err
+		return false, err
 	}
 	waits := state == unix.BPF_TCP_ESTABLISHED || state == unix.BPF_TCP_CLOSE_WAIT
 	over := state == unix.BPF_TCP_CLOSE || state == unix.BPF_TCP_FIN_WAIT2 || state == unix.BPF_TCP_TIME_WAIT
@@ -52,32 +52,32 @@ func checkUnpaired(d *kind.TreeDump, h kind.HeldFile) error {
 	})
 	what := fmt.Sprintf("%v is a TCP connection between %v and %v", h.Place, h.TCP.Local, h.TCP.Remote)
 	switch {
-	case owned || !isLoopback(other) || (waits || state == unix.BPF_TCP_SYN_RECV) && listener < 0:
-		d.Block(migrate.CodeDescriptor, hintDropConnection, "%s, %s", what, staysHere)
+	case inode != 0 || !isLoopback(other) || (waits || state == unix.BPF_TCP_SYN_RECV) && listener < 0:
+		return true, nil
 	case waits && !inet.IsSet(d.Image.Files[listener].TCP.Options, unix.SOL_SOCKET, unix.SO_REUSEPORT): // or it may wait in another's
 	case over && h.TCP.State == tcprepair.CloseWait:
 		d.Warn(migrate.CodeDegraded, "no action needed", "%s, which the peer has closed: received data stays readable, but the socket will be unconnected and the first write will fail instead of the second", what)
 	case d.Inspect:
 		d.Warn(migrate.CodeDescriptor, "no action needed if the program accepts or closes it soon", "%s, which is opening or closing; the freeze will be retried", what)
 	default:
-		return fmt.Errorf("%w: %s, which is opening or closing", kind.ErrTryAgain, what)
+		return false, fmt.Errorf("%w: %s, which is opening or closing", kind.ErrTryAgain, what)
 	}
-	return nil
+	return false, nil
 }
 
-// askEnd tells the state of this host's end of a connection, and whether a process has it. One that is not there is closed.
-func askEnd(f forward.Flow) (state byte, owned bool, err error) {
+// askEnd tells the state of this host's end of a connection, and its inode if a process has it. One that is not there is closed.
+func askEnd(f forward.Flow) (state byte, inode uint32, err error) {
 	conn, err := sockdiag.Dial()
 	if err != nil {
-		return 0, false, err
+		return 0, 0, err
 	}
 	defer conn.Close()
 	const loopbackDevice, stateAt, inodeAt = 1, 1, 68 // LOOPBACK_IFINDEX; of struct inet_diag_msg
 	m, err := sockdiag.Ask(conn, sockdiag.End{Local: f.Local, Remote: f.Remote, Device: loopbackDevice})
 	if m == nil || m[stateAt] == unix.BPF_TCP_LISTEN {
-		return unix.BPF_TCP_CLOSE, false, err
+		return unix.BPF_TCP_CLOSE, 0, err
 	}
-	return m[stateAt], binary.NativeEndian.Uint32(m[inodeAt:]) != 0, nil
+	return m[stateAt], binary.NativeEndian.Uint32(m[inodeAt:]), nil
 }
 
 // settleUnpaired ends the deserted ones of an image, when they have been read. What is left are callers.

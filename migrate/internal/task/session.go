@@ -17,35 +17,18 @@ import (
 
 // Sessions are entered by birth alone: the shells are made in them. Process groups are joined when all are there.
 
-// A behind is what the first process of a tree leaves behind if it does not lead them: its session and its process
-// group. At the destination it leads both, and who is in them is there with it.
-type behind struct{ leader, session, group int }
-
-func (b behind) sessionOf(sid int) int {
-	if sid == b.session {
-		return b.leader
-	}
-	return sid
-}
-
-func (b behind) groupOf(pgid int) int {
-	if pgid == b.group {
-		return b.leader
-	}
-	return pgid
-}
-
 // settleSessions gives all processes of the image the numbers of the sessions and process groups that they will be in.
 func settleSessions(d *kind.TreeDump) {
 	all := d.Image.Processes
-	first := &all[0]
-	b := behind{first.PID, first.SID, first.PGID}
-	if b.session != b.leader {
-		d.Warn(migrate.CodeDegraded, "start the program with setsid to keep its session and process group IDs", "session %d and process group %d are not migrated: process %d will lead a new session", b.session, b.group, b.leader)
+	b := leftBehind(all, d.With)
+	for i := range all {
+		if p := &all[i]; b.sessions[p.SID] == p.PID && p.SID != p.PID {
+			d.Warn(migrate.CodeDegraded, "start the program with setsid to keep its session and process group IDs", "session %d and process group %d are not migrated: process %d will lead a new session", p.SID, p.PGID, p.PID)
+		}
 	}
 	left := func(group int) bool { // by its leader, who is still there
 		leader := kind.MemberOf(d.Image, group)
-		return leader != nil && leader.PGID != group && group != b.group
+		return leader != nil && leader.PGID != group && b.groups[group] == 0
 	}
 	early := sync.OnceValue(func() map[int]int { return image.EarlyBirths(d.Image.Layout(0).Processes) })
 	for i := range all {
@@ -159,16 +142,6 @@ func joinGroup(ctx context.Context, shell *parasite.Process, group int) error {
 // cloneBrief makes a process that is to end soon. To copy the memory that its parent has would take long.
 func cloneBrief(ctx context.Context, parent *parasite.Process, pid int) (*parasite.Process, error) {
 	return parent.CloneProcess(ctx, parasite.CloneArgs{Flags: unix.CLONE_VM, TID: pid, ExitSignal: unix.SIGCHLD})
-}
-
-// LayoutSessions gives the processes of a layout the sessions they will have on the destination.
-func LayoutSessions(l *image.Layout) {
-	if len(l.Processes) > 0 {
-		b := behind{leader: l.Processes[0].PID, session: l.Processes[0].SID}
-		for i := range l.Processes {
-			l.Processes[i].SID = b.sessionOf(l.Processes[i].SID)
-		}
-	}
 }
 
 // Sessions covers sessions and process groups.

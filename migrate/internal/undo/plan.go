@@ -22,6 +22,8 @@ type Plan struct {
 	Checkpoint bool `json:"checkpoint,omitempty"`
 	// Group is the directory of the control group made for the migration. All of the tree comes from the one above it.
 	Group string `json:"group,omitempty"`
+	// MoreGroups are the same for further roots that are in other cgroups.
+	MoreGroups []string `json:"more_groups,omitempty"`
 	// Injecting says that a userfaultfd may have been left open in the processes.
 	Injecting bool `json:"injecting,omitempty"`
 	// Locks is set while the tree's file locks are released: of its image, what

@@ -457,6 +457,7 @@ type Options struct {
 	Users             []uint32               `protobuf:"varint,17,rep,packed,name=users,proto3" json:"users,omitempty"`
 	DropConnections   bool                   `protobuf:"varint,18,opt,name=drop_connections,json=dropConnections,proto3" json:"drop_connections,omitempty"`
 	IgnoreCpuFeatures []string               `protobuf:"bytes,25,rep,name=ignore_cpu_features,json=ignoreCpuFeatures,proto3" json:"ignore_cpu_features,omitempty"`
+	WithPids          []int32                `protobuf:"varint,37,rep,packed,name=with_pids,json=withPids,proto3" json:"with_pids,omitempty"`
 	Mode              string                 `protobuf:"bytes,30,opt,name=mode,proto3" json:"mode,omitempty"` // empty for pre-copy
 	AutoConverge      bool                   `protobuf:"varint,31,opt,name=auto_converge,json=autoConverge,proto3" json:"auto_converge,omitempty"`
 	MaxThrottle       uint32                 `protobuf:"varint,32,opt,name=max_throttle,json=maxThrottle,proto3" json:"max_throttle,omitempty"`
@@ -625,6 +626,13 @@ func (x *Options) GetDropConnections() bool {
 func (x *Options) GetIgnoreCpuFeatures() []string {
 	if x != nil {
 		return x.IgnoreCpuFeatures
+	}
+	return nil
+}
+
+func (x *Options) GetWithPids() []int32 {
+	if x != nil {
+		return x.WithPids
 	}
 	return nil
 }
@@ -4228,7 +4236,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
-	"\x03_fd\"\xab\x06\n" +
+	"\x03_fd\"\xc8\x06\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -4251,7 +4259,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\x12\x14\n" +
 	"\x05users\x18\x11 \x03(\rR\x05users\x12)\n" +
 	"\x10drop_connections\x18\x12 \x01(\bR\x0fdropConnections\x12.\n" +
-	"\x13ignore_cpu_features\x18\x19 \x03(\tR\x11ignoreCpuFeatures\x12\x12\n" +
+	"\x13ignore_cpu_features\x18\x19 \x03(\tR\x11ignoreCpuFeatures\x12\x1b\n" +
+	"\twith_pids\x18% \x03(\x05R\bwithPids\x12\x12\n" +
 	"\x04mode\x18\x1e \x01(\tR\x04mode\x12#\n" +
 	"\rauto_converge\x18\x1f \x01(\bR\fautoConverge\x12!\n" +
 	"\fmax_throttle\x18  \x01(\rR\vmaxThrottle\x12\x1c\n" +

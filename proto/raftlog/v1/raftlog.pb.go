@@ -1322,6 +1322,7 @@ type Options struct {
 	Users             []uint32               `protobuf:"varint,17,rep,packed,name=users,proto3" json:"users,omitempty"`
 	DropConnections   bool                   `protobuf:"varint,18,opt,name=drop_connections,json=dropConnections,proto3" json:"drop_connections,omitempty"`
 	IgnoreCpuFeatures []string               `protobuf:"bytes,25,rep,name=ignore_cpu_features,json=ignoreCpuFeatures,proto3" json:"ignore_cpu_features,omitempty"`
+	WithPids          []int32                `protobuf:"varint,37,rep,packed,name=with_pids,json=withPids,proto3" json:"with_pids,omitempty"`
 	Mode              string                 `protobuf:"bytes,30,opt,name=mode,proto3" json:"mode,omitempty"`
 	AutoConverge      bool                   `protobuf:"varint,31,opt,name=auto_converge,json=autoConverge,proto3" json:"auto_converge,omitempty"`
 	MaxThrottle       int64                  `protobuf:"varint,32,opt,name=max_throttle,json=maxThrottle,proto3" json:"max_throttle,omitempty"`
@@ -1490,6 +1491,13 @@ func (x *Options) GetDropConnections() bool {
 func (x *Options) GetIgnoreCpuFeatures() []string {
 	if x != nil {
 		return x.IgnoreCpuFeatures
+	}
+	return nil
+}
+
+func (x *Options) GetWithPids() []int32 {
+	if x != nil {
+		return x.WithPids
 	}
 	return nil
 }
@@ -2238,7 +2246,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\xab\x06\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\xc8\x06\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -2261,7 +2269,8 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\funix_sockets\x18\x10 \x01(\tR\vunixSockets\x12\x14\n" +
 	"\x05users\x18\x11 \x03(\rR\x05users\x12)\n" +
 	"\x10drop_connections\x18\x12 \x01(\bR\x0fdropConnections\x12.\n" +
-	"\x13ignore_cpu_features\x18\x19 \x03(\tR\x11ignoreCpuFeatures\x12\x12\n" +
+	"\x13ignore_cpu_features\x18\x19 \x03(\tR\x11ignoreCpuFeatures\x12\x1b\n" +
+	"\twith_pids\x18% \x03(\x05R\bwithPids\x12\x12\n" +
 	"\x04mode\x18\x1e \x01(\tR\x04mode\x12#\n" +
 	"\rauto_converge\x18\x1f \x01(\bR\fautoConverge\x12!\n" +
 	"\fmax_throttle\x18  \x01(\x03R\vmaxThrottle\x12\x1c\n" +

@@ -1,0 +1,40 @@
+package netsock
+
+import (
+	"fmt"
+
+	"github.com/pagurus-project/pagurus/internal/hostnet"
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+)
+
+// settleLocalPeers handles connections whose peer is another process of this host. They cannot
+// be forwarded, so the peer must be migrated too, or the connection closed.
+func settleLocalPeers(d *kind.TreeDump, all []kind.HeldFile) error {
+	peers := make([]int, len(all))
+	for i, h := range all {
+		_, inode, err := askEnd(hostnet.Reversed(hostnet.FlowOf(h.TCP)))
+		if err != nil {
+			return err
+		}
+		peers[i] = d.PeerOf(inode)
+	}
+	with := d.WithHint(peers...)
+	for i, h := range all {
+		peer := ""
+		if stat, err := (procfs.Process{PID: peers[i]}).Stat(); peers[i] != 0 && err == nil {
+			peer = fmt.Sprintf(" (process %d, %s)", peers[i], stat.Command)
+		}
+		const what = "%v is a TCP connection between %v and %v, " + staysHere + "%s%s"
+		if d.AllowDegraded {
+			d.Warn(migrate.CodeDegraded, with+"let the program reconnect on the destination", what, h.Place, h.TCP.Local, h.TCP.Remote, peer, "; it will be closed")
+		} else {
+			d.Block(migrate.CodeDescriptor, with+"close the connection with --allow-degraded", what, h.Place, h.TCP.Local, h.TCP.Remote, peer, "")
+		}
+	}
+	if d.AllowDegraded {
+		dropConnections(d, all)
+	}
+	return nil
+}

@@ -1,0 +1,135 @@
+package source
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/freezer"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+)
+
+// Options.With adds further roots to the tree. They count as descendants whose parent
+// stays behind, so the migration continues if one of them exits.
+
+// refuseRoots reports what keeps any of the named processes from being inspected.
+func (h *Host) refuseRoots(c *Config) []migrate.Finding {
+	findings := h.refuse(c.PID, c.Options)
+	for _, pid := range c.Options.With {
+		if len(findings) > 0 {
+			break
+		}
+		if findings = h.refuse(pid, c.Options); len(findings) == 0 && kind.IsAncestor(pid, c.PID) {
+			findings = append(findings, migrate.Findingf(migrate.CodeProcessState, fmt.Sprintf("migrate process %d instead, which includes its descendants", pid),
+				"process %d, named by --with, is an ancestor of process %d", pid, c.PID))
+		}
+	}
+	return findings
+}
+
+// checkClocks reports further roots whose clocks differ from the first one's, as after
+// separate migrations. The destination has one time namespace for all.
+func (m *Migration) checkClocks() {
+	first, _ := procfs.Process{PID: m.config.PID}.Read("timens_offsets") // absent without time namespaces
+	for _, pid := range m.config.Options.With {
+		if own, err := (procfs.Process{PID: pid}).Read("timens_offsets"); err == nil && !bytes.Equal(own, first) {
+			m.dump.Degrade(m.dump.AllowDegraded, migrate.CodeDegraded, fmt.Sprintf("migrate process %d separately", pid),
+				"the monotonic clocks of process %d would jump to those of process %d, which is in another time namespace", pid, m.config.PID)
+		}
+	}
+}
+
+// A groupSet freezes a tree whose roots are in different cgroups. Each of these gets a child
+// cgroup, so that no process leaves its own. Methods that it does not override concern the first root.
+type groupSet struct {
+	freezer.Group
+	more []freezer.Group
+}
+
+// groupsFor returns the cgroups that a migration needs. It creates none.
+func (h *Host) groupsFor(ctx context.Context, c *Config) (set groupSet, err error) {
+	for i, pid := range append([]int{c.PID}, c.Options.With...) {
+		err := h.apart(ctx, c, pid, func(now freezer.Group) error {
+			if group := origin(now).Child(groupPrefix + c.Migration); i == 0 {
+				set.Group = group
+			} else if !slices.Contains(set.all(), group) {
+				set.more = append(set.more, group)
+			}
+			return nil
+		})
+		if err != nil {
+			return set, err
+		}
+	}
+	return set, nil
+}
+
+func groupsOf(p *Plan) groupSet {
+	set := groupSet{Group: freezer.At(p.Group)}
+	for _, dir := range p.MoreGroups {
+		set.more = append(set.more, freezer.At(dir))
+	}
+	return set
+}
+
+func (s groupSet) record(p *Plan) {
+	p.Group, p.MoreGroups = s.Dir(), nil
+	for _, g := range s.more {
+		p.MoreGroups = append(p.MoreGroups, g.Dir())
+	}
+}
+
+func (s groupSet) all() []freezer.Group { return append([]freezer.Group{s.Group}, s.more...) }
+
+// below returns the member that is a child of a cgroup.
+func (s groupSet) below(parent freezer.Group) (freezer.Group, bool) {
+	for _, g := range s.all() {
+		if g.Parent() == parent {
+			return g, true
+		}
+	}
+	return freezer.Group{}, false
+}
+
+// each calls f for all members. A supervisor may have removed the cgroup of a further root that has exited.
+func (s groupSet) each(f func(freezer.Group) error) error {
+	errs := []error{f(s.Group)}
+	for _, g := range s.more {
+		if err := f(g); !errors.Is(err, fs.ErrNotExist) {
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (s groupSet) Make() error { return s.each(freezer.Group.Make) }
+func (s groupSet) Thaw() error { return s.each(freezer.Group.Thaw) }
+func (s groupSet) Kill() error { return s.each(freezer.Group.Kill) }
+
+func (s groupSet) Freeze(ctx context.Context) error {
+	return s.each(func(g freezer.Group) error { return g.Freeze(ctx) })
+}
+
+// Frozen reports whether any member is.
+func (s groupSet) Frozen() (some bool, err error) {
+	err = s.each(func(g freezer.Group) error {
+		frozen, err := g.Frozen()
+		some = some || frozen
+		return err
+	})
+	return some, err
+}
+
+func (s groupSet) Processes() (all []int, err error) {
+	err = s.each(func(g freezer.Group) error {
+		pids, err := g.Processes()
+		all = append(all, pids...)
+		return err
+	})
+	return all, err
+}
