@@ -17,8 +17,11 @@ func TestCheckOutput(t *testing.T) {
 import ctypes, mmap, signal, socket
 listener = socket.create_server(("127.0.0.1", 0))
 libc = ctypes.CDLL(None)
-fds = [libc.syscall(425, 4, ctypes.create_string_buffer(120)) for _ in range(6)]
-rings = [(mmap.mmap(fd, 4096), libc.syscall(427, fd, 9, None, 0)) for fd in fds] # with a registered personality
+for _ in range(6): # a ring with a registered personality, and one that is only mapped
+    libc.syscall(427, libc.syscall(425, 4, ctypes.create_string_buffer(120)), 9, None, 0)
+    ring = libc.syscall(425, 4, ctypes.create_string_buffer(120))
+    libc.mmap(None, 4096, mmap.PROT_READ, mmap.MAP_SHARED, ring, ctypes.c_long(0))
+    libc.close(ring)
 print("ready", flush=True)
 signal.pause()`, "$ASK")
 	args := []string{"check", fmt.Sprint(p.PID), "--from", "host-a", "--to", "host-b"}
