@@ -73,7 +73,7 @@ func sample() *Image {
 			3: {Kind: FileSocket, Socket: 1},
 			4: {Kind: FileEvent, Event: &Event{Count: ^uint64(0) - 1, Semaphore: true}},
 			5: {Kind: FileTimer, Timer: &TimerFD{Clock: 1, Ticks: 2, Value: 3, Interval: 4}},
-			6: {Kind: FileInotify, Inotify: &Inotify{Watches: []InotifyWatch{{1, "/etc", 0xfff}}}},
+			6: {Kind: FileInotify, Inotify: &Inotify{Watches: []InotifyWatch{{Number: 1, Path: "/etc", Mask: 0xfff}}}},
 			7: {Kind: FileEpoll, Epoll: []Watch{{FD: 1, File: 1, Events: 1, Data: ^uint64(0)}}},
 			8: {Kind: FileSignal, SignalMask: 1 << 40},
 			9: {Kind: FileDevice, Path: "/dev/null"},

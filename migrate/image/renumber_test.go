@@ -37,7 +37,7 @@ func TestRenumbered(t *testing.T) {
 		Layout *Layout
 		Queues *AcceptQueues
 	}
-	isID := regexp.MustCompile(`(PID|TID|PGID|SID|\.Threads?|\.Session|\.Foreground|\.Sender|\.Receiver|Image\.Files\.(Of|Owner\.ID))$`)
+	isID := regexp.MustCompile(`(PID|TID|PGID|SID|\.Threads?|\.Session|\.Foreground|\.Sender|\.Receiver|Image\.Files\.(Of|Owner\.ID|Locks\.Owner))$`)
 	var before all
 	eachNumber(reflect.ValueOf(&before), "", func(_ string, v reflect.Value) { v.SetInt(7) })
 	n := Numbering(func(id int) int { return id + 1 })

@@ -63,7 +63,7 @@ const (
 	IPv6
 	Unconnected // without a connection: in one it tells something else, or nothing
 	Hidden      // those that a HiddenReader has found it in: no socket tells it
-	IPv6IfSet   // like IPv6, but left out if it is 0: the first release does not know it
+	IfSet       // like Any, but left out if it is 0 or empty: the first release does not know it
 )
 
 // A Table is what sockets of a protocol have. It does not change.
@@ -240,6 +240,9 @@ var internet = []Kind{
 	{unix.SOL_SOCKET, unix.SO_INCOMING_CPU, "SO_INCOMING_CPU", 4, AtLast, Any},
 	{unix.SOL_SOCKET, unix.SO_ATTACH_REUSEPORT_CBPF, "SO_ATTACH_REUSEPORT_CBPF", steeringBytes, AtLast, Hidden},
 }
+
+// noFCS has an effect only on packet sockets, but every socket stores it.
+var noFCS = []Kind{{unix.SOL_SOCKET, unix.SO_NOFCS, "SO_NOFCS", 4, WhileSilent, IfSet}}
 
 // OnlyIPv6 reports options of a socket that takes no IPv4 (IPV6_V6ONLY).
 func OnlyIPv6(all []Option) bool { return IsSet(all, unix.SOL_IPV6, unix.IPV6_V6ONLY) }

@@ -14,6 +14,14 @@ const Longest = 64
 
 // Get reads it from a socket.
 func (k *Kind) Get(fd int) ([]byte, error) {
+	if k.namesDevice() {
+		index, err := GetInt(fd, k.Level, k.Name)
+		if err != nil {
+			return nil, err
+		}
+		name, err := deviceName(swap(index))
+		return []byte(name), err
+	}
 	most := k.Bytes
 	if most == 0 {
 		most = Longest
@@ -33,7 +41,7 @@ func Unknown(err error) bool {
 // Read reads all options of a socket that is not in repair mode, but for those of ReadUnconnected.
 // They are the program's: what MakeGuest has set is not among them.
 func (t *Table) Read(fd int, ipv6 bool) ([]Option, error) {
-	all, err := t.read(fd, func(only Family) bool { return only == Any || (only == IPv6 || only == IPv6IfSet) && ipv6 })
+	all, err := t.read(fd, func(only Family) bool { return only == Any || only == IfSet || only == IPv6 && ipv6 })
 	if t == TCP {
 		hideGuest(all)
 	}
@@ -62,7 +70,7 @@ func (t *Table) read(fd int, wanted func(Family) bool) ([]Option, error) {
 		if k.Bytes > 0 && len(value) == 0 { // there is no key
 			continue
 		}
-		if k.Only == IPv6IfSet && k.isAsBefore(value) {
+		if k.Only == IfSet && k.isAsBefore(value) {
 			continue
 		}
 		all = append(all, Option{Level: k.Level, Name: k.Name, Value: value})
@@ -120,11 +128,23 @@ func (t *Table) Set(fd int, wanted []Option, fresh Fresh, p Phase) error {
 		} else if have, err := k.Get(fd); err == nil && bytes.Equal(have, o.Value) && !k.pretends() || Unknown(err) && k.isAsBefore(o.Value) {
 			continue
 		}
-		if err := Set(fd, o.Level, o.Name, o.Value); err != nil {
+		if err := k.set(fd, o.Value); err != nil {
 			return fmt.Errorf("setting %s: %w", k.Label, err)
 		}
 	}
 	return nil
+}
+
+// namesDevice reports an option whose value is an interface's index in the kernel, and its name in an [Option].
+func (k *Kind) namesDevice() bool {
+	return k.Level == unix.SOL_IP && k.Name == unix.IP_UNICAST_IF || k.Level == unix.SOL_IPV6 && k.Name == ipv6UnicastIF
+}
+
+func (k *Kind) set(fd int, value []byte) error {
+	if k.namesDevice() {
+		return Devices{Any: string(value)}.Set(fd, k.Level == unix.SOL_IPV6)
+	}
+	return Set(fd, k.Level, k.Name, value)
 }
 
 // Set is setsockopt(2) with a value as the kernel has it.

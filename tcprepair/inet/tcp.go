@@ -14,7 +14,9 @@ const (
 )
 
 // TCP is what its sockets have. Not among them: what acts once (TCP_QUICKACK).
-var TCP = newTable(slices.Concat(internet, []Kind{
+var TCP = newTable(slices.Concat(internet, noFCS, []Kind{
+	{unix.SOL_IP, unix.IP_UNICAST_IF, "IP_UNICAST_IF", 0, WhileSilent, IfSet},
+	{unix.SOL_IPV6, ipv6UnicastIF, "IPV6_UNICAST_IF", 0, WhileSilent, IfSet},
 	{unix.SOL_TCP, unix.TCP_MD5SIG_EXT, "TCP_MD5SIG_EXT", keyBytes + unix.IFNAMSIZ, BeforeBind, Hidden},
 	{unix.SOL_SOCKET, unix.SO_ERROR, "SO_ERROR", 4, InConnect, Hidden}, // to ask for it is to clear it
 	{unix.SOL_SOCKET, StampBase, "SOF_TIMESTAMPING_OPT_ID", 4, InConnect, Hidden},

@@ -32,7 +32,7 @@ var last = []Kind{
 }
 
 // UDP is what its sockets have.
-var UDP = newTable(slices.Concat(reuse, internet, datagram, []Kind{
+var UDP = newTable(slices.Concat(reuse, internet, datagram, noFCS, []Kind{
 	{unix.SOL_UDP, udpNoCheck6TX, "UDP_NO_CHECK6_TX", 4, WhileSilent, Any},
 	{unix.SOL_UDP, udpNoCheck6RX, "UDP_NO_CHECK6_RX", 4, WhileSilent, Any},
 	{unix.SOL_UDP, unix.UDP_SEGMENT, "UDP_SEGMENT", 4, WhileSilent, Any},

@@ -234,8 +234,10 @@ func FuzzParse(f *testing.F) {
 		want, wantErr := parse(data)
 		const unknown = 1000
 		for _, kind := range []uint16{unknown, diagRXRing} {
-			want.rings = want.rings || kind == diagRXRing
-			got, err := parse(append(attribute(kind, 4), data...))
+			if kind == diagRXRing && want.receive == nil {
+				want.receive = &Ring{}
+			}
+			got, err := parse(append(attribute(kind, binary.Size(Request{})), data...))
 			if (err == nil) != (wantErr == nil) || err == nil && !reflect.DeepEqual(got, want) {
 				t.Errorf("with attribute %d: %+v, %v; want %+v, %v", kind, got, err, want, wantErr)
 			}

@@ -8,7 +8,7 @@
 //   - what has come and was not read (Unread tells of it): it could be read with MSG_PEEK,
 //     and there is no way to put a packet into one socket's queue that others do not see;
 //   - errors that were not told yet (ICMP);
-//   - IP_ROUTER_ALERT and IPV6_ROUTER_ALERT, IP_MULTICAST_IF of a device without its
+//   - IPV6_ROUTER_ALERT, on older kernels IP_ROUTER_ALERT, IP_MULTICAST_IF of a device without its
 //     address, flow labels (IPV6_FLOWLABEL_MGR) and IPV6_PKTINFO as a default, which no
 //     kernel tells again. With them, a socket arrives without them.
 //

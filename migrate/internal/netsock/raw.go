@@ -79,6 +79,6 @@ func Unread(m *image.Image) (all []string) {
 func warnUnread(d *kind.TreeDump, m *image.Image) {
 	n := len(slices.DeleteFunc(slices.Clone(m.Files), func(f image.File) bool { return f.Raw == nil && f.Packet == nil }))
 	if n > 0 {
-		d.Warn(migrate.CodeDegraded, "", "%d raw, ping or packet sockets will lose unread packets and packets that arrive during the freeze; IP_ROUTER_ALERT is cleared and PACKET_STATISTICS is reset", n)
+		d.Warn(migrate.CodeDegraded, "", "%d raw, ping or packet sockets will lose unread packets and packets that arrive during the freeze; router alert options that the kernel does not report are cleared, and PACKET_STATISTICS is reset", n)
 	}
 }
