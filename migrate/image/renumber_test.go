@@ -3,6 +3,7 @@ package image
 import (
 	"reflect"
 	"regexp"
+	"strings"
 	"testing"
 )
 
@@ -38,12 +39,13 @@ func TestRenumbered(t *testing.T) {
 		Queues *AcceptQueues
 	}
 	isID := regexp.MustCompile(`(PID|TID|PGID|SID|\.Threads?|\.Session|\.Foreground|\.Sender|\.Receiver|Image\.Files\.(Of|Owner\.ID|Locks\.Owner))$`)
+	// A ring refers to a thread by its index.
 	var before all
 	eachNumber(reflect.ValueOf(&before), "", func(_ string, v reflect.Value) { v.SetInt(7) })
 	n := Numbering(func(id int) int { return id + 1 })
 	after := all{before.Image.Renumbered(n), before.Layout.Renumbered(n), before.Queues.Renumbered(n)}
 	eachNumber(reflect.ValueOf(&after), "", func(path string, v reflect.Value) {
-		if want := map[bool]int64{false: 7, true: 8}[isID.MatchString(path)]; v.Int() != want {
+		if want := map[bool]int64{false: 7, true: 8}[isID.MatchString(path) && !strings.Contains(path, ".Ring.")]; v.Int() != want {
 			t.Errorf("%s is %d, want %d", path, v.Int(), want)
 		}
 	})
