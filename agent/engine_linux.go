@@ -23,9 +23,10 @@ import (
 
 // Engines are the two halves of migrations on this machine.
 type Engines struct {
-	source *source.Host
-	target *target.Host
-	stops  []func() // of sweeping
+	source   *source.Host
+	target   *target.Host
+	managers *managers
+	stops    []func() // of sweeping
 }
 
 // How often is removed what is left of processes that arrived and are no longer here: their control groups, which costs
@@ -48,7 +49,7 @@ func NewEngines(ctx context.Context, groups, state string) (*Engines, error) {
 		return nil, errors.Join(err, from.Close())
 	}
 	_ = forward.Guard() // so that it is no migration's doing; a host that cannot have it says so when guests come
-	return &Engines{source: from, target: to, stops: []func(){repeatedly(sweepGroupsEvery, to.Sweep), repeatedly(sweepGuestsEvery, to.SweepGuests)}}, nil
+	return &Engines{source: from, target: to, managers: &managers{groups: groups, state: filepath.Join(state, "connections")}, stops: []func(){repeatedly(sweepGroupsEvery, to.Sweep), repeatedly(sweepGuestsEvery, to.SweepGuests)}}, nil
 }
 
 // Probe says what this machine lacks for the half of migrations that needs
@@ -116,17 +117,21 @@ func (e *Engines) Close() error {
 // Keep says where to write down what migrations make on disks, and removes what another boot has left of that.
 func (e *Engines) Keep(dir string) error {
 	e.source.Keep(dir)
+	e.managers.keep(dir)
 	return e.target.Keep(dir)
 }
 
 // Admit has this host take the processes of some users alone; none: of all. It comes before the agent starts.
-func (e *Engines) Admit(users []uint32) { e.target.Admit(users) }
+func (e *Engines) Admit(users []uint32) {
+	e.target.Admit(users)
+	e.managers.users = users
+}
 
 // Source is the half that processes leave by.
-func (e *Engines) Source() Source { return sourceEngine{e.source} }
+func (e *Engines) Source() Source { return managedSource{sourceEngine{e.source}, e.managers} }
 
 // Target is the half that processes arrive by.
-func (e *Engines) Target() Target { return targetEngine{e.target} }
+func (e *Engines) Target() Target { return managedTarget{targetEngine{e.target}, e.managers, e.target} }
 
 // planOf reads a plan back from the journal.
 func planOf[P any](data json.RawMessage) (P, error) {

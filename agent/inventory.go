@@ -71,6 +71,7 @@ func (a *Agent) processes() ([]migrate.Process, error) {
 			list = append(list, p)
 		}
 	}
+	labelWorkloads(list)
 	return withoutHooks(list), nil
 }
 

@@ -238,7 +238,7 @@ func (o orders) Inspect(ctx context.Context, req *migratev1.InspectRequest) (*mi
 		}
 	}
 	if look.Inventory != nil {
-		resp.Network = networkUse(look.Inventory)
+		resp.Network = networkUse(look.Inventory.HostView())
 		for _, p := range look.Inventory.Addresses {
 			resp.Addresses = append(resp.Addresses, p.String())
 		}
@@ -319,7 +319,7 @@ func (o orders) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (*mi
 
 // pidsOf are those of this host that a tree needs.
 func pidsOf(m *image.Image, o migrate.Options) []int {
-	if o.PIDs == migrate.PIDsPrivate || o.PIDs == migrate.PIDsAuto {
+	if o.PIDs == migrate.PIDsPrivate || o.PIDs == migrate.PIDsAuto || m.Workload.Container() {
 		return nil
 	}
 	var pids []int

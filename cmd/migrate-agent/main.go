@@ -34,6 +34,13 @@ const shutdownPatience = 30 * time.Second
 
 func main() {
 	debug.SetMaxThreads(1 << 22) // one for each process that moves: beyond 10,000 the runtime would end us
+	if helper := agent.Helper(os.Args); helper != nil {
+		if err := helper(); err != nil {
+			fmt.Fprintln(os.Stderr, "migrate-agent:", err)
+			os.Exit(exitFailed)
+		}
+		return
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	// A second signal ends a shutdown that takes too long. The journal has
 	// what is undone then.

@@ -52,7 +52,8 @@ Both hosts are then measured again. Policies, drains and limits apply.
 	flags.BoolVar(&wanted.Options.CarryLimits, "carry-limits", false, "preserve cgroup memory, CPU and task limits, as with \"move --carry-limits\"")
 	addIgnoreCPUFeatures(cmd, &wanted.Options.IgnoreCPUFeatures)
 	addPIDs(cmd, &wanted.Options.PIDs)
-	flags.BoolVar(&all, "all", false, "clear the --among and --user filters")
+	addWorkloads(cmd, &wanted.Options.Workloads, "also move")
+	flags.BoolVar(&all, "all", false, "clear --among, --user, --container and --unit")
 	cmd.RunE = s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
 		if min(wanted.Hold, wanted.CoolDown, wanted.Payback, wanted.Interval) <= 0 || wanted.Budget <= 0 {
 			return errors.New("durations and --budget must be greater than 0; to disable balancing, run \"migratectl balance off\"")
@@ -66,7 +67,10 @@ Both hosts are then measured again. Policies, drains and limits apply.
 			b.On = args[0] == "on"
 		}
 		if all {
-			b.Among, b.Options.Users = nil, nil
+			b.Among, b.Options.Users, b.Options.Workloads = nil, nil, nil
+		}
+		if len(wanted.Options.Workloads) > 0 {
+			b.Options.Workloads = wanted.Options.Workloads
 		}
 		b.CPUThreshold, b.MemoryThreshold = either(cmd, "cpu", wanted.CPUThreshold, b.CPUThreshold), either(cmd, "memory", wanted.MemoryThreshold, b.MemoryThreshold)
 		b.Hold, b.CoolDown = either(cmd, "hold", wanted.Hold, b.Hold), either(cmd, "cool-down", wanted.CoolDown, b.CoolDown)

@@ -15,8 +15,9 @@ import (
 
 func newCheck(s *settings) *cobra.Command {
 	var (
-		req api.CheckRequest
-		all bool
+		req   api.CheckRequest
+		all   bool
+		named workloadName
 	)
 	cmd := &cobra.Command{
 		Use:   "check PID",
@@ -40,9 +41,9 @@ The exit code is 0 if the process can be migrated and 2 if it cannot.`,
   migratectl check 4711 --to host-b
   migratectl check 4711 --to host-b --all
   migratectl check 4711 --to host-b --json | jq .blockers`,
-		Args: one("PID"),
+		Args: named.args,
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if req.PID, err = parsePID(args[0]); err != nil {
+			if req.PID, req.Workload, err = named.parse(args); err != nil {
 				return err
 			}
 			if err := req.Options.Validate(); err != nil {
@@ -60,16 +61,21 @@ The exit code is 0 if the process can be migrated and 2 if it cannot.`,
 			if err != nil {
 				return refused(err)
 			}
+			if req.Workload != "" && len(c.Tree) > 0 {
+				req.PID = c.Tree[0].PID
+			}
 			if err := s.output(cmd).write(c, func(w io.Writer) { explainCheck(w, req, c, all) }); err != nil {
 				return err
 			}
 			if !c.Movable {
-				return &exitError{exitRefused, fmt.Errorf("process %d cannot move: %s", req.PID, formatBlockers(c.Blockers, all))}
+				return &exitError{exitRefused, fmt.Errorf("%s cannot move: %s", cmp.Or(req.Workload, fmt.Sprint("process ", req.PID)), formatBlockers(c.Blockers, all))}
 			}
 			return nil
 		},
 	}
 	addFrom(cmd, &req.From)
+	named.addFlags(cmd)
+	addTransferBoot(cmd, &req.Options)
 	flags := cmd.Flags()
 	flags.StringVar(&req.To, "to", "", "destination `HOST`, or \"any\" (default: check the source only)")
 	addRequire(cmd, &req.Require)

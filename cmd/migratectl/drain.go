@@ -31,6 +31,9 @@ This includes the host's own daemons, unless a supervisor would restart them. Ru
 --dry-run first, and pin those daemons with a policy:
   migratectl policy set daemons --command 'sshd|cron' --never
 
+Containers and systemd services stay unless --container, --unit or a policy with
+--automatic names them.
+
 An empty host may still forward connections to its own address, or relay standard
 streams. The drain then fails, or with --wait runs until they have ended. A service
 address migrates with the process that is bound to it, or with the only process that
@@ -92,6 +95,8 @@ Exit codes: 0 the host is safe to reboot, 2 processes, connections or streams re
 	flags.BoolVar(&o.AllowDegraded, "allow-degraded", false, "accept state that cannot be restored exactly, and processes that a supervisor would restart")
 	addRequire(cmd, &req.Require)
 	addPriority(cmd, &req.Priority)
+	addWorkloads(cmd, &o.Workloads, "also migrate")
+	addTransferBoot(cmd, o)
 	addCarry(cmd, o)
 	addOutside(cmd, o)
 	addIgnoreCPUFeatures(cmd, &o.IgnoreCPUFeatures)

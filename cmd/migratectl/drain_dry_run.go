@@ -19,6 +19,14 @@ func (s *settings) drainDryRun(cmd *cobra.Command, client *api.Client, host stri
 	}
 	d := migrate.Drain{Host: host, Trees: []migrate.DrainedTree{}, Findings: []migrate.TreeFindings{}}
 	for _, p := range migrate.Roots(list.Processes) {
+		why, err := excluded(cmd.Context(), client, host, migrate.Tree(list.Processes, p.PID), req.Options)
+		if err != nil {
+			return refused(err)
+		}
+		if why != "" {
+			d.Trees = append(d.Trees, migrate.DrainedTree{PID: p.PID, Command: p.Command, State: migrate.TreeStays, Why: why})
+			continue
+		}
 		c, err := checkForDrain(cmd.Context(), client, api.CheckRequest{PID: p.PID, From: host, To: migrate.AnyHost, Require: req.Require, Options: req.Options})
 		if err != nil {
 			return refused(err)

@@ -31,6 +31,7 @@ func newMove(s *settings) *cobra.Command {
 		o         = &req.Options
 		bandwidth bitRate
 		detach    bool
+		named     workloadName
 	)
 	cmd := &cobra.Command{
 		Use:   "move PID --to HOST",
@@ -38,6 +39,9 @@ func newMove(s *settings) *cobra.Command {
 		Long: `Live-migrates a process and its descendants to another host. Memory is copied in
 rounds while the process runs. The process is then frozen, its remaining state is
 transferred, and it resumes on the destination.
+
+A container (--container, or the PID of its init) or a systemd service (--unit) stays
+under the control of its runtime or of systemd on the destination.
 
 If preflight finds blockers, they are listed and nothing is changed (exit code 2).
 If the migration fails before it commits, the process keeps running on the source
@@ -67,6 +71,8 @@ can gain root on it. --user limits the restored process to that user's privilege
 Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops waiting
 (exit code 4); use "migratectl show ID" to see the result.`,
 		Example: `  migratectl move 4711 --to host-b
+  migratectl move --container web --to host-b
+  migratectl move --unit redis-server --to host-b
   migratectl move 4711 --to any --require disk=ssd     # choose a host by label
   migratectl move 4711 --to host-b --rehearse          # measure without moving
   migratectl move 4711 --to host-b --max-downtime 20ms --strict
@@ -79,9 +85,9 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
   migratectl move 4711 --to host-b --carry-directory /srv/app
   migratectl move 4711 --to host-b --user 1000         # the source is not trusted
   id=$(migratectl move 4711 --to host-b --detach); migratectl watch $id`,
-		Args: one("PID"),
+		Args: named.args,
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if req.PID, err = parsePID(args[0]); err != nil {
+			if req.PID, req.Workload, err = named.parse(args); err != nil {
 				return err
 			}
 			o.BandwidthBytes = uint64(bandwidth)
@@ -112,6 +118,8 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 	addPriority(cmd, &req.Priority)
 	flags.StringVar(&req.Cause, "cause", "", "`TEXT` to record as the reason for the migration")
 	addFrom(cmd, &req.From)
+	named.addFlags(cmd)
+	addTransferBoot(cmd, o)
 	flags.DurationVar(&o.MaxDowntime, "max-downtime", migrate.DefaultMaxDowntime, "freeze the process once the estimated downtime is within this limit")
 	flags.BoolVar(&o.Strict, "strict", false, "abort rather than exceed --max-downtime")
 	flags.IntVar(&o.MaxRounds, "max-rounds", migrate.DefaultMaxRounds, "maximum number of pre-copy rounds before the freeze")

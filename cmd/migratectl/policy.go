@@ -72,6 +72,7 @@ pre-copy is always enforced.`,
 	flags := cmd.Flags()
 	flags.SortFlags = false
 	addMatch(cmd, &p.Match)
+	flags.BoolVar(&p.Automatic, "automatic", false, "let drains and the balancer migrate matching containers and units")
 	flags.BoolVar(&p.Never, "never", false, "never migrate matching processes")
 	flags.DurationVar(&p.MaxDowntime, "max-downtime", 0, "upper limit for \"move --max-downtime\"")
 	flags.BoolVar(&p.Strict, "strict", false, "abort rather than exceed the maximum downtime")
@@ -91,6 +92,7 @@ func listPolicies(w io.Writer, all ...migrate.Policy) {
 	for _, p := range all {
 		var rules phrases
 		rules.add(p.Never, "never")
+		rules.add(p.Automatic, "automatic")
 		rules.add(p.MaxDowntime > 0, "max-downtime %v", p.MaxDowntime)
 		rules.add(p.Strict, "strict")
 		rules.add(p.BandwidthBytes > 0, "bandwidth %s", bits(p.BandwidthBytes))
@@ -115,6 +117,7 @@ func addMatch(cmd *cobra.Command, m *migrate.Match) {
 	flags.Var((*labelList)(&m.Labels), "label", "match processes on hosts with this label (repeatable)")
 	flags.Var((*userList)(&m.Users), "user", "match processes of this `UID` or local user name (repeatable)")
 	flags.StringVar(&m.Command, "command", "", "match command lines against this `REGEXP`, like pgrep -f")
+	addWorkloads(cmd, &m.Workloads, "match")
 }
 
 // matching tells in their words which are chosen.
@@ -123,6 +126,7 @@ func matching(m migrate.Match) string {
 	parts.add(len(m.Labels) > 0, "label %s", m.Labels)
 	parts.add(len(m.Users) > 0, "user %s", (*userList)(&m.Users))
 	parts.add(m.Command != "", "command %s", m.Command)
+	parts.add(len(m.Workloads) > 0, "%s", strings.Join(m.Workloads, ","))
 	return cmp.Or(parts.String(), "all")
 }
 

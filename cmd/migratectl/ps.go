@@ -44,7 +44,7 @@ Command lines are truncated to the terminal width. Piped and --json output is co
 				for _, p := range list.Processes {
 					rows = append(rows, []string{
 						p.Host, strconv.Itoa(p.PID), strconv.Itoa(p.PPID), strconv.Itoa(p.UID), p.State,
-						strconv.Itoa(p.Threads), size(p.ResidentBytes), strconv.Itoa(p.Sockets), p.Migration, p.Command,
+						strconv.Itoa(p.Threads), size(p.ResidentBytes), strconv.Itoa(p.Sockets), p.Migration, commandOf(p),
 					})
 				}
 				var text strings.Builder

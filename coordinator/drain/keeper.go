@@ -227,6 +227,7 @@ func (k *Keeper) advance(ctx context.Context, d *migrate.Drain) error {
 	}
 	if err == nil {
 		compare(d, processes)
+		exclude(d, func(pid int) string { return k.planner.Excluded(d.Host, migrate.Tree(processes, pid), d.Options) })
 	}
 	busy := other >= 0 || slices.ContainsFunc(processes, func(p migrate.Process) bool { return p.Migration != "" })
 	closed := func(pid int) string { return k.planner.Closed(d.Host, migrate.Tree(processes, pid)) }

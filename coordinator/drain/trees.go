@@ -104,6 +104,18 @@ func compare(d *migrate.Drain, processes []migrate.Process) {
 	}
 }
 
+// exclude marks the waiting trees for which why returns a reason as staying.
+func exclude(d *migrate.Drain, why func(pid int) string) {
+	for i, t := range d.Trees {
+		if t.State != migrate.TreeWaiting {
+			continue
+		}
+		if reason := why(t.PID); reason != "" {
+			d.Trees[i].State, d.Trees[i].Why = migrate.TreeStays, migrate.Clip(reason, reasonBytes)
+		}
+	}
+}
+
 // isRoot reports whether p is the root process of t. Drains stored by earlier releases have no start times.
 func isRoot(t migrate.DrainedTree, p migrate.Process) bool {
 	return t.PID == p.PID && (t.Start == 0 || t.Start == p.Start)

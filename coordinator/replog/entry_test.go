@@ -31,6 +31,7 @@ var (
 		Strict: true, Rehearse: true, Verify: true, AllowDegraded: true, WithAddresses: []netip.Addr{prefix.Addr()}, Stdio: "detach",
 		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate, CarryLimits: true, IgnoreCPUFeatures: []string{"rtm"},
 		Syslog: migrate.OutsideRefuse, UnixSockets: migrate.OutsideClose, Users: []uint32{1000},
+		Workloads: []string{"unit/a.service"}, TransferBoot: true,
 		DropConnections: true, With: []int{7},
 		Mode: migrate.ModeHybrid, AutoConverge: true, MaxThrottle: 90,
 	}
@@ -155,7 +156,7 @@ func withoutLaterOptions(o migrate.Options) migrate.Options {
 	o.WithAddresses, o.Stdio, o.CarryFiles, o.CarryDirectories = nil, "", migrate.CarryNone, nil
 	o.DropConnections, o.With = false, nil
 	o.Mode, o.AutoConverge, o.MaxThrottle = "", false, 0
-	o.IgnoreCPUFeatures = nil
+	o.IgnoreCPUFeatures, o.Workloads, o.TransferBoot = nil, nil, false
 	o.PIDs, o.CarryLimits, o.Syslog, o.UnixSockets, o.Users = "", false, "", "", nil
 	return o
 }

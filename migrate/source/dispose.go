@@ -38,7 +38,11 @@ func (m *Migration) dispose(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
 	m.network.EndOrphans() // while the resets of that are dropped for certain
-	m.network.ForwardHeld()
+	if !m.ownNetwork() {
+		m.network.ForwardHeld()
+	} else if err := m.depart(ctx); err != nil {
+		return fmt.Errorf("disconnecting the container: %w", err)
+	}
 	if err := m.network.ForwardStaying(ctx); err != nil { // to be tried again
 		return fmt.Errorf("removing the source process: %w", err)
 	}
@@ -54,6 +58,9 @@ func (m *Migration) dispose(ctx context.Context) error {
 	if !m.plan.Checkpoint { // nobody goes on with them otherwise
 		m.network.Silence()
 	}
+	if err := m.retire(ctx); err != nil {
+		return errors.Join(append(errs, err)...)
+	}
 	stays := m.tree.standIn()
 	for _, p := range m.processes {
 		if p == stays {
@@ -66,7 +73,7 @@ func (m *Migration) dispose(ctx context.Context) error {
 	if err := m.tree.killOthers(stays); err != nil { // nothing of the tree must run on here, even if the plan did not know it
 		return errors.Join(append(errs, err)...)
 	}
-	for _, p := range m.processes {
+	for _, p := range m.reapOrder() {
 		if p == stays {
 			errs = append(errs, m.tree.vacate(ctx, p))
 			continue

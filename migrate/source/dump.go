@@ -12,6 +12,9 @@ import (
 
 // takeImage reads the state of the stopped tree, except for memory and socket queues.
 func (m *Migration) takeImage(ctx context.Context) error {
+	if err := m.checkOutsiders(ctx, 0); err != nil {
+		return err
+	}
 	targets := m.processes.Targets()
 	if err := task.CheckCode(m.dump, targets); err != nil {
 		return errors.Join(m.blocked(), err)

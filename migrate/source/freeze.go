@@ -46,6 +46,9 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	defer freezer.KeepQuiet(quietAtMost)()
 
 	// 1. Do all that is possible while the tree runs.
+	if err := m.checkOutsiders(ctx, outsiderTimeout); err != nil {
+		return err
+	}
 	if err := m.network.SettleConnections(ctx); err != nil {
 		return err
 	}
@@ -157,7 +160,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 		cancel()
 	}
 	if err == nil {
-		err = m.network.PlanForward(reply.Addresses)
+		err = m.planForward(ctx, reply.Addresses)
 	}
 	if err != nil {
 		return err
@@ -279,6 +282,9 @@ func (m *Migration) surveyFrozen(ctx context.Context, n uint32) (*precopy.Survey
 
 func (m *Migration) sendState(ctx context.Context) error {
 	if err := anon.NoteEvents(m.dump); err != nil {
+		return err
+	}
+	if err := m.finishWorkload(ctx); err != nil {
 		return err
 	}
 	encoded, err := m.image.Renumbered(ns.Own(m.dump)).Encode()

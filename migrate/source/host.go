@@ -34,6 +34,8 @@ type HostConfig struct {
 	// Own reports whether a process is the agent's own or another daemon of
 	// ours, which are not to be moved.
 	Own func(pid int) bool
+	// Managed is nil unless the Host migrates one container or unit.
+	Managed *Managed
 }
 
 // A Host is what all migrations that leave this host share.

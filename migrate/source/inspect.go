@@ -90,7 +90,10 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := m.tree.enclose(ctx); err != nil {
 		return nil, err
 	}
-	if !m.config.Checkpoint || !m.config.Options.Rehearse { // it leaves
+	if err := m.checkOutsiders(ctx, outsiderTimeout); err != nil {
+		return nil, err
+	}
+	if m.workload() == nil && (!m.config.Checkpoint || !m.config.Options.Rehearse) { // it leaves
 		for _, pid := range append([]int{m.config.PID}, m.config.Options.With...) {
 			if err := m.checkSupervisor(pid); err != nil {
 				return nil, err
@@ -158,7 +161,7 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := errors.Join(netsock.CheckTunSockets(m.dump, inventory, m.pids()), file.CheckMappedLocks(m.dump, inventory), file.AttachLocalData(m.dump, inventory, m.host.stale.Superseded), file.AddListed(m.dump, inventory)); err != nil {
 		return nil, err
 	}
-	err = file.AddDigests(ctx, m.dump, inventory.Files)
+	err = errors.Join(file.AddDigests(ctx, m.dump, inventory.Files), m.describeWorkload(ctx, inventory))
 	return inventory.Renumbered(ns.Own(m.dump)), err
 }
 

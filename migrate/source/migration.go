@@ -170,6 +170,7 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 		dump:      h.newDump(c.Options.AllowDegraded),
 	}, group)
 	ns.NoteNamespace(m.dump, c.PID)
+	m.manage()
 	m.dump.Addresses, m.dump.Directories, m.dump.CarryLimits = c.Addresses, c.Options.CarryDirectories, c.Options.CarryLimits && !c.Checkpoint
 	m.dump.CarryFiles = c.Options.CarryFiles != migrate.CarryNone
 	m.dump.Checkpoint, m.dump.GoesOn = c.Checkpoint, c.Options.Rehearse

@@ -292,6 +292,7 @@ func (m *Migration) send(ctx context.Context, s *precopy.Survey, n uint32, last 
 	m.gauges.mu.Lock()
 	m.gauges.round, m.gauges.stream, m.gauges.pages = n, stream, s.Pages()
 	m.gauges.mu.Unlock()
+	s.Layout.Container = m.workload().Container()
 	layout, err := s.Layout.Renumbered(ns.Own(m.dump)).Encode()
 	if err != nil {
 		return pageserver.RoundStats{}, fmt.Errorf("encoding the layout: %w", err)

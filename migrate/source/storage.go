@@ -19,6 +19,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/extent"
 	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
+	"github.com/pagurus-project/pagurus/migrate/internal/layer"
 	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
 	"github.com/pagurus-project/pagurus/migrate/internal/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
@@ -32,6 +33,7 @@ import (
 type storage struct {
 	offer    *wire.Storage  // nil: nothing is carried, or the destination is of an older release
 	mirror   *mirror.Sender // nil: carried files are sent as objects
+	layers   *layer.Sender  // nil unless the tree is a container or unit
 	surveyed time.Time      // when the last round began to look at the files
 }
 
@@ -42,6 +44,9 @@ func (h *Host) Keep(dir string) { h.stale = stale.In(dir) }
 // startStorage answers the destination's probes, learns what to carry, and starts tracking it.
 func (m *Migration) startStorage(ctx context.Context, heard *replies) error {
 	if m.storage.offer == nil {
+		if m.workload() != nil {
+			return errors.New("the destination does not accept the workload's files")
+		}
 		if len(m.config.Options.CarryDirectories) > 0 && !m.config.Checkpoint {
 			return errors.New("the destination cannot receive directories from this release; upgrade its agent")
 		}
@@ -152,6 +157,9 @@ func (m *Migration) surveyFiles(ctx context.Context, s *precopy.Survey, final bo
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, allowed, fmt.Errorf("the last changes of the carried files took more than %v", allowed))
 		defer cancel()
+	}
+	if err := m.sendLayers(ctx); err != nil {
+		return err
 	}
 	runs, err := m.storage.mirror.Survey(ctx, s.Files, final)
 	if s.Runs = append(s.Runs, runs...); !first { // the freeze repeats this work

@@ -13,6 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
 	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -63,10 +64,11 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		return err
 	}
 	r := lifecycle.NewRestore(m, lifecycle.RestoreOptions{
-		Names: s.arrival.Names, Prestaged: &s.early, Terminals: s.builder.terminals, Namespace: kind.Namespace{Init: s.plan.Init},
+		Names: s.arrival.Names, Prestaged: &s.early, Terminals: s.builder.terminals, Namespace: s.namespace(),
 		Objects: s.files.objects, Seen: s.files.seen, Stage: s.files.stage, Namer: s.files.namer(), NoteQueue: s.noteQueue,
 		Entrance: s.config.Entrance, Rights: s.rights, AllowDegraded: s.config.Options.AllowDegraded,
 	})
+	stdio.UseInherited(r, s.managed.inherited())
 	shells := s.builder.shells()
 	if err := errors.Join(lifecycle.Restore(ctx, r, shells), r.Close()); err != nil {
 		s.plan.IPC = ipc.Made(r) // what was in the way is somebody else's
@@ -162,7 +164,9 @@ func (s *Shell) awaitClocks(ctx context.Context, pid int, then image.Clocks) err
 }
 
 // closeOurs lets go of what was only needed for building.
-func (s *Shell) closeOurs() error { return errors.Join(s.builder.close(), s.files.close()) }
+func (s *Shell) closeOurs() error {
+	return errors.Join(s.builder.close(), s.files.close(), s.managed.close())
+}
 
 // checkRights comes before anything is done that an image says.
 func (s *Shell) checkRights(ctx context.Context, m *image.Image) error {

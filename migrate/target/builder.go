@@ -243,8 +243,13 @@ func (b *builder) makeProcess(ctx context.Context, p, parent *process, state *im
 // cloneProcess makes a process as its parent's child, or as an orphan if that stays behind or is in another session.
 func (b *builder) cloneProcess(ctx context.Context, parent *process, state *image.ProcessState) (made *process, err error) {
 	args := parasite.CloneArgs{Flags: uint64(state.Shares), TID: state.PID, ExitSignal: unix.Signal(state.ExitSignal)}
-	b.awaitFree(ctx, state.PID) // who had the id may just have been ended
+	root := b.managed != nil && len(b.processes) == 0
+	if !root {
+		b.awaitFree(ctx, state.PID) // who had the id may just have been ended
+	}
 	switch {
+	case root:
+		made, err = b.makeRoot(ctx, state)
 	case parent == nil || parent.session != state.SID && state.SID != state.PID:
 		made, err = b.cloneOrphan(ctx, parent, state)
 	case state.Forked:
@@ -263,7 +268,7 @@ func (b *builder) cloneProcess(ctx context.Context, parent *process, state *imag
 			return nil, err
 		}
 	}
-	if len(b.processes) == 1 && b.ids == nil { // the others are born in the group
+	if len(b.processes) == 1 && b.ids == nil && !root { // the others are born in the group
 		return made, b.enter(state.PID)
 	}
 	return made, nil

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
@@ -59,7 +58,7 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	// process from running. After a thaw the sockets belong to the program.
 	if !s.plan.Thawed {
 		lifecycle.BeforeThaw(&s.arrival, lifecycle.Commit{
-			Repeated: again, Prestaged: &s.early, Namespace: kind.Namespace{Init: s.plan.Init},
+			Repeated: again, Prestaged: &s.early, Namespace: s.namespace(),
 			FillQueues: s.network.takeQueues, PublishFiles: s.files.publishFiles,
 		}, s.lose)
 	}

@@ -75,7 +75,7 @@ func (h *Host) Close() {
 // Check compares what a tree needs with what this host has. It changes nothing. If the inventory has a life, the tree comes
 // home, and who has the first process's id stands in for it.
 func (h *Host) Check(ctx context.Context, inventory *image.Image, o migrate.Options) (blockers, warnings []migrate.Finding, err error) {
-	c, err := h.check(ctx, inventory, &o)
+	c, err := h.check(ctx, inventory, &o, nil)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -99,7 +99,7 @@ func (h *Host) admitted(users []uint32) (both []uint32, ok bool) {
 }
 
 // check also narrows the options to the users that this host admits, and resolves migrate.PIDsAuto.
-func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Options) (*kind.Check, error) {
+func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Options, m *Managed) (*kind.Check, error) {
 	users, ok := h.admitted(o.Users)
 	if !ok {
 		c := h.newCheck(ctx, inventory, *o, nil)
@@ -114,7 +114,7 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 	c := h.newCheck(ctx, inventory, *o, limit)
 	c.Seen = kind.NewSeen(limit)
 	c.Seen.ActAs(inventory)
-	if c.Storage, err = h.newStorage(inventory, *o); err != nil {
+	if c.Storage, err = h.newStorage(inventory, *o, m); err != nil {
 		return nil, err
 	}
 	if limit != nil && o.CarryFiles != migrate.CarryNone {
@@ -189,6 +189,7 @@ type Config struct {
 	InventoryRead time.Time
 	Options       migrate.Options
 	Entrance      kind.Entrance // nil: nobody here relays what leads out of the tree
+	Managed       *Managed      // nil unless the inventory is of a container or unit
 	// Save keeps the plan by which a later Recover finds what is left.
 	Save func(Plan) error
 }
@@ -210,6 +211,8 @@ type Plan struct {
 	Living []int `json:"living,omitempty"`
 	// Init is the first process of the PID namespace that is made for it; 0: none is.
 	Init int `json:"init,omitempty"`
+	// Member is the root process of a container or unit. Group then belongs to its manager.
+	Member int `json:"member,omitempty"`
 	// Segments are those of System V shared memory that are made for it.
 	Segments []int  `json:"segments,omitempty"`
 	Creator  uint32 `json:"creator,omitempty"` // the user in whose name they are
@@ -231,7 +234,11 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 		return nil, nil, nil, fmt.Errorf("migration ID %q is not a valid cgroup name", c.Migration)
 	}
 	requested := c
-	check, err := h.check(ctx, c.Inventory, &c.Options)
+	workload, err := newManaged(&c)
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	check, err := h.check(ctx, c.Inventory, &c.Options, c.Managed)
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -243,11 +250,13 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 		if ids, err = newPrivateIDs(); err != nil {
 			return nil, nil, warnings, err
 		}
+		ids.seed(workload)
 		c.Inventory = c.Inventory.Renumbered(ids.numbering())
 	}
 	s = newShell(&reservation{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), rights: check.Rights})
 	s.files.seen = check.Seen
 	s.plan = Plan{Migration: c.Migration, Group: s.group.Dir(), Staging: stage.NewStaging(c.Migration, c.Options.CarryFiles == migrate.CarryOverwrite)}
+	s.manage(workload)
 	s.files.storage = storage{Storage: check.Storage, expected: stage.ExpectedBy(check, c.Options.CarryDirectories)}
 	s.files.stage = stage.NewStage(&s.plan.Staging, s.files.storage.expected, s.files.saveSynced)
 	for i := range c.Inventory.Processes {

@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
 	"github.com/pagurus-project/pagurus/migrate/internal/mm"
+	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
@@ -70,6 +72,9 @@ func (s *Shell) growObjects(ctx context.Context, objects []image.Object) error {
 			continue
 		}
 		file, err := s.makeObject(ctx, o)
+		if err == nil && s.managed != nil && o.Kind == image.ObjectCarried { // the skeleton maps it
+			file, err = ns.ReopenInMounts(s.namespace(), file, unix.O_RDWR)
+		}
 		if err != nil {
 			return err
 		}
@@ -94,7 +99,7 @@ func (s *Shell) makeObject(ctx context.Context, o *image.Object) (*os.File, erro
 		return s.files.stage.Make(len(s.files.objects), o)
 	}
 	if o.Kind != image.ObjectSegment {
-		return file.MakeObject(s.plan.Init, o, s.rights, s.files.namer())
+		return file.MakeObject(cmp.Or(s.plan.Init, s.plan.Member), o, s.rights, s.files.namer())
 	}
 	if err := ipc.SegmentFree(o); err != nil {
 		return nil, fmt.Errorf("creating System V shared memory %d: %w", o.ID, err)

@@ -116,6 +116,10 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 			if err := s.files.applyFiles(m.Payload); err != nil {
 				return err
 			}
+		case wire.KindLayer:
+			if err := s.managed.applyLayer(m.Payload); err != nil {
+				return err
+			}
 		case wire.KindNeeds:
 			if err := s.files.answerNeeds(ctx, m.Payload); err != nil {
 				return err
@@ -173,6 +177,9 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 			return false, fmt.Errorf("verifying memory: it differs from the source in %v and %d other ranges", differing[0], len(differing)-1)
 		}
 	}
+	if err := s.managed.adjust(ctx, m); err != nil {
+		return false, err
+	}
 	if s.arrival, err = lifecycle.ArrivalOf(m, s.config.Migration, netsock.PrestagedConnections(&s.early), s.files.stage, s.rights); err != nil {
 		return false, err
 	}
@@ -200,7 +207,9 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 		}
 	}
 	var addresses []netip.Addr
-	if len(s.arrival.Lodging.Flows) > 0 || m.Waiting > 0 {
+	if s.managed != nil && s.managed.Adjust != nil {
+		addresses = s.managed.reachable
+	} else if len(s.arrival.Lodging.Flows) > 0 || m.Waiting > 0 {
 		// Where the source has found it, the network does.
 		best, _ := netip.ParseAddrPort(s.conn.LocalAddr().String())
 		if addresses, err = hostnet.Reachable(best.Addr().Unmap()); err != nil {
@@ -239,6 +248,10 @@ func (s *Shell) takeLate(receiver *pageserver.Receiver) {
 			select {
 			case s.network.queues <- queues.Renumbered(s.ids.numbering()):
 			case <-s.ran: // nobody waits for them any more
+			}
+		case wire.KindPackets:
+			if <-s.ran; !s.gone && s.managed != nil && s.managed.Packets != nil {
+				s.managed.Packets(m.Payload)
 			}
 		case wire.KindSignals:
 			signals, err := wire.DecodeSignals(m.Payload)

@@ -26,7 +26,7 @@ func (s *Shell) wasKilled(ctx context.Context) (bool, error) {
 		_, found := slices.BinarySearch(pids, pid)
 		return !found || procfs.Process{PID: pid}.Dying()
 	}
-	nobody := len(pids) == 0 || slices.Equal(pids, []int{s.plan.Init})
+	nobody := len(pids) == 0 || s.plan.Member == 0 && slices.Equal(pids, []int{s.plan.Init})
 	switch {
 	case s.plan.Thawed && nobody:
 		if err = s.group.Thaw(); errors.Is(err, fs.ErrNotExist) { // and Sweep takes it

@@ -18,14 +18,15 @@ import (
 
 // A reservation is the state that all parts of a [Shell] share.
 type reservation struct {
-	host   *Host
-	config Config
-	plan   Plan // the undo journal
-	group  freezer.Group
-	limits cgroup.Limits // to be set on the group
-	rights *rights.Limit // nil: unrestricted
-	ids    *privateIDs   // nil: the tree uses this host's PID namespace
-	conn   net.Conn      // the page stream; nil before Receive and after Recover
+	host    *Host
+	config  Config
+	plan    Plan // the undo journal
+	group   freezer.Group
+	limits  cgroup.Limits // to be set on the group
+	rights  *rights.Limit // nil: unrestricted
+	ids     *privateIDs   // nil: the tree uses this host's PID namespace
+	managed *managed      // nil unless the tree is a container or unit
+	conn    net.Conn      // the page stream; nil before Receive and after Recover
 }
 
 func (r *reservation) save() error { return r.config.Save(r.plan) }

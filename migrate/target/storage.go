@@ -44,11 +44,12 @@ type probe struct {
 	remove func()
 }
 
-func (h *Host) newStorage(inventory *image.Image, o migrate.Options) (kind.Storage, error) {
+func (h *Host) newStorage(inventory *image.Image, o migrate.Options, m *Managed) (kind.Storage, error) {
 	report, err := datadir.Attached(inventory)
 	s := kind.Storage{Report: report, Directories: o.CarryDirectories}
 	if report != nil {
 		s.Stale, s.Proofs = stale.In(h.kept).Index(), new(sharedfs.Proofs)
+		s.Stale.Fresh, err = disposable(inventory.Workload, m)
 	}
 	return s, err
 }

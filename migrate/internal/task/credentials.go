@@ -43,8 +43,17 @@ var Credentials = kind.Process{
 		}
 	},
 	Restore: func(r *kind.ProcessRestore) error {
-		own := kind.OwnCapabilities()
-		return r.EachThread(func(b *parasite.Batch, t *image.Thread) { addCredentials(b, &t.Credentials, own) })
+		own, bounding := kind.OwnCapabilities(), rights.Bounding()
+		if r.Namespace.User { // entering it has refilled the bounding set
+			status, err := procfs.Process{PID: r.Process.PID}.Status()
+			if err != nil {
+				return err
+			}
+			bounding = status.CapBnd
+		}
+		return r.EachThread(func(b *parasite.Batch, t *image.Thread) {
+			addCredentials(b, &t.Credentials, own, bounding, !r.Namespace.User)
+		})
 	},
 }
 
@@ -118,7 +127,7 @@ const (
 
 // addCredentials adds the calls that turn root's credentials into c. Each call
 // needs only what the ones before have left.
-func addCredentials(b *parasite.Batch, c *image.Credentials, own uint64) {
+func addCredentials(b *parasite.Batch, c *image.Credentials, own, bounding uint64, setGroups bool) {
 	if c.NoNewPrivs {
 		b.Call(unix.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
 	}
@@ -126,7 +135,7 @@ func addCredentials(b *parasite.Batch, c *image.Credentials, own uint64) {
 	// The inheritable set may hold what the bounding set does not any more.
 	kind.Capset(b, own, own, c.Inherit&own)
 	for capability := range 64 {
-		if bit := uint64(1) << capability; rights.Bounding()&bit != 0 && c.Bounding&bit == 0 {
+		if bit := uint64(1) << capability; bounding&bit != 0 && c.Bounding&bit == 0 {
 			b.Call(unix.SYS_PRCTL, unix.PR_CAPBSET_DROP, uintptr(capability), 0, 0, 0)
 		}
 	}
@@ -134,7 +143,9 @@ func addCredentials(b *parasite.Batch, c *image.Credentials, own uint64) {
 	for _, g := range c.Groups {
 		groups = append(groups, byte(g), byte(g>>8), byte(g>>16), byte(g>>24))
 	}
-	b.Call(unix.SYS_SETGROUPS, uintptr(len(c.Groups)), b.Bytes(groups))
+	if setGroups {
+		b.Call(unix.SYS_SETGROUPS, uintptr(len(c.Groups)), b.Bytes(groups))
+	}
 	b.Call(unix.SYS_SETRESGID, uintptr(c.GIDs[0]), uintptr(c.GIDs[1]), uintptr(c.GIDs[2]))
 	b.Call(unix.SYS_SETRESUID, uintptr(c.UIDs[0]), uintptr(c.UIDs[1]), uintptr(c.UIDs[2]))
 	// setfsgid and setfsuid return the former id instead of an error.

@@ -103,6 +103,11 @@ func (o *outsiders) launch(ctx context.Context, in kind.Namespace, of idPair) (i
 		return 0, err
 	}
 	b := p.First().Batch(ctx)
+	if in.User { // a thread may not look at a process outside its user namespace either
+		b.Call(unix.SYS_PIDFD_OPEN, uintptr(in.Member), 0) // becomes 0
+		b.Call(unix.SYS_SETNS, 0, unix.CLONE_NEWUSER)
+		b.Call(unix.SYS_CLOSE, 0)
+	}
 	b.Call(unix.SYS_SETRESGID, uintptr(of.gid), uintptr(of.gid), uintptr(of.gid))
 	b.Call(unix.SYS_SETRESUID, uintptr(of.uid), uintptr(of.uid), uintptr(of.uid))
 	kind.Capset(b, 0, 0, 0)

@@ -59,6 +59,7 @@
  * @property {number} uid
  * @property {string} host
  * @property {string} command
+ * @property {string} [workload]
  * @property {number} threads
  * @property {number} sockets
  * @property {number} resident_bytes
@@ -102,6 +103,8 @@
  * @property {boolean} [drop_connections]
  * @property {boolean} [rehearse]
  * @property {string[]} [with_addresses]
+ * @property {string[]} [workloads]
+ * @property {boolean} [transfer_boot]
  */
 
 /**

@@ -133,6 +133,7 @@ export function readOptions(form) {
     allow_degraded: form.has("allow_degraded"),
     drop_connections: form.has("drop_connections"),
     rehearse: form.has("rehearse"),
+    transfer_boot: form.has("transfer_boot"),
   };
   return Object.fromEntries(Object.entries(options).filter(([, value]) => value));
 }

@@ -10,7 +10,15 @@ import { FormDialog, checkbox, optionFields, readOptions, selectField } from "./
 
 /** @import { Resource } from "../resources.js" */
 /** @import { Check, Host, Options, Report } from "../types.js" */
-/** @typedef {{ pid: number, command: string, host: string, to?: string, options?: Options }} MoveTarget */
+/**
+ * @typedef {object} MoveTarget
+ * @property {number} pid
+ * @property {string} command
+ * @property {string} host
+ * @property {string} [workload]
+ * @property {string} [to]
+ * @property {Options} [options]
+ */
 
 /** @param {Check} check */
 function checkResult({ movable, blockers, warnings, tree, placement }) {
@@ -52,7 +60,7 @@ export function MoveDialog({ target, onClose }) {
         pid: target.pid,
         from: target.host,
         to: form.get("to"),
-        options: { ...target.options, ...readOptions(form) },
+        options: { ...(target.workload && { workloads: [target.workload] }), ...target.options, ...readOptions(form) },
       };
       setChecked(null);
       if (pressed !== "Move") return setChecked({ key, result: await send("POST", "check", request) });
@@ -65,13 +73,14 @@ export function MoveDialog({ target, onClose }) {
   return h(
     FormDialog,
     { title: `Move ${processName(target)}`, buttons: ["Check", "Move"], action, onSubmit, onInput, onClose },
-    h("p", { class: "muted" }, `Migrates this process and its descendants from ${target.host}.`),
+    h("p", { class: "muted" }, `Migrates ${target.workload ?? "this process and its descendants"} from ${target.host}.`),
     h("code", { class: "command" }, target.command),
     target.to
       ? selectField("Destination", "to", [[target.to, target.to]])
       : h(DestinationField, { source: target.host }),
     optionFields(
       h("label", null, "Addresses (--with-address)", h("input", { name: "with_addresses" })),
+      target.workload?.startsWith("unit/") && checkbox("Start at boot there (--transfer-boot)", "transfer_boot"),
       checkbox("Dry run: freeze and copy, then resume on the source", "rehearse"),
     ),
     checked?.key === key && checkResult(checked.result),

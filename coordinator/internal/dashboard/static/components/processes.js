@@ -17,6 +17,12 @@ import { table } from "./table.js";
 /** @param {Process} process */
 const identify = (process) => `${process.pid} ${process.command}`;
 
+/** @param {Process} process */
+const name = (process) => process.workload ?? program(process.command);
+
+/** @param {Process} process */
+const search = (process) => [process.pid, process.command, name(process)];
+
 /**
  * Checks stop each process briefly, so they run only on request, and only while the page is open.
  * @param {string} host
@@ -57,7 +63,7 @@ export function ProcessesCard({ host, load, session }) {
   /** @param {Process} process */
   const description = (process) =>
     group(
-      h("strong", { class: "clamp" }, program(process.command)),
+      h("strong", { class: "clamp" }, name(process)),
       h("code", { class: "clamp muted", title: process.command }, process.command),
       findings("bad", checks.results.get(identify(process))?.blockers ?? null),
     );
@@ -71,7 +77,7 @@ export function ProcessesCard({ host, load, session }) {
   /** @type {Column<Process>[]} */
   const columns = [
     { title: "PID", value: (p) => String(p.pid) },
-    { title: "Command", class: "wrap", value: (p) => program(p.command), cell: description },
+    { title: "Command", class: "wrap", value: name, cell: description },
     { title: "Parent", class: "number optional", value: (p) => String(p.ppid) },
     { title: "UID", class: "number optional", value: (p) => String(p.uid) },
     {
@@ -102,7 +108,7 @@ export function ProcessesCard({ host, load, session }) {
     errorNotice(checks.error),
     loaded(list, ({ processes }) =>
       processes?.length
-        ? table({ noun: "processes", items: processes, columns, id: (p) => p.pid, search: (p) => [p.pid, p.command] })
+        ? table({ noun: "processes", items: processes, columns, id: (p) => p.pid, search })
         : empty("No processes", "Processes that start on this host or migrate to it appear here."),
     ),
     target && h(MoveDialog, { target, onClose: () => setTarget(null) }),

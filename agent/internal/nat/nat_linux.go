@@ -1,0 +1,160 @@
+package nat
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/pagurus-project/pagurus/internal/conntrack"
+	"github.com/pagurus-project/pagurus/internal/hostnet"
+	"github.com/pagurus-project/pagurus/internal/tunnel"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/tcprepair/forward"
+)
+
+// State is what one host knows about the connections. It is plain data for the agent's journal.
+type State struct {
+	// Entries are this host's, with the container's address on this host's bridge as Local.
+	Entries []conntrack.Entry `json:"entries,omitempty"`
+	// Forward is how the source forwards those whose wire address does not migrate, and Forwarding that it may.
+	Forward    *forward.Forward `json:"forward,omitempty"`
+	Forwarding bool             `json:"forwarding,omitempty"`
+	// Pending says that the destination has not created the entries yet.
+	Pending bool `json:"pending,omitempty"`
+}
+
+func wireOf(e conntrack.Entry) hostnet.Flow {
+	return hostnet.Flow{Local: e.WireLocal, Remote: e.WireRemote}
+}
+
+func among(service []netip.Prefix, a netip.Addr) bool {
+	return slices.ContainsFunc(service, func(p netip.Prefix) bool { return p.Addr() == a })
+}
+
+// Lookup returns the entries of the socket flows that can migrate, with the socket's endpoint as Local. It leaves
+// out peers on this host and its bridge and, if drop is set, connections that would have to be forwarded.
+func (s *State) Lookup(bridge netip.Prefix, flows []hostnet.Flow, service []netip.Prefix, drop bool) ([]image.Tracked, error) {
+	sockets := make(map[hostnet.Flow]netip.AddrPort)
+	var wanted []conntrack.Entry
+	for _, f := range flows {
+		onBridge := netip.AddrPortFrom(bridge.Addr(), f.Local.Port())
+		sockets[hostnet.Flow{Local: onBridge, Remote: f.Remote}] = f.Local
+		wanted = append(wanted, conntrack.Entry{Local: onBridge, Remote: f.Remote})
+	}
+	found, err1 := conntrack.Lookup(wanted)
+	own, err2 := hostnet.LocalAddresses()
+	s.Entries = slices.DeleteFunc(found, func(e conntrack.Entry) bool {
+		peer := e.WireRemote.Addr()
+		return e.Local == e.WireLocal || own.Has(peer) || bridge.Contains(peer) || drop && !among(service, e.WireLocal.Addr())
+	})
+	var all []image.Tracked
+	for _, e := range s.Entries {
+		e.Local = sockets[hostnet.Flow{Local: e.Local, Remote: e.Remote}]
+		all = append(all, image.Tracked(e))
+	}
+	return all, errors.Join(err1, err2)
+}
+
+// ServiceAddresses returns the host's service addresses that migrate with a container: those that its connections
+// use, and those that were asked for. n may be nil.
+func ServiceAddresses(n *image.WorkloadNetwork, service []netip.Prefix, asked []netip.Addr) (along []netip.Prefix, missing []netip.Addr) {
+	for _, p := range service {
+		used := n != nil && slices.ContainsFunc(n.NAT, func(e image.Tracked) bool { return e.WireLocal.Addr() == p.Addr() })
+		if used || slices.Contains(asked, p.Addr()) {
+			along = append(along, p)
+		}
+	}
+	return along, slices.DeleteFunc(slices.Clone(asked), func(a netip.Addr) bool { return among(service, a) })
+}
+
+// Warnings tells of the connections of an inventory that their address owner has to forward.
+func Warnings(m *image.Image) []migrate.Finding {
+	flows := hostnet.Forwarded(m.HostView())
+	if len(flows) == 0 {
+		return nil
+	}
+	return []migrate.Finding{migrate.Findingf(migrate.CodeForwarded, "to free that host, use a service address (migratectl address) or --drop-connections",
+		"%d TCP connections are at %v, which does not migrate: the host that owns this address forwards their packets, and must stay up until they close", len(flows), flows[0].Local.Addr())}
+}
+
+// PlanForward chooses the path to a destination with the addresses there.
+func (s *State) PlanForward(migration string, along []netip.Prefix, there []netip.Addr) error {
+	var flows []hostnet.Flow
+	for _, e := range s.Entries {
+		if !among(along, e.WireLocal.Addr()) {
+			flows = append(flows, wireOf(e))
+		}
+	}
+	if len(flows) == 0 {
+		return nil
+	}
+	to, err := hostnet.Path(flows, there)
+	if err == nil && to.Device == tunnel.Device {
+		err = hostnet.ExpectReplies(flows)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot forward connections to the destination (--drop-connections gives them up instead): %w", err)
+	}
+	s.Forward = &forward.Forward{Name: migration, Flows: flows, To: to}
+	return nil
+}
+
+// StartForwarding carries out that plan, after saving the State. It may be repeated.
+func (s *State) StartForwarding(save func() error) error {
+	if s.Forward == nil {
+		return nil
+	}
+	s.Forwarding = true
+	if err := errors.Join(save(), hostnet.Dismiss(s.Forward.Flows)); err != nil {
+		return err
+	}
+	return hostnet.Forward(*s.Forward)
+}
+
+// StopForwarding undoes StartForwarding, if a decision is reversed.
+func (s *State) StopForwarding() error {
+	if !s.Forwarding {
+		return nil
+	}
+	_, err := hostnet.Accept(s.Forward.Name, s.Forward.Flows)
+	return errors.Join(forward.Remove(s.Forward.Name), err)
+}
+
+// Forget deletes the entries of connections that are not on this host. It keeps those that reserve
+// a port of this host for source NAT.
+func (s *State) Forget() {
+	if len(s.Entries) == 0 || s.Pending {
+		return
+	}
+	own, _ := hostnet.LocalAddresses()
+	_ = conntrack.Delete(slices.DeleteFunc(slices.Clone(s.Entries), func(e conntrack.Entry) bool { // otherwise they expire
+		return !e.Inbound && own[e.WireLocal.Addr()]
+	}))
+}
+
+// Expect notes the entries of a container that gets the address bridge here. It returns this host's addresses, best first.
+func (s *State) Expect(entries []image.Tracked, bridge, best netip.Addr) ([]netip.Addr, error) {
+	s.Entries, s.Pending = nil, true
+	for _, e := range entries {
+		e.Local = netip.AddrPortFrom(bridge, e.Local.Port())
+		s.Entries = append(s.Entries, conntrack.Entry(e))
+	}
+	return hostnet.Reachable(best)
+}
+
+// Arrive creates the entries, once the service addresses have arrived. It may be repeated.
+func (s *State) Arrive(migration string) error {
+	if len(s.Entries) == 0 {
+		return nil
+	}
+	s.Pending = false
+	var flows []hostnet.Flow
+	for _, e := range s.Entries {
+		flows = append(flows, wireOf(e))
+	}
+	tracked := conntrack.Replace(s.Entries)
+	_, err := hostnet.Accept(migration, flows)
+	return errors.Join(tracked, err, hostnet.Redirect(flows, nil))
+}

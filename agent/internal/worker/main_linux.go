@@ -1,0 +1,101 @@
+package worker
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/pagurus-project/pagurus/internal/hostnet"
+)
+
+// lingerTimeout bounds the background work of a finished migration.
+const lingerTimeout = 40 * time.Second
+
+// A server is the worker's side.
+type server struct {
+	agent *peer
+	pages *net.UnixConn
+
+	mu      sync.Mutex
+	closers []func() // wait for the engine's background work
+}
+
+// Main is the worker process. It returns when the agent hangs up.
+func Main() error {
+	calls, err1 := connOf(callsFD)
+	pages, err2 := connOf(pagesFD)
+	if err := errors.Join(err1, err2); err != nil {
+		return fmt.Errorf("%s is started by the agent only: %w", Name, err)
+	}
+	s := &server{agent: newPeer(calls), pages: pages}
+	(&outgoing{server: s}).register()
+	(&incoming{server: s}).register()
+	finish.handle(s.agent, s.finish)
+	s.agent.read(calls)
+	return nil
+}
+
+func (s *server) onFinish(f func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.closers = append(s.closers, f)
+}
+
+func (s *server) finish(ctx context.Context, _ None) (None, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for _, f := range s.closers {
+			f()
+		}
+	}()
+	select {
+	case <-done:
+	case <-ctx.Done():
+	case <-time.After(lingerTimeout):
+	}
+	return false, nil
+}
+
+// notify calls a method of the agent that has no result.
+func notify[In any](ctx context.Context, s *server, m Method[In, None], in In) error {
+	_, err := m.call(ctx, s.agent, in)
+	return err
+}
+
+// saver returns an engine's Save.
+func saver[P json.Marshaler](s *server) func(P) error {
+	return func(plan P) error {
+		data, err := plan.MarshalJSON()
+		if err != nil {
+			return fmt.Errorf("encoding the undo journal: %w", err)
+		}
+		return notify(context.Background(), s, Save, data)
+	}
+}
+
+// onHost returns a path by which the worker reaches a path of the host.
+func onHost(path string) string {
+	if path == "" {
+		return ""
+	}
+	return fmt.Sprintf("/proc/%d/root%s", os.Getppid(), path)
+}
+
+func (s Setup) apply() { hostnet.Advertise(s.Advertise) }
+
+// A pageConn is the proxied page stream, with the addresses of the real one.
+type pageConn struct {
+	net.Conn
+	ends Endpoints
+}
+
+func (c pageConn) LocalAddr() net.Addr  { return net.TCPAddrFromAddrPort(c.ends.Local) }
+func (c pageConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(c.ends.Remote) }

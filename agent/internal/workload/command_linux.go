@@ -1,0 +1,103 @@
+package workload
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/osthread"
+)
+
+const searchPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+// lookPath does not depend on the agent's environment.
+func lookPath(program string) (string, error) {
+	for _, dir := range filepath.SplitList(searchPath) {
+		if path := filepath.Join(dir, program); unix.Access(path, unix.X_OK) == nil {
+			return path, nil
+		}
+	}
+	return "", refusef("install "+program, "%s is not installed", program)
+}
+
+// command prepares a manager's command. It dies with the agent, so that it cannot race with a recovery.
+func command(ctx context.Context, program string, args ...string) (*exec.Cmd, error) {
+	path, err := lookPath(program)
+	if err != nil {
+		return nil, err
+	}
+	cmd := exec.CommandContext(ctx, path, args...)
+	cmd.Env, cmd.Dir, cmd.WaitDelay = []string{"PATH=" + searchPath, "HOME=/root"}, "/", time.Second
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: unix.SIGKILL}
+	return cmd, nil
+}
+
+// output runs a command and returns its standard output.
+func output(ctx context.Context, program string, args ...string) (string, error) {
+	cmd, err := command(ctx, program, args...)
+	if err != nil {
+		return "", err
+	}
+	return run(cmd, program)
+}
+
+func run(cmd *exec.Cmd, name string) (string, error) {
+	var stdout, stderr bytes.Buffer
+	if cmd.Stdout == nil {
+		cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	}
+	if err := osthread.Do(cmd.Run); err != nil && !errors.Is(err, exec.ErrWaitDelay) { // Pdeathsig follows the thread
+		lines := strings.Split(strings.TrimSpace(stderr.String()), "\n")
+		return "", fmt.Errorf("%s: %w: %s", name, err, lines[len(lines)-1])
+	}
+	return strings.TrimSpace(stdout.String()), nil
+}
+
+// detach has a command leave the agent's cgroup, umask and OOM protection. Its children supervise a workload.
+func (h *Host) detach(cmd *exec.Cmd) {
+	// The agent removes empty cgroups at any time, hence the repetition.
+	const script = `umask 022; echo 0 2>/dev/null >/proc/self/oom_score_adj
+		for try in 1 2 3; do mkdir -p "$0" && echo $$ >"$0/cgroup.procs" && exec "$@"; done; exit 1`
+	cmd.Args, cmd.Path = slices.Concat([]string{"sh", "-c", script, h.Group, cmd.Path}, cmd.Args[1:]), "/bin/sh"
+}
+
+var versionPattern = regexp.MustCompile(`(\d+)\.(\d+)`)
+
+// checkVersion refuses a program whose version does not begin with one of the known prefixes, such as "4." or "1.1.".
+func checkVersion(program, text string, known ...string) error {
+	version := versionPattern.FindString(text)
+	if slices.ContainsFunc(known, func(prefix string) bool { return strings.HasPrefix(version+".", prefix) }) {
+		return nil
+	}
+	return refusef("install a supported version: "+strings.Join(known, "x, ")+"x", "%s has the unsupported version %q", program, version)
+}
+
+// await polls until done is true or fails.
+func await(ctx context.Context, what string, done func() (bool, error)) error {
+	for pause := time.Millisecond; ; pause = min(2*pause, 50*time.Millisecond) {
+		if yes, err := done(); yes || err != nil {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("waiting for %s: %w", what, context.Cause(ctx))
+		case <-time.After(pause):
+		}
+	}
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}

@@ -1,0 +1,319 @@
+package workload
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/http"
+	"net/url"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// docker manages containers through the Docker Engine API.
+type docker struct{ *Host }
+
+type dockerSpec struct {
+	Config, HostConfig object
+	ImageID            string
+	Network            string // empty unless it is user-defined
+	Aliases            []string
+	Volumes            []Volume
+}
+
+// dockerSocket finds the API socket of the dockerd that runs on this host.
+func dockerSocket() (string, error) {
+	sockets := listeners("dockerd")
+	for _, pid := range daemons("dockerd") {
+		if path, ok := strings.CutPrefix(flagIn(argumentsOf(pid), "-H", "--host"), "unix://"); ok && slices.Contains(sockets, path) {
+			return path, nil
+		}
+	}
+	for _, path := range sockets {
+		if filepath.Base(path) != "metrics.sock" && filepath.Base(filepath.Dir(path)) != "libnetwork" {
+			return path, nil
+		}
+	}
+	return "", refusef("start Docker on that host", "no dockerd listens on a Unix socket")
+}
+
+// dockerCall makes one request. A missing object is fs.ErrNotExist.
+func dockerCall(ctx context.Context, method, path string, in, out any) error {
+	socket, err := dockerSocket()
+	if err != nil {
+		return err
+	}
+	var body []byte
+	if in != nil {
+		if body, err = json.Marshal(in); err != nil {
+			return err
+		}
+	}
+	req, err := http.NewRequestWithContext(ctx, method, "http://docker"+path, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	req.Header.Set("Content-Type", "application/json")
+	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", socket)
+	}}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return fmt.Errorf("calling Docker: %w", err)
+	}
+	defer resp.Body.Close()
+	if body, err = io.ReadAll(resp.Body); err != nil {
+		return fmt.Errorf("calling Docker: %w", err)
+	}
+	var problem struct{ Message string }
+	switch _ = json.Unmarshal(body, &problem); {
+	case resp.StatusCode == http.StatusNotFound:
+		return fmt.Errorf("docker: %s: %w", problem.Message, fs.ErrNotExist)
+	case resp.StatusCode >= http.StatusBadRequest:
+		return fmt.Errorf("docker: %s", problem.Message)
+	case out == nil:
+		return nil
+	}
+	return json.Unmarshal(body, out)
+}
+
+func dockerGet(ctx context.Context, path string, out any) error {
+	return dockerCall(ctx, http.MethodGet, path, nil, out)
+}
+
+type dockerListed struct {
+	ID    string
+	Names []string
+}
+
+// dockerNames returns the names of running containers by ID, as far as Docker answers quickly.
+func dockerNames(ctx context.Context) map[string]string {
+	ctx, cancel := context.WithTimeout(ctx, 1500*time.Millisecond)
+	defer cancel()
+	var list []dockerListed
+	_ = dockerGet(ctx, "/containers/json", &list)
+	names := make(map[string]string)
+	for _, c := range list {
+		for _, name := range c.Names {
+			if strings.Count(name, "/") == 1 { // the others are links
+				names[c.ID] = name[1:]
+			}
+		}
+	}
+	return names
+}
+
+type dockerInspection struct {
+	Name, Image        string
+	State              struct{ Pid int }
+	Config, HostConfig object
+	Mounts             []struct {
+		Type, Name, Destination, Driver string
+		RW                              bool
+	}
+	NetworkSettings struct {
+		Ports    map[string][]object
+		Networks map[string]struct{ Aliases []string }
+	}
+}
+
+func (k docker) describe(ctx context.Context, f *Found, _ migrate.Options, d *Description) error {
+	var c dockerInspection
+	if err := dockerGet(ctx, "/containers/"+f.ID+"/json", &c); err != nil {
+		return err
+	}
+	f.Name = strings.TrimPrefix(c.Name, "/")
+	spec := dockerSpec{Config: c.Config, HostConfig: c.HostConfig, ImageID: c.Image}
+	switch labels := field[map[string]string](c.Config, "Labels"); {
+	case labels["com.docker.swarm.task.id"] != "":
+		return refusef("let Swarm reschedule it", "container %s is a Swarm task, which is not supported", f.Name)
+	case len(field[[]string](c.HostConfig, "Links"))+len(field[[]string](c.HostConfig, "VolumesFrom")) > 0:
+		return refusef("run it without --link and --volumes-from", "container %s depends on other containers", f.Name)
+	}
+	if err := spec.noteVolumes(ctx, &c); err != nil {
+		return err
+	}
+	if _, err := d.describeContainer(f, spec.Volumes); err != nil {
+		return err
+	}
+	for name, n := range c.NetworkSettings.Networks {
+		if !slices.Contains([]string{"bridge", "host", "none"}, name) {
+			spec.Network, spec.Aliases = name, slices.DeleteFunc(n.Aliases, func(alias string) bool { return strings.HasPrefix(f.ID, alias) })
+			spec.HostConfig.set("NetworkMode", name)
+		}
+	}
+	// Ports that Docker has chosen must stay the same.
+	bindings := field[map[string][]object](c.HostConfig, "PortBindings")
+	for port, actual := range c.NetworkSettings.Ports {
+		chosen := len(bindings[port]) == 0 || field[string](bindings[port][0], "HostPort") == ""
+		if chosen && len(actual) > 0 && bindings != nil {
+			bindings[port] = actual
+		}
+	}
+	spec.HostConfig.set("PortBindings", bindings)
+	if !d.Workload.Has("uts") {
+		delete(spec.Config, "Hostname")
+	}
+	var err error
+	d.Instance.Name = f.Name
+	d.Instance.Spec, err = json.Marshal(spec)
+	return err
+}
+
+// noteVolumes lists the container's volumes, and has anonymous ones keep their generated names.
+func (s *dockerSpec) noteVolumes(ctx context.Context, c *dockerInspection) error {
+	binds, mounts := field[[]string](s.HostConfig, "Binds"), field[[]object](s.HostConfig, "Mounts")
+	for _, m := range c.Mounts {
+		if m.Type != "volume" {
+			continue
+		}
+		var volume struct{ Options map[string]string }
+		if err := dockerGet(ctx, "/volumes/"+m.Name, &volume); err != nil {
+			return err
+		}
+		s.Volumes = append(s.Volumes, Volume{Name: m.Name, Path: m.Destination, External: !m.RW || m.Driver != "local" || len(volume.Options) > 0})
+		if at := slices.IndexFunc(mounts, func(o object) bool { return filepath.Clean(field[string](o, "Target")) == m.Destination }); at >= 0 {
+			mounts[at].set("Source", m.Name)
+		} else if !slices.ContainsFunc(binds, func(bind string) bool { return strings.HasPrefix(bind, m.Name+":") }) {
+			binds = append(binds, m.Name+":"+m.Destination)
+		}
+	}
+	s.HostConfig.set("Binds", binds)
+	s.HostConfig.set("Mounts", mounts)
+	return nil
+}
+
+// runtime returns the name under which Docker knows the wrapper.
+func (k docker) runtime(ctx context.Context) (string, error) {
+	var info struct {
+		ServerVersion string
+		Runtimes      map[string]struct{ Path string }
+	}
+	if err := dockerGet(ctx, "/info", &info); err != nil {
+		return "", err
+	}
+	if err := errors.Join(checkVersion(Docker, info.ServerVersion, "20.10.", "23.", "24.", "25.", "26.", "27."), checkRunc(ctx)); err != nil {
+		return "", err
+	}
+	for name, runtime := range info.Runtimes {
+		if runtime.Path == k.Wrapper() {
+			return name, nil
+		}
+	}
+	return "", refusef(fmt.Sprintf(`add "runtimes": {"pagurus": {"path": %q}} to its daemon.json and reload dockerd`, k.Wrapper()),
+		"Docker on the destination does not know the runtime that Pagurus needs")
+}
+
+func (k docker) check(ctx context.Context, in *Instance) error {
+	spec, err := specOf[dockerSpec](in)
+	if err != nil || spec.Config == nil || spec.HostConfig == nil {
+		return errors.Join(errors.New("the source sent an invalid configuration"), err)
+	}
+	if _, err := k.runtime(ctx); err != nil {
+		return err
+	}
+	if dockerImageID(ctx, spec.ImageID) == "" {
+		name := field[string](spec.Config, "Image")
+		return refuseImage(Docker, name, spec.ImageID, dockerImageID(ctx, name))
+	}
+	var same dockerInspection // the name may also be a prefix of an ID
+	if dockerGet(ctx, "/containers/"+in.Name+"/json", &same) == nil && same.Name == "/"+in.Name {
+		return refuseName(in.Name, "docker rm")
+	}
+	if spec.Network != "" && dockerGet(ctx, "/networks/"+url.PathEscape(spec.Network), nil) != nil {
+		return refusef("create it there with docker network create", "the destination does not have the network %s", spec.Network)
+	}
+	var have []string
+	for _, v := range spec.Volumes {
+		if err := dockerGet(ctx, "/volumes/"+url.PathEscape(v.Name), nil); err == nil {
+			have = append(have, v.Name)
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	in.Created, err = checkVolumes(Docker, spec.Volumes, have)
+	return err
+}
+
+// dockerImageID is empty if there is no such image.
+func dockerImageID(ctx context.Context, name string) string {
+	var image struct{ ID string }
+	_ = dockerGet(ctx, "/images/"+url.PathEscape(name)+"/json", &image)
+	return image.ID
+}
+
+func (k docker) start(ctx context.Context, s Start) (int, error) {
+	spec, err := specOf[dockerSpec](s.Instance)
+	if err != nil {
+		return 0, err
+	}
+	runtime, err := k.runtime(ctx)
+	if err != nil {
+		return 0, err
+	}
+	body, labels := spec.Config, field[map[string]string](spec.Config, "Labels")
+	if labels == nil {
+		labels = make(map[string]string)
+	}
+	labels[migrationLabel] = s.Migration
+	body.set("Labels", labels)
+	if dockerImageID(ctx, field[string](body, "Image")) != spec.ImageID {
+		body.set("Image", spec.ImageID)
+	}
+	spec.HostConfig.set("Runtime", runtime)
+	body.set("HostConfig", spec.HostConfig)
+	delete(body, "MacAddress")
+	if spec.Network != "" {
+		endpoint := map[string]any{"Aliases": spec.Aliases}
+		if s.Address.IsValid() {
+			// Docker derives the MAC address from the IP address, and the source still uses that one.
+			mac := append(net.HardwareAddr{0x02}, make([]byte, 5)...)
+			_, _ = rand.Read(mac[1:]) // it never fails
+			body.set("MacAddress", mac.String())
+			endpoint["IPAMConfig"] = map[string]string{"IPv4Address": s.Address.String()}
+		}
+		body.set("NetworkingConfig", map[string]any{"EndpointsConfig": map[string]any{spec.Network: endpoint}})
+	}
+	var created dockerListed
+	if err := dockerCall(ctx, http.MethodPost, "/containers/create?name="+url.QueryEscape(s.Name), body, &created); err != nil {
+		return 0, err
+	}
+	if err := k.closeGate(s, created.ID); err != nil {
+		return 0, err
+	}
+	var c dockerInspection
+	if err = dockerCall(ctx, http.MethodPost, "/containers/"+s.ID+"/start", nil, nil); err == nil {
+		err = dockerGet(ctx, "/containers/"+s.ID+"/json", &c)
+	}
+	return c.State.Pid, err
+}
+
+func (k docker) remove(ctx context.Context, in *Instance) error {
+	all := []dockerListed{{ID: in.ID}}
+	if in.ID == "" { // the agent died, or the creation failed
+		filter := fmt.Sprintf(`{"label":[%q]}`, migrationLabel+"="+in.Migration)
+		if err := dockerGet(ctx, "/containers/json?all=1&filters="+url.QueryEscape(filter), &all); err != nil {
+			return err
+		}
+	}
+	for _, c := range all {
+		err := dockerCall(ctx, http.MethodDelete, "/containers/"+c.ID+"?force=1", nil, nil)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	for _, v := range in.Created {
+		_ = dockerCall(ctx, http.MethodDelete, "/volumes/"+v.Name, nil, nil) // it was not created yet, or another container uses it by now
+	}
+	return nil
+}

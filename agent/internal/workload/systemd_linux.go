@@ -1,0 +1,391 @@
+package workload
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/atomicfile"
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// systemd manages system services that are installed on both hosts.
+//
+// The skeleton cannot be the process that systemd starts, because it needs the source's PID. It joins the
+// placeholder's namespaces and cgroup instead, and is then announced as the main process (sd_notify(3), MAINPID=).
+type systemd struct{ *Host }
+
+type unitSpec struct {
+	Digest  string // of the unit file and its drop-ins
+	PIDFile bool   // the source has one
+	Enable  bool   // the destination takes over the start at boot
+}
+
+const (
+	notifySocket = "/run/systemd/notify"
+	dropInName   = "zz-pagurus-migration.conf"
+)
+
+// inert keeps a unit from running any command of its own, from restarting, and from failing when it is killed.
+const inert = `# Written by migrate-agent for the duration of a migration.
+[Service]
+ExecReload=
+ExecStop=
+ExecStopPost=
+Restart=no
+RestartForceExitStatus=
+KillMode=control-group
+KillSignal=SIGKILL
+SuccessExitStatus=SIGKILL
+TimeoutStopSec=10s
+`
+
+// placeholding starts the placeholder. As standard input it is executable whatever the sandbox hides.
+const placeholding = `Type=exec
+ExecCondition=
+ExecStartPre=
+ExecStart=
+ExecStart=/proc/self/fd/0
+ExecStartPost=
+PIDFile=
+RemainAfterExit=no
+NotifyAccess=all
+StandardInput=file:%s
+`
+
+// execPath finds the program in the property ExecStart.
+var execPath = regexp.MustCompile(`path=([-\w./+]+) ;`)
+
+func systemctl(ctx context.Context, args ...string) (string, error) {
+	if !exists("/run/systemd/system") { // sd_booted(3)
+		return "", refusef("choose a host that runs systemd", "systemd does not manage the host")
+	}
+	return output(ctx, "systemctl", append([]string{"--no-ask-password"}, args...)...)
+}
+
+// properties are those of systemctl show.
+type properties map[string]string
+
+func parseProperties(text string) properties {
+	p := make(properties)
+	for line := range strings.Lines(text) {
+		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
+		p[key] = value
+	}
+	return p
+}
+
+func show(ctx context.Context, unit string) (properties, error) {
+	text, err := systemctl(ctx, "show", "--", unit)
+	return parseProperties(text), err
+}
+
+func (p properties) stopped() bool {
+	return p["ActiveState"] == "inactive" || p["ActiveState"] == "failed"
+}
+
+func (p properties) digest() (string, error) {
+	dropIns := slices.DeleteFunc(strings.Fields(p["DropInPaths"]), func(path string) bool { return filepath.Base(path) == dropInName })
+	return digestOf(append([]string{p["FragmentPath"]}, dropIns...)...)
+}
+
+// mainPIDs returns those of all services, as far as systemd answers quickly.
+func mainPIDs(ctx context.Context) map[string]int {
+	ctx, cancel := context.WithTimeout(ctx, 1500*time.Millisecond)
+	defer cancel()
+	all := make(map[string]int)
+	text, _ := systemctl(ctx, "show", "--property=Id,MainPID", "--state=active,reloading", "*.service")
+	for unit := range strings.SplitSeq(text, "\n\n") {
+		p := parseProperties(unit)
+		all[p["Id"]], _ = strconv.Atoi(p["MainPID"])
+	}
+	return all
+}
+
+// supported refuses the settings that a migration would break.
+func (p properties) supported(unit string) error {
+	if p["SubState"] != "running" {
+		return refusef("try again when it is running", "%s is %s (%s)", unit, p["ActiveState"], p["SubState"])
+	}
+	if triggers := p["TriggeredBy"]; strings.Contains(triggers, ".socket") {
+		return refusef("let the service open its own sockets", "%s is socket-activated (%s), which is not supported", unit, triggers)
+	}
+	for _, rule := range []struct {
+		property string
+		allowed  []string
+	}{
+		{"Type", []string{"simple", "exec", "forking", "notify", "notify-reload", "idle"}},
+		{"Transient", []string{"no"}},
+		{"DynamicUser", []string{"no"}},
+		{"RootImage", nil},
+		{"RootDirectory", nil},
+		{"StandardInput", []string{"null"}},
+		{"WatchdogUSec", []string{"0", "infinity"}},
+		{"NFileDescriptorStore", []string{"0"}},
+		{"JoinsNamespaceOf", nil},
+	} {
+		if value := p[rule.property]; value != "" && !slices.Contains(rule.allowed, value) {
+			return refusef("restart the service on the destination instead", "%s has %s=%s, which is not supported", unit, rule.property, value)
+		}
+	}
+	return nil
+}
+
+func (s systemd) describe(ctx context.Context, f *Found, o migrate.Options, d *Description) error {
+	p, err := show(ctx, f.Name)
+	if err != nil {
+		return err
+	}
+	if err := p.supported(f.Name); err != nil {
+		return err
+	}
+	if p["MainPID"] != strconv.Itoa(f.PID) {
+		return refusef("use --unit "+f.Name+" without a PID", "process %d is not the main process of %s", f.PID, f.Name)
+	}
+	if d.Workload.Has("pid") {
+		return refusef("restart the service on the destination instead", "%s has a PID namespace, which is not supported", f.Name)
+	}
+	enabled := p["UnitFileState"] == "enabled"
+	spec := unitSpec{PIDFile: p["PIDFile"] != "" && exists(p["PIDFile"]), Enable: enabled && o.TransferBoot}
+	if spec.Digest, err = p.digest(); err != nil {
+		return err
+	}
+	warn := func(code migrate.Code, hint, format string, args ...any) {
+		d.Warnings = append(d.Warnings, migrate.Findingf(code, hint, format, args...))
+	}
+	switch {
+	case spec.Enable:
+		warn(migrate.CodeSupervised, "no action needed", "%s will be disabled on the source and enabled on the destination", f.Name)
+	case enabled:
+		warn(migrate.CodeSupervised, "use --transfer-boot to disable it there and enable it on the destination", "%s is enabled: the source would start it again at boot", f.Name)
+	}
+	if others := strings.Fields(p["RequiredBy"] + " " + p["BoundBy"] + " " + p["ConsistsOf"]); len(others) > 0 {
+		warn(migrate.CodeLost, "start them on the destination", "units that depend on %s stop with it on the source: %s", f.Name, strings.Join(others, ", "))
+	}
+	if p["PrivateTmp"] != "no" {
+		d.Workload.Layers = []string{"/tmp", "/var/tmp"}
+	}
+	for dir := range strings.FieldsSeq(p["RuntimeDirectory"]) {
+		if p["RuntimeDirectoryPreserve"] != "yes" { // otherwise the destination's content may be of value
+			d.Workload.Layers = append(d.Workload.Layers, filepath.Join("/run", dir))
+		}
+	}
+	d.Streams, d.Instance.ID = journalStreams(f.PID), p["InvocationID"]
+	d.Instance.Spec, err = json.Marshal(spec)
+	return err
+}
+
+// journalStreams identifies the standard streams of a process that lead to the journal.
+func journalStreams(pid int) (ids [][2]uint64) {
+	table, err := procfs.Process{PID: pid}.OpenTable()
+	if err != nil {
+		return nil
+	}
+	defer unix.Close(table)
+	for _, stream := range []int{unix.Stdout, unix.Stderr} {
+		fd, err := unix.PidfdGetfd(table, stream, 0)
+		if err != nil {
+			continue
+		}
+		var st unix.Stat_t
+		peer, _ := unix.Getpeername(fd)
+		if name, ok := peer.(*unix.SockaddrUnix); ok && strings.HasPrefix(name.Name, "/run/systemd/journal") && unix.Fstat(fd, &st) == nil {
+			ids = append(ids, [2]uint64{st.Dev, st.Ino})
+		}
+		unix.Close(fd)
+	}
+	return ids
+}
+
+func (s systemd) check(ctx context.Context, in *Instance) error {
+	spec, err := specOf[unitSpec](in)
+	if err != nil {
+		return err
+	}
+	version, err := systemctl(ctx, "--version")
+	if err != nil {
+		return err
+	}
+	var number int
+	if _, err := fmt.Sscanf(version, "systemd %d", &number); err != nil || number < 247 {
+		return refusef("upgrade to systemd 247 or later", "systemd has the unsupported version %d", number)
+	}
+	p, err := show(ctx, in.Name)
+	if err != nil {
+		return err
+	}
+	if p["LoadState"] != "loaded" || !strings.HasSuffix(in.Name, ".service") {
+		return refusef("install or unmask it there, and leave it stopped", "%s is %s on the destination", in.Name, p["LoadState"])
+	}
+	switch digest, err := p.digest(); {
+	case err != nil:
+		return err
+	case digest != spec.Digest:
+		return refusef("make the output of systemctl cat "+in.Name+" the same on both hosts", "%s or its drop-ins differ on the destination", in.Name)
+	case !p.stopped() || exists(dropIn(in.Name)):
+		return refusef("stop it there with systemctl stop "+in.Name, "%s is already %s on the destination", in.Name, p["ActiveState"])
+	}
+	return nil
+}
+
+func dropIn(unit string) string { return filepath.Join("/run/systemd/system", unit+".d", dropInName) }
+
+func override(ctx context.Context, unit, settings string) error {
+	dir := filepath.Dir(dropIn(unit))
+	if err := errors.Join(os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o755), atomicfile.WriteUnsynced(dropIn(unit), []byte(settings), 0o644), os.Chmod(dropIn(unit), 0o644)); err != nil {
+		return err
+	}
+	_, err := systemctl(ctx, "daemon-reload")
+	return err
+}
+
+// revert reloads even without a drop-in, since an earlier agent may have died after removing it.
+func revert(ctx context.Context, unit string) error {
+	if err := os.Remove(dropIn(unit)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	_ = os.Remove(filepath.Dir(dropIn(unit))) // unless it has other drop-ins
+	_, err := systemctl(ctx, "daemon-reload")
+	return err
+}
+
+func (s systemd) start(ctx context.Context, start Start) (int, error) {
+	program := filepath.Join(s.Dir, parasite.ShellName)
+	if !exists(program) {
+		if err := errors.Join(os.MkdirAll(s.Dir, 0o700), atomicfile.Write(program, parasite.Placeholder(), 0o755)); err != nil {
+			return 0, err
+		}
+	}
+	p, err := show(ctx, start.Name)
+	if err := errors.Join(err, os.Chmod(program, 0o755)); err != nil {
+		return 0, err
+	}
+	settings := inert + fmt.Sprintf(placeholding, program)
+	if p["StandardOutput"] == "journal" { // the default would follow standard input
+		settings += "StandardOutput=journal\n"
+	}
+	if command := execPath.FindStringSubmatch(p["ExecStart"]); p["SyslogIdentifier"] == "" && command != nil { // the default would be the placeholder's name
+		settings += "SyslogIdentifier=" + filepath.Base(command[1]) + "\n"
+	}
+	if err := override(ctx, start.Name, settings); err != nil {
+		return 0, err
+	}
+	if p, err = show(ctx, start.Name); err != nil || !p.stopped() {
+		return 0, errors.Join(fmt.Errorf("%s was started on the destination meanwhile", start.Name), err)
+	}
+	start.ID = start.Migration // from here on, whatever the unit runs is the migration's
+	if err := start.Save(); err != nil {
+		return 0, err
+	}
+	_, _ = systemctl(ctx, "reset-failed", "--", start.Name) // earlier attempts must not count against its start limit
+	if _, err := systemctl(ctx, "start", "--", start.Name); err != nil {
+		return 0, err
+	}
+	return mainPID(ctx, start.Name)
+}
+
+func mainPID(ctx context.Context, unit string) (int, error) {
+	text, err := systemctl(ctx, "show", "--property=MainPID", "--value", "--", unit)
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(text)
+}
+
+func (s systemd) handOver(ctx context.Context, in *Instance, placeholder, root int) error {
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return os.NewSyscallError("socket", err)
+	}
+	defer unix.Close(fd)
+	sender := unix.UnixCredentials(&unix.Ucred{Pid: int32(placeholder)})
+	if err := unix.Sendmsg(fd, fmt.Append(nil, "MAINPID=", root), sender, &unix.SockaddrUnix{Name: notifySocket}, 0); err != nil {
+		return fmt.Errorf("announcing the main process to systemd: %w", err)
+	}
+	err = await(ctx, "systemd to accept the main process", func() (bool, error) {
+		pid, err := mainPID(ctx, in.Name)
+		if err == nil && pid == 0 {
+			err = fmt.Errorf("%s has stopped", in.Name)
+		}
+		return pid == root, err
+	})
+	if err != nil {
+		return err
+	}
+	return unix.Kill(placeholder, unix.SIGKILL)
+}
+
+func (s systemd) finish(ctx context.Context, in *Instance) error {
+	spec, err := specOf[unitSpec](in)
+	if err != nil {
+		return err
+	}
+	if err := revert(ctx, in.Name); err != nil {
+		return err
+	}
+	p, err := show(ctx, in.Name)
+	if err == nil && spec.PIDFile && p["PIDFile"] != "" && p["MainPID"] != "0" {
+		err = writePIDFile(p["PIDFile"], p["MainPID"])
+	}
+	if err == nil && spec.Enable {
+		_, err = systemctl(ctx, "enable", "--", in.Name)
+	}
+	return err
+}
+
+// writePIDFile is for a PID file outside the unit's runtime directory. Reload and stop commands read it.
+func writePIDFile(path, pid string) error {
+	if info, err := os.Lstat(path); err == nil && info.Mode().IsRegular() {
+		if text, err := os.ReadFile(path); err == nil && strings.TrimSpace(string(text)) == pid {
+			return nil
+		}
+	}
+	_ = os.Remove(path)
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(file, pid)
+	return errors.Join(err, file.Chmod(0o644), file.Close())
+}
+
+func (s systemd) remove(ctx context.Context, in *Instance) error {
+	spec, err := specOf[unitSpec](in)
+	if err != nil {
+		return err
+	}
+	p, err := show(ctx, in.Name)
+	if err != nil {
+		return err
+	}
+	ours := in.ID != "" && exists(dropIn(in.Name))
+	if in.Migration == "" {
+		if ours = p["InvocationID"] == in.ID; ours && !p.stopped() {
+			err = override(ctx, in.Name, inert)
+		}
+	}
+	if ours && err == nil {
+		_, err = systemctl(ctx, "stop", "--", in.Name)
+		_, _ = systemctl(ctx, "reset-failed", "--", in.Name) // fails if it is no longer loaded
+	}
+	if err == nil && in.Migration == "" && spec.Enable {
+		_, err = systemctl(ctx, "disable", "--no-reload", "--", in.Name)
+	}
+	if err != nil {
+		return err
+	}
+	return revert(ctx, in.Name)
+}

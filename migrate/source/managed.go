@@ -1,0 +1,237 @@
+package source
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/pagurus-project/pagurus/internal/hostnet"
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/layer"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
+	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
+	"github.com/pagurus-project/pagurus/migrate/wire"
+	"github.com/pagurus-project/pagurus/tcprepair/forward"
+)
+
+// Managed describes the container or systemd unit whose processes a [Host] migrates. The calling process must
+// be in the workload's network and IPC namespaces, and see its mounts with the host's /proc and /sys.
+type Managed struct {
+	Workload image.Workload
+	// Upper leads to the upper directory of the root file system, if that is an overlay.
+	Upper string
+	// Streams are the device and inode numbers of the standard streams that the manager provides.
+	Streams [][2]uint64
+	// Retire has the manager kill and remove the frozen workload.
+	Retire func(context.Context) error
+
+	// The remaining functions are called only if the workload has a Network.
+
+	// Translate returns the host's NAT entries for the connections.
+	Translate func(ctx context.Context, flows []forward.Flow) ([]image.Tracked, error)
+	// Prepared is called with the addresses of a destination that is prepared.
+	Prepared func(ctx context.Context, there []netip.Addr) error
+	// Depart cuts the workload off the network once it runs at the destination. It may be called repeatedly.
+	Depart func(context.Context) error
+}
+
+// Wait returns when the background work of finished migrations has ended by itself.
+func (h *Host) Wait() { h.background.Wait() }
+
+// manage prepares the dump for a workload, if the host has one.
+func (m *Migration) manage() {
+	w := m.host.config.Managed
+	if w == nil {
+		return
+	}
+	ns.NoteManaged(m.dump, m.config.PID, w.Workload.Container())
+	m.dump.Namespace.User = w.Workload.Has("user")
+	var streams []kind.FileID
+	for _, id := range w.Streams {
+		streams = append(streams, kind.FileID{Device: id[0], Inode: id[1]})
+	}
+	stdio.ExpectInherited(m.dump, streams)
+	m.storage.layers = layer.NewSender(w.Workload.Layers, w.Upper)
+}
+
+// workload returns nil for a plain process tree.
+func (a *attempt) workload() *image.Workload {
+	if w := a.host.config.Managed; w != nil {
+		return &w.Workload
+	}
+	return nil
+}
+
+// ownNetwork reports a workload with an address in a network namespace of its own.
+func (a *attempt) ownNetwork() bool { return a.workload() != nil && a.workload().Network != nil }
+
+// checkOutsiders looks for processes of the workload that do not descend from its main process. They
+// remain in the manager's cgroup when the tree enters the migration's. Health checks are such processes,
+// so they get time to finish.
+func (m *Migration) checkOutsiders(ctx context.Context, timeout time.Duration) error {
+	if m.workload() == nil {
+		return nil
+	}
+	for deadline := time.Now().Add(timeout); ; {
+		others, err := m.tree.group.Parent().Processes()
+		if err != nil || len(others) == 0 {
+			return err
+		}
+		if time.Now().Before(deadline) && ctx.Err() == nil {
+			<-time.After(10 * time.Millisecond)
+			continue
+		}
+		stat, _ := procfs.Process{PID: others[0]}.Stat() // it may have exited
+		if timeout == 0 && !m.final.last {
+			return fmt.Errorf("%w: process %d (%s) has entered %s", kind.ErrTryAgain, others[0], stat.Command, m.workload().Name)
+		}
+		m.dump.Block(migrate.CodeWorkload, "end that process, such as an exec session, and try again",
+			"process %d (%s) runs in %s but does not descend from its main process", others[0], stat.Command, m.workload().Name)
+		return m.blocked()
+	}
+}
+
+// outsiderTimeout is how long checkOutsiders waits while the tree runs.
+const outsiderTimeout = 3 * time.Second
+
+// describeWorkload completes an inventory.
+func (m *Migration) describeWorkload(ctx context.Context, inventory *image.Image) (err error) {
+	if m.workload() == nil {
+		return nil
+	}
+	w := *m.workload()
+	if w.Outline, err = layer.Outline(w.Layers, m.host.config.Managed.Upper); err != nil {
+		m.dump.Block(migrate.CodeWorkload, "keep such files in a volume", "%v", err)
+	}
+	inventory.Workload = &w
+	return m.translate(ctx, inventory, nil)
+}
+
+// finishWorkload completes the final image.
+func (m *Migration) finishWorkload(ctx context.Context) error {
+	w := m.workload()
+	if w == nil {
+		return nil
+	}
+	m.image.Workload = &image.Workload{Manager: w.Manager, Name: w.Name, Namespaces: w.Namespaces, Layers: w.Layers, Carried: w.Carried, Network: w.Network}
+	queued := m.network.Queued()
+	for _, s := range m.image.Orphans {
+		queued = append(slices.Clip(queued), hostnet.FlowOf(s))
+	}
+	return errors.Join(m.translate(ctx, m.image, queued), m.blocked())
+}
+
+// translate adds the host's NAT entries to the workload of an image. A connection without one cannot follow.
+func (m *Migration) translate(ctx context.Context, img *image.Image, others []forward.Flow) (err error) {
+	if !m.ownNetwork() || img.Workload.Network.Shared {
+		return nil
+	}
+	n := *img.Workload.Network
+	connected := hostnet.Connected(img)
+	flows := hostnet.External(slices.Concat(connected, others))
+	if n.NAT, err = m.host.config.Managed.Translate(ctx, flows); err != nil {
+		return err
+	}
+	img.Workload.Network = &n
+	translated := make(map[forward.Flow]bool)
+	for _, e := range n.NAT {
+		translated[forward.Flow{Local: e.Local, Remote: e.Remote}] = true
+	}
+	for _, f := range hostnet.External(connected) {
+		if !translated[f] {
+			m.dump.Degrade(m.config.Options.DropConnections || m.dump.AllowDegraded, migrate.CodeOutsideEnd, "close the connection, or give it up with --drop-connections",
+				"the TCP connection between %v and %v stays within this host or its bridge, and would break", f.Local, f.Remote)
+		}
+	}
+	return nil
+}
+
+// sendLayers sends the changes to the workload's layers. Open files there travel as carried files.
+func (m *Migration) sendLayers(ctx context.Context) error {
+	if m.storage.layers == nil {
+		return nil
+	}
+	carried := make(map[string]bool)
+	for _, o := range file.Objects(m.dump) {
+		if o.Carried != nil {
+			for _, path := range o.Carried.Paths {
+				carried[path] = true
+			}
+		}
+	}
+	return m.storage.layers.Round(func(path string) bool { return carried[path] }, func(message []byte) error {
+		return m.stream.sender.Message(ctx, wire.KindLayer, message)
+	})
+}
+
+// planForward notes how packets will reach a destination with these addresses.
+func (m *Migration) planForward(ctx context.Context, there []netip.Addr) error {
+	if m.ownNetwork() {
+		return m.host.config.Managed.Prepared(ctx, there)
+	}
+	return m.network.PlanForward(there)
+}
+
+// depart disconnects a container and sends its held packets on the page stream. It may be repeated.
+func (m *Migration) depart(ctx context.Context) error {
+	if err := m.host.config.Managed.Depart(ctx); err != nil {
+		return err
+	}
+	if packets := m.network.ExportHeld(m.workload().Network.Shared); len(packets) > 0 {
+		_ = m.stream.sender.Message(ctx, wire.KindPackets, packets) // or TCP retransmits them
+	}
+	return nil
+}
+
+// retire has the manager kill the frozen copy, so that it does not restart it. It returns once the root is dying:
+// the manager cannot finish before the tracers have let go.
+func (m *Migration) retire(ctx context.Context) error {
+	if m.workload() == nil || len(m.processes) == 0 {
+		return nil
+	}
+	if m.dump != nil {
+		if err := task.EndProbes(m.dump); err != nil {
+			return err
+		}
+	}
+	done := make(chan error, 1)
+	go func() { done <- m.host.config.Managed.Retire(context.WithoutCancel(ctx)) }()
+	for !m.processes[0].Ending() {
+		select {
+		case err := <-done:
+			return err
+		case <-ctx.Done():
+			return fmt.Errorf("waiting for %s to stop %s: %w", m.workload().Manager, m.workload().Name, context.Cause(ctx))
+		case <-time.After(2 * time.Millisecond):
+		}
+	}
+	return nil
+}
+
+// reapOrder puts a container's init last. It cannot exit while a tracer holds another process of its namespace.
+func (a *attempt) reapOrder() []*tracee.Process {
+	order := slices.Clone(a.processes)
+	if a.workload().Container() {
+		slices.Reverse(order)
+	}
+	return order
+}
+
+// CheckAddressesFree reports the sockets of this host at service addresses that would migrate with a container.
+func CheckAddressesFree(along []netip.Prefix) []migrate.Finding {
+	d := kind.NewTreeDump(image.Host{}, kind.Readers{}, nil)
+	if err := netsock.CheckAddressesAlong(d, along, nil); err != nil {
+		d.Block(migrate.CodeAddressInUse, "try again", "%v", err)
+	}
+	return d.Blockers
+}

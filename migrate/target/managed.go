@@ -1,0 +1,309 @@
+package target
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/freezer"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/layer"
+	"github.com/pagurus-project/pagurus/migrate/internal/mm"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// Managed describes a container or unit that its manager has started from [parasite.Placeholder]. The calling
+// process must be in the workload's network and IPC namespaces, and see its mounts with the host's /proc and /sys.
+//
+// The placeholder of a container becomes the root of the skeleton. That of a unit only holds the
+// namespaces, which the skeleton joins; the caller kills it after Reserve.
+type Managed struct {
+	Placeholder int
+	// Fresh are the carried directories that were created for this migration, whose content may be replaced.
+	Fresh []string
+	// Adjust may change the addresses and conntrack entries of the final image. It returns where the source
+	// reaches this host. It is nil for a workload without a Network, as is Packets.
+	Adjust func(context.Context, *image.Image) ([]netip.Addr, error)
+	// Packets delivers the packets that the source has held.
+	Packets func([]byte)
+}
+
+// managed is the state of a reservation for a workload.
+type managed struct {
+	*Managed
+	workload  *image.Workload // of the inventory
+	group     freezer.Group
+	streams   []int // the placeholder's standard streams
+	layers    *layer.Receiver
+	filters   [][]byte // seccomp filters that the skeleton was born with
+	reachable []netip.Addr
+}
+
+// CheckMachine is the part of Check that does not depend on a workload's files and network, which do not exist yet.
+func (h *Host) CheckMachine(ctx context.Context, inventory *image.Image, o migrate.Options) (blockers, warnings []migrate.Finding) {
+	c := h.newCheck(ctx, inventory, o, nil)
+	task.CheckHost(c)
+	mm.CheckMemory(c)
+	for i := 0; i < len(inventory.Processes) && !inventory.Workload.Container(); i++ {
+		p := &inventory.Processes[i]
+		if at := slices.IndexFunc(p.ThreadIDs(), inUse); at >= 0 {
+			c.Block(migrate.CodePIDTaken, "choose another host, or restart the unit so that it gets other PIDs", "%s", taken(p.ThreadIDs()[at], p.PID))
+		}
+	}
+	return c.Blockers, c.Warnings
+}
+
+// Wait returns when the source has hung up and the background work of the migration has ended.
+func (s *Shell) Wait() {
+	s.signals.Wait()
+	s.host.background.Wait()
+}
+
+// newManaged inspects the placeholder and applies the outline of the layers. It returns nil for a plain tree.
+func newManaged(c *Config) (*managed, error) {
+	w := c.Inventory.Workload
+	if c.Managed == nil && w == nil {
+		return nil, nil
+	}
+	if c.Managed == nil || w == nil {
+		return nil, errors.New("a container or unit needs both its description and its placeholder")
+	}
+	m := &managed{Managed: c.Managed, workload: w, layers: layer.NewReceiver(w.Layers)}
+	root, err := freezer.Mount()
+	if err == nil {
+		m.group, err = freezer.Of(root, m.Placeholder)
+	}
+	if err == nil && len(w.Outline) > 0 {
+		err = m.layers.Apply(w.Outline)
+	}
+	return m, err
+}
+
+// disposable reports paths in directories that were created for this migration. It is nil for a plain tree.
+func disposable(w *image.Workload, m *Managed) (func(path string) bool, error) {
+	if m == nil {
+		return nil, nil
+	}
+	mounts, err := procfs.Mounts()
+	fresh := slices.Concat(w.Layers, m.Fresh)
+	boundaries := slices.Clone(fresh)
+	for _, mount := range mounts {
+		boundaries = append(boundaries, mount.Mountpoint)
+	}
+	return func(path string) bool {
+		nearest := ""
+		for _, dir := range boundaries {
+			if len(dir) > len(nearest) && (dir == "/" || datadir.Contains(dir, path)) {
+				nearest = dir
+			}
+		}
+		return slices.Contains(fresh, nearest)
+	}, err
+}
+
+// manage points a new reservation at the workload's cgroup and namespaces.
+func (s *Shell) manage(m *managed) {
+	if s.managed = m; m == nil {
+		return
+	}
+	s.group, s.plan.Group, s.plan.Member = m.group, m.group.Dir(), s.PID()
+	if s.config.Inventory.Workload.Container() {
+		s.plan.Init = m.Placeholder
+	}
+	s.files.seen.Namespace = s.namespace()
+}
+
+// namespace tells kinds where the skeleton is.
+func (r *reservation) namespace() kind.Namespace {
+	user := r.config.Inventory != nil && r.config.Inventory.Workload.Has("user")
+	return kind.Namespace{Init: r.plan.Init, Member: r.plan.Member, User: user}
+}
+
+// seed gives a container's init the placeholder's PID.
+func (n *privateIDs) seed(m *managed) {
+	if m != nil {
+		n.host[1], n.own[m.Placeholder] = m.Placeholder, 1
+	}
+}
+
+// makeRoot creates the first process of a workload's skeleton.
+func (b *builder) makeRoot(ctx context.Context, state *image.ProcessState) (*process, error) {
+	for stream := range image.StreamNames {
+		fd, err := kind.Duplicate(b.managed.Placeholder, stream)
+		if err != nil {
+			return nil, err
+		}
+		b.managed.streams = append(b.managed.streams, fd)
+	}
+	if b.config.Inventory.Workload.Container() {
+		return b.takeOver(ctx, state)
+	}
+	first, err := b.launch(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var made *process
+	if err = b.joinNamespaces(ctx, first, unix.CLONE_NEWNS|unix.CLONE_NEWUTS|unix.CLONE_NEWCGROUP); err == nil {
+		made, err = (&process{Process: first}).cloneEmpty(ctx, parasite.CloneArgs{TID: state.PID, ExitSignal: unix.SIGCHLD})
+	}
+	if err = errors.Join(err, first.Kill()); err != nil { // systemd adopts the orphan
+		return nil, err
+	}
+	if err := b.group.Add(state.PID); err != nil || !b.namespace().User {
+		return made, err
+	}
+	return made, b.enterUserNamespace(ctx, made.Process)
+}
+
+// takeOver seizes a container's placeholder and moves it into a time namespace, which needs a single thread.
+func (b *builder) takeOver(ctx context.Context, state *image.ProcessState) (*process, error) {
+	if state.PID != b.managed.Placeholder {
+		return nil, errors.New("the first process is not the container's init")
+	}
+	p, err := b.tracer.TakeOver(ctx, state.PID)
+	if err != nil {
+		return nil, err
+	}
+	p.SetInner(b.ids.ownOf)
+	if err := errors.Join(task.IgnoreChildren(ctx, p), setClocks(ctx, p, b.clocks())); err != nil {
+		return nil, err
+	}
+	batch := p.First().Batch(ctx)
+	batch.Call(kind.SysOpen, batch.String("/proc/self/ns/time_for_children"), unix.O_RDONLY) // becomes 0
+	batch.Call(unix.SYS_SETNS, 0, unix.CLONE_NEWTIME)
+	batch.Call(unix.SYS_CLOSE, 0)
+	if err := batch.RunAll(ctx); err != nil {
+		return nil, fmt.Errorf("entering the time namespace: %w", err)
+	}
+	stat, err := procfs.Process{PID: state.PID}.Stat()
+	if err != nil {
+		return nil, err
+	}
+	b.managed.filters, err = filtersOf(p)
+	return &process{Process: p, session: stat.SID}, err
+}
+
+// joinNamespaces moves a single-threaded process without descriptors into namespaces of the placeholder.
+func (b *builder) joinNamespaces(ctx context.Context, p *parasite.Process, flags uintptr) error {
+	batch := p.First().Batch(ctx)
+	batch.Call(unix.SYS_PIDFD_OPEN, uintptr(b.managed.Placeholder), 0) // becomes 0
+	batch.Call(unix.SYS_SETNS, 0, flags)
+	batch.Call(unix.SYS_CLOSE, 0)
+	if err := batch.RunAll(ctx); err != nil {
+		return fmt.Errorf("joining the unit's namespaces: %w", err)
+	}
+	return nil
+}
+
+// enterUserNamespace is for PrivateUsers=. Supplementary groups are set first, because the namespace forbids that.
+func (b *builder) enterUserNamespace(ctx context.Context, p *parasite.Process) error {
+	groups := b.config.Inventory.Processes[0].Threads[0].Credentials.Groups
+	encoded, err := binary.Append(nil, binary.NativeEndian, groups)
+	if err != nil {
+		return err
+	}
+	batch := p.First().Batch(ctx)
+	batch.Call(unix.SYS_SETGROUPS, uintptr(len(groups)), batch.Bytes(encoded))
+	if err := batch.RunAll(ctx); err != nil {
+		return fmt.Errorf("setting supplementary groups: %w", err)
+	}
+	p.DropSetTID()
+	return b.joinNamespaces(ctx, p, unix.CLONE_NEWUSER)
+}
+
+// filtersOf returns the seccomp programs of a process in the image's encoding.
+func filtersOf(p *parasite.Process) (all [][]byte, err error) {
+	status, err := procfs.Process{PID: p.PID()}.Status()
+	for err == nil && status.Seccomp == unix.SECCOMP_MODE_FILTER {
+		var program []unix.SockFilter
+		var encoded []byte
+		if program, _, err = p.First().SeccompFilter(len(all)); errors.Is(err, parasite.ErrNoFilter) {
+			return all, nil
+		}
+		if err == nil {
+			encoded, err = binary.Append(nil, binary.LittleEndian, program)
+		}
+		all = append(all, encoded)
+	}
+	return all, err
+}
+
+// adjust adapts the final image to the workload on this host. m may be nil.
+func (m *managed) adjust(ctx context.Context, img *image.Image) (err error) {
+	if (m == nil) != (img.Workload == nil) {
+		return errors.New("the final image and the inventory disagree about the workload")
+	}
+	if m == nil {
+		return nil
+	}
+	if !slices.Equal(img.Workload.Layers, m.workload.Layers) || !slices.Equal(img.Workload.Carried, m.workload.Carried) {
+		return errors.New("the mounts of the workload, or the size of a tmpfs, have changed since preflight; try again")
+	}
+	// The runtime has installed its filter already. If it differs from the source's, both apply.
+	for i := range img.Processes {
+		for j := range img.Processes[i].Threads {
+			t := &img.Processes[i].Threads[j]
+			if n := len(m.filters); len(t.Filters) >= n && slices.EqualFunc(t.Filters[:n], m.filters, sameRules) {
+				t.Filters = t.Filters[n:]
+			}
+		}
+	}
+	if m.Adjust != nil {
+		m.reachable, err = m.Adjust(ctx, img)
+	}
+	return err
+}
+
+// sameRules compares two seccomp programs apart from their order and jumps. runc orders the
+// architectures of one profile at random, so an exact comparison would add a filter with each migration.
+func sameRules(f image.Filter, program []byte) bool {
+	rules := func(program []byte) (all []uint64) {
+		for ; len(program) >= unix.SizeofSockFilter; program = program[unix.SizeofSockFilter:] {
+			if code := binary.LittleEndian.Uint16(program); code != unix.BPF_JMP|unix.BPF_JA {
+				all = append(all, uint64(code)<<32|uint64(binary.LittleEndian.Uint32(program[4:])))
+			}
+		}
+		slices.Sort(all)
+		return all
+	}
+	return bytes.Equal(f.Program, program) || slices.Equal(rules(f.Program), rules(program))
+}
+
+// inherited returns the manager's standard streams. m may be nil.
+func (m *managed) inherited() []int {
+	if m == nil {
+		return nil
+	}
+	return m.streams
+}
+
+// applyLayer carries out a message about the workload's layers. m may be nil.
+func (m *managed) applyLayer(payload []byte) error {
+	if m == nil {
+		return errUnrequested
+	}
+	return m.layers.Apply(payload)
+}
+
+// close closes the agent's copies of the streams. m may be nil.
+func (m *managed) close() (err error) {
+	for _, fd := range m.inherited() {
+		err = errors.Join(err, os.NewSyscallError("close", unix.Close(fd)))
+	}
+	if m != nil {
+		m.streams = nil
+	}
+	return err
+}
