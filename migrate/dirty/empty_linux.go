@@ -2,8 +2,10 @@ package dirty
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
@@ -31,14 +33,37 @@ func EmptyMappings(pid int, mappings []image.Mapping) map[Range]bool {
 		return nil
 	}
 	proc := procfs.Process{PID: pid}
-	if status, err := proc.Status(); err != nil || size < 3*(status.RSSBytes+status.SwapBytes) {
+	if status, err := proc.Status(); err != nil || size < 4*(status.RSSBytes+status.SwapBytes) {
 		return nil
 	}
 	smaps, err := proc.Read("smaps")
 	if err != nil {
 		return nil // the scan reports it
 	}
-	return parseEmpty(string(smaps), candidates, hasGuards())
+	empty := parseEmpty(string(smaps), candidates, hasGuards())
+	if len(empty) == 0 {
+		return nil
+	}
+	// On Linux 6.1, smaps does not count a transparent huge page without access, which numa_maps does.
+	nodes, err := proc.Read("numa_maps")
+	if err != nil {
+		return nil
+	}
+	without := withoutPages(string(nodes))
+	maps.DeleteFunc(empty, func(r Range, _ bool) bool { return !without[r.Start] })
+	return empty
+}
+
+// withoutPages returns the start addresses of the mappings for which numa_maps lists no page.
+func withoutPages(numaMaps string) map[uint64]bool {
+	starts := make(map[uint64]bool)
+	for line := range strings.Lines(numaMaps) {
+		address, rest, _ := strings.Cut(line, " ")
+		if start, err := strconv.ParseUint(address, 16, 64); err == nil && !strings.Contains(rest, "kernelpagesize_kB=") {
+			starts[start] = true
+		}
+	}
+	return starts
 }
 
 // hasGuards reports whether the kernel has guard pages, which smaps does not count.
