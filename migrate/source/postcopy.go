@@ -74,7 +74,11 @@ func (m *Migration) HandOver(ctx context.Context) (withheld bool, err error) {
 	}
 	m.network.EndOrphans()
 	m.network.ForwardHeld()
-	return true, m.network.ForwardStaying(ctx)
+	if err := m.network.ForwardStaying(ctx); err != nil {
+		return true, err
+	}
+	m.network.Silence() // the copy's sockets stay open until Dispose
+	return true, nil
 }
 
 // awaitServer makes sure, before the freeze, that missing pages can be requested.
