@@ -1,7 +1,6 @@
 package source
 
 import (
-	"errors"
 	"fmt"
 	"time"
 
@@ -18,20 +17,9 @@ type suspects struct {
 // maxResends is how often suspect pages are sent again instead. A program that keeps making them suspect gains nothing by it.
 const maxResends = 2
 
-// narrowComparison limits the comparison to the suspect ranges. It is off until
-// TestMissedWrites of package target has passed with it in the Linux 6.1 guest.
-const narrowComparison = false
-
-func watchGroup(dir string) (*dirty.Suspects, error) {
-	if !narrowComparison {
-		return nil, errors.ErrUnsupported
-	}
-	return dirty.WatchSuspects(dir)
-}
-
 // probeSuspects explains why all memory would have to be compared on this host, or returns nil.
 func probeSuspects() error {
-	watch, err := watchGroup("")
+	watch, err := dirty.WatchSuspects("")
 	if err != nil {
 		return fmt.Errorf("this kernel's soft-dirty bits miss some writes, so all memory is compared while the process is frozen: %w", err)
 	}
@@ -44,7 +32,7 @@ func (m *Migration) watchSuspects() {
 		return
 	}
 	var err error
-	if m.suspects.watch, err = watchGroup(m.tree.group.Dir()); err != nil {
+	if m.suspects.watch, err = dirty.WatchSuspects(m.tree.group.Dir()); err != nil {
 		m.memory.Suspect([]dirty.Range{dirty.Everything})
 	}
 }
