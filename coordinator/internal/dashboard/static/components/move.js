@@ -73,7 +73,7 @@ export function MoveDialog({ target, onClose }) {
   return h(
     FormDialog,
     { title: `Move ${processName(target)}`, buttons: ["Check", "Move"], action, onSubmit, onInput, onClose },
-    h("p", { class: "muted" }, `Migrates ${target.workload ?? "this process and its descendants"} from ${target.host}.`),
+    h("p", { class: "muted" }, `Migrates ${target.workload ?? "this process tree"} from ${target.host}.`),
     h("code", { class: "command" }, target.command),
     target.to
       ? selectField("Destination", "to", [[target.to, target.to]])
