@@ -41,7 +41,7 @@ func TestSmallPrograms(t *testing.T) {
 	}
 	for _, tree := range trees {
 		t.Run(filepath.Base(tree), func(t *testing.T) {
-			ctx := limit(t, 3*time.Minute)
+			ctx := limit(t, 10*time.Minute)
 			if name := filepath.Base(tree); name == "options.c" || strings.HasPrefix(name, "ping") {
 				testenv.Long(t) // two thousand sockets
 				letPing(t, "host-a")

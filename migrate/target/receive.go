@@ -18,6 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/migrate/wire"
@@ -227,7 +228,11 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 		return false, err
 	}
 	s.preparedAt = time.Now()
-	return true, wire.WriteReply(s.conn, wire.Reply{Kind: wire.Prepared, Addresses: addresses, Took: int64(s.preparedAt.Sub(s.stateReceived))})
+	err = wire.WriteReply(s.conn, wire.Reply{Kind: wire.Prepared, Addresses: addresses, Took: int64(s.preparedAt.Sub(s.stateReceived))})
+	if s.config.Options.Rehearse && file.HasLocks(m) { // the source takes them back before it reports the end of a dry run
+		_ = s.kill(ctx) // Release tries again
+	}
+	return true, err
 }
 
 // takeLate takes what the source sends after COMMIT: what waits in its listeners, and, once
