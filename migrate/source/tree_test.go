@@ -234,7 +234,7 @@ func TestTwoMigrations(t *testing.T) {
 		}
 	}
 	for _, pid := range []int{child, grandchild} {
-		if g := groupOf(t, h, pid); g != m.tree.group {
+		if g := groupOf(t, h, pid); g != m.tree.group.Group {
 			t.Errorf("process %d is in %s", pid, g.Dir())
 		}
 	}
