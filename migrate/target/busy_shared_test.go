@@ -7,7 +7,7 @@ import (
 )
 
 // Processes that keep writing to shared anonymous memory, and dropping it from their page tables, migrate
-// with all of it, although it is not compared in the freeze: --verify would find a missed write.
+// with all of it: --verify would find a missed write.
 func TestMoveBusySharedMemory(t *testing.T) {
 	const script = `
 import ctypes, mmap, os, random, time

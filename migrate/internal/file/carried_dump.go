@@ -81,7 +81,6 @@ func Crossing(d *kind.TreeDump, link, path string, st *unix.Stat_t, write, mappe
 	}
 	if write {
 		ObjectsOf(d).written[index], ObjectsOf(d).mappedShared[index] = true, ObjectsOf(d).mappedShared[index] || mapped
-		ObjectsOf(d).described[index] = ObjectsOf(d).described[index] || !mapped
 	}
 	if ObjectsOf(d).Objects[index].Kind == image.ObjectCarried && IsNamed(path) {
 		Need(d, filepath.Dir(path))

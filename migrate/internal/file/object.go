@@ -30,7 +30,6 @@ type objectState struct {
 	written      map[image.Index]bool   // objects that the tree has, or had, open for writing
 	mappedShared map[image.Index]bool   // or mapped for writing
 	borrowed     map[image.Index]bool   // objects whose file is the program's own description
-	described    map[image.Index]bool   // or had a descriptor for writing
 	otherNames   map[kind.FileID]string // of files that have lost the one by which they were opened
 }
 
@@ -42,7 +41,6 @@ var ObjectsOf = kind.PerMigration(func() *objectState {
 		written:      make(map[image.Index]bool),
 		mappedShared: make(map[image.Index]bool),
 		borrowed:     make(map[image.Index]bool),
-		described:    make(map[image.Index]bool),
 		otherNames:   make(map[kind.FileID]string),
 	}
 })
@@ -345,12 +343,10 @@ func FinishObjects(d *kind.TreeDump) (err error) {
 // Object is an object and an open file to read it by; nil if nobody has it any more.
 type Object struct {
 	image.Object
-	File    *os.File
-	Written bool // the tree has, or had, it open for writing
-	Mapped  bool // or a shared mapping through which it can write
-	// Described reports whether, by now, the tree has had a descriptor through which it can write.
-	Described func() bool
-	Borrowed  bool // File is the program's own description, whose position must not change
+	File     *os.File
+	Written  bool // the tree has, or had, it open for writing
+	Mapped   bool // or a shared mapping through which it can write
+	Borrowed bool // File is the program's own description, whose position must not change
 }
 
 // InMemory reports whether the files of a directory are kept in memory.
@@ -373,7 +369,7 @@ func dumpSegment(o *image.Object) error {
 func Objects(d *kind.TreeDump) []Object {
 	all := make([]Object, len(ObjectsOf(d).Objects))
 	for i := range all {
-		all[i] = Object{ObjectsOf(d).Objects[i], ObjectsOf(d).objectFiles[i], ObjectsOf(d).written[i], ObjectsOf(d).mappedShared[i], func() bool { return ObjectsOf(d).described[i] }, ObjectsOf(d).borrowed[i]}
+		all[i] = Object{ObjectsOf(d).Objects[i], ObjectsOf(d).objectFiles[i], ObjectsOf(d).written[i], ObjectsOf(d).mappedShared[i], ObjectsOf(d).borrowed[i]}
 	}
 	return all
 }

@@ -26,16 +26,15 @@ import (
 // what was sent; in the freeze that costs the reading of all of it. So is any that processes may have written
 // to before they were tracked: most have not, and to send it all takes several times as long.
 type object struct {
-	space     uint32
-	file      *os.File    // nil: nobody has it any more, or it is mirrored
-	mirrored  bool        // a carried file whose content package mirror sends
-	hashes    *hashes     // of what was sent
-	told      bool        // the trackers tell everything, of processes that they know
-	described func() bool // see file.Object; may be nil
-	timed     bool        // a file with a name that the tree does not write to: its times tell
-	size      uint64      // that the destination was told last, in bytes
-	sent      addrset.Set // offsets of what the destination holds
-	seen      change      // when the content was last compared
+	space    uint32
+	file     *os.File    // nil: nobody has it any more, or it is mirrored
+	mirrored bool        // a carried file whose content package mirror sends
+	hashes   *hashes     // of what was sent
+	told     bool        // the trackers tell everything, of processes that they know
+	timed    bool        // a file with a name that the tree does not write to: its times tell
+	size     uint64      // that the destination was told last, in bytes
+	sent     addrset.Set // offsets of what the destination holds
+	seen     change      // when the content was last compared
 }
 
 // change is what changes when a file is written to.
@@ -51,7 +50,7 @@ type stores struct {
 }
 
 func newObject(o *file.Object, trackersTell bool) *object {
-	return &object{space: o.Space, file: o.File, described: o.Described, hashes: newHashes(), told: o.Kind == image.ObjectSharedAnonymous && o.HugePage == 0 && trackersTell}
+	return &object{space: o.Space, file: o.File, hashes: newHashes(), told: o.Kind == image.ObjectSharedAnonymous && o.HugePage == 0 && trackersTell}
 }
 
 // survey finds the pages of the object that are to be sent, and those that the
@@ -68,10 +67,6 @@ func (o *object) survey(ctx context.Context, written stores, size uint64, l Live
 	}
 	if !o.timed {
 		now.lives = l
-	}
-	if o.told && o.described != nil && !o.described() {
-		// Each write fault changes the times, so a busy database would have all its shared memory compared in the freeze.
-		now.mtime, now.ctime = 0, 0
 	}
 	o.size = size
 	there, err := o.extents(size)
