@@ -19,6 +19,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/internal/stage"
 	"github.com/pagurus-project/pagurus/migrate/internal/task"
@@ -33,8 +34,9 @@ type Host struct {
 	limits  *cgroup.Home
 	machine image.Host
 	digests *kind.Digests
-	users   []uint32 // whose processes alone it takes (Admit); none: all
-	kept    string   // a directory that outlives the boot; "": there is none (Keep)
+	threads *kstate.ThreadReader // nil without BPF
+	users   []uint32             // whose processes alone it takes (Admit); none: all
+	kept    string               // a directory that outlives the boot; "": there is none (Keep)
 	pagers  pagers
 
 	// What goes on for a while after a process has arrived, until alive ends.
@@ -61,6 +63,7 @@ func New(ctx context.Context, groups, state string) (*Host, error) {
 	if h.limits, err = cgroup.NewHome(groups); err != nil {
 		return nil, fmt.Errorf("inspecting this host's cgroups: %w", err)
 	}
+	h.threads, _ = kstate.NewThreadReader() // the source half reports a kernel that lacks it
 	h.alive, h.stop = context.WithCancel(context.WithoutCancel(ctx))
 	return h, nil
 }
@@ -69,6 +72,7 @@ func New(ctx context.Context, groups, state string) (*Host, error) {
 func (h *Host) Close() {
 	h.stop()
 	h.background.Wait()
+	_ = h.threads.Close() // nothing depends on it any more
 	h.pagers.close()
 }
 

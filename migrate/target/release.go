@@ -11,6 +11,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 )
 
@@ -32,7 +33,7 @@ func (s *Shell) wasKilled(ctx context.Context) (bool, error) {
 		if err = s.group.Thaw(); errors.Is(err, fs.ErrNotExist) { // and Sweep takes it
 			err = nil
 		}
-	case !s.plan.Thawed && (nobody || slices.ContainsFunc(s.plan.Living, missing)):
+	case !s.plan.Thawed && (nobody || anyInParallel(s.plan.Living, missing)):
 		s.retract()
 		if err = s.kill(ctx); err == nil && s.plan.Retracted {
 			s.lose(s.arrival.Withdraw())
@@ -126,4 +127,14 @@ func ignoreClosed(err error) error {
 		return nil
 	}
 	return err
+}
+
+func anyInParallel(pids []int, is func(pid int) bool) bool {
+	found := errors.New("found")
+	return kind.InParallel(len(pids), func(i int) error {
+		if is(pids[i]) {
+			return found
+		}
+		return nil
+	}) != nil
 }
