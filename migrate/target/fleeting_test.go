@@ -45,7 +45,7 @@ time.sleep(1000)`
 		t.Fatal(err)
 	}
 	name, _, _ := strings.Cut(string(event[unix.SizeofInotifyEvent:n]), "\x00")
-	if err := os.Mkdir(filepath.Join(dir, name), 0o700); err != nil { // as if it had died then
+	if err := os.Mkdir(filepath.Join(dir, name), os.ModeSticky); err != nil { // the placeholder, as if it had died then
 		t.Fatal(err)
 	}
 	plans := d.do(order{Do: "plans"}).Plans
