@@ -44,7 +44,8 @@ drains" to see its status and "migratectl undrain" to end it. Draining again ret
 the trees that stayed.
 
 Exit codes: 0 the host is safe to reboot, 2 processes, connections or streams remain,
-3 the deadline passed or the drain was cancelled, 4 the drain continues unwatched.`,
+3 the deadline passed or the drain was cancelled, 4 the drain continues unwatched,
+5 a process was lost during post-copy.`,
 		Example: `  migratectl drain host-a --dry-run
   migratectl drain host-a
   migratectl drain host-a --pids auto --wait --deadline 1h && ssh host-a reboot
@@ -158,7 +159,7 @@ func fate(t migrate.DrainedTree) string {
 	case migrate.TreeMoving:
 		return fmt.Sprintf("is moving to %s (migration %s)", t.To, t.Migration)
 	case migrate.TreeMoved:
-		if t.Why != "" {
+		if wasLost(t) {
 			return "was lost: " + oneLine(t.Why)
 		}
 		return "has moved to " + t.To
@@ -170,7 +171,9 @@ func fate(t migrate.DrainedTree) string {
 
 // tally is how far a drain is.
 func tally(d migrate.Drain) string {
-	parts := phrases{fmt.Sprintf("%d moved", d.Count(migrate.TreeMoved))}
+	lost := countLost(d)
+	parts := phrases{fmt.Sprintf("%d moved", d.Count(migrate.TreeMoved)-lost)}
+	parts.add(lost > 0, "%d lost", lost)
 	add := func(state migrate.TreeState, word string) {
 		parts.add(d.Count(state) > 0, "%d %s", d.Count(state), word)
 	}
@@ -183,7 +186,11 @@ func tally(d migrate.Drain) string {
 func listTrees(w io.Writer, trees []migrate.DrainedTree) {
 	var rows [][]string
 	for _, t := range trees {
-		rows = append(rows, []string{fmt.Sprint(t.PID), program(t.Command), string(t.State), cmp.Or(t.To, "-"), cmp.Or(t.Migration, "-"), t.Why})
+		state := string(t.State)
+		if wasLost(t) {
+			state = "lost"
+		}
+		rows = append(rows, []string{fmt.Sprint(t.PID), program(t.Command), state, cmp.Or(t.To, "-"), cmp.Or(t.Migration, "-"), t.Why})
 	}
 	table(w, []string{"PID", "COMMAND", "STATE", "TO", "MIGRATION", "REASON"}, rows)
 }

@@ -86,11 +86,25 @@ func rebootable(d migrate.Drain) string {
 	return yesNo(d.SafeToReboot)
 }
 
+// wasLost reports a tree that left the host but did not survive post-copy.
+func wasLost(t migrate.DrainedTree) bool { return t.State == migrate.TreeMoved && t.Why != "" }
+
+func countLost(d migrate.Drain) (n int) {
+	for _, t := range d.Trees {
+		if wasLost(t) {
+			n++
+		}
+	}
+	return n
+}
+
 func drainOutcome(d migrate.Drain) error {
 	unsafe := func(format string, args ...any) error {
 		return &exitError{exitRefused, fmt.Errorf("%s is not safe to reboot: %s", d.Host, fmt.Sprintf(format, args...))}
 	}
 	switch stay, left := d.Count(migrate.TreeStays), d.Remaining; {
+	case d.State != migrate.DrainRunning && countLost(d) > 0:
+		return &exitError{exitLost, fmt.Errorf("the drain of %s lost %s during post-copy", d.Host, plural(countLost(d), "process tree"))}
 	case d.State == migrate.DrainExpired:
 		return &exitError{exitAborted, fmt.Errorf("the deadline passed before %s was drained", d.Host)}
 	case d.State == migrate.DrainUndone:
