@@ -227,7 +227,7 @@ func FuzzParsers(f *testing.F) {
 
 // The parsers understand this kernel.
 func TestLive(t *testing.T) {
-	p := Process{os.Getpid()}
+	p := Process{PID: os.Getpid()}
 	stat, err := p.Stat()
 	if err != nil {
 		t.Fatal(err)
