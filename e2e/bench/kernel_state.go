@@ -97,8 +97,8 @@ func startEcho(ctx context.Context, t *trial) (*testbed.Process, error) {
 	errs := make([]error, len(all))
 	for i, c := range all {
 		group.Go(func() {
-			time.Sleep(pause * time.Duration(i) / connections)
-			for ; asking.Err() == nil && errs[i] == nil; time.Sleep(pause) {
+			time.Sleep(pause * time.Duration(i) / connections)               //nolint:forbidigo // spreads the clients' requests
+			for ; asking.Err() == nil && errs[i] == nil; time.Sleep(pause) { //nolint:forbidigo // paces the load
 				errs[i] = c.Ask()
 			}
 		})
@@ -182,7 +182,7 @@ func startPostgres(ctx context.Context, t *trial) (*testbed.Process, error) {
 	if err == nil {
 		err = t.load(ctx, postgres("pgbench"), "-h", at, "-U", "bench", "-n", "-c", "32", "-R", "300", "-T", "3600", "postgres")
 	}
-	time.Sleep(2 * time.Second) // each backend opens its files and touches shared memory
+	time.Sleep(2 * time.Second) //nolint:forbidigo // each backend opens its files and touches shared memory
 	return p, err
 }
 

@@ -34,7 +34,7 @@ func enableProfiling(ctx context.Context, bed *testbed.Bed) error {
 			return err
 		}
 	}
-	time.Sleep(5 * time.Second) // for them to join again
+	time.Sleep(5 * time.Second) //nolint:forbidigo // for them to join again
 	return nil
 }
 

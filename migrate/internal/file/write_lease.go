@@ -230,7 +230,7 @@ func (l WriteLease) await(file kind.FileID) {
 	const timeout, interval = 30 * time.Second, time.Millisecond
 	err := l.take(file)
 	for began := time.Now(); errors.Is(err, unix.EAGAIN) && time.Since(began) < timeout; err = l.take(file) {
-		time.Sleep(interval)
+		time.Sleep(interval) //nolint:forbidigo // the kernel has no event for the last close of a file
 	}
 	if err == nil {
 		return

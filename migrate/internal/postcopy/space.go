@@ -89,7 +89,7 @@ func (p *Pager) readLocked(s *space) error {
 		p.addLocked(child)
 	}
 	if overdue {
-		time.Sleep(overdueWait)
+		time.Sleep(overdueWait) //nolint:forbidigo // backs off; no event says when the mapping change is complete
 	}
 	return nil
 }

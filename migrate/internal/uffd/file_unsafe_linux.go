@@ -68,7 +68,7 @@ func (f *File) Watch(ready func()) {
 func (f *File) Readable() bool {
 	for {
 		n, err := unix.Poll([]unix.PollFd{{Fd: int32(f.FD()), Events: unix.POLLIN}}, 0)
-		if err != unix.EINTR { //nolint:errorlint // a plain errno
+		if err != unix.EINTR {
 			return n > 0
 		}
 	}
