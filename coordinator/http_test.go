@@ -263,7 +263,7 @@ func TestBadRequests(t *testing.T) {
 		{"negative rounds", "POST", "/v1/check", `{"pid":7,"from":"a","to":"b","options":{"max_rounds":-1}}`, nil, 422, api.CodeInvalid, "rounds"},
 		{"long name", "POST", "/v1/check", `{"pid":7,"from":"` + strings.Repeat("a", 64) + `"}`, nil, 422, api.CodeInvalid, "from"},
 		{"two keys", "POST", "/v1/migrations", `{"pid":7,"from":"a","to":"b","key":"k"}`, http.Header{api.KeyHeader: {"l"}}, 422, api.CodeInvalid, "different idempotency keys"},
-		{"unknown state", "GET", "/v1/migrations?state=LOST", "", nil, 422, api.CodeInvalid, "LOST"},
+		{"unknown state", "GET", "/v1/migrations?state=MISLAID", "", nil, 422, api.CodeInvalid, "MISLAID"},
 		{"unknown parameter", "GET", "/v1/migrations?sate=DONE", "", nil, 422, api.CodeInvalid, "sate"},
 		{"priority", "POST", "/v1/migrations", `{"pid":7,"from":"a","to":"b","priority":101}`, nil, 422, api.CodeInvalid, "priority 101"},
 		{"a drain's key", "POST", "/v1/migrations", `{"pid":7,"from":"a","to":"b","key":"drain/x/0"}`, nil, 422, api.CodeInvalid, "reserved for drains"},

@@ -10,8 +10,8 @@ import (
 
 // MoveRequest asks for a migration.
 type MoveRequest struct {
-	PID      int             `json:"pid" required:"false" minimum:"-2147483648" maximum:"2147483647" doc:"PID on the source host; required without workload"`
-	Workload string          `json:"workload,omitempty" maxLength:"270" doc:"Container or systemd service, instead of pid: container/NAME or unit/NAME.service"`
+	PID      int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"PID on the source host; 0 with workload"`
+	Workload string          `json:"workload,omitempty" maxLength:"270" doc:"Container or systemd service to use if pid is 0: container/NAME or unit/NAME.service"`
 	From     string          `json:"from,omitempty" maxLength:"63" example:"host-a" doc:"Source host; optional for requests through an agent socket"`
 	To       string          `json:"to" minLength:"1" maxLength:"63" doc:"Destination host, or any to choose the best fit"`
 	Require  migrate.Labels  `json:"require,omitempty" doc:"Labels that the destination must have"`
@@ -23,8 +23,8 @@ type MoveRequest struct {
 
 // CheckRequest asks whether a process could move, and changes nothing.
 type CheckRequest struct {
-	PID      int             `json:"pid" required:"false" minimum:"-2147483648" maximum:"2147483647" doc:"PID on the source host; required without workload"`
-	Workload string          `json:"workload,omitempty" maxLength:"270" doc:"Container or systemd service, instead of pid: container/NAME or unit/NAME.service"`
+	PID      int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"PID on the source host; 0 with workload"`
+	Workload string          `json:"workload,omitempty" maxLength:"270" doc:"Container or systemd service to use if pid is 0: container/NAME or unit/NAME.service"`
 	From     string          `json:"from,omitempty" maxLength:"63" example:"host-a" doc:"Source host; optional for requests through an agent socket"`
 	To       string          `json:"to,omitempty" maxLength:"63" doc:"Destination host, or any. If omitted, only the source is checked"`
 	Require  migrate.Labels  `json:"require,omitempty" doc:"Labels that the destination must have"`

@@ -249,7 +249,7 @@ func requestOf(ctx context.Context, b api.CheckRequest) (r plan.Request, err err
 	note(ctx, "pid", r.PID, "from", r.From, "to", r.To)
 	if b.Workload != "" {
 		if b.PID != 0 {
-			return r, invalid(errors.New("pid and workload cannot be combined"))
+			return r, invalid(errors.New("pid must be 0 when workload is set"))
 		}
 		b.Options.Workloads = []string{b.Workload}
 	}
