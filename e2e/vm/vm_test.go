@@ -51,8 +51,8 @@ var onGuests = [][]suite{{
 	{pkg: "tcprepair/forward", skip: "^TestMany$", must: []string{"TestMovedAway", "TestMovedOn", "TestBothGuests", "TestBothAnywhere"}},
 	{pkg: "migrate/unixsock", must: []string{"TestPublish", "TestAbstract", "TestList"}},
 	{
-		pkg: "migrate/target", run: "^(TestMoveWorkloads|TestMoveKeys|TestMoveConfined|TestMissedWrites|TestPostCopyWorkload|TestWaits)$", skip: "^TestMoveWorkloads$/^(float|epoll|gosched)$",
-		must: []string{"TestMoveWorkloads/memory", "TestMoveKeys", "TestMoveConfined", "TestMissedWrites", "TestPostCopyWorkload", "TestWaits"},
+		pkg: "migrate/target", run: "^(TestMoveWorkloads|TestMoveKeys|TestMoveConfined|TestMissedWrites|TestWaits)$", skip: "^TestMoveWorkloads$/^(float|epoll|gosched)$",
+		must: []string{"TestMoveWorkloads/memory", "TestMoveKeys", "TestMoveConfined", "TestMissedWrites", "TestWaits"},
 	},
 }}
 

@@ -35,6 +35,7 @@ type lazyMove struct {
 // moveLazily returns when the process runs at the destination.
 func moveLazily(t *testing.T, pid int, options migrate.Options) *lazyMove {
 	t.Helper()
+	testenv.Kernel(t, 6, 18)
 	options = options.WithDefaults()
 	l := &lazyMove{host: newSource(t), destination: newDestination(t), outcome: make(chan migrate.PostCopy, 1)}
 	var err error
