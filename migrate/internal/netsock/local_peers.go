@@ -30,7 +30,7 @@ func settleLocalPeers(d *kind.TreeDump, all []kind.HeldFile) error {
 		if d.AllowDegraded {
 			d.Warn(migrate.CodeDegraded, with+"let the program reconnect on the destination", what, h.Place, h.TCP.Local, h.TCP.Remote, peer, "; it will be closed")
 		} else {
-			d.Block(migrate.CodeDescriptor, with+"close the connection with --allow-degraded", what, h.Place, h.TCP.Local, h.TCP.Remote, peer, "")
+			d.Block(migrate.CodeDescriptor, with+"close the connection with --allow-degraded, or reset all connections with --drop-connections", what, h.Place, h.TCP.Local, h.TCP.Remote, peer, "")
 		}
 	}
 	if d.AllowDegraded {
