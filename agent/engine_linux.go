@@ -131,7 +131,10 @@ func (e *Engines) Admit(users []uint32) {
 func (e *Engines) Source() Source { return managedSource{sourceEngine{e.source}, e.managers} }
 
 // Target is the half that processes arrive by.
-func (e *Engines) Target() Target { return managedTarget{targetEngine{e.target}, e.managers, e.target} }
+func (e *Engines) Target() Target {
+	plain := targetEngine{e.target}
+	return managedTarget{plain, plain, e.managers, e.target}
+}
 
 // planOf reads a plan back from the journal.
 func planOf[P any](data json.RawMessage) (P, error) {

@@ -18,6 +18,7 @@ import (
 // managedTarget takes in containers and units, and leaves all else to the plain engine.
 type managedTarget struct {
 	Target
+	MemoryFetcher
 	*managers
 	host *target.Host
 }

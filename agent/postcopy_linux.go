@@ -9,7 +9,7 @@ import (
 
 var (
 	_ MemoryServer  = outgoingMigration{}
-	_ MemoryFetcher = targetEngine{}
+	_ MemoryFetcher = managedTarget{}
 )
 
 func (t targetEngine) FetchMemory(ctx context.Context, migration string, conn net.Conn) error {

@@ -44,8 +44,8 @@ type pagers struct {
 
 var probePostCopy = sync.OnceValue(func() error { return uffd.Probe(uffd.Events) })
 
-// postCopyKernel is the oldest kernel that may receive a process by post-copy. On Linux 6.1 the migration of a process
-// that keeps changing its mappings hangs, for an unknown reason, and a hang after the commit loses the process.
+// postCopyKernel is the oldest kernel that may receive a process by post-copy. In an emulated 6.1 guest the migration of a process
+// that keeps changing its mappings does not finish, for an unknown reason. A hang after the commit loses the process.
 const postCopyKernel = "6.18"
 
 func checkPostCopy(c *kind.Check, o migrate.Options) {
