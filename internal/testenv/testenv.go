@@ -82,3 +82,11 @@ func KernelAtLeast(t testing.TB, major, minor int) bool {
 	}
 	return gotMajor > major || gotMajor == major && gotMinor >= minor
 }
+
+// Kernel skips a test of a feature that Pagurus refuses on kernels before the given version.
+func Kernel(t testing.TB, major, minor int) {
+	t.Helper()
+	if !KernelAtLeast(t, major, minor) {
+		t.Skipf("needs Linux %d.%d or later", major, minor)
+	}
+}
