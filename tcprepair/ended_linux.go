@@ -145,6 +145,15 @@ func (s *Socket) mute() (fd int, err error) {
 		return -1, err
 	}
 	err = func() error {
+		// connect(2) may give two sockets the same port, but never one that bind(2) chose.
+		// With the peer's port, the restored socket would connect to itself.
+		var anyPort unix.Sockaddr = &unix.SockaddrInet4{}
+		if s.IPv6 {
+			anyPort = &unix.SockaddrInet6{}
+		}
+		if err := unix.Bind(fd, anyPort); err != nil {
+			return fmt.Errorf("reserving a port: %w", err)
+		}
 		if err := unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_ON); err != nil {
 			return fmt.Errorf("entering repair mode: %w", err)
 		}
