@@ -42,7 +42,8 @@ var layers = []layer{
 
 	// Libraries on their own, and the test twins beside them.
 	{"migrate", nil},
-	{"migrate/image", []string{"tcprepair", "tcprepair/inet", "tcprepair/packet", "tcprepair/raw", "tcprepair/udp"}}, // whose sockets are plain data
+	{"migrate/internal/delta", nil},
+	{"migrate/image", []string{"migrate/internal/delta", "tcprepair", "tcprepair/inet", "tcprepair/packet", "tcprepair/raw", "tcprepair/udp"}}, // whose sockets are plain data
 	{"pageserver", nil},
 	{"pageserver/...", []string{"pageserver"}},
 	{"parasite", nil},
@@ -69,7 +70,7 @@ var layers = []layer{
 	{"migrate/internal/persist", nil},
 	{"migrate/unixsock", nil},
 	{"migrate/inotify", []string{"migrate/image"}},
-	{"migrate/wire", []string{"migrate/image", "pageserver"}},
+	{"migrate/wire", []string{"migrate/image", "migrate/internal/delta", "pageserver"}},
 	{"migrate/dirty", []string{"migrate/image", "pageserver"}},
 	{"migrate/cgroup", nil},
 	{"migrate/rights", []string{"migrate", "migrate/image", "tcprepair", "tcprepair/inet", "tcprepair/udp"}},
@@ -142,7 +143,7 @@ var layers = []layer{
 // kinds allows the named kind packages and the libraries below all kinds.
 func kinds(names ...string) []string {
 	may := []string{
-		"migrate", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/internal/cpu", "migrate/internal/datadir",
+		"migrate", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/internal/cpu", "migrate/internal/datadir", "migrate/internal/delta",
 		"migrate/internal/fsmeta", "migrate/internal/kstate", "migrate/internal/lease", "migrate/internal/mirror", "migrate/internal/persist",
 		"migrate/internal/replace", "migrate/internal/restart", "migrate/internal/sharedfs", "migrate/internal/stale", "migrate/rights",
 		"migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/inet",

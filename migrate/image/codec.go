@@ -55,6 +55,10 @@ func Decode(data []byte, early *Early) (*Image, error) {
 	if err := decode(data, &w); err != nil {
 		return nil, fmt.Errorf("decoding an image: %w", err)
 	}
+	return w.validated(early)
+}
+
+func (w *writtenImage) validated(early *Early) (*Image, error) {
 	m, err := w.image(early)
 	if err == nil {
 		err = m.Validate()

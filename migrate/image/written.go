@@ -23,6 +23,9 @@ type writtenImage struct {
 func (m *Image) written() *writtenImage {
 	short := *m
 	w := &writtenImage{Image: &short}
+	if len(m.Files) > 0 && !hasTCP(m.Files) {
+		return w
+	}
 	short.Files = nil
 	written := optionWriter{places: make(map[optionKey]uint64), lists: make(map[optionList][]byte)}
 	between := 0
@@ -39,10 +42,22 @@ func (m *Image) written() *writtenImage {
 			s := *f.TCP
 			s.Options, f.TCP = nil, &s
 		}
+		if short.Files == nil {
+			short.Files = make([]File, 0, len(m.Files)-i)
+		}
 		short.Files = append(short.Files, f)
 	}
 	w.Options = written.all
 	return w
+}
+
+func hasTCP(files []File) bool {
+	for i := range files {
+		if files[i].TCP != nil || files[i].Early != 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // An optionWriter writes each option once.

@@ -287,11 +287,10 @@ func (m *Migration) sendState(ctx context.Context) error {
 	if err := m.finishWorkload(ctx); err != nil {
 		return err
 	}
-	encoded, err := m.image.Renumbered(ns.Own(m.dump)).Encode()
+	state, err := m.stream.encodeImage(m.image.Renumbered(ns.Own(m.dump)), m.config.Options.Verify)
 	if err != nil {
 		return fmt.Errorf("encoding the image: %w", err)
 	}
-	state := wire.State{Image: encoded}
 	if m.verifies() {
 		if m.final.sums == nil {
 			if m.final.sums, err = m.checksums(ctx); err != nil {

@@ -66,7 +66,7 @@ type Host struct {
 	mu         sync.Mutex
 	failed     error // guarded by mu
 
-	inspected sync.Map // the latest inspectedStop of each PID
+	inspected sync.Map // the latest *preflight of each PID
 
 	fixed atomic.Int64 // what a freeze costs beside its pages, as learned; nanoseconds
 }

@@ -135,11 +135,15 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if late { // the freeze would have to read the same
 		err = m.overLimit("preflight", time.Since(m.tree.stopped))
 	}
-	m.host.noteInspection(m.config.PID, m.processes[0].Start, m.stops.total)
 	if err != nil {
 		return nil, err
 	}
 	m.tree.withoutScratch(inventory)
+	base, _ := inventory.Renumbered(ns.Own(m.dump)).EncodeBase() // or the freeze sends the full image
+	m.host.notePreflight(m.config.PID, &preflight{
+		start: m.processes[0].Start, stop: m.stops.total, base: base,
+		freeze: time.Duration(freezePerPreflight*float64(m.stops.total)) + decisionTakes,
+	})
 	m.checkTables(inventory)
 	m.dump.CheckUsers(inventory, m.config.Options)
 	lifecycle.WarnResidue(m.dump, inventory)

@@ -293,11 +293,11 @@ func (m *Migration) send(ctx context.Context, s *precopy.Survey, n uint32, last 
 	m.gauges.round, m.gauges.stream, m.gauges.pages = n, stream, s.Pages()
 	m.gauges.mu.Unlock()
 	s.Layout.Container = m.workload().Container()
-	layout, err := s.Layout.Renumbered(ns.Own(m.dump)).Encode()
+	message, layout, err := m.stream.encodeLayout(s.Layout.Renumbered(ns.Own(m.dump)), last)
 	if err != nil {
 		return pageserver.RoundStats{}, fmt.Errorf("encoding the layout: %w", err)
 	}
-	if err := m.stream.sender.Message(ctx, wire.KindLayout, layout); err != nil {
+	if err := m.stream.sender.Message(ctx, message, layout); err != nil {
 		return pageserver.RoundStats{}, err
 	}
 	runs := slices.Values(s.Runs)

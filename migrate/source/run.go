@@ -44,7 +44,7 @@ func (m *Migration) Run(ctx context.Context, conn net.Conn, events Events) error
 	if m.recovered || m.stream.conn != nil || m.phase == phaseOver {
 		return errors.New("the migration has already run")
 	}
-	m.takePreflight()
+	base := m.takePreflight()
 	m.stream.conn, m.network.Destination = conn, conn.RemoteAddr()
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
@@ -52,7 +52,7 @@ func (m *Migration) Run(ctx context.Context, conn net.Conn, events Events) error
 	if err != nil {
 		return err
 	}
-	err = m.run(ctx, heard, events)
+	err = m.run(ctx, heard, events, base)
 	if _, broken := errors.AsType[*net.OpError](err); broken {
 		heard.last() // it may have said why before
 		if refused, ok := errors.AsType[*RefusedError](context.Cause(ctx)); ok {
@@ -100,7 +100,7 @@ func (m *Migration) greet(ctx context.Context, fail context.CancelCauseFunc) (*r
 	return listen(ctx, m.stream.conn, fail), nil
 }
 
-func (m *Migration) run(ctx context.Context, heard *replies, events Events) error {
+func (m *Migration) run(ctx context.Context, heard *replies, events Events, base []byte) error {
 	codec, err := pageserver.ParseCodec(string(m.config.Options.Compress))
 	if err != nil {
 		return err
@@ -122,6 +122,9 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events) erro
 		return err
 	}
 	if err := cmp.Or(m.askCompares(ctx, heard), m.awaitServer(ctx)); err != nil {
+		return err
+	}
+	if err := m.stream.sendBase(ctx, heard, base); err != nil {
 		return err
 	}
 	n, err := m.awaitFreeze(ctx, heard, events)

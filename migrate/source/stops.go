@@ -15,6 +15,7 @@ type stopLog struct {
 	mu             sync.Mutex
 	longest, total time.Duration
 	preflight      time.Duration // the stop in which the inventory was taken
+	kernelState    time.Duration // what preflight predicts for the freeze without its pages
 	estimate       time.Duration // of the downtime, when the freeze began
 }
 
@@ -34,36 +35,6 @@ func (l *stopLog) addTo(phases map[string]float64) {
 	}
 }
 
-// An inspectedStop is the stop of an inspection, kept for the migration that may follow it.
-type inspectedStop struct {
-	start  uint64 // of the process
-	length time.Duration
-	at     time.Time
-}
-
-// inspectionLasts is how long after an inspection a migration counts it as its preflight.
-const inspectionLasts = time.Minute
-
-// noteInspection remembers the stop of the latest inspection of a process.
-func (h *Host) noteInspection(pid int, start uint64, length time.Duration) {
-	h.inspected.Range(func(pid, stop any) bool {
-		if time.Since(stop.(inspectedStop).at) > inspectionLasts {
-			h.inspected.Delete(pid)
-		}
-		return true
-	})
-	h.inspected.Store(pid, inspectedStop{start, length, time.Now()})
-}
-
-// takePreflight starts the log with the inspection that preceded the migration.
-func (m *Migration) takePreflight() {
-	known, _ := m.host.inspected.LoadAndDelete(m.config.PID)
-	if stop, ok := known.(inspectedStop); ok && stop.start == m.processes[0].Start && time.Since(stop.at) < inspectionLasts {
-		m.stops.preflight = stop.length
-		m.stops.add(stop.length)
-	}
-}
-
 // A freeze reads the kernel state as preflight did, then transfers and restores it. The benchmark's rows
 // give this ratio between all of that and the preflight's stop.
 const freezePerPreflight = 2.2
@@ -75,7 +46,7 @@ func (m *Migration) estimateLocked(now time.Time) time.Duration {
 	if !known || m.stops.preflight == 0 {
 		return left
 	}
-	return left - pace.Fixed + time.Duration(freezePerPreflight*float64(m.stops.preflight)) + decisionTakes
+	return left - pace.Fixed + m.stops.kernelState
 }
 
 // noteEstimate records the last estimate for the report.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
@@ -19,6 +20,7 @@ type stream struct {
 	trip     time.Duration       // round-trip time
 	paused   time.Duration       // for how long the last round yielded the CPU
 	compares bool                // the destination knows wire.KindCompare
+	base     *image.Base         // that the destination holds too; may be nil
 }
 
 // awaitPlaced waits until all that was sent up to now, in round n at last, is in its place.

@@ -67,8 +67,17 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 			return err
 		}
 		switch m.Kind {
-		case wire.KindLayout:
-			l, err := image.DecodeLayout(m.Payload)
+		case wire.KindBase:
+			if s.base, err = image.DecodeBase(m.Payload); err != nil {
+				return err
+			}
+		case wire.KindLayout, wire.KindLayoutPatch:
+			decode := image.DecodeLayout
+			if m.Kind == wire.KindLayoutPatch { // the source is frozen
+				freezer.KeepQuiet(decisionTakes)
+				decode = s.base.PatchLayout
+			}
+			l, err := decode(m.Payload)
 			if err != nil {
 				return err
 			}
@@ -94,19 +103,7 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 			if err != nil {
 				return err
 			}
-			if round == wire.AskCompare {
-				if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Placed, Round: round, Compares: true}); err != nil {
-					return err
-				}
-				continue
-			}
-			if err := errors.Join(s.files.storage.finishRound(), s.files.finishFiles(s.files.known), s.files.storage.awaitDurable()); err != nil {
-				return err
-			}
-			if err := s.prestage(ctx); err != nil {
-				return err
-			}
-			if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Placed, Round: round}); err != nil {
+			if err := s.answerBarrier(ctx, round); err != nil {
 				return err
 			}
 		case wire.KindStorage:
@@ -147,13 +144,32 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 	}
 }
 
+// answerBarrier completes a round, or answers a question about this host's features.
+func (s *Shell) answerBarrier(ctx context.Context, round uint32) error {
+	reply := wire.Reply{Kind: wire.Placed, Round: round}
+	switch round {
+	case wire.AskCompare:
+		reply.Compares = true
+	case wire.AskBase:
+		reply.Schema = image.BaseSchema()
+	default:
+		if err := errors.Join(s.files.storage.finishRound(), s.files.finishFiles(s.files.known), s.files.storage.awaitDurable()); err != nil {
+			return err
+		}
+		if err := s.prestage(ctx); err != nil {
+			return err
+		}
+	}
+	return wire.WriteReply(s.conn, reply)
+}
+
 // decisionTakes is more than it takes until the process runs here, if all goes well.
 const decisionTakes = 300 * time.Millisecond
 
 // prepare builds the rest and says so, unless there are pages to be sent again first.
 func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() error) (done bool, err error) {
 	defer trace.StartRegion(ctx, "freeze").End()
-	m, verify, err := wire.DecodeState(payload, s.early.Received)
+	m, verify, err := wire.DecodePatchedState(payload, s.early.Received, s.base)
 	if err != nil {
 		return false, err
 	}

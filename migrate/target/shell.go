@@ -20,6 +20,7 @@ type Shell struct {
 	network network
 	lazy    lazyMemory
 
+	base    *image.Base       // empty unless the source has sent one
 	summed  *wire.Verify      // digests for the next state, computed while the source computes its own
 	early   kind.Prestaged    // kernel state built during pre-copy
 	arrival lifecycle.Arrival // actions pending until Commit
@@ -32,7 +33,7 @@ type Shell struct {
 }
 
 func newShell(r *reservation) *Shell {
-	s := &Shell{reservation: r, memory: newMemory(), ran: make(chan struct{})}
+	s := &Shell{reservation: r, memory: newMemory(), base: &image.Base{}, ran: make(chan struct{})}
 	s.builder = builder{reservation: r, memory: s.memory}
 	s.files = fileSet{reservation: r, memory: s.memory, checked: make(map[checkedFile]bool), finished: make(map[int]image.Object)}
 	s.network = network{reservation: r, arrival: &s.arrival, queues: make(chan *image.AcceptQueues)}

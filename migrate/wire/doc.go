@@ -4,6 +4,7 @@
 //	source                                          destination
 //	  │ Hello ─────────────────────────────────────────▶ │  which migration, and the token
 //	  │ ◀───────────────────────────── Reply(Welcome)    │
+//	  │ message Base, if both have the same schema ────▶ │  the last Layout and the State are patches to it
 //	  │ page stream: Layout, round 0, Barrier ─────────▶ │
 //	  │ ◀───────────────────────────── Reply(Placed 0)   │
 //	  │ message Early, once, if there is anything ─────▶ │

@@ -93,6 +93,8 @@ type Reply struct {
 	Storage *Storage `cbor:"storage,omitempty"`
 	// Compares is set in the answer to AskCompare.
 	Compares bool `cbor:"compares,omitempty"`
+	// Schema is set in the answer to AskBase.
+	Schema uint64 `cbor:"schema,omitempty"`
 }
 
 // MaxRuns is how many a reply can name.
@@ -101,6 +103,8 @@ const MaxRuns = 1000
 // State is what crosses after the last pages.
 type State struct {
 	Image []byte `cbor:"image"` // image.Image, encoded by itself
+	// Patch is the image as a difference from the base. If Image is set too, both must give the same.
+	Patch []byte `cbor:"patch,omitempty"`
 	// Verify is nil unless all of the memory is to be compared.
 	Verify *Verify `cbor:"verify,omitempty"`
 }
@@ -267,20 +271,7 @@ func (s *State) Encode() ([]byte, error) { return cbor.Marshal(s) }
 
 // DecodeState reads a state that may come from anybody, and the image in it, before which early came, or nothing.
 func DecodeState(data []byte, early *image.Early) (*image.Image, *Verify, error) {
-	var s State
-	if err := decode(data, &s); err != nil {
-		return nil, nil, fmt.Errorf("decoding the process state: %w", err)
-	}
-	m, err := image.Decode(s.Image, early)
-	if err != nil {
-		return nil, nil, err
-	}
-	if v := s.Verify; v != nil {
-		if err := v.validate(); err != nil {
-			return nil, nil, fmt.Errorf("decoding the process state: %w", err)
-		}
-	}
-	return m, s.Verify, nil
+	return DecodePatchedState(data, early, &image.Base{})
 }
 
 // Differing returns the pages that are not as the other side has them.

@@ -1,0 +1,122 @@
+package delta
+
+import (
+	"encoding"
+	"fmt"
+	"hash/fnv"
+	"io"
+	"reflect"
+	"strings"
+	"sync"
+)
+
+// formatVersion changes the schema of every type when the encoding changes.
+const formatVersion = 1
+
+// blockBytes is the unit in which byte slices are compared.
+const blockBytes = 64
+
+// A form says how values of a type are encoded.
+type form int
+
+const (
+	formBool form = iota
+	formInt
+	formUint
+	formString
+	formOpaque
+	formStruct
+	formArray
+	formPointer
+	formSlice
+	formBytes
+	formMap
+)
+
+// A node describes one type. Types must not be recursive.
+type node struct {
+	form      form
+	typ       reflect.Type
+	size      uintptr
+	zero      reflect.Value // addressable, and never modified
+	fields    []field
+	key, elem *node
+}
+
+type field struct {
+	*node
+	index     int
+	offset    uintptr
+	omitEmpty bool
+}
+
+var nodes sync.Map // by reflect.Type
+
+func nodeOf(t reflect.Type) *node {
+	if n, ok := nodes.Load(t); ok {
+		return n.(*node)
+	}
+	n := &node{typ: t, size: t.Size(), zero: reflect.New(t).Elem()}
+	switch kind := t.Kind(); {
+	case kind == reflect.Bool:
+		n.form = formBool
+	case n.zero.CanInt():
+		n.form = formInt
+	case n.zero.CanUint():
+		n.form = formUint
+	case kind == reflect.String:
+		n.form = formString
+	case kind == reflect.Struct && t.Implements(reflect.TypeFor[encoding.BinaryMarshaler]()):
+		n.form = formOpaque
+	case kind == reflect.Struct:
+		n.form, n.fields = formStruct, fieldsOf(t)
+	case kind == reflect.Array:
+		n.form, n.elem = formArray, nodeOf(t.Elem())
+	case kind == reflect.Pointer:
+		n.form, n.elem = formPointer, nodeOf(t.Elem())
+	case kind == reflect.Slice && t.Elem().Kind() == reflect.Uint8:
+		n.form, n.elem = formBytes, nodeOf(t.Elem())
+	case kind == reflect.Slice:
+		n.form, n.elem = formSlice, nodeOf(t.Elem())
+	case kind == reflect.Map:
+		n.form, n.key, n.elem = formMap, nodeOf(t.Key()), nodeOf(t.Elem())
+	default:
+		panic("delta: unsupported type " + t.String())
+	}
+	nodes.Store(t, n)
+	return n
+}
+
+func fieldsOf(t reflect.Type) (all []field) {
+	for f := range t.Fields() {
+		tag := f.Tag.Get("cbor")
+		if tag == "-" || !f.IsExported() && !f.Anonymous {
+			continue
+		}
+		list := f.Type.Kind() == reflect.Slice || f.Type.Kind() == reflect.Map
+		all = append(all, field{nodeOf(f.Type), f.Index[0], f.Offset, list && strings.Contains(tag, ",omitempty")})
+	}
+	return all
+}
+
+// Schema identifies the structure of T, including its field names. It is never 0.
+func Schema[T any]() uint64 {
+	h := fnv.New64a()
+	fmt.Fprint(h, formatVersion)
+	nodeOf(reflect.TypeFor[T]()).describe(h)
+	return h.Sum64() | 1
+}
+
+func (n *node) describe(w io.Writer) {
+	if n == nil {
+		return
+	}
+	fmt.Fprint(w, "(", n.form, n.size)
+	for _, f := range n.fields {
+		fmt.Fprint(w, " ", n.typ.Field(f.index).Name)
+		f.describe(w)
+	}
+	n.key.describe(w)
+	n.elem.describe(w)
+	fmt.Fprint(w, ")")
+}
