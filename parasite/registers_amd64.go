@@ -1,6 +1,11 @@
 package parasite
 
-import "golang.org/x/sys/unix"
+import (
+	"cmp"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+)
 
 // Register sets, from include/uapi/linux/elf.h.
 const (
@@ -13,13 +18,19 @@ const (
 // format of XSAVE (Intel SDM volume 1, chapter 13).
 func (t *Thread) XState() ([]byte, error) {
 	// The state with every component that exists today, AMX included, is 11 KiB.
-	buf := make([]byte, 16<<10)
+	buf := make([]byte, cmp.Or(xstateBytes.Load(), 16<<10))
 	var n int
 	err := t.process.tracer.Do(func() error {
 		return t.regset(unix.PTRACE_GETREGSET, ntX86XState, buf, &n)
 	})
+	if err == nil {
+		xstateBytes.Store(int64(n))
+	}
 	return buf[:n:n], err
 }
+
+// xstateBytes is the size of the state, which is the same for all threads of a host; 0: not known yet.
+var xstateBytes atomic.Int64
 
 // SetXState sets the floating-point and vector state. The kernel wants the
 // size that this machine's own state has, which XState tells.

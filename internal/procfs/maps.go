@@ -1,8 +1,10 @@
 package procfs
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -31,7 +33,7 @@ const deletedSuffix = " (deleted)"
 
 // ParseMaps parses /proc/PID/maps.
 func ParseMaps(data []byte) ([]VMA, error) {
-	var all []VMA
+	all := slices.Grow([]VMA(nil), bytes.Count(data, []byte("\n")))
 	for line := range strings.Lines(string(data)) {
 		v, err := parseVMA(strings.TrimSuffix(line, "\n"))
 		if err != nil {

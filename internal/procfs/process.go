@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 )
@@ -45,6 +46,9 @@ func get[T any](path, name string, by func(path string) (T, error)) (T, error) {
 	return v, err
 }
 
+// readBuffers keep the many small reads of a freeze from growing the heap.
+var readBuffers = sync.Pool{New: func() any { return new(make([]byte, 4096)) }}
+
 // readFile is os.ReadFile without what a file of /proc has no use for, such as
 // registering it with the runtime's poller: that takes as long as the reading.
 func readFile(path string) ([]byte, error) {
@@ -53,14 +57,17 @@ func readFile(path string) ([]byte, error) {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
 	defer unix.Close(fd)
-	data := make([]byte, 0, 4096)
+	buffer := readBuffers.Get().(*[]byte)
+	defer readBuffers.Put(buffer)
+	data := (*buffer)[:0]
 	for {
 		n, err := ignoringEINTR(func() (int, error) { return unix.Read(fd, data[len(data):cap(data)]) })
 		if err != nil {
 			return nil, &os.PathError{Op: "read", Path: path, Err: err}
 		}
 		if n == 0 {
-			return data, nil
+			*buffer = data
+			return slices.Clone(data), nil
 		}
 		data = data[:len(data)+n]
 		if cap(data)-len(data) < 1024 {

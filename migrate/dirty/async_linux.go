@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
@@ -240,18 +241,19 @@ func (a *Async) Final(ctx context.Context, mappings []image.Mapping) ([]Changes,
 	clean := a.cleanMappings(ctx, mappings)
 	pieces := slices.DeleteFunc(cut(mappings, runtime.GOMAXPROCS(0)), func(p piece) bool { return clean[p.mapping] })
 	results := make([]Changes, len(pieces))
-	group, _ := errgroup.WithContext(ctx)
-	group.SetLimit(runtime.GOMAXPROCS(0))
-	for i, p := range pieces {
-		group.Go(func() error {
-			if ctx.Err() != nil {
-				return context.Cause(ctx)
-			}
-			m := mappings[p.mapping]
-			m.AddressRange = p.Range
-			var err error
-			if results[i], err = a.final(&m); err != nil {
-				return fmt.Errorf("scanning %#x-%#x: %w", m.Start, m.End, err)
+	var group errgroup.Group
+	var next atomic.Int64
+	for range min(len(pieces), runtime.GOMAXPROCS(0)) { // a goroutine costs more than the scan of a small piece
+		group.Go(func() (err error) {
+			for i := int(next.Add(1)) - 1; i < len(pieces); i = int(next.Add(1)) - 1 {
+				if ctx.Err() != nil {
+					return context.Cause(ctx)
+				}
+				m := mappings[pieces[i].mapping]
+				m.AddressRange = pieces[i].Range
+				if results[i], err = a.final(&m); err != nil {
+					return fmt.Errorf("scanning %#x-%#x: %w", m.Start, m.End, err)
+				}
 			}
 			return nil
 		})
@@ -484,7 +486,7 @@ type piece struct {
 func cut(mappings []image.Mapping, n int) []piece {
 	const unit = 256 << 20 // so that the pieces of one large mapping spread
 	const maxPieces = 256  // per mapping: programs reserve terabytes that they never use
-	var pieces []piece
+	pieces := make([]piece, 0, len(mappings))
 	for i := range mappings {
 		most := unit * (1 + mappings[i].Bytes()/(unit*maxPieces))
 		for at := mappings[i].Start; at < mappings[i].End; {

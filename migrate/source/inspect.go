@@ -8,7 +8,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -117,33 +116,10 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := task.NoteIDs(ctx, m.dump, m.pids()); err != nil {
 		return nil, err
 	}
-	var inventory *image.Image
-	late := false
-	err := m.tree.standing(ctx, func() error {
-		ctx, cancel := m.withinLimit(ctx, m.tree.stopped)
-		defer cancel()
-		err := task.CheckCode(m.dump, m.processes.Targets())
-		if err == nil {
-			err = m.tree.mapScratch(ctx)
-		}
-		if err == nil {
-			inventory, err = lifecycle.Dump(ctx, m.dump, m.processes.Targets())
-		}
-		late = err != nil && errors.Is(context.Cause(ctx), ErrDowntime)
-		return err
-	})
-	if late { // the freeze would have to read the same
-		err = m.overLimit("preflight", time.Since(m.tree.stopped))
-	}
+	inventory, err := m.takeInventory(ctx)
 	if err != nil {
 		return nil, err
 	}
-	m.tree.withoutScratch(inventory)
-	base, _ := inventory.Renumbered(ns.Own(m.dump)).EncodeBase() // or the freeze sends the full image
-	m.host.notePreflight(m.config.PID, &preflight{
-		start: m.processes[0].Start, stop: m.stops.total, base: base,
-		freeze: time.Duration(freezePerPreflight*float64(m.stops.total)) + decisionTakes,
-	})
 	m.checkTables(inventory)
 	m.dump.CheckUsers(inventory, m.config.Options)
 	lifecycle.WarnResidue(m.dump, inventory)

@@ -15,22 +15,28 @@ import (
 // mapScratch maps memory for remote calls in the stopped processes, where the
 // plan says that it may be: so it does not stay there if we die.
 func (t *processTree) mapScratch(ctx context.Context) error {
+	return t.mapScratchIn(ctx, 0, len(t.processes))
+}
+
+// mapScratchIn does that for a range of the processes.
+func (t *processTree) mapScratchIn(ctx context.Context, from, to int) error {
+	some, planned := t.processes[from:to], t.plan.Processes[from:to]
 	ours := make(map[*tracee.Process][]image.AddressRange)
-	for i, p := range t.processes {
+	for i, p := range some {
 		at, err := scratchPlace(p, ours[t.processes.OwnerOf(p)])
 		if err != nil {
 			return fmt.Errorf("mapping scratch memory in process %d: %w", p.PID, err)
 		}
 		scratch := parasite.ScratchAt(uintptr(at))
-		t.plan.Processes[i].Scratch = &scratch
+		planned[i].Scratch = &scratch
 		ours[t.processes.OwnerOf(p)] = append(ours[t.processes.OwnerOf(p)], tracee.ScratchRanges(&scratch)...)
 	}
 	if err := t.save(); err != nil {
 		return err
 	}
-	return parasite.Each(t.processes.Targets(), func(i int) error {
-		p := t.processes[i]
-		if err := p.Stopped.First().MapScratch(ctx, *t.plan.Processes[i].Scratch); err != nil {
+	return parasite.Each(some.Targets(), func(i int) error {
+		p := some[i]
+		if err := p.Stopped.First().MapScratch(ctx, *planned[i].Scratch); err != nil {
 			return fmt.Errorf("mapping scratch memory in process %d: %w", p.PID, err)
 		}
 		return nil

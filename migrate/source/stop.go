@@ -194,14 +194,9 @@ func (t *processTree) track(ctx context.Context) error {
 	if err := t.save(); err != nil {
 		return err
 	}
-	err := t.standing(ctx, func() error {
-		for _, p := range untracked {
-			if p.Stopped == nil {
-				continue // it has ended
-			}
-			if err := p.TrackAsync(ctx); err != nil {
-				return fmt.Errorf("tracking the memory of process %d: %w", p.PID, err)
-			}
+	err := t.eachStopped(ctx, untracked, func(p *tracee.Process) error {
+		if err := p.TrackAsync(ctx); err != nil {
+			return fmt.Errorf("tracking the memory of process %d: %w", p.PID, err)
 		}
 		return nil
 	})

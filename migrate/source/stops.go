@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
 // Before the freeze a tree is stopped briefly: for preflight, to start dirty tracking, to pre-stage
@@ -38,6 +39,10 @@ func (l *stopLog) addTo(phases map[string]float64) {
 // A freeze reads the kernel state as preflight did, then transfers and restores it. The benchmark's rows
 // give this ratio between all of that and the preflight's stop.
 const freezePerPreflight = 2.2
+
+func predictFreeze(inventory *image.Image, read time.Duration) time.Duration {
+	return time.Duration(freezePerPreflight*float64(read)) + decisionTakes
+}
 
 // estimateLocked is the downtime if the tree were frozen now. The caller holds gauges.mu.
 func (m *Migration) estimateLocked(now time.Time) time.Duration {

@@ -55,6 +55,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 			return err
 		}
 	}
+	s.early.Protected = true // by the final layout
 	if err := lifecycle.ReconcilePrestaged(&s.early, m); err != nil {
 		return err
 	}
@@ -128,6 +129,9 @@ func (s *Shell) agrees(ctx context.Context, m *image.Image) error {
 		if from.PID != p.PID() || from.Memory.Space != p.space || from.Shares != p.shares {
 			return fmt.Errorf("process %d in the final image does not match skeleton process %d", from.PID, p.PID())
 		}
+		if p.hasMappings(from.Memory.Mappings) {
+			continue
+		}
 		wanted := slices.DeleteFunc(slices.Clone(from.Memory.Mappings), func(m image.Mapping) bool { return m.Backing == image.BackingKernel })
 		if c := image.Diff(p.mappings, wanted); len(c.Map) > 0 || len(c.Unmap) > 0 {
 			return fmt.Errorf("the mappings of process %d changed after its last layout: %v", p.PID(), c)
@@ -194,6 +198,11 @@ func (s *Shell) prestage(ctx context.Context) error {
 	s.early.Verify = s.config.Options.Verify
 	if s.rights != nil { // a restricted user's settings are checked with the final image
 		return nil
+	}
+	for _, p := range s.builder.processes {
+		if err := p.prestageProtection(ctx); err != nil {
+			return fmt.Errorf("pre-staging the memory protection of process %d: %w", p.PID(), err)
+		}
 	}
 	return lifecycle.PrestageSettings(ctx, &s.early, s.config.Inventory, s.builder.shells())
 }

@@ -215,7 +215,7 @@ func (b *builder) makeProcess(ctx context.Context, p, parent *process, state *im
 	} else if p, err = b.cloneProcess(ctx, parent, state); err != nil {
 		return nil, err
 	}
-	p.space = state.Space
+	p.space, p.applied = state.Space, nil
 	known := b.config.Inventory.Processes
 	if at := slices.IndexFunc(known, func(k image.Process) bool { return k.PID == state.PID }); at >= 0 && len(state.Threads) > 1 {
 		if err := kind.GrowTable(ctx, p.Process, &known[at]); err != nil {

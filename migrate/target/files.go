@@ -91,8 +91,17 @@ func (set *fileSet) checkFiles(ctx context.Context, files []image.File, frozen b
 	c := set.newCheck(ctx)
 	c.Frozen, c.Carry = frozen, migrate.CarryNone // what goes along is known
 	c.Storage.Report = nil
+	changed := make([]bool, len(files))
+	_ = kind.InParallel(len(files), func(i int) error { // never fails
+		f := &files[i]
+		changed[i] = f.Identity != nil && !f.Carried && (!set.checked[checkedFileOf(f)] || !set.seen.Still(f))
+		return nil
+	})
+	if !slices.Contains(changed, true) {
+		return nil
+	}
 	for i := range files {
-		if f := &files[i]; f.Identity != nil && !f.Carried && !set.stage.Has(f.Path) && (!set.checked[checkedFileOf(f)] || !set.seen.Still(f)) {
+		if f := &files[i]; changed[i] && !set.stage.Has(f.Path) {
 			lifecycle.CheckNamed(c, f)
 		}
 	}

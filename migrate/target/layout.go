@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/delta"
 	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
 	"github.com/pagurus-project/pagurus/migrate/internal/mm"
@@ -118,6 +119,10 @@ func (s *Shell) makeObject(ctx context.Context, o *image.Object) (*os.File, erro
 }
 
 func (s *Shell) applyMappings(ctx context.Context, p *process, all []image.Mapping, files []image.File) error {
+	if p.hasMappings(all) {
+		return nil
+	}
+	defer func() { p.applied = all }()
 	wanted := slices.DeleteFunc(slices.Clone(all), func(m image.Mapping) bool { return m.Backing == image.BackingKernel })
 	if err := p.moveScratchAway(ctx, wanted); err != nil {
 		return fmt.Errorf("moving scratch memory: %w", err)
@@ -126,6 +131,9 @@ func (s *Shell) applyMappings(ctx context.Context, p *process, all []image.Mappi
 		if err := p.putKernelMappingsAside(ctx, all); err != nil {
 			return fmt.Errorf("moving the vDSO: %w", err)
 		}
+	}
+	if err := p.unprotectChanged(ctx, wanted); err != nil {
+		return fmt.Errorf("setting memory protection: %w", err)
 	}
 	change := image.Diff(p.mappings, wanted)
 	if err := p.unmap(ctx, change.Unmap); err != nil {
@@ -144,6 +152,16 @@ func (s *Shell) applyMappings(ctx context.Context, p *process, all []image.Mappi
 	p.mappings = wanted
 	s.memory.setProcess(pageserver.SpaceID(p.space), p, change.Unmap)
 	return s.builder.closeSeams(ctx, p, before)
+}
+
+// hasMappings reports that a layout changes nothing since the last one, which is the usual case in the freeze.
+func (p *process) hasMappings(all []image.Mapping) bool {
+	for i := range all {
+		if len(all[i].Fresh) > 0 {
+			return false
+		}
+	}
+	return len(all) > 0 && delta.Equal(&p.applied, &all)
 }
 
 // grow has mappings take the place of pieces right behind them that are to be parts of them, as mremap(2) has done it at the

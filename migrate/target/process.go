@@ -12,6 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -25,6 +26,9 @@ type process struct {
 	session  int
 	tty      int             // its controlling terminal at the source
 	mappings []image.Mapping // what stands in it now, the kernel's own left out
+
+	applied   []image.Mapping // the last layout of its current space
+	protected []image.Mapping // see prestageProtection
 }
 
 func processOf(all []*process, pid int) *process {
@@ -43,11 +47,18 @@ func (p *process) lead(ctx context.Context) error {
 	return nil
 }
 
+func (p *process) clone(ctx context.Context, args parasite.CloneArgs) (*parasite.Process, error) {
+	if args.Flags&unix.CLONE_SIGHAND == 0 {
+		args.Flags |= task.ClearHandlers
+	}
+	return p.CloneProcess(ctx, args)
+}
+
 // cloneWhole makes a child with the memory that has arrived for its parent: the kernel keeps it once, until one of them is written
 // to, as after fork(2) at the source.
 func (p *process) cloneWhole(ctx context.Context, args parasite.CloneArgs) (*process, error) {
-	child, err := p.CloneProcess(ctx, args)
-	return &process{Process: child, session: p.session, tty: p.tty, mappings: slices.Clone(p.mappings)}, err
+	child, err := p.clone(ctx, args)
+	return &process{Process: child, session: p.session, tty: p.tty, mappings: slices.Clone(p.mappings), protected: slices.Clone(p.protected)}, err
 }
 
 // cloneEmpty makes a child without the memory that has arrived for its parent: to copy the page tables takes long.
@@ -59,7 +70,7 @@ func (p *process) cloneEmpty(ctx context.Context, args parasite.CloneArgs) (*pro
 	if err := p.each(ctx, filled, unix.SYS_MADVISE, unix.MADV_DONTFORK); err != nil {
 		return nil, err
 	}
-	child, err := p.CloneProcess(ctx, args)
+	child, err := p.clone(ctx, args)
 	return &process{Process: child, session: p.session, tty: p.tty}, errors.Join(err, p.each(ctx, filled, unix.SYS_MADVISE, unix.MADV_DOFORK))
 }
 
@@ -68,7 +79,7 @@ func (p *process) clearOut(ctx context.Context, wanted []image.Mapping) error {
 	if err := p.moveScratchAway(ctx, wanted); err != nil {
 		return err
 	}
-	p.mappings = nil
+	p.mappings, p.protected = nil, nil
 	vmas, err := procfs.Process{PID: p.PID()}.Maps()
 	if err != nil {
 		return err
@@ -87,8 +98,9 @@ func (p *process) clearOut(ctx context.Context, wanted []image.Mapping) error {
 
 // setThreads makes and ends threads until the process has just these.
 func (p *process) setThreads(ctx context.Context, tids []int) error {
+	sorted := slices.Sorted(slices.Values(tids))
 	for _, tid := range p.ThreadIDs() {
-		if slices.Contains(tids, tid) {
+		if _, stays := slices.BinarySearch(sorted, tid); stays {
 			continue
 		}
 		if tid == p.PID() {

@@ -138,8 +138,10 @@ func parseWatch(value string) (w image.Watch, of kernelFile, err error) {
 }
 
 // fileOf is what one of the process's descriptors refers to.
-func fileOf(d *kind.ProcessDump, fd int) image.Index {
-	all := d.Process.Descriptors // by their numbers
+func fileOf(d *kind.ProcessDump, fd int) image.Index { return fileAt(d.Process, fd) }
+
+func fileAt(p *image.Process, fd int) image.Index {
+	all := p.Descriptors // by their numbers
 	if i, found := slices.BinarySearchFunc(all, fd, func(x image.Descriptor, fd int) int { return x.FD - fd }); found {
 		return all[i].File
 	}
@@ -221,10 +223,16 @@ type eventABI struct {
 // restoreEpoll registers everything again. What was reported and is not to be reported before the program says so
 // (EPOLLONESHOT) comes first: the kernel only ever registers what is to be, so that is reported to us.
 func restoreEpoll(r *kind.ProcessRestore, f *image.File, fd int) error {
+	watches, staged := (*missingWatches(r))[f]
+	if !staged {
+		watches = f.Epoll
+	}
+	if len(watches) == 0 {
+		return nil
+	}
 	reported := 0
-	first := newRegistrar(r, fd)
-	for i := range f.Epoll {
-		w := f.Epoll[i]
+	set := newRegistrar(r, fd)
+	for _, w := range watches {
 		if _, ok := r.Files[w.File]; !ok {
 			return fmt.Errorf("the epoll set watches file %d, which no process has open", w.File)
 		}
@@ -239,21 +247,20 @@ func restoreEpoll(r *kind.ProcessRestore, f *image.File, fd int) error {
 			reported++
 		}
 		w.Events |= ready
-		first.add(w)
+		set.add(w)
 	}
-	if err := first.Run(); err != nil {
+	if err := set.Run(); err != nil {
 		return err
 	}
 	if err := takeReports(r.Process.PID, fd, reported); err != nil {
 		return err
 	}
-	then := newRegistrar(r, fd)
-	for _, w := range f.Epoll {
+	for _, w := range watches {
 		if !isSilent(w.Events) {
-			then.add(w)
+			set.add(w)
 		}
 	}
-	return then.Run()
+	return set.Run()
 }
 
 // isSilent reports a registration of which nothing is reported now, not even errors.
@@ -321,10 +328,7 @@ func (s *registrar) add(w image.Watch) {
 	if w.FD == set { // which has to give way
 		set = s.spare
 	}
-	add := func(b *parasite.Batch) {
-		abi := eventABI{events: w.Events, low: uint32(w.Data), high: uint32(w.Data >> 32)}
-		b.Call(unix.SYS_EPOLL_CTL, uintptr(set), unix.EPOLL_CTL_ADD, uintptr(w.FD), parasite.Struct(b, &abi))
-	}
+	add := registration(set, w)
 	there, taken := s.occupant[w.FD]
 	if taken && there.File == w.File {
 		s.Add(add)
@@ -351,6 +355,13 @@ func (s *registrar) add(w image.Watch) {
 	}
 	if !ok && number != w.FD {
 		s.Call(unix.SYS_CLOSE, uintptr(number))
+	}
+}
+
+func registration(set int, w image.Watch) func(*parasite.Batch) {
+	return func(b *parasite.Batch) {
+		abi := eventABI{events: w.Events, low: uint32(w.Data), high: uint32(w.Data >> 32)}
+		b.Call(unix.SYS_EPOLL_CTL, uintptr(set), unix.EPOLL_CTL_ADD, uintptr(w.FD), parasite.Struct(b, &abi))
 	}
 }
 

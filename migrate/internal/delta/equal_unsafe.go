@@ -20,15 +20,13 @@ func (n *node) equal(a, b reflect.Value) bool {
 func (n *node) equalAt(a, b unsafe.Pointer) bool {
 	switch n.form {
 	case formBool, formInt, formUint:
-		if n.size == 8 {
-			return *(*uint64)(a) == *(*uint64)(b)
-		}
 		return n.equalRun(a, b, 1)
 	case formString:
 		return *(*string)(a) == *(*string)(b)
 	case formStruct:
-		for i := range n.fields {
-			if f := &n.fields[i]; !f.equalAt(unsafe.Add(a, f.offset), unsafe.Add(b, f.offset)) {
+		for _, r := range n.runs {
+			x, y := unsafe.Add(a, r.offset), unsafe.Add(b, r.offset)
+			if unsafe.String((*byte)(x), r.size) != unsafe.String((*byte)(y), r.size) && (r.node == nil || !r.node.equalAt(x, y)) {
 				return false
 			}
 		}

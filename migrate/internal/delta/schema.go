@@ -6,6 +6,7 @@ import (
 	"hash/fnv"
 	"io"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 )
@@ -40,6 +41,7 @@ type node struct {
 	size      uintptr
 	zero      reflect.Value // addressable, and never modified
 	fields    []field
+	runs      []run // the fields in the order of comparison
 	key, elem *node
 }
 
@@ -70,6 +72,7 @@ func nodeOf(t reflect.Type) *node {
 		n.form = formOpaque
 	case kind == reflect.Struct:
 		n.form, n.fields = formStruct, fieldsOf(t)
+		n.runs = runsOf(n.fields)
 	case kind == reflect.Array:
 		n.form, n.elem = formArray, nodeOf(t.Elem())
 	case kind == reflect.Pointer:
@@ -97,6 +100,35 @@ func fieldsOf(t reflect.Type) (all []field) {
 		all = append(all, field{nodeOf(f.Type), f.Index[0], f.Offset, list && strings.Contains(tag, ",omitempty")})
 	}
 	return all
+}
+
+// A run is one field of a struct or, if node is nil, adjacent numbers that can be compared as bytes.
+type run struct {
+	node         *node
+	offset, size uintptr
+}
+
+// runsOf flattens nested structs. Numbers come first and lists last, so that a difference is found early.
+func runsOf(fields []field) []run {
+	var numbers, others []run
+	var add func(fields []field, base uintptr)
+	add = func(fields []field, base uintptr) {
+		for _, f := range fields {
+			switch last := len(numbers) - 1; {
+			case f.form == formStruct:
+				add(f.fields, base+f.offset)
+			case f.form > formUint:
+				others = append(others, run{f.node, base + f.offset, f.size})
+			case last >= 0 && numbers[last].offset+numbers[last].size == base+f.offset:
+				numbers[last].size += f.size
+			default:
+				numbers = append(numbers, run{nil, base + f.offset, f.size})
+			}
+		}
+	}
+	add(fields, 0)
+	slices.Reverse(others) // in an image, the threads differ and follow the mappings
+	return append(numbers, others...)
 }
 
 // Schema identifies the structure of T, including its field names. It is never 0.

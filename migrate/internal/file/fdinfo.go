@@ -26,7 +26,7 @@ func parseFDInfoPath(path string) (tid, fd int, ok bool) {
 	return tid, fd, err1 == nil && err2 == nil
 }
 
-// openFDInfo opens the fdinfo file of a skeleton whose descriptor table is still empty. The file exists only while the
+// openFDInfo opens the fdinfo file of a skeleton whose descriptor table is not complete. The file exists only while the
 // descriptor does, but each read looks the number up again, so a temporary descriptor is enough.
 func openFDInfo(r *kind.TreeRestore, f *image.File, tid, number int) (int, error) {
 	at := slices.IndexFunc(r.Processes, func(p *kind.ProcessRestore) bool {
@@ -39,6 +39,7 @@ func openFDInfo(r *kind.TreeRestore, f *image.File, tid, number int) (int, error
 	if err := p.RaiseDescriptorLimit(number + 1); err != nil {
 		return -1, err
 	}
+	kind.StagedFilesOf(r.Prestaged).ForgetTable(p.Shell)
 	s := p.Script()
 	s.Call(unix.SYS_EVENTFD2, 0, 0)
 	s.Call(unix.SYS_DUP2, 0, uintptr(number))

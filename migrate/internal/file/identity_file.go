@@ -32,8 +32,10 @@ func Identity(d *kind.TreeDump, link, path string, st *unix.Stat_t, written, map
 	if written && mapped {
 		id.MTime = MappedTime(d, st)
 	}
-	if handle, _, err := unix.NameToHandleAt(unix.AT_FDCWD, link, unix.AT_SYMLINK_FOLLOW); err == nil {
-		id.Handle = handle.Bytes()
+	if networkFileSystems[dir.fsType] { // sameFile compares no other handles
+		if handle, _, err := unix.NameToHandleAt(unix.AT_FDCWD, link, unix.AT_SYMLINK_FOLLOW); err == nil {
+			id.Handle = handle.Bytes()
+		}
 	}
 	// Content decides only for files that are read, between hosts that do not see
 	// the same file. To read it takes time: what has been read by now has to do.

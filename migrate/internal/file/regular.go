@@ -3,6 +3,7 @@ package file
 import (
 	"errors"
 	"fmt"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -69,7 +70,7 @@ var RegularFile = kind.File{
 		if f.Kind == image.FilePath && linked {
 			f.Flags |= unix.O_NOFOLLOW
 		}
-		if !Reachable(d.TreeDump, f.Path, &o.Stat) && f.Flags&unix.O_NOFOLLOW == 0 {
+		if reachable := o.AtLink && f.Path == o.Link || Reachable(d.TreeDump, f.Path, &o.Stat); !reachable && f.Flags&unix.O_NOFOLLOW == 0 {
 			d.Block(migrate.CodeFileGone, "make the program close it, or restore the file", "%v: %s was removed, renamed, replaced or is hidden by a mount", o, o.Link)
 		}
 		f.Identity, err = Identity(d.TreeDump, link, f.Path, &o.Stat, writes, false)
@@ -108,6 +109,35 @@ var RegularFile = kind.File{
 		fd, err := unix.Open(kind.DescriptorPath(removed)+"/.", f.Flags|unix.O_CLOEXEC, 0) // no link, which O_NOFOLLOW would not follow
 		return goOn(fd, err, f)
 	},
+}
+
+// OpenPlainFiles opens in parallel the regular files that need nothing but their path. RegularFile opens the others.
+func OpenPlainFiles(r *kind.TreeRestore) error {
+	var plain []image.Index
+	listed := make([]bool, len(r.Image.Files))
+	kind.EachPlace(r.Image, func(index image.Index, h kind.HeldFile) {
+		if h.Kind != image.FileRegular || listed[index] || h.Removed != nil || h.Owner != nil || len(h.Locks) > 0 || r.Rights != nil {
+			return
+		}
+		if _, open := r.Files[index]; !open && !stage.StagedOf(r).Stage.Has(h.Path) {
+			plain, listed[index] = append(plain, index), true
+		}
+	})
+	var mu sync.Mutex
+	return kind.InParallel(len(plain), func(i int) error {
+		f := &r.Image.Files[plain[i]]
+		fd, err := r.Seen.Open(f, f.Flags)
+		if err == nil {
+			fd, err = ns.InTheirMounts(r, fd, f.Flags)
+		}
+		if fd, err = goOn(fd, err, f); err != nil {
+			return fmt.Errorf("opening %s %s: %w", f.Kind, f.Path, err)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		r.Files[plain[i]] = fd
+		return r.Context().Err()
+	})
 }
 
 // OpenNamed opens what this host has at the path of a file, or will have.

@@ -66,6 +66,7 @@ type TreeDump struct {
 	Image      *image.Image
 	ClocksRead time.Time              // when its clocks were read
 	Open       map[string][]*OpenFile // its open file descriptions, by /proc link
+	Sliced     bool                   // only the process being read is stopped
 	Passing    bool                   // descriptors are in flight on its unix sockets
 	last       []func() error
 
@@ -85,7 +86,7 @@ func NewTreeDump(host image.Host, readers Readers, digests *Digests) *TreeDump {
 func (d *TreeDump) BeginImage() {
 	d.Image = &image.Image{Version: image.Version, Host: d.Host, Checkpoint: d.Checkpoint}
 	d.Open, d.Passing, d.last = make(map[string][]*OpenFile), false, nil
-	d.Frozen, d.perImage = true, imageScope.create()
+	d.Frozen, d.Sliced, d.perImage = true, false, imageScope.create()
 }
 
 // Close releases the files and helper processes that kinds hold.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"structs"
 
@@ -35,8 +36,8 @@ func openChute(ctx context.Context, shell *parasite.Process) (chute, error) {
 	return chute{ours, uintptr(ends[0]), uintptr(ends[1])}, err
 }
 
-// Give gives the shell duplicates of a few descriptors of this process, and returns the number of the first. A shell that has
-// no others has them as 1, 2 and so on.
+// Give gives the shell duplicates of a few descriptors of this process, and returns the number of the first. Before HandOver
+// they become 1, 2 and so on.
 func Give(ctx context.Context, shell *parasite.Process, own ...int) (uintptr, error) {
 	c, err := openChute(ctx, shell)
 	if err != nil {
@@ -53,22 +54,50 @@ func Give(ctx context.Context, shell *parasite.Process, own ...int) (uintptr, er
 	return c.spare, nil
 }
 
-// HandOver gives the shell, which has no descriptors yet, its table, which is not empty. They come by messages of a unix
-// socket, many at a time, and take the lowest numbers that are free: so the lower ones come first, and small gaps
-// are filled meanwhile, that most are where they belong at once.
-func (r *ProcessRestore) HandOver() (err error) {
-	table := slices.SortedFunc(slices.Values(r.Process.Descriptors), func(a, b image.Descriptor) int { return cmp.Compare(a.FD, b.FD) })
-	const passing = 2 // numbers that are used meanwhile
-	theirs := uintptr(max(table[len(table)-1].FD+1, passing))
-	if err := r.RaiseDescriptorLimit(int(theirs) + 1); err != nil {
+// HandOver gives the skeleton its final descriptor table.
+func (r *ProcessRestore) HandOver() error {
+	table := slices.Clone(r.Process.Descriptors)
+	slices.SortFunc(table, func(a, b image.Descriptor) int { return cmp.Compare(a.FD, b.FD) })
+	err := handOver(r.Ctx, r.Shell, table, StagedFilesOf(r.Prestaged).kept(r.Shell, table), func(i image.Index) int { return r.Files[i] })
+	if err != nil || !r.Prestaged.Verify {
 		return err
 	}
-	c, err := openChute(r.Ctx, r.Shell)
+	return r.verifyTable()
+}
+
+// closeOthers closes the pre-staged or inherited descriptors that are not kept.
+func closeOthers(s *Script, table []image.Descriptor, kept []bool) {
+	from := FirstStagedFD
+	for i, d := range table {
+		if !kept[i] {
+			continue
+		}
+		if d.FD > from {
+			s.Call(unix.SYS_CLOSE_RANGE, uintptr(from), uintptr(d.FD-1), 0)
+		}
+		from = d.FD + 1
+	}
+	s.Call(unix.SYS_CLOSE_RANGE, uintptr(from), math.MaxUint32, 0)
+}
+
+// handOver completes a sorted table, of which the skeleton has the kept entries. Descriptors arrive
+// in messages, many at a time, and take the lowest free numbers. Small gaps are filled meanwhile, so
+// that most arrive at their final number.
+func handOver(ctx context.Context, shell *parasite.Process, table []image.Descriptor, kept []bool, own func(image.Index) int) (err error) {
+	s := NewScript(ctx, shell)
+	if closeOthers(s, table, kept); len(table) == 0 {
+		return s.Run()
+	}
+	const passing = 2 // numbers that are used meanwhile
+	theirs := uintptr(max(table[len(table)-1].FD+1, passing))
+	if err := raiseDescriptorLimit(ctx, shell, int(theirs)+1); err != nil {
+		return err
+	}
+	c, err := openChute(ctx, shell)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, unix.Close(c.ours)) }()
-	s := r.Script()
 	s.Call(unix.SYS_DUP3, c.theirs, theirs, unix.O_CLOEXEC)
 	s.Call(unix.SYS_CLOSE_RANGE, c.theirs, c.spare, 0)
 
@@ -85,8 +114,10 @@ func (r *ProcessRestore) HandOver() (err error) {
 			}
 		}
 		first, known := there[d.File]
-		if !known {
-			p.add(r.Files[d.File], d.CloExec)
+		if kept[i] {
+			first = d.FD
+		} else if !known {
+			p.add(own(d.File), d.CloExec)
 			first, there[d.File] = free, d.FD
 		}
 		if first != d.FD {
@@ -194,14 +225,18 @@ func GrowTable(ctx context.Context, shell *parasite.Process, p *image.Process) e
 
 // RaiseDescriptorLimit lets the shell have n descriptors while it is built.
 func (r *ProcessRestore) RaiseDescriptorLimit(n int) error {
+	return raiseDescriptorLimit(r.Ctx, r.Shell, n)
+}
+
+func raiseDescriptorLimit(ctx context.Context, shell *parasite.Process, n int) error {
 	limit := LimitABI{Soft: OwnHardLimit(unix.RLIMIT_NOFILE), Hard: OwnHardLimit(unix.RLIMIT_NOFILE)}
 	if uint64(n) > limit.Hard {
 		return fmt.Errorf("%d descriptors are needed, but the agent's hard limit is %d; raise its RLIMIT_NOFILE", n, limit.Hard)
 	}
-	if err := unix.Prlimit(r.Shell.PID(), unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: limit.Soft, Max: limit.Hard}, nil); !errors.Is(err, unix.EPERM) {
+	if err := unix.Prlimit(shell.PID(), unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: limit.Soft, Max: limit.Hard}, nil); !errors.Is(err, unix.EPERM) {
 		return err
 	}
-	b := r.Batch() // the skeleton has other user IDs than the agent
+	b := shell.First().Batch(ctx) // the skeleton has other user IDs than the agent
 	b.Call(unix.SYS_PRLIMIT64, 0, unix.RLIMIT_NOFILE, parasite.Struct(b, &limit), 0)
-	return b.RunAll(r.Ctx)
+	return b.RunAll(ctx)
 }

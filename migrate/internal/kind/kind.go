@@ -26,6 +26,9 @@ type Process struct {
 	Restore func(*ProcessRestore) error
 	// Both run for several processes at a time, and only read what is the tree's, unless these say otherwise.
 	DumpsInTurn, RestoresInTurn bool
+	// Needed reports whether Restore has work for a process. Skipping a kind that restores in turn
+	// lets the kinds around it run as one parallel stage.
+	Needed func(*image.Image, *image.Process) bool
 }
 
 // A File is one kind of thing that a descriptor may refer to.
@@ -73,7 +76,9 @@ type Prestage struct {
 type Prestaged struct {
 	Received *image.Early // nil if nothing was pre-staged
 	Verify   bool         // the restore reads back what it finds pre-staged
-	states   states
+	// Protected says that anonymous mappings already have at least the skeleton protection of the final image.
+	Protected bool
+	states    states
 }
 
 // Open creates the state of all kinds, which may then be reached from several goroutines.

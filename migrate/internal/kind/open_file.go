@@ -32,6 +32,9 @@ type OpenFile struct {
 	// Facts are those of the BPF pass over the table; nil if there was none.
 	Facts *kstate.File
 
+	// AtLink says that Link is known to lead to the file.
+	AtLink bool
+
 	fsType int64  // cached by FileSystem
 	dir    string // /proc/PID/fd/, if known
 	table  tableHandle

@@ -13,18 +13,21 @@ func InParallel(n int, f func(i int) error) error {
 	if n == 1 {
 		return f(0)
 	}
+	step := max(n/256, 1) // keeps the workers off each other's cache lines
 	var next atomic.Int64
 	var group errgroup.Group
 	for range min(n, runtime.GOMAXPROCS(0)) {
 		group.Go(func() error {
 			for {
-				i := int(next.Add(1)) - 1
-				if i >= n {
+				first := int(next.Add(int64(step))) - step
+				if first >= n {
 					return nil
 				}
-				if err := f(i); err != nil {
-					next.Store(int64(n))
-					return err
+				for i := first; i < min(first+step, n); i++ {
+					if err := f(i); err != nil {
+						next.Store(int64(n))
+						return err
+					}
 				}
 			}
 		})

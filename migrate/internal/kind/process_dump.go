@@ -57,14 +57,14 @@ func (d *ProcessDump) Status(tid int) (procfs.Status, error) {
 // Then leaves f to be done when the batches of the process have run. Of a kind that is dumped in turn it makes no more calls.
 func (d *ProcessDump) Then(f func() error) { d.after = append(d.after, f) }
 
-// ReadProcesses reads all kinds of all of them, and releases our memory there.
-func (d *TreeDump) ReadProcesses(ctx context.Context, kinds []Process, stopped []*parasite.Process) error {
+// ReadProcesses reads all kinds of the image's processes from index first on, and releases our memory there.
+func (d *TreeDump) ReadProcesses(ctx context.Context, kinds []Process, first int, stopped []*parasite.Process) error {
 	defer tablesOf(d).Close()
 	all := make([]ProcessDump, len(stopped))
 	err := parasite.InTurn(stopped, func(i int) error {
-		defer d.About(ProcessSubject(i))()
+		defer d.About(ProcessSubject(first + i))()
 		all[i] = ProcessDump{
-			TreeDump: d, Ctx: ctx, Proc: StoppedProcess(stopped[i]), Target: stopped[i], Process: &d.Image.Processes[i],
+			TreeDump: d, Ctx: ctx, Proc: StoppedProcess(stopped[i]), Target: stopped[i], Process: &d.Image.Processes[first+i],
 			batches: make(map[int]*parasite.Batch), statuses: make(map[int]procfs.Status),
 		}
 		all[i].readThreads()
@@ -76,14 +76,14 @@ func (d *TreeDump) ReadProcesses(ctx context.Context, kinds []Process, stopped [
 	found := make([]Findings, len(all))
 	err = parasite.Each(stopped, func(i int) error {
 		tree, apart := *d, all[i]
-		found[i].subject, tree.Findings, apart.TreeDump, apart.after = ProcessSubject(i), &found[i], &tree, nil
+		found[i].subject, tree.Findings, apart.TreeDump, apart.after = ProcessSubject(first+i), &found[i], &tree, nil
 		return apart.run(kinds)
 	})
 	for _, f := range found {
 		d.Blockers, d.Warnings = append(d.Blockers, f.Blockers...), append(d.Warnings, f.Warnings...)
 	}
 	for i := 0; i < len(all) && err == nil; i++ {
-		end := d.About(ProcessSubject(i))
+		end := d.About(ProcessSubject(first + i))
 		err = all[i].RunAfter()
 		end()
 	}

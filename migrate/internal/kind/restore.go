@@ -5,6 +5,8 @@ import (
 	"errors"
 	"maps"
 	"os"
+	"slices"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -36,13 +38,23 @@ type TreeRestore struct {
 	Objects   []*os.File          // by image index; owned by the caller
 	Files     map[image.Index]int // the agent's descriptors
 
+	// Serial guards the state of the tree in kinds that restore processes in parallel.
+	Serial sync.Mutex
+
+	shares bool
 	states states
 }
 
 // NewTreeRestore starts with nothing rebuilt.
 func NewTreeRestore(m *image.Image) *TreeRestore {
-	return &TreeRestore{Image: m, Prestaged: &Prestaged{}, Files: make(map[image.Index]int), states: restoreScope.create()}
+	return &TreeRestore{
+		Image: m, Prestaged: &Prestaged{}, Files: make(map[image.Index]int, len(m.Files)), states: restoreScope.create(),
+		shares: slices.ContainsFunc(m.Processes, func(p image.Process) bool { return p.Shares != 0 }),
+	}
 }
+
+// Shares reports whether any process shares memory or a table with its parent.
+func (r *TreeRestore) Shares() bool { return r.shares }
 
 // Context returns the context of the running restore.
 func (r *TreeRestore) Context() context.Context { return r.Processes[0].Ctx }
@@ -67,6 +79,9 @@ func (r *TreeRestore) Close() error {
 // RestoreProcesses restores the kinds, in order, in all skeletons.
 func (r *TreeRestore) RestoreProcesses(kinds []Process, shells []*parasite.Process) error {
 	r.Prestaged.Open()
+	kinds = slices.DeleteFunc(slices.Clone(kinds), func(k Process) bool {
+		return k.Needed != nil && !r.Shares() && !slices.ContainsFunc(r.Processes, func(p *ProcessRestore) bool { return k.Needed(r.Image, p.Process) })
+	})
 	// All have come through one stage before any begins the next.
 	for len(kinds) > 0 {
 		n, each := 1, parasite.Each

@@ -16,7 +16,12 @@ type Script struct {
 	Err   error
 }
 
-func (r *ProcessRestore) Script() *Script { return &Script{ctx: r.Ctx, shell: r.Shell} }
+// NewScript starts a script for a skeleton.
+func NewScript(ctx context.Context, shell *parasite.Process) *Script {
+	return &Script{ctx: ctx, shell: shell}
+}
+
+func (r *ProcessRestore) Script() *Script { return NewScript(r.Ctx, r.Shell) }
 
 // Call adds one call without memory.
 func (s *Script) Call(nr uintptr, args ...uintptr) {

@@ -2,8 +2,8 @@ package kind
 
 import (
 	"errors"
-	"fmt"
 	"os"
+	"strconv"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -45,7 +45,7 @@ func ReopenAs(limit *rights.Limit, at, flags int) (int, error) {
 }
 
 // DescriptorPath leads to what a descriptor of this process is of.
-func DescriptorPath(fd int) string { return fmt.Sprintf("/proc/self/fd/%d", fd) }
+func DescriptorPath(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) }
 
 // OpenSame opens what st was read of, by a path that has led there, and reads st again. If it does not lead there any more,
 // the error is fs.ErrNotExist. It avoids side effects: it breaks no write lease (lease.HeldError), opens no FIFO or device, and

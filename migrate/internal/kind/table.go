@@ -55,26 +55,33 @@ func (d *ProcessDump) InspectTable(open []OpenFile) error {
 	}
 	defer dir.Close()
 	at := int(dir.Fd())
-	var event *OpenFile // all eventfds have one inode
 	for i := range open {
-		o := &open[i]
-		o.dir, o.table = path, tableHandle{table, held, *held}
-		if event == nil && o.Facts != nil && o.Facts.IsEvent {
-			if event = new(*o); event.inspectAt(at) != nil {
-				event = nil
-			}
-		}
+		open[i].dir, open[i].table = path, tableHandle{table, held, *held}
 	}
+	// All eventfds have one inode, and the BPF pass shows how pipes differ.
+	event, pipe := inspectFirst(open, at, func(f *kstate.File) bool { return f.IsEvent }), inspectFirst(open, at, isPipe)
+	earlier := descriptionsOf(d).byAddress
 	err = InParallel(len(open), func(i int) error {
 		switch o := &open[i]; {
 		case d.Ctx.Err() != nil:
 			return context.Cause(d.Ctx)
 		case o.Socket != nil:
 			return nil
+		case !d.Sliced && o.Facts != nil && o.Facts.Plain && earlier[o.Facts.Address] != nil && earlier[o.Facts.Address].Socket == nil:
+			// Another process has the same description, as is usual after fork(2).
+			o.Link, o.Stat = earlier[o.Facts.Address].Link, earlier[o.Facts.Address].Stat
+			o.useFacts()
+			o.fsType = 0
+			return nil
 		case !o.needsNoInfo():
 			return o.Inspect()
 		case o.Facts.IsEvent && event != nil:
 			o.Link, o.Stat = event.Link, event.Stat
+			o.useFacts()
+			return nil
+		case isPipe(o.Facts) && pipe != nil && o.Facts.UID == pipe.Facts.UID && o.Facts.GID == pipe.Facts.GID:
+			o.Link, o.Stat = "pipe:["+strconv.FormatUint(o.Facts.Inode, 10)+"]", pipe.Stat
+			o.Stat.Ino, o.Stat.Mode = o.Facts.Inode, o.Facts.Mode
 			o.useFacts()
 			return nil
 		default:
@@ -86,6 +93,20 @@ func (d *ProcessDump) InspectTable(open []OpenFile) error {
 		return err
 	}
 	return d.verifyTable(open)
+}
+
+func isPipe(f *kstate.File) bool { return f.FileSystem == unix.PIPEFS_MAGIC }
+
+// inspectFirst returns an inspected copy of the first file that matches, or nil.
+func inspectFirst(open []OpenFile, dir int, match func(*kstate.File) bool) *OpenFile {
+	for i := range open {
+		if open[i].Facts != nil && match(open[i].Facts) {
+			if first := new(open[i]); first.inspectAt(dir) == nil {
+				return first
+			}
+		}
+	}
+	return nil
 }
 
 // needsNoInfo reports whether the file is of a type whose fdinfo holds nothing beyond Facts. Any other type is read from /proc.
@@ -112,14 +133,22 @@ func (o *OpenFile) useFacts() {
 // inspectAt reads the link and the inode through an open /proc/PID/fd.
 func (o *OpenFile) inspectAt(dir int) error {
 	name := strconv.Itoa(o.FD)
-	var link [unix.PathMax]byte
-	n, err := unix.Readlinkat(dir, name, link[:])
+	link := make([]byte, 256)
+	n, err := unix.Readlinkat(dir, name, link)
+	if n == len(link) {
+		link = make([]byte, unix.PathMax)
+		n, err = unix.Readlinkat(dir, name, link)
+	}
 	if err == nil {
 		o.Link = string(link[:n])
 		err = unix.Fstatat(dir, name, &o.Stat, 0)
 	}
 	if err != nil {
 		return fmt.Errorf("%v, %s: %w", o, o.Link, err)
+	}
+	if o.HasType(unix.S_IFREG) && o.Stat.Nlink > 0 { // here it runs in parallel
+		var there unix.Stat_t
+		o.AtLink = unix.Stat(o.Link, &there) == nil && IDOf(&there) == IDOf(&o.Stat)
 	}
 	return nil
 }
@@ -163,7 +192,11 @@ var descriptionsOf = PerImage(func() *descriptionIndex {
 func (d *TreeDump) FindOpen(o *OpenFile) (known *OpenFile, add func(), err error) {
 	index := descriptionsOf(d)
 	if o.Facts != nil && !index.ordered[o.Link] {
-		if known = index.byAddress[o.Facts.Address]; known != nil && d.Verify {
+		known = index.byAddress[o.Facts.Address]
+		if known != nil && d.Sliced && known.Link != o.Link { // the address was reused since an earlier slice
+			known = nil
+		}
+		if known != nil && d.Verify && !d.Sliced {
 			if order, err := CompareFiles(known.PID, o.PID, known.FD, o.FD); err != nil || order != 0 {
 				return nil, nil, errors.Join(fmt.Errorf("%w: %v and %v are different files", ErrInexact, known, o), err)
 			}

@@ -84,6 +84,7 @@ func (d *ProcessDump) verifyTable(open []OpenFile) error {
 type fileView struct {
 	Link                  string
 	File                  FileID
+	Access                [3]uint32 // mode, owner and group
 	Flags, MountID, Locks int
 	Position, FileSystem  int64
 	Count, Semaphore      string
@@ -97,7 +98,7 @@ func (d *ProcessDump) verifyFile(o *OpenFile) error {
 		return err
 	}
 	view := func(o *OpenFile) fileView {
-		return fileView{Link: o.Link, File: IDOf(&o.Stat), Flags: o.Info.Flags, MountID: o.Info.MountID, Locks: len(o.Info.Locks), FileSystem: o.fsType}
+		return fileView{Link: o.Link, File: IDOf(&o.Stat), Access: [3]uint32{o.Stat.Mode, o.Stat.Uid, o.Stat.Gid}, Flags: o.Info.Flags, MountID: o.Info.MountID, Locks: len(o.Info.Locks), FileSystem: o.fsType}
 	}
 	if o.fsType != 0 {
 		if _, err := full.FileSystem(); err != nil {

@@ -2,6 +2,7 @@ package kstate
 
 import (
 	"fmt"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -17,14 +18,15 @@ type FileReader struct{ prober *prober }
 type File struct {
 	FD int
 	// Address identifies the open file description while the process stays stopped.
-	Address    uint64
-	Flags      int // as in fdinfo, with O_CLOEXEC
-	Position   int64
-	MountID    int
-	Inode      uint64
-	Type       uint32 // S_IF*
-	FileSystem int64  // its magic number
-	WriteHint  uint64
+	Address        uint64
+	Flags          int // as in fdinfo, with O_CLOEXEC
+	Position       int64
+	MountID        int
+	Inode          uint64
+	Type           uint32 // S_IF*
+	Mode, UID, GID uint32
+	FileSystem     int64 // its magic number
+	WriteHint      uint64
 	// Plain says that it has no owner or signal (F_SETOWN, F_SETSIG), and that its inode has never had a lock or lease.
 	Plain bool
 
@@ -42,6 +44,8 @@ const (
 	fileMount
 	fileInode
 	fileMode
+	fileUID
+	fileGID
 	fileMagic
 	fileWriteHint
 	fileLocks
@@ -78,6 +82,8 @@ func loadFileProber() (*prober, error) {
 		{path: "file.f_path.mnt>mount.mnt_id", skip: -int(embedded)},
 		{path: "file.f_inode>inode.i_ino"},
 		{path: "file.f_inode>inode.i_mode"},
+		{path: "file.f_inode>inode.i_uid"},
+		{path: "file.f_inode>inode.i_gid"},
 		{path: "file.f_inode>inode.i_sb>super_block.s_magic"},
 		{path: "file.f_inode>inode.i_write_hint"},
 		{path: "file.f_inode>inode.i_flctx"},
@@ -107,6 +113,7 @@ func (r *FileReader) Files(p procfs.Process) (all []File, err error) {
 			FD: int(r.word(fileFD)), Address: r.word(fileAddress), Flags: int(r.word(fileFlags)), Position: int64(r.word(filePosition)),
 			MountID: int(r.word(fileMount)), Inode: r.word(fileInode), Type: uint32(r.word(fileMode)) & unix.S_IFMT,
 			FileSystem: int64(r.word(fileMagic)), WriteHint: r.word(fileWriteHint),
+			Mode: uint32(r.word(fileMode)), UID: uint32(r.word(fileUID)), GID: uint32(r.word(fileGID)),
 			Plain: r.word(fileLocks)|r.word(fileOwner)|r.word(fileSignal) == 0,
 		}
 		if len(all) > 0 && f.FD <= all[len(all)-1].FD { // the table of another thread
@@ -117,6 +124,9 @@ func (r *FileReader) Files(p procfs.Process) (all []File, err error) {
 		}
 		if f.FileSystem == unix.ANON_INODE_FS_MAGIC && string(r[8*fileName:8*fileCount]) == "[eventfd" {
 			f.IsEvent, f.Count, f.Semaphore = true, r.word(fileCount), r.word(fileEventFlags)&unix.EFD_SEMAPHORE != 0
+		}
+		if len(all) == cap(all) {
+			all = slices.Grow(all, max(16, 2*len(all)))
 		}
 		all = append(all, f)
 		return true

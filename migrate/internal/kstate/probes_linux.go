@@ -89,8 +89,9 @@ func newProber(iterator string, probes []probe) (*prober, error) {
 			asm.LoadMem(asm.R9, asm.R1, contextFD, asm.Word),
 			asm.StoreMem(asm.RFP, int16(-8*p.words), asm.R9, asm.DWord))
 	}
+	var last firstStep
 	for i, probe := range probes {
-		reading, err := probe.instructions(types, int16(8*(i-len(probes))), int16(-8*p.words-8))
+		reading, err := probe.instructions(types, int16(8*(i-len(probes))), int16(-8*p.words-8), &last)
 		if err != nil {
 			return nil, err
 		}
@@ -116,8 +117,14 @@ const (
 	pathCloExec = "cloexec" // the word of the table's close-on-exec bitmap that has the descriptor's bit
 )
 
+// A firstStep is the pointer that the stack holds below the scratch word. Adjacent probes often start with the same one.
+type firstStep struct {
+	object asm.Register
+	offset int32
+}
+
 // instructions store the word at an offset of the stack. R7 is the task, R8 the file and R9 its descriptor.
-func (p probe) instructions(types *btf.Spec, to, scratch int16) (asm.Instructions, error) {
+func (p probe) instructions(types *btf.Spec, to, scratch int16, last *firstStep) (asm.Instructions, error) {
 	if p.path == pathFile {
 		return asm.Instructions{asm.StoreMem(asm.RFP, to, asm.R8, asm.DWord)}, nil
 	}
@@ -142,6 +149,12 @@ func (p probe) instructions(types *btf.Spec, to, scratch int16) (asm.Instruction
 		into, size := scratch, 8
 		if i == len(offsets)-1 {
 			into, size = to, bytes
+		} else if i == 0 {
+			if into = scratch - 8; *last == (firstStep{object, offset}) {
+				all = append(all, asm.LoadMem(asm.R3, asm.RFP, into, asm.DWord))
+				continue
+			}
+			*last = firstStep{object, offset}
 		}
 		if into == to && indexed {
 			all = append(all, asm.Mov.Reg(asm.R1, asm.R9), asm.RSh.Imm(asm.R1, 6), asm.LSh.Imm(asm.R1, 3), asm.Add.Reg(asm.R3, asm.R1))

@@ -16,6 +16,12 @@ import (
 // asked at the source, too.
 var connectedFiles = kind.Process{
 	Name: "descriptors", PartOf: image.SharesFiles, Restore: connectFiles, RestoresInTurn: true,
+	Needed: func(m *image.Image, p *image.Process) bool {
+		return slices.ContainsFunc(p.Descriptors, func(d image.Descriptor) bool {
+			f := &m.Files[d.File] // a unix socket may have others in flight
+			return fileKinds[f.Kind].Connect != nil || f.Flags&unix.O_ASYNC != 0 || len(f.Locks) > 0 || f.Kind == image.FileSocket
+		})
+	},
 }
 
 // connectState ensures that each file is connected once.

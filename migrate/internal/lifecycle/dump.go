@@ -103,30 +103,15 @@ func leaderFirst(pid int, tids []int) []int {
 // Dump takes the image of processes whose threads are all stopped. It makes
 // remote calls in them and has released its memory there when it returns.
 func Dump(ctx context.Context, d *kind.TreeDump, stopped []*parasite.Process) (*image.Image, error) {
-	d.BeginImage()
-	var pids []int
-	for _, target := range stopped {
-		pids = append(pids, target.PID())
-	}
-	file.BeginScan(d, pids)
+	views := make([]procfs.Process, len(stopped))
 	for i, target := range stopped {
-		d.Image.Processes = append(d.Image.Processes, image.Process{PID: target.PID()})
-		p := &d.Image.Processes[i]
-		stat, err := procfs.Process{PID: p.PID}.Stat()
-		if err != nil {
-			return nil, err
-		}
-		p.PPID, p.PGID, p.SID, p.TTY, p.ExitSignal = stat.PPID, stat.PGID, stat.SID, stat.TTY, stat.ExitSignal
-		p.Shares, p.JobStopped, p.Memory.Exe = task.SharesWithParent(d, p.PID, p.PPID), target.First().JobStopped(), image.None
-		p.StopSignal = int(target.First().StopSignal())
-		ns.NoteOwn(d, append(target.ThreadIDs(), p.PID)...) // which is not among them if it has exited
-		for _, tid := range leaderFirst(target.PID(), target.ThreadIDs()) {
-			p.Threads = append(p.Threads, image.Thread{TID: tid})
-		}
+		views[i] = kind.StoppedProcess(target)
 	}
-	// The mappings come first: later ours are among them.
-	if err := mm.DumpAddressSpaces(ctx, d, stopped); err != nil {
+	if err := beginImage(ctx, d, views); err != nil {
 		return nil, err
+	}
+	for i, target := range stopped {
+		noteThreads(d, &d.Image.Processes[i], target)
 	}
 	if _, err := uring.Settle(ctx, d, stopped); err != nil {
 		return nil, err
@@ -134,21 +119,60 @@ func Dump(ctx context.Context, d *kind.TreeDump, stopped []*parasite.Process) (*
 	if err := d.ReadClocks(stopped[0].PID()); err != nil {
 		return nil, err
 	}
-	if err := d.ReadProcesses(ctx, processKinds, stopped); err != nil {
+	if err := d.ReadProcesses(ctx, processKinds, 0, stopped); err != nil {
 		for _, target := range stopped {
 			err = errors.Join(err, target.ReleaseScratch(ctx))
 		}
 		return nil, err
 	}
+	if err := dumpTree(d); err != nil {
+		return nil, err
+	}
+	return d.Image, nil
+}
+
+// beginImage starts an image with the processes and their mappings.
+func beginImage(ctx context.Context, d *kind.TreeDump, views []procfs.Process) error {
+	d.BeginImage()
+	pids := make([]int, len(views))
+	for i := range views {
+		pids[i] = views[i].PID
+	}
+	file.BeginScan(d, pids)
+	d.Image.Processes = make([]image.Process, len(views))
+	err := kind.InParallel(len(views), func(i int) error {
+		stat, err := procfs.Process{PID: pids[i]}.Stat()
+		p := &d.Image.Processes[i]
+		p.PID, p.PPID, p.PGID, p.SID, p.TTY, p.ExitSignal = pids[i], stat.PPID, stat.PGID, stat.SID, stat.TTY, stat.ExitSignal
+		p.Shares, p.Memory.Exe = task.SharesWithParent(d, p.PID, p.PPID), image.None
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return mm.DumpAddressSpaces(ctx, d, views)
+}
+
+func noteThreads(d *kind.TreeDump, p *image.Process, target *parasite.Process) {
+	p.JobStopped, p.StopSignal = target.First().JobStopped(), int(target.First().StopSignal())
+	ns.NoteOwn(d, append(target.ThreadIDs(), p.PID)...) // which is not among them if it has exited
+	tids := leaderFirst(p.PID, target.ThreadIDs())
+	p.Threads = make([]image.Thread, len(tids))
+	for i, tid := range tids {
+		p.Threads[i].TID = tid
+	}
+}
+
+func dumpTree(d *kind.TreeDump) error {
 	for _, k := range treeKinds {
 		if k.Dump == nil {
 			continue
 		}
 		if err := k.Dump(d); err != nil {
-			return nil, err
+			return err
 		}
 	}
-	return d.Image, nil
+	return nil
 }
 
 // NoteHolders records what processes outside the tree share with it. See [kind.TreeDump.ScanHolders].

@@ -48,6 +48,7 @@ var descriptors = kind.Process{
 	DumpsInTurn: true,
 	PartOf:      image.SharesFiles,
 	Dump:        dumpDescriptors,
+	Prestage:    stageTable,
 	Restore:     restoreDescriptors,
 }
 
@@ -107,7 +108,10 @@ func noteFile(d *kind.ProcessDump, o *kind.OpenFile) (err error) {
 
 // dumpFile adds a description to the image. One that cannot move is reported.
 func dumpFile(d *kind.ProcessDump, o *kind.OpenFile) (image.Index, error) {
-	f := image.File{
+	index := len(d.Image.Files)
+	grown := slices.Grow(d.Image.Files, 1)[:index+1] // filling it in place saves an allocation
+	f := &grown[index]
+	*f = image.File{
 		Flags: o.Info.Flags &^ unix.O_CLOEXEC, Position: max(o.Info.Position, 0),
 		Object: image.None, Pipe: image.None, Socket: image.None,
 	}
@@ -115,32 +119,35 @@ func dumpFile(d *kind.ProcessDump, o *kind.OpenFile) (image.Index, error) {
 	switch {
 	case o.Socket != nil:
 		f.Kind, f.TCP, f.Early = image.FileTCP, o.Socket, o.Early
-		d.Sharing.Check(d.Findings, o, &f)
-	case stdio.MeetInherited(d, o, &f):
+		d.Sharing.Check(d.Findings, o, f)
+	case stdio.MeetInherited(d, o, f):
 	case !known:
-		d.PassOver(o, &f)
+		d.PassOver(o, f)
 	default:
 		f.Kind = kind
-		if err := file.DumpOwner(d, o, &f); err != nil {
+		if err := file.DumpOwner(d, o, f); err != nil {
 			return 0, err
 		}
-		if err := fileKinds[kind].Dump(d, o, &f); err != nil {
+		if err := fileKinds[kind].Dump(d, o, f); err != nil {
 			return 0, err
 		}
-		file.DumpFileLocks(d, o, &f)
-		if !stdio.MeetLog(d, o, &f) {
-			d.Sharing.Check(d.Findings, o, &f)
+		file.DumpFileLocks(d, o, f)
+		if !stdio.MeetLog(d, o, f) {
+			d.Sharing.Check(d.Findings, o, f)
 		}
 	}
 	if f.Kind == "" {
 		f.Kind = kind
 	}
-	d.Image.Files = append(d.Image.Files, f)
-	return len(d.Image.Files) - 1, nil
+	d.Image.Files = grown
+	return index, nil
 }
 
 // openFiles opens everything that the tree has in this process.
 func openFiles(r *kind.TreeRestore) error {
+	if err := file.OpenPlainFiles(r); err != nil {
+		return err
+	}
 	for i := range r.Image.Processes {
 		for _, d := range r.Image.Processes[i].Descriptors {
 			if err := openFile(r, d.File); err != nil {
@@ -153,9 +160,6 @@ func openFiles(r *kind.TreeRestore) error {
 
 // restoreDescriptors hands the shell its descriptors over.
 func restoreDescriptors(r *kind.ProcessRestore) error {
-	if len(r.Process.Descriptors) == 0 {
-		return nil
-	}
 	if err := r.HandOver(); err != nil {
 		return fmt.Errorf("passing descriptors to the skeleton process: %w", err)
 	}

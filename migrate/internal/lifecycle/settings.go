@@ -20,6 +20,7 @@ func PrestageSettings(ctx context.Context, p *kind.Prestaged, inventory *image.I
 	}
 	p.Open()
 	reserveDescriptors(2 * len(inventory.Files))
+	stageFiles(p, inventory)
 	return parasite.Each(shells, func(i int) error {
 		process := known[shells[i].PID()]
 		for _, k := range processKinds {

@@ -23,11 +23,12 @@ var treeKinds = []kind.Tree{
 	{Check: file.CheckTrees},
 	{Check: mm.CheckMemory},
 	{Check: netsock.CheckCongestionControl},
-	{Check: checkProcesses}, // see processKinds
+	{Check: checkProcesses},               // see processKinds
+	{Restore: descriptorStep(adoptFiles)}, // see fileStages
 	task.Zombies,
 	task.Sessions,
 	task.StopSignals,
-	{Restore: ns.AdvancePIDs}, // needs empty descriptor tables
+	{Restore: ns.AdvancePIDs}, // needs descriptor 0 to be free
 	{Restore: descriptorStep(ipc.MakePosixQueues)},
 	{Restore: descriptorStep(afunix.MakeUnixSockets)},
 	netsock.TunDevices,
@@ -124,3 +125,6 @@ var fileTable = []fileEntry{
 	{image.FileRaw, nil, netsock.RawSocket},
 	{image.FilePacket, nil, netsock.PacketSocket},
 }
+
+// fileStages lists the files that are created during pre-copy. An epoll set comes after the files that it watches.
+var fileStages = []kind.FileStage{anon.StagedEvents, stdio.StagedPipes, anon.StagedEpolls}

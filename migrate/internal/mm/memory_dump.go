@@ -1,6 +1,7 @@
 package mm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -16,7 +18,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // MemoryMarks handles what the kernel remembers of an address space beside its
@@ -150,9 +151,17 @@ type rawSpace struct {
 
 // readSpace may be called for several processes at a time.
 func readSpace(d *kind.TreeDump, p procfs.Process) (s rawSpace, err error) {
-	if s.vmas, err = p.Maps(); err == nil {
-		s.flags, err = d.Readers.Flags.Flags(p)
+	const many = 1000 // mappings, from which a second thread pays
+	var flagsErr error
+	var reading sync.WaitGroup
+	readFlags := func() { s.flags, flagsErr = d.Readers.Flags.Flags(p) }
+	if d.Frozen && len(MappingsOf(d).flags[p.PID]) > many {
+		reading.Go(readFlags)
+		readFlags = reading.Wait
 	}
+	s.vmas, err = p.Maps()
+	readFlags()
+	err = cmp.Or(err, flagsErr)
 	return s, err
 }
 
@@ -338,19 +347,19 @@ func named(d *kind.TreeDump, link, path string, st *unix.Stat_t, write bool) (ba
 }
 
 // DumpAddressSpaces reads the mappings of all processes, and starts the image's files with the mapped ones.
-func DumpAddressSpaces(ctx context.Context, d *kind.TreeDump, stopped []*parasite.Process) error {
-	spaces := make([]rawSpace, len(stopped))
-	err := kind.InParallel(len(stopped), func(i int) (err error) {
+func DumpAddressSpaces(ctx context.Context, d *kind.TreeDump, views []procfs.Process) error {
+	spaces := make([]rawSpace, len(views))
+	err := kind.InParallel(len(views), func(i int) (err error) {
 		if err = context.Cause(ctx); err == nil && !d.Image.Processes[i].Shares.Memory() {
-			spaces[i], err = readSpace(d, kind.StoppedProcess(stopped[i]))
+			spaces[i], err = readSpace(d, views[i])
 		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	for i, target := range stopped {
-		p, mem := kind.StoppedProcess(target), &d.Image.Processes[i].Memory
+	for i, p := range views {
+		mem := &d.Image.Processes[i].Memory
 		if d.Image.Processes[i].Shares.Memory() {
 			continue
 		}

@@ -140,11 +140,11 @@ var Protection = kind.Process{
 			return err
 		}
 		for i := range m.Mappings {
-			// Of all of them: how they were mapped is how they looked in an earlier round.
 			switch p := &m.Mappings[i]; {
 			case p.Backing == image.BackingKernel:
 			case m.Keys&(1<<p.Key) != 0:
 				s.Call(unix.SYS_PKEY_MPROTECT, uintptr(p.Start), uintptr(p.Bytes()), uintptr(p.Prot), uintptr(p.Key))
+			case r.Prestaged.Protected && p.Plain() && p.Prot == ShellProtection(p):
 			default:
 				s.Call(unix.SYS_MPROTECT, uintptr(p.Start), uintptr(p.Bytes()), uintptr(p.Prot))
 			}

@@ -39,3 +39,8 @@ func setRingsAside(d *kind.TreeDump, pid int, vmas []procfs.VMA, flags map[uint6
 	}
 	return others
 }
+
+// HasRings reports whether a process had AIO, io_uring or packet rings when its mappings were last read.
+func HasRings(d *kind.TreeDump, pid int) bool {
+	return MappingsOf(d).rings[pid] || len(RingMappings(d, pid))+len((*socketMappings(d))[pid]) > 0
+}

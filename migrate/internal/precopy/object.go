@@ -27,7 +27,8 @@ import (
 // to before they were tracked: most have not, and to send it all takes several times as long.
 type object struct {
 	space    uint32
-	file     *os.File    // nil: nobody has it any more, or it is mirrored
+	file     *os.File // nil: nobody has it any more, or it is mirrored
+	carried  bool
 	mirrored bool        // a carried file whose content package mirror sends
 	hashes   *hashes     // of what was sent
 	told     bool        // the trackers tell everything, of processes that they know
@@ -50,7 +51,7 @@ type stores struct {
 }
 
 func newObject(o *file.Object, trackersTell bool) *object {
-	return &object{space: o.Space, file: o.File, hashes: newHashes(), told: o.Kind == image.ObjectSharedAnonymous && o.HugePage == 0 && trackersTell}
+	return &object{space: o.Space, file: o.File, carried: o.Kind == image.ObjectCarried, hashes: newHashes(), told: o.Kind == image.ObjectSharedAnonymous && o.HugePage == 0 && trackersTell}
 }
 
 // survey finds the pages of the object that are to be sent, and those that the

@@ -9,6 +9,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
 	"github.com/pagurus-project/pagurus/migrate/internal/extent"
 	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
 	"github.com/pagurus-project/pagurus/pageserver"
@@ -33,6 +34,7 @@ func (s *Survey) Pages() (n uint64) {
 // Collect has the trackers look at the page tables: all that may have to be
 // done while the tree stands still.
 func (m *Memory) Collect(ctx context.Context, tree tracee.Tree, layout *image.Layout, final bool) error {
+	var all []*process
 	for _, p := range m.processes(tree) {
 		p.found = found{}
 		state := p.State(layout)
@@ -45,7 +47,16 @@ func (m *Memory) Collect(ctx context.Context, tree tracee.Tree, layout *image.La
 			}
 		}
 		m.private[pageserver.SpaceID(state.Space)] = p
-		tracked, places := trackedMappings(state.Mappings)
+		all = append(all, p)
+	}
+	var compared map[image.Index]bool
+	if final {
+		compared = m.chooseCompared()
+	}
+	scan := func(i int) error {
+		p := all[i]
+		state := p.State(layout)
+		tracked, places := trackedMappings(state.Mappings, compared)
 		find := p.Tracker.Collect
 		if final {
 			find = p.Tracker.Final
@@ -57,8 +68,25 @@ func (m *Memory) Collect(ctx context.Context, tree tracee.Tree, layout *image.La
 		case final || !p.HasEnded():
 			return fmt.Errorf("scanning process %d for dirty pages: %w", p.PID, err)
 		}
+		return nil
 	}
-	return nil
+	return kind.InParallel(len(all), scan)
+}
+
+// chooseCompared finds the objects that the final round compares in full. Scanning
+// their page tables, once for each process that maps them, would add nothing.
+func (m *Memory) chooseCompared() map[image.Index]bool {
+	compared := make(map[image.Index]bool)
+	for i, o := range m.objects {
+		if o.file == nil || o.carried {
+			continue
+		}
+		now, err := o.lastChange() // fails if the tree has dropped the object
+		if now.lives = o.seen.lives; err == nil && (!o.told || now != o.seen) {
+			compared[i], o.told = true, false
+		}
+	}
+	return compared
 }
 
 // found is what a tracker has found: changes of the mappings at places of the state.
@@ -146,7 +174,9 @@ func (p *process) survey(s *Survey, state *image.ProcessState, written []stores)
 	}
 	// No tracker tells of the end of a page that it has never seen. Once more is enough: it has looked again since.
 	told := addrset.Union(content)
-	content = append(content, p.unasked.Within(private(state.Mappings)).Without(addrset.Union(void, guards, change.Unmap))...)
+	if len(p.unasked) > 0 {
+		content = append(content, p.unasked.Within(private(state.Mappings)).Without(addrset.Union(void, guards, change.Unmap))...)
+	}
 	p.unasked = nil
 	for _, piece := range change.Map {
 		mapping := mem.At(piece.Start)
@@ -192,9 +222,10 @@ func (p *process) settle(s *Survey, state *image.ProcessState, content, void, go
 
 // trackedMappings are those whose pages are sent, and their places among all.
 // Pages of a shared mapping of a regular file never are.
-func trackedMappings(all []image.Mapping) (tracked []image.Mapping, places []int) {
+func trackedMappings(all []image.Mapping, compared map[image.Index]bool) (tracked []image.Mapping, places []int) {
+	tracked, places = make([]image.Mapping, 0, len(all)), make([]int, 0, len(all))
 	for i := range all {
-		if m := &all[i]; m.Private() || m.Shared && m.Backing == image.BackingObject {
+		if m := &all[i]; m.Private() || m.Shared && m.Backing == image.BackingObject && !compared[m.Object] {
 			tracked, places = append(tracked, *m), append(places, i)
 		}
 	}
@@ -235,6 +266,9 @@ func (m *Memory) openFiles(tree tracee.Tree, objects []file.Object, written []st
 // RecordGuards stores in an image the guard pages that are mapped in its layout.
 func (m *Memory) RecordGuards(tree tracee.Tree, layout *image.Layout, img *image.Image) {
 	for i, p := range m.processes(tree) {
+		if len(p.guards) == 0 {
+			continue
+		}
 		var mapped []image.AddressRange
 		for _, mapping := range layout.Processes[i].Mappings {
 			mapped = append(mapped, mapping.AddressRange)

@@ -28,6 +28,11 @@ var PipeEnd = kind.File{
 		}
 		if index, ok := dumpedPipes(d).pipes[kind.IDOf(&o.Stat)]; ok {
 			f.Pipe = index
+			if found := dumpedPipes(d).pipesFound[index]; found != nil && found.reads != nil && d.Image.Pipes[index].Relay == nil &&
+				f.Flags&(unix.O_ACCMODE|unix.O_DIRECT) == unix.O_WRONLY { // the read end has told everything
+				found.writes, found.alive = o, true
+				return nil
+			}
 		} else {
 			f.Pipe = len(d.Image.Pipes)
 			dumpedPipes(d).pipes[kind.IDOf(&o.Stat)] = f.Pipe
@@ -288,13 +293,20 @@ func pipe(r *kind.TreeRestore, f *image.File) ([2]int, error) {
 		return ends, err
 	}
 	restoredPipes(r).pipes[index] = ends
-	if err := errors.Join(unix.Fchown(ends[0], int(p.UID), int(p.GID)), unix.Fchmod(ends[0], cmp.Or(p.Mode, 0o600))); err != nil {
-		return ends, fmt.Errorf("changing the owner of a pipe to user %d: %w", p.UID, err)
+	if err := ownPipe(ends[0], p); err != nil {
+		return ends, err
 	}
 	if err := fillPipe(ends[1], p); err != nil || p.Relay == nil {
 		return ends, err
 	}
 	return ends, enterRelay(r, p.Relay, ends)
+}
+
+func ownPipe(end int, p *image.Pipe) error {
+	if err := errors.Join(unix.Fchown(end, int(p.UID), int(p.GID)), unix.Fchmod(end, cmp.Or(p.Mode, 0o600))); err != nil {
+		return fmt.Errorf("changing the owner of a pipe to user %d: %w", p.UID, err)
+	}
+	return nil
 }
 
 // fillPipe gives a pipe its size and its content.
@@ -303,6 +315,10 @@ func fillPipe(end int, p *image.Pipe) error {
 	if _, err := unix.FcntlInt(uintptr(end), unix.F_SETPIPE_SZ, grantedBytes(p.Bytes)); err != nil {
 		return fmt.Errorf("creating a pipe of %d bytes: %w", p.Bytes, err)
 	}
+	return writeContent(end, p)
+}
+
+func writeContent(end int, p *image.Pipe) error {
 	for _, piece := range p.Content {
 		if n, err := unix.Write(end, piece); err != nil || n != len(piece) {
 			return errors.Join(err, fmt.Errorf("refilling a pipe of %d bytes: wrote %d of %d bytes", p.Bytes, n, len(piece)))

@@ -237,6 +237,7 @@ func CheckTerminals(d *kind.TreeDump) {
 var ControllingTerminal = kind.Process{
 	Name:           "controlling terminal",
 	RestoresInTurn: true,
+	Needed:         func(m *image.Image, p *image.Process) bool { return p.TTY != 0 || len(m.Terminals) > 0 },
 	Restore: func(r *kind.ProcessRestore) error {
 		if r.Process.TTY != 0 {
 			if err := task.Forget(r.Ctx, r.Shell, unix.SIGWINCH); err != nil { // it was given its size

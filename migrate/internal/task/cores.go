@@ -2,6 +2,7 @@ package task
 
 import (
 	"errors"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -15,6 +16,9 @@ import (
 var Cores = kind.Process{
 	Name:           "core scheduling",
 	RestoresInTurn: true,
+	Needed: func(_ *image.Image, p *image.Process) bool {
+		return slices.ContainsFunc(p.Threads, func(t image.Thread) bool { return t.CoreCookie != 0 })
+	},
 	Dump: func(d *kind.ProcessDump) error {
 		for t := range d.Distinct(func(to, from *image.Thread) { to.CoreCookie = from.CoreCookie }) {
 			b := d.Batch(t.TID)

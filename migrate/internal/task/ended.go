@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -40,7 +41,10 @@ var EndedChildren = kind.Process{
 }
 
 func dumpEnded(d *kind.ProcessDump) error {
-	const passing = 100 * time.Millisecond
+	passing := 100 * time.Millisecond
+	if d.Sliced { // a new child is running, not exiting
+		passing = 0
+	}
 	ctx, cancel := context.WithTimeoutCause(d.Ctx, passing, fmt.Errorf("%w: a child of process %d is neither in the tree nor a zombie", kind.ErrTryAgain, d.Proc.PID))
 	defer cancel()
 	children, err := d.Proc.Children()
@@ -49,7 +53,13 @@ func dumpEnded(d *kind.ProcessDump) error {
 	}
 	for _, pid := range children {
 		if child := kind.MemberOf(d.Image, pid); child != nil {
-			warnParentThread(d, child)
+			if d.Inspect {
+				d.AtLast(func() error { // when the child has been read
+					defer d.About(kind.ProcessSubject(slices.Index(d.PIDs, d.Proc.PID)))()
+					warnParentThread(d, child)
+					return nil
+				})
+			}
 			continue
 		}
 		stat, err := awaitEnd(ctx, pid) // on its way out it is not frozen with the others any more

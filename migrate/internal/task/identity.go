@@ -16,10 +16,9 @@ import (
 
 // Directories handles working directory, root (which comes later) and umask.
 var Directories = kind.Process{
-	Name:           "directories",
-	DumpsInTurn:    true,
-	RestoresInTurn: true,
-	PartOf:         image.SharesDirectories,
+	Name:        "directories",
+	DumpsInTurn: true,
+	PartOf:      image.SharesDirectories,
 	Dump: func(d *kind.ProcessDump) error {
 		status, err := d.Status(d.First())
 		if err != nil {
@@ -84,23 +83,12 @@ var Directories = kind.Process{
 
 // enter has the process make a call with a directory, which may be one that was removed, or that comes along.
 func enter(r *kind.ProcessRestore, call uintptr, path string, removed *image.Removed) error {
-	own := -1
-	var err error
-	switch {
-	case removed != nil:
-		own, err = file.RecreateDirectory(r.TreeRestore, path, removed)
-	case stage.StagedOf(r).Stage.Has(path):
-		if own, err = file.OpenNamed(r.TreeRestore, &image.File{Path: path}, unix.O_PATH|unix.O_DIRECTORY); err == nil {
-			defer unix.Close(own)
-		}
-	case r.Rights != nil: // the shell is root yet
-		if own, err = r.Rights.Find(r.Namespace.Path("/"), path, unix.O_DIRECTORY, unix.O_PATH); err != nil {
-			return fmt.Errorf("directory %s: %w", path, err)
-		}
-		defer unix.Close(own)
-	}
+	own, err := findDirectory(r.TreeRestore, path, removed)
 	if err != nil {
 		return err
+	}
+	if own >= 0 && removed == nil {
+		defer unix.Close(own)
 	}
 	if own < 0 {
 		b := r.Batch()
@@ -120,11 +108,31 @@ func enter(r *kind.ProcessRestore, call uintptr, path string, removed *image.Rem
 	return b.RunAll(r.Ctx)
 }
 
+// findDirectory opens a directory in the agent, or returns -1 if the skeleton can use its path. The restore owns a removed one.
+func findDirectory(r *kind.TreeRestore, path string, removed *image.Removed) (int, error) {
+	r.Serial.Lock()
+	defer r.Serial.Unlock()
+	switch {
+	case removed != nil:
+		return file.RecreateDirectory(r, path, removed)
+	case stage.StagedOf(r).Stage.Has(path):
+		return file.OpenNamed(r, &image.File{Path: path}, unix.O_PATH|unix.O_DIRECTORY)
+	case r.Rights != nil: // the skeleton is still root
+		own, err := r.Rights.Find(r.Namespace.Path("/"), path, unix.O_DIRECTORY, unix.O_PATH)
+		if err != nil {
+			return -1, fmt.Errorf("directory %s: %w", path, err)
+		}
+		return own, nil
+	}
+	return -1, nil
+}
+
 // Root handles what the process takes for it. It is restored when no path has to be looked up any more, and by who may still
 // change it (chroot(2)).
 var Root = kind.Process{
 	Name:           "root",
 	RestoresInTurn: true,
+	Needed:         func(_ *image.Image, p *image.Process) bool { return p.Root != "/" },
 	PartOf:         image.SharesDirectories,
 	Restore: func(r *kind.ProcessRestore) error {
 		if r.Process.Root == "/" {

@@ -14,6 +14,7 @@ import (
 var ExitedLeader = kind.Process{
 	Name:           "the main thread",
 	RestoresInTurn: true,
+	Needed:         func(_ *image.Image, p *image.Process) bool { return p.Leader != nil },
 	Dump: func(d *kind.ProcessDump) error {
 		if d.First() == d.Proc.PID {
 			return nil

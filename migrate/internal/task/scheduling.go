@@ -133,7 +133,7 @@ func dumpScheduling(t *image.Thread, host *hostScheduling) error {
 }
 
 func dumpTimerSlack(t *image.Thread) error {
-	slack, err := procfs.Process{PID: t.TID}.Read("timerslack_ns")
+	slack, err := procfs.Process{PID: t.TID, Thread: t.TID}.Read("timerslack_ns")
 	if err != nil {
 		return err
 	}

@@ -141,7 +141,7 @@ func joinGroup(ctx context.Context, shell *parasite.Process, group int) error {
 
 // cloneBrief makes a process that is to end soon. To copy the memory that its parent has would take long.
 func cloneBrief(ctx context.Context, parent *parasite.Process, pid int) (*parasite.Process, error) {
-	return parent.CloneProcess(ctx, parasite.CloneArgs{Flags: unix.CLONE_VM, TID: pid, ExitSignal: unix.SIGCHLD})
+	return parent.CloneProcess(ctx, parasite.CloneArgs{Flags: unix.CLONE_VM | ClearHandlers, TID: pid, ExitSignal: unix.SIGCHLD})
 }
 
 // Sessions covers sessions and process groups.

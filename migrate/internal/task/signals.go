@@ -52,15 +52,8 @@ var SignalActions = kind.Process{
 		}
 		return nil
 	},
-	Restore: func(r *kind.ProcessRestore) error {
-		b := r.Batch()
-		setAction(b, unix.SIGCHLD, defaultAction) // see IgnoreChildren
-		for _, a := range r.Process.Actions {
-			abi := actionABI(&a)
-			b.Call(unix.SYS_RT_SIGACTION, uintptr(a.Signal), parasite.Struct(b, &abi), 0, sigsetBytes)
-		}
-		return b.RunAll(r.Ctx)
-	},
+	Prestage: prestageActions,
+	Restore:  restoreActions,
 }
 
 // IgnoreChildren has a shell, and all that it clones, ignore what becomes of its children: those that end
@@ -99,8 +92,10 @@ func ForgetChild(ctx context.Context, shell *parasite.Process, pid int, signal u
 func Forget(ctx context.Context, shell *parasite.Process, signals ...unix.Signal) error {
 	b := shell.First().Batch(ctx)
 	for _, signal := range signals {
-		setAction(b, signal, ignoringAction) // which drops them (sigaction(2))
-		setAction(b, signal, defaultAction)
+		before := b.Space(sigactionBytes) // it may be pre-staged
+		// Ignoring a signal discards it (sigaction(2)).
+		b.Call(unix.SYS_RT_SIGACTION, uintptr(signal), parasite.Struct(b, &sigactionABI{handler: ignoringAction}), before, sigsetBytes)
+		b.Call(unix.SYS_RT_SIGACTION, uintptr(signal), before, 0, sigsetBytes)
 	}
 	return b.RunAll(ctx)
 }

@@ -81,7 +81,7 @@ const parentDeath = "parent-death-signal"
 
 // warnParentThread tells of a child that wants to hear of the end of the thread that has made it: all shells are the first one's.
 func warnParentThread(d *kind.ProcessDump, child *image.Process) {
-	if !d.Inspect || !slices.ContainsFunc(child.Threads[0].Switches, func(s image.Switch) bool { return s.Name == parentDeath }) {
+	if !slices.ContainsFunc(child.Threads[0].Switches, func(s image.Switch) bool { return s.Name == parentDeath }) {
 		return
 	}
 	if own, err := d.Proc.Read(fmt.Sprintf("task/%d/children", d.First())); err == nil && !slices.Contains(strings.Fields(string(own)), fmt.Sprint(child.PID)) {

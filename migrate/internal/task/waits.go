@@ -91,16 +91,31 @@ func noteSleeps(d *kind.TreeDump, p procfs.Process, tids []int) error {
 // done. The processes were stopped by their control group, and were frozen by
 // then, and after that by ptrace.
 func ContinueWaits(d *kind.TreeDump, stopped []*parasite.Process, frozen time.Time) error {
+	return continueWaits(d, stopped, frozen, false)
+}
+
+// ContinueUnfrozenWaits is ContinueWaits for a process that only ptrace has stopped.
+func ContinueUnfrozenWaits(d *kind.TreeDump, target *parasite.Process, stopped time.Time) error {
+	return continueWaits(d, []*parasite.Process{target}, stopped, true)
+}
+
+func continueWaits(d *kind.TreeDump, stopped []*parasite.Process, frozen time.Time, oneStop bool) error {
 	if len(waitsOf(d).sleeps) == 0 {
 		return nil
 	}
 	for _, target := range stopped {
+		if !slices.ContainsFunc(target.ThreadIDs(), func(tid int) bool { return waitsOf(d).sleeps[tid].Timed }) {
+			continue
+		}
 		now, err := d.Readers.Sleeps.Sleeps(procfs.Process{PID: target.PID()})
 		if err != nil {
 			return err
 		}
 		for _, tid := range target.ThreadIDs() {
 			noted, ok := waitsOf(d).sleeps[tid]
+			if oneStop { // stillSleeps expects two
+				noted.Switches--
+			}
 			switch {
 			case !ok:
 			case !stillSleeps(noted, now[ns.Own(d).Of(tid)], frozen):

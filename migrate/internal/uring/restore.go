@@ -20,12 +20,17 @@ import (
 var Rings = kind.Process{
 	Name:           "io_uring instances",
 	RestoresInTurn: true,
+	Needed:         restoresRings,
 	Restore: func(r *kind.ProcessRestore) error {
-		if r != r.Processes[0] || !slices.ContainsFunc(r.Image.Files, func(f image.File) bool { return f.Ring != nil }) {
+		if !restoresRings(r.Image, r.Process) {
 			return nil
 		}
 		return restoreRings(r.TreeRestore)
 	},
+}
+
+func restoresRings(m *image.Image, p *image.Process) bool {
+	return p == &m.Processes[0] && slices.ContainsFunc(m.Files, func(f image.File) bool { return f.Ring != nil })
 }
 
 // openRing returns a placeholder that epoll accepts. Its registrations vanish with it.

@@ -1,0 +1,107 @@
+package anon
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// StagedEvents creates eventfds during pre-copy. One whose counter changes is created again.
+var StagedEvents = kind.FileStage{
+	Create: stageAll(image.FileEvent, EventFile),
+	Adopt: func(r *kind.TreeRestore, s *kind.StagedFiles) error {
+		for i := range r.Image.Files {
+			if r.Image.Files[i].Kind == image.FileEvent && s.Candidate(r, i) != image.None {
+				s.Adopt(r, i)
+			}
+		}
+		return nil
+	},
+}
+
+// StagedEpolls creates epoll sets during pre-copy, and registers the other pre-staged files in them.
+var StagedEpolls = kind.FileStage{Create: stageAll(image.FileEpoll, EpollFile), Connect: stageWatches, Adopt: adoptEpolls}
+
+// stageAll pre-stages a kind whose Open needs nothing but the file.
+func stageAll(name image.FileKind, steps kind.File) func(*kind.StagedFiles) {
+	return func(s *kind.StagedFiles) {
+		for i := range s.Inventory.Files {
+			if f := &s.Inventory.Files[i]; f.Kind == name && kind.CanStage(f) && !s.Full() {
+				if fd, err := steps.Open(nil, f); err == nil {
+					s.Add(i, fd)
+				}
+			}
+		}
+	}
+}
+
+// stagedWatches maps the inventory's index of a set to the []image.Watch that were registered in it.
+var stagedWatches = kind.PerPrestage(kind.Zero[sync.Map])
+
+// missingWatches holds the registrations that adopted sets still lack.
+var missingWatches = kind.PerRestore(func() *map[*image.File][]image.Watch { return &map[*image.File][]image.Watch{} })
+
+func stageWatches(ctx context.Context, p *kind.Prestaged, shell *parasite.Process, process *image.Process) error {
+	s := kind.StagedFilesOf(p)
+	for _, d := range process.Descriptors {
+		own, staged := s.FD(d.File)
+		watches := slices.DeleteFunc(slices.Clone(s.Inventory.Files[d.File].Epoll), func(w image.Watch) bool {
+			_, staged := s.FD(w.File)
+			return !staged || w.FD < kind.FirstStagedFD || fileAt(process, w.FD) != w.File ||
+				isSilent(w.Events) || w.Events&unix.EPOLLEXCLUSIVE != 0 || s.Inventory.Files[w.File].Kind == image.FileEpoll
+		})
+		if !staged || len(watches) == 0 {
+			continue
+		}
+		if _, done := stagedWatches(p).LoadOrStore(d.File, watches); done {
+			continue
+		}
+		set, err := kind.Give(ctx, shell, own)
+		if err != nil {
+			return err
+		}
+		script := kind.NewScript(ctx, shell)
+		for _, w := range watches {
+			script.Add(registration(int(set), w))
+		}
+		script.Call(unix.SYS_CLOSE, set)
+		if err := script.Run(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func adoptEpolls(r *kind.TreeRestore, s *kind.StagedFiles) error {
+	for i := range r.Image.Files {
+		f := &r.Image.Files[i]
+		// Restoring a disabled one-shot registration consumes events, so it needs an empty set.
+		if f.Kind != image.FileEpoll || slices.ContainsFunc(f.Epoll, func(w image.Watch) bool { return isSilent(w.Events) }) {
+			continue
+		}
+		old := s.Candidate(r, i)
+		if old == image.None {
+			continue
+		}
+		known, _ := stagedWatches(r.Prestaged).Load(old)
+		watches, _ := known.([]image.Watch)
+		present := make(map[image.Watch]bool, len(watches))
+		for _, w := range watches {
+			if w.File = s.Adopted(w.File); w.File != image.None { // closing any other file removes its registration
+				present[w] = true
+			}
+		}
+		missing := slices.DeleteFunc(slices.Clone(f.Epoll), func(w image.Watch) bool { return present[w] })
+		if len(missing)+len(present) == len(f.Epoll) { // none was removed or modified
+			s.Adopt(r, i)
+			(*missingWatches(r))[f] = missing
+		}
+	}
+	return nil
+}
