@@ -182,7 +182,9 @@ func startPostgres(ctx context.Context, t *trial) (*testbed.Process, error) {
 	if err == nil {
 		err = t.load(ctx, postgres("pgbench"), "-h", at, "-U", "bench", "-n", "-c", "32", "-R", "300", "-T", "3600", "postgres")
 	}
-	time.Sleep(2 * time.Second) //nolint:forbidigo // each backend opens its files and touches shared memory
+	if err == nil { // until each backend has opened its files and touched shared memory
+		err = t.script(ctx, "client", `timeout 60 sh -c "until $1 -h $0 -U bench -Atc 'select count(*) >= 600 from pgbench_history' postgres | grep -q t; do sleep 0.2; done"`, at, postgres("psql"))
+	}
 	return p, err
 }
 

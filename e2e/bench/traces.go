@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
 	"github.com/pagurus-project/pagurus/internal/cleanup"
@@ -34,8 +33,7 @@ func enableProfiling(ctx context.Context, bed *testbed.Bed) error {
 			return err
 		}
 	}
-	time.Sleep(5 * time.Second) //nolint:forbidigo // for them to join again
-	return nil
+	return bed.Lab.AwaitDaemons(ctx)
 }
 
 // traceAgents records the execution traces of hosts' agents into files until stop is called.

@@ -93,6 +93,9 @@ func askStatus(ctx context.Context, socket string) (api.Status, error) {
 // pollInterval is how often daemons that come up are asked for how they are.
 const pollInterval = 50 * time.Millisecond
 
+// AwaitDaemons waits until the lab is ready again after daemons were restarted.
+func (l *Lab) AwaitDaemons(ctx context.Context) error { return l.awaitDaemons(ctx, func(string) {}) }
+
 // awaitDaemons waits until there is a leader, all agents have joined and every
 // socket that clients may use answers.
 func (l *Lab) awaitDaemons(ctx context.Context, progress func(string)) error {

@@ -10,11 +10,8 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/anon"
 	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
-	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/migrate/internal/uring"
@@ -134,17 +131,10 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	// 6. Send them and the image.
 	patient, cancelPatient := m.patient(ctx, s)
 	defer cancelPatient()
-	sending, err := m.sendFinal(patient, s, n, found)
+	sent, sending, err := m.sendFinal(patient, s, n, found)
 	if err != nil {
 		return err
 	}
-	if err := m.sendMissing(patient); err != nil {
-		return err
-	}
-	if err := m.sendState(patient); err != nil {
-		return err
-	}
-	sent := time.Now()
 	if err := errors.Join(m.planStaleCopies(), m.planPostCopy()); err != nil {
 		return err
 	}
@@ -178,25 +168,6 @@ func (m *Migration) prepareDump(ctx context.Context) error {
 		return err
 	}
 	return task.NoteWaits(m.dump, m.pids())
-}
-
-// sendFinal sends the pages of the final round and returns how long that took.
-func (m *Migration) sendFinal(ctx context.Context, s *precopy.Survey, n uint32, found time.Time) (time.Duration, error) {
-	m.memory.Frozen = true
-	stats, err := m.send(ctx, s, n, true)
-	if err != nil {
-		return 0, err
-	}
-	if len(stats.Missing) > 0 && mirror.Owns(stats.Missing[0].Space) {
-		return 0, errors.New("another process renamed or removed a carried file during the freeze; stop that process and try again")
-	}
-	if len(stats.Missing) > 0 { // nothing is unmapped any more
-		return 0, fmt.Errorf("cannot read %d memory pages, starting at page %#x; check that proc_mem.force_override= on the kernel command line does not restrict /proc/PID/mem", stats.MissingPages, stats.Missing[0].First)
-	}
-	m.gauges.mu.Lock()
-	m.noteRoundLocked(stats, time.Since(found), true)
-	m.gauges.mu.Unlock()
-	return stats.Duration, nil
 }
 
 // recordDowntime records the source's share of the downtime.
@@ -278,33 +249,6 @@ func (m *Migration) surveyFrozen(ctx context.Context, n uint32) (*precopy.Survey
 	m.scheduleFinal(s)
 	m.memory.RecordGuards(m.processes, layout, m.image)
 	return s, nil
-}
-
-func (m *Migration) sendState(ctx context.Context) error {
-	if err := anon.NoteEvents(m.dump); err != nil {
-		return err
-	}
-	if err := m.finishWorkload(ctx); err != nil {
-		return err
-	}
-	state, err := m.stream.encodeImage(m.image.Renumbered(ns.Own(m.dump)), m.config.Options.Verify)
-	if err != nil {
-		return fmt.Errorf("encoding the image: %w", err)
-	}
-	if m.verifies() {
-		if m.final.sums == nil {
-			if m.final.sums, err = m.checksums(ctx); err != nil {
-				return fmt.Errorf("computing memory checksums: %w", err)
-			}
-			m.final.sums.Repair = m.mayHaveMissed()
-		}
-		state.Verify = m.final.sums
-	}
-	payload, err := state.Encode()
-	if err != nil {
-		return fmt.Errorf("encoding the state: %w", err)
-	}
-	return m.stream.sender.Message(ctx, wire.KindState, payload)
 }
 
 // unfreeze lets the process go on after a freeze that is to be tried again.

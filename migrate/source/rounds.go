@@ -169,7 +169,10 @@ func (m *Migration) round(ctx context.Context, heard *replies, n uint32) error {
 		return err
 	}
 	start := time.Now()
-	stats, err := m.send(ctx, s, n, false)
+	if err := m.sendLayout(ctx, s, false); err != nil {
+		return err
+	}
+	stats, err := m.sendPages(ctx, s, n, false)
 	if err != nil {
 		return err
 	}
@@ -286,20 +289,21 @@ func (m *Migration) look(ctx context.Context, n uint32) (*image.Layout, error) {
 	return layout, err
 }
 
-// send carries a survey's layout and pages.
-func (m *Migration) send(ctx context.Context, s *precopy.Survey, n uint32, last bool) (pageserver.RoundStats, error) {
+func (m *Migration) sendLayout(ctx context.Context, s *precopy.Survey, last bool) error {
+	s.Layout.Container = m.workload().Container()
+	message, layout, err := m.stream.encodeLayout(s.Layout.Renumbered(ns.Own(m.dump)), last)
+	if err != nil {
+		return fmt.Errorf("encoding the layout: %w", err)
+	}
+	return m.stream.sender.Message(ctx, message, layout)
+}
+
+// sendPages sends a survey's pages, after its layout.
+func (m *Migration) sendPages(ctx context.Context, s *precopy.Survey, n uint32, last bool) (pageserver.RoundStats, error) {
 	stream := m.stream.numberRound()
 	m.gauges.mu.Lock()
 	m.gauges.round, m.gauges.stream, m.gauges.pages = n, stream, s.Pages()
 	m.gauges.mu.Unlock()
-	s.Layout.Container = m.workload().Container()
-	message, layout, err := m.stream.encodeLayout(s.Layout.Renumbered(ns.Own(m.dump)), last)
-	if err != nil {
-		return pageserver.RoundStats{}, fmt.Errorf("encoding the layout: %w", err)
-	}
-	if err := m.stream.sender.Message(ctx, message, layout); err != nil {
-		return pageserver.RoundStats{}, err
-	}
 	runs := slices.Values(s.Runs)
 	if m.stream.paused = 0; m.converge.yields && !last {
 		runs = yielding(ctx, m.tree.group.Dir(), s.Runs, &m.stream.paused)

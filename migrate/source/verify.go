@@ -83,5 +83,5 @@ func (m *Migration) sendAgain(ctx context.Context, n uint32, runs []wire.Run) er
 	m.gauges.mu.Lock()
 	m.noteRoundLocked(stats, time.Since(began), true)
 	m.gauges.mu.Unlock()
-	return m.sendState(ctx)
+	return m.sendState(ctx, wire.KindState)
 }

@@ -44,11 +44,6 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		if err := p.setThreads(ctx, m.Processes[i].ThreadIDs()); err != nil {
 			return err
 		}
-		if s.builder.otherKernel() && !p.shares.Memory() {
-			if err := s.builder.redirect(ctx, p, &m.Processes[i].Memory); err != nil {
-				return fmt.Errorf("redirecting process %d to this kernel's vDSO: %w", p.PID(), err)
-			}
-		}
 	}
 	for i, o := range s.files.objects {
 		if err := file.FinishObject(o, &m.Objects[i], s.rights); err != nil {
@@ -68,6 +63,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		Names: s.arrival.Names, Prestaged: &s.early, Terminals: s.builder.terminals, Namespace: s.namespace(),
 		Objects: s.files.objects, Seen: s.files.seen, Stage: s.files.stage, Namer: s.files.namer(), NoteQueue: s.noteQueue,
 		Entrance: s.config.Entrance, Rights: s.rights, AllowDegraded: s.config.Options.AllowDegraded, Threads: s.host.threads,
+		AwaitMemory: func() error { return s.completeMemory(ctx, m) },
 	})
 	stdio.UseInherited(r, s.managed.inherited())
 	shells := s.builder.shells()

@@ -35,7 +35,8 @@ func TestPrestagedStateChanges(t *testing.T) {
 			step("start")
 			beforeFreeze = func() { step("change") }
 			defer func() { beforeFreeze = nil }()
-			move(t, host, pid, migrate.Options{Verify: true, PIDs: pids}.WithDefaults())
+			// Without Verify, the restore overlaps the last pages.
+			move(t, host, pid, migrate.Options{Verify: pids == migrate.PIDsPrivate, PIDs: pids}.WithDefaults())
 			step("check")
 		})
 	}

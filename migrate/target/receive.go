@@ -130,6 +130,12 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 			if err != nil {
 				return err
 			}
+		case wire.KindStateAhead:
+			if !s.stateReceived.IsZero() {
+				return errors.New("only the first state may precede its pages")
+			}
+			defer s.receiveLastPages(ctx, receiver)()
+			fallthrough
 		case wire.KindState:
 			if s.stateReceived.IsZero() { // it may come again, as often as the source likes
 				s.stateReceived = time.Now()
@@ -176,6 +182,11 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	m = m.Renumbered(s.ids.numbering())
 	if err := s.checkRights(ctx, m); err != nil {
 		return false, err
+	}
+	if verify != nil || !s.canOverlap(m) {
+		if err := s.awaitPages(); err != nil {
+			return false, err
+		}
 	}
 	if err := s.files.storage.finishRound(); err != nil {
 		return false, err

@@ -26,6 +26,7 @@ type Shell struct {
 	arrival lifecycle.Arrival // actions pending until Commit
 	gone    bool              // nothing is left of it; it never ran unless the plan says otherwise
 
+	awaitPages    func() error   // returns when the final round is in place
 	signals       sync.WaitGroup // the goroutine that receives forwarded signals
 	stateReceived time.Time
 	preparedAt    time.Time
@@ -34,6 +35,7 @@ type Shell struct {
 
 func newShell(r *reservation) *Shell {
 	s := &Shell{reservation: r, memory: newMemory(), base: &image.Base{}, ran: make(chan struct{})}
+	s.awaitPages = func() error { return nil }
 	s.builder = builder{reservation: r, memory: s.memory}
 	s.files = fileSet{reservation: r, memory: s.memory, checked: make(map[checkedFile]bool), finished: make(map[int]image.Object)}
 	s.network = network{reservation: r, arrival: &s.arrival, queues: make(chan *image.AcceptQueues)}

@@ -12,6 +12,8 @@ import (
 const (
 	KindBase        uint8 = 32 // image.Base, once, before the first round
 	KindLayoutPatch uint8 = 33 // replaces the final round's KindLayout
+	KindStateAhead  uint8 = 37 // replaces KindState, and precedes the final round's pages
+	KindPagesEnd    uint8 = 38 // empty: follows those pages
 )
 
 // AskBase is the round of a barrier that asks for the destination's [image.BaseSchema].

@@ -1,7 +1,6 @@
 package anon
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -50,6 +49,7 @@ func DumpEpoll(d *kind.ProcessDump, open []kind.OpenFile, o *kind.OpenFile, f *i
 			sockets[open[i].FD] = open[i].Stat.Ino
 		}
 	}
+	var previous uint64       // the kernel address of the last file that had to be searched for
 	same := make(map[int]int) // how often a number was met
 	for _, line := range o.Info.Lines {
 		if line.Name != "tfd" {
@@ -63,7 +63,7 @@ func DumpEpoll(d *kind.ProcessDump, open []kind.OpenFile, o *kind.OpenFile, f *i
 		if inode, is := sockets[w.FD]; is && of == (kernelFile{device, inode}) {
 			w.File = fileOf(d, w.FD)
 		} else {
-			w.File, err = watched(d, o, w.FD, same[w.FD], of.inode)
+			w.File, err = watched(d, o, w.FD, same[w.FD], of.inode, &previous)
 		}
 		same[w.FD]++
 		if err != nil {
@@ -146,69 +146,6 @@ func fileAt(p *image.Process, fd int) image.Index {
 		return all[i].File
 	}
 	return image.None
-}
-
-// watched finds the file of a registration among the process's descriptors:
-// most often it still has the number under which it was registered.
-func watched(d *kind.ProcessDump, epoll *kind.OpenFile, number, occurrence int, inode uint64) (image.Index, error) {
-	if likely := fileOf(d, number); likely != image.None {
-		if order, err := compareWatched(d.Proc.PID, number, epoll, number, occurrence); err != nil || order == 0 {
-			return likely, err
-		}
-	}
-	for _, inode := range []uint64{inode, anyInode} { // stat(2) may report another number than fdinfo
-		candidates, err := descriptionsWith(d.TreeDump, inode)
-		at, found := slices.BinarySearchFunc(candidates, epoll, func(x, _ *kind.OpenFile) int {
-			order, failed := compareWatched(x.PID, x.FD, epoll, number, occurrence)
-			err = cmp.Or(err, failed)
-			return order
-		})
-		if err != nil {
-			return image.None, err
-		}
-		if found {
-			return candidates[at].Index, nil
-		}
-	}
-	return image.None, nil
-}
-
-const anyInode = 0
-
-// descriptionGroups are the tree's open file descriptions by inode.
-type descriptionGroups struct {
-	byInode map[uint64][]*kind.OpenFile
-	sorted  map[uint64]bool
-}
-
-var descriptionGroupsOf = kind.PerImage(kind.Zero[descriptionGroups])
-
-// descriptionsWith lists the descriptions that have an inode number, in the order of kcmp(2). All processes must have been read.
-func descriptionsWith(d *kind.TreeDump, inode uint64) (_ []*kind.OpenFile, err error) {
-	g := descriptionGroupsOf(d)
-	if g.byInode == nil {
-		g.byInode, g.sorted = make(map[uint64][]*kind.OpenFile), make(map[uint64]bool)
-		for _, all := range d.Open {
-			for _, o := range all {
-				if o.In != nil {
-					continue
-				}
-				g.byInode[anyInode] = append(g.byInode[anyInode], o)
-				if o.Stat.Ino != anyInode {
-					g.byInode[o.Stat.Ino] = append(g.byInode[o.Stat.Ino], o)
-				}
-			}
-		}
-	}
-	if !g.sorted[inode] {
-		g.sorted[inode] = true
-		slices.SortFunc(g.byInode[inode], func(a, b *kind.OpenFile) int {
-			order, failed := kind.CompareFiles(a.PID, b.PID, a.FD, b.FD)
-			err = cmp.Or(err, failed)
-			return [...]int{0, -1, 1}[order]
-		})
-	}
-	return g.byInode[inode], err
 }
 
 // eventABI is struct epoll_event, which is packed on this architecture

@@ -16,8 +16,8 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// A TreeRestore is the rebuilding of a tree whose memory is in its place
-// already. It holds what the shells are given until they have it; Close lets go
+// A TreeRestore is the rebuilding of a tree whose mappings are in
+// place. It holds what the shells are given until they have it; Close lets go
 // of that and harms nothing in the shells.
 type TreeRestore struct {
 	Image         *image.Image
@@ -30,6 +30,8 @@ type TreeRestore struct {
 	Threads       *kstate.ThreadReader // nil without BPF
 	// NoteQueue journals the temporary name of a deleted message queue, and "" afterwards.
 	NoteQueue func(name string) error
+	// AwaitMemory, if set, is called after the tree kinds. Until then, pages may still be arriving.
+	AwaitMemory func() error
 	// Open returns the agent's descriptor for a file of any kind, creating it on first use.
 	Open func(image.Index) (int, error)
 

@@ -36,6 +36,7 @@ type RestoreOptions struct {
 	NoteQueue     func(name string) error
 	AllowDegraded bool
 	Threads       *kstate.ThreadReader
+	AwaitMemory   func() error
 }
 
 // NewRestore prepares to restore an image. The caller must close the result.
@@ -43,7 +44,7 @@ func NewRestore(m *image.Image, o RestoreOptions) *kind.TreeRestore {
 	r := kind.NewTreeRestore(m)
 	r.Objects, r.Prestaged, r.Namespace, r.Seen = o.Objects, cmp.Or(o.Prestaged, r.Prestaged), o.Namespace, o.Seen
 	r.Rights, r.Entrance, r.NoteQueue, r.AllowDegraded = o.Rights, o.Entrance, o.NoteQueue, o.AllowDegraded
-	r.Threads = o.Threads
+	r.Threads, r.AwaitMemory = o.Threads, o.AwaitMemory
 	r.Open = func(index image.Index) (int, error) {
 		err := openFile(r, index)
 		return r.Files[index], err
@@ -63,6 +64,11 @@ func Restore(ctx context.Context, r *kind.TreeRestore, shells []*parasite.Proces
 	}
 	if err := shells[0].Tracer().Do(func() error { return restoreTree(r) }); err != nil {
 		return err
+	}
+	if r.AwaitMemory != nil {
+		if err := r.AwaitMemory(); err != nil {
+			return err
+		}
 	}
 	if err := r.RestoreProcesses(processKinds, shells); err != nil {
 		return err
