@@ -547,7 +547,7 @@ const (
 )
 
 // Activate lets a restored connection live: it says hello to the peer by a probe
-// of its window, unless it has nothing to send, sends what was not sent before, and takes packets. It does
+// of its window, unless its queues are empty, sends what was not sent before, and takes packets. It does
 // nothing to a socket without a connection. What it needs of s is in its Rest. It
 // may be repeated, by whoever does not know whether it was done, as long as the
 // program has not used the socket. A connection that cannot go on where it was is reset; after an
@@ -594,7 +594,7 @@ func (s *Socket) goOn(fd int) error {
 		}
 	}
 	off := unix.TCP_REPAIR_OFF
-	if s.State == Established && s.Send.bytes() == 0 && s.Window.SendWindow >= s.Window.MaxWindow/2 {
+	if s.State == Established && s.Send.bytes()+s.Receive.bytes() == 0 && s.Window.SendWindow >= s.Window.MaxWindow/2 {
 		off = unix.TCP_REPAIR_OFF_NO_WP // the answer to a window probe could not let it send sooner
 	}
 	if err := unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR, off); err != nil {
