@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/anon"
 	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
@@ -17,7 +19,8 @@ import (
 // Where it can, it sends the state first, so that the destination restores while the pages are transferred.
 func (m *Migration) sendFinal(ctx context.Context, s *precopy.Survey, n uint32, found time.Time) (sent time.Time, sending time.Duration, err error) {
 	m.memory.Frozen = true
-	ahead := m.stream.base != nil && !m.verifies() && m.server == nil && m.storage.mirror == nil
+	ahead := m.stream.base != nil && !m.verifies() && m.server == nil && m.storage.mirror == nil &&
+		!slices.ContainsFunc(m.image.Files, func(f image.File) bool { return f.Inotify != nil }) // events keep arriving
 	if err = m.sendLayout(ctx, s, true); err == nil && ahead {
 		err = m.sendState(ctx, wire.KindStateAhead)
 		sent = time.Now()

@@ -71,7 +71,8 @@ func (t *processTree) eachStopped(ctx context.Context, some []*tracee.Process, f
 // meanwhile or anything was found, which an inspection of the stopped tree must then confirm.
 func (t *processTree) inspectInSlices(ctx context.Context) *image.Image {
 	pids, blockers, warnings := t.pids(), len(t.dump.Blockers), len(t.dump.Warnings)
-	if !t.sliceable() || !lifecycle.CanSlice(t.dump, pids) {
+	// A strict migration must find out whether the whole tree can be read within its limit.
+	if t.config.Options.Strict || !t.sliceable() || !lifecycle.CanSlice(t.dump, pids) {
 		return nil
 	}
 	var longest time.Duration

@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
@@ -82,6 +83,13 @@ func TestBlockerInLargeTreeIsReportedOnce(t *testing.T) {
 	h := newHost(t)
 	found := inspectWith(t, h, startLargeTree(t, "libc.unshare(0x04000000)  # CLONE_NEWUTS"), migrate.Options{})
 	if len(found) != 1 || found[0].Code != migrate.CodeNamespace {
+		t.Errorf("the inspection finds %v", found)
+	}
+}
+
+func TestStrictInPreflightOfLargeTree(t *testing.T) {
+	found := inspectWith(t, newHost(t), startLargeTree(t, "pass"), migrate.Options{Strict: true, MaxDowntime: time.Microsecond})
+	if len(found) != 1 || found[0].Code != migrate.CodeDowntimeLimit {
 		t.Errorf("the inspection finds %v", found)
 	}
 }

@@ -51,12 +51,15 @@ func stageWatches(ctx context.Context, p *kind.Prestaged, shell *parasite.Proces
 	s := kind.StagedFilesOf(p)
 	for _, d := range process.Descriptors {
 		own, staged := s.FD(d.File)
+		if !staged || s.Inventory.Files[d.File].Kind != image.FileEpoll {
+			continue
+		}
 		watches := slices.DeleteFunc(slices.Clone(s.Inventory.Files[d.File].Epoll), func(w image.Watch) bool {
 			_, staged := s.FD(w.File)
 			return !staged || w.FD < kind.FirstStagedFD || fileAt(process, w.FD) != w.File ||
 				isSilent(w.Events) || w.Events&unix.EPOLLEXCLUSIVE != 0 || s.Inventory.Files[w.File].Kind == image.FileEpoll
 		})
-		if !staged || len(watches) == 0 {
+		if len(watches) == 0 {
 			continue
 		}
 		if _, done := stagedWatches(p).LoadOrStore(d.File, watches); done {

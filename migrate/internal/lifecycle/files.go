@@ -109,7 +109,8 @@ func noteFile(d *kind.ProcessDump, o *kind.OpenFile) (err error) {
 // dumpFile adds a description to the image. One that cannot move is reported.
 func dumpFile(d *kind.ProcessDump, o *kind.OpenFile) (image.Index, error) {
 	index := len(d.Image.Files)
-	grown := slices.Grow(d.Image.Files, 1)[:index+1] // filling it in place saves an allocation
+	d.Image.Files = slices.Grow(d.Image.Files, 1)
+	grown := d.Image.Files[:index+1] // filling it in place saves an allocation
 	f := &grown[index]
 	*f = image.File{
 		Flags: o.Info.Flags &^ unix.O_CLOEXEC, Position: max(o.Info.Position, 0),

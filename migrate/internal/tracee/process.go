@@ -193,7 +193,7 @@ func (p *Process) Kill() error {
 	return err
 }
 
-// Stop stops all threads. It wants the process frozen.
+// Stop stops all threads. Unless the process is frozen, a crash of the agent during the call can leave one with EINTR.
 func (p *Process) Stop(ctx context.Context) error {
 	if p.tracer == nil {
 		p.tracer = parasite.NewTracer()
