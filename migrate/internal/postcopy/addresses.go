@@ -25,8 +25,7 @@ func (e extent) part(r image.AddressRange) extent {
 
 // An addressMap follows pages through mremap and munmap.
 //
-// A thread queues its event after it has released the address space's lock, so another
-// thread can move pages into a range and report that before the range is reported free.
+// In a [batch] whose callers were not held, a move into a range can be applied before the event that frees it.
 // The previous contents of the range are then displaced, and the late events apply to them.
 type addressMap struct {
 	live      []extent // in order
@@ -97,21 +96,18 @@ func (a *addressMap) take(r image.AddressRange, moving bool) (taken []extent) {
 	return taken
 }
 
-// remap applies an mremap event and reports whether it has overtaken the event of a call that has not waited for the reader yet.
-func (a *addressMap) remap(from, to, bytes uint64) (overtook bool) {
+// remap applies an mremap event.
+func (a *addressMap) remap(from, to, bytes uint64) {
 	if from == to || bytes == 0 {
-		return false
+		return
 	}
 	moved := a.take(image.AddressRange{Start: from, End: from + bytes}, true)
 	target := image.AddressRange{Start: to, End: to + bytes}
-	for _, e := range a.replace(target, extent{AddressRange: target}) {
-		a.displaced, overtook = append(a.displaced, e), overtook || !e.vacated
-	}
+	a.displaced = append(a.displaced, a.replace(target, extent{AddressRange: target})...)
 	for _, e := range moved {
 		e.Start, e.End, e.vacated = e.Start-from+to, e.End-from+to, false
 		a.replace(e.AddressRange, e)
 	}
-	return overtook
 }
 
 // settle is called when no event is outstanding. Extents that are still displaced were never

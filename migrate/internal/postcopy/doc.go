@@ -18,6 +18,7 @@
 //
 // Events are read only while no page is being placed. The kernel refuses to place
 // pages while an event is unread, so pages are always placed by an up-to-date map.
+// Threads may report their calls out of order; batch.go deals with that.
 //
 // All methods may be called from any goroutine.
 package postcopy

@@ -214,7 +214,7 @@ func (f *fetcher) Drop(pageserver.SpaceID, []pageserver.Range) error {
 
 func (f *fetcher) place(id pageserver.SpaceID, ranges []pageserver.Range, fill func(*space, pageserver.Range, uint64) error) error {
 	f.mu.Lock()
-	defer f.mu.Unlock()
+	defer f.unlock()
 	if f.stopping.Load() || f.keeper == nil {
 		return nil
 	}

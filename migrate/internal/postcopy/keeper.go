@@ -25,16 +25,20 @@ const (
 	slotRequests = iota
 	slotLog
 	slotAgent // the agent's end of slotRequests, for the next agent
+	slotAnchorSend
+	slotAnchorReceive
 	slotsFixed
 )
 
 // Operations in the log. The keeper writes the system calls, and the agent the others.
 const (
-	opRead    = unix.SYS_READ
-	opClose   = unix.SYS_CLOSE
-	opMissing = 1<<16 + iota // Missing, first
-	opSpace                  // the slot's space and regions
-	opPlaced                 // ranges that no process lacks any more
+	opRead        = unix.SYS_READ
+	opClose       = unix.SYS_CLOSE
+	opMissing     = 1<<16 + iota // Missing, first
+	opSpace                      // the slot's space and regions
+	opPlaced                     // ranges that no process lacks any more
+	opHeldBatch                  // ends the slot's batch of events
+	opUnheldBatch                // likewise, if some caller was not held
 )
 
 // keeperTimeout only catches a keeper that somebody has stopped.
@@ -77,7 +81,7 @@ type keeperID struct {
 
 // A keeper is the agent's handle to the process.
 //
-// A tripwire is a pipe whose ends both send SIGKILL to a migrated process when the other
+// A tripwire is a pipe whose ends both send SIGKILL to a migrated process or its process group when the other
 // end is closed for the last time. The agent and the keeper hold both ends, so it fires
 // just when the userfaultfds are released. There is one on each side of these in the
 // keeper's table, because the kernel's order of closing descriptors varies.
@@ -87,6 +91,7 @@ type keeper struct {
 	socket    *os.File
 	log       *os.File
 	tripwires []int
+	anchors   []int // the ends of a socketpair; see anchor
 	calls     uint64
 	reply     [parasite.ReaderHeaderBytes + parasite.ReaderDataBytes]byte
 }
@@ -116,13 +121,22 @@ func startKeeper(group string, pids, userfaultfds []int) (_ *keeper, first int, 
 	if _, err := unix.FcntlInt(uintptr(log), unix.F_SETFL, unix.O_APPEND); err != nil {
 		return nil, 0, err
 	}
-	for _, pid := range slices.Concat(pids, pids) {
-		if err := k.addTripwire(pid); err != nil {
+	anchors, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return nil, 0, err
+	}
+	k.anchors = anchors[:]
+	owners := slices.Clone(pids)
+	for _, pid := range pids {
+		owners = append(owners, -pid) // any process group that it leads, now or later, and so its future children
+	}
+	for _, owner := range slices.Concat(owners, owners) {
+		if err := k.addTripwire(owner); err != nil {
 			return nil, 0, err
 		}
 	}
 	half := len(k.tripwires) / 2
-	files := slices.Concat([]int{ends[0], log, ends[1]}, k.tripwires[:half], userfaultfds, k.tripwires[half:])
+	files := slices.Concat([]int{ends[0], log, ends[1]}, k.anchors, k.tripwires[:half], userfaultfds, k.tripwires[half:])
 	for slot, fd := range files {
 		if slices.Contains(k.tripwires, fd) {
 			k.id.Tripwires = append(k.id.Tripwires, slot)
@@ -145,14 +159,14 @@ func startKeeper(group string, pids, userfaultfds []int) (_ *keeper, first int, 
 	return k, slotsFixed + half, err
 }
 
-func (k *keeper) addTripwire(pid int) error {
+func (k *keeper) addTripwire(owner int) error {
 	var ends [2]int
 	if err := unix.Pipe2(ends[:], unix.O_CLOEXEC); err != nil {
 		return err
 	}
 	k.tripwires = append(k.tripwires, ends[:]...)
 	for _, fd := range ends {
-		for _, call := range [][2]int{{unix.F_SETOWN, pid}, {unix.F_SETSIG, int(unix.SIGKILL)}, {unix.F_SETFL, unix.O_ASYNC}} {
+		for _, call := range [][2]int{{unix.F_SETOWN, owner}, {unix.F_SETSIG, int(unix.SIGKILL)}, {unix.F_SETFL, unix.O_ASYNC}} {
 			if _, err := unix.FcntlInt(uintptr(fd), call[0], call[1]); err != nil {
 				return err
 			}
@@ -195,7 +209,7 @@ func findKeeper(id keeperID) (*keeper, error) {
 	if errors.Is(err, procfs.ErrGone) || err == nil && (stat.StartTime != id.Start || stat.Exiting()) {
 		err = errNoKeeper
 	}
-	for _, slot := range append([]int{slotAgent, slotLog}, id.Tripwires...) {
+	for _, slot := range append([]int{slotAgent, slotLog, slotAnchorSend, slotAnchorReceive}, id.Tripwires...) {
 		var fd int
 		if err == nil {
 			fd, err = k.duplicate(slot)
@@ -208,6 +222,8 @@ func findKeeper(id keeperID) (*keeper, error) {
 			k.socket = os.NewFile(uintptr(fd), KeeperName)
 		case slot == slotLog:
 			k.log = os.NewFile(uintptr(fd), KeeperName)
+		case slot < slotsFixed:
+			k.anchors = append(k.anchors, fd)
 		default:
 			k.tripwires = append(k.tripwires, fd)
 		}
@@ -256,12 +272,38 @@ func (k *keeper) history() ([]byte, error) {
 	return io.ReadAll(io.NewSectionReader(k.log, 0, 1<<62))
 }
 
-// trip kills the processes that the tripwires guard, whatever cgroup they are in by now.
-func (k *keeper) trip() {
-	for _, fd := range k.tripwires {
-		if pid, err := unix.FcntlInt(uintptr(fd), unix.F_GETOWN, 0); err == nil && pid > 0 { // 0 once it is gone
-			_ = unix.Kill(pid, unix.SIGKILL)
+// anchor keeps the userfaultfds of exactly these spaces in flight (SCM_RIGHTS) on a socketpair.
+// An exiting process releases such files after those in its own table, so the tripwires fire
+// before a waiting thread is woken. A failure only loses that order.
+func (k *keeper) anchor(spaces []*space) {
+	const maxRights = 253 // SCM_MAX_FD, include/net/scm.h
+	data := make([]byte, 1)
+	for n := 1; n > 0; {
+		n, _ = unix.Read(k.anchors[1], data) // discards the descriptors
+	}
+	for some := range slices.Chunk(spaces, maxRights) {
+		var fds []int
+		for _, s := range some {
+			fds = append(fds, s.file.FD())
 		}
+		_ = unix.Sendmsg(k.anchors[0], data, unix.UnixRights(fds...), nil, 0)
+	}
+}
+
+// guarded returns the processes that have tripwires, whatever cgroup they are in by now.
+func (k *keeper) guarded() (pids []int) {
+	for ends := range slices.Chunk(k.tripwires[:len(k.tripwires)/2], 2) {
+		if pid, err := unix.FcntlInt(uintptr(ends[0]), unix.F_GETOWN, 0); err == nil && pid > 0 { // 0 once it is gone
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+// trip kills the processes and process groups that have tripwires.
+func (k *keeper) trip() {
+	for ends := range slices.Chunk(k.tripwires, 2) {
+		_, _ = unix.Write(ends[1], []byte{0}) // signals the owner of the other end
 	}
 }
 
@@ -282,7 +324,7 @@ func (k *keeper) stop() {
 
 // close closes the handle and leaves the keeper running.
 func (k *keeper) close() {
-	for _, fd := range append(k.tripwires, k.pidfd) {
+	for _, fd := range slices.Concat(k.tripwires, k.anchors, []int{k.pidfd}) {
 		_ = unix.Close(fd)
 	}
 	_, _ = k.socket.Close(), k.log.Close()

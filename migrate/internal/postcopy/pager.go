@@ -44,12 +44,19 @@ type Pager struct {
 	keeper   *keeper // nil before Arm and after the end
 	unkept   bool    // the keeper has died, so messages are read directly
 	spaces   []*space
+	holder   holder
 	thawed   time.Time // zero before Start
 	received migrate.PostCopy
 	fetcher  *fetcher // of the current connection, or nil
 }
 
 var errStopped = errors.New("post-copy has ended")
+
+// unlock releases the threads that catchUpLocked has held, and then the lock.
+func (p *Pager) unlock() {
+	p.holder.release()
+	p.mu.Unlock()
+}
 
 // New returns a Pager that waits for Arm.
 func New(c Config) *Pager {
@@ -111,6 +118,7 @@ func (p *Pager) armLocked(processes []Process, missing Missing) error {
 	for _, s := range spaces {
 		p.addLocked(s)
 	}
+	k.anchor(spaces)
 	return nil
 }
 
@@ -142,7 +150,7 @@ func (p *Pager) saveLocked() error {
 func Recover(c Config) (*Pager, error) {
 	p := New(c)
 	p.mu.Lock()
-	defer p.mu.Unlock()
+	defer p.unlock()
 	data, err := os.ReadFile(c.StateFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		p.endLocked("")
@@ -206,8 +214,10 @@ func (p *Pager) replayLocked() error {
 		case r.op == opClose:
 			delete(spaces, r.slot)
 		case r.op == opRead && spaces[r.slot] != nil:
-			children, _ := spaces[r.slot].apply(r.data)
-			for _, child := range children {
+			spaces[r.slot].collect(r.data)
+		case (r.op == opHeldBatch || r.op == opUnheldBatch) && spaces[r.slot] != nil:
+			spaces[r.slot].batch.unheld = r.op == opUnheldBatch
+			for _, child := range spaces[r.slot].applyBatch() {
 				spaces[child.slot] = child
 			}
 		}
@@ -216,12 +226,16 @@ func (p *Pager) replayLocked() error {
 		return err
 	}
 	for _, s := range spaces {
-		fd, err := p.keeper.duplicate(s.slot)
-		if err != nil {
+		if err := p.openLocked(s); err != nil {
 			return err
 		}
-		s.file = uffd.New(fd)
 		p.addLocked(s)
+		if err := p.openLocked(s.batch.children...); err != nil {
+			return err
+		}
+		if err := p.catchUpLocked(s); err != nil {
+			return err
+		}
 		// The faults that the earlier agent had read are reported again.
 		if err := s.file.Wake(image.AddressRange{Start: 64 << 10, End: 1<<47 - pageSize}); err != nil {
 			for _, e := range s.addresses.live {
@@ -229,6 +243,7 @@ func (p *Pager) replayLocked() error {
 			}
 		}
 	}
+	p.keeper.anchor(p.spaces)
 	return p.advanceLocked()
 }
 
@@ -239,8 +254,8 @@ func (p *Pager) addLocked(s *space) {
 		s.file.Watch(func() {
 			for more := true; more; {
 				p.mu.Lock()
-				more = !p.stopping.Load() && slices.Contains(p.spaces, s) && s.file.Readable() && p.readLocked(s) == nil && p.advanceLocked() == nil
-				p.mu.Unlock()
+				more = !p.stopping.Load() && slices.Contains(p.spaces, s) && s.file.Readable() && p.catchUpLocked(s) == nil && p.advanceLocked() == nil
+				p.unlock()
 			}
 		})
 	})
@@ -254,8 +269,8 @@ func (p *Pager) advanceLocked() error {
 			return err
 		}
 		// A fork that is still to be reported may have copied pages that were unmapped since.
-		for refused := 0; len(s.missing) == 0 && s.file.Changing(); refused++ {
-			if err := p.catchUpLocked(s, refused); err != nil {
+		if len(s.missing) == 0 && s.file.Changing() {
+			if err := p.catchUpLocked(s); err != nil {
 				return err
 			}
 		}
@@ -265,6 +280,7 @@ func (p *Pager) advanceLocked() error {
 			}
 			p.watchers.Go(func() { _ = s.file.Close() }) // waits for its watcher, which may wait for the lock
 			p.spaces = slices.Delete(p.spaces, i, i+1)
+			p.keeper.anchor(p.spaces)
 			i--
 		}
 	}
@@ -378,7 +394,11 @@ func (p *Pager) endLocked(lost string) {
 
 func (p *Pager) closeSpacesLocked() {
 	for _, s := range p.spaces {
-		p.watchers.Go(func() { _ = s.file.Close() })
+		for _, s := range append(s.batch.children, s) {
+			if s.file != nil {
+				p.watchers.Go(func() { _ = s.file.Close() })
+			}
+		}
 	}
 	p.spaces = nil
 }

@@ -1,12 +1,18 @@
 // Changes its address space while its pages are still on the source, and checks every page.
 // Each step waits for a file in the directory argv[1], and reports by creating another.
+// An optional argv[2] selects a scenario.
 #define _GNU_SOURCE
 #include <fcntl.h>
+#include <linux/userfaultfd.h>
+#include <poll.h>
 #include <pthread.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+#include <sys/ioctl.h>
 #include <sys/mman.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -66,8 +72,85 @@ static void *shuffle(void *block) {
 	return NULL;
 }
 
+// The kernel reports a call to each affected userfaultfd in turn, lowest address first. Registering
+// a lower page with a second one therefore delays the pager's event until the test reads GATE.
+enum { GATE = 100 };
+
+static pthread_t start_delayed(void *(*call)(void *), uint64_t *block, uint64_t *page, uint64_t event) {
+	struct uffdio_api api = {.api = UFFD_API, .features = event};
+	struct uffdio_register range = {.range = {(uintptr_t)page, PAGE}, .mode = UFFDIO_REGISTER_MODE_MISSING};
+	must(mmap(page, PAGE, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED, -1, 0) == page, "mmap");
+	must(dup2(syscall(SYS_userfaultfd, O_NONBLOCK), GATE) == GATE, "userfaultfd");
+	must(ioctl(GATE, UFFDIO_API, &api) == 0 && ioctl(GATE, UFFDIO_REGISTER, &range) == 0, "registering the gate");
+	pthread_t thread;
+	must(pthread_create(&thread, NULL, call, block) == 0, "pthread_create");
+	must(poll(&(struct pollfd){GATE, POLLIN}, 1, -1) == 1, "poll");
+	return thread;
+}
+
+static void *unmap_block(void *block) {
+	must(munmap((char *)block - PAGE, PAGE + SIZE) == 0, "munmap");
+	return NULL;
+}
+
+static void *check_in_child(void *block) {
+	int status, child = syscall(SYS_fork);
+	if (child == 0) {
+		say("forked");
+		await("check");
+		check(block, 1, 0, PAGES, "the child's copy");
+		_exit(0);
+	}
+	must(waitpid(child, &status, 0) == child && status == 0, "the child");
+	return NULL;
+}
+
+static void *discard_forever(void *page) {
+	for (;;)
+		madvise(page, PAGE, MADV_DONTNEED);
+}
+
+static uint64_t *move(uint64_t *from, size_t size, uint64_t *to) {
+	must(mremap(from, size, size, MREMAP_MAYMOVE | MREMAP_FIXED, to) == to, "mremap");
+	return to;
+}
+
+static void scenario(const char *name) {
+	uint64_t *a = make(1, PAGES, MADV_NORMAL), *b = make(2, PAGES, MADV_NORMAL), *c = reserve(SIZE);
+	pthread_t thread;
+	say("ready");
+	await("change");
+	if (strcmp(name, "late munmap") == 0) {
+		thread = start_delayed(unmap_block, a, a - WORDS, UFFD_FEATURE_EVENT_UNMAP);
+		b = move(move(b, SIZE, a), SIZE, c);
+	} else if (strcmp(name, "late munmap of a grown mapping") == 0) {
+		must(munmap(a + WORDS, SIZE - PAGE) == 0 && mremap(a, PAGE, SIZE, 0) == a, "growing in place");
+		thread = start_delayed(unmap_block, a, a - WORDS, UFFD_FEATURE_EVENT_UNMAP);
+		b = move(b, SIZE, a);
+	} else if (strcmp(name, "late fork") == 0) {
+		thread = start_delayed(check_in_child, a, (uint64_t *)0x100000, UFFD_FEATURE_EVENT_FORK);
+		must(madvise(a, SIZE / 2, MADV_DONTNEED) == 0 && munmap(a, SIZE) == 0, "discarding");
+	} else if (strcmp(name, "fork") == 0) {
+		must(pthread_create(&thread, NULL, check_in_child, a) == 0, "pthread_create");
+	} else {
+		must(strcmp(name, "endless events") == 0, "the scenario's name");
+		for (int i = 0; i < 8; i++)
+			must(pthread_create(&thread, NULL, discard_forever, a + i * WORDS) == 0, "pthread_create");
+		thread = 0;
+	}
+	say("changed");
+	await("check");
+	check(b, 2, PAGES - 8, PAGES, name);
+	if (thread)
+		pthread_join(thread, NULL);
+	say("checked");
+	pause();
+}
+
 int main(int argc, char **argv) {
-	must(argc == 2 && chdir(argv[1]) == 0, "chdir");
+	must(argc >= 2 && chdir(argv[1]) == 0, "chdir");
+	if (argc == 3)
+		scenario(argv[2]);
 	uint64_t *forked = make(1, PAGES, MADV_NORMAL), *moved = make(2, PAGES, MADV_NORMAL), *shrunk = make(3, PAGES, MADV_NORMAL);
 	uint64_t *dropped = make(4, PAGES, MADV_NORMAL), *sent = make(5, PAGES, MADV_NORMAL), *wiped = make(6, 8, MADV_WIPEONFORK);
 	uint64_t *huge = make(7, 5 * PAGES, MADV_HUGEPAGE), *split = make(8, PAGES, MADV_NORMAL), *blocks[THREADS];
