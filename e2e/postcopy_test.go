@@ -30,7 +30,6 @@ func holdInPostCopy(t *testing.T) *fault {
 
 func TestPostCopySurvivesKills(t *testing.T) {
 	testenv.Long(t)
-	testenv.Kernel(t, 6, 18)
 	for _, victim := range []string{destination, source, leader} {
 		t.Run(victim, func(t *testing.T) {
 			f := holdInPostCopy(t)
@@ -58,7 +57,6 @@ func TestPostCopySurvivesKills(t *testing.T) {
 
 func TestPostCopyLosesSource(t *testing.T) {
 	testenv.Long(t)
-	testenv.Kernel(t, 6, 18)
 	f := holdInPostCopy(t)
 	back := f.lose()
 	if out, _ := f.command("fence", "host-a", "--json=false").CombinedOutput(); !strings.Contains(string(out), "KILLED") {
@@ -82,7 +80,6 @@ func TestPostCopyLosesSource(t *testing.T) {
 
 func TestChaosPostCopy(t *testing.T) {
 	testenv.Long(t)
-	testenv.Kernel(t, 6, 18)
 	chaos(t, []instant{inPostCopy}, append(eachDaemon("kill -9", "SIGSTOP"), singly("link cut", "link slow")...))
 }
 

@@ -31,6 +31,12 @@ type suite struct {
 	// must are tests that have to pass there, not to be skipped: what this
 	// kernel is booted for.
 	must []string
+	args []string // further flags of the test binary
+}
+
+var postCopy = suite{
+	pkg: "migrate/target", run: "^TestPostCopy", args: []string{"-postcopy.program=" + BuiltDir + "/postcopy"},
+	must: []string{"TestPostCopy", "TestPostCopyLateEvents", "TestPostCopyEndlessEvents", "TestPostCopyKillsChild", "TestPostCopyWorkload"},
 }
 
 // onGuests are those of each guest. They run side by side, on one processor of this machine each, and take about as long.
@@ -51,8 +57,9 @@ var onGuests = [][]suite{{
 	{pkg: "tcprepair/forward", skip: "^TestMany$", must: []string{"TestMovedAway", "TestMovedOn", "TestBothGuests", "TestBothAnywhere"}},
 	{pkg: "migrate/unixsock", must: []string{"TestPublish", "TestAbstract", "TestList"}},
 	{
-		pkg: "migrate/target", run: "^(TestMoveWorkloads|TestMoveKeys|TestMoveConfined|TestMissedWrites|TestWaits)$", skip: "^TestMoveWorkloads$/^(float|epoll|gosched)$",
-		must: []string{"TestMoveWorkloads/memory", "TestMoveKeys", "TestMoveConfined", "TestMissedWrites", "TestWaits"},
+		pkg: "migrate/target", run: "^(TestMoveWorkloads|TestMoveKeys|TestMoveConfined|TestMissedWrites|TestPostCopy.*|TestWaits)$", skip: "^TestMoveWorkloads$/^(float|epoll|gosched)$",
+		must: append([]string{"TestMoveWorkloads/memory", "TestMoveKeys", "TestMoveConfined", "TestMissedWrites", "TestWaits"}, postCopy.must...),
+		args: postCopy.args,
 	},
 }}
 
@@ -148,17 +155,12 @@ func TestDebianKernel(t *testing.T) {
 		t.Errorf("kernel %s has no soft-dirty bits", kernel.Release)
 	}
 
-	chosen, err := regexp.Compile(*only)
-	if err != nil {
-		t.Fatal(err)
-	}
-	workload := filepath.Join(t.TempDir(), "workload")
-	build(t, "build", "-o", workload, "./e2e/workload")
+	built := buildPrograms(t)
 	for i, suites := range onGuests {
-		if suites = slices.DeleteFunc(slices.Clone(suites), func(s suite) bool { return !chosen.MatchString(s.pkg) }); len(suites) > 0 {
+		if suites = selected(t, suites...); len(suites) > 0 {
 			t.Run(fmt.Sprint("guest ", i), func(t *testing.T) {
 				t.Parallel()
-				runOn(t, Guest{Kernel: kernel, Modules: modules, MemoryMB: 3072, CPUs: 2, Built: map[string]string{module + "e2e/workload": workload}}, suites)
+				runOn(t, Guest{Kernel: kernel, Modules: modules, MemoryMB: 3072, CPUs: 2, Built: built}, suites)
 			})
 		}
 	}
@@ -174,7 +176,30 @@ func TestBackportsKernel(t *testing.T) {
 	for _, test := range []string{"TestWrittenPagesOnly/", "TestPagesThatVanish/", "TestRandomOperations/"} {
 		trackers.must = append(trackers.must, test+"soft-dirty", test+"userfaultfd")
 	}
-	runOn(t, Guest{Kernel: kernel, MemoryMB: 3072, CPUs: 2}, []suite{trackers})
+	runOn(t, Guest{Kernel: kernel, Modules: modules, MemoryMB: 3072, CPUs: 2, Built: buildPrograms(t)}, selected(t, trackers, postCopy))
+}
+
+// selected returns the suites that match -guest.packages.
+func selected(t *testing.T, suites ...suite) []suite {
+	t.Helper()
+	pattern, err := regexp.Compile(*only)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return slices.DeleteFunc(slices.Clone(suites), func(s suite) bool { return !pattern.MatchString(s.pkg) })
+}
+
+// buildPrograms builds the programs that tests migrate, because a guest has no compiler.
+func buildPrograms(t *testing.T) map[string]string {
+	t.Helper()
+	dir := t.TempDir()
+	workload, changer := filepath.Join(dir, "workload"), filepath.Join(dir, "postcopy")
+	build(t, "build", "-o", workload, "./e2e/workload")
+	cc := exec.Command(testenv.Tool(t, "cc"), "-O1", "-static", "-pthread", "-o", changer, "../../migrate/target/testdata/postcopy.c")
+	if out, err := cc.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %v\n%s", cc.Args, err, out)
+	}
+	return map[string]string{module + "e2e/workload": workload, "postcopy": changer}
 }
 
 func runOn(t *testing.T, guest Guest, suites []suite) {
@@ -193,7 +218,7 @@ func runOn(t *testing.T, guest Guest, suites []suite) {
 		}
 		guest.Tests = append(guest.Tests, TestBinary{
 			Package: p.pkg, File: file, Sources: filepath.Join("../..", p.pkg),
-			Args: []string{"-test.v", "-test.short", "-test.timeout=20m", "-test.run=" + p.run, "-test.skip=" + p.skip},
+			Args: append([]string{"-test.v", "-test.short", "-test.timeout=20m", "-test.run=" + p.run, "-test.skip=" + p.skip}, p.args...),
 		})
 	}
 

@@ -20,7 +20,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/postcopy"
-	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/migrate/internal/uffd"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
@@ -44,18 +43,9 @@ type pagers struct {
 
 var probePostCopy = sync.OnceValue(func() error { return uffd.Probe(uffd.Events) })
 
-// postCopyKernel is the oldest kernel that may receive a process by post-copy. In an emulated 6.1 guest the migration of a process
-// that keeps changing its mappings does not finish, for an unknown reason. A hang after the commit loses the process.
-const postCopyKernel = "6.18"
-
 func checkPostCopy(c *kind.Check, o migrate.Options) {
-	const hint = "use --mode pre-copy, with --auto-converge if needed"
-	switch {
-	case !o.Mode.Lazy():
-	case task.OlderKernel(c.Host.Kernel, postCopyKernel):
-		c.Block(migrate.CodeProcessState, hint, "--mode %s needs Linux %s or later on the destination, which runs %s", o.Mode, postCopyKernel, c.Host.Kernel)
-	case probePostCopy() != nil:
-		c.Block(migrate.CodeProcessState, hint, "--mode %s needs userfaultfd on the destination: %v", o.Mode, probePostCopy())
+	if o.Mode.Lazy() && probePostCopy() != nil {
+		c.Block(migrate.CodeProcessState, "use --mode pre-copy, with --auto-converge if needed", "--mode %s needs userfaultfd on the destination: %v", o.Mode, probePostCopy())
 	}
 }
 

@@ -2,6 +2,7 @@ package target_test
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"net"
 	"os"
@@ -15,9 +16,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
+	"github.com/pagurus-project/pagurus/migrate/internal/uffd"
 	"github.com/pagurus-project/pagurus/migrate/source"
 )
 
@@ -33,9 +36,8 @@ type lazyMove struct {
 }
 
 // moveLazily returns when the process runs at the destination.
-func moveLazily(t *testing.T, pid int, options migrate.Options) *lazyMove {
+func moveLazily(t *testing.T, pid int, options migrate.Options, beforeCommit ...func(*lazyMove)) *lazyMove {
 	t.Helper()
-	testenv.Kernel(t, 6, 18)
 	options = options.WithDefaults()
 	l := &lazyMove{host: newSource(t), destination: newDestination(t), outcome: make(chan migrate.PostCopy, 1)}
 	var err error
@@ -67,6 +69,9 @@ func moveLazily(t *testing.T, pid int, options migrate.Options) *lazyMove {
 	if a := l.answer(); a.Error != "" {
 		t.Fatal("receiving:", a.Error)
 	}
+	for _, prepare := range beforeCommit {
+		prepare(l)
+	}
 	if a := l.must("commit"); a.Ran.NeverRan {
 		t.Fatal("committing:", a.Ran)
 	}
@@ -92,7 +97,7 @@ func (l *lazyMove) connect() {
 	var serving sync.WaitGroup
 	migration := l.migration
 	serving.Go(func() {
-		if outcome, err := migration.ServeMemory(context.Background(), conn); err == nil {
+		if outcome, err := migration.ServeMemory(context.Background(), conn); err == nil && len(l.outcome) == 0 { // a new connection repeats it
 			l.outcome <- outcome
 		}
 	})
@@ -148,10 +153,10 @@ type changer struct {
 	pid int
 }
 
-func startChanger(t *testing.T, binary string) *changer {
+func startChanger(t *testing.T, binary string, scenario ...string) *changer {
 	t.Helper()
 	c := &changer{t: t, dir: t.TempDir()}
-	c.pid = startProgram(t, filepath.Join(c.dir, "log"), binary, c.dir)
+	c.pid = startProgram(t, filepath.Join(c.dir, "log"), binary, append([]string{c.dir}, scenario...)...)
 	c.await("ready")
 	return c
 }
@@ -174,11 +179,131 @@ func (c *changer) await(name string) {
 	}
 }
 
-func TestPostCopy(t *testing.T) {
+var builtChanger = flag.String("postcopy.program", "", "a static build of testdata/postcopy.c, for machines without a C compiler")
+
+func buildChanger(t *testing.T) string {
+	t.Helper()
+	if *builtChanger != "" {
+		return *builtChanger
+	}
 	binary := filepath.Join(t.TempDir(), "postcopy")
-	if out, err := exec.Command(testenv.Tool(t, "cc"), "-O1", "-pthread", "-o", binary, "testdata/postcopy.c").CombinedOutput(); err != nil {
+	if out, err := exec.Command(testenv.Tool(t, "cc"), "-O1", "-static", "-pthread", "-o", binary, "testdata/postcopy.c").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
+	return binary
+}
+
+// onlyFaults restarts the source with a bandwidth limit that stalls the background transfer.
+func onlyFaults(l *lazyMove) {
+	l.cut()
+	l.plan.PostCopy.BandwidthBytes = 1
+	l.restartSource()
+}
+
+func (l *lazyMove) restartSource() {
+	l.t.Helper()
+	var err error
+	if l.migration, err = l.host.Recover(l.t.Context(), l.plan, func(source.Plan) error { return nil }); err != nil {
+		l.t.Fatal(err)
+	}
+	l.connect()
+}
+
+// startScenario migrates the program and starts a scenario. Its pages stay missing until it reads them.
+func startScenario(t *testing.T, binary, name string) (*changer, *lazyMove) {
+	t.Helper()
+	c := startChanger(t, binary, name)
+	l := moveLazily(t, c.pid, migrate.Options{Mode: migrate.ModePostCopy}, onlyFaults)
+	c.tell("change")
+	return c, l
+}
+
+// openGate delivers the event that the program delays, once its main thread has
+// either finished the calls that overtake the event or been stopped by the pager.
+func (l *lazyMove) openGate(c *changer) {
+	l.t.Helper()
+	const gate = 100 // GATE in the program
+	process := procfs.Process{PID: l.members("test")[0]}
+	table, err := process.OpenTable()
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	defer unix.Close(table)
+	await(l.t, func() bool {
+		fd, err := unix.PidfdGetfd(table, gate, 0)
+		if err != nil {
+			return c.has("failed")
+		}
+		defer unix.Close(fd)
+		if stat, _ := process.Read("stat"); !c.has("changed") && !strings.Contains(string(stat), ") t ") {
+			return c.has("failed")
+		}
+		data := make([]byte, uffd.MessageBytes)
+		_, err = unix.Read(fd, data)
+		if m := uffd.Parse(data); m.Event == uffd.EventFork {
+			unix.Close(int(uint32(m.Args[0])))
+		}
+		return err == nil
+	})
+}
+
+// The kernel may report a call after later calls of other threads.
+func TestPostCopyLateEvents(t *testing.T) {
+	binary := buildChanger(t)
+	for _, name := range []string{"late munmap", "late munmap of a grown mapping", "late fork"} {
+		for _, restart := range testenv.Size([]bool{true}, []bool{false, true}) {
+			t.Run(fmt.Sprintf("%s, restart %t", name, restart), func(t *testing.T) {
+				c, l := startScenario(t, binary, name)
+				l.openGate(c)
+				c.await("changed")
+				if restart {
+					l.must("stop")
+					l.cut()
+					l.must("restart")
+					l.connect()
+				}
+				c.tell("check")
+				c.await("checked")
+			})
+		}
+	}
+}
+
+// Pages must arrive although some thread always has an event outstanding.
+func TestPostCopyEndlessEvents(t *testing.T) {
+	c, _ := startScenario(t, buildChanger(t), "endless events")
+	c.tell("check")
+	c.await("checked")
+}
+
+// A child that waits for a page must not outlive the agent and the keeper, whichever ends last.
+func TestPostCopyKillsChild(t *testing.T) {
+	binary := buildChanger(t)
+	for _, last := range []string{"agent", "keeper"} {
+		t.Run(last, func(t *testing.T) {
+			c, l := startScenario(t, binary, "fork")
+			c.await("forked")
+			l.cut()
+			c.tell("check")
+			l.awaitBlocked()
+			if last == "agent" {
+				l.killKeeper()
+			}
+			l.must("stop")
+			if last == "keeper" {
+				l.killKeeper()
+			}
+			await(t, func() bool { return len(l.members("test")) == 0 })
+			l.must("restart")
+			if c.has("failed") {
+				t.Error("the program has read wrong pages")
+			}
+		})
+	}
+}
+
+func TestPostCopy(t *testing.T) {
+	binary := buildChanger(t)
 	// The background transfer is so slow that the program finds its pages missing.
 	start := func(t *testing.T) (*changer, *lazyMove) {
 		c := startChanger(t, binary)
@@ -208,11 +333,7 @@ func TestPostCopy(t *testing.T) {
 			l.cut()
 			c.tell("check")
 			l.awaitBlocked()
-			var err error
-			if l.migration, err = l.host.Recover(l.t.Context(), l.plan, func(source.Plan) error { return nil }); err != nil {
-				l.t.Fatal(err)
-			}
-			l.connect()
+			l.restartSource()
 		},
 		"keeper is killed": func(c *changer, l *lazyMove) {
 			l.cut()

@@ -79,13 +79,13 @@ func checkKernel(c *kind.Check) {
 			c.Block(migrate.CodeVDSO, "run the same kernel on both hosts", "the vDSO of the destination's kernel (%s) cannot replace that of the source (%s): %v", c.Host.Kernel, c.Source.Kernel, err)
 		}
 	}
-	if OlderKernel(c.Host.Kernel, c.Source.Kernel) {
+	if olderKernel(c.Host.Kernel, c.Source.Kernel) {
 		c.Warn(migrate.CodeDegraded, "", "the destination's kernel (%s) is older than the source's (%s) and may lack system calls that the process has already detected", c.Host.Kernel, c.Source.Kernel)
 	}
 }
 
-// OlderKernel compares the first two numbers of releases (uname(2)).
-func OlderKernel(a, b string) bool {
+// olderKernel compares the first two numbers of releases (uname(2)).
+func olderKernel(a, b string) bool {
 	var of [2][2]int
 	for i, release := range []string{a, b} {
 		if _, err := fmt.Sscanf(release, "%d.%d", &of[i][0], &of[i][1]); err != nil {
