@@ -1,6 +1,7 @@
 package testenv
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -48,11 +49,26 @@ func Tool(t testing.TB, name string) string {
 // CI=true and is skipped otherwise.
 func Missing(t testing.TB, cause error) {
 	t.Helper()
+	Unsupported(t, fmt.Errorf("%w (make deps installs the packages in tools/debian-packages)", cause))
+}
+
+// Root calls [Unsupported] unless the test runs as root.
+func Root(t testing.TB) {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		Unsupported(t, errors.New("the test must run as root"))
+	}
+}
+
+// Unsupported ends a test that the machine's configuration rules out. The test
+// fails if CI=true and is skipped otherwise.
+func Unsupported(t testing.TB, cause error) {
+	t.Helper()
 	end := t.Skipf
 	if ci, _ := strconv.ParseBool(os.Getenv("CI")); ci {
 		end = t.Fatalf
 	}
-	end("missing prerequisite: %v (make deps installs the packages in tools/debian-packages)", cause)
+	end("missing prerequisite: %v", cause)
 }
 
 // Feature ends the test if the probe for a kernel feature returned an error.
@@ -81,12 +97,4 @@ func KernelAtLeast(t testing.TB, major, minor int) bool {
 		t.Fatalf("parsing kernel release %q: %v", release, err)
 	}
 	return gotMajor > major || gotMajor == major && gotMinor >= minor
-}
-
-// Kernel skips a test of a feature that Pagurus refuses on kernels before the given version.
-func Kernel(t testing.TB, major, minor int) {
-	t.Helper()
-	if !KernelAtLeast(t, major, minor) {
-		t.Skipf("needs Linux %d.%d or later", major, minor)
-	}
 }

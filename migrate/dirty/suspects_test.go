@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
@@ -17,9 +18,7 @@ import (
 // watchOwn moves this process into a new cgroup and watches that.
 func watchOwn(t *testing.T) *Suspects {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Root(t)
 	root, err := freezer.Mount()
 	if err != nil {
 		t.Fatal(err)
@@ -36,7 +35,7 @@ func watchOwn(t *testing.T) *Suspects {
 	})
 	s, err := WatchSuspects(group.Dir())
 	if errors.Is(err, errNUMABalancing) {
-		t.Skip(err)
+		testenv.Unsupported(t, err)
 	}
 	if err != nil {
 		t.Fatal(err)

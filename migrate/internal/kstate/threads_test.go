@@ -8,13 +8,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // A class depends on the content of a thread's credentials, not on whether the thread has a copy of its own.
 func TestThreadClasses(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Root(t)
 	reader, err := NewThreadReader()
 	if err != nil {
 		t.Fatal(err)
@@ -69,9 +68,7 @@ func TestThreadClasses(t *testing.T) {
 }
 
 func TestFileReader(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Root(t)
 	reader, err := NewFileReader()
 	if err != nil {
 		t.Fatal(err)
