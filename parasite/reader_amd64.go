@@ -13,7 +13,7 @@ import (
 const (
 	ReaderRequestBytes = 16
 	ReaderHeaderBytes  = 24
-	ReaderDataBytes    = 512
+	ReaderDataBytes    = 32 // one userfaultfd message, so that a read wakes at most one thread
 )
 
 func reader() //nolint:unused // its bytes are copied, from readerAddress

@@ -18,11 +18,11 @@ loop:
 	CMPQ AX, $16
 	JNE  fail
 
-	// record.result = syscall(record.number, record.fd, record.data, 512)
+	// record.result = syscall(record.number, record.fd, record.data, 32)
 	MOVL  0(BX), AX
 	MOVL  4(BX), DI
 	LEAQ  24(BX), SI
-	MOVQ  $512, DX
+	MOVQ  $32, DX
 	SYSCALL
 	MOVQ  AX, 16(BX)
 	MOVQ  $24, DX
