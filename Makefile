@@ -133,7 +133,7 @@ fuzz: ## run each fuzz target in DECODERS for FUZZTIME, JOBS at a time (default:
 
 .PHONY: chaos
 chaos: ## inject faults into 104 x ROUNDS migrations and tabulate the outcomes (root)
-	cd e2e && $(GO) test -count=1 -timeout 0 -run '^(TestChaos|TestVanish)' -profile production -labs 9 -seed 0 -chaos $$((13 * $(ROUNDS))) -vanish
+	cd e2e && $(GO) test -count=1 -timeout 0 -run '^(TestChaos|TestVanish)' -profile production -labs 12 -seed 0 -chaos $$((13 * $(ROUNDS))) -vanish
 	$(GO) test -count=1 -v -run '^TestStrangers$$' ./e2e -labs 1
 
 .PHONY: generate

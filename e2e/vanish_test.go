@@ -17,24 +17,27 @@ import (
 
 var vanishEverywhere bool
 
-// TestVanish: a host is lost with all that is on it. The process runs on the other one, with its connections, if that had all of it
+// These are three tests so that they run in separate labs at the same time.
+func TestVanishSource(t *testing.T)      { vanishAtInstants(t, "host-a", "source") }
+func TestVanishDestination(t *testing.T) { vanishAtInstants(t, "host-b", "destination") }
+func TestVanishBystander(t *testing.T)   { vanishAtInstants(t, "host-c", bystander) }
+
+// vanishAtInstants: a host is lost with all that is on it. The process runs on the other one, with its connections, if that had all of it
 // and may; if not, nothing of it is left there. Either way, what its clients have heard is linearizable. The third host is the
 // leader's when it is lost, and the others are at every second point.
-func TestVanish(t *testing.T) {
+func vanishAtInstants(t *testing.T, lost, role string) {
 	testenv.Long(t)
 	results := table{}
 	for i, at := range instants {
 		if !vanishEverywhere && at.point != "committing" {
 			continue
 		}
-		for lost, side := range map[string]string{"host-a": "source", "host-b": "destination", "host-c": bystander} {
-			n, leads := tally{}, i%2 == 1 || side == bystander
-			if leads {
-				side += ", which leads,"
-			}
-			passed := t.Run(at.point+" "+lost, func(t *testing.T) { vanish(t, at, lost, leads, n) })
-			results.add("the "+side+" vanishes at "+at.point, n, passed)
+		n, side, leads := tally{}, role, i%2 == 1 || role == bystander
+		if leads {
+			side += ", which leads,"
 		}
+		passed := t.Run(at.point+" "+lost, func(t *testing.T) { vanish(t, at, lost, leads, n) })
+		results.add("the "+side+" vanishes at "+at.point, n, passed)
 	}
 	results.print(t, columnRuns, columnFaults, "done", "aborted", "refused", "reverted",
 		columnLost, columnWithHost, columnDuplicated, columnReset, columnOrphaned, columnLeftovers, columnHistories, columnFailed)
