@@ -73,13 +73,7 @@ func Open(c Config, at Place) (_ *Log, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("opening the snapshots: %w", err)
 	}
-	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		ServerAddressProvider: addresses(at.Address),
-		Logger:                conf.Logger,
-		Stream:                stream,
-		MaxPool:               pooledConns,
-		Timeout:               ioTimeout,
-	})
+	transport := newTransport(stream, addresses(at.Address), conf.Logger)
 	opened = append(opened, transport.Close)
 
 	l, err := New(c, Parts{Store: store, Ballast: ballast, Snapshots: snapshots, Transport: transport, Raft: conf})
@@ -99,4 +93,13 @@ func (a addresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	}
 	// The transport falls back to the address in raft's configuration.
 	return "", fmt.Errorf("server %s is not a known member", id)
+}
+
+func newTransport(stream raft.StreamLayer, peers raft.ServerAddressProvider, logger hclog.Logger) *raft.NetworkTransport {
+	return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		ServerAddressProvider: peers, Logger: logger, Stream: stream, MaxPool: pooledConns, Timeout: ioTimeout,
+		// No pipelining: in raft 1.7.3 a failed append can deadlock the pipeline. The follower
+		// then gets heartbeats but no entries, and the leader cannot shut down.
+		MaxRPCsInFlight: 1,
+	})
 }
