@@ -23,6 +23,9 @@ const defaultTLS = "/etc/pagurus"
 // socketPatience is for one of several sockets on the same machine.
 const socketPatience = 2 * time.Second
 
+// socketPasses is how often those sockets are tried while some of them time out.
+const socketPasses = 5
+
 // client connects to a coordinator; the caller closes it. It also resolves host names and
 // ID prefixes in the flags and arguments, so read those afterwards.
 func (s *settings) client(ctx context.Context) (*api.Client, target, error) {
@@ -88,7 +91,15 @@ func firstThatAnswers(ctx context.Context, sockets []string) (string, error) {
 		return sockets[0], nil
 	}
 	var failed []error
-	for _, path := range sockets {
+	for try := range socketPasses * len(sockets) {
+		if try > 0 && try%len(sockets) == 0 {
+			// An agent may be waiting for a lost coordinator, until gossip reports it.
+			if !errors.Is(errors.Join(failed...), context.DeadlineExceeded) {
+				break
+			}
+			failed = nil
+		}
+		path := sockets[try%len(sockets)]
 		err := answers(ctx, path)
 		if err == nil {
 			return path, nil
