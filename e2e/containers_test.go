@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -433,13 +434,14 @@ func TestContainerDowntime(t *testing.T) {
 	s.sh("host-a", "cd /; "+server+"7402 --daemonize yes --pidfile /run/redis.pid")
 	s.await("host-a", "redis-cli -p 7401 ping; redis-cli -p 7402 ping")
 	pid := s.sh("host-a", "cat /run/redis.pid")
-	var inside, outside []float64
+	var inside, outside []migrate.Report
 	for i := range 10 {
 		to := []string{"host-b", "host-a"}[i%2]
-		inside = append(inside, s.move(to, "--container redis").DowntimeMS)
-		outside = append(outside, s.move(to, pid).DowntimeMS)
+		inside = append(inside, s.move(to, "--container redis"))
+		outside = append(outside, s.move(to, pid))
 	}
-	slices.Sort(inside)
-	slices.Sort(outside)
-	t.Logf("least: %.1f ms inside, %.1f ms outside; median: %.1f ms inside, %.1f ms outside", inside[0], outside[0], inside[5], outside[5])
+	for where, all := range map[string][]migrate.Report{"inside": inside, "outside": outside} {
+		slices.SortFunc(all, func(a, b migrate.Report) int { return cmp.Compare(a.DowntimeMS, b.DowntimeMS) })
+		t.Logf("%s: least %.1f ms, median %.1f ms with phases %v", where, all[0].DowntimeMS, all[5].DowntimeMS, all[5].PhasesMS)
+	}
 }
