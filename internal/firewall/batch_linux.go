@@ -165,14 +165,21 @@ func (b *Batch) elements(operation, flags uint16, set string, keys [][]byte) {
 
 // Commit applies the batches in one transaction: completely or not at all.
 func Commit(batches ...*Batch) error {
+	release, err := CommitPromptly(batches...)
+	release()
+	return err
+}
+
+// CommitPromptly is Commit for a freeze. The caller must call release later, also after an
+// error: closing the socket after a deletion waits for an RCU grace period.
+func CommitPromptly(batches ...*Batch) (release func(), err error) {
 	if p := protector.Load(); p != nil {
-		return p.commit(batches)
+		return func() {}, p.commit(batches)
 	}
 	socket, err := nfnetlink.Open()
 	if err != nil {
-		return err
+		return func() {}, err
 	}
-	defer socket.Close()
 	var t transaction
 	for _, b := range batches {
 		if b.Create {
@@ -180,7 +187,7 @@ func Commit(batches ...*Batch) error {
 		}
 		t.apply(idOf(b.Table), 0, b.changes...)
 	}
-	return t.commit(socket)
+	return func() { socket.Close() }, t.commit(socket)
 }
 
 // Remove deletes a table if it exists.

@@ -76,11 +76,14 @@ func (a *Arrival) Admit() error {
 			b.FlushSet(f.set(width, stage))
 		}
 	}
-	if err := firewall.Commit(&b); err != nil && !errors.Is(err, unix.ENOENT) { // who reloads a firewall removes all rules
+	release, err := firewall.CommitPromptly(&b)
+	if err != nil && !errors.Is(err, unix.ENOENT) { // who reloads a firewall removes all rules
+		release()
 		return fmt.Errorf("letting packets through: %w", err)
 	}
 	a.admitted = true
 	a.late.Go(func() {
+		defer release()
 		for {
 			more := a.hold.awaited()
 			a.deliver()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
+	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/internal/procfs"
@@ -49,7 +50,19 @@ func NewFlagReader() (*FlagReader, error) {
 		r.program = nil
 		return r, fmt.Errorf("testing the BPF mapping iterator: %w", err)
 	}
+	r.learnScratch()
 	return r, nil
+}
+
+// learnScratch learns the flags of fresh code and data mappings. The freeze maps such memory into
+// the process, and would otherwise read all of its smaps.
+func (r *FlagReader) learnScratch() {
+	for _, prot := range []int{unix.PROT_READ | unix.PROT_EXEC, unix.PROT_READ | unix.PROT_WRITE} {
+		if page, err := unix.Mmap(-1, 0, os.Getpagesize(), prot, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS); err == nil {
+			defer func() { _ = unix.Munmap(page) }()
+		}
+	}
+	_, _ = r.Flags(procfs.Process{PID: os.Getpid()}) // or they are learned later
 }
 
 // Close unloads the program.
