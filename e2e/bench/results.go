@@ -68,7 +68,19 @@ func printResults(out io.Writer, results []result) error {
 			fmt.Fprintf(t, "%.1f\t%s\t%s\t\n", medianMS(s.samples, earlierOf), ratio(earlierOf), estimates(s.samples))
 		}
 	}
-	return t.Flush()
+	if err := t.Flush(); err != nil {
+		return err
+	}
+	near, moves := 0, 0
+	for _, r := range results {
+		for _, s := range r.current {
+			if moves++; math.Abs(s.estimate-1) <= 0.3 {
+				near++
+			}
+		}
+	}
+	_, err := fmt.Fprintf(out, "\nThe estimate was within 30%% in %d of %d migrations.\n", near, moves)
+	return err
 }
 
 // estimates is the range of the estimates, as percentages of the downtime.

@@ -59,7 +59,7 @@ func (m *Migration) takeInventory(ctx context.Context) (inventory *image.Image, 
 		}
 		start = m.tree.stopped
 	}
-	p := &preflight{start: m.processes[0].Start, longest: m.stops.longest, total: m.stops.total, freeze: predictFreeze(inventory, time.Since(start))}
+	p := &preflight{start: m.processes[0].Start, longest: m.stops.longest, total: m.stops.total, freeze: predictFreeze(time.Since(start), m.dump.Sliced)}
 	p.base, _ = inventory.Renumbered(ns.Own(m.dump)).EncodeBase() // or the freeze sends the full image
 	m.host.notePreflight(m.config.PID, p)
 	return inventory, nil

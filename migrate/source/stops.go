@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
 // Before the freeze a tree is stopped briefly: for preflight, to start dirty tracking, to pre-stage
@@ -36,12 +35,15 @@ func (l *stopLog) addTo(phases map[string]float64) {
 	}
 }
 
-// A freeze reads the kernel state as preflight did, then transfers and restores it. The benchmark's rows
-// give this ratio between all of that and the preflight's stop.
-const freezePerPreflight = 2.2
-
-func predictFreeze(inventory *image.Image, read time.Duration) time.Duration {
-	return time.Duration(freezePerPreflight*float64(read)) + decisionTakes
+// predictFreeze estimates the downtime without pages from the time that preflight took to read the kernel
+// state. A freeze reads the same and restores it. The ratios are fitted to the rows of the benchmark.
+func predictFreeze(read time.Duration, sliced bool) time.Duration {
+	const decision = 7 * time.Millisecond
+	ratio := 1.6
+	if sliced { // the freeze reads the processes in parallel
+		ratio = 1.1
+	}
+	return time.Duration(ratio*float64(read)) + decision
 }
 
 // estimateLocked is the downtime if the tree were frozen now. The caller holds gauges.mu.
@@ -51,7 +53,7 @@ func (m *Migration) estimateLocked(now time.Time) time.Duration {
 	if !known || m.stops.preflight == 0 {
 		return left
 	}
-	return left - pace.Fixed + m.stops.kernelState
+	return pace.Remainder(left) + m.stops.kernelState
 }
 
 // noteEstimate records the last estimate for the report.

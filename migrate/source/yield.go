@@ -21,7 +21,7 @@ const (
 	yieldAfterPages = 32 << 20 / pageserver.PageSize
 	// yieldSlice is how long the copy runs between two measurements.
 	yieldSlice = 20 * time.Millisecond
-	// maxYieldRatio bounds a pause, relative to the slice and to the CPU time that the agent has used in it.
+	// maxYieldRatio bounds a pause, relative to the slice and to twice the CPU time that the agent has used in it.
 	maxYieldRatio = 4
 	// sampledThreads bounds the cost of a measurement without pressure stall information.
 	sampledThreads = 64
@@ -66,12 +66,12 @@ func readMicroseconds(path, label string) (d time.Duration, ok bool) {
 
 // pauseSince returns how long the copy should pause after a slice. A process that uses little CPU has little to lose.
 func (u cpuUse) pauseSince(before cpuUse) time.Duration {
-	const leastBusyShare, waitWeight = 6, 20
+	const leastBusyShare, waitWeight = 10, 40
 	slice := u.at.Sub(before.at)
 	if u.ran-before.ran < slice/leastBusyShare {
 		return 0
 	}
-	return max(0, min(maxYieldRatio*min(slice, 2*yieldSlice, u.agent-before.agent), waitWeight*(u.waited-before.waited)))
+	return max(0, min(maxYieldRatio*min(slice, 2*yieldSlice, 2*(u.agent-before.agent)), waitWeight*(u.waited-before.waited)))
 }
 
 // yielding iterates over runs, and adds the time for which it has paused to *paused.

@@ -52,6 +52,7 @@ type Pace struct {
 	total    uint64        // bytes sent, all rounds
 	lastSent uint64        // bytes sent in the last round
 	took     time.Duration // for that
+	lastTook time.Duration // by the last round
 	looked   time.Time     // at the page tables
 	interval time.Duration // between the last two looks; 0: there was one only
 	dirty    uint64        // bytes found by the last look
@@ -79,7 +80,7 @@ func (p *Pace) Scanned(at time.Time, dirty uint64) {
 // Sent tells how long a round's pages took until they were in their place.
 func (p *Pace) Sent(bytes uint64, took time.Duration) {
 	p.total, p.lastSent = p.total+bytes, bytes
-	p.took += took
+	p.took, p.lastTook = p.took+took, took
 	switch {
 	case bytes >= tellingBytes && took > 0:
 		p.Speed = float64(bytes) / took.Seconds()
@@ -118,6 +119,15 @@ func (p *Pace) Estimate(now time.Time) (time.Duration, bool) {
 		return 0, false
 	}
 	return p.Fixed + p.Files + p.Compare + time.Duration(left/p.Speed*float64(time.Second)), true
+}
+
+// Remainder is the part of an Estimate beyond Fixed. A small working set is rewritten
+// many times in an interval, so it takes no longer in the freeze than in the last round.
+func (p *Pace) Remainder(estimate time.Duration) time.Duration {
+	if p.dirty < tellingBytes {
+		return min(estimate-p.Fixed, p.lastTook+p.Files+p.Compare)
+	}
+	return estimate - p.Fixed
 }
 
 // Carry reports whether what no round has carried yet, so many bytes, is to cross in one more rather than in the freeze.
