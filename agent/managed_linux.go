@@ -15,6 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/source"
 )
 
 // Containers and systemd units migrate through the same Source and Target interfaces as plain processes. Their
@@ -37,6 +38,8 @@ const managerTimeout = 100 * time.Second
 
 // managers is what the migrations of all workloads on a host share.
 type managers struct {
+	preflights source.Preflights // each inspection and migration has its own worker
+
 	workload.Host
 	groups, state string
 	users         []uint32 // as in Engines.Admit

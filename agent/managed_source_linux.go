@@ -74,6 +74,7 @@ func (s managedSource) Inspect(ctx context.Context, c SourceConfig) (Inspection,
 	if err != nil {
 		return Inspection{}, err
 	}
+	s.preflights.Put(c.PID, in.Preflight)
 	for i, fd := range in.FDs {
 		in.Objects[i].FD = &fd
 	}
@@ -108,7 +109,9 @@ func (s managedSource) Start(ctx context.Context, c SourceConfig) (Outgoing, err
 	if err != nil {
 		return nil, blockedOf(err)
 	}
-	if _, err := worker.Begin.Call(ctx, o.worker, o.arguments(d)); err != nil {
+	arguments := o.arguments(d)
+	arguments.Preflight = s.preflights.Take(c.PID)
+	if _, err := worker.Begin.Call(ctx, o.worker, arguments); err != nil {
 		o.dismissWorker()
 		return nil, blockedOf(err)
 	}

@@ -66,7 +66,8 @@ type Host struct {
 	mu         sync.Mutex
 	failed     error // guarded by mu
 
-	inspected sync.Map // the latest *preflight of each PID
+	// Preflights needs attention only if a process is inspected by one Host and migrated by another.
+	Preflights Preflights
 
 	fixed atomic.Int64 // what a freeze costs beside its pages, as learned; nanoseconds
 }

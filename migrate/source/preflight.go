@@ -3,6 +3,7 @@ package source
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/freezer"
@@ -12,38 +13,47 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/task"
 )
 
-// A preflight is what an inspection leaves for the migration that may follow it.
-type preflight struct {
-	start          uint64        // of the process
-	longest, total time.Duration // of its stops
-	freeze         time.Duration // the predicted downtime without pages
-	base           []byte        // see image.Base
+// A Preflight is what an inspection leaves for the migration that may follow it.
+type Preflight struct {
+	Start          uint64        // of the process
+	Longest, Total time.Duration // of its stops
+	Freeze         time.Duration // the predicted downtime without pages
+	Base           []byte        // see image.Base
 }
 
 // preflightLasts is how long after an inspection a migration counts it as its preflight.
 const preflightLasts = time.Minute
 
-// notePreflight remembers the latest inspection of a process.
-func (h *Host) notePreflight(pid int, p *preflight) {
-	h.inspected.Store(pid, p)
-	time.AfterFunc(preflightLasts, func() { h.inspected.CompareAndDelete(pid, p) })
+// Preflights holds the latest Preflight of each process for a minute. Any goroutine may use it.
+type Preflights struct{ byPID sync.Map }
+
+// Put stores a Preflight, which may be nil.
+func (all *Preflights) Put(pid int, p *Preflight) {
+	all.byPID.Store(pid, p)
+	time.AfterFunc(preflightLasts, func() { all.byPID.CompareAndDelete(pid, p) })
+}
+
+// Take removes the Preflight of a process and returns it, or nil.
+func (all *Preflights) Take(pid int) *Preflight {
+	known, _ := all.byPID.LoadAndDelete(pid)
+	p, _ := known.(*Preflight)
+	return p
 }
 
 // takePreflight starts the stop log with the inspection that preceded the migration, and returns its base image.
 func (m *Migration) takePreflight() (base []byte) {
-	known, _ := m.host.inspected.LoadAndDelete(m.config.PID)
-	p, ok := known.(*preflight)
-	if !ok || p.start != m.processes[0].Start {
+	p := m.host.Preflights.Take(m.config.PID)
+	if p == nil || p.Start != m.processes[0].Start {
 		return nil
 	}
 	m.stops.mu.Lock()
 	defer m.stops.mu.Unlock()
-	m.stops.preflight, m.stops.kernelState = p.total, p.freeze
-	m.stops.longest, m.stops.total = p.longest, p.total
+	m.stops.preflight, m.stops.kernelState = p.Total, p.Freeze
+	m.stops.longest, m.stops.total = p.Longest, p.Total
 	if m.config.Checkpoint {
 		return nil
 	}
-	return p.base
+	return p.Base
 }
 
 // takeInventory reads the tree's kernel state, and keeps what a migration can use of it.
@@ -59,9 +69,9 @@ func (m *Migration) takeInventory(ctx context.Context) (inventory *image.Image, 
 		}
 		start = m.tree.stopped
 	}
-	p := &preflight{start: m.processes[0].Start, longest: m.stops.longest, total: m.stops.total, freeze: predictFreeze(time.Since(start), m.dump.Sliced)}
-	p.base, _ = inventory.Renumbered(ns.Own(m.dump)).EncodeBase() // or the freeze sends the full image
-	m.host.notePreflight(m.config.PID, p)
+	p := &Preflight{Start: m.processes[0].Start, Longest: m.stops.longest, Total: m.stops.total, Freeze: predictFreeze(time.Since(start), m.dump.Sliced)}
+	p.Base, _ = inventory.Renumbered(ns.Own(m.dump)).EncodeBase() // or the freeze sends the full image
+	m.host.Preflights.Put(m.config.PID, p)
 	return inventory, nil
 }
 

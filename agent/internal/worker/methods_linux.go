@@ -60,6 +60,7 @@ type Setup struct {
 
 // Outgoing configures a worker on the source.
 type Outgoing struct {
+	Preflight *source.Preflight
 	Setup
 	Epoch       uint64
 	PID         int
@@ -72,6 +73,7 @@ type Outgoing struct {
 
 // An Inspection is a source.Inspection in a form that gob preserves.
 type Inspection struct {
+	Preflight          *source.Preflight
 	Tree               []migrate.Process
 	Blockers, Warnings []migrate.Finding
 	Objects            []migrate.Object

@@ -80,6 +80,7 @@ func (o *outgoing) open(ctx context.Context, in Outgoing) (*source.Host, source.
 		},
 	})
 	if err == nil {
+		host.Preflights.Put(in.PID, in.Preflight)
 		host.Keep(onHost(in.Keep))
 		o.onFinish(host.Wait)
 	}
@@ -96,6 +97,7 @@ func (o *outgoing) inspect(ctx context.Context, in Outgoing) (out Inspection, er
 		return out, err
 	}
 	out = Inspection{Tree: found.Tree, Blockers: found.Blockers, Warnings: found.Warnings, Objects: found.Objects, FDs: make(map[int]int)}
+	out.Preflight = host.Preflights.Take(in.PID)
 	for i, object := range found.Objects {
 		if object.FD != nil {
 			out.FDs[i] = *object.FD
