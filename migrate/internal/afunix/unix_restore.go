@@ -252,6 +252,10 @@ func fillSocket(r *kind.TreeRestore, index image.Index) error {
 	if !ok && s.Peer != image.None {
 		peer, ok = restoredSockets(r).sockets[s.Peer], true
 	}
+	// Each type has its own abstract names, so a datagram for another type would reach an unrelated socket.
+	if !ok && len(s.Queue) > 0 && s.Type != unix.SOCK_DGRAM {
+		return fmt.Errorf("a datagram socket cannot send to one of type %d", s.Type)
+	}
 	for _, m := range s.Queue {
 		if err := sendTo(r, fd, peer, ok, &m); err != nil {
 			return err
