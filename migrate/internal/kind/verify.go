@@ -41,6 +41,8 @@ func (d *ProcessDump) verifyThreads(kinds []Process) error {
 	}
 	for i := range p.Threads {
 		p.Threads[i].Pending = d.Process.Threads[i].Pending // signals keep arriving
+		// No shortcut reads the XSAVE area, and its encoding can change when the thread runs injected calls.
+		p.Threads[i].XState = d.Process.Threads[i].XState
 		if err := SameFields(&d.Process.Threads[i], &p.Threads[i]); err != nil {
 			return fmt.Errorf("thread %d: %w", p.Threads[i].TID, err)
 		}
