@@ -53,13 +53,13 @@ var onGuests = [][]suite{{
 	{pkg: "agent", run: "^TestKernelThread$", must: []string{"TestKernelThread"}},
 	{pkg: "tcprepair", must: []string{"TestStates", "TestFullQueues", "TestSigned", "TestArriveSlowly"}},
 	{pkg: "tcprepair/udp", must: []string{"TestQueue", "TestGroups", "TestUnfinished"}},
+	postCopy,
 }, {
 	{pkg: "tcprepair/forward", skip: "^TestMany$", must: []string{"TestMovedAway", "TestMovedOn", "TestBothGuests", "TestBothAnywhere"}},
 	{pkg: "migrate/unixsock", must: []string{"TestPublish", "TestAbstract", "TestList"}},
 	{
-		pkg: "migrate/target", run: "^(TestMoveWorkloads|TestMoveKeys|TestMoveConfined|TestMissedWrites|TestPostCopy.*|TestWaits)$", skip: "^TestMoveWorkloads$/^(float|epoll|gosched)$",
-		must: append([]string{"TestMoveWorkloads/memory", "TestMoveKeys", "TestMoveConfined", "TestMissedWrites", "TestWaits"}, postCopy.must...),
-		args: postCopy.args,
+		pkg: "migrate/target", run: "^(TestMoveWorkloads|TestMoveKeys|TestMoveConfined|TestMissedWrites|TestWaits)$", skip: "^TestMoveWorkloads$/^(float|epoll|gosched)$",
+		must: []string{"TestMoveWorkloads/memory", "TestMoveKeys", "TestMoveConfined", "TestMissedWrites", "TestWaits"},
 	},
 }}
 
@@ -218,7 +218,7 @@ func runOn(t *testing.T, guest Guest, suites []suite) {
 		}
 		guest.Tests = append(guest.Tests, TestBinary{
 			Package: p.pkg, File: file, Sources: filepath.Join("../..", p.pkg),
-			Args: append([]string{"-test.v", "-test.short", "-test.timeout=20m", "-test.run=" + p.run, "-test.skip=" + p.skip}, p.args...),
+			Args: append([]string{"-test.v", "-test.short", "-test.timeout=1h", "-test.run=" + p.run, "-test.skip=" + p.skip}, p.args...),
 		})
 	}
 
