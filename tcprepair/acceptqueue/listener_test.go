@@ -189,7 +189,7 @@ func TestWoken(t *testing.T) {
 			woken := make(chan error)
 			go func() {
 				for begun := time.Now(); ; {
-					n, err := unix.EpollWait(e, make([]unix.EpollEvent, 1), 5000)
+					n, err := unix.EpollWait(e, make([]unix.EpollEvent, 1), int(testenv.Timeout.Milliseconds()))
 					if errors.Is(err, unix.EINTR) && time.Since(begun) < testenv.Timeout {
 						continue
 					}
