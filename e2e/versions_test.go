@@ -38,6 +38,9 @@ func TestMixedVersions(t *testing.T) {
 				t.Fatalf("%v, %v: %s", upErr, err, out)
 			}
 			adoptLab(ctx, t, l)
+			for _, h := range l.Hosts() { // an upgraded agent creates these when it starts, so they are no leftovers
+				on(ctx, t, h.Name(), "sh", "-c", "umask 77; cd /run/pagurus; mkdir -p data/workloads/gates data/workloads/runc")
+			}
 			at := netip.AddrPortFrom(alongFault.Addr(), 7351)
 			addAddress(ctx, t, alongFault, "host-a")
 			p := start(ctx, t, "host-a", "$BIN/workload", "memory", "-size", "4MiB", "-echo", at.String(), "-ask", "$ASK")
