@@ -34,6 +34,10 @@ func (w *worker) postCopy(ctx context.Context, r migrate.Record) error {
 			memory, _ = w.awaitMemory(race, r, false)
 		})
 		both.Wait()
+		// Losing leadership also ends both calls, but says nothing about either host.
+		if err := ctx.Err(); err != nil {
+			return err
+		}
 	}
 	if memory == nil {
 		memory = source.GetPostCopy()
