@@ -24,7 +24,7 @@ type Report struct {
 	Ended      bool           `json:"ended,omitempty"`  // at the source: of an aborted migration, by itself or by somebody
 	Blockers   []Finding      `json:"blockers"`
 	Warnings   []Finding      `json:"warnings"`
-	Addresses  []netip.Prefix `json:"addresses"` // service addresses that go along
+	Addresses  []netip.Prefix `json:"addresses"` // service addresses that move with the process
 	Rounds     []Round        `json:"rounds"`
 	DowntimeMS float64        `json:"downtime_ms"`
 	// LongestStopMS and StoppedMS are the longest stop of the process and the sum of all: the freeze, and the brief ones before it.
