@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -27,6 +28,8 @@ type memoryLog struct {
 	changed func(migrate.Record, []migrate.Effect)
 	// fault may make a write fail, before or after it was written.
 	fault func(migrate.Event) (before, after error)
+	// afterRead, if set, runs once, before the next Record call returns.
+	afterRead atomic.Pointer[func()]
 }
 
 var errLog = errors.New("leadership was lost while writing")
@@ -57,6 +60,9 @@ func (l *memoryLog) Apply(ctx context.Context, id string, e migrate.Event) (migr
 func (l *memoryLog) Barrier(context.Context) error { return nil }
 
 func (l *memoryLog) Record(id string) (migrate.Record, bool) {
+	if f := l.afterRead.Swap(nil); f != nil {
+		defer (*f)()
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.ledger.Record(id)

@@ -97,10 +97,9 @@ func (w *worker) makeWay(ctx context.Context) {
 
 // heardOf notes whether the process stands still after what an agent has told, and wakes the watchers.
 func (w *worker) heardOf() {
-	frozen := w.known().Frozen
 	w.s.mu.Lock()
 	defer w.s.mu.Unlock()
-	if frozen {
+	if w.known().Frozen {
 		w.freezeLocked(true)
 	} else if t := w.s.term; t != nil && t.freezes[w.id].begun { // it runs again, for more rounds
 		t.thawLocked(w.id)
@@ -110,7 +109,7 @@ func (w *worker) heardOf() {
 
 func (w *worker) freezeLocked(begun bool) {
 	t := w.s.term
-	if t == nil || t.workers[w.id] != w {
+	if t == nil || t.workers[w.id] != w || w.resumed {
 		return
 	}
 	f, known := t.freezes[w.id]

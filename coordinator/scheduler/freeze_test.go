@@ -8,6 +8,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/agenttest"
 	"github.com/pagurus-project/pagurus/migrate"
+	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
 // The clock is that of the bubble.
@@ -61,4 +62,44 @@ func TestReadersGiveWay(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The handler of a report can still be running when the process resumes.
+func TestLateReportDelaysNoReader(t *testing.T) {
+	run(t, func(t *testing.T, x *fixture) {
+		freeze, disposing, dispose := make(chan struct{}), make(chan struct{}), make(chan struct{})
+		x.world.OnStep(func(_ string, step agenttest.Step) {
+			if step == agenttest.Freeze {
+				<-freeze
+			}
+			if step == agenttest.Dispose {
+				close(disposing)
+				<-dispose
+			}
+		})
+		id := x.create(migrate.Options{})
+		r := x.await(id, func(r migrate.Report) bool { return r.Progress != nil })
+		synctest.Wait()
+		x.log.afterRead.Store(new(func() {
+			close(freeze)
+			<-disposing
+		}))
+		if _, err := x.s.Report(t.Context(), &migratev1.ReportRequest{
+			Ref: &migratev1.Ref{Migration: id, Epoch: r.Epoch}, Host: "host-a",
+			Event: &migratev1.ReportRequest_Promised{Promised: &migratev1.Promised{}},
+		}); err != nil {
+			t.Error(err)
+		}
+
+		const readers = 100 // enough to be throttled, at 2,000 a second
+		began := time.Now()
+		for range readers {
+			x.s.GiveWay(t.Context())
+		}
+		if waited, limit := time.Since(began), readers*time.Second/2000; waited > limit {
+			t.Errorf("readers waited %v, want at most %v", waited, limit)
+		}
+		close(dispose)
+		x.settle(id, migrate.StateDone)
+	})
 }

@@ -155,6 +155,7 @@ func (s *Scheduler) Changed(r migrate.Record, outstanding []migrate.Effect) {
 			s.mu.Unlock()
 		})
 	}
+	w.resumed = runsAgain(r)
 	w.changed(r)
 }
 

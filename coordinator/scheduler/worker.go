@@ -25,6 +25,10 @@ type worker struct {
 	// told wakes the step that waits for reports.
 	told chan struct{}
 
+	// resumed is set once the log shows that the freeze is over, so that a late
+	// report cannot start it again. It is guarded by s.mu.
+	resumed bool
+
 	mu      sync.Mutex
 	attempt migrate.Attempt
 	heard   time.Time          // of the source, last
