@@ -31,8 +31,12 @@ func (m *Migration) watchSuspects() {
 	if !m.host.losesWrites {
 		return
 	}
+	group := m.tree.group.Dir()
+	if len(m.tree.group.more) > 0 {
+		group = "" // the whole host, because a perf event covers only one cgroup
+	}
 	var err error
-	if m.suspects.watch, err = dirty.WatchSuspects(m.tree.group.Dir()); err != nil {
+	if m.suspects.watch, err = dirty.WatchSuspects(group); err != nil {
 		m.memory.Suspect([]dirty.Range{dirty.Everything})
 	}
 }
