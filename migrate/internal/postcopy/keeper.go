@@ -239,9 +239,6 @@ func (k *keeper) call(op uint32, slot int) (record, error) {
 	k.calls++
 	_ = k.socket.SetDeadline(time.Now().Add(keeperTimeout)) // a closed socket fails below
 	_, err := k.socket.Write(record{op: op, slot: slot, id: k.calls}.encode()[:parasite.ReaderRequestBytes])
-	if errors.Is(err, unix.EPIPE) {
-		return record{}, errNoKeeper
-	}
 	for err == nil {
 		var n int
 		var r record
@@ -251,6 +248,9 @@ func (k *keeper) call(op uint32, slot int) (record, error) {
 		if err == nil && r.id == k.calls { // any other reply was for an earlier agent
 			return r, nil
 		}
+	}
+	if errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) { // the latter: it died with the request unread
+		return record{}, errNoKeeper
 	}
 	return record{}, fmt.Errorf("the %s helper process failed: %w", KeeperName, err)
 }
