@@ -279,9 +279,10 @@ func TestPostCopyEndlessEvents(t *testing.T) {
 // A child that waits for a page must not outlive the agent and the keeper, whichever ends last.
 func TestPostCopyKillsChild(t *testing.T) {
 	binary := buildChanger(t)
-	for _, last := range []string{"agent", "keeper"} {
-		t.Run(last, func(t *testing.T) {
-			c, l := startScenario(t, binary, "fork")
+	for _, name := range testenv.Size([]string{"fork,agent", "setsid,keeper"}, []string{"fork,agent", "fork,keeper", "setsid,agent", "setsid,keeper"}) {
+		t.Run(name, func(t *testing.T) {
+			scenario, last, _ := strings.Cut(name, ",")
+			c, l := startScenario(t, binary, scenario)
 			c.await("forked")
 			l.cut()
 			c.tell("check")

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"runtime"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -18,6 +20,9 @@ import (
 // seizeTimeout breaks a deadlock with execve, which blocks PTRACE_SEIZE while it waits for held threads to be reaped.
 const seizeTimeout = 5 * time.Second
 
+// forkTimeout bounds the wait for the end of a fork whose event has been read.
+const forkTimeout = 5 * time.Second
+
 // eventCalls are the system calls that can report an event.
 var eventCalls = []int{
 	unix.SYS_MMAP, unix.SYS_MUNMAP, unix.SYS_MREMAP, unix.SYS_BRK, unix.SYS_SHMAT, unix.SYS_MADVISE, unix.SYS_PROCESS_MADVISE,
@@ -29,6 +34,7 @@ type caller struct {
 	pid, tid int
 	call     int // its system call
 	args     [5]uint64
+	children []string // if it forks, its earlier children
 }
 
 func (c *caller) read(name string) []byte {
@@ -60,6 +66,26 @@ func (c *caller) inspect() bool {
 		}
 	}
 	return false
+}
+
+func (c *caller) forks() bool { return c.explains(uffd.Message{Event: uffd.EventFork}) }
+
+func (c *caller) readChildren() []string { return strings.Fields(string(c.read("children"))) }
+
+// awaitChild returns the process that a held thread forks, or 0. The child gets its PID only after the event is read.
+func (c *caller) awaitChild() int {
+	for deadline := time.Now().Add(forkTimeout); c.forks() && time.Now().Before(deadline); yield() {
+		stat, err := procfs.Process{PID: c.pid}.ThreadStat(c.tid)
+		stopped := err != nil || stat.Exiting() || stat.State == 't' || bytes.Contains(c.read("wchan"), []byte("userfault"))
+		if now := c.readChildren(); len(now) > 0 && !slices.Contains(c.children, now[len(now)-1]) {
+			pid, _ := strconv.Atoi(now[len(now)-1])
+			return pid
+		}
+		if stopped {
+			break
+		}
+	}
+	return 0
 }
 
 // explains reports whether the thread's system call can have caused an event.
@@ -133,6 +159,9 @@ func (h *holder) holdCallers(held []caller, pids []int) []caller {
 				}
 			}
 			if h.tracers[tid].tid != 0 {
+				if c.forks() {
+					c.children = c.readChildren()
+				}
 				held = append(held, c)
 			}
 		}

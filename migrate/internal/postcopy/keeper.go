@@ -44,6 +44,9 @@ const (
 // keeperTimeout only catches a keeper that somebody has stopped.
 const keeperTimeout = time.Minute
 
+// spareTripwires is how many children can be guarded at a time. A running keeper cannot be given more pipes.
+const spareTripwires = 64
+
 // A record is an entry of the log, in the format of [parasite.StartReader].
 type record struct {
 	op     uint32
@@ -96,6 +99,19 @@ type keeper struct {
 	reply     [parasite.ReaderHeaderBytes + parasite.ReaderDataBytes]byte
 }
 
+// growTable makes room for the spare tripwires before the freeze. Growing a
+// descriptor table that threads share takes milliseconds (expand_fdtable, fs/file.c).
+func growTable() {
+	fd, err := unix.Eventfd(0, unix.EFD_CLOEXEC)
+	if err != nil {
+		return
+	}
+	defer unix.Close(fd)
+	if high, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, fd+8*spareTripwires); err == nil {
+		_ = unix.Close(high)
+	}
+}
+
 // startKeeper starts a keeper in a cgroup, and returns the slot of the first of the userfaultfds.
 func startKeeper(group string, pids, userfaultfds []int) (_ *keeper, first int, err error) {
 	k := &keeper{pidfd: -1, calls: rand.Uint64()}
@@ -130,6 +146,7 @@ func startKeeper(group string, pids, userfaultfds []int) (_ *keeper, first int, 
 	for _, pid := range pids {
 		owners = append(owners, -pid) // any process group that it leads, now or later, and so its future children
 	}
+	owners = append(owners, make([]int, spareTripwires)...)
 	for _, owner := range slices.Concat(owners, owners) {
 		if err := k.addTripwire(owner); err != nil {
 			return nil, 0, err
@@ -287,6 +304,19 @@ func (k *keeper) anchor(spaces []*space) {
 			fds = append(fds, s.file.FD())
 		}
 		_ = unix.Sendmsg(k.anchors[0], data, unix.UnixRights(fds...), nil, 0)
+	}
+}
+
+// guard assigns spare tripwires to a new child, which may leave its process group. They are free again once it is gone.
+func (k *keeper) guard(pid int) {
+	half := len(k.tripwires) / 2
+	for i := half - 2*spareTripwires; i >= 0 && i < half; i += 2 {
+		if owner, err := unix.FcntlInt(uintptr(k.tripwires[i]), unix.F_GETOWN, 0); err == nil && owner == 0 {
+			for _, end := range []int{i, i + 1, half + i, half + i + 1} {
+				_, _ = unix.FcntlInt(uintptr(k.tripwires[end]), unix.F_SETOWN, pid) // it may have exited
+			}
+			return
+		}
 	}
 }
 

@@ -62,6 +62,11 @@ func (p *Pager) catchUpLocked(s *space) error {
 	if err := p.keeper.append(end); err != nil {
 		return p.loseLocked(fmt.Errorf("logging a change of the address space: %w", err))
 	}
+	for _, c := range s.batch.held {
+		if pid := c.awaitChild(); pid > 0 {
+			p.keeper.guard(pid)
+		}
+	}
 	children := s.applyBatch()
 	for _, child := range children {
 		p.addLocked(child)

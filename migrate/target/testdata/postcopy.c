@@ -93,15 +93,21 @@ static void *unmap_block(void *block) {
 	return NULL;
 }
 
+static int new_session;
+
 static void *check_in_child(void *block) {
 	int status, child = syscall(SYS_fork);
 	if (child == 0) {
+		must(!new_session || setsid() > 0, "setsid");
 		say("forked");
 		await("check");
 		check(block, 1, 0, PAGES, "the child's copy");
 		_exit(0);
 	}
-	must(waitpid(child, &status, 0) == child && status == 0, "the child");
+	must(waitpid(child, &status, 0) == child, "waitpid");
+	if (status == SIGKILL) // a lost tree is killed in any order
+		pause();
+	must(status == 0, "the child");
 	return NULL;
 }
 
@@ -130,7 +136,8 @@ static void scenario(const char *name) {
 	} else if (strcmp(name, "late fork") == 0) {
 		thread = start_delayed(check_in_child, a, (uint64_t *)0x100000, UFFD_FEATURE_EVENT_FORK);
 		must(madvise(a, SIZE / 2, MADV_DONTNEED) == 0 && munmap(a, SIZE) == 0, "discarding");
-	} else if (strcmp(name, "fork") == 0) {
+	} else if (strcmp(name, "fork") == 0 || strcmp(name, "setsid") == 0) {
+		new_session = strcmp(name, "setsid") == 0;
 		must(pthread_create(&thread, NULL, check_in_child, a) == 0, "pthread_create");
 	} else {
 		must(strcmp(name, "endless events") == 0, "the scenario's name");
