@@ -269,6 +269,34 @@ func TestPostCopyLateEvents(t *testing.T) {
 	}
 }
 
+// A child finds its pages at the new address if another thread's mremap had moved them but not returned.
+func TestPostCopyForkDuringRemap(t *testing.T) {
+	c, l := startScenario(t, buildChanger(t), "fork during mremap")
+	c.await("waiting")
+	c.await("watching")
+	l.must("stop") // so that both events stay unread
+	l.cut()
+	c.tell("move")
+	await(t, func() bool {
+		process := procfs.Process{PID: l.members("test")[0]}
+		tids, _ := process.Threads()
+		return !slices.ContainsFunc(tids, func(tid int) bool {
+			wchan, _ := process.Read(fmt.Sprintf("task/%d/wchan", tid))
+			return !strings.HasPrefix(string(wchan), "userfaultfd_event_wait")
+		})
+	})
+	l.must("restart")
+	l.connect()
+	c.await("forked")
+	c.await("changed")
+	l.must("stop") // the next agent learns the order from the log
+	l.cut()
+	l.must("restart")
+	l.connect()
+	c.tell("check")
+	c.await("checked")
+}
+
 // Pages must arrive although some thread always has an event outstanding.
 func TestPostCopyEndlessEvents(t *testing.T) {
 	c, _ := startScenario(t, buildChanger(t), "endless events")

@@ -13,12 +13,14 @@ import (
 // A thread queues its event after it has released the address space's lock, so the order of
 // events need not be that of the calls. The pager therefore holds each caller until the batch
 // is complete. No call in a batch has then seen the result of another one, so all of them
-// refer to the memory as it was before the batch.
+// refer to the memory as it was before the batch. Only a fork can copy the result of another call.
 type batch struct {
 	events   []uffd.Message
 	children []*space // one for each fork event; empty until the batch is applied
 	held     []caller
 	unheld   bool // some caller was not held, and may have made several calls
+	// inherited has a byte for each child and event: 1 if the event is a move that preceded the fork.
+	inherited []byte
 }
 
 // collect notes the faults and events among messages of the userfaultfd.
@@ -63,9 +65,34 @@ func affected(m uffd.Message) image.AddressRange {
 	return image.AddressRange{Start: m.Args[0], End: m.Args[1]}
 }
 
+// findInherited asks the kernel which of the batch's moves are visible in each child.
+func (b batch) findInherited() []byte {
+	inherited := make([]byte, len(b.children)*len(b.events))
+	for n, child := range b.children {
+		for i, m := range b.events {
+			if m.Event != uffd.EventRemap {
+				continue
+			}
+			atOld, oldKnown := child.file.Registered(m.Args[0])
+			if atNew, newKnown := child.file.Registered(m.Args[1]); oldKnown && newKnown && !atOld && atNew {
+				inherited[n*len(b.events)+i] = 1
+			}
+		}
+	}
+	return inherited
+}
+
 func (s *space) applyConcurrent(b batch) {
-	for _, child := range b.children {
+	for n, child := range b.children {
 		child.inherit(s)
+		var earlier batch
+		for i, m := range b.events {
+			if at := n*len(b.events) + i; at < len(b.inherited) && b.inherited[at] != 0 {
+				m.Args[2] = b.movedBy(i).Bytes()
+				earlier.events = append(earlier.events, m)
+			}
+		}
+		child.applyConcurrent(earlier)
 	}
 	var remaps []int
 	for i, m := range b.events {

@@ -37,7 +37,7 @@ const (
 	opMissing     = 1<<16 + iota // Missing, first
 	opSpace                      // the slot's space and regions
 	opPlaced                     // ranges that no process lacks any more
-	opHeldBatch                  // ends the slot's batch of events
+	opHeldBatch                  // ends the slot's batch of events, with batch.inherited
 	opUnheldBatch                // likewise, if some caller was not held
 )
 

@@ -217,7 +217,7 @@ func (p *Pager) replayLocked() error {
 		case r.op == opRead && spaces[r.slot] != nil:
 			spaces[r.slot].collect(r.data)
 		case (r.op == opHeldBatch || r.op == opUnheldBatch) && spaces[r.slot] != nil:
-			spaces[r.slot].batch.unheld = r.op == opUnheldBatch
+			spaces[r.slot].batch.unheld, spaces[r.slot].batch.inherited = r.op == opUnheldBatch, r.data
 			for _, child := range spaces[r.slot].applyBatch() {
 				spaces[child.slot] = child
 			}

@@ -55,7 +55,8 @@ func (p *Pager) catchUpLocked(s *space) error {
 		s.batch = batch{}
 		return nil
 	}
-	end := record{op: opHeldBatch, slot: s.slot}
+	s.batch.inherited = s.batch.findInherited()
+	end := record{op: opHeldBatch, slot: s.slot, data: s.batch.inherited}
 	if !allHeld(s.batch.events, s.batch.held) {
 		s.batch.unheld, end.op = true, opUnheldBatch
 	}

@@ -10,6 +10,7 @@ const (
 	uffdioWake       = 0x8010aa02
 	uffdioCopy       = 0xc028aa03
 	uffdioZeropage   = 0xc020aa04
+	uffdioContinue   = 0xc020aa07
 
 	uffdAPI             = 0xaa
 	registerModeMissing = 1 << 0

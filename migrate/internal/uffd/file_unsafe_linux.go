@@ -2,6 +2,7 @@ package uffd
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"os"
 	"runtime"
@@ -113,6 +114,14 @@ func (f *File) Wake(r image.AddressRange) error {
 // The kernel checks that before it validates a request (mmap_changing, fs/userfaultfd.c).
 func (f *File) Changing() bool {
 	return f.ioctl(uffdioZeropage, &args{}) == unix.EAGAIN //nolint:errorlint // a plain errno
+}
+
+// Registered reports whether a page of anonymous memory is registered. The answer is unknown during a change.
+// UFFDIO_CONTINUE has no effect on such memory, but looks up the mapping before it fails.
+func (f *File) Registered(addr uint64) (registered, known bool) {
+	err := f.ioctl(uffdioContinue, &args{words: [5]uint64{addr, image.PageSize}})
+	registered = errors.Is(err, unix.EINVAL)
+	return registered, (registered || errors.Is(err, unix.ENOENT)) && !f.Changing()
 }
 
 func (f *File) ioctl(request uintptr, a *args) (err error) {

@@ -121,6 +121,17 @@ static uint64_t *move(uint64_t *from, size_t size, uint64_t *to) {
 	return to;
 }
 
+// Forks as soon as a mapping appears at the block. Until then it touches no missing page.
+static void *fork_after_move(void *block) {
+	unsigned char resident;
+	mincore(block, PAGE, &resident); // touches errno
+	usleep(1);
+	say("watching");
+	while (mincore(block, PAGE, &resident) != 0)
+		usleep(2000);
+	return check_in_child(block);
+}
+
 static void scenario(const char *name) {
 	uint64_t *a = make(1, PAGES, MADV_NORMAL), *b = make(2, PAGES, MADV_NORMAL), *c = reserve(SIZE);
 	pthread_t thread;
@@ -136,6 +147,11 @@ static void scenario(const char *name) {
 	} else if (strcmp(name, "late fork") == 0) {
 		thread = start_delayed(check_in_child, a, (uint64_t *)0x100000, UFFD_FEATURE_EVENT_FORK);
 		must(madvise(a, SIZE / 2, MADV_DONTNEED) == 0 && munmap(a, SIZE) == 0, "discarding");
+	} else if (strcmp(name, "fork during mremap") == 0) {
+		must(munmap(c, SIZE) == 0 && pthread_create(&thread, NULL, fork_after_move, c) == 0, "pthread_create");
+		say("waiting");
+		await("move");
+		move(a, SIZE, c);
 	} else if (strcmp(name, "fork") == 0 || strcmp(name, "setsid") == 0) {
 		new_session = strcmp(name, "setsid") == 0;
 		must(pthread_create(&thread, NULL, check_in_child, a) == 0, "pthread_create");
