@@ -8,7 +8,9 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -123,6 +125,40 @@ func (s *Shell) manage(m *managed) {
 		s.plan.Init = m.Placeholder
 	}
 	s.files.seen.Namespace = s.namespace()
+}
+
+// kill kills the skeleton. Unlike [reservation.kill], it leaves the cgroup of a workload to its manager. Removing
+// it would cancel the kernel's pending notification that it is empty, and systemd would wait for TimeoutStopSec=.
+func (s *Shell) kill(ctx context.Context) error {
+	if s.plan.Member == 0 {
+		return s.reservation.kill(ctx)
+	}
+	err := s.group.Kill()
+	if err == nil {
+		err = awaitEmpty(ctx, s.group)
+	}
+	if err == nil {
+		err = s.group.Thaw()
+	}
+	if err != nil && !errors.Is(err, os.ErrNotExist) && !errors.Is(err, unix.ENODEV) { // the manager may have removed it
+		return err
+	}
+	s.awaitForgotten(ctx, s.plan.PIDs)
+	return nil
+}
+
+func awaitEmpty(ctx context.Context, group freezer.Group) error {
+	for {
+		events, err := os.ReadFile(filepath.Join(group.Dir(), "cgroup.events"))
+		if err != nil || bytes.Contains(events, []byte("populated 0")) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("waiting for the processes of cgroup %s to exit: %w", group.Dir(), context.Cause(ctx))
+		case <-time.After(time.Millisecond):
+		}
+	}
 }
 
 // namespace tells kinds where the skeleton is.
