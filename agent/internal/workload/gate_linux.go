@@ -65,6 +65,9 @@ exec %[4]s "$@"
 // closedMarker is the file that makes a directory a gate.
 const closedMarker = "closed"
 
+// lentFile lists the agent's capabilities in a gate. The runtime may have more, which the restore would not drop.
+const lentFile = "capabilities"
+
 // closeGate journals the container's ID and creates its gate.
 func (h *Host) closeGate(s Start, id string) error {
 	if !validName.MatchString(id) {
@@ -72,6 +75,9 @@ func (h *Host) closeGate(s Start, id string) error {
 	}
 	s.ID = id
 	if err := errors.Join(s.Save(), h.Install(), os.RemoveAll(h.gate(id)), os.MkdirAll(h.gate(id), 0o700)); err != nil {
+		return err
+	}
+	if err := os.WriteFile(filepath.Join(h.gate(id), lentFile), []byte(strings.Join(boundingSet(), " ")), 0o600); err != nil {
 		return err
 	}
 	return atomicfile.Write(filepath.Join(h.gate(id), closedMarker), []byte(s.Migration), 0o600)
@@ -140,7 +146,11 @@ func createPlaceholder(gate, runc string, global, args []string) error {
 	if original == nil || flagIn(args, "--preserve-fds", "--console-socket") != "" {
 		return errors.New("the container has no process, a terminal or additional descriptors")
 	}
-	lend(config, bundle)
+	lent, err := os.ReadFile(filepath.Join(gate, lentFile))
+	if err != nil {
+		return err
+	}
+	lend(config, bundle, strings.Fields(string(lent)))
 	data, _ := json.Marshal(config)
 	if err := os.WriteFile(filepath.Join(gate, "config.json"), data, 0o600); err != nil {
 		return err
@@ -172,15 +182,19 @@ var capabilities = strings.Fields(`CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSE
 	SYS_BOOT SYS_NICE SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE MAC_ADMIN SYSLOG
 	WAKE_ALARM BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE`)
 
-// lend changes an OCI configuration so that it starts the placeholder with the privileges that a restore needs.
-// The restore ends by setting the source's credentials, limits and AppArmor profile.
-func lend(config object, bundle string) {
-	var all []string
+func boundingSet() (all []string) {
 	for number, name := range capabilities {
 		if has, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(number), 0, 0, 0); has == 1 {
 			all = append(all, "CAP_"+name)
 		}
 	}
+	return all
+}
+
+// lend changes an OCI configuration so that it starts the placeholder with the privileges that a restore needs.
+// The restore ends by setting the source's credentials, limits and AppArmor profile.
+func lend(config object, bundle string, lent []string) {
+	all := slices.DeleteFunc(boundingSet(), func(name string) bool { return !slices.Contains(lent, name) })
 	process := field[object](config, "process")
 	process.set("args", []string{"/proc/self/fd/3"})
 	process.set("user", map[string]int{"uid": 0, "gid": 0})
