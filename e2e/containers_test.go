@@ -271,6 +271,30 @@ func staysManaged(s site) {
 	s.sh("host-b", "/run/rt stop counter; test $(/run/rt inspect -f {{.State.ExitCode}} counter) = 7")
 }
 
+// bindMounts is for Podman and Docker.
+func bindMounts(s site) {
+	defer s.exec("host-a", "/run/rt rm -f site") //nolint:errcheck // only one host has it
+	defer s.exec("host-b", "/run/rt rm -f site") //nolint:errcheck // only one host has it
+	s.sh("host-a", "mkdir /srv/local/site; echo hello >/srv/local/site/index; "+runImage+"--name site --stop-timeout 0 -v /srv/local/site:/data localhost/test sleep 1000")
+	s.refused("--container site", migrate.CodeWorkload, "does not exist")
+	s.sh("host-b", "mkdir /srv/local/site")
+	s.refused("--container site", migrate.CodeWorkload, "is empty")
+	s.move("host-b", "--container site --carry-directory /data")
+	s.sh("host-b", "/run/rt exec site grep hello /data/index; grep hello /srv/local/site/index")
+	var c migrate.Check
+	s.ctl(&c, "check --from host-b --container site")
+	if !slices.ContainsFunc(c.Warnings, func(f migrate.Finding) bool { return strings.Contains(f.Hint, "--carry-directory /data") }) {
+		s.t.Errorf("no warning about the bind mount: %+v", c)
+	}
+}
+
+// pausedContainer is for Podman and Docker.
+func pausedContainer(s site) {
+	s.sh("host-a", runImage+"--name idle --stop-timeout 0 localhost/test sleep 1000; /run/rt pause idle")
+	s.refused("--container idle", migrate.CodeWorkload, "is paused")
+	s.sh("host-a", "/run/rt unpause idle; /run/rt rm -f idle")
+}
+
 const redisProgram = "/usr/bin/redis-server"
 
 // redisNetworks is for Podman and Docker.
@@ -330,6 +354,43 @@ func TestContainerDocker(t *testing.T) {
 	s := containerLab(t, "docker", redisProgram)
 	s.run("managed", staysManaged)
 	s.run("redis", redisNetworks)
+	s.run("bind", bindMounts)
+	s.run("paused", pausedContainer)
+}
+
+// Docker uses systemd's cgroup driver here, and has a capability that the agent lacks (see boot).
+func TestContainerDockerWithSystemd(t *testing.T) {
+	for _, program := range []string{"runc", "busybox", "podman", "dockerd"} {
+		need(t, program)
+	}
+	s, shared := unitLab(t), t.TempDir()
+	for _, name := range []string{"host-a", "host-b"} { // systemd's mount namespace has its own /tmp
+		on(s.ctx, t, name, "cp", "-r", script(t, "container-host.sh"), shared+"/.", "/srv/local")
+		s.sh(name, "COVER=/var/cache DATA_DIR=/var/lib/pagurus-agent systemd-run --scope sh /srv/local/container-host.sh docker /srv/local")
+		on(s.ctx, t, name, "cp", "/srv/local/image.tar", shared)
+	}
+	s.run("moves", func(s site) {
+		c := s.startCounter(dockerLike)
+		s.move("host-b", "--container counter")
+		c.runs(s, "host-b")
+	})
+	const run = "/run/rt run --rm --pull never --pids-limit 0 -l test=%s localhost/test sleep 1000"
+	for unit, command := range map[string]string{
+		"named":   fmt.Sprintf(run, "named --name web"),
+		"unnamed": fmt.Sprintf(run, "unnamed"),
+		"script":  "sh -c '" + fmt.Sprintf(run, "script --name=job") + "; exit 1'",
+	} {
+		s.run(unit, func(s site) {
+			s.sh("host-a", "systemd-run -p Restart=always -u "+unit+" "+command)
+			name := "/run/rt ps --format {{.Names}} -f label=test=" + unit + " | grep ."
+			s.await("host-a", name)
+			s.refused("--container "+s.sh("host-a", name), migrate.CodeWorkload, unit+".service")
+		})
+	}
+	s.run("unrelated", func(s site) {
+		s.sh("host-a", runImage+"--name sleep localhost/test sleep 1000")
+		s.move("host-b", "--container sleep")
+	})
 }
 
 func TestContainerPodman(t *testing.T) {
@@ -353,6 +414,24 @@ func TestContainerPodman(t *testing.T) {
 		}
 		s.settled(r.ID)
 		s.sh("host-b", `test -z "$(/run/rt ps -aq)"`)
+	})
+	s.run("bind", bindMounts)
+	s.run("paused", pausedContainer)
+	s.run("settings", func(s site) {
+		for _, name := range []string{"host-a", "host-b"} {
+			s.sh(name, "/run/rt network create --disable-dns app")
+			defer s.sh(name, "/run/rt rm -f -t 0 -a")
+		}
+		s.run("alias", func(s site) {
+			s.sh("host-a", runImage+"--name aliased --network app --network-alias database localhost/test sleep 1000")
+			s.move("host-b", "--container aliased")
+			s.sh("host-b", "/run/rt inspect -f {{.NetworkSettings.Networks.app.Aliases}} aliased | grep -w database")
+		})
+		s.run("health", func(s site) {
+			s.sh("host-a", runImage+"--name checked --health-cmd 'test -e /bin' --health-interval disable localhost/test sleep 1000")
+			s.move("host-b", "--container checked")
+			s.sh("host-b", "/run/rt healthcheck run checked")
+		})
 	})
 	s.run("drain", func(s site) {
 		defer s.sh("host-a", "/run/rt rm -f -t 0 -a")

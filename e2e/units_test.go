@@ -60,7 +60,7 @@ func unitLab(t *testing.T) site {
 		need(t, program)
 	}
 	ctx := limit(t, 20*time.Minute)
-	anotherLabWith(ctx, t, lab.Options{Bin: bed.Bin, NoDaemons: true})
+	anotherLabWith(ctx, t, lab.Options{Bin: bed.Bin, NoDaemons: true, Disk: t.TempDir()})
 	dist, hosts := distribution(ctx, t), make(map[string]container)
 	for i, h := range bed.Lab.Hosts() {
 		on(ctx, t, h.Name(), "sh", "-ec", install+"\n"+shareKeys, "install", dist, "/usr", h.Name(), h.Address().String(), "/run/pagurus/second.sock")

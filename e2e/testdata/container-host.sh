@@ -6,7 +6,7 @@ runtime=$1 shared=$2 home=/srv/local/$1
 PATH=/usr/bin:/usr/sbin
 
 # Hosts share these directories with the machine.
-for dir in /etc /var/lib /var/log /var/cache; do
+for dir in ${COVER:-/etc /var/lib /var/log /var/cache}; do
 	mkdir -p "$home/cover$dir/upper" "$home/cover$dir/work"
 	mount -t overlay overlay -o "lowerdir=$dir,upperdir=$home/cover$dir/upper,workdir=$home/cover$dir/work" $dir
 done
@@ -64,7 +64,7 @@ if [ "$runtime" = docker ]; then
 	echo "{\"deprecated-key-path\": \"$home/key.json\"}" >"$home/daemon.json"
 	setsid dockerd --config-file "$home/daemon.json" -H unix:///run/pagurus-docker.sock --containerd /run/pagurus-containerd/sock \
 		--data-root "$home/docker" --exec-root /run/pagurus-docker --pidfile /run/pagurus-docker.pid \
-		--add-runtime pagurus=/run/pagurus/data/workloads/runc </dev/null >"$home/docker.log" 2>&1 &
+		--add-runtime "pagurus=${DATA_DIR:-/run/pagurus/data}/workloads/runc" </dev/null >"$home/docker.log" 2>&1 &
 	await /run/rt info
 fi
 case $runtime in

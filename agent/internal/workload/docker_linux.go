@@ -29,6 +29,7 @@ type dockerSpec struct {
 	Network            string // empty unless it is user-defined
 	Aliases            []string
 	Volumes            []Volume
+	Binds              []bind
 }
 
 // dockerSocket finds the API socket of the dockerd that runs on this host.
@@ -114,12 +115,15 @@ func dockerNames(ctx context.Context) map[string]string {
 }
 
 type dockerInspection struct {
-	Name, Image        string
-	State              struct{ Pid int }
+	Name, Image string
+	State       struct {
+		Pid    int
+		Paused bool
+	}
 	Config, HostConfig object
 	Mounts             []struct {
-		Type, Name, Destination, Driver string
-		RW                              bool
+		Type, Name, Source, Destination, Driver string
+		RW                                      bool
 	}
 	NetworkSettings struct {
 		Ports    map[string][]object
@@ -127,7 +131,7 @@ type dockerInspection struct {
 	}
 }
 
-func (k docker) describe(ctx context.Context, f *Found, _ migrate.Options, d *Description) error {
+func (k docker) describe(ctx context.Context, f *Found, o migrate.Options, d *Description) error {
 	var c dockerInspection
 	if err := dockerGet(ctx, "/containers/"+f.ID+"/json", &c); err != nil {
 		return err
@@ -135,10 +139,24 @@ func (k docker) describe(ctx context.Context, f *Found, _ migrate.Options, d *De
 	f.Name = strings.TrimPrefix(c.Name, "/")
 	spec := dockerSpec{Config: c.Config, HostConfig: c.HostConfig, ImageID: c.Image}
 	switch labels := field[map[string]string](c.Config, "Labels"); {
+	case c.State.Paused:
+		return refusePaused(Docker, f.Name)
 	case labels["com.docker.swarm.task.id"] != "":
 		return refusef("let Swarm reschedule it", "container %s is a Swarm task, which is not supported", f.Name)
 	case len(field[[]string](c.HostConfig, "Links"))+len(field[[]string](c.HostConfig, "VolumesFrom")) > 0:
 		return refusef("run it without --link and --volumes-from", "container %s depends on other containers", f.Name)
+	}
+	var image string
+	if field[bool](c.Config, "AttachStdout") && strings.Contains(f.Name, "_") { // no -d, and Docker may have generated the name
+		image = field[string](c.Config, "Image")
+	}
+	if err := checkService(ctx, f, image); err != nil {
+		return err
+	}
+	for _, m := range c.Mounts {
+		if m.Type == "bind" {
+			spec.Binds = append(spec.Binds, d.describeBind(m.Source, m.Destination, m.RW, o))
+		}
 	}
 	if err := spec.noteVolumes(ctx, &c); err != nil {
 		return err
@@ -232,6 +250,9 @@ func (k docker) check(ctx context.Context, in *Instance) error {
 	}
 	if spec.Network != "" && dockerGet(ctx, "/networks/"+url.PathEscape(spec.Network), nil) != nil {
 		return refusef("create it there with docker network create", "the destination does not have the network %s", spec.Network)
+	}
+	if err := checkBinds(spec.Binds); err != nil {
+		return err
 	}
 	var have []string
 	for _, v := range spec.Volumes {

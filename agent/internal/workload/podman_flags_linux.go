@@ -12,9 +12,12 @@ import (
 
 // podmanInspection is the part of podman inspect from which a container is created again.
 type podmanInspection struct {
-	Name, Image, ImageName, Pod string
-	State                       struct{ Pid int }
-	Mounts                      []struct {
+	ID, Name, Image, ImageName, Pod string
+	State                           struct {
+		Pid    int
+		Paused bool
+	}
+	Mounts []struct {
 		Type, Name, Source, Destination, Driver, Mode, Propagation string
 		Options                                                    []string
 		RW                                                         bool
@@ -59,6 +62,8 @@ type podmanInspection struct {
 
 func (c *podmanInspection) supported() error {
 	switch unit := c.Config.Labels["PODMAN_SYSTEMD_UNIT"]; {
+	case c.State.Paused:
+		return refusePaused(Podman, c.Name)
 	case c.Pod != "":
 		return refusef("run it outside a pod", "container %s belongs to a pod, which is not supported", c.Name)
 	case unit != "":
@@ -90,6 +95,11 @@ func (c *podmanInspection) flags(oci *ociConfig, network string) []string {
 	c.processFlags(l, oci)
 	c.resourceFlags(l)
 	add(l, "network", cmp.Or(network, h.NetworkMode))
+	for _, alias := range field[[]string](c.NetworkSettings.Networks[network], "Aliases") {
+		if alias != fmt.Sprintf("%.12s", c.ID) { // Podman adds the short ID itself
+			add(l, "network-alias", alias)
+		}
+	}
 	for _, port := range slices.Sorted(maps.Keys(h.PortBindings)) {
 		for _, b := range h.PortBindings[port] {
 			if strings.Contains(b.HostIP, ":") {
@@ -172,7 +182,7 @@ func (c *podmanInspection) processFlags(l *flagList, oci *ociConfig) {
 	default:
 		test, _ := json.Marshal(h.Test)
 		add(l, "health-cmd", string(test))
-		add(l, "health-interval", h.Interval)
+		add(l, "health-interval", h.Interval.String()) // 0s disables the timer
 		add(l, "health-timeout", h.Timeout)
 		add(l, "health-start-period", h.StartPeriod)
 		add(l, "health-retries", h.Retries)

@@ -24,6 +24,7 @@ type podmanSpec struct {
 	ImageID  string
 	Network  string
 	Volumes  []Volume
+	Binds    []bind
 	Settings map[string]string // see podmanInspection.settings
 }
 
@@ -60,7 +61,7 @@ func (s *podmanSpec) inspect(ctx context.Context, id string) (*podmanInspection,
 	return &typed[0], nil
 }
 
-func (p podman) describe(ctx context.Context, f *Found, _ migrate.Options, d *Description) error {
+func (p podman) describe(ctx context.Context, f *Found, o migrate.Options, d *Description) error {
 	spec := podmanSpec{Global: make(map[string][]string)}
 	var cleanup []string // conmon's exit command repeats the options
 	for i, argument := range f.arguments[:len(f.arguments)-1] {
@@ -85,6 +86,14 @@ func (p podman) describe(ctx context.Context, f *Found, _ migrate.Options, d *De
 	}
 	if err := c.supported(); err != nil {
 		return err
+	}
+	if err := checkService(ctx, f, ""); err != nil {
+		return err
+	}
+	for _, m := range c.Mounts {
+		if m.Type == "bind" {
+			spec.Binds = append(spec.Binds, d.describeBind(m.Source, m.Destination, m.RW, o))
+		}
 	}
 	if spec.Volumes, err = spec.volumesOf(ctx, c); err != nil {
 		return err
@@ -142,6 +151,9 @@ func (p podman) check(ctx context.Context, in *Instance) error {
 		if _, err := spec.run(ctx, "network", "exists", "--", spec.Network); err != nil {
 			return refusef("create it there with podman network create", "the destination does not have the network %s", spec.Network)
 		}
+	}
+	if err := checkBinds(spec.Binds); err != nil {
+		return err
 	}
 	if len(spec.Volumes) == 0 {
 		return nil
