@@ -34,9 +34,10 @@ type suite struct {
 	args []string // further flags of the test binary
 }
 
-var postCopy = suite{
-	pkg: "migrate/target", run: "^TestPostCopy", args: []string{"-postcopy.program=" + BuiltDir + "/postcopy"},
-	must: []string{"TestPostCopy", "TestPostCopyLateEvents", "TestPostCopyEndlessEvents", "TestPostCopyKillsChild", "TestPostCopyWorkload"},
+// migrations run on both kernels.
+var migrations = suite{
+	pkg: "migrate/target", run: "^(TestPostCopy|TestRings$)", args: []string{"-postcopy.program=" + BuiltDir + "/postcopy", "-kinds.program=" + BuiltDir + "/kinds"},
+	must: []string{"TestPostCopy", "TestPostCopyLateEvents", "TestPostCopyEndlessEvents", "TestPostCopyKillsChild", "TestPostCopyWorkload", "TestRings"},
 }
 
 // onGuests are those of each guest. They run side by side, on one processor of this machine each, and take about as long.
@@ -53,7 +54,7 @@ var onGuests = [][]suite{{
 	{pkg: "agent", run: "^TestKernelThread$", must: []string{"TestKernelThread"}},
 	{pkg: "tcprepair", must: []string{"TestStates", "TestFullQueues", "TestSigned", "TestArriveSlowly"}},
 	{pkg: "tcprepair/udp", must: []string{"TestQueue", "TestGroups", "TestUnfinished"}},
-	postCopy,
+	migrations,
 }, {
 	{pkg: "tcprepair/forward", skip: "^TestMany$", must: []string{"TestMovedAway", "TestMovedOn", "TestBothGuests", "TestBothAnywhere"}},
 	{pkg: "migrate/unixsock", must: []string{"TestPublish", "TestAbstract", "TestList"}},
@@ -176,7 +177,7 @@ func TestBackportsKernel(t *testing.T) {
 	for _, test := range []string{"TestWrittenPagesOnly/", "TestPagesThatVanish/", "TestRandomOperations/"} {
 		trackers.must = append(trackers.must, test+"soft-dirty", test+"userfaultfd")
 	}
-	runOn(t, Guest{Kernel: kernel, Modules: modules, MemoryMB: 3072, CPUs: 2, Built: buildPrograms(t)}, selected(t, trackers, postCopy))
+	runOn(t, Guest{Kernel: kernel, Modules: modules, MemoryMB: 3072, CPUs: 2, Built: buildPrograms(t)}, selected(t, trackers, migrations))
 }
 
 // selected returns the suites that match -guest.packages.
@@ -193,13 +194,20 @@ func selected(t *testing.T, suites ...suite) []suite {
 func buildPrograms(t *testing.T) map[string]string {
 	t.Helper()
 	dir := t.TempDir()
-	workload, changer := filepath.Join(dir, "workload"), filepath.Join(dir, "postcopy")
+	workload := filepath.Join(dir, "workload")
 	build(t, "build", "-o", workload, "./e2e/workload")
-	cc := exec.Command(testenv.Tool(t, "cc"), "-O1", "-static", "-pthread", "-o", changer, "../../migrate/target/testdata/postcopy.c")
-	if out, err := cc.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %v\n%s", cc.Args, err, out)
+	built := map[string]string{module + "e2e/workload": workload}
+	for name, sources := range map[string][]string{
+		"postcopy": {"../../migrate/target/testdata/postcopy.c"},
+		"kinds":    {"../testdata/kinds/main.c", "../testdata/kinds/rings.c"},
+	} {
+		built[name] = filepath.Join(dir, name)
+		cc := exec.Command(testenv.Tool(t, "cc"), append([]string{"-O1", "-static", "-pthread", "-o", built[name]}, sources...)...)
+		if out, err := cc.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %v\n%s", cc.Args, err, out)
+		}
 	}
-	return map[string]string{module + "e2e/workload": workload, "postcopy": changer}
+	return built
 }
 
 func runOn(t *testing.T, guest Guest, suites []suite) {

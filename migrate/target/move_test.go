@@ -274,6 +274,11 @@ func threadsOf(pid string) string {
 // its own, its standard streams in files.
 func startProgram(t *testing.T, log, name string, args ...string) int {
 	t.Helper()
+	return startProgramIn(t, "/", log, name, args...)
+}
+
+func startProgramIn(t *testing.T, dir, log, name string, args ...string) int {
+	t.Helper()
 	out, err := os.Create(log)
 	if err != nil {
 		t.Fatal(err)
@@ -281,7 +286,7 @@ func startProgram(t *testing.T, log, name string, args ...string) int {
 	defer out.Close()
 	cmd := exec.Command(name, args...)
 	cmd.Stdout, cmd.Stderr = out, out
-	cmd.Dir = "/"
+	cmd.Dir = dir
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

@@ -103,9 +103,10 @@ KIND(uring_no_array, "a ring without an index array") { serves(4, NO_SQARRAY | I
 KIND(uring_deferred, "a ring with a single issuer and deferred work") { serves(8, IORING_SETUP_SINGLE_ISSUER | IORING_SETUP_DEFER_TASKRUN, 3000); }
 
 KIND(uring_sqpoll, "a ring whose SQPOLL thread has the user's credentials") {
+	store("private", ""), MUST(chmod("private", 0600));
 	MUST(setuid(1234)), set_up(8, IORING_SETUP_SQPOLL), spin(5);
 	while (moved()) {
-		SUBMIT(.opcode = IORING_OP_OPENAT, .fd = AT_FDCWD, .addr = (long)"/etc/shadow", .user_data = 1);
+		SUBMIT(.opcode = IORING_OP_OPENAT, .fd = AT_FDCWD, .addr = (long)"private", .user_data = 1);
 		REAPS(1, -EACCES);
 		SAME(threads_named("iou-sqp"), 1);
 	}
@@ -115,7 +116,7 @@ KIND(uring_sqpoll_poll, "a poll of an SQPOLL thread") { params.sq_thread_idle = 
 
 KIND(uring_unsubmitted, "entries that are queued but not submitted") {
 	for (set_up(4, 0), MUST(pipe(ends));;) {
-		QUEUE(.opcode = IORING_OP_WRITE, .fd = ends[1], .addr = (long)"one", .len = 3, .user_data = 1);
+		QUEUE(.opcode = IORING_OP_WRITE, .flags = IOSQE_IO_LINK, .fd = ends[1], .addr = (long)"one", .len = 3, .user_data = 1);
 		QUEUE(.user_data = 2);
 		moved();
 		SAME(ready(ends[0]), 0), SAME(enter(2, 2), 2), TEXT(take(ends[0]), "one");
