@@ -36,7 +36,8 @@ func checkRing(c *kind.Check, f *image.File) {
 	}
 	defer probe.Close()
 	if probe.offsets != ring.Offsets {
-		c.Block(migrate.CodeDescriptor, "choose a host with the source's kernel version", "%v is an io_uring instance whose memory layout differs on the destination's kernel", at)
+		c.Block(migrate.CodeDescriptor, "choose a host with the source's kernel version, or "+withoutRing,
+			"%v is an io_uring instance whose memory layout differs on the destination's kernel", at)
 	}
 	if !mayCreate(&p.Threads[ring.Issuer].Credentials) {
 		c.Block(migrate.CodeDescriptor, "set kernel.io_uring_disabled=0 on the destination", "%v is an io_uring instance, which the destination does not allow this user", at)
