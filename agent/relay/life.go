@@ -286,14 +286,21 @@ func (s *stream) awaitEnd(ctx context.Context) (unix.WaitStatus, error) {
 
 // endOf is the status of a process that has ended. Before Linux 6.15 it is known until its parent asks for it.
 func endOf(pidfd, pid int) unix.WaitStatus {
-	if stat, err := (procfs.Process{PID: pid}).Stat(); err == nil && stat.State == 'Z' {
-		return unix.WaitStatus(stat.ExitStatus)
+	for deadline := time.Now().Add(10 * time.Second); ; {
+		reaped := unix.PidfdSendSignal(pidfd, 0, nil, 0) != nil
+		if stat, err := (procfs.Process{PID: pid}).Stat(); err == nil && stat.State == 'Z' {
+			return unix.WaitStatus(stat.ExitStatus)
+		}
+		info := unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
+		if err := unix.IoctlPidfdInfo(pidfd, &info); err == nil && info.Mask&unix.PIDFD_INFO_EXIT != 0 {
+			return unix.WaitStatus(info.Exit_code)
+		}
+		if reaped || time.Now().After(deadline) {
+			return unknownEnd
+		}
+		// It is being reaped: it is no longer a zombie, and the kernel has yet to record the status.
+		<-time.After(time.Millisecond)
 	}
-	info := unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
-	if err := unix.IoctlPidfdInfo(pidfd, &info); err == nil && info.Mask&unix.PIDFD_INFO_EXIT != 0 {
-		return unix.WaitStatus(info.Exit_code)
-	}
-	return unknownEnd
 }
 
 // tellEnd tells the other side, when it has come to that.

@@ -252,3 +252,19 @@ func vacate(t *testing.T, pid int) {
 		t.Fatal(err)
 	}
 }
+
+// TestExitStatusNotYetRecorded covers a process that is being reaped: it is no zombie, and its
+// pidfd has no status yet. A process that is about to exit gives the same answers for longer.
+func TestExitStatusNotYetRecorded(t *testing.T) {
+	pidfd := -1
+	cmd := exec.Command("sh", "-c", "sleep 0.1; exit 3")
+	cmd.SysProcAttr = &syscall.SysProcAttr{PidFD: &pidfd}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(pidfd)
+	status := endOf(pidfd, cmd.Process.Pid)
+	if err := cmd.Wait(); status.ExitStatus() != 3 {
+		t.Errorf("got status %#x, want %v", status, err)
+	}
+}
