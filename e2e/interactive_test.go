@@ -44,3 +44,37 @@ func TestInteractive(t *testing.T) {
 		})
 	}
 }
+
+// TestSuspendedInteractive migrates a program that the user suspended with Ctrl-Z. It must have a terminal after fg.
+func TestSuspendedInteractive(t *testing.T) {
+	testenv.Long(t)
+	need(t, "python3")
+	need(t, "dash")
+	ctx := limit(t, 5*time.Minute)
+	p := startAround(ctx, t, "python3", script(t, "kinds/interactive.py"), "$ASK", "suspended")
+	mustPrint(ctx, t, fmt.Sprintf("move %d --from host-a --to host-b", p.PID), 0, "becomes a pseudo-terminal")
+	content(ctx, t, p.whole)
+}
+
+// TestUnreachablePrompt checks that a program is refused if keys would no longer reach it, and that it still works.
+func TestUnreachablePrompt(t *testing.T) {
+	testenv.Long(t)
+	need(t, "python3")
+	need(t, "dash")
+	for session, want := range map[string]string{
+		"nested":   "is the foreground job",
+		"detached": "not its controlling terminal",
+		"peer":     "only the first process",
+	} {
+		t.Run(session, func(t *testing.T) {
+			ctx := limit(t, 5*time.Minute)
+			move := "move"
+			if session == "peer" {
+				move = fmt.Sprintf("move %d --with", start(ctx, t, "host-a", "python3", script(t, "kinds/interactive.py"), "$ASK", "idle").PID)
+			}
+			p := startAround(ctx, t, "python3", script(t, "kinds/interactive.py"), "$ASK", session)
+			mustPrint(ctx, t, fmt.Sprintf("%s %d --from host-a --to host-b", move, p.PID), 2, want)
+			content(ctx, t, p.whole)
+		})
+	}
+}

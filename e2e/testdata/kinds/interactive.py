@@ -1,6 +1,6 @@
 """Plays a user who starts an interactive program at a shell and keeps using it while it migrates.
 
-Usage: interactive.py ASK keys|python|vim|ffmpeg
+Usage: interactive.py ASK keys|python|vim|ffmpeg|suspended|nested|detached|peer|idle
 
 The program has DIRECTORY/middle among its arguments. Each question advances the session by one step:
 two steps after migrations, and then the program's end.
@@ -97,11 +97,15 @@ sys.exit(5)
 '''
 
 
-def keys():
-    s = Session()
+def start_keys(s):
     with open("keys.py", "w") as f:
         f.write(KEYS)
     s.say(f"{sys.executable} keys.py {middle}\n", "listening;")
+    return s
+
+
+def keys():
+    s = start_keys(Session())
 
     def digit(n):
         extra = s.say(str(n % 10), f"<{n % 10}>")
@@ -119,6 +123,57 @@ def keys():
         assert "hidden" not in echo, echo
     yield
     s.ended("q", 5)
+    yield
+
+
+def suspended():
+    s = start_keys(Session())
+    s.say("\x1a", "status 148")
+    yield
+    s.say("fg\n", "keys.py")
+    s.say("1", "<1>")
+    s.resize(31, 100)
+    s.say("", "size 100x31;")
+    s.ended("q", 5)
+    yield
+
+
+READER = """
+import os, threading, time, tty
+def announce():
+    while not open(f"/proc/{os.getpid()}/syscall").read().startswith("0 0x0 "):
+        time.sleep(0.01)
+    os.write(1, b"listening;")
+    threading.Event().wait()
+tty.setcbreak(0)
+threading.Thread(target=announce, daemon=True).start()
+os.write(1, b"<%s>" % os.read(0, 1))
+"""
+
+
+def read_key(command):
+    s = Session()
+    with open("reader.py", "w") as f:
+        f.write(READER)
+    s.say(f"export READER='{sys.executable} reader.py {middle}'; {command}\n", "listening;")
+    yield
+    s.say("1", "<1>")
+    yield
+
+
+def nested():
+    return read_key('bash --norc -ic "$READER; :"')
+
+
+def detached():
+    return read_key("dash -c 'setsid $READER; :'")
+
+
+def peer():
+    return read_key("$READER")
+
+
+def idle():
     yield
 
 

@@ -37,13 +37,13 @@ func interactiveTerminal(d *kind.TreeDump, tree []int) int {
 	if stat.SID == root.PID && relays.TerminalAt(number) != nil {
 		return stat.TTY
 	}
-	// Keys reach the job through its proxy process.
-	if status, err := root.Status(); err != nil || status.Seccomp != 0 || root.Leaderless() || !stat.InForeground() {
+	// Keys reach the job through its proxy process. A job that Ctrl-Z has suspended needs its terminal after fg.
+	if status, err := root.Status(); err != nil || status.Seccomp != 0 || root.Leaderless() || !stat.InForeground() && stat.State != 'T' {
 		return 0
 	}
 	links, _ := root.FDLinks() // an exited process has none
 	at := slices.IndexFunc(links, func(l procfs.FDLink) bool { return l.Target == slavePath(number) })
-	if at >= 0 && (readsKeys(root.PID, links[at].FD) || slices.ContainsFunc(tree, usesTerminal)) {
+	if at >= 0 && (stat.InForeground() && readsKeys(root.PID, links[at].FD) || slices.ContainsFunc(tree, usesTerminal)) {
 		return stat.TTY
 	}
 	return 0
@@ -70,6 +70,49 @@ func usesTerminal(pid int) bool {
 	}
 	links, _ := p.FDLinks() // an exited process has none
 	return slices.ContainsFunc(links, func(l procfs.FDLink) bool { return l.Target == "/dev/tty" })
+}
+
+// checkOtherReaders reports a process that uses a terminal whose input would not reach it. Input is relayed
+// only while the first process is in the foreground of that terminal.
+func checkOtherReaders(d *kind.TreeDump, number int, slaves []*kind.OpenFile) {
+	inForeground := func(p *image.Process) bool {
+		if !controls(p, number) {
+			return false
+		}
+		stat, err := procfs.Process{PID: p.PID}.Stat()
+		return err == nil && stat.InForeground()
+	}
+	prompts := func(p *image.Process) bool {
+		return len(p.Descriptors) > 0 && p.Descriptors[0].FD == unix.Stdin &&
+			slices.ContainsFunc(slaves, func(o *kind.OpenFile) bool { return o.Index == p.Descriptors[0].File }) && readsKeys(p.PID, unix.Stdin)
+	}
+	first := &d.Image.Processes[0]
+	if inForeground(first) {
+		return
+	}
+	for i := range d.Image.Processes {
+		p := &d.Image.Processes[i]
+		switch foreground := inForeground(p); {
+		case foreground && kind.IsAncestor(first.PID, p.PID):
+			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, fmt.Sprintf("migrate process %d instead, or wait until it has exited", p.PID),
+				"process %d is the foreground job of process %d on %s, and neither would receive any more input", p.PID, first.PID, slavePath(number))
+		case foreground && prompts(p):
+			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, fmt.Sprintf("name process %d first and add --with %d", p.PID, first.PID),
+				"process %d reads keys from %s and would get end of file, because only the first process keeps its terminal", p.PID, slavePath(number))
+		case !controls(p, number) && slices.ContainsFunc(p.Threads, waitsForStdin) && prompts(p):
+			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "start the program in tmux or script(1), without setsid",
+				"process %d reads keys from %s, which is not its controlling terminal, and would get end of file", p.PID, slavePath(number))
+		default:
+			continue
+		}
+		return
+	}
+}
+
+// waitsForStdin tells a prompt from a daemon that has only inherited a terminal.
+func waitsForStdin(t image.Thread) bool {
+	c := t.Call
+	return c != nil && (c.Nr == unix.SYS_READ && c.Args[0] == 0 || (c.Nr == unix.SYS_SELECT || c.Nr == unix.SYS_PSELECT6) && c.Args[0] == 1)
 }
 
 // isInteractive reports whether NoteTerminals chose the terminal with this number.

@@ -108,6 +108,9 @@ func replaceTerminal(d *kind.TreeDump, number int, slaves []*kind.OpenFile) erro
 			return err
 		}
 	}
+	if relayed {
+		checkOtherReaders(d, number, slaves)
+	}
 	type use struct {
 		slave image.Index
 		input bool
