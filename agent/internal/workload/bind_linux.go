@@ -1,0 +1,58 @@
+package workload
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// A bind is a path of the host that is mounted in a container.
+type bind struct {
+	Source, Path string
+	Writable     bool
+	Filled       bool // a directory whose content the destination must provide
+}
+
+// describeBind warns of a writable directory that is not carried.
+func (d *Description) describeBind(source, path string, writable bool, o migrate.Options) bind {
+	b := bind{Source: source, Path: filepath.Clean(path), Writable: writable}
+	if !hasEntries(source) || slices.ContainsFunc(o.CarryDirectories, func(dir string) bool { return below(b.Path, dir) }) {
+		return b
+	}
+	if b.Filled = !o.AllowDegraded; writable {
+		d.Warnings = append(d.Warnings, migrate.Findingf(migrate.CodeLost, "unless it is on shared storage, use "+migrate.CarryDirectoryFlag(b.Path),
+			"the bind mount at %s is not copied: the container will see the destination's %s", b.Path, source))
+	}
+	return b
+}
+
+func hasEntries(path string) bool {
+	dir, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return false
+	}
+	defer dir.Close()
+	names, _ := dir.Readdirnames(1)
+	return len(names) > 0
+}
+
+// checkBinds refuses a bind mount that would lose its content. Docker creates a missing path as an empty directory.
+func checkBinds(binds []bind) error {
+	for _, b := range binds {
+		if !exists(b.Source) {
+			return refusef("create, copy or mount it there", "%s, which the container mounts at %s, does not exist on the destination", b.Source, b.Path)
+		}
+		if b.Filled && !hasEntries(b.Source) {
+			hint := "copy or mount its content there, or accept the loss with --allow-degraded"
+			if b.Writable {
+				hint += ", or add " + migrate.CarryDirectoryFlag(b.Path)
+			}
+			return refusef(hint, "%s, which the container mounts at %s, is empty on the destination", b.Source, b.Path)
+		}
+	}
+	return nil
+}
