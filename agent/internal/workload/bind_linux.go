@@ -30,6 +30,21 @@ func (d *Description) describeBind(source, path string, writable bool, o migrate
 	return b
 }
 
+// describeBinds is for runc and containerd, which add no bind mounts of their own to a bundle.
+func (d *Description) describeBinds(bundle string, mounts []ociMount, o migrate.Options) (binds []bind) {
+	for _, m := range mounts {
+		if m.Type != "bind" && !slices.Contains(m.Options, "bind") && !slices.Contains(m.Options, "rbind") {
+			continue
+		}
+		if !filepath.IsAbs(m.Source) {
+			m.Source = filepath.Join(bundle, m.Source)
+		}
+		readOnly := slices.Contains(m.Options, "ro") || slices.Contains(m.Options, "rro")
+		binds = append(binds, d.describeBind(m.Source, m.Destination, !readOnly, o))
+	}
+	return binds
+}
+
 func hasEntries(path string) bool {
 	dir, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {

@@ -26,12 +26,17 @@ type ociConfig struct {
 		Path     string
 		Readonly bool
 	}
-	Mounts []struct{ Destination, Type string }
+	Mounts []ociMount
 	Hooks  map[string][]object
 	Linux  struct {
 		Sysctl     map[string]string
 		Namespaces []struct{ Type, Path string }
 	}
+}
+
+type ociMount struct {
+	Destination, Type, Source string
+	Options                   []string
 }
 
 // describeContainer fills in what all runtimes have in common. volumes are the manager's.
@@ -80,7 +85,7 @@ func below(dir, path string) bool { return path == dir || strings.HasPrefix(path
 func (d *Description) classify(pid int, m *procfs.Mount, config *ociConfig) {
 	const largeBytes, largeFiles = 4 << 20, 1000
 	w := &d.Workload
-	tmpfs := m.Mountpoint == "/dev/shm" && w.Has("ipc") || slices.ContainsFunc(config.Mounts, func(c struct{ Destination, Type string }) bool {
+	tmpfs := m.Mountpoint == "/dev/shm" && w.Has("ipc") || slices.ContainsFunc(config.Mounts, func(c ociMount) bool {
 		return c.Type == "tmpfs" && filepath.Clean(c.Destination) == m.Mountpoint
 	})
 	switch {
@@ -201,8 +206,8 @@ func checkVolumes(manager string, wanted []Volume, have []string) (missing []Vol
 	return missing, nil
 }
 
-func refusePaused(manager, name string) error {
-	return refusef("run "+manager+" unpause "+name, "container %s is paused", name)
+func refusePaused(name, resume string) error {
+	return refusef("run "+resume+" "+name, "container %s is paused", name)
 }
 
 // refuseImage reports an image that the destination does not have. found is the ID that its name has there.

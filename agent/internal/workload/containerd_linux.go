@@ -16,6 +16,7 @@ import (
 	tasks "github.com/containerd/containerd/api/services/tasks/v1"
 	version "github.com/containerd/containerd/api/services/version/v1"
 	"github.com/containerd/containerd/api/types/runc/options"
+	tasktypes "github.com/containerd/containerd/api/types/task"
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -39,6 +40,7 @@ type containerdSpec struct {
 	Container []byte // a containers.Container
 	Parent    string // the snapshot of its image, named by the digest of all layers
 	Log       string // a URI; empty: output is discarded
+	Binds     []bind
 }
 
 // runcOptions is the type under which containerd's shim knows options.Options.
@@ -61,7 +63,7 @@ func (s *containerdSpec) use(ctx context.Context, f func(context.Context, *grpc.
 	return f(metadata.AppendToOutgoingContext(ctx, "containerd-namespace", s.Namespace), conn)
 }
 
-func (c containerd) describe(ctx context.Context, f *Found, _ migrate.Options, d *Description) error {
+func (c containerd) describe(ctx context.Context, f *Found, o migrate.Options, d *Description) error {
 	spec := containerdSpec{Address: f.flag("-address"), Namespace: f.flag("-namespace")}
 	if spec.Namespace == "k8s.io" {
 		return refusef("let Kubernetes reschedule the pod", "container %s belongs to a Kubernetes pod, which is not supported", f.Name)
@@ -73,6 +75,7 @@ func (c containerd) describe(ctx context.Context, f *Found, _ migrate.Options, d
 	if len(config.Hooks) > 0 {
 		return refusef("create it with ctr, Podman or Docker", "container %s has OCI hooks, whose state would stay on the source", f.Name)
 	}
+	spec.Binds = d.describeBinds(f.bundle, config.Mounts, o)
 	err = spec.use(ctx, func(ctx context.Context, conn *grpc.ClientConn) error {
 		got, err := containers.NewContainersClient(conn).Get(ctx, &containers.GetContainerRequest{ID: f.ID})
 		if err != nil {
@@ -84,6 +87,9 @@ func (c containerd) describe(ctx context.Context, f *Found, _ migrate.Options, d
 		}
 		snapshot, err1 := snapshots.NewSnapshotsClient(conn).Stat(ctx, &snapshots.StatSnapshotRequest{Snapshotter: container.GetSnapshotter(), Key: container.GetSnapshotKey()})
 		task, err2 := tasks.NewTasksClient(conn).Get(ctx, &tasks.GetRequest{ContainerID: f.ID})
+		if task.GetProcess().GetStatus() == tasktypes.Status_PAUSED {
+			return refusePaused(f.Name, "ctr -n "+spec.Namespace+" tasks resume")
+		}
 		if uri, err := url.Parse(task.GetProcess().GetStdout()); err == nil && uri.Scheme != "" {
 			spec.Log = task.GetProcess().GetStdout()
 		}
@@ -144,7 +150,7 @@ func (c containerd) check(ctx context.Context, in *Instance) error {
 		if _, err := containers.NewContainersClient(conn).Get(ctx, &containers.GetContainerRequest{ID: in.Name}); status.Code(err) != codes.NotFound {
 			return errors.Join(refuseName(in.Name, "ctr containers delete"), err)
 		}
-		return nil
+		return checkBinds(spec.Binds)
 	})
 }
 

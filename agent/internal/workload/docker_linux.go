@@ -140,7 +140,7 @@ func (k docker) describe(ctx context.Context, f *Found, o migrate.Options, d *De
 	spec := dockerSpec{Config: c.Config, HostConfig: c.HostConfig, ImageID: c.Image}
 	switch labels := field[map[string]string](c.Config, "Labels"); {
 	case c.State.Paused:
-		return refusePaused(Docker, f.Name)
+		return refusePaused(f.Name, "docker unpause")
 	case labels["com.docker.swarm.task.id"] != "":
 		return refusef("let Swarm reschedule it", "container %s is a Swarm task, which is not supported", f.Name)
 	case len(field[[]string](c.HostConfig, "Links"))+len(field[[]string](c.HostConfig, "VolumesFrom")) > 0:

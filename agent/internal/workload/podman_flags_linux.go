@@ -63,7 +63,7 @@ type podmanInspection struct {
 func (c *podmanInspection) supported() error {
 	switch unit := c.Config.Labels["PODMAN_SYSTEMD_UNIT"]; {
 	case c.State.Paused:
-		return refusePaused(Podman, c.Name)
+		return refusePaused(c.Name, "podman unpause")
 	case c.Pod != "":
 		return refusef("run it outside a pod", "container %s belongs to a pod, which is not supported", c.Name)
 	case unit != "":

@@ -22,6 +22,7 @@ type runcSpec struct {
 	Bundle string
 	Digest string    // of config.json
 	Logs   [3]string // the host's files behind stdout and stderr, by descriptor
+	Binds  []bind
 }
 
 func digestOf(paths ...string) (string, error) {
@@ -44,7 +45,18 @@ func checkRunc(ctx context.Context) error {
 	return checkVersion(Runc, version, "1.1.", "1.2.", "1.3.")
 }
 
-func (r runc) describe(_ context.Context, f *Found, _ migrate.Options, d *Description) error {
+func (r runc) describe(ctx context.Context, f *Found, o migrate.Options, d *Description) error {
+	text, err := output(ctx, Runc, "state", f.ID)
+	if err != nil {
+		return err
+	}
+	var state struct{ Status string }
+	if err := json.Unmarshal([]byte(text), &state); err != nil {
+		return fmt.Errorf("decoding the output of runc state: %w", err)
+	}
+	if state.Status == "paused" {
+		return refusePaused(f.Name, "runc resume")
+	}
 	config, err := d.describeContainer(f, nil)
 	if err != nil {
 		return err
@@ -52,7 +64,7 @@ func (r runc) describe(_ context.Context, f *Found, _ migrate.Options, d *Descri
 	if !config.Root.Readonly {
 		return refusef("set root.readonly in its config.json and write to tmpfs or bind mounts", "container %s can write to its bundle, which is not copied", f.Name)
 	}
-	spec := runcSpec{Bundle: f.bundle}
+	spec := runcSpec{Bundle: f.bundle, Binds: d.describeBinds(f.bundle, config.Mounts, o)}
 	for fd := range spec.Logs {
 		var st, there unix.Stat_t
 		proc, name := procfs.Process{PID: f.PID}, fmt.Sprint("fd/", fd)
@@ -88,7 +100,7 @@ func (r runc) check(ctx context.Context, in *Instance) error {
 	case exists(filepath.Join(runcRoot, in.Name)):
 		return refuseName(in.Name, "runc delete")
 	}
-	return nil
+	return checkBinds(spec.Binds)
 }
 
 func (r runc) start(ctx context.Context, s Start) (int, error) {
