@@ -85,6 +85,9 @@ func (c containerd) describe(ctx context.Context, f *Found, o migrate.Options, d
 		if container.GetRuntime().GetName() != "io.containerd.runc.v2" || container.GetSnapshotKey() == "" {
 			return refusef("run it from an image, with the runtime io.containerd.runc.v2", "container %s has another runtime or no snapshot", f.Name)
 		}
+		if err := checkService(ctx, f, origin{image: container.GetImage()}); err != nil {
+			return err
+		}
 		snapshot, err1 := snapshots.NewSnapshotsClient(conn).Stat(ctx, &snapshots.StatSnapshotRequest{Snapshotter: container.GetSnapshotter(), Key: container.GetSnapshotKey()})
 		task, err2 := tasks.NewTasksClient(conn).Get(ctx, &tasks.GetRequest{ContainerID: f.ID})
 		if task.GetProcess().GetStatus() == tasktypes.Status_PAUSED {

@@ -146,11 +146,11 @@ func (k docker) describe(ctx context.Context, f *Found, o migrate.Options, d *De
 	case len(field[[]string](c.HostConfig, "Links"))+len(field[[]string](c.HostConfig, "VolumesFrom")) > 0:
 		return refusef("run it without --link and --volumes-from", "container %s depends on other containers", f.Name)
 	}
-	var image string
+	from := origin{labels: field[map[string]string](c.Config, "Labels")}
 	if field[bool](c.Config, "AttachStdout") && strings.Contains(f.Name, "_") { // no -d, and Docker may have generated the name
-		image = field[string](c.Config, "Image")
+		from.image = field[string](c.Config, "Image")
 	}
-	if err := checkService(ctx, f, image); err != nil {
+	if err := checkService(ctx, f, from); err != nil {
 		return err
 	}
 	for _, m := range c.Mounts {

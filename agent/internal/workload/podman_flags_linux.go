@@ -27,7 +27,7 @@ type podmanInspection struct {
 	}
 	Config struct {
 		Hostname, User, WorkingDir, Umask, HealthcheckOnFailureAction string
-		Env, Cmd                                                      []string
+		Env, Cmd, CreateCommand                                       []string
 		Labels                                                        map[string]string
 		OpenStdin, SystemdMode                                        bool
 		StopSignal                                                    any // a number or a name

@@ -87,7 +87,7 @@ func (p podman) describe(ctx context.Context, f *Found, o migrate.Options, d *De
 	if err := c.supported(); err != nil {
 		return err
 	}
-	if err := checkService(ctx, f, ""); err != nil {
+	if err := checkService(ctx, f, origin{command: c.Config.CreateCommand, labels: c.Config.Labels}); err != nil {
 		return err
 	}
 	for _, m := range c.Mounts {

@@ -57,6 +57,9 @@ func (r runc) describe(ctx context.Context, f *Found, o migrate.Options, d *Desc
 	if state.Status == "paused" {
 		return refusePaused(f.Name, "runc resume")
 	}
+	if err := checkService(ctx, f, origin{}); err != nil {
+		return err
+	}
 	config, err := d.describeContainer(f, nil)
 	if err != nil {
 		return err

@@ -106,13 +106,18 @@ func (p properties) digest() (string, error) {
 func mainPIDs(ctx context.Context) map[string]int {
 	ctx, cancel := context.WithTimeout(ctx, 1500*time.Millisecond)
 	defer cancel()
+	all, _ := allMainPIDs(ctx)
+	return all
+}
+
+func allMainPIDs(ctx context.Context) (map[string]int, error) {
 	all := make(map[string]int)
-	text, _ := systemctl(ctx, "show", "--property=Id,MainPID", "--state=active,reloading", "*.service")
+	text, err := systemctl(ctx, "show", "--property=Id,MainPID", "--state=active,reloading", "*.service")
 	for unit := range strings.SplitSeq(text, "\n\n") {
 		p := parseProperties(unit)
 		all[p["Id"]], _ = strconv.Atoi(p["MainPID"])
 	}
-	return all
+	return all, err
 }
 
 // supported refuses the settings that a migration would break.
