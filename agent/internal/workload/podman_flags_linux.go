@@ -1,10 +1,12 @@
 package workload
 
 import (
+	"bufio"
 	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -188,6 +190,32 @@ func (c *podmanInspection) processFlags(l *flagList, oci *ociConfig) {
 		add(l, "health-retries", h.Retries)
 		add(l, "health-on-failure", c.Config.HealthcheckOnFailureAction)
 	}
+}
+
+var (
+	variableName = regexp.MustCompile(`^\w[-\w.]*$`)
+	// hostVariable matches the names that configure Podman, its libraries or its helper programs.
+	hostVariable = regexp.MustCompile(`^(_|(LD|GCONV|GLIBC|XDG|DBUS|SYSTEMD|BASH|PODMAN|CONMON|CONTAINERS?|STORAGE|REGISTRIES)_|(PATH|LOCPATH|NLSPATH|HOME|TMPDIR|GODEBUG)$)`)
+)
+
+// hideVariables takes the values out of --env flags, because every user can read a command line. It returns them as
+// the content of an --env-file. A value that does not fit a line is for Podman's own environment, from which --env=NAME copies it.
+func hideVariables(all []string) (flags []string, file string, environment []string) {
+	var lines []string
+	for _, flag := range all {
+		variable, isVariable := strings.CutPrefix(flag, "--env=")
+		switch name, _, _ := strings.Cut(variable, "="); {
+		case !isVariable || !variableName.MatchString(name):
+			flags = append(flags, flag)
+		case !strings.ContainsAny(variable, "\r\n") && len(variable) < bufio.MaxScanTokenSize:
+			lines = append(lines, variable)
+		case hostVariable.MatchString(name):
+			flags = append(flags, flag)
+		default:
+			flags, environment = append(flags, "--env="+name), append(environment, variable)
+		}
+	}
+	return flags, strings.Join(lines, "\n"), environment
 }
 
 func (c *podmanInspection) resourceFlags(l *flagList) {

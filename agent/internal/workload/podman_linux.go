@@ -177,11 +177,17 @@ func (p podman) start(ctx context.Context, s Start) (int, error) {
 	if id, _ := spec.run(ctx, "image", "inspect", "--format={{.Id}}", "--", spec.Image); id == image {
 		image = spec.Image // so that podman ps shows the name
 	}
-	args := slices.Concat([]string{"--runtime=" + p.Wrapper(), "create"}, spec.Create, []string{"--pull=never", "--name=" + s.Name, "--label=" + migrationLabel + "=" + s.Migration})
+	flags, file, environment := hideVariables(spec.Create)
+	args := slices.Concat([]string{"--runtime=" + p.Wrapper(), "create", "--env-file=/dev/stdin"}, flags, []string{"--pull=never", "--name=" + s.Name, "--label=" + migrationLabel + "=" + s.Migration})
 	if s.Address.IsValid() {
 		args = append(args, "--ip="+s.Address.String())
 	}
-	id, err := output(ctx, Podman, spec.arguments(slices.Concat(args, []string{"--", image}, spec.Command)...)...)
+	create, err := command(ctx, Podman, spec.arguments(slices.Concat(args, []string{"--", image}, spec.Command)...)...)
+	if err != nil {
+		return 0, err
+	}
+	create.Stdin, create.Env = strings.NewReader(file), append(create.Env, environment...)
+	id, err := run(create, Podman)
 	if err == nil {
 		err = p.closeGate(s, id)
 	}
