@@ -46,13 +46,14 @@ LimitNOFILE=777
 WantedBy=multi-user.target
 END`
 
-// bootUnits differs from boot as real hosts do: systemctl enable works, and the PID namespace's own ns_last_pid is writable.
+// bootUnits differs from boot as real hosts do: systemctl enable works, transient units survive a reload,
+// and the PID namespace's own ns_last_pid is writable.
 var bootUnits = strings.NewReplacer(
-	"SYSTEMD_UNIT_PATH=", "SYSTEMD_UNIT_PATH=/etc/systemd/system:",
+	"SYSTEMD_UNIT_PATH=", "SYSTEMD_UNIT_PATH=/run/systemd/transient:/etc/systemd/system:",
 	": >/run/console;", "last=/proc/sys/kernel/ns_last_pid; mount --bind $last $last; mount -o remount,bind,rw $last; : >/run/console;",
 ).Replace(boot)
 
-// unitLab starts a lab whose hosts run systemd, with the agents as its services.
+// unitLab starts a lab whose hosts run systemd, with the agents as its services. The hosts share /run/shared.
 func unitLab(t *testing.T) site {
 	t.Helper()
 	testenv.Long(t)
@@ -61,10 +62,11 @@ func unitLab(t *testing.T) site {
 	}
 	ctx := limit(t, 20*time.Minute)
 	anotherLabWith(ctx, t, lab.Options{Bin: bed.Bin, NoDaemons: true, Disk: t.TempDir()})
-	dist, hosts := distribution(ctx, t), make(map[string]container)
+	dist, shared, hosts := distribution(ctx, t), t.TempDir(), make(map[string]container)
 	for i, h := range bed.Lab.Hosts() {
 		on(ctx, t, h.Name(), "sh", "-ec", install+"\n"+shareKeys, "install", dist, "/usr", h.Name(), h.Address().String(), "/run/pagurus/second.sock")
 		on(ctx, t, h.Name(), "sh", "-ec", units+"\n"+debianUnits, "units", bed.Bin, dist, "")
+		on(ctx, t, h.Name(), "sh", "-ec", "mkdir /run/shared; mount --bind $0 /run/shared", shared)
 		if err := h.Daemon("systemd").Run(ctx, "sh", "-ec", bootUnits, "boot", strconv.Itoa(1000+i*10_000)); err != nil {
 			t.Fatal(err)
 		}
@@ -165,6 +167,26 @@ func TestUnits(t *testing.T) {
 			s.sh(name, "systemctl reset-failed migrate-agent; systemctl kill --kill-whom=main --signal=KILL migrate-agent")
 		}, runs)
 	})
+	for _, mode := range []string{"truncate", "append"} {
+		for _, place := range []string{"shared", "local"} {
+			s.run("log "+mode+" "+place, func(s site) {
+				unit := mode + "-" + place
+				log := map[string]string{"shared": "/run/shared/", "local": "/srv/local/"}[place] + unit
+				for _, name := range []string{"host-a", "host-b"} {
+					s.sh(name, fmt.Sprintf(`printf '%%s\n' [Service] 'ExecStart=sh -c "echo out; echo err >&2; exec sleep 1000"' \
+						StandardOutput=%[1]s:%[2]s.out StandardError=%[1]s:%[2]s.err >/run/systemd/system/%[3]s.service; systemctl daemon-reload`, mode, log, unit))
+				}
+				arrived := start(s, unit, "sleep")
+				for _, to := range []string{"host-b", "host-a"} {
+					s.move(to, "--unit "+unit)
+					arrived(to)
+					if got := s.sh(to, "cat "+log+".out "+log+".err"); got != "out\nerr" {
+						s.t.Errorf("the logs on %s contain %q", to, got)
+					}
+				}
+			})
+		}
+	}
 	s.run("boot", func(s site) {
 		start(s, "nginx", "nginx")
 		s.sh("host-a", "systemctl enable nginx")

@@ -69,6 +69,9 @@ StandardInput=file:%s
 // execPath finds the program in the property ExecStart.
 var execPath = regexp.MustCompile(`path=([-\w./+]+) ;`)
 
+// fileOutput matches the values of StandardOutput and StandardError that name a file.
+var fileOutput = regexp.MustCompile(`^(file|append|truncate)\b`)
+
 func systemctl(ctx context.Context, args ...string) (string, error) {
 	if !exists("/run/systemd/system") { // sd_booted(3)
 		return "", refusef("choose a host that runs systemd", "systemd does not manage the host")
@@ -281,6 +284,13 @@ func (s systemd) start(ctx context.Context, start Start) (int, error) {
 	settings := inert + fmt.Sprintf(placeholding, program)
 	if p["StandardOutput"] == "journal" { // the default would follow standard input
 		settings += "StandardOutput=journal\n"
+	}
+	// systemd would create or truncate a log file, which the source may share. The restore opens it instead.
+	if fileOutput.MatchString(p["StandardOutput"]) {
+		settings += "StandardOutput=null\n"
+	}
+	if fileOutput.MatchString(p["StandardError"]) {
+		settings += "StandardError=null\n"
 	}
 	if command := execPath.FindStringSubmatch(p["ExecStart"]); p["SyslogIdentifier"] == "" && command != nil { // the default would be the placeholder's name
 		settings += "SyslogIdentifier=" + filepath.Base(command[1]) + "\n"
