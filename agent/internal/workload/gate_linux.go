@@ -23,7 +23,7 @@ import (
 // While it exists, the wrapper passes the container's runc commands to [Gate]:
 //
 //	create   runs once, with the placeholder and the agent's capabilities; a restart is refused
-//	exec     waits for the commit
+//	exec     waits for the commit, and fails after an abort
 //
 // Gates survive a reboot, so that a restart policy cannot start an unfinished container.
 
@@ -65,6 +65,9 @@ exec %[4]s "$@"
 // closedMarker is the file that makes a directory a gate.
 const closedMarker = "closed"
 
+// abortedMarker is in the gate of a container that is being removed.
+const abortedMarker = "aborted"
+
 // lentFile lists the agent's capabilities in a gate. The runtime may have more, which the restore would not drop.
 const lentFile = "capabilities"
 
@@ -89,6 +92,13 @@ func (h *Host) gated(in *Instance) bool {
 	return in.ID != "" && err == nil && string(owner) == in.Migration
 }
 
+// abortGate makes waiting exec commands fail. Podman cannot remove a container while one waits.
+func (h *Host) abortGate(in *Instance) {
+	if h.gated(in) {
+		_ = os.WriteFile(filepath.Join(h.gate(in.ID), abortedMarker), nil, 0o600) // a full disk must not prevent the removal
+	}
+}
+
 func (h *Host) openGate(in *Instance) error {
 	if !h.gated(in) {
 		return nil
@@ -109,7 +119,13 @@ func Gate(args []string) error {
 	case args[verb] == "exec":
 		ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 		defer cancel()
-		if err := await(ctx, "the container's migration", func() (bool, error) { return !exists(gate), nil }); err != nil {
+		err := await(ctx, "the container's migration", func() (bool, error) {
+			if exists(filepath.Join(gate, abortedMarker)) {
+				return false, errors.New("the container's migration to this host was aborted")
+			}
+			return !exists(gate), nil
+		})
+		if err != nil {
 			return err
 		}
 	default:

@@ -194,12 +194,7 @@ func (p podman) start(ctx context.Context, s Start) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	cmd, err := command(ctx, Podman, spec.arguments("--runtime="+p.Wrapper(), "start", id)...)
-	if err != nil {
-		return 0, err
-	}
-	p.detach(cmd)
-	if _, err := run(cmd, "podman start"); err != nil {
+	if err := p.launch(ctx, &spec, id); err != nil {
 		return 0, err
 	}
 	c, err := spec.inspect(ctx, id)
@@ -214,6 +209,43 @@ func (p podman) start(ctx context.Context, s Start) (int, error) {
 		}
 	}
 	return c.State.Pid, nil
+}
+
+func (s *podmanSpec) hasHealthCheck() bool { return s.Settings["Config.Healthcheck"] != "" }
+
+// launch starts a container without its first health check, which would wait at the gate while it holds Podman's
+// lock on the container. podman init creates the check's timer, which is idle until the check has run once.
+func (p podman) launch(ctx context.Context, spec *podmanSpec, id string) error {
+	do := func(verb string, environment ...string) error {
+		cmd, err := command(ctx, Podman, spec.arguments("--runtime="+p.Wrapper(), verb, id)...)
+		if err != nil {
+			return err
+		}
+		cmd.Env = append(cmd.Env, environment...)
+		p.detach(cmd)
+		_, err = run(cmd, "podman "+verb)
+		return err
+	}
+	if !spec.hasHealthCheck() {
+		return do("start")
+	}
+	if err := do("init"); err != nil { // starts conmon, whose environment a restart inherits
+		return err
+	}
+	return do("start", "DISABLE_HC_SYSTEMD=true")
+}
+
+// finish starts the health check that launch has left out.
+func (p podman) finish(ctx context.Context, in *Instance) error {
+	spec, err := specOf[podmanSpec](in)
+	if err != nil || in.ID == "" || !spec.hasHealthCheck() || !exists("/run/systemd/system") {
+		return err
+	}
+	units, err := systemctl(ctx, "show", "--property=Unit", "--value", "--", in.ID+"*.timer")
+	if err == nil && units != "" {
+		_, err = systemctl(ctx, append([]string{"start", "--no-block", "--"}, strings.Fields(units)...)...)
+	}
+	return err
 }
 
 func (p podman) remove(ctx context.Context, in *Instance) error {

@@ -177,7 +177,10 @@ func (h *Host) Finish(ctx context.Context, in *Instance) error {
 	if in.Manager == Systemd {
 		return systemd{h}.finish(ctx, in)
 	}
-	return h.openGate(in)
+	if err := h.openGate(in); err != nil || in.Manager != Podman {
+		return err
+	}
+	return podman{h}.finish(ctx, in)
 }
 
 // Remove kills and removes the source's copy, or the destination's after an abort. It may be repeated.
@@ -186,6 +189,7 @@ func (h *Host) Remove(ctx context.Context, in *Instance) error {
 	if err != nil {
 		return err
 	}
+	h.abortGate(in)
 	if err := m.remove(ctx, in); err != nil {
 		return fmt.Errorf("removing %s from %s: %w", in.Name, in.Manager, err)
 	}
