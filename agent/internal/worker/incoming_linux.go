@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/vishvananda/netlink"
+
 	"github.com/pagurus-project/pagurus/agent/address"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/target"
@@ -17,6 +19,7 @@ import (
 type incoming struct {
 	*server
 	addresses []netip.Prefix // of a container's network
+	obsolete  []netip.Prefix // to remove at the commit
 	shell     *target.Shell
 }
 
@@ -87,6 +90,7 @@ func (i *incoming) adjust(ctx context.Context, m *image.Image) ([]netip.Addr, er
 	if err := Renumber(m, i.addresses); err != nil {
 		return nil, err
 	}
+	i.obsolete = obsolete(m, i.addresses)
 	if len(m.Workload.Network.NAT) == 0 {
 		return nil, nil
 	}
@@ -98,6 +102,9 @@ func (i *incoming) commit(ctx context.Context, _ None) (target.Ran, error) {
 		if err := setARP(true, i.addresses); err != nil {
 			return target.Ran{}, err
 		}
+	}
+	for _, p := range i.obsolete {
+		_ = netlink.AddrDel(onLoopback(p)) // an earlier attempt may have removed it
 	}
 	return i.shell.Commit(ctx, func() {
 		i.announce()

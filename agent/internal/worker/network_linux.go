@@ -36,14 +36,32 @@ func setARP(answer bool, addresses []netip.Prefix) error {
 
 // retain puts a container's earlier addresses on its loopback device, for the sockets that are bound to them.
 func retain(addresses []netip.Prefix) error {
-	const loopbackIndex = 1
 	for _, p := range addresses {
-		own := &netlink.Addr{IPNet: &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(32, 32)}}
-		if err := netlink.AddrReplace(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: loopbackIndex}}, own); err != nil {
+		if err := netlink.AddrReplace(onLoopback(p)); err != nil {
 			return fmt.Errorf("keeping the address %v: %w", p.Addr(), err)
 		}
 	}
 	return nil
+}
+
+func onLoopback(p netip.Prefix) (netlink.Link, *netlink.Addr) {
+	const loopbackIndex = 1
+	return &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: loopbackIndex}},
+		&netlink.Addr{IPNet: &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(32, 32)}}
+}
+
+// obsolete returns the earlier addresses that no socket of a final image uses, and that would hide another container on this bridge.
+func obsolete(m *image.Image, addresses []netip.Prefix) []netip.Prefix {
+	used := make(map[netip.Addr]bool)
+	for i := range m.Files {
+		if s := m.Files[i].TCP; s != nil {
+			used[s.Local.Addr().Unmap()] = true
+		}
+	}
+	for _, e := range m.Workload.Network.NAT { // includes accept queues and orphans
+		used[e.Local.Addr()] = true
+	}
+	return slices.DeleteFunc(slices.Clone(addresses[1:]), func(p netip.Prefix) bool { return used[p.Addr()] || !addresses[0].Contains(p.Addr()) })
 }
 
 // disconnect takes down the device with an address, so that the old copy sends nothing more.
