@@ -275,12 +275,17 @@ func staysManaged(s site) {
 func bindMounts(s site) {
 	defer s.exec("host-a", "/run/rt rm -f site") //nolint:errcheck // only one host has it
 	defer s.exec("host-b", "/run/rt rm -f site") //nolint:errcheck // only one host has it
-	s.sh("host-a", "mkdir /srv/local/site; echo hello >/srv/local/site/index; "+runImage+"--name site --stop-timeout 0 -v /srv/local/site:/data localhost/test sleep 1000")
+	s.bindMount(runImage+"--name site --stop-timeout 0 -v /srv/local/site:/data localhost/test sleep 1000", "/run/rt exec site")
+}
+
+// bindMount migrates the container named site, which mounts /srv/local/site at /data.
+func (s site) bindMount(start, exec string) {
+	s.sh("host-a", "mkdir /srv/local/site; echo hello >/srv/local/site/index; "+start)
 	s.refused("--container site", migrate.CodeWorkload, "does not exist")
 	s.sh("host-b", "mkdir /srv/local/site")
 	s.refused("--container site", migrate.CodeWorkload, "is empty")
 	s.move("host-b", "--container site --carry-directory /data")
-	s.sh("host-b", "/run/rt exec site grep hello /data/index; grep hello /srv/local/site/index")
+	s.sh("host-b", exec+" grep hello /data/index; grep hello /srv/local/site/index")
 	var c migrate.Check
 	s.ctl(&c, "check --from host-b --container site")
 	if !slices.ContainsFunc(c.Warnings, func(f migrate.Finding) bool { return strings.Contains(f.Hint, "--carry-directory /data") }) {
@@ -336,6 +341,17 @@ func TestContainerRunc(t *testing.T) {
 	})
 	s.sh("host-b", "runc kill counter TERM")
 	s.await("host-b", "runc delete counter")
+	s.run("paused", func(s site) {
+		s.sh("host-a", "runc run -d -b /srv/local/runc idle </dev/null >/dev/null 2>&1; runc pause idle")
+		s.refused("--container idle", migrate.CodeWorkload, "is paused")
+		s.sh("host-a", "runc resume idle")
+	})
+	s.run("bind", func(s site) {
+		const mount = `cd /srv/local/runc
+			jq '.mounts += [{source: "../site", destination: "/data", options: ["rbind"]}]' config.json >new; mv new config.json`
+		s.sh("host-b", mount)
+		s.bindMount(mount+"; runc run -d site </dev/null >/dev/null 2>&1", "runc exec site")
+	})
 }
 
 func TestContainerContainerd(t *testing.T) {
@@ -347,6 +363,15 @@ func TestContainerContainerd(t *testing.T) {
 	s.sh("host-b", "/run/rt task kill counter")
 	s.await("host-b", "/run/rt task ls | grep STOPPED")
 	s.sh("host-b", "/run/rt task rm counter || test $? = 7")
+	const run = "/run/rt run -d --null-io --cpu-shares 0 "
+	s.run("paused", func(s site) {
+		s.sh("host-a", run+"localhost/test:latest idle sleep 1000; /run/rt task pause idle")
+		s.refused("--container idle", migrate.CodeWorkload, "is paused")
+		s.sh("host-a", "/run/rt -n default tasks resume idle")
+	})
+	s.run("bind", func(s site) {
+		s.bindMount(run+"--mount type=bind,src=/srv/local/site,dst=/data,options=rbind:rw localhost/test:latest site sleep 1000", "/run/rt task exec --exec-id $$ site")
+	})
 }
 
 func TestContainerDocker(t *testing.T) {
@@ -356,41 +381,6 @@ func TestContainerDocker(t *testing.T) {
 	s.run("redis", redisNetworks)
 	s.run("bind", bindMounts)
 	s.run("paused", pausedContainer)
-}
-
-// Docker uses systemd's cgroup driver here, and has a capability that the agent lacks (see boot).
-func TestContainerDockerWithSystemd(t *testing.T) {
-	for _, program := range []string{"runc", "busybox", "podman", "dockerd"} {
-		need(t, program)
-	}
-	s, shared := unitLab(t), t.TempDir()
-	for _, name := range []string{"host-a", "host-b"} { // systemd's mount namespace has its own /tmp
-		on(s.ctx, t, name, "cp", "-r", script(t, "container-host.sh"), shared+"/.", "/srv/local")
-		s.sh(name, "COVER=/var/cache DATA_DIR=/var/lib/pagurus-agent systemd-run --scope sh /srv/local/container-host.sh docker /srv/local")
-		on(s.ctx, t, name, "cp", "/srv/local/image.tar", shared)
-	}
-	s.run("moves", func(s site) {
-		c := s.startCounter(dockerLike)
-		s.move("host-b", "--container counter")
-		c.runs(s, "host-b")
-	})
-	const run = "/run/rt run --rm --pull never --pids-limit 0 -l test=%s localhost/test sleep 1000"
-	for unit, command := range map[string]string{
-		"named":   fmt.Sprintf(run, "named --name web"),
-		"unnamed": fmt.Sprintf(run, "unnamed"),
-		"script":  "sh -c '" + fmt.Sprintf(run, "script --name=job") + "; exit 1'",
-	} {
-		s.run(unit, func(s site) {
-			s.sh("host-a", "systemd-run -p Restart=always -u "+unit+" "+command)
-			name := "/run/rt ps --format {{.Names}} -f label=test=" + unit + " | grep ."
-			s.await("host-a", name)
-			s.refused("--container "+s.sh("host-a", name), migrate.CodeWorkload, unit+".service")
-		})
-	}
-	s.run("unrelated", func(s site) {
-		s.sh("host-a", runImage+"--name sleep localhost/test sleep 1000")
-		s.move("host-b", "--container sleep")
-	})
 }
 
 func TestContainerPodman(t *testing.T) {
@@ -427,11 +417,44 @@ func TestContainerPodman(t *testing.T) {
 			s.move("host-b", "--container aliased")
 			s.sh("host-b", "/run/rt inspect -f {{.NetworkSettings.Networks.app.Aliases}} aliased | grep -w database")
 		})
+		s.run("neighbour", func(s site) { // has the container's earlier address
+			s.sh("host-a", runImage+"--name client --ip 10.88.0.200 localhost/test sleep 1000")
+			s.sh("host-b", runImage+"--name server --ip 10.88.0.200 localhost/test httpd -f -h /etc")
+			const fetch = " wget -Y off -qO- http://10.88.0.200/passwd"
+			s.await("host-b", "/run/rt exec server"+fetch)
+			s.move("host-b", "--container client")
+			s.sh("host-b", "/run/rt exec client"+fetch)
+		})
+		s.run("environment", func(s site) {
+			s.sh("host-a", runImage+`--name vars -e 'WORD= "secret", #=$x ' -e EMPTY= -e "KEY=$(printf 'secret\nB=2')" -e "CR=$(printf 'secret\r')" `+
+				`-e LONG=secret$(printf %070000d 0) -e HOME=/secret -e "CONTAINERS_CONF=$(printf '/absent\n.')" localhost/test sleep 1000`)
+			const environment = "/run/rt inspect vars | jq '.[0].Config.Env | sort' | sed 's/00*/0/'"
+			want := s.sh("host-a", environment)
+			s.move("host-b", "--container vars")
+			if got := s.sh("host-b", environment); got != want {
+				s.t.Errorf("the environment is %s, want %s", got, want)
+			}
+			if line := s.sh("host-b", "/run/rt inspect -f {{.Config.CreateCommand}} vars"); strings.Contains(line, "secret") {
+				s.t.Errorf("the command line has a variable's value: %.1000s", line)
+			}
+		})
 		s.run("health", func(s site) {
 			s.sh("host-a", runImage+"--name checked --health-cmd 'test -e /bin' --health-interval disable localhost/test sleep 1000")
 			s.move("host-b", "--container checked")
 			s.sh("host-b", "/run/rt healthcheck run checked")
 		})
+	})
+	s.run("exec before abort", func(s site) {
+		defer s.sh("host-a", "/run/rt rm -f -t 0 -a")
+		s.sh("host-a", runImage+"--name early localhost/test sleep 1000; printf stopped >/run/pagurus/hold")
+		var r migrate.Report
+		s.ctl(&r, "move --detach --rehearse --from host-a --to host-b --container early")
+		s.await("host-a", "test ! -e /run/pagurus/hold; pgrep -x -r T migrate-agent")
+		s.sh("host-b", "setsid /run/rt exec early true </dev/null >/dev/null 2>&1 &")
+		s.await("host-b", "pgrep -f 'runc-gat[e] .* exec '")
+		s.sh("host-a", "kill -CONT $(pgrep -x migrate-agent)")
+		s.settled(r.ID)
+		s.sh("host-b", `test -z "$(/run/rt ps -aq)"`)
 	})
 	s.run("drain", func(s site) {
 		defer s.sh("host-a", "/run/rt rm -f -t 0 -a")

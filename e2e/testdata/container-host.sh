@@ -23,7 +23,7 @@ rootfs() {
 	[ $# = 0 ] || cp -rL --parents "$@" $(ldd "$@" 2>/dev/null | grep -o '/[^ ]*\.so[^ :]* ' | sort -u) "$root"
 }
 
-podman="podman --log-level error --root $home/root --runroot /run/pagurus-podman --runtime runc --cgroup-manager cgroupfs --events-backend file"
+podman="podman --log-level error --root $home/root --runroot /run/pagurus-podman --runtime runc --cgroup-manager ${CGROUPS:-cgroupfs} --events-backend file"
 if [ "$runtime" = runc ]; then
 	rootfs "$home/rootfs"
 elif [ ! -e "$shared/image.tar" ]; then
