@@ -75,6 +75,7 @@ func (m *Migration) schedule(s *precopy.Survey, n uint32, at time.Time) {
 	m.gauges.mu.Lock()
 	defer m.gauges.mu.Unlock()
 	m.gauges.pace.Scanned(at, written)
+	m.gauges.sharedMemory = m.memory.SharedComparisonTime()
 	if m.gauges.pace.Compare = compare; changed || resent {
 		m.gauges.pace.Changed()
 	}

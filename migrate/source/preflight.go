@@ -9,6 +9,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/task"
 )
@@ -17,7 +18,8 @@ import (
 type Preflight struct {
 	Start          uint64        // of the process
 	Longest, Total time.Duration // of its stops
-	Freeze         time.Duration // the predicted downtime without pages
+	Freeze         time.Duration // the predicted downtime without pages and connections
+	Connections    int           // of TCP
 	Base           []byte        // see image.Base
 }
 
@@ -46,6 +48,9 @@ func (m *Migration) takePreflight() (base []byte) {
 	if p == nil || p.Start != m.processes[0].Start {
 		return nil
 	}
+	m.gauges.mu.Lock()
+	m.gauges.connections = p.Connections
+	m.gauges.mu.Unlock()
 	m.stops.mu.Lock()
 	defer m.stops.mu.Unlock()
 	m.stops.preflight, m.stops.kernelState = p.Total, p.Freeze
@@ -70,6 +75,7 @@ func (m *Migration) takeInventory(ctx context.Context) (inventory *image.Image, 
 		start = m.tree.stopped
 	}
 	p := &Preflight{Start: m.processes[0].Start, Longest: m.stops.longest, Total: m.stops.total, Freeze: predictFreeze(time.Since(start), m.dump.Sliced)}
+	p.Connections = netsock.CountConnections(inventory)
 	p.Base, _ = inventory.Renumbered(ns.Own(m.dump)).EncodeBase() // or the freeze sends the full image
 	m.host.Preflights.Put(m.config.PID, p)
 	return inventory, nil

@@ -20,6 +20,9 @@ type gauges struct {
 	round    uint32 // the present one
 	stream   uint32 // which that is of the sender's
 	pages    uint64 // that it has to carry
+
+	connections  int           // TCP connections that the freeze is expected to recreate
+	sharedMemory time.Duration // that it is expected to spend comparing shared memory
 }
 
 // Measured tells what the migration has cost so far. It may be called at any time.

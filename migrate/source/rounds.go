@@ -141,6 +141,7 @@ func (m *Migration) sendEarly(ctx context.Context, heard *replies, n uint32) (so
 	if err != nil || len(early.Connections)+len(early.Rings) == 0 {
 		return false, errors.Join(err, m.checkTree())
 	}
+	m.notePrestaged(early)
 	payload, err := early.Encode()
 	if err != nil {
 		return false, fmt.Errorf("encoding connections: %w", err)

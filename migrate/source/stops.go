@@ -35,37 +35,6 @@ func (l *stopLog) addTo(phases map[string]float64) {
 	}
 }
 
-// predictFreeze estimates the downtime without pages from the time that preflight took to read the kernel
-// state. A freeze reads the same and restores it. The ratios are fitted to the rows of the benchmark.
-func predictFreeze(read time.Duration, sliced bool) time.Duration {
-	const decision = 7 * time.Millisecond
-	ratio := 1.6
-	if sliced { // the freeze reads the processes in parallel
-		ratio = 1.1
-	}
-	return time.Duration(ratio*float64(read)) + decision
-}
-
-// estimateLocked is the downtime if the tree were frozen now. The caller holds gauges.mu.
-func (m *Migration) estimateLocked(now time.Time) time.Duration {
-	pace := &m.gauges.pace
-	left, known := pace.Estimate(now)
-	if !known || m.stops.preflight == 0 {
-		return left
-	}
-	return pace.Remainder(left) + m.stops.kernelState
-}
-
-// noteEstimate records the last estimate for the report.
-func (m *Migration) noteEstimate() {
-	m.gauges.mu.Lock()
-	estimate := m.estimateLocked(time.Now())
-	m.gauges.mu.Unlock()
-	m.stops.mu.Lock()
-	defer m.stops.mu.Unlock()
-	m.stops.estimate = estimate
-}
-
 // withinLimit ends the context of a strict migration's stop, which began at start, early enough for the
 // process to run again within the limit. Its cause is then ErrDowntime.
 func (m *Migration) withinLimit(ctx context.Context, start time.Time) (context.Context, context.CancelFunc) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -93,6 +94,14 @@ func (m *Memory) SentBytes() (private, shared uint64) {
 		shared += o.sent.Bytes()
 	}
 	return private, shared
+}
+
+// SharedComparisonTime estimates how long the freeze will compare shared memory with what was sent.
+func (m *Memory) SharedComparisonTime() (d time.Duration) {
+	for _, o := range m.objects {
+		d += o.comparisonTime()
+	}
+	return d
 }
 
 var _ pageserver.Source = (*Memory)(nil)

@@ -29,13 +29,14 @@ type object struct {
 	space    uint32
 	file     *os.File // nil: nobody has it any more, or it is mirrored
 	carried  bool
-	mirrored bool        // a carried file whose content package mirror sends
-	hashes   *hashes     // of what was sent
-	told     bool        // the trackers tell everything, of processes that they know
-	timed    bool        // a file with a name that the tree does not write to: its times tell
-	size     uint64      // that the destination was told last, in bytes
-	sent     addrset.Set // offsets of what the destination holds
-	seen     change      // when the content was last compared
+	mirrored bool          // a carried file whose content package mirror sends
+	hashes   *hashes       // of what was sent
+	told     bool          // the trackers tell everything, of processes that they know
+	timed    bool          // a file with a name that the tree does not write to: its times tell
+	size     uint64        // that the destination was told last, in bytes
+	sent     addrset.Set   // offsets of what the destination holds
+	seen     change        // when the content was last compared
+	compared time.Duration // how long the last round compared it; 0 if it did not
 }
 
 // change is what changes when a file is written to.
@@ -76,18 +77,33 @@ func (o *object) survey(ctx context.Context, written stores, size uint64, l Live
 	}
 	send = addrset.Union(written.at.Within(there), there.Without(o.sent))
 	drop = o.sent.Without(there).Within(addrset.Set{{Start: 0, End: pageAlign(size)}})
+	o.compared = 0
 	if final && !o.told && !o.timed || written.anywhere || now != o.seen {
+		start := time.Now()
 		other, err := o.compare(ctx, there.Without(send))
 		if err != nil {
 			return nil, nil, err
 		}
-		send = addrset.Union(send, other)
+		send, o.compared = addrset.Union(send, other), time.Since(start)
 	}
 	o.seen, o.sent = now, there
 	if o.timed && time.Since(time.Unix(0, max(now.mtime, now.ctime))) < sameTime {
 		o.seen = change{} // what is written next may not show
 	}
 	return send, drop, nil
+}
+
+// comparisonTime estimates how long the freeze will compare the object. If the last round
+// had to compare it, the freeze probably will too.
+func (o *object) comparisonTime() time.Duration {
+	const bytesPerSecond = 4 << 30
+	switch {
+	case o.file == nil:
+		return 0
+	case o.compared > 0 || o.told || o.timed:
+		return o.compared
+	}
+	return time.Duration(float64(o.sent.Bytes()) / bytesPerSecond * float64(time.Second))
 }
 
 // sameTime is longer than two changes of a file can lie apart and leave it the same times.

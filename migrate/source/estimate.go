@@ -1,0 +1,54 @@
+package source
+
+import (
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+)
+
+const (
+	// connectionCost is the downtime of a TCP connection that is recreated in the freeze.
+	connectionCost = 75 * time.Microsecond
+	// A pre-staged connection that was idle this long is expected to stay so until the freeze.
+	idlePeriod = 200 * time.Millisecond
+)
+
+// predictFreeze estimates the downtime without pages from the time that preflight took to read the kernel
+// state. A freeze reads the same and restores it. The ratios are fitted to the rows of the benchmark.
+func predictFreeze(read time.Duration, sliced bool) time.Duration {
+	const decision = 7 * time.Millisecond
+	ratio := 1.6
+	if sliced { // the freeze reads the processes in parallel
+		ratio = 1.1
+	}
+	return time.Duration(ratio*float64(read)) + decision
+}
+
+// estimateLocked is the downtime if the tree were frozen now. The caller holds gauges.mu.
+func (m *Migration) estimateLocked(now time.Time) time.Duration {
+	pace := &m.gauges.pace
+	left, known := pace.Estimate(now)
+	if !known || m.stops.preflight == 0 {
+		return left
+	}
+	return pace.Remainder(left) + m.stops.kernelState + m.gauges.sharedMemory + time.Duration(m.gauges.connections)*connectionCost
+}
+
+// noteEstimate records the last estimate for the report.
+func (m *Migration) noteEstimate() {
+	m.gauges.mu.Lock()
+	estimate := m.estimateLocked(time.Now())
+	m.gauges.mu.Unlock()
+	m.stops.mu.Lock()
+	defer m.stops.mu.Unlock()
+	m.stops.estimate = estimate
+}
+
+// notePrestaged removes idle pre-staged connections from the estimate.
+func (m *Migration) notePrestaged(early *image.Early) {
+	idle := netsock.CountIdle(early.Connections, idlePeriod)
+	m.gauges.mu.Lock()
+	defer m.gauges.mu.Unlock()
+	m.gauges.connections = max(m.gauges.connections, len(early.Connections)) - idle
+}
