@@ -19,11 +19,11 @@ import (
 func withHosts(t *testing.T, servers int, pids []int, hosts ...string) *clustertest.Cluster {
 	t.Helper()
 	c := clustertest.Start(t, servers)
-	for _, host := range hosts {
+	for i, host := range hosts { // in turn, or their TLS handshakes all time out on a slow machine
 		c.AddAgent(host)
-	}
-	for _, name := range c.Running() {
-		c.AwaitStatus(name, func(s api.Status) bool { return len(s.Hosts) == 2+len(hosts) })
+		for _, name := range c.Running() {
+			c.AwaitStatus(name, func(s api.Status) bool { return len(s.Hosts) == 3+i })
+		}
 	}
 	for _, pid := range pids {
 		c.World.AddProcess("host-a", pid)

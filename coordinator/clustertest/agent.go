@@ -77,6 +77,8 @@ func (a *Agent) listen() {
 	a.cluster.t.Helper()
 	a.cluster.mu.Lock()
 	seeds := a.cluster.seedsLocked("")
+	// Under the race detector, full gossip among two dozen members takes a whole CPU.
+	crowded := len(a.cluster.agents) > 4
 	a.cluster.mu.Unlock()
 	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(int(a.grpcPort))))
 	if err != nil {
@@ -84,7 +86,7 @@ func (a *Agent) listen() {
 	}
 	group, err := member.Join(context.Background(), member.Config{
 		Name: a.Host, Role: trust.RoleAgent, Bind: netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), a.gossipPort),
-		Seeds: seeds, Key: key, Credulous: true, Meta: member.Meta{GRPC: l.Addr().String(), Version: "test"}, Logger: quiet(),
+		Seeds: seeds, Key: key, Credulous: true, Quiet: crowded, Meta: member.Meta{GRPC: l.Addr().String(), Version: "test"}, Logger: quiet(),
 	})
 	if err != nil {
 		l.Close()

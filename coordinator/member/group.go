@@ -37,6 +37,8 @@ type Config struct {
 	Credentials *trust.Credentials
 	// Credulous lets a member without Credentials believe gossip: that is for stand-ins in tests.
 	Credulous bool
+	// Quiet makes the member probe and relay rarely, so that a test can run many members in one process.
+	Quiet bool
 	// Logger gets what gossip has to say.
 	Logger *slog.Logger
 
@@ -120,6 +122,10 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	conf.DeadNodeReclaimTime = time.Nanosecond
 	g.lines = logline.NewWriter(c.Logger)
 	conf.Logger = log.New(g.lines, "", 0)
+	if c.Quiet {
+		conf.GossipNodes, conf.GossipInterval, conf.EnableCompression = 1, 5*time.Second, false
+		conf.ProbeInterval, conf.PushPullInterval = time.Minute, time.Minute
+	}
 	if c.tune != nil {
 		c.tune(conf)
 	}
