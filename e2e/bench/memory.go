@@ -43,8 +43,8 @@ var memoryRows = []memoryRow{
 	}},
 	{"redis", "Redis requests a second in pre-copy, against undisturbed", "≥ 0.8", redisThroughput},
 	{"agent", "peak agent memory (MiB) at 8 GiB, against 1 GiB", "≤ 1.5", func(ctx context.Context, current, _ *testbed.Bed) (float64, float64, error) {
-		reference, err := agentPeak(ctx, current, 1024)
-		value, again := agentPeak(ctx, current, 8192)
+		reference, err := agentPeak(ctx, current.Bin, 1024)
+		value, again := agentPeak(ctx, current.Bin, 8192)
 		return value, reference, cmp.Or(err, again)
 	}},
 }
@@ -146,15 +146,17 @@ func moveIdle(ctx context.Context, bed *testbed.Bed, mib int) (r migrate.Report,
 }
 
 // agentPeak returns the larger of the two agents' peak memory during one migration, in MiB.
-func agentPeak(ctx context.Context, bed *testbed.Bed, mib int) (peak float64, err error) {
-	const agent = "/proc/$(pgrep -o -x migrate-agent)"
-	if _, err := onBoth(ctx, bed, "echo 5 >"+agent+"/clear_refs"); err != nil {
+// It starts new agents, because the Go heap keeps the size that earlier migrations gave it.
+func agentPeak(ctx context.Context, programs string, mib int) (peak float64, err error) {
+	bed, err := upWith(ctx, programs)
+	if err != nil {
 		return 0, err
 	}
+	defer func() { err = errors.Join(err, bed.Down(context.WithoutCancel(ctx))) }()
 	if _, err := moveIdle(ctx, bed, mib); err != nil {
 		return 0, err
 	}
-	peaks, err := onBoth(ctx, bed, `awk '/VmHWM/ { printf "%f", $2 / 1024 }' `+agent+"/status")
+	peaks, err := onBoth(ctx, bed, `awk '/VmHWM/ { printf "%f", $2 / 1024 }' /proc/$(pgrep -o -x migrate-agent)/status`)
 	for _, text := range peaks {
 		one, parseErr := strconv.ParseFloat(text, 64)
 		peak, err = max(peak, one), cmp.Or(err, parseErr)
