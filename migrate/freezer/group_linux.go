@@ -212,21 +212,23 @@ func (g Group) Frozen() (bool, error) {
 	return strings.TrimSpace(string(content)) == "1", err
 }
 
-// Remove removes the group once everything in it has exited. One that is not
-// there any more is all right.
-func (g Group) Remove(ctx context.Context) error {
+// AwaitEmpty waits until everything in the group has exited, or the group is gone.
+func (g Group) AwaitEmpty(ctx context.Context) error {
 	events, err := os.Open(g.path("cgroup.events"))
+	if err == nil {
+		defer events.Close()
+		err = g.await(ctx, events, "populated 0")
+	}
 	if notThere(err) {
 		return nil
 	}
-	if err != nil {
-		return err
-	}
-	defer events.Close()
-	if err := g.await(ctx, events, "populated 0"); err != nil {
-		if notThere(err) {
-			return nil
-		}
+	return err
+}
+
+// Remove removes the group once everything in it has exited. One that is not
+// there any more is all right.
+func (g Group) Remove(ctx context.Context) error {
+	if err := g.AwaitEmpty(ctx); err != nil {
 		return fmt.Errorf("removing cgroup %s: %w", g.dir, err)
 	}
 	if err := os.Remove(g.dir); !notThere(err) {

@@ -8,9 +8,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -135,7 +133,7 @@ func (s *Shell) kill(ctx context.Context) error {
 	}
 	err := s.group.Kill()
 	if err == nil {
-		err = awaitEmpty(ctx, s.group)
+		err = s.group.AwaitEmpty(ctx)
 	}
 	if err == nil {
 		err = s.group.Thaw()
@@ -145,20 +143,6 @@ func (s *Shell) kill(ctx context.Context) error {
 	}
 	s.awaitForgotten(ctx, s.plan.PIDs)
 	return nil
-}
-
-func awaitEmpty(ctx context.Context, group freezer.Group) error {
-	for {
-		events, err := os.ReadFile(filepath.Join(group.Dir(), "cgroup.events"))
-		if err != nil || bytes.Contains(events, []byte("populated 0")) {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("waiting for the processes of cgroup %s to exit: %w", group.Dir(), context.Cause(ctx))
-		case <-time.After(time.Millisecond):
-		}
-	}
 }
 
 // namespace tells kinds where the skeleton is.

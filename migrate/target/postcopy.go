@@ -60,6 +60,7 @@ func (h *Host) pager(migration string, create bool) (p *postcopy.Pager, err erro
 		StateFile: filepath.Join(h.state, migration+".pages"), Group: h.groups.Child(migration), KeeperGroup: h.groups.Child(migration + ".pages"),
 	}
 	if create {
+		kind.ReserveDescriptors(postcopy.Descriptors)
 		p = postcopy.New(c)
 	} else if p, err = postcopy.Recover(c); err != nil {
 		return nil, err

@@ -223,6 +223,15 @@ func GrowTable(ctx context.Context, shell *parasite.Process, p *image.Process) e
 	return b.Run(ctx)
 }
 
+// ReserveDescriptors grows the agent's descriptor table. Each doubling waits for an RCU grace period (expand_fdtable, fs/file.c).
+func ReserveDescriptors(n int) {
+	const othersInUse = 256
+	lowest := min(uint64(n+othersInUse), OwnHardLimit(unix.RLIMIT_NOFILE)-1)
+	if fd, err := unix.FcntlInt(uintptr(unix.Stderr), unix.F_DUPFD_CLOEXEC, int(lowest)); err == nil { // or the restore grows it
+		unix.Close(fd)
+	}
+}
+
 // RaiseDescriptorLimit lets the shell have n descriptors while it is built.
 func (r *ProcessRestore) RaiseDescriptorLimit(n int) error {
 	return raiseDescriptorLimit(r.Ctx, r.Shell, n)

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/parasite"
@@ -19,7 +17,7 @@ func PrestageSettings(ctx context.Context, p *kind.Prestaged, inventory *image.I
 		known[inventory.Processes[i].PID] = &inventory.Processes[i]
 	}
 	p.Open()
-	reserveDescriptors(2 * len(inventory.Files))
+	kind.ReserveDescriptors(2 * len(inventory.Files))
 	stageFiles(p, inventory)
 	return parasite.Each(shells, func(i int) error {
 		process := known[shells[i].PID()]
@@ -33,13 +31,4 @@ func PrestageSettings(ctx context.Context, p *kind.Prestaged, inventory *image.I
 		}
 		return nil
 	})
-}
-
-// reserveDescriptors grows the agent's descriptor table. Each doubling waits for an RCU grace period (expand_fdtable, fs/file.c).
-func reserveDescriptors(n int) {
-	const othersInUse = 256
-	lowest := min(uint64(n+othersInUse), kind.OwnHardLimit(unix.RLIMIT_NOFILE)-1)
-	if fd, err := unix.FcntlInt(uintptr(unix.Stderr), unix.F_DUPFD_CLOEXEC, int(lowest)); err == nil { // or the restore grows it
-		unix.Close(fd)
-	}
 }

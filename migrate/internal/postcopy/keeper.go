@@ -47,6 +47,9 @@ const keeperTimeout = time.Minute
 // spareTripwires is how many children can be guarded at a time. A running keeper cannot be given more pipes.
 const spareTripwires = 64
 
+// Descriptors is how many descriptors to reserve for a Pager before the freeze.
+const Descriptors = 8 * spareTripwires
+
 // A record is an entry of the log, in the format of [parasite.StartReader].
 type record struct {
 	op     uint32
@@ -97,19 +100,6 @@ type keeper struct {
 	anchors   []int // the ends of a socketpair; see anchor
 	calls     uint64
 	reply     [parasite.ReaderHeaderBytes + parasite.ReaderDataBytes]byte
-}
-
-// growTable makes room for the spare tripwires before the freeze. Growing a
-// descriptor table that threads share takes milliseconds (expand_fdtable, fs/file.c).
-func growTable() {
-	fd, err := unix.Eventfd(0, unix.EFD_CLOEXEC)
-	if err != nil {
-		return
-	}
-	defer unix.Close(fd)
-	if high, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, fd+8*spareTripwires); err == nil {
-		_ = unix.Close(high)
-	}
 }
 
 // startKeeper starts a keeper in a cgroup, and returns the slot of the first of the userfaultfds.

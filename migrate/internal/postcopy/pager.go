@@ -60,7 +60,6 @@ func (p *Pager) unlock() {
 
 // New returns a Pager that waits for Arm.
 func New(c Config) *Pager {
-	growTable()
 	return &Pager{config: c, over: make(chan struct{}), wake: make(chan struct{}, 1)}
 }
 
