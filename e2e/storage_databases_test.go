@@ -118,8 +118,11 @@ func (db *localDatabase) roundTrip(d *localData) {
 	}
 }
 
-// crash kills a process and its children before any of them can flush its buffers.
+// crash kills a process and its children before any of them can flush its buffers. It waits
+// until the agent has removed their cgroup, which a restart would otherwise expect to stay.
 func crash(ctx context.Context, t *testing.T, p *testbed.Process) {
 	on(ctx, t, p.Host, "sh", "-c", `stop() { kill -STOP $1; echo $1; for c in $(ps -o pid= --ppid $1); do stop $c; done; }
-all=$(stop $0); kill -KILL $all; for p in $all; do while [ -e /proc/$p ]; do sleep 0.05; done; done`, strconv.Itoa(p.PID))
+group=$(sed -n "s|^0::/arrived/||p" /proc/$0/cgroup)
+all=$(stop $0); kill -KILL $all; for p in $all; do while [ -e /proc/$p ]; do sleep 0.05; done; done
+while [ -n "$group" ] && [ -e /sys/fs/cgroup/arrived/$group ]; do sleep 0.05; done`, strconv.Itoa(p.PID))
 }
