@@ -66,7 +66,7 @@ func main() {
 	bySize := flag.Bool("sizes", false, "only this tree: downtime by memory size, and what clients notice")
 	memory := flag.Bool("memory", false, "only the copy of memory: write-heavy processes, copy time, throughput in pre-copy, agent memory")
 	var c comparison
-	flag.StringVar(&c.baseline, "baseline", "22f9855", "revision, or directory of programs, to compare with; empty: none")
+	flag.StringVar(&c.baseline, "baseline", "5088287", "revision, or directory of programs, to compare with; empty: none")
 	flag.StringVar(&c.current, "bin", "", "directory of programs to measure instead of this tree")
 	flag.StringVar(&c.rows, "rows", "", "rows to compare, of "+scenarioKeys())
 	flag.BoolVar(&c.quick, "quick", false, "compare only the rows that take seconds, with two moves each")

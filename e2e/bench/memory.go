@@ -71,7 +71,7 @@ func (c *comparison) memory(ctx context.Context, out io.Writer) (err error) {
 	}
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	defer func() { err = errors.Join(err, table.Flush()) }()
-	fmt.Fprintln(table, "measurement\tvalue\treference\tratio\ttarget")
+	fmt.Fprintln(table, "measurement\tvalue\treference\tratio\ttarget against 22f9855")
 	for _, row := range rows {
 		pairs := make([][2]float64, c.moves)
 		for i := range pairs {

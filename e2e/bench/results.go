@@ -39,7 +39,7 @@ func (r *result) series() []series {
 
 func printResults(out io.Writer, results []result) error {
 	fmt.Fprint(out, "Milliseconds, measured inside the workload. Phases are the engine's own, for the median migration.\n"+
-		"\"earlier\" is the longest stop before the freeze. Ratios are to the baseline. \"estimate\" is the predicted share of the downtime.\n\n")
+		"\"earlier\" is the longest stop before the freeze. Ratios are to the baseline, targets to 22f9855. \"estimate\" is the predicted share of the downtime.\n\n")
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintf(t, "workload\tengine\tmedian\tworst\tratio\ttarget\t%s\tearlier\tratio\testimate\t\n", strings.Join(phases, "\t"))
 	for _, r := range results {
