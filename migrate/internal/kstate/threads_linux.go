@@ -14,7 +14,10 @@ import (
 
 // A ThreadReader reads all threads of a stopped process in one pass. A nil reader, as on a kernel
 // without BTF, knows of none. It may be used from any goroutine.
-type ThreadReader struct{ prober *prober }
+type ThreadReader struct {
+	prober *prober
+	domain domainLocator
+}
 
 // A Thread is what a ThreadReader reads.
 type Thread struct {
@@ -26,6 +29,7 @@ type Thread struct {
 	AltStack, AltStackBytes uint64
 	AltStackFlags           uint32 // as passed to sigaltstack(2)
 	ClearTID                uint64
+	Landlock                bool // it is in a Landlock domain; see ReadsLandlock
 }
 
 // classProbes and credentialProbes cover all state that kinds read once for a class.
@@ -78,8 +82,12 @@ func NewThreadReader() (*ThreadReader, error) {
 	if err != nil {
 		return nil, fmt.Errorf("loading the BPF thread settings iterator: %w", err)
 	}
-	return &ThreadReader{p}, nil
+	domain, _ := locateDomain(p) // ReadsLandlock reports a failure
+	return &ThreadReader{p, domain}, nil
 }
+
+// ReadsLandlock reports whether Thread.Landlock is valid.
+func (r *ThreadReader) ReadsLandlock() bool { return r != nil && r.domain.known }
 
 // ownIDProbe reads a thread's ID in this process's PID namespace.
 func ownIDProbe() (probe, error) {
@@ -126,16 +134,17 @@ func (r *ThreadReader) Threads(p procfs.Process) (map[int]Thread, error) {
 		return nil, fmt.Errorf("iterating over the threads of process %d: %w", p.PID, err)
 	}
 	credentials := make([]record, len(records))
-	for i, r := range records {
-		credentials[i] = r[8*threadCredentials:]
+	sandboxed := make([]bool, len(records))
+	for i, record := range records {
+		credentials[i], sandboxed[i] = record[8*threadCredentials:], r.domain.sandboxed(record)
 	}
 	normalizeCredentials(credentials)
 	all := make(map[int]Thread, len(records))
-	for _, r := range records {
+	for i, r := range records {
 		all[int(r.word(threadNumber))] = Thread{
 			Class: string(r[8*threadCredentials:]), Name: unix.ByteSliceToString(r[8*threadName : 8*threadAltStack]),
 			AltStack: r.word(threadAltStack), AltStackBytes: r.word(threadAltStackBytes), AltStackFlags: uint32(r.word(threadAltStackFlags)),
-			ClearTID: r.word(threadClearTID),
+			ClearTID: r.word(threadClearTID), Landlock: sandboxed[i],
 		}
 	}
 	return all, nil

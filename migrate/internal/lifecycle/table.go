@@ -86,6 +86,7 @@ var processKinds = []kind.Process{
 	task.Keyrings,
 	task.Credentials,
 	task.Landlock,
+	task.LandlockProbe,
 	task.Switches,
 	task.Label,  // which may forbid what the others do
 	uring.Rings, // an SQPOLL thread inherits the credentials and the label
