@@ -54,6 +54,7 @@ TimeoutStopSec=10s
 `
 
 // placeholding starts the placeholder. As standard input it is executable whatever the sandbox hides.
+// An AppArmor profile would not let it run; the restore enters the profile instead.
 const placeholding = `Type=exec
 ExecCondition=
 ExecStartPre=
@@ -61,6 +62,7 @@ ExecStart=
 ExecStart=/proc/self/fd/0
 ExecStartPost=
 PIDFile=
+AppArmorProfile=
 RemainAfterExit=no
 NotifyAccess=all
 StandardInput=file:%s

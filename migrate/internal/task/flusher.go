@@ -1,8 +1,6 @@
 package task
 
 import (
-	"errors"
-
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -11,25 +9,17 @@ import (
 )
 
 // IOFlusher handles threads by which the kernel writes out memory, as those of a file system or block device in user space, and
-// whom it must not have wait for that (PR_SET_IO_FLUSHER). To ask takes CAP_SYS_RESOURCE, and so does setting it.
+// whom it must not have wait for that (PR_SET_IO_FLUSHER). Setting it takes CAP_SYS_RESOURCE. So does
+// PR_GET_IO_FLUSHER, for which an AppArmor profile would log a denial, so the dump reads /proc instead.
 var IOFlusher = kind.Process{
 	Name: "I/O flushers",
 	Dump: func(d *kind.ProcessDump) error {
 		for t := range d.Distinct(func(to, from *image.Thread) { to.IOFlusher = from.IOFlusher }) {
-			b := d.Batch(t.TID)
-			get := b.Call(unix.SYS_PRCTL, unix.PR_GET_IO_FLUSHER)
-			d.Then(func() error {
-				switch is, err := b.Result(get); {
-				case errors.Is(err, unix.EPERM):
-					stat, err := d.Proc.ThreadStat(t.TID)
-					t.IOFlusher = stat.IOFlusher()
-					return err
-				case !errors.Is(err, unix.EINVAL): // Linux before 5.6
-					t.IOFlusher = is == 1
-					return err
-				}
-				return nil
-			})
+			stat, err := d.Proc.ThreadStat(t.TID)
+			if err != nil {
+				return err
+			}
+			t.IOFlusher = stat.IOFlusher()
 		}
 		return nil
 	},
