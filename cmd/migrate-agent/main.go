@@ -110,7 +110,7 @@ The configuration is a TOML file:
 	command.Flags().StringVar(&profile, "profile", "", "serve CPU profiles and execution traces on this Unix `socket`, for root only")
 	command.MarkFlagsOneRequired("config", "probe")
 	command.MarkFlagsMutuallyExclusive("config", "probe")
-	command.AddCommand(newSelfCheck(), manual.Command(8))
+	command.AddCommand(newSelfCheck(), newRandomizePIDs(), manual.Command(8))
 	command.CompletionOptions.HiddenDefaultCmd = true
 	return command
 }

@@ -1,8 +1,6 @@
 package target
 
 import (
-	"slices"
-
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
@@ -17,11 +15,7 @@ func resolvePIDs(c *kind.Check, o migrate.Options) migrate.PIDs {
 			"the proxy process keeps PID %d and the terminal on the destination, so the process gets a private PID namespace", c.Image.Processes[0].PID)
 		return migrate.PIDsPrivate
 	}
-	var needed []int
-	for i := range c.Image.Processes {
-		needed = append(needed, c.Image.Processes[i].ThreadIDs()...)
-	}
-	for _, id := range slices.Concat(needed, c.Image.Gone()) {
+	for _, id := range neededIDs(c.Image) {
 		// A returning process takes over the PID of its proxy process.
 		proxy := c.Image.Life != nil && id == c.Image.Processes[0].PID && !o.Rehearse
 		if !proxy && inUse(id) {

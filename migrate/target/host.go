@@ -125,6 +125,9 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 		c.Block(migrate.CodeNotAllowed, migrate.HintUnlimited, "a user-restricted migration cannot carry files")
 	}
 	if task.CheckRights(c, *o); len(c.Blockers) == 0 { // the other checks try things out, as root
+		if o.PIDs != migrate.PIDsPrivate {
+			makeRoom(ctx, inventory)
+		}
 		o.PIDs = resolvePIDs(c, *o)
 		h.checkFit(c, *o)
 	}
@@ -138,10 +141,13 @@ func (h *Host) checkFit(c *kind.Check, o migrate.Options) {
 	if o.PIDs == migrate.PIDsPrivate {
 		return
 	}
+	checkPIDLimit(c)
 	inventory := c.Image
 	free := func(tid, pid int) {
 		switch {
 		case !inUse(tid):
+		case inventory.Workload != nil:
+			c.Block(migrate.CodePIDTaken, vacateHint(tid), "%s", taken(tid, pid))
 		case inventory.Life == nil || tid != inventory.Processes[0].PID:
 			c.Block(migrate.CodePIDTaken, privateHint, "%s", taken(tid, pid))
 		case inventory.HasRelayedTerminal():
@@ -169,19 +175,6 @@ func (h *Host) newCheck(ctx context.Context, inventory *image.Image, o migrate.O
 		Findings: &kind.Findings{}, Ctx: ctx, Host: h.machine, Source: inventory.Host,
 		AllowDegraded: o.AllowDegraded, IgnoreCPUFeatures: o.IgnoreCPUFeatures, Image: inventory, Digests: h.digests, Carry: o.CarryFiles, Rights: limit,
 	}
-}
-
-// taken says who has the id of a thread of process pid.
-func taken(tid, pid int) string {
-	what := fmt.Sprintf("thread ID %d of process %d", tid, pid)
-	if tid == pid {
-		what = fmt.Sprintf("PID %d", pid)
-	}
-	comm, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", tid))
-	if err != nil {
-		return what + " is in use on the destination"
-	}
-	return fmt.Sprintf("%s is in use on the destination by %q", what, string(comm[:max(len(comm)-1, 0)]))
 }
 
 // Config says what is to be reserved.
@@ -286,7 +279,11 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 				s, blockers, warnings, err = h.Reserve(ctx, requested)
 				return s, blockers, append(warnings, privateFallback(conflict.tid)), err
 			}
-			return nil, []migrate.Finding{migrate.Findingf(migrate.CodePIDTaken, "try again; "+privateHint, "%s", conflict)}, warnings, nil
+			hint := privateHint
+			if workload != nil {
+				hint = vacateHint(conflict.tid)
+			}
+			return nil, []migrate.Finding{migrate.Findingf(migrate.CodePIDTaken, "try again; "+hint, "%s", conflict)}, warnings, nil
 		}
 		return nil, nil, warnings, err
 	}

@@ -56,11 +56,8 @@ func (h *Host) CheckMachine(ctx context.Context, inventory *image.Image, o migra
 	c := h.newCheck(ctx, inventory, o, nil)
 	task.CheckHost(c)
 	mm.CheckMemory(c)
-	for i := 0; i < len(inventory.Processes) && !inventory.Workload.Container(); i++ {
-		p := &inventory.Processes[i]
-		if at := slices.IndexFunc(p.ThreadIDs(), inUse); at >= 0 {
-			c.Block(migrate.CodePIDTaken, "choose another host, or restart the unit so that it gets other PIDs", "%s", taken(p.ThreadIDs()[at], p.PID))
-		}
+	if !inventory.Workload.Container() {
+		checkUnitPIDs(c)
 	}
 	return c.Blockers, c.Warnings
 }

@@ -5,13 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"strconv"
-	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/pidspace"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/parasite"
@@ -39,13 +37,9 @@ const reservedPIDs = 300
 // newPrivateIDs begins anywhere: an id is chosen some time before it is taken, so they are not to be those that the kernel gives
 // out next, nor another migration's.
 func newPrivateIDs() (*privateIDs, error) {
-	text, err := os.ReadFile("/proc/sys/kernel/pid_max")
+	end, err := pidspace.Limit()
 	if err != nil {
 		return nil, err
-	}
-	end, err := strconv.Atoi(strings.TrimSpace(string(text)))
-	if err != nil {
-		return nil, fmt.Errorf("reading kernel.pid_max: %w", err)
 	}
 	return &privateIDs{host: make(map[int]int), own: make(map[int]int), next: rand.IntN(end), end: end}, nil
 }
