@@ -9,7 +9,7 @@ COMMANDS := migratectl migrate-agent migrate-coordinator
 # UNIT packages use only memory and loopback. KERNEL packages, which are all the
 # others, trace processes and create cgroups and namespaces.
 UNIT   := . ./agent ./coordinator/... ./docs ./doctor/... ./cmd/internal/... ./migrate ./migrate/image ./migrate/wire ./pageserver/... ./trust
-KERNEL  = $(filter-out $(shell $(GO) list -e $(UNIT) ./e2e ./e2e/sim ./e2e/vm),$(shell $(GO) list -e ./...))
+KERNEL  = $(filter-out $(shell $(GO) list -e $(UNIT) ./e2e ./e2e/sim ./e2e/vm ./e2e/vm/machines),$(shell $(GO) list -e ./...))
 
 export CGO_ENABLED ?= 0
 # With -trimpath, all checkouts share build cache entries.
@@ -34,7 +34,7 @@ deps: ## install the packages that the tests need (root)
 # Results are never cached, because the cache cannot see the programs that tests
 # build and run. The timeout only catches hangs. `make lint` runs vet.
 GOTEST = $(GO) test -count=1 -vet=off -timeout 2h $(TESTFLAGS)
-SUITES := test-unit test-kernel test-sim test-e2e test-vm
+SUITES := test-unit test-kernel test-sim test-e2e test-vm test-machines
 
 # Programs that tests build link faster without DWARF. System programs come
 # before wrappers such as pyenv's python3.
@@ -46,7 +46,7 @@ $(SUITES): deps
 test: ## the short tier: every package and one real migration of each main kind (root)
 	@$(MAKE) --no-print-directory -j1 -k $(SUITES) TESTFLAGS="-short $(TESTFLAGS)"
 
-test-full: ## every test: the next five targets and the demo (root)
+test-full: ## every test: the next six targets and the demo (root)
 	@$(MAKE) --no-print-directory -j1 -k $(SUITES) demo
 
 # The root package only reads source files. The race detector triples the time of
@@ -76,13 +76,16 @@ test-e2e: ## real migrations between lab hosts (root)
 test-vm: ## kernel-dependent tests on Debian's kernels in QEMU
 	$(GOTEST) ./e2e/vm
 
+test-machines: ## the installed package on two complete Debian machines in QEMU (root)
+	$(GOTEST) ./e2e/vm/machines
+
 .PHONY: compat
 compat: ## all compatibility gates; lint and test each run a part
 	tools/compat
 	$(GOTEST) -run '^TestReleased' ./internal/compat ./agent ./cmd/migrate-agent ./cmd/migrate-coordinator
 
 # The release that this tree must work with.
-OLD ?= 22f9855
+OLD ?= 5088287
 
 .PHONY: test-versions
 test-versions: ## run a cluster that mixes this tree with revision OLD (root, git)
@@ -94,8 +97,8 @@ demo: ## migrate a process between three lab hosts (root)
 
 .PHONY: bench
 bench: ## downtime against revision BASELINE and CRIU, with a chart (root); BENCHFLAGS=-quick is shorter
-	$(GO) run ./e2e/bench -baseline $(or $(BASELINE),22f9855) -chart docs/downtime.svg $(BENCHFLAGS)
-	$(if $(BENCHFLAGS),,$(GO) run ./e2e/bench -memory -moves 3 -baseline $(or $(BASELINE),22f9855))
+	$(GO) run ./e2e/bench -baseline $(or $(BASELINE),5088287) -chart docs/downtime.svg $(BENCHFLAGS)
+	$(if $(BENCHFLAGS),,$(GO) run ./e2e/bench -memory -moves 3 -baseline $(or $(BASELINE),5088287))
 
 .PHONY: bench-more
 bench-more: ## downtime by memory size, with clients and with carried data (root); page stream throughput

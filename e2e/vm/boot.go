@@ -61,22 +61,28 @@ func (g *Guest) Boot(ctx context.Context, dir string, progress func(line string)
 		return err
 	}
 	console := filepath.Join(dir, "console.log")
-	args := []string{
-		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
-		// With a thread for each processor, qemu 7.2 keeps translations of code that another one is patching: the kernel then meets a
-		// breakpoint that is gone, for ever (TestPatchedKernel).
-		"-machine", "pc", "-accel", "tcg,thread=single", "-smp", fmt.Sprint(g.CPUs), "-m", fmt.Sprint(g.MemoryMB),
-		// Five levels of page tables are as slow as they are unusual. What qemu 7.2 makes of CMPXCHG16B brings Linux 6.12 down.
-		"-cpu", "max,la57=off,cx16=off",
+	args := append(Emulation(g.CPUs, g.MemoryMB),
 		"-kernel", g.Kernel.Image(), "-initrd", initrd,
 		"-append", "console=ttyS0 loglevel=4 panic=-1 softlockup_panic=1 watchdog_thresh=60 mitigations=off",
 		"-serial", "file:" + console, "-serial", "stdio",
-	}
+	)
 	if g.Link != nil {
 		args = append(args, "-device", fmt.Sprintf("virtio-net-pci,netdev=cable,romfile=,mac=52:54:00:77:%02x:%02x", g.Link.Own>>8, g.Link.Own&0xff),
 			"-netdev", fmt.Sprintf("socket,id=cable,udp=127.0.0.1:%d,localaddr=127.0.0.1:%d", g.Link.Other, g.Link.Own))
 	}
 	return g.run(exec.CommandContext(ctx, qemu, args...), console, progress, each)
+}
+
+// Emulation returns the QEMU arguments for an emulated PC without devices. QEMU exits when the guest reboots.
+func Emulation(cpus, memoryMB int) []string {
+	return []string{
+		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
+		// With a thread for each processor, qemu 7.2 keeps translations of code that another one is patching: the kernel then meets a
+		// breakpoint that is gone, for ever (TestPatchedKernel).
+		"-machine", "pc", "-accel", "tcg,thread=single", "-smp", fmt.Sprint(cpus), "-m", fmt.Sprint(memoryMB),
+		// Five levels of page tables are as slow as they are unusual. What qemu 7.2 makes of CMPXCHG16B brings Linux 6.12 down.
+		"-cpu", "max,la57=off,cx16=off",
+	}
 }
 
 func (g *Guest) run(cmd *exec.Cmd, console string, progress func(line string), each func(Outcome)) error {

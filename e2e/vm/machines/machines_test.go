@@ -1,0 +1,24 @@
+package machines
+
+import "testing"
+
+// cases run one after the other on each pair of machines. A case starts its workloads on host-a, with its own service
+// addresses, and leaves none running.
+var cases = []struct {
+	name string
+	test func(*testing.T, cluster)
+}{
+	{"DockerProfile", testDockerProfile},
+	{"UnitProfiles", testUnitProfiles},
+}
+
+func runCases(t *testing.T, c cluster) {
+	for _, tt := range cases {
+		t.Run(tt.name, func(t *testing.T) { tt.test(t, c.with(t)) })
+	}
+}
+
+// A move there and back covers both directions between the kernels.
+func TestDebian12(t *testing.T) { runCases(t, newCluster(t, Debian12, "6.12", "6.1")) }
+
+func TestDebian13(t *testing.T) { runCases(t, newCluster(t, Debian13, "6.12", "6.12")) }
