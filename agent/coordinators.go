@@ -32,6 +32,7 @@ type coordinators struct {
 	mu    sync.Mutex
 	open  map[string]link // by name; nil: it is closed
 	first string          // answered last, so it is asked first
+	slow  int             // consecutive rounds in which every coordinator timed out
 }
 
 // A link is a connection to a coordinator.
@@ -121,7 +122,7 @@ func (c *coordinators) connect(m member.Member) (*grpc.ClientConn, error) {
 		// A promise may wait for this connection: try again soon, for ever.
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
-			MinConnectTimeout: 2 * time.Second,
+			MinConnectTimeout: 5 * time.Second,
 		}),
 		// What a coordinator's machine has not acknowledged for so long breaks
 		// the connection: otherwise one that was gone for a while, together with
@@ -149,28 +150,43 @@ func (c *coordinators) warm() {
 	}
 }
 
-// ask calls one coordinator after the other until one answers, with whatever.
+// ask calls one coordinator after the other until one answers, with whatever. The timeout is short so that a freeze does not
+// wait for a lost coordinator. It doubles while all of them exceed it, since they may only be slow.
 func (c *coordinators) ask(ctx context.Context, call func(context.Context, migratev1.CoordinatorClient) error) error {
+	const maxDoublings = 3
+	c.mu.Lock()
+	slow := c.slow
+	c.mu.Unlock()
+	next := min(slow+1, maxDoublings)
 	err := errNoCoordinator
 	for _, m := range c.known() {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err = c.askOne(ctx, m, call); answered(err) {
-			c.prefer(m.Name)
+		if err = c.askOne(ctx, m, c.patience<<slow, call); answered(err) {
+			c.noteRound(m.Name, 0)
 			return err
 		}
+		if status.Code(err) != codes.DeadlineExceeded && m.Status == member.Alive {
+			next = 0
+		}
 	}
-	c.prefer("")
+	c.noteRound("", next)
 	return err
 }
 
-func (c *coordinators) askOne(ctx context.Context, m member.Member, call func(context.Context, migratev1.CoordinatorClient) error) error {
+func (c *coordinators) noteRound(answered string, slow int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.first, c.slow = answered, slow
+}
+
+func (c *coordinators) askOne(ctx context.Context, m member.Member, timeout time.Duration, call func(context.Context, migratev1.CoordinatorClient) error) error {
 	conn, err := c.connect(m)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return call(ctx, migratev1.NewCoordinatorClient(conn))
 }

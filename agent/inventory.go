@@ -53,7 +53,7 @@ func isCalled(pid int, name string) bool {
 
 // processes lists what could be moved from here. Whether a process can be in
 // every detail, only Inspect finds out.
-func (a *Agent) processes() ([]migrate.Process, error) {
+func (a *Agent) processes(ctx context.Context) ([]migrate.Process, error) {
 	pids, err := procfs.All()
 	if err != nil {
 		return nil, fmt.Errorf("listing processes: %w", err)
@@ -71,7 +71,9 @@ func (a *Agent) processes() ([]migrate.Process, error) {
 			list = append(list, p)
 		}
 	}
-	labelWorkloads(list)
+	if err := labelWorkloads(ctx, list); err != nil {
+		return nil, err
+	}
 	return withoutHooks(list), nil
 }
 

@@ -39,7 +39,7 @@ func (a *Agent) measureLoad(ctx context.Context, window time.Duration) (*migrate
 	if p := sample.Pressure; p != nil {
 		resp.Pressure = &migratev1.Pressure{Cpu: p.CPU, Memory: p.Memory, Io: p.IO}
 	}
-	list, err := a.processes()
+	list, err := a.processes(ctx)
 	for _, p := range processesToProto(list) {
 		u := sample.Processes[int(p.GetPid())]
 		resp.Processes = append(resp.Processes, &migratev1.ProcessLoad{Process: p, Running: u.Running, Waiting: u.Waiting})

@@ -33,8 +33,12 @@ func Helper(args []string) func() error {
 	return nil
 }
 
-// managerTimeout bounds the start or removal of a workload by its manager.
-const managerTimeout = 100 * time.Second
+// These catch a manager that hangs, and allow for a host that is fifty times slower than usual. Each is shorter
+// than the coordinator's timeout for the call, so that the error names the manager.
+const (
+	managerTimeout = 4 * time.Minute  // to describe, check, start or remove a workload
+	labelTimeout   = 45 * time.Second // to list the workloads
+)
 
 // managers is what the migrations of all workloads on a host share.
 type managers struct {
@@ -146,21 +150,14 @@ func (m *managed) setup(migration string, o migrate.Options, w *image.Workload) 
 	}
 }
 
-// labelTimeout bounds the wait for a manager that does not answer.
-const labelTimeout = 2 * time.Second
-
-// labelWorkloads names the containers and units in a list of processes.
-func labelWorkloads(list []migrate.Process) {
-	ctx, cancel := context.WithTimeout(context.Background(), labelTimeout)
+// labelWorkloads names the containers and units in a list of processes. After an error, a process
+// without a label may be either.
+func labelWorkloads(ctx context.Context, list []migrate.Process) error {
+	ctx, cancel := withManagerTimeout(ctx, labelTimeout)
 	defer cancel()
-	var finder workload.Finder
-	for i := range list {
-		found := finder.Container(ctx, list[i].PID)
-		if found == nil && list[i].PPID == 1 {
-			found = finder.Unit(ctx, list[i].PID)
-		}
-		if found != nil {
-			list[i].Workload = found.Label()
-		}
-	}
+	return workload.Label(ctx, list)
+}
+
+func withManagerTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeoutCause(ctx, d, fmt.Errorf("timed out after %v", d))
 }

@@ -27,18 +27,22 @@ type managedSource struct {
 }
 
 // find returns nil for a process that migrates as a plain tree. A unit is migrated as such only on request.
-func (managedSource) find(ctx context.Context, c SourceConfig) *workload.Found {
+func (managedSource) find(ctx context.Context, c SourceConfig) (*workload.Found, []migrate.Finding) {
 	if c.Checkpoint {
-		return nil
+		return nil, nil
 	}
-	var finder workload.Finder
-	if found := finder.Container(ctx, c.PID); found != nil || len(c.Options.Workloads) == 0 {
-		return found
+	ctx, cancel := withManagerTimeout(ctx, labelTimeout)
+	defer cancel()
+	found, err := workload.ContainerOf(ctx, c.PID)
+	if found == nil && err == nil && len(c.Options.Workloads) > 0 {
+		if found, err = workload.UnitOf(c.PID); found != nil && !migrate.MatchesWorkload(c.Options.Workloads, found.Label()) {
+			return nil, nil
+		}
 	}
-	if found := workload.UnitOf(c.PID); found != nil && migrate.MatchesWorkload(c.Options.Workloads, found.Label()) {
-		return found
+	if err != nil {
+		return nil, []migrate.Finding{workload.Blocker(err)}
 	}
-	return nil
+	return found, nil
 }
 
 // open describes a workload and starts its worker.
@@ -46,6 +50,8 @@ func (s managedSource) open(ctx context.Context, c SourceConfig, found *workload
 	if blockers := s.refuse(c.Options, nil); len(blockers) > 0 {
 		return nil, nil, blockers, nil
 	}
+	ctx, cancel := withManagerTimeout(ctx, managerTimeout)
+	defer cancel()
 	d, err := s.Describe(ctx, found, c.Options)
 	if err != nil {
 		return nil, nil, []migrate.Finding{workload.Blocker(err)}, nil
@@ -59,7 +65,11 @@ func (s managedSource) open(ctx context.Context, c SourceConfig, found *workload
 }
 
 func (s managedSource) Inspect(ctx context.Context, c SourceConfig) (Inspection, error) {
-	found := s.find(ctx, c)
+	found, blockers := s.find(ctx, c)
+	if len(blockers) > 0 {
+		root, _ := source.Describe(c.PID) // it may have exited
+		return Inspection{Tree: []migrate.Process{root}, Blockers: blockers}, nil
+	}
 	if found == nil {
 		return s.Source.Inspect(ctx, c)
 	}
@@ -98,7 +108,10 @@ func (s managedSource) Inspect(ctx context.Context, c SourceConfig) (Inspection,
 }
 
 func (s managedSource) Start(ctx context.Context, c SourceConfig) (Outgoing, error) {
-	found := s.find(ctx, c)
+	found, blockers := s.find(ctx, c)
+	if len(blockers) > 0 {
+		return nil, blockedOf(&source.BlockedError{Blockers: blockers})
+	}
 	if found == nil {
 		return s.Source.Start(ctx, c)
 	}
@@ -285,7 +298,7 @@ func (o *managedOutgoing) retire(ctx context.Context) error {
 	if o.retired {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), managerTimeout)
+	ctx, cancel := withManagerTimeout(context.WithoutCancel(ctx), managerTimeout)
 	defer cancel()
 	if err := o.Remove(ctx, &o.plan.Instance); err != nil {
 		return fmt.Errorf("retiring the source's copy: %w", err)

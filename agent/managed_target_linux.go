@@ -28,6 +28,8 @@ func (t managedTarget) Check(ctx context.Context, inventory *image.Image, o migr
 	if inventory.Workload == nil {
 		return t.Target.Check(ctx, inventory, o)
 	}
+	ctx, cancel := withManagerTimeout(ctx, managerTimeout)
+	defer cancel()
 	blockers, warnings = t.check(ctx, inventory, o, new(workload.InstanceOf(inventory.Workload, "")))
 	return blockers, warnings, nil
 }
@@ -47,7 +49,7 @@ func (t managedTarget) Reserve(ctx context.Context, c TargetConfig) (shell Incom
 		return t.Target.Reserve(ctx, c)
 	}
 	// The caller's timeout is meant for a skeleton alone.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), managerTimeout)
+	ctx, cancel := withManagerTimeout(context.WithoutCancel(ctx), managerTimeout)
 	defer cancel()
 	i := &managedIncoming{managed: managed{managers: t.managers, store: c.Save}}
 	i.plan.Instance = workload.InstanceOf(c.Inventory.Workload, c.Migration)
@@ -189,6 +191,8 @@ func (i *managedIncoming) Commit(ctx context.Context, announce func()) (Ran, err
 	if i.ran.NeverRan {
 		return *i.ran, i.remove(ctx)
 	}
+	ctx, cancel := withManagerTimeout(context.WithoutCancel(ctx), managerTimeout)
+	defer cancel()
 	if err := i.Finish(ctx, &i.plan.Instance); err != nil {
 		return Ran{}, err
 	}
@@ -236,7 +240,7 @@ func (i *managedIncoming) Release(ctx context.Context) error {
 }
 
 func (i *managedIncoming) remove(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), managerTimeout)
+	ctx, cancel := withManagerTimeout(context.WithoutCancel(ctx), managerTimeout)
 	defer cancel()
 	i.plan.NAT.Forget()
 	return i.Remove(ctx, &i.plan.Instance)

@@ -199,8 +199,8 @@ func (o orders) Describe(_ context.Context, req *migratev1.DescribeRequest) (*mi
 }
 
 // ListProcesses lists the processes that could be moved.
-func (o orders) ListProcesses(context.Context, *migratev1.ListProcessesRequest) (*migratev1.ListProcessesResponse, error) {
-	list, err := o.agent.processes()
+func (o orders) ListProcesses(ctx context.Context, _ *migratev1.ListProcessesRequest) (*migratev1.ListProcessesResponse, error) {
+	list, err := o.agent.processes(ctx)
 	if err != nil {
 		return nil, status.Error(codes.Internal, err.Error())
 	}

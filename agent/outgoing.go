@@ -191,7 +191,7 @@ func (o *outgoing) Unfrozen() {
 }
 
 // hushTimeout bounds how long a frozen process waits for the host to be silent.
-const hushTimeout = time.Second
+const hushTimeout = 10 * time.Second
 
 // awaitHush returns when the host is silent, if it is to be.
 func (o *outgoing) awaitHush() error {

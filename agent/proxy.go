@@ -39,7 +39,7 @@ func (a *Agent) serveSockets() error {
 	transport := &http.Transport{
 		TLSClientConfig:     cmp.Or(a.config.Operator, a.config.Credentials).Client(trust.AllowRoles(trust.RoleCoordinator)),
 		DialContext:         (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
-		TLSHandshakeTimeout: 2 * time.Second,
+		TLSHandshakeTimeout: 10 * time.Second,
 		IdleConnTimeout:     time.Minute,
 		MaxIdleConnsPerHost: 128, // or each of many who poll costs a handshake
 	}

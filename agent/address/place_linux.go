@@ -65,7 +65,7 @@ func Put(p netip.Prefix) (put bool, err error) {
 }
 
 // localTimeout bounds how long the kernel takes to make an address usable.
-const localTimeout = time.Second
+const localTimeout = 10 * time.Second
 
 // awaitLocal returns when packets to the address are this host's: with IPv6 that
 // comes a moment after the address (addrconf_dad_work, net/ipv6/addrconf.c).

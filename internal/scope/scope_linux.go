@@ -23,7 +23,7 @@ const AnchorName = "pagurus-scope"
 const (
 	slice, unit  = "system.slice", "pagurus.scope"
 	anchorGroup  = "anchor"
-	startTimeout = 30 * time.Second
+	startTimeout = 2 * time.Minute
 )
 
 // A Scope is the transient unit pagurus.scope. It may not be running.

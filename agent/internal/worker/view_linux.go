@@ -74,8 +74,11 @@ func (v View) join() (bool, error) {
 	pidfd, err := unix.PidfdOpen(v.PID, 0)
 	if err == nil {
 		defer unix.Close(pidfd)
-		if stat, err := (procfs.Process{PID: v.PID}).Stat(); err != nil || stat.StartTime != v.Start {
-			return false, nil //nolint:nilerr // it has exited
+		switch stat, err := (procfs.Process{PID: v.PID}).Stat(); {
+		case errors.Is(err, procfs.ErrGone), errors.Is(err, os.ErrNotExist):
+			return false, nil
+		case err != nil || stat.StartTime != v.Start:
+			return false, err
 		}
 		err = unix.Setns(pidfd, unix.CLONE_NEWNS|unix.CLONE_NEWNET|unix.CLONE_NEWIPC)
 	}

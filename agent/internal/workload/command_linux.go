@@ -1,10 +1,11 @@
 package workload
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -17,9 +18,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/osthread"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
-const searchPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+// Tests replace these.
+var (
+	searchPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+	systemdDir = "/run/systemd/system" // exists if systemd manages the host; see sd_booted(3)
+)
 
 // lookPath does not depend on the agent's environment.
 func lookPath(program string) (string, error) {
@@ -49,19 +55,37 @@ func output(ctx context.Context, program string, args ...string) (string, error)
 	if err != nil {
 		return "", err
 	}
-	return run(cmd, program)
+	return run(ctx, cmd, program)
 }
 
-func run(cmd *exec.Cmd, name string) (string, error) {
-	var stdout, stderr bytes.Buffer
+// run collects the output in memory files. A pipe may be held open by a daemon that the command starts, and
+// giving up on it after a delay could truncate the output on a slow host.
+func run(ctx context.Context, cmd *exec.Cmd, name string) (string, error) {
+	var streams [2]*os.File
+	for i := range streams {
+		fd, err := unix.MemfdCreate("output", unix.MFD_CLOEXEC)
+		if err != nil {
+			return "", os.NewSyscallError("memfd_create", err)
+		}
+		streams[i] = os.NewFile(uintptr(fd), "the output of "+name)
+		defer streams[i].Close()
+	}
 	if cmd.Stdout == nil {
-		cmd.Stdout, cmd.Stderr = &stdout, &stderr
+		cmd.Stdout, cmd.Stderr = streams[0], streams[1]
 	}
-	if err := osthread.Do(cmd.Run); err != nil && !errors.Is(err, exec.ErrWaitDelay) { // Pdeathsig follows the thread
-		lines := strings.Split(strings.TrimSpace(stderr.String()), "\n")
-		return "", fmt.Errorf("%s: %w: %s", name, err, lines[len(lines)-1])
+	read := func(file *os.File) (string, error) {
+		text, err := io.ReadAll(io.NewSectionReader(file, 0, 1<<62))
+		return strings.TrimSpace(string(text)), err
 	}
-	return strings.TrimSpace(stdout.String()), nil
+	switch err := osthread.Do(cmd.Run); { // Pdeathsig follows the thread
+	case err == nil || errors.Is(err, exec.ErrWaitDelay):
+		return read(streams[0])
+	case ctx.Err() != nil:
+		return "", fmt.Errorf("%s did not finish: %w", name, context.Cause(ctx))
+	default:
+		said, _ := read(streams[1]) // it only adds detail
+		return "", fmt.Errorf("%s: %w: %s", name, err, said[strings.LastIndexByte(said, '\n')+1:])
+	}
 }
 
 // detach has a command leave the agent's cgroup, umask and OOM protection. Its children supervise a workload.
@@ -95,6 +119,14 @@ func await(ctx context.Context, what string, done func() (bool, error)) error {
 		case <-time.After(pause):
 		}
 	}
+}
+
+// unlessGone drops the error of reading a process or file that no longer exists.
+func unlessGone(err error) error {
+	if errors.Is(err, procfs.ErrGone) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH) {
+		return nil
+	}
+	return err
 }
 
 func exists(path string) bool {

@@ -137,16 +137,25 @@ func checkSharing(f *Found, w *image.Workload, volumes []Volume) error {
 	pids, err := procfs.All()
 	for _, pid := range pids {
 		other := procfs.Process{PID: pid}
-		if status, err := other.Status(); err != nil || pid == f.PID || len(status.NSPIDs) < 2 || status.NSPIDs[1] != 1 {
+		if status, err := other.Status(); unlessGone(err) != nil {
+			return err
+		} else if err != nil || pid == f.PID || len(status.NSPIDs) < 2 || status.NSPIDs[1] != 1 {
 			continue
 		}
 		for _, name := range []string{"net", "ipc", "uts"} {
-			ours, _ := self.Link("ns/" + name)
-			if theirs, _ := other.Link("ns/" + name); w.Has(name) && ours == theirs {
+			ours, err1 := self.Link("ns/" + name)
+			theirs, err2 := other.Link("ns/" + name)
+			if err := errors.Join(err1, unlessGone(err2)); err != nil {
+				return err
+			}
+			if w.Has(name) && ours == theirs {
 				return refusef("stop the other container", "container %s shares its %s namespace with the container of process %d", f.Name, name, pid)
 			}
 		}
-		theirs, _ := other.Mounts() // it may have exited
+		theirs, err := other.Mounts()
+		if unlessGone(err) != nil && !errors.Is(err, unix.EINVAL) { // EINVAL: it is a zombie
+			return err
+		}
 		for _, m := range mounts {
 			if slices.ContainsFunc(theirs, func(t *procfs.Mount) bool { return t.Major == m.Major && t.Minor == m.Minor && t.Root == m.Root }) {
 				return refusef("stop the other container", "the volume at %s of container %s is also in use by the container of process %d", m.Mountpoint, f.Name, pid)

@@ -48,7 +48,11 @@ const runcOptions = "containerd.runc.v1.Options"
 
 // use calls f with a connection to the containerd that runs on this host.
 func (s *containerdSpec) use(ctx context.Context, f func(context.Context, *grpc.ClientConn) error) error {
-	sockets := slices.DeleteFunc(listeners(Containerd), func(path string) bool { return strings.HasSuffix(path, ".ttrpc") || strings.Contains(path, "debug") })
+	_, sockets, err := listeners(Containerd)
+	if err != nil {
+		return fmt.Errorf("looking for containerd: %w", err)
+	}
+	sockets = slices.DeleteFunc(sockets, func(path string) bool { return strings.HasSuffix(path, ".ttrpc") || strings.Contains(path, "debug") })
 	if slices.Contains(sockets, s.Address) {
 		sockets = []string{s.Address}
 	}
@@ -75,7 +79,9 @@ func (c containerd) describe(ctx context.Context, f *Found, o migrate.Options, d
 	if len(config.Hooks) > 0 {
 		return refusef("create it with ctr, Podman or Docker", "container %s has OCI hooks, whose state would stay on the source", f.Name)
 	}
-	spec.Binds = d.describeBinds(f.bundle, config.Mounts, o)
+	if spec.Binds, err = d.describeBinds(f.bundle, config.Mounts, o); err != nil {
+		return err
+	}
 	err = spec.use(ctx, func(ctx context.Context, conn *grpc.ClientConn) error {
 		got, err := containers.NewContainersClient(conn).Get(ctx, &containers.GetContainerRequest{ID: f.ID})
 		if err != nil {
@@ -147,11 +153,15 @@ func (c containerd) check(ctx context.Context, in *Instance) error {
 		if err := errors.Join(checkVersion(Containerd, v.GetVersion(), "1.6.", "1.7.", "2."), checkRunc(ctx)); err != nil {
 			return err
 		}
-		if _, err := snapshots.NewSnapshotsClient(conn).Stat(ctx, &snapshots.StatSnapshotRequest{Snapshotter: container.GetSnapshotter(), Key: spec.Parent}); err != nil {
+		if _, err := snapshots.NewSnapshotsClient(conn).Stat(ctx, &snapshots.StatSnapshotRequest{Snapshotter: container.GetSnapshotter(), Key: spec.Parent}); status.Code(err) == codes.NotFound {
 			return refusef("copy the source's image to the destination (ctr images export, ctr images import)", "the destination has not unpacked the same image %s", container.GetImage())
+		} else if err != nil {
+			return fmt.Errorf("asking containerd for the image: %w", err)
 		}
-		if _, err := containers.NewContainersClient(conn).Get(ctx, &containers.GetContainerRequest{ID: in.Name}); status.Code(err) != codes.NotFound {
-			return errors.Join(refuseName(in.Name, "ctr containers delete"), err)
+		if _, err := containers.NewContainersClient(conn).Get(ctx, &containers.GetContainerRequest{ID: in.Name}); err == nil {
+			return refuseName(in.Name, "ctr containers delete")
+		} else if status.Code(err) != codes.NotFound {
+			return fmt.Errorf("asking containerd for its containers: %w", err)
 		}
 		return checkBinds(spec.Binds)
 	})

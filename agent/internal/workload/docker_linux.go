@@ -2,20 +2,19 @@ package workload
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"net"
 	"net/http"
 	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -34,9 +33,16 @@ type dockerSpec struct {
 
 // dockerSocket finds the API socket of the dockerd that runs on this host.
 func dockerSocket() (string, error) {
-	sockets := listeners("dockerd")
-	for _, pid := range daemons("dockerd") {
-		if path, ok := strings.CutPrefix(flagIn(argumentsOf(pid), "-H", "--host"), "unix://"); ok && slices.Contains(sockets, path) {
+	pids, sockets, err := listeners("dockerd")
+	if err != nil {
+		return "", fmt.Errorf("looking for dockerd: %w", err)
+	}
+	for _, pid := range pids {
+		args, err := argumentsOf(pid)
+		if unlessGone(err) != nil {
+			return "", err
+		}
+		if path, ok := strings.CutPrefix(flagIn(args, "-H", "--host"), "unix://"); ok && slices.Contains(sockets, path) {
 			return path, nil
 		}
 	}
@@ -48,7 +54,10 @@ func dockerSocket() (string, error) {
 	return "", refusef("start Docker on that host", "no dockerd listens on a Unix socket")
 }
 
-// dockerCall makes one request. A missing object is fs.ErrNotExist.
+// errDockerNotFound is Docker's answer for a missing object. A missing socket is a different error.
+var errDockerNotFound = errors.New("not found")
+
+// dockerCall makes one request.
 func dockerCall(ctx context.Context, method, path string, in, out any) error {
 	socket, err := dockerSocket()
 	if err != nil {
@@ -79,9 +88,9 @@ func dockerCall(ctx context.Context, method, path string, in, out any) error {
 	var problem struct{ Message string }
 	switch _ = json.Unmarshal(body, &problem); {
 	case resp.StatusCode == http.StatusNotFound:
-		return fmt.Errorf("docker: %s: %w", problem.Message, fs.ErrNotExist)
+		return fmt.Errorf("docker: %s: %w", problem.Message, errDockerNotFound)
 	case resp.StatusCode >= http.StatusBadRequest:
-		return fmt.Errorf("docker: %s", problem.Message)
+		return fmt.Errorf("docker: %s", cmp.Or(problem.Message, resp.Status))
 	case out == nil:
 		return nil
 	}
@@ -92,17 +101,26 @@ func dockerGet(ctx context.Context, path string, out any) error {
 	return dockerCall(ctx, http.MethodGet, path, nil, out)
 }
 
+// dockerFind reports whether an object exists.
+func dockerFind(ctx context.Context, path string, out any) (bool, error) {
+	err := dockerGet(ctx, path, out)
+	if errors.Is(err, errDockerNotFound) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
 type dockerListed struct {
 	ID    string
 	Names []string
 }
 
-// dockerNames returns the names of running containers by ID, as far as Docker answers quickly.
-func dockerNames(ctx context.Context) map[string]string {
-	ctx, cancel := context.WithTimeout(ctx, 1500*time.Millisecond)
-	defer cancel()
+// dockerNames returns the names of running containers by ID.
+func dockerNames(ctx context.Context) (map[string]string, error) {
 	var list []dockerListed
-	_ = dockerGet(ctx, "/containers/json", &list)
+	if err := dockerGet(ctx, "/containers/json", &list); err != nil {
+		return nil, err
+	}
 	names := make(map[string]string)
 	for _, c := range list {
 		for _, name := range c.Names {
@@ -111,7 +129,7 @@ func dockerNames(ctx context.Context) map[string]string {
 			}
 		}
 	}
-	return names
+	return names, nil
 }
 
 type dockerInspection struct {
@@ -155,7 +173,11 @@ func (k docker) describe(ctx context.Context, f *Found, o migrate.Options, d *De
 	}
 	for _, m := range c.Mounts {
 		if m.Type == "bind" {
-			spec.Binds = append(spec.Binds, d.describeBind(m.Source, m.Destination, m.RW, o))
+			b, err := d.describeBind(m.Source, m.Destination, m.RW, o)
+			if err != nil {
+				return err
+			}
+			spec.Binds = append(spec.Binds, b)
 		}
 	}
 	if err := spec.noteVolumes(ctx, &c); err != nil {
@@ -240,26 +262,38 @@ func (k docker) check(ctx context.Context, in *Instance) error {
 	if _, err := k.runtime(ctx); err != nil {
 		return err
 	}
-	if dockerImageID(ctx, spec.ImageID) == "" {
+	if id, err := dockerImageID(ctx, spec.ImageID); err != nil {
+		return err
+	} else if id == "" {
 		name := field[string](spec.Config, "Image")
-		return refuseImage(Docker, name, spec.ImageID, dockerImageID(ctx, name))
+		if id, err = dockerImageID(ctx, name); err != nil {
+			return err
+		}
+		return refuseImage(Docker, name, spec.ImageID, id)
 	}
-	var same dockerInspection // the name may also be a prefix of an ID
-	if dockerGet(ctx, "/containers/"+in.Name+"/json", &same) == nil && same.Name == "/"+in.Name {
+	var same []dockerListed // not by its path, where the name may also be a prefix of IDs
+	if err := dockerGet(ctx, "/containers/json?all=1", &same); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(same, func(c dockerListed) bool { return slices.Contains(c.Names, "/"+in.Name) }) {
 		return refuseName(in.Name, "docker rm")
 	}
-	if spec.Network != "" && dockerGet(ctx, "/networks/"+url.PathEscape(spec.Network), nil) != nil {
-		return refusef("create it there with docker network create", "the destination does not have the network %s", spec.Network)
+	if spec.Network != "" {
+		if found, err := dockerFind(ctx, "/networks/"+url.PathEscape(spec.Network), nil); err != nil {
+			return err
+		} else if !found {
+			return refusef("create it there with docker network create", "the destination does not have the network %s", spec.Network)
+		}
 	}
 	if err := checkBinds(spec.Binds); err != nil {
 		return err
 	}
 	var have []string
 	for _, v := range spec.Volumes {
-		if err := dockerGet(ctx, "/volumes/"+url.PathEscape(v.Name), nil); err == nil {
-			have = append(have, v.Name)
-		} else if !errors.Is(err, fs.ErrNotExist) {
+		if found, err := dockerFind(ctx, "/volumes/"+url.PathEscape(v.Name), nil); err != nil {
 			return err
+		} else if found {
+			have = append(have, v.Name)
 		}
 	}
 	in.Created, err = checkVolumes(Docker, spec.Volumes, have)
@@ -267,10 +301,10 @@ func (k docker) check(ctx context.Context, in *Instance) error {
 }
 
 // dockerImageID is empty if there is no such image.
-func dockerImageID(ctx context.Context, name string) string {
+func dockerImageID(ctx context.Context, name string) (string, error) {
 	var image struct{ ID string }
-	_ = dockerGet(ctx, "/images/"+url.PathEscape(name)+"/json", &image)
-	return image.ID
+	_, err := dockerFind(ctx, "/images/"+url.PathEscape(name)+"/json", &image)
+	return image.ID, err
 }
 
 func (k docker) start(ctx context.Context, s Start) (int, error) {
@@ -288,7 +322,9 @@ func (k docker) start(ctx context.Context, s Start) (int, error) {
 	}
 	labels[migrationLabel] = s.Migration
 	body.set("Labels", labels)
-	if dockerImageID(ctx, field[string](body, "Image")) != spec.ImageID {
+	if id, err := dockerImageID(ctx, field[string](body, "Image")); err != nil {
+		return 0, err
+	} else if id != spec.ImageID {
 		body.set("Image", spec.ImageID)
 	}
 	spec.HostConfig.set("Runtime", runtime)
@@ -329,7 +365,7 @@ func (k docker) remove(ctx context.Context, in *Instance) error {
 	}
 	for _, c := range all {
 		err := dockerCall(ctx, http.MethodDelete, "/containers/"+c.ID+"?force=1", nil, nil)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err != nil && !errors.Is(err, errDockerNotFound) {
 			return err
 		}
 	}

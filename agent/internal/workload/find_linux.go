@@ -1,12 +1,13 @@
 package workload
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"os"
 	"path"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
@@ -36,78 +37,113 @@ func (f *Found) Label() string {
 // runcRoot is where runc keeps the state of containers by default.
 const runcRoot = "/run/runc"
 
-// A Finder identifies workloads. It caches what it learns, so use one for each listing. The zero value is ready.
-type Finder struct {
-	runc   map[int]runcState
-	docker map[string]string // names by ID
-	units  map[string]int    // main PIDs by name
-}
-
-// Container returns nil unless a process is the init of a container.
-func (r *Finder) Container(ctx context.Context, pid int) *Found {
-	status, err := procfs.Process{PID: pid}.Status()
-	if err != nil || len(status.NSPIDs) != 2 || status.NSPIDs[1] != 1 {
+// Label sets the Workload of each process that is the init of a container or the main process of a service.
+// If a manager does not answer, the labels are incomplete and must not be used.
+func Label(ctx context.Context, list []migrate.Process) error {
+	var r finder
+	services := make(map[int]*Found) // by index
+	var names []string
+	for i, p := range list {
+		found, err := r.container(ctx, p.PID)
+		if found != nil {
+			list[i].Workload = found.Label()
+		} else if err == nil && p.PPID == 1 {
+			if found, err = UnitOf(p.PID); found != nil {
+				services[i], names = found, append(names, found.Name)
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if len(names) == 0 {
 		return nil
 	}
-	f := &Found{PID: pid, supervisor: status.PPID, arguments: argumentsOf(status.PPID)}
+	slices.Sort(names)
+	main, err := mainPIDs(ctx, slices.Compact(names)...)
+	if err != nil {
+		return fmt.Errorf("asking systemd for its services: %w", err)
+	}
+	for i, f := range services {
+		if main[f.Name] == f.PID {
+			list[i].Workload = f.Label()
+		}
+	}
+	return nil
+}
+
+// ContainerOf returns nil unless a process is the init of a container.
+func ContainerOf(ctx context.Context, pid int) (*Found, error) {
+	return new(finder).container(ctx, pid)
+}
+
+// A finder caches the managers' answers for one listing.
+type finder struct {
+	runc   map[int]runcState
+	docker map[string]string // names by ID
+}
+
+func (r *finder) container(ctx context.Context, pid int) (*Found, error) {
+	status, err := procfs.Process{PID: pid}.Status()
+	if err != nil || len(status.NSPIDs) != 2 || status.NSPIDs[1] != 1 {
+		return nil, unlessGone(err)
+	}
 	parent, err := procfs.Process{PID: status.PPID}.Status()
+	if err != nil || parent.UIDs[0] != 0 { // rootless, or an impostor whose arguments would choose what root runs
+		return nil, unlessGone(err)
+	}
+	f := &Found{PID: pid, supervisor: status.PPID}
+	if f.arguments, err = argumentsOf(status.PPID); err != nil {
+		return nil, unlessGone(err)
+	}
 	switch program := path.Base(f.arguments[0]); {
-	case err != nil:
-		return nil
-	case parent.UIDs[0] != 0: // rootless, or an impostor whose arguments would choose what root runs
-		return nil
 	case program == "conmon":
 		f.Manager, f.Name, f.ID, f.bundle = Podman, f.flag("-n"), f.flag("-c"), f.flag("-b")
 	case strings.HasPrefix(program, "containerd-shim"):
 		f.Manager, f.Name, f.ID = Containerd, f.flag("-id"), f.flag("-id")
-		if f.bundle, _ = (procfs.Process{PID: f.supervisor}).Link("cwd"); f.flag("-namespace") == "moby" {
-			if r.docker == nil {
-				r.docker = dockerNames(ctx)
-			}
-			if f.Manager = Docker; r.docker[f.ID] != "" {
-				f.Name = r.docker[f.ID]
+		if f.bundle, err = (procfs.Process{PID: f.supervisor}).Link("cwd"); err != nil {
+			return nil, unlessGone(err)
+		}
+		if f.flag("-namespace") != "moby" {
+			break
+		}
+		if r.docker == nil {
+			if r.docker, err = dockerNames(ctx); err != nil {
+				return nil, fmt.Errorf("asking Docker for its containers: %w", err)
 			}
 		}
+		f.Manager, f.Name = Docker, cmp.Or(r.docker[f.ID], f.ID) // it may be starting or stopping
 	default:
 		if r.runc == nil {
-			r.runc = runcStates()
+			if r.runc, err = runcStates(); err != nil {
+				return nil, fmt.Errorf("listing runc's containers: %w", err)
+			}
 		}
 		state, known := r.runc[pid]
 		if !known {
-			return nil
+			return nil, nil
 		}
 		f.Manager, f.Name, f.ID, f.bundle, f.supervisor = Runc, state.ID, state.ID, state.bundle(), 0
 	}
-	return f
+	return f, nil
 }
 
 // UnitOf returns nil unless a process belongs to a system service.
-func UnitOf(pid int) *Found {
+func UnitOf(pid int) (*Found, error) {
 	text, err := procfs.Process{PID: pid}.Read("cgroup")
 	_, group, _ := strings.Cut(string(text), "0::/")
 	parts := strings.Split(strings.TrimSpace(group), "/")
 	at := slices.IndexFunc(parts, func(part string) bool { return !strings.HasSuffix(part, ".slice") })
-	if err != nil || at < 1 || !strings.HasSuffix(parts[at], ".service") || strings.HasPrefix(parts[at], "user@") {
-		return nil
+	if err != nil || at < 1 || !strings.HasSuffix(parts[at], ".service") || strings.HasPrefix(parts[at], "user@") || !exists(systemdDir) {
+		return nil, unlessGone(err)
 	}
-	return &Found{PID: pid, Manager: Systemd, Name: parts[at]}
+	return &Found{PID: pid, Manager: Systemd, Name: parts[at]}, nil
 }
 
-// Unit returns nil unless a process is the main process of a system service.
-func (r *Finder) Unit(ctx context.Context, pid int) *Found {
-	f := UnitOf(pid)
-	if f != nil && r.units == nil {
-		r.units = mainPIDs(ctx)
-	}
-	if f == nil || r.units[f.Name] != pid {
-		return nil
-	}
-	return f
-}
-
-func argumentsOf(pid int) []string {
-	line, _ := procfs.Process{PID: pid}.Read("cmdline") // it may have exited
-	return strings.Split(strings.TrimSuffix(string(line), "\x00"), "\x00")
+// argumentsOf returns at least one element.
+func argumentsOf(pid int) ([]string, error) {
+	line, err := procfs.Process{PID: pid}.Read("cmdline")
+	return strings.Split(strings.TrimSuffix(string(line), "\x00"), "\x00"), err
 }
 
 // flag returns the supervisor's argument after a flag.
@@ -149,46 +185,71 @@ func (s runcState) bundle() string {
 }
 
 // runcStates returns the running containers by PID.
-func runcStates() map[int]runcState {
+func runcStates() (map[int]runcState, error) {
 	all := make(map[int]runcState)
-	paths, _ := filepath.Glob(filepath.Join(runcRoot, "*", "state.json"))
-	for _, path := range paths {
-		var s runcState
-		if readJSON(path, &s) != nil {
+	entries, err := os.ReadDir(runcRoot)
+	if unlessGone(err) != nil {
+		return nil, err
+	}
+	for _, e := range entries {
+		if !e.IsDir() {
 			continue
 		}
-		if stat, err := (procfs.Process{PID: s.PID}).Stat(); err == nil && stat.StartTime == s.Start {
+		var s runcState
+		var stat procfs.Stat
+		err := readJSON(filepath.Join(runcRoot, e.Name(), "state.json"), &s)
+		if err == nil {
+			stat, err = procfs.Process{PID: s.PID}.Stat()
+		}
+		if unlessGone(err) != nil {
+			return nil, err
+		}
+		if err == nil && stat.StartTime == s.Start {
 			all[s.PID] = s
 		}
 	}
-	return all
+	return all, nil
 }
 
 // daemons returns the PIDs of root's processes with a name, outside any container.
-func daemons(name string) (found []int) {
-	pids, _ := procfs.All()
+func daemons(name string) (found []int, err error) {
+	pids, err := procfs.All()
+	if err != nil {
+		return nil, err
+	}
 	for _, pid := range pids {
-		if comm, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/comm"); string(comm) != name+"\n" {
-			continue
+		proc := procfs.Process{PID: pid}
+		comm, err := proc.Read("comm")
+		if string(comm) == name+"\n" {
+			status, failed := proc.Status()
+			if err = failed; err == nil && status.UIDs[0] == 0 && len(status.NSPIDs) == 1 {
+				found = append(found, pid)
+			}
 		}
-		if status, err := (procfs.Process{PID: pid}).Status(); err == nil && status.UIDs[0] == 0 && len(status.NSPIDs) == 1 {
-			found = append(found, pid)
+		if unlessGone(err) != nil {
+			return nil, err
 		}
 	}
-	return found
+	return found, nil
 }
 
-// listeners returns the paths at which the daemons with a name listen. Only a socket that such a process
+// listeners returns the daemons with a name and the paths at which they listen. Only a socket that such a process
 // of this host holds is ever used, so no default path is assumed.
-func listeners(name string) (paths []string) {
+func listeners(name string) (pids []int, paths []string, err error) {
+	if pids, err = daemons(name); err != nil {
+		return nil, nil, err
+	}
 	held := make(map[string]bool)
-	for _, pid := range daemons(name) {
-		links, _ := procfs.Process{PID: pid}.FDLinks() // it may have exited
+	for _, pid := range pids {
+		links, err := procfs.Process{PID: pid}.FDLinks()
+		if unlessGone(err) != nil {
+			return nil, nil, err
+		}
 		for _, l := range links {
 			held[l.Target] = true
 		}
 	}
-	table, _ := os.ReadFile("/proc/net/unix")
+	table, err := os.ReadFile("/proc/net/unix")
 	for line := range strings.Lines(string(table)) {
 		const flagsAt, inodeAt, pathAt, accepting = 3, 6, 7, "00010000"
 		if f := strings.Fields(line); len(f) > pathAt && f[flagsAt] == accepting && held["socket:["+f[inodeAt]+"]"] && path.IsAbs(f[pathAt]) {
@@ -196,5 +257,5 @@ func listeners(name string) (paths []string) {
 		}
 	}
 	slices.Sort(paths)
-	return paths
+	return pids, paths, err
 }

@@ -293,7 +293,9 @@ func withoutFlag(args []string, names ...string) (rest []string) {
 
 func awaitPlaceholder(ctx context.Context, pid int) error {
 	return await(ctx, "the placeholder process", func() (bool, error) {
-		if stat, err := (procfs.Process{PID: pid}).Stat(); err != nil || stat.Exiting() {
+		if stat, err := (procfs.Process{PID: pid}).Stat(); unlessGone(err) != nil {
+			return false, err
+		} else if err != nil || stat.Exiting() {
 			return false, errors.New("the placeholder process exited right after its start")
 		}
 		return parasite.IsPlaceholder(pid), nil

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"maps"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -45,6 +46,23 @@ func (s *podmanSpec) arguments(args ...string) (all []string) {
 
 func (s *podmanSpec) run(ctx context.Context, args ...string) (string, error) {
 	return output(ctx, Podman, s.arguments(append([]string{"--runtime=runc"}, args...)...)...)
+}
+
+// has reports whether an image, container or network exists. Only exit code 1 means that it does not.
+func (s *podmanSpec) has(ctx context.Context, kind, name string) (bool, error) {
+	_, err := s.run(ctx, kind, "exists", "--", name)
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 1 {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// imageID is empty if there is no such image.
+func (s *podmanSpec) imageID(ctx context.Context, name string) (string, error) {
+	if found, err := s.has(ctx, "image", name); !found {
+		return "", err
+	}
+	return s.run(ctx, "image", "inspect", "--format={{.Id}}", "--", name)
 }
 
 func (s *podmanSpec) inspect(ctx context.Context, id string) (*podmanInspection, error) {
@@ -92,7 +110,11 @@ func (p podman) describe(ctx context.Context, f *Found, o migrate.Options, d *De
 	}
 	for _, m := range c.Mounts {
 		if m.Type == "bind" {
-			spec.Binds = append(spec.Binds, d.describeBind(m.Source, m.Destination, m.RW, o))
+			b, err := d.describeBind(m.Source, m.Destination, m.RW, o)
+			if err != nil {
+				return err
+			}
+			spec.Binds = append(spec.Binds, b)
 		}
 	}
 	if spec.Volumes, err = spec.volumesOf(ctx, c); err != nil {
@@ -140,15 +162,24 @@ func (p podman) check(ctx context.Context, in *Instance) error {
 	if err := errors.Join(checkVersion(Podman, version, "4.", "5."), checkRunc(ctx)); err != nil {
 		return err
 	}
-	if _, err := spec.run(ctx, "image", "exists", "--", spec.ImageID); err != nil {
-		found, _ := spec.run(ctx, "image", "inspect", "--format={{.Id}}", "--", spec.Image)
-		return refuseImage(Podman, spec.Image, spec.ImageID, found)
+	if found, err := spec.has(ctx, "image", spec.ImageID); err != nil {
+		return err
+	} else if !found {
+		id, err := spec.imageID(ctx, spec.Image)
+		if err != nil {
+			return err
+		}
+		return refuseImage(Podman, spec.Image, spec.ImageID, id)
 	}
-	if _, err := spec.run(ctx, "container", "exists", in.Name); err == nil {
+	if found, err := spec.has(ctx, "container", in.Name); err != nil {
+		return err
+	} else if found {
 		return refuseName(in.Name, "podman rm")
 	}
 	if spec.Network != "" {
-		if _, err := spec.run(ctx, "network", "exists", "--", spec.Network); err != nil {
+		if found, err := spec.has(ctx, "network", spec.Network); err != nil {
+			return err
+		} else if !found {
 			return refusef("create it there with podman network create", "the destination does not have the network %s", spec.Network)
 		}
 	}
@@ -174,7 +205,9 @@ func (p podman) start(ctx context.Context, s Start) (int, error) {
 		return 0, err
 	}
 	image := spec.ImageID
-	if id, _ := spec.run(ctx, "image", "inspect", "--format={{.Id}}", "--", spec.Image); id == image {
+	if id, err := spec.imageID(ctx, spec.Image); err != nil {
+		return 0, err
+	} else if id == image {
 		image = spec.Image // so that podman ps shows the name
 	}
 	flags, file, environment := hideVariables(spec.Create)
@@ -187,7 +220,7 @@ func (p podman) start(ctx context.Context, s Start) (int, error) {
 		return 0, err
 	}
 	create.Stdin, create.Env = strings.NewReader(file), append(create.Env, environment...)
-	id, err := run(create, Podman)
+	id, err := run(ctx, create, Podman)
 	if err == nil {
 		err = p.closeGate(s, id)
 	}
@@ -223,7 +256,7 @@ func (p podman) launch(ctx context.Context, spec *podmanSpec, id string) error {
 		}
 		cmd.Env = append(cmd.Env, environment...)
 		p.detach(cmd)
-		_, err = run(cmd, "podman "+verb)
+		_, err = run(ctx, cmd, "podman "+verb)
 		return err
 	}
 	if !spec.hasHealthCheck() {
@@ -238,7 +271,7 @@ func (p podman) launch(ctx context.Context, spec *podmanSpec, id string) error {
 // finish starts the health check that launch has left out.
 func (p podman) finish(ctx context.Context, in *Instance) error {
 	spec, err := specOf[podmanSpec](in)
-	if err != nil || in.ID == "" || !spec.hasHealthCheck() || !exists("/run/systemd/system") {
+	if err != nil || in.ID == "" || !spec.hasHealthCheck() || !exists(systemdDir) {
 		return err
 	}
 	units, err := systemctl(ctx, "show", "--property=Unit", "--value", "--", in.ID+"*.timer")

@@ -67,7 +67,10 @@ func (r runc) describe(ctx context.Context, f *Found, o migrate.Options, d *Desc
 	if !config.Root.Readonly {
 		return refusef("set root.readonly in its config.json and write to tmpfs or bind mounts", "container %s can write to its bundle, which is not copied", f.Name)
 	}
-	spec := runcSpec{Bundle: f.bundle, Binds: d.describeBinds(f.bundle, config.Mounts, o)}
+	spec := runcSpec{Bundle: f.bundle}
+	if spec.Binds, err = d.describeBinds(f.bundle, config.Mounts, o); err != nil {
+		return err
+	}
 	for fd := range spec.Logs {
 		var st, there unix.Stat_t
 		proc, name := procfs.Process{PID: f.PID}, fmt.Sprint("fd/", fd)
@@ -96,6 +99,8 @@ func (r runc) check(ctx context.Context, in *Instance) error {
 	}
 	const hint = "copy the source's bundle to the same path on the destination"
 	switch digest, err := digestOf(filepath.Join(spec.Bundle, "config.json")); {
+	case unlessGone(err) != nil:
+		return err
 	case err != nil || !filepath.IsAbs(spec.Bundle):
 		return refusef(hint, "the destination does not have the bundle %s", spec.Bundle)
 	case digest != spec.Digest:
@@ -131,7 +136,7 @@ func (r runc) start(ctx context.Context, s Start) (int, error) {
 	}
 	cmd.Path, cmd.Stdout, cmd.Stderr = r.Wrapper(), streams[unix.Stdout], streams[unix.Stderr]
 	r.detach(cmd)
-	if _, err := run(cmd, "runc create"); err != nil {
+	if _, err := run(ctx, cmd, "runc create"); err != nil {
 		said, _ := os.ReadFile(log)
 		return 0, fmt.Errorf("%w%s", err, said)
 	}

@@ -3,6 +3,7 @@ package workload
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"path"
 	"path/filepath"
 	"slices"
@@ -24,8 +25,11 @@ func checkService(ctx context.Context, f *Found, o origin) error {
 	if err != nil {
 		return err
 	}
-	if f.Manager == Runc && self.PPID == 1 && exists("/run/systemd/system") { // runc run --detach with PIDFile=
-		units, err := allMainPIDs(ctx) // the container has left the service's cgroup
+	if !exists(systemdDir) {
+		return nil
+	}
+	if f.Manager == Runc && self.PPID == 1 { // runc run --detach with PIDFile=
+		units, err := mainPIDs(ctx, "*.service") // the container has left the service's cgroup
 		for unit, main := range units {
 			if main == f.PID {
 				return refuseService(f, unit)
@@ -34,22 +38,45 @@ func checkService(ctx context.Context, f *Found, o origin) error {
 		return err
 	}
 	pids, err := procfs.All()
+	if err != nil {
+		return err
+	}
 	for _, pid := range pids {
-		proc, args := procfs.Process{PID: pid}, argumentsOf(pid)
-		client := f.runBy(args, o) || o.composedBy(args, proc.Path("cwd")) || pid == self.PPID && path.Base(args[0]) == Runc
-		if !client && pid != f.supervisor {
-			continue
+		unit, err := f.serviceOf(ctx, pid, self.PPID, o)
+		if unlessGone(err) != nil {
+			return fmt.Errorf("checking whether a service runs container %s: %w", f.Name, err)
 		}
-		unit := UnitOf(pid)
-		status, err := proc.Status()
-		if unit == nil || err != nil {
-			continue
-		}
-		if main, _ := mainPID(ctx, unit.Name); main == pid || client && main != 0 && main == status.PPID {
-			return refuseService(f, unit.Name)
+		if unit != "" {
+			return refuseService(f, unit)
 		}
 	}
-	return err
+	return nil
+}
+
+// serviceOf returns the service that supervises the container through a process, if any. parent is the container's.
+func (f *Found) serviceOf(ctx context.Context, pid, parent int, o origin) (string, error) {
+	proc := procfs.Process{PID: pid}
+	args, err := argumentsOf(pid)
+	if err != nil {
+		return "", err
+	}
+	client := f.runBy(args, o) || o.composedBy(args, proc.Path("cwd")) || pid == parent && path.Base(args[0]) == Runc
+	if !client && pid != f.supervisor {
+		return "", nil
+	}
+	unit, err := UnitOf(pid)
+	if unit == nil {
+		return "", err
+	}
+	status, err := proc.Status()
+	if err != nil {
+		return "", err
+	}
+	main, err := mainPID(ctx, unit.Name)
+	if main == pid || client && main != 0 && main == status.PPID {
+		return unit.Name, nil
+	}
+	return "", err
 }
 
 func refuseService(f *Found, unit string) error {

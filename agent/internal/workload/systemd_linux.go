@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -75,7 +74,7 @@ var execPath = regexp.MustCompile(`path=([-\w./+]+) ;`)
 var fileOutput = regexp.MustCompile(`^(file|append|truncate)\b`)
 
 func systemctl(ctx context.Context, args ...string) (string, error) {
-	if !exists("/run/systemd/system") { // sd_booted(3)
+	if !exists(systemdDir) {
 		return "", refusef("choose a host that runs systemd", "systemd does not manage the host")
 	}
 	return output(ctx, "systemctl", append([]string{"--no-ask-password"}, args...)...)
@@ -95,7 +94,11 @@ func parseProperties(text string) properties {
 
 func show(ctx context.Context, unit string) (properties, error) {
 	text, err := systemctl(ctx, "show", "--", unit)
-	return parseProperties(text), err
+	p := parseProperties(text)
+	if err == nil && p["ActiveState"] == "" {
+		err = fmt.Errorf("systemctl show did not report the state of %s", unit)
+	}
+	return p, err
 }
 
 func (p properties) stopped() bool {
@@ -107,22 +110,20 @@ func (p properties) digest() (string, error) {
 	return digestOf(append([]string{p["FragmentPath"]}, dropIns...)...)
 }
 
-// mainPIDs returns those of all services, as far as systemd answers quickly.
-func mainPIDs(ctx context.Context) map[string]int {
-	ctx, cancel := context.WithTimeout(ctx, 1500*time.Millisecond)
-	defer cancel()
-	all, _ := allMainPIDs(ctx)
-	return all
-}
-
-func allMainPIDs(ctx context.Context) (map[string]int, error) {
+// mainPIDs returns the main processes of the services that match names or patterns. A service without one has 0.
+func mainPIDs(ctx context.Context, units ...string) (map[string]int, error) {
+	text, err := systemctl(ctx, append([]string{"show", "--property=Id,MainPID", "--"}, units...)...)
+	if err != nil {
+		return nil, err
+	}
 	all := make(map[string]int)
-	text, err := systemctl(ctx, "show", "--property=Id,MainPID", "--state=active,reloading", "*.service")
 	for unit := range strings.SplitSeq(text, "\n\n") {
 		p := parseProperties(unit)
-		all[p["Id"]], _ = strconv.Atoi(p["MainPID"])
+		if all[p["Id"]], err = strconv.Atoi(p["MainPID"]); err != nil {
+			return nil, fmt.Errorf("systemctl show did not report a main process: %w", err)
+		}
 	}
-	return all, err
+	return all, nil
 }
 
 // supported refuses the settings that a migration would break.
@@ -193,31 +194,36 @@ func (s systemd) describe(ctx context.Context, f *Found, o migrate.Options, d *D
 			d.Workload.Layers = append(d.Workload.Layers, filepath.Join("/run", dir))
 		}
 	}
-	d.Streams, d.Instance.ID = journalStreams(f.PID), p["InvocationID"]
+	if d.Streams, err = journalStreams(f.PID); err != nil {
+		return fmt.Errorf("inspecting the standard streams of process %d: %w", f.PID, err)
+	}
+	d.Instance.ID = p["InvocationID"]
 	d.Instance.Spec, err = json.Marshal(spec)
 	return err
 }
 
 // journalStreams identifies the standard streams of a process that lead to the journal.
-func journalStreams(pid int) (ids [][2]uint64) {
+func journalStreams(pid int) (ids [][2]uint64, err error) {
 	table, err := procfs.Process{PID: pid}.OpenTable()
 	if err != nil {
-		return nil
+		return nil, err
 	}
 	defer unix.Close(table)
 	for _, stream := range []int{unix.Stdout, unix.Stderr} {
 		fd, err := unix.PidfdGetfd(table, stream, 0)
-		if err != nil {
+		if errors.Is(err, unix.EBADF) { // it is closed
 			continue
+		} else if err != nil {
+			return nil, os.NewSyscallError("pidfd_getfd", err)
 		}
 		var st unix.Stat_t
-		peer, _ := unix.Getpeername(fd)
+		peer, _ := unix.Getpeername(fd) // fails unless it is a connected socket
 		if name, ok := peer.(*unix.SockaddrUnix); ok && strings.HasPrefix(name.Name, "/run/systemd/journal") && unix.Fstat(fd, &st) == nil {
 			ids = append(ids, [2]uint64{st.Dev, st.Ino})
 		}
 		unix.Close(fd)
 	}
-	return ids
+	return ids, nil
 }
 
 func (s systemd) check(ctx context.Context, in *Instance) error {
@@ -230,7 +236,10 @@ func (s systemd) check(ctx context.Context, in *Instance) error {
 		return err
 	}
 	var number int
-	if _, err := fmt.Sscanf(version, "systemd %d", &number); err != nil || number < 247 {
+	if _, err := fmt.Sscanf(version, "systemd %d", &number); err != nil {
+		return fmt.Errorf("parsing the output of systemctl --version: %w", err)
+	}
+	if number < 247 {
 		return refusef("upgrade to systemd 247 or later", "systemd has the unsupported version %d", number)
 	}
 	p, err := show(ctx, in.Name)
@@ -251,7 +260,7 @@ func (s systemd) check(ctx context.Context, in *Instance) error {
 	return nil
 }
 
-func dropIn(unit string) string { return filepath.Join("/run/systemd/system", unit+".d", dropInName) }
+func dropIn(unit string) string { return filepath.Join(systemdDir, unit+".d", dropInName) }
 
 func override(ctx context.Context, unit, settings string) error {
 	dir := filepath.Dir(dropIn(unit))
@@ -300,8 +309,11 @@ func (s systemd) start(ctx context.Context, start Start) (int, error) {
 	if err := override(ctx, start.Name, settings); err != nil {
 		return 0, err
 	}
-	if p, err = show(ctx, start.Name); err != nil || !p.stopped() {
-		return 0, errors.Join(fmt.Errorf("%s was started on the destination meanwhile", start.Name), err)
+	if p, err = show(ctx, start.Name); err != nil {
+		return 0, err
+	}
+	if !p.stopped() {
+		return 0, fmt.Errorf("%s was started on the destination meanwhile", start.Name)
 	}
 	start.ID = start.Migration // from here on, whatever the unit runs is the migration's
 	if err := start.Save(); err != nil {
@@ -319,7 +331,11 @@ func mainPID(ctx context.Context, unit string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	return strconv.Atoi(text)
+	pid, err := strconv.Atoi(text)
+	if err != nil {
+		return 0, fmt.Errorf("systemctl show did not report the main process of %s: %w", unit, err)
+	}
+	return pid, nil
 }
 
 func (s systemd) handOver(ctx context.Context, in *Instance, placeholder, root int) error {

@@ -1,8 +1,10 @@
 package supervisor
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -18,6 +20,9 @@ import (
 	unitfile "github.com/coreos/go-systemd/v22/unit"
 )
 
+// queryTimeout catches a systemd that hangs.
+const queryTimeout = time.Minute
+
 // service reports systemd, the parent of a process, if that is the main process of a service that is to be restarted
 // (systemd.service(5)).
 func (m machine) service(pid, manager int) (*Supervisor, error) {
@@ -25,14 +30,18 @@ func (m machine) service(pid, manager int) (*Supervisor, error) {
 	if unit == "" || !m.isMain(pid, manager, unit) {
 		return nil, nil
 	}
+	ctx, cancel := context.WithTimeoutCause(context.Background(), queryTimeout, fmt.Errorf("timed out after %v", queryTimeout))
+	defer cancel()
 	user, config := "", "/run/systemd/system"
 	if manager != 1 {
 		user = " --user -M " + m.user(pid) + "@"
 		config = fmt.Sprintf("/run/user/%s/systemd/user", m.user(pid))
 	}
-	restart := m.loaded(unit, user)
-	if restart == "" {
-		var err error
+	restart, err := m.loaded(ctx, unit, user)
+	if err != nil && (manager == 1 || ctx.Err() != nil) {
+		return nil, fmt.Errorf("asking systemd whether it restarts %s: %w", unit, err)
+	}
+	if restart == "" { // a user's manager cannot be reached without a session bus
 		if restart, err = m.restart(unit, m.unitDirs(pid, manager)); err != nil {
 			return nil, err
 		}
@@ -48,19 +57,23 @@ func (m machine) service(pid, manager int) (*Supervisor, error) {
 	}, nil
 }
 
-// loaded asks systemd when it restarts a service: its files may have changed since it has read them. Empty: it does not say.
-func (m machine) loaded(unit, user string) string {
+// loaded asks systemd for a service's Restart setting, since the files may have changed after it read them.
+// It returns nothing on a recorded machine and where systemctl is not installed.
+func (m machine) loaded(ctx context.Context, unit, user string) (string, error) {
 	if m != "/" {
-		return ""
+		return "", nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-	defer cancel()
 	args := append(strings.Fields(user), "show", "--property=Restart", "--value", "--", unit)
 	out, err := exec.CommandContext(ctx, "systemctl", args...).Output()
-	if err != nil {
-		return "" // the files have to do
+	switch exit, failed := errors.AsType[*exec.ExitError](err); {
+	case errors.Is(err, exec.ErrNotFound):
+		return "", nil
+	case err != nil && ctx.Err() != nil:
+		return "", context.Cause(ctx)
+	case failed:
+		return "", fmt.Errorf("systemctl: %w: %s", err, bytes.TrimSpace(exit.Stderr))
 	}
-	return strings.TrimSpace(string(out))
+	return strings.TrimSpace(string(out)), err
 }
 
 // unit is the service that a process belongs to, by its control group: below that of a service there may be others.
