@@ -26,6 +26,7 @@ type conns struct {
 	credentials *trust.Credentials
 	group       *member.Group
 	began       time.Time
+	rejoining   func() map[string]member.Status // see Server.rejoining
 
 	mu   sync.Mutex
 	open map[trust.Identity]dialled // nil once they are closed
@@ -39,7 +40,7 @@ type dialled struct {
 }
 
 func newConns(c *trust.Credentials, g *member.Group) *conns {
-	return &conns{credentials: c, group: g, began: time.Now(), open: map[trust.Identity]dialled{}}
+	return &conns{credentials: c, group: g, began: time.Now(), rejoining: func() map[string]member.Status { return nil }, open: map[trust.Identity]dialled{}}
 }
 
 // introduction is how long after its start a server may have heard too little to
@@ -81,7 +82,7 @@ func (c *conns) Coordinator(name string) (migratev1.CoordinatorClient, error) {
 func (c *conns) to(id trust.Identity) (*grpc.ClientConn, error) {
 	m, ok := c.group.Member(id.Role, id.Name)
 	if !ok || m.Meta.GRPC == "" {
-		if !c.introduced() {
+		if !c.introduced() || id.Role == trust.RoleAgent && c.rejoining()[id.Name] != "" {
 			return nil, status.Errorf(codes.Unavailable, "%s has not been discovered yet", id.Name)
 		}
 		return nil, fmt.Errorf("%s: %w", id, scheduler.ErrNoSuchHost)

@@ -35,7 +35,7 @@ func (s *Server) writeMembers(ctx context.Context) error {
 	if s.needRoom() != nil {
 		return nil //nolint:nilerr // ballast is for migrations, and news can wait
 	}
-	introduced, known := s.conns.introduced(), make(map[string]bool)
+	introduced, known := s.conns.introduced() && len(s.rejoining()) == 0, make(map[string]bool)
 	for _, m := range s.group.Heard() { // who may be yet to be asked
 		known[nameOf(m)] = m.Status == member.Alive
 	}
@@ -63,6 +63,23 @@ func (s *Server) writeMembers(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// rejoinTimeout is how long after its start a server waits for the hosts in the log. Agents look for it every ten seconds.
+const rejoinTimeout = 30 * time.Second
+
+// rejoining returns the last status of each host in the log that this server has not heard from, until rejoinTimeout.
+func (s *Server) rejoining() map[string]member.Status {
+	if time.Since(s.conns.began) >= rejoinTimeout {
+		return nil
+	}
+	hosts := make(map[string]member.Status)
+	for _, m := range s.settings.Members.All() {
+		if _, known := s.group.Member(m.Role, m.Name); !known && m.Role == trust.RoleAgent {
+			hosts[m.Name] = member.Status(m.Status)
+		}
+	}
+	return hosts
 }
 
 // addressOf is that of a host's agent; empty if gossip knows none.

@@ -172,6 +172,7 @@ func Start(c Config) (_ *Server, err error) {
 	s.closeLast("log", s.log.Close)
 	s.tokens = tokens.New(s.log)
 	s.settings, s.metrics = settings.New(s.log), metrics.New(s.moment)
+	s.conns.rejoining = s.rejoining
 	s.hooks = hooks.New(hooks.Config{Log: s.log, Settings: s.settings, Agents: s.conns, Address: s.addressOf, Ended: s.metrics.Delivered, Logger: s.logger})
 	s.scheduler = scheduler.New(s.log, s.conns, plan.Rules{Settings: s.settings}, s.hooks, c.Timing, s.hold, s.logger)
 	s.router = hooks.NewRouter(s.hooks, s.log)
@@ -182,7 +183,7 @@ func Start(c Config) (_ *Server, err error) {
 	s.guests = guests.New(s.log, s.conns, s.group.Members, s.logger)
 	s.fleet = &fleet.Fleet{Agents: s.conns, Members: s.group.Members, Unsettled: s.log.Unsettled, Settings: s.settings, MinTimeout: s.config.MinQueryTimeout}
 	s.listed = s.fleet.Shared(s.scheduler.AwaitFreezes)
-	s.planner = &plan.Planner{Scheduler: s.scheduler, Fleet: s.fleet, Introduced: s.conns.introduced, Room: s.needRoom}
+	s.planner = &plan.Planner{Scheduler: s.scheduler, Fleet: s.fleet, Introduced: s.conns.introduced, Rejoining: s.rejoining, Room: s.needRoom}
 	s.drains = drain.New(s.log, s.planner, s.logger)
 	s.monitor = load.NewMonitor(s.fleet.Load, func() time.Duration { return s.balancer.Settings().Interval })
 	s.balancer = &balance.Keeper{Log: s.log, Planner: s.planner, Monitor: s.monitor, Logger: s.logger}

@@ -55,7 +55,7 @@ var ErrPending = errors.New("is registered but not yet configured on its host (t
 
 const (
 	// askTimeout is how long a host may take to answer.
-	askTimeout = 5 * time.Second
+	askTimeout = 20 * time.Second
 	// How long and how often a host is asked that cannot be reached.
 	reachFor   = 6 * time.Second
 	reachEvery = 100 * time.Millisecond

@@ -31,6 +31,8 @@ type Config struct {
 	// Patience is how long a request is repeated that no server answers.
 	// Zero means DefaultPatience.
 	Patience time.Duration
+	// Retrying, if set, is called before each pause with the time spent on the request and its last error.
+	Retrying func(waited time.Duration, err error)
 	// Dial connects to a server; nil: by TCP, from here.
 	Dial Dialer
 }
@@ -57,6 +59,7 @@ type Client struct {
 	http     *http.Client
 	bases    []string // of URLs
 	patience time.Duration
+	retrying func(time.Duration, error)
 	token    string
 }
 
@@ -68,7 +71,7 @@ func NewClient(c Config) (*Client, error) {
 		IdleConnTimeout:     time.Minute,
 	}
 	dialer := &net.Dialer{Timeout: 5 * time.Second}
-	client := &Client{http: &http.Client{Transport: transport}, patience: c.Patience, token: c.Token}
+	client := &Client{http: &http.Client{Transport: transport}, patience: c.Patience, retrying: c.Retrying, token: c.Token}
 	if client.patience == 0 {
 		client.patience = DefaultPatience
 	}
@@ -251,7 +254,8 @@ func (a again) Unwrap() error { return a.error }
 // patiently calls try with one server after the other until it succeeds, fails
 // for good, or has failed for too long.
 func (c *Client) patiently(ctx context.Context, try func(base string) error) error {
-	deadline := time.Now().Add(c.patience)
+	began := time.Now()
+	deadline := began.Add(c.patience)
 	pause := retryMin
 	for n := 0; ; n++ {
 		err := try(c.bases[n%len(c.bases)])
@@ -268,6 +272,9 @@ func (c *Client) patiently(ctx context.Context, try func(base string) error) err
 		}
 		if time.Now().Add(pause).After(deadline) {
 			return fmt.Errorf("%w: %w", ErrNoAnswer, retry.error)
+		}
+		if c.retrying != nil {
+			c.retrying(time.Since(began), retry.error)
 		}
 		if !sleep(ctx, pause) {
 			return ctx.Err()

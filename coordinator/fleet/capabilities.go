@@ -10,7 +10,7 @@ import (
 
 // CapabilitiesOf are those of one host; nil if it does not answer, or its agent is of a release that does not tell.
 func (f *Fleet) CapabilitiesOf(ctx context.Context, host string) (c *migrate.Capabilities) {
-	f.ask(ctx, f.agents(func(name string) bool { return name == host }), hostPatience, func(ctx context.Context, _ int, agent migratev1.AgentClient) error {
+	f.ask(ctx, f.agents(func(name string) bool { return name == host }), listPatience, func(ctx context.Context, _ int, agent migratev1.AgentClient) error {
 		d, err := agent.Describe(ctx, &migratev1.DescribeRequest{Capabilities: true})
 		c = scheduler.Capabilities(d.GetCapabilities())
 		return err

@@ -11,6 +11,9 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/coordinator/settings"
@@ -19,10 +22,11 @@ import (
 	"github.com/pagurus-project/pagurus/trust"
 )
 
-// A list is better short of a host than late; an answer about one host is worth waiting for.
+// A list is better short of a host than late; an answer about one host is worth waiting for. Listing processes
+// asks the host's systemd and Docker, which can take many seconds. A lost host fails sooner, in the transport.
 const (
-	listPatience = 2 * time.Second
-	hostPatience = 10 * time.Second
+	listPatience = 10 * time.Second
+	hostPatience = time.Minute
 )
 
 // A Fleet is all hosts whose agents have been heard of.
@@ -132,13 +136,16 @@ func (f *Fleet) Processes(ctx context.Context, wanted func(host string) bool) (a
 	return all, silent
 }
 
-// A SilentError says that a host does not answer.
+// A SilentError says that a host does not answer, or answers with an error.
 type SilentError struct {
 	Host string
 	Err  error
 }
 
 func (e *SilentError) Error() string {
+	if status.Code(e.Err) == codes.Internal {
+		return "cannot list the processes of " + e.Host + ": " + scheduler.Message(e.Err)
+	}
 	return e.Host + " is not responding: " + scheduler.Message(e.Err)
 }
 

@@ -14,7 +14,7 @@ func (f *Fleet) Forwarding(ctx context.Context, host string) (connections, strea
 		return 0, 0, err
 	}
 	agents := f.agents(func(name string) bool { return name == host })
-	errs := f.ask(ctx, agents, hostPatience, func(ctx context.Context, _ int, agent migratev1.AgentClient) error {
+	errs := f.ask(ctx, agents, listPatience, func(ctx context.Context, _ int, agent migratev1.AgentClient) error {
 		resp, err := agent.ListGuests(ctx, &migratev1.ListGuestsRequest{})
 		for _, p := range resp.GetPassed() {
 			connections += len(p.GetConnections())

@@ -35,7 +35,7 @@ const (
 func (f *Fleet) Load(ctx context.Context, window time.Duration) api.Load {
 	agents := slices.DeleteFunc(f.agents(func(string) bool { return true }), func(m member.Member) bool { return m.Status != member.Alive })
 	hosts, since := make([]api.HostLoad, len(agents)), time.Now()
-	errs := f.ask(ctx, agents, window+hostPatience, func(ctx context.Context, i int, agent migratev1.AgentClient) error {
+	errs := f.ask(ctx, agents, window+listPatience, func(ctx context.Context, i int, agent migratev1.AgentClient) error {
 		resp, err := agent.MeasureLoad(ctx, &migratev1.MeasureLoadRequest{Window: durationpb.New(window)})
 		hosts[i] = hostLoad(agents[i].Name, resp)
 		return err

@@ -9,7 +9,7 @@ import (
 )
 
 // identifyTimeout bounds the delay that an unresponsive source adds to a request. Preflight reports such a source.
-const identifyTimeout = 2 * time.Second
+const identifyTimeout = 20 * time.Second
 
 // identify records the start time of the process, so that [Rules.Vet] can refuse a later process with the same PID.
 // Any migration can be delayed: by the queue, by a pre-move hook or by a leader election.

@@ -19,7 +19,7 @@ const (
 	// mostTold bounds the hosts that a placement tells of: it is kept with the migration.
 	mostTold = 20
 	// patience is for one host to say whether it fits.
-	patience = 30 * time.Second
+	patience = 90 * time.Second
 )
 
 // errNotIntroduced is worth another try.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/fleet"
+	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -18,6 +19,8 @@ type Planner struct {
 	Fleet     *fleet.Fleet
 	// Introduced says that gossip has had time to tell this server of all hosts.
 	Introduced func() bool
+	// Rejoining lists the hosts, by their last status, that this server has not heard from since it restarted a moment ago. It may be nil.
+	Rejoining func() map[string]member.Status
 	// Room reports that no migration is to begin, as it may not be written to its end.
 	Room func() error
 }
@@ -142,14 +145,15 @@ type demand struct {
 func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 	store := p.Fleet.Settings
 	d := &draft{Request: r, options: r.Options.WithDefaults(), demands: []demand{{r.Require, migrate.CodeNoHost, "the request"}}}
+	p.awaitRejoin(ctx, r)
 	if err := p.resolve(ctx, d); err != nil || len(d.blockers) > 0 {
 		return d, err
 	}
 	limits, _ := store.Limits.Find("")
 	if policies := store.Policies.All(); len(policies) > 0 || limits != (migrate.Limits{}) { // so it may wait
-		all, err := p.Fleet.ProcessesOf(ctx, r.From)
-		if _, silent := errors.AsType[*fleet.SilentError](err); silent { // it may answer preflight, and is not to get past the policies so
-			d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeHostDown, "check that its agent is running and reachable", "%v", err))
+		all, err := p.processesOf(ctx, r.From)
+		if silent, is := errors.AsType[*fleet.SilentError](err); is { // it may answer preflight, and is not to get past the policies so
+			d.blockers = append(d.blockers, unlisted(silent))
 		} else if err != nil && !errors.Is(err, scheduler.ErrNoSuchHost) { // which preflight says
 			return nil, err
 		}

@@ -15,9 +15,9 @@ func (p *Planner) resolve(ctx context.Context, d *draft) error {
 	if d.Workload == "" {
 		return nil
 	}
-	all, err := p.Fleet.ProcessesOf(ctx, d.From)
-	if _, silent := errors.AsType[*fleet.SilentError](err); silent {
-		d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeHostDown, "check that its agent is running and reachable", "%v", err))
+	all, err := p.processesOf(ctx, d.From)
+	if silent, is := errors.AsType[*fleet.SilentError](err); is {
+		d.blockers = append(d.blockers, unlisted(silent))
 		return nil
 	} else if err != nil {
 		return err

@@ -18,7 +18,7 @@ type Timing struct {
 // DefaultTiming is for hosts on one network.
 func DefaultTiming() Timing {
 	return Timing{
-		Preflight: 2 * time.Minute,
+		Preflight: 5 * time.Minute,
 		Reach:     10 * time.Second,
 		Silence:   30 * time.Second,
 		Stall:     3 * time.Minute,
