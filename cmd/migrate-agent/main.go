@@ -18,6 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent"
 	"github.com/pagurus-project/pagurus/cmd/internal/manual"
 	"github.com/pagurus-project/pagurus/cmd/internal/release"
+	"github.com/pagurus-project/pagurus/cmd/internal/systemd"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
 )
 
@@ -126,6 +127,8 @@ func probe(ctx context.Context, look func(context.Context) error) error {
 
 // serve is the life of an agent, from boot to shutdown.
 func serve(ctx context.Context, path string, stderr io.Writer) error {
+	notifier := systemd.TakeNotifier() // before any process is forked
+
 	// Whatever is wrong with the configuration, certificates and the gossip
 	// key included, is told before anything is opened.
 	settings, err := load(path)
@@ -137,13 +140,18 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 
+	status := newReadiness(notifier, settings, config.Logger)
+	defer status.withdraw()
+
 	// The engines look at the machine once; a kernel that lacks something is
 	// told here, and not at the first migration.
+	status.starting("creating its cgroup")
 	groups, releaseCgroup, err := settings.acquireCgroup(ctx, config.Logger)
 	if err != nil {
 		return failure{err}
 	}
 	defer releaseCgroup()
+	status.starting("probing the kernel")
 	engines, err := agent.NewEngines(ctx, groups, config.StateDir)
 	if err != nil {
 		return failure{fmt.Errorf("this machine does not support migration: %w", err)}
@@ -165,16 +173,19 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 
 	// In this order: the journal, ports, gossip, what the journal has, pages
 	// and orders from others, sockets for local users.
+	status.starting("recovering migrations and opening its ports")
 	a, err := agent.Start(config)
 	if err != nil {
 		return failure{err}
 	}
+	status.ready()
 	config.Logger.Info("up", "version", config.Version, "gossip", a.GossipAddress(), "groups", groups)
 	if why := engines.Slow(); why != nil {
 		config.Logger.Warn("missing kernel features: downtime may be longer, or relative timeouts may restart", "why", why)
 	}
 
 	<-ctx.Done()
+	status.withdraw()
 	config.Logger.Info("shutting down")
 
 	// Politely: migrations that may be given up are, the coordinators hear of

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pagurus-project/pagurus/cmd/internal/localagent"
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/trust"
@@ -29,14 +30,21 @@ const socketPasses = 5
 // client connects to a coordinator; the caller closes it. It also resolves host names and
 // ID prefixes in the flags and arguments, so read those afterwards.
 func (s *settings) client(ctx context.Context) (*api.Client, target, error) {
+	agent, err := s.awaitAgent(ctx, lab.AgentSocket)
+	if err != nil {
+		return nil, target{}, err
+	}
 	t, err := s.target(lab.AgentSocket)
 	if errors.Is(err, lab.ErrNone) && cmp.Or(s.lab, os.Getenv("MIGRATE_LAB")) == "" {
-		err = fmt.Errorf("no agent is running on this host (start it, run \"migratectl init\" or \"join\", or use --server), and %w", err)
+		err = fmt.Errorf("no agent is running on this host (%s), and %w", cmp.Or(agent.Detail, `start it, run "migratectl init" or "join", or use --server`), err)
 	}
 	if err != nil {
 		return nil, t, err
 	}
 	config := api.Config{Patience: s.patience}
+	if t.local && agent.State == localagent.Ready {
+		config.Patience, config.Retrying = s.timeoutOr(localPatience), s.noticeOfRetry()
+	}
 	if config.Token, err = s.token(); err != nil {
 		return nil, t, err
 	}

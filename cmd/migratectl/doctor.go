@@ -23,7 +23,7 @@ import (
 )
 
 // examinePatience bounds all of an examination, beyond the patience with coordinators.
-const examinePatience = time.Minute
+const examinePatience = 5 * time.Minute
 
 // services are the flags that say how this host starts its daemons.
 type services struct{ agent, coordinator, user string }
@@ -64,6 +64,7 @@ type examination struct {
 func (s *settings) examine(ctx context.Context, h services) examination {
 	ctx, cancel := context.WithTimeout(ctx, examinePatience+s.patience)
 	defer cancel()
+	s.brief = true
 	e := examination{Checks: []doctor.Check{examine.Clock()}, daemons: map[string]doctor.Daemon{}}
 	add := func(checks ...doctor.Check) {
 		for _, c := range checks {
@@ -72,11 +73,24 @@ func (s *settings) examine(ctx context.Context, h services) examination {
 			}
 		}
 	}
+	_, unready := s.awaitAgent(ctx, lab.AgentSocket) // first, so that its ports are not reported as free
+	starting, isStarting := errors.AsType[*startingError](unready)
 	for _, service := range h.all() {
 		d, checks := service.Examine(ctx)
 		e.daemons[service.Program] = d
 		add(checks...)
 	}
+	if isStarting {
+		add(doctor.Cluster.Warn("run this command again when it is ready", "the cluster was not checked: %v", starting.status))
+	} else {
+		s.examineCluster(ctx, &e, add)
+	}
+	e.Firewalls = examine.Firewalls(slices.Concat(e.daemons[examine.Coordinator].Ports, e.daemons[examine.Agent].Ports))
+	slices.SortStableFunc(e.Checks, func(a, b doctor.Check) int { return cmp.Compare(a.Topic, b.Topic) })
+	return e
+}
+
+func (s *settings) examineCluster(ctx context.Context, e *examination, add func(...doctor.Check)) {
 	if _, err := s.target(lab.AgentSocket); errors.Is(err, lab.ErrNone) && s.lab == "" {
 		s.server = e.daemons[examine.Coordinator].Socket // on a host without an agent; a bundle goes on with it
 	}
@@ -100,9 +114,6 @@ func (s *settings) examine(ctx context.Context, h services) examination {
 			add(examine.Migration(ctx, client, e.agentCertificate())...)
 		}
 	}
-	e.Firewalls = examine.Firewalls(slices.Concat(e.daemons[examine.Coordinator].Ports, e.daemons[examine.Agent].Ports))
-	slices.SortStableFunc(e.Checks, func(a, b doctor.Check) int { return cmp.Compare(a.Topic, b.Topic) })
-	return e
 }
 
 // agentCertificate returns the claims of this host's agent, if it has one.

@@ -42,7 +42,7 @@ offline instead, see "migratectl tls".`,
 		if err != nil {
 			return refusedSetup(err)
 		}
-		client, err := api.NewClient(api.Config{Socket: setup.AgentSocket, Patience: s.patience})
+		client, err := api.NewClient(api.Config{Socket: setup.AgentSocket, Patience: s.timeoutOr(localPatience)})
 		if err != nil {
 			return err
 		}
@@ -69,7 +69,7 @@ func (s *settings) setupFlags(cmd *cobra.Command, route string) func() (setup.Op
 	var addresses addrList
 	cmd.Flags().StringVar(&o.Name, "name", "", "permanent `NAME` of this host (default: its host name)")
 	cmd.Flags().Var(&addresses, "advertise", "IP `ADDRESS` that other hosts connect to (default: the one on "+route+")")
-	cmd.Flags().DurationVar(&o.Timeout, "timeout", time.Minute, "how long to wait for the daemons")
+	cmd.Flags().DurationVar(&o.Timeout, "timeout", 5*time.Minute, "how long to wait for the daemons")
 	return func() (setup.Options, error) {
 		switch {
 		case s.lab != "" || s.server != "":

@@ -22,8 +22,12 @@ import (
 )
 
 // settlePatience is how long a move that is decided is watched for both hosts
-// to have cleaned up. One of them may be lost for good.
-const settlePatience = 10 * time.Second
+// to have cleaned up. One of them may be lost for good. While both are alive, the
+// wait is repeated up to settleTimeout: a slow host takes long to remove a workload.
+const (
+	settlePatience = 10 * time.Second
+	settleTimeout  = 5 * time.Minute
+)
 
 func newMove(s *settings) *cobra.Command {
 	var (
@@ -319,6 +323,7 @@ func (m *mover) follow(ctx context.Context, r migrate.Report, signals <-chan os.
 	reports, failed := m.watch(ctx, r.ID)
 	var late <-chan time.Time
 	var cancelled chan string
+	var waited time.Duration
 	for !r.Settled {
 		select {
 		case r = <-reports:
@@ -329,7 +334,10 @@ func (m *mover) follow(ctx context.Context, r migrate.Report, signals <-chan os.
 		case err := <-failed:
 			return r, m.lost(r, err)
 		case <-late:
-			return r, nil
+			if waited += settlePatience; waited >= settleTimeout || !m.bothAlive(ctx, r) {
+				return r, nil
+			}
+			late = time.After(settlePatience)
 		case <-signals:
 			if cancelled != nil {
 				return r, &exitError{exitUndecided, fmt.Errorf("stopped waiting for migration %s: see \"migratectl show %s\"", r.ID, r.ID)}
@@ -342,6 +350,15 @@ func (m *mover) follow(ctx context.Context, r migrate.Report, signals <-chan os.
 		}
 	}
 	return r, nil
+}
+
+// bothAlive reports whether the source and the destination are known to be alive.
+func (m *mover) bothAlive(ctx context.Context, r migrate.Report) bool {
+	status, err := m.client.Status(ctx)
+	alive := func(name string) bool {
+		return slices.ContainsFunc(status.Hosts, func(h api.HostStatus) bool { return h.Name == name && h.Status == "alive" })
+	}
+	return err == nil && alive(r.From) && alive(r.To)
 }
 
 // cancel asks for an abort and tells what came of it.

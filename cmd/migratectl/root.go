@@ -22,6 +22,7 @@ type settings struct {
 	tlsFiles  trust.Files
 	tokenFile string
 	patience  time.Duration
+	brief     bool // a diagnosis does not extend the default of patience
 
 	running invocation
 }
@@ -79,7 +80,7 @@ See "migratectl --help" for coordinator selection and exit codes.
 	flags.StringVar(&s.tlsFiles.Cert, "cert", "", "client certificate (default $MIGRATE_CERT or /etc/pagurus/operator.pem)")
 	flags.StringVar(&s.tlsFiles.Key, "key", "", "client private key (default $MIGRATE_KEY or /etc/pagurus/operator.key)")
 	flags.StringVar(&s.tokenFile, "token-file", "", "file containing a bearer token for a coordinator's token_port (default $MIGRATE_TOKEN_FILE, or the token in $MIGRATE_TOKEN)")
-	flags.DurationVar(&s.patience, "patience", api.DefaultPatience, "how long to retry when no coordinator responds")
+	flags.DurationVar(&s.patience, "patience", api.DefaultPatience, "how long to retry when no coordinator responds; through the local agent the default is 1m, and 3m while it starts")
 	flags.BoolVar(&s.json, "json", false, "print JSON output")
 	root.MarkFlagsMutuallyExclusive("server", "lab")
 	root.AddCommand(

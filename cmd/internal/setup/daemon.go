@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/cmd/internal/systemd"
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -72,16 +73,20 @@ func (d daemon) backgroundPID() int {
 	return pid
 }
 
-func (d daemon) hasUnit() bool {
-	if !exists("/run/systemd/system") { // sd_booted(3)
-		return false
+// hasUnit reports whether systemd manages the host and has the daemon's unit.
+func (d daemon) hasUnit(ctx context.Context) (bool, error) {
+	if !systemd.Booted() {
+		return false, nil
 	}
-	state, err := exec.Command("systemctl", "show", "--value", "--property=LoadState", d.program()).Output()
-	return err == nil && strings.TrimSpace(string(state)) != "not-found"
+	p, err := systemd.Show(ctx, d.program(), "LoadState")
+	return err == nil && p["LoadState"] != "not-found", err
 }
 
 func command(ctx context.Context, args ...string) error {
 	if out, err := exec.CommandContext(ctx, args[0], args[1:]...).CombinedOutput(); err != nil {
+		if ctx.Err() != nil {
+			err = context.Cause(ctx)
+		}
 		return fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, bytes.TrimSpace(out))
 	}
 	return nil
@@ -130,17 +135,21 @@ func prepareCoordinator(ctx context.Context) (*syscall.Credential, error) {
 	if err := errors.Join(os.MkdirAll(dirs[0], 0o700), os.MkdirAll(dirs[1], 0o755)); err != nil {
 		return nil, err
 	}
-	u, err := user.Lookup(coordinatorUser)
+	hasUnit, err := coordinator.hasUnit(ctx)
 	if err != nil {
-		if !coordinator.hasUnit() {
+		return nil, err
+	}
+	u, err := user.Lookup(coordinatorUser)
+	if _, unknown := errors.AsType[user.UnknownUserError](err); unknown || errors.Is(err, os.ErrNotExist) {
+		if !hasUnit {
 			return nil, nil
 		}
-		if err := command(ctx, "systemd-sysusers", "pagurus.conf"); err != nil {
-			return nil, err
+		if err = command(ctx, "systemd-sysusers", "pagurus.conf"); err == nil {
+			u, err = user.Lookup(coordinatorUser)
 		}
-		if u, err = user.Lookup(coordinatorUser); err != nil {
-			return nil, err
-		}
+	}
+	if err != nil {
+		return nil, err
 	}
 	uid, uidErr := strconv.Atoi(u.Uid)
 	gid, gidErr := strconv.Atoi(u.Gid)
@@ -148,7 +157,7 @@ func prepareCoordinator(ctx context.Context) (*syscall.Credential, error) {
 		return nil, err
 	}
 	errs := []error{os.Chmod(Dir, 0o755)}
-	if !coordinator.hasUnit() { // systemd does this itself, recursively
+	if !hasUnit { // systemd does this itself, recursively
 		errs = append(errs, os.Chown(dirs[0], uid, gid), os.Chown(dirs[1], uid, gid))
 	}
 	for _, key := range []string{path("ca.key"), path("gossip.key"), keyPath(trust.RoleCoordinator)} {

@@ -2,6 +2,7 @@ package setup
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -160,7 +161,7 @@ func resetHint() string {
 	for _, d := range []daemon{agent, coordinator} {
 		if pid := d.backgroundPID(); pid != 0 {
 			commands = append(commands, fmt.Sprintf("kill %d", pid), fmt.Sprintf("tail --pid=%d -f /dev/null", pid))
-		} else if d.hasUnit() {
+		} else if has, err := d.hasUnit(context.Background()); has || err != nil { // the command is harmless without a unit
 			commands = append(commands, "systemctl disable --now "+d.program())
 		}
 	}

@@ -13,6 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/cmd/internal/localagent"
+	"github.com/pagurus-project/pagurus/cmd/internal/systemd"
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -47,7 +49,7 @@ func (r *run) preflight(ctx context.Context, granted trust.Role) error {
 
 // start starts the configured daemons and waits until the cluster can use them.
 func (r *run) start(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, r.options.Timeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, r.options.Timeout, fmt.Errorf("timed out after %v (see --timeout)", r.options.Timeout))
 	defer cancel()
 	client, err := api.NewClient(api.Config{Socket: AgentSocket, Patience: time.Nanosecond})
 	if err != nil {
@@ -63,18 +65,32 @@ func (r *run) start(ctx context.Context) error {
 			return err
 		}
 	}
-	if id, err := client.Identity(ctx); err == nil && id.Role == trust.RoleAgent && !lacksOperator() {
+	if err := r.startDaemon(ctx, agent, nil); err != nil {
+		return err
+	}
+	var id api.Identity
+	err = poll(ctx, func() (err error) {
+		id, err = client.Identity(ctx)
+		return err
+	})
+	if err == nil && id.Role == trust.RoleAgent && !lacksOperator() {
 		r.say("Restarting migrate-agent to load the operator certificate.")
 		if err := agent.stop(ctx); err != nil {
 			return err
 		}
+		if err := r.startDaemon(ctx, agent, nil); err != nil {
+			return err
+		}
 	}
-	if err := r.startDaemon(ctx, agent, nil); err != nil {
-		return err
+	if err == nil {
+		err = poll(ctx, func() error { return r.ready(ctx, client) })
 	}
-	if err := poll(ctx, func() error { return r.ready(ctx, client) }); err != nil {
+	if err != nil {
+		if s, _ := localagent.Query(context.WithoutCancel(ctx), AgentSocket); s.State == localagent.Starting { // otherwise err says enough
+			err = errors.New(s.String())
+		}
 		logs := logDir
-		if agent.hasUnit() {
+		if systemd.Booted() && agent.backgroundPID() == 0 {
 			logs = `"journalctl -u 'migrate-*'"`
 		}
 		return fmt.Errorf("%s is configured but not ready: %w; see %s, run \"migratectl doctor\" here and on a coordinator for the firewall commands, then repeat this command", r.Name, err, logs)
@@ -83,10 +99,14 @@ func (r *run) start(ctx context.Context) error {
 }
 
 func (r *run) startDaemon(ctx context.Context, d daemon, as *syscall.Credential) error {
-	switch {
-	case d.backgroundPID() != 0:
-	case d.hasUnit():
-		if err := command(ctx, "systemctl", "enable", "--now", d.program()); err != nil {
+	if d.backgroundPID() != 0 {
+		return nil
+	}
+	switch hasUnit, err := d.hasUnit(ctx); {
+	case err != nil:
+		return err
+	case hasUnit:
+		if err := command(ctx, "systemctl", "enable", "--now", "--no-block", d.program()); err != nil {
 			return err
 		}
 		r.say("Enabled and started %s.service.", d.program())
