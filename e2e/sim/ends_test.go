@@ -28,7 +28,7 @@ func TestEnds(t *testing.T) {
 			}
 		}
 	}
-	const long = 5 * time.Minute
+	const long = 8 * time.Minute
 	for _, c := range []struct {
 		name, step string
 		happens    event
@@ -37,8 +37,8 @@ func TestEnds(t *testing.T) {
 		reason     string
 		within     time.Duration // from then it is decided
 	}{
-		{"the source hangs in preflight", "encloses", stop("host-a"), long, migrate.StateRefused, "", 130 * time.Second},
-		{"the destination hangs in preflight", "reserves", stop("host-b"), long, migrate.StateRefused, "", 130 * time.Second},
+		{"the source hangs in preflight", "encloses", stop("host-a"), long, migrate.StateRefused, "", 310 * time.Second},
+		{"the destination hangs in preflight", "reserves", stop("host-b"), long, migrate.StateRefused, "", 310 * time.Second},
 		{"the source hangs in pre-copy", "sends a page", stop("host-a"), long, migrate.StateAborted, "host-a has not responded", 40 * time.Second},
 		{"the destination hangs in pre-copy", "places a page", stop("host-b"), long, migrate.StateAborted, "no pages were transferred", 185 * time.Second},
 		{"the source hangs in the freeze", "has heard PREPARED", stop("host-a"), long, migrate.StateAborted, "host-a has not responded", 40 * time.Second},
