@@ -22,6 +22,13 @@ const codeEnd = 0x70616775727573cc
 // executorCode is the machine code of the executor.
 var executorCode = sync.OnceValue(func() []byte { return codeAt(executorAddress()) })
 
+// releasedExecutor is the executor of release 5088287 and earlier, which an agent may have left in a process before an
+// upgrade. It calls tkill(2) instead of getpgid(2).
+var releasedExecutor = sync.OnceValue(func() []byte {
+	load := func(nr byte) []byte { return []byte{0x48, 0xc7, 0xc0, nr, 0, 0, 0} } // MOVQ $nr, AX
+	return bytes.Replace(executorCode(), load(unix.SYS_GETPGID), load(unix.SYS_TKILL), 1)
+})
+
 // attendantCode is that of who stands in for a program.
 var attendantCode = sync.OnceValue(func() []byte { return codeAt(attendantAddress()) })
 

@@ -59,8 +59,8 @@ survive:
 	MOVQ $3000, R12
 
 await:
-	// tkill(tracer, 0) == -ESRCH
-	MOVQ $200, AX
+	// getpgid(tracer) == -ESRCH. An AppArmor profile would log signal 0 as a denial.
+	MOVQ $121, AX
 	MOVQ R15, DI
 	MOVQ $0, SI
 	SYSCALL

@@ -120,7 +120,7 @@ func (p *Process) lastPage(m mapping) (page []byte, base uintptr) {
 // leftRoom finds the executor that a dead tracer has left at the end of a mapping.
 func (p *Process) leftRoom(m mapping) (uintptr, bool) {
 	page, base := p.lastPage(m)
-	at := bytes.LastIndex(page, executorCode())
+	at := max(bytes.LastIndex(page, executorCode()), bytes.LastIndex(page, releasedExecutor()))
 	last := at >= 0 && len(bytes.TrimRight(page, "\x00")) <= at+roomBytes() && at+roomBytes() <= len(page)
 	return base + uintptr(at), last && p.outside(base+uintptr(at))
 }

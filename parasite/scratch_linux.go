@@ -51,7 +51,8 @@ func (t *Thread) MapScratch(ctx context.Context, at Scratch) error {
 // tells: the executor is there, or nothing yet.
 func (p *Process) HasScratch(at Scratch) bool {
 	code := make([]byte, len(executorCode()))
-	return p.ReadMemory(at.Code, code) == nil && (bytes.Equal(code, executorCode()) || bytes.Equal(code, make([]byte, len(code))))
+	return p.ReadMemory(at.Code, code) == nil &&
+		(bytes.Equal(code, executorCode()) || bytes.Equal(code, releasedExecutor()) || bytes.Equal(code, make([]byte, len(code))))
 }
 
 func (t *Thread) mapScratch(ctx context.Context, at Scratch, fixed uintptr) error {

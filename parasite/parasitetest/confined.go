@@ -39,7 +39,7 @@ func confined(ready func(), stop *atomic.Bool) error {
 func guarded(ready func(), stop *atomic.Bool) error {
 	err := filter([]unix.SockFilter{
 		{Code: loadWord, K: offsetNr},
-		{Code: jumpEqual, K: unix.SYS_TKILL, Jt: 1},
+		{Code: jumpEqual, K: unix.SYS_GETPGID, Jt: 1},
 		{Code: answer, K: unix.SECCOMP_RET_ALLOW},
 		{Code: answer, K: unix.SECCOMP_RET_KILL_PROCESS},
 	})

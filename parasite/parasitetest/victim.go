@@ -29,7 +29,7 @@ const (
 	// Confined is Busy below a seccomp filter that kills it for getppid(2) and
 	// for memory that is mapped executable.
 	Confined = "confined"
-	// Guarded is Steady below one that kills it for tkill(2).
+	// Guarded is Steady below one that kills it for getpgid(2).
 	Guarded = "guarded"
 	// Punctual is in the vDSO most of the time, between system calls each of which must be made once.
 	Punctual = "punctual"
