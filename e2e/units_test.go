@@ -199,4 +199,7 @@ func TestUnits(t *testing.T) {
 		s.sh("host-b", "systemctl is-enabled nginx")
 		s.sh("host-a", "! systemctl is-enabled nginx")
 	})
+	for _, host := range []string{"host-a", "host-b"} { // the agent must not restore the tables that its workers remove
+		s.await(host, "tables=$(nft list tables); ! echo $tables | grep pagurus-hold")
+	}
 }

@@ -173,6 +173,13 @@ func Commit(batches ...*Batch) error {
 // CommitPromptly is Commit for a freeze. The caller must call release later, also after an
 // error: closing the socket after a deletion waits for an RCU grace period.
 func CommitPromptly(batches ...*Batch) (release func(), err error) {
+	if commit := delegate.Load(); commit != nil {
+		requests, err := requestsOf(batches)
+		if err == nil {
+			err = (*commit)(requests)
+		}
+		return func() {}, err
+	}
 	if p := protector.Load(); p != nil {
 		return func() {}, p.commit(batches)
 	}

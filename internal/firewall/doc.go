@@ -6,6 +6,7 @@
 // buffer on a host with many devices.
 //
 // A [Protector] keeps the tables in place when the host's firewall is reloaded.
+// Other processes in its network namespace must [Delegate] their changes to it.
 //
 // Without a Protector, functions work in the network namespace of the calling
 // thread. With one, the process must stay in a single network namespace. Any

@@ -7,6 +7,7 @@
 //	agent ── calls, both ways ──── worker ── ptrace ── workload
 //	  └───── page stream, proxied ───┘
 //
-// A worker keeps no journal and talks to no other host: it calls back for both. It dies with the agent,
-// so a crash leaves the same state as for a plain process. A [Worker] may be used from any goroutine.
+// A worker keeps no journal and talks to no other host: it calls back for both, and to change the host's nftables
+// tables. It dies with the agent, so a crash leaves the same state as for a plain process.
+// A [Worker] may be used from any goroutine.
 package worker

@@ -33,6 +33,9 @@ func Main() error {
 		return fmt.Errorf("%s is started by the agent only: %w", Name, err)
 	}
 	s := &server{agent: newPeer(calls), pages: pages}
+	if err := delegateTables(s.agent); err != nil {
+		return err
+	}
 	(&outgoing{server: s}).register()
 	(&incoming{server: s}).register()
 	finish.handle(s.agent, s.finish)

@@ -49,6 +49,7 @@ func Start(view View) (*Worker, error) {
 	}
 	defer theirPages.Close()
 	w := &Worker{peer: newPeer(calls), calls: calls, pages: pages, exited: make(chan struct{})}
+	commitTables.Handle(w, serveTables)
 	started := make(chan error)
 	osthread.Go(func() { // the worker dies with this thread
 		defer close(w.exited)
