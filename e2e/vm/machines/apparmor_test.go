@@ -27,9 +27,9 @@ func testDockerProfile(t *testing.T, c cluster) {
 // capability, no ptrace and nothing else in /proc. One profile is attached to a path, and the other named in the unit.
 const confinedUnits = `
 cp /srv/counter /srv/attached
-rules='network inet, network inet6, signal (receive), /srv/{counter,attached} mr, /proc/sys/net/core/somaxconn r,
+rules='network inet, network inet6, signal (receive), signal set=urg, /srv/{counter,attached} mr, /proc/sys/net/core/somaxconn r,
 	/sys/kernel/mm/** r, /sys/fs/cgroup/** r, /proc/*/{cgroup,mountinfo} r,'
-echo "profile named { $rules } profile attached /srv/attached { $rules }" >/etc/apparmor.d/counter
+printf '%s\n' "profile named { $rules }" "profile attached /srv/attached { $rules }" >/etc/apparmor.d/counter
 apparmor_parser --replace /etc/apparmor.d/counter
 cd /etc/systemd/system
 printf '[Service]\nExecStart=/srv/counter :7001\nAppArmorProfile=named\nNoNewPrivileges=yes\n' >named.service

@@ -220,6 +220,12 @@ func hint(t *testing.T, output, pattern string) string {
 	return found[1]
 }
 
+// wantNoLeftovers checks that no packet hold outlives its migration. A destination keeps one for a few seconds.
+func (c cluster) wantNoLeftovers() {
+	c.a.t.Helper()
+	c.both(`timeout 120 sh -c 'while nft list tables | grep -q pagurus-hold; do sleep 1; done' || { nft list tables; false; }`)
+}
+
 // wantNoDenials checks the kernel's log of the current boot. Without auditd, AppArmor logs there.
 func (c cluster) wantNoDenials() {
 	c.a.t.Helper()

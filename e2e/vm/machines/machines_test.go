@@ -10,11 +10,16 @@ var cases = []struct {
 }{
 	{"DockerProfile", testDockerProfile},
 	{"UnitProfiles", testUnitProfiles},
+	{"PIDConflict", testPIDConflict},
 }
 
 func runCases(t *testing.T, c cluster) {
 	for _, tt := range cases {
-		t.Run(tt.name, func(t *testing.T) { tt.test(t, c.with(t)) })
+		t.Run(tt.name, func(t *testing.T) {
+			c := c.with(t)
+			tt.test(t, c)
+			c.wantNoLeftovers()
+		})
 	}
 }
 
