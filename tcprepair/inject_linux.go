@@ -44,10 +44,15 @@ func (s *Socket) Inject(seq uint32, data []byte, fin bool) error {
 
 // say sends a segment of the connection in the peer's name.
 func (s *Socket) say(g segment) error {
-	g.from, g.to = s.Remote, s.Local
-	_, g.secret = inet.Key(s.Options, s.Remote.Addr())
 	g.flags |= flagACK
 	g.window = uint16(min(s.Window.SendWindow>>s.Negotiated.SendScale, 1<<16-1))
+	return s.sendAsPeer(g)
+}
+
+// sendAsPeer addresses a segment to this host's end of the connection, signs it if necessary, and sends it.
+func (s *Socket) sendAsPeer(g segment) error {
+	g.from, g.to = s.Remote, s.Local
+	_, g.secret = inet.Key(s.Options, s.Remote.Addr())
 	return send(g.packet(), &g)
 }
 

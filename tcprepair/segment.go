@@ -12,19 +12,21 @@ import (
 // Flags of a segment (RFC 9293, 3.1).
 const (
 	flagFIN = 1 << 0
+	flagSYN = 1 << 1
 	flagRST = 1 << 2
 	flagACK = 1 << 4
 	flagURG = 1 << 5 // of all segments here, the first byte is urgent: the pointer is 0, whatever net.ipv4.tcp_stdurg says
 )
 
-// A segment is one without options, but for timestamps and a signature.
+// A segment is one without options, but for those of a SYN, timestamps and a signature.
 type segment struct {
 	from, to netip.AddrPort
 	seq, ack uint32
 	flags    byte
 	window   uint16
-	stamps   *stamps // nil: it has none
-	secret   []byte  // empty: it is not signed
+	offer    *Negotiated // the options of a SYN; nil: it has none
+	stamps   *stamps     // nil: it has none
+	secret   []byte      // empty: it is not signed
 	data     []byte
 }
 
@@ -37,6 +39,19 @@ func (s *stamps) option() []byte {
 	b := []byte{nop, nop, kind, length}
 	b = binary.BigEndian.AppendUint32(b, s.value)
 	return binary.BigEndian.AppendUint32(b, s.echo)
+}
+
+// synOptions are the peer's offer of MSS, window scaling and SACK, padded.
+func (n *Negotiated) synOptions() []byte {
+	const nop = 1
+	b := binary.BigEndian.AppendUint16([]byte{optionMSS, 4}, uint16(n.MSS))
+	if n.Scaled {
+		b = append(b, nop, optionWScale, 3, n.SendScale)
+	}
+	if n.SACK {
+		b = append(b, nop, nop, optionSACK, 2)
+	}
+	return b
 }
 
 const (
@@ -57,6 +72,9 @@ func (s *segment) packet() []byte {
 	binary.BigEndian.PutUint32(tcp[8:], s.ack)
 	tcp[13] = s.flags
 	binary.BigEndian.PutUint16(tcp[14:], s.window)
+	if s.offer != nil {
+		tcp = append(tcp, s.offer.synOptions()...)
+	}
 	if s.stamps != nil {
 		tcp = append(tcp, s.stamps.option()...)
 	}

@@ -20,6 +20,9 @@
 // follows what was agreed on: then the kernel makes the connection. Here nobody has sent
 // a SYN: the sequence numbers are those of our acknowledgement, the rest is told.
 //
+// Before Linux 6.8 the kernel has no such function, and the whole handshake is repeated in the peer's name
+// (handshake_linux.go). The connection then continues without timestamps.
+//
 // From before Drain until after Put all packets of the connections, and those that begin
 // new ones with the listeners, must be held back on both hosts (tcprepair/hold), but for
 // those of tcprepair.Priority; what the hosts themselves send must be dropped. If it is not,

@@ -99,7 +99,7 @@ func TestMoved(t *testing.T) {
 					t.Fatal(err)
 				}
 				s.Negotiated.MSS = waiting[i].Negotiated.MSS // is the present one
-				if s.Negotiated != waiting[i].Negotiated {
+				if s.Negotiated != k.negotiated(waiting[i]) {
 					t.Errorf("negotiated %+v instead of %+v", s.Negotiated, waiting[i].Negotiated)
 				}
 				if err := unix.Shutdown(servers[i].fd, unix.SHUT_WR); err != nil {

@@ -131,6 +131,24 @@ func (f *Filler) connect(listener int, s *tcprepair.Socket, group uint32) (err e
 		}
 		defer func() { err = errors.Join(err, forbid()) }()
 	}
+	if f.share != 0 {
+		return f.repeatHandshake(listener, s, group)
+	}
+	err = f.steer(listener, s, group, func() error { return s.Inject(s.Receive.Seq, nil, false) })
+	if errors.Is(err, unix.EINVAL) {
+		err = fmt.Errorf("the MSS of %d bytes is too small: %w", s.Negotiated.MSS, err)
+	}
+	if err == nil {
+		err = f.awaitState(s, tcprepair.Established, 0)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrRefused, err)
+	}
+	return nil
+}
+
+// steer has the BPF program give the segment that inject sends to a listener.
+func (f *Filler) steer(listener int, s *tcprepair.Socket, group uint32, inject func() error) (err error) {
 	key := tupleOf(s)
 	if err := f.listeners.Put(uint32(0), uint64(listener)); err != nil {
 		return fmt.Errorf("passing the listener to the BPF program: %w", err)
@@ -148,7 +166,7 @@ func (f *Filler) connect(listener int, s *tcprepair.Socket, group uint32) (err e
 		}
 	}()
 
-	if err := s.Inject(s.Receive.Seq, nil, false); err != nil {
+	if err := inject(); err != nil {
 		return err
 	}
 	err = await(func() (bool, error) {
@@ -158,17 +176,11 @@ func (f *Filler) connect(listener int, s *tcprepair.Socket, group uint32) (err e
 	switch {
 	case errors.Is(err, errLate): // it may come yet, and is to be dropped then
 		late, o.Group = true, nobody
-		return fmt.Errorf("%w: the injected packet did not reach the BPF program: %w", ErrRefused, errors.Join(err, f.orders.Put(key, o)))
+		return fmt.Errorf("the injected packet did not reach the BPF program: %w", errors.Join(err, f.orders.Put(key, o)))
 	case err != nil:
 		return err
-	case o.Result == -int32(unix.EINVAL):
-		return fmt.Errorf("%w: the MSS of %d bytes is too small: %w",
-			ErrRefused, s.Negotiated.MSS, unix.EINVAL)
 	case o.Result != 0:
-		return fmt.Errorf("%w: %w", ErrRefused, unix.Errno(-o.Result))
-	}
-	if err := f.awaitState(s, tcprepair.Established, 0); err != nil {
-		return fmt.Errorf("%w: %w", ErrRefused, err)
+		return unix.Errno(-o.Result)
 	}
 	return nil
 }
