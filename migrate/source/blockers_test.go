@@ -109,7 +109,7 @@ func listening(t *testing.T, c *exec.Cmd) {
 	c.Env = append(c.Environ(), fmt.Sprintf("LISTENS=%d", l.Addr().(*net.TCPAddr).Port))
 }
 
-// cannotFill has this kernel look like one before Linux 6.8.
+// cannotFill has this kernel look like one that cannot restore accept queues, which does not matter on a source.
 func cannotFill(t *testing.T, _ *exec.Cmd) {
 	before := netsock.CanFillListeners
 	netsock.CanFillListeners = func() error { return errors.ErrUnsupported }
@@ -410,7 +410,7 @@ while not signal.sigpending(): pass`, nil, "timer_getoverrun(2)"},
 		{"UDP sockets of one port", nil, `s, u = (socket.socket(type=socket.SOCK_DGRAM) for _ in "su"); [(x.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1), x.bind(("127.0.0.1", s.getsockname()[1]))) for x in (s, u)]`, nil, "may be distributed differently|2 UDP sockets"},
 		{"connection that has ended", nil, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept(); a.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)); a.close(); s.close()`, nil, "1 TCP connections"},
 		{"connection that has timed out", nil, `import select; s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept(); s.close(); f = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0)); a.setsockopt(socket.SOL_SOCKET, 26, struct.pack("H6xQ", 1, ctypes.addressof(f))); c.setsockopt(6, socket.TCP_USER_TIMEOUT, 1); c.send(b"x"); select.select([c], [], []); a.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)); a.close()`, nil, "ECONNRESET|1 TCP connections"},
-		{"clients that wait, on an old kernel", cannotFill, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); c.close()`, []blocker{{migrate.CodeDescriptor, "1 connections are in the accept queue of"}}, ""},
+		{"clients that wait, on a kernel that could not restore them", cannotFill, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); c.close()`, nil, "1 connections are in the accept queue of"},
 		{"file of the kernel's", nil, `m = open("/proc/self/mem", "rb"); i = open("/proc/meminfo")` + leftBehindWithout(`m.close(); i.close(); i = open("/proc/meminfo")`), nil, "(/proc/meminfo) will describe the destination host"},
 		{"file of the kernel's, for writing", nil, `m = open("/proc/self/mem", "rb+", 0)`, []blocker{{migrate.CodeDescriptor, "/mem"}}, ""},
 		{"file of the kernel's about another process", nil, `m = open("/proc/%d/stat" % os.getppid())`, []blocker{{migrate.CodeDescriptor, "/stat"}}, ""},

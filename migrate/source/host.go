@@ -15,7 +15,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/migrate/internal/stale"
 	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
@@ -52,7 +51,7 @@ type Host struct {
 
 	timeWaits *timewait.Lister      // nil: this kernel does not show them
 	orphans   *orphan.Reader        // nil: likewise, and they are waited for
-	deferred  *acceptqueue.Deferred // nil: likewise, or they could not be handed over
+	deferred  *acceptqueue.Deferred // nil: likewise
 
 	tracker     dirty.Kind
 	losesWrites bool // soft-dirty bits do, which are what there is (package dirty)
@@ -125,9 +124,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 	h.readers.Rings, noRings = kstate.NewRingReader()
 	h.timeWaits, noTimeWaits = timewait.NewLister()
 	h.orphans, noOrphans = orphan.NewReader()
-	if netsock.CanFillListeners() == nil { // it takes a while the first time, which is not to be in a freeze
-		h.deferred, noDeferred = acceptqueue.NewDeferred()
-	}
+	h.deferred, noDeferred = acceptqueue.NewDeferred()
 	h.Slow = errors.Join(noFlags, noThreads, noFiles, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noRings, noTimeWaits, noOrphans, noDeferred, loses)
 	return h, nil
 }

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/hostnet"
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/afunix"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -31,8 +32,18 @@ import (
 //	DrainListeners ── image.AcceptQueues ──▶ Arrival.Fill
 //	                                                  it runs
 
-// CanFillListeners says why this kernel cannot do that; nil: it can.
+// CanFillListeners says why this kernel cannot do that as a destination; nil: it can.
 var CanFillListeners = sync.OnceValue(acceptqueue.Supported)
+
+// CheckAcceptQueues warns if this host could not take over the connections that wait in the image's listeners.
+func CheckAcceptQueues(c *kind.Check) {
+	if len(Listeners(c.Image)) == 0 || c.Image.Checkpoint {
+		return
+	}
+	if err := CanFillListeners(); err != nil {
+		c.Warn(migrate.CodeDescriptor, "choose another host if the program accepts slowly", "the migration will abort if a connection is in an accept queue during the freeze: %v", err)
+	}
+}
 
 // canWait reports an address of a listener of which what waits can be handed over.
 func canWait(d *kind.TreeDump, a netip.Addr) bool {
@@ -48,10 +59,10 @@ type Doors struct {
 	called map[forward.Flow]bool // by the tree itself (loopback.go)
 }
 
-// doorsOf finds them, at addresses on the link by which the next host is reached. Where that is not known, or accept
-// queues cannot be filled, there are none.
+// doorsOf finds them, at addresses on the link by which the next host is reached. Where that is not known,
+// there are none.
 func doorsOf(listeners []netip.AddrPort, next netip.Addr) (d Doors, err error) {
-	if len(listeners) == 0 || !next.IsValid() || CanFillListeners() != nil {
+	if len(listeners) == 0 || !next.IsValid() {
 		return d, nil
 	}
 	if d.own, err = hostnet.LocalAddresses(); err != nil {

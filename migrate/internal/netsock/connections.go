@@ -385,8 +385,6 @@ func (u *Unsettled) add(s *netlink.Socket, along []netip.Prefix, listeners []net
 		case !goes && !heard:
 		case !heard || !goes && !comesIn:
 			u.Stuck = append(u.Stuck, what)
-		case CanFillListeners() != nil:
-			u.Stuck = append(u.Stuck, what)
 		case isMultipath(s, f):
 			u.Stuck = append(u.Stuck, what+" (MPTCP)")
 		default:

@@ -21,7 +21,7 @@ import (
 )
 
 // Clients that wait to be accepted can be handed over where they have come to a listener, by an address that goes along,
-// if the kernel can fill accept queues. Others keep the process where it is until it has accepted them.
+// whatever the source's kernel can restore. Others keep the process where it is until it has accepted them.
 func TestUnsettled(t *testing.T) {
 	waits := func(port uint16) *netlink.Socket {
 		return &netlink.Socket{State: unix.BPF_TCP_ESTABLISHED, ID: netlink.SocketID{
@@ -38,8 +38,8 @@ func TestUnsettled(t *testing.T) {
 		along          []netip.Prefix
 		waiting, stuck []string
 	}{
-		{"Linux 6.8", nil, along, []string{one}, []string{other}},
-		{"before", errors.ErrUnsupported, along, nil, []string{one, other}},
+		{"an address that migrates", nil, along, []string{one}, []string{other}},
+		{"a source that cannot fill queues", errors.ErrUnsupported, along, []string{one}, []string{other}},
 		{"an address that stays", nil, nil, nil, []string{one}},
 	} {
 		CanFillListeners = func() error { return c.kernel }

@@ -194,8 +194,6 @@ func dumpTCP(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fd int, refus
 		return nil
 	case s.Ended && !isAlong(d.TreeDump, s.Local.Addr()) && !s.Local.Addr().Unmap().IsLoopback():
 		d.Warn(migrate.CodeDegraded, "no action needed", "%v is a closed connection at %v; its local address will be %v on the destination", o, s.Local, atLoopback(*s).Local)
-	case waiting > 0 && d.Inspect && CanFillListeners() != nil:
-		d.Block(migrate.CodeDescriptor, "try again after the program has accepted them, or upgrade to Linux 6.8 or later", "%d connections are in the accept queue of %v, listening on %v: %v", waiting, o, s.Local, CanFillListeners())
 	case waiting > 0 && o.In != nil, waiting > s.Backlog+1 && !d.Inspect: // nobody could hand them over, or there would be no room
 		return fmt.Errorf("%w: %d connections are in the accept queue of %v (%v)", kind.ErrTryAgain, waiting, s.Local, o)
 	case waiting > 0 && d.Inspect && !canWait(d.TreeDump, s.Local.Addr()): // they may have been accepted by the time of the freeze
