@@ -102,6 +102,7 @@ const (
 	CodePIDTaken       Code = "pid-taken"
 	CodeMemory         Code = "destination-memory"
 	CodeCPU            Code = "cpu-features"
+	CodeKernelFeature  Code = "kernel-feature" // a setting is not at its default, and the destination's kernel lacks it
 	CodeVDSO           Code = "vdso-differs"
 	CodeFileMissing    Code = "file-missing"
 	CodeFileDiffers    Code = "file-differs"

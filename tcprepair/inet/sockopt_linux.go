@@ -2,7 +2,6 @@ package inet
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 
@@ -94,14 +93,6 @@ func (t *Table) Fresh(fd int, ipv6 bool) (Fresh, error) {
 	return f, nil
 }
 
-// before are the values that sockets have of options on a kernel that does not know these yet; of others that is 0.
-var before = map[string]uint32{"SO_TXREHASH": 1, "TCP_RTO_MAX_MS": 120_000, "TCP_RTO_MIN_US": 200_000, "TCP_DELACK_MAX_US": 200_000}
-
-// isAsBefore reports a value that needs no option.
-func (k *Kind) isAsBefore(value []byte) bool {
-	return bytes.Equal(value, binary.NativeEndian.AppendUint64(nil, uint64(before[k.Label]))[:min(k.Bytes, 8)])
-}
-
 // pretends reports an option that looks set where it is not (readUnconnected of package tcprepair).
 func (k *Kind) pretends() bool { return k.Label == "TCP_MAXSEG" }
 
@@ -125,7 +116,9 @@ func (t *Table) Set(fd int, wanted []Option, fresh Fresh, p Phase) error {
 			if bytes.Equal(is, o.Value) {
 				continue
 			}
-		} else if have, err := k.Get(fd); err == nil && bytes.Equal(have, o.Value) && !k.pretends() || Unknown(err) && k.isAsBefore(o.Value) {
+		} else if has, err := t.has(fd, k, o.Value); err != nil {
+			return fmt.Errorf("reading %s: %w", k.Label, err)
+		} else if has {
 			continue
 		}
 		if err := k.set(fd, o.Value); err != nil {
@@ -133,6 +126,15 @@ func (t *Table) Set(fd int, wanted []Option, fresh Fresh, p Phase) error {
 		}
 	}
 	return nil
+}
+
+// has reports a socket on which an option need not be set.
+func (t *Table) has(fd int, k *Kind, value []byte) (bool, error) {
+	have, err := k.Get(fd)
+	if Unknown(err) {
+		return t.isDefault(fd, k, value)
+	}
+	return err == nil && bytes.Equal(have, value) && !k.pretends(), nil
 }
 
 // namesDevice reports an option whose value is an interface's index in the kernel, and its name in an [Option].

@@ -91,5 +91,5 @@ func ReadGenericOptions(fd, family, typ int, usual []image.Option) ([]image.Opti
 
 // SetGenericOptions sets them. It comes last, because they can forbid passing descriptors or attaching a filter.
 func SetGenericOptions(fd int, options []image.Option) error {
-	return SetSocketOptions(fd, genericOptions, options)
+	return setOptions(fd, genericOptions, options, func(image.Option) bool { return false }) // the source left out the defaults
 }

@@ -40,8 +40,8 @@ var UnixSocket = kind.File{
 	},
 }
 
-// unixOptions are those of a unix socket that hold a value.
-var unixOptions = []OptionName{
+// UnixOptions are those of a unix socket that hold a value.
+var UnixOptions = []OptionName{
 	{unix.SOL_SOCKET, unix.SO_SNDBUF},
 	{unix.SOL_SOCKET, unix.SO_RCVBUF},
 	{unix.SOL_SOCKET, unix.SO_RCVLOWAT},
@@ -127,7 +127,7 @@ func DumpUnix(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fd int, refu
 	if filtered {
 		d.Block(migrate.CodeDescriptor, "make the program detach the filter (SO_DETACH_FILTER)", "%v is a unix socket with a filter (%s)", o, o.Link)
 	}
-	if s.Options, err = ReadSocketOptions(fd, unixOptions); err != nil {
+	if s.Options, err = ReadSocketOptions(fd, UnixOptions); err != nil {
 		return err
 	}
 	if f.Generic, err = ReadGenericOptions(fd, unix.AF_UNIX, s.Type, s.Options); err != nil {

@@ -63,7 +63,7 @@ func makeClients(r *kind.TreeRestore, listener int, s *image.Socket) error {
 	if len(s.Clients) == 0 {
 		return nil
 	}
-	if err := SetSocketOptions(listener, unixOptions, s.Options); err != nil { // those inherit some
+	if err := SetSocketOptions(listener, UnixOptions, s.Options); err != nil { // those inherit some
 		return err
 	}
 	if err := listen(r, peerOf(s), listener, unix.SOMAXCONN); err != nil {

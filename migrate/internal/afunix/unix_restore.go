@@ -371,7 +371,7 @@ func finishSocket(r *kind.TreeRestore, index image.Index) error {
 		err = unixsock.Connect(fd, s.ToName)
 	}
 	if err == nil {
-		err = SetSocketOptions(fd, unixOptions, s.Options)
+		err = SetSocketOptions(fd, UnixOptions, s.Options)
 	}
 	if err != nil {
 		return err

@@ -21,7 +21,8 @@ import (
 // to the number under which it was registered, which may be closed or another
 // description's by now.
 var EpollFile = kind.File{
-	Dump: dumpBusyPoll, // and DumpEpoll, when all others are known
+	Dump:  dumpBusyPoll, // and DumpEpoll, when all others are known
+	Check: checkBusyPoll,
 	Open: func(_ *kind.TreeRestore, f *image.File) (int, error) {
 		fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 		if err == nil && f.BusyPoll != 0 {
@@ -332,10 +333,31 @@ func dumpBusyPoll(_ *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
 	}
 	defer unix.Close(fd)
 	err = kind.IoctlSet(fd, epollGetParameters, &f.BusyPoll)
-	if errors.Is(err, unix.ENOTTY) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP) {
-		return nil // not in this kernel
+	if lacksBusyPoll(err) {
+		return nil
 	}
 	return err
+}
+
+func lacksBusyPoll(err error) bool {
+	return errors.Is(err, unix.ENOTTY) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP)
+}
+
+func checkBusyPoll(c *kind.Check, f *image.File) {
+	if f.BusyPoll == 0 {
+		return
+	}
+	fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	if err == nil {
+		err = kind.IoctlSet(fd, epollGetParameters, new(uint64))
+		unix.Close(fd)
+	}
+	switch {
+	case lacksBusyPoll(err):
+		c.Unsupported("an epoll set", "busy polling (EPIOCSPARAMS)")
+	case err != nil:
+		c.Block(migrate.CodeDescriptor, "choose another host", "cannot test busy polling on the destination: %v", err)
+	}
 }
 
 // EPIOCSPARAMS and EPIOCGPARAMS (include/uapi/linux/eventpoll.h), of a struct of 8 bytes.

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -38,6 +39,11 @@ var ProcessFile = kind.File{
 			return nil
 		})
 		return nil
+	},
+	Check: func(c *kind.Check, f *image.File) {
+		if f.Flags&unix.O_EXCL != 0 && !procfs.OpensThreads() {
+			c.Unsupported("a pidfd", "PIDFD_THREAD")
+		}
 	},
 	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
 		if f.Of == 0 {

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -325,6 +326,30 @@ func FinishObject(file *os.File, o *image.Object, limit *rights.Limit) error {
 		return fmt.Errorf("sealing memfd %q: %w", o.Name, err)
 	}
 	return nil
+}
+
+// CheckSeals reports seals of a memfd that this kernel lacks.
+func CheckSeals(c *kind.Check, o *image.Object) {
+	const alwaysKnown = unix.F_SEAL_SEAL | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_WRITE | unix.F_SEAL_FUTURE_WRITE
+	newer := o.Seals &^ alwaysKnown
+	if newer == 0 {
+		return
+	}
+	fd, err := unix.MemfdCreate("pagurus-probe", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	if err == nil {
+		_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, newer)
+		unix.Close(fd)
+	}
+	seals := fmt.Sprintf("the seals %#x", newer)
+	if newer == unix.F_SEAL_EXEC {
+		seals = "F_SEAL_EXEC"
+	}
+	switch {
+	case errors.Is(err, unix.EINVAL):
+		c.Unsupported(fmt.Sprintf("memfd %q", o.Name), seals)
+	case err != nil:
+		c.Block(migrate.CodeDescriptor, "choose another host", "cannot test %s on the destination: %v", seals, err)
+	}
 }
 
 // objectSpace is the first space number of objects.

@@ -92,3 +92,9 @@ func (c *Check) MayOpen(path string, flags int) bool {
 	}
 	return !errors.Is(err, rights.ErrNotHis)
 }
+
+// Unsupported records that a process, thread or file uses a setting that this kernel lacks.
+func (c *Check) Unsupported(holder, setting string) {
+	c.Block(migrate.CodeKernelFeature, "choose a host whose kernel is as new as the source's, or restart the program without this setting",
+		"%s uses %s, which the destination's kernel (%s) does not support", holder, setting, c.Host.Kernel)
+}

@@ -23,6 +23,7 @@ var treeKinds = []kind.Tree{
 	{Check: file.CheckTrees},
 	{Check: mm.CheckMemory},
 	{Check: netsock.CheckCongestionControl},
+	{Check: netsock.CheckOptions},
 	{Check: netsock.CheckAcceptQueues},
 	{Check: checkProcesses},               // see processKinds
 	{Restore: descriptorStep(adoptFiles)}, // see fileStages

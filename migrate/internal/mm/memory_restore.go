@@ -40,6 +40,9 @@ func CheckMemory(c *kind.Check) {
 		if o.Kind == image.ObjectSegment && !c.Frozen {
 			ipc.CheckSegment(c, o)
 		}
+		if !c.Frozen {
+			file.CheckSeals(c, o)
+		}
 		if o.Kind == image.ObjectDeletedFile {
 			if dir := stage.NearestDirectory(o.Name); !file.InMemory(dir) {
 				checkDisk(c, o, dir)
@@ -120,7 +123,8 @@ func openProgram(r *kind.TreeRestore, f *image.File) (int, error) {
 // Protection handles what is done to mappings when their content is in its place:
 // guard pages, advice, names, locks, the protection itself, seals.
 var Protection = kind.Process{
-	Name: "protection",
+	Name:  "protection",
+	Check: checkFeatures,
 	Restore: func(r *kind.ProcessRestore) error {
 		s := r.Script()
 		m := &r.Process.Memory
@@ -189,15 +193,16 @@ func ShellProtection(m *image.Mapping) int {
 var advice = []struct {
 	flag   image.VMFlags
 	advice uintptr
+	name   string
 }{
-	{image.FlagSequential, unix.MADV_SEQUENTIAL},
-	{image.FlagRandom, unix.MADV_RANDOM},
-	{image.FlagDontFork, unix.MADV_DONTFORK},
-	{image.FlagDontDump, unix.MADV_DONTDUMP},
-	{image.FlagWipeOnFork, unix.MADV_WIPEONFORK},
-	{image.FlagHugePage, unix.MADV_HUGEPAGE},
-	{image.FlagNoHugePage, unix.MADV_NOHUGEPAGE},
-	{image.FlagMergeable, unix.MADV_MERGEABLE},
+	{image.FlagSequential, unix.MADV_SEQUENTIAL, "MADV_SEQUENTIAL"},
+	{image.FlagRandom, unix.MADV_RANDOM, "MADV_RANDOM"},
+	{image.FlagDontFork, unix.MADV_DONTFORK, "MADV_DONTFORK"},
+	{image.FlagDontDump, unix.MADV_DONTDUMP, "MADV_DONTDUMP"},
+	{image.FlagWipeOnFork, unix.MADV_WIPEONFORK, "MADV_WIPEONFORK"},
+	{image.FlagHugePage, unix.MADV_HUGEPAGE, "MADV_HUGEPAGE"},
+	{image.FlagNoHugePage, unix.MADV_NOHUGEPAGE, "MADV_NOHUGEPAGE"},
+	{image.FlagMergeable, unix.MADV_MERGEABLE, "MADV_MERGEABLE"},
 }
 
 func restoreAdvice(s *kind.Script, m *image.Mapping) {
@@ -205,7 +210,8 @@ func restoreAdvice(s *kind.Script, m *image.Mapping) {
 		return
 	}
 	for _, a := range advice {
-		if m.Flags&a.flag != 0 {
+		// A kernel without transparent huge pages refuses MADV_NOHUGEPAGE, which newer kernels imply for stacks.
+		if m.Flags&a.flag != 0 && (a.advice != unix.MADV_NOHUGEPAGE || knowsAdvice(a.advice)) {
 			s.Call(unix.SYS_MADVISE, uintptr(m.Start), uintptr(m.Bytes()), a.advice)
 		}
 	}

@@ -39,6 +39,7 @@ var MemoryPolicies = kind.Process{
 		return nil
 	},
 	Check: func(c *kind.Check, p *image.Process) {
+		checkPolicyModes(c, p)
 		report := func(what string, policy image.MemoryPolicy) bool {
 			lost := lostNodes(policy)
 			if lost {

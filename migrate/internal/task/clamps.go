@@ -1,6 +1,8 @@
 package task
 
 import (
+	"fmt"
+
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -50,6 +52,22 @@ func checkClamps(c *kind.Check, p *image.Process) {
 	for i := range p.Threads {
 		if s := &p.Threads[i].Scheduling; s.Clamps && !clampsUtilization() {
 			c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "choose a host whose kernel has CONFIG_UCLAMP_TASK", "thread %d has its utilization clamped between %d and %d, which the destination kernel does not support", p.Threads[i].TID, s.UtilMin, s.UtilMax)
+		}
+	}
+}
+
+// checkPolicies reports scheduling policies and time slices that this kernel lacks. It would ignore a slice.
+func checkPolicies(c *kind.Check, p *image.Process) {
+	for i := range p.Threads {
+		s := &p.Threads[i].Scheduling
+		if s.Policy == unix.SCHED_NORMAL && s.Runtime == 0 {
+			continue
+		}
+		holder := fmt.Sprintf("thread %d", p.Threads[i].TID)
+		if _, _, errno := unix.Syscall(unix.SYS_SCHED_GET_PRIORITY_MAX, uintptr(s.Policy), 0, 0); errno == unix.EINVAL {
+			c.Unsupported(holder, fmt.Sprintf("the scheduling policy %d", s.Policy))
+		} else if (s.Policy == unix.SCHED_NORMAL || s.Policy == unix.SCHED_BATCH) && s.Runtime != 0 && ownSchedule().Runtime == 0 {
+			c.Unsupported(holder, "its own time slice (sched_runtime)")
 		}
 	}
 }

@@ -58,6 +58,7 @@ var Scheduling = kind.Process{
 			}
 		}
 		checkClamps(c, p)
+		checkPolicies(c, p)
 	},
 	Prestage: prestageScheduling,
 	Restore: func(r *kind.ProcessRestore) error {

@@ -29,7 +29,10 @@ var Switches = kind.Process{
 		}
 		return nil
 	},
-	Check: checkSpeculation,
+	Check: func(c *kind.Check, p *image.Process) {
+		checkSwitches(c, p)
+		checkSpeculation(c, p)
+	},
 	Restore: func(r *kind.ProcessRestore) error {
 		for i := range r.Process.Threads {
 			t := &r.Process.Threads[i]
@@ -49,6 +52,10 @@ type prctlSwitch struct {
 	initial  uint64    // what a fresh process has
 	// control is set in a value that the process can change; set takes it without. Any other value is the host's.
 	control uint64
+	// label is the kernel's name of a setting that a supported kernel may lack.
+	label string
+	// flagsSince is the first release that accepts values above 1. Trying one would change the agent for good.
+	flagsSince string
 }
 
 // Numbers that x/sys/unix lacks or that are not in all its versions
@@ -60,11 +67,11 @@ const (
 
 var processSwitches = []prctlSwitch{
 	{name: "child-subreaper", get: []uintptr{unix.PR_GET_CHILD_SUBREAPER}, set: []uintptr{unix.PR_SET_CHILD_SUBREAPER}, byRef: true},
-	{name: "thp-disable", get: []uintptr{unix.PR_GET_THP_DISABLE}, set: []uintptr{unix.PR_SET_THP_DISABLE}},
-	{name: "memory-merge", get: []uintptr{unix.PR_GET_MEMORY_MERGE}, set: []uintptr{unix.PR_SET_MEMORY_MERGE}},
+	{name: "thp-disable", get: []uintptr{unix.PR_GET_THP_DISABLE}, set: []uintptr{unix.PR_SET_THP_DISABLE}, label: "PR_SET_THP_DISABLE", flagsSince: "6.18"},
+	{name: "memory-merge", get: []uintptr{unix.PR_GET_MEMORY_MERGE}, set: []uintptr{unix.PR_SET_MEMORY_MERGE}, label: "PR_SET_MEMORY_MERGE"},
 	{name: "dumpable", get: []uintptr{unix.PR_GET_DUMPABLE}, set: []uintptr{unix.PR_SET_DUMPABLE}, initial: ^uint64(0)},
 	// Last: from then on memory cannot become executable.
-	{name: "mdwe", get: []uintptr{prGetMDWE}, set: []uintptr{prSetMDWE}},
+	{name: "mdwe", get: []uintptr{prGetMDWE}, set: []uintptr{prSetMDWE}, label: "PR_SET_MDWE", flagsSince: "6.7"},
 }
 
 // threadSwitches are read once for each class of threads, so kstate's classProbes must cover them.
@@ -117,6 +124,25 @@ func (s prctlSwitch) dump(d *kind.ProcessDump, tid int, into *[]image.Switch) {
 		}
 		return nil
 	})
+}
+
+// checkSwitches reports settings that this kernel lacks. An image has only those that differ from their defaults.
+func checkSwitches(c *kind.Check, p *image.Process) {
+	for _, v := range p.Switches {
+		at := slices.IndexFunc(processSwitches, func(s prctlSwitch) bool { return s.name == v.Name && s.label != "" })
+		if at < 0 {
+			continue
+		}
+		s, holder := &processSwitches[at], fmt.Sprintf("process %d", p.PID)
+		switch _, err := unix.PrctlRetInt(int(s.get[0]), 0, 0, 0, 0); {
+		case errors.Is(err, unix.EINVAL):
+			c.Unsupported(holder, s.label)
+		case err != nil:
+			c.Block(migrate.CodeProcessState, "choose another host", "cannot test %s on the destination: %v", s.label, err)
+		case v.Value > 1 && olderKernel(c.Host.Kernel, s.flagsSince) && olderKernel(c.Host.Kernel, c.Source.Kernel):
+			c.Unsupported(holder, fmt.Sprintf("%s with the flags %#x", s.label, v.Value))
+		}
+	}
 }
 
 // setSwitches sets those that have a value, in the order of the table.
