@@ -162,7 +162,7 @@ func movesOf(records []migrate.Record) []Move {
 
 // destinations are the blockers that a host may have for one tree after the other.
 var destinations = []migrate.Code{
-	migrate.CodeHostDown, migrate.CodeVersion, migrate.CodeMemory, migrate.CodeCPU, migrate.CodeVDSO, migrate.CodeFileMissing, migrate.CodeFileDiffers,
+	migrate.CodeHostDown, migrate.CodeVersion, migrate.CodeMemory, migrate.CodeCPU, migrate.CodeVDSO, migrate.CodeKernelFeature, migrate.CodeFileMissing, migrate.CodeFileDiffers,
 	migrate.CodeFileNotShared, migrate.CodeReserve,
 }
 
