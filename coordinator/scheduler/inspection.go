@@ -3,6 +3,7 @@ package scheduler
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -37,6 +38,11 @@ func (i *Inspection) To(ctx context.Context, host string) (migrate.Check, error)
 	defer cancel()
 	l, f := i.look, i.found
 	l.to, f.blockers, f.warnings = host, slices.Clone(f.blockers), slices.Clone(f.warnings)
+	for _, findings := range [][]migrate.Finding{f.blockers, f.warnings} {
+		for n := range findings { // the source was inspected without a destination
+			findings[n].Hint = strings.Replace(findings[n].Hint, migrate.HintRoute+"`", "--to "+host+"`", 1)
+		}
+	}
 	i.s.lookAtTarget(limited, l, i.inventory, &f)
 	return f.check(), ctx.Err()
 }
