@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"errors"
 	"net"
 	"net/netip"
@@ -9,11 +10,15 @@ import (
 	"slices"
 	"strconv"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
 
 	"github.com/pagurus-project/pagurus/coordinator/member"
+	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -97,5 +102,33 @@ func TestTheLeaderIsAskedFirst(t *testing.T) {
 			t.Errorf("%s prefers %q", h.name, first)
 		}
 		h.agent.coordinators.mu.Unlock()
+	}
+}
+
+// TestSlowCoordinatorsGetMoreTime: the timeout grows only while all coordinators exceed it.
+func TestSlowCoordinatorsGetMoreTime(t *testing.T) {
+	agent := newCluster(t).a.agent
+	for changed := agent.group.Changed(); len(agent.coordinators.known()) == 0; changed = agent.group.Changed() {
+		<-changed
+	}
+	c := &coordinators{credentials: agent.config.Credentials, group: agent.group, patience: time.Hour, open: map[string]link{}}
+	defer c.close()
+	for i, round := range []struct {
+		want   time.Duration
+		result codes.Code
+	}{
+		{time.Hour, codes.DeadlineExceeded},
+		{2 * time.Hour, codes.DeadlineExceeded},
+		{4 * time.Hour, codes.OK},
+		{time.Hour, codes.Unavailable},
+		{time.Hour, codes.OK},
+	} {
+		_ = c.ask(context.Background(), func(ctx context.Context, _ migratev1.CoordinatorClient) error {
+			deadline, _ := ctx.Deadline()
+			if got := time.Until(deadline).Round(time.Hour); got != round.want {
+				t.Errorf("round %d: the timeout is %v, want %v", i, got, round.want)
+			}
+			return status.Error(round.result, "")
+		})
 	}
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"log/slog"
 
 	"github.com/pagurus-project/pagurus/cmd/internal/localagent"
@@ -12,34 +11,42 @@ import (
 // A readiness reports the progress of the start to systemd and to migratectl. Its failures are only logged:
 // a frozen process may be waiting for this agent.
 type readiness struct {
-	notifier  systemd.Notifier
-	publisher *localagent.Publisher
-	logger    *slog.Logger
+	notifier   systemd.Notifier
+	publishers []*localagent.Publisher // one for each socket
+	logger     *slog.Logger
 }
 
 func newReadiness(notifier systemd.Notifier, s settings, logger *slog.Logger) *readiness {
 	r := &readiness{notifier: notifier, logger: logger}
-	if len(s.Sockets) > 0 {
-		var err error
-		r.publisher, err = localagent.Publish(s.Sockets[0], s.Host)
-		r.log(err)
+	for _, socket := range s.Sockets {
+		p, err := localagent.Publish(socket, s.Host)
+		if r.log(err); err == nil {
+			r.publishers = append(r.publishers, p)
+		}
 	}
 	return r
 }
 
 func (r *readiness) starting(step string) {
-	r.log(errors.Join(r.publisher.Set(localagent.Starting, step), r.notifier.Notify("STATUS=Starting: "+step)))
+	r.report(localagent.Starting, step, "STATUS=Starting: "+step)
 }
 
 // ready does not depend on a coordinator, so that the boot does not either.
-func (r *readiness) ready() {
-	r.log(errors.Join(r.publisher.Set(localagent.Ready, ""), r.notifier.Notify("READY=1", "STATUS=Ready")))
+func (r *readiness) ready() { r.report(localagent.Ready, "", "READY=1", "STATUS=Ready") }
+
+func (r *readiness) report(state localagent.State, detail string, notification ...string) {
+	for _, p := range r.publishers {
+		r.log(p.Set(state, detail))
+	}
+	r.log(r.notifier.Notify(notification...))
 }
 
 // withdraw may be repeated.
 func (r *readiness) withdraw() {
-	r.log(r.publisher.Close())
-	r.publisher = nil
+	for _, p := range r.publishers {
+		r.log(p.Close())
+	}
+	r.publishers = nil
 }
 
 func (r *readiness) log(err error) {

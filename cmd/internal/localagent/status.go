@@ -66,14 +66,14 @@ func Publish(socket, host string) (*Publisher, error) {
 		return nil, errors.Join(fmt.Errorf("locking %s: %w", file.Name(), err), file.Close())
 	}
 	p := &Publisher{file, host}
-	return p, p.Set(Starting, "")
+	if err := p.Set(Starting, ""); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return p, nil
 }
 
-// Set changes the status. p may be nil.
+// Set changes the status.
 func (p *Publisher) Set(state State, detail string) error {
-	if p == nil {
-		return nil
-	}
 	record, err := json.Marshal(Status{state, detail, p.host})
 	if err == nil {
 		_, err = p.file.WriteAt(fmt.Appendf(nil, "%-*s\n", recordBytes-1, record), 0)
@@ -81,11 +81,8 @@ func (p *Publisher) Set(state State, detail string) error {
 	return err
 }
 
-// Close withdraws the status. p may be nil.
+// Close withdraws the status.
 func (p *Publisher) Close() error {
-	if p == nil {
-		return nil
-	}
 	return errors.Join(p.file.Truncate(0), p.file.Close())
 }
 
