@@ -71,7 +71,7 @@ func (s managedSource) Inspect(ctx context.Context, c SourceConfig) (Inspection,
 		return Inspection{Tree: []migrate.Process{root}, Blockers: blockers}, nil
 	}
 	if found == nil {
-		return s.Source.Inspect(ctx, c)
+		return s.inspectPlain(ctx, c)
 	}
 	o, d, blockers, err := s.open(ctx, c, found)
 	if err != nil || len(blockers) > 0 {
