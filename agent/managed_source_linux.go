@@ -95,7 +95,11 @@ func (s managedSource) Inspect(ctx context.Context, c SourceConfig) (Inspection,
 	if in.Inventory == nil {
 		return out, nil
 	}
-	if out.Inventory, err = image.Decode(in.Inventory, nil); err == nil && d.Workload.Has("net") {
+	if out.Inventory, err = image.Decode(in.Inventory, nil); err != nil {
+		return out, err
+	}
+	out.Warnings = append(out.Warnings, d.BootWarnings(out.Inventory, c.Addresses)...)
+	if d.Workload.Has("net") {
 		var missing []netip.Addr
 		out.Inventory.Addresses, missing = nat.ServiceAddresses(out.Inventory.Workload.Network, c.Addresses, c.Options.WithAddresses)
 		for _, a := range missing {
@@ -104,7 +108,7 @@ func (s managedSource) Inspect(ctx context.Context, c SourceConfig) (Inspection,
 		out.Blockers = append(out.Blockers, source.CheckAddressesFree(out.Inventory.Addresses)...)
 		out.Warnings = append(out.Warnings, nat.Warnings(out.Inventory)...)
 	}
-	return out, err
+	return out, nil
 }
 
 func (s managedSource) Start(ctx context.Context, c SourceConfig) (Outgoing, error) {

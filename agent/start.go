@@ -72,6 +72,9 @@ func (a *Agent) start() error {
 	a.running.Go(a.stayConnected)
 	a.running.Go(a.keepCertificates)
 
+	if a.addresses.known.Index == 0 { // as after a boot
+		a.logger.Info("no service address is configured until a coordinator confirms that this host owns it; see migratectl address wait")
+	}
 	if a.managesHostNetwork() {
 		a.keepNetwork()
 	}

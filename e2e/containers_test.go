@@ -381,6 +381,21 @@ func TestContainerDocker(t *testing.T) {
 	s.run("redis", redisNetworks)
 	s.run("bind", bindMounts)
 	s.run("paused", pausedContainer)
+	s.run("hint", innerProcessHint)
+}
+
+// innerProcessHint follows the hint for a process inside a container.
+func innerProcessHint(s site) {
+	defer s.exec("host-a", dockerLike.remove) //nolint:errcheck // only after a failure
+	defer s.exec("host-b", dockerLike.remove) //nolint:errcheck // the next test would notice
+	c := s.startCounter(dockerLike)
+	s.sh("host-a", "/run/rt exec -d counter sleep 1002")
+	s.await("host-a", "pgrep -xf 'sleep 1002'")
+	pid := s.sh("host-a", "pgrep -xf 'sleep 1002'")
+	command := s.soleHint(pid, "")
+	s.sh("host-a", "kill "+pid)
+	s.sh("host-c", command)
+	c.runs(s, "host-b")
 }
 
 func TestContainerPodman(t *testing.T) {

@@ -18,11 +18,12 @@ An address in the hosts' subnet, such as 10.77.0.100/24, is announced with ARP o
 A /32 or /128 address is routed: an address hook moves its route or cloud IP (see
 "migratectl hook --help").
 
-Addresses survive an agent restart and are restored after a reboot.`,
+Addresses survive an agent restart. After a reboot they are restored once a coordinator
+confirms their owner; see "migratectl address wait --help".`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	address.AddCommand(newAddressAdd(s), newAddressLs(s), newAddressRm(s))
+	address.AddCommand(newAddressAdd(s), newAddressLs(s), newAddressRm(s), newAddressWait(s))
 	return address
 }
 

@@ -87,6 +87,9 @@ func parseProperties(text string) properties {
 	p := make(properties)
 	for line := range strings.Lines(text) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
+		if p[key] != "" { // a list of commands has a line for each
+			value = p[key] + "\n" + value
+		}
 		p[key] = value
 	}
 	return p
@@ -170,6 +173,7 @@ func (s systemd) describe(ctx context.Context, f *Found, o migrate.Options, d *D
 		return refusef("restart the service on the destination instead", "%s has a PID namespace, which is not supported", f.Name)
 	}
 	enabled := p["UnitFileState"] == "enabled"
+	d.enabled, d.awaited = enabled, p.awaitedAddresses()
 	spec := unitSpec{PIDFile: p["PIDFile"] != "" && exists(p["PIDFile"]), Enable: enabled && o.TransferBoot}
 	if spec.Digest, err = p.digest(); err != nil {
 		return err
@@ -242,7 +246,11 @@ func (s systemd) check(ctx context.Context, in *Instance) error {
 	if number < 247 {
 		return refusef("upgrade to systemd 247 or later", "systemd has the unsupported version %d", number)
 	}
-	p, err := show(ctx, in.Name)
+	var p properties
+	err = await(ctx, in.Name+" to find out whether this host has its address", func() (_ bool, err error) {
+		p, err = show(ctx, in.Name)
+		return !p.deciding(), err
+	})
 	if err != nil {
 		return err
 	}

@@ -47,6 +47,9 @@ type Description struct {
 	Upper    string      // the upper directory of its root file system
 	Streams  [][2]uint64 // device and inode numbers of the manager's standard streams
 	Warnings []migrate.Finding
+
+	enabled bool         // it is a unit that starts at boot
+	awaited []netip.Addr // that its start waits for
 }
 
 // A Start is a request to start a placeholder.
