@@ -133,13 +133,23 @@ type UserDispatch struct {
 // UserDispatch reads the thread's setting (Linux 6.4; off on older kernels,
 // where it cannot be read).
 func (t *Thread) UserDispatch() (UserDispatch, error) {
-	var d UserDispatch
-	err := t.process.tracer.Do(func() error {
-		return ptrace(ptraceSyscallUserDispatch, t.tid, unsafe.Sizeof(d), uintptr(unsafe.Pointer(&d)))
-	})
+	d, err := t.userDispatch()
 	if errors.Is(err, unix.EIO) || errors.Is(err, unix.EINVAL) {
 		return UserDispatch{}, nil
 	}
+	return d, err
+}
+
+// ReadsUserDispatch reports whether UserDispatch can read the setting on this kernel.
+func (t *Thread) ReadsUserDispatch() bool {
+	_, err := t.userDispatch()
+	return err == nil
+}
+
+func (t *Thread) userDispatch() (d UserDispatch, err error) {
+	err = t.process.tracer.Do(func() error {
+		return ptrace(ptraceSyscallUserDispatch, t.tid, unsafe.Sizeof(d), uintptr(unsafe.Pointer(&d)))
+	})
 	return d, err
 }
 

@@ -23,7 +23,8 @@ type TaskReader struct {
 type Task struct {
 	// SessionKeyring is the keyring of its session (keyrings(7)); 0: its user's. Who asks for that has it from then on.
 	SessionKeyring int
-	PortLevel      int // of iopl(2)
+	PortLevel      int  // of iopl(2)
+	Dispatches     bool // syscall user dispatch is on
 }
 
 // NewTaskReader loads the BPF program. The error says why there is none; the reader works all the same.
@@ -48,7 +49,10 @@ func (r *TaskReader) Close() error {
 	return r.program.Close()
 }
 
-const taskBytes = 16
+const taskBytes = 24
+
+// workUserDispatch is SYSCALL_WORK_SYSCALL_USER_DISPATCH (include/linux/thread_info.h).
+const workUserDispatch = 1 << 5
 
 // Tasks lists the threads of a process, in no order.
 func (r *TaskReader) Tasks(p procfs.Process) ([]Task, error) {
@@ -69,6 +73,7 @@ func (r *TaskReader) Tasks(p procfs.Process) ([]Task, error) {
 		all = append(all, Task{
 			SessionKeyring: int(binary.NativeEndian.Uint64(data)),
 			PortLevel:      int(binary.NativeEndian.Uint64(data[8:])),
+			Dispatches:     binary.NativeEndian.Uint64(data[16:])&workUserDispatch != 0,
 		})
 	}
 	return all, nil
@@ -77,7 +82,7 @@ func (r *TaskReader) Tasks(p procfs.Process) ([]Task, error) {
 // loadTaskIterator loads the program
 //
 //	if (ctx->task)
-//		bpf_seq_write(ctx->meta->seq, &{task->cred->session_keyring->serial, task->thread.iopl_emul}, 16);
+//		bpf_seq_write(ctx->meta->seq, &{task->cred->session_keyring->serial, task->thread.iopl_emul, task->thread_info.syscall_work}, 24);
 //
 // in which what a null pointer leads to is 0.
 func loadTaskIterator() (*ebpf.Program, error) {
@@ -95,6 +100,13 @@ func loadTaskIterator() (*ebpf.Program, error) {
 		asm.StoreMem(asm.RFP, frame, asm.R1, asm.DWord),
 		asm.StoreMem(asm.RFP, frame+8, asm.R1, asm.DWord),
 	}
+	work, err := fieldOffset(types, "task_struct", "thread_info.syscall_work")
+	if err != nil {
+		return nil, err
+	}
+	instructions = append(instructions,
+		asm.LoadMem(asm.R1, asm.R7, work, asm.DWord),
+		asm.StoreMem(asm.RFP, frame+16, asm.R1, asm.DWord))
 	// A kernel has keys, and I/O ports for programs, or not.
 	if cred, err := fieldOffset(types, "cred", "session_keyring"); err == nil {
 		task, err := fieldOffset(types, "task_struct", "cred")

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"structs"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -70,9 +72,26 @@ func CheckCode(d *kind.TreeDump, stopped []*parasite.Process) error {
 			}
 			found = err
 		}
+		if d.Inspect && found == nil {
+			found = checkDispatchReadable(d, p)
+		}
 		return nil
 	})
 	return errors.Join(found, err)
+}
+
+// checkDispatchReadable blocks a process with syscall user dispatch on a kernel whose ptrace cannot read it. The setting would
+// be lost, and an injected call could end the process.
+func checkDispatchReadable(d *kind.TreeDump, p *parasite.Process) error {
+	if p.Thread(p.ThreadIDs()[0]).ReadsUserDispatch() {
+		return nil
+	}
+	tasks, err := d.Readers.Tasks.Tasks(procfs.Process{PID: p.PID()})
+	if err != nil || !slices.ContainsFunc(tasks, func(t kstate.Task) bool { return t.Dispatches }) {
+		return err
+	}
+	d.Block(migrate.CodeProcessState, "restart the program on the destination, or upgrade the source to Linux 6.4 or later", "process %d uses PR_SET_SYSCALL_USER_DISPATCH, which the source's kernel cannot report", p.PID())
+	return parasite.ErrDispatch
 }
 
 func dumpThread(d *kind.ProcessDump, t *image.Thread) error {
