@@ -9,15 +9,14 @@ import (
 //
 //	PinSequence   creates a TIME-WAIT socket that determines the listener's initial sequence number
 //	InjectSYN     replaces that socket with a connection request
-//	Inject        acknowledges the request, which puts a socket into the accept queue
 //
-// In all three, s is the connection as it was right after its handshake.
+// In both, s is the connection as it will be right after its handshake.
 
 // reopenGap is the distance from the last sequence number of a TIME-WAIT socket to the initial one of
 // the connection that reopens it (tcp_timewait_state_process, net/ipv4/tcp_minisocks.c; RFC 1122, 4.2.2.13).
 const reopenGap = 65535 + 2
 
-// PinSequence makes this host answer the peer's next SYN with the connection's own initial sequence number.
+// PinSequence makes this host answer the peer's next SYN with the connection's own initial sequence number (Linux 6.10).
 // Device is the interface that the listener is bound to, or empty. The requirements of [Restorer.RestoreTimeWait] apply.
 func (s *Socket) PinSequence(device string) error {
 	initial := s.Send.Seq - 1

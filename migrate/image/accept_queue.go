@@ -33,6 +33,8 @@ type AcceptQueue struct {
 	PID         int                 `cbor:"pid"`
 	FD          int                 `cbor:"fd"` // one of the listener's descriptors there
 	Connections []*tcprepair.Socket `cbor:"connections"`
+	// HalfOpen says that their handshakes are not complete. It is set only for a destination that has offered it (wire.AskListeners).
+	HalfOpen bool `cbor:"half_open,omitempty"`
 }
 
 // Encode writes the queues down.

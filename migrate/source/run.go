@@ -124,6 +124,9 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events, base
 	if err := cmp.Or(m.askCompares(ctx, heard), m.awaitServer(ctx)); err != nil {
 		return err
 	}
+	if err := m.askListeners(ctx, heard); err != nil {
+		return err
+	}
 	if err := m.stream.sendBase(ctx, heard, base); err != nil {
 		return err
 	}

@@ -156,6 +156,9 @@ func (s *Shell) answerBarrier(ctx context.Context, round uint32) error {
 	switch round {
 	case wire.AskCompare:
 		reply.Compares = true
+	case wire.AskListeners:
+		reply.NoQueues = netsock.CanFillListeners() != nil
+		reply.HalfOpen = !reply.NoQueues && netsock.CanRestoreHalfOpen() == nil
 	case wire.AskBase:
 		reply.Schema = image.BaseSchema()
 	default:

@@ -95,7 +95,14 @@ type Reply struct {
 	Compares bool `cbor:"compares,omitempty"`
 	// Schema is set in the answer to AskBase.
 	Schema uint64 `cbor:"schema,omitempty"`
+	// NoQueues and HalfOpen answer AskListeners: the destination cannot restore accept queues, and it can restore half-open connections.
+	NoQueues bool `cbor:"no_queues,omitempty"`
+	HalfOpen bool `cbor:"half_open,omitempty"`
 }
+
+// AskListeners is the round of a barrier that asks which unaccepted connections the destination can restore.
+// Earlier releases answer it like any other barrier.
+const AskListeners = AskBase - 1
 
 // MaxRuns is how many a reply can name.
 const MaxRuns = 1000

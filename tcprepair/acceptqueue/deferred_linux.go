@@ -71,6 +71,15 @@ func (d *Deferred) Close() error {
 // queue: they can be Put into one, as if the time of the option had run out. This host's listener must not be
 // of use any more, as it does not hear of them again. Their peers are not told.
 func (d *Deferred) Drain(held func(local, remote netip.AddrPort) bool) (waiting []*tcprepair.Socket, lost []error) {
+	return d.drain(held, false)
+}
+
+// DrainHalfOpen does the same for handshakes in any stage. The result is for [Filler.PutHalfOpen].
+func (d *Deferred) DrainHalfOpen(held func(local, remote netip.AddrPort) bool) (begun []*tcprepair.Socket, lost []error) {
+	return d.drain(held, true)
+}
+
+func (d *Deferred) drain(held func(local, remote netip.AddrPort) bool, halfOpen bool) (waiting []*tcprepair.Socket, lost []error) {
 	file, err := d.iterator.Open()
 	if err != nil {
 		return nil, []error{fmt.Errorf("listing deferred connections (TCP_DEFER_ACCEPT): %w", err)}
@@ -90,7 +99,7 @@ func (d *Deferred) Drain(held func(local, remote netip.AddrPort) bool) (waiting 
 	}
 	defer diag.Close()
 	for l := &d.layout; len(data) >= l.record(); data = data[l.record():] {
-		if l.acknowledged.Number(data) == 0 { // the peer does not know yet that it has a connection
+		if !halfOpen && l.acknowledged.Number(data) == 0 { // the peer does not know yet that it has a connection
 			continue
 		}
 		s := l.socket(data, clock)
@@ -105,7 +114,7 @@ func (d *Deferred) Drain(held func(local, remote netip.AddrPort) bool) (waiting 
 			err = forget(diag, s, uint32(l.device.Number(data)))
 		}
 		if err != nil {
-			lost = append(lost, fmt.Errorf("the deferred connection from %v: %w", s.Remote, err))
+			lost = append(lost, fmt.Errorf("the unaccepted connection from %v: %w", s.Remote, err))
 			continue
 		}
 		waiting = append(waiting, s)

@@ -81,7 +81,7 @@ func testDeferred(t *testing.T, d *Deferred, k kind, prepare ...func(int) error)
 		c.expect("the welcome", welcome)
 		all := c.stuff('c')
 		s.expect("much", all)
-		if now, err := tcprepair.Dump(s.fd); err != nil || now.Negotiated != k.negotiated(queued) {
+		if now, err := tcprepair.Dump(s.fd); err != nil || now.Negotiated != queued.Negotiated {
 			t.Errorf("negotiated %+v instead of %+v: %v", now.Negotiated, queued.Negotiated, err)
 		}
 	}

@@ -2,7 +2,6 @@ package acceptqueue
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"net/netip"
 	"time"
@@ -22,7 +21,6 @@ type found struct {
 
 // What x/sys/unix lacks, of include/uapi/linux/inet_diag.h.
 const (
-	diagInfo    = 2  // INET_DIAG_INFO
 	diagULPInfo = 19 // INET_DIAG_ULP_INFO
 	ulpInfoName = 1  // INET_ULP_INFO_NAME
 )
@@ -42,22 +40,6 @@ func look(conn *netlink.Conn, s *tcprepair.Socket, device uint32) (found, error)
 		queued: binary.NativeEndian.Uint32(m[56:]),
 		inode:  binary.NativeEndian.Uint32(m[68:]),
 	}, nil
-}
-
-// receiveScale is the window scale that a connection's own windows have.
-func receiveScale(conn *netlink.Conn, s *tcprepair.Socket, device uint32) (uint8, error) {
-	const scalesAt = 6 // tcpi_snd_wscale:4, tcpi_rcv_wscale:4 in struct tcp_info
-	m, err := sockdiag.Ask(conn, endOf(s, device))
-	if err != nil {
-		return 0, err
-	}
-	attributes, err := netlink.UnmarshalAttributes(m[min(len(m), sockdiag.MessageBytes):])
-	for _, a := range attributes {
-		if a.Type == diagInfo && len(a.Data) > scalesAt {
-			return a.Data[scalesAt] >> 4, nil
-		}
-	}
-	return 0, errors.Join(errors.New("sock_diag did not report TCP_INFO"), err)
 }
 
 // Multipath reports whether a connection that waits to be accepted can use several paths (MPTCP, RFC 8684): Drain
@@ -101,10 +83,11 @@ var errLate = fmt.Errorf("timed out after %v", patience)
 
 func await(done func() (bool, error)) error {
 	for begun := time.Now(); ; <-time.After(pause) {
+		late := time.Since(begun) > patience // before the last look: this thread may not have run meanwhile
 		if ok, err := done(); ok || err != nil {
 			return err
 		}
-		if time.Since(begun) > patience {
+		if late {
 			return errLate
 		}
 	}

@@ -20,9 +20,6 @@
 // follows what was agreed on: then the kernel makes the connection. Here nobody has sent
 // a SYN: the sequence numbers are those of our acknowledgement, the rest is told.
 //
-// Before Linux 6.8 the kernel has no such function, and the whole handshake is repeated in the peer's name
-// (handshake_linux.go). The connection then continues without timestamps.
-//
 // From before Drain until after Put all packets of the connections, and those that begin
 // new ones with the listeners, must be held back on both hosts (tcprepair/hold), but for
 // those of tcprepair.Priority; what the hosts themselves send must be dropped. If it is not,
@@ -53,9 +50,10 @@
 // resolution (the clock goes on in milliseconds). Options are those of the listener, as they
 // were.
 //
-// Connections whose handshake was not over are not in the queue: their peers begin again,
-// but for those that take them for established, as their last acknowledgement was lost or the
-// queue was full. These are reset when they send something.
+// # Half-open connections
+//
+// Connections whose handshake is not over are not in the queue. Deferred.DrainHalfOpen reads them, and
+// Filler.PutHalfOpen repeats their SYNs, so that each peer can complete its handshake on the destination.
 //
 // # Listeners that wait for data
 //
@@ -66,5 +64,5 @@
 //
 // Sources: net/core/filter.c (bpf_sk_assign_tcp_reqsk), net/ipv4/syncookies.c
 // (cookie_v4_check, cookie_bpf_check), net/ipv6/syncookies.c, net/ipv4/inet_connection_sock.c
-// (inet_csk_listen_stop), net/ipv4/tcp_minisocks.c (tcp_check_req) of Linux, include/uapi/linux/inet_diag.h, RFC 9293.
+// (inet_csk_listen_stop), net/ipv4/tcp_minisocks.c (tcp_check_req, tcp_timewait_state_process) of Linux, include/uapi/linux/inet_diag.h, RFC 9293.
 package acceptqueue

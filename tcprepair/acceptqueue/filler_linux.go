@@ -14,7 +14,7 @@ import (
 )
 
 // A Filler puts connections into accept queues. It has a program at the ingress of the
-// loopback device or, before Linux 6.8, at the socket lookup, which goes with it, even if this process dies. One goroutine at a time
+// loopback device, which goes with it, even if this process dies. One goroutine at a time
 // uses it, in the network namespace in which it was made: locked to its thread, if that is
 // not the process's own.
 type Filler struct {
@@ -22,11 +22,11 @@ type Filler struct {
 	program           *ebpf.Program
 	link              link.Link
 	diag              *netlink.Conn
-	share             windowShare  // 0 unless handshakes are repeated
-	mtu               int          // of the loopback device
-	device            uint32       // that the present listener is bound to, and so its connections
-	forbid            func() error // makes the setting about SYN cookies what it was
-	off               []string     // settings of what a connection may have negotiated
+	mtu               int                    // of the loopback device
+	device            uint32                 // that the present listener is bound to, and so its connections
+	forbid            func() error           // makes the setting about SYN cookies what it was
+	off               []string               // settings of what a connection may have negotiated
+	scales            map[windowLimits]uint8 // measured for PutHalfOpen
 }
 
 // NewFiller loads the program, which takes tens of milliseconds, as the kernel's types are
@@ -36,22 +36,18 @@ type Filler struct {
 // (net.ipv4.tcp_syncookies): where they are not, they are from now on until Close. Likewise what has been negotiated elsewhere
 // and is not allowed here is for the moment in which a connection is made.
 func NewFiller() (*Filler, error) {
-	k, err := lookUpKernel()
-	if err != nil {
-		return nil, err
-	}
-	return newFiller(k)
-}
-
-func newFiller(k known) (*Filler, error) {
-	f := &Filler{}
-	if err := f.open(k); err != nil {
+	f := &Filler{scales: make(map[windowLimits]uint8)}
+	if err := f.open(); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
 }
 
-func (f *Filler) open(k known) (err error) {
+func (f *Filler) open() error {
+	k, err := lookUpKernel()
+	if err != nil {
+		return err
+	}
 	f.orders, err = ebpf.NewMap(&ebpf.MapSpec{Name: "pagurus_orders", Type: ebpf.Hash, KeySize: tupleBytes, ValueSize: orderBytes, MaxEntries: mostOrders})
 	if err != nil {
 		return fmt.Errorf("making a map: %w", err)
@@ -60,11 +56,20 @@ func (f *Filler) open(k known) (err error) {
 	if err != nil {
 		return fmt.Errorf("making a map: %w", err)
 	}
+	if f.program, err = kmem.Load(program(k, f.orders, f.listeners)); err != nil {
+		return fmt.Errorf("loading the BPF program: %w", err)
+	}
 	lo, err := routes.LinkByName("lo")
 	if err != nil {
 		return fmt.Errorf("looking up the loopback interface: %w", err)
 	}
 	f.mtu = lo.Attrs().MTU
+	f.link, err = link.AttachTCX(link.TCXOptions{
+		Interface: lo.Attrs().Index, Program: f.program, Attach: ebpf.AttachTCXIngress, Anchor: link.Head(),
+	})
+	if err != nil {
+		return fmt.Errorf("attaching the BPF program to the loopback interface: %w", err)
+	}
 	if f.diag, err = sockdiag.Dial(); err != nil {
 		return err
 	}
@@ -76,20 +81,6 @@ func (f *Filler) open(k known) (err error) {
 		if off {
 			f.off = append(f.off, setting)
 		}
-	}
-	if k.function == 0 {
-		return f.attachLookup(k)
-	}
-	return f.attachIngress(k, lo.Attrs().Index)
-}
-
-func (f *Filler) attachIngress(k known, device int) (err error) {
-	if f.program, err = kmem.Load(program(k, f.orders, f.listeners)); err != nil {
-		return fmt.Errorf("loading the BPF program: %w", err)
-	}
-	f.link, err = link.AttachTCX(link.TCXOptions{Interface: device, Program: f.program, Attach: ebpf.AttachTCXIngress, Anchor: link.Head()})
-	if err != nil {
-		return fmt.Errorf("attaching the BPF program to the loopback interface: %w", err)
 	}
 	f.forbid, err = allow(cookiesSetting)
 	return err

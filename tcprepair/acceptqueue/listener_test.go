@@ -74,11 +74,7 @@ func TestListeners(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				before, after := labels(s.Options), labels(is.Options)
-				if k.repeats { // the kernel derives it from the segment size, which is larger without timestamps
-					after["TCP_WINDOW_CLAMP"] = before["TCP_WINDOW_CLAMP"]
-				}
-				if diff := cmp.Diff(before, after); diff != "" {
+				if diff := cmp.Diff(labels(s.Options), labels(is.Options)); diff != "" {
 					t.Errorf("options of the connection (-before +after):\n%s", diff)
 				}
 				if is.Buffers.Locks != s.Buffers.Locks || is.Buffers.Receive < s.Buffers.Receive {
@@ -105,7 +101,7 @@ func labels(all []inet.Option) map[string]string {
 
 // Of several listeners at one port the one that was asked for gets the connection.
 func TestGroup(t *testing.T) {
-	for _, k := range plainKinds {
+	for _, k := range kinds[:3] {
 		t.Run(k.name, func(t *testing.T) {
 			p := newPair(t, k)
 			share := func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) }
@@ -140,7 +136,7 @@ func TestGroup(t *testing.T) {
 
 // A listener of MPTCP may share its port, but does not with others.
 func TestSharedPort(t *testing.T) {
-	for _, k := range multipathKinds {
+	for _, k := range kinds[3:] {
 		t.Run(k.name, func(t *testing.T) {
 			p := newPair(t, k)
 			share := func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) }

@@ -99,7 +99,7 @@ func TestMoved(t *testing.T) {
 					t.Fatal(err)
 				}
 				s.Negotiated.MSS = waiting[i].Negotiated.MSS // is the present one
-				if s.Negotiated != k.negotiated(waiting[i]) {
+				if s.Negotiated != waiting[i].Negotiated {
 					t.Errorf("negotiated %+v instead of %+v", s.Negotiated, waiting[i].Negotiated)
 				}
 				if err := unix.Shutdown(servers[i].fd, unix.SHUT_WR); err != nil {
@@ -259,6 +259,31 @@ func TestUrgent(t *testing.T) {
 			}
 			a.expect("what follows", []byte("after"))
 			p.noResets()
+		})
+	}
+}
+
+// A connection replaces the TIME-WAIT socket that an earlier one between the same ends has left on this host.
+func TestAfterTimeWait(t *testing.T) {
+	for _, k := range kinds {
+		t.Run(k.name, func(t *testing.T) {
+			p := newPair(t, k)
+			l := p.listen(4)
+			c := p.dial()
+			c.write([]byte("hello"))
+			p.arrived()
+			h := p.hold()
+			s := p.drainAll(l, 1)[0]
+			l = p.listen(4)
+			if err := s.PinSequence(""); err != nil { // which creates one
+				t.Fatal(err)
+			}
+			if err := p.filler().Put(l.fd, s); err != nil {
+				t.Fatal(err)
+			}
+			p.release(h)
+			a, _ := l.accept()
+			p.talk(c, a)
 		})
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -26,11 +25,6 @@ func (f *Filler) putByHelper(listener int, s *tcprepair.Socket, guest bool) erro
 		inherits := *s
 		inherits.Options, inherits.Buffers, inherits.Filter = before.Options, before.Buffers, before.Filter
 		s = &inherits
-	}
-	if f.share != 0 { // the connection's clamp is the kernel's present limit, and would decide the helper's window scale
-		unclamped := *s
-		unclamped.Options = slices.DeleteFunc(slices.Clone(s.Options), func(o inet.Option) bool { return o.Level == unix.SOL_TCP && o.Name == unix.TCP_WINDOW_CLAMP })
-		s = &unclamped
 	}
 	// In a group are sockets of one user. Whose the kernel takes that of MPTCP's for it does
 	// not tell: its owner's, if he has made it, or ours, if we have given it to him.

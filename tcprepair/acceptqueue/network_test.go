@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"os"
 	"runtime"
-	"slices"
 	"testing"
 	"time"
 
@@ -16,7 +15,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/testenv"
-	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 )
@@ -28,37 +26,14 @@ type kind struct {
 	protocol int
 	wire     int // of the packets
 	local    string
-	repeats  bool // handshakes are repeated, as on a kernel before 6.8
 }
 
-var (
-	plainKinds = withBothMethods(
-		kind{name: "IPv4", domain: unix.AF_INET, protocol: unix.IPPROTO_TCP, wire: unix.AF_INET, local: "10.9.0.1"},
-		kind{name: "IPv6", domain: unix.AF_INET6, protocol: unix.IPPROTO_TCP, wire: unix.AF_INET6, local: "fd09::1"},
-		kind{name: "mapped", domain: unix.AF_INET6, protocol: unix.IPPROTO_TCP, wire: unix.AF_INET, local: "::"})
-	multipathKinds = withBothMethods(
-		kind{name: "MPTCP", domain: unix.AF_INET, protocol: unix.IPPROTO_MPTCP, wire: unix.AF_INET, local: "10.9.0.1"},
-		kind{name: "MPTCP mapped", domain: unix.AF_INET6, protocol: unix.IPPROTO_MPTCP, wire: unix.AF_INET, local: "::"})
-	kinds = slices.Concat(plainKinds, multipathKinds)
-)
-
-// withBothMethods returns each kind once for each way in which this kernel can create a connection.
-func withBothMethods(some ...kind) (all []kind) {
-	if kernel, err := lookUpKernel(); err != nil || kernel.function != 0 {
-		all = slices.Clone(some)
-	}
-	for _, k := range some {
-		k.name, k.repeats = k.name+" by handshake", true
-		all = append(all, k)
-	}
-	return all
-}
-
-// negotiated is what a connection keeps of its negotiated options.
-func (k kind) negotiated(s *tcprepair.Socket) tcprepair.Negotiated {
-	n := s.Negotiated
-	n.Timestamps = n.Timestamps && !k.repeats
-	return n
+var kinds = []kind{
+	{"IPv4", unix.AF_INET, unix.IPPROTO_TCP, unix.AF_INET, "10.9.0.1"},
+	{"IPv6", unix.AF_INET6, unix.IPPROTO_TCP, unix.AF_INET6, "fd09::1"},
+	{"mapped", unix.AF_INET6, unix.IPPROTO_TCP, unix.AF_INET, "::"},
+	{"MPTCP", unix.AF_INET, unix.IPPROTO_MPTCP, unix.AF_INET, "10.9.0.1"},
+	{"MPTCP mapped", unix.AF_INET6, unix.IPPROTO_MPTCP, unix.AF_INET, "::"},
 }
 
 // A pair is two networks of their own, joined by a cable. The test's goroutine is
@@ -356,20 +331,9 @@ func (p *pair) release(h *hold.Hold) {
 	}
 }
 
-func (p *pair) newFiller() (*Filler, error) {
-	k, err := lookUpKernel()
-	if err != nil {
-		return nil, err
-	}
-	if p.kind.repeats {
-		k.function = 0
-	}
-	return newFiller(k)
-}
-
 func (p *pair) filler() *Filler {
 	p.t.Helper()
-	f, err := p.newFiller()
+	f, err := NewFiller()
 	if err != nil {
 		p.t.Fatal(err)
 	}

@@ -21,63 +21,34 @@ const kfunc = "bpf_sk_assign_tcp_reqsk"
 // Supported tells why this kernel cannot Put; nil, if it can. The error wraps
 // errors.ErrUnsupported where that is the kernel's.
 func Supported() error {
-	k, err := lookUpKernel()
-	if err != nil || k.function != 0 {
-		return err
-	}
-	return canLookUp()
+	_, err := lookUpKernel()
+	return err
 }
 
-// A known is what the programs need to know of the kernel. Without BTF it is zero.
+// A known is what the program needs to know of the kernel.
 type known struct {
-	function btf.TypeID // the number of its function among its types; 0: it has none
+	function btf.TypeID // the number of its function among its types
 	group    int16      // of struct sock, where a listener's group is: struct sock_reuseport,
 	members  int16      // of which this is the number of its listeners
 }
 
 func lookUpKernel() (k known, err error) {
 	types, err := kmem.Types()
-	if errors.Is(unsupported(err), errors.ErrUnsupported) {
-		return k, nil
-	}
 	if err != nil {
+		return k, fmt.Errorf("restoring accept queues needs a kernel with BTF (CONFIG_DEBUG_INFO_BTF): %w", unsupported(err))
+	}
+	var f *btf.Func
+	if err := types.TypeByName(kfunc, &f); err != nil {
+		return k, fmt.Errorf("restoring accept queues needs %s (Linux 6.8 or later with CONFIG_SYN_COOKIES): %w", kfunc, unsupported(err))
+	}
+	if k.function, err = types.TypeID(f); err != nil {
 		return k, err
 	}
 	if k.group, err = offsetOf(types, "sock", "sk_reuseport_cb"); err != nil {
 		return k, err
 	}
-	if k.members, err = offsetOf(types, "sock_reuseport", "num_socks"); err != nil {
-		return k, err
-	}
-	var f *btf.Func
-	if err = types.TypeByName(kfunc, &f); errors.Is(err, btf.ErrNotFound) {
-		return k, nil
-	}
-	if err == nil {
-		k.function, err = types.TypeID(f)
-	}
+	k.members, err = offsetOf(types, "sock_reuseport", "num_socks")
 	return k, err
-}
-
-// checkGroup continues at ok, which must follow, if the listener in R8 has the group that the order in R7 requires.
-// Otherwise it continues at wrong, with -EXDEV in R9. Without BTF every group passes.
-func (k known) checkGroup(ok, wrong string) asm.Instructions {
-	if k.group == 0 {
-		return nil
-	}
-	return asm.Instructions{
-		asm.LoadMem(asm.R2, asm.R7, groupOffset, asm.Word),
-		asm.JEq.Imm(asm.R2, 0, ok),
-		asm.Mov.Imm(asm.R9, -int32(unix.EXDEV)),
-		asm.Mov.Reg(asm.R1, asm.R8),
-		asm.FnSkcToTcpSock.Call(), // whose first member is struct sock, in others
-		asm.JEq.Imm(asm.R0, 0, wrong),
-		asm.LoadMem(asm.R1, asm.R0, k.group, asm.DWord),
-		asm.JEq.Imm(asm.R1, 0, wrong),
-		asm.LoadMem(asm.R1, asm.R1, k.members, asm.Half),
-		asm.LoadMem(asm.R2, asm.R7, groupOffset, asm.Word),
-		asm.JNE.Reg(asm.R1, asm.R2, wrong),
-	}
 }
 
 func offsetOf(types *btf.Spec, name, member string) (int16, error) {
@@ -242,9 +213,20 @@ func program(k known, orders, listeners *ebpf.Map) *ebpf.ProgramSpec {
 		asm.Add.Imm(asm.R2, scratch),
 		asm.FnMapLookupElem.Call(),
 		asm.JEq.Imm(asm.R0, 0, "drop"),
-		asm.Mov.Reg(asm.R8, asm.R0))
-	add(k.checkGroup("assign", "done")...)
-	add(
+		asm.Mov.Reg(asm.R8, asm.R0),
+
+		asm.LoadMem(asm.R2, asm.R7, groupOffset, asm.Word),
+		asm.JEq.Imm(asm.R2, 0, "assign"),
+		asm.Mov.Imm(asm.R9, -int32(unix.EXDEV)),
+		asm.Mov.Reg(asm.R1, asm.R8),
+		asm.FnSkcToTcpSock.Call(), // whose first member is struct sock, in others
+		asm.JEq.Imm(asm.R0, 0, "done"),
+		asm.LoadMem(asm.R1, asm.R0, k.group, asm.DWord),
+		asm.JEq.Imm(asm.R1, 0, "done"),
+		asm.LoadMem(asm.R1, asm.R1, k.members, asm.Half),
+		asm.LoadMem(asm.R2, asm.R7, groupOffset, asm.Word),
+		asm.JNE.Reg(asm.R1, asm.R2, "done"),
+
 		asm.Mov.Reg(asm.R1, asm.R6).WithSymbol("assign"),
 		asm.Mov.Reg(asm.R2, asm.R8),
 		asm.Mov.Reg(asm.R3, asm.R7),

@@ -116,14 +116,20 @@ func (f *Filler) check(listener int, s *tcprepair.Socket, guest bool) error {
 		return fmt.Errorf("%w: the address is not local: %w", ErrRefused, errors.Join(err, unix.EADDRNOTAVAIL))
 	}
 	have, err := look(f.diag, s, f.device)
+	if err == nil && have.inode == 0 && (have.state == timeWait || have.state == tcprepair.FinWait2) {
+		// An earlier connection ended here, and the peer has used its port again while the address was elsewhere.
+		if err = sockdiag.Destroy(f.diag, endOf(s, f.device), unix.BPF_TCP_TIME_WAIT, unix.BPF_TCP_FIN_WAIT2); err == nil {
+			have, err = look(f.diag, s, f.device)
+		}
+	}
 	if err == nil && have != (found{}) {
 		err = fmt.Errorf("%w in state %v", ErrExists, have.state)
 	}
 	return err
 }
 
-// connect makes the connection, without its data.
-func (f *Filler) connect(listener int, s *tcprepair.Socket, group uint32) (err error) {
+// negotiating calls do while this host allows all options that a connection may have negotiated.
+func (f *Filler) negotiating(do func() error) (err error) {
 	for _, setting := range f.off {
 		forbid, err1 := allow(setting)
 		if err1 != nil {
@@ -131,24 +137,15 @@ func (f *Filler) connect(listener int, s *tcprepair.Socket, group uint32) (err e
 		}
 		defer func() { err = errors.Join(err, forbid()) }()
 	}
-	if f.share != 0 {
-		return f.repeatHandshake(listener, s, group)
-	}
-	err = f.steer(listener, s, group, func() error { return s.Inject(s.Receive.Seq, nil, false) })
-	if errors.Is(err, unix.EINVAL) {
-		err = fmt.Errorf("the MSS of %d bytes is too small: %w", s.Negotiated.MSS, err)
-	}
-	if err == nil {
-		err = f.awaitState(s, tcprepair.Established, 0)
-	}
-	if err != nil {
-		return fmt.Errorf("%w: %w", ErrRefused, err)
-	}
-	return nil
+	return do()
 }
 
-// steer has the BPF program give the segment that inject sends to a listener.
-func (f *Filler) steer(listener int, s *tcprepair.Socket, group uint32, inject func() error) (err error) {
+// connect makes the connection, without its data.
+func (f *Filler) connect(listener int, s *tcprepair.Socket, group uint32) error {
+	return f.negotiating(func() error { return f.assign(listener, s, group) })
+}
+
+func (f *Filler) assign(listener int, s *tcprepair.Socket, group uint32) (err error) {
 	key := tupleOf(s)
 	if err := f.listeners.Put(uint32(0), uint64(listener)); err != nil {
 		return fmt.Errorf("passing the listener to the BPF program: %w", err)
@@ -166,7 +163,7 @@ func (f *Filler) steer(listener int, s *tcprepair.Socket, group uint32, inject f
 		}
 	}()
 
-	if err := inject(); err != nil {
+	if err := s.Inject(s.Receive.Seq, nil, false); err != nil {
 		return err
 	}
 	err = await(func() (bool, error) {
@@ -176,11 +173,17 @@ func (f *Filler) steer(listener int, s *tcprepair.Socket, group uint32, inject f
 	switch {
 	case errors.Is(err, errLate): // it may come yet, and is to be dropped then
 		late, o.Group = true, nobody
-		return fmt.Errorf("the injected packet did not reach the BPF program: %w", errors.Join(err, f.orders.Put(key, o)))
+		return fmt.Errorf("%w: the injected packet did not reach the BPF program: %w", ErrRefused, errors.Join(err, f.orders.Put(key, o)))
 	case err != nil:
 		return err
+	case o.Result == -int32(unix.EINVAL):
+		return fmt.Errorf("%w: the MSS of %d bytes is too small: %w",
+			ErrRefused, s.Negotiated.MSS, unix.EINVAL)
 	case o.Result != 0:
-		return unix.Errno(-o.Result)
+		return fmt.Errorf("%w: %w", ErrRefused, unix.Errno(-o.Result))
+	}
+	if err := f.awaitState(s, tcprepair.Established, 0); err != nil {
+		return fmt.Errorf("%w: %w", ErrRefused, err)
 	}
 	return nil
 }

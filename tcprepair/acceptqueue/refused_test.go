@@ -105,9 +105,6 @@ func TestRefused(t *testing.T) {
 				"too small":    {change(func(s *tcprepair.Socket) { s.Negotiated.MSS = 100 }), unix.EINVAL},
 				"from nowhere": {change(func(s *tcprepair.Socket) { s.Local = netip.AddrPortFrom(s.Remote.Addr(), s.Local.Port()) }), unix.EADDRNOTAVAIL},
 			} {
-				if name == "too small" && k.repeats {
-					continue // a listener accepts any MSS in a SYN
-				}
 				if err := f.Put(l.fd, bad.s); !errors.Is(err, bad.want) {
 					t.Errorf("%s: %v", name, err)
 				}
@@ -193,7 +190,7 @@ func TestReset(t *testing.T) {
 
 // A connection that cannot be moved is lost, and its peer is not told.
 func TestLost(t *testing.T) {
-	p := newPair(t, kind{name: "link-local", domain: unix.AF_INET6, protocol: unix.IPPROTO_TCP, wire: unix.AF_INET6, local: "::"})
+	p := newPair(t, kind{"link-local", unix.AF_INET6, unix.IPPROTO_TCP, unix.AF_INET6, "::"})
 	linkLocal := func(address string) error {
 		wire, err := netlink.LinkByName("wire")
 		if err != nil {
@@ -231,7 +228,7 @@ func TestLost(t *testing.T) {
 
 // A connection of several paths is lost.
 func TestPaths(t *testing.T) {
-	for _, k := range multipathKinds {
+	for _, k := range kinds[3:] {
 		t.Run(k.name, func(t *testing.T) {
 			p := newPair(t, k)
 			l := p.listen(16)
@@ -318,7 +315,7 @@ func TestWithoutCookies(t *testing.T) {
 			h := p.hold()
 			s := p.drainAll(l, 1)[0]
 			l = p.listen(4)
-			f, err := p.newFiller()
+			f, err := NewFiller()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -370,7 +367,7 @@ func TestNotAllowedHere(t *testing.T) {
 			if err == nil {
 				err = tcprepair.Resume(a.fd, has)
 			}
-			if err != nil || has.Negotiated != k.negotiated(s) {
+			if err != nil || has.Negotiated != s.Negotiated {
 				t.Errorf("%+v instead of %+v, %v", has.Negotiated, s.Negotiated, err)
 			}
 			p.noResets()

@@ -35,13 +35,16 @@ import (
 // CanFillListeners says why this kernel cannot do that as a destination; nil: it can.
 var CanFillListeners = sync.OnceValue(acceptqueue.Supported)
 
+// CanRestoreHalfOpen does the same for handshakes that are not complete.
+var CanRestoreHalfOpen = sync.OnceValue(acceptqueue.HalfOpenSupported)
+
 // CheckAcceptQueues warns if this host could not take over the connections that wait in the image's listeners.
 func CheckAcceptQueues(c *kind.Check) {
 	if len(Listeners(c.Image)) == 0 || c.Image.Checkpoint {
 		return
 	}
 	if err := CanFillListeners(); err != nil {
-		c.Warn(migrate.CodeDescriptor, "choose another host if the program accepts slowly", "the migration will abort if a connection is in an accept queue during the freeze: %v", err)
+		c.Warn(migrate.CodeDescriptor, "no action needed, unless the program stops accepting", "new clients will wait until the program has emptied its accept queues, and the migration aborts if it does not: %v", err)
 	}
 }
 
@@ -157,22 +160,16 @@ func DrainListeners(m *image.Image, guests []forward.Flow, deferred *acceptqueue
 
 // drainDeferred adds those that the kernel has kept back.
 func drainDeferred(m *image.Image, queues *image.AcceptQueues, deferred *acceptqueue.Deferred, held func(local, remote netip.AddrPort) bool) {
-	listeners := kind.HeldFiles(m, func(f *image.File) bool { return f.TCP != nil && defers(f.TCP) })
-	listeners = slices.DeleteFunc(listeners, func(h kind.HeldFile) bool { return h.Passed != 0 })
+	listeners := listenersWith(m, defers)
 	if len(listeners) == 0 {
 		return
 	}
-	all := func(h kind.HeldFile) int { return map[bool]int{true: 1}[h.TCP.Local.Addr().Unmap().IsUnspecified()] }
-	slices.SortStableFunc(listeners, func(a, b kind.HeldFile) int { return all(a) - all(b) }) // one of an address comes first
-	listenerOf := func(end netip.AddrPort) int {
-		return slices.IndexFunc(listeners, func(h kind.HeldFile) bool { return hears(h.TCP.Local, end) })
-	}
-	waiting, errs := deferred.Drain(func(local, remote netip.AddrPort) bool { return listenerOf(local) >= 0 && held(local, remote) })
+	waiting, errs := deferred.Drain(func(local, remote netip.AddrPort) bool { return listeners.hearing(local) != nil && held(local, remote) })
 	for _, err := range errs {
 		queues.Lost = append(queues.Lost, err.Error())
 	}
 	for _, s := range waiting {
-		at := listeners[listenerOf(hostnet.FlowOf(s).Local)]
+		at := listeners.hearing(hostnet.FlowOf(s).Local)
 		s.InheritKey(at.TCP)
 		queues.Queues = append(queues.Queues, image.AcceptQueue{PID: at.PID, FD: at.FD, Connections: []*tcprepair.Socket{s}})
 	}
@@ -206,10 +203,10 @@ func FillListeners(filler *acceptqueue.Filler, queues *image.AcceptQueues, along
 			guest := !IsAmong(along, s.Local.Addr()) && !here.Has(s.Local.Addr())
 			err := errTooLate
 			if time.Now().Before(until) {
-				err = put(filler, own, s, guest)
+				err = put(filler, own, s, guest, q.HalfOpen)
 			}
-			// Who only listens would wait for ever.
-			if err != nil && !errors.Is(err, acceptqueue.ErrIncomplete) && !errors.Is(err, acceptqueue.ErrExists) {
+			// Who only listens would wait for ever. The peer of a half-open connection may still repeat its SYN.
+			if err != nil && !q.HalfOpen && !errors.Is(err, acceptqueue.ErrIncomplete) && !errors.Is(err, acceptqueue.ErrExists) {
 				err = errors.Join(err, s.Refuse(guest))
 			}
 			switch {
@@ -229,7 +226,10 @@ func FillListeners(filler *acceptqueue.Filler, queues *image.AcceptQueues, along
 
 var errTooLate = errors.New("timed out")
 
-func put(filler *acceptqueue.Filler, listener int, s *tcprepair.Socket, guest bool) error {
+func put(filler *acceptqueue.Filler, listener int, s *tcprepair.Socket, guest, halfOpen bool) error {
+	if halfOpen {
+		return filler.PutHalfOpen(listener, s)
+	}
 	if guest {
 		return filler.PutGuest(listener, s)
 	}

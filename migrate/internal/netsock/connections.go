@@ -421,6 +421,14 @@ func (u *Unsettled) AddDeferred(m *image.Image, along []netip.Prefix) {
 	}
 }
 
+// KeepQueued counts all connections in accept queues as stuck, for a destination that cannot restore them.
+func (u *Unsettled) KeepQueued() {
+	for _, what := range u.Waiting {
+		u.Stuck = append(u.Stuck, what+" (the destination needs Linux 6.8 or later with BTF to restore it)")
+	}
+	u.Waiting, u.waiting, u.Guests = nil, nil, nil
+}
+
 // Queued lists the connections that wait in accept queues and can migrate.
 func (u *Unsettled) Queued() []forward.Flow { return slices.Concat(u.waiting, u.deferred) }
 

@@ -47,6 +47,9 @@ func TestUnsettled(t *testing.T) {
 		if diff := cmp.Diff([][]string{c.waiting, c.stuck}, [][]string{u.Waiting, u.Stuck}); diff != "" {
 			t.Errorf("%s: %s", c.name, diff)
 		}
+		if u.KeepQueued(); len(u.Waiting)+len(u.Queued()) != 0 || len(u.Stuck) != len(c.waiting)+len(c.stuck) {
+			t.Errorf("%s, to a destination that cannot fill queues: %v wait, and %v are stuck", c.name, u.Waiting, u.Stuck)
+		}
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"slices"
 	"strings"
@@ -47,6 +48,11 @@ const (
 	// handshakesTake is the same for those that have begun: several round trips, and
 	// less than what lets a client that waits send its SYN again.
 	handshakesTake = 200 * time.Millisecond
+	// drainStalls replaces it if the destination cannot restore accept queues. It covers one retransmission
+	// of a SYN-ACK, and is how long the program may take to accept the next connection.
+	drainStalls = 1200 * time.Millisecond
+	// drainTakes bounds how long new clients wait for that.
+	drainTakes = 10 * time.Second
 	// lateTake is how long nothing must have come for us to be sure of it.
 	lateTake = time.Second
 )
@@ -118,11 +124,21 @@ func (n *Network) SettleConnections(ctx context.Context) error {
 		return nil
 	}
 	// A client that does not answer is not waited for.
-	_, err := n.untilSettled(ctx, handshakesTake, func(u netsock.Unsettled) []string {
-		n.closing = len(n.stuckClosed(u)) > 0
+	patience, queued := handshakesTake, 0
+	if n.NoQueues {
+		patience = drainStalls
+	}
+	unsettled := func(u netsock.Unsettled) []string {
+		n.closing, queued = len(n.stuckClosed(u)) > 0, len(u.Waiting)+len(u.Stuck)
 		return slices.Concat(u.Handshakes, u.Waiting, u.Stuck)
-	})
-	return err
+	}
+	// Nothing joins the accept queues now. If they cannot migrate, wait for as long as the program empties them.
+	for began, before := time.Now(), math.MaxInt; ; before = queued {
+		_, err := n.untilSettled(ctx, patience, unsettled)
+		if err != nil || !n.NoQueues || queued == 0 || queued >= before || time.Since(began) > drainTakes {
+			return err
+		}
+	}
 }
 
 // untilSettled looks again and again for what of it is to pass, and returns what has not.
@@ -214,8 +230,13 @@ func (n *Network) MustBeSettled(img *image.Image) error {
 		}
 	}
 	u := b.unowned.Unsettled(n.Addresses, listeners, n.doors.WithCallers(n.image))
-	if n.Deferred != nil {
+	if n.NoQueues {
+		u.KeepQueued()
+	} else if n.Deferred != nil {
 		u.AddDeferred(n.image, n.Addresses)
+	}
+	if n.MovesHalfOpen {
+		n.halfOpen = u.AddHalfOpen(listeners, n.Addresses)
 	}
 	u.AddUnfillable(n.image)
 	var orphans []orphan.Ends

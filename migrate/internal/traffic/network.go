@@ -44,6 +44,10 @@ type Network struct {
 	Config
 	Destination net.Addr // of the page stream; set before PrepareStaying
 
+	// The destination's answer, set before the freeze.
+	NoQueues      bool // it cannot restore accept queues, so the program must empty them
+	MovesHalfOpen bool // both hosts support half-open connections
+
 	image *image.Image // set by MustBeSettled
 
 	// Service addresses.
@@ -59,9 +63,10 @@ type Network struct {
 	doors     netsock.Doors
 
 	// Accept queues.
-	queued  []forward.Flow      // all queued connections that migrate
-	guests  []forward.Flow      // those at addresses that do not migrate
-	waiting *image.AcceptQueues // accepted on behalf of the destination
+	queued   []forward.Flow      // all queued connections that migrate
+	guests   []forward.Flow      // those at addresses that do not migrate
+	halfOpen []forward.Flow      // those whose handshakes are not complete
+	waiting  *image.AcceptQueues // accepted on behalf of the destination
 }
 
 // Silence has the peers not hear of the end of connections that live at the destination by now.
@@ -91,6 +96,7 @@ func (n *Network) AfterKill(ctx context.Context) (err error) {
 // DrainListeners accepts the queued connections on behalf of the destination.
 func (n *Network) DrainListeners() *image.AcceptQueues {
 	n.waiting = netsock.DrainListeners(n.image, n.guests, n.Deferred)
+	netsock.DrainHalfOpen(n.image, n.waiting, n.Deferred, n.halfOpen)
 	return n.waiting
 }
 
