@@ -83,7 +83,7 @@ func processesToProto(list []migrate.Process) []*migratev1.Process {
 		out = append(out, &migratev1.Process{
 			Pid: int32(p.PID), Ppid: int32(p.PPID), Command: text(p.Command), Uid: uint32(p.UID), State: p.State,
 			Threads: uint32(p.Threads), ResidentBytes: p.ResidentBytes, Sockets: uint32(p.Sockets), Migration: p.Migration, Start: p.Start,
-			Workload: text(p.Workload),
+			Workload: text(p.Workload), PartOf: text(p.PartOf), Role: string(p.Role),
 		})
 	}
 	return out

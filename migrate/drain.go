@@ -35,25 +35,52 @@ type Drain struct {
 	Trees []DrainedTree `json:"trees"`
 
 	Wait bool `json:"wait,omitempty" doc:"Keep running until the host forwards no connections and relays no streams"`
+	// KeepBoot is the opposite of Options.TransferBoot, because a drain transfers by default.
+	KeepBoot bool `json:"keep_boot,omitempty" doc:"Leave migrated units enabled on the host, instead of enabling them on their destinations"`
 	// SafeToReboot and Remaining are stored when the drain is done. GET requests refresh them unless the drain is running.
-	SafeToReboot bool       `json:"safe_to_reboot,omitempty" doc:"No process, forwarded connection or relayed stream depends on the host. State done alone does not imply this"`
+	SafeToReboot bool       `json:"safe_to_reboot,omitempty" doc:"No workload, forwarded connection or relayed stream depends on the host, and its boot starts no second copy. State done alone does not imply this"`
 	Remaining    *Remaining `json:"remaining,omitempty" doc:"What is left on the host; absent while the drain is running"`
 	// Findings are not stored: GET /v1/drains/{host} reads them from the migration records.
 	Findings []TreeFindings `json:"findings,omitempty" doc:"Blockers and warnings of each tree's last migration"`
+	// Departures are stored apart from the drain, and outlast it.
+	Departures []Departure `json:"departures,omitempty" doc:"Only in the response to an undrain: the trees that left during the host's last drain and have not migrated since"`
+}
+
+// A Departure is a tree that has left a drained host, by the drain or by a move.
+type Departure struct {
+	Migration string `json:"migration"`
+	To        string `json:"to"`
+	PID       int    `json:"pid" doc:"PID on the destination"`
+	Command   string `json:"command"`
+	Workload  string `json:"workload,omitempty"`
+	Private   bool   `json:"private,omitempty" doc:"The tree has a private PID namespace on the destination"`
+	// Options are those of the migration. WithAddresses lists every address that migrated.
+	Options Options `json:"options,omitzero"`
+}
+
+// A PlannedTree is what a drain would do with a tree.
+type PlannedTree struct {
+	Process
+	Why         string    `json:"why,omitempty" doc:"Why the drain would not try to migrate the tree"`
+	Restartable bool      `json:"restartable,omitempty" doc:"A policy lets a reboot stop the tree"`
+	Options     Options   `json:"options,omitzero" doc:"Options of its migration, with its own addresses and directories"`
+	Blockers    []Finding `json:"blockers,omitempty" doc:"Addresses and directories that cannot be assigned"`
 }
 
 // Remaining is what is left on a drained host.
 type Remaining struct {
-	Processes   int            `json:"processes"`
+	Processes   int            `json:"processes" doc:"Processes other than those of the base system, logins and restartable trees"`
 	Connections int            `json:"connections" doc:"Connections that the host forwards to migrated processes"`
 	Streams     int            `json:"streams" doc:"Standard streams that the host relays for migrated processes"`
 	Addresses   []netip.Prefix `json:"addresses,omitempty" doc:"Service addresses that the host still owns"`
 	Error       string         `json:"error,omitempty" doc:"Why the host could not be queried; the counts are then unknown"`
+	Blockers    []Finding      `json:"blockers,omitempty" doc:"Second copies that a boot would start, and service addresses that a migrated workload needs"`
+	Restartable []string       `json:"restartable,omitempty" doc:"Workloads that a reboot would stop, as a policy allows"`
 }
 
-// SafeToReboot reports whether nothing depends on the host. A service address without a process does not.
+// SafeToReboot reports whether nothing depends on the host. A service address that no workload needs does not.
 func (r Remaining) SafeToReboot() bool {
-	return r.Error == "" && r.Processes+r.Connections+r.Streams == 0
+	return r.Error == "" && r.Processes+r.Connections+r.Streams+len(r.Blockers) == 0
 }
 
 // TreeFindings are the blockers and warnings that a move of one tree would print.
@@ -112,6 +139,10 @@ type DrainedTree struct {
 	Why string `json:"why,omitempty"`
 	// Start distinguishes the process from a later one with the same PID; see [Process].
 	Start uint64 `json:"start,omitempty"`
+	// Workload names the container or unit that the tree belongs to.
+	Workload string `json:"workload,omitempty"`
+	// Restartable says that a policy lets a reboot stop the tree.
+	Restartable bool `json:"restartable,omitempty"`
 }
 
 // TreeState is what a drain has made of a tree.

@@ -97,6 +97,9 @@ const (
 	CodeAddressStays Code = "address-stays"  // a socket listens on all addresses, and a service address does not go along
 )
 
+// CodeDirectoryOwner says that a drain cannot tell which tree a carried directory belongs to.
+const CodeDirectoryOwner Code = "directory-owner"
+
 // Codes about the destination.
 const (
 	CodePIDTaken       Code = "pid-taken"

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
@@ -40,6 +41,11 @@ type Policy struct {
 	// AutoConverge enables the option of that name, and MaxThrottle is an upper limit for its option.
 	AutoConverge bool `json:"auto_converge,omitempty"`
 	MaxThrottle  int  `json:"max_throttle,omitempty"`
+	// Restartable lets a reboot stop the trees whose roots match: they do not count as remaining on a drained host.
+	// A drain migrates such a tree only if it is a container or unit that is opted in.
+	Restartable bool `json:"restartable,omitempty"`
+	// WithAddresses are service addresses that a drain assigns to the matching tree, if the drained host has them.
+	WithAddresses []netip.Addr `json:"with_addresses,omitempty"`
 }
 
 // A Match chooses the processes of which all is true that it says.
@@ -61,6 +67,10 @@ func (p Policy) Validate() error {
 	errs := []error{p.Match.Validate(), p.Require.Validate(), Options{MaxDowntime: p.MaxDowntime, PIDs: p.PIDs}.Validate(), validateName(p.Name)}
 	errs = append(errs, Options{CarryFiles: CarryMissing, CarryDirectories: p.CarryDirectories}.Validate())
 	errs = append(errs, validateMode(p.Mode, p.MaxThrottle))
+	errs = append(errs, Options{WithAddresses: p.WithAddresses}.Validate())
+	if m := p.Match; (p.Restartable || len(p.WithAddresses) > 0) && m.Command == "" && len(m.Labels)+len(m.Users)+len(m.Workloads) == 0 {
+		errs = append(errs, errors.New("a policy with restartable or with-address must select processes by unit, container, command, user or label"))
+	}
 	if p.Parallel < 0 {
 		errs = append(errs, fmt.Errorf("parallel migration limit %d must not be negative", p.Parallel))
 	}
@@ -104,6 +114,39 @@ func (m Match) Find(tree []Process, host Labels) (Process, bool) {
 	}
 	return Process{}, false
 }
+
+// Restartable reports whether a policy declares the tree with this root restartable. Other processes of the tree do not count:
+// a pattern that matches a helper must not give up the service that runs it.
+func Restartable(root Process, host Labels, policies []Policy) bool {
+	root.Workload = cmp.Or(root.Workload, root.PartOf)
+	return slices.ContainsFunc(policies, func(p Policy) bool {
+		if !p.Restartable {
+			return false
+		}
+		_, matches := p.Match.Find([]Process{root}, host)
+		return matches
+	})
+}
+
+// PolicyCommand returns the command that sets a policy for the tree with this root. The policy's name begins with prefix.
+func PolicyCommand(prefix string, root Process, rules string) string {
+	name, selector := Program(root.Command), "--command "+ShellQuote("^"+regexp.QuoteMeta(root.Command)+"$")
+	if clipped, is := strings.CutSuffix(root.Command, "..."); is {
+		selector = "--command " + ShellQuote("^"+regexp.QuoteMeta(clipped))
+	}
+	if workload := cmp.Or(root.Workload, root.PartOf); validateWorkloads(workload) == nil {
+		_, name, _ = strings.Cut(strings.TrimSuffix(workload, ".service"), "/")
+		selector = WorkloadFlag(workload)
+	} else {
+		name = fmt.Sprint(name, "-", root.PID) // an interpreter's name is not unique
+	}
+	name = unsafeInName.ReplaceAllString(prefix+"-"+name, "-")
+	return fmt.Sprintf("migratectl policy set %s %s %s", name[:min(len(name), maxNameBytes)], selector, rules)
+}
+
+const maxNameBytes = 63
+
+var unsafeInName = regexp.MustCompile(`[^A-Za-z0-9._-]+`)
 
 // Bound returns options that keep to the policy.
 func (p Policy) Bound(o Options) Options {

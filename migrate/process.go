@@ -6,6 +6,19 @@ import (
 	"strings"
 )
 
+// A Role sets a process apart from a host's ordinary workloads. Treat an unknown role like none.
+type Role string
+
+// The roles.
+const (
+	RoleSystem      Role = "system"      // a daemon of the base system
+	RoleLogin       Role = "login"       // a login's own processes, an idle shell, or the program that runs a drain
+	RoleInteractive Role = "interactive" // a job that is attached to the terminal or connection of a login
+)
+
+// Ignored reports whether drains and the balancer disregard processes in this role.
+func (r Role) Ignored() bool { return r == RoleSystem || r == RoleLogin }
+
 // Program is a command line without arguments and directories.
 func Program(command string) string {
 	for first := range strings.FieldsSeq(command) {
@@ -44,4 +57,32 @@ func Roots(all []Process) []Process {
 	return slices.DeleteFunc(slices.Clone(all), func(p Process) bool {
 		return !p.IsContainer() && (there[p.PPID] || monitors[p.PID] && p.Workload == "")
 	})
+}
+
+// Workloads groups one host's processes into the trees that a drain handles, each with its root first. It leaves out those
+// with an ignored [Role], and the monitors of containers. All processes of a container or unit form one tree, whose root is the main process if it has one.
+func Workloads(all []Process) (trees [][]Process) {
+	monitors := make(map[int]bool)
+	for _, p := range all {
+		monitors[p.PPID] = monitors[p.PPID] || p.IsContainer()
+	}
+	all = slices.DeleteFunc(slices.Clone(all), func(p Process) bool { return p.Role.Ignored() || monitors[p.PID] && p.Workload == "" })
+	outside := slices.DeleteFunc(slices.Clone(all), Process.IsContainer)
+	groups := make(map[string]int) // indexes of trees, by PartOf
+	for _, root := range Roots(all) {
+		among := outside
+		if root.IsContainer() {
+			among = all
+		}
+		tree := Tree(among, root.PID)
+		switch i, known := groups[root.PartOf]; {
+		case !known || root.PartOf == "" || root.Workload != "" && trees[i][0].Workload != "": // runtimes can share a name
+			groups[root.PartOf], trees = len(trees), append(trees, tree)
+		case root.Workload != "":
+			trees[i] = append(tree, trees[i]...)
+		default:
+			trees[i] = append(trees[i], tree...)
+		}
+	}
+	return trees
 }

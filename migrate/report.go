@@ -111,6 +111,10 @@ type Process struct {
 	Migration     string `json:"migration,omitempty"` // the one it is in
 	// Workload names the container or unit whose main process it is, such as container/web or unit/nginx.service.
 	Workload string `json:"workload,omitempty"`
+	// PartOf names the container or unit that it runs in, whether or not it is the main process.
+	PartOf string `json:"part_of,omitempty"`
+	// Role is empty for an ordinary process.
+	Role Role `json:"role,omitempty"`
 	// Start tells it from others that have had its PID: clock ticks since the boot (starttime, proc_pid_stat(5)); 0: unknown.
 	Start uint64 `json:"-"`
 }

@@ -14,6 +14,9 @@ const (
 	UnitPrefix      = "unit/"
 )
 
+// UserUnitPrefix begins [Process.PartOf] for a service of a user's own systemd instance, which cannot migrate as a unit.
+const UserUnitPrefix = "user-unit/"
+
 const maxWorkloadPatterns = 100
 
 // UnitName returns the name of a service as a workload. The suffix .service is optional.
@@ -46,10 +49,32 @@ func validateWorkloads(patterns ...string) error {
 // IsContainer reports whether the process is the init of a container.
 func (p Process) IsContainer() bool { return strings.HasPrefix(p.Workload, ContainerPrefix) }
 
-// Excluded returns why drains and the balancer leave a tree on its host: it is a container or unit that neither
-// the options nor a policy opts in. It returns nothing for any other tree.
+// WorkloadFlag returns the flag that selects a container or unit, quoted for a shell.
+func WorkloadFlag(workload string) string {
+	kind, name, _ := strings.Cut(workload, "/")
+	return "--" + kind + " " + ShellQuote(name)
+}
+
+// Excluded returns why drains and the balancer leave a tree on its host. That is the case for a container or unit that neither
+// the options nor a policy opts in, for a part of one, and for the host's own processes. It returns nothing for any other tree.
 func Excluded(tree []Process, host Labels, o Options, policies []Policy) string {
-	if len(tree) == 0 || tree[0].Workload == "" || MatchesWorkload(o.Workloads, tree[0].Workload) {
+	if len(tree) == 0 {
+		return ""
+	}
+	switch root := tree[0]; {
+	case root.Workload != "":
+	case root.Role.Ignored():
+		return "it belongs to the base system or to a login"
+	case root.Role == RoleInteractive && o.Stdio != StdioDetach:
+		return "it is attached to a login: end it, or use --stdio detach"
+	case strings.HasPrefix(root.PartOf, UserUnitPrefix):
+		return fmt.Sprintf("it belongs to the user service %s, which cannot migrate", strings.TrimPrefix(root.PartOf, UserUnitPrefix))
+	case root.PartOf != "":
+		return fmt.Sprintf("it belongs to %s, which has no main process to migrate", strings.Replace(root.PartOf, "/", " ", 1))
+	default:
+		return ""
+	}
+	if MatchesWorkload(o.Workloads, tree[0].Workload) {
 		return ""
 	}
 	for _, policy := range policies {
@@ -57,6 +82,5 @@ func Excluded(tree []Process, host Labels, o Options, policies []Policy) string 
 			return ""
 		}
 	}
-	kind, name, _ := strings.Cut(tree[0].Workload, "/")
-	return fmt.Sprintf("%s %s is not opted in: use --%s, or a policy with --automatic", kind, name, kind)
+	return fmt.Sprintf("%s is not opted in: use %s, or a policy with --automatic", strings.Replace(tree[0].Workload, "/", " ", 1), WorkloadFlag(tree[0].Workload))
 }
