@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/agent/hook"
+	"github.com/pagurus-project/pagurus/agent/internal/survey"
 	"github.com/pagurus-project/pagurus/agent/relay"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/internal/scope"
@@ -64,8 +65,11 @@ func (a *Agent) processes(ctx context.Context) ([]migrate.Process, error) {
 			continue
 		}
 		p, kernel, err := process(pid)
-		if err != nil || kernel || dead(p.State) {
-			continue // gone by now
+		if survey.Gone(err) || kernel || dead(p.State) {
+			continue
+		}
+		if err != nil && p.PID == 0 { // otherwise only details are missing
+			return nil, fmt.Errorf("listing process %d: %w", pid, err)
 		}
 		if p.Migration = a.busy(pid, ""); p.Migration != "" || !isProbe(pid) {
 			list = append(list, p)
@@ -74,7 +78,7 @@ func (a *Agent) processes(ctx context.Context) ([]migrate.Process, error) {
 	if err := labelWorkloads(ctx, list); err != nil {
 		return nil, err
 	}
-	return withoutHooks(list), nil
+	return survey.Classify(withoutHooks(list))
 }
 
 // withoutHooks leaves out the programs of hooks, and what they have started: a drain would move them.

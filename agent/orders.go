@@ -199,12 +199,16 @@ func (o orders) Describe(_ context.Context, req *migratev1.DescribeRequest) (*mi
 }
 
 // ListProcesses lists the processes that could be moved.
-func (o orders) ListProcesses(ctx context.Context, _ *migratev1.ListProcessesRequest) (*migratev1.ListProcessesResponse, error) {
+func (o orders) ListProcesses(ctx context.Context, req *migratev1.ListProcessesRequest) (*migratev1.ListProcessesResponse, error) {
 	list, err := o.agent.processes(ctx)
+	resp := &migratev1.ListProcessesResponse{Processes: processesToProto(list)}
+	if err == nil && req.GetSurvey() != nil {
+		resp.Survey, err = o.agent.survey(ctx, req.GetSurvey(), list)
+	}
 	if err != nil {
 		return nil, status.Error(codes.Internal, err.Error())
 	}
-	return &migratev1.ListProcessesResponse{Processes: processesToProto(list)}, nil
+	return resp, nil
 }
 
 // Inspect looks at a process.
