@@ -107,6 +107,11 @@ func (s managedSource) Inspect(ctx context.Context, c SourceConfig) (Inspection,
 		}
 		out.Blockers = append(out.Blockers, source.CheckAddressesFree(out.Inventory.Addresses)...)
 		out.Warnings = append(out.Warnings, nat.Warnings(out.Inventory)...)
+		left, err := addressesLeftBehind(ctx, found, c.Addresses, out.Inventory.Addresses)
+		if err != nil {
+			return out, err
+		}
+		out.Warnings = append(out.Warnings, left...)
 	}
 	return out, nil
 }
@@ -292,7 +297,7 @@ func (o *managedOutgoing) Dispose(ctx context.Context) (lost string, err error) 
 		o.finish(Resumed{Lost: lost})
 	}
 	o.plan.NAT.Forget()
-	return o.finished.Lost, o.retire(ctx)
+	return o.finished.Lost, errors.Join(o.retire(ctx), o.NoteDeparture(&o.plan.Instance))
 }
 
 // retire has the manager remove the source's copy, once.

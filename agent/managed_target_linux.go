@@ -193,7 +193,7 @@ func (i *managedIncoming) Commit(ctx context.Context, announce func()) (Ran, err
 	}
 	ctx, cancel := withManagerTimeout(context.WithoutCancel(ctx), managerTimeout)
 	defer cancel()
-	if err := i.Finish(ctx, &i.plan.Instance); err != nil {
+	if err := errors.Join(i.Finish(ctx, &i.plan.Instance), i.NoteArrival(&i.plan.Instance)); err != nil {
 		return Ran{}, err
 	}
 	return *i.ran, nil
