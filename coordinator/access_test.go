@@ -89,6 +89,7 @@ func TestWhoMay(t *testing.T) {
 		{"remove a policy", "anna", func(c *api.Client) error { return second(c.RemovePolicy(ctx, "p")) }},
 		{"set limits", "anna", func(c *api.Client) error { return c.SetLimits(ctx, migrate.Limits{}) }},
 		{"drain", "anna hosts", func(c *api.Client) error { return second(c.Drain(ctx, "host-a", api.DrainRequest{MarkOnly: true})) }},
+		{"plan a drain", "anna hosts", func(c *api.Client) error { return second(c.PlanDrain(ctx, "host-a", api.DrainRequest{})) }},
 		{"drain to elsewhere", "anna", func(c *api.Client) error {
 			return second(c.Drain(ctx, "host-a", api.DrainRequest{MarkOnly: true, To: []string{"host-c"}}))
 		}},

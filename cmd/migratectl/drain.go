@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -19,6 +20,7 @@ func newDrain(s *settings) *cobra.Command {
 		req            api.DrainRequest
 		o              = &req.Options
 		detach, dryRun bool
+		transferBoot   bool
 	)
 	cmd := &cobra.Command{
 		Use:   "drain HOST",
@@ -27,28 +29,29 @@ func newDrain(s *settings) *cobra.Command {
 within the cluster's limits and policies. Trees that cannot migrate stay, and are listed
 with the cause and a remedy.
 
-This includes the host's own daemons, unless a supervisor would restart them. Run
---dry-run first, and pin those daemons with a policy:
-  migratectl policy set daemons --command 'sshd|cron' --never
+The base system's daemons, logins and idle shells stay and do not count. Containers and
+systemd services stay unless --container, --unit or a policy with --automatic names
+them. Anything else that stays makes the host unsafe to reboot, unless a policy allows it:
+  migratectl policy set monitoring --unit node-exporter --restartable
 
-Containers and systemd services stay unless --container, --unit or a policy with
---automatic names them.
+Each service address and each --carry-directory migrates with the one workload that uses
+it. An enabled unit is disabled on the host and enabled on its destination, so that the
+next boot starts no second copy.
 
 An empty host may still forward connections to its own address, or relay standard
-streams. The drain then fails, or with --wait runs until they have ended. A service
-address migrates with the process that is bound to it, or with the only process that
-listens on all addresses.
+streams. The drain then fails, or with --wait runs until they have ended.
 
 The coordinators run the drain, so it continues if this command exits. Use "migratectl
 drains" to see its status and "migratectl undrain" to end it. Draining again retries
 the trees that stayed.
 
-Exit codes: 0 the host is safe to reboot, 2 processes, connections or streams remain,
+Exit codes: 0 the host is safe to reboot, 2 it is not, or its state is unknown,
 3 the deadline passed or the drain was cancelled, 4 the drain continues unwatched,
 5 a process was lost during post-copy.`,
 		Example: `  migratectl drain host-a --dry-run
   migratectl drain host-a
   migratectl drain host-a --pids auto --wait --deadline 1h && ssh host-a reboot
+  migratectl drain host-a --unit redis-server --carry-directory /var/lib/redis --container web
   migratectl drain host-a --max-parallel 4 --deadline 30m --to host-b,host-c
   migratectl drain host-a --mark-only`,
 		Args: one("HOST"),
@@ -59,6 +62,8 @@ Exit codes: 0 the host is safe to reboot, 2 processes, connections or streams re
 			if req.MaxParallel <= 0 || req.Within < 0 || o.MaxDowntime <= 0 {
 				return errors.New("--max-parallel, --deadline and --max-downtime must be greater than 0")
 			}
+			// Coordinators of earlier releases transfer only on request, and may not know either field.
+			o.TransferBoot, req.KeepBoot = transferBoot && cmd.Flags().Changed("transfer-boot"), !transferBoot
 			if dryRun {
 				return s.drainDryRun(cmd, client, args[0], req)
 			}
@@ -71,7 +76,7 @@ Exit codes: 0 the host is safe to reboot, 2 processes, connections or streams re
 				if s.json {
 					progress = io.Discard
 				}
-				if d, err = followDrain(cmd.Context(), client, d, progress); err != nil {
+				if d, err = completeDrain(cmd.Context(), client, d, req, progress); err != nil {
 					return &exitError{exitUndecided, &hintError{err, fmt.Sprintf("the drain continues: see \"migratectl drains\", or cancel it with \"migratectl undrain %s\"", d.Host)}}
 				}
 			}
@@ -97,7 +102,7 @@ Exit codes: 0 the host is safe to reboot, 2 processes, connections or streams re
 	addRequire(cmd, &req.Require)
 	addPriority(cmd, &req.Priority)
 	addWorkloads(cmd, &o.Workloads, "also migrate")
-	addTransferBoot(cmd, o)
+	flags.BoolVar(&transferBoot, "transfer-boot", true, "if a unit is enabled, disable it on the host and enable it on its destination")
 	addCarry(cmd, o)
 	addOutside(cmd, o)
 	addIgnoreCPUFeatures(cmd, &o.IgnoreCPUFeatures)
@@ -107,6 +112,28 @@ Exit codes: 0 the host is safe to reboot, 2 processes, connections or streams re
 	cmd.MarkFlagsMutuallyExclusive("dry-run", "to")
 	cmd.MarkFlagsMutuallyExclusive("mark-only", "wait")
 	return cmd
+}
+
+// completeDrain follows a drain. If a process that started as it ended is all that is left, it drains again a few times.
+func completeDrain(ctx context.Context, client *api.Client, d migrate.Drain, req api.DrainRequest, progress io.Writer) (migrate.Drain, error) {
+	const rounds = 3
+	for round := 1; ; round++ {
+		var err error
+		if d, err = followDrain(ctx, client, d, progress); err != nil {
+			return d, err
+		}
+		if !d.Deadline.IsZero() {
+			req.Within = max(time.Until(d.Deadline), 1)
+		}
+		if round == rounds || d.State != migrate.DrainDone || d.Overflows || countStaying(d) > 0 || d.Remaining == nil || d.Remaining.Processes == 0 {
+			return d, nil
+		}
+		again, err := client.Drain(ctx, d.Host, req)
+		if err != nil {
+			return d, err
+		}
+		d = again
+	}
 }
 
 // followDrain writes a line for each step of a drain, and returns it when it has ended.
@@ -146,12 +173,17 @@ func hasCode(err error, code string) bool {
 func tellDrain(w io.Writer, before, now migrate.Drain) {
 	for _, t := range now.Trees {
 		if !slices.Contains(before.Trees, t) && t.Attempts > 0 {
-			fmt.Fprintf(w, "[%d/%d] %d (%s) %s\n", now.Count(migrate.TreeMoved)+now.Count(migrate.TreeStays), len(now.Trees), t.PID, program(t.Command), fate(t))
+			fmt.Fprintf(w, "[%d/%d] %s %s\n", now.Count(migrate.TreeMoved)+now.Count(migrate.TreeStays), len(now.Trees), treeName(t.PID, t.Command, t.Workload), fate(t))
 		}
 	}
 	if now.Waiting != "" && now.Waiting != before.Waiting {
 		fmt.Fprintln(w, "waiting:", oneLine(now.Waiting))
 	}
+}
+
+// treeName names a tree by its PID and its container, unit or program.
+func treeName(pid int, command, workload string) string {
+	return fmt.Sprintf("%d (%s)", pid, cmp.Or(oneLine(workload), program(command)))
 }
 
 func fate(t migrate.DrainedTree) string {
@@ -190,7 +222,7 @@ func listTrees(w io.Writer, trees []migrate.DrainedTree) {
 		if wasLost(t) {
 			state = "lost"
 		}
-		rows = append(rows, []string{fmt.Sprint(t.PID), program(t.Command), state, cmp.Or(t.To, "-"), cmp.Or(t.Migration, "-"), t.Why})
+		rows = append(rows, []string{fmt.Sprint(t.PID), cmp.Or(t.Workload, program(t.Command)), state, cmp.Or(t.To, "-"), cmp.Or(t.Migration, "-"), t.Why})
 	}
 	table(w, []string{"PID", "COMMAND", "STATE", "TO", "MIGRATION", "REASON"}, rows)
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -13,25 +14,23 @@ import (
 
 // drainDryRun checks each tree of a host independently.
 func (s *settings) drainDryRun(cmd *cobra.Command, client *api.Client, host string, req api.DrainRequest) error {
-	list, err := client.Processes(cmd.Context(), host)
+	planned, err := planDrain(cmd.Context(), client, host, req)
 	if err != nil {
-		return refusedFor(err, api.CodeNotFound)
+		return refusedFor(err, api.CodeNotFound, api.CodeInvalid)
 	}
 	d := migrate.Drain{Host: host, Trees: []migrate.DrainedTree{}, Findings: []migrate.TreeFindings{}}
-	for _, p := range migrate.Roots(list.Processes) {
-		why, err := excluded(cmd.Context(), client, host, migrate.Tree(list.Processes, p.PID), req.Options)
-		if err != nil {
-			return refused(err)
-		}
-		if why != "" {
-			d.Trees = append(d.Trees, migrate.DrainedTree{PID: p.PID, Command: p.Command, State: migrate.TreeStays, Why: why})
+	for _, p := range planned.Trees {
+		t := migrate.DrainedTree{PID: p.PID, Command: p.Command, Workload: cmp.Or(p.Workload, p.PartOf), Restartable: p.Restartable, State: migrate.TreeWaiting}
+		if p.Why != "" {
+			t.State, t.Why = migrate.TreeStays, p.Why
+			d.Trees = append(d.Trees, t)
 			continue
 		}
-		c, err := checkForDrain(cmd.Context(), client, api.CheckRequest{PID: p.PID, From: host, To: migrate.AnyHost, Require: req.Require, Options: req.Options})
+		c, err := checkForDrain(cmd.Context(), client, api.CheckRequest{PID: p.PID, From: host, To: migrate.AnyHost, Require: req.Require, Options: p.Options}, planned.Surveyed)
 		if err != nil {
 			return refused(err)
 		}
-		t := migrate.DrainedTree{PID: p.PID, Command: p.Command, State: migrate.TreeWaiting}
+		c.Movable, c.Blockers = c.Movable && len(p.Blockers) == 0, append(p.Blockers, c.Blockers...)
 		f := migrate.TreeFindings{PID: p.PID, Command: p.Command, Blockers: c.Blockers, Warnings: c.Warnings}
 		if c.Movable {
 			t.To, f.Addresses = c.Placement[0].Host, c.ServedAddresses
@@ -44,16 +43,34 @@ func (s *settings) drainDryRun(cmd *cobra.Command, client *api.Client, host stri
 		fmt.Fprintf(w, "A drain of %s would move %d of %s. The destinations may differ.\n", host, d.Count(migrate.TreeWaiting), plural(len(d.Trees), "tree"))
 		drainDetails(w, d)
 	})
-	if err == nil && d.Count(migrate.TreeStays) > 0 {
+	if err == nil && countStaying(d) > 0 {
 		return &exitError{exitRefused, nil}
 	}
 	return err
 }
 
-// checkForDrain checks a tree together with the service addresses that a drain would migrate with it.
-func checkForDrain(ctx context.Context, client *api.Client, req api.CheckRequest) (migrate.Check, error) {
+// planDrain makes the plan itself if the coordinator is of a release that cannot.
+func planDrain(ctx context.Context, client *api.Client, host string, req api.DrainRequest) (plan api.DrainPlan, err error) {
+	if plan, err = client.PlanDrain(ctx, host, req); !hasCode(err, api.CodeNotFound) {
+		return plan, err
+	}
+	list, err := client.Processes(ctx, host)
+	for _, p := range migrate.Roots(list.Processes) {
+		why, err := excluded(ctx, client, host, migrate.Tree(list.Processes, p.PID), req.Options)
+		if err != nil {
+			return plan, err
+		}
+		plan.Trees = append(plan.Trees, migrate.PlannedTree{Process: p, Why: why, Options: req.Options})
+	}
+	return plan, err
+}
+
+// checkForDrain checks a tree together with the service addresses that a drain would migrate with it. Those are
+// in the request if they have been assigned, and otherwise follow from the tree's listeners.
+func checkForDrain(ctx context.Context, client *api.Client, req api.CheckRequest, assigned bool) (migrate.Check, error) {
 	c, err := client.Check(ctx, req)
-	if err != nil {
+	if err != nil || assigned {
+		c.ServedAddresses = req.Options.WithAddresses
 		return c, err
 	}
 	take, blockers := c.DrainAddresses(req.PID, req.From, req.Options)

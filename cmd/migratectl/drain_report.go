@@ -52,15 +52,39 @@ func drainDetails(w io.Writer, d migrate.Drain) {
 			fmt.Fprint(w, "  ", line)
 		}
 	}
+	describeStaying(w, d)
 	if d.Remaining != nil {
 		fmt.Fprintln(w)
 		describeRemaining(w, d.Host, *d.Remaining)
 	}
 }
 
+// describeStaying says how to let a reboot stop each tree that stays.
+func describeStaying(w io.Writer, d migrate.Drain) {
+	var commands []string
+	for _, t := range d.Trees {
+		command := migrate.PolicyCommand("restart", migrate.Process{PID: t.PID, Command: t.Command, Workload: t.Workload}, "--restartable")
+		if t.State == migrate.TreeStays && !t.Restartable && !slices.Contains(commands, command) {
+			commands = append(commands, command)
+		}
+	}
+	if len(commands) > 0 && !d.SafeToReboot {
+		fmt.Fprintln(w, "\nTo let a reboot stop a workload that stays, declare it restartable:")
+		for _, command := range commands {
+			fmt.Fprintln(w, " ", oneLine(command))
+		}
+	}
+}
+
 func describeRemaining(w io.Writer, host string, left migrate.Remaining) {
 	for _, p := range left.Addresses {
 		fmt.Fprintf(w, "warning: service address %v remains on %s (to reassign it: migratectl address rm %[1]v && migratectl address add %[3]v --host HOST)\n", p.Addr(), host, p)
+	}
+	for _, b := range left.Blockers {
+		fmt.Fprintln(w, "blocker:", oneLine(b.String()))
+	}
+	if len(left.Restartable) > 0 {
+		fmt.Fprintf(w, "A reboot stops these restartable workloads: %s.\n", oneLine(strings.Join(left.Restartable, ", ")))
 	}
 	if left.Connections > 0 {
 		fmt.Fprintf(w, "%s still forwards %s for migrated processes.\n", host, plural(left.Connections, "connection"))
@@ -73,7 +97,7 @@ func describeRemaining(w io.Writer, host string, left migrate.Remaining) {
 		fmt.Fprintf(w, "The state of %s is unknown: %s.\n", host, oneLine(left.Error))
 	case left.SafeToReboot():
 		fmt.Fprintf(w, "%s is safe to reboot.\n", host)
-	case left.Connections+left.Streams == 0:
+	case left.Connections+left.Streams+len(left.Blockers) == 0:
 		fmt.Fprintf(w, "No migrated process depends on %s, but a reboot would stop the processes left on it (%d).\n", host, left.Processes)
 	}
 }
@@ -98,11 +122,21 @@ func countLost(d migrate.Drain) (n int) {
 	return n
 }
 
+// countStaying counts the trees that stay and are not restartable.
+func countStaying(d migrate.Drain) (n int) {
+	for _, t := range d.Trees {
+		if t.State == migrate.TreeStays && !t.Restartable {
+			n++
+		}
+	}
+	return n
+}
+
 func drainOutcome(d migrate.Drain) error {
 	unsafe := func(format string, args ...any) error {
 		return &exitError{exitRefused, fmt.Errorf("%s is not safe to reboot: %s", d.Host, fmt.Sprintf(format, args...))}
 	}
-	switch stay, left := d.Count(migrate.TreeStays), d.Remaining; {
+	switch stay, left := countStaying(d), d.Remaining; {
 	case d.State != migrate.DrainRunning && countLost(d) > 0:
 		return &exitError{exitLost, fmt.Errorf("the drain of %s lost %s during post-copy", d.Host, plural(countLost(d), "process tree"))}
 	case d.State == migrate.DrainExpired:
@@ -119,6 +153,8 @@ func drainOutcome(d migrate.Drain) error {
 		return nil
 	case left.Error != "":
 		return unsafe("its state is unknown; check its agent and drain it again")
+	case len(left.Blockers) > 0:
+		return unsafe("%s", oneLine(left.Blockers[0].Detail))
 	case left.Processes > 0:
 		return unsafe("new processes have started; drain it again")
 	}

@@ -50,11 +50,13 @@ func newPolicySet(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Create or replace a policy",
-		Long: `Creates or replaces a policy. --label, --user and --command select processes; a process
-must match all that are given. Without them, the policy applies to every process. The
-other flags set its rules. --mode applies to migrations that specify none, except that
-pre-copy is always enforced.`,
-		Example: `  migratectl policy set daemons --command 'sshd|systemd|cron' --never
+		Long: `Creates or replaces a policy. --label, --user, --command, --unit and --container select
+processes; a process must match all that are given. Without them, the policy applies to
+every process. The other flags set its rules. --mode applies to migrations that specify
+none, except that pre-copy is always enforced.`,
+		Example: `  migratectl policy set licensed --command lmgrd --never
+  migratectl policy set monitoring --unit 'prometheus-*' --restartable
+  migratectl policy set web --container web --automatic --with-address 10.0.0.101
   migratectl policy set db --user 999 --max-downtime 20ms --strict --require disk=ssd
   migratectl policy set batch --label pool=batch --hours 22:00-06:00 --parallel 4`,
 		Args: one("NAME"),
@@ -73,6 +75,7 @@ pre-copy is always enforced.`,
 	flags.SortFlags = false
 	addMatch(cmd, &p.Match)
 	flags.BoolVar(&p.Automatic, "automatic", false, "let drains and the balancer migrate matching containers and units")
+	flags.BoolVar(&p.Restartable, "restartable", false, "let a reboot stop matching workloads: a drain does not count them as remaining")
 	flags.BoolVar(&p.Never, "never", false, "never migrate matching processes")
 	flags.DurationVar(&p.MaxDowntime, "max-downtime", 0, "upper limit for \"move --max-downtime\"")
 	flags.BoolVar(&p.Strict, "strict", false, "abort rather than exceed the maximum downtime")
@@ -83,6 +86,7 @@ pre-copy is always enforced.`,
 	addPIDs(cmd, &p.PIDs)
 	addConvergence(cmd, &p.Mode, &p.AutoConverge, &p.MaxThrottle)
 	flags.Var(&carried, "carry-directory", "`DIRECTORY` to copy with every matching process (repeatable)")
+	flags.Var((*addrList)(&p.WithAddresses), "with-address", "service `ADDRESS` that a drain migrates with the matching workload (repeatable)")
 	return cmd
 }
 
@@ -93,6 +97,8 @@ func listPolicies(w io.Writer, all ...migrate.Policy) {
 		var rules phrases
 		rules.add(p.Never, "never")
 		rules.add(p.Automatic, "automatic")
+		rules.add(p.Restartable, "restartable")
+		rules.add(len(p.WithAddresses) > 0, "with-address %s", (*addrList)(&p.WithAddresses))
 		rules.add(p.MaxDowntime > 0, "max-downtime %v", p.MaxDowntime)
 		rules.add(p.Strict, "strict")
 		rules.add(p.BandwidthBytes > 0, "bandwidth %s", bits(p.BandwidthBytes))

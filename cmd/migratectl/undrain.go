@@ -2,12 +2,10 @@ package main
 
 import (
 	"cmp"
-	"context"
+	"errors"
 	"fmt"
 	"io"
-	"net/netip"
-	"slices"
-	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -22,19 +20,37 @@ type undrained struct {
 }
 
 func newUndrain(s *settings) *cobra.Command {
-	var back bool
+	var (
+		back    bool
+		timeout time.Duration
+	)
 	cmd := &cobra.Command{
 		Use:   "undrain HOST",
 		Short: "End a drain and make the host schedulable again",
 		Long: `Ends the drain of a host, cancels its migrations in progress and makes the host
 schedulable again. Migrated processes stay where they are.
 
-With --move-back, each process that is still on the host the drain chose returns, with
-its service addresses. The exit code is 3 if any of them fails to.`,
+With --move-back, the command waits for the host to respond, as after a reboot. Each
+process, container and unit that left during the drain then returns with the options
+and service addresses that it left with, unless it has migrated again. Run the command
+again to retry those that failed.
+
+Exit codes with --move-back: 0 all are back or have ended, 2 the host did not respond and
+is still drained, 3 some did not move back, 4 a migration continues unwatched, 5 a
+process was lost during post-copy.`,
 		Example: "  migratectl undrain host-a\n  migratectl undrain host-a --move-back",
 		Args:    one("HOST"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {
+			if timeout < 0 || !back && cmd.Flags().Changed("timeout") {
+				return errors.New("--timeout needs --move-back and must not be negative")
+			}
 			before, _ := client.DrainOf(cmd.Context(), args[0]) // what goes wrong does again
+			deadline := time.Now().Add(timeout)
+			if back && before.ID != "" {
+				if _, err := awaitHost(cmd.Context(), client, args[0], deadline, cmd.ErrOrStderr()); err != nil {
+					return &exitError{exitRefused, &hintError{err, args[0] + " is still drained"}}
+				}
+			}
 			d, err := client.Undrain(cmd.Context(), args[0])
 			if err != nil {
 				return refusedFor(err, api.CodeNotFound)
@@ -44,7 +60,7 @@ its service addresses. The exit code is 3 if any of them fails to.`,
 			}
 			u := undrained{Drain: d}
 			if back {
-				u.Back, err = moveBack(cmd.Context(), client, d, cmd.ErrOrStderr())
+				u.Back, err = returner{client, d, deadline, cmd.ErrOrStderr()}.moveAll(cmd.Context())
 			}
 			return cmp.Or(s.output(cmd).write(u, func(w io.Writer) {
 				if d.ID == "" {
@@ -55,74 +71,7 @@ its service addresses. The exit code is 3 if any of them fails to.`,
 			}), err)
 		}),
 	}
-	cmd.Flags().BoolVar(&back, "move-back", false, "migrate the drained processes back, with the drain's options")
+	cmd.Flags().BoolVar(&back, "move-back", false, "migrate the drained processes back, with the options that they left with")
+	cmd.Flags().DurationVar(&timeout, "timeout", defaultJoinTimeout, "how long --move-back waits for hosts that do not respond")
 	return cmd
-}
-
-// moveBack asks for all migrations, one after the other. The drain is gone by now, so whatever is left undone is named.
-func moveBack(ctx context.Context, client *api.Client, d migrate.Drain, progress io.Writer) (all []migrate.Report, failed error) {
-	for _, t := range d.Trees {
-		if t.State != migrate.TreeMoved {
-			continue
-		}
-		pid := cmp.Or(t.ToPID, t.PID)
-		r, err := moveOneBack(ctx, client, d, t, pid)
-		if r.ID != "" {
-			all = append(all, r)
-		}
-		switch {
-		case err != nil:
-			fmt.Fprintf(progress, "%d (%s) on %s did not move back: %v\n", pid, program(t.Command), t.To, err)
-			failed = &exitError{exitAborted, fmt.Errorf("some processes did not move back to %s", d.Host)}
-		case r.ID == "":
-			fmt.Fprintf(progress, "%d (%s) is no longer on %s\n", pid, program(t.Command), t.To)
-		default:
-			fmt.Fprintf(progress, "%d (%s) moved back from %s\n", pid, program(t.Command), t.To)
-		}
-	}
-	return all, failed
-}
-
-// moveOneBack returns no migration if the process is gone.
-func moveOneBack(ctx context.Context, client *api.Client, d migrate.Drain, t migrate.DrainedTree, pid int) (r migrate.Report, err error) {
-	there, err := client.Processes(ctx, t.To)
-	// Another one may have got its number since.
-	same := func(p migrate.Process) bool {
-		kept, clipped := strings.CutSuffix(t.Command, "...")
-		return p.PID == pid && (program(p.Command) == program(t.Command) || clipped && strings.HasPrefix(p.Command, kept))
-	}
-	if err != nil || !slices.ContainsFunc(there.Processes, same) {
-		return r, err
-	}
-	if d.Options.WithAddresses, err = takenAddresses(ctx, client, t); err != nil {
-		return r, err
-	}
-	r, err = client.Move(ctx, api.MoveRequest{PID: pid, From: t.To, To: d.Host, Options: d.Options, Priority: d.Priority, Cause: "undrain of " + d.Host})
-	if err != nil {
-		return r, err
-	}
-	for now, err := range client.Watch(ctx, r.ID) {
-		if err != nil {
-			return r, fmt.Errorf("lost track of migration %s: %w", r.ID, err)
-		}
-		if r = now; r.State.Final() {
-			break
-		}
-	}
-	return r, outcome(r)
-}
-
-// takenAddresses returns the service addresses that a drain migrated for a tree's wildcard listeners and that are still with it.
-func takenAddresses(ctx context.Context, client *api.Client, t migrate.DrainedTree) ([]netip.Addr, error) {
-	r, err := client.Migration(ctx, t.Migration)
-	if hasCode(err, api.CodeNotFound) { // the record has expired
-		return nil, nil
-	}
-	if err != nil || len(r.Options.WithAddresses) == 0 {
-		return nil, err
-	}
-	all, err := client.Addresses(ctx)
-	return slices.DeleteFunc(r.Options.WithAddresses, func(taken netip.Addr) bool {
-		return !slices.ContainsFunc(all, func(a migrate.Address) bool { return a.Prefix.Addr() == taken && a.Host == t.To && !a.Leaving })
-	}), err
 }

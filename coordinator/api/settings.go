@@ -56,6 +56,11 @@ func (c *Client) Drain(ctx context.Context, host string, req DrainRequest) (migr
 	return do[migrate.Drain](ctx, c, http.MethodPut, "/v1/drains/"+url.PathEscape(host), req)
 }
 
+// PlanDrain returns what a drain would do with each tree. It touches no process.
+func (c *Client) PlanDrain(ctx context.Context, host string, req DrainRequest) (DrainPlan, error) {
+	return do[DrainPlan](ctx, c, http.MethodPost, "/v1/drains/"+url.PathEscape(host)+"/plan", req)
+}
+
 // DrainOf returns the drain of a host; see CodeNotFound.
 func (c *Client) DrainOf(ctx context.Context, host string) (migrate.Drain, error) {
 	return do[migrate.Drain](ctx, c, http.MethodGet, "/v1/drains/"+url.PathEscape(host), nil)

@@ -82,6 +82,13 @@ type DrainRequest struct {
 	Options     migrate.Options `json:"options,omitzero"`
 	MarkOnly    bool            `json:"mark_only,omitempty" doc:"Mark the host unschedulable without migrating its processes"`
 	Wait        bool            `json:"wait,omitempty" doc:"Keep running until the host forwards no connections and relays no streams"`
+	KeepBoot    bool            `json:"keep_boot,omitempty" doc:"Leave migrated units enabled on the host, instead of enabling them on their destinations"`
+}
+
+// A DrainPlan is what a drain would do with the trees of a host.
+type DrainPlan struct {
+	Trees    []migrate.PlannedTree `json:"trees"`
+	Surveyed bool                  `json:"surveyed" doc:"False if the agent is too old to report the use of addresses; see served_addresses in a check instead"`
 }
 
 // Hosts is a list of hosts by name.

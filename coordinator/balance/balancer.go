@@ -239,13 +239,17 @@ func (r *round) terms(from *host, t *api.TreeLoad) (terms terms, why string) {
 		terms.avoid = stay.failed
 	}
 	var tree []migrate.Process
-	if len(r.Policies) > 0 || len(o.Users) > 0 || t.Workload != "" {
+	special := func(p api.ProcessLoad) bool { return p.PID == t.PID && (p.Role != "" || p.PartOf != "") }
+	if len(r.Policies) > 0 || len(o.Users) > 0 || t.Workload != "" || slices.ContainsFunc(from.Processes, special) {
 		for _, p := range from.Processes {
 			tree = append(tree, p.Process)
 		}
 		tree = migrate.Tree(tree, t.PID)
 	}
 	if migrate.Excluded(tree, from.Labels, o, r.Policies) != "" {
+		if tree[0].Role != "" {
+			return terms, "part of the base system or of a login"
+		}
 		return terms, "a container or unit that is not opted in"
 	}
 	users := []uint32{uint32(t.UID)}

@@ -6,5 +6,8 @@
 // So a new leader goes on where the last one was. A migration's idempotency key is its number in the drain: one that was asked for
 // and not noted there is found again. The steps of different drains are taken side by side.
 //
+// Before each migration, the host reports which processes use its service addresses and the drain's directories, and each of
+// these is assigned to one tree (assign.go). The migration records tell what has left the host and how (history.go).
+//
 // All methods may be called from any goroutine.
 package drain

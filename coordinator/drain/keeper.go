@@ -38,6 +38,7 @@ type Log interface {
 	Record(id string) (migrate.Record, bool)
 	ByKey(key string) (migrate.Record, bool)
 	Unsettled() []migrate.Record
+	Records() []migrate.Record
 	Latest() (index uint64, more <-chan struct{})
 }
 
@@ -101,6 +102,9 @@ func (k *Keeper) Begin(ctx context.Context, d migrate.Drain) (migrate.Drain, err
 		return d, err
 	}
 	err := k.changeNow(ctx, d.Host, func(ctx context.Context, before migrate.Drain) error {
+		if err := k.storeDepartures(ctx, d.Host, before); err != nil {
+			return err
+		}
 		if before.State == migrate.DrainRunning && d.State == migrate.DrainRunning {
 			d.ID, d.Since, d.Found, d.Migrations, d.Trees = before.ID, before.Since, before.Found, before.Migrations, before.Trees
 			return k.drains.Put(ctx, d.Host, d)
@@ -125,12 +129,16 @@ func (k *Keeper) Undo(ctx context.Context, host, who string, keep func(context.C
 	err = k.changeNow(ctx, host, func(ctx context.Context, d migrate.Drain) error {
 		last = d
 		if last.Host, last.State = host, migrate.DrainUndone; d.ID == "" {
-			last.Trees = []migrate.DrainedTree{}
+			last.Trees, last.Departures = []migrate.DrainedTree{}, k.departures(host, d)
 			return nil
 		}
 		if err := k.stop(ctx, &last, who); err != nil {
 			return err
 		}
+		if err := k.storeDepartures(ctx, host, last); err != nil {
+			return err
+		}
+		last.Departures = k.departures(host, last)
 		if err := keep(ctx, last); err != nil {
 			return err
 		}
@@ -207,6 +215,7 @@ func (k *Keeper) step(ctx context.Context, before migrate.Drain) error {
 	}
 	if d.State != migrate.DrainRunning {
 		k.logger.Info("drained", logline.KeyHost, d.Host, logline.KeyState, d.State, "moved", d.Count(migrate.TreeMoved), "stay", d.Count(migrate.TreeStays))
+		err = errors.Join(err, k.storeDepartures(ctx, d.Host, d))
 	}
 	return errors.Join(err, k.drains.Put(ctx, d.Host, d))
 }
@@ -225,20 +234,21 @@ func (k *Keeper) advance(ctx context.Context, d *migrate.Drain) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
+	trees := migrate.Workloads(processes)
 	if err == nil {
-		compare(d, processes)
-		exclude(d, func(pid int) string { return k.planner.Excluded(d.Host, migrate.Tree(processes, pid), d.Options) })
+		compare(d, trees)
+		exclude(d, trees, k.rulesOf(*d))
 	}
 	busy := other >= 0 || slices.ContainsFunc(processes, func(p migrate.Process) bool { return p.Migration != "" })
 	closed := func(pid int) string { return k.planner.Closed(d.Host, migrate.Tree(processes, pid)) }
-	if err == nil && !busy && d.Count(migrate.TreeWaiting)+d.Count(migrate.TreeMoving) == 0 && k.finish(ctx, d, processes) {
+	if err == nil && !busy && d.Count(migrate.TreeWaiting)+d.Count(migrate.TreeMoving) == 0 && k.finish(ctx, d) {
 		return nil
 	}
 	switch t := next(d, k.log.Record, closed, time.Now()); {
 	case !d.Deadline.IsZero() && time.Now().After(d.Deadline):
 		return k.expire(ctx, d)
 	case err != nil:
-		d.Waiting = d.Host + " is not responding"
+		d.Waiting = migrate.Clip(err.Error(), reasonBytes)
 	case t != nil:
 		return k.move(ctx, d, t)
 	case other >= 0:
@@ -248,12 +258,17 @@ func (k *Keeper) advance(ctx context.Context, d *migrate.Drain) error {
 }
 
 func (k *Keeper) processes(ctx context.Context, d *migrate.Drain) ([]migrate.Process, error) {
-	if !d.Deadline.IsZero() {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, max(time.Until(d.Deadline), patience))
-		defer cancel()
-	}
+	ctx, cancel := untilDeadline(ctx, d)
+	defer cancel()
 	return k.planner.Fleet.ProcessesOf(ctx, d.Host)
+}
+
+// untilDeadline keeps a query of the host from outlasting the drain's deadline by much.
+func untilDeadline(ctx context.Context, d *migrate.Drain) (context.Context, context.CancelFunc) {
+	if d.Deadline.IsZero() {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, max(time.Until(d.Deadline), patience))
 }
 
 func (k *Keeper) move(ctx context.Context, d *migrate.Drain, t *migrate.DrainedTree) error {
@@ -270,6 +285,15 @@ func (k *Keeper) move(ctx context.Context, d *migrate.Drain, t *migrate.DrainedT
 		ctx, cancel = context.WithDeadline(ctx, d.Deadline)
 		defer cancel()
 	}
+	planned, surveyed, err := k.Plan(ctx, *d)
+	if err != nil {
+		d.Waiting = migrate.Clip(err.Error(), reasonBytes)
+		return ctx.Err()
+	}
+	i := slices.IndexFunc(planned, func(p migrate.PlannedTree) bool { return isRoot(*t, p.Process) && p.Why == "" })
+	if i < 0 { // it has changed since the listing, which the next step sees
+		return nil
+	}
 	if err := k.placing.Acquire(ctx, 1); err != nil {
 		return err
 	}
@@ -277,8 +301,8 @@ func (k *Keeper) move(ctx context.Context, d *migrate.Drain, t *migrate.DrainedT
 	defer release()
 	defer time.AfterFunc(patience, release).Stop()
 	_, err = k.planner.Move(ctx, plan.Request{
-		PID: t.PID, From: d.Host, To: migrate.AnyHost, Options: d.Options, Require: d.Require, Among: among.HasHost,
-		Priority: d.Priority, Cause: "drain of " + d.Host, By: d.By, Key: nextKey(d), Start: t.Start, TakeAddresses: true,
+		PID: t.PID, From: d.Host, To: migrate.AnyHost, Options: planned[i].Options, Blockers: planned[i].Blockers, Require: d.Require, Among: among.HasHost,
+		Priority: d.Priority, Cause: "drain of " + d.Host, By: d.By, Key: nextKey(d), Start: t.Start, TakeAddresses: !surveyed,
 	})
 	adopt(d, k.log.ByKey)
 	follow(d, k.log.Record) // it may be refused already

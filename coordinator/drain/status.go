@@ -2,8 +2,13 @@ package drain
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
 
+	"github.com/pagurus-project/pagurus/coordinator/fleet"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -12,30 +17,73 @@ func (k *Keeper) WithRemaining(ctx context.Context, d migrate.Drain) migrate.Dra
 	if d.State == migrate.DrainRunning {
 		return d
 	}
-	// Processes first: one that leaves between the two queries must show up in one of them.
-	processes, err := k.planner.Fleet.ProcessesOf(ctx, d.Host)
-	left := k.remaining(ctx, d.Host, processes, err)
+	left, _ := k.remaining(ctx, d)
 	d.Remaining, d.SafeToReboot = &left, left.SafeToReboot()
 	return d
 }
 
-// remaining completes the result of listing a host's processes.
-func (k *Keeper) remaining(ctx context.Context, host string, processes []migrate.Process, err error) migrate.Remaining {
-	left := migrate.Remaining{Processes: len(processes), Addresses: k.planner.Scheduler.AddressesOf(host)}
+// errNoSurvey is the state of a host whose agent is of an earlier release.
+var errNoSurvey = errors.New("its agent is too old to report what a boot would start; upgrade it")
+
+// remaining asks a host what depends on it. The error is also in the result.
+func (k *Keeper) remaining(ctx context.Context, d migrate.Drain) (left migrate.Remaining, err error) {
+	history, r := k.log.Records(), k.rulesOf(d)
+	left.Addresses = k.planner.Scheduler.AddressesOf(d.Host)
+	// Processes first: one that leaves between the two queries must show up in one of them.
+	s, err := k.planner.Fleet.Survey(ctx, d.Host, fleet.Questions{Addresses: left.Addresses, Boot: true, Departed: departedUnits(history, d.Host)})
 	if err == nil {
-		left.Connections, left.Streams, err = k.planner.Fleet.Forwarding(ctx, host)
+		left.Connections, left.Streams, err = k.planner.Fleet.Forwarding(ctx, d.Host)
+	}
+	if err == nil && !s.Answered {
+		err = errNoSurvey
+	}
+	trees := migrate.Workloads(s.Processes)
+	for _, tree := range trees {
+		if !r.restartable(tree) {
+			left.Processes += len(tree)
+		} else if len(left.Restartable) < maxListed {
+			left.Restartable = append(left.Restartable, migrate.Clip(nameOf(tree[0]), commandBytes))
+		}
+	}
+	for _, b := range s.BootStarts[:min(len(s.BootStarts), maxListed)] {
+		left.Blockers = append(left.Blockers, migrate.Findingf(migrate.CodeSupervised, fmt.Sprintf("on %s, run \"%s\"", d.Host, b.Remedy),
+			"%s has left %s, but a boot would start a second copy: %s", strings.Replace(b.Workload, "/", " ", 1), d.Host, b.Reason))
 	}
 	if err != nil {
 		left.Error = migrate.Clip(err.Error(), reasonBytes)
+		return left, err
 	}
-	return left
+	for _, p := range left.Addresses {
+		if _, evidence := r.claimants(trees, s, p.Addr()); evidence >= fleet.Recent {
+			continue // it serves a tree that is still here
+		}
+		if gone, ok := leftBehindBy(history, d.Host, p.Addr()); ok && k.mayStillRun(ctx, gone) {
+			hint := fmt.Sprintf("run \"migratectl address rm %v && migratectl address add %v --host %s\", or only remove it if it has no clients", p.Addr(), p, gone.To)
+			left.Blockers = append(left.Blockers, migrate.Findingf(migrate.CodeAddressStays, hint,
+				"service address %v is still on %s, but process %d (%s), which listened on it, has moved to %s", p.Addr(), d.Host, gone.PID, migrate.Program(gone.Command), gone.To))
+		}
+	}
+	return left, nil
+}
+
+// maxListed bounds the lists in a Remaining, which is stored.
+const maxListed = 100
+
+// mayStillRun reports false only if the destination of a migration answers and does not have its tree.
+func (k *Keeper) mayStillRun(ctx context.Context, r migrate.Record) bool {
+	there, err := k.planner.Fleet.ProcessesOf(ctx, r.To)
+	return err != nil || slices.ContainsFunc(there, func(p migrate.Process) bool {
+		return p.PID == pidAfter(r) || migrate.MatchesWorkload(r.Options.Workloads, p.Workload)
+	})
 }
 
 // finish ends a drain that has no tree left to migrate, or notes what it waits for. It reports whether the drain is done.
-func (k *Keeper) finish(ctx context.Context, d *migrate.Drain, processes []migrate.Process) bool {
-	switch left := k.remaining(ctx, d.Host, processes, nil); {
-	case left.Error != "":
-		d.Waiting = "cannot list the connections that " + d.Host + " forwards: see its agent's log"
+func (k *Keeper) finish(ctx context.Context, d *migrate.Drain) bool {
+	ctx, cancel := untilDeadline(ctx, d)
+	defer cancel()
+	switch left, err := k.remaining(ctx, *d); {
+	case err != nil && !errors.Is(err, errNoSurvey):
+		d.Waiting = left.Error
 	case d.Wait && left.Connections+left.Streams > 0:
 		d.Waiting = fmt.Sprintf("forwarded connections (%d) and relayed streams (%d) still depend on %s", left.Connections, left.Streams, d.Host)
 	default:
@@ -46,10 +94,14 @@ func (k *Keeper) finish(ctx context.Context, d *migrate.Drain, processes []migra
 
 // WithFindings adds the findings of each tree's last migration.
 func (k *Keeper) WithFindings(d migrate.Drain) migrate.Drain {
+	service := k.planner.Scheduler.AddressesOf(d.Host)
+	obsolete := func(f migrate.Finding) bool { // the address has migrated with another tree
+		return f.Code == migrate.CodeAddressStays && !slices.ContainsFunc(service, func(p netip.Prefix) bool { return leavesBehind(f, p.Addr()) })
+	}
 	for _, t := range d.Trees {
 		r, _ := k.log.Record(t.Migration)
 		report := r.Report()
-		f := migrate.TreeFindings{PID: t.PID, Command: t.Command, Migration: t.Migration, Blockers: report.Blockers, Warnings: report.Warnings}
+		f := migrate.TreeFindings{PID: t.PID, Command: t.Command, Migration: t.Migration, Blockers: report.Blockers, Warnings: slices.DeleteFunc(slices.Clone(report.Warnings), obsolete)}
 		if t.State == migrate.TreeMoved {
 			for _, p := range r.Addresses {
 				f.Addresses = append(f.Addresses, p.Addr())

@@ -19,8 +19,9 @@ const (
 
 // What a drain keeps of texts that hosts have written.
 const (
-	commandBytes = 80
-	reasonBytes  = 400
+	commandBytes  = 80
+	reasonBytes   = 400
+	workloadBytes = 270
 )
 
 // passing are blockers that may be gone in a moment.
@@ -84,8 +85,13 @@ func decided(t migrate.DrainedTree, r migrate.Record) migrate.DrainedTree {
 }
 
 // compare takes up the trees that are new on the host, and drops those that have ended or were moved by others.
-func compare(d *migrate.Drain, processes []migrate.Process) {
-	roots := slices.DeleteFunc(migrate.Roots(processes), func(p migrate.Process) bool { return p.Migration != "" })
+func compare(d *migrate.Drain, trees [][]migrate.Process) {
+	var roots []migrate.Process
+	for _, tree := range trees {
+		if !slices.ContainsFunc(tree, func(p migrate.Process) bool { return p.Migration != "" }) {
+			roots = append(roots, tree[0])
+		}
+	}
 	d.Trees = slices.DeleteFunc(d.Trees, func(t migrate.DrainedTree) bool {
 		here := t.State == migrate.TreeWaiting || t.State == migrate.TreeStays
 		return here && !slices.ContainsFunc(roots, func(p migrate.Process) bool { return isRoot(t, p) })
@@ -100,18 +106,24 @@ func compare(d *migrate.Drain, processes []migrate.Process) {
 			return
 		}
 		d.Found++
-		d.Trees = append(d.Trees, migrate.DrainedTree{PID: p.PID, Start: p.Start, Command: migrate.Clip(p.Command, commandBytes), State: migrate.TreeWaiting})
+		d.Trees = append(d.Trees, migrate.DrainedTree{
+			PID: p.PID, Start: p.Start, Command: migrate.Clip(p.Command, commandBytes), State: migrate.TreeWaiting,
+			Workload: migrate.Clip(cmp.Or(p.Workload, p.PartOf), workloadBytes),
+		})
 	}
 }
 
-// exclude marks the waiting trees for which why returns a reason as staying.
-func exclude(d *migrate.Drain, why func(pid int) string) {
-	for i, t := range d.Trees {
-		if t.State != migrate.TreeWaiting {
+// exclude marks the waiting trees that the drain must leave alone as staying.
+func exclude(d *migrate.Drain, trees [][]migrate.Process, r rules) {
+	for i := range d.Trees {
+		t := &d.Trees[i]
+		at := slices.IndexFunc(trees, func(tree []migrate.Process) bool { return isRoot(*t, tree[0]) })
+		if at < 0 || t.State != migrate.TreeWaiting && t.State != migrate.TreeStays {
 			continue
 		}
-		if reason := why(t.PID); reason != "" {
-			d.Trees[i].State, d.Trees[i].Why = migrate.TreeStays, migrate.Clip(reason, reasonBytes)
+		t.Restartable = r.restartable(trees[at])
+		if why := r.excluded(trees[at]); why != "" && t.State == migrate.TreeWaiting {
+			t.State, t.Why = migrate.TreeStays, migrate.Clip(why, reasonBytes)
 		}
 	}
 }

@@ -16,7 +16,7 @@ func TestAdopt(t *testing.T) {
 	for range 2 {
 		adopt(d, func(key string) (migrate.Record, bool) { return r, key == r.Key })
 		follow(d, record)
-		compare(d, []migrate.Process{{PID: 7, Migration: "m"}, {PID: 8}, {PID: 9, PPID: 8}})
+		compare(d, migrate.Workloads([]migrate.Process{{PID: 7, Migration: "m"}, {PID: 8}, {PID: 9, PPID: 8}}))
 	}
 	if len(d.Trees) != 2 || d.Trees[0].State != migrate.TreeMoving || d.Trees[0].Attempts != 1 || next(d, record, nil, time.Now()) != nil {
 		t.Errorf("%+v", d.Trees)
@@ -54,7 +54,7 @@ func TestHostileHost(t *testing.T) {
 		for i := range 300 {
 			all = append(all, migrate.Process{PID: 1000*round + i + 2, Command: strings.Repeat("<", 2000)})
 		}
-		compare(d, all)
+		compare(d, migrate.Workloads(all))
 		if want := []int{300, 200, 0}[round]; len(d.Trees) != want || d.Overflows != (round > 0) || want > 0 && len(d.Trees[0].Command) > 100 {
 			t.Errorf("round %d: %d trees, overflows: %t", round, len(d.Trees), d.Overflows)
 		}

@@ -42,6 +42,8 @@ type Request struct {
 	Start uint64
 	// TakeAddresses migrates the service addresses that the tree's wildcard listeners serve. It needs migrate.AnyHost.
 	TakeAddresses bool
+	// Blockers refuse the request, for reasons that the caller has found.
+	Blockers []migrate.Finding
 
 	Priority int
 	Cause    string
@@ -145,6 +147,7 @@ type demand struct {
 func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 	store := p.Fleet.Settings
 	d := &draft{Request: r, options: r.Options.WithDefaults(), demands: []demand{{r.Require, migrate.CodeNoHost, "the request"}}}
+	d.blockers = slices.Clone(r.Blockers)
 	p.awaitRejoin(ctx, r)
 	if err := p.resolve(ctx, d); err != nil || len(d.blockers) > 0 {
 		return d, err
@@ -217,12 +220,6 @@ func (p *Planner) Closed(host string, tree []migrate.Process) string {
 		_, matches := policy.Match.Find(tree, labels)
 		return !matches
 	}), time.Now()).Wait
-}
-
-// Excluded returns why a drain leaves a container or unit on its host, or nothing if it may take the tree.
-func (p *Planner) Excluded(host string, tree []migrate.Process, o migrate.Options) string {
-	labels, _ := p.Fleet.Settings.Labels.Find(host)
-	return migrate.Excluded(tree, labels, o, p.Fleet.Settings.Policies.All())
 }
 
 // unmet says why a host with these labels cannot be the destination; nothing if it can.

@@ -37,9 +37,10 @@ type Store struct {
 
 	Balancing Table[api.Balancing] // one, without a name
 
-	// These two are the leader's own notes.
-	Members  Table[api.Member] // by NAME/ROLE
-	Receipts Table[Receipt]
+	// These are the leader's own notes.
+	Departures Table[[]migrate.Departure] // by drained host
+	Members    Table[api.Member]          // by NAME/ROLE
+	Receipts   Table[Receipt]
 }
 
 // A Receipt is the answer to a request that may be repeated.
@@ -55,8 +56,9 @@ func New(log Log) *Store {
 		Labels: Table[migrate.Labels]{log, "labels"}, Drains: Table[migrate.Drain]{log, "drain"},
 		Policies: Table[migrate.Policy]{log, "policy"}, Limits: Table[migrate.Limits]{log, "limits"},
 		Hooks: Table[migrate.Hook]{log, "hook"}, HookLogs: Table[migrate.HookLog]{log, "deliveries"},
-		Balancing: Table[api.Balancing]{log, "balancing"},
-		Members:   Table[api.Member]{log, "member"}, Receipts: Table[Receipt]{log, "receipt"},
+		Balancing:  Table[api.Balancing]{log, "balancing"},
+		Departures: Table[[]migrate.Departure]{log, "departures"},
+		Members:    Table[api.Member]{log, "member"}, Receipts: Table[Receipt]{log, "receipt"},
 	}
 }
 
@@ -73,6 +75,7 @@ func (s *Store) Check(setting replog.Setting) error {
 		s.Drains.check(setting, func(d migrate.Drain) error {
 			return errors.Join(named(d.Host), inRange(d), d.Options.Validate(), d.Require.Validate())
 		}),
+		s.Departures.check(setting, func([]migrate.Departure) error { return nil }), // a move validates the options
 		s.Policies.check(setting, func(p migrate.Policy) error { return errors.Join(named(p.Name), p.Validate()) }),
 		s.Limits.check(setting, func(l migrate.Limits) error { return errors.Join(named(""), inRange(l)) }),
 		s.Hooks.check(setting, func(h migrate.Hook) error { return errors.Join(named(h.Name), h.Validate()) }),

@@ -29,7 +29,7 @@ func (a *Agent) Describe(_ context.Context, req *migratev1.DescribeRequest) (*mi
 }
 
 // ListProcesses lists what the world has here.
-func (a *Agent) ListProcesses(context.Context, *migratev1.ListProcessesRequest) (*migratev1.ListProcessesResponse, error) {
+func (a *Agent) ListProcesses(_ context.Context, req *migratev1.ListProcessesRequest) (*migratev1.ListProcessesResponse, error) {
 	busy := make(map[int]string)
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -41,6 +41,9 @@ func (a *Agent) ListProcesses(context.Context, *migratev1.ListProcessesRequest) 
 	a.world.mu.Lock()
 	defer a.world.mu.Unlock()
 	resp := &migratev1.ListProcessesResponse{}
+	if req.GetSurvey() != nil && a.Hook != nil {
+		resp.Survey = &migratev1.Survey{}
+	}
 	for pid, hosts := range a.world.runs {
 		if _, ok := hosts[a.Host]; ok {
 			p := a.world.tree(int32(pid))[0]

@@ -61,8 +61,24 @@ func (s *Server) registerDrains(a huma.API) {
 	})
 
 	huma.Register(a, huma.Operation{
+		OperationID: "plan-drain", Method: http.MethodPost, Path: "/v1/drains/{host}/plan", Summary: "Show what a drain would do with each tree",
+		Description: "Changes nothing and touches no process. Check each tree with its options to find out whether it can migrate.",
+	}, func(ctx context.Context, in *struct {
+		Host string `path:"host" maxLength:"63" doc:"Host name"`
+		Body api.DrainRequest
+	},
+	) (*document[api.DrainPlan], error) {
+		d, err := drainOf(requesterOf(ctx), in.Host, in.Body)
+		if err != nil {
+			return nil, err
+		}
+		trees, surveyed, err := s.Drains.Plan(ctx, d)
+		return answer(api.DrainPlan{Trees: trees, Surveyed: surveyed}, err)
+	})
+
+	huma.Register(a, huma.Operation{
 		OperationID: "undrain", Method: http.MethodDelete, Path: "/v1/drains/{host}", Summary: "Make a host schedulable again",
-		Description: "Cancels the drain's migrations and returns its last state. Migrated processes stay where they are. " +
+		Description: "Cancels the drain's migrations and returns its last state. Migrated processes stay where they are, and are listed in departures. " +
 			"The id is empty if the host was not drained.",
 	}, func(ctx context.Context, in *struct {
 		Host string `path:"host" maxLength:"63" doc:"Host name"`
@@ -85,7 +101,7 @@ func (s *Server) registerDrains(a huma.API) {
 func drainOf(who requester, host string, r api.DrainRequest) (migrate.Drain, error) {
 	d := migrate.Drain{
 		Host: host, By: who.name(), State: migrate.DrainRunning, MaxParallel: cmp.Or(r.MaxParallel, api.DefaultDrainParallel),
-		To: r.To, Require: r.Require, Priority: r.Priority, Options: r.Options, Wait: r.Wait,
+		To: r.To, Require: r.Require, Priority: r.Priority, Options: r.Options, Wait: r.Wait, KeepBoot: r.KeepBoot,
 	}
 	if err := who.mayManage("drain a host", append([]string{host}, r.To...)...); err != nil {
 		return d, err
@@ -96,6 +112,9 @@ func drainOf(who requester, host string, r api.DrainRequest) (migrate.Drain, err
 	}
 	if r.Options.Rehearse || len(r.Options.WithAddresses) > 0 {
 		errs = append(errs, errors.New("a drain does not accept the options rehearse and with_addresses"))
+	}
+	if r.KeepBoot && r.Options.TransferBoot {
+		errs = append(errs, errors.New("keep_boot contradicts the option transfer_boot"))
 	}
 	if len(r.Options.With) > 0 {
 		errs = append(errs, errors.New("a drain does not accept the option with"))

@@ -170,6 +170,8 @@ func (s session) policies() {
 }
 
 func (s session) drains() {
+	planned := *ok(s.PlanDrainWithResponse(s.ctx, "host-b", client.DrainRequest{})).JSON200.Trees
+	s.want(len(planned) == 1, planned)
 	ok(s.BeginDrainWithResponse(s.ctx, "host-b", client.DrainRequest{To: &[]string{"host-a"}}))
 	eventually(s.T, "the drain ends", func() bool { return ok(s.DrainWithResponse(s.ctx, "host-b")).JSON200.State == "done" })
 	all := *ok(s.DrainsWithResponse(s.ctx)).JSON200.Drains

@@ -1,0 +1,136 @@
+package drain
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/pagurus-project/pagurus/coordinator/balance"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// The functions in this file read the migration records, oldest first.
+
+func committed(r migrate.Record) bool { return r.Decision() == migrate.DecisionCommit }
+
+// pidAfter is the PID of a migration's process on the destination.
+func pidAfter(r migrate.Record) int { return cmp.Or(r.ToPID, r.PID) }
+
+// workloadOf returns the container or unit that a migration was asked for by name, if any.
+func workloadOf(r migrate.Record) string {
+	if w := r.Options.Workloads; len(w) == 1 && !strings.ContainsAny(w[0], "*?[") && !strings.HasPrefix(r.Key, balance.KeyPrefix) {
+		return w[0]
+	}
+	return ""
+}
+
+// departedUnits returns the units that have left a host and not returned.
+func departedUnits(history []migrate.Record, host string) (units []string) {
+	for _, r := range history {
+		unit := workloadOf(r)
+		if !committed(r) || r.From != host && r.To != host || !strings.HasPrefix(unit, migrate.UnitPrefix) {
+			continue
+		}
+		if units = slices.DeleteFunc(units, func(u string) bool { return u == unit }); r.From == host {
+			units = append(units, unit)
+		}
+	}
+	return units
+}
+
+// carriedAway returns the directories that have been carried away from a host and not back.
+func carriedAway(history []migrate.Record, host string) (dirs []string) {
+	for _, r := range history {
+		if !committed(r) || r.From != host && r.To != host {
+			continue
+		}
+		if dirs = slices.DeleteFunc(dirs, func(dir string) bool { return slices.Contains(r.Options.CarryDirectories, dir) }); r.From == host {
+			dirs = append(dirs, r.Options.CarryDirectories...)
+		}
+	}
+	return dirs
+}
+
+// leavesBehind reports the warning that a tree listens on an address that does not migrate with it.
+func leavesBehind(f migrate.Finding, address netip.Addr) bool {
+	return f.Code == migrate.CodeAddressStays && slices.Contains(strings.Fields(f.Detail), address.String())
+}
+
+// leftBehindBy returns the last migration of a tree that listened on a service address and left its host without it.
+func leftBehindBy(history []migrate.Record, host string, address netip.Addr) (last migrate.Record, ok bool) {
+	warns := func(f migrate.Finding) bool { return leavesBehind(f, address) }
+	var gone []migrate.Record
+	for _, r := range history {
+		if !committed(r) {
+			continue
+		}
+		i := slices.IndexFunc(gone, func(g migrate.Record) bool { return g.To == r.From && pidAfter(g) == r.PID })
+		switch {
+		case slices.ContainsFunc(r.Addresses, func(p netip.Prefix) bool { return p.Addr() == address }):
+			gone = nil // the address has a known owner
+		case i >= 0 && r.To == host:
+			gone = slices.Delete(gone, i, i+1)
+		case i >= 0:
+			gone[i] = r
+		case r.From == host && slices.ContainsFunc(r.Warnings, warns):
+			gone = append(gone, r)
+		}
+	}
+	if len(gone) == 0 {
+		return last, false
+	}
+	return gone[len(gone)-1], true
+}
+
+// withDepartures adds the trees that have left a drained host to a list, and removes those that have migrated again.
+func withDepartures(list []migrate.Departure, history []migrate.Record, d migrate.Drain) []migrate.Departure {
+	for _, r := range history {
+		if !committed(r) {
+			continue
+		}
+		list = slices.DeleteFunc(list, func(g migrate.Departure) bool {
+			return g.Migration == r.ID && r.State == migrate.StateLost ||
+				g.Migration < r.ID && g.To == r.From && (g.PID == r.PID || g.Workload != "" && g.Workload == workloadOf(r))
+		})
+		if d.ID == "" || r.From != d.Host || r.State == migrate.StateLost || slices.ContainsFunc(list, func(g migrate.Departure) bool { return g.Migration == r.ID }) {
+			continue
+		}
+		g := migrate.Departure{Migration: r.ID, To: r.To, PID: pidAfter(r), Private: r.ToPID != 0, Command: migrate.Clip(r.Command, commandBytes), Workload: workloadOf(r), Options: r.Options}
+		if i := slices.IndexFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.Migration == r.ID }); i >= 0 {
+			g.Workload = d.Trees[i].Workload
+		} else if r.Created.Before(d.Since) {
+			continue
+		}
+		g.Options.WithAddresses = nil
+		for _, p := range r.Addresses {
+			g.Options.WithAddresses = append(g.Options.WithAddresses, p.Addr())
+		}
+		list = append(list, g)
+	}
+	return list[max(0, len(list)-2*migrate.MaxDrainedTrees):]
+}
+
+// departures returns the trees that left during a host's last drain and have not migrated since. d is empty if that has been undone.
+func (k *Keeper) departures(host string, d migrate.Drain) []migrate.Departure {
+	stored, _ := k.planner.Fleet.Settings.Departures.Find(host)
+	return withDepartures(stored, k.log.Records(), d)
+}
+
+// storeDepartures saves a drain's departures, whose records may expire. Without a drain, it clears those of the last one.
+func (k *Keeper) storeDepartures(ctx context.Context, host string, d migrate.Drain) error {
+	table := k.planner.Fleet.Settings.Departures
+	var list []migrate.Departure
+	if d.ID != "" {
+		list = k.departures(host, d)
+	}
+	switch stored, _ := table.Find(host); {
+	case len(stored)+len(list) == 0 || reflect.DeepEqual(stored, list):
+		return nil
+	case len(list) == 0:
+		return table.Remove(ctx, host)
+	}
+	return table.Put(ctx, host, list)
+}

@@ -1,0 +1,56 @@
+package drain
+
+import (
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+func done(id string, pid int, from, to string) migrate.Record {
+	return migrate.Record{ID: id, PID: pid, From: from, To: to, State: migrate.StateDone, Created: time.Unix(100, 0)}
+}
+
+func TestDepartures(t *testing.T) {
+	earlier, drained, byHand, onward := done("1", 1, "a", "b"), done("2", 2, "a", "b"), done("3", 3, "a", "b"), done("4", 4, "a", "b")
+	earlier.Created, drained.Addresses, byHand.Options.With = time.Unix(1, 0), []netip.Prefix{service}, []int{9}
+	d := migrate.Drain{ID: "d", Host: "a", Since: time.Unix(50, 0), Trees: []migrate.DrainedTree{{Migration: "2", Workload: "container/web"}}}
+	list := withDepartures(nil, []migrate.Record{earlier, drained, byHand, onward, done("5", 4, "b", "c")}, d)
+	if len(list) != 2 || list[0].Workload != "container/web" || !slices.Equal(list[0].Options.WithAddresses, []netip.Addr{service.Addr()}) || len(list[1].Options.With) != 1 {
+		t.Fatalf("%+v", list)
+	}
+	// The drain is undone and the records have expired. One tree has returned.
+	if list = withDepartures(list, []migrate.Record{done("6", 2, "b", "a")}, migrate.Drain{}); len(list) != 1 || list[0].PID != 3 {
+		t.Errorf("%+v", list)
+	}
+}
+
+func TestLeftBehind(t *testing.T) {
+	left, owner := done("1", 2, "a", "b"), done("2", 3, "a", "b")
+	left.Warnings = []migrate.Finding{{Code: migrate.CodeAddressStays, Detail: "service address 10.0.0.100 is not migrated"}}
+	owner.Addresses = []netip.Prefix{service}
+	for want, histories := range map[string][][]migrate.Record{
+		"b": {{left}},
+		"c": {{left, done("2", 2, "b", "c")}},
+		"":  {{left, done("2", 2, "b", "a")}, {left, owner}, {done("1", 2, "a", "b")}},
+	} {
+		for _, history := range histories {
+			if r, _ := leftBehindBy(history, "a", service.Addr()); r.To != want {
+				t.Errorf("%+v: its listener is on %q, want %q", history, r.To, want)
+			}
+		}
+	}
+	if _, ok := leftBehindBy([]migrate.Record{left}, "a", netip.MustParseAddr("10.0.0.10")); ok {
+		t.Error("it matches the prefix of another address")
+	}
+}
+
+func TestDepartedUnits(t *testing.T) {
+	left, back := done("1", 2, "a", "b"), done("2", 2, "b", "a")
+	left.Options.Workloads, back.Options.Workloads = []string{"unit/db.service"}, []string{"unit/db.service"}
+	if gone, returned := departedUnits([]migrate.Record{left}, "a"), departedUnits([]migrate.Record{left, back}, "a"); len(gone) != 1 || len(returned) != 0 {
+		t.Errorf("%v, then %v", gone, returned)
+	}
+}
