@@ -26,6 +26,8 @@ type Guest struct {
 	CPUs     int
 	// Files are directories that go along, to the same place below /files.
 	Files []string
+	// Tools are programs of this machine, which the guest has in /bin.
+	Tools []string
 	// Link is the guest's network, if it has one: a cable to another guest.
 	Link *Link
 }
@@ -168,6 +170,9 @@ func (g *Guest) pack(ctx context.Context, dir, to string) error {
 	a.link("bin/go", "/init")
 	for _, mountPoint := range []string{"proc", "sys", "tmp", "run", "root", "etc", "dev"} {
 		a.dir(mountPoint)
+	}
+	if err := packTools(ctx, a, g.Tools); err != nil {
+		return err
 	}
 	var plan Plan
 	for _, module := range g.Modules {

@@ -202,12 +202,18 @@ func buildPrograms(t *testing.T) map[string]string {
 		"kinds":    {"../testdata/kinds/main.c", "../testdata/kinds/rings.c"},
 	} {
 		built[name] = filepath.Join(dir, name)
-		cc := exec.Command(testenv.Tool(t, "cc"), append([]string{"-O1", "-static", "-pthread", "-o", built[name]}, sources...)...)
-		if out, err := cc.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %v\n%s", cc.Args, err, out)
-		}
+		compile(t, built[name], sources...)
 	}
 	return built
+}
+
+// compile builds a C program that needs no libraries in the guest.
+func compile(t *testing.T, program string, sources ...string) {
+	t.Helper()
+	cc := exec.Command(testenv.Tool(t, "cc"), append([]string{"-O1", "-static", "-pthread", "-o", program}, sources...)...)
+	if out, err := cc.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %v\n%s", cc.Args, err, out)
+	}
 }
 
 func runOn(t *testing.T, guest Guest, suites []suite) {
