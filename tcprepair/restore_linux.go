@@ -323,9 +323,6 @@ func (s *Socket) establish(fd int) error {
 
 // establishAt has it send from a sequence number on.
 func (s *Socket) establishAt(fd int, seq uint32) error {
-	if err := SetClock(fd, s.Timestamp); err != nil {
-		return err
-	}
 	for _, queue := range []struct {
 		name int
 		seq  uint32
@@ -355,11 +352,21 @@ func (s *Socket) establishAt(fd int, seq uint32) error {
 	if err := inet.SetInt(fd, unix.SOL_TCP, unix.TCP_MAXSEG, 0); err != nil {
 		return fmt.Errorf("setting TCP_MAXSEG: %w", err)
 	}
-	return nil
+	return SetClock(fd, s.Timestamp) // after connect, which chooses the clock's unit by the route
 }
 
 // SetClock lets the timestamps of a connection in repair mode go on from one.
+//
+// Since Linux 6.7 an odd value selects microseconds, but an older source reports odd milliseconds too. The
+// value therefore stays odd only if the socket counts microseconds already.
 func SetClock(fd int, timestamp uint32) error {
+	if timestamp&1 != 0 {
+		present, err := inet.GetInt(fd, unix.SOL_TCP, unix.TCP_TIMESTAMP)
+		if err != nil {
+			return fmt.Errorf("reading TCP_TIMESTAMP: %w", err)
+		}
+		timestamp += ^present & 1
+	}
 	if err := inet.SetInt(fd, unix.SOL_TCP, unix.TCP_TIMESTAMP, timestamp); err != nil {
 		return fmt.Errorf("setting TCP_TIMESTAMP: %w", err)
 	}
