@@ -52,7 +52,18 @@ func GroupInUse(s *Socket) (bool, error) {
 	}), err
 }
 
-func ask(inode uint32) (told, error) {
+// ask describes one socket. A list that takes several messages skips a socket if an earlier one is closed meanwhile.
+func ask(inode uint32) (t told, err error) {
+	const attempts = 10
+	for range attempts {
+		if t, err = find(inode); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+	}
+	return t, err
+}
+
+func find(inode uint32) (told, error) {
 	messages, err := list()
 	if err != nil {
 		return told{}, err
