@@ -129,6 +129,9 @@ func checkTunDevices(c *kind.Check) {
 	for i := range c.Image.TunDevices {
 		device := &c.Image.TunDevices[i]
 		const hint = "remove it on the destination, or choose another host"
+		if !c.Frozen {
+			checkOffloads(c, device)
+		}
 		exists, err := tuntap.Find(device)
 		if exists {
 			c.Warn(migrate.CodeDegraded, "compare ip address and ip route on both hosts", "the destination already has the persistent interface %s, which keeps its own addresses and routes", device.Name)
@@ -147,6 +150,15 @@ func checkTunDevices(c *kind.Check) {
 		if _, err := net.InterfaceByName(device.Master); err != nil && device.Master != "" {
 			c.Block(migrate.CodeDescriptor, "create it on the destination, or choose another host", "interface %s is a port of %s, which the destination does not have", device.Name, device.Master)
 		}
+	}
+}
+
+func checkOffloads(c *kind.Check, device *image.TunDevice) {
+	switch has, err := tuntap.HasOffloads(device.Offloads); {
+	case err != nil:
+		c.Block(migrate.CodeDescriptor, "choose another host", "cannot test the offloads of interface %s on the destination: %v", device.Name, err)
+	case !has:
+		c.Unsupported("interface "+device.Name, fmt.Sprintf("the offloads %#x (TUNSETOFFLOAD)", device.Offloads))
 	}
 }
 

@@ -26,7 +26,20 @@ var Timers = kind.Process{
 		dumpIntervalTimers(d)
 		return dumpPOSIXTimers(d)
 	},
+	Check:   checkTimerIDs,
 	Restore: createTimers,
+}
+
+// highestTimerInTurn bounds the IDs that a kernel without prTimerCreateRestoreIDs is made to count up to.
+const highestTimerInTurn = 1 << 16
+
+func checkTimerIDs(c *kind.Check, p *image.Process) {
+	const get = 2 // PR_TIMER_CREATE_RESTORE_IDS_GET
+	at := slices.IndexFunc(p.Timers, func(t image.Timer) bool { return t.ID > highestTimerInTurn })
+	if at >= 0 && unix.Prctl(prTimerCreateRestoreIDs, get, 0, 0, 0) != nil {
+		c.Block(migrate.CodeKernelFeature, "choose a host with Linux 6.15 or later, or restart the program there",
+			"process %d has a POSIX timer with ID %d, which is too high for the destination's kernel (%s) to assign", p.PID, p.Timers[at].ID, c.Host.Kernel)
+	}
 }
 
 // itimervalABI is struct itimerval.
@@ -222,10 +235,9 @@ func addTimerCreate(r *kind.ProcessRestore, b *parasite.Batch, t *image.Timer, i
 // createTimersInTurn makes timers on a kernel that counts their ids up: those
 // in between are made and deleted again.
 func createTimersInTurn(r *kind.ProcessRestore) error {
-	const most = 1 << 16
 	next := 0
 	for _, t := range r.Process.Timers {
-		if t.ID > most {
+		if t.ID > highestTimerInTurn {
 			return fmt.Errorf("timer %d: the ID is too high for a kernel that only assigns timer IDs sequentially: %w", t.ID, errors.ErrUnsupported)
 		}
 		for ; next <= t.ID; next++ {
