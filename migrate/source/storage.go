@@ -19,6 +19,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/extent"
 	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/layer"
 	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
 	"github.com/pagurus-project/pagurus/migrate/internal/mm"
@@ -71,7 +72,11 @@ func (m *Migration) startStorage(ctx context.Context, heard *replies) error {
 	if !m.dump.CarryFiles && len(m.dump.Logs) == 0 {
 		return nil
 	}
-	writes, _ := writetrack.Start() // without it files are compared, which the estimate shows
+	var cgroups []string
+	for _, group := range m.tree.group.all() {
+		cgroups = append(cgroups, group.Dir())
+	}
+	writes, _ := writetrack.Start(cgroups) // without it files are compared, which the estimate shows
 	m.storage.mirror = mirror.NewSender(mirror.SenderConfig{
 		Directories: m.dump.Mirrored, Reuse: decision.Reuse, Writes: writes, Names: dirwatch.New(),
 		Send: func(ctx context.Context, message []byte, wait bool) ([]bool, error) {
@@ -84,7 +89,7 @@ func (m *Migration) startStorage(ctx context.Context, heard *replies) error {
 	})
 	m.memory.Files = m.storage.mirror
 	m.noteForeignMappings()
-	return m.settleWrites(ctx) // the tracker does not see calls that began before it did
+	return m.settleWrites(ctx, m.noteOwnMappings) // the tracker does not see calls that began before it did
 }
 
 func (m *Migration) answerProbes(ctx context.Context, heard *replies) (*wire.Storage, error) {
@@ -121,10 +126,20 @@ func (m *Migration) noteForeignMappings() {
 	}
 }
 
-// settleWrites stops the tree until its system calls and AIO requests have completed.
-func (m *Migration) settleWrites(ctx context.Context) error {
+// noteOwnMappings does the same for the tree, which is stopped.
+func (m *Migration) noteOwnMappings() error {
+	for _, pid := range m.pids() {
+		if err := m.storage.mirror.NoteMappings(pid); err != nil && !kind.IsGone(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// settleWrites stops the tree until its system calls and AIO requests have completed and meanwhile has returned.
+func (m *Migration) settleWrites(ctx context.Context, meanwhile func() error) error {
 	err := m.tree.standing(ctx, func() error {
-		return errors.Join(mm.AwaitRequests(ctx, m.dump, m.pids()), m.blocked(), m.storage.mirror.Settle())
+		return errors.Join(mm.AwaitRequests(ctx, m.dump, m.pids()), m.blocked(), meanwhile(), m.storage.mirror.Settle())
 	})
 	if err != nil {
 		return errors.Join(m.checkTree(), err)
@@ -137,7 +152,7 @@ func (m *Migration) beforeRound(ctx context.Context) error {
 	if m.storage.mirror == nil || !m.storage.mirror.Unsettled() {
 		return nil
 	}
-	return m.settleWrites(ctx)
+	return m.settleWrites(ctx, func() error { return nil })
 }
 
 // surveyFiles adds the changes of carried files to a round.

@@ -30,6 +30,9 @@ func (s *Sender) syncFile(ctx context.Context, n *node, final bool) error {
 		}
 		var ops []op
 		var send extent.Set
+		if n.kind != unix.S_IFDIR && len(n.links) > 0 && int(info.Links) > len(n.links) {
+			s.aliased[n] = true
+		}
 		if n.kind == unix.S_IFREG {
 			if ops, send, err = s.diff(ctx, n, fd, info); err != nil {
 				return err

@@ -13,7 +13,8 @@
 // The cost of a round depends on what changed, not on the size of the tree.
 // Events are always taken before the state that they refer to is read, so a
 // race leaves an event for the next round; in the last round the process is
-// frozen. Where events are unavailable or lost, everything is compared.
+// frozen. Whatever the events do not prove unchanged is compared: the files
+// with a new change time if writes are not traced, and everything if events are lost.
 //
 // The [Receiver] applies the operations inside directories that only root can
 // enter. It reads, but never modifies, older copies at the final paths to avoid

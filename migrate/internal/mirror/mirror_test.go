@@ -26,6 +26,7 @@ import (
 type pair struct {
 	t              *testing.T
 	source, copied string
+	cgroup         string // of the tree, if writes are tracked
 	sender         *Sender
 	receiver       *Receiver
 }
@@ -58,13 +59,9 @@ func newPair(t *testing.T, below, trackers string) *pair {
 	p := &pair{t: t, source: top + "/source", copied: top + "/" + RootName("n", 0)}
 	must(t, os.Mkdir(p.source, 0o750))
 	p.receiver = newReceiver(t, p.source, top)
-	config := SenderConfig{
-		Directories: []string{p.source},
-		Send:        func(_ context.Context, message []byte, _ bool) ([]bool, error) { return p.receiver.Apply(message) },
-	}
+	config := SenderConfig{Directories: []string{p.source}, Send: p.send}
 	if strings.Contains(trackers, "writes") {
-		config.Writes, err = writetrack.Start()
-		testenv.Feature(t, 6, 6, err)
+		config.Writes = p.trackWrites()
 	}
 	if strings.Contains(trackers, "names") {
 		config.Names = dirwatch.New()
@@ -72,6 +69,17 @@ func newPair(t *testing.T, below, trackers string) *pair {
 	p.sender = NewSender(config)
 	t.Cleanup(func() { must(t, p.sender.Close()) })
 	return p
+}
+
+func (p *pair) trackWrites() *writetrack.Tracker {
+	p.cgroup = testenv.Cgroup(p.t)
+	tracker, err := writetrack.Start([]string{p.cgroup})
+	testenv.Feature(p.t, 6, 1, err)
+	return tracker
+}
+
+func (p *pair) send(_ context.Context, message []byte, _ bool) ([]bool, error) {
+	return p.receiver.Apply(message)
 }
 
 // round returns the number of pages sent.
@@ -102,7 +110,7 @@ func (p *pair) mustBeEqual() {
 
 // describe lists everything that a copy has to preserve.
 func describe(t *testing.T, top string) (lines []string) {
-	first := make(map[uint64]string) // name of each inode
+	first := make(map[inode]string) // name of each inode
 	must(t, filepath.WalkDir(top, func(path string, _ os.DirEntry, err error) error {
 		fd, openErr := fsmeta.Open(unix.AT_FDCWD, path, unix.O_PATH)
 		must(t, err, openErr)
@@ -110,11 +118,12 @@ func describe(t *testing.T, top string) (lines []string) {
 		info, statErr := fsmeta.Stat(fd, "")
 		attributes, err := fsmeta.Attributes(fsmeta.Path(fd))
 		must(t, statErr, err)
-		if _, ok := first[info.Inode]; !ok {
-			first[info.Inode] = path[len(top):]
+		id := inode{info.Device, info.Inode}
+		if _, ok := first[id]; !ok {
+			first[id] = path[len(top):]
 		}
 		target, _ := os.Readlink(path)
-		line := fmt.Sprintf("%q =%q %o %d:%d %d %v %s", path[len(top):], first[info.Inode], info.Mode, info.UID, info.GID, info.MTime, attributes, target)
+		line := fmt.Sprintf("%q =%q %o %d:%d %d %v %s", path[len(top):], first[id], info.Mode, info.UID, info.GID, info.MTime, attributes, target)
 		if info.Type() == unix.S_IFREG {
 			file, openErr := os.Open(path)
 			content, readErr := os.ReadFile(path)

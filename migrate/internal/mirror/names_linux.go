@@ -53,7 +53,7 @@ func (s *Sender) checkRoots() error {
 		case err != nil:
 			return fmt.Errorf("opening the carried directory %s: %w", path, err)
 		case i == len(s.roots):
-			root := s.add(&seen)
+			root := s.add(&seen, path)
 			root.links, s.roots = []link{{name: path}}, append(s.roots, root)
 			s.emit(op{Kind: opRoot, Node: root.id, Name: path})
 		case !s.roots[i].is(&seen):
@@ -152,7 +152,7 @@ func (s *Sender) enter(fd int, seen *observation, l link) (n *node, err error) {
 				return nil, movedOr(err)
 			}
 		}
-		n = s.add(seen)
+		n = s.add(seen, l.dir.path()+"/"+l.name)
 		o.Kind, o.Value = opCreate, uint64(n.kind)
 	case n.kind != unix.S_IFDIR:
 		s.noteStatus(n, &seen.Info, true)

@@ -142,19 +142,19 @@ func (s *Sender) lookup(o *observation) *node {
 }
 
 // add makes a node, and tracks it before anything of it is read.
-func (s *Sender) add(o *observation) *node {
+func (s *Sender) add(o *observation, path string) *node {
 	n := &node{id: s.next, kind: o.Type(), inode: inode{o.Device, o.Inode}, generation: o.generation}
 	s.next++
 	s.nodes[n.id], s.inodes[n.inode] = n, n
-	s.explain(n, everything)
+	s.suspect(n, everything)
 	switch n.kind {
 	case unix.S_IFDIR:
 		n.children = make(map[string]*node)
 		s.markName(n, allNames)
 	case unix.S_IFREG:
 		s.files.Add(1)
-		if n.key, n.tracked = s.config.Writes.Watch(o.Mount, o.Inode); n.tracked {
-			s.keys[n.key] = n
+		if n.key, n.tracked = s.config.Writes.Watch(o.Mount, o.Inode, path); n.key != (writetrack.Key{}) {
+			s.keys[n.key] = append(s.keys[n.key], n)
 		}
 	}
 	return n

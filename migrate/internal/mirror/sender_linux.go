@@ -152,7 +152,7 @@ func (s *Sender) bind(open []OpenFile) error {
 		n := before[f.Object]
 		if n == nil {
 			if n = s.lookup(&seen); n == nil {
-				n = s.add(&seen)
+				n = s.add(&seen, f.Path)
 				s.emit(op{Kind: opCreate, Node: n.id, Name: f.Path, Value: uint64(n.kind)})
 			}
 			s.emit(op{Kind: opBind, Node: n.id, Value: uint64(f.Object)})

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -22,28 +23,32 @@ type tracking struct {
 	names    map[*node]map[string]bool // entries to compare
 	polled   map[*node]bool            // directories that are listed in every round
 
-	keys    map[writetrack.Key]*node
+	aliased map[*node]bool // files that have had a hard link outside the carried directories
+
+	keys    map[writetrack.Key][]*node // an event applies to all files that share its key
 	watches map[int32]*node
 
-	volatile  map[writetrack.Key]extent.Set // mappings that no tracker follows
+	mappings
+
 	submitted map[writetrack.Key]extent.Set // AIO that may be in flight
 	truncated extent.Set                    // by truncate(2), in this round
-	touched   map[*node]int                 // files that it may have hit, with the round
+	touched   map[*node]bool                // files that may have changed since tracking began
 	modified  map[*node]int                 // files with a new mtime, with the round
 
 	lostWrites bool // until the next Settle, as AIO may be among them
 	blind      bool // for good
 
-	began    time.Time
-	untraced bool // see Untraced
+	began      time.Time
+	untraced   bool // see Untraced
+	unnotified bool // in this round: see writetrack.Changes
 }
 
 func newTracking() tracking {
 	return tracking{
 		dirty: make(map[*node]extent.Set), reshaped: make(map[*node]bool), names: make(map[*node]map[string]bool), polled: make(map[*node]bool),
-		keys: make(map[writetrack.Key]*node), watches: make(map[int32]*node),
-		volatile: make(map[writetrack.Key]extent.Set), submitted: make(map[writetrack.Key]extent.Set),
-		touched: make(map[*node]int), modified: make(map[*node]int), began: time.Now(),
+		aliased: make(map[*node]bool), keys: make(map[writetrack.Key][]*node), watches: make(map[int32]*node),
+		mappings: newMappings(), submitted: make(map[writetrack.Key]extent.Set),
+		touched: make(map[*node]bool), modified: make(map[*node]int), began: time.Now(),
 	}
 }
 
@@ -52,12 +57,16 @@ func (s *Sender) untrack(n *node) {
 	delete(s.reshaped, n)
 	delete(s.names, n)
 	delete(s.polled, n)
+	delete(s.aliased, n)
 	delete(s.touched, n)
 	delete(s.modified, n)
 	if s.watches[n.watch] == n {
 		delete(s.watches, n.watch)
 	}
-	if s.keys[n.key] == n {
+	if n.key == (writetrack.Key{}) {
+		return
+	}
+	if s.keys[n.key] = slices.DeleteFunc(s.keys[n.key], func(other *node) bool { return other == n }); len(s.keys[n.key]) == 0 {
 		delete(s.keys, n.key)
 		s.config.Writes.Forget(n.key)
 	}
@@ -73,11 +82,12 @@ func (s *Sender) suspect(n *node, ranges extent.Set) {
 
 // explain is suspect for ranges that account for a new modification time.
 func (s *Sender) explain(n *node, ranges extent.Set) {
-	if n != nil {
-		s.suspect(n, ranges)
-		n.explained = s.round
-	}
+	s.suspect(n, ranges)
+	n.explained = s.round
 }
+
+// suspectWhole has the content and the allocation of a file compared.
+func (s *Sender) suspectWhole(n *node) { s.dirty[n], s.reshaped[n] = everything, true }
 
 func (s *Sender) markName(dir *node, name string) {
 	if s.names[dir] == nil {
@@ -86,18 +96,10 @@ func (s *Sender) markName(dir *node, name string) {
 	s.names[dir][name] = true
 }
 
-// Volatile has ranges of a file compared in every round, because some process
-// whose stores are not tracked has them mapped.
-func (s *Sender) Volatile(key writetrack.Key, ranges extent.Set) {
-	if len(ranges) > 0 {
-		s.volatile[key] = extent.Union(s.volatile[key], ranges)
-	}
-}
-
 // CompareAll has the next round compare everything, whatever was tracked.
 func (s *Sender) CompareAll() {
 	for _, n := range s.nodes {
-		if s.explain(n, everything); n.kind == unix.S_IFDIR {
+		if s.suspect(n, everything); n.kind == unix.S_IFDIR {
 			s.markName(n, allNames)
 		}
 	}
@@ -107,21 +109,10 @@ func (s *Sender) CompareAll() {
 // every round compares the whole of each file that has changed since the Sender was created.
 func (s *Sender) Untraced() { s.untraced = true }
 
-// suspectChanged does that. A write updates the change time before its data arrives, so an earlier comparison proves nothing.
-func (s *Sender) suspectChanged() {
-	since := s.began.Add(-2 * time.Second).UnixNano() // for requests that were in flight, and coarse timestamps
-	for _, n := range s.nodes {
-		if _, reported := s.dirty[n]; n.kind == unix.S_IFREG && (reported || n.ctime == 0 || n.ctime >= since) {
-			s.explain(n, everything)
-			s.reshaped[n] = true
-		}
-	}
-}
-
 // Unsettled reports whether AIO may be in flight to a mirrored file.
 func (s *Sender) Unsettled() bool {
 	for key := range s.submitted {
-		if s.keys[key] != nil {
+		if len(s.keys[key]) > 0 {
 			return true
 		}
 	}
@@ -146,22 +137,33 @@ func (s *Sender) takeWrites() error {
 		return err
 	}
 	for key, c := range changes.Files {
-		s.Volatile(key, c.Mapped.Set())
 		if ranges := c.Submitted.Set(); len(ranges) > 0 {
 			s.submitted[key] = extent.Union(s.submitted[key], ranges)
 		}
-		switch n, written := s.keys[key], c.Written.Set(); {
-		case n == nil:
-		case len(written) == 0:
-			s.suspect(n, nil)
-		default:
-			s.explain(n, written)
-			s.reshaped[n] = s.reshaped[n] || c.Reshaped
+		for _, n := range s.keys[key] {
+			if written := c.Written.Set(); len(written) == 0 {
+				s.suspect(n, nil)
+			} else {
+				s.explain(n, written)
+				s.reshaped[n] = s.reshaped[n] || c.Reshaped
+			}
 		}
 	}
 	for key, ranges := range s.submitted {
-		s.explain(s.keys[key], ranges)
+		for _, n := range s.keys[key] {
+			s.explain(n, ranges)
+		}
 	}
+	if len(changes.Devices) > 0 {
+		for _, n := range s.nodes {
+			if changes.Devices[n.key.Device] {
+				s.suspect(n, everything)
+				s.unnotified = true
+			}
+		}
+	}
+	s.noteMappingCalls(&changes)
+	s.untraced, s.unnotified = s.untraced || changes.Untraced, s.unnotified || changes.Unnotified
 	s.truncated = extent.Union(s.truncated, changes.Truncated)
 	s.lostWrites, s.blind = s.lostWrites || changes.LostWrites, s.blind || changes.LostMappings
 	if s.lostWrites || s.blind {
@@ -194,7 +196,47 @@ func (s *Sender) takeEvents(final bool) error {
 	if overflow {
 		s.CompareAll()
 	}
+	s.pollChangeTimes()
 	return nil
+}
+
+// pollChangeTimes marks the entries that have changed in ways that inotify does not report.
+// A directory's watch sees nothing of the calls that use a hard link in another directory.
+func (s *Sender) pollChangeTimes() {
+	entries := make(map[*node][]string)
+	poll := func(n *node) {
+		if len(n.links) == 0 {
+			return
+		}
+		if l := n.links[0]; l.dir == nil {
+			s.suspect(n, nil)
+		} else if !s.names[l.dir][allNames] {
+			entries[l.dir] = append(entries[l.dir], l.name)
+		}
+	}
+	if s.untraced || s.unnotified {
+		for _, n := range s.nodes {
+			poll(n)
+		}
+	} else {
+		for n := range s.aliased {
+			poll(n)
+		}
+	}
+	s.unnotified = false
+	for dir, names := range entries {
+		err := dir.use(func(fd int, _ *fsmeta.Info) error {
+			for _, name := range names {
+				if info, err := fsmeta.Stat(fd, name); err != nil || info.CTime != dir.children[name].ctime {
+					s.markName(dir, name)
+				}
+			}
+			return nil
+		})
+		if err != nil { // syncNames finds the directory again, or reports the error
+			s.markName(dir, allNames)
+		}
+	}
 }
 
 // timeResolution is longer than two changes can lie apart and have the same timestamp.
@@ -208,11 +250,14 @@ func (s *Sender) noteStatus(n *node, info *fsmeta.Info, reported bool) {
 	}
 	s.suspect(n, nil)
 	switch {
-	case n.kind != unix.S_IFREG || !n.synced:
-	case !n.tracked:
-		s.dirty[n], s.reshaped[n] = everything, true
+	case n.kind != unix.S_IFREG:
+	case !n.synced:
+		const margin = 2 * time.Second // for requests that were in flight, and coarse timestamps
+		if info.CTime >= s.began.Add(-margin).UnixNano() {
+			s.touched[n] = true
+		}
 	default:
-		s.touched[n] = s.round
+		s.touched[n] = true
 		if _, known := s.modified[n]; !known && info.MTime != n.mtime {
 			s.modified[n] = s.round
 		}
@@ -225,31 +270,35 @@ func (s *Sender) noteStatus(n *node, info *fsmeta.Info, reported bool) {
 
 // suspectUntracked adds the changes that have no event with a file and a range.
 func (s *Sender) suspectUntracked(final bool) {
-	if s.untraced {
-		s.suspectChanged()
-	}
-	for key, ranges := range s.volatile {
-		s.explain(s.keys[key], ranges)
-	}
-	for n, round := range s.touched {
-		if len(s.truncated) > 0 {
+	s.suspectMapped()
+	for n := range s.touched {
+		switch {
+		case s.untraced || !n.tracked: // a write updates the change time before its data arrives, so an earlier comparison proves nothing
+			s.suspectWhole(n)
+		case len(s.truncated) > 0:
 			s.explain(n, s.truncated)
 			s.reshaped[n] = true
 		}
-		if round < s.round {
-			delete(s.touched, n)
+	}
+	if s.config.Writes == nil {
+		// A store need not update the change time, and the end of a mapping raises no
+		// event if it was made through an overlay or another hard link.
+		for _, n := range s.nodes {
+			if n.kind == unix.S_IFREG && (n.generation == 0 || s.aliased[n]) {
+				s.suspect(n, everything)
+			}
 		}
 	}
 	s.truncated = nil
-	// A new modification time without a reported write means a writer that is not
-	// traced. The report may be a round late, if the call was still running.
+	// A new modification time without a reported write means a writer outside the tree
+	// that is not traced. The report may be a round late, if the call was still running.
 	for n, round := range s.modified {
 		switch {
-		case n.explained >= round-1:
+		case n.explained >= round-1, s.dirty[n].Bytes() == extent.Max:
 		case !final && round == s.round:
 			continue
 		default:
-			s.dirty[n], s.reshaped[n] = everything, true
+			s.suspectWhole(n)
 		}
 		delete(s.modified, n)
 	}

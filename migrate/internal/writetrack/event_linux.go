@@ -2,6 +2,7 @@ package writetrack
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -19,9 +20,11 @@ const (
 	slotSize      // before the call
 	slotBefore    // file position
 	slotAfter     // file position; until the call returns, the address of the struct file
+	slotSeeks     // lseek calls on the open file during the call; until it returns, those before it
+	slotTree      // for ioctl: nonzero if the caller belongs to the tree
 	slotArguments // six words; for io_submit, the start of one struct iocb
 
-	eventBytes = 8 * (8 + 6)
+	eventBytes = 8 * (10 + 6)
 )
 
 // From include/uapi/linux/aio_abi.h.
@@ -37,16 +40,35 @@ type event []byte
 func (e event) word(slot int16) uint64 { return binary.NativeEndian.Uint64(e[slot+eventBytes:]) }
 func (e event) argument(n int) uint64  { return e.word(slotArguments + int16(8*n)) }
 
-func (c *Changes) note(e event) {
-	if e.word(slotNumber) == unix.SYS_TRUNCATE {
-		c.Truncated = extent.Union(c.Truncated, extent.Of(e.argument(1), extent.Max))
-		return
+// rejected reports an error that a call returns only before it has modified anything.
+func (e event) rejected() bool {
+	const restart = unix.Errno(512) // ERESTARTSYS, include/linux/errno.h
+	switch unix.Errno(-e.word(slotResult)) {
+	case unix.EAGAIN, unix.EBADF, unix.EFBIG, unix.EINTR, unix.EINVAL, unix.EOPNOTSUPP, unix.EPERM, unix.ESPIPE, unix.EXDEV, restart:
+		return true
+	default:
+		return false
 	}
-	key := Key{e.word(slotDevice), e.word(slotInode)}
+}
+
+func (c *Changes) note(e event) {
+	switch number, key := int32(e.word(slotNumber)), (Key{e.word(slotDevice), e.word(slotInode)}); {
+	case number == unix.SYS_TRUNCATE:
+		c.Truncated = extent.Union(c.Truncated, extent.Of(e.argument(1), extent.Max))
+	case slices.Contains(alteringCalls, number):
+		c.Altered.Add(e.argument(0), e.argument(0)+min(max(e.argument(1), 1), extent.Max)) // mremap duplicates a mapping of length 0
+	case number == unix.SYS_IOCTL:
+		c.noteIoctl(key, e)
+	default:
+		c.file(key).note(e)
+	}
+}
+
+func (c *Changes) file(key Key) *Change {
 	if c.Files[key] == nil {
 		c.Files[key] = new(Change)
 	}
-	c.Files[key].note(e)
+	return c.Files[key]
 }
 
 func (c *Change) note(e event) {
@@ -68,12 +90,9 @@ func (c *Change) note(e event) {
 		if c.reshape(e.argument(2), e.argument(2)+e.argument(3)); e.argument(1)&(unix.FALLOC_FL_COLLAPSE_RANGE|unix.FALLOC_FL_INSERT_RANGE) != 0 {
 			c.reshape(e.argument(2), extent.Max)
 		}
-	case unix.SYS_IOCTL:
-		if request := uint32(e.argument(1)); request == unix.FICLONE || request == unix.FICLONERANGE {
-			c.reshape(0, extent.Max)
-		}
 	case unix.SYS_MMAP:
 		c.Mapped.Add(e.argument(5), e.argument(5)+e.argument(1))
+		c.Addresses.Add(e.word(slotResult), e.word(slotResult)+e.argument(1))
 	case unix.SYS_IO_SUBMIT:
 		flags, opcode, length, offset := e.argument(1)>>32, uint16(e.argument(2)), e.argument(4), e.argument(5)
 		if opcode == iocbWritev { // the lengths are in the caller's memory
@@ -82,10 +101,8 @@ func (c *Change) note(e event) {
 		if c.Submitted.Add(offset, offset+length); e.appends(flags) {
 			c.Submitted.Add(e.word(slotSize), extent.Max)
 		}
-	default:
-		if n := openFlagsArgument[int32(number)]; n < 0 || e.argument(n)&unix.O_TRUNC != 0 {
-			c.reshape(0, extent.Max)
-		}
+	default: // opened with O_TRUNC
+		c.reshape(0, extent.Max)
 	}
 }
 
@@ -96,6 +113,9 @@ func (e event) appends(flags uint64) bool {
 // noteWrite notes a write at an offset, or at the file position if that is negative.
 func (c *Change) noteWrite(e event, offset, flags uint64) {
 	n := e.word(slotResult)
+	if int64(n) < 0 && !e.rejected() { // it may have failed halfway
+		c.reshape(0, extent.Max)
+	}
 	if int64(n) <= 0 {
 		return
 	}
@@ -104,9 +124,12 @@ func (c *Change) noteWrite(e event, offset, flags uint64) {
 		before = e.word(slotSize)
 		c.Written.Add(before, extent.Max)
 	}
-	if int64(offset) >= 0 {
+	switch {
+	case int64(offset) >= 0:
 		c.Written.Add(offset, offset+n)
-	} else { // other threads may have moved the position during the call
+	case e.word(slotSeeks) != 0 && !e.appends(flags):
+		c.Written.Add(0, extent.Max)
+	default: // reads and writes of other threads may have advanced the position during the call
 		c.Written.Add(min(before, after-min(after, n)), max(before+n, after))
 	}
 }

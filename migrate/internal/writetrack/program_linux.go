@@ -1,160 +1,11 @@
 package writetrack
 
 import (
-	"errors"
 	"fmt"
 
-	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
-	"github.com/cilium/ebpf/btf"
 	"golang.org/x/sys/unix"
-
-	"github.com/pagurus-project/pagurus/internal/kmem"
 )
-
-const (
-	fmodeWrite   = 0x2 // FMODE_WRITE, include/linux/fs.h
-	ringNoWakeup = 1   // BPF_RB_NO_WAKEUP, include/uapi/linux/bpf.h
-
-	// maxSubmitted bounds the loop over the requests of one io_submit.
-	maxSubmitted = 256
-)
-
-// Stack words below the event.
-const (
-	slotScratch int16 = -eventBytes - 8*(iota+1)
-	slotThread
-	slotRequests // the array that io_submit was given
-	slotCount    // its length
-)
-
-// Counters of dropped events.
-const (
-	lostWrites = iota
-	lostMappings
-)
-
-// An assembler builds one program. R6 points to the caller's registers, R7
-// walks kernel structures, R8 is a descriptor, and R9 the system call's number.
-type assembler struct {
-	*Tracker
-	types *btf.Spec
-	code  asm.Instructions
-	err   error
-}
-
-func (a *assembler) emit(code ...asm.Instruction) { a.code = append(a.code, code...) }
-func (a *assembler) label(name string)            { a.emit(asm.Mov.Imm(asm.R0, 0).WithSymbol(name)) }
-
-func (a *assembler) load(to asm.Register, slot int16) {
-	a.emit(asm.LoadMem(to, asm.RFP, slot, asm.DWord))
-}
-
-func (a *assembler) store(slot int16, from asm.Register) {
-	a.emit(asm.StoreMem(asm.RFP, slot, from, asm.DWord))
-}
-
-func (a *assembler) address(to asm.Register, slot int16) {
-	a.emit(asm.Mov.Reg(to, asm.RFP), asm.Add.Imm(to, int32(slot)))
-}
-
-// read copies from the address in R3 to the stack. A failure leaves zeros.
-func (a *assembler) read(helper asm.BuiltinFunc, slot int16, bytes int) {
-	a.address(asm.R1, slot)
-	a.emit(asm.Mov.Imm(asm.R2, int32(bytes)), helper.Call())
-}
-
-// member loads a member of the kernel structure that from points to.
-func (a *assembler) member(to, from asm.Register, structure, name string, size asm.Size) {
-	var s *btf.Struct
-	if err := a.types.TypeByName(structure, &s); err != nil {
-		a.err = errors.Join(a.err, err)
-		return
-	}
-	field, ok := kmem.Find(s, name)
-	if !ok {
-		a.err = errors.Join(a.err, fmt.Errorf("struct %s has no member %s", structure, name))
-	}
-	a.emit(asm.Mov.Reg(asm.R3, from), asm.Add.Imm(asm.R3, int32(field.Offset())))
-	a.read(asm.FnProbeReadKernel, slotScratch, size.Sizeof())
-	a.emit(asm.LoadMem(to, asm.RFP, slotScratch, size))
-}
-
-// record stores a member of the structure in R7 in the event.
-func (a *assembler) record(slot int16, structure, name string, size asm.Size) {
-	a.member(asm.R1, asm.R7, structure, name, size)
-	a.store(slot, asm.R1)
-}
-
-func (a *assembler) argument(to asm.Register, n int) {
-	a.member(to, asm.R6, "pt_regs", argumentRegisters[n], asm.DWord)
-}
-
-func (a *assembler) recordArguments() {
-	for n := range argumentRegisters {
-		a.argument(asm.R1, n)
-		a.store(slotArguments+int16(8*n), asm.R1)
-	}
-}
-
-func (a *assembler) beginEvent() {
-	a.emit(asm.Mov.Imm(asm.R1, 0))
-	for slot := slotDevice; slot < slotArguments; slot += 8 {
-		a.store(slot, asm.R1)
-	}
-	a.store(slotNumber, asm.R9)
-}
-
-// recordFile describes descriptor R8, or jumps if it is not a writable regular file.
-func (a *assembler) recordFile(otherwise string) {
-	a.emit(asm.FnGetCurrentTask.Call())
-	a.member(asm.R7, asm.R0, "task_struct", "files", asm.DWord)
-	a.member(asm.R7, asm.R7, "files_struct", "fdt", asm.DWord)
-	a.member(asm.R1, asm.R7, "fdtable", "max_fds", asm.Word)
-	a.emit(asm.Mov.Reg32(asm.R8, asm.R8), asm.JGE.Reg(asm.R8, asm.R1, otherwise))
-	a.member(asm.R3, asm.R7, "fdtable", "fd", asm.DWord)
-	a.emit(asm.LSh.Imm(asm.R8, 3), asm.Add.Reg(asm.R3, asm.R8))
-	a.read(asm.FnProbeReadKernel, slotAfter, 8)
-	a.load(asm.R7, slotAfter)
-	a.member(asm.R8, asm.R7, "file", "f_inode", asm.DWord)
-	a.member(asm.R1, asm.R8, "inode", "i_mode", asm.Half)
-	a.emit(asm.And.Imm(asm.R1, unix.S_IFMT), asm.JNE.Imm(asm.R1, unix.S_IFREG, otherwise))
-	a.member(asm.R1, asm.R7, "file", "f_mode", asm.Word)
-	a.emit(asm.And.Imm(asm.R1, fmodeWrite), asm.JEq.Imm(asm.R1, 0, otherwise))
-	a.record(slotFlags, "file", "f_flags", asm.Word)
-	a.record(slotBefore, "file", "f_pos", asm.DWord)
-	a.emit(asm.Mov.Reg(asm.R7, asm.R8))
-	a.record(slotInode, "inode", "i_ino", asm.DWord)
-	a.record(slotSize, "inode", "i_size", asm.DWord)
-	a.member(asm.R7, asm.R7, "inode", "i_sb", asm.DWord)
-	a.record(slotDevice, "super_block", "s_dev", asm.Word)
-}
-
-// call calls a helper whose first arguments are a map and a stack address.
-func (a *assembler) call(helper asm.BuiltinFunc, m *ebpf.Map, slot int16) {
-	a.address(asm.R2, slot)
-	a.emit(asm.LoadMapPtr(asm.R1, m.FD()), helper.Call())
-}
-
-func (a *assembler) output() {
-	a.emit(asm.Mov.Imm(asm.R3, eventBytes), asm.Mov.Imm(asm.R4, ringNoWakeup))
-	a.call(asm.FnRingbufOutput, a.ring, slotDevice)
-	a.emit(asm.JNE.Imm(asm.R0, 0, "lost"))
-}
-
-// finish defines the labels "lost" and "exit".
-func (a *assembler) finish() {
-	a.label("lost")
-	a.emit(
-		asm.LoadMapValue(asm.R1, a.dropped.FD(), 8*lostWrites),
-		asm.JNE.Imm(asm.R9, unix.SYS_MMAP, "count"),
-		asm.LoadMapValue(asm.R1, a.dropped.FD(), 8*lostMappings),
-		asm.Mov.Imm(asm.R2, 1).WithSymbol("count"),
-		asm.AddAtomic.Mem(asm.R1, asm.R2, asm.DWord, 0),
-	)
-	a.label("exit")
-	a.emit(asm.Return())
-}
 
 // enter is the program for sys_enter(regs, number). It resolves the descriptor
 // now, because another thread may close it before the call returns.
@@ -163,7 +14,8 @@ func (a *assembler) enter() {
 	for number := range descriptorArgument {
 		a.emit(asm.JEq.Imm(asm.R9, number, fmt.Sprint("call", number)))
 	}
-	a.emit(asm.JEq.Imm(asm.R9, unix.SYS_IO_SUBMIT, "submit"), asm.Ja.Label("exit"))
+	a.emit(asm.JEq.Imm(asm.R9, unix.SYS_IO_SUBMIT, "submit"), asm.JNE.Imm(asm.R9, unix.SYS_LSEEK, "exit"))
+	a.seek()
 	for number, n := range descriptorArgument {
 		a.label(fmt.Sprint("call", number))
 		if number == unix.SYS_MMAP {
@@ -175,7 +27,14 @@ func (a *assembler) enter() {
 	}
 	a.label("file")
 	a.beginEvent()
-	a.recordFile("exit")
+	a.emit(asm.JEq.Imm(asm.R9, unix.SYS_IOCTL, "ioctl"))
+	a.recordFile("exit", false)
+	a.loadSeeks()
+	a.store(slotSeeks, asm.R1)
+	a.emit(asm.Ja.Label("save"))
+	a.label("ioctl")
+	a.recordFile("exit", true)
+	a.label("save")
 	a.recordArguments()
 	a.emit(asm.FnGetCurrentPidTgid.Call())
 	a.store(slotThread, asm.R0)
@@ -185,6 +44,28 @@ func (a *assembler) enter() {
 	a.emit(asm.JEq.Imm(asm.R0, 0, "exit"), asm.Ja.Label("lost"))
 	a.submit()
 	a.finish()
+}
+
+// seek counts an lseek on a writable file, and exits. Both programs do so, so that a write
+// at the file position notices an lseek that began or ended while it ran.
+func (a *assembler) seek() {
+	moves := a.local()
+	a.argument(asm.R1, 2)
+	a.emit(asm.JNE.Imm(asm.R1, unix.SEEK_CUR, moves))
+	a.argument(asm.R1, 1)
+	a.emit(asm.JEq.Imm(asm.R1, 0, "exit"))
+	a.label(moves)
+	a.argument(asm.R8, 0)
+	a.findFile("exit", false)
+	a.emit(asm.Mov.Imm(asm.R1, 0))
+	a.store(slotScratch, asm.R1)
+	a.address(asm.R3, slotScratch)
+	a.emit(asm.Mov.Imm(asm.R4, unix.BPF_NOEXIST))
+	a.call(asm.FnMapUpdateElem, a.seeks, slotAfter)
+	a.call(asm.FnMapLookupElem, a.seeks, slotAfter)
+	a.emit(asm.JEq.Imm(asm.R0, 0, "lost"))
+	a.increment(asm.R0)
+	a.emit(asm.Ja.Label("exit"))
 }
 
 // submit reports each write of io_submit(context, count, requests). R6 counts them.
@@ -210,43 +91,46 @@ func (a *assembler) submit() {
 		asm.JEq.Imm(asm.R1, iocbWrite, "write"), asm.JNE.Imm(asm.R1, iocbWritev, "request"),
 		asm.LoadMem(asm.R8, asm.RFP, slotArguments+iocbDescriptor, asm.Word).WithSymbol("write"),
 	)
-	a.recordFile("request")
+	a.recordFile("request", false)
 	a.output()
 	a.emit(asm.Ja.Label("request"))
 }
 
-// exit is the program for sys_exit(regs, result).
+// exit is the program for sys_exit(regs, result). R8 is the result until a descriptor is resolved.
 func (a *assembler) exit() {
 	a.emit(asm.LoadMem(asm.R6, asm.R1, 0, asm.DWord), asm.LoadMem(asm.R8, asm.R1, 8, asm.DWord))
-	a.member(asm.R9, asm.R6, "pt_regs", numberRegister, asm.DWord)
+	a.member(asm.R9, asm.R6, "pt_regs", numberRegister, asm.Word)
+	a.emit(asm.JEq.Imm32(asm.R9, -1, "exit"), asm.JGT.Imm(asm.R9, lastReviewed, "unknown"), asm.FnGetCurrentTask.Call()) // -1: sigreturn
+	a.member(asm.R1, asm.R0, "task_struct", statusMember, asm.Word)
+	a.emit(asm.JSet.Imm(asm.R1, statusCompat, "unknown"))
 	for number := range descriptorArgument {
 		a.emit(asm.JEq.Imm(asm.R9, number, "entered"))
 	}
-	a.emit(asm.JSLT.Imm(asm.R8, 0, "exit"))
-	for number := range openFlagsArgument {
-		a.emit(asm.JEq.Imm(asm.R9, number, "path"))
+	for label, numbers := range map[string][]int32{"alter": alteringCalls, "unnotified": unnotifiedCalls, "untraced": untracedCalls} {
+		for _, number := range numbers {
+			a.emit(asm.JEq.Imm(asm.R9, number, label))
+		}
 	}
-	a.emit(asm.JNE.Imm(asm.R9, unix.SYS_TRUNCATE, "exit"))
+	a.emit(asm.JSLT.Imm(asm.R8, 0, "exit"), asm.JEq.Imm(asm.R9, unix.SYS_TRUNCATE, "plain"), asm.JEq.Imm(asm.R9, unix.SYS_CREAT, "emptied"))
+	for number := range openFlagsArgument {
+		a.emit(asm.JEq.Imm(asm.R9, number, fmt.Sprint("open", number)))
+	}
+	a.emit(asm.JNE.Imm(asm.R9, unix.SYS_LSEEK, "exit"))
+	a.seek()
+	a.opened()
+	a.entered()
+	a.altered()
+	for label, counter := range map[string]uint32{"unknown": lostMappings, "unnotified": unnotified, "untraced": untraced} {
+		a.label(label)
+		a.emit(asm.JEq.Imm(asm.R8, -int32(unix.ENOSYS), "exit"), asm.JEq.Imm(asm.R8, -int32(unix.EPERM), "exit"))
+		a.inTree("exit")
+		a.count(counter)
+	}
 
-	a.label("path")
+	a.label("plain") // the event has no file
 	a.beginEvent()
 	a.recordArguments()
-	a.emit(asm.JEq.Imm(asm.R9, unix.SYS_TRUNCATE, "output"))
-	a.recordFile("exit")
-	a.emit(asm.Ja.Label("filter"))
-
-	a.label("entered")
-	a.emit(asm.FnGetCurrentPidTgid.Call())
-	a.store(slotThread, asm.R0)
-	a.call(asm.FnMapLookupElem, a.calls, slotThread)
-	a.emit(asm.JEq.Imm(asm.R0, 0, "exit"), asm.Mov.Reg(asm.R3, asm.R0))
-	a.read(asm.FnProbeReadKernel, slotDevice, eventBytes)
-	a.call(asm.FnMapDeleteElem, a.calls, slotThread)
-	a.store(slotResult, asm.R8)
-	a.load(asm.R7, slotAfter)
-	a.record(slotAfter, "file", "f_pos", asm.DWord)
-	a.emit(asm.JEq.Imm(asm.R9, unix.SYS_MMAP, "output")) // it also matters if the file is watched only later
-
+	a.emit(asm.Ja.Label("output"))
 	a.label("filter")
 	a.call(asm.FnMapLookupElem, a.watched, slotDevice)
 	a.emit(asm.JEq.Imm(asm.R0, 0, "exit"))
@@ -254,4 +138,66 @@ func (a *assembler) exit() {
 	a.output()
 	a.emit(asm.Ja.Label("exit"))
 	a.finish()
+}
+
+// opened reports O_TRUNC, which takes effect with O_RDONLY too.
+func (a *assembler) opened() {
+	for number, n := range openFlagsArgument {
+		a.label(fmt.Sprint("open", number))
+		if a.argument(asm.R3, n); number == unix.SYS_OPENAT2 {
+			a.read(asm.FnProbeReadUser, slotScratch, 8)
+			a.emit(asm.JNE.Imm(asm.R0, 0, "emptied"))
+			a.load(asm.R3, slotScratch)
+		}
+		a.emit(asm.JSet.Imm(asm.R3, unix.O_TRUNC, "emptied"), asm.Ja.Label("exit"))
+	}
+	a.label("emptied")
+	a.beginEvent()
+	a.recordArguments()
+	a.recordFile("exit", true)
+	a.emit(asm.Ja.Label("filter"))
+}
+
+// entered completes the event that enter has saved.
+func (a *assembler) entered() {
+	a.label("entered")
+	a.emit(asm.FnGetCurrentPidTgid.Call())
+	a.store(slotThread, asm.R0)
+	a.call(asm.FnMapLookupElem, a.calls, slotThread)
+	a.emit(asm.JEq.Imm(asm.R0, 0, "no file"), asm.Mov.Reg(asm.R3, asm.R0))
+	a.read(asm.FnProbeReadKernel, slotDevice, eventBytes)
+	a.call(asm.FnMapDeleteElem, a.calls, slotThread)
+	a.store(slotResult, asm.R8)
+	a.load(asm.R7, slotAfter)
+	a.member(asm.R7, asm.R7, "file", "f_pos", asm.DWord)
+	a.loadSeeks()
+	a.load(asm.R2, slotSeeks)
+	a.emit(asm.Sub.Reg(asm.R1, asm.R2))
+	a.store(slotSeeks, asm.R1)
+	a.store(slotAfter, asm.R7)
+	a.emit(asm.JEq.Imm(asm.R9, unix.SYS_MMAP, "output")) // it also matters if the file is watched only later
+	a.emit(asm.JNE.Imm(asm.R9, unix.SYS_IOCTL, "filter"), asm.JEq.Imm(asm.R8, -int32(unix.ENOTTY), "exit"))
+	a.inTree("filter")
+	a.store(slotTree, asm.R9)
+	a.emit(asm.Ja.Label("output"))
+
+	a.label("no file")
+	a.emit(asm.JNE.Imm(asm.R9, unix.SYS_IOCTL, "exit"))
+	a.argument(asm.R1, 1)
+	a.emit(asm.And.Imm(asm.R1, ioctlTypeMask), asm.JEq.Imm(asm.R1, ioctlLoop, "untraced"), asm.Ja.Label("exit"))
+}
+
+// altered reports one of alteringCalls. A failed call counts, as it may have changed part of the range.
+func (a *assembler) altered() {
+	a.label("alter")
+	a.argument(asm.R1, 2)
+	a.emit(
+		asm.JEq.Imm(asm.R9, unix.SYS_MREMAP, "alters"), asm.JEq.Imm(asm.R9, unix.SYS_REMAP_FILE_PAGES, "alters"),
+		asm.JEq.Imm(asm.R9, unix.SYS_MADVISE, "advice"),
+		asm.JSet.Imm(asm.R1, unix.PROT_WRITE, "alters"), asm.Ja.Label("exit"),
+		asm.JNE.Imm32(asm.R1, unix.MADV_REMOVE, "exit").WithSymbol("advice"),
+	)
+	a.label("alters")
+	a.inTree("exit")
+	a.emit(asm.Ja.Label("plain"))
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"runtime"
-	"slices"
 	"sync"
 	"time"
 
@@ -16,18 +15,19 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/kmem"
-	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/internal/extent"
 )
 
 const (
-	ringBytes  = 16 << 20 // about 140,000 events
+	ringBytes  = 16 << 20 // about 120,000 events
 	maxCalls   = 8192
+	maxSeeking = 1 << 14
 	drainEvery = 20 * time.Millisecond
 	maxWatched = 1 << 19
 )
 
-// A Key identifies a file by the kernel's device number of its superblock.
+// A Key names a file by the kernel's device number of its superblock. It is not unique:
+// the subvolumes of a Btrfs file system, and the layers of an overlay, reuse inode numbers.
 type Key struct{ Device, Inode uint64 }
 
 // KeyOf makes a key from the numbers in /proc/PID/maps.
@@ -42,6 +42,8 @@ type Change struct {
 	Reshaped bool
 	// Mapped ranges may be modified from now on without further events.
 	Mapped extent.Builder
+	// Addresses are those of the mappings, each in its own process.
+	Addresses extent.Builder
 	// Submitted ranges may be modified until the AIO requests have completed.
 	Submitted extent.Builder
 }
@@ -52,20 +54,34 @@ type Changes struct {
 	Files map[Key]*Change
 	// Truncated is what truncate(2) has cut off some unknown files.
 	Truncated extent.Set
+	// Altered are addresses in the tree. A mapping there may from now on modify any part of its file.
+	Altered extent.Builder
+	// Devices are the file systems on which any file may have changed.
+	Devices map[uint64]bool
+	// Unnotified says that the metadata of any file may have changed without an inotify event.
+	Unnotified bool
+	// Untraced says that any file may change from now on, with a new change time as the only sign.
+	Untraced bool
 	// LostWrites says that any watched file may have changed. LostMappings says
 	// that any file may also change later without an event.
 	LostWrites, LostMappings bool
 }
 
+func noChanges() Changes {
+	return Changes{Files: make(map[Key]*Change), Devices: make(map[uint64]bool)}
+}
+
 // A Tracker collects the changes to the files that it watches.
 type Tracker struct {
-	watched, ring, dropped *ebpf.Map
-	calls                  *ebpf.Map // events of calls in progress, by thread
-	attached               []attachment
-	devices                map[uint64]uint64 // of traced file systems, by mount ID
-	losses                 [2]uint64         // writes and mappings, at the last Take
-	stop                   chan struct{}
-	draining               sync.WaitGroup
+	watched, ring, counters *ebpf.Map
+	groups                  *ebpf.Map // the tree's cgroups
+	seeks                   *ebpf.Map // counts of lseek calls, by struct file
+	calls                   *ebpf.Map // events of calls in progress, by thread
+	attached                []attachment
+	mounts                  mounts
+	counted                 [counterCount]uint64 // at the last Take
+	stop                    chan struct{}
+	draining                sync.WaitGroup
 
 	mu      sync.Mutex
 	reader  *ringbuf.Reader
@@ -73,15 +89,16 @@ type Tracker struct {
 	err     error
 }
 
-// Start attaches the programs. It needs BTF, CAP_BPF and CAP_PERFMON.
-func Start() (*Tracker, error) {
+// Start attaches the programs. The tree is all processes in or below the directories of
+// some version 2 cgroups. It needs BTF, CAP_BPF and CAP_PERFMON.
+func Start(cgroups []string) (*Tracker, error) {
 	defer runtime.KeepAlive(kmem.Cache())
 	types, err := kmem.Types()
 	if err != nil {
 		return nil, err
 	}
-	t := &Tracker{devices: make(map[uint64]uint64), changes: Changes{Files: make(map[Key]*Change)}, stop: make(chan struct{})}
-	if err := t.start(types); err != nil {
+	t := &Tracker{changes: noChanges(), stop: make(chan struct{})}
+	if err := t.start(types, cgroups); err != nil {
 		return nil, errors.Join(err, t.Close())
 	}
 	t.draining.Go(func() {
@@ -101,14 +118,25 @@ func Start() (*Tracker, error) {
 	return t, nil
 }
 
-func (t *Tracker) start(types *btf.Spec) (err error) {
-	var errs [4]error
+func (t *Tracker) start(types *btf.Spec, cgroups []string) (err error) {
+	var errs [6]error
 	t.watched, errs[0] = ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: 16, ValueSize: 1, MaxEntries: maxWatched, Flags: unix.BPF_F_NO_PREALLOC})
 	t.ring, errs[1] = ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.RingBuf, MaxEntries: ringBytes})
-	t.dropped, errs[2] = ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 16, MaxEntries: 1})
+	t.counters, errs[2] = ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 8 * counterCount, MaxEntries: 1})
 	t.calls, errs[3] = ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: 8, ValueSize: eventBytes, MaxEntries: maxCalls})
+	t.seeks, errs[4] = ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.LRUHash, KeySize: 8, ValueSize: 8, MaxEntries: maxSeeking})
+	t.groups, errs[5] = ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.CGroupArray, KeySize: 4, ValueSize: 4, MaxEntries: uint32(len(cgroups))})
 	if err := errors.Join(errs[:]...); err != nil {
 		return err
+	}
+	for i, path := range cgroups {
+		dir, err := os.Open(path)
+		if err == nil {
+			err = errors.Join(t.groups.Put(uint32(i), uint32(dir.Fd())), dir.Close())
+		}
+		if err != nil {
+			return fmt.Errorf("following the cgroup %s: %w", path, err)
+		}
 	}
 	if t.reader, err = ringbuf.NewReader(t.ring); err != nil {
 		return err
@@ -120,7 +148,8 @@ func (t *Tracker) start(types *btf.Spec) (err error) {
 	if err := t.attach(types, "sys_enter", (*assembler).enter); err != nil {
 		return err
 	}
-	return t.readMounts()
+	t.mounts, err = readMounts()
+	return err
 }
 
 // An attachment is a running program.
@@ -146,42 +175,29 @@ func (t *Tracker) attach(types *btf.Spec, tracepoint string, build func(*assembl
 	return nil
 }
 
-// fileSystems are local, and report the kernel's own inode numbers in stat(2).
-var fileSystems = []string{"ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "tmpfs"}
-
-func (t *Tracker) readMounts() error {
-	mounts, err := procfs.Mounts()
-	if err != nil {
-		return err
-	}
-	for _, m := range mounts {
-		if slices.Contains(fileSystems, m.FSType) {
-			t.devices[uint64(m.ID)] = KeyOf(uint32(m.Major), uint32(m.Minor), 0).Device
-		}
-	}
-	return nil
-}
-
-// Watch adds a file, given its mount ID (STATX_MNT_ID). It reports false if
-// writes to the file cannot be tracked. The tracker may be nil.
-func (t *Tracker) Watch(mount, inode uint64) (Key, bool) {
+// Watch adds a file, given its mount ID (STATX_MNT_ID). It reports false if writes to the file
+// cannot be tracked; mappings are reported even then, unless the key is zero. The tracker may be nil.
+func (t *Tracker) Watch(mount, inode uint64, path string) (Key, bool) {
 	if t == nil {
 		return Key{}, false
 	}
-	device, ok := t.devices[mount]
-	key := Key{device, inode}
-	return key, ok && t.watched.Put(&key, uint8(1)) == nil
+	m, known := t.mounts.byID[mount]
+	if !known {
+		return Key{}, false
+	}
+	key := Key{m.device, inode}
+	return key, m.traced && !t.mounts.isBacking(path) && t.watched.Put(&key, uint8(1)) == nil
 }
 
-// Forget removes a file.
+// Forget removes all files that have a key.
 func (t *Tracker) Forget(key Key) {
 	_ = t.watched.Delete(&key) // at worst, its events keep coming
 }
 
 // Take returns all changes that completed before the call and were not returned yet.
 func (t *Tracker) Take() (Changes, error) {
-	var losses [2]uint64
-	if err := t.dropped.Lookup(uint32(0), &losses); err != nil {
+	var counted [counterCount]uint64
+	if err := t.counters.Lookup(uint32(0), &counted); err != nil {
 		return Changes{}, fmt.Errorf("reading the count of dropped file events: %w", err)
 	}
 	for _, a := range t.attached { // the kernel skips a program that is already running on the same CPU
@@ -189,14 +205,16 @@ func (t *Tracker) Take() (Changes, error) {
 		if err != nil {
 			return Changes{}, fmt.Errorf("reading the count of missed file events: %w", err)
 		}
-		losses[lostMappings] += stats.RecursionMisses
+		counted[lostMappings] += stats.RecursionMisses
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.drainLocked()
 	c := t.changes
-	c.LostWrites, c.LostMappings = losses != t.losses, losses[lostMappings] != t.losses[lostMappings]
-	t.changes, t.losses = Changes{Files: make(map[Key]*Change)}, losses
+	rose := func(counter int) bool { return counted[counter] != t.counted[counter] }
+	c.LostWrites, c.LostMappings = rose(lostWrites) || rose(lostMappings), rose(lostMappings)
+	c.Untraced, c.Unnotified = rose(untraced), c.Unnotified || rose(unnotified)
+	t.changes, t.counted = noChanges(), counted
 	return c, t.err
 }
 
@@ -229,5 +247,5 @@ func (t *Tracker) Close() error {
 	if t.reader != nil {
 		errs = append(errs, t.reader.Close())
 	}
-	return errors.Join(append(errs, t.watched.Close(), t.ring.Close(), t.dropped.Close(), t.calls.Close())...)
+	return errors.Join(append(errs, t.watched.Close(), t.ring.Close(), t.counters.Close(), t.calls.Close(), t.seeks.Close(), t.groups.Close())...)
 }

@@ -18,8 +18,8 @@ func TestTracker(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
-	tracker, err := Start()
-	testenv.Feature(t, 6, 6, err)
+	tracker, err := Start([]string{testenv.Cgroup(t)})
+	testenv.Feature(t, 6, 1, err)
 	defer tracker.Close()
 	file, err := os.CreateTemp("/dev/shm", filepath.Base(t.Name()))
 	if err != nil {
@@ -31,9 +31,9 @@ func TestTracker(t *testing.T) {
 	if err := errors.Join(os.Remove(file.Name()), unix.Statx(fd, "", unix.AT_EMPTY_PATH, unix.STATX_INO|unix.STATX_MNT_ID, &st)); err != nil {
 		t.Fatal(err)
 	}
-	key, ok := tracker.Watch(st.Mnt_id, st.Ino)
+	key, ok := tracker.Watch(st.Mnt_id, st.Ino, file.Name())
 	if !ok {
-		testenv.Feature(t, 6, 6, errors.New("tmpfs is not traced"))
+		testenv.Feature(t, 6, 1, errors.New("tmpfs is not traced"))
 	}
 	expect := func(what string, err error, written, mapped extent.Set) {
 		t.Helper()
