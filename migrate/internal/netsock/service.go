@@ -6,7 +6,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -80,27 +79,15 @@ func CheckAddressesAlong(d *kind.TreeDump, along []netip.Prefix, pids []int) err
 	if len(along) == 0 {
 		return nil
 	}
-	// The tree runs: what it opens or closes between one list and the other looks like
-	// somebody else's, once.
-	const looks = 3
-	foreign, err := foreignSockets(along, pids)
-	for look := 1; look < looks && len(foreign) > 0 && err == nil; look++ {
-		var still map[uint32]string
-		still, err = foreignSockets(along, pids)
-		maps.DeleteFunc(foreign, func(inode uint32, _ string) bool { return still[inode] == "" })
-	}
+	foreign, err := outsideSockets(d, along, pids)
 	queuesKnown := d.Open != nil && !d.Inspect
 	passing := len(foreign) > 0 && !queuesKnown && Passes(pids)
-	for inode, what := range foreign {
-		owner := ownerOf(inode)
-		if d.Open[fmt.Sprintf("socket:[%d]", inode)] != nil {
-			continue // it is on its way in the tree
-		}
-		if owner == "" && passing {
+	for _, s := range foreign {
+		if s.owner == "" && passing {
 			sourceNetwork(d).unowned = true // it may be: the freeze tells
 			continue
 		}
-		d.Block(migrate.CodeAddressInUse, "stop the other process, or give it its own service address", "%s", fmt.Sprintf(what, cmp.Or(owner, "another process")))
+		d.Block(migrate.CodeAddressInUse, "stop the other process, or give it its own service address", "%s", fmt.Sprintf(s.what, cmp.Or(s.owner, "another process")))
 	}
 	return err
 }
@@ -194,21 +181,4 @@ func socketsOf(pids []int) (map[uint32]bool, error) {
 		}
 	}
 	return all, nil
-}
-
-// ownerOf names a process that has a socket; none if no one of this PID namespace has it.
-func ownerOf(inode uint32) string {
-	want := fmt.Sprintf("socket:[%d]", inode)
-	pids, _ := procfs.All()
-	for _, pid := range pids {
-		proc := procfs.Process{PID: pid}
-		links, _ := proc.FDLinks() // of who has exited meanwhile there are none
-		for _, l := range links {
-			if l.Target == want {
-				name, _ := proc.Read("comm")
-				return fmt.Sprintf("process %d (%s)", pid, strings.TrimSpace(string(name)))
-			}
-		}
-	}
-	return ""
 }

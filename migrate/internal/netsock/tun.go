@@ -111,14 +111,14 @@ func CheckTunSockets(d *kind.TreeDump, m *image.Image, pids []int) error {
 		for _, a := range device.Addresses {
 			addresses = append(addresses, netip.PrefixFrom(a.Local, a.Local.BitLen()))
 		}
-		foreign, err := foreignSockets(addresses, pids)
+		foreign, err := outsideSockets(d, addresses, pids)
 		if err != nil {
 			return err
 		}
-		for inode := range foreign {
-			if owner := ownerOf(inode); owner != "" {
+		for _, s := range foreign {
+			if s.owner != "" {
 				d.Degrade(d.AllowDegraded, migrate.CodeAddressInUse, "stop the other process, or migrate a tree that contains both",
-					"%s has a socket at an address of interface %s, which would stop working on the source", owner, device.Name)
+					"%s has a socket at an address of interface %s, which would stop working on the source", s.owner, device.Name)
 			}
 		}
 	}

@@ -1,6 +1,7 @@
 package netsock
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -74,7 +75,13 @@ func addressesOfOthers(pids []int) (map[netip.Addr]bool, error) {
 	}
 	addresses := make(map[netip.Addr]bool)
 	for _, pid := range slices.DeleteFunc(all, func(pid int) bool { return slices.Contains(pids, pid) }) {
-		inodes, _ := socketsOf([]int{pid}) // it may be exiting
+		inodes, _ := socketsOf([]int{pid})         // it may be exiting
+		if len(inodes) == 0 || inTree(pid, pids) { // forked since the inspection
+			continue
+		}
+		if _, err := (procfs.Process{PID: pid}).Stat(); errors.Is(err, procfs.ErrGone) {
+			continue
+		}
 		for inode := range inodes {
 			if a, ok := byInode[inode]; ok {
 				addresses[a] = true
