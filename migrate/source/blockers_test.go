@@ -348,6 +348,8 @@ os.waitid(os.P_PID, leader, os.WEXITED | os.WNOWAIT)`, []blocker{{migrate.CodePr
 		{"SysV semaphores that others wait for", nil, useSemaphores + `use(2, 1, 0)` + leftBehindAfter(`import threading; threading.Thread(target=use, args=(1, -1, 0), daemon=True).start(); [None for _ in iter(lambda: must(libc.semctl(i, 1, 14)), 1)]`) + removeSemaphores, []blocker{{migrate.CodeOutsideEnd, " is used by both the process and process "}}, ""},
 		{"SysV semaphores of others alone", nil, useSemaphores + leftBehindAfter(`use(1, 1, 0x1000)`) + removeSemaphores, nil, "is not migrated: the process may use it"},
 		{"replaced file", nil, `f = open(os.environ["DIR"] + "/f", "w"); os.mkdir(f.name + "d"); g = f.name + "d/2"; os.link(f.name, g); open(g + "3", "w").close(); os.replace(g + "3", f.name)`, []blocker{{migrate.CodeFileGone, "/f"}}, ""},
+		{"socket file with two names", nil, `p = os.environ["DIR"] + "/s"; s = socket.socket(socket.AF_UNIX); s.bind(p); os.link(p, p + "2")`, []blocker{{migrate.CodeDegraded, "further or hidden name"}}, ""},
+		{"socket file with its second name only", nil, `p = os.environ["DIR"] + "/s"; s = socket.socket(socket.AF_UNIX); s.bind(p); os.link(p, p + "2"); os.unlink(p)`, nil, ""},
 		{"lease", nil, `f = open(os.environ["DIR"] + "/f", "w"); r = open(f.name); f.close(); fcntl.fcntl(r, 1024, fcntl.F_RDLCK)`, nil, ""},
 		{"write lease", nil, `f = open(os.environ["DIR"] + "/f", "w"); f.close(); r = open(f.name); signal.signal(signal.SIGIO, lambda *_: os._exit(1)); fcntl.fcntl(r, 1024, fcntl.F_WRLCK)`, nil, ""},
 		{"directory that sends signals", nil, `d = os.open(os.environ["DIR"], os.O_RDONLY); fcntl.fcntl(d, 1026, 0x80000004)`, []blocker{{migrate.CodeDescriptor, "F_NOTIFY"}}, ""},

@@ -54,6 +54,8 @@ type File struct {
 	// say, or another one put in its place.
 	Path          string
 	Device, Inode uint64 // of stat(2)
+	// OtherLinks counts the file's hard links besides Path. Clients may connect by those too.
+	OtherLinks uint64
 	Access
 }
 
@@ -87,7 +89,39 @@ func FileOf(fd int) (File, error) {
 			break
 		}
 	}
+	if f.OtherLinks = st.Nlink; f.Path == "" && st.Nlink > 0 {
+		if f.Path, err = findLink(filepath.Dir(path), f.Device, f.Inode); err != nil {
+			return File{}, fmt.Errorf("searching for a link to unix socket file %s: %w", path, err)
+		}
+	}
+	if f.Path != "" && f.OtherLinks > 0 {
+		f.OtherLinks--
+	}
 	return f, nil
+}
+
+// findLink returns a hard link to a socket's file in a directory or its ancestors, or "". Programs such as
+// supervisord and ssh bind a temporary name, link the final one and remove the first, which the kernel keeps reporting.
+func findLink(dir string, device, inode uint64) (string, error) {
+	for ; filepath.IsAbs(dir); dir = filepath.Dir(dir) {
+		entries, err := os.ReadDir(dir)
+		if err != nil && !leadsNowhere(err) {
+			return "", err
+		}
+		for _, entry := range entries {
+			if entry.Type() != os.ModeSocket {
+				continue
+			}
+			path := filepath.Join(dir, entry.Name())
+			if reaches, err := Reaches(path, device, inode); err != nil || reaches {
+				return path, err
+			}
+		}
+		if dir == "/" {
+			break
+		}
+	}
+	return "", nil
 }
 
 // Reaches reports whether a path leads to this file of a socket at present, as

@@ -68,6 +68,34 @@ func TestFileOf(t *testing.T) {
 	}
 }
 
+// A socket's file is found by a hard link when the bound name is gone, and all other links are counted.
+func TestFileOfLinked(t *testing.T) {
+	needRoot(t)
+	dir := t.TempDir()
+	check(t, os.Mkdir(dir+"/temporary", 0o700))
+	check(t, os.Mkdir(dir+"/other", 0o700))
+	fd := listening(t, unix.SOCK_STREAM, dir+"/temporary/s.1", 1)
+	expect := func(path string, others uint64) {
+		t.Helper()
+		if f := must(FileOf(fd)); f.Path != path || f.OtherLinks != others {
+			t.Errorf("the file is at %q with %d other links, want %q with %d", f.Path, f.OtherLinks, path, others)
+		}
+	}
+	bound(t, unix.SOCK_STREAM, dir+"/temporary/another")
+	check(t, os.Symlink("s", dir+"/temporary/link"))
+	check(t, os.Link(dir+"/temporary/s.1", dir+"/temporary/s"))
+	expect(dir+"/temporary/s.1", 1)
+	check(t, os.Remove(dir+"/temporary/s.1"))
+	expect(dir+"/temporary/s", 0)
+	check(t, os.Rename(dir+"/temporary/s", dir+"/s"))
+	check(t, os.RemoveAll(dir+"/temporary"))
+	expect(dir+"/s", 0)
+	check(t, os.Rename(dir+"/s", dir+"/other/s"))
+	expect("", 1)
+	check(t, os.Remove(dir+"/other/s"))
+	expect("", 0)
+}
+
 // makeFiles makes the files of two sockets, s and other; f is no socket, l leads
 // to s, loop to itself, d is a directory.
 func makeFiles(t *testing.T) (dir string, device, inode uint64) {

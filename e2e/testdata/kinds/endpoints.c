@@ -200,3 +200,14 @@ KIND(abstract_exchange, "unconnected datagram sockets with each other's messages
 		TEXT(take(a), "to a"), TEXT(take(b), "to b");
 	}
 }
+
+KIND(linked_socket, "a unix listener at a hard link whose bound name was removed, as supervisord has") {
+	struct sockaddr_un bound = {AF_UNIX, "s.1234"}, linked = {AF_UNIX, "s"};
+	int listener = unix_socket(SOCK_STREAM, &bound);
+	MUST(listen(listener, 1)), MUST(link(bound.sun_path, linked.sun_path)), MUST(unlink(bound.sun_path));
+	while (moved()) {
+		int client = unix_socket(SOCK_STREAM, NULL);
+		MUST(connect(client, &linked, sizeof linked));
+		close(MUST(accept(listener, NULL, NULL))), close(client);
+	}
+}

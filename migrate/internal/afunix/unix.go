@@ -167,6 +167,10 @@ func dumpUnixFile(d *kind.ProcessDump, s *image.Socket, fd int, connection bool)
 	if err != nil {
 		return err
 	}
+	if at.OtherLinks > 0 {
+		d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "give the socket file a single name, in the directory where it was bound",
+			"the file of unix socket %s has a further or hidden name (hard link) that would be missing on the destination", printable(s.Name))
+	}
 	if at.Path != "" {
 		s.File = &image.SocketFile{Path: at.Path, Device: at.Device, Inode: at.Inode, Mode: at.Mode, UID: at.UID, GID: at.GID, ACL: []byte(at.ACL)}
 		file.Need(d.TreeDump, filepath.Dir(at.Path))
