@@ -10,7 +10,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pagurus-project/pagurus/migrate/dirty"
-	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
@@ -56,9 +55,6 @@ func (t *processTree) stop(ctx context.Context) error {
 // seize stops all threads of the frozen tree by ptrace. If somebody has killed a
 // child meanwhile, the next try does without it.
 func (t *processTree) seize(ctx context.Context) error {
-	if len(t.processes) > image.MaxProcesses {
-		return fmt.Errorf("the tree has %d processes, more than the limit of %d", len(t.processes), image.MaxProcesses)
-	}
 	var group errgroup.Group
 	for _, p := range t.processes {
 		group.Go(func() error {

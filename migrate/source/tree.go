@@ -57,6 +57,13 @@ type processTree struct {
 // enclose puts the tree into a control group of its own, below the one that all of it is in, so that
 // all limits stay in force.
 func (t *processTree) enclose(ctx context.Context) error {
+	processes, err := countTree(append([]int{t.config.PID}, t.config.Options.With...))
+	if err == nil {
+		err = t.checkSize(processes)
+	}
+	if err != nil {
+		return err
+	}
 	t.group.record(&t.plan)
 	if err := t.save(); err != nil {
 		return err
@@ -294,6 +301,9 @@ func (t *processTree) drop(which func(*tracee.Process) bool) {
 // take takes processes in that are not known yet, if they are still there. Those that are about to execute a program
 // are met when they have.
 func (t *processTree) take(pids []int) error {
+	if err := t.checkSize(len(pids)); err != nil { // the tree may have grown
+		return err
+	}
 	known := t.pids()
 	for _, pid := range pids {
 		if slices.Contains(known, pid) {
