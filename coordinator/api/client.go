@@ -306,6 +306,7 @@ func (c *Client) send(ctx context.Context, method, url string, header http.Heade
 }
 
 func (c *Client) exchange(req *http.Request) (*http.Response, error) {
+	req.Header.Set("User-Agent", "pagurus") // coordinators take Go's default for a client of an earlier release
 	if c.token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.token)
 	}

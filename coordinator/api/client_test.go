@@ -296,3 +296,16 @@ func FuzzReadEvents(f *testing.F) {
 		}
 	})
 }
+
+// A coordinator answers Go's default User-Agent as it would a client of an earlier release.
+func TestUserAgent(t *testing.T) {
+	client := serve(t, time.Minute, func(w http.ResponseWriter, r *http.Request) {
+		if r.UserAgent() != "pagurus" {
+			t.Errorf("the User-Agent is %q", r.UserAgent())
+		}
+		_, _ = w.Write([]byte("{}"))
+	})
+	if _, err := client.DrainOf(t.Context(), "a"); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -38,6 +38,8 @@ type requester struct {
 	uid  string // as which user, likewise
 	// secret is that of his token; empty: he has shown a certificate, or opened a socket.
 	secret string
+	// legacy is set if the client may be that of an earlier release; see forLegacyClient.
+	legacy bool
 }
 
 type requesterKey struct{}
@@ -51,7 +53,7 @@ func requesterOf(ctx context.Context) requester {
 func authenticate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id, secret, err := identify(r)
-		who := requester{Identity: id, secret: secret}
+		who := requester{Identity: id, secret: secret, legacy: isLegacyClient(r)}
 		if host := r.Header.Get(localHost); (trust.Identity{Role: trust.RoleAgent, Name: host}).Validate() == nil {
 			who.host = host
 		}

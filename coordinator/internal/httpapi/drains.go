@@ -37,7 +37,7 @@ func (s *Server) registerDrains(a huma.API) {
 		if !there || !requesterOf(ctx).seesDrain(in.Host) {
 			return nil, newProblem(http.StatusNotFound, api.CodeNotFound, in.Host+" is not drained")
 		}
-		return answer(s.Drains.WithFindings(s.Drains.WithRemaining(ctx, d)), nil)
+		return answer(requesterOf(ctx).forLegacyClient(s.Drains.WithFindings(s.Drains.WithRemaining(ctx, d))), nil)
 	})
 
 	huma.Register(a, huma.Operation{
