@@ -167,10 +167,10 @@ func moved(ctx context.Context, t *testing.T, p *testbed.Process, to string, fla
 }
 
 // tour moves a process from host-a to and fro, into a PID namespace of its own, from there to another one, and out again.
-func tour(ctx context.Context, t *testing.T, p *testbed.Process, after func()) {
+func tour(ctx context.Context, t *testing.T, p *testbed.Process, after func(), flags ...string) {
 	t.Helper()
 	for i, pids := range testenv.Size([]string{"private", "host"}, []string{"host", "host", "private", "private", "host", "host"}) {
-		moved(ctx, t, p, []string{"host-b", "host-a"}[i%2], "--pids", pids)
+		moved(ctx, t, p, []string{"host-b", "host-a"}[i%2], append([]string{"--pids", pids}, flags...)...)
 		after()
 	}
 }

@@ -23,8 +23,8 @@ var (
 // TestSmallPrograms moves those of testdata/kinds, which have one kind of kernel state each and check it after each move: those
 // of one file as one tree.
 func TestSmallPrograms(t *testing.T) {
-	const dir, table = "testdata/kinds/", "testdata/kinds/README.md"
-	program, sources := compileKinds(t)
+	const table = "testdata/kinds/README.md"
+	program, _ := compileKinds(t)
 	want, err := exec.Command(program).Output()
 	if err == nil && *update {
 		err = os.WriteFile(table, want, 0o644)
@@ -35,6 +35,18 @@ func TestSmallPrograms(t *testing.T) {
 	if have, err := os.ReadFile(table); err != nil || string(have) != string(want) {
 		t.Errorf("%s is not what -update would write: %v\n%s", table, err, cmp.Diff(string(have), string(want)))
 	}
+	moveSmallPrograms(t)
+}
+
+// TestSmallProgramsPostCopy restores and thaws the same programs while their pages are missing.
+func TestSmallProgramsPostCopy(t *testing.T) {
+	testenv.Long(t)
+	moveSmallPrograms(t, "--mode", "post-copy")
+}
+
+func moveSmallPrograms(t *testing.T, flags ...string) {
+	const dir = "testdata/kinds/"
+	program, sources := compileKinds(t)
 	trees := slices.DeleteFunc(sources, func(path string) bool { return path == dir+"main.c" || path == dir+"refused.c" })
 	if *onlyKind != "" {
 		trees = []string{*onlyKind}
@@ -48,7 +60,7 @@ func TestSmallPrograms(t *testing.T) {
 				letPing(t, "host-b")
 			}
 			p := start(ctx, t, "host-a", program, "$ASK", filepath.Base(tree))
-			tour(ctx, t, p, func() { content(ctx, t, p) })
+			tour(ctx, t, p, func() { content(ctx, t, p) }, flags...)
 		})
 	}
 }

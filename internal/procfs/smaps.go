@@ -100,6 +100,26 @@ func ParseSmaps(data []byte) (map[uint64]VMFlags, error) {
 	return all, nil
 }
 
+// RangesWithFlag returns the mappings that have a flag, from one pass over /proc/PID/smaps.
+func (p Process) RangesWithFlag(flag string) ([]image.AddressRange, error) {
+	return read(p, "smaps", func(data []byte) (found []image.AddressRange, err error) {
+		var header string
+		for line := range strings.Lines(string(data)) {
+			switch name, value, _ := strings.Cut(line, ":"); {
+			case strings.ContainsAny(name, " -"):
+				header = line
+			case name == "VmFlags" && VMFlags(value).Has(flag):
+				v, err := parseVMA(strings.TrimSuffix(header, "\n"))
+				if err != nil {
+					return nil, fmt.Errorf("parsing smaps: line %q: %w", header, err)
+				}
+				found = append(found, image.AddressRange{Start: v.Start, End: v.End})
+			}
+		}
+		return found, nil
+	})
+}
+
 // PolicySuffix ends the flags of a mapping that has a memory policy. It is added
 // by kstate.FlagReader; smaps does not show policies.
 const PolicySuffix = " policy"

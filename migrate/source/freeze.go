@@ -246,7 +246,9 @@ func (m *Migration) surveyFrozen(ctx context.Context, n uint32) (*precopy.Survey
 	if err != nil {
 		return nil, err
 	}
-	m.scheduleFinal(s)
+	if err := m.scheduleFinal(s); err != nil {
+		return nil, err
+	}
 	m.memory.RecordGuards(m.processes, layout, m.image)
 	return s, nil
 }

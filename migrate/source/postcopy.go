@@ -6,16 +6,13 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"slices"
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
 	"github.com/pagurus-project/pagurus/migrate/internal/postcopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/undo"
-	"github.com/pagurus-project/pagurus/migrate/internal/uring"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
@@ -97,41 +94,23 @@ func (m *Migration) awaitServer(ctx context.Context) error {
 }
 
 // scheduleFinal decides which pages are sent in the freeze.
-func (m *Migration) scheduleFinal(s *precopy.Survey) {
+func (m *Migration) scheduleFinal(s *precopy.Survey) error {
 	m.gauges.mu.Lock()
 	fits := m.gauges.pace.Fits(s.Pages()*image.PageSize + m.memory.PendingBytes())
 	m.gauges.mu.Unlock()
 	if !fits {
 		m.switchToPostCopy()
 	}
-	if m.converge.lazy {
-		m.memory.Withhold(s, m.neededAtOnce(), true)
-	} else {
+	if !m.converge.lazy || postcopy.MemoryFile(m.image) != "" { // opened since the preflight, which refuses it
 		m.memory.SendAll(s)
+		return nil
 	}
-}
-
-// neededAtOnce returns the pages that are accessed where a fault cannot wait: by the
-// restore through /proc/PID/mem, and by the kernel when a thread exits or io_uring pins a buffer.
-func (m *Migration) neededAtOnce() addrset.Set {
-	const page = image.PageSize
-	var needed []image.AddressRange
-	around := func(addr, below, above uint64) {
-		if addr &^= page - 1; addr > below && addr < 1<<56 {
-			needed = append(needed, image.AddressRange{Start: addr - below, End: addr + page + above})
-		}
+	needed, err := m.neededAtOnce()
+	if err != nil {
+		return fmt.Errorf("finding the pages that post-copy cannot supply: %w", err)
 	}
-	for i, p := range m.processes {
-		needed = append(needed, uring.Pinned(m.dump, p.PID)...)
-		for j := range m.image.Processes[i].Threads {
-			t := &m.image.Processes[i].Threads[j]
-			around(p.SP(t.TID), page, deepest)
-			for _, addr := range slices.Concat(p.Anchors(t.TID), []uint64{t.ClearTID, t.RobustList, t.Rseq.Address}) {
-				around(addr, 0, page)
-			}
-		}
-	}
-	return addrset.Union(needed)
+	m.memory.Withhold(s, needed, true)
+	return nil
 }
 
 // sendMissing tells the destination which pages the final round has withheld.

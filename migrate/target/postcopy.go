@@ -47,6 +47,11 @@ func checkPostCopy(c *kind.Check, o migrate.Options) {
 	if o.Mode.Lazy() && probePostCopy() != nil {
 		c.Block(migrate.CodeProcessState, "use --mode pre-copy, with --auto-converge if needed", "--mode %s needs userfaultfd on the destination: %v", o.Mode, probePostCopy())
 	}
+	if o.Mode.Lazy() && c.Image != nil {
+		if path := postcopy.MemoryFile(c.Image); path != "" {
+			c.Block(migrate.CodeDescriptor, "use --mode pre-copy, with --auto-converge if needed", "the process has %s open, which cannot read the pages that --mode %s leaves missing", path, o.Mode)
+		}
+	}
 }
 
 // pager returns the pager of a migration. Unless create is set, it recovers that of an earlier agent if there is none.

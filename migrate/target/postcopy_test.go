@@ -297,6 +297,51 @@ func TestPostCopyForkDuringRemap(t *testing.T) {
 	c.await("checked")
 }
 
+// The kernel cannot wait for a missing page in these accesses.
+func TestPostCopyKernelAccesses(t *testing.T) {
+	binary := buildChanger(t)
+	for _, name := range []string{"priority mutex", "priority mutex under a signal handler", "robust list", "command line"} {
+		t.Run(name, func(t *testing.T) {
+			c, _ := startScenario(t, binary, "kernel: "+name)
+			c.await("checked")
+		})
+	}
+}
+
+// A child does not receive the missing pages of a range that its parent has marked MADV_WIPEONFORK after the thaw.
+func TestPostCopyWipeOnFork(t *testing.T) {
+	binary := buildChanger(t)
+	for _, restart := range []bool{false, true} {
+		t.Run(fmt.Sprintf("restart %t", restart), func(t *testing.T) {
+			c, l := startScenario(t, binary, "wipe on fork")
+			c.await("changed")
+			if restart {
+				l.must("stop")
+				l.cut()
+				l.must("restart")
+				l.connect()
+			}
+			c.tell("check")
+			c.await("checked")
+		})
+	}
+}
+
+// Reading /proc/PID/mem fails at a missing page, so a process that has it open needs pre-copy.
+func TestPostCopyRefusesMemoryFile(t *testing.T) {
+	c, options := startChanger(t, buildChanger(t), "memory file"), migrate.Options{Mode: migrate.ModeHybrid}.WithDefaults()
+	host := newSource(t)
+	a := newDestination(t).do(order{Do: "reserve", Inventory: inventoryOf(t, host, c.pid, options), Options: options})
+	if len(a.Blockers) != 1 || !strings.Contains(a.Blockers[0].Detail, "/mem open") || !strings.Contains(a.Blockers[0].Hint, "--mode pre-copy") {
+		t.Fatalf("the blockers are %v (%s)", a.Blockers, a.Error)
+	}
+	options.Mode = migrate.ModePreCopy
+	move(t, host, c.pid, options)
+	c.tell("change")
+	c.tell("check")
+	c.await("checked")
+}
+
 // Pages must arrive although some thread always has an event outstanding.
 func TestPostCopyEndlessEvents(t *testing.T) {
 	c, _ := startScenario(t, buildChanger(t), "endless events")

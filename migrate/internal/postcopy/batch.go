@@ -6,6 +6,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/uffd"
+	"github.com/pagurus-project/pagurus/pageserver"
 )
 
 // A batch is the events that were read since an address space last had none outstanding.
@@ -21,6 +22,7 @@ type batch struct {
 	unheld   bool // some caller was not held, and may have made several calls
 	// inherited has a byte for each child and event: 1 if the event is a move that preceded the fork.
 	inherited []byte
+	wiped     []pageserver.Range // empty in the children, by current address
 }
 
 // collect notes the faults and events among messages of the userfaultfd.
@@ -48,6 +50,9 @@ func (s *space) applyBatch() []*space {
 		s.applyInOrder(b)
 	} else {
 		s.applyConcurrent(b)
+	}
+	for _, child := range b.children {
+		child.wipe(b.wiped)
 	}
 	return b.children
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/osthread"
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
 	"github.com/pagurus-project/pagurus/migrate/internal/uffd"
 )
 
@@ -34,7 +35,8 @@ type caller struct {
 	pid, tid int
 	call     int // its system call
 	args     [5]uint64
-	children []string // if it forks, its earlier children
+	children []string    // if it forks, its earlier children
+	wiped    addrset.Set // if it forks, its wipe-on-fork mappings
 }
 
 func (c *caller) read(name string) []byte {

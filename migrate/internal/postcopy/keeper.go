@@ -39,6 +39,7 @@ const (
 	opPlaced                     // ranges that no process lacks any more
 	opHeldBatch                  // ends the slot's batch of events, with batch.inherited
 	opUnheldBatch                // likewise, if some caller was not held
+	opWiped                      // precedes the end of a batch, with batch.wiped
 )
 
 // keeperTimeout only catches a keeper that somebody has stopped.

@@ -187,7 +187,7 @@ func (p *Pager) replayLocked() error {
 	for err == nil && len(log) > 0 {
 		var r record
 		var runs []pageserver.Run
-		if r, log, err = decodeRecord(log); err == nil && (r.op == opSpace || r.op == opPlaced) {
+		if r, log, err = decodeRecord(log); err == nil && (r.op == opSpace || r.op == opPlaced || r.op == opWiped) {
 			var pages uint64
 			if runs, pages, err = decodeRanges(r.data); r.op == opPlaced {
 				p.received.Pages += pages
@@ -210,6 +210,10 @@ func (p *Pager) replayLocked() error {
 						s.missing.Remove(run.Range)
 					}
 				}
+			}
+		case r.op == opWiped && spaces[r.slot] != nil:
+			for _, run := range runs {
+				spaces[r.slot].batch.wiped = append(spaces[r.slot].batch.wiped, run.Range)
 			}
 		case r.op == opClose:
 			delete(spaces, r.slot)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -39,6 +40,18 @@ func Eligible(m *image.Mapping) bool {
 	const special = image.FlagLocked | image.FlagGrowsDown | image.FlagWipeOnFork | image.FlagSealed
 	return m.Private() && m.Plain() && m.Prot == unix.PROT_READ|unix.PROT_WRITE && m.Flags&special == 0
 }
+
+// MemoryFile returns the path of a /proc/PID/mem that the tree has open, or "". Reading it fails at a missing page.
+func MemoryFile(m *image.Image) string {
+	for i := range m.Files {
+		if f := &m.Files[i]; f.Kind == image.FileKernel && memoryPath.MatchString(f.Path) {
+			return f.Path
+		}
+	}
+	return ""
+}
+
+var memoryPath = regexp.MustCompile(`^/proc/\d+(/task/\d+)?/mem$`)
 
 // Missing lists the pages that are left to post-copy.
 type Missing map[pageserver.SpaceID]pageserver.PageSet

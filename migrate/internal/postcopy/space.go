@@ -60,13 +60,21 @@ func (p *Pager) catchUpLocked(s *space) error {
 	if !allHeld(s.batch.events, s.batch.held) {
 		s.batch.unheld, end.op = true, opUnheldBatch
 	}
-	if err := p.keeper.append(end); err != nil {
-		return p.loseLocked(fmt.Errorf("logging a change of the address space: %w", err))
-	}
+	var parents []caller // the held threads include those that wait for another space's event
 	for _, c := range s.batch.held {
 		if pid := c.awaitChild(); pid > 0 {
 			p.keeper.guard(pid)
+			if !c.inspect() {
+				parents = append(parents, c)
+			}
 		}
+	}
+	err := p.noteWipedLocked(s, parents)
+	if err == nil {
+		err = p.keeper.append(end)
+	}
+	if err != nil {
+		return p.loseLocked(fmt.Errorf("logging a change of the address space: %w", err))
 	}
 	children := s.applyBatch()
 	for _, child := range children {
@@ -84,7 +92,15 @@ func (p *Pager) readLocked(s *space) error {
 		pids, _ := p.config.Group.Processes() // allHeld notices a missed caller
 		pids = append(pids, p.keeper.guarded()...)
 		slices.Sort(pids)
+		known := len(s.batch.held)
 		s.batch.held = p.holder.holdCallers(s.batch.held, slices.Compact(pids))
+		for i := known; i < len(s.batch.held); i++ {
+			if c := &s.batch.held[i]; c.forks() {
+				if err := c.noteWiped(); err != nil {
+					return err
+				}
+			}
+		}
 	}
 	messages, err := p.messagesLocked(s)
 	if err != nil {

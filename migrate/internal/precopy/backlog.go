@@ -76,9 +76,9 @@ func (m *Memory) HoldHot(s *Survey, allowed bool) (heldBytes uint64) {
 	return 0
 }
 
-// Withhold leaves to post-copy all pages that can arrive after the thaw, except those in needed.
+// Withhold leaves to post-copy all pages that can arrive after the thaw, except those that needed lists for a PID.
 // While the tree runs, the round also drops the destination's stale versions, so that the freeze need not.
-func (m *Memory) Withhold(s *Survey, needed addrset.Set, final bool) {
+func (m *Memory) Withhold(s *Survey, needed map[int]addrset.Set, final bool) {
 	m.reschedule(s, func(id pageserver.SpaceID, p *process, written pageserver.PageSet) pageserver.PageSet {
 		kept := p.pending.Clone()
 		for i := range p.Layout {
@@ -86,7 +86,7 @@ func (m *Memory) Withhold(s *Survey, needed addrset.Set, final bool) {
 				kept.Remove(pagesOf(mapping.AddressRange))
 			}
 		}
-		each(needed, kept.Remove)
+		each(needed[p.PID], kept.Remove)
 		if final {
 			return kept
 		}

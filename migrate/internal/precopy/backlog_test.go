@@ -71,7 +71,7 @@ func TestWithhold(t *testing.T) {
 	m.Withhold(s, nil, false)
 	expectRuns(t, "dropped next", s.Drops, units(3, 4))
 	s = survey(units(4, 5))
-	m.Withhold(s, addrset.Set{units(1, 2)}, true)
+	m.Withhold(s, map[int]addrset.Set{m.private[1].PID: {units(1, 2)}}, true)
 	expectRuns(t, "sent in the freeze", s.Runs, units(1, 2))
 	if missing := slices.Collect(m.Missing()[1].All()); !slices.Equal(missing, []pageserver.Range{pagesOf(units(2, 5))}) {
 		t.Errorf("%v is missing", missing)

@@ -2,16 +2,20 @@
 // Each step waits for a file in the directory argv[1], and reports by creating another.
 // An optional argv[2] selects a scenario.
 #define _GNU_SOURCE
+#include <errno.h>
 #include <fcntl.h>
+#include <linux/futex.h>
 #include <linux/userfaultfd.h>
 #include <poll.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -132,9 +136,121 @@ static void *fork_after_move(void *block) {
 	return check_in_child(block);
 }
 
+// The kernel accesses the following objects without waiting for their pages. Each has a page to
+// itself, and its address is computed on use, so that no stale register points to it.
+static char *volatile objects;
+static volatile int prepared;
+
+static void *object(int n) { return objects + (4 * n + 4) * PAGE; }
+
+static int resident(void *page) {
+	unsigned char state;
+	must(mincore(page, PAGE, &state) == 0, "mincore");
+	return state & 1;
+}
+
+static void init_mutex(pthread_mutex_t *mutex, int protocol, int robust) {
+	pthread_mutexattr_t how;
+	pthread_mutexattr_init(&how);
+	pthread_mutexattr_setprotocol(&how, protocol);
+	pthread_mutexattr_setrobust(&how, robust);
+	must(pthread_mutex_init(mutex, &how) == 0 && pthread_mutex_lock(mutex) == 0, "a new mutex");
+}
+
+static void *wait_for_mutex(void *unused) {
+	must(pthread_mutex_lock(object(0)) == 0, "waiting for the mutex");
+	return unused;
+}
+
+// Leaves the mutex's address in the signal frame and in no register.
+static void wait_in_handler(int signal) {
+	__asm__ volatile("xor %%ebx, %%ebx; xor %%ebp, %%ebp; xor %%r12d, %%r12d; xor %%r13d, %%r13d; xor %%r14d, %%r14d; xor %%r15d, %%r15d"
+			 : : : "rbx", "rbp", "r12", "r13", "r14", "r15");
+	prepared = signal;
+	await("change");
+}
+
+static void *exit_with_mutexes(void *unused) {
+	for (int i = 0; i < 3; i++)
+		init_mutex(object(i), i == 1 ? PTHREAD_PRIO_INHERIT : PTHREAD_PRIO_NONE, PTHREAD_MUTEX_ROBUST);
+	prepared = 1;
+	await("change");
+	return unused;
+}
+
+static void move_arguments(void) {
+	extern char __executable_start, etext, edata;
+	uintptr_t at = (uintptr_t)strcpy(object(0), "title"), end = (uintptr_t)sbrk(0);
+	struct prctl_mm_map map = {
+		(uintptr_t)&__executable_start, (uintptr_t)&etext, (uintptr_t)&etext, (uintptr_t)&edata, end, end,
+		(uintptr_t)&map, at, at + 6, at + 6, at + 6, .exe_fd = -1,
+	};
+	must(prctl(PR_SET_MM, PR_SET_MM_MAP, &map, sizeof map, 0) == 0, "PR_SET_MM_MAP");
+}
+
+static __attribute__((noinline)) pthread_t prepare_access(const char *name) {
+	pthread_t thread = 0;
+	objects = (char *)make(1, PAGES, MADV_NOHUGEPAGE);
+	if (strcmp(name, "robust list") == 0) {
+		must(pthread_create(&thread, NULL, exit_with_mutexes, NULL) == 0, "pthread_create");
+	} else if (strcmp(name, "command line") == 0) {
+		move_arguments();
+		prepared = 1;
+	} else {
+		init_mutex(object(0), PTHREAD_PRIO_INHERIT, PTHREAD_MUTEX_STALLED);
+		must(pthread_create(&thread, NULL, wait_for_mutex, NULL) == 0, "pthread_create");
+		while (!(*(volatile uint32_t *)object(0) & FUTEX_WAITERS))
+			usleep(2000);
+		if (strcmp(name, "priority mutex") == 0)
+			prepared = 1;
+		else
+			must(signal(SIGUSR1, wait_in_handler) != SIG_ERR && pthread_kill(thread, SIGUSR1) == 0, "interrupting the waiter");
+	}
+	while (!prepared)
+		usleep(2000);
+	return thread;
+}
+
+static void kernel_access(const char *name) {
+	pthread_t thread = prepare_access(name);
+	say("ready");
+	await("change");
+	must(!resident(object(40)), "other pages are missing");
+	if (strcmp(name, "robust list") == 0) {
+		pthread_join(thread, NULL);
+		for (int i = 0; i < 3; i++)
+			must(pthread_mutex_trylock(object(i)) == EOWNERDEAD, "the mutex of an exited thread");
+	} else if (strcmp(name, "command line") == 0) {
+		char line[8] = "";
+		must(read(open("/proc/self/cmdline", O_RDONLY), line, sizeof line) == 6 && strcmp(line, "title") == 0, "the command line");
+	} else {
+		must(resident(object(0)), "the mutex has arrived");
+		must(pthread_mutex_unlock(object(0)) == 0 && pthread_join(thread, NULL) == 0, "handing over the mutex");
+	}
+	say("checked");
+	pause();
+}
+
+static void wipe_and_fork(uint64_t *block) {
+	must(madvise(block + 16 * WORDS, 16 * PAGE, MADV_WIPEONFORK) == 0, "madvise");
+	int status, child = fork();
+	if (child == 0) {
+		say("forked");
+		await("check");
+		check(block, 1, 0, 16, "the child's copy below the wiped pages");
+		check(block, ZERO, 16, 32, "the wiped pages");
+		check(block, 1, 32, 48, "the child's copy above the wiped pages");
+		_exit(0);
+	}
+	say("changed");
+	must(waitpid(child, &status, 0) == child && status == 0, "the child");
+	check(block, 1, 0, 48, "the parent's copy");
+}
+
 static void scenario(const char *name) {
 	uint64_t *a = make(1, PAGES, MADV_NORMAL), *b = make(2, PAGES, MADV_NORMAL), *c = reserve(SIZE);
 	pthread_t thread;
+	int memory = strcmp(name, "memory file") == 0 ? open("/proc/self/mem", O_RDONLY) : -1;
 	say("ready");
 	await("change");
 	if (strcmp(name, "late munmap") == 0) {
@@ -152,6 +268,13 @@ static void scenario(const char *name) {
 		say("waiting");
 		await("move");
 		move(a, SIZE, c);
+	} else if (memory >= 0) {
+		uint64_t got;
+		must(pread(memory, &got, 8, (uintptr_t)(a + 9 * WORDS)) == 8 && got == word(1, 9, 0), "reading /proc/self/mem");
+		thread = 0;
+	} else if (strcmp(name, "wipe on fork") == 0) {
+		wipe_and_fork(a);
+		thread = 0;
 	} else if (strcmp(name, "fork") == 0 || strcmp(name, "setsid") == 0) {
 		new_session = strcmp(name, "setsid") == 0;
 		must(pthread_create(&thread, NULL, check_in_child, a) == 0, "pthread_create");
@@ -172,6 +295,8 @@ static void scenario(const char *name) {
 
 int main(int argc, char **argv) {
 	must(argc >= 2 && chdir(argv[1]) == 0, "chdir");
+	if (argc == 3 && strncmp(argv[2], "kernel: ", 8) == 0)
+		kernel_access(argv[2] + 8);
 	if (argc == 3)
 		scenario(argv[2]);
 	uint64_t *forked = make(1, PAGES, MADV_NORMAL), *moved = make(2, PAGES, MADV_NORMAL), *shrunk = make(3, PAGES, MADV_NORMAL);
