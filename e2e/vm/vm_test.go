@@ -40,6 +40,15 @@ var migrations = suite{
 	must: []string{"TestPostCopy", "TestPostCopyLateEvents", "TestPostCopyEndlessEvents", "TestPostCopyKillsChild", "TestPostCopyWorkload", "TestRings"},
 }
 
+// fileTracking tests the BPF programs, and the file systems that need no mkfs.
+var fileTracking = []suite{
+	{pkg: "migrate/internal/writetrack", must: []string{"TestTracker"}},
+	{
+		pkg: "migrate/internal/mirror", run: "^(TestEveryWayOfWriting|TestUnmodifiedFilesAreNotRead|TestOverlayInsideCarriedDirectory)$", args: []string{"-writes.program=" + BuiltDir + "/writes"},
+		must: []string{"TestEveryWayOfWriting/tmpfs/writes+names", "TestEveryWayOfWriting/overlay/writes+names", "TestUnmodifiedFilesAreNotRead"},
+	},
+}
+
 // onGuests are those of each guest. They run side by side, on one processor of this machine each, and take about as long.
 var onGuests = [][]suite{{
 	{pkg: "migrate/dirty", must: []string{"TestWrittenPagesOnly/soft-dirty", "TestPagesThatVanish/soft-dirty", "TestRandomOperations/soft-dirty", "TestSuspects"}},
@@ -56,6 +65,7 @@ var onGuests = [][]suite{{
 	{pkg: "tcprepair/udp", must: []string{"TestQueue", "TestGroups", "TestUnfinished"}},
 	migrations,
 }, {
+	fileTracking[0], fileTracking[1],
 	{pkg: "tcprepair/forward", skip: "^TestMany$", must: []string{"TestMovedAway", "TestMovedOn", "TestBothGuests", "TestBothAnywhere"}},
 	{pkg: "migrate/unixsock", must: []string{"TestPublish", "TestAbstract", "TestList"}},
 	{
@@ -72,6 +82,7 @@ var modules = []string{
 	"net/netfilter/nf_dup_netdev.ko", "net/netfilter/nft_dup_netdev.ko", "net/netfilter/nft_fwd_netdev.ko",
 	"net/ipv4/netfilter/nf_dup_ipv4.ko", "net/ipv4/netfilter/nft_dup_ipv4.ko", "net/netfilter/nft_fib.ko", "net/ipv4/netfilter/nft_fib_ipv4.ko",
 	"net/xfrm/xfrm_algo.ko", "net/xfrm/xfrm_user.ko", "net/tls/tls.ko", "net/ipv4/udp_tunnel.ko", "net/ipv6/ip6_udp_tunnel.ko", "net/sctp/sctp.ko",
+	"fs/overlayfs/overlay.ko",
 }
 
 // build makes test binaries and programs without cgo.
@@ -177,7 +188,7 @@ func TestBackportsKernel(t *testing.T) {
 	for _, test := range []string{"TestWrittenPagesOnly/", "TestPagesThatVanish/", "TestRandomOperations/"} {
 		trackers.must = append(trackers.must, test+"soft-dirty", test+"userfaultfd")
 	}
-	runOn(t, Guest{Kernel: kernel, Modules: modules, MemoryMB: 3072, CPUs: 2, Built: buildPrograms(t)}, selected(t, trackers, migrations))
+	runOn(t, Guest{Kernel: kernel, Modules: modules, MemoryMB: 3072, CPUs: 2, Built: buildPrograms(t)}, selected(t, trackers, migrations, fileTracking[0]))
 }
 
 // selected returns the suites that match -guest.packages.
@@ -199,6 +210,7 @@ func buildPrograms(t *testing.T) map[string]string {
 	built := map[string]string{module + "e2e/workload": workload}
 	for name, sources := range map[string][]string{
 		"postcopy": {"../../migrate/target/testdata/postcopy.c"},
+		"writes":   {"../testdata/writes.c"},
 		"kinds":    {"../testdata/kinds/main.c", "../testdata/kinds/rings.c"},
 	} {
 		built[name] = filepath.Join(dir, name)
