@@ -58,7 +58,7 @@ func (p *pair) another(t *testing.T) *pair {
 
 // settle makes rounds until no file is compared merely because it is new.
 func (p *pair) settle() {
-	for recent := true; recent; time.Sleep(timeResolution / 5) {
+	for recent := true; recent; {
 		p.round(false)
 		recent = false
 		for _, n := range p.sender.nodes {
