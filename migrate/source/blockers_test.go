@@ -18,7 +18,6 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 )
 
 // holder is what every program of TestBlockers begins and ends with: it says
@@ -107,13 +106,6 @@ func listening(t *testing.T, c *exec.Cmd) {
 	}
 	t.Cleanup(func() { _ = l.Close() })
 	c.Env = append(c.Environ(), fmt.Sprintf("LISTENS=%d", l.Addr().(*net.TCPAddr).Port))
-}
-
-// cannotFill has this kernel look like one that cannot restore accept queues, which does not matter on a source.
-func cannotFill(t *testing.T, _ *exec.Cmd) {
-	before := netsock.CanFillListeners
-	netsock.CanFillListeners = func() error { return errors.ErrUnsupported }
-	t.Cleanup(func() { netsock.CanFillListeners = before })
 }
 
 // listeningAbstract accepts connections of a unix socket with an abstract name.
@@ -412,7 +404,6 @@ while not signal.sigpending(): pass`, nil, "timer_getoverrun(2)"},
 		{"UDP sockets of one port", nil, `s, u = (socket.socket(type=socket.SOCK_DGRAM) for _ in "su"); [(x.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1), x.bind(("127.0.0.1", s.getsockname()[1]))) for x in (s, u)]`, nil, "may be distributed differently|2 UDP sockets"},
 		{"connection that has ended", nil, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept(); a.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)); a.close(); s.close()`, nil, "1 TCP connections"},
 		{"connection that has timed out", nil, `import select; s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); a, _ = s.accept(); s.close(); f = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0)); a.setsockopt(socket.SOL_SOCKET, 26, struct.pack("H6xQ", 1, ctypes.addressof(f))); c.setsockopt(6, socket.TCP_USER_TIMEOUT, 1); c.send(b"x"); select.select([c], [], []); a.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)); a.close()`, nil, "ECONNRESET|1 TCP connections"},
-		{"clients that wait, on a kernel that could not restore them", cannotFill, `s = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(s.getsockname()); c.close()`, nil, "1 connections are in the accept queue of"},
 		{"file of the kernel's", nil, `m = open("/proc/self/mem", "rb"); i = open("/proc/meminfo")` + leftBehindWithout(`m.close(); i.close(); i = open("/proc/meminfo")`), nil, "(/proc/meminfo) will describe the destination host"},
 		{"file of the kernel's, for writing", nil, `m = open("/proc/self/mem", "rb+", 0)`, []blocker{{migrate.CodeDescriptor, "/mem"}}, ""},
 		{"file of the kernel's about another process", nil, `m = open("/proc/%d/stat" % os.getppid())`, []blocker{{migrate.CodeDescriptor, "/stat"}}, ""},

@@ -76,7 +76,7 @@ func (m *Migration) forwardSoon() {
 
 // askListeners finds out which unaccepted connections the destination can take over.
 func (m *Migration) askListeners(ctx context.Context, heard *replies) error {
-	if m.plan.Checkpoint {
+	if m.plan.Checkpoint || !m.network.HoldsPackets() {
 		return nil
 	}
 	if err := m.stream.sender.Message(ctx, wire.KindBarrier, wire.EncodeBarrier(wire.AskListeners)); err != nil {

@@ -124,9 +124,6 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events, base
 	if err := cmp.Or(m.askCompares(ctx, heard), m.awaitServer(ctx)); err != nil {
 		return err
 	}
-	if err := m.askListeners(ctx, heard); err != nil {
-		return err
-	}
 	if err := m.stream.sendBase(ctx, heard, base); err != nil {
 		return err
 	}
@@ -136,6 +133,9 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events, base
 	}
 	for try := 1; ; try++ {
 		if err := m.network.PrepareStaying(); err != nil {
+			return err
+		}
+		if err := m.askListeners(ctx, heard); err != nil {
 			return err
 		}
 		if err := m.flush(ctx, flushPatience); err != nil { // what is left when it is time to freeze is little

@@ -74,8 +74,9 @@ func (d *Deferred) Drain(held func(local, remote netip.AddrPort) bool) (waiting 
 	return d.drain(held, false)
 }
 
-// DrainHalfOpen does the same for handshakes in any stage. The result is for [Filler.PutHalfOpen].
-func (d *Deferred) DrainHalfOpen(held func(local, remote netip.AddrPort) bool) (begun []*tcprepair.Socket, lost []error) {
+// ListHalfOpen reads handshakes in any stage for [Filler.PutHalfOpen], and leaves them as they are. Call it as soon as
+// their packets are held: the kernel forgets a handshake when it cannot retransmit the SYN-ACK.
+func (d *Deferred) ListHalfOpen(held func(local, remote netip.AddrPort) bool) (begun []*tcprepair.Socket, lost []error) {
 	return d.drain(held, true)
 }
 
@@ -110,7 +111,7 @@ func (d *Deferred) drain(held func(local, remote netip.AddrPort) bool, halfOpen 
 		if l.capable.Number(data) != 0 || l.micro.Number(data) != 0 {
 			err = fmt.Errorf("a connection with MPTCP or microsecond timestamps %w", tcprepair.ErrUnsupported)
 		}
-		if err == nil {
+		if err == nil && !halfOpen {
 			err = forget(diag, s, uint32(l.device.Number(data)))
 		}
 		if err != nil {

@@ -52,7 +52,7 @@
 //
 // # Half-open connections
 //
-// Connections whose handshake is not over are not in the queue. Deferred.DrainHalfOpen reads them, and
+// Connections whose handshake is not over are not in the queue. Deferred.ListHalfOpen reads them, and
 // Filler.PutHalfOpen repeats their SYNs, so that each peer can complete its handshake on the destination.
 //
 // # Listeners that wait for data

@@ -26,7 +26,7 @@ const (
 	timeWait    tcprepair.State = unix.BPF_TCP_TIME_WAIT
 )
 
-// PutHalfOpen recreates a handshake that [Deferred.DrainHalfOpen] has returned. The listener goes on with it as with any
+// PutHalfOpen recreates a handshake that [Deferred.ListHalfOpen] has returned. The listener goes on with it as with any
 // other: the peer's acknowledgement completes it, and the SYN-ACK is retransmitted until then. The conditions of
 // [Filler.Put] apply, and [HalfOpenSupported] must have succeeded.
 func (f *Filler) PutHalfOpen(listener int, s *tcprepair.Socket) error {
@@ -110,12 +110,14 @@ func HalfOpenSupported() error {
 	if err = f.request(s, ""); err == nil {
 		err = s.Inject(s.Receive.Seq, nil, false)
 	}
-	if err == nil {
-		if err = f.awaitState(s, tcprepair.Established, 0); errors.Is(err, errLate) {
-			err = fmt.Errorf("restoring half-open connections needs Linux 6.10 or later: %w", errors.ErrUnsupported)
-		}
+	// When the reset has taken effect, so has the acknowledgement. A connection that was reset stays in the queue.
+	if err := errors.Join(err, s.InjectReset(), f.awaitState(s, 0, 0)); err != nil {
+		return err
 	}
-	return errors.Join(err, s.InjectReset())
+	if queued, err := readable(listener); queued || err != nil {
+		return err
+	}
+	return fmt.Errorf("restoring half-open connections needs Linux 6.10 or later: %w", errors.ErrUnsupported)
 }
 
 func listenAtLoopback(prepare func(fd int) error) (int, netip.AddrPort, error) {

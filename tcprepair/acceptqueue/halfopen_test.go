@@ -70,9 +70,12 @@ func testHalfOpen(t *testing.T, d *Deferred, k kind, answered bool) {
 		hear()
 		c.write([]byte("hello"))
 	}
-	halfOpen, lost := d.DrainHalfOpen(func(_, remote netip.AddrPort) bool { return remote == c.local() })
+	halfOpen, lost := d.ListHalfOpen(func(_, remote netip.AddrPort) bool { return remote == c.local() })
 	if len(halfOpen) != 1 || len(lost) != 0 {
 		t.Fatalf("%d handshakes, lost: %v", len(halfOpen), lost)
+	}
+	if err := forget(diag, halfOpen[0], 0); err != nil {
+		t.Fatal(err)
 	}
 	l.close()
 	if k.protocol == unix.IPPROTO_TCP { // the destination would choose another window scale

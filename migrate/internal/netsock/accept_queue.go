@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -35,8 +36,17 @@ import (
 // CanFillListeners says why this kernel cannot do that as a destination; nil: it can.
 var CanFillListeners = sync.OnceValue(acceptqueue.Supported)
 
-// CanRestoreHalfOpen does the same for handshakes that are not complete.
-var CanRestoreHalfOpen = sync.OnceValue(acceptqueue.HalfOpenSupported)
+// CanRestoreHalfOpen does the same for handshakes that are not complete. Only a success is remembered.
+func CanRestoreHalfOpen() error {
+	if restoresHalfOpen.Load() {
+		return nil
+	}
+	err := acceptqueue.HalfOpenSupported()
+	restoresHalfOpen.Store(err == nil)
+	return err
+}
+
+var restoresHalfOpen atomic.Bool
 
 // CheckAcceptQueues warns if this host could not take over the connections that wait in the image's listeners.
 func CheckAcceptQueues(c *kind.Check) {

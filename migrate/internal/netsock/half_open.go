@@ -9,48 +9,52 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
-	"github.com/pagurus-project/pagurus/tcprepair/forward"
 )
 
 // mostHalfOpen bounds the downtime that a SYN flood can add.
 const mostHalfOpen = 500
 
-// AddHalfOpen counts the handshakes with other hosts at service addresses as waiting, and returns them.
-func (u *Unsettled) AddHalfOpen(listeners []netip.AddrPort, along []netip.Prefix) (halfOpen []forward.Flow) {
+// HalfOpen are the handshakes with other hosts that were in progress at service addresses when the hold began.
+type HalfOpen struct {
+	sockets []*tcprepair.Socket
+	lost    []error
+}
+
+// ListHalfOpen reads them.
+func ListHalfOpen(reader *acceptqueue.Deferred, along []netip.Prefix) (h HalfOpen) {
+	h.sockets, h.lost = reader.ListHalfOpen(func(local, remote netip.AddrPort) bool {
+		return IsAmong(along, local.Addr()) && !IsAmong(along, remote.Addr())
+	})
+	h.sockets = h.sockets[:min(len(h.sockets), mostHalfOpen)]
+	return h
+}
+
+// AddHalfOpen counts them as waiting.
+func (u *Unsettled) AddHalfOpen(h HalfOpen) {
 	counted := hostnet.SetOf(u.deferred)
-	for _, f := range u.begun {
-		heard := slices.ContainsFunc(listeners, func(l netip.AddrPort) bool { return hears(l, f.Local) })
-		if !heard || !IsAmong(along, f.Local.Addr()) || IsAmong(along, f.Remote.Addr()) || len(halfOpen) == mostHalfOpen {
-			continue
-		}
-		halfOpen = append(halfOpen, f)
-		if !counted[f] {
+	for _, s := range h.sockets {
+		if f := hostnet.FlowOf(s); !counted[f] {
 			u.deferred, u.Waiting = append(u.deferred, f), append(u.Waiting, ends(f))
 		}
 	}
-	return halfOpen
 }
 
-// DrainHalfOpen adds the handshakes of AddHalfOpen to the result of DrainListeners, unless that has them already.
-func DrainHalfOpen(m *image.Image, queues *image.AcceptQueues, reader *acceptqueue.Deferred, flows []forward.Flow) {
-	if len(flows) == 0 {
-		return
-	}
-	wanted := hostnet.SetOf(flows)
-	for _, f := range hostnet.Queued(queues) {
-		delete(wanted, f)
-	}
-	listeners := listenersWith(m, func(s *tcprepair.Socket) bool { return s.State == tcprepair.Listen })
-	begun, errs := reader.DrainHalfOpen(func(local, remote netip.AddrPort) bool {
-		return wanted[forward.Flow{Local: local, Remote: remote}] && listeners.hearing(local) != nil
-	})
-	for _, err := range errs {
+// AddTo adds them to the result of DrainListeners, unless that has them already.
+func (h HalfOpen) AddTo(queues *image.AcceptQueues, m *image.Image) {
+	for _, err := range h.lost {
 		queues.Lost = append(queues.Lost, err.Error())
 	}
-	for _, s := range begun {
-		at := listeners.hearing(hostnet.FlowOf(s).Local)
-		s.InheritKey(at.TCP)
-		queues.Queues = append(queues.Queues, image.AcceptQueue{PID: at.PID, FD: at.FD, Connections: []*tcprepair.Socket{s}, HalfOpen: true})
+	if len(h.sockets) == 0 {
+		return
+	}
+	drained := hostnet.SetOf(hostnet.Queued(queues))
+	listeners := listenersWith(m, func(s *tcprepair.Socket) bool { return s.State == tcprepair.Listen })
+	for _, s := range h.sockets {
+		f := hostnet.FlowOf(s)
+		if at := listeners.hearing(f.Local); at != nil && !drained[f] {
+			s.InheritKey(at.TCP)
+			queues.Queues = append(queues.Queues, image.AcceptQueue{PID: at.PID, FD: at.FD, Connections: []*tcprepair.Socket{s}, HalfOpen: true})
+		}
 	}
 }
 

@@ -129,7 +129,7 @@ func (n *Network) SettleConnections(ctx context.Context) error {
 		patience = drainStalls
 	}
 	unsettled := func(u netsock.Unsettled) []string {
-		n.closing, queued = len(n.stuckClosed(u)) > 0, len(u.Waiting)+len(u.Stuck)
+		n.closing, n.shaking, queued = len(n.stuckClosed(u)) > 0, len(u.Handshakes) > 0, len(u.Waiting)+len(u.Stuck)
 		return slices.Concat(u.Handshakes, u.Waiting, u.Stuck)
 	}
 	// Nothing joins the accept queues now. If they cannot migrate, wait for as long as the program empties them.
@@ -174,6 +174,7 @@ type begun struct {
 	unowned   netsock.Unowned // since then
 	timeWaits image.TimeWaits
 	orphans   []*tcprepair.Socket
+	halfOpen  netsock.HalfOpen
 	err       error
 }
 
@@ -196,6 +197,9 @@ func (n *Network) BeginHold(ctx context.Context) error {
 		b := begun{err: n.hold.Begin()}
 		if b.err == nil {
 			var listing sync.WaitGroup
+			if n.MovesHalfOpen && n.shaking {
+				listing.Go(func() { b.halfOpen = netsock.ListHalfOpen(n.Deferred, n.Addresses) })
+			}
 			listing.Go(func() { b.timeWaits = n.listTimeWaits() })
 			listing.Go(func() { b.orphans = n.listOrphans() })
 			b.unowned, b.err = netsock.ListUnowned()
@@ -235,9 +239,8 @@ func (n *Network) MustBeSettled(img *image.Image) error {
 	} else if n.Deferred != nil {
 		u.AddDeferred(n.image, n.Addresses)
 	}
-	if n.MovesHalfOpen {
-		n.halfOpen = u.AddHalfOpen(listeners, n.Addresses)
-	}
+	n.halfOpen = b.halfOpen
+	u.AddHalfOpen(b.halfOpen)
 	u.AddUnfillable(n.image)
 	var orphans []orphan.Ends
 	for _, s := range b.orphans {

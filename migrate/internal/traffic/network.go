@@ -54,6 +54,7 @@ type Network struct {
 	hold       *hold.Hold // nil if there are none
 	begun      chan begun // non-nil while the hold is starting in the background
 	closing    bool       // the program closed connections just before the freeze
+	shaking    bool       // handshakes were in progress just before the freeze
 	forwarding *hold.Hold // the hold, after the commit
 
 	// Addresses that do not migrate.
@@ -65,9 +66,12 @@ type Network struct {
 	// Accept queues.
 	queued   []forward.Flow      // all queued connections that migrate
 	guests   []forward.Flow      // those at addresses that do not migrate
-	halfOpen []forward.Flow      // those whose handshakes are not complete
+	halfOpen netsock.HalfOpen    // those whose handshakes are not complete
 	waiting  *image.AcceptQueues // accepted on behalf of the destination
 }
+
+// HoldsPackets reports a tree with service addresses or TCP sockets. It is known after PrepareStaying.
+func (n *Network) HoldsPackets() bool { return n.hold != nil || n.staying != nil }
 
 // Silence has the peers not hear of the end of connections that live at the destination by now.
 func (n *Network) Silence() {
@@ -96,7 +100,7 @@ func (n *Network) AfterKill(ctx context.Context) (err error) {
 // DrainListeners accepts the queued connections on behalf of the destination.
 func (n *Network) DrainListeners() *image.AcceptQueues {
 	n.waiting = netsock.DrainListeners(n.image, n.guests, n.Deferred)
-	netsock.DrainHalfOpen(n.image, n.waiting, n.Deferred, n.halfOpen)
+	n.halfOpen.AddTo(n.waiting, n.image)
 	return n.waiting
 }
 
