@@ -56,6 +56,9 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 
 	// 2. Activate sockets and publish files. Losses are reported but do not keep the
 	// process from running. After a thaw the sockets belong to the program.
+	if !again { // after an attempt to publish, staged files are rightly gone
+		s.lose([]error{s.plan.Staging.CheckIntact()})
+	}
 	if !s.plan.Thawed {
 		lifecycle.BeforeThaw(&s.arrival, lifecycle.Commit{
 			Repeated: again, Prestaged: &s.early, Namespace: s.namespace(),
@@ -86,7 +89,8 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	// 5. Finish the work that need not add to the downtime.
 	_ = s.save() // that it was thawed: or the next agent goes by the group
 	lifecycle.AfterThaw(&s.arrival, s.lose)
-	s.lose([]error{s.files.releaseStorage()})
+	rescued, left := s.files.releaseStorage()
+	s.lose([]error{rescued, left})
 	r := Ran{Detail: lostText(s.plan.Lost)}
 	s.tidy()
 	if !s.preparedAt.IsZero() {

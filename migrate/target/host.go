@@ -38,6 +38,7 @@ type Host struct {
 	users   []uint32             // whose processes alone it takes (Admit); none: all
 	kept    string               // a directory that outlives the boot; "": there is none (Keep)
 	pagers  pagers
+	claims  claims
 
 	// What goes on for a while after a process has arrived, until alive ends.
 	background sync.WaitGroup

@@ -35,9 +35,11 @@ func (set *fileSet) recordSwaps() error {
 }
 
 // releaseStorage ends the handling of local data, after a commit or an abort. It may be repeated.
-func (set *fileSet) releaseStorage() error {
+// rescued reports old content that was in use when it was replaced, and left a failure to delete the rest.
+func (set *fileSet) releaseStorage() (rescued, left error) {
 	set.stage.Release()
 	set.storage = storage{}
+	set.host.claims.release(set.plan.Migration)
 	swaps, record := set.plan.Staging.Swaps, set.swapsPath()
 	if set.plan.Committed {
 		for _, swap := range swaps {
@@ -48,16 +50,28 @@ func (set *fileSet) releaseStorage() error {
 		}
 	}
 	if len(swaps) == 0 {
-		return nil
+		return nil, nil
 	}
+	swaps, rescued = rescue(swaps)
 	done := make(chan error, 1)
 	set.host.background.Go(func() { done <- set.host.purge(swaps, record) })
 	select {
-	case err := <-done:
-		return err
+	case left = <-done:
 	case <-time.After(purgeWait):
-		return nil
 	}
+	return rescued, left
+}
+
+// rescue returns the swaps whose old content may be deleted, and why the others' may not.
+func rescue(swaps []replace.Swap) (unused []replace.Swap, rescued error) {
+	for _, swap := range swaps {
+		if err := swap.Rescue(); err != nil {
+			rescued = errors.Join(rescued, err)
+		} else {
+			unused = append(unused, swap)
+		}
+	}
+	return unused, rescued
 }
 
 func (h *Host) purge(swaps []replace.Swap, record string) (err error) {
@@ -76,7 +90,8 @@ func (h *Host) resumePurges() {
 	for _, record := range records {
 		var swaps []replace.Swap
 		if data, err := os.ReadFile(record); err == nil && json.Unmarshal(data, &swaps) == nil {
-			_ = h.purge(swaps, record)
+			unused, _ := rescue(swaps)
+			_ = h.purge(unused, record)
 		}
 	}
 }

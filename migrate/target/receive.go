@@ -226,6 +226,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 		return false, err
 	}
 	preparing.Go(func() error { return s.network.prepareQueues(m) })
+	preparing.Go(s.checkUnused)
 	if err = s.network.beginHold(m); err == nil {
 		err = s.withPostCopy(ctx, func() error { return s.build(ctx, m) })
 	}

@@ -81,7 +81,8 @@ func (s *Shell) clear() error {
 		err = errors.Join(err, ipc.RemoveSegmentsOf(s.plan.Creator, s.plan.Segments), s.plan.IPC.Remove(), s.files.discardFiles())
 	}
 	s.tidy()
-	return errors.Join(err, s.files.releaseStorage())
+	rescued, left := s.files.releaseStorage()
+	return errors.Join(err, rescued, left)
 }
 
 // tidy takes away what was needed until the decision: late segments soon.

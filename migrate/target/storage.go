@@ -47,6 +47,9 @@ type probe struct {
 func (h *Host) newStorage(inventory *image.Image, o migrate.Options, m *Managed) (kind.Storage, error) {
 	report, err := datadir.Attached(inventory)
 	s := kind.Storage{Report: report, Directories: o.CarryDirectories}
+	if m != nil {
+		s.Own = []int{m.Placeholder}
+	}
 	if report != nil {
 		s.Stale, s.Proofs = stale.In(h.kept).Index(), new(sharedfs.Proofs)
 		s.Stale.Fresh, err = disposable(inventory.Workload, m)
@@ -103,6 +106,9 @@ func (set *fileSet) settleStorage(ctx context.Context, payload []byte) error {
 			return err
 		}
 	}
+	if err := set.host.claims.take(set.plan.Migration, set.storage.Trees); err != nil {
+		return err
+	}
 	if set.carries() {
 		if set.storage.mirror, err = set.stage.Mirror(&set.storage.Storage); err != nil {
 			return err
@@ -123,6 +129,10 @@ func (set *fileSet) settleStorage(ctx context.Context, payload []byte) error {
 
 func (set *fileSet) recheckStorage(ctx context.Context) error {
 	c := set.newCheck(ctx)
+	var err error
+	if c.Storage.Own, err = set.group.Processes(); err != nil {
+		return err
+	}
 	if lifecycle.CheckStorage(c); len(c.Blockers) > 0 {
 		return fmt.Errorf("the hosts do not share the process's storage: %v", c.Blockers[0])
 	}

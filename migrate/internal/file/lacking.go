@@ -215,6 +215,7 @@ func Comes(c *kind.Check, path string) bool {
 
 // CheckCarried says what goes along, and whether there is room for it.
 func CheckCarried(c *kind.Check) {
+	checkPublishing(c)
 	checkSpace(c)
 	var names, nfs []string
 	var held uint64

@@ -2,12 +2,12 @@ package file
 
 import (
 	"cmp"
-	"os"
+	"errors"
+	"maps"
 	"slices"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
@@ -57,42 +57,49 @@ func checkConflicts(c *kind.Check, g *replace.Guard) {
 	default:
 		c.Block(migrate.CodeFileDiffers, "move them away on the destination, or replace them (--carry-files=overwrite)", "carrying %s would replace files that differ on the destination: %s", g.Path, listOf(g.Differing, maxConflicts))
 	}
-	if !g.Exists {
-		return
+	if len(g.Protected) > 0 {
+		c.Block(migrate.CodeCarried, "clear the flags there with chattr -ia", "cannot replace immutable or append-only files on the destination: %s", someOf(g.Protected))
 	}
-	pids, _ := procfs.All()
-	for _, pid := range slices.DeleteFunc(pids, func(pid int) bool { return pid == os.Getpid() }) {
-		checkUser(c, procfs.Process{PID: pid}, g)
+	uses, err := g.Uses()
+	if err != nil {
+		c.Block(migrate.CodeFileNotShared, "try again", "cannot tell whether %s is in use on the destination: %v", g.Path, err)
+	}
+	if at := slices.IndexFunc(uses, func(u replace.Use) bool { return u.Hidden }); at >= 0 {
+		c.Warn(migrate.CodeCarried, "make sure that it does not", "cannot tell whether process %d on the destination uses %s: the agent may not inspect it", uses[at].PID, g.Path)
+	}
+	g.InPlace = g.InPlace || slices.ContainsFunc(uses, func(u replace.Use) bool { return u.Top })
+	if o := g.Conflict(uses, c.Storage.Own); o != nil {
+		c.Block(migrate.CodeFileNotShared, o.Hint, "%s", o.Detail)
 	}
 }
 
 // maxConflicts is the number of paths that a finding lists.
 const maxConflicts = 20
 
-// checkUser looks at how a process of this host uses a directory that is to be replaced.
-func checkUser(c *kind.Check, p procfs.Process, g *replace.Guard) {
-	inside := func(path, link string) bool { return datadir.Contains(g.Path, path) && kind.SamePath(path, link) }
-	switch cwd, _ := p.Link("cwd"); {
-	case !inside(cwd, p.Path("cwd")):
-	case cwd == g.Path:
-		g.InPlace = true
-	default:
-		c.Warn(migrate.CodeCarried, "have it change into the directory again", "the working directory of process %d on the destination, %s, is replaced", p.PID, cwd)
+// checkPublishing reports what would keep carried files from being renamed into place after the commit.
+func checkPublishing(c *kind.Check) {
+	dirs := make(map[string]bool)
+	var errs []error
+	for _, f := range c.Lacking {
+		dirs[stage.NearestDirectory(f.Path)] = true
+		errs = append(errs, replace.CheckEntry(f.Path))
 	}
-	links, _ := p.FDLinks() // it may have exited
-	for _, l := range links {
-		if !inside(l.Target, l.Path) {
-			continue
+	for _, g := range c.Storage.Trees {
+		if !g.InPlace {
+			dirs[stage.NearestDirectory(g.Path)] = true
+		} else if len(g.Protected) == 0 { // checkConflicts reports those
+			dirs[g.Path] = true
 		}
-		if info, err := p.FDInfo(l.FD); err != nil || info.Flags&unix.O_ACCMODE == unix.O_RDONLY {
-			continue
+	}
+	for _, dir := range slices.Sorted(maps.Keys(dirs)) {
+		errs = append(errs, replace.CheckDirectory(dir))
+	}
+	for _, err := range errs {
+		if o, ok := errors.AsType[*replace.Obstacle](err); ok {
+			c.Block(migrate.CodeCarried, o.Hint, "%s", o.Detail)
+		} else if err != nil {
+			c.Block(migrate.CodeCarried, "make it accessible to the destination's agent", "%v", err)
 		}
-		report := c.Block
-		if c.Carry == migrate.CarryOverwrite {
-			report = c.Warn
-		}
-		report(migrate.CodeFileNotShared, "stop that process, or accept that its later writes are lost (--carry-files=overwrite)", "process %d on the destination has %s open for writing, which the migration replaces", p.PID, l.Target)
-		return
 	}
 }
 
@@ -126,8 +133,7 @@ func checkSpace(c *kind.Check) {
 			continue
 		}
 		switch free := fs.Bavail * uint64(fs.Bsize); {
-		case fs.Flags&unix.ST_RDONLY != 0:
-			c.Block(migrate.CodeCarried, "mount it read-write, or choose another host", "%s is read-only on the destination", n.dir)
+		case fs.Flags&unix.ST_RDONLY != 0: // checkPublishing reports it
 		case fs.Blocks > 0 && n.bytes > free:
 			c.Block(migrate.CodeMemory, hint, "the carried files need %d MiB of space, but only %d MiB are free in %s on the destination", (n.bytes+1<<20-1)>>20, free>>20, n.dir)
 		case fs.Files > 0 && n.files > fs.Ffree:

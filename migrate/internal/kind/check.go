@@ -47,6 +47,7 @@ type Storage struct {
 	Directories []string         // that the user asked to carry
 	Stale       *stale.Index     // copies that earlier migrations left here
 	Proofs      *sharedfs.Proofs // nil: the source cannot answer probes
+	Own         []int            // processes of this host that belong to the migration
 
 	// Results of a check:
 	Trees    []*replace.Guard // the directories that are carried, as they are not shared

@@ -28,7 +28,10 @@ type Guard struct {
 	Differing []string // entries that the source has with other content
 	Extra     []string // entries that the source does not have
 	Mounts    []string
+	Protected []string // immutable or append-only
 
+	contents   contents
+	current    int             // entries other than directories that are not stale
 	seen       map[uint64]bool // fingerprints
 	unverified map[uint64]bool // paths that equal the source's only by size and time
 	watcher    *dirwatch.Watcher
@@ -51,12 +54,20 @@ func NewGuard(tree *image.Tree, copies *stale.Index) (*Guard, error) {
 	source := parseManifest(tree.Manifest)
 	return g, fsmeta.Walk(g.Path, func(e *fsmeta.Entry) error {
 		g.seen[stale.Fingerprint(e.Path, &e.Info)] = true
+		g.contents.add(e)
+		if e.Protected {
+			g.Protected = append(g.Protected, e.Path)
+		}
+		isStale := copies.Matches(e.Path, &e.Info)
+		if !isStale && !e.IsDir() {
+			g.current++
+		}
 		switch theirs, has := source[hashString(e.Path)]; {
 		case e.Path == g.Path:
 			g.Exists, g.InPlace = true, e.MountPoint
 		case e.Foreign:
 			g.Mounts = append(g.Mounts, e.Path)
-		case copies.Matches(e.Path, &e.Info):
+		case isStale:
 			g.Stale++
 		case e.IsDir() && e.Path == filepath.Join(g.Path, lostAndFound):
 		case !has:

@@ -44,7 +44,7 @@ func TestGuard(t *testing.T) {
 	}
 }
 
-// Publish is repeated after a crash, and Purge keeps what was written after the approval.
+// Publish is repeated after a crash, and Rescue keeps what was written after the approval.
 func TestSwap(t *testing.T) {
 	for _, tt := range []struct{ inPlace, late bool }{{false, false}, {true, false}, {false, true}, {true, true}} {
 		t.Run(fmt.Sprintf("%+v", tt), func(t *testing.T) {
@@ -62,9 +62,10 @@ func TestSwap(t *testing.T) {
 				must(t, s.Publish(int(staging.Fd()), int(parent.Fd())))
 			}
 			must(t, staging.Close(), parent.Close())
-			err := s.Purge()
+			err := s.Rescue()
+			must(t, s.Purge())
 			if (err != nil) != tt.late {
-				t.Errorf("Purge: %v", err)
+				t.Errorf("Rescue: %v", err)
 			}
 			if kept := s.Parent() + "/data.replaced-x"; tt.late {
 				must(t, os.Remove(kept+"/old"), os.Remove(kept))

@@ -47,7 +47,7 @@ func (s *Swap) Publish(staging, parent int) error {
 		return ignoreAbsent(err) // done before
 	}
 	name := filepath.Base(string(s.Path))
-	if err := ignoreAbsent(unix.Renameat(parent, name, parent, s.trash())); err != nil {
+	if err := ignoreAbsent(s.retire(parent, name, parent, s.trash())); err != nil {
 		return err
 	}
 	return unix.Renameat(staging, s.Staged, parent, name)
@@ -71,17 +71,14 @@ func (s *Swap) publishEntries(staging, dir int) error {
 	defer unix.Close(copied)
 	info, statErr := fsmeta.Stat(copied, "")
 	meta, metaErr := fsmeta.Read(copied, &info)
-	if err := errors.Join(statErr, metaErr, moveEntries(copied, dir, "")); err != nil {
+	if err := errors.Join(statErr, metaErr, moveEntries(copied, dir, "", unix.Renameat)); err != nil {
 		return err
 	}
 	return meta.Apply(dir)
 }
 
 func (s *Swap) moveToTrash(dir int) error {
-	if err := unix.Mkdirat(dir, s.trash(), 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	trash, err := fsmeta.Open(dir, s.trash(), unix.O_PATH|unix.O_DIRECTORY)
+	trash, err := makeTrash(dir, s.trash())
 	if err != nil {
 		return err
 	}
@@ -93,22 +90,116 @@ func (s *Swap) moveToTrash(dir int) error {
 		}
 		unix.Close(fd)
 	}
-	return moveEntries(dir, trash, keep)
+	return moveEntries(dir, trash, keep, s.retire)
 }
 
-func moveEntries(from, to int, except string) error {
+// retire moves an old entry to the trash. The kernel refuses to rename a directory of an overlay's
+// lower layer, or one with another quota project, so such a directory is emptied and removed.
+func (s *Swap) retire(from int, name string, to int, newName string) error {
+	if err := unix.Renameat(from, name, to, newName); !errors.Is(err, unix.EXDEV) {
+		return err
+	}
+	return s.dismantle(from, name, to, newName)
+}
+
+// dismantle removes an entry without renaming it, which would copy a file up from a lower layer.
+// Only files that were written after the approval go to the trash.
+func (s *Swap) dismantle(from int, name string, to int, newName string) error {
+	switch info, err := fsmeta.Stat(from, name); {
+	case err != nil:
+		return err
+	case s.writtenLate(&info):
+		return unix.Renameat(from, name, to, newName)
+	case !info.IsDir():
+		return unix.Unlinkat(from, name, 0)
+	}
+	dir, err := fsmeta.Open(from, name, unix.O_PATH|unix.O_DIRECTORY)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(dir)
+	trash, err := makeTrash(to, newName)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(trash)
+	if err := moveEntries(dir, trash, "", s.retireFromLayer); err != nil {
+		return err
+	}
+	return unix.Unlinkat(from, name, unix.AT_REMOVEDIR)
+}
+
+// retireFromLayer is retire for an entry of a directory that cannot be renamed. Its subdirectories often can be.
+func (s *Swap) retireFromLayer(from int, name string, to int, newName string) error {
+	if info, err := fsmeta.Stat(from, name); err == nil && info.IsDir() {
+		return s.retire(from, name, to, newName)
+	}
+	return s.dismantle(from, name, to, newName)
+}
+
+func (s *Swap) writtenLate(info *fsmeta.Info) bool {
+	return info.Type() == unix.S_IFREG && min(info.MTime, info.CTime) > s.Approved
+}
+
+func makeTrash(dir int, name string) (int, error) {
+	if err := unix.Mkdirat(dir, name, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return -1, err
+	}
+	return fsmeta.Open(dir, name, unix.O_PATH|unix.O_DIRECTORY)
+}
+
+func moveEntries(from, to int, except string, move func(from int, name string, to int, newName string) error) error {
 	names, err := fsmeta.Names(from)
 	for _, name := range slices.DeleteFunc(names, func(name string) bool { return name == except }) {
-		if err := unix.Renameat(from, name, to, name); err != nil {
+		if err := move(from, name, to, name); err != nil {
 			return &os.PathError{Op: "rename", Path: name, Err: err}
 		}
 	}
 	return err
 }
 
-// Purge deletes the old content. If a file in it was written after it had been
-// approved, Purge keeps all of it and returns an error that says where.
+// Rescue keeps the old content from Purge if a file in it was written after it had been approved,
+// or if a process uses it. It then returns an error that says where the content is.
+func (s *Swap) Rescue() error {
+	return s.inParent(func(parent int, id string) error {
+		var old contents
+		why := ""
+		err := fsmeta.Walk(filepath.Join(s.Parent(), s.trash()), func(e *fsmeta.Entry) error {
+			if old.add(e); e.Foreign || s.writtenLate(&e.Info) {
+				why = "was modified on the destination just before it was replaced"
+			}
+			return nil
+		})
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		uses, usesErr := old.uses()
+		uses = slices.DeleteFunc(uses, func(u Use) bool { return u.Hidden }) // preflight has warned of them
+		switch err = errors.Join(err, usesErr); {
+		case err != nil:
+			why = fmt.Sprintf("was replaced, but could not be checked for late changes (%v)", err)
+		case len(uses) > 0:
+			why = fmt.Sprintf("was replaced while process %d on the destination was using it", uses[0].PID)
+		case why == "":
+			return nil
+		}
+		kept := filepath.Base(string(s.Path)) + ".replaced-" + id
+		return errors.Join(
+			fmt.Errorf("%s %s; its old content is in %s", s.Path, why, filepath.Join(s.Parent(), kept)),
+			unix.Renameat(parent, s.trash(), parent, kept),
+		)
+	})
+}
+
+// Purge deletes the old content. Call it only after Rescue has returned nil.
 func (s *Swap) Purge() error {
+	return s.inParent(func(parent int, _ string) error {
+		return os.RemoveAll(filepath.Join(fsmeta.Path(parent), s.trash()))
+	})
+}
+
+// inParent calls f with the open Parent, if it exists, and the unique part of the staging name.
+func (s *Swap) inParent(f func(parent int, id string) error) error {
 	id, ours := strings.CutPrefix(s.Staged, fsmeta.StagingPrefix)
 	if !ours || strings.Contains(id, "/") {
 		return fmt.Errorf("invalid staging name %q", s.Staged)
@@ -120,24 +211,7 @@ func (s *Swap) Purge() error {
 		return err
 	}
 	defer unix.Close(fd)
-	errWritten := errors.New("written late")
-	err = fsmeta.Walk(filepath.Join(s.Parent(), s.trash()), func(e *fsmeta.Entry) error {
-		if e.Foreign || e.Type() == unix.S_IFREG && min(e.MTime, e.CTime) > s.Approved {
-			return errWritten
-		}
-		return nil
-	})
-	if errors.Is(err, errWritten) {
-		kept := filepath.Base(string(s.Path)) + ".replaced-" + id
-		return errors.Join(
-			fmt.Errorf("%s was modified on the destination just before it was replaced; its old content is in %s", s.Path, filepath.Join(s.Parent(), kept)),
-			unix.Renameat(fd, s.trash(), fd, kept),
-		)
-	}
-	if err != nil {
-		return ignoreAbsent(err)
-	}
-	return os.RemoveAll(filepath.Join(fsmeta.Path(fd), s.trash()))
+	return f(fd, id)
 }
 
 func ignoreAbsent(err error) error {

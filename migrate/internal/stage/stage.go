@@ -16,6 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
+	"github.com/pagurus-project/pagurus/migrate/internal/replace"
 )
 
 // A Stage makes ready what comes along with a process, as its Staging says. On a nil one there is nothing.
@@ -111,6 +112,11 @@ func (s *Stage) Enter(paths ...string) error {
 	}
 	if len(tops) == 0 {
 		return nil
+	}
+	for _, top := range tops {
+		if err := replace.CheckDirectory(top); err != nil { // an append-only one would keep ours for ever
+			return err
+		}
 	}
 	for _, top := range tops {
 		s.plan.Dirs = append(s.plan.Dirs, []byte(top))

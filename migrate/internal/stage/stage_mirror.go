@@ -37,8 +37,25 @@ func (s *Stage) Mirror(storage *kind.Storage) (*mirror.Receiver, error) {
 	if err := s.Enter(anchors...); err != nil {
 		return nil, err
 	}
+	if err := s.probeSwaps(); err != nil {
+		return nil, err
+	}
 	s.mirror = mirror.NewReceiver(config)
 	return s.mirror, nil
+}
+
+// probeSwaps tries the rename that will publish each carried directory.
+func (s *Stage) probeSwaps() error {
+	for _, swap := range s.plan.Swaps {
+		pool, err := openDirectory(string(swap.Pool))
+		if err == nil {
+			err = errors.Join(replace.Probe(s.ours[string(swap.Pool)], pool, s.plan.probe()), unix.Close(pool))
+		}
+		if err != nil {
+			return fmt.Errorf("cannot carry %s to the destination: %w", swap.Path, err)
+		}
+	}
+	return nil
 }
 
 // anchor returns the path next to which a file is staged.
@@ -113,10 +130,18 @@ func (s *Stage) adopt(objects []image.Object, names [][]string) error {
 	return nil
 }
 
-// approveReplacements checks, in the freeze, that what is about to be replaced still may be.
+// approveReplacements checks, in the freeze, that what is about to be replaced still may be, and that Publish can do it.
 func (s *Stage) approveReplacements() error {
+	if err := s.plan.CheckIntact(); err != nil {
+		return err
+	}
+	for dir := range s.ours {
+		if err := replace.CheckDirectory(dir); err != nil {
+			return err
+		}
+	}
 	for _, g := range s.storage.Trees {
-		if err := g.Check(); err != nil {
+		if err := errors.Join(g.CheckRenames(), g.Check()); err != nil {
 			return err
 		}
 	}
@@ -129,7 +154,7 @@ func (s *Stage) approveReplacements() error {
 			continue // nothing to replace
 		}
 		s.replaced = append(s.replaced, fd)
-		if err := s.free(path); err != nil {
+		if err := errors.Join(s.free(path), replace.CheckEntry(path)); err != nil {
 			return err
 		}
 		s.plan.Replace = append(s.plan.Replace, []byte(path))

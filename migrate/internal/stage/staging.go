@@ -53,6 +53,8 @@ func (s *Staging) Valid() bool {
 
 func (s *Staging) tree() string { return s.Name + ".tree" }
 
+func (s *Staging) probe() string { return s.Name + ".probe" }
+
 func (s *Staging) nameless(object int) string { return fmt.Sprint(s.Name, ".", object) }
 
 // open opens our directory in another one. If there is none, or another one, the error is fs.ErrNotExist.
@@ -96,6 +98,21 @@ func (s *Staging) each(f func(path string, outer, ours int) error) (errs []error
 		}
 	}
 	return errs
+}
+
+// CheckIntact fails if a staging directory has been removed or replaced. Publish cannot tell that from a repetition.
+func (s *Staging) CheckIntact() error {
+	found := make(map[string]bool)
+	errs := s.each(func(path string, _, _ int) error {
+		found[path] = true
+		return nil
+	})
+	for _, dir := range s.Dirs {
+		if !found[string(dir)] {
+			errs = append(errs, fmt.Errorf("the carried files that were staged in %s are no longer there", filepath.Join(string(dir), s.Name)))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // Publish puts everything in its place, for good. It may be repeated. What could not be done is returned: the process has
@@ -253,6 +270,7 @@ func (s *Staging) clear(outer, ours int) error {
 			}
 		}
 	}
+	_ = unix.Unlinkat(outer, s.probe(), unix.AT_REMOVEDIR) // left only by a crash
 	err = unix.Unlinkat(outer, s.Name, unix.AT_REMOVEDIR)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ENOTEMPTY) { // another one is there by now
 		return nil

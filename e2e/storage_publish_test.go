@@ -1,0 +1,67 @@
+package e2e
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// Both hosts have the directory in an overlay's lower layer, as a host image has a package's data directory.
+func TestStorageOverlay(t *testing.T) {
+	d := newLocalData(t, "")
+	for _, host := range []string{"host-a", "host-b"} {
+		d.sh(host, `mount -t tmpfs tmpfs $0; cd $0; mkdir -p lower/db/sub upper work merged; echo seed >lower/db/sub/seed
+			mount -t overlay overlay -o lowerdir=lower,upperdir=upper,workdir=work,redirect_dir=off merged`)
+	}
+	p := d.sleeper("echo row >$0/merged/db/table; exec 3<>$0/merged/db/table")
+	for _, to := range []string{"host-b", "host-a"} {
+		d.sh(p.Host, "echo "+to+" >>merged/db/table")
+		want := d.sh(p.Host, "cat merged/db/table merged/db/sub/seed")
+		moved(d.ctx, t, p, to, "--carry-directory", d.dir+"/merged/db")
+		if got := d.sh(to, "cat merged/db/table merged/db/sub/seed"); got != want {
+			t.Errorf("%s has %q, want %q", to, got, want)
+		}
+	}
+}
+
+func TestStorageUnpublishable(t *testing.T) {
+	testenv.Long(t)
+	testenv.Tool(t, "chattr")
+	d := newLocalData(t, "echo data >file")
+	p := d.sleeper("exec 3<>$0/file")
+	d.sh("host-b", "mount -t tmpfs tmpfs $0; cd $0; echo data >file")
+	for _, tt := range []struct{ block, want, remedy string }{
+		{"chattr +i file", "chattr -ia", "chattr -ia file"},
+		{"chattr +a .", "chattr -ia", "chattr -ia ."},
+		{"mount --bind file file", "unmount", "umount file"},
+		{"mount -o remount,ro $0", "mount it read-write", "mount -o remount,rw $0"},
+	} {
+		d.sh("host-b", tt.block)
+		d.fails(p, "host-b", migrate.StateRefused, tt.want, "--carry-files=overwrite")
+		d.fails(p, "host-b", migrate.StateRefused, tt.want, "--carry-files=overwrite", "--carry-directory", d.dir)
+		d.sh("host-b", tt.remedy)
+	}
+	r := d.disturb(p, func() { d.sh("host-b", "mount --bind file file") })
+	if r.State != migrate.StateAborted {
+		t.Errorf("with a mount made during the migration: %s: %s", r.State, r.Reason)
+	}
+	d.sh("host-b", "umount file")
+	d.carry(p, "host-b")
+}
+
+func TestStorageDirectoryInUse(t *testing.T) {
+	testenv.Long(t)
+	d := newLocalData(t, "echo data >file")
+	p := d.sleeper("cd $0")
+	d.sh("host-b", "echo data >file")
+	var reader string
+	r := d.disturb(p, func() { reader = d.sh("host-b", "exec 3<file; cd /; sleep 1000 >&- 2>&- & echo $!") })
+	if r.State != migrate.StateAborted || !strings.Contains(r.Reason, "process "+reader+" has "+d.dir+"/file open") {
+		t.Errorf("with a file opened during the migration: %s: %s", r.State, r.Reason)
+	}
+	d.fails(p, "host-b", migrate.StateRefused, "stop that process", "--carry-files=overwrite", "--carry-directory", d.dir)
+	d.sh("host-b", "kill "+reader+"; while test -e /proc/"+reader+"/fd/3; do sleep 0.01; done")
+	d.carry(p, "host-b")
+}
