@@ -213,7 +213,7 @@ func (i *managedIncoming) commit(ctx context.Context, announce func()) error {
 		return err
 	}
 	if lost != nil && !ran.NeverRan {
-		ran.Detail = migrate.Clip("lost during migration: the container's connections: "+lost.Error()+"; "+ran.Detail, 1000)
+		ran.Detail = migrate.Clip(migrate.LossPrefix+"the container's connections: "+lost.Error()+"; "+ran.Detail, 1000)
 	}
 	i.ran = new(Ran(ran))
 	i.dismissWorker()

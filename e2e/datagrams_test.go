@@ -319,7 +319,7 @@ print("from", client.getsockname()[0], "to", *client.getpeername())
 time.sleep(1000)`, "$ASK")
 	refused(ctx, t, p, "host-b", migrate.CodeAddressMissing)
 	r, err := bed.Move(ctx, p, "host-b", "--allow-degraded")
-	if err != nil || r.State != migrate.StateDone || !strings.Contains(r.Reason, "lost during migration: 1 unread datagrams") {
+	if err != nil || r.Code != 0 || !strings.Contains(r.Reason, "not preserved: 1 unread datagrams") {
 		t.Fatalf("%+v, %v", r, err)
 	}
 	if err := testbed.Await(ctx, "its new address", func() (bool, error) { return strings.Contains(p.Output(), "from 10.77.0.2 to 10.77.0.3 8125"), nil }); err != nil {

@@ -141,7 +141,7 @@ func nothingLeft(ctx context.Context, t *testing.T, before []string) {
 }
 
 // byChance is what a move may lose: packet sockets hear all sorts of things, and a busy machine has no time for thousands of TIME-WAITs.
-var byChance = regexp.MustCompile(`^lost during migration: [^;]*(unread packets on \d+ raw, ping or packet sockets|TIME-WAIT sockets were not restored: timed out)[^;]*$`)
+var byChance = regexp.MustCompile(`^not preserved: [^;]*(unread packets on \d+ raw, ping or packet sockets|TIME-WAIT sockets were not restored: timed out)[^;]*$`)
 
 // moved moves a process; it is an error if it does not arrive alone.
 func moved(ctx context.Context, t *testing.T, p *testbed.Process, to string, flags ...string) migrate.Report {

@@ -1,6 +1,10 @@
 package e2e
 
 import (
+	"context"
+	"encoding/json"
+	"net"
+	"net/http"
 	"strings"
 	"testing"
 
@@ -29,9 +33,9 @@ func TestStorageOverlay(t *testing.T) {
 func TestStorageUnpublishable(t *testing.T) {
 	testenv.Long(t)
 	testenv.Tool(t, "chattr")
-	d := newLocalData(t, "echo data >file")
+	d := newLocalData(t, "echo data >file; touch -d @1 file")
 	p := d.sleeper("exec 3<>$0/file")
-	d.sh("host-b", "mount -t tmpfs tmpfs $0; cd $0; echo data >file")
+	d.sh("host-b", "mount -t tmpfs tmpfs $0; cd $0; echo data >file; touch -d @1 file")
 	for _, tt := range []struct{ block, want, remedy string }{
 		{"chattr +i file", "chattr -ia", "chattr -ia file"},
 		{"chattr +a .", "chattr -ia", "chattr -ia ."},
@@ -64,4 +68,38 @@ func TestStorageDirectoryInUse(t *testing.T) {
 	d.fails(p, "host-b", migrate.StateRefused, "stop that process", "--carry-files=overwrite", "--carry-directory", d.dir)
 	d.sh("host-b", "kill "+reader+"; while test -e /proc/"+reader+"/fd/3; do sleep 0.01; done")
 	d.carry(p, "host-b")
+}
+
+// A failure that comes too late to abort the migration is no success, for any client.
+func TestStorageIncomplete(t *testing.T) {
+	testenv.Long(t)
+	testenv.Tool(t, "chattr")
+	d := newLocalData(t, "echo data >file")
+	d.sh("host-b", "mount -t tmpfs tmpfs $0")
+	f := &fault{t: t, ctx: d.ctx, process: d.sleeper("exec 3<>$0/file")}
+	f.holdAt("host-b", "committing")
+	f.begin("--carry-directory", d.dir)
+	f.await("the commit", f.isHeld)
+	d.sh("host-b", "chattr +i .")
+	f.letGo()
+	var r migrate.Report
+	code, stderr, err := bed.Run(d.ctx, &r, "watch", f.id)
+	if f.process.Arrived(r); err != nil || code != 6 || r.State != migrate.StateDone || !r.Incomplete || !strings.Contains(stderr, "remains in "+d.dir+"/.pagurus-") {
+		t.Errorf("exit code %d, %v: %+v: %s", code, err, r, stderr)
+	}
+	if got := d.sh("host-b", "cat .pagurus-*/.pagurus-*/file"); got != "data" {
+		t.Errorf("the staged copy has %q", got)
+	}
+
+	legacy := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", bed.Lab.Sockets()[0])
+	}}}
+	resp, err := legacy.Get("http://pagurus/v1/migrations/" + f.id)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if err := json.NewDecoder(resp.Body).Decode(&r); err != nil || r.State != "INCOMPLETE" {
+		t.Errorf("a client of an earlier release sees %s, %v", r.State, err)
+	}
 }

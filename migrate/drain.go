@@ -91,6 +91,8 @@ type TreeFindings struct {
 	Blockers  []Finding    `json:"blockers,omitempty"`
 	Warnings  []Finding    `json:"warnings,omitempty"`
 	Addresses []netip.Addr `json:"addresses,omitempty" doc:"Service addresses that migrate with the tree"`
+
+	Incomplete bool `json:"incomplete,omitempty" doc:"The tree has moved, but lost the state that a warning lists"`
 }
 
 // DrainAddresses returns the service addresses that a drain migrates with the checked tree. It returns blockers if an address

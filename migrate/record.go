@@ -158,6 +158,7 @@ func (r Record) Report() Report {
 		Options:    r.Options,
 		Terms:      r.Terms,
 		Advice:     r.missedDowntime(),
+		Incomplete: r.Target == OutcomeRunning && r.State != StateLost && ReportsLoss(r.Reason),
 	}
 	if r.InPostCopy() {
 		report.Reason = r.because(r.postCopyRisk()).Reason

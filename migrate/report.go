@@ -39,6 +39,8 @@ type Report struct {
 	Options       Options            `json:"options"`
 	Terms         Terms              `json:"terms,omitzero"`
 	Progress      *Progress          `json:"progress,omitempty"` // of a running migration only
+	// Incomplete says that the process runs on the destination, but has lost the state that Reason lists.
+	Incomplete bool `json:"incomplete,omitempty"`
 	// PassedOn are connections that have moved and whose packets still come to another host, and streams whose other ends
 	// have not moved.
 	PassedOn []PassedOn `json:"passed_on,omitempty"`

@@ -47,7 +47,7 @@ the trees that stayed.
 
 Exit codes: 0 the host is safe to reboot, 2 it is not, or its state is unknown,
 3 the deadline passed or the drain was cancelled, 4 the drain continues unwatched,
-5 a process was lost during post-copy.`,
+5 a process was lost during post-copy, 6 a process moved but lost connections or files.`,
 		Example: `  migratectl drain host-a --dry-run
   migratectl drain host-a
   migratectl drain host-a --pids auto --wait --deadline 1h && ssh host-a reboot

@@ -139,6 +139,8 @@ func drainOutcome(d migrate.Drain) error {
 	switch stay, left := countStaying(d), d.Remaining; {
 	case d.State != migrate.DrainRunning && countLost(d) > 0:
 		return &exitError{exitLost, fmt.Errorf("the drain of %s lost %s during post-copy", d.Host, plural(countLost(d), "process tree"))}
+	case d.State != migrate.DrainRunning && slices.ContainsFunc(d.Findings, func(f migrate.TreeFindings) bool { return f.Incomplete }):
+		return &exitError{exitIncomplete, fmt.Errorf("processes from %s lost state during their migration; see the warnings, and check those services", d.Host)}
 	case d.State == migrate.DrainExpired:
 		return &exitError{exitAborted, fmt.Errorf("the deadline passed before %s was drained", d.Host)}
 	case d.State == migrate.DrainUndone:

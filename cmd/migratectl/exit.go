@@ -18,6 +18,8 @@ const (
 	exitAborted   = 3 // the process runs at the source
 	exitUndecided = 4 // ask "show ID"
 	exitLost      = 5 // a host failed during post-copy
+
+	exitIncomplete = 6 // the process runs at the destination, but has lost state
 )
 
 // An exitError ends the program with a code of its own. With a nil err there

@@ -49,7 +49,8 @@ under the control of its runtime or of systemd on the destination.
 
 If preflight finds blockers, they are listed and nothing is changed (exit code 2).
 If the migration fails before it commits, the process keeps running on the source
-(exit code 3).
+(exit code 3). If it loses connections or files after the commit, the process runs on
+the destination and the report lists them (exit code 6).
 
 A process that writes memory faster than it can be copied misses --max-downtime.
 --auto-converge slows it until the copy catches up. --mode hybrid instead resumes it on

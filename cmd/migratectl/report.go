@@ -14,6 +14,9 @@ import (
 func outcome(r migrate.Report) error {
 	switch r.State {
 	case migrate.StateDone, migrate.StateRehearsed:
+		if incomplete(r) {
+			return &exitError{exitIncomplete, fmt.Errorf("incomplete: %s; check the service on %s", oneLine(r.Reason), r.To)}
+		}
 		return nil
 	case migrate.StateRefused:
 		return &exitError{exitRefused, fmt.Errorf("refused: %s", formatBlockers(r.Blockers, false))}
@@ -27,6 +30,11 @@ func outcome(r migrate.Report) error {
 		return &exitError{exitAborted, fmt.Errorf("%s: %s; %s", strings.ToLower(string(r.State)), oneLine(r.Reason), now)}
 	}
 	return &exitError{exitUndecided, fmt.Errorf("migration %s is %s: see \"migratectl show %s\"", r.ID, r.State, r.ID)}
+}
+
+// incomplete also reads the reason, because a coordinator of an earlier release sets no field.
+func incomplete(r migrate.Report) bool {
+	return r.Incomplete || r.State == migrate.StateDone && migrate.ReportsLoss(r.Reason)
 }
 
 // name is a process as people know it.
@@ -46,7 +54,11 @@ func program(command string) string {
 func summarize(w io.Writer, r migrate.Report) {
 	switch r.State {
 	case migrate.StateDone:
-		fmt.Fprintf(w, "Moved %s from %s to %s in %s; downtime %s.\n", name(r), r.From, r.To, duration(r.TotalMS), duration(r.DowntimeMS))
+		verb := "Moved"
+		if incomplete(r) {
+			verb = "Incompletely moved"
+		}
+		fmt.Fprintf(w, "%s %s from %s to %s in %s; downtime %s.\n", verb, name(r), r.From, r.To, duration(r.TotalMS), duration(r.DowntimeMS))
 	case migrate.StateRehearsed:
 		fmt.Fprintf(w, "Rehearsed moving %s from %s to %s in %s; downtime %s. It is still running on %s.\n", name(r), r.From, r.To, duration(r.TotalMS), duration(r.DowntimeMS), r.From)
 	case migrate.StateRefused:

@@ -62,7 +62,8 @@ Exit codes:
   2  refused; nothing was changed
   3  aborted; the process remains on the source
   4  outcome unknown; see "migratectl show ID"
-  5  the process was lost in post-copy`,
+  5  the process was lost in post-copy
+  6  incomplete; the process moved, but lost connections or files`,
 		Version:       version(),
 		SilenceUsage:  true,
 		SilenceErrors: true,

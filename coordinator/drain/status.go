@@ -103,6 +103,7 @@ func (k *Keeper) WithFindings(d migrate.Drain) migrate.Drain {
 		report := r.Report()
 		f := migrate.TreeFindings{PID: t.PID, Command: t.Command, Migration: t.Migration, Blockers: report.Blockers, Warnings: slices.DeleteFunc(slices.Clone(report.Warnings), obsolete)}
 		if t.State == migrate.TreeMoved {
+			f.Incomplete = report.Incomplete
 			for _, p := range r.Addresses {
 				f.Addresses = append(f.Addresses, p.Addr())
 			}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
@@ -90,8 +91,8 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	_ = s.save() // that it was thawed: or the next agent goes by the group
 	lifecycle.AfterThaw(&s.arrival, s.lose)
 	rescued, left := s.files.releaseStorage()
-	s.lose([]error{rescued, left})
-	r := Ran{Detail: lostText(s.plan.Lost)}
+	s.lose([]error{rescued, kind.Minor(left)})
+	r := Ran{Detail: s.plan.lostText()}
 	s.tidy()
 	if !s.preparedAt.IsZero() {
 		r.Downtime = now.Sub(s.stateReceived)
@@ -129,9 +130,14 @@ func (s *Shell) ranOnce() {
 	}
 }
 
-func lostText(lost []string) string {
-	if len(lost) == 0 {
-		return ""
+// lostText lists the losses. Only serious ones get migrate.LossPrefix.
+func (p *Plan) lostText() string {
+	var parts []string
+	if len(p.Lost) > 0 {
+		parts = append(parts, migrate.LossPrefix+strings.Join(p.Lost, "; "))
 	}
-	return "lost during migration: " + strings.ReplaceAll(strings.Join(lost, "; "), "\n", "; ")
+	if len(p.Minor) > 0 {
+		parts = append(parts, "not preserved: "+strings.Join(p.Minor, "; "))
+	}
+	return strings.ReplaceAll(strings.Join(parts, "; "), "\n", "; ")
 }

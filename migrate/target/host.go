@@ -223,6 +223,8 @@ type Plan struct {
 	FleetingQueue ipc.IPC        `json:"fleeting_queue,omitzero"`
 	// Lost is what the process has lost on arrival, for people.
 	Lost []string `json:"lost,omitempty"`
+	// Minor are the losses that leave the migration complete (kind.Minor).
+	Minor []string `json:"minor,omitempty"`
 }
 
 // Reserve makes the shell: processes with the right ids, empty and stopped. If

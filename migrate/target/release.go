@@ -97,7 +97,7 @@ func (s *Shell) tidy() {
 // attest says what is known of a shell that is gone.
 func (s *Shell) attest() Ran {
 	if s.plan.Thawed {
-		return Ran{Detail: "the process has since exited"}
+		return Ran{Detail: strings.TrimPrefix(s.plan.lostText()+"; the process has since exited", "; ")}
 	}
 	return Ran{NeverRan: true, Detail: "the skeleton process no longer exists"}
 }

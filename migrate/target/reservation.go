@@ -13,6 +13,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/cgroup"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 
@@ -36,13 +37,17 @@ const maxLost = 100
 
 // lose notes what is lost in the plan: the next try, or the next agent, does not come across it again.
 func (r *reservation) lose(lost []error) {
-	before := len(r.plan.Lost)
+	added := false
 	for _, err := range lost {
-		if err != nil && len(r.plan.Lost) < maxLost && !slices.Contains(r.plan.Lost, err.Error()) {
-			r.plan.Lost = append(r.plan.Lost, err.Error())
+		list := &r.plan.Lost
+		if kind.IsMinor(err) {
+			list = &r.plan.Minor
+		}
+		if err != nil && len(*list) < maxLost && !slices.Contains(*list, err.Error()) {
+			*list, added = append(*list, err.Error()), true
 		}
 	}
-	if len(r.plan.Lost) > before {
+	if added {
 		_ = r.save() // a failure is no reason for the process not to run
 	}
 }

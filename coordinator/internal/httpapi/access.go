@@ -210,6 +210,9 @@ func (r requester) sees(m *migrate.Report) bool {
 // shown is a report without what it tells of hosts that are not his.
 func (r requester) shown(m migrate.Report) migrate.Report {
 	m.Terms.Placement = slices.DeleteFunc(slices.Clone(m.Terms.Placement), func(c migrate.Candidate) bool { return c.Host != "" && !r.hasHost(c.Host) })
+	if r.legacy && m.Incomplete && m.State == migrate.StateDone {
+		m.State = legacyIncomplete
+	}
 	return m
 }
 

@@ -8,6 +8,9 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
+// legacyIncomplete replaces DONE for a client that would ignore Report.Incomplete. It exits with 4 on a state that it does not know.
+const legacyIncomplete migrate.State = "INCOMPLETE"
+
 // isLegacyClient reports Go's default User-Agent, which the clients of the first two releases send.
 func isLegacyClient(r *http.Request) bool { return strings.HasPrefix(r.UserAgent(), "Go-http-client/") }
 

@@ -196,10 +196,10 @@ func (a *Arrival) Arrive(early *netsock.EarlyConnections) (lost []error) {
 		lost = append(lost, err)
 	}
 	if n := a.Lost + homeless; n > 0 {
-		lost = append(lost, fmt.Errorf("%d unread datagrams that the destination cannot deliver unchanged", n))
+		lost = append(lost, kind.Minor(fmt.Errorf("%d unread datagrams that the destination cannot deliver unchanged", n)))
 	}
 	for _, what := range a.Unread {
-		lost = append(lost, errors.New(what))
+		lost = append(lost, kind.Minor(errors.New(what)))
 	}
 	return lost
 }

@@ -40,5 +40,7 @@ func BeforeThaw(a *Arrival, c Commit, lose func([]error)) {
 // AfterThaw does the work that need not add to the downtime. It may be repeated.
 func AfterThaw(a *Arrival, lose func([]error)) {
 	lose(a.Settle())
-	lose(netsock.RestoreTimeWaits(&a.TimeWaits))
+	for _, err := range netsock.RestoreTimeWaits(&a.TimeWaits) {
+		lose([]error{kind.Minor(err)})
+	}
 }

@@ -216,7 +216,8 @@ func (s *Staging) Sync(others ...string) error {
 		case err := <-done:
 			errs = append(errs, err)
 		case <-timer.C:
-			return fmt.Errorf("the names of the carried files had not reached the disk after %v; a crash of the destination now could lose them", patience)
+			late := fmt.Errorf("the names of the carried files had not reached the disk after %v; a crash of the destination now could lose them", patience)
+			return errors.Join(append(errs, kind.Minor(late))...)
 		}
 	}
 	return errors.Join(errs...)
