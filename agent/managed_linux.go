@@ -54,6 +54,11 @@ func (m *managers) keep(dir string) {
 	_ = m.Install() // so that Docker can be configured; a migration reports what is missing
 }
 
+// recordsOf returns the data directory of a workload's workers.
+func (m *managers) recordsOf(manager, name string) string {
+	return filepath.Join(m.Dir, "records", manager, name)
+}
+
 // refuse reports the options that no workload can migrate with.
 func (m *managers) refuse(o migrate.Options, users []uint32) []migrate.Finding {
 	switch {
@@ -146,7 +151,7 @@ func (m *managed) setup(migration string, o migrate.Options, w *image.Workload) 
 	}
 	return worker.Setup{
 		Migration: migration, Options: o, Plan: m.engine, Advertise: hostnet.Advertised(),
-		Keep: filepath.Join(m.Dir, "records", m.plan.Instance.Manager, m.plan.Instance.Name),
+		Keep: m.recordsOf(m.plan.Instance.Manager, m.plan.Instance.Name),
 	}
 }
 

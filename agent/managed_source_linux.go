@@ -52,7 +52,13 @@ func (s managedSource) open(ctx context.Context, c SourceConfig, found *workload
 	}
 	ctx, cancel := withManagerTimeout(ctx, managerTimeout)
 	defer cancel()
-	d, err := s.Describe(ctx, found, c.Options)
+	remembered, err := source.WorkloadDirectories(s.recordsOf(found.Manager, found.Name))
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	options := c.Options // the worker adds them itself
+	options.CarryDirectories = slices.Concat(options.CarryDirectories, remembered)
+	d, err := s.Describe(ctx, found, options)
 	if err != nil {
 		return nil, nil, []migrate.Finding{workload.Blocker(err)}, nil
 	}

@@ -286,11 +286,20 @@ func (s site) bindMount(start, exec string) {
 	s.refused("--container site", migrate.CodeWorkload, "is empty")
 	s.move("host-b", "--container site --carry-directory /data")
 	s.sh("host-b", exec+" grep hello /data/index; grep hello /srv/local/site/index")
+	s.sh("host-b", "echo new >/srv/local/site/index; echo upload >/srv/local/site/picture")
+	if r := s.move("host-a", "--container site"); !warnsOf(r, "carried again") || warnsOf(r, "is not copied") {
+		s.t.Errorf("warnings: %v", r.Warnings)
+	}
+	s.sh("host-a", exec+" grep new /data/index; grep upload /srv/local/site/picture")
 	var c migrate.Check
-	s.ctl(&c, "check --from host-b --container site")
+	s.ctl(&c, "check --from host-a --container site")
+	s.sh("host-a", "rm "+ledgerEntry(s.t, c.Warnings))
+	s.refused("--container site", migrate.CodeFileDiffers, "outdated copy")
+	s.ctl(&c, "check --from host-a --container site")
 	if !slices.ContainsFunc(c.Warnings, func(f migrate.Finding) bool { return strings.Contains(f.Hint, "--carry-directory /data") }) {
 		s.t.Errorf("no warning about the bind mount: %+v", c)
 	}
+	s.move("host-b", "--container site --carry-directory /data")
 }
 
 // pausedContainer is for Podman and Docker.

@@ -101,10 +101,10 @@ func (db *localDatabase) roundTrip(d *localData) {
 		before := acknowledged()
 		d.await("writes", func() bool { return acknowledged() > before+50 || !writer.Alive() })
 	}
-	for _, to := range []string{"host-b", "host-a"} {
-		moreWrites()
-		d.follow(server, to)
-	}
+	moreWrites()
+	d.follow(server, "host-b")
+	moreWrites()
+	moved(d.ctx, t, server, "host-a") // the directory is remembered
 	moreWrites()
 	d.sh("client", "touch "+stop)
 	d.await("the writer to end", func() bool { return !writer.Alive() })

@@ -112,8 +112,8 @@ func TestStorageReturnTrip(t *testing.T) {
 	}
 	d.mustHave("host-b", d.listing("host-a"))
 	d.sh("host-b", "rm sub/dropped; echo 3 >new; echo changed 1<>data")
-	if r := d.follow(p, "host-a"); r.Bytes > megabytes<<20/2 {
-		t.Errorf("the return trip sent %d bytes", r.Bytes)
+	if r := moved(d.ctx, t, p, "host-a"); r.Bytes > megabytes<<20/2 || !warnsOf(r, "carried again") {
+		t.Errorf("the return trip sent %d bytes, with the warnings %v", r.Bytes, r.Warnings)
 	}
 	d.mustHave("host-a", d.listing("host-b"))
 }
@@ -143,6 +143,7 @@ func TestStorageConflicts(t *testing.T) {
 	d.fails(p, "host-b", migrate.StateRefused, d.dir+"/extra", "--carry-directory", d.dir, "--carry-files=overwrite")
 	d.sh("host-b", "rm extra")
 	d.carry(p, "host-b")
+	d.forget(p, "host-a")
 	d.fails(p, "host-a", migrate.StateRefused, "outdated copy")
 	d.sh("host-a", "cp -p file time; echo edit 1<>file; touch -r time file; rm time")
 	before := d.listing("host-a")

@@ -309,6 +309,8 @@ func (b *Bed) Traces() ([]string, error) {
 					return err
 				case d.Name() == "stale-v1": // as long as the copies of carried files exist
 					return fs.SkipDir
+				case d.Name() == "carried-v1": // until the next arrival finds that the process is gone
+					return fs.SkipDir
 				case d.Name() == "addresses.json": // as long as the host has a service address
 				case dir == "run/pagurus" || d.IsDir():
 					found = append(found, h.Name()+" "+strings.TrimPrefix(path, root))

@@ -44,6 +44,7 @@ type Host struct {
 	readers kind.Readers
 	digests *kind.Digests
 	stale   stale.Store
+	ledger  stale.Ledger // the directories that processes arrived with
 	// Slow says why flags of mappings have to be read from smaps, or all memory has
 	// to be compared, either of which makes freezes of large processes longer, or
 	// why relative time-outs start over; nil: none of it is so.

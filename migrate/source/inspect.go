@@ -138,9 +138,10 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := netsock.CheckAddressesAlong(m.dump, inventory.Addresses, m.pids()); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(netsock.CheckTunSockets(m.dump, inventory, m.pids()), file.CheckMappedLocks(m.dump, inventory), file.AttachLocalData(m.dump, inventory, m.host.stale.Superseded), file.AddListed(m.dump, inventory)); err != nil {
+	if err := errors.Join(netsock.CheckTunSockets(m.dump, inventory, m.pids()), file.CheckMappedLocks(m.dump, inventory), file.AttachLocalData(m.dump, inventory, m.host.stale, m.storage.remembered.dirs), file.AddListed(m.dump, inventory, m.host.stale)); err != nil {
 		return nil, err
 	}
+	m.dump.Warnings = append(m.dump.Warnings, m.storage.remembered.warnings...)
 	err = errors.Join(file.AddDigests(ctx, m.dump, inventory.Files), m.describeWorkload(ctx, inventory))
 	return inventory.Renumbered(ns.Own(m.dump)), err
 }

@@ -152,6 +152,10 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
+	remembered, err := h.recallDirectories(&c)
+	if err != nil {
+		return nil, err
+	}
 	group, err := h.groupsFor(ctx, &c)
 	if err != nil {
 		return nil, err
@@ -171,6 +175,7 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 	}, group)
 	ns.NoteNamespace(m.dump, c.PID)
 	m.manage()
+	m.storage.remembered = remembered
 	m.dump.Addresses, m.dump.Directories, m.dump.CarryLimits = c.Addresses, c.Options.CarryDirectories, c.Options.CarryLimits && !c.Checkpoint
 	m.dump.CarryFiles = c.Options.CarryFiles != migrate.CarryNone
 	m.dump.Checkpoint, m.dump.GoesOn = c.Checkpoint, c.Options.Rehearse

@@ -36,11 +36,13 @@ type storage struct {
 	mirror   *mirror.Sender // nil: carried files are sent as objects
 	layers   *layer.Sender  // nil unless the tree is a container or unit
 	surveyed time.Time      // when the last round began to look at the files
+
+	remembered remembered
 }
 
 // Keep sets the directory, which must survive reboots, that records the copies
 // of carried files left on this host. Call it before the first migration.
-func (h *Host) Keep(dir string) { h.stale = stale.In(dir) }
+func (h *Host) Keep(dir string) { h.stale, h.ledger = stale.In(dir), stale.LedgerIn(dir) }
 
 // startStorage answers the destination's probes, learns what to carry, and starts tracking it.
 func (m *Migration) startStorage(ctx context.Context, heard *replies) error {
@@ -221,6 +223,9 @@ func (m *Migration) planStaleCopies() error {
 }
 
 func (m *Migration) recordStaleCopies() {
+	if m.workload() != nil {
+		_ = m.host.ledger.Remember(stale.Workload, nil) // or its next arrival replaces the entry
+	}
 	if len(m.plan.Carried) > 0 {
 		m.host.stale.Prune()
 	}

@@ -91,7 +91,7 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	_ = s.save() // that it was thawed: or the next agent goes by the group
 	lifecycle.AfterThaw(&s.arrival, s.lose)
 	rescued, left := s.files.releaseStorage()
-	s.lose([]error{rescued, kind.Minor(left)})
+	s.lose([]error{rescued, kind.Minor(left), s.rememberDirectories()})
 	r := Ran{Detail: s.plan.lostText()}
 	s.tidy()
 	if !s.preparedAt.IsZero() {

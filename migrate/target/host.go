@@ -17,6 +17,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/cgroup"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
 	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
@@ -116,10 +117,14 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 	if err != nil {
 		return nil, err
 	}
+	report, err := datadir.Attached(inventory)
+	if err := errors.Join(err, addRemembered(o, report)); err != nil {
+		return nil, err
+	}
 	c := h.newCheck(ctx, inventory, *o, limit)
 	c.Seen = kind.NewSeen(limit)
 	c.Seen.ActAs(inventory)
-	if c.Storage, err = h.newStorage(inventory, *o, m); err != nil {
+	if c.Storage, err = h.newStorage(inventory, report, *o, m); err != nil {
 		return nil, err
 	}
 	if limit != nil && o.CarryFiles != migrate.CarryNone {
@@ -218,6 +223,8 @@ type Plan struct {
 	IPC ipc.IPC `json:"ipc,omitzero"`
 	// Staging is where files lie that come along.
 	Staging stage.Staging `json:"staging"`
+	// Carried are the directories to remember for its next migration.
+	Carried []string `json:"carried,omitempty"`
 	// Fleeting are the names for an instant of what is to have none.
 	Fleeting      stage.Fleeting `json:"fleeting,omitempty"`
 	FleetingQueue ipc.IPC        `json:"fleeting_queue,omitzero"`
@@ -256,6 +263,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	s = newShell(&reservation{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), rights: check.Rights})
 	s.files.seen = check.Seen
 	s.plan = Plan{Migration: c.Migration, Group: s.group.Dir(), Staging: stage.NewStaging(c.Migration, c.Options.CarryFiles == migrate.CarryOverwrite)}
+	s.plan.Carried = toRemember(&c)
 	s.manage(workload)
 	s.files.storage = storage{Storage: check.Storage, expected: stage.ExpectedBy(check, c.Options.CarryDirectories)}
 	s.files.stage = stage.NewStage(&s.plan.Staging, s.files.storage.expected, s.files.saveSynced)

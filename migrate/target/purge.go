@@ -41,7 +41,7 @@ func (set *fileSet) releaseStorage() (rescued, left error) {
 	set.storage = storage{}
 	set.host.claims.release(set.plan.Migration)
 	swaps, record := set.plan.Staging.Swaps, set.swapsPath()
-	if set.plan.Committed {
+	if set.plan.Committed && len(set.plan.Lost) == 0 { // or a stale copy may still be in place
 		for _, swap := range swaps {
 			stale.In(set.host.kept).Forget(string(swap.Path))
 		}

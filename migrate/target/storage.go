@@ -44,9 +44,8 @@ type probe struct {
 	remove func()
 }
 
-func (h *Host) newStorage(inventory *image.Image, o migrate.Options, m *Managed) (kind.Storage, error) {
-	report, err := datadir.Attached(inventory)
-	s := kind.Storage{Report: report, Directories: o.CarryDirectories}
+func (h *Host) newStorage(inventory *image.Image, report *datadir.Report, o migrate.Options, m *Managed) (s kind.Storage, err error) {
+	s = kind.Storage{Report: report, Directories: o.CarryDirectories}
 	if m != nil {
 		s.Own = []int{m.Placeholder}
 	}

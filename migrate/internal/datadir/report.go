@@ -13,13 +13,15 @@ import (
 
 // A Report describes the local data of a process tree.
 type Report struct {
-	// Paths describes the writable files and the working directories.
+	// Paths describes the writable and stale files, and the working directories.
 	Paths map[string]Usage `cbor:"paths,omitempty"`
 	// Arguments are the paths in the command lines that exist on the source.
 	Arguments []Argument `cbor:"arguments,omitempty"`
+	// Remembered are the directories that the source carries in addition to those of the options.
+	Remembered []string `cbor:"remembered,omitempty"`
 }
 
-// Usage describes one writable file or working directory.
+// Usage describes one file or working directory.
 type Usage struct {
 	// Directory is the directory to carry. It is empty if the path is in a
 	// directory that many programs share, such as /tmp.
@@ -30,6 +32,8 @@ type Usage struct {
 	Log bool `cbor:"log,omitempty"`
 	// Linked marks a file with hard links that the tree does not have open.
 	Linked bool `cbor:"linked,omitempty"`
+	// Stale marks an open file that an earlier migration has carried away from the source.
+	Stale bool `cbor:"stale,omitempty"`
 }
 
 // An Argument is a path in a command line.

@@ -127,6 +127,9 @@ func carry(c *kind.Check, f *image.File, missing, vacant bool) {
 	}
 	c.LackingIndex[f.Path], c.Lacking = len(c.Lacking), append(c.Lacking, f)
 	c.Storage.Replaces = c.Storage.Replaces || !missing
+	if u := c.Storage.Report.Usage(f.Path); u.Stale && (!u.Log || !missing) {
+		c.Block(migrate.CodeCarried, hintStale(f.Path), "cannot carry %s: on the source it is a stale copy left by an earlier migration", f.Path)
+	}
 	if !vacant {
 		c.Warn(migrate.CodeCarried, "", "%s differs on the destination and is replaced for every process that opens it later", f.Path)
 	}

@@ -13,11 +13,12 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/replace"
+	"github.com/pagurus-project/pagurus/migrate/internal/stale"
 )
 
 // AddListed adds a summary of the carried directories to an inventory, so that
 // the destination can compare them with what it has.
-func AddListed(d *kind.TreeDump, m *image.Image) error {
+func AddListed(d *kind.TreeDump, m *image.Image, copies stale.Store) error {
 	var dirs []string
 	for _, dir := range d.Directories {
 		place, err := filepath.EvalSymlinks(dir)
@@ -28,6 +29,12 @@ func AddListed(d *kind.TreeDump, m *image.Image) error {
 			d.Block(migrate.CodeFileGone, "name "+place+" instead", "cannot carry %s: its path contains a symbolic link", dir)
 		case datadir.Enclosing(d.Directories, dir) == dir && !slices.Contains(dirs, dir):
 			dirs = append(dirs, dir)
+		}
+	}
+	index := copies.Index()
+	for _, dir := range dirs {
+		if index.Within(dir) {
+			d.Block(migrate.CodeCarried, hintStale(dir), "cannot carry %s: on the source it holds a stale copy left by an earlier migration", dir)
 		}
 	}
 	open := make(map[kind.FileID]bool)

@@ -4,26 +4,40 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/stale"
 )
 
 // AttachLocalData adds a report on the files that the tree depends on, but does
 // not have open, to an inventory. The tree may be running.
-func AttachLocalData(d *kind.TreeDump, inventory *image.Image, superseded func(path string) bool) error {
+func AttachLocalData(d *kind.TreeDump, inventory *image.Image, copies stale.Store, remembered []string) error {
 	if d.Checkpoint {
 		return nil
 	}
-	return datadir.Inspect(inventory, d.ClocksRead, func(pid int) []string {
+	report := datadir.Inspect(inventory, d.ClocksRead, func(pid int) []string {
 		line, _ := procfs.Process{PID: pid}.Read("cmdline") // it may have exited
 		return strings.Split(strings.TrimRight(string(line), "\x00"), "\x00")
-	}, superseded).Attach(inventory)
+	}, copies.Superseded)
+	report.Remembered = remembered
+	index := copies.Index()
+	for i := range inventory.Files {
+		if f := &inventory.Files[i]; !index.Empty() && f.Identity != nil && f.Identity.Mode&unix.S_IFMT == unix.S_IFREG && index.Has(f.Path) {
+			u := report.Paths[f.Path]
+			u.Stale = true
+			report.Paths[f.Path] = u
+		}
+	}
+	return report.Attach(inventory)
 }
 
 // carriesDirectoryOf reports a path inside a carried directory.
@@ -56,11 +70,47 @@ func CheckLeftBehind(c *kind.Check) {
 		}
 	}
 	slices.Sort(dirs)
-	for _, dir := range slices.DeleteFunc(slices.Compact(dirs), func(path string) bool { return carriesDirectoryOf(c, path) }) {
-		if wantProbe(c, dir); c.Storage.Stale.Has(dir) {
-			c.Degrade(c.AllowDegraded || !slices.Contains(working, dir), migrate.CodeFileDiffers, hintDirectory(dir), "the process uses %s, which on the destination is an outdated copy left by an earlier migration", dir)
+	for _, dir := range slices.Compact(dirs) {
+		if !carriesDirectoryOf(c, dir) {
+			wantProbe(c, dir)
 		}
 	}
+	checkOutdated(c, working, dirs)
+}
+
+// checkOutdated refuses to run the tree on a directory that an earlier migration left here. named are the
+// directories of its command lines. The tree also uses its mounts, and the directories of its open files.
+func checkOutdated(c *kind.Check, working, named []string) {
+	if c.Storage.Stale.Empty() {
+		return
+	}
+	dirs := slices.Concat(working, named)
+	if w := c.Image.Workload; w != nil {
+		dirs = append(dirs, w.Mounts...)
+	}
+	for i := range c.Image.Files {
+		if f := &c.Image.Files[i]; f.Kind == image.FileDirectory {
+			dirs = append(dirs, f.Path)
+		} else if f.Identity != nil {
+			dirs = append(dirs, filepath.Dir(f.Path))
+		}
+	}
+	slices.Sort(dirs)
+	var told []string
+	for _, dir := range slices.Compact(dirs) {
+		if carriesDirectoryOf(c, dir) || datadir.Enclosing(told, dir) != "" || !c.Storage.Stale.Has(dir) {
+			continue
+		}
+		if slices.Contains(working, dir) || c.Storage.Stale.Within(dir) {
+			told = append(told, dir)
+			c.Degrade(c.AllowDegraded, migrate.CodeFileDiffers, hintDirectory(dir), "the process uses %s, which on the destination is an outdated copy left by an earlier migration", dir)
+		}
+	}
+}
+
+// hintStale is the remedy for stale files at or below a path. It changes their change time, which ends the match with the record.
+func hintStale(path string) string {
+	return "do not carry it; if this copy is the current one, run \"find " + migrate.ShellQuote(path) + " -type f -exec touch -a {} +\" on the source"
 }
 
 // checkSiblings reports the related files that a carried file would leave behind.

@@ -133,6 +133,21 @@ func (x *Index) Matches(path string, info *fsmeta.Info) bool {
 	return x.fingerprints[fingerprint]
 }
 
+// Empty reports an Index of a store without records.
+func (x *Index) Empty() bool { return x == nil || len(x.unread)+len(x.fingerprints) == 0 }
+
+// Within reports whether a directory contains a regular file that is an unchanged stale copy.
+// The caller reports a directory that cannot be read.
+func (x *Index) Within(dir string) bool {
+	errFound := errors.New("found")
+	return !x.Empty() && errors.Is(fsmeta.Walk(dir, func(e *fsmeta.Entry) error {
+		if e.Type() == unix.S_IFREG && x.Matches(e.Path, &e.Info) {
+			return errFound
+		}
+		return nil
+	}), errFound)
+}
+
 // Disposable reports a path for which Fresh is true.
 func (x *Index) Disposable(path string) bool { return x != nil && x.Fresh != nil && x.Fresh(path) }
 
