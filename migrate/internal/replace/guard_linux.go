@@ -51,10 +51,12 @@ func NewGuard(tree *image.Tree, copies *stale.Index) (*Guard, error) {
 		return nil, err
 	}
 	unix.Close(fd)
-	source := parseManifest(tree.Manifest)
+	source, fresh := parseManifest(tree.Manifest), copies.Disposable(g.Path)
 	return g, fsmeta.Walk(g.Path, func(e *fsmeta.Entry) error {
 		g.seen[stale.Fingerprint(e.Path, &e.Info)] = true
-		g.contents.add(e)
+		if !fresh { // the search for users takes downtime
+			g.contents.add(e)
+		}
 		if e.Protected {
 			g.Protected = append(g.Protected, e.Path)
 		}
