@@ -65,7 +65,7 @@ func (m returner) moveAll(ctx context.Context) (all []migrate.Report, err error)
 	if err != nil {
 		return nil, err
 	}
-	code := exitDone
+	code, lostState := exitDone, false
 	for _, g := range departures {
 		name := treeName(g.PID, g.Command, g.Workload)
 		r, err := m.move(ctx, g)
@@ -73,6 +73,9 @@ func (m returner) moveAll(ctx context.Context) (all []migrate.Report, err error)
 			all = append(all, r)
 		}
 		switch {
+		case incomplete(r):
+			fmt.Fprintf(m.progress, "%s moved back from %s: %v\n", name, g.To, err)
+			lostState = true
 		case err != nil:
 			fmt.Fprintf(m.progress, "%s on %s did not move back: %v\n", name, g.To, err)
 			if code = max(code, exitAborted); r.State == migrate.StateLost {
@@ -88,6 +91,9 @@ func (m returner) moveAll(ctx context.Context) (all []migrate.Report, err error)
 	}
 	if code != exitDone {
 		return all, &exitError{code, fmt.Errorf("some processes did not move back to %s; to try again, run \"migratectl undrain %[1]s --move-back\"", m.drain.Host)}
+	}
+	if lostState {
+		return all, &exitError{exitIncomplete, fmt.Errorf("processes lost state on their way back to %s; check those services", m.drain.Host)}
 	}
 	return all, nil
 }
