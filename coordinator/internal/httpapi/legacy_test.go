@@ -34,3 +34,10 @@ func TestLostTreeFailsLegacyDrain(t *testing.T) {
 		}
 	}
 }
+
+func TestIncompleteTreeFailsLegacyDrain(t *testing.T) {
+	d := migrate.Drain{State: migrate.DrainDone, SafeToReboot: true, Findings: []migrate.TreeFindings{{PID: 7, Incomplete: true}}}
+	if got := (requester{legacy: true}).forLegacyClient(d); got.SafeToReboot || got.Count(migrate.TreeStays) != 1 {
+		t.Errorf("a legacy client gets %+v", got)
+	}
+}
