@@ -82,10 +82,12 @@ func TestStorageIncomplete(t *testing.T) {
 	f.await("the commit", f.isHeld)
 	d.sh("host-b", "chattr +i .")
 	f.letGo()
-	var r migrate.Report
-	code, stderr, err := bed.Run(d.ctx, &r, "watch", f.id)
-	if f.process.Arrived(r); err != nil || code != 6 || r.State != migrate.StateDone || !r.Incomplete || !strings.Contains(stderr, "remains in "+d.dir+"/.pagurus-") {
-		t.Errorf("exit code %d, %v: %+v: %s", code, err, r, stderr)
+	r := settled(d.ctx, t, f.id)
+	f.process.Arrived(r)
+	watch := bed.Command(d.ctx, "watch", f.id)
+	out, _ := watch.CombinedOutput() // the exit code is checked
+	if code := watch.ProcessState.ExitCode(); code != 6 || r.State != migrate.StateDone || !r.Incomplete || !strings.Contains(string(out), "remains in "+d.dir+"/.pagurus-") {
+		t.Errorf("exit code %d: %+v: %s", code, r, out)
 	}
 	if got := d.sh("host-b", "cat .pagurus-*/.pagurus-*/file"); got != "data" {
 		t.Errorf("the staged copy has %q", got)
