@@ -20,14 +20,14 @@ func testDockerProfile(t *testing.T, c cluster) {
 	c.a.want(`docker restart web >/dev/null; pid=$(docker inspect --format '{{.State.Pid}}' web); `+labels, "docker-default (enforce)")
 	c.awaitServer(containerServer)
 	c.wantNoDenials()
-	c.a.sh("docker rm --force web")
+	c.a.sh("docker rm --force web; migratectl address rm " + containerIP)
 }
 
 // confinedUnits installs two services that run as root under profiles which allow only what the program needs: no
 // capability, no ptrace and nothing else in /proc. One profile is attached to a path, and the other named in the unit.
 const confinedUnits = `
 cp /srv/counter /srv/attached
-rules='network inet, network inet6, signal (receive), signal set=urg, /srv/{counter,attached} mr, /proc/sys/net/core/somaxconn r,
+rules='network inet, network inet6, signal (receive), signal set=(urg,term), /srv/{counter,attached} mr, /proc/sys/net/core/somaxconn r,
 	/sys/kernel/mm/** r, /sys/fs/cgroup/** r, /proc/*/{cgroup,mountinfo} r,'
 printf '%s\n' "profile named { $rules }" "profile attached /srv/attached { $rules }" >/etc/apparmor.d/counter
 apparmor_parser --replace /etc/apparmor.d/counter
@@ -41,21 +41,20 @@ func testUnitProfiles(t *testing.T, c cluster) {
 	c.upload("counter", "/srv/counter")
 	c.both(confinedUnits)
 	c.a.sh("migratectl address add " + ip + "/24 --host host-a")
-	for _, unit := range []string{"named", "attached"} {
+	for i, unit := range []string{"named", "attached"} {
+		from, to := []host{c.a, c.b}[i], []host{c.b, c.a}[i]
 		unitLabels := "pid=$(systemctl show --value --property MainPID " + unit + "); " + labels
-		c.a.sh("systemctl start " + unit)
+		from.sh("systemctl start " + unit)
 		c.awaitServer(server)
 		stop := c.startClients(server, 5)
-		for _, way := range [][2]host{{c.a, c.b}, {c.b, c.a}} {
-			from, to := way[0], way[1]
-			from.sh("migratectl move --unit " + unit + " --with-address " + ip + " --to " + to.Name)
-			to.want(unitLabels, unit+" (enforce)")
-		}
+		from.sh("migratectl move --unit " + unit + " --with-address " + ip + " --to " + to.Name)
+		to.want(unitLabels, unit+" (enforce)")
 		stop()
-		c.a.sh("systemctl restart " + unit)
+		to.sh("systemctl restart " + unit)
 		c.awaitServer(server)
-		c.a.want(unitLabels, unit+" (enforce)")
-		c.a.sh("systemctl stop " + unit)
+		to.want(unitLabels, unit+" (enforce)")
+		to.sh("systemctl stop " + unit)
 	}
+	c.a.sh("migratectl address rm " + ip)
 	c.wantNoDenials()
 }

@@ -2,15 +2,17 @@ package machines
 
 import "testing"
 
-// cases run one after the other on each pair of machines. A case starts its workloads on host-a, with its own service
-// addresses, and leaves none running.
+// cases run one after the other on each pair of machines. A case removes its workloads and service addresses
+// when it passes.
 var cases = []struct {
 	name string
 	test func(*testing.T, cluster)
 }{
+	{"Redis", testRedis}, // reboots, which is quicker before Docker is enabled
 	{"DockerProfile", testDockerProfile},
 	{"UnitProfiles", testUnitProfiles},
 	{"PIDConflict", testPIDConflict},
+	{"Drain", testDrain},
 }
 
 func runCases(t *testing.T, c cluster) {

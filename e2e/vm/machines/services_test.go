@@ -18,6 +18,12 @@ func (c cluster) startRedis() {
 	c.awaitServer(redisServer)
 }
 
+// waitForAddress follows the hint of check that makes Redis wait for its address at boot.
+func (c cluster) waitForAddress() {
+	c.a.t.Helper()
+	c.both(hint(c.a.t, c.a.sh("migratectl check --unit redis-server"), "run on every host that has the unit: `(.*?)`"))
+}
+
 // startContainer follows docs/containers.md, and runs the container web with Docker's defaults.
 func (c cluster) startContainer() {
 	c.a.t.Helper()
