@@ -63,10 +63,11 @@ func (g *Guest) Boot(ctx context.Context, dir string, progress func(line string)
 		return err
 	}
 	console := filepath.Join(dir, "console.log")
-	args := append(Emulation(g.CPUs, g.MemoryMB),
+	args := append(
+		Emulation(g.CPUs, g.MemoryMB),
 		"-kernel", g.Kernel.Image(), "-initrd", initrd,
 		"-append", "console=ttyS0 loglevel=4 panic=-1 softlockup_panic=1 watchdog_thresh=60 mitigations=off",
-		"-serial", "file:" + console, "-serial", "stdio",
+		"-serial", "file:"+console, "-serial", "stdio",
 	)
 	if g.Link != nil {
 		args = append(args, "-device", fmt.Sprintf("virtio-net-pci,netdev=cable,romfile=,mac=52:54:00:77:%02x:%02x", g.Link.Own>>8, g.Link.Own&0xff),
