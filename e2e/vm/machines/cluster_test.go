@@ -108,7 +108,7 @@ func (c cluster) explainFailure() {
 	}
 	for _, h := range []host{c.a, c.b} {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-		journal, err := h.Run(ctx, "journalctl --no-hostname --lines 80", nil)
+		journal, err := h.Run(ctx, "journalctl --no-hostname --lines 40", nil)
 		cancel()
 		console, consoleErr := h.Console()
 		t.Logf("%s (%v)\nconsole:\n%s\njournal:\n%s", h.Name, errors.Join(err, consoleErr), console[max(0, len(console)-2000):], journal)
