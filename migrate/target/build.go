@@ -140,8 +140,9 @@ func (s *Shell) agrees(ctx context.Context, m *image.Image) error {
 }
 
 // maxClockLag is how long a shell waits for its clocks to be where the
-// source's were: they must never go backwards.
-const maxClockLag = time.Second
+// source's were: they must never go backwards. They lag by the time that the
+// inventory was in transit, which is seconds on a slow host.
+const maxClockLag = 15 * time.Second
 
 func (s *Shell) awaitClocks(ctx context.Context, pid int, then image.Clocks) error {
 	now, err := kind.ClocksOf(pid)
