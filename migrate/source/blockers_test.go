@@ -304,7 +304,7 @@ func TestBlockers(t *testing.T) {
 		{"mounts", unshared(syscall.CLONE_NEWNS), ``, []blocker{{migrate.CodeNamespace, " mnt namespace "}}, ""},
 		{"semaphores", unshared(syscall.CLONE_NEWIPC), ``, []blocker{{migrate.CodeNamespace, " ipc namespace "}}, ""},
 		{"host name", unshared(syscall.CLONE_NEWUTS), ``, []blocker{{migrate.CodeNamespace, " uts namespace "}}, ""},
-		{"user namespace", unshared(syscall.CLONE_NEWUSER), ``, []blocker{{migrate.CodeNamespace, " user namespace "}, {migrate.CodeProcessState, "or confined by"}}, ""}, // whose capabilities would become real
+		{"user namespace", unshared(syscall.CLONE_NEWUSER), ``, []blocker{{migrate.CodeNamespace, " user namespace "}}, ""}, // whose capabilities would become real
 		{"control groups", unshared(syscall.CLONE_NEWCGROUP), ``, []blocker{{migrate.CodeNamespace, " cgroup namespace "}}, ""},
 		{"shared directory", func(_ *testing.T, c *exec.Cmd) { c.SysProcAttr.Cloneflags = syscall.CLONE_FS }, ``, []blocker{{migrate.CodeSharedKernel, "shares its working directory with process"}}, ""},
 		{"hugetlbfs", mountsAfter, `p = os.environ["DIR"] + "/m"; os.mkdir(p); must(libc.mount(b"none", p.encode(), b"hugetlbfs", 0, None)); f = os.open(p + "/f", os.O_RDWR | os.O_CREAT); must(libc.mmap(None, 2 << 20, 3, 0x4001, f, 0))`, []blocker{{migrate.CodeMapping, "a hugetlbfs file"}, {migrate.CodeDescriptor, "a hugetlbfs file"}}, ""},

@@ -305,14 +305,20 @@ func TestSandboxed(t *testing.T) {
 	if _, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, version); errno != 0 {
 		t.Skip("no Landlock on this kernel: ", errno)
 	}
-	h := newHost(t)
 	v := startVictim(t, "sandboxed")
-	in, err := h.Inspect(t.Context(), inspection(v.pid))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(in.Blockers) != 1 || in.Blockers[0].Code != migrate.CodeProcessState {
-		t.Errorf("blockers %v", in.Blockers)
+	for _, withBPF := range []bool{true, false} {
+		h := newHost(t)
+		if !withBPF {
+			defer h.readers.Threads.Close()
+			h.readers.Threads = nil
+		}
+		in, err := h.Inspect(t.Context(), inspection(v.pid))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(in.Blockers) != 1 || in.Blockers[0].Code != migrate.CodeProcessState || strings.Contains(in.Blockers[0].Detail, "without BPF") == withBPF {
+			t.Errorf("with BPF %v: blockers %v", withBPF, in.Blockers)
+		}
 	}
 	v.finish()
 }
