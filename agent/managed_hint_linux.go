@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload"
@@ -34,12 +35,9 @@ func ownerBlocker(c SourceConfig, owner *workload.Found, plain []migrate.Finding
 	if owner.PID == c.PID {
 		role = "the main process"
 	}
-	for _, f := range plain {
-		if f.Code != migrate.CodeSupervised {
-			continue
-		}
-		if code = f.Code; len(plain) == 1 { // only then does its hint suffice
-			hint += "; to migrate it as a plain process instead, " + f.Hint
+	if slices.ContainsFunc(plain, func(f migrate.Finding) bool { return f.Code == migrate.CodeSupervised }) {
+		if code = migrate.CodeSupervised; len(plain) == 1 { // only then does its hint suffice
+			hint += "; to migrate it as a plain process instead, " + plain[0].Hint
 		}
 	}
 	return migrate.Findingf(code, hint, "process %d is %s of %s %s and cannot migrate without it", c.PID, role, kind, name)
