@@ -17,7 +17,7 @@ var (
 	reads = []string{
 		"/v1/identity", "/v1/servers", "/v1/hosts", "/v1/hosts/{host}", "/v1/hosts/{host}/load", "/v1/load", "/v1/processes",
 		"/v1/migrations", "/v1/migrations/{id}", "/v1/migrations/{id}/watch", "/v1/drains", "/v1/drains/{host}",
-		"/v1/balancing", "/v1/balancing/proposals",
+		"/v1/addresses", "/v1/balancing", "/v1/balancing/proposals",
 	}
 	writes = []string{
 		"POST /v1/check", "POST /v1/hosts/{host}/check", "POST /v1/migrations", "POST /v1/migrations/{id}/cancel",

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"strconv"
 	"testing"
 	"time"
@@ -41,7 +42,8 @@ func TestLargeCluster(t *testing.T) {
 	}
 	documents := map[string]any{
 		"identity":             api.Identity{Name: "admin", Role: trust.RoleOperator},
-		"servers":              api.Servers{Leader: "one", Servers: []api.Server{{Name: "one", Status: "alive"}}},
+		"servers":              simulateServers(),
+		"addresses":            simulateAddresses(),
 		"hosts":                api.Hosts{Hosts: hosts},
 		"hosts/node-0000":      hosts[0],
 		"hosts/node-0000/load": loads[0],
@@ -73,7 +75,7 @@ func simulateHosts(random *rand.Rand) (hosts []migrate.Host, loads []api.HostLoa
 			Labels: migrate.Labels{"rack": fmt.Sprint("r", i/40)}, Unschedulable: i >= 1 && i <= 3,
 		}
 		if i%200 != 7 {
-			host.Status, host.Kernel, host.CPUs = "alive", "6.12.0", 32
+			host.Status, host.Kernel, host.CPUs = "alive", []string{"6.12.57+deb12-amd64", "6.1.0-41-amd64"}[i%2], 32
 			host.MemoryBytes, host.FreeBytes = 128<<30, 16<<30+random.Uint64N(96<<30)
 			host.Load1 = max(14+6*random.NormFloat64(), 0)
 			loads = append(loads, api.HostLoad{Name: host.Name, CPUs: host.CPUs, Demand: api.Demand{Running: host.Load1}})
@@ -82,6 +84,23 @@ func simulateHosts(random *rand.Rand) (hosts []migrate.Host, loads []api.HostLoa
 	}
 	hosts[size-1].Labels["note"] = markup
 	return hosts, loads
+}
+
+func simulateServers() api.Servers {
+	all := api.Servers{Leader: hostName(10)}
+	for i, status := range []string{"alive", "alive", "dead"} {
+		all.Servers = append(all.Servers, api.Server{Name: hostName(10 + i), Address: fmt.Sprintf("[2001:db8::%x]:7411", 11+i), Voter: true, Status: status})
+	}
+	return all
+}
+
+func simulateAddresses() (all api.Addresses) {
+	for i := range 200 {
+		prefix := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(10 + i)}), 24)
+		all.Addresses = append(all.Addresses, migrate.Address{Prefix: prefix, Host: hostName(i * 5), Leaving: i == 2})
+	}
+	all.Addresses[1].RouteError = "the hook route-update timed out"
+	return all
 }
 
 func simulateHistory(random *rand.Rand) (history []migrate.Report) {
@@ -109,6 +128,12 @@ func simulateDrains() api.Drains {
 	safe, forwarding := running, running
 	safe.Host, safe.State, safe.Remaining, safe.SafeToReboot = hostName(2), migrate.DrainDone, &migrate.Remaining{}, true
 	forwarding.Host, forwarding.State, forwarding.Remaining = hostName(3), migrate.DrainDone, &migrate.Remaining{Connections: 12}
+	safe.Remaining.Restartable = []string{"unit exporter.service"}
+	safe.Trees = []migrate.DrainedTree{
+		{PID: 700, Workload: "unit/exporter.service", State: migrate.TreeStays, Restartable: true, Why: "a policy declares it restartable"},
+		{PID: 701, Workload: "container/web", State: migrate.TreeMoved, To: hostName(9)},
+	}
+	forwarding.Remaining.Blockers = []migrate.Finding{{Code: migrate.CodeSupervised, Detail: "a boot would start a second copy of unit db.service", Hint: "systemctl disable db.service"}}
 	for i := range migrate.MaxDrainedTrees {
 		tree := migrate.DrainedTree{PID: 100 + i, Command: command(i), State: migrate.TreeWaiting}
 		if i < 300 {

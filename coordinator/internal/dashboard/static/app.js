@@ -45,13 +45,13 @@ function useRoute() {
   return route;
 }
 
-/** @param {{ section: string, name: string, session: Session }} props */
-function Page({ section, name, session }) {
+/** @param {{ section: string, name: string, session: Session, cluster: Resource<Servers> }} props */
+function Page({ section, name, session, cluster }) {
   const [error] = useErrorBoundary(reportError);
   if (error) return notice("bad", `Cannot display this page: ${error}. Reload to try again.`);
   switch (section) {
     case "hosts":
-      return name ? h(HostPage, { name, session }) : h(HostsPage, null);
+      return name ? h(HostPage, { name, session }) : h(HostsPage, { cluster });
     case "migrations":
       return name ? h(MigrationPage, { id: name, session }) : h(HistoryPage, null);
     case "drains":
@@ -123,7 +123,7 @@ function App() {
       "main",
       { tabIndex: -1 },
       user && scopeNotice(user),
-      loaded(identity, (session) => h(Page, { key: `${route.section}/${route.name}`, ...route, session })),
+      loaded(identity, (session) => h(Page, { key: `${route.section}/${route.name}`, ...route, session, cluster })),
     ),
   );
 }

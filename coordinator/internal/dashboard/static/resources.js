@@ -4,7 +4,7 @@
 import { useEffect, useState } from "./lib/hooks.js";
 import { APIError, TIMEOUT_MS, get, watch } from "./api.js";
 
-/** @import { Drain, Report } from "./types.js" */
+/** @import { Address, Drain, Report } from "./types.js" */
 
 /**
  * After a failure, data holds the last successful response.
@@ -79,6 +79,13 @@ export function useDrains() {
   /** @type {Resource<{ drains: Drain[] | null }>} */
   const { data, error } = usePoll("drains", 3000);
   return error ? { error } : { data: data && (data.drains ?? []) };
+}
+
+/** @returns {Resource<Address[]>} */
+export function useAddresses() {
+  /** @type {Resource<{ addresses: Address[] | null }>} */
+  const { data, error } = usePoll("addresses", 5000);
+  return { data: data && (data.addresses ?? []), error };
 }
 
 /**

@@ -1,7 +1,7 @@
 // Derives what to show from the API's states and measurements.
 
-/** @import { Drain, Host, HostLoad, Report } from "./types.js" */
-/** @typedef {"good" | "warn" | "bad" | "active" | "neutral"} Tone */
+/** @import { Address, Drain, Host, HostLoad, Report, Server } from "./types.js" */
+/** @typedef {"good" | "safe" | "warn" | "bad" | "active" | "neutral"} Tone */
 /** @typedef {{ label: string, tone: Tone }} Status */
 
 const PAGE_BYTES = 4096;
@@ -31,7 +31,7 @@ export const isRunning = (report) => migrationStatus(report.state).tone === "act
 /** @type {(drain: Drain) => Status} */
 export const drainStatus = (drain) => {
   if (drain.state === "running") return { label: "Draining", tone: "active" };
-  return drain.safe_to_reboot ? { label: "Safe to reboot", tone: "good" } : { label: "Do not reboot", tone: "warn" };
+  return drain.safe_to_reboot ? { label: "Safe to reboot", tone: "safe" } : { label: "Do not reboot", tone: "warn" };
 };
 
 /** @type {(host: Host, drain?: Drain) => Status} */
@@ -41,6 +41,20 @@ export const hostStatus = (host, drain) => {
   if (host.cpus === 0) return { label: "Not responding", tone: "bad" };
   if (drain) return drainStatus(drain);
   return host.unschedulable ? { label: "Unschedulable", tone: "warn" } : { label: "Ready", tone: "good" };
+};
+
+/** @type {(address: Address) => Status} */
+export const addressStatus = ({ leaving, route_error }) => {
+  if (route_error) return { label: "Not routed", tone: "bad" };
+  return leaving ? { label: "Being removed", tone: "warn" } : { label: "Assigned", tone: "good" };
+};
+
+/** @type {(server: Server, leader: string) => Status} */
+export const serverStatus = ({ name, status, voter }, leader) => {
+  if (name === leader) return { label: "Leader", tone: "active" };
+  if (status === "alive") return voter ? { label: "Follower", tone: "good" } : { label: "Not voting", tone: "neutral" };
+  if (status === "left") return { label: "Stopped", tone: "warn" };
+  return status === "dead" ? { label: "Down", tone: "bad" } : { label: "Unknown", tone: "warn" };
 };
 
 /** @param {HostLoad} [load] */

@@ -11,7 +11,17 @@
 /**
  * @typedef {object} Server
  * @property {string} name
+ * @property {string} address
+ * @property {boolean} voter
  * @property {string} status
+ */
+
+/**
+ * @typedef {object} Address
+ * @property {string} address
+ * @property {string} host
+ * @property {boolean} leaving
+ * @property {string} [route_error]
  */
 
 /**
@@ -189,6 +199,8 @@
  * @property {string} [migration]
  * @property {string} [to]
  * @property {string} [why]
+ * @property {string} [workload]
+ * @property {boolean} [restartable]
  */
 
 /**
@@ -198,6 +210,8 @@
  * @property {number} streams
  * @property {string[]} [addresses]
  * @property {string} [error]
+ * @property {Finding[]} [blockers]
+ * @property {string[]} [restartable]
  */
 
 /**

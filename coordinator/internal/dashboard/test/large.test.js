@@ -59,7 +59,7 @@ test("tables page, sort and filter by keyboard", async () => {
   await see("Down", rows("hosts").first());
   await button("Host").press("Enter");
   await see("node-0000", rows("hosts").first());
-  await button("Next").press("Enter");
+  await button("Next").first().press("Enter");
   await see("node-0025", rows("hosts").first());
   await page.keyboard.type("/RACK=r12");
   await see("1–25 of 40 hosts");
@@ -90,6 +90,40 @@ test("a repeated move keeps its idempotency key, and Escape restores the focus",
   assert.deepEqual(requests[1], { pid: 100, from: "node-0000", to: "any", options: {}, key: requests[0].key });
   await page.keyboard.press("Escape");
   await processRow(100).locator("button:focus").waitFor();
+});
+
+test("the host list shows kernels, versions, service addresses and coordinators", async () => {
+  await visit("hosts");
+  await see("1–10 of 200 service addresses");
+  await see("Not routed", rows("service addresses").filter({ hasText: "the hook route-update timed out" }));
+  await see("Leader", rows("coordinators").filter({ hasText: "node-0010" }));
+  await see("Down", rows("coordinators").filter({ hasText: "node-0012" }));
+  await see("Tolerates no failure");
+  await page.getByLabel("Filter hosts").fill("6.1.0-41");
+  await see("1–25 of 495 hosts");
+  await page.getByLabel("Filter hosts").fill("10.0.0.13/24");
+  const owner = rows("hosts").filter({ hasText: "node-0015" });
+  await see("6.1.0-41-amd64", owner);
+  await see("1.0.0", owner);
+  await visit("hosts/node-0000");
+  await see("Linux 6.12.57+deb12-amd64 · Pagurus 1.0.0");
+  await see("10.0.0.10/24");
+  assert.equal(await rows("service addresses").count(), 1);
+});
+
+test("a host that is safe to reboot looks different from a ready one", async () => {
+  await visit("hosts");
+  const look = (label) =>
+    rows("hosts")
+      .getByText(label, { exact: true })
+      .first()
+      .evaluate((badge) => [getComputedStyle(badge).backgroundColor, getComputedStyle(badge).borderRadius]);
+  const [safe, ready] = [await look("Safe to reboot"), await look("Ready")];
+  safe.forEach((value, i) => assert.notEqual(value, ready[i]));
+  await visit("drains");
+  await see("A reboot stops unit exporter.service");
+  await see("Restartable", rows("process trees").filter({ hasText: "unit/exporter.service" }));
+  await see("systemctl disable db.service");
 });
 
 test("a lost connection withdraws the reboot verdict until it is back", async () => {

@@ -21,6 +21,7 @@ test("a viewer cannot move a process", async () => {
 
 test("empty and unknown pages explain themselves", async () => {
   const messages = {
+    hosts: "No service addresses",
     migrations: "No migrations yet",
     drains: "No drains",
     balancer: "No proposals",

@@ -5,7 +5,18 @@ import { send } from "../api.js";
 import { plural, timestamp } from "../format.js";
 import { useAction } from "../resources.js";
 import { drainStatus } from "../status.js";
-import { badge, button, card, errorNotice, group, hostLink, migrationLink, notice, processName } from "./elements.js";
+import {
+  badge,
+  button,
+  card,
+  errorNotice,
+  findings,
+  group,
+  hostLink,
+  migrationLink,
+  notice,
+  processName,
+} from "./elements.js";
 import { FormDialog, checkbox, numberField, optionFields, readOptions } from "./form.js";
 import { table } from "./table.js";
 
@@ -51,25 +62,35 @@ const TREE_STATES = {
   moved: { label: "Moved", tone: "good" },
 };
 
+/** @type {(tree: DrainedTree) => Status} */
+const treeStatus = ({ state, restartable }) =>
+  state === "stays" && restartable
+    ? { label: "Restartable", tone: "neutral" }
+    : (TREE_STATES[state] ?? { label: state, tone: "neutral" });
+
+/** @param {DrainedTree} tree */
+const treeName = (tree) => (tree.workload ? `${tree.workload} (${tree.pid})` : processName(tree));
+
 /** @param {DrainedTree} tree */
 const treeDescription = (tree) =>
   group(
-    tree.migration ? migrationLink(tree.migration, processName(tree)) : processName(tree),
+    tree.migration ? migrationLink(tree.migration, treeName(tree)) : treeName(tree),
     tree.why ? h("p", { class: "muted" }, tree.why) : tree.to && group(" to ", hostLink(tree.to)),
   );
 
 /** @param {DrainedTree[]} trees */
 function treeProgress(trees) {
+  const counted = trees.filter((tree) => !tree.restartable || tree.state !== "stays");
   /** @param {string} state */
   const inState = (state) => trees.filter((tree) => tree.state === state);
   const segments = ["moved", "stays", "moving"].map((state) =>
     h("span", {
       class: TREE_STATES[state]?.tone,
-      style: { width: `${(100 * inState(state).length) / trees.length}%` },
+      style: { width: `${(100 * counted.filter((tree) => tree.state === state).length) / (counted.length || 1)}%` },
     }),
   );
   return group(
-    h("p", null, `${inState("moved").length} of ${plural(trees.length, "process tree")} moved`),
+    h("p", null, `${inState("moved").length} of ${plural(counted.length, "process tree")} moved`),
     h("div", { class: "track" }, segments),
     table({
       noun: "process trees",
@@ -81,7 +102,7 @@ function treeProgress(trees) {
         {
           title: "State",
           class: "number",
-          cell: (tree) => badge(TREE_STATES[tree.state] ?? { label: tree.state, tone: "neutral" }),
+          cell: (tree) => badge(treeStatus(tree)),
         },
       ],
     }),
@@ -93,14 +114,27 @@ function verdict({ remaining, safe_to_reboot, waiting }) {
   if (!remaining) return waiting && notice("active", `Waiting: ${waiting}`);
   if (remaining.error) return notice("warn", `Cannot tell what is left on the host: ${remaining.error}`);
   const addresses = remaining.addresses && ` It still owns ${remaining.addresses.join(", ")}.`;
-  if (safe_to_reboot)
-    return notice("good", "No process, forwarded connection or relayed stream depends on this host.", addresses);
+  const restartable =
+    remaining.restartable && ` A reboot stops ${remaining.restartable.join(", ")}, as a policy allows.`;
+  if (safe_to_reboot) {
+    const title = h("strong", null, "This host can be rebooted. ");
+    return notice(
+      "safe",
+      title,
+      "No workload depends on it, and its boot starts no second copy.",
+      restartable,
+      addresses,
+    );
+  }
   const dependents = [
     remaining.processes && plural(remaining.processes, "process", "processes"),
     remaining.connections && plural(remaining.connections, "forwarded connection"),
     remaining.streams && plural(remaining.streams, "relayed stream"),
-  ];
-  return notice("warn", `A reboot would end ${dependents.filter(Boolean).join(", ")}.`, addresses);
+  ].filter(Boolean);
+  return group(
+    dependents.length > 0 && notice("warn", `A reboot would end ${dependents.join(", ")}.`, addresses),
+    findings("bad", remaining.blockers ?? null),
+  );
 }
 
 /** @param {{ drain: Drain, session: Session }} props */

@@ -3,12 +3,13 @@
 import { h } from "../lib/preact.js";
 import { useState } from "../lib/hooks.js";
 import { getMigrations } from "../api.js";
+import { addressesCard } from "../components/cluster.js";
 import { DrainCard, DrainDialog } from "../components/drain.js";
 import { badge, button, card, group, labelChips, loaded, pageHeader, stats } from "../components/elements.js";
 import { migrationTable } from "../components/migrations.js";
 import { ProcessesCard } from "../components/processes.js";
 import { bytes, count, percent, plural } from "../format.js";
-import { useDrains, usePoll } from "../resources.js";
+import { useAddresses, useDrains, usePoll } from "../resources.js";
 import { cpuDemand, hostStatus, memoryUse } from "../status.js";
 
 /** @import { Session } from "../api.js" */
@@ -23,12 +24,16 @@ export function HostPage({ name, session }) {
   const load = usePoll(`hosts/${name}/load`, 5000);
   const recent = usePoll(`migrations?last=5&host=${name}`, 3000, getMigrations);
   const drain = useDrains().data?.find(({ host }) => host === name);
+  const addresses = useAddresses();
+  const owned = addresses.data?.filter(({ host }) => host === name) ?? [];
   const [dialogOpen, setDialogOpen] = useState(false);
   return loaded(details, (host) =>
     group(
       pageHeader(
         group(host.name, badge(hostStatus(host, drain))),
-        [host.address, host.kernel && `Linux ${host.kernel}`, `agent ${host.agent}`].filter(Boolean).join(" · "),
+        [host.address, host.kernel && `Linux ${host.kernel}`, host.agent && `Pagurus ${host.agent}`]
+          .filter(Boolean)
+          .join(" · "),
         labelChips(host.labels),
         session.canDrain &&
           drain?.state !== "running" &&
@@ -46,6 +51,7 @@ export function HostPage({ name, session }) {
           ["Active migrations", count(host.migrations), "Incoming and outgoing"],
         ),
       drain && h(DrainCard, { drain, session }),
+      owned.length > 0 && addressesCard({ ...addresses, data: owned }),
       h(ProcessesCard, { host: host.name, load: load.data, session }),
       recent.data?.length !== 0 && card("Recent migrations", null, loaded(recent, migrationTable)),
       dialogOpen && h(DrainDialog, { host: host.name, onClose: () => setDialogOpen(false) }),

@@ -2,6 +2,7 @@
 
 import { h } from "../lib/preact.js";
 import { getMigrations } from "../api.js";
+import { addressesCard, coordinatorsCard } from "../components/cluster.js";
 import {
   badge,
   card,
@@ -19,13 +20,13 @@ import {
 import { migrationTable } from "../components/migrations.js";
 import { table } from "../components/table.js";
 import { UNKNOWN, bytes, count, percent, plural } from "../format.js";
-import { useDrains, usePoll } from "../resources.js";
+import { useAddresses, useDrains, usePoll } from "../resources.js";
 import { cpuDemand, hostStatus, loadTone, memoryUse } from "../status.js";
 
 /** @import { Resource } from "../resources.js" */
 /** @import { Status } from "../status.js" */
-/** @import { Host, HostLoad } from "../types.js" */
-/** @typedef {Host & { cpu: number, health: Status }} HostRow */
+/** @import { Host, HostLoad, Servers } from "../types.js" */
+/** @typedef {Host & { cpu: number, health: Status, services: string[] }} HostRow */
 
 const HEAT_MAP_MIN_HOSTS = 26;
 
@@ -62,7 +63,8 @@ function summary(hosts) {
  */
 function heatMap(hosts) {
   const cells = hosts.map((host) => {
-    const tone = Number.isNaN(host.cpu) ? "unknown" : host.unschedulable ? "neutral" : loadTone(host.cpu);
+    const drained = host.health.tone === "safe" ? "safe" : "neutral";
+    const tone = Number.isNaN(host.cpu) ? "unknown" : host.unschedulable ? drained : loadTone(host.cpu);
     return h("a", {
       key: host.name,
       href: `#/hosts/${host.name}`,
@@ -77,6 +79,7 @@ function heatMap(hosts) {
     warn: "Over 80%",
     bad: "Over 95%",
     neutral: "Unschedulable",
+    safe: "Can be rebooted",
     unknown: "No data",
   };
   return card(
@@ -95,12 +98,22 @@ const hostTable = (hosts) =>
     noun: "hosts",
     items: [...hosts].sort((a, b) => urgency(b) - urgency(a)),
     id: (host) => host.name,
-    search: (host) => [host.name, host.address, host.health.label, ...labelTexts(host.labels)],
+    search: (host) => [
+      host.name,
+      host.address,
+      host.health.label,
+      host.kernel,
+      host.agent,
+      ...host.services,
+      ...labelTexts(host.labels),
+    ],
     columns: [
       { title: "Host", value: (host) => host.name, cell: (host) => hostLink(host.name) },
       { title: "Status", value: (host) => host.health.label, cell: (host) => badge(host.health) },
       { title: "CPU", value: (host) => host.cpu, cell: (host) => meter(host.cpu) },
       { title: "Memory", value: memoryUse, cell: (host) => meter(memoryUse(host)) },
+      { title: "Kernel", class: "optional", value: (host) => host.kernel || UNKNOWN },
+      { title: "Pagurus", class: "optional", value: (host) => host.agent || UNKNOWN },
       {
         title: "Size",
         class: "optional",
@@ -113,13 +126,18 @@ const hostTable = (hosts) =>
     ],
   });
 
-export function HostsPage() {
+/** @param {{ cluster: Resource<Servers> }} props */
+export function HostsPage({ cluster }) {
   /** @type {Resource<{ hosts: Host[] }>} */
   const list = usePoll("hosts", 10_000);
   /** @type {Resource<{ hosts: HostLoad[] }>} */
   const load = usePoll("load?summary=true", 10_000);
   const recent = usePoll("migrations?last=5", 3000, getMigrations);
   const drains = new Map(useDrains().data?.map((drain) => [drain.host, drain]));
+  const addresses = useAddresses();
+  /** @type {Map<string, string[]>} */
+  const services = new Map();
+  for (const { host, address } of addresses.data ?? []) services.set(host, [...(services.get(host) ?? []), address]);
   const loads = new Map(load.data?.hosts.map((host) => [host.name, host]));
   return group(
     pageHeader("Hosts", "Select a host to see its processes, move one, or drain it."),
@@ -130,11 +148,13 @@ export function HostsPage() {
         ...host,
         cpu: cpuDemand(loads.get(host.name)),
         health: hostStatus(host, drains.get(host.name)),
+        services: services.get(host.name) ?? [],
       }));
       return group(
         summary(rows),
         rows.length >= HEAT_MAP_MIN_HOSTS && heatMap(rows),
         h("section", { class: "card" }, hostTable(rows)),
+        h("div", { class: "columns" }, addressesCard(addresses), coordinatorsCard(cluster)),
         card("Recent migrations", h("a", { href: "#/migrations" }, "View all"), loaded(recent, migrationTable)),
       );
     }),
