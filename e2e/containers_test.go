@@ -489,7 +489,9 @@ func TestContainerPodman(t *testing.T) {
 		var d migrate.Drain
 		_, stderr := s.ctl(&d, "drain host-a --to host-b --container web-*")
 		defer s.ctl(nil, "undrain host-a")
-		if !slices.ContainsFunc(d.Trees, func(t migrate.DrainedTree) bool { return strings.Contains(t.Why, "container own is not opted in: use --container own") }) || len(d.Trees) != 3 {
+		if !slices.ContainsFunc(d.Trees, func(t migrate.DrainedTree) bool {
+			return strings.Contains(t.Why, "container own is not opted in: use --container own")
+		}) || len(d.Trees) != 3 {
 			s.t.Errorf("trees: %+v: %s", d.Trees, stderr)
 		}
 		s.await("host-a", `test "$(/run/rt ps --format {{.Names}})" = own`)
