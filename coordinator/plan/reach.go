@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	reachTimeout  = 10 * time.Second // as in preflight
+	reachTimeout  = 5 * time.Second // covers gossip and the reconnection backoff
 	reachInterval = 200 * time.Millisecond
 )
 
