@@ -128,7 +128,10 @@ func (s *State) Forget() {
 	if len(s.Entries) == 0 || s.Pending {
 		return
 	}
-	own, _ := hostnet.LocalAddresses()
+	own, err := hostnet.LocalAddresses()
+	if err != nil {
+		return // they expire
+	}
 	_ = conntrack.Delete(slices.DeleteFunc(slices.Clone(s.Entries), func(e conntrack.Entry) bool { // otherwise they expire
 		return !e.Inbound && own[e.WireLocal.Addr()]
 	}))

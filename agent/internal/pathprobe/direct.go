@@ -62,7 +62,9 @@ func (s *session) neighbor(flows []hostnet.Flow) (forward.Neighbor, error) {
 				return peer, fmt.Errorf("%v is not in the subnet of %v", s.Self.Addr(), owner)
 			}
 		}
-		if failsReversePath(peer.Device, f.Remote.Addr()) {
+		if fails, err := failsReversePath(peer.Device, f.Remote.Addr()); err != nil {
+			return peer, fmt.Errorf("checking rp_filter on %v: %w", s.Self.Addr(), err)
+		} else if fails {
 			return peer, fmt.Errorf("rp_filter on %v drops packets from %v that arrive on %s", s.Self.Addr(), f.Remote.Addr(), peer.Device)
 		}
 	}
@@ -70,17 +72,23 @@ func (s *session) neighbor(flows []hostnet.Flow) (forward.Neighbor, error) {
 }
 
 // failsReversePath reports whether strict rp_filter drops a source's packets on a device.
-func failsReversePath(device string, source netip.Addr) bool {
-	mode := func(device string) string {
-		text, _ := os.ReadFile("/proc/sys/net/ipv4/conf/" + device + "/rp_filter")
-		return strings.TrimSpace(string(text))
+func failsReversePath(device string, source netip.Addr) (bool, error) {
+	if !source.Is4() {
+		return false, nil
 	}
-	const strict = "1"
-	if !source.Is4() || max(mode("all"), mode(device)) != strict {
-		return false
+	var mode string
+	for _, name := range []string{"all", device} {
+		text, err := os.ReadFile("/proc/sys/net/ipv4/conf/" + name + "/rp_filter")
+		if err != nil {
+			return false, err
+		}
+		mode = max(mode, strings.TrimSpace(string(text)))
+	}
+	if strict := "1"; mode != strict {
+		return false, nil
 	}
 	route, link, err := routeTo(source)
-	return err == nil && route.Type == unix.RTN_UNICAST && link.Name != device
+	return err == nil && route.Type == unix.RTN_UNICAST && link.Name != device, err
 }
 
 func routeTo(a netip.Addr) (*netlink.Route, *netlink.LinkAttrs, error) {

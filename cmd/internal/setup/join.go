@@ -24,7 +24,9 @@ func Join(ctx context.Context, o Options, address string, token join.Token) (Hos
 		return Host{}, err
 	}
 	defer r.lock.Close()
-	if ca, err := os.ReadFile(path("ca.pem")); err == nil && !token.Pins(ca) {
+	if ca, err := os.ReadFile(path("ca.pem")); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return r.Host, err
+	} else if err == nil && !token.Pins(ca) {
 		return r.Host, refuse("this host belongs to another cluster than the token, and nothing was changed; %s", resetHint())
 	}
 	if r.Founder {

@@ -25,3 +25,12 @@ func TestLoaded(t *testing.T) {
 		})
 	}
 }
+
+func TestUnreadableCgroupIsAnError(t *testing.T) {
+	m := recorded(t, map[string]string{
+		"proc/1/stat": statLine(1, "systemd", 0), "proc/812/stat": statLine(812, "program", 1), "proc/812/cgroup/directory": "",
+	})
+	if s, err := m.supervisorOf(812); err == nil {
+		t.Errorf("got %v, want an error", s)
+	}
+}

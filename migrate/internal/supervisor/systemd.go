@@ -26,23 +26,24 @@ const queryTimeout = time.Minute
 // service reports systemd, the parent of a process, if that is the main process of a service that is to be restarted
 // (systemd.service(5)).
 func (m machine) service(pid, manager int) (*Supervisor, error) {
-	unit := m.unit(pid)
+	group, err := m.group(pid)
+	unit := unitOf(group)
 	if unit == "" || !m.isMain(pid, manager, unit) {
-		return nil, nil
+		return nil, err
 	}
 	ctx, cancel := context.WithTimeoutCause(context.Background(), queryTimeout, fmt.Errorf("timed out after %v", queryTimeout))
 	defer cancel()
 	user, config := "", "/run/systemd/system"
 	if manager != 1 {
-		user = " --user -M " + m.user(pid) + "@"
-		config = fmt.Sprintf("/run/user/%s/systemd/user", m.user(pid))
+		user = " --user -M " + userOf(group) + "@"
+		config = fmt.Sprintf("/run/user/%s/systemd/user", userOf(group))
 	}
 	restart, err := m.loaded(ctx, unit, user)
 	if err != nil && (manager == 1 || ctx.Err() != nil) {
 		return nil, fmt.Errorf("asking systemd whether it restarts %s: %w", unit, err)
 	}
 	if restart == "" { // a user's manager cannot be reached without a session bus
-		if restart, err = m.restart(unit, m.unitDirs(pid, manager)); err != nil {
+		if restart, err = m.restart(unit, m.unitDirs(pid, manager, group)); err != nil {
 			return nil, err
 		}
 	}
@@ -76,9 +77,9 @@ func (m machine) loaded(ctx context.Context, unit, user string) (string, error) 
 	return strings.TrimSpace(string(out)), err
 }
 
-// unit is the service that a process belongs to, by its control group: below that of a service there may be others.
-func (m machine) unit(pid int) string {
-	for group := m.group(pid); group != "/" && group != "."; group = path.Dir(group) {
+// unitOf is the service that a process belongs to, by its control group: below that of a service there may be others.
+func unitOf(group string) string {
+	for ; group != "/" && group != "."; group = path.Dir(group) {
 		switch name := path.Base(group); path.Ext(name) {
 		case ".service":
 			return name
@@ -91,8 +92,11 @@ func (m machine) unit(pid int) string {
 
 // group is the control group of a process in the unified hierarchy, in which those that have arrived are not systemd's, or
 // else in systemd's own.
-func (m machine) group(pid int) string {
-	text, _ := os.ReadFile(m.proc(pid, "cgroup")) // who has ended has none
+func (m machine) group(pid int) (string, error) {
+	text, err := os.ReadFile(m.proc(pid, "cgroup"))
+	if errors.Is(err, os.ErrNotExist) { // it has exited
+		err = nil
+	}
 	own := "/"
 	for line := range strings.Lines(string(text)) {
 		words := strings.SplitN(strings.TrimSuffix(line, "\n"), ":", 3)
@@ -101,10 +105,10 @@ func (m machine) group(pid int) string {
 		case words[1] == "name=systemd":
 			own = words[2]
 		case words[1] == "" && words[2] != "/":
-			return words[2]
+			return words[2], nil
 		}
 	}
-	return own
+	return own, err
 }
 
 // isMain reports the main process. Those that systemd has started itself are told so; a service that goes into the background by itself
@@ -114,8 +118,9 @@ func (m machine) isMain(pid, manager int, unit string) bool {
 	if err != nil || started == pid {
 		return true
 	}
-	stat, err := m.stat(started)
-	return err != nil || stat.PPID != manager || m.unit(started) != unit
+	stat, err1 := m.stat(started)
+	group, err2 := m.group(started)
+	return err1 != nil || err2 != nil || stat.PPID != manager || unitOf(group) != unit
 }
 
 func (m machine) variable(pid int, name string) string {
@@ -127,17 +132,17 @@ func (m machine) variable(pid int, name string) string {
 	return ""
 }
 
-// user is the one whose manager has started a process: its group is below user@UID.service.
-func (m machine) user(pid int) string {
-	_, rest, _ := strings.Cut(m.group(pid), "/user@")
+// userOf is the one whose manager has started a process: its group is below user@UID.service.
+func userOf(group string) string {
+	_, rest, _ := strings.Cut(group, "/user@")
 	id, _, _ := strings.Cut(rest, ".service")
 	return id
 }
 
 // unitDirs are where units are described, the most important first (systemd.unit(5)).
-func (m machine) unitDirs(pid, manager int) []string {
+func (m machine) unitDirs(pid, manager int, group string) []string {
 	if manager != 1 {
-		home, run := m.variable(pid, "HOME"), "/run/user/"+m.user(pid)+"/systemd"
+		home, run := m.variable(pid, "HOME"), "/run/user/"+userOf(group)+"/systemd"
 		return []string{
 			home + "/.config/systemd/user.control", run + "/user.control", run + "/transient", run + "/generator.early",
 			home + "/.config/systemd/user", "/etc/systemd/user", run + "/user", "/run/systemd/user", run + "/generator",
