@@ -51,7 +51,7 @@ func (k *Keeper) Plan(ctx context.Context, d migrate.Drain) (planned []migrate.P
 	service = slices.DeleteFunc(service, func(p netip.Prefix) bool { return !slices.Contains(now, p) })
 	var gone []string
 	if len(d.Options.CarryDirectories) > 0 {
-		gone = carriedAway(k.log.Records(), d.Host)
+		gone = carriedAway(k.planner.Scheduler.Records(), d.Host)
 	}
 	return k.rulesOf(d).assign(s, service, gone), s.Answered, nil
 }

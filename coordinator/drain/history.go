@@ -116,7 +116,7 @@ func withDepartures(list []migrate.Departure, history []migrate.Record, d migrat
 // departures returns the trees that left during a host's last drain and have not migrated since. d is empty if that has been undone.
 func (k *Keeper) departures(host string, d migrate.Drain) []migrate.Departure {
 	stored, _ := k.planner.Fleet.Settings.Departures.Find(host)
-	return withDepartures(stored, k.log.Records(), d)
+	return withDepartures(stored, k.planner.Scheduler.Records(), d)
 }
 
 // storeDepartures saves a drain's departures, whose records may expire. Without a drain, it clears those of the last one.

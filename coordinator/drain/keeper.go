@@ -38,7 +38,6 @@ type Log interface {
 	Record(id string) (migrate.Record, bool)
 	ByKey(key string) (migrate.Record, bool)
 	Unsettled() []migrate.Record
-	Records() []migrate.Record
 	Latest() (index uint64, more <-chan struct{})
 }
 

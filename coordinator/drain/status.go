@@ -27,7 +27,7 @@ var errNoSurvey = errors.New("its agent is too old to report what a boot would s
 
 // remaining asks a host what depends on it. The error is also in the result.
 func (k *Keeper) remaining(ctx context.Context, d migrate.Drain) (left migrate.Remaining, err error) {
-	history, r := k.log.Records(), k.rulesOf(d)
+	history, r := k.planner.Scheduler.Records(), k.rulesOf(d)
 	left.Addresses = k.planner.Scheduler.AddressesOf(d.Host)
 	// Processes first: one that leaves between the two queries must show up in one of them.
 	s, err := k.planner.Fleet.Survey(ctx, d.Host, fleet.Questions{Addresses: left.Addresses, Boot: true, Departed: departedUnits(history, d.Host)})

@@ -222,6 +222,14 @@ func (p *Planner) Closed(host string, tree []migrate.Process) string {
 	}), time.Now()).Wait
 }
 
+// Excluded returns why a drain leaves a container or unit on its host, or nothing if it may take the tree.
+//
+// Deprecated: use [migrate.Excluded].
+func (p *Planner) Excluded(host string, tree []migrate.Process, o migrate.Options) string {
+	labels, _ := p.Fleet.Settings.Labels.Find(host)
+	return migrate.Excluded(tree, labels, o, p.Fleet.Settings.Policies.All())
+}
+
 // unmet says why a host with these labels cannot be the destination; nothing if it can.
 func (d *draft) unmet(host migrate.Labels) (code migrate.Code, why string) {
 	for _, demand := range d.demands {

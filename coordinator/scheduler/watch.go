@@ -108,3 +108,6 @@ func sleep(ctx context.Context, d time.Duration) bool {
 		return true
 	}
 }
+
+// Records returns the records of all migrations that the log still has, oldest first.
+func (s *Scheduler) Records() []migrate.Record { return s.log.Records() }
