@@ -73,6 +73,10 @@ func describeStaying(w io.Writer, d migrate.Drain) {
 		for _, command := range commands {
 			fmt.Fprintln(w, " ", oneLine(command))
 		}
+		fmt.Fprintln(w, "A policy applies on all hosts until it is removed.")
+		if slices.ContainsFunc(commands, func(c string) bool { return strings.Contains(c, "--command") && !strings.Contains(c, "$'") }) {
+			fmt.Fprintln(w, "A long command line is shortened, and then matches all others that begin alike: complete the pattern.")
+		}
 	}
 }
 

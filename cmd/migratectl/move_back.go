@@ -84,13 +84,14 @@ func (m returner) moveAll(ctx context.Context) (all []migrate.Report, err error)
 				code = max(code, exitUndecided)
 			}
 		case r.ID == "":
-			fmt.Fprintf(m.progress, "%s is no longer on %s\n", name, g.To)
+			fmt.Fprintf(m.progress, "%s is no longer on %s: it has ended or migrated again\n", name, g.To)
 		default:
 			fmt.Fprintf(m.progress, "%s moved back from %s\n", name, g.To)
 		}
 	}
 	if code != exitDone {
-		return all, &exitError{code, fmt.Errorf("some processes did not move back to %s; to try again, run \"migratectl undrain %[1]s --move-back\"", m.drain.Host)}
+		return all, &exitError{code, fmt.Errorf("some processes did not move back to %s; to try again, run \"migratectl undrain %[1]s --move-back\" "+
+			"(if a hint names a flag, give it to \"migratectl policy set\" first, or use \"migratectl move\")", m.drain.Host)}
 	}
 	if lostState {
 		return all, &exitError{exitIncomplete, fmt.Errorf("processes lost state on their way back to %s; check those services", m.drain.Host)}

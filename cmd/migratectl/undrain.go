@@ -63,9 +63,12 @@ process was lost during post-copy.`,
 				u.Back, err = returner{client, d, deadline, cmd.ErrOrStderr()}.moveAll(cmd.Context())
 			}
 			return cmp.Or(s.output(cmd).write(u, func(w io.Writer) {
-				if d.ID == "" {
+				switch {
+				case d.ID == "" && len(u.Back) > 0:
+					fmt.Fprintf(w, "%s is already schedulable.\n", d.Host)
+				case d.ID == "":
 					fmt.Fprintf(w, "%s was not drained.\n", d.Host)
-				} else {
+				default:
 					fmt.Fprintf(w, "%s is schedulable again.\n", d.Host)
 				}
 			}), err)
