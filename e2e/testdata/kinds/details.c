@@ -64,6 +64,14 @@ KIND(flock_of_child, "a flock that a child took on an inherited descriptor") {
 		SAME(lock_owner(locked), owner);
 }
 
+// Since Linux 6.9.
+static bool pidfds_have_inodes(void) {
+	int own = MUST(syscall(SYS_pidfd_open, getpid(), 0)), init = MUST(syscall(SYS_pidfd_open, 1, 0));
+	bool distinct = stat_of(own).st_ino != stat_of(init).st_ino;
+	close(own), close(init);
+	return distinct;
+}
+
 KIND(dead_pidfds, "pidfds of reaped processes, with one inode for each process") {
 	int fds[3];
 	for (int i = 0, pid = 0; i < 3; i++) {
@@ -71,17 +79,18 @@ KIND(dead_pidfds, "pidfds of reaped processes, with one inode for each process")
 		if (i > 0)
 			kill(pid, SIGKILL), wait(NULL), pid = 0;
 	}
-	for (bool distinct = stat_of(fds[0]).st_ino != stat_of(fds[2]).st_ino; moved();) { // since Linux 6.9
-		SAME(stat_of(fds[0]).st_ino, stat_of(fds[1]).st_ino), SAME(stat_of(fds[0]).st_ino != stat_of(fds[2]).st_ino, distinct);
+	for (bool distinct = pidfds_have_inodes(); moved();) {
+		if ((distinct &= pidfds_have_inodes())) // a stay on an older kernel loses them
+			SAME(stat_of(fds[0]).st_ino, stat_of(fds[1]).st_ino), SAME(stat_of(fds[0]).st_ino != stat_of(fds[2]).st_ino, true);
 		SAME(fcntl(fds[0], F_GETFL) & O_NONBLOCK, 0), SAME(fcntl(fds[1], F_GETFL) & O_NONBLOCK, O_NONBLOCK);
 	}
 }
 
 KIND(removed_name, "the name of a removed working directory") {
-	ino_t above = stat_of(open(".", O_PATH)).st_ino;
+	int above = MUST(open(".", O_PATH)); // its inode number changes if the directory is carried
 	mkdir("d", 0700), MUST(chdir("d")), MUST(rmdir("../d"));
 	for (char *name = target("/proc/self/cwd"); moved();)
-		TEXT(target("/proc/self/cwd"), name), SAME(stat_of(MUST(open("..", O_PATH))).st_ino, above), FAILS(access("../d", F_OK), ENOENT);
+		TEXT(target("/proc/self/cwd"), name), SAME(stat_of(MUST(open("..", O_PATH))).st_ino, stat_of(above).st_ino), FAILS(access("../d", F_OK), ENOENT);
 }
 
 KIND(removed_ancestors, "the name of a directory that was removed with its parents") {
@@ -96,8 +105,8 @@ KIND(replaced_directory, "a removed directory whose name another one has taken")
 	mkdir("d", 0700);
 	int fd = MUST(open("d", O_RDONLY));
 	MUST(rmdir("d")), MUST(mkdir("d", 0700));
-	for (ino_t other = stat_of(open("d", O_PATH)).st_ino; moved();)
-		SAME(stat_of(fd).st_nlink, 0), SAME(stat_of(MUST(open("d", O_PATH))).st_ino, other);
+	for (int other = MUST(open("d", O_PATH)); moved();)
+		SAME(stat_of(fd).st_nlink, 0), SAME(stat_of(MUST(open("d", O_PATH))).st_ino, stat_of(other).st_ino);
 }
 
 KIND(unlinked_symlink, "O_PATH of an unlinked symbolic link") {

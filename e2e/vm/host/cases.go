@@ -148,7 +148,7 @@ func (p *process) tryMove(ctx context.Context) (migrate.Report, error) {
 }
 
 // byChance is what a migration may lose: packet sockets hear all sorts of things, and an emulated host may lack the time for all TIME-WAIT sockets.
-var byChance = regexp.MustCompile(`^lost during migration: [^;]*(unread packets on \d+ raw, ping or packet sockets|TIME-WAIT sockets were not restored: timed out)[^;]*$`)
+var byChance = regexp.MustCompile(`^not preserved:( [^;]*(unread packets on \d+ raw, ping or packet sockets|TIME-WAIT sockets were not restored: timed out)[^;]*(;|$))+$`)
 
 // move fails unless the migration succeeds without a loss.
 func (p *process) move(ctx context.Context) error {
