@@ -103,7 +103,7 @@ func WarnConnections(d *kind.TreeDump, m *image.Image) {
 		d.Warn(migrate.CodeRecreated, "no action needed", "%d TCP connections restart their congestion window and round-trip estimate, and lose ECN state, the error queue (MSG_ERRQUEUE) and the saved SYN (TCP_SAVED_SYN); peers retransmit out-of-order segments", n)
 	}
 	if n := len(Listeners(m)); n > 0 {
-		d.Warn(migrate.CodeRecreated, "no action needed", "half-open connections (SYN-RECEIVED) to %d TCP listeners migrate only with a service address, to Linux 6.10 or later; other clients must retry", n)
+		d.Warn(migrate.CodeRecreated, "no action needed", "half-open connections (SYN-RECEIVED) to %d TCP listeners are not migrated without a service address or to Linux before 6.10; those clients must retry", n)
 	}
 	warnStaying(d, m)
 	if n := len(m.Cuts()); n > 0 && d.DropConnections {
