@@ -20,7 +20,14 @@ import (
 func startDatabase(ctx context.Context, t *testing.T, journal string) (p *testbed.Process, top string) {
 	t.Helper()
 	need(t, "python3")
-	top = "/srv/local/" + filepath.Base(t.TempDir()) + journal
+	top = localDirectory(ctx, t, journal)
+	return start(ctx, t, "host-a", "python3", script(t, "database.py"), "$ASK", top+"/db", journal), top
+}
+
+// localDirectory creates a directory that only host-a has. It is removed from all hosts after the test.
+func localDirectory(ctx context.Context, t *testing.T, suffix string) string {
+	t.Helper()
+	top := "/srv/local/" + filepath.Base(t.TempDir()) + suffix
 	for _, h := range bed.Lab.Hosts() {
 		root, err := h.Root()
 		if err != nil {
@@ -29,7 +36,7 @@ func startDatabase(ctx context.Context, t *testing.T, journal string) (p *testbe
 		t.Cleanup(func() { _ = os.RemoveAll(filepath.Join(root, top)) })
 	}
 	on(ctx, t, "host-a", "mkdir", "-m", "750", top)
-	return start(ctx, t, "host-a", "python3", script(t, "database.py"), "$ASK", top+"/db", journal), top
+	return top
 }
 
 // files lists what is in the directories of a host that are its own.

@@ -63,7 +63,7 @@ func CheckRemoved(c *kind.Check, path string) {
 	const changes = "the removed file %s will have another name in /proc, because %s"
 	if c.Rights != nil {
 		c.Warn(migrate.CodeRecreated, "", changes, path, "the migration is restricted to specific users")
-	} else if _, err := os.Lstat(path); err == nil {
+	} else if _, err := os.Lstat(path); err == nil && !c.Storage.Mirrors(path) {
 		c.Warn(migrate.CodeDegraded, "to keep the name, rename the other file on the destination", changes, path, "the path is in use on the destination")
 	}
 }
@@ -74,13 +74,8 @@ func RecreateDirectory(r *kind.TreeRestore, path string, was *image.Removed) (fd
 	if fd, ok := restoredDirectories(r).removed[id]; ok {
 		return fd, nil
 	}
-	if r.Rights == nil { // a restricted user must not choose names that root creates
-		fd, err = stage.StagedOf(r).Namer.Unlinked(path, was.Target)
-	}
-	if r.Rights != nil || err != nil {
-		if fd, err = recreateNameless(r, path, was.Target); err != nil {
-			return -1, err
-		}
+	if fd, err = createUnlinked(r, path, was.Target); err != nil {
+		return -1, err
 	}
 	restoredDirectories(r).removed[id] = fd
 	// Another process may have put its own file there in between.
@@ -93,6 +88,25 @@ func RecreateDirectory(r *kind.TreeRestore, path string, was *image.Removed) (fd
 		return fd, err
 	}
 	return fd, unix.Fchmod(fd, was.Mode)
+}
+
+// createUnlinked creates and removes a directory or link, under its old name where that is possible.
+func createUnlinked(r *kind.TreeRestore, path, target string) (int, error) {
+	staged := stage.StagedOf(r)
+	named := r.Rights == nil // a restricted user must not choose names that root creates
+	if staged.Stage.StagedParent(path) != "" {
+		fd, err := staged.Stage.Unlinked(path, target, named)
+		if err != nil {
+			return -1, fmt.Errorf("creating a placeholder for the deleted file %s: %w", path, err)
+		}
+		return fd, nil
+	}
+	if named {
+		if fd, err := staged.Namer.Unlinked(path, target); err == nil {
+			return fd, nil
+		}
+	}
+	return recreateNameless(r, path, target)
 }
 
 // recreateNameless creates the replacement under a random name.

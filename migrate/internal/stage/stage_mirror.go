@@ -95,9 +95,14 @@ func (s *Stage) mirroredType(path string) uint32 {
 	return kind
 }
 
+// keepsInode reports a carried directory that stays while its entries are replaced.
+func (s *Stage) keepsInode(path string) bool {
+	return slices.ContainsFunc(s.storage.Trees, func(g *replace.Guard) bool { return g.InPlace && g.Path == path })
+}
+
 func (s *Stage) openMirrored(path string, flags int) (int, error) {
 	dir, name, _ := s.mirror.Find(path)
-	if slices.ContainsFunc(s.storage.Trees, func(g *replace.Guard) bool { return g.InPlace && g.Path == path }) {
+	if s.keepsInode(path) {
 		dir, name = unix.AT_FDCWD, path
 	}
 	fd, err := fsmeta.Open(dir, name, unix.O_PATH|flags&kind.PathFlags)
