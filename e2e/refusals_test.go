@@ -203,9 +203,9 @@ func TestArrivedProcessOutlivesItsAgent(t *testing.T) {
 }
 
 // refused asks for a move that is refused for one reason.
-func refused(ctx context.Context, t *testing.T, p *testbed.Process, to string, want migrate.Code) {
+func refused(ctx context.Context, t *testing.T, p *testbed.Process, to string, want migrate.Code, flags ...string) {
 	t.Helper()
-	r, err := bed.Move(ctx, p, to)
+	r, err := bed.Move(ctx, p, to, flags...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/pagurus-project/pagurus/internal/testenv"
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 var (
@@ -35,16 +36,22 @@ func TestSmallPrograms(t *testing.T) {
 	if have, err := os.ReadFile(table); err != nil || string(have) != string(want) {
 		t.Errorf("%s is not what -update would write: %v\n%s", table, err, cmp.Diff(string(have), string(want)))
 	}
-	moveSmallPrograms(t)
+	moveSmallPrograms(t, false)
 }
 
 // TestSmallProgramsPostCopy restores and thaws the same programs while their pages are missing.
 func TestSmallProgramsPostCopy(t *testing.T) {
 	testenv.Long(t)
-	moveSmallPrograms(t, "--mode", "post-copy")
+	moveSmallPrograms(t, false, "--mode", "post-copy")
 }
 
-func moveSmallPrograms(t *testing.T, flags ...string) {
+// TestSmallProgramsCarried runs the same programs in a local directory that migrates with them.
+func TestSmallProgramsCarried(t *testing.T) {
+	testenv.Long(t)
+	moveSmallPrograms(t, true)
+}
+
+func moveSmallPrograms(t *testing.T, carried bool, flags ...string) {
 	const dir = "testdata/kinds/"
 	program, sources := compileKinds(t)
 	trees := slices.DeleteFunc(sources, func(path string) bool { return path == dir+"main.c" || path == dir+"refused.c" })
@@ -59,7 +66,19 @@ func moveSmallPrograms(t *testing.T, flags ...string) {
 				letPing(t, "host-a")
 				letPing(t, "host-b")
 			}
-			p := start(ctx, t, "host-a", program, "$ASK", filepath.Base(tree))
+			command, flags := []string{program, "$ASK", filepath.Base(tree)}, flags
+			if carried {
+				local := localDirectory(ctx, t, filepath.Base(tree))
+				command, flags = append([]string{"env", "-C", local}, command...), []string{"--carry-directory", local}
+			}
+			if carried && filepath.Base(tree) == "leases.c" {
+				command[len(command)-1] = "write_lease" // each lease is a blocker
+				p := start(ctx, t, "host-a", command...)
+				refused(ctx, t, p, "host-b", migrate.CodeDescriptor, flags...)
+				content(ctx, t, p)
+				return
+			}
+			p := start(ctx, t, "host-a", command...)
 			tour(ctx, t, p, func() { content(ctx, t, p) }, flags...)
 		})
 	}

@@ -63,7 +63,10 @@ func withKinds(c *cluster, born, label string, names []string, test func(*proces
 		return err
 	}
 	defer func() { err = errors.Join(err, p.kill()) }()
-	p.options.CarryFiles, p.options.CarryDirectories = migrate.CarryMissing, []string{dir}
+	p.options.CarryFiles = migrate.CarryMissing
+	if label != "leases.c" { // a write lease migrates only with a file that is carried alone
+		p.options.CarryDirectories = []string{dir}
+	}
 	v, err := p.ask()
 	if err != nil {
 		return fmt.Errorf("before any migration: %w", err)

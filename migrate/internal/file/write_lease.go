@@ -46,9 +46,11 @@ func dumpWriteLease(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) {
 	f.WriteLease = true
 }
 
-// checkWriteLease tells when the process will not take the lease itself.
+// checkWriteLease reports a lease that cannot migrate, or that the process will not take itself.
 func checkWriteLease(c *kind.Check, f *image.File) {
-	if own, err := ownIdentity(c, f); err == nil && c.Source.BootID == c.Host.BootID && sharesFile(c, f, own) {
+	if c.Storage.Mirrors(f.Path) {
+		c.Block(migrate.CodeDescriptor, lease.Hint, "%s is in a carried directory and has a write lease, which copying it would break", f.Path)
+	} else if own, err := ownIdentity(c, f); err == nil && c.Source.BootID == c.Host.BootID && sharesFile(c, f, own) {
 		c.Warn(migrate.CodeDegraded, "no action needed unless the program releases the lease in that moment",
 			"the write lease on %s is missing until the source's copy has exited, because both hosts share a kernel; /proc/locks will show another owner", f.Path)
 	} else if Lacks(c, f.Path) {
