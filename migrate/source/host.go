@@ -126,7 +126,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 	h.timeWaits, noTimeWaits = timewait.NewLister()
 	h.orphans, noOrphans = orphan.NewReader()
 	h.deferred, noDeferred = acceptqueue.NewDeferred()
-	h.Slow = errors.Join(noFlags, noThreads, noFiles, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noRings, noTimeWaits, noOrphans, noDeferred, loses)
+	h.Slow = errors.Join(noFlags, noThreads, h.readers.Threads.LandlockError(), noFiles, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noRings, noTimeWaits, noOrphans, noDeferred, loses)
 	return h, nil
 }
 

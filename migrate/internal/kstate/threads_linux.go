@@ -17,6 +17,8 @@ import (
 type ThreadReader struct {
 	prober *prober
 	domain domainLocator
+	// noDomain is why the domain was not located.
+	noDomain error
 }
 
 // A Thread is what a ThreadReader reads.
@@ -82,12 +84,21 @@ func NewThreadReader() (*ThreadReader, error) {
 	if err != nil {
 		return nil, fmt.Errorf("loading the BPF thread settings iterator: %w", err)
 	}
-	domain, _ := locateDomain(p) // ReadsLandlock reports a failure
-	return &ThreadReader{p, domain}, nil
+	r := &ThreadReader{prober: p}
+	r.domain, r.noDomain = locateDomain(p)
+	return r, nil
 }
 
 // ReadsLandlock reports whether Thread.Landlock is valid.
 func (r *ThreadReader) ReadsLandlock() bool { return r != nil && r.domain.known }
+
+// LandlockError returns why a loaded reader cannot read Landlock domains, or nil.
+func (r *ThreadReader) LandlockError() error {
+	if r == nil || r.noDomain == nil {
+		return nil
+	}
+	return fmt.Errorf("locating Landlock domains: %w", r.noDomain)
+}
 
 // ownIDProbe reads a thread's ID in this process's PID namespace.
 func ownIDProbe() (probe, error) {
