@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -39,17 +40,19 @@ func openUDP(t *testing.T, port int, peer netip.AddrPort) *net.UDPConn {
 	return conn
 }
 
-// A datagramClient sends a numbered datagram every now and then, without waiting for
-// answers.
+// A datagramClient sends a numbered datagram every now and then, with up to datagramWindow unanswered.
 type datagramClient struct {
-	conn  *net.UDPConn
-	sent  int
-	early int // how often a later datagram was answered before an earlier one
+	conn     *net.UDPConn
+	sent     int
+	answered atomic.Int64
+	early    int // how often a later datagram was answered before an earlier one
 }
 
-// datagramPause leaves room in the server's buffer for all that is sent while it stands still:
-// some 250 small datagrams.
-const datagramPause = 4 * time.Millisecond
+const (
+	datagramPause = 4 * time.Millisecond
+	// datagramWindow keeps four clients within the server's buffer, some 250 small datagrams, however long it is frozen.
+	datagramWindow = 48
+)
 
 // during sends until over is closed, and wants each datagram to arrive once and to be
 // answered once. Those that come to a new host on a way of their own may overtake others.
@@ -63,6 +66,9 @@ func (c *datagramClient) during(over <-chan struct{}) error {
 			ended = true
 			sent <- c.sent + 1 // before the last one, which who hears may be waiting for
 		case <-time.After(datagramPause):
+			if c.sent-int(c.answered.Load()) >= datagramWindow {
+				continue
+			}
 		}
 		c.sent++
 		_, err = fmt.Fprintf(c.conn, "datagram %d", c.sent)
@@ -99,6 +105,7 @@ func (c *datagramClient) hear(before int, sent <-chan int) error {
 			return fmt.Errorf("answer %q twice", buf[:n])
 		}
 		numbers[number], counts[count] = true, true
+		c.answered.Add(1)
 		if number < last {
 			c.early++
 		}

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -140,9 +139,6 @@ func nothingLeft(ctx context.Context, t *testing.T, before []string) {
 	}
 }
 
-// byChance is what a move may lose: packet sockets hear all sorts of things, and a busy machine has no time for thousands of TIME-WAITs.
-var byChance = regexp.MustCompile(`^not preserved: [^;]*(unread packets on \d+ raw, ping or packet sockets|TIME-WAIT sockets were not restored: timed out)[^;]*$`)
-
 // moved moves a process; it is an error if it does not arrive alone.
 func moved(ctx context.Context, t *testing.T, p *testbed.Process, to string, flags ...string) migrate.Report {
 	t.Helper()
@@ -158,7 +154,7 @@ func moved(ctx context.Context, t *testing.T, p *testbed.Process, to string, fla
 	if r.State != want || r.Code != 0 {
 		t.Fatalf("moving %d from %s to %s: %s, exit code %d: %s%s", p.PID, from, to, r.State, r.Code, r.Stderr, bed.Logs(from, to))
 	}
-	if r.Reason != "" && !byChance.MatchString(r.Reason) {
+	if !testbed.Lossless(r.Reason) {
 		t.Errorf("moving %d from %s to %s: %s", p.PID, from, to, r.Reason)
 	}
 	t.Logf("%s to %s: %d rounds, %d bytes, stood still for %.1f ms of %.0f: %s", from, to, len(r.Rounds), r.Bytes, r.DowntimeMS, r.TotalMS, phases(r.Report))

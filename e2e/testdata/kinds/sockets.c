@@ -5,10 +5,11 @@
 #include <sys/un.h>
 
 static struct sockaddr_in at;
+static in_addr_t local = INADDR_LOOPBACK;
 
 static int bound(int type, int protocol) {
 	int fd = NEED(socket(AF_INET, type, protocol));
-	at = (struct sockaddr_in){.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+	at = (struct sockaddr_in){.sin_family = AF_INET, .sin_addr.s_addr = htonl(local)};
 	MUST(bind(fd, &at, sizeof at)), getsockname(fd, &at, &(socklen_t){sizeof at});
 	return fd;
 }
@@ -111,12 +112,13 @@ KIND(refused, "a connect that was refused, before and after the program has aske
 	}
 }
 
+// It takes new ports on each host. At the usual address, TIME-WAIT sockets of other programs may hold them on the next one.
 KIND(refused_bound, "the same from an address that the program has named") {
-	for (;;) {
+	for (local++;;) {
 		int fd = bound(SOCK_STREAM | SOCK_NONBLOCK, 0);
 		bound(SOCK_STREAM, 0), FAILS(connect(fd, &at, sizeof at), EINPROGRESS), await(fd, POLLERR);
 		moved();
-		FAILS(connect(fd, &at, sizeof at), ECONNREFUSED), SAME(address_of(fd), INADDR_LOOPBACK);
+		FAILS(connect(fd, &at, sizeof at), ECONNREFUSED), SAME(address_of(fd), local);
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/e2e/lab"
+	"github.com/pagurus-project/pagurus/e2e/testbed"
 	"github.com/pagurus-project/pagurus/e2e/workload/verdict"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -147,13 +148,10 @@ func (p *process) tryMove(ctx context.Context) (migrate.Report, error) {
 	return report, nil
 }
 
-// byChance is what a migration may lose: packet sockets hear all sorts of things, and an emulated host may lack the time for all TIME-WAIT sockets.
-var byChance = regexp.MustCompile(`^not preserved:( [^;]*(unread packets on \d+ raw, ping or packet sockets|TIME-WAIT sockets were not restored: timed out)[^;]*(;|$))+$`)
-
 // move fails unless the migration succeeds without a loss.
 func (p *process) move(ctx context.Context) error {
 	r, err := p.tryMove(ctx)
-	if err == nil && (r.State != migrate.StateDone || r.Reason != "" && !byChance.MatchString(r.Reason)) {
+	if err == nil && (r.State != migrate.StateDone || !testbed.Lossless(r.Reason)) {
 		err = fmt.Errorf("the migration from %s is %s: %s%s", r.From, r.State, r.Reason, lines(r.Blockers))
 	}
 	return err
