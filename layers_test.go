@@ -57,8 +57,7 @@ var layers = []layer{
 	{"doctor", nil},
 	{"doctor/examine", []string{"coordinator/api", "doctor", "migrate", "trust"}},
 	{"doctor/bundle", []string{"migrate"}},
-	{"cmd/internal/setup", []string{"cmd/internal/localagent", "cmd/internal/systemd", "coordinator/api", "trust"}},
-	{"cmd/internal/localagent", []string{"cmd/internal/systemd"}},
+	{"cmd/internal/setup", []string{"cmd/internal/localagent", "coordinator/api", "trust"}},
 	{"cmd/internal/...", nil},
 
 	// The engine. Its halves meet over the wire alone.

@@ -65,7 +65,7 @@ func (a *Agent) processes(ctx context.Context) ([]migrate.Process, error) {
 			continue
 		}
 		p, kernel, err := process(pid)
-		if survey.Gone(err) || kernel || dead(p.State) {
+		if procfs.Gone(err) || kernel || dead(p.State) {
 			continue
 		}
 		if err != nil && p.PID == 0 { // otherwise only details are missing

@@ -18,8 +18,8 @@ import (
 	"github.com/pagurus-project/pagurus/agent"
 	"github.com/pagurus-project/pagurus/cmd/internal/manual"
 	"github.com/pagurus-project/pagurus/cmd/internal/release"
-	"github.com/pagurus-project/pagurus/cmd/internal/systemd"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/internal/systemd"
 )
 
 // Exit codes. Supervisors rely on them.

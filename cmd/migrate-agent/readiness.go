@@ -4,8 +4,8 @@ import (
 	"log/slog"
 
 	"github.com/pagurus-project/pagurus/cmd/internal/localagent"
-	"github.com/pagurus-project/pagurus/cmd/internal/systemd"
 	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/internal/systemd"
 )
 
 // A readiness reports the progress of the start to systemd and to migratectl. Its failures are only logged:

@@ -16,9 +16,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pagurus-project/pagurus/cmd/internal/localagent"
-	"github.com/pagurus-project/pagurus/cmd/internal/systemd"
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/e2e/lab"
+	"github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 

@@ -35,6 +35,11 @@ func directory(id int) string { return "/proc/" + strconv.Itoa(id) + "/" }
 // Read reads one of the process's files.
 func (p Process) Read(name string) ([]byte, error) { return get(p.Path(name), name, readFile) }
 
+// Gone reports the error of reading a process, descriptor or file that no longer exists.
+func Gone(err error) bool {
+	return errors.Is(err, ErrGone) || errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH)
+}
+
 // get reads what is at a path, and tells a process that is gone from one without a file of that name.
 func get[T any](path, name string, by func(path string) (T, error)) (T, error) {
 	v, err := by(path)

@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"regexp"
 	"slices"
 
 	"github.com/pagurus-project/pagurus/internal/pidspace"
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -60,17 +60,15 @@ func checkUnitPIDs(c *kind.Check) {
 	}
 }
 
-var serviceCgroup = regexp.MustCompile(`(?m)^0::(?:/[^/\n]+\.slice)+/([^/\n]+\.service)$`)
-
 // vacateHint says how to free an ID on this host. The migrating service does not have to restart.
 func vacateHint(tid int) string {
 	holder := procfs.Process{PID: tid}
 	_, err := os.Stat(fmt.Sprint("/proc/self/task/", tid))
 	own := err == nil
 	cgroup, _ := holder.Read("cgroup") // if it has exited, the general hint applies
-	switch unit := serviceCgroup.FindSubmatch(cgroup); {
-	case unit != nil:
-		return fmt.Sprintf("run systemctl restart %s on the destination, which gives it other PIDs, or choose another host", unit[1])
+	switch service, below := systemd.ServiceOf(systemd.Cgroup(cgroup)); {
+	case service != "" && below == "":
+		return fmt.Sprintf("run systemctl restart %s on the destination, which gives it other PIDs, or choose another host", service)
 	case own:
 		return "restart the agent on the destination, which does not affect migrated processes"
 	}

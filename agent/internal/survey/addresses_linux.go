@@ -94,7 +94,7 @@ func Addresses(list []migrate.Process, service []netip.Addr, published map[int][
 
 func socketsOf(pid int, byLink map[string]socket) (all []socket, err error) {
 	links, err := procfs.Process{PID: pid}.FDLinks()
-	if err != nil && !Gone(err) {
+	if err != nil && !procfs.Gone(err) {
 		return nil, fmt.Errorf("listing the sockets of process %d: %w", pid, err)
 	}
 	for _, l := range links {

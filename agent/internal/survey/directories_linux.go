@@ -19,7 +19,7 @@ func Directories(list []migrate.Process, dirs []string, declared map[int][]strin
 	resolved := make(map[string]string) // /proc shows no symbolic links
 	for _, dir := range dirs {
 		target, err := filepath.EvalSymlinks(dir)
-		if err != nil && !Gone(err) {
+		if err != nil && !procfs.Gone(err) {
 			return nil, err
 		}
 		resolved[dir] = target
@@ -30,7 +30,7 @@ func Directories(list []migrate.Process, dirs []string, declared map[int][]strin
 			continue
 		}
 		paths, err := pathsOf(p)
-		if Gone(err) {
+		if procfs.Gone(err) {
 			continue
 		} else if err != nil {
 			return nil, fmt.Errorf("listing the files of process %d: %w", p.PID, err)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -47,19 +48,9 @@ func classify(all []*process) {
 	}
 }
 
-// unitOf returns the first unit in a cgroup path that is not a slice, and the path below it.
-func unitOf(cgroup string) (unit, below string) {
-	for below = strings.TrimPrefix(cgroup, "/"); below != ""; {
-		if unit, below, _ = strings.Cut(below, "/"); !strings.HasSuffix(unit, ".slice") {
-			return unit, below
-		}
-	}
-	return "", ""
-}
-
 // placeByCgroup finds the base system and the units.
 func (p *process) placeByCgroup() {
-	unit, below := unitOf(p.cgroup)
+	unit, below := systemd.UnitOf(p.cgroup)
 	service, isService := strings.CutSuffix(unit, ".service")
 	programs := launcherPrograms(service)
 	switch {
@@ -69,7 +60,7 @@ func (p *process) placeByCgroup() {
 		p.Role = migrate.RoleLogin
 	case !isService, matches(managerUnits, service) && below != "":
 	case strings.HasPrefix(service, "user@"):
-		unit, _ = unitOf(below)
+		unit, _ = systemd.UnitOf(below)
 		if service, isService = strings.CutSuffix(unit, ".service"); unit == "init.scope" || isService && matches(baseUserUnits, service) {
 			p.Role = migrate.RoleSystem
 		} else if isService {

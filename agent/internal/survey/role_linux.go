@@ -1,15 +1,11 @@
 package survey
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -18,17 +14,13 @@ const pfForkNoExec = 0x40
 
 // Classify sets the Role and PartOf of a host's processes. Their Workload must be set. It returns those that still exist.
 func Classify(list []migrate.Process) ([]migrate.Process, error) {
-	_, err := os.Stat("/run/systemd/system") // sd_booted(3)
-	if err != nil && !Gone(err) {
-		return nil, err
-	}
-	systemd := err == nil
+	booted := systemd.Booted()
 	var all []*process
 	for _, listed := range list {
 		p := &process{Process: &listed}
-		if err := p.read(systemd); err == nil {
+		if err := p.read(booted); err == nil {
 			all = append(all, p)
-		} else if !Gone(err) {
+		} else if !procfs.Gone(err) {
 			return nil, fmt.Errorf("classifying process %d: %w", p.PID, err)
 		}
 	}
@@ -40,12 +32,7 @@ func Classify(list []migrate.Process) ([]migrate.Process, error) {
 	return list, nil
 }
 
-// Gone reports the error of reading a process, descriptor or file that no longer exists.
-func Gone(err error) bool {
-	return errors.Is(err, procfs.ErrGone) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH)
-}
-
-func (p *process) read(systemd bool) error {
+func (p *process) read(booted bool) error {
 	proc := procfs.Process{PID: p.PID}
 	stat, err := proc.Stat()
 	if err != nil {
@@ -63,14 +50,10 @@ func (p *process) read(systemd bool) error {
 	for fd := range p.streams {
 		p.streams[fd], _ = proc.Link(fmt.Sprint("fd/", fd))
 	}
-	if !systemd {
+	if !booted {
 		return nil
 	}
 	groups, err := proc.Read("cgroup")
-	for line := range strings.Lines(string(groups)) {
-		if group, ok := strings.CutPrefix(line, "0::"); ok {
-			p.cgroup = strings.TrimSpace(group)
-		}
-	}
+	p.cgroup = systemd.Cgroup(groups)
 	return err
 }

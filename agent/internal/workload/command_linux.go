@@ -123,13 +123,14 @@ func await(ctx context.Context, what string, done func() (bool, error)) error {
 
 // unlessGone drops the error of reading a process or file that no longer exists.
 func unlessGone(err error) error {
-	if errors.Is(err, procfs.ErrGone) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH) {
+	if procfs.Gone(err) {
 		return nil
 	}
 	return err
 }
 
+// exists is true in case of doubt, so that the step that needs the path fails instead of being skipped.
 func exists(path string) bool {
 	_, err := os.Lstat(path)
-	return err == nil
+	return !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.ENOTDIR)
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	sd "github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -131,13 +132,11 @@ func (r *finder) container(ctx context.Context, pid int) (*Found, error) {
 // UnitOf returns nil unless a process belongs to a system service.
 func UnitOf(pid int) (*Found, error) {
 	text, err := procfs.Process{PID: pid}.Read("cgroup")
-	_, group, _ := strings.Cut(string(text), "0::/")
-	parts := strings.Split(strings.TrimSpace(group), "/")
-	at := slices.IndexFunc(parts, func(part string) bool { return !strings.HasSuffix(part, ".slice") })
-	if err != nil || at < 1 || !strings.HasSuffix(parts[at], ".service") || strings.HasPrefix(parts[at], "user@") || !exists(systemdDir) {
+	service, _ := sd.ServiceOf(sd.Cgroup(text))
+	if service == "" || !exists(systemdDir) {
 		return nil, unlessGone(err)
 	}
-	return &Found{PID: pid, Manager: Systemd, Name: parts[at]}, nil
+	return &Found{PID: pid, Manager: Systemd, Name: service}, nil
 }
 
 // argumentsOf returns at least one element.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	sd "github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -83,17 +84,7 @@ func systemctl(ctx context.Context, args ...string) (string, error) {
 // properties are those of systemctl show.
 type properties map[string]string
 
-func parseProperties(text string) properties {
-	p := make(properties)
-	for line := range strings.Lines(text) {
-		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
-		if p[key] != "" { // a list of commands has a line for each
-			value = p[key] + "\n" + value
-		}
-		p[key] = value
-	}
-	return p
-}
+func parseProperties(text string) properties { return sd.ParseProperties(text) }
 
 func show(ctx context.Context, unit string) (properties, error) {
 	text, err := systemctl(ctx, "show", "--", unit)

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/cmd/internal/systemd"
+	"github.com/pagurus-project/pagurus/internal/systemd"
 )
 
 // A State is how far the agent has come.

@@ -17,8 +17,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/cmd/internal/systemd"
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
+	"github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/trust"
 )
 

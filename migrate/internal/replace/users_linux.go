@@ -56,7 +56,7 @@ func (c *contents) uses() (all []Use, err error) {
 		}
 		uses, err := c.usesBy(procfs.Process{PID: pid})
 		switch {
-		case errors.Is(err, procfs.ErrGone), errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ESRCH):
+		case procfs.Gone(err):
 		case errors.Is(err, fs.ErrPermission):
 			uses = append(uses, Use{PID: pid, Hidden: true})
 		case err != nil:

@@ -5,20 +5,23 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
 	"os/exec"
 	"strings"
+	"syscall"
 	"time"
 )
 
 // timeout catches a systemd that hangs.
 const timeout = time.Minute
 
-// Booted reports whether systemd manages this host; see sd_booted(3).
+// Booted reports whether systemd manages this host; see sd_booted(3). It is true in case of doubt, so that the
+// query that follows fails instead of being skipped.
 func Booted() bool {
 	_, err := os.Lstat("/run/systemd/system")
-	return err == nil
+	return !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR)
 }
 
 // Run runs one of systemd's programs and returns its standard output.
@@ -43,15 +46,24 @@ func Show(ctx context.Context, unit string, names ...string) (map[string]string,
 	if err != nil {
 		return nil, fmt.Errorf("querying %s: %w", unit, err)
 	}
-	properties := make(map[string]string)
-	for line := range strings.Lines(out) {
-		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
-		properties[key] = value
-	}
+	properties := ParseProperties(out)
 	if properties[names[0]] == "" {
 		return nil, fmt.Errorf("querying %s: systemctl did not report %s", unit, names[0])
 	}
 	return properties, nil
+}
+
+// ParseProperties parses the output of systemctl show for one unit. The values of a repeated key are joined by newlines.
+func ParseProperties(text string) map[string]string {
+	properties := make(map[string]string)
+	for line := range strings.Lines(text) {
+		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
+		if properties[key] != "" {
+			value = properties[key] + "\n" + value
+		}
+		properties[key] = value
+	}
+	return properties
 }
 
 // A Notifier is the address for sd_notify(3). It is empty outside a Type=notify service.
