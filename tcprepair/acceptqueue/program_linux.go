@@ -66,7 +66,7 @@ func offsetOf(types *btf.Spec, name, member string) (int16, error) {
 
 func unsupported(err error) error {
 	if errors.Is(err, ebpf.ErrNotSupported) || errors.Is(err, btf.ErrNotFound) {
-		return errors.Join(errors.ErrUnsupported, err)
+		return errors.ErrUnsupported // the caller names what is missing
 	}
 	return err
 }
