@@ -193,7 +193,10 @@ func dumpAndRestore(ctx context.Context, t *trial, p *testbed.Process) (s sample
 }
 
 // upWith makes a lab of the programs in a directory, of a revision, or of this tree if from is empty.
-func upWith(ctx context.Context, from string) (_ *testbed.Bed, err error) {
+func upWith(ctx context.Context, from string) (*testbed.Bed, error) { return upOn(ctx, from, "") }
+
+// upOn is upWith with the hosts' local storage in a directory. If disk is empty, it is in memory.
+func upOn(ctx context.Context, from, disk string) (_ *testbed.Bed, err error) {
 	bin, err := os.MkdirTemp("", "pagurus-bin-")
 	if err != nil {
 		return nil, err
@@ -215,6 +218,6 @@ func upWith(ctx context.Context, from string) (_ *testbed.Bed, err error) {
 	if err = errors.Join(err, os.Chmod(bin, 0o755), buildSubject(ctx, bin)); err != nil {
 		return nil, err
 	}
-	l, err := lab.Up(ctx, lab.Options{Hosts: 3, Bin: bin})
+	l, err := lab.Up(ctx, lab.Options{Hosts: 3, Bin: bin, Disk: disk})
 	return &testbed.Bed{Lab: l, Bin: bin}, err
 }

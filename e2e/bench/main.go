@@ -59,9 +59,9 @@ func main() {
 	moves := flag.Int("moves", 5, "how often each program is moved")
 	largest := flag.Int("largest", 4096, "largest size, in MiB; below the smallest: trees and clients; 0: clients alone")
 	alone := flag.Bool("pollers", false, "only the downtime while clients poll and watch the HTTP API")
-	data := flag.Bool("storage", false, "only the downtime with carried data, against shared storage")
-	dataMiB := flag.Int("storage-mib", 5120, "size of the large file for -storage")
-	dataFiles := flag.Int("storage-files", 100_000, "number of small files for -storage")
+	data := flag.Bool("storage", false, "only the downtime with carried data, against shared storage and the baseline")
+	dataMiB := flag.Int("storage-mib", 5120, "size of the large file for -storage; 0: skip that row")
+	dataFiles := flag.Int("storage-files", 100_000, "number of small files for -storage; 0: skip that row")
 	disk := flag.String("disk", "/var/tmp", "directory for the hosts' local storage for -storage; empty: in memory")
 	bySize := flag.Bool("sizes", false, "only this tree: downtime by memory size, and what clients notice")
 	memory := flag.Bool("memory", false, "only the copy of memory: write-heavy processes, copy time, throughput in pre-copy, agent memory")
@@ -87,7 +87,7 @@ func main() {
 	case *memory:
 		err = c.memory(ctx, os.Stdout)
 	case *data:
-		err = storage(ctx, os.Stdout, *moves, *dataMiB, *dataFiles, *disk)
+		err = c.storage(ctx, os.Stdout, *dataMiB, *dataFiles, *disk)
 	case *bySize || *alone:
 		err = run(ctx, os.Stdout, *moves, *largest, *alone)
 	default:

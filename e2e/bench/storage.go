@@ -7,14 +7,15 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"text/tabwriter"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/cleanup"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -37,73 +38,118 @@ while True:
     time.sleep(max(0, due - time.monotonic()))
 `
 
-// storage compares the downtime with carried data to that of the same program on shared storage.
-func storage(ctx context.Context, out io.Writer, moves, mib, files int, disk string) (err error) {
-	bed, err := testbed.Up(ctx, lab.Options{Hosts: 3, Disk: disk})
+// localData is where the carried directory is on each host.
+const localData = "/srv/local/data"
+
+// A storageRun is the data program on one kind of storage, in the lab of one revision.
+type storageRun struct {
+	name    string
+	bed     *testbed.Bed
+	dir     string
+	program *testbed.Process
+	reports []migrate.Report
+}
+
+func (r *storageRun) median() migrate.Report {
+	slices.SortFunc(r.reports, func(a, b migrate.Report) int { return cmp.Compare(a.DowntimeMS, b.DowntimeMS) })
+	return r.reports[len(r.reports)/2]
+}
+
+// move migrates the program to the other host.
+func (r *storageRun) move(ctx context.Context) error {
+	var flags []string
+	if r.dir == localData {
+		flags = []string{"--carry-directory", localData}
+	}
+	moved, err := r.bed.Move(ctx, r.program, map[string]string{"host-a": "host-b", "host-b": "host-a"}[r.program.Host], flags...)
+	if err != nil || moved.Code != 0 {
+		return fmt.Errorf("%s: %w", r.name, errors.Join(err, errors.New(moved.Stderr)))
+	}
+	r.reports = append(r.reports, moved.Report)
+	// The deletion of the old copy would slow down the next move.
+	_, err = onBoth(ctx, r.bed, "while ls -A /srv/local | grep -q pagurus; do sleep 0.2; done")
+	return err
+}
+
+// storage compares the downtime with carried data to that of the same program on shared storage, and on the baseline.
+func (c *comparison) storage(ctx context.Context, out io.Writer, mib, files int, disk string) (err error) {
+	var labs cleanup.Stack
+	defer func() { err = errors.Join(err, labs.Close()) }()
+	up := func(from string) (*testbed.Bed, error) {
+		bed, err := upOn(ctx, from, disk)
+		if err == nil {
+			labs.Push("lab", func() error { return bed.Down(context.WithoutCancel(ctx)) })
+		}
+		return bed, err
+	}
+	current, err := up(c.current)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, bed.Down(context.WithoutCancel(ctx))) }()
-	fmt.Fprintf(out, "Times in milliseconds, sizes in MiB; the median of %d moves by downtime.\n\n", moves)
+	shared, err := os.MkdirTemp(disk, "pagurus-bench-")
+	if err != nil {
+		return err
+	}
+	labs.Push("shared directory", func() error { return os.RemoveAll(shared) })
+	setups := []storageRun{{name: "carried", bed: current, dir: localData}, {name: "shared", bed: current, dir: filepath.Join(shared, "data")}}
+	if c.baseline != "" {
+		baseline, err := up(c.baseline)
+		if err != nil {
+			return fmt.Errorf("baseline %s: %w", c.baseline, err)
+		}
+		setups = append(setups, storageRun{name: "carried, baseline", bed: baseline, dir: localData})
+	}
+	fmt.Fprintf(out, "Times in milliseconds, sizes in MiB; the median of %d moves by downtime.\n\n", c.moves)
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintf(t, "data\tstorage\tdowntime\t%s\ttotal\trounds\tsent\twire\tratio\tMiB/s\t\n", strings.Join(phases, "\t"))
 	var ratios strings.Builder
-	for _, c := range []struct {
+	for _, data := range []struct {
 		name       string
 		files, mib int
 	}{{fmt.Sprintf("%d MiB at 5 MiB/s", mib), 0, mib}, {fmt.Sprintf("%d files", files), files, 0}} {
-		shared, carried, err := compareStorage(ctx, bed, moves, disk, fmt.Sprint(c.files), fmt.Sprint(c.mib))
-		if err != nil {
-			return fmt.Errorf("%s: %w", c.name, err)
+		if data.files+data.mib == 0 {
+			continue
 		}
-		row(t, c.name, "shared", shared)
-		row(t, c.name, "carried", carried)
-		fmt.Fprintf(&ratios, "%s: %.2f times the downtime on shared storage.\n", c.name, carried.DowntimeMS/shared.DowntimeMS)
+		runs := slices.Clone(setups)
+		if err := measureStorage(ctx, runs, c.moves, fmt.Sprint(data.files), fmt.Sprint(data.mib)); err != nil {
+			return fmt.Errorf("%s: %w", data.name, err)
+		}
+		for i := range runs {
+			row(t, data.name, runs[i].name, runs[i].median())
+			if i > 0 {
+				fmt.Fprintf(&ratios, "%s: carried has %.2f times the downtime of %q.\n", data.name, runs[0].median().DowntimeMS/runs[i].median().DowntimeMS, runs[i].name)
+			}
+		}
 	}
 	if err := t.Flush(); err != nil {
 		return err
 	}
-	peaks, err := onBoth(ctx, bed, `awk '/VmHWM/ { printf "%d", $2 / 1024 }' /proc/$(pgrep -o -x migrate-agent)/status`)
+	peaks, err := onBoth(ctx, current, `awk '/VmHWM/ { printf "%d", $2 / 1024 }' /proc/$(pgrep -o -x migrate-agent)/status`)
 	fmt.Fprintf(out, "\n%sPeak memory of the agents: %s MiB.\n", &ratios, strings.Join(peaks, " and "))
 	return err
 }
 
-// compareStorage moves the two programs in turn, so that both see the same conditions.
-func compareStorage(ctx context.Context, bed *testbed.Bed, moves int, disk string, args ...string) (shared, carried migrate.Report, err error) {
-	const local = "/srv/local/data"
-	common, err := os.MkdirTemp(disk, "pagurus-bench-")
-	if err != nil {
-		return shared, carried, err
-	}
-	defer func() {
-		_, removed := onBoth(context.WithoutCancel(ctx), bed, "rm -rf "+local)
-		err = errors.Join(err, removed, os.RemoveAll(common))
-	}()
-	var programs [2]*testbed.Process
-	for i, dir := range []string{common, local} {
-		if programs[i], err = bed.Start(ctx, "host-a", slices.Concat([]string{"python3", "-c", dataProgram, dir}, args, []string{"$ASK"})...); err != nil {
-			return shared, carried, err
+// measureStorage moves the programs in turn, so that all see the same conditions.
+func measureStorage(ctx context.Context, runs []storageRun, moves int, args ...string) (err error) {
+	for i := range runs {
+		r := &runs[i]
+		defer func() {
+			_, removed := onBoth(context.WithoutCancel(ctx), r.bed, "rm -rf "+r.dir)
+			err = errors.Join(err, removed)
+		}()
+		if r.program, err = r.bed.Start(ctx, "host-a", slices.Concat([]string{"python3", "-c", dataProgram, r.dir}, args, []string{"$ASK"})...); err != nil {
+			return err
 		}
-		defer func() { _ = programs[i].End(context.WithoutCancel(ctx), unix.SIGKILL) }()
+		defer func() { _ = r.program.End(context.WithoutCancel(ctx), unix.SIGKILL) }()
 	}
-	var reports [2][]migrate.Report
-	for n := range moves {
-		for i, flags := range [][]string{nil, {"--carry-directory", local}} {
-			r, err := bed.Move(ctx, programs[i], []string{"host-b", "host-a"}[n%2], flags...)
-			if err != nil || r.Code != 0 {
-				return shared, carried, errors.Join(err, errors.New(r.Stderr))
+	for range moves {
+		for i := range runs {
+			if err := runs[i].move(ctx); err != nil {
+				return err
 			}
-			reports[i] = append(reports[i], r.Report)
-		}
-		// The deletion of the old copy would slow down the next move on shared storage.
-		if _, err := onBoth(ctx, bed, "while ls -A /srv/local | grep -q pagurus; do sleep 0.2; done"); err != nil {
-			return shared, carried, err
 		}
 	}
-	for _, all := range reports {
-		slices.SortFunc(all, func(a, b migrate.Report) int { return cmp.Compare(a.DowntimeMS, b.DowntimeMS) })
-	}
-	return reports[0][moves/2], reports[1][moves/2], nil
+	return nil
 }
 
 // onBoth runs a script on host-a and host-b.
