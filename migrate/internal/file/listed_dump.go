@@ -51,6 +51,9 @@ func AddListed(d *kind.TreeDump, m *image.Image, copies stale.Store) error {
 	if err != nil {
 		return fmt.Errorf("listing the carried directories: %w", err)
 	}
+	if err := index.Err(); err != nil {
+		return err
+	}
 	m.Trees = found.Trees
 	if len(found.Mounts) > 0 {
 		d.Block(migrate.CodeCarried, "carry its subdirectories separately", "a carried directory contains mount points: %s", someOf(found.Mounts))

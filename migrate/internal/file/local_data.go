@@ -24,18 +24,21 @@ func AttachLocalData(d *kind.TreeDump, inventory *image.Image, copies stale.Stor
 	if d.Checkpoint {
 		return nil
 	}
+	index := copies.Index()
 	report := datadir.Inspect(inventory, d.ClocksRead, func(pid int) []string {
 		line, _ := procfs.Process{PID: pid}.Read("cmdline") // it may have exited
 		return strings.Split(strings.TrimRight(string(line), "\x00"), "\x00")
-	}, copies.Superseded)
+	}, index.Superseded)
 	report.Remembered = remembered
-	index := copies.Index()
 	for i := range inventory.Files {
 		if f := &inventory.Files[i]; !index.Empty() && f.Identity != nil && f.Identity.Mode&unix.S_IFMT == unix.S_IFREG && index.Has(f.Path) {
 			u := report.Paths[f.Path]
 			u.Stale = true
 			report.Paths[f.Path] = u
 		}
+	}
+	if err := index.Err(); err != nil {
+		return err
 	}
 	return report.Attach(inventory)
 }
@@ -76,6 +79,9 @@ func CheckLeftBehind(c *kind.Check) {
 		}
 	}
 	checkOutdated(c, working, dirs)
+	if err := c.Storage.Stale.Err(); err != nil {
+		c.Block(migrate.CodeCarried, "make that path readable on the destination", "%v", err)
+	}
 }
 
 // checkOutdated refuses to run the tree on a directory that an earlier migration left here. named are the

@@ -20,6 +20,9 @@ type Ledger string
 // Workload takes the place of a PID in the ledger of a container or unit. That entry outlasts restarts.
 const Workload = 0
 
+// bootID is a variable for tests.
+var bootID = "/proc/sys/kernel/random/boot_id"
+
 // LedgerIn returns the ledger in a data directory, which may be empty.
 func LedgerIn(dataDir string) Ledger {
 	if dataDir == "" {
@@ -37,8 +40,11 @@ func (l Ledger) Path(pid int) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return filepath.Join(string(l), fmt.Sprintf("%d.%d.%s", pid, stat.StartTime, strings.TrimSpace(string(boot)))), err
+	boot, err := os.ReadFile(bootID)
+	if err != nil {
+		return "", errors.New("reading the boot ID: " + err.Error()) // not wrapped: ENOENT would mean that the process is gone
+	}
+	return filepath.Join(string(l), fmt.Sprintf("%d.%d.%s", pid, stat.StartTime, strings.TrimSpace(string(boot)))), nil
 }
 
 // Remember replaces the entry of a process, unless it has exited. Without directories, it removes the entry.
@@ -47,20 +53,19 @@ func (l Ledger) Remember(pid int, dirs []string) error {
 		return nil
 	}
 	path, err := l.Path(pid)
-	switch {
-	case err != nil:
-	case len(dirs) == 0:
+	if err == nil && len(dirs) == 0 {
 		err = os.Remove(path)
-	default:
-		l.prune()
-		if err = os.MkdirAll(string(l), 0o700); err == nil {
-			err = atomicfile.Write(path, []byte(strings.Join(dirs, "\x00")), 0o600)
-		}
 	}
-	if absent(err) {
+	switch {
+	case absent(err):
 		return nil
+	case err != nil || len(dirs) == 0:
+		return err
 	}
-	return err
+	if err := os.MkdirAll(string(l), 0o700); err != nil {
+		return err
+	}
+	return errors.Join(l.prune(), atomicfile.Write(path, []byte(strings.Join(dirs, "\x00")), 0o600))
 }
 
 // Recall returns the directories of a process.
@@ -82,8 +87,11 @@ func (l Ledger) Recall(pid int) ([]string, error) {
 func absent(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, procfs.ErrGone) }
 
 // prune removes the entries of processes that have exited or left.
-func (l Ledger) prune() {
-	entries, _ := os.ReadDir(string(l)) // there may be none
+func (l Ledger) prune() error {
+	entries, err := os.ReadDir(string(l))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
 	for _, e := range entries {
 		number, _, _ := strings.Cut(e.Name(), ".")
 		pid, err := strconv.Atoi(number)
@@ -95,4 +103,5 @@ func (l Ledger) prune() {
 			_ = os.Remove(filepath.Join(string(l), e.Name())) // if it stays, it matches no process
 		}
 	}
+	return nil
 }
