@@ -88,6 +88,8 @@ func (a *Agent) restore(ctx context.Context, talk *checkpoint.Talk, order *check
 		abort(&r, err.Error())
 	case e.Outcome != migrate.OutcomeRunning:
 		abort(&r, e.Reason)
+	default:
+		r.Incomplete = migrate.ReportsLoss(r.Reason)
 	}
 	i.forgetIfOver()
 	return r

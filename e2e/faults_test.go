@@ -162,6 +162,9 @@ func TestSignalWhileFrozen(t *testing.T) {
 			if told != (victim != leader) {
 				t.Errorf("the result says %q", reason)
 			}
+			if told && !f.report().Incomplete {
+				t.Errorf("a migration that ends with %q is not incomplete", reason)
+			}
 			if !told {
 				f.await("the signal", func() bool { return strings.Contains(f.process.Output(), "{") })
 			}

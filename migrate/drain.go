@@ -145,6 +145,8 @@ type DrainedTree struct {
 	Workload string `json:"workload,omitempty"`
 	// Restartable says that a policy lets a reboot stop the tree.
 	Restartable bool `json:"restartable,omitempty"`
+	// Incomplete says that the tree has moved, but lost state; see [Report].
+	Incomplete bool `json:"incomplete,omitempty"`
 }
 
 // TreeState is what a drain has made of a tree.

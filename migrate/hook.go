@@ -147,7 +147,7 @@ type HookCall struct {
 
 	Migration string `json:"migration"`
 	State     State  `json:"state"`
-	Reason    string `json:"reason,omitempty"` // why it has not moved
+	Reason    string `json:"reason,omitempty"` // why it has not moved, or what it lost
 	Rehearsal bool   `json:"rehearsal"`        // it will not
 	By        string `json:"by"`
 	Cause     string `json:"cause,omitempty"`
@@ -162,6 +162,8 @@ type HookCall struct {
 	MaxDowntimeMS       float64 `json:"max_downtime_ms"`                 // that was asked for
 	PredictedDowntimeMS float64 `json:"predicted_downtime_ms,omitempty"` // without the time that hooks take; at pre-move a guess by its size
 	DowntimeMS          float64 `json:"downtime_ms,omitempty"`           // at post-move and aborted
+
+	Incomplete bool `json:"incomplete,omitempty" doc:"At post-move: the process runs on the destination, but lost the state that reason lists"`
 }
 
 // A Place is a host, and the PID of a process there.

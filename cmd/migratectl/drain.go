@@ -47,7 +47,7 @@ the trees that stayed.
 
 Exit codes: 0 the host is safe to reboot, 2 it is not, or its state is unknown,
 3 the deadline passed or the drain was cancelled, 4 the drain continues unwatched,
-5 a process was lost during post-copy, 6 a process moved but lost connections or files.`,
+5 a process was lost during post-copy, 6 a process moved but lost connections, files or signals.`,
 		Example: `  migratectl drain host-a --dry-run
   migratectl drain host-a
   migratectl drain host-a --pids auto --wait --deadline 1h && ssh host-a reboot
@@ -194,6 +194,9 @@ func fate(t migrate.DrainedTree) string {
 		if wasLost(t) {
 			return "was lost: " + oneLine(t.Why)
 		}
+		if t.Incomplete {
+			return "has moved to " + t.To + ", but lost state"
+		}
 		return "has moved to " + t.To
 	case migrate.TreeWaiting:
 		return "will be retried: " + oneLine(t.Why)
@@ -203,8 +206,9 @@ func fate(t migrate.DrainedTree) string {
 
 // tally is how far a drain is.
 func tally(d migrate.Drain) string {
-	lost := countLost(d)
-	parts := phrases{fmt.Sprintf("%d moved", d.Count(migrate.TreeMoved)-lost)}
+	lost, incomplete := countLost(d), countIncomplete(d)
+	parts := phrases{fmt.Sprintf("%d moved", d.Count(migrate.TreeMoved)-lost-incomplete)}
+	parts.add(incomplete > 0, "%d incomplete", incomplete)
 	parts.add(lost > 0, "%d lost", lost)
 	add := func(state migrate.TreeState, word string) {
 		parts.add(d.Count(state) > 0, "%d %s", d.Count(state), word)
@@ -221,6 +225,8 @@ func listTrees(w io.Writer, trees []migrate.DrainedTree) {
 		state := string(t.State)
 		if wasLost(t) {
 			state = "lost"
+		} else if t.Incomplete {
+			state = "incomplete"
 		}
 		rows = append(rows, []string{fmt.Sprint(t.PID), cmp.Or(t.Workload, program(t.Command)), state, cmp.Or(t.To, "-"), cmp.Or(t.Migration, "-"), t.Why})
 	}

@@ -126,6 +126,15 @@ func countLost(d migrate.Drain) (n int) {
 	return n
 }
 
+func countIncomplete(d migrate.Drain) (n int) {
+	for _, t := range d.Trees {
+		if t.Incomplete && !wasLost(t) {
+			n++
+		}
+	}
+	return n
+}
+
 // countStaying counts the trees that stay and are not restartable.
 func countStaying(d migrate.Drain) (n int) {
 	for _, t := range d.Trees {

@@ -56,7 +56,7 @@ func tell(e api.Event) string {
 		return what + ": removed"
 	case e.Migration != nil:
 		r := *e.Migration
-		parts := phrases{fmt.Sprintf("%s: %s from %s to %s", what, name(r), r.From, r.To), string(r.State)}
+		parts := phrases{fmt.Sprintf("%s: %s from %s to %s", what, name(r), r.From, r.To), stateName(r)}
 		parts.add(r.Settled, "settled")
 		parts.add(why(r) != "", "%s", why(r))
 		return parts.String()

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -23,7 +24,12 @@ func newMigrations(s *settings) *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			state := string(filter.State)
-			if filter.State = migrate.State(strings.ToUpper(state)); state != "" && !filter.State.Valid() {
+			filter.State = migrate.State(strings.ToUpper(state))
+			onlyIncomplete := filter.State == stateIncomplete
+			if onlyIncomplete {
+				filter.State = migrate.StateDone
+			}
+			if state != "" && !filter.State.Valid() {
 				return fmt.Errorf("%q is not a migration state (examples: DONE, ABORTED, PRECOPY)", state)
 			}
 			client, _, err := s.client(cmd.Context())
@@ -35,19 +41,20 @@ func newMigrations(s *settings) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			list = slices.DeleteFunc(list, func(r migrate.Report) bool { return onlyIncomplete && !incomplete(r) })
 			return s.output(cmd).write(api.Migrations{Migrations: list}, func(w io.Writer) {
 				var rows [][]string
 				for _, r := range list {
 					rows = append(rows, []string{
 						r.ID, r.Created.Local().Format(time.DateTime), strconv.Itoa(r.PID), program(r.Command), r.From, r.To,
-						string(r.State), duration(r.DowntimeMS), duration(r.TotalMS), why(r),
+						stateName(r), duration(r.DowntimeMS), duration(r.TotalMS), why(r),
 					})
 				}
 				table(w, []string{"ID", "CREATED", "PID", "COMMAND", "FROM", "TO", "STATE", "DOWNTIME", "TOTAL", "REASON"}, rows)
 			})
 		},
 	}
-	cmd.Flags().StringVar((*string)(&filter.State), "state", "", "show only migrations in this `STATE`")
+	cmd.Flags().StringVar((*string)(&filter.State), "state", "", "show only migrations in this `STATE`; DONE includes INCOMPLETE")
 	cmd.Flags().StringVar(&filter.Host, "host", "", "show only migrations from or to this `HOST`")
 	cmd.Flags().IntVar(&filter.PID, "pid", 0, "show only migrations with this source `PID`")
 	return cmd

@@ -181,5 +181,16 @@ func stateOf(r migrate.Report) string {
 	if (r.State == migrate.StatePending || r.State == migrate.StateCommitted && r.Options.Mode.Lazy()) && r.Reason != "" {
 		return fmt.Sprintf("%s, %s", r.State, oneLine(r.Reason))
 	}
+	return stateName(r)
+}
+
+// stateIncomplete is shown in place of DONE for an incomplete migration. JSON keeps DONE.
+const stateIncomplete = "INCOMPLETE"
+
+// stateName is the state that lists show.
+func stateName(r migrate.Report) string {
+	if r.State == migrate.StateDone && incomplete(r) {
+		return stateIncomplete
+	}
 	return string(r.State)
 }

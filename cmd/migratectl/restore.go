@@ -43,7 +43,8 @@ agent can sign one: if others can write to the file, use --from to require a sig
 
 The whole file is verified first. Exit code 2 means that it is corrupt, has an unsupported
 version or has blockers, and nothing was created. Exit code 3 means that the restore
-failed later and was rolled back.`,
+failed later and was rolled back. Exit code 6 means that the process runs, but a step that
+cannot be rolled back failed; the PID is still printed.`,
 		Example: `  migratectl restore count.checkpoint
   migratectl restore count.checkpoint --host host-b
   pid=$(migratectl restore server.checkpoint --drop-connections)`,
@@ -194,6 +195,7 @@ func restoreLost(ctx context.Context, pid int, err error) error {
 
 // finishRestore prints what has become of it: of one that runs the PID, and the rest on standard error.
 func (s *settings) finishRestore(cmd *cobra.Command, r migrate.Report) error {
+	r.Incomplete = incomplete(r)
 	if r.State == migrate.StateDone && !s.json {
 		explainRestore(cmd.ErrOrStderr(), r)
 	}
@@ -206,7 +208,7 @@ func (s *settings) finishRestore(cmd *cobra.Command, r migrate.Report) error {
 	case err != nil:
 		return err
 	case r.State == migrate.StateDone:
-		return nil
+		return outcome(r)
 	case r.State == migrate.StateRefused:
 		return &exitError{exitRefused, fmt.Errorf("refused: %s", formatBlockers(r.Blockers, false))}
 	}
@@ -215,7 +217,11 @@ func (s *settings) finishRestore(cmd *cobra.Command, r migrate.Report) error {
 
 // explainRestore says on standard error what is not the PID.
 func explainRestore(w io.Writer, r migrate.Report) {
-	fmt.Fprintf(w, "Restored %s on %s in %s.\n", name(r), r.To, duration(r.TotalMS))
+	verb := "Restored"
+	if r.Incomplete {
+		verb = "Incompletely restored"
+	}
+	fmt.Fprintf(w, "%s %s on %s in %s.\n", verb, name(r), r.To, duration(r.TotalMS))
 	if r.Reason != "" {
 		fmt.Fprintln(w, "warning:", oneLine(r.Reason))
 	}

@@ -63,7 +63,7 @@ Exit codes:
   3  aborted; the process remains on the source
   4  outcome unknown; see "migratectl show ID"
   5  the process was lost in post-copy
-  6  incomplete; the process moved, but lost connections or files`,
+  6  incomplete; the process moved, but lost connections, files or signals`,
 		Version:       version(),
 		SilenceUsage:  true,
 		SilenceErrors: true,

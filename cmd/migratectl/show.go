@@ -32,7 +32,7 @@ the exit code of the move.`,
 
 // describe writes all that is known of a migration.
 func describe(w io.Writer, r migrate.Report) {
-	fmt.Fprintf(w, "migration %s, %s, requested at %s\n", r.ID, r.State, r.Created.Local().Format(time.DateTime))
+	fmt.Fprintf(w, "migration %s, %s, requested at %s\n", r.ID, stateName(r), r.Created.Local().Format(time.DateTime))
 	if r.Terms.Cause != "" {
 		fmt.Fprintln(w, "cause:", oneLine(r.Terms.Cause))
 	}

@@ -37,7 +37,7 @@ again to retry those that failed.
 
 Exit codes with --move-back: 0 all are back or have ended, 2 the host did not respond and
 is still drained, 3 some did not move back, 4 a migration continues unwatched, 5 a
-process was lost during post-copy.`,
+process was lost during post-copy, 6 all are back, but a migration was incomplete.`,
 		Example: "  migratectl undrain host-a\n  migratectl undrain host-a --move-back",
 		Args:    one("HOST"),
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, args []string) error {

@@ -98,12 +98,14 @@ func (k *Keeper) WithFindings(d migrate.Drain) migrate.Drain {
 	obsolete := func(f migrate.Finding) bool { // the address has migrated with another tree
 		return f.Code == migrate.CodeAddressStays && !slices.ContainsFunc(service, func(p netip.Prefix) bool { return leavesBehind(f, p.Addr()) })
 	}
-	for _, t := range d.Trees {
+	d.Trees = slices.Clone(d.Trees)
+	for i, t := range d.Trees {
 		r, _ := k.log.Record(t.Migration)
 		report := r.Report()
 		f := migrate.TreeFindings{PID: t.PID, Command: t.Command, Migration: t.Migration, Blockers: report.Blockers, Warnings: slices.DeleteFunc(slices.Clone(report.Warnings), obsolete)}
 		if t.State == migrate.TreeMoved {
-			f.Incomplete = report.Incomplete
+			f.Incomplete = t.Incomplete || report.Incomplete // the record may have expired, or changed since the drain was stopped
+			d.Trees[i].Incomplete = f.Incomplete
 			for _, p := range r.Addresses {
 				f.Addresses = append(f.Addresses, p.Addr())
 			}
@@ -116,7 +118,7 @@ func (k *Keeper) WithFindings(d migrate.Drain) migrate.Drain {
 		case len(r.Blockers) > 0 && r.Reason != r.Blockers[0].Detail:
 			f.Warnings = append(f.Warnings, migrate.Finding{Code: r.Blockers[0].Code, Detail: r.Reason})
 		}
-		if len(f.Blockers)+len(f.Warnings)+len(f.Addresses) > 0 {
+		if len(f.Blockers)+len(f.Warnings)+len(f.Addresses) > 0 || f.Incomplete {
 			d.Findings = append(d.Findings, f)
 		}
 	}

@@ -67,6 +67,7 @@ func follow(d *migrate.Drain, record records) {
 func decided(t migrate.DrainedTree, r migrate.Record) migrate.DrainedTree {
 	if r.Decision() == migrate.DecisionCommit {
 		t.State, t.Command, t.To, t.ToPID, t.Why = migrate.TreeMoved, migrate.Clip(r.Command, commandBytes), r.To, r.ToPID, ""
+		t.Incomplete = r.Report().Incomplete
 		if r.State == migrate.StateLost {
 			t.Why = migrate.Clip(r.Reason, reasonBytes)
 		}

@@ -40,6 +40,7 @@ func (k *Keeper) call(r migrate.Record, l migrate.HookLog, point migrate.Point) 
 	}
 	if point.Last() {
 		call.Reason, call.DowntimeMS = cmp.Or(r.Reason, migrate.Briefly(r.Blockers)), r.Measured.DowntimeMS
+		call.Incomplete = r.Report().Incomplete
 	}
 	return call
 }

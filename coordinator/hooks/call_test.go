@@ -13,3 +13,13 @@ func TestSignature(t *testing.T) {
 		t.Errorf("%s, %v", got, err)
 	}
 }
+
+func TestPostMoveReportsAnIncompleteMigration(t *testing.T) {
+	k := &Keeper{config: Config{Address: func(string) string { return "" }}}
+	for reason, want := range map[string]bool{"": false, "not preserved: a datagram": false, migrate.LossPrefix + "a file": true} {
+		r := migrate.Record{State: migrate.StateCommitted, Target: migrate.OutcomeRunning, Reason: reason}
+		if call := k.call(r, migrate.HookLog{}, migrate.PostMove); call.Incomplete != want || call.Reason != reason {
+			t.Errorf("%q: %+v", reason, call)
+		}
+	}
+}

@@ -28,6 +28,7 @@ type Moment struct {
 type Metrics struct {
 	http.Handler
 	ended            *prometheus.CounterVec
+	incomplete       prometheus.Counter
 	bytes, wireBytes prometheus.Counter
 	downtime, total  prometheus.Histogram
 	phases, hooks    *prometheus.HistogramVec
@@ -53,6 +54,9 @@ func New(now func() Moment) *Metrics {
 		ended: with.NewCounterVec(prometheus.CounterOpts{
 			Name: "pagurus_migrations_ended_total", Help: "Finished migrations, by final state.",
 		}, []string{"state"}),
+		incomplete: with.NewCounter(prometheus.CounterOpts{
+			Name: "pagurus_migrations_incomplete_total", Help: "Migrations that ended as DONE, but lost state after the commit.",
+		}),
 		bytes:     with.NewCounter(prometheus.CounterOpts{Name: "pagurus_page_bytes_total", Help: "Bytes of memory copied by finished migrations."}),
 		wireBytes: with.NewCounter(prometheus.CounterOpts{Name: "pagurus_wire_bytes_total", Help: "Bytes sent over the network by finished migrations."}),
 		downtime: with.NewHistogram(prometheus.HistogramOpts{
@@ -104,6 +108,9 @@ func (m *Metrics) Turned(record migrate.Record) {
 	m.wireBytes.Add(float64(r.WireBytes))
 	if r.State != migrate.StateDone {
 		return
+	}
+	if r.Incomplete {
+		m.incomplete.Inc()
 	}
 	m.downtime.Observe(r.DowntimeMS / 1000)
 	m.total.Observe(r.TotalMS / 1000)
