@@ -50,6 +50,7 @@ func TestLargeCluster(t *testing.T) {
 		"load":                 api.Load{Hosts: loads},
 		"processes":            api.Processes{Processes: processes},
 		"migrations/m999":      history[999],
+		"migrations/m998":      history[998],
 		"drains":               simulateDrains(),
 		"balancing":            api.Balancing{}.WithDefaults(),
 		"balancing/proposals":  simulateProposals(loads),
@@ -120,6 +121,7 @@ func simulateHistory(random *rand.Rand) (history []migrate.Report) {
 		}
 		history = append(history, r)
 	}
+	history[998].Incomplete, history[998].Reason = true, migrate.LossPrefix+"a file"
 	return history
 }
 
@@ -132,6 +134,8 @@ func simulateDrains() api.Drains {
 	safe.Trees = []migrate.DrainedTree{
 		{PID: 700, Workload: "unit/exporter.service", State: migrate.TreeStays, Restartable: true, Why: "a policy declares it restartable"},
 		{PID: 701, Workload: "container/web", State: migrate.TreeMoved, To: hostName(9)},
+		{PID: 702, Workload: "container/cache", State: migrate.TreeMoved, To: hostName(9), Incomplete: true},
+		{PID: 703, Workload: "container/queue", State: migrate.TreeMoved, To: hostName(9), Why: "the destination failed"},
 	}
 	forwarding.Remaining.Blockers = []migrate.Finding{{Code: migrate.CodeSupervised, Detail: "a boot would start a second copy of unit db.service", Hint: "systemctl disable db.service"}}
 	for i := range migrate.MaxDrainedTrees {

@@ -22,11 +22,15 @@ const MIGRATION_STATES = {
   LOST: { label: "Lost", tone: "bad" },
 };
 
-/** @type {(state: string) => Status} */
-export const migrationStatus = (state) => MIGRATION_STATES[state] ?? { label: state, tone: "neutral" };
+/** @type {Status} */
+export const INCOMPLETE = { label: "Incomplete", tone: "bad" };
+
+/** @type {(report: { state: string, incomplete?: boolean }) => Status} */
+export const migrationStatus = ({ state, incomplete }) =>
+  state === "DONE" && incomplete ? INCOMPLETE : (MIGRATION_STATES[state] ?? { label: state, tone: "neutral" });
 
 /** @param {Report} report */
-export const isRunning = (report) => migrationStatus(report.state).tone === "active";
+export const isRunning = (report) => migrationStatus(report).tone === "active";
 
 /** @type {(drain: Drain) => Status} */
 export const drainStatus = (drain) => {

@@ -168,6 +168,7 @@
  * @property {string} state
  * @property {boolean} settled
  * @property {boolean} [ended]
+ * @property {boolean} [incomplete]
  * @property {string} reason
  * @property {string[]} [awaits]
  * @property {Finding[] | null} blockers
@@ -201,6 +202,7 @@
  * @property {string} [why]
  * @property {string} [workload]
  * @property {boolean} [restartable]
+ * @property {boolean} [incomplete]
  */
 
 /**

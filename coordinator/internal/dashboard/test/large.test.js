@@ -126,6 +126,21 @@ test("a host that is safe to reboot looks different from a ready one", async () 
   await see("systemctl disable db.service");
 });
 
+test("an incomplete migration never looks like a success", async () => {
+  await visit("migrations");
+  await see("1 migration lost state");
+  await page.getByLabel("Filter migrations").fill("incomplete");
+  await see("Incomplete", rows("migrations").filter({ hasText: "2998" }));
+  await visit("migrations/m998");
+  await see("Incomplete: lost during migration: a file");
+  assert.equal(await page.getByText("Done", { exact: true }).count(), 0);
+  await visit("drains");
+  await see("2 process trees did not arrive intact");
+  await see("1 of 3 process trees moved");
+  await see("Incomplete", rows("process trees").filter({ hasText: "container/cache" }));
+  await see("Lost", rows("process trees").filter({ hasText: "container/queue" }));
+});
+
 test("a lost connection withdraws the reboot verdict until it is back", async () => {
   await visit("hosts");
   const safe = page.getByText(/^Safe to reboot$/);

@@ -4,7 +4,7 @@ import { h } from "../lib/preact.js";
 import { send } from "../api.js";
 import { plural, timestamp } from "../format.js";
 import { useAction } from "../resources.js";
-import { drainStatus } from "../status.js";
+import { INCOMPLETE, drainStatus } from "../status.js";
 import {
   badge,
   button,
@@ -56,17 +56,28 @@ export function DrainDialog({ host, onClose }) {
  * @type {Record<string, Status>}
  */
 const TREE_STATES = {
+  lost: { label: "Lost", tone: "bad" },
+  incomplete: INCOMPLETE,
   stays: { label: "Not moved", tone: "bad" },
   moving: { label: "Moving", tone: "active" },
   waiting: { label: "Waiting", tone: "neutral" },
   moved: { label: "Moved", tone: "good" },
 };
 
+/**
+ * Returns a key of TREE_STATES. The API reports lost and incomplete trees as moved.
+ * @param {DrainedTree} tree
+ */
+function treeState({ state, why, incomplete }) {
+  if (state !== "moved") return state;
+  return why ? "lost" : incomplete ? "incomplete" : state;
+}
+
 /** @type {(tree: DrainedTree) => Status} */
-const treeStatus = ({ state, restartable }) =>
-  state === "stays" && restartable
+const treeStatus = (tree) =>
+  tree.state === "stays" && tree.restartable
     ? { label: "Restartable", tone: "neutral" }
-    : (TREE_STATES[state] ?? { label: state, tone: "neutral" });
+    : (TREE_STATES[treeState(tree)] ?? { label: tree.state, tone: "neutral" });
 
 /** @param {DrainedTree} tree */
 const treeName = (tree) => (tree.workload ? `${tree.workload} (${tree.pid})` : processName(tree));
@@ -82,14 +93,18 @@ const treeDescription = (tree) =>
 function treeProgress(trees) {
   const counted = trees.filter((tree) => !tree.restartable || tree.state !== "stays");
   /** @param {string} state */
-  const inState = (state) => trees.filter((tree) => tree.state === state);
-  const segments = ["moved", "stays", "moving"].map((state) =>
+  const inState = (state) => trees.filter((tree) => treeState(tree) === state);
+  const damaged = inState("lost").length + inState("incomplete").length;
+  const segments = ["moved", "incomplete", "lost", "stays", "moving"].map((state) =>
     h("span", {
       class: TREE_STATES[state]?.tone,
-      style: { width: `${(100 * counted.filter((tree) => tree.state === state).length) / (counted.length || 1)}%` },
+      style: {
+        width: `${(100 * counted.filter((tree) => treeState(tree) === state).length) / (counted.length || 1)}%`,
+      },
     }),
   );
   return group(
+    damaged > 0 && notice("bad", `${plural(damaged, "process tree")} did not arrive intact. Check those services.`),
     h("p", null, `${inState("moved").length} of ${plural(counted.length, "process tree")} moved`),
     h("div", { class: "track" }, segments),
     table({

@@ -21,12 +21,10 @@ export function migrationTable(reports, searchable) {
     noun: "migrations",
     items: reports,
     id: (r) => r.id,
-    search: searchable
-      ? (r) => [r.id, r.pid, r.command, r.from, r.to, r.by, migrationStatus(r.state).label]
-      : undefined,
+    search: searchable ? (r) => [r.id, r.pid, r.command, r.from, r.to, r.by, migrationStatus(r).label] : undefined,
     columns: [
       { title: "Process", value: processName, cell: (r) => migrationLink(r.id, processName(r)) },
-      { title: "State", value: (r) => r.state, cell: (r) => badge(migrationStatus(r.state)) },
+      { title: "State", value: (r) => migrationStatus(r).label, cell: (r) => badge(migrationStatus(r)) },
       { title: "From", class: "optional", value: (r) => r.from, cell: (r) => hostLink(r.from) },
       { title: "To", class: "optional", value: (r) => r.to, cell: (r) => hostLink(r.to) },
       { title: "Downtime", class: "number", value: (r) => r.downtime_ms, cell: (r) => duration(r.downtime_ms) },

@@ -3,9 +3,9 @@
 import { useState } from "../lib/hooks.js";
 import { getMigrations } from "../api.js";
 import { downtimeChart } from "../components/charts.js";
-import { button, card, group, loaded, pageHeader, stats } from "../components/elements.js";
+import { button, card, group, loaded, notice, pageHeader, stats } from "../components/elements.js";
 import { migrationTable } from "../components/migrations.js";
-import { bytes, count, duration, percentile } from "../format.js";
+import { bytes, count, duration, percentile, plural } from "../format.js";
 import { usePoll } from "../resources.js";
 import { isRunning } from "../status.js";
 
@@ -19,7 +19,8 @@ function overview(reports) {
   if (reports.length === 0) return migrationTable(reports);
   /** @param {string[]} states */
   const inState = (...states) => reports.filter((report) => states.includes(report.state));
-  const done = inState("DONE");
+  const done = inState("DONE").filter((report) => !report.incomplete);
+  const incomplete = inState("DONE").length - done.length;
   const measured = done.filter((report) => report.downtime_ms > 0);
   const downtimes = measured.map((report) => report.downtime_ms);
   const running = reports.filter(isRunning);
@@ -34,6 +35,8 @@ function overview(reports) {
         `${count(inState("REFUSED").length)} refused in preflight`,
       ],
     ),
+    incomplete > 0 &&
+      notice("bad", `${plural(incomplete, "migration")} lost state. Filter the history for "incomplete".`),
     running.length > 0 && card("In progress", null, migrationTable(running)),
     measured.length > 0 && card("Downtime", "One point per completed migration", downtimeChart(measured)),
     card("History", null, migrationTable(reports, true)),

@@ -38,11 +38,12 @@ const FREEZE_PHASES = {
 };
 
 /** @param {Report} report */
-function steps({ state }) {
+function steps({ state, incomplete }) {
   const current = STEPS.indexOf(state);
   const items = STEPS.map((step, i) => {
-    const tone = i < current || state === "DONE" ? "good" : i === current ? "active" : "";
-    return h("li", { class: tone, "aria-current": i === current && "step" }, migrationStatus(step).label);
+    const status = migrationStatus({ state: step, incomplete });
+    const tone = i < current ? "good" : i === current ? status.tone : "";
+    return h("li", { class: tone, "aria-current": i === current && "step" }, status.label);
   });
   return current >= 0 && h("ol", { class: "steps", "aria-label": "Phase" }, items);
 }
@@ -50,7 +51,7 @@ function steps({ state }) {
 /** @param {Report} report */
 function outcome(report) {
   const { state, reason, awaits } = report;
-  const { label, tone } = migrationStatus(state);
+  const { label, tone } = migrationStatus(report);
   const why = reason && h("p", null, `${label}: ${reason}`);
   if (report.progress?.post_copy) {
     const { round_sent: sent, round_pages: pages, disconnected } = report.progress;
@@ -61,10 +62,11 @@ function outcome(report) {
   if (isRunning(report)) return why && notice(tone, why);
   if (state === "DONE")
     return notice(
-      reason ? "warn" : tone,
+      reason && !report.incomplete ? "warn" : tone,
       "Moved to ",
       hostLink(report.to),
       ` as PID ${report.to_pid ?? report.pid}.`,
+      report.incomplete && " The process lost state: check the service.",
       why,
       report.advice && h("p", null, `Note: ${report.advice}.`),
     );
@@ -176,7 +178,7 @@ export function MigrationPage({ id, session }) {
   return loaded(useMigration(id), (report) =>
     group(
       pageHeader(
-        group(processName(report), badge(migrationStatus(report.state))),
+        group(processName(report), badge(migrationStatus(report))),
         group(hostLink(report.from), " → ", hostLink(report.to), ` · started ${timestamp(report.created)}`),
         session.canMove &&
           isRunning(report) &&
