@@ -42,8 +42,10 @@ type Drain struct {
 	Remaining    *Remaining `json:"remaining,omitempty" doc:"What is left on the host; absent while the drain is running"`
 	// Findings are not stored: GET /v1/drains/{host} reads them from the migration records.
 	Findings []TreeFindings `json:"findings,omitempty" doc:"Blockers and warnings of each tree's last migration"`
+	// Warnings are not stored either.
+	Warnings []Finding `json:"warnings,omitempty" doc:"Options of the drain that have no effect"`
 	// Departures are stored apart from the drain, and outlast it.
-	Departures []Departure `json:"departures,omitempty" doc:"Only in the response to an undrain: the trees that left during the host's last drain and have not migrated since"`
+	Departures []Departure `json:"departures,omitempty" doc:"Only in the response to an undrain: the trees that left during any drain of the host and have not migrated since"`
 }
 
 // A Departure is a tree that has left a drained host, by the drain or by a move.

@@ -18,7 +18,7 @@ func (s *settings) drainDryRun(cmd *cobra.Command, client *api.Client, host stri
 	if err != nil {
 		return refusedFor(err, api.CodeNotFound, api.CodeInvalid)
 	}
-	d := migrate.Drain{Host: host, Trees: []migrate.DrainedTree{}, Findings: []migrate.TreeFindings{}}
+	d := migrate.Drain{Host: host, Trees: []migrate.DrainedTree{}, Findings: []migrate.TreeFindings{}, Warnings: planned.Warnings}
 	for _, p := range planned.Trees {
 		t := migrate.DrainedTree{PID: p.PID, Command: p.Command, Workload: cmp.Or(p.Workload, p.PartOf), Restartable: p.Restartable, State: migrate.TreeWaiting}
 		if p.Why != "" {
@@ -39,7 +39,7 @@ func (s *settings) drainDryRun(cmd *cobra.Command, client *api.Client, host stri
 		}
 		d.Trees, d.Findings = append(d.Trees, t), append(d.Findings, f)
 	}
-	err = s.output(cmd).write(map[string]any{"trees": d.Trees, "findings": d.Findings}, func(w io.Writer) {
+	err = s.output(cmd).write(map[string]any{"trees": d.Trees, "findings": d.Findings, "warnings": append([]migrate.Finding{}, d.Warnings...)}, func(w io.Writer) {
 		fmt.Fprintf(w, "A drain of %s would move %d of %s. The destinations may differ.\n", host, d.Count(migrate.TreeWaiting), plural(len(d.Trees), "tree"))
 		drainDetails(w, d)
 	})

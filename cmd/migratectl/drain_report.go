@@ -52,6 +52,10 @@ func drainDetails(w io.Writer, d migrate.Drain) {
 			fmt.Fprint(w, "  ", line)
 		}
 	}
+	if len(d.Warnings) > 0 {
+		fmt.Fprintln(w)
+		warnings(w, d.Warnings)
+	}
 	describeStaying(w, d)
 	if d.Remaining != nil {
 		fmt.Fprintln(w)

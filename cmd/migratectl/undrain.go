@@ -31,9 +31,9 @@ func newUndrain(s *settings) *cobra.Command {
 schedulable again. Migrated processes stay where they are.
 
 With --move-back, the command waits for the host to respond, as after a reboot. Each
-process, container and unit that left during the drain then returns with the options
-and service addresses that it left with, unless it has migrated again. Run the command
-again to retry those that failed.
+process, container and unit that left during this or an earlier drain then returns with
+the options and service addresses that it left with, unless it has migrated again.
+Run the command again to retry those that failed.
 
 Exit codes with --move-back: 0 all are back or have ended, 2 the host did not respond and
 is still drained, 3 some did not move back, 4 a migration continues unwatched, 5 a

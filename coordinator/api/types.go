@@ -89,6 +89,7 @@ type DrainRequest struct {
 type DrainPlan struct {
 	Trees    []migrate.PlannedTree `json:"trees"`
 	Surveyed bool                  `json:"surveyed" doc:"False if the agent is too old to report the use of addresses; see served_addresses in a check instead"`
+	Warnings []migrate.Finding     `json:"warnings,omitempty" doc:"Options of the drain that would have no effect"`
 }
 
 // Hosts is a list of hosts by name.

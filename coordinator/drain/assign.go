@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -51,7 +52,7 @@ func (k *Keeper) Plan(ctx context.Context, d migrate.Drain) (planned []migrate.P
 	service = slices.DeleteFunc(service, func(p netip.Prefix) bool { return !slices.Contains(now, p) })
 	var gone []string
 	if len(d.Options.CarryDirectories) > 0 {
-		gone = carriedAway(k.planner.Scheduler.Records(), d.Host)
+		gone = slices.Collect(maps.Keys(carriedAway(k.planner.Scheduler.Records(), d.Host)))
 	}
 	return k.rulesOf(d).assign(s, service, gone), s.Answered, nil
 }
@@ -179,7 +180,7 @@ func (a *assignment) assignDirectory(dir string, gone bool) {
 	switch {
 	case !a.survey.Answered:
 		refuse(all, "the agent on %s is too old to report which workload uses %s", a.Host, dir)
-	case gone:
+	case gone: // Keeper.Warnings reports this even without users
 		refuse(users, "%s has already been carried away from %s, and the copy that is in use there is stale", dir, a.Host)
 	case len(users) == 0: // one may use it without keeping a file open
 		refuse(all, "no workload on %s has a file open or mapped in %s, works in it, or declares it", a.Host, dir)

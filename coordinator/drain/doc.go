@@ -8,6 +8,7 @@
 //
 // Before each migration, the host reports which processes use its service addresses and the drain's directories, and each of
 // these is assigned to one tree (assign.go). The migration records tell what has left the host and how (history.go).
+// Those departures are stored until they return, over any number of drains (departures.go).
 //
 // All methods may be called from any goroutine.
 package drain

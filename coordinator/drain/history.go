@@ -2,9 +2,7 @@ package drain
 
 import (
 	"cmp"
-	"context"
 	"net/netip"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -41,14 +39,17 @@ func departedUnits(history []migrate.Record, host string) (units []string) {
 	return units
 }
 
-// carriedAway returns the directories that have been carried away from a host and not back.
-func carriedAway(history []migrate.Record, host string) (dirs []string) {
+// carriedAway returns the directories that have been carried away from a host and not back, each with its migration.
+func carriedAway(history []migrate.Record, host string) map[string]migrate.Record {
+	dirs := make(map[string]migrate.Record)
 	for _, r := range history {
 		if !committed(r) || r.From != host && r.To != host {
 			continue
 		}
-		if dirs = slices.DeleteFunc(dirs, func(dir string) bool { return slices.Contains(r.Options.CarryDirectories, dir) }); r.From == host {
-			dirs = append(dirs, r.Options.CarryDirectories...)
+		for _, dir := range r.Options.CarryDirectories {
+			if delete(dirs, dir); r.From == host {
+				dirs[dir] = r
+			}
 		}
 	}
 	return dirs
@@ -92,8 +93,11 @@ func withDepartures(list []migrate.Departure, history []migrate.Record, d migrat
 			continue
 		}
 		list = slices.DeleteFunc(list, func(g migrate.Departure) bool {
-			return g.Migration == r.ID && r.State == migrate.StateLost ||
-				g.Migration < r.ID && g.To == r.From && (g.PID == r.PID || g.Workload != "" && g.Workload == workloadOf(r))
+			sameWorkload := g.Workload != "" && g.Workload == workloadOf(r)
+			movedOn := g.To == r.From && (g.PID == r.PID || sameWorkload)
+			// The record of its return may have expired.
+			leftAgain := r.From == d.Host && (sameWorkload || g.To == r.To && g.PID == pidAfter(r))
+			return g.Migration == r.ID && r.State == migrate.StateLost || g.Migration < r.ID && (movedOn || leftAgain)
 		})
 		if d.ID == "" || r.From != d.Host || r.State == migrate.StateLost || slices.ContainsFunc(list, func(g migrate.Departure) bool { return g.Migration == r.ID }) {
 			continue
@@ -111,26 +115,4 @@ func withDepartures(list []migrate.Departure, history []migrate.Record, d migrat
 		list = append(list, g)
 	}
 	return list[max(0, len(list)-2*migrate.MaxDrainedTrees):]
-}
-
-// departures returns the trees that left during a host's last drain and have not migrated since. d is empty if that has been undone.
-func (k *Keeper) departures(host string, d migrate.Drain) []migrate.Departure {
-	stored, _ := k.planner.Fleet.Settings.Departures.Find(host)
-	return withDepartures(stored, k.planner.Scheduler.Records(), d)
-}
-
-// storeDepartures saves a drain's departures, whose records may expire. Without a drain, it clears those of the last one.
-func (k *Keeper) storeDepartures(ctx context.Context, host string, d migrate.Drain) error {
-	table := k.planner.Fleet.Settings.Departures
-	var list []migrate.Departure
-	if d.ID != "" {
-		list = k.departures(host, d)
-	}
-	switch stored, _ := table.Find(host); {
-	case len(stored)+len(list) == 0 || reflect.DeepEqual(stored, list):
-		return nil
-	case len(list) == 0:
-		return table.Remove(ctx, host)
-	}
-	return table.Put(ctx, host, list)
 }

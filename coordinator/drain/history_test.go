@@ -27,6 +27,19 @@ func TestDepartures(t *testing.T) {
 	}
 }
 
+func TestDepartureIsListedOnce(t *testing.T) {
+	stored := []migrate.Departure{{Migration: "1", To: "b", PID: 2}, {Migration: "2", To: "b", PID: 3, Workload: "unit/db.service"}, {Migration: "3", To: "b", PID: 4}}
+	process, unit := done("7", 2, "a", "b"), done("8", 9, "a", "c") // the records of their returns have expired
+	unit.Options.Workloads = []string{"unit/db.service"}
+	var got []string
+	for _, g := range withDepartures(stored, []migrate.Record{process, unit}, migrate.Drain{ID: "d", Host: "a"}) {
+		got = append(got, g.Migration)
+	}
+	if want := []string{"3", "7", "8"}; !slices.Equal(got, want) {
+		t.Errorf("the departures are %v, want %v", got, want)
+	}
+}
+
 func TestLeftBehind(t *testing.T) {
 	left, owner := done("1", 2, "a", "b"), done("2", 3, "a", "b")
 	left.Warnings = []migrate.Finding{{Code: migrate.CodeAddressStays, Detail: "service address 10.0.0.100 is not migrated"}}

@@ -101,7 +101,11 @@ func (k *Keeper) Begin(ctx context.Context, d migrate.Drain) (migrate.Drain, err
 		return d, err
 	}
 	err := k.changeNow(ctx, d.Host, func(ctx context.Context, before migrate.Drain) error {
-		if err := k.storeDepartures(ctx, d.Host, before); err != nil {
+		departures := k.departures(d.Host, before)
+		if before.ID == "" {
+			departures = k.withoutExited(ctx, departures)
+		}
+		if err := k.storeDepartures(ctx, d.Host, departures); err != nil {
 			return err
 		}
 		if before.State == migrate.DrainRunning && d.State == migrate.DrainRunning {
@@ -134,10 +138,10 @@ func (k *Keeper) Undo(ctx context.Context, host, who string, keep func(context.C
 		if err := k.stop(ctx, &last, who); err != nil {
 			return err
 		}
-		if err := k.storeDepartures(ctx, host, last); err != nil {
+		last.Departures = k.departures(host, last)
+		if err := k.storeDepartures(ctx, host, last.Departures); err != nil {
 			return err
 		}
-		last.Departures = k.departures(host, last)
 		if err := keep(ctx, last); err != nil {
 			return err
 		}
@@ -214,7 +218,7 @@ func (k *Keeper) step(ctx context.Context, before migrate.Drain) error {
 	}
 	if d.State != migrate.DrainRunning {
 		k.logger.Info("drained", logline.KeyHost, d.Host, logline.KeyState, d.State, "moved", d.Count(migrate.TreeMoved), "stay", d.Count(migrate.TreeStays))
-		err = errors.Join(err, k.storeDepartures(ctx, d.Host, d))
+		err = errors.Join(err, k.storeDepartures(ctx, d.Host, k.departures(d.Host, d)))
 	}
 	return errors.Join(err, k.drains.Put(ctx, d.Host, d))
 }

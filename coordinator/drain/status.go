@@ -92,13 +92,28 @@ func (k *Keeper) finish(ctx context.Context, d *migrate.Drain) bool {
 	return d.State == migrate.DrainDone
 }
 
-// WithFindings adds the findings of each tree's last migration.
+// Warnings names each directory that a drain does not carry because it has left the host earlier.
+func (k *Keeper) Warnings(d migrate.Drain) (warnings []migrate.Finding) {
+	if len(d.Options.CarryDirectories) == 0 {
+		return nil
+	}
+	gone := carriedAway(k.planner.Scheduler.Records(), d.Host)
+	for _, dir := range d.Options.CarryDirectories {
+		if r, ok := gone[dir]; ok && !strings.HasPrefix(r.Key, KeyPrefix+d.ID+"/") {
+			warnings = append(warnings, migrate.Findingf(migrate.CodeDirectoryOwner, "no action is needed unless another workload on "+d.Host+" uses that directory",
+				"%s has no effect: migration %s has already carried it to %s, and the copy on %s is stale", migrate.CarryDirectoryFlag(dir), r.ID, r.To, d.Host))
+		}
+	}
+	return warnings
+}
+
+// WithFindings adds the drain's warnings, and the findings of each tree's last migration.
 func (k *Keeper) WithFindings(d migrate.Drain) migrate.Drain {
 	service := k.planner.Scheduler.AddressesOf(d.Host)
 	obsolete := func(f migrate.Finding) bool { // the address has migrated with another tree
 		return f.Code == migrate.CodeAddressStays && !slices.ContainsFunc(service, func(p netip.Prefix) bool { return leavesBehind(f, p.Addr()) })
 	}
-	d.Trees = slices.Clone(d.Trees)
+	d.Trees, d.Warnings = slices.Clone(d.Trees), k.Warnings(d)
 	for i, t := range d.Trees {
 		r, _ := k.log.Record(t.Migration)
 		report := r.Report()

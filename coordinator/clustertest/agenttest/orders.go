@@ -232,6 +232,7 @@ func (a *Agent) Decide(_ context.Context, req *migratev1.DecideRequest) (*migrat
 	switch resp.GetOutcome() {
 	case migratev1.Outcome_OUTCOME_RUNNING:
 		resp.DowntimeMs = 2.5
+		resp.Lost, _ = a.world.lost.Load().(string)
 		resp.PhasesMs = map[string]float64{migrate.PhaseRestore: 1.5, migrate.PhaseDecide: 0.5, migrate.PhaseResume: 0.5}
 	case migratev1.Outcome_OUTCOME_RESUMED:
 		if h.state != "running" {

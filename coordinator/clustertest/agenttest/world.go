@@ -38,6 +38,8 @@ const Forget Step = "forget"
 
 // A World is all hosts of a test.
 type World struct {
+	lost atomic.Value // string; see LoseOnArrival
+
 	t      testing.TB
 	repeat time.Duration
 
@@ -78,6 +80,12 @@ func (w *World) AddProcess(host string, pid int) {
 	w.starts.Store(pid, w.ticks.Add(1))
 	w.set(pid, host, true)
 }
+
+// EndProcess makes a process exit.
+func (w *World) EndProcess(host string, pid int) { w.remove(pid, host) }
+
+// LoseOnArrival makes each destination report this loss when it resumes a process.
+func (w *World) LoseOnArrival(text string) { w.lost.Store(text) }
 
 func (w *World) process(pid int) map[string]bool {
 	if w.runs[pid] == nil {

@@ -73,7 +73,7 @@ func (s *Server) registerDrains(a huma.API) {
 			return nil, err
 		}
 		trees, surveyed, err := s.Drains.Plan(ctx, d)
-		return answer(api.DrainPlan{Trees: trees, Surveyed: surveyed}, err)
+		return answer(api.DrainPlan{Trees: trees, Surveyed: surveyed, Warnings: s.Drains.Warnings(d)}, err)
 	})
 
 	huma.Register(a, huma.Operation{

@@ -90,6 +90,6 @@ func (s *Server) removeHost(ctx context.Context, name string) error {
 	if s.Settings.Drains.Has(name) {
 		_, err = s.Drains.Undo(ctx, name, requesterOf(ctx).name(), receipt[migrate.Drain]{}.write)
 	}
-	return errors.Join(err, s.Settings.Labels.Remove(ctx, name), s.Settings.Departures.Remove(ctx, name),
+	return errors.Join(err, s.Settings.Labels.Remove(ctx, name), s.Drains.ForgetHost(ctx, name),
 		s.Settings.Members.Remove(ctx, name+"/"+string(trust.RoleAgent)), s.Settings.Members.Remove(ctx, name+"/"+string(trust.RoleCoordinator)))
 }
