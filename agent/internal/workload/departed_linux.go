@@ -68,25 +68,6 @@ func (h *Host) BootStarts(ctx context.Context, units, running []string) (all []B
 	return all, nil
 }
 
-func unitsAtBoot(ctx context.Context, names []string) (all []BootStart, err error) {
-	if !exists(systemdDir) {
-		return nil, nil
-	}
-	units, err := showAll(ctx, "LoadState,UnitFileState,WantedBy,RequiredBy,UpheldBy", names)
-	for i, p := range units {
-		unit := migrate.ShellQuote(names[i])
-		switch others := strings.Fields(p["WantedBy"] + " " + p["RequiredBy"] + " " + p["UpheldBy"]); {
-		case p["LoadState"] == "masked" || p["LoadState"] == "not-found":
-		case p["UnitFileState"] == "enabled":
-			all = append(all, BootStart{migrate.UnitPrefix + names[i], "it is enabled", "systemctl disable " + unit})
-		case len(others) > 0:
-			reason := strings.Join(others, ", ") + " would start it unless it is masked (unmask it before it returns)"
-			all = append(all, BootStart{migrate.UnitPrefix + names[i], reason, "systemctl mask " + unit})
-		}
-	}
-	return all, err
-}
-
 // showAll returns some properties of each unit, in the same order.
 func showAll(ctx context.Context, wanted string, units []string) (all []properties, err error) {
 	text, err := systemctl(ctx, append([]string{"show", "--property=Id," + wanted, "--"}, units...)...)
