@@ -47,7 +47,10 @@ the trees that stayed.
 
 Exit codes: 0 the host is safe to reboot, 2 it is not, or its state is unknown,
 3 the deadline passed or the drain was cancelled, 4 the drain continues unwatched,
-5 a process was lost during post-copy, 6 a process moved but lost connections, files or signals.`,
+5 a process was lost during post-copy, 6 a process moved but lost connections, files or signals.
+
+With --dry-run, --detach or --mark-only, exit code 0 does not mean that the host is safe
+to reboot, even with --wait. Never follow those with "&& reboot".`,
 		Example: `  migratectl drain host-a --dry-run
   migratectl drain host-a
   migratectl drain host-a --pids auto --wait --deadline 1h && ssh host-a reboot
@@ -64,6 +67,10 @@ Exit codes: 0 the host is safe to reboot, 2 it is not, or its state is unknown,
 			}
 			// Coordinators of earlier releases transfer only on request, and may not know either field.
 			o.TransferBoot, req.KeepBoot = transferBoot && cmd.Flags().Changed("transfer-boot"), !transferBoot
+			// Releases document exit code 0 for these combinations, so they can only be warned about.
+			if req.Wait && (dryRun || detach) {
+				defer fmt.Fprintf(cmd.ErrOrStderr(), "warning: with --dry-run or --detach, this command does not wait, and exit code 0 does not mean that %s is safe to reboot\n", args[0])
+			}
 			if dryRun {
 				return s.drainDryRun(cmd, client, args[0], req)
 			}

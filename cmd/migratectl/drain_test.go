@@ -58,3 +58,12 @@ func TestIncompleteMigrationInLists(t *testing.T) {
 	expect(t, c, "show "+id, exitDone, "^migration "+id+", INCOMPLETE")
 	expect(t, c, "watch "+id, exitIncomplete, "Incompletely moved")
 }
+
+func TestDrainThatDoesNotWaitSaysSo(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	c.World.AddProcess("host-a", 2)
+	for _, flag := range []string{"--dry-run", "--detach"} {
+		expect(t, c, "drain host-a --wait "+flag, exitDone, `exit code 0 does not mean that host-a is safe to reboot\n$`)
+	}
+}
