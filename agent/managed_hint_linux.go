@@ -36,9 +36,7 @@ func ownerBlocker(c SourceConfig, owner *workload.Found, plain []migrate.Finding
 		role = "the main process"
 	}
 	if slices.ContainsFunc(plain, func(f migrate.Finding) bool { return f.Code == migrate.CodeSupervised }) {
-		if code = migrate.CodeSupervised; len(plain) == 1 { // only then does its hint suffice
-			hint += "; to migrate it as a plain process instead, " + plain[0].Hint
-		}
+		code = migrate.CodeSupervised
 	}
 	return migrate.Findingf(code, hint, "process %d is %s of %s %s and cannot migrate without it", c.PID, role, kind, name)
 }

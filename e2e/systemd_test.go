@@ -126,11 +126,10 @@ func TestSystemd(t *testing.T) {
 	a.await(ctx, "ss -Hltn src "+at.String()+" | grep -q .")
 	pid := a.run(ctx, "systemctl show -P MainPID server")
 	refusal, err := a.try(ctx, "migratectl check --to host-b "+pid)
-	_, remedy, found := strings.Cut(refusal, "disable the restart: ")
-	if remedy, _, _ = strings.Cut(remedy, "daemon-reload"); err == nil || !found {
+	if err == nil || !strings.Contains(refusal, "migratectl move --unit server.service") || strings.Contains(refusal, "Restart=no") {
 		t.Fatalf("of a service that would be started again: %s", refusal)
 	}
-	a.run(ctx, remedy+"daemon-reload")
+	a.run(ctx, `d=/run/systemd/system/server.service.d; mkdir -p $d; printf '[Service]\nRestart=no\n' >$d/zz-moved.conf; systemctl daemon-reload`)
 
 	// The agent replaces a scope that was stopped.
 	b.run(ctx, "systemctl stop pagurus.scope")
