@@ -31,18 +31,18 @@ func newAddressWait(s *settings) *cobra.Command {
 		Long: `Waits until a service address is configured on this host, and prints why it is missing.
 After a reboot, the agent configures no address until a coordinator confirms its owner.
 
-The exit code is 0 if the address is here, 2 if it belongs to another host or is not a
-service address, and 1 after the timeout. As a systemd service's ExecCondition, the
-command therefore starts the service only on the host that has the address. With --unit,
-the wait continues in the background after the timeout, and then starts that service.`,
+The exit code is 0 if any interface has the address, even as the host's own address: that
+needs no agent or coordinator. For a missing address, it is 2 if the address belongs to
+another host or is not a service address, and 1 after the timeout.
+
+As a systemd service's ExecCondition, the command therefore starts the service only on the
+host that has the address. With --unit, the wait continues in the background after the
+timeout, and then starts that service.`,
 		Example: `  migratectl address wait 10.77.0.100
   migratectl address wait 10.77.0.100 --unit redis-server.service`,
 		Args: one("ADDRESS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			address, err := netip.ParseAddr(args[0])
-			if p, prefixErr := netip.ParsePrefix(args[0]); prefixErr == nil {
-				address, err = p.Addr(), nil
-			}
+			address, err := parseAddress(args[0])
 			switch {
 			case err != nil || address.Zone() != "":
 				return fmt.Errorf("%q is not an IP address (example: 10.0.0.100)", args[0])
@@ -65,7 +65,7 @@ the wait continues in the background after the timeout, and then starts that ser
 		},
 	}
 	cmd.Flags().DurationVar(&timeout, "timeout", time.Minute, "how long to wait; 0 for no limit")
-	cmd.Flags().StringVar(&unit, "unit", "", "`NAME` of a systemd service to start if the address arrives after the timeout")
+	addName(cmd, "unit", "`NAME` of a systemd service to start if the address arrives after the timeout", func(name string) { unit = name })
 	return cmd
 }
 

@@ -248,7 +248,7 @@ func (l *addrList) String() string {
 // Set takes one address, or several with commas between them.
 func (l *addrList) Set(text string) error {
 	for one := range strings.SplitSeq(text, ",") {
-		a, err := netip.ParseAddr(one)
+		a, err := parseAddress(one)
 		if err != nil {
 			return fmt.Errorf("%q is not an IP address (example: 10.0.0.100)", one)
 		}
@@ -257,6 +257,14 @@ func (l *addrList) Set(text string) error {
 		}
 	}
 	return nil
+}
+
+// parseAddress also accepts the CIDR form that "address add" takes, and ignores its prefix length.
+func parseAddress(text string) (netip.Addr, error) {
+	if p, err := netip.ParsePrefix(text); err == nil {
+		return p.Addr(), nil
+	}
+	return netip.ParseAddr(text)
 }
 
 // parsePID reads the PID of a verb's argument.

@@ -32,6 +32,7 @@ func TestOperating(t *testing.T) {
 		{"policy set all --max-downtime 20ms --bandwidth 500Mbit --require disk=ssd", exitDone, ``},
 		{"policy set late --hours 9-5", exitUsage, `as 22:00-06:00`},
 		{"policy ls", exitDone, `\nall +all +max-downtime 20ms, bandwidth 500Mbit, require disk=ssd\nstay `},
+		{"policy set web --unit web --with-address 10.0.0.101/24", exitDone, `with-address 10\.0\.0\.101\n$`},
 		{"policy rm none", exitRefused, `no such policy: none`},
 		{"hosts host-a", exitDone, `(?s)dirty tracker +soft-dirty\n +allowed users +all\n.*avx2 sse2\n +lacks +no BTF`},
 		{"ps --host host-a --check", exitDone, `\n2 .* work +yes\n3 .* work +no: .*forbids migrating.*\n4 .* yes\n$`},

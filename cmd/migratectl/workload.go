@@ -14,9 +14,20 @@ import (
 type workloadName struct{ container, unit string }
 
 func (n *workloadName) addFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&n.container, "container", "", "`NAME` of a container, instead of a PID")
-	cmd.Flags().StringVar(&n.unit, "unit", "", "`NAME` of a systemd service, instead of a PID")
+	addName(cmd, "container", "`NAME` of a container, instead of a PID", func(name string) { n.container = name })
+	addName(cmd, "unit", "`NAME` of a systemd service, instead of a PID", func(name string) { n.unit = name })
 	cmd.MarkFlagsMutuallyExclusive("container", "unit")
+}
+
+// addName adds a flag that names a container or unit. It refuses an empty value, as from an unset shell variable.
+func addName(cmd *cobra.Command, flag, usage string, set func(string)) {
+	cmd.Flags().Func(flag, usage, func(name string) error {
+		if name == "" {
+			return errors.New("the name must not be empty")
+		}
+		set(name)
+		return nil
+	})
 }
 
 // name returns the workload's name as in migrate.Process, or nothing if no flag is set.
@@ -55,9 +66,8 @@ func addTransferBoot(cmd *cobra.Command, o *migrate.Options) {
 // addWorkloads adds the flags that select containers and units by patterns.
 func addWorkloads(cmd *cobra.Command, patterns *[]string, verb string) {
 	add := func(kind, what string, name func(string) string) {
-		cmd.Flags().Func(kind, verb+" "+what+" whose names match `PATTERN`, such as 'web-*' (repeatable)", func(pattern string) error {
+		addName(cmd, kind, verb+" "+what+" whose names match `PATTERN`, such as 'web-*' (repeatable)", func(pattern string) {
 			*patterns = append(*patterns, name(pattern))
-			return nil
 		})
 	}
 	add("container", "containers", func(pattern string) string { return migrate.ContainerPrefix + pattern })
