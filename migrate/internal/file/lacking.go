@@ -256,7 +256,18 @@ func CheckCarried(c *kind.Check) {
 	if slices.ContainsFunc(c.Lacking, func(f *image.File) bool { return f.Identity.Memory }) {
 		again += "; those in " + posixMemory + " are removed from the source"
 	}
-	c.Warn(migrate.CodeCarried, "", "%d files (%d MiB) are copied to the destination, where their inode numbers change%s: %s", len(names), (held+1<<20-1)>>20, again, someOf(names))
+	copied := "are copied to the destination, where their inode numbers change"
+	if len(names) == 1 {
+		copied = "is copied to the destination, where its inode number changes"
+	}
+	c.Warn(migrate.CodeCarried, "", "%s (%d MiB) %s%s: %s", fileCount(len(names)), (held+1<<20-1)>>20, copied, again, someOf(names))
+}
+
+func fileCount(n int) string {
+	if n == 1 {
+		return "1 file"
+	}
+	return fmt.Sprint(n, " files")
 }
 
 // someOf names the first ones, and says how many more there are.

@@ -175,3 +175,19 @@ func TestBuildID(t *testing.T) {
 		t.Errorf("what is no program is known by %x", is)
 	}
 }
+
+func TestCarriedFilesAreCounted(t *testing.T) {
+	var files []image.File
+	for _, want := range []string{"1 file (1 MiB) is copied", "2 files (1 MiB) are copied"} {
+		files = append(files, image.File{
+			Kind: image.FileRegular, Path: filepath.Join(t.TempDir(), "new"), Identity: &image.Identity{Mode: unix.S_IFREG, Bytes: 4, Held: 4096, Digest: []byte{1}},
+		})
+		c := kindtest.CheckOf(t, migrate.CarryMissing, files...)
+		for i := range files {
+			RegularFile.Check(c, &c.Image.Files[i])
+		}
+		if CheckCarried(c); len(c.Warnings) != 1 || !strings.HasPrefix(c.Warnings[0].Detail, want) {
+			t.Errorf("the warnings are %v, want %q", c.Warnings, want)
+		}
+	}
+}

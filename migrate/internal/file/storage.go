@@ -39,7 +39,7 @@ func CheckTrees(c *kind.Check) {
 		if g.Stale > 0 {
 			replaces = "; it replaces the copy that an earlier migration left there"
 		}
-		c.Warn(migrate.CodeCarried, "", "directory %s (%d files, %d MiB) is copied to the destination, where its inode numbers change%s", tree.Path, tree.Files, (tree.Bytes+1<<20-1)>>20, replaces)
+		c.Warn(migrate.CodeCarried, "", "directory %s (%s, %d MiB) is copied to the destination, where its inode numbers change%s", tree.Path, fileCount(int(tree.Files)), (tree.Bytes+1<<20-1)>>20, replaces)
 	}
 }
 
