@@ -131,9 +131,6 @@ func Restartable(root Process, host Labels, policies []Policy) bool {
 // PolicyCommand returns the command that sets a policy for the tree with this root. The policy's name begins with prefix.
 func PolicyCommand(prefix string, root Process, rules string) string {
 	name, selector := Program(root.Command), "--command "+ShellQuote("^"+regexp.QuoteMeta(root.Command)+"$")
-	if clipped, is := strings.CutSuffix(root.Command, "..."); is {
-		selector = "--command " + ShellQuote("^"+regexp.QuoteMeta(clipped))
-	}
 	if workload := cmp.Or(root.Workload, root.PartOf); validateWorkloads(workload) == nil {
 		_, name, _ = strings.Cut(strings.TrimSuffix(workload, ".service"), "/")
 		selector = WorkloadFlag(workload)

@@ -78,8 +78,8 @@ func describeStaying(w io.Writer, d migrate.Drain) {
 			fmt.Fprintln(w, " ", oneLine(command))
 		}
 		fmt.Fprintln(w, "A policy applies on all hosts until it is removed.")
-		if slices.ContainsFunc(commands, func(c string) bool { return strings.Contains(c, "--command") && !strings.Contains(c, "$'") }) {
-			fmt.Fprintln(w, "A long command line is shortened, and then matches all others that begin alike: complete the pattern.")
+		if slices.ContainsFunc(commands, func(c string) bool { return strings.Contains(c, `\.\.\.$'`) }) {
+			fmt.Fprintln(w, "A policy sees only the first 256 bytes of a command line, so it also matches longer ones that differ after those.")
 		}
 	}
 }

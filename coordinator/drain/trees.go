@@ -22,6 +22,8 @@ const (
 	commandBytes  = 80
 	reasonBytes   = 400
 	workloadBytes = 270
+	// matchedBytes holds a command line as an agent lists it and a policy matches it. Hints for a tree that stays need all of it.
+	matchedBytes = 260
 )
 
 // passing are blockers that may be gone in a moment.
@@ -107,10 +109,10 @@ func compare(d *migrate.Drain, trees [][]migrate.Process) {
 			return
 		}
 		d.Found++
-		d.Trees = append(d.Trees, migrate.DrainedTree{
-			PID: p.PID, Start: p.Start, Command: migrate.Clip(p.Command, commandBytes), State: migrate.TreeWaiting,
-			Workload: migrate.Clip(cmp.Or(p.Workload, p.PartOf), workloadBytes),
-		})
+		// The two texts share their room, which bounds the stored drain.
+		workload := migrate.Clip(cmp.Or(p.Workload, p.PartOf), workloadBytes)
+		command := migrate.Clip(p.Command, min(matchedBytes, commandBytes+workloadBytes-len(workload)))
+		d.Trees = append(d.Trees, migrate.DrainedTree{PID: p.PID, Start: p.Start, Command: command, State: migrate.TreeWaiting, Workload: workload})
 	}
 }
 

@@ -55,8 +55,32 @@ func TestHostileHost(t *testing.T) {
 			all = append(all, migrate.Process{PID: 1000*round + i + 2, Command: strings.Repeat("<", 2000)})
 		}
 		compare(d, migrate.Workloads(all))
-		if want := []int{300, 200, 0}[round]; len(d.Trees) != want || d.Overflows != (round > 0) || want > 0 && len(d.Trees[0].Command) > 100 {
+		if want := []int{300, 200, 0}[round]; len(d.Trees) != want || d.Overflows != (round > 0) || want > 0 && len(d.Trees[0].Command) > 270 {
 			t.Errorf("round %d: %d trees, overflows: %t", round, len(d.Trees), d.Overflows)
 		}
+	}
+}
+
+func TestHintMatchesAllOfALongCommandLine(t *testing.T) {
+	long := "java " + strings.Repeat("-Dx=y ", 20)
+	for _, command := range []string{long + "Batch", migrate.Clip(long+long+long, 256)} {
+		var d migrate.Drain
+		compare(&d, [][]migrate.Process{{{PID: 7, Command: command}}})
+		hint := migrate.PolicyCommand("restart", migrate.Process{PID: 7, Command: d.Trees[0].Command}, "--restartable")
+		policy := []migrate.Policy{{Match: migrate.Match{Command: strings.Split(hint, "'")[1]}, Restartable: true}}
+		for other, want := range map[string]bool{command: true, long + "Database": false, long + "Batch2": false} {
+			if got := migrate.Restartable(migrate.Process{Command: other}, nil, policy); got != want {
+				t.Errorf("%s matches %q: %t, want %t", hint, other, got, want)
+			}
+		}
+	}
+}
+
+func TestLongWorkloadShortensTheCommand(t *testing.T) {
+	var d migrate.Drain
+	long := strings.Repeat("<", 2000)
+	compare(&d, [][]migrate.Process{{{PID: 7, Command: long, Workload: long}}})
+	if n := len(d.Trees[0].Command) + len(d.Trees[0].Workload); n > 360 {
+		t.Errorf("the drain stores %d bytes of a tree's texts", n)
 	}
 }
