@@ -67,3 +67,13 @@ func TestDrainThatDoesNotWaitSaysSo(t *testing.T) {
 		expect(t, c, "drain host-a --wait "+flag, exitDone, `exit code 0 does not mean that host-a is safe to reboot\n$`)
 	}
 }
+
+func TestMoveBackDoesNotWaitForARemovedHost(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	c.World.AddProcess("host-a", 2)
+	expect(t, c, "drain host-a", exitDone, "1 moved")
+	expect(t, c, "undrain host-a", exitDone, "schedulable again")
+	expect(t, c, "hosts rm host-b --force", exitDone, "host-b")
+	expect(t, c, "undrain host-a --move-back --timeout 0", exitDone, `^host-a was not drained\.\n$`)
+}
