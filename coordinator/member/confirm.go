@@ -10,6 +10,7 @@ package member
 import (
 	"context"
 	"fmt"
+	"net"
 	"net/netip"
 	"sync"
 	"time"
@@ -26,6 +27,9 @@ import (
 
 const (
 	doubtEvery = time.Second
+	// answerTimeout is for a member whose kernel has accepted the connection, so that a slow host does not count as
+	// dead. A lost host fails after tcpTimeout.
+	answerTimeout = 10 * time.Second
 	// maxQuestions bounds those under way at addresses that only gossip vouches for.
 	maxQuestions = 256
 	// maxClaims bounds what is heard and not yet looked at. What is dropped is heard again.
@@ -88,9 +92,16 @@ func (g *Group) confirm(ctx context.Context) {
 		}
 		open[q] = true
 		asking.Go(func() {
+			began := time.Now()
 			answer, err := g.ask(ctx, m)
 			if ctx.Err() == nil {
 				g.learn(q, answer, err)
+			}
+			if took := time.Since(began); err == nil && took > doubtEvery {
+				select { // TLS handshakes in a row would keep a slow host from answering gossip
+				case <-time.After(took):
+				case <-ctx.Done():
+				}
 			}
 			select {
 			case done <- q:
@@ -120,12 +131,15 @@ func (g *Group) ask(ctx context.Context, m Member) (Member, error) {
 		return Member{}, err
 	}
 	config := g.config.Credentials.Client(trust.AllowOnly(trust.Identity{Role: m.Role, Name: m.Name}))
-	conn, err := grpc.NewClient("passthrough:///"+m.Meta.GRPC, grpc.WithNoProxy(), grpc.WithTransportCredentials(credentials.NewTLS(config)), grpc.WithMaxHeaderListSize(migratev1.MaxAnswerHeaderBytes))
+	dial := func(ctx context.Context, address string) (net.Conn, error) {
+		return (&net.Dialer{Timeout: tcpTimeout}).DialContext(ctx, "tcp", address)
+	}
+	conn, err := grpc.NewClient("passthrough:///"+m.Meta.GRPC, grpc.WithContextDialer(dial), grpc.WithTransportCredentials(credentials.NewTLS(config)), grpc.WithMaxHeaderListSize(migratev1.MaxAnswerHeaderBytes))
 	if err != nil {
 		return Member{}, err
 	}
 	defer conn.Close()
-	ctx, cancel := context.WithTimeout(ctx, tcpTimeout)
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
 	var remote peer.Peer
 	resp, err := migratev1.NewMemberClient(conn).Introduce(ctx, &migratev1.IntroduceRequest{}, grpc.MaxCallRecvMsgSize(maxAnswerBytes), grpc.Peer(&remote))

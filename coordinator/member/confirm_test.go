@@ -31,7 +31,12 @@ func listen(t *testing.T) net.Listener {
 // daemon joins a member that says who it is, until it is killed.
 func daemon(t *testing.T, ca *certtest.Authority, id trust.Identity, seeds ...string) (g *Group, kill func()) {
 	t.Helper()
-	c, l := config(id.Name, id.Role, seeds...), listen(t)
+	return daemonAt(t, listen(t), ca, id, seeds...)
+}
+
+func daemonAt(t *testing.T, l net.Listener, ca *certtest.Authority, id trust.Identity, seeds ...string) (g *Group, kill func()) {
+	t.Helper()
+	c := config(id.Name, id.Role, seeds...)
 	c.Credentials, c.Meta.GRPC = ca.Credentials(t, id.Role, id.Name), l.Addr().String()
 	g = join(t, c)
 	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(c.Credentials.Server(trust.AllowRoles(trust.RoleCoordinator)))))
@@ -112,5 +117,28 @@ func TestLies(t *testing.T) {
 	await(t, g, "host-a/coordinator=alive", "host-b/agent=alive")
 	if m, _ := g.Member(victim.Role, victim.Name); m.Meta != b.config.Meta || m.Address != b.Address() {
 		t.Errorf("it has moved, and is known as %+v", m)
+	}
+}
+
+// A slowListener hands on each connection later than gossip waits for a peer.
+type slowListener struct{ net.Listener }
+
+func (l slowListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err == nil {
+		<-time.After(tcpTimeout + tcpTimeout/10)
+	}
+	return conn, err
+}
+
+// A member whose kernel accepts the connection may take longer to answer than a lost one takes to fail.
+func TestSlowMemberAnswers(t *testing.T) {
+	t.Parallel()
+	ca, slow := certtest.New(t), trust.Identity{Role: trust.RoleAgent, Name: "host-b"}
+	g, _ := daemon(t, ca, trust.Identity{Role: trust.RoleCoordinator, Name: "host-a"})
+	b, _ := daemonAt(t, slowListener{listen(t)}, ca, slow)
+	self, _ := b.Member(slow.Role, slow.Name)
+	if answer, err := g.ask(t.Context(), self); err != nil || answer != self {
+		t.Errorf("got %+v, %v; want %+v", answer, err, self)
 	}
 }
