@@ -39,20 +39,38 @@ func departedUnits(history []migrate.Record, host string) (units []string) {
 	return units
 }
 
-// carriedAway returns the directories that have been carried away from a host and not back, each with its migration.
+// carriedAway returns the directories that have been carried away from a host and not back, each with its last migration.
+// A workload carries its directories again without the flag, so they follow it.
 func carriedAway(history []migrate.Record, host string) map[string]migrate.Record {
 	dirs := make(map[string]migrate.Record)
 	for _, r := range history {
-		if !committed(r) || r.From != host && r.To != host {
+		if !committed(r) {
 			continue
 		}
-		for _, dir := range r.Options.CarryDirectories {
-			if delete(dirs, dir); r.From == host {
+		for dir, last := range dirs {
+			switch {
+			case !continues(last, r):
+			case r.To == host:
+				delete(dirs, dir)
+			default:
 				dirs[dir] = r
+			}
+		}
+		for _, dir := range r.Options.CarryDirectories {
+			if r.From == host {
+				dirs[dir] = r
+			} else if r.To == host {
+				delete(dirs, dir)
 			}
 		}
 	}
 	return dirs
+}
+
+// continues reports whether next migrated the tree that last had brought to its source.
+func continues(last, next migrate.Record) bool {
+	workload := workloadOf(last)
+	return last.To == next.From && (pidAfter(last) == next.PID || workload != "" && workload == workloadOf(next))
 }
 
 // leavesBehind reports the warning that a tree listens on an address that does not migrate with it.

@@ -67,3 +67,20 @@ func TestDepartedUnits(t *testing.T) {
 		t.Errorf("%v, then %v", gone, returned)
 	}
 }
+
+// A workload that returns without the flag brings its directory back.
+func TestCarriedAway(t *testing.T) {
+	left, flagged := done("1", 2, "a", "b"), done("2", 9, "b", "a")
+	left.Options.CarryDirectories, flagged.Options.CarryDirectories = []string{"/data"}, []string{"/data"}
+	for want, histories := range map[string][][]migrate.Record{
+		"b": {{left}, {left, done("2", 3, "b", "a")}},
+		"c": {{left, done("2", 2, "b", "c")}},
+		"":  {{left, flagged}, {left, done("2", 2, "b", "a")}, {left, done("2", 2, "b", "c"), done("3", 2, "c", "a")}},
+	} {
+		for _, history := range histories {
+			if got := carriedAway(history, "a")["/data"].To; got != want {
+				t.Errorf("%+v: the directory is on %q, want %q", history, got, want)
+			}
+		}
+	}
+}
