@@ -18,9 +18,8 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
-// How long the destination may take over the last round and everything after
-// it: some time in any case, and what lies several times above the time that
-// its pages should need.
+// The destination has silenceTimeout for the last round and the restore, plus silenceFactor times the expected transfer
+// and the duration of the dump, which grows with the tree and on a slow host.
 const (
 	silenceTimeout = 10 * time.Second
 	silenceFactor  = 8
@@ -31,11 +30,12 @@ const (
 
 // finalRound is the state of the freeze.
 type finalRound struct {
-	last    bool         // the freeze will not be tried again
-	frozen  time.Time    // when the first thread was stopped; zero if none was
-	still   bool         // all threads are stopped
-	sums    *wire.Verify // checksums of the frozen memory; nil until computed
-	repairs int          // how often pages were retransmitted
+	last    bool          // the freeze will not be tried again
+	frozen  time.Time     // when the first thread was stopped; zero if none was
+	dump    time.Duration // from then until the image was complete
+	still   bool          // all threads are stopped
+	sums    *wire.Verify  // checksums of the frozen memory; nil until computed
+	repairs int           // how often pages were retransmitted
 }
 
 // freeze runs the final round, numbered n, and returns when the destination is prepared.
@@ -118,6 +118,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 		return err
 	}
 	dumped := time.Now()
+	m.final.dump = dumped.Sub(m.final.frozen)
 
 	// 5. Find the last dirty pages.
 	s, err := m.surveyFrozen(ctx, n)
@@ -221,7 +222,7 @@ func (m *Migration) patience(s *precopy.Survey) time.Duration {
 	m.gauges.mu.Lock()
 	speed := m.gauges.pace.Speed
 	m.gauges.mu.Unlock()
-	allowed := silenceTimeout
+	allowed := silenceTimeout + silenceFactor*m.final.dump
 	if speed > 0 {
 		allowed += silenceFactor * time.Duration(float64(s.Pages()*image.PageSize)/speed*float64(time.Second))
 	}

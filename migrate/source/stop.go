@@ -20,6 +20,9 @@ import (
 // in the kernel.
 const standTimeout = 2 * time.Second
 
+// seizeTimeout is for the agent's own work on a frozen tree, which takes seconds for many processes on a slow host.
+const seizeTimeout = 10 * time.Second
+
 // stop stops all threads of the tree so that they do not notice. They are
 // frozen while they are being stopped: should we die before the system calls
 // that they sleep in are mended (package parasite), they stay frozen. When it
@@ -32,12 +35,14 @@ func (t *processTree) stop(ctx context.Context) error {
 		return err
 	}
 	// It is not given up half way: of threads that were woken and have not come to stand yet, thaw cannot tell in what calls they were.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), standTimeout)
-	defer cancel()
-	if err := t.freezeTree(ctx); err != nil {
+	brief, cancelBrief := context.WithTimeout(context.WithoutCancel(ctx), standTimeout)
+	defer cancelBrief()
+	if err := t.freezeTree(brief); err != nil {
 		return err
 	}
 	frozen := time.Now()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), seizeTimeout)
+	defer cancel()
 	if err := t.seize(ctx); err != nil {
 		return fmt.Errorf("stopping the process: %w", err)
 	}
@@ -49,6 +54,8 @@ func (t *processTree) stop(ctx context.Context) error {
 	if err := t.group.Thaw(); err != nil {
 		return err
 	}
+	ctx, cancelLeaving := context.WithTimeout(context.WithoutCancel(ctx), standTimeout)
+	defer cancelLeaving()
 	return t.leaveVDSO(ctx)
 }
 
