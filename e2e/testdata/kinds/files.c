@@ -193,11 +193,19 @@ KIND(unread_event, "an unread event of a watch for one") {
 	}
 }
 
-KIND(unnamed_time, "the time and the attributes of a file without a name") {
+KIND(unnamed_time, "the time of a file without a name") {
 	int fd = MUST(open(".", O_TMPFILE | O_RDWR, 0600));
-	put(fd, "x"), MUST(fsetxattr(fd, "user.a", "bc", 2, 0)), MUST(futimens(fd, (struct timespec[]){{1000}, {2000}}));
+	put(fd, "x"), MUST(futimens(fd, (struct timespec[]){{1000}, {2000}}));
 	while (moved())
-		SAME(stat_of(fd).st_mtime, 2000), SAME(fgetxattr(fd, "user.a", NULL, 0), 2);
+		SAME(stat_of(fd).st_mtime, 2000);
+}
+
+KIND(unnamed_attribute, "an extended attribute of a file without a name") {
+	int fd = MUST(open(".", O_TMPFILE | O_RDWR, 0600)), set = fsetxattr(fd, "user.a", "bc", 2, 0);
+	if (set && errno == EOPNOTSUPP) // tmpfs before Linux 6.6
+		errno = ENOSYS;
+	for (NEED(set); moved();)
+		SAME(fgetxattr(fd, "user.a", NULL, 0), 2);
 }
 
 KIND(linked, "a file of O_TMPFILE that has got a name") {

@@ -152,12 +152,15 @@ func lookAgain(d *kind.TreeDump, index image.Index, link, name string, st *unix.
 	o, before := &ObjectsOf(d).Objects[index], ObjectsOf(d).objectHeld[index]
 	ObjectsOf(d).objectHeld[index] = true
 	o.Bytes, o.Held, o.Mode, o.UID, o.GID = uint64(st.Size), heldBy(st), st.Mode&0o7777, st.Uid, st.Gid
-	if d.Frozen && !before && (o.Kind == image.ObjectMemfd || o.Kind == image.ObjectDeletedFile) {
+	if !before && (o.Kind == image.ObjectMemfd || o.Kind == image.ObjectDeletedFile) {
 		all, err := fsmeta.Attributes(kind.DescriptorPath(int(ObjectsOf(d).objectFiles[index].Fd())))
 		if err != nil {
 			return fmt.Errorf("reading the attributes of %s: %w", o.Name, err)
 		}
-		o.MTime, o.Attributes = st.Mtim.Nano(), slices.DeleteFunc(all, func(a image.Attribute) bool { return !strings.HasPrefix(a.Name, "user.") })
+		o.Attributes = slices.DeleteFunc(all, func(a image.Attribute) bool { return !strings.HasPrefix(a.Name, "user.") })
+		if d.Frozen {
+			o.MTime = st.Mtim.Nano()
+		}
 	}
 	switch o.Kind {
 	case image.ObjectMemfd:

@@ -42,6 +42,7 @@ func CheckMemory(c *kind.Check) {
 		}
 		if !c.Frozen {
 			file.CheckSeals(c, o)
+			file.CheckAttributes(c, o)
 		}
 		if o.Kind == image.ObjectDeletedFile {
 			if dir := stage.NearestDirectory(o.Name); !file.InMemory(dir) {
