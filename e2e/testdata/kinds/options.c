@@ -25,6 +25,9 @@ static const struct option commands[] = {
 // The kernel changes these by itself in a connection.
 static const struct option negotiated[] = {{SOL_SOCKET, SO_INCOMING_CPU}, {SOL_TCP, TCP_MAXSEG}, {0}};
 
+// Only unix and netlink sockets pass credentials. Before Linux 6.16, others accept these options and ignore them.
+static const struct option credentials[] = {{SOL_SOCKET, SO_PASSCRED}, {SOL_SOCKET, SO_PASSSEC}, {SOL_SOCKET, 76 /* SO_PASSPIDFD */}, {0}};
+
 static bool among(const struct option *list, struct option o) {
 	while (list->name && (list->level != o.level || list->name != o.name))
 		list++;
@@ -78,9 +81,10 @@ static int create(int family, int type, int protocol, enum state state) {
 static void cover(int family, int type, int protocol, enum state state) {
 	struct option settable[300];
 	int sockets[300], n = 0, fd = create(family, type, protocol, state), all = create(family, type, protocol, state);
+	bool local = family == AF_UNIX || family == AF_NETLINK;
 	for (int r = 0; r < sizeof ranges / sizeof *ranges; r++)
 		for (struct option o = {ranges[r].level, ranges[r].first}; o.name <= ranges[r].last; o.name++)
-			if (!among(commands, o) && !(state == CONNECTED && among(negotiated, o)) && change(fd, o))
+			if (!among(commands, o) && (local || !among(credentials, o)) && !(state == CONNECTED && among(negotiated, o)) && change(fd, o))
 				change(all, o), settable[n] = o, sockets[n++] = fd, fd = create(family, type, protocol, state);
 	close(fd), SAME(n > 10, true);
 	settable[n] = (struct option){0}, sockets[n] = all;
@@ -90,12 +94,16 @@ static void cover(int family, int type, int protocol, enum state state) {
 }
 
 static void compare(void) {
-	while (moved()) {
+	for (char *first = content("/proc/sys/kernel/osrelease"); moved();) {
+		bool other_kernel = strcmp(content("/proc/sys/kernel/osrelease"), first); // which may be unable to show an option
 		char *differences = "";
 		for (int i = 0; i < count && strlen(differences) < 1000; i++) {
 			typeof(*expected) e = expected[i];
 			struct value now = get(e.fd, e.option);
-			if (!equal(now, e.value))
+			bool hidden = other_kernel && now.length == -1;
+			if (hidden && e.option.level == SOL_IP && e.option.name == IP_ROUTER_ALERT) // the next migration drops it
+				expected[i].value.words[0] = 0;
+			if (!hidden && !equal(now, e.value))
 				differences = format("%s[type %d with %d/%d set: %d/%d is %d, was %d]", differences, e.type, e.changed.level, e.changed.name,
 				                     e.option.level, e.option.name, now.words[0], e.value.words[0]);
 		}

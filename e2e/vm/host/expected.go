@@ -10,7 +10,7 @@ import (
 // unavailable lists the kinds that a host's kernel cannot set up in the first place.
 var unavailable = map[string][]string{
 	newer: {"speculation", "named", "guard"},
-	older: {"speculation", "named", "guard", "mdwe", "merge_all", "thread_pidfd", "sealed", "uring_no_array"},
+	older: {"speculation", "named", "guard", "mdwe", "merge_all", "thread_pidfd", "sealed", "uring_no_array", "unnamed_attribute"},
 }
 
 // lacks expects the blockers for settings that the destination's kernel does not have.
@@ -28,6 +28,8 @@ var refused = map[string]map[string][]blocker{
 		"merge_all":    lacks("PR_SET_MEMORY_MERGE"),
 		"sealed":       lacks("sealed memory (mseal)"),
 		"thread_pidfd": lacks("PIDFD_THREAD"),
+
+		"unnamed_attribute": lacks("the extended attribute user.a"),
 
 		// These change every option that the newer kernel has.
 		"tcp_options":           lacks("SO_PEEK_OFF"),
@@ -50,6 +52,9 @@ var unreadableDispatch = []blocker{{migrate.CodeProcessState, "uses PR_SET_SYSCA
 
 // oneWay lists the kinds that reach the older kernel and cannot leave it again.
 var oneWay = map[string][]blocker{"dispatch": unreadableDispatch}
+
+// neverAccept lists the kinds that never empty an accept queue, and so cannot arrive on the older kernel.
+var neverAccept = []string{"caller", "syn_sent", "syn_sent_blocking"}
 
 // refusal returns the blockers that a kind must get, if any.
 func refusal(born, name, file string) ([]blocker, bool) {

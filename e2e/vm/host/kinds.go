@@ -43,6 +43,10 @@ func kindCases(born string) (cases []testCase, err error) {
 					return p.mustBeRefused(ctx, blockers)
 				})
 			}})
+		} else if slices.Contains(neverAccept, name) {
+			cases = append(cases, testCase{born + "/queued/" + name, func(ctx context.Context, c *cluster) error {
+				return withKinds(c, born, name, []string{name}, func(p *process) error { return p.mustStayOnNewer(ctx) })
+			}})
 		} else {
 			trees[file] = append(trees[file], name)
 		}
@@ -98,6 +102,22 @@ func (p *process) mustBeRefused(ctx context.Context, want []blocker) error {
 	})
 	if len(others) > 0 {
 		err = errors.Join(err, fmt.Errorf("unexpected blockers:%s", lines(others)))
+	}
+	_, harmed := p.ask()
+	return errors.Join(err, harmed)
+}
+
+// mustStayOnNewer fails unless a program with queued connections reaches the newer kernel, and is unharmed when the
+// migration to the older one aborts.
+func (p *process) mustStayOnNewer(ctx context.Context) error {
+	if p.host == older {
+		if err := p.move(ctx); err != nil {
+			return err
+		}
+	}
+	r, err := p.tryMove(ctx)
+	if err == nil && (r.State != migrate.StateAborted || !strings.Contains(r.Reason, "still in the accept queue")) {
+		err = fmt.Errorf("the migration is %s, expected an abort for the accept queue: %s", r.State, r.Reason)
 	}
 	_, harmed := p.ask()
 	return errors.Join(err, harmed)

@@ -19,7 +19,7 @@ import (
 const (
 	rpcPort = 7499
 	// timeout only catches hangs: the processors are emulated.
-	timeout = 4 * time.Minute
+	timeout = 15 * time.Minute
 )
 
 // export serves the methods of a value to the cases, in the background.
