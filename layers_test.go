@@ -78,7 +78,6 @@ var layers = []layer{
 	{"migrate/internal/extent", nil},
 	{"migrate/internal/sharedfs", nil},
 	{"migrate/internal/fsmeta", []string{"migrate/image", "migrate/internal/lease"}},
-	{"migrate/internal/layer", []string{"migrate/image", "migrate/internal/fsmeta"}},
 	{"migrate/internal/dirwatch", []string{"migrate/internal/fsmeta"}},
 	{"migrate/internal/stale", []string{"migrate/internal/fsmeta"}},
 	{"migrate/internal/writetrack", []string{"migrate/internal/extent"}},

@@ -12,9 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/layer"
 	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
@@ -61,7 +59,6 @@ func (m *Migration) manage() {
 		streams = append(streams, kind.FileID{Device: id[0], Inode: id[1]})
 	}
 	stdio.ExpectInherited(m.dump, streams)
-	m.storage.layers = layer.NewSender(w.Workload.Layers, w.Upper)
 }
 
 // workload returns nil for a plain process tree.
@@ -110,7 +107,7 @@ func (m *Migration) describeWorkload(ctx context.Context, inventory *image.Image
 		return nil
 	}
 	w := *m.workload()
-	if w.Outline, err = layer.Outline(w.Layers, m.host.config.Managed.Upper); err != nil {
+	if w.Outline, err = m.outlineLayers(ctx); err != nil {
 		m.dump.Block(migrate.CodeWorkload, "keep such files in a volume", "%v", err)
 	}
 	inventory.Workload = &w
@@ -154,24 +151,6 @@ func (m *Migration) translate(ctx context.Context, img *image.Image, others []fo
 		}
 	}
 	return nil
-}
-
-// sendLayers sends the changes to the workload's layers. Open files there travel as carried files.
-func (m *Migration) sendLayers(ctx context.Context) error {
-	if m.storage.layers == nil {
-		return nil
-	}
-	carried := make(map[string]bool)
-	for _, o := range file.Objects(m.dump) {
-		if o.Carried != nil {
-			for _, path := range o.Carried.Paths {
-				carried[path] = true
-			}
-		}
-	}
-	return m.storage.layers.Round(func(path string) bool { return carried[path] }, func(message []byte) error {
-		return m.stream.sender.Message(ctx, wire.KindLayer, message)
-	})
 }
 
 // planForward notes how packets will reach a destination with these addresses.

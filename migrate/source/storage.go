@@ -20,7 +20,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/layer"
 	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
 	"github.com/pagurus-project/pagurus/migrate/internal/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
@@ -32,12 +31,23 @@ import (
 
 // storage is the state of a migration's local data.
 type storage struct {
-	offer    *wire.Storage  // nil: nothing is carried, or the destination is of an older release
-	mirror   *mirror.Sender // nil: carried files are sent as objects
-	layers   *layer.Sender  // nil unless the tree is a container or unit
-	surveyed time.Time      // when the last round began to look at the files
+	offer    *wire.Storage        // nil: nothing is carried, or the destination is of an older release
+	mirror   *mirror.Sender       // nil: carried files are sent as objects
+	legacy   *mirror.LegacySender // nil unless layers go to a destination of the second release
+	surveyed time.Time            // when the last round began to look at the files
 
 	remembered remembered
+}
+
+// senders returns everything that tracks files.
+func (s *storage) senders() (all []*mirror.Sender) {
+	if s.mirror != nil {
+		all = append(all, s.mirror)
+	}
+	if s.legacy != nil {
+		all = append(all, s.legacy.Sender)
+	}
+	return all
 }
 
 // Keep sets the directory, which must survive reboots, that records the copies
@@ -74,13 +84,12 @@ func (m *Migration) startStorage(ctx context.Context, heard *replies) error {
 	if !m.dump.CarryFiles && len(m.dump.Logs) == 0 {
 		return nil
 	}
-	var cgroups []string
-	for _, group := range m.tree.group.all() {
-		cgroups = append(cgroups, group.Dir())
+	layers, err := m.startLayers(ctx, heard)
+	if err != nil {
+		return err
 	}
-	writes, _ := writetrack.Start(cgroups) // without it files are compared, which the estimate shows
 	m.storage.mirror = mirror.NewSender(mirror.SenderConfig{
-		Directories: m.dump.Mirrored, Reuse: decision.Reuse, Writes: writes, Names: dirwatch.New(),
+		Directories: m.dump.Mirrored, Layers: layers, Reuse: decision.Reuse, Writes: m.trackWrites(), Names: dirwatch.New(),
 		Send: func(ctx context.Context, message []byte, wait bool) ([]bool, error) {
 			if err := m.stream.sender.Message(ctx, wire.KindFiles, message); err != nil || !wait {
 				return nil, err
@@ -89,9 +98,19 @@ func (m *Migration) startStorage(ctx context.Context, heard *replies) error {
 			return reply.Lacks, err
 		},
 	})
-	m.memory.Files = m.storage.mirror
+	m.memory.Files, m.dump.InLayer = m.storage.mirror, m.storage.mirror.InLayer
 	m.noteForeignMappings()
 	return m.settleWrites(ctx, m.noteOwnMappings) // the tracker does not see calls that began before it did
+}
+
+// trackWrites returns nil if writes cannot be tracked. Files are then compared, which the estimate shows.
+func (m *Migration) trackWrites() *writetrack.Tracker {
+	var cgroups []string
+	for _, group := range m.tree.group.all() {
+		cgroups = append(cgroups, group.Dir())
+	}
+	writes, _ := writetrack.Start(cgroups)
+	return writes
 }
 
 func (m *Migration) answerProbes(ctx context.Context, heard *replies) (*wire.Storage, error) {
@@ -121,8 +140,11 @@ func (m *Migration) noteForeignMappings() {
 	for _, pid := range slices.DeleteFunc(pids, m.tree.group.Was) {
 		vmas, _ := procfs.Process{PID: pid}.Maps() // it may have exited
 		for _, v := range vmas {
-			if v.Shared && v.Prot&unix.PROT_WRITE != 0 {
-				m.storage.mirror.Volatile(writetrack.KeyOf(v.Major, v.Minor, v.Inode), extent.Of(v.Offset, v.Offset+v.End-v.Start))
+			if !v.Shared || v.Prot&unix.PROT_WRITE == 0 {
+				continue
+			}
+			for _, s := range m.storage.senders() {
+				s.Volatile(writetrack.KeyOf(v.Major, v.Minor, v.Inode), extent.Of(v.Offset, v.Offset+v.End-v.Start))
 			}
 		}
 	}
@@ -131,8 +153,10 @@ func (m *Migration) noteForeignMappings() {
 // noteOwnMappings does the same for the tree, which is stopped.
 func (m *Migration) noteOwnMappings() error {
 	for _, pid := range m.pids() {
-		if err := m.storage.mirror.NoteMappings(pid); err != nil && !kind.IsGone(err) {
-			return err
+		for _, s := range m.storage.senders() {
+			if err := s.NoteMappings(pid); err != nil && !kind.IsGone(err) {
+				return err
+			}
 		}
 	}
 	return nil
@@ -141,7 +165,11 @@ func (m *Migration) noteOwnMappings() error {
 // settleWrites stops the tree until its system calls and AIO requests have completed and meanwhile has returned.
 func (m *Migration) settleWrites(ctx context.Context, meanwhile func() error) error {
 	err := m.tree.standing(ctx, func() error {
-		return errors.Join(mm.AwaitRequests(ctx, m.dump, m.pids()), m.blocked(), meanwhile(), m.storage.mirror.Settle())
+		err := errors.Join(mm.AwaitRequests(ctx, m.dump, m.pids()), m.blocked(), meanwhile())
+		for _, s := range m.storage.senders() {
+			err = errors.Join(err, s.Settle())
+		}
+		return err
 	})
 	if err != nil {
 		return errors.Join(m.checkTree(), err)
@@ -151,7 +179,7 @@ func (m *Migration) settleWrites(ctx context.Context, meanwhile func() error) er
 
 // beforeRound keeps the ranges of AIO requests from accumulating.
 func (m *Migration) beforeRound(ctx context.Context) error {
-	if m.storage.mirror == nil || !m.storage.mirror.Unsettled() {
+	if !slices.ContainsFunc(m.storage.senders(), (*mirror.Sender).Unsettled) {
 		return nil
 	}
 	return m.settleWrites(ctx, func() error { return nil })
@@ -163,19 +191,22 @@ func (m *Migration) surveyFiles(ctx context.Context, s *precopy.Survey, final bo
 	if m.storage.surveyed = time.Now(); m.storage.mirror == nil {
 		return nil
 	}
-	if uring.InUse(m.dump, m.pids()) {
-		m.storage.mirror.Untraced()
+	allowed, untraced := silenceTimeout, uring.InUse(m.dump, m.pids())
+	for _, sender := range m.storage.senders() {
+		if untraced {
+			sender.Untraced()
+		}
+		if final && m.config.Options.Verify {
+			sender.CompareAll()
+		}
+		allowed += time.Duration(sender.Progress().TotalBytes/slowestBytes) * time.Second
 	}
 	if final {
-		if m.config.Options.Verify {
-			m.storage.mirror.CompareAll()
-		}
-		allowed := silenceTimeout + time.Duration(m.storage.mirror.Progress().TotalBytes/slowestBytes)*time.Second
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, allowed, fmt.Errorf("the last changes of the carried files took more than %v", allowed))
 		defer cancel()
 	}
-	if err := m.sendLayers(ctx); err != nil {
+	if err := m.sendLegacyLayers(ctx, final); err != nil {
 		return err
 	}
 	runs, err := m.storage.mirror.Survey(ctx, s.Files, final)
@@ -235,8 +266,8 @@ func (m *Migration) recordStaleCopies() {
 }
 
 func (m *Migration) closeStorage() {
-	if m.storage.mirror != nil {
-		m.host.inBackground(m.storage.mirror.Close)
-		m.storage.mirror, m.memory.Files = nil, nil
+	for _, s := range m.storage.senders() {
+		m.host.inBackground(s.Close)
+		m.storage.mirror, m.storage.legacy, m.memory.Files, m.dump.InLayer = nil, nil, nil, nil
 	}
 }

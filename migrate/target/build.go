@@ -71,6 +71,9 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		s.plan.IPC = ipc.Made(r) // what was in the way is somebody else's
 		return errors.Join(err, s.save())
 	}
+	if err := s.files.storage.mirror.FinishLayers(); err != nil {
+		return err
+	}
 	if err := parasite.Each(shells, func(i int) error { return shells[i].Strip(ctx) }); err != nil {
 		return fmt.Errorf("unmapping scratch memory from the skeleton process: %w", err)
 	}

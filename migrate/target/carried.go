@@ -57,7 +57,9 @@ func (set *fileSet) answerNeeds(ctx context.Context, payload []byte) error {
 	}
 	var paths []string
 	for _, f := range c.Lacking {
-		paths = append(paths, f.Path)
+		if !set.storage.mirror.InLayer(f.Path) {
+			paths = append(paths, f.Path)
+		}
 	}
 	if err := set.stage.Enter(paths...); err != nil { // of many at once, as the plan is synced
 		return err

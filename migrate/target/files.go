@@ -48,7 +48,7 @@ func (set *fileSet) close() error {
 		errs = append(errs, set.stage.Close())
 	}
 	set.objects = nil
-	return errors.Join(errs...)
+	return errors.Join(append(errs, set.storage.mirror.Close())...)
 }
 
 // checkedFile is what must not have changed for a file that was checked once to

@@ -16,9 +16,8 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/layer"
+	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
 	"github.com/pagurus-project/pagurus/migrate/internal/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/task"
 	"github.com/pagurus-project/pagurus/parasite"
@@ -29,6 +28,8 @@ import (
 //
 // The placeholder of a container becomes the root of the skeleton. That of a unit only holds the
 // namespaces, which the skeleton joins; the caller kills it after Reserve.
+//
+// The workload's layers are overwritten before the commit. The caller must have made sure that the manager created them for this start.
 type Managed struct {
 	Placeholder int
 	// Fresh are the carried directories that were created for this migration, whose content may be replaced.
@@ -46,7 +47,7 @@ type managed struct {
 	workload  *image.Workload // of the inventory
 	group     freezer.Group
 	streams   []int // the placeholder's standard streams
-	layers    *layer.Receiver
+	layers    *mirror.LegacyReceiver
 	filters   [][]byte // seccomp filters that the skeleton was born with
 	reachable []netip.Addr
 }
@@ -77,7 +78,7 @@ func newManaged(c *Config) (*managed, error) {
 	if c.Managed == nil || w == nil {
 		return nil, errors.New("a container or unit needs both its description and its placeholder")
 	}
-	m := &managed{Managed: c.Managed, workload: w, layers: layer.NewReceiver(w.Layers)}
+	m := &managed{Managed: c.Managed, workload: w, layers: mirror.NewLegacyReceiver(w.Layers)}
 	root, err := freezer.Mount()
 	if err == nil {
 		m.group, err = freezer.Of(root, m.Placeholder)
@@ -93,21 +94,8 @@ func disposable(w *image.Workload, m *Managed) (func(path string) bool, error) {
 	if m == nil {
 		return nil, nil
 	}
-	mounts, err := procfs.Mounts()
-	fresh := slices.Concat(w.Layers, m.Fresh)
-	boundaries := slices.Clone(fresh)
-	for _, mount := range mounts {
-		boundaries = append(boundaries, mount.Mountpoint)
-	}
-	return func(path string) bool {
-		nearest := ""
-		for _, dir := range boundaries {
-			if len(dir) > len(nearest) && (dir == "/" || datadir.Contains(dir, path)) {
-				nearest = dir
-			}
-		}
-		return slices.Contains(fresh, nearest)
-	}, err
+	fresh, err := mirror.NewLayers(slices.Concat(w.Layers, m.Fresh), nil)
+	return fresh.Contains, err
 }
 
 // manage points a new reservation at the workload's cgroup and namespaces.
@@ -306,7 +294,7 @@ func (m *managed) inherited() []int {
 	return m.streams
 }
 
-// applyLayer carries out a message about the workload's layers. m may be nil.
+// applyLayer carries out the second release's message about the workload's layers. m may be nil.
 func (m *managed) applyLayer(payload []byte) error {
 	if m == nil {
 		return errUnrequested

@@ -159,6 +159,11 @@ func (s *Shell) answerBarrier(ctx context.Context, round uint32) error {
 	case wire.AskListeners:
 		reply.NoQueues = netsock.CanFillListeners() != nil
 		reply.HalfOpen = !reply.NoQueues && netsock.CanRestoreHalfOpen() == nil
+	case wire.AskLayers:
+		if err := s.files.acceptLayers(); err != nil {
+			return err
+		}
+		reply.Layers = true
 	case wire.AskBase:
 		reply.Schema = image.BaseSchema()
 	default:

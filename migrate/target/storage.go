@@ -25,7 +25,8 @@ import (
 //
 //	offerStorage    creates probe files where the hosts may share a directory
 //	settleStorage   learns which of them the source sees, and decides what is carried
-//	applyFiles      then updates the staged copy, round by round (package mirror)
+//	acceptLayers    adds the layers of a workload, unless the source is of the second release
+//	applyFiles      then updates the copies, round by round (package mirror)
 //
 // A source of an older release gets no offer, and sends files as objects.
 type storage struct {
@@ -139,6 +140,23 @@ func (set *fileSet) recheckStorage(ctx context.Context) error {
 	maps.Copy(set.storage.expected.Paths, stage.ExpectedBy(c, nil).Paths)
 	set.noteInventory(c)
 	return nil
+}
+
+// acceptLayers has the mirror write the workload's layers.
+func (set *fileSet) acceptLayers() error {
+	w := set.config.Inventory.Workload
+	if w == nil || set.storage.mirror == nil {
+		return errUnrequested
+	}
+	var carried []string
+	for _, g := range set.storage.Trees {
+		carried = append(carried, g.Path)
+	}
+	layers, err := mirror.NewLayers(w.Layers, carried)
+	if err == nil {
+		set.storage.mirror.AcceptLayers(layers)
+	}
+	return err
 }
 
 func (set *fileSet) applyFiles(payload []byte) error {

@@ -98,6 +98,8 @@ type Reply struct {
 	// NoQueues and HalfOpen answer AskListeners: the destination cannot restore accept queues, and it can restore half-open connections.
 	NoQueues bool `cbor:"no_queues,omitempty"`
 	HalfOpen bool `cbor:"half_open,omitempty"`
+	// Layers is set in the answer to AskLayers.
+	Layers bool `cbor:"layers,omitempty"`
 }
 
 // AskListeners is the round of a barrier that asks which unaccepted connections the destination can restore.

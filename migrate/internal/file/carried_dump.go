@@ -72,7 +72,8 @@ func Crossing(d *kind.TreeDump, link, path string, st *unix.Stat_t, write, mappe
 	index, ok, err := NoteObject(d, link, path, st)
 	if !ok && err == nil && mayCarry(d, path) {
 		var lacks bool
-		if lacks, err = destinationLacks(d, link, path, st, write, mapped); lacks {
+		lacks, err = destinationLacks(d, link, path, st, write, mapped)
+		if lacks || err == nil && d.InLayer != nil && IsNamed(path) && d.InLayer(path) {
 			index, ok, err = addObject(d, kind.IDOf(st), image.Object{Kind: image.ObjectCarried, Name: path}, link, path, st)
 		}
 	}

@@ -43,6 +43,8 @@ type TreeDump struct {
 	Directories []string
 	// Mirrored are those of them that the destination does not share. Logs are carried even without CarryFiles.
 	Mirrored, Logs []string
+	// InLayer reports the files that are copied with a workload's layers, and so are always carried. It may be nil.
+	InLayer func(path string) bool
 	// CarryLimits has those of control groups go along.
 	CarryLimits bool
 	// DropConnections and With are as in migrate.Options.

@@ -45,7 +45,7 @@ func (s *Sender) syncFile(ctx context.Context, n *node, final bool) error {
 		s.ops = append(s.ops, ops...)
 		s.total.Add(send.Bytes())
 		first := !n.synced
-		if n.synced = true; first && s.config.Reuse && !final {
+		if n.synced = true; first && s.config.Reuse && !final && !s.config.Layers.Contains(n.path()) {
 			return s.offer(ctx, n, fd, send)
 		}
 		s.queue(n.id, send)

@@ -1,5 +1,5 @@
-// Package mirror keeps a staged copy of files and directory trees up to date
-// while a process keeps changing them.
+// Package mirror keeps a copy of files and directory trees up to date while a
+// process keeps changing them.
 //
 // Both sides hold a model of the copy: one node per inode, identified by a
 // number, so a rename or a hard link moves no content. Each round, the [Sender]
@@ -16,9 +16,13 @@
 // frozen. Whatever the events do not prove unchanged is compared: the files
 // with a new change time if writes are not traced, and everything if events are lost.
 //
-// The [Receiver] applies the operations inside directories that only root can
-// enter. It reads, but never modifies, older copies at the final paths to avoid
+// The [Receiver] stages carried files and directories where only root can enter.
+// It reads, but never modifies, older copies at the final paths to avoid
 // transferring blocks that are unchanged. Publishing the copy is up to the caller.
+// It writes [Layers] in place, because they were created for the migration and an
+// abort deletes them. Entries that exist only in an overlay's lower layer are not sent.
+//
+// [LegacySender] and [LegacyReceiver] translate layers to and from the messages of the second release.
 //
 // Methods are for one goroutine at a time, except those of the page stream,
 // which run concurrently with each other, and Sender.Progress.

@@ -29,6 +29,7 @@ type pair struct {
 	cgroup         string // of the tree, if writes are tracked
 	sender         *Sender
 	receiver       *Receiver
+	open           []OpenFile
 }
 
 func must(t testing.TB, errs ...error) {
@@ -85,7 +86,7 @@ func (p *pair) send(_ context.Context, message []byte, _ bool) ([]bool, error) {
 // round returns the number of pages sent.
 func (p *pair) round(final bool) (pages uint64) {
 	p.t.Helper()
-	runs, err := p.sender.Survey(p.t.Context(), nil, final)
+	runs, err := p.sender.Survey(p.t.Context(), p.open, final)
 	must(p.t, err)
 	for _, run := range runs {
 		ranges, buf := []pageserver.Range{run.Range}, make([]byte, run.Pages*extent.PageSize)

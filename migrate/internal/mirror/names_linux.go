@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -16,9 +17,6 @@ import (
 // syncNames brings the marked directory entries up to date. A directory that
 // has moved is found again once its new parent is done, so it works in passes.
 func (s *Sender) syncNames(ctx context.Context, final bool) error {
-	if err := s.checkRoots(); err != nil {
-		return err
-	}
 	const maxPasses = unix.PathMax / 2 // each pass descends at least one level
 	for pass, progress := 0, true; progress && pass < maxPasses; pass++ {
 		progress = false
@@ -42,7 +40,7 @@ func (s *Sender) syncNames(ctx context.Context, final bool) error {
 }
 
 func (s *Sender) checkRoots() error {
-	for i, path := range s.config.Directories {
+	for i, path := range slices.Concat(s.config.Directories, s.config.Layers.Roots) {
 		fd, err := fsmeta.Open(unix.AT_FDCWD, path, unix.O_PATH|unix.O_DIRECTORY)
 		var seen observation
 		if err == nil {
@@ -55,7 +53,11 @@ func (s *Sender) checkRoots() error {
 		case i == len(s.roots):
 			root := s.add(&seen, path)
 			root.links, s.roots = []link{{name: path}}, append(s.roots, root)
-			s.emit(op{Kind: opRoot, Node: root.id, Name: path})
+			o := op{Kind: opRoot, Node: root.id, Name: path}
+			if i >= len(s.config.Directories) {
+				o.Kind, root.merged = opLayer, s.config.Layers.Upper[path] != ""
+			}
+			s.emit(o)
 		case !s.roots[i].is(&seen):
 			return fmt.Errorf("the carried directory %s was replaced during the migration; try again", path)
 		}
@@ -72,7 +74,7 @@ func (s *Sender) watch(dir *node, fd int) {
 	if dir.watch != 0 {
 		s.watches[dir.watch] = dir
 	}
-	if dir.watch == 0 || dir.generation == 0 {
+	if dir.watch == 0 || dir.generation == 0 || dir.merged {
 		s.polled[dir] = true
 	}
 }
@@ -80,19 +82,21 @@ func (s *Sender) watch(dir *node, fd int) {
 // syncDirectory reports whether it completed any of the marked names.
 func (s *Sender) syncDirectory(ctx context.Context, dir *node, fd int) (progress bool, err error) {
 	marked := s.names[dir]
-	names := slices.Collect(maps.Keys(marked))
+	names := slices.DeleteFunc(slices.Collect(maps.Keys(marked)), func(name string) bool { return name == allNames })
+	inLayer := slices.Index(s.roots, dir.root()) >= len(s.config.Directories)
 	if marked[allNames] {
 		s.watch(dir, fd)
 		s.suspect(dir, nil)
-		if names, err = fsmeta.Names(fd); err != nil {
+		listed, err := s.list(dir, fd)
+		if err != nil {
 			return false, movedOr(err)
 		}
-		names = slices.AppendSeq(names, maps.Keys(dir.children))
+		names = slices.AppendSeq(append(names, listed...), maps.Keys(dir.children))
 	}
 	delete(s.names, dir)
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
-		switch err := s.syncEntry(fd, link{dir, name}, marked[name] || dir.watch == 0); {
+		switch err := s.syncEntry(fd, link{dir, name}, marked[name] || dir.watch == 0, inLayer); {
 		case errors.Is(err, errMoved):
 			s.markName(dir, name)
 		case err != nil:
@@ -106,10 +110,19 @@ func (s *Sender) syncDirectory(ctx context.Context, dir *node, fd int) (progress
 			return false, err
 		}
 	}
+	if inLayer && !dir.pruned {
+		s.emit(op{Kind: opPrune, Node: dir.id, Data: strings.Join(slices.Collect(maps.Keys(dir.kept)), "/")})
+		dir.pruned, dir.meta = true, 0
+		s.suspect(dir, nil)
+	}
 	return progress, nil
 }
 
-func (s *Sender) syncEntry(dir int, l link, reported bool) error {
+func (s *Sender) syncEntry(dir int, l link, reported, inLayer bool) error {
+	n := l.dir.children[l.name]
+	if n != nil && inLayer && !reported && n.unchanged(dir, l.name) {
+		return nil
+	}
 	var seen observation
 	fd, err := fsmeta.Open(dir, l.name, unix.O_PATH)
 	if err == nil {
@@ -119,14 +132,25 @@ func (s *Sender) syncEntry(dir int, l link, reported bool) error {
 	if err != nil && !fsmeta.Vanished(err) {
 		return err
 	}
-	n := l.dir.children[l.name]
 	if n != nil && !n.is(&seen) {
 		s.detach(n, l)
 		s.noteStatus(n, &fsmeta.Info{MTime: n.mtime}, true) // it may live on under another name
 		n = nil
 	}
 	switch {
-	case err != nil, seen.Type() == unix.S_IFSOCK, seen.IsDevice():
+	case err != nil:
+		l.dir.pruned = l.dir.pruned && !l.dir.kept[l.name]
+		delete(l.dir.kept, l.name)
+		return nil
+	case inLayer && n == nil && s.endsLayer(&seen, l):
+		if l.dir.kept == nil {
+			l.dir.kept = make(map[string]bool)
+		}
+		l.dir.kept[l.name] = true
+		return nil
+	case inLayer && seen.IsDevice():
+		return errors.New("it is a device node; remove it")
+	case seen.Type() == unix.S_IFSOCK, seen.IsDevice():
 		return nil
 	case seen.MountPoint:
 		return errors.New("a file system was mounted there during the migration")
@@ -142,6 +166,17 @@ func (s *Sender) syncEntry(dir int, l link, reported bool) error {
 	return nil
 }
 
+// unchanged is a quick check of an entry, for the directories of an overlay, which are listed in every round.
+func (n *node) unchanged(dir int, name string) bool {
+	info, err := fsmeta.Stat(dir, name)
+	return err == nil && n.inode == inode{info.Device, info.Inode} && n.ctime != 0 && info.CTime == n.ctime && !info.MountPoint
+}
+
+// endsLayer reports an entry that is not copied as part of its layer.
+func (s *Sender) endsLayer(seen *observation, l link) bool {
+	return seen.MountPoint || seen.Type() == unix.S_IFSOCK || seen.IsDir() && s.config.Layers.isRoot(join(l.dir.path(), l.name))
+}
+
 // enter gives a new or a known file a name in the model.
 func (s *Sender) enter(fd int, seen *observation, l link) (n *node, err error) {
 	o := op{Kind: opLink, Parent: l.dir.id, Name: l.name}
@@ -152,7 +187,8 @@ func (s *Sender) enter(fd int, seen *observation, l link) (n *node, err error) {
 				return nil, movedOr(err)
 			}
 		}
-		n = s.add(seen, l.dir.path()+"/"+l.name)
+		n = s.add(seen, join(l.dir.path(), l.name))
+		n.merged = seen.IsDir() && l.dir.merged && l.dir.kept[l.name]
 		o.Kind, o.Value = opCreate, uint64(n.kind)
 	case n.kind != unix.S_IFDIR:
 		s.noteStatus(n, &seen.Info, true)

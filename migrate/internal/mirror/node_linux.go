@@ -33,6 +33,11 @@ type node struct {
 	children   map[string]*node
 	open       *OpenFile
 
+	// Of a directory in a layer:
+	kept   map[string]bool // entries that are not copied, and that the destination keeps if it has them
+	pruned bool            // the destination has deleted all other entries that are not in the model
+	merged bool            // see overlay_linux.go
+
 	size, used   uint64
 	mtime, ctime int64  // as last seen; zero if too recent to reveal the next change
 	meta         uint64 // hash; zero: to be sent
@@ -82,13 +87,21 @@ func (n *node) path() string {
 			return l.name
 		}
 		if dir := l.dir.path(); dir != "" {
-			return dir + "/" + l.name
+			return join(dir, l.name)
 		}
 	}
 	if n.open != nil {
 		return n.open.Path
 	}
 	return ""
+}
+
+// root returns the topmost node above a directory.
+func (n *node) root() *node {
+	for len(n.links) > 0 && n.links[0].dir != nil {
+		n = n.links[0].dir
+	}
+	return n
 }
 
 // contains reports whether dir is the node or lies below it.
@@ -162,6 +175,7 @@ func (s *Sender) add(o *observation, path string) *node {
 
 func (s *Sender) attach(n *node, l link) {
 	n.links, l.dir.children[l.name], l.dir.meta = append(n.links, l), n, 0
+	delete(l.dir.kept, l.name)
 	s.entries++
 	s.suspect(l.dir, nil)
 }
@@ -171,6 +185,7 @@ func (s *Sender) detach(n *node, l link) {
 	n.links = slices.DeleteFunc(n.links, func(other link) bool { return other == l })
 	delete(l.dir.children, l.name)
 	s.entries--
+	s.unmerge(n)
 	s.orphans[n], l.dir.meta = s.round, 0
 	s.suspect(l.dir, nil)
 }

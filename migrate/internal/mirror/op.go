@@ -33,6 +33,8 @@ const (
 	opPunch                      // Value: offset; Length
 	opAllocate                   // Value: offset; Length
 	opReuse                      // Value: offset; Length; Data: SHA-256. Answered with whether the old copy had the block.
+	opLayer                      // Name: the path of a layer
+	opPrune                      // Data: the names to keep in a directory of a layer besides those of the model, joined by "/"
 )
 
 type op struct {

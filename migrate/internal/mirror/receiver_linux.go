@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -43,6 +44,8 @@ type Receiver struct {
 	pending  map[*replica]*fsmeta.Meta // changed in this round
 	pools    []int
 	entries  int
+	layers   Layers
+	inPlace  map[int]*layer // by the descriptor of the root, which is also its pool
 }
 
 // A replica is the copy of a node. Without entries, it has a name in its pool.
@@ -68,7 +71,7 @@ type entry struct {
 func NewReceiver(config ReceiverConfig) *Receiver {
 	return &Receiver{
 		config: config, replicas: make(map[pageserver.SpaceID]*replica), roots: make(map[string]*replica),
-		objects: make(map[uint32]*replica), pending: make(map[*replica]*fsmeta.Meta),
+		objects: make(map[uint32]*replica), pending: make(map[*replica]*fsmeta.Meta), inPlace: make(map[int]*layer),
 	}
 }
 
@@ -77,33 +80,28 @@ func (c *replica) path() string {
 	if len(c.entries) == 0 {
 		return c.origin
 	}
-	return c.entries[0].dir.path() + "/" + c.entries[0].name
+	return join(c.entries[0].dir.path(), c.entries[0].name)
 }
 
 // locate returns where a replica is now. All components but the last are directories of the model.
-func (r *Receiver) locate(c *replica) (pool int, path string) {
-	if len(c.entries) == 0 {
-		return c.pool, fmt.Sprint(r.config.Prefix, c.id)
+func (r *Receiver) locate(c *replica) location {
+	switch {
+	case len(c.entries) > 0:
+		return r.locateEntry(c.entries[0])
+	case r.inPlace[c.pool] == nil:
+		return location{c.pool, fmt.Sprint(r.config.Prefix, c.id)}
+	case r.roots[c.origin] == c:
+		return location{c.pool, "."}
 	}
-	return r.locateEntry(c.entries[0])
+	return location{c.pool, fmt.Sprint(unlinkedDir, "/", c.id)}
 }
 
-func (r *Receiver) locateEntry(e entry) (pool int, path string) {
-	pool, path = r.locate(e.dir)
-	return pool, path + "/" + e.name
-}
+func (r *Receiver) locateEntry(e entry) location { return r.locate(e.dir).child(e.name) }
 
-func (r *Receiver) open(c *replica, flags int) (int, error) {
-	pool, path := r.locate(c)
-	return fsmeta.Open(pool, path, flags)
-}
+func (r *Receiver) open(c *replica, flags int) (int, error) { return r.locate(c).open(flags) }
 
 func (r *Receiver) use(c *replica, flags int, f func(fd int) error) error {
-	fd, err := r.open(c, flags)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f(fd), unix.Close(fd))
+	return r.locate(c).use(flags, f)
 }
 
 var errInvalid = errors.New("the source sent an invalid file operation")
@@ -156,8 +154,9 @@ func (r *Receiver) apply(c *replica, o *op) error {
 	case o.Kind == opFree && len(c.entries)+len(c.children) == 0 && r.roots[c.origin] != c:
 		delete(r.replicas, c.id)
 		delete(r.pending, c)
-		pool, path := r.locate(c)
-		return os.Remove(fsmeta.Path(pool) + "/" + path)
+		return r.locate(c).remove()
+	case o.Kind == opPrune:
+		return r.prune(c, o)
 	case o.Kind == opMeta && o.Meta != nil && o.Meta.Mode&unix.S_IFMT == c.kind:
 		if r.pending[c] = o.Meta; o.Meta.Flags == 0 || c.kind != unix.S_IFREG {
 			return nil
@@ -201,11 +200,13 @@ func (r *Receiver) create(o *op) (err error) {
 	case o.Kind == opRoot && slices.Index(r.config.Directories, o.Name) == int(c.id-firstNode):
 		c.kind, c.origin, r.roots[o.Name] = unix.S_IFDIR, o.Name, c
 		c.pool, err = r.config.Pool(o.Name)
+	case o.Kind == opLayer:
+		err = r.openLayer(c, o.Name)
 	case o.Kind != opCreate:
 		return errInvalid
 	case o.Parent == 0 && c.kind == unix.S_IFREG && filepath.IsAbs(o.Name) && filepath.Clean(o.Name) == o.Name:
 		c.origin = o.Name
-		c.pool, err = r.config.Pool(o.Name)
+		c.pool, err = r.poolFor(o.Name)
 	default:
 		var e entry
 		if e, err = r.vacant(o); err == nil {
@@ -219,22 +220,22 @@ func (r *Receiver) create(o *op) (err error) {
 	if r.replicas[c.id] = c; !slices.Contains(r.pools, c.pool) {
 		r.pools = append(r.pools, c.pool)
 	}
-	switch pool, path := r.locate(c); c.kind {
-	case unix.S_IFDIR:
+	if c.kind == unix.S_IFDIR {
 		c.children = make(map[string]*replica)
-		return unix.Mkdirat(pool, path, 0o700)
-	case unix.S_IFLNK:
-		return unix.Symlinkat(o.Data, pool, path)
-	case unix.S_IFIFO:
-		return unix.Mkfifoat(pool, path, 0o600)
-	case unix.S_IFREG:
-		fd, err := unix.Openat(pool, path, unix.O_CREAT|unix.O_EXCL|unix.O_RDONLY|unix.O_CLOEXEC, 0o600)
-		if err != nil {
-			return err
-		}
-		return unix.Close(fd)
 	}
-	return errInvalid
+	at := r.locate(c)
+	if r.inPlace[at.top] != nil {
+		return at.replace(c.kind, o.Data, (*fsmeta.Info).IsDir)
+	}
+	return at.create(c.kind, o.Data)
+}
+
+// poolFor returns the pool for an open file that has no entry.
+func (r *Receiver) poolFor(path string) (int, error) {
+	if root := r.roots[r.layers.rootOf(path)]; root != nil {
+		return root.pool, r.preparePool(root.pool)
+	}
+	return r.config.Pool(path)
 }
 
 func (r *Receiver) link(c *replica, o *op) error {
@@ -242,15 +243,19 @@ func (r *Receiver) link(c *replica, o *op) error {
 	if err != nil {
 		return err
 	}
-	fromPool, from := r.locate(c)
-	toPool, to := r.locateEntry(e)
-	switch _, exists := fsmeta.Stat(toPool, to); { // the kernel refuses cycles and second links to a directory
+	from, to := r.locate(c), r.locateEntry(e)
+	if r.inPlace[to.top] != nil {
+		if err := to.remove(); err != nil {
+			return err
+		}
+	}
+	switch _, exists := to.stat(); { // the kernel refuses cycles and second links to a directory
 	case exists == nil: // on a file system that ignores case
 		err = unix.EEXIST
 	case len(c.entries) == 0:
-		err = unix.Renameat(fromPool, from, toPool, to)
+		err = from.rename(to)
 	default:
-		err = unix.Linkat(fromPool, from, toPool, to, 0)
+		err = from.link(to)
 	}
 	if err == nil {
 		r.attach(c, e)
@@ -263,20 +268,20 @@ func (r *Receiver) unlink(c *replica, e entry) error {
 	if at < 0 {
 		return errInvalid
 	}
-	fromPool, from := r.locateEntry(e)
+	from := r.locateEntry(e)
 	c.entries = slices.Delete(c.entries, at, at+1)
 	delete(e.dir.children, e.name)
 	if r.entries--; at > 0 {
-		return unix.Unlinkat(fromPool, from, 0)
+		return from.unlink(0)
 	}
-	toPool, to := r.locate(c)
-	if len(c.entries) == 0 {
-		return unix.Renameat(fromPool, from, toPool, to)
+	to := r.locate(c)
+	if len(c.entries) > 0 { // the first entry takes the place of the second
+		return to.parent().quietly(func() error { return errors.Join(to.unlink(0), from.rename(to)) })
 	}
-	// The first entry takes the place of the second, whose directory must not look modified.
-	dir, err := fsmeta.Stat(toPool, filepath.Dir(to))
-	times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, unix.NsecToTimespec(dir.MTime)}
-	return errors.Join(err, unix.Unlinkat(toPool, to, 0), unix.Renameat(fromPool, from, toPool, to), unix.UtimesNanoAt(toPool, filepath.Dir(to), times, 0))
+	if err := r.preparePool(c.pool); err != nil {
+		return err
+	}
+	return r.move(c, from, to)
 }
 
 // Covers reports a path in one of the directories. The Receiver may be nil.
@@ -284,20 +289,20 @@ func (r *Receiver) Covers(path string) bool {
 	return r != nil && datadir.Enclosing(r.config.Directories, path) != ""
 }
 
-// Find returns where the copy of a covered path is now, and its file type; 0: there is none.
+// Find returns where the copy of a path in a directory or a layer is now, and its file type; 0: there is none.
 func (r *Receiver) Find(path string) (pool int, name string, kind uint32) {
-	root := datadir.Enclosing(r.config.Directories, path)
+	root := cmp.Or(datadir.Enclosing(r.config.Directories, path), r.layers.rootOf(path))
 	c := r.roots[root]
 	if c == nil {
 		return -1, "", 0
 	}
-	pool, name = r.locate(c)
-	for part := range strings.FieldsFuncSeq(path[len(root):], func(r rune) bool { return r == '/' }) {
-		if c = c.children[part]; c == nil {
+	at := r.locate(c)
+	for _, part := range components(root, path) {
+		if c, at = c.children[part], at.child(part); c == nil {
 			return -1, "", 0
 		}
 	}
-	return pool, name + path[len(root):], c.kind
+	return at.top, at.path, c.kind
 }
 
 // Bound reports whether an object of the image is a mirrored file. The Receiver may be nil.
@@ -323,9 +328,9 @@ func (r *Receiver) Export(object uint32, dir int, name string) error {
 	if r.replicas[c.id] != c {
 		return errInvalid
 	}
-	pool, path := r.locate(c)
+	from, to := r.locate(c), location{dir, name}
 	if len(c.entries) > 0 {
-		return c.failed(unix.Linkat(pool, path, dir, name, 0))
+		return c.failed(from.link(to))
 	}
-	return c.failed(errors.Join(unix.Renameat(pool, path, dir, name), unix.Linkat(dir, name, pool, path, 0)))
+	return c.failed(errors.Join(from.rename(to), to.link(from)))
 }

@@ -20,6 +20,8 @@ import (
 type SenderConfig struct {
 	// Directories are mirrored with all their content. None may contain another.
 	Directories []string
+	// Layers are mirrored too, and the Receiver writes them in place.
+	Layers Layers
 	// Reuse says that the destination may have older copies of the files.
 	Reuse bool
 	// Writes and Names may be nil; files are then compared in every round.
@@ -62,6 +64,7 @@ type Sender struct {
 	round   int
 
 	tracking
+	postponed func(*node) bool // files that a round leaves for later; may be nil
 
 	ops      []op
 	opsBytes int
@@ -96,8 +99,13 @@ func (s *Sender) Survey(ctx context.Context, open []OpenFile, final bool) ([]pag
 	if err := s.takeEvents(final); err != nil {
 		return nil, err
 	}
-	if err := s.syncNames(ctx, final); err != nil {
+	if err := s.checkRoots(); err != nil {
 		return nil, err
+	}
+	for more, tried := true, make(map[link]bool); more; more = s.markOpen(open, tried) {
+		if err := s.syncNames(ctx, final); err != nil {
+			return nil, err
+		}
 	}
 	if err := s.bind(open); err != nil {
 		return nil, err
@@ -105,6 +113,9 @@ func (s *Sender) Survey(ctx context.Context, open []OpenFile, final bool) ([]pag
 	s.collectOrphans(final)
 	s.suspectUntracked(final)
 	for _, n := range sorted(s.dirty) {
+		if s.postponed != nil && s.postponed(n) {
+			continue
+		}
 		err := s.syncFile(ctx, n, final)
 		if errors.Is(err, errMoved) && !final {
 			continue
@@ -171,7 +182,7 @@ func (s *Sender) bind(open []OpenFile) error {
 
 func (s *Sender) emit(o op) {
 	s.ops = append(s.ops, o)
-	if o.Meta != nil {
+	if s.opsBytes += len(o.Data); o.Meta != nil {
 		for _, a := range o.Meta.Attributes {
 			s.opsBytes += len(a.Name) + len(a.Value)
 		}

@@ -164,7 +164,7 @@ func (r *Receiver) Finish() (wait func() error, err error) {
 	pending := r.pending
 	r.pending = make(map[*replica]*fsmeta.Meta)
 	for c, meta := range pending {
-		flags := unix.O_RDONLY
+		flags := unix.O_RDONLY | unix.O_NONBLOCK
 		if c.kind != unix.S_IFREG && c.kind != unix.S_IFDIR { // it is durable with its directory
 			flags = unix.O_PATH
 		}

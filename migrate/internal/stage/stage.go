@@ -192,13 +192,16 @@ func (s *Stage) Has(path string) bool {
 	if s.mirror.Covers(path) {
 		return s.mirroredType(path) != 0
 	}
+	if s.mirror.InLayer(path) {
+		return s.mirroredType(path) == unix.S_IFREG
+	}
 	link, ok := s.links[path]
 	return s.names[path] || s.Comes(path) || ok && !link.here
 }
 
 // Open opens that where it is now.
 func (s *Stage) Open(path string, flags int) (fd int, err error) {
-	if s.mirror.Covers(path) {
+	if s.isMirrored(path) {
 		return s.openMirrored(path, flags)
 	}
 	err = s.in(path, func(dir int, base string) error {
@@ -232,6 +235,7 @@ func (s *Stage) Make(number int, o *image.Object) (*os.File, error) {
 // its name has none until the next time: while the tree runs it may have been renamed when it was looked at. When it stands
 // still that is an error.
 func (s *Stage) Arrange(objects []image.Object, around *image.Surroundings, frozen bool) error {
+	around = s.outsideLayers(around)
 	names, err := namesOf(objects, frozen)
 	if err == nil {
 		err = s.adopt(objects, names)

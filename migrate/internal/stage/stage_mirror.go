@@ -89,7 +89,18 @@ func (s *Stage) mayDiffer(path string) error {
 	return errors.New("the destination has a different file at that path; move it away, or replace it (--carry-files=overwrite)")
 }
 
-// mirroredType returns the file type of a path in a carried directory; 0: there is no such file.
+// isMirrored reports a path whose name the mirror makes.
+func (s *Stage) isMirrored(path string) bool { return s.mirror.Covers(path) || s.mirror.InLayer(path) }
+
+// outsideLayers leaves out the directories and links that the mirror makes in place.
+func (s *Stage) outsideLayers(around *image.Surroundings) *image.Surroundings {
+	return &image.Surroundings{
+		Directories: slices.DeleteFunc(slices.Clone(around.Directories), func(d image.Directory) bool { return s.mirror.InLayer(d.Path) }),
+		Links:       slices.DeleteFunc(slices.Clone(around.Links), func(l image.Link) bool { return s.mirror.InLayer(l.Path) }),
+	}
+}
+
+// mirroredType returns the file type of a mirrored path; 0: there is no such file.
 func (s *Stage) mirroredType(path string) uint32 {
 	_, _, kind := s.mirror.Find(path)
 	return kind
@@ -115,11 +126,11 @@ func (s *Stage) openMirrored(path string, flags int) (int, error) {
 	return fd, nil
 }
 
-// adopt leaves the names in carried directories to the mirror, and takes from
+// adopt leaves the names in carried directories and layers to the mirror, and takes from
 // it the files that have other names.
 func (s *Stage) adopt(objects []image.Object, names [][]string) error {
 	for number := range objects {
-		names[number] = slices.DeleteFunc(slices.Clone(names[number]), s.mirror.Covers)
+		names[number] = slices.DeleteFunc(slices.Clone(names[number]), s.isMirrored)
 		if len(names[number]) == 0 || s.files[number] != nil || !s.mirror.Bound(objects[number].Space) {
 			continue
 		}

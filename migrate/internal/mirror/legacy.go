@@ -1,4 +1,4 @@
-package layer
+package mirror
 
 import (
 	"fmt"
@@ -9,36 +9,39 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 )
 
-// A message is a batch of entries, each directory before its content.
-type message struct {
+// The second release describes layers by path and with whole files. An inventory's outline always has
+// that format, because it is made before the destination is known. Rounds have it only with such a peer.
+
+// A legacyMessage is a batch of entries, each directory before its content.
+type legacyMessage struct {
 	_       struct{} `cbor:",toarray"`
-	Entries []entry
+	Entries []legacyEntry
 	Last    bool // of its round
 }
 
-// An entry is a file, or a piece of a regular file. Its type is that of Meta.Mode.
-type entry struct {
+// A legacyEntry is a file, or a piece of a regular file. Its type is that of Meta.Mode.
+type legacyEntry struct {
 	_      struct{} `cbor:",toarray"`
-	Root   int      // index of the layer
+	Root   int      // index in image.Workload.Layers
 	Path   string   // relative to the root, which is "."
 	Meta   fsmeta.Meta
-	Names  []string // of a directory
+	Names  []string // of a directory; other entries are deleted
 	Target string   // of a symbolic link; of a regular file, an earlier path to link to
 	Offset int64
 	Data   []byte
 	End    bool // this piece ends the file
 }
 
-func (m *message) encode() ([]byte, error) {
-	mode, err := cbor.EncOptions{String: cbor.StringToByteString}.EncMode() // names need not be UTF-8
+func (m *legacyMessage) encode() ([]byte, error) {
+	mode, err := encMode()
 	if err != nil {
 		return nil, err
 	}
 	return mode.Marshal(m)
 }
 
-func decode(data []byte) (*message, error) {
-	var m message
+func decodeLegacy(data []byte) (*legacyMessage, error) {
+	var m legacyMessage
 	mode, err := cbor.DecOptions{ByteStringToString: cbor.ByteStringToStringAllowed, MaxArrayElements: 4 * fsmeta.MaxEntries}.DecMode()
 	if err == nil {
 		err = image.Weigh(data, &m)
