@@ -66,7 +66,7 @@ func (d *Description) describeContainer(f *Found, volumes []Volume) (config ociC
 		}
 	}
 	for _, m := range mounts {
-		d.classify(f.PID, m, &config)
+		d.classify(f, m, &config)
 	}
 	for _, v := range volumes {
 		if !v.External {
@@ -80,14 +80,17 @@ func (d *Description) describeContainer(f *Found, volumes []Volume) (config ociC
 
 func below(dir, path string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
 
-// classify decides how the content of a mount migrates. A large tmpfs is carried like a volume, which tracks
-// writes. For a small one, the atomic replacement that this involves would cost more downtime than it saves.
-func (d *Description) classify(pid int, m *procfs.Mount, config *ociConfig) {
+// classify decides how the content of a mount migrates. A large tmpfs is carried like a volume,
+// because the second release sends the files of a layer whole.
+func (d *Description) classify(f *Found, m *procfs.Mount, config *ociConfig) {
 	const largeBytes, largeFiles = 4 << 20, 1000
 	w := &d.Workload
-	tmpfs := m.Mountpoint == "/dev/shm" && w.Has("ipc") || slices.ContainsFunc(config.Mounts, func(c ociMount) bool {
-		return c.Type == "tmpfs" && filepath.Clean(c.Destination) == m.Mountpoint
-	})
+	tmpfs := false
+	for _, c := range config.Mounts { // the last one hides the others
+		if filepath.Clean(c.Destination) == m.Mountpoint {
+			tmpfs = c.Type == "tmpfs" || m.Mountpoint == "/dev/shm" && w.Has("ipc") && inStateDirectory(c.Source, f.Manager, f.ID)
+		}
+	}
 	switch {
 	case !strings.HasPrefix(m.Options, "rw"), m.Mountpoint == "/dev", !slices.Contains(w.Mounts, m.Mountpoint):
 	case m.Mountpoint == "/":
@@ -99,7 +102,7 @@ func (d *Description) classify(pid int, m *procfs.Mount, config *ociConfig) {
 		w.Layers = append(w.Layers, "/")
 	case tmpfs && !slices.Contains(w.Layers, m.Mountpoint) && !slices.Contains(w.Carried, m.Mountpoint):
 		var fs unix.Statfs_t
-		_ = unix.Statfs(procfs.Process{PID: pid}.Path("root"+m.Mountpoint), &fs) // then it counts as small
+		_ = unix.Statfs(procfs.Process{PID: f.PID}.Path("root"+m.Mountpoint), &fs) // then it counts as small
 		nested := slices.ContainsFunc(w.Mounts, func(other string) bool { return other != m.Mountpoint && below(m.Mountpoint, other) })
 		if large := (fs.Blocks-fs.Bfree)*uint64(fs.Bsize) > largeBytes || fs.Files-fs.Ffree > largeFiles; large && !nested {
 			w.Carried = append(w.Carried, m.Mountpoint)

@@ -184,11 +184,7 @@ func (s systemd) describe(ctx context.Context, f *Found, o migrate.Options, d *D
 	if p["PrivateTmp"] != "no" {
 		d.Workload.Layers = []string{"/tmp", "/var/tmp"}
 	}
-	for dir := range strings.FieldsSeq(p["RuntimeDirectory"]) {
-		if p["RuntimeDirectoryPreserve"] != "yes" { // otherwise the destination's content may be of value
-			d.Workload.Layers = append(d.Workload.Layers, filepath.Join("/run", dir))
-		}
-	}
+	d.Workload.Layers = append(d.Workload.Layers, p.runtimeDirectories()...)
 	if d.Streams, err = journalStreams(f.PID); err != nil {
 		return fmt.Errorf("inspecting the standard streams of process %d: %w", f.PID, err)
 	}
@@ -256,7 +252,7 @@ func (s systemd) check(ctx context.Context, in *Instance) error {
 	case !p.stopped() || exists(dropIn(in.Name)):
 		return refusef("stop it there with systemctl stop "+in.Name, "%s is already %s on the destination", in.Name, p["ActiveState"])
 	}
-	return nil
+	return p.checkRuntimeDirectories(in.Name)
 }
 
 func dropIn(unit string) string { return filepath.Join(systemdDir, unit+".d", dropInName) }
@@ -313,6 +309,9 @@ func (s systemd) start(ctx context.Context, start Start) (int, error) {
 	}
 	if !p.stopped() {
 		return 0, fmt.Errorf("%s was started on the destination meanwhile", start.Name)
+	}
+	if err := p.checkRuntimeDirectories(start.Name); err != nil { // the reload may have changed them
+		return 0, err
 	}
 	start.ID = start.Migration // from here on, whatever the unit runs is the migration's
 	if err := start.Save(); err != nil {

@@ -162,6 +162,9 @@ func (h *Host) Start(ctx context.Context, w *image.Workload, s Start) (int, erro
 		err = awaitPlaceholder(ctx, pid)
 	}
 	if err == nil {
+		err = h.checkLayers(ctx, w, s.Instance, pid)
+	}
+	if err == nil {
 		err = compareSandbox(w, pid)
 	}
 	return pid, err
