@@ -89,7 +89,7 @@ OLD ?= 5088287
 
 .PHONY: test-versions
 test-versions: ## run a cluster that mixes this tree with revision OLD (root, git)
-	$(GO) test -v -count=1 -timeout 30m -run '^(TestMixedVersions|TestLaterFormat)$$' ./e2e -labs 1 -old $(OLD)
+	$(GO) test -v -count=1 -timeout 30m -run '^(TestMixedVersions|TestMixedVersionsLayers|TestLaterFormat)$$' ./e2e -labs 1 -old $(OLD)
 
 .PHONY: demo
 demo: ## migrate a process between three lab hosts (root)

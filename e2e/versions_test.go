@@ -127,11 +127,17 @@ func TestLaterFormat(t *testing.T) {
 func upgrade(ctx context.Context, t *testing.T, h *lab.Host, daemon, bin string) {
 	t.Helper()
 	t.Logf("upgrading the %s of %s", daemon, h.Name())
+	runDaemon(ctx, t, h, daemon, bin)
+	awaitWhole(ctx, t)
+}
+
+// runDaemon replaces a daemon without waiting for the cluster.
+func runDaemon(ctx context.Context, t *testing.T, h *lab.Host, daemon, bin string) {
+	t.Helper()
 	config := strings.TrimSuffix(h.Daemon(daemon).Log(), ".log") + ".toml"
 	if err := h.Daemon(daemon).Run(ctx, filepath.Join(bin, "migrate-"+daemon), "--config", config); err != nil {
 		t.Fatal(err)
 	}
-	awaitWhole(ctx, t)
 }
 
 // oldPrograms returns their directory.
