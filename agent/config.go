@@ -76,7 +76,7 @@ func DefaultTiming() Timing {
 	return Timing{
 		Repeat:   250 * time.Millisecond,
 		Report:   time.Second,
-		Yield:    time.Second,
+		Yield:    5 * time.Second, // a slow source needs seconds to resume the process, and reports afterwards
 		Greeting: 10 * time.Second,
 		Reserved: 3 * time.Minute,
 		Broken:   time.Minute,
