@@ -53,8 +53,12 @@ var unreadableDispatch = []blocker{{migrate.CodeProcessState, "uses PR_SET_SYSCA
 // oneWay lists the kinds that reach the older kernel and cannot leave it again.
 var oneWay = map[string][]blocker{"dispatch": unreadableDispatch}
 
-// neverAccept lists the kinds that never empty an accept queue, and so cannot arrive on the older kernel.
-var neverAccept = []string{"caller", "syn_sent", "syn_sent_blocking"}
+// queues lists the kinds that are frozen with connections in an accept queue, which the older kernel cannot restore.
+// The value says whether the queue is empty now and then.
+var queues = map[string]bool{"caller": false, "syn_sent": false, "syn_sent_blocking": false, "own_clients": true}
+
+// warned lists the kinds that need shared storage to stay intact, with the warning that they get in a carried directory.
+var warned = map[string]blocker{"listing": {migrate.CodeDegraded, "may skip or repeat entries"}}
 
 // refusal returns the blockers that a kind must get, if any.
 func refusal(born, name, file string) ([]blocker, bool) {

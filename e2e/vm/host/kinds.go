@@ -21,7 +21,7 @@ var kindsProgram = filepath.Join(vm.BuiltDir, "kinds")
 var kindRow = regexp.MustCompile("(?m)\\| `(\\w+)` \\| (\\S+) \\|$")
 
 // kindCases covers every program of e2e/testdata/kinds that starts on one host. The programs of a file migrate as one tree,
-// and each one that must be refused is tried alone.
+// and each special case is tried alone.
 func kindCases(born string) (cases []testCase, err error) {
 	table, err := exec.Command(kindsProgram).Output()
 	if err != nil {
@@ -30,26 +30,14 @@ func kindCases(born string) (cases []testCase, err error) {
 	trees := make(map[string][]string)
 	for _, row := range kindRow.FindAllStringSubmatch(string(table), -1) {
 		name, file := row[1], row[2]
-		if blockers, ok := refusal(born, name, file); ok {
-			cases = append(cases, testCase{born + "/refused/" + name, func(ctx context.Context, c *cluster) error {
-				return withKinds(c, born, name, []string{name}, func(p *process) error { return p.mustBeRefused(ctx, blockers) })
-			}})
-		} else if blockers, ok := oneWay[name]; ok {
-			cases = append(cases, testCase{born + "/refused/return-of-" + name, func(ctx context.Context, c *cluster) error {
-				return withKinds(c, born, name, []string{name}, func(p *process) error {
-					if err := p.move(ctx); err != nil {
-						return err
-					}
-					return p.mustBeRefused(ctx, blockers)
-				})
-			}})
-		} else if slices.Contains(neverAccept, name) {
-			cases = append(cases, testCase{born + "/queued/" + name, func(ctx context.Context, c *cluster) error {
-				return withKinds(c, born, name, []string{name}, func(p *process) error { return p.mustStayOnNewer(ctx) })
-			}})
-		} else {
+		group, test := specialCase(born, name, file)
+		if test == nil {
 			trees[file] = append(trees[file], name)
+			continue
 		}
+		cases = append(cases, testCase{born + "/" + group + "/" + name, func(ctx context.Context, c *cluster) error {
+			return withKinds(c, born, name, []string{name}, func(p *process) error { return test(ctx, p) })
+		}})
 	}
 	for _, file := range slices.Sorted(maps.Keys(trees)) {
 		cases = append(cases, testCase{born + "/" + file, func(ctx context.Context, c *cluster) error {
@@ -57,6 +45,28 @@ func kindCases(born string) (cases []testCase, err error) {
 		}})
 	}
 	return cases, nil
+}
+
+// specialCase returns the test for a program that does not simply migrate there and back, or nil.
+func specialCase(born, name, file string) (group string, test func(context.Context, *process) error) {
+	if blockers, ok := refusal(born, name, file); ok {
+		return "refused", func(ctx context.Context, p *process) error { return p.mustBeRefused(ctx, blockers) }
+	}
+	if blockers, ok := oneWay[name]; ok {
+		return "one-way", func(ctx context.Context, p *process) error {
+			if err := p.move(ctx); err != nil {
+				return err
+			}
+			return p.mustBeRefused(ctx, blockers)
+		}
+	}
+	if warning, ok := warned[name]; ok {
+		return "warned", func(ctx context.Context, p *process) error { return p.mustWarn(ctx, warning) }
+	}
+	if empties, ok := queues[name]; ok {
+		return "queued", func(ctx context.Context, p *process) error { return p.mustNotLoseQueue(ctx, empties) }
+	}
+	return "", nil
 }
 
 // withKinds starts programs as one tree, whose directory migrates with it, and calls test.
@@ -107,20 +117,30 @@ func (p *process) mustBeRefused(ctx context.Context, want []blocker) error {
 	return errors.Join(err, harmed)
 }
 
-// mustStayOnNewer fails unless a program with queued connections reaches the newer kernel, and is unharmed when the
-// migration to the older one aborts.
-func (p *process) mustStayOnNewer(ctx context.Context) error {
+// mustNotLoseQueue fails unless a program with queued connections reaches the newer kernel, and is intact after a
+// migration to the older one. That must abort, unless the queue may have been empty.
+func (p *process) mustNotLoseQueue(ctx context.Context, empties bool) error {
 	if p.host == older {
 		if err := p.move(ctx); err != nil {
 			return err
 		}
 	}
 	r, err := p.tryMove(ctx)
-	if err == nil && (r.State != migrate.StateAborted || !strings.Contains(r.Reason, "still in the accept queue")) {
+	aborted := r.State == migrate.StateAborted && strings.Contains(r.Reason, "still in the accept queue")
+	if arrived := empties && r.State == migrate.StateDone; err == nil && !aborted && !arrived {
 		err = fmt.Errorf("the migration is %s, expected an abort for the accept queue: %s", r.State, r.Reason)
 	}
 	_, harmed := p.ask()
 	return errors.Join(err, harmed)
+}
+
+// mustWarn fails unless the migration succeeds with a warning.
+func (p *process) mustWarn(ctx context.Context, want blocker) error {
+	r, err := p.tryMove(ctx)
+	if err == nil && (r.State != migrate.StateDone || !slices.ContainsFunc(r.Warnings, want.matches)) {
+		err = fmt.Errorf("the migration is %s, expected success with a warning about %q: %s%s", r.State, want.text, r.Reason, lines(r.Warnings))
+	}
+	return err
 }
 
 // A blocker is an expected finding.
