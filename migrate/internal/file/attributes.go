@@ -17,7 +17,7 @@ func CheckAttributes(c *kind.Check, o *image.Object) {
 	if len(o.Attributes) == 0 {
 		return
 	}
-	name, place := o.Attributes[0].Name, stage.NearestDirectory(o.Name)
+	place := stage.NearestDirectory(o.Name)
 	if o.Kind == image.ObjectMemfd {
 		fd, err := unix.MemfdCreate("probe", unix.MFD_CLOEXEC)
 		if err != nil {
@@ -27,8 +27,16 @@ func CheckAttributes(c *kind.Check, o *image.Object) {
 		defer unix.Close(fd)
 		place = kind.DescriptorPath(fd)
 	}
-	if _, err := unix.Getxattr(place, name, nil); errors.Is(err, unix.EOPNOTSUPP) {
-		c.Block(migrate.CodeKernelFeature, "choose another host; tmpfs and memfds need Linux 6.6 or later for this",
-			"the unnamed file %s uses the extended attribute %s, which the destination's file system does not support", o.Name, name)
+	for _, a := range o.Attributes {
+		switch _, err := unix.Getxattr(place, a.Name, nil); {
+		case err == nil || errors.Is(err, unix.ENODATA):
+			continue
+		case errors.Is(err, unix.EOPNOTSUPP):
+			c.Block(migrate.CodeKernelFeature, "choose another host; tmpfs and memfds need Linux 6.6 or later for this",
+				"the unnamed file %s uses the extended attribute %s, which the destination's file system does not support", o.Name, a.Name)
+		default:
+			c.Block(migrate.CodeKernelFeature, "try again", "checking that the destination can store the extended attribute %s of %s: %v", a.Name, o.Name, err)
+		}
+		return
 	}
 }
