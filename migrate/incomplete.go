@@ -9,14 +9,14 @@ const LossPrefix = "lost during migration: "
 // firstLossPrefix is the first release's LossPrefix.
 const firstLossPrefix = "lost on the way: "
 
-// The source appends one of these to the reason if it could not confirm the delivery of signals. The second is the first release's.
-const (
-	signalsLost      = "signals that were pending during the freeze may have been lost: "
-	firstSignalsLost = "signals that waited while it stood still may not have arrived: "
-)
+// SignalsLost begins the part of a reason that lists signals whose delivery the source could not confirm.
+const SignalsLost = "signals that were pending during the freeze may have been lost: "
+
+// firstSignalsLost is the first release's SignalsLost.
+const firstSignalsLost = "signals that waited while it stood still may not have arrived: "
 
 // ReportsLoss reports whether the reason of a committed migration says that it lost state, or may have lost signals.
 func ReportsLoss(reason string) bool {
 	return strings.HasPrefix(reason, LossPrefix) || strings.HasPrefix(reason, firstLossPrefix) ||
-		strings.Contains(reason, signalsLost) || strings.Contains(reason, firstSignalsLost)
+		strings.Contains(reason, SignalsLost) || strings.Contains(reason, firstSignalsLost)
 }

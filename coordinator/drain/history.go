@@ -69,8 +69,12 @@ func carriedAway(history []migrate.Record, host string) map[string]migrate.Recor
 
 // continues reports whether next migrated the tree that last had brought to its source.
 func continues(last, next migrate.Record) bool {
-	workload := workloadOf(last)
-	return last.To == next.From && (pidAfter(last) == next.PID || workload != "" && workload == workloadOf(next))
+	return movesOn(migrate.Departure{To: last.To, PID: pidAfter(last), Workload: workloadOf(last)}, next)
+}
+
+// movesOn reports whether r migrated a tree away from the host that it had departed to.
+func movesOn(g migrate.Departure, r migrate.Record) bool {
+	return g.To == r.From && (g.PID == r.PID || g.Workload != "" && g.Workload == workloadOf(r))
 }
 
 // leavesBehind reports the warning that a tree listens on an address that does not migrate with it.
@@ -112,10 +116,9 @@ func withDepartures(list []migrate.Departure, history []migrate.Record, d migrat
 		}
 		list = slices.DeleteFunc(list, func(g migrate.Departure) bool {
 			sameWorkload := g.Workload != "" && g.Workload == workloadOf(r)
-			movedOn := g.To == r.From && (g.PID == r.PID || sameWorkload)
 			// The record of its return may have expired.
 			leftAgain := r.From == d.Host && (sameWorkload || g.To == r.To && g.PID == pidAfter(r))
-			return g.Migration == r.ID && r.State == migrate.StateLost || g.Migration < r.ID && (movedOn || leftAgain)
+			return g.Migration == r.ID && r.State == migrate.StateLost || g.Migration < r.ID && (movesOn(g, r) || leftAgain)
 		})
 		if d.ID == "" || r.From != d.Host || r.State == migrate.StateLost || slices.ContainsFunc(list, func(g migrate.Departure) bool { return g.Migration == r.ID }) {
 			continue

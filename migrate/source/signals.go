@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/internal/ns"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/parasite"
@@ -101,7 +102,7 @@ func lostSignals(p Plan) string {
 	if len(lost) == 0 {
 		return ""
 	}
-	return "signals that were pending during the freeze may have been lost: " + strings.Join(lost, ", ")
+	return migrate.SignalsLost + strings.Join(lost, ", ")
 }
 
 func bitOf(signal syscall.Signal) uint64 { return 1 << (signal - 1) }

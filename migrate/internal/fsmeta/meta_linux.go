@@ -1,6 +1,7 @@
 package fsmeta
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 
@@ -57,6 +58,16 @@ func (m *Meta) Apply(fd int) error {
 	}
 	m.ApplyFlags(fd)
 	return unix.UtimesNanoAt(unix.AT_FDCWD, Path(fd), []unix.Timespec{unix.NsecToTimespec(m.ATime), unix.NsecToTimespec(m.MTime)}, 0)
+}
+
+// KeepMTime makes a change to a directory, then restores its modification time. The descriptor may have O_PATH.
+func KeepMTime(dir int, change func() error) error {
+	before, err := Stat(dir, "")
+	if err != nil {
+		return err
+	}
+	times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, unix.NsecToTimespec(before.MTime)}
+	return errors.Join(change(), unix.UtimesNanoAt(unix.AT_FDCWD, Path(dir), times, 0))
 }
 
 // ApplyFlags sets the inode flags that the file system supports.

@@ -92,14 +92,7 @@ func (l location) transfer(to location, call func(int, string, int, string) erro
 
 // quietly makes a change to a directory without altering its modification time.
 func (l location) quietly(change func() error) error {
-	return l.use(unix.O_PATH|unix.O_DIRECTORY, func(fd int) error {
-		before, err := fsmeta.Stat(fd, "")
-		if err != nil {
-			return err
-		}
-		times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, unix.NsecToTimespec(before.MTime)}
-		return errors.Join(change(), unix.UtimesNanoAt(unix.AT_FDCWD, fsmeta.Path(fd), times, 0))
-	})
+	return l.use(unix.O_PATH|unix.O_DIRECTORY, func(fd int) error { return fsmeta.KeepMTime(fd, change) })
 }
 
 // remove deletes a file with its content, if there is one. It leaves mount points,

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 )
 
 // StagedParent returns the directory that will be the nearest ancestor of path after Publish, if that directory is
@@ -38,10 +38,6 @@ func (s *Stage) Unlinked(path, target string, named bool) (fd int, err error) {
 		return -1, err
 	}
 	defer unix.Close(dir)
-	var before unix.Stat_t
-	if err := unix.Fstat(dir, &before); err != nil {
-		return -1, err
-	}
 	var paths []string
 	for ; path != parent; path = filepath.Dir(path) {
 		paths = append(paths, path)
@@ -50,16 +46,17 @@ func (s *Stage) Unlinked(path, target string, named bool) (fd int, err error) {
 	if !named || s.Has(paths[0]) {
 		paths = []string{stagingPrefix + rand.Text()}
 	}
-	if target == "" {
-		fd, err = unlinkedBelow(dir, paths, unix.O_RDONLY|unix.O_DIRECTORY, nil)
-	} else {
-		fd, err = unlinkedBelow(dir, paths, unix.O_PATH, func(parent int, name string) error { return unix.Symlinkat(target, parent, name) })
+	flags, create := unix.O_RDONLY|unix.O_DIRECTORY, (func(int, string) error)(nil)
+	if target != "" {
+		flags, create = unix.O_PATH, func(parent int, name string) error { return unix.Symlinkat(target, parent, name) }
 	}
-	if err != nil {
-		return -1, err
-	}
-	if err := unix.UtimesNanoAt(unix.AT_FDCWD, kind.DescriptorPath(dir), []unix.Timespec{{Nsec: unix.UTIME_OMIT}, before.Mtim}, 0); err != nil {
+	fd = -1
+	err = fsmeta.KeepMTime(dir, func() (err error) {
+		fd, err = unlinkedBelow(dir, paths, flags, create)
+		return err
+	})
+	if err != nil && fd >= 0 {
 		return -1, errors.Join(err, unix.Close(fd))
 	}
-	return fd, nil
+	return fd, err
 }

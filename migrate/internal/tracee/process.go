@@ -233,7 +233,7 @@ func (p *Process) HasEnded() bool { return p.Descendant && p.Check() != nil }
 
 // Gone reports that something was not there as its process has ended.
 func Gone(err error) bool {
-	return errors.Is(err, ErrChanged) || errors.Is(err, procfs.ErrGone) || errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH)
+	return errors.Is(err, ErrChanged) || procfs.Gone(err)
 }
 
 // ErrChanged says that the migration failed by what the process did itself: it
