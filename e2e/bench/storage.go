@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -140,7 +141,12 @@ func measureStorage(ctx context.Context, runs []storageRun, moves int, args ...s
 		if r.program, err = r.bed.Start(ctx, "host-a", slices.Concat([]string{"python3", "-c", dataProgram, r.dir}, args, []string{"$ASK"})...); err != nil {
 			return err
 		}
-		defer func() { _ = r.program.End(context.WithoutCancel(ctx), unix.SIGKILL) }()
+		defer func() {
+			// After an interrupted move the program can be on the other host, where it ends with the lab.
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+			defer cancel()
+			_ = r.program.End(ctx, unix.SIGKILL)
+		}()
 	}
 	for range moves {
 		for i := range runs {
