@@ -32,6 +32,7 @@ func TestStorageStaleCopyIsNotSent(t *testing.T) {
 	d := newLocalData(t, "mkdir sub; echo old >sub/file")
 	d.carry(d.sleeper("true"), "host-b")
 	d.sh("host-b", "echo new >sub/file")
+	d.sh("host-a", "chown -R 0:0 .; ln sub/file link; rm link") // these change no content
 	other := d.sleeper("exec 3<$0/sub/file")
 	d.fails(other, "host-b", migrate.StateRefused, "stale copy", "--carry-files=overwrite")
 	d.fails(other, "host-c", migrate.StateRefused, "stale copy", "--carry-directory", d.dir+"/sub")

@@ -31,7 +31,7 @@ func AttachLocalData(d *kind.TreeDump, inventory *image.Image, copies stale.Stor
 	}, index.Superseded)
 	report.Remembered = remembered
 	for i := range inventory.Files {
-		if f := &inventory.Files[i]; !index.Empty() && f.Identity != nil && f.Identity.Mode&unix.S_IFMT == unix.S_IFREG && index.Has(f.Path) {
+		if f := &inventory.Files[i]; !index.Empty() && f.Identity != nil && f.Identity.Mode&unix.S_IFMT == unix.S_IFREG && index.Outdated(f.Path) {
 			u := report.Paths[f.Path]
 			u.Stale = true
 			report.Paths[f.Path] = u
@@ -114,9 +114,9 @@ func checkOutdated(c *kind.Check, working, named []string) {
 	}
 }
 
-// hintStale is the remedy for stale files at or below a path. It changes their change time, which ends the match with the record.
+// hintStale is the remedy for stale files at or below a path. It changes their modification time, which ends the match with the record.
 func hintStale(path string) string {
-	return "do not carry it; if this copy is the current one, run \"find " + migrate.ShellQuote(path) + " -type f -exec touch -a {} +\" on the source"
+	return "do not carry it; if this copy is the current one, run \"find " + migrate.ShellQuote(path) + " -type f -exec touch {} +\" on the source"
 }
 
 // checkSiblings reports the related files that a carried file would leave behind.
@@ -150,7 +150,7 @@ func checkArguments(c *kind.Check) {
 		})
 		if errors.Is(err, fs.ErrNotExist) {
 			hint := "create it on the destination"
-			if a.Directory != "" {
+			if a.Directory != "" && !carriesDirectoryOf(c, a.Directory) {
 				hint += ", or " + hintDirectory(a.Directory)
 			}
 			c.Warn(migrate.CodeFileMissing, hint, "the command line names %s, which does not exist on the destination", a.Path)

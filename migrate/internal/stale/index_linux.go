@@ -83,13 +83,23 @@ func (x *Index) Matches(path string, info *fsmeta.Info) bool {
 	return x.fingerprints[fingerprint] || x.load(path) && x.fingerprints[fingerprint]
 }
 
+// outdated is Matches for the content alone. A file whose metadata has changed may not be replaced, but is not current either.
+func (x *Index) outdated(path string, info *fsmeta.Info) bool {
+	return x.Matches(path, info) || x != nil && x.fingerprints[contentPrint(path, info)] // Matches has loaded the records
+}
+
 // Has is Matches for the file that is at a path now.
-func (x *Index) Has(path string) bool {
+func (x *Index) Has(path string) bool { return x.lookUp(path, x.Matches) }
+
+// Outdated reports whether the file at a path has the content of a stale copy, whatever its metadata.
+func (x *Index) Outdated(path string) bool { return x.lookUp(path, x.outdated) }
+
+func (x *Index) lookUp(path string, match func(string, *fsmeta.Info) bool) bool {
 	info, err := fsmeta.Stat(unix.AT_FDCWD, path)
 	if err != nil && !fsmeta.Vanished(err) && x.load(path) {
 		x.note(&os.PathError{Op: "stat", Path: path, Err: err})
 	}
-	return err == nil && x.Matches(path, &info)
+	return err == nil && match(path, &info)
 }
 
 // Superseded reports an unchanged file that was carried by itself, not as part of a directory.
@@ -98,14 +108,14 @@ func (x *Index) Superseded(path string) bool {
 	return listed && x.Has(path)
 }
 
-// Within reports whether a directory contains a regular file that is an unchanged stale copy.
+// Within reports whether a directory contains a regular file that is Outdated.
 func (x *Index) Within(dir string) bool {
 	if x.Empty() {
 		return false
 	}
 	errFound := errors.New("found")
 	err := fsmeta.Walk(dir, func(e *fsmeta.Entry) error {
-		if e.Type() == unix.S_IFREG && x.Matches(e.Path, &e.Info) {
+		if e.Type() == unix.S_IFREG && x.outdated(e.Path, &e.Info) {
 			return errFound
 		}
 		return nil

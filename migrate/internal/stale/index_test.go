@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -38,6 +39,28 @@ func TestIndexReportsFailedReads(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestNewMetadataDoesNotMakeACopyCurrent(t *testing.T) {
+	s, dir := In(t.TempDir()), t.TempDir()
+	file := filepath.Join(dir, "data")
+	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Chtimes(file, time.Time{}, time.Unix(1, 0)), s.Record(dir, math.MaxInt64)); err != nil {
+		t.Fatal(err)
+	}
+	for s.Index().Has(file) { // until the change time differs
+		if err := os.Chmod(file, 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if x := s.Index(); !x.Outdated(file) || !x.Within(dir) {
+		t.Error("chmod has made the copy current")
+	}
+	if err := os.Chtimes(file, time.Time{}, time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	if x := s.Index(); x.Outdated(file) || x.Within(dir) {
+		t.Error("the copy is outdated after touch")
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 	"os"
 	"path/filepath"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
 )
 
@@ -32,6 +34,15 @@ func Fingerprint(path string, info *fsmeta.Info) uint64 {
 	if !info.IsDir() {
 		words = append(words, info.Size, uint64(info.MTime), uint64(info.CTime))
 	}
+	return hash(path, words)
+}
+
+// contentPrint is the Fingerprint of a regular file without its change time, which chown, chmod and a new hard link also set.
+func contentPrint(path string, info *fsmeta.Info) uint64 {
+	return hash(path, []uint64{uint64(info.Type()), info.Inode, uint64(info.BTime), info.Size, uint64(info.MTime)})
+}
+
+func hash(path string, words []uint64) uint64 {
 	data := []byte(path)
 	for _, w := range words {
 		data = binary.LittleEndian.AppendUint64(data, w)
@@ -51,6 +62,9 @@ func (s Store) Record(path string, copied int64) error {
 		unchanged := e.CTime <= copied || e.IsDir() && e.BTime <= copied
 		if unchanged && !e.Foreign && !e.IsDevice() {
 			data = binary.LittleEndian.AppendUint64(data, Fingerprint(e.Path, &e.Info))
+			if e.Type() == unix.S_IFREG {
+				data = binary.LittleEndian.AppendUint64(data, contentPrint(e.Path, &e.Info))
+			}
 		}
 		return nil
 	})
