@@ -181,9 +181,9 @@ func (a *assignment) assignDirectory(dir string, gone bool) {
 	case !a.survey.Answered:
 		refuse(all, "the agent on %s is too old to report which workload uses %s", a.Host, dir)
 	case gone: // Keeper.Warnings reports this even without users
-		refuse(users, "%s has already been carried away from %s, and the copy that is in use there is stale", dir, a.Host)
+		refuse(users, "%s has already been carried away from %s, so the copy that is in use there may be stale", dir, a.Host)
 	case len(users) == 0: // one may use it without keeping a file open
-		refuse(all, "no workload on %s has a file open or mapped in %s, works in it, or declares it", a.Host, dir)
+		refuse(all, "no workload on %s has a file open or mapped in %s, works in it, or names it", a.Host, dir)
 	case len(users) > 1:
 		refuse(users, "%s is in use by each of %s", dir, a.names(users))
 	default:
