@@ -222,6 +222,9 @@ func (l *directoryList) String() string { return strings.Join(l.CarryDirectories
 
 // Set takes one directory. It may be told as seen from here.
 func (l *directoryList) Set(text string) error {
+	if text == "" { // as from an unset shell variable; it would mean the working directory
+		return errors.New("the path must not be empty")
+	}
 	dir, err := filepath.Abs(text)
 	if err == nil && !slices.Contains(l.CarryDirectories, dir) {
 		l.CarryDirectories = append(l.CarryDirectories, dir)
