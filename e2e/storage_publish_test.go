@@ -30,6 +30,34 @@ func TestStorageOverlay(t *testing.T) {
 	}
 }
 
+func TestStorageBindMounts(t *testing.T) {
+	testenv.Long(t)
+	d := newLocalData(t, "mkdir -p data/sub; echo row >data/sub/file")
+	p, flags := d.sleeper("true"), []string{"--carry-directory", d.dir + "/data"}
+	d.sh("host-b", "mount -t tmpfs tmpfs $0; cd $0; mkdir -p data/sub whole part; mount --bind data whole; mount --bind data/sub part")
+	d.fails(p, "host-b", migrate.StateRefused, "mounted at "+d.dir+"/part", flags...)
+	d.sh("host-b", "umount part")
+	moved(d.ctx, t, p, "host-b", flags...)
+	if got := d.sh("host-b", "cat whole/sub/file"); got != "row" {
+		t.Errorf("the bind mount shows %q", got)
+	}
+}
+
+func TestStorageOtherUserOnSource(t *testing.T) {
+	testenv.Long(t)
+	d := newLocalData(t, "echo row >ours; echo row >theirs")
+	p := d.sleeper("exec 3<>$0/ours")
+	const warning = "in a carried directory, and stays on the source"
+	if r := d.carry(p, "host-b", "--rehearse"); warnsOf(r, warning) {
+		t.Errorf("without another user: %v", r.Warnings)
+	}
+	other := d.sh("host-a", "exec 3>>theirs; cd /; sleep 1000 >&- 2>&- & echo $!")
+	defer d.sh("host-a", "kill "+other)
+	if r := d.carry(p, "host-b"); !warnsOf(r, d.dir+"/theirs open "+warning) {
+		t.Errorf("with another user: %v", r.Warnings)
+	}
+}
+
 func TestStorageUnpublishable(t *testing.T) {
 	testenv.Long(t)
 	testenv.Tool(t, "chattr")

@@ -804,7 +804,9 @@ func (d *TreeDump) AddDigests(ctx context.Context, files []image.File) error {
 // AddListed calls [file.AddListed].
 //
 // Deprecated: use packages source and target.
-func (d *TreeDump) AddListed(m *image.Image) error { return file.AddListed(d.current(), m, "") }
+func (d *TreeDump) AddListed(m *image.Image) error {
+	return file.AddListed(d.current(), m, "", func(int) bool { return true })
+}
 
 // AddressesAlong calls [netsock.AddressesAlong].
 //

@@ -73,7 +73,7 @@ func TestAddListed(t *testing.T) {
 		d := kind.NewTreeDump(image.Host{}, kind.Readers{}, kind.NewDigests())
 		d.Directories = []string{filepath.Join(top, dir)}
 		var m image.Image
-		if err := AddListed(d, &m, ""); err != nil {
+		if err := AddListed(d, &m, "", func(int) bool { return true }); err != nil {
 			t.Fatal(dir, err)
 		}
 		kindtest.OnlyBlocker(t, d.Blockers, want.code, want.says)

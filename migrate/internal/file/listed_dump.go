@@ -17,8 +17,8 @@ import (
 )
 
 // AddListed adds a summary of the carried directories to an inventory, so that
-// the destination can compare them with what it has.
-func AddListed(d *kind.TreeDump, m *image.Image, copies stale.Store) error {
+// the destination can compare them with what it has. inTree reports the processes that migrate.
+func AddListed(d *kind.TreeDump, m *image.Image, copies stale.Store, inTree func(pid int) bool) error {
 	var dirs []string
 	for _, dir := range d.Directories {
 		place, err := filepath.EvalSymlinks(dir)
@@ -26,7 +26,7 @@ func AddListed(d *kind.TreeDump, m *image.Image, copies stale.Store) error {
 		case err != nil || statErr != nil || !info.IsDir():
 			d.Block(migrate.CodeFileGone, "name an existing directory", "cannot carry %s: it is not a directory on the source", dir)
 		case place != dir:
-			d.Block(migrate.CodeFileGone, "name "+place+" instead", "cannot carry %s: its path contains a symbolic link", dir)
+			d.Block(migrate.CodeFileGone, "name "+place+" instead, and create the same link on the destination", "cannot carry %s: its path contains a symbolic link", dir)
 		case datadir.Enclosing(d.Directories, dir) == dir && !slices.Contains(dirs, dir):
 			dirs = append(dirs, dir)
 		}
@@ -66,6 +66,13 @@ func AddListed(d *kind.TreeDump, m *image.Image, copies stale.Store) error {
 	}
 	if slices.Sort(found.Linked); len(found.Linked) > 0 {
 		d.Warn(migrate.CodeDegraded, "carry the directories of the other links too", "hard links outside the carried directories stay behind: %s", someOf(found.Linked))
+	}
+	uses, err := found.Uses()
+	if err != nil {
+		return fmt.Errorf("looking for other users of the carried directories: %w", err)
+	}
+	if at := slices.IndexFunc(uses, func(u replace.Use) bool { return u.Regular && !inTree(u.PID) }); at >= 0 {
+		d.Warn(migrate.CodeCarried, "stop that process first, or migrate it too with --with", "%v in a carried directory, and stays on the source: the two copies will diverge", uses[at])
 	}
 	return nil
 }

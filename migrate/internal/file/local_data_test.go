@@ -20,7 +20,7 @@ func TestUnreadableStaleRecordsStopAMigration(t *testing.T) {
 	if err := os.WriteFile(string(copies), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := AddListed(new(kind.TreeDump), new(image.Image), copies); !errors.Is(err, unix.ENOTDIR) {
+	if err := AddListed(new(kind.TreeDump), new(image.Image), copies, func(int) bool { return true }); !errors.Is(err, unix.ENOTDIR) {
 		t.Errorf("AddListed: %v, want ENOTDIR", err)
 	}
 	if err := AttachLocalData(new(kind.TreeDump), new(image.Image), copies, nil); !errors.Is(err, unix.ENOTDIR) {

@@ -60,6 +60,9 @@ func checkConflicts(c *kind.Check, g *replace.Guard) {
 	if len(g.Protected) > 0 {
 		c.Block(migrate.CodeCarried, "clear the flags there with chattr -ia", "cannot replace immutable or append-only files on the destination: %s", someOf(g.Protected))
 	}
+	if len(g.Mounts) == 0 {
+		blockObstacle(c, g.CheckBinds())
+	}
 	uses, err := g.Uses()
 	if err != nil {
 		c.Block(migrate.CodeFileNotShared, "try again", "cannot tell whether %s is in use on the destination: %v", g.Path, err)
@@ -95,11 +98,16 @@ func checkPublishing(c *kind.Check) {
 		errs = append(errs, replace.CheckDirectory(dir))
 	}
 	for _, err := range errs {
-		if o, ok := errors.AsType[*replace.Obstacle](err); ok {
-			c.Block(migrate.CodeCarried, o.Hint, "%s", o.Detail)
-		} else if err != nil {
-			c.Block(migrate.CodeCarried, "make it accessible to the destination's agent", "%v", err)
-		}
+		blockObstacle(c, err)
+	}
+}
+
+// blockObstacle reports the error of one of package replace's checks, if there is one.
+func blockObstacle(c *kind.Check, err error) {
+	if o, ok := errors.AsType[*replace.Obstacle](err); ok {
+		c.Block(migrate.CodeCarried, o.Hint, "%s", o.Detail)
+	} else if err != nil {
+		c.Block(migrate.CodeCarried, "make it accessible to the destination's agent", "%v", err)
 	}
 }
 

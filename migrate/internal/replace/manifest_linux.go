@@ -62,7 +62,12 @@ type Description struct {
 	Devices   []string
 	Protected []string // immutable or append-only
 	Linked    []string // with hard links outside the directories
+
+	contents contents
 }
+
+// Uses lists the references of other processes to the directories.
+func (d *Description) Uses() ([]Use, error) { return d.contents.uses() }
 
 // Describe walks the directories. It does not open the files for which inUse
 // is true, as that could break a lease.
@@ -80,7 +85,7 @@ func Describe(dirs []string, inUse func(device, inode uint64) bool) (*Descriptio
 		}
 		tree := image.Tree{Path: dir, FSType: fs.Type}
 		err := fsmeta.Walk(dir, func(e *fsmeta.Entry) error {
-			if e.Path == dir {
+			if d.contents.add(e); e.Path == dir {
 				tree.Device, tree.Inode = e.Device, e.Inode
 				return nil
 			}

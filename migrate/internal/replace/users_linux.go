@@ -21,6 +21,8 @@ type Use struct {
 	How  string
 	// Top says that the reference is to the directory itself, which survives a Swap in place.
 	Top bool
+	// Regular says that it is to a regular file.
+	Regular bool
 	// Hidden stands for all references of a process that even root may not inspect. Path and How are empty.
 	Hidden bool
 }
@@ -71,9 +73,9 @@ func (c *contents) usesBy(p procfs.Process) (uses []Use, err error) {
 	note := func(link, path, how string) {
 		var st unix.Statx_t
 		// Cached attributes suffice, and a hung NFS or FUSE server cannot block them.
-		err := unix.Statx(unix.AT_FDCWD, link, unix.AT_STATX_DONT_SYNC, unix.STATX_INO|unix.STATX_NLINK, &st)
+		err := unix.Statx(unix.AT_FDCWD, link, unix.AT_STATX_DONT_SYNC, unix.STATX_INO|unix.STATX_NLINK|unix.STATX_TYPE, &st)
 		if id := [2]uint64{unix.Mkdev(st.Dev_major, st.Dev_minor), st.Ino}; err == nil && st.Nlink > 0 && c.has(id) {
-			uses = append(uses, Use{PID: p.PID, Path: path, How: how, Top: id == c.top})
+			uses = append(uses, Use{PID: p.PID, Path: path, How: how, Top: id == c.top, Regular: st.Mode&unix.S_IFMT == unix.S_IFREG})
 		} else if err != nil && !fsmeta.Vanished(err) && !errors.Is(err, unix.ESRCH) && c.names(path) {
 			uses = append(uses, Use{PID: p.PID, Path: path, How: how})
 		}
