@@ -23,9 +23,9 @@ build: ## build the three programs into bin/
 VERSION ?= 0.0~$(shell TZ=UTC git log -1 --date=format-local:%Y%m%d.%H%M%S --format=git%cd.%h 2>/dev/null || echo unknown)
 
 .PHONY: package
-package: ## a Debian package and a tarball, into dist/; VERSION=1.2.3 names them
+package: ## a Debian package, an RPM, a tarball and SHA256SUMS, into dist/; VERSION=1.2.3 names them
 	$(GO) build -ldflags '-X $(shell $(GO) list ./cmd/internal/release).name=$(VERSION)' -o dist/bin/ $(addprefix ./cmd/,$(COMMANDS))
-	deploy/package dist/bin dist $(VERSION)
+	GO='$(GO)' deploy/package --rpm dist/bin dist $(VERSION)
 
 .PHONY: deps
 deps: ## install the packages that the tests need (root)
