@@ -145,7 +145,7 @@ generate: ## regenerate the protobuf code and docs/cli.md
 	reference=$$(tools/cli-reference) && printf '%s\n' "$$reference" >docs/cli.md
 
 .PHONY: lint
-lint: ## check formatting, static analysis, generated files, go.mod and API compatibility
+lint: ## check formatting, static analysis, generated files, go.mod, API compatibility and workflows
 	cd proto && $(BUF) lint
 	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && (cd proto && $(BUF) generate -o "$$dir") && \
 		(cd "$$dir" && find . -name '*.go') | while read -r f; do \
@@ -155,6 +155,7 @@ lint: ## check formatting, static analysis, generated files, go.mod and API comp
 	$(GO) mod tidy -diff
 	tools/compat
 	tools/dashboard lint
+	tools/actionlint
 	$(GO) vet ./...
 	$(TOOL) github.com/golangci/golangci-lint/v2/cmd/golangci-lint run ./...
 
