@@ -42,9 +42,9 @@ var migrations = suite{
 
 // fileTracking tests the BPF programs, and the file systems that need no mkfs.
 var fileTracking = []suite{
-	{pkg: "migrate/internal/writetrack", must: []string{"TestTracker"}},
+	{pkg: "migrate/internal/storage/writetrack", must: []string{"TestTracker"}},
 	{
-		pkg: "migrate/internal/mirror", run: "^(TestEveryWayOfWriting|TestUnmodifiedFilesAreNotRead|TestOverlayInsideCarriedDirectory)$", args: []string{"-writes.program=" + BuiltDir + "/writes"},
+		pkg: "migrate/internal/storage/mirror", run: "^(TestEveryWayOfWriting|TestUnmodifiedFilesAreNotRead|TestOverlayInsideCarriedDirectory)$", args: []string{"-writes.program=" + BuiltDir + "/writes"},
 		must: []string{"TestEveryWayOfWriting/tmpfs/writes+names", "TestEveryWayOfWriting/overlay/writes+names", "TestUnmodifiedFilesAreNotRead"},
 	},
 }
@@ -55,9 +55,9 @@ var onGuests = [][]suite{{
 	{pkg: "migrate/freezer", run: "^TestBirths$", must: []string{"TestBirths"}},
 	{pkg: "migrate/cgroup", must: []string{"TestSet"}},
 	{pkg: "internal/procfs"},
-	{pkg: "migrate/internal/kstate", must: []string{"TestIsSemaphore"}},
-	{pkg: "migrate/internal/netsock", run: "^(TestGlance|TestHiddenOptions)$", must: []string{"TestGlance/IPv4", "TestGlance/IPv6", "TestGlance/mapped", "TestHiddenOptions"}},
-	{pkg: "migrate/internal/stdio", run: "^TestTerminalQueues$", must: []string{"TestTerminalQueues/full"}},
+	{pkg: "migrate/internal/kernel/kstate", must: []string{"TestIsSemaphore"}},
+	{pkg: "migrate/internal/state/netsock", run: "^(TestGlance|TestHiddenOptions)$", must: []string{"TestGlance/IPv4", "TestGlance/IPv6", "TestGlance/mapped", "TestHiddenOptions"}},
+	{pkg: "migrate/internal/state/stdio", run: "^TestTerminalQueues$", must: []string{"TestTerminalQueues/full"}},
 	{pkg: "parasite", skip: "^TestKilledTracer$"},
 	{pkg: "migrate/source", run: "^(TestReplica|TestInspectRefuses|TestRareSockets)$", must: []string{"TestReplica", "TestInspectRefuses", "TestRareSockets/SCTP", "TestRareSockets/kTLS"}},
 	{pkg: "agent", run: "^TestKernelThread$", must: []string{"TestKernelThread"}},

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/delta"
+	"github.com/pagurus-project/pagurus/migrate/internal/format/delta"
 )
 
 // A Base is an earlier image that both hosts hold, so that the freeze transfers

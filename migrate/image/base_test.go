@@ -3,7 +3,7 @@ package image
 import (
 	"testing"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/delta"
+	"github.com/pagurus-project/pagurus/migrate/internal/format/delta"
 )
 
 func baseOf(t testing.TB, m *Image) *Base {

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
-	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
 )
 
 // FDInfo is [procfs.FDInfo].

@@ -6,9 +6,9 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
-	"github.com/pagurus-project/pagurus/migrate/internal/ns"
-	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/stdio"
 )
 
 // An Arrival is what is left to do for the sockets of a restored tree when it is to run

@@ -6,7 +6,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/precopy"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 

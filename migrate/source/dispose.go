@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/afunix"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
-	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
-	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/afunix"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ipc"
 )
 
 // forwardTimeout is how long the sending of late signals may take.

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/anon"
-	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
-	"github.com/pagurus-project/pagurus/migrate/internal/ns"
-	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/anon"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/mirror"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 

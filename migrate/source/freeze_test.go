@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/precopy"
 )
 
 // A restore takes about as long as the dump, so a fixed timeout would abort every large tree on a slow host.

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 

@@ -9,8 +9,8 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/internal/lease"
-	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/lease"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
 )
 
 // blockedByLease turns the refusal to open a leased file into a blocker.

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/fsmeta"
 )
 
 // SIGIO keeps its default action in these programs, so a lease break kills them.

@@ -3,9 +3,9 @@ package source
 import (
 	"context"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/dirwatch"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
-	"github.com/pagurus-project/pagurus/migrate/internal/mirror"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/dirwatch"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/mirror"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 

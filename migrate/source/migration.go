@@ -13,11 +13,11 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/ns"
-	"github.com/pagurus-project/pagurus/migrate/internal/postcopy"
-	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
-	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
-	"github.com/pagurus-project/pagurus/migrate/internal/traffic"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/postcopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/network/traffic"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
 )
 
 // Config says what is to be moved.

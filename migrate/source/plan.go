@@ -3,8 +3,8 @@ package source
 import (
 	"slices"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
-	"github.com/pagurus-project/pagurus/migrate/internal/undo"
+	"github.com/pagurus-project/pagurus/migrate/internal/format/undo"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ipc"
 )
 
 // A Plan is the undo journal: plain data that encodes as JSON, to be kept where it

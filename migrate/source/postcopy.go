@@ -10,9 +10,9 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/postcopy"
-	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
-	"github.com/pagurus-project/pagurus/migrate/internal/undo"
+	"github.com/pagurus-project/pagurus/migrate/internal/format/undo"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/postcopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/precopy"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )

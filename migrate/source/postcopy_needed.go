@@ -2,9 +2,9 @@ package source
 
 import (
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
-	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
-	"github.com/pagurus-project/pagurus/migrate/internal/uring"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/addrset"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/uring"
 )
 
 // The kernel waits for a missing page only if it may retry the fault and the thread is not exiting

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/precopy"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 

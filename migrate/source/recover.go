@@ -12,7 +12,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
 )
 
 // Recover takes up what an agent that died has left of a migration, by the plan

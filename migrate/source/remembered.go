@@ -7,9 +7,9 @@ import (
 	"slices"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
-	"github.com/pagurus-project/pagurus/migrate/internal/fsmeta"
-	"github.com/pagurus-project/pagurus/migrate/internal/stale"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/datadir"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/fsmeta"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/stale"
 )
 
 // WorkloadDirectories returns the directories that the user had carried when a container or unit arrived.

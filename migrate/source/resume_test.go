@@ -16,8 +16,8 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/addrset"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/parasite"
 )

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
-	"github.com/pagurus-project/pagurus/migrate/internal/task"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )

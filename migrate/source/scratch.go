@@ -7,8 +7,8 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
-	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/addrset"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
 )
 
 // The agent's descriptors for each process of a tree: the fewest that a freeze holds,

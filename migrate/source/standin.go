@@ -7,8 +7,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
-	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/stdio"
 )
 
 // standIn is the process in whose place an empty one is to stay; nil: there is none, or it has been killed, or that is done. Another

@@ -13,7 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/stdio"
 )
 
 // idleRelays prepare everything, and carry nothing.

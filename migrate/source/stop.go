@@ -11,8 +11,8 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/task"
-	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/dirty"
-	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/precopy"
 )
 
 // On kernels whose soft-dirty bits can miss writes, the ranges where that may have happened are compared in the freeze.

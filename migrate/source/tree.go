@@ -18,10 +18,10 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/mm"
-	"github.com/pagurus-project/pagurus/migrate/internal/precopy"
-	"github.com/pagurus-project/pagurus/migrate/internal/task"
-	"github.com/pagurus-project/pagurus/migrate/internal/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 )
 
 // The tree is the process that was named and everything below it. It goes on starting and ending

@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
-	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
-	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
-	"github.com/pagurus-project/pagurus/migrate/internal/task"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 

@@ -5,8 +5,8 @@ import (
 	"maps"
 	"sync"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
-	"github.com/pagurus-project/pagurus/migrate/internal/replace"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/datadir"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/replace"
 )
 
 // claims keeps two migrations from carrying one directory here at the same time. Each would

@@ -9,7 +9,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
 )

@@ -17,13 +17,13 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/cgroup"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
-	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
-	"github.com/pagurus-project/pagurus/migrate/internal/stage"
-	"github.com/pagurus-project/pagurus/migrate/internal/task"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/datadir"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/stage"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 

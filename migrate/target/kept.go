@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
+	"github.com/pagurus-project/pagurus/migrate/internal/format/persist"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
-	"github.com/pagurus-project/pagurus/migrate/internal/persist"
-	"github.com/pagurus-project/pagurus/migrate/internal/stage"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/stage"
 )
 
 // The journal goes with the boot, and with it nearly all that it undoes. Files that come along do not, nor those of

@@ -11,11 +11,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/delta"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
-	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
-	"github.com/pagurus-project/pagurus/migrate/internal/mm"
-	"github.com/pagurus-project/pagurus/migrate/internal/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/format/delta"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 

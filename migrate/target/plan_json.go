@@ -1,6 +1,6 @@
 package target
 
-import "github.com/pagurus-project/pagurus/migrate/internal/persist"
+import "github.com/pagurus-project/pagurus/migrate/internal/format/persist"
 
 // plainPlan is Plan without its JSON methods.
 type plainPlan Plan

@@ -10,8 +10,8 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
-	"github.com/pagurus-project/pagurus/migrate/internal/uffd"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/addrset"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/uffd"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 

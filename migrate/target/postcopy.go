@@ -17,10 +17,10 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/addrset"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/postcopy"
-	"github.com/pagurus-project/pagurus/migrate/internal/uffd"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/addrset"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/postcopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/uffd"
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 

@@ -20,7 +20,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
-	"github.com/pagurus-project/pagurus/migrate/internal/uffd"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/uffd"
 	"github.com/pagurus-project/pagurus/migrate/source"
 )
 

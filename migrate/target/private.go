@@ -11,7 +11,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/pidspace"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/mm"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
 )
 
 // The kernel merges a skeleton's adjacent writable mappings, and splitting them again is slow. So a

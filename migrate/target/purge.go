@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
-	"github.com/pagurus-project/pagurus/migrate/internal/replace"
-	"github.com/pagurus-project/pagurus/migrate/internal/stale"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/replace"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/stale"
 )
 
 // The old content of a replaced directory is deleted after the process runs. A

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/afunix"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/afunix"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/acceptqueue"

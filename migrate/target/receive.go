@@ -18,9 +18,9 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/pageserver"
 )

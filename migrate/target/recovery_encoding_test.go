@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
 	"github.com/pagurus-project/pagurus/migrate/source"
 	"github.com/pagurus-project/pagurus/migrate/target"
 )

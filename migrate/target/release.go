@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
-	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ipc"
 )
 
 // wasKilled reports whether nobody of the tree is left. The first process of its namespace, which may be frozen, goes then, too.

@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/stale"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/datadir"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/stale"
 )
 
 // addRemembered adds the directories that the source carries because they arrived there with the process.

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ipc"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/delta"
+	"github.com/pagurus-project/pagurus/migrate/internal/format/delta"
 )
 
 // Messages between hosts that have the same [image.BaseSchema].

@@ -9,10 +9,10 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/datadir"
-	"github.com/pagurus-project/pagurus/migrate/internal/replace"
-	"github.com/pagurus-project/pagurus/migrate/internal/sharedfs"
-	"github.com/pagurus-project/pagurus/migrate/internal/stale"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/datadir"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/replace"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/sharedfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/stale"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 

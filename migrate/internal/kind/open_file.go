@@ -11,8 +11,8 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
-	"github.com/pagurus-project/pagurus/migrate/internal/sharedfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/sharedfs"
 	"github.com/pagurus-project/pagurus/tcprepair"
 )
 

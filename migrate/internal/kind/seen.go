@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/lease"
-	"github.com/pagurus-project/pagurus/migrate/internal/sharedfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/lease"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/sharedfs"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 )
 

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/delta"
+	"github.com/pagurus-project/pagurus/migrate/internal/format/delta"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
-	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
 )
 
 // ListTable lists the descriptors of a stopped process, with what one BPF pass tells about them.

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/kstate"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
 )
 
 // Verification accepts the true facts of an eventfd, and names each one that is wrong.

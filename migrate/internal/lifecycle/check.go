@@ -2,9 +2,9 @@ package lifecycle
 
 import (
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/stdio"
 )
 
 // CheckImage reports everything that would not work at this host.

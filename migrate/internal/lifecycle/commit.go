@@ -1,10 +1,10 @@
 package lifecycle
 
 import (
-	"github.com/pagurus-project/pagurus/migrate/internal/anon"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/anon"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
 )
 
 // A Commit supplies the destination's part of BeforeThaw.

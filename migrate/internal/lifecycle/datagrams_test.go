@@ -13,7 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind/kindtest"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 	"github.com/pagurus-project/pagurus/tcprepair/inet/inettest"
 	"github.com/pagurus-project/pagurus/tcprepair/udp"

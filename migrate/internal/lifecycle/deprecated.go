@@ -1,9 +1,9 @@
 package lifecycle
 
 import (
-	"github.com/pagurus-project/pagurus/migrate/internal/anon"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/anon"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
 )
 
 // Adopt restores connections that their programs have closed.

@@ -7,14 +7,14 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
-	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/mm"
-	"github.com/pagurus-project/pagurus/migrate/internal/ns"
-	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
-	"github.com/pagurus-project/pagurus/migrate/internal/task"
-	"github.com/pagurus-project/pagurus/migrate/internal/uring"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/uring"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 

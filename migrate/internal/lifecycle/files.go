@@ -9,11 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/anon"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
-	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/anon"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/stdio"
 )
 
 // A fileEntry is a row of fileTable.

@@ -5,11 +5,11 @@ import (
 	"errors"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/afunix"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
-	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/afunix"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
 )
 
 // ErrBlocked means that a dump stopped because of the blockers in its findings.

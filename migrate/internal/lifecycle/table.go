@@ -4,17 +4,17 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/afunix"
-	"github.com/pagurus-project/pagurus/migrate/internal/anon"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
-	"github.com/pagurus-project/pagurus/migrate/internal/ipc"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/migrate/internal/mm"
-	"github.com/pagurus-project/pagurus/migrate/internal/netsock"
-	"github.com/pagurus-project/pagurus/migrate/internal/ns"
-	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
-	"github.com/pagurus-project/pagurus/migrate/internal/task"
-	"github.com/pagurus-project/pagurus/migrate/internal/uring"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/afunix"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/anon"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/uring"
 )
 
 // treeKinds lists the state that spans processes. Each phase runs from top to bottom.

@@ -5,10 +5,10 @@ import (
 	"slices"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/afunix"
-	"github.com/pagurus-project/pagurus/migrate/internal/file"
-	"github.com/pagurus-project/pagurus/migrate/internal/stage"
-	"github.com/pagurus-project/pagurus/migrate/internal/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/afunix"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/stdio"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/stage"
 	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/migrate/unixsock"
 )
