@@ -29,10 +29,10 @@ linters:
             - pkg: github.com/hashicorp/raft
               desc: only coordinator knows raft, and who simulates its disks and network
         memberlist:
-          files: ["!**/coordinator/member/**"]
+          files: ["!**/cluster/member/**"]
           deny:
             - pkg: github.com/hashicorp/memberlist
-              desc: memberlist stands in coordinator/member alone
+              desc: memberlist stands in cluster/member alone
     forbidigo:
       forbid:
         - pattern: ^fmt\.Print(|f|ln)$

@@ -30,15 +30,14 @@ type layer struct {
 
 // Of several layers that a package fits, the first counts.
 var layers = []layer{
-	{"internal/scope", []string{"migrate/freezer", "parasite"}},
-	{"internal/hostnet", []string{"migrate/image", "tcprepair", "tcprepair/forward", "tcprepair/hold"}},
-	{"internal/procfs", []string{"migrate/image"}},
-	{"internal/join", []string{"migrate", "trust"}},
-	{"internal/...", nil}, // what Go itself lacks; all may import it
+	{"internal/...", nil}, // imports only itself; all may import it
 
 	// Deprecated forwarders.
 	{"migrate/procfs", []string{"migrate/internal/kernel/kstate"}},
 	{"tcprepair/kernel", nil},
+	{"coordinator/logline", []string{"cluster/logline"}},
+	{"coordinator/member/...", []string{"cluster/member/...", "trust"}},
+	{"e2e/lab/...", []string{"lab/..."}},
 
 	// Libraries on their own, and the test twins beside them.
 	{"migrate", nil},
@@ -53,15 +52,17 @@ var layers = []layer{
 	{"tcprepair/forward", []string{"tcprepair", "tcprepair/hold", "tcprepair/inet"}},
 	{"tcprepair/...", []string{"tcprepair", "tcprepair/inet", "tcprepair/sockdiag"}},
 	{"trust", nil},
-	{"proto/...", nil},
+	{"proto/...", []string{"migrate", "proto/internal/..."}},
 	{"doctor", nil},
 	{"doctor/examine", []string{"coordinator/api", "doctor", "migrate", "trust"}},
 	{"doctor/bundle", []string{"migrate"}},
-	{"cmd/internal/setup", []string{"cmd/internal/localagent", "coordinator/api", "trust"}},
+	{"cmd/internal/scope", []string{"migrate/freezer", "parasite"}},
+	{"cmd/internal/setup", []string{"cluster/join", "cmd/internal/localagent", "coordinator/api", "trust"}},
 	{"cmd/internal/...", nil},
 
 	// The engine. Its halves meet over the wire alone.
 	{"migrate/freezer", nil},
+	{"migrate/hostnet", []string{"migrate/image", "tcprepair", "tcprepair/forward", "tcprepair/hold"}},
 	{"migrate/vdso", nil},
 	{"migrate/internal/kernel/restart", nil},
 	{"migrate/internal/kernel/cpu", []string{"migrate/image"}},
@@ -119,30 +120,33 @@ var layers = []layer{
 	{"migrate/source", engine},
 	{"migrate/target", engine},
 
+	// What the daemons share.
+	{"cluster/join", []string{"migrate", "trust"}},
+	{"cluster/logline", nil},
+	{"cluster/member/...", []string{"cluster/logline", "cluster/member", "proto/migrate/...", "trust"}},
+
 	// The daemons.
 	{"agent/...", []string{
-		"agent/...", "coordinator/logline", "coordinator/member", "doctor", "migrate/...", "pageserver", "parasite",
+		"agent/...", "cluster/logline", "cluster/member", "doctor", "migrate/...", "pageserver", "parasite",
 		"proto/migrate/...", "tcprepair", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "trust",
 	}},
-	{"coordinator/logline", nil},
-	{"coordinator/member", []string{"coordinator/logline", "proto/migrate/...", "trust"}},
 	{"coordinator/api", []string{"migrate", "trust"}},                                                      // what a client needs: no raft, no gRPC
 	{"coordinator/clustertest/agenttest", []string{"migrate", "migrate/checkpoint", "proto/...", "trust"}}, // an agent's twin
-	{"coordinator/...", []string{"coordinator/...", "migrate", "migrate/checkpoint", "proto/...", "trust"}},
-	{"cmd/migrate-agent", []string{"agent", "cmd/internal/...", "coordinator/logline", "doctor", "migrate/...", "trust"}},
-	{"cmd/migrate-coordinator", []string{"cmd/internal/...", "coordinator", "coordinator/logline", "doctor", "trust"}},
-	{"cmd/migratectl", []string{"cmd/internal/...", "coordinator/api", "doctor/...", "e2e/lab", "migrate", "migrate/checkpoint", "migrate/image", "trust"}},
+	{"coordinator/...", []string{"cluster/...", "coordinator/...", "migrate", "migrate/checkpoint", "proto/...", "trust"}},
+	{"cmd/migrate-agent", []string{"agent", "cmd/internal/...", "cluster/logline", "doctor", "migrate/...", "trust"}},
+	{"cmd/migrate-coordinator", []string{"cmd/internal/...", "coordinator", "cluster/logline", "doctor", "trust"}},
+	{"cmd/migratectl", []string{"cluster/join", "cmd/internal/...", "coordinator/api", "doctor/...", "lab", "migrate", "migrate/checkpoint", "migrate/image", "trust"}},
 	{"examples/...", []string{"coordinator/api", "migrate", "trust"}}, // what anybody has
 
 	// The lab, which starts the daemons as programs, and what is tested in it.
-	{"e2e/lab/...", []string{"coordinator/api", "e2e/lab/...", "migrate", "trust"}},
-	{"e2e/...", []string{"coordinator/api", "e2e/...", "migrate", "trust"}},
+	{"lab/...", []string{"coordinator/api", "lab/...", "migrate", "trust"}},
+	{"e2e/...", []string{"coordinator/api", "e2e/...", "lab/...", "migrate", "trust"}},
 }
 
 // kinds allows the named kind packages and the libraries below all kinds.
 func kinds(names ...string) []string {
 	may := []string{
-		"migrate", "migrate/cgroup", "migrate/image", "migrate/inotify", "migrate/internal/kernel/cpu", "migrate/internal/storage/datadir", "migrate/internal/format/delta",
+		"migrate", "migrate/cgroup", "migrate/hostnet", "migrate/image", "migrate/inotify", "migrate/internal/kernel/cpu", "migrate/internal/storage/datadir", "migrate/internal/format/delta",
 		"migrate/internal/storage/fsmeta", "migrate/internal/kernel/kstate", "migrate/internal/kernel/lease", "migrate/internal/storage/mirror", "migrate/internal/format/persist",
 		"migrate/internal/storage/replace", "migrate/internal/kernel/restart", "migrate/internal/storage/sharedfs", "migrate/internal/storage/stale", "migrate/rights",
 		"migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/inet",
@@ -155,25 +159,25 @@ func kinds(names ...string) []string {
 }
 
 var engine = []string{
-	"migrate", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/image", "migrate/internal/...", "migrate/rights",
+	"migrate", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/hostnet", "migrate/image", "migrate/internal/...", "migrate/rights",
 	"migrate/vdso", "migrate/wire", "pageserver", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "tcprepair/orphan", "tcprepair/timewait", "tcprepair/udp",
 }
 
 // reserved are packages from elsewhere that only some layers know.
 var reserved = []layer{
-	{"google.golang.org/grpc/...", []string{"agent/...", "cmd/...", "coordinator/...", "proto/..."}},
-	{"google.golang.org/protobuf/...", []string{"agent/...", "cmd/...", "coordinator/...", "proto/..."}},
+	{"google.golang.org/grpc/...", []string{"agent/...", "cluster/member/...", "cmd/...", "coordinator/...", "proto/..."}},
+	{"google.golang.org/protobuf/...", []string{"agent/...", "cluster/member/...", "cmd/...", "coordinator/...", "proto/..."}},
 	{"github.com/hashicorp/raft/...", []string{"coordinator/..."}},
 	{"github.com/hashicorp/raft-boltdb/...", []string{"coordinator/..."}},
-	{"github.com/hashicorp/memberlist/...", []string{"coordinator/member"}},
+	{"github.com/hashicorp/memberlist/...", []string{"cluster/member"}},
 	// Commands read flags; what the lab runs in its hosts are commands too.
 	{"github.com/spf13/cobra/...", []string{"cmd/..."}},
 	{"flag", []string{"cmd/...", "coordinator/balance/sim", "e2e/bench", "e2e/workload/..."}},
 	// Libraries return, daemons log.
-	{"log/...", []string{"agent/...", "cmd/...", "coordinator/...", "e2e/...", "examples/..."}},
+	{"log/...", []string{"agent/...", "cluster/...", "lab/...", "cmd/...", "coordinator/...", "e2e/...", "examples/..."}},
 	// The rest needs no system calls of its own.
 	{"golang.org/x/sys/unix", []string{
-		"agent/...", "cmd/...", "doctor/examine", "e2e/...", "internal/...", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/internal/...",
+		"agent/...", "cmd/...", "doctor/examine", "e2e/...", "internal/...", "lab/...", "migrate/hostnet", "migrate/cgroup", "migrate/dirty", "migrate/freezer", "migrate/inotify", "migrate/internal/...",
 		"migrate/resource", "migrate/rights", "migrate/source", "migrate/target", "migrate/unixsock", "migrate/vdso", "parasite/...", "tcprepair/...",
 	}},
 }
@@ -392,4 +396,4 @@ func TestOnlyCommandsExit(t *testing.T) {
 
 // exits are packages that are the body of a program of their own: the init of a
 // lab's host, and the victims of tests.
-var exits = []string{"e2e/lab/pid1", "parasite/parasitetest"}
+var exits = []string{"lab/pid1", "parasite/parasitetest"}

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pagurus-project/pagurus/agent/relay"
-	"github.com/pagurus-project/pagurus/coordinator/member"
+	"github.com/pagurus-project/pagurus/cluster/member"
 	"github.com/pagurus-project/pagurus/internal/cleanup"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"

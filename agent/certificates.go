@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pagurus-project/pagurus/coordinator/member"
+	"github.com/pagurus-project/pagurus/cluster/member"
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
 	"github.com/pagurus-project/pagurus/internal/textfile"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"

@@ -16,7 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/survey"
 	"github.com/pagurus-project/pagurus/agent/relay"
 	"github.com/pagurus-project/pagurus/internal/procfs"
-	"github.com/pagurus-project/pagurus/internal/scope"
+	sd "github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/resource"
 	"github.com/pagurus-project/pagurus/migrate/target"
@@ -25,7 +25,7 @@ import (
 
 // ownPrograms are the daemons that no coordinator may move: it could not give
 // the next order any more. The last three have no file: they keep streams, userfaultfds and the systemd scope open.
-var ownPrograms = []string{"migrate-agent", "migrate-coordinator", "memfd:" + relay.KeeperName, "memfd:" + target.PagerName, "memfd:" + scope.AnchorName}
+var ownPrograms = []string{"migrate-agent", "migrate-coordinator", "memfd:" + relay.KeeperName, "memfd:" + target.PagerName, "memfd:" + sd.ScopeAnchor}
 
 // OwnDaemon reports whether a process is one of the project's daemons.
 func OwnDaemon(pid int) bool {

@@ -12,8 +12,8 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/nat"
 	"github.com/pagurus-project/pagurus/agent/internal/worker"
 	"github.com/pagurus-project/pagurus/agent/internal/workload"
-	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/source"
 )

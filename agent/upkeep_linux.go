@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/internal/firewall"
-	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/internal/tunnel"
+	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 )
 

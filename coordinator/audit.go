@@ -15,7 +15,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 

@@ -10,8 +10,8 @@ import (
 	"os"
 	"time"
 
+	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/coordinator/internal/httpapi"
-	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/trust"
 )
 

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pagurus-project/pagurus/coordinator/logline"
-	"github.com/pagurus-project/pagurus/coordinator/member"
+	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/cluster/member"
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
 )
 

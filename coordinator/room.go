@@ -5,8 +5,8 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/pagurus-project/pagurus/cluster/member"
 	"github.com/pagurus-project/pagurus/coordinator/api"
-	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/trust"
 )
 

@@ -18,6 +18,8 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/cluster/member"
 	"github.com/pagurus-project/pagurus/coordinator/addresses"
 	"github.com/pagurus-project/pagurus/coordinator/balance"
 	"github.com/pagurus-project/pagurus/coordinator/drain"
@@ -27,8 +29,6 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/internal/enrollment"
 	"github.com/pagurus-project/pagurus/coordinator/internal/quota"
 	"github.com/pagurus-project/pagurus/coordinator/load"
-	"github.com/pagurus-project/pagurus/coordinator/logline"
-	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/coordinator/metrics"
 	"github.com/pagurus-project/pagurus/coordinator/plan"
 	"github.com/pagurus-project/pagurus/coordinator/replog"

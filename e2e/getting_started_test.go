@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/internal/testenv"
+	"github.com/pagurus-project/pagurus/lab"
 )
 
 // TestGettingStarted runs the tutorial's sh blocks in one shell. Its text blocks

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pagurus-project/pagurus/coordinator/member/membertest"
+	"github.com/pagurus-project/pagurus/cluster/member/membertest"
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/trust"

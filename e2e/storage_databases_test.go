@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
 	"github.com/pagurus-project/pagurus/internal/testenv"
+	"github.com/pagurus-project/pagurus/lab"
 )
 
 // A localDatabase is a server with its data in $0. Its client talks to $address

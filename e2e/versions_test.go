@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/lab"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pagurus-project/pagurus/coordinator/logline"
-	"github.com/pagurus-project/pagurus/internal/scope"
+	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/cmd/internal/scope"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 )
 

@@ -3,8 +3,8 @@ package main
 import (
 	"log/slog"
 
+	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/cmd/internal/localagent"
-	"github.com/pagurus-project/pagurus/coordinator/logline"
 	"github.com/pagurus-project/pagurus/internal/systemd"
 )
 

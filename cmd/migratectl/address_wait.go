@@ -17,8 +17,8 @@ import (
 
 	"github.com/pagurus-project/pagurus/cmd/internal/localagent"
 	"github.com/pagurus-project/pagurus/coordinator/api"
-	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/internal/systemd"
+	"github.com/pagurus-project/pagurus/lab"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 

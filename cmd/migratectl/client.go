@@ -14,7 +14,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/cmd/internal/localagent"
 	"github.com/pagurus-project/pagurus/coordinator/api"
-	"github.com/pagurus-project/pagurus/e2e/lab"
+	"github.com/pagurus-project/pagurus/lab"
 	"github.com/pagurus-project/pagurus/trust"
 )
 

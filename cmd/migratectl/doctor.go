@@ -18,7 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/cmd/internal/setup"
 	"github.com/pagurus-project/pagurus/doctor"
 	"github.com/pagurus-project/pagurus/doctor/examine"
-	"github.com/pagurus-project/pagurus/e2e/lab"
+	"github.com/pagurus-project/pagurus/lab"
 	"github.com/pagurus-project/pagurus/trust"
 )
 

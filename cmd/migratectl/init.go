@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pagurus-project/pagurus/cluster/join"
 	"github.com/pagurus-project/pagurus/cmd/internal/setup"
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/doctor/examine"
-	"github.com/pagurus-project/pagurus/internal/join"
 )
 
 func newInit(s *settings) *cobra.Command {

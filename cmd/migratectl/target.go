@@ -3,7 +3,7 @@ package main
 import (
 	"os"
 
-	"github.com/pagurus-project/pagurus/e2e/lab"
+	"github.com/pagurus-project/pagurus/lab"
 )
 
 // A target is how to reach a coordinator: at an address, or on any of some

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 

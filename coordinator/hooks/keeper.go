@@ -9,7 +9,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/coordinator/settings"
 	"github.com/pagurus-project/pagurus/migrate"

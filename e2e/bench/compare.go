@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/lab"
 )
 
 // A comparison measures scenarios on this tree, a baseline and CRIU, in turn.

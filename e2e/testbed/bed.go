@@ -13,7 +13,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pagurus-project/pagurus/e2e/lab"
+	"github.com/pagurus-project/pagurus/lab"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 

@@ -20,9 +20,9 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/e2e/workload/verdict"
 	"github.com/pagurus-project/pagurus/internal/dump"
+	"github.com/pagurus-project/pagurus/lab"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 

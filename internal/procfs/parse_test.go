@@ -10,7 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/internal/vmflags"
 )
 
 func testdata(t testing.TB, name string) []byte {
@@ -71,7 +71,7 @@ func TestParseSmaps(t *testing.T) {
 	if diff := cmp.Diff(want, flags); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	if got := flags[0x7ffd61f71000].Image(); got != image.FlagGrowsDown|image.FlagMayWrite {
+	if got := flags[0x7ffd61f71000].Image(); got != vmflags.GrowsDown|vmflags.MayWrite {
 		t.Errorf("flags of the stack: %b", got)
 	}
 	if got := []int{flags[0x56249510f000].Key(), flags[0x7ffd61f71000].Key()}; !slices.Equal(got, []int{0, 3}) {

@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/internal/vmflags"
 )
 
 // VMFlags are the two-letter words behind "VmFlags:" in /proc/PID/smaps.
@@ -24,27 +24,27 @@ func (f VMFlags) Has(flag string) bool {
 // restorable maps the words to what an image carries. The words lf, um and uw
 // do not appear: the first has no word of its own, the others are our own
 // dirty tracking.
-var restorable = map[string]image.VMFlags{
-	"gd": image.FlagGrowsDown,
-	"lo": image.FlagLocked,
-	"lf": image.FlagLockOnFault,
-	"sr": image.FlagSequential,
-	"rr": image.FlagRandom,
-	"dc": image.FlagDontFork,
-	"dd": image.FlagDontDump,
-	"wf": image.FlagWipeOnFork,
-	"hg": image.FlagHugePage,
-	"nh": image.FlagNoHugePage,
-	"mg": image.FlagMergeable,
-	"nr": image.FlagNoReserve,
-	"mw": image.FlagMayWrite,
-	"sl": image.FlagSealed,
-	"dp": image.FlagDroppable,
+var restorable = map[string]vmflags.Flags{
+	"gd": vmflags.GrowsDown,
+	"lo": vmflags.Locked,
+	"lf": vmflags.LockOnFault,
+	"sr": vmflags.Sequential,
+	"rr": vmflags.Random,
+	"dc": vmflags.DontFork,
+	"dd": vmflags.DontDump,
+	"wf": vmflags.WipeOnFork,
+	"hg": vmflags.HugePage,
+	"nh": vmflags.NoHugePage,
+	"mg": vmflags.Mergeable,
+	"nr": vmflags.NoReserve,
+	"mw": vmflags.MayWrite,
+	"sl": vmflags.Sealed,
+	"dp": vmflags.Droppable,
 }
 
 // Image is what of the flags a moved process gets back.
-func (f VMFlags) Image() image.VMFlags {
-	var flags image.VMFlags
+func (f VMFlags) Image() vmflags.Flags {
+	var flags vmflags.Flags
 	for word := range strings.FieldsSeq(string(f)) {
 		flags |= restorable[word]
 	}
@@ -100,9 +100,9 @@ func ParseSmaps(data []byte) (map[uint64]VMFlags, error) {
 	return all, nil
 }
 
-// RangesWithFlag returns the mappings that have a flag, from one pass over /proc/PID/smaps.
-func (p Process) RangesWithFlag(flag string) ([]image.AddressRange, error) {
-	return read(p, "smaps", func(data []byte) (found []image.AddressRange, err error) {
+// MapsWithFlag returns the mappings that have a flag, from one pass over /proc/PID/smaps.
+func (p Process) MapsWithFlag(flag string) ([]VMA, error) {
+	return read(p, "smaps", func(data []byte) (found []VMA, err error) {
 		var header string
 		for line := range strings.Lines(string(data)) {
 			switch name, value, _ := strings.Cut(line, ":"); {
@@ -113,7 +113,7 @@ func (p Process) RangesWithFlag(flag string) ([]image.AddressRange, error) {
 				if err != nil {
 					return nil, fmt.Errorf("parsing smaps: line %q: %w", header, err)
 				}
-				found = append(found, image.AddressRange{Start: v.Start, End: v.End})
+				found = append(found, v)
 			}
 		}
 		return found, nil

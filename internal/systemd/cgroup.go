@@ -2,6 +2,9 @@ package systemd
 
 import "strings"
 
+// ScopeAnchor is the name of the idle process that keeps the scope of migrated processes alive.
+const ScopeAnchor = "pagurus-scope"
+
 // Cgroup returns the path in the unified hierarchy from the text of /proc/PID/cgroup, or "".
 func Cgroup(text []byte) string {
 	for line := range strings.Lines(string(text)) {

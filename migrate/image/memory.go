@@ -1,6 +1,10 @@
 package image
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/pagurus-project/pagurus/internal/vmflags"
+)
 
 // A Memory is an address space.
 type Memory struct {
@@ -146,28 +150,26 @@ func (m *Mapping) Private() bool {
 // Plain reports anonymous memory of small pages: any of them can be given up, and the kernel joins it with its like.
 func (m *Mapping) Plain() bool { return m.Backing == BackingAnonymous && m.HugePage == 0 }
 
-// VMFlags are properties of a mapping, named as in VmFlags of
-// /proc/PID/smaps (proc(5)).
-type VMFlags uint32
+// VMFlags are properties of a mapping, named as in VmFlags of /proc/PID/smaps (proc(5)).
+type VMFlags = vmflags.Flags
 
+// The flags are described in package vmflags.
 const (
-	FlagGrowsDown   VMFlags = 1 << iota // gd
-	FlagLocked                          // lo
-	FlagLockOnFault                     // of a locked mapping: MLOCK_ONFAULT
-	FlagSequential                      // sr
-	FlagRandom                          // rr
-	FlagDontFork                        // dc
-	FlagDontDump                        // dd
-	FlagWipeOnFork                      // wf
-	FlagHugePage                        // hg
-	FlagNoHugePage                      // nh
-	FlagMergeable                       // mg
-	FlagNoReserve                       // nr
-	FlagMayWrite                        // mw: a shared mapping of a file that was opened for writing
-	FlagSealed                          // sl
-	FlagDroppable                       // dp: the kernel may take its pages (MAP_DROPPABLE)
-
-	flagsEnd
+	FlagGrowsDown   = vmflags.GrowsDown
+	FlagLocked      = vmflags.Locked
+	FlagLockOnFault = vmflags.LockOnFault
+	FlagSequential  = vmflags.Sequential
+	FlagRandom      = vmflags.Random
+	FlagDontFork    = vmflags.DontFork
+	FlagDontDump    = vmflags.DontDump
+	FlagWipeOnFork  = vmflags.WipeOnFork
+	FlagHugePage    = vmflags.HugePage
+	FlagNoHugePage  = vmflags.NoHugePage
+	FlagMergeable   = vmflags.Mergeable
+	FlagNoReserve   = vmflags.NoReserve
+	FlagMayWrite    = vmflags.MayWrite
+	FlagSealed      = vmflags.Sealed
+	FlagDroppable   = vmflags.Droppable
 )
 
 // A Layout is how the address spaces look at the beginning of a round; it

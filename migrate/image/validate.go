@@ -7,6 +7,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/pagurus-project/pagurus/internal/vmflags"
 )
 
 // MaxProcesses is how many a tree may have. Each takes a thread of both agents.
@@ -324,7 +326,7 @@ func validateMappings(mappings []Mapping, files, objects int) error {
 			return invalid("mapping at %#x overlaps the previous mapping", m.Start)
 		}
 		end = m.End
-		if m.Prot&^7 != 0 || m.Flags >= flagsEnd || !isPageSize(m.HugePage) || m.Offset%PageSize != 0 || m.Offset > 1<<62 || m.Key < 0 || m.Key >= protectionKeys || m.Policy.Home < 0 || m.Policy.Home > 64 || len(m.Name) > maxPath || strings.ContainsRune(m.Name, 0) {
+		if m.Prot&^7 != 0 || m.Flags >= vmflags.End || !isPageSize(m.HugePage) || m.Offset%PageSize != 0 || m.Offset > 1<<62 || m.Key < 0 || m.Key >= protectionKeys || m.Policy.Home < 0 || m.Policy.Home > 64 || len(m.Name) > maxPath || strings.ContainsRune(m.Name, 0) {
 			return invalid("mapping at %#x has invalid attributes", m.Start)
 		}
 		for j, f := range m.Fresh {

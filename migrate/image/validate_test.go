@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pagurus-project/pagurus/internal/vmflags"
 	"github.com/pagurus-project/pagurus/tcprepair"
 )
 
@@ -165,7 +166,7 @@ func TestValidate(t *testing.T) {
 			b.mem.Mappings[0], b.mem.Mappings[1] = b.mem.Mappings[1], b.mem.Mappings[0]
 		}},
 		{"mapping with protection 8", func(b in) { b.mem.Mappings[0].Prot = 8 }},
-		{"mapping with an unknown flag", func(b in) { b.mem.Mappings[0].Flags = flagsEnd }},
+		{"mapping with an unknown flag", func(b in) { b.mem.Mappings[0].Flags = vmflags.End }},
 		{"mapping of a file from inside a page", func(b in) { b.mem.Mappings[0].Offset = 1 }},
 		{"mapping of a file beyond its end", func(b in) { b.mem.Mappings[0].Offset = 1<<62 + PageSize }},
 		{"mapping with a long name", func(b in) { b.mem.Mappings[1].Name = long }},

@@ -7,9 +7,9 @@ import (
 	"slices"
 
 	"github.com/pagurus-project/pagurus/internal/conntrack"
-	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/internal/tunnel"
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 )

@@ -11,7 +11,7 @@ import (
 	"slices"
 
 	"github.com/pagurus-project/pagurus/internal/conntrack"
-	"github.com/pagurus-project/pagurus/internal/hostnet"
+	"github.com/pagurus-project/pagurus/migrate/hostnet"
 )
 
 // Hosts are the two ends of a probe.

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/internal/tunnel"
+	"github.com/pagurus-project/pagurus/migrate/hostnet"
 )
 
 var (

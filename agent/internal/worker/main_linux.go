@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pagurus-project/pagurus/internal/hostnet"
+	"github.com/pagurus-project/pagurus/migrate/hostnet"
 )
 
 // lingerTimeout bounds the background work of a finished migration.

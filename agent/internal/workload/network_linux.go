@@ -14,10 +14,10 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/dump"
 	"github.com/pagurus-project/pagurus/internal/firewall"
-	"github.com/pagurus-project/pagurus/internal/hostnet"
 	"github.com/pagurus-project/pagurus/internal/osthread"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 

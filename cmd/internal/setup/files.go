@@ -11,8 +11,8 @@ import (
 
 	"github.com/BurntSushi/toml"
 
+	"github.com/pagurus-project/pagurus/cluster/join"
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
-	"github.com/pagurus-project/pagurus/internal/join"
 	"github.com/pagurus-project/pagurus/trust"
 )
 

@@ -6,8 +6,8 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/pagurus-project/pagurus/cluster/join"
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
-	"github.com/pagurus-project/pagurus/internal/join"
 	"github.com/pagurus-project/pagurus/trust"
 )
 

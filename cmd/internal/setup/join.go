@@ -10,8 +10,8 @@ import (
 	"os"
 	"slices"
 
+	"github.com/pagurus-project/pagurus/cluster/join"
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
-	"github.com/pagurus-project/pagurus/internal/join"
 	"github.com/pagurus-project/pagurus/internal/textfile"
 	"github.com/pagurus-project/pagurus/trust"
 )

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pagurus-project/pagurus/coordinator/logline"
-	"github.com/pagurus-project/pagurus/internal/join"
+	"github.com/pagurus-project/pagurus/cluster/join"
+	"github.com/pagurus-project/pagurus/cluster/logline"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
 )

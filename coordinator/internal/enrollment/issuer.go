@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/pagurus-project/pagurus/coordinator/member"
-	"github.com/pagurus-project/pagurus/internal/join"
+	"github.com/pagurus-project/pagurus/cluster/join"
+	"github.com/pagurus-project/pagurus/cluster/member"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
 )

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pagurus-project/pagurus/cluster/join"
 	"github.com/pagurus-project/pagurus/coordinator/api"
-	"github.com/pagurus-project/pagurus/internal/join"
 	"github.com/pagurus-project/pagurus/trust"
 )
 

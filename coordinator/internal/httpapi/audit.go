@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/coordinator/internal/dashboard"
-	"github.com/pagurus-project/pagurus/coordinator/logline"
 )
 
 // notes are what is known of a request by now.

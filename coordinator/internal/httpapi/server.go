@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/pagurus-project/pagurus/cluster/member"
 	"github.com/pagurus-project/pagurus/coordinator/addresses"
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/balance"
@@ -15,7 +16,6 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/hooks"
 	"github.com/pagurus-project/pagurus/coordinator/internal/enrollment"
 	"github.com/pagurus-project/pagurus/coordinator/load"
-	"github.com/pagurus-project/pagurus/coordinator/member"
 	"github.com/pagurus-project/pagurus/coordinator/metrics"
 	"github.com/pagurus-project/pagurus/coordinator/plan"
 	"github.com/pagurus-project/pagurus/coordinator/replog"

@@ -245,7 +245,7 @@ func (*IntroduceRequest) Descriptor() ([]byte, []int) {
 
 type IntroduceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As gossip carries it (package coordinator/member).
+	// As gossip carries it (package cluster/member).
 	Meta []byte `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	// Where it gossips: address:port.
 	GossipAddress string `protobuf:"bytes,2,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`

@@ -17,9 +17,13 @@ import (
 
 // noteWiped reads which ranges a caller that is waiting in fork leaves empty in its child.
 func (c *caller) noteWiped() error {
-	ranges, err := procfs.Process{PID: c.tid}.RangesWithFlag("wf")
+	mappings, err := procfs.Process{PID: c.tid}.MapsWithFlag("wf")
 	if err != nil && !errors.Is(err, procfs.ErrGone) {
 		return fmt.Errorf("reading the wipe-on-fork mappings of process %d: %w", c.pid, err)
+	}
+	var ranges addrset.Set
+	for _, m := range mappings {
+		ranges = append(ranges, image.AddressRange{Start: m.Start, End: m.End})
 	}
 	c.wiped = addrset.Union(ranges)
 	return nil

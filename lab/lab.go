@@ -13,8 +13,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pagurus-project/pagurus/e2e/lab/cgroup"
-	"github.com/pagurus-project/pagurus/e2e/lab/pid1"
+	"github.com/pagurus-project/pagurus/lab/cgroup"
+	"github.com/pagurus-project/pagurus/lab/pid1"
 )
 
 // downTimeout bounds taking a lab down. Processes that SIGKILL was sent to

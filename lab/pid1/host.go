@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/e2e/lab/control"
+	"github.com/pagurus-project/pagurus/lab/control"
 )
 
 // daemonEnv is what a daemon is started with, whatever the caller's is.

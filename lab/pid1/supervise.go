@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/e2e/lab/cgroup"
+	"github.com/pagurus-project/pagurus/lab/cgroup"
 )
 
 const (

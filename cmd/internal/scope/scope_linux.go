@@ -13,12 +13,10 @@ import (
 	"slices"
 	"time"
 
+	sd "github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/parasite"
 )
-
-// AnchorName is the name of the idle process.
-const AnchorName = "pagurus-scope"
 
 const (
 	slice, unit  = "system.slice", "pagurus.scope"
@@ -97,7 +95,7 @@ func (s Scope) startAnchor() error {
 		return err
 	}
 	defer dir.Close()
-	pid, err := parasite.Idle(AnchorName, dir)
+	pid, err := parasite.Idle(sd.ScopeAnchor, dir)
 	if err != nil {
 		return err
 	}

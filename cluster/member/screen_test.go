@@ -15,8 +15,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/pagurus-project/pagurus/cluster/member/membertest"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/certtest"
-	"github.com/pagurus-project/pagurus/coordinator/member/membertest"
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/trust"
 )

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/pagurus-project/pagurus/e2e/lab/control"
+	"github.com/pagurus-project/pagurus/lab/control"
 )
 
 // A Host is one host of a lab: host-a, host-b, ..., client or switch.

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/pagurus-project/pagurus/cluster/member/membertest"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/certtest"
-	"github.com/pagurus-project/pagurus/coordinator/member/membertest"
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/trust"
 )

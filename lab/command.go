@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/e2e/lab/control"
+	"github.com/pagurus-project/pagurus/lab/control"
 )
 
 // A Command is a program to run on a host. Args[0] is looked up in the PATH of

@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 		end(programs[os.Args[2]](os.Args[3:]))
 	}
 	if os.Geteuid() != 0 {
-		fmt.Fprintln(os.Stderr, "e2e/lab: not root: every test that makes a lab is left out")
+		fmt.Fprintln(os.Stderr, "lab: not root: every test that makes a lab is left out")
 	}
 	goleak.VerifyTestMain(m)
 }

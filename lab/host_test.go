@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/e2e/lab/control"
+	"github.com/pagurus-project/pagurus/lab/control"
 )
 
 func TestExec(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pagurus-project/pagurus/e2e/lab/cgroup"
+	"github.com/pagurus-project/pagurus/lab/cgroup"
 )
 
 // groups are the control groups of one lab, one below another: the machine's,

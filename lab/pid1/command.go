@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/e2e/lab/control"
+	"github.com/pagurus-project/pagurus/lab/control"
 )
 
 // lookPath finds a program as a shell would that has this environment and
