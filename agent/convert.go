@@ -18,23 +18,9 @@ func optionsOf(o *migratev1.Options) (migrate.Options, error) {
 	if err := allKnown(o); err != nil {
 		return migrate.Options{}, err
 	}
-	options := migrate.Options{
-		MaxDowntime: o.GetMaxDowntime().AsDuration(), BandwidthBytes: o.GetBandwidthBytes(),
-		Compress: migrate.Compression(o.GetCompress()), MaxRounds: int(o.GetMaxRounds()),
-		Strict: o.GetStrict(), Rehearse: o.GetRehearse(), Verify: o.GetVerify(), AllowDegraded: o.GetAllowDegraded(),
-		Workloads: o.GetWorkloads(), TransferBoot: o.GetTransferBoot(),
-		Stdio: migrate.Stdio(o.GetStdio()), PIDs: migrate.PIDs(o.GetPids()), CarryLimits: o.GetCarryLimits(), IgnoreCPUFeatures: o.GetIgnoreCpuFeatures(),
-		Syslog: migrate.Outside(o.GetSyslog()), UnixSockets: migrate.Outside(o.GetUnixSockets()), Users: o.GetUsers(),
-		DropConnections: o.GetDropConnections(), With: migrate.ConvertPIDs[int](o.GetWithPids()),
-		Mode: migrate.Mode(o.GetMode()), AutoConverge: o.GetAutoConverge(), MaxThrottle: int(o.GetMaxThrottle()),
-		CarryFiles: migrate.CarryFiles(o.GetCarryFiles()), CarryDirectories: o.GetCarryDirectories(),
-	}
-	for _, text := range o.GetWithAddresses() {
-		a, err := netip.ParseAddr(text)
-		if err != nil {
-			return options, fmt.Errorf("options: %w", err)
-		}
-		options.WithAddresses = append(options.WithAddresses, a)
+	options, err := o.Decode()
+	if err != nil {
+		return options, fmt.Errorf("options: %w", err)
 	}
 	if err := options.Validate(); err != nil {
 		return options, fmt.Errorf("options: %w", err)

@@ -37,7 +37,7 @@ func encodeEntry(id string, event migrate.Event) ([]byte, error) {
 		entry.Migration, entry.At = e.ID, timestamp(e.At)
 		entry.Event = &raftlogv1.Entry_Created{Created: &raftlogv1.Created{
 			Key: e.Key, Digest: e.Digest, Terms: termsToProto(e.Terms), By: e.By, Pid: int64(e.PID), From: e.From, To: e.To,
-			Options: optionsToProto(e.Options), Blockers: findingsToProto(abridged(e.Blockers)),
+			Options: raftlogv1.NewOptions(e.Options), Blockers: findingsToProto(abridged(e.Blockers)),
 		}}
 	case migrate.PreflightDone:
 		entry.At = timestamp(e.At)

@@ -2,10 +2,8 @@ package replog
 
 import (
 	"fmt"
-	"net/netip"
 	"time"
 
-	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -14,7 +12,7 @@ import (
 
 func recordToProto(r migrate.Record) *raftlogv1.Record {
 	return &raftlogv1.Record{
-		Id: r.ID, Key: r.Key, By: r.By, Pid: int64(r.PID), From: r.From, To: r.To, Options: optionsToProto(r.Options),
+		Id: r.ID, Key: r.Key, By: r.By, Pid: int64(r.PID), From: r.From, To: r.To, Options: raftlogv1.NewOptions(r.Options),
 		State: string(r.State), Epoch: r.Epoch, Command: r.Command, Reason: r.Reason,
 		Blockers: findingsToProto(r.Blockers), Warnings: findingsToProto(r.Warnings),
 		Source: string(r.Source), Target: string(r.Target), Forgotten: r.Forgotten,
@@ -44,43 +42,12 @@ func recordFromProto(m *raftlogv1.Record) (migrate.Record, error) {
 	return r, err
 }
 
-func optionsToProto(o migrate.Options) *raftlogv1.Options {
-	var with []string
-	for _, a := range o.WithAddresses {
-		with = append(with, a.String())
-	}
-	return &raftlogv1.Options{
-		MaxDowntime: durationpb.New(o.MaxDowntime), BandwidthBytes: o.BandwidthBytes, Compress: string(o.Compress),
-		MaxRounds: int64(o.MaxRounds), Strict: o.Strict, Rehearse: o.Rehearse, Verify: o.Verify,
-		AllowDegraded: o.AllowDegraded, WithAddresses: with, Stdio: string(o.Stdio), CarryFiles: string(o.CarryFiles),
-		Workloads: o.Workloads, TransferBoot: o.TransferBoot,
-		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits, IgnoreCpuFeatures: o.IgnoreCPUFeatures,
-		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets), Users: o.Users,
-		DropConnections: o.DropConnections, WithPids: migrate.ConvertPIDs[int32](o.With),
-		Mode: string(o.Mode), AutoConverge: o.AutoConverge, MaxThrottle: int64(o.MaxThrottle),
-	}
-}
-
 func optionsFromProto(m *raftlogv1.Options) (migrate.Options, error) {
-	var with []netip.Addr
-	for _, text := range m.GetWithAddresses() {
-		a, err := netip.ParseAddr(text)
-		if err != nil {
-			return migrate.Options{}, fmt.Errorf("%w: %w", errUnreadable, err)
-		}
-		with = append(with, a)
+	o, err := m.Decode()
+	if err != nil {
+		return o, fmt.Errorf("%w: %w", errUnreadable, err)
 	}
-	return migrate.Options{
-		MaxDowntime: m.GetMaxDowntime().AsDuration(), BandwidthBytes: m.GetBandwidthBytes(),
-		Compress: migrate.Compression(m.GetCompress()), MaxRounds: int(m.GetMaxRounds()), Strict: m.GetStrict(),
-		Rehearse: m.GetRehearse(), Verify: m.GetVerify(), AllowDegraded: m.GetAllowDegraded(), WithAddresses: with,
-		Workloads: m.GetWorkloads(), TransferBoot: m.GetTransferBoot(),
-		Stdio: migrate.Stdio(m.GetStdio()), PIDs: migrate.PIDs(m.GetPids()), CarryLimits: m.GetCarryLimits(), IgnoreCPUFeatures: m.GetIgnoreCpuFeatures(),
-		Syslog: migrate.Outside(m.GetSyslog()), UnixSockets: migrate.Outside(m.GetUnixSockets()), Users: m.GetUsers(),
-		DropConnections: m.GetDropConnections(), With: migrate.ConvertPIDs[int](m.GetWithPids()),
-		Mode: migrate.Mode(m.GetMode()), AutoConverge: m.GetAutoConverge(), MaxThrottle: int(m.GetMaxThrottle()),
-		CarryFiles: migrate.CarryFiles(m.GetCarryFiles()), CarryDirectories: m.GetCarryDirectories(),
-	}, nil
+	return o, nil
 }
 
 func termsToProto(t migrate.Terms) *raftlogv1.Terms {

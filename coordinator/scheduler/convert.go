@@ -4,8 +4,6 @@ import (
 	"maps"
 	"math"
 
-	"google.golang.org/protobuf/types/known/durationpb"
-
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -129,29 +127,6 @@ func progress(p *migratev1.Progress) *migrate.Progress {
 		DirtyRateBytes: Finite(p.GetDirtyRateBytes()), EstimateMS: Finite(p.GetEstimateMs()),
 		Files: p.GetFiles(), FileBytes: p.GetFileBytes(), FileBytesDone: p.GetFileBytesDone(),
 		Throttle: int(min(p.GetThrottle(), 100)),
-	}
-}
-
-func optionsToProto(o migrate.Options) *migratev1.Options {
-	var with []string
-	for _, a := range o.WithAddresses {
-		with = append(with, a.String())
-	}
-	if !o.Mode.Lazy() { // older agents refuse options that they do not know, even at their defaults
-		o.Mode = ""
-	}
-	if !o.AutoConverge {
-		o.MaxThrottle = 0
-	}
-	return &migratev1.Options{
-		MaxDowntime: durationpb.New(o.MaxDowntime), BandwidthBytes: o.BandwidthBytes, Compress: string(o.Compress),
-		MaxRounds: uint32(max(o.MaxRounds, 0)), Strict: o.Strict, Rehearse: o.Rehearse, Verify: o.Verify,
-		AllowDegraded: o.AllowDegraded, WithAddresses: with, Stdio: string(o.Stdio), CarryFiles: string(o.CarryFiles),
-		Workloads: o.Workloads, TransferBoot: o.TransferBoot,
-		CarryDirectories: o.CarryDirectories, Pids: string(o.PIDs), CarryLimits: o.CarryLimits, IgnoreCpuFeatures: o.IgnoreCPUFeatures,
-		Syslog: string(o.Syslog), UnixSockets: string(o.UnixSockets), Users: o.Users,
-		DropConnections: o.DropConnections, WithPids: migrate.ConvertPIDs[int32](o.With),
-		Mode: string(o.Mode), AutoConverge: o.AutoConverge, MaxThrottle: uint32(max(o.MaxThrottle, 0)),
 	}
 }
 

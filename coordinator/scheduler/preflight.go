@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/pagurus-project/pagurus/coordinator/logline"
+	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -164,7 +164,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 	err := s.reach(ctx, l.from, func(ctx context.Context, agent migratev1.AgentClient) error {
 		service := s.addressesOf(l.from)
 		resp, err := agent.Inspect(ctx, &migratev1.InspectRequest{
-			Ref: l.ref, Pid: int32(l.pid), Options: optionsToProto(l.options), ServiceAddresses: service,
+			Ref: l.ref, Pid: int32(l.pid), Options: migratev1.NewOptions(l.options), ServiceAddresses: service,
 		})
 		if err != nil {
 			return err
@@ -244,7 +244,7 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 		// Until it is known that it was not made.
 		f.reserved = !checkOnly
 		resp, err := agent.Reserve(ctx, &migratev1.ReserveRequest{
-			Ref: l.ref, SourceHost: l.from, Inventory: inv.encoded, Options: optionsToProto(l.options),
+			Ref: l.ref, SourceHost: l.from, Inventory: inv.encoded, Options: migratev1.NewOptions(l.options),
 			Token: l.token, CheckOnly: checkOnly, InventoryAgeNs: time.Since(inv.read).Nanoseconds(),
 		})
 		if err != nil {
