@@ -82,7 +82,7 @@ test-machines: ## the installed package on two complete Debian machines in QEMU 
 .PHONY: compat
 compat: ## all compatibility gates; lint and test each run a part
 	tools/compat
-	$(GOTEST) -run '^TestReleased' ./internal/compat ./agent ./cmd/migrate-agent ./cmd/migrate-coordinator
+	$(GOTEST) -run '^TestReleased' ./internal/compat ./agent/internal/session ./agent/internal/network ./cmd/migrate-agent ./cmd/migrate-coordinator
 
 # The release that this tree must work with.
 OLD ?= 5088287

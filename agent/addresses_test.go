@@ -4,19 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pagurus-project/pagurus/agent/internal/session"
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -205,53 +204,6 @@ func TestMovingAddress(t *testing.T) {
 	h.mustHave([]string{"10.0.0.100"}, "10.0.0.100")
 }
 
-// An announcer counts how often addresses are announced.
-type announcer struct {
-	fakeAddresses
-	times int
-}
-
-func (a *announcer) Announce(netip.Prefix) error {
-	a.times++
-	return nil
-}
-
-// An address that has arrived is announced several times, as long as the host has it and may speak.
-func TestAnnouncedAgain(t *testing.T) {
-	p := []netip.Prefix{netip.MustParsePrefix("10.0.0.100/24")}
-	for name, c := range map[string]struct {
-		then func(*serviceAddresses) error
-		want int
-	}{
-		"stays":     {func(*serviceAddresses) error { return nil }, 1 + len(announcePauses)},
-		"leaves":    {func(s *serviceAddresses) error { return s.depart(2, p) }, 1},
-		"is silent": {func(s *serviceAddresses) error { return s.hush("m1", p) }, 1},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				told := &announcer{fakeAddresses: fakeAddresses{newMachine(t, "host-a")}}
-				a := &Agent{journal: testJournal(t), config: Config{StateDir: t.TempDir(), Addresses: told}, logger: slog.New(slog.DiscardHandler), alive: t.Context()}
-				s, err := a.openAddresses()
-				if err != nil {
-					t.Fatal(err)
-				}
-				here, err := s.arrive(1, p)
-				if err != nil {
-					t.Fatal(err)
-				}
-				s.announce(here)
-				if err := c.then(s); err != nil {
-					t.Fatal(err)
-				}
-				a.running.Wait()
-				if told.times != c.want {
-					t.Errorf("it was announced %d times, not %d", told.times, c.want)
-				}
-			})
-		})
-	}
-}
-
 // An address goes along with a process: from the freeze on the source's host is
 // silent about it, and whoever runs the process has it, and nobody else.
 func TestAddressGoesAlong(t *testing.T) {
@@ -297,7 +249,7 @@ func TestAddressGoesAlong(t *testing.T) {
 		h.mu.Unlock()
 	}
 	unwritable := func(t *testing.T, h *host) (inTheWay string) {
-		inTheWay = filepath.Join(h.dir, addressesFile+atomicfile.PartialSuffix)
+		inTheWay = filepath.Join(h.dir, "addresses.json"+atomicfile.PartialSuffix)
 		if err := os.MkdirAll(filepath.Join(inTheWay, "of", "writing"), 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -378,7 +330,7 @@ func TestAddressGoesAlong(t *testing.T) {
 	t.Run("it cannot be put on at first", func(t *testing.T) {
 		m := promised(t)
 		m.index = index + 1
-		m.b.failing["put 10.0.0.100"] = putTries - 1
+		m.b.failing["put 10.0.0.100"] = session.AddAttempts - 1
 		m.commit()
 		m.b.mustHave([]string{"10.0.0.100"}, "10.0.0.100")
 		m.dispose()
@@ -387,7 +339,7 @@ func TestAddressGoesAlong(t *testing.T) {
 	t.Run("it cannot be put on for long", func(t *testing.T) {
 		m := promised(t)
 		m.index = index + 1
-		m.b.failing["put 10.0.0.100"] = putTries
+		m.b.failing["put 10.0.0.100"] = session.AddAttempts
 		m.commit()
 		m.b.mustHave(nil)
 		if err := m.b.setAddresses(index+1, text); err != nil {
@@ -621,14 +573,4 @@ func (h *host) mustBeSilent(name string, about ...netip.Addr) {
 	if !slices.Equal(h.silent[name], about) {
 		h.cluster.t.Errorf("%s is silent about %v, not %v", h.name, h.silent[name], about)
 	}
-}
-
-func testJournal(t *testing.T) *journal {
-	t.Helper()
-	j, err := openJournal(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = j.close() })
-	return j
 }

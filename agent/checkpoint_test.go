@@ -270,7 +270,7 @@ func TestRestore(t *testing.T) {
 // A process whose connections were left out is restored only if they are not missed.
 func TestRestoreWithoutConnections(t *testing.T) {
 	c := newCluster(t)
-	m := inventory(pid)
+	m := fakeInventory(pid)
 	m.Checkpoint = true
 	m.Files = []image.File{{Kind: image.FileDevice, Path: os.DevNull, Cut: &image.Cut{Local: netip.MustParseAddrPort("10.0.0.1:80"), Remote: netip.MustParseAddrPort("10.0.0.2:4711")}}}
 	file := func(m *image.Image) []byte {
@@ -320,7 +320,7 @@ func TestRestoreWithoutConnections(t *testing.T) {
 // TestRestoreChanged: who can write a file, and has not its agent's key, has nothing run by that.
 func TestRestoreChanged(t *testing.T) {
 	c := newCluster(t)
-	m := inventory(pid)
+	m := fakeInventory(pid)
 	m.Checkpoint = true
 	encoded, err := m.Encode()
 	if err != nil {

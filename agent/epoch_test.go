@@ -164,7 +164,7 @@ func TestOneMigrationAProcess(t *testing.T) {
 	_, err = c.a.orders.Start(t.Context(), second.startRequest())
 	mustCode(t, err, codes.FailedPrecondition)
 	// So are those of its tree, whose control group tells the engine of the migration.
-	if !c.a.agent.live("m1") || !c.b.agent.live("m1") || c.a.agent.live("m2") {
+	if !c.a.agent.sessions.Live("m1") || !c.b.agent.sessions.Live("m1") || c.a.agent.sessions.Live("m2") {
 		t.Error("the wrong migration is live")
 	}
 	close(g.open)
@@ -172,7 +172,7 @@ func TestOneMigrationAProcess(t *testing.T) {
 	m.commit()
 	m.dispose()
 	// It may go on at once, before the first one is forgotten.
-	if busy := c.b.agent.busy(pid, ""); busy != "" || c.b.agent.live("m1") {
+	if busy := c.b.agent.sessions.Busy(pid, ""); busy != "" || c.b.agent.sessions.Live("m1") {
 		t.Errorf("the process is busy by %s", busy)
 	}
 	m.forget()

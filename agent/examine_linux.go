@@ -2,10 +2,13 @@ package agent
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"os"
 
 	"github.com/pagurus-project/pagurus/doctor"
 	"github.com/pagurus-project/pagurus/migrate/dirty"
+	"github.com/pagurus-project/pagurus/migrate/source"
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
 )
 
@@ -29,4 +32,26 @@ func Examine(ctx context.Context) []doctor.Check {
 		checks = append(checks, doctor.Kernel.Warn("modprobe nf_tables", "cannot hold packets, so connections cannot be migrated: %v", err))
 	}
 	return checks
+}
+
+// Probe reports what this machine lacks as a source, which needs more than a destination. It leaves nothing behind.
+func Probe(ctx context.Context) error {
+	_, err := probe(ctx)
+	return err
+}
+
+// probe also returns what [Engines.Slow] would.
+func probe(ctx context.Context) (slow, err error) {
+	if os.Geteuid() != 0 {
+		return nil, errors.New("freezing and restoring processes requires root: try again with sudo")
+	}
+	// A migrated process keeps its clocks.
+	if _, err := os.Stat("/proc/self/ns/time_for_children"); err != nil {
+		return nil, fmt.Errorf("time namespaces are unavailable (they require Linux 5.6 with CONFIG_TIME_NS): %w", err)
+	}
+	h, err := source.New(ctx, source.HostConfig{})
+	if err != nil {
+		return nil, err
+	}
+	return h.Slow, h.Close()
 }

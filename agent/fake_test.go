@@ -263,11 +263,11 @@ func (s fakeSource) Inspect(ctx context.Context, c SourceConfig) (Inspection, er
 	if err := s.step(ctx, "inspect"); err != nil {
 		return Inspection{}, err
 	}
-	return Inspection{Blockers: s.blockers, Inventory: inventory(c.PID)}, nil
+	return Inspection{Blockers: s.blockers, Inventory: fakeInventory(c.PID)}, nil
 }
 
 // inventory is as little as an image can consist of.
-func inventory(pid int) *image.Image {
+func fakeInventory(pid int) *image.Image {
 	return &image.Image{Version: image.Version, Processes: []image.Process{{
 		PID: pid, PPID: 1, Root: "/", Cwd: "/", Memory: image.Memory{Space: 1, Exe: image.None},
 		Threads: []image.Thread{{TID: pid}},
@@ -363,7 +363,7 @@ func (o *fakeOutgoing) sendAll(ctx context.Context, conn net.Conn) error {
 		_, err := conn.Write([]byte{1})
 		return err
 	}
-	m := inventory(o.pid)
+	m := fakeInventory(o.pid)
 	m.Checkpoint = true
 	layout, err := m.Layout(0).Encode()
 	if err != nil {

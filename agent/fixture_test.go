@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
+	"github.com/pagurus-project/pagurus/agent/internal/session"
 	"github.com/pagurus-project/pagurus/cluster/member"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/certtest"
 	"github.com/pagurus-project/pagurus/internal/testenv"
@@ -336,7 +337,7 @@ func (h *host) killAt(g *gate) {
 	h.mu.Lock()
 	h.dead = g
 	h.mu.Unlock()
-	h.agent.die()
+	h.agent.daemon.Kill()
 	close(g.open)
 	h.kill()
 }
@@ -403,13 +404,13 @@ type move struct {
 func (c *cluster) newMove(id string) *move {
 	c.log.hold(id, 0)
 	m := &move{cluster: c, id: id, ref: &migratev1.Ref{Migration: id, Epoch: 5}, token: bytes.Repeat([]byte("T0"), 16)}
-	c.t.Cleanup(func() { c.mustNotTell(m.token[:minTokenBytes]) })
+	c.t.Cleanup(func() { c.mustNotTell(m.token[:session.MinTokenBytes]) })
 	return m
 }
 
 func (m *move) reserveRequest() *migratev1.ReserveRequest {
 	m.t.Helper()
-	what := inventory(pid)
+	what := fakeInventory(pid)
 	for _, text := range m.addresses {
 		what.Addresses = append(what.Addresses, netip.MustParsePrefix(text))
 	}

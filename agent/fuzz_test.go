@@ -36,7 +36,7 @@ type order struct {
 func wholeMove(t testing.TB) []order {
 	t.Helper()
 	ref, token, addresses := &migratev1.Ref{Migration: "m", Epoch: 5}, []byte("0123456789abcdef"), []string{"10.0.0.7/24"}
-	m := inventory(pid)
+	m := fakeInventory(pid)
 	m.Addresses = []netip.Prefix{netip.MustParsePrefix(addresses[0])}
 	encoded, err := m.Encode()
 	if err != nil {

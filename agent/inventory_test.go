@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,11 +11,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 
+	"github.com/pagurus-project/pagurus/agent/internal/inventory/survey"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
@@ -230,41 +229,6 @@ func TestInspectionIsUndone(t *testing.T) {
 	}
 }
 
-// TestLooksWaitForEachOther: two orders never have their hands on one process.
-func TestLooksWaitForEachOther(t *testing.T) {
-	l := newLooks()
-	free, err := l.claim(t.Context(), 7)
-	if err != nil {
-		t.Fatal(err)
-	}
-	other, err := l.claim(t.Context(), 8)
-	if err != nil {
-		t.Fatal(err)
-	}
-	other()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
-	defer cancel()
-	if _, err := l.claim(ctx, 7); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("claimed twice: %v", err)
-	}
-	claimed := make(chan func())
-	go func() {
-		again, err := l.claim(t.Context(), 7)
-		if err != nil {
-			t.Error(err)
-		}
-		claimed <- again
-	}()
-	if !l.under(7) || l.under(8) {
-		t.Error("the wrong process is looked at")
-	}
-	free()
-	(<-claimed)()
-	if len(l.held) > 0 {
-		t.Errorf("still held: %v", l.held)
-	}
-}
-
 func TestListProcesses(t *testing.T) {
 	c := newCluster(t)
 	sleep := child(t, "sleep", "1000").Process.Pid
@@ -288,7 +252,7 @@ func TestListProcesses(t *testing.T) {
 		t.Errorf("process %d is not in the list", sleep)
 	}
 	// This program has sockets.
-	self, kernel, err := process(os.Getpid())
+	self, kernel, err := survey.Read(os.Getpid())
 	if err != nil || kernel || self.Sockets < 3 {
 		t.Errorf("this process is %+v, %v, %v", self, kernel, err)
 	}
@@ -313,49 +277,4 @@ func TestDescribe(t *testing.T) {
 	if got, err := c.b.orders.Describe(t.Context(), &migratev1.DescribeRequest{}); err != nil || got.GetMigrations() != 1 {
 		t.Errorf("got %v, %v", got, err)
 	}
-}
-
-func TestCommandLine(t *testing.T) {
-	for in, want := range map[string]string{
-		"":                       "",
-		"sleep\x001000\x00":      "sleep 1000",
-		"a\x1b[31mb\nc\x00":      "a [31mb c",
-		"caf\xc3\xa9 \xff\x00":   "café",
-		strings.Repeat("x", 300): strings.Repeat("x", maxCommandBytes) + "...",
-	} {
-		if got := commandLine([]byte(in)); got != want {
-			t.Errorf("%q: %q, want %q", in, got, want)
-		}
-	}
-}
-
-func FuzzCommandLine(f *testing.F) {
-	f.Add([]byte("sleep\x001000\x00"))
-	f.Fuzz(func(t *testing.T, data []byte) {
-		got := commandLine(data)
-		if len(got) > maxCommandBytes+3 || strings.ContainsFunc(got, func(r rune) bool { return r < ' ' || r == 0x7f }) {
-			t.Errorf("%q becomes %q", data, got)
-		}
-	})
-}
-
-func TestParseLoadavg(t *testing.T) {
-	if load, err := parseLoadavg([]byte("1.25 0.60 0.40 2/700 1234\n")); load != 1.25 || err != nil {
-		t.Errorf("got %v, %v", load, err)
-	}
-	for _, bad := range []string{"", "many", "NaN 0.60 0.40 2/700 1234\n", "-1 0 0", "+Inf"} {
-		if load, err := parseLoadavg([]byte(bad)); err == nil {
-			t.Errorf("%q was read as %v", bad, load)
-		}
-	}
-}
-
-func FuzzParseLoadavg(f *testing.F) {
-	f.Add([]byte("1.25 0.60 0.40 2/700 1234\n"))
-	f.Add([]byte("nan"))
-	f.Fuzz(func(t *testing.T, data []byte) {
-		if load, err := parseLoadavg(data); err == nil && !(load >= 0 && load <= math.MaxUint32) {
-			t.Errorf("%q: a load of %v", data, load)
-		}
-	})
 }

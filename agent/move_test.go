@@ -2,6 +2,7 @@ package agent
 
 import (
 	"fmt"
+	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/testing/protocmp"
 
+	"github.com/pagurus-project/pagurus/agent/internal/convert"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -20,7 +22,7 @@ func TestMove(t *testing.T) {
 	m.b.must(map[int]string{pid: "shell"})
 	m.start()
 	m.awaitPrepared()
-	if got := m.awaitPromised(); !cmp.Equal(got, measuredToProto(measuredByFake), protocmp.Transform()) {
+	if got := m.awaitPromised(); !cmp.Equal(got, convert.Measured(measuredByFake), protocmp.Transform()) {
 		t.Errorf("promised %v", got)
 	}
 	m.a.must(map[int]string{pid: "frozen"})
@@ -198,7 +200,9 @@ func TestSourceHasTheWord(t *testing.T) {
 	m.reserve()
 	m.start()
 	m.awaitEnded(m.a)
-	<-m.b.agent.all()[0].over
+	for m.b.agent.sessions.Active() > 0 {
+		runtime.Gosched()
+	}
 	m.mustRunAt(m.a)
 	m.log.mu.Lock()
 	for _, r := range m.log.reports {
@@ -376,4 +380,18 @@ func TestUnknownToTheLog(t *testing.T) {
 	m.a.awaitEmptyJournal()
 	m.b.awaitEmptyJournal()
 	m.mustRunAt(m.a)
+}
+
+// The coordinator that sends a migration's commands is the one that must receive its promise.
+func TestTheLeaderIsAskedFirst(t *testing.T) {
+	m := newCluster(t).newMove("m1")
+	m.a.agent.uplink.Prefer("two")
+	m.b.agent.uplink.Prefer("two")
+	m.reserve()
+	m.start()
+	for _, h := range []*host{m.a, m.b} {
+		if first := h.agent.uplink.Preferred(); first != "one" {
+			t.Errorf("%s prefers %q", h.name, first)
+		}
+	}
 }

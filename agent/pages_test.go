@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
 	"errors"
 	"io"
@@ -10,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
@@ -97,6 +97,12 @@ func TestPageConnection(t *testing.T) {
 		}
 	})
 	// The reservation is as good as before.
+	var sent transcript
+	dial := m.a.agent.sessions.Dial
+	m.a.agent.sessions.Dial = func(ctx context.Context, host, address string) (net.Conn, error) {
+		conn, err := dial(ctx, host, address)
+		return teeConn{conn, &sent}, err
+	}
 	g := m.b.gate("prepare")
 	m.start()
 	g.reach(t)
@@ -105,52 +111,28 @@ func TestPageConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustBeClosed(t, second)
-	s := m.b.agent.all()[0]
-	s.mu.Lock()
-	key := s.key
-	s.mu.Unlock()
 	close(g.open)
 	m.awaitPromised()
 	m.commit()
 	m.dispose()
 	m.mustRunAt(m.b)
 	m.forget()
-	m.mustNotTell(key)
+	sent.mu.Lock()
+	defer sent.mu.Unlock()
+	hello, err := wire.ReadHello(bytes.NewReader(sent.text))
+	if err != nil || len(hello.Key) == 0 {
+		t.Fatalf("the source's greeting: %+v, %v", hello, err)
+	}
+	m.mustNotTell(hello.Key)
 }
 
-func TestLimitSilence(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	conn, err := net.Dial("tcp", l.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	if err := limitSilence(conn); err != nil {
-		t.Fatal(err)
-	}
-	raw, err := conn.(*net.TCPConn).SyscallConn()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := raw.Control(func(fd uintptr) {
-		ms, err := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT)
-		if err != nil || time.Duration(ms)*time.Millisecond != pageSilence {
-			t.Errorf("the kernel waits for %d ms, %v", ms, err)
-		}
-	}); err != nil {
-		t.Fatal(err)
-	}
-	ours, theirs := net.Pipe()
-	defer ours.Close()
-	defer theirs.Close()
-	if err := limitSilence(ours); err == nil {
-		t.Error("a pipe has been limited")
-	}
+// A teeConn copies what is written to it.
+type teeConn struct {
+	net.Conn
+	to io.Writer
 }
+
+func (c teeConn) Write(p []byte) (int, error) { return io.MultiWriter(c.to, c.Conn).Write(p) }
 
 // TestOrdersComeFromCoordinators alone.
 func TestOrdersComeFromCoordinators(t *testing.T) {

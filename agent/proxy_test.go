@@ -144,7 +144,7 @@ func TestWithCoordinator(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cancel.Header.Set(localUser, "12345")
+	cancel.Header.Set("Pagurus-Local-User", "12345")
 	resp, err := overSocket(r.socket).Do(cancel)
 	if err != nil {
 		t.Fatal(err)

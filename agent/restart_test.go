@@ -1,16 +1,11 @@
 package agent
 
 import (
-	"encoding/json"
-	"os"
-	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
@@ -311,7 +306,7 @@ func TestShutdown(t *testing.T) {
 			m.start()
 			g.reach(t)
 			m.a.stop()
-			if got := m.awaitEnded(m.a).GetReason(); got != errStopping.Error() {
+			if got := m.awaitEnded(m.a).GetReason(); got != "the source agent is shutting down" {
 				t.Errorf("ended with %q", got)
 			}
 			m.awaitEnded(m.b)
@@ -345,7 +340,7 @@ func TestShutdown(t *testing.T) {
 		m.awaitPrepared()
 		agent, stopped := m.a.agent, make(chan error)
 		go func() { stopped <- agent.Shutdown(t.Context()) }()
-		<-agent.stopping.Done()
+		<-agent.daemon.Stopping.Done()
 		m.commit()
 		m.dispose()
 		m.mustRunAt(m.b)
@@ -416,55 +411,6 @@ func TestShutdown(t *testing.T) {
 	})
 }
 
-func TestJournal(t *testing.T) {
-	dir := t.TempDir()
-	j, err := openJournal(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer j.close()
-	if _, err := openJournal(dir); err == nil || !strings.Contains(err.Error(), "another agent is using the journal in "+dir) {
-		t.Errorf("a second agent gets %v", err)
-	}
-	write := func(name, content string) string {
-		t.Helper()
-		path := filepath.Join(dir, "migrations", name)
-		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return path
-	}
-	mine := entry{Migration: "m1", Epoch: 3, Side: migrate.SideSource, PIDs: []int{7}, Phase: phaseRunning, Plan: json.RawMessage(`{"a":1}`)}
-	if err := j.write(&mine); err != nil {
-		t.Fatal(err)
-	}
-	write("m2-source.json.new", `{"half`)
-	write("m3-target.json", `{"version":1,"boot":"another","migration":"m3","side":"target","phase":"prepared"}`)
-	entries, err := j.read()
-	if err != nil || len(entries) != 1 || entries[0].Migration != "m1" || string(entries[0].Plan) != `{"a":1}` || entries[0].Phase != phaseRunning {
-		t.Errorf("read %+v, %v", entries, err)
-	}
-	if err := j.remove(&mine); err != nil {
-		t.Error(err)
-	}
-	if left, err := os.ReadDir(filepath.Join(dir, "migrations")); err != nil || len(left) > 0 {
-		t.Errorf("left: %v, %v", left, err)
-	}
-	// Behind what cannot be read there may be a frozen process.
-	for _, bad := range []string{
-		`{`,
-		`{"version":2,"boot":"` + j.boot + `","migration":"m4","side":"source","phase":"promised"}`,
-		`{"version":1,"boot":"` + j.boot + `","migration":"m5","side":"source","phase":"promised"}`,
-		`{"version":1,"boot":"` + j.boot + `","migration":"m4","side":"source","phase":"prepared"}`,
-		`{"version":1,"boot":"` + j.boot + `","migration":"../m4","side":"source","phase":"promised"}`,
-	} {
-		path := write("m4-source.json", bad)
-		if entries, err := j.read(); err == nil || !strings.Contains(err.Error(), path) {
-			t.Errorf("%s is read as %+v, %v", bad, entries, err)
-		}
-	}
-}
-
 // TestForgottenByAll: the log has ended a migration without ever telling this
 // host, so that what it remembers goes after a while.
 func TestForgottenByAll(t *testing.T) {
@@ -488,9 +434,9 @@ func TestForgottenByAll(t *testing.T) {
 func TestCloseIsNoShutdown(t *testing.T) {
 	c := newCluster(t)
 	agent := c.a.agent
-	stop := agent.stop
-	agent.stop = func() {
-		if agent.alive.Err() == nil {
+	stop := agent.daemon.Stop
+	agent.daemon.Stop = func() {
+		if agent.daemon.Alive.Err() == nil {
 			t.Error("told to stop before it is dead")
 		}
 		stop()

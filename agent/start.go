@@ -1,20 +1,32 @@
 package agent
 
 import (
-	"crypto/tls"
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
-	"strconv"
 
+	"google.golang.org/grpc"
+
+	"github.com/pagurus-project/pagurus/agent/internal/inventory"
+	"github.com/pagurus-project/pagurus/agent/internal/journal"
+	"github.com/pagurus-project/pagurus/agent/internal/network"
+	"github.com/pagurus-project/pagurus/agent/internal/rpc"
+	"github.com/pagurus-project/pagurus/agent/internal/session"
+	"github.com/pagurus-project/pagurus/agent/internal/transport"
+	"github.com/pagurus-project/pagurus/agent/internal/uplink"
 	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/cluster/member"
+	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
-// Start makes an agent on this host, takes up what its predecessor has left, and returns
-// when it answers orders.
+// maxCalls bounds the concurrent calls on one connection of a coordinator.
+const maxCalls = 1024
+
+// Start creates an agent on this host, recovers the sessions of its predecessor, and returns once it accepts commands.
 func Start(c Config) (*Agent, error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
@@ -30,75 +42,70 @@ func Start(c Config) (*Agent, error) {
 }
 
 func (a *Agent) start() error {
-	c := &a.config
+	c, d := &a.config, a.daemon
 	for _, credentials := range []*trust.Credentials{c.Credentials, c.Operator} {
 		if credentials != nil {
-			credentials.OnChange(logline.Certificate(a.logger))
+			credentials.OnChange(logline.Certificate(d.Log))
 		}
 	}
-	// The journal comes first: its lock shows that no other agent has its
-	// hands on the same processes.
-	j, err := openJournal(c.StateDir)
+	// The journal comes first: its lock proves that no other agent works on the same processes.
+	j, unlock, err := journal.Open(c.StateDir)
 	if err != nil {
 		return err
 	}
-	entries, err := a.open(j)
+	d.Closers.Push("journal", unlock)
+	recovered, err := a.open(j)
 	if err != nil {
 		return err
 	}
 
-	// Every port is taken before gossip tells anybody of it.
-	orders, err := a.listen("gRPC", c.GRPCPort)
-	if err != nil {
+	// The ports are bound before gossip advertises them.
+	commands, err1 := a.listen("gRPC", c.GRPCPort)
+	pages, err2 := a.listen("pages", c.PagePort)
+	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
-	pages, err := a.listen("pages", c.PagePort)
-	if err != nil {
-		return err
-	}
-	a.group, err = member.Join(a.alive, member.Config{
+	a.group, err = member.Join(d.Alive, member.Config{
 		Name: c.Host, Role: trust.RoleAgent, Bind: netip.AddrPortFrom(c.Advertise, c.GossipPort),
-		Seeds: c.Join, Known: a.savedSeeds(), Key: c.Key, Credentials: c.Credentials, Logger: a.logger,
-		Meta: member.Meta{GRPC: orders.Addr().String(), Version: c.Version},
+		Seeds: c.Join, Known: uplink.SavedSeeds(c.SeedsFile), Key: c.Key, Credentials: c.Credentials, Logger: d.Log,
+		Meta: member.Meta{GRPC: commands.Addr().String(), Version: c.Version},
 	})
 	if err != nil {
 		return err
 	}
-	a.closeLast("gossip", a.group.Close)
-	a.coordinators = &coordinators{
-		credentials: c.Credentials, group: a.group, patience: a.timing.Report, open: map[string]link{},
-	}
-	a.closeLast("connections", a.coordinators.close)
-	a.running.Go(a.stayConnected)
-	a.running.Go(a.keepCertificates)
+	d.Closers.Push("gossip", a.group.Close)
+	a.uplink = uplink.Start(d, a.group, uplink.Config{Credentials: c.Credentials, Renew: c.Renew, SeedsFile: c.SeedsFile})
 
-	if a.addresses.known.Index == 0 { // as after a boot
-		a.logger.Info("no service address is configured until a coordinator confirms that this host owns it; see migratectl address wait")
+	if !a.addresses.Confirmed() {
+		d.Log.Info("no service address is configured until a coordinator confirms that this host owns it; see migratectl address wait")
 	}
-	if a.managesHostNetwork() {
-		a.keepNetwork()
+	deps := session.Dependencies{
+		Ask: a.uplink.Ask, Dial: transport.Dialer{Credentials: c.Credentials, Timeout: d.Timing.Greeting}.Dial, PageAddress: pages.Addr().String(),
+		QuickCheck: func(pid int, busy string) (Inspection, bool) { return inventory.QuickCheck(c.Host, pid, busy) },
 	}
-	around := Surroundings{Ask: a.coordinators.ask, Dial: a.dialPages, PageAddress: pages.Addr().String(), Glance: a.glance}
-	if err := a.begin(around, entries); err != nil {
+	if _, real := c.Guests.(network.HostGuests); real {
+		a.service.Network = &network.Host{Daemon: d, Group: a.group, Advertise: c.Advertise, PageAddress: deps.PageAddress, Dial: deps.Dial}
+		a.service.Network.Maintain()
+	}
+	if err := a.sessions.Resume(deps, a.addresses); err != nil {
 		return err
 	}
-	a.servePages(pages)
-	a.serveOrders(orders)
-	if err := a.serveSockets(); err != nil {
+	transport.Serve(d, pages, c.Credentials, a.Greet)
+	a.serveCommands(commands)
+	if err := a.uplink.ServeSockets(c.Sockets, cmp.Or(c.Operator, c.Credentials)); err != nil {
 		return err
 	}
-	a.logger.Info("serving", keyAddress, orders.Addr().String(), "pages", around.PageAddress, "recovered", len(entries))
+	d.Log.Info("serving", logline.KeyAddress, commands.Addr().String(), "pages", deps.PageAddress, "recovered", recovered)
 	return nil
 }
 
-// listen takes a port on this host's address.
+// listen binds a port at this host's address.
 func (a *Agent) listen(what string, port uint16) (net.Listener, error) {
-	address := net.JoinHostPort(a.config.Advertise.String(), strconv.Itoa(int(port)))
-	l, err := net.Listen("tcp", address)
+	l, err := net.Listen("tcp", netip.AddrPortFrom(a.config.Advertise, port).String())
 	if err != nil {
 		return nil, fmt.Errorf("listening for %s: %w", what, err)
 	}
-	a.closeLast(what+" listener", func() error {
+	a.daemon.Closers.Push(what+" listener", func() error {
 		if err := l.Close(); !errors.Is(err, net.ErrClosed) {
 			return err
 		}
@@ -107,31 +114,39 @@ func (a *Agent) listen(what string, port uint16) (net.Listener, error) {
 	return l, nil
 }
 
-// gate lets those in who prove who they are.
-func (a *Agent) gate(what string, l net.Listener, config *tls.Config) net.Listener {
-	gate := a.config.Credentials.NewGate(l, config, logline.Refused(a.logger, what))
-	a.closeLast(what, gate.Close)
-	return gate
+// serveCommands serves gRPC to coordinators.
+func (a *Agent) serveCommands(l net.Listener) {
+	d, credentials := a.daemon, a.config.Credentials
+	gate := credentials.NewGate(l, migratev1.ServerTLS(credentials.Server(trust.AllowRoles(trust.RoleCoordinator))), logline.Refused(d.Log, "gRPC"))
+	d.Closers.Push("gRPC gate", gate.Close)
+	server := migratev1.NewServer(maxCalls,
+		grpc.MaxRecvMsgSize(migratev1.MaxMessageBytes),
+		grpc.WaitForHandlers(true), // none acts after Close
+		grpc.UnaryInterceptor(func(ctx context.Context, req any, call *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+			if call.FullMethod == migratev1.Agent_Reserve_FullMethodName || call.FullMethod == migratev1.Agent_Start_FullMethodName {
+				a.uplink.PreferCaller(ctx)
+			}
+			return handle(ctx, req)
+		}),
+	)
+	migratev1.RegisterAgentServer(server, a.service)
+	if a.service.Network != nil {
+		migratev1.RegisterNetworkServer(server, rpc.NetworkService{Host: a.service.Network})
+	}
+	a.group.Register(server)
+	d.Closers.Push("gRPC", func() error { server.Stop(); return nil })
+	d.Tasks.Go(func() {
+		if err := server.Serve(gate); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
+			d.Log.Error("gRPC server failed", logline.KeyError, err)
+		}
+	})
 }
 
-// GRPCAddress is where orders are taken.
+// GRPCAddress is where the agent accepts commands.
 func (a *Agent) GRPCAddress() string {
 	m, _ := a.group.Member(trust.RoleAgent, a.config.Host)
 	return m.Meta.GRPC
 }
 
-// GossipAddress is what others may join.
+// GossipAddress is where other members can join.
 func (a *Agent) GossipAddress() string { return a.group.Address().String() }
-
-// stayConnected keeps connections to the coordinators that gossip knows.
-func (a *Agent) stayConnected() {
-	for {
-		changed := a.group.Changed()
-		a.coordinators.warm()
-		select {
-		case <-changed:
-		case <-a.alive.Done():
-			return
-		}
-	}
-}

@@ -40,6 +40,14 @@ func Gone(err error) bool {
 	return errors.Is(err, ErrGone) || errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH)
 }
 
+// UnlessGone returns nil for an error that [Gone] reports, and otherwise the error.
+func UnlessGone(err error) error {
+	if Gone(err) {
+		return nil
+	}
+	return err
+}
+
 // get reads what is at a path, and tells a process that is gone from one without a file of that name.
 func get[T any](path, name string, by func(path string) (T, error)) (T, error) {
 	v, err := by(path)

@@ -17,10 +17,13 @@ import (
 // timeout catches a systemd that hangs.
 const timeout = time.Minute
 
+// RunDir holds the units and drop-ins that last until the next boot. Tests replace it.
+var RunDir = "/run/systemd/system"
+
 // Booted reports whether systemd manages this host; see sd_booted(3). It is true in case of doubt, so that the
 // query that follows fails instead of being skipped.
 func Booted() bool {
-	_, err := os.Lstat("/run/systemd/system")
+	_, err := os.Lstat(RunDir)
 	return !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR)
 }
 

@@ -1,13 +1,15 @@
-// Package workload talks to the managers of containers and systemd units: runc, Podman, Docker, containerd and systemd.
+// Package workload implements the engine contract for a whole host: containers and systemd units run in a
+// worker, and plain process trees in the agent.
 //
-// On the source, [Host.Describe] reads a workload's configuration and [Host.Remove] has its manager remove the frozen
-// copy. On the destination, [Host.Start] has the manager start the workload with a placeholder in place of its
-// program, so that the entry point never runs. The manager builds the namespaces, mounts and cgroup, and the engine
-// then restores into them. [Host.Finish] gives the manager full control after the commit.
+// A workload is a [sandbox.Sandbox] of members, each of which belongs to a [sandbox.Manager]. On the source, the manager
+// describes a member and later removes its frozen copy. On the destination, it starts the member with a placeholder
+// in place of its program, so that the entry point never runs. The manager builds the namespaces, mounts and cgroup,
+// and the engine restores into them. After the commit, the manager gets full control.
 //
-// Container managers call runc through a wrapper script (gate.go), which changes only the one start that
-// a migration expects. Units get a drop-in under /run for the duration of the migration.
+//	sandbox                            the types and interfaces
+//	docker, podman, containerd, runc   container managers; container has what they share, oci the runtime's side
+//	systemd                            the manager of services
+//	command                            runs the managers' programs
 //
-// The package never stops or traces a process. Its functions may be called from any goroutine, but
-// for one [Instance] one at a time.
+// [NewManagers] is the only place that names a manager. No manager command runs during the freeze.
 package workload

@@ -1,6 +1,8 @@
 package workload
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -12,6 +14,9 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
+	"github.com/pagurus-project/pagurus/agent/internal/inventory/survey"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/internal/dump"
 	"github.com/pagurus-project/pagurus/internal/firewall"
 	"github.com/pagurus-project/pagurus/internal/osthread"
@@ -19,10 +24,11 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
-// InNetwork calls f on a thread in the network namespace of a process.
-func InNetwork(pid int, f func() error) error {
+// inNetwork calls f on a thread in the network namespace of a process.
+func inNetwork(pid int, f func() error) error {
 	namespace, err := os.Open(procfs.Process{PID: pid}.Path("ns/net"))
 	if err != nil {
 		return err
@@ -36,11 +42,11 @@ func InNetwork(pid int, f func() error) error {
 	})
 }
 
-// NetworkOf describes the network namespace of a process. It returns nil if there is only a loopback device.
-func NetworkOf(pid int) (*image.WorkloadNetwork, error) {
+// networkOf describes the network namespace of a process. It returns nil if there is only a loopback device.
+func networkOf(pid int) (*image.WorkloadNetwork, error) {
 	var addresses []netlink.Addr
 	var routes []netlink.Route
-	err := InNetwork(pid, func() (err error) {
+	err := inNetwork(pid, func() (err error) {
 		if addresses, err = dump.Addresses(unix.AF_UNSPEC); err == nil {
 			routes, err = netlink.RouteList(nil, unix.AF_INET)
 		}
@@ -55,7 +61,7 @@ func NetworkOf(pid int) (*image.WorkloadNetwork, error) {
 		switch p, _ := netip.ParsePrefix(a.IPNet.String()); {
 		case !p.Addr().IsGlobalUnicast():
 		case p.Addr().Is6():
-			return nil, refusef("use an IPv4 network or the host's network", "the container has the IPv6 address %v, which is not supported", p.Addr())
+			return nil, sandbox.Refusef("use an IPv4 network or the host's network", "the container has the IPv6 address %v, which is not supported", p.Addr())
 		case a.LinkIndex == loopbackIndex:
 			retained = append(retained, p)
 		default:
@@ -66,7 +72,7 @@ func NetworkOf(pid int) (*image.WorkloadNetwork, error) {
 		return nil, nil
 	}
 	if len(own) > 1 {
-		return nil, refusef("connect it to one network only", "the container has several addresses: %v", own)
+		return nil, sandbox.Refusef("connect it to one network only", "the container has several addresses: %v", own)
 	}
 	host, err := hostnet.LocalAddresses()
 	// The host routes for a bridge of its own, unless that bridge is the network by which other hosts reach it.
@@ -77,24 +83,79 @@ func NetworkOf(pid int) (*image.WorkloadNetwork, error) {
 	return &image.WorkloadNetwork{Addresses: append(own, retained...), Shared: !routed || own[0].Contains(hostnet.Advertised())}, err
 }
 
-func (d *Description) describeNetwork(pid int) (err error) {
-	if !d.Workload.Has("net") {
+// describeNetwork fills in the network of a sandbox on the source.
+func describeNetwork(s *sandbox.Sandbox, pid int) (err error) {
+	if !s.Has("net") {
 		return nil
 	}
-	if d.Workload.Network, err = NetworkOf(pid); err != nil || d.Workload.Network == nil {
+	if s.Network, err = networkOf(pid); err != nil || s.Network == nil {
 		return err
 	}
-	n := d.Workload.Network
-	switch {
-	case d.Instance.Manager != Podman && d.Instance.Manager != Docker:
-		return refusef("use the host's network, Podman or Docker", "%s has the address %v, which %s cannot assign on the destination", d.Instance.Name, n.Addresses[0].Addr(), d.Instance.Manager)
-	case n.Shared:
-		d.Warnings = append(d.Warnings, migrate.Findingf(migrate.CodeRecreated, "no action needed", "the container keeps the address %v and gets a new MAC address", n.Addresses[0].Addr()))
+	switch m, address := s.Main(), s.Network.Addresses[0].Addr(); {
+	case !m.Addressable:
+		return sandbox.Refusef("use the host's network, Podman or Docker", "%s has the address %v, which %s cannot assign on the destination", m.Name, address, m.Manager)
+	case s.Network.Shared:
+		m.Warn(migrate.CodeRecreated, "no action needed", "the container keeps the address %v and gets a new MAC address", address)
 	default:
-		d.Warnings = append(d.Warnings, migrate.Findingf(migrate.CodeRecreated, "have clients use a published port at a service address (--with-address)",
-			"the container gets an address on the destination's bridge; its connections keep %v", n.Addresses[0].Addr()))
+		m.Warn(migrate.CodeRecreated, "have clients use a published port at a service address (--with-address)",
+			"the container gets an address on the destination's bridge; its connections keep %v", address)
 	}
 	return nil
+}
+
+// joinNetwork keeps a started container silent, and returns its network on this host.
+func joinNetwork(migration string, inventory *image.Image, placeholder int) (*image.WorkloadNetwork, error) {
+	if err := inNetwork(placeholder, worker.Mute); err != nil {
+		return nil, err
+	}
+	here, err := networkOf(placeholder)
+	if err := errors.Join(err, allowARP(migration)); err != nil {
+		return nil, err
+	}
+	there := inventory.Workload.Network
+	if here == nil || here.Shared != there.Shared || there.Shared && here.Addresses[0] != there.Addresses[0] {
+		return nil, sandbox.Refusef("define the network alike on both hosts",
+			"the container's network on the destination is not of the same kind as the one that gives it %v on the source", there.Addresses[0])
+	}
+	here.Addresses = worker.AddressesHere(inventory, here.Addresses[0])
+	if err := worker.Renumber(new(*inventory), here.Addresses); err != nil {
+		return nil, &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeAddressMissing, "have the program listen on all addresses, or use a macvlan network", "%v", err)}
+	}
+	return here, nil
+}
+
+// addressesLeftBehind warns of the service addresses that stay although they lead to a published port of a container.
+func (m *Managers) addressesLeftBehind(ctx context.Context, found *sandbox.Found, service, along []netip.Prefix) (warnings []migrate.Finding, err error) {
+	var staying []netip.Addr
+	for _, p := range service {
+		if !slices.Contains(along, p) {
+			staying = append(staying, p.Addr())
+		}
+	}
+	if len(staying) == 0 || found.Prefix != migrate.ContainerPrefix {
+		return nil, nil
+	}
+	init, _, err := survey.Read(found.PID)
+	if err != nil {
+		return nil, err
+	}
+	init.Workload = found.Label()
+	monitor, _, err := survey.Read(init.PPID)
+	if err != nil {
+		return nil, err
+	}
+	list, err := survey.Classify([]migrate.Process{monitor, init})
+	if err != nil {
+		return nil, err
+	}
+	uses, err := m.AddressUses(ctx, list, staying)
+	for _, a := range staying {
+		if uses[init.PID][a] >= migratev1.Evidence_EVIDENCE_WILDCARD {
+			warnings = append(warnings, migrate.Findingf(migrate.CodeAddressStays, fmt.Sprintf("if clients reach this container at that address, add --with-address %v", a),
+				"the container has a published port, but service address %v is not migrated", a))
+		}
+	}
+	return warnings, err
 }
 
 func arpGuard(migration string) *nftables.Table {
@@ -127,5 +188,5 @@ func suppressARP(migration string, a netip.Addr) error {
 	return nil
 }
 
-// AllowARP ends the suppression that Start began. Call it once the container itself ignores ARP.
-func AllowARP(migration string) error { return firewall.Remove(arpGuard(migration)) }
+// allowARP undoes suppressARP. Call it once the container itself ignores ARP.
+func allowARP(migration string) error { return firewall.Remove(arpGuard(migration)) }

@@ -1,0 +1,69 @@
+package session
+
+import (
+	"encoding/json"
+	"io/fs"
+	"os"
+	"path"
+	"testing"
+
+	"github.com/pagurus-project/pagurus/agent/internal/engine"
+	"github.com/pagurus-project/pagurus/agent/internal/journal"
+	"github.com/pagurus-project/pagurus/internal/compat"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/source"
+	"github.com/pagurus-project/pagurus/migrate/target"
+)
+
+// An upgraded agent reads everything that a release recorded about a migration in progress.
+func TestReleasedJournal(t *testing.T) {
+	compat.ForEachRelease(t, func(t *testing.T, r compat.Release) {
+		for _, name := range r.Match(t, "journal/*/migrations/*.json") {
+			e := readReleasedEntry(t, r, name)
+			if e.Side == migrate.SideSource {
+				e.Plan = reencodePlan[source.Plan](t, e.Plan)
+			} else {
+				e.Plan = reencodePlan[target.Plan](t, e.Plan)
+			}
+			compat.Preserved(t, name, r.File(t, name), e)
+		}
+	})
+}
+
+// readReleasedEntry opens a copy of the journal that holds an entry, as if the host had not rebooted since.
+func readReleasedEntry(t *testing.T, r compat.Release, name string) entry {
+	t.Helper()
+	dir := t.TempDir()
+	files, err := fs.Sub(r, path.Dir(path.Dir(name)))
+	if err == nil {
+		err = os.CopyFS(dir, files)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	j, unlock, err := journal.Open(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unlock()
+	if err := json.Unmarshal(r.File(t, name), &struct{ Boot *string }{&j.Boot}); err != nil {
+		t.Fatal(err)
+	}
+	entries, err := readEntries(j)
+	if err != nil || len(entries) != 1 {
+		t.Fatalf("%s: read %d entries, error %v", name, len(entries), err)
+	}
+	return entries[0]
+}
+
+func reencodePlan[P any](t *testing.T, stored json.RawMessage) json.RawMessage {
+	t.Helper()
+	plan, err := engine.DecodePlan[P](stored)
+	if err == nil {
+		stored, err = json.Marshal(plan)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return stored
+}

@@ -1,0 +1,106 @@
+package oci
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/internal/atomicfile"
+	"github.com/pagurus-project/pagurus/internal/procfs"
+)
+
+// A gate is a directory, named after a container's ID, that exists from before its start until the commit.
+// While it exists, the wrapper passes the container's runc commands to [Gate]:
+//
+//	create   runs once, with the placeholder and the agent's capabilities; a restart is refused
+//	exec     waits for the commit, and fails after an abort
+//
+// Gates survive a reboot, so that a restart policy cannot start an unfinished container.
+
+// GateCommand is the first argument with which the wrapper calls the agent's program.
+const GateCommand = "runc-gate"
+
+// Gates are the gates of a host.
+type Gates struct{ Host *sandbox.Host }
+
+// Wrapper is the path of the script that container managers use in place of runc.
+func (g Gates) Wrapper() string { return filepath.Join(g.Host.Dir, "runc") }
+
+// Dir is the gate of a container.
+func (g Gates) Dir(id string) string { return filepath.Join(g.Host.Dir, "gates", id) }
+
+// Install writes the wrapper. Without a gate it only calls runc, so containers keep working after Pagurus is removed.
+func (g Gates) Install() error {
+	runc, err := command.LookPath(Default.Program())
+	if err != nil {
+		return err
+	}
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	self, _ = procfs.CutDeleted(self)
+	quote := func(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }
+	script := fmt.Sprintf(`#!/bin/sh
+# Written by migrate-agent. Containers that have migrated to this host need this file.
+for id; do :; done
+[ -n "$id" ] && [ -e %[1]s/"$id"/%[5]s ] && exec %[2]s %[3]s %[1]s/"$id" %[4]s "$@"
+exec %[4]s "$@"
+`, quote(g.Dir("")), quote(self), GateCommand, quote(runc), closedMarker)
+	if old, _ := os.ReadFile(g.Wrapper()); string(old) == script {
+		return nil
+	}
+	if err := os.MkdirAll(g.Dir(""), 0o700); err != nil {
+		return err
+	}
+	return atomicfile.Write(g.Wrapper(), []byte(script), 0o700)
+}
+
+// closedMarker is the file that makes a directory a gate.
+const closedMarker = "closed"
+
+// abortedMarker is in the gate of a container that is being removed.
+const abortedMarker = "aborted"
+
+// lentFile lists the agent's capabilities in a gate. The runtime may have more, which the restore would not drop.
+const lentFile = "capabilities"
+
+// Close journals the container's ID and creates its gate.
+func (g Gates) Close(s sandbox.Start, id string) error {
+	if !sandbox.ValidName(id) {
+		return fmt.Errorf("%s returned the invalid container ID %q", s.Manager, id)
+	}
+	s.ID = id
+	if err := errors.Join(s.Save(), g.Install(), os.RemoveAll(g.Dir(id)), os.MkdirAll(g.Dir(id), 0o700)); err != nil {
+		return err
+	}
+	if err := os.WriteFile(filepath.Join(g.Dir(id), lentFile), []byte(strings.Join(boundingSet(), " ")), 0o600); err != nil {
+		return err
+	}
+	return atomicfile.Write(filepath.Join(g.Dir(id), closedMarker), []byte(s.Migration), 0o600)
+}
+
+// Has reports whether the instance's migration has a gate for it.
+func (g Gates) Has(in *sandbox.Instance) bool {
+	owner, err := os.ReadFile(filepath.Join(g.Dir(in.ID), closedMarker))
+	return in.ID != "" && err == nil && string(owner) == in.Migration
+}
+
+// Abort makes waiting exec commands fail. Podman cannot remove a container while one waits.
+func (g Gates) Abort(in *sandbox.Instance) {
+	if g.Has(in) {
+		_ = os.WriteFile(filepath.Join(g.Dir(in.ID), abortedMarker), nil, 0o600) // a full disk must not prevent the removal
+	}
+}
+
+// Open removes the gate of an instance, if it has one.
+func (g Gates) Open(in *sandbox.Instance) error {
+	if !g.Has(in) {
+		return nil
+	}
+	return os.RemoveAll(g.Dir(in.ID))
+}

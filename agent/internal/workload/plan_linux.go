@@ -1,0 +1,91 @@
+package workload
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
+	"github.com/pagurus-project/pagurus/agent/internal/network/nat"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+)
+
+// A plan is the agent's own part of a workload's undo journal. It is a stored format, and describes a sandbox of one member.
+type plan struct {
+	Instance *sandbox.Instance `json:"instance"`
+	View     worker.View       `json:"view"`
+	// Network lacks the NAT entries. On the destination it has this host's addresses.
+	Network *image.WorkloadNetwork `json:"network,omitempty"`
+	NAT     nat.State              `json:"nat,omitzero"`
+}
+
+// storedPlan is what a session journals. Managed is nil in the plan of a plain tree.
+type storedPlan struct {
+	Managed *plan           `json:"managed"`
+	Engine  json.RawMessage `json:"engine"`
+}
+
+// A migration is what both sides of a workload's migration have in common.
+type migration struct {
+	managers *Managers
+	sandbox  *sandbox.Sandbox
+	store    func(json.RawMessage) error
+
+	mu         sync.Mutex
+	plan       plan
+	enginePlan json.RawMessage
+}
+
+// recover fills in a migration from the journal.
+func (m *migration) recover(managers *Managers, stored storedPlan, store func(json.RawMessage) error) {
+	p := stored.Managed
+	m.managers, m.store, m.plan, m.enginePlan = managers, store, *p, stored.Engine
+	m.sandbox = &sandbox.Sandbox{Namespaces: p.View.Namespaces, Network: p.Network, Members: []*sandbox.Member{{Instance: p.Instance}}}
+}
+
+// update changes the plan and saves it.
+func (m *migration) update(change func() error) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err := change(); err != nil {
+		return err
+	}
+	return m.saveLocked()
+}
+
+func (m *migration) save() error { return m.update(func() error { return nil }) }
+
+// saveEngine is the worker's Save.
+func (m *migration) saveEngine(p json.RawMessage) error {
+	return m.update(func() error { m.enginePlan = p; return nil })
+}
+
+// saveLocked does not marshal a storedPlan, which would scan the engine's plan again during the freeze.
+func (m *migration) saveLocked() error {
+	own, err := json.Marshal(m.plan)
+	if err != nil {
+		return fmt.Errorf("encoding the undo journal: %w", err)
+	}
+	if m.enginePlan == nil {
+		return m.store(fmt.Appendf(nil, `{"managed":%s}`, own))
+	}
+	return m.store(fmt.Appendf(nil, `{"managed":%s,"engine":%s}`, own, m.enginePlan))
+}
+
+func (m *migration) records() string {
+	return m.managers.records(m.plan.Instance.Manager, m.plan.Instance.Name)
+}
+
+// engineOptions adapts the options to a workload, which always carries the files that the destination lacks.
+func engineOptions(o migrate.Options, w *image.Workload) migrate.Options {
+	o.CarryFiles = cmp.Or(o.CarryFiles, migrate.CarryMissing)
+	o.CarryDirectories, o.CarryLimits, o.PIDs = slices.Concat(w.Carried, o.CarryDirectories), false, migrate.PIDsHost
+	if w.Container() {
+		o.PIDs = migrate.PIDsPrivate
+	}
+	return o
+}

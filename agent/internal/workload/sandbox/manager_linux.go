@@ -1,0 +1,106 @@
+package sandbox
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+
+	"github.com/pagurus-project/pagurus/agent/internal/inventory/survey"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// A Host is where managers keep their files and run their commands.
+type Host struct {
+	Dir   string // survives reboots
+	Group string // cgroup for the managers' commands, whose children must outlive the agent
+}
+
+// A Manager adapts one container manager, or systemd. Its methods return a [*Refusal] for what they do not support, and
+// never stop or trace a process. Any goroutine may call them, but one at a time for an Instance.
+type Manager interface {
+	// Name is stored in images and journals.
+	Name() string
+	// Describe fills in a running member on the source. The sandbox has only its namespaces yet.
+	Describe(ctx context.Context, f *Found, o migrate.Options, s *Sandbox, m *Member) error
+	// Check finds out whether the member could start on this host, and sets Created. It changes nothing else.
+	Check(ctx context.Context, in *Instance) error
+	// Start starts a checked member with a placeholder, and returns the PID of that. After an error, Remove is called.
+	Start(ctx context.Context, s Start) (int, error)
+	// Verify proves that Start has created the member's layers. The engine overwrites them before the commit.
+	Verify(ctx context.Context, s *Sandbox, m *Member) error
+	// HandOver makes the root of the skeleton the member's main process.
+	HandOver(ctx context.Context, m *Member, root int) error
+	// Finish gives the manager full control after the commit. It may be repeated.
+	Finish(ctx context.Context, in *Instance) error
+	// Remove kills and removes the member without running its stop commands. It may be repeated.
+	Remove(ctx context.Context, in *Instance) error
+}
+
+// A Start is a request to start a placeholder.
+type Start struct {
+	*Instance
+	Address netip.Addr   // that the member must get; may be invalid
+	Save    func() error // journals the Instance
+}
+
+// A Finder recognizes the processes of one kind of workload. Select and Owner return nil if there is no such workload.
+type Finder interface {
+	// Mains returns the workloads whose main processes are in a list.
+	Mains(ctx context.Context, list []migrate.Process) ([]*Found, error)
+	// Select returns the workload that a migration of a process takes. patterns are as in migrate.Options.Workloads.
+	Select(ctx context.Context, pid int, patterns []string) (*Found, error)
+	// Owner returns the workload that a process is part of, if that could migrate.
+	Owner(ctx context.Context, pid int) (*Found, error)
+}
+
+// Found is the main process of a workload.
+type Found struct {
+	PID               int
+	Prefix            string // migrate.ContainerPrefix or migrate.UnitPrefix
+	Manager, Name, ID string
+
+	// Only a container has these.
+	Supervisor int      // conmon or containerd's shim; may be 0
+	Arguments  []string // of its parent; at least one
+	Bundle     string
+}
+
+// Label returns the workload's name as in migrate.Process.
+func (f *Found) Label() string { return f.Prefix + f.Name }
+
+// A Booter is a Manager that can start workloads at boot.
+type Booter interface {
+	Prefix() string // as in Found
+	BootStarts(ctx context.Context, names []string) ([]BootStart, error)
+}
+
+// A BootStart is a workload that the next boot would start. Remedy is a shell command.
+type BootStart struct{ Workload, Reason, Remedy string }
+
+// A Publisher is a Manager whose published ports are not sockets of the container's supervisor.
+type Publisher interface {
+	PublishedPorts(ctx context.Context, f *Found) ([]survey.Port, error)
+}
+
+// A Declarer is a Manager whose configuration names directories. It returns them by main PID.
+type Declarer interface {
+	DeclaredDirectories(ctx context.Context, list []migrate.Process) (map[int][]string, error)
+}
+
+// A Refusal is a blocker.
+type Refusal struct{ migrate.Finding }
+
+func (r *Refusal) Error() string { return r.String() }
+
+// Refusef returns a Refusal with the code for workloads.
+func Refusef(hint, format string, args ...any) error {
+	return &Refusal{migrate.Findingf(migrate.CodeWorkload, hint, format, args...)}
+}
+
+// Blocker turns any error of a manager into a finding.
+func Blocker(err error) migrate.Finding {
+	if r, ok := errors.AsType[*Refusal](err); ok {
+		return r.Finding
+	}
+	return migrate.Findingf(migrate.CodeWorkload, "check that the container runtime or systemd works on that host, and try again", "%s", migrate.Clip(err.Error(), 1000))
+}

@@ -1,0 +1,178 @@
+// Package sandbox defines a workload, and the interfaces of the programs that manage one.
+//
+// A [Sandbox] owns the namespaces that its members share, and their network. A [Member] is a container or unit
+// with its own mounts, cgroup and manager. A lone container or unit is a sandbox of one member.
+// The types are plain data, for one goroutine at a time.
+package sandbox
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+)
+
+// A Sandbox is a set of members that migrate in one freeze and one commit.
+type Sandbox struct {
+	Namespaces []string               // that it does not share with the host, as named in /proc/PID/ns
+	Network    *image.WorkloadNetwork // nil unless it has a network namespace with an address
+	Members    []*Member
+}
+
+// A Member is one container or unit. Paths are as it sees them, except for Upper.
+type Member struct {
+	*Instance
+	Mounts, Layers, Carried []string // as in image.Workload
+
+	// The source's manager sets the following fields.
+	Upper       string      // the upper directory of its root file system
+	Streams     [][2]uint64 // device and inode numbers of the manager's standard streams
+	Addressable bool        // the manager can give it an address on the destination
+	Warnings    []migrate.Finding
+	// Review returns further warnings once the inventory is known. It may be nil.
+	Review func(inventory *image.Image, service []netip.Prefix) []migrate.Finding
+
+	Placeholder int // on the destination, once it is started
+}
+
+// An Instance identifies a member on one host. It is a stored format, in the agent's journal.
+type Instance struct {
+	Manager string          `json:"manager"`
+	Name    string          `json:"name"`
+	ID      string          `json:"id,omitempty"` // the manager's, once it is known
+	Spec    json.RawMessage `json:"spec"`         // the manager's configuration
+	// Migration is set on the destination. Remove then touches only what that migration created.
+	Migration string `json:"migration,omitempty"`
+	// Created are the volumes that did not exist before.
+	Created []Volume `json:"created,omitempty"`
+}
+
+// A Volume is a named directory that the manager provides.
+type Volume struct {
+	Name string `json:"name"`
+	Path string `json:"path"` // in the container
+	// External says that the destination must have the volume already: it is read-only, or not local.
+	External bool `json:"external,omitempty"`
+}
+
+// Main returns the member whose process names the migration.
+func (s *Sandbox) Main() *Member { return s.Members[0] }
+
+// Has reports whether the sandbox has a namespace of its own.
+func (s *Sandbox) Has(namespace string) bool { return slices.Contains(s.Namespaces, namespace) }
+
+// Encode returns the form in which a sandbox travels in an image. That has room for one member.
+func (s *Sandbox) Encode() (image.Workload, error) {
+	m := s.Main()
+	if len(s.Members) > 1 {
+		return image.Workload{}, Refusef("migrate them separately", "%s and %s cannot migrate together", m.Name, s.Members[1].Name)
+	}
+	return image.Workload{
+		Manager: m.Manager, Name: m.Name, Spec: m.Spec, Namespaces: s.Namespaces, Network: s.Network, Mounts: m.Mounts, Layers: m.Layers, Carried: m.Carried,
+	}, nil
+}
+
+// Decode returns the sandbox that a migration would create from an inventory.
+func Decode(w *image.Workload, migration string) *Sandbox {
+	in := &Instance{Manager: w.Manager, Name: w.Name, Spec: w.Spec, Migration: migration}
+	return &Sandbox{w.Namespaces, w.Network, []*Member{{Instance: in, Mounts: w.Mounts, Layers: w.Layers, Carried: w.Carried}}}
+}
+
+// Warn adds a warning.
+func (m *Member) Warn(code migrate.Code, hint, format string, args ...any) {
+	m.Warnings = append(m.Warnings, migrate.Findingf(code, hint, format, args...))
+}
+
+// Fresh returns the carried directories whose content on the destination is of no value: new volumes, and tmpfs mounts.
+// It needs the field Volumes in the Spec of a manager that has volumes.
+func (m *Member) Fresh() []string {
+	spec, _ := SpecOf[struct{ Volumes []Volume }](m.Instance) // Check has decoded it
+	return slices.DeleteFunc(slices.Clone(m.Carried), func(path string) bool {
+		at := func(v Volume) bool { return v.Path == path }
+		return slices.ContainsFunc(spec.Volumes, at) && !slices.ContainsFunc(m.Created, at)
+	})
+}
+
+// SpecOf decodes a manager's configuration.
+func SpecOf[S any](in *Instance) (spec S, err error) {
+	if err := json.Unmarshal(in.Spec, &spec); err != nil {
+		return spec, fmt.Errorf("decoding the configuration of %s: %w", in.Name, err)
+	}
+	return spec, nil
+}
+
+// ValidName reports a name that every manager accepts, and that is safe as an argument and a file name.
+var ValidName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.:@+\\-]{0,254}$`).MatchString
+
+// NamespacesOf lists the namespaces that a process does not share with the agent, except for time.
+func NamespacesOf(pid int) (own []string, err error) {
+	for _, name := range []string{"cgroup", "ipc", "mnt", "net", "pid", "user", "uts"} {
+		theirs, err1 := procfs.Process{PID: pid}.Link("ns/" + name)
+		ours, err2 := os.Readlink("/proc/self/ns/" + name)
+		if err := errors.Join(err1, err2); err != nil {
+			return nil, err
+		}
+		if theirs != ours {
+			own = append(own, name)
+		}
+	}
+	return own, nil
+}
+
+// Compare makes sure that a member's placeholder has the namespaces and mounts that the source has.
+func (s *Sandbox) Compare(m *Member) error {
+	namespaces, err1 := NamespacesOf(m.Placeholder)
+	mounts, err2 := MountsOf(m.Placeholder)
+	if err := errors.Join(err1, err2); err != nil {
+		return fmt.Errorf("inspecting the placeholder process: %w", err)
+	}
+	if !slices.Equal(namespaces, s.Namespaces) {
+		return Refusef("configure both hosts alike; namespaces that the program has created itself are not supported",
+			"%s has the namespaces %v on the source, but gets %v on the destination", m.Name, s.Namespaces, namespaces)
+	}
+	for _, path := range m.Mounts {
+		if mounts.At(path) == nil {
+			return Refusef("unmount it, or configure both hosts alike", "%s has a mount at %s that %s does not create on the destination", m.Name, path, m.Manager)
+		}
+	}
+	return nil
+}
+
+// Mounts are the mounts of a process, and those of the host.
+type Mounts struct{ Own, Host []*procfs.Mount }
+
+// MountsOf reads both.
+func MountsOf(pid int) (Mounts, error) {
+	own, err1 := procfs.Process{PID: pid}.Mounts()
+	host, err2 := procfs.Mounts()
+	return Mounts{own, host}, errors.Join(err1, err2)
+}
+
+// At returns the process's uppermost mount at a path, or nil.
+func (all Mounts) At(path string) *procfs.Mount {
+	for _, m := range slices.Backward(all.Own) {
+		if m.Mountpoint == path {
+			return m
+		}
+	}
+	return nil
+}
+
+// PrivateTmpfs reports a tmpfs at a path that the host has not mounted, except at the paths that are allowed.
+func (all Mounts) PrivateTmpfs(path string, allowed func(hostPath string) bool) bool {
+	m := all.At(path)
+	return m != nil && m.FSType == "tmpfs" && !slices.ContainsFunc(all.Host, func(other *procfs.Mount) bool {
+		return other.Major == m.Major && other.Minor == m.Minor && !allowed(other.Mountpoint)
+	})
+}
+
+// Below reports whether a path is a directory or lies in it.
+func Below(dir, path string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
