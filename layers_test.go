@@ -108,7 +108,7 @@ var layers = []layer{
 	{"migrate/resource", engine},
 
 	{"migrate/internal/memory/addrset", []string{"migrate/image"}},
-	{"migrate/internal/process/supervisor", []string{"migrate/internal/kernel/lease"}},
+	{"migrate/internal/process/supervisor", []string{"migrate", "migrate/internal/kernel/lease"}},
 	{"migrate/internal/process/tracee", []string{"migrate/dirty", "migrate/image", "parasite"}},
 	{"migrate/internal/memory/uffd", []string{"migrate/image"}},
 	{"migrate/internal/memory/postcopy", []string{"migrate", "migrate/freezer", "migrate/image", "migrate/internal/memory/addrset", "migrate/internal/memory/uffd", "pageserver", "parasite"}},
@@ -126,11 +126,20 @@ var layers = []layer{
 	{"cluster/member/...", []string{"cluster/logline", "cluster/member", "proto/migrate/...", "trust"}},
 
 	// The daemons.
-	{"agent/...", []string{
-		"agent/...", "cluster/logline", "cluster/member", "doctor", "migrate/...", "pageserver", "parasite",
-		"proto/migrate/...", "tcprepair", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "trust",
-	}},
-	{"coordinator/api", []string{"migrate", "trust"}},                                                      // what a client needs: no raft, no gRPC
+	{"agent/internal/engine", agentParts()},
+	{"agent/internal/engine/...", agentParts("engine", "engine/local")},
+	{"agent/internal/session", agentParts("daemon", "engine", "journal", "network")}, // no implementation of the engine
+	{"agent/internal/network/...", agentParts("daemon", "journal", "network/...")},
+	{"agent/internal/inventory/survey", agentParts()},
+	{"agent/internal/inventory", agentParts("engine", "inventory/survey", "workload")},
+	{"agent/internal/rpc", agentParts("engine", "inventory", "network", "session")},
+	{"agent/internal/workload", agentParts("engine/...", "inventory/survey", "network/nat", "workload/...")},
+	// Only package workload imports a container manager. Container managers ask systemd about their supervisors.
+	{"agent/internal/workload/...", agentParts("inventory/survey", "workload/command", "workload/container", "workload/oci", "workload/sandbox", "workload/systemd")},
+	{"agent/internal/...", agentParts("daemon")},
+	{"agent", append(agentParts("..."), "doctor")},
+	{"agent/...", agentParts()},
+	{"coordinator/api", []string{"migrate", "trust"}}, // what a client needs: no raft, no gRPC
 	{"coordinator/clustertest/agenttest", []string{"migrate", "migrate/checkpoint", "proto/...", "trust"}}, // an agent's twin
 	{"coordinator/...", []string{"cluster/...", "coordinator/...", "migrate", "migrate/checkpoint", "proto/...", "trust"}},
 	{"cmd/migrate-agent", []string{"agent", "cmd/internal/...", "cluster/logline", "doctor", "migrate/...", "trust"}},
@@ -154,6 +163,18 @@ func kinds(names ...string) []string {
 	}
 	for _, name := range names {
 		may = append(may, "migrate/internal/"+name)
+	}
+	return may
+}
+
+// agentParts allows the named packages of agent/internal, and what all of the agent may import.
+func agentParts(names ...string) []string {
+	may := []string{
+		"agent/address", "agent/hook", "agent/internal/convert", "agent/load", "agent/relay", "agent/resumable", "cluster/logline", "cluster/member",
+		"migrate/...", "pageserver", "parasite", "proto/migrate/...", "tcprepair", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "trust",
+	}
+	for _, name := range names {
+		may = append(may, "agent/internal/"+name)
 	}
 	return may
 }

@@ -14,8 +14,8 @@ import (
 // Connections and addresses are told and taken as they are.
 func TestGuests(t *testing.T) {
 	h := newCluster(t).a
-	one := Connection{netip.MustParseAddrPort("10.0.0.1:80"), netip.MustParseAddrPort("10.0.0.9:1000")}
-	other := Connection{netip.MustParseAddrPort("[fd00::2]:80"), netip.MustParseAddrPort("[fd00::9]:1000")}
+	one := Connection{Local: netip.MustParseAddrPort("10.0.0.1:80"), Remote: netip.MustParseAddrPort("10.0.0.9:1000")}
+	other := Connection{Local: netip.MustParseAddrPort("[fd00::2]:80"), Remote: netip.MustParseAddrPort("[fd00::9]:1000")}
 	there := netip.MustParseAddr("10.0.0.2")
 	h.mu.Lock()
 	h.passed, h.guests = []PassedOn{{Migration: "moved", Connections: []Connection{one}, To: []netip.Addr{there}}}, []Connection{other}

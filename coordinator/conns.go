@@ -8,10 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
 	"github.com/pagurus-project/pagurus/cluster/member"
@@ -99,28 +96,9 @@ func (c *conns) to(id trust.Identity) (*grpc.ClientConn, error) {
 		d.conn.Close()
 		delete(c.open, id)
 	}
-	conn, err := grpc.NewClient("passthrough:///"+m.Meta.GRPC,
-		grpc.WithNoProxy(), // cluster traffic ignores HTTPS_PROXY
-		grpc.WithTransportCredentials(credentials.NewTLS(c.credentials.Client(trust.AllowOnly(id)))),
-		grpc.WithMaxHeaderListSize(migratev1.MaxAnswerHeaderBytes),
+	conn, err := m.Dial(c.credentials, grpc.WithMaxHeaderListSize(migratev1.MaxAnswerHeaderBytes),
 		// Inventories pass through here.
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(migratev1.MaxMessageBytes), grpc.ForceCodecV2(migratev1.Counting(migratev1.MaxAnswerParts))),
-		// A daemon that is back is to be noticed within a second, and a host
-		// that swallows packets is not to be waited for longer than preflight
-		// waits for it.
-		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
-			MinConnectTimeout: 5 * time.Second,
-		}),
-		// What a host has not acknowledged for so long breaks the connection:
-		// one that is back after a while would otherwise hear from us when TCP
-		// next tries, minutes later. The time between pings is no less than
-		// servers allow by default.
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 6 * time.Minute, Timeout: 10 * time.Second}),
-		// Between two migrations there may be hours, and the first order
-		// within a freeze must not have to connect.
-		grpc.WithIdleTimeout(0),
-	)
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(migratev1.MaxMessageBytes), grpc.ForceCodecV2(migratev1.Counting(migratev1.MaxAnswerParts))))
 	if err != nil {
 		return nil, fmt.Errorf("connecting to %s: %w", id, err)
 	}

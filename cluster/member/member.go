@@ -5,8 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"time"
 
 	"github.com/hashicorp/memberlist"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/keepalive"
 
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -100,3 +105,20 @@ func decode(n *memberlist.Node) (m Member, leaving bool, err error) {
 const KeyBytes = trust.GossipKeyBytes
 
 var errKey = errors.New("the gossip key must be 32 bytes long")
+
+// Dial returns a lasting gRPC connection to the member, which must prove its identity.
+func (m Member) Dial(own *trust.Credentials, options ...grpc.DialOption) (*grpc.ClientConn, error) {
+	return grpc.NewClient("passthrough:///"+m.Meta.GRPC, append(options,
+		grpc.WithNoProxy(), // cluster traffic ignores HTTPS_PROXY
+		grpc.WithTransportCredentials(credentials.NewTLS(own.Client(trust.AllowOnly(trust.Identity{Role: m.Role, Name: m.Name})))),
+		// A freeze may be waiting, so a daemon that is back must be noticed within a second.
+		grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+			MinConnectTimeout: 5 * time.Second,
+		}),
+		// Break the connection if data stays unacknowledged. Otherwise a call after an outage would wait minutes
+		// for TCP's next retransmission. The ping interval is no shorter than servers allow by default.
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 6 * time.Minute, Timeout: 10 * time.Second}),
+		grpc.WithIdleTimeout(0), // the first call in a freeze must not have to connect
+	)...)
+}

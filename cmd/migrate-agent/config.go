@@ -8,11 +8,9 @@ import (
 	"log/slog"
 	"net/netip"
 	"path/filepath"
-	"strings"
-
-	"github.com/BurntSushi/toml"
 
 	"github.com/pagurus-project/pagurus/agent"
+	"github.com/pagurus-project/pagurus/cmd/internal/serve"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -74,26 +72,14 @@ type settings struct {
 	Operator      trust.Files `toml:"operator"`
 }
 
-// load reads the file. A key that means nothing is an error, since it is a
-// mistyped one that does.
+// load reads the file, and fills in the defaults.
 func load(path string) (settings, error) {
 	s := settings{
 		GossipPort: 7420, GRPCPort: 7421, PagePort: 7422,
 		Sockets: []string{"/run/pagurus/agent.sock"}, StateDir: "/run/pagurus", HooksDir: "/etc/pagurus/hooks",
 		DataDir: "/var/lib/pagurus-agent", // not the coordinator's, whose user could have root remove anything
 	}
-	meta, err := toml.DecodeFile(path, &s)
-	if err != nil {
-		return s, fmt.Errorf("reading the configuration: %w", err)
-	}
-	if unknown := meta.Undecoded(); len(unknown) > 0 {
-		var names []string
-		for _, key := range unknown {
-			names = append(names, key.String())
-		}
-		return s, fmt.Errorf("%s: unknown keys: %s", path, strings.Join(names, ", "))
-	}
-	return s, nil
+	return serve.Load(path, s)
 }
 
 // agent turns settings into what package agent needs, engines aside, and reads

@@ -2,31 +2,22 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
-	"os/signal"
 	"path/filepath"
 	"runtime/debug"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/agent"
 	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/cmd/internal/manual"
 	"github.com/pagurus-project/pagurus/cmd/internal/release"
+	"github.com/pagurus-project/pagurus/cmd/internal/serve"
 	"github.com/pagurus-project/pagurus/internal/systemd"
-)
-
-// Exit codes. Supervisors rely on them.
-const (
-	exitDone   = 0
-	exitFailed = 1
-	exitConfig = 2 // wrong usage or configuration, or a machine that --probe finds wanting
 )
 
 // shutdownPatience is how long a shutdown may take, of which most would be
@@ -38,37 +29,16 @@ func main() {
 	if helper := agent.Helper(os.Args); helper != nil {
 		if err := helper(); err != nil {
 			fmt.Fprintln(os.Stderr, "migrate-agent:", err)
-			os.Exit(exitFailed)
+			os.Exit(serve.ExitFailed)
 		}
 		return
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
-	// A second signal ends a shutdown that takes too long. The journal has
-	// what is undone then.
-	context.AfterFunc(ctx, stop)
-	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
+	os.Exit(run(serve.Signals(), os.Args[1:], os.Stdout, os.Stderr))
 }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	command := newCommand(stderr)
-	command.SetArgs(args)
-	command.SetOut(stdout)
-	command.SetErr(stderr)
-	err := command.ExecuteContext(ctx)
-	if err == nil {
-		return exitDone
-	}
-	fmt.Fprintln(stderr, "migrate-agent:", err)
-	if _, ok := errors.AsType[failure](err); ok {
-		return exitFailed
-	}
-	return exitConfig
+	return serve.Run(ctx, newCommand(stderr), args, stdout, stderr)
 }
-
-// A failure is an error that another start may not have.
-type failure struct{ error }
-
-func (f failure) Unwrap() error { return f.error }
 
 func newCommand(stderr io.Writer) *cobra.Command {
 	var (
@@ -86,11 +56,9 @@ processes keep running, and interrupted migrations are recovered from its journa
 The configuration is a TOML file:
 
 ` + configHelp,
-		Example:       "  migrate-agent --config /etc/pagurus/agent.toml",
-		Args:          cobra.NoArgs,
-		Version:       version(),
-		SilenceUsage:  true,
-		SilenceErrors: true,
+		Example: "  migrate-agent --config /etc/pagurus/agent.toml",
+		Args:    cobra.NoArgs,
+		Version: version(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if alone {
 				return probe(cmd.Context(), agent.Probe)
@@ -102,17 +70,15 @@ The configuration is a TOML file:
 				}
 				defer func() { _ = stop() }() // the next start replaces a leftover socket
 			}
-			return serve(cmd.Context(), path, stderr)
+			return runDaemon(cmd.Context(), path, stderr)
 		},
 	}
-	command.SetVersionTemplate("migrate-agent {{.Version}}\n")
 	command.Flags().StringVar(&path, "config", "", "path to the TOML configuration file")
 	command.Flags().BoolVar(&alone, "probe", false, "check this machine's requirements and exit (code 2 if any are missing)")
 	command.Flags().StringVar(&profile, "profile", "", "serve CPU profiles and execution traces on this Unix `socket`, for root only")
 	command.MarkFlagsOneRequired("config", "probe")
 	command.MarkFlagsMutuallyExclusive("config", "probe")
 	command.AddCommand(newSelfCheck(), newRandomizePIDs(), manual.Command(8))
-	command.CompletionOptions.HiddenDefaultCmd = true
 	return command
 }
 
@@ -125,8 +91,8 @@ func probe(ctx context.Context, look func(context.Context) error) error {
 	return fmt.Errorf("this machine does not support migration: %s", strings.ReplaceAll(err.Error(), "\n", "; "))
 }
 
-// serve is the life of an agent, from boot to shutdown.
-func serve(ctx context.Context, path string, stderr io.Writer) error {
+// runDaemon is the life of an agent, from boot to shutdown.
+func runDaemon(ctx context.Context, path string, stderr io.Writer) error {
 	notifier := systemd.TakeNotifier() // before any process is forked
 
 	// Whatever is wrong with the configuration, certificates and the gossip
@@ -148,13 +114,13 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 	status.starting("creating its cgroup")
 	groups, releaseCgroup, err := settings.acquireCgroup(ctx, config.Logger)
 	if err != nil {
-		return failure{err}
+		return serve.Failure{Err: err}
 	}
 	defer releaseCgroup()
 	status.starting("probing the kernel")
 	engines, err := agent.NewEngines(ctx, groups, config.StateDir)
 	if err != nil {
-		return failure{fmt.Errorf("this machine does not support migration: %w", err)}
+		return serve.Failure{Err: fmt.Errorf("this machine does not support migration: %w", err)}
 	}
 	defer engines.Close()
 	engines.Admit(settings.Users)
@@ -176,7 +142,7 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 	status.starting("recovering migrations and opening its ports")
 	a, err := agent.Start(config)
 	if err != nil {
-		return failure{err}
+		return serve.Failure{Err: err}
 	}
 	status.ready()
 	config.Logger.Info("up", "version", config.Version, "gossip", a.GossipAddress(), "groups", groups)
@@ -193,7 +159,7 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 	ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownPatience)
 	defer cancel()
 	if err := a.Shutdown(ending); err != nil {
-		return failure{err}
+		return serve.Failure{Err: err}
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/pagurus-project/pagurus/cmd/internal/serve"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/certtest"
 	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/dirty"
@@ -88,7 +89,7 @@ func TestBootAndShutdown(t *testing.T) {
 			t.Error(err)
 		}
 		cancel()
-		if code := <-ended; code != exitDone {
+		if code := <-ended; code != serve.ExitDone {
 			t.Errorf("ended with %d: %s", code, stderr.String())
 		}
 	}
@@ -156,7 +157,7 @@ func TestRefusesWhatCannotWork(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			path, _ := write(t, tt.change)
 			var stderr bytes.Buffer
-			if code := run(t.Context(), []string{"--config", path}, &bytes.Buffer{}, &stderr); code != exitConfig {
+			if code := run(t.Context(), []string{"--config", path}, &bytes.Buffer{}, &stderr); code != serve.ExitConfig {
 				t.Errorf("ended with %d", code)
 			}
 			if !strings.Contains(stderr.String(), tt.want) || strings.Count(stderr.String(), "Usage") > 0 {
@@ -177,9 +178,9 @@ func TestProbe(t *testing.T) {
 	var out bytes.Buffer
 	code, said := run(t.Context(), []string{"--probe"}, &out, &out), "" // this machine lacks nothing
 	if os.Getuid() != 0 {
-		code, said = code-exitConfig, "migrate-agent: this machine does not support migration: freezing and restoring processes requires root: try again with sudo\n"
+		code, said = code-serve.ExitConfig, "migrate-agent: this machine does not support migration: freezing and restoring processes requires root: try again with sudo\n"
 	}
-	if code != exitDone || out.String() != said {
+	if code != serve.ExitDone || out.String() != said {
 		t.Errorf("--probe here ends with %d and says %q", code, out.String())
 	}
 }
@@ -190,12 +191,12 @@ func TestUsage(t *testing.T) {
 		code int
 		want string
 	}{
-		{[]string{"--help"}, exitDone, "state_dir = "},
-		{[]string{"--version"}, exitDone, "migrate-agent "},
-		{nil, exitConfig, "at least one of the flags in the group [config probe] is required"},
-		{[]string{"--config", "x", "--probe"}, exitConfig, "none of the others can be"},
-		{[]string{"--config", "/nonexistent"}, exitConfig, "no such file"},
-		{[]string{"start"}, exitConfig, "unknown command"},
+		{[]string{"--help"}, serve.ExitDone, "state_dir = "},
+		{[]string{"--version"}, serve.ExitDone, "migrate-agent "},
+		{nil, serve.ExitConfig, "at least one of the flags in the group [config probe] is required"},
+		{[]string{"--config", "x", "--probe"}, serve.ExitConfig, "none of the others can be"},
+		{[]string{"--config", "/nonexistent"}, serve.ExitConfig, "no such file"},
+		{[]string{"start"}, serve.ExitConfig, "unknown command"},
 	} {
 		var out bytes.Buffer
 		if code := run(t.Context(), tt.args, &out, &out); code != tt.code || !strings.Contains(out.String(), tt.want) {

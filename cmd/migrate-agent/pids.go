@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pagurus-project/pagurus/cmd/internal/serve"
 	"github.com/pagurus-project/pagurus/internal/pidspace"
 )
 
@@ -20,7 +21,7 @@ pagurus-pids.service runs it early in each boot.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			last, err := pidspace.Randomize()
 			if err != nil {
-				return failure{err}
+				return serve.Failure{Err: err}
 			}
 			_, err = fmt.Fprintf(cmd.OutOrStdout(), "New PIDs continue after %d.\n", last)
 			return err

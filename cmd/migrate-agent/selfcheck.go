@@ -25,7 +25,7 @@ func newSelfCheck() *cobra.Command {
 	}
 }
 
-// selfCheck does what serve does before it opens anything.
+// selfCheck does what runDaemon does before it opens anything.
 func selfCheck(ctx context.Context, path string) doctor.Daemon {
 	d := doctor.Daemon{Version: version(), Checks: agent.Examine(ctx)}
 	s, err := load(path)

@@ -6,10 +6,8 @@ import (
 	"io"
 	"log/slog"
 	"net/netip"
-	"strings"
 
-	"github.com/BurntSushi/toml"
-
+	"github.com/pagurus-project/pagurus/cmd/internal/serve"
 	"github.com/pagurus-project/pagurus/coordinator"
 	"github.com/pagurus-project/pagurus/trust"
 )
@@ -57,22 +55,10 @@ type settings struct {
 	TLS           trust.Files `toml:"tls"`
 }
 
-// load reads the file. A key that means nothing is an error, since it is a
-// mistyped one that does.
+// load reads the file, and fills in the defaults.
 func load(path string) (settings, error) {
 	s := settings{GossipPort: 7410, RaftPort: 7411, GRPCPort: 7412, HTTPPort: 7413}
-	meta, err := toml.DecodeFile(path, &s)
-	if err != nil {
-		return s, fmt.Errorf("reading the configuration: %w", err)
-	}
-	if unknown := meta.Undecoded(); len(unknown) > 0 {
-		var names []string
-		for _, key := range unknown {
-			names = append(names, key.String())
-		}
-		return s, fmt.Errorf("%s: unknown keys: %s", path, strings.Join(names, ", "))
-	}
-	return s, nil
+	return serve.Load(path, s)
 }
 
 // coordinator turns settings into what package coordinator needs, and reads

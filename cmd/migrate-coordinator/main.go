@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/signal"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,14 +14,8 @@ import (
 	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/cmd/internal/manual"
 	"github.com/pagurus-project/pagurus/cmd/internal/release"
+	"github.com/pagurus-project/pagurus/cmd/internal/serve"
 	"github.com/pagurus-project/pagurus/coordinator"
-)
-
-// Exit codes. Supervisors rely on them.
-const (
-	exitDone   = 0
-	exitFailed = 1
-	exitConfig = 2 // wrong usage or configuration
 )
 
 // shutdownPatience is how long a shutdown may take, of which most would be
@@ -31,32 +24,12 @@ const shutdownPatience = 10 * time.Second
 
 func main() {
 	unix.Umask(0o077) // also for what libraries write
-	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
-	// A second signal ends a shutdown that takes too long.
-	context.AfterFunc(ctx, stop)
-	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
+	os.Exit(run(serve.Signals(), os.Args[1:], os.Stdout, os.Stderr))
 }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	command := newCommand(stderr)
-	command.SetArgs(args)
-	command.SetOut(stdout)
-	command.SetErr(stderr)
-	err := command.ExecuteContext(ctx)
-	if err == nil {
-		return exitDone
-	}
-	fmt.Fprintln(stderr, "migrate-coordinator:", err)
-	if _, ok := errors.AsType[failure](err); ok {
-		return exitFailed
-	}
-	return exitConfig
+	return serve.Run(ctx, newCommand(stderr), args, stdout, stderr)
 }
-
-// A failure is an error that another start may not have.
-type failure struct{ error }
-
-func (f failure) Unwrap() error { return f.error }
 
 func newCommand(stderr io.Writer) *cobra.Command {
 	var path string
@@ -71,25 +44,21 @@ no privileges.
 The configuration is a TOML file:
 
 ` + configHelp,
-		Example:       "  migrate-coordinator --config /etc/pagurus/coordinator.toml",
-		Args:          cobra.NoArgs,
-		Version:       version(),
-		SilenceUsage:  true,
-		SilenceErrors: true,
+		Example: "  migrate-coordinator --config /etc/pagurus/coordinator.toml",
+		Args:    cobra.NoArgs,
+		Version: version(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return serve(cmd.Context(), path, stderr)
+			return runDaemon(cmd.Context(), path, stderr)
 		},
 	}
-	command.SetVersionTemplate("migrate-coordinator {{.Version}}\n")
 	command.Flags().StringVar(&path, "config", "", "path to the TOML configuration file")
 	_ = command.MarkFlagRequired("config") // fails only for a flag that does not exist
 	command.AddCommand(newSelfCheck(), manual.Command(8))
-	command.CompletionOptions.HiddenDefaultCmd = true
 	return command
 }
 
-// serve is the life of a coordinator, from boot to shutdown.
-func serve(ctx context.Context, path string, stderr io.Writer) error {
+// runDaemon is the life of a coordinator, from boot to shutdown.
+func runDaemon(ctx context.Context, path string, stderr io.Writer) error {
 	// Whatever is wrong with the configuration, certificates and the gossip
 	// key included, is told before anything is opened.
 	settings, err := load(path)
@@ -106,7 +75,7 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 	// is formed, and a leader elected, in the background.
 	server, err := coordinator.Start(config)
 	if err != nil {
-		return failure{err}
+		return serve.Failure{Err: err}
 	}
 	config.Logger.Info("serving", "version", config.Version,
 		"http", server.HTTPAddress(), "gossip", server.GossipAddress(), "expect", config.Expect)
@@ -123,7 +92,7 @@ func serve(ctx context.Context, path string, stderr io.Writer) error {
 	ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownPatience)
 	defer cancel()
 	if err := errors.Join(err, server.Shutdown(ending)); err != nil {
-		return failure{err}
+		return serve.Failure{Err: err}
 	}
 	return nil
 }

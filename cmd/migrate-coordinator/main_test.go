@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/pagurus-project/pagurus/cmd/internal/serve"
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/clustertest/certtest"
 	"github.com/pagurus-project/pagurus/trust"
@@ -85,7 +86,7 @@ func TestBootAndShutdown(t *testing.T) {
 		}
 		client.Close()
 		cancel()
-		if code := <-ended; code != exitDone {
+		if code := <-ended; code != serve.ExitDone {
 			t.Errorf("ended with %d: %s", code, stderr.String())
 		}
 	}
@@ -117,7 +118,7 @@ func TestRefusesWhatCannotWork(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			path, _ := write(t, tt.change)
 			var stderr bytes.Buffer
-			if code := run(t.Context(), []string{"--config", path}, &bytes.Buffer{}, &stderr); code != exitConfig {
+			if code := run(t.Context(), []string{"--config", path}, &bytes.Buffer{}, &stderr); code != serve.ExitConfig {
 				t.Errorf("ended with %d", code)
 			}
 			if !strings.Contains(stderr.String(), tt.want) {
@@ -134,7 +135,7 @@ func TestFails(t *testing.T) {
 		t.Fatal(err)
 	}
 	var stderr bytes.Buffer
-	if code := run(t.Context(), []string{"--config", path}, &bytes.Buffer{}, &stderr); code != exitFailed {
+	if code := run(t.Context(), []string{"--config", path}, &bytes.Buffer{}, &stderr); code != serve.ExitFailed {
 		t.Errorf("ended with %d: %s", code, stderr.String())
 	}
 }
@@ -142,12 +143,12 @@ func TestFails(t *testing.T) {
 func TestUsage(t *testing.T) {
 	for _, args := range [][]string{{}, {"--config", "/nowhere"}, {"--confg", "x"}, {"--config", "x", "y"}} {
 		var stderr bytes.Buffer
-		if code := run(t.Context(), args, &bytes.Buffer{}, &stderr); code != exitConfig || stderr.Len() == 0 {
+		if code := run(t.Context(), args, &bytes.Buffer{}, &stderr); code != serve.ExitConfig || stderr.Len() == 0 {
 			t.Errorf("%v ended with %d: %s", args, code, stderr.String())
 		}
 	}
 	var stdout bytes.Buffer
-	if code := run(t.Context(), []string{"--help"}, &stdout, &bytes.Buffer{}); code != exitDone || !strings.Contains(stdout.String(), "gossip_key_file") {
+	if code := run(t.Context(), []string{"--help"}, &stdout, &bytes.Buffer{}); code != serve.ExitDone || !strings.Contains(stdout.String(), "gossip_key_file") {
 		t.Errorf("--help ended with %d: %s", code, stdout.String())
 	}
 }

@@ -23,7 +23,7 @@ func newSelfCheck() *cobra.Command {
 	}
 }
 
-// selfCheck does what serve does before it opens anything.
+// selfCheck does what runDaemon does before it opens anything.
 func selfCheck(path string) doctor.Daemon {
 	d := doctor.Daemon{Version: version()}
 	s, err := load(path)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -25,16 +26,6 @@ const (
 	runtimeTimeout   = time.Minute
 )
 
-// pause reports whether ctx has outlasted d.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
-
 // awaitHost lists a host's processes. Until the deadline it waits for a host that has not joined or does not respond.
 func awaitHost(ctx context.Context, client *api.Client, host string, deadline time.Time, progress io.Writer) ([]migrate.Process, error) {
 	for first := true; ; first = false {
@@ -45,7 +36,7 @@ func awaitHost(ctx context.Context, client *api.Client, host string, deadline ti
 		if first {
 			fmt.Fprintf(progress, "waiting for %s: %s\n", host, oneLine(err.Error()))
 		}
-		if !pause(ctx, joinInterval) {
+		if !wait.Sleep(ctx, joinInterval) {
 			return nil, ctx.Err()
 		}
 	}
@@ -146,7 +137,7 @@ func (m returner) move(ctx context.Context, g migrate.Departure) (r migrate.Repo
 		if attempt == 1 {
 			fmt.Fprintf(m.progress, "%s will be retried: %s\n", treeName(g.PID, g.Command, g.Workload), oneLine(cmp.Or(migrate.Briefly(r.Blockers), r.Reason)))
 		}
-		if !pause(ctx, moveBackPause*time.Duration(attempt)) {
+		if !wait.Sleep(ctx, moveBackPause*time.Duration(attempt)) {
 			return r, errors.Join(outcome(r), ctx.Err())
 		}
 	}

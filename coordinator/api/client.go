@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -276,22 +277,10 @@ func (c *Client) patiently(ctx context.Context, try func(base string) error) err
 		if c.retrying != nil {
 			c.retrying(time.Since(began), retry.error)
 		}
-		if !sleep(ctx, pause) {
+		if !wait.Sleep(ctx, pause) {
 			return ctx.Err()
 		}
 		pause = min(2*pause, retryMax)
-	}
-}
-
-// sleep waits, and reports whether ctx has not ended meanwhile.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-timer.C:
-		return true
 	}
 }
 

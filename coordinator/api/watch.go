@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"time"
 
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -47,7 +48,7 @@ func follow[T any](ctx context.Context, c *Client, path func() string, each func
 		if err != nil || !more {
 			return err
 		}
-		if !sleep(ctx, retryMin) {
+		if !wait.Sleep(ctx, retryMin) {
 			return ctx.Err()
 		}
 	}

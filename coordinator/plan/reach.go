@@ -10,6 +10,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/cluster/member"
 	"github.com/pagurus-project/pagurus/coordinator/fleet"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -20,12 +21,8 @@ const (
 
 // pollWhile calls pending until it returns false or ctx ends.
 func pollWhile(ctx context.Context, pending func() bool) {
-	for pending() {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(reachInterval):
-		}
+	for pending() && wait.Sleep(ctx, reachInterval) {
+		continue
 	}
 }
 

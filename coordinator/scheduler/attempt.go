@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -157,7 +158,7 @@ func (w *worker) attend(ctx context.Context, r migrate.Record) (reason string) {
 	// Without a page address Start is a question.
 	question := &migratev1.StartRequest{Ref: start.GetRef(), Pid: start.GetPid()}
 	for {
-		if !sleep(ctx, w.s.timing.Silence-w.silence()) || w.known().Promised {
+		if !wait.Sleep(ctx, w.s.timing.Silence-w.silence()) || w.known().Promised {
 			return ""
 		}
 		if w.silence() < w.s.timing.Silence {
@@ -189,7 +190,7 @@ func (w *worker) start(ctx context.Context, r migrate.Record, req *migratev1.Sta
 		case w.silence() >= w.s.timing.Silence:
 			return fmt.Sprintf("%s has not responded for %v", r.From, w.s.timing.Silence)
 		}
-		if !sleep(ctx, w.s.timing.pause(n)) {
+		if !wait.Sleep(ctx, w.s.timing.pause(n)) {
 			return ""
 		}
 	}

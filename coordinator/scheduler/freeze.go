@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -91,7 +92,7 @@ func (w *worker) makeWay(ctx context.Context) {
 		w.s.mu.Lock()
 		w.freezeLocked(false)
 		w.s.mu.Unlock()
-		sleep(ctx, lull)
+		wait.Sleep(ctx, lull)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -38,7 +39,7 @@ func (w *worker) order(ctx context.Context, r migrate.Record, side migrate.Side,
 		if n >= 3 {
 			w.waiting(fmt.Sprintf("waiting for %s to %s: %s", host, name, Message(err)))
 		}
-		if !sleep(ctx, w.s.timing.pause(n)) {
+		if !wait.Sleep(ctx, w.s.timing.pause(n)) {
 			return ctx.Err()
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -79,7 +80,7 @@ func (w *worker) disposeAfterPostCopy(ctx context.Context, r migrate.Record, ove
 	}
 	// A timeout is normal here. The destination reports a source that has stopped sending.
 	for n := 0; w.s.ask(ctx, r.From, w.s.timing.Order, call) != nil; n++ {
-		if !sleep(ctx, w.s.timing.pause(n)) {
+		if !wait.Sleep(ctx, w.s.timing.pause(n)) {
 			return nil, ctx.Err()
 		}
 	}

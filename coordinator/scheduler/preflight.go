@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -285,7 +286,7 @@ func (s *Scheduler) reach(ctx context.Context, host string, call func(context.Co
 			return err
 		}
 		pause := s.timing.pause(n)
-		if time.Since(began)+pause > s.timing.Reach || !sleep(ctx, pause) {
+		if time.Since(began)+pause > s.timing.Reach || !wait.Sleep(ctx, pause) {
 			return err
 		}
 	}

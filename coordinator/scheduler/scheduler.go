@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -180,7 +181,7 @@ func (s *Scheduler) write(ctx context.Context, id string, event migrate.Event) (
 		if err == nil || errors.Is(err, migrate.ErrOutOfPlace) {
 			return r, err
 		}
-		if !sleep(ctx, s.timing.pause(n)) {
+		if !wait.Sleep(ctx, s.timing.pause(n)) {
 			return r, err
 		}
 	}

@@ -1,9 +1,7 @@
 package scheduler
 
 import (
-	"context"
 	"iter"
-	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -94,18 +92,6 @@ func notify(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
-	}
-}
-
-// sleep waits, and reports whether ctx has not ended meanwhile.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-timer.C:
-		return true
 	}
 }
 

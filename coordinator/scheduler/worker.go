@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -72,7 +73,7 @@ func (w *worker) run(ctx context.Context) {
 			n = -1
 		case !interrupted:
 			w.logger.Error("step failed", logline.KeyState, record.State, logline.KeyError, err)
-			sleep(ctx, w.s.timing.pause(n))
+			wait.Sleep(ctx, w.s.timing.pause(n))
 		}
 	}
 }

@@ -36,16 +36,6 @@ func New(host string, timing Timing, log *slog.Logger) *Daemon {
 	return d
 }
 
-// Sleep reports false if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // Repeat calls f in the background, at once and then periodically. stop waits for a running call.
 func Repeat(interval time.Duration, f func()) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())

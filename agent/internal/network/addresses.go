@@ -18,6 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/daemon"
 	"github.com/pagurus-project/pagurus/agent/internal/journal"
 	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -161,7 +162,7 @@ func (a *Addresses) Set(ctx context.Context, l List, current func(context.Contex
 		}
 		index, err := current(ctx)
 		for n := 0; err != nil; n++ {
-			if !daemon.Sleep(ctx, a.daemon.Backoff(n)) {
+			if !wait.Sleep(ctx, a.daemon.Backoff(n)) {
 				return nil, status.Errorf(codes.Unavailable, "checking with a coordinator that the address list is current: %v", err)
 			}
 			index, err = current(ctx)
@@ -354,7 +355,7 @@ func (a *Addresses) announceLocked(p netip.Prefix) {
 	send()
 	a.daemon.Tasks.Go(func() {
 		for _, pause := range announcePauses {
-			if !daemon.Sleep(a.daemon.Alive, pause) {
+			if !wait.Sleep(a.daemon.Alive, pause) {
 				return
 			}
 			a.mu.Lock()

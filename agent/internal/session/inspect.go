@@ -9,10 +9,10 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/pagurus-project/pagurus/agent/internal/convert"
-	"github.com/pagurus-project/pagurus/agent/internal/daemon"
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/journal"
 	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/internal/wait"
 )
 
 // inspectionID is the format of the name under which the engine and the journal know the inspection of a PID.
@@ -103,7 +103,7 @@ func (t *Table) undoInspection(id string, plan json.RawMessage, unlock func()) {
 	}
 	t.Tasks.Go(func() {
 		defer unlock()
-		for n := 0; daemon.Sleep(t.Alive, t.Backoff(n)) && undo() != nil; {
+		for n := 0; wait.Sleep(t.Alive, t.Backoff(n)) && undo() != nil; {
 			n++
 		}
 	})

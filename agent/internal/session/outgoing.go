@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pagurus-project/pagurus/agent/internal/daemon"
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -263,7 +263,7 @@ func (o *outgoing) pollAfterCommit(ctx context.Context) {
 	case <-ctx.Done():
 		return
 	}
-	for daemon.Sleep(ctx, o.table.Timing.RetryMax) {
+	for wait.Sleep(ctx, o.table.Timing.RetryMax) {
 		resp, err := o.table.askDecision(ctx, o.state())
 		if err != nil {
 			continue

@@ -8,9 +8,9 @@ import (
 	"net"
 	"time"
 
-	"github.com/pagurus-project/pagurus/agent/internal/daemon"
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
@@ -71,7 +71,7 @@ func (o *outgoing) serveMemory() {
 			if ctx.Err() == nil && n&(n-1) == 0 {
 				o.log.Warn("post-copy connection failed; reconnecting", logline.KeyError, err)
 			}
-			daemon.Sleep(ctx, min(o.table.Backoff(n), memoryPollWait))
+			wait.Sleep(ctx, min(o.table.Backoff(n), memoryPollWait))
 		}
 	})
 }

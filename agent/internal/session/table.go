@@ -20,6 +20,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/network"
 	"github.com/pagurus-project/pagurus/agent/relay"
 	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 	"github.com/pagurus-project/pagurus/trust"
@@ -306,7 +307,7 @@ func (t *Table) AwaitReports(ctx context.Context) {
 func (t *Table) decisionDeadline() (ctx context.Context, release func()) {
 	ctx, cancel := context.WithCancel(t.Alive)
 	unhook := context.AfterFunc(t.Stopping, func() {
-		daemon.Sleep(ctx, t.Timing.Decided)
+		wait.Sleep(ctx, t.Timing.Decided)
 		cancel()
 	})
 	return ctx, func() {

@@ -12,10 +12,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
@@ -151,20 +149,7 @@ func (c *Coordinators) connect(m member.Member) (*grpc.ClientConn, error) {
 		l.conn.Close()
 		delete(c.open, m.Name)
 	}
-	allow := trust.AllowOnly(trust.Identity{Role: trust.RoleCoordinator, Name: m.Name})
-	conn, err := grpc.NewClient("passthrough:///"+m.Meta.GRPC,
-		grpc.WithNoProxy(), // cluster traffic ignores HTTPS_PROXY
-		grpc.WithTransportCredentials(credentials.NewTLS(c.config.Credentials.Client(allow))),
-		// A promise may wait for this connection: retry soon, without limit.
-		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
-			MinConnectTimeout: 5 * time.Second,
-		}),
-		// Break the connection if data stays unacknowledged. Otherwise, after an outage of all coordinators, a promise
-		// would wait for TCP's next retransmission. The ping interval is no shorter than servers allow by default.
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 6 * time.Minute, Timeout: 10 * time.Second}),
-		grpc.WithIdleTimeout(0),
-	)
+	conn, err := m.Dial(c.config.Credentials)
 	if err != nil {
 		return nil, fmt.Errorf("connecting to coordinator %s: %w", m.Name, err)
 	}

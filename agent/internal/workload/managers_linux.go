@@ -48,9 +48,9 @@ type Managers struct {
 // NewManagers does not contact any manager. Each is used only if the host turns out to have it.
 func NewManagers() *Managers {
 	host := new(sandbox.Host)
-	base, units := container.Base{Gates: oci.Gates{Host: host}}, systemd.Manager{Host: host}
+	gates, units := oci.Gates{Host: host}, systemd.Manager{Host: host}
 	// The first one that claims a container gets it. Docker's containers also belong to containerd.
-	containers := container.Finder{podman.Manager{Base: base}, docker.Manager{Base: base}, containerd.Manager{Base: base}, runc.Manager{Base: base}}
+	containers := container.Finder{podman.New(gates), docker.New(gates), containerd.New(gates), runc.New(gates)}
 	m := &Managers{host: host, finders: []sandbox.Finder{containers, units}, byName: map[string]sandbox.Manager{units.Name(): units}}
 	for _, c := range containers {
 		m.byName[c.Name()] = c
@@ -94,11 +94,13 @@ func (m *Managers) each(s *sandbox.Sandbox, f func(sandbox.Manager, *sandbox.Mem
 func (m *Managers) remove(ctx context.Context, s *sandbox.Sandbox) error {
 	ctx, cancel := withTimeout(context.WithoutCancel(ctx), managerTimeout)
 	defer cancel()
+	gates := oci.Gates{Host: m.host}
 	return m.each(s, func(manager sandbox.Manager, member *sandbox.Member) error {
+		gates.Abort(member.Instance) // only a container on the destination has a gate
 		if err := manager.Remove(ctx, member.Instance); err != nil {
 			return fmt.Errorf("removing %s from %s: %w", member.Name, member.Manager, err)
 		}
-		return nil
+		return gates.Open(member.Instance)
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
@@ -219,20 +220,11 @@ func (a *Agent) repeat(ctx context.Context, h *half, event *migratev1.ReportRequ
 				return
 			}
 			// The end was our own: it is news until the log has it.
-			if !wait(ctx, a.world.repeat) {
+			if !wait.Sleep(ctx, a.world.repeat) {
 				return
 			}
 		case <-time.After(a.world.repeat):
 		}
-	}
-}
-
-func wait(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
 	}
 }
 

@@ -3,6 +3,7 @@ package agenttest
 import (
 	"context"
 
+	"github.com/pagurus-project/pagurus/internal/wait"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
@@ -11,7 +12,7 @@ func (w *World) SetDemand(pid int, processors float64) { w.demands.Store(pid, pr
 
 // MeasureLoad answers for the host of Describe, whose processes share what it has.
 func (a *Agent) MeasureLoad(ctx context.Context, req *migratev1.MeasureLoadRequest) (*migratev1.MeasureLoadResponse, error) {
-	if !wait(ctx, req.GetWindow().AsDuration()) {
+	if !wait.Sleep(ctx, req.GetWindow().AsDuration()) {
 		return nil, ctx.Err()
 	}
 	host, err := a.Describe(ctx, nil)

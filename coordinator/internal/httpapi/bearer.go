@@ -19,6 +19,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/tokens"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -140,7 +141,7 @@ func (s *Server) whileValid(next http.Handler) http.Handler {
 					return
 				case <-more:
 				}
-				if !pause(ctx) { // not at each change of a busy log
+				if !wait.Sleep(ctx, streamInterval) { // not at each change of a busy log
 					return
 				}
 				_, more = s.Log.Latest()

@@ -15,6 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/replog"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
+	"github.com/pagurus-project/pagurus/internal/wait"
 )
 
 // An eventStream is server-sent events (WHATWG HTML, section 9.2).
@@ -99,7 +100,7 @@ func (s *Server) sendEvents(ctx context.Context, to eventStream, after uint64) {
 			after = c.Index
 		}
 		// What changes in the next moment goes out together.
-		if !to.flush() || !pause(ctx) {
+		if !to.flush() || !wait.Sleep(ctx, streamInterval) {
 			return
 		}
 		select {
@@ -167,14 +168,4 @@ func present[T any](value T, ok bool) *T {
 		return nil
 	}
 	return &value
-}
-
-// pause waits for streamInterval, so that changes are batched, and reports whether ctx is still live.
-func pause(ctx context.Context) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(streamInterval):
-		return true
-	}
 }

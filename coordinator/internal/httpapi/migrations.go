@@ -23,6 +23,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/plan"
 	"github.com/pagurus-project/pagurus/coordinator/replog"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -295,7 +296,7 @@ func (s *Server) sendReports(ctx context.Context, to eventStream, id string) {
 		}
 		last = data
 		// What changes in the next moment goes out together.
-		if !pause(ctx) {
+		if !wait.Sleep(ctx, streamInterval) {
 			return
 		}
 		select {

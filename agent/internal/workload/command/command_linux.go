@@ -21,6 +21,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/internal/osthread"
+	"github.com/pagurus-project/pagurus/internal/wait"
 )
 
 // SearchPath is where programs are looked up. Tests replace it.
@@ -112,10 +113,8 @@ func Await(ctx context.Context, what string, done func() (bool, error)) error {
 		if yes, err := done(); yes || err != nil {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pause) {
 			return fmt.Errorf("waiting for %s: %w", what, context.Cause(ctx))
-		case <-time.After(pause):
 		}
 	}
 }

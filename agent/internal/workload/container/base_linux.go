@@ -14,7 +14,10 @@ import (
 const MigrationLabel = "io.pagurus.migration"
 
 // Base has the methods of [sandbox.Manager] that most container managers have in common.
-type Base struct{ oci.Gates }
+type Base struct {
+	oci.Gates
+	Traits
+}
 
 // HandOver does nothing: a container's placeholder becomes the skeleton.
 func (Base) HandOver(context.Context, *sandbox.Member, int) error { return nil }
@@ -22,33 +25,28 @@ func (Base) HandOver(context.Context, *sandbox.Member, int) error { return nil }
 // Finish opens the container's gate.
 func (b Base) Finish(_ context.Context, in *sandbox.Instance) error { return b.Open(in) }
 
-// Removing wraps the removal of a container, which may have a gate.
-func (b Base) Removing(in *sandbox.Instance, remove func() error) error {
-	b.Abort(in)
-	if err := remove(); err != nil || in.Migration == "" {
-		return err
-	}
-	return b.Open(in)
-}
-
 // Traits are the ways in which container managers differ, as far as this package is concerned.
 type Traits struct {
+	Manager string // its name
 	// Client is the program that can wait for a container in the foreground.
 	Client string
 	// NamedByID says that the client's run command takes the container's ID after the image.
 	NamedByID bool
 	// Daemonless says that the client is the container's parent, or leaves it to init.
 	Daemonless bool
-	// Full says that the manager has restart policies and networks, and keeps a directory for each container, such as for /dev/shm.
-	Full bool
+	// HighLevel says that the manager has restart policies and networks, and keeps a directory for each container, such as for /dev/shm.
+	HighLevel bool
 }
 
 func (t Traits) inStateDirectory(path, id string) bool {
-	return t.Full && id != "" && strings.Contains(path, "/"+id+"/")
+	return t.HighLevel && id != "" && strings.Contains(path, "/"+id+"/")
 }
 
-// Verify implements the method of [sandbox.Manager].
-func (t Traits) Verify(s *sandbox.Sandbox, m *sandbox.Member) error {
+// Name implements [sandbox.Manager].
+func (t Traits) Name() string { return t.Manager }
+
+// Verify implements [sandbox.Manager].
+func (t Traits) Verify(_ context.Context, s *sandbox.Sandbox, m *sandbox.Member) error {
 	mounts, err := sandbox.MountsOf(m.Placeholder)
 	if err != nil {
 		return fmt.Errorf("listing the placeholder's mounts: %w", err)

@@ -43,7 +43,7 @@ func (t Traits) Describe(f *sandbox.Found, s *sandbox.Sandbox, m *sandbox.Member
 		return nil, err
 	}
 	t.classify(s, m, config, mounts, func(path string) bool { return isLarge(proc.Path("root" + path)) })
-	m.Carried, m.Addressable = slices.Sorted(slices.Values(append(m.Carried, carried...))), t.Full
+	m.Carried, m.Addressable = slices.Sorted(slices.Values(append(m.Carried, carried...))), t.HighLevel
 	m.Streams, err = pipesOf(f.Supervisor)
 	return config, err
 }

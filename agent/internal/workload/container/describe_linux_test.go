@@ -24,11 +24,11 @@ func TestClassifyRecordedMounts(t *testing.T) {
 		layers, carried string
 		upper           bool
 	}{
-		{"docker", Traits{Full: true}, "ipc", "", "/ /dev/shm /scratch", "", true},
-		{"docker", Traits{Full: true}, "ipc", "/scratch", "/ /dev/shm", "/scratch", true},
-		{"podman", Traits{Full: true}, "ipc", "", "/ /scratch /dev/shm", "", true},
-		{"podman", Traits{Full: true}, "", "", "/ /scratch", "", true}, // /dev/shm is then the host's
-		{"podman", Traits{}, "ipc", "", "/ /scratch", "", true},        // or any other bind mount
+		{"docker", Traits{HighLevel: true}, "ipc", "", "/ /dev/shm /scratch", "", true},
+		{"docker", Traits{HighLevel: true}, "ipc", "/scratch", "/ /dev/shm", "/scratch", true},
+		{"podman", Traits{HighLevel: true}, "ipc", "", "/ /scratch /dev/shm", "", true},
+		{"podman", Traits{HighLevel: true}, "", "", "/ /scratch", "", true}, // /dev/shm is then the host's
+		{"podman", Traits{}, "ipc", "", "/ /scratch", "", true},             // or any other bind mount
 		{"containerd", Traits{}, "ipc", "/run", "/ /dev/shm", "/run", true},
 		{"runc", Traits{}, "ipc", "", "/dev/shm", "", false},
 	} {

@@ -86,7 +86,7 @@ func (t Traits) serviceOf(ctx context.Context, f *sandbox.Found, pid, parent int
 
 func (t Traits) refuseService(f *sandbox.Found, unit string) error {
 	hint := "run it detached (-d) with the runtime's restart policy instead"
-	if !t.Full {
+	if !t.HighLevel {
 		hint = "run it detached (-d) outside the service instead"
 	}
 	return sandbox.Refusef(hint, "container %s is run by %s, which could start a second copy on the source", f.Name, unit)

@@ -42,15 +42,10 @@ const program = "containerd"
 // Manager is a [container.Manager].
 type Manager struct{ container.Base }
 
-var traits = container.Traits{Client: "ctr", NamedByID: true}
+var traits = container.Traits{Manager: program, Client: "ctr", NamedByID: true}
 
-// Name implements [sandbox.Manager].
-func (Manager) Name() string { return program }
-
-// Verify implements [sandbox.Manager].
-func (Manager) Verify(_ context.Context, s *sandbox.Sandbox, m *sandbox.Member) error {
-	return traits.Verify(s, m)
-}
+// New returns the manager of a host.
+func New(gates oci.Gates) Manager { return Manager{container.Base{Gates: gates, Traits: traits}} }
 
 // Claim implements [container.Manager].
 func (m Manager) Claim(_ context.Context, candidates []*sandbox.Found) (err error) {
@@ -243,13 +238,8 @@ func (c Manager) Start(ctx context.Context, s sandbox.Start) (pid int, err error
 	return pid, nil
 }
 
-// Remove implements [sandbox.Manager].
+// Remove leaves the snapshot to containerd's garbage collector.
 func (c Manager) Remove(ctx context.Context, in *sandbox.Instance) error {
-	return c.Removing(in, func() error { return c.remove(ctx, in) })
-}
-
-// remove leaves the snapshot to containerd's garbage collector.
-func (c Manager) remove(ctx context.Context, in *sandbox.Instance) error {
 	if in.ID == "" {
 		return nil
 	}

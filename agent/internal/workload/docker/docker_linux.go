@@ -29,15 +29,10 @@ const program = "docker"
 // Manager is a [container.Manager].
 type Manager struct{ container.Base }
 
-var traits = container.Traits{Client: program, Full: true}
+var traits = container.Traits{Manager: program, Client: program, HighLevel: true}
 
-// Name implements [sandbox.Manager].
-func (Manager) Name() string { return program }
-
-// Verify implements [sandbox.Manager].
-func (Manager) Verify(_ context.Context, s *sandbox.Sandbox, m *sandbox.Member) error {
-	return traits.Verify(s, m)
-}
+// New returns the manager of a host.
+func New(gates oci.Gates) Manager { return Manager{container.Base{Gates: gates, Traits: traits}} }
 
 // Claim implements [container.Manager].
 func (m Manager) Claim(ctx context.Context, candidates []*sandbox.Found) (err error) {
@@ -297,10 +292,6 @@ func (k Manager) Start(ctx context.Context, s sandbox.Start) (int, error) {
 
 // Remove implements [sandbox.Manager].
 func (k Manager) Remove(ctx context.Context, in *sandbox.Instance) error {
-	return k.Removing(in, func() error { return k.remove(ctx, in) })
-}
-
-func (k Manager) remove(ctx context.Context, in *sandbox.Instance) error {
 	all := []listed{{ID: in.ID}}
 	if in.ID == "" { // the agent died, or the creation failed
 		filter := fmt.Sprintf(`{"label":[%q]}`, container.MigrationLabel+"="+in.Migration)

@@ -27,15 +27,10 @@ const program = "podman"
 // Manager is a [container.Manager].
 type Manager struct{ container.Base }
 
-var traits = container.Traits{Client: program, Full: true}
+var traits = container.Traits{Manager: program, Client: program, HighLevel: true}
 
-// Name implements [sandbox.Manager].
-func (Manager) Name() string { return program }
-
-// Verify implements [sandbox.Manager].
-func (Manager) Verify(_ context.Context, s *sandbox.Sandbox, m *sandbox.Member) error {
-	return traits.Verify(s, m)
-}
+// New returns the manager of a host.
+func New(gates oci.Gates) Manager { return Manager{container.Base{Gates: gates, Traits: traits}} }
 
 // Claim implements [container.Manager].
 func (m Manager) Claim(_ context.Context, candidates []*sandbox.Found) error {
@@ -316,10 +311,6 @@ func (p Manager) Finish(ctx context.Context, in *sandbox.Instance) error {
 
 // Remove implements [sandbox.Manager].
 func (p Manager) Remove(ctx context.Context, in *sandbox.Instance) error {
-	return p.Removing(in, func() error { return p.remove(ctx, in) })
-}
-
-func (p Manager) remove(ctx context.Context, in *sandbox.Instance) error {
 	spec, err := sandbox.SpecOf[containerSpec](in)
 	if err != nil {
 		return err

@@ -23,15 +23,10 @@ const program = "runc"
 // Manager is a [container.Manager].
 type Manager struct{ container.Base }
 
-var traits = container.Traits{Client: program, Daemonless: true}
+var traits = container.Traits{Manager: program, Client: program, Daemonless: true}
 
-// Name implements [sandbox.Manager].
-func (Manager) Name() string { return program }
-
-// Verify implements [sandbox.Manager].
-func (Manager) Verify(_ context.Context, s *sandbox.Sandbox, m *sandbox.Member) error {
-	return traits.Verify(s, m)
-}
+// New returns the manager of a host.
+func New(gates oci.Gates) Manager { return Manager{container.Base{Gates: gates, Traits: traits}} }
 
 // Claim implements [container.Manager].
 func (m Manager) Claim(_ context.Context, candidates []*sandbox.Found) error {
@@ -161,10 +156,6 @@ func (r Manager) Start(ctx context.Context, s sandbox.Start) (int, error) {
 
 // Remove implements [sandbox.Manager].
 func (r Manager) Remove(ctx context.Context, in *sandbox.Instance) error {
-	return r.Removing(in, func() error { return r.remove(ctx, in) })
-}
-
-func (r Manager) remove(ctx context.Context, in *sandbox.Instance) error {
 	if in.Migration != "" && !r.Has(in) {
 		return nil
 	}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/internal/kernel/lease"
 )
 
@@ -133,7 +134,7 @@ var keepers = []keeper{
 
 func serviceCommand(command string) func(string, []string) string {
 	return func(dir string, _ []string) string {
-		return fmt.Sprintf("disable automatic restart: %s %s", command, quoted(dir))
+		return fmt.Sprintf("disable automatic restart: %s %s", command, migrate.ShellQuote(dir))
 	}
 }
 
@@ -146,18 +147,10 @@ func containerCommand(program, flag string) func(string, []string) string {
 	return func(_ string, args []string) string {
 		container := "CONTAINER"
 		if i := slices.Index(args, flag); i >= 0 && i+1 < len(args) {
-			container = quoted(args[i+1])
+			container = migrate.ShellQuote(args[i+1])
 		}
 		return fmt.Sprintf("disable automatic restart: %s update --restart=no %s; then move it with --allow-degraded", program, container)
 	}
-}
-
-// quoted is a word for a shell. Users choose some that an operator is to paste.
-func quoted(word string) string {
-	if strings.Trim(word, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789/._-@:+") == "" && word != "" {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }
 
 // wantsDown reads what runsv(8) and supervise(8) write of a service: the 18th byte says whether it is to run.

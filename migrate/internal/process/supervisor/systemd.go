@@ -1,7 +1,6 @@
 package supervisor
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -18,6 +17,9 @@ import (
 	"time"
 
 	unitfile "github.com/coreos/go-systemd/v22/unit"
+
+	sd "github.com/pagurus-project/pagurus/internal/systemd"
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // queryTimeout catches a systemd that hangs.
@@ -54,7 +56,7 @@ func (m machine) service(pid, manager int) (*Supervisor, error) {
 	return &Supervisor{
 		fmt.Sprintf("systemd, as the main process of %s (Restart=%s)", unit, restart),
 		fmt.Sprintf(`disable the restart: mkdir -p %s && printf '[Service]\nRestart=no\n' >%s && systemctl%s daemon-reload`,
-			quoted(config+"/"+unit+".d"), quoted(config+"/"+unit+".d/zz-moved.conf"), user),
+			migrate.ShellQuote(config+"/"+unit+".d"), migrate.ShellQuote(config+"/"+unit+".d/zz-moved.conf"), user),
 	}, nil
 }
 
@@ -65,16 +67,11 @@ func (m machine) loaded(ctx context.Context, unit, user string) (string, error) 
 		return "", nil
 	}
 	args := append(strings.Fields(user), "show", "--property=Restart", "--value", "--", unit)
-	out, err := exec.CommandContext(ctx, "systemctl", args...).Output()
-	switch exit, failed := errors.AsType[*exec.ExitError](err); {
-	case errors.Is(err, exec.ErrNotFound):
+	out, err := sd.Run(ctx, "systemctl", args...)
+	if errors.Is(err, exec.ErrNotFound) {
 		return "", nil
-	case err != nil && ctx.Err() != nil:
-		return "", context.Cause(ctx)
-	case failed:
-		return "", fmt.Errorf("systemctl: %w: %s", err, bytes.TrimSpace(exit.Stderr))
 	}
-	return strings.TrimSpace(string(out)), err
+	return strings.TrimSpace(out), err
 }
 
 // unitOf is the service that a process belongs to, by its control group: below that of a service there may be others.
