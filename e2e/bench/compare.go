@@ -104,7 +104,7 @@ func (c *comparison) run(ctx context.Context, out io.Writer) (err error) {
 	}
 	failed = append(failed, printResults(out, results))
 	if c.chart != "" {
-		failed = append(failed, os.WriteFile(c.chart, []byte(drawChart(results, c.baseline)), 0o644))
+		failed = append(failed, os.WriteFile(c.chart, []byte(drawChart(results, filepath.Base(c.baseline))), 0o644))
 	}
 	return errors.Join(failed...)
 }
