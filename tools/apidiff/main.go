@@ -3,7 +3,8 @@
 //
 // golang.org/x/exp/cmd/apidiff reports any type that has become an alias for a
 // type in another package as changed, although its users still compile. This
-// command compares the fields and methods of such types instead.
+// command compares the fields and methods of such types instead. It also follows
+// internal packages that have moved, whose paths no user can name.
 package main
 
 import (
@@ -15,6 +16,7 @@ import (
 	"io/fs"
 	"log"
 	"os"
+	"slices"
 	"strings"
 
 	"golang.org/x/exp/apidiff"
@@ -51,6 +53,11 @@ func run(recording string) error {
 			if old.Path() == p.PkgPath {
 				undoMoves(old, p.Types)
 			}
+		}
+	}
+	for _, old := range released.Packages {
+		for _, imported := range old.Imports() {
+			followInternal(imported, current.Packages)
 		}
 	}
 	return apidiff.ModuleChanges(released, current).TextIncompatible(os.Stdout, false)
@@ -99,6 +106,22 @@ func undoMoves(released, current *types.Package) {
 					*elem.Obj() = *types.NewTypeName(now.Pos(), current, elem.Obj().Name(), elem)
 				}
 			}
+		}
+	}
+}
+
+// followInternal assigns the types of an internal package that is gone to the one with its name in the same internal directory.
+func followInternal(released *types.Package, current []*types.Package) {
+	root, _, internal := strings.Cut(released.Path(), "/internal/")
+	at := slices.IndexFunc(current, func(p *types.Package) bool {
+		return p.Name() == released.Name() && strings.HasPrefix(p.Path(), root+"/internal/")
+	})
+	if !internal || at < 0 || slices.ContainsFunc(current, func(p *types.Package) bool { return p.Path() == released.Path() }) {
+		return
+	}
+	for _, name := range released.Scope().Names() {
+		if was, ok := released.Scope().Lookup(name).(*types.TypeName); ok {
+			*was = *types.NewTypeName(was.Pos(), current[at], name, was.Type())
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
+	"path"
 	"slices"
 	"testing"
 
@@ -18,7 +19,7 @@ func (p onePackage) Import(string) (*types.Package, error) { return p.Package, n
 func check(t *testing.T, name, body string, imported *types.Package) *types.Package {
 	t.Helper()
 	files := token.NewFileSet()
-	file, err := parser.ParseFile(files, "", "package "+name+";"+body, 0)
+	file, err := parser.ParseFile(files, "", "package "+path.Base(name)+";"+body, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,6 +45,17 @@ func TestMovedTypes(t *testing.T) {
 		changes := apidiff.Changes(released, current).Changes
 		if slices.ContainsFunc(changes, func(c apidiff.Change) bool { return !c.Compatible }) != breaks {
 			t.Errorf("%s: %v", moved, changes)
+		}
+	}
+}
+
+func TestMovedInternalPackage(t *testing.T) {
+	for to, breaks := range map[string]bool{"m/internal/group/q": false, "m/internal/r": true, "m/other/internal/q": true} {
+		was, now := check(t, "m/internal/q", "type T int", nil), check(t, to, "type T int", nil)
+		released, current := check(t, "p", `import q "q"; type T = q.T`, was), check(t, "p", `import q "q"; type T = q.T`, now)
+		followInternal(was, []*types.Package{now})
+		if changes := apidiff.Changes(released, current).Changes; (len(changes) > 0) != breaks {
+			t.Errorf("%s: %v", to, changes)
 		}
 	}
 }
