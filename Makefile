@@ -8,7 +8,7 @@ COMMANDS := migratectl migrate-agent migrate-coordinator
 
 # UNIT packages use only memory and loopback. KERNEL packages, which are all the
 # others, trace processes and create cgroups and namespaces.
-UNIT   := . ./agent ./coordinator/... ./docs ./doctor/... ./cmd/internal/... ./internal/systemd ./migrate ./migrate/image ./migrate/wire ./pageserver/... ./trust
+UNIT   := . ./agent ./agent/internal/network ./agent/internal/session ./agent/internal/uplink ./cluster/... ./coordinator/... ./docs ./doctor/... ./cmd/internal/... ./internal/systemd ./migrate ./migrate/image ./migrate/wire ./pageserver/... ./trust
 KERNEL  = $(filter-out $(shell $(GO) list -e $(UNIT) ./e2e ./e2e/sim ./e2e/vm ./e2e/vm/machines),$(shell $(GO) list -e ./...))
 
 export CGO_ENABLED ?= 0

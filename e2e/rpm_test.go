@@ -12,8 +12,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/pagurus-project/pagurus/e2e/lab"
 	"github.com/pagurus-project/pagurus/internal/testenv"
+	"github.com/pagurus-project/pagurus/lab"
 )
 
 // TestPackageRPM compares the RPM with the Debian package, then installs, upgrades and erases it. It uses Debian's

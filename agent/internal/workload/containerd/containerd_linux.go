@@ -48,10 +48,10 @@ var traits = container.Traits{Manager: program, Client: "ctr", NamedByID: true}
 func New(gates oci.Gates) Manager { return Manager{container.Base{Gates: gates, Traits: traits}} }
 
 // Claim implements [container.Manager].
-func (m Manager) Claim(_ context.Context, candidates []*sandbox.Found) (err error) {
+func (c Manager) Claim(_ context.Context, candidates []*sandbox.Found) (err error) {
 	for _, f := range candidates {
 		if _, ok := container.ShimNamespace(f); ok {
-			err = errors.Join(err, container.TakeFromShim(f, m, func(id string) string { return id }))
+			err = errors.Join(err, container.TakeFromShim(f, c, func(id string) string { return id }))
 		}
 	}
 	return err

@@ -35,7 +35,7 @@ var traits = container.Traits{Manager: program, Client: program, HighLevel: true
 func New(gates oci.Gates) Manager { return Manager{container.Base{Gates: gates, Traits: traits}} }
 
 // Claim implements [container.Manager].
-func (m Manager) Claim(ctx context.Context, candidates []*sandbox.Found) (err error) {
+func (k Manager) Claim(ctx context.Context, candidates []*sandbox.Found) (err error) {
 	var names map[string]string
 	for _, f := range candidates {
 		if namespace, ok := container.ShimNamespace(f); !ok || namespace != "moby" {
@@ -46,7 +46,7 @@ func (m Manager) Claim(ctx context.Context, candidates []*sandbox.Found) (err er
 				return fmt.Errorf("asking Docker for its containers: %w", err)
 			}
 		}
-		err = errors.Join(err, container.TakeFromShim(f, m, func(id string) string { return cmp.Or(names[id], id) })) // it may be starting or stopping
+		err = errors.Join(err, container.TakeFromShim(f, k, func(id string) string { return cmp.Or(names[id], id) })) // it may be starting or stopping
 	}
 	return err
 }

@@ -33,10 +33,10 @@ var traits = container.Traits{Manager: program, Client: program, HighLevel: true
 func New(gates oci.Gates) Manager { return Manager{container.Base{Gates: gates, Traits: traits}} }
 
 // Claim implements [container.Manager].
-func (m Manager) Claim(_ context.Context, candidates []*sandbox.Found) error {
+func (p Manager) Claim(_ context.Context, candidates []*sandbox.Found) error {
 	for _, f := range candidates {
 		if path.Base(f.Arguments[0]) == "conmon" {
-			container.Take(f, m, command.Flag(f.Arguments, "-n"), command.Flag(f.Arguments, "-c"), command.Flag(f.Arguments, "-b"))
+			container.Take(f, p, command.Flag(f.Arguments, "-n"), command.Flag(f.Arguments, "-c"), command.Flag(f.Arguments, "-b"))
 		}
 	}
 	return nil

@@ -29,7 +29,7 @@ var traits = container.Traits{Manager: program, Client: program, Daemonless: tru
 func New(gates oci.Gates) Manager { return Manager{container.Base{Gates: gates, Traits: traits}} }
 
 // Claim implements [container.Manager].
-func (m Manager) Claim(_ context.Context, candidates []*sandbox.Found) error {
+func (r Manager) Claim(_ context.Context, candidates []*sandbox.Found) error {
 	running, err := oci.Default.Running()
 	if err != nil {
 		return fmt.Errorf("listing runc's containers: %w", err)
@@ -37,7 +37,7 @@ func (m Manager) Claim(_ context.Context, candidates []*sandbox.Found) error {
 	for _, f := range candidates {
 		if state, ok := running[f.PID]; ok {
 			f.Supervisor = 0
-			container.Take(f, m, state.ID, state.ID, state.Bundle)
+			container.Take(f, r, state.ID, state.ID, state.Bundle)
 		}
 	}
 	return nil
