@@ -44,7 +44,7 @@ type Surroundings struct {
 	PageAddress string
 	// Glance finds the blockers that need no engine, and reports true if there are none. busy is the migration that the process is in.
 	Glance func(pid int, busy string) (look Inspection, ok bool)
-	// Close, which may be nil, is called by the agent's. It returns when no call of Orders or Greet is running or will begin.
+	// Close, which may be nil, is called by [Agent.Close]. It returns when no call of Orders or Greet is running or will begin.
 	Close func() error
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/hold"
 )
 
-// Examine tries on this kernel what an agent tries when it starts, also beside one that runs. Nothing is left behind.
+// Examine runs an agent's start-up probes. It is safe while an agent runs, and leaves nothing behind.
 func Examine(ctx context.Context) []doctor.Check {
 	slow, err := probe(ctx)
 	switch {

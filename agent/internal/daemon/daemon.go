@@ -1,5 +1,5 @@
 // Package daemon holds what all parts of an agent share: its name, timeouts, logger and lifetime.
-// Any goroutine may use a [Daemon].
+// Any goroutine may use a [Daemon], except for its Closers, which belong to the start-up and to Close.
 package daemon
 
 import (

@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/grpc/status"
+
 	"github.com/pagurus-project/pagurus/agent/hook"
 	"github.com/pagurus-project/pagurus/agent/internal/convert"
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
@@ -103,7 +105,7 @@ func (h *Host) Survey(ctx context.Context, req *migratev1.SurveyRequest, list []
 	defer cancel()
 	service, err := convert.Parse(req.GetAddresses(), netip.ParseAddr)
 	if err != nil {
-		return nil, err
+		return nil, errors.New(status.Convert(err).Message())
 	}
 	addresses, err1 := h.Workloads.AddressUses(ctx, list, service)
 	directories, err2 := h.Workloads.DirectoryUses(ctx, list, req.GetDirectories())

@@ -211,7 +211,16 @@ func without(a, b []netip.Prefix) []netip.Prefix {
 	return slices.DeleteFunc(slices.Clone(a), func(p netip.Prefix) bool { return slices.Contains(b, p) })
 }
 
-func union(a, b []netip.Prefix) []netip.Prefix        { return append(slices.Clone(a), without(b, a)...) }
+func union(a, b []netip.Prefix) []netip.Prefix {
+	all := slices.Clone(a)
+	for _, p := range b {
+		if !slices.Contains(all, p) {
+			all = append(all, p)
+		}
+	}
+	return all
+}
+
 func intersection(a, b []netip.Prefix) []netip.Prefix { return without(a, without(a, b)) }
 
 func (a *Addresses) addLocked(p netip.Prefix) (added bool, err error) {

@@ -19,7 +19,7 @@ type PassedOn struct {
 	To          []netip.Addr // the addresses of the host that receives them
 }
 
-// Guests manages forwarded connections: those that run on another host than their address. Its state is in the kernel, and outlives the agent.
+// Guests manages forwarded connections: those whose local address belongs to another host. Its state is in the kernel, and outlives the agent.
 type Guests interface {
 	PassedOn() ([]PassedOn, error)
 	// Here returns the connections that other hosts forward to this one.

@@ -83,7 +83,7 @@ func (s *Service) Inspect(ctx context.Context, req *migratev1.InspectRequest) (*
 
 // Reserve runs the destination's preflight, and creates the skeleton.
 func (s *Service) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (_ *migratev1.ReserveResponse, err error) {
-	a := session.Arrival{
+	a := session.ReserveRequest{
 		Attempt: attemptOf(req.GetRef()), Source: req.GetSourceHost(), Token: req.GetToken(), CheckOnly: req.GetCheckOnly(),
 		InventoryRead: time.Now().Add(-time.Duration(max(req.GetInventoryAgeNs(), 0))),
 	}
@@ -101,7 +101,7 @@ func (s *Service) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (_
 
 // Start begins a migration away from this host. Without a page address, it only answers whether it has begun.
 func (s *Service) Start(ctx context.Context, req *migratev1.StartRequest) (_ *migratev1.StartResponse, err error) {
-	d := session.Departure{
+	d := session.StartRequest{
 		Attempt: attemptOf(req.GetRef()), PID: int(req.GetPid()), Destination: req.GetDestinationHost(),
 		PageAddress: req.GetPageAddress(), Token: req.GetToken(), AwaitFreeze: req.GetAwaitFreeze(),
 	}

@@ -116,7 +116,7 @@ func (t *Table) startCheckpoint(ctx context.Context, id string, order *checkpoin
 	if err != nil {
 		return nil, err
 	}
-	d := Departure{Attempt: Attempt{id, 1}, PID: order.PID, Options: order.Options.WithDefaults()}
+	d := StartRequest{Attempt: Attempt{id, 1}, PID: order.PID, Options: order.Options.WithDefaults()}
 	d.Options.Compress = migrate.CompressNone // the stream stays in this process
 	c := &checkpointer{outgoing: t.newOutgoing(d, entry{Standalone: true}), recorder: recorder, progress: make(chan migrate.Progress, 1), promised: make(chan struct{})}
 	c.config.Checkpoint, c.connect, c.events = true, c.connectRecorder, c

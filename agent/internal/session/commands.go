@@ -54,8 +54,8 @@ func (t *Table) Known(a Attempt) error {
 	return err
 }
 
-// An Arrival is a request to reserve a skeleton.
-type Arrival struct {
+// A ReserveRequest asks for a skeleton.
+type ReserveRequest struct {
 	Attempt
 	Source        string // the host
 	Token         []byte
@@ -76,7 +76,7 @@ type Reservation struct {
 const MinTokenBytes = 16
 
 // Reserve runs the destination's preflight and, unless it is only a check, creates the skeleton.
-func (t *Table) Reserve(ctx context.Context, a Arrival) (Reservation, error) {
+func (t *Table) Reserve(ctx context.Context, a ReserveRequest) (Reservation, error) {
 	unfit, err := t.Addresses.Blockers(a.Inventory.Addresses)
 	if err != nil {
 		return Reservation{}, convert.Status(codes.Internal, err)
@@ -130,8 +130,8 @@ func (t *Table) checkRelays(ctx context.Context, inventory *image.Image) (blocke
 	return blockers
 }
 
-// A Departure is a request to migrate a process away. The caller has validated it.
-type Departure struct {
+// A StartRequest asks to migrate a process away. The caller has validated it.
+type StartRequest struct {
 	Attempt
 	PID                      int
 	Options                  migrate.Options
@@ -142,7 +142,7 @@ type Departure struct {
 }
 
 // Start begins a migration, and does not wait for it.
-func (t *Table) Start(ctx context.Context, d Departure) error {
+func (t *Table) Start(ctx context.Context, d StartRequest) error {
 	unlock, err := t.locks.acquire(ctx, d.PID) // an inspection must finish first
 	if err != nil {
 		return status.FromContextError(err).Err()

@@ -3,14 +3,14 @@
 //	source        running ──▶ promised ──▶ over (resumed or disposed)
 //	destination   reserved ─▶ prepared ──▶ over (released or running)
 //
-// A session is one side of one attempt. Only its own goroutine calls the engine. An RPC records what is wanted and
-// waits for the result, so a repeated command, or one from two leaders, is carried out once. A second goroutine
-// reports to the coordinators, so an unreachable coordinator delays nothing else.
+// A session is one side of one attempt. Apart from post-copy, only its own goroutine calls the engine. An RPC records
+// what is wanted and waits for the result, so a repeated command, or one from two leaders, is carried out once. A second
+// goroutine reports to the coordinators, so an unreachable coordinator delays nothing else.
 //
 // Before it is promised or prepared, a session may abort by itself. From then on only the coordinator's decision ends it,
 // however long that takes. Each change of phase is journalled first, and the package never kills or resumes a
 // process that is not in the journal.
 //
 // Any goroutine may call a [Table]. Errors meant for coordinators are gRPC statuses.
-// Lock order: Table.mu before session.mu. Neither is held while calling the engine or sending.
+// Lock order: Table.mu before session.mu. Neither is held while sending, or in an engine call other than Measured.
 package session

@@ -30,7 +30,7 @@ type incoming struct {
 }
 
 // newIncoming completes an entry from a request.
-func (t *Table) newIncoming(a Arrival, e entry) *incoming {
+func (t *Table) newIncoming(a ReserveRequest, e entry) *incoming {
 	e.Migration, e.Epoch, e.Side, e.Phase = a.Migration, a.Epoch, migrate.SideTarget, phaseReserved
 	if o := a.Options; o.PIDs != migrate.PIDsPrivate && o.PIDs != migrate.PIDsAuto && !a.Inventory.Workload.Container() { // it needs the host's PIDs
 		for _, p := range a.Inventory.Processes {
@@ -233,7 +233,7 @@ func (i *incoming) commit() {
 	if ran.NeverRan {
 		i.hangUp()
 	} else {
-		announce() // the engine has not if an earlier agent thawed the process, or if it has exited
+		announce() // the engine does not announce if an earlier agent thawed the process, or if it has exited
 	}
 }
 
@@ -292,7 +292,7 @@ func (i *incoming) release(reason string) {
 	}
 	i.finish(func(e *entry) { e.Outcome, e.Reason = migrate.OutcomeReleased, cmp.Or(reason, e.Reason) })
 	select {
-	case i.conn = <-i.connections: // accepted meanwhile; none is from now on
+	case i.conn = <-i.connections: // it arrived meanwhile; no more are accepted
 		i.hangUp()
 	default:
 	}

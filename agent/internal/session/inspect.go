@@ -18,7 +18,7 @@ import (
 // inspectionID is the format of the name under which the engine and the journal know the inspection of a PID.
 const inspectionID = "inspection-%d"
 
-// Inspect runs the source's preflight for an attempt, or outside any migration if a is zero. c needs only its plain data.
+// Inspect runs the source's preflight for an attempt, or outside any migration if a is zero. It sets c's callbacks and Relays.
 func (t *Table) Inspect(ctx context.Context, a Attempt, c engine.SourceConfig) (engine.Inspection, error) {
 	if a.Migration != "" {
 		if _, err := t.find(a); err != nil {

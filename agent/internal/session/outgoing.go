@@ -32,18 +32,18 @@ type outgoing struct {
 	serving     *serving     // nil unless the mode allows post-copy
 }
 
-// A suppression is the silencing of ARP/NDP for the migrating addresses, which runs beside the dump.
+// A suppression stops ARP/NDP for the migrating addresses. It runs beside the dump.
 type suppression struct {
 	done    chan struct{}
 	err     error
 	undoErr error // it was ended only in part
 }
 
-// suppressionTimeout bounds how long a frozen process waits for that.
+// suppressionTimeout bounds how long a frozen process waits for the suppression.
 const suppressionTimeout = 10 * time.Second
 
 // newOutgoing completes an entry from a request.
-func (t *Table) newOutgoing(d Departure, e entry) *outgoing {
+func (t *Table) newOutgoing(d StartRequest, e entry) *outgoing {
 	e.Migration, e.Epoch, e.Side, e.Phase = d.Migration, d.Epoch, migrate.SideSource, phaseRunning
 	e.PIDs, e.Peer, e.Addresses = []int{d.PID}, d.Destination, d.Addresses
 	o := &outgoing{session: t.newSession(e)}

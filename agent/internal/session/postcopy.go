@@ -15,7 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
-// Post-copy has a connection of its own, because the page stream outlives neither agent:
+// Post-copy has a connection of its own, because the page stream does not survive a restart of either agent:
 //
 //  1. The source dials it when the migration starts, and again whenever it fails, also after a restart.
 //  2. Told to dispose of its copy, the source hands over everything but the memory, and waits.

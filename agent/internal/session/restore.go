@@ -93,7 +93,7 @@ func (t *Table) refuseConnections(ctx context.Context, inventory *image.Image, r
 // reserveStandalone creates the skeleton. If that is refused, it returns nil and the report says why.
 func (t *Table) reserveStandalone(ctx context.Context, inventory *image.Image, r *migrate.Report) (*incoming, error) {
 	inventory.Clocks.Realtime = time.Now().UnixNano() // no time has passed for the process
-	i := t.newIncoming(Arrival{Attempt: Attempt{r.ID, 1}, Inventory: inventory, InventoryRead: time.Now(), Options: r.Options.WithDefaults()}, entry{Standalone: true})
+	i := t.newIncoming(ReserveRequest{Attempt: Attempt{r.ID, 1}, Inventory: inventory, InventoryRead: time.Now(), Options: r.Options.WithDefaults()}, entry{Standalone: true})
 	if err := t.admitStandalone(ctx, i.session, i.begin); err != nil {
 		return nil, err
 	}

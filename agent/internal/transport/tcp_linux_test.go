@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestLimitSilence(t *testing.T) {
+func TestSetTimeouts(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -19,7 +19,7 @@ func TestLimitSilence(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if err := limitSilence(conn); err != nil {
+	if err := setTimeouts(conn); err != nil {
 		t.Fatal(err)
 	}
 	raw, err := conn.(*net.TCPConn).SyscallConn()
@@ -28,7 +28,7 @@ func TestLimitSilence(t *testing.T) {
 	}
 	if err := raw.Control(func(fd uintptr) {
 		ms, err := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT)
-		if err != nil || time.Duration(ms)*time.Millisecond != pageSilence {
+		if err != nil || time.Duration(ms)*time.Millisecond != ackTimeout {
 			t.Errorf("the kernel waits for %d ms, %v", ms, err)
 		}
 	}); err != nil {
@@ -37,7 +37,7 @@ func TestLimitSilence(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer ours.Close()
 	defer theirs.Close()
-	if err := limitSilence(ours); err == nil {
+	if err := setTimeouts(ours); err == nil {
 		t.Error("a pipe has been limited")
 	}
 }

@@ -31,7 +31,7 @@ func Serve(d *daemon.Daemon, l net.Listener, c *trust.Credentials, handle func(c
 	d.Closers.Push("pages", gate.Close)
 	serve := func(conn *tls.Conn) error {
 		id, err := trust.Peer(conn.ConnectionState())
-		if err := cmp.Or(limitSilence(trust.Transport(conn)), err); err != nil {
+		if err := cmp.Or(setTimeouts(trust.Transport(conn)), err); err != nil {
 			return err
 		}
 		return handle(conn, id.Name)
@@ -63,7 +63,7 @@ func (d Dialer) Dial(ctx context.Context, host, address string) (net.Conn, error
 		return nil, fmt.Errorf("connecting to the agent on %s: %w", host, err)
 	}
 	secured := coalescedClient(conn, tuned(d.Credentials.Client(trust.AllowOnly(trust.Identity{Role: trust.RoleAgent, Name: host}))))
-	if err = limitSilence(conn); err == nil {
+	if err = setTimeouts(conn); err == nil {
 		err = secured.HandshakeContext(ctx)
 	}
 	if err != nil {
@@ -73,12 +73,12 @@ func (d Dialer) Dial(ctx context.Context, host, address string) (net.Conn, error
 	return secured, nil
 }
 
-// pageSilence is how long data may stay unacknowledged, or the peer's window closed. By default, a host that
+// ackTimeout is how long data may stay unacknowledged, or the peer's window closed. By default, a host that
 // is cut off is noticed after a quarter of an hour (tcp(7), tcp_retries2), and a process would be frozen as long.
-const pageSilence = 10 * time.Second
+const ackTimeout = 10 * time.Second
 
-// limitSilence makes a connection fail after pageSilence.
-func limitSilence(conn net.Conn) error {
+// setTimeouts makes a connection fail after ackTimeout.
+func setTimeouts(conn net.Conn) error {
 	tcp, ok := conn.(*net.TCPConn)
 	if !ok {
 		return fmt.Errorf("%T is not a TCP connection", conn)
@@ -89,11 +89,11 @@ func limitSilence(conn net.Conn) error {
 	}
 	var optErr error
 	err = raw.Control(func(fd uintptr) {
-		optErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(pageSilence.Milliseconds()))
+		optErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(ackTimeout.Milliseconds()))
 	})
 	if err := errors.Join(err, optErr); err != nil {
 		return fmt.Errorf("setting TCP timeouts: %w", err)
 	}
 	// The side that only reads needs keepalive probes.
-	return tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: pageSilence / 2, Interval: time.Second, Count: 5})
+	return tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: ackTimeout / 2, Interval: time.Second, Count: 5})
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // These catch a manager that hangs, and allow for a host that is fifty times slower than usual. Each is shorter
-// than the coordinator's timeout for the call, so that the error names the manager.
+// than the coordinator's timeout for a call about one host, so that the error names the manager.
 const (
 	managerTimeout = 4 * time.Minute  // to describe, check, start or remove a workload
 	queryTimeout   = 45 * time.Second // to list the workloads
@@ -37,7 +37,7 @@ func WithQueryTimeout(ctx context.Context) (context.Context, context.CancelFunc)
 // Managers are the workload managers of a host. Set the exported fields before the first migration; any goroutine may call the methods.
 type Managers struct {
 	Groups, State string   // as for target.New
-	Users         []uint32 // the only ones that the host admits; empty: all
+	Users         []uint32 // the UIDs that the host admits; empty: all
 
 	host       *sandbox.Host
 	byName     map[string]sandbox.Manager

@@ -86,7 +86,8 @@ func (t *Target) Recover(ctx context.Context, data json.RawMessage, save func(js
 type incoming struct {
 	engine.Incoming // nil until there is a skeleton
 	migration
-	ran *engine.Ran // set once the worker has committed
+	ran    *engine.Ran // set once the worker has committed
+	natErr error       // from creating the container's NAT entries
 }
 
 func (i *incoming) receiver() *worker.Receiver {
@@ -94,6 +95,7 @@ func (i *incoming) receiver() *worker.Receiver {
 	if i.plan.Network != nil {
 		r.Setup.Addresses = i.plan.Network.Addresses
 	}
+	r.Arrive = func() { i.natErr = i.plan.NAT.Arrive(i.plan.Instance.Migration) }
 	r.Expect = func(entries []image.Tracked, local netip.Addr) ([]netip.Addr, error) {
 		i.mu.Lock()
 		defer i.mu.Unlock() // the worker saves the plan before it is prepared
@@ -129,7 +131,7 @@ func (i *incoming) reserve(ctx context.Context, c engine.TargetConfig) (blockers
 	return nil, warnings, i.managers.byName[main.Manager].HandOver(ctx, main, i.PID())
 }
 
-// startPlaceholders starts the members, and makes sure that they have got what the source has.
+// startPlaceholders starts the members, and makes sure that they have the source's namespaces and mounts.
 func (i *incoming) startPlaceholders(ctx context.Context, c engine.TargetConfig) error {
 	var keep netip.Addr
 	if n := i.sandbox.Network; n != nil && n.Shared {
@@ -171,13 +173,12 @@ func awaitPlaceholder(ctx context.Context, pid int) error {
 
 func (i *incoming) Commit(ctx context.Context, announce func()) (engine.Ran, error) {
 	if i.ran == nil {
-		lost := i.plan.NAT.Arrive(i.plan.Instance.Migration)
 		ran, err := i.Incoming.Commit(ctx, announce)
 		if err != nil {
 			return engine.Ran{}, err
 		}
-		if lost != nil && !ran.NeverRan {
-			ran.Detail = migrate.Clip(migrate.LossPrefix+"the container's connections: "+lost.Error()+"; "+ran.Detail, 1000)
+		if i.natErr != nil && !ran.NeverRan {
+			ran.Detail = migrate.Clip(migrate.LossPrefix+"the container's connections: "+i.natErr.Error()+"; "+ran.Detail, 1000)
 		}
 		i.ran = &ran
 	}

@@ -9,5 +9,5 @@
 //
 // A worker keeps no journal and talks to no other host: it calls back for both, and to change the host's nftables
 // tables. It dies with the agent, so a crash leaves the same state as for a plain process. If it dies
-// alone, the next call starts another, which recovers from the last plan.
+// alone, the call that ends the migration starts another, which recovers from the last plan.
 package worker

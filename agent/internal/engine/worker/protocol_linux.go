@@ -11,7 +11,7 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 )
 
-// Calls from the agent to the worker. Each is a method of the engine contract.
+// Calls from the agent to the worker. All but the last are methods of the engine contract.
 const (
 	callInspect  method[sourceRequest, inspection]  = "inspect"
 	callStart    method[sourceRequest, none]        = "start" // or Recover, if there is a plan

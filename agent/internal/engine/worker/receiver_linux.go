@@ -21,6 +21,8 @@ type Receiver struct {
 	// Expect receives the NAT entries of a container, and this host's address on the page stream.
 	// It returns the addresses at which the source can reach this host.
 	Expect func(entries []image.Tracked, local netip.Addr) ([]netip.Addr, error)
+	// Arrive is called before each attempt to commit, once the skeleton is known to be reachable.
+	Arrive func()
 }
 
 // TargetSetup describes an arriving workload. Paths are the host's.
@@ -107,6 +109,7 @@ func (i *incoming) Commit(ctx context.Context, announce func()) (engine.Ran, err
 		return engine.Ran{}, errors.Join(errors.New("cannot reach the skeleton process"), err)
 	}
 	serve(i.peer, onAnnounce, func(context.Context, none) error { announce(); return nil })
+	i.receiver.Arrive()
 	ran, err := callCommit.call(ctx, i.peer, false)
 	if err == nil {
 		i.dismiss()

@@ -17,7 +17,7 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 )
 
-// A Sender is the [engine.Sender] of one workload. Each of its calls starts a worker.
+// A Sender is the [engine.Sender] of one workload. Each inspection and migration gets a worker of its own.
 type Sender struct {
 	View       View
 	Setup      SourceSetup

@@ -49,7 +49,7 @@ func (t Traits) Describe(f *sandbox.Found, s *sandbox.Sandbox, m *sandbox.Member
 }
 
 // classify decides how the content of each mount migrates. A large tmpfs is carried like a volume,
-// because the second release sends the files of a layer whole.
+// because release 5088287 sends the files of a layer whole.
 func (t Traits) classify(s *sandbox.Sandbox, m *sandbox.Member, config *specs.Spec, mounts []*procfs.Mount, large func(path string) bool) {
 	mounts = slices.DeleteFunc(mounts, func(k *procfs.Mount) bool {
 		return sandbox.Below("/proc", k.Mountpoint) || sandbox.Below("/sys", k.Mountpoint)

@@ -88,7 +88,7 @@ func (managers Finder) Select(ctx context.Context, pid int, _ []string) (*sandbo
 	return found[0], nil
 }
 
-// Owner goes by the PID namespace, because an exec session does not descend from the container's init.
+// Owner compares the PID namespace, because an exec session does not descend from the container's init.
 func (managers Finder) Owner(ctx context.Context, pid int) (*sandbox.Found, error) {
 	status, err1 := procfs.Process{PID: pid}.Status()
 	ours, err2 := procfs.Process{PID: pid}.Link("ns/pid")

@@ -253,7 +253,7 @@ func (c Manager) Remove(ctx context.Context, in *sandbox.Instance) error {
 		if err != nil || !ours {
 			return err
 		}
-		// The restart monitor goes by this label.
+		// The restart monitor reads this label.
 		const restartStatus = "containerd.io/restart.status"
 		if got.GetContainer().GetLabels()[restartStatus] != "" {
 			if _, err := store.Update(ctx, &containers.UpdateContainerRequest{

@@ -335,7 +335,7 @@ func (p Manager) Remove(ctx context.Context, in *sandbox.Instance) error {
 // Prefix implements [sandbox.Booter].
 func (Manager) Prefix() string { return migrate.ContainerPrefix }
 
-// BootStarts goes by podman-restart.service, which starts containers of the default store.
+// BootStarts checks podman-restart.service, which starts containers of the default store.
 func (Manager) BootStarts(ctx context.Context, names []string) (all []sandbox.BootStart, err error) {
 	if _, err := command.LookPath(program); err != nil || !sd.Booted() {
 		return nil, nil //nolint:nilerr // it has been uninstalled

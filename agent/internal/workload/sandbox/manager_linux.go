@@ -20,11 +20,11 @@ type Host struct {
 type Manager interface {
 	// Name is stored in images and journals.
 	Name() string
-	// Describe fills in a running member on the source. The sandbox has only its namespaces yet.
+	// Describe fills in a running member on the source. Only s.Namespaces is set.
 	Describe(ctx context.Context, f *Found, o migrate.Options, s *Sandbox, m *Member) error
 	// Check finds out whether the member could start on this host, and sets Created. It changes nothing else.
 	Check(ctx context.Context, in *Instance) error
-	// Start starts a checked member with a placeholder, and returns the PID of that. After an error, Remove is called.
+	// Start starts a checked member with a placeholder, and returns the placeholder's PID. After an error, Remove is called.
 	Start(ctx context.Context, s Start) (int, error)
 	// Verify proves that Start has created the member's layers. The engine overwrites them before the commit.
 	Verify(ctx context.Context, s *Sandbox, m *Member) error
