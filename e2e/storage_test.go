@@ -296,6 +296,15 @@ func randomFileOperations(t *testing.T, seed int) {
 func TestStorageSharedByEffect(t *testing.T) {
 	testenv.Long(t)
 	need(t, "/usr/bin/python3") // with python3-fusepy
+	traces, err := bed.Traces()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { // the FUSE servers exit some time after the unmount, and the next test must not see them
+		ctx, cancel := context.WithTimeout(context.Background(), testenv.Timeout)
+		defer cancel()
+		nothingLeft(ctx, t, traces)
+	})
 	d, server := newLocalData(t, "true"), t.TempDir()
 	d.sh("host-a", "cd "+server+"; chmod 755 . ..; umask 077; mkdir one two; touch one/data two/data one/other; chown -R 1234 one two")
 	for name, export := range map[string]string{"host-a": "one", "host-b": "one", "host-c": "two"} {
