@@ -160,6 +160,20 @@ func (s *Socket) open(fd int) error {
 	return inet.TCP.Set(fd, after, nil, inet.AtLast)
 }
 
+// Adopt gives the settings of a listener to one that another program has opened at the same address.
+func Adopt(fd int, s *Socket) error {
+	if err := s.Validate(); err != nil {
+		return err
+	}
+	if s.State != Listen {
+		return fmt.Errorf("cannot adopt a socket in the state %v", s.State)
+	}
+	return errors.Join(
+		inet.TCP.Set(fd, s.Options, nil, inet.BeforeConnect), inet.SetHeaders(fd, s.Headers),
+		s.set(fd, nil, inet.WhileSilent), s.Buffers.Settle(fd), s.finish(fd, nil), s.listen(fd),
+	)
+}
+
 // CanBind reports why this host would not let a socket without a connection have
 // its local address at present: the address is not the host's, or another socket
 // has the port. To find out, the address is taken for a moment. Early, the address

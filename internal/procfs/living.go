@@ -3,6 +3,7 @@ package procfs
 import (
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -66,4 +67,15 @@ const pidfdThread = unix.O_EXCL // PIDFD_THREAD (include/uapi/linux/pidfd.h)
 func OpensThreads() bool {
 	fd, err := unix.PidfdOpen(unix.Getpid(), pidfdThread)
 	return err == nil && unix.Close(fd) == nil
+}
+
+// Duplicate returns the caller's own descriptor for one of the process's (pidfd_getfd(2)).
+func (p Process) Duplicate(fd int) (int, error) {
+	table, err := p.OpenTable()
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(table)
+	own, err := unix.PidfdGetfd(table, fd, 0)
+	return own, os.NewSyscallError("pidfd_getfd", err)
 }

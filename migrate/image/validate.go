@@ -361,7 +361,7 @@ func (m *Image) validateFile(f *File) error {
 	case FileNamespace:
 		ok = slices.Contains(Namespaces, f.Path) && (f.Of == 0 || f.Of > 1 && f.Of < maxID || f.Of == 1 && m.Workload.Container())
 	case FileInherited:
-		ok = slices.Contains(StreamNames, f.Path)
+		ok = slices.Contains(StreamNames, f.Path) || m.Workload != nil && slices.Contains(m.Workload.Provided, f.Path)
 	case FileHungUp:
 		ok = true
 	case FileGroup:

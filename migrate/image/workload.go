@@ -8,7 +8,8 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair"
 )
 
-// FileInherited is a standard stream that a workload's manager provides. Path is one of [StreamNames].
+// FileInherited is a file that a workload's manager provides. Path is one of [StreamNames] or of Workload.Provided.
+// For a stream of a companion, Of is that companion's PID.
 const FileInherited FileKind = "inherited"
 
 // StreamNames names the standard streams by descriptor number.
@@ -33,6 +34,24 @@ type Workload struct {
 	Carried []string `cbor:"carried,omitempty"`
 	// Network is nil unless it has a network namespace with an address.
 	Network *WorkloadNetwork `cbor:"network,omitempty"`
+	// Provided names the Unix sockets and FIFOs that the manager opens for it, as a socket unit does.
+	Provided []string `cbor:"provided,omitempty"`
+	// State is what the managers keep outside the processes. Its format depends on them.
+	State []byte `cbor:"state,omitempty"`
+	// With are the companions of a unit. Layers and Carried above include theirs.
+	With []Companion `cbor:"with,omitempty"`
+}
+
+// A Companion is a further root of a unit's migration, with a cgroup and namespaces of its own: the main process
+// of another unit, or a plain process. Only PID is set for the latter. The other fields are as in [Workload].
+type Companion struct {
+	PID        int      `cbor:"pid"`
+	Manager    string   `cbor:"manager,omitempty"`
+	Name       string   `cbor:"name,omitempty"`
+	Spec       []byte   `cbor:"spec,omitempty"`
+	Namespaces []string `cbor:"namespaces,omitempty"`
+	Layers     []string `cbor:"layers,omitempty"`
+	Carried    []string `cbor:"carried,omitempty"`
 }
 
 // A WorkloadNetwork describes a container's network namespace.
@@ -53,6 +72,9 @@ func (w *Workload) Has(namespace string) bool {
 // Container reports whether the root of the tree is PID 1 of a namespace. w may be nil.
 func (w *Workload) Container() bool { return w.Has("pid") }
 
+// Unit reports a workload that is not a container. w may be nil.
+func (w *Workload) Unit() bool { return w != nil && !w.Container() }
+
 func (w *Workload) validate() error {
 	if w == nil {
 		return nil
@@ -63,6 +85,12 @@ func (w *Workload) validate() error {
 	}
 	for _, path := range slices.Concat(w.Mounts, w.Layers, w.Carried) {
 		errs = append(errs, validatePath(path))
+	}
+	for _, c := range w.With {
+		known := func(path string) bool { return slices.Contains(w.Layers, path) || slices.Contains(w.Carried, path) }
+		if w.Container() || c.PID <= 1 || c.PID >= maxID || slices.ContainsFunc(slices.Concat(c.Layers, c.Carried), func(path string) bool { return !known(path) }) {
+			errs = append(errs, invalid("companion %d has an invalid PID or directory, or belongs to a container", c.PID))
+		}
 	}
 	if n := w.Network; n != nil {
 		if !w.Has("net") || len(n.Addresses) == 0 || slices.ContainsFunc(n.Addresses, func(p netip.Prefix) bool { return !p.IsValid() || !p.Addr().Is4() }) {

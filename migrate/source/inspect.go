@@ -92,8 +92,8 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := m.checkOutsiders(ctx, outsiderTimeout); err != nil {
 		return nil, err
 	}
-	if m.workload() == nil && (!m.config.Checkpoint || !m.config.Options.Rehearse) { // it leaves
-		for _, pid := range append([]int{m.config.PID}, m.config.Options.With...) {
+	if !m.config.Checkpoint || !m.config.Options.Rehearse { // it leaves
+		for _, pid := range m.plainRoots() {
 			if err := m.checkSupervisor(pid); err != nil {
 				return nil, err
 			}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -30,6 +31,12 @@ type Managed struct {
 	Upper string
 	// Streams are the device and inode numbers of the standard streams that the manager provides.
 	Streams [][2]uint64
+	// CompanionStreams are those of Workload.With, by PID.
+	CompanionStreams map[int][][2]uint64
+	// Provided are the device and inode numbers of the files that Workload.Provided names.
+	Provided map[[2]uint64]string
+	// Capture returns Workload.State for the final image. It is called in the freeze, if the inventory has a State.
+	Capture func(context.Context) ([]byte, error)
 	// Retire has the manager kill and remove the frozen workload.
 	Retire func(context.Context) error
 
@@ -54,11 +61,51 @@ func (m *Migration) manage() {
 	}
 	ns.NoteManaged(m.dump, m.config.PID, w.Workload.Container())
 	m.dump.Namespace.User = w.Workload.Has("user")
-	var streams []kind.FileID
-	for _, id := range w.Streams {
-		streams = append(streams, kind.FileID{Device: id[0], Inode: id[1]})
+	if w.Workload.Unit() {
+		m.dump.Manager = 1
 	}
-	stdio.ExpectInherited(m.dump, streams)
+	files := stdio.Inherited{Streams: make(map[kind.FileID]int), Provided: make(map[kind.FileID]string)}
+	noteStreams := func(of int, ids [][2]uint64) {
+		for _, id := range ids {
+			files.Streams[kind.FileID{Device: id[0], Inode: id[1]}] = of
+		}
+	}
+	noteStreams(0, w.Streams)
+	for _, c := range w.Workload.With {
+		noteStreams(c.PID, w.CompanionStreams[c.PID])
+		ns.NoteCompanion(m.dump, c.PID, c.Manager != "")
+	}
+	for id, name := range w.Provided {
+		files.Provided[kind.FileID{Device: id[0], Inode: id[1]}] = name
+	}
+	stdio.ExpectInherited(m.dump, files)
+}
+
+// managedRoots returns the main processes of the workload's members.
+func (a *attempt) managedRoots() []int {
+	pids := []int{a.config.PID}
+	for _, c := range a.workload().With {
+		if c.Manager != "" {
+			pids = append(pids, c.PID)
+		}
+	}
+	return pids
+}
+
+// outsiders returns the processes that have stayed in the cgroups of the workload's members.
+func (m *Migration) outsiders() (all []int, err error) {
+	all, err = m.tree.group.Parent().Processes()
+	for _, g := range m.tree.group.More {
+		if err == nil && slices.ContainsFunc(m.managedRoots()[1:], func(pid int) bool {
+			now, err := freezer.Of(m.host.config.CgroupRoot, pid)
+			return err == nil && now == g // finishWorkload reports one that has exited
+		}) {
+			var others []int
+			others, err = g.Parent().Processes()
+			all = append(all, others...)
+		}
+	}
+	return all, err
 }
 
 // workload returns nil for a plain process tree.
@@ -80,7 +127,7 @@ func (m *Migration) checkOutsiders(ctx context.Context, timeout time.Duration) e
 		return nil
 	}
 	for deadline := time.Now().Add(timeout); ; {
-		others, err := m.tree.group.Parent().Processes()
+		others, err := m.outsiders()
 		if err != nil || len(others) == 0 {
 			return err
 		}
@@ -92,7 +139,11 @@ func (m *Migration) checkOutsiders(ctx context.Context, timeout time.Duration) e
 		if timeout == 0 && !m.final.last {
 			return fmt.Errorf("%w: process %d (%s) has entered %s", kind.ErrTryAgain, others[0], stat.Command, m.workload().Name)
 		}
-		m.dump.Block(migrate.CodeWorkload, "end that process, such as an exec session, and try again",
+		hint := "end that process, such as an exec session, and try again"
+		if m.workload().Unit() {
+			hint = fmt.Sprintf("end that process, or migrate it too with --with %d", others[0])
+		}
+		m.dump.Block(migrate.CodeWorkload, hint,
 			"process %d (%s) runs in %s but does not descend from its main process", others[0], stat.Command, m.workload().Name)
 		return m.blocked()
 	}
@@ -120,7 +171,18 @@ func (m *Migration) finishWorkload(ctx context.Context) error {
 	if w == nil {
 		return nil
 	}
-	m.image.Workload = &image.Workload{Manager: w.Manager, Name: w.Name, Namespaces: w.Namespaces, Layers: w.Layers, Carried: w.Carried, Network: w.Network}
+	m.image.Workload = &image.Workload{Manager: w.Manager, Name: w.Name, Namespaces: w.Namespaces, Layers: w.Layers, Carried: w.Carried, Network: w.Network, Provided: w.Provided}
+	for _, pid := range m.managedRoots() {
+		if kind.MemberOf(m.image, pid) == nil {
+			return fmt.Errorf("%w: process %d, the main process of a unit, has exited", ErrProcess, pid)
+		}
+	}
+	if w.State != nil {
+		var err error
+		if m.image.Workload.State, err = m.host.config.Managed.Capture(ctx); err != nil {
+			return err
+		}
+	}
 	queued := m.network.Queued()
 	for _, s := range m.image.Orphans {
 		queued = append(slices.Clip(queued), hostnet.FlowOf(s))
@@ -172,7 +234,7 @@ func (m *Migration) depart(ctx context.Context) error {
 	return nil
 }
 
-// retire has the manager kill the frozen copy, so that it does not restart it. It returns once the root is dying:
+// retire has the manager kill the frozen copy, so that it does not restart it. It returns once the roots are dying:
 // the manager cannot finish before the tracers have let go.
 func (m *Migration) retire(ctx context.Context) error {
 	if m.workload() == nil || len(m.processes) == 0 {
@@ -185,7 +247,11 @@ func (m *Migration) retire(ctx context.Context) error {
 	}
 	done := make(chan error, 1)
 	go func() { done <- m.host.config.Managed.Retire(context.WithoutCancel(ctx)) }()
-	for !m.processes[0].Ending() {
+	roots := m.managedRoots()
+	alive := func(p *tracee.Process) bool {
+		return (p == m.processes[0] || slices.Contains(roots, p.PID)) && !p.Ending()
+	}
+	for slices.ContainsFunc(m.processes, alive) {
 		select {
 		case err := <-done:
 			return err

@@ -105,11 +105,7 @@ func (m *Migration) startStorage(ctx context.Context, heard *replies) error {
 
 // trackWrites returns nil if writes cannot be tracked. Files are then compared, which the estimate shows.
 func (m *Migration) trackWrites() *writetrack.Tracker {
-	var cgroups []string
-	for _, group := range m.tree.group.all() {
-		cgroups = append(cgroups, group.Dir())
-	}
-	writes, _ := writetrack.Start(cgroups)
+	writes, _ := writetrack.Start(m.tree.group.Dirs())
 	return writes
 }
 

@@ -32,7 +32,7 @@ func (m *Migration) watchSuspects() {
 		return
 	}
 	group := m.tree.group.Dir()
-	if len(m.tree.group.more) > 0 {
+	if len(m.tree.group.More) > 0 {
 		group = "" // the whole host, because a perf event covers only one cgroup
 	}
 	var err error

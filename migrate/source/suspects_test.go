@@ -39,7 +39,7 @@ func TestSuspectsCoverAllRoots(t *testing.T) {
 	defer unix.Munmap(memory)
 
 	m := &Migration{attempt: &attempt{host: &Host{losesWrites: true}}}
-	m.tree.group = groupSet{Group: first, more: []freezer.Group{own}}
+	m.tree.group = groupSet{freezer.Set{Group: first, More: []freezer.Group{own}}}
 	m.watchSuspects()
 	defer m.suspects.watch.Close()
 	if err := unix.Mprotect(memory, unix.PROT_READ|unix.PROT_WRITE); err != nil {

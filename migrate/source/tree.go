@@ -72,7 +72,7 @@ func (t *processTree) enclose(ctx context.Context) error {
 	if err := t.group.Make(); err != nil {
 		return fmt.Errorf("creating a cgroup for the process: %w", err)
 	}
-	if !t.dump.Inspect && len(t.group.more) == 0 {
+	if !t.dump.Inspect && len(t.group.More) == 0 {
 		t.births, _ = t.group.CountBirths() // without it, shared memory is compared more often than it need be
 	}
 	for joined := true; joined; { // who was looked at before may have got others' children since
@@ -425,7 +425,7 @@ func (t *processTree) endedInPart() (ended []error) {
 
 // leaveGroup moves all that is in the control group to where it has come from, with what it starts meanwhile.
 func (t *processTree) leaveGroup(ctx context.Context) error {
-	return t.group.each(func(g freezer.Group) error { return dissolve(ctx, g) })
+	return t.group.Each(func(g freezer.Group) error { return dissolve(ctx, g) })
 }
 
 func dissolve(ctx context.Context, group freezer.Group) error {

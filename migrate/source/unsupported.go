@@ -1,6 +1,7 @@
 package source
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -8,12 +9,12 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
 )
 
 // checkUnsupported refuses programs that use a GPU or a nested sandbox. A full inspection would report each of their many
 // descriptors, mappings and namespaces, although the cause and the remedy are the same.
 func (m *Migration) checkUnsupported() error {
-	root := procfs.Process{PID: m.processes[0].PID}
 	for _, pid := range m.pids() {
 		p := procfs.Process{PID: pid}
 		if device := gpuOf(p); device != "" {
@@ -21,7 +22,7 @@ func (m *Migration) checkUnsupported() error {
 				"process %d uses a GPU (%s), whose state cannot be migrated", pid, device)
 			return m.blocked()
 		}
-		if how := sandboxOf(p, root); how != "" {
+		if how := sandboxOf(p, procfs.Process{PID: cmp.Or(ns.CompanionModel(m.dump, pid), m.processes[0].PID)}); how != "" {
 			name, _ := p.Read("comm") // only for the message
 			m.dump.Block(migrate.CodeNamespace, "restart the program on the destination, or run it without its sandbox (Chromium: --no-sandbox)",
 				"process %d (%s) is in a nested sandbox, as browsers use: it has %s", pid, strings.TrimSpace(string(name)), how)

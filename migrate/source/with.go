@@ -3,9 +3,7 @@ package source
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"slices"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
@@ -44,12 +42,22 @@ func (m *Migration) checkClocks() {
 	}
 }
 
-// A groupSet freezes a tree whose roots are in different cgroups. Each of these gets a child
-// cgroup, so that no process leaves its own. Methods that it does not override concern the first root.
-type groupSet struct {
-	freezer.Group
-	more []freezer.Group
+// plainRoots returns the named processes that no manager stops for the migration.
+func (a *attempt) plainRoots() (pids []int) {
+	if a.workload() == nil {
+		return append([]int{a.config.PID}, a.config.Options.With...)
+	}
+	for _, c := range a.workload().With {
+		if c.Manager == "" {
+			pids = append(pids, c.PID)
+		}
+	}
+	return pids
 }
+
+// A groupSet freezes a tree whose roots are in different cgroups. Each of these gets a child
+// cgroup, so that no process leaves its own.
+type groupSet struct{ freezer.Set }
 
 // groupsFor returns the cgroups that a migration needs. It creates none.
 func (h *Host) groupsFor(ctx context.Context, c *Config) (set groupSet, err error) {
@@ -57,8 +65,8 @@ func (h *Host) groupsFor(ctx context.Context, c *Config) (set groupSet, err erro
 		err := h.apart(ctx, c, pid, func(now freezer.Group) error {
 			if group := origin(now).Child(groupPrefix + c.Migration); i == 0 {
 				set.Group = group
-			} else if !slices.Contains(set.all(), group) {
-				set.more = append(set.more, group)
+			} else if !slices.Contains(set.All(), group) {
+				set.More = append(set.More, group)
 			}
 			return nil
 		})
@@ -69,67 +77,16 @@ func (h *Host) groupsFor(ctx context.Context, c *Config) (set groupSet, err erro
 	return set, nil
 }
 
-func groupsOf(p *Plan) groupSet {
-	set := groupSet{Group: freezer.At(p.Group)}
-	for _, dir := range p.MoreGroups {
-		set.more = append(set.more, freezer.At(dir))
-	}
-	return set
-}
+func groupsOf(p *Plan) groupSet { return groupSet{freezer.SetAt(p.Group, p.MoreGroups...)} }
 
-func (s groupSet) record(p *Plan) {
-	p.Group, p.MoreGroups = s.Dir(), nil
-	for _, g := range s.more {
-		p.MoreGroups = append(p.MoreGroups, g.Dir())
-	}
-}
-
-func (s groupSet) all() []freezer.Group { return append([]freezer.Group{s.Group}, s.more...) }
+func (s groupSet) record(p *Plan) { p.Group, p.MoreGroups = s.Dir(), s.Dirs()[1:] }
 
 // below returns the member that is a child of a cgroup.
 func (s groupSet) below(parent freezer.Group) (freezer.Group, bool) {
-	for _, g := range s.all() {
+	for _, g := range s.All() {
 		if g.Parent() == parent {
 			return g, true
 		}
 	}
 	return freezer.Group{}, false
-}
-
-// each calls f for all members. A supervisor may have removed the cgroup of a further root that has exited.
-func (s groupSet) each(f func(freezer.Group) error) error {
-	errs := []error{f(s.Group)}
-	for _, g := range s.more {
-		if err := f(g); !errors.Is(err, fs.ErrNotExist) {
-			errs = append(errs, err)
-		}
-	}
-	return errors.Join(errs...)
-}
-
-func (s groupSet) Make() error { return s.each(freezer.Group.Make) }
-func (s groupSet) Thaw() error { return s.each(freezer.Group.Thaw) }
-func (s groupSet) Kill() error { return s.each(freezer.Group.Kill) }
-
-func (s groupSet) Freeze(ctx context.Context) error {
-	return s.each(func(g freezer.Group) error { return g.Freeze(ctx) })
-}
-
-// Frozen reports whether any member is.
-func (s groupSet) Frozen() (some bool, err error) {
-	err = s.each(func(g freezer.Group) error {
-		frozen, err := g.Frozen()
-		some = some || frozen
-		return err
-	})
-	return some, err
-}
-
-func (s groupSet) Processes() (all []int, err error) {
-	err = s.each(func(g freezer.Group) error {
-		pids, err := g.Processes()
-		all = append(all, pids...)
-		return err
-	})
-	return all, err
 }

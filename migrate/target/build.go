@@ -34,6 +34,9 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	if err := s.files.checkFiles(ctx, m.Files, true); err != nil {
 		return err
 	}
+	if err := file.ContinueLogs(m, s.files.storage.Appends); err != nil {
+		return err
+	}
 	if err := s.checkState(ctx, m); err != nil {
 		return err
 	}
@@ -65,7 +68,9 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		Entrance: s.config.Entrance, Rights: s.rights, AllowDegraded: s.config.Options.AllowDegraded, Threads: s.host.threads,
 		AwaitMemory: func() error { return s.completeMemory(ctx, m) },
 	})
-	stdio.UseInherited(r, s.managed.inherited())
+	streams, provided := s.managed.inherited()
+	stdio.UseInherited(r, streams)
+	r.Provided = provided
 	shells := s.builder.shells()
 	if err := errors.Join(lifecycle.Restore(ctx, r, shells), r.Close()); err != nil {
 		s.plan.IPC = ipc.Made(r) // what was in the way is somebody else's

@@ -250,6 +250,8 @@ func (b *builder) cloneProcess(ctx context.Context, parent *process, state *imag
 	switch {
 	case root:
 		made, err = b.makeRoot(ctx, state)
+	case parent == nil && b.managed.isCompanion(state.PID):
+		made, err = b.makeCompanion(ctx, state)
 	case parent == nil || parent.session != state.SID && state.SID != state.PID:
 		made, err = b.cloneOrphan(ctx, parent, state)
 	case state.Forked:

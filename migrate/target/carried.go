@@ -55,6 +55,7 @@ func (set *fileSet) answerNeeds(ctx context.Context, payload []byte) error {
 	if err := blocked(c); err != nil {
 		return err
 	}
+	set.storage.Appends = c.Storage.Appends
 	var paths []string
 	for _, f := range c.Lacking {
 		if !set.storage.mirror.InLayer(f.Path) {

@@ -108,6 +108,7 @@ func (set *fileSet) checkFiles(ctx context.Context, files []image.File, frozen b
 	if err := blocked(c); err != nil {
 		return err
 	}
+	set.storage.Appends = c.Storage.Appends
 	set.noteChecked(files)
 	return nil
 }

@@ -105,7 +105,7 @@ func (h *Host) admitted(users []uint32) (both []uint32, ok bool) {
 }
 
 // check also narrows the options to the users that this host admits, and resolves migrate.PIDsAuto.
-func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Options, m *Managed) (*kind.Check, error) {
+func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Options, m *managed) (*kind.Check, error) {
 	users, ok := h.admitted(o.Users)
 	if !ok {
 		c := h.newCheck(ctx, inventory, *o, nil)
@@ -124,6 +124,7 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 	c := h.newCheck(ctx, inventory, *o, limit)
 	c.Seen = kind.NewSeen(limit)
 	c.Seen.ActAs(inventory)
+	_, c.Provided = m.inherited()
 	if c.Storage, err = h.newStorage(inventory, report, *o, m); err != nil {
 		return nil, err
 	}
@@ -216,6 +217,9 @@ type Plan struct {
 	Init int `json:"init,omitempty"`
 	// Member is the root process of a container or unit. Group then belongs to its manager.
 	Member int `json:"member,omitempty"`
+	// Several says that a unit has companions, and MoreGroups are their cgroups.
+	Several    bool     `json:"several,omitempty"`
+	MoreGroups []string `json:"more_groups,omitempty"`
 	// Segments are those of System V shared memory that are made for it.
 	Segments []int  `json:"segments,omitempty"`
 	Creator  uint32 `json:"creator,omitempty"` // the user in whose name they are
@@ -241,11 +245,16 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 		return nil, nil, nil, fmt.Errorf("migration ID %q is not a valid cgroup name", c.Migration)
 	}
 	requested := c
-	workload, err := newManaged(&c)
+	workload, err := h.newManaged(&c)
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	check, err := h.check(ctx, c.Inventory, &c.Options, c.Managed)
+	defer func() {
+		if s == nil {
+			err = errors.Join(err, workload.close())
+		}
+	}()
+	check, err := h.check(ctx, c.Inventory, &c.Options, workload)
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -260,7 +269,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 		ids.seed(workload)
 		c.Inventory = c.Inventory.Renumbered(ids.numbering())
 	}
-	s = newShell(&reservation{host: h, config: c, ids: ids, group: h.groups.Child(c.Migration), rights: check.Rights})
+	s = newShell(&reservation{host: h, config: c, ids: ids, group: freezer.Set{Group: h.groups.Child(c.Migration)}, rights: check.Rights})
 	s.files.seen = check.Seen
 	s.plan = Plan{Migration: c.Migration, Group: s.group.Dir(), Staging: stage.NewStaging(c.Migration, c.Options.CarryFiles == migrate.CarryOverwrite)}
 	s.plan.Carried = toRemember(&c)
@@ -276,7 +285,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 	if err := s.save(); err != nil {
 		return nil, nil, warnings, err
 	}
-	if err = errors.Join(s.preparePostCopy(), s.files.foresee(), s.network.prepareHold(c.Inventory)); err == nil {
+	if err = errors.Join(s.preparePostCopy(ctx), s.files.foresee(), s.network.prepareHold(c.Inventory)); err == nil {
 		if life := c.Inventory.Life; life != nil && c.Entrance != nil && ids == nil && s.maySignal(s.plan.PIDs[0]) { // any host can know of others' lives
 			c.Entrance.GiveWay(ctx, life, s.plan.PIDs[0])
 		}
@@ -329,8 +338,8 @@ func (h *Host) SweepGuests() { _, _ = hostnet.Sweep() }
 // Recover takes up what an agent that died has left of a shell, by the plan
 // that was saved last. One that was not prepared is removed.
 func (h *Host) Recover(ctx context.Context, plan Plan, save func(Plan) error) (*Shell, error) {
-	s := newShell(&reservation{host: h, config: Config{Migration: plan.Migration, Save: save}, plan: plan, group: freezer.At(plan.Group)})
-	frozen, err := s.group.Frozen()
+	s := newShell(&reservation{host: h, config: Config{Migration: plan.Migration, Save: save}, plan: plan, group: freezer.SetAt(plan.Group, plan.MoreGroups...)})
+	frozen, err := s.group.AllFrozen()
 	if err != nil {
 		return nil, err
 	}

@@ -74,7 +74,7 @@ func (s *Shell) growObjects(ctx context.Context, objects []image.Object) error {
 		}
 		file, err := s.makeObject(ctx, o)
 		if err == nil && s.managed != nil && o.Kind == image.ObjectCarried { // the skeleton maps it
-			file, err = ns.ReopenInMounts(s.namespace(), file, unix.O_RDWR)
+			file, err = ns.ReopenInMounts(s.writerOf(file), file, unix.O_RDWR)
 		}
 		if err != nil {
 			return err

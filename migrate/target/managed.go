@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"slices"
@@ -13,13 +14,17 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/mirror"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/sharedfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/stale"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -39,14 +44,22 @@ type Managed struct {
 	Adjust func(context.Context, *image.Image) ([]netip.Addr, error)
 	// Packets delivers the packets that the source has held.
 	Packets func([]byte)
+	// Companions are the placeholders of the units in Workload.With, by the PID of their main processes.
+	Companions map[int]int
+	// State receives Workload.State of the final image, if it has one. The plan is saved afterwards.
+	State func(context.Context, []byte) error
+	// Pager passes a request on to [Host.ServePager] of a process that outlives the caller. Only post-copy needs it.
+	Pager func(context.Context, PagerRequest) error
 }
 
 // managed is the state of a reservation for a workload.
 type managed struct {
 	*Managed
 	workload  *image.Workload // of the inventory
-	group     freezer.Group
-	streams   []int // the placeholder's standard streams
+	group     freezer.Set
+	groups    map[int]freezer.Group // of the companions, by PID
+	streams   map[int][]int         // the placeholders' standard streams, by image.File.Of
+	provided  map[string]int        // their other descriptors, as in kind.Check
 	layers    *mirror.LegacyReceiver
 	filters   [][]byte // seccomp filters that the skeleton was born with
 	reachable []netip.Addr
@@ -59,8 +72,21 @@ func (h *Host) CheckMachine(ctx context.Context, inventory *image.Image, o migra
 	mm.CheckMemory(c)
 	if !inventory.Workload.Container() {
 		checkUnitPIDs(c)
+		checkPostCopy(c, o)
+		checkUserfaultfdDevice(c, o)
 	}
 	return c.Blockers, c.Warnings
+}
+
+// CheckUnitData reports conflicts between the directories of a unit and what this host has there. It
+// needs no placeholder, because those are paths of the host. records is the unit's directory, as in [Host.Keep].
+func (h *Host) CheckUnitData(ctx context.Context, inventory *image.Image, o migrate.Options, records string) (blockers []migrate.Finding) {
+	own := *inventory
+	own.Trees = slices.DeleteFunc(slices.Clone(own.Trees), func(t image.Tree) bool { return !slices.Contains(own.Workload.Carried, t.Path) })
+	c := h.newCheck(ctx, &own, o, nil)
+	c.Storage = kind.Storage{Directories: own.Workload.Carried, Stale: stale.In(records).Index(), Proofs: new(sharedfs.Proofs)}
+	file.CheckTrees(c)
+	return c.Blockers
 }
 
 // Wait returns when the source has hung up and the background work of the migration has ended.
@@ -70,7 +96,7 @@ func (s *Shell) Wait() {
 }
 
 // newManaged inspects the placeholder and applies the outline of the layers. It returns nil for a plain tree.
-func newManaged(c *Config) (*managed, error) {
+func (h *Host) newManaged(c *Config) (*managed, error) {
 	w := c.Inventory.Workload
 	if c.Managed == nil && w == nil {
 		return nil, nil
@@ -78,19 +104,65 @@ func newManaged(c *Config) (*managed, error) {
 	if c.Managed == nil || w == nil {
 		return nil, errors.New("a container or unit needs both its description and its placeholder")
 	}
-	m := &managed{Managed: c.Managed, workload: w, layers: mirror.NewLegacyReceiver(w.Layers)}
+	m := &managed{
+		Managed: c.Managed, workload: w, layers: mirror.NewLegacyReceiver(w.Layers),
+		groups: make(map[int]freezer.Group), streams: make(map[int][]int), provided: make(map[string]int),
+	}
 	root, err := freezer.Mount()
 	if err == nil {
-		m.group, err = freezer.Of(root, m.Placeholder)
+		m.group.Group, err = freezer.Of(root, m.Placeholder)
+	}
+	if err == nil && w.Unit() {
+		err = errors.Join(m.findCompanions(root, h.groups.Child(c.Migration)), m.takeProvided())
 	}
 	if err == nil && len(w.Outline) > 0 {
 		err = m.layers.Apply(w.Outline)
 	}
-	return m, err
+	if err != nil {
+		return nil, errors.Join(err, m.close())
+	}
+	return m, nil
+}
+
+// takeProvided duplicates the descriptors that socket units have passed to the placeholders.
+func (m *managed) takeProvided() error {
+	for _, pid := range append(slices.Collect(maps.Values(m.Companions)), m.Placeholder) {
+		fds, err := procfs.Process{PID: pid}.FDs()
+		if err != nil {
+			return err
+		}
+		for _, theirs := range slices.DeleteFunc(fds, func(fd int) bool { return fd <= unix.Stderr }) {
+			fd, err := kind.Duplicate(pid, theirs)
+			if err != nil {
+				return err
+			}
+			name, err := systemd.NameOf(fd)
+			if _, twice := m.provided[name]; err != nil || twice || name == "" {
+				if err := errors.Join(err, unix.Close(fd)); err != nil {
+					return err
+				}
+				continue
+			}
+			m.provided[name] = fd
+		}
+	}
+	return nil
+}
+
+// takeStreams duplicates the standard streams of a placeholder. of is as in image.File.
+func (m *managed) takeStreams(placeholder, of int) error {
+	for stream := range image.StreamNames {
+		fd, err := kind.Duplicate(placeholder, stream)
+		if err != nil {
+			return err
+		}
+		m.streams[of] = append(m.streams[of], fd)
+	}
+	return nil
 }
 
 // disposable reports paths in directories that were created for this migration. It is nil for a plain tree.
-func disposable(w *image.Workload, m *Managed) (func(path string) bool, error) {
+func disposable(w *image.Workload, m *managed) (func(path string) bool, error) {
 	if m == nil {
 		return nil, nil
 	}
@@ -103,7 +175,8 @@ func (s *Shell) manage(m *managed) {
 	if s.managed = m; m == nil {
 		return
 	}
-	s.group, s.plan.Group, s.plan.Member = m.group, m.group.Dir(), s.PID()
+	s.group, s.plan.Group, s.plan.MoreGroups, s.plan.Member = m.group, m.group.Dir(), m.group.Dirs()[1:], s.PID()
+	s.plan.Several = len(m.workload.With) > 0
 	if s.config.Inventory.Workload.Container() {
 		s.plan.Init = m.Placeholder
 	}
@@ -133,7 +206,7 @@ func (s *Shell) kill(ctx context.Context) error {
 // namespace tells kinds where the skeleton is.
 func (r *reservation) namespace() kind.Namespace {
 	user := r.config.Inventory != nil && r.config.Inventory.Workload.Has("user")
-	return kind.Namespace{Init: r.plan.Init, Member: r.plan.Member, User: user}
+	return kind.Namespace{Init: r.plan.Init, Member: r.plan.Member, User: user, Several: r.plan.Several}
 }
 
 // seed gives a container's init the placeholder's PID.
@@ -145,12 +218,8 @@ func (n *privateIDs) seed(m *managed) {
 
 // makeRoot creates the first process of a workload's skeleton.
 func (b *builder) makeRoot(ctx context.Context, state *image.ProcessState) (*process, error) {
-	for stream := range image.StreamNames {
-		fd, err := kind.Duplicate(b.managed.Placeholder, stream)
-		if err != nil {
-			return nil, err
-		}
-		b.managed.streams = append(b.managed.streams, fd)
+	if err := b.managed.takeStreams(b.managed.Placeholder, 0); err != nil {
+		return nil, err
 	}
 	if b.config.Inventory.Workload.Container() {
 		return b.takeOver(ctx, state)
@@ -159,17 +228,21 @@ func (b *builder) makeRoot(ctx context.Context, state *image.ProcessState) (*pro
 	if err != nil {
 		return nil, err
 	}
-	var made *process
-	if err = b.joinNamespaces(ctx, first, unix.CLONE_NEWNS|unix.CLONE_NEWUTS|unix.CLONE_NEWCGROUP); err == nil {
+	return b.makeBeside(ctx, first, state, b.managed.Placeholder, b.group.Group, b.namespace().User)
+}
+
+// makeBeside has a launched process create a root in the namespaces of another process, and then kills it.
+func (b *builder) makeBeside(ctx context.Context, first *parasite.Process, state *image.ProcessState, model int, group freezer.Group, users bool) (made *process, err error) {
+	if err = joinNamespaces(ctx, first, model, unix.CLONE_NEWNS|unix.CLONE_NEWUTS|unix.CLONE_NEWCGROUP); err == nil {
 		made, err = (&process{Process: first}).cloneEmpty(ctx, parasite.CloneArgs{TID: state.PID, ExitSignal: unix.SIGCHLD})
 	}
 	if err = errors.Join(err, first.Kill()); err != nil { // systemd adopts the orphan
 		return nil, err
 	}
-	if err := b.group.Add(state.PID); err != nil || !b.namespace().User {
+	if err := enterGroup(group, state.PID); err != nil || !users {
 		return made, err
 	}
-	return made, b.enterUserNamespace(ctx, made.Process)
+	return made, b.enterUserNamespace(ctx, made.Process, model)
 }
 
 // takeOver seizes a container's placeholder and moves it into a time namespace, which needs a single thread.
@@ -200,10 +273,10 @@ func (b *builder) takeOver(ctx context.Context, state *image.ProcessState) (*pro
 	return &process{Process: p, session: stat.SID}, err
 }
 
-// joinNamespaces moves a single-threaded process without descriptors into namespaces of the placeholder.
-func (b *builder) joinNamespaces(ctx context.Context, p *parasite.Process, flags uintptr) error {
+// joinNamespaces moves a single-threaded process without descriptors into namespaces of another process.
+func joinNamespaces(ctx context.Context, p *parasite.Process, model int, flags uintptr) error {
 	batch := p.First().Batch(ctx)
-	batch.Call(unix.SYS_PIDFD_OPEN, uintptr(b.managed.Placeholder), 0) // becomes 0
+	batch.Call(unix.SYS_PIDFD_OPEN, uintptr(model), 0) // becomes 0
 	batch.Call(unix.SYS_SETNS, 0, flags)
 	batch.Call(unix.SYS_CLOSE, 0)
 	if err := batch.RunAll(ctx); err != nil {
@@ -213,8 +286,8 @@ func (b *builder) joinNamespaces(ctx context.Context, p *parasite.Process, flags
 }
 
 // enterUserNamespace is for PrivateUsers=. Supplementary groups are set first, because the namespace forbids that.
-func (b *builder) enterUserNamespace(ctx context.Context, p *parasite.Process) error {
-	groups := b.config.Inventory.Processes[0].Threads[0].Credentials.Groups
+func (b *builder) enterUserNamespace(ctx context.Context, p *parasite.Process, model int) error {
+	groups := kind.MemberOf(b.config.Inventory, p.PID()).Threads[0].Credentials.Groups
 	encoded, err := binary.Append(nil, binary.NativeEndian, groups)
 	if err != nil {
 		return err
@@ -225,7 +298,7 @@ func (b *builder) enterUserNamespace(ctx context.Context, p *parasite.Process) e
 		return fmt.Errorf("setting supplementary groups: %w", err)
 	}
 	p.DropSetTID()
-	return b.joinNamespaces(ctx, p, unix.CLONE_NEWUSER)
+	return joinNamespaces(ctx, p, model, unix.CLONE_NEWUSER)
 }
 
 // filtersOf returns the seccomp programs of a process in the image's encoding.
@@ -265,6 +338,11 @@ func (m *managed) adjust(ctx context.Context, img *image.Image) (err error) {
 			}
 		}
 	}
+	if img.Workload.State != nil && m.State != nil {
+		if err := m.State(ctx, img.Workload.State); err != nil {
+			return err
+		}
+	}
 	if m.Adjust != nil {
 		m.reachable, err = m.Adjust(ctx, img)
 	}
@@ -286,12 +364,12 @@ func sameRules(f image.Filter, program []byte) bool {
 	return bytes.Equal(f.Program, program) || slices.Equal(rules(f.Program), rules(program))
 }
 
-// inherited returns the manager's standard streams. m may be nil.
-func (m *managed) inherited() []int {
+// inherited returns the managers' standard streams and sockets. m may be nil.
+func (m *managed) inherited() (streams map[int][]int, provided map[string]int) {
 	if m == nil {
-		return nil
+		return nil, nil
 	}
-	return m.streams
+	return m.streams, m.provided
 }
 
 // applyLayer carries out the second release's message about the workload's layers. m may be nil.
@@ -302,13 +380,13 @@ func (m *managed) applyLayer(payload []byte) error {
 	return m.layers.Apply(payload)
 }
 
-// close closes the agent's copies of the streams. m may be nil.
+// close closes the agent's copies of the managers' descriptors. m may be nil.
 func (m *managed) close() (err error) {
-	for _, fd := range m.inherited() {
+	streams, provided := m.inherited()
+	for _, fd := range slices.AppendSeq(slices.Concat(slices.Collect(maps.Values(streams))...), maps.Values(provided)) {
 		err = errors.Join(err, os.NewSyscallError("close", unix.Close(fd)))
 	}
-	if m != nil {
-		m.streams = nil
-	}
+	clear(streams)
+	clear(provided)
 	return err
 }

@@ -30,7 +30,7 @@ func TestKillLeavesTheManagersCgroup(t *testing.T) {
 	must(group.Add(cmd.Process.Pid))
 	must(group.Freeze(t.Context()))
 
-	s := Shell{reservation: &reservation{group: group, plan: Plan{Member: cmd.Process.Pid}}}
+	s := Shell{reservation: &reservation{group: freezer.Set{Group: group}, plan: Plan{Member: cmd.Process.Pid}}}
 	must(s.kill(t.Context()))
 	if frozen, err := group.Frozen(); err != nil || frozen {
 		t.Errorf("frozen: %v, %v", frozen, err)

@@ -55,7 +55,8 @@ func checkPostCopy(c *kind.Check, o migrate.Options) {
 }
 
 // pager returns the pager of a migration. Unless create is set, it recovers that of an earlier agent if there is none.
-func (h *Host) pager(migration string, create bool) (p *postcopy.Pager, err error) {
+// A new one for a workload needs the cgroups of its processes.
+func (h *Host) pager(migration string, create bool, groups ...string) (p *postcopy.Pager, err error) {
 	h.pagers.mu.Lock()
 	defer h.pagers.mu.Unlock()
 	if p = h.pagers.all[migration]; p != nil && !create {
@@ -63,6 +64,7 @@ func (h *Host) pager(migration string, create bool) (p *postcopy.Pager, err erro
 	}
 	c := postcopy.Config{
 		StateFile: filepath.Join(h.state, migration+".pages"), Group: h.groups.Child(migration), KeeperGroup: h.groups.Child(migration + ".pages"),
+		WorkloadGroups: groups,
 	}
 	if create {
 		kind.ReserveDescriptors(postcopy.Descriptors)
@@ -132,17 +134,36 @@ func (p *pagers) close() {
 	}
 }
 
+// A pager is a [postcopy.Pager], or a workerPager.
+type pager interface {
+	Arm([]postcopy.Process, postcopy.Missing) error
+	Start()
+	Abandon(why error)
+}
+
 // lazyMemory is a Shell's part in post-copy.
 type lazyMemory struct {
-	pager   *postcopy.Pager // nil in pre-copy mode and after Recover
+	pager   pager // nil in pre-copy mode and after Recover
+	forget  func() error
 	missing postcopy.Missing
 }
 
-func (s *Shell) preparePostCopy() (err error) {
-	if s.config.Options.Mode.Lazy() {
-		s.lazy.pager, err = s.host.pager(s.config.Migration, true)
+func (s *Shell) preparePostCopy(ctx context.Context) error {
+	switch {
+	case !s.config.Options.Mode.Lazy():
+		return nil
+	case s.managed == nil:
+		p, err := s.host.pager(s.config.Migration, true)
+		if err == nil {
+			s.lazy.pager, s.lazy.forget = p, func() error { return s.host.ForgetMemory(s.config.Migration) }
+		}
+		return err
+	case s.managed.Pager == nil:
+		return errors.New("post-copy is not configured for this workload")
 	}
-	return err
+	p := workerPager(s.managed.Pager)
+	s.lazy.pager, s.lazy.forget = p, p.forget
+	return p(ctx, PagerRequest{Step: pagerCreate, Groups: s.group.Dirs()})
 }
 
 func (l *lazyMemory) noteMissing(payload []byte) (err error) {
@@ -164,7 +185,7 @@ func (s *Shell) discardPostCopy() error {
 	if s.lazy.pager == nil {
 		return nil // the agent has the host forget a recovered one
 	}
-	return s.host.ForgetMemory(s.config.Migration)
+	return s.lazy.forget()
 }
 
 // withPostCopy makes the missing pages fault, and then calls restore. If ctx ends
@@ -298,6 +319,32 @@ func (p *process) register(ctx context.Context, features uffd.Features, regions 
 	return f, nil
 }
 
+func openUserfaultfdDevice() (*os.File, error) {
+	const path = "/dev/userfaultfd"
+	device, err := os.OpenFile(path, os.O_RDWR, 0)
+	if errors.Is(err, os.ErrNotExist) { // PrivateDevices= hides it from a worker
+		if agents, err := os.OpenFile(procfs.Process{PID: os.Getppid()}.Path("root"+path), os.O_RDWR, 0); err == nil {
+			return agents, nil
+		}
+	}
+	return device, err
+}
+
+// checkUserfaultfdDevice reports a unit with a user namespace whose skeleton could not get a userfaultfd.
+func checkUserfaultfdDevice(c *kind.Check, o migrate.Options) {
+	w := c.Image.Workload
+	if !o.Mode.Lazy() || !w.Has("user") && !slices.ContainsFunc(w.With, func(c image.Companion) bool { return slices.Contains(c.Namespaces, "user") }) {
+		return
+	}
+	device, err := openUserfaultfdDevice()
+	if err == nil {
+		err = device.Close()
+	}
+	if err != nil {
+		c.Block(migrate.CodeKernelFeature, "use --mode pre-copy, or let the destination's agent open that device of Linux 6.1 and later", "--mode %s for a unit with PrivateUsers= needs a device: %v", o.Mode, err)
+	}
+}
+
 // createUserfaultfd creates one that also handles the kernel's accesses. In a user namespace that takes the device.
 func (p *process) createUserfaultfd(ctx context.Context) (uintptr, error) {
 	const flags = unix.O_CLOEXEC | unix.O_NONBLOCK
@@ -305,7 +352,7 @@ func (p *process) createUserfaultfd(ctx context.Context) (uintptr, error) {
 	if !errors.Is(err, unix.EPERM) {
 		return fd, err
 	}
-	device, err := os.OpenFile("/dev/userfaultfd", os.O_RDWR, 0)
+	device, err := openUserfaultfdDevice()
 	if err != nil {
 		return 0, err
 	}

@@ -22,7 +22,7 @@ type reservation struct {
 	host    *Host
 	config  Config
 	plan    Plan // the undo journal
-	group   freezer.Group
+	group   freezer.Set
 	limits  cgroup.Limits // to be set on the group
 	rights  *rights.Limit // nil: unrestricted
 	ids     *privateIDs   // nil: the tree uses this host's PID namespace

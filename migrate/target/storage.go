@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
+	"slices"
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -45,10 +46,10 @@ type probe struct {
 	remove func()
 }
 
-func (h *Host) newStorage(inventory *image.Image, report *datadir.Report, o migrate.Options, m *Managed) (s kind.Storage, err error) {
+func (h *Host) newStorage(inventory *image.Image, report *datadir.Report, o migrate.Options, m *managed) (s kind.Storage, err error) {
 	s = kind.Storage{Report: report, Directories: o.CarryDirectories}
 	if m != nil {
-		s.Own = []int{m.Placeholder}
+		s.Own = append(slices.Collect(maps.Values(m.Companions)), m.Placeholder)
 	}
 	if report != nil {
 		s.Stale, s.Proofs = stale.In(h.kept).Index(), new(sharedfs.Proofs)

@@ -28,6 +28,14 @@ func Restore(s *Socket, early bool) (fd int, err error) {
 	return fd, nil
 }
 
+// Adopt is Restore for a socket that another program has bound to the same address.
+func Adopt(fd int, s *Socket, early bool) error {
+	if err := s.Validate(); err != nil {
+		return err
+	}
+	return s.configure(fd, early)
+}
+
 // CanBind reports why this host would not let a socket have its local address at present:
 // the address is not the host's, or another socket has the port. To find out, the address
 // is taken for a moment. Early, the address need not be the host's, as for Restore.
@@ -58,6 +66,11 @@ func (s *Socket) build(fd int, early bool) error {
 	if err := s.bind(fd, early); err != nil {
 		return err
 	}
+	return s.configure(fd, early)
+}
+
+// configure gives a bound socket its other state.
+func (s *Socket) configure(fd int, early bool) error {
 	if err := inet.UDP.Set(fd, s.Options, nil, inet.BeforeConnect|inet.WhileSilent); err != nil {
 		return err
 	}

@@ -34,6 +34,8 @@ type Check struct {
 	LackingIndex map[string]int // places among them, by path
 	LackingLogs  []string       // of others, which this host lacks, too
 	Rights       *rights.Limit  // of the migration
+	// Provided are the sockets that the manager has opened here, by [systemd.NameOf].
+	Provided map[string]int
 	// Seen remembers what was looked at; nil: nobody opens it later.
 	Seen *Seen
 	// Frozen says that the process stands still: what is different here has not
@@ -52,6 +54,7 @@ type Storage struct {
 	// Results of a check:
 	Trees    []*replace.Guard // the directories that are carried, as they are not shared
 	Logs     []string         // append-only logs that are carried without a flag
+	Appends  []string         // logs that this host has too, and that the tree continues
 	Replaces bool             // some carried file or directory exists here
 }
 

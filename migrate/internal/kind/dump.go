@@ -55,6 +55,9 @@ type TreeDump struct {
 	// Syslog and UnixSockets are as in migrate.Options.
 	Syslog, UnixSockets migrate.Outside
 
+	// Manager is a process that may hold the tree's open files, as systemd holds listeners and stored descriptors; 0: none.
+	Manager int
+
 	Namespace Namespace
 	Host      image.Host
 	Readers   Readers

@@ -3,8 +3,10 @@ package kind
 import (
 	"cmp"
 	"os"
+	"sync"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
 // A Namespace identifies the namespaces that a tree runs in. Kinds use it to reach
@@ -15,6 +17,37 @@ type Namespace struct {
 	// The agent's own mounts are then a copy of the tree's.
 	Member int
 	User   bool // the skeletons are in the unit's user namespace
+	// Several says that a unit has companions in other namespaces. The agent's mounts are then the host's, with the unit's layers.
+	Several bool
+}
+
+// For returns the namespaces of one skeleton process, before it has changed its root directory.
+func (n Namespace) For(pid int) Namespace {
+	if n.Several {
+		n.Member, n.User = pid, !SamePath("/proc/self/ns/user", procfs.Process{PID: pid}.Path("ns/user"))
+	}
+	return n
+}
+
+// holdersOf has the first process that holds each file.
+var holdersOf = PerRestore(Zero[holders])
+
+type holders struct {
+	once sync.Once
+	pids map[*image.File]int
+}
+
+// NamespaceOf returns the namespaces in which a file has to be opened.
+func (r *TreeRestore) NamespaceOf(f *image.File) Namespace {
+	if !r.Namespace.Several {
+		return r.Namespace
+	}
+	h := holdersOf(r)
+	h.once.Do(func() {
+		h.pids = make(map[*image.File]int)
+		EachFile(r.Image, func(held HeldFile) { h.pids[held.File] = held.PID })
+	})
+	return r.Namespace.For(cmp.Or(h.pids[f], r.Namespace.Member))
 }
 
 // Managed reports a container or unit.

@@ -27,6 +27,7 @@ type TreeRestore struct {
 	Rights        *rights.Limit // of the migration
 	Entrance      Entrance      // nil if this host relays nothing
 	AllowDegraded bool
+	Provided      map[string]int       // as in Check; owned by the caller
 	Threads       *kstate.ThreadReader // nil without BPF
 	// NoteQueue journals the temporary name of a deleted message queue, and "" afterwards.
 	NoteQueue func(name string) error

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kernel/lease"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/sharedfs"
@@ -202,8 +203,13 @@ var ErrReplaced = errors.New("the file was replaced during the migration")
 
 // Open opens what was seen.
 func (s *Seen) Open(f *image.File, flags int) (int, error) {
+	return s.OpenFor(s.Namespace.Member, f, flags)
+}
+
+// OpenFor is Open in the mounts of one skeleton process.
+func (s *Seen) OpenFor(pid int, f *image.File, flags int) (int, error) {
 	before, ok := s.before(f)
-	fd, err := s.Find(s.Namespace.Path(f.Path), flags&PathFlags, flags)
+	fd, err := s.Find(s.Namespace.For(pid).Path(f.Path), flags&PathFlags, flags)
 	if err != nil {
 		return -1, &os.PathError{Op: "open", Path: f.Path, Err: err}
 	}
@@ -253,7 +259,7 @@ func (s *Seen) Try(f func() error) error {
 // reopen opens the file of an O_PATH descriptor, which it takes over.
 func (s *Seen) reopen(at, flags int) (fd int, err error) {
 	var fs unix.Statfs_t
-	if unix.Fstatfs(at, &fs) != nil || sharedfs.IsLocal(fs.Type) || IsKernelFile(fs.Type) {
+	if unix.Fstatfs(at, &fs) != nil || fhs.IsLocal(fs.Type) || IsKernelFile(fs.Type) {
 		return ReopenAs(s.Limit, at, flags)
 	}
 	defer unix.Close(at)

@@ -25,6 +25,8 @@ type sharing struct {
 	Began  int64 // seconds
 	Users  []uint32
 	Joined func(pid int) bool // as of NoteHolders
+
+	manager int // as in TreeDump
 }
 
 func NewSharing() *sharing {
@@ -41,6 +43,7 @@ type Holder struct{ PID, FD int }
 // It calls compare for each pair of a member and another process.
 func (d *TreeDump) ScanHolders(tree []int, joined func(pid int) bool, compare func(member, other int)) error {
 	s := NewSharing()
+	s.manager = d.Manager
 	err := d.EachOutsider(tree, joined, func(p procfs.Process, ours bool) {
 		if !ours {
 			s.Look(p)
@@ -93,7 +96,7 @@ func (s *sharing) Look(p procfs.Process) {
 	for _, l := range links {
 		h, link := Holder{p.PID, l.FD}, l.Target
 		s.FDs[link] = append(s.FDs[link], h)
-		if !strings.HasSuffix(link, " (deleted)") {
+		if !strings.HasSuffix(link, " (deleted)") || p.PID == s.manager {
 			continue // to look at a file may take as long as its file system likes
 		}
 		if st, err := h.stat(); err == nil {
@@ -185,8 +188,8 @@ func (s *sharing) CheckHolders(findings *Findings, o *OpenFile, f *image.File) {
 	}
 	for _, h := range candidates {
 		same, err := s.SameDescription(o, h)
-		if err != nil {
-			continue // it is gone
+		if err != nil || same && h.PID == s.manager {
+			continue // it is gone, or the destination's manager gets the description too
 		}
 		if f.Identity != nil && f.Identity.Written && h.Holds(&o.Stat) {
 			f.Identity.Holder = h.PID

@@ -23,12 +23,23 @@ type Config struct {
 	StateFile   string        // must not outlive the boot
 	Group       freezer.Group // of the migrated processes
 	KeeperGroup freezer.Group // outside the agent's and Group
+	// WorkloadGroups take the place of Group if managers own the processes' cgroups. Recover does not need them.
+	WorkloadGroups []string
 }
 
 // state is the content of Config.StateFile.
 type state struct {
 	Keeper keeperID          `json:"keeper"`
 	Result *migrate.PostCopy `json:"result,omitempty"` // nil until post-copy is over
+	Groups []string          `json:"groups,omitempty"` // Config.WorkloadGroups
+}
+
+// groupsLocked returns the cgroups of the migrated processes.
+func (p *Pager) groupsLocked() freezer.Set {
+	if dirs := p.state.Groups; len(dirs) > 0 {
+		return freezer.SetAt(dirs[0], dirs[1:]...)
+	}
+	return freezer.Set{Group: p.config.Group}
 }
 
 // A Pager supplies the missing pages of one migration on the destination.
@@ -60,7 +71,7 @@ func (p *Pager) unlock() {
 
 // New returns a Pager that waits for Arm.
 func New(c Config) *Pager {
-	return &Pager{config: c, over: make(chan struct{}), wake: make(chan struct{}, 1)}
+	return &Pager{config: c, state: state{Groups: c.WorkloadGroups}, over: make(chan struct{}), wake: make(chan struct{}, 1)}
 }
 
 // A Process is a stopped process whose regions are registered with a userfaultfd that has [uffd.Events].
@@ -387,7 +398,7 @@ func (p *Pager) endLocked(lost string) {
 		if p.keeper != nil {
 			p.keeper.trip()
 		}
-		done = p.config.Group.Kill() == nil
+		done = p.groupsLocked().Kill() == nil
 	}
 	if done && p.keeper != nil {
 		p.keeper.stop()

@@ -89,7 +89,7 @@ func (p *Pager) catchUpLocked(s *space) error {
 // readLocked holds the callers of queued events, and then reads from the userfaultfd once.
 func (p *Pager) readLocked(s *space) error {
 	if s.file.Changing() {
-		pids, _ := p.config.Group.Processes() // allHeld notices a missed caller
+		pids, _ := p.groupsLocked().Processes() // allHeld notices a missed caller
 		pids = append(pids, p.keeper.guarded()...)
 		slices.Sort(pids)
 		known := len(s.batch.held)

@@ -191,12 +191,22 @@ func nameSocket(r *kind.TreeRestore, index image.Index, fd int) error {
 			access = unixsock.Access{Mode: f.Mode, UID: f.UID, GID: f.GID, ACL: string(f.ACL)}
 		}
 		if r.Namespace.Managed() {
-			n.Staged.Root = r.Namespace.Path("")
+			n.Staged.Root = namespaceOf(r, index).Path("")
 			defer func() { n.Staged.Root = "" }()
 		}
 		return n.Staged.Bind(fd, access)
 	}
 	return nil
+}
+
+// namespaceOf returns the namespaces of the process that holds a socket.
+func namespaceOf(r *kind.TreeRestore, socket image.Index) kind.Namespace {
+	for i := range r.Image.Files {
+		if f := &r.Image.Files[i]; f.Kind == image.FileSocket && f.Socket == socket {
+			return r.NamespaceOf(f)
+		}
+	}
+	return r.Namespace
 }
 
 func makeSocketPair(r *kind.TreeRestore, index image.Index) error {

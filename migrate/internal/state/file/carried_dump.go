@@ -130,7 +130,11 @@ func addNeed(d *kind.TreeDump, q *image.Needs, link, path string, st *unix.Stat_
 		return err
 	}
 	id.Memory = !carriesAll(d) || ownsMemory(d, path) // else it is asked about for no other reason, though it may be removed by now
-	q.Files = append(q.Files, NamedFile(path, id))
+	f := NamedFile(path, id)
+	if write && !mapped && appends(link) {
+		f.Flags = appendOnly
+	}
+	q.Files = append(q.Files, f)
 	return nil
 }
 

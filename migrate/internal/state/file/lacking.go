@@ -52,6 +52,7 @@ func CheckIdentity(c *kind.Check, f *image.File) {
 			refuseSQLite(c.Findings, c.AllowDegraded, f.Path)
 		}
 	case changedSince(c, f):
+	case continuesLog(c, f):
 	case id.Listed && id.Bytes == own.Bytes && id.MTime == own.MTime:
 	case id.Written:
 		Lack(c, f, migrate.CodeFileNotShared, "put it on shared storage", "%s is open for writing, and the destination has a different file at that path", f.Path)

@@ -50,7 +50,7 @@ var ProcFile = kind.File{
 
 func openKernelFile(r *kind.TreeRestore, f *image.File) (int, error) {
 	if r.Rights == nil {
-		return unix.Open(r.Namespace.Path(f.Path), f.Flags|unix.O_CLOEXEC, 0)
+		return unix.Open(r.NamespaceOf(f).Path(f.Path), f.Flags|unix.O_CLOEXEC, 0)
 	}
 	at, err := r.Rights.Find(r.Namespace.Path("/"), f.Path, f.Flags&kind.PathFlags, f.Flags)
 	if err != nil {

@@ -126,9 +126,10 @@ func OpenPlainFiles(r *kind.TreeRestore) error {
 	var mu sync.Mutex
 	return kind.InParallel(len(plain), func(i int) error {
 		f := &r.Image.Files[plain[i]]
-		fd, err := r.Seen.Open(f, f.Flags)
+		n := r.NamespaceOf(f)
+		fd, err := r.Seen.OpenFor(n.Member, f, f.Flags)
 		if err == nil {
-			fd, err = ns.InTheirMounts(r, fd, f.Flags)
+			fd, err = ns.InTheirMounts(n, r.Rights, fd, f.Flags)
 		}
 		if fd, err = goOn(fd, err, f); err != nil {
 			return fmt.Errorf("opening %s %s: %w", f.Kind, f.Path, err)
@@ -141,16 +142,21 @@ func OpenPlainFiles(r *kind.TreeRestore) error {
 }
 
 // OpenNamed opens what this host has at the path of a file, or will have.
-func OpenNamed(r *kind.TreeRestore, f *image.File, flags int) (fd int, err error) {
+func OpenNamed(r *kind.TreeRestore, f *image.File, flags int) (int, error) {
+	return OpenNamedIn(r, r.NamespaceOf(f), f, flags)
+}
+
+// OpenNamedIn is OpenNamed for a file that no descriptor holds.
+func OpenNamedIn(r *kind.TreeRestore, n kind.Namespace, f *image.File, flags int) (fd int, err error) {
 	if stage.StagedOf(r).Stage.Has(f.Path) {
 		fd, err = stage.StagedOf(r).Stage.Open(f.Path, flags)
 	} else {
-		fd, err = r.Seen.Open(f, flags)
+		fd, err = r.Seen.OpenFor(n.Member, f, flags)
 	}
 	if err != nil {
 		return -1, err
 	}
-	return ns.InTheirMounts(r, fd, flags)
+	return ns.InTheirMounts(n, r.Rights, fd, flags)
 }
 
 // goOn has a file that was opened go on where it was.
@@ -200,7 +206,7 @@ var DeviceFile = kind.File{
 	},
 	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
 		if r.Namespace.Managed() {
-			return openPlainDevice(r.Namespace.Path(f.Path), f.Flags)
+			return openPlainDevice(r.NamespaceOf(f).Path(f.Path), f.Flags)
 		}
 		return openPlainDevice(f.Path, f.Flags)
 	},

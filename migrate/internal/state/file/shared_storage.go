@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -21,7 +22,7 @@ func mayBeShared(c *kind.Check, dir string, theirs, own *image.Identity) bool {
 	if sameFile(&c.Source, &c.Host, theirs, own) {
 		return true
 	}
-	if sharedfs.IsLocal(theirs.FSType) && sharedfs.IsLocal(own.FSType) {
+	if fhs.IsLocal(theirs.FSType) && fhs.IsLocal(own.FSType) {
 		return false
 	}
 	once := func(to *[]migrate.Finding, f migrate.Finding) {
@@ -59,7 +60,7 @@ func sharesTree(c *kind.Check, tree *image.Tree) bool {
 // wantProbe has a directory probed in which the tree may open files after preflight.
 func wantProbe(c *kind.Check, dir string) {
 	var fs unix.Statfs_t
-	if unix.Statfs(dir, &fs) == nil && !sharedfs.IsLocal(fs.Type) && fs.Type != unix.NFS_SUPER_MAGIC { // NFS has stable handles
+	if unix.Statfs(dir, &fs) == nil && !fhs.IsLocal(fs.Type) && fs.Type != unix.NFS_SUPER_MAGIC { // NFS has stable handles
 		c.Storage.Proofs.Want(dir)
 	}
 }

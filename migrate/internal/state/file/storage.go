@@ -3,6 +3,7 @@ package file
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -47,11 +48,12 @@ func checkConflicts(c *kind.Check, g *replace.Guard) {
 	if len(g.Mounts) > 0 {
 		c.Block(migrate.CodeFileDiffers, "unmount them", "%s contains mount points on the destination: %s", g.Path, someOf(g.Mounts))
 	}
-	if len(g.Extra) > 0 {
+	ownData := blockOwnData(c, g)
+	if len(g.Extra) > 0 && !ownData {
 		c.Block(migrate.CodeFileDiffers, "move or delete them on the destination", "carrying %s would delete files that only the destination has: %s", g.Path, listOf(g.Extra, maxConflicts))
 	}
 	switch {
-	case len(g.Differing) == 0:
+	case len(g.Differing) == 0 || ownData:
 	case c.Carry == migrate.CarryOverwrite:
 		c.Warn(migrate.CodeCarried, "", "files that differ on the destination are replaced: %s", listOf(g.Differing, maxConflicts))
 	default:
@@ -74,6 +76,22 @@ func checkConflicts(c *kind.Check, g *replace.Guard) {
 	if o := g.Conflict(uses, c.Storage.Own); o != nil {
 		c.Block(migrate.CodeFileNotShared, o.Hint, "%s", o.Detail)
 	}
+}
+
+// blockOwnData reports the destination's own data in a directory of a unit. Installing a database server creates such data.
+func blockOwnData(c *kind.Check, g *replace.Guard) bool {
+	conflicts := g.Extra
+	if c.Carry != migrate.CarryOverwrite {
+		conflicts = slices.Concat(g.Differing, g.Extra)
+	}
+	if w := c.Image.Workload; len(conflicts) == 0 || !w.Unit() || !slices.Contains(w.Carried, g.Path) {
+		return false
+	}
+	// The directory itself stays, because it may be a mount point.
+	command := fmt.Sprintf(`old=$(mktemp -d %s) && find %s -mindepth 1 -maxdepth 1 -exec mv -t "$old" {} +`, migrate.ShellQuote(g.Path+".old-XXXX"), migrate.ShellQuote(g.Path))
+	c.Block(migrate.CodeFileDiffers, "unless the destination still needs that data, set it aside there with `"+command+"`",
+		"the destination has data of its own in %s, which the unit's data would replace: %s", g.Path, someOf(conflicts))
+	return true
 }
 
 // maxConflicts is the number of paths that a finding lists.

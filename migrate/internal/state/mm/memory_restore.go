@@ -89,7 +89,7 @@ func restoreMarks(r *kind.ProcessRestore) error {
 	m := &r.Process.Memory
 	exe := ^uintptr(0)
 	if m.Exe != image.None {
-		own, err := openProgram(r.TreeRestore, &r.Image.Files[m.Exe])
+		own, err := openProgram(r, &r.Image.Files[m.Exe])
 		if err != nil {
 			return err
 		}
@@ -114,11 +114,11 @@ func restoreMarks(r *kind.ProcessRestore) error {
 	return b.RunAll(r.Ctx)
 }
 
-func openProgram(r *kind.TreeRestore, f *image.File) (int, error) {
+func openProgram(r *kind.ProcessRestore, f *image.File) (int, error) {
 	if f.Kind == image.FileObject {
-		return file.ObjectFile.Open(r, f)
+		return file.ObjectFile.Open(r.TreeRestore, f)
 	}
-	return file.OpenNamed(r, f, unix.O_RDONLY)
+	return file.OpenNamedIn(r.TreeRestore, r.Namespace.For(r.Process.PID), f, unix.O_RDONLY)
 }
 
 // Protection handles what is done to mappings when their content is in its place:
@@ -338,7 +338,7 @@ func mapOne(ctx context.Context, shell *parasite.Process, m *image.Mapping, file
 
 // openIn opens a file in the shell.
 func openIn(ctx context.Context, shell *parasite.Process, f *image.File, seen *kind.Seen) (uintptr, error) {
-	own, err := seen.Open(f, f.Flags&unix.O_ACCMODE)
+	own, err := seen.OpenFor(shell.PID(), f, f.Flags&unix.O_ACCMODE)
 	if err != nil {
 		return 0, err
 	}

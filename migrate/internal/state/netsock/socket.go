@@ -173,6 +173,9 @@ func restoreListeners(r *kind.TreeRestore) error {
 }
 
 func restoreSocket(r *kind.TreeRestore, f *image.File) (int, error) {
+	if fd, ok := provided(r.Provided, f); ok {
+		return adopt(fd, f)
+	}
 	if f.UDP != nil {
 		fd, err := udp.Restore(f.UDP, bindsFreely(r.Image, f))
 		return kind.Flagged(f, fd, err)

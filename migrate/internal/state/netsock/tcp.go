@@ -28,6 +28,9 @@ var TCP = kind.File{
 			checkHandshake(c, f.TCP)
 			return
 		}
+		if _, ok := provided(c.Provided, f); ok {
+			return
+		}
 		mustBind(c, f.TCP.Local, tcprepair.CanBind(f.TCP, bindsFreely(c.Image, f)))
 		mustBeAlone(c, f.TCP.Local, f.TCP.Options, netlink.SocketDiagTCP)
 	},

@@ -20,7 +20,7 @@ import (
 // was not read is read when nothing comes any more (datagrams.go).
 var UDP = kind.File{
 	Check: func(c *kind.Check, f *image.File) {
-		if mustComeBy(c, f.UDP.Local.Addr(), boundTo(f.UDP.Options)) {
+		if _, ok := provided(c.Provided, f); mustComeBy(c, f.UDP.Local.Addr(), boundTo(f.UDP.Options)) && !ok {
 			mustBind(c, f.UDP.Local, udp.CanBind(f.UDP, bindsFreely(c.Image, f)))
 			mustBeAlone(c, f.UDP.Local, f.UDP.Options, netlink.SocketDiagUDP)
 		}

@@ -22,7 +22,7 @@ func NoteManaged(d *kind.TreeDump, pid int, container bool) {
 func ReopenInMounts(n kind.Namespace, file *os.File, flags int) (*os.File, error) {
 	fd, err := unix.FcntlInt(file.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err = errors.Join(err, file.Close()); err == nil {
-		fd, err = InTheirMounts(&kind.TreeRestore{Namespace: n}, fd, flags)
+		fd, err = InTheirMounts(n, nil, fd, flags)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("reopening %s in the workload's mount namespace: %w", file.Name(), err)

@@ -25,7 +25,7 @@ var NamespaceFile = kind.File{
 		}
 	},
 	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
-		pid := cmp.Or(f.Of, r.Namespace.PID())
+		pid := cmp.Or(f.Of, r.NamespaceOf(f).PID())
 		return unix.Open(procfs.Process{PID: pid}.Path("ns/"+f.Path), f.Flags|unix.O_CLOEXEC, 0)
 	},
 }
@@ -38,7 +38,7 @@ func DumpNamespace(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
 		f.Of = d.Proc.PID
 		return nil
 	}
-	ours, err := hostNamespace(d.TreeDump, f.Path)
+	ours, err := hostNamespace(d, f.Path)
 	if err != nil {
 		return fmt.Errorf("reading the namespaces of this host: %w", err)
 	}
@@ -56,6 +56,9 @@ func DumpNamespace(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
 var Namespaces = kind.Process{
 	Name: "namespaces",
 	Dump: func(d *kind.ProcessDump) error {
+		if err := checkOrphan(d); err != nil {
+			return err
+		}
 		if err := checkNamespaces(d, fmt.Sprintf("process %d", d.Proc.PID), "ns/", "cgroup", "ipc", "mnt", "net", "pid", "pid_for_children", "user", "uts"); err != nil {
 			return err
 		}
@@ -95,7 +98,7 @@ var ownNamespaces = sync.OnceValues(func() (map[string]string, error) {
 // checkNamespaces compares those of a process or a thread with this process's.
 func checkNamespaces(d *kind.ProcessDump, who, dir string, names ...string) error {
 	for _, ns := range names {
-		ours, err := hostNamespace(d.TreeDump, ns)
+		ours, err := hostNamespace(d, ns)
 		if err != nil {
 			return err
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/rights"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -100,10 +101,10 @@ func KnowsThread(d *kind.TreeDump, own int) bool {
 	return false
 }
 
-// hostNamespace is the name of the namespace of a kind that the tree is to be in; empty: this kernel has none.
-func hostNamespace(d *kind.TreeDump, kind string) (string, error) {
+// hostNamespace is the name of the namespace of a kind that a process is to be in; empty: this kernel has none.
+func hostNamespace(d *kind.ProcessDump, kind string) (string, error) {
 	if own, err := ownNamespaces(); err == nil && own[kind] != "" && d.Namespace.Managed() {
-		return procfs.Process{PID: d.Namespace.Member}.Link("ns/" + strings.TrimSuffix(kind, "_for_children"))
+		return procfs.Process{PID: modelOf(d)}.Link("ns/" + strings.TrimSuffix(kind, "_for_children"))
 	}
 	if d.Namespace.Private() && (kind == "mnt" || kind == "pid" || kind == "pid_for_children") {
 		return procfs.Process{PID: d.Namespace.Init}.Link("ns/" + kind)
@@ -130,9 +131,9 @@ func LaunchBeside(ctx context.Context, tracer *parasite.Tracer, init int) (child
 
 // InTheirMounts opens a file once more as the shells reach it, and closes fd. On a mount of another namespace they would
 // have no working directory (getcwd(3), "(unreachable)"), and could neither link nor rename (EXDEV).
-func InTheirMounts(r *kind.TreeRestore, fd, flags int) (int, error) {
+func InTheirMounts(n kind.Namespace, limit *rights.Limit, fd, flags int) (int, error) {
 	var ours, theirs unix.Stat_t
-	if !r.Namespace.OwnMounts() || unix.Fstat(fd, &ours) != nil || ours.Mode&unix.S_IFMT == unix.S_IFIFO { // which counts who has opened it
+	if !n.OwnMounts() || unix.Fstat(fd, &ours) != nil || ours.Mode&unix.S_IFMT == unix.S_IFIFO { // which counts who has opened it
 		return fd, nil
 	}
 	defer unix.Close(fd)
@@ -140,14 +141,14 @@ func InTheirMounts(r *kind.TreeRestore, fd, flags int) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	at, err := unix.Open(r.Namespace.Path(path), unix.O_PATH|unix.O_CLOEXEC|flags&kind.PathFlags, 0)
+	at, err := unix.Open(n.Path(path), unix.O_PATH|unix.O_CLOEXEC|flags&kind.PathFlags, 0)
 	if err != nil {
 		return -1, err
 	}
 	if err := unix.Fstat(at, &theirs); err != nil || kind.IDOf(&ours) != kind.IDOf(&theirs) {
 		return -1, errors.Join(kind.ErrReplaced, err, unix.Close(at))
 	}
-	return kind.ReopenAs(r.Rights, at, flags)
+	return kind.ReopenAs(limit, at, flags)
 }
 
 // AdvancePIDs has the namespace give out the ids behind the tree's from now on: the lowest are taken on every host that it may move on to.

@@ -10,25 +10,33 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
-// inheritedDump identifies the pipes, sockets and files that belong to a workload's manager.
-type inheritedDump struct{ ids []kind.FileID }
+// Inherited identifies the pipes, sockets and files that belong to a workload's manager.
+type Inherited struct {
+	Streams  map[kind.FileID]int    // the value is as image.File.Of
+	Provided map[kind.FileID]string // the value is as in image.Workload
+}
 
-var dumpedInherited = kind.PerMigration(kind.Zero[inheritedDump])
+var dumpedInherited = kind.PerMigration(kind.Zero[Inherited])
 
-// inheritedRestore holds the standard streams that the destination's manager gave its placeholder.
-type inheritedRestore struct{ fds []int }
+// inheritedRestore holds the standard streams that the destination's managers gave their placeholders.
+type inheritedRestore struct{ fds map[int][]int }
 
 var restoredInherited = kind.PerRestore(kind.Zero[inheritedRestore])
 
-// ExpectInherited declares files as standard streams of the tree's manager.
-func ExpectInherited(d *kind.TreeDump, ids []kind.FileID) { dumpedInherited(d).ids = ids }
+// ExpectInherited declares the files of the tree's managers.
+func ExpectInherited(d *kind.TreeDump, files Inherited) { *dumpedInherited(d) = files }
 
-// UseInherited supplies the destination's streams by descriptor number. The caller keeps them.
-func UseInherited(r *kind.TreeRestore, fds []int) { restoredInherited(r).fds = fds }
+// UseInherited supplies the destination's streams, by image.File.Of and descriptor number. The caller keeps them.
+func UseInherited(r *kind.TreeRestore, fds map[int][]int) { restoredInherited(r).fds = fds }
 
-// MeetInherited reports whether a description is such a stream, and then completes f.
+// MeetInherited reports whether a description is such a file, and then completes f.
 func MeetInherited(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) bool {
-	if !slices.Contains(dumpedInherited(d).ids, kind.IDOf(&o.Stat)) {
+	if name, ok := dumpedInherited(d).Provided[kind.IDOf(&o.Stat)]; ok {
+		f.Kind, f.Path, f.Position = image.FileInherited, name, 0
+		return true
+	}
+	of, ok := dumpedInherited(d).Streams[kind.IDOf(&o.Stat)]
+	if !ok {
 		return false
 	}
 	stream := unix.Stdout
@@ -38,18 +46,20 @@ func MeetInherited(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) bool {
 	case o.FD == unix.Stderr:
 		stream = unix.Stderr
 	}
-	f.Kind, f.Path, f.Position = image.FileInherited, image.StreamNames[stream], 0
+	f.Kind, f.Path, f.Position, f.Of = image.FileInherited, image.StreamNames[stream], 0, of
 	return true
 }
 
 // InheritedStream connects a descriptor to the corresponding stream of the destination's manager.
 var InheritedStream = kind.File{
 	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {
-		fds := restoredInherited(r).fds
-		if len(fds) == 0 {
-			return 0, errors.New("the process has no manager on the destination")
+		stream, ok := r.Provided[f.Path]
+		if number, fds := slices.Index(image.StreamNames, f.Path), restoredInherited(r).fds[f.Of]; number >= 0 && len(fds) > number {
+			stream, ok = fds[number], true
 		}
-		stream := fds[slices.Index(image.StreamNames, f.Path)]
+		if !ok {
+			return 0, errors.New("the destination's manager does not provide it")
+		}
 		var st unix.Stat_t
 		if err := unix.Fstat(stream, &st); err != nil {
 			return 0, err

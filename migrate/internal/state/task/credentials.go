@@ -44,7 +44,8 @@ var Credentials = kind.Process{
 	},
 	Restore: func(r *kind.ProcessRestore) error {
 		own, bounding := kind.OwnCapabilities(), rights.Bounding()
-		if r.Namespace.User { // entering it has refilled the bounding set
+		unitUsers := r.Namespace.For(r.Process.PID).User
+		if unitUsers { // entering it has refilled the bounding set
 			status, err := procfs.Process{PID: r.Process.PID}.Status()
 			if err != nil {
 				return err
@@ -52,7 +53,7 @@ var Credentials = kind.Process{
 			bounding = status.CapBnd
 		}
 		return r.EachThread(func(b *parasite.Batch, t *image.Thread) {
-			addCredentials(b, &t.Credentials, own, bounding, !r.Namespace.User)
+			addCredentials(b, &t.Credentials, own, bounding, !unitUsers)
 		})
 	},
 }

@@ -83,7 +83,7 @@ var Directories = kind.Process{
 
 // enter has the process make a call with a directory, which may be one that was removed, or that comes along.
 func enter(r *kind.ProcessRestore, call uintptr, path string, removed *image.Removed) error {
-	own, err := findDirectory(r.TreeRestore, path, removed)
+	own, err := findDirectory(r.TreeRestore, r.Namespace.For(r.Process.PID), path, removed)
 	if err != nil {
 		return err
 	}
@@ -109,14 +109,14 @@ func enter(r *kind.ProcessRestore, call uintptr, path string, removed *image.Rem
 }
 
 // findDirectory opens a directory in the agent, or returns -1 if the skeleton can use its path. The restore owns a removed one.
-func findDirectory(r *kind.TreeRestore, path string, removed *image.Removed) (int, error) {
+func findDirectory(r *kind.TreeRestore, n kind.Namespace, path string, removed *image.Removed) (int, error) {
 	r.Serial.Lock()
 	defer r.Serial.Unlock()
 	switch {
 	case removed != nil:
 		return file.RecreateDirectory(r, path, removed)
 	case stage.StagedOf(r).Stage.Has(path):
-		return file.OpenNamed(r, &image.File{Path: path}, unix.O_PATH|unix.O_DIRECTORY)
+		return file.OpenNamedIn(r, n, &image.File{Path: path}, unix.O_PATH|unix.O_DIRECTORY)
 	case r.Rights != nil: // the skeleton is still root
 		own, err := r.Rights.Find(r.Namespace.Path("/"), path, unix.O_DIRECTORY, unix.O_PATH)
 		if err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
@@ -156,7 +157,7 @@ func (in *inspection) usage(path string, w writing) Usage {
 }
 
 func (in *inspection) addHome(path string) {
-	if real, err := filepath.EvalSymlinks(path); err == nil && isDirectory(real) && !isCommon(real) {
+	if real, err := filepath.EvalSymlinks(path); err == nil && isDirectory(real) && !fhs.IsCommon(real) {
 		in.homes = append(in.homes, real)
 	}
 }
@@ -165,7 +166,7 @@ func (in *inspection) addHome(path string) {
 // directory or command-line argument that contains it, or else dir itself.
 func (in *inspection) toCarry(dir string) string {
 	dir, err := filepath.EvalSymlinks(dir)
-	if err != nil || isCommon(dir) {
+	if err != nil || fhs.IsCommon(dir) {
 		return ""
 	}
 	for home := dir; home != "/"; home = filepath.Dir(home) {
@@ -180,16 +181,6 @@ func deviceOf(path string) uint64 {
 	var st unix.Stat_t
 	_ = unix.Stat(path, &st) // zero matches no device
 	return st.Dev
-}
-
-// isCommon reports a directory that holds the files of unrelated programs.
-func isCommon(dir string) bool {
-	common := []string{
-		"/", "/etc", "/home", "/mnt", "/opt", "/root", "/run", "/run/lock", "/srv", "/tmp", "/dev/shm",
-		"/usr", "/usr/bin", "/usr/sbin", "/usr/lib", "/usr/share", "/usr/local", "/usr/local/bin", "/usr/local/sbin", "/usr/local/lib",
-		"/var", "/var/cache", "/var/lib", "/var/log", "/var/spool", "/var/tmp",
-	}
-	return slices.Contains(common, dir) || filepath.Dir(dir) == "/home"
 }
 
 func (in *inspection) siblingsIn(dir string) []string {

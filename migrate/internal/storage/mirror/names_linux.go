@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/fsmeta"
-	"github.com/pagurus-project/pagurus/migrate/internal/storage/sharedfs"
 )
 
 // syncNames brings the marked directory entries up to date. A directory that
@@ -68,7 +68,7 @@ func (s *Sender) checkRoots() error {
 // watch starts watching a directory, or has it polled.
 func (s *Sender) watch(dir *node, fd int) {
 	var fs unix.Statfs_t
-	if unix.Fstatfs(fd, &fs) == nil && sharedfs.IsLocal(fs.Type) { // inotify does not see other hosts
+	if unix.Fstatfs(fd, &fs) == nil && fhs.IsLocal(fs.Type) { // inotify does not see other hosts
 		dir.watch = s.config.Names.Add(fd)
 	}
 	if dir.watch != 0 {

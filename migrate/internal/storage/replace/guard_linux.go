@@ -8,10 +8,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/dirwatch"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/fsmeta"
-	"github.com/pagurus-project/pagurus/migrate/internal/storage/sharedfs"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/stale"
 )
 
@@ -53,7 +53,7 @@ func NewGuard(tree *image.Tree, copies *stale.Index) (*Guard, error) {
 	unix.Close(fd)
 	source, fresh := parseManifest(tree.Manifest), copies.Disposable(g.Path)
 	return g, fsmeta.Walk(g.Path, func(e *fsmeta.Entry) error {
-		g.seen[stale.Fingerprint(e.Path, &e.Info)] = true
+		g.seen[fingerprint(e.Path, e.Info)] = true
 		if !fresh { // the search for users takes downtime
 			g.contents.add(e)
 		}
@@ -84,13 +84,21 @@ func NewGuard(tree *image.Tree, copies *stale.Index) (*Guard, error) {
 	})
 }
 
+// fingerprint ignores the birth time of a directory. An overlay changes it when the copy is staged in that directory.
+func fingerprint(path string, info fsmeta.Info) uint64 {
+	if info.IsDir() {
+		info.BTime = 0
+	}
+	return stale.Fingerprint(path, &info)
+}
+
 // Unverified reports a file that was taken to equal the source's without being read.
 func (g *Guard) Unverified(path string) bool { return g.unverified[hashString(path)] }
 
 // Watch is like Check, and makes later checks independent of the directory's size.
 func (g *Guard) Watch() error {
 	var fs unix.Statfs_t
-	if g.Exists && unix.Statfs(g.Path, &fs) == nil && sharedfs.IsLocal(fs.Type) {
+	if g.Exists && unix.Statfs(g.Path, &fs) == nil && fhs.IsLocal(fs.Type) {
 		g.watcher = dirwatch.New()
 	}
 	return g.scan()
@@ -135,7 +143,7 @@ func (g *Guard) Check() error {
 }
 
 func (g *Guard) verify(path string, info *fsmeta.Info) error {
-	if g.seen[stale.Fingerprint(path, info)] {
+	if g.seen[fingerprint(path, *info)] {
 		return nil
 	}
 	return fmt.Errorf("%s was created or modified on the destination during the migration; move it away and try again", path)

@@ -2,23 +2,7 @@ package sharedfs
 
 import (
 	"slices"
-
-	"golang.org/x/sys/unix"
 )
-
-// IsLocal reports a type of file system (statfs(2)) that only its own kernel modifies.
-func IsLocal(fsType int64) bool {
-	const zfsMagic = 0x2fc12fc1
-	switch fsType {
-	case 0, // not reported
-		unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.F2FS_SUPER_MAGIC, unix.BCACHEFS_SUPER_MAGIC, zfsMagic,
-		unix.TMPFS_MAGIC, unix.RAMFS_MAGIC, unix.HUGETLBFS_MAGIC, unix.OVERLAYFS_SUPER_MAGIC, unix.SQUASHFS_MAGIC, unix.EROFS_SUPER_MAGIC_V1,
-		unix.ISOFS_SUPER_MAGIC, unix.MSDOS_SUPER_MAGIC, unix.EXFAT_SUPER_MAGIC,
-		unix.PROC_SUPER_MAGIC, unix.SYSFS_MAGIC, unix.CGROUP_SUPER_MAGIC, unix.CGROUP2_SUPER_MAGIC, unix.DEVPTS_SUPER_MAGIC:
-		return true
-	}
-	return false
-}
 
 // A Verdict says whether a directory is shared.
 type Verdict int
