@@ -109,7 +109,7 @@ to reboot, even with --wait. Never follow those with "&& reboot".`,
 	addRequire(cmd, &req.Require)
 	addPriority(cmd, &req.Priority)
 	addWorkloads(cmd, &o.Workloads, "also migrate")
-	flags.BoolVar(&transferBoot, "transfer-boot", true, "if a unit is enabled, disable it on the host and enable it on its destination")
+	flags.BoolVar(&transferBoot, "transfer-boot", true, "if a unit starts at boot, make it start on its destination and not on the host")
 	addCarry(cmd, o)
 	addOutside(cmd, o)
 	addIgnoreCPUFeatures(cmd, &o.IgnoreCPUFeatures)

@@ -331,6 +331,7 @@ func (m *mover) follow(ctx context.Context, r migrate.Report, signals <-chan os.
 	defer cancel()
 	d := newDisplay(m.stderr, m.out.json)
 	defer d.end()
+	warned := warnEarly(d, r, nil)
 	d.show(r)
 	reports, failed := m.watch(ctx, r.ID)
 	var late <-chan time.Time
@@ -339,6 +340,7 @@ func (m *mover) follow(ctx context.Context, r migrate.Report, signals <-chan os.
 	for !r.Settled {
 		select {
 		case r = <-reports:
+			warned = warnEarly(d, r, warned)
 			d.show(r)
 			if r.State.Final() && late == nil {
 				late = time.After(settlePatience)
@@ -362,6 +364,17 @@ func (m *mover) follow(ctx context.Context, r migrate.Report, signals <-chan os.
 		}
 	}
 	return r, nil
+}
+
+// warnEarly prints preflight's warnings about restarts and boots while the migration can still be cancelled. It returns all that it has printed.
+func warnEarly(d display, r migrate.Report, told []migrate.Finding) []migrate.Finding {
+	for _, f := range r.Warnings {
+		if _, quiet := d.(*silent); !quiet && f.Code == migrate.CodeSupervised && needsAttention(f) && len(r.Blockers) == 0 && !slices.Contains(told, f) {
+			d.say("warning: " + oneLine(f.String()))
+			told = append(told, f)
+		}
+	}
+	return told
 }
 
 // bothAlive reports whether the source and the destination are known to be alive.

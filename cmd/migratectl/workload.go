@@ -60,7 +60,7 @@ func (n *workloadName) parse(args []string) (pid int, workload string, err error
 }
 
 func addTransferBoot(cmd *cobra.Command, o *migrate.Options) {
-	cmd.Flags().BoolVar(&o.TransferBoot, "transfer-boot", false, "if a unit is enabled, disable it on the source and enable it on the destination")
+	cmd.Flags().BoolVar(&o.TransferBoot, "transfer-boot", false, "if a unit starts at boot, make it start on the destination and not on the source")
 }
 
 // addWorkloads adds the flags that select containers and units by patterns.

@@ -30,6 +30,9 @@ func (s *Source) inspectPlain(ctx context.Context, c engine.SourceConfig) (engin
 
 func ownerBlocker(c engine.SourceConfig, owner *sandbox.Found, plain []migrate.Finding) migrate.Finding {
 	kind, name, _ := strings.Cut(owner.Label(), "/")
+	if owner.Prefix == migrate.ContainerPrefix {
+		c.Options.With, c.Options.Mode = nil, ""
+	}
 	hint := fmt.Sprintf("migrate the %[1]s with `migratectl move --%[1]s %[2]s%[3]s %[4]s`", kind, migrate.ShellQuote(name), workloadFlags(c.Options), migrate.HintRoute)
 	code, role := migrate.CodeWorkload, "part"
 	if owner.PID == c.PID {
@@ -39,6 +42,16 @@ func ownerBlocker(c engine.SourceConfig, owner *sandbox.Found, plain []migrate.F
 		code = migrate.CodeSupervised
 	}
 	return migrate.Findingf(code, hint, "process %d is %s of %s %s and cannot migrate without it", c.PID, role, kind, name)
+}
+
+// nameInHints rewrites the engine's commands, which name a workload by its PID and lack the user's flags.
+func nameInHints(findings []migrate.Finding, c engine.SourceConfig, f *sandbox.Found) {
+	kind, name, _ := strings.Cut(f.Label(), "/")
+	c.Options.With = nil // the engine lists them
+	command := fmt.Sprintf("`migratectl move --%s %s%s ", kind, migrate.ShellQuote(name), workloadFlags(c.Options))
+	for i := range findings {
+		findings[i].Hint = strings.Replace(findings[i].Hint, fmt.Sprintf("`migratectl move %d ", c.PID), command, 1)
+	}
 }
 
 // workloadFlags returns the flags of migratectl move, each after a space, for the options that apply to a workload.
@@ -58,6 +71,10 @@ func workloadFlags(o migrate.Options) string {
 		add(true, "%s", migrate.CarryDirectoryFlag(dir))
 	}
 	add(o.CarryFiles == migrate.CarryOverwrite, "--carry-files=%s", o.CarryFiles)
+	for _, pid := range o.With {
+		add(true, "--with %d", pid)
+	}
+	add(o.Mode.Lazy(), "--mode %s", o.Mode)
 	add(o.TransferBoot, "--transfer-boot")
 	add(o.Rehearse, "--rehearse")
 	add(o.Verify, "--verify")

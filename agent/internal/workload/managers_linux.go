@@ -2,9 +2,13 @@ package workload
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload/container"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/containerd"
@@ -90,29 +94,45 @@ func (m *Managers) each(s *sandbox.Sandbox, f func(sandbox.Manager, *sandbox.Mem
 	return nil
 }
 
+// eachAs calls f for the members whose managers implement I, with their indexes.
+func eachAs[I any](m *Managers, s *sandbox.Sandbox, f func(manager I, i int, member *sandbox.Member) error) error {
+	return m.each(s, func(manager sandbox.Manager, member *sandbox.Member) error {
+		if as, ok := manager.(I); ok {
+			return f(as, slices.Index(s.Members, member), member)
+		}
+		return nil
+	})
+}
+
 // remove kills and removes the source's copy, or the destination's after an abort. It may be repeated.
+// The members are removed in parallel, because none can exit before the engine has seen all of them dying.
 func (m *Managers) remove(ctx context.Context, s *sandbox.Sandbox) error {
 	ctx, cancel := withTimeout(context.WithoutCancel(ctx), managerTimeout)
 	defer cancel()
 	gates := oci.Gates{Host: m.host}
-	return m.each(s, func(manager sandbox.Manager, member *sandbox.Member) error {
-		gates.Abort(member.Instance) // only a container on the destination has a gate
-		if err := manager.Remove(ctx, member.Instance); err != nil {
-			return fmt.Errorf("removing %s from %s: %w", member.Name, member.Manager, err)
-		}
-		return gates.Open(member.Instance)
+	var removing errgroup.Group
+	err := m.each(s, func(manager sandbox.Manager, member *sandbox.Member) error {
+		removing.Go(func() error {
+			gates.Abort(member.Instance) // only a container on the destination has a gate
+			if err := manager.Remove(ctx, member.Instance); err != nil {
+				return fmt.Errorf("removing %s from %s: %w", member.Name, member.Manager, err)
+			}
+			return gates.Open(member.Instance)
+		})
+		return nil
 	})
+	return errors.Join(err, removing.Wait())
 }
 
-// refuse reports the options that no workload can migrate with.
-func (m *Managers) refuse(o migrate.Options, users []uint32) error {
+// refuse reports the options that a workload cannot migrate with.
+func (m *Managers) refuse(o migrate.Options, users []uint32, container bool) error {
 	switch {
 	case len(o.Users)+len(users) > 0:
 		return &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeNotAllowed, migrate.HintUnlimited, "a user-restricted migration cannot take a container or unit, whose configuration can grant root")}
-	case o.Mode.Lazy():
-		return sandbox.Refusef("use --mode pre-copy", "containers and units cannot migrate in the mode %s", o.Mode)
-	case len(o.With) > 0:
-		return sandbox.Refusef("migrate them separately", "a container or unit cannot migrate together with other processes (--with)")
+	case container && o.Mode.Lazy():
+		return sandbox.Refusef("use --mode pre-copy", "containers cannot migrate in the mode %s", o.Mode)
+	case container && len(o.With) > 0:
+		return sandbox.Refusef("migrate them separately", "a container cannot migrate together with other processes (--with)")
 	case m.host.Dir == "":
 		return sandbox.Refusef("set data_dir in its configuration", "the agent has no data directory")
 	}

@@ -14,10 +14,15 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
-// A plan is the agent's own part of a workload's undo journal. It is a stored format, and describes a sandbox of one member.
+// A plan is the agent's own part of a workload's undo journal. It is a stored format.
 type plan struct {
-	Instance *sandbox.Instance `json:"instance"`
-	View     worker.View       `json:"view"`
+	Instance *sandbox.Instance   `json:"instance"`
+	More     []*sandbox.Instance `json:"more,omitempty"` // the other members
+	// State is image.Workload.State on the destination, until it is installed.
+	State json.RawMessage `json:"state,omitempty"`
+	// Lost describes the part of it that could not be installed.
+	Lost string      `json:"lost,omitempty"`
+	View worker.View `json:"view"`
 	// Network lacks the NAT entries. On the destination it has this host's addresses.
 	Network *image.WorkloadNetwork `json:"network,omitempty"`
 	NAT     nat.State              `json:"nat,omitzero"`
@@ -45,6 +50,27 @@ func (m *migration) recover(managers *Managers, stored storedPlan, store func(js
 	p := stored.Managed
 	m.managers, m.store, m.plan, m.enginePlan = managers, store, *p, stored.Engine
 	m.sandbox = &sandbox.Sandbox{Namespaces: p.View.Namespaces, Network: p.Network, Members: []*sandbox.Member{{Instance: p.Instance}}}
+	for _, in := range p.More {
+		m.sandbox.Members = append(m.sandbox.Members, &sandbox.Member{Instance: in})
+	}
+}
+
+// planOf returns the plan of a sandbox to which nothing has been done yet.
+func planOf(s *sandbox.Sandbox) plan {
+	p := plan{Instance: s.Main().Instance}
+	for _, m := range s.Members[1:] {
+		p.More = append(p.More, m.Instance)
+	}
+	return p
+}
+
+// viewOf returns the worker's view of a sandbox whose first member has the process pid.
+func viewOf(s *sandbox.Sandbox, pid int) (worker.View, error) {
+	v, err := worker.ViewOf(pid, s.Namespaces)
+	if v.Host = s.Several(); v.Host {
+		v.Private = s.Main().Layers
+	}
+	return v, err
 }
 
 // update changes the plan and saves it.

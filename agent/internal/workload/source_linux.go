@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -43,12 +45,12 @@ func blocked(err error) error {
 	if err == nil {
 		return nil
 	}
-	return local.Blocked([]migrate.Finding{sandbox.Blocker(err)})
+	return local.Blocked(sandbox.Blockers(err))
 }
 
 // open describes a workload. It returns the configuration for the worker.
 func (s *Source) open(ctx context.Context, c engine.SourceConfig, found *sandbox.Found) (o *outgoing, _ engine.SourceConfig, err error) {
-	if err := s.Managers.refuse(c.Options, nil); err != nil {
+	if err := s.Managers.refuse(c.Options, nil, found.Prefix == migrate.ContainerPrefix); err != nil {
 		return nil, c, blocked(err)
 	}
 	remembered, err := source.WorkloadDirectories(s.Managers.records(found.Manager, found.Name))
@@ -64,8 +66,9 @@ func (s *Source) open(ctx context.Context, c engine.SourceConfig, found *sandbox
 	if err != nil {
 		return nil, c, blocked(err)
 	}
-	o.plan = plan{Instance: o.sandbox.Main().Instance, Network: o.sandbox.Network}
-	o.plan.View, err = worker.ViewOf(c.PID, o.sandbox.Namespaces)
+	o.plan = planOf(o.sandbox)
+	o.plan.Network = o.sandbox.Network
+	o.plan.View, err = viewOf(o.sandbox, c.PID)
 	o.sender.View, c.Options, c.Save = o.plan.View, engineOptions(c.Options, &o.sender.Setup.Workload), o.saveEngine
 	return o, c, err
 }
@@ -74,10 +77,13 @@ func (s *Source) open(ctx context.Context, c engine.SourceConfig, found *sandbox
 func (m *Managers) describe(ctx context.Context, f *sandbox.Found, o migrate.Options) (s *sandbox.Sandbox, err error) {
 	ctx, cancel := withTimeout(ctx, managerTimeout)
 	defer cancel()
-	s = &sandbox.Sandbox{Members: []*sandbox.Member{{Instance: &sandbox.Instance{Manager: f.Manager, Name: f.Name, ID: f.ID}}}}
-	err = m.each(s, func(manager sandbox.Manager, member *sandbox.Member) (err error) {
-		if s.Namespaces, err = sandbox.NamespacesOf(f.PID); err != nil {
-			return err
+	if s, err = m.gather(ctx, f, o.With); err != nil {
+		return nil, err
+	}
+	err = m.each(s, func(manager sandbox.Manager, member *sandbox.Member) error {
+		f := f
+		if member != s.Main() {
+			f = &sandbox.Found{PID: member.PID, Prefix: f.Prefix, Manager: member.Manager, Name: member.Name}
 		}
 		return manager.Describe(ctx, f, o, s, member)
 	})
@@ -171,15 +177,23 @@ type outgoing struct {
 func (o *outgoing) newSender() error {
 	w, err := o.sandbox.Encode()
 	main := o.sandbox.Main()
-	o.sender = &worker.Sender{View: o.plan.View, Hooks: o, Preflights: &o.managers.preflights, Setup: worker.SourceSetup{
+	setup := worker.SourceSetup{
 		Workload: w, Upper: main.Upper, Streams: main.Streams, Records: o.managers.records(main.Manager, main.Name),
-	}}
+		CompanionStreams: make(map[int][][2]uint64), Provided: make(map[[2]uint64]string),
+	}
+	for _, m := range o.sandbox.Members {
+		setup.CompanionStreams[m.PID] = m.Streams
+		maps.Copy(setup.Provided, m.Provided)
+	}
+	o.sender = &worker.Sender{View: o.plan.View, Hooks: o, Preflights: &o.managers.preflights, Setup: setup}
 	return err
 }
 
 // review adds the findings that need the managers or the host's network to a worker's inspection.
 func (o *outgoing) review(ctx context.Context, in *engine.Inspection, found *sandbox.Found) error {
 	c := o.config
+	nameInHints(in.Blockers, c, found)
+	nameInHints(in.Warnings, c, found)
 	for _, m := range o.sandbox.Members {
 		if in.Warnings = slices.Concat(m.Warnings, in.Warnings); in.Inventory != nil && m.Review != nil {
 			in.Warnings = append(in.Warnings, m.Review(in.Inventory, c.Addresses)...)
@@ -199,11 +213,40 @@ func (o *outgoing) review(ctx context.Context, in *engine.Inspection, found *san
 	return err
 }
 
+func (o *outgoing) Run(ctx context.Context, conn net.Conn, events engine.SourceEvents) error {
+	err := eachAs(o.managers, o.sandbox, func(keeper sandbox.StateKeeper, _ int, m *sandbox.Member) error {
+		if err := o.save(); err != nil {
+			return err
+		}
+		return keeper.Suspend(ctx, m.Instance)
+	})
+	if err != nil {
+		return err
+	}
+	return o.Outgoing.Run(ctx, conn, events)
+}
+
 func (o *outgoing) Resume(ctx context.Context) (engine.Resumed, error) {
 	if err := o.plan.NAT.StopForwarding(); err != nil {
 		return engine.Resumed{}, err
 	}
-	return o.Outgoing.Resume(ctx)
+	r, err := o.Outgoing.Resume(ctx)
+	if err != nil {
+		return r, err
+	}
+	ctx, cancel := withTimeout(context.WithoutCancel(ctx), managerTimeout)
+	defer cancel()
+	return r, eachAs(o.managers, o.sandbox, func(keeper sandbox.StateKeeper, _ int, m *sandbox.Member) error {
+		return keeper.Continue(ctx, m.Instance)
+	})
+}
+
+func (o *outgoing) ServeMemory(ctx context.Context, conn net.Conn) (migrate.PostCopy, error) {
+	return o.Outgoing.(engine.MemoryServer).ServeMemory(ctx, conn)
+}
+
+func (o *outgoing) HandOver(ctx context.Context) (withheld bool, err error) {
+	return o.Outgoing.(engine.MemoryServer).HandOver(ctx)
 }
 
 func (o *outgoing) Dispose(ctx context.Context) (lost string, err error) {
@@ -226,6 +269,18 @@ func (o *outgoing) Retire(ctx context.Context) error {
 	}
 	o.retired = true
 	return nil
+}
+
+func (o *outgoing) Capture(ctx context.Context) ([]byte, error) {
+	states := make([]json.RawMessage, len(o.sandbox.Members))
+	err := eachAs(o.managers, o.sandbox, func(keeper sandbox.StateKeeper, i int, m *sandbox.Member) (err error) {
+		states[i], err = keeper.Capture(ctx, m)
+		return err
+	})
+	if err != nil {
+		return nil, blocked(err)
+	}
+	return json.Marshal(states)
 }
 
 func (o *outgoing) Translate(flows []forward.Flow) ([]image.Tracked, error) {

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"net/netip"
+	"slices"
+	"strings"
 
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/local"
@@ -14,6 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/target"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -37,7 +40,7 @@ func (t *Target) Check(ctx context.Context, inventory *image.Image, o migrate.Op
 }
 
 func (t *Target) check(ctx context.Context, inventory *image.Image, o migrate.Options, s *sandbox.Sandbox) (blockers, warnings []migrate.Finding) {
-	err := t.Managers.refuse(o, t.Managers.Users)
+	err := t.Managers.refuse(o, t.Managers.Users, inventory.Workload.Container())
 	if err == nil {
 		err = t.Managers.each(s, func(manager sandbox.Manager, member *sandbox.Member) error {
 			if !json.Valid(member.Spec) {
@@ -47,9 +50,12 @@ func (t *Target) check(ctx context.Context, inventory *image.Image, o migrate.Op
 		})
 	}
 	if err != nil {
-		return []migrate.Finding{sandbox.Blocker(err)}, nil
+		return sandbox.Blockers(err), nil
 	}
-	return t.CheckMachine(ctx, inventory, o)
+	if blockers, warnings = t.CheckMachine(ctx, inventory, o); inventory.Workload.Unit() {
+		blockers = append(blockers, t.CheckUnitData(ctx, inventory, o, t.Managers.records(s.Main().Manager, s.Main().Name))...)
+	}
+	return blockers, warnings
 }
 
 // Reserve implements [engine.Receiver].
@@ -60,7 +66,7 @@ func (t *Target) Reserve(ctx context.Context, c engine.TargetConfig) (in engine.
 	ctx, cancel := withTimeout(context.WithoutCancel(ctx), managerTimeout) // the caller's timeout is meant for a skeleton alone
 	defer cancel()
 	i := &incoming{migration: migration{managers: t.Managers, store: c.Save, sandbox: sandbox.Decode(c.Inventory.Workload, c.Migration)}}
-	i.plan.Instance = i.sandbox.Main().Instance
+	i.plan, i.pagers = planOf(i.sandbox), t.Host
 	if blockers, _ = t.check(ctx, c.Inventory, c.Options, i.sandbox); len(blockers) > 0 {
 		return nil, blockers, nil, nil
 	}
@@ -86,8 +92,9 @@ func (t *Target) Recover(ctx context.Context, data json.RawMessage, save func(js
 type incoming struct {
 	engine.Incoming // nil until there is a skeleton
 	migration
-	ran    *engine.Ran // set once the worker has committed
-	natErr error       // from creating the container's NAT entries
+	ran    *engine.Ran  // set once the worker has committed
+	natErr error        // from creating the container's NAT entries
+	pagers *target.Host // nil after a recovery
 }
 
 func (i *incoming) receiver() *worker.Receiver {
@@ -95,7 +102,18 @@ func (i *incoming) receiver() *worker.Receiver {
 	if i.plan.Network != nil {
 		r.Setup.Addresses = i.plan.Network.Addresses
 	}
-	r.Arrive = func() { i.natErr = i.plan.NAT.Arrive(i.plan.Instance.Migration) }
+	r.Arrive = func() error {
+		i.natErr = i.plan.NAT.Arrive(i.plan.Instance.Migration)
+		return i.installState()
+	}
+	r.State = func(state []byte) {
+		i.mu.Lock()
+		defer i.mu.Unlock() // the worker saves the plan before it is prepared
+		i.plan.State = state
+	}
+	r.Pager = func(worker int, request target.PagerRequest) error {
+		return i.pagers.ServePager(i.plan.Instance.Migration, worker, request)
+	}
 	r.Expect = func(entries []image.Tracked, local netip.Addr) ([]netip.Addr, error) {
 		i.mu.Lock()
 		defer i.mu.Unlock() // the worker saves the plan before it is prepared
@@ -104,17 +122,43 @@ func (i *incoming) receiver() *worker.Receiver {
 	return r
 }
 
+// installState gives the managers their state, once: after the thaw it would be outdated.
+func (i *incoming) installState() error {
+	if i.plan.State == nil {
+		return nil
+	}
+	var states []json.RawMessage
+	lost := json.Unmarshal(i.plan.State, &states)
+	err := eachAs(i.managers, i.sandbox, func(keeper sandbox.StateKeeper, at int, m *sandbox.Member) error {
+		if at < len(states) {
+			lost = errors.Join(lost, keeper.Install(m.Instance, states[at]))
+		}
+		return nil
+	})
+	return errors.Join(err, i.update(func() error {
+		if i.plan.State = nil; lost != nil {
+			i.plan.Lost = strings.ReplaceAll(lost.Error(), "\n", "; ")
+		}
+		return nil
+	}))
+}
+
 // reserve has the managers start placeholders, and a worker create the skeleton there.
 func (i *incoming) reserve(ctx context.Context, c engine.TargetConfig) (blockers, warnings []migrate.Finding, err error) {
 	if err := i.save(); err != nil {
 		return nil, nil, err
 	}
 	if err := i.startPlaceholders(ctx, c); err != nil {
-		return []migrate.Finding{sandbox.Blocker(err)}, nil, nil
+		return sandbox.Blockers(err), nil, nil
 	}
 	main, r := i.sandbox.Main(), i.receiver()
-	r.Setup.Placeholder, r.Setup.Fresh = main.Placeholder, main.Fresh()
-	if i.plan.View, err = worker.ViewOf(main.Placeholder, i.sandbox.Namespaces); err != nil {
+	r.Setup.Placeholder, r.Setup.Companions = main.Placeholder, make(map[int]int)
+	for _, m := range i.sandbox.Members {
+		if r.Setup.Fresh = slices.Concat(r.Setup.Fresh, m.Fresh(), m.Disposable); m != main {
+			r.Setup.Companions[m.PID] = m.Placeholder
+		}
+	}
+	if i.plan.View, err = viewOf(i.sandbox, main.Placeholder); err != nil {
 		return nil, nil, err
 	}
 	c.Options, c.Save = engineOptions(c.Options, c.Inventory.Workload), i.saveEngine
@@ -122,13 +166,14 @@ func (i *incoming) reserve(ctx context.Context, c engine.TargetConfig) (blockers
 		return blockers, warnings, err
 	}
 	err = i.update(func() (err error) { // a unit's placeholder is about to exit
-		i.plan.View, err = worker.ViewOf(i.PID(), i.sandbox.Namespaces)
+		i.plan.View, err = viewOf(i.sandbox, i.PID())
 		return err
 	})
 	if err != nil {
 		return nil, warnings, err
 	}
-	return nil, warnings, i.managers.byName[main.Manager].HandOver(ctx, main, i.PID())
+	main.PID = i.PID()
+	return nil, warnings, i.managers.each(i.sandbox, func(manager sandbox.Manager, m *sandbox.Member) error { return manager.HandOver(ctx, m, m.PID) })
 }
 
 // startPlaceholders starts the members, and makes sure that they have the source's namespaces and mounts.
@@ -140,8 +185,17 @@ func (i *incoming) startPlaceholders(ctx context.Context, c engine.TargetConfig)
 			return err
 		}
 	}
-	err := i.managers.each(i.sandbox, func(manager sandbox.Manager, m *sandbox.Member) (err error) {
-		if m.Placeholder, err = manager.Start(ctx, sandbox.Start{Instance: m.Instance, Address: keep, Save: i.save}); err != nil {
+	request := func(m *sandbox.Member) sandbox.Start {
+		return sandbox.Start{Instance: m.Instance, Address: keep, Save: i.save}
+	}
+	err := eachAs(i.managers, i.sandbox, func(preparer sandbox.Preparer, _ int, m *sandbox.Member) error {
+		return preparer.Prepare(ctx, request(m))
+	})
+	if err != nil {
+		return err
+	}
+	err = i.managers.each(i.sandbox, func(manager sandbox.Manager, m *sandbox.Member) (err error) {
+		if m.Placeholder, err = manager.Start(ctx, request(m)); err != nil {
 			return err
 		}
 		if err := awaitPlaceholder(ctx, m.Placeholder); err != nil {
@@ -150,7 +204,7 @@ func (i *incoming) startPlaceholders(ctx context.Context, c engine.TargetConfig)
 		if err := manager.Verify(ctx, i.sandbox, m); err != nil {
 			return err
 		}
-		return i.sandbox.Compare(m)
+		return m.Compare()
 	})
 	if err != nil || i.sandbox.Network == nil {
 		return err
@@ -179,6 +233,9 @@ func (i *incoming) Commit(ctx context.Context, announce func()) (engine.Ran, err
 		}
 		if i.natErr != nil && !ran.NeverRan {
 			ran.Detail = migrate.Clip(migrate.LossPrefix+"the container's connections: "+i.natErr.Error()+"; "+ran.Detail, 1000)
+		}
+		if i.plan.Lost != "" && !ran.NeverRan {
+			ran.Detail = migrate.Clip(strings.TrimSuffix(migrate.LossPrefix+i.plan.Lost+"; "+ran.Detail, "; "), 1000)
 		}
 		i.ran = &ran
 	}

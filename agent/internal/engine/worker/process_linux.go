@@ -11,6 +11,7 @@ import (
 	"os"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -28,9 +29,11 @@ const (
 
 // A process is the agent's handle of a worker. Any goroutine may use it.
 type process struct {
+	pid          int
 	peer         *peer
 	calls, pages *net.UnixConn
 	exited       chan struct{}
+	sent         <-chan struct{} // closed when the page stream has all that the worker wrote
 }
 
 // A lastPlan is the engine's latest plan, from which another worker can recover.
@@ -77,6 +80,9 @@ func startProcess(view View, last *lastPlan, save func(json.RawMessage) error) (
 				Sys:   &syscall.SysProcAttr{Setsid: true, Pdeathsig: unix.SIGKILL},
 			})
 		}
+		if err == nil {
+			w.pid = child.Pid
+		}
 		if started <- err; err == nil {
 			_, _ = child.Wait() // calls fail with errGone
 		}
@@ -114,23 +120,41 @@ func connOf(fd int) (*net.UnixConn, error) {
 	return conn.(*net.UnixConn), nil
 }
 
-// proxy connects the worker to the page stream until either side closes it.
-func (w *process) proxy(conn net.Conn) endpoints {
+// splice connects the agent's end of a worker's socket to a network connection, until either side closes it.
+func splice(ours *net.UnixConn, conn net.Conn) (sent <-chan struct{}) {
 	pump := func(to io.Writer, from io.Reader) {
 		_, _ = io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, 256<<10)) // the engine sees the end
 	}
+	done := make(chan struct{})
 	go func() {
-		pump(w.pages, conn)
-		_ = w.pages.CloseWrite()
+		pump(ours, conn)
+		_ = ours.CloseWrite()
 	}()
 	go func() {
-		pump(conn, w.pages)
-		_ = w.pages.CloseRead()
+		defer close(done)
+		pump(conn, ours)
+		_ = ours.CloseRead()
 		_ = conn.Close()
 	}()
+	return done
+}
+
+// proxy connects the worker to the page stream.
+func (w *process) proxy(conn net.Conn) endpoints {
+	w.sent = splice(w.pages, conn)
 	local, _ := netip.ParseAddrPort(conn.LocalAddr().String())
 	remote, _ := netip.ParseAddrPort(conn.RemoteAddr().String())
 	return endpoints{local, remote}
+}
+
+// flush passes on what the worker has written to the page stream, and closes the stream.
+func (w *process) flush() {
+	const timeout = 2 * time.Second // for a peer that does not read
+	_ = w.pages.CloseRead()
+	select {
+	case <-w.sent:
+	case <-time.After(timeout):
+	}
 }
 
 // gone reports whether the worker has exited. w may be nil.

@@ -8,22 +8,25 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/source"
+	"github.com/pagurus-project/pagurus/migrate/target"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 )
 
 // Calls from the agent to the worker. All but the last are methods of the engine contract.
 const (
-	callInspect  method[sourceRequest, inspection]  = "inspect"
-	callStart    method[sourceRequest, none]        = "start" // or Recover, if there is a plan
-	callRun      method[endpoints, none]            = "run"
-	callMeasured method[none, migrate.Measured]     = "measured"
-	callResume   method[none, engine.Resumed]       = "resume"
-	callDispose  method[none, string]               = "dispose"
-	callReserve  method[targetRequest, reservation] = "reserve" // or Recover, if there is a plan
-	callReceive  method[endpoints, none]            = "receive"
-	callCommit   method[none, engine.Ran]           = "commit"
-	callRelease  method[none, none]                 = "release"
-	callFinish   method[none, none]                 = "finish" // waits for the engine's background work
+	callInspect     method[sourceRequest, inspection]  = "inspect"
+	callStart       method[sourceRequest, none]        = "start" // or Recover, if there is a plan
+	callRun         method[endpoints, none]            = "run"
+	callMeasured    method[none, migrate.Measured]     = "measured"
+	callResume      method[none, engine.Resumed]       = "resume"
+	callDispose     method[none, string]               = "dispose"
+	callServeMemory method[int, migrate.PostCopy]      = "serve-memory" // on this descriptor of the agent
+	callHandOver    method[none, bool]                 = "hand-over"
+	callReserve     method[targetRequest, reservation] = "reserve" // or Recover, if there is a plan
+	callReceive     method[endpoints, none]            = "receive"
+	callCommit      method[none, engine.Ran]           = "commit"
+	callRelease     method[none, none]                 = "release"
+	callFinish      method[none, none]                 = "finish" // waits for the engine's background work
 )
 
 // Calls from the worker to the agent. Each is a callback of the contract, of [SourceHooks] or of a [Receiver].
@@ -40,6 +43,9 @@ const (
 	onTranslate   method[[]forward.Flow, []image.Tracked] = "translate"
 	onPlanForward method[[]netip.Addr, none]              = "plan-forward"
 	onForward     method[none, none]                      = "forward"
+	onCapture     method[none, []byte]                    = "capture"
+	onState       method[[]byte, none]                    = "state"
+	onPager       method[target.PagerRequest, none]       = "pager"
 	onExpect      method[[]image.Tracked, []netip.Addr]   = "expect"
 )
 

@@ -11,6 +11,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/target"
 )
 
 // A Receiver is the [engine.Receiver] of one workload whose placeholder is running.
@@ -22,15 +23,19 @@ type Receiver struct {
 	// It returns the addresses at which the source can reach this host.
 	Expect func(entries []image.Tracked, local netip.Addr) ([]netip.Addr, error)
 	// Arrive is called before each attempt to commit, once the skeleton is known to be reachable.
-	Arrive func()
+	Arrive func() error
+	// State and Pager are as in [target.Managed]. Pager also gets the worker's PID.
+	State func(state []byte)
+	Pager func(worker int, r target.PagerRequest) error
 }
 
 // TargetSetup describes an arriving workload. Paths are the host's.
 type TargetSetup struct {
-	Groups, State string   // as for target.New
-	Records       string   // as in SourceSetup
-	Placeholder   int      // as in target.Managed
-	Fresh         []string // likewise
+	Groups, State string      // as for target.New
+	Records       string      // as in SourceSetup
+	Placeholder   int         // as in target.Managed
+	Fresh         []string    // likewise
+	Companions    map[int]int // likewise
 	// Addresses are those of a container's network, beginning with that of its interface.
 	Addresses []netip.Prefix
 }
@@ -74,6 +79,9 @@ func (i *incoming) reserve(ctx context.Context, req targetRequest) (r reservatio
 	if i.process, err = startProcess(*i.receiver.View, &i.plan, i.save); err != nil {
 		return r, err
 	}
+	pid := i.process.pid
+	serve(i.peer, onState, func(_ context.Context, state []byte) error { i.receiver.State(state); return nil })
+	serve(i.peer, onPager, func(_ context.Context, r target.PagerRequest) error { return i.receiver.Pager(pid, r) })
 	req.Setup, req.Common.Plan, req.Common.Advertise = i.receiver.Setup, i.plan.get(), hostnet.Advertised()
 	r, err = callReserve.call(ctx, i.peer, req)
 	i.reserved = err == nil && len(r.Blockers) == 0
@@ -101,7 +109,11 @@ func (i *incoming) Receive(ctx context.Context, conn net.Conn, prepared func() e
 	onExpect.handle(i.peer, func(_ context.Context, entries []image.Tracked) ([]netip.Addr, error) {
 		return i.receiver.Expect(entries, ends.Local.Addr().Unmap())
 	})
-	return notify(ctx, i.peer, callReceive, ends)
+	err := notify(ctx, i.peer, callReceive, ends)
+	if err != nil {
+		i.flush() // the worker has told the source why
+	}
+	return err
 }
 
 func (i *incoming) Commit(ctx context.Context, announce func()) (engine.Ran, error) {
@@ -109,7 +121,9 @@ func (i *incoming) Commit(ctx context.Context, announce func()) (engine.Ran, err
 		return engine.Ran{}, errors.Join(errors.New("cannot reach the skeleton process"), err)
 	}
 	serve(i.peer, onAnnounce, func(context.Context, none) error { announce(); return nil })
-	i.receiver.Arrive()
+	if err := i.receiver.Arrive(); err != nil {
+		return engine.Ran{}, err
+	}
 	ran, err := callCommit.call(ctx, i.peer, false)
 	if err == nil {
 		i.dismiss()

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -27,15 +28,18 @@ type Sender struct {
 
 // SourceSetup describes a running workload. Paths are the host's.
 type SourceSetup struct {
-	Workload image.Workload
-	Upper    string      // as in source.Managed
-	Streams  [][2]uint64 // likewise
-	Records  string      // directory for the workload's records that survive a reboot
+	Workload         image.Workload
+	Upper            string               // as in source.Managed
+	Streams          [][2]uint64          // likewise
+	CompanionStreams map[int][][2]uint64  // likewise
+	Provided         map[[2]uint64]string // likewise
+	Records          string               // directory for the workload's records that survive a reboot
 }
 
 // SourceHooks are the steps that need the host's namespaces. See [source.Managed] for when they are called.
 type SourceHooks interface {
 	Retire(ctx context.Context) error
+	Capture(ctx context.Context) ([]byte, error)
 	Translate(flows []forward.Flow) ([]image.Tracked, error)
 	PlanForward(there []netip.Addr) error
 	Forward() error
@@ -92,6 +96,9 @@ type outgoing struct {
 	config   engine.SourceConfig
 	plan     lastPlan
 
+	starting  sync.Mutex  // guards process, which ServeMemory may replace beside the other methods
+	dismissed atomic.Bool // the migration is over, and needs no further worker
+
 	mu       sync.Mutex
 	measured migrate.Measured // the worker's last answer
 	finished *engine.Resumed  // set once the worker has resumed or disposed of the tree
@@ -113,6 +120,7 @@ func (o *outgoing) start() (err error) {
 	}
 	onLive.handle(o.peer, func(_ context.Context, id string) (bool, error) { return c.Live != nil && c.Live(id), nil })
 	onTranslate.handle(o.peer, func(_ context.Context, flows []forward.Flow) ([]image.Tracked, error) { return hooks.Translate(flows) })
+	onCapture.handle(o.peer, func(ctx context.Context, _ none) ([]byte, error) { return hooks.Capture(ctx) })
 	serve(o.peer, onAwaitFreeze, c.AwaitFreeze)
 	serve(o.peer, onRetire, func(ctx context.Context, _ none) error { return hooks.Retire(ctx) })
 	serve(o.peer, onPlanForward, func(_ context.Context, there []netip.Addr) error { return hooks.PlanForward(there) })
@@ -120,25 +128,40 @@ func (o *outgoing) start() (err error) {
 	return nil
 }
 
-// restart replaces a worker that has died. It reports false if there is none afterwards, also if nothing needs to be undone.
-func (o *outgoing) restart(ctx context.Context) (bool, error) {
-	if !o.gone() || o.plan.get() == nil {
-		return !o.gone(), nil
-	}
-	if err := o.start(); err != nil {
-		return false, err
-	}
-	_, err := callStart.call(ctx, o.peer, o.request())
-	if err != nil {
-		o.close(ctx)
-	}
-	return err == nil, err
+// worker returns the present worker, which may be nil or gone.
+func (o *outgoing) worker() *process {
+	o.starting.Lock()
+	defer o.starting.Unlock()
+	return o.process
 }
 
+// restart replaces a worker that has died. It returns nil if there is none afterwards, also if nothing needs to be undone.
+func (o *outgoing) restart(ctx context.Context) (*process, error) {
+	o.starting.Lock()
+	defer o.starting.Unlock()
+	switch {
+	case !o.gone():
+		return o.process, nil
+	case o.plan.get() == nil || o.dismissed.Load():
+		return nil, nil
+	}
+	if err := o.start(); err != nil {
+		return nil, err
+	}
+	if _, err := callStart.call(ctx, o.peer, o.request()); err != nil {
+		o.close(ctx)
+		return nil, err
+	}
+	return o.process, nil
+}
+
+var errNoCopy = errors.New("the journal has no record of the frozen copy")
+
 func (o *outgoing) Run(ctx context.Context, conn net.Conn, events engine.SourceEvents) error {
-	serve(o.peer, onProgress, func(_ context.Context, p migrate.Progress) error { events.Progress(p); return nil })
-	serve(o.peer, onPromise, func(_ context.Context, m migrate.Measured) error { return events.Promise(m) })
-	serve(o.peer, onFrozen, func(_ context.Context, frozen bool) error {
+	w := o.worker()
+	serve(w.peer, onProgress, func(_ context.Context, p migrate.Progress) error { events.Progress(p); return nil })
+	serve(w.peer, onPromise, func(_ context.Context, m migrate.Measured) error { return events.Promise(m) })
+	serve(w.peer, onFrozen, func(_ context.Context, frozen bool) error {
 		if frozen {
 			events.Frozen()
 		} else {
@@ -146,14 +169,14 @@ func (o *outgoing) Run(ctx context.Context, conn net.Conn, events engine.SourceE
 		}
 		return nil
 	})
-	return notify(ctx, o.peer, callRun, o.proxy(conn))
+	return notify(ctx, w.peer, callRun, w.proxy(conn))
 }
 
 func (o *outgoing) Measured() migrate.Measured {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.finished == nil && !o.gone() {
-		if m, err := callMeasured.call(context.Background(), o.peer, false); err == nil {
+	if w := o.worker(); o.finished == nil && !w.gone() {
+		if m, err := callMeasured.call(context.Background(), w.peer, false); err == nil {
 			o.measured = m
 		}
 	}
@@ -166,17 +189,19 @@ func (o *outgoing) finish(r engine.Resumed) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.finished = &r
-	o.dismiss()
+	o.dismissed.Store(true)
+	o.worker().dismiss()
 }
 
 func (o *outgoing) Resume(ctx context.Context) (engine.Resumed, error) {
 	if o.finished != nil {
 		return *o.finished, nil
 	}
-	if running, err := o.restart(ctx); !running {
+	w, err := o.restart(ctx)
+	if w == nil {
 		return engine.Resumed{}, err
 	}
-	r, err := callResume.call(ctx, o.peer, false)
+	r, err := callResume.call(ctx, w.peer, false)
 	if err == nil {
 		o.finish(r)
 	}
@@ -187,11 +212,46 @@ func (o *outgoing) Dispose(ctx context.Context) (lost string, err error) {
 	if o.finished != nil {
 		return o.finished.Lost, nil
 	}
-	if running, err := o.restart(ctx); !running {
-		return "", cmp.Or(err, errors.New("the journal has no record of the frozen copy"))
+	w, err := o.restart(ctx)
+	if w == nil {
+		return "", cmp.Or(err, errNoCopy)
 	}
-	if lost, err = callDispose.call(ctx, o.peer, false); err == nil {
+	if lost, err = callDispose.call(ctx, w.peer, false); err == nil {
 		o.finish(engine.Resumed{Lost: lost})
 	}
 	return lost, err
+}
+
+var _ engine.MemoryServer = (*outgoing)(nil)
+
+func (o *outgoing) HandOver(ctx context.Context) (withheld bool, err error) {
+	w, err := o.restart(ctx)
+	if w == nil {
+		return false, cmp.Or(err, errNoCopy)
+	}
+	return callHandOver.call(ctx, w.peer, false)
+}
+
+// ServeMemory proxies each connection through a socket pair of its own.
+func (o *outgoing) ServeMemory(ctx context.Context, conn net.Conn) (migrate.PostCopy, error) {
+	defer conn.Close()
+	w, err := o.restart(ctx)
+	if w == nil {
+		return migrate.PostCopy{}, cmp.Or(err, errNoCopy)
+	}
+	ours, theirs, err := socketPair()
+	if err != nil {
+		return migrate.PostCopy{}, err
+	}
+	defer ours.Close()
+	sent := splice(ours, conn)
+	result, err := callServeMemory.call(ctx, w.peer, int(theirs.Fd()))
+	if err := errors.Join(err, theirs.Close()); err != nil {
+		return result, err
+	}
+	select { // the destination may wait for the worker's last bytes
+	case <-sent:
+	case <-ctx.Done():
+	}
+	return result, nil
 }

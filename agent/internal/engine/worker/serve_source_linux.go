@@ -10,6 +10,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/local"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -35,6 +36,10 @@ func (s *sourceServer) register() {
 	})
 	callMeasured.handle(s.agent, func(context.Context, none) (migrate.Measured, error) { return s.migration.Measured(), nil })
 	callDispose.handle(s.agent, func(ctx context.Context, _ none) (string, error) { return s.migration.Dispose(ctx) })
+	callServeMemory.handle(s.agent, s.serveMemory)
+	callHandOver.handle(s.agent, func(ctx context.Context, _ none) (bool, error) {
+		return s.migration.(engine.MemoryServer).HandOver(ctx)
+	})
 	callResume.handle(s.agent, func(ctx context.Context, _ none) (engine.Resumed, error) {
 		unmuted := s.mute(false)
 		r, err := s.migration.Resume(ctx)
@@ -69,7 +74,9 @@ func (s *sourceServer) open(ctx context.Context, req sourceRequest) (local.Sourc
 		Own: func(pid int) bool { return pid == os.Getppid() },
 		Managed: &source.Managed{
 			Workload: w, Upper: onHost(req.Setup.Upper), Streams: req.Setup.Streams, Depart: s.depart,
-			Retire: func(ctx context.Context) error { return notify(ctx, s.agent, onRetire, false) },
+			CompanionStreams: req.Setup.CompanionStreams, Provided: req.Setup.Provided,
+			Capture: func(ctx context.Context) ([]byte, error) { return onCapture.call(ctx, s.agent, false) },
+			Retire:  func(ctx context.Context) error { return notify(ctx, s.agent, onRetire, false) },
 			Translate: func(ctx context.Context, flows []forward.Flow) ([]image.Tracked, error) {
 				return onTranslate.call(ctx, s.agent, flows)
 			},
@@ -117,6 +124,19 @@ func (s *sourceServer) start(ctx context.Context, req sourceRequest) error {
 		s.migration, err = sender.Recover(ctx, req.Common.Plan, s.save)
 	}
 	return err
+}
+
+// serveMemory answers post-copy requests on a socket that the agent has open.
+func (s *sourceServer) serveMemory(ctx context.Context, theirs int) (migrate.PostCopy, error) {
+	fd, err := procfs.Process{PID: os.Getppid()}.Duplicate(theirs)
+	if err != nil {
+		return migrate.PostCopy{}, err
+	}
+	conn, err := connOf(fd)
+	if err != nil {
+		return migrate.PostCopy{}, err
+	}
+	return s.migration.(engine.MemoryServer).ServeMemory(ctx, conn)
 }
 
 // mute stops or resumes ARP replies for an address that the destination is about to take.

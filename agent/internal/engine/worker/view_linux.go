@@ -18,6 +18,10 @@ type View struct {
 	// Namespaces is as in image.Workload. If the process has exited, the worker gets empty ones
 	// in their place, so that a recovery cannot remove the host's objects for the workload's.
 	Namespaces []string `json:"namespaces,omitempty"`
+	// Host gives the worker the host's mounts instead, with the process's Private directories on top.
+	// A unit's companions need that, because the unit's mounts hide or restrict their files.
+	Host    bool     `json:"host,omitempty"`
+	Private []string `json:"private,omitempty"`
 }
 
 // ViewOf returns the view of a running process.
@@ -31,24 +35,40 @@ var kernelMounts = []string{"/proc", "/sys"}
 
 // enter moves the calling thread into the view for good.
 func (v View) enter() error {
-	var trees []int
-	for _, path := range kernelMounts {
-		fd, err := unix.OpenTree(unix.AT_FDCWD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
-		if err != nil {
-			return &os.PathError{Op: "open_tree", Path: path, Err: err}
-		}
-		defer unix.Close(fd)
-		trees = append(trees, fd)
+	trees, err := cloneMounts(kernelMounts)
+	if err != nil {
+		return err
 	}
+	defer closeAll(trees)
+	host, err := os.Open("/proc/self/ns/mnt")
+	if err != nil {
+		return err
+	}
+	defer host.Close()
 	joined, err := v.join()
 	if err != nil {
 		return fmt.Errorf("joining the namespaces of process %d: %w", v.PID, err)
+	}
+	var private []int
+	if joined && v.Host {
+		if private, err = cloneMounts(v.Private); err != nil {
+			return err
+		}
+		defer closeAll(private)
+		if err := unix.Setns(int(host.Fd()), unix.CLONE_NEWNS); err != nil {
+			return os.NewSyscallError("setns", err)
+		}
 	}
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		return os.NewSyscallError("unshare", err)
 	}
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil { // nothing below may reach the workload
 		return fmt.Errorf("disabling mount propagation: %w", err)
+	}
+	for i, tree := range private {
+		if err := unix.MoveMount(tree, "", unix.AT_FDCWD, v.Private[i], unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
+			return &os.PathError{Op: "move_mount", Path: v.Private[i], Err: err}
+		}
 	}
 	if !joined {
 		if err := v.enterEmpty(); err != nil {
@@ -64,6 +84,25 @@ func (v View) enter() error {
 		}
 	}
 	return nil
+}
+
+// cloneMounts returns detached copies of the mounts at some paths.
+func cloneMounts(paths []string) (trees []int, err error) {
+	for _, path := range paths {
+		fd, err := unix.OpenTree(unix.AT_FDCWD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
+		if err != nil {
+			closeAll(trees)
+			return nil, &os.PathError{Op: "open_tree", Path: path, Err: err}
+		}
+		trees = append(trees, fd)
+	}
+	return trees, nil
+}
+
+func closeAll(fds []int) {
+	for _, fd := range fds {
+		unix.Close(fd)
+	}
 }
 
 // join reports false if the process has exited.

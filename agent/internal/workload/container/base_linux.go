@@ -58,7 +58,7 @@ func (t Traits) Verify(_ context.Context, s *sandbox.Sandbox, m *sandbox.Member)
 				"%s of container %s is a directory of the destination host, which the migration would overwrite", path, m.Name)
 		}
 	}
-	if err := s.Compare(m); err != nil || !s.Has("pid") { // a missing namespace would look like a shared one
+	if err := m.Compare(); err != nil || !s.Has("pid") { // a missing namespace would look like a shared one
 		return err
 	}
 	return checkSharing(s, m.Name, m.Placeholder, m.Carried)

@@ -2,6 +2,7 @@ package sandbox
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"net/netip"
 
@@ -20,7 +21,7 @@ type Host struct {
 type Manager interface {
 	// Name is stored in images and journals.
 	Name() string
-	// Describe fills in a running member on the source. Only s.Namespaces is set.
+	// Describe fills in a running member on the source. Only the namespaces, names and PIDs are set, of all members.
 	Describe(ctx context.Context, f *Found, o migrate.Options, s *Sandbox, m *Member) error
 	// Check finds out whether the member could start on this host, and sets Created. It changes nothing else.
 	Check(ctx context.Context, in *Instance) error
@@ -41,6 +42,22 @@ type Start struct {
 	*Instance
 	Address netip.Addr   // that the member must get; may be invalid
 	Save    func() error // journals the Instance
+}
+
+// A Preparer is a Manager whose members can start each other. All are prepared before the first one starts.
+type Preparer interface {
+	Prepare(ctx context.Context, s Start) error
+}
+
+// A StateKeeper is a Manager that keeps state for a running member outside its processes.
+type StateKeeper interface {
+	// Suspend keeps the source's manager from reacting to the freeze, until Continue or Remove. Continue may be repeated.
+	Suspend(ctx context.Context, in *Instance) error
+	Continue(ctx context.Context, in *Instance) error
+	// Capture reads the state while the member is frozen.
+	Capture(ctx context.Context, m *Member) (json.RawMessage, error)
+	// Install puts it in place on the destination, after the commit and before the thaw. It may be repeated.
+	Install(in *Instance, state json.RawMessage) error
 }
 
 // A Finder recognizes the processes of one kind of workload. Select and Owner return nil if there is no such workload.
@@ -95,6 +112,18 @@ func (r *Refusal) Error() string { return r.String() }
 // Refusef returns a Refusal with the code for workloads.
 func Refusef(hint, format string, args ...any) error {
 	return &Refusal{migrate.Findingf(migrate.CodeWorkload, hint, format, args...)}
+}
+
+// Blockers is [Blocker] for each of several joined errors.
+func Blockers(err error) (all []migrate.Finding) {
+	joined, ok := err.(interface{ Unwrap() []error })
+	if _, refused := errors.AsType[*Refusal](err); !ok || !refused {
+		return []migrate.Finding{Blocker(err)}
+	}
+	for _, err := range joined.Unwrap() {
+		all = append(all, Blockers(err)...)
+	}
+	return all
 }
 
 // Blocker turns any error of a manager into a finding.

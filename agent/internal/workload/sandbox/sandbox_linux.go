@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"regexp"
@@ -25,22 +26,30 @@ type Sandbox struct {
 	Namespaces []string               // that it does not share with the host, as named in /proc/PID/ns
 	Network    *image.WorkloadNetwork // nil unless it has a network namespace with an address
 	Members    []*Member
+	// Plain are the roots of further process trees that migrate with the members, and have no manager.
+	Plain []int
 }
 
 // A Member is one container or unit. Paths are as it sees them, except for Upper.
 type Member struct {
 	*Instance
 	Mounts, Layers, Carried []string // as in image.Workload
+	PID                     int      // of its main process on the source; unknown on the destination for the first member
+	// Namespaces are as in Sandbox. Only units can differ from their sandbox.
+	Namespaces []string
 
 	// The source's manager sets the following fields.
-	Upper       string      // the upper directory of its root file system
-	Streams     [][2]uint64 // device and inode numbers of the manager's standard streams
-	Addressable bool        // the manager can give it an address on the destination
+	Upper       string               // the upper directory of its root file system
+	Streams     [][2]uint64          // device and inode numbers of the manager's standard streams
+	Provided    map[[2]uint64]string // its other files, with their names as in image.Workload
+	State       json.RawMessage      // as from [StateKeeper.Capture]; nil if that need not be called
+	Addressable bool                 // the manager can give it an address on the destination
 	Warnings    []migrate.Finding
 	// Review returns further warnings once the inventory is known. It may be nil.
 	Review func(inventory *image.Image, service []netip.Prefix) []migrate.Finding
 
-	Placeholder int // on the destination, once it is started
+	Placeholder int      // on the destination, once it is started
+	Disposable  []string // the destination's files that the member's may replace; set by Verify
 }
 
 // An Instance identifies a member on one host. It is a stored format, in the agent's journal.
@@ -51,8 +60,10 @@ type Instance struct {
 	Spec    json.RawMessage `json:"spec"`         // the manager's configuration
 	// Migration is set on the destination. Remove then touches only what that migration created.
 	Migration string `json:"migration,omitempty"`
-	// Created are the volumes that did not exist before.
+	// Created are the volumes, or a unit's directories, that did not exist before.
 	Created []Volume `json:"created,omitempty"`
+	// Started are the other units that are active only for the migration's sake.
+	Started []string `json:"started,omitempty"`
 }
 
 // A Volume is a named directory that the manager provides.
@@ -69,22 +80,56 @@ func (s *Sandbox) Main() *Member { return s.Members[0] }
 // Has reports whether the sandbox has a namespace of its own.
 func (s *Sandbox) Has(namespace string) bool { return slices.Contains(s.Namespaces, namespace) }
 
-// Encode returns the form in which a sandbox travels in an image. That has room for one member.
+// Encode returns the form in which a sandbox travels in an image. Only a unit can have further members.
 func (s *Sandbox) Encode() (image.Workload, error) {
 	m := s.Main()
-	if len(s.Members) > 1 {
+	w := image.Workload{
+		Manager: m.Manager, Name: m.Name, Spec: m.Spec, Namespaces: s.Namespaces, Network: s.Network, Mounts: m.Mounts, Layers: m.Layers, Carried: m.Carried,
+	}
+	if len(s.Members) > 1 && w.Container() {
 		return image.Workload{}, Refusef("migrate them separately", "%s and %s cannot migrate together", m.Name, s.Members[1].Name)
 	}
-	return image.Workload{
-		Manager: m.Manager, Name: m.Name, Spec: m.Spec, Namespaces: s.Namespaces, Network: s.Network, Mounts: m.Mounts, Layers: m.Layers, Carried: m.Carried,
-	}, nil
+	for _, m := range s.Members[1:] {
+		w.With = append(w.With, image.Companion{PID: m.PID, Manager: m.Manager, Name: m.Name, Spec: m.Spec, Namespaces: m.Namespaces, Layers: m.Layers, Carried: m.Carried})
+		w.Layers, w.Carried = slices.Concat(w.Layers, m.Layers), slices.Concat(w.Carried, m.Carried)
+	}
+	for _, pid := range s.Plain {
+		w.With = append(w.With, image.Companion{PID: pid})
+	}
+	var states []json.RawMessage
+	for _, m := range s.Members {
+		w.Provided, states = slices.AppendSeq(w.Provided, maps.Values(m.Provided)), append(states, m.State)
+	}
+	slices.Sort(w.Provided)
+	var err error
+	if slices.ContainsFunc(states, func(state json.RawMessage) bool { return state != nil }) {
+		w.State, err = json.Marshal(states)
+	}
+	return w, err
 }
 
 // Decode returns the sandbox that a migration would create from an inventory.
 func Decode(w *image.Workload, migration string) *Sandbox {
-	in := &Instance{Manager: w.Manager, Name: w.Name, Spec: w.Spec, Migration: migration}
-	return &Sandbox{w.Namespaces, w.Network, []*Member{{Instance: in, Mounts: w.Mounts, Layers: w.Layers, Carried: w.Carried}}}
+	main := &Member{
+		Instance:   &Instance{Manager: w.Manager, Name: w.Name, Spec: w.Spec, Migration: migration},
+		Namespaces: w.Namespaces, Mounts: w.Mounts, Layers: slices.Clone(w.Layers), Carried: slices.Clone(w.Carried),
+	}
+	s := &Sandbox{Namespaces: w.Namespaces, Network: w.Network, Members: []*Member{main}}
+	for _, c := range w.With {
+		if c.Manager == "" {
+			s.Plain = append(s.Plain, c.PID)
+			continue
+		}
+		in := &Instance{Manager: c.Manager, Name: c.Name, Spec: c.Spec, Migration: migration}
+		s.Members = append(s.Members, &Member{Instance: in, PID: c.PID, Namespaces: c.Namespaces, Layers: c.Layers, Carried: c.Carried})
+		main.Layers = slices.DeleteFunc(main.Layers, func(dir string) bool { return slices.Contains(c.Layers, dir) })
+		main.Carried = slices.DeleteFunc(main.Carried, func(dir string) bool { return slices.Contains(c.Carried, dir) })
+	}
+	return s
 }
+
+// Several reports a sandbox with more than one root.
+func (s *Sandbox) Several() bool { return len(s.Members)+len(s.Plain) > 1 }
 
 // Warn adds a warning.
 func (m *Member) Warn(code migrate.Code, hint, format string, args ...any) {
@@ -127,16 +172,16 @@ func NamespacesOf(pid int) (own []string, err error) {
 	return own, nil
 }
 
-// Compare makes sure that a member's placeholder has the namespaces and mounts that the source has.
-func (s *Sandbox) Compare(m *Member) error {
+// Compare makes sure that the placeholder has the namespaces and mounts that the source has.
+func (m *Member) Compare() error {
 	namespaces, err1 := NamespacesOf(m.Placeholder)
 	mounts, err2 := MountsOf(m.Placeholder)
 	if err := errors.Join(err1, err2); err != nil {
 		return fmt.Errorf("inspecting the placeholder process: %w", err)
 	}
-	if !slices.Equal(namespaces, s.Namespaces) {
+	if !slices.Equal(namespaces, m.Namespaces) {
 		return Refusef("configure both hosts alike; namespaces that the program has created itself are not supported",
-			"%s has the namespaces %v on the source, but gets %v on the destination", m.Name, s.Namespaces, namespaces)
+			"%s has the namespaces %v on the source, but gets %v on the destination", m.Name, m.Namespaces, namespaces)
 	}
 	for _, path := range m.Mounts {
 		if mounts.At(path) == nil {

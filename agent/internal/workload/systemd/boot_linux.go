@@ -11,7 +11,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-const bootProperties = "LoadState,UnitFileState,FragmentPath,WantedBy,RequiredBy,UpheldBy,BoundBy,OnSuccessOf,TriggeredBy"
+const bootProperties = "LoadState,UnitFileState,FragmentPath,WantedBy,RequiredBy,UpheldBy,BoundBy,OnSuccessOf,OnFailureOf,TriggeredBy"
 
 // Prefix implements [sandbox.Booter].
 func (Manager) Prefix() string { return migrate.UnitPrefix }
@@ -31,7 +31,7 @@ func (Manager) BootStarts(ctx context.Context, names []string) (all []sandbox.Bo
 			all = append(all, sandbox.BootStart{Workload: label, Reason: "it " + why, Remedy: remedy})
 		}
 		triggerNames := strings.Fields(service["TriggeredBy"])
-		if len(triggerNames) == 0 || service.unavailable() {
+		if len(triggerNames) == 0 || service.unavailable() || service.fenced() {
 			continue
 		}
 		triggers, err := ShowAll(ctx, bootProperties, triggerNames)
@@ -57,13 +57,11 @@ func (p properties) unavailable() bool {
 // Any loaded unit that pulls it in counts, except the ignored one: there are too many ways to start that unit to rule it out.
 func (p properties) startAtBoot(ignored, flags string) (why, remedy string) {
 	unit := migrate.ShellQuote(p["Id"])
-	others := strings.Fields(strings.Join([]string{p["WantedBy"], p["RequiredBy"], p["UpheldBy"], p["BoundBy"], p["OnSuccessOf"]}, " "))
-	slices.Sort(others)
-	others = slices.DeleteFunc(slices.Compact(others), func(other string) bool { return other == ignored })
+	others := slices.DeleteFunc(slices.Sorted(slices.Values(p.related(pullers...))), func(other string) bool { return other == ignored })
 	switch {
 	case p["UnitFileState"] == "masked-runtime": // systemd does not load the file behind the mask
 		return "is masked only until the reboot", "systemctl unmask --runtime " + unit
-	case p.unavailable():
+	case p.unavailable(), p.fenced():
 		return "", ""
 	case p["UnitFileState"] == "enabled":
 		return "is enabled", "systemctl disable" + flags + " " + unit

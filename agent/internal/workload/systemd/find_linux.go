@@ -71,7 +71,10 @@ func (Manager) Owner(ctx context.Context, pid int) (_ *sandbox.Found, err error)
 		return nil, err
 	}
 	p, err := show(ctx, unit.Name)
-	if err != nil || p.supported(unit.Name) != nil { // then it can only migrate as a plain process
+	if err != nil || p.migratable(unit.Name) != nil { // then it can only migrate as a plain process
+		return nil, err
+	}
+	if unreviewed, err := p.unreviewed(); err != nil || len(unreviewed) > 0 { // likewise
 		return nil, err
 	}
 	if unit.PID, err = strconv.Atoi(p["MainPID"]); err != nil || unit.PID == 0 {

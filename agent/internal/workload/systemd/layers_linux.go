@@ -14,14 +14,63 @@ import (
 )
 
 // runtimeDirectories returns those that systemd deletes when the unit stops.
-func (p properties) runtimeDirectories() (dirs []string) {
+func (p properties) runtimeDirectories() []string {
 	if p["RuntimeDirectoryPreserve"] == "yes" {
 		return nil
 	}
-	for dir := range strings.FieldsSeq(p["RuntimeDirectory"]) {
-		dirs = append(dirs, filepath.Join("/run", dir))
+	return p.directories("RuntimeDirectory")
+}
+
+// isPrivate reports a writable mount that systemd has created for one start of a unit. The settings do not
+// tell: BindPaths= can cover a private /tmp, and PrivateTmp=disconnected can leave the host's /var/tmp in place.
+func isPrivate(mounts sandbox.Mounts, dir string) bool {
+	m := mounts.At(dir)
+	if m == nil || !slices.Contains(strings.Split(m.Options, ","), "rw") {
+		return false
 	}
+	return strings.Contains(m.Root, "/systemd-private-") || mounts.PrivateTmpfs(dir, func(string) bool { return false })
+}
+
+// privateDirectories returns the private mounts that can hold the unit's files.
+func privateDirectories(mounts sandbox.Mounts) (dirs []string) {
+	for i, m := range mounts.Own {
+		dir := m.Mountpoint
+		hidden := slices.ContainsFunc(mounts.Own[i+1:], func(later *procfs.Mount) bool {
+			return later.Parent == m.Parent && sandbox.Below(later.Mountpoint, dir)
+		})
+		system := dir != "/dev/shm" && within([]string{"/dev", "/proc", "/sys", "/run/systemd", "/run/credentials"}, dir)
+		if !hidden && !system && isPrivate(mounts, dir) {
+			dirs = appendNew(dirs, dir)
+		}
+	}
+	slices.Sort(dirs)
 	return dirs
+}
+
+// findLayers lists the directories that are copied in place. The worker sees only the first member's private mounts.
+func (d *description) findLayers(context.Context) (err error) {
+	if d.mounts, err = sandbox.MountsOf(d.PID); err != nil {
+		return err
+	}
+	if private := privateDirectories(d.mounts); d.Member == d.sandbox.Main() {
+		d.Layers = private
+	} else {
+		d.spec.Scratch = private
+	}
+	d.Layers = appendNew(d.Layers, d.unit.runtimeDirectories()...)
+	return checkScratch(d.Member, d.spec.Scratch)
+}
+
+// checkScratch refuses a companion that has files in its private directories.
+func checkScratch(m *sandbox.Member, dirs []string) error {
+	for _, dir := range dirs {
+		if found, err := unexpectedIn(procfs.Process{PID: m.PID}.Path("root"), dir, nil); err != nil {
+			return err
+		} else if found != "" {
+			return sandbox.Refusef("name it with --unit and the others with --with", "%s has %s in a private directory, which is copied only for the first unit of a migration", m.Name, found)
+		}
+	}
+	return nil
 }
 
 const hintRuntimeDirectory = "remove it there if nothing uses it; if units share it, set RuntimeDirectoryPreserve=yes on both hosts"
@@ -43,8 +92,17 @@ func (p properties) checkRuntimeDirectories(unit string) error {
 func (Manager) Verify(ctx context.Context, _ *sandbox.Sandbox, w *sandbox.Member) error {
 	mounts, err1 := sandbox.MountsOf(w.Placeholder)
 	p, err2 := show(ctx, w.Name)
-	if err := errors.Join(err1, err2); err != nil {
+	spec, err3 := sandbox.SpecOf[unitSpec](w.Instance)
+	if err := errors.Join(err1, err2, err3); err != nil {
 		return err
+	}
+	if spec.DynamicUID != "" && p["UID"] != spec.DynamicUID {
+		return sandbox.Refusef("stop the service that has that ID there, or choose another host", "the dynamic user of %s has the ID %s, but gets %s on the destination", w.Name, spec.DynamicUID, p["UID"])
+	}
+	for _, f := range spec.RunFiles {
+		if !f.isDir() {
+			w.Disposable = append(w.Disposable, f.Path)
+		}
 	}
 	root, expected := procfs.Process{PID: w.Placeholder}.Path("root"), slices.Clone(w.Layers)
 	for _, m := range mounts.Own {
@@ -70,7 +128,7 @@ func (Manager) Verify(ctx context.Context, _ *sandbox.Sandbox, w *sandbox.Member
 				continue
 			}
 		}
-		if m := mounts.At(dir); m == nil || !strings.Contains(m.Root, "/systemd-private-") && !mounts.PrivateTmpfs(dir, func(string) bool { return false }) {
+		if !isPrivate(mounts, dir) {
 			return sandbox.Refusef("remove the setting that mounts it, or restart the service on the destination instead",
 				"%s of %s is not private on the destination, and the migration would overwrite it", dir, w.Name)
 		}
@@ -110,5 +168,5 @@ func preserveRuntimeDirectories(ctx context.Context, unit string) error {
 	if err != nil {
 		return err
 	}
-	return override(ctx, unit, string(settings)+"RuntimeDirectoryPreserve=yes\n")
+	return errors.Join(override(unit, string(settings)+"RuntimeDirectoryPreserve=yes\n"), reload(ctx))
 }

@@ -70,6 +70,14 @@ var directorySettings = map[string]string{
 	"ConfigurationDirectory": "/etc", "WorkingDirectory": "/", "ReadWritePaths": "/",
 }
 
+// directories returns the absolute paths of one of the directorySettings.
+func (p properties) directories(setting string) (dirs []string) {
+	for dir := range strings.FieldsSeq(p[setting]) {
+		dirs = append(dirs, path.Join(directorySettings[setting], strings.TrimLeft(dir, "-+!")))
+	}
+	return dirs
+}
+
 // DeclaredDirectories returns the directories that the units in a listing name, by main PID.
 func (Manager) DeclaredDirectories(ctx context.Context, list []migrate.Process) (map[int][]string, error) {
 	var names, settings []string
@@ -88,10 +96,8 @@ func (Manager) DeclaredDirectories(ctx context.Context, list []migrate.Process) 
 	units, err := ShowAll(ctx, strings.Join(settings, ","), names)
 	declared := make(map[int][]string)
 	for i, p := range units {
-		for setting, base := range directorySettings {
-			for dir := range strings.FieldsSeq(p[setting]) {
-				declared[pids[i]] = append(declared[pids[i]], path.Join(base, strings.TrimLeft(dir, "-+!")))
-			}
+		for setting := range directorySettings {
+			declared[pids[i]] = append(declared[pids[i]], p.directories(setting)...)
 		}
 	}
 	return declared, err

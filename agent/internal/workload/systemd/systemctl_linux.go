@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -38,9 +37,17 @@ func (p properties) stopped() bool {
 	return p["ActiveState"] == "inactive" || p["ActiveState"] == "failed"
 }
 
-func (p properties) digest() (string, error) {
-	dropIns := slices.DeleteFunc(strings.Fields(p["DropInPaths"]), func(path string) bool { return filepath.Base(path) == dropInName })
-	return command.Digest(append([]string{p["FragmentPath"]}, dropIns...)...)
+// related returns the units that a unit has any of some dependencies on.
+func (p properties) related(dependencies ...string) (units []string) {
+	for _, dependency := range dependencies {
+		for word := range strings.FieldsSeq(p[dependency]) {
+			if unquoted, err := strconv.Unquote(word); err == nil { // a name with a backslash is quoted
+				word = unquoted
+			}
+			units = appendNew(units, word)
+		}
+	}
+	return units
 }
 
 // MainPIDs returns the main processes of the services that match names or patterns. A service without one has 0.
@@ -72,17 +79,36 @@ func MainPID(ctx context.Context, unit string) (int, error) {
 	return pid, nil
 }
 
-// ShowAll returns some properties of each unit, in the same order.
-func ShowAll(ctx context.Context, wanted string, units []string) (all []properties, err error) {
-	text, err := Systemctl(ctx, append([]string{"show", "--property=Id," + wanted, "--"}, units...)...)
+// showMatching returns some properties of the loaded units that match patterns, and of the units with those names.
+func showMatching(ctx context.Context, wanted string, patterns ...string) (all []properties, err error) {
+	text, err := Systemctl(ctx, append([]string{"show", "--property=Id," + wanted, "--"}, patterns...)...)
 	if err != nil {
 		return nil, err
 	}
 	for unit := range strings.SplitSeq(text, "\n\n") {
 		all = append(all, sd.ParseProperties(unit))
 	}
-	if len(all) != len(units) || slices.ContainsFunc(all, func(p properties) bool { return p["Id"] == "" }) {
+	return all, nil
+}
+
+// ShowAll returns some properties of each unit, in the same order.
+func ShowAll(ctx context.Context, wanted string, units []string) ([]properties, error) {
+	all, err := showMatching(ctx, wanted, units...)
+	if err == nil && (len(all) != len(units) || slices.ContainsFunc(all, func(p properties) bool { return p["Id"] == "" })) {
 		return nil, errors.New("systemctl show did not report every unit")
 	}
-	return all, nil
+	return all, err
+}
+
+// showEach is ShowAll by name, for any number of units.
+func showEach(ctx context.Context, wanted string, units []string) (map[string]properties, error) {
+	if len(units) == 0 {
+		return nil, nil
+	}
+	all, err := ShowAll(ctx, wanted, units)
+	byName := make(map[string]properties)
+	for i, p := range all {
+		byName[units[i]] = p
+	}
+	return byName, err
 }

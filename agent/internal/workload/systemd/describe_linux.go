@@ -1,0 +1,141 @@
+package systemd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+const (
+	hintRestart = "restart the service on the destination instead"
+	hintAnyway  = "; use --allow-degraded to proceed anyway"
+)
+
+// A description is the source's inspection of one running service.
+type description struct {
+	*sandbox.Member
+	sandbox    *sandbox.Sandbox
+	options    migrate.Options
+	unit       properties
+	procs      *processes
+	mounts     sandbox.Mounts
+	othersUIDs []uint32 // of the main processes of other services
+
+	spec     unitSpec
+	blockers []error
+}
+
+// degrade records a blocker that --allow-degraded turns into a warning.
+func (d *description) degrade(hint, format string, args ...any) {
+	if d.options.AllowDegraded {
+		d.Warn(migrate.CodeDegraded, hint, format, args...)
+	} else {
+		d.blockers = append(d.blockers, sandbox.Refusef(hint+hintAnyway, format, args...))
+	}
+}
+
+// migrates reports a unit that leaves in this migration.
+func (d *description) migrates(unit string) bool {
+	return slices.Contains(d.spec.units(d.Name), unit) || slices.ContainsFunc(d.sandbox.Members, func(m *sandbox.Member) bool { return m.Name == unit })
+}
+
+// migratable refuses a service that no option can migrate.
+func (p properties) migratable(unit string) error {
+	switch {
+	case p["SubState"] != "running":
+		return sandbox.Refusef("try again when it is running", "%s is %s (%s)", unit, p["ActiveState"], p["SubState"])
+	case p["Transient"] == "yes":
+		return sandbox.Refusef(hintRestart, "%s has Transient=yes, which is not supported", unit)
+	}
+	return nil
+}
+
+// Describe implements [sandbox.Manager].
+func (Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Options, s *sandbox.Sandbox, member *sandbox.Member) error {
+	p, err := show(ctx, f.Name)
+	if err != nil {
+		return err
+	}
+	switch err := p.migratable(f.Name); {
+	case err != nil:
+		return err
+	case p["MainPID"] != strconv.Itoa(f.PID):
+		return sandbox.Refusef("use --unit "+f.Name+" without a PID", "process %d is not the main process of %s", f.PID, f.Name)
+	case slices.Contains(member.Namespaces, "pid"):
+		return sandbox.Refusef(hintRestart, "%s has a PID namespace, which is not supported", f.Name)
+	case p["NeedDaemonReload"] == "yes":
+		return sandbox.Refusef("run systemctl daemon-reload on the source", "the files of %s have changed since systemd read them", f.Name)
+	}
+	d := &description{Member: member, sandbox: s, options: o, unit: p}
+	d.spec = unitSpec{PIDFile: p["PIDFile"] != "" && command.Exists(p["PIDFile"]), Rehearse: o.Rehearse, Status: p["StatusText"]}
+	for _, step := range []func(context.Context) error{
+		d.identify, d.findTriggers, d.review, d.findStarters, d.findLayers, d.findData, d.findRunFiles, d.findFiles, d.findAccounts, d.findStore,
+	} {
+		if err := step(ctx); err != nil {
+			return errors.Join(append(d.blockers, err)...)
+		}
+	}
+	if len(d.blockers) > 0 {
+		return errors.Join(d.blockers...)
+	}
+	if d.spec.needsState(p["PIDFile"]) {
+		member.State = json.RawMessage("{}")
+	}
+	member.Spec, err = json.Marshal(d.spec)
+	return err
+}
+
+// identify reads what the other steps need, and the values that systemd keeps for the running service.
+func (d *description) identify(context.Context) (err error) {
+	d.ID = d.unit["InvocationID"]
+	if d.spec.Digest, err = d.unit.digest(); err != nil {
+		return err
+	}
+	if d.spec.WatchdogUS, err = parseTimespan(d.unit["WatchdogUSec"]); err != nil {
+		return err
+	}
+	if d.unit["DynamicUser"] == "yes" {
+		d.spec.DynamicUID = d.unit["UID"]
+	}
+	if d.Streams, err = journalStreams(d.PID); err != nil {
+		return fmt.Errorf("inspecting the standard streams of process %d: %w", d.PID, err)
+	}
+	d.procs, err = processesIn(d.unit["ControlGroup"])
+	return err
+}
+
+// journalStreams identifies the standard streams of a process that lead to the journal.
+func journalStreams(pid int) (ids [][2]uint64, err error) {
+	table, err := procfs.Process{PID: pid}.OpenTable()
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(table)
+	for _, stream := range []int{unix.Stdout, unix.Stderr} {
+		fd, err := unix.PidfdGetfd(table, stream, 0)
+		if errors.Is(err, unix.EBADF) { // it is closed
+			continue
+		} else if err != nil {
+			return nil, os.NewSyscallError("pidfd_getfd", err)
+		}
+		var st unix.Stat_t
+		peer, _ := unix.Getpeername(fd) // fails unless it is a connected socket
+		if name, ok := peer.(*unix.SockaddrUnix); ok && strings.HasPrefix(name.Name, "/run/systemd/journal") && unix.Fstat(fd, &st) == nil {
+			ids = append(ids, [2]uint64{st.Dev, st.Ino})
+		}
+		unix.Close(fd)
+	}
+	return ids, nil
+}
