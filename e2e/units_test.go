@@ -163,9 +163,7 @@ func TestUnits(t *testing.T) {
 		s.move("host-b", "--unit counter")
 		runs(s, "host-b")
 		s.move("host-a", "--unit counter")
-		s.killAgents("--unit counter", func(name string) {
-			s.sh(name, "systemctl reset-failed migrate-agent; systemctl kill --kill-whom=main --signal=KILL migrate-agent")
-		}, runs)
+		s.killAgents("--unit counter", killAgent(s), runs)
 	})
 	for _, mode := range []string{"truncate", "append"} {
 		for _, place := range []string{"shared", "local"} {

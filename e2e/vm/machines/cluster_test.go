@@ -91,7 +91,7 @@ func buildPackage(t *testing.T) string {
 	dist := t.TempDir()
 	build := exec.CommandContext(t.Context(), "sh", "-ec", `
 		go build -o "$0/" ./cmd/migratectl ./cmd/migrate-agent ./cmd/migrate-coordinator ./e2e/vm/machines/counter
-		cp e2e/vm/machines/testdata/* "$0"
+		cp e2e/vm/machines/testdata/* e2e/testdata/services/* "$0"
 		deploy/package "$0" "$0" 1`, dist)
 	build.Dir, build.Env = "../../..", append(os.Environ(), "CGO_ENABLED=0", "COMPRESS=1")
 	if out, err := build.CombinedOutput(); err != nil {

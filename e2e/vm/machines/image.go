@@ -23,7 +23,7 @@ type Distribution struct {
 var common = []string{
 	"systemd-sysv", "udev", "dbus", "libpam-systemd", "apparmor", "openssh-server", "cron", "sudo", "kmod", "procps",
 	"iproute2", "nftables", "curl", "initramfs-tools", "zstd", "linux-image-cloud-amd64",
-	"redis-server", "python3", "docker.io", "busybox-static",
+	"redis-server", "postgresql", "logrotate", "python3", "docker.io", "busybox-static",
 }
 
 var (

@@ -28,8 +28,8 @@ for host in a:11 b:12 c:13; do
 done
 systemctl --root="$root" enable systemd-networkd
 # Tests enable the services that they use. The timers would start long jobs at random times.
-systemctl --root="$root" disable docker.service docker.socket containerd.service redis-server.service
-systemctl --root="$root" mask apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer
+systemctl --root="$root" disable docker.service docker.socket containerd.service redis-server.service postgresql.service
+systemctl --root="$root" mask apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer logrotate.timer
 
 cp "$root"/boot/vmlinuz-* "$root"/boot/initrd.img-* "$dir"
 mkfs.ext4 -q -F -E lazy_itable_init=0,lazy_journal_init=0 -d "$root" "$dir/disk.raw" 6G

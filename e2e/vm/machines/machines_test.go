@@ -8,7 +8,8 @@ var cases = []struct {
 	name string
 	test func(*testing.T, cluster)
 }{
-	{"Redis", testRedis}, // reboots, which is quicker before Docker is enabled
+	{"Databases", testDatabases}, // reboots, which is quicker before Docker is enabled
+	{"Activation", testActivation},
 	{"DockerProfile", testDockerProfile},
 	{"UnitProfiles", testUnitProfiles},
 	{"PIDConflict", testPIDConflict},

@@ -27,7 +27,7 @@ func TestKernelUpgrade(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*commandTimeout)
 	defer cancel()
 	script := exec.CommandContext(ctx, "../../../examples/rolling-reboot", "--via", "host-a", "host-a", "host-b", "--",
-		"--unit", "redis-server", "--carry-directory", "/var/lib/redis", "--container", "web")
+		"--unit", "redis-server", "--container", "web")
 	script.Env, script.Stdout, script.Stderr = append(os.Environ(), "SSH=ssh -F "+c.a.SSHConfig()), t.Output(), t.Output()
 	check(t, c.Run(script))
 	for _, stop := range stops {
