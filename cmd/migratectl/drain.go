@@ -54,7 +54,7 @@ to reboot, even with --wait. Never follow those with "&& reboot".`,
 		Example: `  migratectl drain host-a --dry-run
   migratectl drain host-a
   migratectl drain host-a --pids auto --wait --deadline 1h && ssh host-a reboot
-  migratectl drain host-a --unit redis-server --carry-directory /var/lib/redis --container web
+  migratectl drain host-a --unit redis-server --container web
   migratectl drain host-a --max-parallel 4 --deadline 30m --to host-b,host-c
   migratectl drain host-a --mark-only`,
 		Args: one("HOST"),

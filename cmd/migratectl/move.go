@@ -45,7 +45,8 @@ rounds while the process runs. The process is then frozen, its remaining state i
 transferred, and it resumes on the destination.
 
 A container (--container, or the PID of its init) or a systemd service (--unit) stays
-under the control of its runtime or of systemd on the destination.
+under the control of its runtime or of systemd on the destination. A service takes its
+data directories with it.
 
 If preflight finds blockers, they are listed and nothing is changed (exit code 2).
 If the migration fails before it commits, the process keeps running on the source

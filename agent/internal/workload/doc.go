@@ -11,5 +11,5 @@
 //	systemd                            the manager of services
 //	command                            runs the managers' programs
 //
-// [NewManagers] is the only code that chooses between managers. No manager command runs during the freeze.
+// [NewManagers] is the only code that chooses between managers. During the freeze, it calls only a [sandbox.StateKeeper].
 package workload
