@@ -163,6 +163,9 @@ func TestUnitLayers(t *testing.T) {
 			s.settled(r.ID)
 			s.move("host-b", "--unit preserved")
 		})
+		s.sh("host-b", "echo state >/run/preserved/state; systemctl restart preserved")
+		s.move("host-a", "--unit preserved")
+		s.want("host-a", "cat /run/preserved/state", "state")
 	})
 	s.run("filled by a dependency", func(s site) {
 		start(s, "filler", "Type=oneshot", "ExecStart=sh -c 'mkdir -p /run/filled; echo kept >/run/filled/own'")

@@ -24,7 +24,7 @@ import (
 
 // A directory belongs to a service, and is carried, if no other running service uses it and
 //
-//  1. it is a StateDirectory=, a CacheDirectory= or a preserved RuntimeDirectory=; or
+//  1. it is a StateDirectory= or a CacheDirectory=; or
 //  2. the service works in it or names it, and it is owned by the service's dedicated user or named after the service; or
 //  3. a link in such a directory leads to it, and it has the same owner, as a PostgreSQL tablespace; or
 //  4. it is in /var/lib/NAME or /var/spool/NAME, and the service's unprivileged processes can write to it.
@@ -41,9 +41,8 @@ func within(dirs []string, path string) bool {
 // A dataSearch classifies the directories of one service.
 type dataSearch struct {
 	*description
-	root   string   // leads to the service's view of the files
-	shared []string // directories that other services use
-	own    []string
+	root string // leads to the service's view of the files
+	own  []string
 }
 
 // view returns the path by which the agent sees the service's mounts. It cannot if the main process has changed its root.
@@ -60,7 +59,7 @@ func (d *description) findData(ctx context.Context) (err error) {
 	if s.root, err = d.view(); err != nil {
 		return err
 	}
-	if s.shared, err = d.othersDirectories(ctx); err != nil {
+	if d.shared, err = d.othersDirectories(ctx); err != nil {
 		return err
 	}
 	if err := errors.Join(s.addDeclared(), s.addUsed(), s.addLinked(), s.addNamed()); err != nil {
@@ -108,11 +107,7 @@ func (s *dataSearch) containsForeign(dir string) bool {
 }
 
 func (s *dataSearch) addDeclared() error {
-	settings := []string{"StateDirectory", "CacheDirectory"}
-	if s.unit["RuntimeDirectoryPreserve"] == "yes" {
-		settings = append(settings, "RuntimeDirectory")
-	}
-	for _, setting := range settings {
+	for _, setting := range []string{"StateDirectory", "CacheDirectory"} {
 		for _, declared := range s.unit.directories(setting) {
 			dir, err := filepath.EvalSymlinks(declared) // that of a dynamic user is a link
 			switch {
@@ -120,7 +115,6 @@ func (s *dataSearch) addDeclared() error {
 				s.degrade("create it, or use a name without spaces", "%s, the %s= of %s, does not exist", declared, setting, s.Name)
 			case err != nil:
 				return err
-			case setting == "RuntimeDirectory" && slices.Contains(s.shared, dir):
 			default:
 				if err := s.claim(dir); err != nil {
 					return err

@@ -32,6 +32,7 @@ type description struct {
 	procs      *processes
 	mounts     sandbox.Mounts
 	othersUIDs []uint32 // of the main processes of other services
+	shared     []string // directories that other services use
 
 	spec     unitSpec
 	blockers []error

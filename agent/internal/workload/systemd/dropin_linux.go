@@ -83,13 +83,13 @@ StandardInput=file:%s
 // It replaces a fence with the gate, and keeps the unit's own conditions.
 func (p properties) inertSettings() (string, error) {
 	own, err := p.settings()
-	text := quietUnit + "ConditionPathExists=\n"
+	var conditions []string
 	for _, s := range own {
 		if s.section == "Unit" && strings.HasPrefix(s.key, "Condition") {
-			text += s.key + "=" + s.value + "\n"
+			conditions = append(conditions, s.key+"="+s.value+"\n")
 		}
 	}
-	text += "ConditionPathExists=" + literal(gate(p["Id"])) + "\n"
+	text := quietUnit + "ConditionPathExists=\n" + strings.Join(conditions, "") + "ConditionPathExists=" + literal(gate(p["Id"])) + "\n"
 	switch filepath.Ext(p["Id"]) {
 	case ".socket":
 		text += inertSocket
@@ -117,10 +117,11 @@ func (p properties) placeholderSettings(program string) string {
 		settings += "StandardOutput=journal\n"
 	}
 	// systemd would create or truncate a log file, which the source may share. The restore opens it instead.
-	for _, stream := range []string{"StandardOutput", "StandardError"} {
-		if fileOutput.MatchString(p[stream]) {
-			settings += stream + "=null\n"
-		}
+	if fileOutput.MatchString(p["StandardOutput"]) {
+		settings += "StandardOutput=null\n"
+	}
+	if fileOutput.MatchString(p["StandardError"]) {
+		settings += "StandardError=null\n"
 	}
 	if command := execPath.FindStringSubmatch(p["ExecStart"]); p["SyslogIdentifier"] == "" && command != nil { // the default would be the placeholder's name
 		settings += "SyslogIdentifier=" + filepath.Base(command[1]) + "\n"

@@ -28,14 +28,16 @@ import (
 //   - is named by the service's command line or environment; or
 //   - is owned by a user that only this service runs as.
 //
-// A symbolic link counts if its target does. The files are read in the freeze, and written before the thaw.
+// Older files count in a preserved RuntimeDirectory= that no other service uses. A symbolic link counts if its target does.
+// The files are read in the freeze, and written before the thaw.
 type runRules struct {
-	Cgroup string
-	Since  int64    // Unix nanoseconds
-	Names  []string `json:",omitempty"`
-	Paths  []string `json:",omitempty"`
-	UIDs   []uint32 `json:",omitempty"`
-	Skip   []string `json:",omitempty"` // directories that migrate otherwise
+	Cgroup    string
+	Since     int64    // Unix nanoseconds
+	Names     []string `json:",omitempty"`
+	Paths     []string `json:",omitempty"`
+	UIDs      []uint32 `json:",omitempty"`
+	Preserved []string `json:",omitempty"`
+	Skip      []string `json:",omitempty"` // directories that migrate otherwise
 }
 
 // runDir is a variable for tests.
@@ -59,6 +61,9 @@ func (d *description) findRunFiles(context.Context) (err error) {
 		if path = strings.Replace(path, "/var/run/", "/run/", 1); strings.HasPrefix(path, runDir+"/") && !fhs.IsCommon(path) {
 			r.Paths = appendNew(r.Paths, path)
 		}
+	}
+	if d.unit["RuntimeDirectoryPreserve"] == "yes" {
+		r.Preserved = slices.DeleteFunc(d.unit.directories("RuntimeDirectory"), func(dir string) bool { return slices.Contains(d.shared, dir) })
 	}
 	r.UIDs = slices.DeleteFunc(slices.Clone(d.procs.uids), func(uid uint32) bool { return !d.dedicated(uid) || slices.Contains(d.othersUIDs, uid) })
 	d.spec.Run = r
@@ -98,7 +103,7 @@ func (r *runRules) list() (all []runEntry, err error) {
 			return nil
 		}
 		f, st, err := statRunFile(path)
-		entry := runEntry{runFile: f, recent: st.Ctim.Nano() >= r.Since}
+		entry := runEntry{runFile: f, recent: st.Ctim.Nano() >= r.Since || within(r.Preserved, path)}
 		if err == nil && e.Type().IsRegular() && entry.recent {
 			entry.pid, err = pidIn(path)
 		}
@@ -170,7 +175,9 @@ func (r *runRules) find(unit string, procs *processes, withContent bool) (files 
 			names = append(names, filepath.Base(name))
 		}
 	}
-	matches := func(path string) bool { return named(names, path) || within(r.Paths, path) }
+	matches := func(path string) bool {
+		return named(names, path) || within(r.Paths, path) || within(r.Preserved, path)
+	}
 	var size int64
 	for _, e := range entries {
 		ownPID, ownUser := slices.Contains(procs.pids, e.pid), slices.Contains(r.UIDs, e.UID)
