@@ -38,6 +38,17 @@ func TestServiceData(t *testing.T) {
 		s.sh("host-c", "migratectl move --from host-a --to host-b --unit app 2>&1 | tail -n 1 | grep 'carry-directory /opt/app' | sh")
 		s.want("host-b", "cat /opt/app/state", "data")
 	})
+	s.run("closed files", func(s site) {
+		s.onBoth(`useradd --system --uid 803 keeper; mkdir -p /opt/data; mount -t tmpfs -o mode=755 none /opt/data; cd /opt/data; mkdir root
+			install -d -o keeper environment configured unnamed old; echo DATA=$PWD/environment >/etc/default/vars
+			printf 'dir = "%s"\n# dir = %s\n' $PWD/configured $PWD/old >/etc/keeper.conf; echo "out: $PWD/root" >/etc/asroot.yaml`)
+		s.install("keeper.service\n[Service]\nUser=keeper\nEnvironmentFile=/etc/default/vars\n"+sleeps, "asroot.service\n[Service]\n"+sleeps)
+		s.sh("host-a", "systemctl start keeper asroot; cd /opt/data; for dir in *; do echo data >$dir/file; done; touch -d yesterday old/file")
+		s.refused("--unit asroot", migrate.CodeLost, "/opt/data/root/file")
+		s.refused("--unit keeper", migrate.CodeLost, "/opt/data/unnamed/file")
+		s.move("host-b", "--unit keeper --carry-directory /opt/data/unnamed")
+		s.want("host-b", "cd /opt/data; echo */file", "configured/file environment/file unnamed/file")
+	})
 	s.run("shared state directory", func(s site) {
 		const settings = "\n[Service]\nStateDirectory=pair\n" + sleeps
 		s.install("one.service"+settings, "two.service"+settings)

@@ -7,6 +7,7 @@ import (
 	"os/user"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -86,4 +87,9 @@ func (d *description) dedicated(uid uint32) bool {
 	const firstLogin, daemon, webServer = 1000, 1, 33 // the last two are shared by Debian's packages
 	id := strconv.Itoa(int(uid))
 	return slices.Contains(d.procs.uids, uid) && (id == d.spec.DynamicUID || uid > daemon && uid != webServer && uid < firstLogin)
+}
+
+// exclusive reports a dedicated user that no other running service has. The instances of a template share theirs.
+func (d *description) exclusive(uid uint32) bool {
+	return d.dedicated(uid) && !slices.Contains(d.othersUIDs, uid) && !strings.Contains(d.Name, "@")
 }

@@ -25,7 +25,7 @@ import (
 // A directory belongs to a service, and is carried, if no other running service uses it and
 //
 //  1. it is a StateDirectory= or a CacheDirectory=; or
-//  2. the service works in it or names it, and it is owned by the service's dedicated user or named after the service; or
+//  2. the service works in it or names it (mentions_linux.go), and it is owned by the service's dedicated user or named after the service; or
 //  3. a link in such a directory leads to it, and it has the same owner, as a PostgreSQL tablespace; or
 //  4. it is in /var/lib/NAME or /var/spool/NAME, and the service's unprivileged processes can write to it.
 //
@@ -62,7 +62,8 @@ func (d *description) findData(ctx context.Context) (err error) {
 	if d.shared, err = d.othersDirectories(ctx); err != nil {
 		return err
 	}
-	if err := errors.Join(s.addDeclared(), s.addUsed(), s.addLinked(), s.addNamed()); err != nil {
+	given, err := d.givenPaths()
+	if err := errors.Join(err, s.addDeclared(), s.addUsed(given), s.addConfigured(given), s.addLinked(), s.addNamed(), s.addOwned()); err != nil {
 		return err
 	}
 	for _, dir := range s.own {
@@ -95,10 +96,14 @@ func (s *dataSearch) claim(dir string) error {
 	case err1 != nil || s.covered(dir):
 		return procfs.UnlessGone(err1)
 	case err2 != nil || !os.SameFile(inside, outside) || s.containsForeign(dir):
-		return errors.Join(procfs.UnlessGone(err2), s.compare(dir, dir))
+		return errors.Join(procfs.UnlessGone(err2), s.compare(dir, dir, 0))
 	}
 	s.own = append(s.own, dir)
 	return nil
+}
+
+func (s *dataSearch) containsOwn(dir string) bool {
+	return slices.ContainsFunc(s.own, func(own string) bool { return sandbox.Below(dir, own) })
 }
 
 func (s *dataSearch) containsForeign(dir string) bool {
@@ -123,17 +128,6 @@ func (s *dataSearch) addDeclared() error {
 		}
 	}
 	return nil
-}
-
-// absolutePath finds the paths in a command line or environment.
-var absolutePath = regexp.MustCompile(`(?:^|[\s=:,;<>'"]|\s-\w)(/[^\s=:,;<>'"$*?(){}|&]+)`)
-
-// namedPaths returns the paths in the service's start command and environment.
-func (p properties) namedPaths() (paths []string) {
-	for _, m := range absolutePath.FindAllStringSubmatch(p["ExecStart"]+" "+p["Environment"], -1) {
-		paths = appendNew(paths, filepath.Clean(m[1]))
-	}
-	return paths
 }
 
 // binds maps the targets of BindPaths= to their sources.
@@ -178,19 +172,18 @@ func (s *dataSearch) writableByUser(st *unix.Stat_t) bool {
 	})
 }
 
-func (s *dataSearch) addUsed() error {
-	paths := slices.Concat(s.procs.cwds, s.unit.directories("WorkingDirectory"), s.unit.directories("ReadWritePaths"), slices.Sorted(maps.Keys(s.unit.binds())), s.unit.namedPaths())
+func (s *dataSearch) addUsed(given []string) error {
+	paths := slices.Concat(s.procs.cwds, s.unit.directories("WorkingDirectory"), s.unit.directories("ReadWritePaths"), slices.Sorted(maps.Keys(s.unit.binds())), given)
 	for _, path := range appendNew(nil, paths...) {
 		path, st, err := s.resolve(path)
 		switch {
 		case path == "":
 		case isDir(&st) && (s.dedicated(st.Uid) || within(homes(s.names()), path)):
 			err = s.claim(path)
-		case !s.writableByUser(&st) && !slices.Contains(s.procs.uids, 0):
-		case isDir(&st):
-			err = s.compare(path, path)
-		case st.Mode&unix.S_IFMT == unix.S_IFREG && st.Mtim.Nano() >= s.unit.since():
-			err = s.compare(filepath.Dir(path), path)
+		case !isDir(&st):
+			err = s.compareFile(path, &st)
+		case s.writableByUser(&st) || slices.Contains(s.procs.uids, 0):
+			err = s.compare(path, path, 0)
 		}
 		if err != nil {
 			return err
@@ -213,7 +206,7 @@ func (s *dataSearch) addLinked() error {
 			case s.dedicated(st.Uid):
 				return s.claim(target)
 			}
-			return s.compare(target, target)
+			return s.compare(target, target, 0)
 		})
 		if err != nil {
 			return err
@@ -232,7 +225,7 @@ func (s *dataSearch) addNamed() error {
 		var errs []error
 		for _, home := range homes(names[:1]) {
 			if dir, st, err := s.resolve(home); dir != "" && isDir(&st) || err != nil {
-				errs = append(errs, cmp.Or(err, s.compare(dir, dir)))
+				errs = append(errs, cmp.Or(err, s.compare(dir, dir, 0)))
 			}
 		}
 		return errors.Join(errs...)
@@ -244,7 +237,7 @@ func (s *dataSearch) addNamed() error {
 		}
 	}
 	for _, home := range homes(names) {
-		if slices.ContainsFunc(s.own, func(dir string) bool { return sandbox.Below(home, dir) }) {
+		if s.containsOwn(home) {
 			continue
 		}
 		if err := s.addWritable(home); err != nil {

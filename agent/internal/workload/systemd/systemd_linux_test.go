@@ -101,8 +101,8 @@ func TestParseStore(t *testing.T) {
 }
 
 func TestNamedPaths(t *testing.T) {
-	p := properties{"ExecStart": "{ path=/bin/app ; argv[]=/bin/app -c/etc/app.conf --data=/srv/app/ a/b ; }", "Environment": `"DIRS=/one:/two" RATIO=1/2`}
-	if got, want := strings.Join(p.namedPaths(), " "), "/bin/app /etc/app.conf /srv/app /one /two"; got != want {
+	p := properties{"ExecStart": "{ path=/bin/app ; argv[]=/bin/app -c/etc/app.conf --data=/srv/app/ a/b ; }", "Environment": `"DIRS=/one:/two" RATIO=1/2 URL=http://host/x DB=sqlite:////srv/db`}
+	if got, want := strings.Join(p.namedPaths(), " "), "/bin/app /etc/app.conf /srv/app /one /two /srv/db"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }

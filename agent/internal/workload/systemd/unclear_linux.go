@@ -45,8 +45,21 @@ const (
 // hostSpecific matches the logs and caches that differ between hosts anyway.
 var hostSpecific = regexp.MustCompile(`^(\.git|__pycache__|\.pagurus-.*)$|\.log([.-][0-9][\w.-]*)?$`)
 
-// compare has the destination compare part, which is a directory or one of its files. The engine compares the open files.
-func (s *dataSearch) compare(dir, part string) (err error) {
+// compareFile compares a file that the service's user can write, or that root has written since the start.
+func (s *dataSearch) compareFile(path string, st *unix.Stat_t) error {
+	switch {
+	case st.Mode&unix.S_IFMT != unix.S_IFREG:
+	case s.writableByUser(st):
+		return s.compare(filepath.Dir(path), path, 0)
+	case slices.Contains(s.procs.uids, 0):
+		return s.compare(filepath.Dir(path), path, s.unit.since())
+	}
+	return nil
+}
+
+// compare has the destination compare part, which is a directory or one of its files, unless nothing
+// in it has been written since a time. The engine compares the open files.
+func (s *dataSearch) compare(dir, part string, since int64) (err error) {
 	type file struct {
 		path     string
 		modified int64
@@ -69,14 +82,18 @@ func (s *dataSearch) compare(dir, part string) (err error) {
 		}
 		return err
 	})
-	if err != nil || len(files) == 0 || slices.ContainsFunc(s.spec.Unclear, func(u sample) bool { return u.Path == dir }) {
+	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.modified, a.modified) })
+	if err != nil || len(files) == 0 || since > 0 && files[0].modified < since {
 		return err
 	}
-	u := sample{Path: dir, HostPath: cmp.Or(s.unit.binds()[dir], dir), Files: make(map[string]string)}
+	at := slices.IndexFunc(s.spec.Unclear, func(u sample) bool { return u.Path == dir })
+	if at < 0 {
+		at, s.spec.Unclear = len(s.spec.Unclear), append(s.spec.Unclear, sample{Path: dir, HostPath: cmp.Or(s.unit.binds()[dir], dir), Files: make(map[string]string)})
+	}
+	u := &s.spec.Unclear[at]
 	if u.ID, u.Local, err = identifyDirectory(s.root + dir); err != nil {
 		return err
 	}
-	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.modified, a.modified) })
 	for _, f := range files[:min(len(files), maxSampled)] {
 		if print, err := fingerprint(s.root + f.path); err == nil {
 			u.Files[strings.TrimPrefix(f.path, dir)] = print
@@ -84,7 +101,6 @@ func (s *dataSearch) compare(dir, part string) (err error) {
 			return err
 		}
 	}
-	s.spec.Unclear = append(s.spec.Unclear, u)
 	return nil
 }
 
