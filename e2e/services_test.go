@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -49,12 +50,34 @@ func TestServiceData(t *testing.T) {
 		s.move("host-b", "--unit keeper --carry-directory /opt/data/unnamed")
 		s.want("host-b", "cd /opt/data; echo */file", "configured/file environment/file unnamed/file")
 	})
+	s.run("web application", func(s site) {
+		s.onBoth(`mkdir -p /opt/site; mount -t tmpfs -o mode=755 none /opt/site; cd /opt/site; install -d -o www-data public/media; mkdir root
+			echo 'exec sleep 1000' >root/main.sh; touch -d yesterday root/main.sh`)
+		s.install("site.service\n[Service]\nUser=www-data\nWorkingDirectory=/opt/site\n"+sleeps, "script.service\n[Service]\nExecStart=sh /opt/site/root/main.sh")
+		s.sh("host-a", "systemctl start site script; cd /opt/site; echo 1 >public/media/n; echo 1 >root/n")
+		s.onBoth("cd /opt/site/root; seq 250 | xargs touch")
+		s.refused("--unit script", migrate.CodeLost, "/opt/site/root/n")
+		s.refused("--unit site", migrate.CodeLost, "/opt/site/public/media/n")
+		s.sh("host-a", "rm /opt/site/root/n")
+		flags := "--unit site --with " + s.sh("host-a", "systemctl show -P MainPID script")
+		s.move("host-b", flags+" --carry-directory /opt/site/public/media")
+		s.sh("host-b", "echo 2 >>/opt/site/public/media/n")
+		s.move("host-a", flags)
+		s.want("host-a", "cat /opt/site/public/media/n", "1\n2")
+	})
+	s.run("bytecode and a named PID file", func(s site) {
+		s.install("py.service\n[Service]\nType=forking\nStateDirectory=py\nPIDFile=/var/lib/py.pid\nExecStart=sh -c 'sleep 1000 & echo $$! >/var/lib/py.pid'")
+		s.onBoth("mkdir -p /var/lib/py/__pycache__; hostname >/var/lib/py/__pycache__/app.pyc")
+		s.sh("host-a", "systemctl start py")
+		s.move("host-b", "--unit py")
+		s.sh("host-b", "test $(cat /var/lib/py.pid) = $(systemctl show -P MainPID py)")
+	})
 	s.run("shared state directory", func(s site) {
 		const settings = "\n[Service]\nStateDirectory=pair\n" + sleeps
 		s.install("one.service"+settings, "two.service"+settings)
 		s.sh("host-a", "systemctl start one two; echo data >/var/lib/pair/file")
 		s.refused("--unit one", migrate.CodeLost, "/var/lib/pair/file")
-		s.move("host-b", "--unit one --with "+s.sh("host-a", "systemctl show -P MainPID two"))
+		s.move("host-b", "--unit one "+regexp.MustCompile(`--with \d+`).FindString(s.refusal("--unit one")[0].Hint))
 		s.activeOn("host-b", "one", "two")
 		s.want("host-b", "cat /var/lib/pair/file", "data")
 	})
@@ -80,9 +103,14 @@ func TestServiceData(t *testing.T) {
 		s.move("host-b", "--unit user")
 	})
 	s.run("missing command", func(s site) {
-		s.install("tool.service\n[Service]\nExecReload=/usr/local/bin/tool\n" + sleeps)
-		s.sh("host-a", "cp /bin/true /usr/local/bin/tool; systemctl start tool")
-		s.refused("--unit tool", migrate.CodeFileMissing, "/usr/local/bin/tool")
+		s.install("tool.service\n[Service]\nEnvironmentFile=/etc/tool\nExecReload=/usr/local/bin/tool\n" + sleeps)
+		s.sh("host-a", "touch /etc/tool; cp /bin/true /usr/local/bin/tool; systemctl start tool")
+		s.refused("--unit tool", migrate.CodeFileMissing, "/etc/tool, /usr/local/bin/tool")
+		s.sh("host-b", "touch /etc/tool; cp /bin/true /usr/local/bin/tool")
+		s.sh("host-a", "touch -d '1 minute' /etc/tool")
+		if r := s.move("host-b", "--unit tool"); !warnsOf(r, "/etc/tool has changed") {
+			s.t.Errorf("warnings: %v", r.Warnings)
+		}
 	})
 	s.run("cron", func(s site) {
 		s.onBoth("systemctl start cron; until [ -e /run/crond.reboot ]; do sleep 0.1; done")
@@ -152,6 +180,16 @@ func TestServiceCopies(t *testing.T) {
 		s.reboot()
 		s.await("host-b", "systemctl is-active job")
 		s.activeOn("host-b", "job", "job.timer")
+	})
+	s.run("trigger that is not loaded", func(s site) {
+		s.install("task.service\n[Service]\n"+sleeps, "later.path\n[Path]\nPathExists=/etc\nUnit=task.service", "task.timer\n[Timer]\nOnActiveSec=0",
+			"tasks.target\n[Unit]\nWants=later.path task.timer\nAfter=later.path task.timer")
+		s.sh("host-a", "systemctl start task")
+		s.move("host-b", "--unit task")
+		s.want("host-a", "systemctl start tasks.target; echo $(systemctl is-active later.path task.timer task); systemctl stop tasks.target", "inactive inactive inactive")
+		s.move("host-a", "--unit task")
+		s.sh("host-a", "systemctl start tasks.target")
+		s.activeOn("host-a", "task", "later.path")
 	})
 	s.run("boot through another unit", func(s site) {
 		s.install("part.service\n[Service]\n"+sleeps, "stack.target\n[Unit]\nWants=part.service\n[Install]\nWantedBy=multi-user.target")

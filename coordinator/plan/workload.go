@@ -25,7 +25,11 @@ func (p *Planner) resolve(ctx context.Context, d *draft) error {
 	what := strings.Replace(d.Workload, "/", " ", 1)
 	switch found := slices.DeleteFunc(slices.Clone(all), func(p migrate.Process) bool { return p.Workload != d.Workload }); len(found) {
 	case 0:
-		d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeNoSuchProcess, "see migratectl ps", "%s is not running on %s", what, d.From))
+		hint := "see migratectl ps"
+		if unit, ok := strings.CutPrefix(d.Workload, migrate.UnitPrefix); ok {
+			hint += "; if that is an alias, use the name that `systemctl show -P Id " + migrate.ShellQuote(unit) + "` prints"
+		}
+		d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeNoSuchProcess, hint, "%s is not running on %s", what, d.From))
 	case 1:
 		d.PID, d.start = found[0].PID, found[0].Start
 	default: // in different runtimes

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -85,6 +86,7 @@ func (h *Host) CheckUnitData(ctx context.Context, inventory *image.Image, o migr
 	own.Trees = slices.DeleteFunc(slices.Clone(own.Trees), func(t image.Tree) bool { return !slices.Contains(own.Workload.Carried, t.Path) })
 	c := h.newCheck(ctx, &own, o, nil)
 	c.Storage = kind.Storage{Directories: own.Workload.Carried, Stale: stale.In(records).Index(), Proofs: new(sharedfs.Proofs)}
+	c.Storage.Stale.Fresh = isBytecode
 	file.CheckTrees(c)
 	return c.Blockers
 }
@@ -167,7 +169,12 @@ func disposable(w *image.Workload, m *managed) (func(path string) bool, error) {
 		return nil, nil
 	}
 	fresh, err := mirror.NewLayers(slices.Concat(w.Layers, m.Fresh), nil)
-	return fresh.Contains, err
+	return func(path string) bool { return fresh.Contains(path) || w.Unit() && isBytecode(path) }, err
+}
+
+// isBytecode reports Python's cache, which any start of an application leaves beside its code.
+func isBytecode(path string) bool {
+	return filepath.Base(path) == "__pycache__" || filepath.Base(filepath.Dir(path)) == "__pycache__" && filepath.Ext(path) == ".pyc"
 }
 
 // manage points a new reservation at the workload's cgroup and namespaces.

@@ -27,9 +27,9 @@ func addRemembered(o *migrate.Options, report *datadir.Report) error {
 }
 
 // toRemember returns the directories that the process's next migration carries by default. A manager lists its volumes
-// anew each time. Of several trees, it is not known which one a directory belongs to.
+// anew each time. Of several plain trees, it is not known which one a directory belongs to; a unit keeps its companions' directories.
 func toRemember(c *Config) []string {
-	if len(c.Options.With) > 0 {
+	if len(c.Options.With) > 0 && c.Inventory.Workload == nil {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(c.Options.CarryDirectories), func(dir string) bool {

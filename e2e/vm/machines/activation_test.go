@@ -6,7 +6,7 @@ import "testing"
 const activatedUnits = `cd /etc/systemd/system
 printf '%s\n' '[Unit]' OnSuccess=mark.service OnFailure=mark.service '[Service]' Type=notify WatchdogSec=5min Restart=always \
 	FileDescriptorStoreMax=4 DynamicUser=yes StateDirectory=activated 'ExecStart=python3 /srv/activated.py' \
-	'ExecReload=sh -c "echo >>/var/lib/activated/lines; echo >>/tmp/lines"' >activated.service
+	'ExecReload=sh -c "echo >>/var/lib/activated/lines"' >activated.service
 printf '[Socket]\nListenStream=7005\n' >activated.socket
 printf '[Service]\nType=oneshot\nExecStart=touch /run/marked\n' >mark.service
 systemctl daemon-reload`
@@ -19,11 +19,13 @@ func testActivation(_ *testing.T, c cluster) {
 	const main = "$(systemctl show --value --property MainPID activated)"
 	pid := c.a.sh("systemctl start activated.socket activated; systemctl reload activated; echo " + main)
 	c.a.want(ask, pid+" "+pid+" 1")
+	private := "/proc/" + pid + "/root/tmp/file"
+	c.a.sh("echo kept >" + private)
 	for i, answers := range []string{"2", "3"} {
 		from, to := []host{c.a, c.b}[i], []host{c.b, c.a}[i]
 		from.sh("migratectl move --unit activated --to " + to.Name)
 		to.want(ask, pid+" "+pid+" "+answers)
-		to.want("systemctl reload activated; echo $(wc -l </var/lib/activated/lines) $(wc -l </proc/"+pid+"/root/tmp/lines)", answers+" "+answers)
+		to.want("systemctl reload activated; wc -l </var/lib/activated/lines; cat "+private, answers+"\nkept")
 		to.want("systemctl show --property WatchdogUSec,NFileDescriptorStore activated | sort", "NFileDescriptorStore=2\nWatchdogUSec=5min")
 		from.want("echo $(systemctl is-active activated activated.socket)", "inactive inactive")
 	}

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"os/exec"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -47,10 +46,10 @@ func testDatabases(t *testing.T, c cluster) {
 
 	moveRedis := hint(t, c.a.blocker("--to host-b $(systemctl show --value --property MainPID redis-server)").Hint, "`(migratectl move --unit .*?)`")
 	c.b.sh(hint(t, c.a.blocker("--to host-b --unit "+d.postgres).Hint, "set it aside there with `(.*?)`"))
-	for _, to := range []host{c.b, c.a} {
-		from := map[string]host{c.a.Name: c.b, c.b.Name: c.a}[to.Name]
+	for i, moveRedis := range []string{moveRedis, "migratectl move --unit redis-server --to host-a"} {
+		from, to := []host{c.a, c.b}[i], []host{c.b, c.a}[i]
 		stop := c.startClients(redisServer, 20)
-		from.sh(strings.Replace(moveRedis, "host-b", to.Name, 1) + " --transfer-boot")
+		from.sh(moveRedis + " --transfer-boot")
 		stop()
 		stop = d.startWrites()
 		from.sh(fmt.Sprintf("migratectl move --unit %s --to %s --with-address %s --transfer-boot", d.postgres, to.Name, postgresIP))

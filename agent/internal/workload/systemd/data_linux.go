@@ -54,16 +54,13 @@ func (d *description) view() (string, error) {
 	return main.Path("root"), nil
 }
 
-func (d *description) findData(ctx context.Context) (err error) {
+func (d *description) findData(context.Context) (err error) {
 	s := &dataSearch{description: d}
 	if s.root, err = d.view(); err != nil {
 		return err
 	}
-	if d.shared, err = d.othersDirectories(ctx); err != nil {
-		return err
-	}
 	given, err := d.givenPaths()
-	if err := errors.Join(err, s.addDeclared(), s.addUsed(given), s.addConfigured(given), s.addLinked(), s.addNamed(), s.addOwned()); err != nil {
+	if err := errors.Join(err, s.addDeclared(), s.addUsed(given), s.addConfigured(given), s.addBesideScripts(given), s.addLinked(), s.addNamed(), s.addOwned()); err != nil {
 		return err
 	}
 	for _, dir := range s.own {
@@ -107,8 +104,7 @@ func (s *dataSearch) containsOwn(dir string) bool {
 }
 
 func (s *dataSearch) containsForeign(dir string) bool {
-	return slices.ContainsFunc(s.shared, func(other string) bool { return sandbox.Below(dir, other) }) ||
-		slices.ContainsFunc(s.mounts.Own, func(m *procfs.Mount) bool { return strings.HasPrefix(m.Mountpoint, dir+"/") })
+	return s.neighbourIn(dir) != nil || slices.ContainsFunc(s.mounts.Own, func(m *procfs.Mount) bool { return strings.HasPrefix(m.Mountpoint, dir+"/") })
 }
 
 func (s *dataSearch) addDeclared() error {
@@ -184,6 +180,8 @@ func (s *dataSearch) addUsed(given []string) error {
 			err = s.compareFile(path, &st)
 		case s.writableByUser(&st) || slices.Contains(s.procs.uids, 0):
 			err = s.compare(path, path, 0)
+		default:
+			err = s.addBelow(path)
 		}
 		if err != nil {
 			return err
@@ -289,27 +287,4 @@ func walk(top string, depth int, f func(path string, e fs.DirEntry) error) error
 		}
 		return ignoreMissing(err)
 	})
-}
-
-// othersDirectories returns the directories that other running services declare or work in.
-func (d *description) othersDirectories(ctx context.Context) (dirs []string, err error) {
-	services, err := showMatching(ctx, "MainPID,"+strings.Join(slices.Sorted(maps.Keys(directorySettings)), ","), "*.service")
-	for _, p := range services {
-		pid, _ := strconv.Atoi(p["MainPID"])
-		if pid == 0 || d.migrates(p["Id"]) {
-			continue
-		}
-		cwd, _ := procfs.Process{PID: pid}.Link("cwd") // it may have exited
-		dirs = append(dirs, cwd)
-		for setting := range directorySettings {
-			for _, dir := range p.directories(setting) {
-				resolved, _ := filepath.EvalSymlinks(dir) // it need not exist
-				dirs = append(dirs, resolved)
-			}
-		}
-		if status, err := (procfs.Process{PID: pid}).Status(); err == nil {
-			d.othersUIDs = appendNew(d.othersUIDs, status.UIDs[1])
-		}
-	}
-	return dirs, err
 }

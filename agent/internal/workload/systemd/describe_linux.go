@@ -30,9 +30,10 @@ type description struct {
 	options    migrate.Options
 	unit       properties
 	procs      *processes
+	installed  installedUnits
 	mounts     sandbox.Mounts
-	othersUIDs []uint32 // of the main processes of other services
-	shared     []string // directories that other services use
+	othersUIDs []uint32              // of the main processes of other services
+	shared     map[string]*neighbour // directories that other services use
 
 	spec     unitSpec
 	blockers []error
@@ -82,7 +83,7 @@ func (Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Options
 	d := &description{Member: member, sandbox: s, options: o, unit: p}
 	d.spec = unitSpec{PIDFile: p["PIDFile"] != "" && command.Exists(p["PIDFile"]), Rehearse: o.Rehearse, Status: p["StatusText"]}
 	for _, step := range []func(context.Context) error{
-		d.identify, d.findTriggers, d.review, d.findStarters, d.findLayers, d.findData, d.findRunFiles, d.findFiles, d.findAccounts, d.findStore,
+		d.identify, d.findTriggers, d.review, d.findStarters, d.findLayers, d.findNeighbours, d.findData, d.findRunFiles, d.findFiles, d.findAccounts, d.findStore,
 	} {
 		if err := step(ctx); err != nil {
 			return errors.Join(append(d.blockers, err)...)
@@ -99,7 +100,10 @@ func (Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Options
 }
 
 // identify reads what the other steps need, and the values that systemd keeps for the running service.
-func (d *description) identify(context.Context) (err error) {
+func (d *description) identify(ctx context.Context) (err error) {
+	if d.installed, err = readInstalledUnits(ctx); err != nil {
+		return err
+	}
 	d.ID = d.unit["InvocationID"]
 	if d.spec.Digest, err = d.unit.digest(); err != nil {
 		return err

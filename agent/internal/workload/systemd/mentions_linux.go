@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
@@ -51,7 +52,7 @@ var comment = regexp.MustCompile(`(?m)(^|\s)(#|;|//\s).*`)
 func (s *dataSearch) configuredPaths(given []string) (paths []string, err error) {
 	files := slices.Clone(given)
 	for _, name := range s.names() {
-		for _, pattern := range []string{"/etc/%.*", "/etc/%/*", "/etc/default/%"} {
+		for _, pattern := range []string{"/etc/%.*", "/etc/%/*", "/etc/%/*.d/*", "/etc/%/*-enabled/*", "/etc/default/%"} {
 			found, _ := filepath.Glob(strings.Replace(pattern, "%", name, 1)) // a name that is no valid pattern has no files
 			files = appendNew(files, found...)
 		}
@@ -87,9 +88,38 @@ func (s *dataSearch) addConfigured(given []string) error {
 			err = errors.Join(err, s.claim(path))
 		case s.writableByUser(&st) && st.Mode&unix.S_ISVTX == 0:
 			err = errors.Join(err, s.compare(path, path, 0))
-		case slices.Contains(s.procs.uids, 0):
-			err = errors.Join(err, s.compare(path, path, s.unit.since()))
+		default:
+			err = errors.Join(err, s.addBelow(path))
 		}
+	}
+	return err
+}
+
+// addBesideScripts is for a program that keeps its data beside its code.
+func (s *dataSearch) addBesideScripts(given []string) (err error) {
+	for _, path := range given {
+		file, st, resolveErr := s.resolve(path)
+		if err = errors.Join(err, resolveErr); file != "" && !isDir(&st) && !fhs.IsCommon(filepath.Dir(file)) {
+			err = errors.Join(err, s.addBelow(filepath.Dir(file)))
+		}
+	}
+	return err
+}
+
+// addBelow searches a directory that is not the service's, such as a web application's code, for those that the
+// service writes to. Root can write anywhere, so for root only a change since the start counts.
+func (s *dataSearch) addBelow(top string) error {
+	err := s.search(top, func(dir string, st *unix.Stat_t) (bool, error) {
+		switch {
+		case s.exclusive(st.Uid):
+			return true, s.claim(dir)
+		case s.writableByUser(st) && st.Mode&unix.S_ISVTX == 0:
+			return true, s.compare(dir, dir, 0)
+		}
+		return false, nil
+	})
+	if err == nil && slices.Contains(s.procs.uids, 0) {
+		err = s.compare(top, top, s.unit.since())
 	}
 	return err
 }
@@ -105,22 +135,32 @@ func (s *dataSearch) addOwned() (err error) {
 		}
 	}
 	for _, top := range slices.DeleteFunc(tops, func(dir string) bool { return dir == "/" || !filepath.IsAbs(dir) }) {
-		err = errors.Join(err, walk(top, 3, func(path string, e fs.DirEntry) error {
-			if !e.IsDir() {
-				return nil
+		err = errors.Join(err, s.search(top, func(dir string, st *unix.Stat_t) (bool, error) {
+			if !s.exclusive(st.Uid) {
+				return false, nil
 			}
-			if m := s.mounts.At(path); m != nil && remoteType.MatchString(m.FSType) || s.covered(path) {
-				return fs.SkipDir
-			}
-			dir, st, err := s.resolve(path)
-			if dir == "" || !s.exclusive(st.Uid) || s.containsOwn(dir) {
-				return err
-			}
-			if err := s.compare(dir, dir, s.unit.since()); err != nil {
-				return err
-			}
-			return fs.SkipDir
+			return true, s.compare(dir, dir, s.unit.since())
 		}))
 	}
 	return err
+}
+
+// search offers the local directories near a top to take, outer ones first. It skips those below one that is taken.
+func (s *dataSearch) search(top string, take func(dir string, st *unix.Stat_t) (taken bool, err error)) error {
+	return walk(top, 3, func(path string, e fs.DirEntry) error {
+		if !e.IsDir() {
+			return nil
+		}
+		if m := s.mounts.At(path); m != nil && remoteType.MatchString(m.FSType) || s.covered(path) || hostSpecific.MatchString(e.Name()) {
+			return fs.SkipDir
+		}
+		dir, st, err := s.resolve(path)
+		if dir == "" || s.containsOwn(dir) {
+			return err
+		}
+		if taken, err := take(dir, &st); !taken || err != nil {
+			return err
+		}
+		return fs.SkipDir
+	})
 }

@@ -63,7 +63,7 @@ func (d *description) findRunFiles(context.Context) (err error) {
 		}
 	}
 	if d.unit["RuntimeDirectoryPreserve"] == "yes" {
-		r.Preserved = slices.DeleteFunc(d.unit.directories("RuntimeDirectory"), func(dir string) bool { return slices.Contains(d.shared, dir) })
+		r.Preserved = slices.DeleteFunc(d.unit.directories("RuntimeDirectory"), func(dir string) bool { return d.shared[dir] != nil })
 	}
 	r.UIDs = slices.DeleteFunc(slices.Clone(d.procs.uids), func(uid uint32) bool { return !d.dedicated(uid) || slices.Contains(d.othersUIDs, uid) })
 	d.spec.Run = r

@@ -4,15 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
-	"github.com/pagurus-project/pagurus/internal/procfs"
 	sd "github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -39,8 +36,10 @@ func fence(dir, unit string) error {
 
 // liftFences removes those of a service and of all its triggers.
 func liftFences(ctx context.Context, service string) error {
-	p, err := show(ctx, service)
-	for _, unit := range append(p.related("TriggeredBy"), service) {
+	p, err1 := show(ctx, service)
+	installed, err2 := readInstalledUnits(ctx)
+	err := errors.Join(err1, err2)
+	for _, unit := range append(installed.triggersOf(p), service) {
 		err = errors.Join(err, removeDropIn(fencePath(sd.RunDir, unit)), removeDropIn(fencePath(persistentDir, unit)))
 	}
 	return err
@@ -64,10 +63,7 @@ func (d *description) findStarters(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	starters, err := unloadedStarters(ctx, strings.Fields(d.unit["Names"]), names)
-	if err != nil {
-		return err
-	}
+	starters := d.installed.starters(append(strings.Fields(d.unit["Names"]), names...)...)
 	var reasons []string
 	for i, name := range names {
 		p := units[name]
@@ -193,55 +189,4 @@ func takeBoot(ctx context.Context, service string, spec *unitSpec) error {
 		}
 	}
 	return nil
-}
-
-var (
-	startingSettings = words("Wants Requires BindsTo Upholds OnFailure OnSuccess")
-	dependencyDir    = regexp.MustCompile(`^(.+)\.(wants|requires|upholds)$`)
-	instanceName     = regexp.MustCompile(`@.*\.`)
-)
-
-// unloadedStarters searches the unit files for dependencies on a unit with these names. systemd
-// knows those of the loaded units only, and unloads a unit that is not in use.
-func unloadedStarters(ctx context.Context, aliases, names []string) (starters []string, err error) {
-	dirs, err := Systemctl(ctx, "show", "--property=UnitPath", "--value")
-	if err != nil {
-		return nil, err
-	}
-	names = slices.Concat(aliases, names)
-	mentions := func(word string) bool {
-		return slices.ContainsFunc(names, func(name string) bool {
-			return name == word || strings.Contains(word, "%") && instanceName.ReplaceAllString(name, "@.") == instanceName.ReplaceAllString(word, "@.")
-		})
-	}
-	for dir := range strings.FieldsSeq(dirs) {
-		files, _ := filepath.Glob(dir + "/*.*") // the patterns are valid
-		inner, _ := filepath.Glob(dir + "/*.*/*")
-		for _, path := range append(files, inner...) {
-			unit, _, nested := strings.Cut(strings.TrimPrefix(path, dir+"/"), "/")
-			if m := dependencyDir.FindStringSubmatch(unit); m != nil {
-				if nested && !bootTargets[m[1]] && mentions(filepath.Base(path)) {
-					starters = appendNew(starters, m[1])
-				}
-				continue
-			}
-			if found, err := startsAny(path, mentions); err != nil {
-				return nil, err
-			} else if found {
-				starters = appendNew(starters, strings.TrimSuffix(unit, ".d"))
-			}
-		}
-	}
-	return starters, nil
-}
-
-// startsAny reports a unit file or drop-in with a dependency that starts a matching unit.
-func startsAny(path string, matches func(unit string) bool) (bool, error) {
-	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
-		return false, procfs.UnlessGone(err)
-	}
-	text, err := os.ReadFile(path)
-	return slices.ContainsFunc(parseSettings(string(text)), func(s setting) bool {
-		return s.section == "Unit" && startingSettings[s.key] && slices.ContainsFunc(strings.Fields(s.value), matches)
-	}), procfs.UnlessGone(err)
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-// A trigger is a socket, timer or path unit that starts the service, and is active or starts at boot.
+// A trigger is a socket, timer or path unit that starts the service, and is active or can be started by the boot or another unit.
 //
 // Sockets start on the destination before the placeholder, so that systemd passes their descriptors to it and the engine
 // can restore into them. Timers and path units start after the commit.
@@ -45,12 +45,13 @@ var (
 
 func (d *description) findTriggers(ctx context.Context) error {
 	var local []string
-	for _, name := range d.unit.related("TriggeredBy") {
+	for _, name := range d.installed.triggersOf(d.unit) {
 		p, err := show(ctx, name)
 		if err != nil {
 			return err
 		}
-		if p.stopped() && !p.enabled() && len(p.related(pullers...)) == 0 || p.unavailable() {
+		idle := p.stopped() && !p.enabled() && len(p.related(pullers...))+len(d.installed.starters(name)) == 0
+		if idle || p.unavailable() || !slices.Contains(p.related("Triggers"), d.Name) {
 			continue
 		}
 		if p["Transient"] == "yes" {

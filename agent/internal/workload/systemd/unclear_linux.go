@@ -2,7 +2,6 @@ package systemd
 
 import (
 	"cmp"
-	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -17,25 +16,25 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/internal/fhs"
-	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // A sample has the newest files of a directory that may hold a service's data, or only its program.
 // If the destination has the same files, nothing is lost by leaving the directory behind.
 type sample struct {
-	Path     string // as the service sees it
-	HostPath string
-	ID       string            // identifies the directory among hosts that share a kernel
-	Local    bool              // its file system cannot be shared
-	Files    map[string]string // fingerprints, by path below the directory
+	Path       string // as the service sees it
+	HostPath   string
+	ID         string            // identifies the directory among hosts that share a kernel
+	SharedWith *neighbour        `json:",omitempty"`
+	Local      bool              // its file system cannot be shared
+	Files      map[string]string // fingerprints, by path below the directory
 }
 
 const (
-	maxSampled     = 200
+	minSampled     = 200
+	maxSampled     = 5000    // of the files written since the service started
 	maxSearched    = 100_000 // entries
 	sampledHead    = 64 << 10
 	anyDepth       = 64
@@ -88,13 +87,17 @@ func (s *dataSearch) compare(dir, part string, since int64) (err error) {
 	}
 	at := slices.IndexFunc(s.spec.Unclear, func(u sample) bool { return u.Path == dir })
 	if at < 0 {
-		at, s.spec.Unclear = len(s.spec.Unclear), append(s.spec.Unclear, sample{Path: dir, HostPath: cmp.Or(s.unit.binds()[dir], dir), Files: make(map[string]string)})
+		at, s.spec.Unclear = len(s.spec.Unclear), append(s.spec.Unclear, sample{Path: dir, HostPath: cmp.Or(s.unit.binds()[dir], dir), SharedWith: s.neighbourIn(dir), Files: make(map[string]string)})
 	}
 	u := &s.spec.Unclear[at]
 	if u.ID, u.Local, err = identifyDirectory(s.root + dir); err != nil {
 		return err
 	}
-	for _, f := range files[:min(len(files), maxSampled)] {
+	started := s.unit.since()
+	for i, f := range files {
+		if i >= maxSampled || i >= minSampled && f.modified < started {
+			break
+		}
 		if print, err := fingerprint(s.root + f.path); err == nil {
 			u.Files[strings.TrimPrefix(f.path, dir)] = print
 		} else if ignoreMissing(err) != nil {
@@ -147,41 +150,11 @@ func (u sample) check(unit string) error {
 		hint := "add " + migrate.CarryDirectoryFlag(u.Path) + " if the directory belongs to the service"
 		if u.HostPath == u.Path && fhs.IsCommon(u.Path) {
 			hint = "keep the service's data in a directory of its own, such as a StateDirectory="
+		} else if u.SharedWith != nil {
+			hint = u.SharedWith.hint()
 		}
 		return &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeLost, hint+hintAnyway,
 			"%s may keep data in %s, and %s is missing or different on the destination", unit, u.Path, u.Path+path)}
 	}
 	return nil
-}
-
-// findFiles lists the programs and configuration files that a later start, reload or stop needs. Those that are open migrate.
-func (d *description) findFiles(context.Context) error {
-	paths := d.unit.namedPaths()
-	for _, setting := range []string{"ExecCondition", "ExecStartPre", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"} {
-		for line := range strings.Lines(d.unit[setting]) {
-			if m := execPath.FindStringSubmatch(line); m != nil && strings.Contains(line, "ignore_errors=no") {
-				paths = appendNew(paths, m[1])
-			}
-		}
-	}
-	program, err := procfs.Process{PID: d.PID}.Link("exe")
-	for _, path := range paths {
-		resolved, _ := filepath.EvalSymlinks(path) // one that the source lacks is not needed
-		info, statErr := os.Stat(resolved)
-		skipped := slices.Concat([]string{"/proc", "/sys", "/run", "/tmp", "/var/tmp", "/var/log", "/dev"}, d.Carried, d.options.CarryDirectories)
-		compared := slices.ContainsFunc(d.spec.Unclear, func(u sample) bool { return u.Files[strings.TrimPrefix(resolved, u.Path)] != "" })
-		if statErr == nil && info.Mode().IsRegular() && !within(skipped, resolved) && !d.procs.open[resolved] && resolved != program && !compared && !d.options.AllowDegraded {
-			d.spec.Files = append(d.spec.Files, path)
-		}
-	}
-	return err
-}
-
-func checkFiles(unit string, paths []string) error {
-	missing := slices.DeleteFunc(slices.Clone(paths), command.Exists)
-	if len(missing) == 0 {
-		return nil
-	}
-	return &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeFileMissing, "install them there"+hintAnyway,
-		"the commands of %s need files that the destination lacks: %s", unit, migrate.Clip(strings.Join(missing, ", "), 300))}
 }

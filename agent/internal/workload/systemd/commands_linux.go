@@ -1,0 +1,54 @@
+package systemd
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// findFiles lists the programs and configuration files that a later start, reload or stop needs. Those that are open migrate.
+func (d *description) findFiles(context.Context) error {
+	paths := slices.DeleteFunc(d.unit.namedPaths(), func(path string) bool { return path == d.unit["PIDFile"] })
+	for line := range strings.Lines(d.unit["EnvironmentFiles"]) {
+		path, _, _ := strings.Cut(line, " (ignore_errors=")
+		paths = appendNew(paths, path)
+	}
+	for _, setting := range []string{"ExecCondition", "ExecStartPre", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"} {
+		for line := range strings.Lines(d.unit[setting]) {
+			if m := execPath.FindStringSubmatch(line); m != nil && strings.Contains(line, "ignore_errors=no") {
+				paths = appendNew(paths, m[1])
+			}
+		}
+	}
+	program, err := procfs.Process{PID: d.PID}.Link("exe")
+	for _, path := range paths {
+		resolved, _ := filepath.EvalSymlinks(path) // one that the source lacks is not needed
+		info, statErr := os.Stat(resolved)
+		if statErr == nil && info.Mode().IsRegular() && sandbox.Below("/etc", resolved) && info.ModTime().UnixNano() >= d.unit.since()+int64(time.Second) {
+			d.Warn(migrate.CodeLost, "make sure that the destination has the change", "%s has changed since %s started, and configuration does not migrate", path, d.Name)
+		}
+		skipped := slices.Concat([]string{"/proc", "/sys", "/run", "/tmp", "/var/tmp", "/var/log", "/dev"}, d.Carried, d.options.CarryDirectories)
+		compared := slices.ContainsFunc(d.spec.Unclear, func(u sample) bool { return u.Files[strings.TrimPrefix(resolved, u.Path)] != "" })
+		if statErr == nil && info.Mode().IsRegular() && !within(skipped, resolved) && !d.procs.open[resolved] && resolved != program && !compared && !d.options.AllowDegraded {
+			d.spec.Files = append(d.spec.Files, path)
+		}
+	}
+	return err
+}
+
+func checkFiles(unit string, paths []string) error {
+	missing := slices.DeleteFunc(slices.Clone(paths), command.Exists)
+	if len(missing) == 0 {
+		return nil
+	}
+	return &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeFileMissing, "install them there"+hintAnyway,
+		"the commands of %s need files that the destination lacks: %s", unit, migrate.Clip(strings.Join(missing, ", "), 300))}
+}

@@ -1,0 +1,65 @@
+package systemd
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// A neighbour is a running service that stays on the source.
+type neighbour struct {
+	Unit string
+	PID  int
+}
+
+func (n *neighbour) hint() string {
+	return fmt.Sprintf("%s uses the directory too: add --with %d to migrate both, or stop it", n.Unit, n.PID)
+}
+
+// findNeighbours notes their users, and the directories that they declare or work in.
+func (d *description) findNeighbours(ctx context.Context) error {
+	services, err := showMatching(ctx, "MainPID,"+strings.Join(slices.Sorted(maps.Keys(directorySettings)), ","), "*.service")
+	d.shared = make(map[string]*neighbour)
+	for _, p := range services {
+		pid, _ := strconv.Atoi(p["MainPID"])
+		if pid == 0 || d.migrates(p["Id"]) {
+			continue
+		}
+		n := &neighbour{p["Id"], pid}
+		cwd, _ := procfs.Process{PID: pid}.Link("cwd") // it may have exited
+		d.shared[cwd] = n
+		for setting := range directorySettings {
+			for _, dir := range p.directories(setting) {
+				resolved, _ := filepath.EvalSymlinks(dir) // it need not exist
+				d.shared[resolved] = n
+			}
+		}
+		if status, err := (procfs.Process{PID: pid}).Status(); err == nil {
+			d.othersUIDs = appendNew(d.othersUIDs, status.UIDs[1])
+		}
+	}
+	for _, dir := range d.options.CarryDirectories {
+		if n := d.neighbourIn(dir); n != nil {
+			d.Warn(migrate.CodeLost, n.hint(), "each host will have its own copy of %s", dir)
+		}
+	}
+	return err
+}
+
+// neighbourIn returns a service that uses a directory or one below it, or nil.
+func (d *description) neighbourIn(dir string) *neighbour {
+	for _, other := range slices.Sorted(maps.Keys(d.shared)) {
+		if sandbox.Below(dir, other) {
+			return d.shared[other]
+		}
+	}
+	return nil
+}
