@@ -131,7 +131,7 @@ var layers = []layer{
 	{"agent/internal/session", agentParts("daemon", "engine", "journal", "network")}, // no implementation of the engine
 	{"agent/internal/network/...", agentParts("daemon", "journal", "network/...")},
 	{"agent/internal/inventory/survey", agentParts()},
-	{"agent/internal/inventory", agentParts("engine", "inventory/survey", "workload")},
+	{"agent/internal/inventory", agentParts("engine", "inventory/survey", "workload", "workload/command")},
 	{"agent/internal/rpc", agentParts("engine", "inventory", "network", "session")},
 	{"agent/internal/workload", agentParts("engine/...", "inventory/survey", "network/nat", "workload/...")},
 	// Only package workload imports a container manager. Container managers ask systemd about their supervisors.

@@ -20,6 +20,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/inventory/survey"
 	"github.com/pagurus-project/pagurus/agent/internal/workload"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
 	"github.com/pagurus-project/pagurus/agent/relay"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	sd "github.com/pagurus-project/pagurus/internal/systemd"
@@ -87,16 +88,17 @@ func (h *Host) Processes(ctx context.Context) (list []migrate.Process, err error
 			list = append(list, p)
 		}
 	}
+	var own []migrate.Process // hooks, managers' commands and their descendants, which a drain must not migrate
+	for _, p := range list {
+		if hook.Is(p) || command.Is(p) {
+			own = append(own, migrate.Tree(list, p.PID)...)
+		}
+	}
+	list = slices.DeleteFunc(list, func(p migrate.Process) bool { return slices.Contains(own, p) })
 	if err := h.Workloads.Label(ctx, list); err != nil {
 		return nil, err
 	}
-	var hooks []migrate.Process // and their descendants, which a drain must not migrate
-	for _, p := range list {
-		if hook.Is(p) {
-			hooks = append(hooks, migrate.Tree(list, p.PID)...)
-		}
-	}
-	return survey.Classify(slices.DeleteFunc(list, func(p migrate.Process) bool { return slices.Contains(hooks, p) }))
+	return survey.Classify(list)
 }
 
 // Survey answers a drain's questions about the listed processes.

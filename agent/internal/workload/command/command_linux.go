@@ -21,7 +21,9 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/internal/osthread"
+	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/internal/wait"
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // SearchPath is where programs are looked up. Tests replace it.
@@ -44,9 +46,21 @@ func New(ctx context.Context, program string, args ...string) (*exec.Cmd, error)
 		return nil, err
 	}
 	cmd := exec.CommandContext(ctx, path, args...)
-	cmd.Env, cmd.Dir, cmd.WaitDelay = []string{"PATH=" + SearchPath, "HOME=/root"}, "/", time.Second
+	cmd.Env, cmd.Dir, cmd.WaitDelay = []string{"PATH=" + SearchPath, "HOME=/root", mark}, "/", time.Second
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: unix.SIGKILL}
 	return cmd, nil
+}
+
+// mark tells the agent's commands from its other children, which are migrated processes.
+const mark = "PAGURUS_COMMAND=1"
+
+// Is reports whether a process is a command of this agent.
+func Is(p migrate.Process) bool {
+	if p.PPID != os.Getpid() {
+		return false
+	}
+	environment, _ := procfs.Process{PID: p.PID}.Read("environ") // it may have exited
+	return slices.Contains(strings.Split(string(environment), "\x00"), mark)
 }
 
 // Output runs a command and returns its standard output.
