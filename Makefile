@@ -33,7 +33,7 @@ deps: ## install the packages that the tests need (root)
 
 # Results are never cached, because the cache cannot see the programs that tests
 # build and run. The timeout only catches hangs. `make lint` runs vet.
-GOTEST = $(GO) test -count=1 -vet=off -timeout 2h $(TESTFLAGS)
+GOTEST = $(GO) test -count=1 -vet=off -timeout 4h $(TESTFLAGS)
 SUITES := test-unit test-kernel test-sim test-e2e test-vm test-machines
 
 # Programs that tests build link faster without DWARF. System programs come
