@@ -74,6 +74,9 @@ func (m *Image) Renumbered(n Numbering) *Image {
 		changeEach(&m.PosixQueues, func(q *PosixQueue) {
 			q.Notifies = changed(q.Notifies, func(to *Notification) { n.set(&to.PID) })
 		})
+		if m.Workload.Unit() {
+			m.Workload = changed(m.Workload, func(w *Workload) { changeEach(&w.With, func(c *Companion) { n.set(&c.PID) }) })
+		}
 	})
 }
 
