@@ -28,6 +28,15 @@ func TestServiceData(t *testing.T) {
 			s.want(to, "systemctl reload notes; wc -l </var/lib/notes/all/file", fmt.Sprint(i+2))
 		}
 	})
+	s.run("differing state", func(s site) {
+		s.install("tally.service\n[Service]\nStateDirectory=tally\n" + sleeps)
+		s.sh("host-a", "systemctl start tally; echo source >/var/lib/tally/file")
+		s.sh("host-b", "mkdir /var/lib/tally; echo destination >/var/lib/tally/file")
+		s.refused("--unit tally", migrate.CodeFileDiffers, "/var/lib/tally/file")
+		s.want("host-b", "cat /var/lib/tally/file", "destination")
+		s.move("host-b", "--unit tally --carry-files=overwrite")
+		s.want("host-b", "cat /var/lib/tally/file", "source")
+	})
 	s.run("unclear owner", func(s site) {
 		s.install("app.service\n[Service]\nWorkingDirectory=/opt/app\n" + sleeps)
 		s.onBoth("mkdir -p /opt/app; mount -t tmpfs none /opt/app; echo code >/opt/app/main; echo $$ >/opt/app/app.log")
