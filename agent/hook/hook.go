@@ -87,11 +87,7 @@ func find(dir, program string) (string, error) {
 
 // Is reports whether a process is a program that Run runs.
 func Is(p migrate.Process) bool {
-	if p.PPID != os.Getpid() {
-		return false
-	}
-	environment, _ := procfs.Process{PID: p.PID}.Read("environ")
-	return bytes.Contains(environment, []byte(mark+"\x00"))
+	return p.PPID == os.Getpid() && procfs.Process{PID: p.PID}.HasVariable(mark)
 }
 
 // A tail is the end of what was written to it.

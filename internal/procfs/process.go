@@ -176,6 +176,13 @@ func (p Process) FDInfo(fd int) (FDInfo, error) {
 	return read(p, "fdinfo/"+strconv.Itoa(fd), ParseFDInfo)
 }
 
+// HasVariable reports whether the process started with an environment entry, given as NAME=VALUE.
+// It is false if the process has exited.
+func (p Process) HasVariable(entry string) bool {
+	environment, _ := p.Read("environ")
+	return slices.Contains(strings.Split(string(environment), "\x00"), entry)
+}
+
 // Number reads a file that holds one number, in base 10 or as base says.
 func (p Process) Number(name string, base int) (int64, error) {
 	return read(p, name, func(data []byte) (int64, error) {

@@ -56,11 +56,7 @@ const mark = "PAGURUS_COMMAND=1"
 
 // Is reports whether a process is a command of this agent.
 func Is(p migrate.Process) bool {
-	if p.PPID != os.Getpid() {
-		return false
-	}
-	environment, _ := procfs.Process{PID: p.PID}.Read("environ") // it may have exited
-	return slices.Contains(strings.Split(string(environment), "\x00"), mark)
+	return p.PPID == os.Getpid() && procfs.Process{PID: p.PID}.HasVariable(mark)
 }
 
 // Output runs a command and returns its standard output.

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -123,17 +122,12 @@ func (d *description) identify(ctx context.Context) (err error) {
 
 // journalStreams identifies the standard streams of a process that lead to the journal.
 func journalStreams(pid int) (ids [][2]uint64, err error) {
-	table, err := procfs.Process{PID: pid}.OpenTable()
-	if err != nil {
-		return nil, err
-	}
-	defer unix.Close(table)
 	for _, stream := range []int{unix.Stdout, unix.Stderr} {
-		fd, err := unix.PidfdGetfd(table, stream, 0)
+		fd, err := procfs.Process{PID: pid}.Duplicate(stream)
 		if errors.Is(err, unix.EBADF) { // it is closed
 			continue
 		} else if err != nil {
-			return nil, os.NewSyscallError("pidfd_getfd", err)
+			return nil, err
 		}
 		var st unix.Stat_t
 		peer, _ := unix.Getpeername(fd) // fails unless it is a connected socket
