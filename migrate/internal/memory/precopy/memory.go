@@ -46,9 +46,10 @@ type Memory struct {
 // A process is the transfer state of one address space.
 type process struct {
 	*tracee.Process
+	tracker dirty.Kind
 	found   found // by the tracker, in this round
 	guards  addrset.Set
-	unasked addrset.Set        // sent in the last round although the tracker did not report them
+	unasked addrset.Set        // sent although the tracker may never have seen them
 	sent    pageserver.PageSet // all pages that the destination may hold
 
 	pending pageserver.PageSet // of sent, those that rounds have left out (backlog.go)
@@ -72,7 +73,7 @@ func (m *Memory) processes(tree tracee.Tree) []*process {
 	all := make([]*process, len(tree))
 	for i, p := range tree {
 		if m.known[p] == nil {
-			m.known[p] = &process{Process: p, sent: make(pageserver.PageSet), pending: make(pageserver.PageSet), deltas: m.Deltas}
+			m.known[p] = &process{Process: p, tracker: m.config.Tracker, sent: make(pageserver.PageSet), pending: make(pageserver.PageSet), deltas: m.Deltas}
 		}
 		all[i] = m.known[p]
 	}

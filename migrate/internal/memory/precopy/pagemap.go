@@ -23,6 +23,11 @@ const (
 	entryBytes = 8
 )
 
+// isWritten reports a page that was written since the last scan of a tracker.
+func isWritten(entry uint64, tracker dirty.Kind) bool {
+	return tracker == dirty.KindAsync && entry&entryProtected == 0 || tracker == dirty.KindSoftDirty && entry&entrySoftDirty != 0
+}
+
 // entries are those of adjacent pages.
 type entries []byte
 
@@ -103,8 +108,7 @@ func (p *process) common(other *process, where addrset.Set, tracker dirty.Kind) 
 			for i := range pages {
 				entry := read[1].at(i)
 				frame := entry & (kind | entryFrame)
-				written := tracker == dirty.KindAsync && entry&entryProtected == 0 || tracker == dirty.KindSoftDirty && entry&entrySoftDirty != 0
-				if entry&kind == entryPresent && frame != entryPresent && !dirty.IsZeros(entry) && !written &&
+				if entry&kind == entryPresent && frame != entryPresent && !dirty.IsZeros(entry) && !isWritten(entry, tracker) &&
 					read[0].at(i)&(kind|entryFrame) == frame && read[2].at(i)&(kind|entryFrame) == frame {
 					found = found.AppendPage(r.Start)
 				}

@@ -172,12 +172,14 @@ func (p *process) survey(s *Survey, state *image.ProcessState, written []stores)
 			written[old.Object].anywhere = true
 		}
 	}
-	// No tracker tells of the end of a page that it has never seen. Once more is enough: it has looked again since.
 	told := addrset.Union(content)
 	if len(p.unasked) > 0 {
-		content = append(content, p.unasked.Within(private(state.Mappings)).Without(addrset.Union(void, guards, change.Unmap))...)
+		there, vanished, err := p.followUnasked(state.Mappings, addrset.Union(told, void, guards, change.Unmap))
+		if err != nil {
+			return err
+		}
+		content, gone = append(content, there...), append(gone, vanished...)
 	}
-	p.unasked = nil
 	for _, piece := range change.Map {
 		mapping := mem.At(piece.Start)
 		for _, part := range (addrset.Set{piece.AddressRange}).Without(mapping.Fresh) {
@@ -200,6 +202,25 @@ func (p *process) survey(s *Survey, state *image.ProcessState, written []stores)
 	}
 	p.settle(s, state, addrset.Union(content), addrset.Union(void), addrset.Union(gone), addrset.Union(guards))
 	return nil
+}
+
+// followUnasked checks the pages that were sent without the tracker's knowledge, because a tracker reports the removal
+// only of pages that it has seen. A page that is missing now must be dropped, not read again: the read could
+// catch another short-lived page. One that was written since the scan may still be unknown to the tracker.
+func (p *process) followUnasked(mappings []image.Mapping, settled addrset.Set) (there, vanished addrset.Set, err error) {
+	open := p.unasked.Within(private(mappings)).Without(settled)
+	for i := range mappings {
+		for _, part := range open.Within(addrset.Set{mappings[i].AddressRange}) {
+			found, err := p.populated(&mappings[i], part)
+			if err != nil {
+				return nil, nil, err
+			}
+			there = append(there, found...)
+		}
+	}
+	there = addrset.Union(there)
+	p.unasked, err = p.pages(there, func(entry uint64) bool { return isWritten(entry, p.tracker) })
+	return there, open.Without(there), err
 }
 
 // settle turns what was found into runs, and keeps account of what the

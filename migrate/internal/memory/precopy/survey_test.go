@@ -13,8 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
-// TestUnasked handles a mapping has grown, and a page of the new part is written just after the tracker has looked, and is given up before it
-// looks again. The destination does not keep it.
+// A page in the new part of a mapping exists only between scans, so the tracker never reports it. The destination must not keep it.
 func TestUnasked(t *testing.T) {
 	memory, err := unix.Mmap(-1, 0, 2*image.PageSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
 	if err != nil {
@@ -26,34 +25,36 @@ func TestUnasked(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer self.Close()
-	p := New(Config{}).processes(tracee.Tree{self})[0]
+	p := New(Config{Tracker: dirty.KindAsync}).processes(tracee.Tree{self})[0] // nothing is protected, so every page counts as written
 	start := uint64(uintptr(unsafe.Pointer(&memory[0])))
-	mentioned := func(pages uint64) (n uint64) {
+	for i, round := range []struct {
+		pages         uint64
+		exists        bool
+		sent, dropped bool
+	}{
+		{pages: 1},
+		{pages: 2, exists: true, sent: true},
+		{pages: 2, exists: true, sent: true}, // it has vanished and come back
+		{pages: 2, dropped: true},
+		{pages: 2},
+	} {
+		if err := unix.Madvise(memory, unix.MADV_DONTNEED); err != nil {
+			t.Fatal(err)
+		}
+		if round.exists {
+			memory[image.PageSize] = 1
+		}
 		state := &image.ProcessState{Space: 1, Mappings: []image.Mapping{
-			{AddressRange: image.AddressRange{Start: start, End: start + pages*image.PageSize}, Backing: image.BackingAnonymous},
+			{AddressRange: image.AddressRange{Start: start, End: start + round.pages*image.PageSize}, Backing: image.BackingAnonymous},
 		}}
 		p.found = found{state: state, places: []int{0}, changes: make([]dirty.Changes, 1)}
 		var s Survey
 		if err := p.survey(&s, state, nil); err != nil {
 			t.Fatal(err)
 		}
-		for _, r := range append(s.Runs, s.Drops...) {
-			if uint64(r.First)+r.Pages == start/image.PageSize+2 {
-				n++
-			}
+		if sent, dropped := len(s.Runs) > 0, len(s.Drops) > 0; sent != round.sent || dropped != round.dropped {
+			t.Errorf("round %d sends %v and drops %v, want %+v", i, s.Runs, s.Drops, round)
 		}
-		return n
-	}
-	mentioned(1)
-	memory[image.PageSize] = 1
-	if mentioned(2) != 1 {
-		t.Fatal("it is not sent")
-	}
-	if err := unix.Madvise(memory, unix.MADV_DONTNEED); err != nil {
-		t.Fatal(err)
-	}
-	if first, second := mentioned(2), mentioned(2); first != 1 || second != 0 {
-		t.Errorf("it is mentioned %d times in the next round, and %d in the one after", first, second)
 	}
 }
 
