@@ -20,6 +20,9 @@ var kindsProgram = filepath.Join(vm.BuiltDir, "kinds")
 // kindRow matches a row of the table that the program prints: a kind's name and file.
 var kindRow = regexp.MustCompile("(?m)\\| `(\\w+)` \\| (\\S+) \\|$")
 
+// unavailableWith is the tree that confirms which programs the kernel cannot run. Alone they would leave nothing to migrate.
+const unavailableWith = "files.c"
+
 // kindCases covers every program of e2e/testdata/kinds that starts on one host. The programs of a file migrate as one tree,
 // and each special case is tried alone.
 func kindCases(born string) (cases []testCase, err error) {
@@ -32,6 +35,9 @@ func kindCases(born string) (cases []testCase, err error) {
 		name, file := row[1], row[2]
 		group, test := specialCase(born, name, file)
 		if test == nil {
+			if slices.Contains(unavailable[born], name) {
+				file = unavailableWith
+			}
 			trees[file] = append(trees[file], name)
 			continue
 		}
