@@ -80,10 +80,9 @@ func firewalls(chains []*nftables.Chain, tcp, udp []string) (found []Firewall) {
 		return perProtocol(tool, tool+" -I INPUT -p %s -m multiport --dports %s -j ACCEPT")
 	}
 	ufw := perProtocol("ufw", "ufw allow %[2]s/%[1]s")
-	firewalld := Firewall{Tool: "firewalld", Commands: []string{
-		"firewall-cmd --permanent --add-port=" + strings.Join(tcp, "/tcp --add-port=") + "/tcp --add-port=" + strings.Join(udp, "/udp --add-port=") + "/udp",
-		"firewall-cmd --reload",
-	}}
+	// A reload would also remove the rules that Podman has added for its running containers.
+	ports := "--add-port=" + strings.Join(tcp, "/tcp --add-port=") + "/tcp --add-port=" + strings.Join(udp, "/udp --add-port=") + "/udp"
+	firewalld := Firewall{Tool: "firewalld", Commands: []string{"firewall-cmd --permanent " + ports, "firewall-cmd " + ports}}
 	hasUFW := slices.ContainsFunc(chains, func(c *nftables.Chain) bool { return c.Name == "ufw-user-input" })
 	for _, c := range chains {
 		var f Firewall

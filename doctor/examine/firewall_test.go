@@ -1,6 +1,7 @@
 package examine
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/google/nftables"
@@ -20,5 +21,13 @@ func TestFirewallCommands(t *testing.T) {
 		if got := firewalls(chains, []string{"1", "2"}, []string{"2"}); len(got) != 1 || !got[0].Detected || got[0].Commands[0] != want {
 			t.Errorf("got %v, want %q", got, want)
 		}
+	}
+}
+
+func TestFirewalldIsNotReloaded(t *testing.T) {
+	got := firewalls(nil, []string{"1"}, []string{"2"})
+	want := []string{"firewall-cmd --permanent --add-port=1/tcp --add-port=2/udp", "firewall-cmd --add-port=1/tcp --add-port=2/udp"}
+	if !slices.ContainsFunc(got, func(f Firewall) bool { return slices.Equal(f.Commands, want) }) {
+		t.Errorf("got %v, want %q", got, want)
 	}
 }
