@@ -388,6 +388,7 @@ func TestContainerDocker(t *testing.T) {
 	s := containerLab(t, "docker", redisProgram)
 	s.run("managed", staysManaged)
 	s.run("redis", redisNetworks)
+	s.run("outgoing", outgoingConnection)
 	s.run("bind", bindMounts)
 	s.run("paused", pausedContainer)
 	s.run("hint", innerProcessHint)
@@ -412,6 +413,7 @@ func TestContainerPodman(t *testing.T) {
 	s := containerLab(t, "podman", redisProgram)
 	s.run("managed", staysManaged)
 	s.run("redis", redisNetworks)
+	s.run("outgoing", outgoingConnection)
 	s.run("refusals", func(s site) {
 		defer s.sh("host-a", "/run/rt rm -f -t 0 -a")
 		s.refused("--container absent", migrate.CodeNoSuchProcess, "is not running on host-a")

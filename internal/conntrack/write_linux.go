@@ -26,6 +26,24 @@ func AddClosed(entries []Entry) error {
 	return create(entries, state{tcp: nl.TCP_CONNTRACK_TIME_WAIT, tcpSeconds: sysctl("tcp_timeout_time_wait", 120)}, false)
 }
 
+// Loosen turns off the window checks of existing TCP entries. The host then still translates a
+// segment that acknowledges data which another host has sent, instead of answering it with a reset.
+func Loosen(entries []Entry) error {
+	var r requests
+	for i := range entries {
+		if e := &entries[i]; !e.UDP {
+			r.add(e, ipctnlMsgCtNew, 0, func(a *netlink.AttributeEncoder) {
+				e.sent().encode(a, nl.CTA_TUPLE_ORIG, e.protocol())
+				encodeTCP(a, func(a *netlink.AttributeEncoder) { encodeTCPFlags(a, ipCtTCPFlagBeLiberal) })
+			})
+		}
+	}
+	if _, err := r.send(); err != nil {
+		return fmt.Errorf("updating conntrack entries: %w", err)
+	}
+	return nil
+}
+
 // Delete removes the entries of these sockets, where they exist.
 func Delete(sockets []Entry) error {
 	var r requests
@@ -103,15 +121,21 @@ func (r *requests) create(e *Entry, s state) {
 			return
 		}
 		a.Uint32(nl.CTA_TIMEOUT, s.tcpSeconds)
-		nfnetlink.Nest(a, nl.CTA_PROTOINFO, func(a *netlink.AttributeEncoder) {
-			nfnetlink.Nest(a, nl.CTA_PROTOINFO_TCP, func(a *netlink.AttributeEncoder) {
-				const flags = ipCtTCPFlagSackPerm | ipCtTCPFlagBeLiberal
-				a.Uint8(nl.CTA_PROTOINFO_TCP_STATE, s.tcp)
-				a.Bytes(nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, []byte{flags, flags}) // value and mask
-				a.Bytes(nl.CTA_PROTOINFO_TCP_FLAGS_REPLY, []byte{flags, flags})
-			})
+		encodeTCP(a, func(a *netlink.AttributeEncoder) {
+			a.Uint8(nl.CTA_PROTOINFO_TCP_STATE, s.tcp)
+			encodeTCPFlags(a, ipCtTCPFlagSackPerm|ipCtTCPFlagBeLiberal)
 		})
 	})
+}
+
+func encodeTCP(a *netlink.AttributeEncoder, attributes func(*netlink.AttributeEncoder)) {
+	nfnetlink.Nest(a, nl.CTA_PROTOINFO, func(a *netlink.AttributeEncoder) { nfnetlink.Nest(a, nl.CTA_PROTOINFO_TCP, attributes) })
+}
+
+// encodeTCPFlags sets flags in both directions.
+func encodeTCPFlags(a *netlink.AttributeEncoder, flags byte) {
+	a.Bytes(nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, []byte{flags, flags}) // value and mask
+	a.Bytes(nl.CTA_PROTOINFO_TCP_FLAGS_REPLY, []byte{flags, flags})
 }
 
 func (t tuple) encode(a *netlink.AttributeEncoder, kind uint16, protocol uint8) {

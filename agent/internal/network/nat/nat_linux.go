@@ -80,7 +80,11 @@ func Warnings(m *image.Image) []migrate.Finding {
 }
 
 // PlanForward chooses the path to a destination with the addresses there.
+// Replies to the destination's first segments can reach this host before it forwards them, so it loosens their entries.
 func (s *State) PlanForward(migration string, along []netip.Prefix, there []netip.Addr) error {
+	if err := conntrack.Loosen(s.Entries); err != nil {
+		return err
+	}
 	var flows []hostnet.Flow
 	for _, e := range s.Entries {
 		if !among(along, e.WireLocal.Addr()) {
