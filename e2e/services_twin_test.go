@@ -98,7 +98,8 @@ func (i *instance) writeOnce(s site) error {
 func (i *instance) observe(s site) string {
 	s.t.Helper()
 	s.until(i.unit+" to take a write on "+i.host, func() bool { return i.writeOnce(s) == nil })
-	s.await(i.host, i.script("systemctl is-active $unit; "+i.probe))
+	// A reload can outlast systemctl reload, and is-active accepts "reloading".
+	s.await(i.host, i.script("test $(systemctl show -P ActiveState $unit) = active; "+i.probe))
 	seen := []string{s.sh(i.host, i.script("systemctl show -p ActiveState,SubState,Result,UnitFileState,DropInPaths,ControlGroup $unit; "+i.probe))}
 	if i.count != "" {
 		s.want(i.host, i.script(i.count), fmt.Sprint(i.acknowledged.Load()))
