@@ -1,4 +1,4 @@
-// Package conntrack reads, creates and deletes the connection tracking entries of
+// Package conntrack reads, creates, updates and deletes the connection tracking entries of
 // local sockets, including their NAT bindings.
 //
 // Entries are created as established and assured, with window checks off: netlink

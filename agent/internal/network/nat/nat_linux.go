@@ -82,17 +82,18 @@ func Warnings(m *image.Image) []migrate.Finding {
 // PlanForward chooses the path to a destination with the addresses there.
 // Replies to the destination's first segments can reach this host before it forwards them, so it loosens their entries.
 func (s *State) PlanForward(migration string, along []netip.Prefix, there []netip.Addr) error {
-	if err := conntrack.Loosen(s.Entries); err != nil {
-		return err
-	}
+	var staying []conntrack.Entry
 	var flows []hostnet.Flow
 	for _, e := range s.Entries {
 		if !among(along, e.WireLocal.Addr()) {
-			flows = append(flows, wireOf(e))
+			staying, flows = append(staying, e), append(flows, wireOf(e))
 		}
 	}
 	if len(flows) == 0 {
 		return nil
+	}
+	if err := conntrack.Loosen(staying); err != nil {
+		return err
 	}
 	to, err := hostnet.Path(flows, there)
 	if err == nil && to.Device == tunnel.Device {
