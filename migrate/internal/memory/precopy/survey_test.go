@@ -27,6 +27,12 @@ func TestUnasked(t *testing.T) {
 	defer self.Close()
 	p := New(Config{Tracker: dirty.KindAsync}).processes(tracee.Tree{self})[0] // nothing is protected, so every page counts as written
 	start := uint64(uintptr(unsafe.Pointer(&memory[0])))
+	isSecondPage := func(runs []pageserver.Run) bool {
+		if len(runs) > 0 && (len(runs) != 1 || uint64(runs[0].First) != start/image.PageSize+1 || runs[0].Pages != 1) {
+			t.Errorf("%v is not the second page", runs)
+		}
+		return len(runs) > 0
+	}
 	for i, round := range []struct {
 		pages         uint64
 		exists        bool
@@ -52,7 +58,7 @@ func TestUnasked(t *testing.T) {
 		if err := p.survey(&s, state, nil); err != nil {
 			t.Fatal(err)
 		}
-		if sent, dropped := len(s.Runs) > 0, len(s.Drops) > 0; sent != round.sent || dropped != round.dropped {
+		if sent, dropped := isSecondPage(s.Runs), isSecondPage(s.Drops); sent != round.sent || dropped != round.dropped {
 			t.Errorf("round %d sends %v and drops %v, want %+v", i, s.Runs, s.Drops, round)
 		}
 	}
