@@ -118,6 +118,7 @@ type Options struct {
 	WithAddresses []netip.Addr `json:"with_addresses,omitempty"`
 	// Workloads are patterns of names such as container/web-* and unit/redis-server.service; at most 100. The main
 	// process of a matching unit migrates as that unit. A drain or the balancer takes only the workloads that match.
+	// A pattern such as project/shop or pod/web matches the containers of that group, which then migrate together.
 	Workloads []string `json:"workloads,omitempty"`
 	// TransferBoot disables an enabled unit on the source and enables it on the destination.
 	TransferBoot bool `json:"transfer_boot,omitempty"`

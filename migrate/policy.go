@@ -105,7 +105,7 @@ func (m Match) Find(tree []Process, host Labels) (Process, bool) {
 		return Process{}, false
 	}
 	for _, p := range tree {
-		if len(m.Workloads) > 0 && !MatchesWorkload(m.Workloads, p.Workload) {
+		if len(m.Workloads) > 0 && !p.Matches(m.Workloads) {
 			continue
 		}
 		if command.MatchString(p.Command) && (len(m.Users) == 0 || slices.Contains(m.Users, uint32(p.UID))) {
@@ -131,7 +131,7 @@ func Restartable(root Process, host Labels, policies []Policy) bool {
 // PolicyCommand returns the command that sets a policy for the tree with this root. The policy's name begins with prefix.
 func PolicyCommand(prefix string, root Process, rules string) string {
 	name, selector := Program(root.Command), "--command "+ShellQuote("^"+regexp.QuoteMeta(root.Command)+"$")
-	if workload := cmp.Or(root.Workload, root.PartOf); validateWorkloads(workload) == nil {
+	if workload := root.Owner(); validateWorkloads(workload) == nil {
 		_, name, _ = strings.Cut(strings.TrimSuffix(workload, ".service"), "/")
 		selector = WorkloadFlag(workload)
 	} else {

@@ -61,6 +61,7 @@ func Roots(all []Process) []Process {
 
 // Workloads groups one host's processes into the trees that a drain handles, each with its root first. It leaves out those
 // with an ignored [Role], and the monitors of containers. All processes of a container or unit form one tree, whose root is the main process if it has one.
+// The trees of the containers of a project or pod follow each other in one.
 func Workloads(all []Process) (trees [][]Process) {
 	monitors := make(map[int]bool)
 	for _, p := range all {
@@ -84,5 +85,13 @@ func Workloads(all []Process) (trees [][]Process) {
 			trees[i] = append(trees[i], tree...)
 		}
 	}
-	return trees
+	var joined [][]Process
+	for _, tree := range trees {
+		if i := slices.IndexFunc(joined, func(first []Process) bool { return IsGroup(tree[0].Group) && first[0].Group == tree[0].Group }); i >= 0 {
+			joined[i] = append(joined[i], tree...)
+		} else {
+			joined = append(joined, tree)
+		}
+	}
+	return joined
 }

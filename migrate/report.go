@@ -113,6 +113,8 @@ type Process struct {
 	Migration     string `json:"migration,omitempty"` // the one it is in
 	// Workload names the container or unit whose main process it is, such as container/web or unit/nginx.service.
 	Workload string `json:"workload,omitempty"`
+	// Group names the group of the container whose init it is, such as project/shop or pod/web.
+	Group string `json:"group,omitempty"`
 	// PartOf names the container or unit that it runs in, whether or not it is the main process.
 	PartOf string `json:"part_of,omitempty"`
 	// Role is empty for an ordinary process.

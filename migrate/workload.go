@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"path"
@@ -12,6 +13,13 @@ import (
 const (
 	ContainerPrefix = "container/"
 	UnitPrefix      = "unit/"
+)
+
+// A group is a set of containers that migrate together. Its name is one of these prefixes, followed by the name of the Compose
+// project or Podman pod. The group of a container that a systemd service runs, as Quadlet does, has the name of that unit.
+const (
+	ProjectPrefix = "project/"
+	PodPrefix     = "pod/"
 )
 
 // UserUnitPrefix begins [Process.PartOf] for a service of a user's own systemd instance, which cannot migrate as a unit.
@@ -39,8 +47,8 @@ func validateWorkloads(patterns ...string) error {
 	}
 	for _, p := range patterns {
 		kind, name, _ := strings.Cut(p, "/")
-		if _, err := path.Match(p, ""); err != nil || name == "" || len(name) > 255 || kind+"/" != ContainerPrefix && kind+"/" != UnitPrefix {
-			errs = append(errs, fmt.Errorf("invalid workload %.70q: must be container/NAME or unit/NAME.service, where NAME may contain * and ?", p))
+		if _, err := path.Match(p, ""); err != nil || name == "" || len(name) > 255 || !slices.Contains([]string{ContainerPrefix, UnitPrefix, ProjectPrefix, PodPrefix}, kind+"/") {
+			errs = append(errs, fmt.Errorf("invalid workload %.70q: must be container/NAME, project/NAME, pod/NAME or unit/NAME.service, where NAME may contain * and ?", p))
 		}
 	}
 	return errors.Join(errs...)
@@ -49,7 +57,20 @@ func validateWorkloads(patterns ...string) error {
 // IsContainer reports whether the process is the init of a container.
 func (p Process) IsContainer() bool { return strings.HasPrefix(p.Workload, ContainerPrefix) }
 
-// WorkloadFlag returns the flag that selects a container or unit, quoted for a shell.
+// Matches reports whether one of the patterns matches the process's workload or its group.
+func (p Process) Matches(patterns []string) bool {
+	return MatchesWorkload(patterns, p.Workload) || MatchesWorkload(patterns, p.Group)
+}
+
+// Owner returns the name of the group, container or unit that the process leads or is part of, or "".
+func (p Process) Owner() string { return cmp.Or(p.Group, p.Workload, p.PartOf) }
+
+// IsGroup reports the name of a project or pod.
+func IsGroup(name string) bool {
+	return strings.HasPrefix(name, ProjectPrefix) || strings.HasPrefix(name, PodPrefix)
+}
+
+// WorkloadFlag returns the flag that selects a container, group or unit, quoted for a shell.
 func WorkloadFlag(workload string) string {
 	kind, name, _ := strings.Cut(workload, "/")
 	return "--" + kind + " " + ShellQuote(name)
@@ -74,13 +95,26 @@ func Excluded(tree []Process, host Labels, o Options, policies []Policy) string 
 	default:
 		return ""
 	}
-	if MatchesWorkload(o.Workloads, tree[0].Workload) {
+	optedIn := func(part []Process) bool {
+		return part[0].Matches(o.Workloads) || slices.ContainsFunc(policies, func(policy Policy) bool {
+			_, matches := policy.Match.Find(part, host)
+			return matches && policy.Automatic
+		})
+	}
+	if !slices.ContainsFunc(Members(tree), func(part []Process) bool { return !optedIn(part) }) {
 		return ""
 	}
-	for _, policy := range policies {
-		if _, matches := policy.Match.Find(tree, host); matches && policy.Automatic {
-			return ""
+	name := tree[0].Owner()
+	return fmt.Sprintf("%s is not opted in: use %s, or a policy with --automatic", strings.Replace(name, "/", " ", 1), WorkloadFlag(name))
+}
+
+// Members divides the tree of a group, as [Workloads] returns it, into those of its containers. Any other tree is its only member.
+func Members(tree []Process) (members [][]Process) {
+	start := 0
+	for i := 1; i <= len(tree); i++ {
+		if i == len(tree) || IsGroup(tree[i].Group) && tree[i].Group == tree[0].Group {
+			members, start = append(members, tree[start:i]), i
 		}
 	}
-	return fmt.Sprintf("%s is not opted in: use %s, or a policy with --automatic", strings.Replace(tree[0].Workload, "/", " ", 1), WorkloadFlag(tree[0].Workload))
+	return members
 }

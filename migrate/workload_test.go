@@ -37,7 +37,7 @@ func TestWorkloadsAreRootsThatNeedOptingIn(t *testing.T) {
 }
 
 func TestInvalidWorkloadPatterns(t *testing.T) {
-	for _, pattern := range []string{"web", "pod/web", "container/", "container/["} {
+	for _, pattern := range []string{"web", "vm/web", "container/", "container/["} {
 		if (Options{Workloads: []string{pattern}}).Validate() == nil {
 			t.Errorf("%q is accepted", pattern)
 		}

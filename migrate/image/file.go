@@ -97,6 +97,8 @@ type File struct {
 	Netlink *Netlink          `cbor:"netlink,omitempty"`
 	Raw     *raw.Socket       `cbor:"raw,omitempty"`
 	Packet  *packet.Socket    `cbor:"packet,omitempty"`
+	// PeerInGroup marks a loopback connection whose other end belongs to another container of the group.
+	PeerInGroup bool `cbor:"peer_in_group,omitempty"`
 	// Freebind: the socket is bound to an address that its host does not have, although it lacks IP_FREEBIND.
 	Freebind bool `cbor:"freebind,omitempty"`
 	// Generic are options of a unix or netlink socket that programs rarely change.
@@ -254,7 +256,8 @@ type Terminal struct {
 	Input  TerminalQueue `cbor:"input"`  // what the slave has to read
 	Output TerminalQueue `cbor:"output"` // what the master has to read
 
-	Relay *TerminalRelay `cbor:"relay,omitempty"` // instead of a master in the tree
+	Relay   *TerminalRelay `cbor:"relay,omitempty"`   // instead of a master in the tree
+	Console bool           `cbor:"console,omitempty"` // the container's manager has the master
 }
 
 // TerminalSettings are struct termios2 (include/uapi/asm-generic/termbits.h).

@@ -3,9 +3,8 @@ package image
 import (
 	"errors"
 	"net/netip"
+	"path/filepath"
 	"slices"
-
-	"github.com/pagurus-project/pagurus/tcprepair"
 )
 
 // FileInherited is a file that a workload's manager provides. Path is one of [StreamNames] or of Workload.Provided.
@@ -40,6 +39,26 @@ type Workload struct {
 	State []byte `cbor:"state,omitempty"`
 	// With are the companions of a unit. Layers and Carried above include theirs.
 	With []Companion `cbor:"with,omitempty"`
+	// Requires names features of Spec that a destination must not ignore.
+	Requires []string `cbor:"requires,omitempty"`
+	// Console is the device number of the terminal that a container's manager provides; 0 if there is none.
+	Console int `cbor:"console,omitempty"`
+	// Borrowed are mounts whose content is copied through another path, as a layer of this container or of another in its group.
+	Borrowed []string `cbor:"borrowed,omitempty"`
+	// Volumes are copied whole and in place. Each is among the Layers, at a path that only the engine sees.
+	Volumes []Volume `cbor:"volumes,omitempty"`
+	// Group has the encoded inventories of the other containers that migrate in the same freeze; see [Image.Members].
+	Group [][]byte `cbor:"group,omitempty"`
+}
+
+// A Volume is a directory that several containers share, or that a container does not mount whole, once and for writing.
+type Volume struct {
+	Name string `cbor:"name"`
+	// Digest identifies the content of a volume that no container writes to.
+	Digest string `cbor:"digest,omitempty"`
+	// Subpaths must exist before the containers start. Covered are the files on which they have other mounts. Both are relative.
+	Subpaths []string `cbor:"subpaths,omitempty"`
+	Covered  []string `cbor:"covered,omitempty"`
 }
 
 // A Companion is a further root of a unit's migration, with a cgroup and namespaces of its own: the main process
@@ -56,12 +75,31 @@ type Companion struct {
 
 // A WorkloadNetwork describes a container's network namespace.
 type WorkloadNetwork struct {
-	// Addresses begins with the address of its interface. The others remain from earlier hosts.
+	// Addresses are those of its interfaces. Release 5088287 also leaves earlier ones, with a single-address prefix, on the loopback device.
 	Addresses []netip.Prefix `cbor:"addresses"`
-	// Shared says that other hosts reach the first address directly, not through NAT.
-	Shared bool `cbor:"shared,omitempty"`
+	// Shared says that other hosts reach the first address directly, not through NAT. Direct lists further such addresses.
+	Shared bool         `cbor:"shared,omitempty"`
+	Direct []netip.Addr `cbor:"direct,omitempty" json:",omitempty"`
 	// NAT has the host's conntrack entry of each connection, with the socket's own endpoint as Local.
 	NAT []Tracked `cbor:"nat,omitempty"`
+	// Former are earlier addresses of the containers in its group, which its programs may have cached.
+	Former []FormerAddress `cbor:"former,omitempty" json:",omitempty"`
+}
+
+// A FormerAddress still leads to the container that has the Current one.
+type FormerAddress struct {
+	Former  netip.Addr `cbor:"former"`
+	Current netip.Addr `cbor:"current"`
+}
+
+// Has reports whether an address is one of the container's. n may be nil.
+func (n *WorkloadNetwork) Has(a netip.Addr) bool {
+	return n != nil && slices.ContainsFunc(n.Addresses, func(p netip.Prefix) bool { return p.Addr() == a })
+}
+
+// IsDirect reports an address that other hosts reach without NAT. It migrates with the container.
+func (n *WorkloadNetwork) IsDirect(a netip.Addr) bool {
+	return n.Shared && a == n.Addresses[0].Addr() || slices.Contains(n.Direct, a)
 }
 
 // Has reports whether the workload has a namespace of its own. w may be nil.
@@ -83,8 +121,13 @@ func (w *Workload) validate() error {
 	if w.Manager == "" || w.Name == "" || slices.ContainsFunc(w.Namespaces, func(n string) bool { return !slices.Contains(Namespaces, n) }) {
 		errs = append(errs, invalid("the workload lacks a manager or a name, or has an unknown namespace"))
 	}
-	for _, path := range slices.Concat(w.Mounts, w.Layers, w.Carried) {
+	for _, path := range slices.Concat(w.Mounts, w.Layers, w.Carried, w.Borrowed) {
 		errs = append(errs, validatePath(path))
+	}
+	for _, v := range w.Volumes {
+		if slices.ContainsFunc(slices.Concat([]string{v.Name}, v.Subpaths, v.Covered), func(path string) bool { return !filepath.IsLocal(path) }) {
+			errs = append(errs, invalid("volume %q has a path outside itself", v.Name))
+		}
 	}
 	for _, c := range w.With {
 		known := func(path string) bool { return slices.Contains(w.Layers, path) || slices.Contains(w.Carried, path) }
@@ -93,14 +136,18 @@ func (w *Workload) validate() error {
 		}
 	}
 	if n := w.Network; n != nil {
-		if !w.Has("net") || len(n.Addresses) == 0 || slices.ContainsFunc(n.Addresses, func(p netip.Prefix) bool { return !p.IsValid() || !p.Addr().Is4() }) {
-			errs = append(errs, invalid("the workload's network needs a namespace and IPv4 addresses"))
+		if !w.Has("net") || len(n.Addresses) == 0 || slices.ContainsFunc(n.Addresses, func(p netip.Prefix) bool { return !p.IsValid() || p.Addr().Is4In6() }) {
+			errs = append(errs, invalid("the workload's network needs a namespace and valid addresses"))
+		}
+		if slices.ContainsFunc(n.Former, func(f FormerAddress) bool { return !f.Former.IsValid() || f.Former.BitLen() != f.Current.BitLen() }) {
+			errs = append(errs, invalid("the workload's network has an invalid former address"))
 		}
 		for i := range n.NAT {
 			errs = append(errs, n.NAT[i].validate())
 		}
 	}
-	return errors.Join(errs...)
+	_, err := w.others()
+	return errors.Join(append(errs, err)...)
 }
 
 // validateInit refuses PID 1 among the IDs of a tree that is not a container.
@@ -109,21 +156,4 @@ func validateInit(ids map[int]bool, container bool) error {
 		return invalid("thread ID 1 belongs to the host's init process")
 	}
 	return nil
-}
-
-// HostView returns the image as far as it concerns the host's network. Of a workload with a network
-// namespace, that is only the connections that the host translates.
-func (m *Image) HostView() *Image {
-	if !m.Workload.Has("net") {
-		return m
-	}
-	view := &Image{Addresses: m.Addresses}
-	if m.Workload.Network == nil {
-		return view
-	}
-	view.Tracked = m.Workload.Network.NAT
-	for _, e := range view.Tracked {
-		view.Files = append(view.Files, File{Kind: FileTCP, TCP: &tcprepair.Socket{State: tcprepair.Established, Local: e.Local, Remote: e.Remote}})
-	}
-	return view
 }

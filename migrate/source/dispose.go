@@ -38,10 +38,8 @@ func (m *Migration) dispose(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
 	m.network.EndOrphans() // while the resets of that are dropped for certain
-	if !m.ownNetwork() {
-		m.network.ForwardHeld()
-	} else if err := m.depart(ctx); err != nil {
-		return fmt.Errorf("disconnecting the container: %w", err)
+	if err := m.forwardHeld(ctx); err != nil {
+		return err
 	}
 	if err := m.network.ForwardStaying(ctx); err != nil { // to be tried again
 		return fmt.Errorf("removing the source process: %w", err)

@@ -12,6 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/memory/precopy"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/anon"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/uring"
@@ -30,6 +31,7 @@ const (
 
 // finalRound is the state of the freeze.
 type finalRound struct {
+	try     int           // counted from 1
 	last    bool          // the freeze will not be tried again
 	frozen  time.Time     // when the first thread was stopped; zero if none was
 	dump    time.Duration // from then until the image was complete
@@ -46,6 +48,10 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	if err := m.checkOutsiders(ctx, outsiderTimeout); err != nil {
 		return err
 	}
+	anon.NoteWatches(m.dump, m.pids())
+	if err := m.meet(ctx, StageConverged); err != nil {
+		return err
+	}
 	if err := m.network.SettleConnections(ctx); err != nil {
 		return err
 	}
@@ -55,6 +61,9 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	m.tree.throttle.lift()
 	if err := m.prepareDump(ctx); err != nil {
 		return errors.Join(m.checkTree(), err)
+	}
+	if err := m.meet(ctx, StageReady); err != nil {
+		return err
 	}
 
 	// 2. Stop all threads and begin to hold packets. Downtime starts here.
@@ -78,6 +87,9 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 		return err
 	} else if young && !m.final.last {
 		return fmt.Errorf("%w: a new process has a large amount of memory that is not pre-copied yet", kind.ErrTryAgain)
+	}
+	if err := m.meet(ctx, StageStopped); err != nil {
+		return err
 	}
 	if err := m.network.BeginHold(ctx); err != nil {
 		return err
@@ -115,6 +127,9 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 		return err
 	}
 	if err := m.dumpConnections(brief); err != nil {
+		return err
+	}
+	if err := m.meet(ctx, StageDumped); err != nil {
 		return err
 	}
 	dumped := time.Now()

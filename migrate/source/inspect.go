@@ -18,6 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/internal/process/supervisor"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/anon"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
@@ -116,6 +117,7 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := task.NoteIDs(ctx, m.dump, m.pids()); err != nil {
 		return nil, err
 	}
+	anon.NoteWatches(m.dump, m.pids())
 	inventory, err := m.takeInventory(ctx)
 	if err != nil {
 		return nil, err

@@ -19,6 +19,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/stdio"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
+	"github.com/pagurus-project/pagurus/migrate/internal/storage/mirror"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 )
@@ -39,11 +40,18 @@ type Managed struct {
 	Capture func(context.Context) ([]byte, error)
 	// Retire has the manager kill and remove the frozen workload.
 	Retire func(context.Context) error
+	// Group is nil for a workload that migrates alone. Otherwise, Meet waits for the others, and reports whether one has asked for another attempt.
+	Group *Group
+	Meet  func(context.Context, Meeting) (retry bool, err error)
 
 	// The remaining functions are called only if the workload has a Network.
 
 	// Translate returns the host's NAT entries for the connections.
 	Translate func(ctx context.Context, flows []forward.Flow) ([]image.Tracked, error)
+	// TranslateUDP returns the entries of the datagrams that clients send to it. It may be nil.
+	TranslateUDP func(context.Context) ([]image.Tracked, error)
+	// Divert takes the held packets that must reach the destination through its NAT, and returns the others. It may be nil.
+	Divert func(ctx context.Context, packets []byte) ([]byte, error)
 	// Prepared is called with the addresses of a destination that is prepared.
 	Prepared func(ctx context.Context, there []netip.Addr) error
 	// Depart cuts the workload off the network once it runs at the destination. It may be called repeatedly.
@@ -54,11 +62,13 @@ type Managed struct {
 func (h *Host) Wait() { h.background.Wait() }
 
 // manage prepares the dump for a workload, if the host has one.
-func (m *Migration) manage() {
+func (m *Migration) manage() error {
 	w := m.host.config.Managed
 	if w == nil {
-		return
+		return nil
 	}
+	m.joinGroup()
+	m.dump.Console = w.Workload.Console
 	ns.NoteManaged(m.dump, m.config.PID, w.Workload.Container())
 	m.dump.Namespace.User = w.Workload.Has("user")
 	if w.Workload.Unit() {
@@ -79,6 +89,12 @@ func (m *Migration) manage() {
 		files.Provided[kind.FileID{Device: id[0], Inode: id[1]}] = name
 	}
 	stdio.ExpectInherited(m.dump, files)
+	if len(w.Workload.Borrowed) == 0 {
+		return nil
+	}
+	borrowed, err := mirror.NewLayers(w.Workload.Borrowed, m.config.Options.CarryDirectories)
+	m.dump.Borrowed = borrowed.Contains
+	return err
 }
 
 // managedRoots returns the main processes of the workload's members.
@@ -192,19 +208,30 @@ func (m *Migration) finishWorkload(ctx context.Context) error {
 
 // translate adds the host's NAT entries to the workload of an image. A connection without one cannot follow.
 func (m *Migration) translate(ctx context.Context, img *image.Image, others []forward.Flow) (err error) {
-	if !m.ownNetwork() || img.Workload.Network.Shared {
+	if !m.ownNetwork() {
 		return nil
 	}
-	n := *img.Workload.Network
-	connected := hostnet.Connected(img)
-	flows := hostnet.External(slices.Concat(connected, others))
-	if n.NAT, err = m.host.config.Managed.Translate(ctx, flows); err != nil {
-		return err
+	n, w := *img.Workload.Network, m.host.config.Managed
+	direct := func(f forward.Flow) bool { return n.IsDirect(f.Local.Addr()) }
+	connected := slices.DeleteFunc(hostnet.Connected(img), direct)
+	if flows := hostnet.External(slices.DeleteFunc(slices.Concat(connected, others), direct)); len(flows) > 0 {
+		if n.NAT, err = w.Translate(ctx, flows); err != nil {
+			return err
+		}
+	}
+	if w.TranslateUDP != nil && slices.ContainsFunc(img.Files, func(f image.File) bool { return f.UDP != nil }) {
+		entries, err := w.TranslateUDP(ctx)
+		if err != nil {
+			return err
+		}
+		n.NAT = append(n.NAT, entries...)
 	}
 	img.Workload.Network = &n
 	translated := make(map[forward.Flow]bool)
 	for _, e := range n.NAT {
-		translated[forward.Flow{Local: e.Local, Remote: e.Remote}] = true
+		if !e.UDP {
+			translated[forward.Flow{Local: e.Local, Remote: e.Remote}] = true
+		}
 	}
 	for _, f := range hostnet.External(connected) {
 		if !translated[f] {
@@ -223,12 +250,26 @@ func (m *Migration) planForward(ctx context.Context, there []netip.Addr) error {
 	return m.network.PlanForward(there)
 }
 
+// forwardHeld sends the held packets after the tree. It may be repeated.
+func (m *Migration) forwardHeld(ctx context.Context) error {
+	if !m.ownNetwork() {
+		m.network.ForwardHeld()
+	} else if err := m.depart(ctx); err != nil {
+		return fmt.Errorf("disconnecting the container: %w", err)
+	}
+	return nil
+}
+
 // depart disconnects a container and sends its held packets on the page stream. It may be repeated.
 func (m *Migration) depart(ctx context.Context) error {
 	if err := m.host.config.Managed.Depart(ctx); err != nil {
 		return err
 	}
-	if packets := m.network.ExportHeld(m.workload().Network.Shared); len(packets) > 0 {
+	packets := m.network.ExportHeld()
+	if divert := m.host.config.Managed.Divert; divert != nil && len(packets) > 0 {
+		packets, _ = divert(ctx, packets) // lost packets are no reason to keep the old copy
+	}
+	if len(packets) > 0 {
 		_ = m.stream.sender.Message(ctx, wire.KindPackets, packets) // or TCP retransmits them
 	}
 	return nil
@@ -274,7 +315,13 @@ func (a *attempt) reapOrder() []*tracee.Process {
 
 // CheckAddressesFree reports the sockets of this host at service addresses that would migrate with a container.
 func CheckAddressesFree(along []netip.Prefix) []migrate.Finding {
+	return (&Group{}).CheckAddressesFree(along)
+}
+
+// CheckAddressesFree does the same, apart from the sockets of the containers in Inits.
+func (g *Group) CheckAddressesFree(along []netip.Prefix) []migrate.Finding {
 	d := kind.NewTreeDump(image.Host{}, kind.Readers{}, nil)
+	d.Group = g.processes
 	if err := netsock.CheckAddressesAlong(d, along, nil); err != nil {
 		d.Block(migrate.CodeAddressInUse, "try again", "%v", err)
 	}

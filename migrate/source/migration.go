@@ -174,7 +174,9 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 		dump:      h.newDump(c.Options.AllowDegraded),
 	}, group)
 	ns.NoteNamespace(m.dump, c.PID)
-	m.manage()
+	if err := m.manage(); err != nil {
+		return nil, errors.Join(err, p.Close())
+	}
 	m.storage.remembered = remembered
 	m.dump.Addresses, m.dump.Directories, m.dump.CarryLimits = c.Addresses, c.Options.CarryDirectories, c.Options.CarryLimits && !c.Checkpoint
 	m.dump.CarryFiles = c.Options.CarryFiles != migrate.CarryNone

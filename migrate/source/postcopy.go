@@ -70,7 +70,9 @@ func (m *Migration) HandOver(ctx context.Context) (withheld bool, err error) {
 		return false, nil
 	}
 	m.network.EndOrphans()
-	m.network.ForwardHeld()
+	if err := m.forwardHeld(ctx); err != nil {
+		return true, err
+	}
 	if err := m.network.ForwardStaying(ctx); err != nil {
 		return true, err
 	}

@@ -48,7 +48,13 @@ func (m *Migration) precopy(ctx context.Context, heard *replies, events Events, 
 	defer stopTelling()
 	m.mayAsk(ctx, heard)
 	for {
+		if err := m.meetSeeded(ctx, n, false); err != nil {
+			return n, err
+		}
 		if err := m.round(ctx, heard, n); err != nil {
+			return n, err
+		}
+		if err := m.meetSeeded(ctx, n, true); err != nil {
 			return n, err
 		}
 		n++

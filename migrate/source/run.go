@@ -154,11 +154,14 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events, base
 			return err
 		}
 		m.spent(migrate.PhasePrecopy, time.Since(start))
-		m.final.last = try == tries
+		m.final.try, m.final.last = try, try == tries
 		m.dump.Last = m.final.last
 		err = m.freeze(ctx, heard, events, n)
 		if !errors.Is(err, kind.ErrTryAgain) || try == tries {
 			break
+		}
+		if err := m.meet(ctx, StageRetry); err != nil {
+			return err
 		}
 		err = m.unfreeze(ctx)
 		events.Unfrozen()

@@ -105,7 +105,11 @@ func (m *Migration) startStorage(ctx context.Context, heard *replies) error {
 
 // trackWrites returns nil if writes cannot be tracked. Files are then compared, which the estimate shows.
 func (m *Migration) trackWrites() *writetrack.Tracker {
-	writes, _ := writetrack.Start(m.tree.group.Dirs())
+	dirs := m.tree.group.Dirs()
+	if g := m.group(); g != nil && g.Copies {
+		dirs = append(dirs, g.Cgroups...)
+	}
+	writes, _ := writetrack.Start(dirs)
 	return writes
 }
 
@@ -266,4 +270,11 @@ func (m *Migration) closeStorage() {
 		m.host.inBackground(s.Close)
 		m.storage.mirror, m.storage.legacy, m.memory.Files, m.dump.InLayer = nil, nil, nil, nil
 	}
+}
+
+// RecordStale notes that a directory of the host was copied to another host at a time. dataDir is as for [Host.Keep].
+func RecordStale(dataDir, dir string, copied time.Time) error {
+	store := stale.In(dataDir)
+	store.Prune()
+	return store.Record(dir, copied.UnixNano())
 }

@@ -63,7 +63,12 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	if !s.plan.Thawed {
 		lifecycle.BeforeThaw(&s.arrival, lifecycle.Commit{
 			Repeated: again, Prestaged: &s.early, Namespace: s.namespace(),
-			FillQueues: s.network.takeQueues, PublishFiles: s.files.publishFiles,
+			FillQueues: func() []error {
+				lost := s.network.takeQueues()
+				_ = s.meet(ctx, StageQueues) // the next stage fails too
+				return lost
+			},
+			PublishFiles: s.files.publishFiles,
 		}, s.lose)
 	}
 
@@ -76,6 +81,12 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	// 4. Thaw. Steps 2 and 3 can take seconds, so check again first: until the thaw
 	// the source can still resume its copy.
 	if s.gone, err = s.wasKilled(ctx); s.gone || err != nil {
+		return s.notResumed(err)
+	}
+	if err = s.meet(ctx, StageThaw); err == nil && s.alone {
+		s.gone, err = s.wasKilled(ctx)
+	}
+	if s.gone || err != nil {
 		return s.notResumed(err)
 	}
 	s.plan.Thawed = true

@@ -40,6 +40,8 @@ type Managed struct {
 	Placeholder int
 	// Fresh are the carried directories that were created for this migration, whose content may be replaced.
 	Fresh []string
+	// Addresses are the new addresses of the containers. The inventory must have them already.
+	Addresses image.Readdressing
 	// Adjust may change the addresses and conntrack entries of the final image. It returns where the source
 	// reaches this host. It is nil for a workload without a Network, as is Packets.
 	Adjust func(context.Context, *image.Image) ([]netip.Addr, error)
@@ -71,9 +73,8 @@ func (h *Host) CheckMachine(ctx context.Context, inventory *image.Image, o migra
 	c := h.newCheck(ctx, inventory, o, nil)
 	task.CheckHost(c)
 	mm.CheckMemory(c)
-	if !inventory.Workload.Container() {
+	if checkPostCopy(c, o); !inventory.Workload.Container() {
 		checkUnitPIDs(c)
-		checkPostCopy(c, o)
 		checkUserfaultfdDevice(c, o)
 	}
 	return c.Blockers, c.Warnings
@@ -168,7 +169,7 @@ func disposable(w *image.Workload, m *managed) (func(path string) bool, error) {
 	if m == nil {
 		return nil, nil
 	}
-	fresh, err := mirror.NewLayers(slices.Concat(w.Layers, m.Fresh), nil)
+	fresh, err := mirror.NewLayers(slices.Concat(w.Layers, w.Borrowed, m.Fresh), nil)
 	return func(path string) bool { return fresh.Contains(path) || w.Unit() && isBytecode(path) }, err
 }
 
@@ -276,8 +277,17 @@ func (b *builder) takeOver(ctx context.Context, state *image.ProcessState) (*pro
 	if err != nil {
 		return nil, err
 	}
+	made := &process{Process: p, session: stat.SID}
+	if console := b.managed.workload.Console; console != 0 {
+		if stat.TTY == 0 {
+			return nil, errors.New("the destination's runtime has not given the container a terminal")
+		}
+		if made.tty, err = console, b.terminals.Adopt(console, b.managed.streams[0][unix.Stdin]); err != nil {
+			return nil, err
+		}
+	}
 	b.managed.filters, err = filtersOf(p)
-	return &process{Process: p, session: stat.SID}, err
+	return made, err
 }
 
 // joinNamespaces moves a single-threaded process without descriptors into namespaces of another process.
@@ -369,6 +379,14 @@ func sameRules(f image.Filter, program []byte) bool {
 		return all
 	}
 	return bytes.Equal(f.Program, program) || slices.Equal(rules(f.Program), rules(program))
+}
+
+// readdressing is empty if m is nil.
+func (m *managed) readdressing() image.Readdressing {
+	if m == nil {
+		return nil
+	}
+	return m.Addresses
 }
 
 // inherited returns the managers' standard streams and sockets. m may be nil.

@@ -125,7 +125,7 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 		case wire.KindEarly:
 			seen, err := image.DecodeEarly(m.Payload)
 			if err == nil {
-				err = lifecycle.CreatePrestaged(ctx, &s.early, seen, s.config.Inventory)
+				err = lifecycle.CreatePrestaged(ctx, &s.early, seen.Readdressed(s.managed.readdressing()), s.config.Inventory)
 			}
 			if err != nil {
 				return err
@@ -187,7 +187,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	if err != nil {
 		return false, err
 	}
-	m = m.Renumbered(s.ids.numbering())
+	m = m.Renumbered(s.ids.numbering()).Readdressed(s.managed.readdressing())
 	if err := s.checkRights(ctx, m); err != nil {
 		return false, err
 	}
@@ -197,6 +197,9 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 		}
 	}
 	if err := s.files.storage.finishRound(); err != nil {
+		return false, err
+	}
+	if err := s.meet(ctx, StageFiles); err != nil {
 		return false, err
 	}
 	if verify != nil {
@@ -287,7 +290,7 @@ func (s *Shell) takeLate(receiver *pageserver.Receiver) {
 				return
 			}
 			select {
-			case s.network.queues <- queues.Renumbered(s.ids.numbering()):
+			case s.network.queues <- queues.Renumbered(s.ids.numbering()).Readdressed(s.managed.readdressing()):
 			case <-s.ran: // nobody waits for them any more
 			}
 		case wire.KindPackets:

@@ -33,7 +33,7 @@ func (s *Shell) wasKilled(ctx context.Context) (bool, error) {
 		if err = s.group.Thaw(); errors.Is(err, fs.ErrNotExist) { // and Sweep takes it
 			err = nil
 		}
-	case !s.plan.Thawed && (nobody || anyInParallel(s.plan.Living, missing)):
+	case !s.plan.Thawed && (nobody || s.alone || anyInParallel(s.plan.Living, missing)):
 		s.retract()
 		if err = s.kill(ctx); err == nil && s.plan.Retracted {
 			s.lose(s.arrival.Withdraw())

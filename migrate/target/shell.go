@@ -26,6 +26,9 @@ type Shell struct {
 	arrival lifecycle.Arrival // actions pending until Commit
 	gone    bool              // nothing is left of it; it never ran unless the plan says otherwise
 
+	others Meet // nil unless it is a container in a group
+	alone  bool // another container of the group can never run, so this one must not
+
 	awaitPages    func() error   // returns when the final round is in place
 	signals       sync.WaitGroup // the goroutine that receives forwarded signals
 	stateReceived time.Time

@@ -51,6 +51,13 @@ func (h *Host) newStorage(inventory *image.Image, report *datadir.Report, o migr
 	if m != nil {
 		s.Own = append(slices.Collect(maps.Values(m.Companions)), m.Placeholder)
 	}
+	if w := inventory.Workload; m != nil && len(w.Borrowed) > 0 {
+		borrowed, err := mirror.NewLayers(w.Borrowed, o.CarryDirectories)
+		if err != nil {
+			return s, err
+		}
+		s.Borrowed = borrowed.Contains
+	}
 	if report != nil {
 		s.Stale, s.Proofs = stale.In(h.kept).Index(), new(sharedfs.Proofs)
 		s.Stale.Fresh, err = disposable(inventory.Workload, m)

@@ -28,6 +28,8 @@ type Config struct {
 	// Peers says that flows with peers follow (BeginFlows), and ports that nobody is to connect
 	// to meanwhile (BeginHandshakes).
 	Peers bool
+	// Exempt are peers whose new connections BeginHandshakes does not hold, because they are frozen at the same time.
+	Exempt []netip.Addr
 }
 
 // Names of devices have 15 characters at most (IFNAMSIZ), of which we use some.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -71,8 +72,12 @@ func captureRules(c *Config, devices []string, to int) *firewall.Batch {
 		for _, stage := range []stage{handshakes, everything} {
 			set := f.set(width, stage)
 			b.AddSet(set, 0, f.types(width)...)
+			var others firewall.Rule
+			if stage == handshakes {
+				others = f.notFrom(c.Exempt)
+			}
 			for _, protocol := range width.protocols(stage) {
-				b.AddRule(holdChain, f.Protocol(protocol), f.among(set, width, f.Destination(), f.Source()), stage.match(), capture, firewall.Drop)
+				b.AddRule(holdChain, f.Protocol(protocol), f.among(set, width, f.Destination(), f.Source()), stage.match(), others, capture, firewall.Drop)
 			}
 		}
 	}
@@ -316,4 +321,16 @@ func (f *sets) keys(flows []Flow, w width) (all [][]byte) {
 // among matches the packets of a set's flows, given where they have each end.
 func (f *sets) among(set string, w width, local, remote []firewall.Field) firewall.Rule {
 	return firewall.In(set, slices.Concat(local, remote)[:w.fields()])
+}
+
+// notFrom matches the packets whose source is none of some addresses.
+func (f *sets) notFrom(peers []netip.Addr) (rule firewall.Rule) {
+	for _, a := range peers {
+		if f.Has(a) {
+			rule = append(rule,
+				&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: f.SourceAt, Len: f.AddressBytes},
+				&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: a.AsSlice()})
+		}
+	}
+	return rule
 }

@@ -50,6 +50,8 @@ type Storage struct {
 	Stale       *stale.Index     // copies that earlier migrations left here
 	Proofs      *sharedfs.Proofs // nil: the source cannot answer probes
 	Own         []int            // processes of this host that belong to the migration
+	// Borrowed reports the paths in image.Workload.Borrowed. It may be nil.
+	Borrowed func(path string) bool
 
 	// Results of a check:
 	Trees    []*replace.Guard // the directories that are carried, as they are not shared

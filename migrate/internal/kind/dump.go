@@ -45,6 +45,12 @@ type TreeDump struct {
 	Mirrored, Logs []string
 	// InLayer reports the files that are copied with a workload's layers, and so are always carried. It may be nil.
 	InLayer func(path string) bool
+	// Borrowed reports the paths in image.Workload.Borrowed. It may be nil.
+	Borrowed func(path string) bool
+	// Group lists the processes of the other containers that migrate in the same freeze. It is nil unless one shares the tree's network.
+	Group func() ([]int, error)
+	// Console is as in image.Workload.
+	Console int
 	// CarryLimits has those of control groups go along.
 	CarryLimits bool
 	// DropConnections and With are as in migrate.Options.

@@ -747,6 +747,7 @@ type Process struct {
 	Workload      string                 `protobuf:"bytes,20,opt,name=workload,proto3" json:"workload,omitempty"`           // the container or unit whose main process it is
 	PartOf        string                 `protobuf:"bytes,21,opt,name=part_of,json=partOf,proto3" json:"part_of,omitempty"` // the container or unit that it runs in
 	Role          string                 `protobuf:"bytes,22,opt,name=role,proto3" json:"role,omitempty"`                   // migrate.Role
+	Group         string                 `protobuf:"bytes,23,opt,name=group,proto3" json:"group,omitempty"`                 // the project, pod or unit of the container whose init it is
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -868,6 +869,13 @@ func (x *Process) GetPartOf() string {
 func (x *Process) GetRole() string {
 	if x != nil {
 		return x.Role
+	}
+	return ""
+}
+
+func (x *Process) GetGroup() string {
+	if x != nil {
+		return x.Group
 	}
 	return ""
 }
@@ -4657,7 +4665,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\rauto_converge\x18\x1f \x01(\bR\fautoConverge\x12!\n" +
 	"\fmax_throttle\x18  \x01(\rR\vmaxThrottle\x12\x1c\n" +
 	"\tworkloads\x182 \x03(\tR\tworkloads\x12#\n" +
-	"\rtransfer_boot\x183 \x01(\bR\ftransferBoot\"\xc9\x02\n" +
+	"\rtransfer_boot\x183 \x01(\bR\ftransferBoot\"\xdf\x02\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +
@@ -4672,7 +4680,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	" \x01(\x04R\x05start\x12\x1a\n" +
 	"\bworkload\x18\x14 \x01(\tR\bworkload\x12\x17\n" +
 	"\apart_of\x18\x15 \x01(\tR\x06partOf\x12\x12\n" +
-	"\x04role\x18\x16 \x01(\tR\x04role\"5\n" +
+	"\x04role\x18\x16 \x01(\tR\x04role\x12\x14\n" +
+	"\x05group\x18\x17 \x01(\tR\x05group\"5\n" +
 	"\x0fDescribeRequest\x12\"\n" +
 	"\fcapabilities\x18\x01 \x01(\bR\fcapabilities\"\xd8\x02\n" +
 	"\x10DescribeResponse\x12\x12\n" +

@@ -62,7 +62,7 @@ func (n *Network) PrepareHold() error {
 	if len(n.Addresses) == 0 {
 		return nil
 	}
-	c := hold.Config{Name: hold.NameOf(fmt.Sprint(n.Plan.Migration, " ", n.Plan.Epoch))}
+	c := hold.Config{Name: hold.NameOf(fmt.Sprint(n.Plan.Migration, " ", n.Plan.Epoch)), Exempt: n.Exempt}
 	var err error
 	if c.Devices, err = hostnet.Devices(); err != nil {
 		return err
@@ -233,7 +233,14 @@ func (n *Network) MustBeSettled(img *image.Image) error {
 			return err
 		}
 	}
-	u := b.unowned.Unsettled(n.Addresses, listeners, n.doors.WithCallers(n.image))
+	doors, err := n.doors.WithCallers(n.image).WithGroup(n.Dump)
+	if err != nil {
+		return err
+	}
+	if n.Dump.Group != nil {
+		b.unowned = b.unowned.OwnPart(listeners, !n.Follows)
+	}
+	u := b.unowned.Unsettled(n.Addresses, listeners, doors)
 	if n.NoQueues {
 		u.KeepQueued()
 	} else if n.Deferred != nil {
@@ -247,7 +254,7 @@ func (n *Network) MustBeSettled(img *image.Image) error {
 		orphans = append(orphans, orphan.Ends{Local: s.Local, Remote: s.Remote})
 	}
 	u.Without(flowsOf(orphans))
-	err := errors.Join(
+	err = errors.Join(
 		unsettledError("connections closed by the process have not finished closing", u.Closed),
 		unsettledError("connections are still in the accept queue", u.Stuck))
 	if err != nil {

@@ -6,9 +6,9 @@ import "github.com/pagurus-project/pagurus/tcprepair/forward"
 func (n *Network) Queued() []forward.Flow { return n.queued }
 
 // ExportHeld takes the held packets out of a container's network namespace, in place of ForwardHeld.
-func (n *Network) ExportHeld(syns bool) []byte {
+func (n *Network) ExportHeld() []byte {
 	if n.hold == nil {
 		return nil
 	}
-	return n.hold.Export(syns)
+	return n.hold.Export(true)
 }

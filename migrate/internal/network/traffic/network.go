@@ -25,6 +25,9 @@ type Config struct {
 	Dump            *kind.TreeDump // nil after a recovery
 	Addresses       []netip.Prefix // the service addresses that migrate
 	DropConnections bool
+	// Exempt is as in package hold. Follows says that another container of the group migrates the closed connections of their network namespace.
+	Exempt  []netip.Addr
+	Follows bool
 
 	Plan *undo.Plan
 	Save func() error                     // stores Plan

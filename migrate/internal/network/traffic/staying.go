@@ -39,7 +39,7 @@ func (n *Network) PrepareStaying() error {
 	if err != nil || !connects && len(doors.Ends()) == 0 {
 		return errors.Join(n.Tree.CheckRoot(), err)
 	}
-	c := hold.Config{Name: hold.NameOf(fmt.Sprint(n.Plan.Migration, " ", n.Plan.Epoch, " staying")), Peers: true}
+	c := hold.Config{Name: hold.NameOf(fmt.Sprint(n.Plan.Migration, " ", n.Plan.Epoch, " staying")), Peers: true, Exempt: n.Exempt}
 	if c.Devices, err = hostnet.Devices(); err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 // again reaches the destination. All packets are held. On kernels that do not show them they stay
 // behind, as nobody knows of them.
 func (n *Network) listTimeWaits() image.TimeWaits {
-	if n.TimeWaits == nil {
+	if n.TimeWaits == nil || n.Follows {
 		return image.TimeWaits{}
 	}
 	all, others, err := n.TimeWaits.List(n.addresses(), image.MaxTimeWaits)
@@ -30,7 +30,7 @@ const mostOrphaned = 16 << 20
 // listOrphans reads the connections at these addresses that programs have closed, and that still have something to send or to hear.
 // All packets are held. Those that cannot go along are waited for.
 func (n *Network) listOrphans() []*tcprepair.Socket {
-	if n.Orphans == nil {
+	if n.Orphans == nil || n.Follows {
 		return nil
 	}
 	all, err := n.Orphans.List(n.addresses(), mostOrphaned)

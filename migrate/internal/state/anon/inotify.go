@@ -28,7 +28,7 @@ var InotifyFile = kind.File{
 			if err != nil {
 				return err
 			}
-			if w.Path = watched.path(); w.Path == "" {
+			if w.Path = watched.locate(d.TreeDump); w.Path == "" {
 				noteUnlinked(d.TreeDump, o, f.Inotify, w, watched)
 				continue
 			}

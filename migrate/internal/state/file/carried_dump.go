@@ -43,7 +43,7 @@ var CarryOf = kind.PerMigration(func() *carryState {
 func carriesAll(d *kind.TreeDump) bool { return d.Ask != nil && d.CarryFiles }
 
 func mayCarry(d *kind.TreeDump, path string) bool {
-	return carriesAll(d) || d.Ask != nil && (ownsMemory(d, path) || slices.Contains(d.Logs, path))
+	return !borrows(d, path) && (carriesAll(d) || d.Ask != nil && (ownsMemory(d, path) || slices.Contains(d.Logs, path)))
 }
 
 // askedFile is what must not have changed of a file for the answer to hold.
@@ -193,7 +193,7 @@ func AskAhead(ctx context.Context, d *kind.TreeDump) error {
 		key := AskedFileOf(path, st, write)
 		_, known := CarryOf(d).Asked[key]
 		_, crosses := ObjectsOf(d).objectIndex[kind.IDOf(st)]
-		if known || crosses || found[key] || !IsNamed(path) || mirrors(d, path) || !Reachable(d, path, st) {
+		if known || crosses || found[key] || !IsNamed(path) || copiedWhole(d, path) || !Reachable(d, path, st) {
 			return nil
 		}
 		found[key] = true
@@ -214,7 +214,7 @@ func AskAhead(ctx context.Context, d *kind.TreeDump) error {
 
 // Need notes that the tree needs a directory, a link or a named pipe, and all directories above it.
 func Need(d *kind.TreeDump, path string) {
-	for ; (carriesAll(d) || len(d.Logs) > 0) && !CarryOf(d).needed[path] && !mirrors(d, path); path = filepath.Dir(path) {
+	for ; (carriesAll(d) || len(d.Logs) > 0) && !CarryOf(d).needed[path] && !copiedWhole(d, path); path = filepath.Dir(path) {
 		CarryOf(d).needed[path] = true
 	}
 }

@@ -115,7 +115,7 @@ func AddDigests(ctx context.Context, d *kind.TreeDump, files []image.File) error
 func addDigests(ctx context.Context, d *kind.TreeDump, files []image.File, most int64) error {
 	return kind.InParallel(len(files), func(i int) error {
 		f := &files[i]
-		if f.Carried || mirrors(d, f.Path) || f.Identity == nil || f.Identity.Written || f.Identity.Mode&unix.S_IFMT != unix.S_IFREG || len(f.Identity.Digest) > 0 {
+		if f.Carried || copiedWhole(d, f.Path) || f.Identity == nil || f.Identity.Written || f.Identity.Mode&unix.S_IFMT != unix.S_IFREG || len(f.Identity.Digest) > 0 {
 			return nil
 		}
 		if f.Identity.Bytes > most {
@@ -142,7 +142,7 @@ func SumUp(ctx context.Context, d *kind.TreeDump, p procfs.Process) error {
 		return err
 	}
 	for _, l := range links {
-		if !strings.HasPrefix(l.Target, "/") || CarryOf(d).summedUp[l.Target] || mirrors(d, l.Target) {
+		if !strings.HasPrefix(l.Target, "/") || CarryOf(d).summedUp[l.Target] || copiedWhole(d, l.Target) {
 			continue
 		}
 		CarryOf(d).summedUp[l.Target] = true

@@ -28,6 +28,10 @@ func CheckIdentity(c *kind.Check, f *image.File) {
 		checkCopied(c, f)
 		return
 	}
+	if isBorrowed(c, f.Path) {
+		checkBorrowed(c, f)
+		return
+	}
 	own, err := ownIdentity(c, f)
 	id := f.Identity
 	switch {
@@ -213,7 +217,7 @@ func ReadAhead(c *kind.Check) {
 
 // Comes reports whether a path will be there when the process runs, though it is not yet.
 func Comes(c *kind.Check, path string) bool {
-	return Lacks(c, path) || slices.ContainsFunc(c.Lacking, func(f *image.File) bool { return strings.HasPrefix(f.Path, path+"/") }) ||
+	return Lacks(c, path) || c.Storage.Stale.Disposable(path) && c.Image.Workload.Container() || slices.ContainsFunc(c.Lacking, func(f *image.File) bool { return strings.HasPrefix(f.Path, path+"/") }) ||
 		slices.ContainsFunc(c.Storage.Directories, func(dir string) bool { return strings.HasPrefix(dir, path+"/") })
 }
 

@@ -105,7 +105,9 @@ func doorsOf(listeners []netip.AddrPort, next netip.Addr) (d Doors, err error) {
 // addressesToward are those at which other hosts reach this one by the device that leads to another host.
 func addressesToward(there netip.Addr) ([]netip.Addr, error) {
 	device, err := deviceToward(there)
-	if err != nil {
+	if errors.Is(err, unix.ENETUNREACH) { // as from a container on an internal network
+		return nil, nil
+	} else if err != nil {
 		return nil, err
 	}
 	list, err := device.Addrs()

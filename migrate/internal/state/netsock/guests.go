@@ -105,23 +105,26 @@ func CheckStaying(d *kind.TreeDump) error {
 	flows := make(map[forward.Flow]bool)
 	eachConnection(d.Image, func(h kind.HeldFile) { flows[hostnet.FlowOf(h.TCP)] = true })
 	staying = slices.DeleteFunc(staying, func(h kind.HeldFile) bool { return flows[hostnet.Reversed(hostnet.FlowOf(h.TCP))] })
-	if d.DropConnections {
+	if d.DropConnections && d.Group == nil {
 		dropConnections(d, staying)
 		return nil
 	}
 	own, err1 := hostnet.LocalAddresses()
 	accepted, err2 := hostnet.Accepted()
-	if err := errors.Join(err1, err2); err != nil {
+	group, err3 := groupSockets(d)
+	if err := errors.Join(err1, err2, err3); err != nil {
 		return err
 	}
 	var local []kind.HeldFile
 	for _, h := range staying {
 		if isLoopback(hostnet.FlowOf(h.TCP)) {
-			if outside, err := checkUnpaired(d, h); err != nil {
+			if outside, err := checkUnpaired(d, h, group); err != nil {
 				return err
 			} else if outside {
 				local = append(local, h)
 			}
+		} else if d.DropConnections {
+			local = append(local, h)
 		} else if device := d.Image.TunDeviceAt(h.TCP.Local.Addr()); device != nil {
 			d.Block(migrate.CodeDescriptor, hintDropConnection, "%v is a TCP connection between %v and %v, through the process's own interface %s", h.Place, h.TCP.Local, h.TCP.Remote, device.Name)
 		} else if why := whyNotForwarded(view.Wire(hostnet.FlowOf(h.TCP)), own, accepted); why == staysHere {
@@ -129,6 +132,10 @@ func CheckStaying(d *kind.TreeDump) error {
 		} else if why != "" {
 			d.Block(migrate.CodeDescriptor, hintDropConnection, "%v is a TCP connection between %v and %v, %s", h.Place, h.TCP.Local, h.TCP.Remote, why)
 		}
+	}
+	if d.DropConnections {
+		dropConnections(d, local)
+		return nil
 	}
 	return settleLocalPeers(d, local)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -26,7 +27,7 @@ func isLoopback(f forward.Flow) bool { return f.Local.Addr().IsLoopback() }
 // Unpaired are the connections at loopback addresses whose other ends are not in the image.
 func Unpaired(m *image.Image) []kind.HeldFile {
 	all := kind.HeldFiles(m, func(f *image.File) bool {
-		return isConnection(f) && f.TCP.State.Connected() && isLoopback(hostnet.FlowOf(f.TCP))
+		return isConnection(f) && f.TCP.State.Connected() && isLoopback(hostnet.FlowOf(f.TCP)) && !f.PeerInGroup
 	})
 	if len(all) == 0 {
 		return nil
@@ -39,8 +40,12 @@ func Unpaired(m *image.Image) []kind.HeldFile {
 const staysHere = "whose peer is on this host but outside the process tree"
 
 // checkUnpaired makes sure that one of them is a caller, or deserted, unless another process has its other end.
-func checkUnpaired(d *kind.TreeDump, h kind.HeldFile) (outside bool, err error) {
+// group are the sockets of the other containers that migrate with it.
+func checkUnpaired(d *kind.TreeDump, h kind.HeldFile, group []*netlink.Socket) (outside bool, err error) {
 	other := hostnet.Reversed(hostnet.FlowOf(h.TCP))
+	if h.PeerInGroup = slices.ContainsFunc(group, func(s *netlink.Socket) bool { return flowOfDiag(s) == other }); h.PeerInGroup {
+		return false, nil
+	}
 	state, inode, err := askEnd(other)
 	if err != nil {
 		return false, err
@@ -52,6 +57,7 @@ func checkUnpaired(d *kind.TreeDump, h kind.HeldFile) (outside bool, err error) 
 	})
 	what := fmt.Sprintf("%v is a TCP connection between %v and %v", h.Place, h.TCP.Local, h.TCP.Remote)
 	switch {
+	case listensAt(group, other.Local) && (waits && inode == 0 || d.Inspect): // a preflight does not stop that container
 	case inode != 0 || !isLoopback(other) || (waits || state == unix.BPF_TCP_SYN_RECV) && listener < 0:
 		return true, nil
 	case waits && !inet.IsSet(d.Image.Files[listener].TCP.Options, unix.SOL_SOCKET, unix.SO_REUSEPORT): // or it may wait in another's
@@ -101,7 +107,7 @@ func arriveAtLoopback(r *kind.TreeRestore, all []kind.HeldFile) error {
 	return kind.InParallel(len(all), func(i int) error {
 		f := all[i].File
 		fd, made := restoredNetwork(r).premade[f]
-		if !made || !stays(r.Image, f) || !isLoopback(hostnet.FlowOf(f.TCP)) {
+		if !made || f.PeerInGroup || !stays(r.Image, f) || !isLoopback(hostnet.FlowOf(f.TCP)) {
 			return nil
 		}
 		if err := tcprepair.Arrive(fd, f.TCP.Rest()); err != nil {

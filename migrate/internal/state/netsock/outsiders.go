@@ -22,6 +22,13 @@ type outsideSocket struct {
 // forking processes that pids does not list, so a socket counts only if several scans agree.
 func outsideSockets(d *kind.TreeDump, along []netip.Prefix, pids []int) (map[uint32]outsideSocket, error) {
 	const scans, pause = 3, 10 * time.Millisecond
+	if d.Group != nil {
+		group, err := d.Group()
+		if err != nil {
+			return nil, err
+		}
+		pids = slices.Concat(pids, group)
+	}
 	suspects, err := foreignSockets(along, pids)
 	maps.DeleteFunc(suspects, func(inode uint32, _ string) bool { return d.Open[fmt.Sprintf("socket:[%d]", inode)] != nil }) // in flight in the tree
 	owners := make(map[uint32]string)

@@ -49,10 +49,7 @@ var restoredTerminals = kind.PerRestore(func() *terminalRestore {
 // Release implements [kind.Releaser].
 func (s *terminalRestore) Release() (fds []int) {
 	for _, ends := range kind.Drain(s.terminals) {
-		fds = append(fds, ends.master)
-		if ends.slave >= 0 {
-			fds = append(fds, ends.slave)
-		}
+		fds = append(fds, ends.open()...)
 	}
 	return fds
 }
@@ -124,6 +121,8 @@ var TerminalFile = kind.File{
 			fd, err = unix.FcntlInt(uintptr(ends.master), unix.F_DUPFD_CLOEXEC, 0)
 		case f.Path != "" && owner != nil:
 			fd, err = openOwnTerminal(owner, f)
+		case ends.master < 0:
+			fd, err = unix.Open(kind.DescriptorPath(ends.slave), f.Flags&unix.O_ACCMODE|unix.O_NOCTTY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 		default:
 			fd, err = openSlave(ends.master, f.Flags&unix.O_ACCMODE|unix.O_NONBLOCK)
 		}
@@ -319,14 +318,20 @@ func (t Terminals) Leave(ctx context.Context, shell *parasite.Process, device in
 func (t Terminals) Close() error {
 	var errs []error
 	for _, ends := range t {
-		errs = append(errs, unix.Close(ends.master), unix.Close(ends.slave))
+		for _, fd := range ends.open() {
+			errs = append(errs, unix.Close(fd))
+		}
 	}
 	clear(t)
 	return errors.Join(errs...)
 }
 
-// terminalEnds are descriptors of this process of both ends of a pair; the slave may be -1.
+// terminalEnds are descriptors of this process of both ends of a pair; the slave may be -1, and a console's master is.
 type terminalEnds struct{ master, slave int }
+
+func (e terminalEnds) open() []int {
+	return slices.DeleteFunc([]int{e.master, e.slave}, func(fd int) bool { return fd < 0 })
+}
 
 // terminal makes a pair as it was, once.
 func terminal(r *kind.TreeRestore, index image.Index) (terminalEnds, error) {
@@ -336,6 +341,10 @@ func terminal(r *kind.TreeRestore, index image.Index) (terminalEnds, error) {
 	t := &r.Image.Terminals[index]
 	ends, there := restoredTerminals(r).controlling[t.Number]
 	delete(restoredTerminals(r).controlling, t.Number)
+	if there && t.Console {
+		restoredTerminals(r).terminals[index] = ends
+		return ends, restoreConsole(ends.slave, t)
+	}
 	if !there {
 		master, _, err := newTerminal(t.Number)
 		if err != nil {
@@ -420,14 +429,19 @@ const (
 	endOfFile = 0xfe
 )
 
-// fillTerminal puts into a pair what waited in it, as if it was typed (TIOCSTI) while nothing is
-// echoed or changed, and gives it its settings.
-func fillTerminal(ends terminalEnds, t *image.Terminal) error {
-	final := unix.Termios{
+func termiosOf(t *image.Terminal) unix.Termios {
+	settings := unix.Termios{
 		Iflag: t.Settings.Input, Oflag: t.Settings.Output, Cflag: t.Settings.Control, Lflag: t.Settings.Local,
 		Ispeed: t.Settings.InputSpeed, Ospeed: t.Settings.OutputSpeed,
 	}
-	copy(final.Cc[:], t.Settings.Characters)
+	copy(settings.Cc[:], t.Settings.Characters)
+	return settings
+}
+
+// fillTerminal puts into a pair what waited in it, as if it was typed (TIOCSTI) while nothing is
+// echoed or changed, and gives it its settings.
+func fillTerminal(ends terminalEnds, t *image.Terminal) error {
+	final := termiosOf(t)
 	plain := unix.Termios{Cflag: final.Cflag, Ispeed: final.Ispeed, Ospeed: final.Ospeed}
 	set := func(s *unix.Termios) error { return unix.IoctlSetTermios(ends.master, unix.TCSETS2, s) }
 	if ends.slave < 0 {

@@ -52,9 +52,12 @@ func outsideTerminals(pids []int) map[int]bool {
 
 // settleTerminals says what becomes of those whose masters the tree does not have. It comes after settlePipes.
 func settleTerminals(d *kind.TreeDump) error {
+	if err := dumpConsole(d); err != nil {
+		return err
+	}
 	for index := range d.Image.Terminals {
 		number := d.Image.Terminals[index].Number
-		if dumpedTerminals(d).masters[number] != nil {
+		if dumpedTerminals(d).masters[number] != nil || isConsole(d, number) {
 			continue
 		}
 		if isInteractive(d, number) {
@@ -85,7 +88,7 @@ func settleTerminals(d *kind.TreeDump) error {
 		p := &d.Image.Processes[i]
 		switch {
 		case p.TTY == 0 || slices.ContainsFunc(d.Image.Terminals, func(t image.Terminal) bool {
-			return (dumpedTerminals(d).masters[t.Number] != nil || t.Relay != nil) && t.Session == p.SID && controls(p, t.Number)
+			return (dumpedTerminals(d).masters[t.Number] != nil || t.Relay != nil || t.Console) && t.Session == p.SID && controls(p, t.Number)
 		}):
 		case d.Streams.LetsGo():
 			d.Warn(migrate.CodeLost, "", "process %d will lose its controlling terminal", p.PID)
@@ -200,6 +203,7 @@ func checkLines(d *kind.TreeDump, o *kind.OpenFile) error {
 func NoteTerminals(d *kind.TreeDump, tree []int) {
 	r := remainsOf(d)
 	r.leftTerminals = outsideTerminals(tree)
+	delete(r.leftTerminals, d.Console)
 	r.interactive = interactiveTerminal(d, tree)
 	delete(r.leftTerminals, r.interactive)
 }
