@@ -121,7 +121,7 @@ func Process(p migrate.Process) *migratev1.Process {
 	return &migratev1.Process{
 		Pid: int32(p.PID), Ppid: int32(p.PPID), Command: Text(p.Command), Uid: uint32(p.UID), State: p.State,
 		Threads: uint32(p.Threads), ResidentBytes: p.ResidentBytes, Sockets: uint32(p.Sockets), Migration: p.Migration, Start: p.Start,
-		Workload: Text(p.Workload), PartOf: Text(p.PartOf), Role: string(p.Role),
+		Workload: Text(p.Workload), Group: Text(p.Group), PartOf: Text(p.PartOf), Role: string(p.Role),
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"sync"
 
 	"google.golang.org/grpc/codes"
@@ -31,13 +32,18 @@ func (t *Table) Inspect(ctx context.Context, a Attempt, c engine.SourceConfig) (
 }
 
 func (t *Table) inspect(ctx context.Context, c engine.SourceConfig, migration string) (engine.Inspection, error) {
-	unlock, err := t.locks.acquire(ctx, c.PID)
+	pids := append([]int{c.PID}, c.Options.With...)
+	unlock, err := t.locks.acquireAll(ctx, pids)
 	if err != nil {
 		return engine.Inspection{}, err
 	}
 	defer func() { unlock() }()
-	if in, ok := t.QuickCheck(c.PID, t.Busy(c.PID, migration)); !ok {
-		return in, nil
+	for i, pid := range pids {
+		if busy := t.Busy(pid, migration); i == 0 || busy != "" {
+			if in, ok := t.QuickCheck(pid, busy); !ok {
+				return in, nil
+			}
+		}
 	}
 	var last json.RawMessage
 	c.Migration, c.Live = fmt.Sprintf(inspectionID, c.PID), t.Live
@@ -134,4 +140,23 @@ func (l *processLocks) acquire(ctx context.Context, pid int) (unlock func(), err
 			return nil, ctx.Err()
 		}
 	}
+}
+
+// acquireAll takes the locks in ascending order, so that two commands cannot wait for each other.
+func (l *processLocks) acquireAll(ctx context.Context, pids []int) (unlock func(), err error) {
+	var held []func()
+	unlock = func() {
+		for _, release := range held {
+			release()
+		}
+	}
+	for _, pid := range slices.Compact(slices.Sorted(slices.Values(pids))) {
+		release, err := l.acquire(ctx, pid)
+		if err != nil {
+			unlock()
+			return nil, err
+		}
+		held = append(held, release)
+	}
+	return unlock, nil
 }

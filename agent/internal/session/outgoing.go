@@ -45,7 +45,7 @@ const suppressionTimeout = 10 * time.Second
 // newOutgoing completes an entry from a request.
 func (t *Table) newOutgoing(d StartRequest, e entry) *outgoing {
 	e.Migration, e.Epoch, e.Side, e.Phase = d.Migration, d.Epoch, migrate.SideSource, phaseRunning
-	e.PIDs, e.Peer, e.Addresses = []int{d.PID}, d.Destination, d.Addresses
+	e.PIDs, e.Peer, e.Addresses = append([]int{d.PID}, d.Options.With...), d.Destination, d.Addresses
 	o := &outgoing{session: t.newSession(e)}
 	o.config = engine.SourceConfig{Migration: d.Migration, Epoch: d.Epoch, PID: d.PID, Options: d.Options, Addresses: d.Addresses, Live: t.Live, Save: o.savePlan}
 	o.events, o.connect = o, func(ctx context.Context) (net.Conn, error) { return o.dial(ctx, d.PageAddress, d.Token) }

@@ -31,7 +31,7 @@ func (s *Source) inspectPlain(ctx context.Context, c engine.SourceConfig) (engin
 func ownerBlocker(c engine.SourceConfig, owner *sandbox.Found, plain []migrate.Finding) migrate.Finding {
 	kind, name, _ := strings.Cut(owner.Label(), "/")
 	if owner.Prefix == migrate.ContainerPrefix {
-		c.Options.With, c.Options.Mode = nil, ""
+		c.Options.With = nil
 	}
 	hint := fmt.Sprintf("migrate the %[1]s with `migratectl move --%[1]s %[2]s%[3]s %[4]s`", kind, migrate.ShellQuote(name), workloadFlags(c.Options), migrate.HintRoute)
 	code, role := migrate.CodeWorkload, "part"
@@ -45,12 +45,9 @@ func ownerBlocker(c engine.SourceConfig, owner *sandbox.Found, plain []migrate.F
 }
 
 // nameInHints rewrites the engine's commands, which name a workload by its PID and lack the user's flags.
-func nameInHints(findings []migrate.Finding, c engine.SourceConfig, f *sandbox.Found) {
-	kind, name, _ := strings.Cut(f.Label(), "/")
-	c.Options.With = nil // the engine lists them
-	command := fmt.Sprintf("`migratectl move --%s %s%s ", kind, migrate.ShellQuote(name), workloadFlags(c.Options))
+func nameInHints(findings []migrate.Finding, pid int, command string) {
 	for i := range findings {
-		findings[i].Hint = strings.Replace(findings[i].Hint, fmt.Sprintf("`migratectl move %d ", c.PID), command, 1)
+		findings[i].Hint = strings.Replace(findings[i].Hint, fmt.Sprintf("`migratectl move %d ", pid), "`"+command+" ", 1)
 	}
 }
 

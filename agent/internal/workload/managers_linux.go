@@ -46,6 +46,7 @@ type Managers struct {
 	host       *sandbox.Host
 	byName     map[string]sandbox.Manager
 	finders    []sandbox.Finder
+	containers container.Finder
 	preflights source.Preflights
 }
 
@@ -55,7 +56,7 @@ func NewManagers() *Managers {
 	gates, units := oci.Gates{Host: host}, systemd.Manager{Host: host}
 	// The first one that claims a container gets it. Docker's containers also belong to containerd.
 	containers := container.Finder{podman.New(gates), docker.New(gates), containerd.New(gates), runc.New(gates)}
-	m := &Managers{host: host, finders: []sandbox.Finder{containers, units}, byName: map[string]sandbox.Manager{units.Name(): units}}
+	m := &Managers{host: host, containers: containers, finders: []sandbox.Finder{containers, units}, byName: map[string]sandbox.Manager{units.Name(): units}}
 	for _, c := range containers {
 		m.byName[c.Name()] = c
 	}
@@ -65,7 +66,7 @@ func NewManagers() *Managers {
 // Keep sets the agent's data directory.
 func (m *Managers) Keep(dir string) {
 	*m.host = sandbox.Host{Dir: filepath.Join(dir, "workloads"), Group: filepath.Join(m.Groups, "workloads", "managers")}
-	_ = oci.Gates{Host: m.host}.Install() // so that Docker can be configured; a migration reports what is missing
+	oci.Gates{Host: m.host}.InstallAll() // so that Docker can be configured
 }
 
 // of returns the manager of an instance.
@@ -125,14 +126,10 @@ func (m *Managers) remove(ctx context.Context, s *sandbox.Sandbox) error {
 }
 
 // refuse reports the options that a workload cannot migrate with.
-func (m *Managers) refuse(o migrate.Options, users []uint32, container bool) error {
+func (m *Managers) refuse(o migrate.Options, users []uint32) error {
 	switch {
 	case len(o.Users)+len(users) > 0:
 		return &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeNotAllowed, migrate.HintUnlimited, "a user-restricted migration cannot take a container or unit, whose configuration can grant root")}
-	case container && o.Mode.Lazy():
-		return sandbox.Refusef("use --mode pre-copy", "containers cannot migrate in the mode %s", o.Mode)
-	case container && len(o.With) > 0:
-		return sandbox.Refusef("migrate them separately", "a container cannot migrate together with other processes (--with)")
 	case m.host.Dir == "":
 		return sandbox.Refusef("set data_dir in its configuration", "the agent has no data directory")
 	}

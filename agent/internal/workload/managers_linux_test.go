@@ -2,6 +2,7 @@ package workload
 
 import (
 	"encoding/json"
+	"errors"
 	"os"
 	"strings"
 	"testing"
@@ -42,8 +43,7 @@ func TestPlanRoundTrip(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.recover(NewManagers(), p, func(data json.RawMessage) error { saved = data; return nil })
-	if err := m.save(); err != nil || string(saved) != stored {
+	if err := errors.Join(m.recover(NewManagers(), p, func(data json.RawMessage) error { saved = data; return nil }), m.save()); err != nil || string(saved) != stored {
 		t.Errorf("got %s, %v", saved, err)
 	}
 	if w, err := m.sandbox.Encode(); err != nil || w.Name != "web" || !w.Container() || w.Network == nil {

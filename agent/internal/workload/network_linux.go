@@ -4,21 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"os"
 	"slices"
+	"strings"
 
-	"github.com/google/nftables"
-	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/agent/internal/convert"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
 	"github.com/pagurus-project/pagurus/agent/internal/inventory/survey"
+	"github.com/pagurus-project/pagurus/agent/internal/network/nat"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/internal/dump"
-	"github.com/pagurus-project/pagurus/internal/firewall"
 	"github.com/pagurus-project/pagurus/internal/osthread"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -42,86 +41,87 @@ func inNetwork(pid int, f func() error) error {
 	})
 }
 
-// networkOf describes the network namespace of a process. It returns nil if there is only a loopback device.
-func networkOf(pid int) (*image.WorkloadNetwork, error) {
+// addressesOf returns those of the interfaces in a process's network namespace, IPv4 first, and those that release 5088287 has left on its loopback device.
+func addressesOf(pid int) (own, retained []netip.Prefix, err error) {
 	var addresses []netlink.Addr
-	var routes []netlink.Route
-	err := inNetwork(pid, func() (err error) {
-		if addresses, err = dump.Addresses(unix.AF_UNSPEC); err == nil {
-			routes, err = netlink.RouteList(nil, unix.AF_INET)
-		}
+	err = inNetwork(pid, func() (err error) {
+		addresses, err = dump.Addresses(unix.AF_UNSPEC)
 		return err
 	})
-	if err != nil {
-		return nil, fmt.Errorf("reading the network of process %d: %w", pid, err)
-	}
 	const loopbackIndex = 1
-	var own, retained []netip.Prefix
 	for _, a := range addresses {
 		switch p, _ := netip.ParsePrefix(a.IPNet.String()); {
 		case !p.Addr().IsGlobalUnicast():
-		case p.Addr().Is6():
-			return nil, sandbox.Refusef("use an IPv4 network or the host's network", "the container has the IPv6 address %v, which is not supported", p.Addr())
 		case a.LinkIndex == loopbackIndex:
 			retained = append(retained, p)
 		default:
 			own = append(own, p)
 		}
 	}
-	if len(own) == 0 {
-		return nil, nil
-	}
-	if len(own) > 1 {
-		return nil, sandbox.Refusef("connect it to one network only", "the container has several addresses: %v", own)
-	}
-	host, err := hostnet.LocalAddresses()
-	// The host routes for a bridge of its own, unless that bridge is the network by which other hosts reach it.
-	routed := slices.ContainsFunc(routes, func(r netlink.Route) bool {
-		gateway, ok := netip.AddrFromSlice(r.Gw)
-		return ok && host.Has(gateway)
-	})
-	return &image.WorkloadNetwork{Addresses: append(own, retained...), Shared: !routed || own[0].Contains(hostnet.Advertised())}, err
+	slices.SortStableFunc(own, func(a, b netip.Prefix) int { return a.Addr().BitLen() - b.Addr().BitLen() })
+	return own, retained, err
 }
 
-// describeNetwork fills in the network of a sandbox on the source.
-func describeNetwork(s *sandbox.Sandbox, pid int) (err error) {
+// isDirect reports a network on which other hosts reach a container without NAT. The host routes for
+// a bridge of its own, unless that bridge is the network by which other hosts reach it.
+func isDirect(n *sandbox.Network, host hostnet.Addresses) bool {
+	return n.Driver != "bridge" || n.Contains(hostnet.Advertised()) || !n.Internal && slices.ContainsFunc(n.Gateways, func(a netip.Addr) bool { return a.Is4() && !host.Has(a) })
+}
+
+// networkWith returns the description of a network namespace with these addresses.
+func networkWith(addresses []netip.Prefix, direct func(netip.Addr) bool) *image.WorkloadNetwork {
+	n := &image.WorkloadNetwork{Addresses: addresses, Shared: direct(addresses[0].Addr())}
+	for _, p := range addresses[1:] {
+		if direct(p.Addr()) {
+			n.Direct = append(n.Direct, p.Addr())
+		}
+	}
+	return n
+}
+
+// describeNetwork fills in the network of a sandbox on the source, and returns its [worker.ARPIgnore].
+func describeNetwork(s *sandbox.Sandbox, pid int) (arpIgnore string, err error) {
 	if !s.Has("net") {
-		return nil
+		return "", nil
 	}
-	if s.Network, err = networkOf(pid); err != nil || s.Network == nil {
+	own, retained, err1 := addressesOf(pid)
+	host, err2 := hostnet.LocalAddresses()
+	if err := errors.Join(err1, err2); err != nil || len(own) == 0 {
+		return "", err
+	}
+	m, endpoints := s.Main(), make(map[netip.Addr]*sandbox.Endpoint)
+	for i := range m.Networks {
+		e := &m.Networks[i]
+		if !slices.Contains([]string{"bridge", "macvlan", "ipvlan"}, e.Network.Driver) {
+			return "", sandbox.Refusef("use a bridge, macvlan or ipvlan network", "the network %s of container %s has the unsupported driver %s", e.Network.Name, m.Name, e.Network.Driver)
+		}
+		if e.Direct = isDirect(&e.Network, host); len(own) > 1 || own[0].Addr().Is6() || e.Pinned && !e.Direct {
+			m.Require(sandbox.FeatureNetworks)
+		}
+		for _, a := range e.Addresses {
+			endpoints[a] = e
+		}
+		if e.Direct {
+			m.Warn(migrate.CodeRecreated, "no action needed", "container %s keeps the address %s and gets a new MAC address", m.Name, listOf(e.Addresses))
+		}
+	}
+	for _, p := range own {
+		if endpoints[p.Addr()] == nil {
+			return "", sandbox.Refusef("use the host's network, or a network of Podman or Docker", "%s has the address %v, which %s cannot assign on the destination", m.Name, p.Addr(), m.Manager)
+		}
+	}
+	s.Network = networkWith(append(own, retained...), func(a netip.Addr) bool { return endpoints[a] != nil && endpoints[a].Direct })
+	err = inNetwork(pid, func() (err error) {
+		if arpIgnore, err = worker.ARPIgnore(); err == nil {
+			s.Network.Former, err = nat.Former()
+		}
 		return err
-	}
-	switch m, address := s.Main(), s.Network.Addresses[0].Addr(); {
-	case !m.Addressable:
-		return sandbox.Refusef("use the host's network, Podman or Docker", "%s has the address %v, which %s cannot assign on the destination", m.Name, address, m.Manager)
-	case s.Network.Shared:
-		m.Warn(migrate.CodeRecreated, "no action needed", "the container keeps the address %v and gets a new MAC address", address)
-	default:
-		m.Warn(migrate.CodeRecreated, "have clients use a published port at a service address (--with-address)",
-			"the container gets an address on the destination's bridge; its connections keep %v", address)
-	}
-	return nil
+	})
+	return arpIgnore, err
 }
 
-// joinNetwork keeps a started container silent, and returns its network on this host.
-func joinNetwork(migration string, inventory *image.Image, placeholder int) (*image.WorkloadNetwork, error) {
-	if err := inNetwork(placeholder, worker.Mute); err != nil {
-		return nil, err
-	}
-	here, err := networkOf(placeholder)
-	if err := errors.Join(err, allowARP(migration)); err != nil {
-		return nil, err
-	}
-	there := inventory.Workload.Network
-	if here == nil || here.Shared != there.Shared || there.Shared && here.Addresses[0] != there.Addresses[0] {
-		return nil, sandbox.Refusef("define the network alike on both hosts",
-			"the container's network on the destination is not of the same kind as the one that gives it %v on the source", there.Addresses[0])
-	}
-	here.Addresses = worker.AddressesHere(inventory, here.Addresses[0])
-	if err := worker.Renumber(new(*inventory), here.Addresses); err != nil {
-		return nil, &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeAddressMissing, "have the program listen on all addresses, or use a macvlan network", "%v", err)}
-	}
-	return here, nil
+func listOf(addresses []netip.Addr) string {
+	return strings.Join(convert.Each(addresses, netip.Addr.String), " and ")
 }
 
 // addressesLeftBehind warns of the service addresses that stay although they lead to a published port of a container.
@@ -157,36 +157,3 @@ func (m *Managers) addressesLeftBehind(ctx context.Context, found *sandbox.Found
 	}
 	return warnings, err
 }
-
-func arpGuard(migration string) *nftables.Table {
-	return &nftables.Table{Family: nftables.TableFamilyNetdev, Name: "pagurus-start-" + migration}
-}
-
-// suppressARP keeps a starting container from announcing an address that is still in use on the source.
-func suppressARP(migration string, a netip.Addr) error {
-	const typeAt, senderAt = 12, 28 // in an Ethernet frame
-	devices, err := net.Interfaces()
-	if err != nil {
-		return err
-	}
-	b := firewall.Batch{Table: arpGuard(migration), Create: true}
-	for _, d := range devices {
-		if d.Flags&net.FlagBroadcast == 0 {
-			continue
-		}
-		b.SetChain(firewall.Chain{Name: d.Name, Hook: nftables.ChainHookEgress, Device: d.Name}, firewall.Rule{
-			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseLLHeader, Offset: typeAt, Len: 2},
-			&expr.Cmp{Register: 1, Data: []byte{unix.ETH_P_ARP >> 8, unix.ETH_P_ARP & 0xff}},
-			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseLLHeader, Offset: senderAt, Len: 4},
-			&expr.Cmp{Register: 1, Data: a.AsSlice()},
-			&expr.Verdict{Kind: expr.VerdictDrop},
-		})
-	}
-	if err := firewall.Commit(&b); err != nil {
-		return fmt.Errorf("suppressing ARP for %v: %w", a, err)
-	}
-	return nil
-}
-
-// allowARP undoes suppressARP. Call it once the container itself ignores ARP.
-func allowARP(migration string) error { return firewall.Remove(arpGuard(migration)) }

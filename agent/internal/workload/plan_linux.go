@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
+	"github.com/pagurus-project/pagurus/agent/internal/engine/group"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
 	"github.com/pagurus-project/pagurus/agent/internal/network/nat"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
@@ -26,12 +28,32 @@ type plan struct {
 	// Network lacks the NAT entries. On the destination it has this host's addresses.
 	Network *image.WorkloadNetwork `json:"network,omitempty"`
 	NAT     nat.State              `json:"nat,omitzero"`
+	// ARPIgnore is the container's own [worker.ARPIgnore].
+	ARPIgnore string `json:"arp_ignore,omitempty"`
+
+	// Left are the directories of the source's local volumes, and Copied is when their copies were complete.
+	Left   []string  `json:"left,omitempty"`
+	Copied time.Time `json:"copied,omitzero"`
+
+	// Only the first container of a group has the remaining fields.
+
+	Volumes  []inPlace `json:"volumes,omitempty"`   // destination: for View.Volumes
+	Networks []string  `json:"networks,omitempty"`  // destination: those that the migration has created
+	PostCopy bool      `json:"post_copy,omitempty"` // destination: the mode allows it
 }
 
 // storedPlan is what a session journals. Managed is nil in the plan of a plain tree.
 type storedPlan struct {
 	Managed *plan           `json:"managed"`
 	Engine  json.RawMessage `json:"engine"`
+}
+
+// plansIn returns the plan of each member in what a session has journalled.
+func plansIn(data json.RawMessage) []json.RawMessage {
+	if plans := group.Plans(data); len(plans) > 0 {
+		return plans
+	}
+	return []json.RawMessage{data}
 }
 
 // A migration is what both sides of a workload's migration have in common.
@@ -46,13 +68,14 @@ type migration struct {
 }
 
 // recover fills in a migration from the journal.
-func (m *migration) recover(managers *Managers, stored storedPlan, store func(json.RawMessage) error) {
+func (m *migration) recover(managers *Managers, stored storedPlan, store func(json.RawMessage) error) error {
 	p := stored.Managed
 	m.managers, m.store, m.plan, m.enginePlan = managers, store, *p, stored.Engine
 	m.sandbox = &sandbox.Sandbox{Namespaces: p.View.Namespaces, Network: p.Network, Members: []*sandbox.Member{{Instance: p.Instance}}}
 	for _, in := range p.More {
 		m.sandbox.Members = append(m.sandbox.Members, &sandbox.Member{Instance: in})
 	}
+	return m.sandbox.Main().Detach()
 }
 
 // planOf returns the plan of a sandbox to which nothing has been done yet.

@@ -19,18 +19,28 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-// Label sets the Workload of each process that is the init of a container or the main process of a service.
+// Label sets the Workload of each process that is the init of a container or the main process of a service, and the Group of containers.
 // After an error the labels are incomplete, and must not be used.
 func (m *Managers) Label(ctx context.Context, list []migrate.Process) error {
 	ctx, cancel := WithQueryTimeout(ctx)
 	defer cancel()
+	taken := make(map[int]bool)
 	for _, finder := range m.finders {
-		mains, err := finder.Mains(ctx, slices.DeleteFunc(slices.Clone(list), func(p migrate.Process) bool { return p.Workload != "" }))
+		mains, err := finder.Mains(ctx, slices.DeleteFunc(slices.Clone(list), func(p migrate.Process) bool { return taken[p.PID] }))
+		if err == nil {
+			err = m.containers.Groups(ctx, mains)
+		}
 		if err != nil {
 			return err
 		}
 		for _, f := range mains {
-			list[slices.IndexFunc(list, func(p migrate.Process) bool { return p.PID == f.PID })].Workload = f.Label()
+			p := &list[slices.IndexFunc(list, func(p migrate.Process) bool { return p.PID == f.PID })]
+			if p.Workload, p.Group, taken[f.PID] = f.Label(), f.Group, true; f.Infra {
+				p.Role = migrate.RoleSystem
+			}
+			if strings.HasPrefix(f.Group, migrate.UnitPrefix) { // that service migrates with its container
+				taken[f.Supervisor] = true
+			}
 		}
 	}
 	return nil

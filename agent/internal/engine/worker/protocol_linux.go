@@ -31,22 +31,26 @@ const (
 
 // Calls from the worker to the agent. Each is a callback of the contract, of [SourceHooks] or of a [Receiver].
 const (
-	onSave        method[[]byte, none]                    = "save"
-	onLive        method[string, bool]                    = "live"
-	onAwaitFreeze method[time.Duration, none]             = "await-freeze"
-	onProgress    method[migrate.Progress, none]          = "progress"
-	onFrozen      method[bool, none]                      = "frozen" // false: Unfrozen
-	onPromise     method[migrate.Measured, none]          = "promise"
-	onPrepared    method[none, none]                      = "prepared"
-	onAnnounce    method[none, none]                      = "announce"
-	onRetire      method[none, none]                      = "retire"
-	onTranslate   method[[]forward.Flow, []image.Tracked] = "translate"
-	onPlanForward method[[]netip.Addr, none]              = "plan-forward"
-	onForward     method[none, none]                      = "forward"
-	onCapture     method[none, []byte]                    = "capture"
-	onState       method[[]byte, none]                    = "state"
-	onPager       method[target.PagerRequest, none]       = "pager"
-	onExpect      method[[]image.Tracked, []netip.Addr]   = "expect"
+	onSave         method[[]byte, none]                    = "save"
+	onLive         method[string, bool]                    = "live"
+	onAwaitFreeze  method[time.Duration, none]             = "await-freeze"
+	onProgress     method[migrate.Progress, none]          = "progress"
+	onFrozen       method[bool, none]                      = "frozen" // false: Unfrozen
+	onPromise      method[migrate.Measured, none]          = "promise"
+	onPrepared     method[none, none]                      = "prepared"
+	onAnnounce     method[none, none]                      = "announce"
+	onRetire       method[none, none]                      = "retire"
+	onTranslate    method[[]forward.Flow, []image.Tracked] = "translate"
+	onTranslateUDP method[none, []image.Tracked]           = "translate-udp"
+	onDivert       method[[]byte, []byte]                  = "divert"
+	onSourceStage  method[source.Meeting, bool]            = "source-stage"
+	onTargetStage  method[target.Stage, bool]              = "target-stage"
+	onPlanForward  method[[]netip.Addr, none]              = "plan-forward"
+	onForward      method[none, none]                      = "forward"
+	onCapture      method[none, []byte]                    = "capture"
+	onState        method[[]byte, none]                    = "state"
+	onPager        method[target.PagerRequest, none]       = "pager"
+	onExpect       method[[]image.Tracked, []netip.Addr]   = "expect"
 )
 
 // A request is the plain data that the configurations of both sides have in common.

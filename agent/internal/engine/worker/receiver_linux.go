@@ -27,6 +27,8 @@ type Receiver struct {
 	// State and Pager are as in [target.Managed]. Pager also gets the worker's PID.
 	State func(state []byte)
 	Pager func(worker int, r target.PagerRequest) error
+	// Meet is nil unless the container is in a group.
+	Meet target.Meet
 }
 
 // TargetSetup describes an arriving workload. Paths are the host's.
@@ -36,8 +38,11 @@ type TargetSetup struct {
 	Placeholder   int         // as in target.Managed
 	Fresh         []string    // likewise
 	Companions    map[int]int // likewise
-	// Addresses are those of a container's network, beginning with that of its interface.
-	Addresses []netip.Prefix
+	// Network has a container's addresses on this host, and Readdressing those that have changed in its group.
+	Network      *image.WorkloadNetwork
+	Readdressing image.Readdressing
+	ARPIgnore    string // as [ARPIgnore] returns it
+	Grouped      bool   // it must call Meet
 }
 
 // Reserve implements [engine.Receiver].
@@ -82,6 +87,7 @@ func (i *incoming) reserve(ctx context.Context, req targetRequest) (r reservatio
 	pid := i.process.pid
 	serve(i.peer, onState, func(_ context.Context, state []byte) error { i.receiver.State(state); return nil })
 	serve(i.peer, onPager, func(_ context.Context, r target.PagerRequest) error { return i.receiver.Pager(pid, r) })
+	onTargetStage.handle(i.peer, i.receiver.Meet)
 	req.Setup, req.Common.Plan, req.Common.Advertise = i.receiver.Setup, i.plan.get(), hostnet.Advertised()
 	r, err = callReserve.call(ctx, i.peer, req)
 	i.reserved = err == nil && len(r.Blockers) == 0

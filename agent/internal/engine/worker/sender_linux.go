@@ -33,6 +33,8 @@ type SourceSetup struct {
 	Streams          [][2]uint64          // likewise
 	CompanionStreams map[int][][2]uint64  // likewise
 	Provided         map[[2]uint64]string // likewise
+	Group            *source.Group        // likewise
+	ARPIgnore        string               // as [ARPIgnore] returns it
 	Records          string               // directory for the workload's records that survive a reboot
 }
 
@@ -41,6 +43,9 @@ type SourceHooks interface {
 	Retire(ctx context.Context) error
 	Capture(ctx context.Context) ([]byte, error)
 	Translate(flows []forward.Flow) ([]image.Tracked, error)
+	TranslateUDP() ([]image.Tracked, error)
+	Divert(packets []byte) ([]byte, error)
+	Meet(ctx context.Context, m source.Meeting) (retry bool, err error)
 	PlanForward(there []netip.Addr) error
 	Forward() error
 }
@@ -120,6 +125,9 @@ func (o *outgoing) start() (err error) {
 	}
 	onLive.handle(o.peer, func(_ context.Context, id string) (bool, error) { return c.Live != nil && c.Live(id), nil })
 	onTranslate.handle(o.peer, func(_ context.Context, flows []forward.Flow) ([]image.Tracked, error) { return hooks.Translate(flows) })
+	onTranslateUDP.handle(o.peer, func(context.Context, none) ([]image.Tracked, error) { return hooks.TranslateUDP() })
+	onDivert.handle(o.peer, func(_ context.Context, packets []byte) ([]byte, error) { return hooks.Divert(packets) })
+	onSourceStage.handle(o.peer, hooks.Meet)
 	onCapture.handle(o.peer, func(ctx context.Context, _ none) ([]byte, error) { return hooks.Capture(ctx) })
 	serve(o.peer, onAwaitFreeze, c.AwaitFreeze)
 	serve(o.peer, onRetire, func(ctx context.Context, _ none) error { return hooks.Retire(ctx) })

@@ -22,6 +22,7 @@ import (
 type sourceServer struct {
 	*server
 	network   *image.WorkloadNetwork
+	arpIgnore string
 	migration engine.Outgoing
 
 	departing sync.Mutex
@@ -41,7 +42,10 @@ func (s *sourceServer) register() {
 		return s.migration.(engine.MemoryServer).HandOver(ctx)
 	})
 	callResume.handle(s.agent, func(ctx context.Context, _ none) (engine.Resumed, error) {
-		unmuted := s.mute(false)
+		var unmuted error
+		if isDirect(s.network) {
+			unmuted = unmute(s.network, s.arpIgnore)
+		}
 		r, err := s.migration.Resume(ctx)
 		return r, errors.Join(err, unmuted)
 	})
@@ -61,7 +65,7 @@ func (s *sourceServer) open(ctx context.Context, req sourceRequest) (local.Sourc
 	if w.Has("net") { // its own addresses take the place of the host's service addresses
 		config.Addresses, config.Options.WithAddresses = nil, nil
 	}
-	if s.network = w.Network; s.network != nil {
+	if s.network, s.arpIgnore = w.Network, req.Setup.ARPIgnore; s.network != nil {
 		config.Addresses = s.network.Addresses
 		for _, p := range config.Addresses {
 			config.Options.WithAddresses = append(config.Options.WithAddresses, p.Addr())
@@ -80,8 +84,12 @@ func (s *sourceServer) open(ctx context.Context, req sourceRequest) (local.Sourc
 			Translate: func(ctx context.Context, flows []forward.Flow) ([]image.Tracked, error) {
 				return onTranslate.call(ctx, s.agent, flows)
 			},
+			TranslateUDP: func(ctx context.Context) ([]image.Tracked, error) { return onTranslateUDP.call(ctx, s.agent, false) },
+			Divert:       func(ctx context.Context, packets []byte) ([]byte, error) { return onDivert.call(ctx, s.agent, packets) },
+			Group:        req.Setup.Group,
+			Meet:         func(ctx context.Context, m source.Meeting) (bool, error) { return onSourceStage.call(ctx, s.agent, m) },
 			Prepared: func(ctx context.Context, there []netip.Addr) error {
-				return errors.Join(s.mute(true), notify(ctx, s.agent, onPlanForward, there))
+				return errors.Join(mute(s.network), notify(ctx, s.agent, onPlanForward, there))
 			},
 		},
 	})
@@ -139,14 +147,6 @@ func (s *sourceServer) serveMemory(ctx context.Context, theirs int) (migrate.Pos
 	return s.migration.(engine.MemoryServer).ServeMemory(ctx, conn)
 }
 
-// mute stops or resumes ARP replies for an address that the destination is about to take.
-func (s *sourceServer) mute(on bool) error {
-	if s.network == nil || !s.network.Shared {
-		return nil
-	}
-	return setARP(!on, s.network.Addresses)
-}
-
 func (s *sourceServer) depart(ctx context.Context) error {
 	s.departing.Lock()
 	defer s.departing.Unlock()
@@ -155,7 +155,7 @@ func (s *sourceServer) depart(ctx context.Context) error {
 	}
 	err := notify(ctx, s.agent, onForward, false)
 	if err == nil {
-		err = disconnect(s.network.Addresses[0])
+		err = disconnect(s.network)
 	}
 	s.departed = err == nil
 	return err

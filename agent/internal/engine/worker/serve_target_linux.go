@@ -7,11 +7,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/vishvananda/netlink"
-
 	"github.com/pagurus-project/pagurus/agent/address"
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/local"
+	"github.com/pagurus-project/pagurus/agent/internal/network/nat"
 	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/target"
@@ -21,8 +20,7 @@ import (
 // A targetServer runs an incoming migration inside the worker.
 type targetServer struct {
 	*server
-	addresses []netip.Prefix // of a container's network
-	obsolete  []netip.Prefix // to remove at the commit
+	setup     TargetSetup
 	migration engine.Incoming
 }
 
@@ -37,7 +35,7 @@ func (s *targetServer) register() {
 
 func (s *targetServer) reserve(ctx context.Context, req targetRequest) (out reservation, err error) {
 	hostnet.Advertise(req.Common.Advertise)
-	s.addresses = req.Setup.Addresses
+	s.setup = req.Setup
 	host, err := target.New(ctx, req.Setup.Groups, onHost(req.Setup.State))
 	if err == nil {
 		err = host.Keep(onHost(req.Setup.Records))
@@ -50,7 +48,11 @@ func (s *targetServer) reserve(ctx context.Context, req targetRequest) (out rese
 		s.migration, err = local.Target{Host: host}.Recover(ctx, req.Common.Plan, s.save)
 	}
 	if in, ok := s.migration.(local.Incoming); ok {
-		s.onFinish(in.Wait)
+		if s.onFinish(in.Wait); s.setup.Grouped {
+			in.JoinGroup(func(ctx context.Context, stage target.Stage) (bool, error) {
+				return onTargetStage.call(ctx, s.agent, stage)
+			})
+		}
 	}
 	return out, err
 }
@@ -64,14 +66,15 @@ func (s *targetServer) create(ctx context.Context, host *target.Host, req target
 	managed.State = func(ctx context.Context, state []byte) error { return notify(ctx, s.agent, onState, state) }
 	managed.Pager = func(ctx context.Context, r target.PagerRequest) error { return notify(ctx, s.agent, onPager, r) }
 	if inventory.Workload.Has("net") {
-		inventory.Addresses, inventory.Tracked = s.addresses, nil
+		inventory.Addresses, inventory.Tracked = nil, nil
 	}
-	if len(s.addresses) > 0 {
-		if err := retain(s.addresses[1:]); err != nil {
+	if n := s.setup.Network; n != nil {
+		if err := errors.Join(nat.SetFormer(n.Former), mute(n)); err != nil {
 			return out, err
 		}
-		managed.Adjust = s.adjust
-		managed.Packets = func(packets []byte) { _ = hold.Import(packets, s.addresses[0].Addr()) } // or TCP retransmits them
+		inventory = inventory.Readdressed(s.setup.Readdressing)
+		inventory.Addresses = n.Addresses
+		managed.Addresses, managed.Adjust, managed.Packets = s.setup.Readdressing, s.adjust, s.deliver
 	}
 	s.migration, out.Blockers, out.Warnings, err = local.Target{Host: host, Managed: managed}.Reserve(ctx, engine.TargetConfig{
 		Migration: req.Common.Migration, Inventory: inventory, InventoryRead: req.InventoryRead, Options: req.Common.Options, Save: s.save,
@@ -87,24 +90,27 @@ func (s *targetServer) adjust(ctx context.Context, m *image.Image) ([]netip.Addr
 	if m.Workload.Network == nil {
 		return nil, errors.New("the final image lacks the container's network")
 	}
-	if err := Renumber(m, s.addresses); err != nil {
-		return nil, err
-	}
-	s.obsolete = obsolete(m, s.addresses)
+	m.Addresses, m.Tracked = s.setup.Network.Addresses, nil
 	if len(m.Workload.Network.NAT) == 0 {
 		return nil, nil
 	}
 	return onExpect.call(ctx, s.agent, m.Workload.Network.NAT)
 }
 
+// deliver gives the container the packets that the source has held. What is lost is as in a network.
+func (s *targetServer) deliver(packets []byte) {
+	packets, _ = hold.Edit(packets, func(h *hold.Header) bool {
+		s.setup.Readdressing.Set(&h.From, &h.To)
+		return s.setup.Network.Has(h.To.Addr())
+	})
+	_ = hold.Replay(packets)
+}
+
 func (s *targetServer) commit(ctx context.Context, _ none) (engine.Ran, error) {
-	if len(s.addresses) > 0 {
-		if err := setARP(true, s.addresses); err != nil {
+	if n := s.setup.Network; n != nil {
+		if err := unmute(n, s.setup.ARPIgnore); err != nil {
 			return engine.Ran{}, err
 		}
-	}
-	for _, p := range s.obsolete {
-		_ = netlink.AddrDel(onLoopback(p)) // an earlier attempt may have removed it
 	}
 	return s.migration.Commit(ctx, func() {
 		s.announce()
@@ -114,15 +120,20 @@ func (s *targetServer) commit(ctx context.Context, _ none) (engine.Ran, error) {
 
 // announce tells the container's neighbours its new MAC address. Announcements can get lost, so it repeats them.
 func (s *targetServer) announce() {
-	if len(s.addresses) == 0 {
+	if s.setup.Network == nil {
 		return
 	}
-	_ = address.Announce(s.addresses[0])
+	once := func() {
+		for _, p := range s.setup.Network.Addresses {
+			_ = address.Announce(p)
+		}
+	}
+	once()
 	var repeating sync.WaitGroup
 	repeating.Go(func() {
 		for _, pause := range []time.Duration{20 * time.Millisecond, 200 * time.Millisecond} {
 			<-time.After(pause)
-			_ = address.Announce(s.addresses[0])
+			once()
 		}
 	})
 	s.onFinish(repeating.Wait)

@@ -3,7 +3,9 @@ package worker
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -22,6 +24,8 @@ type View struct {
 	// A unit's companions need that, because the unit's mounts hide or restrict their files.
 	Host    bool     `json:"host,omitempty"`
 	Private []string `json:"private,omitempty"`
+	// Volumes are directories of the host that the worker sees at [VolumePath].
+	Volumes []Volume `json:"volumes,omitempty"`
 }
 
 // ViewOf returns the view of a running process.
@@ -45,6 +49,11 @@ func (v View) enter() error {
 		return err
 	}
 	defer host.Close()
+	volumes, err := cloneVolumes(v.Volumes)
+	if err != nil {
+		return err
+	}
+	defer closeAll(slices.Collect(maps.Values(volumes)))
 	joined, err := v.join()
 	if err != nil {
 		return fmt.Errorf("joining the namespaces of process %d: %w", v.PID, err)
@@ -83,7 +92,7 @@ func (v View) enter() error {
 			return fmt.Errorf("the workload needs a directory %s: %w", path, err)
 		}
 	}
-	return nil
+	return mountVolumes(v.Volumes, volumes)
 }
 
 // cloneMounts returns detached copies of the mounts at some paths.

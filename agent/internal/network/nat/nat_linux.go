@@ -33,28 +33,69 @@ func among(service []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(service, func(p netip.Prefix) bool { return p.Addr() == a })
 }
 
-// Lookup returns the entries of the socket flows that can migrate, with the socket's endpoint as Local. It leaves
-// out peers on this host and its bridge and, if drop is set, connections that would have to be forwarded.
-func (s *State) Lookup(bridge netip.Prefix, flows []hostnet.Flow, service []netip.Prefix, drop bool) ([]image.Tracked, error) {
-	sockets := make(map[hostnet.Flow]netip.AddrPort)
-	var wanted []conntrack.Entry
-	for _, f := range flows {
-		onBridge := netip.AddrPortFrom(bridge.Addr(), f.Local.Port())
-		sockets[hostnet.Flow{Local: onBridge, Remote: f.Remote}] = f.Local
-		wanted = append(wanted, conntrack.Entry{Local: onBridge, Remote: f.Remote})
+// A Container is the source's view of a container's addresses.
+type Container struct {
+	Network *image.WorkloadNetwork
+	Group   []netip.Addr   // those of the containers that migrate with it, and its own
+	Service []netip.Prefix // the host's service addresses that may migrate
+}
+
+// current returns the endpoint that the host sees for one of a socket.
+func (c Container) current(end netip.AddrPort) netip.AddrPort {
+	for i, p := range c.Network.Addresses {
+		if i > 0 && p.IsSingleIP() && p.Addr() == end.Addr() { // release 5088287 has left it
+			return netip.AddrPortFrom(c.Network.Addresses[0].Addr(), end.Port())
+		}
 	}
-	found, err1 := conntrack.Lookup(wanted)
+	for _, f := range c.Network.Former {
+		if f.Former == end.Addr() {
+			return netip.AddrPortFrom(f.Current, end.Port())
+		}
+	}
+	return end
+}
+
+func (c Container) onBridge(a netip.Addr) bool {
+	return slices.ContainsFunc(c.Network.Addresses, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+// Lookup returns the entries of the socket flows that can migrate, with the socket's endpoints as Local and Remote. It leaves out
+// peers on this host and its bridges, unless they are in the group, and, if drop is set, connections that would have to be forwarded.
+func (s *State) Lookup(c Container, flows []hostnet.Flow, drop bool) (all []image.Tracked, err error) {
+	sockets := make(map[hostnet.Flow]hostnet.Flow)
+	var outer, inner []conntrack.Entry
+	for _, f := range flows {
+		e := conntrack.Entry{Local: c.current(f.Local), Remote: c.current(f.Remote)}
+		if sockets[hostnet.Flow{Local: e.Local, Remote: e.Remote}] = f; slices.Contains(c.Group, e.Remote.Addr()) {
+			e.WireLocal, e.WireRemote, e.Inbound = e.Local, e.Remote, e.Local.Port() < e.Remote.Port()
+			inner = append(inner, e)
+			all = append(all, image.Tracked{Local: f.Local, Remote: f.Remote, WireLocal: f.Local, WireRemote: f.Remote, Inbound: e.Inbound})
+		} else {
+			outer = append(outer, e)
+		}
+	}
+	found, err1 := conntrack.Lookup(outer)
 	own, err2 := hostnet.LocalAddresses()
-	s.Entries = slices.DeleteFunc(found, func(e conntrack.Entry) bool {
+	found = slices.DeleteFunc(found, func(e conntrack.Entry) bool {
 		peer := e.WireRemote.Addr()
-		return e.Local == e.WireLocal || own.Has(peer) || bridge.Contains(peer) || drop && !among(service, e.WireLocal.Addr())
+		return e.Local == e.WireLocal || own.Has(peer) || c.onBridge(peer) || drop && !among(c.Service, e.WireLocal.Addr())
 	})
-	var all []image.Tracked
-	for _, e := range s.Entries {
-		e.Local = sockets[hostnet.Flow{Local: e.Local, Remote: e.Remote}]
+	s.Entries = slices.Concat(found, inner)
+	for _, e := range found {
+		e.Local = sockets[hostnet.Flow{Local: e.Local, Remote: e.Remote}].Local
 		all = append(all, image.Tracked(e))
 	}
 	return all, errors.Join(err1, err2)
+}
+
+// crossing returns the flows of the TCP connections that leave the host, as the network sees them.
+func (s *State) crossing() (flows []hostnet.Flow) {
+	for _, e := range s.Entries {
+		if e.Translated() && !e.UDP {
+			flows = append(flows, wireOf(e))
+		}
+	}
+	return flows
 }
 
 // ServiceAddresses returns the host's service addresses that migrate with a container: those that its connections
@@ -85,7 +126,7 @@ func (s *State) PlanForward(migration string, along []netip.Prefix, there []neti
 	var staying []conntrack.Entry
 	var flows []hostnet.Flow
 	for _, e := range s.Entries {
-		if !among(along, e.WireLocal.Addr()) {
+		if e.Translated() && !e.UDP && !among(along, e.WireLocal.Addr()) {
 			staying, flows = append(staying, e), append(flows, wireOf(e))
 		}
 	}
@@ -142,11 +183,14 @@ func (s *State) Forget() {
 	}))
 }
 
-// Expect notes the entries of a container that gets the address bridge here. It returns this host's addresses, best first.
-func (s *State) Expect(entries []image.Tracked, bridge, best netip.Addr) ([]netip.Addr, error) {
+// Expect notes the entries of a container, with its addresses on this host. It returns this host's addresses, best first.
+func (s *State) Expect(entries []image.Tracked, here image.Readdressing, best netip.Addr) ([]netip.Addr, error) {
 	s.Entries, s.Pending = nil, true
 	for _, e := range entries {
-		e.Local = netip.AddrPortFrom(bridge, e.Local.Port())
+		if !e.Translated() {
+			here.Set(&e.Remote, &e.WireLocal, &e.WireRemote)
+		}
+		here.Set(&e.Local)
 		s.Entries = append(s.Entries, conntrack.Entry(e))
 	}
 	return hostnet.Reachable(best)
@@ -158,11 +202,14 @@ func (s *State) Arrive(migration string) error {
 		return nil
 	}
 	s.Pending = false
-	var flows []hostnet.Flow
-	for _, e := range s.Entries {
-		flows = append(flows, wireOf(e))
+	// A bridge need not track connections, and picks up those that it does. An entry from an earlier visit would reject their segments.
+	inner := slices.DeleteFunc(slices.Clone(s.Entries), func(e conntrack.Entry) bool { return e.Translated() })
+	outer := slices.DeleteFunc(slices.Clone(s.Entries), func(e conntrack.Entry) bool { return !e.Translated() })
+	tracked := errors.Join(conntrack.Delete(inner), conntrack.Replace(outer))
+	flows := s.crossing()
+	if len(flows) == 0 {
+		return tracked
 	}
-	tracked := conntrack.Replace(s.Entries)
 	_, err := hostnet.Accept(migration, flows)
 	return errors.Join(tracked, err, hostnet.Redirect(flows, nil))
 }

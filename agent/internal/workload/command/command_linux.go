@@ -108,13 +108,19 @@ func Detach(cmd *exec.Cmd, cgroup string) {
 
 var versionPattern = regexp.MustCompile(`(\d+)\.(\d+)`)
 
-// CheckVersion refuses a program whose version does not begin with one of the known prefixes, such as "4." or "1.1.".
-func CheckVersion(program, text string, known ...string) error {
-	version := versionPattern.FindString(text)
-	if slices.ContainsFunc(known, func(prefix string) bool { return strings.HasPrefix(version+".", prefix) }) {
+// AtLeast reports whether the first version number in a text is major.minor or later.
+func AtLeast(text string, major, minor int) bool {
+	var have [2]int
+	_, err := fmt.Sscanf(versionPattern.FindString(text), "%d.%d", &have[0], &have[1])
+	return err == nil && slices.Compare(have[:], []int{major, minor}) >= 0
+}
+
+// CheckVersion refuses a program that is older than major.minor. text has its version.
+func CheckVersion(program, text string, major, minor int) error {
+	if AtLeast(text, major, minor) {
 		return nil
 	}
-	return sandbox.Refusef("install a supported version: "+strings.Join(known, "x, ")+"x", "%s has the unsupported version %q", program, version)
+	return sandbox.Refusef(fmt.Sprintf("upgrade it to %d.%d or later", major, minor), "%s has the unsupported version %q", program, versionPattern.FindString(text))
 }
 
 // Await polls until done is true or fails.

@@ -38,45 +38,31 @@ type Traits struct {
 	HighLevel bool
 }
 
-func (t Traits) inStateDirectory(path, id string) bool {
-	return t.HighLevel && id != "" && strings.Contains(path, "/"+id+"/")
+// inStateDirectory reports a path that the manager keeps for a member or its pod.
+func (t Traits) inStateDirectory(path string, m *sandbox.Member) bool {
+	return t.HighLevel && slices.ContainsFunc([]string{m.ID, m.Infra}, func(id string) bool { return id != "" && strings.Contains(path, "/"+id+"/") })
 }
 
 // Name implements [sandbox.Manager].
 func (t Traits) Name() string { return t.Manager }
 
 // Verify implements [sandbox.Manager].
-func (t Traits) Verify(_ context.Context, s *sandbox.Sandbox, m *sandbox.Member) error {
+func (t Traits) Verify(_ context.Context, _ *sandbox.Sandbox, m *sandbox.Member) error {
 	mounts, err := sandbox.MountsOf(m.Placeholder)
 	if err != nil {
 		return fmt.Errorf("listing the placeholder's mounts: %w", err)
 	}
 	for _, path := range slices.Concat(m.Layers, m.Fresh()) {
 		created := path == "/" || slices.ContainsFunc(m.Created, func(v sandbox.Volume) bool { return v.Path == path })
-		if !created && !mounts.PrivateTmpfs(path, func(onHost string) bool { return t.inStateDirectory(onHost, m.ID) }) {
+		if mounts.At(path) == nil && slices.Contains(m.Mounts, path) { // Member.Compare explains that
+			continue
+		}
+		if !created && !mounts.PrivateTmpfs(path, func(onHost string) bool { return t.inStateDirectory(onHost, m) }) {
 			return sandbox.Refusef("upgrade the source's agent, or remove that mount",
 				"%s of container %s is a directory of the destination host, which the migration would overwrite", path, m.Name)
 		}
 	}
-	if err := m.Compare(); err != nil || !s.Has("pid") { // a missing namespace would look like a shared one
-		return err
-	}
-	return checkSharing(s, m.Name, m.Placeholder, m.Carried)
-}
-
-// CheckVolumes returns the volumes that this host lacks and a start may create.
-func CheckVolumes(manager string, wanted []sandbox.Volume, have []string) (missing []sandbox.Volume, err error) {
-	for _, v := range wanted {
-		switch {
-		case slices.Contains(have, v.Name):
-		case v.External || !sandbox.ValidName(v.Name):
-			return nil, sandbox.Refusef(fmt.Sprintf("create it there with %s volume create, and give it its content", manager),
-				"volume %s does not exist on the destination, and is not copied because it is read-only or not local", v.Name)
-		default:
-			missing = append(missing, v)
-		}
-	}
-	return missing, nil
+	return nil
 }
 
 // RefusePaused reports a paused container. resume is the command that resumes one.
@@ -97,4 +83,9 @@ func RefuseImage(manager, name, id, found string) error {
 // RefuseName reports a name that is taken. remove is the command that removes a container.
 func RefuseName(name, remove string) error {
 	return sandbox.Refusef("rename it, or remove it there with "+remove+" "+name, "a container named %s already exists on the destination", name)
+}
+
+// RefuseNetwork reports a missing network whose definition the source has not sent.
+func RefuseNetwork(manager, name string) error {
+	return sandbox.Refusef("create it there with "+manager+" network create", "the destination does not have the network %s", name)
 }

@@ -26,6 +26,10 @@ type Bind struct {
 // DescribeBind warns of a writable directory that is not carried.
 func DescribeBind(member *sandbox.Member, source, path string, writable bool, o migrate.Options) (Bind, error) {
 	b := Bind{Source: source, Path: filepath.Clean(path), Writable: writable}
+	if member.Binds == nil {
+		member.Binds = make(map[string]string)
+	}
+	member.Binds[b.Path] = source
 	if filled, err := hasEntries(source); !filled || slices.ContainsFunc(o.CarryDirectories, func(dir string) bool { return sandbox.Below(b.Path, dir) }) {
 		return b, err
 	}

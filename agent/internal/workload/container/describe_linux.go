@@ -1,7 +1,8 @@
 package container
 
 import (
-	"errors"
+	"cmp"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -15,8 +16,8 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
-// Describe fills in what all containers have in common, and returns the OCI configuration. volumes are the manager's.
-func (t Traits) Describe(f *sandbox.Found, s *sandbox.Sandbox, m *sandbox.Member, volumes []sandbox.Volume) (*specs.Spec, error) {
+// Describe fills in what all containers have in common, and returns the OCI configuration. runtime is the OCI runtime's executable.
+func (t Traits) Describe(f *sandbox.Found, s *sandbox.Sandbox, m *sandbox.Member, runtime string) (*specs.Spec, error) {
 	config, err := oci.ReadConfig(f.Bundle)
 	switch {
 	case err != nil:
@@ -25,27 +26,40 @@ func (t Traits) Describe(f *sandbox.Found, s *sandbox.Sandbox, m *sandbox.Member
 		return nil, sandbox.Refusef("run it without a user namespace", "container %s has a user namespace, which is not supported", f.Name)
 	case !s.Has("mnt"):
 		return nil, sandbox.Refusef("give it a mount namespace", "container %s shares the host's mount namespace", f.Name)
-	case config.Process.Terminal:
-		return nil, sandbox.Refusef("run it without a terminal (-t)", "container %s has a terminal, which is not supported", f.Name)
+	case config.Process.SelinuxLabel != "":
+		return nil, RefuseSELinux(f.Name, "source")
+	case config.Process.Terminal && !t.HighLevel:
+		return nil, sandbox.Refusef("run it without a terminal (-t), or with Docker or Podman", "container %s has a terminal, which only its client holds", f.Name)
 	}
-	var carried []string
-	for _, v := range volumes {
-		if !v.External {
-			carried = append(carried, v.Path)
-		}
-	}
-	if err := checkSharing(s, f.Name, f.PID, carried); err != nil {
+	if r, err := oci.Of(runtime); err != nil {
 		return nil, err
+	} else if r != oci.Default {
+		m.Runtime = r.Program()
+		m.Require(sandbox.FeatureCrun)
 	}
 	proc := procfs.Process{PID: f.PID}
+	if config.Process.Terminal {
+		stat, err := proc.Stat()
+		if m.Console = stat.TTY; err != nil || m.Console == 0 {
+			return nil, cmp.Or(err, sandbox.Refusef("run it without a terminal (-t)", "container %s has given up its controlling terminal", f.Name))
+		}
+	}
 	mounts, err := proc.Mounts()
 	if err != nil {
 		return nil, err
 	}
 	t.classify(s, m, config, mounts, func(path string) bool { return isLarge(proc.Path("root" + path)) })
-	m.Carried, m.Addressable = slices.Sorted(slices.Values(append(m.Carried, carried...))), t.HighLevel
 	m.Streams, err = pipesOf(f.Supervisor)
 	return config, err
+}
+
+// ShimRuntime returns the executable of the OCI runtime that containerd's shim uses for a container.
+func ShimRuntime(f *sandbox.Found) (string, error) {
+	if shim := filepath.Base(f.Arguments[0]); shim != "containerd-shim-runc-v2" {
+		return "", sandbox.Refusef("run it with the runtime io.containerd.runc.v2", "container %s is run by %s, which is not supported", f.Name, shim)
+	}
+	name, err := os.ReadFile(filepath.Join(f.Bundle, "runtime"))
+	return string(name), err
 }
 
 // classify decides how the content of each mount migrates. A large tmpfs is carried like a volume,
@@ -59,7 +73,7 @@ func (t Traits) classify(s *sandbox.Sandbox, m *sandbox.Member, config *specs.Sp
 		path, tmpfs := mount.Mountpoint, false
 		for _, c := range config.Mounts { // the last one hides the others
 			if filepath.Clean(c.Destination) == path {
-				tmpfs = c.Type == "tmpfs" || path == "/dev/shm" && s.Has("ipc") && t.inStateDirectory(c.Source, m.ID)
+				tmpfs = c.Type == "tmpfs" || path == "/dev/shm" && s.Has("ipc") && t.inStateDirectory(c.Source, m)
 			}
 		}
 		nested := slices.ContainsFunc(m.Mounts, func(other string) bool { return other != path && sandbox.Below(path, other) })
@@ -101,43 +115,4 @@ func pipesOf(pid int) (ids [][2]uint64, err error) {
 		}
 	}
 	return ids, err
-}
-
-// checkSharing refuses a container that shares a namespace or a carried volume with another container.
-func checkSharing(s *sandbox.Sandbox, name string, init int, carried []string) error {
-	self := procfs.Process{PID: init}
-	mounts, err := self.Mounts()
-	if err != nil {
-		return err
-	}
-	mounts = slices.DeleteFunc(mounts, func(m *procfs.Mount) bool { return !slices.Contains(carried, m.Mountpoint) })
-	pids, err := procfs.All()
-	for _, pid := range pids {
-		other := procfs.Process{PID: pid}
-		if status, err := other.Status(); procfs.UnlessGone(err) != nil {
-			return err
-		} else if err != nil || pid == init || len(status.NSPIDs) < 2 || status.NSPIDs[1] != 1 {
-			continue
-		}
-		for _, namespace := range []string{"net", "ipc", "uts"} {
-			ours, err1 := self.Link("ns/" + namespace)
-			theirs, err2 := other.Link("ns/" + namespace)
-			if err := errors.Join(err1, procfs.UnlessGone(err2)); err != nil {
-				return err
-			}
-			if s.Has(namespace) && ours == theirs {
-				return sandbox.Refusef("stop the other container", "container %s shares its %s namespace with the container of process %d", name, namespace, pid)
-			}
-		}
-		theirs, err := other.Mounts()
-		if procfs.UnlessGone(err) != nil && !errors.Is(err, unix.EINVAL) { // EINVAL: it is a zombie
-			return err
-		}
-		for _, m := range mounts {
-			if slices.ContainsFunc(theirs, func(t *procfs.Mount) bool { return t.Major == m.Major && t.Minor == m.Minor && t.Root == m.Root }) {
-				return sandbox.Refusef("stop the other container", "the volume at %s of container %s is also in use by the container of process %d", m.Mountpoint, name, pid)
-			}
-		}
-	}
-	return err
 }

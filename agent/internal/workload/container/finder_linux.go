@@ -5,6 +5,7 @@ package container
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"path"
 	"slices"
 	"strings"
@@ -107,4 +108,36 @@ func (managers Finder) Owner(ctx context.Context, pid int) (*sandbox.Found, erro
 		}
 	}
 	return nil, err
+}
+
+// Groups has each manager say which groups its containers belong to.
+func (managers Finder) Groups(ctx context.Context, all []*sandbox.Found) error {
+	for _, m := range managers {
+		own := slices.DeleteFunc(slices.Clone(all), func(f *sandbox.Found) bool { return f.Manager != m.Name() })
+		if grouper, ok := m.(sandbox.Grouper); ok && len(own) > 0 {
+			if err := grouper.Groups(ctx, own); err != nil {
+				return fmt.Errorf("asking %s for the groups of its containers: %w", m.Name(), err)
+			}
+		}
+	}
+	return nil
+}
+
+// ProjectOf returns the Compose project that a container's labels name, as a group, or "".
+func ProjectOf(labels map[string]string) string {
+	if project := labels[ProjectLabel]; project != "" && labels["com.docker.compose.oneoff"] != "True" {
+		return migrate.ProjectPrefix + project
+	}
+	return ""
+}
+
+// ProjectLabel is the label in which Compose names a container's project.
+const ProjectLabel = "com.docker.compose.project"
+
+// WarnStopped warns of the containers of a group that do not run, and therefore stay on the source.
+func WarnStopped(m *sandbox.Member, group string, names []string) {
+	if len(names) > 0 {
+		m.Warn(migrate.CodeLost, "create them again on the destination if they are needed", "the stopped containers of %s stay on the source: %s",
+			strings.Replace(group, "/", " ", 1), migrate.Clip(strings.Join(slices.Sorted(slices.Values(names)), ", "), 200))
+	}
 }

@@ -112,7 +112,7 @@ func (t Traits) runBy(f *sandbox.Found, args []string, o Origin) bool {
 
 // composedBy reports whether a command line, run in the directory cwd, is compose up for the container's project.
 func (o Origin) composedBy(args []string, cwd string) bool {
-	project, verb := o.Labels["com.docker.compose.project"], slices.Index(args, "up")
+	project, verb := o.Labels[ProjectLabel], slices.Index(args, "up")
 	if project == "" || verb < 0 {
 		return false
 	}

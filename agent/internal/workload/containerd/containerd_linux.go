@@ -34,6 +34,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/workload/container"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/oci"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/settings"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -58,6 +59,7 @@ func (c Manager) Claim(_ context.Context, candidates []*sandbox.Found) (err erro
 }
 
 type containerSpec struct {
+	sandbox.Attachments
 	Address   string // of the source's daemon
 	Namespace string
 	Container []byte // a containers.Container
@@ -96,7 +98,11 @@ func (c Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Optio
 	if spec.Namespace == "k8s.io" {
 		return sandbox.Refusef("let Kubernetes reschedule the pod", "container %s belongs to a Kubernetes pod, which is not supported", f.Name)
 	}
-	config, err := traits.Describe(f, s, member, nil)
+	runtime, err := container.ShimRuntime(f)
+	if err != nil {
+		return err
+	}
+	config, err := traits.Describe(f, s, member, runtime)
 	if err != nil {
 		return err
 	}
@@ -163,6 +169,15 @@ func pinHostname(spec *anypb.Any) error {
 	return err
 }
 
+// Settings implements [sandbox.Comparer].
+func (Manager) Settings(_ context.Context, f *sandbox.Found) (settings.Set, error) {
+	all, err := container.Configuration(f)
+	if err == nil && all["config.hostname"] == "" && all["config.linux.namespaces[uts]"] != "" { // see pinHostname
+		all["config.hostname"], err = os.Hostname()
+	}
+	return all, err
+}
+
 // with calls f with the instance's configuration and a connection.
 func (c Manager) with(ctx context.Context, in *sandbox.Instance, f func(context.Context, *grpc.ClientConn, *containerSpec, *containers.Container) error) error {
 	record := &containers.Container{}
@@ -180,7 +195,8 @@ func (c Manager) Check(ctx context.Context, in *sandbox.Instance) error {
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(command.CheckVersion(program, v.GetVersion(), "1.6.", "1.7.", "2."), oci.Default.Check(ctx)); err != nil {
+		_, err = oci.Check(ctx, spec.Runtime)
+		if err := errors.Join(command.CheckVersion(program, v.GetVersion(), 1, 6), err); err != nil {
 			return err
 		}
 		if _, err := snapshots.NewSnapshotsClient(conn).Stat(ctx, &snapshots.StatSnapshotRequest{Snapshotter: record.GetSnapshotter(), Key: spec.Parent}); status.Code(err) == codes.NotFound {
@@ -207,9 +223,13 @@ func (c Manager) Start(ctx context.Context, s sandbox.Start) (pid int, err error
 		if err := proto.Unmarshal(record.GetRuntime().GetOptions().GetValue(), runc); err != nil {
 			return err
 		}
-		runc.BinaryName = c.Wrapper()
-		encoded, err := proto.Marshal(runc)
+		runtime, err := oci.Of(spec.Runtime)
 		if err != nil {
+			return err
+		}
+		runc.BinaryName = c.Wrapper(runtime)
+		encoded, err := proto.Marshal(runc)
+		if err := errors.Join(err, c.Install(runtime)); err != nil {
 			return err
 		}
 		labels := map[string]string{}

@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -99,23 +100,34 @@ func find(ctx context.Context, path string, out any) (bool, error) {
 }
 
 type listed struct {
-	ID    string
-	Names []string
+	ID, State string
+	Names     []string
+	Labels    map[string]string
 }
 
-// listNames returns the names of running containers by ID.
-func listNames(ctx context.Context) (map[string]string, error) {
-	var list []listed
-	if err := get(ctx, "/containers/json", &list); err != nil {
-		return nil, err
-	}
-	names := make(map[string]string)
-	for _, c := range list {
-		for _, name := range c.Names {
-			if strings.Count(name, "/") == 1 { // the others are links
-				names[c.ID] = name[1:]
-			}
+func (c listed) name() string {
+	for _, name := range c.Names {
+		if strings.Count(name, "/") == 1 { // the others are links
+			return name[1:]
 		}
 	}
-	return names, nil
+	return ""
+}
+
+// listRunning returns the running containers by ID.
+func listRunning(ctx context.Context) (map[string]listed, error) {
+	var list []listed
+	err := get(ctx, "/containers/json", &list)
+	byID := make(map[string]listed)
+	for _, c := range list {
+		byID[c.ID] = c
+	}
+	return byID, err
+}
+
+// listLabelled returns all containers with a label.
+func listLabelled(ctx context.Context, label, value string) (all []listed, err error) {
+	filter, _ := json.Marshal(map[string][]string{"label": {label + "=" + value}})
+	err = get(ctx, "/containers/json?all=1&filters="+url.QueryEscape(string(filter)), &all)
+	return all, err
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // A gate is a directory, named after a container's ID, that exists from before its start until the commit.
-// While it exists, the wrapper passes the container's runc commands to [Gate]:
+// While it exists, the wrapper passes the container's runtime commands to [Gate]:
 //
 //	create   runs once, with the placeholder and the agent's capabilities; a restart is refused
 //	exec     waits for the commit, and fails after an abort
@@ -27,15 +27,22 @@ const GateCommand = "runc-gate"
 // Gates are the gates of a host.
 type Gates struct{ Host *sandbox.Host }
 
-// Wrapper is the path of the script that container managers use in place of runc.
-func (g Gates) Wrapper() string { return filepath.Join(g.Host.Dir, "runc") }
+// Wrapper is the path of the script that container managers use in place of a runtime.
+func (g Gates) Wrapper(r Runtime) string { return filepath.Join(g.Host.Dir, r.Program()) }
 
 // Dir is the gate of a container.
 func (g Gates) Dir(id string) string { return filepath.Join(g.Host.Dir, "gates", id) }
 
-// Install writes the wrapper. Without a gate it only calls runc, so containers keep working after Pagurus is removed.
-func (g Gates) Install() error {
-	runc, err := command.LookPath(Default.Program())
+// InstallAll writes the wrappers of the runtimes that the host has.
+func (g Gates) InstallAll() {
+	for _, r := range runtimes {
+		_ = g.Install(r) // a migration reports what is missing
+	}
+}
+
+// Install writes a wrapper. Without a gate it only calls the runtime, so containers keep working after Pagurus is removed.
+func (g Gates) Install(r Runtime) error {
+	runc, err := command.LookPath(r.Program())
 	if err != nil {
 		return err
 	}
@@ -51,13 +58,13 @@ for id; do :; done
 [ -n "$id" ] && [ -e %[1]s/"$id"/%[5]s ] && exec %[2]s %[3]s %[1]s/"$id" %[4]s "$@"
 exec %[4]s "$@"
 `, quote(g.Dir("")), quote(self), GateCommand, quote(runc), closedMarker)
-	if old, _ := os.ReadFile(g.Wrapper()); string(old) == script {
+	if old, _ := os.ReadFile(g.Wrapper(r)); string(old) == script {
 		return nil
 	}
 	if err := os.MkdirAll(g.Dir(""), 0o700); err != nil {
 		return err
 	}
-	return atomicfile.Write(g.Wrapper(), []byte(script), 0o700)
+	return atomicfile.Write(g.Wrapper(r), []byte(script), 0o700)
 }
 
 // closedMarker is the file that makes a directory a gate.
@@ -75,32 +82,45 @@ func (g Gates) Close(s sandbox.Start, id string) error {
 		return fmt.Errorf("%s returned the invalid container ID %q", s.Manager, id)
 	}
 	s.ID = id
-	if err := errors.Join(s.Save(), g.Install(), os.RemoveAll(g.Dir(id)), os.MkdirAll(g.Dir(id), 0o700)); err != nil {
+	if err := s.Save(); err != nil {
+		return err
+	}
+	return g.Create(s.Migration, id)
+}
+
+// Create creates a gate of a migration. Renaming its directory gives it to another container.
+func (g Gates) Create(migration, id string) error {
+	if err := errors.Join(os.RemoveAll(g.Dir(id)), os.MkdirAll(g.Dir(id), 0o700)); err != nil {
 		return err
 	}
 	if err := os.WriteFile(filepath.Join(g.Dir(id), lentFile), []byte(strings.Join(boundingSet(), " ")), 0o600); err != nil {
 		return err
 	}
-	return atomicfile.Write(filepath.Join(g.Dir(id), closedMarker), []byte(s.Migration), 0o600)
+	return atomicfile.Write(filepath.Join(g.Dir(id), closedMarker), []byte(migration), 0o600)
 }
 
-// Has reports whether the instance's migration has a gate for it.
-func (g Gates) Has(in *sandbox.Instance) bool {
-	owner, err := os.ReadFile(filepath.Join(g.Dir(in.ID), closedMarker))
-	return in.ID != "" && err == nil && string(owner) == in.Migration
+// Of returns the IDs of the containers that the instance's migration has gates for.
+func (g Gates) Of(in *sandbox.Instance) (ids []string) {
+	entries, _ := os.ReadDir(g.Dir("")) // it may never have been created
+	for _, e := range entries {
+		if owner, err := os.ReadFile(filepath.Join(g.Dir(e.Name()), closedMarker)); err == nil && in.Migration != "" && string(owner) == in.Migration {
+			ids = append(ids, e.Name())
+		}
+	}
+	return ids
 }
 
 // Abort makes waiting exec commands fail. Podman cannot remove a container while one waits.
 func (g Gates) Abort(in *sandbox.Instance) {
-	if g.Has(in) {
-		_ = os.WriteFile(filepath.Join(g.Dir(in.ID), abortedMarker), nil, 0o600) // a full disk must not prevent the removal
+	for _, id := range g.Of(in) {
+		_ = os.WriteFile(filepath.Join(g.Dir(id), abortedMarker), nil, 0o600) // a full disk must not prevent the removal
 	}
 }
 
-// Open removes the gate of an instance, if it has one.
-func (g Gates) Open(in *sandbox.Instance) error {
-	if !g.Has(in) {
-		return nil
+// Open removes the gates of an instance.
+func (g Gates) Open(in *sandbox.Instance) (err error) {
+	for _, id := range g.Of(in) {
+		err = errors.Join(err, os.RemoveAll(g.Dir(id)))
 	}
-	return os.RemoveAll(g.Dir(in.ID))
+	return err
 }

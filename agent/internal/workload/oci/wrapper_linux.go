@@ -20,7 +20,7 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// Gate runs one runc command of a gated container. args are the gate, the path of runc and its arguments.
+// Gate runs one runtime command of a gated container. args are the gate, the path of the runtime and its arguments.
 func Gate(args []string) error {
 	if len(args) < 4 {
 		return errors.New(GateCommand + " is called by the runc wrapper only")
@@ -50,20 +50,21 @@ func Gate(args []string) error {
 
 var errMigrating = errors.New("the container is being migrated to this host and cannot be started")
 
-// createPlaceholder runs runc create on a changed copy of the bundle, and then revokes the changes
-// in runc's state.
+// createPlaceholder runs the runtime's create on a changed copy of the bundle, and then revokes the changes
+// in the runtime's state.
 func createPlaceholder(gate, runc string, global, args []string) error {
 	id, bundle := args[len(args)-1], command.Flag(args, "--bundle", "-b")
 	if err := os.Mkdir(filepath.Join(gate, "created"), 0o700); err != nil {
 		return errMigrating
 	}
 	var config Object
-	if err := readJSON(filepath.Join(bundle, "config.json"), &config); err != nil {
+	runtime, err := Of(runc)
+	if err := errors.Join(err, readJSON(filepath.Join(bundle, "config.json"), &config)); err != nil {
 		return err
 	}
 	original := Field[Object](config, "process")
-	if original == nil || command.Flag(args, "--preserve-fds", "--console-socket") != "" {
-		return errors.New("the container has no process, a terminal or additional descriptors")
+	if original == nil || command.Flag(args, "--preserve-fds") != "" {
+		return errors.New("the container has no process, or additional descriptors")
 	}
 	lent, err := os.ReadFile(filepath.Join(gate, lentFile))
 	if err != nil {
@@ -82,11 +83,27 @@ func createPlaceholder(gate, runc string, global, args []string) error {
 	cmd := exec.Command(runc, slices.Concat(global, []string{"create"}, withoutFlag(args[:len(args)-1], "--bundle", "-b"), []string{"--bundle", gate, "--preserve-fds", "1", id})...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = os.Stdin, os.Stdout, os.Stderr, []*os.File{program}
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("runc create: %w", err)
+		return fmt.Errorf("%s create: %w", runtime.Program(), err)
 	}
 	chownPipes(Field[int](Field[Object](original, "user"), "uid"))
-	if err := Default.Revoke(global, id, bundle, original["capabilities"]); err != nil {
+	if err = runtime.Revoke(global, id, bundle, original["capabilities"]); err == nil {
+		err = probe(runc, global, id, bundle)
+	}
+	if err != nil {
 		return errors.Join(err, exec.Command(runc, append(global, "delete", "--force", id)...).Run())
+	}
+	return nil
+}
+
+// probe makes sure that the runtime, which may be newer than this program, has accepted the change of its state.
+func probe(runc string, global []string, id, bundle string) error {
+	var state specs.State
+	text, err := exec.Command(runc, slices.Concat(global, []string{"state", id})...).Output()
+	if err == nil {
+		err = json.Unmarshal(text, &state)
+	}
+	if err != nil || state.Bundle != bundle || state.Status != specs.StateCreated {
+		return errors.Join(fmt.Errorf("this version of %s stores its containers in an unsupported format", runc), err)
 	}
 	return nil
 }

@@ -1,18 +1,17 @@
 // Package podman manages rootful Podman containers through its command line. The destination's container is created
-// from the source's podman inspect, and refused unless its own podman inspect then shows the same settings.
+// from the source's podman inspect, or by the systemd service that runs it.
 package podman
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
-	"maps"
-	"os/exec"
 	"path"
-	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
+	"github.com/pagurus-project/pagurus/agent/internal/convert"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/container"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/oci"
@@ -25,12 +24,19 @@ import (
 const program = "podman"
 
 // Manager is a [container.Manager].
-type Manager struct{ container.Base }
+type Manager struct {
+	container.Base
+	memberships *sync.Map // see Groups
+}
+
+var _ sandbox.Provider = Manager{}
 
 var traits = container.Traits{Manager: program, Client: program, HighLevel: true}
 
 // New returns the manager of a host.
-func New(gates oci.Gates) Manager { return Manager{container.Base{Gates: gates, Traits: traits}} }
+func New(gates oci.Gates) Manager {
+	return Manager{container.Base{Gates: gates, Traits: traits}, new(sync.Map)}
+}
 
 // Claim implements [container.Manager].
 func (p Manager) Claim(_ context.Context, candidates []*sandbox.Found) error {
@@ -42,294 +48,77 @@ func (p Manager) Claim(_ context.Context, candidates []*sandbox.Found) error {
 	return nil
 }
 
+// A containerSpec travels in the inventory, and both hosts journal it.
 type containerSpec struct {
-	Global   map[string][]string // Podman's options, by flag
-	Create   []string            // flags of podman create
-	Command  []string
-	Image    string
-	ImageID  string
+	client
+	sandbox.Attachments
+	Create      []string // flags of podman create
+	Command     []string
+	Image       string
+	ImageID     string
+	Binds       []container.Bind
+	Secrets     []string        `json:",omitempty"`
+	Health      bool            `json:",omitempty"` // it has a health check
+	DefaultPIDs bool            `json:",omitempty"` // its OCI configuration does not mention a process limit
+	Pod         *pod            `json:",omitempty"`
+	Service     *systemd.Runner `json:",omitempty"`
+	// Compared is false if the source is of release 5088287.
+	Compared bool `json:"ComparesAll,omitempty"`
+
+	// Release 5088287 has these in place of Networks and of package settings.
 	Network  string
-	Volumes  []sandbox.Volume
-	Binds    []container.Bind
-	Settings map[string]string // see inspection.settings
+	Settings map[string]string
 }
 
-// globals are the options that select the store and the managers which the container belongs to.
-var globals = []string{
-	"--root", "--runroot", "--tmpdir", "--volumepath", "--storage-driver", "--storage-opt", "--cgroup-manager",
-	"--network-config-dir", "--network-backend", "--events-backend",
-}
-
-func (s *containerSpec) arguments(args ...string) (all []string) {
-	for _, flag := range globals {
-		for _, value := range s.Global[flag] {
-			all = append(all, flag+"="+value)
-		}
-	}
-	return append(all, args...)
-}
-
-func (s *containerSpec) run(ctx context.Context, args ...string) (string, error) {
-	return command.Output(ctx, program, s.arguments(append([]string{"--runtime=runc"}, args...)...)...)
-}
-
-// has reports whether an image, container or network exists. Only exit code 1 means that it does not.
-func (s *containerSpec) has(ctx context.Context, kind, name string) (bool, error) {
-	_, err := s.run(ctx, kind, "exists", "--", name)
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 1 {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-// imageID is empty if there is no such image.
-func (s *containerSpec) imageID(ctx context.Context, name string) (string, error) {
-	if found, err := s.has(ctx, "image", name); !found {
-		return "", err
-	}
-	return s.run(ctx, "image", "inspect", "--format={{.Id}}", "--", name)
-}
-
-func (s *containerSpec) inspect(ctx context.Context, id string) (*inspection, error) {
-	text, err := s.run(ctx, "container", "inspect", id)
-	if err != nil {
-		return nil, err
-	}
-	var typed []inspection
-	var raw []oci.Object
-	if err := errors.Join(json.Unmarshal([]byte(text), &typed), json.Unmarshal([]byte(text), &raw)); err != nil || len(typed) != 1 {
-		return nil, errors.Join(errors.New("decoding the output of podman inspect"), err)
-	}
-	typed[0].raw = raw[0]
-	return &typed[0], nil
+func specOf(in *sandbox.Instance) (*containerSpec, error) {
+	spec, err := sandbox.SpecOf[containerSpec](in)
+	spec.runtime = cmp.Or(spec.Runtime, oci.Default.Program())
+	return &spec, err
 }
 
 // Describe implements [sandbox.Manager].
 func (p Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Options, s *sandbox.Sandbox, member *sandbox.Member) error {
-	spec := containerSpec{Global: make(map[string][]string)}
-	var cleanup []string // conmon's exit command repeats the options
-	for i, argument := range f.Arguments[:len(f.Arguments)-1] {
-		if argument == "--exit-command-arg" {
-			cleanup = append(cleanup, f.Arguments[i+1])
-		}
-	}
-	for i := 1; i < len(cleanup); i++ {
-		if flag := cleanup[i-1]; slices.Contains(globals, flag) && cleanup[i] != "" {
-			spec.Global[flag] = append(spec.Global[flag], cleanup[i])
-		}
-	}
-	switch runtime := filepath.Base(command.Flag(f.Arguments, "-r")); {
-	case len(cleanup) == 0:
+	spec := containerSpec{client: clientOf(f), Compared: true}
+	if spec.Global == nil {
 		return sandbox.Refusef("migrate only containers of Podman, Docker, containerd or runc", "container %s belongs to CRI-O or another user of conmon", f.Name)
-	case runtime != oci.Default.Program():
-		return sandbox.Refusef("create it with podman --runtime runc", "container %s uses the OCI runtime %s, and only runc is supported", f.Name, runtime)
 	}
 	c, err := spec.inspect(ctx, f.ID)
 	if err != nil {
 		return err
 	}
+	member.Name = c.Name
 	if err := c.supported(); err != nil {
 		return err
 	}
-	if err := traits.CheckService(ctx, f, container.Origin{Command: c.Config.CreateCommand, Labels: c.Config.Labels}); err != nil {
+	if err := spec.noteService(ctx, f, c, o, member); err != nil {
 		return err
 	}
-	for _, m := range c.Mounts {
-		if m.Type == "bind" {
-			b, err := container.DescribeBind(member, m.Source, m.Destination, m.RW, o)
-			if err != nil {
-				return err
-			}
-			spec.Binds = append(spec.Binds, b)
-		}
-	}
-	if spec.Volumes, err = spec.volumesOf(ctx, c); err != nil {
+	if err := spec.notePod(ctx, c, member); err != nil {
 		return err
 	}
-	config, err := traits.Describe(f, s, member, spec.Volumes)
+	config, err := traits.Describe(f, s, member, spec.runtime)
 	if err != nil {
 		return err
 	}
-	for name := range c.NetworkSettings.Networks {
-		spec.Network = name
+	member.Mounts = slices.DeleteFunc(member.Mounts, func(path string) bool { return path == "/run/.containerenv" }) // Podman 4 leaves it out below a tmpfs
+	if err := spec.noteMounts(ctx, c, member, o); err != nil {
+		return err
 	}
-	if !s.Has("net") || c.HostConfig.NetworkMode == "none" {
-		spec.Network = ""
+	if err := spec.noteNetworks(ctx, c, member); err != nil {
+		return err
 	}
-	spec.Create, spec.Command, spec.Settings = c.flags(config, spec.Network), c.Config.Cmd, c.settings()
-	spec.Image, spec.ImageID, member.Name = c.ImageName, c.Image, c.Name
+	secrets := c.secrets(config)
+	if name := c.unknownSecret(secrets); name != "" {
+		if err := member.Degrade(o, "create the container with the podman command", "the secret %s of container %s would become a plain environment variable", name, c.Name); err != nil {
+			return err
+		}
+	}
+	spec.Create, spec.Command, spec.Settings = c.flags(config, spec.Network, secrets), c.Config.Cmd, c.releasedSettings()
+	spec.Image, spec.ImageID, spec.Health = c.ImageName, c.Image, c.Config.Healthcheck != nil
+	spec.DefaultPIDs = config.Linux.Resources == nil || config.Linux.Resources.Pids == nil
+	spec.Secrets = convert.Each(secrets, func(s secret) string { return s.name })
 	member.Spec, err = json.Marshal(spec)
 	return err
-}
-
-func (s *containerSpec) volumesOf(ctx context.Context, c *inspection) (all []sandbox.Volume, err error) {
-	for _, m := range c.Mounts {
-		if m.Type != "volume" {
-			continue
-		}
-		options, err := s.run(ctx, "volume", "inspect", "--format={{len .Options}}", m.Name)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, sandbox.Volume{Name: m.Name, Path: filepath.Clean(m.Destination), External: !m.RW || m.Driver != "local" || options != "0"})
-	}
-	return all, nil
-}
-
-// Check implements [sandbox.Manager].
-func (p Manager) Check(ctx context.Context, in *sandbox.Instance) error {
-	spec, err := sandbox.SpecOf[containerSpec](in)
-	if err != nil {
-		return err
-	}
-	version, err := command.Output(ctx, program, "--version")
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(command.CheckVersion(program, version, "4.", "5."), oci.Default.Check(ctx)); err != nil {
-		return err
-	}
-	if found, err := spec.has(ctx, "image", spec.ImageID); err != nil {
-		return err
-	} else if !found {
-		id, err := spec.imageID(ctx, spec.Image)
-		if err != nil {
-			return err
-		}
-		return container.RefuseImage(program, spec.Image, spec.ImageID, id)
-	}
-	if found, err := spec.has(ctx, "container", in.Name); err != nil {
-		return err
-	} else if found {
-		return container.RefuseName(in.Name, "podman rm")
-	}
-	if spec.Network != "" {
-		if found, err := spec.has(ctx, "network", spec.Network); err != nil {
-			return err
-		} else if !found {
-			return sandbox.Refusef("create it there with podman network create", "the destination does not have the network %s", spec.Network)
-		}
-	}
-	if err := container.CheckBinds(spec.Binds); err != nil {
-		return err
-	}
-	if len(spec.Volumes) == 0 {
-		return nil
-	}
-	have, err := spec.run(ctx, "volume", "ls", "--quiet")
-	if err == nil {
-		in.Created, err = container.CheckVolumes(program, spec.Volumes, strings.Fields(have))
-	}
-	return err
-}
-
-// Start implements [sandbox.Manager].
-func (p Manager) Start(ctx context.Context, s sandbox.Start) (int, error) {
-	spec, err := sandbox.SpecOf[containerSpec](s.Instance)
-	if err != nil {
-		return 0, err
-	}
-	if err := p.Install(); err != nil {
-		return 0, err
-	}
-	image := spec.ImageID
-	if id, err := spec.imageID(ctx, spec.Image); err != nil {
-		return 0, err
-	} else if id == image {
-		image = spec.Image // so that podman ps shows the name
-	}
-	flags, file, environment := hideVariables(spec.Create)
-	args := slices.Concat([]string{"--runtime=" + p.Wrapper(), "create", "--env-file=/dev/stdin"}, flags, []string{"--pull=never", "--name=" + s.Name, "--label=" + container.MigrationLabel + "=" + s.Migration})
-	if s.Address.IsValid() {
-		args = append(args, "--ip="+s.Address.String())
-	}
-	create, err := command.New(ctx, program, spec.arguments(slices.Concat(args, []string{"--", image}, spec.Command)...)...)
-	if err != nil {
-		return 0, err
-	}
-	create.Stdin, create.Env = strings.NewReader(file), append(create.Env, environment...)
-	id, err := command.Run(ctx, create, program)
-	if err == nil {
-		err = p.Close(s, id)
-	}
-	if err != nil {
-		return 0, err
-	}
-	if err := p.launch(ctx, &spec, id); err != nil {
-		return 0, err
-	}
-	c, err := spec.inspect(ctx, id)
-	if err != nil {
-		return 0, err
-	}
-	here := c.settings()
-	for _, key := range slices.Sorted(maps.Keys(spec.Settings)) {
-		if here[key] != spec.Settings[key] {
-			return 0, sandbox.Refusef("run the container without that option, or configure Podman alike on both hosts",
-				"cannot reproduce the setting %s of container %s: it is %s on the source and %s on the destination", key, s.Name, spec.Settings[key], here[key])
-		}
-	}
-	return c.State.Pid, nil
-}
-
-func (s *containerSpec) hasHealthCheck() bool { return s.Settings["Config.Healthcheck"] != "" }
-
-// launch starts a container without its first health check, which would wait at the gate while it holds Podman's
-// lock on the container. podman init creates the check's timer, which is idle until the check has run once.
-func (p Manager) launch(ctx context.Context, spec *containerSpec, id string) error {
-	do := func(verb string, environment ...string) error {
-		cmd, err := command.New(ctx, program, spec.arguments("--runtime="+p.Wrapper(), verb, id)...)
-		if err != nil {
-			return err
-		}
-		cmd.Env = append(cmd.Env, environment...)
-		command.Detach(cmd, p.Host.Group)
-		_, err = command.Run(ctx, cmd, "podman "+verb)
-		return err
-	}
-	if !spec.hasHealthCheck() {
-		return do("start")
-	}
-	if err := do("init"); err != nil { // starts conmon, whose environment a restart inherits
-		return err
-	}
-	return do("start", "DISABLE_HC_SYSTEMD=true")
-}
-
-// Finish also starts the health check that launch has left out.
-func (p Manager) Finish(ctx context.Context, in *sandbox.Instance) error {
-	spec, err := sandbox.SpecOf[containerSpec](in)
-	if err := errors.Join(p.Open(in), err); err != nil || in.ID == "" || !spec.hasHealthCheck() || !sd.Booted() {
-		return err
-	}
-	units, err := systemd.Systemctl(ctx, "show", "--property=Unit", "--value", "--", in.ID+"*.timer")
-	if err == nil && units != "" {
-		_, err = systemd.Systemctl(ctx, append([]string{"start", "--no-block", "--"}, strings.Fields(units)...)...)
-	}
-	return err
-}
-
-// Remove implements [sandbox.Manager].
-func (p Manager) Remove(ctx context.Context, in *sandbox.Instance) error {
-	spec, err := sandbox.SpecOf[containerSpec](in)
-	if err != nil {
-		return err
-	}
-	id := in.ID
-	if id == "" { // the agent died, or the creation failed
-		if id, err = spec.run(ctx, "ps", "--all", "--quiet", "--filter=label="+container.MigrationLabel+"="+in.Migration); err != nil {
-			return err
-		}
-	}
-	if id != "" {
-		if _, err := spec.run(ctx, "rm", "--force", "--ignore", "--time=0", id); err != nil {
-			return err
-		}
-	}
-	for _, v := range in.Created {
-		_, _ = spec.run(ctx, "volume", "rm", v.Name) // it was not created yet, or another container uses it by now
-	}
-	return nil
 }
 
 // Prefix implements [sandbox.Booter].

@@ -4,9 +4,11 @@ package runc
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -66,7 +68,7 @@ func (r Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Optio
 	if err := traits.CheckService(ctx, f, container.Origin{}); err != nil {
 		return err
 	}
-	config, err := traits.Describe(f, s, member, nil)
+	config, err := traits.Describe(f, s, member, program)
 	if err != nil {
 		return err
 	}
@@ -124,7 +126,7 @@ func (r Manager) Start(ctx context.Context, s sandbox.Start) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := r.Close(s, s.Name); err != nil {
+	if err := errors.Join(r.Install(oci.Default), r.Close(s, s.Name)); err != nil {
 		return 0, err
 	}
 	log := filepath.Join(r.Dir(s.ID), "log")
@@ -142,7 +144,7 @@ func (r Manager) Start(ctx context.Context, s sandbox.Start) (int, error) {
 		}
 		defer streams[fd].Close()
 	}
-	cmd.Path, cmd.Stdout, cmd.Stderr = r.Wrapper(), streams[unix.Stdout], streams[unix.Stderr]
+	cmd.Path, cmd.Stdout, cmd.Stderr = r.Wrapper(oci.Default), streams[unix.Stdout], streams[unix.Stderr]
 	command.Detach(cmd, r.Host.Group)
 	if _, err := command.Run(ctx, cmd, "runc create"); err != nil {
 		said, _ := os.ReadFile(log)
@@ -156,7 +158,7 @@ func (r Manager) Start(ctx context.Context, s sandbox.Start) (int, error) {
 
 // Remove implements [sandbox.Manager].
 func (r Manager) Remove(ctx context.Context, in *sandbox.Instance) error {
-	if in.Migration != "" && !r.Has(in) {
+	if in.Migration != "" && !slices.Contains(r.Of(in), in.ID) {
 		return nil
 	}
 	_, err := command.Output(ctx, program, "delete", "--force", in.ID)

@@ -4,9 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"net/netip"
+	"regexp"
 
 	"github.com/pagurus-project/pagurus/agent/internal/inventory/survey"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/settings"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -40,8 +41,21 @@ type Manager interface {
 // A Start is a request to start a placeholder.
 type Start struct {
 	*Instance
-	Address netip.Addr   // that the member must get; may be invalid
-	Save    func() error // journals the Instance
+	Endpoints []Endpoint   // of a container, with Assign set
+	Save      func() error // journals the Instance
+}
+
+// A Comparer is a Manager whose running containers must have equal settings on both hosts.
+type Comparer interface {
+	Settings(ctx context.Context, f *Found) (settings.Set, error)
+	// Defaults matches the settings that may differ between versions of the manager. It may return nil.
+	Defaults() *regexp.Regexp
+}
+
+// A Grouper is a Manager whose containers can belong to groups.
+type Grouper interface {
+	// Groups sets Group and Infra.
+	Groups(ctx context.Context, containers []*Found) error
 }
 
 // A Preparer is a Manager whose members can start each other. All are prepared before the first one starts.
@@ -80,6 +94,8 @@ type Found struct {
 	Supervisor int      // conmon or containerd's shim; may be 0
 	Arguments  []string // of its parent; at least one
 	Bundle     string
+	Group      string // as in migrate.Process; only a [Grouper] sets it
+	Infra      bool   // it only holds the namespaces of a pod; likewise
 }
 
 // Label returns the workload's name as in migrate.Process.
@@ -112,6 +128,15 @@ func (r *Refusal) Error() string { return r.String() }
 // Refusef returns a Refusal with the code for workloads.
 func Refusef(hint, format string, args ...any) error {
 	return &Refusal{migrate.Findingf(migrate.CodeWorkload, hint, format, args...)}
+}
+
+// Degrade returns a refusal, or adds a warning if the options accept a degraded migration.
+func (m *Member) Degrade(o migrate.Options, hint, format string, args ...any) error {
+	if o.AllowDegraded {
+		m.Warn(migrate.CodeDegraded, hint, format, args...)
+		return nil
+	}
+	return Refusef(hint+"; use --allow-degraded to proceed anyway", format, args...)
 }
 
 // Blockers is [Blocker] for each of several joined errors.

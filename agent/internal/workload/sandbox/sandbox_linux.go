@@ -1,7 +1,7 @@
 // Package sandbox defines a workload, and the interfaces of the programs that manage one.
 //
 // A [Sandbox] owns the namespaces that its members share, and their network. A [Member] is a container or unit
-// with its own mounts, cgroup and manager. A lone container or unit is a sandbox of one member.
+// with its own mounts, cgroup and manager. Only units can be several members of one sandbox: each container of a group is a sandbox.
 // The types are plain data, for one goroutine at a time.
 package sandbox
 
@@ -16,6 +16,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/settings"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -38,18 +40,28 @@ type Member struct {
 	// Namespaces are as in Sandbox. Only units can differ from their sandbox.
 	Namespaces []string
 
+	// Only a container has the following fields.
+	Attachments
+	Borrowed, Requires []string          // as in image.Workload
+	Console            int               // likewise
+	InPlace            []image.Volume    // its Volumes
+	Settings           settings.Set      // that must be equal on both hosts
+	Dirs               map[string]string // of InPlace, by name; only on the source
+	Binds              map[string]string // the sources of its bind mounts, by path; only on the source
+	// Infra is the ID of the container that holds its pod's namespaces, and is not migrated. Describe and Verify set it.
+	Infra string
+
 	// The source's manager sets the following fields.
-	Upper       string               // the upper directory of its root file system
-	Streams     [][2]uint64          // device and inode numbers of the manager's standard streams
-	Provided    map[[2]uint64]string // its other files, with their names as in image.Workload
-	State       json.RawMessage      // as from [StateKeeper.Capture]; nil if that need not be called
-	Addressable bool                 // the manager can give it an address on the destination
-	Warnings    []migrate.Finding
+	Upper    string               // the upper directory of its root file system
+	Streams  [][2]uint64          // device and inode numbers of the manager's standard streams
+	Provided map[[2]uint64]string // its other files, with their names as in image.Workload
+	State    json.RawMessage      // as from [StateKeeper.Capture]; nil if that need not be called
+	Warnings []migrate.Finding
 	// Review returns further warnings once the inventory is known. It may be nil.
 	Review func(inventory *image.Image, service []netip.Prefix) []migrate.Finding
 
 	Placeholder int      // on the destination, once it is started
-	Disposable  []string // the destination's files that the member's may replace; set by Verify
+	Disposable  []string // the destination's files that the member's may replace
 }
 
 // An Instance identifies a member on one host. It is a stored format, in the agent's journal.
@@ -66,14 +78,6 @@ type Instance struct {
 	Started []string `json:"started,omitempty"`
 }
 
-// A Volume is a named directory that the manager provides.
-type Volume struct {
-	Name string `json:"name"`
-	Path string `json:"path"` // in the container
-	// External says that the destination must have the volume already: it is read-only, or not local.
-	External bool `json:"external,omitempty"`
-}
-
 // Main returns the member whose process names the migration.
 func (s *Sandbox) Main() *Member { return s.Members[0] }
 
@@ -85,9 +89,16 @@ func (s *Sandbox) Encode() (image.Workload, error) {
 	m := s.Main()
 	w := image.Workload{
 		Manager: m.Manager, Name: m.Name, Spec: m.Spec, Namespaces: s.Namespaces, Network: s.Network, Mounts: m.Mounts, Layers: m.Layers, Carried: m.Carried,
+		Borrowed: m.Borrowed, Requires: m.Requires, Console: m.Console, Volumes: m.InPlace,
 	}
-	if len(s.Members) > 1 && w.Container() {
-		return image.Workload{}, Refusef("migrate them separately", "%s and %s cannot migrate together", m.Name, s.Members[1].Name)
+	for _, v := range m.InPlace {
+		w.Layers = append(slices.Clip(w.Layers), worker.VolumePath(v.Name))
+	}
+	var err error
+	if m.Settings != nil {
+		if w.Spec, err = withFields(w.Spec, map[string]any{comparedKey: m.Settings}); err != nil {
+			return w, err
+		}
 	}
 	for _, m := range s.Members[1:] {
 		w.With = append(w.With, image.Companion{PID: m.PID, Manager: m.Manager, Name: m.Name, Spec: m.Spec, Namespaces: m.Namespaces, Layers: m.Layers, Carried: m.Carried})
@@ -101,7 +112,6 @@ func (s *Sandbox) Encode() (image.Workload, error) {
 		w.Provided, states = slices.AppendSeq(w.Provided, maps.Values(m.Provided)), append(states, m.State)
 	}
 	slices.Sort(w.Provided)
-	var err error
 	if slices.ContainsFunc(states, func(state json.RawMessage) bool { return state != nil }) {
 		w.State, err = json.Marshal(states)
 	}
@@ -113,6 +123,10 @@ func Decode(w *image.Workload, migration string) *Sandbox {
 	main := &Member{
 		Instance:   &Instance{Manager: w.Manager, Name: w.Name, Spec: w.Spec, Migration: migration},
 		Namespaces: w.Namespaces, Mounts: w.Mounts, Layers: slices.Clone(w.Layers), Carried: slices.Clone(w.Carried),
+		Borrowed: w.Borrowed, Requires: w.Requires, InPlace: w.Volumes,
+	}
+	for _, v := range w.Volumes {
+		main.Layers = slices.DeleteFunc(main.Layers, func(dir string) bool { return dir == worker.VolumePath(v.Name) })
 	}
 	s := &Sandbox{Namespaces: w.Namespaces, Network: w.Network, Members: []*Member{main}}
 	for _, c := range w.With {
@@ -135,6 +149,24 @@ func (s *Sandbox) Several() bool { return len(s.Members)+len(s.Plain) > 1 }
 func (m *Member) Warn(code migrate.Code, hint, format string, args ...any) {
 	m.Warnings = append(m.Warnings, migrate.Findingf(code, hint, format, args...))
 }
+
+// Require notes a feature of its Spec that the destination must support.
+func (m *Member) Require(feature string) {
+	if !slices.Contains(m.Requires, feature) {
+		m.Requires = append(m.Requires, feature)
+	}
+}
+
+// The features that release 5088287 lacks.
+const (
+	FeatureCrun     = "crun"
+	FeatureNetworks = "networks" // several, IPv6, or an address that the user has chosen
+	FeaturePod      = "pod"
+	FeatureService  = "service" // a systemd service runs the container
+)
+
+// Features lists them.
+var Features = []string{FeatureCrun, FeatureNetworks, FeaturePod, FeatureService}
 
 // Fresh returns the carried directories whose content on the destination is of no value: new volumes, and tmpfs mounts.
 // It needs the field Volumes in the Spec of a manager that has volumes.

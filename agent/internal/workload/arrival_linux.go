@@ -1,0 +1,252 @@
+package workload
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/pagurus-project/pagurus/agent/internal/engine"
+	"github.com/pagurus-project/pagurus/agent/internal/engine/group"
+	"github.com/pagurus-project/pagurus/agent/internal/engine/local"
+	"github.com/pagurus-project/pagurus/agent/internal/network/nat"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/internal/atomicfile"
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/target"
+)
+
+// An arrival is the destination's side of a workload's migration. Its members are as in a departure. The
+// plan of the first one has what they have in common.
+type arrival struct {
+	managers *Managers
+	members  []*incoming
+	group    group.Incoming
+	provider sandbox.Provider // nil unless the members' manager is one
+
+	// These are zero after a recovery.
+	config engine.TargetConfig
+	places []inPlace // see checkVolumes
+}
+
+func (t *Target) newArrival(c engine.TargetConfig) *arrival {
+	a, inventories := &arrival{managers: t.Managers, config: c}, c.Inventory.Members()
+	for at, save := range group.Savers(make([]json.RawMessage, len(inventories)), c.Save) {
+		i := &incoming{config: c, pagers: t.Host}
+		i.config.Migration, i.config.Inventory, i.config.Save = group.MemberID(c.Migration, at), inventories[at], i.saveEngine
+		if len(inventories) > 1 {
+			// The source has read each inventory at another time.
+			i.config.InventoryRead = c.InventoryRead.Add(time.Duration(inventories[at].Clocks.Realtime - c.Inventory.Clocks.Realtime))
+			i.config.Options.CarryDirectories = slices.DeleteFunc(slices.Clone(c.Options.CarryDirectories), func(dir string) bool {
+				return !slices.ContainsFunc(inventories[at].Trees, func(t image.Tree) bool { return t.Path == dir })
+			})
+		}
+		if inventories[at].Workload.Container() {
+			i.config.Options.With = nil
+		}
+		i.managers, i.store, i.sandbox = t.Managers, save, sandbox.Decode(inventories[at].Workload, i.config.Migration)
+		i.plan = planOf(i.sandbox)
+		a.members = append(a.members, i)
+	}
+	return a
+}
+
+// join makes a group of members whose Attachments are known.
+func (a *arrival) join() {
+	a.provider, _ = a.managers.byName[a.members[0].plan.Instance.Manager].(sandbox.Provider)
+	for at, i := range a.members {
+		a.group.Members, a.group.Names, a.group.Order = append(a.group.Members, i), append(a.group.Names, i.plan.Instance.Name), append(a.group.Order, at)
+		if i.endpoints = endpointsOf(i.sandbox); len(a.members) > 1 {
+			i.meet = func(ctx context.Context, stage target.Stage) (bool, error) { return a.group.Meet(ctx, at, stage) }
+			i.left = func(ran engine.Ran) { a.group.Left(at, ran) }
+		}
+	}
+	// Managers assign the lowest free address.
+	key := func(at int) (joins int, address netip.Addr) {
+		if n := a.members[at].sandbox.Network; n != nil {
+			address = n.Addresses[0].Addr()
+		}
+		return min(len(a.members[at].sandbox.Main().Joins), 1), address
+	}
+	slices.SortStableFunc(a.group.Order, func(x, y int) int {
+		xJoins, xAddress := key(x)
+		yJoins, yAddress := key(y)
+		return cmp.Or(xJoins-yJoins, xAddress.Compare(yAddress))
+	})
+}
+
+// check changes nothing on the host.
+func (a *arrival) check(ctx context.Context, host local.Target) (blockers, warnings []migrate.Finding) {
+	var errs []error
+	for _, i := range a.members {
+		errs = append(errs, i.check(ctx, a.members[0].plan.Instance.Manager))
+	}
+	err := errors.Join(errs...)
+	if err == nil {
+		a.join()
+		err = a.checkShared(ctx)
+	}
+	if err != nil {
+		return appendNew(nil, sandbox.Blockers(err)), nil
+	}
+	for _, i := range a.members {
+		inventory, o := i.config.Inventory, i.config.Options
+		more, others := host.CheckMachine(ctx, inventory, o)
+		if inventory.Workload.Unit() {
+			more = append(more, host.CheckUnitData(ctx, inventory, o, i.records())...)
+		}
+		blockers, warnings = appendNew(blockers, more), appendNew(warnings, others)
+	}
+	return blockers, warnings
+}
+
+// checkShared checks the volumes and networks of containers.
+func (a *arrival) checkShared(ctx context.Context) error {
+	if a.provider == nil {
+		if m := a.members[0].sandbox.Main(); len(m.InPlace)+len(m.Networks) > 0 {
+			return fmt.Errorf("%s has no volumes and networks", m.Manager)
+		}
+		return nil
+	}
+	running, err := a.managers.residents(ctx)
+	if err == nil {
+		a.places, err = a.checkVolumes(ctx, running)
+	}
+	if err != nil {
+		return err
+	}
+	return a.chooseAddresses(ctx, running, true)
+}
+
+// warnings returns those that the steps so far have found.
+func (a *arrival) warnings() (all []migrate.Finding) {
+	for _, i := range a.members {
+		all = appendNew(all, i.sandbox.Main().Warnings)
+	}
+	return all
+}
+
+// reserve has the managers start placeholders, and workers create the skeletons there.
+func (a *arrival) reserve(ctx context.Context) (blockers, warnings []migrate.Finding, err error) {
+	first := a.members[0]
+	first.plan.PostCopy = a.config.Options.Mode.Lazy() && len(a.members) > 1
+	for _, i := range a.members {
+		if i.sandbox.Main().Warnings = nil; err == nil { // check has only predicted them
+			err = i.save()
+		}
+	}
+	if err == nil && len(a.members) > 1 {
+		file := a.managers.sizeFile(a.config.Migration)
+		err = errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), atomicfile.WriteUnsynced(file, fmt.Append(nil, len(a.members)), 0o600))
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := a.start(ctx); err != nil {
+		return sandbox.Blockers(err), nil, nil
+	}
+	for _, i := range a.members {
+		more, others, err := i.reserve(ctx)
+		if len(a.members) > 1 {
+			attribute(i.plan.Instance.Name, more, others)
+		}
+		if warnings = appendNew(warnings, others); err != nil || len(more) > 0 {
+			return more, warnings, err
+		}
+	}
+	for _, i := range a.members { // the workers have muted the containers
+		err = errors.Join(err, allowARP(i.config.Migration))
+	}
+	return nil, warnings, err
+}
+
+// start starts all members with their volumes and networks.
+func (a *arrival) start(ctx context.Context) error {
+	if a.provider != nil {
+		running, err := a.managers.residents(ctx)
+		if err == nil {
+			err = a.createNetworks(ctx)
+		}
+		if err == nil {
+			err = a.chooseAddresses(ctx, running, false)
+		}
+		if err != nil {
+			return err
+		}
+		if err := a.provideVolumes(ctx); err != nil {
+			return err
+		}
+	}
+	for _, at := range a.group.Order {
+		if err := a.members[at].startPlaceholders(ctx); err != nil {
+			return err
+		}
+	}
+	if err := errors.Join(a.removeMarkers(), a.readdress(ctx)); err != nil {
+		return err
+	}
+	var errs []error
+	for _, i := range a.members {
+		errs = append(errs, i.compare(ctx))
+		if slices.ContainsFunc(i.config.Inventory.Files, func(f image.File) bool { return f.UDP != nil }) && i.sandbox.Network != nil {
+			errs = append(errs, nat.AdmitUDP())
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// whole returns the migration of all members.
+func (a *arrival) whole() engine.Incoming {
+	if len(a.members) == 1 {
+		return a.members[0]
+	}
+	return &a.group
+}
+
+// PID implements [engine.Incoming], as do the following methods.
+func (a *arrival) PID() int { return a.whole().PID() }
+
+func (a *arrival) Receive(ctx context.Context, conn net.Conn, prepared func() error) error {
+	return a.whole().Receive(ctx, conn, prepared)
+}
+
+func (a *arrival) Commit(ctx context.Context, announce func()) (engine.Ran, error) {
+	ran, err := a.whole().Commit(ctx, announce)
+	if err != nil {
+		return ran, err
+	}
+	return ran, a.settle(ctx, !ran.NeverRan)
+}
+
+func (a *arrival) Release(ctx context.Context) error {
+	if err := a.whole().Release(ctx); err != nil {
+		return err
+	}
+	return a.settle(ctx, false)
+}
+
+// settle keeps or undoes what the members have in common, once they run or are gone.
+func (a *arrival) settle(ctx context.Context, committed bool) (err error) {
+	p := &a.members[0].plan
+	for _, v := range p.Volumes {
+		err = errors.Join(err, v.settle(committed))
+	}
+	for _, name := range p.Networks {
+		if !committed {
+			a.provider.RemoveNetwork(ctx, p.Instance, name)
+		}
+	}
+	if len(a.members) > 1 && (!committed || !p.PostCopy) {
+		err = errors.Join(err, procfs.UnlessGone(os.Remove(a.managers.sizeFile(p.Instance.Migration))))
+	}
+	return err
+}
