@@ -43,7 +43,7 @@ The exit code is 0 if the process can be migrated and 2 if it cannot.`,
   migratectl check 4711 --to host-b --json | jq .blockers`,
 		Args: named.args,
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if req.PID, req.Workload, err = named.parse(args); err != nil {
+			if req.PID, req.Workload, req.WithWorkloads, err = named.parse(args); err != nil {
 				return err
 			}
 			if err := req.Options.Validate(); err != nil {
@@ -116,7 +116,8 @@ func explainCheck(w io.Writer, req api.CheckRequest, c migrate.Check, all bool) 
 	} else if req.To != "" {
 		where = "to " + req.To
 	}
-	fmt.Fprintf(w, "Process %d can move %s.\n", req.PID, strings.TrimSpace(where))
+	what := cmp.Or(groupNames(append([]string{req.Workload}, req.WithWorkloads...)), fmt.Sprint("process ", req.PID))
+	fmt.Fprintf(w, "%s%s can move %s.\n", strings.ToUpper(what[:1]), what[1:], strings.TrimSpace(where))
 }
 
 // listObjects writes a table of them. Why one has its class is among the warnings and blockers that follow.

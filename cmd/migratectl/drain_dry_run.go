@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -20,7 +19,7 @@ func (s *settings) drainDryRun(cmd *cobra.Command, client *api.Client, host stri
 	}
 	d := migrate.Drain{Host: host, Trees: []migrate.DrainedTree{}, Findings: []migrate.TreeFindings{}, Warnings: planned.Warnings}
 	for _, p := range planned.Trees {
-		t := migrate.DrainedTree{PID: p.PID, Command: p.Command, Workload: cmp.Or(p.Workload, p.PartOf), Restartable: p.Restartable, State: migrate.TreeWaiting}
+		t := migrate.DrainedTree{PID: p.PID, Command: p.Command, Workload: p.Owner(), Restartable: p.Restartable, State: migrate.TreeWaiting}
 		if p.Why != "" {
 			t.State, t.Why = migrate.TreeStays, p.Why
 			d.Trees = append(d.Trees, t)

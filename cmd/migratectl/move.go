@@ -85,6 +85,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
   migratectl move 4711 --to host-b --bandwidth 1Gbit
   migratectl move 4711 --to host-b --auto-converge     # for a write-heavy process
   migratectl move 4711 --to host-b --with-address 10.0.0.100
+  migratectl move --project shop --to host-b           # all containers of a Compose project
   migratectl move 4711 --to host-b --stdio detach
   migratectl move 4711 --to host-b --pids private      # PID 4711 is in use on host-b
   migratectl move 4711 --to host-b --carry-files       # copy open and mapped files
@@ -93,7 +94,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
   id=$(migratectl move 4711 --to host-b --detach); migratectl watch $id`,
 		Args: named.args,
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if req.PID, req.Workload, err = named.parse(args); err != nil {
+			if req.PID, req.Workload, req.WithWorkloads, err = named.parse(args); err != nil {
 				return err
 			}
 			o.BandwidthBytes = uint64(bandwidth)

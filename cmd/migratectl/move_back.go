@@ -150,7 +150,9 @@ func (m returner) request(ctx context.Context, g migrate.Departure) (req api.Mov
 		return req, false, err
 	}
 	// A workload may have been restarted, and another process may have got the PID.
-	i := slices.IndexFunc(there, func(p migrate.Process) bool { return g.Workload != "" && p.Workload == g.Workload })
+	i := slices.IndexFunc(there, func(p migrate.Process) bool {
+		return g.Workload != "" && !p.Role.Ignored() && (p.Workload == g.Workload || p.Group == g.Workload)
+	})
 	if i < 0 {
 		kept, clipped := strings.CutSuffix(g.Command, "...")
 		i = slices.IndexFunc(there, func(p migrate.Process) bool {
@@ -162,13 +164,14 @@ func (m returner) request(ctx context.Context, g migrate.Departure) (req api.Mov
 	}
 	root, o := there[i], g.Options
 	if o.Workloads = nil; root.Workload != "" {
-		o.Workloads = []string{root.Workload}
+		o.Workloads = []string{cmp.Or(g.Workload, root.Workload)}
 	}
 	o.With = nil
 	for _, p := range there {
 		// In a private PID namespace they have other PIDs, and are the other children of its init.
 		sibling := len(g.Options.With) > 0 && root.PPID > 1 && p.PPID == root.PPID && p.PID != root.PID
-		if g.Private && sibling || !g.Private && slices.Contains(g.Options.With, p.PID) {
+		named := len(g.Options.With) > 0 && p.IsContainer() && p.Matches(g.Options.Workloads) && !p.Role.Ignored() && p.PID != root.PID
+		if root.IsContainer() && named || !root.IsContainer() && (g.Private && sibling || !g.Private && slices.Contains(g.Options.With, p.PID)) {
 			o.With = append(o.With, p.PID)
 		}
 	}

@@ -39,6 +39,9 @@ func incomplete(r migrate.Report) bool {
 
 // name is a process as people know it.
 func name(r migrate.Report) string {
+	if names := groupNames(r.Options.Workloads); names != "" && len(r.Options.With) > 0 {
+		return names
+	}
 	if r.Command == "" {
 		return fmt.Sprintf("process %d", r.PID)
 	}
@@ -71,7 +74,7 @@ func summarize(w io.Writer, r migrate.Report) {
 	default:
 		fmt.Fprintf(w, "Moving %s from %s to %s: %s.\n", name(r), r.From, r.To, stateOf(r))
 	}
-	if r.State == migrate.StateDone && r.ToPID != 0 {
+	if r.State == migrate.StateDone && r.ToPID != 0 && (len(r.Options.With) == 0 || groupNames(r.Options.Workloads) == "") {
 		fmt.Fprintf(w, "Its PID on %s is %d.\n", r.To, r.ToPID)
 	}
 	if r.State == migrate.StateDone && len(r.Addresses) > 0 {

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -10,13 +11,17 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-// A workloadName holds the flags that name a container or unit instead of a PID.
-type workloadName struct{ container, unit string }
+// A workloadName holds the flags that name containers or a unit instead of a PID. The names are as in migrate.Process.
+type workloadName struct{ names []string }
 
 func (n *workloadName) addFlags(cmd *cobra.Command) {
-	addName(cmd, "container", "`NAME` of a container, instead of a PID", func(name string) { n.container = name })
-	addName(cmd, "unit", "`NAME` of a systemd service, instead of a PID", func(name string) { n.unit = name })
-	cmd.MarkFlagsMutuallyExclusive("container", "unit")
+	for _, flag := range [][2]string{{"container", "a container"}, {"project", "a Compose project"}, {"pod", "a Podman pod"}} {
+		addName(cmd, flag[0], "`NAME` of "+flag[1]+", instead of a PID (repeatable)", func(name string) { n.names = append(n.names, flag[0]+"/"+name) })
+	}
+	addName(cmd, "unit", "`NAME` of a systemd service, instead of a PID", func(name string) { n.names = []string{migrate.UnitName(name)} })
+	for _, flag := range []string{"container", "project", "pod"} {
+		cmd.MarkFlagsMutuallyExclusive(flag, "unit")
+	}
 }
 
 // addName adds a flag that names a container or unit. It refuses an empty value, as from an unset shell variable.
@@ -30,33 +35,23 @@ func addName(cmd *cobra.Command, flag, usage string, set func(string)) {
 	})
 }
 
-// name returns the workload's name as in migrate.Process, or nothing if no flag is set.
-func (n *workloadName) name() string {
-	switch {
-	case n.container != "":
-		return migrate.ContainerPrefix + n.container
-	case n.unit != "":
-		return migrate.UnitName(n.unit)
-	}
-	return ""
-}
-
 func (n *workloadName) args(cmd *cobra.Command, args []string) error {
 	switch {
-	case n.name() == "":
+	case len(n.names) == 0:
 		return one("PID")(cmd, args)
 	case len(args) > 0:
-		return errors.New("a PID cannot be combined with --container or --unit")
+		return errors.New("a PID cannot be combined with --container, --project, --pod or --unit")
 	}
 	return nil
 }
 
-// parse returns the PID argument or the workload's name.
-func (n *workloadName) parse(args []string) (pid int, workload string, err error) {
-	if workload = n.name(); workload == "" {
-		pid, err = parsePID(args[0])
+// parse returns the PID argument, or the first name and the others.
+func (n *workloadName) parse(args []string) (pid int, workload string, with []string, err error) {
+	if len(n.names) > 0 {
+		return 0, n.names[0], n.names[1:], nil
 	}
-	return pid, workload, err
+	pid, err = parsePID(args[0])
+	return pid, "", nil, err
 }
 
 func addTransferBoot(cmd *cobra.Command, o *migrate.Options) {
@@ -71,6 +66,8 @@ func addWorkloads(cmd *cobra.Command, patterns *[]string, verb string) {
 		})
 	}
 	add("container", "containers", func(pattern string) string { return migrate.ContainerPrefix + pattern })
+	add("project", "Compose projects", func(pattern string) string { return migrate.ProjectPrefix + pattern })
+	add("pod", "Podman pods", func(pattern string) string { return migrate.PodPrefix + pattern })
 	add("unit", "systemd services", migrate.UnitName)
 }
 
@@ -92,5 +89,20 @@ func commandOf(p migrate.Process) string {
 	if p.Workload == "" {
 		return p.Command
 	}
+	if p.Group != "" {
+		return "[" + p.Workload + " in " + p.Group + "] " + p.Command
+	}
 	return "[" + p.Workload + "] " + p.Command
+}
+
+// groupNames describes several containers, or a project or pod. It returns "" for any other list of workloads.
+func groupNames(workloads []string) string {
+	if len(workloads) == 0 || len(workloads) == 1 && !migrate.IsGroup(workloads[0]) {
+		return ""
+	}
+	var names []string
+	for _, w := range workloads {
+		names = append(names, oneLine(strings.Replace(w, "/", " ", 1)))
+	}
+	return strings.Join(names, ", ")
 }

@@ -10,25 +10,27 @@ import (
 
 // MoveRequest asks for a migration.
 type MoveRequest struct {
-	PID      int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"PID on the source host; 0 with workload"`
-	Workload string          `json:"workload,omitempty" maxLength:"270" doc:"Container or systemd service to use if pid is 0: container/NAME or unit/NAME.service"`
-	From     string          `json:"from,omitempty" maxLength:"63" example:"host-a" doc:"Source host; optional for requests through an agent socket"`
-	To       string          `json:"to" minLength:"1" maxLength:"63" doc:"Destination host, or any to choose the best fit"`
-	Require  migrate.Labels  `json:"require,omitempty" doc:"Labels that the destination must have"`
-	Priority int             `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"Queue priority. Higher values start first; ten seconds of waiting add one"`
-	Cause    string          `json:"cause,omitempty" maxLength:"200" doc:"Reason for the request, recorded with the migration"`
-	Options  migrate.Options `json:"options,omitzero"`
-	Key      string          `json:"key,omitempty" maxLength:"200" doc:"Idempotency key; equivalent to the Idempotency-Key header"`
+	PID           int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"PID on the source host; 0 with workload"`
+	Workload      string          `json:"workload,omitempty" maxLength:"270" doc:"Workload to use if pid is 0: container/NAME, project/NAME, pod/NAME or unit/NAME.service"`
+	WithWorkloads []string        `json:"with_workloads,omitempty" maxItems:"99" doc:"Further containers, projects or pods that migrate in the same freeze as workload"`
+	From          string          `json:"from,omitempty" maxLength:"63" example:"host-a" doc:"Source host; optional for requests through an agent socket"`
+	To            string          `json:"to" minLength:"1" maxLength:"63" doc:"Destination host, or any to choose the best fit"`
+	Require       migrate.Labels  `json:"require,omitempty" doc:"Labels that the destination must have"`
+	Priority      int             `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"Queue priority. Higher values start first; ten seconds of waiting add one"`
+	Cause         string          `json:"cause,omitempty" maxLength:"200" doc:"Reason for the request, recorded with the migration"`
+	Options       migrate.Options `json:"options,omitzero"`
+	Key           string          `json:"key,omitempty" maxLength:"200" doc:"Idempotency key; equivalent to the Idempotency-Key header"`
 }
 
 // CheckRequest asks whether a process could move, and changes nothing.
 type CheckRequest struct {
-	PID      int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"PID on the source host; 0 with workload"`
-	Workload string          `json:"workload,omitempty" maxLength:"270" doc:"Container or systemd service to use if pid is 0: container/NAME or unit/NAME.service"`
-	From     string          `json:"from,omitempty" maxLength:"63" example:"host-a" doc:"Source host; optional for requests through an agent socket"`
-	To       string          `json:"to,omitempty" maxLength:"63" doc:"Destination host, or any. If omitted, only the source is checked"`
-	Require  migrate.Labels  `json:"require,omitempty" doc:"Labels that the destination must have"`
-	Options  migrate.Options `json:"options,omitzero"`
+	PID           int             `json:"pid" minimum:"-2147483648" maximum:"2147483647" doc:"PID on the source host; 0 with workload"`
+	Workload      string          `json:"workload,omitempty" maxLength:"270" doc:"Workload to use if pid is 0: container/NAME, project/NAME, pod/NAME or unit/NAME.service"`
+	WithWorkloads []string        `json:"with_workloads,omitempty" maxItems:"99" doc:"Further containers, projects or pods that migrate in the same freeze as workload"`
+	From          string          `json:"from,omitempty" maxLength:"63" example:"host-a" doc:"Source host; optional for requests through an agent socket"`
+	To            string          `json:"to,omitempty" maxLength:"63" doc:"Destination host, or any. If omitted, only the source is checked"`
+	Require       migrate.Labels  `json:"require,omitempty" doc:"Labels that the destination must have"`
+	Options       migrate.Options `json:"options,omitzero"`
 }
 
 // FenceRequest vouches that a host is lost for good.

@@ -252,6 +252,9 @@ func (r *round) terms(from *host, t *api.TreeLoad) (terms terms, why string) {
 		}
 		return terms, "a container or unit that is not opted in"
 	}
+	if len(tree) > 0 && migrate.IsGroup(tree[0].Group) {
+		return terms, "part of a project or pod"
+	}
 	users := []uint32{uint32(t.UID)}
 	for _, p := range tree {
 		users = append(users, uint32(p.UID))

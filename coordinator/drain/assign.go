@@ -1,7 +1,6 @@
 package drain
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -27,7 +26,7 @@ func (k *Keeper) rulesOf(d migrate.Drain) rules {
 }
 
 func (r rules) restartable(tree []migrate.Process) bool {
-	return migrate.Restartable(tree[0], r.labels, r.policies)
+	return !slices.ContainsFunc(migrate.Members(tree), func(part []migrate.Process) bool { return !migrate.Restartable(part[0], r.labels, r.policies) })
 }
 
 // excluded returns why the drain does not try to migrate a tree, or nothing.
@@ -72,9 +71,9 @@ func (r rules) assign(s fleet.Survey, service []netip.Prefix, gone []string) []m
 		o := r.Options
 		o.CarryDirectories, o.Workloads = nil, nil
 		if tree[0].Workload != "" {
-			o.Workloads = []string{tree[0].Workload}
+			o.Workloads = []string{tree[0].Owner()}
 		}
-		o.TransferBoot = !r.KeepBoot && strings.HasPrefix(tree[0].Workload, migrate.UnitPrefix)
+		o.TransferBoot = !r.KeepBoot && tree[0].Workload != "" && strings.HasPrefix(tree[0].Owner(), migrate.UnitPrefix)
 		a.planned = append(a.planned, migrate.PlannedTree{Process: tree[0], Why: r.excluded(tree), Restartable: r.restartable(tree), Options: o})
 	}
 	for _, p := range service {
@@ -202,7 +201,7 @@ func (a *assignment) names(trees []int) string {
 
 // nameOf names the tree with this root in a message.
 func nameOf(root migrate.Process) string {
-	if workload := cmp.Or(root.Workload, root.PartOf); workload != "" {
+	if workload := root.Owner(); workload != "" {
 		return strings.Replace(workload, "/", " ", 1)
 	}
 	return fmt.Sprintf("process %d (%s)", root.PID, migrate.Program(root.Command))

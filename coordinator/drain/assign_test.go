@@ -3,6 +3,7 @@ package drain
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 
@@ -114,5 +115,26 @@ func TestWhatStays(t *testing.T) {
 	}
 	if unit, job := planned[0].Options, planned[4].Options; !unit.TransferBoot || job.TransferBoot || len(job.Workloads) > 0 {
 		t.Errorf("the unit has the options %+v and the job has %+v", unit, job)
+	}
+}
+
+func TestGroupsAreAssignedWhole(t *testing.T) {
+	r := rules{
+		Drain:    migrate.Drain{Options: migrate.Options{Workloads: []string{"container/web", "unit/site.service"}}},
+		policies: []migrate.Policy{{Match: migrate.Match{Workloads: []string{"container/web"}}, Restartable: true}},
+	}
+	planned := r.assign(fleet.Survey{Answered: true, Processes: []migrate.Process{
+		{PID: 2, PPID: 1, Workload: "container/web", PartOf: "container/web", Group: "project/shop"},
+		{PID: 3, PPID: 1, Workload: "container/db", PartOf: "container/db", Group: "project/shop"},
+		{PID: 4, PPID: 1, Workload: "container/systemd-site", PartOf: "container/systemd-site", Group: "unit/site.service"},
+	}}, nil, nil)
+	if len(planned) != 2 {
+		t.Fatalf("planned: %+v", planned)
+	}
+	if shop := planned[0]; shop.Restartable || !strings.Contains(shop.Why, "--project shop") || !slices.Equal(shop.Options.Workloads, []string{"project/shop"}) {
+		t.Errorf("the project: %+v", shop)
+	}
+	if site := planned[1]; site.Why != "" || !site.Options.TransferBoot {
+		t.Errorf("the Quadlet container: %+v", site)
 	}
 }

@@ -73,7 +73,7 @@ const maxListed = 100
 func (k *Keeper) mayStillRun(ctx context.Context, r migrate.Record) bool {
 	there, err := k.planner.Fleet.ProcessesOf(ctx, r.To)
 	return err != nil || slices.ContainsFunc(there, func(p migrate.Process) bool {
-		return p.PID == pidAfter(r) || migrate.MatchesWorkload(r.Options.Workloads, p.Workload)
+		return p.PID == pidAfter(r) || p.Matches(r.Options.Workloads)
 	})
 }
 

@@ -110,7 +110,7 @@ func compare(d *migrate.Drain, trees [][]migrate.Process) {
 		}
 		d.Found++
 		// The two texts share their room, which bounds the stored drain.
-		workload := migrate.Clip(cmp.Or(p.Workload, p.PartOf), workloadBytes)
+		workload := migrate.Clip(p.Owner(), workloadBytes)
 		command := migrate.Clip(p.Command, min(matchedBytes, commandBytes+workloadBytes-len(workload)))
 		d.Trees = append(d.Trees, migrate.DrainedTree{PID: p.PID, Start: p.Start, Command: command, State: migrate.TreeWaiting, Workload: workload})
 	}

@@ -28,12 +28,13 @@ type Planner struct {
 // A Request asks for a process to move.
 type Request struct {
 	PID int
-	// Workload names a container or unit instead of PID. Options.Workloads must match it.
-	Workload string
-	From     string
-	To       string // may be migrate.AnyHost; in a check empty, too
-	Options  migrate.Options
-	Require  migrate.Labels // of the destination
+	// Workload names a container, group or unit instead of PID, and WithWorkloads further ones. Options.Workloads must match them.
+	Workload      string
+	WithWorkloads []string
+	From          string
+	To            string // may be migrate.AnyHost; in a check empty, too
+	Options       migrate.Options
+	Require       migrate.Labels // of the destination
 	// Among are the hosts that may be chosen.
 	Among func(host string) bool
 	// Spare has a check leave a process alone that the settings do not let move.
@@ -162,6 +163,11 @@ func (p *Planner) draft(ctx context.Context, r Request) (*draft, error) {
 		}
 		labels, _ := store.Labels.Find(r.From)
 		tree := migrate.Tree(all, d.PID)
+		for _, pid := range d.options.With {
+			if len(tree) > 0 {
+				tree = append(tree, migrate.Tree(all, pid)...)
+			}
+		}
 		if d.obey(policies, tree, labels); err == nil {
 			d.mustOwn(tree)
 		}
@@ -191,7 +197,7 @@ func (d *draft) obey(policies []migrate.Policy, tree []migrate.Process, host mig
 		obeyed = append(obeyed, policy)
 		d.policies, d.options = append(d.policies, policy.Name), policy.Bound(d.options)
 		d.demands = append(d.demands, demand{policy.Require, migrate.CodePolicy, "policy " + policy.Name})
-		if name := tree[0].Workload; policy.Automatic && name != "" && !migrate.MatchesWorkload(d.options.Workloads, name) {
+		if name := tree[0].Workload; policy.Automatic && name != "" && !tree[0].Matches(d.options.Workloads) {
 			d.options.Workloads = []string{name}
 		}
 		if policy.Never {

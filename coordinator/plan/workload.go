@@ -10,9 +10,9 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-// resolve sets the PID of a request that names a container or unit, or adds a blocker.
+// resolve finds the processes of the containers, groups and units that a request names, or adds a blocker.
 func (p *Planner) resolve(ctx context.Context, d *draft) error {
-	if d.Workload == "" {
+	if d.Workload == "" && !slices.ContainsFunc(d.options.Workloads, migrate.IsGroup) {
 		return nil
 	}
 	all, err := p.processesOf(ctx, d.From)
@@ -22,18 +22,40 @@ func (p *Planner) resolve(ctx context.Context, d *draft) error {
 	} else if err != nil {
 		return err
 	}
-	what := strings.Replace(d.Workload, "/", " ", 1)
-	switch found := slices.DeleteFunc(slices.Clone(all), func(p migrate.Process) bool { return p.Workload != d.Workload }); len(found) {
-	case 0:
+	all = slices.DeleteFunc(slices.Clone(all), func(p migrate.Process) bool { return p.Group != "" && p.Role.Ignored() }) // a pod's infra container
+	var mains []migrate.Process
+	if d.Workload != "" {
+		for _, name := range append([]string{d.Workload}, d.WithWorkloads...) {
+			mains = append(mains, d.find(all, name)...)
+		}
+	} else if i := slices.IndexFunc(all, func(p migrate.Process) bool { return p.PID == d.PID }); i >= 0 && migrate.MatchesWorkload(d.options.Workloads, all[i].Group) {
+		mains = append([]migrate.Process{all[i]}, d.find(all, all[i].Group)...)
+	}
+	if len(mains) == 0 || len(d.blockers) > 0 {
+		return nil
+	}
+	d.PID, d.start = mains[0].PID, mains[0].Start
+	for _, p := range mains {
+		if p.PID != d.PID && !slices.Contains(d.options.With, p.PID) {
+			d.options.With = append(slices.Clip(d.options.With), p.PID)
+		}
+	}
+	return nil
+}
+
+// find returns the main processes of a workload or group, or adds a blocker.
+func (d *draft) find(all []migrate.Process, name string) []migrate.Process {
+	what := strings.Replace(name, "/", " ", 1)
+	found := slices.DeleteFunc(slices.Clone(all), func(p migrate.Process) bool { return p.Workload != name && p.Group != name })
+	switch {
+	case len(found) == 0:
 		hint := "see migratectl ps"
-		if unit, ok := strings.CutPrefix(d.Workload, migrate.UnitPrefix); ok {
+		if unit, ok := strings.CutPrefix(name, migrate.UnitPrefix); ok {
 			hint += "; if that is an alias, use the name that `systemctl show -P Id " + migrate.ShellQuote(unit) + "` prints"
 		}
 		d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeNoSuchProcess, hint, "%s is not running on %s", what, d.From))
-	case 1:
-		d.PID, d.start = found[0].PID, found[0].Start
-	default: // in different runtimes
+	case len(found) > 1 && !migrate.IsGroup(name): // in different runtimes
 		d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeWorkload, "specify a PID from migratectl ps", "%s is ambiguous: %d containers on %s have that name", what, len(found), d.From))
 	}
-	return nil
+	return found
 }

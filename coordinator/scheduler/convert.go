@@ -57,7 +57,7 @@ func Processes(list []*migratev1.Process, host string) []migrate.Process {
 			PID: int(p.GetPid()), PPID: int(p.GetPpid()), Command: clip(p.GetCommand()), UID: int(p.GetUid()),
 			State: Name(p.GetState()), Threads: int(p.GetThreads()), ResidentBytes: p.GetResidentBytes(),
 			Sockets: int(p.GetSockets()), Migration: Name(p.GetMigration()), Host: host, Start: p.GetStart(),
-			Workload: clip(p.GetWorkload()), PartOf: clip(p.GetPartOf()), Role: migrate.Role(Name(p.GetRole())),
+			Workload: clip(p.GetWorkload()), Group: clip(p.GetGroup()), PartOf: clip(p.GetPartOf()), Role: migrate.Role(Name(p.GetRole())),
 		})
 	}
 	return out

@@ -40,6 +40,7 @@ func TestLargeCluster(t *testing.T) {
 	for i := range size {
 		processes = append(processes, migrate.Process{PID: 100 + i, PPID: 1, Host: hostName(0), Command: command(i), ResidentBytes: random.Uint64N(1 << 28)})
 	}
+	processes[1].Workload, processes[1].Group = "container/shop-app-1", "project/shop"
 	documents := map[string]any{
 		"identity":             api.Identity{Name: "admin", Role: trust.RoleOperator},
 		"servers":              simulateServers(),

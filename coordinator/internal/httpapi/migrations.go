@@ -87,7 +87,7 @@ func (s *Server) registerMigrations(a huma.API) {
 	},
 	) (*document[migrate.Report], error) {
 		b := in.Body
-		move, err := requestOf(ctx, api.CheckRequest{PID: b.PID, Workload: b.Workload, From: b.From, To: b.To, Options: b.Options, Require: b.Require})
+		move, err := requestOf(ctx, api.CheckRequest{PID: b.PID, Workload: b.Workload, WithWorkloads: b.WithWorkloads, From: b.From, To: b.To, Options: b.Options, Require: b.Require})
 		if err != nil {
 			return nil, err
 		}
@@ -243,7 +243,7 @@ func idBeforeLast(n int, reports iter.Seq[migrate.Report], matches func(*migrate
 // requestOf is what somebody asks about a process, if he may.
 func requestOf(ctx context.Context, b api.CheckRequest) (r plan.Request, err error) {
 	who := requesterOf(ctx)
-	r = plan.Request{PID: b.PID, Workload: b.Workload, To: b.To, Require: b.Require, Among: who.hasHost, By: who.name()}
+	r = plan.Request{PID: b.PID, Workload: b.Workload, WithWorkloads: b.WithWorkloads, To: b.To, Require: b.Require, Among: who.hasHost, By: who.name()}
 	if r.From, err = who.source(b.From); err != nil {
 		return r, err
 	}
@@ -252,7 +252,9 @@ func requestOf(ctx context.Context, b api.CheckRequest) (r plan.Request, err err
 		if b.PID != 0 {
 			return r, invalid(errors.New("pid must be 0 when workload is set"))
 		}
-		b.Options.Workloads = []string{b.Workload}
+		b.Options.Workloads = append([]string{b.Workload}, b.WithWorkloads...)
+	} else if len(b.WithWorkloads) > 0 {
+		return r, invalid(errors.New("with_workloads needs workload"))
 	}
 	if err := r.Require.Validate(); err != nil {
 		return r, invalid(err)

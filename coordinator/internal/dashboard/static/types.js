@@ -70,6 +70,7 @@
  * @property {string} host
  * @property {string} command
  * @property {string} [workload]
+ * @property {string} [group]
  * @property {number} threads
  * @property {number} sockets
  * @property {number} resident_bytes

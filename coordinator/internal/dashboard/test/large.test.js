@@ -92,6 +92,16 @@ test("a repeated move keeps its idempotency key, and Escape restores the focus",
   await processRow(100).locator("button:focus").waitFor();
 });
 
+test("a container of a group moves with its group", async () => {
+  await see("in project/shop", processRow(101));
+  await button("Move…", processRow(101)).press("Enter");
+  await see("Migrates project/shop from node-0000");
+  const request = page.waitForRequest("**/v1/migrations");
+  await button("Move").press("Enter");
+  assert.deepEqual((await request).postDataJSON().options, { workloads: ["project/shop"] });
+  await page.keyboard.press("Escape");
+});
+
 test("the host list shows kernels, versions, service addresses and coordinators", async () => {
   await visit("hosts");
   await see("1–10 of 200 service addresses");

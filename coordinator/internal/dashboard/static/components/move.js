@@ -16,6 +16,7 @@ import { FormDialog, checkbox, optionFields, readOptions, selectField } from "./
  * @property {string} command
  * @property {string} host
  * @property {string} [workload]
+ * @property {string} [group]
  * @property {string} [to]
  * @property {Options} [options]
  */
@@ -49,6 +50,7 @@ function DestinationField({ source }) {
 /** @param {{ target: MoveTarget, onClose: () => void }} props */
 export function MoveDialog({ target, onClose }) {
   const action = useAction();
+  const workload = target.group ?? target.workload;
   // The idempotency key changes with the form, so a retry after a lost response starts no second migration.
   const [key, setKey] = useState(() => crypto.randomUUID());
   const [checked, setChecked] = useState(/** @type {{ key: string, result: Check } | null} */ (null));
@@ -60,7 +62,7 @@ export function MoveDialog({ target, onClose }) {
         pid: target.pid,
         from: target.host,
         to: form.get("to"),
-        options: { ...(target.workload && { workloads: [target.workload] }), ...target.options, ...readOptions(form) },
+        options: { ...(workload && { workloads: [workload] }), ...target.options, ...readOptions(form) },
       };
       setChecked(null);
       if (pressed !== "Move") return setChecked({ key, result: await send("POST", "check", request) });
@@ -73,14 +75,14 @@ export function MoveDialog({ target, onClose }) {
   return h(
     FormDialog,
     { title: `Move ${processName(target)}`, buttons: ["Check", "Move"], action, onSubmit, onInput, onClose },
-    h("p", { class: "muted" }, `Migrates ${target.workload ?? "this process tree"} from ${target.host}.`),
+    h("p", { class: "muted" }, `Migrates ${workload ?? "this process tree"} from ${target.host}.`),
     h("code", { class: "command" }, target.command),
     target.to
       ? selectField("Destination", "to", [[target.to, target.to]])
       : h(DestinationField, { source: target.host }),
     optionFields(
       h("label", null, "Addresses (--with-address)", h("input", { name: "with_addresses" })),
-      target.workload?.startsWith("unit/") && checkbox("Start at boot there (--transfer-boot)", "transfer_boot"),
+      workload?.startsWith("unit/") && checkbox("Start at boot there (--transfer-boot)", "transfer_boot"),
       checkbox("Dry run: freeze and copy, then resume on the source", "rehearse"),
     ),
     checked?.key === key && checkResult(checked.result),

@@ -21,7 +21,7 @@ const identify = (process) => `${process.pid} ${process.command}`;
 const name = (process) => process.workload ?? program(process.command);
 
 /** @param {Process} process */
-const search = (process) => [process.pid, process.command, name(process)];
+const search = (process) => [process.pid, process.command, name(process), process.group ?? ""];
 
 /**
  * Checks stop each process briefly, so they run only on request, and only while the page is open.
@@ -64,6 +64,7 @@ export function ProcessesCard({ host, load, session }) {
   const description = (process) =>
     group(
       h("strong", { class: "clamp" }, name(process)),
+      process.group && h("span", { class: "clamp muted" }, `in ${process.group}`),
       h("code", { class: "clamp muted", title: process.command }, process.command),
       findings("bad", checks.results.get(identify(process))?.blockers ?? null),
     );
