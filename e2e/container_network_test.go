@@ -1,5 +1,11 @@
 package e2e
 
+import (
+	"net/netip"
+	"os"
+	"strings"
+)
+
 // echoServer starts a TCP echo server on host-c, port 7000, until the test ends.
 func (s site) echoServer() {
 	pid := s.sh("host-c", "setsid busybox nc -ll -p 7000 -e cat </dev/null >/dev/null 2>&1 & echo $!")
@@ -33,3 +39,65 @@ func outgoingConnection(s site) {
 		s.chatters(to, "client")
 	}
 }
+
+// udpClient sends numbered datagrams to an echo server until the file $2 exists, and prints those without an answer.
+const udpClient = `import os, socket, sys, threading, time
+c = socket.socket(type=socket.SOCK_DGRAM); c.connect((sys.argv[1], 7000)); answered = set(); n = 0
+def read():
+    while True: answered.add(int(c.recv(64)))
+threading.Thread(target=read, daemon=True).start()
+print("ready", flush=True)
+while not os.path.exists(sys.argv[2]):
+    n += 1; c.send(b"%d" % n); time.sleep(0.005)
+for _ in range(300):
+    if len(answered) < n: time.sleep(0.1)
+print("unanswered", sorted(set(range(1, n + 1)) - answered))`
+
+// publishedUDP migrates an echo server at a published UDP port. The third move finds the container's address taken.
+func publishedUDP(s site) {
+	s.clean()
+	address, stop := netip.MustParsePrefix("10.77.0.150/24"), s.t.TempDir()+"/stop"
+	addAddress(s.ctx, s.t, address, "host-a")
+	need(s.t, "cc")
+	echo := s.t.TempDir() + "/echo"
+	s.sh("host-a", "cc -static -o "+echo+" "+script(s.t, "udp_echo.c"))
+	s.sh("host-a", runQuickly+"--name game -p 7000:7000/udp -v "+echo+":/echo:ro localhost/test /echo")
+	s.await("host-a", "/run/rt exec game netstat -aun | grep :7000")
+	client, err := bed.Start(s.ctx, "client", "/usr/bin/python3", "-c", udpClient, address.Addr().String(), stop, "$ASK")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	for i, to := range []string{"host-b", "host-a", "host-b", "host-a"} {
+		if i == 2 {
+			s.sh(to, runQuickly+"localhost/test sleep 1000")
+		}
+		s.move(to, "--container game --with-address "+address.Addr().String())
+	}
+	if err := os.WriteFile(stop, nil, 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+	if s.until("the client to end", func() bool { return !client.Alive() }); !strings.Contains(client.Output(), "unanswered []") {
+		s.t.Errorf("the client says: %s", client.Output())
+	}
+}
+
+// watchedImage follows a directory of the image with inotify.
+func watchedImage(s site) {
+	s.clean()
+	s.sh("host-a", runQuickly+"--name watcher --network none localhost/test "+inotifywait+" -m -e create /data")
+	s.await("host-a", "/run/rt logs watcher 2>&1 | grep established")
+	for _, to := range []string{"host-b", "host-a"} {
+		s.move(to, "--container watcher")
+		s.sh(to, "/run/rt exec watcher touch /data/"+to)
+		s.await(to, "/run/rt logs watcher | grep 'CREATE "+to+"'")
+	}
+}
+
+// ipv6Connection keeps a connection between two containers over IPv6.
+func ipv6Connection(s site) {
+	s.sh("host-a", createShop+" --ipv6 --subnet 10.93.0.0/24 --subnet fd00:93::/64")
+	s.startPair(pair{"--network shop --ip6 fd00:93::9", "--network shop", "fd00:93::9"})
+	s.pairTours(pairNames)
+}
+
+const inotifywait = "/usr/bin/inotifywait"

@@ -2,13 +2,14 @@ package e2e
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // systemdContainerLab is like containerLab, on hosts that run systemd. Docker and Podman use its cgroup driver.
-func systemdContainerLab(t *testing.T, runtime string) site {
+func systemdContainerLab(t *testing.T, runtime string, variables ...string) site {
 	t.Helper()
 	for _, program := range []string{"runc", "busybox", "jq", "podman"} {
 		need(t, program)
@@ -16,7 +17,7 @@ func systemdContainerLab(t *testing.T, runtime string) site {
 	s, shared := unitLab(t), t.TempDir()
 	for _, name := range []string{"host-a", "host-b"} { // systemd's mount namespace has its own /tmp
 		on(s.ctx, t, name, "cp", "-r", script(t, "container-host.sh"), shared+"/.", "/srv/local")
-		s.sh(name, "COVER=/var/cache CGROUPS=systemd DATA_DIR=/var/lib/pagurus-agent systemd-run --scope sh /srv/local/container-host.sh "+runtime+" /srv/local")
+		s.sh(name, strings.Join(variables, " ")+" COVER=/var/cache CGROUPS=systemd DATA_DIR=/var/lib/pagurus-agent systemd-run --scope sh /srv/local/container-host.sh "+runtime+" /srv/local")
 		on(s.ctx, t, name, "cp", "/srv/local/image.tar", shared)
 	}
 	return s
@@ -37,7 +38,7 @@ func labelled(test string) string {
 
 // foregroundClients is for Podman and Docker.
 func foregroundClients(s site) {
-	const run = "/run/rt run --rm --pull never --pids-limit 0 -l test=%s localhost/test sleep 1000"
+	const run = "/run/rt run --rm --pull never -l test=%s localhost/test sleep 1000"
 	s.refusedInService("named", fmt.Sprintf(run, "named --name web"), labelled("named"))
 	s.refusedInService("unnamed", fmt.Sprintf(run, "unnamed"), labelled("unnamed"))
 	s.refusedInService("script", "sh -c '"+fmt.Sprintf(run, "script --name=job")+"; exit 1'", labelled("script"))

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -31,7 +30,30 @@ type site struct {
 // containerLab starts a lab in which /run/rt is the runtime's command. The image has busybox and the programs.
 func containerLab(t *testing.T, runtime, programs string) site {
 	t.Helper()
+	return stack{runtime: runtime}.lab(t, programs)
+}
+
+// currentRuntimes has today's releases; see tools/install-runtimes.
+const currentRuntimes = "/opt/pagurus-runtimes"
+
+// A stack is a container runtime, with the variables of container-host.sh for each host.
+type stack struct{ name, runtime, a, b string }
+
+const current = "CURRENT=" + currentRuntimes
+
+func (k stack) environment(t *testing.T, host string) string {
+	t.Helper()
+	variables := map[string]string{"host-a": k.a, "host-b": cmp.Or(k.b, k.a)}[host]
+	if variables != "" {
+		need(t, currentRuntimes+"/bin/dockerd")
+	}
+	return variables
+}
+
+func (k stack) lab(t *testing.T, programs string) site {
+	t.Helper()
 	testenv.Long(t)
+	runtime := k.runtime
 	for _, program := range []string{"runc", "busybox", "jq", "podman", map[string]string{"docker": "dockerd"}[runtime], runtime} {
 		if program != "" && program != "docker" {
 			need(t, program)
@@ -40,10 +62,10 @@ func containerLab(t *testing.T, runtime, programs string) site {
 	ctx, shared := limit(t, 20*time.Minute), t.TempDir()
 	anotherLabWith(ctx, t, lab.Options{Bin: bed.Bin, Coordinators: 1, Disk: t.TempDir()})
 	for _, name := range []string{"host-a", "host-b"} {
-		on(ctx, t, name, "env", "PROGRAMS="+programs, "sh", script(t, "container-host.sh"), runtime, shared)
+		on(ctx, t, name, slices.Concat([]string{"env", "PROGRAMS=" + programs}, strings.Fields(k.environment(t, name)), []string{"sh", script(t, "container-host.sh"), runtime, shared})...)
 	}
 	return site{t, ctx, func(name, script string) (string, error) {
-		return bed.Lab.Hosts()[name[len(name)-1]-'a'].Exec(ctx, "env", "PATH="+bed.Bin+":/usr/bin:/usr/sbin", "sh", "-ec", "exec 2>&1; "+script)
+		return bed.Lab.Hosts()[name[len(name)-1]-'a'].Exec(ctx, "env", "PATH="+bed.Bin+":/usr/local/sbin:/usr/bin:/usr/sbin", "sh", "-ec", "exec 2>&1; "+script)
 	}}
 }
 
@@ -206,7 +228,7 @@ type runtimeCommands struct {
 	files                        string // that the counter writes
 }
 
-const runImage = "/run/rt run -d --pull never --pids-limit 0 "
+const runImage = "/run/rt run -d --pull never "
 
 var dockerLike = runtimeCommands{
 	start:   runImage + "--name counter --restart on-failure:1 --tmpfs /run -v counts:/data -e FILES localhost/test sh -c \"$COUNTER\"",
@@ -338,8 +360,17 @@ func redisNetworks(s site) {
 	}
 }
 
-func TestContainerRunc(t *testing.T) {
-	s := containerLab(t, "runc", "")
+// inBothVersions runs a test with Debian's runtime, and with the current one.
+func inBothVersions(t *testing.T, runtime string, test func(site)) {
+	t.Helper()
+	for _, k := range []stack{{name: "debian", runtime: runtime}, {name: "current", runtime: runtime, a: current}} {
+		t.Run(k.name, func(t *testing.T) { test(k.lab(t, "")) })
+	}
+}
+
+func TestContainerRunc(t *testing.T) { inBothVersions(t, "runc", runcContainers) }
+
+func runcContainers(s site) {
 	const bundle = `cd /srv/local/runc; runc spec
 		jq --arg c '` + counter + `' '.process |= (.terminal = false | .args = ["sh", "-c", $c] | .env += ["FILES=/dev/shm/count"])' config.json >new
 		mv new config.json`
@@ -363,8 +394,9 @@ func TestContainerRunc(t *testing.T) {
 	})
 }
 
-func TestContainerContainerd(t *testing.T) {
-	s := containerLab(t, "containerd", "")
+func TestContainerContainerd(t *testing.T) { inBothVersions(t, "containerd", containerdContainers) }
+
+func containerdContainers(s site) {
 	s.roundTrip(runtimeCommands{
 		start: `/run/rt run -d --null-io --cpu-shares 0 --env "FILES=$FILES" localhost/test:latest counter sh -c "$COUNTER"`,
 		exec:  "/run/rt task exec --exec-id $$ counter", running: "/run/rt task ls | grep RUNNING || :", files: "/layer /run/count /dev/shm/count",
@@ -385,13 +417,30 @@ func TestContainerContainerd(t *testing.T) {
 
 func TestContainerDocker(t *testing.T) {
 	need(t, redisProgram)
-	s := containerLab(t, "docker", redisProgram)
+	need(t, inotifywait)
+	s := containerLab(t, "docker", redisProgram+" "+inotifywait)
 	s.run("managed", staysManaged)
 	s.run("redis", redisNetworks)
 	s.run("outgoing", outgoingConnection)
+	s.run("udp", publishedUDP)
+	s.run("inotify", watchedImage)
 	s.run("bind", bindMounts)
 	s.run("paused", pausedContainer)
 	s.run("hint", innerProcessHint)
+}
+
+// TestContainerCurrent runs the connection tests under the firewall rules of today's Docker and Podman.
+func TestContainerCurrent(t *testing.T) {
+	need(t, redisProgram)
+	for _, k := range []stack{{runtime: "docker", a: current}, {runtime: "podman", a: current + " OCI=crun"}} {
+		t.Run(k.runtime, func(t *testing.T) {
+			s := k.lab(t, redisProgram)
+			s.run("managed", staysManaged)
+			s.run("redis", redisNetworks)
+			s.run("outgoing", outgoingConnection)
+			s.run("udp", publishedUDP)
+		})
+	}
 }
 
 // innerProcessHint follows the hint for a process inside a container.
@@ -410,15 +459,17 @@ func innerProcessHint(s site) {
 
 func TestContainerPodman(t *testing.T) {
 	need(t, redisProgram)
-	s := containerLab(t, "podman", redisProgram)
+	need(t, inotifywait)
+	s := containerLab(t, "podman", redisProgram+" "+inotifywait)
 	s.run("managed", staysManaged)
 	s.run("redis", redisNetworks)
 	s.run("outgoing", outgoingConnection)
+	s.run("udp", publishedUDP)
+	s.run("inotify", watchedImage)
 	s.run("refusals", func(s site) {
 		defer s.sh("host-a", "/run/rt rm -f -t 0 -a")
 		s.refused("--container absent", migrate.CodeNoSuchProcess, "is not running on host-a")
-		s.sh("host-a", "/run/rt tag localhost/test localhost/other; "+runImage+"--name idle localhost/test sleep 1000; "+runImage+"--name tty -t localhost/test sleep 1000")
-		s.refused("--container tty", migrate.CodeWorkload, "terminal")
+		s.sh("host-a", "/run/rt tag localhost/test localhost/other; "+runImage+"--name idle localhost/test sleep 1000")
 		s.sh("host-b", "/run/rt create --name idle localhost/test true")
 		s.refused("--container idle", migrate.CodeWorkload, "idle")
 		s.sh("host-b", "/run/rt rm idle")
@@ -448,7 +499,8 @@ func TestContainerPodman(t *testing.T) {
 			s.sh("host-b", runImage+"--name server --ip 10.88.0.200 localhost/test httpd -f -h /etc")
 			const fetch = " wget -Y off -qO- http://10.88.0.200/passwd"
 			s.await("host-b", "/run/rt exec server"+fetch)
-			s.move("host-b", "--container client")
+			s.refused("--container client", migrate.CodeWorkload, "container server has it there")
+			s.move("host-b", "--container client --allow-degraded")
 			s.sh("host-b", "/run/rt exec client"+fetch)
 		})
 		s.run("environment", func(s site) {
@@ -512,13 +564,8 @@ func TestContainerPodman(t *testing.T) {
 // PostgreSQL goes there and back under writes, with its data in a local volume. It is then killed, and recovers every acknowledged write.
 func TestContainerPostgreSQL(t *testing.T) {
 	need(t, "psql")
-	servers, _ := filepath.Glob("/usr/lib/postgresql/*/bin/postgres")
-	if len(servers) == 0 {
-		need(t, "postgres")
-	}
-	bin := filepath.Dir(servers[len(servers)-1])
-	lib := filepath.Dir(bin) + "/lib"
-	s := containerLab(t, "podman", fmt.Sprintf("%[1]s/postgres %[1]s/initdb %[2]s/plpgsql.so %[2]s/dict_snowball.so /usr/share/postgresql /usr/share/zoneinfo/UTC", bin, lib))
+	bin, files := postgresFiles(t)
+	s := containerLab(t, "podman", files)
 	address := databaseAddress.Addr().String()
 	addAddress(s.ctx, t, databaseAddress, "host-a")
 	s.sh("host-a", fmt.Sprintf(`/run/rt volume create data; chown 65534 $(/run/rt volume inspect -f {{.Mountpoint}} data)

@@ -94,7 +94,7 @@ func TestContainerLayers(t *testing.T) {
 			})
 			s.run("existing volume", func(s site) {
 				s.sh("host-a", runImage+"--name stored --stop-timeout 0 -v stored:/data localhost/test sleep 1000")
-				s.sh("host-b", "/run/rt run --rm --pull never --pids-limit 0 -v stored:/data localhost/test sh -c 'echo kept >/data/own'")
+				s.sh("host-b", "/run/rt run --rm --pull never -v stored:/data localhost/test sh -c 'echo kept >/data/own'")
 				s.leavesAlone(s.sh("host-b", "/run/rt volume inspect -f {{.Mountpoint}} stored"), func() {
 					s.refused("--container stored", migrate.CodeFileDiffers, "only the destination has")
 				})

@@ -49,7 +49,8 @@ END`
 // bootUnits differs from boot as real hosts do: systemctl enable works, transient units survive a reload,
 // and the PID namespace's own ns_last_pid is writable.
 var bootUnits = strings.NewReplacer(
-	"SYSTEMD_UNIT_PATH=", "SYSTEMD_UNIT_PATH=/run/systemd/transient:/etc/systemd/system:",
+	"SYSTEMD_UNIT_PATH=/run/systemd/system", "SYSTEMD_UNIT_PATH=/run/systemd/transient:/etc/systemd/system:/run/systemd/system:/run/systemd/generator",
+	"/nowhere", "/run/generators",
 	": >/run/console;", "last=/proc/sys/kernel/ns_last_pid; mount --bind $last $last; mount -o remount,bind,rw $last; : >/run/console;",
 ).Replace(boot)
 

@@ -149,9 +149,8 @@ KIND(unix_chain, "datagram sockets of which each sends to the next") {
 		TEXT(take(fds[0]), "on");
 }
 
-// It takes new ports too.
 KIND(connect_again, "a socket that tries again after a refusal") {
-	for (local += 2;;) {
+	for (;;) {
 		int listener = bound(SOCK_STREAM, 0), fd = socket(AF_INET, SOCK_STREAM, 0);
 		FAILS(connect(fd, &at, sizeof at), ECONNREFUSED);
 		moved();

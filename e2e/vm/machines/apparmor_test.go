@@ -12,7 +12,7 @@ func testDockerProfile(t *testing.T, c cluster) {
 	for _, way := range [][2]host{{c.a, c.b}, {c.b, c.a}} {
 		from, to := way[0], way[1]
 		from.sh("migratectl move --container web --with-address " + containerIP + " --to " + to.Name)
-		to.want(`pid=$(docker inspect --format '{{.State.Pid}}' web); `+labels, "docker-default (enforce)")
+		to.want(`pid=$(docker inspect --format '{{.State.Pid}}' web); `+labels+"; "+limit("memory.max"), "docker-default (enforce)\n134217728")
 	}
 	stop()
 	c.a.want(`docker exec --detach web /counter :81
@@ -21,6 +21,43 @@ func testDockerProfile(t *testing.T, c cluster) {
 	c.awaitServer(containerServer)
 	c.wantNoDenials()
 	c.a.sh("docker rm --force web; migratectl address rm " + containerIP)
+}
+
+// limit prints a limit of the cgroup of process $pid.
+func limit(file string) string { return "cat /sys/fs/cgroup$(cut -d: -f3 /proc/$pid/cgroup)/" + file }
+
+// A container of Podman and crun keeps its profile and its limits, also after a restart.
+func testPodmanProfile(t *testing.T, c cluster) {
+	c.copyImage("podman")
+	c.a.sh("migratectl address add " + containerIP + "/24 --host host-a")
+	c.a.sh("podman network create --disable-dns shop") // the default network overlaps that of the machines
+	c.a.sh("podman run --detach --network shop --name web --memory 128m --pids-limit -1 --publish 8080:80 counter /counter :80")
+	c.awaitServer(containerServer)
+	view := `pid=$(podman inspect --format '{{.State.Pid}}' web); basename $(podman inspect --format '{{.OCIRuntime}}' web)
+		` + labels + " | sed 's/-[0-9.]* / /'; " + limit("memory.max") + "; " + limit("pids.max")
+	const want = "crun\ncontainers-default (enforce)\n134217728\nmax"
+	c.a.want(view, want)
+	stop := c.startClients(containerServer, 5)
+	for _, way := range [][2]host{{c.a, c.b}, {c.b, c.a}} {
+		way[0].sh("migratectl move --container web --with-address " + containerIP + " --to " + way[1].Name)
+		way[1].want(view, want)
+	}
+	stop()
+	c.a.want("podman restart web >/dev/null; "+view, want)
+	c.awaitServer(containerServer)
+	c.wantNoDenials()
+	c.a.sh("podman rm --force --time 0 web; migratectl address rm " + containerIP)
+}
+
+// A Quadlet service that waits for its health check starts on the destination, where that check must wait for the commit.
+func testQuadlet(t *testing.T, c cluster) {
+	c.both(`printf '%s\n' [Container] Image=docker.io/library/counter ContainerName=site 'Exec=/counter :80' Network=none Volume=/usr/bin/busybox:/bin/sh:ro \
+		HealthCmd=true HealthInterval=1m Notify=healthy [Service] Restart=always TimeoutStartSec=10m [Install] WantedBy=multi-user.target >/etc/containers/systemd/site.container
+		systemctl daemon-reload`)
+	c.a.sh("systemctl start site; migratectl move --unit site --transfer-boot --to host-b")
+	c.b.want(`until [ "$(podman inspect --format '{{.State.Health.Status}}' site)" = healthy ]; do sleep 5; done; systemctl is-active site`, "active")
+	c.a.want(`while [ -e /run/systemd/system/site.service.d ]; do sleep 1; done; systemctl start site; systemctl show --value --property ActiveState site`, "inactive")
+	c.both("systemctl stop site; rm -rf /etc/containers/systemd/site.container /etc/systemd/system/site.service.d; systemctl daemon-reload; systemctl reset-failed")
 }
 
 // confinedUnits installs two services that run as root under profiles which allow only what the program needs: no

@@ -2,12 +2,14 @@ package machines
 
 import "testing"
 
-// cases run one after the other on each pair of machines. A case removes its workloads and service addresses
-// when it passes.
-var cases = []struct {
+// A machineCase removes its workloads and service addresses when it passes.
+type machineCase struct {
 	name string
 	test func(*testing.T, cluster)
-}{
+}
+
+// cases run one after the other on each pair of machines.
+var cases = []machineCase{
 	{"Databases", testDatabases}, // reboots, which is quicker before Docker is enabled
 	{"Activation", testActivation},
 	{"DockerProfile", testDockerProfile},
@@ -16,8 +18,8 @@ var cases = []struct {
 	{"Drain", testDrain},
 }
 
-func runCases(t *testing.T, c cluster) {
-	for _, tt := range cases {
+func runCases(t *testing.T, c cluster, first ...machineCase) {
+	for _, tt := range append(first, cases...) {
 		t.Run(tt.name, func(t *testing.T) {
 			c := c.with(t)
 			tt.test(t, c)
@@ -29,4 +31,6 @@ func runCases(t *testing.T, c cluster) {
 // A move there and back covers both directions between the kernels.
 func TestDebian12(t *testing.T) { runCases(t, newCluster(t, Debian12, "6.12", "6.1")) }
 
-func TestDebian13(t *testing.T) { runCases(t, newCluster(t, Debian13, "6.12", "6.12")) }
+func TestDebian13(t *testing.T) {
+	runCases(t, newCluster(t, Debian13, "6.12", "6.12"), machineCase{"PodmanProfile", testPodmanProfile}, machineCase{"Quadlet", testQuadlet})
+}

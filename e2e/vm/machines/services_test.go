@@ -24,7 +24,7 @@ func (c cluster) waitForAddress() {
 	c.both(hint(c.a.t, c.a.sh("migratectl check --unit redis-server"), "run on every host that has the unit: `(.*?)`"))
 }
 
-// startContainer follows docs/containers.md, and runs the container web with Docker's defaults.
+// startContainer follows docs/containers.md, and runs the container web with Docker's defaults and a memory limit.
 func (c cluster) startContainer() {
 	c.a.t.Helper()
 	c.both(`mkdir -p /etc/docker
@@ -32,7 +32,7 @@ func (c cluster) startContainer() {
 		systemctl enable --now docker`)
 	c.copyImage("docker")
 	c.a.sh("migratectl address add " + containerIP + "/24 --host host-a")
-	c.a.sh("docker run --detach --name web --publish 8080:80 counter /counter :80")
+	c.a.sh("docker run --detach --name web --memory 128m --publish 8080:80 counter /counter :80")
 	c.awaitServer(containerServer)
 }
 
