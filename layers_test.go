@@ -135,7 +135,7 @@ var layers = []layer{
 	{"agent/internal/rpc", agentParts("engine", "inventory", "network", "session")},
 	{"agent/internal/workload", agentParts("engine/...", "inventory/survey", "network/nat", "workload/...")},
 	// Only package workload imports a container manager. Container managers ask systemd about their supervisors.
-	{"agent/internal/workload/...", agentParts("inventory/survey", "workload/command", "workload/container", "workload/oci", "workload/sandbox", "workload/systemd")},
+	{"agent/internal/workload/...", agentParts("engine", "inventory/survey", "workload/command", "workload/container", "workload/oci", "workload/sandbox", "workload/settings", "workload/systemd")},
 	{"agent/internal/...", agentParts("daemon")},
 	{"agent", append(agentParts("..."), "doctor")},
 	{"agent/...", agentParts()},

@@ -61,6 +61,10 @@ type Volume struct {
 	Covered  []string `cbor:"covered,omitempty"`
 }
 
+// VolumePath returns where the engine sees a [Volume]. A container's root may have no room for a mount
+// point, whereas this directory exists on every host, and the engine does not use it otherwise.
+func VolumePath(name string) string { return filepath.Join("/sys/bus", name) }
+
 // A Companion is a further root of a unit's migration, with a cgroup and namespaces of its own: the main process
 // of another unit, or a plain process. Only PID is set for the latter. The other fields are as in [Workload].
 type Companion struct {

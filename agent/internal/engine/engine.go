@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"strings"
 	"time"
 
 	"github.com/pagurus-project/pagurus/agent/relay"
@@ -194,4 +195,21 @@ func DecodePlan[P any](data json.RawMessage) (p P, err error) {
 		return p, fmt.Errorf("decoding the undo journal: %w", err)
 	}
 	return p, nil
+}
+
+// memberSeparator continues the convention of hostnet.MigrationOf.
+const memberSeparator = ".m"
+
+// MemberID returns the name under which the engine of one container of a group knows a migration.
+func MemberID(migration string, member int) string {
+	if member == 0 || migration == "" {
+		return migration
+	}
+	return fmt.Sprint(migration, memberSeparator, member)
+}
+
+// MigrationOf undoes MemberID.
+func MigrationOf(id string) string {
+	migration, _, _ := strings.Cut(id, memberSeparator)
+	return migration
 }

@@ -16,7 +16,6 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/internal/daemon"
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
-	"github.com/pagurus-project/pagurus/agent/internal/engine/group"
 	"github.com/pagurus-project/pagurus/agent/internal/journal"
 	"github.com/pagurus-project/pagurus/agent/internal/network"
 	"github.com/pagurus-project/pagurus/agent/relay"
@@ -243,7 +242,7 @@ func (t *Table) busyLocked(pids []int, except string) string {
 // Live reports whether a migration or inspection is still working on processes of this host.
 func (t *Table) Live(migration string) bool {
 	var pid int
-	migration = group.MigrationOf(migration)
+	migration = engine.MigrationOf(migration)
 	if n, _ := fmt.Sscanf(migration, inspectionID, &pid); n == 1 {
 		return t.locks.held(pid)
 	}

@@ -42,7 +42,7 @@ func (t *Target) newArrival(c engine.TargetConfig) *arrival {
 	a, inventories := &arrival{managers: t.Managers, config: c}, c.Inventory.Members()
 	for at, save := range group.Savers(make([]json.RawMessage, len(inventories)), c.Save) {
 		i := &incoming{config: c, pagers: t.Host}
-		i.config.Migration, i.config.Inventory, i.config.Save = group.MemberID(c.Migration, at), inventories[at], i.saveEngine
+		i.config.Migration, i.config.Inventory, i.config.Save = engine.MemberID(c.Migration, at), inventories[at], i.saveEngine
 		if len(inventories) > 1 {
 			// The source has read each inventory at another time.
 			i.config.InventoryRead = c.InventoryRead.Add(time.Duration(inventories[at].Clocks.Realtime - c.Inventory.Clocks.Realtime))

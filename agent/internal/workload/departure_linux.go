@@ -45,7 +45,7 @@ func (m *Managers) open(ctx context.Context, c engine.SourceConfig, main *sandbo
 	var errs []error
 	for i, save := range group.Savers(make([]json.RawMessage, len(all)), c.Save) {
 		o := &outgoing{migration: migration{managers: m, store: save}, found: all[i], config: c, peers: make(map[netip.Addr]bool)}
-		o.config.PID, o.config.Migration, o.config.Save = o.found.PID, group.MemberID(c.Migration, i), o.saveEngine
+		o.config.PID, o.config.Migration, o.config.Save = o.found.PID, engine.MemberID(c.Migration, i), o.saveEngine
 		d.members, errs = append(d.members, o), append(errs, o.describe(ctx))
 	}
 	groups := make([]*source.Group, len(all))

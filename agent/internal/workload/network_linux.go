@@ -15,7 +15,6 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/convert"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
 	"github.com/pagurus-project/pagurus/agent/internal/inventory/survey"
-	"github.com/pagurus-project/pagurus/agent/internal/network/nat"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/internal/dump"
 	"github.com/pagurus-project/pagurus/internal/osthread"
@@ -113,7 +112,7 @@ func describeNetwork(s *sandbox.Sandbox, pid int) (arpIgnore string, err error) 
 	s.Network = networkWith(append(own, retained...), func(a netip.Addr) bool { return endpoints[a] != nil && endpoints[a].Direct })
 	err = inNetwork(pid, func() (err error) {
 		if arpIgnore, err = worker.ARPIgnore(); err == nil {
-			s.Network.Former, err = nat.Former()
+			s.Network.Former, err = worker.Former()
 		}
 		return err
 	})

@@ -99,7 +99,7 @@ func (m *Managers) memberIDs(migration string) ([]string, error) {
 	}
 	size, err := strconv.Atoi(string(text))
 	for at := 1; at < size; at++ {
-		ids = append(ids, group.MemberID(migration, at))
+		ids = append(ids, engine.MemberID(migration, at))
 	}
 	return ids, err
 }

@@ -152,14 +152,16 @@ func FetchMemory(ctx context.Context, f engine.MemoryFetcher, migration string, 
 	if err != nil {
 		return err
 	}
-	return together(ctx, members, func(ctx context.Context, i int) error { return f.FetchMemory(ctx, MemberID(migration, i), streams[i]) })
+	return together(ctx, members, func(ctx context.Context, i int) error {
+		return f.FetchMemory(ctx, engine.MemberID(migration, i), streams[i])
+	})
 }
 
 // AwaitMemory is that of [engine.MemoryFetcher] for a group.
 func AwaitMemory(ctx context.Context, f engine.MemoryFetcher, migration string, members int) (migrate.PostCopy, error) {
 	each := make([]migrate.PostCopy, members)
 	err := all(members, func(i int) (err error) {
-		each[i], err = f.AwaitMemory(ctx, MemberID(migration, i))
+		each[i], err = f.AwaitMemory(ctx, engine.MemberID(migration, i))
 		return err
 	})
 	return sumPostCopy(each), err

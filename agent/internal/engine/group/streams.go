@@ -14,23 +14,6 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// memberSeparator continues the convention of hostnet.MigrationOf.
-const memberSeparator = ".m"
-
-// MemberID returns the name under which a member's engine knows a migration.
-func MemberID(migration string, member int) string {
-	if member == 0 || migration == "" {
-		return migration
-	}
-	return fmt.Sprint(migration, memberSeparator, member)
-}
-
-// MigrationOf undoes MemberID.
-func MigrationOf(id string) string {
-	migration, _, _ := strings.Cut(id, memberSeparator)
-	return migration
-}
-
 // split returns a stream for each member, in the same order on both hosts. They end with conn.
 func split(ctx context.Context, conn net.Conn, members int, source bool) (streams []net.Conn, err error) {
 	config := yamux.DefaultConfig()

@@ -10,7 +10,6 @@ import (
 	"github.com/pagurus-project/pagurus/agent/address"
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/local"
-	"github.com/pagurus-project/pagurus/agent/internal/network/nat"
 	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/target"
@@ -69,7 +68,7 @@ func (s *targetServer) create(ctx context.Context, host *target.Host, req target
 		inventory.Addresses, inventory.Tracked = nil, nil
 	}
 	if n := s.setup.Network; n != nil {
-		if err := errors.Join(nat.SetFormer(n.Former), mute(n)); err != nil {
+		if err := errors.Join(setFormer(n.Former), mute(n)); err != nil {
 			return out, err
 		}
 		inventory = inventory.Readdressed(s.setup.Readdressing)

@@ -24,7 +24,7 @@ type View struct {
 	// A unit's companions need that, because the unit's mounts hide or restrict their files.
 	Host    bool     `json:"host,omitempty"`
 	Private []string `json:"private,omitempty"`
-	// Volumes are directories of the host that the worker sees at [VolumePath].
+	// Volumes are directories of the host that the worker sees at [image.VolumePath].
 	Volumes []Volume `json:"volumes,omitempty"`
 }
 

@@ -9,10 +9,9 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
-)
 
-// volumesDir exists on every host, and the engine does not use it. A container's root may have no room for a mount point.
-const volumesDir = "/sys/bus"
+	"github.com/pagurus-project/pagurus/migrate/image"
+)
 
 // A Volume is a directory of the host that a worker copies whole, without the mounts that containers have in it.
 type Volume struct {
@@ -21,9 +20,6 @@ type Volume struct {
 	// Covered are files that are mount points in a container. Replacing one would detach that mount.
 	Covered []string `json:"covered,omitempty"`
 }
-
-// VolumePath returns where a worker sees a volume.
-func VolumePath(name string) string { return path.Join(volumesDir, name) }
 
 // cloneVolumes returns detached mounts by name. It leaves out a volume that an abort has removed already.
 func cloneVolumes(all []Volume) (map[string]int, error) {
@@ -47,7 +43,7 @@ func mountVolumes(all []Volume, trees map[string]int) error {
 	// The copies of the host's mounts are still their peers.
 	err := unix.Mount("", "/sys", "", unix.MS_REC|unix.MS_PRIVATE, "")
 	if err == nil {
-		err = unix.Mount("tmpfs", volumesDir, "tmpfs", 0, "mode=700")
+		err = unix.Mount("tmpfs", image.VolumePath(""), "tmpfs", 0, "mode=700")
 	}
 	for _, v := range all {
 		if tree, ok := trees[v.Name]; ok && err == nil {
@@ -61,7 +57,7 @@ func mountVolumes(all []Volume, trees map[string]int) error {
 }
 
 func (v Volume) mount(tree int) error {
-	at := VolumePath(v.Name)
+	at := image.VolumePath(v.Name)
 	err := os.Mkdir(at, 0o700)
 	if err == nil {
 		err = unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH)

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/pagurus-project/pagurus/agent/internal/engine/group"
+	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/container"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/oci"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
@@ -146,7 +146,7 @@ func (s *containerSpec) providePod(ctx context.Context, start sandbox.Start) err
 	if found, err := s.has(ctx, "pod", s.Pod.Name); found || err != nil {
 		return err
 	}
-	flags := append(slices.Clone(s.Pod.Create), "--name="+s.Pod.Name, "--label="+container.MigrationLabel+"="+group.MigrationOf(start.Migration))
+	flags := append(slices.Clone(s.Pod.Create), "--name="+s.Pod.Name, "--label="+container.MigrationLabel+"="+engine.MigrationOf(start.Migration))
 	if s.Pod.Infra {
 		flags = append(flags, networkFlags(start.Endpoints)...)
 	}
@@ -164,7 +164,7 @@ func (s *containerSpec) releasePod(ctx context.Context, migration string) error 
 	p, err := s.inspectPod(ctx, s.Pod.Name)
 	switch running, stopped := p.others(); {
 	case err != nil || len(running) > 0:
-	case len(stopped) == 0 && (migration == "" || p.Labels[container.MigrationLabel] == group.MigrationOf(migration)):
+	case len(stopped) == 0 && (migration == "" || p.Labels[container.MigrationLabel] == engine.MigrationOf(migration)):
 		_, err = s.run(ctx, "pod", "rm", "--force", "--ignore", "--time=0", "--", s.Pod.Name)
 	default:
 		_, err = s.run(ctx, "pod", "stop", "--ignore", "--time=0", "--", s.Pod.Name)

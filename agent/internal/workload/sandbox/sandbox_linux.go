@@ -16,7 +16,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/settings"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -92,7 +91,7 @@ func (s *Sandbox) Encode() (image.Workload, error) {
 		Borrowed: m.Borrowed, Requires: m.Requires, Console: m.Console, Volumes: m.InPlace,
 	}
 	for _, v := range m.InPlace {
-		w.Layers = append(slices.Clip(w.Layers), worker.VolumePath(v.Name))
+		w.Layers = append(slices.Clip(w.Layers), image.VolumePath(v.Name))
 	}
 	var err error
 	if m.Settings != nil {
@@ -126,7 +125,7 @@ func Decode(w *image.Workload, migration string) *Sandbox {
 		Borrowed: w.Borrowed, Requires: w.Requires, InPlace: w.Volumes,
 	}
 	for _, v := range w.Volumes {
-		main.Layers = slices.DeleteFunc(main.Layers, func(dir string) bool { return dir == worker.VolumePath(v.Name) })
+		main.Layers = slices.DeleteFunc(main.Layers, func(dir string) bool { return dir == image.VolumePath(v.Name) })
 	}
 	s := &Sandbox{Namespaces: w.Namespaces, Network: w.Network, Members: []*Member{main}}
 	for _, c := range w.With {

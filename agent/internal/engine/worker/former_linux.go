@@ -1,4 +1,4 @@
-package nat
+package worker
 
 import (
 	"errors"
@@ -20,8 +20,8 @@ const formerChain = "former"
 
 var formerTable = &nftables.Table{Family: nftables.TableFamilyINet, Name: "pagurus-former"}
 
-// SetFormer installs the rules.
-func SetFormer(all []image.FormerAddress) error {
+// setFormer installs the rules.
+func setFormer(all []image.FormerAddress) error {
 	if len(all) == 0 {
 		return nil
 	}
