@@ -96,6 +96,14 @@ func groups(s site) {
 		s.pairTours(pairNames)
 		s.want("host-a", "/run/rt exec server cat /dev/shm/file", "kept")
 	})
+	s.run("lender that borrows", func(s site) {
+		s.clean()
+		s.sh("host-a", runQuickly+"--name one -v bin:/data localhost/test sleep 1000; /run/rt exec one sh -c 'head -c 50000000 /dev/urandom >/data/large; cp /bin/busybox /data/sleep'")
+		s.sh("host-a", runQuickly+"--name two --ipc shareable -v bin:/data localhost/test /data/sleep 1000; /run/rt exec two sh -c 'echo kept >/dev/shm/file'")
+		s.sh("host-a", runQuickly+"--name zero --ipc container:two localhost/test sleep 1000")
+		s.move("host-b", "--container one --container two --container zero")
+		s.want("host-b", "/run/rt exec two readlink /proc/1/exe; /run/rt exec zero cat /dev/shm/file", "/data/sleep\nkept")
+	})
 	s.run("host network", func(s site) {
 		s.startPair(pair{"--network host", "--network host", "127.0.0.1"})
 		s.move("host-b", pairNames)

@@ -4,7 +4,7 @@
 // Entries are created as established and assured, with window checks off: netlink
 // does not expose the tracked sequence numbers, and TCP checks them anyway. Only
 // the default zone is used. Functions work in the network namespace of the calling
-// thread, and never scan the whole table.
+// thread. Only [UDP] and [EachInbound] scan the whole table.
 //
 // ti-mo/conntrack decodes entries. Requests go through package nfnetlink, because
 // that library can neither set a NAT binding nor batch requests, and its Get blocks

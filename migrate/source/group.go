@@ -18,16 +18,17 @@ type Group struct {
 	Addresses []netip.Addr
 	// SharesNetwork says that one of them is in the same network namespace, and Follows that it migrates the closed connections there.
 	SharesNetwork, Follows bool
-	// Copies says that this container copies the group's shared volumes, and Borrows that another one does.
+	// Copies says that this container copies files for others, and Borrows that it may need files that another one copies.
 	Copies, Borrows bool
 }
 
 // A Stage is a point that all containers of a group must reach before any goes on.
 type Stage string
 
-// The stages, in order. All but the first are repeated with each attempt at the freeze.
+// The stages, in order. All but the first two are repeated with each attempt at the freeze.
 const (
-	StageSeeded    Stage = "seeded"    // the shared volumes have had their first round, so the others can map their files
+	StageLent      Stage = "lent"      // the containers that copy and do not borrow have had their first round
+	StageSeeded    Stage = "seeded"    // so have all that copy, and the others can map their files
 	StageConverged Stage = "converged" // new connections from outside are about to be held
 	StageReady     Stage = "ready"     // the freeze is about to begin
 	StageStopped   Stage = "stopped"   // no connection between the containers is opened any more
@@ -94,10 +95,33 @@ func (m *Migration) meet(ctx context.Context, stage Stage) error {
 	return err
 }
 
-// meetSeeded holds a container's first round back until the first round of the shared volumes is done.
+// meetSeeded is called before and after each round. It holds a container's first round back until the files that it borrows have had theirs.
 func (m *Migration) meetSeeded(ctx context.Context, round uint32, done bool) error {
-	if g := m.group(); g == nil || round > 0 || done && !g.Copies || !done && !g.Borrows {
+	g := m.group()
+	if g == nil || round > 0 {
 		return nil
 	}
-	return m.meet(ctx, StageSeeded)
+	stages, after := g.seeding()
+	if done {
+		stages = after
+	}
+	for _, stage := range stages {
+		if err := m.meet(ctx, stage); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// seeding returns the stages before and after a container's first round.
+func (g *Group) seeding() (before, after []Stage) {
+	switch {
+	case g.Copies && g.Borrows:
+		return []Stage{StageLent}, []Stage{StageSeeded}
+	case g.Copies:
+		return nil, []Stage{StageLent, StageSeeded}
+	case g.Borrows:
+		return []Stage{StageLent, StageSeeded}, nil
+	}
+	return nil, nil
 }

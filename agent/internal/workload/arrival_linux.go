@@ -36,6 +36,7 @@ type arrival struct {
 	// These are zero after a recovery.
 	config engine.TargetConfig
 	places []inPlace // see checkVolumes
+	stale  []string  // see noteStale
 }
 
 func (t *Target) newArrival(c engine.TargetConfig) *arrival {
@@ -162,6 +163,9 @@ func (a *arrival) reserve(ctx context.Context) (blockers, warnings []migrate.Fin
 		if warnings = appendNew(warnings, others); err != nil || len(more) > 0 {
 			return more, warnings, err
 		}
+	}
+	if err := a.recheckStale(); err != nil {
+		return sandbox.Blockers(err), warnings, nil
 	}
 	for _, i := range a.members { // the workers have muted the containers
 		err = errors.Join(err, allowARP(i.config.Migration))

@@ -53,7 +53,12 @@ func (a *arrival) checkVolumes(ctx context.Context, running []*resident) (places
 		if err != nil {
 			return nil, err
 		} else if at < 0 { // the engine compares a carried directory
-			a.noteStale(v.Name, len(own) == 0)
+			if len(own) == 0 {
+				err = a.noteStale(v.Name, dir)
+			}
+			if err != nil {
+				return nil, err
+			}
 			continue
 		} else if len(own) > 0 && a.config.Options.CarryFiles != migrate.CarryOverwrite {
 			return nil, &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeFileDiffers, "remove the volume there, or replace its content with --carry-files=overwrite",
@@ -65,13 +70,31 @@ func (a *arrival) checkVolumes(ctx context.Context, running []*resident) (places
 }
 
 // noteStale lets the engine replace a carried volume that has nothing but a stale copy.
-func (a *arrival) noteStale(name string, stale bool) {
+func (a *arrival) noteStale(name, dir string) error {
 	for _, i := range a.members {
 		m := i.sandbox.Main()
-		if at := slices.IndexFunc(m.Volumes, func(v sandbox.Volume) bool { return v.Name == name }); at >= 0 && stale {
+		if at := slices.IndexFunc(m.Volumes, func(v sandbox.Volume) bool { return v.Name == name }); at >= 0 {
 			m.Disposable = append(m.Disposable, m.Volumes[at].Path)
 		}
 	}
+	entries, err := os.ReadDir(dir)
+	if len(entries) > 0 { // the runtime fills an empty volume from the image
+		a.stale = append(a.stale, dir)
+	}
+	return err
+}
+
+// recheckStale refuses a stale copy that was written while the containers started. The engine detects later writes.
+func (a *arrival) recheckStale() error {
+	for _, dir := range a.stale {
+		if own, err := target.OwnFiles(a.managers.volumeRecords(), dir, 1); err != nil {
+			return err
+		} else if len(own) > 0 {
+			return &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeFileDiffers, "move it away and try again",
+				"%s was created or modified on the destination during the migration", own[0])}
+		}
+	}
+	return nil
 }
 
 func checkUnused(name, dir string, running []*resident) error {

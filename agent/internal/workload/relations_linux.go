@@ -185,9 +185,10 @@ func (d *departure) shareDirectories() error {
 	return nil
 }
 
+const shm = "/dev/shm"
+
 // shareMemory leaves a /dev/shm that containers have in common to the first of them. It reports the members that copy files for others.
 func shareMemory(members []*sandbox.Member, leaving []*resident) (copies []bool) {
-	const shm = "/dev/shm"
 	without := func(list []string) []string {
 		return slices.DeleteFunc(list, func(path string) bool { return path == shm })
 	}
@@ -220,7 +221,10 @@ func (d *departure) groupsOf(leaving []*resident, copies []bool) ([]*source.Grou
 		if o.group = addresses; len(leaving) == 1 || err != nil {
 			break
 		}
-		g := &source.Group{Addresses: addresses, Copies: copies[i], Borrows: !copies[i] && slices.Contains(copies, true)}
+		g := &source.Group{Addresses: addresses, Copies: copies[i], Borrows: slices.Contains(copies, true)}
+		if borrowed := o.sandbox.Main().Borrowed; copies[i] { // the first container copies the volumes that it borrows
+			g.Borrows = slices.Contains(borrowed, shm) || i > 0 && len(borrowed) > 0
+		}
 		for j, other := range leaving {
 			if j == i {
 				continue

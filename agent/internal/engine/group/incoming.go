@@ -86,13 +86,10 @@ func (g *Incoming) Commit(ctx context.Context, announce func()) (engine.Ran, err
 				announce()
 			}
 		})
-		switch {
-		case ran.NeverRan:
-			b.fail(errNeverRan)
-		case err != nil:
+		if err != nil && !ran.NeverRan {
 			b.fail(err)
 		}
-		if b.leave(i); err != nil {
+		if g.Left(i, ran); err != nil {
 			return fmt.Errorf("container %s: %w", g.Names[i], err)
 		}
 		g.ran[i] = &ran

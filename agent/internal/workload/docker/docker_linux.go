@@ -72,8 +72,8 @@ type inspection struct {
 	}
 	Config, HostConfig oci.Object
 	Mounts             []struct {
-		Type, Name, Source, Destination, Driver, Mode string
-		RW                                            bool
+		Type, Name, Source, Destination, Driver string
+		RW                                      bool
 	}
 	NetworkSettings struct {
 		Ports    map[string][]oci.Object

@@ -100,26 +100,34 @@ func (g Gates) Create(migration, id string) error {
 }
 
 // Of returns the IDs of the containers that the instance's migration has gates for.
-func (g Gates) Of(in *sandbox.Instance) (ids []string) {
-	entries, _ := os.ReadDir(g.Dir("")) // it may never have been created
+func (g Gates) Of(in *sandbox.Instance) (ids []string, err error) {
+	if in.Migration == "" {
+		return nil, nil
+	}
+	entries, err := os.ReadDir(g.Dir(""))
+	err = procfs.UnlessGone(err) // it may never have been created
 	for _, e := range entries {
-		if owner, err := os.ReadFile(filepath.Join(g.Dir(e.Name()), closedMarker)); err == nil && in.Migration != "" && string(owner) == in.Migration {
+		owner, failure := os.ReadFile(filepath.Join(g.Dir(e.Name()), closedMarker))
+		if err = errors.Join(err, procfs.UnlessGone(failure)); string(owner) == in.Migration {
 			ids = append(ids, e.Name())
 		}
 	}
-	return ids
+	return ids, err
 }
 
 // Abort makes waiting exec commands fail. Podman cannot remove a container while one waits.
+// Errors, such as a full disk, are ignored: they must not prevent the removal.
 func (g Gates) Abort(in *sandbox.Instance) {
-	for _, id := range g.Of(in) {
-		_ = os.WriteFile(filepath.Join(g.Dir(id), abortedMarker), nil, 0o600) // a full disk must not prevent the removal
+	ids, _ := g.Of(in)
+	for _, id := range ids {
+		_ = os.WriteFile(filepath.Join(g.Dir(id), abortedMarker), nil, 0o600)
 	}
 }
 
 // Open removes the gates of an instance.
-func (g Gates) Open(in *sandbox.Instance) (err error) {
-	for _, id := range g.Of(in) {
+func (g Gates) Open(in *sandbox.Instance) error {
+	ids, err := g.Of(in)
+	for _, id := range ids {
 		err = errors.Join(err, os.RemoveAll(g.Dir(id)))
 	}
 	return err

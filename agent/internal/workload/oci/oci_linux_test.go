@@ -13,6 +13,7 @@ import (
 	gocmp "github.com/google/go-cmp/cmp"
 	specs "github.com/opencontainers/runtime-spec/specs-go"
 
+	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
@@ -39,6 +40,16 @@ func TestRunning(t *testing.T) {
 		if got, err := recordedRoot(t, uint64(offset)).Running(); err != nil || !maps.Equal(got, want) {
 			t.Errorf("got %v, %v; want %v", got, err, want)
 		}
+	}
+}
+
+func TestUnreadableGate(t *testing.T) {
+	g, in := Gates{Host: &sandbox.Host{Dir: t.TempDir()}}, &sandbox.Instance{Migration: "m"}
+	if err := errors.Join(g.Open(in), os.MkdirAll(filepath.Join(g.Dir("id"), closedMarker), 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	if g.Open(in) == nil {
+		t.Error("Open succeeded although it could not read a gate")
 	}
 }
 

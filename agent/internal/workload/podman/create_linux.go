@@ -168,7 +168,8 @@ func (s *containerSpec) flagsWith(endpoints []sandbox.Endpoint) []string {
 	return flags
 }
 
-// withoutPIDLimit asks for no process limit in the way that works on this host. runc 1.4 takes 0 as a limit of one, and fails with any value if the controller is missing.
+// withoutPIDLimit replaces --pids-limit=0, which runc 1.4 takes as a limit of one. Without the pids
+// controller, runc rejects every value, so the flag is omitted.
 func (s *containerSpec) withoutPIDLimit(flags []string) []string {
 	root, _ := freezer.Mount()
 	controllers, _ := os.ReadFile(filepath.Join(root, "cgroup.controllers")) // the limits are compared afterwards

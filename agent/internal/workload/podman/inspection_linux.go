@@ -29,17 +29,17 @@ type inspection struct {
 		Networks map[string]endpoint
 	}
 	Config struct {
-		Hostname, User, WorkingDir, Umask, HealthcheckOnFailureAction            string
-		Domainname, Timezone, HealthLogDestination, SdNotifyMode, SdNotifySocket string
-		Env, Cmd, CreateCommand                                                  []string
-		Labels, Annotations                                                      map[string]string
-		OpenStdin, SystemdMode, Tty                                              bool
-		StopSignal                                                               any // a number or a name
-		StopTimeout, Timeout                                                     int
-		HealthcheckMaxLogCount, HealthcheckMaxLogSize                            *int
-		Passwd                                                                   *bool
-		ExposedPorts                                                             map[string]any
-		Secrets                                                                  []struct {
+		Hostname, User, WorkingDir, Umask, HealthcheckOnFailureAction string
+		Timezone, HealthLogDestination, SdNotifyMode, SdNotifySocket  string
+		Env, Cmd, CreateCommand                                       []string
+		Labels, Annotations                                           map[string]string
+		OpenStdin, SystemdMode, Tty                                   bool
+		StopSignal                                                    any // a number or a name
+		StopTimeout, Timeout                                          int
+		HealthcheckMaxLogCount, HealthcheckMaxLogSize                 *int
+		Passwd                                                        *bool
+		ExposedPorts                                                  map[string]any
+		Secrets                                                       []struct {
 			Name           string
 			UID, GID, Mode int
 		}

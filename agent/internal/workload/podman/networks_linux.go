@@ -60,8 +60,9 @@ type request struct {
 }
 
 var (
-	addressFlag = regexp.MustCompile(`^--ip6?(=|$)|[:,]ip6?=`)
-	macFlag     = regexp.MustCompile(`^--mac-address(=|$)|[:,]mac=`)
+	addressFlag    = regexp.MustCompile(`^--ip6?(=|$)|[:,]ip6?=`)
+	macFlag        = regexp.MustCompile(`^--mac-address(=|$)|[:,]mac=`)
+	secretVariable = regexp.MustCompile(`(^|[=,])type=env(,|$)`)
 )
 
 // requests returns them by network. podman inspect shows only the outcome.
@@ -72,7 +73,7 @@ func (c client) requests(ctx context.Context, owner *inspection) (map[string]req
 		id = owner.Pod
 	}
 	err := c.decode(ctx, &generated, "generate", "spec", "--", id)
-	if err == nil || len(owner.Config.CreateCommand) == 0 {
+	if err == nil || !slices.ContainsFunc(owner.Config.CreateCommand, secretVariable.MatchString) {
 		return generated.Networks, err
 	}
 	// That command fails for a container with a secret in its environment.

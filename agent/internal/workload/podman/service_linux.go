@@ -86,8 +86,10 @@ func (p Manager) startService(ctx context.Context, s sandbox.Start, spec *contai
 	if err := spec.Service.Start(ctx, script); err != nil {
 		return "", fmt.Errorf("starting %s (see journalctl -u %[1]s): %w", spec.Service.Unit, err)
 	}
-	ids := p.Of(s.Instance)
-	if len(ids) != 1 || ids[0] == pending {
+	ids, err := p.Of(s.Instance)
+	if err != nil {
+		return "", err
+	} else if len(ids) != 1 || ids[0] == pending {
 		return "", fmt.Errorf("%s has not created the container", spec.Service.Unit)
 	}
 	s.ID = ids[0]

@@ -158,8 +158,8 @@ func (r Manager) Start(ctx context.Context, s sandbox.Start) (int, error) {
 
 // Remove implements [sandbox.Manager].
 func (r Manager) Remove(ctx context.Context, in *sandbox.Instance) error {
-	if in.Migration != "" && !slices.Contains(r.Of(in), in.ID) {
-		return nil
+	if ids, err := r.Of(in); in.Migration != "" && !slices.Contains(ids, in.ID) {
+		return err
 	}
 	_, err := command.Output(ctx, program, "delete", "--force", in.ID)
 	return err

@@ -40,10 +40,8 @@ type description struct {
 
 // degrade records a blocker that --allow-degraded turns into a warning.
 func (d *description) degrade(hint, format string, args ...any) {
-	if d.options.AllowDegraded {
-		d.Warn(migrate.CodeDegraded, hint, format, args...)
-	} else {
-		d.blockers = append(d.blockers, sandbox.Refusef(hint+hintAnyway, format, args...))
+	if err := d.Degrade(d.options, hint, format, args...); err != nil {
+		d.blockers = append(d.blockers, err)
 	}
 }
 

@@ -44,9 +44,13 @@ func (p properties) unreviewed() ([]string, error) {
 }
 
 // reviewUnit reports what is not known to be safe in the service or in one of its triggers.
-func (d *description) reviewUnit(p properties) error {
+// except names settings that are safe for this unit.
+func (d *description) reviewUnit(p properties, except ...string) error {
 	found, err := p.unreviewed()
 	for _, assignment := range found {
+		if key, _, _ := strings.Cut(assignment, "="); slices.Contains(except, key) {
+			continue
+		}
 		d.degrade("remove the setting on both hosts, or "+hintRestart, "%s has %s, which a migration is not known to preserve", p["Id"], assignment)
 	}
 	return err

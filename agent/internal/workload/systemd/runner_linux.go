@@ -42,7 +42,8 @@ func DescribeRunner(ctx context.Context, unit string, o migrate.Options, contain
 		return nil, sandbox.Refusef("run systemctl daemon-reload on the source", "the files of %s have changed since systemd read them", unit)
 	}
 	d.spec.Digest, err = p.sourceDigest()
-	if err := errors.Join(append(d.blockers, err, d.findStarters(ctx))...); err != nil {
+	err = errors.Join(err, d.reviewUnit(p, "Delegate"), d.findStarters(ctx)) // the runtime creates the cgroups below the service's
+	if err := errors.Join(append(d.blockers, err)...); err != nil {
 		return nil, err
 	}
 	container.Warnings = append(container.Warnings, member.Warnings...)
