@@ -74,10 +74,11 @@ var runOptionsTable = []runOptions{
 
 const subpathVolume = `/run/rt volume create $name; cd $(/run/rt volume inspect -f {{.Mountpoint}} $name); mkdir public; touch private public/index`
 
-// insideView prints what a process that exec starts finds, and the same of PID 1. It leaves out the defaults that runtimes have changed.
+// insideView prints what a process that exec starts finds, and the same of PID 1. It leaves out the defaults that runtimes have changed,
+// and exec's soft limit on open files, for which runc 1.1 races with the Go runtime.
 const insideView = `for p in 1 self; do
 	tr '\0' '\n' </proc/$p/environ | grep -v '^HOSTNAME=\|^SHLVL=\|^PWD=' | sort
-	grep -E '^(Uid|Gid|CapBnd|CapEff|NoNewPrivs|Seccomp:)' /proc/$p/status; grep 'open files' /proc/$p/limits; cat /proc/$p/oom_score_adj
+	grep -E '^(Uid|Gid|CapBnd|CapEff|NoNewPrivs|Seccomp:)' /proc/$p/status; awk -v p=$p '/open files/ { print p == 1 ? $4 : "", $5 }' /proc/$p/limits; cat /proc/$p/oom_score_adj
 done
 awk '$5 !~ "^/(proc|sys|dev|run/.containerenv)(/|$)" || $5 == "/dev/shm" { print $5, substr($6, 1, 2) }' /proc/1/mountinfo | sort
 df -k /dev/shm | awk '{ print $2 }'; ls /dev | xargs; pwd; ip -o address | awk '/global/ { print $3 }' | sort`

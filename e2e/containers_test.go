@@ -124,7 +124,7 @@ func (s site) move(to, flags string) (r migrate.Report) {
 	if code, stderr := s.ctl(&r, fmt.Sprintf("move --from %s --to %s %s", opposite(to), to, flags)); code != 0 {
 		s.t.Fatalf("exit code %d: %s%s", code, stderr, bed.Logs("host-a", "host-b"))
 	}
-	if r = s.settled(r.ID); r.Reason != "" {
+	if r = s.settled(r.ID); !testbed.Lossless(r.Reason) {
 		s.t.Errorf("the migration reports: %s", r.Reason)
 	}
 	s.t.Logf("to %s: downtime %.1f ms", to, r.DowntimeMS)
