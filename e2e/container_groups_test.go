@@ -83,6 +83,7 @@ func groups(s site) {
 		s.pairTours(pairNames)
 	})
 	s.run("ipv6", ipv6Connection)
+	s.run("accept queue", queuedWithinGroup)
 	s.run("taken address", func(s site) {
 		s.onBoth(createShop + " --subnet 10.92.0.0/24")
 		s.startPair(onShop)
@@ -182,11 +183,31 @@ func groups(s site) {
 	})
 }
 
+// queuedWithinGroup migrates connections between two containers that the server has not accepted, half of them shut down by the client.
+func queuedWithinGroup(s site) {
+	s.clean()
+	s.sh("host-a", createShop)
+	s.sh("host-a", runQuickly+`--name server --network shop localhost/test sh -c 'for p in $(seq 7001 7020); do nc -ll -p $p -e echo hello & done; sleep 1000'`)
+	s.await("host-a", "/run/rt exec server sh -c 'test $(netstat -ltn | grep -c :70) = 20'")
+	s.sh("host-a", "/run/rt exec server killall -STOP nc")
+	s.sh("host-a", runQuickly+`--name client --network shop localhost/test sh -c 'for p in $(seq 7001 7020); do
+		nc $0 $p </dev/null >>/tmp/greetings & sleep 1000 | nc $0 $p >>/tmp/greetings & done; sleep 1000' `+s.address("host-a", "server"))
+	const connections = "/run/rt exec client netstat -tn | grep -c 'ESTABLISHED\\|FIN_WAIT2' | grep -x 40"
+	s.await("host-a", connections)
+	for _, to := range []string{"host-b", "host-a"} {
+		s.move(to, pairNames)
+		s.sh(to, connections)
+	}
+	s.sh("host-a", "/run/rt exec server killall -CONT nc")
+	s.await("host-a", "/run/rt exec client grep -c hello /tmp/greetings | grep -x 40")
+}
+
 // drainsAs checks that a drain takes the pair as one group, but only if all of it is opted in, and brings it back.
 func (s site) drainsAs(group string) {
 	s.t.Helper()
 	var d migrate.Drain
 	drain := func(flags string) string {
+		d = migrate.Drain{} // decoding keeps the fields that the JSON omits
 		_, stderr := s.ctl(&d, "drain host-a "+flags)
 		d.Trees = slices.DeleteFunc(d.Trees, func(t migrate.DrainedTree) bool {
 			return t.Workload == ""

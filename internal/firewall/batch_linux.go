@@ -72,6 +72,15 @@ func (b *Batch) SetChain(c Chain, rules ...Rule) {
 	}
 }
 
+// InjectedChain is the chain that ExemptInjected sets.
+const InjectedChain = "injected"
+
+// ExemptInjected sets a chain that keeps packets with the priority [Untracked] out of connection tracking.
+func (b *Batch) ExemptInjected() {
+	const beforeRaw = -301
+	b.SetChain(Chain{Name: InjectedChain, Hook: nftables.ChainHookOutput, Priority: beforeRaw}, slices.Concat(IsUntracked, Rule{&expr.Notrack{}}))
+}
+
 // DeleteChain removes a chain and its rules.
 func (b *Batch) DeleteChain(name string) {
 	b.flushChain(name)

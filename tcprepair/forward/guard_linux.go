@@ -2,7 +2,6 @@ package forward
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
@@ -17,9 +16,8 @@ import (
 const GuardTable = "pagurus-guard"
 
 const (
-	guardChain     = "out"
-	untrackedChain = "injected"
-	guardPriority  = -301 // before connection tracking, and before the host's rules change marks
+	guardChain    = "out"
+	guardPriority = -301 // before connection tracking, and before the host's rules change marks
 )
 
 // Guard keeps the sockets of guests from beginning connections, unless that is seen to already. They are transparent, and a
@@ -41,10 +39,9 @@ func Guard() error {
 		rules, _ := conn.GetRules(table, &nftables.Chain{Name: chain})
 		return len(rules) > 0
 	}
-	if !installed(untrackedChain) {
+	if !installed(firewall.InjectedChain) {
 		b := firewall.Batch{Table: table, Create: true}
-		b.SetChain(firewall.Chain{Name: untrackedChain, Hook: nftables.ChainHookOutput, Priority: guardPriority},
-			slices.Concat(firewall.IsUntracked, firewall.Rule{&expr.Notrack{}}))
+		b.ExemptInjected()
 		_ = firewall.Commit(&b) // fails on a kernel without connection tracking
 	}
 	if installed(guardChain) {

@@ -39,6 +39,11 @@ func PrepareArrival(c Config) (*Arrival, error) {
 	if err := h.LetOut(); err != nil {
 		return nil, errors.Join(err, a.Close())
 	}
+	// A container's network namespace lacks the rule of forward.Guard. With any NAT chain there, the kernel would
+	// take the socket from the segment that fills an accept queue (nf_nat_ipv4_local_in).
+	b := firewall.Batch{Table: table(c.Name, outgoing)}
+	b.ExemptInjected()
+	_ = firewall.Commit(&b) // fails on a kernel without connection tracking
 	return a, nil
 }
 
