@@ -39,7 +39,7 @@ func TestMixedVersions(t *testing.T) {
 			}
 			adoptLab(ctx, t, l)
 			for _, h := range l.Hosts() { // an upgraded agent creates these when it starts, so they are no leftovers
-				on(ctx, t, h.Name(), "sh", "-c", "umask 77; cd /run/pagurus; touch agent.sock.status; mkdir -p data/workloads/gates; test -e data/workloads/runc || mkdir data/workloads/runc")
+				on(ctx, t, h.Name(), "sh", "-c", "umask 77; cd /run/pagurus; touch agent.sock.status; mkdir -p data/workloads/gates; for r in runc crun; do test -e data/workloads/$r || mkdir data/workloads/$r; done")
 			}
 			at := netip.AddrPortFrom(alongFault.Addr(), 7351)
 			addAddress(ctx, t, alongFault, "host-a")
