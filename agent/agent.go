@@ -74,7 +74,7 @@ func newAgent(c Config) *Agent {
 	}
 	a.service = &rpc.Service{
 		Sessions: a.sessions, Inventory: processes, Guests: c.Guests,
-		Advertise: c.Advertise, Capabilities: c.Capabilities, HooksDir: c.HooksDir, Version: c.Version,
+		Advertise: c.Advertise, Capabilities: c.Capabilities, HooksDir: c.HooksDir, Version: c.Version, FastPath: !c.NoFastPath,
 	}
 	return a
 }

@@ -14,6 +14,9 @@ import (
 
 // Config configures an agent.
 type Config struct {
+	// NoFastPath makes every migration of this host commit through the Raft log.
+	NoFastPath bool
+
 	Host      string     // the host's permanent name
 	Advertise netip.Addr // at which the agent listens, and other hosts reach it
 	// A port of zero selects a free one.

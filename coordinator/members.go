@@ -6,11 +6,13 @@ package coordinator
 import (
 	"context"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/cluster/member"
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/coordinator/replog"
 	"github.com/pagurus-project/pagurus/trust"
 )
 
@@ -87,4 +89,14 @@ func (s *Server) addressOf(host string) string {
 	m, _ := s.group.Member(trust.RoleAgent, host)
 	address, _, _ := net.SplitHostPort(m.Meta.GRPC)
 	return address
+}
+
+// allKnowEvents reports whether every coordinator is known to apply the log entries of this release.
+func (s *Server) allKnowEvents() bool {
+	members := s.group.Members()
+	return !slices.ContainsFunc(s.log.Servers(), func(server replog.Server) bool {
+		return !slices.ContainsFunc(members, func(m member.Member) bool {
+			return m.Role == trust.RoleCoordinator && m.Name == server.Name && m.Meta.Events >= replog.Events
+		})
+	})
 }

@@ -123,7 +123,7 @@ func Start(c Config) (_ *Server, err error) {
 		Seeds: c.Join, Known: s.recall(), Key: c.Key, Credentials: c.Credentials, Logger: s.logger,
 		Meta: member.Meta{
 			GRPC: grpcListener.Addr().String(), HTTP: httpListener.Addr().String(), Raft: raftListener.Addr().String(),
-			Version: c.Version,
+			Version: c.Version, Events: replog.Events,
 		},
 	})
 	if err != nil {
@@ -177,6 +177,7 @@ func Start(c Config) (_ *Server, err error) {
 	s.scheduler = scheduler.New(s.log, s.conns, plan.Rules{Settings: s.settings}, s.hooks, c.Timing, s.hold, s.logger)
 	s.router = hooks.NewRouter(s.hooks, s.log)
 	s.scheduler.UseRouter(s.router)
+	s.scheduler.UseArming(s.allKnowEvents)
 	tell.Store(s.scheduler)
 	s.addresses = addresses.New(s.log, s.conns, s.group.Members, s.logger)
 	tellAddresses.Store(s.addresses)

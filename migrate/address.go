@@ -20,6 +20,8 @@ type Address struct {
 	Leaving bool `json:"leaving"`
 	// Moving says that it goes along with a process, whose migration the host has not ended yet. Only [Ledger.Addresses] tells.
 	Moving bool `json:"-"`
+	// Arriving is the destination of its armed migration, which may have taken it already. Only [Ledger.Addresses] tells.
+	Arriving string `json:"-"`
 	// RouteError says why the address hook has not routed the address to Host. Only the HTTP API sets it.
 	RouteError string `json:"route_error,omitempty"`
 }
@@ -142,6 +144,9 @@ func (l *Ledger) Addresses() []Address {
 		for _, p := range r.Addresses {
 			if i := slices.IndexFunc(all, func(a Address) bool { return a.Prefix.Addr() == p.Addr() }); i >= 0 {
 				all[i].Moving = all[i].Host == r.From && r.Source == OutcomeOpen || all[i].Host == r.To && r.Target == OutcomeOpen
+				if r.MayHaveArrived() && all[i].Host != r.To {
+					all[i].Arriving = r.To
+				}
 			}
 		}
 	}

@@ -50,6 +50,11 @@ type Record struct {
 	// not settled they are neither removed nor part of another migration.
 	Addresses []netip.Prefix
 
+	// Armed is set by the event of that name. Revoked is the abort of an armed
+	// migration, while it waits for [Disarmed].
+	Armed   bool
+	Revoked *Decided
+
 	// How each side ended. A side that is OutcomeOpen has something to do or
 	// to undo, or has not been heard to have done it.
 	Source    Outcome
@@ -116,15 +121,15 @@ func (r Record) Settled() bool {
 }
 
 // Advanced reports whether its report is another one than that of an earlier version of it. No event changes what a report shows
-// without changing the state or how a side ended.
+// without changing the state or how a side ended, or revoking it.
 func (r Record) Advanced(from Record) bool {
-	return r.State != from.State || r.Source != from.Source || r.Target != from.Target
+	return r.State != from.State || r.Source != from.Source || r.Target != from.Target || (r.Revoked == nil) != (from.Revoked == nil)
 }
 
-// Awaits reports whether it is decided, and cannot come to its end without that side.
+// Awaits reports whether it is decided or revoked, and cannot come to its end without that side.
 func (r Record) Awaits(s Side) bool {
 	return slices.ContainsFunc(r.Effects(), func(e Effect) bool {
-		return e.Side == s && (e.Kind == EffectDecide || e.Kind == EffectDispose || e.Kind == EffectAwaitMemory)
+		return e.Side == s && (e.Kind == EffectDecide || e.Kind == EffectDispose || e.Kind == EffectAwaitMemory || e.Kind == EffectRevoke && s == SideTarget)
 	})
 }
 
@@ -205,6 +210,8 @@ const (
 
 	// EffectAwaitMemory asks the destination whether the last page of post-copy has arrived.
 	EffectAwaitMemory EffectKind = "await-memory"
+	// EffectRevoke asks a side of an armed migration to attest that the process will not move.
+	EffectRevoke EffectKind = "revoke"
 )
 
 // A Side is one of the two hosts of a migration.
@@ -237,6 +244,8 @@ func (r Record) Effects() []Effect {
 	switch {
 	case r.State == StatePending:
 		return []Effect{{Kind: EffectPreflight}}
+	case r.Revoked != nil:
+		return []Effect{{EffectRevoke, SideSource}, {EffectRevoke, SideTarget}}
 	case r.State == StatePrecopy:
 		return []Effect{{EffectStart, SideSource}}
 	case r.State == StateCommitted && r.Target == OutcomeOpen:

@@ -92,6 +92,8 @@ func (e Decided) apply(r Record) (Record, error) {
 		return r, nil // the first one stands
 	case e.Decision == DecisionCommit:
 		return e.commit(r)
+	case e.Decision == DecisionAbort && r.Armed:
+		return e.revoke(r), nil
 	case e.Decision == DecisionAbort:
 		return e.abort(r), nil
 	}
@@ -108,7 +110,7 @@ func (e Decided) commit(r Record) (Record, error) {
 		return r, fmt.Errorf("%w: COMMIT of epoch %d with PREPARED of %d and PROMISE of %d",
 			ErrOutOfPlace, r.Epoch, e.Prepared, e.Promised)
 	}
-	r.State = StateCommitted
+	r.State, r.Revoked = StateCommitted, nil
 	r.Measured = r.Measured.with(e.Measured)
 	return r, nil
 }
@@ -180,6 +182,8 @@ func (e Fenced) apply(r Record) (Record, error) {
 	switch {
 	case postCopy:
 		return r.fencedInPostCopy(e, fenced), nil
+	case r.Revoked != nil:
+		return r.disarm(e.At).because(fenced), nil
 	case r.State != StateCommitted:
 		return r.because(fenced), nil
 	case e.Source:

@@ -119,6 +119,8 @@ type Forgotten struct{}
 var (
 	_ Event = Created{}
 	_ Event = PreflightDone{}
+	_ Event = Armed{}
+	_ Event = Disarmed{}
 	_ Event = Decided{}
 	_ Event = Running{}
 	_ Event = NeverRan{}

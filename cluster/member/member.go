@@ -44,6 +44,7 @@ type Meta struct {
 	Raft    string // coordinators only
 	Version string
 	Full    bool // coordinators only: its disk is
+	Events  int  // coordinators only: the generation of log entries that it can apply
 }
 
 // wire is Meta as it travels, with short names: memberlist allows 512 bytes.
@@ -55,12 +56,13 @@ type wire struct {
 	Raft    string     `json:"f,omitempty"`
 	Version string     `json:"v,omitempty"`
 	Full    bool       `json:"d,omitempty"`
+	Events  int        `json:"e,omitempty"`
 	Leaving bool       `json:"l,omitempty"`
 }
 
 func encode(c Config, leaving bool) ([]byte, error) {
 	data, err := json.Marshal(wire{
-		Name: c.Name, Role: c.Role, GRPC: c.Meta.GRPC, HTTP: c.Meta.HTTP, Raft: c.Meta.Raft,
+		Name: c.Name, Role: c.Role, GRPC: c.Meta.GRPC, HTTP: c.Meta.HTTP, Raft: c.Meta.Raft, Events: c.Meta.Events,
 		Version: c.Meta.Version, Full: c.Meta.Full, Leaving: leaving,
 	})
 	if err != nil {
@@ -97,7 +99,7 @@ func decode(n *memberlist.Node) (m Member, leaving bool, err error) {
 	return Member{
 		Name: w.Name, Role: w.Role, Status: Alive,
 		Address: netip.AddrPortFrom(ip.Unmap(), n.Port),
-		Meta:    Meta{GRPC: w.GRPC, HTTP: w.HTTP, Raft: w.Raft, Version: w.Version, Full: w.Full},
+		Meta:    Meta{GRPC: w.GRPC, HTTP: w.HTTP, Raft: w.Raft, Version: w.Version, Full: w.Full, Events: w.Events},
 	}, w.Leaving, nil
 }
 

@@ -36,6 +36,7 @@ const configHelp = `  host = "host-a"                   # permanent name; must m
                                     # "" disables hook programs
   renew = []                        # certificate files from "migratectl init" or "join"
                                     # to renew automatically; missing files are skipped
+  no_fast_path = false              # true: commit through the Raft log in the freeze
   log_level = "info"                # debug, info, warn or error
   gossip_port = 7420                # default ports
   grpc_port = 7421
@@ -67,6 +68,7 @@ type settings struct {
 	HooksDir      string      `toml:"hooks_dir"`
 	Users         []uint32    `toml:"users"`
 	Renew         []string    `toml:"renew"`
+	NoFastPath    bool        `toml:"no_fast_path"`
 	LogLevel      slog.Level  `toml:"log_level"`
 	TLS           trust.Files `toml:"tls"`
 	Operator      trust.Files `toml:"operator"`
@@ -87,7 +89,7 @@ func load(path string) (settings, error) {
 func (s settings) agent(stderr io.Writer) (agent.Config, error) {
 	c := agent.Config{
 		Host: s.Host, Advertise: s.Advertise, GRPCPort: s.GRPCPort, PagePort: s.PagePort, GossipPort: s.GossipPort,
-		Join: s.Join, Sockets: s.Sockets, StateDir: s.StateDir, HooksDir: s.HooksDir, Version: version(),
+		Join: s.Join, Sockets: s.Sockets, StateDir: s.StateDir, HooksDir: s.HooksDir, Version: version(), NoFastPath: s.NoFastPath,
 		Logger: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: s.LogLevel})),
 	}
 	if c.Renew = s.Renew; len(s.Renew) > 0 { // an enrolled host, whose join list nobody maintains

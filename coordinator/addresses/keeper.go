@@ -177,7 +177,7 @@ func (k *Keeper) tellOnce(ctx context.Context, host string) (failed map[netip.Ad
 	var leaving []netip.Addr
 	for _, a := range all {
 		switch {
-		case a.Host != host:
+		case a.Host != host && a.Arriving != host:
 		case a.Leaving:
 			leaving = append(leaving, a.Prefix.Addr())
 		case a.Moving:

@@ -14,6 +14,10 @@ import (
 // a newer release.
 var errUnreadable = errors.New("not readable by this release")
 
+// Events is the generation of entries that this release can apply. Generation 1 adds Armed and Disarmed. A coordinator
+// stops at an entry that it does not know, so the leader writes one only if all have announced its generation.
+const Events = 1
+
 // maxFindingsBytes bounds the texts of an entry's blockers, and of its warnings. They are what hosts say, and a record of more than 4 MiB
 // would make each snapshot unreadable that has it.
 const maxFindingsBytes = 32 << 10
@@ -47,11 +51,12 @@ func encodeEntry(id string, event migrate.Event) ([]byte, error) {
 		}}
 	case migrate.Decided:
 		entry.At = timestamp(e.At)
-		entry.Event = &raftlogv1.Entry_Decided{Decided: &raftlogv1.Decided{
-			Decision: string(e.Decision), Reason: e.Reason, Blockers: findingsToProto(abridged(e.Blockers)),
-			Prepared: e.Prepared, Promised: e.Promised, Measured: measuredToProto(e.Measured),
-			Rehearsed: e.Rehearsed, Source: string(e.Source), Lost: e.Lost,
-		}}
+		entry.Event = &raftlogv1.Entry_Decided{Decided: decidedToProto(e)}
+	case migrate.Armed:
+		entry.Event = &raftlogv1.Entry_Armed{Armed: &raftlogv1.Armed{Epoch: e.Epoch}}
+	case migrate.Disarmed:
+		entry.At = timestamp(e.At)
+		entry.Event = &raftlogv1.Entry_Disarmed{Disarmed: &raftlogv1.Disarmed{}}
 	case migrate.Running:
 		entry.Event = &raftlogv1.Entry_Running{Running: &raftlogv1.Running{Lost: e.Lost, DowntimeMs: e.DowntimeMS, PhasesMs: e.PhasesMS}}
 	case migrate.NeverRan:
@@ -125,12 +130,13 @@ func decodeEvent(entry *raftlogv1.Entry) (migrate.Event, error) {
 			Addresses: addresses, At: at,
 		}, err
 	case *raftlogv1.Entry_Decided:
-		m := e.Decided
-		return migrate.Decided{
-			Decision: migrate.Decision(m.GetDecision()), Reason: m.GetReason(), Blockers: findingsFromProto(m.GetBlockers()),
-			Prepared: m.GetPrepared(), Promised: m.GetPromised(), Measured: measuredFromProto(m.GetMeasured()),
-			Rehearsed: m.GetRehearsed(), Source: migrate.Outcome(m.GetSource()), Lost: m.GetLost(), At: at,
-		}, nil
+		d := decidedFromProto(e.Decided)
+		d.At = at
+		return d, nil
+	case *raftlogv1.Entry_Armed:
+		return migrate.Armed{Epoch: e.Armed.GetEpoch()}, nil
+	case *raftlogv1.Entry_Disarmed:
+		return migrate.Disarmed{At: at}, nil
 	case *raftlogv1.Entry_Running:
 		return migrate.Running{Lost: e.Running.GetLost(), DowntimeMS: e.Running.GetDowntimeMs(), PhasesMS: e.Running.GetPhasesMs()}, nil
 	case *raftlogv1.Entry_NeverRan:

@@ -11,13 +11,35 @@ import (
 )
 
 func recordToProto(r migrate.Record) *raftlogv1.Record {
-	return &raftlogv1.Record{
-		Id: r.ID, Key: r.Key, By: r.By, Pid: int64(r.PID), From: r.From, To: r.To, Options: raftlogv1.NewOptions(r.Options),
+	m := &raftlogv1.Record{
+		Armed: r.Armed,
+		Id:    r.ID, Key: r.Key, By: r.By, Pid: int64(r.PID), From: r.From, To: r.To, Options: raftlogv1.NewOptions(r.Options),
 		State: string(r.State), Epoch: r.Epoch, Command: r.Command, Reason: r.Reason,
 		Blockers: findingsToProto(r.Blockers), Warnings: findingsToProto(r.Warnings),
 		Source: string(r.Source), Target: string(r.Target), Forgotten: r.Forgotten,
 		Measured: measuredToProto(r.Measured), Created: timestamp(r.Created), Ended: timestamp(r.Ended),
 		Addresses: prefixesToProto(r.Addresses), ToPid: int64(r.ToPID), Digest: r.Digest, Terms: termsToProto(r.Terms),
+	}
+	if r.Revoked != nil {
+		m.Revoked = decidedToProto(*r.Revoked)
+	}
+	return m
+}
+
+// decidedToProto leaves out the time, as does decidedFromProto.
+func decidedToProto(e migrate.Decided) *raftlogv1.Decided {
+	return &raftlogv1.Decided{
+		Decision: string(e.Decision), Reason: e.Reason, Blockers: findingsToProto(abridged(e.Blockers)),
+		Prepared: e.Prepared, Promised: e.Promised, Measured: measuredToProto(e.Measured),
+		Rehearsed: e.Rehearsed, Source: string(e.Source), Lost: e.Lost,
+	}
+}
+
+func decidedFromProto(m *raftlogv1.Decided) migrate.Decided {
+	return migrate.Decided{
+		Decision: migrate.Decision(m.GetDecision()), Reason: m.GetReason(), Blockers: findingsFromProto(m.GetBlockers()),
+		Prepared: m.GetPrepared(), Promised: m.GetPromised(), Measured: measuredFromProto(m.GetMeasured()),
+		Rehearsed: m.GetRehearsed(), Source: migrate.Outcome(m.GetSource()), Lost: m.GetLost(),
 	}
 }
 
@@ -34,7 +56,10 @@ func recordFromProto(m *raftlogv1.Record) (migrate.Record, error) {
 		Blockers: findingsFromProto(m.GetBlockers()), Warnings: findingsFromProto(m.GetWarnings()),
 		Source: migrate.Outcome(m.GetSource()), Target: migrate.Outcome(m.GetTarget()), Forgotten: m.GetForgotten(),
 		Measured: measuredFromProto(m.GetMeasured()), Created: timeOf(m.GetCreated()), Ended: timeOf(m.GetEnded()),
-		Digest: m.GetDigest(), Terms: termsFromProto(m.GetTerms()),
+		Digest: m.GetDigest(), Terms: termsFromProto(m.GetTerms()), Armed: m.GetArmed(),
+	}
+	if m.GetRevoked() != nil {
+		r.Revoked = new(decidedFromProto(m.GetRevoked()))
 	}
 	if r.ID == "" || !r.State.Valid() {
 		return r, fmt.Errorf("%w: record %q in state %q", errUnreadable, r.ID, r.State)

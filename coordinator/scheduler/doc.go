@@ -16,9 +16,10 @@
 //
 // Before its preflight a migration waits for its turn, which the [Rules] give; at four points before its decision, for its [Hooks].
 //
-// Inside the freeze there is one entry and one order: the report that completes
-// PREPARED and promise wakes the worker, which writes the decision and at once
-// orders the destination to run.
+// A migration is armed before its freeze if it can be, and the worker then only
+// records what the agents have decided (arm.go). Otherwise the freeze has one entry
+// and one order: the report that completes PREPARED and promise wakes the worker,
+// which writes the decision and at once orders the destination to run.
 //
 // It knows agents as clients of package migratev1 and the log as an interface,
 // neither raft nor addresses.

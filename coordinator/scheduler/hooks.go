@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
 // Hooks are called at the points before a decision. Where methods return findings, the migration is not to go on; they fail only if
@@ -61,20 +60,14 @@ func (w *worker) beforeMove(ctx context.Context, r migrate.Record) (bool, error)
 
 // beforeFreeze calls hooks and has readers give way, and lets the source go on unless it returns findings. A source that does not answer
 // is attend's business.
-func (w *worker) beforeFreeze(ctx context.Context, r migrate.Record, a migrate.Attempt) []migrate.Finding {
+func (w *worker) beforeFreeze(ctx context.Context, a migrate.Attempt) []migrate.Finding {
 	if w.hooked() {
 		if found, err := w.s.hooks.Call(ctx, w.id, a.PredictedMS, migrate.PreFreeze); err != nil || len(found) > 0 {
 			return found
 		}
 	}
 	w.makeWay(ctx)
-	if now, _ := w.s.log.Record(w.id); now.State != migrate.StatePrecopy {
-		return nil
-	}
-	_ = w.order(ctx, r, migrate.SideSource, "freeze", func(ctx context.Context, agent migratev1.AgentClient) error { // which fails only if ctx ends
-		_, err := agent.Freeze(ctx, &migratev1.FreezeRequest{Ref: w.ref(r)})
-		return unlessNotFound(err)
-	})
+	_ = w.allowFreeze(ctx) // which fails only if ctx ends
 	return nil
 }
 

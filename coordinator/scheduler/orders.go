@@ -81,9 +81,7 @@ func (w *worker) commit(ctx context.Context, r migrate.Record) error {
 			event = migrate.NeverRan{Reason: fmt.Sprintf("%s could not resume the process: %s", r.To, clip(resp.GetDetail())), At: now()}
 			return nil
 		case migratev1.Outcome_OUTCOME_UNKNOWN:
-			// It may have run the process and lost its memory together with
-			// it. Only a person can tell.
-			return fmt.Errorf("%s does not know the migration; if the process cannot be running there: migratectl fence %[1]s", r.To)
+			return errUnknownTo(r)
 		}
 		return fmt.Errorf("%w to COMMIT: %s", errAnswer, resp.GetOutcome())
 	})

@@ -45,6 +45,7 @@ type found struct {
 	// reserved says that the destination may have made a reservation.
 	reserved    bool
 	hookable    bool // the source can wait for hooks
+	canArm      bool // both agents can
 	answered    bool // it has, to whatever
 	pageAddress string
 	sourceCPUs  uint32
@@ -69,7 +70,7 @@ func (w *worker) preflight(ctx context.Context, r migrate.Record) error {
 	if abort, is := f.overLimit(); is {
 		return w.write(ctx, abort)
 	}
-	w.reservation = &reservation{pageAddress: f.pageAddress, token: token}
+	w.reservation = &reservation{pageAddress: f.pageAddress, token: token, canArm: f.canArm}
 	event := migrate.PreflightDone{
 		Epoch: w.epoch, ToPID: f.toPID, Command: f.command(r.PID), Blockers: f.blockers, Warnings: f.warnings,
 		PhasesMS: map[string]float64{migrate.PhasePreflight: migrate.Milliseconds(time.Since(began))},
@@ -123,29 +124,12 @@ func (s *Scheduler) awaitArrivals(ctx context.Context, host string, f *found) {
 	ctx, cancel := context.WithTimeout(ctx, s.timing.Reach)
 	defer cancel()
 	for _, r := range s.log.Unsettled() {
-		if r.To == host && arrives(r) && !s.awaitArrival(ctx, r.ID) {
+		if r.To != host {
+			continue
+		}
+		if _, err := s.await(ctx, r.ID, func(r migrate.Record) bool { return !r.MayHaveArrived() }); err != nil {
 			f.block(migrate.CodeBusy, "retry after it has: migratectl watch "+r.ID, "%s has not yet confirmed that it resumed the process of migration %s", host, r.ID)
 			return
-		}
-	}
-}
-
-func arrives(r migrate.Record) bool {
-	return r.State == migrate.StateCommitted && r.Target == migrate.OutcomeOpen
-}
-
-// awaitArrival reports whether that has come about before ctx ends.
-func (s *Scheduler) awaitArrival(ctx context.Context, id string) bool {
-	wake, stop := s.Watch(id)
-	defer stop()
-	for {
-		if r, _ := s.log.Record(id); !arrives(r) {
-			return true
-		}
-		select {
-		case <-wake:
-		case <-ctx.Done():
-			return false
 		}
 	}
 }
@@ -179,7 +163,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 		}
 		f.served, f.ambiguous = selected(resp.GetServedAddresses(), service), selected(resp.GetAmbiguousAddresses(), service)
 		f.sourceCPUs = resp.GetCpus()
-		f.hookable = resp.GetCanAwaitFreeze()
+		f.hookable, f.canArm = resp.GetCanAwaitFreeze(), resp.GetCanArm()
 		f.tree, f.objects = Processes(resp.GetTree(), l.from), objects(resp.GetObjects())
 		f.blockers = append(f.blockers, migrate.WithRoute(findings(resp.GetBlockers()), l.from, l.to)...)
 		f.warnings = append(f.warnings, migrate.WithRoute(findings(resp.GetWarnings()), l.from, l.to)...)
@@ -258,7 +242,7 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 			f.reserved = false
 		}
 		f.compareCPUs(f.sourceCPUs, resp.GetCpus())
-		f.answered, f.pageAddress = true, clip(resp.GetPageAddress())
+		f.answered, f.pageAddress, f.canArm = true, clip(resp.GetPageAddress()), f.canArm && resp.GetCanArm()
 		if pid := int(resp.GetPid()); pid != l.pid {
 			f.toPID = pid
 		}

@@ -77,6 +77,7 @@ func (w *worker) tell(r migrate.Record, side migrate.Side, req *migratev1.Report
 			return w.impossible(side, req)
 		}
 		a.Promised, a.Frozen = true, true
+		a.Prepared = a.Prepared || r.Armed // the destination may be running the process, and reports that much later
 		a.Measured = measured(e.Promised)
 	case *migratev1.ReportRequest_Ended:
 		if fromSource {
@@ -85,6 +86,8 @@ func (w *worker) tell(r migrate.Record, side migrate.Side, req *migratev1.Report
 				Rehearsed: e.Ended.GetRehearsed(), Reason: clip(e.Ended.GetReason()),
 				Blockers: findings(e.Ended.GetBlockers()), Outcome: sourceOutcomes[e.Ended.GetOutcome()], Lost: clip(e.Ended.GetLost()),
 			}
+		} else if o := e.Ended.GetOutcome(); r.Armed && (o == migratev1.Outcome_OUTCOME_RUNNING || o == migratev1.Outcome_OUTCOME_NEVER_RAN) {
+			a.Prepared, a.Promised = true, true // it has taken the promise
 		} else {
 			a.Gone = "failed on " + r.To + ": " + clip(e.Ended.GetReason())
 		}

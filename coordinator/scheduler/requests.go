@@ -95,6 +95,11 @@ func (s *Scheduler) Cancel(ctx context.Context, id, who string) (migrate.Report,
 	if err != nil {
 		return migrate.Report{}, err
 	}
+	if r.Revoked != nil {
+		if r, err = s.await(ctx, id, func(r migrate.Record) bool { return r.Revoked == nil }); err != nil {
+			return s.overlay(r), fmt.Errorf("waiting for %s or %s to confirm the cancellation: %w", r.From, r.To, err)
+		}
+	}
 	if r.State != migrate.StateAborted || !strings.HasPrefix(r.Reason, abort.Reason) {
 		return s.overlay(r), fmt.Errorf("%w: migration %s is %s", ErrTooLate, id, r.State)
 	}

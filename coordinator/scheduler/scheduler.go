@@ -49,6 +49,7 @@ type Scheduler struct {
 	rules  Rules
 	hooks  Hooks
 	router Router
+	canArm func() bool
 	timing Timing
 	hold   func(point string)
 	logger *slog.Logger

@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"context"
 	"iter"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -26,6 +27,23 @@ func (s *Scheduler) Watch(id string) (wake <-chan struct{}, stop func()) {
 		delete(s.watchers[id], w)
 		if len(s.watchers[id]) == 0 {
 			delete(s.watchers, id)
+		}
+	}
+}
+
+// await returns a migration's record once done reports true for it, or with an error when ctx ends.
+func (s *Scheduler) await(ctx context.Context, id string, done func(migrate.Record) bool) (migrate.Record, error) {
+	wake, stop := s.Watch(id)
+	defer stop()
+	for {
+		r, _ := s.log.Record(id)
+		if done(r) {
+			return r, nil
+		}
+		select {
+		case <-wake:
+		case <-ctx.Done():
+			return r, ctx.Err()
 		}
 	}
 }

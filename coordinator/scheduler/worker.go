@@ -36,6 +36,7 @@ type worker struct {
 	frozen  time.Time          // when it was heard to have stopped the process
 	state   migrate.State      // that the present step is for
 	fences  [2]bool            // likewise
+	revoked bool               // likewise
 	cancel  context.CancelFunc // of the present step
 
 	// What Reserve answered to this worker, nil for an attempt that an earlier
@@ -47,6 +48,7 @@ type worker struct {
 type reservation struct {
 	pageAddress string
 	token       []byte
+	canArm      bool // both agents can
 }
 
 func newWorker(s *Scheduler, t *term, id string) *worker {
@@ -85,7 +87,7 @@ func (w *worker) begin(ctx context.Context) (migrate.Record, context.Context, co
 	defer w.mu.Unlock()
 	record, _ := w.s.log.Record(w.id)
 	ctx, w.cancel = context.WithCancel(ctx)
-	w.state, w.fences = record.State, fences(record)
+	w.state, w.fences, w.revoked = record.State, fences(record), record.Revoked != nil
 	return record, ctx, w.cancel
 }
 
@@ -95,7 +97,7 @@ func (w *worker) begin(ctx context.Context) (migrate.Record, context.Context, co
 func (w *worker) changed(r migrate.Record) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if r.State != w.state && w.state != migrate.StatePending || fences(r) != w.fences {
+	if r.State != w.state && w.state != migrate.StatePending || fences(r) != w.fences || w.revoked != (r.Revoked != nil) {
 		w.cancel()
 	}
 }
@@ -117,6 +119,8 @@ func (w *worker) step(ctx context.Context, r migrate.Record, effects []migrate.E
 	case migrate.EffectStart:
 		w.s.hold(holdAfterReserve)
 		return w.lead(ctx, r)
+	case migrate.EffectRevoke:
+		return w.revoke(ctx, r, effects)
 	case migrate.EffectDispose, migrate.EffectAwaitMemory:
 		w.s.hold(holdAfterRunning)
 		if r.InPostCopy() {

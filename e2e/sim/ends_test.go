@@ -43,7 +43,7 @@ func TestEnds(t *testing.T) {
 		{"the destination hangs in pre-copy", "places a page", stop("host-b"), long, migrate.StateAborted, "no pages were transferred", 185 * time.Second},
 		{"the source hangs in the freeze", "has heard PREPARED", stop("host-a"), long, migrate.StateAborted, "host-a has not responded", 40 * time.Second},
 		{"the destination hangs in the freeze", "has built", stop("host-b"), long, migrate.StateAborted, "", 12 * time.Second},
-		{"the destination hangs after the decision", "commits", stop("host-b"), long, migrate.StateDone, "", 0},
+		{"the destination hangs after the decision", "commits", stop("host-b"), long, migrate.StateDone, "", time.Second},
 		{"the page stream is cut for a while", "places a page", cutPages, 50 * time.Second, migrate.StateDone, "", 60 * time.Second},
 		{"the page stream is reset", "places a page", func(w *world, _ time.Duration) { w.resetWire(nil, 0) }, 0, migrate.StateDone, "", 12 * time.Second},
 		{"the page stream is cut for long", "places a page", cutPages, long, migrate.StateAborted, "reconnecting timed out after 1m0s", 75 * time.Second},

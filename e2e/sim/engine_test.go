@@ -118,7 +118,7 @@ func (s source) Start(_ context.Context, c agent.SourceConfig) (agent.Outgoing, 
 	if err := s.try("starts to move"); err != nil {
 		return nil, err
 	}
-	return &outgoing{half{s.kernel, plan{Group: c.Migration, PID: c.PID}, c.Save}, c.Options}, nil
+	return &outgoing{half{s.kernel, plan{Group: c.Migration, PID: c.PID}, c.Save}, c.Options, c.AwaitFreeze}, nil
 }
 
 func (s source) Recover(_ context.Context, data json.RawMessage, save func(json.RawMessage) error) (agent.Outgoing, error) {
@@ -148,7 +148,8 @@ func (s source) Inspect(ctx context.Context, c agent.SourceConfig) (agent.Inspec
 
 type outgoing struct {
 	half
-	options migrate.Options
+	options     migrate.Options
+	awaitFreeze func(context.Context, time.Duration) error
 }
 
 func (o *outgoing) enclose() (*instance, error) {
@@ -171,7 +172,16 @@ func (o *outgoing) Run(ctx context.Context, conn net.Conn, events agent.SourceEv
 	if err != nil {
 		return err
 	}
-	for page := 0; ; {
+	page := 0
+	if o.awaitFreeze != nil {
+		if page, err = o.precopy(ctx, conn, events, page); err == nil {
+			err = o.awaitFreeze(ctx, time.Millisecond)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for {
 		if page, err = o.precopy(ctx, conn, events, page); err != nil {
 			return err
 		}

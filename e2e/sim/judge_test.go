@@ -76,6 +76,7 @@ func (w *world) judgeStep() {
 func progress(r migrate.Record) (n int) {
 	for _, done := range []bool{
 		r.ID != "", r.State != migrate.StatePending && r.ID != "", r.Decision() != migrate.DecisionNone, r.State.Final(),
+		r.Armed, r.Revoked != nil || r.Decision() != migrate.DecisionNone,
 		r.Source != migrate.OutcomeOpen, r.Target != migrate.OutcomeOpen, r.Forgotten,
 	} {
 		if done {
@@ -107,6 +108,9 @@ func (w *world) judgeRecord(r migrate.Record) {
 		return
 	}
 	w.records[r.ID] = r
+	if known.Revoked != nil && r.Revoked == nil {
+		w.result.Faults["revoked, then "+string(r.Decision())]++
+	}
 	w.judgePostCopy(r)
 	w.tell("log", fmt.Sprintf("%s is %s, source %q, target %q: %s", r.ID, r.State, r.Source, r.Target, r.Reason))
 	c := w.host(r.From).copies[r.PID]

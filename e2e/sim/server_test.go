@@ -94,6 +94,7 @@ func (s *server) serve(l *life, conf *raft.Config, timing replog.Timing, names [
 		return err
 	}
 	c.scheduler = scheduler.New(c.log, agents{l}, nil, nil, scheduler.DefaultTiming(), func(string) {}, l.logger)
+	c.scheduler.UseArming(func() bool { return s.w.arms })
 	c.keeper = addresses.New(c.log, agents{l}, s.w.gossip, l.logger)
 	if !c.log.Bootstrapped() {
 		var all []replog.Server

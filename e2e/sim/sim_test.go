@@ -113,7 +113,7 @@ func TestSchedules(t *testing.T) {
 		}
 	}
 	all.print(t.Output(), time.Since(began), len(again))
-	names := []string{"message lost", "message late", "message twice", "unsynced write lost", "fence", "post-copy page"}
+	names := []string{"message lost", "message late", "message twice", "unsynced write lost", "fence", "post-copy page", "revoked, then ABORT", "revoked, then COMMIT"}
 	for _, f := range allFaults() {
 		names = append(names, f.name)
 	}

@@ -27,6 +27,7 @@ type world struct {
 	hosts    []*host
 	programs []*program
 	operator *life
+	arms     bool // all coordinators are of this release
 
 	network
 	plot
@@ -52,6 +53,7 @@ func newWorld(seed uint64, story io.Writer) *world {
 	}
 	w.ctx, w.end = context.WithCancel(context.Background())
 	w.cuts, w.verdicts = map[[2]*node]int{}, newVerdicts()
+	w.arms = !w.oneIn(4)
 	w.operator = (&node{w: w, name: "operator"}).newLife()
 	w.addServers("one", "two", "three")
 	w.addHosts("host-a", "host-b", "host-c")

@@ -53,6 +53,8 @@ type Hello struct {
 	Probe bool `cbor:"probe,omitempty"`
 	// PostCopy says that the connection serves the missing pages of the migration.
 	PostCopy bool `cbor:"post_copy,omitempty"`
+	// Promise says that the connection carries the promise of an armed migration.
+	Promise bool `cbor:"promise,omitempty"`
 }
 
 // ReplyKind says what a Reply is.

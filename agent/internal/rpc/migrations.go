@@ -38,6 +38,7 @@ type Service struct {
 	Capabilities migrate.Capabilities
 	HooksDir     string
 	Version      string
+	FastPath     bool
 }
 
 func attemptOf(ref *migratev1.Ref) session.Attempt {
@@ -57,7 +58,7 @@ func (s *Service) Inspect(ctx context.Context, req *migratev1.InspectRequest) (*
 	}
 	resp := &migratev1.InspectResponse{
 		Tree: convert.Each(in.Tree, convert.Process), Blockers: convert.Findings(in.Blockers), Warnings: convert.Findings(in.Warnings),
-		CanAwaitFreeze: true, Cpus: uint32(runtime.NumCPU()),
+		CanAwaitFreeze: true, CanArm: s.FastPath, Cpus: uint32(runtime.NumCPU()),
 	}
 	checkOnly := req.GetRef().GetMigration() == ""
 	if checkOnly {
@@ -96,6 +97,7 @@ func (s *Service) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (_
 	r, err := s.Sessions.Reserve(ctx, a)
 	return &migratev1.ReserveResponse{
 		Blockers: convert.Findings(r.Blockers), Warnings: convert.Findings(r.Warnings), PageAddress: r.PageAddress, Pid: int32(r.PID), Cpus: uint32(runtime.NumCPU()),
+		CanArm: s.FastPath,
 	}, err
 }
 
@@ -126,9 +128,9 @@ func (s *Service) Start(ctx context.Context, req *migratev1.StartRequest) (_ *mi
 	return &migratev1.StartResponse{}, s.Sessions.Start(ctx, d)
 }
 
-// Freeze lets a source that waits for hooks freeze the process.
+// Freeze lets a source that waits freeze the process, and arms either side.
 func (s *Service) Freeze(_ context.Context, req *migratev1.FreezeRequest) (*migratev1.FreezeResponse, error) {
-	return &migratev1.FreezeResponse{}, s.Sessions.AllowFreeze(attemptOf(req.GetRef()))
+	return &migratev1.FreezeResponse{}, s.Sessions.AllowFreeze(attemptOf(req.GetRef()), req.GetArmed(), req.GetAddressesIndex())
 }
 
 // Decide carries out a decision and returns the outcome.
@@ -137,10 +139,15 @@ func (s *Service) Decide(ctx context.Context, req *migratev1.DecideRequest) (*mi
 	if err != nil || decision == migrate.DecisionNone {
 		return nil, status.Errorf(codes.InvalidArgument, "invalid decision %v", req.GetDecision())
 	}
-	r, err := s.Sessions.Decide(ctx, session.Decision{
+	d := session.Decision{
 		Attempt: attemptOf(req.GetRef()), Decision: decision, Reason: req.GetReason(), AddressesIndex: req.GetAddressesIndex(),
 		AwaitMemory: req.GetAwaitMemory(), SourceLost: req.GetSourceLost(),
-	})
+	}
+	if req.GetRevoke() {
+		revoked, promised, err := s.Sessions.Revoke(ctx, d)
+		return &migratev1.DecideResponse{Revoked: revoked, Promised: promised}, err
+	}
+	r, err := s.Sessions.Decide(ctx, d)
 	return &migratev1.DecideResponse{
 		Outcome: convert.Outcome(r.Outcome), Detail: r.Reason, DowntimeMs: r.DowntimeMS, PhasesMs: r.PhasesMS, Lost: r.Lost, PostCopy: convert.PostCopy(r.PostCopy),
 	}, err

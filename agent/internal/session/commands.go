@@ -154,13 +154,24 @@ func (t *Table) Start(ctx context.Context, d StartRequest) error {
 	return err
 }
 
-// AllowFreeze lets a source that has converged freeze the process.
-func (t *Table) AllowFreeze(a Attempt) error {
+// AllowFreeze lets a source that has converged freeze the process. If the migration is armed, the destination is told too.
+func (t *Table) AllowFreeze(a Attempt, armed bool, addressesIndex uint64) error {
 	s, err := t.require(a)
-	if err == nil {
-		s.mayFreeze.set()
+	if err != nil {
+		return err
 	}
-	return err
+	if armed {
+		s.arm(addressesIndex)
+	}
+	s.mayFreeze.set()
+	return nil
+}
+
+// bar rejects later commands that would begin an attempt, or an earlier one.
+func (t *Table) bar(a Attempt) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.barred[a.Migration] = bar{max(t.barred[a.Migration].epoch, a.Epoch), time.Now()}
 }
 
 // A Decision is the coordinator's verdict on an attempt.
@@ -189,9 +200,7 @@ func (t *Table) Decide(ctx context.Context, d Decision) (Result, error) {
 	}
 	commit, unknown := d.Decision == migrate.DecisionCommit, Result{Outcome: migrate.OutcomeUnknown}
 	if !commit {
-		t.mu.Lock()
-		t.barred[d.Migration] = bar{max(t.barred[d.Migration].epoch, d.Epoch), time.Now()}
-		t.mu.Unlock()
+		t.bar(d.Attempt)
 	}
 	s, err := t.find(d.Attempt)
 	if s == nil || err != nil {

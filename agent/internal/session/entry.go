@@ -49,6 +49,11 @@ type entry struct {
 	Standalone bool `json:"alone,omitempty"`
 	Committed  bool `json:"committed,omitempty"`
 
+	// Engaged is set once the source has converged, or the destination has its connection. Every armed session has it.
+	// HoldsPromise says that the destination has committed without the coordinator.
+	Engaged      bool `json:"engaged,omitempty"`
+	HoldsPromise bool `json:"holds_promise,omitempty"`
+
 	PreparedAt int64            `json:"prepared_at,omitempty"` // destination: CLOCK_BOOTTIME, in nanoseconds
 	Measured   migrate.Measured `json:"measured"`              // source: set with the promise, and at the end
 

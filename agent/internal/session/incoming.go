@@ -105,6 +105,9 @@ func (i *incoming) receive() error {
 	case <-t.Stopping.Done():
 		return errTargetStopping
 	}
+	if err := i.update(func(e *entry) { e.Engaged = true }); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithCancelCause(t.Alive)
 	conn, received := i.conn, make(chan struct{})
 	defer close(received)
@@ -154,7 +157,7 @@ func (i *incoming) markPrepared() error {
 	i.setReconnectTimeout(0) // only late signals remain, and the process must not wait for a dead agent
 	i.table.Addresses.Withhold(i.entry.Addresses)
 	i.log.Info("prepared")
-	i.reportLocked(preparedEvent())
+	i.reportFrozenLocked(preparedEvent())
 	return nil
 }
 
@@ -172,6 +175,7 @@ func (i *incoming) awaitDecision() {
 	ctx, release := i.table.decisionDeadline()
 	defer release()
 	select {
+	case <-i.promised.done:
 	case <-i.committed.done:
 	case <-i.aborted.done:
 	case <-ctx.Done():
@@ -197,6 +201,7 @@ func (i *incoming) commit() {
 		t.Addresses.Announce(added)
 		t.Addresses.Release(addresses) // the others are announced when a list adds them
 		t.hold(holdAnnounced)
+		i.announced.set()
 	})
 	var ran engine.Ran
 	arrived, failures := len(addresses) == 0, 0

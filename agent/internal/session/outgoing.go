@@ -26,6 +26,7 @@ type outgoing struct {
 	config      engine.SourceConfig
 	migration   engine.Outgoing // nil before it is started or recovered
 	connect     func(context.Context) (net.Conn, error)
+	pageAddress string
 	events      engine.SourceEvents
 	conn        net.Conn     // stays open until the session is over, because signals follow after the commit
 	suppression *suppression // nil unless this agent has begun to suppress ARP/NDP
@@ -49,6 +50,7 @@ func (t *Table) newOutgoing(d StartRequest, e entry) *outgoing {
 	o := &outgoing{session: t.newSession(e)}
 	o.config = engine.SourceConfig{Migration: d.Migration, Epoch: d.Epoch, PID: d.PID, Options: d.Options, Addresses: d.Addresses, Live: t.Live, Save: o.savePlan}
 	o.events, o.connect = o, func(ctx context.Context) (net.Conn, error) { return o.dial(ctx, d.PageAddress, d.Token) }
+	o.pageAddress = d.PageAddress
 	if d.AwaitFreeze {
 		o.config.AwaitFreeze = o.awaitFreeze
 	}
@@ -61,6 +63,9 @@ func (o *outgoing) begin() {
 		if o.stopServing(); o.conn != nil {
 			o.conn.Close() // so that the destination stops waiting
 		}
+		if o.direct != nil {
+			o.direct.Close()
+		}
 	}()
 	switch err := o.transfer(); {
 	case o.table.Alive.Err() != nil: // the next agent continues from the journal
@@ -70,7 +75,7 @@ func (o *outgoing) begin() {
 	case o.config.Options.Rehearse:
 		o.resume(func(e *entry) { e.Rehearsed = true })
 	default:
-		o.awaitDecision()
+		o.awaitDecision(o.sendPromise())
 	}
 }
 
@@ -85,7 +90,7 @@ func (o *outgoing) continueRecovered() {
 	if e.PostCopy != nil && o.retry("recovering post-copy", o.aborted.done, o.recoverEngine) {
 		o.serveMemory()
 	}
-	o.awaitDecision()
+	o.awaitDecision(nil)
 }
 
 func (o *outgoing) recoverEngine(ctx context.Context) error {
@@ -130,12 +135,18 @@ func (o *outgoing) run(ctx context.Context) (err error) {
 	return errors.New("the transfer ended before the source was ready to commit")
 }
 
-// awaitFreeze reports that pre-copy has converged, and waits until the coordinator has run its hooks.
+// awaitFreeze reports that pre-copy has converged, and waits until the coordinator has run its hooks or armed the migration.
 func (o *outgoing) awaitFreeze(ctx context.Context, estimate time.Duration) error {
+	if err := o.update(func(e *entry) { e.Engaged = true }); err != nil {
+		return err
+	}
 	o.report(&migratev1.ReportRequest{Event: &migratev1.ReportRequest_Converged{Converged: &migratev1.Converged{EstimateMs: migrate.Milliseconds(estimate)}}})
 	defer o.report(nil)
 	select {
 	case <-o.mayFreeze.done:
+		if err := o.dialPromise(ctx); err != nil {
+			o.log.Warn("failed to connect for the promise; the coordinator will commit instead", logline.KeyError, err)
+		}
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -153,7 +164,9 @@ func (o *outgoing) Progress(p migrate.Progress) {
 func (o *outgoing) Frozen() {
 	o.log.Debug("frozen")
 	o.table.hold(holdStopped)
-	o.report(&migratev1.ReportRequest{Event: &migratev1.ReportRequest_Frozen{Frozen: &migratev1.Frozen{}}})
+	o.mu.Lock()
+	o.reportFrozenLocked(&migratev1.ReportRequest{Event: &migratev1.ReportRequest_Frozen{Frozen: &migratev1.Frozen{}}})
+	o.mu.Unlock()
 	o.setReconnectTimeout(frozenReconnectTimeout)
 	e := o.state()
 	if len(e.Addresses) == 0 || o.suppression != nil {
@@ -200,7 +213,7 @@ func (o *outgoing) Promise(m migrate.Measured) error {
 	o.table.hold(holdPromised)
 	o.setReconnectTimeout(0) // as the destination does
 	o.log.Info("promised", "rounds", len(m.Rounds), "bytes", m.Bytes, "wire_bytes", m.WireBytes)
-	o.reportLocked(promisedEvent(m))
+	o.reportFrozenLocked(promisedEvent(m))
 	return nil
 }
 
@@ -237,21 +250,27 @@ func (o *outgoing) keepAddresses() error {
 	return err
 }
 
-// awaitDecision carries out the decision on a promised migration.
-func (o *outgoing) awaitDecision() {
+// awaitDecision carries out the decision on a promised migration. arrived is the result of sendPromise.
+func (o *outgoing) awaitDecision(arrived <-chan bool) {
 	ctx, release := o.table.decisionDeadline()
 	defer release()
 	if !o.state().Standalone {
 		o.table.Tasks.Go(func() { o.pollAfterCommit(ctx) })
 	}
-	select {
-	case <-o.aborted.done:
-		o.resume(func(*entry) {})
-	case <-o.mayDispose.done:
-		if o.awaitLastPage(ctx) {
-			o.dispose()
+	for {
+		select {
+		case has := <-arrived:
+			o.afterPromise(has)
+			continue
+		case <-o.aborted.done:
+			o.resume(func(*entry) {})
+		case <-o.mayDispose.done:
+			if o.awaitLastPage(ctx) {
+				o.dispose()
+			}
+		case <-ctx.Done(): // the process stays frozen for the next agent
 		}
-	case <-ctx.Done(): // the process stays frozen for the next agent
+		return
 	}
 }
 

@@ -29,6 +29,8 @@ func (t *Table) Accept(conn net.Conn, hello wire.Hello, peer string) error {
 	switch {
 	case s == nil:
 		return errNoReservation
+	case hello.Promise:
+		return s.acceptPromise(conn, hello, peer)
 	case hello.PostCopy:
 		return s.fetchMemory(conn, hello, peer)
 	}
@@ -70,6 +72,9 @@ func (o *outgoing) dial(ctx context.Context, address string, token []byte) (net.
 	if err != nil {
 		return nil, err
 	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.resumeKey = key
 	o.pages = o.resumable(conn, func(ctx context.Context) (net.Conn, error) {
 		conn, err := o.dialWith(ctx, address, wire.Hello{Token: key})
 		if errors.Is(err, unix.ECONNREFUSED) { // a reservation does not outlive its agent

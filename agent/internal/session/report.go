@@ -46,9 +46,18 @@ func (s *session) report(event *migratev1.ReportRequest) {
 }
 
 func (s *session) reportLocked(event *migratev1.ReportRequest) {
-	s.outbox.progress, s.outbox.event = nil, event
+	s.outbox.progress, s.outbox.event, s.outbox.notBefore = nil, event, time.Time{}
 	s.outbox.interrupt()
 	s.wakeLocked()
+}
+
+// reportFrozenLocked is reportLocked for an event in the freeze. If the agents commit between themselves, it waits for a repetition.
+func (s *session) reportFrozenLocked(event *migratev1.ReportRequest) {
+	if s.direct == nil {
+		s.reportLocked(event)
+		return
+	}
+	s.outbox.progress, s.outbox.event, s.outbox.notBefore = nil, event, time.Now().Add(quietFor)
 }
 
 func (s *session) wakeLocked() {

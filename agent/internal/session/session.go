@@ -46,25 +46,30 @@ type session struct {
 	mayFreeze    latch // the coordinator has run the hooks before the freeze
 	aborted      latch
 	committed    latch
+	promised     latch // the destination has taken the promise
+	announced    latch // clients may be directed to the destination
 	mayDispose   latch // the process runs on the destination
 	postCopyOver latch // the destination needs no more pages
 	over         latch
 	dropped      latch // it is no longer in the journal
 
-	mu       sync.Mutex
-	entry    entry
-	decision migrate.Decision
-	index    uint64 // the Raft index of the service addresses that came with the decision
-	trouble  error  // the last failure to carry the decision out
-	outbox   outbox
-	pages    *resumable.Conn // nil before the source connects, and for a checkpoint
+	mu        sync.Mutex
+	entry     entry
+	decision  migrate.Decision
+	index     uint64 // the Raft index of the service addresses that came with the decision
+	trouble   error  // the last failure to carry the decision out
+	outbox    outbox
+	pages     *resumable.Conn // nil before the source connects, and for a checkpoint
+	resumeKey []byte          // authenticates connections after the first
+	armed     bool
+	direct    net.Conn // carries the promise; nil unless the migration is armed
 
 	// The remaining fields are the destination's.
-	token, resumeKey []byte // authenticate the first page connection, and later ones
-	connections      chan net.Conn
-	reserved         latch // the next two fields are set
-	reservation      Reservation
-	failed           error
+	token       []byte // authenticates the first connection
+	connections chan net.Conn
+	reserved    latch // the next two fields are set
+	reservation Reservation
+	failed      error
 }
 
 // newSession does not write the entry to the journal.
@@ -77,7 +82,7 @@ func (t *Table) newSession(e entry) *session {
 		table: t, entry: e, connections: make(chan net.Conn, 1), outbox: outbox{interrupt: func() {}, wake: make(chan struct{}, 1)},
 		log: t.Log.With(logline.KeyMigration, e.Migration, logline.KeyEpoch, e.Epoch, logline.KeySide, string(e.Side), "pid", pid),
 	}
-	for _, l := range []*latch{&s.mayFreeze, &s.aborted, &s.committed, &s.mayDispose, &s.postCopyOver, &s.over, &s.dropped, &s.reserved} {
+	for _, l := range []*latch{&s.mayFreeze, &s.aborted, &s.committed, &s.promised, &s.announced, &s.mayDispose, &s.postCopyOver, &s.over, &s.dropped, &s.reserved} {
 		l.done = make(chan struct{})
 		l.set = sync.OnceFunc(func() { close(l.done) })
 	}
@@ -223,7 +228,9 @@ func (s *session) finish(outcome func(*entry)) {
 		return
 	}
 	s.reportLocked(endedEvent(&s.entry))
-	if s.entry.Side == migrate.SideTarget {
+	if s.entry.HoldsPromise { // the source's report has the measurements
+		s.outbox.notBefore = time.Now().Add(s.table.Timing.Report)
+	} else if s.entry.Side == migrate.SideTarget {
 		s.outbox.notBefore = time.Now().Add(s.table.Timing.Yield)
 	}
 }

@@ -1857,8 +1857,10 @@ type InspectResponse struct {
 	// For a mere check alone.
 	Objects []*Object `protobuf:"bytes,7,rep,name=objects,proto3" json:"objects,omitempty"`
 	// The agent knows await_freeze: one of an earlier release passes over it.
-	CanAwaitFreeze bool        `protobuf:"varint,8,opt,name=can_await_freeze,json=canAwaitFreeze,proto3" json:"can_await_freeze,omitempty"`
-	Network        *NetworkUse `protobuf:"bytes,16,opt,name=network,proto3" json:"network,omitempty"`
+	CanAwaitFreeze bool `protobuf:"varint,8,opt,name=can_await_freeze,json=canAwaitFreeze,proto3" json:"can_await_freeze,omitempty"`
+	// The agent knows FreezeRequest.armed and DecideRequest.revoke, and its fast path is on.
+	CanArm  bool        `protobuf:"varint,9,opt,name=can_arm,json=canArm,proto3" json:"can_arm,omitempty"`
+	Network *NetworkUse `protobuf:"bytes,16,opt,name=network,proto3" json:"network,omitempty"`
 	// Checks only: service addresses that the tree serves through a wildcard
 	// listener, alone or possibly together with another process.
 	ServedAddresses    []string `protobuf:"bytes,20,rep,name=served_addresses,json=servedAddresses,proto3" json:"served_addresses,omitempty"`
@@ -1950,6 +1952,13 @@ func (x *InspectResponse) GetObjects() []*Object {
 func (x *InspectResponse) GetCanAwaitFreeze() bool {
 	if x != nil {
 		return x.CanAwaitFreeze
+	}
+	return false
+}
+
+func (x *InspectResponse) GetCanArm() bool {
+	if x != nil {
+		return x.CanArm
 	}
 	return false
 }
@@ -2139,7 +2148,9 @@ type ReserveResponse struct {
 	// Where the page stream of this migration is to be sent: host:port.
 	PageAddress string `protobuf:"bytes,3,opt,name=page_address,json=pageAddress,proto3" json:"page_address,omitempty"`
 	// By which this host knows the process that was named.
-	Pid           int32  `protobuf:"varint,4,opt,name=pid,proto3" json:"pid,omitempty"`
+	Pid int32 `protobuf:"varint,4,opt,name=pid,proto3" json:"pid,omitempty"`
+	// As in InspectResponse.
+	CanArm        bool   `protobuf:"varint,5,opt,name=can_arm,json=canArm,proto3" json:"can_arm,omitempty"`
 	Cpus          uint32 `protobuf:"varint,25,opt,name=cpus,proto3" json:"cpus,omitempty"` // on this host
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2201,6 +2212,13 @@ func (x *ReserveResponse) GetPid() int32 {
 		return x.Pid
 	}
 	return 0
+}
+
+func (x *ReserveResponse) GetCanArm() bool {
+	if x != nil {
+		return x.CanArm
+	}
+	return false
 }
 
 func (x *ReserveResponse) GetCpus() uint32 {
@@ -2349,10 +2367,14 @@ func (*StartResponse) Descriptor() ([]byte, []int) {
 }
 
 type FreezeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Ref           *Ref                   `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Ref   *Ref                   `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
+	// The log authorises the commit: the source sends its promise to the destination, which then runs the process.
+	Armed bool `protobuf:"varint,2,opt,name=armed,proto3" json:"armed,omitempty"`
+	// With armed, as in SetAddressesRequest.
+	AddressesIndex uint64 `protobuf:"varint,3,opt,name=addresses_index,json=addressesIndex,proto3" json:"addresses_index,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *FreezeRequest) Reset() {
@@ -2390,6 +2412,20 @@ func (x *FreezeRequest) GetRef() *Ref {
 		return x.Ref
 	}
 	return nil
+}
+
+func (x *FreezeRequest) GetArmed() bool {
+	if x != nil {
+		return x.Armed
+	}
+	return false
+}
+
+func (x *FreezeRequest) GetAddressesIndex() uint64 {
+	if x != nil {
+		return x.AddressesIndex
+	}
+	return 0
 }
 
 type FreezeResponse struct {
@@ -2561,7 +2597,9 @@ type DecideRequest struct {
 	// With COMMIT, to a destination that runs the process: report on post-copy when it ends, or after a short wait.
 	AwaitMemory bool `protobuf:"varint,10,opt,name=await_memory,json=awaitMemory,proto3" json:"await_memory,omitempty"`
 	// With await_memory: no more pages will arrive, so kill the process if it lacks any.
-	SourceLost    bool `protobuf:"varint,11,opt,name=source_lost,json=sourceLost,proto3" json:"source_lost,omitempty"`
+	SourceLost bool `protobuf:"varint,11,opt,name=source_lost,json=sourceLost,proto3" json:"source_lost,omitempty"`
+	// With ABORT of an armed migration, which is not decided yet: abort unless the promise was given or taken, and answer at once.
+	Revoke        bool `protobuf:"varint,12,opt,name=revoke,proto3" json:"revoke,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2638,6 +2676,13 @@ func (x *DecideRequest) GetSourceLost() bool {
 	return false
 }
 
+func (x *DecideRequest) GetRevoke() bool {
+	if x != nil {
+		return x.Revoke
+	}
+	return false
+}
+
 type DecideResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Outcome Outcome                `protobuf:"varint,1,opt,name=outcome,proto3,enum=pagurus.migrate.v1.Outcome" json:"outcome,omitempty"`
@@ -2651,7 +2696,10 @@ type DecideResponse struct {
 	// What the process does not have any more, though it runs on this host.
 	Lost string `protobuf:"bytes,5,opt,name=lost,proto3" json:"lost,omitempty"`
 	// The answer to await_memory.
-	PostCopy      *PostCopy `protobuf:"bytes,10,opt,name=post_copy,json=postCopy,proto3" json:"post_copy,omitempty"`
+	PostCopy *PostCopy `protobuf:"bytes,10,opt,name=post_copy,json=postCopy,proto3" json:"post_copy,omitempty"`
+	// The answers to revoke: this side will never commit, or it is too late. An agent that has lost the migration sets neither.
+	Revoked       bool `protobuf:"varint,11,opt,name=revoked,proto3" json:"revoked,omitempty"`
+	Promised      bool `protobuf:"varint,12,opt,name=promised,proto3" json:"promised,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2726,6 +2774,20 @@ func (x *DecideResponse) GetPostCopy() *PostCopy {
 		return x.PostCopy
 	}
 	return nil
+}
+
+func (x *DecideResponse) GetRevoked() bool {
+	if x != nil {
+		return x.Revoked
+	}
+	return false
+}
+
+func (x *DecideResponse) GetPromised() bool {
+	if x != nil {
+		return x.Promised
+	}
+	return false
 }
 
 // The state of the pages that are transferred after the switch-over.
@@ -4754,7 +4816,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x125\n" +
 	"\aoptions\x18\x03 \x01(\v2\x1b.pagurus.migrate.v1.OptionsR\aoptions\x12+\n" +
-	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\xa4\x04\n" +
+	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\xbd\x04\n" +
 	"\x0fInspectResponse\x12/\n" +
 	"\x04tree\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.ProcessR\x04tree\x127\n" +
 	"\bblockers\x18\x02 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x127\n" +
@@ -4763,7 +4825,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x10inventory_age_ns\x18\x05 \x01(\x03R\x0einventoryAgeNs\x12\x1c\n" +
 	"\taddresses\x18\x06 \x03(\tR\taddresses\x124\n" +
 	"\aobjects\x18\a \x03(\v2\x1a.pagurus.migrate.v1.ObjectR\aobjects\x12(\n" +
-	"\x10can_await_freeze\x18\b \x01(\bR\x0ecanAwaitFreeze\x128\n" +
+	"\x10can_await_freeze\x18\b \x01(\bR\x0ecanAwaitFreeze\x12\x17\n" +
+	"\acan_arm\x18\t \x01(\bR\x06canArm\x128\n" +
 	"\anetwork\x18\x10 \x01(\v2\x1e.pagurus.migrate.v1.NetworkUseR\anetwork\x12)\n" +
 	"\x10served_addresses\x18\x14 \x03(\tR\x0fservedAddresses\x12/\n" +
 	"\x13ambiguous_addresses\x18\x15 \x03(\tR\x12ambiguousAddresses\x12\x12\n" +
@@ -4781,12 +4844,13 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12\x1d\n" +
 	"\n" +
 	"check_only\x18\x06 \x01(\bR\tcheckOnly\x12(\n" +
-	"\x10inventory_age_ns\x18\a \x01(\x03R\x0einventoryAgeNs\"\xcc\x01\n" +
+	"\x10inventory_age_ns\x18\a \x01(\x03R\x0einventoryAgeNs\"\xe5\x01\n" +
 	"\x0fReserveResponse\x127\n" +
 	"\bblockers\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x127\n" +
 	"\bwarnings\x18\x02 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bwarnings\x12!\n" +
 	"\fpage_address\x18\x03 \x01(\tR\vpageAddress\x12\x10\n" +
-	"\x03pid\x18\x04 \x01(\x05R\x03pid\x12\x12\n" +
+	"\x03pid\x18\x04 \x01(\x05R\x03pid\x12\x17\n" +
+	"\acan_arm\x18\x05 \x01(\bR\x06canArm\x12\x12\n" +
 	"\x04cpus\x18\x19 \x01(\rR\x04cpus\"\xa7\x02\n" +
 	"\fStartRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x10\n" +
@@ -4797,9 +4861,11 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x05token\x18\x06 \x01(\fR\x05token\x12\x1c\n" +
 	"\taddresses\x18\a \x03(\tR\taddresses\x12!\n" +
 	"\fawait_freeze\x18\b \x01(\bR\vawaitFreeze\"\x0f\n" +
-	"\rStartResponse\":\n" +
+	"\rStartResponse\"y\n" +
 	"\rFreezeRequest\x12)\n" +
-	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\"\x10\n" +
+	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x14\n" +
+	"\x05armed\x18\x02 \x01(\bR\x05armed\x12'\n" +
+	"\x0faddresses_index\x18\x03 \x01(\x04R\x0eaddressesIndex\"\x10\n" +
 	"\x0eFreezeResponse\"r\n" +
 	"\x0eRunHookRequest\x12\x18\n" +
 	"\aprogram\x18\x01 \x01(\tR\aprogram\x12\x14\n" +
@@ -4808,7 +4874,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\tmigration\x18\x04 \x01(\tR\tmigration\"A\n" +
 	"\x0fRunHookResponse\x12\x16\n" +
 	"\x06vetoed\x18\x01 \x01(\bR\x06vetoed\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xf9\x01\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x91\x02\n" +
 	"\rDecideRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x128\n" +
 	"\bdecision\x18\x02 \x01(\x0e2\x1c.pagurus.migrate.v1.DecisionR\bdecision\x12\x16\n" +
@@ -4817,7 +4883,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\fawait_memory\x18\n" +
 	" \x01(\bR\vawaitMemory\x12\x1f\n" +
 	"\vsource_lost\x18\v \x01(\bR\n" +
-	"sourceLost\"\xdb\x02\n" +
+	"sourceLost\x12\x16\n" +
+	"\x06revoke\x18\f \x01(\bR\x06revoke\"\x91\x03\n" +
 	"\x0eDecideResponse\x125\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x1b.pagurus.migrate.v1.OutcomeR\aoutcome\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12M\n" +
@@ -4826,7 +4893,9 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"downtimeMs\x12\x12\n" +
 	"\x04lost\x18\x05 \x01(\tR\x04lost\x129\n" +
 	"\tpost_copy\x18\n" +
-	" \x01(\v2\x1c.pagurus.migrate.v1.PostCopyR\bpostCopy\x1a;\n" +
+	" \x01(\v2\x1c.pagurus.migrate.v1.PostCopyR\bpostCopy\x12\x18\n" +
+	"\arevoked\x18\v \x01(\bR\arevoked\x12\x1a\n" +
+	"\bpromised\x18\f \x01(\bR\bpromised\x1a;\n" +
 	"\rPhasesMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\xc2\x01\n" +

@@ -65,7 +65,8 @@ type AgentClient interface {
 	// Start orders the source to begin pre-copy. It returns once the migration
 	// runs; everything after that is told by Coordinator.Report.
 	Start(ctx context.Context, in *StartRequest, opts ...grpc.CallOption) (*StartResponse, error)
-	// Freeze lets a source go on that was started with await_freeze.
+	// Freeze lets a source go on that was started with await_freeze. For an armed
+	// migration, the destination gets it first.
 	Freeze(ctx context.Context, in *FreezeRequest, opts ...grpc.CallOption) (*FreezeResponse, error)
 	// RunHook runs a program of the host's hooks_dir, and kills it when the call
 	// ends. Unlike an order it is done as often as it is asked for. If the program
@@ -296,7 +297,8 @@ type AgentServer interface {
 	// Start orders the source to begin pre-copy. It returns once the migration
 	// runs; everything after that is told by Coordinator.Report.
 	Start(context.Context, *StartRequest) (*StartResponse, error)
-	// Freeze lets a source go on that was started with await_freeze.
+	// Freeze lets a source go on that was started with await_freeze. For an armed
+	// migration, the destination gets it first.
 	Freeze(context.Context, *FreezeRequest) (*FreezeResponse, error)
 	// RunHook runs a program of the host's hooks_dir, and kills it when the call
 	// ends. Unlike an order it is done as often as it is asked for. If the program

@@ -52,6 +52,8 @@ type Entry struct {
 	//	*Entry_AddressLeaving
 	//	*Entry_AddressRemoved
 	//	*Entry_Setting
+	//	*Entry_Armed
+	//	*Entry_Disarmed
 	Event         isEntry_Event `protobuf_oneof:"event"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -225,6 +227,24 @@ func (x *Entry) GetSetting() *Setting {
 	return nil
 }
 
+func (x *Entry) GetArmed() *Armed {
+	if x != nil {
+		if x, ok := x.Event.(*Entry_Armed); ok {
+			return x.Armed
+		}
+	}
+	return nil
+}
+
+func (x *Entry) GetDisarmed() *Disarmed {
+	if x != nil {
+		if x, ok := x.Event.(*Entry_Disarmed); ok {
+			return x.Disarmed
+		}
+	}
+	return nil
+}
+
 type isEntry_Event interface {
 	isEntry_Event()
 }
@@ -281,6 +301,15 @@ type Entry_Setting struct {
 	Setting *Setting `protobuf:"bytes,15,opt,name=setting,proto3,oneof"`
 }
 
+type Entry_Armed struct {
+	// These two are written only if all coordinators know them.
+	Armed *Armed `protobuf:"bytes,16,opt,name=armed,proto3,oneof"`
+}
+
+type Entry_Disarmed struct {
+	Disarmed *Disarmed `protobuf:"bytes,17,opt,name=disarmed,proto3,oneof"`
+}
+
 func (*Entry_Created) isEntry_Event() {}
 
 func (*Entry_PreflightDone) isEntry_Event() {}
@@ -306,6 +335,10 @@ func (*Entry_AddressLeaving) isEntry_Event() {}
 func (*Entry_AddressRemoved) isEntry_Event() {}
 
 func (*Entry_Setting) isEntry_Event() {}
+
+func (*Entry_Armed) isEntry_Event() {}
+
+func (*Entry_Disarmed) isEntry_Event() {}
 
 type Created struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -718,6 +751,86 @@ func (x *PreflightDone) GetToPid() int64 {
 	return 0
 }
 
+type Armed struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Armed) Reset() {
+	*x = Armed{}
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Armed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Armed) ProtoMessage() {}
+
+func (x *Armed) ProtoReflect() protoreflect.Message {
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Armed.ProtoReflect.Descriptor instead.
+func (*Armed) Descriptor() ([]byte, []int) {
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Armed) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+type Disarmed struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Disarmed) Reset() {
+	*x = Disarmed{}
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Disarmed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Disarmed) ProtoMessage() {}
+
+func (x *Disarmed) ProtoReflect() protoreflect.Message {
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Disarmed.ProtoReflect.Descriptor instead.
+func (*Disarmed) Descriptor() ([]byte, []int) {
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{7}
+}
+
 type Decided struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// COMMIT or ABORT.
@@ -737,7 +850,7 @@ type Decided struct {
 
 func (x *Decided) Reset() {
 	*x = Decided{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[6]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -749,7 +862,7 @@ func (x *Decided) String() string {
 func (*Decided) ProtoMessage() {}
 
 func (x *Decided) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[6]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -762,7 +875,7 @@ func (x *Decided) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decided.ProtoReflect.Descriptor instead.
 func (*Decided) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{6}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Decided) GetDecision() string {
@@ -839,7 +952,7 @@ type Running struct {
 
 func (x *Running) Reset() {
 	*x = Running{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[7]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -851,7 +964,7 @@ func (x *Running) String() string {
 func (*Running) ProtoMessage() {}
 
 func (x *Running) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[7]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -864,7 +977,7 @@ func (x *Running) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Running.ProtoReflect.Descriptor instead.
 func (*Running) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{7}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Running) GetDowntimeMs() float64 {
@@ -897,7 +1010,7 @@ type NeverRan struct {
 
 func (x *NeverRan) Reset() {
 	*x = NeverRan{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[8]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -909,7 +1022,7 @@ func (x *NeverRan) String() string {
 func (*NeverRan) ProtoMessage() {}
 
 func (x *NeverRan) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[8]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -922,7 +1035,7 @@ func (x *NeverRan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NeverRan.ProtoReflect.Descriptor instead.
 func (*NeverRan) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{8}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *NeverRan) GetReason() string {
@@ -943,7 +1056,7 @@ type Fenced struct {
 
 func (x *Fenced) Reset() {
 	*x = Fenced{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[9]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -955,7 +1068,7 @@ func (x *Fenced) String() string {
 func (*Fenced) ProtoMessage() {}
 
 func (x *Fenced) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[9]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -968,7 +1081,7 @@ func (x *Fenced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fenced.ProtoReflect.Descriptor instead.
 func (*Fenced) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{9}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Fenced) GetBy() string {
@@ -1000,7 +1113,7 @@ type SourceSettled struct {
 
 func (x *SourceSettled) Reset() {
 	*x = SourceSettled{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[10]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1012,7 +1125,7 @@ func (x *SourceSettled) String() string {
 func (*SourceSettled) ProtoMessage() {}
 
 func (x *SourceSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[10]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1025,7 +1138,7 @@ func (x *SourceSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceSettled.ProtoReflect.Descriptor instead.
 func (*SourceSettled) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{10}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SourceSettled) GetOutcome() string {
@@ -1079,7 +1192,7 @@ type TargetSettled struct {
 
 func (x *TargetSettled) Reset() {
 	*x = TargetSettled{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[11]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1091,7 +1204,7 @@ func (x *TargetSettled) String() string {
 func (*TargetSettled) ProtoMessage() {}
 
 func (x *TargetSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[11]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1104,7 +1217,7 @@ func (x *TargetSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TargetSettled.ProtoReflect.Descriptor instead.
 func (*TargetSettled) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{11}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TargetSettled) GetOutcome() string {
@@ -1122,7 +1235,7 @@ type Forgotten struct {
 
 func (x *Forgotten) Reset() {
 	*x = Forgotten{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[12]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1134,7 +1247,7 @@ func (x *Forgotten) String() string {
 func (*Forgotten) ProtoMessage() {}
 
 func (x *Forgotten) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[12]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1147,7 +1260,7 @@ func (x *Forgotten) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forgotten.ProtoReflect.Descriptor instead.
 func (*Forgotten) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{12}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{14}
 }
 
 type AddressAdded struct {
@@ -1161,7 +1274,7 @@ type AddressAdded struct {
 
 func (x *AddressAdded) Reset() {
 	*x = AddressAdded{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[13]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1173,7 +1286,7 @@ func (x *AddressAdded) String() string {
 func (*AddressAdded) ProtoMessage() {}
 
 func (x *AddressAdded) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[13]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1186,7 +1299,7 @@ func (x *AddressAdded) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressAdded.ProtoReflect.Descriptor instead.
 func (*AddressAdded) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{13}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AddressAdded) GetPrefix() string {
@@ -1213,7 +1326,7 @@ type AddressLeaving struct {
 
 func (x *AddressLeaving) Reset() {
 	*x = AddressLeaving{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[14]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1225,7 +1338,7 @@ func (x *AddressLeaving) String() string {
 func (*AddressLeaving) ProtoMessage() {}
 
 func (x *AddressLeaving) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[14]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1238,7 +1351,7 @@ func (x *AddressLeaving) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressLeaving.ProtoReflect.Descriptor instead.
 func (*AddressLeaving) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{14}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AddressLeaving) GetAddress() string {
@@ -1259,7 +1372,7 @@ type AddressRemoved struct {
 
 func (x *AddressRemoved) Reset() {
 	*x = AddressRemoved{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[15]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1271,7 +1384,7 @@ func (x *AddressRemoved) String() string {
 func (*AddressRemoved) ProtoMessage() {}
 
 func (x *AddressRemoved) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[15]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1284,7 +1397,7 @@ func (x *AddressRemoved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressRemoved.ProtoReflect.Descriptor instead.
 func (*AddressRemoved) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{15}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AddressRemoved) GetAddress() string {
@@ -1334,7 +1447,7 @@ type Options struct {
 
 func (x *Options) Reset() {
 	*x = Options{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[16]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1346,7 +1459,7 @@ func (x *Options) String() string {
 func (*Options) ProtoMessage() {}
 
 func (x *Options) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[16]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1359,7 +1472,7 @@ func (x *Options) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Options.ProtoReflect.Descriptor instead.
 func (*Options) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{16}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Options) GetMaxDowntime() *durationpb.Duration {
@@ -1548,7 +1661,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[17]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1560,7 +1673,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[17]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1573,7 +1686,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{17}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Finding) GetCode() string {
@@ -1613,7 +1726,7 @@ type Round struct {
 
 func (x *Round) Reset() {
 	*x = Round{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[18]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1625,7 +1738,7 @@ func (x *Round) String() string {
 func (*Round) ProtoMessage() {}
 
 func (x *Round) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[18]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1638,7 +1751,7 @@ func (x *Round) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Round.ProtoReflect.Descriptor instead.
 func (*Round) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{18}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Round) GetN() int64 {
@@ -1710,7 +1823,7 @@ type Measured struct {
 
 func (x *Measured) Reset() {
 	*x = Measured{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[19]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1722,7 +1835,7 @@ func (x *Measured) String() string {
 func (*Measured) ProtoMessage() {}
 
 func (x *Measured) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[19]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1735,7 +1848,7 @@ func (x *Measured) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Measured.ProtoReflect.Descriptor instead.
 func (*Measured) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{19}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Measured) GetRounds() []*Round {
@@ -1789,7 +1902,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[20]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1801,7 +1914,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[20]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1814,7 +1927,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{20}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SnapshotHeader) GetVersion() uint32 {
@@ -1865,7 +1978,7 @@ type Address struct {
 
 func (x *Address) Reset() {
 	*x = Address{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[21]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1877,7 +1990,7 @@ func (x *Address) String() string {
 func (*Address) ProtoMessage() {}
 
 func (x *Address) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[21]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1890,7 +2003,7 @@ func (x *Address) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Address.ProtoReflect.Descriptor instead.
 func (*Address) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{21}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Address) GetPrefix() string {
@@ -1923,37 +2036,40 @@ func (x *Address) GetLeaving() bool {
 
 // Record is one migration in a snapshot.
 type Record struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Key           string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	Pid           int64                  `protobuf:"varint,3,opt,name=pid,proto3" json:"pid,omitempty"`
-	From          string                 `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`
-	To            string                 `protobuf:"bytes,5,opt,name=to,proto3" json:"to,omitempty"`
-	Options       *Options               `protobuf:"bytes,6,opt,name=options,proto3" json:"options,omitempty"`
-	State         string                 `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,8,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Command       string                 `protobuf:"bytes,9,opt,name=command,proto3" json:"command,omitempty"`
-	Reason        string                 `protobuf:"bytes,10,opt,name=reason,proto3" json:"reason,omitempty"`
-	Blockers      []*Finding             `protobuf:"bytes,11,rep,name=blockers,proto3" json:"blockers,omitempty"`
-	Warnings      []*Finding             `protobuf:"bytes,12,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Source        string                 `protobuf:"bytes,13,opt,name=source,proto3" json:"source,omitempty"`
-	Target        string                 `protobuf:"bytes,14,opt,name=target,proto3" json:"target,omitempty"`
-	Forgotten     bool                   `protobuf:"varint,15,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
-	Measured      *Measured              `protobuf:"bytes,16,opt,name=measured,proto3" json:"measured,omitempty"`
-	Created       *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=created,proto3" json:"created,omitempty"`
-	Ended         *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=ended,proto3" json:"ended,omitempty"`
-	Addresses     []string               `protobuf:"bytes,19,rep,name=addresses,proto3" json:"addresses,omitempty"`       // as in PreflightDone
-	ToPid         int64                  `protobuf:"varint,20,opt,name=to_pid,json=toPid,proto3" json:"to_pid,omitempty"` // likewise
-	By            string                 `protobuf:"bytes,21,opt,name=by,proto3" json:"by,omitempty"`                     // as in Created
-	Digest        string                 `protobuf:"bytes,22,opt,name=digest,proto3" json:"digest,omitempty"`             // likewise
-	Terms         *Terms                 `protobuf:"bytes,23,opt,name=terms,proto3" json:"terms,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Id        string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Key       string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Pid       int64                  `protobuf:"varint,3,opt,name=pid,proto3" json:"pid,omitempty"`
+	From      string                 `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`
+	To        string                 `protobuf:"bytes,5,opt,name=to,proto3" json:"to,omitempty"`
+	Options   *Options               `protobuf:"bytes,6,opt,name=options,proto3" json:"options,omitempty"`
+	State     string                 `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
+	Epoch     uint64                 `protobuf:"varint,8,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Command   string                 `protobuf:"bytes,9,opt,name=command,proto3" json:"command,omitempty"`
+	Reason    string                 `protobuf:"bytes,10,opt,name=reason,proto3" json:"reason,omitempty"`
+	Blockers  []*Finding             `protobuf:"bytes,11,rep,name=blockers,proto3" json:"blockers,omitempty"`
+	Warnings  []*Finding             `protobuf:"bytes,12,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Source    string                 `protobuf:"bytes,13,opt,name=source,proto3" json:"source,omitempty"`
+	Target    string                 `protobuf:"bytes,14,opt,name=target,proto3" json:"target,omitempty"`
+	Forgotten bool                   `protobuf:"varint,15,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
+	Measured  *Measured              `protobuf:"bytes,16,opt,name=measured,proto3" json:"measured,omitempty"`
+	Created   *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=created,proto3" json:"created,omitempty"`
+	Ended     *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=ended,proto3" json:"ended,omitempty"`
+	Addresses []string               `protobuf:"bytes,19,rep,name=addresses,proto3" json:"addresses,omitempty"`       // as in PreflightDone
+	ToPid     int64                  `protobuf:"varint,20,opt,name=to_pid,json=toPid,proto3" json:"to_pid,omitempty"` // likewise
+	By        string                 `protobuf:"bytes,21,opt,name=by,proto3" json:"by,omitempty"`                     // as in Created
+	Digest    string                 `protobuf:"bytes,22,opt,name=digest,proto3" json:"digest,omitempty"`             // likewise
+	Terms     *Terms                 `protobuf:"bytes,23,opt,name=terms,proto3" json:"terms,omitempty"`
+	Armed     bool                   `protobuf:"varint,24,opt,name=armed,proto3" json:"armed,omitempty"`
+	// The abort of an armed migration, until an agent confirms it.
+	Revoked       *Decided `protobuf:"bytes,25,opt,name=revoked,proto3" json:"revoked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[22]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +2081,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[22]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +2094,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{22}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Record) GetId() string {
@@ -2142,11 +2258,25 @@ func (x *Record) GetTerms() *Terms {
 	return nil
 }
 
+func (x *Record) GetArmed() bool {
+	if x != nil {
+		return x.Armed
+	}
+	return false
+}
+
+func (x *Record) GetRevoked() *Decided {
+	if x != nil {
+		return x.Revoked
+	}
+	return nil
+}
+
 var File_raftlog_v1_raftlog_proto protoreflect.FileDescriptor
 
 const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\n" +
-	"\x18raftlog/v1/raftlog.proto\x12\x12pagurus.raftlog.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbb\a\n" +
+	"\x18raftlog/v1/raftlog.proto\x12\x12pagurus.raftlog.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xaa\b\n" +
 	"\x05Entry\x12\x1c\n" +
 	"\tmigration\x18\x01 \x01(\tR\tmigration\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x127\n" +
@@ -2163,7 +2293,9 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\raddress_added\x18\f \x01(\v2 .pagurus.raftlog.v1.AddressAddedH\x00R\faddressAdded\x12M\n" +
 	"\x0faddress_leaving\x18\r \x01(\v2\".pagurus.raftlog.v1.AddressLeavingH\x00R\x0eaddressLeaving\x12M\n" +
 	"\x0faddress_removed\x18\x0e \x01(\v2\".pagurus.raftlog.v1.AddressRemovedH\x00R\x0eaddressRemoved\x127\n" +
-	"\asetting\x18\x0f \x01(\v2\x1b.pagurus.raftlog.v1.SettingH\x00R\asettingB\a\n" +
+	"\asetting\x18\x0f \x01(\v2\x1b.pagurus.raftlog.v1.SettingH\x00R\asetting\x121\n" +
+	"\x05armed\x18\x10 \x01(\v2\x19.pagurus.raftlog.v1.ArmedH\x00R\x05armed\x12:\n" +
+	"\bdisarmed\x18\x11 \x01(\v2\x1c.pagurus.raftlog.v1.DisarmedH\x00R\bdisarmedB\a\n" +
 	"\x05event\"\x9a\x02\n" +
 	"\aCreated\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x10\n" +
@@ -2200,7 +2332,11 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x06to_pid\x18\b \x01(\x03R\x05toPid\x1a;\n" +
 	"\rPhasesMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\xb2\x02\n" +
+	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\x1d\n" +
+	"\x05Armed\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"\n" +
+	"\n" +
+	"\bDisarmed\"\xb2\x02\n" +
 	"\aDecided\x12\x1a\n" +
 	"\bdecision\x18\x01 \x01(\tR\bdecision\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x127\n" +
@@ -2311,7 +2447,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x18\n" +
-	"\aleaving\x18\x04 \x01(\bR\aleaving\"\xe5\x05\n" +
+	"\aleaving\x18\x04 \x01(\bR\aleaving\"\xb2\x06\n" +
 	"\x06Record\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x10\n" +
@@ -2336,7 +2472,9 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x06to_pid\x18\x14 \x01(\x03R\x05toPid\x12\x0e\n" +
 	"\x02by\x18\x15 \x01(\tR\x02by\x12\x16\n" +
 	"\x06digest\x18\x16 \x01(\tR\x06digest\x12/\n" +
-	"\x05terms\x18\x17 \x01(\v2\x19.pagurus.raftlog.v1.TermsR\x05termsB?Z=github.com/pagurus-project/pagurus/proto/raftlog/v1;raftlogv1b\x06proto3"
+	"\x05terms\x18\x17 \x01(\v2\x19.pagurus.raftlog.v1.TermsR\x05terms\x12\x14\n" +
+	"\x05armed\x18\x18 \x01(\bR\x05armed\x125\n" +
+	"\arevoked\x18\x19 \x01(\v2\x1b.pagurus.raftlog.v1.DecidedR\arevokedB?Z=github.com/pagurus-project/pagurus/proto/raftlog/v1;raftlogv1b\x06proto3"
 
 var (
 	file_raftlog_v1_raftlog_proto_rawDescOnce sync.Once
@@ -2350,7 +2488,7 @@ func file_raftlog_v1_raftlog_proto_rawDescGZIP() []byte {
 	return file_raftlog_v1_raftlog_proto_rawDescData
 }
 
-var file_raftlog_v1_raftlog_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_raftlog_v1_raftlog_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_raftlog_v1_raftlog_proto_goTypes = []any{
 	(*Entry)(nil),                 // 0: pagurus.raftlog.v1.Entry
 	(*Created)(nil),               // 1: pagurus.raftlog.v1.Created
@@ -2358,73 +2496,78 @@ var file_raftlog_v1_raftlog_proto_goTypes = []any{
 	(*Candidate)(nil),             // 3: pagurus.raftlog.v1.Candidate
 	(*Setting)(nil),               // 4: pagurus.raftlog.v1.Setting
 	(*PreflightDone)(nil),         // 5: pagurus.raftlog.v1.PreflightDone
-	(*Decided)(nil),               // 6: pagurus.raftlog.v1.Decided
-	(*Running)(nil),               // 7: pagurus.raftlog.v1.Running
-	(*NeverRan)(nil),              // 8: pagurus.raftlog.v1.NeverRan
-	(*Fenced)(nil),                // 9: pagurus.raftlog.v1.Fenced
-	(*SourceSettled)(nil),         // 10: pagurus.raftlog.v1.SourceSettled
-	(*TargetSettled)(nil),         // 11: pagurus.raftlog.v1.TargetSettled
-	(*Forgotten)(nil),             // 12: pagurus.raftlog.v1.Forgotten
-	(*AddressAdded)(nil),          // 13: pagurus.raftlog.v1.AddressAdded
-	(*AddressLeaving)(nil),        // 14: pagurus.raftlog.v1.AddressLeaving
-	(*AddressRemoved)(nil),        // 15: pagurus.raftlog.v1.AddressRemoved
-	(*Options)(nil),               // 16: pagurus.raftlog.v1.Options
-	(*Finding)(nil),               // 17: pagurus.raftlog.v1.Finding
-	(*Round)(nil),                 // 18: pagurus.raftlog.v1.Round
-	(*Measured)(nil),              // 19: pagurus.raftlog.v1.Measured
-	(*SnapshotHeader)(nil),        // 20: pagurus.raftlog.v1.SnapshotHeader
-	(*Address)(nil),               // 21: pagurus.raftlog.v1.Address
-	(*Record)(nil),                // 22: pagurus.raftlog.v1.Record
-	nil,                           // 23: pagurus.raftlog.v1.PreflightDone.PhasesMsEntry
-	nil,                           // 24: pagurus.raftlog.v1.Running.PhasesMsEntry
-	nil,                           // 25: pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
-	nil,                           // 26: pagurus.raftlog.v1.Measured.PhasesMsEntry
-	(*timestamppb.Timestamp)(nil), // 27: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 28: google.protobuf.Duration
+	(*Armed)(nil),                 // 6: pagurus.raftlog.v1.Armed
+	(*Disarmed)(nil),              // 7: pagurus.raftlog.v1.Disarmed
+	(*Decided)(nil),               // 8: pagurus.raftlog.v1.Decided
+	(*Running)(nil),               // 9: pagurus.raftlog.v1.Running
+	(*NeverRan)(nil),              // 10: pagurus.raftlog.v1.NeverRan
+	(*Fenced)(nil),                // 11: pagurus.raftlog.v1.Fenced
+	(*SourceSettled)(nil),         // 12: pagurus.raftlog.v1.SourceSettled
+	(*TargetSettled)(nil),         // 13: pagurus.raftlog.v1.TargetSettled
+	(*Forgotten)(nil),             // 14: pagurus.raftlog.v1.Forgotten
+	(*AddressAdded)(nil),          // 15: pagurus.raftlog.v1.AddressAdded
+	(*AddressLeaving)(nil),        // 16: pagurus.raftlog.v1.AddressLeaving
+	(*AddressRemoved)(nil),        // 17: pagurus.raftlog.v1.AddressRemoved
+	(*Options)(nil),               // 18: pagurus.raftlog.v1.Options
+	(*Finding)(nil),               // 19: pagurus.raftlog.v1.Finding
+	(*Round)(nil),                 // 20: pagurus.raftlog.v1.Round
+	(*Measured)(nil),              // 21: pagurus.raftlog.v1.Measured
+	(*SnapshotHeader)(nil),        // 22: pagurus.raftlog.v1.SnapshotHeader
+	(*Address)(nil),               // 23: pagurus.raftlog.v1.Address
+	(*Record)(nil),                // 24: pagurus.raftlog.v1.Record
+	nil,                           // 25: pagurus.raftlog.v1.PreflightDone.PhasesMsEntry
+	nil,                           // 26: pagurus.raftlog.v1.Running.PhasesMsEntry
+	nil,                           // 27: pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
+	nil,                           // 28: pagurus.raftlog.v1.Measured.PhasesMsEntry
+	(*timestamppb.Timestamp)(nil), // 29: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 30: google.protobuf.Duration
 }
 var file_raftlog_v1_raftlog_proto_depIdxs = []int32{
-	27, // 0: pagurus.raftlog.v1.Entry.at:type_name -> google.protobuf.Timestamp
+	29, // 0: pagurus.raftlog.v1.Entry.at:type_name -> google.protobuf.Timestamp
 	1,  // 1: pagurus.raftlog.v1.Entry.created:type_name -> pagurus.raftlog.v1.Created
 	5,  // 2: pagurus.raftlog.v1.Entry.preflight_done:type_name -> pagurus.raftlog.v1.PreflightDone
-	6,  // 3: pagurus.raftlog.v1.Entry.decided:type_name -> pagurus.raftlog.v1.Decided
-	7,  // 4: pagurus.raftlog.v1.Entry.running:type_name -> pagurus.raftlog.v1.Running
-	8,  // 5: pagurus.raftlog.v1.Entry.never_ran:type_name -> pagurus.raftlog.v1.NeverRan
-	9,  // 6: pagurus.raftlog.v1.Entry.fenced:type_name -> pagurus.raftlog.v1.Fenced
-	10, // 7: pagurus.raftlog.v1.Entry.source_settled:type_name -> pagurus.raftlog.v1.SourceSettled
-	11, // 8: pagurus.raftlog.v1.Entry.target_settled:type_name -> pagurus.raftlog.v1.TargetSettled
-	12, // 9: pagurus.raftlog.v1.Entry.forgotten:type_name -> pagurus.raftlog.v1.Forgotten
-	13, // 10: pagurus.raftlog.v1.Entry.address_added:type_name -> pagurus.raftlog.v1.AddressAdded
-	14, // 11: pagurus.raftlog.v1.Entry.address_leaving:type_name -> pagurus.raftlog.v1.AddressLeaving
-	15, // 12: pagurus.raftlog.v1.Entry.address_removed:type_name -> pagurus.raftlog.v1.AddressRemoved
+	8,  // 3: pagurus.raftlog.v1.Entry.decided:type_name -> pagurus.raftlog.v1.Decided
+	9,  // 4: pagurus.raftlog.v1.Entry.running:type_name -> pagurus.raftlog.v1.Running
+	10, // 5: pagurus.raftlog.v1.Entry.never_ran:type_name -> pagurus.raftlog.v1.NeverRan
+	11, // 6: pagurus.raftlog.v1.Entry.fenced:type_name -> pagurus.raftlog.v1.Fenced
+	12, // 7: pagurus.raftlog.v1.Entry.source_settled:type_name -> pagurus.raftlog.v1.SourceSettled
+	13, // 8: pagurus.raftlog.v1.Entry.target_settled:type_name -> pagurus.raftlog.v1.TargetSettled
+	14, // 9: pagurus.raftlog.v1.Entry.forgotten:type_name -> pagurus.raftlog.v1.Forgotten
+	15, // 10: pagurus.raftlog.v1.Entry.address_added:type_name -> pagurus.raftlog.v1.AddressAdded
+	16, // 11: pagurus.raftlog.v1.Entry.address_leaving:type_name -> pagurus.raftlog.v1.AddressLeaving
+	17, // 12: pagurus.raftlog.v1.Entry.address_removed:type_name -> pagurus.raftlog.v1.AddressRemoved
 	4,  // 13: pagurus.raftlog.v1.Entry.setting:type_name -> pagurus.raftlog.v1.Setting
-	16, // 14: pagurus.raftlog.v1.Created.options:type_name -> pagurus.raftlog.v1.Options
-	17, // 15: pagurus.raftlog.v1.Created.blockers:type_name -> pagurus.raftlog.v1.Finding
-	2,  // 16: pagurus.raftlog.v1.Created.terms:type_name -> pagurus.raftlog.v1.Terms
-	3,  // 17: pagurus.raftlog.v1.Terms.placement:type_name -> pagurus.raftlog.v1.Candidate
-	17, // 18: pagurus.raftlog.v1.PreflightDone.blockers:type_name -> pagurus.raftlog.v1.Finding
-	17, // 19: pagurus.raftlog.v1.PreflightDone.warnings:type_name -> pagurus.raftlog.v1.Finding
-	23, // 20: pagurus.raftlog.v1.PreflightDone.phases_ms:type_name -> pagurus.raftlog.v1.PreflightDone.PhasesMsEntry
-	17, // 21: pagurus.raftlog.v1.Decided.blockers:type_name -> pagurus.raftlog.v1.Finding
-	19, // 22: pagurus.raftlog.v1.Decided.measured:type_name -> pagurus.raftlog.v1.Measured
-	24, // 23: pagurus.raftlog.v1.Running.phases_ms:type_name -> pagurus.raftlog.v1.Running.PhasesMsEntry
-	25, // 24: pagurus.raftlog.v1.SourceSettled.phases_ms:type_name -> pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
-	18, // 25: pagurus.raftlog.v1.SourceSettled.post_copy:type_name -> pagurus.raftlog.v1.Round
-	28, // 26: pagurus.raftlog.v1.Options.max_downtime:type_name -> google.protobuf.Duration
-	18, // 27: pagurus.raftlog.v1.Measured.rounds:type_name -> pagurus.raftlog.v1.Round
-	26, // 28: pagurus.raftlog.v1.Measured.phases_ms:type_name -> pagurus.raftlog.v1.Measured.PhasesMsEntry
-	27, // 29: pagurus.raftlog.v1.Address.since:type_name -> google.protobuf.Timestamp
-	16, // 30: pagurus.raftlog.v1.Record.options:type_name -> pagurus.raftlog.v1.Options
-	17, // 31: pagurus.raftlog.v1.Record.blockers:type_name -> pagurus.raftlog.v1.Finding
-	17, // 32: pagurus.raftlog.v1.Record.warnings:type_name -> pagurus.raftlog.v1.Finding
-	19, // 33: pagurus.raftlog.v1.Record.measured:type_name -> pagurus.raftlog.v1.Measured
-	27, // 34: pagurus.raftlog.v1.Record.created:type_name -> google.protobuf.Timestamp
-	27, // 35: pagurus.raftlog.v1.Record.ended:type_name -> google.protobuf.Timestamp
-	2,  // 36: pagurus.raftlog.v1.Record.terms:type_name -> pagurus.raftlog.v1.Terms
-	37, // [37:37] is the sub-list for method output_type
-	37, // [37:37] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	6,  // 14: pagurus.raftlog.v1.Entry.armed:type_name -> pagurus.raftlog.v1.Armed
+	7,  // 15: pagurus.raftlog.v1.Entry.disarmed:type_name -> pagurus.raftlog.v1.Disarmed
+	18, // 16: pagurus.raftlog.v1.Created.options:type_name -> pagurus.raftlog.v1.Options
+	19, // 17: pagurus.raftlog.v1.Created.blockers:type_name -> pagurus.raftlog.v1.Finding
+	2,  // 18: pagurus.raftlog.v1.Created.terms:type_name -> pagurus.raftlog.v1.Terms
+	3,  // 19: pagurus.raftlog.v1.Terms.placement:type_name -> pagurus.raftlog.v1.Candidate
+	19, // 20: pagurus.raftlog.v1.PreflightDone.blockers:type_name -> pagurus.raftlog.v1.Finding
+	19, // 21: pagurus.raftlog.v1.PreflightDone.warnings:type_name -> pagurus.raftlog.v1.Finding
+	25, // 22: pagurus.raftlog.v1.PreflightDone.phases_ms:type_name -> pagurus.raftlog.v1.PreflightDone.PhasesMsEntry
+	19, // 23: pagurus.raftlog.v1.Decided.blockers:type_name -> pagurus.raftlog.v1.Finding
+	21, // 24: pagurus.raftlog.v1.Decided.measured:type_name -> pagurus.raftlog.v1.Measured
+	26, // 25: pagurus.raftlog.v1.Running.phases_ms:type_name -> pagurus.raftlog.v1.Running.PhasesMsEntry
+	27, // 26: pagurus.raftlog.v1.SourceSettled.phases_ms:type_name -> pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
+	20, // 27: pagurus.raftlog.v1.SourceSettled.post_copy:type_name -> pagurus.raftlog.v1.Round
+	30, // 28: pagurus.raftlog.v1.Options.max_downtime:type_name -> google.protobuf.Duration
+	20, // 29: pagurus.raftlog.v1.Measured.rounds:type_name -> pagurus.raftlog.v1.Round
+	28, // 30: pagurus.raftlog.v1.Measured.phases_ms:type_name -> pagurus.raftlog.v1.Measured.PhasesMsEntry
+	29, // 31: pagurus.raftlog.v1.Address.since:type_name -> google.protobuf.Timestamp
+	18, // 32: pagurus.raftlog.v1.Record.options:type_name -> pagurus.raftlog.v1.Options
+	19, // 33: pagurus.raftlog.v1.Record.blockers:type_name -> pagurus.raftlog.v1.Finding
+	19, // 34: pagurus.raftlog.v1.Record.warnings:type_name -> pagurus.raftlog.v1.Finding
+	21, // 35: pagurus.raftlog.v1.Record.measured:type_name -> pagurus.raftlog.v1.Measured
+	29, // 36: pagurus.raftlog.v1.Record.created:type_name -> google.protobuf.Timestamp
+	29, // 37: pagurus.raftlog.v1.Record.ended:type_name -> google.protobuf.Timestamp
+	2,  // 38: pagurus.raftlog.v1.Record.terms:type_name -> pagurus.raftlog.v1.Terms
+	8,  // 39: pagurus.raftlog.v1.Record.revoked:type_name -> pagurus.raftlog.v1.Decided
+	40, // [40:40] is the sub-list for method output_type
+	40, // [40:40] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_raftlog_v1_raftlog_proto_init() }
@@ -2446,6 +2589,8 @@ func file_raftlog_v1_raftlog_proto_init() {
 		(*Entry_AddressLeaving)(nil),
 		(*Entry_AddressRemoved)(nil),
 		(*Entry_Setting)(nil),
+		(*Entry_Armed)(nil),
+		(*Entry_Disarmed)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2453,7 +2598,7 @@ func file_raftlog_v1_raftlog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_raftlog_v1_raftlog_proto_rawDesc), len(file_raftlog_v1_raftlog_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   27,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
