@@ -10,7 +10,7 @@ import (
 // XSAVE area that from has pushed on a stack. The kernel assumes its own layout,
 // and ignores the extended state of an area larger than its own.
 func SignalFramesPortable(from, to image.CPU) bool {
-	if sameFormat(from, to) {
+	if SameFormat(from, to) {
 		return true
 	}
 	source, target := layoutOf(from), layoutOf(to)

@@ -66,11 +66,16 @@ func layoutOf(c image.CPU) layout {
 	return nil
 }
 
-// cpuidComponent returns EAX and EBX of CPUID leaf 0xD.
-func cpuidComponent(component uint32) (size, offset uint32)
+// cpuidComponent returns EAX, EBX and ECX of CPUID leaf 0xD.
+func cpuidComponent(component uint32) (size, offset, flags uint32)
 
 // Describe fills in the XSAVE fields of c from the state of a local thread.
-func Describe(c *image.CPU, state []byte) { describe(c, state, cpuidComponent) }
+func Describe(c *image.CPU, state []byte) {
+	describe(c, state, func(component uint32) (size, offset uint32) {
+		size, offset, _ = cpuidComponent(component)
+		return size, offset
+	})
+}
 
 func describe(c *image.CPU, state []byte, cpuid func(uint32) (size, offset uint32)) {
 	if c.XStateBytes = len(state); len(state) < extendedOffset {
@@ -87,9 +92,9 @@ func describe(c *image.CPU, state []byte, cpuid func(uint32) (size, offset uint3
 	}
 }
 
-// sameFormat reports whether XSAVE areas need no conversion. An older agent
+// SameFormat reports whether XSAVE areas need no conversion. An older agent
 // cannot describe an unusual layout; it is assumed to match on the same kind of processor.
-func sameFormat(from, to image.CPU) bool {
+func SameFormat(from, to image.CPU) bool {
 	if from.XStateMask != to.XStateMask || from.XStateBytes != to.XStateBytes {
 		return false
 	}
@@ -103,7 +108,7 @@ func sameFormat(from, to image.CPU) bool {
 // component that holds data has no place there. PKRU is exempt: it always holds
 // data, but matters only to a process that has protection keys.
 func Convert(state []byte, from, to image.CPU) ([]byte, error) {
-	if len(state) == to.XStateBytes && sameFormat(from, to) {
+	if len(state) == to.XStateBytes && SameFormat(from, to) {
 		return state, nil
 	}
 	if len(state) < extendedOffset || to.XStateBytes < extendedOffset {

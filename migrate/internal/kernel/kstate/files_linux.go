@@ -19,7 +19,8 @@ type File struct {
 	FD int
 	// Address identifies the open file description while the process stays stopped.
 	Address        uint64
-	Flags          int // as in fdinfo, with O_CLOEXEC
+	Flags          int  // as in fdinfo, with O_CLOEXEC
+	CloExec        bool // of the descriptor; the file itself may have O_CLOEXEC too
 	Position       int64
 	MountID        int
 	Inode          uint64
@@ -29,6 +30,9 @@ type File struct {
 	WriteHint      uint64
 	// Plain says that it has no owner or signal (F_SETOWN, F_SETSIG), and that its inode has never had a lock or lease.
 	Plain bool
+
+	// Unlinked says that the name by which it was opened is gone, or that it has never had one.
+	Unlinked bool
 
 	IsEvent   bool // an eventfd
 	Count     uint64
@@ -54,6 +58,7 @@ const (
 	fileName
 	fileCount
 	fileEventFlags
+	fileHashed
 )
 
 // NewFileReader loads the BPF program.
@@ -92,6 +97,7 @@ func loadFileProber() (*prober, error) {
 		{path: "file.f_path.dentry>dentry.d_name.name>*"},
 		{path: "file.private_data>eventfd_ctx.count"},
 		{path: "file.private_data>eventfd_ctx.flags"},
+		{path: "file.f_path.dentry>dentry.d_hash.pprev"},
 	})
 }
 
@@ -114,12 +120,12 @@ func (r *FileReader) Files(p procfs.Process) (all []File, err error) {
 			MountID: int(r.word(fileMount)), Inode: r.word(fileInode), Type: uint32(r.word(fileMode)) & unix.S_IFMT,
 			FileSystem: int64(r.word(fileMagic)), WriteHint: r.word(fileWriteHint),
 			Mode: uint32(r.word(fileMode)), UID: uint32(r.word(fileUID)), GID: uint32(r.word(fileGID)),
-			Plain: r.word(fileLocks)|r.word(fileOwner)|r.word(fileSignal) == 0,
+			Unlinked: r.word(fileHashed) == 0, Plain: r.word(fileLocks)|r.word(fileOwner)|r.word(fileSignal) == 0,
 		}
 		if len(all) > 0 && f.FD <= all[len(all)-1].FD { // the table of another thread
 			return false
 		}
-		if r.word(fileCloExec)>>(f.FD%64)&1 != 0 {
+		if f.CloExec = r.word(fileCloExec)>>(f.FD%64)&1 != 0; f.CloExec {
 			f.Flags |= unix.O_CLOEXEC
 		}
 		if f.FileSystem == unix.ANON_INODE_FS_MAGIC && string(r[8*fileName:8*fileCount]) == "[eventfd" {

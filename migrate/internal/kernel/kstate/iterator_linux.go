@@ -46,15 +46,7 @@ const (
 
 // openTaskIterator opens a file that is the program's output for one process.
 func openTaskIterator(program, pid int) (*os.File, error) {
-	process, err := unix.PidfdOpen(pid, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer unix.Close(process)
-	// union bpf_iter_link_info.task (include/uapi/linux/bpf.h, Linux 6.1). By a
-	// thread's id instead of a descriptor the iteration would never end.
-	info := struct{ tid, pid, pidFD uint32 }{pidFD: uint32(process)}
-	link, err := createIteratorLink(program, &info)
+	link, err := linkTaskIterator(program, pid)
 	if err != nil {
 		return nil, err
 	}
@@ -64,4 +56,17 @@ func openTaskIterator(program, pid int) (*os.File, error) {
 		return nil, err
 	}
 	return os.NewFile(uintptr(fd), "bpf iterator"), nil
+}
+
+// linkTaskIterator returns a link from which any number of iterators over one process can be created.
+func linkTaskIterator(program, pid int) (int, error) {
+	process, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(process)
+	// union bpf_iter_link_info.task (include/uapi/linux/bpf.h, Linux 6.1). By a
+	// thread's id instead of a descriptor the iteration would never end.
+	info := struct{ tid, pid, pidFD uint32 }{pidFD: uint32(process)}
+	return createIteratorLink(program, &info)
 }

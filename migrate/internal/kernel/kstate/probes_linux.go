@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/cilium/ebpf"
@@ -21,6 +22,7 @@ type probe struct {
 	// step "*" reads the bytes that a pointer refers to. A NULL pointer yields 0.
 	path     string
 	skip     int  // bytes added to the last offset
+	beyond   int  // bytes added to the first offset
 	bytes    int  // 0: the size of the member, at most 8
 	optional bool // the kernel may be configured without it
 }
@@ -29,6 +31,7 @@ type probe struct {
 func (p probe) resolve(types *btf.Spec) (offsets []int32, bytes int, err error) {
 	for path := range strings.SplitSeq(p.path, "|") {
 		if offsets, bytes, err = resolvePath(types, path); err == nil {
+			offsets[0] += int32(p.beyond)
 			offsets[len(offsets)-1] += int32(p.skip)
 			if p.bytes != 0 {
 				bytes = p.bytes
@@ -75,45 +78,104 @@ func newProber(iterator string, probes []probe) (*prober, error) {
 	if err != nil {
 		return nil, err
 	}
+	if iterator == "task_file" {
+		probes = append([]probe{{path: pathFD}}, probes...)
+	}
+	body, err := writeWords(types, probes)
+	if err != nil {
+		return nil, err
+	}
 	p := &prober{words: len(probes)}
+	p.program, err = loadIterator(iterator, body)
+	return p, err
+}
+
+// loadIterator loads a program whose body finds the iterator's metadata in R6 and the task in R7.
+// For "task_file", R8 is the file and R9 its descriptor. The body may jump to "out".
+func loadIterator(iterator string, body asm.Instructions) (*ebpf.Program, error) {
 	all := asm.Instructions{
 		asm.LoadMem(asm.R6, asm.R1, 0, asm.DWord),
 		asm.LoadMem(asm.R7, asm.R1, contextTask, asm.DWord),
 		asm.JEq.Imm(asm.R7, 0, "out"),
 	}
 	if iterator == "task_file" {
-		p.words++
 		all = append(all,
 			asm.LoadMem(asm.R8, asm.R1, contextFile, asm.DWord),
 			asm.JEq.Imm(asm.R8, 0, "out"),
-			asm.LoadMem(asm.R9, asm.R1, contextFD, asm.Word),
-			asm.StoreMem(asm.RFP, int16(-8*p.words), asm.R9, asm.DWord))
+			asm.LoadMem(asm.R9, asm.R1, contextFD, asm.Word))
 	}
-	var last firstStep
-	for i, probe := range probes {
-		reading, err := probe.instructions(types, int16(8*(i-len(probes))), int16(-8*p.words-8), &last)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, reading...)
-	}
-	all = append(all,
-		asm.LoadMem(asm.R1, asm.R6, 0, asm.DWord), // struct bpf_iter_meta: seq is the first
-		asm.Mov.Reg(asm.R2, asm.RFP),
-		asm.Add.Imm(asm.R2, int32(-8*p.words)),
-		asm.Mov.Imm(asm.R3, int32(8*p.words)),
-		asm.FnSeqWrite.Call(),
-		asm.Mov.Imm(asm.R0, 0).WithSymbol("out"),
-		asm.Return())
-	p.program, err = kmem.Load(&ebpf.ProgramSpec{
+	all = append(append(all, body...), asm.Mov.Imm(asm.R0, 0).WithSymbol("out"), asm.Return())
+	return kmem.Load(&ebpf.ProgramSpec{
 		Name: "pagurus_probes", Type: ebpf.Tracing, AttachType: ebpf.AttachTraceIter, AttachTo: iterator, Instructions: all, License: "Dual MIT/GPL",
 	})
-	return p, err
+}
+
+// stackWords is how many words a program collects on its 512-byte stack before it writes them.
+const stackWords = 60
+
+// writeWords writes one word for each probe.
+func writeWords(types *btf.Spec, probes []probe) (all asm.Instructions, err error) {
+	for group := range slices.Chunk(probes, stackWords) {
+		var last firstStep
+		for i, probe := range group {
+			reading, err := probe.instructions(types, int16(8*(i-len(group))), int16(-8*len(group)-8), &last)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, reading...)
+		}
+		all = append(all, writeStack(8*len(group))...)
+	}
+	return all, nil
+}
+
+// writeBlock writes the bytes at the address in R8, or zeros if they cannot be read.
+func writeBlock(bytes int) (all asm.Instructions) {
+	for at := 0; at < bytes; at += 8 * stackWords {
+		n := min(bytes-at, 8*stackWords)
+		all = append(all,
+			asm.Mov.Reg(asm.R1, asm.RFP),
+			asm.Add.Imm(asm.R1, int32(-n)),
+			asm.Mov.Imm(asm.R2, int32(n)),
+			asm.Mov.Reg(asm.R3, asm.R8),
+			asm.Add.Imm(asm.R3, int32(at)),
+			asm.FnProbeReadKernel.Call())
+		all = append(all, writeStack(n)...)
+	}
+	return all
+}
+
+// loadAddress puts into R8 the address that offsets lead to from the task. All but the last are those of pointers.
+func loadAddress(offsets []int32) asm.Instructions {
+	all := asm.Instructions{asm.Mov.Reg(asm.R3, asm.R7)}
+	for _, offset := range offsets[:len(offsets)-1] {
+		all = append(all,
+			asm.Add.Imm(asm.R3, offset),
+			asm.Mov.Reg(asm.R1, asm.RFP),
+			asm.Add.Imm(asm.R1, -8),
+			asm.Mov.Imm(asm.R2, 8),
+			asm.FnProbeReadKernel.Call(),
+			asm.LoadMem(asm.R3, asm.RFP, -8, asm.DWord))
+	}
+	return append(all, asm.Mov.Reg(asm.R8, asm.R3), asm.Add.Imm(asm.R8, offsets[len(offsets)-1]))
+}
+
+// writeStack writes the top of the stack to the iterator's output.
+func writeStack(bytes int) asm.Instructions {
+	return asm.Instructions{
+		asm.LoadMem(asm.R1, asm.R6, 0, asm.DWord), // struct bpf_iter_meta: seq is the first
+		asm.Mov.Reg(asm.R2, asm.RFP),
+		asm.Add.Imm(asm.R2, int32(-bytes)),
+		asm.Mov.Imm(asm.R3, int32(bytes)),
+		asm.FnSeqWrite.Call(),
+	}
 }
 
 // Paths that no struct member spells.
 const (
 	pathFile    = "file"    // the address of the struct file
+	pathFD      = "fd"      // the descriptor's number
+	pathClock   = "clock"   // CLOCK_MONOTONIC of the initial time namespace
 	pathCloExec = "cloexec" // the word of the table's close-on-exec bitmap that has the descriptor's bit
 )
 
@@ -125,8 +187,13 @@ type firstStep struct {
 
 // instructions store the word at an offset of the stack. R7 is the task, R8 the file and R9 its descriptor.
 func (p probe) instructions(types *btf.Spec, to, scratch int16, last *firstStep) (asm.Instructions, error) {
-	if p.path == pathFile {
+	switch p.path {
+	case pathFile:
 		return asm.Instructions{asm.StoreMem(asm.RFP, to, asm.R8, asm.DWord)}, nil
+	case pathFD:
+		return asm.Instructions{asm.StoreMem(asm.RFP, to, asm.R9, asm.DWord)}, nil
+	case pathClock:
+		return asm.Instructions{asm.FnKtimeGetNs.Call(), asm.StoreMem(asm.RFP, to, asm.R0, asm.DWord)}, nil
 	}
 	indexed := p.path == pathCloExec
 	if indexed {

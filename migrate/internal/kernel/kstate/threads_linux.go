@@ -68,18 +68,10 @@ const (
 
 // NewThreadReader loads the BPF program.
 func NewThreadReader() (*ThreadReader, error) {
-	id, err := ownIDProbe()
+	probes, err := threadProbes()
 	var p *prober
 	if err == nil {
-		p, err = newProber("task", slices.Concat([]probe{
-			id,
-			{path: "task_struct.comm"},
-			{path: "task_struct.comm", skip: 8},
-			{path: "task_struct.sas_ss_sp"},
-			{path: "task_struct.sas_ss_size"},
-			{path: "task_struct.sas_ss_flags"},
-			{path: "task_struct.clear_child_tid"},
-		}, credentialProbes(), classProbes))
+		p, err = newProber("task", probes)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("loading the BPF thread settings iterator: %w", err)
@@ -87,6 +79,20 @@ func NewThreadReader() (*ThreadReader, error) {
 	r := &ThreadReader{prober: p}
 	r.domain, r.noDomain = locateDomain(p)
 	return r, nil
+}
+
+// threadProbes lists the words from which a [Thread] is decoded.
+func threadProbes() ([]probe, error) {
+	id, err := ownIDProbe()
+	return slices.Concat([]probe{
+		id,
+		{path: "task_struct.comm"},
+		{path: "task_struct.comm", skip: 8},
+		{path: "task_struct.sas_ss_sp"},
+		{path: "task_struct.sas_ss_size"},
+		{path: "task_struct.sas_ss_flags"},
+		{path: "task_struct.clear_child_tid"},
+	}, credentialProbes(), classProbes), err
 }
 
 // ReadsLandlock reports whether Thread.Landlock is valid.
@@ -144,6 +150,11 @@ func (r *ThreadReader) Threads(p procfs.Process) (map[int]Thread, error) {
 	if err != nil {
 		return nil, fmt.Errorf("iterating over the threads of process %d: %w", p.PID, err)
 	}
+	return r.decode(records), nil
+}
+
+// decode changes the records.
+func (r *ThreadReader) decode(records []record) map[int]Thread {
 	credentials := make([]record, len(records))
 	sandboxed := make([]bool, len(records))
 	for i, record := range records {
@@ -158,5 +169,5 @@ func (r *ThreadReader) Threads(p procfs.Process) (map[int]Thread, error) {
 			ClearTID: r.word(threadClearTID), Landlock: sandboxed[i],
 		}
 	}
-	return all, nil
+	return all
 }
