@@ -2,6 +2,7 @@ package tcprepair
 
 import (
 	"fmt"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -18,6 +19,7 @@ type quietLayout struct {
 	written, sent, acknowledged    kmem.Field // write_seq, snd_nxt, snd_una
 	update, window, maxWindow      kmem.Field
 	receiveWindow, receiveWindowAt kmem.Field
+	active                         kmem.Field // tcp_mstamp
 	timestamp                      kmem.Field // what is added to the kernel's clock
 }
 
@@ -44,7 +46,7 @@ func (r *layoutReader) quiet() quietLayout {
 		written: tcp("write_seq"), sent: tcp("snd_nxt"), acknowledged: tcp("snd_una"),
 		update: tcp("snd_wl1"), window: tcp("snd_wnd"), maxWindow: tcp("max_window"),
 		receiveWindow: tcp("rcv_wnd"), receiveWindowAt: tcp("rcv_wup"),
-		timestamp: tcp("tsoffset"),
+		timestamp: tcp("tsoffset"), active: tcp("tcp_mstamp"),
 	}
 	q.microseconds, _ = r.find("tcp_sock", "tcp_usec_ts")
 	return q
@@ -103,6 +105,14 @@ func (l *Layout) DumpQuiet(s *Socket, sock []byte, clock uint32) (bool, error) {
 	s.Receive, s.Send = Queue{Seq: received}, Queue{Seq: written}
 	s.Window, s.Timestamp = l.window(sock), l.clock(sock, clock)
 	return true, s.Validate()
+}
+
+// LastActive returns when a connection last sent or received a segment, by CLOCK_MONOTONIC of the initial time namespace.
+func (l *Layout) LastActive(sock []byte) time.Duration {
+	if len(sock) < l.Bytes {
+		return 0
+	}
+	return time.Duration(l.quiet.active.Number(sock)) * time.Microsecond
 }
 
 func (l *Layout) window(sock []byte) Window {

@@ -214,15 +214,8 @@ func (s *Socket) Validate() error {
 	if err := s.validateAddresses(); err != nil {
 		return err
 	}
-	for _, options := range [][]inet.Option{s.Options, s.Own} {
-		for i := range options {
-			if err := inet.TCP.Validate(&options[i]); err != nil {
-				return fmt.Errorf("%w: %w", ErrInvalid, err)
-			}
-		}
-	}
-	if err := inet.ValidateHeaders(s.Headers); err != nil {
-		return fmt.Errorf("%w: %w", ErrInvalid, err)
+	if err := s.validateOptions(); err != nil {
+		return err
 	}
 	if len(s.Filter) > unix.BPF_MAXINSNS {
 		return fmt.Errorf("%w: a filter of %d instructions", ErrInvalid, len(s.Filter))
@@ -267,6 +260,20 @@ const (
 	maxScale = 14
 	maxMSS   = 1<<16 - 1
 )
+
+func (s *Socket) validateOptions() error {
+	for _, options := range [][]inet.Option{s.Options, s.Own} {
+		for i := range options {
+			if err := inet.TCP.Validate(&options[i]); err != nil {
+				return fmt.Errorf("%w: %w", ErrInvalid, err)
+			}
+		}
+	}
+	if err := inet.ValidateHeaders(s.Headers); err != nil {
+		return fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	return nil
+}
 
 func (s *Socket) validateAddresses() error {
 	for _, a := range []netip.AddrPort{s.Local, s.Remote, s.Connecting} {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -113,12 +114,9 @@ func (g Group) Add(pid int) error {
 // Processes lists the processes of the group, those of groups below left out.
 // A group that does not exist has none.
 func (g Group) Processes() ([]int, error) {
-	pids, err := g.list("cgroup.procs")
+	pids, err := g.Leaders()
 	if err != nil {
 		return nil, err
-	}
-	if slices.Contains(pids, 0) {
-		return nil, fmt.Errorf("a process of group %s is not in this PID namespace", g.dir)
 	}
 	// A process is listed where its first thread is, and one that has exited does not move with the others.
 	tids, err := g.list("cgroup.threads")
@@ -138,9 +136,45 @@ func (g Group) Processes() ([]int, error) {
 	return pids, err
 }
 
+// Leaders is Processes without those whose main thread exited in another group. It does not take longer for more threads.
+func (g Group) Leaders() ([]int, error) {
+	pids, err := g.list("cgroup.procs")
+	if slices.Contains(pids, 0) {
+		return nil, fmt.Errorf("a process of group %s is not in this PID namespace", g.dir)
+	}
+	return pids, err
+}
+
+// Settled reports whether every thread of the group is frozen at this moment. One that was killed is not, once it has woken up.
+func (g Group) Settled() (bool, error) {
+	events, err := readFile(g.path("cgroup.events"))
+	if notThere(err) {
+		return false, nil
+	}
+	return bytes.Contains(events, []byte("frozen 1")), err
+}
+
+// open is os.OpenFile without the poller, which costs as much as a read.
+func open(path string, flags int) (*os.File, error) {
+	fd, err := unix.Open(path, flags|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, &os.PathError{Op: "open", Path: path, Err: err}
+	}
+	return os.NewFile(uintptr(fd), path), nil
+}
+
+func readFile(path string) ([]byte, error) {
+	file, err := open(path, unix.O_RDONLY)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	return io.ReadAll(file)
+}
+
 // list reads a file of ids.
 func (g Group) list(name string) ([]int, error) {
-	content, err := os.ReadFile(g.path(name))
+	content, err := readFile(g.path(name))
 	if notThere(err) {
 		return nil, nil
 	}
@@ -161,7 +195,7 @@ func (g Group) list(name string) ([]int, error) {
 // Freeze freezes the group and returns when all of it stands still. On an error
 // some of it may: that stays so until Thaw.
 func (g Group) Freeze(ctx context.Context) error {
-	events, err := os.Open(g.path("cgroup.events"))
+	events, err := open(g.path("cgroup.events"), unix.O_RDONLY)
 	if err != nil {
 		return err
 	}
@@ -194,7 +228,7 @@ func (g Group) Kill() error {
 
 // write never makes a file: what is not there must say so.
 func (g Group) write(name, value string) error {
-	file, err := os.OpenFile(g.path(name), os.O_WRONLY, 0)
+	file, err := open(g.path(name), unix.O_WRONLY)
 	if err != nil {
 		return err
 	}
@@ -205,7 +239,7 @@ func (g Group) write(name, value string) error {
 // Frozen reports whether the group is frozen or about to be. A group that does
 // not exist is not.
 func (g Group) Frozen() (bool, error) {
-	content, err := os.ReadFile(g.path("cgroup.freeze"))
+	content, err := readFile(g.path("cgroup.freeze"))
 	if notThere(err) {
 		return false, nil
 	}

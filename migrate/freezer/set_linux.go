@@ -94,6 +94,16 @@ func (s Set) Processes() (all []int, err error) {
 	return all, err
 }
 
+// Leaders lists those of all groups.
+func (s Set) Leaders() (all []int, err error) {
+	err = s.Each(func(g Group) error {
+		pids, err := g.Leaders()
+		all = append(all, pids...)
+		return err
+	})
+	return all, err
+}
+
 // Was is [Group.Was] for any group.
 func (s Set) Was(pid int) bool {
 	return s.Group.Was(pid) || slices.ContainsFunc(s.More, func(g Group) bool { return g.Was(pid) })
