@@ -34,15 +34,23 @@ const (
 // NewEngines probes the machine; its error says what the machine lacks. groups is the parent of the
 // cgroups of processes that arrive, and state a directory that does not survive a reboot.
 func NewEngines(ctx context.Context, groups, state string) (*Engines, error) {
-	from, err := source.New(ctx, source.HostConfig{Own: OwnDaemon})
+	return NewEnginesFor(ctx, groups, Config{StateDir: state})
+}
+
+// NewEnginesFor is [NewEngines] for an agent's configuration, of which it uses StateDir and NoFastPath.
+func NewEnginesFor(ctx context.Context, groups string, c Config) (*Engines, error) {
+	from, err := source.New(ctx, source.HostConfig{Own: OwnDaemon, NoFastPath: c.NoFastPath})
 	if err != nil {
 		return nil, err
 	}
 	managers := workload.NewManagers()
-	managers.Groups, managers.State = groups, filepath.Join(state, "connections")
+	managers.Groups, managers.State, managers.NoFastPath = groups, filepath.Join(c.StateDir, "connections"), c.NoFastPath
 	to, err := target.New(ctx, groups, managers.State)
 	if err != nil {
 		return nil, errors.Join(err, from.Close())
+	}
+	if c.NoFastPath {
+		to.DisableFastPath()
 	}
 	_ = forward.Guard() // outside any migration; one that needs the table reports the error
 	return &Engines{from, to, managers, []func(){daemon.Repeat(sweepGroupsEvery, to.Sweep), daemon.Repeat(sweepGuestsEvery, to.SweepGuests)}}, nil

@@ -3,6 +3,7 @@ package parasite
 import (
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 
 	"golang.org/x/arch/x86/x86asm"
@@ -18,25 +19,30 @@ var ErrInUse = errors.New("the program may still use it")
 // program never looks at it again.
 func (t *Thread) SetFourthArgument(value uint64) error {
 	return t.process.tracer.Do(func() error {
-		if !t.interrupted.InSystemCall() {
-			return fmt.Errorf("thread %d is not blocked in a system call", t.tid)
+		c := t.Context()
+		if err := c.SetFourthArgument(value, t.process.memory); err != nil {
+			return fmt.Errorf("thread %d: %w", t.tid, err)
 		}
-		code := make([]byte, 2*lookBytes)
-		at := lookBytes
-		if t.process.ReadMemory(uintptr(t.regs.Rip)-lookBytes, code) != nil {
-			// Near the beginning or the end of its code.
-			code, at = code[:lookBytesAtLeast], 0
-			if t.process.ReadMemory(uintptr(t.regs.Rip), code) != nil {
-				return fmt.Errorf("register r10 of thread %d: %w", t.tid, ErrInUse)
-			}
-		}
-		if !r10Dies(code, at) {
-			return fmt.Errorf("register r10 of thread %d: %w", t.tid, ErrInUse)
-		}
-		t.regs.R10 = value
-		t.interrupted.Args[3] = value
-		return t.writeRegisters(&t.regs)
+		return t.use(c)
 	})
+}
+
+// SetFourthArgument is [Thread.SetFourthArgument] for a copy.
+func (c *Context) SetFourthArgument(value uint64, memory io.ReaderAt) error {
+	if !c.Call.InSystemCall() {
+		return errors.New("it is not blocked in a system call")
+	}
+	code, at := make([]byte, 2*lookBytes), lookBytes
+	read := readAt(memory, c.Registers.Rip-lookBytes, code)
+	if !read { // near the beginning or the end of its code
+		code, at = code[:lookBytesAtLeast], 0
+		read = readAt(memory, c.Registers.Rip, code)
+	}
+	if !read || !r10Dies(code, at) {
+		return fmt.Errorf("register r10: %w", ErrInUse)
+	}
+	c.Registers.R10, c.Call.Args[3] = value, value
+	return nil
 }
 
 // Bounds of what is looked at around a system call: the wrappers of C libraries

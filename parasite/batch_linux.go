@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -35,6 +36,10 @@ var ErrBatchFull = errors.New("batch is too large")
 // Batch starts a batch. For a seized process this maps scratch memory, once.
 func (t *Thread) Batch(ctx context.Context) *Batch {
 	b := &Batch{thread: t}
+	if p := t.process; p.launched && p.scratch.mapped() {
+		b.base = p.scratch.Data
+		return b
+	}
 	b.err = t.process.tracer.Do(func() error { return t.needScratch(ctx) })
 	b.base = t.process.scratch.Data
 	return b
@@ -66,6 +71,11 @@ func (b *Batch) Call(nr uintptr, args ...uintptr) int {
 	copy(call.Args[:], args)
 	b.calls = append(b.calls, call)
 	return len(b.calls) - 1
+}
+
+// Grow reserves memory for more calls, and for bytes of their arguments.
+func (b *Batch) Grow(calls, bytes int) {
+	b.calls, b.arena = slices.Grow(b.calls, calls), slices.Grow(b.arena, bytes)
 }
 
 // Len is how many calls the batch has so far.
@@ -139,10 +149,28 @@ func Into[T any](b *Batch, addr uintptr, v *T) {
 // Struct places a plain struct without pointers.
 func Struct[T any](b *Batch, v *T) uintptr { return b.Bytes(bytesOf(v)) }
 
+// Defer has f called once, before any thread of a launched process next runs. It lets a caller
+// collect calls for one batch without changing their order relative to other calls.
+func (p *Process) Defer(f func() error) { p.deferred = f }
+
+func (p *Process) runDeferred() error {
+	f := p.deferred
+	if p.deferred = nil; f == nil {
+		return nil
+	}
+	return f()
+}
+
 // runBatch writes arena and calls to the scratch memory, has the calls made
 // and reads back what they left in the arena.
 func (t *Thread) runBatch(ctx context.Context, calls []Call, arena []byte) error {
 	p := t.process
+	if t.parked != nil {
+		return fmt.Errorf("thread %d: %w", t.tid, ErrParked)
+	}
+	if err := p.runDeferred(); err != nil {
+		return err
+	}
 	content := make([]byte, len(arena)+len(calls)*int(callSize))
 	copy(content, arena)
 	array := content[len(arena):]

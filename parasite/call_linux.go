@@ -321,6 +321,9 @@ func (t *Thread) PlainSyscall(ctx context.Context, nr uintptr, args ...uintptr) 
 }
 
 func (t *Thread) callPlainly(ctx context.Context, call *Call) error {
+	if err := t.process.runDeferred(); err != nil {
+		return err
+	}
 	if err := t.enterCall(call); err != nil {
 		return err
 	}
@@ -332,9 +335,9 @@ func (t *Thread) callPlainly(ctx context.Context, call *Call) error {
 	return t.leaveCall(ctx)
 }
 
-// enterCall points a thread at an instruction in the vDSO that makes the call.
+// enterCall points a thread at an instruction that makes the call.
 func (t *Thread) enterCall(call *Call) error {
-	at, err := t.process.syscallInVDSO()
+	at, err := t.process.syscallAddress()
 	if err != nil {
 		return err
 	}

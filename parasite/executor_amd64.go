@@ -53,6 +53,9 @@ var breakpointOffset = sync.OnceValue(func() uintptr {
 	return uintptr(at + 1)
 })
 
+// syscallOffset is where the executor has its first system call instruction.
+var syscallOffset = sync.OnceValue(func() uintptr { return uintptr(bytes.Index(executorCode(), syscallInstruction)) })
+
 // slotsABI stands behind the executor's code in a target and holds what the
 // executor puts back at its end. The offsets are used in executor_amd64.s.
 type slotsABI struct {
@@ -126,10 +129,13 @@ var ErrCompat = errors.New("32-bit code")
 
 // Runs64Bit reports whether the thread runs 64-bit code. Any thread can change
 // between the two with a jump.
-func (t *Thread) Runs64Bit() bool {
-	const userCS = 0x33 // __USER_CS (arch/x86/include/asm/segment.h)
-	return t.regs.Cs == userCS
-}
+func (t *Thread) Runs64Bit() bool { return t.regs.Cs == userCS }
+
+// Runs64Bit is [Thread.Runs64Bit] for a copy.
+func (c *Context) Runs64Bit() bool { return c.Registers.Cs == userCS }
+
+// userCS is __USER_CS (arch/x86/include/asm/segment.h).
+const userCS = 0x33
 
 // Registers are the general-purpose registers of a thread, as
 // PTRACE_GETREGSET(NT_PRSTATUS) returns them (struct user_regs_struct,

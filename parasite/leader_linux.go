@@ -42,6 +42,9 @@ func (p *Process) path(name string) string { return "/proc/" + strconv.Itoa(p.li
 // would hear of its end, and be rid of it, only with the last thread's (wait_consider_task, kernel/exit.c).
 func (p *Process) EndLeader(ctx context.Context) error {
 	return p.tracer.Do(func() error {
+		if err := p.runDeferred(); err != nil {
+			return err
+		}
 		t := p.threads[p.pid]
 		at, err := p.syscallInVDSO()
 		if err != nil {

@@ -27,6 +27,7 @@ type Process struct {
 	room       room              // where the executor can stand before anything is mapped
 	scratch    *Scratch          // launched ones with one address space have one
 	inner      func(tid int) int // of a launched one in a PID namespace of its own (CloneInit)
+	deferred   func() error      // see Defer
 	noSetTID   bool              // see DropSetTID
 }
 
@@ -38,6 +39,7 @@ type Thread struct {
 	regs        Registers // what it resumes with
 	interrupted Interrupted
 	stopSignal  unix.Signal // of a group stop; 0: none
+	parked      *parking    // nil unless Park was called
 	veiled      bool        // it may be in a restartable sequence that cannot be ended
 }
 

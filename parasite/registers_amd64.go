@@ -1,6 +1,7 @@
 package parasite
 
 import (
+	"bytes"
 	"cmp"
 	"sync/atomic"
 
@@ -35,8 +36,15 @@ var xstateBytes atomic.Int64
 // SetXState sets the floating-point and vector state. The kernel wants the
 // size that this machine's own state has, which XState tells.
 func (t *Thread) SetXState(state []byte) error {
+	if t.parked != nil && bytes.Equal(t.parked.xstate, state) {
+		return nil
+	}
 	return t.process.tracer.Do(func() error {
-		return t.regset(unix.PTRACE_SETREGSET, ntX86XState, state, nil)
+		err := t.regset(unix.PTRACE_SETREGSET, ntX86XState, state, nil)
+		if err == nil && t.parked != nil {
+			t.parked.xstate = append(t.parked.xstate[:0], state...)
+		}
+		return err
 	})
 }
 

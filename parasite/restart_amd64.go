@@ -33,56 +33,19 @@ func (i Interrupted) InSystemCall() bool { return i.Nr >= 0 }
 // Interrupted is the system call that the thread sleeps in.
 func (t *Thread) Interrupted() Interrupted { return t.interrupted }
 
-// noteInterrupted finds out which system call a thread that has just stopped
-// sleeps in. One that would return EINTR for the mere stop is made to behave
-// like those that do not: it restarts, unless a signal handler runs first.
-func (t *Thread) noteInterrupted() error {
-	t.interrupted = Interrupted{Nr: -1}
-	if err := t.undoRewind(); err != nil {
-		return err
-	}
-	nr, result := int(int64(t.regs.Orig_rax)), int64(t.regs.Rax)
-	if nr < 0 || result >= 0 || result < -int64(RestartRemainder) {
-		return nil
-	}
-	code := unix.Errno(-result)
-	switch code {
-	case RestartSys, RestartNoIntr, RestartNoHand, RestartRemainder:
-	case unix.EINTR:
-		if !returnsEINTRAfterStop[nr] {
-			return nil
-		}
-		code = RestartNoHand
-		t.regs.Rax = -uint64(code)
-		if err := t.writeRegisters(&t.regs); err != nil {
-			return err
-		}
-	default:
-		return nil
-	}
-	t.interrupted = Interrupted{
-		Nr:      nr,
-		Args:    [6]uint64{t.regs.Rdi, t.regs.Rsi, t.regs.Rdx, t.regs.R10, t.regs.R8, t.regs.R9},
-		Restart: code,
-	}
-	return nil
-}
+// noteInterrupted applies [NewContext] to a thread that has just stopped.
+func (t *Thread) noteInterrupted() error { return t.use(NewContext(t.regs, t.process.memory)) }
 
-// undoRewind handles a thread that stopped after the kernel had rewound it to
-// call restart_syscall(2), but before it executed the instruction. Such a thread
-// looks like running code, yet depends on this kernel's restart block. It gets
-// the equivalent registers of a thread that was interrupted inside the call.
-func (t *Thread) undoRewind() error {
-	if t.regs.Rax != unix.SYS_RESTART_SYSCALL || !t.Runs64Bit() {
+// Context returns the thread's registers and its interrupted call.
+func (t *Thread) Context() Context { return Context{t.regs, t.interrupted} }
+
+// use makes the thread resume in a context.
+func (t *Thread) use(c Context) error {
+	t.interrupted = c.Call
+	if c.Registers == t.regs {
 		return nil
 	}
-	next := make([]byte, len(syscallInstruction))
-	if t.process.ReadMemory(uintptr(t.regs.Rip), next) != nil || string(next) != string(syscallInstruction) {
-		return nil
-	}
-	code := RestartRemainder
-	t.regs.Rip += uint64(len(next))
-	t.regs.Orig_rax, t.regs.Rax = unix.SYS_RESTART_SYSCALL, -uint64(code)
+	t.regs = c.Registers
 	return t.writeRegisters(&t.regs)
 }
 

@@ -1,7 +1,6 @@
 package parasite
 
 import (
-	"encoding/binary"
 	"errors"
 	"unsafe"
 )
@@ -33,24 +32,17 @@ func (t *Thread) readRseq(r *Rseq) error {
 // made: it would forget a sequence that the thread is in, or run a handler of the program's in their place, without its seccomp filters.
 func (t *Thread) leaveSequence() error {
 	var r Rseq
-	var pointer [8]byte
-	const rseqCS = 8 // where that is in struct rseq
-	if t.readRseq(&r) != nil || r.Address == 0 {
+	if t.readRseq(&r) != nil {
 		return nil //nolint:nilerr // the kernel has no such thing
 	}
-	if t.veiled = t.process.ReadMemory(uintptr(r.Address+rseqCS), pointer[:]) != nil; t.veiled || pointer == [8]byte{} {
+	c := t.Context()
+	points, err := c.AbortSequence(r, t.process.memory)
+	if t.veiled = err != nil; !points {
 		return nil
 	}
-	var sequence [32]byte // struct rseq_cs: version, flags, start_ip, post_commit_offset, abort_ip
-	var signature [4]byte
-	word := binary.NativeEndian.Uint64
-	if t.process.ReadMemory(uintptr(word(pointer[:])), sequence[:]) == nil && t.regs.PC()-word(sequence[8:]) < word(sequence[16:]) &&
-		t.process.ReadMemory(uintptr(word(sequence[24:])-4), signature[:]) == nil && binary.NativeEndian.Uint32(signature[:]) == r.Signature {
-		t.regs.SetPC(word(sequence[24:]))
-		if err := t.writeRegisters(&t.regs); err != nil {
-			return err
-		}
+	if err := t.use(c); err != nil {
+		return err
 	}
-	t.veiled = t.process.WriteMemory(uintptr(r.Address+rseqCS), make([]byte, len(pointer))) != nil
+	t.veiled = t.process.WriteMemory(uintptr(r.Address+rseqCS), make([]byte, 8)) != nil
 	return nil
 }

@@ -9,22 +9,35 @@ import (
 )
 
 // Strip takes the last memory of ours out of a launched process: its scratch
-// memory, by a call that the leader makes from the vDSO. No calls can be made in
+// memory, by a call from which the leader does not return. No calls can be made in
 // the process after that; registers, vector states and signal masks can be set,
 // and whatever the registers say of an interrupted system call holds after
 // Detach.
-func (p *Process) Strip(ctx context.Context) error {
+func (p *Process) Strip(ctx context.Context) error { return p.strip(ctx, (*Thread).callPlainly) }
+
+// StripByStep is Strip with one stop instead of three. The leader must neither block nor ignore SIGTRAP, nor have one pending.
+func (p *Process) StripByStep(ctx context.Context) error { return p.strip(ctx, (*Thread).stepCall) }
+
+func (p *Process) strip(ctx context.Context, makeCall func(*Thread, context.Context, *Call) error) error {
 	return p.tracer.Do(func() error {
 		if !p.scratch.mapped() { // by another one with the same memory
 			return nil
 		}
 		call := unmap(p.scratch.Code, ScratchBytes)
-		if err := p.First().callPlainly(ctx, &call); err != nil {
+		if err := makeCall(p.First(), ctx, &call); err != nil {
 			return err
 		}
 		*p.scratch = Scratch{}
 		return call.Err()
 	})
+}
+
+// syscallAddress is that of an instruction that enters the kernel: in the scratch memory, if a launched process has that.
+func (p *Process) syscallAddress() (uintptr, error) {
+	if p.launched && p.scratch.mapped() {
+		return p.scratch.Code + syscallOffset(), nil
+	}
+	return p.syscallInVDSO()
 }
 
 // syscallInVDSO is the address of an instruction in the target that enters the kernel.

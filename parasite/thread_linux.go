@@ -86,8 +86,15 @@ func (t *Thread) SignalMask() (uint64, error) {
 
 // SetSignalMask sets the blocked signals.
 func (t *Thread) SetSignalMask(mask uint64) error {
+	if t.parked != nil && t.parked.mask == mask {
+		return nil
+	}
 	return t.process.tracer.Do(func() error {
-		return ptrace(ptraceSetSigMask, t.tid, sigSetBytes, uintptr(unsafe.Pointer(&mask)))
+		err := ptrace(ptraceSetSigMask, t.tid, sigSetBytes, uintptr(unsafe.Pointer(&mask)))
+		if err == nil && t.parked != nil {
+			t.parked.mask = mask
+		}
+		return err
 	})
 }
 

@@ -28,6 +28,8 @@ func (p *Process) RunTogether(ctx context.Context, tids []int, fill func(i int, 
 			fill(i, b)
 			switch {
 			case len(b.calls) == 0:
+			case b.thread.parked != nil:
+				return fmt.Errorf("thread %d: %w", tids[i], ErrParked)
 			case b.Room() >= used:
 				group, used = append(group, b), used+len(b.arena)+len(b.calls)*int(callSize)
 			case used == 0:
@@ -49,6 +51,9 @@ func (p *Process) RunTogether(ctx context.Context, tids []int, fill func(i int, 
 func (p *Process) runGroup(ctx context.Context, group []*Batch) error {
 	if len(group) == 0 {
 		return nil
+	}
+	if err := p.runDeferred(); err != nil {
+		return err
 	}
 	var content []byte
 	threads := make([]*Thread, len(group))
@@ -130,7 +135,10 @@ func (p *Process) BeginCalls(ctx context.Context, waits []Wait) error {
 		return nil
 	}
 	return p.tracer.Do(func() error {
-		at, err := p.syscallInVDSO()
+		if err := p.runDeferred(); err != nil {
+			return err
+		}
+		at, err := p.syscallAddress()
 		if err != nil {
 			return err
 		}
@@ -145,7 +153,7 @@ func (p *Process) BeginCalls(ctx context.Context, waits []Wait) error {
 			}
 			jumpTo(&regs, at)
 			setCall(&regs, &call)
-			if err := threads[i].writeRegisters(&regs); err != nil {
+			if err := errors.Join(threads[i].blockSignals(), threads[i].writeRegisters(&regs)); err != nil {
 				return err
 			}
 		}

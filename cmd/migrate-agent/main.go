@@ -118,7 +118,7 @@ func runDaemon(ctx context.Context, path string, stderr io.Writer) error {
 	}
 	defer releaseCgroup()
 	status.starting("probing the kernel")
-	engines, err := agent.NewEngines(ctx, groups, config.StateDir)
+	engines, err := agent.NewEnginesFor(ctx, groups, config)
 	if err != nil {
 		return serve.Failure{Err: fmt.Errorf("this machine does not support migration: %w", err)}
 	}

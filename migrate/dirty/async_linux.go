@@ -1,6 +1,7 @@
 package dirty
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,7 +25,7 @@ import (
 //	              │yes
 //	              ▼
 //	          find written pages that hold something, and protect them again, at once
-//	Final:    find written pages, then look which of them hold something
+//	Final:    find written pages, and which of them hold something
 type Async struct {
 	proc    procfs.Process
 	uffd    *os.File
@@ -38,6 +39,8 @@ type Async struct {
 	// tables are the parts of anonymous memory that have page tables, of which
 	// pages that hold nothing are protected too.
 	tables []Range
+
+	keepsTables bool // see KeepsTables
 }
 
 // NewAsync takes over a userfaultfd that was made inside process pid.
@@ -149,7 +152,7 @@ func (a *Async) Collect(ctx context.Context, mappings []image.Mapping) ([]Change
 			return nil, fmt.Errorf("scanning %#x-%#x: %w", m.Start, m.End, err)
 		}
 	}
-	return all, a.recheckCopies(mappings, all)
+	return all, a.recheckCopies(mappings, all, nil)
 }
 
 // protectAnew protects pages that look protected and may not be: when a mapping is moved or merged, the kernel can forget that it
@@ -235,30 +238,45 @@ func tablesOf(ranges []Range) []Range {
 // refuses to register it.
 func unwritable(m *image.Mapping) bool { return m.Shared && m.Flags&image.FlagMayWrite == 0 }
 
-// Final implements [Tracker]. The mappings are divided among the processors.
+// KeepsTables tells the tracker that the process has not dropped a page of a shared mapping since
+// the first Collect (madvise(2), mremap(2)). Final then need not look for freed page tables there.
+func (a *Async) KeepsTables(keeps bool) { a.keepsTables = keeps }
+
+// Final implements [Tracker]. The work is divided among the processors.
 func (a *Async) Final(ctx context.Context, mappings []image.Mapping) ([]Changes, error) {
-	all := make([]Changes, len(mappings))
-	clean := a.cleanMappings(ctx, mappings)
-	pieces := slices.DeleteFunc(cut(mappings, runtime.GOMAXPROCS(0)), func(p piece) bool { return clean[p.mapping] })
-	results := make([]Changes, len(pieces))
-	var group errgroup.Group
-	var next atomic.Int64
-	for range min(len(pieces), runtime.GOMAXPROCS(0)) { // a goroutine costs more than the scan of a small piece
-		group.Go(func() (err error) {
-			for i := int(next.Add(1)) - 1; i < len(pieces); i = int(next.Add(1)) - 1 {
-				if ctx.Err() != nil {
-					return context.Cause(ctx)
-				}
-				m := mappings[pieces[i].mapping]
-				m.AddressRange = pieces[i].Range
-				if results[i], err = a.final(&m); err != nil {
-					return fmt.Errorf("scanning %#x-%#x: %w", m.Start, m.End, err)
-				}
-			}
-			return nil
-		})
+	all, done := make([]Changes, len(mappings)), make([]bool, len(mappings))
+	runs := runsOf(mappings)
+	const runsPerWorker = 8
+	err := spread(ctx, len(runs), len(runs)/runsPerWorker, func(i int) error {
+		r := runs[i]
+		ok, err := a.finalRun(mappings[r.first:r.end], all[r.first:r.end])
+		if err != nil {
+			return fmt.Errorf("scanning %#x-%#x: %w", mappings[r.first].Start, mappings[r.end-1].End, err)
+		}
+		for at := r.first; at < r.end; at++ {
+			done[at] = ok
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
-	if err := group.Wait(); err != nil {
+	pieces := slices.DeleteFunc(cut(mappings, runtime.GOMAXPROCS(0)), func(p piece) bool { return done[p.mapping] })
+	results := make([]Changes, len(pieces))
+	var bytes uint64
+	for _, p := range pieces {
+		bytes += p.Bytes()
+	}
+	const bytesPerWorker = 128 << 20
+	err = spread(ctx, len(pieces), int(bytes/bytesPerWorker), func(i int) (err error) {
+		m := mappings[pieces[i].mapping]
+		m.AddressRange = pieces[i].Range
+		if results[i], err = a.final(&m); err != nil {
+			return fmt.Errorf("scanning %#x-%#x: %w", m.Start, m.End, err)
+		}
+		return nil
+	})
+	if err != nil {
 		return nil, err
 	}
 	for i, p := range pieces {
@@ -268,12 +286,33 @@ func (a *Async) Final(ctx context.Context, mappings []image.Mapping) ([]Changes,
 		c.Gone = append(c.Gone, r.Gone...)
 		c.Guards = append(c.Guards, r.Guards...)
 	}
-	return all, a.recheckCopies(mappings, all)
+	return all, a.recheckCopies(mappings, all, done)
+}
+
+// spread calls f for 0 to n-1, in the caller's goroutine and in further ones up to a number of workers.
+func spread(ctx context.Context, n, workers int, f func(i int) error) error {
+	var next atomic.Int64
+	work := func() error {
+		for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
+			if ctx.Err() != nil {
+				return context.Cause(ctx)
+			}
+			if err := f(i); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	var group errgroup.Group
+	for range min(n, workers, runtime.GOMAXPROCS(0)) - 1 {
+		group.Go(work)
+	}
+	return cmp.Or(work(), group.Wait())
 }
 
 // recheckCopies looks whether the private copies of file pages are still
-// there, and remembers those that are.
-func (a *Async) recheckCopies(mappings []image.Mapping, all []Changes) error {
+// there, and remembers those that are. checked, if not nil, says of which mappings that is known.
+func (a *Async) recheckCopies(mappings []image.Mapping, all []Changes, checked []bool) error {
 	var copies []Range
 	for i := range mappings {
 		m, c := &mappings[i], &all[i]
@@ -285,6 +324,9 @@ func (a *Async) recheckCopies(mappings []image.Mapping, all []Changes) error {
 			silent = subtract(silent, reported)
 		}
 		for _, r := range silent {
+			if checked != nil && checked[i] {
+				break
+			}
 			if err := a.recheck(r, c); err != nil {
 				return fmt.Errorf("scanning %#x-%#x: %w", r.Start, r.End, err)
 			}
@@ -380,6 +422,9 @@ func (a *Async) final(m *image.Mapping) (Changes, error) {
 // fs/proc/task_mmu.c): that of the tables which held something and have no entry
 // now. The kernel stops at the first that it finds.
 func (a *Async) freedTables(m *image.Mapping) ([]Range, error) {
+	if m.Shared && a.keepsTables {
+		return nil, nil
+	}
 	protected := []Range{m.AddressRange}
 	if !m.Shared {
 		protected = clip(a.tables, m.AddressRange)

@@ -878,7 +878,7 @@ func (d *TreeDump) ContinueWaits(stopped []*parasite.Process, frozen time.Time) 
 //
 // Deprecated: use packages source and target.
 func (d *TreeDump) Dump(ctx context.Context, stopped []*parasite.Process) (*image.Image, error) {
-	return lifecycle.Dump(ctx, d.current(), stopped)
+	return lifecycle.Dump(ctx, d.current(), kind.HeldBy(stopped))
 }
 
 // DumpConnections calls [netsock.DumpConnections].

@@ -44,6 +44,9 @@ func (m *Migration) dispose(ctx context.Context) error {
 	if err := m.network.ForwardStaying(ctx); err != nil { // to be tried again
 		return fmt.Errorf("removing the source process: %w", err)
 	}
+	if m.phase < phaseKilling {
+		_ = m.tree.seizeAll(ctx) // a process that was killed is left out below
+	}
 	errs := []error{m.signals.forwardSignals(ctx)}
 	whole := m.phase < phaseKilling && len(m.processes) == len(m.plan.Processes) && !slices.ContainsFunc(m.processes, (*tracee.Process).Exited)
 	if whole { // as long as the sockets are open no other file is taken for theirs

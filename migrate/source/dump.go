@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+
+	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
@@ -15,23 +18,50 @@ func (m *Migration) takeImage(ctx context.Context) error {
 	if err := m.checkOutsiders(ctx, 0); err != nil {
 		return err
 	}
-	targets := m.processes.Targets()
-	if err := task.CheckCode(m.dump, targets); err != nil {
+	var err error
+	if m.image, err = m.tree.readImage(ctx); err != nil {
 		return errors.Join(m.blocked(), err)
 	}
-	if err := task.IdentifyRestarts(ctx, m.dump, targets); err != nil {
-		return err
-	}
-	if err := m.tree.mapScratch(ctx); err != nil {
-		return err
-	}
-	var err error
-	if m.image, err = lifecycle.Dump(ctx, m.dump, targets); err != nil {
-		return fmt.Errorf("reading the process state: %w", err)
-	}
-	m.tree.withoutScratch(m.image)
 	m.image.Addresses = m.config.Addresses
 	return m.blocked()
+}
+
+// readImage dumps a tree after stopForDump.
+func (t *processTree) readImage(ctx context.Context) (*image.Image, error) {
+	held := t.proven
+	if held == nil {
+		targets := t.processes.Targets()
+		if err := task.CheckCode(t.dump, targets); err != nil {
+			return nil, err
+		}
+		if !t.dump.Inspect {
+			if err := task.IdentifyRestarts(ctx, t.dump, targets); err != nil {
+				return nil, err
+			}
+		}
+		held = t.observe()
+	}
+	var injected []int
+	for i, p := range t.processes {
+		if held[i].Target = p.Stopped; held[i].Baseline == nil || t.dump.Verify {
+			injected = append(injected, i)
+		}
+	}
+	t.provenCount = len(held) - len(slices.DeleteFunc(slices.Clone(injected), func(i int) bool { return held[i].Baseline != nil }))
+	if t.dump.Verify {
+		if err := mm.VerifySpaces(t.dump, held); err != nil {
+			return nil, err
+		}
+	}
+	if err := t.mapScratchIn(ctx, injected); err != nil {
+		return nil, err
+	}
+	taken, err := lifecycle.Dump(ctx, t.dump, held)
+	if err != nil {
+		return nil, fmt.Errorf("reading the process state: %w", err)
+	}
+	t.withoutScratch(taken, injected)
+	return taken, nil
 }
 
 // dumpConnections completes the image with connections and socket queues. The tree is frozen.

@@ -4,24 +4,19 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
 )
 
 const (
 	// connectionCost is the downtime of a TCP connection that is recreated in the freeze.
 	connectionCost = 75 * time.Microsecond
-	// A pre-staged connection that was idle this long is expected to stay so until the freeze.
+	// A connection that was idle this long is expected to stay so until the freeze.
 	idlePeriod = 200 * time.Millisecond
 )
 
 // predictFreeze estimates the downtime without pages from the time that preflight took to read the kernel
 // state. A freeze reads the same and restores it. The ratios are fitted to the rows of the benchmark.
-func predictFreeze(read time.Duration, sliced bool) time.Duration {
-	const decision = 7 * time.Millisecond
-	ratio := 1.6
-	if sliced { // the freeze reads the processes in parallel
-		ratio = 1.1
-	}
+func predictFreeze(read time.Duration) time.Duration {
+	const ratio, decision = 1.6, 2 * time.Millisecond
 	return time.Duration(ratio*float64(read)) + decision
 }
 
@@ -47,8 +42,7 @@ func (m *Migration) noteEstimate() {
 
 // notePrestaged removes idle pre-staged connections from the estimate.
 func (m *Migration) notePrestaged(early *image.Early) {
-	idle := netsock.CountIdle(early.Connections, idlePeriod)
 	m.gauges.mu.Lock()
 	defer m.gauges.mu.Unlock()
-	m.gauges.connections = max(m.gauges.connections, len(early.Connections)) - idle
+	m.gauges.connections = max(m.gauges.connections, len(early.Connections)) - len(early.Connections)
 }

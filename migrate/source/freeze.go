@@ -7,6 +7,8 @@ import (
 	"runtime/trace"
 	"time"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
+
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -78,7 +80,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 		}
 	}()
 	m.mayAsk(ctx, heard)
-	if err := m.tree.stop(ctx); err != nil {
+	if err := m.tree.stopForDump(ctx); err != nil {
 		return errors.Join(m.checkTree(), err)
 	}
 	m.final.still = true
@@ -99,9 +101,14 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	}
 	stopped := time.Now()
 
-	// 3. Take the image. Only ptrace holds the threads, so they can run injected calls.
+	// 3. Take the image. Unless the tree is proven, only ptrace holds the threads, so they can run injected calls.
 	if err := m.takeImage(ctx); err != nil {
 		return err
+	}
+	if m.server != nil { // post-copy reads the registers and memory of stopped threads
+		if err := m.tree.seizeAll(ctx); err != nil {
+			return err
+		}
 	}
 	if err := m.tree.mustNotReturn(); err != nil {
 		return err
@@ -156,6 +163,11 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	}
 
 	// 7. Wait for the destination, and retransmit pages that dirty tracking missed.
+	if !m.verifies() { // a ptrace stop can write to the rseq area
+		if err := m.tree.stopLeaders(ctx); err != nil {
+			return err
+		}
+	}
 	reply, err := heard.await(patient, wire.Prepared, 0, wire.Differs)
 	for ; err == nil && reply.Kind == wire.Differs; n++ {
 		patient, cancel := m.patient(ctx, s)
@@ -166,7 +178,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 		cancel()
 	}
 	if err == nil {
-		err = m.planForward(ctx, reply.Addresses)
+		err = errors.Join(m.tree.stopLeaders(ctx), m.planForward(ctx, reply.Addresses))
 	}
 	if err != nil {
 		return err
@@ -181,6 +193,13 @@ func (m *Migration) prepareDump(ctx context.Context) error {
 		return err
 	}
 	if err := task.NoteIDs(ctx, m.dump, m.pids()); err != nil {
+		return err
+	}
+	m.dump.NoteLinks(m.pids())
+	if err := mm.RefreshSpaces(m.dump, m.pids()); err != nil {
+		return err
+	}
+	if err := m.tree.awaitEnded(ctx); err != nil {
 		return err
 	}
 	return task.NoteWaits(m.dump, m.pids())

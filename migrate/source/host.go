@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/marks"
+
 	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
@@ -33,6 +35,8 @@ type HostConfig struct {
 	// Own reports whether a process is the agent's own or another daemon of
 	// ours, which are not to be moved.
 	Own func(pid int) bool
+	// NoFastPath has every freeze dump all state through ptrace, instead of proving it unchanged.
+	NoFastPath bool
 	// Managed is nil unless the Host migrates one container or unit.
 	Managed *Managed
 }
@@ -49,6 +53,10 @@ type Host struct {
 	// to be compared, either of which makes freezes of large processes longer, or
 	// why relative time-outs start over; nil: none of it is so.
 	Slow error
+
+	// Both are needed for the fast path.
+	snapshots *kstate.SnapshotReader
+	calls     *marks.Layout
 
 	timeWaits *timewait.Lister      // nil: this kernel does not show them
 	orphans   *orphan.Reader        // nil: likewise, and they are waited for
@@ -126,7 +134,12 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 	h.timeWaits, noTimeWaits = timewait.NewLister()
 	h.orphans, noOrphans = orphan.NewReader()
 	h.deferred, noDeferred = acceptqueue.NewDeferred()
-	h.Slow = errors.Join(noFlags, noThreads, h.readers.Threads.LandlockError(), noFiles, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noRings, noTimeWaits, noOrphans, noDeferred, loses)
+	var noSnapshots, noMarks error
+	if !config.NoFastPath && noThreads == nil {
+		h.snapshots, noSnapshots = kstate.NewSnapshotReader(h.readers.Threads)
+		h.calls, noMarks = marks.NewLayout()
+	}
+	h.Slow = errors.Join(noSnapshots, noMarks, noFlags, noThreads, h.readers.Threads.LandlockError(), noFiles, noSleeps, noSockets, noDescriptors, noHidden, noUnfinished, noTerminals, noTasks, noIPC, noPending, noRings, noTimeWaits, noOrphans, noDeferred, loses)
 	return h, nil
 }
 
@@ -135,7 +148,7 @@ func New(ctx context.Context, config HostConfig) (*Host, error) {
 func (h *Host) Close() error {
 	h.stop()
 	h.background.Wait()
-	return errors.Join(h.failed, h.readers.Flags.Close(), h.readers.Sleeps.Close(), h.readers.Descriptors.Close(), h.readers.Hidden.Close(), h.readers.Unfinished.Close(), h.readers.Terminals.Close(), h.readers.Tasks.Close(), h.readers.Threads.Close(), h.readers.Files.Close(), h.readers.IPC.Close(), h.readers.Pending.Close(), h.readers.Rings.Close(), h.timeWaits.Close(), h.orphans.Close(), h.deferred.Close())
+	return errors.Join(h.failed, h.snapshots.Close(), h.readers.Flags.Close(), h.readers.Sleeps.Close(), h.readers.Descriptors.Close(), h.readers.Hidden.Close(), h.readers.Unfinished.Close(), h.readers.Terminals.Close(), h.readers.Tasks.Close(), h.readers.Threads.Close(), h.readers.Files.Close(), h.readers.IPC.Close(), h.readers.Pending.Close(), h.readers.Rings.Close(), h.timeWaits.Close(), h.orphans.Close(), h.deferred.Close())
 }
 
 // inBackground does something that nobody waits for before Close, which tells if it has

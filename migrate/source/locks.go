@@ -16,6 +16,9 @@ func (t *processTree) releaseLocks(ctx context.Context) error {
 	if !file.HasLocks(t.image) || t.plan.Checkpoint {
 		return nil
 	}
+	if err := t.hold(ctx); err != nil {
+		return err
+	}
 	t.plan.Locks = locksOf(t.image)
 	if err := t.mapScratch(ctx); err != nil { // saves the journal
 		return err

@@ -6,12 +6,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
+
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
-	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 )
 
 // A Preflight is what an inspection leaves for the migration that may follow it.
@@ -67,14 +67,17 @@ func (m *Migration) takeInventory(ctx context.Context) (inventory *image.Image, 
 		return nil, err
 	}
 	defer freezer.KeepQuiet(quietAtMost)()
-	start := time.Now()
-	if inventory = m.tree.inspectInSlices(ctx); inventory == nil {
-		if inventory, err = m.inspectStopped(ctx); err != nil {
-			return nil, err
-		}
-		start = m.tree.stopped
+	if err := m.tree.track(ctx); err != nil {
+		return nil, err
 	}
-	p := &Preflight{Start: m.processes[0].Start, Longest: m.stops.longest, Total: m.stops.total, Freeze: predictFreeze(time.Since(start), m.dump.Sliced)}
+	m.dump.NoteLinks(m.pids())
+	if err := errors.Join(mm.RefreshSpaces(m.dump, m.pids()), m.tree.awaitEnded(ctx)); err != nil {
+		return nil, err
+	}
+	if inventory, err = m.inspectStopped(ctx); err != nil {
+		return nil, err
+	}
+	p := &Preflight{Start: m.processes[0].Start, Longest: m.stops.longest, Total: m.stops.total, Freeze: predictFreeze(time.Since(m.tree.stopped))}
 	p.Connections = netsock.CountConnections(inventory)
 	p.Base, _ = inventory.Renumbered(ns.Own(m.dump)).EncodeBase() // or the freeze sends the full image
 	m.host.Preflights.Put(m.config.PID, p)
@@ -85,25 +88,15 @@ func (m *Migration) takeInventory(ctx context.Context) (inventory *image.Image, 
 func (m *Migration) inspectStopped(ctx context.Context) (*image.Image, error) {
 	var inventory *image.Image
 	late := false
-	err := m.tree.standing(ctx, func() error {
+	err := m.tree.standingBy(ctx, m.tree.stopForDump, func() (err error) {
 		ctx, cancel := m.withinLimit(ctx, m.tree.stopped)
 		defer cancel()
-		err := task.CheckCode(m.dump, m.processes.Targets())
-		if err == nil {
-			err = m.tree.mapScratch(ctx)
-		}
-		if err == nil {
-			inventory, err = lifecycle.Dump(ctx, m.dump, m.processes.Targets())
-		}
+		inventory, err = m.tree.readImage(ctx)
 		late = err != nil && errors.Is(context.Cause(ctx), ErrDowntime)
 		return err
 	})
 	if late { // the freeze would have to read the same
 		err = m.overLimit("preflight", time.Since(m.tree.stopped))
 	}
-	if err != nil {
-		return nil, err
-	}
-	m.tree.withoutScratch(inventory)
-	return inventory, nil
+	return inventory, err
 }

@@ -74,6 +74,7 @@ func (m *Migration) resume(ctx context.Context) error {
 		m.network.PutWaitingBack()
 		m.network.ResumeConnections()
 	}
+	_ = m.tree.seizeAll(ctx) // which shows who was killed; thaw copes with the others
 	// Nobody ends by himself as long as the tree stands still.
 	var killed bool
 	var killedInPart []error
@@ -163,6 +164,7 @@ func (m *Migration) leave(ctx context.Context) error {
 	m.closeSuspects()
 	if m.dump != nil {
 		errs = append(errs, m.dump.Close())
+		m.host.inBackground(func() error { return errors.Join(m.dump.Witness.Close(), m.memory.Close()) })
 	}
 	if m.tree.births != nil {
 		errs = append(errs, m.tree.births.Close())

@@ -163,10 +163,8 @@ func (m *Migration) round(ctx context.Context, heard *replies, n uint32) error {
 	if err := m.beforeRound(ctx); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(m.processes, func(p *tracee.Process) bool { return p.Untracked() && !p.HasEnded() }) {
-		if err := m.tree.track(ctx); err != nil {
-			return errors.Join(m.checkTree(), err)
-		}
+	if err := m.tree.track(ctx); err != nil {
+		return errors.Join(m.checkTree(), err)
 	}
 	s, err := m.surveyRunning(ctx, n)
 	if err != nil {

@@ -181,17 +181,21 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events, base
 			return err
 		}
 	}
-	members, err := m.tree.group.Processes()
+	members, err := m.tree.group.Leaders()
 	if err == nil {
 		err = m.tree.checkMembers(members) // nor one run on here, should we die
 	}
 	if err != nil {
 		return err
 	}
+	if frozen, err := m.tree.group.AllFrozen(); err != nil || !frozen {
+		return cmp.Or(err, errors.New("another program thawed the process during the switch-over"))
+	}
 	if err := events.Promise(m.Measured()); err != nil {
 		return fmt.Errorf("promising the process to the destination: %w", err)
 	}
 	m.promised = true
+	m.seizeLater()
 	return nil
 }
 

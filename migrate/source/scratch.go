@@ -15,29 +15,36 @@ import (
 // mapScratch maps memory for remote calls in the stopped processes, where the
 // plan says that it may be: so it does not stay there if we die.
 func (t *processTree) mapScratch(ctx context.Context) error {
-	return t.mapScratchIn(ctx, 0, len(t.processes))
+	all := make([]int, len(t.processes))
+	for i := range all {
+		all[i] = i
+	}
+	return t.mapScratchIn(ctx, all)
 }
 
-// mapScratchIn does that for a range of the processes.
-func (t *processTree) mapScratchIn(ctx context.Context, from, to int) error {
-	some, planned := t.processes[from:to], t.plan.Processes[from:to]
+// mapScratchIn does that for the processes with some indexes.
+func (t *processTree) mapScratchIn(ctx context.Context, some []int) error {
+	if len(some) == 0 {
+		return nil
+	}
 	ours := make(map[*tracee.Process][]image.AddressRange)
-	for i, p := range some {
+	var targets []*parasite.Process
+	for _, i := range some {
+		p := t.processes[i]
 		at, err := scratchPlace(p, ours[t.processes.OwnerOf(p)])
 		if err != nil {
 			return fmt.Errorf("mapping scratch memory in process %d: %w", p.PID, err)
 		}
 		scratch := parasite.ScratchAt(uintptr(at))
-		planned[i].Scratch = &scratch
+		t.plan.Processes[i].Scratch, targets = &scratch, append(targets, p.Stopped)
 		ours[t.processes.OwnerOf(p)] = append(ours[t.processes.OwnerOf(p)], tracee.ScratchRanges(&scratch)...)
 	}
 	if err := t.save(); err != nil {
 		return err
 	}
-	return parasite.Each(some.Targets(), func(i int) error {
-		p := some[i]
-		if err := p.Stopped.First().MapScratch(ctx, *planned[i].Scratch); err != nil {
-			return fmt.Errorf("mapping scratch memory in process %d: %w", p.PID, err)
+	return parasite.Each(targets, func(i int) error {
+		if err := targets[i].First().MapScratch(ctx, *t.plan.Processes[some[i]].Scratch); err != nil {
+			return fmt.Errorf("mapping scratch memory in process %d: %w", targets[i].PID(), err)
 		}
 		return nil
 	})
@@ -73,9 +80,10 @@ func (t *processTree) mapScratchAgain(ctx context.Context, p *parasite.Process) 
 	}
 }
 
-// withoutScratch takes memory of ours out of an image.
-func (t *processTree) withoutScratch(taken *image.Image) {
-	for i, p := range t.processes {
+// withoutScratch takes the memory that mapScratchIn has mapped out of an image.
+func (t *processTree) withoutScratch(taken *image.Image, some []int) {
+	for _, i := range some {
+		p := t.processes[i]
 		mem := &taken.Processes[slices.Index(t.processes, t.processes.OwnerOf(p))].Memory
 		mem.Mappings = withoutScratch(mem.Mappings, t.plan.Processes[i].Scratch)
 	}

@@ -148,6 +148,9 @@ func (f *signalForwarder) lateSignals() (*wire.Signals, error) {
 		if p.Exited() {
 			continue // killed by somebody; it takes its signals along
 		}
+		if p.Stopped == nil || p.Stopped.First() == nil {
+			return nil, fmt.Errorf("reading the pending signals of process %d: %w", p.PID, parasite.ErrGone)
+		}
 		known := &f.image.Processes[i]
 		shared, err := p.Stopped.First().PendingSignals(true)
 		if err != nil {

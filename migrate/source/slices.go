@@ -6,11 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
-	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // Before the freeze, the processes of a large tree are stopped one at a time, so that a
@@ -64,46 +61,5 @@ func (t *processTree) eachStopped(ctx context.Context, some []*tracee.Process, f
 			return err
 		}
 	}
-	return nil
-}
-
-// inspectInSlices takes the inventory of a running tree. It returns nil if the tree has changed
-// meanwhile or anything was found, which an inspection of the stopped tree must then confirm.
-func (t *processTree) inspectInSlices(ctx context.Context) *image.Image {
-	pids, blockers, warnings := t.pids(), len(t.dump.Blockers), len(t.dump.Warnings)
-	// A strict migration must find out whether the whole tree can be read within its limit.
-	if t.config.Options.Strict || !t.sliceable() || !lifecycle.CanSlice(t.dump, pids) {
-		return nil
-	}
-	var longest time.Duration
-	inventory, err := lifecycle.DumpInSlices(ctx, t.dump, pids, lifecycle.Stops{
-		One: func(i int, read func(*parasite.Process) error) error {
-			p := t.processes[i]
-			stop, err := t.stopAlone(ctx, p, func() error {
-				if err := task.CheckCode(t.dump, []*parasite.Process{p.Stopped}); err != nil {
-					return err
-				}
-				if err := t.mapScratchIn(ctx, i, i+1); err != nil {
-					return err
-				}
-				return read(p.Stopped)
-			})
-			longest = max(longest, stop)
-			return err
-		},
-		All: func(read func() error) error {
-			return t.standing(ctx, func() error {
-				if !slices.Equal(t.pids(), pids) {
-					return ErrProcess
-				}
-				return read()
-			})
-		},
-	})
-	t.stops.add(longest)
-	if err == nil && t.follow() == nil && slices.Equal(t.pids(), pids) && len(t.dump.Blockers) == blockers && inventory.Validate() == nil {
-		return inventory
-	}
-	t.dump.Blockers, t.dump.Warnings = t.dump.Blockers[:blockers], t.dump.Warnings[:warnings]
 	return nil
 }

@@ -65,8 +65,14 @@ func TestSlicesGiveTheSameInventory(t *testing.T) {
 	if err := lifecycle.NoteHolders(m.dump, m.pids(), m.tree.group.Was); err != nil {
 		t.Fatal(err)
 	}
-	sliced := m.tree.inspectInSlices(t.Context())
 	whole, err := m.inspectStopped(t.Context())
+	if err != nil || m.tree.provenCount != 0 {
+		t.Fatalf("without baselines, %d processes are proven: %v", m.tree.provenCount, err)
+	}
+	sliced, err := m.takeInventory(t.Context())
+	if m.tree.provenCount != 10 {
+		t.Errorf("%d of 10 processes are proven", m.tree.provenCount)
+	}
 	if err != nil || sliced == nil || len(whole.Processes) != 10 {
 		t.Fatalf("sliced: %v; whole: %v, processes %v, blockers %v", sliced != nil, err, m.pids(), m.dump.Blockers)
 	}

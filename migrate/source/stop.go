@@ -43,7 +43,7 @@ func (t *processTree) stop(ctx context.Context) error {
 	frozen := time.Now()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), seizeTimeout)
 	defer cancel()
-	if err := t.seize(ctx); err != nil {
+	if err := seize(ctx, t.processes); err != nil {
 		return fmt.Errorf("stopping the process: %w", err)
 	}
 	if t.dump != nil {
@@ -59,11 +59,11 @@ func (t *processTree) stop(ctx context.Context) error {
 	return t.leaveVDSO(ctx)
 }
 
-// seize stops all threads of the frozen tree by ptrace. If somebody has killed a
+// seize stops all threads of frozen processes by ptrace. If somebody has killed a
 // child meanwhile, the next try does without it.
-func (t *processTree) seize(ctx context.Context) error {
+func seize(ctx context.Context, processes tracee.Tree) error {
 	var group errgroup.Group
-	for _, p := range t.processes {
+	for _, p := range processes {
 		group.Go(func() error {
 			err := p.Stop(ctx)
 			if p.Descendant && errors.Is(err, ErrProcess) {
@@ -158,12 +158,17 @@ func (t *processTree) release() error {
 
 // standing calls f while the tree is stopped.
 func (t *processTree) standing(ctx context.Context, f func() error) error {
+	return t.standingBy(ctx, t.stop, f)
+}
+
+// standingBy is standing with another way to stop the tree.
+func (t *processTree) standingBy(ctx context.Context, stop func(context.Context) error, f func() error) error {
 	defer t.throttle.suspend()()
 	for try := 1; ; try++ {
 		err := task.NoteWaits(t.dump, t.pids())
 		t.stopped = time.Now()
 		if err == nil {
-			err = t.stop(ctx)
+			err = stop(ctx)
 		}
 		stopped := err == nil
 		if stopped {
@@ -177,29 +182,36 @@ func (t *processTree) standing(ctx context.Context, f func() error) error {
 	}
 }
 
-// track begins to track what the processes write that are not tracked yet.
+// track begins to track what new processes write, and takes the baselines that are due. One stop serves both.
 func (t *processTree) track(ctx context.Context) error {
-	var untracked []*tracee.Process
+	var due tracee.Tree
+	tracks, reads := make(map[*tracee.Process]bool), make(map[*tracee.Process]bool)
 	for _, p := range t.processes {
-		if p.Untracked() {
-			untracked = append(untracked, p)
-		}
-	}
-	if t.host.tracker == dirty.KindSoftDirty {
-		for _, p := range untracked {
+		tracks[p] = p.Untracked() && !t.dump.Inspect && !p.HasEnded()
+		if tracks[p] && t.host.tracker == dirty.KindSoftDirty {
 			if err := p.TrackSoftDirty(); err != nil && !p.HasEnded() {
 				return err
 			}
+			tracks[p] = false
 		}
+		if reads[p] = t.dump.Witness.WantsBaseline(p.PID); reads[p] || tracks[p] {
+			due, t.plan.Injecting = append(due, p), t.plan.Injecting || tracks[p]
+		}
+	}
+	if len(due) == 0 {
 		return nil
 	}
-	t.plan.Injecting = true
 	if err := t.save(); err != nil {
 		return err
 	}
-	err := t.eachStopped(ctx, untracked, func(p *tracee.Process) error {
-		if err := p.TrackAsync(ctx); err != nil {
-			return fmt.Errorf("tracking the memory of process %d: %w", p.PID, err)
+	err := t.eachStopped(ctx, due, func(p *tracee.Process) error {
+		if tracks[p] {
+			if err := p.TrackAsync(ctx); err != nil {
+				return fmt.Errorf("tracking the memory of process %d: %w", p.PID, err)
+			}
+		}
+		if reads[p] {
+			return t.takeBaseline(ctx, p)
 		}
 		return nil
 	})
@@ -213,7 +225,8 @@ func (t *processTree) track(ctx context.Context) error {
 // thaw thaws the group, if it still exists. Threads that are frozen, but not stopped by ptrace, would see their system
 // calls interrupted: they are stopped for the moment.
 func (t *processTree) thaw() error {
-	if !t.grouped {
+	proven := t.proven
+	if t.proven = nil; !t.grouped {
 		return nil
 	}
 	if frozen, err := t.group.Frozen(); err != nil || !frozen {
@@ -231,13 +244,35 @@ func (t *processTree) thaw() error {
 	tracer := parasite.NewTracer()
 	errs := []error{err}
 	for _, pid := range members {
-		target, err := tracer.Seize(pid)
-		if err == nil {
-			err = target.StopWaiting(context.Background())
-		}
-		if !errors.Is(err, parasite.ErrGone) {
+		if err := t.mendWaits(tracer, pid, proven); !errors.Is(err, parasite.ErrGone) {
 			errs = append(errs, err)
 		}
 	}
 	return errors.Join(append(errs, t.group.Thaw(), tracer.Close())...)
+}
+
+// mendWaits stops the threads of a frozen process whose system calls need that. A snapshot, if there is one, says which.
+func (t *processTree) mendWaits(tracer *parasite.Tracer, pid int, proven []kind.Held) error {
+	var disturbed []int
+	at := slices.IndexFunc(proven, func(h kind.Held) bool { return h.PID == pid })
+	if at >= 0 {
+		if disturbed = task.Disturbed(proven[at]); len(disturbed) == 0 {
+			return nil
+		}
+	}
+	target, err := tracer.Seize(pid)
+	if err != nil {
+		return err
+	}
+	if at < 0 {
+		return target.StopWaiting(context.Background())
+	}
+	return tracer.Do(func() error {
+		for _, tid := range disturbed {
+			if err := target.StopThread(context.Background(), tid); err != nil {
+				return err
+			}
+		}
+		return task.ContinueWaits(t.dump, []*parasite.Process{target}, t.frozenAt)
+	})
 }

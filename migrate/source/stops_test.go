@@ -31,7 +31,7 @@ func TestStopsBeforeTheFreezeAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	preflight, got := milliseconds(m.stops.preflight), resumed.PhasesMS
-	if preflight <= 0 || got[migrate.KeyLongestEarlierStop] < preflight || got[migrate.KeyEarlierStops] < got[migrate.KeyLongestEarlierStop] || got[migrate.KeyEstimate] <= preflight {
+	if preflight <= 0 || got[migrate.KeyEarlierStops] <= preflight || got[migrate.KeyEarlierStops] < got[migrate.KeyLongestEarlierStop] || got[migrate.KeyLongestEarlierStop] <= 0 || got[migrate.KeyEstimate] <= 0 {
 		t.Errorf("preflight stopped it for %v ms, and the migration reports %v", preflight, got)
 	}
 	v.finish()

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/marks"
+
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
@@ -51,6 +53,12 @@ type processTree struct {
 
 	stopped time.Time // when the latest brief stop began
 
+	// After stopForDump, if all processes are proven.
+	proven   []kind.Held
+	frozenAt time.Time
+
+	provenCount int // of the processes in the last image
+
 	otherKernel bool // the destination may have another vDSO
 }
 
@@ -75,6 +83,7 @@ func (t *processTree) enclose(ctx context.Context) error {
 	if !t.dump.Inspect && len(t.group.More) == 0 {
 		t.births, _ = t.group.CountBirths() // without it, shared memory is compared more often than it need be
 	}
+	t.startWitness()
 	for joined := true; joined; { // who was looked at before may have got others' children since
 		var err error
 		if joined, err = t.joinAll(ctx); err != nil {
@@ -293,6 +302,7 @@ func (t *processTree) drop(which func(*tracee.Process) bool) {
 		t.memory.Forget(p)
 		_ = p.Close() // if it fails, that is as it was tracked, and has ended
 		mm.Forget(t.dump, p.PID)
+		t.dump.Witness.Forget(p.PID)
 		t.unseen++
 		return true
 	})
@@ -321,6 +331,7 @@ func (t *processTree) take(pids []int) error {
 		}
 	}
 	t.processes.Sort()
+	t.watch()
 	states := make([]image.ProcessState, len(t.processes))
 	for i, p := range t.processes {
 		states[i] = image.ProcessState{PID: p.PID, PPID: p.Parent, SID: p.Session}
@@ -409,7 +420,12 @@ func (t *processTree) countLives() precopy.Lives {
 	if err != nil {
 		t.unseen++ // nobody knows
 	}
-	return precopy.Lives{Started: started, Unseen: t.unseen}
+	lives := precopy.Lives{Started: started, Unseen: t.unseen, Marked: true}
+	for _, p := range t.processes {
+		counts, ok := t.dump.Witness.Marks(p.PID)
+		lives.Marked, lives.Aliases = lives.Marked && ok, lives.Aliases+counts[marks.Aliases]
+	}
+	return lives
 }
 
 // endedInPart lists the processes of which nothing is left.

@@ -375,7 +375,7 @@ func TestKilledWhileFrozen(t *testing.T) {
 	if err := errors.Join(unix.Kill(child, unix.SIGKILL), m.processes[1].AwaitExit(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.tree.seize(t.Context()); !errors.Is(err, kind.ErrTryAgain) {
+	if err := seize(t.Context(), m.processes); !errors.Is(err, kind.ErrTryAgain) {
 		t.Errorf("stopping the others: %v", err)
 	}
 	if err := m.tree.release(); err != nil {

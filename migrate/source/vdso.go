@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
+
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/parasite"
@@ -52,6 +54,7 @@ func (t *processTree) mustNotReturn() error {
 	if !t.otherKernel {
 		return nil
 	}
+	var stack []byte
 	for i, p := range t.processes {
 		state := &t.image.Processes[i]
 		at := slices.IndexFunc(state.Memory.Mappings, isVDSO)
@@ -61,8 +64,13 @@ func (t *processTree) mustNotReturn() error {
 		code := state.Memory.Mappings[at].AddressRange
 		for j := range state.Threads {
 			thread := &state.Threads[j]
-			stack := make([]byte, handlerStack(&state.Memory, thread, p.SP(thread.TID)))
-			if err := p.Stopped.ReadMemory(uintptr(p.SP(thread.TID)), stack); err != nil {
+			regs, err := task.RegistersOf(thread.Registers)
+			if err != nil {
+				return err
+			}
+			size := int(handlerStack(&state.Memory, thread, regs.Rsp))
+			stack = slices.Grow(stack[:0], size)[:size]
+			if _, err := p.Mem.ReadAt(stack, int64(regs.Rsp)); err != nil {
 				continue // it has no stack, and so no handler
 			}
 			if parasite.ReturnsTo(stack, code.Start, code.End) {

@@ -22,8 +22,8 @@ import (
 // frozen in its control group and nothing of ours holds it any more:
 //
 //  1. every kind of resource is restored (package lifecycle);
-//  2. our memory is taken out, the group frozen;
-//  3. threads get their registers and are let go, into the freezer.
+//  2. our memory is taken out, and threads get their registers;
+//  3. the group is frozen, and they are let go, into the freezer.
 func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	if err := s.agrees(ctx, m); err != nil {
 		return err
@@ -40,7 +40,8 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	if err := s.checkState(ctx, m); err != nil {
 		return err
 	}
-	if err := s.awaitClocks(ctx, s.builder.processes[0].PID(), m.Clocks); err != nil { // all share a time namespace
+	finished, err := s.retireChanged(ctx, m)
+	if err != nil {
 		return err
 	}
 	for i, p := range s.builder.processes {
@@ -68,24 +69,21 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		Entrance: s.config.Entrance, Rights: s.rights, AllowDegraded: s.config.Options.AllowDegraded, Threads: s.host.threads,
 		AwaitMemory: func() error { return s.completeMemory(ctx, m) },
 	})
+	if err := awaitClocks(ctx, r, s.builder.processes[0].PID()); err != nil { // all share a time namespace
+		return err
+	}
 	streams, provided := s.managed.inherited()
 	stdio.UseInherited(r, streams)
 	r.Provided = provided
 	shells := s.builder.shells()
-	if err := errors.Join(lifecycle.Restore(ctx, r, shells), r.Close()); err != nil {
+	if err := errors.Join(lifecycle.Complete(ctx, r, shells, finished), r.Close()); err != nil {
 		s.plan.IPC = ipc.Made(r) // what was in the way is somebody else's
 		return errors.Join(err, s.save())
 	}
 	if err := s.files.storage.mirror.FinishLayers(); err != nil {
 		return err
 	}
-	if err := parasite.Each(shells, func(i int) error { return shells[i].Strip(ctx) }); err != nil {
-		return fmt.Errorf("unmapping scratch memory from the skeleton process: %w", err)
-	}
 	if err := s.group.Freeze(ctx); err != nil {
-		return err
-	}
-	if err := parasite.Each(shells, func(i int) error { return lifecycle.PutThreads(r, i) }); err != nil {
 		return err
 	}
 	// From here on the shell does not die with us any more: the plan says that
@@ -97,7 +95,10 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	if err := s.group.Freeze(ctx); err != nil {
 		return err
 	}
-	return errors.Join(s.limit(false), s.closeOurs())
+	// The tracers are idle now, and their threads end after the thaw.
+	err = errors.Join(s.limit(false), s.builder.terminals.Close(), s.files.close(), s.managed.close())
+	r.AwaitSleeps()
+	return err
 }
 
 // claimIPC notes which semaphores and message queues are about to be made, where others find them.
@@ -152,8 +153,9 @@ func (s *Shell) agrees(ctx context.Context, m *image.Image) error {
 // inventory was in transit, which is seconds on a slow host.
 const maxClockLag = 15 * time.Second
 
-func (s *Shell) awaitClocks(ctx context.Context, pid int, then image.Clocks) error {
-	now, err := kind.ClocksOf(pid)
+func awaitClocks(ctx context.Context, r *kind.TreeRestore, pid int) error {
+	then := r.Image.Clocks
+	now, err := r.Clocks(pid)
 	if err != nil {
 		return err
 	}
@@ -200,7 +202,7 @@ func (s *Shell) checkState(ctx context.Context, m *image.Image) error {
 
 // prestage applies the inventory's settings to the skeletons, so that the freeze has to set only what has changed.
 func (s *Shell) prestage(ctx context.Context) error {
-	s.early.Verify = s.config.Options.Verify
+	s.early.Verify, s.early.NoFastPath = s.config.Options.Verify, s.host.noFastPath
 	if s.rights != nil { // a restricted user's settings are checked with the final image
 		return nil
 	}
@@ -209,5 +211,12 @@ func (s *Shell) prestage(ctx context.Context) error {
 			return fmt.Errorf("pre-staging the memory protection of process %d: %w", p.PID(), err)
 		}
 	}
-	return lifecycle.PrestageSettings(ctx, &s.early, s.config.Inventory, s.builder.shells())
+	if !s.heldFiles && !s.host.noFastPath {
+		s.heldFiles = true
+		file.HoldPlainFiles(lifecycle.NewRestore(s.config.Inventory, lifecycle.RestoreOptions{Prestaged: &s.early, Namespace: s.namespace(), Seen: s.files.seen}))
+	}
+	if err := lifecycle.PrestageSettings(ctx, &s.early, s.config.Inventory, s.builder.shells()); err != nil {
+		return err
+	}
+	return s.finishThreads(ctx)
 }

@@ -109,7 +109,11 @@ func (b *builder) giveTracers(ctx context.Context) error {
 	for _, p := range b.processes {
 		if taken[p.Tracer()] {
 			own := parasite.NewTracer()
-			if err := own.Adopt(ctx, p.Process); err != nil {
+			err := p.retireAll(ctx) // its threads run meanwhile
+			if err == nil {
+				err = own.Adopt(ctx, p.Process)
+			}
+			if err != nil {
 				return errors.Join(err, own.Close())
 			}
 		}
@@ -172,7 +176,7 @@ func (b *builder) endOthers(ctx context.Context, states []image.ProcessState) er
 func (b *builder) end(ctx context.Context, p *process) error {
 	b.memory.removeProcess(pageserver.SpaceID(p.space))
 	b.processes = slices.DeleteFunc(b.processes, func(other *process) bool { return other == p })
-	err := p.Kill()
+	err := errors.Join(p.retireAll(ctx), p.Kill()) // a robust list would reach into shared memory
 	if p.signal != unix.SIGCHLD && slices.Contains(b.processes, p.parent) {
 		err = errors.Join(err, task.ForgetChild(ctx, p.parent.Process, p.PID(), p.signal))
 	}
@@ -211,6 +215,9 @@ func (b *builder) endLeader(ctx context.Context, leader *process) error {
 // program, or only kept the id.
 func (b *builder) makeProcess(ctx context.Context, p, parent *process, state *image.ProcessState) (_ *process, err error) {
 	if p != nil {
+		if err := p.retireAll(ctx); err != nil {
+			return nil, err
+		}
 		b.memory.removeProcess(pageserver.SpaceID(p.space))
 	} else if p, err = b.cloneProcess(ctx, parent, state); err != nil {
 		return nil, err
@@ -403,7 +410,7 @@ func (b *builder) shells() []*parasite.Process {
 	return shells
 }
 
-// close ends the tracers, which kills every process that is still attached.
+// close ends the tracers, which kills every process that is still attached. It may be repeated.
 func (b *builder) close() error {
 	var errs []error
 	for _, p := range slices.Backward(b.processes) {

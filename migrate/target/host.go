@@ -29,23 +29,27 @@ import (
 
 // A Host takes processes in. Its methods may be called from any goroutine.
 type Host struct {
-	groups  freezer.Group // below which every arrived process has its own
-	state   string        // a directory with a file for each migration: what is to be done at COMMIT
-	entry   sync.Mutex    // held by who makes a group until there is somebody in it
-	limits  *cgroup.Home
-	machine image.Host
-	digests *kind.Digests
-	threads *kstate.ThreadReader // nil without BPF
-	users   []uint32             // whose processes alone it takes (Admit); none: all
-	kept    string               // a directory that outlives the boot; "": there is none (Keep)
-	pagers  pagers
-	claims  claims
+	groups     freezer.Group // below which every arrived process has its own
+	state      string        // a directory with a file for each migration: what is to be done at COMMIT
+	entry      sync.Mutex    // held by who makes a group until there is somebody in it
+	limits     *cgroup.Home
+	machine    image.Host
+	digests    *kind.Digests
+	threads    *kstate.ThreadReader // nil without BPF
+	users      []uint32             // whose processes alone it takes (Admit); none: all
+	kept       string               // a directory that outlives the boot; "": there is none (Keep)
+	noFastPath bool                 // see DisableFastPath
+	pagers     pagers
+	claims     claims
 
 	// What goes on for a while after a process has arrived, until alive ends.
 	background sync.WaitGroup
 	alive      context.Context
 	stop       context.CancelFunc
 }
+
+// DisableFastPath leaves the whole restore of threads to the freeze. It is called before the first migration.
+func (h *Host) DisableFastPath() { h.noFastPath = true }
 
 // New looks at the machine. groups is a directory of a cgroup2 file system,
 // outside the group of the caller; in state is kept what is too much for a plan. Both

@@ -136,6 +136,9 @@ func (s *Shell) applyMappings(ctx context.Context, p *process, all []image.Mappi
 		return fmt.Errorf("setting memory protection: %w", err)
 	}
 	change := image.Diff(p.mappings, wanted)
+	if err := p.retireUnfit(ctx, wanted, change.Unmap); err != nil {
+		return err
+	}
 	if err := p.unmap(ctx, change.Unmap); err != nil {
 		return fmt.Errorf("unmapping: %w", err)
 	}

@@ -28,6 +28,7 @@ type process struct {
 	mappings []image.Mapping // what stands in it now, the kernel's own left out
 
 	applied   []image.Mapping // the last layout of its current space
+	finished  finishedThreads
 	protected []image.Mapping // see prestageProtection
 }
 
@@ -99,6 +100,13 @@ func (p *process) clearOut(ctx context.Context, wanted []image.Mapping) error {
 // setThreads makes and ends threads until the process has just these.
 func (p *process) setThreads(ctx context.Context, tids []int) error {
 	sorted := slices.Sorted(slices.Values(tids))
+	err := p.retire(ctx, func(t *image.Thread) bool {
+		_, stays := slices.BinarySearch(sorted, t.TID)
+		return !stays
+	})
+	if err != nil {
+		return err
+	}
 	for _, tid := range p.ThreadIDs() {
 		if _, stays := slices.BinarySearch(sorted, tid); stays {
 			continue

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -18,6 +19,9 @@ import (
 // wasKilled reports whether nobody of the tree is left. The first process of its namespace, which may be frozen, goes then, too.
 // So does the rest of a tree that has lost a process before it ran: the source has all of it.
 func (s *Shell) wasKilled(ctx context.Context) (bool, error) {
+	if s.isIntact() {
+		return false, nil
+	}
 	pids, err := s.group.Processes()
 	if err != nil {
 		return false, err
@@ -42,6 +46,34 @@ func (s *Shell) wasKilled(ctx context.Context) (bool, error) {
 		return false, nil
 	}
 	return err == nil, err
+}
+
+// isIntact is the quick answer for a prepared skeleton. A process that was killed has the signal pending
+// until it wakes up, then keeps its group from being frozen, and then is not in it. So they are read in that order.
+func (s *Shell) isIntact() bool {
+	const fresh = 2 * time.Millisecond // about as long as reading the signals takes
+	if s.plan.Thawed || s.alone || len(s.plan.Living) == 0 {
+		return false
+	}
+	if time.Since(s.signalsRead) > fresh {
+		killed := anyInParallel(s.plan.Living, func(pid int) bool {
+			stat, err := procfs.Process{PID: pid}.ThreadStat(pid)
+			return err != nil || stat.Killed || stat.Exiting()
+		})
+		if killed {
+			return false
+		}
+		s.signalsRead = time.Now()
+	}
+	if settled, err := s.group.Settled(); err != nil || !settled {
+		return false
+	}
+	pids, err := s.group.Leaders()
+	slices.Sort(pids)
+	return err == nil && !slices.ContainsFunc(s.plan.Living, func(pid int) bool {
+		_, found := slices.BinarySearch(pids, pid)
+		return !found
+	})
 }
 
 // retract has the plan of a shell that was killed before the thaw say that it never ran, while its group is there to show it.
@@ -92,6 +124,8 @@ func (s *Shell) tidy() {
 		_ = s.files.forgetStaging() // or after the next boot
 	}
 	s.network.close()
+	_ = kind.HeldPathsOf(&s.early).Close() // nothing depends on them any more
+	_ = s.builder.close()                  // of a prepared skeleton, which they do not trace any more
 }
 
 // attest says what is known of a shell that is gone.

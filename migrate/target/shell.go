@@ -20,11 +20,12 @@ type Shell struct {
 	network network
 	lazy    lazyMemory
 
-	base    *image.Base       // empty unless the source has sent one
-	summed  *wire.Verify      // digests for the next state, computed while the source computes its own
-	early   kind.Prestaged    // kernel state built during pre-copy
-	arrival lifecycle.Arrival // actions pending until Commit
-	gone    bool              // nothing is left of it; it never ran unless the plan says otherwise
+	base      *image.Base       // empty unless the source has sent one
+	summed    *wire.Verify      // digests for the next state, computed while the source computes its own
+	early     kind.Prestaged    // kernel state built during pre-copy
+	arrival   lifecycle.Arrival // actions pending until Commit
+	heldFiles bool              // see file.HoldPlainFiles
+	gone      bool              // nothing is left of it; it never ran unless the plan says otherwise
 
 	others Meet // nil unless it is a container in a group
 	alone  bool // another container of the group can never run, so this one must not
@@ -33,6 +34,7 @@ type Shell struct {
 	signals       sync.WaitGroup // the goroutine that receives forwarded signals
 	stateReceived time.Time
 	preparedAt    time.Time
+	signalsRead   time.Time     // see isIntact
 	ran           chan struct{} // closed by Commit
 }
 

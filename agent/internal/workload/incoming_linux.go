@@ -41,7 +41,7 @@ type incoming struct {
 }
 
 func (i *incoming) receiver() *worker.Receiver {
-	r := &worker.Receiver{View: &i.plan.View, Setup: worker.TargetSetup{Groups: i.managers.Groups, State: i.managers.State, Records: i.records()}}
+	r := &worker.Receiver{View: &i.plan.View, Setup: worker.TargetSetup{Groups: i.managers.Groups, State: i.managers.State, Records: i.records(), NoFastPath: i.managers.NoFastPath}}
 	r.Setup.Network, r.Setup.Readdressing, r.Setup.ARPIgnore = i.plan.Network, i.readdressing, i.plan.ARPIgnore
 	r.Meet, r.Setup.Grouped = i.meet, i.meet != nil
 	r.Arrive = func() error {

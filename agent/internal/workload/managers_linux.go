@@ -41,6 +41,7 @@ func WithQueryTimeout(ctx context.Context) (context.Context, context.CancelFunc)
 // Managers are the workload managers of a host. Set the exported fields before the first migration; any goroutine may call the methods.
 type Managers struct {
 	Groups, State string   // as for target.New
+	NoFastPath    bool     // as in source.HostConfig
 	Users         []uint32 // the UIDs that the host admits; empty: all
 
 	host       *sandbox.Host

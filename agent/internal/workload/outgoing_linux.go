@@ -44,7 +44,7 @@ func (o *outgoing) newSender(g *source.Group) error {
 	main := o.sandbox.Main()
 	setup := worker.SourceSetup{
 		Workload: w, Upper: main.Upper, Streams: main.Streams, Records: o.managers.records(main.Manager, main.Name),
-		Group: g, ARPIgnore: o.plan.ARPIgnore, CompanionStreams: make(map[int][][2]uint64), Provided: make(map[[2]uint64]string),
+		NoFastPath: o.managers.NoFastPath, Group: g, ARPIgnore: o.plan.ARPIgnore, CompanionStreams: make(map[int][][2]uint64), Provided: make(map[[2]uint64]string),
 	}
 	for _, m := range o.sandbox.Members {
 		setup.CompanionStreams[m.PID] = m.Streams

@@ -6,6 +6,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -20,6 +21,14 @@ func (d *TreeDump) ReadClocks(pid int) (err error) {
 	return err
 }
 
+// KernelUptime is CLOCK_MONOTONIC of the initial time namespace.
+func KernelUptime() (time.Duration, error) {
+	var now unix.Timespec
+	ours, err := ownOffsets()
+	err = errors.Join(err, unix.ClockGettime(unix.CLOCK_MONOTONIC, &now))
+	return time.Duration(now.Nano() - ours.monotonic), err
+}
+
 // ClocksOf reads the clocks as process pid sees them (time_namespaces(7)).
 func ClocksOf(pid int) (image.Clocks, error) {
 	clocks, _, err := clocksAt(pid)
@@ -32,7 +41,7 @@ func clocksAt(pid int) (_ image.Clocks, at time.Time, _ error) {
 	if err != nil {
 		return image.Clocks{}, at, err
 	}
-	ours, err := readOffsets(os.Getpid())
+	ours, err := ownOffsets()
 	if err != nil {
 		return image.Clocks{}, at, err
 	}
@@ -62,6 +71,9 @@ func Promptly(read func() error) error {
 // clockOffsets are what a time namespace adds to the clocks of the initial
 // one, in nanoseconds.
 type clockOffsets struct{ monotonic, boottime int64 }
+
+// ownOffsets cannot change.
+var ownOffsets = sync.OnceValues(func() (clockOffsets, error) { return readOffsets(os.Getpid()) })
 
 // readOffsets reads /proc/PID/timens_offsets: those of the namespace for the
 // process's children, which is its own unless it has called unshare(2).
@@ -114,7 +126,7 @@ func parseOffsets(text string) (clockOffsets, error) {
 // OffsetsFor is what to write into timens_offsets of a process whose children
 // are to see the clocks as wanted shows them at this moment.
 func OffsetsFor(wanted image.Clocks) (string, error) {
-	ours, err := readOffsets(os.Getpid())
+	ours, err := ownOffsets()
 	if err != nil {
 		return "", err
 	}

@@ -29,6 +29,8 @@ type TreeDump struct {
 	Inspect bool
 	// Verify has everything that a BPF pass provides read again by the full path, and compared.
 	Verify bool
+	// ForBaseline says that only the settings of one process are read.
+	ForBaseline bool
 	// Last says that nothing is gained by trying again.
 	Last bool
 	// Checkpoint says that the image is for a file (image.Checkpoint), GoesOn that the tree does.
@@ -53,6 +55,8 @@ type TreeDump struct {
 	Console int
 	// CarryLimits has those of control groups go along.
 	CarryLimits bool
+	// IdleAfter is how long a connection must have been silent to be restored before the freeze.
+	IdleAfter time.Duration
 	// DropConnections and With are as in migrate.Options.
 	DropConnections bool
 	With            []int
@@ -67,6 +71,7 @@ type TreeDump struct {
 	Namespace Namespace
 	Host      image.Host
 	Readers   Readers
+	Witness   *Witness // nil: everything is dumped
 	Digests   *Digests
 	Streams   Streams
 	Sharing   *sharing // what processes outside the tree hold
@@ -75,9 +80,9 @@ type TreeDump struct {
 
 	// The Image being taken.
 	Image      *image.Image
+	Members    []Held                 // its processes
 	ClocksRead time.Time              // when its clocks were read
 	Open       map[string][]*OpenFile // its open file descriptions, by /proc link
-	Sliced     bool                   // only the process being read is stopped
 	Passing    bool                   // descriptors are in flight on its unix sockets
 	last       []func() error
 
@@ -97,7 +102,7 @@ func NewTreeDump(host image.Host, readers Readers, digests *Digests) *TreeDump {
 func (d *TreeDump) BeginImage() {
 	d.Image = &image.Image{Version: image.Version, Host: d.Host, Checkpoint: d.Checkpoint}
 	d.Open, d.Passing, d.last = make(map[string][]*OpenFile), false, nil
-	d.Frozen, d.Sliced, d.perImage = true, false, imageScope.create()
+	d.Frozen, d.perImage = true, imageScope.create()
 }
 
 // Close releases the files and helper processes that kinds hold.

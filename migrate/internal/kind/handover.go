@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 	"structs"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -54,12 +55,66 @@ func Give(ctx context.Context, shell *parasite.Process, own ...int) (uintptr, er
 	return c.spare, nil
 }
 
+// stagedChutes maps skeletons to the agent's ends of the chutes that they keep from pre-copy on, so that the freeze need not wait for one.
+type stagedChutes struct{ sync.Map }
+
+var chutesOf = PerPrestage(Zero[stagedChutes])
+
+// Close closes the chutes that were not used.
+func (all *stagedChutes) Close() (err error) {
+	all.Range(func(shell, ours any) bool {
+		all.Delete(shell)
+		err = errors.Join(err, unix.Close(ours.(int)))
+		return true
+	})
+	return err
+}
+
+// StageChute gives a skeleton its chute, once. It comes after the skeleton's pre-staged descriptors.
+func StageChute(ctx context.Context, p *Prestaged, shell *parasite.Process) error {
+	if _, done := chutesOf(p).Load(shell); done {
+		return nil
+	}
+	c, err := openChute(ctx, shell)
+	if err != nil {
+		return err
+	}
+	chutesOf(p).Store(shell, c.ours)
+	s := NewScript(ctx, shell)
+	s.Call(unix.SYS_DUP3, c.theirs, stagedChuteFD, unix.O_CLOEXEC)
+	s.Call(unix.SYS_CLOSE_RANGE, c.theirs, c.spare, 0)
+	return s.Run()
+}
+
+// stagedChute returns the agent's end of the skeleton's chute, or -1.
+func (r *ProcessRestore) stagedChute() int {
+	if ours, ok := chutesOf(r.Prestaged).Load(r.Shell); ok && !r.Shares() {
+		return ours.(int)
+	}
+	return -1
+}
+
+// Lend is [Give] for one descriptor before HandOver, but may queue its calls. The caller has the skeleton close it.
+func (r *ProcessRestore) Lend(own int) (uintptr, error) {
+	ours := r.stagedChute()
+	if ours < 0 {
+		return Give(r.Ctx, r.Shell, own)
+	}
+	p := parcel{script: r.Queue(), from: ours, to: stagedChuteFD, files: []int{own}, cloexec: true}
+	p.send()
+	return 0, p.script.Err // the lowest free number
+}
+
 // HandOver gives the skeleton its final descriptor table.
 func (r *ProcessRestore) HandOver() error {
 	table := slices.Clone(r.Process.Descriptors)
 	slices.SortFunc(table, func(a, b image.Descriptor) int { return cmp.Compare(a.FD, b.FD) })
-	err := handOver(r.Ctx, r.Shell, table, StagedFilesOf(r.Prestaged).kept(r.Shell, table), func(i image.Index) int { return r.Files[i] })
+	kept := StagedFilesOf(r.Prestaged).kept(r.Shell, table)
+	err := handOver(r.Queue(), r.stagedChute(), table, kept, func(i image.Index) int { return r.Files[i] })
 	if err != nil || !r.Prestaged.Verify {
+		return err
+	}
+	if err := r.Flush(); err != nil {
 		return err
 	}
 	return r.verifyTable()
@@ -83,24 +138,31 @@ func closeOthers(s *Script, table []image.Descriptor, kept []bool) {
 // handOver completes a sorted table, of which the skeleton has the kept entries. Descriptors arrive
 // in messages, many at a time, and take the lowest free numbers. Small gaps are filled meanwhile, so
 // that most arrive at their final number.
-func handOver(ctx context.Context, shell *parasite.Process, table []image.Descriptor, kept []bool, own func(image.Index) int) (err error) {
-	s := NewScript(ctx, shell)
-	if closeOthers(s, table, kept); len(table) == 0 {
-		return s.Run()
-	}
+// staged is the agent's end of the skeleton's chute, or -1. The caller runs the script.
+func handOver(s *Script, staged int, table []image.Descriptor, kept []bool, own func(image.Index) int) (err error) {
 	const passing = 2 // numbers that are used meanwhile
-	theirs := uintptr(max(table[len(table)-1].FD+1, passing))
-	if err := raiseDescriptorLimit(ctx, shell, int(theirs)+1); err != nil {
-		return err
+	theirs := uintptr(passing)
+	if len(table) > 0 {
+		theirs = max(theirs, uintptr(table[len(table)-1].FD+1))
 	}
-	c, err := openChute(ctx, shell)
-	if err != nil {
-		return err
+	if theirs >= FirstStagedFD { // any limit allows the others
+		if err := raiseDescriptorLimit(s.ctx, s.shell, int(theirs)+1); err != nil {
+			return err
+		}
 	}
-	defer func() { err = errors.Join(err, unix.Close(c.ours)) }()
-	s.Call(unix.SYS_DUP3, c.theirs, theirs, unix.O_CLOEXEC)
-	s.Call(unix.SYS_CLOSE_RANGE, c.theirs, c.spare, 0)
-
+	c := chute{ours: staged, theirs: stagedChuteFD, spare: stagedChuteFD}
+	if staged < 0 {
+		if c, err = openChute(s.ctx, s.shell); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, unix.Close(c.ours)) }()
+		s.Call(unix.SYS_CLOSE_RANGE, stagedChuteFD, stagedChuteFD, 0) // it may have inherited one
+	}
+	closeOthers(s, table, kept)
+	if c.theirs != theirs {
+		s.Call(unix.SYS_DUP3, c.theirs, theirs, unix.O_CLOEXEC)
+		s.Call(unix.SYS_CLOSE_RANGE, c.theirs, c.spare, 0)
+	}
 	p := parcel{script: s, from: c.ours, to: theirs}
 	free := 0
 	var gaps [][2]int
@@ -136,7 +198,7 @@ func handOver(ctx context.Context, shell *parasite.Process, table []image.Descri
 		s.Call(unix.SYS_CLOSE_RANGE, uintptr(g[0]), uintptr(g[1]), 0)
 	}
 	s.Call(unix.SYS_CLOSE, theirs)
-	return s.Run()
+	return s.Err
 }
 
 // A parcel is a message with descriptors to a shell.

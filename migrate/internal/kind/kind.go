@@ -16,14 +16,21 @@ type Process struct {
 	// Dump reads the state of a stopped process into its image, or reports why
 	// it cannot be moved.
 	Dump func(*ProcessDump) error
+	// Refresh makes the kind one of a process's settings (see [Baseline]), and replaces Dump if these are proven. It updates
+	// what changes as the process runs from [Held].Seen, and injects no call. A kind without it must do without injected calls then.
+	Refresh func(*ProcessDump) error
 	// Check says, at the destination's preflight, what would not work there.
 	Check func(*Check, *image.Process)
 	// Prestage does part of Restore during pre-copy, after each round, from the inventory. The process may have changed
 	// since, so Restore must compare and must reach the final image from any state that Prestage leaves.
 	// Prestage runs for several processes at a time. A kind without it is restored in full.
 	Prestage func(ctx context.Context, p *Prestaged, shell *parasite.Process, inventory *image.Process) error
-	// Restore rebuilds it in a stopped shell.
+	// Restore rebuilds it in a stopped shell. Unless it restores in turn, the calls of earlier
+	// kinds may still be queued: it must flush them before it depends on them from outside.
 	Restore func(*ProcessRestore) error
+	// PerThread says that Restore concerns only [ProcessRestore.Unfinished] threads, and nothing else of the
+	// process. It then also runs during pre-copy, for the threads that are finished there.
+	PerThread bool
 	// Both run for several processes at a time, and only read what is the tree's, unless these say otherwise.
 	DumpsInTurn, RestoresInTurn bool
 	// Needed reports whether Restore has work for a process. Skipping a kind that restores in turn
@@ -76,6 +83,8 @@ type Prestage struct {
 type Prestaged struct {
 	Received *image.Early // nil if nothing was pre-staged
 	Verify   bool         // the restore reads back what it finds pre-staged
+	// NoFastPath leaves out what only saves the freeze its round trips to the skeletons.
+	NoFastPath bool
 	// Protected says that anonymous mappings already have at least the skeleton protection of the final image.
 	Protected bool
 	states    states

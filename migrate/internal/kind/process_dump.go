@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
+
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/parasite"
@@ -16,14 +18,15 @@ import (
 // with the results (then) is done.
 type ProcessDump struct {
 	*TreeDump
-	Ctx     context.Context
-	Proc    procfs.Process
-	Target  *parasite.Process // all threads stopped
+	Ctx  context.Context
+	Proc procfs.Process
+	Held
 	Process *image.Process
 
 	batches  map[int]*parasite.Batch
 	after    []func() error
 	statuses map[int]procfs.Status // that were read, by thread
+	files    []kstate.File         // its descriptors, if a BPF pass has read them
 	threads  threadFacts
 	models   []int // for each thread, the index of the first one of its class
 }
@@ -36,6 +39,9 @@ func (d *ProcessDump) Batch(tid int) *parasite.Batch {
 	b := d.batches[tid]
 	if b == nil {
 		b = d.Target.Thread(tid).Batch(d.Ctx)
+		if d.batches == nil {
+			d.batches = make(map[int]*parasite.Batch)
+		}
 		d.batches[tid] = b
 	}
 	return b
@@ -49,6 +55,9 @@ func (d *ProcessDump) Status(tid int) (procfs.Status, error) {
 	}
 	s, err := d.Proc.ThreadStatus(tid)
 	if err == nil {
+		if d.statuses == nil {
+			d.statuses = make(map[int]procfs.Status)
+		}
 		d.statuses[tid] = s
 	}
 	return s, err
@@ -57,42 +66,61 @@ func (d *ProcessDump) Status(tid int) (procfs.Status, error) {
 // Then leaves f to be done when the batches of the process have run. Of a kind that is dumped in turn it makes no more calls.
 func (d *ProcessDump) Then(f func() error) { d.after = append(d.after, f) }
 
-// ReadProcesses reads all kinds of the image's processes from index first on, and releases our memory there.
-func (d *TreeDump) ReadProcesses(ctx context.Context, kinds []Process, first int, stopped []*parasite.Process) error {
+// ReadProcesses reads all kinds of the image's processes, and releases our memory there.
+func (d *TreeDump) ReadProcesses(ctx context.Context, kinds []Process, held []Held) error {
 	defer tablesOf(d).Close()
-	all := make([]ProcessDump, len(stopped))
-	err := parasite.InTurn(stopped, func(i int) error {
-		defer d.About(ProcessSubject(first + i))()
-		all[i] = ProcessDump{
-			TreeDump: d, Ctx: ctx, Proc: StoppedProcess(stopped[i]), Target: stopped[i], Process: &d.Image.Processes[first+i],
-			batches: make(map[int]*parasite.Batch), statuses: make(map[int]procfs.Status),
-		}
+	all := make([]ProcessDump, len(held))
+	files := make([][]kstate.File, len(held))
+	if !d.ForBaseline {
+		_ = InParallel(len(held), func(i int) error { // never fails
+			files[i], _ = d.Readers.Files.Files(procfs.Process{PID: held[i].PID}) // or /proc is read
+			return nil
+		})
+	}
+	err := d.eachHeld(ctx, held, true, func(i int) error {
+		defer d.About(ProcessSubject(i))()
+		all[i] = ProcessDump{TreeDump: d, Ctx: ctx, Proc: held[i].View(), Held: held[i], Process: &d.Image.Processes[i], files: files[i]}
 		all[i].readThreads()
+		all[i].repeatWarnings()
 		return all[i].ask(kinds, true)
 	})
 	if err != nil {
 		return err
 	}
 	found := make([]Findings, len(all))
-	err = parasite.Each(stopped, func(i int) error {
+	err = d.eachHeld(ctx, held, false, func(i int) error {
 		tree, apart := *d, all[i]
-		found[i].subject, tree.Findings, apart.TreeDump, apart.after = ProcessSubject(first+i), &found[i], &tree, nil
+		found[i].subject, tree.Findings, apart.TreeDump, apart.after = ProcessSubject(i), &found[i], &tree, nil
 		return apart.run(kinds)
 	})
 	for _, f := range found {
 		d.Blockers, d.Warnings = append(d.Blockers, f.Blockers...), append(d.Warnings, f.Warnings...)
 	}
 	for i := 0; i < len(all) && err == nil; i++ {
-		end := d.About(ProcessSubject(first + i))
+		end := d.About(ProcessSubject(i))
 		err = all[i].RunAfter()
 		end()
 	}
 	return err
 }
 
+// repeatWarnings adds the warnings about the settings of a proven process.
+func (d *ProcessDump) repeatWarnings() {
+	if d.Baseline == nil {
+		return
+	}
+	for _, w := range d.Baseline.warnings {
+		w.Subject = d.subject
+		d.Warnings = append(d.Warnings, w)
+	}
+}
+
 // ask has the kinds begin that are dumped in turn, or the others.
 func (d *ProcessDump) ask(kinds []Process, inTurn bool) error {
 	for _, k := range kinds {
+		if k.Refresh != nil && d.Baseline != nil {
+			k.Dump = k.Refresh
+		}
 		if k.Dump == nil || k.DumpsInTurn != inTurn || (d.Process.Shares & k.PartOf).Memory() {
 			continue
 		}
@@ -120,7 +148,7 @@ func (d *ProcessDump) run(kinds []Process) error {
 	if err := d.read(kinds); err != nil {
 		return err
 	}
-	if err := d.verifyThreads(kinds); err != nil {
+	if err := d.verifySettings(kinds); err != nil || d.Target == nil {
 		return err
 	}
 	return d.Target.ReleaseScratch(d.Ctx)

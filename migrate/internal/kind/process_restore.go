@@ -2,7 +2,9 @@ package kind
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"iter"
 	"sync"
 	"time"
 
@@ -21,6 +23,27 @@ type ProcessRestore struct {
 	Process *image.Process
 
 	Waiting map[int]bool // threads whose call the kernel can restart by itself
+	// TimedOut has the results of calls whose timeouts have passed, by thread.
+	TimedOut map[int]int64
+	Finished Finished
+
+	queue     *Script
+	restoring string // the name of the current kind
+}
+
+// Finished has the threads of a skeleton that got their credentials and registrations during pre-copy, by ID, as they
+// were then. They are parked (see [parasite.Thread.Park]), and a restore gives them nothing but registers.
+type Finished map[int]*image.Thread
+
+// Unfinished yields the threads that a restore has to set up.
+func (r *ProcessRestore) Unfinished() iter.Seq[*image.Thread] {
+	return func(yield func(*image.Thread) bool) {
+		for i := range r.Process.Threads {
+			if t := &r.Process.Threads[i]; r.Finished[t.TID] == nil && !yield(t) {
+				return
+			}
+		}
+	}
 }
 
 func (r *ProcessRestore) Batch() *parasite.Batch { return r.Shell.First().Batch(r.Ctx) }
@@ -54,25 +77,50 @@ func (r *ProcessRestore) WriteOwn(tid int, name, content string) error {
 	return err
 }
 
-// run rebuilds some kinds.
-func (r *ProcessRestore) run(kinds []Process) error {
+// Run rebuilds some kinds.
+func (r *ProcessRestore) Run(kinds []Process) error {
 	for _, k := range kinds {
 		if k.Restore == nil || r.Process.Shares&k.PartOf != 0 {
 			continue
 		}
-		if err := k.Restore(r); err != nil {
-			return fmt.Errorf("restoring %s of process %d: %w", k.Name, r.Process.PID, err)
+		var err error
+		if r.restoring = k.Name; k.RestoresInTurn {
+			err = r.Flush()
+		}
+		if err == nil {
+			err = k.Restore(r)
+		}
+		if err != nil {
+			return r.describe(err)
 		}
 	}
-	return nil
+	return r.describe(r.Flush())
+}
+
+func (r *ProcessRestore) describe(err error) error {
+	name := r.restoring
+	if queued, ok := errors.AsType[*queuedError](err); ok {
+		name, err = queued.kind, queued
+	}
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("restoring %s of process %d: %w", name, r.Process.PID, err)
 }
 
 // Passed is how many nanoseconds have gone by for the process since its clocks
 // were read at the source.
 func (r *ProcessRestore) Passed() (int64, error) {
+	now, err := r.Clocks(r.Process.PID)
+	return max(now.Monotonic-r.Image.Clocks.Monotonic, 0), err
+}
+
+// Clocks returns the monotonic clocks of the skeletons, of which pid is one.
+func (r *TreeRestore) Clocks(pid int) (image.Clocks, error) {
 	c := skeletonClockOf(r)
-	c.once.Do(func() { c.then, c.read, c.err = clocksAt(r.Process.PID) })
-	return max(c.then.Monotonic+int64(time.Since(c.read))-r.Image.Clocks.Monotonic, 0), c.err
+	c.once.Do(func() { c.then, c.read, c.err = clocksAt(pid) })
+	since := int64(time.Since(c.read))
+	return image.Clocks{Monotonic: c.then.Monotonic + since, Boottime: c.then.Boottime + since}, c.err
 }
 
 // A skeletonClock is one reading of the clocks, which all skeletons of a tree share.

@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -41,6 +42,10 @@ type TreeRestore struct {
 	Objects   []*os.File          // by image index; owned by the caller
 	Files     map[image.Index]int // the agent's descriptors
 
+	// EndsSleeps says that the caller calls AwaitSleeps, so that a timeout which is nearly over may count as over.
+	EndsSleeps bool
+	sleepsEnd  time.Time // guarded by Serial
+
 	// Serial guards the state of the tree in kinds that restore processes in parallel.
 	Serial sync.Mutex
 
@@ -59,6 +64,22 @@ func NewTreeRestore(m *image.Image) *TreeRestore {
 // Shares reports whether any process shares memory or a table with its parent.
 func (r *TreeRestore) Shares() bool { return r.shares }
 
+// SleepUntil notes that no thread may run before a time.
+func (r *TreeRestore) SleepUntil(end time.Time) {
+	r.Serial.Lock()
+	defer r.Serial.Unlock()
+	if end.After(r.sleepsEnd) {
+		r.sleepsEnd = end
+	}
+}
+
+// AwaitSleeps waits for that time, which is a few milliseconds away at most.
+func (r *TreeRestore) AwaitSleeps() {
+	for left := time.Until(r.sleepsEnd); left > 0; left = time.Until(r.sleepsEnd) {
+		_ = unix.Nanosleep(new(unix.NsecToTimespec(int64(left))), nil) // Go's timers are too coarse
+	}
+}
+
 // Context returns the context of the running restore.
 func (r *TreeRestore) Context() context.Context { return r.Processes[0].Ctx }
 
@@ -76,7 +97,7 @@ func (r *TreeRestore) Close() error {
 		errs[i] = unix.Close(all[i])
 		return nil
 	})
-	return errors.Join(errs...)
+	return errors.Join(append(errs, chutesOf(r.Prestaged).Close())...)
 }
 
 // RestoreProcesses restores the kinds, in order, in all skeletons.
@@ -94,7 +115,7 @@ func (r *TreeRestore) RestoreProcesses(kinds []Process, shells []*parasite.Proce
 		if kinds[0].RestoresInTurn {
 			each = parasite.InTurn
 		}
-		if err := each(shells, func(i int) error { return r.Processes[i].run(kinds[:n]) }); err != nil {
+		if err := each(shells, func(i int) error { return r.Processes[i].Run(kinds[:n]) }); err != nil {
 			return err
 		}
 		kinds = kinds[n:]

@@ -14,9 +14,12 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// FirstStagedFD is the lowest descriptor that a skeleton gets during pre-copy.
-// Restore steps use the numbers below it for temporary descriptors.
-const FirstStagedFD = 8
+// Restore steps use the descriptors below TemporaryFDs. A skeleton gets its chute and its own descriptors during pre-copy above them.
+const (
+	TemporaryFDs  = 7
+	stagedChuteFD = TemporaryFDs
+	FirstStagedFD = stagedChuteFD + 1
+)
 
 // A FileStage pre-stages one kind of open file from the inventory. It suits only
 // files that no other process can see. Failures in pre-copy leave the work to the restore.
@@ -36,6 +39,7 @@ type StagedFiles struct {
 
 	room    int           // how many more descriptors the agent may use
 	fds     []int         // by old index; -1 if not staged, or no longer owned
+	lent    []bool        // by old index: see Lend
 	old     []image.Index // the file that had the same descriptor in the inventory
 	adopted []image.Index // by old index: what it has become
 	tables  sync.Map      // from *parasite.Process to the []image.Descriptor that it holds
@@ -48,6 +52,7 @@ var StagedFilesOf = PerPrestage(Zero[StagedFiles])
 func (s *StagedFiles) Begin(inventory *image.Image) {
 	s.Inventory, s.room = inventory, int(min(OwnHardLimit(unix.RLIMIT_NOFILE)/2, 1<<30))
 	s.fds = slices.Repeat([]int{-1}, len(inventory.Files))
+	s.lent = make([]bool, len(inventory.Files))
 	s.adopted = slices.Repeat([]image.Index{image.None}, len(inventory.Files))
 }
 
@@ -61,6 +66,17 @@ func (s *StagedFiles) Full() bool { return s.room <= 0 }
 
 // Add takes over the agent's descriptor of a pre-staged file.
 func (s *StagedFiles) Add(old image.Index, fd int) { s.fds[old], s.room = fd, s.room-1 }
+
+// Lend makes the caller the owner of the agent's descriptor of a pre-staged file, which can still be adopted.
+func (s *StagedFiles) Lend(old image.Index) { s.lent[old] = true }
+
+// Previous returns the pre-staged file that had the descriptor of a file of the final image, or None. The caller compares them.
+func (s *StagedFiles) Previous(index image.Index) image.Index {
+	if _, ok := s.FD(s.old[index]); !ok {
+		return image.None
+	}
+	return s.old[index]
+}
 
 // FD returns the agent's descriptor of a pre-staged file that has not been adopted.
 func (s *StagedFiles) FD(old image.Index) (fd int, ok bool) {
@@ -80,11 +96,20 @@ func (s *StagedFiles) Install(ctx context.Context, shell *parasite.Process, p *i
 		return false, nil
 	}
 	s.tables.Store(shell, table)
-	return true, handOver(ctx, shell, table, make([]bool, len(table)), func(old image.Index) int { return s.fds[old] })
+	script := NewScript(ctx, shell)
+	if err := handOver(script, -1, table, make([]bool, len(table)), func(old image.Index) int { return s.fds[old] }); err != nil {
+		return true, err
+	}
+	return true, script.Run()
 }
 
-// ForgetTable says that a skeleton's pre-staged descriptors may have been closed.
-func (s *StagedFiles) ForgetTable(shell *parasite.Process) { s.tables.Delete(shell) }
+// ForgetTable says that the skeleton's pre-staged descriptors may have been closed.
+func (r *ProcessRestore) ForgetTable() {
+	StagedFilesOf(r.Prestaged).tables.Delete(r.Shell)
+	if ours, staged := chutesOf(r.Prestaged).LoadAndDelete(r.Shell); staged {
+		unix.Close(ours.(int))
+	}
+}
 
 // Match pairs the files of the final image with those that had the same descriptors. A descriptor may have
 // been reused, so a pair is only a candidate: the two files must also have equal state.
@@ -150,8 +175,8 @@ func (s *StagedFiles) kept(shell *parasite.Process, table []image.Descriptor) []
 // Close closes the files that were not adopted.
 func (s *StagedFiles) Close() (err error) {
 	for old, fd := range s.fds {
-		if fd >= 0 {
-			s.fds[old], err = -1, errors.Join(err, unix.Close(fd))
+		if s.fds[old] = -1; fd >= 0 && !s.lent[old] {
+			err = errors.Join(err, unix.Close(fd))
 		}
 	}
 	return err

@@ -18,7 +18,7 @@ import (
 func (d *ProcessDump) ListTable() ([]OpenFile, error) {
 	var files []kstate.File
 	if d.First() == d.Proc.PID { // the iterator starts with the main thread
-		files, _ = d.Readers.Files.Files(d.Proc) // or /proc is read
+		files = d.files
 	}
 	if len(files) > 0 {
 		open := make([]OpenFile, len(files))
@@ -42,6 +42,9 @@ func MayHaveSockets(open []OpenFile) bool {
 
 // InspectTable is [OpenFile.Inspect] for all files of ListTable that are not known connections.
 func (d *ProcessDump) InspectTable(open []OpenFile) error {
+	if d.inspectInherited(open) {
+		return nil
+	}
 	table, err := d.Proc.OpenTable()
 	if err != nil {
 		return err
@@ -49,29 +52,22 @@ func (d *ProcessDump) InspectTable(open []OpenFile) error {
 	tablesOf(d).pidfds = append(tablesOf(d).pidfds, table)
 	held := &tablesOf(d).generation
 	path := d.Proc.Path("fd/")
-	dir, err := os.Open(path)
+	at, err := unix.Open(path, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return err
+		return &os.PathError{Op: "open", Path: path, Err: err}
 	}
-	defer dir.Close()
-	at := int(dir.Fd())
+	defer unix.Close(at)
 	for i := range open {
 		open[i].dir, open[i].table = path, tableHandle{table, held, *held}
 	}
 	// All eventfds have one inode, and the BPF pass shows how pipes differ.
 	event, pipe := inspectFirst(open, at, func(f *kstate.File) bool { return f.IsEvent }), inspectFirst(open, at, isPipe)
-	earlier := descriptionsOf(d).byAddress
+	earlier, links := descriptionsOf(d).byAddress, *knownLinks(d)
 	err = InParallel(len(open), func(i int) error {
 		switch o := &open[i]; {
 		case d.Ctx.Err() != nil:
 			return context.Cause(d.Ctx)
-		case o.Socket != nil:
-			return nil
-		case !d.Sliced && o.Facts != nil && o.Facts.Plain && earlier[o.Facts.Address] != nil && earlier[o.Facts.Address].Socket == nil:
-			// Another process has the same description, as is usual after fork(2).
-			o.Link, o.Stat = earlier[o.Facts.Address].Link, earlier[o.Facts.Address].Stat
-			o.useFacts()
-			o.fsType = 0
+		case o.Socket != nil || o.inherit(earlier):
 			return nil
 		case !o.needsNoInfo():
 			return o.Inspect()
@@ -85,7 +81,9 @@ func (d *ProcessDump) InspectTable(open []OpenFile) error {
 			o.useFacts()
 			return nil
 		default:
-			o.useFacts()
+			if o.useFacts(); o.inspectByName(links) {
+				return nil
+			}
 			return o.inspectAt(at)
 		}
 	})
@@ -93,6 +91,27 @@ func (d *ProcessDump) InspectTable(open []OpenFile) error {
 		return err
 	}
 	return d.verifyTable(open)
+}
+
+// inspectInherited is InspectTable for a process that has only descriptions which an earlier one has, too.
+func (d *ProcessDump) inspectInherited(open []OpenFile) bool {
+	for i := range open {
+		if d.Verify || open[i].Socket == nil && !open[i].inherit(descriptionsOf(d).byAddress) {
+			return false
+		}
+	}
+	return true
+}
+
+// inherit fills in a description that another process has, as is usual after fork(2).
+func (o *OpenFile) inherit(earlier map[uint64]*OpenFile) bool {
+	if o.Facts == nil || !o.Facts.Plain || earlier[o.Facts.Address] == nil || earlier[o.Facts.Address].Socket != nil {
+		return false
+	}
+	o.Link, o.Stat = earlier[o.Facts.Address].Link, earlier[o.Facts.Address].Stat
+	o.useFacts()
+	o.fsType = 0
+	return true
 }
 
 func isPipe(f *kstate.File) bool { return f.FileSystem == unix.PIPEFS_MAGIC }
@@ -193,10 +212,7 @@ func (d *TreeDump) FindOpen(o *OpenFile) (known *OpenFile, add func(), err error
 	index := descriptionsOf(d)
 	if o.Facts != nil && !index.ordered[o.Link] {
 		known = index.byAddress[o.Facts.Address]
-		if known != nil && d.Sliced && known.Link != o.Link { // the address was reused since an earlier slice
-			known = nil
-		}
-		if known != nil && d.Verify && !d.Sliced {
+		if known != nil && d.Verify {
 			if order, err := CompareFiles(known.PID, o.PID, known.FD, o.FD); err != nil || order != 0 {
 				return nil, nil, errors.Join(fmt.Errorf("%w: %v and %v are different files", ErrInexact, known, o), err)
 			}

@@ -15,7 +15,9 @@ import (
 type threadFacts map[int]kstate.Thread
 
 func (d *ProcessDump) readThreads() {
-	if len(d.Process.Threads) > 1 {
+	if d.Seen != nil {
+		d.threads = d.Seen.Facts
+	} else if len(d.Process.Threads) > 1 {
 		d.threads, _ = d.Readers.Threads.Threads(d.Proc) // or every thread is read in full
 	}
 	d.models = make([]int, len(d.Process.Threads))
@@ -62,12 +64,25 @@ func (d *ProcessDump) Facts(tid int) (kstate.Thread, bool) {
 	return facts, ok
 }
 
-// EachThread has all threads of the skeleton make calls at the same time. Every call must succeed, and
-// fill must only add calls: see [parasite.Process.RunTogether].
+// EachThread has all unfinished threads of the skeleton make calls at the same time; those of the first thread are
+// queued. Every call must succeed, and fill must only add calls: see [parasite.Process.RunTogether].
 func (r *ProcessRestore) EachThread(fill func(*parasite.Batch, *image.Thread)) error {
-	tids := make([]int, len(r.Process.Threads))
-	for i := range tids {
-		tids[i] = r.Process.Threads[i].TID
+	const room = parasite.ScratchBytes * 3 / 4 // supplementary groups can be many
+	var tids []int
+	var threads []*image.Thread
+	var first *image.Thread
+	for t := range r.Unfinished() {
+		if t.TID == r.Shell.First().TID() {
+			first = t
+		} else {
+			tids, threads = append(tids, t.TID), append(threads, t)
+		}
 	}
-	return r.Shell.RunTogether(r.Ctx, tids, func(i int, b *parasite.Batch) { fill(b, &r.Process.Threads[i]) })
+	if first != nil {
+		r.Queue().add(room, func(b *parasite.Batch) { fill(b, first) })
+	}
+	if len(tids) == 0 {
+		return nil
+	}
+	return r.Shell.RunTogether(r.Ctx, tids, func(i int, b *parasite.Batch) { fill(b, threads[i]) })
 }

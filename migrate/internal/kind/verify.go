@@ -6,12 +6,14 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/cpu"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // With TreeDump.Verify, whatever a BPF pass has provided is read again from /proc and by injected calls.
@@ -19,19 +21,17 @@ import (
 // ErrInexact says that a shortcut gave another result than the full path.
 var ErrInexact = errors.New("verifying kernel state")
 
-// verifyThreads dumps each thread by itself and compares the result with the image.
-func (d *ProcessDump) verifyThreads(kinds []Process) error {
+// verifySettings dumps the settings again, each thread by itself and without a baseline, and compares the result with the image.
+func (d *ProcessDump) verifySettings(kinds []Process) error {
 	if !d.Verify || len(d.threads) == 0 {
 		return nil
 	}
-	tree, p := *d.TreeDump, &image.Process{PID: d.Process.PID, Shares: d.Process.Shares}
+	quick := *d.Process
+	tree, p := *d.TreeDump, &image.Process{PID: quick.PID, Shares: quick.Shares}
 	tree.Findings = &Findings{}
-	full := ProcessDump{
-		TreeDump: &tree, Ctx: d.Ctx, Proc: d.Proc, Target: d.Target, Process: p,
-		batches: make(map[int]*parasite.Batch), statuses: make(map[int]procfs.Status),
-	}
-	for i := range d.Process.Threads {
-		p.Threads, full.models = append(p.Threads, image.Thread{TID: d.Process.Threads[i].TID}), append(full.models, i)
+	full := ProcessDump{TreeDump: &tree, Ctx: d.Ctx, Proc: d.Proc, Held: Held{PID: d.PID, Target: d.Target}, Process: p}
+	for i := range quick.Threads {
+		p.Threads, full.models = append(p.Threads, image.Thread{TID: quick.Threads[i].TID}), append(full.models, i)
 	}
 	if err := full.read(kinds); err != nil {
 		return err
@@ -40,14 +40,68 @@ func (d *ProcessDump) verifyThreads(kinds []Process) error {
 		return fmt.Errorf("%w: only the full dump found that %v", ErrInexact, tree.Blockers[0])
 	}
 	for i := range p.Threads {
-		p.Threads[i].Pending = d.Process.Threads[i].Pending // signals keep arriving
-		// No shortcut reads the XSAVE area, and its encoding can change when the thread runs injected calls.
-		p.Threads[i].XState = d.Process.Threads[i].XState
-		if err := SameFields(&d.Process.Threads[i], &p.Threads[i]); err != nil {
+		alignThread(&p.Threads[i], &quick.Threads[i], d.Baseline != nil)
+		if err := SameFields(&quick.Threads[i], &p.Threads[i]); err != nil {
 			return fmt.Errorf("thread %d: %w", p.Threads[i].TID, err)
 		}
 	}
+	if d.Baseline == nil {
+		return nil
+	}
+	if err := sameProcess(&quick, p, d.Proc); err != nil {
+		return fmt.Errorf("process %d: %w", p.PID, err)
+	}
 	return nil
+}
+
+// alignThread removes from a full dump the differences that only come from reading it later.
+func alignThread(full, quick *image.Thread, proven bool) {
+	full.Pending = quick.Pending // signals keep arriving
+	if !proven || cpu.SameRegisters(full.XState, quick.XState) {
+		full.XState = quick.XState
+	}
+	if full.Call == nil || quick.Call == nil {
+		return
+	}
+	full.Call.Remaining = quick.Call.Remaining
+	if nr := full.Call.Nr; nr == unix.SYS_EPOLL_WAIT || nr == unix.SYS_EPOLL_PWAIT { // its timeout counts down
+		const r10 = 7 * 8
+		full.Call.Args[3] = quick.Call.Args[3]
+		copy(full.Registers[r10:r10+8], quick.Registers[r10:])
+	}
+}
+
+// sameProcess compares the part of a proven process that does not belong to a thread.
+func sameProcess(quick, full *image.Process, proc procfs.Process) error {
+	stat, err := proc.Stat()
+	if err != nil {
+		return err
+	}
+	full.PPID, full.PGID, full.SID, full.TTY, full.ExitSignal = stat.PPID, stat.PGID, stat.SID, stat.TTY, stat.ExitSignal
+	// These are read by the same code either way.
+	full.Threads, full.Pending, full.Ended, full.Descriptors, full.Locks = quick.Threads, quick.Pending, quick.Ended, quick.Descriptors, quick.Locks
+	full.Root, full.Cwd, full.CwdRemoved, full.Umask = quick.Root, quick.Cwd, quick.CwdRemoved, quick.Umask
+	m, q := &full.Memory, &quick.Memory
+	m.Space, m.Mappings, m.Exe, m.Resident, m.AIO = q.Space, q.Mappings, q.Exe, q.Resident, q.AIO
+	if sameTimers(quick.IntervalTimers, full.IntervalTimers) {
+		full.IntervalTimers = quick.IntervalTimers
+	}
+	if err := SameFields(q, m); err != nil {
+		return err
+	}
+	return SameFields(quick, full)
+}
+
+// sameTimers allows for the time between two readings, in which a timer may also have expired.
+func sameTimers(quick, full []image.IntervalTimer) bool {
+	const slack = int64(time.Second)
+	if len(quick) != 1 || len(full) > 1 {
+		return false
+	}
+	if len(full) == 0 || full[0].Value == 0 {
+		return quick[0].Value < 10*slack
+	}
+	return quick[0].Interval == full[0].Interval && max(quick[0].Value-full[0].Value, full[0].Value-quick[0].Value) < slack
 }
 
 // SameFields compares two structs, and names the first field in which they differ.

@@ -3,6 +3,7 @@ package lifecycle
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
@@ -100,26 +101,27 @@ func leaderFirst(pid int, tids []int) []int {
 	return tids
 }
 
-// Dump takes the image of processes whose threads are all stopped. It makes
-// remote calls in them and has released its memory there when it returns.
-func Dump(ctx context.Context, d *kind.TreeDump, stopped []*parasite.Process) (*image.Image, error) {
-	views := make([]procfs.Process, len(stopped))
-	for i, target := range stopped {
-		views[i] = kind.StoppedProcess(target)
-	}
-	if err := beginImage(ctx, d, views); err != nil {
+// Dump takes the image of processes that cannot run. It injects calls into those
+// whose settings are not proven, and has released its memory there when it returns.
+func Dump(ctx context.Context, d *kind.TreeDump, held []kind.Held) (*image.Image, error) {
+	if err := beginImage(ctx, d, held); err != nil {
 		return nil, err
 	}
-	for i, target := range stopped {
-		noteThreads(d, &d.Image.Processes[i], target)
+	var stopped []*parasite.Process
+	for i := range held {
+		if h := &held[i]; h.Target != nil {
+			stopped = append(stopped, h.Target)
+		} else if mm.HasRings(d, h.PID) {
+			return nil, fmt.Errorf("%w: process %d has just mapped a ring", kind.ErrTryAgain, h.PID)
+		}
 	}
 	if _, err := uring.Settle(ctx, d, stopped); err != nil {
 		return nil, err
 	}
-	if err := d.ReadClocks(stopped[0].PID()); err != nil {
+	if err := d.ReadClocks(held[0].PID); err != nil {
 		return nil, err
 	}
-	if err := d.ReadProcesses(ctx, processKinds, 0, stopped); err != nil {
+	if err := d.ReadProcesses(ctx, processKinds, held); err != nil {
 		for _, target := range stopped {
 			err = errors.Join(err, target.ReleaseScratch(ctx))
 		}
@@ -131,26 +133,37 @@ func Dump(ctx context.Context, d *kind.TreeDump, stopped []*parasite.Process) (*
 	return d.Image, nil
 }
 
-// beginImage starts an image with the processes and their mappings.
-func beginImage(ctx context.Context, d *kind.TreeDump, views []procfs.Process) error {
+// beginImage starts an image with the processes, their threads and their mappings.
+func beginImage(ctx context.Context, d *kind.TreeDump, held []kind.Held) error {
 	d.BeginImage()
-	pids := make([]int, len(views))
-	for i := range views {
-		pids[i] = views[i].PID
+	d.Members = held
+	pids := make([]int, len(held))
+	for i := range held {
+		pids[i] = held[i].PID
 	}
 	file.BeginScan(d, pids)
-	d.Image.Processes = make([]image.Process, len(views))
-	err := kind.InParallel(len(views), func(i int) error {
-		stat, err := procfs.Process{PID: pids[i]}.Stat()
-		p := &d.Image.Processes[i]
-		p.PID, p.PPID, p.PGID, p.SID, p.TTY, p.ExitSignal = pids[i], stat.PPID, stat.PGID, stat.SID, stat.TTY, stat.ExitSignal
-		p.Shares, p.Memory.Exe = task.SharesWithParent(d, p.PID, p.PPID), image.None
-		return err
-	})
-	if err != nil {
+	d.Image.Processes = make([]image.Process, len(held))
+	var unproven []int
+	for i := range held {
+		if p := &d.Image.Processes[i]; held[i].Baseline != nil {
+			held[i].Baseline.CopyTo(p)
+		} else {
+			p.PID, unproven = pids[i], append(unproven, i)
+			noteThreads(d, p, held[i].Target)
+		}
+	}
+	if err := kind.InParallel(len(unproven), func(i int) error { return notePlace(d, &d.Image.Processes[unproven[i]]) }); err != nil {
 		return err
 	}
-	return mm.DumpAddressSpaces(ctx, d, views)
+	return mm.DumpAddressSpaces(ctx, d, held)
+}
+
+// notePlace reads where a process is in its tree and session.
+func notePlace(d *kind.TreeDump, p *image.Process) error {
+	stat, err := procfs.Process{PID: p.PID}.Stat()
+	p.PPID, p.PGID, p.SID, p.TTY, p.ExitSignal = stat.PPID, stat.PGID, stat.SID, stat.TTY, stat.ExitSignal
+	p.Shares, p.Memory.Exe = task.SharesWithParent(d, p.PID, p.PPID), image.None
+	return err
 }
 
 func noteThreads(d *kind.TreeDump, p *image.Process, target *parasite.Process) {

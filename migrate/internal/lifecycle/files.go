@@ -78,7 +78,9 @@ func dumpDescriptors(d *kind.ProcessDump) error {
 			FD: o.FD, File: o.Index, CloExec: o.Info.Flags&unix.O_CLOEXEC != 0,
 		})
 		if d.Process.Descriptors[i].CloExec && unix.Major(o.Stat.Rdev) == stdio.SlaveMajor {
-			stdio.ClosesOnExec(d, i)
+			if err := stdio.ClosesOnExec(d, o, i); err != nil {
+				return err
+			}
 		}
 	}
 	d.AtLast(func() error { return anon.DumpEpolls(d, open) })
@@ -148,6 +150,9 @@ func dumpFile(d *kind.ProcessDump, o *kind.OpenFile) (image.Index, error) {
 func openFiles(r *kind.TreeRestore) error {
 	if err := file.OpenPlainFiles(r); err != nil {
 		return err
+	}
+	if err := netsock.RestoreTCP(r); err != nil { // adopted sockets are not opened below
+		return fmt.Errorf("opening %s sockets: %w", image.FileTCP, err)
 	}
 	for i := range r.Image.Processes {
 		for _, d := range r.Image.Processes[i].Descriptors {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -57,10 +58,45 @@ func NewRestore(m *image.Image, o RestoreOptions) *kind.TreeRestore {
 
 // Restore rebuilds all processes in their shells, which are stopped and have all
 // threads of the processes, with all signals blocked. When it returns, what is
-// left is to detach (parasite.Process.Finish).
+// left is to strip the shells, to call PutThreads and to detach.
 func Restore(ctx context.Context, r *kind.TreeRestore, shells []*parasite.Process) error {
+	return restore(ctx, r, shells, make([]kind.Finished, len(shells)), restoreKinds)
+}
+
+// Complete is Restore, after which it is only left to detach and to call [kind.TreeRestore.AwaitSleeps].
+// finished has the finished threads of each shell.
+func Complete(ctx context.Context, r *kind.TreeRestore, shells []*parasite.Process, finished []kind.Finished) error {
+	r.EndsSleeps = true
+	return restore(ctx, r, shells, finished, completeKinds)
+}
+
+// Without a kind that restores in turn, each process runs through all of these at its own pace.
+var (
+	restoreKinds = append(slices.Clone(processKinds),
+		kind.Process{
+			// Processes that share memory also wait here until none has privileges: see task.Finish.
+			Name: "in-flight connections", RestoresInTurn: true,
+			Needed: func(m *image.Image, _ *image.Process) bool { return kind.HasPassed(m) },
+			Restore: func(r *kind.ProcessRestore) error {
+				if r != r.Processes[0] {
+					return nil
+				}
+				return netsock.FindPassedConnections(r.TreeRestore)
+			},
+		},
+		kind.Process{Name: "threads", Restore: task.Finish})
+	completeKinds = append(slices.Clone(restoreKinds),
+		kind.Process{Name: "shared scratch memory", RestoresInTurn: true, Needed: func(*image.Image, *image.Process) bool { return false }},
+		kind.Process{Name: "the address space", Restore: task.Strip},
+		kind.Process{Name: "registers", Restore: putThreads})
+)
+
+func restore(ctx context.Context, r *kind.TreeRestore, shells []*parasite.Process, finished []kind.Finished, kinds []kind.Process) error {
 	for i, shell := range shells {
-		r.Processes = append(r.Processes, &kind.ProcessRestore{TreeRestore: r, Ctx: ctx, Shell: shell, Process: &r.Image.Processes[i], Waiting: make(map[int]bool)})
+		r.Processes = append(r.Processes, &kind.ProcessRestore{
+			TreeRestore: r, Ctx: ctx, Shell: shell, Process: &r.Image.Processes[i], Finished: finished[i],
+			Waiting: make(map[int]bool), TimedOut: make(map[int]int64),
+		})
 	}
 	if err := shells[0].Tracer().Do(func() error { return restoreTree(r) }); err != nil {
 		return err
@@ -70,19 +106,26 @@ func Restore(ctx context.Context, r *kind.TreeRestore, shells []*parasite.Proces
 			return err
 		}
 	}
-	if err := r.RestoreProcesses(processKinds, shells); err != nil {
-		return err
+	return r.RestoreProcesses(kinds, shells)
+}
+
+// FinishThreads gives some threads of a skeleton their credentials and registrations during pre-copy, and parks them.
+// r is a restore of the inventory, of which p is a process.
+func FinishThreads(ctx context.Context, r *kind.TreeRestore, shell *parasite.Process, p image.Process, threads []image.Thread) error {
+	p.Threads = slices.Clone(threads)
+	for i := range p.Threads {
+		p.Threads[i].Filters = nil // the main thread installs them in the freeze
 	}
-	if err := netsock.FindPassedConnections(r); err != nil {
-		return err
-	}
-	return parasite.Each(shells, func(i int) error { return task.Finish(r.Processes[i]) })
+	kinds := slices.DeleteFunc(slices.Clone(processKinds), func(k kind.Process) bool { return !k.PerThread })
+	some := &kind.ProcessRestore{TreeRestore: r, Ctx: ctx, Shell: shell, Process: &p}
+	return some.Run(append(kinds, kind.Process{Name: "threads", Restore: task.ParkThreads}))
 }
 
 // PutThreads gives all threads of a shell their vector state, registers and
 // signal masks. Nothing can be called in it after that. It may be called for several at a time.
-func PutThreads(r *kind.TreeRestore, index int) error {
-	p := r.Processes[index]
+func PutThreads(r *kind.TreeRestore, index int) error { return putThreads(r.Processes[index]) }
+
+func putThreads(p *kind.ProcessRestore) error {
 	for i := range p.Process.Threads {
 		t := &p.Process.Threads[i]
 		if err := putThread(p, t, p.Shell.Thread(t.TID)); err != nil {
@@ -100,7 +143,9 @@ func putThread(r *kind.ProcessRestore, t *image.Thread, thread *parasite.Thread)
 	if err != nil {
 		return err
 	}
-	if t.Call != nil && t.Call.Restart == int(parasite.RestartRemainder) && !r.Waiting[t.TID] {
+	if result, ok := r.TimedOut[t.TID]; ok {
+		task.EndCall(&regs, result)
+	} else if t.Call != nil && t.Call.Restart == int(parasite.RestartRemainder) && !r.Waiting[t.TID] {
 		// What the kernel at the source remembered of the call is gone: it is made
 		// once more from its beginning.
 		task.RestartCall(&regs)

@@ -17,7 +17,7 @@ func PrestageSettings(ctx context.Context, p *kind.Prestaged, inventory *image.I
 		known[inventory.Processes[i].PID] = &inventory.Processes[i]
 	}
 	p.Open()
-	kind.ReserveDescriptors(2 * len(inventory.Files))
+	kind.ReserveDescriptors(3 * len(inventory.Files))
 	stageFiles(p, inventory)
 	return parasite.Each(shells, func(i int) error {
 		process := known[shells[i].PID()]

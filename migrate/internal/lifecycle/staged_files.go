@@ -26,7 +26,10 @@ func stageTable(ctx context.Context, p *kind.Prestaged, shell *parasite.Process,
 			err = k.Connect(ctx, p, shell, process)
 		}
 	}
-	return err
+	if err != nil || p.NoFastPath {
+		return err
+	}
+	return kind.StageChute(ctx, p, shell)
 }
 
 // adoptFiles keeps the pre-staged files that match the final image, and closes the others.

@@ -130,4 +130,4 @@ var fileTable = []fileEntry{
 }
 
 // fileStages lists the files that are created during pre-copy. An epoll set comes after the files that it watches.
-var fileStages = []kind.FileStage{anon.StagedEvents, stdio.StagedPipes, anon.StagedEpolls}
+var fileStages = []kind.FileStage{anon.StagedEvents, stdio.StagedPipes, netsock.StagedConnections, anon.StagedEpolls}

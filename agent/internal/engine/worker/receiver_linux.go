@@ -42,6 +42,7 @@ type TargetSetup struct {
 	Network      *image.WorkloadNetwork
 	Readdressing image.Readdressing
 	ARPIgnore    string // as [ARPIgnore] returns it
+	NoFastPath   bool   // as in source.HostConfig
 	Grouped      bool   // it must call Meet
 }
 

@@ -35,6 +35,7 @@ type SourceSetup struct {
 	Provided         map[[2]uint64]string // likewise
 	Group            *source.Group        // likewise
 	ARPIgnore        string               // as [ARPIgnore] returns it
+	NoFastPath       bool                 // as in source.HostConfig
 	Records          string               // directory for the workload's records that survive a reboot
 }
 

@@ -75,7 +75,8 @@ func (s *sourceServer) open(ctx context.Context, req sourceRequest) (local.Sourc
 		config.AwaitFreeze = func(ctx context.Context, d time.Duration) error { return notify(ctx, s.agent, onAwaitFreeze, d) }
 	}
 	host, err := source.New(ctx, source.HostConfig{
-		Own: func(pid int) bool { return pid == os.Getppid() },
+		NoFastPath: req.Setup.NoFastPath,
+		Own:        func(pid int) bool { return pid == os.Getppid() },
 		Managed: &source.Managed{
 			Workload: w, Upper: onHost(req.Setup.Upper), Streams: req.Setup.Streams, Depart: s.depart,
 			CompanionStreams: req.Setup.CompanionStreams, Provided: req.Setup.Provided,

@@ -39,6 +39,9 @@ func (s *targetServer) reserve(ctx context.Context, req targetRequest) (out rese
 	if err == nil {
 		err = host.Keep(onHost(req.Setup.Records))
 	}
+	if req.Setup.NoFastPath {
+		host.DisableFastPath()
+	}
 	switch {
 	case err != nil:
 	case req.Common.Plan == nil:

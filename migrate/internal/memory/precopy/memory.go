@@ -8,6 +8,8 @@ import (
 	"maps"
 	"time"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/dirty"
@@ -30,9 +32,10 @@ type Config struct {
 // Memory is the memory of a tree, and the record of which pages the destination
 // holds. Spaces are added only between rounds, so reading needs no lock.
 type Memory struct {
-	Files  *mirror.Sender         // nil: no files are mirrored
-	Frozen bool                   // the tree is frozen, so the exit of any process is an error
-	Deltas *pageserver.DeltaCache // of the page stream, set before the first round; may be nil
+	Files   *mirror.Sender         // nil: no files are mirrored
+	Frozen  bool                   // the tree is frozen, so the exit of any process is an error
+	Witness *kind.Witness          // set before the first round; may be nil
+	Deltas  *pageserver.DeltaCache // of the page stream, set before the first round; may be nil
 
 	config  Config
 	known   map[*tracee.Process]*process
@@ -40,6 +43,7 @@ type Memory struct {
 	private map[pageserver.SpaceID]*process
 	shared  map[pageserver.SpaceID]*object
 
+	accesses accessWatch
 	suspects addrset.Set // see Suspect
 }
 
@@ -52,10 +56,11 @@ type process struct {
 	unasked addrset.Set        // sent although the tracker may never have seen them
 	sent    pageserver.PageSet // all pages that the destination may hold
 
-	pending pageserver.PageSet // of sent, those that rounds have left out (backlog.go)
-	dropped pageserver.PageSet // of pending, those that the destination was told to drop
-	written pageserver.PageSet // found by the previous survey, if hot pages are held
-	deltas  *pageserver.DeltaCache
+	pending  pageserver.PageSet // of sent, those that rounds have left out (backlog.go)
+	dropped  pageserver.PageSet // of pending, those that the destination was told to drop
+	written  pageserver.PageSet // found by the previous survey, if hot pages are held
+	deltas   *pageserver.DeltaCache
+	discards *uint64 // its marks when it was first scanned
 }
 
 // New returns a Memory of which nothing has been sent.
@@ -67,6 +72,9 @@ func New(c Config) *Memory {
 		shared:  make(map[pageserver.SpaceID]*object),
 	}
 }
+
+// Close releases the watches of shared memory, which can take tens of milliseconds.
+func (m *Memory) Close() error { return m.accesses.close() }
 
 // processes returns the state of each process, creating it for new ones.
 func (m *Memory) processes(tree tracee.Tree) []*process {

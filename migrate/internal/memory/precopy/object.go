@@ -18,31 +18,40 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
 )
 
-// An object is memory that has an identity of its own (image.Object). The
-// stores made through mappings of it are told by the dirty trackers. One that
-// has ever had a descriptor can change without them: by write(2), or through a
-// mapping that was made and undone between two rounds, of which not even the
-// time of its last change tells. Such an object is compared, page by page, with
-// what was sent; in the freeze that costs the reading of all of it. So is any that processes may have written
-// to before they were tracked: most have not, and to send it all takes several times as long.
+// An object is memory that has an identity of its own (image.Object). The dirty trackers tell the stores
+// through the mappings that they know. If it may have changed in another way, it is compared, page by page,
+// with hashes of what was sent; in the freeze that costs the reading of all of it. With system call marks
+// and an accessWatch, that is known of each round. Without them its times tell, which every write fault
+// changes, and an object that has ever had a descriptor is always compared in the freeze.
 type object struct {
-	space    uint32
-	file     *os.File // nil: nobody has it any more, or it is mirrored
-	carried  bool
-	mirrored bool          // a carried file whose content package mirror sends
-	hashes   *hashes       // of what was sent
-	told     bool          // the trackers tell everything, of processes that they know
-	timed    bool          // a file with a name that the tree does not write to: its times tell
-	size     uint64        // that the destination was told last, in bytes
-	sent     addrset.Set   // offsets of what the destination holds
-	seen     change        // when the content was last compared
-	compared time.Duration // how long the last round compared it; 0 if it did not
+	space     uint32
+	file      *os.File // nil: nobody has it any more, or it is mirrored
+	carried   bool
+	mirrored  bool          // a carried file whose content package mirror sends
+	hashes    *hashes       // of what was sent
+	told      bool          // the trackers tell everything, of processes that they know
+	timed     bool          // a file with a name that the tree does not write to: its times tell
+	watch     int           // of the accessWatch; 0: it has none
+	segment   int           // its System V ID, or -1
+	access    *access       // in this round; nil unless the watch and the marks stand in for the times
+	unscanned bool          // the final round has left its mappings out
+	size      uint64        // that the destination was told last, in bytes
+	sent      addrset.Set   // offsets of what the destination holds
+	seen      change        // when the content was last compared
+	compared  time.Duration // how long the last round compared it; 0 if it did not
 }
 
 // change is what changes when a file is written to.
 type change struct {
 	mtime, ctime, bytes int64
 	lives               Lives
+	access              access
+}
+
+// access changes when an object is opened, written through a descriptor, or attached.
+type access struct {
+	events      uint64
+	attachments [4]int64
 }
 
 // stores are the offsets in an object where the trackers saw some.
@@ -52,7 +61,11 @@ type stores struct {
 }
 
 func newObject(o *file.Object, trackersTell bool) *object {
-	return &object{space: o.Space, file: o.File, carried: o.Kind == image.ObjectCarried, hashes: newHashes(), told: o.Kind == image.ObjectSharedAnonymous && o.HugePage == 0 && trackersTell}
+	segment := -1
+	if o.Kind == image.ObjectSegment {
+		segment = o.ID
+	}
+	return &object{segment: segment, space: o.Space, file: o.File, carried: o.Kind == image.ObjectCarried, hashes: newHashes(), told: o.Kind == image.ObjectSharedAnonymous && o.HugePage == 0 && trackersTell}
 }
 
 // survey finds the pages of the object that are to be sent, and those that the
@@ -67,18 +80,27 @@ func (o *object) survey(ctx context.Context, written stores, size uint64, l Live
 	if err != nil {
 		return nil, nil, err
 	}
-	if !o.timed {
-		now.lives = l
+	switch {
+	case o.timed:
+	case o.access != nil:
+		now = change{bytes: now.bytes, lives: l, access: *o.access}
+	default:
+		now.lives = l.ofProcesses()
+	}
+	suspect := final && !o.told && !o.timed && o.access == nil || written.anywhere || now != o.seen
+	// No hole can have appeared in an object that is not suspect, and to find the holes takes long.
+	const fewBytes = 4 << 20
+	there := addrset.Union(o.sent, written.at.Within(addrset.Set{{End: pageAlign(size)}}))
+	if !final || suspect || o.access == nil || size != o.size || there.Bytes() > o.sent.Bytes()+fewBytes {
+		if there, err = o.extents(size); err != nil {
+			return nil, nil, err
+		}
 	}
 	o.size = size
-	there, err := o.extents(size)
-	if err != nil {
-		return nil, nil, err
-	}
 	send = addrset.Union(written.at.Within(there), there.Without(o.sent))
 	drop = o.sent.Without(there).Within(addrset.Set{{Start: 0, End: pageAlign(size)}})
 	o.compared = 0
-	if final && !o.told && !o.timed || written.anywhere || now != o.seen {
+	if suspect {
 		start := time.Now()
 		other, err := o.compare(ctx, there.Without(send))
 		if err != nil {
@@ -100,7 +122,7 @@ func (o *object) comparisonTime() time.Duration {
 	switch {
 	case o.file == nil:
 		return 0
-	case o.compared > 0 || o.told || o.timed:
+	case o.compared > 0 || o.told || o.timed || o.access != nil:
 		return o.compared
 	}
 	return time.Duration(float64(o.sent.Bytes()) / bytesPerSecond * float64(time.Second))
@@ -246,8 +268,13 @@ func (h *hashes) same(page uint64, content []byte) bool {
 	return h.chunk(page)[page%chunkPages] == h.of(content)
 }
 
-// Lives changes whenever an untracked process may have written to shared memory.
+// Lives changes whenever an untracked process or mapping of the tree may have written to shared memory. It is taken before a layout.
 type Lives struct {
 	Started uint64 // processes started by the tree or, if that is unknown, the kernel's last PID
 	Unseen  int    // processes that ran or exited before they were tracked
+	Marked  bool   // the system calls of all processes are counted
+	Aliases uint64 // the sum of those marks
 }
+
+// ofProcesses leaves the marks out.
+func (l Lives) ofProcesses() Lives { return Lives{Started: l.Started, Unseen: l.Unseen} }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/marks"
+
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -58,8 +60,11 @@ func (m *Memory) Collect(ctx context.Context, tree tracee.Tree, layout *image.La
 		state := p.State(layout)
 		tracked, places := trackedMappings(state.Mappings, compared)
 		find := p.Tracker.Collect
-		if final {
+		if keeps := m.keepsTables(p); final {
 			find = p.Tracker.Final
+			if async, ok := p.Tracker.(*dirty.Async); ok {
+				async.KeepsTables(keeps)
+			}
 		}
 		changes, err := find(ctx, tracked)
 		switch {
@@ -73,17 +78,26 @@ func (m *Memory) Collect(ctx context.Context, tree tracee.Tree, layout *image.La
 	return kind.InParallel(len(all), scan)
 }
 
+// keepsTables reports whether a process has discarded nothing since this was first called for it.
+func (m *Memory) keepsTables(p *process) bool {
+	counts, ok := m.Witness.Marks(p.PID)
+	if p.discards == nil {
+		p.discards = new(counts[marks.Discards])
+	}
+	return ok && *p.discards == counts[marks.Discards]
+}
+
 // chooseCompared finds the objects that the final round compares in full. Scanning
 // their page tables, once for each process that maps them, would add nothing.
 func (m *Memory) chooseCompared() map[image.Index]bool {
 	compared := make(map[image.Index]bool)
 	for i, o := range m.objects {
-		if o.file == nil || o.carried {
+		if o.file == nil || o.carried || o.access != nil {
 			continue
 		}
 		now, err := o.lastChange() // fails if the tree has dropped the object
 		if now.lives = o.seen.lives; err == nil && (!o.told || now != o.seen) {
-			compared[i], o.told = true, false
+			compared[i], o.told, o.unscanned = true, false, true
 		}
 	}
 	return compared
@@ -116,20 +130,39 @@ func (m *Memory) Survey(ctx context.Context, tree tracee.Tree, layout *image.Lay
 	}
 	for i := range layout.Objects {
 		o := m.objects[i]
+		o.access = m.accessTo(o, tree, lives)
 		send, drop, err := o.survey(ctx, written[i], layout.Objects[i].Bytes, lives, final)
 		if err != nil {
 			return nil, err
 		}
 		s.Runs, s.Drops = appendRuns(s.Runs, o.space, send), appendRuns(s.Drops, o.space, drop)
 	}
-	s.Files = m.openFiles(tree, objects, written, lives)
+	s.Files = m.openFiles(tree, objects, written, lives.ofProcesses())
 	return s, nil
+}
+
+// accessTo returns nil unless everything is counted that can change an object behind the trackers' backs.
+func (m *Memory) accessTo(o *object, tree tracee.Tree, lives Lives) *access {
+	if o.watch == 0 || !lives.Marked || o.unscanned {
+		return nil
+	}
+	a := &access{events: m.accesses.count(o.watch)}
+	if o.segment >= 0 {
+		var ours bool
+		if a.attachments, ours = attachments(o.segment, tree.PIDs()); !ours {
+			return nil
+		}
+	}
+	return a
 }
 
 // meetObjects takes in the objects that the dump has met since, and lets go of those that nobody has any more.
 func (m *Memory) meetObjects(tree tracee.Tree, all []file.Object) {
 	for i := len(m.objects); i < len(all); i++ {
 		o := newObject(&all[i], tree[0].Tracker.SeesSharedWrites())
+		if m.Witness != nil && tree[0].Tracker.SeesSharedWrites() && (m.Files == nil || !o.carried) {
+			o.watch = m.accesses.add(&all[i])
+		}
 		m.objects = append(m.objects, o)
 		m.shared[pageserver.SpaceID(o.space)] = o
 	}

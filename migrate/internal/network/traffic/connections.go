@@ -200,9 +200,11 @@ func (n *Network) BeginHold(ctx context.Context) error {
 			if n.MovesHalfOpen && n.shaking {
 				listing.Go(func() { b.halfOpen = netsock.ListHalfOpen(n.Deferred, n.Addresses) })
 			}
-			listing.Go(func() { b.timeWaits = n.listTimeWaits() })
-			listing.Go(func() { b.orphans = n.listOrphans() })
-			b.unowned, b.err = netsock.ListUnowned()
+			// Each of these walks the kernel's whole table of sockets.
+			if b.unowned, b.err = netsock.ListUnowned(); b.err == nil && b.unowned.HasClosed(n.addresses()) {
+				listing.Go(func() { b.timeWaits = n.listTimeWaits() })
+				b.orphans = n.listOrphans()
+			}
 			listing.Wait()
 		}
 		done <- b

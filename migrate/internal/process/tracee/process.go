@@ -1,6 +1,7 @@
 package tracee
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,6 +44,7 @@ type Process struct {
 	pidfd  *os.File
 	probe  uint64 // an address that stays mapped
 	tracer *parasite.Tracer
+	leader *parasite.Process // nil unless StopLeader has stopped only that thread
 }
 
 // Open opens what shows a process.
@@ -91,7 +93,7 @@ func (p *Process) Close() error {
 	}
 	if p.tracer != nil {
 		errs = append(errs, p.tracer.Close())
-		p.tracer = nil
+		p.tracer, p.leader = nil, nil
 	}
 	for _, file := range []**os.File{&p.Mem, &p.Pagemap, &p.Table, &p.pidfd} {
 		if *file != nil {
@@ -195,36 +197,63 @@ func (p *Process) Kill() error {
 
 // Stop stops all threads. Unless the process is frozen, a crash of the agent during the call can leave one with EINTR.
 func (p *Process) Stop(ctx context.Context) error {
-	if p.tracer == nil {
-		p.tracer = parasite.NewTracer()
-	}
-	target, err := p.tracer.Seize(p.PID)
-	if err == nil {
-		err = target.Stop(ctx)
-	}
-	if errors.Is(err, parasite.ErrGone) {
-		err = fmt.Errorf("%w: process %d has exited", ErrChanged, p.PID)
-	}
+	target, err := p.attach(func(target *parasite.Process) error { return target.Stop(ctx) })
 	if err != nil {
-		// A thread that has not stopped in time would do so for ever once it can: only the end of its tracer prevents it.
-		err = errors.Join(err, p.tracer.Close())
-		p.tracer = nil
 		return err
 	}
-	p.Stopped = target
+	p.Stopped, p.leader = target, nil
 	if len(target.ThreadIDs()) == 0 {
 		return fmt.Errorf("%w: process %d was killed", ErrChanged, p.PID)
 	}
 	return nil
 }
 
+// StopLeader stops the main thread of a frozen process, unless it is stopped. From then on a fatal signal stays pending;
+// the freezer alone lets it kill the process. Stop or Release must follow.
+func (p *Process) StopLeader(ctx context.Context) (err error) {
+	if p.Stopped == nil && p.leader == nil {
+		p.leader, err = p.attach(func(target *parasite.Process) error {
+			if err := target.StopThread(ctx, p.PID); err != nil || target.Thread(p.PID) != nil {
+				return err
+			}
+			return parasite.ErrGone
+		})
+	}
+	return err
+}
+
+// attach has stop called with the process's ptrace handle.
+func (p *Process) attach(stop func(*parasite.Process) error) (target *parasite.Process, err error) {
+	if p.tracer == nil {
+		p.tracer = parasite.NewTracer()
+	}
+	err = p.tracer.Do(func() error {
+		if target = p.leader; target == nil {
+			if target, err = p.tracer.Seize(p.PID); err != nil {
+				return err
+			}
+		}
+		return stop(target)
+	})
+	if errors.Is(err, parasite.ErrGone) {
+		err = fmt.Errorf("%w: process %d has exited", ErrChanged, p.PID)
+	}
+	if err != nil {
+		// A thread that has not stopped in time would do so for ever once it can: only the end of its tracer prevents it.
+		err = errors.Join(err, p.tracer.Close())
+		p.tracer, p.leader = nil, nil
+		return nil, err
+	}
+	return target, nil
+}
+
 // Release lets all threads go on, unless they are frozen.
 func (p *Process) Release() error {
-	if p.Stopped == nil {
+	target := cmp.Or(p.Stopped, p.leader)
+	if target == nil {
 		return nil
 	}
-	target := p.Stopped
-	p.Stopped = nil
+	p.Stopped, p.leader = nil, nil
 	return target.Detach()
 }
 

@@ -39,7 +39,7 @@ func openFDInfo(r *kind.TreeRestore, f *image.File, tid, number int) (int, error
 	if err := p.RaiseDescriptorLimit(number + 1); err != nil {
 		return -1, err
 	}
-	kind.StagedFilesOf(r.Prestaged).ForgetTable(p.Shell)
+	p.ForgetTable()
 	s := p.Script()
 	s.Call(unix.SYS_EVENTFD2, 0, 0)
 	s.Call(unix.SYS_DUP2, 0, uintptr(number))

@@ -124,10 +124,11 @@ func OpenPlainFiles(r *kind.TreeRestore) error {
 		}
 	})
 	var mu sync.Mutex
+	held := kind.HeldPathsOf(r.Prestaged)
 	return kind.InParallel(len(plain), func(i int) error {
 		f := &r.Image.Files[plain[i]]
 		n := r.NamespaceOf(f)
-		fd, err := r.Seen.OpenFor(n.Member, f, f.Flags)
+		fd, err := held.Open(r.Seen, n, f)
 		if err == nil {
 			fd, err = ns.InTheirMounts(n, r.Rights, fd, f.Flags)
 		}
@@ -138,6 +139,17 @@ func OpenPlainFiles(r *kind.TreeRestore) error {
 		defer mu.Unlock()
 		r.Files[plain[i]] = fd
 		return r.Context().Err()
+	})
+}
+
+// HoldPlainFiles prepares OpenPlainFiles during pre-copy. r is a restore of the inventory.
+func HoldPlainFiles(r *kind.TreeRestore) {
+	room := kind.OwnHardLimit(unix.RLIMIT_NOFILE) / 8
+	kind.EachFile(r.Image, func(h kind.HeldFile) {
+		if h.Kind == image.FileRegular && h.Removed == nil && !h.Carried && room > 0 && !r.Namespace.Several {
+			kind.HeldPathsOf(r.Prestaged).Hold(r.Seen, r.Namespace, h.File)
+			room--
+		}
 	})
 }
 
@@ -164,8 +176,10 @@ func goOn(fd int, err error, f *image.File) (int, error) {
 	if err != nil || f.Flags&unix.O_PATH != 0 {
 		return fd, err
 	}
-	if _, err := unix.Seek(fd, f.Position, unix.SEEK_SET); err != nil {
-		return 0, errors.Join(fmt.Errorf("seeking to %d: %w", f.Position, err), unix.Close(fd))
+	if f.Position != 0 || f.Kind != image.FileRegular {
+		if _, err := unix.Seek(fd, f.Position, unix.SEEK_SET); err != nil {
+			return 0, errors.Join(fmt.Errorf("seeking to %d: %w", f.Position, err), unix.Close(fd))
+		}
 	}
 	if f.WriteHint != 0 {
 		if err := kind.FcntlOf(fd, unix.F_SET_RW_HINT, &f.WriteHint); err != nil {

@@ -196,7 +196,7 @@ func createPosixQueue(r *kind.TreeRestore, q *image.PosixQueue, name string) err
 	b.Call(unix.SYS_SETRESUID, uintptr(q.UID), unchanged, unchanged)
 	made := b.Call(unix.SYS_MQ_OPEN, b.String(name), unix.O_RDWR|unix.O_CREAT|unix.O_EXCL, 0o600, parasite.Struct(b, roomOf(q)))
 	b.Call(unix.SYS_SETRESUID, 0, unchanged, unchanged)
-	b.Call(unix.SYS_CLOSE_RANGE, 0, kind.FirstStagedFD-1, 0)
+	b.Call(unix.SYS_CLOSE_RANGE, 0, kind.TemporaryFDs-1, 0)
 	if err := b.Run(context.WithoutCancel(shell.Ctx)); err != nil { // or nobody would know of it
 		return err
 	}

@@ -1,7 +1,6 @@
 package mm
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
+
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
 
 	"golang.org/x/sys/unix"
 
@@ -54,6 +54,10 @@ var MemoryMarks = kind.Process{
 		mem.Auxv, err = d.Proc.Read("auxv")
 		return err
 	},
+	Refresh: func(d *kind.ProcessDump) error {
+		d.Process.Memory.Marks.Brk = d.Seen.Brk
+		return nil
+	},
 	Restore: restoreMarks,
 }
 
@@ -65,6 +69,7 @@ type mappingState struct {
 	rings       map[int]bool                      // processes that had some of AIO among them
 	spaces      map[int]uint32                    // of processes
 	nextSpace   uint32
+	stamped     map[int]stampedSpace // as last read while the process ran
 }
 
 // MappingsOf returns the mappingState of a dump.
@@ -75,6 +80,7 @@ var MappingsOf = kind.PerMigration(func() *mappingState {
 		rings:       make(map[int]bool),
 		spaces:      make(map[int]uint32),
 		nextSpace:   processSpace,
+		stamped:     make(map[int]stampedSpace),
 	}
 })
 
@@ -136,33 +142,11 @@ func executable(d *kind.TreeDump, p procfs.Process) (image.Index, error) {
 
 // Mappings reads the mappings of a process as an image has them.
 func Mappings(d *kind.TreeDump, p procfs.Process) ([]image.Mapping, error) {
-	space, err := readSpace(d, p)
+	space, err := rememberSpace(d, p, d.Witness.Observe(p.PID))
 	if err != nil {
 		return nil, err
 	}
 	return space.mappings(d, p)
-}
-
-// A rawSpace is an address space as the kernel shows it.
-type rawSpace struct {
-	vmas  []procfs.VMA
-	flags map[uint64]procfs.VMFlags
-}
-
-// readSpace may be called for several processes at a time.
-func readSpace(d *kind.TreeDump, p procfs.Process) (s rawSpace, err error) {
-	const many = 1000 // mappings, from which a second thread pays
-	var flagsErr error
-	var reading sync.WaitGroup
-	readFlags := func() { s.flags, flagsErr = d.Readers.Flags.Flags(p) }
-	if d.Frozen && len(MappingsOf(d).flags[p.PID]) > many {
-		reading.Go(readFlags)
-		readFlags = reading.Wait
-	}
-	s.vmas, err = p.Maps()
-	readFlags()
-	err = cmp.Or(err, flagsErr)
-	return s, err
 }
 
 func (s rawSpace) mappings(d *kind.TreeDump, p procfs.Process) ([]image.Mapping, error) {
@@ -172,6 +156,11 @@ func (s rawSpace) mappings(d *kind.TreeDump, p procfs.Process) ([]image.Mapping,
 	sockets := *socketMappings(d)
 	delete(sockets, p.PID)
 	all := make([]image.Mapping, 0, len(vmas))
+	var last convertedSpace
+	var converted []convertedVMA
+	if d.Frozen {
+		last = *lastSpaceOf(d)
+	}
 	plain := make(map[plainKey]image.Mapping) // saves parsing the flags of thousands
 	for i := range vmas {
 		v := &vmas[i]
@@ -187,6 +176,11 @@ func (s rawSpace) mappings(d *kind.TreeDump, p procfs.Process) ([]image.Mapping,
 			continue
 		}
 		words := flags[v.Start]
+		if twin := last.twin(v, words); twin != nil {
+			all = append(all, *twin)
+			converted = append(converted, convertedVMA{v, words, len(all) - 1})
+			continue
+		}
 		if m, ok := plain[plainKey{words, v.Prot}]; ok && isPlain(v) {
 			m.AddressRange = image.AddressRange{Start: v.Start, End: v.End}
 			all = append(all, m)
@@ -200,9 +194,39 @@ func (s rawSpace) mappings(d *kind.TreeDump, p procfs.Process) ([]image.Mapping,
 		if err != nil {
 			return nil, fmt.Errorf("mapping %#x-%#x of process %d: %w", v.Start, v.End, p.PID, err)
 		}
-		all = append(all, m)
+		if all = append(all, m); len(d.Blockers) == blockers {
+			converted = append(converted, convertedVMA{v, words, len(all) - 1})
+		}
+	}
+	if d.Frozen {
+		*lastSpaceOf(d) = convertedSpace{converted, all}
 	}
 	return all, readPolicies(d, p, all)
+}
+
+// A convertedSpace is the process of an image whose mappings were classified last. After fork(2), the next has mostly the same.
+type convertedSpace struct {
+	vmas     []convertedVMA // in address order
+	mappings []image.Mapping
+}
+
+type convertedVMA struct {
+	*procfs.VMA
+	flags   procfs.VMFlags
+	mapping int
+}
+
+var lastSpaceOf = kind.PerImage(kind.Zero[convertedSpace])
+
+// twin returns the result for an equal mapping, or nil. It is called in address order.
+func (s *convertedSpace) twin(v *procfs.VMA, flags procfs.VMFlags) *image.Mapping {
+	for len(s.vmas) > 0 && s.vmas[0].Start < v.Start {
+		s.vmas = s.vmas[1:]
+	}
+	if len(s.vmas) == 0 || *s.vmas[0].VMA != *v || s.vmas[0].flags != flags {
+		return nil
+	}
+	return &s.mappings[s.vmas[0].mapping]
 }
 
 // isPlain reports private anonymous memory without a name. Its plainKey decides everything but its addresses.
@@ -347,18 +371,14 @@ func named(d *kind.TreeDump, link, path string, st *unix.Stat_t, write bool) (ba
 }
 
 // DumpAddressSpaces reads the mappings of all processes, and starts the image's files with the mapped ones.
-func DumpAddressSpaces(ctx context.Context, d *kind.TreeDump, views []procfs.Process) error {
-	spaces := make([]rawSpace, len(views))
-	err := kind.InParallel(len(views), func(i int) (err error) {
-		if err = context.Cause(ctx); err == nil && !d.Image.Processes[i].Shares.Memory() {
-			spaces[i], err = readSpace(d, views[i])
-		}
-		return err
-	})
+func DumpAddressSpaces(ctx context.Context, d *kind.TreeDump, held []kind.Held) error {
+	spaces, err := readSpaces(ctx, d, held)
 	if err != nil {
 		return err
 	}
-	for i, p := range views {
+	programs := make(map[kstate.PathID]image.Index)
+	for i := range held {
+		p := held[i].View()
 		mem := &d.Image.Processes[i].Memory
 		if d.Image.Processes[i].Shares.Memory() {
 			continue
@@ -374,8 +394,17 @@ func DumpAddressSpaces(ctx context.Context, d *kind.TreeDump, views []procfs.Pro
 		if mem.AIO, err = dumpContexts(ctx, d, p); err != nil {
 			return err
 		}
-		if mem.Exe, err = executable(d, p); err != nil {
-			return err
+		seen, known := held[i].Seen, false
+		if seen != nil && !d.Verify {
+			mem.Exe, known = programs[seen.Exe]
+		}
+		if !known {
+			if mem.Exe, err = executable(d, p); err != nil {
+				return err
+			}
+		}
+		if seen != nil {
+			programs[seen.Exe] = mem.Exe
 		}
 	}
 	d.Image.Files = slices.Clone(MappingsOf(d).Mapped)
@@ -426,6 +455,7 @@ func Forget(d *kind.TreeDump, pid int) {
 	delete(MappingsOf(d).spaces, pid)
 	delete(MappingsOf(d).flags, pid)
 	delete(MappingsOf(d).rings, pid)
+	delete(MappingsOf(d).stamped, pid)
 	delete(*ringMappingsOf(d), pid)
 }
 

@@ -89,29 +89,56 @@ func restoreMarks(r *kind.ProcessRestore) error {
 	m := &r.Process.Memory
 	exe := ^uintptr(0)
 	if m.Exe != image.None {
-		own, err := openProgram(r, &r.Image.Files[m.Exe])
+		own, err := sharedProgram(r, m.Exe)
 		if err != nil {
 			return err
 		}
-		defer unix.Close(own)
-		if exe, err = kind.Give(r.Ctx, r.Shell, own); err != nil {
+		if exe, err = r.Lend(own); err != nil {
 			return err
 		}
 	}
 	k := &m.Marks
-	b := r.Batch()
-	abi := mmMapABI{
-		marks: [11]uint64{
-			k.StartCode, k.EndCode, k.StartData, k.EndData, k.StartBrk, k.Brk,
-			k.StartStack, k.ArgStart, k.ArgEnd, k.EnvStart, k.EnvEnd,
-		},
-		auxv: uint64(b.Bytes(m.Auxv)), auxvSize: uint32(len(m.Auxv)), exeFD: uint32(exe),
+	r.Queue().Add(func(b *parasite.Batch) {
+		abi := mmMapABI{
+			marks: [11]uint64{
+				k.StartCode, k.EndCode, k.StartData, k.EndData, k.StartBrk, k.Brk,
+				k.StartStack, k.ArgStart, k.ArgEnd, k.EnvStart, k.EnvEnd,
+			},
+			auxv: uint64(b.Bytes(m.Auxv)), auxvSize: uint32(len(m.Auxv)), exeFD: uint32(exe),
+		}
+		b.Call(unix.SYS_PRCTL, prSetMM, prSetMMMap, parasite.Struct(b, &abi), unsafe.Sizeof(abi), 0)
+		if m.Exe != image.None {
+			b.Call(unix.SYS_CLOSE, exe)
+		}
+	})
+	return nil
+}
+
+// openPrograms holds the agent's descriptors of the executables.
+type openPrograms struct{ fds map[programKey]int }
+
+type programKey struct {
+	file   image.Index
+	mounts kind.Namespace
+}
+
+func (p *openPrograms) Release() []int { return kind.Drain(p.fds) }
+
+var programsOf = kind.PerRestore(func() *openPrograms { return &openPrograms{make(map[programKey]int)} })
+
+// sharedProgram opens an executable once for all processes that run it. The restore owns the descriptor.
+func sharedProgram(r *kind.ProcessRestore, index image.Index) (int, error) {
+	r.Serial.Lock()
+	defer r.Serial.Unlock()
+	key := programKey{index, r.Namespace.For(r.Process.PID)}
+	if fd, ok := programsOf(r).fds[key]; ok {
+		return fd, nil
 	}
-	b.Call(unix.SYS_PRCTL, prSetMM, prSetMMMap, parasite.Struct(b, &abi), unsafe.Sizeof(abi), 0)
-	if m.Exe != image.None {
-		b.Call(unix.SYS_CLOSE, exe)
+	fd, err := openProgram(r, &r.Image.Files[index])
+	if err == nil {
+		programsOf(r).fds[key] = fd
 	}
-	return b.RunAll(r.Ctx)
+	return fd, err
 }
 
 func openProgram(r *kind.ProcessRestore, f *image.File) (int, error) {
@@ -127,16 +154,13 @@ var Protection = kind.Process{
 	Name:  "protection",
 	Check: checkFeatures,
 	Restore: func(r *kind.ProcessRestore) error {
-		s := r.Script()
+		s := r.Queue()
 		m := &r.Process.Memory
 		for _, g := range m.Guards {
 			s.Call(unix.SYS_MADVISE, uintptr(g.Start), uintptr(g.Bytes()), madvGuardInstall)
 		}
 		for i := range m.Mappings {
 			restoreAdvice(s, &m.Mappings[i])
-		}
-		if err := s.Run(); err != nil {
-			return err
 		}
 		if err := restoreNames(r); err != nil {
 			return err
@@ -159,7 +183,7 @@ var Protection = kind.Process{
 				s.Call(sysMseal, uintptr(p.Start), uintptr(p.Bytes()), 0)
 			}
 		}
-		return s.Run()
+		return nil
 	},
 }
 
@@ -206,13 +230,15 @@ var advice = []struct {
 	{image.FlagMergeable, unix.MADV_MERGEABLE, "MADV_MERGEABLE"},
 }
 
+var knowsNoHugePage = sync.OnceValue(func() bool { return knowsAdvice(unix.MADV_NOHUGEPAGE) })
+
 func restoreAdvice(s *kind.Script, m *image.Mapping) {
 	if m.Backing == image.BackingKernel {
 		return
 	}
 	for _, a := range advice {
 		// A kernel without transparent huge pages refuses MADV_NOHUGEPAGE, which newer kernels imply for stacks.
-		if m.Flags&a.flag != 0 && (a.advice != unix.MADV_NOHUGEPAGE || knowsAdvice(a.advice)) {
+		if m.Flags&a.flag != 0 && (a.advice != unix.MADV_NOHUGEPAGE || knowsNoHugePage()) {
 			s.Call(unix.SYS_MADVISE, uintptr(m.Start), uintptr(m.Bytes()), a.advice)
 		}
 	}

@@ -20,7 +20,8 @@ import (
 // MemoryPolicies handles on which NUMA nodes memory is taken: for a thread (set_mempolicy(2)), or a mapping (mbind(2)). The
 // latter are in force when a mapping is made at the destination, so that its pages get to their places.
 var MemoryPolicies = kind.Process{
-	Name: "memory policies",
+	Name:    "memory policies",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		for t := range d.Distinct(func(to, from *image.Thread) { to.Policy = from.Policy }) {
 			b := d.Batch(t.TID)

@@ -15,8 +15,9 @@ import (
 // ProtectionKeys handles those that a program has, by which each thread shuts itself out of some of its memory (pkeys(7)). Their
 // rights are in a register, with the vector state; which mapping has which is restored with its protection.
 var ProtectionKeys = kind.Process{
-	Name:   "protection keys",
-	PartOf: image.SharesMemory,
+	Name:    "protection keys",
+	PartOf:  image.SharesMemory,
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		if _, has := slices.BinarySearch(d.Host.CPU.Flags, "ospke"); !has {
 			return nil

@@ -233,7 +233,14 @@ func dumpQuiet(d *kind.TreeDump, all []kind.HeldFile, processes *kind.Duplicator
 // restoreConnections makes those of the image in this process, before they are asked for
 // one by one.
 func restoreConnections(r *kind.TreeRestore) error {
-	all := kind.HeldFiles(r.Image, isConnection)
+	if err := connectPrepared(r); err != nil {
+		return err
+	}
+	adopted := make(map[*image.File]bool, len(restoredNetwork(r).prepared))
+	for _, index := range restoredNetwork(r).prepared {
+		adopted[&r.Image.Files[index]] = true
+	}
+	all := kind.HeldFiles(r.Image, func(f *image.File) bool { return isConnection(f) && !adopted[f] })
 	var mu sync.Mutex
 	err := kind.InParallel(len(all), func(i int) error {
 		f := all[i].File
@@ -331,20 +338,6 @@ type Unsettled struct {
 
 // Unowned are the TCP sockets of this host that no process has.
 type Unowned []*netlink.Socket
-
-// ListUnowned lists them. The kernel goes through all places for sockets that it has: that
-// takes some milliseconds on a machine with much memory.
-func ListUnowned() (Unowned, error) {
-	var all Unowned
-	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
-		sockets, err := netlink.SocketDiagTCP(family)
-		if err != nil {
-			return nil, fmt.Errorf("listing TCP sockets: %w", err)
-		}
-		all = append(all, slices.DeleteFunc(sockets, func(s *netlink.Socket) bool { return s.INode != 0 })...)
-	}
-	return all, nil
-}
 
 // Without leaves out closed connections that go along.
 func (u *Unsettled) Without(orphans []forward.Flow) {

@@ -16,9 +16,8 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
-// Of a thousand connections most have nothing to say in the moment of a move. They are made at the
-// destination before the freeze, as they are while the process still runs. Of those that are found
-// the same then, only that crosses: they are not even halted here, as long as the process may run on.
+// An idle connection is restored on the destination before the freeze, while the process still runs. If the
+// freeze finds it unchanged, only that fact is transferred. It is not even put into repair mode on the source.
 
 // manyConnections are so many that this is worth a message and a round more.
 const manyConnections = 16
@@ -44,8 +43,28 @@ func MayHaveEarly(d *kind.TreeDump, pids []int) bool {
 	if d.Readers.Descriptors == nil || d.Readers.Sockets == nil || len(d.Addresses) == 0 {
 		return false
 	}
-	sockets, _ := socketsOf(pids) // after an error all are made later
-	return len(sockets) >= manyConnections
+	if d.IdleAfter == 0 {
+		sockets, _ := socketsOf(pids) // after an error all are made later
+		return len(sockets) >= manyConnections
+	}
+	isIdle, idle := idleTest(d), 0
+	for _, pid := range pids {
+		_ = d.Readers.Descriptors.Each(procfs.Process{PID: pid}, func(x *kstate.Descriptor) error { // likewise
+			if x.TCP != nil && isIdle(x) {
+				idle++
+			}
+			return nil
+		})
+	}
+	return idle >= manyConnections
+}
+
+// idleTest returns a function that reports whether a connection has been silent for [kind.TreeDump].IdleAfter.
+func idleTest(d *kind.TreeDump) func(*kstate.Descriptor) bool {
+	now, err := kind.KernelUptime()
+	return func(x *kstate.Descriptor) bool {
+		return d.IdleAfter == 0 || err == nil && now-d.Readers.Sockets.LastActive(x.TCP) >= d.IdleAfter
+	}
 }
 
 // LookEarly returns the connections of processes, at addresses that go along, that owe their peers nothing: none, if there are
@@ -58,9 +77,12 @@ func LookEarly(d *kind.TreeDump, pids []int) (*image.Early, error) {
 		return nil, err
 	}
 	seen := &image.Early{}
-	settings := make(tcprepair.Settings)
+	settings, isIdle := make(tcprepair.Settings), idleTest(d)
 	for _, pid := range pids {
 		err := d.Readers.Descriptors.Each(procfs.Process{PID: pid}, func(x *kstate.Descriptor) error {
+			if !isIdle(x) {
+				return nil
+			}
 			if s := quietConnection(d, pid, x, settings); s != nil {
 				seen.Connections = append(seen.Connections, image.EarlyConnection{Flags: x.Flags, TCP: s})
 				c := sentConnection{number: len(seen.Connections), file: x.OpenFile, imprint: d.Readers.Sockets.Imprint(x.TCP), is: s}
@@ -191,21 +213,31 @@ func Silence(pid int, pidfd *os.File) error {
 // EarlyConnections are connections that were made ahead of the freeze, in repair mode: nobody hears of them. The
 // zero value has none.
 type EarlyConnections struct {
-	Seen *image.Early // nil: none came
-	made []earlyConnection
+	Seen   *image.Early // nil: none came
+	made   []earlyConnection
+	staged map[image.Index]int // the number of the connection that has each prepared socket
 }
 
 type earlyConnection struct {
-	there bool
-	fd    int
-	rest  *tcprepair.Socket // for Activate: many have the same
+	there    bool
+	prepared bool // its socket is one of StagedConnections
+	fd       int
+	rest     *tcprepair.Socket // for Activate: many have the same
 }
 
 // Make makes those at addresses that go along. What cannot be made is left for later, when it is told.
 func (e *EarlyConnections) Make(seen *image.Early, along []netip.Prefix) error {
+	return e.makeFrom(&kind.StagedFiles{}, seen, along)
+}
+
+// makeFrom is Make with the sockets that were prepared.
+func (e *EarlyConnections) makeFrom(staged *kind.StagedFiles, seen *image.Early, along []netip.Prefix) error {
 	restorer, err := tcprepair.NewRestorer()
 	if err != nil {
 		return err
+	}
+	if len(e.staged) > 0 {
+		return errors.New("connections were pre-staged twice")
 	}
 	if err := e.Close(); err != nil {
 		return err
@@ -224,11 +256,16 @@ func (e *EarlyConnections) Make(seen *image.Early, along []netip.Prefix) error {
 		}
 		e.made[i].rest = rests[same]
 	}
+	e.usePrepared(staged)
 	return kind.InParallel(len(e.made), func(i int) error {
-		if !IsAmong(along, seen.Connections[i].TCP.Local.Addr()) {
-			return nil
+		c, s := &e.made[i], seen.Connections[i].TCP
+		if c.prepared { // the skeleton has it, so there is no going back
+			c.there = true
+			return errors.Join(restorer.Connect(c.fd, s), restorer.Settle(c.fd, s))
 		}
-		_ = e.make(restorer, i) // see above
+		if IsAmong(along, s.Local.Addr()) {
+			_ = e.make(restorer, i) // see above
+		}
 		return nil
 	})
 }
@@ -256,7 +293,7 @@ func (e *EarlyConnections) Keep(m *image.Image) error {
 		if wanted[i+1] {
 			return nil
 		}
-		return e.made[i].close()
+		return e.made[i].discard()
 	})
 }
 

@@ -18,7 +18,7 @@ var PrestageTCP = &kind.Prestage{
 		return err
 	},
 	Create: func(_ context.Context, p *kind.Prestaged, from *image.Early, inventory *image.Image) error {
-		return PrestagedConnections(p).Make(from, inventory.Addresses)
+		return PrestagedConnections(p).makeFrom(kind.StagedFilesOf(p), from, inventory.Addresses)
 	},
 	Confirm:   ConfirmEarly,
 	Reconcile: func(p *kind.Prestaged, m *image.Image) error { return PrestagedConnections(p).Keep(m) },

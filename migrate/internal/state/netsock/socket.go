@@ -38,6 +38,7 @@ var optionsOf = kind.PerImage(func() *optionCache {
 // networkRestore holds sockets that are created in bulk.
 type networkRestore struct {
 	restorer *tcprepair.Restorer
+	prepared []image.Index       // adopted sockets that are not connected yet
 	premade  map[*image.File]int // sockets that nobody has asked for yet; nil: not made
 }
 
@@ -126,19 +127,25 @@ func dumpNetworkSocket(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fd 
 	return err
 }
 
+// RestoreTCP creates all listeners and connections of an image, once.
+func RestoreTCP(r *kind.TreeRestore) (err error) {
+	if restoredNetwork(r).premade != nil || !slices.ContainsFunc(r.Image.Files, func(f image.File) bool { return f.TCP != nil || f.UDP != nil }) {
+		return nil
+	}
+	if restoredNetwork(r).restorer, err = tcprepair.NewRestorer(); err != nil {
+		return err
+	}
+	restoredNetwork(r).premade = make(map[*image.File]int)
+	if err := restoreListeners(r); err != nil {
+		return err
+	}
+	return restoreConnections(r)
+}
+
 // openSocket makes one of TCP or UDP. With the first, those are made that are not made one by one.
 func openSocket(r *kind.TreeRestore, f *image.File) (fd int, err error) {
-	if restoredNetwork(r).premade == nil {
-		if restoredNetwork(r).restorer, err = tcprepair.NewRestorer(); err != nil {
-			return 0, err
-		}
-		restoredNetwork(r).premade = make(map[*image.File]int)
-		if err := restoreListeners(r); err != nil {
-			return 0, err
-		}
-		if err := restoreConnections(r); err != nil {
-			return 0, err
-		}
+	if err := RestoreTCP(r); err != nil {
+		return 0, err
 	}
 	if isEarly(f) {
 		return PrestagedConnections(r.Prestaged).made[f.Early-1].fd, nil

@@ -54,7 +54,8 @@ func DumpNamespace(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
 // agents are in. Time namespaces are different on purpose: each shell is made
 // in one that continues its clocks.
 var Namespaces = kind.Process{
-	Name: "namespaces",
+	Name:    "namespaces",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		if err := checkOrphan(d); err != nil {
 			return err

@@ -539,7 +539,14 @@ func MatchTerminal(o *kind.OpenFile) bool { return o.HasType(unix.S_IFCHR) && is
 
 // ClosesOnExec asks whether the ith descriptor, a terminal's, is closed on exec. Where the file was opened by TIOCGPTPEER with O_CLOEXEC,
 // the kernel shows that of all its descriptors for ever.
-func ClosesOnExec(d *kind.ProcessDump, i int) {
+func ClosesOnExec(d *kind.ProcessDump, o *kind.OpenFile, i int) error {
+	if o.Facts != nil {
+		d.Process.Descriptors[i].CloExec = o.Facts.CloExec
+		return nil
+	}
+	if d.Target == nil {
+		return fmt.Errorf("%w: the BPF pass over the descriptors failed", kind.ErrTryAgain)
+	}
 	b := d.Batch(d.First())
 	get := b.Call(unix.SYS_FCNTL, uintptr(d.Process.Descriptors[i].FD), unix.F_GETFD, 0)
 	d.Then(func() error {
@@ -547,4 +554,5 @@ func ClosesOnExec(d *kind.ProcessDump, i int) {
 		d.Process.Descriptors[i].CloExec = flags&unix.FD_CLOEXEC != 0
 		return err
 	})
+	return nil
 }

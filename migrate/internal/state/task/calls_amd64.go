@@ -18,3 +18,8 @@ func setCallNumber(regs *parasite.Registers, nr uint64) { regs.Orig_rax = nr }
 
 // RestartCall makes the kernel repeat the interrupted system call from its beginning.
 func RestartCall(regs *parasite.Registers) { regs.Rax = ^uint64(parasite.RestartNoHand) + 1 }
+
+// EndCall makes the interrupted system call return a result.
+func EndCall(regs *parasite.Registers, result int64) {
+	regs.Rax, regs.Orig_rax = uint64(result), ^uint64(0)
+}

@@ -68,6 +68,9 @@ func CheckShared(d *kind.TreeDump, pid, other int) {
 
 // checkInherited reports processes of the image that have something in common, but not by way of their parents.
 func checkInherited(d *kind.TreeDump) {
+	if shareNothing(d.Members) {
+		return
+	}
 	threads := make(map[int]int) // by which each is compared
 	for i := range d.Image.Processes {
 		p := &d.Image.Processes[i]
@@ -93,6 +96,20 @@ func checkInherited(d *kind.TreeDump) {
 			owners = slices.Insert(owners, at, p.PID)
 		}
 	}
+}
+
+// shareNothing reports whether the snapshots show that every process has its own tables.
+func shareNothing(all []kind.Held) bool {
+	addresses := make(map[uint64]bool, len(shareable)*len(all))
+	for _, h := range all {
+		if h.Seen == nil {
+			return false
+		}
+		for _, address := range h.Seen.Tables {
+			addresses[address] = true
+		}
+	}
+	return len(addresses) == len(shareable)*len(all)
 }
 
 // Executing reports whether a process has the memory of its parent only until it executes a program, for which that waits in a way

@@ -19,6 +19,7 @@ var Cores = kind.Process{
 	Needed: func(_ *image.Image, p *image.Process) bool {
 		return slices.ContainsFunc(p.Threads, func(t image.Thread) bool { return t.CoreCookie != 0 })
 	},
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		for t := range d.Distinct(func(to, from *image.Thread) { to.CoreCookie = from.CoreCookie }) {
 			b := d.Batch(t.TID)

@@ -76,17 +76,31 @@ func describeCPU(thread *parasite.Thread) (image.CPU, error) {
 	return localCPU.value, nil
 }
 
+// xsaveFormats compares the source's XSAVE format with this host's, once for all threads.
+type xsaveFormats struct {
+	once                 sync.Once
+	same, framesPortable bool
+}
+
+var formatsOf = kind.PerRestore(kind.Zero[xsaveFormats])
+
 // RestoreXState sets a thread's floating-point and vector registers.
 func RestoreXState(r *kind.ProcessRestore, t *image.Thread, thread *parasite.Thread) error {
 	local, err := describeCPU(thread)
 	if err != nil {
 		return err
 	}
-	state, err := cpu.Convert(t.XState, r.Image.Host.CPU, local)
-	if err != nil {
-		return fmt.Errorf("%w; %s", err, hintSameCPU)
+	formats := formatsOf(r)
+	formats.once.Do(func() {
+		formats.same, formats.framesPortable = cpu.SameFormat(r.Image.Host.CPU, local), cpu.SignalFramesPortable(r.Image.Host.CPU, local)
+	})
+	state := t.XState
+	if !formats.same || len(state) != local.XStateBytes {
+		if state, err = cpu.Convert(state, r.Image.Host.CPU, local); err != nil {
+			return fmt.Errorf("%w; %s", err, hintSameCPU)
+		}
 	}
-	if !cpu.SignalFramesPortable(r.Image.Host.CPU, local) && inSignalHandler(r, t) {
+	if !formats.framesPortable && inSignalHandler(r, t) {
 		return errors.New("a signal handler is running, and the destination's CPU cannot restore the registers saved on its stack; try again, or " + hintSameCPU)
 	}
 	return thread.SetXState(state)

@@ -19,7 +19,8 @@ import (
 // no_new_privs, for each thread (credentials(7), capabilities(7)). They are
 // restored late: what follows needs no privileges.
 var Credentials = kind.Process{
-	Name: "credentials",
+	Name:    "credentials",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		for t := range d.Distinct(func(to, from *image.Thread) { to.Credentials = from.Credentials }) {
 			if err := dumpCredentials(d, t); err != nil {
@@ -42,6 +43,7 @@ var Credentials = kind.Process{
 			c.Warn(migrate.CodePrivilege, hint, "the bounding set of process %d will lose capabilities that the destination agent lacks: %s", p.PID, capabilityNames(bounding&^own))
 		}
 	},
+	PerThread: true,
 	Restore: func(r *kind.ProcessRestore) error {
 		own, bounding := kind.OwnCapabilities(), rights.Bounding()
 		unitUsers := r.Namespace.For(r.Process.PID).User
@@ -81,13 +83,18 @@ func dumpCredentials(d *kind.ProcessDump, t *image.Thread) error {
 // mustNotHaveGained asks the kernel whether each thread may do no more than it could, whatever our calls have come to.
 func mustNotHaveGained(r *kind.ProcessRestore) error {
 	p := procfs.Process{PID: r.Process.PID}
+	threads := slices.Collect(r.Unfinished()) // the others were checked when they were finished, but for their filters
+	for i := range r.Process.Threads {
+		if t := &r.Process.Threads[i]; len(t.Filters) > 0 && r.Finished[t.TID] != nil {
+			threads = append(threads, t)
+		}
+	}
 	var facts map[int]kstate.Thread
-	if len(r.Process.Threads) > 1 {
+	if len(threads) > 1 {
 		facts, _ = r.Threads.Threads(p) // or each status is read
 	}
 	classes := make(map[string]*procfs.Status)
-	for i := range r.Process.Threads {
-		t := &r.Process.Threads[i]
+	for _, t := range threads {
 		class := facts[t.TID].Class
 		if class == "" || classes[class] == nil {
 			now, err := p.ThreadStatus(t.TID)

@@ -22,6 +22,13 @@ var EndedChildren = kind.Process{
 	Name:        "zombie children",
 	DumpsInTurn: true,
 	Dump: func(d *kind.ProcessDump) error {
+		if d.Seen != nil && !d.Verify && !d.Seen.HasChildren {
+			return nil
+		}
+		if d.Baseline != nil {
+			d.Then(func() error { return dumpEnded(d) })
+			return nil
+		}
 		// The kernel lists children thread by thread, of which there may be thousands.
 		b := d.Batch(d.First())
 		const anyChild = 0 // P_ALL
@@ -41,10 +48,7 @@ var EndedChildren = kind.Process{
 }
 
 func dumpEnded(d *kind.ProcessDump) error {
-	passing := 100 * time.Millisecond
-	if d.Sliced { // a new child is running, not exiting
-		passing = 0
-	}
+	const passing = 100 * time.Millisecond
 	ctx, cancel := context.WithTimeoutCause(d.Ctx, passing, fmt.Errorf("%w: a child of process %d is neither in the tree nor a zombie", kind.ErrTryAgain, d.Proc.PID))
 	defer cancel()
 	children, err := d.Proc.Children()

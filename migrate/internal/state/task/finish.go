@@ -3,6 +3,9 @@ package task
 import (
 	"cmp"
 	"fmt"
+	"slices"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
 
 	"golang.org/x/sys/unix"
 
@@ -12,6 +15,9 @@ import (
 // Finish does what has to come after all kinds, and gives the threads the
 // registers that they go on with.
 func Finish(r *kind.ProcessRestore) error {
+	if err := r.Flush(); err != nil {
+		return err
+	}
 	if err := mustNotHaveGained(r); err != nil {
 		return err
 	}
@@ -25,8 +31,9 @@ func Finish(r *kind.ProcessRestore) error {
 	if err != nil {
 		return err
 	}
-	if err := armTimers(r, passed); err != nil {
-		return fmt.Errorf("setting the timers of process %d: %w", r.Process.PID, err)
+	armTimers(r, passed)
+	if err := r.Flush(); err != nil { // what follows writes to the scratch memory
+		return err
 	}
 	if err := resumeWaits(r, passed); err != nil {
 		return fmt.Errorf("resuming the interrupted system calls of process %d: %w", r.Process.PID, err)
@@ -43,4 +50,18 @@ func Finish(r *kind.ProcessRestore) error {
 		}
 	}
 	return nil
+}
+
+// Strip unmaps the scratch memory from a finished skeleton.
+func Strip(r *kind.ProcessRestore) error {
+	usesTraps := r.Shares() || slices.ContainsFunc(r.Process.Actions, func(a image.SignalAction) bool {
+		return unix.Signal(a.Signal) == unix.SIGTRAP && a.Handler == ignoringAction
+	})
+	for q := range pending(r) {
+		usesTraps = usesTraps || slices.ContainsFunc(q.infos, isTrap)
+	}
+	if usesTraps {
+		return r.Shell.Strip(r.Ctx)
+	}
+	return r.Shell.StripByStep(r.Ctx)
 }

@@ -12,7 +12,8 @@ import (
 // whom it must not have wait for that (PR_SET_IO_FLUSHER). Setting it takes CAP_SYS_RESOURCE. So does
 // PR_GET_IO_FLUSHER, for which an AppArmor profile would log a denial, so the dump reads /proc instead.
 var IOFlusher = kind.Process{
-	Name: "I/O flushers",
+	Name:    "I/O flushers",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		for t := range d.Distinct(func(to, from *image.Thread) { to.IOFlusher = from.IOFlusher }) {
 			stat, err := d.Proc.ThreadStat(t.TID)

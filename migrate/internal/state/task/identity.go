@@ -5,6 +5,10 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/pagurus-project/pagurus/parasite"
+
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
+
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -19,36 +23,7 @@ var Directories = kind.Process{
 	Name:        "directories",
 	DumpsInTurn: true,
 	PartOf:      image.SharesDirectories,
-	Dump: func(d *kind.ProcessDump) error {
-		status, err := d.Status(d.First())
-		if err != nil {
-			return err
-		}
-		d.Process.Umask = status.Umask
-		for _, dir := range []struct {
-			link string
-			path *string
-		}{{"root", &d.Process.Root}, {"cwd", &d.Process.Cwd}} {
-			path, err := d.Proc.Link(dir.link)
-			if err != nil {
-				return err
-			}
-			var st unix.Stat_t
-			if dir.link == "cwd" && unix.Stat(d.Proc.Path(dir.link), &st) == nil {
-				if d.Process.CwdRemoved, path = file.RemovedDirectory(path, &st); d.Process.CwdRemoved != nil {
-					*dir.path = path
-					continue
-				}
-			}
-			*dir.path = path
-			if !kind.SamePath(path, d.Proc.Path(dir.link), d.Proc.PID) {
-				d.Block(migrate.CodeFileGone, "make the program change to an existing directory", "%s of process %d (%s) was removed, renamed or is hidden by a mount", dir.link, d.Proc.PID, path)
-				*dir.path = "/"
-			}
-			file.Need(d.TreeDump, *dir.path)
-		}
-		return nil
-	},
+	Dump:        dumpDirectories,
 	Check: func(c *kind.Check, p *image.Process) {
 		if p.CwdRemoved != nil {
 			file.CheckRemoved(c, p.Cwd)
@@ -75,10 +50,65 @@ var Directories = kind.Process{
 		if err := enter(r, unix.SYS_CHDIR, r.Process.Cwd, r.Process.CwdRemoved); err != nil {
 			return err
 		}
-		b := r.Batch()
-		b.Call(unix.SYS_UMASK, uintptr(r.Process.Umask))
-		return b.RunAll(r.Ctx)
+		r.Queue().Call(unix.SYS_UMASK, uintptr(r.Process.Umask))
+		return nil
 	},
+}
+
+// knownDirectories holds, for a root and a working directory, a process of the image that has them.
+var knownDirectories = kind.PerImage(func() *map[[2]kstate.PathID]*image.Process { return &map[[2]kstate.PathID]*image.Process{} })
+
+func dumpDirectories(d *kind.ProcessDump) error {
+	if d.Seen == nil {
+		return readDirectories(d)
+	}
+	p, key := d.Process, [2]kstate.PathID{d.Seen.Root, d.Seen.Cwd}
+	known := (*knownDirectories(d))[key]
+	if known != nil && !d.Verify {
+		p.Root, p.Cwd, p.Umask = known.Root, known.Cwd, d.Seen.Umask
+		return nil
+	}
+	if err := readDirectories(d); err != nil {
+		return err
+	}
+	if p.Umask != d.Seen.Umask || known != nil && (known.Root != p.Root || known.Cwd != p.Cwd) {
+		return fmt.Errorf("%w: the snapshot has another umask or directory", kind.ErrInexact)
+	}
+	if p.CwdRemoved == nil && len(d.Blockers) == 0 {
+		(*knownDirectories(d))[key] = p
+	}
+	return nil
+}
+
+func readDirectories(d *kind.ProcessDump) error {
+	status, err := d.Status(d.First())
+	if err != nil {
+		return err
+	}
+	d.Process.Umask = status.Umask
+	for _, dir := range []struct {
+		link string
+		path *string
+	}{{"root", &d.Process.Root}, {"cwd", &d.Process.Cwd}} {
+		path, err := d.Proc.Link(dir.link)
+		if err != nil {
+			return err
+		}
+		var st unix.Stat_t
+		if dir.link == "cwd" && unix.Stat(d.Proc.Path(dir.link), &st) == nil {
+			if d.Process.CwdRemoved, path = file.RemovedDirectory(path, &st); d.Process.CwdRemoved != nil {
+				*dir.path = path
+				continue
+			}
+		}
+		*dir.path = path
+		if !kind.SamePath(path, d.Proc.Path(dir.link), d.Proc.PID) {
+			d.Block(migrate.CodeFileGone, "make the program change to an existing directory", "%s of process %d (%s) was removed, renamed or is hidden by a mount", dir.link, d.Proc.PID, path)
+			*dir.path = "/"
+		}
+		file.Need(d.TreeDump, *dir.path)
+	}
+	return nil
 }
 
 // enter has the process make a call with a directory, which may be one that was removed, or that comes along.
@@ -89,6 +119,10 @@ func enter(r *kind.ProcessRestore, call uintptr, path string, removed *image.Rem
 	}
 	if own >= 0 && removed == nil {
 		defer unix.Close(own)
+	}
+	if own < 0 && unix.Access(path, unix.X_OK) == nil { // then the skeleton may, too
+		r.Queue().Add(func(b *parasite.Batch) { b.Call(call, b.String(path)) })
+		return nil
 	}
 	if own < 0 {
 		b := r.Batch()
@@ -144,7 +178,8 @@ var Root = kind.Process{
 
 // Personality handles execution domain flags of each thread (personality(2)).
 var Personality = kind.Process{
-	Name: "personality",
+	Name:    "personality",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		for t := range d.Distinct(func(to, from *image.Thread) { to.Personality = from.Personality }) {
 			b := d.Batch(t.TID)
@@ -157,18 +192,14 @@ var Personality = kind.Process{
 		}
 		return nil
 	},
+	PerThread: true,
 	Restore: func(r *kind.ProcessRestore) error {
 		own, _, _ := unix.Syscall(unix.SYS_PERSONALITY, unchangedPersonality, 0, 0) // which never fails
-		for i := range r.Process.Threads {
-			t := &r.Process.Threads[i]
-			if t.Personality == uint64(own) {
-				continue // as the shell has it
+		return r.EachThread(func(b *parasite.Batch, t *image.Thread) {
+			if t.Personality != uint64(own) { // which the shell has
+				b.Call(unix.SYS_PERSONALITY, uintptr(t.Personality))
 			}
-			if _, err := r.Shell.Thread(t.TID).Syscall(r.Ctx, unix.SYS_PERSONALITY, uintptr(t.Personality)); err != nil {
-				return fmt.Errorf("thread %d: %w", t.TID, err)
-			}
-		}
-		return nil
+		})
 	},
 }
 
@@ -178,7 +209,8 @@ const unchangedPersonality = 0xffffffff
 // Membarrier handles commands that a process has registered its intent to use; unless
 // registered, they fail (membarrier(2)).
 var Membarrier = kind.Process{
-	Name: "membarrier registrations",
+	Name:    "membarrier registrations",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		const getRegistrations = 1 << 9 // MEMBARRIER_CMD_GET_REGISTRATIONS, Linux 6.3
 		b := d.Batch(d.First())

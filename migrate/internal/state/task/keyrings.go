@@ -19,7 +19,8 @@ import (
 // another host, and the kernel does not tell all of them: they stay behind. The tree has a session keyring of its own
 // there, with nothing in it. To look for them changes nothing, but takes a while: preflight does.
 var Keyrings = kind.Process{
-	Name: "keyrings",
+	Name:    "keyrings",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		if !d.Inspect {
 			return nil

@@ -47,10 +47,10 @@ var Label = kind.Process{
 			return // the other threads usually have the same label
 		}
 	},
+	PerThread: true,
 	Restore: func(r *kind.ProcessRestore) error {
 		actions := make(map[string]labelStep)
-		for i := range r.Process.Threads {
-			t := &r.Process.Threads[i]
+		for t := range r.Unfinished() {
 			action, known := actions[t.Label]
 			if !known {
 				var err error

@@ -10,7 +10,8 @@ import (
 // Landlock refuses threads in a Landlock domain (landlock(7)), whose rules cannot be read or restored. It reads the
 // domain with BPF, which other security modules do not see. [LandlockProbe] is the fallback.
 var Landlock = kind.Process{
-	Name: "Landlock domains",
+	Name:    "Landlock domains",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		if !d.Readers.Threads.ReadsLandlock() {
 			return nil

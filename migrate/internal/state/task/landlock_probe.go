@@ -21,6 +21,7 @@ import (
 var LandlockProbe = kind.Process{
 	Name:        "Landlock domains",
 	DumpsInTurn: true,
+	Refresh:     kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		if d.Readers.Threads.ReadsLandlock() {
 			return nil

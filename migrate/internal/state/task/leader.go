@@ -15,6 +15,7 @@ var ExitedLeader = kind.Process{
 	Name:           "the main thread",
 	RestoresInTurn: true,
 	Needed:         func(_ *image.Image, p *image.Process) bool { return p.Leader != nil },
+	Refresh:        kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		if d.First() == d.Proc.PID {
 			return nil

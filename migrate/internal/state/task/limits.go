@@ -3,6 +3,7 @@ package task
 import (
 	"math"
 	"strconv"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -16,7 +17,8 @@ import (
 // Limits handles resource limits (getrlimit(2)). Raising a hard limit needs
 // CAP_SYS_RESOURCE, which an agent need not have.
 var Limits = kind.Process{
-	Name: "resource limits",
+	Name:    "resource limits",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		all, err := d.Proc.Limits()
 		if err != nil {
@@ -46,11 +48,37 @@ var Headroom = kind.Process{
 	Restore: func(r *kind.ProcessRestore) error { return setLimits(r, true) },
 }
 
+// agentLimits is what the agent can grant.
+type agentLimits struct {
+	privileged bool
+	hard       [procfs.LimitCount]uint64
+}
+
+var agentLimitsOf = kind.PerRestore(func() *func() *agentLimits {
+	return new(sync.OnceValue(func() *agentLimits {
+		l := &agentLimits{privileged: kind.OwnCapabilities()&(1<<unix.CAP_SYS_RESOURCE) != 0}
+		for number := range l.hard {
+			l.hard[number] = kind.OwnHardLimit(number)
+		}
+		return l
+	}))
+})
+
 func setLimits(r *kind.ProcessRestore, wide bool) error {
-	privileged := kind.OwnCapabilities()&(1<<unix.CAP_SYS_RESOURCE) != 0
-	b := r.Batch()
+	agent := (*agentLimitsOf(r))()
+	privileged := agent.privileged
+	// A workload's skeleton may lack the capability that the agent has.
+	outside := r.Namespace.Managed() && privileged
+	if outside {
+		if err := r.Flush(); err != nil {
+			return err
+		}
+	}
 	for number, l := range r.Process.Limits {
-		own := kind.OwnHardLimit(number)
+		own := uint64(math.MaxUint64)
+		if number < len(agent.hard) {
+			own = agent.hard[number]
+		}
 		if !privileged {
 			l.Hard = min(l.Hard, own)
 		}
@@ -61,12 +89,13 @@ func setLimits(r *kind.ProcessRestore, wide bool) error {
 			l.Soft = 0
 		}
 		limit := unix.Rlimit{Cur: min(l.Soft, l.Hard), Max: l.Hard}
-		// From outside this takes no switch to the skeleton, but needs its user IDs or CAP_SYS_RESOURCE.
-		if b.Len() > 0 || unix.Prlimit(r.Shell.First().TID(), number, &limit, nil) != nil {
-			b.Call(unix.SYS_PRLIMIT64, 0, uintptr(number), parasite.Struct(b, &kind.LimitABI{Soft: limit.Cur, Hard: limit.Max}), 0)
+		if outside = outside && unix.Prlimit(r.Shell.First().TID(), number, &limit, nil) == nil; !outside {
+			r.Queue().Add(func(b *parasite.Batch) {
+				b.Call(unix.SYS_PRLIMIT64, 0, uintptr(number), parasite.Struct(b, &kind.LimitABI{Soft: limit.Cur, Hard: limit.Max}), 0)
+			})
 		}
 	}
-	return b.RunAll(r.Ctx)
+	return nil
 }
 
 // limitName returns the name of a resource limit (include/uapi/asm-generic/resource.h).

@@ -18,7 +18,8 @@ import (
 // Login handles the user that somebody had logged in as who has started the process, for the audit log
 // (/proc/PID/loginuid). It is inherited, so a shell has the agent's.
 var Login = kind.Process{
-	Name: "login",
+	Name:    "login",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) (err error) {
 		d.Process.Login, err = loginOf(d.Proc.Path("loginuid"))
 		for t := range d.Distinct(nil) {
@@ -38,11 +39,13 @@ var Login = kind.Process{
 			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "run the destination agent as a system service, or give it CAP_AUDIT_CONTROL", "the destination's audit log would attribute process %d to user %d", p.PID, own)
 		}
 	},
+	PerThread: true,
 	Restore: func(r *kind.ProcessRestore) error {
 		if own, err := ownLogin(); err != nil || own == r.Process.Login {
 			return err
 		}
-		for _, tid := range r.Shell.ThreadIDs() {
+		for t := range r.Unfinished() {
+			tid := t.TID
 			err := r.WriteOwn(tid, "loginuid", fmt.Sprint(r.Process.Login))
 			// The one: this kernel does not audit. The other was checked at preflight: degraded, and accepted.
 			if err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EPERM) {

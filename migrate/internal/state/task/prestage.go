@@ -24,16 +24,31 @@ func schedulingOf(t *image.Thread) threadScheduling {
 	return threadScheduling{t.Scheduling, t.IOPriority, t.TimerSlack, len(t.Affinity) > 0}
 }
 
-// stagedScheduling maps skeleton threads to their threadScheduling. A thread that is created again has another key.
+// processScheduling is what restoreProcessScheduling sets.
+type processScheduling struct {
+	oomScoreAdj    int
+	coredumpFilter uint64
+}
+
+func processSchedulingOf(p *image.Process) processScheduling {
+	return processScheduling{p.OOMScoreAdj, p.CoredumpFilter}
+}
+
+// stagedScheduling maps skeleton threads to their threadScheduling, and skeletons to their processScheduling.
+// One that is created again has another key.
 var stagedScheduling = kind.PerPrestage(kind.Zero[sync.Map])
 
-// prestageScheduling sets only what a later restoreScheduling overwrites completely. It leaves the main thread alone,
-// because new threads and processes inherit from it.
+// prestageScheduling sets only what a later restore overwrites completely, because new threads and processes
+// inherit it. It does not slow the main thread down, which builds the skeleton.
 func prestageScheduling(_ context.Context, p *kind.Prestaged, shell *parasite.Process, from *image.Process) error {
+	// A higher score would make the skeleton a victim of the OOM killer during pre-copy.
+	if _, done := stagedScheduling(p).Load(shell); !done && from.OOMScoreAdj <= 0 && restoreProcessScheduling(shell, from) == nil {
+		stagedScheduling(p).Store(shell, processSchedulingOf(from))
+	}
 	for i := range from.Threads {
 		t := &from.Threads[i]
 		thread, s := shell.Thread(t.TID), schedulingOf(t)
-		if thread == nil || t.TID == shell.PID() || s.Pinned || s.Scheduling != (image.Scheduling{Nice: s.Scheduling.Nice}) {
+		if thread == nil || t.TID == shell.PID() && s.Scheduling.Nice != 0 || s.Pinned || s.Scheduling != (image.Scheduling{Nice: s.Scheduling.Nice}) {
 			continue
 		}
 		if _, done := stagedScheduling(p).Load(thread); !done && restoreScheduling(t) == nil { // the restore reports a failure
@@ -67,7 +82,10 @@ func hasScheduling(r *kind.ProcessRestore, t *image.Thread) (bool, error) {
 
 // registerBarriers makes a process's membarrier(2) registrations. With several threads each first one waits for an RCU grace
 // period, and a repeated one returns at once. They cannot be undone, but they only permit further commands.
-func registerBarriers(ctx context.Context, _ *kind.Prestaged, shell *parasite.Process, p *image.Process) error {
+func registerBarriers(ctx context.Context, staged *kind.Prestaged, shell *parasite.Process, p *image.Process) error {
+	if known, _ := stagedBarriers(staged).Swap(shell, p.Membarrier); known == p.Membarrier {
+		return nil
+	}
 	b := shell.First().Batch(ctx)
 	for bit := range 32 {
 		if command := uint64(1) << bit; p.Membarrier&command&registerAll != 0 {
@@ -77,3 +95,6 @@ func registerBarriers(ctx context.Context, _ *kind.Prestaged, shell *parasite.Pr
 	// One that this kernel does not offer was not of use at the source's either.
 	return b.Run(ctx)
 }
+
+// stagedBarriers maps skeletons to the commands that they have registered.
+var stagedBarriers = kind.PerPrestage(kind.Zero[sync.Map])

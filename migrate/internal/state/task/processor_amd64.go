@@ -13,7 +13,8 @@ import (
 
 // Processor handles what a process has had set up for it in the processor beside registers.
 var Processor = kind.Process{
-	Name: "processor settings",
+	Name:    "processor settings",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		status, err := d.Status(d.First())
 		if err != nil {

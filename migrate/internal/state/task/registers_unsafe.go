@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"unsafe"
 
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
+
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
@@ -20,4 +22,9 @@ func RegistersOf(raw []byte) (parasite.Registers, error) {
 	}
 	copy(unsafe.Slice((*byte)(unsafe.Pointer(&regs)), unsafe.Sizeof(regs)), raw)
 	return regs, nil
+}
+
+// registersIn returns the registers of a snapshot, which have the same layout.
+func registersIn(state *kstate.ThreadState) parasite.Registers {
+	return *(*parasite.Registers)(unsafe.Pointer(&state.Registers))
 }

@@ -43,8 +43,11 @@ func IdentifyRestarts(ctx context.Context, d *kind.TreeDump, stopped []*parasite
 
 // callKnown compares arguments because the thread may have started another call since it was observed.
 func callKnown(d *kind.TreeDump, t *parasite.Thread) bool {
-	call := t.Interrupted()
-	noted, ok := waitsOf(d).restarted[t.TID()]
+	return isNamed(d, t.TID(), t.Interrupted())
+}
+
+func isNamed(d *kind.TreeDump, tid int, call parasite.Interrupted) bool {
+	noted, ok := waitsOf(d).restarted[tid]
 	return call.Nr != unix.SYS_RESTART_SYSCALL || ok && noted.Args == call.Args
 }
 

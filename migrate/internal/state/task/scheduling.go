@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/pagurus-project/pagurus/parasite"
+
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
@@ -22,7 +24,8 @@ import (
 // slack of each thread; the out-of-memory score of the process. The agent sets
 // them from outside.
 var Scheduling = kind.Process{
-	Name: "scheduling",
+	Name:    "scheduling",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		score, err := d.Proc.Number("oom_score_adj", 10)
 		if err != nil {
@@ -38,8 +41,17 @@ var Scheduling = kind.Process{
 			}
 		}
 		host := (*hostSchedulingOf(d))()
+		alike := make(map[string]*image.Thread)
 		for i := range d.Process.Threads {
 			t := &d.Process.Threads[i]
+			if d.Seen != nil && d.Seen.Threads[t.TID] != nil {
+				key := d.Seen.Threads[t.TID].Scheduling
+				if model := alike[string(key)]; model != nil {
+					t.Scheduling, t.Affinity, t.IOPriority = model.Scheduling, model.Affinity, model.IOPriority
+					continue
+				}
+				alike[string(key)] = t
+			}
 			if err := dumpScheduling(t, &host); err != nil {
 				return fmt.Errorf("thread %d: %w", t.TID, err)
 			}
@@ -62,18 +74,10 @@ var Scheduling = kind.Process{
 	},
 	Prestage: prestageScheduling,
 	Restore: func(r *kind.ProcessRestore) error {
-		score := r.Process.OOMScoreAdj
-		err := r.Write("oom_score_adj", strconv.Itoa(score))
-		if errors.Is(err, unix.EACCES) {
-			if own, ownErr := OwnOOMScore(); ownErr == nil && score < own {
-				err = nil // checked at preflight: degraded, and accepted
+		if staged, _ := stagedScheduling(r.Prestaged).Load(r.Shell); staged != processSchedulingOf(r.Process) || r.Shares() {
+			if err := restoreProcessScheduling(r.Shell, r.Process); err != nil {
+				return err
 			}
-		}
-		if err != nil {
-			return err
-		}
-		if err := r.Write("coredump_filter", fmt.Sprintf("%#x", r.Process.CoredumpFilter)); err != nil {
-			return err
 		}
 		for i := range r.Process.Threads {
 			t := &r.Process.Threads[i]
@@ -87,6 +91,20 @@ var Scheduling = kind.Process{
 		}
 		return nil
 	},
+}
+
+func restoreProcessScheduling(shell *parasite.Process, p *image.Process) error {
+	proc := kind.StoppedProcess(shell)
+	err := procfs.Write(proc.Path("oom_score_adj"), strconv.Itoa(p.OOMScoreAdj))
+	if errors.Is(err, unix.EACCES) {
+		if own, ownErr := OwnOOMScore(); ownErr == nil && p.OOMScoreAdj < own {
+			err = nil // checked at preflight: degraded, and accepted
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return procfs.Write(proc.Path("coredump_filter"), fmt.Sprintf("%#x", p.CoredumpFilter))
 }
 
 func OwnOOMScore() (int, error) {

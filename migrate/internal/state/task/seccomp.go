@@ -17,7 +17,8 @@ import (
 // Seccomp handles filters and strict mode. The tracer suspends them while it makes
 // remote calls; they hold again when it lets go.
 var Seccomp = kind.Process{
-	Name: "seccomp filters",
+	Name:    "seccomp filters",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		for t := range d.Distinct(func(to, from *image.Thread) { to.SeccompStrict, to.Filters = from.SeccompStrict, from.Filters }) {
 			status, err := d.Status(t.TID)

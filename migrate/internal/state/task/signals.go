@@ -17,7 +17,8 @@ import (
 
 // SignalActions handles what a process does with each signal (sigaction(2)).
 var SignalActions = kind.Process{
-	Name: "signal actions",
+	Name:    "signal actions",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		status, err := d.Status(d.First())
 		if err != nil {
@@ -164,7 +165,9 @@ func actionABI(a *image.SignalAction) sigactionABI {
 var PendingSignals = kind.Process{
 	Name: "pending signals",
 	Dump: func(d *kind.ProcessDump) error {
-		d.Then(func() error { return readPending(d) }) // after timers were asked for: one that expires in between would be lost
+		if d.Target != nil { // see MayHaveSignals
+			d.Then(func() error { return readPending(d) }) // after timers were asked for: one that expires in between would be lost
+		}
 		return nil
 	},
 	Restore: func(r *kind.ProcessRestore) error {

@@ -37,19 +37,18 @@ func prestageActions(ctx context.Context, p *kind.Prestaged, shell *parasite.Pro
 func restoreActions(r *kind.ProcessRestore) error {
 	known, _ := stagedActions(r.Prestaged).Load(r.Shell)
 	staged, _ := known.([]image.SignalAction)
-	b := r.Batch()
-	setAction(b, unix.SIGCHLD, defaultAction) // see IgnoreChildren
+	r.Queue().Add(func(b *parasite.Batch) { setAction(b, unix.SIGCHLD, defaultAction) }) // see IgnoreChildren
 	for _, a := range staged {
 		if !slices.Contains(r.Process.Actions, a) {
-			setAction(b, unix.Signal(a.Signal), defaultAction)
+			r.Queue().Add(func(b *parasite.Batch) { setAction(b, unix.Signal(a.Signal), defaultAction) })
 		}
 	}
 	for _, a := range r.Process.Actions {
 		if r.Shares() || !slices.Contains(staged, a) {
-			addAction(b, a)
+			r.Queue().Add(func(b *parasite.Batch) { addAction(b, a) })
 		}
 	}
-	return b.RunAll(r.Ctx)
+	return nil
 }
 
 func addAction(b *parasite.Batch, a image.SignalAction) {

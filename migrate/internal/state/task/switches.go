@@ -17,7 +17,8 @@ import (
 // Switches handles settings of prctl(2) that are one number, read with one call and
 // set with another.
 var Switches = kind.Process{
-	Name: "prctl settings",
+	Name:    "prctl settings",
+	Refresh: kind.Unchanged,
 	Dump: func(d *kind.ProcessDump) error {
 		for _, s := range processSwitches {
 			s.dump(d, d.First(), &d.Process.Switches)
@@ -34,13 +35,9 @@ var Switches = kind.Process{
 		checkSpeculation(c, p)
 	},
 	Restore: func(r *kind.ProcessRestore) error {
-		for i := range r.Process.Threads {
-			t := &r.Process.Threads[i]
-			if err := setSwitches(r, t.TID, threadSwitches, t.Switches); err != nil {
-				return err
-			}
-		}
-		return setSwitches(r, r.Process.Threads[0].TID, processSwitches, r.Process.Switches)
+		err := r.EachThread(func(b *parasite.Batch, t *image.Thread) { addSwitches(b, threadSwitches, t.Switches) })
+		r.Queue().Add(func(b *parasite.Batch) { addSwitches(b, processSwitches, r.Process.Switches) })
+		return err
 	},
 }
 
@@ -145,9 +142,8 @@ func checkSwitches(c *kind.Check, p *image.Process) {
 	}
 }
 
-// setSwitches sets those that have a value, in the order of the table.
-func setSwitches(r *kind.ProcessRestore, tid int, table []prctlSwitch, values []image.Switch) error {
-	b := r.Shell.Thread(tid).Batch(r.Ctx)
+// addSwitches sets those that have a value, in the order of the table.
+func addSwitches(b *parasite.Batch, table []prctlSwitch, values []image.Switch) {
 	for _, s := range table {
 		for _, v := range values {
 			if v.Name == s.name && s.changes() {
@@ -155,10 +151,6 @@ func setSwitches(r *kind.ProcessRestore, tid int, table []prctlSwitch, values []
 			}
 		}
 	}
-	if err := b.RunAll(r.Ctx); err != nil {
-		return fmt.Errorf("thread %d: %w", tid, err)
-	}
-	return nil
 }
 
 func (s prctlSwitch) addSet(b *parasite.Batch, value uint64) {

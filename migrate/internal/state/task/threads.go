@@ -37,7 +37,9 @@ var ThreadRegistrations = kind.Process{
 		}
 		return nil
 	},
-	Check: checkRegisters,
+	Refresh:   refreshThreads,
+	Check:     checkRegisters,
+	PerThread: true,
 	// The rest is set by registerThreads. A policy is needed now, as it decides where locked memory is placed.
 	Restore: func(r *kind.ProcessRestore) error {
 		return r.EachThread(func(b *parasite.Batch, t *image.Thread) {
@@ -96,31 +98,22 @@ func checkDispatchReadable(d *kind.TreeDump, p *parasite.Process) error {
 
 func dumpThread(d *kind.ProcessDump, t *image.Thread) error {
 	thread := d.Target.Thread(t.TID)
-	regs := thread.Registers()
-	if call := thread.Interrupted(); call.InSystemCall() {
-		t.Call = &image.SystemCall{Nr: call.Nr, Args: call.Args, Restart: int(call.Restart), Remaining: left(d.TreeDump, t.TID)}
-		nameCall(d.TreeDump, t.TID, t.Call, &regs)
-	}
-	t.Registers = registerBytes(&regs)
-	var err error
-	if t.XState, err = thread.XState(); err != nil {
-		return err
-	}
-	if t.SignalMask, err = thread.SignalMask(); err != nil {
-		return err
-	}
+	regs := noteContext(d, t, thread.Context())
 	rseq, err := thread.Rseq()
 	if err != nil {
 		return err
 	}
 	t.Rseq = image.Rseq{Address: rseq.Address, Bytes: rseq.Size, Signature: rseq.Signature}
-	dispatch, err := thread.UserDispatch()
-	if err != nil {
-		return err
+	// A baseline needs the rest only to check its snapshot, for which a few threads suffice.
+	const samples = 8
+	if !d.ForBaseline || d.Verify || slices.ContainsFunc(d.Process.Threads[:min(samples, len(d.Process.Threads))], func(s image.Thread) bool { return s.TID == t.TID }) {
+		if err := dumpChanging(t, thread); err != nil {
+			return err
+		}
 	}
-	t.Dispatch = image.UserDispatch(dispatch)
 	if facts, ok := d.Facts(t.TID); ok {
-		return useFacts(t, &facts, stackPointer(&regs))
+		useFacts(t, &facts, stackPointer(&regs))
+		return readRobustList(t)
 	}
 	name, err := d.Proc.Read(fmt.Sprintf("task/%d/comm", t.TID))
 	if err != nil {
@@ -128,6 +121,30 @@ func dumpThread(d *kind.ProcessDump, t *image.Thread) error {
 	}
 	t.Name = strings.TrimSuffix(string(name), "\n")
 	return dumpRegistrations(d, t)
+}
+
+// dumpChanging reads what a snapshot also shows.
+func dumpChanging(t *image.Thread, thread *parasite.Thread) (err error) {
+	if t.XState, err = thread.XState(); err != nil {
+		return err
+	}
+	if t.SignalMask, err = thread.SignalMask(); err != nil {
+		return err
+	}
+	dispatch, err := thread.UserDispatch()
+	t.Dispatch = image.UserDispatch(dispatch)
+	return err
+}
+
+// noteContext records a thread's registers and its interrupted call, and returns the former.
+func noteContext(d *kind.ProcessDump, t *image.Thread, c parasite.Context) parasite.Registers {
+	if t.Call = nil; c.Call.InSystemCall() {
+		t.Call = &image.SystemCall{Nr: c.Call.Nr, Args: c.Call.Args, Restart: int(c.Call.Restart)}
+		nameCall(d.TreeDump, t.TID, t.Call, &c.Registers)
+		t.Call.Remaining = left(d, t)
+	}
+	t.Registers = registerBytes(&c.Registers)
+	return c.Registers
 }
 
 func checkRegisterSets(d *kind.ProcessDump, tid int) {
@@ -148,7 +165,7 @@ const (
 )
 
 // useFacts takes the name and the registrations from the BPF pass, which saves the thread's injected calls.
-func useFacts(t *image.Thread, facts *kstate.Thread, stackPointer uint64) error {
+func useFacts(t *image.Thread, facts *kstate.Thread, stackPointer uint64) {
 	flags := facts.AltStackFlags & stackAutoDisarm
 	switch {
 	case facts.AltStackBytes == 0:
@@ -158,7 +175,6 @@ func useFacts(t *image.Thread, facts *kstate.Thread, stackPointer uint64) error 
 	}
 	t.Name, t.ClearTID = facts.Name, facts.ClearTID
 	t.AltStack = image.AltStack{Pointer: facts.AltStack, Flags: int(int32(flags)), Bytes: facts.AltStackBytes}
-	return readRobustList(t)
 }
 
 // dumpRegistrations adds the calls that only the thread itself can make.

@@ -26,6 +26,7 @@ var Timers = kind.Process{
 		dumpIntervalTimers(d)
 		return dumpPOSIXTimers(d)
 	},
+	Refresh: refreshTimers,
 	Check:   checkTimerIDs,
 	Restore: createTimers,
 }
@@ -267,8 +268,7 @@ func createTimersInTurn(r *kind.ProcessRestore) error {
 // themselves are given the time of expiry, so that a periodic timer keeps its
 // beat and counts what it has missed; for others, passed nanoseconds have gone
 // by since they were read.
-func armTimers(r *kind.ProcessRestore, passed int64) error {
-	b := r.Batch()
+func armTimers(r *kind.ProcessRestore, passed int64) {
 	for _, t := range r.Process.IntervalTimers {
 		var abi itimervalABI
 		value := t.Value
@@ -277,7 +277,7 @@ func armTimers(r *kind.ProcessRestore, passed int64) error {
 		}
 		abi.value.sec, abi.value.usec = value/1e9, value%1e9/1e3
 		abi.interval.sec, abi.interval.usec = t.Interval/1e9, t.Interval%1e9/1e3
-		b.Call(unix.SYS_SETITIMER, uintptr(t.Which), parasite.Struct(b, &abi), 0)
+		r.Queue().Add(func(b *parasite.Batch) { b.Call(unix.SYS_SETITIMER, uintptr(t.Which), parasite.Struct(b, &abi), 0) })
 	}
 	for _, t := range r.Process.Timers {
 		if t.Value == 0 {
@@ -287,9 +287,10 @@ func armTimers(r *kind.ProcessRestore, passed int64) error {
 		var abi ItimerspecABI
 		abi.Value.Sec, abi.Value.Nsec = value/1e9, value%1e9
 		abi.Interval.Sec, abi.Interval.Nsec = t.Interval/1e9, t.Interval%1e9
-		b.Call(unix.SYS_TIMER_SETTIME, uintptr(t.ID), flags, parasite.Struct(b, &abi), 0)
+		r.Queue().Add(func(b *parasite.Batch) {
+			b.Call(unix.SYS_TIMER_SETTIME, uintptr(t.ID), flags, parasite.Struct(b, &abi), 0)
+		})
 	}
-	return b.RunAll(r.Ctx)
 }
 
 // TimerAbsolute is TIMER_ABSTIME, and TFD_TIMER_ABSTIME.

@@ -1,6 +1,7 @@
 package task
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -141,19 +142,24 @@ func stillSleeps(noted, now kstate.Sleep, frozen time.Time) bool {
 }
 
 func continueWait(t *parasite.Thread, left time.Duration) error {
-	call := t.Interrupted()
-	if call.Restart != parasite.RestartNoHand || call.Nr != sysEpollWait && call.Nr != unix.SYS_EPOLL_PWAIT {
+	timeout, ok := shortenedTimeout(t.Interrupted(), left)
+	if !ok {
 		return nil
 	}
-	wanted := int32(call.Args[3])
-	if wanted <= 0 {
-		return nil
-	}
-	err := t.SetFourthArgument(uint64(min(wanted, milliseconds(left))))
+	err := t.SetFourthArgument(timeout)
 	if errors.Is(err, parasite.ErrInUse) {
 		return nil
 	}
 	return err
+}
+
+// shortenedTimeout returns the fourth argument with which an interrupted epoll_wait(2) goes on.
+func shortenedTimeout(call parasite.Interrupted, left time.Duration) (timeout uint64, ok bool) {
+	wanted := int32(call.Args[3])
+	if call.Restart != parasite.RestartNoHand || call.Nr != sysEpollWait && call.Nr != unix.SYS_EPOLL_PWAIT || wanted <= 0 {
+		return 0, false
+	}
+	return uint64(min(wanted, milliseconds(left))), true
 }
 
 // milliseconds rounds up, and is not negative.
@@ -163,12 +169,33 @@ func milliseconds(d time.Duration) int32 {
 
 // left is what was left of the time-out of a stopped thread's call when the
 // clocks were read; negative if it has none or it is not known.
-func left(d *kind.TreeDump, tid int) int64 {
-	s, ok := waitsOf(d).sleeps[tid]
-	if !ok {
+func left(d *kind.ProcessDump, t *image.Thread) int64 {
+	noted := waitsOf(d).sleeps[t.TID]
+	until := noted.Until
+	if d.Baseline != nil && !d.Seen.Threads[t.TID].Traced && d.Seen.Threads[t.TID].Switches != noted.Switches+1 {
+		until = time.Time{} // ContinueWaits has not ruled out that it woke up
+	}
+	if d.Seen != nil && t.Call.Restart == int(parasite.RestartRemainder) {
+		until = cmp.Or(restartDeadline(t.Call, d.Seen.Threads[t.TID]), until)
+	}
+	if until.IsZero() {
 		return -1
 	}
-	return max(s.Until.Sub(d.ClocksRead).Nanoseconds(), 0)
+	return max(until.Sub(d.ClocksRead).Nanoseconds(), 0)
+}
+
+// restartDeadline is when the kernel would end a call that it restarts by itself, or zero.
+func restartDeadline(call *image.SystemCall, state *kstate.ThreadState) time.Time {
+	switch {
+	case state == nil:
+	case call.Nr == unix.SYS_NANOSLEEP, call.Nr == unix.SYS_CLOCK_NANOSLEEP:
+		return state.SleepEnds
+	case call.Nr == sysPoll:
+		return state.PollEnds
+	case call.Nr == unix.SYS_FUTEX && uint32(call.Args[1])&^futexPrivate == futexWait:
+		return state.FutexEnds
+	}
+	return time.Time{}
 }
 
 // nameCall replaces restart_syscall with the original call (see IdentifyRestarts).
@@ -204,6 +231,9 @@ func resumeSome(r *kind.ProcessRestore, threads []image.Thread, passed int64) er
 		if t.Call == nil || t.Call.Restart != int(parasite.RestartRemainder) || t.Call.Remaining < 0 {
 			continue
 		}
+		if timesOut(r, t, time.Duration(t.Call.Remaining-passed)) {
+			continue
+		}
 		left := unix.NsecToTimespec(max(t.Call.Remaining-passed, 0))
 		args := t.Call.Args
 		memory := r.Shell.Scratch().Data + uintptr(len(timeouts))
@@ -225,6 +255,9 @@ func resumeSome(r *kind.ProcessRestore, threads []image.Thread, passed int64) er
 		}
 		calls, timeouts = append(calls, parasite.Wait{TID: t.TID, Nr: t.Call.Nr, Args: args}), append(timeouts, kind.BytesOf(&left)...)
 	}
+	if len(calls) == 0 {
+		return nil
+	}
 	if err := r.Shell.WriteMemory(r.Shell.Scratch().Data, timeouts); err != nil {
 		return err
 	}
@@ -237,4 +270,26 @@ func resumeSome(r *kind.ProcessRestore, threads []image.Thread, passed int64) er
 	return nil
 }
 
-const futexWait = 0 // FUTEX_WAIT (include/uapi/linux/futex.h)
+// timesOut ends a sleep that has no time left, or less than it takes to release the threads. Its thread then need not run.
+func timesOut(r *kind.ProcessRestore, t *image.Thread, left time.Duration) bool {
+	const releaseTakes, most = 15 * time.Microsecond, 5 * time.Millisecond
+	if left > 0 && (!r.EndsSleeps || left > min(time.Duration(len(r.Process.Threads))*releaseTakes, most)) {
+		return false
+	}
+	switch nr := t.Call.Nr; {
+	case nr == unix.SYS_NANOSLEEP, nr == unix.SYS_CLOCK_NANOSLEEP:
+		r.TimedOut[t.TID] = 0
+	case nr == unix.SYS_FUTEX && uint32(t.Call.Args[1])&^futexPrivate == futexWait:
+		r.TimedOut[t.TID] = -int64(unix.ETIMEDOUT)
+	default:
+		return false
+	}
+	r.SleepUntil(time.Now().Add(left))
+	return true
+}
+
+// FUTEX_WAIT and FUTEX_PRIVATE_FLAG (include/uapi/linux/futex.h).
+const (
+	futexWait    = 0
+	futexPrivate = 128
+)

@@ -1,0 +1,70 @@
+package kind
+
+import (
+	"os"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
+)
+
+// Inspecting a regular file through /proc takes three path walks. If its name is known from before the
+// freeze, one suffices: the name still holds if it leads to the same mount and inode, which has no other.
+
+// A linkKey identifies an open file by values of the BPF pass.
+type linkKey struct {
+	mount int
+	inode uint64
+}
+
+var knownLinks = PerMigration(func() *map[linkKey]string { return &map[linkKey]string{} })
+
+// NoteLinks records the names of the regular files that running processes have open.
+func (d *TreeDump) NoteLinks(pids []int) {
+	known := *knownLinks(d)
+	clear(known)
+	for _, pid := range pids {
+		p := procfs.Process{PID: pid}
+		files, _ := d.Readers.Files.Files(p) // or the dump reads each name
+		dir := ""
+		for i := range files {
+			f := &files[i]
+			key := linkKey{f.MountID, f.Inode}
+			if _, done := known[key]; done || f.Type != unix.S_IFREG || !isLocal(f) {
+				continue
+			}
+			if dir == "" {
+				dir = p.Path("fd/")
+			}
+			if link, err := os.Readlink(dir + strconv.Itoa(f.FD)); err == nil {
+				known[key] = link
+			}
+		}
+	}
+}
+
+// isLocal selects the file systems on which a mount and an inode number identify one file, without a server.
+func isLocal(f *kstate.File) bool {
+	return f.FileSystem == unix.EXT4_SUPER_MAGIC || f.FileSystem == unix.XFS_SUPER_MAGIC || f.FileSystem == unix.TMPFS_MAGIC
+}
+
+// inspectByName is inspectAt for a file whose earlier name still holds. It reports whether that is so.
+func (o *OpenFile) inspectByName(known map[linkKey]string) bool {
+	link, ok := known[linkKey{o.Facts.MountID, o.Facts.Inode}]
+	var x unix.Statx_t
+	if !ok || unix.Statx(unix.AT_FDCWD, link, unix.AT_SYMLINK_NOFOLLOW|unix.AT_NO_AUTOMOUNT, unix.STATX_BASIC_STATS|unix.STATX_MNT_ID, &x) != nil {
+		return false
+	}
+	if x.Mask&unix.STATX_MNT_ID == 0 || int(x.Mnt_id) != o.Facts.MountID || x.Ino != o.Facts.Inode || x.Nlink != 1 || o.Facts.Unlinked {
+		return false
+	}
+	timespec := func(t unix.StatxTimestamp) unix.Timespec { return unix.Timespec{Sec: t.Sec, Nsec: int64(t.Nsec)} }
+	o.Link, o.AtLink = link, true
+	o.Stat = unix.Stat_t{
+		Dev: unix.Mkdev(x.Dev_major, x.Dev_minor), Ino: x.Ino, Nlink: uint64(x.Nlink), Mode: uint32(x.Mode), Uid: x.Uid, Gid: x.Gid,
+		Size: int64(x.Size), Blksize: int64(x.Blksize), Blocks: int64(x.Blocks), Atim: timespec(x.Atime), Mtim: timespec(x.Mtime), Ctim: timespec(x.Ctime),
+	}
+	return true
+}

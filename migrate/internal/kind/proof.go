@@ -1,0 +1,156 @@
+package kind
+
+import (
+	"context"
+	"io"
+	"slices"
+
+	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/marks"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// The settings of a process are the kinds that have a Refresh step. Reading them takes ptrace and injected
+// calls, so it is done once before the freeze. They are proven unchanged if the process has made no call
+// that marks them, and if the part of them that anything else can change has the same value.
+
+// A Baseline is the settings of a process at an earlier stop.
+type Baseline struct {
+	Process  *image.Process // nil if its settings cannot be proven
+	warnings []migrate.Finding
+	evidence evidence
+}
+
+// evidence is equal at two moments only if the settings are.
+type evidence struct {
+	marks    uint64
+	settings string
+}
+
+func (o *Observation) evidence() evidence { return evidence{o.Marks[marks.Settings], o.Settings} }
+
+// A Held is a process that cannot run during a dump.
+type Held struct {
+	PID      int
+	Target   *parasite.Process // nil: only the freezer holds it, and it has a Baseline
+	Memory   io.ReaderAt       // needed without a Target
+	Seen     *Observation      // nil without a Witness
+	Baseline *Baseline         // nil unless Seen proves it
+}
+
+// HeldBy describes processes that ptrace has stopped and that are dumped in full.
+func HeldBy(stopped []*parasite.Process) []Held {
+	all := make([]Held, len(stopped))
+	for i, target := range stopped {
+		all[i] = Held{PID: target.PID(), Target: target}
+	}
+	return all
+}
+
+// View is the process in /proc.
+func (h *Held) View() procfs.Process {
+	if h.Target == nil {
+		return procfs.Process{PID: h.PID, Thread: h.PID}
+	}
+	return StoppedProcess(h.Target)
+}
+
+// Proven returns the baseline of a process if an observation proves that it still holds, or nil.
+func (w *Witness) Proven(pid int, o *Observation) *Baseline {
+	if !w.HasBaseline(pid) || o == nil || o.Unusual || o.evidence() != w.of(pid).baseline.evidence {
+		return nil
+	}
+	return w.of(pid).baseline
+}
+
+// HasBaseline reports whether the settings of a process may turn out to be proven.
+func (w *Witness) HasBaseline(pid int) bool {
+	p := w.of(pid)
+	return p != nil && p.baseline != nil && p.baseline.Process != nil
+}
+
+// WantsBaseline reports whether a running process is worth a stop: it has no baseline, or its settings have
+// changed but have stayed the same since the previous call. A process that keeps changing them is left alone.
+func (w *Witness) WantsBaseline(pid int) bool {
+	o := w.Observe(pid)
+	if o == nil || o.Unusual {
+		return false
+	}
+	p, now := w.of(pid), o.evidence()
+	quiet := now == p.last
+	p.last = now
+	return p.baseline == nil || quiet && now != p.baseline.evidence
+}
+
+// TakeBaseline stores the settings of a stopped process. read dumps them into the only process of a new image, and
+// reports whether they can be proven. Its findings do not count: a process with a blocker gets no baseline.
+func (d *TreeDump) TakeBaseline(target *parasite.Process, read func(*TreeDump, Held) (bool, error)) error {
+	pid := target.PID()
+	p, before := d.Witness.of(pid), d.Witness.ObserveParked(pid)
+	if p == nil {
+		return nil
+	}
+	p.baseline = &Baseline{}
+	if before == nil || before.Unusual {
+		return nil
+	}
+	apart := *d
+	apart.Findings, apart.ForBaseline = &Findings{}, true
+	apart.BeginImage()
+	apart.Image.Processes = make([]image.Process, 1)
+	provable, err := read(&apart, Held{PID: pid, Target: target, Seen: before})
+	after := d.Witness.ObserveParked(pid)
+	if after == nil {
+		return err
+	}
+	for k := range p.ours {
+		p.ours[k] += after.Marks[k] - before.Marks[k]
+	}
+	p.baseline.evidence = before.evidence()
+	if err == nil && provable && len(apart.Blockers) == 0 && after.Settings == before.Settings {
+		p.baseline.Process, p.baseline.warnings = &apart.Image.Processes[0], apart.Warnings
+	}
+	return err
+}
+
+// CopyTo starts a process of an image with the baseline. They share slices, which nothing changes in place.
+func (b *Baseline) CopyTo(p *image.Process) {
+	*p = *b.Process
+	p.Threads = slices.Clone(p.Threads)
+}
+
+// Unchanged is the Refresh step of a kind that has nothing to add to its baseline.
+func Unchanged(*ProcessDump) error { return nil }
+
+// eachHeld calls f for processes in turn or in parallel. One that is dumped by injected calls has it called on its tracer's thread.
+func (d *TreeDump) eachHeld(ctx context.Context, held []Held, inTurn bool, f func(i int) error) error {
+	var injected, proven []int
+	var targets []*parasite.Process
+	for i := range held {
+		if held[i].Baseline == nil || d.Verify {
+			injected, targets = append(injected, i), append(targets, held[i].Target)
+		} else {
+			proven = append(proven, i)
+		}
+	}
+	if !inTurn {
+		if err := InParallel(len(proven), func(i int) error { return f(proven[i]) }); err != nil {
+			return err
+		}
+		return parasite.Each(targets, func(i int) error { return f(injected[i]) })
+	}
+	for i := range held {
+		err := context.Cause(ctx)
+		if err == nil && slices.Contains(injected, i) {
+			err = held[i].Target.Tracer().Do(func() error { return f(i) })
+		} else if err == nil {
+			err = f(i)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

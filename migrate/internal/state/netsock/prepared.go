@@ -1,0 +1,111 @@
+package netsock
+
+import (
+	"errors"
+	"net/netip"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/tcprepair"
+)
+
+// StagedConnections creates a socket for each connection of the inventory during pre-copy: bound, but not
+// connected, and in its descriptor tables and epoll sets. The freeze connects it. That of an idle
+// connection is connected before (early.go).
+var StagedConnections = kind.FileStage{Create: prepareConnections, Adopt: adoptConnections}
+
+func prepareConnections(s *kind.StagedFiles) {
+	m := s.Inventory
+	var restorer *tcprepair.Restorer
+	for i := range m.Files {
+		f := &m.Files[i]
+		if !canPrepare(m, f) || s.Full() {
+			continue
+		}
+		if restorer == nil {
+			var err error
+			if restorer, err = tcprepair.NewRestorer(); err != nil {
+				return
+			}
+		}
+		fd, err := restorer.Prepare(f.TCP)
+		if fd, err = kind.Flagged(f, fd, err); err == nil {
+			s.Add(i, fd)
+		}
+	}
+}
+
+// canPrepare selects the connections that a restore would bind to an address that this host does not have yet.
+func canPrepare(m *image.Image, f *image.File) bool {
+	return isConnection(f) && f.TCP.State.Connected() && !f.TCP.Local.Addr().Unmap().IsLoopback() && !f.PeerInGroup && kind.CanStage(f) &&
+		(bindsFreely(m, f) || stays(m, f))
+}
+
+// adoptConnections keeps the sockets whose connections still have the same ends and settings.
+func adoptConnections(r *kind.TreeRestore, s *kind.StagedFiles) error {
+	early := PrestagedConnections(r.Prestaged)
+	var late []image.Index
+	for i := range r.Image.Files {
+		f := &r.Image.Files[i]
+		old := s.Previous(i)
+		if old == image.None || !canPrepare(r.Image, f) {
+			continue
+		}
+		if _, given := provided(r.Provided, f); given {
+			continue
+		}
+		switch was := &s.Inventory.Files[old]; {
+		case early.staged[old] != f.Early, was.TCP == nil:
+		case isEarly(f):
+			s.Adopt(r, i)
+		case was.Flags == f.Flags && f.TCP.Remote == was.TCP.Remote && f.TCP.FitsPrepared(was.TCP):
+			s.Adopt(r, i)
+			late = append(late, i)
+		}
+	}
+	restoredNetwork(r).prepared = late
+	return nil
+}
+
+// connectPrepared connects the adopted sockets of busy connections.
+func connectPrepared(r *kind.TreeRestore) error {
+	late := restoredNetwork(r).prepared
+	return kind.InParallel(len(late), func(i int) error {
+		return restoredNetwork(r).restorer.Connect(r.Files[late[i]], r.Image.Files[late[i]].TCP)
+	})
+}
+
+// preparedByEnds indexes the prepared sockets.
+func preparedByEnds(s *kind.StagedFiles) map[[2]netip.AddrPort]image.Index {
+	all := make(map[[2]netip.AddrPort]image.Index)
+	for i := 0; s.Inventory != nil && i < len(s.Inventory.Files); i++ {
+		if _, ok := s.FD(i); ok && s.Inventory.Files[i].TCP != nil {
+			c := s.Inventory.Files[i].TCP
+			all[[2]netip.AddrPort{c.Local, c.Remote}] = i
+		}
+	}
+	return all
+}
+
+// usePrepared has idle connections take over the sockets that were prepared for them.
+func (e *EarlyConnections) usePrepared(s *kind.StagedFiles) {
+	prepared := preparedByEnds(s)
+	e.staged = make(map[image.Index]int)
+	for i, c := range e.Seen.Connections {
+		old, ok := prepared[[2]netip.AddrPort{c.TCP.Local, c.TCP.Remote}]
+		if !ok || e.staged[old] != 0 || s.Inventory.Files[old].Flags != c.Flags || !c.TCP.FitsPrepared(s.Inventory.Files[old].TCP) {
+			continue
+		}
+		s.Lend(old)
+		e.made[i].fd, _ = s.FD(old)
+		e.made[i].prepared, e.staged[old] = true, i+1
+	}
+}
+
+// discard closes a connection that the final image does not use. A skeleton may still hold a prepared one.
+func (c *earlyConnection) discard() error {
+	if c.there && c.prepared {
+		return errors.Join(tcprepair.Disconnect(c.fd), c.close())
+	}
+	return c.close()
+}

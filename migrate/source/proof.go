@@ -1,0 +1,177 @@
+package source
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
+	"github.com/pagurus-project/pagurus/parasite"
+)
+
+// The fast path dumps a tree that only the freezer holds:
+//
+//  1. watch          counts the system calls of each process;
+//  2. takeBaseline   reads its settings by injected calls, in a stop before the freeze;
+//  3. stopForDump    freezes the tree, and proves with one BPF pass that no setting has changed.
+//
+// If that fails for any process, ptrace stops them all, because the cgroup has to be thawed for injected
+// calls. Even then, only the unproven processes are dumped in full.
+
+// startWitness turns the fast path on, if this host has it. Without it, everything is dumped.
+func (t *processTree) startWitness() {
+	if t.host.snapshots != nil && t.host.calls != nil && !t.config.Checkpoint {
+		t.dump.Witness, _ = kind.NewWitness(t.host.snapshots, t.host.calls)
+		t.memory.Witness = t.dump.Witness
+	}
+}
+
+// watch starts to count the calls of new processes.
+func (t *processTree) watch() {
+	for _, p := range t.processes {
+		t.dump.Witness.Watch(p.PID)
+		if p.Shares != 0 {
+			t.dump.Witness.Distrust(p.PID)
+			t.dump.Witness.Distrust(p.Parent)
+		}
+	}
+}
+
+// takeBaseline reads the settings of a stopped process.
+func (t *processTree) takeBaseline(ctx context.Context, p *tracee.Process) error {
+	i := slices.Index(t.processes, p)
+	err := lifecycle.TakeBaseline(ctx, t.dump, p.Stopped, func() error { return t.mapScratchIn(ctx, []int{i}) })
+	if err != nil {
+		return fmt.Errorf("reading the settings of process %d: %w", p.PID, err)
+	}
+	t.plan.Processes[i].Scratch = nil // the caller saves the journal
+	return nil
+}
+
+// stopForDump is stop, except that it leaves a tree frozen and without ptrace if all of it is proven. Call awaitEnded first.
+func (t *processTree) stopForDump(ctx context.Context) error {
+	t.proven = nil
+	if slices.ContainsFunc(t.processes, func(p *tracee.Process) bool { return !t.dump.Witness.HasBaseline(p.PID) }) {
+		return t.stop(ctx)
+	}
+	if err := context.Cause(ctx); err != nil {
+		return err
+	}
+	brief, cancel := context.WithTimeout(context.WithoutCancel(ctx), standTimeout)
+	defer cancel()
+	if err := t.group.Freeze(brief); err != nil {
+		return err
+	}
+	t.frozenAt = time.Now()
+	members, err := t.group.Leaders()
+	if err != nil {
+		return err
+	}
+	held := t.observe()
+	if len(members) != len(held) || slices.ContainsFunc(held, func(h kind.Held) bool { return !slices.Contains(members, h.PID) || !t.isEnough(h) }) {
+		return t.stop(ctx)
+	}
+	t.proven, t.lives = held, t.countLives()
+	if t.dump.Verify {
+		return t.hold(ctx)
+	}
+	return t.seizeFrozen(ctx, func(i int) bool { return task.MayHaveSignals(held[i].Seen) })
+}
+
+// observe takes the snapshots of a tree that cannot run.
+func (t *processTree) observe() []kind.Held {
+	held := make([]kind.Held, len(t.processes))
+	_ = kind.InParallel(len(held), func(i int) error { // never fails
+		p := t.processes[i]
+		seen := t.dump.Witness.ObserveParked(p.PID)
+		held[i] = kind.Held{PID: p.PID, Memory: p.Mem, Seen: seen}
+		if !mm.HasRings(t.dump, p.PID) {
+			held[i].Baseline = t.dump.Witness.Proven(p.PID, seen)
+		}
+		return nil
+	})
+	return held
+}
+
+// isEnough reports whether a frozen process can be dumped without running any of its threads.
+func (t *processTree) isEnough(h kind.Held) bool {
+	var vdso image.AddressRange
+	if t.otherKernel {
+		layout := t.processes.Find(h.PID).Layout
+		at := slices.IndexFunc(layout, isVDSO)
+		if at < 0 {
+			return false
+		}
+		vdso = layout[at].AddressRange
+	}
+	return h.Baseline != nil && !task.NeedsTracer(t.dump, h, vdso)
+}
+
+// seizeFrozen stops those processes of a proven tree that ptrace does not hold yet and that which selects. They stay frozen.
+func (t *processTree) seizeFrozen(ctx context.Context, which func(i int) bool) error {
+	var some tracee.Tree
+	for i := range t.proven {
+		if p := t.processes[i]; p.Stopped == nil && which(i) {
+			some = append(some, p)
+		}
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), seizeTimeout)
+	defer cancel()
+	err := seize(ctx, some)
+	if err != nil {
+		err = fmt.Errorf("stopping the process: %w", err)
+	}
+	stopped := slices.DeleteFunc(some.Targets(), func(p *parasite.Process) bool { return p == nil })
+	return errors.Join(err, task.ContinueWaits(t.dump, stopped, t.frozenAt))
+}
+
+// stopLeaders makes a signal to a proven process wait for the decision, so that it can be forwarded. Until then
+// a fatal one kills the process, and the migration fails.
+func (t *processTree) stopLeaders(ctx context.Context) error {
+	for i := range t.proven {
+		if err := t.processes[i].StopLeader(context.WithoutCancel(ctx)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// seizeAll is seizeFrozen for all processes. It does nothing unless the tree is proven.
+func (t *processTree) seizeAll(ctx context.Context) error {
+	if t.proven == nil {
+		return nil
+	}
+	return t.seizeFrozen(ctx, func(int) bool { return true })
+}
+
+// hold puts a proven tree into the state that stop leaves, in which calls can be injected.
+func (t *processTree) hold(ctx context.Context) error {
+	if t.proven == nil {
+		return nil
+	}
+	if err := t.seizeAll(ctx); err != nil {
+		return err
+	}
+	return t.group.Thaw()
+}
+
+// holdAfter is how long a promised copy may depend on the freezer alone, from which another program could take it.
+const holdAfter = 250 * time.Millisecond
+
+// seizeLater stops the promised copy by ptrace if the decision takes long.
+func (m *Migration) seizeLater() {
+	time.AfterFunc(holdAfter, func() {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if m.phase == phaseActive && m.host.alive.Err() == nil {
+			_ = m.tree.seizeAll(m.host.alive) // Resume and Dispose deal with a process that was killed
+		}
+	})
+}
