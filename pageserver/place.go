@@ -25,12 +25,15 @@ func (c *crew) takeBlock(ctx context.Context) *inBlock {
 		// For each worker one that it is at and one that waits for it, and the
 		// one that is being read.
 		blocks := 2*v.workers + 1
+		if v.inline {
+			blocks = 1
+		}
 		v.free = make(chan *inBlock, blocks)
 		for range blocks {
 			v.free <- new(inBlock)
 		}
 	}
-	if c.work == nil {
+	if c.work == nil && !v.inline {
 		c.work = make(chan *inBlock, cap(v.free))
 		for range v.workers {
 			c.running.Go(func() { c.place(ctx) })
@@ -39,8 +42,11 @@ func (c *crew) takeBlock(ctx context.Context) *inBlock {
 	return <-v.free
 }
 
-func (c *crew) give(b *inBlock) {
-	c.inFlight.Add(1)
+func (c *crew) give(ctx context.Context, b *inBlock) {
+	if c.inFlight.Add(1); c.receiver.inline {
+		c.placeOne(ctx, b)
+		return
+	}
 	c.work <- b
 }
 
@@ -56,18 +62,22 @@ func (c *crew) dismiss() {
 }
 
 func (c *crew) place(ctx context.Context) {
-	v := c.receiver
 	for b := range c.work {
-		if ctx.Err() == nil {
-			if totals, err := b.place(v); err != nil {
-				c.fail(err)
-			} else {
-				v.count(totals, headerBytes+len(b.table)+len(b.payload))
-			}
-		}
-		v.free <- b
-		c.inFlight.Done()
+		c.placeOne(ctx, b)
 	}
+}
+
+func (c *crew) placeOne(ctx context.Context, b *inBlock) {
+	v := c.receiver
+	if ctx.Err() == nil {
+		if totals, err := b.place(v); err != nil {
+			c.fail(err)
+		} else {
+			v.count(totals, headerBytes+len(b.table)+len(b.payload))
+		}
+	}
+	v.free <- b
+	c.inFlight.Done()
 }
 
 // An inBlock is a frame with pages on its way through the receiver.

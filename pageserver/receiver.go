@@ -34,6 +34,7 @@ type Message struct {
 
 // Receiver reads a stream. It is cheap until the first page arrives.
 type Receiver struct {
+	inline       bool // it is one of several lanes
 	r            *bufio.Reader
 	sink         Sink
 	decompressor decompressor
@@ -253,7 +254,7 @@ func (v *Receiver) readPages(ctx context.Context, c *crew, h header) error {
 		v.free <- b
 		return err
 	}
-	c.give(b)
+	c.give(ctx, b)
 	return nil
 }
 

@@ -32,6 +32,8 @@ type RoundSpec struct {
 	Urgent bool
 	// Rewritten says that the pages have been sent before and may be again, so a [DeltaCache] should keep them.
 	Rewritten bool
+	// Small says that the round has too few pages to be worth other goroutines.
+	Small bool
 }
 
 // RoundStats is how a round went.
@@ -96,6 +98,9 @@ func (s *Sender) begin(n uint32) {
 		// For each worker one that it is at and one that waits for it or for the
 		// link, and those that split and transmit have in their hands.
 		blocks := 2*s.workers + 2
+		if s.inline {
+			blocks = 1
+		}
 		s.free = make(chan *outBlock, blocks)
 		for range blocks {
 			s.free <- newOutBlock()
@@ -126,6 +131,9 @@ func (s *Sender) countRound(r *round, c Counters) {
 // sendPages carries the pages of r. It returns the link's failure; that of the
 // source goes into r.failed.
 func (s *Sender) sendPages(ctx context.Context, r *round) error {
+	if s.inline || r.spec.Small {
+		return s.sendInline(ctx, r)
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var running sync.WaitGroup
@@ -148,48 +156,97 @@ func (s *Sender) sendPages(ctx context.Context, r *round) error {
 	return s.transmit(ctx, cancel, r, queue)
 }
 
-func (s *Sender) split(ctx context.Context, r *round, work, queue chan<- *outBlock) {
-	cut := func(typ frameType, runs iter.Seq[Run], maxPages uint64) {
-		if runs == nil {
-			return
-		}
-		for space, ranges := range batches(runs, maxPages) {
-			b := <-s.free
-			if ctx.Err() != nil {
-				s.free <- b
-				return
-			}
-			b.typ, b.space, b.ranges = typ, space, append(b.ranges[:0], ranges...)
-			queue <- b
-			work <- b
+// sendInline takes each block through all steps in the caller's goroutine.
+func (s *Sender) sendInline(ctx context.Context, r *round) error {
+	b := <-s.free
+	defer func() { s.free <- b }()
+	meter := s.meter()
+	for cut := range cuts(r.spec) {
+		cut.into(b)
+		b.prepare(ctx, s, r)
+		if err := s.send(ctx, r, b, &meter); err != nil || r.failed != nil {
+			return err
 		}
 	}
-	cut(frameDrop, r.spec.Drops, maxFrameRanges*maxRangePages)
-	cut(frameBlock, r.spec.Runs, blockPages)
+	return nil
+}
+
+// A cut is the part of a round that one block carries. Its ranges are valid until the next one.
+type cut struct {
+	typ    frameType
+	space  SpaceID
+	ranges []Range
+}
+
+func (c cut) into(b *outBlock) {
+	b.typ, b.space, b.ranges = c.typ, c.space, append(b.ranges[:0], c.ranges...)
+}
+
+func cuts(spec RoundSpec) iter.Seq[cut] {
+	return func(yield func(cut) bool) {
+		all := func(typ frameType, runs iter.Seq[Run], maxPages uint64) bool {
+			if runs != nil {
+				for space, ranges := range batches(runs, maxPages) {
+					if !yield(cut{typ, space, ranges}) {
+						return false
+					}
+				}
+			}
+			return true
+		}
+		_ = all(frameDrop, spec.Drops, maxFrameRanges*maxRangePages) && all(frameBlock, spec.Runs, blockPages)
+	}
+}
+
+func (s *Sender) split(ctx context.Context, r *round, work, queue chan<- *outBlock) {
+	for cut := range cuts(r.spec) {
+		b := <-s.free
+		if ctx.Err() != nil {
+			s.free <- b
+			return
+		}
+		cut.into(b)
+		queue <- b
+		work <- b
+	}
 }
 
 // transmit writes the blocks of queue. After a failure it cancels the others
 // and only hands blocks back.
 func (s *Sender) transmit(ctx context.Context, cancel context.CancelFunc, r *round, queue <-chan *outBlock) error {
 	var failed error
-	last, sent, busy := time.Now(), s.link.sent, s.link.busy
+	meter := s.meter()
 	for b := range queue {
 		<-b.done
 		if failed == nil && r.failed == nil {
-			if r.failed = b.err; b.err == nil {
-				failed = s.link.write(ctx, b.wire, r.limited)
-				s.account(r, b)
-			}
-			if failed != nil || r.failed != nil {
+			if failed = s.send(ctx, r, b, &meter); failed != nil || r.failed != nil {
 				cancel()
 			}
-			now := time.Now()
-			s.chooser.observeLink(r.limited, s.link.sent-sent, s.link.busy-busy, now.Sub(last))
-			last, sent, busy = now, s.link.sent, s.link.busy
 		}
 		s.free <- b
 	}
 	return failed
+}
+
+// A linkMeter is a reading of the link's counters.
+type linkMeter struct {
+	at   time.Time
+	sent uint64
+	busy time.Duration
+}
+
+func (s *Sender) meter() linkMeter { return linkMeter{time.Now(), s.link.sent, s.link.busy} }
+
+// send writes a prepared block, or puts its failure into r.failed.
+func (s *Sender) send(ctx context.Context, r *round, b *outBlock, last *linkMeter) (err error) {
+	if r.failed = b.err; b.err == nil {
+		err = s.link.write(ctx, b.wire, r.limited)
+		s.account(r, b)
+	}
+	now := s.meter()
+	s.chooser.observeLink(r.limited, now.sent-last.sent, now.busy-last.busy, now.at.Sub(last.at))
+	*last = now
+	return err
 }
 
 func (s *Sender) account(r *round, b *outBlock) {

@@ -27,6 +27,7 @@ type Sender struct {
 	compressor compressor
 	deltas     *DeltaCache // may be nil
 	workers    int
+	inline     bool // it is one of several lanes
 
 	setDeadline func(time.Time) error // of w's writes; may be nil
 	free        chan *outBlock        // made at the first round

@@ -45,7 +45,7 @@ func (m *Migration) spent(phase string, took time.Duration) {
 func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
 func (m *Migration) noteRoundLocked(stats pageserver.RoundStats, took time.Duration, frozen bool) {
-	total := m.stream.sender.Progress().Total
+	total := m.stream.progress().Total
 	c := &m.gauges.measured
 	c.Bytes, c.WireBytes = total.Bytes, total.WireBytes
 	c.Rounds = append(c.Rounds, migrate.Round{
@@ -63,7 +63,7 @@ func (m *Migration) tellProgress(events Events) (stop func()) {
 		defer close(done)
 		ticker := time.NewTicker(progressEvery)
 		defer ticker.Stop()
-		last, at := m.stream.sender.Progress().Total.Bytes, time.Now()
+		last, at := m.stream.progress().Total.Bytes, time.Now()
 		for {
 			select {
 			case <-ctx.Done():
@@ -83,7 +83,7 @@ func (m *Migration) tellProgress(events Events) (stop func()) {
 }
 
 func (m *Migration) progress(now time.Time) migrate.Progress {
-	sent := m.stream.sender.Progress()
+	sent := m.stream.progress()
 	m.gauges.mu.Lock()
 	defer m.gauges.mu.Unlock()
 	left := m.estimateLocked(now)

@@ -173,6 +173,9 @@ func (m *Migration) round(ctx context.Context, heard *replies, n uint32) error {
 	if err := m.blocked(); err != nil {
 		return err
 	}
+	if err := m.openLanes(ctx, heard, s); err != nil {
+		return err
+	}
 	start := time.Now()
 	if err := m.sendLayout(ctx, s, false); err != nil {
 		return err
@@ -313,9 +316,9 @@ func (m *Migration) sendPages(ctx context.Context, s *precopy.Survey, n uint32, 
 	if m.stream.paused = 0; m.converge.yields && !last {
 		runs = yielding(ctx, m.tree.group.Dir(), s.Runs, &m.stream.paused)
 	}
-	stats, err := m.stream.sender.Round(ctx, pageserver.RoundSpec{
+	stats, err := m.stream.sendRound(ctx, pageserver.RoundSpec{
 		N: stream, Runs: runs, Drops: slices.Values(s.Drops), Urgent: last, Rewritten: n > 0 && !last,
-	})
+	}, s.Pages())
 	stats.N = n
 	return stats, err
 }

@@ -105,6 +105,7 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events, base
 	if err != nil {
 		return err
 	}
+	m.stream.codec = codec
 	m.stream.sender = pageserver.NewSender(m.stream.conn, m.memory, pageserver.SenderOptions{Codec: codec, LimitBytes: m.config.Options.BandwidthBytes, Deltas: m.startConverging()})
 	defer m.tree.throttle.lift()
 	start := time.Now()

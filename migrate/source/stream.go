@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -13,14 +14,18 @@ import (
 
 // A stream is the page connection to the destination.
 type stream struct {
-	conn     net.Conn
-	sender   *pageserver.Sender
-	streamed uint32              // rounds of the sender so far
-	ahead    pageserver.Counters // sent before the layout of the current round
-	trip     time.Duration       // round-trip time
-	paused   time.Duration       // for how long the last round yielded the CPU
-	compares bool                // the destination knows wire.KindCompare
-	base     *image.Base         // that the destination holds too; may be nil
+	conn       net.Conn
+	sender     *pageserver.Sender
+	streamed   uint32              // rounds of the sender so far
+	ahead      pageserver.Counters // sent before the layout of the current round
+	trip       time.Duration       // round-trip time
+	paused     time.Duration       // for how long the last round yielded the CPU
+	compares   bool                // the destination knows wire.KindCompare
+	codec      pageserver.Codec
+	askedLanes bool
+	laneCount  int
+	lanes      atomic.Pointer[pageserver.LaneSenders]
+	base       *image.Base // that the destination holds too; may be nil
 }
 
 // awaitPlaced waits until all that was sent up to now, in round n at last, is in its place.

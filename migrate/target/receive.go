@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"runtime"
 	"runtime/trace"
 	"slices"
 	"time"
@@ -55,6 +56,11 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 	}
 	for {
 		m, err := receiver.Next(ctx)
+		if err == nil && m.Kind == wire.KindLanes { // in the place of pages
+			if err = s.receiveLanes(ctx, m.Payload); err == nil {
+				continue
+			}
+		}
 		s.memory.stopPopulating()
 		if errors.Is(err, io.EOF) {
 			return errors.New("the source closed the page stream")
@@ -150,6 +156,22 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 	}
 }
 
+// receiveLanes places the pages of a round that come over further connections.
+func (s *Shell) receiveLanes(ctx context.Context, count []byte) error {
+	conn, can := s.conn.(wire.LaneConn)
+	if !can || len(count) != 1 || count[0] == 0 || count[0] > wire.MaxLanes || !s.stateReceived.IsZero() {
+		return errors.New("unexpected announcement of further page connections")
+	}
+	if s.lanes == nil {
+		lanes, err := conn.Lanes(ctx, int(count[0]))
+		if err != nil {
+			return err
+		}
+		s.lanes = pageserver.NewLaneReceivers(lanes, pageSink{s})
+	}
+	return s.lanes.Round(ctx)
+}
+
 // answerBarrier completes a round, or answers a question about this host's features.
 func (s *Shell) answerBarrier(ctx context.Context, round uint32) error {
 	reply := wire.Reply{Kind: wire.Placed, Round: round}
@@ -164,6 +186,10 @@ func (s *Shell) answerBarrier(ctx context.Context, round uint32) error {
 			return err
 		}
 		reply.Layers = true
+	case wire.AskLanes:
+		if _, can := s.conn.(wire.LaneConn); can {
+			reply.Lanes = min(runtime.GOMAXPROCS(0), wire.MaxLanes)
+		}
 	case wire.AskBase:
 		reply.Schema = image.BaseSchema()
 	default:

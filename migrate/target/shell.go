@@ -4,6 +4,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pagurus-project/pagurus/pageserver"
+
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
@@ -20,12 +22,13 @@ type Shell struct {
 	network network
 	lazy    lazyMemory
 
-	base      *image.Base       // empty unless the source has sent one
-	summed    *wire.Verify      // digests for the next state, computed while the source computes its own
-	early     kind.Prestaged    // kernel state built during pre-copy
-	arrival   lifecycle.Arrival // actions pending until Commit
-	heldFiles bool              // see file.HoldPlainFiles
-	gone      bool              // nothing is left of it; it never ran unless the plan says otherwise
+	lanes     *pageserver.LaneReceivers // nil until a round has used them
+	base      *image.Base               // empty unless the source has sent one
+	summed    *wire.Verify              // digests for the next state, computed while the source computes its own
+	early     kind.Prestaged            // kernel state built during pre-copy
+	arrival   lifecycle.Arrival         // actions pending until Commit
+	heldFiles bool                      // see file.HoldPlainFiles
+	gone      bool                      // nothing is left of it; it never ran unless the plan says otherwise
 
 	others Meet // nil unless it is a container in a group
 	alone  bool // another container of the group can never run, so this one must not

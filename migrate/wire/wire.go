@@ -53,6 +53,8 @@ type Hello struct {
 	Probe bool `cbor:"probe,omitempty"`
 	// PostCopy says that the connection serves the missing pages of the migration.
 	PostCopy bool `cbor:"post_copy,omitempty"`
+	// Lane numbers a further page connection, from 1. Its token is the Key of the first.
+	Lane int `cbor:"lane,omitempty"`
 	// Promise says that the connection carries the promise of an armed migration.
 	Promise bool `cbor:"promise,omitempty"`
 }
@@ -100,6 +102,8 @@ type Reply struct {
 	// NoQueues and HalfOpen answer AskListeners: the destination cannot restore accept queues, and it can restore half-open connections.
 	NoQueues bool `cbor:"no_queues,omitempty"`
 	HalfOpen bool `cbor:"half_open,omitempty"`
+	// Lanes is set in the answer to AskLanes.
+	Lanes int `cbor:"lanes,omitempty"`
 	// Layers is set in the answer to AskLayers.
 	Layers bool `cbor:"layers,omitempty"`
 }

@@ -51,12 +51,14 @@ func (s *session) accept(conn net.Conn, hello wire.Hello, peer string) (*resumab
 		return nil, errNoReservation
 	case e.Peer != peer:
 		return nil, fmt.Errorf("the reservation is for %s, not for %s", e.Peer, peer)
+	case again && !first && hello.Lane != 0:
+		return s.pages.lane(hello.Lane, func() *resumable.Conn { return s.resumable(conn, nil) })
 	case again && !first:
-		return s.pages, nil
+		return s.pages.Conn, nil
 	case s.pages != nil || e.Phase != phaseReserved:
 		return nil, errors.New("the reservation has already been used")
 	}
-	s.resumeKey, s.pages = hello.Key, s.resumable(conn, nil)
+	s.resumeKey, s.pages = hello.Key, newPageStream(s.resumable(conn, nil), s.table.Timing.Greeting)
 	s.connections <- s.pages
 	return nil, nil
 }
@@ -75,13 +77,23 @@ func (o *outgoing) dial(ctx context.Context, address string, token []byte) (net.
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.resumeKey = key
-	o.pages = o.resumable(conn, func(ctx context.Context) (net.Conn, error) {
-		conn, err := o.dialWith(ctx, address, wire.Hello{Token: key})
-		if errors.Is(err, unix.ECONNREFUSED) { // a reservation does not outlive its agent
-			err = fmt.Errorf("%w: %w", resumable.ErrRefused, err)
+	continued := func(conn net.Conn, lane int) *resumable.Conn {
+		return o.resumable(conn, func(ctx context.Context) (net.Conn, error) {
+			conn, err := o.dialWith(ctx, address, wire.Hello{Token: key, Lane: lane})
+			if errors.Is(err, unix.ECONNREFUSED) { // a reservation does not outlive its agent
+				err = fmt.Errorf("%w: %w", resumable.ErrRefused, err)
+			}
+			return conn, err
+		})
+	}
+	o.pages = newPageStream(continued(conn, 0), o.table.Timing.Greeting)
+	o.pages.dial = func(ctx context.Context, lane int) (*resumable.Conn, error) {
+		conn, err := o.dialWith(ctx, address, wire.Hello{Token: key, Lane: lane})
+		if err != nil {
+			return nil, err
 		}
-		return conn, err
-	})
+		return continued(conn, lane), nil
+	}
 	return o.pages, nil
 }
 

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pagurus-project/pagurus/agent/internal/convert"
-	"github.com/pagurus-project/pagurus/agent/resumable"
 	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -59,8 +58,8 @@ type session struct {
 	index     uint64 // the Raft index of the service addresses that came with the decision
 	trouble   error  // the last failure to carry the decision out
 	outbox    outbox
-	pages     *resumable.Conn // nil before the source connects, and for a checkpoint
-	resumeKey []byte          // authenticates connections after the first
+	pages     *pageStream // nil before the source connects, and for a checkpoint
+	resumeKey []byte      // authenticates connections after the first
 	armed     bool
 	direct    net.Conn // carries the promise; nil unless the migration is armed
 
