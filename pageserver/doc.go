@@ -23,6 +23,12 @@
 // all of the round before it, and what was placed is compared with what was
 // sent by counts and [Digest].
 //
+// # Lanes
+//
+// One writer and one reader limit a stream to what one core can encrypt.
+// [LaneSenders] and [LaneReceivers] spread a round over several complete streams,
+// each with one goroutine at either end for all steps.
+//
 // # Threads
 //
 // The methods of a Sender, and those of a Receiver, are called by one goroutine

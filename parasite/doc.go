@@ -39,7 +39,9 @@
 //
 // A process that was made here ([Tracer.Launch] and what it clones) is empty
 // and dies with the tracer (PTRACE_O_EXITKILL) until it is let go. Its batches
-// run at full speed to a breakpoint.
+// run at full speed to a breakpoint. A thread of it that has registered the
+// program's rseq area must not return to user space while another one has
+// privileges: see [Thread.Park].
 //
 // # System calls under way
 //

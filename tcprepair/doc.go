@@ -20,6 +20,9 @@
 // retransmits, and a host without the socket answers with a reset. Who keeps
 // the packets back, and delivers them afterwards, is the caller.
 //
+// Restore can be split in two: [Restorer.Prepare] binds a socket long before the
+// connection's final state is known, and [Restorer.Connect] adds that state.
+//
 // Connections that have ended, and that the kernel remembers for a minute (TIME-WAIT), are made by
 // RestoreTimeWait; package timewait lists them.
 //

@@ -36,7 +36,8 @@ const configHelp = `  host = "host-a"                   # permanent name; must m
                                     # "" disables hook programs
   renew = []                        # certificate files from "migratectl init" or "join"
                                     # to renew automatically; missing files are skipped
-  no_fast_path = false              # true: commit through the Raft log in the freeze
+  no_fast_path = false              # true: dump processes in full, restore their threads
+                                    # and commit through the Raft log, all in the freeze
   log_level = "info"                # debug, info, warn or error
   gossip_port = 7420                # default ports
   grpc_port = 7421

@@ -10,8 +10,8 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 )
 
-// Before the freeze, the processes of a large tree are stopped one at a time, so that a
-// stop does not grow with the tree. Only ptrace is used, because the freezer stops them all.
+// To take baselines and start dirty tracking, the processes of a large tree are stopped one at a time,
+// so that a stop does not grow with the tree. Only ptrace is used, because the freezer stops them all.
 
 // manyProcesses is the size from which a tree is handled in slices.
 const manyProcesses = 8

@@ -7,9 +7,10 @@
 // what is wanted and waits for the result, so a repeated command, or one from two leaders, is carried out once. A second
 // goroutine reports to the coordinators, so an unreachable coordinator delays nothing else.
 //
-// Before it is promised or prepared, a session may abort by itself. From then on only the coordinator's decision ends it,
-// however long that takes. Each change of phase is journalled first, and the package never kills or resumes a
-// process that is not in the journal.
+// Before it is promised or prepared, a session may abort by itself. From then on it waits for a decision, however long
+// that takes. In an armed migration the destination commits on the source's promise, unless a coordinator has revoked the
+// migration there first (armed.go). Every other decision is the coordinator's. Each change of phase is journalled first,
+// and the package never kills or resumes a process that is not in the journal.
 //
 // Any goroutine may call a [Table]. Errors meant for coordinators are gRPC statuses.
 // Lock order: Table.mu before session.mu. Neither is held while sending, or in an engine call other than Measured.
