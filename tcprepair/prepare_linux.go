@@ -42,7 +42,17 @@ func (r *Restorer) Prepare(s *Socket) (fd int, err error) {
 // FitsPrepared reports whether the result of Prepare for another socket can become this connection.
 func (s *Socket) FitsPrepared(other *Socket) bool {
 	return s.State.Connected() && !s.MPTCP && s.Local == other.Local && s.IPv6 == other.IPv6 && s.UID == other.UID && s.GID == other.GID &&
-		inet.SameOptions(s.Options, other.Options) && inet.SameOptions(s.Headers, other.Headers)
+		inet.SameOptions(s.preparedOptions(), other.preparedOptions()) && inet.SameOptions(s.Headers, other.Headers)
+}
+
+// preparedOptions are those that Prepare sets. Connect sets the others, some of which change with the traffic.
+func (s *Socket) preparedOptions() (early []inet.Option) {
+	for _, o := range s.Options {
+		if k := inet.TCP.Kind(o.Level, o.Name); k == nil || k.Phase&(inet.BeforeBind|inet.BeforeConnect) != 0 {
+			early = append(early, o)
+		}
+	}
+	return early
 }
 
 // Connect gives a prepared socket the state that Restore(s, true) would. After an error it must be closed.
