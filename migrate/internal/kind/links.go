@@ -2,7 +2,9 @@ package kind
 
 import (
 	"os"
+	"path"
 	"strconv"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -11,7 +13,8 @@ import (
 )
 
 // Inspecting a regular file through /proc takes three path walks. If its name is known from before the
-// freeze, one suffices: the name still holds if it leads to the same mount and inode, which has no other.
+// freeze, one suffices: the name still holds if it leads to the same mount and inode, which has no other,
+// and passes no symbolic link.
 
 // A linkKey identifies an open file by values of the BPF pass.
 type linkKey struct {
@@ -20,6 +23,20 @@ type linkKey struct {
 }
 
 var knownLinks = PerMigration(func() *map[linkKey]string { return &map[linkKey]string{} })
+
+// plainDirectories remembers the results of isPlainDirectory.
+var plainDirectories = PerImage(Zero[sync.Map])
+
+// isPlainDirectory reports whether a path passes no symbolic link.
+func isPlainDirectory(seen *sync.Map, dir string) bool {
+	if plain, ok := seen.Load(dir); ok {
+		return plain == true
+	}
+	fd, err := unix.Openat2(unix.AT_FDCWD, dir, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
+	plain := err == nil && unix.Close(fd) == nil
+	seen.Store(dir, plain)
+	return plain
+}
 
 // NoteLinks records the names of the regular files that running processes have open.
 func (d *TreeDump) NoteLinks(pids []int) {
@@ -51,10 +68,10 @@ func isLocal(f *kstate.File) bool {
 }
 
 // inspectByName is inspectAt for a file whose earlier name still holds. It reports whether that is so.
-func (o *OpenFile) inspectByName(known map[linkKey]string) bool {
+func (o *OpenFile) inspectByName(known map[linkKey]string, directories *sync.Map) bool {
 	link, ok := known[linkKey{o.Facts.MountID, o.Facts.Inode}]
 	var x unix.Statx_t
-	if !ok || unix.Statx(unix.AT_FDCWD, link, unix.AT_SYMLINK_NOFOLLOW|unix.AT_NO_AUTOMOUNT, unix.STATX_BASIC_STATS|unix.STATX_MNT_ID, &x) != nil {
+	if !ok || !isPlainDirectory(directories, path.Dir(link)) || unix.Statx(unix.AT_FDCWD, link, unix.AT_SYMLINK_NOFOLLOW|unix.AT_NO_AUTOMOUNT, unix.STATX_BASIC_STATS|unix.STATX_MNT_ID, &x) != nil {
 		return false
 	}
 	if x.Mask&unix.STATX_MNT_ID == 0 || int(x.Mnt_id) != o.Facts.MountID || x.Ino != o.Facts.Inode || x.Nlink != 1 || o.Facts.Unlinked {

@@ -62,7 +62,7 @@ func (d *ProcessDump) InspectTable(open []OpenFile) error {
 	}
 	// All eventfds have one inode, and the BPF pass shows how pipes differ.
 	event, pipe := inspectFirst(open, at, func(f *kstate.File) bool { return f.IsEvent }), inspectFirst(open, at, isPipe)
-	earlier, links := descriptionsOf(d).byAddress, *knownLinks(d)
+	earlier, links, directories := descriptionsOf(d).byAddress, *knownLinks(d), plainDirectories(d)
 	err = InParallel(len(open), func(i int) error {
 		switch o := &open[i]; {
 		case d.Ctx.Err() != nil:
@@ -81,7 +81,7 @@ func (d *ProcessDump) InspectTable(open []OpenFile) error {
 			o.useFacts()
 			return nil
 		default:
-			if o.useFacts(); o.inspectByName(links) {
+			if o.useFacts(); o.inspectByName(links, directories) {
 				return nil
 			}
 			return o.inspectAt(at)
