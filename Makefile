@@ -38,16 +38,16 @@ SUITES := test-unit test-kernel test-sim test-e2e test-vm test-machines
 
 # Programs that tests build link faster without DWARF. System programs come
 # before wrappers such as pyenv's python3.
-$(SUITES): export GOFLAGS += -ldflags=-w
-$(SUITES): export PATH := $(shell $(GO) env GOROOT)/bin:/usr/bin:$(PATH):/usr/sbin
-$(SUITES): deps
+$(SUITES) test-exact: export GOFLAGS += -ldflags=-w
+$(SUITES) test-exact: export PATH := $(shell $(GO) env GOROOT)/bin:/usr/bin:$(PATH):/usr/sbin
+$(SUITES) test-exact: deps
 
-.PHONY: test test-full $(SUITES)
+.PHONY: test test-full test-exact $(SUITES)
 test: ## the short tier: every package and one real migration of each main kind (root)
 	@$(MAKE) --no-print-directory -j1 -k $(SUITES) TESTFLAGS="-short $(TESTFLAGS)"
 
-test-full: ## every test: the next six targets and the demo (root)
-	@$(MAKE) --no-print-directory -j1 -k $(SUITES) demo
+test-full: ## every test: the next seven targets and the demo (root)
+	@$(MAKE) --no-print-directory -j1 -k $(SUITES) test-exact demo
 
 # The root package only reads source files. The race detector triples the time of
 # the other two, so they get it only in the full tier.
@@ -72,6 +72,11 @@ CONNECTIONS := '^Test(Connections|NewConnections|AcceptQueue|Guests|GuestsWait)$
 test-e2e: ## real migrations between lab hosts (root)
 	$(GOTEST) ./e2e -skip $(CONNECTIONS)
 	$(GOTEST) ./e2e -run $(CONNECTIONS) -profile production
+
+test-exact: ## random trees, small programs and servers with --verify, then with the fast path off (root)
+	for mode in verify no-fast-path; do \
+		PAGURUS_TEST_EXACT=$$mode $(GOTEST) -p 1 ./migrate/target ./e2e -run '^Test(Anything|AnythingChanges|SmallPrograms|Programs|Servers)$$' || exit; \
+	done
 
 test-vm: ## kernel-dependent tests on Debian's kernels in QEMU
 	$(GOTEST) ./e2e/vm

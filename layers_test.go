@@ -67,6 +67,7 @@ var layers = []layer{
 	{"migrate/internal/kernel/restart", nil},
 	{"migrate/internal/kernel/cpu", []string{"migrate/image"}},
 	{"migrate/internal/kernel/lease", nil},
+	{"migrate/internal/kernel/marks", nil},
 	{"migrate/internal/kernel/kstate", []string{"migrate/image"}},
 	{"migrate/internal/format/persist", nil},
 	{"migrate/unixsock", nil},
@@ -156,7 +157,7 @@ var layers = []layer{
 func kinds(names ...string) []string {
 	may := []string{
 		"migrate", "migrate/cgroup", "migrate/hostnet", "migrate/image", "migrate/inotify", "migrate/internal/kernel/cpu", "migrate/internal/storage/datadir", "migrate/internal/format/delta",
-		"migrate/internal/storage/fsmeta", "migrate/internal/kernel/kstate", "migrate/internal/kernel/lease", "migrate/internal/storage/mirror", "migrate/internal/format/persist",
+		"migrate/internal/storage/fsmeta", "migrate/internal/kernel/kstate", "migrate/internal/kernel/lease", "migrate/internal/kernel/marks", "migrate/internal/storage/mirror", "migrate/internal/format/persist",
 		"migrate/internal/storage/replace", "migrate/internal/kernel/restart", "migrate/internal/storage/sharedfs", "migrate/internal/storage/stale", "migrate/rights",
 		"migrate/unixsock", "migrate/vdso", "parasite", "tcprepair", "tcprepair/acceptqueue", "tcprepair/forward", "tcprepair/inet",
 		"tcprepair/orphan", "tcprepair/packet", "tcprepair/raw", "tcprepair/sockdiag", "tcprepair/udp",

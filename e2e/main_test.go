@@ -67,10 +67,13 @@ func inLab(run func() int) int {
 		fmt.Fprintln(os.Stderr, "e2e:", err)
 		return 1
 	}
-	bed, err = testbed.Up(ctx, lab.Options{Profile: profile, Hosts: 3})
+	bed, err = testbed.Up(ctx, lab.Options{Profile: profile, Hosts: 3, NoFastPath: testenv.NoFastPath()})
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "e2e: making a lab:", err)
 		return 1
+	}
+	if testenv.AlwaysVerify() {
+		bed.MoveFlags = []string{"--verify"}
 	}
 	context.AfterFunc(ctx, func() { _ = bed.Down(context.WithoutCancel(ctx)) })
 	code := run()

@@ -55,6 +55,7 @@ type agentConfig struct {
 	DataDir       string      `toml:"data_dir"`
 	Cgroup        string      `toml:"cgroup"`
 	HooksDir      string      `toml:"hooks_dir,omitempty"`
+	NoFastPath    bool        `toml:"no_fast_path,omitempty"`
 	LogLevel      string      `toml:"log_level"`
 	TLS           trust.Files `toml:"tls"`
 	Operator      trust.Files `toml:"operator"`
@@ -89,7 +90,7 @@ func probe(ctx context.Context, bin string) error {
 
 // writeConfiguration makes certificates, the gossip key and the daemons'
 // configuration.
-func (l *Lab) writeConfiguration() error {
+func (l *Lab) writeConfiguration(o Options) error {
 	authority, err := trust.NewAuthority("lab "+l.plan.ID, certificateLifetime)
 	if err != nil {
 		return fmt.Errorf("creating a CA: %w", err)
@@ -111,7 +112,7 @@ func (l *Lab) writeConfiguration() error {
 			}
 		}
 		if h.Agent {
-			if err := l.configureAgent(authority, h, operator); err != nil {
+			if err := l.configureAgent(authority, h, operator, o); err != nil {
 				return err
 			}
 		}
@@ -132,7 +133,7 @@ func (l *Lab) configureCoordinator(authority *trust.Authority, h hostPlan) error
 	})
 }
 
-func (l *Lab) configureAgent(authority *trust.Authority, h hostPlan, operator trust.Files) error {
+func (l *Lab) configureAgent(authority *trust.Authority, h hostPlan, operator trust.Files, o Options) error {
 	files, err := l.issue(authority, trust.Identity{Role: trust.RoleAgent, Name: h.Name}, l.plan.hostFile(h.Name, agentDaemon))
 	if err != nil {
 		return err
@@ -141,7 +142,7 @@ func (l *Lab) configureAgent(authority *trust.Authority, h hostPlan, operator tr
 		Host: h.Name, Advertise: h.Address.Addr().String(), Join: l.plan.join(),
 		GossipKeyFile: l.plan.file("gossip.key"), Sockets: []string{AgentSocket, l.plan.apiSocket(h.Name)},
 		StateDir: filepath.Dir(AgentSocket), DataDir: filepath.Join(filepath.Dir(AgentSocket), "data"), Cgroup: arrivedGroup, LogLevel: "info",
-		HooksDir: l.HooksDir(), TLS: files, Operator: operator,
+		HooksDir: l.HooksDir(), NoFastPath: o.NoFastPath, TLS: files, Operator: operator,
 	})
 }
 

@@ -143,7 +143,7 @@ func (l *Lab) writeFiles(o Options) error {
 		return err
 	}
 	if !o.NoDaemons {
-		if err := l.writeConfiguration(); err != nil {
+		if err := l.writeConfiguration(o); err != nil {
 			return err
 		}
 	}

@@ -33,6 +33,7 @@ type Options struct {
 	Bin          string        // directory of the daemons and migratectl; "" for the running program's
 	Disk         string        // directory in which the hosts keep their /srv/local; "" for memory
 	NoDaemons    bool          // hosts only, nothing started on them
+	NoFastPath   bool          // the agents have no_fast_path set
 	Outlive      bool          // the lab goes on when the program that made it ends
 	Timeout      time.Duration // for the daemons to find each other; 0 for a minute
 

@@ -22,6 +22,7 @@ jobs:
           - test-e2e
           - test-vm
           - test-machines
+          - test-exact
           - demo
           # Suites outside test-full.
           - test-versions

@@ -21,6 +21,8 @@ import (
 type Bed struct {
 	Lab *lab.Lab
 	Bin string // directory of migratectl, the daemons and the workload
+
+	MoveFlags []string // of every [Bed.Move]
 }
 
 // Build builds all programs from source into a directory.
@@ -102,7 +104,7 @@ type Result struct {
 // Move moves a process and waits for what becomes of it.
 func (b *Bed) Move(ctx context.Context, p *Process, to string, flags ...string) (Result, error) {
 	r := Result{}
-	args := append([]string{"move", fmt.Sprint(p.PID), "--from", p.Host, "--to", to}, flags...)
+	args := slices.Concat([]string{"move", fmt.Sprint(p.PID), "--from", p.Host, "--to", to}, b.MoveFlags, flags)
 	var err error
 	r.Code, r.Stderr, err = b.Run(ctx, &r.Report, args...)
 	if err == nil && r.State == migrate.StateDone {

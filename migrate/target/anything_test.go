@@ -56,7 +56,7 @@ func moveAnything(t *testing.T, trees int, mode string) {
 			})
 			before := describe(t, dir, 0, all)
 			options := migrate.Options{Verify: true, PIDs: []migrate.PIDs{migrate.PIDsHost, migrate.PIDsPrivate}[seed%2]}.WithDefaults()
-			options.Verify = mode == "still" || seed%4 < 2 // without it, the restore overlaps the last pages
+			options.Verify = mode == "still" || testenv.AlwaysVerify() || seed%4 < 2 // without it, the restore overlaps the last pages
 			d := startDestination(t, syscall.CLONE_NEWPID|syscall.CLONE_NEWNS|syscall.CLONE_NEWIPC)
 			d.reserve(inventoryOf(t, host, root, options), options)
 			question := 1

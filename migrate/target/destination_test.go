@@ -61,6 +61,9 @@ func serveDestination() error {
 	if err != nil {
 		return err
 	}
+	if testenv.NoFastPath() {
+		host.DisableFastPath()
+	}
 	file := os.NewFile(3, "pages")
 	conn, err := net.FileConn(file)
 	if err != nil {

@@ -185,7 +185,7 @@ func newSource(t *testing.T) *source.Host {
 	if os.Getuid() != 0 {
 		t.Skip("needs root")
 	}
-	host, err := source.New(t.Context(), source.HostConfig{})
+	host, err := source.New(t.Context(), source.HostConfig{NoFastPath: testenv.NoFastPath()})
 	if err != nil {
 		t.Fatal(err)
 	}
