@@ -14,7 +14,7 @@ import (
 
 // Config configures an agent.
 type Config struct {
-	// NoFastPath makes every migration of this host dump and restore all state in the freeze, and commit through the Raft log.
+	// NoFastPath makes this host dump every process and restore every thread in the freeze, and commit through the Raft log.
 	NoFastPath bool
 
 	Host      string     // the host's permanent name

@@ -133,7 +133,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 	flags.Var(&bandwidth, "bandwidth", "network bandwidth limit, such as 500Mbit, 1Gbps or 100MB/s")
 	flags.StringVar((*string)(&o.Compress), "compress", string(migrate.CompressAuto), "compression `CODEC`: auto, none, s2 or zstd")
 	flags.BoolVar(&o.Rehearse, "rehearse", false, "dry run: copy and freeze the process, resume it on the source, and report the cost")
-	flags.BoolVar(&o.Verify, "verify", false, "compare all memory on both hosts while the process is frozen (slow)")
+	flags.BoolVar(&o.Verify, "verify", false, "compare all memory on both hosts, and the fast path with a full dump, in the freeze (slow)")
 	flags.BoolVar(&o.AllowDegraded, "allow-degraded", false, "accept resources that cannot be restored exactly")
 	addConvergence(cmd, &o.Mode, &o.AutoConverge, &o.MaxThrottle)
 	addCarry(cmd, o)

@@ -6,10 +6,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
-
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 )
 

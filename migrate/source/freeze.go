@@ -7,8 +7,6 @@ import (
 	"runtime/trace"
 	"time"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
-
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -16,6 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/memory/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/anon"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/uring"
 	"github.com/pagurus-project/pagurus/migrate/wire"

@@ -9,13 +9,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/kernel/marks"
-
 	"github.com/pagurus-project/pagurus/internal/kmem"
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/marks"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"

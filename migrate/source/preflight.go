@@ -6,10 +6,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
-
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/netsock"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
 )

@@ -11,14 +11,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/kernel/marks"
-
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/marks"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/memory/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"

@@ -5,10 +5,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
-
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 

@@ -4,12 +4,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pagurus-project/pagurus/pageserver"
-
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/wire"
+	"github.com/pagurus-project/pagurus/pageserver"
 )
 
 // A Shell is an empty, stopped process tree that a process moves into. It

@@ -5,10 +5,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
-
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 

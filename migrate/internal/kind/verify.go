@@ -8,12 +8,11 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/kernel/cpu"
-
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/cpu"
 )
 
 // With TreeDump.Verify, whatever a BPF pass has provided is read again from /proc and by injected calls.

@@ -8,12 +8,11 @@ import (
 	"maps"
 	"time"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/memory/addrset"
 	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/mirror"

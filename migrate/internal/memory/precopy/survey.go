@@ -4,10 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/kernel/marks"
-
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/marks"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/memory/addrset"
 	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"

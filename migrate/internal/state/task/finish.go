@@ -5,10 +5,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/pagurus-project/pagurus/migrate/image"
-
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 

@@ -5,17 +5,15 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/pagurus-project/pagurus/parasite"
-
-	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
-
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/stage"
+	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // Directories handles working directory, root (which comes later) and umask.

@@ -5,7 +5,6 @@ import (
 	"unsafe"
 
 	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
-
 	"github.com/pagurus-project/pagurus/parasite"
 )
 

@@ -10,14 +10,13 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/pagurus-project/pagurus/parasite"
-
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // Scheduling handles policy, priority, nice value, affinity, I/O priority and timer
