@@ -20,6 +20,9 @@ type convergence struct {
 	holding int  // consecutive rounds that have held back hot pages
 	yields  bool // this round leaves the CPU to the process
 	yielded bool // the last round did pause, so the process had more time to write
+
+	willWait  bool // the rounds are followed by the wait for permission to freeze
+	exhausted bool // no round is left for after that wait
 }
 
 const (

@@ -21,7 +21,8 @@ import (
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
-// awaitFreeze makes rounds until it is time to freeze and waits for leave, if somebody has to give that. It returns the number of the next round.
+// awaitFreeze makes rounds until it is time to freeze and waits for permission, if that is needed. It returns the number of the next round.
+// The rounds that copy what the process writes during the wait count towards the limit, so the wait begins while some are left.
 func (m *Migration) awaitFreeze(ctx context.Context, heard *replies, events Events) (uint32, error) {
 	if m.config.AwaitFreeze == nil {
 		return 0, nil
@@ -29,16 +30,21 @@ func (m *Migration) awaitFreeze(ctx context.Context, heard *replies, events Even
 	if err := m.flush(ctx, flushPatience); err != nil {
 		return 0, errors.Join(m.checkTree(), err)
 	}
+	m.converge.willWait = true
 	n, err := m.precopy(ctx, heard, events, 0)
-	if err != nil {
+	if m.converge.willWait = false; err != nil {
 		return n, err
 	}
+	began := time.Now()
 	m.gauges.mu.Lock()
-	estimate := m.estimateLocked(time.Now())
-	m.gauges.pace.Pause()
+	estimate := m.estimateLocked(began)
 	m.gauges.mu.Unlock()
-	defer m.tree.throttle.suspend()() // hooks can take minutes
-	return n, m.config.AwaitFreeze(ctx, estimate)
+	err = m.tree.throttle.await(func() error { return m.config.AwaitFreeze(ctx, estimate) })
+	m.gauges.mu.Lock()
+	defer m.gauges.mu.Unlock()
+	m.gauges.pace.Waited(time.Since(began))
+	m.converge.exhausted = m.gauges.pace.Left() <= 0
+	return n, err
 }
 
 // precopy makes rounds, the first of them numbered n, until it is time to
@@ -47,7 +53,11 @@ func (m *Migration) precopy(ctx context.Context, heard *replies, events Events, 
 	stopTelling := m.tellProgress(events)
 	defer stopTelling()
 	m.mayAsk(ctx, heard)
-	for {
+	if m.converge.exhausted {
+		m.converge.exhausted = false // a freeze that has to be repeated is preceded by a round
+		return n, m.tree.follow()
+	}
+	for !m.mustWait() {
 		if err := m.meetSeeded(ctx, n, false); err != nil {
 			return n, err
 		}
@@ -87,6 +97,14 @@ func (m *Migration) precopy(ctx context.Context, heard *replies, events Events, 
 			return n, nil
 		}
 	}
+	return n, nil
+}
+
+// mustWait reports whether the remaining rounds are reserved for after the wait in awaitFreeze.
+func (m *Migration) mustWait() bool {
+	m.gauges.mu.Lock()
+	defer m.gauges.mu.Unlock()
+	return m.converge.willWait && m.gauges.pace.AtReserve()
 }
 
 // carryYoung reports whether there is to be another round for the processes that the destination does not know yet: for those

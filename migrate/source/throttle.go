@@ -92,6 +92,23 @@ func (th *throttle) suspend() (resume func()) {
 	}
 }
 
+// longWait is far more than arming takes. Hooks can take minutes.
+const longWait = time.Second
+
+// await calls wait, during which no pages are sent. A short wait keeps the throttle, so that the process does not
+// undo what the rounds have gained. A long wait suspends it after longWait.
+func (th *throttle) await(wait func() error) error {
+	done := make(chan error, 1)
+	go func() { done <- wait() }()
+	select {
+	case err := <-done:
+		return err
+	case <-time.After(longWait):
+	}
+	defer th.suspend()()
+	return <-done
+}
+
 // pauseTree stops all processes of a cgroup for a while.
 func pauseTree(ctx context.Context, group groupSet, waits *kind.TreeDump, pause time.Duration) error {
 	members, err := group.Processes()

@@ -91,9 +91,17 @@ func (p *Pace) Sent(bytes uint64, took time.Duration) {
 	}
 }
 
-// Pause tells that the next round comes after a wait. What it finds says nothing of whether rounds pay, and there are some to make up for it.
-func (p *Pace) Pause() {
-	p.best, p.stale, p.MaxRounds = math.MaxUint64/100, 0, max(p.MaxRounds, p.rounds+leastGain)
+// AtReserve reports whether the remaining rounds should be kept for after a wait. The reserve is at most half of the limit.
+func (p *Pace) AtReserve() bool {
+	reserve := min(leastGain, p.MaxRounds/2)
+	return reserve > 0 && p.Left() <= reserve
+}
+
+// Waited records a wait before the next round. After a wait longer than a round, the next scan does not show whether rounds pay.
+func (p *Pace) Waited(d time.Duration) {
+	if d > p.interval {
+		p.best, p.stale = math.MaxUint64/100, 0
+	}
 }
 
 // DirtyRate is how many bytes the process has written a second, pages that were

@@ -35,24 +35,29 @@ func (s simulation) run(p Pace) (Verdict, int, time.Duration) {
 	}
 }
 
-// A hook has kept the freeze waiting when the last round that was allowed had been made.
-func TestRoundsAfterPause(t *testing.T) {
-	const mib = 1 << 20
-	p, now := Pace{Allowed: 50 * time.Millisecond, Fixed: 10 * time.Millisecond, MaxRounds: 2}, time.Unix(1000, 0)
-	round := func(dirty uint64) Verdict {
-		took := time.Duration(dirty/mib) * time.Millisecond
-		p.Scanned(now, dirty)
-		p.Sent(dirty, took)
-		now = now.Add(took)
-		v, _ := p.Next(now)
-		return v
-	}
-	if round(1000 * mib); round(10*mib) != Freeze {
-		t.Fatalf("%+v", p)
-	}
-	p.Pause()
-	if now = now.Add(time.Second); round(1000*mib) != Continue {
-		t.Errorf("what it has written meanwhile is left for the freeze: %+v", p)
+// The process has outrun the rounds before the wait. Only a long wait earns it new ones, and never beyond the limit.
+func TestRoundsAfterWait(t *testing.T) {
+	for _, c := range []struct {
+		wait         time.Duration
+		limit, after int
+	}{{time.Millisecond, 30, 1}, {time.Minute, 30, 1 + leastGain}, {time.Minute, 7, 3}, {time.Minute, 2, 1}} {
+		p, now := Pace{Allowed: 50 * time.Millisecond, MaxRounds: c.limit}, time.Unix(1000, 0)
+		round := func() Verdict {
+			p.Scanned(now, 1<<30)
+			p.Sent(1<<30, time.Second)
+			now = now.Add(time.Second)
+			v, _ := p.Next(now)
+			return v
+		}
+		for !p.AtReserve() && round() == Continue {
+		}
+		before := p.rounds
+		p.Waited(c.wait)
+		for now = now.Add(c.wait); round() == Continue; {
+		}
+		if p.rounds-before != c.after || p.rounds > c.limit {
+			t.Errorf("%+v: %d rounds before the wait, %d in all", c, before, p.rounds)
+		}
 	}
 }
 
