@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -28,6 +29,8 @@ const secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 
 // A receiver is a webhook.
 type receiver struct {
+	hook migrate.Hook
+
 	mu    sync.Mutex
 	calls []migrate.HookCall
 }
@@ -56,6 +59,7 @@ func listen(t *testing.T, client *api.Client, h migrate.Hook, answer func(contex
 		h.Points, h.Timeout = migrate.Points, 10*time.Second
 	}
 	h.Name, h.URL, h.Secret = "it", server.URL, secret
+	r.hook = h
 	must(t, second(client.SetHook(t.Context(), h)))
 	return r
 }
@@ -148,6 +152,60 @@ func TestHooksAreCalled(t *testing.T) {
 	c.Settle(client, ask(t, client, api.MoveRequest{PID: 77, To: "host-b"}).ID, migrate.StateRefused)
 	if all, err := client.Deliveries(t.Context(), "", "local", 10); err != nil || len(all) != 1 || len(all[0].Deliveries) != 5 {
 		t.Errorf("%+v, %v", all, err)
+	}
+}
+
+// Only hooks in the freeze keep a migration from being armed. A hook that gains such points after arming is not called at them.
+func TestHooksAndArming(t *testing.T) {
+	t.Parallel()
+	outside := []migrate.Point{migrate.PreMove, migrate.PreFreeze, migrate.PostMove, migrate.Aborted}
+	for name, test := range map[string]struct {
+		points        []migrate.Point
+		veto          migrate.Point
+		edited, armed bool
+		state         migrate.State
+		heard         string
+	}{
+		"outside the freeze": {points: outside, armed: true, state: migrate.StateDone, heard: "pre-move pre-freeze post-move"},
+		"veto before arming": {points: outside, veto: migrate.PreFreeze, state: migrate.StateAborted, heard: "pre-move pre-freeze " + string(migrate.Aborted)},
+		"edited after arming": {
+			points: outside, veto: migrate.PreResume, edited: true, armed: true, state: migrate.StateDone, heard: "pre-move pre-freeze post-move",
+		},
+		"post-freeze": {points: []migrate.Point{migrate.PostFreeze}, state: migrate.StateDone, heard: "post-freeze"},
+		"pre-resume":  {points: []migrate.Point{migrate.PreResume}, state: migrate.StateDone, heard: "pre-resume"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := withHosts(t, 1, []int{7})
+			client := c.Operator()
+			var armed atomic.Bool
+			for _, host := range []string{"host-a", "host-b"} {
+				c.Agent(host).Lie(func(answer any) {
+					switch a := answer.(type) {
+					case *migratev1.InspectResponse:
+						a.CanArm = true
+					case *migratev1.ReserveResponse:
+						a.CanArm = true
+					case *migratev1.FreezeResponse: // a destination receives this command only if the migration is armed
+						armed.CompareAndSwap(false, host == "host-b")
+					}
+				})
+			}
+			web := listen(t, client, migrate.Hook{Points: test.points, Timeout: 10 * time.Second}, at(test.veto, http.StatusConflict))
+			c.World.OnStep(func(_ string, step agenttest.Step) {
+				if step == agenttest.Freeze && test.edited {
+					h := web.hook
+					h.Points = migrate.Points
+					if _, err := client.SetHook(t.Context(), h); err != nil {
+						t.Error(err)
+					}
+				}
+			})
+			r := c.Settle(client, ask(t, client, api.MoveRequest{PID: 7, To: "host-b"}).ID, test.state)
+			awaitLog(t, c, client, r.ID, over)
+			if armed.Load() != test.armed || web.heard() != test.heard {
+				t.Errorf("armed: %t; the hook was called at %q", armed.Load(), web.heard())
+			}
+		})
 	}
 }
 

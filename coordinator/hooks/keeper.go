@@ -112,6 +112,12 @@ func (k *Keeper) Any() bool {
 // Has reports whether a migration has hooks that are yet to hear of its end.
 func (k *Keeper) Has(id string) bool { return k.courier(id) != nil }
 
+// InFreeze reports whether a migration has a hook at a point at which the process is frozen.
+func (k *Keeper) InFreeze(id string) bool {
+	c := k.courier(id)
+	return c != nil && slices.ContainsFunc(migrate.Points, func(p migrate.Point) bool { return p.Frozen() && len(c.hooksAt(p)) > 0 })
+}
+
 // Matching are the names of the hooks that are for a tree on a host.
 func (k *Keeper) Matching(host string, tree []migrate.Process) (names []string) {
 	labels, _ := k.config.Settings.Labels.Find(host)

@@ -13,7 +13,7 @@ func (s *Scheduler) UseArming(ready func() bool) { s.canArm = ready }
 
 // armable reports whether the leader has nothing to do in the freeze, and both agents can commit without it.
 func (w *worker) armable(r migrate.Record) bool {
-	return w.reservation != nil && w.reservation.canArm && r.Options.CanArm() && !w.hooked() && len(w.s.routed(r.Addresses)) == 0 &&
+	return w.reservation != nil && w.reservation.canArm && r.Options.CanArm() && !w.hookedInFreeze() && len(w.s.routed(r.Addresses)) == 0 &&
 		w.s.canArm != nil && w.s.canArm()
 }
 

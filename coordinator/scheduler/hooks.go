@@ -26,6 +26,20 @@ type Hooks interface {
 
 func (w *worker) hooked() bool { return w.s.hooks != nil && w.s.hooks.Has(w.id) }
 
+// FreezeHooks is an optional extension of [Hooks]. Without it, no migration that has a hook is armed.
+type FreezeHooks interface {
+	// InFreeze reports whether a migration has a hook at a point at which the process is frozen.
+	InFreeze(id string) bool
+}
+
+// hookedInFreeze reports whether the commit may have to wait for a hook.
+func (w *worker) hookedInFreeze() bool {
+	if hooks, ok := w.s.hooks.(FreezeHooks); ok {
+		return hooks.InFreeze(w.id)
+	}
+	return w.hooked()
+}
+
 // beforeMove calls hooks if a check finds that the process could move: they may take longer than a reservation lasts, and change what
 // the process has. It reports whether the migration goes on.
 func (w *worker) beforeMove(ctx context.Context, r migrate.Record) (bool, error) {
@@ -73,6 +87,9 @@ func (w *worker) beforeFreeze(ctx context.Context, a migrate.Attempt) []migrate.
 
 // beforeResume calls the hooks for which the process stands still. A strict migration waits no longer than it may.
 func (w *worker) beforeResume(ctx context.Context, r migrate.Record, a migrate.Attempt) ([]migrate.Finding, error) {
+	if latest, _ := w.s.log.Record(w.id); latest.Armed { // the process may run already, so a hook that has gained these points is too late
+		return nil, nil
+	}
 	limited := ctx
 	if r.Options.Strict {
 		var cancel context.CancelFunc
