@@ -93,10 +93,8 @@ func (s *Server) addressOf(host string) string {
 
 // allKnowEvents reports whether every coordinator is known to apply the log entries of this release.
 func (s *Server) allKnowEvents() bool {
-	members := s.group.Members()
 	return !slices.ContainsFunc(s.log.Servers(), func(server replog.Server) bool {
-		return !slices.ContainsFunc(members, func(m member.Member) bool {
-			return m.Role == trust.RoleCoordinator && m.Name == server.Name && m.Meta.Events >= replog.Events
-		})
+		m, known := s.group.Member(trust.RoleCoordinator, server.Name)
+		return !known || m.Meta.Events < replog.Events
 	})
 }

@@ -20,11 +20,17 @@ import (
 //	   ▼          ▼ blockers          ▼                      ▼ (only before Running)
 //	REFUSED    REFUSED      ABORTED or REHEARSED         REVERTED
 //
+// PRECOPY has two more stages, in which the agents may commit before the log does (see [Armed]):
+//
+//	         Armed          Decided ABORT            Disarmed, destination Fenced
+//	PRECOPY ───────► armed ───────────────► revoked ──────────────────────────────► ABORTED
+//	                   └───────────────────────┴──────► COMMITTED    Decided COMMIT
+//
 // A migration in post-copy stays COMMITTED until the last page has arrived, and
 // ends as LOST if it never can.
 //
-// The first decision stands. FROZEN, PREPARED and the promise are not in the
-// log: see [Attempt].
+// The first decision stands; revoking is not a decision. FROZEN, PREPARED and
+// the promise are not in the log: see [Attempt].
 //
 // A Record is a value. Its slices and maps are never written to once they are
 // in it, so that copies may be read while newer ones are made.

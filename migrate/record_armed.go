@@ -6,13 +6,7 @@ import (
 )
 
 // An armed migration commits without the log: the destination runs the process as soon as it holds the source's promise.
-//
-//	         Armed            Decided ABORT            Disarmed, or the destination is Fenced
-//	PRECOPY ───────► armed ────────────────► revoked ────────────────────────────────────────► ABORTED
-//	                   │                        │
-//	                   └────────────────────────┴──► COMMITTED    Decided COMMIT
-//
-// Both armed and revoked are PRECOPY to users.
+// The transitions are drawn on [Record]. Both armed and revoked are PRECOPY to users.
 
 // Armed authorises the agents to commit an attempt between themselves.
 type Armed struct{ Epoch uint64 }

@@ -162,9 +162,7 @@ func (t *Table) Revoke(ctx context.Context, d Decision) (revoked, promised bool,
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch e := &s.entry; {
-	case e.Phase == phasePromised, e.HoldsPromise, s.decision == migrate.DecisionCommit,
-		e.Outcome == migrate.OutcomeRunning, e.Outcome == migrate.OutcomeNeverRan, e.Outcome == migrate.OutcomeDisposed:
+	if e := &s.entry; e.Phase == phasePromised || e.HoldsPromise || s.decision == migrate.DecisionCommit || e.endedAfterCommit() {
 		return false, true, nil
 	}
 	s.decideLocked(migrate.DecisionAbort, d.Reason, d.AddressesIndex)

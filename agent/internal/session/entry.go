@@ -118,3 +118,8 @@ const (
 
 // hold stops the agent if the file STATE_DIR/hold names the point.
 func (t *Table) hold(point string) { faultpoint.Hold(t.journal.Store, point) }
+
+// endedAfterCommit reports whether the outcome is one that only a commit leads to.
+func (e *entry) endedAfterCommit() bool {
+	return e.Outcome == migrate.OutcomeRunning || e.Outcome == migrate.OutcomeNeverRan || e.Outcome == migrate.OutcomeDisposed
+}

@@ -176,7 +176,7 @@ func (s *session) supersede(ctx context.Context) (err error) {
 	switch e := s.entry; {
 	case e.Phase == phasePromised, e.Phase == phasePrepared:
 		err = status.Errorf(codes.FailedPrecondition, "migration %s is %s in epoch %d and must wait for the coordinator's decision", e.Migration, e.Phase, e.Epoch)
-	case e.Outcome == migrate.OutcomeRunning, e.Outcome == migrate.OutcomeNeverRan, e.Outcome == migrate.OutcomeDisposed:
+	case e.endedAfterCommit():
 		// No attempt follows a COMMIT, and the coordinator may not know its outcome yet.
 		err = status.Errorf(codes.FailedPrecondition, "migration %s was already committed in epoch %d", e.Migration, e.Epoch)
 	default:
