@@ -22,6 +22,7 @@ type comparison struct {
 	current  string // a directory of programs; empty: build this tree
 	rows     string // keys, separated by commas; empty: all
 	quick    bool
+	work     bool // measure the agents' work in the freeze
 	moves    int
 	chart    string // file to draw into
 	traces   string // directory for the agents' execution traces
@@ -30,6 +31,8 @@ type comparison struct {
 // A sample is what one migration cost.
 type sample struct {
 	downtime time.Duration // seen from inside
+	began    time.Time     // of the downtime
+	work     work          // zero unless the engine is metered
 	earlier  time.Duration // the longest stop before the freeze
 	phases   map[string]float64
 	estimate float64 // the engine's, divided by the downtime that it reports; 0: none
@@ -39,6 +42,8 @@ type sample struct {
 type result struct {
 	*scenario
 	current, baseline, criu []sample
+	// Samples of the extra migrations with a metered engine.
+	currentWork, baselineWork []sample
 }
 
 func (c *comparison) selected() (rows []*scenario, err error) {
@@ -100,9 +105,12 @@ func (c *comparison) run(ctx context.Context, out io.Writer) (err error) {
 			failed = append(failed, fmt.Errorf("%s: %w", s.name, err))
 			continue
 		}
+		if err := c.measureWork(ctx, &r, current, baseline); err != nil { // the downtimes are still valid
+			failed = append(failed, fmt.Errorf("%s: measuring the agents' work (-work=false skips it): %w", s.name, err))
+		}
 		results = append(results, r)
 	}
-	failed = append(failed, printResults(out, results))
+	failed = append(failed, printResults(out, results), printWork(out, results))
 	if c.chart != "" {
 		failed = append(failed, os.WriteFile(c.chart, []byte(drawChart(results, filepath.Base(c.baseline))), 0o644))
 	}
@@ -133,6 +141,19 @@ func (c *comparison) measure(ctx context.Context, s *scenario, current, baseline
 		}
 	}
 	return r, nil
+}
+
+// measureWork makes the extra migrations in which the agents' work is measured.
+func (c *comparison) measureWork(ctx context.Context, r *result, current, baseline *testbed.Bed) error {
+	if !c.work {
+		return nil
+	}
+	if baseline != nil {
+		if err := r.try(ctx, baseline, &r.baselineWork, metered(mover(r.flags, ""))); err != nil {
+			return fmt.Errorf("baseline: %w", err)
+		}
+	}
+	return r.try(ctx, current, &r.currentWork, metered(mover(slices.Concat(r.flags, r.newFlags), "")))
 }
 
 // An engine migrates a workload once.
@@ -176,7 +197,9 @@ func mover(flags []string, traces string) engine {
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
 		err = testbed.Await(ctx, "the workload to run on "+to, func() (arrived bool, _ error) {
-			s.downtime, s.earlier, arrived = splitGaps(parseGaps(p.Output())[seen:], to)
+			var freeze gap
+			freeze, s.earlier, arrived = splitGaps(parseGaps(p.Output())[seen:], to)
+			s.began, s.downtime = time.Unix(0, freeze.start), freeze.length
 			return arrived, nil
 		})
 		return s, err

@@ -8,6 +8,7 @@ import (
 
 // A gap is a time in which the clock inside a workload did not run.
 type gap struct {
+	start  int64 // CLOCK_REALTIME, in nanoseconds
 	length time.Duration
 	host   string // on which it ended
 }
@@ -16,8 +17,7 @@ type gap struct {
 func parseGaps(output string) (all []gap) {
 	for line := range strings.Lines(output) {
 		var g gap
-		var start int64
-		if _, err := fmt.Sscanf(line, "gap %d %d %s\n", &start, &g.length, &g.host); err == nil && strings.HasSuffix(line, "\n") {
+		if _, err := fmt.Sscanf(line, "gap %d %d %s\n", &g.start, &g.length, &g.host); err == nil && strings.HasSuffix(line, "\n") {
 			all = append(all, g)
 		}
 	}
@@ -25,12 +25,14 @@ func parseGaps(output string) (all []gap) {
 }
 
 // splitGaps returns the gap in which the workload arrived on a host, and the longest one before it.
-func splitGaps(all []gap, host string) (downtime, earlier time.Duration, arrived bool) {
-	for _, g := range all {
+func splitGaps(all []gap, host string) (freeze gap, earlier time.Duration, arrived bool) {
+	for i, g := range all {
 		if g.host == host {
-			return g.length, earlier, true
+			return g, earlier, true
 		}
-		earlier = max(earlier, g.length)
+		if i+1 == len(all) || all[i+1].start != g.start { // the clock repeats a freeze whose new host it saw late
+			earlier = max(earlier, g.length)
+		}
 	}
-	return 0, earlier, false
+	return gap{}, earlier, false
 }

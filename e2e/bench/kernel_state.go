@@ -21,14 +21,14 @@ import (
 
 // The rows whose downtime comes from kernel state.
 var _ = register(
-	scenario{key: "small", name: "one thread, 1 MiB", target: 0.5, quick: true, local: true, start: subject("threads", 1)},
-	scenario{key: "threads", name: "200 threads that wake every 5 ms", target: 0.15, quick: true, local: true, start: subject("threads", 200)},
+	scenario{key: "small", name: "one thread, 1 MiB", target: 0.25, quick: true, local: true, start: subject("threads", 1)},
+	scenario{key: "threads", name: "200 threads that wake every 5 ms", target: 0.25, quick: true, local: true, start: subject("threads", 200)},
 	scenario{key: "processes", name: "50 processes", target: 0.15, quick: true, local: true, start: subject("processes", 50)},
-	scenario{key: "fds", name: "1,000 descriptors", target: 0.1, quick: true, local: true, start: subject("descriptors", 1000)},
-	scenario{key: "fds10k", name: "10,000 descriptors", target: 0.1, local: true, start: subject("descriptors", 10000)},
+	scenario{key: "fds", name: "1,000 descriptors", target: 0.3, quick: true, local: true, start: subject("descriptors", 1000)},
+	scenario{key: "fds10k", name: "10,000 descriptors", local: true, start: subject("descriptors", 10000)},
 	scenario{key: "tcp", name: "1,000 busy TCP connections", target: 0.25, flags: withService, start: startEcho},
-	scenario{key: "redis", name: "Redis, 1 GB, 20 clients", target: 0.35, flags: withService, tools: []string{"redis-server", "redis-benchmark"}, start: startRedis},
-	scenario{key: "postgres", name: "PostgreSQL, 1 GB, 32 clients", target: 0.1, flags: withService, tools: []string{postgres("pgbench")}, start: startPostgres},
+	scenario{key: "redis", name: "Redis, 1 GB, 20 clients", target: 0.33, flags: withService, tools: []string{"redis-server", "redis-benchmark"}, start: startRedis},
+	scenario{key: "postgres", name: "PostgreSQL, 1 GB, 32 clients", target: 0.15, flags: withService, tools: []string{postgres("pgbench")}, start: startPostgres},
 	scenario{key: "jvm", name: "JVM, 200 threads", local: true, tools: []string{"java"}, start: startJVM},
 	scenario{key: "reserved", name: "8 TiB reserved", local: true, start: subject("reserved", 8<<10)},
 	scenario{key: "mappings", name: "30,000 mappings", local: true, start: subject("mappings", 30000)},

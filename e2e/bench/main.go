@@ -1,6 +1,7 @@
 // Bench measures migrations in a lab. By default it compares the downtime of this tree with a
 // baseline revision, and with CRIU if a working one is in PATH, as seen from inside each workload.
-// Flags select other measurements: downtime by memory size, clients of the HTTP API, carried data.
+// Flags select other measurements: downtime by memory size, clients of the HTTP API, carried data,
+// and the cost of the sys_exit tracepoint to other processes.
 //
 // Nothing is judged: absolute figures depend on the machine.
 package main
@@ -65,8 +66,10 @@ func main() {
 	disk := flag.String("disk", "/var/tmp", "directory for the hosts' local storage for -storage; empty: in memory")
 	bySize := flag.Bool("sizes", false, "only this tree: downtime by memory size, and what clients notice")
 	memory := flag.Bool("memory", false, "only the copy of memory: write-heavy processes, copy time, throughput in pre-copy, agent memory")
+	tracepoint := flag.Bool("tracepoint", false, "only what a migration's sys_exit tracepoint costs the system calls of other processes")
 	var c comparison
-	flag.StringVar(&c.baseline, "baseline", "5088287", "revision, or directory of programs, to compare with; empty: none")
+	flag.BoolVar(&c.work, "work", true, "count the agents' CPU time and system calls in the freeze, in two extra moves a row (needs BPF)")
+	flag.StringVar(&c.baseline, "baseline", targetBaseline, "revision, or directory of programs, to compare with; empty: none")
 	flag.StringVar(&c.current, "bin", "", "directory of programs to measure instead of this tree")
 	flag.StringVar(&c.rows, "rows", "", "rows to compare, of "+scenarioKeys())
 	flag.BoolVar(&c.quick, "quick", false, "compare only the rows that take seconds, with two moves each")
@@ -84,6 +87,8 @@ func main() {
 	defer stop()
 	var err error
 	switch {
+	case *tracepoint:
+		err = c.tracepoint(ctx, os.Stdout)
 	case *memory:
 		err = c.memory(ctx, os.Stdout)
 	case *data:

@@ -36,7 +36,7 @@ var memoryRows = []memoryRow{
 	{"hybrid", "longest stall (ms), one word a page, --mode hybrid", "≤ 0.1", longestStall(1, "--mode", "hybrid")},
 	{"converge-random", "longest stall (ms), whole pages, --auto-converge", "≤ 0.1", longestStall(pageWords, "--auto-converge")},
 	{"hybrid-random", "longest stall (ms), whole pages, --mode hybrid", "≤ 0.1", longestStall(pageWords, "--mode", "hybrid")},
-	{"copy", "total time (ms), 1 GiB of random data", "≤ 0.6", func(ctx context.Context, current, baseline *testbed.Bed) (float64, float64, error) {
+	{"copy", "whole move (ms), 1 GiB of random data", "≤ 0.7 of " + targetBaseline, func(ctx context.Context, current, baseline *testbed.Bed) (float64, float64, error) {
 		reference, err := moveIdle(ctx, baseline, 1024)
 		value, again := moveIdle(ctx, current, 1024)
 		return value.TotalMS, reference.TotalMS, cmp.Or(err, again)
@@ -71,7 +71,7 @@ func (c *comparison) memory(ctx context.Context, out io.Writer) (err error) {
 	}
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	defer func() { err = errors.Join(err, table.Flush()) }()
-	fmt.Fprintln(table, "measurement\tvalue\treference\tratio\ttarget against 22f9855")
+	fmt.Fprintln(table, "measurement\tvalue\treference\tratio\ttarget")
 	for _, row := range rows {
 		pairs := make([][2]float64, c.moves)
 		for i := range pairs {

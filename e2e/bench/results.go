@@ -39,33 +39,32 @@ func (r *result) series() []series {
 
 func printResults(out io.Writer, results []result) error {
 	fmt.Fprint(out, "Milliseconds, measured inside the workload. Phases are the engine's own, for the median migration.\n"+
-		"\"earlier\" is the longest stop before the freeze. Ratios are to the baseline, targets to 22f9855. \"estimate\" is the predicted share of the downtime.\n\n")
+		"Ratios are to the baseline; their targets are upper limits, and apply if the baseline is "+targetBaseline+".\n"+
+		"\"earlier\" is the longest stop of 2 ms or more before the freeze. \"estimate\" is the predicted share of the downtime.\n\n")
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintf(t, "workload\tengine\tmedian\tworst\tratio\ttarget\t%s\tearlier\tratio\testimate\t\n", strings.Join(phases, "\t"))
+	fmt.Fprintf(t, "workload\tengine\tmedian\tworst\tratio\ttarget\t%s\tearlier\tof freeze\ttarget\testimate\t\n", strings.Join(phases, "\t"))
 	for _, r := range results {
 		for i, s := range r.series() {
-			ratio := func(value func(sample) time.Duration) string {
-				if i > 0 || len(r.baseline) == 0 || medianMS(r.baseline, value) == 0 {
-					return ""
-				}
-				return fmt.Sprintf("%.2f", medianMS(r.current, value)/medianMS(r.baseline, value))
-			}
-			name, target := "", ""
+			name, toBaseline, target, earlierTarget := "", "", "", ""
 			if i == 0 {
-				name = r.name
+				name, earlierTarget = r.name, "1"
+			}
+			if i == 0 && len(r.baseline) > 0 {
+				toBaseline = ratio(medianMS(r.current, downtimeOf), medianMS(r.baseline, downtimeOf))
 			}
 			if i == 0 && r.target > 0 {
 				target = fmt.Sprint(r.target)
 			}
 			median, worst := ranked(s.samples, downtimeOf)
-			fmt.Fprintf(t, "%s\t%s\t%.1f\t%.1f\t%s\t%s\t", name, s.engine, ms(median.downtime), ms(worst.downtime), ratio(downtimeOf), target)
+			fmt.Fprintf(t, "%s\t%s\t%.1f\t%.1f\t%s\t%s\t", name, s.engine, ms(median.downtime), ms(worst.downtime), toBaseline, target)
 			for _, phase := range phases {
 				if took, ok := median.phases[phase]; ok {
 					fmt.Fprintf(t, "%.1f", took)
 				}
 				fmt.Fprint(t, "\t")
 			}
-			fmt.Fprintf(t, "%.1f\t%s\t%s\t\n", medianMS(s.samples, earlierOf), ratio(earlierOf), estimates(s.samples))
+			earlier := medianMS(s.samples, earlierOf)
+			fmt.Fprintf(t, "%.1f\t%s\t%s\t%s\t\n", earlier, ratio(earlier, ms(median.downtime)), earlierTarget, estimates(s.samples))
 		}
 	}
 	if err := t.Flush(); err != nil {
@@ -81,6 +80,42 @@ func printResults(out io.Writer, results []result) error {
 	}
 	_, err := fmt.Fprintf(out, "\nThe estimate was within 30%% in %d of %d migrations.\n", near, moves)
 	return err
+}
+
+// ratio is empty if there is no reference.
+func ratio(value, reference float64) string {
+	if reference == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%.2f", value/reference)
+}
+
+// meanWork returns the CPU time in milliseconds and the system calls of an average sample.
+func meanWork(all []sample) (cpu, calls float64) {
+	for _, s := range all {
+		cpu, calls = cpu+ms(s.work.cpu)/float64(len(all)), calls+float64(s.work.calls)/float64(len(all))
+	}
+	return cpu, calls
+}
+
+// printWork prints nothing if no work was measured.
+func printWork(out io.Writer, results []result) error {
+	results = slices.DeleteFunc(slices.Clone(results), func(r result) bool { return len(r.currentWork) == 0 })
+	if len(results) == 0 {
+		return nil
+	}
+	fmt.Fprint(out, "\nBoth agents' CPU time (ms) and system calls inside the freeze; the mean of extra migrations, which are traced.\n\n")
+	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
+	fmt.Fprint(t, "workload\tengine\tCPU\tratio\tcalls\tratio\t\n")
+	for _, r := range results {
+		cpu, calls := meanWork(r.currentWork)
+		baseCPU, baseCalls := meanWork(r.baselineWork)
+		fmt.Fprintf(t, "%s\tthis tree\t%.1f\t%s\t%.0f\t%s\t\n", r.name, cpu, ratio(cpu, baseCPU), calls, ratio(calls, baseCalls))
+		if len(r.baselineWork) > 0 {
+			fmt.Fprintf(t, "\tbaseline\t%.1f\t\t%.0f\t\t\n", baseCPU, baseCalls)
+		}
+	}
+	return t.Flush()
 }
 
 // estimates is the range of the estimates, as percentages of the downtime.

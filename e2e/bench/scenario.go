@@ -16,11 +16,14 @@ import (
 	"github.com/pagurus-project/pagurus/internal/cleanup"
 )
 
+// targetBaseline is the revision to which the targets are ratios.
+const targetBaseline = "5088287"
+
 // A scenario is one row of the comparison.
 type scenario struct {
 	key    string  // selects it with -rows
 	name   string  // in the table and the chart
-	target float64 // for the ratio to the release 22f9855; 0: none
+	target float64 // for the ratio to targetBaseline; 0: none
 	quick  bool    // part of -quick
 	local  bool    // it has no clients, so CRIU can dump and restore it on one host
 	tools  []string

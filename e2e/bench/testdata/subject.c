@@ -37,8 +37,10 @@ static void *watch(void *unused) {
 		long t = now();
 		int moved = strcmp(before.nodename, after.nodename) != 0;
 		// A freeze between uname and now shows its new host one turn late.
-		if (t - last >= LATE || moved)
-			dprintf(1, "gap %ld %ld %s\n", last, moved && t - last < LATE ? length : t - last, after.nodename);
+		if (moved && t - last < LATE && length > t - last)
+			dprintf(1, "gap %ld %ld %s\n", last - length, length, after.nodename);
+		else if (t - last >= LATE || moved)
+			dprintf(1, "gap %ld %ld %s\n", last, t - last, after.nodename);
 		length = t - last, last = t, before = after;
 	}
 	return unused;
