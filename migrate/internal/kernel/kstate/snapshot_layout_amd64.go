@@ -137,7 +137,9 @@ const (
 	processFlags
 	processStopping
 	processProfTimer
+	processProfInterval
 	processVirtualTimer
+	processVirtualInterval
 	processTimerState
 	processTimerEnds
 	processTimerInterval
@@ -159,25 +161,27 @@ func processProbes(types *btf.Spec) ([]probe, error) {
 		{path: viaMemory + "map_count"},
 		{path: viaMemory + "total_vm"},
 		{path: viaMemory + "stack_vm"},
-		processBrk:           {path: viaMemory + "brk"},
-		processExeMount:      {path: viaMemory + "exe_file>file.f_path.mnt"},
-		processExe:           {path: viaMemory + "exe_file>file.f_path.dentry"},
-		processFiles:         {path: "task_struct.files"},
-		processFS:            {path: "task_struct.fs"},
-		processHandlers:      {path: "task_struct.sighand"},
-		processUmask:         {path: viaFS + "umask"},
-		processRootMount:     {path: viaFS + "root.mnt"},
-		processRoot:          {path: viaFS + "root.dentry"},
-		processCwdMount:      {path: viaFS + "pwd.mnt"},
-		processCwd:           {path: viaFS + "pwd.dentry"},
-		processPending:       {path: viaSignal + "shared_pending.signal"},
-		processFlags:         {path: viaSignal + "flags"},
-		processStopping:      {path: viaSignal + "group_stop_count"},
-		processProfTimer:     {path: viaSignal + "it"}, // struct cpu_itimer starts with its expiry
-		processVirtualTimer:  {path: viaSignal + "it", skip: timers / 2},
-		processTimerState:    {path: viaSignal + "real_timer.is_queued|" + viaSignal + "real_timer.state"},
-		processTimerEnds:     {path: viaSignal + "real_timer.node.expires"},
-		processTimerInterval: {path: viaSignal + "it_real_incr"},
+		processBrk:             {path: viaMemory + "brk"},
+		processExeMount:        {path: viaMemory + "exe_file>file.f_path.mnt"},
+		processExe:             {path: viaMemory + "exe_file>file.f_path.dentry"},
+		processFiles:           {path: "task_struct.files"},
+		processFS:              {path: "task_struct.fs"},
+		processHandlers:        {path: "task_struct.sighand"},
+		processUmask:           {path: viaFS + "umask"},
+		processRootMount:       {path: viaFS + "root.mnt"},
+		processRoot:            {path: viaFS + "root.dentry"},
+		processCwdMount:        {path: viaFS + "pwd.mnt"},
+		processCwd:             {path: viaFS + "pwd.dentry"},
+		processPending:         {path: viaSignal + "shared_pending.signal"},
+		processFlags:           {path: viaSignal + "flags"},
+		processStopping:        {path: viaSignal + "group_stop_count"},
+		processProfTimer:       {path: viaSignal + "it"}, // struct cpu_itimer is the expiry and the interval
+		processProfInterval:    {path: viaSignal + "it", skip: 8},
+		processVirtualTimer:    {path: viaSignal + "it", skip: timers / 2},
+		processVirtualInterval: {path: viaSignal + "it", skip: timers/2 + 8},
+		processTimerState:      {path: viaSignal + "real_timer.is_queued|" + viaSignal + "real_timer.state"},
+		processTimerEnds:       {path: viaSignal + "real_timer.node.expires"},
+		processTimerInterval:   {path: viaSignal + "it_real_incr"},
 	}, err
 }
 

@@ -189,7 +189,8 @@ func decodeProcess(s *Snapshot, r record, clock kernelClock) {
 	s.Root = PathID{r.word(processRootMount), r.word(processRoot)}
 	s.Cwd = PathID{r.word(processCwdMount), r.word(processCwd)}
 	s.Pending = s.Pending || r.word(processPending) != 0
-	s.Unusual = s.Unusual || r.word(processFlags)&(signalStopped|signalGroupExit)|r.word(processStopping)|r.word(processProfTimer)|r.word(processVirtualTimer) != 0
+	cpuTimers := r.word(processProfTimer) | r.word(processProfInterval) | r.word(processVirtualTimer) | r.word(processVirtualInterval) // a disarmed timer keeps its interval
+	s.Unusual = s.Unusual || r.word(processFlags)&(signalStopped|signalGroupExit)|r.word(processStopping)|cpuTimers != 0
 	s.RealTimer = RealTimer{
 		Armed: r.word(processTimerState)&1 != 0, Expires: clock.time(int64(r.word(processTimerEnds))), Interval: time.Duration(r.word(processTimerInterval)),
 	}
