@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/osthread"
+	"github.com/pagurus-project/pagurus/migrate/wire"
 )
 
 // Name is a worker's first argument.
@@ -144,7 +145,11 @@ func (w *process) proxy(conn net.Conn) endpoints {
 	w.sent = splice(w.pages, conn)
 	local, _ := netip.ParseAddrPort(conn.LocalAddr().String())
 	remote, _ := netip.ParseAddrPort(conn.RemoteAddr().String())
-	return endpoints{local, remote}
+	lanes, hasLanes := conn.(wire.LaneConn)
+	if hasLanes {
+		w.proxyLanes(lanes)
+	}
+	return endpoints{local, remote, hasLanes}
 }
 
 // flush passes on what the worker has written to the page stream, and closes the stream.

@@ -50,6 +50,7 @@ const (
 	onCapture      method[none, []byte]                    = "capture"
 	onState        method[[]byte, none]                    = "state"
 	onPager        method[target.PagerRequest, none]       = "pager"
+	onLanes        method[int, []int]                      = "lanes" // returns descriptors of the agent
 	onExpect       method[[]image.Tracked, []netip.Addr]   = "expect"
 )
 
@@ -94,4 +95,7 @@ type reservation struct {
 }
 
 // endpoints are the addresses of the page connection that the agent proxies.
-type endpoints struct{ Local, Remote netip.AddrPort }
+type endpoints struct {
+	Local, Remote netip.AddrPort
+	Lanes         bool // it is a wire.LaneConn
+}

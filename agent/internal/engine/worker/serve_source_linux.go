@@ -10,7 +10,6 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/local"
-	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -33,7 +32,7 @@ func (s *sourceServer) register() {
 	callInspect.handle(s.agent, s.inspect)
 	serve(s.agent, callStart, s.start)
 	serve(s.agent, callRun, func(ctx context.Context, ends endpoints) error {
-		return s.migration.Run(ctx, pageConn{s.pages, ends}, s)
+		return s.migration.Run(ctx, s.pageStream(ends), s)
 	})
 	callMeasured.handle(s.agent, func(context.Context, none) (migrate.Measured, error) { return s.migration.Measured(), nil })
 	callDispose.handle(s.agent, func(ctx context.Context, _ none) (string, error) { return s.migration.Dispose(ctx) })
@@ -137,11 +136,7 @@ func (s *sourceServer) start(ctx context.Context, req sourceRequest) error {
 
 // serveMemory answers post-copy requests on a socket that the agent has open.
 func (s *sourceServer) serveMemory(ctx context.Context, theirs int) (migrate.PostCopy, error) {
-	fd, err := procfs.Process{PID: os.Getppid()}.Duplicate(theirs)
-	if err != nil {
-		return migrate.PostCopy{}, err
-	}
-	conn, err := connOf(fd)
+	conn, err := connOfAgent(os.Getppid(), theirs)
 	if err != nil {
 		return migrate.PostCopy{}, err
 	}

@@ -28,7 +28,7 @@ func (s *targetServer) register() {
 	callCommit.handle(s.agent, s.commit)
 	serve(s.agent, callRelease, func(ctx context.Context, _ none) error { return s.migration.Release(ctx) })
 	serve(s.agent, callReceive, func(ctx context.Context, ends endpoints) error {
-		return s.migration.Receive(ctx, pageConn{s.pages, ends}, func() error { return notify(ctx, s.agent, onPrepared, false) })
+		return s.migration.Receive(ctx, s.pageStream(ends), func() error { return notify(ctx, s.agent, onPrepared, false) })
 	})
 }
 
