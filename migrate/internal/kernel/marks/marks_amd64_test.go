@@ -306,6 +306,24 @@ func TestProcessesAreCountedApart(t *testing.T) {
 	}
 }
 
+// skipping is a program that the kernel has skipped once more.
+type skipping struct{ loadedProgram }
+
+func (p skipping) Stats() (*ebpf.ProgramStats, error) {
+	stats, err := p.loadedProgram.Stats()
+	if err == nil {
+		stats.RecursionMisses++
+	}
+	return stats, err
+}
+
+func TestSkippedRunMarksEverything(t *testing.T) {
+	w, c := watchChild(t)
+	if got := during(t, w, c, func() { w.program = skipping{w.program} }); got != allKinds {
+		t.Errorf("a skipped run marks %v", got)
+	}
+}
+
 func TestAddAndRemove(t *testing.T) {
 	w, c := watchChild(t)
 	c.call(t, unix.SYS_UMASK, 0o22)

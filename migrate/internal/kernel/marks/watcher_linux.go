@@ -30,8 +30,15 @@ type Counts [kindCount]uint64
 
 // A Watcher counts the calls of some processes. It may be used from any goroutine.
 type Watcher struct {
-	counts *ebpf.Map
-	link   link.Link
+	counts  *ebpf.Map
+	program loadedProgram
+	link    link.Link
+}
+
+// loadedProgram is the part of [ebpf.Program] that a Watcher needs once it is attached.
+type loadedProgram interface {
+	Stats() (*ebpf.ProgramStats, error)
+	Close() error
 }
 
 // mostProcesses is how many processes a Watcher can watch.
@@ -46,8 +53,8 @@ func (l *Layout) Watch() (_ *Watcher, err error) {
 	}
 	program, err := l.load(w.counts)
 	if err == nil {
+		w.program = program
 		w.link, err = link.AttachRawTracepoint(link.RawTracepointOptions{Name: "sys_exit", Program: program})
-		err = errors.Join(err, program.Close())
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("attaching a BPF program to the sys_exit tracepoint: %w", err), w.Close())
@@ -64,15 +71,30 @@ func (w *Watcher) Add(pid uint32) error {
 func (w *Watcher) Remove(pid uint32) error { return w.counts.Delete(pid) }
 
 // Counts returns the counts of a process that was added.
+//
+// The kernel skips the program on a CPU where an earlier run has not finished, which can happen if tracepoints
+// are preemptible. The skipped call is unknown, so it marks everything in every process.
 func (w *Watcher) Counts(pid uint32) (c Counts, err error) {
-	err = w.counts.Lookup(pid, &c)
-	return c, err
+	if err := w.counts.Lookup(pid, &c); err != nil {
+		return c, err
+	}
+	stats, err := w.program.Stats()
+	if err != nil {
+		return c, err
+	}
+	for k := range c {
+		c[k] += stats.RecursionMisses
+	}
+	return c, nil
 }
 
 // Close detaches the program.
 func (w *Watcher) Close() (err error) {
 	if w.link != nil {
 		err = w.link.Close()
+	}
+	if w.program != nil {
+		err = errors.Join(err, w.program.Close())
 	}
 	return errors.Join(err, w.counts.Close())
 }
