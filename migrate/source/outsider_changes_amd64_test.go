@@ -454,6 +454,22 @@ func TestOutsiderChanges(t *testing.T) {
 			}
 		})
 	}
+	t.Run("exit of the root's parent", func(t *testing.T) {
+		t.Parallel()
+		s := startScripted(t)
+		parent := s.pid
+		s.pid = s.run(withPipe + "reply = os.fork()\nif reply == 0: os.setsid(); os.closerange(0, 64)\nwhile reply == 0: signal.pause()\nos.close(w); os.read(r, 1)")
+		t.Cleanup(func() { _ = unix.Kill(s.pid, unix.SIGKILL) })
+		s.takeBaseline(h)
+		s.must(unix.Kill(parent, unix.SIGKILL))
+		s.await("another parent", func() bool {
+			stat, err := procfs.Process{PID: s.pid}.Stat()
+			return err != nil || stat.PPID != parent
+		})
+		if d := s.compareDumps(); d.PPID == parent {
+			t.Error("the image has the former parent")
+		}
+	})
 	run("move to another cgroup", "", func(t *testing.T, s *scripted) {
 		group, err := freezer.Of(h.config.CgroupRoot, s.pid)
 		s.must(err)

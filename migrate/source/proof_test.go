@@ -25,6 +25,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kernel/cpu"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 )
@@ -308,4 +309,31 @@ func signalBit(signal syscall.Signal) uint64 { return 1 << (signal - 1) }
 func (s *scripted) writeProc(pid int, name, text string) {
 	s.t.Helper()
 	s.must(os.WriteFile(procfs.Process{PID: pid}.Path(name), []byte(text), 0))
+}
+
+// Verify accepts a proven process, and reports a baseline that differs from the process.
+func TestVerifyChecksBaseline(t *testing.T) {
+	h := newProvingHost(t)
+	for name, spoil := range map[string]func(*image.Process){
+		"intact":  nil,
+		"process": func(p *image.Process) { p.OOMScoreAdj++ },
+		"thread":  func(p *image.Process) { p.Threads[1].TimerSlack++ },
+		"memory":  func(p *image.Process) { p.Memory.Marks.ArgEnd++ },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := startScripted(t)
+			s.takeBaseline(h)
+			s.run(`must(37, HOUR); os.kill(pid, 12); NR = 35; block(seconds(HOUR))`) // alarm, nanosleep
+			var want error
+			if w := s.m.dump.Witness; spoil != nil {
+				spoil(w.Proven(s.pid, w.Observe(s.pid)).Process)
+				want = kind.ErrInexact
+			}
+			s.m.dump.Verify = true
+			if _, err := s.dump(); !errors.Is(err, want) || s.m.tree.provenCount != 1 {
+				t.Errorf("the dump of %d proven processes returns %v, want %v", s.m.tree.provenCount, err, want)
+			}
+		})
+	}
 }
