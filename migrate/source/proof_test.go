@@ -117,7 +117,7 @@ func newProvingHost(t *testing.T) *Host {
 	t.Helper()
 	h := newHost(t)
 	if h.snapshots == nil || h.calls == nil {
-		testenv.Unsupported(t, fmt.Errorf("this host has no fast path: %v", h.Slow))
+		testenv.Unsupported(t, errors.Join(errors.New("this host has no fast path"), h.Slow))
 	}
 	return h
 }
@@ -182,7 +182,9 @@ func (s *scripted) await(what string, holds func() bool) {
 func (s *scripted) awaitIdle() {
 	s.t.Helper()
 	s.await("idle threads", func() bool {
-		for _, pid := range s.m.pids() {
+		members, err := s.m.tree.group.Processes()
+		s.must(err)
+		for _, pid := range members {
 			p := procfs.Process{PID: pid}
 			tids, _ := p.ProgramThreads()                   // a test may have killed it
 			for _, tid := range slices.Concat(tids, tids) { // twice, because one thread can wake another
@@ -335,5 +337,21 @@ func TestVerifyChecksBaseline(t *testing.T) {
 				t.Errorf("the dump of %d proven processes returns %v, want %v", s.m.tree.provenCount, err, want)
 			}
 		})
+	}
+}
+
+// An SQPOLL thread runs requests without any system call, so the counts say nothing about its process.
+func TestRingVoidsMarks(t *testing.T) {
+	h, s := newProvingHost(t), startScripted(t)
+	s.takeBaseline(h)
+	if !s.m.tree.countLives().Marked {
+		t.Fatal("the marks do not count even without a ring")
+	}
+	if result := s.value(`raw(425, 4, pack("8xI108x", 2))`); result < 0 { // io_uring_setup with IORING_SETUP_SQPOLL
+		testenv.Unsupported(t, fmt.Errorf("io_uring_setup: %w", syscall.Errno(-result)))
+	}
+	s.must(mm.RefreshSpaces(s.m.dump, s.m.pids())) // as before each freeze
+	if s.m.tree.countLives().Marked {
+		t.Error("the marks still count")
 	}
 }

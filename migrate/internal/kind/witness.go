@@ -25,6 +25,7 @@ type watched struct {
 	baseline  *Baseline
 	ours      marks.Counts // calls that were injected for baselines
 	last      evidence     // at the previous call of WantsBaseline
+	usedRing  bool         // at any observation
 }
 
 // An Observation is a process at one moment.
@@ -54,7 +55,7 @@ func (w *Witness) Watch(pid int) {
 		return
 	}
 	if s, err := camera.Take(); err == nil && w.marks.Add(s.KernelPID) == nil {
-		p.camera, p.kernelPID = camera, s.KernelPID
+		p.camera, p.kernelPID, p.usedRing = camera, s.KernelPID, s.UsesRing
 		return
 	}
 	_ = camera.Close()
@@ -86,12 +87,17 @@ func (w *Witness) of(pid int) *watched {
 	return w.processes[pid]
 }
 
-// Marks returns the counts of a process since Watch.
+// Marks returns the counts of a process since Watch. It fails for a process that was seen to use io_uring, which
+// can discard memory (IORING_OP_MADVISE) without a system call.
 func (w *Witness) Marks(pid int) (counts marks.Counts, ok bool) {
 	p := w.of(pid)
-	if p == nil {
+	if p == nil || p.usedRing {
 		return counts, false
 	}
+	return w.counts(p)
+}
+
+func (w *Witness) counts(p *watched) (marks.Counts, bool) {
 	counts, err := w.marks.Counts(p.kernelPID)
 	for k := range counts {
 		counts[k] -= p.ours[k]
@@ -106,10 +112,11 @@ func (w *Witness) Observe(pid int) *Observation {
 		return nil
 	}
 	s, err := p.camera.Take()
-	counts, ok := w.Marks(pid)
+	counts, ok := w.counts(p)
 	if err != nil || !ok || s.KernelPID != p.kernelPID {
 		return nil
 	}
+	p.usedRing = p.usedRing || s.UsesRing
 	return &Observation{s, counts}
 }
 

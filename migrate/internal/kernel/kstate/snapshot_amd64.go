@@ -26,6 +26,8 @@ type Snapshot struct {
 	// Unusual says that the process is stopping or exiting, has an interval timer on a CPU clock, or has a
 	// thread that uses io_uring, syscall user dispatch or segment selectors.
 	Unusual bool
+	// UsesRing says that some thread uses io_uring, whose requests are not system calls.
+	UsesRing bool
 
 	RealTimer RealTimer
 	Threads   map[int]*ThreadState // by ID

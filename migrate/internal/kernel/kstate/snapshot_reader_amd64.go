@@ -174,7 +174,8 @@ func (l *snapshotLayout) decodeThread(s *Snapshot, r record, clock kernelClock) 
 
 	s.Pending = s.Pending || state.word(statePending) != 0
 	s.HasChildren = s.HasChildren || state.word(stateChildren) != state.word(stateChildrenOfSelf) // an empty list points to itself
-	s.Unusual = s.Unusual || state.word(stateSelectors)|state.word(stateRing)|state.word(stateSyscallWork)&workUserDispatch != 0 ||
+	s.UsesRing = s.UsesRing || state.word(stateRing) != 0
+	s.Unusual = s.Unusual || s.UsesRing || state.word(stateSelectors)|state.word(stateSyscallWork)&workUserDispatch != 0 ||
 		state.word(stateXSaveBytes) > uint64(len(t.XSave))
 	return t
 }
