@@ -101,7 +101,7 @@ var schedulingChanges = []outsiderCase{
 		shows: func(_ *scripted, d dumped) bool { return d.other.Scheduling.Flags&unix.SCHED_FLAG_RESET_ON_FORK != 0 },
 	},
 	{
-		name: "sched_setattr time slice",
+		name: "sched_setattr time slice", before: `must(314, tid, pack("IIQiIQQQ", 48, 0, 0, 0, 0, 6000000, 0, 0))`,
 		change: func(s *scripted) {
 			testenv.Feature(s.t, 6, 12, setSlice(s.tid, 7_000_000))
 		},
@@ -420,6 +420,13 @@ var familyChanges = []outsiderCase{
 		before: withTerminal + "signal.signal(1, signal.SIG_IGN); os.close(os.open(tty, os.O_RDWR)); child = os.fork()\nif child == 0: os.close(master)\nwhile child == 0: signal.pause()",
 		change: func(s *scripted) { s.run("os.close(master)") },
 		shows:  func(s *scripted, d dumped) bool { return d.PID != s.pid && d.TTY == 0 },
+	},
+	{
+		name: "KEYCTL_SESSION_TO_PARENT", // replaces the credentials of the middle process, which must have one thread
+		before: withPipe + "r2, w2 = os.pipe()\nif os.fork() == 0:\n if os.fork() == 0:\n  must(250, 1, 0); os.write(w2, b'x'); os.read(r, 1); os.write(w2, b'%d' % raw(250, 18))\n" +
+			" while True: signal.pause()\nos.read(r2, 1)",
+		change: func(s *scripted) { s.run("os.write(w, b'x'); assert os.read(r2, 8) == b'0'") },
+		shows:  func(_ *scripted, d dumped) bool { return len(d.image.Processes) == 3 && d.provenCount == 1 },
 	},
 	{
 		name: "shared memory and signal handlers", // clone(CLONE_VM | CLONE_SIGHAND)
