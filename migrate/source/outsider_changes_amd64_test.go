@@ -392,7 +392,11 @@ func (s *scripted) duplicate(expression string) int {
 // These are made by a relative. Their subject is the last process of the tree.
 var familyChanges = []outsiderCase{
 	{
-		name: "setpgid", before: withChild, change: func(s *scripted) { s.run("os.setpgid(child, child)") },
+		name: "setpgid", before: withChild,
+		change: func(s *scripted) {
+			s.run("os.setpgid(child, child)")
+			s.t.Cleanup(func() { s.run("os.setpgid(child, pid)") }) // the process group is killed last
+		},
 		shows: func(s *scripted, d dumped) bool { return d.PID != s.pid && d.PGID == d.PID },
 	},
 	{
