@@ -3,7 +3,6 @@ package precopy
 import (
 	"encoding/binary"
 	"errors"
-	"os"
 	"slices"
 	"sync"
 
@@ -17,10 +16,16 @@ import (
 // Shared memory can change in three ways besides a store that a dirty tracker sees: through an untracked
 // process or mapping of the tree ([Lives]), through a descriptor, or through another process that has opened
 // or attached it. An accessWatch counts the last two. An object with a watch is compared only after such an event.
+// Preflight refuses memory that an outsider has already. One that opens it later may map it, which ends the watch.
 type accessWatch struct {
 	fd     int // of inotify; 0 until the first object
 	counts map[int]uint64
-	lost   uint64 // overflows and failed reads, which count for all objects
+	opened map[int]bool
+	lost   uint64 // overflows and failed reads, which end all watches
+}
+
+func newAccessWatch(fd int) accessWatch {
+	return accessWatch{fd: fd, counts: make(map[int]uint64), opened: make(map[int]bool)}
 }
 
 const accessEvents = unix.IN_OPEN | unix.IN_MODIFY | unix.IN_CLOSE_WRITE
@@ -40,47 +45,42 @@ func (w *accessWatch) add(o *file.Object) int {
 		if err != nil {
 			return 0
 		}
-		w.fd, w.counts = fd, make(map[int]uint64)
+		*w = newAccessWatch(fd)
 	}
 	path := kind.DescriptorPath(int(o.File.Fd()))
 	watch, err := unix.InotifyAddWatch(w.fd, path, accessEvents)
-	if err != nil || mappedOnly && openForWriting(o.File) {
+	if err != nil {
 		return 0
 	}
 	// An open must show.
-	before := w.count(watch)
 	probe, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NONBLOCK|unix.O_NOATIME, 0)
-	if err != nil || unix.Close(probe) != nil || w.count(watch) == before {
+	if err != nil || unix.Close(probe) != nil {
 		return 0
 	}
+	if _, holds := w.count(watch); holds || w.lost > 0 {
+		return 0
+	}
+	delete(w.opened, watch)
 	return watch
 }
 
-// openForWriting reports whether a process may have opened a file for writing already. The kernel refuses a read lease then.
-func openForWriting(f *os.File) bool {
-	if _, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_RDLCK); err != nil {
-		return true
-	}
-	_, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_UNLCK)
-	return err != nil
-}
-
-// count changes with each event of a watch.
-func (w *accessWatch) count(watch int) uint64 {
+// count changes with each event of a watch. It no longer holds once the object may have been opened.
+func (w *accessWatch) count(watch int) (n uint64, holds bool) {
 	var buffer [4096]byte
 	for {
-		n, err := unix.Read(w.fd, buffer[:])
+		size, err := unix.Read(w.fd, buffer[:])
 		if err != nil {
 			if !errors.Is(err, unix.EAGAIN) {
 				w.lost++
 			}
-			return w.counts[watch] + w.lost
+			return w.counts[watch], w.lost == 0 && !w.opened[watch]
 		}
-		for events := buffer[:n]; len(events) >= unix.SizeofInotifyEvent; {
+		for events := buffer[:size]; len(events) >= unix.SizeofInotifyEvent; {
 			if of := int(int32(binary.NativeEndian.Uint32(events))); of < 0 {
 				w.lost++
 			} else {
 				w.counts[of]++
+				w.opened[of] = w.opened[of] || binary.NativeEndian.Uint32(events[4:])&unix.IN_OPEN != 0
 			}
 			events = events[unix.SizeofInotifyEvent+int(binary.NativeEndian.Uint32(events[12:])):]
 		}
@@ -106,14 +106,15 @@ var reportsWrites = sync.OnceValue(func() bool {
 	if err != nil {
 		return false
 	}
-	w := accessWatch{fd: fd, counts: make(map[int]uint64)}
+	w := newAccessWatch(fd)
 	defer func() { go unix.Close(fd) }() // which waits for an SRCU grace period
 	watch, err := unix.InotifyAddWatch(fd, kind.DescriptorPath(memory), unix.IN_MODIFY)
 	if err != nil {
 		return false
 	}
 	_, err = unix.Write(memory, []byte{0})
-	return err == nil && w.count(watch) > 0 && w.lost == 0
+	n, holds := w.count(watch)
+	return err == nil && n > 0 && holds
 })
 
 // attachments changes when a process attaches or detaches a System V segment. ok is false if the last one was not among pids.

@@ -145,7 +145,11 @@ func (m *Memory) accessTo(o *object, tree tracee.Tree, lives Lives) *access {
 	if o.watch == 0 || !lives.Marked || o.unscanned {
 		return nil
 	}
-	a := &access{events: m.accesses.count(o.watch)}
+	events, holds := m.accesses.count(o.watch)
+	if !holds {
+		return nil
+	}
+	a := &access{events: events}
 	if o.segment >= 0 {
 		var ours bool
 		if a.attachments, ours = attachments(o.segment, tree.PIDs()); !ours {
