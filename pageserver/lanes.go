@@ -69,6 +69,20 @@ func (l *LaneSenders) Round(ctx context.Context, spec RoundSpec) (RoundStats, er
 	return sum, err
 }
 
+// Inform gives another sender what the lanes have measured, so that it need not guess the codec for a last round.
+// The rate of one lane understates a link that all have filled, which errs towards compression.
+func (l *LaneSenders) Inform(s *Sender) {
+	from, to := l.all[0].chooser, s.chooser
+	from.mu.Lock()
+	defer from.mu.Unlock()
+	to.mu.Lock()
+	defer to.mu.Unlock()
+	if from.links[0].rate > 0 {
+		to.links[0].rate = from.links[0].rate
+		to.rates.prepare, to.rates.cost, to.rates.ratio = from.rates.prepare, from.rates.cost, from.rates.ratio
+	}
+}
+
 // share returns a sequence that several goroutines may iterate at once. Each piece of the runs goes to one of them.
 func share(runs iter.Seq[Run]) (shared iter.Seq[Run], stop func()) {
 	if runs == nil {

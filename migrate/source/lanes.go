@@ -56,6 +56,7 @@ func (s *stream) sendRound(ctx context.Context, spec pageserver.RoundSpec, pages
 		return pageserver.RoundStats{}, err
 	}
 	stats, err := lanes.Round(ctx, spec)
+	lanes.Inform(s.sender)
 	if err != nil {
 		err = fmt.Errorf("sending pages over %d connections: %w", s.laneCount, err)
 	}
