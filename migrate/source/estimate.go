@@ -15,9 +15,10 @@ const (
 
 // predictFreeze estimates the downtime without pages from the time that preflight took to read the kernel
 // state. A freeze reads the same and restores it. The ratios are fitted to the rows of the benchmark.
-func predictFreeze(read time.Duration) time.Duration {
-	const ratio, decision = 1.6, 2 * time.Millisecond
-	return time.Duration(ratio*float64(read)) + decision
+// A proven process is cheap to read, but its main thread is still restored in the freeze.
+func predictFreeze(read time.Duration, processes int) time.Duration {
+	const ratio, decision, perProcess = 1.6, 2 * time.Millisecond, 400 * time.Microsecond
+	return time.Duration(ratio*float64(read)) + decision + time.Duration(processes)*perProcess
 }
 
 // estimateLocked is the downtime if the tree were frozen now. The caller holds gauges.mu.

@@ -76,7 +76,7 @@ func (m *Migration) takeInventory(ctx context.Context) (inventory *image.Image, 
 	if inventory, err = m.inspectStopped(ctx); err != nil {
 		return nil, err
 	}
-	p := &Preflight{Start: m.processes[0].Start, Longest: m.stops.longest, Total: m.stops.total, Freeze: predictFreeze(time.Since(m.tree.stopped))}
+	p := &Preflight{Start: m.processes[0].Start, Longest: m.stops.longest, Total: m.stops.total, Freeze: predictFreeze(time.Since(m.tree.stopped), len(m.processes))}
 	p.Connections = netsock.CountConnections(inventory)
 	p.Base, _ = inventory.Renumbered(ns.Own(m.dump)).EncodeBase() // or the freeze sends the full image
 	m.host.Preflights.Put(m.config.PID, p)
