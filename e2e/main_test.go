@@ -73,7 +73,7 @@ func inLab(run func() int) int {
 		return 1
 	}
 	if testenv.AlwaysVerify() {
-		bed.MoveFlags = []string{"--verify"}
+		bed.Verify = true
 	}
 	context.AfterFunc(ctx, func() { _ = bed.Down(context.WithoutCancel(ctx)) })
 	code := run()

@@ -22,7 +22,7 @@ type Bed struct {
 	Lab *lab.Lab
 	Bin string // directory of migratectl, the daemons and the workload
 
-	MoveFlags []string // of every [Bed.Move]
+	Verify bool // every [Bed.Move] passes --verify
 }
 
 // Build builds all programs from source into a directory.
@@ -104,7 +104,10 @@ type Result struct {
 // Move moves a process and waits for what becomes of it.
 func (b *Bed) Move(ctx context.Context, p *Process, to string, flags ...string) (Result, error) {
 	r := Result{}
-	args := slices.Concat([]string{"move", fmt.Sprint(p.PID), "--from", p.Host, "--to", to}, b.MoveFlags, flags)
+	args := append([]string{"move", fmt.Sprint(p.PID), "--from", p.Host, "--to", to}, flags...)
+	if b.Verify {
+		args = append(args, "--verify")
+	}
 	var err error
 	r.Code, r.Stderr, err = b.Run(ctx, &r.Report, args...)
 	if err == nil && r.State == migrate.StateDone {
