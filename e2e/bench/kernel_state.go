@@ -26,7 +26,9 @@ var _ = register(
 	scenario{key: "processes", name: "50 processes", target: 0.15, quick: true, local: true, start: subject("processes", 50)},
 	scenario{key: "fds", name: "1,000 descriptors", target: 0.3, quick: true, local: true, start: subject("descriptors", 1000)},
 	scenario{key: "fds10k", name: "10,000 descriptors", local: true, start: subject("descriptors", 10000)},
-	scenario{key: "tcp", name: "1,000 busy TCP connections", target: 0.25, flags: withService, start: startEcho},
+	scenario{key: "tcp", name: "1,000 busy TCP connections", target: 0.25, flags: withService, start: busyConnections(1000, true)},
+	scenario{key: "tcp10k", name: "10,000 busy TCP connections", like: "tcp", times: 10, flags: withService, start: busyConnections(10000, true)},
+	scenario{key: "forwarded", name: "1,000 forwarded connections", like: "tcp", times: 1.5, start: busyConnections(1000, false)},
 	scenario{key: "redis", name: "Redis, 1 GB, 20 clients", target: 0.33, flags: withService, tools: []string{"redis-server", "redis-benchmark"}, start: startRedis},
 	scenario{key: "postgres", name: "PostgreSQL, 1 GB, 32 clients", target: 0.15, flags: withService, tools: []string{postgres("pgbench")}, start: startPostgres},
 	scenario{key: "jvm", name: "JVM, 200 threads", local: true, tools: []string{"java"}, start: startJVM},
@@ -34,6 +36,7 @@ var _ = register(
 	scenario{key: "mappings", name: "30,000 mappings", local: true, start: subject("mappings", 30000)},
 	scenario{key: "epoll", name: "500 stale epoll registrations", start: subject("epoll", 500)},
 	scenario{key: "shared", name: "512 MiB shared by 32 processes", local: true, start: subject("shared", 32)},
+	scenario{key: "large", name: "4 GiB of private memory", start: subject("private", 4<<10)},
 	scenario{key: "membarrier", name: "membarrier registrations", local: true, start: subject("membarrier", 1)},
 )
 
@@ -79,16 +82,33 @@ func (t *trial) script(ctx context.Context, host, script string, args ...string)
 	return err
 }
 
-func startEcho(ctx context.Context, t *trial) (*testbed.Process, error) {
-	const port, connections, pause = 7400, 1000, 100 * time.Millisecond
-	if err := t.serve(ctx); err != nil {
-		return nil, err
+// busyConnections starts an echo server whose clients send 10,000 requests a second in all. They connect to the
+// service address, or else to the address of host-a.
+func busyConnections(connections int, atService bool) func(context.Context, *trial) (*testbed.Process, error) {
+	return func(ctx context.Context, t *trial) (*testbed.Process, error) {
+		if atService {
+			if err := t.serve(ctx); err != nil {
+				return nil, err
+			}
+			return startEcho(ctx, t, service.Addr(), connections)
+		}
+		h, err := t.Lab.Host("host-a")
+		if err != nil {
+			return nil, err
+		}
+		return startEcho(ctx, t, h.Address(), connections)
 	}
+}
+
+func startEcho(ctx context.Context, t *trial, at netip.Addr, connections int) (*testbed.Process, error) {
+	const port = 7400
+	const spacing = 100 * time.Microsecond
+	pause := spacing * time.Duration(connections)
 	p, err := subject("echo", port)(ctx, t)
 	if err != nil {
 		return nil, err
 	}
-	all, err := t.DialAll(ctx, "client", netip.AddrPortFrom(service.Addr(), port), connections, echoed)
+	all, err := t.DialAll(ctx, "client", netip.AddrPortFrom(at, port), connections, echoed)
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +117,7 @@ func startEcho(ctx context.Context, t *trial) (*testbed.Process, error) {
 	errs := make([]error, len(all))
 	for i, c := range all {
 		group.Go(func() {
-			time.Sleep(pause * time.Duration(i) / connections)               //nolint:forbidigo // spreads the clients' requests
+			time.Sleep(spacing * time.Duration(i))                           //nolint:forbidigo // spreads the clients' requests
 			for ; asking.Err() == nil && errs[i] == nil; time.Sleep(pause) { //nolint:forbidigo // paces the load
 				errs[i] = c.Ask()
 			}

@@ -70,6 +70,12 @@ func printResults(out io.Writer, results []result) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
+	for _, r := range results {
+		if i := slices.IndexFunc(results, func(other result) bool { return other.key == r.like }); i >= 0 {
+			fmt.Fprintf(out, "\n%s: %s times the downtime of %s (target: %v).\n",
+				r.name, ratio(medianMS(r.current, downtimeOf), medianMS(results[i].current, downtimeOf)), results[i].name, r.times)
+		}
+	}
 	near, moves := 0, 0
 	for _, r := range results {
 		for _, s := range r.current {

@@ -24,6 +24,8 @@ type scenario struct {
 	key    string  // selects it with -rows
 	name   string  // in the table and the chart
 	target float64 // for the ratio to targetBaseline; 0: none
+	like   string  // the key of a row that this one is compared with; empty: none
+	times  float64 // the target for the ratio to that row
 	quick  bool    // part of -quick
 	local  bool    // it has no clients, so CRIU can dump and restore it on one host
 	tools  []string

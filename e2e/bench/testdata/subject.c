@@ -152,6 +152,8 @@ int main(int argc, char **argv) {
 		close(done[0]);
 	} else if (!strcmp(mode, "descriptors")) {
 		descriptors(n);
+	} else if (!strcmp(mode, "private")) {
+		touched(n << 20, MAP_PRIVATE);
 	} else if (!strcmp(mode, "reserved")) {
 		char *m = mmap(NULL, n << 30, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
 		MUST(m != MAP_FAILED && mprotect(m, 1 << 20, PROT_READ | PROT_WRITE) == 0);
