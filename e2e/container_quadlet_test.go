@@ -4,11 +4,13 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // TestContainerQuadlet migrates a container together with the service that Quadlet generates for it.
 func TestContainerQuadlet(t *testing.T) {
+	testenv.Long(t)
 	need(t, currentRuntimes+"/libexec/podman/quadlet")
 	s := systemdContainerLab(t, "podman", current, "OCI=crun")
 	const file = `[Container]

@@ -5,12 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // systemdContainerLab is like containerLab, on hosts that run systemd. Docker and Podman use its cgroup driver.
 func systemdContainerLab(t *testing.T, runtime string, variables ...string) site {
 	t.Helper()
+	testenv.Long(t)
 	for _, program := range []string{"runc", "busybox", "jq", "podman"} {
 		need(t, program)
 	}
@@ -50,6 +52,7 @@ func foregroundClients(s site) {
 
 // Docker has a capability here that the agent lacks (see boot).
 func TestContainerDockerWithSystemd(t *testing.T) {
+	testenv.Long(t)
 	need(t, "dockerd")
 	s := systemdContainerLab(t, "docker")
 	s.run("moves", func(s site) {
@@ -96,6 +99,7 @@ func TestContainerPodmanWithSystemd(t *testing.T) {
 }
 
 func TestContainerCtrAndRuncWithSystemd(t *testing.T) {
+	testenv.Long(t)
 	need(t, "containerd")
 	s := systemdContainerLab(t, "containerd")
 	const run = "/run/rt run --null-io --cpu-shares 0 "

@@ -416,6 +416,7 @@ func containerdContainers(s site) {
 }
 
 func TestContainerDocker(t *testing.T) {
+	testenv.Long(t)
 	need(t, redisProgram)
 	need(t, inotifywait)
 	s := containerLab(t, "docker", redisProgram+" "+inotifywait)
@@ -458,6 +459,7 @@ func innerProcessHint(s site) {
 }
 
 func TestContainerPodman(t *testing.T) {
+	testenv.Long(t)
 	need(t, redisProgram)
 	need(t, inotifywait)
 	s := containerLab(t, "podman", redisProgram+" "+inotifywait)

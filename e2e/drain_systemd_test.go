@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 )
 
 // prints runs migratectl on host-a, checks its exit code and output, and returns the output.
@@ -35,6 +37,7 @@ func hintIn(t *testing.T, out, pattern string) string {
 
 // TestDrainWithSystemd drains a host with a unit, a container and a plain process, from a script on that host.
 func TestDrainWithSystemd(t *testing.T) {
+	testenv.Long(t)
 	need(t, "dockerd")
 	s := systemdContainerLab(t, "docker")
 	const (
