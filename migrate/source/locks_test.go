@@ -235,7 +235,8 @@ func TestLocksAfterDeath(t *testing.T) {
 			err = lost.tree.thaw()
 		}
 		lost.phase = phaseOver
-		if err = errors.Join(err, lost.processes[0].Release(), lost.processes.Close()); err != nil { // as its death would
+		dropTracers(t, lost)
+		if err = errors.Join(err, lost.processes.Close()); err != nil {
 			t.Fatal(err)
 		}
 		m, err := h.Recover(t.Context(), lost.plan, func(Plan) error { return nil })
@@ -272,7 +273,8 @@ func TestLocksOfClosedFiles(t *testing.T) {
 	_, replaced := thread.Syscall(t.Context(), unix.SYS_DUP2, fds["flock-exclusive"], fds["posix"])
 	_, closed := thread.Syscall(t.Context(), unix.SYS_CLOSE, fds["ofd"])
 	lost.phase = phaseOver
-	if err = errors.Join(replaced, closed, lost.processes[0].Release(), lost.processes.Close()); err != nil {
+	dropTracers(t, lost)
+	if err = errors.Join(replaced, closed, lost.processes.Close()); err != nil {
 		t.Fatal(err)
 	}
 	m, err := h.Recover(t.Context(), lost.plan, func(Plan) error { return nil })

@@ -287,12 +287,7 @@ func TestDisposeRecovered(t *testing.T) {
 	if err := m.Run(t.Context(), r.connect(t), &recorder{}); err != nil {
 		t.Fatal(err)
 	}
-	// As if the agent had died: its threads are gone, and nothing else happens.
-	for _, p := range m.processes {
-		if err := p.Release(); err != nil {
-			t.Fatal(err)
-		}
-	}
+	dropTracers(t, m)
 	p, found, err := loadPlan(plan)
 	if err != nil || !found {
 		t.Fatal(err)
@@ -404,10 +399,9 @@ func TestMendedLater(t *testing.T) {
 	if err := lost.Run(t.Context(), newReplica().connect(t), &recorder{}); err != nil {
 		t.Fatal(err)
 	}
-	for _, p := range lost.processes { // as its death would
-		if err := errors.Join(p.Release(), p.Close()); err != nil {
-			t.Fatal(err)
-		}
+	dropTracers(t, lost)
+	if err := lost.processes.Close(); err != nil {
+		t.Fatal(err)
 	}
 	m, err := h.Recover(t.Context(), lost.plan, func(Plan) error { return nil })
 	if err != nil {
@@ -494,10 +488,9 @@ func TestEndedBeforeMending(t *testing.T) {
 			if err := lost.Run(t.Context(), newReplica().connect(t), &recorder{}); err != nil {
 				t.Fatal(err)
 			}
-			for _, p := range lost.processes { // as its death would
-				if err := errors.Join(p.Release(), p.Close()); err != nil {
-					t.Fatal(err)
-				}
+			dropTracers(t, lost)
+			if err := lost.processes.Close(); err != nil {
+				t.Fatal(err)
 			}
 			if !frozen {
 				if err := lost.tree.group.Thaw(); err != nil {
@@ -551,5 +544,18 @@ func TestMemoryIsNotOurs(t *testing.T) {
 	}
 	if after := mapped(); !slices.Equal(before, after) {
 		t.Errorf("mapped before: %x, after: %x", before, after)
+	}
+}
+
+// dropTracers detaches from a migration's processes for good, as the death of its agent would.
+func dropTracers(t *testing.T, m *Migration) {
+	t.Helper()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.tree.proven = nil // or seizeLater would attach again
+	for _, p := range m.processes {
+		if err := p.Release(); err != nil {
+			t.Fatal(err)
+		}
 	}
 }

@@ -220,11 +220,7 @@ func TestTwoMigrations(t *testing.T) {
 	if err := m.Run(t.Context(), newReplica().connect(t), &recorder{}); err != nil {
 		t.Fatal(err)
 	}
-	for _, p := range m.processes { // as the agent's death would: its control group alone holds it
-		if err := p.Release(); err != nil {
-			t.Fatal(err)
-		}
-	}
+	dropTracers(t, m) // its control group alone holds it
 	for _, pid := range []int{parent, grandchild} {
 		c := inspection(pid)
 		c.Live = func(migration string) bool { return migration == m.config.Migration }
