@@ -165,7 +165,7 @@ func TestConnections(t *testing.T) {
 				awaitAnswers(t)
 				addAddress(ctx, t, p, "host-a")
 				server := start(ctx, t, "host-a", server...)
-				clients := dialAll(ctx, t, at, 10)
+				clients := dialAll(ctx, t, at, map[string]int{"python": 10, "go": 20}[name]) // from 16, they are read in one pass
 				wire := newTap(t, at)
 				for _, to := range route(trips) {
 					var r migrate.Report

@@ -45,7 +45,7 @@ func DumpFrozen(ctx context.Context, d *kind.TreeDump, pids []int, journal Journ
 	}
 	m := d.Image
 	c := &Cleanup{
-		Connections: netsock.ToResume(m), Peeked: ToLookAt(m),
+		Connections: netsock.ToHalt(d), Peeked: ToLookAt(m),
 		SocketFiles: afunix.SocketFiles(m), Segments: ipc.Segments(m), IPC: ipc.IPCOf(m), PosixMemory: file.PosixMemory(d),
 	}
 	if err := journal.SaveCleanup(c); err != nil {
@@ -65,7 +65,7 @@ func DumpFrozen(ctx context.Context, d *kind.TreeDump, pids []int, journal Journ
 		return ErrBlocked
 	}
 	if kind.HasPassed(m) {
-		if err := prepareInFlight(m, c, journal); err != nil {
+		if err := prepareInFlight(d, c, journal); err != nil {
 			return err
 		}
 	}
@@ -82,7 +82,8 @@ func DumpFrozen(ctx context.Context, d *kind.TreeDump, pids []int, journal Journ
 }
 
 // prepareInFlight releases the locks and holds the packets of files that were found in socket queues.
-func prepareInFlight(m *image.Image, c *Cleanup, journal Journal) error {
+func prepareInFlight(d *kind.TreeDump, c *Cleanup, journal Journal) error {
+	m := d.Image
 	if file.HasPassedLocks(m) && !m.Checkpoint {
 		if err := journal.SaveLocks(m); err != nil {
 			return err
@@ -91,7 +92,7 @@ func prepareInFlight(m *image.Image, c *Cleanup, journal Journal) error {
 			return err
 		}
 	}
-	connections, peeked := netsock.ToResume(m), ToLookAt(m)
+	connections, peeked := netsock.ToHalt(d), ToLookAt(m)
 	if len(connections) == len(c.Connections) && len(peeked) == len(c.Peeked) {
 		return nil
 	}

@@ -1,14 +1,12 @@
 package netsock
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
 	"sync"
 
-	"github.com/fxamacker/cbor/v2"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
@@ -16,7 +14,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/format/persist"
 	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/tcprepair"
@@ -24,54 +21,6 @@ import (
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
-
-// A Connection is a TCP socket that has a connection, or had one, in a process that
-// stands still. It is plain data, to be kept for who takes over from an agent that died.
-type Connection struct {
-	_ struct{} `cbor:",toarray"` // there are many
-	kind.Place
-	Rest *tcprepair.Socket // as much of it as is needed for what is to be done
-}
-
-// Connections are written as one string in JSON: a journal has thousands of them to keep while
-// their process stands still.
-type Connections []Connection
-
-// MarshalJSON implements json.Marshaler.
-func (all Connections) MarshalJSON() ([]byte, error) {
-	data, err := cbor.Marshal([]Connection(all))
-	if err != nil {
-		return nil, err
-	}
-	return json.Marshal(data)
-}
-
-// UnmarshalJSON implements json.Unmarshaler.
-func (all *Connections) UnmarshalJSON(text []byte) error {
-	var data []byte
-	if err := json.Unmarshal(text, &data); err != nil {
-		return err
-	}
-	return persist.UnmarshalCBOR(data, (*[]Connection)(all))
-}
-
-func (c Connection) String() string {
-	if c.Rest == nil {
-		return fmt.Sprintf("the TCP connection at %v", c.Place)
-	}
-	return fmt.Sprintf("the TCP connection between %v and %v (%v)", c.Rest.Local, c.Rest.Remote, c.Place)
-}
-
-// ToResume lists those of an image that are to be halted, for ResumeConnections: each wherever it is found.
-func ToResume(m *image.Image) Connections {
-	var all Connections
-	kind.EachPlace(m, func(_ image.Index, h kind.HeldFile) {
-		if IsLate(h.File) {
-			all = append(all, Connection{Place: h.Place, Rest: h.TCP.Undo()})
-		}
-	})
-	return all
-}
 
 // IsLate reports a connection of which nothing has crossed ahead of the freeze.
 func IsLate(f *image.File) bool { return isConnection(f) && !isEarly(f) }
@@ -129,7 +78,7 @@ func DumpConnections(d *kind.TreeDump) error {
 			return err
 		}
 	}
-	all := kind.HeldFiles(m, IsLate)
+	all := kind.HeldFiles(m, needsHalt(d))
 	processes := kind.NewDuplicator()
 	defer processes.Close()
 	for _, c := range all {

@@ -156,43 +156,6 @@ func glanceEarly(d *kind.ProcessDump, x *kstate.Descriptor) (s *tcprepair.Socket
 
 func isEarly(f *image.File) bool { return f.Early != 0 }
 
-// ConfirmEarly looks at those that crossed once more, when all packets are held and the tree is frozen for good:
-// what has changed since the image was taken is to be read as all others.
-func ConfirmEarly(d *kind.TreeDump) error {
-	all := make(map[kind.Place]*image.File)
-	for _, h := range kind.HeldFiles(d.Image, isEarly) {
-		all[h.Place] = h.File
-	}
-	if len(all) == 0 {
-		return nil
-	}
-	clock, err := tcprepair.Clock()
-	if err != nil {
-		return err
-	}
-	d.Image.EarlySince = (clock - sentOf(d).clock + 1) &^ 1 // as DumpQuiet has it
-	for i := range d.Image.Processes {
-		pid := d.Image.Processes[i].PID
-		err := d.Readers.Descriptors.Each(procfs.Process{PID: pid}, func(x *kstate.Descriptor) error {
-			at := kind.Place{PID: pid, FD: x.FD}
-			if all[at] != nil {
-				if _, same := isAsSent(d, pid, x); same {
-					delete(all, at)
-				}
-			}
-			return nil
-		})
-		if err != nil {
-			break // those that are left are asked
-		}
-	}
-	for _, f := range all {
-		s := *f.TCP // what has crossed stays as it is
-		f.Early, f.TCP = 0, &s
-	}
-	return nil
-}
-
 // Silence keeps the connections of a process that never runs here again from telling their peers of their end. It
 // may be repeated.
 func Silence(pid int, pidfd *os.File) error {
