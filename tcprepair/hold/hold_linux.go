@@ -93,6 +93,27 @@ func (h *Hold) Begin() error {
 // BeginFlows holds the packets of these flows, which have peers, as Begin does. It is for a hold
 // that was prepared for them (Config.Peers), and that holds nothing else.
 func (h *Hold) BeginFlows(flows []Flow) error {
+	if err := h.setFlows(flows); err != nil {
+		return err
+	}
+	return h.Begin()
+}
+
+// ReplaceFlows is BeginFlows for a hold that still holds the flows of an earlier call. It changes only the difference.
+// Packets that were held for a flow that is left out stay held.
+func (h *Hold) ReplaceFlows(flows []Flow) error {
+	before := h.config
+	if err := h.setFlows(flows); err != nil {
+		return err
+	}
+	added, err := replace(&before, flows)
+	if added {
+		settle()
+	}
+	return err
+}
+
+func (h *Hold) setFlows(flows []Flow) error {
 	c := h.config
 	c.Flows = flows
 	if err := c.validate(); err != nil {
@@ -102,7 +123,7 @@ func (h *Hold) BeginFlows(flows []Flow) error {
 		return fmt.Errorf("%w: every flow needs a peer, and Config.Peers must be set", ErrInvalid)
 	}
 	h.config.Flows = flows
-	return h.Begin()
+	return nil
 }
 
 // pair makes the devices, the far one in a namespace that lives as long as the

@@ -108,6 +108,24 @@ func TestFlows(t *testing.T) {
 				chosen.held[0].expect("held")
 			}
 		}
+		// One flow takes the place of another in a running hold.
+		first, second := Flow{Local: p.opened.local(), Remote: p.peer.local()}, Flow{Local: opened.local(), Remote: other.local()}
+		if err := errors.Join(h.BeginFlows([]Flow{first}), h.ReplaceFlows([]Flow{first, second}), h.ReplaceFlows([]Flow{second}), h.ReplaceFlows([]Flow{second})); err != nil {
+			t.Fatal(err)
+		}
+		other.write("held")
+		p.peer.write("not held")
+		h.awaitHeld(t, 1)
+		p.opened.expect("not held")
+		p.opened.write("let out")
+		p.peer.expect("let out")
+		if n := opened.readable(); n != 0 {
+			t.Errorf("%d bytes came through", n)
+		}
+		if err := h.Deliver(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		opened.expect("held")
 		// Whoever connects to a port can be held before.
 		if err := h.BeginHandshakes(p.server.local()); err != nil {
 			t.Fatal(err)

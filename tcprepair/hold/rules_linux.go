@@ -164,6 +164,42 @@ func begin(c *Config, s stage) error {
 	return nil
 }
 
+// replace exchanges the flows that begin has put into the sets for others, at once.
+func replace(c *Config, flows []Flow) (added bool, err error) {
+	in, out := firewall.Batch{Table: table(c.Name, incoming)}, firewall.Batch{Table: table(c.Name, outgoing)}
+	removed := false
+	for f, width := range c.kinds() {
+		before, now := f.keys(c.Flows, width), f.keys(flows, width)
+		gone, fresh := difference(before, now), difference(now, before)
+		added, removed = added || len(fresh) > 0, removed || len(gone) > 0
+		for _, b := range []*firewall.Batch{&in, &out} {
+			b.DeleteElements(f.set(width, everything), gone)
+			b.AddElements(f.set(width, everything), fresh)
+		}
+	}
+	if !added && !removed {
+		return false, nil
+	}
+	if err := firewall.Commit(&in, &out); err != nil {
+		return false, fmt.Errorf("changing nftables sets: %w", err)
+	}
+	return added, nil
+}
+
+// difference returns the keys that are in all but not in except, once each.
+func difference(all, except [][]byte) (rest [][]byte) {
+	seen := make(map[string]bool, len(except))
+	for _, key := range except {
+		seen[string(key)] = true
+	}
+	for _, key := range all {
+		if !seen[string(key)] {
+			seen[string(key)], rest = true, append(rest, key)
+		}
+	}
+	return rest
+}
+
 // letOut makes the rules for what goes out match but strays, at once.
 func letOut(c *Config) error {
 	out := firewall.Batch{Table: table(c.Name, outgoing)}

@@ -182,6 +182,7 @@ type begun struct {
 // to do. What the program has closed until now may come to its end before: no more is
 // closed while it stands still.
 func (n *Network) BeginHold(ctx context.Context) error {
+	n.beginLasting()
 	if n.hold == nil {
 		return nil
 	}

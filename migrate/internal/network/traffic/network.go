@@ -66,6 +66,9 @@ type Network struct {
 	passing   bool       // packets are being forwarded
 	doors     netsock.Doors
 
+	lasting     []forward.Flow // held from the start of the freeze
+	lastingHeld func() error   // waits for that; nil if it has not begun, or packets were let out since
+
 	// Accept queues.
 	queued   []forward.Flow      // all queued connections that migrate
 	guests   []forward.Flow      // those at addresses that do not migrate

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"sync"
 
 	"github.com/pagurus-project/pagurus/internal/tunnel"
 	"github.com/pagurus-project/pagurus/migrate/hostnet"
@@ -20,6 +21,7 @@ import (
 //
 //	PrepareStaying       a place to hold their packets, if there are any, or may be
 //	closeDoors           nobody new comes in
+//	beginLasting         the tree is stopped: its long-lived connections are held, beside the dump
 //	BeginStaying         the image is taken and tells which they are: they are held
 //	PlanForward          the destination is prepared and has said where it is
 //	├─ DeliverHeld       it runs on here
@@ -34,10 +36,13 @@ func (n *Network) PrepareStaying() error {
 	if n.staying != nil {
 		return nil
 	}
-	connects, doors, err := n.lookStaying()
-	connects = connects || n.connected || netsock.Passes(n.Tree.PIDs()) // one may be among what is on its way
+	flows, doors, err := n.lookStaying()
+	connects := len(flows) > 0 || n.connected || netsock.Passes(n.Tree.PIDs()) // one may be among what is on its way
 	if err != nil || !connects && len(doors.Ends()) == 0 {
 		return errors.Join(n.Tree.CheckRoot(), err)
+	}
+	if !n.DropConnections && !n.Plan.Checkpoint {
+		n.lasting = flows
 	}
 	c := hold.Config{Name: hold.NameOf(fmt.Sprint(n.Plan.Migration, " ", n.Plan.Epoch, " staying")), Peers: true, Exempt: n.Exempt}
 	if c.Devices, err = hostnet.Devices(); err != nil {
@@ -53,9 +58,9 @@ func (n *Network) PrepareStaying() error {
 	return err
 }
 
-func (n *Network) lookStaying() (connects bool, d netsock.Doors, err error) {
+func (n *Network) lookStaying() ([]forward.Flow, netsock.Doors, error) {
 	next, _ := netip.ParseAddrPort(n.Destination.String()) // without one nobody new can come along
-	return netsock.LookStaying(n.Tree.PIDs(), n.Addresses, next.Addr())
+	return netsock.ListStaying(n.Tree.PIDs(), n.Addresses, next.Addr())
 }
 
 // closeDoors holds who connects to the process at such an address. Should it have left then, nobody
@@ -64,9 +69,11 @@ func (n *Network) closeDoors() (err error) {
 	if n.staying == nil {
 		return nil
 	}
-	if _, n.doors, err = n.lookStaying(); err != nil {
+	var open []forward.Flow
+	if open, n.doors, err = n.lookStaying(); err != nil {
 		return errors.Join(n.Tree.CheckRoot(), err)
 	}
+	n.noteLasting(open)
 	if err := n.staying.BeginHandshakes(n.doors.Ends()...); err != nil {
 		return fmt.Errorf("holding new connections: %w", err)
 	}
@@ -97,9 +104,44 @@ func (n *Network) resetDropped() {
 	netsock.ResetConnections(slices.DeleteFunc(slices.Clone(n.Plan.Dropped), func(c netsock.Connection) bool { return !slices.Contains(pids, c.PID) }))
 }
 
-// BeginStaying holds their packets. All threads are stopped.
+// noteLasting keeps the connections that PrepareStaying saw and that are still open. Younger ones are
+// likely to close before the freeze, and holding a closed one would cost its peer a retransmission.
+func (n *Network) noteLasting(open []forward.Flow) {
+	isOpen := hostnet.SetOf(open)
+	n.lasting = slices.DeleteFunc(slices.Clone(n.lasting), func(f forward.Flow) bool { return !isOpen[f] || f.Local.Addr().IsLoopback() })
+}
+
+// beginLasting holds them in the background. Requests that reached their sockets during the dump would make each
+// several times as slow to dump and to restore.
+func (n *Network) beginLasting() {
+	if h, flows := n.staying, n.lasting; h != nil && len(flows) > 0 {
+		done := make(chan error, 1)
+		go func() { done <- h.BeginFlows(flows) }()
+		n.lastingHeld = sync.OnceValue(func() error { return <-done })
+	}
+}
+
+// awaitLasting makes the hold available to the caller again.
+func (n *Network) awaitLasting() error {
+	if n.lastingHeld == nil {
+		return nil
+	}
+	return n.lastingHeld()
+}
+
+// BeginStaying holds the packets of exactly the image's connections. All threads are stopped.
 func (n *Network) BeginStaying() error {
 	flows := slices.Concat(netsock.StayingFlows(n.image), n.view().Staying(n.queued))
+	if n.lastingHeld != nil {
+		err := n.awaitLasting()
+		if err == nil {
+			err = n.staying.ReplaceFlows(flows)
+		}
+		if err != nil {
+			return fmt.Errorf("holding packets: %w", err)
+		}
+		return nil
+	}
 	if len(flows) == 0 {
 		return nil
 	}
@@ -207,6 +249,8 @@ func (n *Network) unforward() {
 
 // letStayingOut ends the dropping of what the tree sends for them.
 func (n *Network) letStayingOut() {
+	_ = n.awaitLasting() // the freeze has reported it, or failed for another reason
+	n.lastingHeld = nil
 	switch {
 	case n.staying != nil:
 		_ = n.staying.LetOut()
@@ -217,6 +261,7 @@ func (n *Network) letStayingOut() {
 
 // endStaying takes the hold away, in the background.
 func (n *Network) endStaying() {
+	_ = n.awaitLasting() // likewise
 	if h := n.staying; h != nil {
 		n.staying, n.Plan.StayingHold = nil, ""
 		n.Background(func(ctx context.Context) error { return persistently(ctx, h.Close) })

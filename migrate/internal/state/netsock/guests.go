@@ -35,9 +35,15 @@ func StayingFlows(m *image.Image) []forward.Flow {
 // LookStaying reports whether processes that run have such connections, but for those that are on their way in
 // unix sockets, and where they take new ones that can go to the next host.
 func LookStaying(pids []int, along []netip.Prefix, next netip.Addr) (connects bool, d Doors, err error) {
+	flows, d, err := ListStaying(pids, along, next)
+	return len(flows) > 0, d, err
+}
+
+// ListStaying is LookStaying with the socket flows of those connections.
+func ListStaying(pids []int, along []netip.Prefix, next netip.Addr) (flows []forward.Flow, d Doors, err error) {
 	sockets, err := tcpSocketsOf(pids)
 	if err != nil {
-		return false, d, err
+		return nil, d, err
 	}
 	var listeners []netip.AddrPort
 	for _, s := range sockets {
@@ -47,11 +53,11 @@ func LookStaying(pids []int, along []netip.Prefix, next netip.Addr) (connects bo
 		case s.State == unix.BPF_TCP_LISTEN:
 			listeners = append(listeners, local)
 		default:
-			connects = true
+			flows = append(flows, forward.Flow{Local: local, Remote: endpointOf(s.ID.Destination, s.ID.DestinationPort)})
 		}
 	}
 	d, err = doorsOf(listeners, next)
-	return connects, d, err
+	return flows, d, err
 }
 
 // tcpSocketsOf lists the TCP sockets of running processes.
