@@ -161,13 +161,7 @@ func (b *Batch) elements(operation, flags uint16, set string, keys [][]byte) {
 	for some := range slices.Chunk(keys, elementsPerMessage) {
 		b.add(operation, flags, func(e *netlink.AttributeEncoder) {
 			e.String(unix.NFTA_SET_ELEM_LIST_SET, set)
-			nfnetlink.Nest(e, unix.NFTA_SET_ELEM_LIST_ELEMENTS, func(e *netlink.AttributeEncoder) {
-				for _, key := range some {
-					nfnetlink.Nest(e, unix.NFTA_LIST_ELEM, func(e *netlink.AttributeEncoder) {
-						nfnetlink.Nest(e, unix.NFTA_SET_ELEM_KEY, func(e *netlink.AttributeEncoder) { e.Bytes(unix.NFTA_DATA_VALUE, key) })
-					})
-				}
-			})
+			e.Bytes(unix.NLA_F_NESTED|unix.NFTA_SET_ELEM_LIST_ELEMENTS, encodeElements(some))
 		})
 	}
 }

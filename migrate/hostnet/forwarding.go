@@ -56,6 +56,8 @@ func Redirect(flows []Flow, to []netip.Addr) error {
 		these := slices.DeleteFunc(slices.Clone(f.Flows), func(f Flow) bool { return !moved[f] })
 		switch {
 		case len(these) == 0:
+		case len(to) == 0 && len(these) == len(f.Flows):
+			err = errors.Join(err, forward.Remove(f.Name))
 		case len(to) == 0:
 			err = errors.Join(err, forward.Drop(f.Name, these))
 		default:

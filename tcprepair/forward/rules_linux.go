@@ -103,9 +103,8 @@ const mostTries = 5
 // flows are those in a table's sets; ok is whether the table is there.
 func flows(conn *nftables.Conn, t *nftables.Table) (all []Flow, ok bool, err error) {
 	for i := range families {
-		some, err := families[i].read(conn, t)
+		some, err := families[i].read(t)
 		if err != nil {
-			// The library does not wrap what the kernel says.
 			if there, err := exists(conn, t); err == nil && !there {
 				return nil, false, nil
 			}
@@ -119,16 +118,16 @@ func flows(conn *nftables.Conn, t *nftables.Table) (all []Flow, ok bool, err err
 // read lists a set. The kernel makes its table larger or smaller some time after it has
 // changed, and a list made meanwhile has some elements twice or not at all
 // (nft_rhash_walk): so it has to be the same twice.
-func (f *family) read(conn *nftables.Conn, t *nftables.Table) ([]Flow, error) {
+func (f *family) read(t *nftables.Table) ([]Flow, error) {
 	var last map[Flow]bool
 	for range mostReads {
-		elements, err := conn.GetSetElements(&nftables.Set{Table: t, Name: f.set()})
+		keys, err := firewall.SetKeys(t, f.set())
 		if err != nil {
 			return nil, err
 		}
-		found, twice := make(map[Flow]bool), false
-		for _, e := range elements {
-			if flow, ok := f.flow(e.Key); ok {
+		found, twice := make(map[Flow]bool, len(keys)), false
+		for _, key := range keys {
+			if flow, ok := f.flow(key); ok {
 				twice = twice || found[flow]
 				found[flow] = true
 			}

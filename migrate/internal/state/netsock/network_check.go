@@ -35,9 +35,12 @@ func checkOwners(c *kind.Check) error {
 	if len(flows) == 0 {
 		return nil
 	}
-	own, err1 := hostnet.LocalAddresses()
-	returning, err2 := hostnet.Forwarding()
-	if err := errors.Join(err1, err2); err != nil {
+	own, err := hostnet.LocalAddresses()
+	var returning map[forward.Flow]bool
+	if err == nil && slices.ContainsFunc(flows, func(f forward.Flow) bool { return own.Has(f.Local.Addr()) }) {
+		returning, err = hostnet.Forwarding()
+	}
+	if err != nil {
 		return err
 	}
 	checked := make(map[netip.Addr]bool)
