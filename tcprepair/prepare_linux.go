@@ -42,17 +42,30 @@ func (r *Restorer) Prepare(s *Socket) (fd int, err error) {
 // FitsPrepared reports whether the result of Prepare for another socket can become this connection.
 func (s *Socket) FitsPrepared(other *Socket) bool {
 	return s.State.Connected() && !s.MPTCP && s.Local == other.Local && s.IPv6 == other.IPv6 && s.UID == other.UID && s.GID == other.GID &&
-		inet.SameOptions(s.preparedOptions(), other.preparedOptions()) && inet.SameOptions(s.Headers, other.Headers)
+		samePrepared(s.Options, other.Options) && inet.SameOptions(s.Headers, other.Headers)
 }
 
-// preparedOptions are those that Prepare sets. Connect sets the others, some of which change with the traffic.
-func (s *Socket) preparedOptions() (early []inet.Option) {
-	for _, o := range s.Options {
-		if k := inet.TCP.Kind(o.Level, o.Name); k == nil || k.Phase&(inet.BeforeBind|inet.BeforeConnect) != 0 {
-			early = append(early, o)
+// samePrepared compares the options that Prepare sets. Connect sets the others, some of which change with the traffic.
+func samePrepared(a, b []inet.Option) bool {
+	for {
+		if a, b = nextPrepared(a), nextPrepared(b); len(a) == 0 || len(b) == 0 {
+			return len(a) == len(b)
+		}
+		if !inet.SameOptions(a[:1], b[:1]) {
+			return false
+		}
+		a, b = a[1:], b[1:]
+	}
+}
+
+// nextPrepared skips to the first option that Prepare sets.
+func nextPrepared(all []inet.Option) []inet.Option {
+	for i := range all {
+		if k := inet.TCP.Kind(all[i].Level, all[i].Name); k == nil || k.Phase&(inet.BeforeBind|inet.BeforeConnect) != 0 {
+			return all[i:]
 		}
 	}
-	return early
+	return nil
 }
 
 // Connect gives a prepared socket the state that Restore(s, true) would. After an error it must be closed.

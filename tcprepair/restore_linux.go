@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -15,28 +16,25 @@ import (
 // A Restorer makes sockets. It knows how new ones look, so that many are made
 // quickly; as that can change (sysctl(8)), it is to be used for a moment. Its methods
 // may be called from any goroutine of one network namespace.
-type Restorer struct{ four, six fresh }
+type Restorer struct{ four, six func() fresh }
 
 // fresh is how options are in new sockets of a family, and in those that were given a
-// connection; nil: not known.
-type fresh struct{ unbound, connected inet.Fresh }
+// connection; nil: not known. raised is for a connection whose unsent data Activate has written.
+type fresh struct{ unbound, connected, raised inet.Fresh }
 
-// NewRestorer looks at new sockets.
+// NewRestorer returns a Restorer that inspects a new socket of each family when it first needs one. If that fails,
+// it reads each option of each socket instead. The error is always nil.
 func NewRestorer() (*Restorer, error) {
-	r := &Restorer{}
-	for _, ipv6 := range []bool{false, true} {
-		made, err := freshOptions(ipv6)
-		switch {
-		case errors.Is(err, unix.EAFNOSUPPORT): // and none of that kind can be made
-		case err != nil:
-			return nil, fmt.Errorf("inspecting a new socket: %w", err)
-		case ipv6:
-			r.six = made
-		default:
-			r.four = made
-		}
+	inspect := func(ipv6 bool) func() fresh {
+		return sync.OnceValue(func() fresh {
+			f, err := freshOptions(ipv6)
+			if err != nil {
+				return fresh{}
+			}
+			return f
+		})
 	}
-	return r, nil
+	return &Restorer{four: inspect(false), six: inspect(true)}, nil
 }
 
 func freshOptions(ipv6 bool) (f fresh, err error) {
@@ -53,7 +51,8 @@ func freshOptions(ipv6 bool) (f fresh, err error) {
 	// They are the connection's, and set whatever they are.
 	f.connected[inet.TCP.Kind(unix.SOL_SOCKET, unix.SO_INCOMING_CPU)] = nil
 	f.connected[inet.TCP.Kind(unix.SOL_TCP, unix.TCP_WINDOW_CLAMP)] = nil
-	f.connected[inet.TCP.Kind(unix.SOL_TCP, unix.TCP_NOTSENT_LOWAT)] = nil // Activate raises it
+	f.raised = maps.Clone(f.connected)
+	f.raised[inet.TCP.Kind(unix.SOL_TCP, unix.TCP_NOTSENT_LOWAT)] = nil
 	return f, nil
 }
 
@@ -85,12 +84,12 @@ func (r *Restorer) Restore(s *Socket, early bool) (fd int, err error) {
 
 func (r *Restorer) fresh(s *Socket) fresh {
 	switch {
-	case s.MPTCP:
+	case s.MPTCP || r.four == nil:
 		return fresh{}
 	case s.IPv6:
-		return r.six
+		return r.six()
 	}
-	return r.four
+	return r.four()
 }
 
 // Restore makes one socket, as a Restorer does.
@@ -594,6 +593,9 @@ func (r *Restorer) Activate(fd int, s *Socket) error {
 	}
 	if err := s.Buffers.Lock(fd); err != nil {
 		return err
+	}
+	if s.Unsent > 0 {
+		return s.finish(fd, r.fresh(s).raised)
 	}
 	return s.finish(fd, r.fresh(s).connected)
 }

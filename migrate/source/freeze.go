@@ -183,6 +183,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 		return err
 	}
 	m.recordDowntime(reply, found, sent, sending)
+	freezer.KeepQuiet(quietAfter)
 	return nil
 }
 
@@ -231,6 +232,9 @@ func (m *Migration) flush(ctx context.Context, patience time.Duration) error {
 
 // quietAtMost is longer than a freeze that goes well.
 const quietAtMost = 10 * time.Second
+
+// quietAfter covers the promise and the destination's commit, which an overdue garbage collection would delay.
+const quietAfter = 300 * time.Millisecond
 
 // decisionTakes is about what comes after the freeze until the process runs: the
 // promise, the decision in the log, the order to resume.

@@ -84,11 +84,14 @@ func (e *encoder) patch(n *node, old, now reflect.Value) {
 func (e *encoder) fields(n *node, old, now reflect.Value) {
 	next := 0
 	for i, f := range n.fields {
+		if !f.omitEmpty && f.sameIn(old, now) {
+			continue
+		}
 		from, to := old.Field(f.index), now.Field(f.index)
 		if f.omitEmpty && to.Len() == 0 {
 			to = f.zero
 		}
-		if !f.equal(from, to) {
+		if !f.omitEmpty || !f.equal(from, to) {
 			e.index(i, &next)
 			e.patch(f.node, from, to)
 		}

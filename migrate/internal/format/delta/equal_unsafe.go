@@ -43,6 +43,9 @@ func (n *node) equalAt(a, b unsafe.Pointer) bool {
 		}
 		return n.elem.equalRun(unsafe.Pointer(&x[0]), unsafe.Pointer(&y[0]), len(x))
 	case formOpaque:
+		if unsafe.String((*byte)(a), n.size) == unsafe.String((*byte)(b), n.size) {
+			return true
+		}
 		return reflect.NewAt(n.typ, a).Elem().Equal(reflect.NewAt(n.typ, b).Elem())
 	}
 	return reflect.DeepEqual(reflect.NewAt(n.typ, a).Interface(), reflect.NewAt(n.typ, b).Interface())
@@ -59,4 +62,9 @@ func (n *node) equalRun(a, b unsafe.Pointer, count int) bool {
 		}
 	}
 	return true
+}
+
+// sameIn compares a field of two addressable structs.
+func (f field) sameIn(a, b reflect.Value) bool {
+	return f.equalAt(unsafe.Add(unsafe.Pointer(a.UnsafeAddr()), f.offset), unsafe.Add(unsafe.Pointer(b.UnsafeAddr()), f.offset))
 }
