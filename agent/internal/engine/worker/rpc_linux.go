@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strconv"
 	"sync"
 
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
@@ -128,17 +129,45 @@ func (p *peer) roundTrip(ctx context.Context, request frame) (frame, error) {
 // none is the argument or result of a call that has none.
 type none bool
 
+// encodeBody avoids gob for the types of most calls in the freeze, because a new encoder and decoder are slow.
+func encodeBody(value any) ([]byte, error) {
+	switch v := value.(type) {
+	case *none:
+		return nil, nil
+	case *bool:
+		return strconv.AppendBool(nil, *v), nil
+	case *[]byte:
+		return *v, nil
+	}
+	var body bytes.Buffer
+	err := gob.NewEncoder(&body).Encode(value)
+	return body.Bytes(), err
+}
+
+func decodeBody(body []byte, value any) (err error) {
+	switch v := value.(type) {
+	case *none:
+	case *bool:
+		*v, err = strconv.ParseBool(string(body))
+	case *[]byte:
+		*v = body
+	default:
+		err = gob.NewDecoder(bytes.NewReader(body)).Decode(value)
+	}
+	return err
+}
+
 // A method is a call between the agent and its worker, in either direction.
 type method[In, Out any] string
 
 func (m method[In, Out]) call(ctx context.Context, p *peer, in In) (out Out, err error) {
-	var body bytes.Buffer
-	if err := gob.NewEncoder(&body).Encode(&in); err != nil {
+	body, err := encodeBody(&in)
+	if err != nil {
 		return out, fmt.Errorf("encoding the call of %s: %w", m, err)
 	}
-	reply, err := p.roundTrip(ctx, frame{Method: string(m), Body: body.Bytes()})
+	reply, err := p.roundTrip(ctx, frame{Method: string(m), Body: body})
 	if err == nil && len(reply.Body) > 0 {
-		err = gob.NewDecoder(bytes.NewReader(reply.Body)).Decode(&out)
+		err = decodeBody(reply.Body, &out)
 	}
 	switch {
 	case len(reply.Blockers) > 0:
@@ -154,13 +183,12 @@ func (m method[In, Out]) handle(p *peer, f func(context.Context, In) (Out, error
 	defer p.mu.Unlock()
 	p.handlers[string(m)] = func(ctx context.Context, data []byte) ([]byte, error) {
 		var in In
-		if err := gob.NewDecoder(bytes.NewReader(data)).Decode(&in); err != nil {
+		if err := decodeBody(data, &in); err != nil {
 			return nil, fmt.Errorf("decoding the call of %s: %w", m, err)
 		}
 		out, err := f(ctx, in)
-		var body bytes.Buffer
-		err = errors.Join(err, gob.NewEncoder(&body).Encode(&out))
-		return body.Bytes(), err
+		body, encodeErr := encodeBody(&out)
+		return body, errors.Join(err, encodeErr)
 	}
 }
 
