@@ -54,7 +54,10 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 			return err
 		}
 	}
-	s.early.Protected = true // by the final layout
+	s.early.Protected = make(map[int][]image.Mapping, len(s.builder.processes))
+	for _, p := range s.builder.processes {
+		s.early.Protected[p.PID()] = p.protected
+	}
 	if err := lifecycle.ReconcilePrestaged(&s.early, m); err != nil {
 		return err
 	}

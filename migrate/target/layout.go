@@ -132,10 +132,10 @@ func (s *Shell) applyMappings(ctx context.Context, p *process, all []image.Mappi
 			return fmt.Errorf("moving the vDSO: %w", err)
 		}
 	}
-	if err := p.unprotectChanged(ctx, wanted); err != nil {
+	change := image.Diff(p.mappings, wanted)
+	if err := p.unprotectChanged(ctx, wanted, change.Unmap); err != nil {
 		return fmt.Errorf("setting memory protection: %w", err)
 	}
-	change := image.Diff(p.mappings, wanted)
 	if err := p.retireUnfit(ctx, wanted, change.Unmap); err != nil {
 		return err
 	}

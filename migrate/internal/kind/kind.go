@@ -85,8 +85,9 @@ type Prestaged struct {
 	Verify   bool         // the restore reads back what it finds pre-staged
 	// NoFastPath leaves out what only saves the freeze its round trips to the skeletons.
 	NoFastPath bool
-	// Protected says that anonymous mappings already have at least the skeleton protection of the final image.
-	Protected bool
+	// Protected lists, by PID, the mappings that have their own protection. The other private mappings of
+	// those skeletons have the skeleton protection of the final image.
+	Protected map[int][]image.Mapping
 	states    states
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sort"
 	"structs"
 	"sync"
 	"unsafe"
@@ -173,7 +174,7 @@ var Protection = kind.Process{
 			case p.Backing == image.BackingKernel:
 			case m.Keys&(1<<p.Key) != 0:
 				s.Call(unix.SYS_PKEY_MPROTECT, uintptr(p.Start), uintptr(p.Bytes()), uintptr(p.Prot), uintptr(p.Key))
-			case r.Prestaged.Protected && p.Plain() && p.Prot == ShellProtection(p):
+			case hasProtection(r, p):
 			default:
 				s.Call(unix.SYS_MPROTECT, uintptr(p.Start), uintptr(p.Bytes()), uintptr(p.Prot))
 			}
@@ -185,6 +186,24 @@ var Protection = kind.Process{
 		}
 		return nil
 	},
+}
+
+// IsPrivateFile reports whether a mapping is a private one of a named file, in small pages.
+func IsPrivateFile(m *image.Mapping) bool {
+	return m.Backing == image.BackingFile && m.Private() && m.HugePage == 0
+}
+
+// hasProtection reports whether the skeleton has a mapping with its final protection already.
+func hasProtection(r *kind.ProcessRestore, m *image.Mapping) bool {
+	protected, known := r.Prestaged.Protected[r.Process.PID]
+	if !known || !m.Plain() && !IsPrivateFile(m) {
+		return false
+	}
+	at := sort.Search(len(protected), func(i int) bool { return protected[i].End > m.Start })
+	if at < len(protected) && protected[at].Start < m.End {
+		return protected[at].AddressRange == m.AddressRange && protected[at].Prot == m.Prot
+	}
+	return m.Prot == ShellProtection(m)
 }
 
 // Numbers that x/sys/unix lacks.
