@@ -68,7 +68,7 @@ func (s *Socket) end(fd int) (err error) {
 // endIn brings a bound socket into a state, and has it get the peer's last segment there.
 func (s *Socket) endIn(fd int, state State, flags byte, ack uint32) error {
 	s.State = state
-	if err := s.establish(fd); err != nil {
+	if err := s.establish(fd, false); err != nil {
 		return err
 	}
 	if err := s.equip(fd, false, nil); err != nil {

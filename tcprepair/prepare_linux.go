@@ -1,6 +1,7 @@
 package tcprepair
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -32,6 +33,9 @@ func (r *Restorer) Prepare(s *Socket) (fd int, err error) {
 	}
 	if err == nil {
 		err = unix.Bind(fd, local)
+	}
+	if err == nil {
+		err = errors.Join(s.prime(fd), setBuffers(fd, s))
 	}
 	if err != nil {
 		return -1, errors.Join(fmt.Errorf("preparing a socket for %v: %w", s.Local, err), unix.Close(fd))
@@ -68,14 +72,21 @@ func nextPrepared(all []inet.Option) []inet.Option {
 	return nil
 }
 
-// Connect gives a prepared socket the state that Restore(s, true) would. After an error it must be closed.
-func (r *Restorer) Connect(fd int, s *Socket) error {
-	if err := s.Validate(); err != nil {
+// Connect gives the result of Prepare(prepared) the state that Restore(s, true) would. After an error it must be closed.
+func (r *Restorer) Connect(fd int, s, prepared *Socket) error {
+	s, err := r.withoutDefaults(s)
+	if err == nil {
+		err = s.Validate()
+	}
+	if err != nil {
 		return err
 	}
-	err := s.establish(fd)
+	err = s.establish(fd, s.Negotiated.MSS == prepared.Negotiated.MSS)
 	if err == nil && !s.isTransparent() {
 		err = inet.SetTransparent(fd, s.IPv6, 0)
+	}
+	if err == nil && !s.sameRoom(prepared) {
+		err = setBuffers(fd, s)
 	}
 	if err == nil {
 		err = s.equip(fd, true, r.fresh(s).unbound)
@@ -84,6 +95,42 @@ func (r *Restorer) Connect(fd int, s *Socket) error {
 		return fmt.Errorf("restoring a %v socket (%v and %v): %w", s.State, s.Local, s.Remote, err)
 	}
 	return nil
+}
+
+func (s *Socket) sameRoom(other *Socket) bool {
+	send, receive := s.room()
+	otherSend, otherReceive := other.room()
+	return send == otherSend && receive == otherReceive
+}
+
+// An optionList identifies the options that many sockets share.
+type optionList struct {
+	first *inet.Option
+	count int
+	ipv6  bool
+}
+
+// withoutDefaults returns a copy of a socket without the options that equip would find set already. They are most of the list.
+func (r *Restorer) withoutDefaults(s *Socket) (*Socket, error) {
+	if len(s.Options) == 0 {
+		return s, nil
+	}
+	key, short := optionList{&s.Options[0], len(s.Options), s.IPv6}, *s
+	if known, ok := r.trimmed.Load(key); ok {
+		short.Options, _ = known.([]inet.Option)
+		return &short, nil
+	}
+	if err := s.validateOptions(); err != nil {
+		return nil, err
+	}
+	defaults := r.fresh(s).unbound
+	short.Options = slices.DeleteFunc(slices.Clone(s.Options), func(o inet.Option) bool {
+		k := inet.TCP.Kind(o.Level, o.Name)
+		value, known := defaults[k]
+		return known && k.Phase == inet.WhileSilent && k.Only != inet.Hidden && bytes.Equal(value, o.Value)
+	})
+	r.trimmed.Store(key, short.Options)
+	return &short, nil
 }
 
 func (s *Socket) isTransparent() bool {

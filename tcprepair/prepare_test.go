@@ -45,7 +45,7 @@ func TestConnectPrepared(t *testing.T) {
 			}
 			for _, step := range []func() error{
 				func() error { return Discard(server.fd) },
-				func() error { return restorer.Connect(prepared.fd, final) },
+				func() error { return restorer.Connect(prepared.fd, final, earlier) },
 				func() error { return Arrive(prepared.fd, final.Rest()) },
 				func() error { hear(); return Activate(prepared.fd, final.Rest()) },
 				func() error { return unix.SetNonblock(prepared.fd, false) },
@@ -66,6 +66,39 @@ func TestConnectPrepared(t *testing.T) {
 				t.Errorf("the options are %v, want %v", now.Options, final.Options)
 			}
 		})
+	}
+}
+
+// Prepare sets the segment size and the buffers ahead, which Connect has to correct if they differ.
+func TestConnectCorrectsPrepared(t *testing.T) {
+	inettest.EnterNetwork(t)
+	server, _ := families[0].connect(t)
+	inettest.Silence(t, Priority)
+	restorer, final := must(NewRestorer()), must(Dump(server.fd))
+	if err := Discard(server.fd); err != nil {
+		t.Fatal(err)
+	}
+	describe := func(fd int) (sizes [3]int) {
+		for i, option := range [][2]int{{unix.SOL_SOCKET, unix.SO_SNDBUF}, {unix.SOL_SOCKET, unix.SO_RCVBUF}} {
+			sizes[i] = must(unix.GetsockoptInt(fd, option[0], option[1]))
+		}
+		sizes[2] = int(must(unix.GetsockoptTCPInfo(fd, unix.SOL_TCP, unix.TCP_INFO)).Snd_mss)
+		if err := Discard(fd); err != nil {
+			t.Fatal(err)
+		}
+		return sizes
+	}
+	want := describe(must(restorer.Restore(final, true)))
+	smaller := *final
+	smaller.Negotiated.MSS, smaller.Buffers.Send, smaller.Buffers.Receive = 600, 8192, 8192
+	for _, earlier := range []*Socket{final, &smaller} {
+		fd := must(restorer.Prepare(earlier))
+		if err := restorer.Connect(fd, final, earlier); err != nil {
+			t.Fatal(err)
+		}
+		if got := describe(fd); got != want {
+			t.Errorf("prepared with an MSS of %d: the buffers and the MSS are %v, want %v", earlier.Negotiated.MSS, got, want)
+		}
 	}
 }
 

@@ -16,7 +16,10 @@ import (
 // A Restorer makes sockets. It knows how new ones look, so that many are made
 // quickly; as that can change (sysctl(8)), it is to be used for a moment. Its methods
 // may be called from any goroutine of one network namespace.
-type Restorer struct{ four, six func() fresh }
+type Restorer struct {
+	four, six func() fresh
+	trimmed   sync.Map // see withoutDefaults
+}
 
 // fresh is how options are in new sockets of a family, and in those that were given a
 // connection; nil: not known. raised is for a connection whose unsent data Activate has written.
@@ -276,19 +279,19 @@ func (s *Socket) connect(fd int, early bool, fresh inet.Fresh) error {
 		if err := unix.Bind(fd, local); err != nil {
 			return fmt.Errorf("binding to %v: %w", s.Local, err)
 		}
-		return s.establish(fd)
+		return s.establish(fd, false)
 	})
+	if err == nil {
+		err = setBuffers(fd, s)
+	}
 	if err != nil {
 		return err
 	}
 	return s.equip(fd, early, fresh)
 }
 
-// equip gives an established one its parts.
+// equip gives an established one its parts, after setBuffers.
 func (s *Socket) equip(fd int, early bool, fresh inet.Fresh) error {
-	if err := setBuffers(fd, s); err != nil {
-		return err
-	}
 	if err := inet.Set(fd, unix.SOL_TCP, unix.TCP_REPAIR_OPTIONS, s.Negotiated.encode()); err != nil {
 		return fmt.Errorf("setting TCP_REPAIR_OPTIONS: %w", err)
 	}
@@ -318,44 +321,56 @@ func (s *Socket) equip(fd int, early bool, fresh inet.Fresh) error {
 // repair mode, too (tcp_retransmit_timer, net/ipv4/tcp_timer.c).
 func (s *Socket) inFlight() bool { return int(s.Send.bytes()) > s.Unsent || s.State == FinWait1 }
 
-// establish makes it of a bound socket.
-func (s *Socket) establish(fd int) error {
+// establish makes it of a bound socket. primed says that prime has been called.
+func (s *Socket) establish(fd int, primed bool) error {
 	// The times at which data was sent are numbered from where the connection was when the program asked for that
 	// (sock_set_timestamping, net/core/sock.c), and the socket keeps this for its next one.
 	var base uint32
 	if decode(inet.Value(s.Options, unix.SOL_SOCKET, inet.StampBase), &base) {
-		if err := s.establishAt(fd, base); err != nil {
+		if err := s.establishAt(fd, base, primed); err != nil {
 			return err
 		}
+		primed = false
 		if err := errors.Join(inet.SetInt(fd, unix.SOL_SOCKET, unix.SO_TIMESTAMPING, unix.SOF_TIMESTAMPING_OPT_ID), disconnect(fd)); err != nil {
 			return fmt.Errorf("setting SOF_TIMESTAMPING_OPT_ID: %w", err)
 		}
 	}
-	return s.establishAt(fd, s.Send.Seq)
+	return s.establishAt(fd, s.Send.Seq, primed)
 }
 
-// establishAt has it send from a sequence number on.
-func (s *Socket) establishAt(fd int, seq uint32) error {
-	for _, queue := range []struct {
-		name int
-		seq  uint32
-	}{{receiveQueue, s.Receive.Seq}, {sendQueue, seq}} {
-		err := unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR_QUEUE, queue.name)
-		if err == nil {
-			err = inet.SetInt(fd, unix.SOL_TCP, unix.TCP_QUEUE_SEQ, queue.seq)
-		}
-		if err != nil {
-			return fmt.Errorf("setting TCP_QUEUE_SEQ: %w", err)
-		}
-	}
-	remote, err := inet.Sockaddr(s.Remote, s.IPv6)
-	if err != nil {
-		return err
-	}
+// prime does the part of establishAt that needs no sequence number.
+func (s *Socket) prime(fd int) error {
 	// The size of segments is worked out by connect, and not again before the
 	// path's MTU changes (tcp_connect_init, tcp_current_mss).
 	if err := inet.SetInt(fd, unix.SOL_TCP, unix.TCP_MAXSEG, min(max(s.Negotiated.MSS, minUserMSS), maxUserMSS)); err != nil {
 		return fmt.Errorf("setting TCP_MAXSEG: %w", err)
+	}
+	if err := inet.SetInt(fd, unix.SOL_TCP, unix.TCP_REPAIR_QUEUE, receiveQueue); err != nil {
+		return fmt.Errorf("setting TCP_REPAIR_QUEUE: %w", err)
+	}
+	return nil
+}
+
+// establishAt has it send from a sequence number on.
+func (s *Socket) establishAt(fd int, seq uint32, primed bool) error {
+	if !primed {
+		if err := s.prime(fd); err != nil {
+			return err
+		}
+	}
+	err := inet.SetInt(fd, unix.SOL_TCP, unix.TCP_QUEUE_SEQ, s.Receive.Seq)
+	if err == nil {
+		err = inet.SetInt(fd, unix.SOL_TCP, unix.TCP_REPAIR_QUEUE, sendQueue)
+	}
+	if err == nil {
+		err = inet.SetInt(fd, unix.SOL_TCP, unix.TCP_QUEUE_SEQ, seq)
+	}
+	if err != nil {
+		return fmt.Errorf("setting TCP_QUEUE_SEQ: %w", err)
+	}
+	remote, err := inet.Sockaddr(s.Remote, s.IPv6)
+	if err != nil {
+		return err
 	}
 	if err := inet.Dial(fd, remote, s.Options); errors.Is(err, unix.EADDRNOTAVAIL) {
 		return fmt.Errorf("%w: %w", ErrConnected, err)

@@ -137,7 +137,13 @@ func atLoopback(s tcprepair.Socket) *tcprepair.Socket {
 // dumpQuiet reads those that have nothing in their queues at once, if they are many, and
 // returns which.
 func dumpQuiet(d *kind.TreeDump, all []kind.HeldFile, processes *kind.Duplicator) (quiet map[*image.File]bool, err error) {
-	if len(all) < manyConnections || d.Readers.Descriptors == nil || d.Readers.Sockets == nil {
+	unread := 0
+	for _, c := range all {
+		if _, tried := (*readUnhalted(d))[c.TCP]; !tried { // the others have data in their queues
+			unread++
+		}
+	}
+	if unread < manyConnections || d.Readers.Descriptors == nil || d.Readers.Sockets == nil {
 		return nil, nil
 	}
 	err = kind.InParallel(len(all), func(i int) error {
@@ -186,8 +192,8 @@ func restoreConnections(r *kind.TreeRestore) error {
 		return err
 	}
 	adopted := make(map[*image.File]bool, len(restoredNetwork(r).prepared))
-	for _, index := range restoredNetwork(r).prepared {
-		adopted[&r.Image.Files[index]] = true
+	for _, c := range restoredNetwork(r).prepared {
+		adopted[&r.Image.Files[c.index]] = true
 	}
 	all := kind.HeldFiles(r.Image, func(f *image.File) bool { return isConnection(f) && !adopted[f] })
 	var mu sync.Mutex

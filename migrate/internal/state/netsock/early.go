@@ -183,7 +183,7 @@ type EarlyConnections struct {
 
 type earlyConnection struct {
 	there    bool
-	prepared bool // its socket is one of StagedConnections
+	prepared *tcprepair.Socket // of the inventory, if its socket is one of StagedConnections
 	fd       int
 	rest     *tcprepair.Socket // for Activate: many have the same
 }
@@ -222,9 +222,9 @@ func (e *EarlyConnections) makeFrom(staged *kind.StagedFiles, seen *image.Early,
 	e.usePrepared(staged)
 	return kind.InParallel(len(e.made), func(i int) error {
 		c, s := &e.made[i], seen.Connections[i].TCP
-		if c.prepared { // the skeleton has it, so there is no going back
+		if c.prepared != nil { // the skeleton has it, so there is no going back
 			c.there = true
-			return errors.Join(restorer.Connect(c.fd, s), restorer.Settle(c.fd, s))
+			return errors.Join(restorer.Connect(c.fd, s, c.prepared), restorer.Settle(c.fd, s))
 		}
 		if IsAmong(along, s.Local.Addr()) {
 			_ = e.make(restorer, i) // see above

@@ -16,17 +16,14 @@ var StagedConnections = kind.FileStage{Create: prepareConnections, Adopt: adoptC
 
 func prepareConnections(s *kind.StagedFiles) {
 	m := s.Inventory
-	var restorer *tcprepair.Restorer
+	restorer, err := tcprepair.NewRestorer()
+	if err != nil {
+		return
+	}
 	for i := range m.Files {
 		f := &m.Files[i]
 		if !canPrepare(m, f) || s.Full() {
 			continue
-		}
-		if restorer == nil {
-			var err error
-			if restorer, err = tcprepair.NewRestorer(); err != nil {
-				return
-			}
 		}
 		fd, err := restorer.Prepare(f.TCP)
 		if fd, err = kind.Flagged(f, fd, err); err == nil {
@@ -41,10 +38,16 @@ func canPrepare(m *image.Image, f *image.File) bool {
 		(bindsFreely(m, f) || stays(m, f))
 }
 
+// A preparedConnection is a busy connection of the final image that has adopted a socket.
+type preparedConnection struct {
+	index image.Index
+	from  *tcprepair.Socket // of the inventory
+}
+
 // adoptConnections keeps the sockets whose connections still have the same ends and settings.
 func adoptConnections(r *kind.TreeRestore, s *kind.StagedFiles) error {
 	early := PrestagedConnections(r.Prestaged)
-	var late []image.Index
+	var late []preparedConnection
 	for i := range r.Image.Files {
 		f := &r.Image.Files[i]
 		old := s.Previous(i)
@@ -60,7 +63,7 @@ func adoptConnections(r *kind.TreeRestore, s *kind.StagedFiles) error {
 			s.Adopt(r, i)
 		case was.Flags == f.Flags && f.TCP.Remote == was.TCP.Remote && f.TCP.FitsPrepared(was.TCP):
 			s.Adopt(r, i)
-			late = append(late, i)
+			late = append(late, preparedConnection{i, was.TCP})
 		}
 	}
 	restoredNetwork(r).prepared = late
@@ -71,7 +74,7 @@ func adoptConnections(r *kind.TreeRestore, s *kind.StagedFiles) error {
 func connectPrepared(r *kind.TreeRestore) error {
 	late := restoredNetwork(r).prepared
 	return kind.InParallel(len(late), func(i int) error {
-		return restoredNetwork(r).restorer.Connect(r.Files[late[i]], r.Image.Files[late[i]].TCP)
+		return restoredNetwork(r).restorer.Connect(r.Files[late[i].index], r.Image.Files[late[i].index].TCP, late[i].from)
 	})
 }
 
@@ -98,13 +101,13 @@ func (e *EarlyConnections) usePrepared(s *kind.StagedFiles) {
 		}
 		s.Lend(old)
 		e.made[i].fd, _ = s.FD(old)
-		e.made[i].prepared, e.staged[old] = true, i+1
+		e.made[i].prepared, e.staged[old] = s.Inventory.Files[old].TCP, i+1
 	}
 }
 
 // discard closes a connection that the final image does not use. A skeleton may still hold a prepared one.
 func (c *earlyConnection) discard() error {
-	if c.there && c.prepared {
+	if c.there && c.prepared != nil {
 		return errors.Join(tcprepair.Disconnect(c.fd), c.close())
 	}
 	return c.close()

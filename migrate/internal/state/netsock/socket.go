@@ -38,8 +38,8 @@ var optionsOf = kind.PerImage(func() *optionCache {
 // networkRestore holds sockets that are created in bulk.
 type networkRestore struct {
 	restorer *tcprepair.Restorer
-	prepared []image.Index       // adopted sockets that are not connected yet
-	premade  map[*image.File]int // sockets that nobody has asked for yet; nil: not made
+	prepared []preparedConnection // adopted sockets that are not connected yet
+	premade  map[*image.File]int  // sockets that nobody has asked for yet; nil: not made
 }
 
 var restoredNetwork = kind.PerRestore(kind.Zero[networkRestore])
