@@ -13,27 +13,54 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Each calls f for each of some processes on the thread of its tracer, for two at a time per processor (a tracer often waits), until one
+// Each calls f for each of some processes on the thread of its tracer, on several tracers at a time, until one
 // fails. If any two have their memory or their descriptors in common, remote calls would be in each other's way: then it is InTurn.
 // It is not to be called on a tracer's thread.
 func Each(all []*Process, f func(i int) error) error {
 	if len(all) < 2 || !independent(all) {
 		return InTurn(all, f)
 	}
-	errs := make([]error, len(all))
+	shares := byTracer(all)
+	errs := make([]error, len(shares))
 	var next atomic.Int64
+	var failed atomic.Bool
 	var group sync.WaitGroup
-	for range min(len(all), 2*runtime.GOMAXPROCS(0)) {
+	for range min(len(shares), Parallelism()) {
 		group.Go(func() {
-			for i := int(next.Add(1)) - 1; i < len(all); i = int(next.Add(1)) - 1 {
-				if errs[i] = all[i].tracer.Do(func() error { return f(i) }); errs[i] != nil {
-					next.Store(int64(len(all)))
-				}
+			for at := int(next.Add(1)) - 1; at < len(shares) && !failed.Load(); at = int(next.Add(1)) - 1 {
+				errs[at] = all[shares[at][0]].tracer.Do(func() error {
+					for _, i := range shares[at] {
+						if failed.Load() {
+							break
+						}
+						if err := f(i); err != nil {
+							return err
+						}
+					}
+					return nil
+				})
+				failed.CompareAndSwap(false, errs[at] != nil)
 			}
 		})
 	}
 	group.Wait()
 	return cmp.Or(errs...)
+}
+
+// Parallelism is how many tracers Each keeps busy: two for each processor, because a tracer often waits.
+func Parallelism() int { return 2 * runtime.GOMAXPROCS(0) }
+
+// byTracer groups the indexes of processes by their tracer.
+func byTracer(all []*Process) (shares [][]int) {
+	places := make(map[*Tracer]int)
+	for i, p := range all {
+		at, known := places[p.tracer]
+		if !known {
+			at, places[p.tracer], shares = len(shares), len(shares), append(shares, nil)
+		}
+		shares[at] = append(shares[at], i)
+	}
+	return shares
 }
 
 // InTurn is Each for one after the other.

@@ -47,3 +47,44 @@ func TestEach(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestEachWithSharedTracers(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root, to trace processes")
+	}
+	tracers := []*parasite.Tracer{parasite.NewTracer(), parasite.NewTracer()}
+	defer tracers[0].Close()
+	defer tracers[1].Close()
+	all := make([]*parasite.Process, 6)
+	for i := range all {
+		var err error
+		if all[i], err = tracers[i%2].Launch(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	answers := make([]uintptr, len(all))
+	if err := parasite.Each(all, func(i int) (err error) {
+		answers[i], err = all[i].First().Syscall(t.Context(), unix.SYS_GETPID)
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	for i, p := range all {
+		if int(answers[i]) != p.PID() {
+			t.Errorf("process %d has answered %d", p.PID(), answers[i])
+		}
+	}
+	failure := errors.New("failure")
+	err := parasite.Each(all, func(i int) error {
+		if i == 4 {
+			t.Error("a tracer has gone on after a failure")
+		}
+		if i == 2 {
+			return failure
+		}
+		return nil
+	})
+	if !errors.Is(err, failure) {
+		t.Errorf("got %v, want the failure", err)
+	}
+}

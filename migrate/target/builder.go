@@ -25,7 +25,7 @@ import (
 type builder struct {
 	*reservation
 	memory    *memory
-	tracer    *parasite.Tracer // of the first process; the others get their own
+	tracer    *parasite.Tracer // of the first process; see giveTracers
 	processes []*process
 	terminals stdio.Terminals
 }
@@ -101,25 +101,6 @@ func (b *builder) follow(ctx context.Context, states []image.ProcessState) error
 		b.processes[i] = there[states[i].PID]
 	}
 	return b.giveTracers(ctx)
-}
-
-// giveTracers gives each process its own. These are threads, with ids: so all of the tree's are taken before.
-func (b *builder) giveTracers(ctx context.Context) error {
-	taken := make(map[*parasite.Tracer]bool)
-	for _, p := range b.processes {
-		if taken[p.Tracer()] {
-			own := parasite.NewTracer()
-			err := p.retireAll(ctx) // its threads run meanwhile
-			if err == nil {
-				err = own.Adopt(ctx, p.Process)
-			}
-			if err != nil {
-				return errors.Join(err, own.Close())
-			}
-		}
-		taken[p.Tracer()] = true
-	}
-	return nil
 }
 
 // followOne finds the shell of a process, or makes it.

@@ -30,6 +30,7 @@ type process struct {
 	applied   []image.Mapping // the last layout of its current space
 	finished  finishedThreads
 	protected []image.Mapping // see prestageProtection
+	pooled    bool            // giveTracers has placed it
 }
 
 func processOf(all []*process, pid int) *process {
