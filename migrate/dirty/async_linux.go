@@ -152,7 +152,11 @@ func (a *Async) Collect(ctx context.Context, mappings []image.Mapping) ([]Change
 			return nil, fmt.Errorf("scanning %#x-%#x: %w", m.Start, m.End, err)
 		}
 	}
-	return all, a.recheckCopies(mappings, all, nil)
+	if err := a.recheckCopies(mappings, all, nil); err != nil {
+		return nil, err
+	}
+	a.noteCopies(mappings, all)
+	return all, nil
 }
 
 // protectAnew protects pages that look protected and may not be: when a mapping is moved or merged, the kernel can forget that it
@@ -242,7 +246,8 @@ func unwritable(m *image.Mapping) bool { return m.Shared && m.Flags&image.FlagMa
 // the first Collect (madvise(2), mremap(2)). Final then need not look for freed page tables there.
 func (a *Async) KeepsTables(keeps bool) { a.keepsTables = keeps }
 
-// Final implements [Tracker]. The work is divided among the processors.
+// Final implements [Tracker]. The work is divided among the processors. It changes nothing, so
+// it may be called for some mappings and then for others.
 func (a *Async) Final(ctx context.Context, mappings []image.Mapping) ([]Changes, error) {
 	all, done := make([]Changes, len(mappings)), make([]bool, len(mappings))
 	runs := runsOf(mappings)
@@ -311,31 +316,37 @@ func spread(ctx context.Context, n, workers int, f func(i int) error) error {
 }
 
 // recheckCopies looks whether the private copies of file pages are still
-// there, and remembers those that are. checked, if not nil, says of which mappings that is known.
+// there. checked, if not nil, says of which mappings that is known.
 func (a *Async) recheckCopies(mappings []image.Mapping, all []Changes, checked []bool) error {
-	var copies []Range
 	for i := range mappings {
 		m, c := &mappings[i], &all[i]
-		if !copiesFile(m) {
+		if !copiesFile(m) || checked != nil && checked[i] {
 			continue
 		}
-		silent := clip(a.copies, m.AddressRange)
-		for _, reported := range [][]Range{c.Fresh, c.Content, c.Gone} {
-			silent = subtract(silent, reported)
-		}
-		for _, r := range silent {
-			if checked != nil && checked[i] {
-				break
-			}
+		for _, r := range a.unreportedCopies(m, c) {
 			if err := a.recheck(r, c); err != nil {
 				return fmt.Errorf("scanning %#x-%#x: %w", r.Start, r.End, err)
 			}
 		}
 		c.Gone, c.Content = join(c.Gone), join(c.Content)
-		copies = append(copies, subtract(join(append(silent, c.Content...)), c.Gone)...)
+	}
+	return nil
+}
+
+// unreportedCopies are the known copies in a mapping that its changes do not mention.
+func (a *Async) unreportedCopies(m *image.Mapping, c *Changes) []Range {
+	return subtract(subtract(subtract(clip(a.copies, m.AddressRange), c.Fresh), c.Content), c.Gone)
+}
+
+// noteCopies remembers the copies that exist after a round.
+func (a *Async) noteCopies(mappings []image.Mapping, all []Changes) {
+	var copies []Range
+	for i := range mappings {
+		if m, c := &mappings[i], &all[i]; copiesFile(m) {
+			copies = append(copies, subtract(join(append(a.unreportedCopies(m, c), c.Content...)), c.Gone)...)
+		}
 	}
 	a.copies = copies
-	return nil
 }
 
 func (a *Async) recheck(r Range, c *Changes) error {

@@ -3,6 +3,7 @@ package dirty
 import (
 	"context"
 	"slices"
+	"sort"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
@@ -31,7 +32,7 @@ type Tracker interface {
 	// result has an element for each mapping.
 	Collect(ctx context.Context, mappings []image.Mapping) ([]Changes, error)
 	// Final is the last Collect, of a process that is frozen. It protects
-	// nothing any more; Gone may contain pages that never held anything.
+	// nothing any more and may be repeated; Gone may contain pages that never held anything.
 	Final(ctx context.Context, mappings []image.Mapping) ([]Changes, error)
 	// Close ends the tracking and undoes what it did to the address space.
 	Close() error
@@ -66,12 +67,15 @@ func subtract(a, b []Range) []Range {
 	return out
 }
 
-// clip is the part of the ranges that lies within r.
+// clip is the part of the ranges that lies within r. They are in order.
 func clip(ranges []Range, r Range) []Range {
 	var out []Range
-	for _, s := range ranges {
-		s.Start, s.End = max(s.Start, r.Start), min(s.End, r.End)
-		if s.Start < s.End {
+	first := sort.Search(len(ranges), func(i int) bool { return ranges[i].End > r.Start })
+	for _, s := range ranges[first:] {
+		if s.Start >= r.End {
+			break
+		}
+		if s.Start, s.End = max(s.Start, r.Start), min(s.End, r.End); s.Start < s.End {
 			out = append(out, s)
 		}
 	}

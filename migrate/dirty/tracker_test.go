@@ -150,6 +150,9 @@ func (r *replica) read(addr uint64) []byte {
 // finish looks for the last time and compares everything.
 func (r *replica) finish(mappings ...image.Mapping) []Changes {
 	r.t.Helper()
+	if _, err := r.tracker.Final(r.t.Context(), mappings); err != nil { // a discarded scan must hide nothing from the next
+		r.t.Fatal(err)
+	}
 	changes := r.update(mappings, func() ([]Changes, error) { return r.tracker.Final(r.t.Context(), mappings) })
 	for i := range mappings {
 		each([]Range{mappings[i].AddressRange}, func(addr uint64) {

@@ -101,6 +101,9 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	stopped := time.Now()
 
 	// 3. Take the image. Unless the tree is proven, only ptrace holds the threads, so they can run injected calls.
+	scanned := m.scanAhead(ctx)
+	defer scanned()
+	flushed := m.flushAhead(ctx)
 	if err := m.takeImage(ctx); err != nil {
 		return err
 	}
@@ -129,7 +132,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	if err := m.tree.group.Freeze(brief); err != nil {
 		return err
 	}
-	if err := file.FlushShared(brief, m.pids()); err != nil {
+	if err := flushed(brief); err != nil {
 		return err
 	}
 	if err := m.dumpConnections(brief); err != nil {
@@ -142,6 +145,7 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	m.final.dump = dumped.Sub(m.final.frozen)
 
 	// 5. Find the last dirty pages.
+	scanned()
 	s, err := m.surveyFrozen(ctx, n)
 	if err != nil {
 		return err
@@ -196,6 +200,9 @@ func (m *Migration) prepareDump(ctx context.Context) error {
 		return err
 	}
 	m.dump.NoteLinks(m.pids())
+	for _, p := range m.processes {
+		p.PrepareStop()
+	}
 	if err := mm.RefreshSpaces(m.dump, m.pids()); err != nil {
 		return err
 	}

@@ -124,6 +124,7 @@ func (t *processTree) seizeFrozen(ctx context.Context, which func(i int) bool) e
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), seizeTimeout)
 	defer cancel()
+	t.seizures++
 	err := seize(ctx, some)
 	if err != nil {
 		err = fmt.Errorf("stopping the process: %w", err)

@@ -155,10 +155,12 @@ func (m *Migration) sendEarly(ctx context.Context, heard *replies, n uint32) (so
 		return false, nil
 	}
 	var early *image.Early
-	err = m.tree.standing(ctx, func() (err error) {
-		early, err = lifecycle.DumpPrestage(m.dump, m.pids())
-		return err
-	})
+	if err = m.tree.awaitEnded(ctx); err == nil {
+		err = m.tree.standingBy(ctx, m.tree.stopForDump, func() (err error) {
+			early, err = lifecycle.DumpPrestage(m.dump, m.pids())
+			return err
+		})
+	}
 	if errors.Is(err, kind.ErrTryAgain) { // then they are read in the freeze
 		return false, nil
 	}

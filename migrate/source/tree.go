@@ -54,6 +54,7 @@ type processTree struct {
 
 	// After stopForDump, if all processes are proven.
 	proven   []kind.Held
+	seizures int // counts the calls of seizeFrozen
 	frozenAt time.Time
 
 	provenCount int // of the processes in the last image

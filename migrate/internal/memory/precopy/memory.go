@@ -51,6 +51,7 @@ type process struct {
 	*tracee.Process
 	tracker dirty.Kind
 	found   found // by the tracker, in this round
+	ahead   scan  // see ScanAhead
 	guards  addrset.Set
 	unasked addrset.Set        // sent although the tracker may never have seen them
 	sent    pageserver.PageSet // all pages that the destination may hold

@@ -54,13 +54,13 @@ func (m *Memory) Collect(ctx context.Context, tree tracee.Tree, layout *image.La
 	if final {
 		compared = m.chooseCompared()
 	}
-	scan := func(i int) error {
+	return kind.InParallel(len(all), func(i int) error {
 		p := all[i]
 		state := p.State(layout)
 		tracked, places := trackedMappings(state.Mappings, compared)
 		find := p.Tracker.Collect
 		if keeps := m.keepsTables(p); final {
-			find = p.Tracker.Final
+			find = p.scanFinal
 			if async, ok := p.Tracker.(*dirty.Async); ok {
 				async.KeepsTables(keeps)
 			}
@@ -73,8 +73,7 @@ func (m *Memory) Collect(ctx context.Context, tree tracee.Tree, layout *image.La
 			return fmt.Errorf("scanning process %d for dirty pages: %w", p.PID, err)
 		}
 		return nil
-	}
-	return kind.InParallel(len(all), scan)
+	})
 }
 
 // keepsTables reports whether a process has discarded nothing since this was first called for it.

@@ -184,6 +184,7 @@ type begun struct {
 func (n *Network) BeginHold(ctx context.Context) error {
 	n.beginLasting()
 	if n.hold == nil {
+		n.beginListing()
 		return nil
 	}
 	if n.closing {
@@ -213,6 +214,15 @@ func (n *Network) BeginHold(ctx context.Context) error {
 	return nil
 }
 
+// beginListing lists the connections in accept queues beside the dump, for a tree that has listeners but no service address.
+func (n *Network) beginListing() {
+	if n.listing = nil; len(n.doors.Ends()) == 0 || n.Plan.Checkpoint {
+		return
+	}
+	n.listing = sync.OnceValues(netsock.ListUnowned)
+	go func(list func() (netsock.Unowned, error)) { _, _ = list() }(n.listing) // MustBeSettled takes the result
+}
+
 func (n *Network) awaitBegun() begun {
 	if n.begun == nil {
 		return begun{}
@@ -231,8 +241,12 @@ func (n *Network) MustBeSettled(img *image.Image) error {
 		return fmt.Errorf("holding packets: %w", b.err)
 	}
 	if n.hold == nil && len(listeners) > 0 && !n.Plan.Checkpoint { // who waits there goes on waiting
+		list := n.listing
+		if list == nil {
+			list = netsock.ListUnowned
+		}
 		var err error
-		if b.unowned, err = netsock.ListUnowned(); err != nil {
+		if b.unowned, err = list(); err != nil {
 			return err
 		}
 	}

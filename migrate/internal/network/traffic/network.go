@@ -54,11 +54,12 @@ type Network struct {
 	image *image.Image // set by MustBeSettled
 
 	// Service addresses.
-	hold       *hold.Hold // nil if there are none
-	begun      chan begun // non-nil while the hold is starting in the background
-	closing    bool       // the program closed connections just before the freeze
-	shaking    bool       // handshakes were in progress just before the freeze
-	forwarding *hold.Hold // the hold, after the commit
+	hold       *hold.Hold                      // nil if there are none
+	begun      chan begun                      // non-nil while the hold is starting in the background
+	listing    func() (netsock.Unowned, error) // nil unless beginListing has started it
+	closing    bool                            // the program closed connections just before the freeze
+	shaking    bool                            // handshakes were in progress just before the freeze
+	forwarding *hold.Hold                      // the hold, after the commit
 
 	// Addresses that do not migrate.
 	staying   *hold.Hold // nil if the tree has no sockets there

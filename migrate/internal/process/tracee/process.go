@@ -45,6 +45,7 @@ type Process struct {
 	probe  uint64 // an address that stays mapped
 	tracer *parasite.Tracer
 	leader *parasite.Process // nil unless StopLeader has stopped only that thread
+	ready  *parasite.Process // nil unless PrepareStop has made a handle that is still unused
 }
 
 // Open opens what shows a process.
@@ -93,7 +94,7 @@ func (p *Process) Close() error {
 	}
 	if p.tracer != nil {
 		errs = append(errs, p.tracer.Close())
-		p.tracer, p.leader = nil, nil
+		p.tracer, p.leader, p.ready = nil, nil, nil
 	}
 	for _, file := range []**os.File{&p.Mem, &p.Pagemap, &p.Table, &p.pidfd} {
 		if *file != nil {
@@ -197,6 +198,9 @@ func (p *Process) Kill() error {
 
 // Stop stops all threads. Unless the process is frozen, a crash of the agent during the call can leave one with EINTR.
 func (p *Process) Stop(ctx context.Context) error {
+	if err := p.dropReady(); err != nil { // it may have executed another program since
+		return err
+	}
 	target, err := p.attach(func(target *parasite.Process) error { return target.Stop(ctx) })
 	if err != nil {
 		return err
@@ -222,13 +226,34 @@ func (p *Process) StopLeader(ctx context.Context) (err error) {
 	return err
 }
 
+// PrepareStop does the part of StopLeader that needs no stop. After a failure, StopLeader does it and reports the cause.
+func (p *Process) PrepareStop() {
+	if p.Stopped != nil || p.leader != nil || p.dropReady() != nil {
+		return
+	}
+	if p.tracer == nil {
+		p.tracer = parasite.NewTracer()
+	}
+	if ready, err := p.tracer.Seize(p.PID); err == nil {
+		p.ready = ready
+	}
+}
+
+func (p *Process) dropReady() error {
+	ready := p.ready
+	if p.ready = nil; ready == nil {
+		return nil
+	}
+	return ready.Detach()
+}
+
 // attach has stop called with the process's ptrace handle.
 func (p *Process) attach(stop func(*parasite.Process) error) (target *parasite.Process, err error) {
 	if p.tracer == nil {
 		p.tracer = parasite.NewTracer()
 	}
 	err = p.tracer.Do(func() error {
-		if target = p.leader; target == nil {
+		if target, p.ready = cmp.Or(p.leader, p.ready), nil; target == nil {
 			if target, err = p.tracer.Seize(p.PID); err != nil {
 				return err
 			}
@@ -241,7 +266,7 @@ func (p *Process) attach(stop func(*parasite.Process) error) (target *parasite.P
 	if err != nil {
 		// A thread that has not stopped in time would do so for ever once it can: only the end of its tracer prevents it.
 		err = errors.Join(err, p.tracer.Close())
-		p.tracer, p.leader = nil, nil
+		p.tracer, p.leader, p.ready = nil, nil, nil
 		return nil, err
 	}
 	return target, nil

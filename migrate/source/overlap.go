@@ -1,0 +1,43 @@
+package source
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
+)
+
+// A proven tree stays frozen during the dump and has no I/O of its own in flight, so later steps can run beside the dump.
+
+// scanAhead starts the last scan for dirty pages beside the dump, and returns a function that waits for it.
+// The scan is discarded if ptrace takes hold of the tree meanwhile, because a stop or an injected call can write to memory.
+func (m *Migration) scanAhead(ctx context.Context) (wait func()) {
+	m.memory.DiscardAhead()
+	if m.tree.proven == nil || m.dump.Verify {
+		return func() {}
+	}
+	var scanning sync.WaitGroup
+	processes, seizures := slices.Clone(m.processes), m.tree.seizures
+	scanning.Go(func() { m.memory.ScanAhead(ctx, processes) })
+	return func() {
+		if scanning.Wait(); m.tree.seizures != seizures {
+			m.memory.DiscardAhead()
+		}
+	}
+}
+
+// flushAhead starts to flush the tree's files on shared storage. The result waits for that, or flushes an unproven tree.
+func (m *Migration) flushAhead(ctx context.Context) (finish func(context.Context) error) {
+	pids := m.pids()
+	if m.tree.proven == nil {
+		return func(ctx context.Context) error { return file.FlushShared(ctx, pids) }
+	}
+	done := make(chan error, 1)
+	go func() {
+		ctx, cancel := context.WithTimeout(ctx, standTimeout)
+		defer cancel()
+		done <- file.FlushShared(ctx, pids)
+	}()
+	return func(context.Context) error { return <-done }
+}
