@@ -2,7 +2,6 @@ package procfs
 
 import (
 	"bytes"
-	"os"
 
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
@@ -13,7 +12,7 @@ type Mount = mountinfo.Info
 
 // Mounts lists the mounts of the calling process.
 func Mounts() ([]*Mount, error) {
-	data, err := os.ReadFile("/proc/self/mountinfo")
+	data, err := ReadFile("/proc/self/mountinfo")
 	if err != nil {
 		return nil, err
 	}

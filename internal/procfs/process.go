@@ -33,7 +33,7 @@ func (p Process) Path(name string) string {
 func directory(id int) string { return "/proc/" + strconv.Itoa(id) + "/" }
 
 // Read reads one of the process's files.
-func (p Process) Read(name string) ([]byte, error) { return get(p.Path(name), name, readFile) }
+func (p Process) Read(name string) ([]byte, error) { return get(p.Path(name), name, ReadFile) }
 
 // Gone reports the error of reading a process, descriptor or file that no longer exists.
 func Gone(err error) bool {
@@ -62,9 +62,9 @@ func get[T any](path, name string, by func(path string) (T, error)) (T, error) {
 // readBuffers keep the many small reads of a freeze from growing the heap.
 var readBuffers = sync.Pool{New: func() any { return new(make([]byte, 4096)) }}
 
-// readFile is os.ReadFile without what a file of /proc has no use for, such as
+// ReadFile is os.ReadFile without what a file of /proc has no use for, such as
 // registering it with the runtime's poller: that takes as long as the reading.
-func readFile(path string) ([]byte, error) {
+func ReadFile(path string) ([]byte, error) {
 	fd, err := ignoringEINTR(func() (int, error) { return unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0) })
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}
@@ -143,7 +143,7 @@ func (p Process) ThreadStatus(tid int) (Status, error) {
 
 // Stat reads /proc/PID/stat. Of a process that lives on without its first thread it tells who it is by that, and all else by another.
 func (p Process) Stat() (Stat, error) {
-	data, err := get(directory(p.PID)+"stat", "stat", readFile)
+	data, err := get(directory(p.PID)+"stat", "stat", ReadFile)
 	if err != nil {
 		return Stat{}, err
 	}

@@ -79,7 +79,7 @@ var ownOffsets = sync.OnceValues(func() (clockOffsets, error) { return readOffse
 // process's children, which is its own unless it has called unshare(2).
 func readOffsets(pid int) (clockOffsets, error) {
 	path := procfs.Process{PID: pid}.Path("timens_offsets")
-	text, err := os.ReadFile(path)
+	text, err := procfs.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		if _, err := os.Stat(fmt.Sprintf("/proc/%d", pid)); err != nil {
 			return clockOffsets{}, err

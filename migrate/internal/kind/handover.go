@@ -61,13 +61,14 @@ type stagedChutes struct{ sync.Map }
 var chutesOf = PerPrestage(Zero[stagedChutes])
 
 // Close closes the chutes that were not used.
-func (all *stagedChutes) Close() (err error) {
+func (all *stagedChutes) Close() error {
+	var fds []int
 	all.Range(func(shell, ours any) bool {
 		all.Delete(shell)
-		err = errors.Join(err, unix.Close(ours.(int)))
+		fds = append(fds, ours.(int))
 		return true
 	})
-	return err
+	return closeRuns(fds)
 }
 
 // StageChute gives a skeleton its chute, once. It comes after the skeleton's pre-staged descriptors.

@@ -92,12 +92,20 @@ func (r *TreeRestore) Close() error {
 			all = append(all, h.Release()...)
 		}
 	}
-	errs := make([]error, len(all))
-	_ = InParallel(len(all), func(i int) error { // never fails
-		errs[i] = unix.Close(all[i])
-		return nil
-	})
-	return errors.Join(append(errs, chutesOf(r.Prestaged).Close())...)
+	return errors.Join(closeRuns(all), chutesOf(r.Prestaged).Close())
+}
+
+// closeRuns closes descriptors with one call for each run of consecutive numbers.
+func closeRuns(fds []int) (err error) {
+	slices.Sort(fds)
+	for len(fds) > 0 {
+		n := 1
+		for n < len(fds) && fds[n] == fds[n-1]+1 {
+			n++
+		}
+		err, fds = errors.Join(err, unix.CloseRange(uint(fds[0]), uint(fds[n-1]), 0)), fds[n:]
+	}
+	return err
 }
 
 // RestoreProcesses restores the kinds, in order, in all skeletons.

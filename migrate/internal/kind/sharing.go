@@ -213,7 +213,10 @@ func (s *sharing) CheckHolders(findings *Findings, o *OpenFile, f *image.File) {
 		}
 		return // one is enough
 	}
-	if pid, ok := s.held[fileKey(o.Link, unix.Major(o.Stat.Dev), unix.Minor(o.Stat.Dev), o.Stat.Ino)]; ok && f.Kind == image.FileObject {
+	if f.Kind != image.FileObject {
+		return
+	}
+	if pid, ok := s.held[fileKey(o.Link, unix.Major(o.Stat.Dev), unix.Minor(o.Stat.Dev), o.Stat.Ino)]; ok {
 		findings.Block(migrate.CodeOutsideEnd, "stop the other process, or migrate a tree that contains both", "%v (%s) refers to memory shared with process %d, which is outside the tree", o, o.Link, pid)
 	}
 }

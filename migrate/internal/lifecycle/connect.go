@@ -112,6 +112,9 @@ func turnOnSignals(r *kind.ProcessRestore, f *image.File, fd int) error {
 // passedAlone lists the descriptions that are on their way in a socket, and that no process has
 // open.
 func passedAlone(m *image.Image) (all []image.Index) {
+	if !kind.HasPassed(m) {
+		return nil
+	}
 	held := make(map[image.Index]bool)
 	for i := range m.Processes {
 		for _, d := range m.Processes[i].Descriptors {

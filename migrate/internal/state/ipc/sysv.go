@@ -267,7 +267,7 @@ func (o *sysvObject) number(column string) int {
 }
 
 func sysvObjects(kind string) ([]sysvObject, error) {
-	text, err := os.ReadFile("/proc/sysvipc/" + kind)
+	text, err := procfs.ReadFile("/proc/sysvipc/" + kind)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil // not in this kernel
 	}
