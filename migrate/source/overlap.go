@@ -14,16 +14,20 @@ import (
 // The scan is discarded if ptrace takes hold of the tree meanwhile, because a stop or an injected call can write to memory.
 func (m *Migration) scanAhead(ctx context.Context) (wait func()) {
 	m.memory.DiscardAhead()
-	if m.tree.proven == nil || m.dump.Verify {
+	if m.tree.proven == nil || m.dump.Verify || m.server != nil {
 		return func() {}
 	}
 	var scanning sync.WaitGroup
+	ctx, cancel := context.WithCancel(ctx)
 	processes, seizures := slices.Clone(m.processes), m.tree.seizures
 	scanning.Go(func() { m.memory.ScanAhead(ctx, processes) })
 	return func() {
-		if scanning.Wait(); m.tree.seizures != seizures {
-			m.memory.DiscardAhead()
+		if m.tree.seizures != seizures {
+			cancel()
+			defer m.memory.DiscardAhead()
 		}
+		scanning.Wait()
+		cancel()
 	}
 }
 
