@@ -141,3 +141,22 @@ func (s *Socket) isTransparent() bool {
 
 // Disconnect frees the addresses of a connection in repair mode without a packet, although other descriptors of it stay open.
 func Disconnect(fd int) error { return disconnect(fd) }
+
+// Reprepare turns a socket that Connect(s), Settle and Disconnect were called for into a result of Prepare(s).
+// It keeps all options of s, so it serves only a connection that FitsReprepared.
+func Reprepare(fd int, s *Socket) error {
+	if err := errors.Join(inet.SetTransparent(fd, s.IPv6, 1), s.prime(fd), setBuffers(fd, s)); err != nil {
+		return fmt.Errorf("preparing the socket for %v again: %w", s.Local, err)
+	}
+	return nil
+}
+
+// FitsReprepared reports whether the result of Reprepare for another socket can become this connection.
+func (s *Socket) FitsReprepared(other *Socket) bool {
+	sameOwn := slices.EqualFunc(s.Own, other.Own, func(a, b inet.Option) bool {
+		k := inet.TCP.Kind(a.Level, a.Name) // Activate sets the last ones whatever their values
+		return a.Level == b.Level && a.Name == b.Name && (k != nil && k.Phase == inet.AtLast || bytes.Equal(a.Value, b.Value))
+	})
+	return sameOwn && s.Negotiated == other.Negotiated && len(s.Filter)+len(other.Filter) == 0 &&
+		inet.SameOptions(s.Options, other.Options) && s.FitsPrepared(other)
+}

@@ -1,6 +1,7 @@
 package tcprepair
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -20,7 +21,13 @@ func (e end) peek() *Socket {
 	return s
 }
 
-func TestConnectPrepared(t *testing.T) {
+func TestConnectPrepared(t *testing.T) { testConnectPrepared(t, false) }
+
+// A connection that was connected as an idle one and then wakes up keeps its socket.
+func TestConnectReprepared(t *testing.T) { testConnectPrepared(t, true) }
+
+func testConnectPrepared(t *testing.T, again bool) {
+	t.Helper()
 	for _, f := range families {
 		t.Run(f.name, func(t *testing.T) {
 			inettest.EnterNetwork(t)
@@ -45,6 +52,12 @@ func TestConnectPrepared(t *testing.T) {
 			}
 			for _, step := range []func() error{
 				func() error { return Discard(server.fd) },
+				func() error {
+					if !again {
+						return nil
+					}
+					return errors.Join(restorer.Connect(prepared.fd, earlier, earlier), restorer.Settle(prepared.fd, earlier), Disconnect(prepared.fd), Reprepare(prepared.fd, earlier))
+				},
 				func() error { return restorer.Connect(prepared.fd, final, earlier) },
 				func() error { return Arrive(prepared.fd, final.Rest()) },
 				func() error { hear(); return Activate(prepared.fd, final.Rest()) },
@@ -114,5 +127,15 @@ func TestChangedConnectionDoesNotFit(t *testing.T) {
 	}
 	if server.peek().FitsPrepared(earlier) {
 		t.Error("another option fits")
+	}
+	earlier = server.peek()
+	if !server.peek().FitsReprepared(earlier) {
+		t.Error("an unchanged connection does not fit the socket that it had")
+	}
+	if err := unix.SetsockoptInt(server.fd, unix.SOL_TCP, unix.TCP_NODELAY, 1); err != nil {
+		t.Fatal(err)
+	}
+	if now := server.peek(); !now.FitsPrepared(earlier) || now.FitsReprepared(earlier) {
+		t.Error("an option that Connect sets must matter only for a socket that was connected before")
 	}
 }

@@ -13,6 +13,13 @@ const (
 	idlePeriod = 200 * time.Millisecond
 )
 
+// idleAfter is how long a connection must have been silent to be connected before the freeze. With many
+// connections the freeze is further away, but silence since the migration began is enough.
+func idleAfter(connections int, sincePreflight time.Duration) time.Duration {
+	const perConnection = 300 * time.Microsecond
+	return max(idlePeriod, min(time.Duration(connections)*perConnection, sincePreflight))
+}
+
 // predictFreeze estimates the downtime without pages from the time that preflight took to read the kernel
 // state. A freeze reads the same and restores it. The ratios are fitted to the rows of the benchmark.
 // A proven process is cheap to read, but its main thread is still restored in the freeze.

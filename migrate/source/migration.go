@@ -182,7 +182,6 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 	m.dump.CarryFiles = c.Options.CarryFiles != migrate.CarryNone
 	m.dump.Checkpoint, m.dump.GoesOn = c.Checkpoint, c.Options.Rehearse
 	m.dump.DropConnections, m.dump.Verify = c.Options.DropConnections, c.Options.Verify
-	m.dump.IdleAfter = idlePeriod
 	m.dump.With = c.Options.With
 	m.dump.Syslog, m.dump.UnixSockets = c.Options.Syslog, c.Options.UnixSockets
 	m.dump.SetStreams(kind.Streams{Migration: c.Migration, Stdio: c.Options.Stdio, Relays: c.Relays})

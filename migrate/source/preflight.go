@@ -15,7 +15,8 @@ import (
 
 // A Preflight is what an inspection leaves for the migration that may follow it.
 type Preflight struct {
-	Start          uint64        // of the process
+	Start          uint64 // of the process
+	Began          time.Time
 	Longest, Total time.Duration // of its stops
 	Freeze         time.Duration // the predicted downtime without pages and connections
 	Connections    int           // of TCP
@@ -48,7 +49,7 @@ func (m *Migration) takePreflight() (base []byte) {
 		return nil
 	}
 	m.gauges.mu.Lock()
-	m.gauges.connections = p.Connections
+	m.gauges.connections, m.gauges.inspected = p.Connections, p.Began
 	m.gauges.mu.Unlock()
 	m.stops.mu.Lock()
 	defer m.stops.mu.Unlock()
@@ -62,6 +63,7 @@ func (m *Migration) takePreflight() (base []byte) {
 
 // takeInventory reads the tree's kernel state, and keeps what a migration can use of it.
 func (m *Migration) takeInventory(ctx context.Context) (inventory *image.Image, err error) {
+	began := time.Now()
 	if err := m.tree.follow(); err != nil { // a layout leaves out some untracked processes
 		return nil, err
 	}
@@ -77,7 +79,7 @@ func (m *Migration) takeInventory(ctx context.Context) (inventory *image.Image, 
 		return nil, err
 	}
 	p := &Preflight{Start: m.processes[0].Start, Longest: m.stops.longest, Total: m.stops.total, Freeze: predictFreeze(time.Since(m.tree.stopped), len(m.processes))}
-	p.Connections = netsock.CountConnections(inventory)
+	p.Began, p.Connections = began, netsock.CountConnections(inventory)
 	p.Base, _ = inventory.Renumbered(ns.Own(m.dump)).EncodeBase() // or the freeze sends the full image
 	m.host.Preflights.Put(m.config.PID, p)
 	return inventory, nil

@@ -22,6 +22,7 @@ type gauges struct {
 	pages    uint64 // that it has to carry
 
 	connections  int           // TCP connections that the freeze is expected to recreate
+	inspected    time.Time     // when preflight began
 	sharedMemory time.Duration // that it is expected to spend comparing shared memory
 }
 

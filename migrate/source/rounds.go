@@ -151,6 +151,9 @@ func (m *Migration) sendEarly(ctx context.Context, heard *replies, n uint32) (so
 		return false, nil
 	}
 	m.early = true
+	m.gauges.mu.Lock()
+	m.dump.IdleAfter = idleAfter(m.gauges.connections, time.Since(m.gauges.inspected))
+	m.gauges.mu.Unlock()
 	if !lifecycle.WantsPrestage(m.dump, m.pids()) {
 		return false, nil
 	}

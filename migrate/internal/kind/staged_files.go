@@ -70,6 +70,9 @@ func (s *StagedFiles) Add(old image.Index, fd int) { s.fds[old], s.room = fd, s.
 // Lend makes the caller the owner of the agent's descriptor of a pre-staged file, which can still be adopted.
 func (s *StagedFiles) Lend(old image.Index) { s.lent[old] = true }
 
+// Return undoes Lend.
+func (s *StagedFiles) Return(old image.Index) { s.lent[old] = false }
+
 // Previous returns the pre-staged file that had the descriptor of a file of the final image, or None. The caller compares them.
 func (s *StagedFiles) Previous(index image.Index) image.Index {
 	if _, ok := s.FD(s.old[index]); !ok {

@@ -90,6 +90,7 @@ func DumpConnections(d *kind.TreeDump) error {
 	if err != nil {
 		return err
 	}
+	var hidden sync.Map
 	err = kind.InParallel(len(all), func(i int) error {
 		c := all[i]
 		if !quiet[c.File] {
@@ -103,7 +104,7 @@ func DumpConnections(d *kind.TreeDump) error {
 			}
 		}
 		if stays(m, c.File) && !here.Has(c.TCP.Local.Addr()) {
-			hideTransparency(c.TCP)
+			hideTransparency(c.TCP, &hidden)
 		}
 		if c.TCP.Ended && !comesAlong(m, c.File) {
 			c.TCP = atLoopback(*c.TCP)

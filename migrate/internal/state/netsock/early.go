@@ -179,11 +179,14 @@ type EarlyConnections struct {
 	Seen   *image.Early // nil: none came
 	made   []earlyConnection
 	staged map[image.Index]int // the number of the connection that has each prepared socket
+	files  *kind.StagedFiles   // which has lent those
 }
 
 type earlyConnection struct {
 	there    bool
 	prepared *tcprepair.Socket // of the inventory, if its socket is one of StagedConnections
+	old      image.Index       // that socket's
+	returned bool              // see discard
 	fd       int
 	rest     *tcprepair.Socket // for Activate: many have the same
 }
@@ -256,7 +259,7 @@ func (e *EarlyConnections) Keep(m *image.Image) error {
 		if wanted[i+1] {
 			return nil
 		}
-		return e.made[i].discard()
+		return e.discard(&e.made[i])
 	})
 }
 

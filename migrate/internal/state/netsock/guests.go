@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"sync"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -16,6 +17,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/forward"
+	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
 // A connection at an address that does not go along, as it is a host's own, is a guest on all
@@ -193,11 +195,25 @@ func (l *Lodging) Enter() (guests map[forward.Flow]bool, err error) {
 
 // hideTransparency takes the option that guests need, and do not know of, out of what was read. It is there still
 // if they have a mark of their own (inet.MakeGuest).
-func hideTransparency(s *tcprepair.Socket) {
-	s.Options = slices.Clone(s.Options)
-	for i := range s.Options {
-		if o := &s.Options[i]; o.Level == unix.SOL_IP && o.Name == unix.IP_TRANSPARENT {
-			o.Value = make([]byte, len(o.Value))
-		}
+// hidden holds the results by the first option of each list, so that sockets go on sharing them.
+func hideTransparency(s *tcprepair.Socket, hidden *sync.Map) {
+	if len(s.Options) == 0 {
+		return
 	}
+	type list struct {
+		first *inet.Option
+		count int
+	}
+	key := list{&s.Options[0], len(s.Options)}
+	known, ok := hidden.Load(key)
+	if !ok {
+		options := slices.Clone(s.Options)
+		for i := range options {
+			if o := &options[i]; o.Level == unix.SOL_IP && o.Name == unix.IP_TRANSPARENT {
+				o.Value = make([]byte, len(o.Value))
+			}
+		}
+		known, _ = hidden.LoadOrStore(key, options)
+	}
+	s.Options, _ = known.([]inet.Option)
 }

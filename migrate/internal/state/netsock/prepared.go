@@ -1,7 +1,6 @@
 package netsock
 
 import (
-	"errors"
 	"net/netip"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -41,7 +40,8 @@ func canPrepare(m *image.Image, f *image.File) bool {
 // A preparedConnection is a busy connection of the final image that has adopted a socket.
 type preparedConnection struct {
 	index image.Index
-	from  *tcprepair.Socket // of the inventory
+	from  *tcprepair.Socket // what the socket was prepared for
+	again bool              // it was connected as an idle one, and has been disconnected
 }
 
 // adoptConnections keeps the sockets whose connections still have the same ends and settings.
@@ -57,13 +57,19 @@ func adoptConnections(r *kind.TreeRestore, s *kind.StagedFiles) error {
 		if _, given := provided(r.Provided, f); given {
 			continue
 		}
-		switch was := &s.Inventory.Files[old]; {
-		case early.staged[old] != f.Early, was.TCP == nil:
+		switch was, woken := &s.Inventory.Files[old], early.woken(old); {
+		case was.TCP == nil:
 		case isEarly(f):
+			if early.staged[old] == f.Early {
+				s.Adopt(r, i)
+			}
+		case was.Flags != f.Flags || f.TCP.Remote != was.TCP.Remote:
+		case early.staged[old] == 0 && f.TCP.FitsPrepared(was.TCP):
 			s.Adopt(r, i)
-		case was.Flags == f.Flags && f.TCP.Remote == was.TCP.Remote && f.TCP.FitsPrepared(was.TCP):
+			late = append(late, preparedConnection{index: i, from: was.TCP})
+		case woken != nil && f.TCP.FitsReprepared(woken):
 			s.Adopt(r, i)
-			late = append(late, preparedConnection{i, was.TCP})
+			late = append(late, preparedConnection{index: i, from: woken, again: true})
 		}
 	}
 	restoredNetwork(r).prepared = late
@@ -74,7 +80,13 @@ func adoptConnections(r *kind.TreeRestore, s *kind.StagedFiles) error {
 func connectPrepared(r *kind.TreeRestore) error {
 	late := restoredNetwork(r).prepared
 	return kind.InParallel(len(late), func(i int) error {
-		return restoredNetwork(r).restorer.Connect(r.Files[late[i].index], r.Image.Files[late[i].index].TCP, late[i].from)
+		c, fd := &late[i], r.Files[late[i].index]
+		if c.again {
+			if err := tcprepair.Reprepare(fd, c.from); err != nil {
+				return err
+			}
+		}
+		return restoredNetwork(r).restorer.Connect(fd, r.Image.Files[c.index].TCP, c.from)
 	})
 }
 
@@ -93,7 +105,7 @@ func preparedByEnds(s *kind.StagedFiles) map[[2]netip.AddrPort]image.Index {
 // usePrepared has idle connections take over the sockets that were prepared for them.
 func (e *EarlyConnections) usePrepared(s *kind.StagedFiles) {
 	prepared := preparedByEnds(s)
-	e.staged = make(map[image.Index]int)
+	e.files, e.staged = s, make(map[image.Index]int)
 	for i, c := range e.Seen.Connections {
 		old, ok := prepared[[2]netip.AddrPort{c.TCP.Local, c.TCP.Remote}]
 		if !ok || e.staged[old] != 0 || s.Inventory.Files[old].Flags != c.Flags || !c.TCP.FitsPrepared(s.Inventory.Files[old].TCP) {
@@ -101,14 +113,25 @@ func (e *EarlyConnections) usePrepared(s *kind.StagedFiles) {
 		}
 		s.Lend(old)
 		e.made[i].fd, _ = s.FD(old)
-		e.made[i].prepared, e.staged[old] = s.Inventory.Files[old].TCP, i+1
+		e.made[i].prepared, e.made[i].old, e.staged[old] = s.Inventory.Files[old].TCP, old, i+1
 	}
 }
 
-// discard closes a connection that the final image does not use. A skeleton may still hold a prepared one.
-func (c *earlyConnection) discard() error {
-	if c.there && c.prepared != nil {
-		return errors.Join(tcprepair.Disconnect(c.fd), c.close())
+// discard gives up a connection that has not stayed idle. A prepared socket goes back to the staged files, because
+// a skeleton holds it and the connection may still use it.
+func (e *EarlyConnections) discard(c *earlyConnection) error {
+	if !c.there || c.prepared == nil {
+		return c.close()
 	}
-	return c.close()
+	c.there, c.returned = false, true
+	e.files.Return(c.old)
+	return tcprepair.Disconnect(c.fd)
+}
+
+// woken returns the idle connection that had a prepared socket until discard, or nil.
+func (e *EarlyConnections) woken(old image.Index) *tcprepair.Socket {
+	if number := e.staged[old]; number != 0 && e.made[number-1].returned {
+		return e.Seen.Connections[number-1].TCP
+	}
+	return nil
 }
