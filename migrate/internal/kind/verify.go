@@ -108,7 +108,7 @@ func SameFields[T any](quick, full *T) error {
 	a, b := reflect.ValueOf(quick).Elem(), reflect.ValueOf(full).Elem()
 	for i := range a.NumField() {
 		if x, y := a.Field(i).Interface(), b.Field(i).Interface(); !reflect.DeepEqual(x, y) {
-			return fmt.Errorf("%w: %s is %.100v, but the full path gives %.100v", ErrInexact, a.Type().Field(i).Name, fmt.Sprint(x), fmt.Sprint(y))
+			return fmt.Errorf("%w: %s is %.100v in the fast dump and %.100v in the full one; if another program has just changed it, try again", ErrInexact, a.Type().Field(i).Name, fmt.Sprint(x), fmt.Sprint(y))
 		}
 	}
 	return nil
