@@ -193,9 +193,14 @@ func (s *Scheduler) AddressesOf(host string) (service []netip.Prefix) {
 	return service
 }
 
+// addressesOf returns the addresses that preflight offers to a source. They include those of an armed migration to that
+// host: its process may run there before the log says so, and must be refused instead of leaving without them.
 func (s *Scheduler) addressesOf(host string) (service []string) {
-	for _, p := range s.AddressesOf(host) {
-		service = append(service, p.String())
+	all, _ := s.log.Addresses()
+	for _, a := range all {
+		if (a.Host == host || a.Arriving == host) && !a.Leaving {
+			service = append(service, a.Prefix.String())
+		}
 	}
 	return service
 }

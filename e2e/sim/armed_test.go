@@ -75,3 +75,12 @@ func TestArmed(t *testing.T) {
 		})
 	}
 }
+
+// In these schedules a process is moved on before the log knows of its armed arrival. It must not leave without its address.
+func TestMovedOnBeforeCommit(t *testing.T) {
+	for _, seed := range []uint64{2599, 3538, 3738, 5336, 12158, 12398, 18396, 18594, 24168, 25799, 28501, 28536} {
+		if r := simulate(t, seed, nil, anything); r.Violation != "" {
+			t.Errorf("seed %d: %s", seed, r.Violation)
+		}
+	}
+}
