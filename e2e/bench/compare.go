@@ -26,6 +26,7 @@ type comparison struct {
 	moves    int
 	chart    string // file to draw into
 	traces   string // directory for the agents' execution traces
+	freezes  string // file for the times of this tree's freezes
 }
 
 // A sample is what one migration cost.
@@ -113,6 +114,9 @@ func (c *comparison) run(ctx context.Context, out io.Writer) (err error) {
 	failed = append(failed, printResults(out, results), printWork(out, results))
 	if c.chart != "" {
 		failed = append(failed, os.WriteFile(c.chart, []byte(drawChart(results, filepath.Base(c.baseline))), 0o644))
+	}
+	if c.freezes != "" {
+		failed = append(failed, os.WriteFile(c.freezes, listFreezes(results), 0o644))
 	}
 	return errors.Join(failed...)
 }

@@ -75,6 +75,7 @@ func main() {
 	flag.BoolVar(&c.quick, "quick", false, "compare only the rows that take seconds, with two moves each")
 	flag.StringVar(&c.chart, "chart", "", "SVG file to draw the comparison into")
 	flag.StringVar(&c.traces, "traces", "", "directory for the agents' execution traces of each row's last move")
+	flag.StringVar(&c.freezes, "freezes", "", "file for the times of this tree's freezes, a line for each row, as perf report --time takes them")
 	flag.Parse()
 	if c.moves = *moves; c.quick {
 		c.moves = 2

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/cilium/ebpf"
@@ -69,12 +70,31 @@ func metered(migrate engine) engine {
 		if err != nil {
 			return s, err
 		}
-		began := clock(unix.CLOCK_MONOTONIC) - time.Since(s.began)
-		if s.work = workBetween(events, began, began+s.downtime); s.work.calls == 0 {
+		from, to := s.freeze()
+		if s.work = workBetween(events, from, to); s.work.calls == 0 {
 			return s, fmt.Errorf("none of the agents' %d events is a system call in the freeze", len(events))
 		}
 		return s, nil
 	}
+}
+
+// freeze returns the start and end of the downtime on CLOCK_MONOTONIC.
+func (s sample) freeze() (from, to time.Duration) {
+	from = clock(unix.CLOCK_MONOTONIC) - time.Since(s.began)
+	return from, from + s.downtime
+}
+
+// listFreezes returns a line for each result with the intervals of its freezes, in seconds.
+func listFreezes(results []result) (text []byte) {
+	for _, r := range results {
+		var intervals []string
+		for _, s := range r.current {
+			from, to := s.freeze()
+			intervals = append(intervals, fmt.Sprintf("%.6f,%.6f", from.Seconds(), to.Seconds()))
+		}
+		text = fmt.Appendln(text, strings.Join(intervals, " "))
+	}
+	return text
 }
 
 // clock reads a clock that exists on every kernel.
