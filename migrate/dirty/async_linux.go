@@ -40,7 +40,8 @@ type Async struct {
 	// pages that hold nothing are protected too.
 	tables []Range
 
-	keepsTables bool // see KeepsTables
+	keepsTables bool    // see KeepsTables
+	holes       []Range // see SkipHoles
 }
 
 // NewAsync takes over a userfaultfd that was made inside process pid.
@@ -95,6 +96,7 @@ func (a *Async) Close() error {
 
 // Collect implements [Tracker].
 func (a *Async) Collect(ctx context.Context, mappings []image.Mapping) ([]Changes, error) {
+	a.holes = nil
 	all := make([]Changes, len(mappings))
 	var fresh []int
 	for i := range mappings {
@@ -371,13 +373,7 @@ func (a *Async) final(m *image.Mapping) (Changes, error) {
 	if unwritable(m) {
 		return Changes{}, nil
 	}
-	// Asked for this category alone, the kernel takes a fast path over page
-	// tables whose entries are all protected.
-	var written []Range
-	arg := scanArg{flags: scanCheckWPAsync, categoryMask: pageIsWritten, returnMask: pageIsWritten}
-	err := a.walk(m.AddressRange, arg, func(r *pageRegion) {
-		written = push(written, r.start, r.end)
-	})
+	written, err := a.written(m.AddressRange)
 	c := Changes{}
 	if errors.Is(err, unix.EPERM) {
 		c.Fresh = []Range{m.AddressRange}

@@ -34,6 +34,11 @@ func TestSharedMemoryChangesLate(t *testing.T) {
 	}
 }
 
+// The final scan leaves out the holes of shared memory, but not those that a store has filled.
+func TestSparseSharedMemory(t *testing.T) {
+	startStepper(t, "sparse.py").moveChanging(migrate.Options{}.WithDefaults(), func(*destination) {})
+}
+
 // changeFromOutside does nothing for a way that the program takes itself.
 func changeFromOutside(pid int, address, way string) error {
 	var start, end, at int

@@ -27,12 +27,12 @@ func (m *Memory) ScanAhead(ctx context.Context, tree tracee.Tree) {
 	for i, o := range m.objects {
 		mayCompare[i] = o.access == nil
 	}
-	all := m.processes(tree)
+	all, holes := m.processes(tree), m.findHoles()
 	_ = kind.InParallel(len(all), func(i int) error { // Collect repeats a scan that has failed
 		p := all[i]
 		if async, ok := p.Tracker.(*dirty.Async); ok && p.Layout != nil {
-			async.KeepsTables(m.keepsTables(p))
 			mappings, _ := trackedMappings(p.Layout, mayCompare)
+			narrowFinal(async, m.keepsTables(p), mappings, holes)
 			if changes, err := async.Final(ctx, mappings); err == nil {
 				p.ahead = scan{mappings, changes}
 			}

@@ -51,8 +51,9 @@ func (m *Memory) Collect(ctx context.Context, tree tracee.Tree, layout *image.La
 		all = append(all, p)
 	}
 	var compared map[image.Index]bool
+	var holes map[image.Index]addrset.Set
 	if final {
-		compared = m.chooseCompared()
+		compared, holes = m.chooseCompared(), m.findHoles()
 	}
 	return kind.InParallel(len(all), func(i int) error {
 		p := all[i]
@@ -62,7 +63,7 @@ func (m *Memory) Collect(ctx context.Context, tree tracee.Tree, layout *image.La
 		if keeps := m.keepsTables(p); final {
 			find = p.scanFinal
 			if async, ok := p.Tracker.(*dirty.Async); ok {
-				async.KeepsTables(keeps)
+				narrowFinal(async, keeps, tracked, holes)
 			}
 		}
 		changes, err := find(ctx, tracked)
