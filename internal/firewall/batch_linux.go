@@ -112,11 +112,29 @@ func (b *Batch) AddRule(chain string, parts ...Rule) {
 // AddSet creates a set unless it exists. Its keys concatenate the given types.
 // Elements expire after timeout, if that is not zero.
 func (b *Batch) AddSet(name string, timeout time.Duration, types ...nftables.SetDatatype) {
+	b.addSet(name, timeout, 0, types)
+}
+
+// AddSizedSet is AddSet for at most size elements, or any number if size is 0. The kernel allocates the
+// hash table at once. Growing it instead makes a large insertion several times as slow.
+func (b *Batch) AddSizedSet(name string, size int, types ...nftables.SetDatatype) {
+	b.addSet(name, 0, size, types)
+}
+
+func (b *Batch) addSet(name string, timeout time.Duration, size int, types []nftables.SetDatatype) {
 	b.add(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE, func(e *netlink.AttributeEncoder) {
 		key, flags := types[0], uint32(0)
 		if len(types) > 1 {
 			key, flags = nftables.MustConcatSetType(types...), nftSetConcat
+		}
+		if len(types) > 1 || size > 0 {
 			nfnetlink.Nest(e, unix.NFTA_SET_DESC, func(e *netlink.AttributeEncoder) {
+				if size > 0 {
+					e.Uint32(unix.NFTA_SET_DESC_SIZE, uint32(size))
+				}
+				if len(types) == 1 {
+					return
+				}
 				nfnetlink.Nest(e, nftaSetDescConcat, func(e *netlink.AttributeEncoder) {
 					for _, t := range types {
 						nfnetlink.Nest(e, unix.NFTA_LIST_ELEM, func(e *netlink.AttributeEncoder) { e.Uint32(nftaSetFieldLen, t.Bytes) })

@@ -30,6 +30,8 @@ type Config struct {
 	Peers bool
 	// Exempt are peers whose new connections BeginHandshakes does not hold, because they are frozen at the same time.
 	Exempt []netip.Addr
+	// MaxFlows limits the number of flows, unless it is 0. With a limit, holding many begins several times as fast.
+	MaxFlows int
 }
 
 // Names of devices have 15 characters at most (IFNAMSIZ), of which we use some.
@@ -47,6 +49,9 @@ func NameOf(what string) string {
 func (c *Config) validate() error {
 	if !namePattern.MatchString(c.Name) {
 		return fmt.Errorf("%w: its name is %q", ErrInvalid, c.Name)
+	}
+	if c.MaxFlows != 0 && len(c.Flows) > c.MaxFlows {
+		return fmt.Errorf("%w: %d connections, but it was prepared for at most %d", ErrInvalid, len(c.Flows), c.MaxFlows)
 	}
 	for _, f := range c.Flows {
 		local, remote := f.Local.Addr().Unmap(), f.Remote.Addr().Unmap()

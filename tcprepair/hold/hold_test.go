@@ -72,6 +72,11 @@ func TestDelivered(t *testing.T) {
 
 // Connections can be chosen when they are to be held, and others the next time.
 func TestFlows(t *testing.T) {
+	t.Run("unlimited", func(t *testing.T) { testFlows(t, 0) })
+	t.Run("limited", func(t *testing.T) { testFlows(t, 2) })
+}
+
+func testFlows(t *testing.T, limit int) {
 	eachFamily(t, func(t *testing.T, p *pair) {
 		other := p.dial(0)
 		fd, _, err := inettest.Accept(p.server.fd)
@@ -80,7 +85,7 @@ func TestFlows(t *testing.T) {
 		}
 		opened := end{t, fd}
 		defer unix.Close(opened.fd)
-		h, err := Prepare(Config{Name: "test", Devices: []string{"wire", "lo"}, Peers: true})
+		h, err := Prepare(Config{Name: "test", Devices: []string{"wire", "lo"}, Peers: true, MaxFlows: limit})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -112,6 +117,11 @@ func TestFlows(t *testing.T) {
 		first, second := Flow{Local: p.opened.local(), Remote: p.peer.local()}, Flow{Local: opened.local(), Remote: other.local()}
 		if err := errors.Join(h.BeginFlows([]Flow{first}), h.ReplaceFlows([]Flow{first, second}), h.ReplaceFlows([]Flow{second}), h.ReplaceFlows([]Flow{second})); err != nil {
 			t.Fatal(err)
+		}
+		if limit > 0 { // a refusal changes nothing
+			if err := h.ReplaceFlows([]Flow{first, second, {Local: first.Remote, Remote: first.Local}}); !errors.Is(err, ErrInvalid) {
+				t.Errorf("with too many flows: %v", err)
+			}
 		}
 		other.write("held")
 		p.peer.write("not held")

@@ -71,7 +71,7 @@ func captureRules(c *Config, devices []string, to int) *firewall.Batch {
 	for f, width := range c.kinds() {
 		for _, stage := range []stage{handshakes, everything} {
 			set := f.set(width, stage)
-			b.AddSet(set, 0, f.types(width)...)
+			b.AddSizedSet(set, c.setSize(width, stage), f.types(width)...)
 			var others firewall.Rule
 			if stage == handshakes {
 				others = f.notFrom(c.Exempt)
@@ -100,7 +100,7 @@ func dropRules(c *Config) *firewall.Batch {
 		tcp := f.Protocol(protocolTCP)
 		for _, stage := range []stage{everything, strays} {
 			set := f.set(width, stage)
-			b.AddSet(set, 0, f.types(width)...)
+			b.AddSizedSet(set, c.setSize(width, stage), f.types(width)...)
 			sent := f.among(set, width, f.Source(), f.Destination())
 			b.AddRule(out, firewall.NotInjected, tcp, sent, stage.match(), firewall.Drop)
 			if stage == strays {
@@ -111,6 +111,14 @@ func dropRules(c *Config) *firewall.Batch {
 		}
 	}
 	return b
+}
+
+// setSize is the capacity of a set, or 0 for one that grows. While flows are replaced, both the old and the new count.
+func (c *Config) setSize(w width, s stage) int {
+	if w != withPeers || s != everything {
+		return 0
+	}
+	return 2 * c.MaxFlows
 }
 
 // mute begins a rule for packets that nobody is to get.

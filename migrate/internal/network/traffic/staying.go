@@ -45,6 +45,11 @@ func (n *Network) PrepareStaying() error {
 		n.lasting = flows
 	}
 	c := hold.Config{Name: hold.NameOf(fmt.Sprint(n.Plan.Migration, " ", n.Plan.Epoch, " staying")), Peers: true, Exempt: n.Exempt}
+	// The room is for connections that arrive during the last rounds. Even more abort the migration.
+	const many, room = 100, 1 << 16
+	if len(flows) >= many {
+		c.MaxFlows = 2*len(flows) + room
+	}
 	if c.Devices, err = hostnet.Devices(); err != nil {
 		return err
 	}
