@@ -59,6 +59,7 @@ var processKinds = []kind.Process{
 	mm.AsyncIO,
 	mm.PacketRings,
 	descriptors,
+	anon.PlainEpolls,
 	connectedFiles,
 	task.Directories,
 	stdio.ControllingTerminal,

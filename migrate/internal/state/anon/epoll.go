@@ -161,10 +161,7 @@ type eventABI struct {
 // restoreEpoll registers everything again. What was reported and is not to be reported before the program says so
 // (EPOLLONESHOT) comes first: the kernel only ever registers what is to be, so that is reported to us.
 func restoreEpoll(r *kind.ProcessRestore, f *image.File, fd int) error {
-	watches, staged := (*missingWatches(r))[f]
-	if !staged {
-		watches = f.Epoll
-	}
+	watches := pendingWatches(r, f)
 	if len(watches) == 0 {
 		return nil
 	}
