@@ -36,11 +36,7 @@ var memoryRows = []memoryRow{
 	{"hybrid", "longest stall (ms), one word a page, --mode hybrid", "≤ 0.1", longestStall(1, "--mode", "hybrid")},
 	{"converge-random", "longest stall (ms), whole pages, --auto-converge", "≤ 0.1", longestStall(pageWords, "--auto-converge")},
 	{"hybrid-random", "longest stall (ms), whole pages, --mode hybrid", "≤ 0.1", longestStall(pageWords, "--mode", "hybrid")},
-	{"copy", "whole move (ms), 1 GiB of random data", "≤ 0.7 of " + targetBaseline, func(ctx context.Context, current, baseline *testbed.Bed) (float64, float64, error) {
-		reference, err := moveIdle(ctx, baseline, 1024)
-		value, again := moveIdle(ctx, current, 1024)
-		return value.TotalMS, reference.TotalMS, cmp.Or(err, again)
-	}},
+	{"copy", "whole move (ms), 1 GiB of random data", "≤ 0.7 of " + targetBaseline, copyTime},
 	{"redis", "Redis requests a second in pre-copy, against undisturbed", "≥ 0.8", redisThroughput},
 	{"agent", "peak agent memory (MiB) at 8 GiB, against 1 GiB", "≤ 1.5", func(ctx context.Context, current, _ *testbed.Bed) (float64, float64, error) {
 		reference, err := agentPeak(ctx, current.Bin, 1024)
@@ -97,6 +93,20 @@ func (t *trial) moveOnce(ctx context.Context, p *testbed.Process, flags ...strin
 		err = errors.New(r.Stderr)
 	}
 	return r.Report, err
+}
+
+// copyTime is the mean of two moves with each revision, of which each goes first once. In a virtual
+// machine, a move is faster if it gets the memory that another has just freed.
+func copyTime(ctx context.Context, current, baseline *testbed.Bed) (value, reference float64, err error) {
+	ms := make(map[*testbed.Bed]float64)
+	for _, bed := range []*testbed.Bed{baseline, current, current, baseline} {
+		r, err := moveIdle(ctx, bed, 1024)
+		if err != nil {
+			return 0, 0, err
+		}
+		ms[bed] += r.TotalMS / 2
+	}
+	return ms[current], ms[baseline], nil
 }
 
 // longestStall measures the longest stop of a process of 256 MiB that dirties 100,000 pages a second, over a link of 1 Gbit/s.
