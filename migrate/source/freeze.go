@@ -200,8 +200,11 @@ func (m *Migration) prepareDump(ctx context.Context) error {
 		return err
 	}
 	m.dump.NoteLinks(m.pids())
-	for _, p := range m.processes {
-		p.PrepareStop()
+	if m.tree.hasBaselines() {
+		task.ReserveRegisters(m.dump)
+		for _, p := range m.processes {
+			p.PrepareStop()
+		}
 	}
 	if err := mm.RefreshSpaces(m.dump, m.pids()); err != nil {
 		return err

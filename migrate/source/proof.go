@@ -55,10 +55,15 @@ func (t *processTree) takeBaseline(ctx context.Context, p *tracee.Process) error
 	return nil
 }
 
+// hasBaselines reports whether the whole tree may turn out to be proven.
+func (t *processTree) hasBaselines() bool {
+	return !slices.ContainsFunc(t.processes, func(p *tracee.Process) bool { return !t.dump.Witness.HasBaseline(p.PID) })
+}
+
 // stopForDump is stop, except that it leaves a tree frozen and without ptrace if all of it is proven. Call awaitEnded first.
 func (t *processTree) stopForDump(ctx context.Context) error {
 	t.proven = nil
-	if slices.ContainsFunc(t.processes, func(p *tracee.Process) bool { return !t.dump.Witness.HasBaseline(p.PID) }) {
+	if !t.hasBaselines() {
 		return t.stop(ctx)
 	}
 	if err := context.Cause(ctx); err != nil {

@@ -177,10 +177,9 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events, base
 	if m.config.Options.Rehearse {
 		return nil
 	}
-	for _, p := range m.processes { // one that was killed meanwhile must not live on there
-		if err := p.Check(); err != nil {
-			return err
-		}
+	// A process that was killed meanwhile must not live on at the destination.
+	if err := kind.InParallel(len(m.processes), func(i int) error { return m.processes[i].Check() }); err != nil {
+		return err
 	}
 	members, err := m.tree.group.Leaders()
 	if err == nil {

@@ -210,6 +210,7 @@ func (s *Shell) prestage(ctx context.Context) error {
 		return nil
 	}
 	for _, p := range s.builder.processes {
+		p.warmProc()
 		if err := p.prestageProtection(ctx); err != nil {
 			return fmt.Errorf("pre-staging the memory protection of process %d: %w", p.PID(), err)
 		}

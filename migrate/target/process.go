@@ -31,6 +31,18 @@ type process struct {
 	finished  finishedThreads
 	protected []image.Mapping // see prestageProtection
 	pooled    bool            // giveTracers has placed it
+	warm      bool            // see warmProc
+}
+
+// warmProc looks up the files in /proc that the freeze reads. The first lookup costs more than the read.
+func (p *process) warmProc() {
+	if p.warm {
+		return
+	}
+	p.warm = true
+	for _, name := range []string{"stat", "status"} {
+		_ = unix.Access(fmt.Sprintf("/proc/%d/task/%[1]d/%s", p.PID(), name), unix.F_OK) // the freeze reports a failure
+	}
 }
 
 func processOf(all []*process, pid int) *process {

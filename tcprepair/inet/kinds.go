@@ -111,13 +111,13 @@ func (t *Table) Validate(o *Option) error {
 
 // Of are those options that are set at one time.
 func (t *Table) Of(all []Option, p Phase) []Option {
-	var some []Option
+	some := make([]Option, 0, 32) // on the stack, so that the result is allocated once
 	for i := range all {
 		if t.Kind(all[i].Level, all[i].Name).Phase&p != 0 {
 			some = append(some, all[i])
 		}
 	}
-	return some
+	return append([]Option(nil), some...)
 }
 
 // What x/sys/unix lacks of include/uapi/linux/in6.h.

@@ -71,6 +71,16 @@ func (w *Witness) HasBaseline(pid int) bool {
 	return p != nil && p.baseline != nil && p.baseline.Process != nil
 }
 
+// BaselineThreads counts the threads of all baselines. The Witness must not be nil.
+func (w *Witness) BaselineThreads() (n int) {
+	for pid, p := range w.processes {
+		if w.HasBaseline(pid) {
+			n += len(p.baseline.Process.Threads)
+		}
+	}
+	return n
+}
+
 // WantsBaseline reports whether a running process is worth a stop: it has no baseline, or its settings have
 // changed but have stayed the same since the previous call. A process that keeps changing them is left alone.
 func (w *Witness) WantsBaseline(pid int) bool {

@@ -207,6 +207,14 @@ var descriptionsOf = PerImage(func() *descriptionIndex {
 	return &descriptionIndex{make(map[uint64]*OpenFile), make(map[string]bool)}
 })
 
+// ExpectFiles makes room for the descriptors of a process.
+func (d *ProcessDump) ExpectFiles(n int) {
+	d.Image.Files, d.Process.Descriptors = slices.Grow(d.Image.Files, n), slices.Grow(d.Process.Descriptors, n)
+	if len(d.Open) == 0 {
+		d.Open, descriptionsOf(d).byAddress = make(map[string][]*OpenFile, n), make(map[uint64]*OpenFile, n)
+	}
+}
+
 // FindOpen finds the description that o refers to among those of the image. If there is none, add inserts o.
 func (d *TreeDump) FindOpen(o *OpenFile) (known *OpenFile, add func(), err error) {
 	index := descriptionsOf(d)

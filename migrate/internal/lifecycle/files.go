@@ -65,7 +65,7 @@ func dumpDescriptors(d *kind.ProcessDump) error {
 	if err := d.InspectTable(open); err != nil {
 		return err
 	}
-	d.Image.Files, d.Process.Descriptors = slices.Grow(d.Image.Files, len(open)), slices.Grow(d.Process.Descriptors, len(open))
+	d.ExpectFiles(len(open))
 	for i := range open {
 		if d.Ctx.Err() != nil {
 			return context.Cause(d.Ctx)

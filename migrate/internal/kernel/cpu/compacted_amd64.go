@@ -46,14 +46,14 @@ var localComponents = func() (all [64]func() localComponent) {
 var errShortArea = errors.New("the kernel's XSAVE area is incomplete")
 
 // Standardize converts an XSAVE area that this host's kernel has saved into what ptrace returns for
-// the thread. The kernel keeps PKRU outside the area.
-func Standardize(saved []byte, pkru uint32, local image.CPU) ([]byte, error) {
+// the thread. The kernel keeps PKRU outside the area. The result reuses buffer if that is large enough.
+func Standardize(buffer, saved []byte, pkru uint32, local image.CPU) ([]byte, error) {
 	if len(saved) < extendedOffset || local.XStateBytes < extendedOffset {
 		return nil, errShortArea
 	}
 	le := binary.LittleEndian
 	inUse, format := le.Uint64(saved[inUseOffset:])&local.XStateMask, le.Uint64(saved[formatOffset:])
-	state := make([]byte, local.XStateBytes)
+	state := append(buffer[:0], make([]byte, local.XStateBytes)...)
 	le.PutUint16(state, initialControlWord)
 	le.PutUint32(state[mxcsrOffset:], initialMXCSR)
 	for _, part := range []struct{ uses, from, to uint64 }{

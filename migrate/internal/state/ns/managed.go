@@ -38,12 +38,13 @@ func openLastPID(r *kind.ProcessRestore) error {
 		return err
 	}
 	defer unix.Close(fd)
-	given, err := kind.Give(r.Ctx, r.Shell, fd)
+	given, err := r.Lend(fd)
 	if err != nil {
 		return err
 	}
-	b := r.Batch()
-	b.Call(unix.SYS_DUP3, given, 0, 0)
-	b.Call(unix.SYS_CLOSE, given)
-	return b.RunAll(r.Ctx)
+	if given != 0 {
+		r.Queue().Call(unix.SYS_DUP3, given, 0, 0)
+		r.Queue().Call(unix.SYS_CLOSE, given)
+	}
+	return r.Flush()
 }

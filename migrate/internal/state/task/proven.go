@@ -1,6 +1,7 @@
 package task
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -26,12 +27,14 @@ func CanProve(d *kind.TreeDump, p *image.Process, h kind.Held) bool {
 	if slices.ContainsFunc(p.IntervalTimers, func(t image.IntervalTimer) bool { return t.Which != unix.ITIMER_REAL }) {
 		return false
 	}
+	var xstate []byte
 	return !slices.ContainsFunc(p.Threads, func(t image.Thread) bool {
 		state := h.Seen.Threads[t.TID]
 		if state == nil || t.XState == nil {
 			return state == nil
 		}
-		xstate, err := cpu.Standardize(state.XSave, state.PKRU, d.Host.CPU)
+		var err error
+		xstate, err = cpu.Standardize(xstate, state.XSave, state.PKRU, d.Host.CPU)
 		return err != nil || !cpu.SameRegisters(xstate, t.XState) || state.SignalMask != t.SignalMask ||
 			registersIn(state) != h.Target.Thread(t.TID).Registers()
 	})
@@ -92,8 +95,25 @@ func refreshThread(d *kind.ProcessDump, t *image.Thread, state *kstate.ThreadSta
 	regs := noteContext(d, t, c)
 	useFacts(t, &facts, stackPointer(&regs))
 	t.SignalMask = state.SignalMask
-	t.XState, err = cpu.Standardize(state.XSave, state.PKRU, d.Host.CPU)
+	var buffer []byte
+	select {
+	case buffer = <-*xstateBuffers(d):
+	default:
+	}
+	t.XState, err = cpu.Standardize(buffer, state.XSave, state.PKRU, d.Host.CPU)
 	return err
+}
+
+var xstateBuffers = kind.PerMigration(kind.Zero[chan []byte])
+
+// ReserveRegisters allocates the memory for the vector registers of proven threads before the freeze.
+// They take up to 11 KiB each, and the page faults cost more than the copy.
+func ReserveRegisters(d *kind.TreeDump) {
+	buffers := make(chan []byte, d.Witness.BaselineThreads())
+	for range cap(buffers) {
+		buffers <- bytes.Repeat([]byte{1}, d.Host.CPU.XStateBytes)
+	}
+	*xstateBuffers(d) = buffers
 }
 
 // settleContext does to the copy of a frozen thread's registers what a ptrace stop and [ContinueWaits] do to the thread.
