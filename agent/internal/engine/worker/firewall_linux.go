@@ -15,12 +15,12 @@ import (
 const commitTables method[[]firewall.Request, tablesResult] = "commit-tables"
 
 // A tablesResult is the kernel's refusal, which callers tell apart.
-type tablesResult struct{ Errno unix.Errno }
+type tablesResult struct{ Errno uint32 }
 
 func serveTables(_ context.Context, requests []firewall.Request) (tablesResult, error) {
 	err := firewall.CommitRequests(requests)
 	if errno, ok := errors.AsType[unix.Errno](err); ok {
-		return tablesResult{errno}, nil
+		return tablesResult{uint32(errno)}, nil
 	}
 	return tablesResult{}, err
 }
@@ -35,7 +35,7 @@ func delegateTables(agent *peer) error {
 	firewall.Delegate(func(requests []firewall.Request) error {
 		result, err := commitTables.call(context.Background(), agent, requests)
 		if err == nil && result.Errno != 0 {
-			return result.Errno
+			return unix.Errno(result.Errno)
 		}
 		return err
 	})

@@ -10,8 +10,11 @@ import (
 	"strconv"
 	"sync"
 
+	"github.com/fxamacker/cbor/v2"
+
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/local"
+	"github.com/pagurus-project/pagurus/internal/firewall"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -138,6 +141,8 @@ func encodeBody(value any) ([]byte, error) {
 		return strconv.AppendBool(nil, *v), nil
 	case *[]byte:
 		return *v, nil
+	case *[]firewall.Request, *tablesResult, *migrate.Measured:
+		return cbor.Marshal(v)
 	}
 	var body bytes.Buffer
 	err := gob.NewEncoder(&body).Encode(value)
@@ -151,6 +156,8 @@ func decodeBody(body []byte, value any) (err error) {
 		*v, err = strconv.ParseBool(string(body))
 	case *[]byte:
 		*v = body
+	case *[]firewall.Request, *tablesResult, *migrate.Measured:
+		err = cbor.Unmarshal(body, v)
 	default:
 		err = gob.NewDecoder(bytes.NewReader(body)).Decode(value)
 	}

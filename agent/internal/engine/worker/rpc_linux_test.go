@@ -8,8 +8,11 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/local"
+	"github.com/pagurus-project/pagurus/internal/firewall"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -54,6 +57,24 @@ func TestErrorsCrossTheBoundary(t *testing.T) {
 	serve(worker, callRelease, func(context.Context, none) error { hangUp(); return nil })
 	if err := notify(t.Context(), agent, callRelease, false); !errors.Is(err, errGone) {
 		t.Errorf("a call of a dying worker returns %v", err)
+	}
+}
+
+func TestBodies(t *testing.T) {
+	checkBody(t, []firewall.Request{{Family: 5, Table: "hold", Create: true, Changes: []firewall.EncodedChange{{Operation: 12, Flags: 1, Plain: []byte{0xff}}}}})
+	checkBody(t, tablesResult{Errno: 2})
+	checkBody(t, migrate.Measured{Rounds: []migrate.Round{{N: 1, MS: 0.1, Frozen: true}}, PhasesMS: map[string]float64{"dump": 0.3}, Bytes: 1 << 40})
+}
+
+func checkBody[T any](t *testing.T, want T) {
+	t.Helper()
+	var got T
+	body, err := encodeBody(&want)
+	if err := errors.Join(err, decodeBody(body, &got)); err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Error(diff)
 	}
 }
 
