@@ -1,6 +1,7 @@
 package pageserver
 
 import (
+	"io"
 	"testing"
 	"time"
 )
@@ -193,5 +194,14 @@ func TestPickHonoursAFixedCodec(t *testing.T) {
 		if use, try := newChooser(fixed, 1).pick(false, false); use != fixed || try != Auto {
 			t.Errorf("%v: uses %v, tries %v", fixed, use, try)
 		}
+	}
+}
+
+func TestLanesAddUpTheirRates(t *testing.T) {
+	lanes, main := NewLaneSenders([]io.Writer{io.Discard, io.Discard}, nil, Auto), NewSender(io.Discard, nil, SenderOptions{Codec: Auto})
+	lanes.all[0].chooser.links[0].rate, lanes.all[1].chooser.links[0].rate = 3e8, 5e8
+	lanes.Inform(main)
+	if got := main.chooser.links[0].rate; got != 8e8 {
+		t.Errorf("the link's rate is %g, want 8e8", got)
 	}
 }

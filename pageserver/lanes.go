@@ -70,15 +70,21 @@ func (l *LaneSenders) Round(ctx context.Context, spec RoundSpec) (RoundStats, er
 }
 
 // Inform gives another sender what the lanes have measured, so that it need not guess the codec for a last round.
-// The rate of one lane understates a link that all have filled, which errs towards compression.
+// The lanes have shared the link, so its rate is the sum of theirs.
 func (l *LaneSenders) Inform(s *Sender) {
+	var rate float64
+	for _, lane := range l.all {
+		lane.chooser.mu.Lock()
+		rate += lane.chooser.links[0].rate
+		lane.chooser.mu.Unlock()
+	}
 	from, to := l.all[0].chooser, s.chooser
 	from.mu.Lock()
 	defer from.mu.Unlock()
 	to.mu.Lock()
 	defer to.mu.Unlock()
 	if from.links[0].rate > 0 {
-		to.links[0].rate = from.links[0].rate
+		to.links[0].rate = rate
 		to.rates.prepare, to.rates.cost, to.rates.ratio = from.rates.prepare, from.rates.cost, from.rates.ratio
 	}
 }
