@@ -2,21 +2,19 @@ package parasite_test
 
 import (
 	"errors"
-	"os"
 	"runtime"
 	"sync"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // A process that has got a tracer of its own makes calls while its parent does: neither goes on before both have.
 func TestEach(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root, to trace processes")
-	}
+	testenv.Root(t)
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
 	first, second := parasite.NewTracer(), parasite.NewTracer()
 	defer first.Close()
@@ -49,9 +47,7 @@ func TestEach(t *testing.T) {
 }
 
 func TestEachWithSharedTracers(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root, to trace processes")
-	}
+	testenv.Root(t)
 	tracers := []*parasite.Tracer{parasite.NewTracer(), parasite.NewTracer()}
 	defer tracers[0].Close()
 	defer tracers[1].Close()

@@ -292,16 +292,29 @@ func (p *Process) Thread(tid int) *Thread { return p.threads[tid] }
 
 // ReadMemory fills buf from the process's memory at addr, through any protection.
 func (p *Process) ReadMemory(addr uintptr, buf []byte) error {
-	if _, err := p.memory.ReadAt(buf, int64(addr)); err != nil {
+	if err := p.access(p.memory.ReadAt, addr, buf); err != nil {
 		return fmt.Errorf("reading %d bytes at %#x of process %d: %w", len(buf), addr, p.pid, err)
 	}
 	return nil
 }
 
+// access reads or writes /proc/PID/mem. With proc_mem.force_override=ptrace, only the tracer's
+// thread can override the memory's protection.
+func (p *Process) access(at func([]byte, int64) (int, error), addr uintptr, buf []byte) error {
+	_, err := at(buf, int64(addr))
+	if !errors.Is(err, unix.EIO) {
+		return err
+	}
+	return p.tracer.Do(func() error {
+		_, err := at(buf, int64(addr))
+		return err
+	})
+}
+
 // WriteMemory writes buf to the process's memory at addr, through the
 // protection of private mappings.
 func (p *Process) WriteMemory(addr uintptr, buf []byte) error {
-	if _, err := p.memory.WriteAt(buf, int64(addr)); err != nil {
+	if err := p.access(p.memory.WriteAt, addr, buf); err != nil {
 		return fmt.Errorf("writing %d bytes at %#x of process %d: %w", len(buf), addr, p.pid, err)
 	}
 	return nil

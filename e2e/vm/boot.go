@@ -30,6 +30,8 @@ type Guest struct {
 	Tools []string
 	// Link is the guest's network, if it has one: a cable to another guest.
 	Link *Link
+	// Parameters are added to the kernel's command line.
+	Parameters string
 }
 
 // A Link is one end of a cable: frames go by UDP from one port of this machine to another, which is the other end's.
@@ -66,7 +68,7 @@ func (g *Guest) Boot(ctx context.Context, dir string, progress func(line string)
 	args := append(
 		Emulation(g.CPUs, g.MemoryMB),
 		"-kernel", g.Kernel.Image(), "-initrd", initrd,
-		"-append", "console=ttyS0 loglevel=4 panic=-1 softlockup_panic=1 watchdog_thresh=60 mitigations=off",
+		"-append", "console=ttyS0 loglevel=4 panic=-1 softlockup_panic=1 watchdog_thresh=60 mitigations=off "+g.Parameters,
 		"-serial", "file:"+console, "-serial", "stdio",
 	)
 	if g.Link != nil {

@@ -191,6 +191,16 @@ func TestBackportsKernel(t *testing.T) {
 	runOn(t, Guest{Kernel: kernel, Modules: modules, MemoryMB: 3072, CPUs: 2, Built: buildPrograms(t)}, selected(t, trackers, migrations, fileTracking[0]))
 }
 
+// A hardened kernel lets only the tracer's thread write to protected memory.
+func TestRestrictedProcMem(t *testing.T) {
+	testenv.Long(t)
+	testenv.Tool(t, "qemu-system-x86_64")
+	guest := Guest{Kernel: debianKernel(t, "bookworm-backports"), Modules: modules, MemoryMB: 2048, CPUs: 2, Built: buildPrograms(t), Parameters: "proc_mem.force_override=ptrace"}
+	runOn(t, guest, selected(t,
+		suite{pkg: "parasite", run: "^TestProtectedMemory$", must: []string{"TestProtectedMemory"}},
+		suite{pkg: "migrate/target", run: "^TestMoveWorkloads$/^memory$", must: []string{"TestMoveWorkloads/memory"}}))
+}
+
 // selected returns the suites that match -guest.packages.
 func selected(t *testing.T, suites ...suite) []suite {
 	t.Helper()
