@@ -62,8 +62,14 @@ type Arrival struct {
 // are made, and again afterwards. What comes along has its names by now.
 func ArrivalOf(m *image.Image, name string, early *netsock.EarlyConnections, along *stage.Stage, limit *rights.Limit) (a Arrival, err error) {
 	callers := netsock.Unpaired(m)
-	for _, h := range kind.HeldFiles(m, netsock.IsLate) {
-		if c := (netsock.Connection{Place: h.Place, Rest: h.TCP.Rest()}); slices.Contains(callers, h) {
+	late := kind.HeldFiles(m, netsock.IsLate)
+	rests := make([]*tcprepair.Socket, len(late))
+	_ = kind.InParallel(len(late), func(i int) error { // never fails
+		rests[i] = late[i].TCP.Rest()
+		return nil
+	})
+	for i, h := range late {
+		if c := (netsock.Connection{Place: h.Place, Rest: rests[i]}); slices.Contains(callers, h) {
 			a.Callers = append(a.Callers, c)
 		} else {
 			a.Connections = append(a.Connections, c)
