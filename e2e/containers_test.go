@@ -131,6 +131,8 @@ func (s site) move(to, flags string) (r migrate.Report) {
 	return r
 }
 
+func tookFastPath(r migrate.Report) bool { return r.FastPath.Proven > 0 && r.FastPath.Dumped == 0 }
+
 func (s site) settled(id string) (r migrate.Report) {
 	s.t.Helper()
 	s.until("migration "+id+" to settle", func() bool {
@@ -620,6 +622,9 @@ func TestContainerDowntime(t *testing.T) {
 		outside = append(outside, s.move(to, pid))
 	}
 	for where, all := range map[string][]migrate.Report{"inside": inside, "outside": outside} {
+		if !slices.ContainsFunc(all, tookFastPath) {
+			t.Errorf("%s: no migration took the fast path: %+v", where, all[0].FastPath)
+		}
 		slices.SortFunc(all, func(a, b migrate.Report) int { return cmp.Compare(a.DowntimeMS, b.DowntimeMS) })
 		t.Logf("%s: least %.1f ms, median %.1f ms with phases %v", where, all[0].DowntimeMS, all[5].DowntimeMS, all[5].PhasesMS)
 	}

@@ -114,6 +114,14 @@ func TestUnits(t *testing.T) {
 		s.await("host-a", "grep -x "+program+" /proc/$(systemctl show -P MainPID "+unit+")/comm")
 		return func(to string) { s.unitRuns(to, unit, program) }
 	}
+	s.run("fast path", func(s site) {
+		arrived := start(s, "memcached", "memcached")
+		reports := []migrate.Report{s.move("host-b", "--unit memcached"), s.move("host-a", "--unit memcached")}
+		arrived("host-a")
+		if !slices.ContainsFunc(reports, tookFastPath) { // the first may meet the server's start-up
+			s.t.Errorf("no migration took the fast path: %+v", reports[1].FastPath)
+		}
+	})
 	s.run("redis", func(s site) {
 		arrived, before := start(s, "redis-server", "redis-server"), s.sandbox("host-a", "redis-server")
 		s.serveRedis(netip.AddrPortFrom(address, 6379), "--unit redis-server"+along, func(to string) {

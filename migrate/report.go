@@ -31,6 +31,7 @@ type Report struct {
 	LongestStopMS float64            `json:"longest_stop_ms,omitempty"`
 	StoppedMS     float64            `json:"stopped_ms,omitempty"`
 	EstimateMS    float64            `json:"estimate_ms,omitempty"` // of the downtime, when the freeze began
+	FastPath      FastPath           `json:"fast_path,omitzero"`    // an older source does not report it
 	TotalMS       float64            `json:"total_ms"`
 	Bytes         uint64             `json:"bytes"`      // page content, uncompressed
 	WireBytes     uint64             `json:"wire_bytes"` // what crossed the network for it

@@ -10,3 +10,10 @@ func TestReportShowsAllStops(t *testing.T) {
 		}
 	}
 }
+
+func TestReportShowsFastPath(t *testing.T) {
+	r := Record{Measured: Measured{PhasesMS: map[string]float64{KeyProven: 3, KeyDumped: 1}}}
+	if got := r.Report(); got.FastPath != (FastPath{Proven: 3, Dumped: 1}) || len(got.PhasesMS) != 0 {
+		t.Errorf("fast path %+v, phases %v", got.FastPath, got.PhasesMS)
+	}
+}

@@ -113,6 +113,9 @@ func summarize(w io.Writer, r migrate.Report) {
 		if r.StoppedMS > r.DowntimeMS {
 			fmt.Fprintf(w, "stops     %s in all, with those before the freeze; longest %s\n", duration(r.StoppedMS), duration(r.LongestStopMS))
 		}
+		if f := r.FastPath; f.Dumped > 0 {
+			fmt.Fprintf(w, "fast path %d of %d processes; %d dumped in full\n", f.Proven, f.Proven+f.Dumped, f.Dumped)
+		}
 		fmt.Fprintf(w, "total     %s%s\n", duration(r.TotalMS), parts(r.PhasesMS, []string{migrate.PhasePreflight, migrate.PhasePrecopy, migrate.PhasePostCopy}))
 		fmt.Fprintf(w, "memory    %s, of which %s went over the network\n", size(r.Bytes), size(r.WireBytes))
 	}

@@ -227,6 +227,10 @@ func (m *Migration) recordDowntime(reply wire.Reply, found, sent time.Time, send
 	m.spent(migrate.PhaseTransfer, arrived.Sub(found))
 	m.gauges.mu.Lock()
 	m.gauges.measured.Downtime = arrived.Sub(m.final.frozen)
+	if !m.config.Checkpoint {
+		m.gauges.measured.PhasesMS[migrate.KeyProven] = float64(m.tree.provenCount)
+		m.gauges.measured.PhasesMS[migrate.KeyDumped] = float64(len(m.processes) - m.tree.provenCount)
+	}
 	m.gauges.mu.Unlock()
 	if !m.verifies() {
 		m.host.learn(time.Since(m.final.frozen) - sending)

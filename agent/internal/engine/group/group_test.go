@@ -80,3 +80,13 @@ func TestSumMeasured(t *testing.T) {
 		t.Error(diff)
 	}
 }
+
+func TestSumCountsAllProcesses(t *testing.T) {
+	got := sumMeasured([]migrate.Measured{
+		{DowntimeMS: 5, PhasesMS: map[string]float64{migrate.PhaseDump: 1, migrate.KeyProven: 2, migrate.KeyDumped: 1}},
+		{DowntimeMS: 7, PhasesMS: map[string]float64{migrate.PhaseDump: 3, migrate.KeyProven: 4, migrate.KeyDumped: 0}},
+	})
+	if diff := cmp.Diff(map[string]float64{migrate.PhaseDump: 3, migrate.KeyProven: 6, migrate.KeyDumped: 1}, got.PhasesMS); diff != "" {
+		t.Error(diff)
+	}
+}

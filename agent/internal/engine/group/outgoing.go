@@ -101,12 +101,15 @@ func (o *Outgoing) Resume(ctx context.Context) (sum engine.Resumed, err error) {
 		each[i], err = o.Members[i].Resume(ctx)
 		return err
 	})
+	var phases []map[string]float64
 	for i, r := range each {
+		phases = append(phases, r.PhasesMS)
 		if lost[i] = r.Lost; r.Downtime > sum.Downtime {
 			sum.Downtime, sum.PhasesMS = r.Downtime, r.PhasesMS
 		}
 		sum.KilledAtSource = sum.KilledAtSource || r.KilledAtSource
 	}
+	sum.PhasesMS = sumPhases(sum.PhasesMS, phases)
 	sum.Ended, sum.Lost = !slices.ContainsFunc(each, func(r engine.Resumed) bool { return !r.Ended }), joinTexts(lost)
 	return sum, err
 }

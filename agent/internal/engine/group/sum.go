@@ -2,6 +2,7 @@ package group
 
 import (
 	"cmp"
+	"maps"
 
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -10,9 +11,11 @@ import (
 
 func sumMeasured(each []migrate.Measured) (sum migrate.Measured) {
 	var rounds [3][]migrate.Round // of pre-copy, the freeze and post-copy
+	var phases []map[string]float64
 	slowest := 0
 	for i, m := range each {
 		sum.Bytes, sum.WireBytes = sum.Bytes+m.Bytes, sum.WireBytes+m.WireBytes
+		phases = append(phases, m.PhasesMS)
 		if m.DowntimeMS > each[slowest].DowntimeMS {
 			slowest = i
 		}
@@ -39,7 +42,22 @@ func sumMeasured(each []migrate.Measured) (sum migrate.Measured) {
 		sum.Rounds[i].N = i
 	}
 	if len(each) > 0 {
-		sum.DowntimeMS, sum.PhasesMS = each[slowest].DowntimeMS, each[slowest].PhasesMS
+		sum.DowntimeMS, sum.PhasesMS = each[slowest].DowntimeMS, sumPhases(each[slowest].PhasesMS, phases)
+	}
+	return sum
+}
+
+// sumPhases returns the times of the slowest member with the process counts of all.
+func sumPhases(slowest map[string]float64, each []map[string]float64) map[string]float64 {
+	sum := maps.Clone(slowest)
+	for _, key := range []string{migrate.KeyProven, migrate.KeyDumped} {
+		if _, counted := sum[key]; !counted {
+			continue
+		}
+		sum[key] = 0
+		for _, phases := range each {
+			sum[key] += phases[key]
+		}
 	}
 	return sum
 }
