@@ -52,23 +52,33 @@ func DescriptorPath(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) 
 // the error is fs.ErrNotExist. It avoids side effects: it breaks no write lease (lease.HeldError), opens no FIFO or device, and
 // leaves the access time alone where permitted.
 func OpenSame(path string, flags int, st *unix.Stat_t) (*os.File, error) {
-	at, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
+	at, err := PinSame(path, st)
 	if err != nil {
-		return nil, &os.PathError{Op: "open", Path: path, Err: err}
+		return nil, err
 	}
 	defer unix.Close(at)
-	before := IDOf(st)
-	if err = unix.Fstat(at, st); err == nil && IDOf(st) != before {
-		err = unix.ENOENT
-	}
-	fd := -1
-	if err == nil {
-		fd, err = reopenHarmlessly(at, flags, st.Mode)
-	}
+	fd, err := reopenHarmlessly(at, flags, st.Mode)
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
 	return os.NewFile(uintptr(fd), path), nil
+}
+
+// PinSame is OpenSame for an O_PATH descriptor, which the caller closes.
+func PinSame(path string, st *unix.Stat_t) (int, error) {
+	at, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return -1, &os.PathError{Op: "open", Path: path, Err: err}
+	}
+	before := IDOf(st)
+	if err = unix.Fstat(at, st); err == nil && IDOf(st) != before {
+		err = unix.ENOENT
+	}
+	if err != nil {
+		unix.Close(at)
+		return -1, &os.PathError{Op: "open", Path: path, Err: err}
+	}
+	return at, nil
 }
 
 // reopenHarmlessly opens the file behind an O_PATH descriptor, as described at OpenSame.

@@ -20,6 +20,14 @@ import (
 // Identity describes a file so that another host can tell whether its own
 // file of that path is the same, or has the same content.
 func Identity(d *kind.TreeDump, link, path string, st *unix.Stat_t, written, mapped bool) (*image.Identity, error) {
+	if !d.Frozen { // the process can reuse the descriptor, as a shell does for each redirection
+		fd, err := kind.PinSame(link, new(*st))
+		if err != nil {
+			return nil, err
+		}
+		defer unix.Close(fd)
+		link = kind.DescriptorPath(fd)
+	}
 	dir, err := directoryOf(d, link, path, st.Dev)
 	if err != nil {
 		return nil, err
