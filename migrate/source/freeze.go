@@ -199,7 +199,6 @@ func (m *Migration) prepareDump(ctx context.Context) error {
 	if err := task.NoteIDs(ctx, m.dump, m.pids()); err != nil {
 		return err
 	}
-	m.dump.NoteLinks(m.pids())
 	if m.tree.hasBaselines() {
 		task.ReserveRegisters(m.dump)
 		for _, p := range m.processes {

@@ -142,6 +142,7 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events, base
 		if err := m.flush(ctx, flushPatience); err != nil { // what is left when it is time to freeze is little
 			return errors.Join(m.checkTree(), err)
 		}
+		m.dump.NoteLinks(m.pids())
 		const passes = 3 // there may be such connections all the time
 		for long, pass := true, 0; long && pass < passes; pass++ {
 			if n, err = m.precopy(ctx, heard, events, n); err != nil {

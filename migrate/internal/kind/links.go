@@ -1,9 +1,7 @@
 package kind
 
 import (
-	"os"
 	"path"
-	"strconv"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -39,24 +37,20 @@ func isPlainDirectory(seen *sync.Map, dir string) bool {
 }
 
 // NoteLinks records the names of the regular files that running processes have open.
+// A BPF pass would hold references to their sockets: see [procfs.Process.FDLinks].
 func (d *TreeDump) NoteLinks(pids []int) {
 	known := *knownLinks(d)
 	clear(known)
 	for _, pid := range pids {
-		p := procfs.Process{PID: pid}
-		files, _ := d.Readers.Files.Files(p) // or the dump reads each name
-		dir := ""
-		for i := range files {
-			f := &files[i]
-			key := linkKey{f.MountID, f.Inode}
-			if _, done := known[key]; done || f.Type != unix.S_IFREG || !isLocal(f) {
+		links, _ := procfs.Process{PID: pid}.FDLinks() // or the dump reads each name
+		for _, l := range links {
+			if !path.IsAbs(l.Target) {
 				continue
 			}
-			if dir == "" {
-				dir = p.Path("fd/")
-			}
-			if link, err := os.Readlink(dir + strconv.Itoa(f.FD)); err == nil {
-				known[key] = link
+			var x unix.Statx_t
+			err := unix.Statx(unix.AT_FDCWD, l.Path, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE|unix.STATX_INO|unix.STATX_MNT_ID, &x)
+			if err == nil && x.Mode&unix.S_IFMT == unix.S_IFREG {
+				known[linkKey{int(x.Mnt_id), x.Ino}] = l.Target
 			}
 		}
 	}
@@ -71,7 +65,7 @@ func isLocal(f *kstate.File) bool {
 func (o *OpenFile) inspectByName(known map[linkKey]string, directories *sync.Map) bool {
 	link, ok := known[linkKey{o.Facts.MountID, o.Facts.Inode}]
 	var x unix.Statx_t
-	if !ok || !isPlainDirectory(directories, path.Dir(link)) || unix.Statx(unix.AT_FDCWD, link, unix.AT_SYMLINK_NOFOLLOW|unix.AT_NO_AUTOMOUNT, unix.STATX_BASIC_STATS|unix.STATX_MNT_ID, &x) != nil {
+	if !ok || !isLocal(o.Facts) || !isPlainDirectory(directories, path.Dir(link)) || unix.Statx(unix.AT_FDCWD, link, unix.AT_SYMLINK_NOFOLLOW|unix.AT_NO_AUTOMOUNT, unix.STATX_BASIC_STATS|unix.STATX_MNT_ID, &x) != nil {
 		return false
 	}
 	if x.Mask&unix.STATX_MNT_ID == 0 || int(x.Mnt_id) != o.Facts.MountID || x.Ino != o.Facts.Inode || x.Nlink != 1 || o.Facts.Unlinked {

@@ -5,7 +5,9 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"time"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
@@ -43,20 +45,26 @@ func MayHaveEarly(d *kind.TreeDump, pids []int) bool {
 	if d.Readers.Descriptors == nil || d.Readers.Sockets == nil || len(d.Addresses) == 0 {
 		return false
 	}
-	if d.IdleAfter == 0 {
-		sockets, _ := socketsOf(pids) // after an error all are made later
-		return len(sockets) >= manyConnections
-	}
-	isIdle, idle := idleTest(d), 0
-	for _, pid := range pids {
-		_ = d.Readers.Descriptors.Each(procfs.Process{PID: pid}, func(x *kstate.Descriptor) error { // likewise
-			if x.TCP != nil && isIdle(x) {
+	sockets, _ := socketsOf(pids) // after an error all are made later
+	return len(sockets) >= manyConnections && (d.IdleAfter == 0 || countIdle(sockets, d.IdleAfter) >= manyConnections)
+}
+
+// countIdle estimates how many of the sockets with these inodes are TCP connections that have been silent for some time.
+// Unlike a BPF pass, sock_diag takes no reference to the files of a running process: see [procfs.Process.FDLinks].
+func countIdle(inodes map[uint32]bool, after time.Duration) (idle int) {
+	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
+		all, _ := netlink.SocketDiagTCPInfo(family) // a connection that is not counted is connected in the freeze
+		for _, s := range all {
+			info := s.TCPInfo
+			if info == nil || !inodes[s.InetDiagMsg.INode] || s.InetDiagMsg.State != netlink.TCP_ESTABLISHED {
+				continue
+			}
+			if int64(min(info.Last_data_sent, info.Last_data_recv, info.Last_ack_recv)) >= after.Milliseconds() {
 				idle++
 			}
-			return nil
-		})
+		}
 	}
-	return idle >= manyConnections
+	return idle
 }
 
 // idleTest returns a function that reports whether a connection has been silent for [kind.TreeDump].IdleAfter.
