@@ -200,15 +200,15 @@ func (f *fault) mustBe(i instant) {
 	}
 	there := func() bool {
 		state, source, target, frozen := where()
-		return state == i.state && source == i.source && target == i.target && frozen == i.frozen
+		return state == i.state && source == i.source && target == i.target && (frozen == i.frozen || i.point == "stopped")
 	}
 	if err := testbed.Await(limit(f.t, 10*time.Second), i.point, func() (bool, error) { return there(), nil }); err != nil {
 		state, source, target, frozen := where()
 		f.t.Fatalf("%v: it is %s, the source %q, the destination %q, frozen: %v", err, state, source, target, frozen)
 	}
 	mustBePrivate(f.t, f.root("host-a")+"/run/pagurus/", f.root("host-b")+"/run/pagurus/")
-	// What must not remain would be seen.
-	if found, err := f.process.Remains(); i.point == "copying" && !strings.Contains(fmt.Sprint(found), "pagemap") || i.point == "stopped" && !strings.Contains(fmt.Sprint(found), "TracerPid") {
+	// What must not remain would be seen. A stopped process is held by the freezer if it is proven, and otherwise by ptrace.
+	if found, err := f.process.Remains(); i.point == "copying" && !strings.Contains(fmt.Sprint(found), "pagemap") || i.point == "stopped" && !f.frozen() && !strings.Contains(fmt.Sprint(found), "TracerPid") {
 		f.t.Errorf("processes have %q, %v", found, err)
 	}
 }

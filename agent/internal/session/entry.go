@@ -97,7 +97,7 @@ const (
 	holdInspecting = "inspecting" // source, PREFLIGHT: before the inspection
 	holdReserving  = "reserving"  // destination, PREFLIGHT: before the skeleton exists
 	holdCopying    = "copying"    // source, PRECOPY: pages have been sent
-	holdStopped    = "stopped"    // source: stopped by ptrace, which is not reported yet
+	holdStopped    = "stopped"    // source: frozen or stopped by ptrace, which is not reported yet
 	holdBuilt      = "built"      // destination, FROZEN: the restore is complete
 	holdPromising  = "promising"  // source, PREPARED: before the promise
 	holdPromised   = "promised"   // source, PREPARED: the promise is journalled but not sent
