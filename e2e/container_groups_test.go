@@ -44,6 +44,14 @@ func (s site) pairRuns(host string) {
 		for f in /tmp/log /data/log; do head -n -1 $f | awk "\$1 != NR { print \"$f\", NR, \$0; exit 1 }"; done; ! cat /tmp/failures 2>/dev/null'`)
 }
 
+// abandonGreeting ends the client's short connection, which may wait for a server that has lost it.
+func (s site) abandonGreeting(host string) {
+	s.t.Helper()
+	s.sh(host, `/run/rt exec client sh -c 'kill $(ps -o pid,args | awk "/nc [^ ]+ 7001\$/ { print \$1 }") || :'`)
+	s.await(host, "test $(/run/rt exec client grep -c . /tmp/greetings) -gt $(("+s.sh(host, "/run/rt exec client grep -c . /tmp/greetings")+" + 1))")
+	s.sh(host, "/run/rt exec client rm -f /tmp/failures")
+}
+
 func (s site) pairTours(flags string) {
 	s.t.Helper()
 	for _, to := range []string{"host-b", "host-a", "host-b", "host-a"} {
@@ -175,11 +183,16 @@ func groups(s site) {
 	s.run("kills", func(s site) {
 		s.sh("host-a", createShop)
 		s.startPair(onShop)
-		s.killAgents(pairNames, func(name string) {
+		s.killAgentsReporting(pairNames, func(name string) {
 			if err := host(s.t, name).Daemon("agent").Kill(s.ctx); err != nil {
 				s.t.Error(err)
 			}
-		}, site.pairRuns)
+		}, func(s site, host string, r migrate.Report) {
+			if r.Incomplete && strings.Contains(r.Reason, " 1 connections in accept queues") { // a known limit: see TestGuestsWaitKilled
+				s.abandonGreeting(host)
+			}
+			s.pairRuns(host)
+		})
 	})
 }
 

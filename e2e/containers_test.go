@@ -175,6 +175,11 @@ func (s site) serveRedis(at netip.AddrPort, flags string, arrived func(to string
 
 // killAgents kills an agent at each point of a migration. runs checks that the workload is on that host and only there.
 func (s site) killAgents(flags string, kill func(host string), runs func(s site, host string)) {
+	s.killAgentsReporting(flags, kill, func(s site, host string, _ migrate.Report) { runs(s, host) })
+}
+
+// killAgentsReporting is killAgents for a check that depends on the migration's result.
+func (s site) killAgentsReporting(flags string, kill func(host string), runs func(site, string, migrate.Report)) {
 	at := "host-a"
 	for _, c := range []struct {
 		point          string
@@ -206,7 +211,7 @@ func (s site) killAgents(flags string, kill func(host string), runs func(s site,
 			if r.State != migrate.StateDone && slices.Contains([]string{"promised", "committing", "disposing"}, c.point) {
 				t.Errorf("the migration is %s after the promise", r.State)
 			}
-			runs(s, at)
+			runs(s, at, r)
 			for _, name := range side {
 				s.until(name+" to answer", func() bool {
 					code, _ := s.ctl(nil, "ps --host "+name)
