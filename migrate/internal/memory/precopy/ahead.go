@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/addrset"
 	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
 )
 
@@ -27,13 +29,12 @@ func (m *Memory) ScanAhead(ctx context.Context, tree tracee.Tree) {
 	for i, o := range m.objects {
 		mayCompare[i] = o.access == nil
 	}
-	all, holes := m.processes(tree), m.findHoles()
+	all, holes := m.processes(tree), sync.OnceValue(m.findHoles)
 	_ = kind.InParallel(len(all), func(i int) error { // Collect repeats a scan that has failed
 		p := all[i]
-		if async, ok := p.Tracker.(*dirty.Async); ok && p.Layout != nil {
+		if _, ok := p.Tracker.(*dirty.Async); ok && p.Layout != nil {
 			mappings, _ := trackedMappings(p.Layout, mayCompare)
-			narrowFinal(async, m.keepsTables(p), mappings, holes)
-			if changes, err := async.Final(ctx, mappings); err == nil {
+			if changes, err := p.narrowedFinal(ctx, mappings, m.keepsTables(p), holes); err == nil {
 				p.ahead = scan{mappings, changes}
 			}
 		}
@@ -48,11 +49,11 @@ func (m *Memory) DiscardAhead() {
 	}
 }
 
-// scanFinal is [dirty.Tracker.Final] without the mappings that ScanAhead has covered.
-func (p *process) scanFinal(ctx context.Context, mappings []image.Mapping) ([]dirty.Changes, error) {
+// scanFinal is narrowedFinal without the mappings that ScanAhead has covered.
+func (p *process) scanFinal(ctx context.Context, mappings []image.Mapping, keepsTables bool, holes func() map[image.Index]addrset.Set) ([]dirty.Changes, error) {
 	ahead := p.ahead
 	if p.ahead = (scan{}); ahead.mappings == nil {
-		return p.Tracker.Final(ctx, mappings)
+		return p.narrowedFinal(ctx, mappings, keepsTables, holes)
 	}
 	all := make([]dirty.Changes, len(mappings))
 	var rest []image.Mapping
@@ -68,7 +69,7 @@ func (p *process) scanFinal(ctx context.Context, mappings []image.Mapping) ([]di
 	if len(rest) == 0 {
 		return all, nil
 	}
-	changes, err := p.Tracker.Final(ctx, rest)
+	changes, err := p.narrowedFinal(ctx, rest, keepsTables, holes)
 	for i := range changes {
 		all[places[i]] = changes[i]
 	}

@@ -47,7 +47,7 @@ func TestScanAheadCoversOnlyEqualMappings(t *testing.T) {
 		{"discarded", func() { p.ahead = ahead; memory.DiscardAhead() }, rescanned},
 	} {
 		test.prepare()
-		got, err := p.scanFinal(t.Context(), final)
+		got, err := p.scanFinal(t.Context(), final, false, nil)
 		if diff := cmp.Diff(test.want, got); err != nil || diff != "" {
 			t.Errorf("%s: %v (-want +got):\n%s", test.name, err, diff)
 		}

@@ -1,6 +1,7 @@
 package precopy
 
 import (
+	"context"
 	"errors"
 
 	"golang.org/x/sys/unix"
@@ -64,18 +65,24 @@ func holesIn(fd int, r image.AddressRange) (holes addrset.Set) {
 	return holes
 }
 
-// narrowFinal tells a tracker what the final scan of some mappings can leave out.
-func narrowFinal(tracker *dirty.Async, keepsTables bool, mappings []image.Mapping, holes map[image.Index]addrset.Set) {
+// narrowedFinal is [dirty.Tracker.Final] without the parts that the tracker can leave out.
+// It calls holes only if a mapping is shared.
+func (p *process) narrowedFinal(ctx context.Context, mappings []image.Mapping, keepsTables bool, holes func() map[image.Index]addrset.Set) ([]dirty.Changes, error) {
+	tracker, ok := p.Tracker.(*dirty.Async)
+	if !ok {
+		return p.Tracker.Final(ctx, mappings)
+	}
 	var skipped []image.AddressRange
 	for i := range mappings {
 		m := &mappings[i]
 		if !m.Shared || m.Backing != image.BackingObject {
 			continue
 		}
-		for _, r := range holes[m.Object].Within(addrset.Set{{Start: m.Offset, End: m.Offset + m.Bytes()}}) {
+		for _, r := range holes()[m.Object].Within(addrset.Set{{Start: m.Offset, End: m.Offset + m.Bytes()}}) {
 			skipped = append(skipped, image.AddressRange{Start: r.Start - m.Offset + m.Start, End: r.End - m.Offset + m.Start})
 		}
 	}
 	tracker.KeepsTables(keepsTables)
 	tracker.SkipHoles(skipped)
+	return tracker.Final(ctx, mappings)
 }

@@ -3,6 +3,7 @@ package precopy
 import (
 	"context"
 	"fmt"
+	"sync"
 
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -51,22 +52,21 @@ func (m *Memory) Collect(ctx context.Context, tree tracee.Tree, layout *image.La
 		all = append(all, p)
 	}
 	var compared map[image.Index]bool
-	var holes map[image.Index]addrset.Set
 	if final {
-		compared, holes = m.chooseCompared(), m.findHoles()
+		compared = m.chooseCompared()
 	}
+	holes := sync.OnceValue(m.findHoles)
 	return kind.InParallel(len(all), func(i int) error {
 		p := all[i]
 		state := p.State(layout)
 		tracked, places := trackedMappings(state.Mappings, compared)
-		find := p.Tracker.Collect
+		var changes []dirty.Changes
+		var err error
 		if keeps := m.keepsTables(p); final {
-			find = p.scanFinal
-			if async, ok := p.Tracker.(*dirty.Async); ok {
-				narrowFinal(async, keeps, tracked, holes)
-			}
+			changes, err = p.scanFinal(ctx, tracked, keeps, holes)
+		} else {
+			changes, err = p.Tracker.Collect(ctx, tracked)
 		}
-		changes, err := find(ctx, tracked)
 		switch {
 		case err == nil:
 			p.found = found{state: state, places: places, changes: changes}
