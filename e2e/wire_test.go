@@ -52,7 +52,12 @@ type sending struct {
 // A repeat is a segment that comes again.
 type repeat struct {
 	after    time.Duration
-	timedOut bool // nobody has acknowledged it for as long as awaitAnswers says
+	timedOut bool    // nobody has acknowledged it for as long as awaitAnswers says
+	ports    [4]byte // source and destination
+}
+
+func (r repeat) String() string {
+	return fmt.Sprintf("from port %d to port %d after %v", binary.BigEndian.Uint16(r.ports[:]), binary.BigEndian.Uint16(r.ports[2:]), r.after)
 }
 
 // newTap begins to look.
@@ -223,7 +228,7 @@ func (w *tap) noteLocked(flow [4]byte, seq, end uint32, at time.Time, timeout ti
 	sent := w.sent[flow]
 	if n := len(sent); n > 0 && after(seq)(sent[n-1]) {
 		took := at.Sub(sent[slices.IndexFunc(sent, after(seq))].at)
-		w.again = append(w.again, repeat{took, took >= timeout})
+		w.again = append(w.again, repeat{took, took >= timeout, flow})
 	}
 	if n := len(sent); n == 0 || !after(end-1)(sent[n-1]) {
 		w.sent[flow] = append(sent, sending{end, at})

@@ -40,6 +40,9 @@ var migrations = suite{
 	must: []string{"TestPostCopy", "TestPostCopyLateEvents", "TestPostCopyEndlessEvents", "TestPostCopyKillsChild", "TestPostCopyWorkload", "TestRings"},
 }
 
+// holds tests the nftables sets, whose implementation differs between kernels.
+var holds = suite{pkg: "tcprepair/hold", run: "^(TestFlows|TestBeginLosesNothing)$", must: []string{"TestFlows/limited", "TestBeginLosesNothing"}}
+
 // fileTracking tests the BPF programs, and the file systems that need no mkfs.
 var fileTracking = []suite{
 	{pkg: "migrate/internal/storage/writetrack", must: []string{"TestTracker"}},
@@ -65,7 +68,7 @@ var onGuests = [][]suite{{
 	{pkg: "tcprepair/udp", must: []string{"TestQueue", "TestGroups", "TestUnfinished"}},
 	migrations,
 }, {
-	fileTracking[0], fileTracking[1],
+	fileTracking[0], fileTracking[1], holds,
 	{pkg: "tcprepair/forward", skip: "^TestMany$", must: []string{"TestMovedAway", "TestMovedOn", "TestBothGuests", "TestBothAnywhere"}},
 	{pkg: "migrate/unixsock", must: []string{"TestPublish", "TestAbstract", "TestList"}},
 	{
@@ -184,11 +187,11 @@ func TestBackportsKernel(t *testing.T) {
 	testenv.Tool(t, "qemu-system-x86_64")
 	kernel := debianKernel(t, "bookworm-backports")
 	t.Logf("kernel %s", kernel.Release)
-	trackers := suite{pkg: "migrate/dirty"}
+	trackers := suite{pkg: "migrate/dirty", must: []string{"TestSkipHoles"}}
 	for _, test := range []string{"TestWrittenPagesOnly/", "TestPagesThatVanish/", "TestRandomOperations/"} {
 		trackers.must = append(trackers.must, test+"soft-dirty", test+"userfaultfd")
 	}
-	runOn(t, Guest{Kernel: kernel, Modules: modules, MemoryMB: 3072, CPUs: 2, Built: buildPrograms(t)}, selected(t, trackers, migrations, fileTracking[0]))
+	runOn(t, Guest{Kernel: kernel, Modules: modules, MemoryMB: 3072, CPUs: 2, Built: buildPrograms(t)}, selected(t, trackers, migrations, fileTracking[0], holds))
 }
 
 // A hardened kernel lets only the tracer's thread write to protected memory.

@@ -51,7 +51,7 @@ func (c *Config) validate() error {
 		return fmt.Errorf("%w: its name is %q", ErrInvalid, c.Name)
 	}
 	if c.MaxFlows != 0 && len(c.Flows) > c.MaxFlows {
-		return fmt.Errorf("%w: %d connections, but it was prepared for at most %d", ErrInvalid, len(c.Flows), c.MaxFlows)
+		return fmt.Errorf("%w: %d connections, but it was prepared for at most %d; a new attempt prepares for more", ErrInvalid, len(c.Flows), c.MaxFlows)
 	}
 	for _, f := range c.Flows {
 		local, remote := f.Local.Addr().Unmap(), f.Remote.Addr().Unmap()

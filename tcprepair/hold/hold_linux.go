@@ -77,18 +77,12 @@ func (h *Hold) BeginHandshakes(ends ...netip.AddrPort) error {
 	if err := c.validate(); err != nil {
 		return err
 	}
-	return begin(&c, handshakes)
+	return beginHandshakes(&c)
 }
 
 // Begin holds all packets from now on: one that has not been delivered when it
 // returns will not be. After an error Close is to be called.
-func (h *Hold) Begin() error {
-	if err := begin(&h.config, everything); err != nil {
-		return err
-	}
-	settle()
-	return nil
-}
+func (h *Hold) Begin() error { return begin(&h.config) }
 
 // BeginFlows holds the packets of these flows, which have peers, as Begin does. It is for a hold
 // that was prepared for them (Config.Peers), and that holds nothing else.
@@ -106,11 +100,7 @@ func (h *Hold) ReplaceFlows(flows []Flow) error {
 	if err := h.setFlows(flows); err != nil {
 		return err
 	}
-	added, err := replace(&before, flows)
-	if added {
-		settle()
-	}
-	return err
+	return replace(&before, flows)
 }
 
 func (h *Hold) setFlows(flows []Flow) error {

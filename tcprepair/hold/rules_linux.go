@@ -156,26 +156,45 @@ func (s stage) match() []expr.Any {
 	}
 }
 
-// begin makes the rules match what a stage is about, at once.
-func begin(c *Config, s stage) error {
-	in, out := firewall.Batch{Table: table(c.Name, incoming)}, firewall.Batch{Table: table(c.Name, outgoing)}
+// beginHandshakes makes the rules capture new connections.
+func beginHandshakes(c *Config) error {
+	in := firewall.Batch{Table: table(c.Name, incoming)}
 	for f, width := range c.kinds() {
-		keys := f.keys(c.Flows, width)
-		in.AddElements(f.set(width, s), keys)
-		if s != handshakes {
-			out.AddElements(f.set(width, s), keys)
-		}
+		in.AddElements(f.set(width, handshakes), f.keys(c.Flows, width))
 	}
-	if err := firewall.Commit(&in, &out); err != nil {
+	if err := firewall.Commit(&in); err != nil {
 		return fmt.Errorf("filling nftables sets: %w", err)
 	}
 	return nil
 }
 
-// replace exchanges the flows that begin has put into the sets for others, at once.
-func replace(c *Config, flows []Flow) (added bool, err error) {
+// begin makes the rules hold all packets of the flows.
+func begin(c *Config) error {
 	in, out := firewall.Batch{Table: table(c.Name, incoming)}, firewall.Batch{Table: table(c.Name, outgoing)}
-	removed := false
+	for f, width := range c.kinds() {
+		keys := f.keys(c.Flows, width)
+		in.AddElements(f.set(width, everything), keys)
+		out.AddElements(f.set(width, everything), keys)
+	}
+	return captureThenDrop(&in, &out)
+}
+
+// captureThenDrop commits new flows, and returns when no packet can have missed them. It needs two transactions:
+// a packet that has passed the capture rule before the first must also pass the drop rule in prerouting.
+func captureThenDrop(in, out *firewall.Batch) error {
+	for _, b := range []*firewall.Batch{in, out} {
+		if err := firewall.Commit(b); err != nil {
+			return fmt.Errorf("filling nftables sets: %w", err)
+		}
+		settle()
+	}
+	return nil
+}
+
+// replace exchanges the flows that begin has put into the sets for others.
+func replace(c *Config, flows []Flow) error {
+	in, out := firewall.Batch{Table: table(c.Name, incoming)}, firewall.Batch{Table: table(c.Name, outgoing)}
+	added, removed := false, false
 	for f, width := range c.kinds() {
 		before, now := f.keys(c.Flows, width), f.keys(flows, width)
 		gone, fresh := difference(before, now), difference(now, before)
@@ -185,13 +204,15 @@ func replace(c *Config, flows []Flow) (added bool, err error) {
 			b.AddElements(f.set(width, everything), fresh)
 		}
 	}
-	if !added && !removed {
-		return false, nil
+	if added {
+		return captureThenDrop(&in, &out)
 	}
-	if err := firewall.Commit(&in, &out); err != nil {
-		return false, fmt.Errorf("changing nftables sets: %w", err)
+	if removed {
+		if err := firewall.Commit(&in, &out); err != nil {
+			return fmt.Errorf("changing nftables sets: %w", err)
+		}
 	}
-	return added, nil
+	return nil
 }
 
 // difference returns the keys that are in all but not in except, once each.
