@@ -18,7 +18,7 @@ var PlainEpolls = kind.Process{Name: "epoll sets", PartOf: image.SharesFiles, Re
 // plainEpolls is shared by the processes of a restore.
 type plainEpolls struct {
 	once   sync.Once
-	first  map[image.Index]kind.Place // the descriptor through which the source has read each set
+	first  map[*image.File]kind.Place // the descriptor through which the source has read each set
 	filled sync.Map                   // of *image.File
 }
 
@@ -29,7 +29,7 @@ func queuePlainEpolls(r *kind.ProcessRestore) error {
 	s.once.Do(func() { s.first = firstEpollDescriptors(r.Image) })
 	for _, d := range r.Process.Descriptors {
 		f := &r.Image.Files[d.File]
-		if f.Kind != image.FileEpoll || s.first[d.File] != (kind.Place{PID: r.Process.PID, FD: d.FD}) {
+		if f.Kind != image.FileEpoll || s.first[f] != (kind.Place{PID: r.Process.PID, FD: d.FD}) {
 			continue
 		}
 		watches := pendingWatches(r, f)
@@ -44,15 +44,13 @@ func queuePlainEpolls(r *kind.ProcessRestore) error {
 	return nil
 }
 
-func firstEpollDescriptors(m *image.Image) map[image.Index]kind.Place {
-	first := make(map[image.Index]kind.Place)
-	for i := range m.Processes {
-		for _, d := range m.Processes[i].Descriptors {
-			if _, met := first[d.File]; !met && m.Files[d.File].Kind == image.FileEpoll {
-				first[d.File] = kind.Place{PID: m.Processes[i].PID, FD: d.FD}
-			}
+func firstEpollDescriptors(m *image.Image) map[*image.File]kind.Place {
+	first := make(map[*image.File]kind.Place)
+	kind.EachFile(m, func(h kind.HeldFile) {
+		if h.Kind == image.FileEpoll {
+			first[h.File] = h.Place
 		}
-	}
+	})
 	return first
 }
 
