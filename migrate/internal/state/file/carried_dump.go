@@ -125,13 +125,14 @@ func destinationLacks(d *kind.TreeDump, link, path string, st *unix.Stat_t, writ
 
 // addNeed adds a file to a question.
 func addNeed(d *kind.TreeDump, q *image.Needs, link, path string, st *unix.Stat_t, write, mapped bool) error {
+	appending := write && !mapped && appends(link) // first, because Identity detects a reused descriptor
 	id, err := Identity(d, link, path, st, write, mapped)
 	if err != nil {
 		return err
 	}
 	id.Memory = !carriesAll(d) || ownsMemory(d, path) // else it is asked about for no other reason, though it may be removed by now
 	f := NamedFile(path, id)
-	if write && !mapped && appends(link) {
+	if appending {
 		f.Flags = appendOnly
 	}
 	q.Files = append(q.Files, f)
