@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
+	"fmt"
 	"net/netip"
 	"time"
 
@@ -93,14 +94,19 @@ func (s *Service) IsIssuer(ctx context.Context, name string) bool {
 }
 
 func (s *Service) findIssuer(ctx context.Context) (issuer, error) {
+	failure := ErrNoIssuer
 	for _, m := range s.config.Group.Members() {
 		if m.Role == trust.RoleCoordinator && m.Status == member.Alive {
-			if i, err := s.issuerAt(ctx, m.Name); err == nil {
+			i, err := s.issuerAt(ctx, m.Name)
+			if err == nil {
 				return i, nil
+			}
+			if status.Code(err) != codes.FailedPrecondition {
+				failure = fmt.Errorf("coordinator %s did not answer (%s); %w", m.Name, status.Convert(err).Message(), failure)
 			}
 		}
 	}
-	return issuer{}, ErrNoIssuer
+	return issuer{}, failure
 }
 
 func (i issuer) sign(ctx context.Context, c trust.Claims, issued int64) ([]byte, error) {

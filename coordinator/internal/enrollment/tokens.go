@@ -31,7 +31,7 @@ type token struct {
 func (s *Service) CreateToken(ctx context.Context, by string, req api.JoinTokenRequest) (api.IssuedJoinToken, error) {
 	i, err := s.findIssuer(ctx)
 	if err != nil || i.GetJoinAddress() == "" {
-		return api.IssuedJoinToken{}, ErrNoIssuer
+		return api.IssuedJoinToken{}, cmp.Or(err, ErrNoIssuer)
 	}
 	role := cmp.Or(req.Role, trust.RoleAgent)
 	secret := join.NewToken(role, i.GetCaHash()).Text()
