@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -300,7 +301,13 @@ func (f *fault) beginUntilAgentAt(at instant) {
 		f.beginUntilAgentAt(at.after.at)
 		first := *f
 		if f.holdAt(at.held, at.point); at.after.trouble == "cancel" {
-			cancelled(f, "", "")()
+			// The destination may reach its point before it has answered. The cancellation then waits for the held source.
+			var answered atomic.Bool
+			go func(wait func()) {
+				wait()
+				answered.Store(true)
+			}(cancelled(f, "", ""))
+			f.await("the cancellation to take effect", func() bool { return answered.Load() || f.isHeld() })
 			first.letGo()
 		} else {
 			first.killDaemon(at.held, "agent")
