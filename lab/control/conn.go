@@ -101,7 +101,7 @@ func (in *incoming) Read(p []byte) (int, error) {
 	oob := make([]byte, syscall.CmsgSpace(3*4))
 	n, oobn, _, _, err := in.unix.ReadMsgUnix(p, oob)
 	if err != nil {
-		return n, err
+		return 0, err // n can be -1, which an io.Reader must not return
 	}
 	messages, err := syscall.ParseSocketControlMessage(oob[:oobn])
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 )
@@ -86,5 +87,13 @@ func TestExitStatus(t *testing.T) {
 		if got := tt.exit.Status(); got != tt.want {
 			t.Errorf("%+v.Status() = %d, want %d", tt.exit, got, tt.want)
 		}
+	}
+}
+
+func TestAbortDuringReceive(t *testing.T) {
+	caller, _ := pair(t)
+	defer time.AfterFunc(50*time.Millisecond, caller.Abort).Stop()
+	if err := caller.Receive(new(Request)); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("got %v, want a timeout", err)
 	}
 }
