@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	ct "github.com/ti-mo/conntrack"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 )
 
@@ -34,6 +35,18 @@ func (e *Entry) protocol() uint8 {
 // Lookup returns the entries of those sockets that have one. It reads only the
 // protocol, Local and Remote of each argument.
 func Lookup(sockets []Entry) ([]Entry, error) {
+	return lookup(sockets, func(*ct.Flow) bool { return true })
+}
+
+// LookupClosed is Lookup for the TCP connections that have ended.
+func LookupClosed(sockets []Entry) ([]Entry, error) {
+	return lookup(sockets, func(flow *ct.Flow) bool {
+		tcp := flow.ProtoInfo.TCP
+		return tcp != nil && (tcp.State == nl.TCP_CONNTRACK_TIME_WAIT || tcp.State == nl.TCP_CONNTRACK_CLOSE)
+	})
+}
+
+func lookup(sockets []Entry, keep func(*ct.Flow) bool) ([]Entry, error) {
 	if len(sockets) == 0 || !Active() {
 		return nil, nil
 	}
@@ -54,6 +67,9 @@ func Lookup(sockets []Entry) ([]Entry, error) {
 		var event ct.Event
 		if err := event.Unmarshal(m.Netlink()); err != nil {
 			return nil, fmt.Errorf("decoding a conntrack entry: %w", err)
+		}
+		if !keep(event.Flow) {
+			continue
 		}
 		for _, inbound := range []bool{false, true} {
 			e := entryOf(event.Flow, inbound)

@@ -45,28 +45,21 @@ func Loosen(entries []Entry) error {
 }
 
 // Delete removes the entries of these sockets, where they exist.
-func Delete(sockets []Entry) error {
-	var r requests
-	for i := range sockets {
-		r.byTuple(ipctnlMsgCtDelete, &sockets[i], sockets[i].sent())
-	}
-	if _, err := r.send(); err != nil {
-		return fmt.Errorf("deleting conntrack entries: %w", err)
-	}
-	return nil
-}
+func Delete(sockets []Entry) error { return DeleteInZone(sockets, 0) }
 
 type state struct {
+	zone                   uint16
+	status                 uint32 // further bits
 	tcp                    uint8
 	tcpSeconds, udpSeconds uint32
 }
 
 func established() state {
-	return state{nl.TCP_CONNTRACK_ESTABLISHED, sysctl("tcp_timeout_established", 432000), sysctl("udp_timeout_stream", 120)}
+	return state{tcp: nl.TCP_CONNTRACK_ESTABLISHED, tcpSeconds: sysctl("tcp_timeout_established", 432000), udpSeconds: sysctl("udp_timeout_stream", 120)}
 }
 
 func create(entries []Entry, s state, replace bool) error {
-	var r requests
+	r := requests{zone: s.zone}
 	for i := range entries {
 		e := &entries[i]
 		if replace {
@@ -86,12 +79,17 @@ func create(entries []Entry, s state, replace bool) error {
 }
 
 type requests struct {
+	zone     uint16
 	messages []nfnetlink.Message
 	err      error
 }
 
 func (r *requests) add(e *Entry, operation, flags uint16, attributes func(*netlink.AttributeEncoder)) {
-	data, err := nfnetlink.Encode(attributes)
+	data, err := nfnetlink.Encode(func(a *netlink.AttributeEncoder) {
+		if attributes(a); r.zone != 0 {
+			a.Uint16(nl.CTA_ZONE, r.zone)
+		}
+	})
 	r.err = errors.Join(r.err, err)
 	m := nfnetlink.Message{Type: unix.NFNL_SUBSYS_CTNETLINK<<8 | operation, Flags: flags, Family: unix.AF_INET, Attributes: data}
 	if e.Local.Addr().Is6() {
@@ -114,7 +112,7 @@ func (r *requests) create(e *Entry, s state) {
 			encodeNAT(a, ctaNatDst, reply.from)
 			encodeNAT(a, ctaNatSrc, reply.to)
 		}
-		a.Uint32(nl.CTA_STATUS, uint32(ct.StatusConfirmed|ct.StatusSeenReply|ct.StatusAssured))
+		a.Uint32(nl.CTA_STATUS, uint32(ct.StatusConfirmed|ct.StatusSeenReply|ct.StatusAssured)|s.status)
 		a.Uint32(nl.CTA_MARK, e.Mark)
 		if e.UDP {
 			a.Uint32(nl.CTA_TIMEOUT, s.udpSeconds)

@@ -112,16 +112,21 @@ func (b *Batch) AddRule(chain string, parts ...Rule) {
 // AddSet creates a set unless it exists. Its keys concatenate the given types.
 // Elements expire after timeout, if that is not zero.
 func (b *Batch) AddSet(name string, timeout time.Duration, types ...nftables.SetDatatype) {
-	b.addSet(name, timeout, 0, types)
+	b.addSet(name, 0, timeout, 0, types)
 }
 
 // AddSizedSet is AddSet for at most size elements, or any number if size is 0. The kernel allocates the
 // hash table at once. Growing it instead makes a large insertion several times as slow.
 func (b *Batch) AddSizedSet(name string, size int, types ...nftables.SetDatatype) {
-	b.addSet(name, 0, size, types)
+	b.addSet(name, 0, 0, size, types)
 }
 
-func (b *Batch) addSet(name string, timeout time.Duration, size int, types []nftables.SetDatatype) {
+// AddDynamicSet creates a set of at most size elements that rules can change, with [Update] and [Delete].
+func (b *Batch) AddDynamicSet(name string, timeout time.Duration, size int, types ...nftables.SetDatatype) {
+	b.addSet(name, unix.NFT_SET_EVAL, timeout, size, types)
+}
+
+func (b *Batch) addSet(name string, more uint32, timeout time.Duration, size int, types []nftables.SetDatatype) {
 	b.add(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE, func(e *netlink.AttributeEncoder) {
 		key, flags := types[0], uint32(0)
 		if len(types) > 1 {
@@ -148,7 +153,7 @@ func (b *Batch) addSet(name string, timeout time.Duration, size int, types []nft
 		}
 		e.String(unix.NFTA_SET_NAME, name)
 		e.Uint32(unix.NFTA_SET_ID, unusedSetID)
-		e.Uint32(unix.NFTA_SET_FLAGS, flags)
+		e.Uint32(unix.NFTA_SET_FLAGS, flags|more)
 		e.Uint32(unix.NFTA_SET_KEY_TYPE, key.GetNFTMagic())
 		e.Uint32(unix.NFTA_SET_KEY_LEN, key.Bytes)
 	})
@@ -204,6 +209,17 @@ func CommitPromptly(batches ...*Batch) (release func(), err error) {
 	if p := protector.Load(); p != nil {
 		return func() {}, p.commit(batches)
 	}
+	return commitDirectly(batches)
+}
+
+// CommitUnprotected is Commit for a thread that has entered another network namespace than that of the process's [Protector].
+func CommitUnprotected(batches ...*Batch) error {
+	release, err := commitDirectly(batches)
+	release()
+	return err
+}
+
+func commitDirectly(batches []*Batch) (release func(), err error) {
 	socket, err := nfnetlink.Open()
 	if err != nil {
 		return func() {}, err
@@ -225,6 +241,9 @@ func Remove(table *nftables.Table) error {
 	}
 	return nil
 }
+
+// DeleteTable removes the table.
+func (b *Batch) DeleteTable() { b.changes = append(b.changes, deleteTable) }
 
 var deleteTable = change{unix.NFT_MSG_DELTABLE, 0, func(*netlink.AttributeEncoder, int32) {}}
 

@@ -88,6 +88,24 @@ func From(device string) Rule {
 	return Rule{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, &expr.Cmp{Register: 1, Data: name}}
 }
 
+// Forward sends a packet from an ingress hook to a neighbour at the device with an index.
+func Forward(device int, to netip.Addr) Rule {
+	const deviceRegister, addressRegister = unix.NFT_REG_1, unix.NFT_REG_2
+	family := uint32(unix.NFPROTO_IPV4)
+	if to.Is6() {
+		family = unix.NFPROTO_IPV6
+	}
+	return Rule{
+		&expr.Immediate{Register: deviceRegister, Data: binaryutil.NativeEndian.PutUint32(uint32(device))},
+		&expr.Immediate{Register: addressRegister, Data: to.AsSlice()},
+		Custom{Name: "fwd", Data: func(e *netlink.AttributeEncoder) {
+			e.Uint32(unix.NFTA_FWD_SREG_DEV, deviceRegister)
+			e.Uint32(nftaFwdSregAddr, addressRegister)
+			e.Uint32(nftaFwdNfproto, family)
+		}},
+	}
+}
+
 // An IP describes the header of one IP version.
 type IP struct {
 	Family       nftables.TableFamily
@@ -142,6 +160,20 @@ func Load(f Field) expr.Any {
 
 // In matches packets whose concatenated fields are a key of the set.
 func In(set string, fields ...[]Field) Rule {
+	return append(loadKey(fields), &expr.Lookup{SourceRegister: unix.NFT_REG32_00, SetName: set})
+}
+
+// Update adds that key to a dynamic set, or restarts its timeout.
+func Update(set string, fields ...[]Field) Rule {
+	return append(loadKey(fields), &expr.Dynset{SrcRegKey: unix.NFT_REG32_00, SetName: set, Operation: unix.NFT_DYNSET_OP_UPDATE})
+}
+
+// Delete removes it.
+func Delete(set string, fields ...[]Field) Rule {
+	return append(loadKey(fields), &expr.Dynset{SrcRegKey: unix.NFT_REG32_00, SetName: set, Operation: nftDynsetOpDelete})
+}
+
+func loadKey(fields [][]Field) Rule {
 	var rule Rule
 	register := uint32(unix.NFT_REG32_00)
 	for _, f := range slices.Concat(fields...) {
@@ -149,7 +181,7 @@ func In(set string, fields ...[]Field) Rule {
 		register += (f.Len + 3) / 4
 		rule = append(rule, &f)
 	}
-	return append(rule, &expr.Lookup{SourceRegister: unix.NFT_REG32_00, SetName: set})
+	return rule
 }
 
 // KeyTypes is the type of a set whose keys have this many endpoints.

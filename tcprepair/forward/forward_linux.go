@@ -8,9 +8,7 @@ import (
 	"slices"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
-	"github.com/mdlayher/netlink"
 	rtnetlink "github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
@@ -81,7 +79,7 @@ func Set(f Forward) error {
 		v := &families[i]
 		if to := f.To.address(v); v.Has(to) {
 			for _, match := range v.matches() {
-				rules = append(rules, slices.Concat(firewall.NotInjected, match, send(v, link.Attrs().Index, to)))
+				rules = append(rules, slices.Concat(firewall.NotInjected, match, firewall.Rule{&expr.Counter{}}, firewall.Forward(link.Attrs().Index, to)))
 			}
 		}
 	}
@@ -100,22 +98,6 @@ func Set(f Forward) error {
 		b.SetChain(firewall.Chain{Name: flowChain}, rules...)
 		return attach(b, old, existing)
 	})
-}
-
-// send ends a rule: the packet is counted and goes out.
-func send(f *family, device int, to netip.Addr) firewall.Rule {
-	const deviceRegister, addressRegister = unix.NFT_REG_1, unix.NFT_REG_2
-	fwd := firewall.Custom{Name: "fwd", Data: func(e *netlink.AttributeEncoder) {
-		e.Uint32(nftaFwdSregDev, deviceRegister)
-		e.Uint32(nftaFwdSregAddr, addressRegister)
-		e.Uint32(nftaFwdNfproto, uint32(f.domain))
-	}}
-	return firewall.Rule{
-		&expr.Counter{},
-		&expr.Immediate{Register: deviceRegister, Data: binaryutil.NativeEndian.PutUint32(uint32(device))},
-		&expr.Immediate{Register: addressRegister, Data: to.AsSlice()},
-		fwd,
-	}
 }
 
 // Remove ends the forwarding with this name, if there is one: from now on the packets are
