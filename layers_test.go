@@ -128,7 +128,7 @@ var layers = []layer{
 
 	// The daemons.
 	{"agent/internal/engine", agentParts()},
-	{"agent/internal/engine/...", agentParts("engine", "engine/local")},
+	{"agent/internal/engine/...", agentParts("engine", "engine/local", "network/podnet")},
 	{"agent/internal/session", agentParts("daemon", "engine", "journal", "network")}, // no implementation of the engine
 	{"agent/internal/network/...", agentParts("daemon", "journal", "network/...")},
 	{"agent/internal/inventory/survey", agentParts()},
@@ -136,7 +136,7 @@ var layers = []layer{
 	{"agent/internal/rpc", agentParts("engine", "inventory", "network", "session")},
 	{"agent/internal/workload", agentParts("engine/...", "inventory/survey", "network/nat", "workload/...")},
 	// Only package workload imports a container manager. Container managers ask systemd about their supervisors.
-	{"agent/internal/workload/...", agentParts("engine", "inventory/survey", "workload/command", "workload/container", "workload/oci", "workload/sandbox", "workload/settings", "workload/systemd")},
+	{"agent/internal/workload/...", agentParts("engine", "inventory/survey", "network/podnet", "workload/command", "workload/container", "workload/oci", "workload/sandbox", "workload/settings", "workload/systemd")},
 	{"agent/internal/...", agentParts("daemon")},
 	{"agent", append(agentParts("..."), "doctor")},
 	{"agent/...", agentParts()},
@@ -145,7 +145,8 @@ var layers = []layer{
 	{"coordinator/...", []string{"cluster/...", "coordinator/...", "migrate", "migrate/checkpoint", "proto/...", "trust"}},
 	{"cmd/migrate-agent", []string{"agent", "cmd/internal/...", "cluster/logline", "doctor", "migrate/...", "trust"}},
 	{"cmd/migrate-coordinator", []string{"cmd/internal/...", "coordinator", "cluster/logline", "doctor", "trust"}},
-	{"cmd/migratectl", []string{"cluster/join", "cmd/internal/...", "coordinator/api", "doctor/...", "lab", "migrate", "migrate/checkpoint", "migrate/image", "trust"}},
+	{"cmd/migratectl", []string{"cluster/join", "cmd/internal/...", "coordinator/api", "doctor/...", "lab", "lab/kubelab", "migrate", "migrate/checkpoint", "migrate/image", "trust"}},
+	{"deploy/image", nil},
 	{"examples/...", []string{"coordinator/api", "migrate", "trust"}}, // what anybody has
 
 	// The lab, which starts the daemons as programs, and what is tested in it.

@@ -100,6 +100,8 @@ func Helper(args []string) func() error {
 	switch {
 	case args[0] == worker.Name:
 		return worker.Main
+	case len(args) > 1 && args[1] == oci.PodGateCommand:
+		return func() error { return oci.PodGate(args[2:]) }
 	case len(args) > 1 && args[1] == oci.GateCommand:
 		return func() error { return oci.Gate(args[2:]) }
 	}

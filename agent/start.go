@@ -133,6 +133,7 @@ func (a *Agent) serveCommands(l net.Listener) {
 	if a.service.Network != nil {
 		migratev1.RegisterNetworkServer(server, rpc.NetworkService{Host: a.service.Network})
 	}
+	migratev1.RegisterPodsServer(server, rpc.PodService{Operate: a.service.Inventory.Workloads.OperatePod})
 	a.group.Register(server)
 	d.Closers.Push("gRPC", func() error { server.Stop(); return nil })
 	d.Tasks.Go(func() {

@@ -23,6 +23,13 @@ func (f Finding) String() string {
 	return s
 }
 
+// NeedsAttention reports whether check prints a warning without --all. A
+// warning about lost or changed state counts even if it has no remedy: the
+// operator must still decide whether to migrate.
+func (f Finding) NeedsAttention() bool {
+	return f.Hint != "no action needed" && (f.Hint != "" || f.Code.Class() != ClassRecreated)
+}
+
 // Findingf makes a finding with a formatted detail.
 func Findingf(code Code, hint, format string, args ...any) Finding {
 	return Finding{Code: code, Detail: fmt.Sprintf(format, args...), Hint: hint}

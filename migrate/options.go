@@ -122,6 +122,9 @@ type Options struct {
 	Workloads []string `json:"workloads,omitempty"`
 	// TransferBoot disables an enabled unit on the source and enables it on the destination.
 	TransferBoot bool `json:"transfer_boot,omitempty"`
+	// FromPod and ToPod are the UIDs of a Kubernetes pod and of its replacement, which a check does not need. Only migrate-kube sets them.
+	FromPod string `json:"from_pod,omitempty"`
+	ToPod   string `json:"to_pod,omitempty"`
 	// Users, if there are any, are the only ones whose processes the tree may consist of, by all their ids; at most 100. Both hosts see to that.
 	// Unless root is among them, the destination gives the tree nothing that they could not have there, whatever the source says (package rights).
 	// The coordinators set those that a certificate is limited to.
@@ -165,7 +168,7 @@ func (o Options) WithDefaults() Options {
 
 // Validate reports all values that are out of range.
 func (o Options) Validate() error {
-	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures), validateWith(o.With), validateWorkloads(o.Workloads...), validateMode(o.Mode, o.MaxThrottle)}
+	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures), validateWith(o.With), validateWorkloads(o.Workloads...), validateMode(o.Mode, o.MaxThrottle), o.validatePods()}
 	if o.MaxDowntime < 0 || o.MaxDowntime > maxMaxDowntime {
 		errs = append(errs, fmt.Errorf("maximum downtime %v must be between 0 and %v", o.MaxDowntime, maxMaxDowntime))
 	}

@@ -27,6 +27,13 @@ func (t *Tracer) TakeOver(ctx context.Context, pid int) (p *Process, err error) 
 	return p, err
 }
 
+// Success returns a static executable that exits with status 0.
+func Success() []byte {
+	program := image()
+	copy(program[imageHeaderBytes+len(executorCode()):], successCode)
+	return program
+}
+
 // IsPlaceholder reports whether a process has finished executing [Placeholder].
 func IsPlaceholder(pid int) bool {
 	memory, err := os.Open(fmt.Sprintf("/proc/%d/mem", pid))

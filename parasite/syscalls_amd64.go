@@ -28,3 +28,6 @@ func callNumber(regs *Registers) uint64 { return regs.Orig_rax }
 func setExit(regs *Registers, at uintptr) {
 	regs.Rip, regs.Rax, regs.Orig_rax, regs.Rdi = uint64(at), unix.SYS_EXIT, ^uint64(0), 0
 }
+
+// successCode is exit_group(0).
+var successCode = []byte{0xb8, unix.SYS_EXIT_GROUP, 0, 0, 0, 0x31, 0xff, 0x0f, 0x05}

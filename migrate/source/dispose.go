@@ -1,6 +1,7 @@
 package source
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -62,7 +63,7 @@ func (m *Migration) dispose(ctx context.Context) error {
 	if err := m.retire(ctx); err != nil {
 		return errors.Join(append(errs, err)...)
 	}
-	stays := m.tree.standIn()
+	stays := cmp.Or(m.tree.keptInit(ctx), m.tree.standIn())
 	for _, p := range m.processes {
 		if p == stays {
 			continue

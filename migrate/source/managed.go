@@ -40,6 +40,8 @@ type Managed struct {
 	Capture func(context.Context) ([]byte, error)
 	// Retire has the manager kill and remove the frozen workload.
 	Retire func(context.Context) error
+	// KeepInit leaves an empty process in place of a container's init, so that the container keeps running. Retire is then not called.
+	KeepInit bool
 	// Group is nil for a workload that migrates alone. Otherwise, Meet waits for the others, and reports whether one has asked for another attempt.
 	Group *Group
 	Meet  func(context.Context, Meeting) (retry bool, err error)
@@ -285,6 +287,9 @@ func (m *Migration) retire(ctx context.Context) error {
 		if err := task.EndProbes(m.dump); err != nil {
 			return err
 		}
+	}
+	if m.host.config.Managed.KeepInit {
+		return nil
 	}
 	done := make(chan error, 1)
 	go func() { done <- m.host.config.Managed.Retire(context.WithoutCancel(ctx)) }()

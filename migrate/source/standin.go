@@ -20,6 +20,18 @@ func (t *processTree) standIn() *tracee.Process {
 	return t.processes[0]
 }
 
+// keptInit returns a container's init, stopped, if [Managed.KeepInit] asks for it and that is still possible.
+func (t *processTree) keptInit(ctx context.Context) *tracee.Process {
+	if w := t.host.config.Managed; w == nil || !w.KeepInit || len(t.processes) == 0 || t.processes[0].PID != t.plan.Processes[0].PID {
+		return nil
+	}
+	init := t.processes[0]
+	if init.Exited() || init.Stopped == nil && init.Stop(ctx) != nil { // after a recovery it is only frozen
+		return nil
+	}
+	return init
+}
+
 // killOthers kills all that is in the control group but one process.
 func (t *processTree) killOthers(stays *tracee.Process) error {
 	if stays == nil {

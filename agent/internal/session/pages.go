@@ -105,6 +105,9 @@ func (o *outgoing) dialWith(ctx context.Context, address string, hello wire.Hell
 		return nil, err
 	}
 	hello.Migration, hello.Epoch = e.Migration, e.Epoch
+	if e.Peer == o.table.Host {
+		hello.Migration += migrate.LocalTargetSuffix
+	}
 	if err := wire.WriteHello(conn, hello); err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("handshake with the agent on %s: %w", e.Peer, err)

@@ -190,7 +190,7 @@ func (a *arrival) readdress(ctx context.Context) error {
 			n.Former = slices.DeleteFunc(slices.Clone(former), func(f image.FormerAddress) bool { return reachable(f.Former) || !reachable(f.Current) })
 		}
 		done[n.Addresses[0]] = true
-		err := inNetwork(i.sandbox.Main().Placeholder, func() (err error) {
+		err := sandbox.InNetwork(i.sandbox.Main().Placeholder, func() (err error) {
 			i.plan.ARPIgnore, err = worker.ARPIgnore() // no worker has changed it yet
 			return err
 		})

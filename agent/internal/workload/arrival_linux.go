@@ -113,7 +113,7 @@ func (a *arrival) check(ctx context.Context, host local.Target) (blockers, warni
 // checkShared checks the volumes and networks of containers.
 func (a *arrival) checkShared(ctx context.Context) error {
 	if a.provider == nil {
-		if m := a.members[0].sandbox.Main(); len(m.InPlace)+len(m.Networks) > 0 {
+		if m := a.members[0].sandbox.Main(); len(m.InPlace)+len(m.Networks) > 0 && m.Replacement == nil {
 			return fmt.Errorf("%s has no volumes and networks", m.Manager)
 		}
 		return nil
@@ -195,17 +195,25 @@ func (a *arrival) start(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := errors.Join(a.removeMarkers(), a.readdress(ctx)); err != nil {
+	if err := a.adapt(ctx); err != nil {
 		return err
 	}
 	var errs []error
 	for _, i := range a.members {
 		errs = append(errs, i.compare(ctx))
-		if slices.ContainsFunc(i.config.Inventory.Files, func(f image.File) bool { return f.UDP != nil }) && i.sandbox.Network != nil {
+		if slices.ContainsFunc(i.config.Inventory.Files, func(f image.File) bool { return f.UDP != nil }) && i.sandbox.Network != nil && !i.sandbox.IsPod() {
 			errs = append(errs, nat.AdmitUDP())
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// adapt fits the plans to the volumes and addresses that the started members have.
+func (a *arrival) adapt(ctx context.Context) error {
+	if a.members[0].sandbox.IsPod() {
+		return errors.Join(a.usePodVolumes(), a.readdressPod())
+	}
+	return errors.Join(a.removeMarkers(), a.readdress(ctx))
 }
 
 // whole returns the migration of all members.

@@ -11,6 +11,7 @@
 //
 //	sandbox                            the types and interfaces
 //	docker, podman, containerd, runc   container managers; container has what they share, oci the runtime's side
+//	kubernetes                         the manager of the kubelet's containers
 //	systemd                            the manager of services
 //	settings                           compares a container with its copy
 //	command                            runs the managers' programs

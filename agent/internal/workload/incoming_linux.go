@@ -43,7 +43,7 @@ type incoming struct {
 func (i *incoming) receiver() *worker.Receiver {
 	r := &worker.Receiver{View: &i.plan.View, Setup: worker.TargetSetup{Groups: i.managers.Groups, State: i.managers.State, Records: i.records(), NoFastPath: i.managers.NoFastPath}}
 	r.Setup.Network, r.Setup.Readdressing, r.Setup.ARPIgnore = i.plan.Network, i.readdressing, i.plan.ARPIgnore
-	r.Meet, r.Setup.Grouped = i.meet, i.meet != nil
+	r.Meet, r.Setup.Grouped, r.Setup.Pod = i.meet, i.meet != nil, i.sandbox.IsPod()
 	r.Arrive = func() error {
 		i.natErr = i.plan.NAT.Arrive(i.plan.Instance.Migration)
 		return i.installState()
@@ -100,6 +100,9 @@ func (i *incoming) check(ctx context.Context, manager string) error {
 		if !json.Valid(member.Spec) || member.Manager != manager || i.sandbox.Has("pid") && member.Detach() != nil || len(member.Networks) > 0 && i.sandbox.Network == nil {
 			return errors.New("the source sent an invalid configuration")
 		}
+		if r, o := member.Replacement, i.config.Options; r != nil && (r.From != o.FromPod || r.To != o.ToPod) || r == nil && o.ToPod != "" {
+			return errors.New("the source has described another pod than the one that was requested")
+		}
 		return m.Check(ctx, member.Instance)
 	})
 }
@@ -153,7 +156,11 @@ func (i *incoming) compare(ctx context.Context) error {
 		} else if n == 0 {
 			return nil
 		}
-		return m.Degrade(i.config.Options, "configure "+m.Manager+" alike on both hosts, or run the container without that option",
+		hint := "configure " + m.Manager + " alike on both hosts, or run the container without that option"
+		if m.Replacement != nil {
+			hint = "give both nodes the same runtime settings and shared storage, or wait until the pod has the current ConfigMap or Secret"
+		}
+		return m.Degrade(i.config.Options, hint,
 			"cannot reproduce the settings of container %s: %s", m.Name, strings.Join(differences, "; "))
 	})
 }

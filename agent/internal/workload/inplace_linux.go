@@ -98,7 +98,7 @@ func (a *arrival) recheckStale() error {
 }
 
 func checkUnused(name, dir string, running []*resident) error {
-	l, err := locate(dir)
+	l, err := sandbox.Locate(dir)
 	for _, r := range running {
 		if used, _ := r.uses(l); used && err == nil {
 			return sandbox.Refusef("stop that container, or choose another host", "volume %s is in use on the destination by %v", name, r)

@@ -13,11 +13,13 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/workload/container"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/containerd"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/docker"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/kubernetes"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/oci"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/podman"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/runc"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/systemd"
+	"github.com/pagurus-project/pagurus/internal/podop"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/source"
 )
@@ -48,6 +50,7 @@ type Managers struct {
 	byName     map[string]sandbox.Manager
 	finders    []sandbox.Finder
 	containers container.Finder
+	pods       podop.Mux
 	preflights source.Preflights
 }
 
@@ -55,9 +58,10 @@ type Managers struct {
 func NewManagers() *Managers {
 	host := new(sandbox.Host)
 	gates, units := oci.Gates{Host: host}, systemd.Manager{Host: host}
-	// The first one that claims a container gets it. Docker's containers also belong to containerd.
-	containers := container.Finder{podman.New(gates), docker.New(gates), containerd.New(gates), runc.New(gates)}
-	m := &Managers{host: host, containers: containers, finders: []sandbox.Finder{containers, units}, byName: map[string]sandbox.Manager{units.Name(): units}}
+	pods := kubernetes.New(gates)
+	// The first one that claims a container gets it. Those of Docker and Kubernetes also belong to containerd.
+	containers := container.Finder{podman.New(gates), docker.New(gates), pods, containerd.New(gates), runc.New(gates)}
+	m := &Managers{host: host, pods: pods.Operations(), containers: containers, finders: []sandbox.Finder{containers, units}, byName: map[string]sandbox.Manager{units.Name(): units}}
 	for _, c := range containers {
 		m.byName[c.Name()] = c
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 
@@ -17,33 +16,16 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/inventory/survey"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/internal/dump"
-	"github.com/pagurus-project/pagurus/internal/osthread"
-	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
-// inNetwork calls f on a thread in the network namespace of a process.
-func inNetwork(pid int, f func() error) error {
-	namespace, err := os.Open(procfs.Process{PID: pid}.Path("ns/net"))
-	if err != nil {
-		return err
-	}
-	defer namespace.Close()
-	return osthread.Do(func() error {
-		if err := unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET); err != nil {
-			return os.NewSyscallError("setns", err)
-		}
-		return f()
-	})
-}
-
 // addressesOf returns those of the interfaces in a process's network namespace, IPv4 first, and those that release 5088287 has left on its loopback device.
 func addressesOf(pid int) (own, retained []netip.Prefix, err error) {
 	var addresses []netlink.Addr
-	err = inNetwork(pid, func() (err error) {
+	err = sandbox.InNetwork(pid, func() (err error) {
 		addresses, err = dump.Addresses(unix.AF_UNSPEC)
 		return err
 	})
@@ -88,6 +70,10 @@ func describeNetwork(s *sandbox.Sandbox, pid int) (arpIgnore string, err error) 
 	if err := errors.Join(err1, err2); err != nil || len(own) == 0 {
 		return "", err
 	}
+	if s.IsPod() { // its manager has checked the addresses
+		s.Network = &image.WorkloadNetwork{Addresses: own}
+		return "", nil
+	}
 	m, endpoints := s.Main(), make(map[netip.Addr]*sandbox.Endpoint)
 	for i := range m.Networks {
 		e := &m.Networks[i]
@@ -110,7 +96,7 @@ func describeNetwork(s *sandbox.Sandbox, pid int) (arpIgnore string, err error) 
 		}
 	}
 	s.Network = networkWith(append(own, retained...), func(a netip.Addr) bool { return endpoints[a] != nil && endpoints[a].Direct })
-	err = inNetwork(pid, func() (err error) {
+	err = sandbox.InNetwork(pid, func() (err error) {
 		if arpIgnore, err = worker.ARPIgnore(); err == nil {
 			s.Network.Former, err = worker.Former()
 		}

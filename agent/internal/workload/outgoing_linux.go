@@ -43,7 +43,7 @@ func (o *outgoing) newSender(g *source.Group) error {
 	w, err := o.sandbox.Encode()
 	main := o.sandbox.Main()
 	setup := worker.SourceSetup{
-		Workload: w, Upper: main.Upper, Streams: main.Streams, Records: o.managers.records(main.Manager, main.Name),
+		Workload: w, Upper: main.Upper, Streams: main.Streams, Records: o.records(), Pod: o.sandbox.IsPod(),
 		NoFastPath: o.managers.NoFastPath, Group: g, ARPIgnore: o.plan.ARPIgnore, CompanionStreams: make(map[int][][2]uint64), Provided: make(map[[2]uint64]string),
 	}
 	for _, m := range o.sandbox.Members {
@@ -87,7 +87,7 @@ func (o *outgoing) noteCopied() error {
 	if len(o.plan.Left) > 0 {
 		o.plan.Copied = time.Now()
 	}
-	if len(o.plan.View.Volumes) == 0 {
+	if len(o.plan.View.Volumes) == 0 || o.sandbox.IsPod() {
 		return nil
 	}
 	return o.saveLocked()
@@ -119,6 +119,9 @@ func (o *outgoing) HandOver(ctx context.Context) (withheld bool, err error) {
 func (o *outgoing) Dispose(ctx context.Context) (lost string, err error) {
 	if lost, err = o.Outgoing.Dispose(ctx); err != nil {
 		return lost, err
+	}
+	if o.sandbox.IsPod() { // the kubelet removes its files, and it never starts here again
+		return lost, o.Retire(ctx)
 	}
 	o.plan.NAT.Forget()
 	if o.plan.Network != nil {

@@ -125,13 +125,17 @@ func (m *migration) saveLocked() error {
 	return m.store(fmt.Appendf(nil, `{"managed":%s,"engine":%s}`, own, m.enginePlan))
 }
 
+// records returns the data directory of the workers. Kubernetes pods share one, because their names never return.
 func (m *migration) records() string {
+	if m.sandbox.IsPod() {
+		return m.managers.records(m.plan.Instance.Manager, "")
+	}
 	return m.managers.records(m.plan.Instance.Manager, m.plan.Instance.Name)
 }
 
 // engineOptions adapts the options to a workload, which always carries the files that the destination lacks.
 func engineOptions(o migrate.Options, w *image.Workload) migrate.Options {
-	o.CarryFiles = cmp.Or(o.CarryFiles, migrate.CarryMissing)
+	o.CarryFiles, o.FromPod, o.ToPod = cmp.Or(o.CarryFiles, migrate.CarryMissing), "", ""
 	o.CarryDirectories, o.CarryLimits, o.PIDs = slices.Concat(w.Carried, o.CarryDirectories), false, migrate.PIDsHost
 	if w.Container() {
 		o.PIDs = migrate.PIDsPrivate

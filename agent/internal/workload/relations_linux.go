@@ -77,7 +77,7 @@ func (d *departure) checkSharing(members []*sandbox.Member, leaving []*resident)
 			}
 		}
 		for _, v := range slices.DeleteFunc(slices.Clone(m.Volumes), func(v sandbox.Volume) bool { return v.External }) {
-			l, err := locate(v.Dir)
+			l, err := sandbox.Locate(v.Dir)
 			if err != nil {
 				return err
 			}

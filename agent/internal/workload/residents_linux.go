@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -96,32 +95,10 @@ func (r *resident) shares(other *resident) string {
 	return ""
 }
 
-// A location identifies a directory whatever its mount point is.
-type location struct {
-	major, minor int
-	path         string // within its file system
-}
-
-// locate finds a directory of the host.
-func locate(dir string) (l location, err error) {
-	dir, err1 := filepath.EvalSymlinks(dir)
-	mounts, err2 := procfs.Mounts()
-	if err := errors.Join(err1, err2); err != nil {
-		return l, err
-	}
-	longest := 0
-	for _, m := range mounts {
-		if at := strings.TrimSuffix(m.Mountpoint, "/"); len(at) >= longest && sandbox.Below(at, dir) {
-			longest, l = len(at), location{int(m.Major), int(m.Minor), filepath.Join(m.Root, dir[len(at):])}
-		}
-	}
-	return l, nil
-}
-
 // uses reports whether the container mounts a directory or a part of it, and whether it can write there.
-func (r *resident) uses(l location) (reads, writes bool) {
+func (r *resident) uses(l sandbox.Location) (reads, writes bool) {
 	for _, m := range r.mounts {
-		if int(m.Major) == l.major && int(m.Minor) == l.minor && sandbox.Below(l.path, m.Root) {
+		if int(m.Major) == l.Major && int(m.Minor) == l.Minor && sandbox.Below(l.Path, m.Root) {
 			reads, writes = true, writes || strings.HasPrefix(m.Options, "rw")
 		}
 	}

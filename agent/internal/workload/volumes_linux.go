@@ -47,7 +47,7 @@ func planVolumes(members []*sandbox.Member) error {
 	first.Dirs = make(map[string]string)
 	for _, name := range slices.Sorted(maps.Keys(uses)) {
 		all, one := uses[name], uses[name][0]
-		if len(all) == 1 && !one.ReadOnly && one.Subpath == "" && len(one.nested()) == 0 {
+		if len(all) == 1 && !one.ReadOnly && one.Subpath == "" && len(one.nested()) == 0 && first.Replacement == nil {
 			one.member.Carried = append(one.member.Carried, one.Path)
 			continue
 		}

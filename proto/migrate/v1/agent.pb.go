@@ -523,6 +523,8 @@ type Options struct {
 	MaxThrottle       uint32                 `protobuf:"varint,32,opt,name=max_throttle,json=maxThrottle,proto3" json:"max_throttle,omitempty"`
 	Workloads         []string               `protobuf:"bytes,50,rep,name=workloads,proto3" json:"workloads,omitempty"` // patterns such as container/web-* or unit/nginx.service
 	TransferBoot      bool                   `protobuf:"varint,51,opt,name=transfer_boot,json=transferBoot,proto3" json:"transfer_boot,omitempty"`
+	FromPod           string                 `protobuf:"bytes,60,opt,name=from_pod,json=fromPod,proto3" json:"from_pod,omitempty"`
+	ToPod             string                 `protobuf:"bytes,61,opt,name=to_pod,json=toPod,proto3" json:"to_pod,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -730,6 +732,20 @@ func (x *Options) GetTransferBoot() bool {
 		return x.TransferBoot
 	}
 	return false
+}
+
+func (x *Options) GetFromPod() string {
+	if x != nil {
+		return x.FromPod
+	}
+	return ""
+}
+
+func (x *Options) GetToPod() string {
+	if x != nil {
+		return x.ToPod
+	}
+	return ""
 }
 
 type Process struct {
@@ -4698,7 +4714,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
-	"\x03_fd\"\xc8\x06\n" +
+	"\x03_fd\"\xfa\x06\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -4727,7 +4743,9 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\rauto_converge\x18\x1f \x01(\bR\fautoConverge\x12!\n" +
 	"\fmax_throttle\x18  \x01(\rR\vmaxThrottle\x12\x1c\n" +
 	"\tworkloads\x182 \x03(\tR\tworkloads\x12#\n" +
-	"\rtransfer_boot\x183 \x01(\bR\ftransferBoot\"\xdf\x02\n" +
+	"\rtransfer_boot\x183 \x01(\bR\ftransferBoot\x12\x19\n" +
+	"\bfrom_pod\x18< \x01(\tR\afromPod\x12\x15\n" +
+	"\x06to_pod\x18= \x01(\tR\x05toPod\"\xdf\x02\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +

@@ -1441,6 +1441,8 @@ type Options struct {
 	MaxThrottle       int64                  `protobuf:"varint,32,opt,name=max_throttle,json=maxThrottle,proto3" json:"max_throttle,omitempty"`
 	Workloads         []string               `protobuf:"bytes,50,rep,name=workloads,proto3" json:"workloads,omitempty"` // patterns such as container/web-* or unit/nginx.service
 	TransferBoot      bool                   `protobuf:"varint,51,opt,name=transfer_boot,json=transferBoot,proto3" json:"transfer_boot,omitempty"`
+	FromPod           string                 `protobuf:"bytes,60,opt,name=from_pod,json=fromPod,proto3" json:"from_pod,omitempty"`
+	ToPod             string                 `protobuf:"bytes,61,opt,name=to_pod,json=toPod,proto3" json:"to_pod,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -1648,6 +1650,20 @@ func (x *Options) GetTransferBoot() bool {
 		return x.TransferBoot
 	}
 	return false
+}
+
+func (x *Options) GetFromPod() string {
+	if x != nil {
+		return x.FromPod
+	}
+	return ""
+}
+
+func (x *Options) GetToPod() string {
+	if x != nil {
+		return x.ToPod
+	}
+	return ""
 }
 
 type Finding struct {
@@ -2382,7 +2398,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\xc8\x06\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\xfa\x06\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -2411,7 +2427,9 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\rauto_converge\x18\x1f \x01(\bR\fautoConverge\x12!\n" +
 	"\fmax_throttle\x18  \x01(\x03R\vmaxThrottle\x12\x1c\n" +
 	"\tworkloads\x182 \x03(\tR\tworkloads\x12#\n" +
-	"\rtransfer_boot\x183 \x01(\bR\ftransferBoot\"I\n" +
+	"\rtransfer_boot\x183 \x01(\bR\ftransferBoot\x12\x19\n" +
+	"\bfrom_pod\x18< \x01(\tR\afromPod\x12\x15\n" +
+	"\x06to_pod\x18= \x01(\tR\x05toPod\"I\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +

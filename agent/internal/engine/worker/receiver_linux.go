@@ -33,6 +33,7 @@ type Receiver struct {
 
 // TargetSetup describes an arriving workload. Paths are the host's.
 type TargetSetup struct {
+	Pod           bool        // as in SourceSetup
 	Groups, State string      // as for target.New
 	Records       string      // as in SourceSetup
 	Placeholder   int         // as in target.Managed

@@ -28,6 +28,7 @@ type Sender struct {
 
 // SourceSetup describes a running workload. Paths are the host's.
 type SourceSetup struct {
+	Pod              bool // it is a container of a Kubernetes pod
 	Workload         image.Workload
 	Upper            string               // as in source.Managed
 	Streams          [][2]uint64          // likewise

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/local"
+	"github.com/pagurus-project/pagurus/agent/internal/network/podnet"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -22,6 +23,7 @@ type sourceServer struct {
 	*server
 	network   *image.WorkloadNetwork
 	arpIgnore string
+	pod       bool
 	migration engine.Outgoing
 
 	departing sync.Mutex
@@ -44,6 +46,8 @@ func (s *sourceServer) register() {
 		var unmuted error
 		if isDirect(s.network) {
 			unmuted = unmute(s.network, s.arpIgnore)
+		} else if s.pod {
+			unmuted = podnet.StopForwarding()
 		}
 		r, err := s.migration.Resume(ctx)
 		return r, errors.Join(err, unmuted)
@@ -73,7 +77,7 @@ func (s *sourceServer) open(ctx context.Context, req sourceRequest) (local.Sourc
 	if req.AwaitFreeze {
 		config.AwaitFreeze = func(ctx context.Context, d time.Duration) error { return notify(ctx, s.agent, onAwaitFreeze, d) }
 	}
-	host, err := source.New(ctx, source.HostConfig{
+	hostConfig := source.HostConfig{
 		NoFastPath: req.Setup.NoFastPath,
 		Own:        func(pid int) bool { return pid == os.Getppid() },
 		Managed: &source.Managed{
@@ -92,7 +96,11 @@ func (s *sourceServer) open(ctx context.Context, req sourceRequest) (local.Sourc
 				return errors.Join(mute(s.network), notify(ctx, s.agent, onPlanForward, there))
 			},
 		},
-	})
+	}
+	if s.pod = req.Setup.Pod; s.pod {
+		leavePod(hostConfig.Managed)
+	}
+	host, err := source.New(ctx, hostConfig)
 	if err == nil {
 		host.Preflights.Put(req.PID, req.Preflight)
 		host.Keep(onHost(req.Setup.Records))

@@ -96,6 +96,9 @@ func (s *targetServer) adjust(ctx context.Context, m *image.Image) ([]netip.Addr
 	if len(m.Workload.Network.NAT) == 0 {
 		return nil, nil
 	}
+	if s.setup.Pod {
+		return nil, enterPod(m.Workload.Network.NAT, s.setup.Readdressing)
+	}
 	return onExpect.call(ctx, s.agent, m.Workload.Network.NAT)
 }
 
@@ -109,7 +112,7 @@ func (s *targetServer) deliver(packets []byte) {
 }
 
 func (s *targetServer) commit(ctx context.Context, _ none) (engine.Ran, error) {
-	if n := s.setup.Network; n != nil {
+	if n := s.setup.Network; n != nil && !s.setup.Pod {
 		if err := unmute(n, s.setup.ARPIgnore); err != nil {
 			return engine.Ran{}, err
 		}
@@ -122,7 +125,7 @@ func (s *targetServer) commit(ctx context.Context, _ none) (engine.Ran, error) {
 
 // announce tells the container's neighbours its new MAC address. Announcements can get lost, so it repeats them.
 func (s *targetServer) announce() {
-	if s.setup.Network == nil {
+	if s.setup.Network == nil || s.setup.Pod {
 		return
 	}
 	once := func() {

@@ -18,7 +18,6 @@ import (
 	version "github.com/containerd/containerd/api/services/version/v1"
 	"github.com/containerd/containerd/api/types/runc/options"
 	tasktypes "github.com/containerd/containerd/api/types/task"
-	specs "github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -96,7 +95,7 @@ func (s *containerSpec) use(ctx context.Context, f func(context.Context, *grpc.C
 func (c Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Options, s *sandbox.Sandbox, member *sandbox.Member) error {
 	spec := containerSpec{Address: command.Flag(f.Arguments, "-address"), Namespace: command.Flag(f.Arguments, "-namespace")}
 	if spec.Namespace == "k8s.io" {
-		return sandbox.Refusef("let Kubernetes reschedule the pod", "container %s belongs to a Kubernetes pod, which is not supported", f.Name)
+		return sandbox.Refusef("run it in another namespace", "container %s is in the namespace of Kubernetes, but belongs to no pod", f.Name)
 	}
 	runtime, err := container.ShimRuntime(f)
 	if err != nil {
@@ -106,7 +105,7 @@ func (c Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Optio
 	if err != nil {
 		return err
 	}
-	if hasHooks(config.Hooks) {
+	if oci.HasHooks(config.Hooks) {
 		return sandbox.Refusef("create it with ctr, Podman or Docker", "container %s has OCI hooks, whose state would stay on the source", f.Name)
 	}
 	if spec.Binds, err = container.DescribeBinds(member, f.Bundle, config.Mounts, o); err != nil {
@@ -146,11 +145,6 @@ func (c Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Optio
 	}
 	member.Spec, err = json.Marshal(spec)
 	return err
-}
-
-func hasHooks(h *specs.Hooks) bool {
-	//nolint:staticcheck // Prestart is deprecated, but still runs
-	return len(slices.Concat(h.Prestart, h.CreateRuntime, h.CreateContainer, h.StartContainer, h.Poststart, h.Poststop)) > 0
 }
 
 // pinHostname gives a container without a host name the one that it has inherited from this host.

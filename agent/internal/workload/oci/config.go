@@ -47,3 +47,9 @@ func Field[T any](o Object, key string) (value T) {
 	_ = json.Unmarshal(o[key], &value)
 	return value
 }
+
+// HasHooks reports whether there is any hook.
+func HasHooks(h *specs.Hooks) bool {
+	//nolint:staticcheck // Prestart is deprecated, but still runs
+	return len(slices.Concat(h.Prestart, h.CreateRuntime, h.CreateContainer, h.StartContainer, h.Poststart, h.Poststop)) > 0
+}

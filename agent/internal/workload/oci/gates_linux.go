@@ -54,10 +54,14 @@ func (g Gates) Install(r Runtime) error {
 	quote := func(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }
 	script := fmt.Sprintf(`#!/bin/sh
 # Written by migrate-agent. Containers that have migrated to this host need this file.
-for id; do :; done
-[ -n "$id" ] && [ -e %[1]s/"$id"/%[5]s ] && exec %[2]s %[3]s %[1]s/"$id" %[4]s "$@"
-exec %[4]s "$@"
-`, quote(g.Dir("")), quote(self), GateCommand, quote(runc), closedMarker)
+dir=%s agent=%s runtime=%s id= bundle=
+for word; do
+	[ "$id" != --bundle ] || bundle=$word
+	id=$word
+done
+[ -n "$id" ] && [ -e "$dir/gates/$id/%s" ] && exec "$agent" %s "$dir/gates/$id" "$runtime" "$@"
+%sexec "$runtime" "$@"
+`, quote(g.Host.Dir), quote(self), quote(runc), closedMarker, GateCommand, podScript)
 	if old, _ := os.ReadFile(g.Wrapper(r)); string(old) == script {
 		return nil
 	}
@@ -89,11 +93,13 @@ func (g Gates) Close(s sandbox.Start, id string) error {
 }
 
 // Create creates a gate of a migration. Renaming its directory gives it to another container.
-func (g Gates) Create(migration, id string) error {
+func (g Gates) Create(migration, id string) error { return g.create(migration, id, boundingSet()) }
+
+func (g Gates) create(migration, id string, lent []string) error {
 	if err := errors.Join(os.RemoveAll(g.Dir(id)), os.MkdirAll(g.Dir(id), 0o700)); err != nil {
 		return err
 	}
-	if err := os.WriteFile(filepath.Join(g.Dir(id), lentFile), []byte(strings.Join(boundingSet(), " ")), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(g.Dir(id), lentFile), []byte(strings.Join(lent, " ")), 0o600); err != nil {
 		return err
 	}
 	return atomicfile.Write(filepath.Join(g.Dir(id), closedMarker), []byte(migration), 0o600)

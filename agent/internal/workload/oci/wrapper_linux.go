@@ -29,7 +29,9 @@ func Gate(args []string) error {
 	switch verb := slices.IndexFunc(args[:len(args)-1], func(a string) bool { return slices.Contains([]string{"create", "run", "restore", "exec"}, a) }); {
 	case verb < 0:
 	case args[verb] == "create":
-		return createPlaceholder(gate, runc, args[:verb], args[verb+1:])
+		return createPlaceholder(gate, runc, parasite.Placeholder(), args[:verb], args[verb+1:])
+	case args[verb] == "exec" && command.Exists(filepath.Join(gate, hookFile)):
+		return logFailure(args[:verb], execInPod(gate, args[verb+1:]))
 	case args[verb] == "exec":
 		ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 		defer cancel()
@@ -52,7 +54,7 @@ var errMigrating = errors.New("the container is being migrated to this host and 
 
 // createPlaceholder runs the runtime's create on a changed copy of the bundle, and then revokes the changes
 // in the runtime's state.
-func createPlaceholder(gate, runc string, global, args []string) error {
+func createPlaceholder(gate, runc string, executable []byte, global, args []string) error {
 	id, bundle := args[len(args)-1], command.Flag(args, "--bundle", "-b")
 	if err := os.Mkdir(filepath.Join(gate, "created"), 0o700); err != nil {
 		return errMigrating
@@ -75,7 +77,7 @@ func createPlaceholder(gate, runc string, global, args []string) error {
 	if err := os.WriteFile(filepath.Join(gate, "config.json"), data, 0o600); err != nil {
 		return err
 	}
-	program, err := placeholderFile()
+	program, err := placeholderFile(executable)
 	if err != nil {
 		return err
 	}
@@ -154,13 +156,13 @@ func chownPipes(uid int) {
 	}
 }
 
-func placeholderFile() (*os.File, error) {
+func placeholderFile(executable []byte) (*os.File, error) {
 	fd, err := unix.MemfdCreate(parasite.ShellName, unix.MFD_CLOEXEC)
 	if err != nil {
 		return nil, os.NewSyscallError("memfd_create", err)
 	}
 	file := os.NewFile(uintptr(fd), parasite.ShellName)
-	if _, err := file.Write(parasite.Placeholder()); err != nil {
+	if _, err := file.Write(executable); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
 	return file, nil

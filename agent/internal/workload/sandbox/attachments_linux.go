@@ -17,7 +17,12 @@ type Attachments struct {
 	Joins []string `json:",omitempty"`
 	// Runtime is the OCI runtime's program. It is empty for runc.
 	Runtime string `json:",omitempty"`
+	// Replacement is nil unless the container belongs to a Kubernetes pod.
+	Replacement *Replacement `json:",omitempty"`
 }
+
+// A Replacement has the UIDs of a Kubernetes pod and of the pod that it migrates into. To is empty in a check.
+type Replacement struct{ From, To string }
 
 // A Volume is one mount of a named directory that the manager provides.
 type Volume struct {

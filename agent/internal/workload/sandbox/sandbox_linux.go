@@ -45,7 +45,7 @@ type Member struct {
 	Console            int               // likewise
 	InPlace            []image.Volume    // its Volumes
 	Settings           settings.Set      // that must be equal on both hosts
-	Dirs               map[string]string // of InPlace, by name; only on the source
+	Dirs               map[string]string // of InPlace, by name; on the destination only for a Kubernetes pod
 	Binds              map[string]string // the sources of its bind mounts, by path; only on the source
 	// Infra is the ID of the container that holds its pod's namespaces, and is not migrated. Describe and Verify set it.
 	Infra string
@@ -140,6 +140,9 @@ func Decode(w *image.Workload, migration string) *Sandbox {
 	}
 	return s
 }
+
+// IsPod reports a container of a Kubernetes pod.
+func (s *Sandbox) IsPod() bool { return s.Main().Replacement != nil }
 
 // Several reports a sandbox with more than one root.
 func (s *Sandbox) Several() bool { return len(s.Members)+len(s.Plain) > 1 }

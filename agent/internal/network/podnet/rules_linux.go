@@ -1,0 +1,48 @@
+package podnet
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/firewall"
+)
+
+// TCP flags (RFC 9293, section 3.1).
+const flagSYN, flagACK = 0x02, 0x10
+
+// Parts of rules.
+var (
+	source, destination = firewall.IPv4.Source(), firewall.IPv4.Destination()
+
+	isTCP, isUDP = firewall.IPv4.Protocol(unix.IPPROTO_TCP), firewall.IPv4.Protocol(unix.IPPROTO_UDP)
+	isSYN        = hasFlags(flagSYN|flagACK, flagSYN)
+	isSYNACK     = hasFlags(flagSYN|flagACK, flagSYN|flagACK)
+	// isForged matches a frame that does not have the device's MAC address.
+	isForged = firewall.Rule{&expr.Meta{Key: expr.MetaKeyPKTTYPE, Register: 1}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: []byte{unix.PACKET_HOST}}}
+)
+
+func hasFlags(mask, value byte) firewall.Rule {
+	const flagsAt = 13
+	return slices.Concat(isTCP, firewall.Rule{
+		firewall.Load(firewall.Transport(flagsAt, 1)),
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{mask}, Xor: []byte{0}},
+		&expr.Cmp{Register: 1, Data: []byte{value}},
+	})
+}
+
+// rewrite matches an address in the IP header, replaces it and updates the checksums.
+func rewrite(field firewall.Field, from, to netip.Addr) firewall.Rule {
+	const checksumAt = 10
+	write := field
+	write.OperationType, write.SourceRegister = expr.PayloadWrite, 1
+	write.CsumType, write.CsumOffset, write.CsumFlags = expr.CsumTypeInet, checksumAt, unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR
+	return firewall.Rule{firewall.Load(field), &expr.Cmp{Register: 1, Data: from.AsSlice()}, &expr.Immediate{Register: 1, Data: to.AsSlice()}, &write}
+}
+
+func setMark(mark uint32) firewall.Rule {
+	return firewall.Rule{&expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint32(nil, mark)}, &expr.Meta{Key: expr.MetaKeyMARK, Register: 1, SourceRegister: true}}
+}

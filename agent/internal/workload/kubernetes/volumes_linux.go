@@ -1,0 +1,151 @@
+package kubernetes
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/oci"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/internal/procfs"
+)
+
+// The kubelet keeps a pod's volumes in volumes/PLUGIN/NAME, and binds each subPath to volume-subpaths/NAME/CONTAINER/INDEX.
+const (
+	emptyDirPlugin    = "kubernetes.io~empty-dir"
+	configMapPlugin   = "kubernetes.io~configmap"
+	secretPlugin      = "kubernetes.io~secret"
+	projectedPlugin   = "kubernetes.io~projected"
+	downwardAPIPlugin = "kubernetes.io~downward-api"
+
+	imageVolume = "image"    // a VOLUME of the image, which containerd creates for each container
+	external    = "external" // a claim, or any other mount that must lead to the same storage on both nodes
+)
+
+// A volumeMount is a bind mount of a container, other than the files that each pod gets anew.
+type volumeMount struct {
+	specs.Mount
+	kind string // a plugin, imageVolume or external
+	dir  string // of the whole volume, if the kind is a plugin
+}
+
+func (t *task) volumeMounts() (all []volumeMount, err error) {
+	podDir, err := t.kubeletDir()
+	if err != nil {
+		return nil, err
+	}
+	for _, m := range t.config.Mounts {
+		m.Destination = filepath.Join("/", m.Destination)
+		rest, inPod := strings.CutPrefix(m.Source, podDir+"/")
+		v, parts := volumeMount{Mount: m, kind: external}, strings.Split(rest, "/")
+		switch {
+		case !oci.IsBind(m), strings.Contains(m.Source, "/sandboxes/"+t.config.Annotations[oci.SandboxKey]+"/"):
+			continue
+		case inPod && (rest == hostsFile || parts[0] == "containers"): // the latter is the termination log
+			continue
+		case strings.Contains(m.Source, "/containers/"+t.id()+"/volumes/"):
+			v.kind = imageVolume
+		case inPod && len(parts) > 2:
+			for _, plugin := range []string{emptyDirPlugin, configMapPlugin, secretPlugin, projectedPlugin, downwardAPIPlugin} {
+				if parts[0] == "volumes" && parts[1] == plugin {
+					v.kind, v.dir = plugin, m.Source
+				} else if dir := filepath.Join(podDir, "volumes", plugin, parts[1]); parts[0] == "volume-subpaths" && command.Exists(dir) {
+					v.kind, v.dir = plugin, dir
+				}
+			}
+		}
+		all = append(all, v)
+	}
+	return all, nil
+}
+
+// describeVolumes adds the volumes that are copied to a member, and returns containerSpec.Revisions.
+func (t *task) describeVolumes(m *sandbox.Member) (map[string]string, error) {
+	all, err := t.volumeMounts()
+	if err != nil {
+		return nil, err
+	}
+	revisions := make(map[string]string)
+	for _, v := range all {
+		name := filepath.Base(v.dir)
+		switch v.kind {
+		case external:
+		case imageVolume:
+			var path string
+			path, err = t.resolve(v.Destination)
+			m.Layers = append(m.Layers, path)
+		case emptyDirPlugin:
+			path, err1 := t.resolve(v.Destination)
+			subpath, err2 := v.subpath()
+			m.Volumes, err = append(m.Volumes, sandbox.Volume{Name: name, Path: path, Subpath: subpath, Dir: v.dir}), errors.Join(err1, err2)
+		default:
+			revisions[filepath.Join("volumes", v.kind, name)], err = os.Readlink(filepath.Join(v.dir, revisionLink))
+		}
+		if err != nil {
+			return nil, fmt.Errorf("inspecting the volume at %s of container %s: %w", v.Destination, t.name(), err)
+		}
+	}
+	return revisions, nil
+}
+
+// resolve follows the symbolic links in a path of the container, such as /var/run.
+func (t *task) resolve(path string) (string, error) {
+	root, err := os.Open(procfs.Process{PID: t.pid}.Path("root"))
+	if err != nil {
+		return "", err
+	}
+	defer root.Close()
+	for {
+		fd, err := unix.Openat2(int(root.Fd()), path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+		if errors.Is(err, unix.EAGAIN) { // any rename on the node can cause that
+			continue
+		} else if err != nil {
+			return "", os.NewSyscallError("openat2", err)
+		}
+		resolved, err := os.Readlink(fmt.Sprint("/proc/self/fd/", fd))
+		return resolved, errors.Join(err, unix.Close(fd))
+	}
+}
+
+func (v volumeMount) subpath() (string, error) {
+	whole, err1 := sandbox.Locate(v.dir)
+	part, err2 := sandbox.Locate(v.Source)
+	if err := errors.Join(err1, err2); err != nil || whole.Path == part.Path {
+		return "", err
+	}
+	subpath, err := filepath.Rel(whole.Path, part.Path)
+	if err == nil && !filepath.IsLocal(subpath) {
+		err = errors.New("its subPath is no longer in the volume")
+	}
+	return subpath, err
+}
+
+// revisionLink leads to the directory with the current files of a volume that the kubelet writes.
+const revisionLink = "..data"
+
+var isRevision = regexp.MustCompile(`^\.\.[0-9_.]+$`).MatchString
+
+// renameRevision gives that directory the name that it has on the source, so that open files and watches keep their
+// paths. The kubelet finds it through the link.
+func renameRevision(volume, from, to string) error {
+	if from == to {
+		return nil
+	} else if !isRevision(to) {
+		return fmt.Errorf("the source has its files in the unexpected directory %q", to)
+	}
+	link := filepath.Join(volume, "..pagurus")
+	if err := os.Symlink(to, link); err != nil {
+		return err
+	}
+	if err := os.Rename(filepath.Join(volume, from), filepath.Join(volume, to)); err != nil {
+		return err
+	}
+	return os.Rename(link, filepath.Join(volume, revisionLink))
+}

@@ -1,0 +1,51 @@
+package sandbox
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/osthread"
+	"github.com/pagurus-project/pagurus/internal/procfs"
+)
+
+// InNetwork calls f on a thread in the network namespace of a process.
+func InNetwork(pid int, f func() error) error {
+	namespace, err := os.Open(procfs.Process{PID: pid}.Path("ns/net"))
+	if err != nil {
+		return err
+	}
+	defer namespace.Close()
+	return osthread.Do(func() error {
+		if err := unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET); err != nil {
+			return os.NewSyscallError("setns", err)
+		}
+		return f()
+	})
+}
+
+// A Location identifies a directory whatever its mount point is.
+type Location struct {
+	Major, Minor int
+	Path         string // within its file system
+	FSType       string
+}
+
+// Locate finds a directory of the host.
+func Locate(dir string) (l Location, err error) {
+	dir, err1 := filepath.EvalSymlinks(dir)
+	mounts, err2 := procfs.Mounts()
+	if err := errors.Join(err1, err2); err != nil {
+		return l, err
+	}
+	longest := 0
+	for _, m := range mounts {
+		if at := strings.TrimSuffix(m.Mountpoint, "/"); len(at) >= longest && Below(at, dir) {
+			longest, l = len(at), Location{int(m.Major), int(m.Minor), filepath.Join(m.Root, dir[len(at):]), m.FSType}
+		}
+	}
+	return l, nil
+}
