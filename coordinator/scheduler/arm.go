@@ -26,17 +26,19 @@ func (w *worker) allowFreeze(ctx context.Context) (err error) {
 	if err != nil || r.State != migrate.StatePrecopy || r.Revoked != nil {
 		return err
 	}
-	req := &migratev1.FreezeRequest{Ref: w.ref(r), Armed: r.Armed, AddressesIndex: w.s.addressesIndex()}
-	freeze := func(ctx context.Context, agent migratev1.AgentClient) error {
-		_, err := agent.Freeze(ctx, req)
-		return unlessNotFound(err)
+	index := w.s.addressesIndex()
+	tell := func(side migrate.Side, name string) error {
+		return w.order(ctx, r, side, name, func(ctx context.Context, agent migratev1.AgentClient) error {
+			_, err := agent.Freeze(ctx, &migratev1.FreezeRequest{Ref: w.refOn(r, side), Armed: r.Armed, AddressesIndex: index})
+			return unlessNotFound(err)
+		})
 	}
 	if r.Armed {
-		if err := w.order(ctx, r, migrate.SideTarget, "expect the commit", freeze); err != nil {
+		if err := tell(migrate.SideTarget, "expect the commit"); err != nil {
 			return err
 		}
 	}
-	return w.order(ctx, r, migrate.SideSource, "freeze", freeze)
+	return tell(migrate.SideSource, "freeze")
 }
 
 // revoke asks both sides of an armed migration to abort it. Either one's attestation suffices. A source that
@@ -46,7 +48,7 @@ func (w *worker) revoke(ctx context.Context, r migrate.Record, effects []migrate
 		var event migrate.Event
 		err := w.order(ctx, r, side, "confirm the abort", func(ctx context.Context, agent migratev1.AgentClient) error {
 			resp, err := agent.Decide(ctx, &migratev1.DecideRequest{
-				Ref: w.ref(r), Decision: migratev1.Decision_DECISION_ABORT, Revoke: true, Reason: r.Revoked.Reason, AddressesIndex: w.s.addressesIndex(),
+				Ref: w.refOn(r, side), Decision: migratev1.Decision_DECISION_ABORT, Revoke: true, Reason: r.Revoked.Reason, AddressesIndex: w.s.addressesIndex(),
 			})
 			switch {
 			case err != nil:

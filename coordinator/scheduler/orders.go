@@ -69,7 +69,7 @@ func (s *Scheduler) addressesIndex() uint64 {
 func (w *worker) commit(ctx context.Context, r migrate.Record) error {
 	var event migrate.Event
 	err := w.order(ctx, r, migrate.SideTarget, "run the process", func(ctx context.Context, agent migratev1.AgentClient) error {
-		resp, err := agent.Decide(ctx, &migratev1.DecideRequest{Ref: w.ref(r), Decision: migratev1.Decision_DECISION_COMMIT, AddressesIndex: w.s.addressesIndex()})
+		resp, err := agent.Decide(ctx, &migratev1.DecideRequest{Ref: w.refOn(r, migrate.SideTarget), Decision: migratev1.Decision_DECISION_COMMIT, AddressesIndex: w.s.addressesIndex()})
 		if err != nil {
 			return err
 		}
@@ -117,7 +117,7 @@ func (w *worker) abort(ctx context.Context, r migrate.Record, effects []migrate.
 		var event migrate.Event
 		err := w.order(ctx, r, side, "roll back", func(ctx context.Context, agent migratev1.AgentClient) (err error) {
 			resp, err := agent.Decide(ctx, &migratev1.DecideRequest{
-				Ref: w.ref(r), Decision: migratev1.Decision_DECISION_ABORT, Reason: r.Reason, AddressesIndex: w.s.addressesIndex(),
+				Ref: w.refOn(r, side), Decision: migratev1.Decision_DECISION_ABORT, Reason: r.Reason, AddressesIndex: w.s.addressesIndex(),
 			})
 			if err != nil {
 				return err
@@ -174,7 +174,7 @@ func (w *worker) forget(ctx context.Context, r migrate.Record, effects []migrate
 	w.logger.Info("settled", logline.KeyState, r.State, logline.KeyReason, r.Reason)
 	err := each(effects, func(side migrate.Side) error {
 		return w.order(ctx, r, side, "discard its migration state", func(ctx context.Context, agent migratev1.AgentClient) error {
-			_, err := agent.Forget(ctx, &migratev1.ForgetRequest{Ref: w.ref(r)})
+			_, err := agent.Forget(ctx, &migratev1.ForgetRequest{Ref: w.refOn(r, side)})
 			return unlessNotFound(err)
 		})
 	})

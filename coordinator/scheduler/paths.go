@@ -24,10 +24,13 @@ type networks interface {
 // destination does not answer.
 func (s *Scheduler) probePaths(ctx context.Context, l look, use *migratev1.NetworkUse, f *found) bool {
 	agents, ok := s.agents.(networks)
-	if !ok || use == nil {
+	if !ok || use == nil || l.from == l.to {
 		return true
 	}
 	req := &migratev1.ProbePathRequest{DestinationHost: l.to, Use: use, DropConnections: l.options.DropConnections}
+	if l.options.ToPod != "" { // a pod has a tunnel of its own, so only the page port is tested
+		req.Use, req.DropConnections = nil, true
+	}
 	err := s.reach(ctx, l.to, func(ctx context.Context, agent migratev1.AgentClient) error {
 		resp, err := agent.Describe(ctx, &migratev1.DescribeRequest{})
 		req.PageAddress = clip(resp.GetPageAddress())

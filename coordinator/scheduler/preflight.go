@@ -23,12 +23,13 @@ const tokenBytes = 32
 
 // A look is the question of preflight: can this process move there?
 type look struct {
-	ref     *migratev1.Ref // nil for a mere check, which reserves nothing
-	pid     int
-	from    string
-	to      string
-	options migrate.Options
-	token   []byte
+	ref       *migratev1.Ref // nil for a mere check, which reserves nothing
+	targetRef *migratev1.Ref // likewise
+	pid       int
+	from      string
+	to        string
+	options   migrate.Options
+	token     []byte
 	// awayOnly drops what the destination finds.
 	awayOnly bool
 }
@@ -62,7 +63,7 @@ func (w *worker) preflight(ctx context.Context, r migrate.Record) error {
 	token := make([]byte, tokenBytes)
 	_, _ = rand.Read(token) // never fails, see its documentation
 	f, err := w.s.look(ctx, r, look{
-		ref: w.ref(r), pid: r.PID, from: r.From, to: r.To, options: r.Options, token: token,
+		ref: w.ref(r), targetRef: w.refOn(r, migrate.SideTarget), pid: r.PID, from: r.From, to: r.To, options: r.Options, token: token,
 	})
 	if err != nil {
 		return err
@@ -208,7 +209,7 @@ func (s *Scheduler) addressesOf(host string) (service []string) {
 // lookAtTarget asks for a reservation if nothing stands in the way so far, and
 // otherwise for what else would.
 func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *found) {
-	if l.from == l.to {
+	if l.from == l.to && l.options.ToPod == "" {
 		f.blockers = slices.Insert(f.blockers, 0, migrate.Findingf(migrate.CodeSameHost, "choose another host", "process %d is already on %s", l.pid, l.to))
 		return
 	}
@@ -234,7 +235,7 @@ func (s *Scheduler) lookAtTarget(ctx context.Context, l look, inv inventory, f *
 		// Until it is known that it was not made.
 		f.reserved = !checkOnly
 		resp, err := agent.Reserve(ctx, &migratev1.ReserveRequest{
-			Ref: l.ref, SourceHost: l.from, Inventory: inv.encoded, Options: migratev1.NewOptions(l.options),
+			Ref: l.targetRef, SourceHost: l.from, Inventory: inv.encoded, Options: migratev1.NewOptions(l.options),
 			Token: l.token, CheckOnly: checkOnly, InventoryAgeNs: time.Since(inv.read).Nanoseconds(),
 		})
 		if err != nil {

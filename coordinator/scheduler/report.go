@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -134,20 +135,21 @@ func (s *Scheduler) find(ctx context.Context, ref *migratev1.Ref, host string) (
 	if _, err := s.Leading(); err != nil {
 		return migrate.Record{}, "", status.Error(codes.Unavailable, err.Error())
 	}
-	r, ok := s.log.Record(ref.GetMigration())
+	id, localTarget := strings.CutSuffix(ref.GetMigration(), migrate.LocalTargetSuffix)
+	r, ok := s.log.Record(id)
 	if !ok {
 		// Not heard of yet, or never: an agent may act on the difference.
 		if err := s.log.Barrier(ctx); err != nil {
 			return r, "", status.Error(codes.Unavailable, err.Error())
 		}
-		if r, ok = s.log.Record(ref.GetMigration()); !ok {
+		if r, ok = s.log.Record(id); !ok {
 			return r, "", status.Errorf(codes.NotFound, "no migration %q", clip(ref.GetMigration()))
 		}
 	}
-	switch host {
-	case r.From:
+	switch {
+	case host == r.From && !localTarget:
 		return r, migrate.SideSource, nil
-	case r.To:
+	case host == r.To:
 		return r, migrate.SideTarget, nil
 	}
 	return r, "", status.Errorf(codes.PermissionDenied, "%s is not involved in migration %s", host, r.ID)

@@ -118,7 +118,8 @@ func (s *Scheduler) Fence(ctx context.Context, id, host, who string) (migrate.Re
 	if known && host != r.From && host != r.To {
 		return s.overlay(r), fmt.Errorf("%w: %s in migration %s", ErrNoPart, host, id)
 	}
-	r, err = s.propose(ctx, id, migrate.Fenced{Source: host == r.From, By: who, At: now()})
+	source := host == r.From && (host != r.To || r.Target != migrate.OutcomeOpen) // a host that is both is fenced twice
+	r, err = s.propose(ctx, id, migrate.Fenced{Source: source, By: who, At: now()})
 	if errors.Is(err, migrate.ErrOutOfPlace) {
 		return s.overlay(r), fmt.Errorf("%w: migration %s is %s and is not waiting for %s", ErrTooLate, id, r.State, host)
 	}

@@ -182,6 +182,15 @@ func (w *worker) ref(r migrate.Record) *migratev1.Ref {
 	return &migratev1.Ref{Migration: r.ID, Epoch: epoch}
 }
 
+// refOn is ref for an order that either side may get.
+func (w *worker) refOn(r migrate.Record, side migrate.Side) *migratev1.Ref {
+	ref := w.ref(r)
+	if side == migrate.SideTarget && r.From == r.To {
+		ref.Migration += migrate.LocalTargetSuffix
+	}
+	return ref
+}
+
 // each calls f for the side of each effect, all at once.
 func each(effects []migrate.Effect, f func(migrate.Side) error) error {
 	errs := make([]error, len(effects))

@@ -47,6 +47,7 @@ func (s *Server) routes() http.Handler {
 	s.registerJoinTokens(there)
 	s.registerHostRemoval(there)
 	s.registerPaths(there)
+	s.registerPods(there)
 	s.registerPolicies(there)
 	s.registerDrains(there)
 	s.registerHooks(there)

@@ -1,0 +1,72 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"net/netip"
+	"net/url"
+)
+
+// CodePodStep says that an agent has refused a step of a pod's transfer. If it does not answer, the code is CodeUnreachable.
+const CodePodStep = "pod-step-failed"
+
+// A PodHost says whether a host can take Kubernetes pods.
+type PodHost struct {
+	Name    string `json:"name"`
+	Problem string `json:"problem,omitempty" doc:"Why it cannot"`
+}
+
+// PodHosts lists the live hosts by name.
+type PodHosts struct {
+	Hosts []PodHost `json:"hosts"`
+}
+
+// A PodStep is done before or after the migration of a Kubernetes pod. Each may be repeated.
+type PodStep string
+
+// The steps, in order. The migration itself comes between PodLink and PodRepoint.
+const (
+	PodSurvey  PodStep = "survey"  // changes nothing; needs only the source
+	PodExpect  PodStep = "expect"  // lets the replacement start placeholders
+	PodLink    PodStep = "link"    // joins the two pods by a tunnel
+	PodRepoint PodStep = "repoint" // takes connections out of the tunnel
+	PodClose   PodStep = "close"   // stops forwarding new connections, and repoints again
+	PodUnlink  PodStep = "unlink"  // removes the tunnel, and resets its connections
+	PodEnd     PodStep = "end"     // ends the source's empty containers
+	PodUndo    PodStep = "undo"    // after an abort: restores the source
+	PodForget  PodStep = "forget"  // after an abort: removes the deleted replacement's files
+)
+
+// A PodTransfer names a Kubernetes pod and its replacement.
+type PodTransfer struct {
+	From        string         `json:"from" minLength:"1" maxLength:"63" doc:"Source host"`
+	FromPod     string         `json:"from_pod" pattern:"^[0-9a-f-]{1,64}$" doc:"UID of the source pod"`
+	FromAddress netip.Addr     `json:"from_address,omitzero" doc:"Address of the source pod, in case its sandbox is gone"`
+	To          string         `json:"to,omitempty" maxLength:"63" doc:"Destination host"`
+	ToPod       string         `json:"to_pod,omitempty" pattern:"^[0-9a-f-]{1,64}$" doc:"UID of the replacement pod"`
+	Containers  []PodContainer `json:"containers,omitempty" doc:"Containers of the replacement, for the step expect"`
+}
+
+// A PodContainer is one of a replacement pod.
+type PodContainer struct {
+	Name      string   `json:"name" maxLength:"63"`
+	Completed bool     `json:"completed,omitempty" doc:"An init container that must not run again"`
+	PostStart []string `json:"post_start,omitempty" doc:"Command of a hook that must not run again"`
+}
+
+// PodConnections are the TCP connections that a step has found to depend on the source's node.
+type PodConnections struct {
+	Relayed  []string `json:"relayed,omitempty" doc:"Connections that last as long as the source's node is up"`
+	Stranded []string `json:"stranded,omitempty" doc:"Connections that cannot be repointed, and end with the source pod"`
+}
+
+// PodHosts asks all live hosts whether they can take Kubernetes pods.
+func (c *Client) PodHosts(ctx context.Context) ([]PodHost, error) {
+	list, err := do[PodHosts](ctx, c, http.MethodGet, "/v1/pod-hosts", nil)
+	return list.Hosts, err
+}
+
+// StepPod carries out a step of a pod's transfer. It is meant for migrate-kube.
+func (c *Client) StepPod(ctx context.Context, step PodStep, t PodTransfer) (PodConnections, error) {
+	return do[PodConnections](ctx, c, http.MethodPost, "/v1/pod-transfers/"+url.PathEscape(string(step)), t)
+}
