@@ -32,6 +32,9 @@ type Lab struct {
 // ID is the lab's name.
 func (l *Lab) ID() string { return l.plan.ID }
 
+// Dir is a directory that all hosts see, and that is removed with the lab.
+func (l *Lab) Dir() string { return l.plan.dir() }
+
 // Main must be called first thing by every program that calls [Up]: a lab's
 // hosts are that program run again. In such a host it never returns.
 func Main() {

@@ -25,7 +25,7 @@ A lab changes nothing outside itself, and "lab down" removes it completely.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newLabUp(s), newLabExec(s), newLabStatus(s), newLabDown(s))
+	cmd.AddCommand(newLabUp(s), newLabExec(s), newLabKube(s), newLabStatus(s), newLabDown(s))
 	return cmd
 }
 
