@@ -27,6 +27,18 @@ package: ## a Debian package, an RPM, a tarball and SHA256SUMS, into dist/; VERS
 	$(GO) build -ldflags '-X $(shell $(GO) list ./cmd/internal/release).name=$(VERSION)' -o dist/bin/ $(addprefix ./cmd/,$(COMMANDS))
 	GO='$(GO)' deploy/package --rpm dist/bin dist $(VERSION)
 
+.PHONY: kube image
+kube: ## build migrate-kube, the Kubernetes controller and client, into bin/
+	$(GO) build -C kube -ldflags '-s -X main.version=$(VERSION)' -o $(BIN)/ ./cmd/migrate-kube
+
+IMAGE ?= localhost/pagurus:dev
+DIST  ?= $(CURDIR)/dist
+
+image: ## the image of the Helm chart, as dist/pagurus-image.tar; IMAGE=NAME:TAG names it
+	@$(MAKE) --no-print-directory kube BIN=$(DIST)/image/usr/bin
+	$(GO) build -ldflags '-s -X $(shell $(GO) list ./cmd/internal/release).name=$(VERSION)' -o $(DIST)/image/usr/bin/ ./cmd/migrate-agent ./cmd/migrate-coordinator
+	$(GO) run ./deploy/image $(DIST)/image $(IMAGE) $(DIST)/pagurus-image.tar
+
 .PHONY: deps
 deps: ## install the packages that the tests need (root)
 	@tools/install-deps $(if $(findstring -short,$(TESTFLAGS)),,--full)

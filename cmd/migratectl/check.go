@@ -43,6 +43,9 @@ The exit code is 0 if the process can be migrated and 2 if it cannot.`,
   migratectl check 4711 --to host-b --json | jq .blockers`,
 		Args: named.args,
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if err := named.delegate(cmd); err != nil {
+				return err
+			}
 			if req.PID, req.Workload, req.WithWorkloads, err = named.parse(args); err != nil {
 				return err
 			}
@@ -99,7 +102,7 @@ func explainCheck(w io.Writer, req api.CheckRequest, c migrate.Check, all bool) 
 	if all {
 		listObjects(w, c.Objects)
 	}
-	shown := slices.DeleteFunc(slices.Clone(c.Warnings), func(f migrate.Finding) bool { return !all && !needsAttention(f) })
+	shown := slices.DeleteFunc(slices.Clone(c.Warnings), func(f migrate.Finding) bool { return !all && !f.NeedsAttention() })
 	for _, line := range findingLines(shown, all) {
 		fmt.Fprintln(w, "warning:", line)
 	}

@@ -19,16 +19,6 @@ var (
 	anonInode = regexp.MustCompile(`anon_inode:\[?[\w-]+`)
 )
 
-// hintNoAction is the hint of a purely informational warning.
-const hintNoAction = "no action needed"
-
-// needsAttention reports whether check prints a warning without --all. A
-// warning about lost or changed state counts even if it has no remedy: the
-// operator must still decide whether to migrate.
-func needsAttention(f migrate.Finding) bool {
-	return f.Hint != hintNoAction && (f.Hint != "" || f.Code.Class() != migrate.ClassRecreated)
-}
-
 // A findingGroup is one finding and the number of others with the same cause.
 type findingGroup struct {
 	first migrate.Finding

@@ -52,7 +52,7 @@ func TestDifferentCausesAreNotGrouped(t *testing.T) {
 func TestCheckHidesInformationalWarnings(t *testing.T) {
 	c := migrate.Check{Movable: true, Warnings: []migrate.Finding{
 		{Code: migrate.CodeRecreated, Detail: "CPU time is reset"},
-		{Code: migrate.CodeDegraded, Detail: "a socket error changes", Hint: hintNoAction},
+		{Code: migrate.CodeDegraded, Detail: "a socket error changes", Hint: "no action needed"},
 		{Code: migrate.CodeRecreated, Detail: "routes are stale", Hint: "reload them"},
 		{Code: migrate.CodeLost, Detail: "descriptor 3 is closed"},
 		{Code: migrate.CodeLost, Detail: "descriptor 4 is closed"},

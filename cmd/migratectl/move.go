@@ -46,7 +46,8 @@ transferred, and it resumes on the destination.
 
 A container (--container, or the PID of its init) or a systemd service (--unit) stays
 under the control of its runtime or of systemd on the destination. A service takes its
-data directories with it.
+data directories with it. A Kubernetes pod (--pod NAMESPACE/NAME) migrates through a
+PodMigration, which migrate-kube creates with your kubeconfig.
 
 If preflight finds blockers, they are listed and nothing is changed (exit code 2).
 If the migration fails before it commits, the process keeps running on the source
@@ -79,6 +80,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 		Example: `  migratectl move 4711 --to host-b
   migratectl move --container web --to host-b
   migratectl move --unit redis-server --to host-b
+  migratectl move --pod default/cache --to node-2
   migratectl move 4711 --to any --require disk=ssd     # choose a host by label
   migratectl move 4711 --to host-b --rehearse          # measure without moving
   migratectl move 4711 --to host-b --max-downtime 20ms --strict
@@ -94,6 +96,9 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
   id=$(migratectl move 4711 --to host-b --detach); migratectl watch $id`,
 		Args: named.args,
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if err := named.delegate(cmd); err != nil {
+				return err
+			}
 			if req.PID, req.Workload, req.WithWorkloads, err = named.parse(args); err != nil {
 				return err
 			}
@@ -142,6 +147,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 	addIgnoreCPUFeatures(cmd, &o.IgnoreCPUFeatures)
 	addPIDs(cmd, &o.PIDs)
 	addUsers(cmd, o)
+	flags.Duration("linger", 0, "how long a Kubernetes pod's old address and token keep working (default 90s with a token, else 30s)")
 	flags.BoolVar(&detach, "detach", false, "print the migration ID and exit without waiting")
 	_ = cmd.MarkFlagRequired("to")
 	return cmd
@@ -371,7 +377,7 @@ func (m *mover) follow(ctx context.Context, r migrate.Report, signals <-chan os.
 // warnEarly prints preflight's warnings about restarts and boots while the migration can still be cancelled. It returns all that it has printed.
 func warnEarly(d display, r migrate.Report, told []migrate.Finding) []migrate.Finding {
 	for _, f := range r.Warnings {
-		if _, quiet := d.(*silent); !quiet && f.Code == migrate.CodeSupervised && needsAttention(f) && len(r.Blockers) == 0 && !slices.Contains(told, f) {
+		if _, quiet := d.(*silent); !quiet && f.Code == migrate.CodeSupervised && f.NeedsAttention() && len(r.Blockers) == 0 && !slices.Contains(told, f) {
 			d.say("warning: " + oneLine(f.String()))
 			told = append(told, f)
 		}

@@ -15,7 +15,7 @@ import (
 type workloadName struct{ names []string }
 
 func (n *workloadName) addFlags(cmd *cobra.Command) {
-	for _, flag := range [][2]string{{"container", "a container"}, {"project", "a Compose project"}, {"pod", "a Podman pod"}} {
+	for _, flag := range [][2]string{{"container", "a container"}, {"project", "a Compose project"}, {"pod", "a Podman pod, or NAMESPACE/NAME of a Kubernetes pod"}} {
 		addName(cmd, flag[0], "`NAME` of "+flag[1]+", instead of a PID (repeatable)", func(name string) { n.names = append(n.names, flag[0]+"/"+name) })
 	}
 	addName(cmd, "unit", "`NAME` of a systemd service, instead of a PID", func(name string) { n.names = []string{migrate.UnitName(name)} })

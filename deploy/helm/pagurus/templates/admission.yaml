@@ -1,0 +1,75 @@
+# Keeps a pod's owner from creating another pod during the hand-over, also while the controller is down.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: pagurus-owner-lock}
+spec:
+  # A broken policy must not block all pods. The controller tests the lock before it relies on it.
+  failurePolicy: Ignore
+  paramKind: {apiVersion: pagurus.io/v1alpha1, kind: PodMigration}
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}
+  variables:
+    - {name: owner, expression: "params.?status.?lock.?ownerUID.orValue('')"}
+    - {name: name, expression: "params.?status.?lock.?podName.orValue('')"}
+  validations:
+    - expression: >-
+        !object.metadata.?ownerReferences.orValue([]).exists(o, o.uid == variables.owner) ||
+        variables.name != '' && variables.name != object.metadata.name
+      messageExpression: "'PodMigration ' + params.metadata.name + ' is moving a pod of this owner'"
+      reason: Forbidden
+    - expression: object.metadata.?annotations[?'pagurus.io/lock-test'].orValue('') != params.metadata.uid + '/' + variables.owner
+      message: the lock is in force
+      reason: Forbidden
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: pagurus-owner-lock}
+spec:
+  policyName: pagurus-owner-lock
+  validationActions: [Deny]
+  paramRef: # in the namespace of the pod
+    selector: {matchLabels: {pagurus.io/active: "true"}}
+    parameterNotFoundAction: Allow
+---
+# A misspelt value would let a drain restart the namespace's pods without a word.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: pagurus-namespace-label}
+spec:
+  failurePolicy: Ignore
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [namespaces]}
+  validations:
+    - expression: object.metadata.?labels[?'pagurus.io/migrate'].orValue('required') in ['if-possible', 'required']
+      message: the label pagurus.io/migrate must be if-possible or required
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: pagurus-namespace-label}
+spec: {policyName: pagurus-namespace-label, validationActions: [Deny]}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: pagurus-evictions}
+webhooks:
+  {{- range $mode, $failure := dict "if-possible" "Ignore" "required" "Fail" }}
+  - name: {{ $mode }}.evictions.pagurus.io
+    admissionReviewVersions: [v1]
+    sideEffects: NoneOnDryRun
+    failurePolicy: {{ $failure }}
+    timeoutSeconds: 25
+    rules:
+      - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods/eviction]}
+    namespaceSelector:
+      matchLabels: {pagurus.io/migrate: {{ $mode }}}
+      matchExpressions:
+        - {key: kubernetes.io/metadata.name, operator: NotIn, values: [{{ quote $.Release.Namespace }}]}
+    clientConfig: # the controller adds the CA
+      {{- if $.Values.external.url }}
+      url: {{ $.Values.external.url }}/{{ $mode }}
+      {{- else }}
+      service: {name: pagurus-controller, namespace: {{ quote $.Release.Namespace }}, path: /{{ $mode }}}
+      {{- end }}
+  {{- end }}

@@ -1,0 +1,115 @@
+// Command checker is a Redis client that verifies every reply, and exits with 1 at the first error.
+// It prints a line whenever all its connections have made progress.
+package main
+
+import (
+	"cmp"
+	"crypto/rand"
+	"flag"
+	"fmt"
+	"log"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+var (
+	connections = flag.Int("connections", 1, "lasting connections to each address")
+	churn       = flag.Bool("churn", false, "also keep opening short connections to the first address")
+	watched     = flag.String("watch", "", "a file to copy to /tmp/events whenever it is replaced")
+	pause       = flag.Duration("pause", 20*time.Millisecond, "between the requests of a connection")
+)
+
+func main() {
+	flag.Parse()
+	if *watched != "" {
+		go func() {
+			if err := watch(*watched); err != nil {
+				log.Fatal(err)
+			}
+		}()
+	}
+	var counts []*atomic.Int64
+	start := func(address string, lasting bool) {
+		count := new(atomic.Int64)
+		counts = append(counts, count)
+		go func() { log.Fatalf("error: %s: %v", address, run(address, lasting, count)) }()
+	}
+	for _, address := range flag.Args() {
+		for range *connections {
+			start(address, true)
+		}
+	}
+	if *churn {
+		start(flag.Arg(0), false)
+	}
+	for round := 1; ; round++ {
+		for _, count := range counts {
+			count.Store(0)
+		}
+		for slices.ContainsFunc(counts, func(c *atomic.Int64) bool { return c.Load() == 0 }) {
+			<-time.After(200 * time.Millisecond)
+		}
+		fmt.Fprintln(os.Stdout, "ready", round)
+	}
+}
+
+func run(address string, lasting bool, count *atomic.Int64) error {
+	conn, err := net.DialTimeout("tcp", address, time.Second)
+	for ; err != nil; conn, err = net.DialTimeout("tcp", address, time.Second) { // the server may still be starting
+		<-time.After(100 * time.Millisecond)
+	}
+	for key, n := rand.Text(), 1; ; n++ {
+		if err := exchange(conn, key, n); err != nil {
+			return err
+		}
+		count.Add(1)
+		if <-time.After(*pause); lasting {
+			continue
+		}
+		conn.Close()
+		if conn, err = net.Dial("tcp", address); err != nil {
+			return err
+		}
+	}
+}
+
+// exchange increments a counter, and has a text echoed that sometimes fills several segments.
+func exchange(conn net.Conn, key string, n int) error {
+	text := key
+	if n%10 == 0 {
+		text = strings.Repeat(key, 300)
+	}
+	want := fmt.Sprintf(":%d\r\n$%d\r\n%s\r\n", n, len(text), text)
+	got := make([]byte, len(want))
+	if _, err := fmt.Fprintf(conn, "INCR %s\r\nECHO %s\r\n", key, text); err != nil {
+		return err
+	}
+	for read := 0; read < len(want); {
+		more, err := conn.Read(got[read:])
+		if read += more; err != nil || !strings.HasPrefix(want, string(got[:read])) {
+			return cmp.Or(err, fmt.Errorf("got %.40q, want %.40q", got[:read], want))
+		}
+	}
+	return nil
+}
+
+// watch waits for a file to be replaced, as programs do that reload a ConfigMap.
+func watch(path string) error {
+	fd, err := unix.InotifyInit()
+	if err == nil {
+		_, err = unix.InotifyAddWatch(fd, path, unix.IN_ATTRIB|unix.IN_DELETE_SELF)
+	}
+	for events := os.NewFile(uintptr(fd), "inotify"); err == nil; {
+		if _, err = events.Read(make([]byte, 4096)); err == nil {
+			content, _ := os.ReadFile(path)
+			err = os.WriteFile("/tmp/events", content, 0o644)
+		}
+	}
+	return err
+}

@@ -1,0 +1,193 @@
+package controller
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/kube/internal/podspec"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+const (
+	// outageTimeout is how long a new migration waits for coordinators that do not answer.
+	outageTimeout = 30 * time.Second
+
+	// Clients of the API server reread their token every minute, and cluster DNS caches a pod's address for half of that.
+	lingerWithToken, lingerWithout = 90 * time.Second, 30 * time.Second
+)
+
+func blocker(code migrate.Code, hint, format string, args ...any) []v1alpha1.Finding {
+	return []v1alpha1.Finding{{Code: string(code), Detail: fmt.Sprintf(format, args...), Hint: hint}}
+}
+
+func explain(blockers []v1alpha1.Finding) string {
+	var texts []string
+	for _, b := range blockers {
+		texts = append(texts, b.String())
+	}
+	return strings.Join(texts, "; ")
+}
+
+// BindHint is the command that lets the controller in one namespace work in another.
+func BindHint(controller, namespace string) string {
+	return fmt.Sprintf("run: kubectl -n %s create rolebinding pagurus-pods --clusterrole pagurus-pods --serviceaccount %s:pagurus-controller", namespace, controller)
+}
+
+// admit looks for blockers, and changes nothing.
+func (m *migration) admit(ctx context.Context) error {
+	if m.DeletionTimestamp != nil {
+		m.enter(v1alpha1.Aborted, "the migration was cancelled")
+		return nil
+	}
+	pod, blockers, err := m.review(ctx)
+	if err == nil && len(blockers) == 0 {
+		if blockers, err = m.inspect(ctx, pod); err != nil && m.elapsed() > outageTimeout {
+			blockers, err = blocker(migrate.CodeHostDown, "see the logs of the pods in the namespace "+m.r.Namespace, "Pagurus is unavailable: %v", err), nil
+		}
+	}
+	m.r.admitting.Lock()
+	defer m.r.admitting.Unlock()
+	if err == nil && len(blockers) == 0 {
+		blockers, err = m.conflict(ctx)
+	}
+	switch {
+	case err != nil:
+		return err
+	case len(blockers) > 0:
+		m.status.Blockers, m.status.Warnings = blockers, nil
+		m.enter(v1alpha1.Refused, "%s", explain(blockers))
+	case m.Spec.CheckOnly:
+		m.enter(v1alpha1.Checked, "pod %s can migrate", pod.Name)
+	default:
+		m.status.Owners = pod.OwnerReferences
+		if kind := m.ownerKind(); kind == podspec.StatefulSet || kind == podspec.Job { // for these, another pod would be a second copy
+			m.lock()
+		}
+		m.begin(pod, podspec.Name(pod, string(m.UID)))
+	}
+	return m.save(ctx)
+}
+
+// begin starts a step.
+func (m *migration) begin(source *corev1.Pod, replacement string) {
+	*m.step = v1alpha1.Step{
+		Number: m.step.Number + 1, Source: identify(source), Replacement: v1alpha1.Pod{Name: replacement},
+		Deadline: metav1.NewTime(time.Now().Add(m.timeout())), WasReady: podspec.Ready(source), LingerSeconds: int32(m.linger(source).Seconds()),
+	}
+	m.enter(v1alpha1.Preparing, "creating pod %s to replace %s", replacement, source.Name)
+}
+
+func (m *migration) timeout() time.Duration {
+	return time.Duration(m.Spec.TimeoutSeconds) * time.Second
+}
+
+func (m *migration) linger(pod *corev1.Pod) time.Duration {
+	switch {
+	case m.Spec.LingerSeconds != nil:
+		return time.Duration(*m.Spec.LingerSeconds) * time.Second
+	case m.r.Linger >= 0:
+		return m.r.Linger
+	case podspec.MountsToken(pod):
+		return lingerWithToken
+	}
+	return lingerWithout
+}
+
+// conflict refuses a pod that is leaving, and waits for one that is arriving.
+func (m *migration) conflict(ctx context.Context) ([]v1alpha1.Finding, error) {
+	var all v1alpha1.PodMigrationList
+	err := m.kube.List(ctx, &all, client.InNamespace(m.Namespace))
+	for _, other := range all.Items {
+		switch step := &other.Status.Step; {
+		case step.Number == 0 || !other.Involves(m.Spec.PodName):
+		case step.Replacement.Name == m.Spec.PodName:
+			m.status.Since = metav1.NowMicro()
+			return nil, waitFor("PodMigration %s to finish", other.Name)
+		default:
+			return blocker(migrate.CodeBusy, "wait until that has ended", "PodMigration %s is already migrating the pod", other.Name), nil
+		}
+	}
+	return nil, err
+}
+
+// review finds the blockers that Kubernetes's objects show.
+func (m *migration) review(ctx context.Context) (*corev1.Pod, []v1alpha1.Finding, error) {
+	if blockers, err := m.conflict(ctx); err != nil || len(blockers) > 0 {
+		return nil, blockers, err
+	}
+	pod, err := m.pod(ctx, v1alpha1.Pod{Name: m.Spec.PodName, UID: types.UID(m.Spec.PodUID)})
+	switch {
+	case apierrors.IsForbidden(err):
+		return nil, blocker(migrate.CodeNotAllowed, BindHint(m.r.Namespace, m.Namespace), "Pagurus has no access to the pods of namespace %s", m.Namespace), nil
+	case err != nil:
+		return nil, nil, err
+	case pod == nil:
+		return nil, blocker(migrate.CodeNoSuchProcess, "see kubectl get pods -n "+m.Namespace, "there is no pod %s in namespace %s", m.Spec.PodName, m.Namespace), nil
+	}
+	m.status.Source = identify(pod)
+	claims := make(map[string]*corev1.PersistentVolumeClaim)
+	for _, v := range pod.Spec.Volumes {
+		if c := v.PersistentVolumeClaim; c != nil {
+			claims[c.ClaimName] = new(corev1.PersistentVolumeClaim)
+			if err := m.kube.Get(ctx, client.ObjectKey{Namespace: m.Namespace, Name: c.ClaimName}, claims[c.ClaimName]); client.IgnoreNotFound(err) != nil {
+				return nil, nil, err
+			}
+		}
+	}
+	return pod, podspec.Blockers(pod, claims), nil
+}
+
+// inspect finds the blockers of the nodes and of the pod's processes, and sets the warnings.
+func (m *migration) inspect(ctx context.Context, pod *corev1.Pod) ([]v1alpha1.Finding, error) {
+	from, to := pod.Spec.NodeName, m.Spec.NodeName
+	switch unfit, all, err := m.unfitNodes(ctx); {
+	case err != nil:
+		return nil, err
+	case to == from:
+		return blocker(migrate.CodeSameHost, "choose another node", "the pod is already on %s", to), nil
+	case to != "" && !slices.Contains(all, to):
+		return blocker(migrate.CodeNoSuchHost, "see kubectl get nodes", "there is no node %s", to), nil
+	case unfit[from] != "" || unfit[to] != "": // an agent may be restarting
+		return nil, errors.New(cmp.Or(unfit[from], unfit[to]))
+	case len(all)-len(unfit) < 2:
+		return nil, errors.New("no other node has a working agent")
+	}
+	c, err := m.r.Coordinators()
+	if err != nil {
+		return nil, err
+	}
+	check, err := c.Check(ctx, api.CheckRequest{Workload: m.workload(m.status.Source), From: from, Options: m.options(m.status.Source, v1alpha1.Pod{})})
+	if err != nil || !check.Movable {
+		return findingsOf(check.Blockers), err
+	}
+	found, err := m.tell(ctx, api.PodSurvey)
+	if err != nil {
+		return nil, err
+	}
+	if m.status.Warnings = podspec.Changes(pod, m.linger(pod)); m.Spec.CheckOnly { // a migration reports what it finds later
+		m.warnOfEngine(check.Warnings)
+		m.warnOfRelayed(found.Relayed)
+	}
+	if len(found.Stranded) == 0 {
+		return nil, nil
+	}
+	stranded := blocker(migrate.CodeDegraded, "accept that with --allow-degraded, and raise --linger to let them close",
+		"TCP connections that %s does not track cannot be repointed, and are reset when the source pod ends: %s", from, listOf(found.Stranded))
+	if m.warn(stranded...); m.Spec.AllowDegraded {
+		return nil, nil
+	}
+	return stranded, nil
+}

@@ -1,0 +1,64 @@
+package controller
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// copy has the coordinators migrate the processes, and follows their decision.
+func (m *migration) copy(ctx context.Context) error {
+	c, err := m.r.Coordinators()
+	if err != nil {
+		return err
+	}
+	if s := m.step; s.Migration == "" { // the key makes a repetition return the same migration
+		r, err := c.Move(ctx, api.MoveRequest{
+			Workload: m.workload(s.Source), From: s.Source.Node, To: s.Replacement.Node, Options: m.options(s.Source, s.Replacement),
+			Key: "pod-" + string(s.Replacement.UID), Cause: migrate.Clip("PodMigration "+m.Namespace+"/"+m.Name, 190),
+		})
+		if hasCode(err, api.CodeInvalid) {
+			return m.abort(err.Error())
+		}
+		m.r.Hold("requested")
+		s.Migration = r.ID
+		return err
+	}
+	r, err := m.report(ctx)
+	switch {
+	case err != nil:
+		return err
+	case r.State == migrate.StateDone, r.State == migrate.StateCommitted && slices.Contains(r.Awaits, r.From) && !slices.Contains(r.Awaits, r.To):
+		m.r.Hold("committed")
+		m.status.Pod = m.step.Replacement
+		m.enter(v1alpha1.HandingOver, "the processes run in pod %s on %s", m.status.Pod.Name, m.status.Pod.Node)
+		return nil
+	case r.State == migrate.StateCommitted, r.State.Final() && slices.Contains(r.Awaits, r.From):
+		return waitFor("the agent on %s", strings.Join(r.Awaits, " and "))
+	}
+	source, replacement, err := m.pods(ctx)
+	if err != nil {
+		return err
+	}
+	m.step.Failure = cmp.Or(m.step.Failure, m.interruption(source, replacement))
+	switch {
+	case r.State == migrate.StateRefused && m.step.Failure == "":
+		return m.refuse(findingsOf(r.Blockers))
+	case r.State.Final():
+		return m.abort(cmp.Or(m.step.Failure, explain(findingsOf(r.Blockers)), r.Reason))
+	case m.step.Failure != "":
+		ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // it waits for an agent, whose node may have to be fenced
+		defer cancel()
+		if _, err := c.Cancel(ctx, r.ID); !hasCode(err, api.CodeTooLate) {
+			return err
+		}
+	}
+	return waiting(cmp.Or(r.Reason, fmt.Sprintf("copying to pod %s on %s", m.step.Replacement.Name, r.To)))
+}

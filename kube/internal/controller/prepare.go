@@ -1,0 +1,172 @@
+package controller
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/kube/internal/podspec"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+const (
+	// scheduleTimeout is how long the scheduler may find no node.
+	scheduleTimeout = 10 * time.Second
+	// policyTimeout allows for an API server that has only just got the policy's resource.
+	policyTimeout = time.Minute
+)
+
+// interruption returns why a step that has not committed must abort, or "".
+func (m *migration) interruption(source, replacement *corev1.Pod) string {
+	switch {
+	case m.DeletionTimestamp != nil && m.step.Number == 1:
+		return "the migration was cancelled"
+	case deleted(source):
+		return "the pod was deleted"
+	case podspec.Ended(source):
+		return "the pod has ended"
+	case m.step.Replacement.UID != "" && deleted(replacement):
+		return "the replacement pod was deleted"
+	case time.Now().After(m.step.Deadline.Time):
+		return fmt.Sprintf("timed out after %v (%s)", m.timeout(), m.status.Message)
+	}
+	return ""
+}
+
+// prepare starts the replacement's placeholders, and connects the two pods.
+func (m *migration) prepare(ctx context.Context) error {
+	source, replacement, err := m.pods(ctx)
+	if err != nil {
+		return err
+	}
+	if why := m.interruption(source, replacement); why != "" {
+		return m.abort(why)
+	}
+	if m.step.Replacement.UID == "" {
+		return m.create(ctx, source, replacement)
+	}
+	if replacement.Spec.NodeName == "" {
+		scheduled := podspec.Condition(replacement, corev1.PodScheduled)
+		if scheduled.Reason == corev1.PodReasonUnschedulable && replacement.Status.NominatedNodeName == "" && time.Since(replacement.CreationTimestamp.Time) > scheduleTimeout {
+			why, _, _ := strings.Cut(scheduled.Message, ". ")
+			return m.refuse(blocker(migrate.CodeNoHost, "make room, or choose a node that the pod may run on", "the replacement pod cannot be scheduled: %s", why))
+		}
+		return waitFor("the scheduler")
+	}
+	if m.step.Replacement.Node == "" {
+		return m.expect(ctx, replacement)
+	}
+	if why := startFailure(replacement); why != "" {
+		return m.abort(fmt.Sprintf("the replacement pod cannot start on %s: %s", replacement.Spec.NodeName, why))
+	}
+	starting := func(s corev1.ContainerStatus) bool {
+		return s.State.Running == nil && !podspec.Completes(replacement, s.Name)
+	}
+	if replacement.Status.PodIP == "" || len(replacement.Status.ContainerStatuses) == 0 || slices.ContainsFunc(podspec.Statuses(replacement), starting) {
+		return waitFor("pod %s to start on %s", replacement.Name, replacement.Spec.NodeName)
+	}
+	m.step.Replacement = identify(replacement)
+	if _, err := m.tell(ctx, api.PodLink); hasCode(err, api.CodePodStep) {
+		return m.refuse(blocker(migrate.CodeNetworkPath, "", "%v", err))
+	} else if err != nil {
+		return err
+	}
+	m.enter(v1alpha1.Copying, "copying to pod %s on %s", replacement.Name, replacement.Spec.NodeName)
+	return nil
+}
+
+// create creates the replacement. existing is nil unless an earlier attempt has done so.
+func (m *migration) create(ctx context.Context, source, existing *corev1.Pod) error {
+	r := podspec.Request{Name: m.step.Replacement.Name, Owner: m.asOwner(), Node: m.Spec.NodeName, Wait: m.timeout(), Now: time.Now()}
+	if m.step.Number%2 == 0 { // to get its name back, a pod tries its own node and the others in turn
+		r.Node = source.Spec.NodeName
+	} else if m.step.Number > 1 {
+		r.Node = ""
+	}
+	if r.Node == "" {
+		unfit, _, err := m.unfitNodes(ctx)
+		if err != nil {
+			return err
+		}
+		r.Avoid = append(slices.Sorted(maps.Keys(unfit)), source.Spec.NodeName)
+	}
+	wanted, err := podspec.Replacement(source, r)
+	if err != nil {
+		return m.abort(err.Error())
+	}
+	got := cmp.Or(existing, wanted.DeepCopy())
+	if existing == nil {
+		err = m.kube.Create(ctx, got, client.DryRunAll) // without its annotation or RuntimeClass, it would start as a second copy
+	}
+	if err == nil && existing == nil && podspec.Altered(wanted, got) == "" {
+		if m.ownerKind() != "" {
+			err = m.awaitPolicy(ctx, wanted)
+		}
+		if got = wanted.DeepCopy(); err == nil {
+			err = m.kube.Create(ctx, got)
+			m.r.Hold("created")
+		}
+	}
+	_, waits := errors.AsType[waiting](err)
+	switch {
+	case waits && m.elapsed() > policyTimeout:
+		return m.refuse(blocker(migrate.CodeWorkload, "install the Helm chart again", "the ValidatingAdmissionPolicy %s is not in force", lockPolicy))
+	case apierrors.IsForbidden(err) || apierrors.IsInvalid(err) || apierrors.IsBadRequest(err) || apierrors.IsAlreadyExists(err):
+		return m.refuse(blocker(migrate.CodeWorkload, "quotas and policies must admit a second pod like the source", "cannot create the replacement pod: %v", err))
+	case err != nil:
+		return err
+	case podspec.Altered(wanted, got) != "":
+		return m.refuse(blocker(migrate.CodeWorkload, "restart the pod once, so that it has what admission adds today", "admission changes the %s of the replacement pod", podspec.Altered(wanted, got)))
+	}
+	m.step.Replacement.UID = got.UID
+	return nil
+}
+
+// expect tells the replacement's node how to start its containers.
+func (m *migration) expect(ctx context.Context, replacement *corev1.Pod) error {
+	var containers []api.PodContainer
+	for _, c := range podspec.Containers(replacement) {
+		container := api.PodContainer{Name: c.Name, Completed: podspec.Completes(replacement, c.Name)}
+		if l := c.Lifecycle; l != nil && l.PostStart != nil && l.PostStart.Exec != nil {
+			container.PostStart = l.PostStart.Exec.Command
+		}
+		containers = append(containers, container)
+	}
+	m.step.Replacement.Node = replacement.Spec.NodeName
+	_, err := m.tell(ctx, api.PodExpect, containers...)
+	if err != nil {
+		m.step.Replacement.Node = ""
+	}
+	if err != nil && time.Since(replacement.CreationTimestamp.Time) > agentTimeout {
+		return m.abort(err.Error())
+	}
+	return err
+}
+
+// startFailure returns why a replacement will not start its placeholders, or "".
+func startFailure(pod *corev1.Pod) string {
+	for _, s := range podspec.Statuses(pod) {
+		ended := cmp.Or(s.State.Terminated, s.LastTerminationState.Terminated)
+		if ended != nil && (ended.ExitCode != 0 || !podspec.Completes(pod, s.Name)) {
+			return fmt.Sprintf("container %s has ended: %s", s.Name, cmp.Or(ended.Message, ended.Reason))
+		}
+		if w := s.State.Waiting; w != nil && !slices.Contains([]string{"ContainerCreating", "PodInitializing", "ErrImagePull", ""}, w.Reason) {
+			return fmt.Sprintf("container %s: %s", s.Name, cmp.Or(w.Message, w.Reason))
+		}
+	}
+	if podspec.Ended(pod) {
+		return cmp.Or(pod.Status.Message, "it has ended")
+	}
+	return ""
+}

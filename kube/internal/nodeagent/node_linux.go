@@ -1,0 +1,136 @@
+// Package nodeagent is the program of the DaemonSet. It installs the daemons on its node, keeps their certificates
+// current, and runs them in the node's namespaces. They stay in the pod's cgroup, and end with it.
+package nodeagent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/internal/wait"
+	"github.com/pagurus-project/pagurus/kube/internal/membership"
+	"github.com/pagurus-project/pagurus/trust"
+)
+
+// The node's directories. They outlive the pod, because migrated pods need the wrapper.
+const (
+	homeDir      = "/var/lib/pagurus-kube"
+	agentDataDir = "/var/lib/pagurus-agent"
+	agentSocket  = "/run/pagurus/agent.sock"
+
+	// coordinatorID is the user and group of the coordinator, which needs no privileges.
+	coordinatorID = 65413
+)
+
+// A Node is the machine that this pod runs on. It needs hostPID, hostNetwork and privileges.
+type Node struct {
+	Client    client.Client
+	Namespace string
+	Name      string
+	Address   netip.Addr
+	// RestartContainerd is the command for that. If it is empty, containerd's configuration is left alone.
+	RestartContainerd []string
+	Log               *slog.Logger
+
+	ready   atomic.Bool
+	daemons map[trust.Role]*daemon
+}
+
+// Ready reports whether the coordinators have reached the node's agent.
+func (n *Node) Ready() bool { return n.ready.Load() }
+
+// Run returns when ctx has ended and the daemons have stopped.
+func (n *Node) Run(ctx context.Context) error {
+	if err := n.install(ctx); err != nil {
+		return err
+	}
+	n.daemons = make(map[trust.Role]*daemon)
+	defer func() { // the agent needs a coordinator to end its migrations
+		n.daemons[trust.RoleAgent].stop()
+		n.daemons[trust.RoleCoordinator].stop()
+	}()
+	for last := ""; ; {
+		pause := 10 * time.Second
+		if err := n.sync(ctx); err != nil && ctx.Err() == nil {
+			if pause = time.Second; err.Error() != last {
+				n.Log.Info("waiting", "reason", err)
+			}
+			last = err.Error()
+		}
+		if !wait.Sleep(ctx, pause) {
+			return nil
+		}
+	}
+}
+
+func program(role trust.Role) string { return filepath.Join(homeDir, "bin", "migrate-"+string(role)) }
+
+func (n *Node) install(ctx context.Context) error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	for _, role := range []trust.Role{trust.RoleAgent, trust.RoleCoordinator} {
+		content, err := os.ReadFile(filepath.Join(filepath.Dir(self), filepath.Base(program(role))))
+		if err == nil {
+			err = onNode(func() error { return put(program(role), content, 0o755, 0) })
+		}
+		if err != nil {
+			return fmt.Errorf("installing %s: %w", program(role), err)
+		}
+	}
+	return onNode(func() error {
+		if _, err := os.Stat("/etc/pagurus/agent.toml"); err == nil {
+			return errors.New("this node already belongs to a Pagurus cluster (/etc/pagurus/agent.toml); install the chart with external.url, or remove that installation")
+		}
+		if _, err := output(ctx, program(trust.RoleAgent), "--probe"); err != nil || len(n.RestartContainerd) == 0 {
+			return err
+		}
+		return n.configureContainerd(ctx)
+	})
+}
+
+// sync runs the daemons that the published cluster asks of this node.
+func (n *Node) sync(ctx context.Context) error {
+	c, err := membership.Read(ctx, n.Client, n.Namespace)
+	if err != nil || len(c.Coordinators) == 0 {
+		return cmp.Or(err, errors.New("the controller has not chosen a coordinator yet"))
+	}
+	for _, role := range []trust.Role{trust.RoleCoordinator, trust.RoleAgent} {
+		wanted, dir := role == trust.RoleAgent || c.Has(n.Name), filepath.Join(homeDir, string(role), c.Generation)
+		if d := n.daemons[role]; d != nil && (!wanted || d.dir != dir) {
+			d.stop()
+			delete(n.daemons, role)
+		}
+		if !wanted {
+			continue
+		}
+		usable, failed := n.configure(ctx, &c, role, dir)
+		if err = errors.Join(err, failed); usable && n.daemons[role] == nil {
+			n.daemons[role] = startDaemon(role, dir, n.Log)
+		}
+	}
+	if err != nil || n.Ready() {
+		return err
+	}
+	agent, err := api.NewClient(api.Config{Socket: "/proc/1/root" + agentSocket, Patience: time.Second})
+	if err != nil {
+		return err
+	}
+	defer agent.Close()
+	if h, err := agent.Host(ctx, n.Name); err != nil || h.Kernel == "" {
+		return cmp.Or(err, errors.New("the coordinators cannot reach this node's agent; allow the ports 7410-7423 between the nodes"))
+	}
+	n.ready.Store(true)
+	return nil
+}
