@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -62,19 +63,18 @@ func randomStart(last, limit int) int {
 // margin is the number of processes and threads that may start between a reservation and the restore.
 const margin = 2048
 
-// Avoid advances the counter past IDs that the kernel would soon hand out.
+// Avoid advances the counter past IDs that the kernel would soon hand out. It leaves a gap behind them,
+// because a tree that forks during its migration gets the IDs that follow its own.
 func Avoid(ids []int) error {
 	_, err := advance(func(last, limit int) int { return pastIDs(ids, last, limit) })
 	return err
 }
 
 func pastIDs(ids []int, last, limit int) int {
-	for moved := true; moved; {
-		moved = false
-		for _, id := range ids {
-			if last < id && id <= last+margin && id < limit {
-				last, moved = id, true
-			}
+	first := last
+	for _, id := range slices.Sorted(slices.Values(ids)) {
+		if first < id && id <= last+margin && id < limit {
+			last = min(id+margin, limit-1)
 		}
 	}
 	return last

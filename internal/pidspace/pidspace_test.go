@@ -36,10 +36,11 @@ func TestPastIDs(t *testing.T) {
 		last, want int
 	}{
 		{[]int{100, 101}, 500, 500},
-		{[]int{600, 510, 100}, 500, 600},
-		{[]int{500 + 2*margin, 500 + margin}, 500, 500 + 2*margin},
+		{[]int{600, 510, 100}, 500, 600 + margin},
+		{[]int{500 + 2*margin, 500 + margin}, 500, 500 + 3*margin},
 		{[]int{501 + margin}, 500, 500},
 		{[]int{32768}, 32700, 32700},
+		{[]int{32710}, 32700, 32767},
 	} {
 		if got := pastIDs(tt.ids, tt.last, 32768); got != tt.want {
 			t.Errorf("%+v: got %d", tt, got)
