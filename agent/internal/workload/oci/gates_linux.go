@@ -54,9 +54,10 @@ func (g Gates) Install(r Runtime) error {
 	quote := func(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }
 	script := fmt.Sprintf(`#!/bin/sh
 # Written by migrate-agent. Containers that have migrated to this host need this file.
-dir=%s agent=%s runtime=%s id= bundle=
+dir=%s agent=%s runtime=%s id= bundle= killed=
 for word; do
 	[ "$id" != --bundle ] || bundle=$word
+	[ "$id" != kill ] || killed=$word
 	id=$word
 done
 [ -n "$id" ] && [ -e "$dir/gates/$id/%s" ] && exec "$agent" %s "$dir/gates/$id" "$runtime" "$@"

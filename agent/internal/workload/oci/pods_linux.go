@@ -51,7 +51,8 @@ const (
 )
 
 // podScript is the part of the wrapper for pods. Quotes inside a JSON string are escaped, so no value can imitate these patterns.
-const podScript = `if [ -n "$bundle" ]; then
+const podScript = `[ -n "$killed" ] && [ -e "$dir/gates/$killed/` + hookFile + `" ] && exec "$agent" ` + GateCommand + ` "$dir/gates/$killed" "$runtime" "$@"
+if [ -n "$bundle" ]; then
 	config=$(command -p cat "$bundle/config.json") || exit
 	case $config in
 	*[,{]'"` + TypeKey + `":"sandbox"'*) ;;

@@ -26,8 +26,13 @@ func Gate(args []string) error {
 		return errors.New(GateCommand + " is called by the runc wrapper only")
 	}
 	gate, runc, args := args[0], args[1], args[2:]
-	switch verb := slices.IndexFunc(args[:len(args)-1], func(a string) bool { return slices.Contains([]string{"create", "run", "restore", "exec"}, a) }); {
+	switch verb := slices.IndexFunc(args[:len(args)-1], func(a string) bool { return slices.Contains([]string{"create", "run", "restore", "exec", "kill"}, a) }); {
 	case verb < 0:
+	case args[verb] == "kill":
+		// A replacement pod that is being deleted must not take the processes during its grace period.
+		if command.Exists(filepath.Join(gate, hookFile)) {
+			args = append(args[:verb+1], filepath.Base(gate), "KILL")
+		}
 	case args[verb] == "create":
 		return createPlaceholder(gate, runc, parasite.Placeholder(), args[:verb], args[verb+1:])
 	case args[verb] == "exec" && command.Exists(filepath.Join(gate, hookFile)):
