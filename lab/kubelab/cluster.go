@@ -1,8 +1,8 @@
 // Package kubelab runs a Kubernetes cluster in a lab of the plain profile, from the real programs in PATH.
 //
 // Every host is a node, with containerd and the bridge network plugin. The last one also runs the control plane, and has its
-// taint. There is no cluster DNS, and resource limits are not enforced. The hosts get private copies of /etc, /var/lib
-// and /var/log, so the cluster changes nothing outside the lab. Any goroutine may use a [Cluster].
+// taint. There is no cluster DNS, and resource limits are not enforced. The hosts get private copies of /etc, /usr/local/sbin,
+// /var/lib and /var/log, so the cluster changes nothing outside the lab. Any goroutine may use a [Cluster].
 package kubelab
 
 import (
@@ -39,7 +39,7 @@ const (
 )
 
 // Programs must be in PATH. BusyBox must be linked statically.
-var Programs = []string{"etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy", "kubectl", "containerd", "ctr", "runc", "ip", "nft", "iptables", "busybox", cniDir + "/bridge"}
+var Programs = []string{"etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy", "kubectl", "containerd", "ctr", "runc", "ip", "nft", "iptables", "busybox", "jq", cniDir + "/bridge"}
 
 // Options describe a cluster.
 type Options struct {

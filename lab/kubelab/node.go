@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"time"
 
@@ -24,13 +25,25 @@ const masquerade = `table ip kube-lab {
 }
 `
 
-// Lab hosts may have no cgroup controllers.
+// unlimitedRunc hides a container's resource limits from runc, because lab hosts may have no cgroup controllers.
+const unlimitedRunc = `#!/bin/sh
+runc='%s'
+for word; do
+	[ "$last" != --bundle ] || config=$word/config.json
+	last=$word
+done
+[ -n "$config" ] || exec "$runc" "$@"
+ln "$config" "$config.lab" && jq -c '.linux.resources |= {devices}' "$config" >"$config.new" && mv "$config.new" "$config" && "$runc" "$@"
+status=$?
+mv "$config.lab" "$config"
+exit $status
+`
+
 const containerdConfig = `version = 2
 root = "` + Home + `/containerd"
 disabled_plugins = ["io.containerd.internal.v1.opt"]
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "` + Image + `"
-disable_cgroup = true
 disable_apparmor = true
 restrict_oom_score_adj = true
 cni = {bin_dir = "` + cniDir + `", conf_dir = "` + Home + `/cni"}
@@ -54,6 +67,7 @@ tlsPrivateKeyFile: %q
 containerRuntimeEndpoint: unix://` + ContainerdSocket + `
 volumePluginDir: ` + Home + `/flex
 resolvConf: ""
+clusterDNS: [127.0.0.1] # none; avoids a warning for every pod
 protectKernelDefaults: true
 cgroupsPerQOS: false
 enforceNodeAllocatable: []
@@ -74,18 +88,23 @@ func subnetOf(h *lab.Host) string { return fmt.Sprintf("10.244.%d.0/24", h.Addre
 
 // prepareHost writes a node's configuration, and sets up its mounts and routes.
 func (c *Cluster) prepareHost(ctx context.Context, h *lab.Host) error {
+	runc, err := exec.LookPath("runc")
+	if err != nil {
+		return err
+	}
 	files := map[string]string{
-		"cni/lab.conflist":   fmt.Sprintf(cniConfig, subnetOf(h)),
-		"masquerade.nft":     fmt.Sprintf(masquerade, subnetOf(h)),
-		"containerd.toml":    containerdConfig,
-		"kubelet.yaml":       fmt.Sprintf(kubeletConfig, h.Address(), c.file("lab.pem"), c.file("lab.key")),
-		"restart-containerd": "#!/bin/sh\nkill $(cat " + Home + "/containerd.pid)\n",
+		"upper/usr/local/sbin/runc": fmt.Sprintf(unlimitedRunc, runc),
+		"cni/lab.conflist":          fmt.Sprintf(cniConfig, subnetOf(h)),
+		"masquerade.nft":            fmt.Sprintf(masquerade, subnetOf(h)),
+		"containerd.toml":           containerdConfig,
+		"kubelet.yaml":              fmt.Sprintf(kubeletConfig, h.Address(), c.file("lab.pem"), c.file("lab.key")),
+		"restart-containerd":        "#!/bin/sh\nkill $(cat " + Home + "/containerd.pid)\n",
 	}
 	if c.options.Wrapper != "" {
 		files["containerd.toml"] += fmt.Sprintf(handlerConfig, c.options.Wrapper)
 	}
 	commands := [][]string{{"sysctl", "net.ipv4.ip_forward=1"}, {"ip", "route", "add", serviceNetwork, "dev", "eth0"}, {"nft", "-f", Home + "/masquerade.nft"}}
-	for _, dir := range []string{"/etc", "/var/lib", "/var/log"} {
+	for _, dir := range []string{"/etc", "/usr/local/sbin", "/var/lib", "/var/log"} {
 		upper, scratch := Home+"/upper"+dir, Home+"/scratch"+dir
 		commands = append(commands, []string{"mkdir", "-p", upper, scratch}, []string{"mount", "-t", "overlay", "overlay", "-o", "lowerdir=" + dir + ",upperdir=" + upper + ",workdir=" + scratch, dir})
 	}
@@ -114,7 +133,7 @@ func (c *Cluster) prepareHost(ctx context.Context, h *lab.Host) error {
 // startRuntime restarts containerd from a shell, because a lab daemon's restart would also kill the containers.
 func (c *Cluster) startRuntime(ctx context.Context, h *lab.Host) error {
 	const loop = "while :; do containerd --config " + Home + "/containerd.toml & echo $! >" + Home + "/containerd.pid; wait; sleep 0.2; done"
-	err := h.Daemon("containerd").Run(ctx, "env", "PATH="+os.Getenv("PATH"), "sh", "-c", loop)
+	err := h.Daemon("containerd").Run(ctx, "env", "PATH=/usr/local/sbin:"+os.Getenv("PATH"), "sh", "-c", loop)
 	for err == nil {
 		if _, missing := h.Exec(ctx, "test", "-S", ContainerdSocket); missing == nil {
 			break
