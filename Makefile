@@ -46,7 +46,7 @@ deps: ## install the packages that the tests need (root)
 # Results are never cached, because the cache cannot see the programs that tests
 # build and run. The timeout only catches hangs. `make lint` runs vet.
 GOTEST = $(GO) test -count=1 -vet=off -timeout 4h $(TESTFLAGS)
-SUITES := test-unit test-kernel test-sim test-e2e test-vm test-machines
+SUITES := test-unit test-kernel test-sim test-e2e test-kube test-vm test-machines
 
 # Programs that tests build link faster without DWARF. System programs come
 # before wrappers such as pyenv's python3.
@@ -58,7 +58,7 @@ $(SUITES) test-exact: deps
 test: ## the short tier: every package and one real migration of each main kind (root)
 	@$(MAKE) --no-print-directory -j1 -k $(SUITES) TESTFLAGS="-short $(TESTFLAGS)"
 
-test-full: ## every test: the next seven targets and the demo (root)
+test-full: ## every test: the next eight targets and the demo (root)
 	@$(MAKE) --no-print-directory -j1 -k $(SUITES) test-exact demo
 
 # The root package only reads source files. The race detector triples the time of
@@ -84,6 +84,10 @@ CONNECTIONS := '^Test(Connections|NewConnections|AcceptQueue|Guests|GuestsWait)$
 test-e2e: ## real migrations between lab hosts (root)
 	$(GOTEST) ./e2e -skip $(CONNECTIONS)
 	$(GOTEST) ./e2e -run $(CONNECTIONS) -profile production
+
+test-kube: ## the Kubernetes module; the full tier migrates pods in a real cluster (root)
+	cd kube && $(GOTEST) ./...
+	$(if $(findstring -short,$(TESTFLAGS)),,tools/generate-kube --check)
 
 test-exact: ## random trees, small programs and servers with --verify, then with the fast path off (root)
 	for mode in verify no-fast-path; do \
@@ -157,7 +161,8 @@ chaos: ## inject faults into 104 x ROUNDS migrations and tabulate the outcomes (
 	$(GO) test -count=1 -v -run '^TestStrangers$$' ./e2e -labs 1
 
 .PHONY: generate
-generate: ## regenerate the protobuf code and docs/cli.md
+generate: ## regenerate the protobuf code, the PodMigration CRD and docs/cli.md
+	tools/generate-kube
 	cd proto && $(BUF) generate
 	reference=$$(tools/cli-reference) && printf '%s\n' "$$reference" >docs/cli.md
 
@@ -170,11 +175,13 @@ lint: ## check formatting, static analysis, generated files, go.mod, API compati
 		done
 	@tools/cli-reference | diff -u docs/cli.md - || { echo "docs/cli.md is out of date: run make generate"; exit 1; }
 	$(GO) mod tidy -diff
+	$(GO) mod tidy -C kube -diff
 	tools/compat
 	tools/dashboard lint
 	tools/actionlint
 	$(GO) vet ./...
 	$(TOOL) github.com/golangci/golangci-lint/v2/cmd/golangci-lint run ./...
+	$(TOOL) -exec 'env -C kube' github.com/golangci/golangci-lint/v2/cmd/golangci-lint run ./...
 
 .PHONY: help
 help: ## this list

@@ -4,6 +4,7 @@ updates:
     directories:
       - /
       - /coordinator/testdata/contract
+      - /kube
     schedule:
       interval: weekly
     commit-message:
@@ -23,6 +24,7 @@ updates:
     directories:
       - /tools
       - /tools/apidiff
+      - /tools/controller-gen
       - /tools/nfpm
     schedule:
       interval: monthly
@@ -38,6 +40,7 @@ updates:
       - {dependency-name: google.golang.org/grpc/cmd/protoc-gen-go-grpc, dependency-type: all}
       - {dependency-name: google.golang.org/protobuf, dependency-type: all}
       - {dependency-name: mvdan.cc/gofumpt, dependency-type: all}
+      - {dependency-name: sigs.k8s.io/controller-tools, dependency-type: all}
     ignore:
       - dependency-name: github.com/goreleaser/nfpm/v2
         versions: [">= 2.49.0"] # needs Go 1.27

@@ -20,6 +20,7 @@ jobs:
           - test-kernel
           - test-sim
           - test-e2e
+          - test-kube
           - test-vm
           - test-machines
           - test-exact

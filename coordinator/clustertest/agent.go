@@ -94,6 +94,7 @@ func (a *Agent) listen() {
 	}
 	server := grpc.NewServer(grpc.UnaryInterceptor(a.answer), grpc.Creds(credentials.NewTLS(a.credentials.Server(trust.AllowRoles(trust.RoleCoordinator)))))
 	migratev1.RegisterAgentServer(server, a.Agent)
+	migratev1.RegisterPodsServer(server, idlePods{})
 	group.Register(server)
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -202,4 +203,13 @@ func (a *Agent) Conn(name string) *grpc.ClientConn {
 		a.cluster.t.Fatal(err)
 	}
 	return conn
+}
+
+// idlePods answers for a node whose pods have no connections.
+type idlePods struct {
+	migratev1.UnimplementedPodsServer
+}
+
+func (idlePods) OperatePod(context.Context, *migratev1.OperatePodRequest) (*migratev1.OperatePodResponse, error) {
+	return &migratev1.OperatePodResponse{Result: []byte("null")}, nil
 }

@@ -9,6 +9,6 @@
 // Other processes in its network namespace must [Delegate] their changes to it.
 //
 // Without a Protector, functions work in the network namespace of the calling
-// thread. With one, the process must stay in a single network namespace. Any
+// thread. With one, the process must stay in a single network namespace, except in [CommitUnprotected]. Any
 // goroutine may call them. The package never touches a table of the host's own.
 package firewall

@@ -75,6 +75,7 @@ func TestRoutes(t *testing.T) {
 	}))
 	s.hosts()
 	s.addresses()
+	s.pods()
 	s.migrations()
 	s.policies()
 	s.drains()
@@ -296,4 +297,11 @@ func (s session) enrollment() {
 	ok(s.RemoveHostWithResponse(s.ctx, "host-c", &client.RemoveHostParams{Force: new(true)}))
 	paths := ok(s.PathsWithResponse(s.ctx, "host-a")).JSON200
 	s.want(paths.Peers == 1 && len(*paths.Paths) == 2, paths)
+}
+
+func (s session) pods() {
+	hosts := *ok(s.PodHostsWithResponse(s.ctx)).JSON200.Hosts
+	s.want(len(hosts) == 3 && hosts[0].Name == "host-a" && hosts[0].Problem == nil, hosts)
+	found := ok(s.StepPodWithResponse(s.ctx, "survey", client.PodTransfer{From: "host-a", FromPod: "1234"})).JSON200
+	s.want(found.Relayed == nil && found.Stranded == nil, found)
 }

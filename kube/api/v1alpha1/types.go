@@ -194,7 +194,7 @@ type Step struct {
 	HandedOver *metav1.MicroTime `json:"handedOver,omitempty"`
 	// Repointed says that the connections no longer need the source pod.
 	Repointed bool `json:"repointed,omitempty"`
-	// FailingSince is when the last repointing first failed.
+	// FailingSince is when an agent stopped answering.
 	FailingSince *metav1.Time `json:"failingSince,omitempty"`
 	// Failure is why the step was aborted.
 	Failure string `json:"failure,omitempty"`

@@ -82,12 +82,15 @@ const mostFindings = 30
 // foreignFlag matches the engine's hints that name a flag which pods do not have.
 var foreignFlag = regexp.MustCompile(`--(with|carry|drop|unix|stdio|syslog|mode|pids|ignore|from|container)\b`)
 
+// containerPrefix matches the part of the agent's name for a container, NAMESPACE_POD_CONTAINER, that is the same for all.
+var containerPrefix = regexp.MustCompile(`\b(container|in) [-a-z0-9]+_[-.a-z0-9]+_`)
+
 func findingsOf(all []migrate.Finding) (converted []v1alpha1.Finding) {
 	for _, f := range all[:min(len(all), mostFindings)] {
 		if foreignFlag.MatchString(f.Hint) {
 			f.Hint = ""
 		}
-		converted = append(converted, v1alpha1.Finding{Code: string(f.Code), Detail: f.Detail, Hint: f.Hint})
+		converted = append(converted, v1alpha1.Finding{Code: string(f.Code), Detail: containerPrefix.ReplaceAllString(f.Detail, "$1 "), Hint: f.Hint})
 	}
 	return converted
 }
@@ -144,4 +147,10 @@ func (m *migration) report(ctx context.Context) (migrate.Report, error) {
 		}
 	}
 	return r, err
+}
+
+// givesUp notes a failure, and reports whether the step has been failing for too long. An outage of the controller does not count.
+func (m *migration) givesUp() bool {
+	m.step.FailingSince = cmp.Or(m.step.FailingSince, new(metav1.Now()))
+	return time.Since(m.step.FailingSince.Time) > agentTimeout
 }

@@ -52,7 +52,7 @@ func (m *migration) copy(ctx context.Context) error {
 	case r.State == migrate.StateRefused && m.step.Failure == "":
 		return m.refuse(findingsOf(r.Blockers))
 	case r.State.Final():
-		return m.abort(cmp.Or(m.step.Failure, explain(findingsOf(r.Blockers)), r.Reason))
+		return m.abort(cmp.Or(m.step.Failure, explain(findingsOf(r.Blockers)), containerPrefix.ReplaceAllString(r.Reason, "$1 ")))
 	case m.step.Failure != "":
 		ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // it waits for an agent, whose node may have to be fenced
 		defer cancel()

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
@@ -55,12 +54,6 @@ func (m *migration) forward(ctx context.Context) error {
 	}
 	m.enter(v1alpha1.Finishing, "ending pod %s", m.step.Source.Name)
 	return nil
-}
-
-// givesUp notes a failure, and reports whether the step has been failing for too long. An outage of the controller does not count.
-func (m *migration) givesUp() bool {
-	m.step.FailingSince = cmp.Or(m.step.FailingSince, new(metav1.Now()))
-	return time.Since(m.step.FailingSince.Time) > agentTimeout
 }
 
 // finish ends the source pod, and judges the replacement.

@@ -79,9 +79,12 @@ func (m *migration) prepare(ctx context.Context) error {
 	m.step.Replacement = identify(replacement)
 	if _, err := m.tell(ctx, api.PodLink); hasCode(err, api.CodePodStep) {
 		return m.refuse(blocker(migrate.CodeNetworkPath, "", "%v", err))
+	} else if err != nil && m.givesUp() {
+		return m.abort(err.Error())
 	} else if err != nil {
 		return err
 	}
+	m.step.FailingSince = nil
 	m.enter(v1alpha1.Copying, "copying to pod %s on %s", replacement.Name, replacement.Spec.NodeName)
 	return nil
 }
@@ -148,7 +151,7 @@ func (m *migration) expect(ctx context.Context, replacement *corev1.Pod) error {
 	if err != nil {
 		m.step.Replacement.Node = ""
 	}
-	if err != nil && time.Since(replacement.CreationTimestamp.Time) > agentTimeout {
+	if err != nil && m.givesUp() {
 		return m.abort(err.Error())
 	}
 	return err

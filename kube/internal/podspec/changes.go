@@ -28,7 +28,7 @@ func Changes(pod *corev1.Pod, linger time.Duration) (all []v1alpha1.Finding) {
 	if kind, _ := Controller(pod.OwnerReferences); kind != StatefulSet {
 		changing, what = append(changing, "metadata.name"), "name, UID"
 	}
-	warn("have clients use a Service", "the pod's %s and status.podIP change; %s accepts new connections for another %v", what, pod.Status.PodIP, linger)
+	warn("have clients use a Service", "the pod's %s and status.podIP change; %s stops accepting new connections after %v", what, pod.Status.PodIP, linger)
 	for _, c := range Containers(pod) {
 		var stale []string
 		for _, e := range c.Env {
@@ -46,7 +46,7 @@ func Changes(pod *corev1.Pod, linger time.Duration) (all []v1alpha1.Finding) {
 		}
 	}
 	if MountsToken(pod) {
-		warn("current Kubernetes clients reread the file every minute", "the service account token is replaced; the old one works for another %v", linger)
+		warn("current Kubernetes clients reread the file every minute", "the service account token is replaced; the old one expires after %v", linger)
 	}
 	return all
 }

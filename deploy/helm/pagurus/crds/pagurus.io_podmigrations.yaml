@@ -292,7 +292,7 @@ spec:
                     format: date-time
                     type: string
                   failingSince:
-                    description: FailingSince is when the last repointing first failed.
+                    description: FailingSince is when an agent stopped answering.
                     format: date-time
                     type: string
                   failure:

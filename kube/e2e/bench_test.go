@@ -1,0 +1,45 @@
+package e2e
+
+import (
+	"cmp"
+	"slices"
+	"testing"
+
+	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/migrate"
+)
+
+// BenchmarkDowntime migrates the same Redis as a pod and as a plain process in turn, each under 50 clients, and reports the medians.
+func BenchmarkDowntime(b *testing.B) {
+	c := newCluster(b)
+	const service = "10.77.0.100"
+	c.deploy("redis", "redis")
+	address, _ := c.service("redis")
+	c.sh("migratectl address add " + service + "/24 --host " + nodeA)
+	plain, err := c.bed.Start(c.ctx(), nodeA, "sh", "-c", "echo ready; exec redis-server --protected-mode no --save ''")
+	c.check(err)
+	clients := []checker{c.checkerOnHost(nodeC, "-connections=50", "-pause=100ms", address), c.checkerOnHost(nodeC, "-connections=50", "-pause=100ms", service+":6379")}
+	reports := make(map[string][]migrate.Report)
+	for b.Loop() {
+		m := c.start("redis", v1alpha1.Spec{})
+		c.kubectl("wait", "podmigration/"+m.Name, "--for=jsonpath={.status.phase}=Succeeded", "--timeout=2m") // polling would disturb it
+		var ofPod migrate.Report
+		_, _, err := c.bed.Run(c.ctx(), &ofPod, "show", c.refresh(m).Step.Migration)
+		c.check(err)
+		c.progress(clients...)
+		moved, err := c.bed.Move(c.ctx(), plain, other(plain.Host))
+		c.check(err)
+		c.equal("the plain move", moved.State, migrate.StateDone)
+		reports["pod"], reports["plain"] = append(reports["pod"], ofPod), append(reports["plain"], moved.Report)
+	}
+	medians := make(map[string]float64)
+	for name, all := range reports {
+		slices.SortFunc(all, func(x, y migrate.Report) int { return cmp.Compare(x.DowntimeMS, y.DowntimeMS) })
+		median := all[len(all)/2]
+		medians[name] = median.DowntimeMS
+		b.ReportMetric(median.DowntimeMS, name+"-ms")
+		b.Logf("%s: %.1f to %.1f ms; the median has the phases %v", name, all[0].DowntimeMS, all[len(all)-1].DowntimeMS, median.PhasesMS)
+	}
+	b.ReportMetric(medians["pod"]/medians["plain"], "ratio")
+	b.ReportMetric(0, "ns/op")
+}

@@ -1,0 +1,85 @@
+package e2e
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+)
+
+func drain(node string, flags ...string) []string {
+	return append([]string{"kubectl", "drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--force"}, flags...)
+}
+
+// evict returns the command that asks once for the eviction of a pod.
+func (c *cluster) evict(pod string) []string {
+	return []string{"sh", "-c", fmt.Sprintf(`echo '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": %q}}' | kubectl create -f - --raw /api/v1/namespaces/%s/pods/%[1]s/eviction`, pod, c.namespace)}
+}
+
+func (c *cluster) optIn(mode string) {
+	c.kubectl("label", "--overwrite", "namespace", c.namespace, "pagurus.io/migrate="+mode)
+	c.t.Cleanup(func() { c.kubectl("uncordon", nodeA, nodeB) })
+}
+
+func TestDrain(t *testing.T) {
+	c := newCluster(t)
+	c.run("Fallback", func(c *cluster) {
+		c.create("plain", nodeA, nil)
+		c.expect(0, c.evict("plain"))
+		c.expect(1, []string{"kubectl", "label", "namespace", c.namespace, "pagurus.io/migrate=true"}, "must be if-possible or required")
+		c.create("path", nodeA, withHostPath)
+		c.optIn("required")
+		c.expect(0, drain(nodeA, "--dry-run=server"))
+		c.equal("after a dry run", c.kubectl("get", "podmigrations", "-o=name"), "")
+		c.await("the refusal", func() bool { out, _ := c.try(c.evict("path")...); return strings.Contains(out, "requires migration") })
+		c.optIn("if-possible")
+		c.kubectl("create", "poddisruptionbudget", "path", "--selector=app=path", "--min-available=1")
+		c.expect(1, c.evict("path"), "disruption budget")
+		c.kubectl("delete", "poddisruptionbudget", "path")
+		c.expect(0, drain(nodeA), "cannot migrate: volume logs has the type hostPath")
+		c.equal("pods", len(c.pods("")), 0)
+	})
+	c.run("Budget", testBudget)
+	c.run("Controller down", func(c *cluster) {
+		c.check(c.controller().Stop(c.ctx()))
+		defer func() { c.check(c.controller().Start(c.ctx())); c.awaitWebhook() }()
+		c.optIn("required")
+		c.create("idle", nodeA, nil)
+		c.expect(1, drain(nodeA), "required.evictions.pagurus.io")
+		c.equal("deleted", c.pod("idle").DeletionTimestamp != nil, false)
+		c.optIn("if-possible")
+		c.expect(0, drain(nodeA), "pod/idle evicted")
+	})
+	c.run("Agent down", func(c *cluster) {
+		c.check(c.host(nodeA).Daemon("agent").Stop(c.ctx()))
+		c.optIn("if-possible")
+		c.create("idle", nodeA, nil)
+		c.expect(0, drain(nodeA), "Pagurus is unavailable")
+	})
+}
+
+// Under maxUnavailable: 1, the replicas migrate one after the other.
+func testBudget(c *cluster) {
+	c.deploy("redis", "redis")
+	c.kubectl("cordon", nodeB)
+	c.kubectl("scale", "deployment/redis", "--replicas=3")
+	c.kubectl("create", "poddisruptionbudget", "redis", "--selector=app=redis", "--max-unavailable=1")
+	c.kubectl("wait", "poddisruptionbudget/redis", "--for=jsonpath={.status.currentHealthy}=3")
+	c.kubectl("uncordon", nodeB)
+	address, _ := c.service("redis")
+	clients, moving := c.checkerOnHost(nodeC, "-connections=30", address), make(map[string]bool)
+	c.optIn("if-possible")
+	c.guard("redis")
+	c.observe(new(v1alpha1.PodMigrationList), func(object any) {
+		if m, ok := object.(*v1alpha1.PodMigration); ok {
+			if moving[m.Name] = true; m.Status.Downtime != nil || m.Status.Phase.Final() {
+				delete(moving, m.Name)
+			}
+			c.equal("several pods migrate at once", len(moving) > 1, false)
+		}
+	})
+	c.expect(0, drain(nodeA), "the disruption budget redis")
+	c.progress(clients)
+	c.equal("nodes", c.kubectl("get", "pods", "-o=jsonpath={.items[*].spec.nodeName}"), "host-b host-b host-b")
+}

@@ -1,0 +1,86 @@
+package e2e
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/internal/testenv"
+	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/lab"
+	"github.com/pagurus-project/pagurus/lab/kubelab"
+)
+
+const restartCommand = "containerd.restartCommand={" + kubelab.RestartContainerd + "}"
+
+// TestHelm follows docs/kubernetes.md, with Debian's runtime and with a current one.
+func TestHelm(t *testing.T) {
+	prerequisites(t)
+	t.Run("Debian", func(t *testing.T) { testHelm(t, "iptables") })
+	t.Run("Current", func(t *testing.T) {
+		t.Setenv("PATH", filepath.Dir(testenv.Tool(t, "/opt/pagurus-runtimes/bin/containerd"))+":"+os.Getenv("PATH"))
+		testHelm(t, "nftables")
+	})
+}
+
+func testHelm(t *testing.T, proxyMode string) {
+	c := bareCluster(t, 3, kubelab.Options{Images: []string{bin + "/pagurus-image.tar"}, ProxyMode: proxyMode})
+	t.Cleanup(func() { t.Log(c.try("sh", "-c", "kubectl get pods -A -o wide; kubectl get podmigrations -o wide")) })
+	c.deploy("full", "redis")
+	c.deploy("job", "count")
+	c.deploy("statefulset", "store")
+	store, _ := c.service("store")
+	ids := c.runID("redis") + c.runID("store")
+	clients := append(c.clientsOf(5), c.logOf("redis", "sidecar"), c.checkerOnHost(nodeC, "-churn", store))
+	c.kubectl("create", "poddisruptionbudget", "redis", "--selector=app=redis", "--min-available=1")
+
+	c.install(restartCommand, "linger=5s")
+	c.optIn("if-possible")
+	stop := c.guard("redis", "store")
+	c.expect(0, drain(nodeA))
+	c.equal("the drained node's pods", c.kubectl("get", "pods", "-o=name", "--field-selector=spec.nodeName="+nodeA), "")
+	c.check(c.host(nodeA).SetLink(false))
+	c.progress(clients...)
+	c.equal("the run IDs", c.runID("redis")+c.runID("store"), ids)
+	c.finishJob()
+	c.check(c.host(nodeA).SetLink(true))
+
+	// An upgrade keeps the cluster's keys. Uninstalling waits for a migration that has committed.
+	c.kubectl("uncordon", nodeA)
+	c.install(restartCommand, "linger=10s", "node.resources.requests.cpu=50m")
+	c.awaitPhase(c.start("redis", v1alpha1.Spec{}), v1alpha1.Forwarding)
+	c.sh("helm uninstall pagurus --wait -n " + system)
+	c.await("the agents to end", func() bool { return c.copies("migrate-agent") == 0 })
+	c.progress(clients...)
+	c.equal("the run IDs", c.runID("redis")+c.runID("store"), ids)
+	stop()
+
+	c.on(nodeB, "rm", "-r", "/var/lib/pagurus-kube")
+	c.try("kubectl", "exec", "store-0", "--", "redis-cli", "shutdown")
+	c.await("a restart without Pagurus", func() bool { s := c.pod("store").Status.ContainerStatuses[0]; return s.RestartCount == 1 && s.Ready })
+
+	c.install(restartCommand, "linger=0s")
+	c.move("redis", nodeB)
+}
+
+// A cluster upgrade replaces nodes, also those of coordinators.
+func TestReplaceCoordinators(t *testing.T) {
+	prerequisites(t)
+	c := bareCluster(t, 5, kubelab.Options{Images: []string{bin + "/pagurus-image.tar"}})
+	c.install(restartCommand, "linger=0s", `controller.nodeSelector.kubernetes\.io/hostname=host-e`)
+	c.create("idle", nodeC, nil)
+	for _, lost := range []string{nodeA, nodeB} {
+		c.await("three voters", func() bool {
+			var status api.Status
+			out, _ := c.try("curl", "-s", "--unix-socket", lab.AgentSocket, "http://agent/v1/status")
+			_ = json.Unmarshal([]byte(out), &status) // there may be no leader yet
+			return len(slices.DeleteFunc(status.Servers, func(s api.Server) bool { return !s.Voter || s.Name < lost })) == 3
+		})
+		c.check(c.host(lost).Vanish())
+		c.kubectl("delete", "node", lost)
+	}
+	c.move("idle", "host-d")
+}
