@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -24,15 +25,12 @@ import (
 const podTimeout = 30 * time.Second
 
 func (s *Server) registerPods(a huma.API) {
-	const what = "migrate Kubernetes pods"
 	cluster := &pods.Cluster{Hosts: s.liveHosts, Agent: s.podAgent}
 	huma.Register(a, huma.Operation{
 		OperationID: "pod-hosts", Method: http.MethodGet, Path: "/v1/pod-hosts", Summary: "List the hosts that can take Kubernetes pods",
 	}, func(ctx context.Context, _ *struct{}) (*document[api.PodHosts], error) {
-		if err := requesterOf(ctx).mayManageAll(what); err != nil {
-			return nil, err
-		}
-		return answer(api.PodHosts{Hosts: cluster.Ready(ctx)}, nil)
+		visible := slices.DeleteFunc(s.liveHosts(), func(host string) bool { return !requesterOf(ctx).hasHost(host) })
+		return answer(api.PodHosts{Hosts: cluster.Ready(ctx, visible)}, nil)
 	})
 	huma.Register(a, huma.Operation{
 		OperationID: "step-pod", Method: http.MethodPost, Path: "/v1/pod-transfers/{step}", Summary: "Run a step before or after a pod's migration",
@@ -44,7 +42,7 @@ func (s *Server) registerPods(a huma.API) {
 	) (*document[api.PodConnections], error) {
 		t := in.Body
 		note(ctx, "from", t.From, "to", t.To, "pod", t.FromPod)
-		if err := requesterOf(ctx).mayManageAll(what); err != nil {
+		if err := requesterOf(ctx).mayManageAll("migrate Kubernetes pods"); err != nil {
 			return nil, err
 		}
 		if (t.To == "" || t.ToPod == "") && in.Step != api.PodSurvey && in.Step != api.PodUndo {

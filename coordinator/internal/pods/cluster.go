@@ -28,10 +28,9 @@ type Cluster struct {
 	repointing sync.Mutex
 }
 
-// askAll calls f for all live hosts, of which some may not answer.
-func askAll[T any](ctx context.Context, c *Cluster, f func(ctx context.Context, host string) T) []T {
+// askAll calls f for some hosts in parallel.
+func askAll[T any](ctx context.Context, hosts []string, f func(ctx context.Context, host string) T) []T {
 	const parallel, timeout = 64, 10 * time.Second
-	hosts := c.Hosts()
 	answers := make([]T, len(hosts))
 	var calls errgroup.Group
 	calls.SetLimit(parallel)
@@ -47,9 +46,9 @@ func askAll[T any](ctx context.Context, c *Cluster, f func(ctx context.Context, 
 	return answers
 }
 
-// Ready asks each host whether it can take pods.
-func (c *Cluster) Ready(ctx context.Context) []api.PodHost {
-	return askAll(ctx, c, func(ctx context.Context, host string) api.PodHost {
+// Ready asks some hosts whether they can take pods.
+func (c *Cluster) Ready(ctx context.Context, hosts []string) []api.PodHost {
+	return askAll(ctx, hosts, func(ctx context.Context, host string) api.PodHost {
 		if err := podop.Ready.Do(ctx, c.Agent(host), "", podop.None{}); err != nil {
 			return api.PodHost{Name: host, Problem: err.Error()}
 		}

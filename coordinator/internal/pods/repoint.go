@@ -38,7 +38,7 @@ func (c *Cluster) trace(ctx context.Context, t api.PodTransfer, r podop.TraceReq
 			leaving = append(leaving, podop.Flow{Local: e.WireLocal, Remote: e.WireRemote})
 		}
 	}
-	claims := askAll(ctx, c, func(ctx context.Context, host string) (answer claim) {
+	claims := askAll(ctx, c.Hosts(), func(ctx context.Context, host string) (answer claim) {
 		if answer.host = host; host != t.From && len(leaving) > 0 {
 			answer.entries, answer.err = podop.Claim.Call(ctx, c.Agent(host), t.FromPod, leaving)
 		}
@@ -98,7 +98,7 @@ func (c *Cluster) finishPending(ctx context.Context, t api.PodTransfer) error {
 		err   error
 	}
 	own := error(&api.Error{Status: http.StatusBadGateway, Code: api.CodeUnreachable, Detail: "the agent on " + t.To + " is down"})
-	for _, p := range askAll(ctx, c, func(ctx context.Context, host string) pending {
+	for _, p := range askAll(ctx, c.Hosts(), func(ctx context.Context, host string) pending {
 		plans, err := podop.Pending.Call(ctx, c.Agent(host), "", podop.None{})
 		return pending{host, plans, err}
 	}) {

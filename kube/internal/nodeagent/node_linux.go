@@ -46,7 +46,7 @@ type Node struct {
 	daemons map[trust.Role]*daemon
 }
 
-// Ready reports whether the coordinators have reached the node's agent.
+// Ready reports whether the coordinators have found that the node can take pods.
 func (n *Node) Ready() bool { return n.ready.Load() }
 
 // Run returns when ctx has ended and the daemons have stopped.
@@ -128,8 +128,11 @@ func (n *Node) sync(ctx context.Context) error {
 		return err
 	}
 	defer agent.Close()
-	if h, err := agent.Host(ctx, n.Name); err != nil || h.Kernel == "" {
-		return cmp.Or(err, errors.New("the coordinators cannot reach this node's agent; allow the ports 7410-7423 between the nodes"))
+	switch own, err := agent.PodHosts(ctx); { // an agent sees only its own host
+	case len(own) == 0:
+		return errors.Join(err, errors.New("the coordinators do not know this node yet; the ports 7410-7423 must be open between the nodes"))
+	case own[0].Problem != "":
+		return errors.New(own[0].Problem)
 	}
 	n.ready.Store(true)
 	return nil

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"path"
 	"slices"
-	"strings"
 
 	"github.com/containerd/containerd/api/services/containers/v1"
 	"github.com/containerd/containerd/api/services/snapshots/v1"
@@ -63,12 +62,12 @@ func (t *task) runtimeVersion(ctx context.Context) (string, error) {
 // ready fails unless containerd would pass a replacement pod to the wrapper. With a handler of the right
 // name and the wrong settings, the pod would start as a second copy.
 func (k Manager) ready(ctx context.Context, _ string, _ podop.None) error {
-	_, sockets, err := command.Listeners("containerd")
+	sockets, err := containerdSockets()
 	if err := errors.Join(err, k.Gates.Install(oci.Default)); err != nil {
 		return err
 	}
 	problem := errors.New("the node does not run containerd with its CRI plugin")
-	for _, socket := range slices.DeleteFunc(sockets, func(s string) bool { return strings.HasSuffix(s, ".ttrpc") || strings.Contains(s, "debug") }) {
+	for _, socket := range sockets {
 		config, err := ask(ctx, socket, criConfig)
 		if status.Code(err) == codes.Unimplemented { // Docker's containerd
 			continue
@@ -78,6 +77,17 @@ func (k Manager) ready(ctx context.Context, _ string, _ podop.None) error {
 		}
 	}
 	return problem
+}
+
+// containerdSockets returns the socket of the daemon that runs the node's pods or, if there are none, those of all daemons.
+func containerdSockets() ([]string, error) {
+	if running, err := tasks((*task).isSandbox); err != nil {
+		return nil, err
+	} else if len(running) > 0 {
+		return []string{command.Flag(running[0].args, "-address")}, nil
+	}
+	_, all, err := command.Listeners("containerd")
+	return slices.DeleteFunc(slices.Clone(all), func(s string) bool { return !slices.Contains(all, s+".ttrpc") }), err // others are for NRI or debugging
 }
 
 func checkHandler(config, wrapper string) error {
