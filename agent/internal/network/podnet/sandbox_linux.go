@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/google/nftables"
+
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
@@ -54,17 +56,21 @@ func Unsupported() (string, error) {
 	if legacy, err := os.ReadFile("/proc/thread-self/net/ip_tables_names"); len(legacy) > 0 || procfs.UnlessGone(err) != nil {
 		return rules, err
 	}
+	if _, foreign, err := tables(); foreign || err != nil {
+		return rules, err
+	}
+	return "", nil
+}
+
+// tables lists the sandbox's nftables tables that belong to Pagurus, and reports whether there are others.
+func tables() (ours []*nftables.Table, foreign bool, err error) {
 	conn, err := firewall.New()
 	if err != nil {
-		return "", err
+		return nil, false, err
 	}
-	tables, err := conn.ListTables()
-	for _, t := range tables {
-		if !strings.HasPrefix(t.Name, "pagurus-") {
-			return rules, nil
-		}
-	}
-	return "", err
+	all, err := conn.ListTables()
+	ours = slices.DeleteFunc(slices.Clone(all), func(t *nftables.Table) bool { return !strings.HasPrefix(t.Name, "pagurus-") })
+	return ours, len(ours) < len(all), err
 }
 
 func defaultGateway() (gateway netip.Addr, device int, err error) {

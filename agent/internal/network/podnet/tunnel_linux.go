@@ -9,7 +9,6 @@ import (
 	"os"
 	"time"
 
-	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/net/icmp"
 	"golang.org/x/net/ipv4"
@@ -136,11 +135,15 @@ func Linked() (bool, error) {
 	return err == nil, err
 }
 
-// Remove undoes Create and Configure in either sandbox.
+// Remove undoes Create and Configure in either sandbox. It also removes the packet holds of a worker that was killed.
 func Remove() error {
+	ours, _, err := tables()
+	if err != nil {
+		return err
+	}
 	var batches []*firewall.Batch
-	for _, table := range []*nftables.Table{sourceTable, replacementTable} {
-		b := &firewall.Batch{Table: table, Create: true}
+	for _, table := range ours {
+		b := &firewall.Batch{Table: table, Create: true} // a worker may just be removing it
 		b.DeleteTable()
 		batches = append(batches, b)
 	}
