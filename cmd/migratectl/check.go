@@ -54,7 +54,7 @@ The exit code is 0 if the process can be migrated and 2 if it cannot.`,
 			}
 			client, target, err := s.client(cmd.Context())
 			if err != nil {
-				return err
+				return named.suggestNamespace(err)
 			}
 			defer client.Close()
 			if req.From, err = target.source(req.From); err != nil {

@@ -64,3 +64,11 @@ func (n *workloadName) delegate(cmd *cobra.Command) error {
 	}
 	return fmt.Errorf("a Kubernetes pod needs %s: build it with \"make kube\", and put it beside migratectl or in PATH", kubeProgram)
 }
+
+// suggestNamespace adds a hint to the failure to find a Pagurus cluster, if the user may have meant a Kubernetes pod.
+func (n *workloadName) suggestNamespace(err error) error {
+	if len(n.names) != 1 || !strings.HasPrefix(n.names[0], migrate.PodPrefix) {
+		return err
+	}
+	return fmt.Errorf("%w; a Kubernetes pod needs its namespace, as in --pod default/%s", err, strings.TrimPrefix(n.names[0], migrate.PodPrefix))
+}

@@ -47,7 +47,9 @@ transferred, and it resumes on the destination.
 A container (--container, or the PID of its init) or a systemd service (--unit) stays
 under the control of its runtime or of systemd on the destination. A service takes its
 data directories with it. A Kubernetes pod (--pod NAMESPACE/NAME) migrates through a
-PodMigration, which migrate-kube creates with your kubeconfig.
+PodMigration, which migrate-kube creates with your kubeconfig. It takes only --to,
+--linger, --max-downtime, --strict, --bandwidth, --auto-converge, --allow-degraded,
+--detach and --json.
 
 If preflight finds blockers, they are listed and nothing is changed (exit code 2).
 If the migration fails before it commits, the process keeps running on the source
@@ -111,7 +113,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 			}
 			client, target, err := s.client(cmd.Context())
 			if err != nil {
-				return err
+				return named.suggestNamespace(err)
 			}
 			defer client.Close()
 			if req.From, err = target.source(req.From); err != nil {

@@ -52,6 +52,8 @@ func (d *draft) find(all []migrate.Process, name string) []migrate.Process {
 		hint := "see migratectl ps"
 		if unit, ok := strings.CutPrefix(name, migrate.UnitPrefix); ok {
 			hint += "; if that is an alias, use the name that `systemctl show -P Id " + migrate.ShellQuote(unit) + "` prints"
+		} else if pod, ok := strings.CutPrefix(name, migrate.PodPrefix); ok && !strings.Contains(pod, "/") {
+			hint += "; name a Kubernetes pod as NAMESPACE/NAME"
 		}
 		d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeNoSuchProcess, hint, "%s is not running on %s", what, d.From))
 	case len(found) > 1 && !migrate.IsGroup(name): // in different runtimes

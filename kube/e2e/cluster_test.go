@@ -158,7 +158,8 @@ func (c *cluster) run(name string, f func(c *cluster)) {
 		sub := *c
 		sub.t, sub.namespace = t, strings.ToLower(strings.NewReplacer("/", "-", " ", "-").Replace(name))
 		sub.kubectl("create", "namespace", sub.namespace)
-		sub.sh(strings.TrimPrefix(controller.BindHint(system, sub.namespace), "run: "))
+		_, bind, _ := strings.Cut(controller.BindHint(system, sub.namespace), "run: ")
+		sub.sh(bind)
 		sub.kubectl("wait", "--for=create", "serviceaccount/default")
 		t.Cleanup(func() {
 			if t.Failed() {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
 	"github.com/pagurus-project/pagurus/lab"
+	"github.com/pagurus-project/pagurus/lab/kubelab"
 )
 
 func TestMove(t *testing.T) {
@@ -24,10 +25,14 @@ func TestMove(t *testing.T) {
 
 func testDeployment(c *cluster) {
 	c.deploy("full", "redis")
+	c.create("monitor", nodeA, func(s *corev1.PodSpec) { // it sees the mounts of all volumes
+		s.Volumes = []corev1.Volume{{Name: "pods", VolumeSource: corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: kubelab.KubeletDir}}}}
+		s.Containers[0].VolumeMounts = []corev1.VolumeMount{{Name: "pods", MountPath: "/host", ReadOnly: true}}
+	})
 	address, _ := c.service("redis")
 	clients := []checker{c.checkerOnHost(nodeC, "-churn", address), c.logOf("redis", "sidecar")}
-	const state = "hostname; cat /shared/history /tmp/layer /dev/shm/file; ls /data; stat -c '%a %u %g' /shared /data; wget -qO- 127.0.0.1:8080; redis-cli info server | grep run_id; grep -E '^(Uid|Groups|Cap|Seccomp:)' /proc/1/status /proc/self/status"
-	before := c.exec("redis", "echo layer >/tmp/layer; echo shm >/dev/shm/file; "+state)
+	const state = "hostname; cat /shared/history /tmp/layer /own/file /dev/shm/file; ls /data; stat -c '%a %u %g' /shared /data; wget -qO- 127.0.0.1:8080; redis-cli info server | grep run_id; grep -E '^(Uid|Groups|Cap|Seccomp:)' /proc/1/status /proc/self/status"
+	before := c.exec("redis", "echo layer >/tmp/layer; echo own >/own/file; echo shm >/dev/shm/file; "+state)
 	stop := c.guard("redis")
 	for _, to := range []string{nodeB, nodeA} {
 		report := c.move("redis", to)

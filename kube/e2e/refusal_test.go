@@ -52,6 +52,20 @@ func testUnsupportedPods(c *cluster) {
 	c.on(nodeA, "sh", "-c", "nsenter --net -t $(pgrep -xf 'sleep 777777') iptables -t nat -A OUTPUT -p tcp -j REDIRECT --to-ports 15001")
 	c.refused("mesh", nodeB, "firewall rules of its own")
 
+	c.create("edited", nodeA, nil)
+	c.exec("edited", "ln -s /tmp/log /dev/log; echo 192.0.2.1 db >>/etc/hosts")
+	c.expect(2, c.migratectl("move", "edited", "--to", nodeB), "the file /dev/log is present", "192.0.2.1 db of /etc/hosts")
+	c.exec("edited", "rm /dev/log; grep -v db$ /etc/hosts >/tmp/hosts; cat /tmp/hosts >/etc/hosts")
+	c.move("edited", nodeB)
+
+	c.create("renamed", nodeA, func(s *corev1.PodSpec) {
+		s.Volumes = []corev1.Volume{{Name: "v"}}
+		s.Containers[0].Env = []corev1.EnvVar{{Name: "DIR", ValueFrom: &corev1.EnvVarSource{FieldRef: &corev1.ObjectFieldSelector{FieldPath: "metadata.labels['app']"}}}}
+		s.Containers[0].VolumeMounts = []corev1.VolumeMount{{Name: "v", MountPath: "/v", SubPathExpr: "$(DIR)"}}
+	})
+	c.kubectl("label", "--overwrite", "pod/renamed", "app=other")
+	c.refused("other", nodeB, "would mount another directory")
+
 	// A file of a ConfigMap that is mounted by subPath is never updated.
 	c.kubectl("create", "configmap", "settings", "--from-literal=key=old")
 	c.create("stale", nodeA, func(s *corev1.PodSpec) {

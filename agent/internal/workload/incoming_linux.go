@@ -158,7 +158,7 @@ func (i *incoming) compare(ctx context.Context) error {
 		}
 		hint := "configure " + m.Manager + " alike on both hosts, or run the container without that option"
 		if m.Replacement != nil {
-			hint = "give both nodes the same runtime settings and shared storage, or wait until the pod has the current ConfigMap or Secret"
+			hint = "undo that difference or, if a ConfigMap or Secret has changed, restart the pod once"
 		}
 		return m.Degrade(i.config.Options, hint,
 			"cannot reproduce the settings of container %s: %s", m.Name, strings.Join(differences, "; "))

@@ -76,6 +76,9 @@ func (d *departure) checkSharing(members []*sandbox.Member, leaving []*resident)
 				tie(other, "container %s shares its %s namespace with %v", m.Name, namespace, other)
 			}
 		}
+		if m.Replacement != nil { // an emptyDir belongs to its pod, although monitoring and storage pods see all mounts of the node
+			continue
+		}
 		for _, v := range slices.DeleteFunc(slices.Clone(m.Volumes), func(v sandbox.Volume) bool { return v.External }) {
 			l, err := sandbox.Locate(v.Dir)
 			if err != nil {

@@ -28,6 +28,7 @@ func (r *request) follow(ctx context.Context, m *v1alpha1.PodMigration, signals 
 	see := fmt.Sprintf("see kubectl -n %s describe podmigration %s", m.Namespace, m.Name)
 	updates, failed := make(chan *v1alpha1.PodMigration), make(chan error, 1)
 	go func(first *v1alpha1.PodMigration) { failed <- r.watch(ctx, first, updates) }(m.DeepCopy())
+	slow := time.After(3 * time.Second)
 	for unnoticed, cancelled := time.After(pickUpTimeout), false; !m.Status.Phase.Final(); {
 		select {
 		case now := <-updates:
@@ -37,6 +38,10 @@ func (r *request) follow(ctx context.Context, m *v1alpha1.PodMigration, signals 
 			*m = *now
 		case err := <-failed:
 			return exitError{exitUndecided, fmt.Errorf("lost track of the migration: %w; %s", err, see)}
+		case <-slow:
+			if m.Status.Phase == "" {
+				fmt.Fprintln(progress, "waiting for the Pagurus controller")
+			}
 		case <-unnoticed:
 			if m.Status.Phase == "" { // it must not begin long after the user has gone
 				return errors.Join(errors.New("the Pagurus controller is not running; nothing was changed"), r.client.Delete(ctx, m))

@@ -41,7 +41,9 @@ spec:
         - name: redis
           image: localhost/test:1
           command: [sh, -c, "rm -f /data/README; exec redis-server /etc/redis/redis.conf --bind 127.0.0.1 $POD_IP"]
-          env: [{name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]
+          env:
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
           livenessProbe: {tcpSocket: {port: 6379}, periodSeconds: 1, timeoutSeconds: 10}
           readinessProbe: {exec: {command: [redis-cli, -s, /var/run/redis/socket, ping]}, periodSeconds: 2, timeoutSeconds: 10}
           lifecycle:
@@ -49,6 +51,7 @@ spec:
             preStop: {exec: {command: [sh, -c, "redis-cli -h $POD_IP shutdown"]}}
           volumeMounts:
             - {name: shared, mountPath: /shared}
+            - {name: shared, mountPath: /own, subPathExpr: $(POD_NAME)}
             - {name: run, mountPath: /var/run/redis}
             - {name: config, mountPath: /etc/redis}
         - name: sidecar

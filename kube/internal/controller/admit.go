@@ -41,9 +41,9 @@ func explain(blockers []v1alpha1.Finding) string {
 	return strings.Join(texts, "; ")
 }
 
-// BindHint is the command that lets the controller in one namespace work in another.
+// BindHint says how to let the controller in one namespace work in another.
 func BindHint(controller, namespace string) string {
-	return fmt.Sprintf("run: kubectl -n %s create rolebinding pagurus-pods --clusterrole pagurus-pods --serviceaccount %s:pagurus-controller", namespace, controller)
+	return fmt.Sprintf("add it to the chart's namespaces, or run: kubectl -n %s create rolebinding pagurus-pods --clusterrole pagurus-pods --serviceaccount %s:pagurus-controller", namespace, controller)
 }
 
 // admit looks for blockers, and changes nothing.

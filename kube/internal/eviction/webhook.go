@@ -72,7 +72,7 @@ func (w *Webhook) Handle(ctx context.Context, req admission.Request) admission.R
 	if apierrors.IsForbidden(err) {
 		return retry("Pagurus has no access to the pods of namespace %s; %s", req.Namespace, controller.BindHint(w.Namespace, req.Namespace))
 	} else if err != nil {
-		return retry("%v", err)
+		return retry("Pagurus cannot decide yet: %v", err)
 	}
 	return response
 }

@@ -19,21 +19,38 @@ func MountsToken(pod *corev1.Pod) bool {
 	})
 }
 
+// identity returns the downward-API fields that a replacement does not share with a pod.
+func identity(pod *corev1.Pod) map[string]string {
+	return map[string]string{
+		"metadata.name": pod.Name, "metadata.uid": string(pod.UID), "spec.nodeName": pod.Spec.NodeName,
+		"status.podIP": pod.Status.PodIP, "status.podIPs": pod.Status.PodIP, "status.hostIP": pod.Status.HostIP, "status.hostIPs": pod.Status.HostIP,
+	}
+}
+
+// fieldOf returns the downward-API field of a variable, or "".
+func fieldOf(e corev1.EnvVar) string {
+	if e.ValueFrom == nil || e.ValueFrom.FieldRef == nil {
+		return ""
+	}
+	return e.ValueFrom.FieldRef.FieldPath
+}
+
 // Changes returns warnings about what a pod's users will find different after a migration.
 func Changes(pod *corev1.Pod, linger time.Duration) (all []v1alpha1.Finding) {
 	warn := func(hint, format string, args ...any) {
 		all = append(all, v1alpha1.Finding{Code: string(migrate.CodeRecreated), Detail: fmt.Sprintf(format, args...), Hint: hint})
 	}
-	changing, what := []string{"metadata.uid", "spec.nodeName", "status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"}, "UID"
-	if kind, _ := Controller(pod.OwnerReferences); kind != StatefulSet {
-		changing, what = append(changing, "metadata.name"), "name, UID"
+	changing, what := identity(pod), "name, UID"
+	if kind, _ := Controller(pod.OwnerReferences); kind == StatefulSet {
+		delete(changing, "metadata.name")
+		what = "UID"
 	}
 	warn("have clients use a Service", "the pod's %s and status.podIP change; %s stops accepting new connections after %v", what, pod.Status.PodIP, linger)
 	for _, c := range Containers(pod) {
 		var stale []string
 		for _, e := range c.Env {
-			if e.ValueFrom != nil && e.ValueFrom.FieldRef != nil && slices.Contains(changing, e.ValueFrom.FieldRef.FieldPath) {
-				stale = append(stale, fmt.Sprintf("%s (%s)", e.Name, e.ValueFrom.FieldRef.FieldPath))
+			if changing[fieldOf(e)] != "" {
+				stale = append(stale, fmt.Sprintf("%s (%s)", e.Name, fieldOf(e)))
 			}
 		}
 		if len(stale) > 0 && !Completes(pod, c.Name) {
@@ -43,6 +60,11 @@ func Changes(pod *corev1.Pod, linger time.Duration) (all []v1alpha1.Finding) {
 	for _, v := range pod.Spec.Volumes {
 		if v.DownwardAPI != nil {
 			warn("", "the files of the downward-API volume %s get the new pod's values", v.Name)
+		}
+	}
+	for _, c := range pod.Spec.TopologySpreadConstraints {
+		if c.WhenUnsatisfiable == corev1.DoNotSchedule {
+			warn("choose the destination accordingly", "the spread over %s can exceed its maxSkew, because the scheduler does not know that the source leaves", c.TopologyKey)
 		}
 	}
 	if MountsToken(pod) {

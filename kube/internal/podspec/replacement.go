@@ -83,9 +83,11 @@ func Replacement(source *corev1.Pod, r Request) (*corev1.Pod, error) {
 		*s.ActiveDeadlineSeconds = max(*s.ActiveDeadlineSeconds-int64(r.Now.Sub(source.Status.StartTime.Time).Seconds()), 1)
 	}
 	for i := range s.InitContainers {
+		pinSubpaths(&s.InitContainers[i], source)
 		deferSidecarProbes(&s.InitContainers[i], int32(r.Wait.Seconds()))
 	}
 	for i := range s.Containers {
+		pinSubpaths(&s.Containers[i], source)
 		deferProbes(&s.Containers[i], int32(r.Wait.Seconds()))
 	}
 	return pod, place(pod, source, r)
@@ -103,6 +105,16 @@ func CopyMetadata(pod, source *corev1.Pod) {
 	for key, value := range source.Annotations {
 		if key != podop.Annotation && !slices.ContainsFunc(sandboxAnnotations, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
 			metav1.SetMetaDataAnnotation(&pod.ObjectMeta, key, value)
+		}
+	}
+}
+
+// pinSubpaths keeps a container in the directories that are named after its source. The agent refuses any that still differ.
+func pinSubpaths(c *corev1.Container, source *corev1.Pod) {
+	for _, e := range slices.Backward(c.Env) { // a value may refer to earlier variables
+		value := cmp.Or(identity(source)[fieldOf(e)], e.Value)
+		for i := 0; i < len(c.VolumeMounts) && value != ""; i++ {
+			c.VolumeMounts[i].SubPathExpr = strings.ReplaceAll(c.VolumeMounts[i].SubPathExpr, "$("+e.Name+")", value)
 		}
 	}
 }

@@ -193,6 +193,11 @@ func (k Manager) Verify(ctx context.Context, s *sandbox.Sandbox, m *sandbox.Memb
 			return sandbox.Refusef("configure containerd alike on both nodes", "%s is not private to container %s on the destination", path, t.name())
 		}
 	}
+	for _, v := range m.Volumes {
+		if !slices.ContainsFunc(own.Volumes, func(o sandbox.Volume) bool { return o.Name == v.Name && o.Path == v.Path && o.Subpath == v.Subpath }) {
+			return sandbox.Refusef("use a subPath that does not change", "container %s would mount another directory of volume %s at %s", t.name(), v.Name, v.Path)
+		}
+	}
 	m.Dirs = make(map[string]string)
 	for _, v := range m.InPlace {
 		if m.Dirs[v.Name] = filepath.Join(here.Dir, "volumes", emptyDirPlugin, v.Name); !sandbox.ValidName(v.Name) || !command.Exists(m.Dirs[v.Name]) {

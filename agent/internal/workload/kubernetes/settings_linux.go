@@ -4,13 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/agent/internal/network/podnet"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/container"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/settings"
@@ -54,7 +59,45 @@ func (Manager) Settings(ctx context.Context, f *sandbox.Found) (settings.Set, er
 		}
 	}
 	all[settings.Version], err = t.runtimeVersion(ctx)
-	return all, err
+	return all, errors.Join(err, t.addHosts(all), t.addDevFiles(all))
+}
+
+// addHosts adds the entries of /etc/hosts but the pod's own. An entry point may have added some.
+func (t *task) addHosts(all settings.Set) error {
+	var own []netip.Addr
+	err := sandbox.InNetwork(t.pid, func() (err error) { own, err = podnet.Addresses(); return err })
+	if err != nil {
+		return err
+	}
+	file, err := t.open("/etc/hosts", unix.O_RDONLY|unix.O_NONBLOCK)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	text, err := io.ReadAll(io.LimitReader(file, 64<<10))
+	for line := range strings.Lines(string(text)) {
+		words := append(strings.Fields(line), "")
+		if address, invalid := netip.ParseAddr(words[0]); invalid == nil && !slices.Contains(own, address) {
+			all["the line "+strings.Join(words, " ")+"of /etc/hosts"] = "present"
+		}
+	}
+	return err
+}
+
+// addDevFiles adds the files and links that a program has created in /dev, which is not copied.
+func (t *task) addDevFiles(all settings.Set) error {
+	dir, err := t.open("/dev", unix.O_RDONLY|unix.O_DIRECTORY)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	entries, err := dir.ReadDir(0)
+	for _, e := range entries {
+		if e.Type() != fs.ModeSocket && e.Name() != "core" { // the engine binds a socket again, and the link depends on the kernel
+			all["the file /dev/"+e.Name()] = "present"
+		}
+	}
+	return err
 }
 
 // content concatenates the names and data of the files of a ConfigMap or Secret, which has at most 1 MiB.
@@ -85,5 +128,5 @@ func storageOf(path string) (string, error) {
 		return l.FSType + " " + l.Path, err
 	}
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return fmt.Sprintf("a local directory (device %d:%d, boot %.8s)", l.Major, l.Minor, boot), err
+	return fmt.Sprintf("a local directory (%s on device %d:%d, boot %.8s)", l.Path, l.Major, l.Minor, boot), err
 }

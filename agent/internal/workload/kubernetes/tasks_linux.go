@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/agent/internal/network/podnet"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
@@ -176,4 +177,31 @@ func (t *task) cgroup() (freezer.Group, error) {
 		return freezer.Group{}, err
 	}
 	return freezer.Of(root, t.pid)
+}
+
+// open opens a path of the container. Its symbolic links cannot lead to the node's files.
+func (t *task) open(path string, flags uint64) (*os.File, error) {
+	root, err := os.Open(procfs.Process{PID: t.pid}.Path("root"))
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	for {
+		fd, err := unix.Openat2(int(root.Fd()), path, &unix.OpenHow{Flags: flags | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+		if err == nil {
+			return os.NewFile(uintptr(fd), path), nil
+		} else if !errors.Is(err, unix.EAGAIN) { // any rename on the node can cause that
+			return nil, &os.PathError{Op: "openat2", Path: path, Err: err}
+		}
+	}
+}
+
+// resolve follows the symbolic links in a path of the container, such as /var/run.
+func (t *task) resolve(path string) (string, error) {
+	file, err := t.open(path, unix.O_PATH)
+	if err != nil {
+		return "", err
+	}
+	defer file.Close()
+	return os.Readlink(fmt.Sprint("/proc/self/fd/", file.Fd()))
 }

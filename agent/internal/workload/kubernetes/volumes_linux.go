@@ -9,12 +9,10 @@ import (
 	"strings"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
-	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/oci"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
-	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
 // The kubelet keeps a pod's volumes in volumes/PLUGIN/NAME, and binds each subPath to volume-subpaths/NAME/CONTAINER/INDEX.
@@ -93,25 +91,6 @@ func (t *task) describeVolumes(m *sandbox.Member) (map[string]string, error) {
 		}
 	}
 	return revisions, nil
-}
-
-// resolve follows the symbolic links in a path of the container, such as /var/run.
-func (t *task) resolve(path string) (string, error) {
-	root, err := os.Open(procfs.Process{PID: t.pid}.Path("root"))
-	if err != nil {
-		return "", err
-	}
-	defer root.Close()
-	for {
-		fd, err := unix.Openat2(int(root.Fd()), path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
-		if errors.Is(err, unix.EAGAIN) { // any rename on the node can cause that
-			continue
-		} else if err != nil {
-			return "", os.NewSyscallError("openat2", err)
-		}
-		resolved, err := os.Readlink(fmt.Sprint("/proc/self/fd/", fd))
-		return resolved, errors.Join(err, unix.Close(fd))
-	}
 }
 
 func (v volumeMount) subpath() (string, error) {
