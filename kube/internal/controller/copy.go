@@ -31,6 +31,7 @@ func (m *migration) copy(ctx context.Context) error {
 		s.Migration = r.ID
 		return err
 	}
+	awaitEnd(ctx, c, m.step.Migration)
 	r, err := m.report(ctx)
 	switch {
 	case err != nil:
@@ -61,4 +62,15 @@ func (m *migration) copy(ctx context.Context) error {
 		}
 	}
 	return waiting(cmp.Or(r.Reason, fmt.Sprintf("copying to pod %s on %s", m.step.Replacement.Name, r.To)))
+}
+
+// awaitEnd waits briefly for a migration to end. Polling instead would load the API server for as long as pre-copy lasts.
+func awaitEnd(ctx context.Context, c *api.Client, id string) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	for r := range c.Watch(ctx, id) { // the caller's next request reports any error
+		if r.State.Final() {
+			return
+		}
+	}
 }
