@@ -199,6 +199,7 @@ func (s *Shell) answerBarrier(ctx context.Context, round uint32) error {
 		if err := s.prestage(ctx); err != nil {
 			return err
 		}
+		lifecycle.WarmArrival()
 	}
 	return wire.WriteReply(s.conn, reply)
 }

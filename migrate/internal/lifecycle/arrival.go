@@ -226,6 +226,11 @@ func (a *Arrival) Save(path string) error {
 	return nil
 }
 
+// WarmArrival fills the encoder's type cache, which the first Save of a process would do in the freeze. Every container has a new worker process.
+func WarmArrival() {
+	_, _ = cbor.Marshal(&Arrival{Connections: []netsock.Connection{{Rest: new(tcprepair.Socket)}}}) // Save reports any error
+}
+
 // RemoveArrival removes the file, if there is one.
 func RemoveArrival(path string) {
 	for _, name := range []string{path, path + atomicfile.PartialSuffix} {
