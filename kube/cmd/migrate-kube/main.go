@@ -58,7 +58,7 @@ type connection struct {
 
 	// open sets these.
 	config    *rest.Config
-	client    client.Client // without a cache
+	client    client.WithWatch // without a cache
 	namespace string
 }
 
@@ -79,6 +79,6 @@ func (c *connection) open(*cobra.Command, []string) (err error) {
 	}
 	brief := rest.CopyConfig(c.config)
 	brief.Timeout = 30 * time.Second
-	c.client, err = client.New(brief, client.Options{Scheme: scheme})
+	c.client, err = client.NewWithWatch(brief, client.Options{Scheme: scheme})
 	return err
 }

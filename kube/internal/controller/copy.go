@@ -6,7 +6,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/watch"
+	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
@@ -31,7 +37,6 @@ func (m *migration) copy(ctx context.Context) error {
 		s.Migration = r.ID
 		return err
 	}
-	awaitEnd(ctx, c, m.step.Migration)
 	r, err := m.report(ctx)
 	switch {
 	case err != nil:
@@ -60,16 +65,43 @@ func (m *migration) copy(ctx context.Context) error {
 		if _, err := c.Cancel(ctx, r.ID); !hasCode(err, api.CodeTooLate) {
 			return err
 		}
+	default:
+		m.awaitChange(ctx, c)
 	}
 	return waiting(cmp.Or(r.Reason, fmt.Sprintf("copying to pod %s on %s", m.step.Replacement.Name, r.To)))
 }
 
-// awaitEnd waits briefly for a migration to end. Polling instead would load the API server for as long as pre-copy lasts.
-func awaitEnd(ctx context.Context, c *api.Client, id string) {
+// awaitChange waits briefly for the migration to end, or for an object to be deleted. Polling instead would load
+// the API server for as long as pre-copy lasts. Any error only ends the wait.
+func (m *migration) awaitChange(ctx context.Context, c *api.Client) {
+	var watching sync.WaitGroup
+	defer watching.Wait()
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	for r := range c.Watch(ctx, id) { // the caller's next request reports any error
+	watchFor := func(kind client.ObjectList, name string) {
+		watching.Go(func() {
+			m.awaitDeletion(ctx, kind, name)
+			cancel()
+		})
+	}
+	watchFor(new(v1alpha1.PodMigrationList), m.Name)
+	watchFor(new(corev1.PodList), m.step.Source.Name)
+	watchFor(new(corev1.PodList), m.step.Replacement.Name)
+	for r := range c.Watch(ctx, m.step.Migration) {
 		if r.State.Final() {
+			return
+		}
+	}
+}
+
+func (m *migration) awaitDeletion(ctx context.Context, kind client.ObjectList, name string) {
+	w, err := m.r.Client.Watch(ctx, kind, client.InNamespace(m.Namespace), client.MatchingFields{metav1.ObjectNameField: name})
+	if err != nil {
+		return
+	}
+	defer w.Stop()
+	for event := range w.ResultChan() {
+		if object, ok := event.Object.(client.Object); !ok || event.Type == watch.Deleted || object.GetDeletionTimestamp() != nil {
 			return
 		}
 	}

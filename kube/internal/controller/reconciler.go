@@ -40,7 +40,7 @@ const (
 
 // A Reconciler carries out PodMigrations.
 type Reconciler struct {
-	Client       client.Client // without a cache
+	Client       client.WithWatch // without a cache
 	Events       events.EventRecorder
 	Coordinators func() (*api.Client, error)
 	// Namespace is that of the controller's service account, for hints.
