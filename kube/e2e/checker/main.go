@@ -28,11 +28,7 @@ var (
 func main() {
 	flag.Parse()
 	if *watched != "" {
-		go func() {
-			if err := watch(*watched); err != nil {
-				log.Fatal(err)
-			}
-		}()
+		go func() { log.Fatal(watch(*watched)) }()
 	}
 	var counts []*atomic.Int64
 	start := func(address string, lasting bool) {
