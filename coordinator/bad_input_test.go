@@ -258,7 +258,7 @@ func TestBadInputOnEveryRoute(t *testing.T) {
 				named := ""
 				for _, p := range o.Parameters {
 					if value := d.right(p.Schema); p.In == "path" || len(p.Schema.Examples) > 0 {
-						if right = right.with(p.In, p.Name, value); p.In == "path" {
+						if right = right.with(p.In, p.Name, value); p.In == "path" && len(p.Schema.Enum) == 0 {
 							named = fmt.Sprint(value)
 						}
 					}

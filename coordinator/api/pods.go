@@ -40,7 +40,7 @@ const (
 // A PodTransfer names a Kubernetes pod and its replacement.
 type PodTransfer struct {
 	From        string         `json:"from" minLength:"1" maxLength:"63" doc:"Source host"`
-	FromPod     string         `json:"from_pod" pattern:"^[0-9a-f-]{1,64}$" doc:"UID of the source pod"`
+	FromPod     string         `json:"from_pod" pattern:"^[0-9a-f-]{1,64}$" example:"6f1c2a9e-3b7d-4c58-9e21-0a4d5b6c7e8f" doc:"UID of the source pod"`
 	FromAddress netip.Addr     `json:"from_address,omitzero" doc:"Address of the source pod, in case its sandbox is gone"`
 	To          string         `json:"to,omitempty" maxLength:"63" doc:"Destination host"`
 	ToPod       string         `json:"to_pod,omitempty" pattern:"^[0-9a-f-]{1,64}$" doc:"UID of the replacement pod"`
