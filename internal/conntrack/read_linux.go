@@ -46,6 +46,14 @@ func LookupClosed(sockets []Entry) ([]Entry, error) {
 	})
 }
 
+// LookupLoose is Lookup for the TCP entries without window checks, such as those that this package has created.
+func LookupLoose(sockets []Entry) ([]Entry, error) {
+	return lookup(sockets, func(flow *ct.Flow) bool {
+		tcp := flow.ProtoInfo.TCP
+		return tcp != nil && (tcp.OriginalFlags&tcp.ReplyFlags)>>8&ipCtTCPFlagBeLiberal != 0 // the low byte is a mask
+	})
+}
+
 func lookup(sockets []Entry, keep func(*ct.Flow) bool) ([]Entry, error) {
 	if len(sockets) == 0 || !Active() {
 		return nil, nil

@@ -216,7 +216,9 @@ func (c *cluster) sh(script string) string {
 
 func (c *cluster) kubectl(args ...string) string {
 	c.t.Helper()
-	return c.expect(0, append([]string{"kubectl", "-n", c.namespace}, args...))
+	out, err := c.Run(c.ctx(), append([]string{"kubectl", "-n", c.namespace}, args...)...) // without the warnings of its WebSocket client
+	c.check(err)
+	return strings.TrimSpace(out)
 }
 
 func (c *cluster) await(what string, done func() bool) {

@@ -17,6 +17,8 @@ func TestMove(t *testing.T) {
 	c := newCluster(t)
 	c.run("Deployment", testDeployment)
 	c.run("Connections", testConnections)
+	c.run("Collision with a forwarded connection", func(c *cluster) { testCollision(c, true) })
+	c.run("Collision with a direct connection", func(c *cluster) { testCollision(c, false) })
 	c.run("Both ends", testBothEnds)
 	c.run("Job", testJob)
 	c.run("StatefulSet", testStatefulSet)
@@ -73,6 +75,27 @@ func (c *cluster) clientsOf(connections int) []checker {
 		c.checkerOnHost(nodeB, n, address, direct),
 		c.checkerOnHost("client", n, "-churn", fmt.Sprint("10.77.0.3:", port), fmt.Sprint("10.77.0.2:", port)),
 	}
+}
+
+// A client may use one port for both addresses, which the replacement cannot tell apart. The older connection must survive.
+func testCollision(c *cluster, forwarded bool) {
+	c.deploy("redis", "redis")
+	release := c.holdController("deleted")
+	m := c.start("redis", v1alpha1.Spec{})
+	var older checker
+	release(func() {
+		status := c.refresh(m)
+		first, second := status.Pod.IP, status.Source.IP
+		if forwarded {
+			first, second = second, first
+		}
+		older = c.checkerOnHost(nodeC, "-port=20001", first+":6379")
+		c.try("timeout", "2", bin+"/checker", "-port=20001", second+":6379")
+		c.progress(older)
+		c.expect(1, []string{"redis-cli", "-h", status.Source.IP, "-p", "1", "ping"}, "refused")
+	})
+	c.awaitPhase(m, v1alpha1.Succeeded)
+	c.progress(older)
 }
 
 func testConnections(c *cluster) {

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -21,6 +22,7 @@ import (
 var (
 	connections = flag.Int("connections", 1, "lasting connections to each address")
 	churn       = flag.Bool("churn", false, "also keep opening short connections to the first address")
+	port        = flag.Int("port", 0, "the local port of a single connection")
 	watched     = flag.String("watch", "", "a file to copy to /tmp/events whenever it is replaced")
 	pause       = flag.Duration("pause", 20*time.Millisecond, "between the requests of a connection")
 )
@@ -56,8 +58,12 @@ func main() {
 }
 
 func run(address string, lasting bool, count *atomic.Int64) error {
-	conn, err := net.DialTimeout("tcp", address, time.Second)
-	for ; err != nil; conn, err = net.DialTimeout("tcp", address, time.Second) { // the server may still be starting
+	dialer := net.Dialer{Timeout: time.Second}
+	if *port != 0 {
+		dialer.LocalAddr, dialer.Control = &net.TCPAddr{Port: *port}, sharePort
+	}
+	conn, err := dialer.Dial("tcp", address)
+	for ; err != nil; conn, err = dialer.Dial("tcp", address) { // the server may still be starting
 		<-time.After(100 * time.Millisecond)
 	}
 	for key, n := rand.Text(), 1; ; n++ {
@@ -73,6 +79,11 @@ func run(address string, lasting bool, count *atomic.Int64) error {
 			return err
 		}
 	}
+}
+
+func sharePort(_, _ string, c syscall.RawConn) (err error) {
+	failed := c.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) })
+	return cmp.Or(failed, err)
 }
 
 // exchange increments a counter, and has a text echoed that sometimes fills several segments.

@@ -25,6 +25,7 @@ var replacementTable = &nftables.Table{Family: nftables.TableFamilyIPv4, Name: t
 const (
 	forwardedSet = "forwarded" // TCP connections that use the tunnel
 	reopenedSet  = "reopened"  // those for whose endpoints a SYN has arrived directly
+	openingSet   = "opening"   // endpoints whose last SYN came through the tunnel
 	datagramSet  = "datagrams" // UDP flows whose last datagram came through the tunnel
 
 	setSize     = 1 << 20
@@ -50,21 +51,25 @@ func configureReplacement(tunnel int, peer netip.Addr) error {
 	key := firewall.IPv4.KeyTypes(2)
 	b.AddDynamicSet(forwardedSet, 0, setSize, key...)
 	b.AddDynamicSet(reopenedSet, rememberFor, setSize, key...)
+	b.AddDynamicSet(openingSet, rememberFor, setSize, key...)
 	b.AddDynamicSet(datagramSet, rememberFor, setSize, key...)
 
 	inner, in, out := firewall.From(device), slices.Concat(source, destination), slices.Concat(destination, source)
 	b.SetChain(firewall.Chain{Name: "received", Hook: nftables.ChainHookPrerouting, Priority: priority},
 		slices.Concat(inner, isForged, firewall.Drop),
 		slices.Concat(inner, isSYNACK, firewall.Drop), // a socket that was connecting has begun again, from the new address
-		slices.Concat(inner, isSYN, firewall.Delete(reopenedSet, in), firewall.Update(forwardedSet, in)),
+		slices.Concat(inner, isSYN, firewall.Delete(reopenedSet, in), firewall.Update(openingSet, in)),
 		slices.Concat(inner, isUDP, firewall.Update(datagramSet, in)),
 		slices.Concat(inner, firewall.Accept),
+		slices.Concat(isSYN, firewall.Delete(openingSet, in)),
 		slices.Concat(isSYN, firewall.In(forwardedSet, in), firewall.Update(reopenedSet, in)),
 		slices.Concat(isUDP, firewall.Delete(datagramSet, in)))
-	// A direct SYN may only collide with a forwarded connection. The answer to it proves that the forwarded one has closed.
+	// A SYN may only collide with a connection that uses the other path. A SYN-ACK proves that there is none.
 	b.SetChain(firewall.Chain{Name: "sent", Type: nftables.ChainTypeRoute, Hook: nftables.ChainHookOutput},
 		slices.Concat(isSYNACK, firewall.In(reopenedSet, out), firewall.Delete(forwardedSet, out)),
+		slices.Concat(isSYNACK, firewall.In(openingSet, out), firewall.Update(forwardedSet, out)),
 		slices.Concat(isSYN, firewall.Delete(forwardedSet, out)),
+		slices.Concat(isRefusal, firewall.In(openingSet, out), setMark(tunnelMark)),
 		slices.Concat(isTCP, firewall.In(forwardedSet, out), setMark(tunnelMark)),
 		slices.Concat(isUDP, firewall.In(datagramSet, out), setMark(tunnelMark)))
 	// The node would route the outer packet by the mark.

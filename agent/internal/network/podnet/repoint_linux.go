@@ -97,17 +97,30 @@ func Apply(pod string, changes []podop.Change) error {
 	if err := guard(pod, replaced); err != nil {
 		return fmt.Errorf("installing the rules for repointing: %w", err)
 	}
-	done, err1 := conntrack.Lookup(created)
-	closed, err2 := conntrack.LookupClosed(replaced) // a new entry would outlive such a connection by days
-	if err := errors.Join(err1, err2); err != nil {
-		return err
+	const tries = 5 // a colliding SYN can take a tuple between its deletion and its creation
+	for range tries {
+		missing, err := unapplied(changes)
+		if err != nil || len(missing) == 0 {
+			return err
+		}
+		if err := conntrack.Replace(missing); err != nil {
+			return err
+		}
 	}
+	return errors.New("other connections keep taking the conntrack entries for repointing")
+}
+
+// unapplied returns the entries that are yet to be created.
+func unapplied(changes []podop.Change) ([]conntrack.Entry, error) {
+	created, replaced, _ := split(changes)
+	done, err1 := conntrack.LookupLoose(created)     // an equal entry of a colliding connection would find every segment invalid
+	closed, err2 := conntrack.LookupClosed(replaced) // a new entry would outlive such a connection by days
 	skip := make(map[conntrack.Entry]bool)
 	for _, e := range slices.Concat(done, closed) {
 		skip[e] = true
 	}
 	created, _, _ = split(slices.DeleteFunc(slices.Clone(changes), func(c podop.Change) bool { return c.New == nil || skip[*c.New] || c.Old != nil && skip[*c.Old] }))
-	return conntrack.Replace(created)
+	return created, errors.Join(err1, err2)
 }
 
 func guard(pod string, replaced []conntrack.Entry) error {

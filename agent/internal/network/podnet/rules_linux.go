@@ -12,7 +12,7 @@ import (
 )
 
 // TCP flags (RFC 9293, section 3.1).
-const flagSYN, flagACK = 0x02, 0x10
+const flagSYN, flagRST, flagACK = 0x02, 0x04, 0x10
 
 // Parts of rules.
 var (
@@ -21,6 +21,8 @@ var (
 	isTCP, isUDP = firewall.IPv4.Protocol(unix.IPPROTO_TCP), firewall.IPv4.Protocol(unix.IPPROTO_UDP)
 	isSYN        = hasFlags(flagSYN|flagACK, flagSYN)
 	isSYNACK     = hasFlags(flagSYN|flagACK, flagSYN|flagACK)
+	// isRefusal matches the answer to a SYN for a closed port: a reset with the sequence number 0.
+	isRefusal = slices.Concat(hasFlags(flagRST, flagRST), firewall.Rule{firewall.Load(firewall.Transport(4, 4)), &expr.Cmp{Register: 1, Data: make([]byte, 4)}})
 	// isForged matches a frame that does not have the device's MAC address.
 	isForged = firewall.Rule{&expr.Meta{Key: expr.MetaKeyPKTTYPE, Register: 1}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: []byte{unix.PACKET_HOST}}}
 )
