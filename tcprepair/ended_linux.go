@@ -74,11 +74,7 @@ func (s *Socket) endIn(fd int, state State, flags byte, ack uint32) error {
 	if err := s.equip(fd, false, nil); err != nil {
 		return err
 	}
-	seq := s.Receive.end()
-	if state.receivedFIN() {
-		seq++
-	}
-	return s.inject(flags, seq, ack)
+	return s.inject(flags, s.receiveNext(), ack)
 }
 
 // beRefused has a socket send a SYN, which is answered with a reset: by us if it is bound, else by the host.

@@ -434,7 +434,7 @@ func (s *Socket) arrive(fd int) error {
 			return err
 		}
 	}
-	return errors.Join(s.reached(fd), s.Window.set(fd)) // the second may be what was not done
+	return errors.Join(s.reached(fd), s.restoreWindow(fd)) // the second may be what was not done
 }
 
 // hears reports a socket that segments of the peer make what it is, which are sent again.
@@ -448,7 +448,7 @@ func (s *Socket) reach(fd int) error {
 		return fmt.Errorf("restoring urgent data to the receive queue: %w", err)
 	}
 	if s.State == Established { // it is there
-		return s.Window.set(fd)
+		return s.restoreWindow(fd)
 	}
 	if err := s.close(fd); err != nil {
 		return err
@@ -456,16 +456,7 @@ func (s *Socket) reach(fd int) error {
 	if err := s.reached(fd); err != nil {
 		return err
 	}
-	return s.Window.set(fd) // which may begin behind the peer's FIN, and is refused before that has come (tcp_repair_set_window)
-}
-
-func (w *Window) set(fd int) error {
-	err := inet.Set(fd, unix.SOL_TCP, unix.TCP_REPAIR_WINDOW,
-		encode(w.SendWL1, w.SendWindow, w.MaxWindow, w.ReceiveWindow, w.ReceiveWindowT))
-	if err != nil {
-		return fmt.Errorf("setting TCP_REPAIR_WINDOW: %w", err)
-	}
-	return nil
+	return s.restoreWindow(fd) // which may begin behind the peer's FIN, and is refused before that has come (tcp_repair_set_window)
 }
 
 // The smallest and the largest TCP_MAXSEG, in bytes (TCP_MIN_MSS, MAX_TCP_WINDOW, include/net/tcp.h). Peers can ask for less.

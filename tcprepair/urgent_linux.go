@@ -102,7 +102,7 @@ func (s *Socket) fillUrgent(fd int) error {
 	at := s.Receive.Seq + s.Urgent - 1
 	if next == at {
 		w := Window{SendWL1: at, SendWindow: s.Window.SendWindow, MaxWindow: s.Window.MaxWindow, ReceiveWindow: maxUserMSS, ReceiveWindowT: at}
-		if err := w.set(fd); err != nil { // what was put into the queue may have closed it
+		if err := w.set(fd, at); err != nil { // what was put into the queue may have closed it
 			return err
 		}
 		if err := s.Inject(at, data[:1], false); err != nil {
