@@ -22,7 +22,8 @@
 //	   Content  pages that hold something and were written
 //	   Gone     pages that hold nothing of their own (any more): unmapped by
 //	            madvise, or unmodified pages of a private file mapping
-//	   Guards   guard pages (MADV_GUARD_INSTALL)
+//	   Guards   guard pages (MADV_GUARD_INSTALL); their removal may go unreported,
+//	            so confirm them with [FindGuards]
 //
 // Of a shared mapping, Content are the pages that may have been written through
 // it; whether they hold something is for the object to say.

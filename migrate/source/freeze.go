@@ -300,8 +300,7 @@ func (m *Migration) surveyFrozen(ctx context.Context, n uint32) (*precopy.Survey
 	if err := m.scheduleFinal(s); err != nil {
 		return nil, err
 	}
-	m.memory.RecordGuards(m.processes, layout, m.image)
-	return s, nil
+	return s, m.memory.RecordGuards(m.processes, m.image)
 }
 
 // unfreeze lets the process go on after a freeze that is to be tried again.

@@ -77,6 +77,54 @@ KIND(guard, "guard pages") {
 		SAME(readable(m), true), SAME(readable(m + PAGE), false), SAME(readable(m + 2 * PAGE), true);
 }
 
+KIND(guard_shared, "guard pages in shared memory and in mapped files") {
+	int fd = sized(file("mapped", ""));
+	char *all[] = {map(MAP_SHARED, -1), map(MAP_SHARED, fd), map(MAP_PRIVATE, fd)};
+	for (int i = 0; i < 3; i++)
+		NEED(madvise(all[i] + PAGE, PAGE, 102));
+	while (moved())
+		for (int i = 0; i < 3; i++)
+			SAME(readable(all[i]), true), SAME(readable(all[i] + PAGE), false);
+}
+
+// Each chunk has its own page table. Chunks that are in use have no guards.
+enum { CHUNKS = 512, CHUNK = 2 << 20 };
+static char *arena;
+static bool in_use[CHUNKS];
+static pthread_mutex_t arena_lock = PTHREAD_MUTEX_INITIALIZER;
+
+static void *cycle_chunks(void *unused) {
+	for (int i = 0;; i = (i + 1) % CHUNKS, usleep(10000)) {
+		pthread_mutex_lock(&arena_lock);
+		char *chunk = arena + (long)i * CHUNK;
+		SAME(readable(chunk + PAGE), in_use[i]);
+		in_use[i] = !in_use[i];
+		MUST(madvise(chunk, CHUNK, in_use[i] ? 103 : 102)); // MADV_GUARD_REMOVE
+		if (in_use[i] && i % 3 == 0)
+			*chunk = 1;
+		if (in_use[i] && i % 3 == 1)
+			MUST(madvise(chunk, CHUNK, MADV_DONTNEED)); // may free the page table
+		pthread_mutex_unlock(&arena_lock);
+	}
+	return unused;
+}
+
+KIND(guard_changes, "guard pages that are removed and installed during pre-copy") {
+	arena = (char *)MUST(mmap(NULL, (long)CHUNKS * CHUNK, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0));
+	madvise(arena, (long)CHUNKS * CHUNK, MADV_NOHUGEPAGE);
+	for (int i = 0; i < CHUNKS; i++)
+		if (!(in_use[i] = i % 2))
+			NEED(madvise(arena + (long)i * CHUNK, CHUNK, 102));
+	pthread_t cycler;
+	SAME(pthread_create(&cycler, NULL, cycle_chunks, NULL), 0);
+	while (moved()) {
+		pthread_mutex_lock(&arena_lock);
+		for (int i = 0; i < CHUNKS; i++)
+			SAME(readable(arena + (long)i * CHUNK + PAGE), in_use[i]);
+		pthread_mutex_unlock(&arena_lock);
+	}
+}
+
 KIND(no_access, "content that may not be read") {
 	for (char *m = apart(0);;) {
 		mprotect(m, PAGE, PROT_NONE);

@@ -9,8 +9,8 @@ import (
 
 // unavailable lists the kinds that a host's kernel cannot set up in the first place.
 var unavailable = map[string][]string{
-	newer: {"speculation", "named", "guard"},
-	older: {"speculation", "named", "guard", "mdwe", "merge_all", "thread_pidfd", "sealed", "uring_no_array", "unnamed_attribute"},
+	newer: {"speculation", "named", "guard", "guard_shared", "guard_changes"},
+	older: {"speculation", "named", "guard", "guard_shared", "guard_changes", "mdwe", "merge_all", "thread_pidfd", "sealed", "uring_no_array", "unnamed_attribute"},
 }
 
 // lacks expects the blockers for settings that the destination's kernel does not have.

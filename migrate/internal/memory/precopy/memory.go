@@ -50,9 +50,9 @@ type Memory struct {
 type process struct {
 	*tracee.Process
 	tracker dirty.Kind
-	found   found // by the tracker, in this round
-	ahead   scan  // see ScanAhead
-	guards  addrset.Set
+	found   found              // by the tracker, in this round
+	ahead   scan               // see ScanAhead
+	guards  addrset.Set        // every place that has had a guard page
 	unasked addrset.Set        // sent although the tracker may never have seen them
 	sent    pageserver.PageSet // all pages that the destination may hold
 
@@ -61,6 +61,7 @@ type process struct {
 	written  pageserver.PageSet // found by the previous survey, if hot pages are held
 	deltas   *pageserver.DeltaCache
 	discards *uint64 // its marks when it was first scanned
+	aliases  *uint64 // its marks at the last noteSharedGuards
 }
 
 // New returns a Memory of which nothing has been sent.

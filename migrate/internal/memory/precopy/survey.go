@@ -67,6 +67,9 @@ func (m *Memory) Collect(ctx context.Context, tree tracee.Tree, layout *image.La
 		} else {
 			changes, err = p.Tracker.Collect(ctx, tracked)
 		}
+		if err == nil {
+			err = m.noteSharedGuards(p, state.Mappings)
+		}
 		switch {
 		case err == nil:
 			p.found = found{state: state, places: places, changes: changes}
@@ -272,7 +275,7 @@ func (p *process) settle(s *Survey, state *image.ProcessState, content, void, go
 	each(drops, p.sent.Remove)
 	each(drops, p.pending.Remove)
 	each(content, p.sent.Add)
-	p.guards = addrset.Union(p.guards.Without(void).Without(content).Without(gone), guards)
+	p.guards = addrset.Union(p.guards, guards)
 	p.Layout = state.Mappings
 	s.Runs, s.Drops = appendRuns(s.Runs, state.Space, content), appendRuns(s.Drops, state.Space, drops)
 }
@@ -318,18 +321,4 @@ func (m *Memory) openFiles(tree tracee.Tree, objects []file.Object, written []st
 		open, m.objects[i].seen.lives = append(open, f), lives
 	}
 	return open
-}
-
-// RecordGuards stores in an image the guard pages that are mapped in its layout.
-func (m *Memory) RecordGuards(tree tracee.Tree, layout *image.Layout, img *image.Image) {
-	for i, p := range m.processes(tree) {
-		if len(p.guards) == 0 {
-			continue
-		}
-		var mapped []image.AddressRange
-		for _, mapping := range layout.Processes[i].Mappings {
-			mapped = append(mapped, mapping.AddressRange)
-		}
-		img.Processes[i].Memory.Guards = p.guards.Within(addrset.Union(mapped))
-	}
 }

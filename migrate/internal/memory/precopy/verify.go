@@ -25,7 +25,7 @@ func ComparisonTime(bytes uint64) time.Duration {
 
 // ToCompare lists the pages of the frozen tree that the hosts have to compare, without digests.
 // These are the suspect and the huge pages or, if whole is set, all that are populated or were
-// ever sent. Pages that are left to post-copy are never among them.
+// ever sent. Pages that are left to post-copy are never among them. With whole, it also checks the guard pages.
 func (m *Memory) ToCompare(tree tracee.Tree, img *image.Image, whole bool) (*wire.Verify, error) {
 	var runs []pageserver.Run
 	for i, p := range m.processes(tree) {
@@ -33,6 +33,9 @@ func (m *Memory) ToCompare(tree tracee.Tree, img *image.Image, whole bool) (*wir
 		var held, room []image.AddressRange
 		var empty map[image.AddressRange]bool
 		if whole {
+			if err := p.verifyGuards(mem); err != nil {
+				return nil, err
+			}
 			empty = dirty.EmptyMappings(p.PID, mem.Mappings)
 		}
 		for j := range mem.Mappings {
