@@ -81,7 +81,8 @@ func (a *Agent) start() error {
 	}
 	deps := session.Dependencies{
 		Ask: a.uplink.Ask, Dial: transport.Dialer{Credentials: c.Credentials, Timeout: d.Timing.Greeting}.Dial, PageAddress: pages.Addr().String(),
-		QuickCheck: func(pid int, busy string) (Inspection, bool) { return inventory.QuickCheck(c.Host, pid, busy) },
+		QuickCheck:      func(pid int, busy string) (Inspection, bool) { return inventory.QuickCheck(c.Host, pid, busy) },
+		SetFencedCopies: a.group.SetFencedCopies,
 	}
 	if _, real := c.Guests.(network.HostGuests); real {
 		a.service.Network = &network.Host{Daemon: d, Group: a.group, Advertise: c.Advertise, PageAddress: deps.PageAddress, Dial: deps.Dial}

@@ -208,6 +208,7 @@ func (s *Server) lead(ctx context.Context, term uint64) {
 	var wg sync.WaitGroup
 	wg.Go(func() { s.addServers(ctx) })
 	wg.Go(func() { s.recordMembers(ctx) })
+	wg.Go(func() { s.logAlarms(ctx) })
 	wg.Go(func() { s.addresses.Lead(ctx) })
 	wg.Go(func() { s.router.Lead(ctx) })
 	wg.Go(func() { s.guests.Lead(ctx) })

@@ -1,8 +1,11 @@
 package coordinator
 
 import (
+	"context"
 	"slices"
 
+	"github.com/pagurus-project/pagurus/cluster/logline"
+	"github.com/pagurus-project/pagurus/cluster/member"
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/coordinator/metrics"
 	"github.com/pagurus-project/pagurus/trust"
@@ -26,7 +29,7 @@ func (s *Server) status() api.Status {
 	for _, m := range s.group.Members() {
 		switch i := slices.IndexFunc(status.Servers, func(s api.Server) bool { return s.Name == m.Name }); {
 		case m.Role == trust.RoleAgent:
-			status.Hosts = append(status.Hosts, api.HostStatus{Name: m.Name, Status: string(m.Status), Version: m.Meta.Version})
+			status.Hosts = append(status.Hosts, hostStatus(m))
 		case i >= 0:
 			status.Servers[i].Status = string(m.Status)
 		default:
@@ -34,6 +37,30 @@ func (s *Server) status() api.Status {
 		}
 	}
 	return status
+}
+
+func hostStatus(m member.Member) api.HostStatus {
+	h := api.HostStatus{Name: m.Name, Status: string(m.Status), Version: m.Meta.Version}
+	if m.Status == member.Alive { // otherwise it may be switched off
+		h.FencedCopies, h.FencedMigration = m.Meta.Fenced.Count, m.Meta.Fenced.First
+	}
+	return h
+}
+
+// logAlarms logs each change in the copies that fenced hosts run. It runs while this server leads.
+func (s *Server) logAlarms(ctx context.Context) {
+	for logged := make(map[string]api.HostStatus); await(ctx, nil, membersInterval); {
+		for _, h := range s.status().Hosts {
+			switch before := logged[h.Name]; {
+			case h.FencedCopies > 0 && h != before:
+				s.logger.Error("ALARM: a fenced host still runs its copy of a process; see migratectl status",
+					logline.KeyHost, h.Name, logline.KeyMigration, h.FencedMigration, "copies", h.FencedCopies)
+			case h.FencedCopies == 0 && before.FencedCopies > 0:
+				s.logger.Info("a fenced host no longer reports a copy", logline.KeyHost, h.Name, "status", h.Status)
+			}
+			logged[h.Name] = h
+		}
+	}
 }
 
 func (s *Server) moment() metrics.Moment {

@@ -17,9 +17,10 @@ func TestFence(t *testing.T) {
 		outcome           migrate.State
 	}{
 		{"host-b", "committing", "there will be TWO copies", migrate.StateReverted},
+		{"host-b", "arriving", "there will be TWO copies", migrate.StateReverted},
 		{"host-a", "disposing", "do not thaw it", migrate.StateDone},
 	} {
-		t.Run(tt.lost, func(t *testing.T) {
+		t.Run(tt.point, func(t *testing.T) {
 			f := newFault(t, tt.lost, tt.point)
 			f.begin()
 			f.await("the migration to be held", f.isHeld)

@@ -165,6 +165,9 @@ func (e NeverRan) apply(r Record) (Record, error) {
 	return r, nil
 }
 
+// fencedUnconfirmed completes the reason if a fenced destination was allowed to run the process.
+const fencedUnconfirmed = "; it may have run the process, and any work done there is rolled back"
+
 func (e Fenced) apply(r Record) (Record, error) {
 	side, outcome := SideTarget, &r.Target
 	if e.Source {
@@ -183,14 +186,14 @@ func (e Fenced) apply(r Record) (Record, error) {
 	case postCopy:
 		return r.fencedInPostCopy(e, fenced), nil
 	case r.Revoked != nil:
-		return r.disarm(e.At).because(fenced), nil
+		return r.disarm(e.At).because(fenced + fencedUnconfirmed), nil
 	case r.State != StateCommitted:
 		return r.because(fenced), nil
 	case e.Source:
 		r = r.because(fenced)
 		r.State = StateDone
 	default:
-		r.State, r.Reason = StateReverted, fenced+" before it ran the process"
+		r.State, r.Reason = StateReverted, fenced+fencedUnconfirmed
 	}
 	r.Ended = e.At
 	return r, nil

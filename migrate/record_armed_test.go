@@ -18,7 +18,7 @@ func TestArmedRecord(t *testing.T) {
 		{"the first abort counts", []Event{abort, Decided{Decision: DecisionAbort, Reason: "second"}, Disarmed{}}, StateAborted, "first", nil},
 		{"a commit overtakes it", []Event{abort, commit, Disarmed{}}, StateCommitted, "", nil},
 		{"a commit is too late", []Event{abort, Disarmed{}, commit}, StateAborted, "first", nil},
-		{"the destination is fenced", []Event{abort, Fenced{By: "me"}}, StateAborted, "first, b was fenced by me", nil},
+		{"the destination is fenced", []Event{abort, Fenced{By: "me"}}, StateAborted, "first, b was fenced by me; it may have run the process, and any work done there is rolled back", nil},
 		{"fencing the source proves nothing", []Event{abort, Fenced{Source: true}}, StatePrecopy, "", ErrOutOfPlace},
 		{"nothing was revoked", []Event{Disarmed{}}, StatePrecopy, "", ErrOutOfPlace},
 		{"another epoch", []Event{Armed{Epoch: 2}}, StatePrecopy, "", ErrOutOfPlace},

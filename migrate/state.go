@@ -18,7 +18,7 @@ const (
 	StateAborted   State = "ABORTED"   // it runs at the source
 	StateRefused   State = "REFUSED"   // preflight found blockers, nothing was touched
 	StateRehearsed State = "REHEARSED" // a rehearsal reached PREPARED; it runs at the source
-	StateReverted  State = "REVERTED"  // committed, but the destination never ran it; it runs at the source
+	StateReverted  State = "REVERTED"  // committed, but the destination never ran it or was fenced; it runs at the source
 	StateLost      State = "LOST"      // a host failed during post-copy; it runs nowhere
 )
 

@@ -79,6 +79,7 @@ type Group struct {
 	changed  chan struct{}     // closed at the next change, and replaced
 	leaving  bool
 	full     bool
+	fenced   FencedCopies
 
 	certificates map[string]*x509.Certificate // by node name: from the last answer
 }
@@ -205,6 +206,16 @@ func (g *Group) SetFull(full bool) {
 	g.full = full
 	g.mu.Unlock()
 	_ = g.list.UpdateNode(time.Nanosecond) // the time-out is that of waiting
+}
+
+// SetFencedCopies publishes the migrations whose process this host runs although it was fenced. It does not wait either.
+func (g *Group) SetFencedCopies(migrations []string) {
+	g.mu.Lock()
+	if g.fenced = (FencedCopies{Count: len(migrations)}); len(migrations) > 0 {
+		g.fenced.First = slices.Min(migrations)
+	}
+	g.mu.Unlock()
+	_ = g.list.UpdateNode(time.Nanosecond)
 }
 
 // Leave tells the others that this member goes, so that they do not take it
@@ -338,7 +349,7 @@ var _ memberlist.Delegate = delegate{}
 func (d delegate) NodeMeta(int) []byte {
 	d.g.mu.Lock()
 	c, leaving := d.g.config, d.g.leaving
-	c.Meta.Full = d.g.full
+	c.Meta.Full, c.Meta.Fenced = d.g.full, d.g.fenced
 	d.g.mu.Unlock()
 	data, _ := encode(c, leaving) // Join has seen that it fits
 	return data

@@ -43,27 +43,35 @@ type Meta struct {
 	HTTP    string // coordinators only
 	Raft    string // coordinators only
 	Version string
-	Full    bool // coordinators only: its disk is
-	Events  int  // coordinators only: the generation of log entries that it can apply
+	Full    bool         // coordinators only: its disk is
+	Events  int          // coordinators only: the generation of log entries that it can apply
+	Fenced  FencedCopies // agents only
+}
+
+// FencedCopies describes the migrated processes that a host still runs although it was fenced.
+type FencedCopies struct {
+	Count int    `json:"n"`
+	First string `json:"m"` // the oldest migration; gossip has no room for a list
 }
 
 // wire is Meta as it travels, with short names: memberlist allows 512 bytes.
 type wire struct {
-	Name    string     `json:"n"`
-	Role    trust.Role `json:"r"`
-	GRPC    string     `json:"g,omitempty"`
-	HTTP    string     `json:"h,omitempty"`
-	Raft    string     `json:"f,omitempty"`
-	Version string     `json:"v,omitempty"`
-	Full    bool       `json:"d,omitempty"`
-	Events  int        `json:"e,omitempty"`
-	Leaving bool       `json:"l,omitempty"`
+	Name    string       `json:"n"`
+	Role    trust.Role   `json:"r"`
+	GRPC    string       `json:"g,omitempty"`
+	HTTP    string       `json:"h,omitempty"`
+	Raft    string       `json:"f,omitempty"`
+	Version string       `json:"v,omitempty"`
+	Full    bool         `json:"d,omitempty"`
+	Events  int          `json:"e,omitempty"`
+	Fenced  FencedCopies `json:"c,omitzero"`
+	Leaving bool         `json:"l,omitempty"`
 }
 
 func encode(c Config, leaving bool) ([]byte, error) {
 	data, err := json.Marshal(wire{
 		Name: c.Name, Role: c.Role, GRPC: c.Meta.GRPC, HTTP: c.Meta.HTTP, Raft: c.Meta.Raft, Events: c.Meta.Events,
-		Version: c.Meta.Version, Full: c.Meta.Full, Leaving: leaving,
+		Version: c.Meta.Version, Full: c.Meta.Full, Fenced: c.Meta.Fenced, Leaving: leaving,
 	})
 	if err != nil {
 		return nil, err
@@ -99,7 +107,7 @@ func decode(n *memberlist.Node) (m Member, leaving bool, err error) {
 	return Member{
 		Name: w.Name, Role: w.Role, Status: Alive,
 		Address: netip.AddrPortFrom(ip.Unmap(), n.Port),
-		Meta:    Meta{GRPC: w.GRPC, HTTP: w.HTTP, Raft: w.Raft, Version: w.Version, Full: w.Full, Events: w.Events},
+		Meta:    Meta{GRPC: w.GRPC, HTTP: w.HTTP, Raft: w.Raft, Version: w.Version, Full: w.Full, Events: w.Events, Fenced: w.Fenced},
 	}, w.Leaving, nil
 }
 

@@ -67,7 +67,7 @@ func risk(r migrate.Report, host string) string {
 		return risk
 	}
 	switch committed := r.State == migrate.StateCommitted; {
-	case committed && host == r.To:
+	case host == r.To && !r.State.Final(): // an armed migration can commit before the log says so
 		return fmt.Sprintf("%s would resume the process from its frozen state. If %s is also running it, there will be TWO copies; any work it did there is lost.", r.From, host)
 	case committed:
 		return fmt.Sprintf("the process runs on %s. The copy on %s stays frozen until that host's agent returns; do not thaw it, or there will be two copies.", r.To, host)

@@ -23,6 +23,8 @@ type clusterStatus struct {
 	Identity api.Identity     `json:"identity,omitzero"`
 	Active   []migrate.Report `json:"active_migrations"`
 	Drained  []string         `json:"drained_hosts"`
+
+	fenced map[string]migrate.Report // by host: its FencedMigration, if the record can be read
 }
 
 func newStatus(s *settings) *cobra.Command {
@@ -30,11 +32,12 @@ func newStatus(s *settings) *cobra.Command {
 		Use:   "status",
 		Short: "Summarize the cluster's health and activity",
 		Long: `Shows the leader, coordinators, hosts, versions, your identity and the migrations in
-progress. The exit code is 1 if no coordinator responds or the cluster has no leader.`,
+progress. An alarm comes first if a fenced host still runs its copy of a process.
+The exit code is 1 if no coordinator responds or the cluster has no leader.`,
 		Args: cobra.NoArgs,
 		RunE: s.asking(func(cmd *cobra.Command, client *api.Client, _ []string) (err error) {
 			ctx := cmd.Context()
-			c := clusterStatus{Active: []migrate.Report{}, Drained: []string{}}
+			c := clusterStatus{Active: []migrate.Report{}, Drained: []string{}, fenced: map[string]migrate.Report{}}
 			if c.Status, err = client.Status(ctx); err != nil {
 				return err
 			}
@@ -62,6 +65,14 @@ func (c *clusterStatus) loadActivity(ctx context.Context, client *api.Client) er
 			c.Active = append(slices.DeleteFunc(c.Active, func(old migrate.Report) bool { return old.ID == r.ID }), r)
 		}
 	}
+	for _, h := range c.Hosts {
+		if h.FencedCopies == 0 {
+			continue
+		}
+		if r, err := client.Migration(ctx, h.FencedMigration); err == nil { // otherwise the alarm has no details
+			c.fenced[h.Name] = r
+		}
+	}
 	drains, err := client.Drains(ctx)
 	for _, d := range drains {
 		c.Drained = append(c.Drained, d.Host)
@@ -79,6 +90,7 @@ func (c *clusterStatus) print(w io.Writer) {
 	}
 	for _, h := range c.Hosts {
 		hosts[h.Status], versions[h.Version] = append(hosts[h.Status], h.Name), true
+		c.printAlarm(w, h)
 	}
 	field(w, "Leader", "%s", cmp.Or(c.Leader, "none"))
 	field(w, "Coordinators", "%s", countByStatus(servers))
@@ -96,6 +108,23 @@ func (c *clusterStatus) print(w io.Writer) {
 	field(w, "Migrations", "%d in progress", len(c.Active))
 	for _, r := range c.Active[max(0, len(c.Active)-10):] {
 		fmt.Fprintf(w, "  %s  %s: %s from %s to %s\n", r.ID, r.State, name(r), r.From, r.To)
+	}
+}
+
+func (c *clusterStatus) printAlarm(w io.Writer, h api.HostStatus) {
+	if h.FencedCopies == 0 {
+		return
+	}
+	fmt.Fprintf(w, "ALARM: %s was fenced, but still runs its copy from migration %s.\n", h.Name, oneLine(h.FencedMigration))
+	if r, ok := c.fenced[h.Name]; ok {
+		if r.State != migrate.StateLost {
+			fmt.Fprintf(w, "  %s was told to resume %s, so TWO copies may be running.\n", r.From, name(r))
+		}
+		fmt.Fprintf(w, "  Save any work that you need, then stop the copy on %s, which arrived as PID %d.\n", h.Name, cmp.Or(r.ToPID, r.PID))
+		fmt.Fprintln(w, "  Stop a unit or container through its manager.")
+	}
+	if h.FencedCopies > 1 {
+		fmt.Fprintf(w, "  The agent's log on %s lists all %d such copies.\n", h.Name, h.FencedCopies)
 	}
 }
 

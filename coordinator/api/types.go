@@ -167,9 +167,11 @@ type Restored struct {
 
 // HostStatus is a host as gossip knows its agent.
 type HostStatus struct {
-	Name    string `json:"name"`
-	Status  string `json:"status" doc:"Gossip status: alive, dead or left"`
-	Version string `json:"version"`
+	Name            string `json:"name"`
+	Status          string `json:"status" doc:"Gossip status: alive, dead or left"`
+	Version         string `json:"version"`
+	FencedCopies    int    `json:"fenced_copies,omitempty" doc:"Number of migrations whose process the host still runs although it was fenced. Any is an alarm."`
+	FencedMigration string `json:"fenced_migration,omitempty" doc:"The oldest of these migrations"`
 }
 
 // Codes of errors. They are stable: programs match on them.

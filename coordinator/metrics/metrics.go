@@ -128,6 +128,7 @@ var (
 	last      = prometheus.NewDesc("pagurus_raft_last_index", "Index of the last entry in this coordinator's Raft log.", nil, nil)
 	applied   = prometheus.NewDesc("pagurus_raft_applied_index", "Index of the last Raft log entry applied by this coordinator.", nil, nil)
 	members   = prometheus.NewDesc("pagurus_members", "Cluster members known to this coordinator, by role and gossip status.", []string{"role", "status"}, nil)
+	fenced    = prometheus.NewDesc("pagurus_fenced_copies", "Migrated processes that a host still runs although it was fenced.", []string{"host"}, nil)
 	expiry    = prometheus.NewDesc("pagurus_certificate_expiry_timestamp_seconds", "Expiry time of the certificates of the CA, this coordinator and the agents.", []string{"role", "name"}, nil)
 	underWay  = prometheus.NewDesc("pagurus_migrations", "Unfinished migrations, by state. PENDING migrations are queued.", []string{"state"}, nil)
 	rate      = prometheus.NewDesc("pagurus_copy_bytes_per_second", "Current memory copy rate of active migrations.", nil, nil)
@@ -138,7 +139,7 @@ var (
 type gauges func() Moment
 
 func (g gauges) Describe(to chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{build, leads, term, last, applied, members, expiry, underWay, rate, dirtyRate, trees} {
+	for _, d := range []*prometheus.Desc{build, leads, term, last, applied, members, fenced, expiry, underWay, rate, dirtyRate, trees} {
 		to <- d
 	}
 }
@@ -162,6 +163,7 @@ func (g gauges) Collect(to chan<- prometheus.Metric) {
 	}
 	for _, h := range status.Hosts {
 		heard[[2]string{"agent", h.Status}]++
+		tell(fenced, float64(h.FencedCopies), h.Name)
 	}
 	for labels, n := range heard {
 		tell(members, n, labels[:]...)

@@ -288,7 +288,7 @@ func TestFence(t *testing.T) {
 			t.Fatal(err)
 		}
 		r := x.await(id, func(r migrate.Report) bool { return r.Settled })
-		if r.State != migrate.StateReverted || r.Reason != "host-b was fenced by anna before it ran the process" {
+		if r.State != migrate.StateReverted || r.Reason != "host-b was fenced by anna; it may have run the process, and any work done there is rolled back" {
 			t.Errorf("got %+v", r)
 		}
 		if exists, running := r.Source == migrate.OutcomeResumed, r.Target == migrate.OutcomeFenced; !exists || !running {

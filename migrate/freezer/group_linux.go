@@ -146,12 +146,17 @@ func (g Group) Leaders() ([]int, error) {
 }
 
 // Settled reports whether every thread of the group is frozen at this moment. One that was killed is not, once it has woken up.
-func (g Group) Settled() (bool, error) {
+func (g Group) Settled() (bool, error) { return g.hasEvent("frozen 1") }
+
+// Populated reports whether the group, or one below it, has a live process.
+func (g Group) Populated() (bool, error) { return g.hasEvent("populated 1") }
+
+func (g Group) hasEvent(line string) (bool, error) {
 	events, err := readFile(g.path("cgroup.events"))
 	if notThere(err) {
 		return false, nil
 	}
-	return bytes.Contains(events, []byte("frozen 1")), err
+	return bytes.Contains(events, []byte(line)), err
 }
 
 // open is os.OpenFile without the poller, which costs as much as a read.

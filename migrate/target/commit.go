@@ -25,6 +25,8 @@ type Ran struct {
 	// package migrate. After a Recover they are not known.
 	Downtime time.Duration
 	PhasesMS map[string]float64
+	// Cgroups are the directories of the cgroups in which the processes were thawed.
+	Cgroups []string
 }
 
 // Commit lets the process run. It may be called again after an error, and then
@@ -103,7 +105,7 @@ func (s *Shell) Commit(ctx context.Context, announce func()) (Ran, error) {
 	lifecycle.AfterThaw(&s.arrival, s.lose)
 	rescued, left := s.files.releaseStorage()
 	s.lose([]error{rescued, kind.Minor(left), s.rememberDirectories()})
-	r := Ran{Detail: s.plan.lostText()}
+	r := Ran{Detail: s.plan.lostText(), Cgroups: s.group.Dirs()}
 	s.tidy()
 	if !s.preparedAt.IsZero() {
 		r.Downtime = now.Sub(s.stateReceived)

@@ -136,13 +136,20 @@ func (s *Shell) attest() Ran {
 	return Ran{NeverRan: true, Detail: "the skeleton process no longer exists"}
 }
 
-// Release removes the shell, in any state before Commit. It may be called
+// ErrThawed is the result of Release once the process has run. Commit finishes such a migration.
+var ErrThawed = errors.New("cannot remove the process: it has already run on this host")
+
+// Release removes the shell, in any state before the thaw. It may be called
 // again after an error.
 func (s *Shell) Release(ctx context.Context) error {
-	if s.plan.Committed {
-		return errors.New("cannot remove the process: it is already running on this host")
+	if s.plan.Thawed {
+		return ErrThawed
 	}
-	if s.plan.Retracted && !s.gone { // not all of it could be killed, so nothing was withdrawn
+	if s.plan.Committed { // the host was fenced in the middle of the commit
+		s.retract()
+	}
+	if s.plan.Retracted && !s.gone { // some of it is alive, so nothing was withdrawn
+		s.alone = true
 		if _, err := s.wasKilled(ctx); err != nil {
 			return err
 		}

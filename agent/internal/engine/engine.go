@@ -10,6 +10,7 @@ package engine
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -154,9 +155,13 @@ type Incoming interface {
 	// Commit lets the process run, and calls announce when clients may be directed to this host.
 	// It may be called again after an error, also by a later agent.
 	Commit(ctx context.Context, announce func()) (Ran, error)
-	// Release removes the skeleton. It may be called in any state before Commit, and again after an error.
+	// Release removes the skeleton. It may be called in any state, and again after an error.
+	// Once the process has run, it returns [ErrThawed].
 	Release(ctx context.Context) error
 }
+
+// ErrThawed says that a process cannot be released. Commit finishes its migration.
+var ErrThawed = errors.New("cannot remove the process: it has already run on this host")
 
 // Ran is the result of Commit.
 type Ran struct {
@@ -165,6 +170,7 @@ type Ran struct {
 	Detail   string
 	Downtime time.Duration // from the source's last message to the last thread resumed; zero if it is unknown
 	PhasesMS map[string]float64
+	Cgroups  []string // the directories of the cgroups in which the processes were thawed
 }
 
 // A MemoryServer is an [Outgoing] that supports post-copy.

@@ -98,6 +98,9 @@ func (t *Table) Reserve(ctx context.Context, a ReserveRequest) (Reservation, err
 	if len(a.Token) < MinTokenBytes {
 		return Reservation{}, status.Errorf(codes.InvalidArgument, "the token is too short: %d bytes (minimum %d)", len(a.Token), MinTokenBytes)
 	}
+	for _, s := range t.all() { // a unit arrives in the same cgroup that its fenced copy had
+		s.forgetIfExited()
+	}
 	i := t.newIncoming(a, entry{Peer: a.Source, Addresses: a.Inventory.Addresses, PostCopy: newPostCopyEntry(a.Options, a.Token, "")})
 	i.config.Relays = t.Relays
 	s, err := t.admit(ctx, i.session, i.begin, func(old *session) bool { return old.state().Epoch == a.Epoch && matches(old.token, a.Token) })

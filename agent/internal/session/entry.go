@@ -66,6 +66,10 @@ type entry struct {
 	DowntimeMS   float64            `json:"downtime_ms,omitempty"`
 	PhasesMS     map[string]float64 `json:"phases_ms,omitempty"`
 	Acknowledged bool               `json:"announced,omitempty"` // the coordinator has decided, so no report is needed
+
+	// Cgroups contain the thawed processes on a destination. They are set for as long as watchForFence needs the session.
+	Cgroups []string `json:"cgroups,omitempty"`
+	Fenced  bool     `json:"fenced,omitempty"` // the migration has ended without this host
 }
 
 // idPattern keeps migration IDs usable as file names.

@@ -228,18 +228,26 @@ func (i *incoming) commit() {
 		}
 		return
 	}
-	i.finish(func(e *entry) {
-		e.DowntimeMS, e.PhasesMS = migrate.Milliseconds(ran.Downtime), ran.PhasesMS
-		e.Outcome, e.Reason, e.Lost = migrate.OutcomeRunning, ran.Detail, convert.Text(ran.Detail)
-		if ran.NeverRan {
-			e.Outcome, e.Lost = migrate.OutcomeNeverRan, ""
-		}
-	})
+	i.finishCommit(ran)
 	if ran.NeverRan {
 		i.hangUp()
 	} else {
 		announce() // the engine does not announce if an earlier agent thawed the process, or if it has exited
 	}
+}
+
+// finishCommit journals the result of the engine's Commit.
+func (i *incoming) finishCommit(ran engine.Ran) {
+	i.finish(func(e *entry) {
+		e.DowntimeMS, e.PhasesMS = migrate.Milliseconds(ran.Downtime), ran.PhasesMS
+		e.Outcome, e.Reason, e.Lost = migrate.OutcomeRunning, ran.Detail, convert.Text(ran.Detail)
+		if ran.NeverRan {
+			e.Outcome, e.Lost = migrate.OutcomeNeverRan, ""
+		} else if !e.Standalone {
+			e.Cgroups = ran.Cgroups
+		}
+	})
+	i.table.Tasks.Go(i.watchForFence)
 }
 
 // thaw is the part of commit that follows the addresses.
@@ -282,10 +290,15 @@ func (i *incoming) undoArrival() error {
 func (i *incoming) release(reason string) {
 	i.hangUp()
 	i.table.hold(holdReleasing)
+	var ran *engine.Ran // set if this host was fenced after the thaw
 	done := i.retry("removing the skeleton process", nil, func(ctx context.Context) error {
 		err := i.recoverEngine(ctx)
 		if err == nil && i.skeleton != nil {
 			err = i.skeleton.Release(ctx)
+		}
+		if errors.Is(err, engine.ErrThawed) {
+			ran = new(engine.Ran)
+			*ran, err = i.skeleton.Commit(ctx, func() {}) // the addresses are the source's again
 		}
 		if err != nil {
 			return err
@@ -293,6 +306,10 @@ func (i *incoming) release(reason string) {
 		return i.undoArrival()
 	})
 	if !done {
+		return
+	}
+	if ran != nil {
+		i.finishCommit(*ran)
 		return
 	}
 	i.finish(func(e *entry) { e.Outcome, e.Reason = migrate.OutcomeReleased, cmp.Or(reason, e.Reason) })

@@ -257,9 +257,10 @@ func (s *session) forget() error {
 	return nil
 }
 
-// forgetIfOver is for a session that no coordinator will ask for. It does nothing if the agent has stopped before the session.
+// forgetIfOver is for a session that no coordinator will ask for. It does nothing if the agent has stopped before the session,
+// or while watchForFence needs the session.
 func (s *session) forgetIfOver() {
-	if s.state().Phase != phaseOver {
+	if e := s.state(); e.Phase != phaseOver || len(e.Cgroups) > 0 {
 		return
 	}
 	if err := s.forget(); err != nil {

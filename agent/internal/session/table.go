@@ -44,6 +44,8 @@ type Dependencies struct {
 	PageAddress string
 	// QuickCheck finds the blockers that need no engine, and reports true if there are none. busy is the process's migration.
 	QuickCheck func(pid int, busy string) (engine.Inspection, bool)
+	// SetFencedCopies publishes the migrations whose process this host runs although it was fenced. It may be nil.
+	SetFencedCopies func(migrations []string)
 }
 
 // A Table holds the sessions of one agent.
@@ -58,6 +60,7 @@ type Table struct {
 	recovered []entry // from Open until Resume
 	locks     processLocks
 	drivers   sync.WaitGroup // the goroutines that call the engine
+	publishMu sync.Mutex     // orders the calls of SetFencedCopies
 
 	mu       sync.Mutex
 	sessions map[string]*session // by migration
@@ -139,7 +142,10 @@ func (t *Table) recover(e entry) {
 		if !e.Acknowledged {
 			s.report(endedEvent(&e))
 		}
-		drive = func() { s.lacksMemory() } // which resumes the handling of page faults
+		drive = func() {
+			s.lacksMemory() // which resumes the handling of page faults
+			t.Tasks.Go(s.watchForFence)
+		}
 	case e.Side == migrate.SideSource:
 		drive = (&outgoing{session: s}).continueRecovered
 	}

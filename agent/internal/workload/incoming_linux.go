@@ -238,7 +238,7 @@ func (i *incoming) Commit(ctx context.Context, announce func()) (engine.Ran, err
 
 func (i *incoming) Release(ctx context.Context) error {
 	if i.ran != nil && !i.ran.NeverRan {
-		return errors.New("cannot remove the workload: it is already running on this host")
+		return engine.ErrThawed
 	}
 	if i.ran == nil && i.Incoming != nil {
 		if err := i.Incoming.Release(ctx); err != nil {

@@ -113,6 +113,7 @@ func (g *Incoming) sum() (sum engine.Ran) {
 	sum.NeverRan = !slices.ContainsFunc(g.ran, func(r *engine.Ran) bool { return !r.NeverRan })
 	var lost, others []string
 	for i, r := range g.ran {
+		sum.Cgroups = append(sum.Cgroups, r.Cgroups...)
 		if r.Downtime > sum.Downtime {
 			sum.Downtime, sum.PhasesMS = r.Downtime, r.PhasesMS
 		}

@@ -174,6 +174,14 @@ func (i Incoming) Commit(ctx context.Context, announce func()) (engine.Ran, erro
 	return engine.Ran(r), err
 }
 
+// Release implements [engine.Incoming].
+func (i Incoming) Release(ctx context.Context) error {
+	if err := i.Shell.Release(ctx); !errors.Is(err, target.ErrThawed) {
+		return err
+	}
+	return engine.ErrThawed
+}
+
 // An entrance registers the relayed streams of one migration.
 type entrance struct {
 	*relay.Host

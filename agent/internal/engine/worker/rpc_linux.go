@@ -179,6 +179,8 @@ func (m method[In, Out]) call(ctx context.Context, p *peer, in In) (out Out, err
 	switch {
 	case len(reply.Blockers) > 0:
 		return out, local.Blocked(reply.Blockers)
+	case reply.Error == engine.ErrThawed.Error():
+		return out, engine.ErrThawed
 	case reply.Error != "":
 		return out, errors.New(reply.Error)
 	}
