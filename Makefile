@@ -6,10 +6,11 @@ BUF      := $(TOOL) github.com/bufbuild/buf/cmd/buf
 BIN      := $(CURDIR)/bin
 COMMANDS := migratectl migrate-agent migrate-coordinator
 
-# UNIT packages use only memory and loopback. KERNEL packages, which are all the
-# others, trace processes and create cgroups and namespaces.
-UNIT   := . ./agent ./agent/internal/network ./agent/internal/session ./agent/internal/uplink ./cluster/... ./coordinator/... ./docs ./doctor/... ./cmd/internal/... ./internal/systemd ./migrate ./migrate/image ./migrate/wire ./pageserver/... ./trust
-KERNEL  = $(filter-out $(shell $(GO) list -e $(UNIT) ./e2e ./e2e/sim ./e2e/vm ./e2e/vm/machines),$(shell $(GO) list -e ./...))
+# The releases that tests and benchmarks compare this tree with.
+LATEST_RELEASE   := 630bfb39
+PREVIOUS_RELEASE := 5088287
+OLD              ?= $(LATEST_RELEASE)
+BASELINE         ?= $(LATEST_RELEASE)
 
 export CGO_ENABLED ?= 0
 # With -trimpath, all checkouts share build cache entries.
@@ -39,78 +40,12 @@ image: ## the image of the Helm chart, as dist/pagurus-image.tar; IMAGE=NAME:TAG
 	$(GO) build -ldflags '-s -X $(shell $(GO) list ./cmd/internal/release).name=$(VERSION)' -o $(DIST)/image/usr/bin/ ./cmd/migrate-agent ./cmd/migrate-coordinator
 	$(GO) run ./deploy/image $(DIST)/image $(IMAGE) $(DIST)/pagurus-image.tar
 
-.PHONY: deps
-deps: ## install the packages that the tests need (root)
-	@tools/install-deps $(if $(findstring -short,$(TESTFLAGS)),,--full)
-
-# Results are never cached, because the cache cannot see the programs that tests
-# build and run. The timeout only catches hangs. `make lint` runs vet.
-GOTEST = $(GO) test -count=1 -vet=off -timeout 4h $(TESTFLAGS)
-SUITES := test-unit test-kernel test-sim test-e2e test-kube test-vm test-machines
-
-# Programs that tests build link faster without DWARF. System programs come
-# before wrappers such as pyenv's python3.
-$(SUITES) test-exact: export GOFLAGS += -ldflags=-w
-$(SUITES) test-exact: export PATH := $(shell $(GO) env GOROOT)/bin:/usr/bin:$(PATH):/usr/sbin
-$(SUITES) test-exact: deps
-
-.PHONY: test test-full test-exact $(SUITES)
-test: ## the short tier: every package and one real migration of each main kind (root)
-	@$(MAKE) --no-print-directory -j1 -k $(SUITES) TESTFLAGS="-short $(TESTFLAGS)"
-
-test-full: ## every test: the next eight targets and the demo (root)
-	@$(MAKE) --no-print-directory -j1 -k $(SUITES) test-exact demo
-
-# The root package only reads source files. The race detector triples the time of
-# the other two, so they get it only in the full tier.
-NO_RACE = $(shell $(GO) list . $(if $(findstring -short,$(TESTFLAGS)),./coordinator ./pageserver))
-
-test-unit: ## packages that need no privileges, under the race detector
-	@if command -v cc >/dev/null || [ "$$CI" = true ]; then \
-		CGO_ENABLED=1 $(GOTEST) -race $(filter-out $(NO_RACE),$(shell $(GO) list $(UNIT))) && $(GOTEST) $(NO_RACE); \
-	else \
-		echo "No C compiler: running without the race detector."; $(GOTEST) $(UNIT); \
-	fi
-
-test-kernel: ## the migration engine, the commands and stored-data compatibility (root)
-	@$(GOTEST) -p 1 $(KERNEL)
-
-test-sim: ## the migration protocol under simulated faults
-	$(GOTEST) ./e2e/sim
-
-# The main connection tests run behind firewalls.
-CONNECTIONS := '^Test(Connections|NewConnections|AcceptQueue|Guests|GuestsWait)$$'
-
-test-e2e: ## real migrations between lab hosts (root)
-	$(GOTEST) ./e2e -skip $(CONNECTIONS)
-	$(GOTEST) ./e2e -run $(CONNECTIONS) -profile production
-
-test-kube: ## the Kubernetes module; the full tier migrates pods in a real cluster (root)
-	cd kube && $(GOTEST) ./...
-	$(if $(findstring -short,$(TESTFLAGS)),,tools/generate-kube --check)
-
-test-exact: ## random trees, small programs and servers with --verify, then with the fast path off (root)
-	for mode in verify no-fast-path; do \
-		PAGURUS_TEST_EXACT=$$mode $(GOTEST) -p 1 ./migrate/target ./e2e -run '^Test(Anything|AnythingChanges|SmallPrograms|Programs|Servers)$$' || exit; \
-	done
-
-test-vm: ## kernel-dependent tests on Debian's kernels in QEMU
-	$(GOTEST) ./e2e/vm
-
-test-machines: ## the installed package on two complete Debian machines in QEMU (root)
-	$(GOTEST) ./e2e/vm/machines
+include tests.mk
 
 .PHONY: compat
 compat: ## all compatibility gates; lint and test each run a part
 	tools/compat
-	$(GOTEST) -run '^TestReleased' ./internal/compat ./agent/internal/session ./agent/internal/network ./cmd/migrate-agent ./cmd/migrate-coordinator
-
-# The release that this tree must work with.
-OLD ?= 5088287
-
-.PHONY: test-versions
-test-versions: ## run a cluster that mixes this tree with revision OLD (root, git)
-	$(GO) test -v -count=1 -timeout 30m -run '^(TestMixedVersions|TestMixedVersionsLayers|TestLaterFormat)$$' ./e2e -labs 1 -old $(OLD)
+	$(GO) test -count=1 -run '^TestReleased' ./internal/compat ./agent/internal/session ./agent/internal/network ./cmd/migrate-agent ./cmd/migrate-coordinator
 
 .PHONY: demo
 demo: ## migrate a process between three lab hosts (root)
@@ -118,8 +53,8 @@ demo: ## migrate a process between three lab hosts (root)
 
 .PHONY: bench
 bench: ## downtime against revision BASELINE and CRIU, with a chart (root); BENCHFLAGS=-quick is shorter
-	$(GO) run ./e2e/bench -baseline $(or $(BASELINE),5088287) -chart docs/downtime.svg $(BENCHFLAGS)
-	$(if $(BENCHFLAGS),,$(GO) run ./e2e/bench -memory -moves 3 -baseline $(or $(BASELINE),5088287))
+	$(GO) run ./e2e/bench -baseline $(BASELINE) -chart docs/downtime.svg $(BENCHFLAGS)
+	$(if $(BENCHFLAGS),,$(GO) run ./e2e/bench -memory -moves 3 -baseline $(BASELINE))
 
 .PHONY: bench-more
 bench-more: ## downtime by memory size, with clients and with carried data (root); page stream throughput
@@ -185,4 +120,4 @@ lint: ## check formatting, static analysis, generated files, go.mod, API compati
 
 .PHONY: help
 help: ## this list
-	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 16
+	@sed -En 's/^##@ (.*)/\n\1:/p; s/^([a-z0-9-]+):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 25

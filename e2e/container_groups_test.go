@@ -274,19 +274,18 @@ func pod(s site, flags string) {
 	s.await("host-c", "busybox nc "+address+" 7001 </dev/null | grep hello")
 }
 
-func TestContainerGroups(t *testing.T) {
-	for _, k := range stacks {
-		if slices.Contains([]string{"docker-20", "docker-29", "podman-4-runc", "podman-5-crun"}, k.name) {
-			t.Run(k.name, func(t *testing.T) {
-				s := k.lab(t, "")
-				switch groups(s); k.name {
-				case "podman-4-runc": // without cgroup controllers, it cannot create a pod's cgroup
-					s.run("pod", func(s site) { pod(s, "--share-parent=false") })
-				case "podman-5-crun":
-					s.run("pod", func(s site) { pod(s, "") })
-					s.run("kube play", playedPod)
-				}
-			})
-		}
-	}
+func TestGroupsDocker20(t *testing.T) { groups(docker20.lab(t, "")) }
+func TestGroupsDocker29(t *testing.T) { groups(docker29.lab(t, "")) }
+
+func TestGroupsPodman4(t *testing.T) {
+	s := podman4Runc.lab(t, "")
+	groups(s)
+	s.run("pod", func(s site) { pod(s, "--share-parent=false") }) // without cgroup controllers, it cannot create a pod's cgroup
+}
+
+func TestGroupsPodman5(t *testing.T) {
+	s := podman5Crun.lab(t, "")
+	groups(s)
+	s.run("pod", func(s site) { pod(s, "") })
+	s.run("kube play", playedPod)
 }

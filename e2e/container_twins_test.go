@@ -9,17 +9,17 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// stacks are the versions of Docker and Podman that can be had, and the upgrades between them.
-var stacks = []stack{
-	{name: "docker-20", runtime: "docker"},
-	{name: "docker-29", runtime: "docker", a: current, b: current + " STORE=containerd"},
-	{name: "docker-20-to-29", runtime: "docker", b: current},
-	{name: "podman-4-runc", runtime: "podman"},
-	{name: "podman-4-crun", runtime: "podman", a: "OCI=crun"},
-	{name: "podman-5-runc", runtime: "podman", a: current},
-	{name: "podman-5-crun", runtime: "podman", a: current + " OCI=crun"},
-	{name: "podman-4-to-5", runtime: "podman", a: "OCI=crun", b: current + " OCI=crun"},
-}
+// The versions of Docker and Podman that can be had, and the upgrades between them.
+var (
+	docker20     = stack{name: "docker-20", runtime: "docker"}
+	docker29     = stack{name: "docker-29", runtime: "docker", a: current, b: current + " STORE=containerd"}
+	docker20To29 = stack{name: "docker-20-to-29", runtime: "docker", b: current}
+	podman4Runc  = stack{name: "podman-4-runc", runtime: "podman"}
+	podman4Crun  = stack{name: "podman-4-crun", runtime: "podman", a: "OCI=crun"}
+	podman5Runc  = stack{name: "podman-5-runc", runtime: "podman", a: current}
+	podman5Crun  = stack{name: "podman-5-crun", runtime: "podman", a: current + " OCI=crun"}
+	podman4To5   = stack{name: "podman-4-to-5", runtime: "podman", a: "OCI=crun", b: current + " OCI=crun"}
+)
 
 // A runOptions is one way to start a container. In flags, $n is 1 for the one that migrates and 2 for its twin, and $name is its name.
 type runOptions struct {
@@ -101,14 +101,20 @@ func (o runOptions) viewOf(s site, host string, n int, inspect bool) string {
 	return strings.NewReplacer(name, o.name, fmt.Sprint("810", n), "810n", fmt.Sprint("820", n), "820n").Replace(view)
 }
 
-// TestContainerTwins compares containers with twins that never move: after a migration, after the one back, and after a restart.
-func TestContainerTwins(t *testing.T) {
-	for _, k := range stacks {
-		t.Run(k.name, func(t *testing.T) { k.compareTwins(k.lab(t, "")) })
-	}
-}
+// Each stack has its own test, so that several labs can share them.
 
-func (k stack) compareTwins(s site) {
+func TestTwinsDocker20(t *testing.T)     { docker20.compareTwins(t) }
+func TestTwinsDocker29(t *testing.T)     { docker29.compareTwins(t) }
+func TestTwinsDocker20To29(t *testing.T) { docker20To29.compareTwins(t) }
+func TestTwinsPodman4Runc(t *testing.T)  { podman4Runc.compareTwins(t) }
+func TestTwinsPodman4Crun(t *testing.T)  { podman4Crun.compareTwins(t) }
+func TestTwinsPodman5Runc(t *testing.T)  { podman5Runc.compareTwins(t) }
+func TestTwinsPodman5Crun(t *testing.T)  { podman5Crun.compareTwins(t) }
+func TestTwinsPodman4To5(t *testing.T)   { podman4To5.compareTwins(t) }
+
+// compareTwins compares containers with twins that never move: after a migration, after the one back, and after a restart.
+func (k stack) compareTwins(t *testing.T) {
+	s := k.lab(t, "")
 	table := slices.DeleteFunc(slices.Clone(runOptionsTable), func(o runOptions) bool { return !strings.HasPrefix(k.name, o.only) })
 	for _, name := range bothHosts {
 		if s.sh(name, "mkdir -p /srv/local/conf"); k.runtime == "podman" {

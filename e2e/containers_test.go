@@ -53,17 +53,29 @@ func (k stack) environment(t *testing.T, host string) string {
 func (k stack) lab(t *testing.T, programs string) site {
 	t.Helper()
 	testenv.Long(t)
+	return k.start(t, programs)
+}
+
+// start is lab for a test that also runs in the short tier.
+func (k stack) start(t *testing.T, programs string) site {
+	t.Helper()
 	runtime := k.runtime
-	for _, program := range []string{"runc", "busybox", "jq", "podman", map[string]string{"docker": "dockerd"}[runtime], runtime} {
-		if program != "" && program != "docker" {
-			need(t, program)
-		}
+	for _, program := range []string{"runc", "busybox", "jq", strings.Replace(runtime, "docker", "dockerd", 1)} {
+		need(t, program)
+	}
+	if runtime != "runc" {
+		need(t, "podman") // builds the image
 	}
 	ctx, shared := limit(t, 20*time.Minute), t.TempDir()
 	anotherLabWith(ctx, t, lab.Options{Bin: bed.Bin, Coordinators: 1, Disk: t.TempDir()})
 	for _, name := range []string{"host-a", "host-b"} {
 		on(ctx, t, name, slices.Concat([]string{"env", "PROGRAMS=" + programs}, strings.Fields(k.environment(t, name)), []string{"sh", script(t, "container-host.sh"), runtime, shared})...)
 	}
+	return labSite(ctx, t)
+}
+
+// labSite runs scripts directly on the hosts of the current lab.
+func labSite(ctx context.Context, t *testing.T) site {
 	return site{t, ctx, func(name, script string) (string, error) {
 		return bed.Lab.Hosts()[name[len(name)-1]-'a'].Exec(ctx, "env", "PATH="+bed.Bin+":/usr/local/sbin:/usr/bin:/usr/sbin", "sh", "-ec", "exec 2>&1; "+script)
 	}}
@@ -130,8 +142,6 @@ func (s site) move(to, flags string) (r migrate.Report) {
 	s.t.Logf("to %s: downtime %.1f ms", to, r.DowntimeMS)
 	return r
 }
-
-func tookFastPath(r migrate.Report) bool { return r.FastPath.Proven > 0 && r.FastPath.Dumped == 0 }
 
 func (s site) settled(id string) (r migrate.Report) {
 	s.t.Helper()

@@ -28,9 +28,15 @@ const (
 	over   = "e2e: over"          // the line with which it ends what it says of a test
 )
 
-// chosen are the names of the tests that -test.run asks for; none, if it asks for parts of tests.
+// exactPatterns matches a list of anchored tests or subtests, such as ^TestA$|^TestB$/^case$.
+var exactPatterns = regexp.MustCompile(`^(\^[\w-]+\$[|/]?)+$`)
+
+// chosen divides -test.run into one pattern for each test. It returns none if it cannot.
 func chosen() ([]string, error) {
 	pattern := flag.Lookup("test.run").Value.String()
+	if exactPatterns.MatchString(pattern) {
+		return strings.Split(pattern, "|"), nil
+	}
 	if strings.Contains(pattern, "/") {
 		return nil, nil
 	}
@@ -42,13 +48,16 @@ func chosen() ([]string, error) {
 			return skipped
 		})
 	}
+	for i, name := range tests {
+		tests[i] = "^" + name + "$"
+	}
 	return tests, err
 }
 
 // work runs the tests that it is told to, and returns the exit code.
 func work(m *testing.M) (code int) {
 	for names := bufio.NewScanner(os.Stdin); names.Scan(); {
-		_ = flag.Set("test.run", "^"+names.Text()+"$") // which takes any text
+		_ = flag.Set("test.run", names.Text()) // which takes any text
 		code = max(code, m.Run())
 		fmt.Fprintln(os.Stdout, over)
 	}

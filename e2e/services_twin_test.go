@@ -166,7 +166,8 @@ func (i *instance) moveAsTold(s site, to string) {
 func TestPackagedServers(t *testing.T) {
 	s := servicesLab(t)
 	for _, server := range packagedServers(s) {
-		s.run(server.unit, func(s site) { compareWithTwin(s, server) })
+		name, _, _ := strings.Cut(server.unit, "@")
+		s.run(name, func(s site) { compareWithTwin(s, server) })
 	}
 }
 

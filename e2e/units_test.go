@@ -58,6 +58,12 @@ var bootUnits = strings.NewReplacer(
 func unitLab(t *testing.T) site {
 	t.Helper()
 	testenv.Long(t)
+	return startUnitLab(t)
+}
+
+// startUnitLab is unitLab for a test that also runs in the short tier.
+func startUnitLab(t *testing.T) site {
+	t.Helper()
 	for _, program := range []string{"dpkg-deb", "/lib/systemd/systemd", "redis-server", "memcached", "nginx", "curl"} {
 		need(t, program)
 	}

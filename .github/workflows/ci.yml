@@ -4,7 +4,6 @@ on:
   push:
     branches: ["**"]
   pull_request:
-  workflow_call: # release.yml tests tags
 
 permissions:
   contents: read

@@ -9,7 +9,9 @@ permissions:
 
 jobs:
   test:
-    uses: ./.github/workflows/ci.yml
+    uses: ./.github/workflows/make.yml
+    with:
+      target: test-release
 
   build:
     runs-on: ubuntu-24.04

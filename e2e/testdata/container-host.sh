@@ -79,7 +79,7 @@ rootfs() {
 
 podman="podman --log-level error --root $home/root --runroot /run/pagurus-podman --runtime $oci --cgroup-manager ${CGROUPS:-cgroupfs} --events-backend file"
 if [ "$runtime" = runc ]; then
-	rootfs "$home/rootfs"
+	rootfs "$home/rootfs" ${PROGRAMS:-}
 elif [ ! -e "$shared/image.tar" ]; then
 	rootfs "$home/rootfs" ${PROGRAMS:-}
 	tar -C "$home/rootfs" -cf "$home/rootfs.tar" .

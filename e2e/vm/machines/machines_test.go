@@ -10,7 +10,6 @@ type machineCase struct {
 
 // cases run one after the other on each pair of machines.
 var cases = []machineCase{
-	{"Databases", testDatabases}, // reboots, which is quicker before Docker is enabled
 	{"Activation", testActivation},
 	{"DockerProfile", testDockerProfile},
 	{"UnitProfiles", testUnitProfiles},
@@ -18,8 +17,8 @@ var cases = []machineCase{
 	{"Drain", testDrain},
 }
 
-func runCases(t *testing.T, c cluster, first ...machineCase) {
-	for _, tt := range append(first, cases...) {
+func runCases(t *testing.T, c cluster, all ...machineCase) {
+	for _, tt := range all {
 		t.Run(tt.name, func(t *testing.T) {
 			c := c.with(t)
 			tt.test(t, c)
@@ -29,8 +28,17 @@ func runCases(t *testing.T, c cluster, first ...machineCase) {
 }
 
 // A move there and back covers both directions between the kernels.
-func TestDebian12(t *testing.T) { runCases(t, newCluster(t, Debian12, "6.12", "6.1")) }
+func debian12(t *testing.T) cluster { return newCluster(t, Debian12, "6.12", "6.1") }
+func debian13(t *testing.T) cluster { return newCluster(t, Debian13, "6.12", "6.12") }
+
+func TestDebian12(t *testing.T) { runCases(t, debian12(t), cases...) }
 
 func TestDebian13(t *testing.T) {
-	runCases(t, newCluster(t, Debian13, "6.12", "6.12"), machineCase{"PodmanProfile", testPodmanProfile}, machineCase{"Quadlet", testQuadlet})
+	runCases(t, debian13(t), append([]machineCase{{"PodmanProfile", testPodmanProfile}, {"Quadlet", testQuadlet}}, cases...)...)
 }
+
+// The databases have their own machines, because their reboots fill a shard.
+var databasesCase = machineCase{"Databases", testDatabases}
+
+func TestDebian12Databases(t *testing.T) { runCases(t, debian12(t), databasesCase) }
+func TestDebian13Databases(t *testing.T) { runCases(t, debian13(t), databasesCase) }

@@ -1,0 +1,170 @@
+# The test tiers and their shards. CONTRIBUTING.md says what each covers.
+
+# UNIT packages use only memory and loopback. KERNEL packages, which are all the
+# others, trace processes and create cgroups and namespaces.
+UNIT   := . ./agent ./agent/internal/network ./agent/internal/session ./agent/internal/uplink ./cluster/... ./coordinator/... ./docs ./doctor/... ./cmd/internal/... ./internal/systemd ./migrate ./migrate/image ./migrate/wire ./pageserver/... ./trust
+KERNEL  = $(filter-out $(shell $(GO) list -e $(UNIT) ./e2e ./e2e/sim ./e2e/vm ./e2e/vm/machines),$(shell $(GO) list -e ./...))
+SHORT   = $(findstring -short,$(TESTFLAGS))
+
+# $(call gotest,ARGUMENTS[,TESTS]) runs go test. If TESTS are named, it runs only these, and each must pass.
+# Results are never cached, because the cache cannot see the programs that tests
+# build and run. The timeout only catches hangs. `make lint` runs vet.
+GOTEST := $(GO) run ./internal/testenv/gotest
+gotest  = $(GOTEST) $(if $2,-only '$(strip $2)') -- $1 -count=1 -vet=off -timeout 90m $(TESTFLAGS)
+# A tier makes its targets in turn, continues after a failure, and lists its slowest tests.
+TIER    = $(GOTEST) -slowest 20 -- make --no-print-directory -j1 -k
+
+# Every documented target below the heading "Shards" is one.
+SHARDS := $(shell sed -En '/^..@ Shards/,$$s/^(test-[a-z0-9-]+): .. .*/\1/p' tests.mk)
+PARTS  := short-e2e short-others release-e2e release-verify release-kube release-machines
+
+.PHONY: test test-release test-full deps shards $(SHARDS) $(PARTS)
+# Programs that tests build link faster without DWARF. System programs come
+# before wrappers such as pyenv's python3.
+$(SHARDS) $(PARTS): export GOFLAGS += -ldflags=-w
+$(SHARDS) $(PARTS): export PATH := $(shell $(GO) env GOROOT)/bin:/usr/bin:$(PATH):/usr/sbin
+$(SHARDS) $(PARTS): deps
+
+##@ Test tiers (root)
+
+test: ## every package, with real migrations of processes, a container and a unit
+	@$(TIER) test-unit test-kernel test-sim short-e2e short-others TESTFLAGS="-short $(TESTFLAGS)"
+
+test-release: ## lint, test, and each promise of the README once; a missing prerequisite is a failure
+	@CI=true $(TIER) deps lint test release-e2e release-verify release-kube release-machines
+
+test-full: ## every shard
+	@$(TIER) $(SHARDS)
+
+deps: ## install the packages that the tests need
+	@tools/install-deps $(if $(SHORT),,--full)
+
+shards: ## print the names of the shards
+	@echo $(SHARDS)
+
+short-e2e:
+	$(call gotest,./e2e -skip '$(FIREWALLED)')
+	$(call gotest,./e2e -run '$(FIREWALLED)' -profile production)
+
+short-others:
+	$(call gotest,./e2e/vm ./e2e/vm/machines)
+	$(call gotest,-C kube ./...)
+
+# Longest first, because the labs take them in this order.
+RELEASE_E2E := TestTwinsPodman5Crun TestTwinsDocker29 TestContainerCurrent TestServiceData TestPackagedServers/postgresql \
+	TestPackagedServers/redis-server TestContainerCompose TestMixedVersions TestGroupsPodman5/pod TestPackage TestPackageRPM \
+	TestDashboard TestBalance TestPostCopyLosesSource TestThrottleIsLifted TestChaosKills TestChaosLeader TestChaosPartitions TestChaosPostCopy
+
+release-e2e:
+	$(call gotest,./e2e -trips 1 -chaos 1 -old $(OLD),$(RELEASE_E2E))
+	$(GO) run ./e2e/demo
+
+release-verify:
+	PAGURUS_TEST_EXACT=verify $(call gotest,./e2e -trips 1,TestSmallPrograms)
+
+release-kube:
+	$(call gotest,-C kube ./e2e,TestHelm/Current)
+
+release-machines:
+	$(call gotest,./e2e/vm/machines,TestKernelUpgrade)
+
+##@ Shards of test-full, at most 30 minutes each (root)
+
+# Where shards divide a package, one of them runs every test that the others do not select.
+
+# The root package only reads source files. The race detector triples the time of
+# the other two, so they get it only in the full tier.
+NO_RACE = $(shell $(GO) list . $(if $(SHORT),./coordinator ./pageserver))
+
+test-unit: ## packages that need no privileges, under the race detector
+	@if command -v cc >/dev/null || [ "$$CI" = true ]; then \
+		CGO_ENABLED=1 $(call gotest,-race $(filter-out $(NO_RACE),$(shell $(GO) list $(UNIT)))) && $(call gotest,$(NO_RACE)); \
+	else \
+		echo "No C compiler: running without the race detector."; $(call gotest,$(UNIT)); \
+	fi
+
+test-kernel: ## the migration engine, the commands and stored-data compatibility
+	@$(call gotest,-p 1 $(KERNEL))
+
+test-sim: ## the migration protocol under simulated faults
+	$(call gotest,./e2e/sim)
+
+test-exact: ## random trees, small programs and servers with --verify, then with the fast path off
+	for mode in verify no-fast-path; do \
+		PAGURUS_TEST_EXACT=$$mode $(call gotest,-p 1 ./migrate/target ./e2e,TestAnything TestAnythingChanges TestSmallPrograms TestPrograms TestServers) || exit; \
+	done
+
+FIREWALLED := ^Test(Connections|NewConnections|AcceptQueue|Guests|GuestsWait)$$
+FAULTS     := Kill|Chaos|Vanish|Fence|Disk|Hostile|Aborts
+SERVICES   := ^Test(Unit|Service|Package|Systemd|InitAndJoin|DrainWithSystemd|DrainSees)
+CONTAINERS := ^TestContainer
+DOCKER     := ^Test(Twins|Groups)Docker
+PODMAN     := ^Test(Twins|Groups)Podman
+VERSIONS   := ^Test(MixedVersions|LaterFormat)
+
+test-e2e: ## processes, sockets and files between lab hosts, and the demo
+	$(call gotest,./e2e -skip '$(FIREWALLED)|$(FAULTS)|$(SERVICES)|$(CONTAINERS)|$(DOCKER)|$(PODMAN)|$(VERSIONS)')
+	$(GO) run ./e2e/demo
+
+test-firewalled: ## the main connection tests, behind firewalls
+	$(call gotest,./e2e -run '$(FIREWALLED)' -profile production)
+
+test-faults: ## killed daemons, full disks, and lost or hostile hosts
+	$(call gotest,./e2e -run '$(FAULTS)')
+
+test-chaos: ## one round of chaos
+	@$(MAKE) --no-print-directory chaos ROUNDS=1
+
+test-services: ## systemd units, Debian's servers and the packages
+	$(call gotest,./e2e -run '$(SERVICES)')
+
+test-containers: ## each container runtime, Compose and Quadlet
+	$(call gotest,./e2e -run '$(CONTAINERS)')
+
+test-docker: ## run options and groups of containers on each version of Docker
+	$(call gotest,./e2e -run '$(DOCKER)')
+
+test-podman: ## the same on each version of Podman, and its pods
+	$(call gotest,./e2e -run '$(PODMAN)')
+
+test-versions: ## a cluster that mixes this tree with revision OLD (git)
+	$(call gotest,./e2e -run '$(VERSIONS)' -old $(OLD))
+
+test-versions-older: ## the same with the release before the latest
+	@$(MAKE) --no-print-directory test-versions OLD=$(PREVIOUS_RELEASE)
+
+KUBE_FAULTS := ^Test(Kill|ReplaceCoordinators)$$
+
+test-kube: ## pods, drains and the chart in a real Kubernetes cluster
+	$(call gotest,-C kube ./... -skip '$(KUBE_FAULTS)')
+	tools/generate-kube --check
+
+test-kube-faults: ## killed components and lost nodes in that cluster
+	$(call gotest,-C kube ./... -run '$(KUBE_FAULTS)')
+
+VM_61   := ^TestDebianKernel$$
+VM_PAIR := ^TestTwoKernels$$
+
+test-vm: ## kernel-dependent tests on Linux 6.12 in QEMU
+	$(call gotest,./e2e/vm -skip '$(VM_61)|$(VM_PAIR)')
+
+test-vm-oldest: ## the same on Linux 6.1
+	$(call gotest,./e2e/vm -run '$(VM_61)')
+
+test-vm-pair: ## migrations between these two kernels
+	$(call gotest,./e2e/vm -run '$(VM_PAIR)')
+
+test-machines: ## the kernel upgrade on two complete Debian machines in QEMU
+	$(call gotest,./e2e/vm/machines -skip '^TestDebian1[23](Databases)?$$')
+
+test-debian12: ## AppArmor, Docker, socket activation and a drain on Debian 12 machines
+	$(call gotest,./e2e/vm/machines -run '^TestDebian12$$')
+
+test-debian13: ## the same on Debian 13, and Podman
+	$(call gotest,./e2e/vm/machines -run '^TestDebian13$$')
+
+test-debian12-databases: ## Redis and PostgreSQL through moves and reboots on Debian 12 machines
+	$(call gotest,./e2e/vm/machines -run '^TestDebian12Databases$$')
+
+test-debian13-databases: ## the same on Debian 13
+	$(call gotest,./e2e/vm/machines -run '^TestDebian13Databases$$')
