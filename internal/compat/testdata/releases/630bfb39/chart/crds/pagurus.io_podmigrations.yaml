@@ -1,0 +1,388 @@
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    controller-gen.kubebuilder.io/version: v0.23.0
+  name: podmigrations.pagurus.io
+spec:
+  group: pagurus.io
+  names:
+    kind: PodMigration
+    listKind: PodMigrationList
+    plural: podmigrations
+    shortNames:
+    - pm
+    singular: podmigration
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.podName
+      name: Pod
+      type: string
+    - jsonPath: .status.source.node
+      name: From
+      type: string
+    - jsonPath: .status.step.replacement.node
+      name: To
+      type: string
+    - jsonPath: .status.phase
+      name: Phase
+      type: string
+    - jsonPath: .status.downtime
+      name: Downtime
+      type: string
+    - jsonPath: .status.pod.name
+      name: New pod
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    - jsonPath: .status.message
+      name: Message
+      priority: 1
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: PodMigration migrates a running pod to another node. Deleting
+          it cancels a migration that has not committed.
+        properties:
+          apiVersion:
+            description: |-
+              APIVersion defines the versioned schema of this representation of an object.
+              Servers should convert recognized schemas to the latest internal value, and
+              may reject unrecognized values.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
+            type: string
+          kind:
+            description: |-
+              Kind is a string value representing the REST resource this object represents.
+              Servers may infer this from the endpoint the client submits requests to.
+              Cannot be updated.
+              In CamelCase.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
+            type: string
+          metadata:
+            type: object
+          spec:
+            description: Spec is the request.
+            properties:
+              allowDegraded:
+                description: AllowDegraded accepts state and settings that cannot
+                  be restored exactly.
+                type: boolean
+              autoConverge:
+                description: AutoConverge slows a pod that writes memory faster than
+                  it can be copied.
+                type: boolean
+              bandwidthBytes:
+                description: BandwidthBytes limits the copy, in bytes a second.
+                format: int64
+                minimum: 0
+                type: integer
+              checkOnly:
+                description: CheckOnly reports blockers and warnings, and changes
+                  nothing.
+                type: boolean
+              lingerSeconds:
+                description: |-
+                  LingerSeconds is how long the pod's old address and service account token keep working.
+                  The default is 90 if the pod mounts a token, and otherwise 30.
+                format: int32
+                maximum: 86400
+                minimum: 0
+                type: integer
+              maxDowntimeMilliseconds:
+                description: MaxDowntimeMilliseconds is the estimated downtime at
+                  which the pod is frozen. The default is 50.
+                format: int32
+                maximum: 3600000
+                minimum: 1
+                type: integer
+              nodeName:
+                description: NodeName is the destination. If it is empty, the scheduler
+                  chooses. The pod's own scheduling constraints always apply.
+                maxLength: 253
+                pattern: ^([a-z0-9]([-.a-z0-9]*[a-z0-9])?)?$
+                type: string
+              podName:
+                description: PodName is a pod in the namespace of the PodMigration.
+                maxLength: 253
+                pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                type: string
+              podUID:
+                description: PodUID, if set, refuses another pod of that name.
+                maxLength: 64
+                type: string
+              replicas:
+                default: 0
+                description: Replicas is always 0. It tells disruption budgets that
+                  the pods of a PodMigration are extra ones.
+                enum:
+                - 0
+                format: int32
+                type: integer
+              strict:
+                description: Strict aborts rather than exceed that downtime.
+                type: boolean
+              timeoutSeconds:
+                default: 900
+                description: TimeoutSeconds aborts a migration that has not committed
+                  by then.
+                format: int32
+                maximum: 86400
+                minimum: 1
+                type: integer
+            required:
+            - podName
+            type: object
+            x-kubernetes-validations:
+            - message: the spec cannot be changed; create another PodMigration
+              rule: self == oldSelf
+          status:
+            description: Status is the result, and the controller's journal.
+            properties:
+              blockers:
+                items:
+                  description: Finding is a blocker or a warning.
+                  properties:
+                    code:
+                      type: string
+                    detail:
+                      type: string
+                    hint:
+                      type: string
+                  required:
+                  - code
+                  - detail
+                  type: object
+                type: array
+              downtime:
+                description: Downtime is the sum of the freezes.
+                type: string
+              lock:
+                description: Lock keeps the pod's owner from creating pods. An admission
+                  policy enforces it.
+                properties:
+                  ownerUID:
+                    description: |-
+                      UID is a type that holds unique ID values, including UUIDs.  Because we
+                      don't ONLY use UUIDs, this is an alias to string.  Being a type captures
+                      intent and helps make sure that UIDs and names do not get conflated.
+                    type: string
+                  podName:
+                    description: PodName limits the lock to one name.
+                    type: string
+                  since:
+                    format: date-time
+                    type: string
+                required:
+                - ownerUID
+                - since
+                type: object
+              lost:
+                description: Lost lists what has made the migration incomplete.
+                items:
+                  type: string
+                type: array
+              message:
+                description: Message says what the migration is waiting for, or how
+                  it has ended.
+                type: string
+              owners:
+                description: Owners are those of the source, which the replacement
+                  gets.
+                items:
+                  description: |-
+                    OwnerReference contains enough information to let you identify an owning
+                    object. An owning object must be in the same namespace as the dependent, or
+                    be cluster-scoped, so there is no namespace field.
+                  properties:
+                    apiVersion:
+                      description: API version of the referent.
+                      type: string
+                    blockOwnerDeletion:
+                      description: |-
+                        If true, AND if the owner has the "foregroundDeletion" finalizer, then
+                        the owner cannot be deleted from the key-value store until this
+                        reference is removed.
+                        See https://kubernetes.io/docs/concepts/architecture/garbage-collection/#foreground-deletion
+                        for how the garbage collector interacts with this field and enforces the foreground deletion.
+                        Defaults to false.
+                        To set this field, a user needs "delete" permission of the owner,
+                        otherwise 422 (Unprocessable Entity) will be returned.
+                      type: boolean
+                    controller:
+                      description: If true, this reference points to the managing
+                        controller.
+                      type: boolean
+                    kind:
+                      description: |-
+                        Kind of the referent.
+                        More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
+                      type: string
+                    name:
+                      description: |-
+                        Name of the referent.
+                        More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/names#names
+                      type: string
+                    uid:
+                      description: |-
+                        UID of the referent.
+                        More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/names#uids
+                      type: string
+                  required:
+                  - apiVersion
+                  - kind
+                  - name
+                  - uid
+                  type: object
+                  x-kubernetes-map-type: atomic
+                type: array
+              phase:
+                description: A Phase is the state of a migration.
+                type: string
+              pod:
+                description: Pod is where the processes run after the commit.
+                properties:
+                  ip:
+                    type: string
+                  name:
+                    type: string
+                  node:
+                    type: string
+                  uid:
+                    description: |-
+                      UID is a type that holds unique ID values, including UUIDs.  Because we
+                      don't ONLY use UUIDs, this is an alias to string.  Being a type captures
+                      intent and helps make sure that UIDs and names do not get conflated.
+                    type: string
+                type: object
+              replicas:
+                description: Replicas is always 0.
+                format: int32
+                type: integer
+              since:
+                description: Since is when the phase began.
+                format: date-time
+                type: string
+              source:
+                description: Source is the pod as it was.
+                properties:
+                  ip:
+                    type: string
+                  name:
+                    type: string
+                  node:
+                    type: string
+                  uid:
+                    description: |-
+                      UID is a type that holds unique ID values, including UUIDs.  Because we
+                      don't ONLY use UUIDs, this is an alias to string.  Being a type captures
+                      intent and helps make sure that UIDs and names do not get conflated.
+                    type: string
+                type: object
+              step:
+                description: Step is the current move. A pod of a StatefulSet needs
+                  two.
+                properties:
+                  deadline:
+                    description: Deadline is when the step aborts unless it has committed.
+                    format: date-time
+                    type: string
+                  failingSince:
+                    description: FailingSince is when an agent stopped answering.
+                    format: date-time
+                    type: string
+                  failure:
+                    description: Failure is why the step was aborted.
+                    type: string
+                  handedOver:
+                    description: HandedOver is when the replacement took the source's
+                      place.
+                    format: date-time
+                    type: string
+                  lingerSeconds:
+                    format: int32
+                    type: integer
+                  migration:
+                    description: Migration is the ID that the coordinators know it
+                      by.
+                    type: string
+                  number:
+                    description: Number counts the steps, and their repetitions, from
+                      1.
+                    format: int32
+                    type: integer
+                  replacement:
+                    description: Pod identifies a pod.
+                    properties:
+                      ip:
+                        type: string
+                      name:
+                        type: string
+                      node:
+                        type: string
+                      uid:
+                        description: |-
+                          UID is a type that holds unique ID values, including UUIDs.  Because we
+                          don't ONLY use UUIDs, this is an alias to string.  Being a type captures
+                          intent and helps make sure that UIDs and names do not get conflated.
+                        type: string
+                    type: object
+                  repointed:
+                    description: Repointed says that the connections no longer need
+                      the source pod.
+                    type: boolean
+                  source:
+                    description: Pod identifies a pod.
+                    properties:
+                      ip:
+                        type: string
+                      name:
+                        type: string
+                      node:
+                        type: string
+                      uid:
+                        description: |-
+                          UID is a type that holds unique ID values, including UUIDs.  Because we
+                          don't ONLY use UUIDs, this is an alias to string.  Being a type captures
+                          intent and helps make sure that UIDs and names do not get conflated.
+                        type: string
+                    type: object
+                  wasReady:
+                    description: WasReady says that the replacement must become ready.
+                    type: boolean
+                required:
+                - deadline
+                - number
+                - replacement
+                - source
+                type: object
+              warnings:
+                items:
+                  description: Finding is a blocker or a warning.
+                  properties:
+                    code:
+                      type: string
+                    detail:
+                      type: string
+                    hint:
+                      type: string
+                  required:
+                  - code
+                  - detail
+                  type: object
+                type: array
+            type: object
+        required:
+        - spec
+        type: object
+    served: true
+    storage: true
+    subresources:
+      scale:
+        specReplicasPath: .spec.replicas
+        statusReplicasPath: .status.replicas
+      status: {}
