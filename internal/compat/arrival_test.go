@@ -2,7 +2,6 @@ package compat
 
 import (
 	"os"
-	"path/filepath"
 	"testing"
 
 	"github.com/pagurus-project/pagurus/migrate/resource"
@@ -10,12 +9,10 @@ import (
 
 // The destination's pending post-commit actions survive an upgrade of the agent.
 func TestReleasedArrival(t *testing.T) {
-	ForEachRelease(t, func(t *testing.T, r Release) {
-		for _, name := range r.Match(t, "journal/*/connections/*") {
-			path := filepath.Join(t.TempDir(), "arrival")
-			if err := os.WriteFile(path, r.File(t, name), 0o600); err != nil {
-				t.Fatal(err)
-			}
+	Gate{
+		Files: "journal*/*/connections/*",
+		Check: func(t testing.TB, r Release, name string) {
+			path := r.TempFile(t, name)
 			arrival, err := resource.LoadArrival(path)
 			if err == nil {
 				err = arrival.Save(path)
@@ -28,6 +25,7 @@ func TestReleasedArrival(t *testing.T) {
 				t.Fatal(err)
 			}
 			Preserved(t, name, r.File(t, name), saved)
-		}
-	})
+		},
+		Breaks: []Break{{Old: "Names", New: "Other", Want: ".Other is"}}, // a CBOR key must keep its length
+	}.Run(t)
 }

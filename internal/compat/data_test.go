@@ -19,31 +19,47 @@ import (
 const server = "host-a"
 
 func TestReleasedCheckpoint(t *testing.T) {
-	ForEachRelease(t, func(t *testing.T, r Release) {
-		Preserved(t, "checkpoint", r.File(t, "checkpoint.json.gz"), run(t, r.File(t, "checkpoint"), "go", "run", "./testdata/dump"))
-	})
+	t.Parallel()
+	Gate{
+		Files: "checkpoint.json.gz",
+		Check: func(t testing.TB, r Release, name string) {
+			Preserved(t, "checkpoint", r.File(t, name), run(t, r.File(t, "checkpoint"), "go", "run", "./testdata/dump"))
+		},
+		Breaks: []Break{DroppedFrom("image")},
+	}.Run(t)
 }
+
+// droppedState is a break in which a coordinator loses a field of a migration.
+var droppedState = Break{Files: "state/migrations.json", Old: `"from":`, New: `"dropped":`, Want: "].dropped is"}
 
 func TestReleasedDataDirectory(t *testing.T) {
 	t.Parallel()
-	ForEachRelease(t, func(t *testing.T, r Release) {
-		checkState(t, startCoordinator(t, r.File(t, "data-dir.tar.gz")), r)
-	})
+	Gate{
+		Files: "data-dir.tar.gz",
+		Check: func(t testing.TB, r Release, name string) {
+			checkState(t, startCoordinator(t, r.File(t, name)), r)
+		},
+		Breaks: []Break{droppedState},
+	}.Run(t)
 }
 
 func TestReleasedSnapshot(t *testing.T) {
 	t.Parallel()
-	ForEachRelease(t, func(t *testing.T, r Release) {
-		c := startCoordinator(t, nil)
-		if _, err := c.Operator().RestoreSnapshot(t.Context(), r.File(t, "snapshot")); err != nil {
-			t.Fatal(err)
-		}
-		checkState(t, c, r)
-	})
+	Gate{
+		Files: "snapshot",
+		Check: func(t testing.TB, r Release, name string) {
+			c := startCoordinator(t, nil)
+			if _, err := c.Operator().RestoreSnapshot(t.Context(), r.File(t, name)); err != nil {
+				t.Fatal(err)
+			}
+			checkState(t, c, r)
+		},
+		Breaks: []Break{droppedState},
+	}.Run(t)
 }
 
 // checkState compares the API's responses with those of the release.
-func checkState(t *testing.T, c *clustertest.Cluster, r Release) {
+func checkState(t testing.TB, c *clustertest.Cluster, r Release) {
 	t.Helper()
 	// A snapshot waits until the whole log is applied.
 	if _, err := c.Operator().Snapshot(t.Context()); err != nil {
@@ -56,7 +72,7 @@ func checkState(t *testing.T, c *clustertest.Cluster, r Release) {
 }
 
 // startCoordinator starts a cluster of one, from a tar archive of its data directory unless that is nil.
-func startCoordinator(t *testing.T, archive []byte) *clustertest.Cluster {
+func startCoordinator(t testing.TB, archive []byte) *clustertest.Cluster {
 	t.Helper()
 	c := clustertest.New(t)
 	c.AddCoordinators(1, server)
@@ -72,7 +88,7 @@ func startCoordinator(t *testing.T, archive []byte) *clustertest.Cluster {
 	return c
 }
 
-func get(t *testing.T, c *clustertest.Cluster, route string) []byte {
+func get(t testing.TB, c *clustertest.Cluster, route string) []byte {
 	t.Helper()
 	client := http.Client{Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) {
 		return net.Dial("unix", c.Config(server).HTTPSocket)
@@ -90,7 +106,7 @@ func get(t *testing.T, c *clustertest.Cluster, route string) []byte {
 	return body
 }
 
-func run(t *testing.T, stdin []byte, program string, args ...string) []byte {
+func run(t testing.TB, stdin []byte, program string, args ...string) []byte {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), program, args...)
 	cmd.Stdin, cmd.Stderr = bytes.NewReader(stdin), t.Output()

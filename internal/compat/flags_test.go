@@ -1,56 +1,56 @@
 package compat
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
 )
 
-// flagLine matches a flag in help text: its shorthand, name and value placeholder.
-var flagLine = regexp.MustCompile(`(?m)^ {2,6}(-., )?(--[\w-]+)( \S+)?(?:  |$)`)
-
-// Every released command still exists. Its flags keep their names and
-// shorthands, and whether they take a value.
+// The kube module checks migrate-kube.
 func TestReleasedFlags(t *testing.T) {
 	bin := t.TempDir()
 	if err := testbed.Build(t.Context(), bin); err != nil {
 		t.Fatal(err)
 	}
-	needsValue := func(flag []string) bool { return flag[3] != "" && !strings.Contains(flag[3], "[=") }
-	ForEachRelease(t, func(t *testing.T, r Release) {
-		var command string
-		var flags map[string][]string
-		for line := range strings.Lines(string(r.File(t, "flags.txt"))) {
-			released := flagLine.FindStringSubmatch(line)
-			if released == nil {
-				command = strings.TrimSpace(line)
-				flags = flagsOf(t, bin, command)
-				continue
-			}
-			current := flags[released[2]]
-			if current == nil || !strings.HasPrefix(current[1], released[1]) || needsValue(current) != needsValue(released) {
-				t.Errorf("%s no longer accepts %s", command, strings.TrimSpace(line))
-			}
+	for _, program := range []string{"migratectl", "migrate-agent", "migrate-coordinator"} {
+		t.Run(program, FlagGate(program, "", func(args ...string) ([]byte, error) {
+			return exec.CommandContext(t.Context(), filepath.Join(bin, program), args...).Output()
+		}).Run)
+	}
+
+	const recorder = "../../tools/record/list-commands"
+	t.Run("recorder finds subcommands", func(t *testing.T) {
+		commands := parseCommands(run(t, nil, recorder, os.DevNull, filepath.Join(bin, "migratectl")))
+		if flags := commands["migratectl lab exec"]; !slices.ContainsFunc(flags, func(flag []string) bool { return flag[0] == "  -d, --detach" }) {
+			t.Errorf("among %d commands, lab exec has the flags %q", len(commands), flags)
+		}
+	})
+	t.Run("recorder refuses fewer commands", func(t *testing.T) {
+		previous := releases(t)[0].TempFile(t, "flags.txt")
+		out, err := exec.CommandContext(t.Context(), recorder, previous, filepath.Join(bin, "migrate-agent")).CombinedOutput()
+		if err == nil || !strings.Contains(string(out), "fewer commands") {
+			t.Errorf("got %v: %s", err, out)
 		}
 	})
 }
 
-// flagsOf returns the matches of flagLine in a command's help, by flag name.
-func flagsOf(t *testing.T, bin, command string) map[string][]string {
-	t.Helper()
-	args := strings.Fields(command + " --help")
-	help, err := exec.CommandContext(t.Context(), filepath.Join(bin, args[0]), args[1:]...).Output()
-	_, usage, found := strings.Cut(string(help), "Usage:\n  "+command)
-	if err != nil || !found {
-		t.Errorf("%s is no longer a command (error: %v)", command, err)
-	}
-	flags := map[string][]string{}
-	for _, flag := range flagLine.FindAllStringSubmatch(usage, -1) {
-		flags[flag[2]] = flag
-	}
-	return flags
+// Commands are never removed, so a record with fewer than its predecessor is incomplete.
+func TestReleasedCommandCount(t *testing.T) {
+	all := releases(t)
+	Gate{
+		Files: "flags.txt",
+		Since: all[1].Name,
+		Check: func(t testing.TB, r Release, name string) {
+			previous := all[slices.IndexFunc(all, func(other Release) bool { return other.Name == r.Name })-1]
+			if got, want := len(parseCommands(r.File(t, name))), len(parseCommands(previous.File(t, name))); got < want {
+				t.Errorf("the record has fewer commands (%d) than that of %s (%d)", got, previous.Name, want)
+			}
+		},
+		Breaks: []Break{{Old: "\nmigratectl ", New: "  ", Want: "fewer commands"}},
+	}.Run(t)
 }

@@ -11,11 +11,23 @@ import (
 func TestReleasedOpenAPI(t *testing.T) {
 	t.Parallel()
 	current := decode(t, get(t, startCoordinator(t, nil), "/openapi.json"))
-	ForEachRelease(t, func(t *testing.T, r Release) {
-		for _, change := range breakingChanges(decode(t, r.File(t, "openapi.json.gz")), current) {
-			t.Error(change)
-		}
-	})
+	Gate{
+		Files: "openapi.json.gz",
+		Check: func(t testing.TB, r Release, name string) {
+			released, _ := decode(t, r.File(t, name)).(map[string]any)
+			if routes, _ := released["paths"].(map[string]any); len(routes) == 0 {
+				t.Fatalf("%s has no routes", name)
+			}
+			for _, change := range breakingChanges(released, current) {
+				t.Error(change)
+			}
+		},
+		Breaks: []Break{
+			{Old: `"/v1/hosts"`, New: `"/v1/dropped"`, Want: "removed or changed: paths /v1/dropped"},
+			{Old: `"required":`, New: `"example":`, Want: "newly required"},
+			{Old: `"paths":`, New: `"example":`, Want: "has no routes"},
+		},
+	}.Run(t)
 }
 
 func TestBreakingChanges(t *testing.T) {

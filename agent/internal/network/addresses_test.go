@@ -1,7 +1,6 @@
 package network
 
 import (
-	"encoding/json"
 	"errors"
 	"log/slog"
 	"net/netip"
@@ -14,15 +13,11 @@ import (
 )
 
 func TestReleasedAddresses(t *testing.T) {
-	compat.ForEachRelease(t, func(t *testing.T, r compat.Release) {
-		for _, name := range r.Match(t, "journal/*/"+addressFileName) {
-			var addresses addressFile
-			if err := json.Unmarshal(r.File(t, name), &addresses); err != nil {
-				t.Fatal(err)
-			}
-			compat.Preserved(t, name, r.File(t, name), addresses)
-		}
-	})
+	compat.Gate{
+		Files:  "journal/*/" + addressFileName,
+		Check:  compat.CheckJSON[addressFile],
+		Breaks: []compat.Break{compat.Dropped},
+	}.Run(t)
 }
 
 // An announcer counts announcements.

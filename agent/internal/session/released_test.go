@@ -2,8 +2,6 @@ package session
 
 import (
 	"encoding/json"
-	"io/fs"
-	"os"
 	"path"
 	"testing"
 
@@ -17,8 +15,9 @@ import (
 
 // An upgraded agent reads everything that a release recorded about a migration in progress.
 func TestReleasedJournal(t *testing.T) {
-	compat.ForEachRelease(t, func(t *testing.T, r compat.Release) {
-		for _, name := range r.Match(t, "journal/*/migrations/*.json") {
+	compat.Gate{
+		Files: "journal/*/migrations/*.json",
+		Check: func(t testing.TB, r compat.Release, name string) {
 			e := readReleasedEntry(t, r, name)
 			if e.Side == migrate.SideSource {
 				e.Plan = reencodePlan[source.Plan](t, e.Plan)
@@ -26,22 +25,32 @@ func TestReleasedJournal(t *testing.T) {
 				e.Plan = reencodePlan[target.Plan](t, e.Plan)
 			}
 			compat.Preserved(t, name, r.File(t, name), e)
-		}
-	})
+		},
+		Breaks: []compat.Break{
+			compat.DroppedFrom("measured"),
+			compat.DroppedFrom("plan").In("journal/*/migrations/*-source.json"),
+			compat.DroppedFrom("plan").In("journal/*/migrations/*-target.json"),
+			{Old: `"phase":"`, New: `"phase":"dropped-`, Want: "not a valid version"},
+		},
+	}.Run(t)
+}
+
+// Package workload checks the plans in these entries.
+func TestReleasedWorkloadEntries(t *testing.T) {
+	compat.Gate{
+		Files: "journal-*/*/migrations/*.json",
+		Since: compat.Third,
+		Check: func(t testing.TB, r compat.Release, name string) {
+			compat.Preserved(t, name, r.File(t, name), readReleasedEntry(t, r, name))
+		},
+		Breaks: []compat.Break{compat.Dropped},
+	}.Run(t)
 }
 
 // readReleasedEntry opens a copy of the journal that holds an entry, as if the host had not rebooted since.
-func readReleasedEntry(t *testing.T, r compat.Release, name string) entry {
+func readReleasedEntry(t testing.TB, r compat.Release, name string) entry {
 	t.Helper()
-	dir := t.TempDir()
-	files, err := fs.Sub(r, path.Dir(path.Dir(name)))
-	if err == nil {
-		err = os.CopyFS(dir, files)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	j, unlock, err := journal.Open(dir)
+	j, unlock, err := journal.Open(r.TempDir(t, path.Dir(path.Dir(name))))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,7 +65,7 @@ func readReleasedEntry(t *testing.T, r compat.Release, name string) entry {
 	return entries[0]
 }
 
-func reencodePlan[P any](t *testing.T, stored json.RawMessage) json.RawMessage {
+func reencodePlan[P any](t testing.TB, stored json.RawMessage) json.RawMessage {
 	t.Helper()
 	plan, err := engine.DecodePlan[P](stored)
 	if err == nil {

@@ -2,76 +2,41 @@ package compat
 
 import (
 	"bytes"
-	"compress/gzip"
-	"embed"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
-	"io"
-	"io/fs"
 	"maps"
-	"path"
 	"slices"
 	"testing"
 
 	"github.com/fxamacker/cbor/v2"
 )
 
-//go:embed testdata/releases
-var releases embed.FS
-
-// A Release is the recorded files of one release.
-type Release struct{ fs.FS }
-
-// ForEachRelease runs a subtest for each recorded release.
-func ForEachRelease(t *testing.T, test func(*testing.T, Release)) {
-	t.Helper()
-	for _, dir := range (Release{releases}).Match(t, "testdata/releases/*") {
-		files, err := fs.Sub(releases, dir)
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Run(path.Base(dir), func(t *testing.T) { test(t, Release{files}) })
-	}
-}
-
-// Match returns the names that match a pattern. The test fails if there are none.
-func (r Release) Match(t *testing.T, pattern string) []string {
-	t.Helper()
-	names, err := fs.Glob(r, pattern)
-	if len(names) == 0 {
-		t.Fatalf("no fixture matches %s (error: %v)", pattern, err)
-	}
-	return names
-}
-
-// File returns the content of a file, decompressed if its name ends in .gz.
-func (r Release) File(t *testing.T, name string) []byte {
-	t.Helper()
-	content, err := fs.ReadFile(r, name)
-	if err == nil && path.Ext(name) == ".gz" {
-		var z *gzip.Reader
-		if z, err = gzip.NewReader(bytes.NewReader(content)); err == nil {
-			content, err = io.ReadAll(z)
-		}
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	return content
-}
-
 // Preserved fails the test unless current has every value that released has.
 // Objects may gain fields. Each argument is JSON or CBOR in a []byte, or a value
 // to encode as JSON.
-func Preserved(t *testing.T, name string, released, current any) {
+func Preserved(t testing.TB, name string, released, current any) {
 	t.Helper()
-	for _, loss := range losses(name, decode(t, released), decode(t, current)) {
+	want := decode(t, released)
+	if object, ok := want.(map[string]any); want == nil || ok && len(object) == 0 {
+		t.Errorf("%s has no values to check", name)
+	}
+	for _, loss := range losses(name, want, decode(t, current)) {
 		t.Error(loss)
 	}
 }
 
-func decode(t *testing.T, value any) (tree any) {
+// RoundTrip fails the test unless a T keeps every value of a JSON document.
+func RoundTrip[T any](t testing.TB, name string, released []byte) {
+	t.Helper()
+	var value T
+	if err := json.Unmarshal(released, &value); err != nil {
+		t.Fatalf("%s: %v", name, err)
+	}
+	Preserved(t, name, released, &value)
+}
+
+func decode(t testing.TB, value any) (tree any) {
 	t.Helper()
 	text, ok := value.([]byte)
 	if !ok {
