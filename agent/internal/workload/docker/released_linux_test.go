@@ -1,0 +1,11 @@
+package docker
+
+import (
+	"testing"
+
+	"github.com/pagurus-project/pagurus/internal/compat"
+)
+
+func TestReleasedSpec(t *testing.T) {
+	compat.SpecGate[containerSpec]("journal-container", traits.Name()).Run(t)
+}
