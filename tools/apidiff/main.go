@@ -1,5 +1,5 @@
 // Command apidiff lists incompatible changes between an API recorded by
-// "apidiff -m -w" and the module in the current directory.
+// "apidiff -m -w" and the module in the current directory, and fails if there are any.
 //
 // golang.org/x/exp/cmd/apidiff reports any type that has become an alias for a
 // type in another package as changed, although its users still compile. This
@@ -16,6 +16,7 @@ import (
 	"io/fs"
 	"log"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -60,8 +61,17 @@ func run(recording string) error {
 			followInternal(imported, current.Packages)
 		}
 	}
-	return apidiff.ModuleChanges(released, current).TextIncompatible(os.Stdout, false)
+	var breaks []error
+	for _, change := range apidiff.ModuleChanges(released, current).Changes {
+		if !change.Compatible && !rewordedHint.MatchString(change.Message) {
+			breaks = append(breaks, errors.New(change.Message))
+		}
+	}
+	return errors.Join(breaks...)
 }
+
+// Hints are message text, which may be reworded.
+var rewordedHint = regexp.MustCompile(`\.Hint[A-Za-z]*: value changed`)
 
 // read returns the public packages of a recording.
 func read(path string) (*apidiff.Module, error) {
@@ -86,6 +96,9 @@ func read(path string) (*apidiff.Module, error) {
 			}
 			module.Packages = append(module.Packages, p)
 		}
+	}
+	if len(module.Packages) == 0 {
+		return nil, errors.New(path + " has no public packages")
 	}
 	return module, nil
 }
