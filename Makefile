@@ -42,10 +42,14 @@ image: ## the image of the Helm chart, as dist/pagurus-image.tar; IMAGE=NAME:TAG
 
 include tests.mk
 
+# The packages of the current module that have a gate.
+GATES = $$(grep -rl --include='*_test.go' --exclude-dir=kube --exclude-dir=tools '^func TestReleased' . | xargs dirname | sort -u)
+
 .PHONY: compat
 compat: ## all compatibility gates; lint and test each run a part
 	tools/compat
-	$(GO) test -count=1 -run '^TestReleased' ./internal/compat ./agent/internal/session ./agent/internal/network ./cmd/migrate-agent ./cmd/migrate-coordinator
+	$(GO) test -count=1 -run '^TestReleased' $(GATES)
+	cd kube && $(GO) test -count=1 -run '^TestReleased' $(GATES)
 
 .PHONY: demo
 demo: ## migrate a process between three lab hosts (root)
