@@ -18,7 +18,7 @@ TIER    = $(GOTEST) -slowest 20 -- make --no-print-directory -j1 -k
 SHARDS := $(shell sed -En '/^..@ Shards/,$$s/^(test-[a-z0-9-]+): .. .*/\1/p' tests.mk)
 PARTS  := short-e2e short-others release-e2e release-verify release-kube release-machines
 
-.PHONY: test test-release test-full deps shards $(SHARDS) $(PARTS)
+.PHONY: test test-release test-full deps shards short-packages $(SHARDS) $(PARTS)
 # Programs that tests build link faster without DWARF. System programs come
 # before wrappers such as pyenv's python3.
 $(SHARDS) $(PARTS): export GOFLAGS += -ldflags=-w
@@ -28,7 +28,7 @@ $(SHARDS) $(PARTS): deps
 ##@ Test tiers (root)
 
 test: ## every package, with real migrations of processes, a container and a unit
-	@$(TIER) test-unit test-kernel test-sim short-e2e short-others TESTFLAGS="-short $(TESTFLAGS)"
+	@$(TIER) short-packages short-e2e TESTFLAGS="-short $(TESTFLAGS)"
 
 test-release: ## lint, test, and each promise of the README once; a missing prerequisite is a failure
 	@CI=true $(TIER) deps lint test release-e2e release-verify release-kube release-machines
@@ -42,6 +42,10 @@ deps: ## install the packages that the tests need
 shards: ## print the names of the shards
 	@echo $(SHARDS)
 
+# The kernel tests run one at a time and leave a core idle, so the unprivileged ones run beside them.
+short-packages:
+	@$(MAKE) --no-print-directory -j2 test-kernel test-unit test-sim short-others
+
 short-e2e:
 	$(call gotest,./e2e -skip '$(FIREWALLED)')
 	$(call gotest,./e2e -run '$(FIREWALLED)' -profile production)
@@ -53,7 +57,7 @@ short-others:
 # Longest first, because the labs take them in this order.
 RELEASE_E2E := TestTwinsPodman5Crun TestTwinsDocker29 TestContainerCurrent TestServiceData TestPackagedServers/postgresql \
 	TestPackagedServers/redis-server TestContainerCompose TestMixedVersions TestGroupsPodman5/pod TestPackage TestPackageRPM \
-	TestDashboard TestBalance TestPostCopyLosesSource TestThrottleIsLifted TestChaosKills TestChaosLeader TestChaosPartitions TestChaosPostCopy
+	TestDrain TestDashboard TestBalance TestPostCopyLosesSource TestThrottleIsLifted TestChaosKills TestChaosLeader TestChaosPartitions TestChaosPostCopy
 
 release-e2e:
 	$(call gotest,./e2e -trips 1 -chaos 1 -old $(OLD),$(RELEASE_E2E))

@@ -16,12 +16,14 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/e2e/testbed"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // TestDrain empties a host of ten processes, of which one cannot move, and has them come back. Meanwhile the leader is killed, and clients
 // ask each of the others.
 func TestDrain(t *testing.T) {
+	testenv.Long(t)
 	ctx := limit(t, 4*time.Minute)
 	anotherLab(ctx, t)
 	launch := func(args ...string) *testbed.Process {

@@ -71,7 +71,7 @@ func TestGuests(t *testing.T) {
 			half := dialHalf(t, at)
 			wire := newTap(t, at)
 			var first string
-			for range 2 {
+			for range testenv.Size(1, 2) {
 				for _, to := range []string{"host-b", "host-c", "host-a"} {
 					from := server.Host
 					var r migrate.Report

@@ -92,6 +92,9 @@ func TestStreams(t *testing.T) {
 	for _, middle := range [][]string{{"cat", "-"}, {"python3", script(t, "between.py")}} {
 		for _, killed := range []string{"", "host-a", "host-b"} {
 			t.Run(middle[0]+" "+killed, func(t *testing.T) {
+				if middle[0] != "cat" || killed == "host-b" {
+					testenv.Long(t)
+				}
 				ctx := limit(t, 3*time.Minute)
 				p := startPipeline(ctx, t, middle...)
 				var first string

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/tcprepair"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
@@ -28,6 +29,7 @@ func TestEmptyPartsAreRefused(t *testing.T) {
 
 // A server with 100,000 connections is not too much, and content counts for nothing.
 func TestLargeImagesAreNot(t *testing.T) {
+	testenv.Long(t)
 	m := &Image{Processes: make([]Process, 1)}
 	for i := range 100_000 {
 		m.Files = append(m.Files, File{Kind: FileTCP, TCP: &tcprepair.Socket{Negotiated: tcprepair.Negotiated{MSS: 1}, Buffers: inet.Buffers{Send: 1}}})

@@ -4,6 +4,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -22,7 +23,7 @@ func TestMoveDescriptors(t *testing.T) {
 			w := &workload{t: t, question: filepath.Join(dir, "question")}
 			w.pid = startProgram(t, filepath.Join(dir, "log"), python, script, w.question, kind)
 			await(t, func() bool { return read(t, filepath.Join(dir, "log")) != "" })
-			for _, rehearse := range []bool{true, false} {
+			for _, rehearse := range testenv.Size([]bool{false}, []bool{true, false}) {
 				move(t, host, w.pid, migrate.Options{Verify: true, Rehearse: rehearse, AllowDegraded: true}.WithDefaults())
 				w.ask()
 			}

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/source"
 )
@@ -38,7 +39,7 @@ time.sleep(1000)
 func TestLockTaken(t *testing.T) {
 	python := needPython(t)
 	for _, kind := range []string{"POSIX", "OFD", "flock"} {
-		for _, how := range []string{"read", "write", "write, on its way"} {
+		for _, how := range testenv.Size([]string{"write"}, []string{"read", "write", "write, on its way"}) {
 			if kind == "POSIX" && how == "write, on its way" {
 				continue // it is the process's, and ends when that closes the file
 			}
