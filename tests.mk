@@ -72,7 +72,7 @@ release-kube:
 release-machines:
 	$(call gotest,./e2e/vm/machines,TestKernelUpgrade)
 
-##@ Shards of test-full, at most 30 minutes each (root)
+##@ Shards of test-full, with a budget of 30 minutes each (root)
 
 # Where shards divide a package, one of them runs every test that the others do not select.
 
