@@ -86,7 +86,9 @@ func Emulation(cpus, memoryMB int) []string {
 		// breakpoint that is gone, for ever (TestPatchedKernel).
 		"-machine", "pc", "-accel", "tcg,thread=single", "-smp", fmt.Sprint(cpus), "-m", fmt.Sprint(memoryMB),
 		// Five levels of page tables are as slow as they are unusual. What qemu 7.2 makes of CMPXCHG16B brings Linux 6.12 down.
-		"-cpu", "max,la57=off,cx16=off",
+		// With ERMS, Linux and libc copy and clear memory with instructions that QEMU emulates byte by byte.
+		// SMAP interrupts the translated code at each access to user memory.
+		"-cpu", "max,la57=off,cx16=off,erms=off,smap=off",
 	}
 }
 

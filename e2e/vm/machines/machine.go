@@ -72,7 +72,7 @@ func (m *Machine) boot(ctx context.Context) error {
 	var out strings.Builder
 	cmd := exec.CommandContext(ctx, "qemu-system-x86_64", append(vm.Emulation(1, 2048),
 		"-kernel", kernel, "-initrd", initrd,
-		"-append", "root=/dev/vda ro console=ttyS0 quiet panic=-1 mitigations=off systemd.hostname="+m.Name,
+		"-append", "root=/dev/vda ro console=ttyS0 quiet panic=-1 mitigations=off init_on_alloc=0 tsc=reliable cryptomgr.notests systemd.hostname="+m.Name,
 		"-drive", "file="+m.file("qcow2")+",format=qcow2,if=virtio,cache=unsafe", "-device", "virtio-rng-pci",
 		"-chardev", "file,id=console,append=on,path="+m.file("console"), "-serial", "chardev:console",
 		"-netdev", "tap,id=lan,script=no,downscript=no,ifname="+m.Name,

@@ -2,6 +2,7 @@ package machines
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"strconv"
@@ -28,7 +29,9 @@ func TestKernelUpgrade(t *testing.T) {
 	defer cancel()
 	script := exec.CommandContext(ctx, "../../../examples/rolling-reboot", "--via", "host-a", "host-a", "host-b", "--",
 		"--unit", "redis-server", "--container", "web")
-	script.Env, script.Stdout, script.Stderr = append(os.Environ(), "SSH=ssh -F "+c.a.SSHConfig()), t.Output(), t.Output()
+	// A login is slow, so the script shares connections.
+	ssh := fmt.Sprintf("SSH=ssh -F %s -o ControlMaster=auto -o ControlPersist=60 -o ControlPath=%[1]s.%%n", c.a.SSHConfig())
+	script.Env, script.Stdout, script.Stderr = append(os.Environ(), ssh), t.Output(), t.Output()
 	check(t, c.Run(script))
 	for _, stop := range stops {
 		stop()
