@@ -53,7 +53,7 @@ func (c cluster) startClients(address string, rate int) (stop func()) {
 		key, n := rand.Text(), 0
 		group.Go(func() error {
 			defer conn.Close()
-			return fail(every(500*time.Millisecond, func() error {
+			return fail(every(time.Second, func() error {
 				n++
 				start := time.Now()
 				err := conn.call("INCR "+key, fmt.Sprintf(":%d\r\n", n))

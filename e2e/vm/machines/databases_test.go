@@ -48,7 +48,7 @@ func testDatabases(t *testing.T, c cluster) {
 	c.b.sh(hint(t, c.a.blocker("--to host-b --unit "+d.postgres).Hint, "set it aside there with `(.*?)`"))
 	for i, moveRedis := range []string{moveRedis, "migratectl move --unit redis-server --to host-a"} {
 		from, to := []host{c.a, c.b}[i], []host{c.b, c.a}[i]
-		stop := c.startClients(redisServer, 20)
+		stop := c.startClients(redisServer, 5)
 		from.sh(moveRedis + " --transfer-boot")
 		stop()
 		stop = d.startWrites()

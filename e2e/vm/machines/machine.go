@@ -60,6 +60,10 @@ func (n *Network) Start(ctx context.Context, index int, image *Image, series, di
 
 func (m *Machine) file(suffix string) string { return filepath.Join(m.dir, m.Name+"."+suffix) }
 
+// speedParameters avoid what is slow under emulation. QEMU 7.2 translates a program again for each address that it is
+// loaded at, and forgets its cache of jumps at each switch between processes. Labs and package vm keep random addresses.
+const speedParameters = "mitigations=off init_on_alloc=0 tsc=reliable cryptomgr.notests norandmaps highres=off preempt=none"
+
 // boot runs QEMU until the guest reboots, so that every boot can use another kernel.
 func (m *Machine) boot(ctx context.Context) error {
 	m.mu.Lock()
@@ -72,7 +76,7 @@ func (m *Machine) boot(ctx context.Context) error {
 	var out strings.Builder
 	cmd := exec.CommandContext(ctx, "qemu-system-x86_64", append(vm.Emulation(1, 2048),
 		"-kernel", kernel, "-initrd", initrd,
-		"-append", "root=/dev/vda ro console=ttyS0 quiet panic=-1 mitigations=off init_on_alloc=0 tsc=reliable cryptomgr.notests systemd.hostname="+m.Name,
+		"-append", "root=/dev/vda ro console=ttyS0 quiet panic=-1 "+speedParameters+" systemd.hostname="+m.Name,
 		"-drive", "file="+m.file("qcow2")+",format=qcow2,if=virtio,cache=unsafe", "-device", "virtio-rng-pci",
 		"-chardev", "file,id=console,append=on,path="+m.file("console"), "-serial", "chardev:console",
 		"-netdev", "tap,id=lan,script=no,downscript=no,ifname="+m.Name,

@@ -22,7 +22,7 @@ func TestKernelUpgrade(t *testing.T) {
 	redis := c.a.sh(redisPID)
 	c.a.sh("redis-cli -e -h " + redisIP + " set saved yes; redis-cli -e -h " + redisIP + " save")
 
-	stops := []func(){c.startClients(redisServer, 5), c.startClients(containerServer, 2), c.startClients(processServer, 1)}
+	stops := []func(){c.startClients(redisServer, 2), c.startClients(containerServer, 1), c.startClients(processServer, 1)}
 	c.a.SelectKernel("6.12")
 	c.b.SelectKernel("6.12")
 	ctx, cancel := context.WithTimeout(t.Context(), 4*commandTimeout)
