@@ -9,6 +9,9 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/vm"
 )
@@ -62,7 +65,7 @@ func (m *Machine) file(suffix string) string { return filepath.Join(m.dir, m.Nam
 
 // speedParameters avoid what is slow under emulation. QEMU 7.2 translates a program again for each address that it is
 // loaded at, and forgets its cache of jumps at each switch between processes. Labs and package vm keep random addresses.
-const speedParameters = "mitigations=off init_on_alloc=0 tsc=reliable cryptomgr.notests norandmaps highres=off preempt=none"
+const speedParameters = "mitigations=off init_on_alloc=0 tsc=reliable cryptomgr.notests norandmaps preempt=none"
 
 // boot runs QEMU until the guest reboots, so that every boot can use another kernel.
 func (m *Machine) boot(ctx context.Context) error {
@@ -82,6 +85,10 @@ func (m *Machine) boot(ctx context.Context) error {
 		"-netdev", "tap,id=lan,script=no,downscript=no,ifname="+m.Name,
 		"-device", fmt.Sprintf("virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:88:00:%d", m.number))...)
 	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(unix.SIGTERM) }, 10*time.Second // libfaketime cleans /dev/shm at exit
+	if cmd.Env, err = m.network.slowClock(); err != nil {
+		return err
+	}
 	if err := m.network.Run(cmd); err != nil {
 		return fmt.Errorf("running QEMU for %s: %w %s", m.Name, err, out.String())
 	}

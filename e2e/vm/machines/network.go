@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -16,11 +17,14 @@ import (
 
 // A Network is a network namespace with a bridge for the machines. The namespace itself is the operator's workstation
 // and the home of all clients, with the address 10.88.0.1.
-type Network struct{ namespace *os.File }
+type Network struct {
+	namespace *os.File
+	created   time.Time
+}
 
 // NewNetwork creates a network without machines.
 func NewNetwork(ctx context.Context) (*Network, error) {
-	n := new(Network)
+	n := &Network{created: time.Now()}
 	err := osthread.Do(func() (err error) {
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			return os.NewSyscallError("unshare", err)
