@@ -50,7 +50,11 @@ func hostStatus(m member.Member) api.HostStatus {
 // logAlarms logs each change in the copies that fenced hosts run. It runs while this server leads.
 func (s *Server) logAlarms(ctx context.Context) {
 	for logged := make(map[string]api.HostStatus); await(ctx, nil, membersInterval); {
-		for _, h := range s.status().Hosts {
+		for _, m := range s.group.Members() {
+			if m.Role != trust.RoleAgent {
+				continue
+			}
+			h := hostStatus(m)
 			switch before := logged[h.Name]; {
 			case h.FencedCopies > 0 && h != before:
 				s.logger.Error("ALARM: a fenced host still runs its copy of a process; see migratectl status",

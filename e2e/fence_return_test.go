@@ -62,7 +62,6 @@ func TestFencedHostReturns(t *testing.T) {
 				s.awaitFencedCopies(1)
 				s.sh("host-b", w.stop)
 				s.awaitFencedCopies(0)
-				s.await("host-b", forgotten)
 				s.sh("host-a", running+"; "+w.stop)
 			})
 		}
@@ -74,4 +73,18 @@ func TestFencedHostReturns(t *testing.T) {
 			s.sh("host-a", running+"; "+w.stop)
 		})
 	}
+}
+
+func TestFencedUnitIsRestarted(t *testing.T) {
+	s := servicesLab(t)
+	s.install("idle.service\n[Service]\nDynamicUser=yes\n" + sleeps)
+	s.sh("host-a", "systemctl start idle")
+	s.fenceAt("ran", "--unit idle")
+	for _, start := range []string{"pkill -CONT -x migrate-agent", "systemctl start idle"} {
+		s.sh("host-b", start)
+		s.awaitFencedCopies(1)
+		s.sh("host-b", "systemctl stop idle")
+		s.awaitFencedCopies(0)
+	}
+	s.activeOn("host-a", "idle")
 }

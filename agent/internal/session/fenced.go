@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/internal/wait"
@@ -32,6 +33,9 @@ func (s *session) watchForFence() {
 		case resp.GetFenced():
 			s.note(func(e *entry) { e.Fenced = true })
 		default:
+			if !resp.GetKnown() {
+				s.log.Warn("the coordinators no longer know this migration; if this host was fenced, check that only one copy of the process runs")
+			}
 			s.note(func(e *entry) { e.Cgroups = nil })
 			return
 		}
@@ -47,28 +51,42 @@ func (s *session) alarm() {
 			s.log.Error("failed to end post-copy", logline.KeyError, err)
 		}
 	}
-	if s.forgetIfExited(); s.dropped.isSet() {
-		s.log.Warn("this host was fenced after it ran the process, which has since exited")
-		return
-	}
-	s.log.Error("ALARM: this host was fenced but still runs its copy of the process; stop that copy", "source", e.Peer, "cgroups", e.Cgroups)
-	t.publishFencedCopies()
-	for !s.dropped.isSet() {
-		if wait.Sleep(t.Alive, t.Timing.RetryMax); t.Alive.Err() != nil {
-			return
+	s.log.Warn("this host was fenced after it ran the process")
+	for alarmed, seen := false, time.Now(); t.Alive.Err() == nil && !s.dropped.isSet(); wait.Sleep(t.Alive, t.Timing.RetryMax) {
+		runs := e.mayRun()
+		switch {
+		case runs && !alarmed:
+			s.log.Error("ALARM: this host was fenced but still runs its copy of the process; stop that copy", "source", e.Peer, "cgroups", e.Cgroups)
+		case alarmed && !runs:
+			s.log.Info("the copy on this fenced host has exited")
 		}
-		s.forgetIfExited()
+		if runs != alarmed {
+			alarmed = runs
+			s.alarmed.Store(runs)
+			t.publishFencedCopies()
+		}
+		if runs {
+			seen = time.Now()
+		} else if time.Since(seen) > restartWindow {
+			s.forgetIfExited()
+		}
 	}
-	s.log.Info("the copy on this fenced host has exited")
 }
 
-// forgetIfExited ends the alarm once the copy's cgroups are known to be empty.
-func (s *session) forgetIfExited() {
-	e := s.state()
-	if !e.Fenced || slices.ContainsFunc(e.Cgroups, func(dir string) bool {
+// restartWindow is how long empty cgroups are watched, because systemd or a runtime may restart the copy in them.
+const restartWindow = 10 * time.Minute
+
+// mayRun reports false if the copy's cgroups are known to be empty.
+func (e *entry) mayRun() bool {
+	return slices.ContainsFunc(e.Cgroups, func(dir string) bool {
 		populated, err := freezer.At(dir).Populated()
 		return populated || err != nil
-	}) {
+	})
+}
+
+// forgetIfExited stops watching a fenced copy that no longer runs.
+func (s *session) forgetIfExited() {
+	if e := s.state(); !e.Fenced || e.mayRun() {
 		return
 	}
 	if err := s.forget(); err != nil {
@@ -95,8 +113,8 @@ func (t *Table) publishFencedCopies() {
 	defer t.publishMu.Unlock()
 	var migrations []string
 	for _, s := range t.all() {
-		if e := s.state(); e.Fenced {
-			migrations = append(migrations, strings.TrimSuffix(e.Migration, migrate.LocalTargetSuffix))
+		if s.alarmed.Load() {
+			migrations = append(migrations, strings.TrimSuffix(s.state().Migration, migrate.LocalTargetSuffix))
 		}
 	}
 	t.SetFencedCopies(migrations)

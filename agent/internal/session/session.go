@@ -9,6 +9,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -51,6 +52,8 @@ type session struct {
 	postCopyOver latch // the destination needs no more pages
 	over         latch
 	dropped      latch // it is no longer in the journal
+
+	alarmed atomic.Bool // this host runs the process although it was fenced
 
 	mu        sync.Mutex
 	entry     entry

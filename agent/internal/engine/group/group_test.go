@@ -10,6 +10,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/source"
 )
@@ -88,5 +89,35 @@ func TestSumCountsAllProcesses(t *testing.T) {
 	})
 	if diff := cmp.Diff(map[string]float64{migrate.PhaseDump: 3, migrate.KeyProven: 6, migrate.KeyDumped: 1}, got.PhasesMS); diff != "" {
 		t.Error(diff)
+	}
+}
+
+type fencedMember struct {
+	engine.Incoming
+	thawed, released bool
+}
+
+func (m *fencedMember) Release(context.Context) error {
+	if m.released = !m.thawed; m.thawed {
+		return engine.ErrThawed
+	}
+	return nil
+}
+
+func (m *fencedMember) Commit(context.Context, func()) (engine.Ran, error) {
+	if !m.thawed {
+		return engine.Ran{}, errors.New("a fenced host has thawed a container")
+	}
+	return engine.Ran{Cgroups: []string{"running"}}, nil
+}
+
+func TestFenceBetweenTwoThaws(t *testing.T) {
+	first, last := new(fencedMember), new(fencedMember)
+	g := &Incoming{Members: []engine.Incoming{first, &fencedMember{thawed: true}, last}, Names: []string{"a", "b", "c"}, Order: []int{0, 1, 2}}
+	if err := g.Release(t.Context()); !errors.Is(err, engine.ErrThawed) || !first.released || !last.released {
+		t.Fatalf("Release returns %v, and leaves %+v and %+v", err, first, last)
+	}
+	if ran, err := g.Commit(t.Context(), func() {}); err != nil || ran.NeverRan || len(ran.Cgroups) != 1 {
+		t.Errorf("Commit returns %+v, %v", ran, err)
 	}
 }

@@ -24,8 +24,9 @@ type Incoming struct {
 	Names   []string
 	Order   []int // in which the members are started
 
-	barrier atomic.Pointer[barrier] // of the running call of Receive or Commit
-	ran     []*engine.Ran           // the members whose Commit has returned a result
+	barrier  atomic.Pointer[barrier] // of the running call of Receive or Commit
+	ran      []*engine.Ran           // the members whose Commit has returned a result
+	released map[int]bool            // the members that Release has removed
 }
 
 var errNeverRan = errors.New("the skeleton of another container was killed")
@@ -81,6 +82,11 @@ func (g *Incoming) Commit(ctx context.Context, announce func()) (engine.Ran, err
 	var announced atomic.Int64
 	announce = sync.OnceFunc(announce)
 	err := all(len(g.Members), func(i int) error {
+		if g.released[i] {
+			b.leave(i)
+			g.ran[i] = &engine.Ran{NeverRan: true}
+			return nil
+		}
 		ran, err := g.Members[i].Commit(ctx, func() {
 			if announced.Add(1) == int64(len(g.Members)) {
 				announce()
@@ -133,14 +139,21 @@ func (g *Incoming) sum() (sum engine.Ran) {
 	return sum
 }
 
-// Release goes backwards through the order in which the members were started.
-func (g *Incoming) Release(ctx context.Context) error {
+// Release goes backwards through the order in which the members were started. If some have run, it removes the
+// others and returns [engine.ErrThawed].
+func (g *Incoming) Release(ctx context.Context) (thawed error) {
+	g.released = make(map[int]bool)
 	for _, i := range slices.Backward(g.Order) {
-		if err := g.Members[i].Release(ctx); err != nil {
+		switch err := g.Members[i].Release(ctx); {
+		case errors.Is(err, engine.ErrThawed):
+			thawed = err
+		case err != nil:
 			return err
+		default:
+			g.released[i] = true
 		}
 	}
-	return nil
+	return thawed
 }
 
 // FetchMemory is that of [engine.MemoryFetcher] for a group.

@@ -29,6 +29,7 @@ type frame struct {
 	Body     []byte
 	Error    string
 	Blockers []migrate.Finding
+	Thawed   bool // the error is engine.ErrThawed
 }
 
 // A peer makes and serves calls on one connection. Each request is served by its own goroutine.
@@ -91,7 +92,7 @@ func (p *peer) serve(ctx context.Context, request frame, handler func(context.Co
 		reply.Body, err = handler(ctx, request.Body)
 	}
 	if err != nil {
-		reply.Error = err.Error()
+		reply.Error, reply.Thawed = err.Error(), errors.Is(err, engine.ErrThawed)
 	}
 	if blocked, ok := errors.AsType[*engine.BlockedError](err); ok {
 		reply.Blockers = blocked.Blockers
@@ -179,7 +180,7 @@ func (m method[In, Out]) call(ctx context.Context, p *peer, in In) (out Out, err
 	switch {
 	case len(reply.Blockers) > 0:
 		return out, local.Blocked(reply.Blockers)
-	case reply.Error == engine.ErrThawed.Error():
+	case reply.Thawed:
 		return out, engine.ErrThawed
 	case reply.Error != "":
 		return out, errors.New(reply.Error)
