@@ -80,12 +80,11 @@ var layers = []layer{
 	{"migrate/internal/storage/extent", nil},
 	{"migrate/internal/storage/sharedfs", nil},
 	{"migrate/internal/storage/fsmeta", []string{"migrate/image", "migrate/internal/kernel/lease"}},
-	{"migrate/internal/storage/dirwatch", []string{"migrate/internal/storage/fsmeta"}},
 	{"migrate/internal/storage/stale", []string{"migrate/internal/storage/fsmeta"}},
 	{"migrate/internal/storage/writetrack", []string{"migrate/internal/storage/extent"}},
-	{"migrate/internal/storage/replace", []string{"migrate/image", "migrate/internal/storage/dirwatch", "migrate/internal/storage/fsmeta", "migrate/internal/storage/sharedfs", "migrate/internal/storage/stale"}},
+	{"migrate/internal/storage/replace", []string{"migrate/image", "migrate/internal/storage/fsmeta", "migrate/internal/storage/sharedfs", "migrate/internal/storage/stale"}},
 	{"migrate/internal/storage/mirror", []string{
-		"migrate/image", "migrate/internal/storage/datadir", "migrate/internal/storage/dirwatch", "migrate/internal/storage/extent", "migrate/internal/storage/fsmeta",
+		"migrate/image", "migrate/internal/storage/datadir", "migrate/internal/storage/extent", "migrate/internal/storage/fsmeta",
 		"migrate/internal/storage/sharedfs", "migrate/internal/storage/writetrack", "pageserver",
 	}},
 
@@ -95,7 +94,8 @@ var layers = []layer{
 	{"migrate/internal/kind", kinds()},
 	{"migrate/internal/state/ns", kinds("kind")},
 	{"migrate/internal/storage/stage", kinds("kind")},
-	{"migrate/internal/state/file", kinds("kind", "state/ns", "storage/stage")},
+	{"migrate/internal/memory/sqlite", []string{"migrate/image"}},
+	{"migrate/internal/state/file", kinds("kind", "memory/sqlite", "state/ns", "storage/stage")},
 	{"migrate/internal/state/ipc", kinds("kind", "state/file")},
 	{"migrate/internal/state/mm", kinds("kind", "storage/stage", "state/file", "state/ipc")},
 	{"migrate/internal/state/task", kinds("kind", "state/ns", "storage/stage", "state/file", "state/mm")},
@@ -136,7 +136,7 @@ var layers = []layer{
 	{"agent/internal/rpc", agentParts("engine", "inventory", "network", "session")},
 	{"agent/internal/workload", agentParts("engine/...", "inventory/survey", "network/nat", "workload/...")},
 	// Only package workload imports a container manager. Container managers ask systemd about their supervisors.
-	{"agent/internal/workload/...", agentParts("engine", "inventory/survey", "network/podnet", "workload/command", "workload/container", "workload/oci", "workload/sandbox", "workload/settings", "workload/systemd")},
+	{"agent/internal/workload/...", agentParts("engine", "inventory/survey", "network/podnet", "workload/command", "workload/container", "workload/oci", "workload/sandbox", "workload/settings", "workload/storage", "workload/systemd")},
 	{"agent/internal/...", agentParts("daemon")},
 	{"agent", append(agentParts("..."), "doctor")},
 	{"agent/...", agentParts()},

@@ -134,6 +134,7 @@ func (a *Agent) serveCommands(l net.Listener) {
 	if a.service.Network != nil {
 		migratev1.RegisterNetworkServer(server, rpc.NetworkService{Host: a.service.Network})
 	}
+	migratev1.RegisterStorageServer(server, rpc.StorageService{Agent: a.service, Answer: a.service.Inventory.Workloads.QueryStorage})
 	migratev1.RegisterPodsServer(server, rpc.PodService{Operate: a.service.Inventory.Workloads.OperatePod})
 	a.group.Register(server)
 	d.Closers.Push("gRPC", func() error { server.Stop(); return nil })

@@ -65,6 +65,15 @@ func (c *conns) Network(host string) (migratev1.NetworkClient, error) {
 	return migratev1.NewNetworkClient(conn), nil
 }
 
+// Storage returns a client of the storage plans of a host's agent.
+func (c *conns) Storage(host string) (migratev1.StorageClient, error) {
+	conn, err := c.to(trust.Identity{Role: trust.RoleAgent, Name: host})
+	if err != nil {
+		return nil, err
+	}
+	return migratev1.NewStorageClient(conn), nil
+}
+
 // Coordinator returns a client of another coordinator.
 func (c *conns) Coordinator(name string) (migratev1.CoordinatorClient, error) {
 	conn, err := c.to(trust.Identity{Role: trust.RoleCoordinator, Name: name})

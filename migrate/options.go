@@ -108,6 +108,10 @@ type Options struct {
 	CarryFiles CarryFiles `json:"carry_files,omitempty"`
 	// CarryDirectories go along with all that is in them, as CarryFiles says; at most 20.
 	CarryDirectories []string `json:"carry_directories,omitempty"`
+	// LeaveDirectories are paths that stay on the source although the workload can write to them; at most 100.
+	LeaveDirectories []string `json:"leave_directories,omitempty"`
+	// SetAside keeps the destination's own data under another name where carried data replaces it.
+	SetAside bool `json:"set_aside,omitempty"`
 	// CarryLimits gives its control group there the limits of memory, processors and threads that those here hold it to.
 	CarryLimits bool `json:"carry_limits,omitempty"`
 	// With are the PIDs of further processes of the source that migrate in the same freeze, with their
@@ -168,7 +172,7 @@ func (o Options) WithDefaults() Options {
 
 // Validate reports all values that are out of range.
 func (o Options) Validate() error {
-	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures), validateWith(o.With), validateWorkloads(o.Workloads...), validateMode(o.Mode, o.MaxThrottle), o.validatePods()}
+	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures), validateWith(o.With), validateWorkloads(o.Workloads...), validateMode(o.Mode, o.MaxThrottle), o.validatePods(), validateLeft(o.LeaveDirectories)}
 	if o.MaxDowntime < 0 || o.MaxDowntime > maxMaxDowntime {
 		errs = append(errs, fmt.Errorf("maximum downtime %v must be between 0 and %v", o.MaxDowntime, maxMaxDowntime))
 	}
@@ -216,6 +220,9 @@ func (o Options) Validate() error {
 	for _, dir := range o.CarryDirectories {
 		if !path.IsAbs(dir) || path.Clean(dir) != dir || dir == "/" {
 			errs = append(errs, fmt.Errorf("cannot carry directory %q: must be a normalized absolute path other than /", dir))
+		}
+		if slices.Contains(o.LeaveDirectories, dir) {
+			errs = append(errs, fmt.Errorf("cannot both carry and leave %s", dir))
 		}
 	}
 	switch o.CarryFiles {

@@ -34,6 +34,9 @@ type Policy struct {
 	Require Labels `json:"require,omitempty"`
 	// CarryDirectories are carried in addition to those of the [Options].
 	CarryDirectories []string `json:"carry_directories,omitempty"`
+	// LeaveDirectories stay in addition to those of the [Options], and SetAside enables the option of that name.
+	LeaveDirectories []string `json:"leave_directories,omitempty"`
+	SetAside         bool     `json:"set_aside,omitempty"`
 	// PIDs is the mode for migrations that do not specify one. Of several policies, the first by name sets it.
 	PIDs PIDs `json:"pids,omitempty"`
 	// Mode is the mode for migrations that do not specify one. ModePreCopy also overrides any other.
@@ -65,7 +68,7 @@ const maxExpressionBytes = 1000
 // Validate reports all values that are out of range.
 func (p Policy) Validate() error {
 	errs := []error{p.Match.Validate(), p.Require.Validate(), Options{MaxDowntime: p.MaxDowntime, PIDs: p.PIDs}.Validate(), validateName(p.Name)}
-	errs = append(errs, Options{CarryFiles: CarryMissing, CarryDirectories: p.CarryDirectories}.Validate())
+	errs = append(errs, Options{CarryFiles: CarryMissing, CarryDirectories: p.CarryDirectories, LeaveDirectories: p.LeaveDirectories}.Validate())
 	errs = append(errs, validateMode(p.Mode, p.MaxThrottle))
 	errs = append(errs, Options{WithAddresses: p.WithAddresses}.Validate())
 	if m := p.Match; (p.Restartable || len(p.WithAddresses) > 0) && m.Command == "" && len(m.Labels)+len(m.Users)+len(m.Workloads) == 0 {
@@ -148,7 +151,7 @@ var unsafeInName = regexp.MustCompile(`[^A-Za-z0-9._-]+`)
 // Bound returns options that keep to the policy.
 func (p Policy) Bound(o Options) Options {
 	o.MaxDowntime, o.BandwidthBytes = AtMost(o.MaxDowntime, p.MaxDowntime), AtMost(o.BandwidthBytes, p.BandwidthBytes)
-	o.Strict = o.Strict || p.Strict
+	o.Strict, o.SetAside = o.Strict || p.Strict, o.SetAside || p.SetAside
 	o.PIDs = cmp.Or(o.PIDs, p.PIDs)
 	o.Mode, o.AutoConverge, o.MaxThrottle = boundMode(o.Mode, p.Mode), o.AutoConverge || p.AutoConverge, AtMost(o.MaxThrottle, p.MaxThrottle)
 	for _, dir := range p.CarryDirectories {
@@ -156,6 +159,13 @@ func (p Policy) Bound(o Options) Options {
 			o.CarryFiles, o.CarryDirectories = cmp.Or(o.CarryFiles, CarryMissing), append(slices.Clip(o.CarryDirectories), dir)
 		}
 	}
+	var left []string // carrying loses nothing, so it wins
+	for _, dir := range slices.Concat(o.LeaveDirectories, p.LeaveDirectories) {
+		if !slices.Contains(left, dir) && !slices.Contains(o.CarryDirectories, dir) {
+			left = append(left, dir)
+		}
+	}
+	o.LeaveDirectories = left
 	return o
 }
 

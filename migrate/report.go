@@ -85,6 +85,7 @@ type Progress struct {
 	Throttle       int     `json:"throttle,omitempty"`        // as in Round
 	PostCopy       bool    `json:"post_copy,omitempty"`       // the process runs on the destination, and the round is its missing pages
 	Disconnected   bool    `json:"disconnected,omitempty"`    // in post-copy: no pages can arrive, so threads that need one wait
+	SearchedFiles  uint64  `json:"searched_files,omitempty"`  // in preflight: by the storage plan
 }
 
 // Keys of Report.PhasesMS. The first three are wall time from the start of a
@@ -131,6 +132,8 @@ type Check struct {
 	Warnings []Finding `json:"warnings"`
 	Tree     []Process `json:"tree"`
 	Objects  []Object  `json:"objects"`
+	// Storage is the storage plan of a container or unit.
+	Storage []DataPlace `json:"storage,omitempty"`
 	// Policies are the names of those that apply.
 	Policies []string `json:"policies,omitempty"`
 	// Placement is what was found of the hosts, if any would do.

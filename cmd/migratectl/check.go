@@ -26,6 +26,9 @@ func newCheck(s *settings) *cobra.Command {
 it also checks the destination. The process is stopped briefly with ptrace and is
 not changed.
 
+For a container or unit, check prints the storage plan: each place that the workload
+can write, and whether it is carried, shared, equal on both hosts, or stays.
+
 By default, check prints blockers and the warnings that need your attention, grouped
 by cause. --all and --json list every finding, and classify every thread, mapping and
 file descriptor:
@@ -102,6 +105,7 @@ func explainCheck(w io.Writer, req api.CheckRequest, c migrate.Check, all bool) 
 	if all {
 		listObjects(w, c.Objects)
 	}
+	listStorage(w, c.Storage, all)
 	shown := slices.DeleteFunc(slices.Clone(c.Warnings), func(f migrate.Finding) bool { return !all && !f.NeedsAttention() })
 	for _, line := range findingLines(shown, all) {
 		fmt.Fprintln(w, "warning:", line)

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -222,6 +221,7 @@ func addCarry(cmd *cobra.Command, o *migrate.Options) {
 	cmd.Flags().StringVar((*string)(&o.CarryFiles), name, "", "copy open and mapped files that are `missing` on the destination; =overwrite also replaces files that differ")
 	cmd.Flags().Lookup(name).NoOptDefVal = string(migrate.CarryMissing)
 	cmd.Flags().Var((*directoryList)(o), "carry-directory", "copy `DIRECTORY` recursively to the destination; implies --carry-files (repeatable)")
+	addStorage(cmd, &o.LeaveDirectories, &o.SetAside)
 }
 
 // A directoryList is a flag that may be repeated, of options.
@@ -232,13 +232,7 @@ func (l *directoryList) String() string { return strings.Join(l.CarryDirectories
 
 // Set takes one directory. It may be told as seen from here.
 func (l *directoryList) Set(text string) error {
-	if text == "" { // as from an unset shell variable; it would mean the working directory
-		return errors.New("the path must not be empty")
-	}
-	dir, err := filepath.Abs(text)
-	if err == nil && !slices.Contains(l.CarryDirectories, dir) {
-		l.CarryDirectories = append(l.CarryDirectories, dir)
-	}
+	err := (*pathList)(&l.CarryDirectories).Set(text)
 	if l.CarryFiles == migrate.CarryNone {
 		l.CarryFiles = migrate.CarryMissing
 	}

@@ -86,6 +86,7 @@ none, except that pre-copy is always enforced.`,
 	addPIDs(cmd, &p.PIDs)
 	addConvergence(cmd, &p.Mode, &p.AutoConverge, &p.MaxThrottle)
 	flags.Var(&carried, "carry-directory", "`DIRECTORY` to copy with every matching process (repeatable)")
+	addStorage(cmd, &p.LeaveDirectories, &p.SetAside)
 	flags.Var((*addrList)(&p.WithAddresses), "with-address", "service `ADDRESS` that a drain migrates with the matching workload (repeatable)")
 	return cmd
 }
@@ -112,6 +113,10 @@ func listPolicies(w io.Writer, all ...migrate.Policy) {
 		for _, dir := range p.CarryDirectories {
 			rules.add(true, "carry-directory %s", dir)
 		}
+		for _, dir := range p.LeaveDirectories {
+			rules.add(true, "leave-directory %s", dir)
+		}
+		rules.add(p.SetAside, "set-aside")
 		rows = append(rows, []string{p.Name, matching(p.Match), cmp.Or(rules.String(), "none")})
 	}
 	table(w, []string{"POLICY", "FOR", "RULES"}, rows)

@@ -37,15 +37,20 @@ func (s *silent) end()                {}
 
 // lines writes a line for each phase and each round.
 type lines struct {
-	to    io.Writer
-	last  migrate.Report
-	begun bool
+	to       io.Writer
+	last     migrate.Report
+	begun    bool
+	searched uint64 // as last printed
 }
 
 func (l *lines) say(line string) { fmt.Fprintln(l.to, line) }
 func (l *lines) end()            {}
 
 func (l *lines) show(r migrate.Report) {
+	if p := r.Progress; p != nil && l.begun && p.SearchedFiles > 2*l.searched {
+		l.searched = p.SearchedFiles
+		fmt.Fprintf(l.to, "%s  %s\n", r.ID, searchProgress(p))
+	}
 	if r.Progress != nil && r.Progress.RoundPages == 0 {
 		r.Progress = nil // the pages have not been counted yet
 	}
@@ -117,7 +122,9 @@ const (
 func (b *bar) show(r migrate.Report) {
 	width := columns(b.to) - 1
 	phase, detail := stateOf(r), fmt.Sprintf("%s: %s to %s", name(r), r.From, r.To)
-	if p := r.Progress; p != nil && p.RoundPages > 0 {
+	if p := r.Progress; p != nil && p.SearchedFiles > 0 {
+		detail = searchProgress(p)
+	} else if p != nil && p.RoundPages > 0 {
 		phase, detail = fmt.Sprintf("%s %s", r.State, roundName(p)), figures(p)
 		cells := min(barCells, width-len(phase)-len(detail)-len(" [] "))
 		if cells >= fewCells {

@@ -115,7 +115,11 @@ func (p *Planner) place(ctx context.Context, d *draft, inspection *scheduler.Ins
 			rank(contenders[:counted])
 		}
 		c := contenders[0]
-		limited, cancel := context.WithTimeout(ctx, patience)
+		timeout := patience
+		if len(away.Storage) > 0 { // the hosts compare files
+			timeout = 3 * patience
+		}
+		limited, cancel := context.WithTimeout(ctx, timeout)
 		check, _ := inspection.To(limited, c.Name) // that it takes longer is a blocker
 		if cancel(); ctx.Err() != nil {
 			return check, ctx.Err()

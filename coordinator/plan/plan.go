@@ -103,7 +103,7 @@ func (p *Planner) Check(ctx context.Context, r Request) (migrate.Check, error) {
 
 // check is what the hosts say.
 func (p *Planner) check(ctx context.Context, d *draft) (migrate.Check, error) {
-	inspection, err := p.Scheduler.Inspect(ctx, d.PID, d.From, d.options)
+	inspection, err := p.Scheduler.InspectFor(ctx, d.PID, d.From, d.To, d.options)
 	if err == nil && d.TakeAddresses {
 		away := inspection.Away()
 		take, blockers := away.DrainAddresses(d.PID, d.From, d.options)
@@ -113,7 +113,7 @@ func (p *Planner) check(ctx context.Context, d *draft) (migrate.Check, error) {
 		}
 		if len(take) > 0 { // destinations must be checked against an inventory that has them
 			d.options.WithAddresses = take
-			inspection, err = p.Scheduler.Inspect(ctx, d.PID, d.From, d.options)
+			inspection, err = p.Scheduler.InspectFor(ctx, d.PID, d.From, d.To, d.options)
 		}
 	}
 	switch {

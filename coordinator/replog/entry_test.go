@@ -32,7 +32,7 @@ var (
 		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate, CarryLimits: true, IgnoreCPUFeatures: []string{"rtm"},
 		Syslog: migrate.OutsideRefuse, UnixSockets: migrate.OutsideClose, Users: []uint32{1000},
 		Workloads: []string{"unit/a.service"}, TransferBoot: true, FromPod: "a1", ToPod: "b2",
-		DropConnections: true, With: []int{7},
+		DropConnections: true, With: []int{7}, LeaveDirectories: []string{"/home"}, SetAside: true,
 		Mode: migrate.ModeHybrid, AutoConverge: true, MaxThrottle: 90,
 	}
 	terms    = migrate.Terms{Start: 9, Priority: -1, Cause: "c", Policies: []string{"p"}, Placement: []migrate.Candidate{{Host: "b", Chosen: true, Why: "w"}}}
@@ -154,7 +154,7 @@ func TestFilesOfEarlierReleases(t *testing.T) {
 // withoutLaterOptions are options without those that earlier releases did not have.
 func withoutLaterOptions(o migrate.Options) migrate.Options {
 	o.WithAddresses, o.Stdio, o.CarryFiles, o.CarryDirectories = nil, "", migrate.CarryNone, nil
-	o.DropConnections, o.With = false, nil
+	o.DropConnections, o.With, o.LeaveDirectories, o.SetAside = false, nil, nil, false
 	o.Mode, o.AutoConverge, o.MaxThrottle = "", false, 0
 	o.IgnoreCPUFeatures, o.Workloads, o.TransferBoot = nil, nil, false
 	o.FromPod, o.ToPod = "", ""

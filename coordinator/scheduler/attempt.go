@@ -150,7 +150,7 @@ func (w *worker) attend(ctx context.Context, r migrate.Record) (reason string) {
 		start.Addresses = append(start.Addresses, p.String())
 	}
 	if w.reservation != nil {
-		start.PageAddress, start.Token = w.reservation.pageAddress, w.reservation.token
+		start.PageAddress, start.Token, start.StoragePlan = w.reservation.pageAddress, w.reservation.token, w.reservation.storagePlan
 	}
 	if reason := w.start(ctx, r, start); reason != "" {
 		return reason

@@ -18,9 +18,17 @@ type Inspection struct {
 
 // Inspect has a process looked at, for which it is stopped a moment. It fails only if ctx ends.
 func (s *Scheduler) Inspect(ctx context.Context, pid int, from string, options migrate.Options) (*Inspection, error) {
+	return s.InspectFor(ctx, pid, from, "", options)
+}
+
+// InspectFor is Inspect for a likely destination, which saves [Inspection.To] a second storage plan. to may be empty, or [migrate.AnyHost].
+func (s *Scheduler) InspectFor(ctx context.Context, pid int, from, to string, options migrate.Options) (*Inspection, error) {
 	limited, cancel := context.WithTimeout(ctx, s.timing.Preflight)
 	defer cancel()
-	i := &Inspection{s: s, look: look{pid: pid, from: from, options: options}}
+	i := &Inspection{s: s, look: look{pid: pid, from: from, to: to, options: options}}
+	if to == migrate.AnyHost {
+		i.look.to, i.look.anyHost = "", true
+	}
 	i.inventory = s.lookAtSource(limited, i.look, &i.found)
 	said := slices.Contains(codesOf(i.found.blockers), migrate.CodeBusy) // by the agent
 	if holder, ok := s.log.Holder(from, pid); ok && !said {
@@ -43,6 +51,9 @@ func (i *Inspection) To(ctx context.Context, host string) (migrate.Check, error)
 			findings[n].Hint = strings.Replace(findings[n].Hint, migrate.HintRoute+"`", "--to "+host+"`", 1)
 		}
 	}
+	if host != i.look.to && f.storagePlan != nil {
+		i.s.planStorageFor(limited, l, &f)
+	}
 	i.s.lookAtTarget(limited, l, i.inventory, &f)
 	return f.check(), ctx.Err()
 }
@@ -54,6 +65,7 @@ func (f found) check() migrate.Check {
 		Warnings: append([]migrate.Finding{}, f.warnings...),
 		Tree:     append([]migrate.Process{}, f.tree...),
 		Objects:  migrate.Classify(f.objects, f.blockers, f.warnings),
+		Storage:  f.storage,
 
 		ServedAddresses: f.served, AmbiguousAddresses: f.ambiguous,
 	}

@@ -32,6 +32,11 @@ type look struct {
 	token     []byte
 	// awayOnly drops what the destination finds.
 	awayOnly bool
+	// anyHost says that the destination is yet to be chosen.
+	anyHost bool
+	// storageOnly asks the source for nothing but the storage plan. searched reports its progress, and may be nil.
+	storageOnly bool
+	searched    func(files uint64)
 }
 
 // found is its answer.
@@ -51,6 +56,9 @@ type found struct {
 	pageAddress string
 	sourceCPUs  uint32
 	toPID       int // as of a record
+
+	storage     []migrate.DataPlace // of a check
+	storagePlan []byte
 }
 
 // preflight looks at both sides and writes down what it found.
@@ -64,14 +72,20 @@ func (w *worker) preflight(ctx context.Context, r migrate.Record) error {
 	_, _ = rand.Read(token) // never fails, see its documentation
 	f, err := w.s.look(ctx, r, look{
 		ref: w.ref(r), targetRef: w.refOn(r, migrate.SideTarget), pid: r.PID, from: r.From, to: r.To, options: r.Options, token: token,
+		searched: func(files uint64) {
+			w.update(func(a *migrate.Attempt) { a.Progress = &migrate.Progress{SearchedFiles: files} })
+		},
 	})
+	if w.known().Progress != nil {
+		w.update(func(a *migrate.Attempt) { a.Progress = nil })
+	}
 	if err != nil {
 		return err
 	}
 	if abort, is := f.overLimit(); is {
 		return w.write(ctx, abort)
 	}
-	w.reservation = &reservation{pageAddress: f.pageAddress, token: token, canArm: f.canArm}
+	w.reservation = &reservation{pageAddress: f.pageAddress, token: token, canArm: f.canArm, storagePlan: f.storagePlan}
 	event := migrate.PreflightDone{
 		Epoch: w.epoch, ToPID: f.toPID, Command: f.command(r.PID), Blockers: f.blockers, Warnings: f.warnings,
 		PhasesMS: map[string]float64{migrate.PhasePreflight: migrate.Milliseconds(time.Since(began))},
@@ -149,7 +163,7 @@ type inventory struct {
 func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inventory) {
 	err := s.reach(ctx, l.from, func(ctx context.Context, agent migratev1.AgentClient) error {
 		service := s.addressesOf(l.from)
-		resp, err := agent.Inspect(ctx, &migratev1.InspectRequest{
+		resp, err := s.inspect(ctx, agent, l, &migratev1.InspectRequest{
 			Ref: l.ref, Pid: int32(l.pid), Options: migratev1.NewOptions(l.options), ServiceAddresses: service,
 		})
 		if err != nil {
@@ -163,7 +177,7 @@ func (s *Scheduler) lookAtSource(ctx context.Context, l look, f *found) (inv inv
 			return err
 		}
 		f.served, f.ambiguous = selected(resp.GetServedAddresses(), service), selected(resp.GetAmbiguousAddresses(), service)
-		f.sourceCPUs = resp.GetCpus()
+		f.sourceCPUs, f.storage, f.storagePlan = resp.GetCpus(), dataPlaces(resp.GetStorage()), resp.GetStoragePlan()
 		f.hookable, f.canArm = resp.GetCanAwaitFreeze(), resp.GetCanArm()
 		f.tree, f.objects = Processes(resp.GetTree(), l.from), objects(resp.GetObjects())
 		f.blockers = append(f.blockers, migrate.WithRoute(findings(resp.GetBlockers()), l.from, l.to)...)

@@ -49,6 +49,7 @@ type reservation struct {
 	pageAddress string
 	token       []byte
 	canArm      bool // both agents can
+	storagePlan []byte
 }
 
 func newWorker(s *Scheduler, t *term, id string) *worker {

@@ -2,6 +2,8 @@ package e2e
 
 import (
 	"fmt"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -23,6 +25,7 @@ func TestMove(t *testing.T) {
 	c.run("Job", testJob)
 	c.run("StatefulSet", testStatefulSet)
 	c.run("Shared claim", testSharedClaim)
+	c.run("SQLite", testSQLite)
 }
 
 func testDeployment(c *cluster) {
@@ -204,4 +207,21 @@ END`, c.namespace, name, path))
 	c.move("shared", nodeB)
 	c.equal("keys in the file", c.exec("shared", "redis-cli set after 1 >/dev/null; cat /claim/appendonlydir/*.aof | grep -cE 'before|after'"), 2)
 	c.expect(2, c.migratectl("move", "local", "--to", nodeB), "the storage at /claim is a local directory")
+}
+
+// The writer ends with an error if a commit is lost.
+func testSQLite(c *cluster) {
+	c.create("db", nodeA, func(s *corev1.PodSpec) {
+		s.Volumes, s.Containers[0].VolumeMounts = []corev1.Volume{{Name: "state"}}, []corev1.VolumeMount{{Name: "state", MountPath: "/state"}}
+	}, "sh", "-c", "cd /state; touch commits errors; until [ -e installed ]; do sleep 0.1; done; ./writer wal 2>errors; sleep 1000")
+	writer := filepath.Join(c.t.TempDir(), "writer")
+	c.check(exec.CommandContext(c.ctx(), "cc", "-static", "-o", writer, "../../e2e/testdata/sqlite/writer.c", "-lsqlite3", "-lm").Run())
+	c.sh("kubectl exec -i -n " + c.namespace + " db -- sh -c 'cd /state; cat >writer; chmod +x writer; touch installed' <" + writer)
+	const goesOn = `cd /state; n=$(wc -l <commits); until [ -s errors ] || [ $(wc -l <commits) -gt $((n + 20)) ]; do sleep 0.1; done; cat errors`
+	c.equal("errors", c.exec("db", goesOn), "")
+	c.expect(0, c.migratectl("check", "db"), "carried", "volume state")
+	for _, to := range []string{nodeB, nodeA} {
+		c.move("db", to)
+		c.equal("errors", c.exec("db", goesOn), "")
+	}
 }

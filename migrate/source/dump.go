@@ -8,6 +8,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 )
@@ -22,6 +23,7 @@ func (m *Migration) takeImage(ctx context.Context) error {
 		return errors.Join(m.blocked(), err)
 	}
 	m.image.Addresses = m.config.Addresses
+	file.CheckLockFiles(m.dump, m.image)
 	return m.blocked()
 }
 

@@ -19,6 +19,9 @@ import (
 // Where it can, it sends the state first, so that the destination restores while the pages are transferred.
 func (m *Migration) sendFinal(ctx context.Context, s *precopy.Survey, n uint32, found time.Time) (sent time.Time, sending time.Duration, err error) {
 	m.memory.Frozen = true
+	if err := m.sendDatabases(ctx); err != nil {
+		return sent, 0, err
+	}
 	ahead := m.stream.base != nil && !m.verifies() && m.server == nil && m.storage.mirror == nil &&
 		!slices.ContainsFunc(m.image.Files, func(f image.File) bool { return f.Inotify != nil }) // events keep arriving
 	if err = m.sendLayout(ctx, s, true); err == nil && ahead {

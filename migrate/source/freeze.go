@@ -107,6 +107,9 @@ func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n
 	if err := m.takeImage(ctx); err != nil {
 		return err
 	}
+	if err := m.findDatabases(ctx, scanned); err != nil {
+		return err
+	}
 	if m.server != nil { // post-copy reads the registers and memory of stopped threads
 		if err := m.tree.seizeAll(ctx); err != nil {
 			return err

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
-	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
 
 // A Group describes the other containers that migrate in the same freeze, each through a [Host] of its own.
@@ -90,7 +89,7 @@ func (m *Migration) meet(ctx context.Context, stage Stage) error {
 	}
 	retry, err := m.host.config.Managed.Meet(ctx, Meeting{m.final.try, stage})
 	if err == nil && retry && stage != StageRetry {
-		return fmt.Errorf("%w: another container of the group is not ready", kind.ErrTryAgain)
+		return fmt.Errorf("%w: another container of the group is not ready", errTryLonger)
 	}
 	return err
 }

@@ -140,8 +140,9 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := netsock.CheckAddressesAlong(m.dump, inventory.Addresses, m.pids()); err != nil {
 		return nil, err
 	}
+	m.dump.Rekeys = true
 	inTree := func(pid int) bool { return slices.Contains(m.pids(), pid) || m.tree.group.Was(pid) }
-	if err := errors.Join(netsock.CheckTunSockets(m.dump, inventory, m.pids()), file.CheckMappedLocks(m.dump, inventory), file.AttachLocalData(m.dump, inventory, m.host.stale, m.storage.remembered.dirs), file.AddListed(m.dump, inventory, m.host.stale, inTree)); err != nil {
+	if err := errors.Join(netsock.CheckTunSockets(m.dump, inventory, m.pids()), file.CheckMappedLocks(m.dump, inventory), file.AttachLocalData(m.dump, inventory, m.host.stale, m.storage.remembered.dirs, m.foreignDatabases(inventory)...), file.AddListed(m.dump, inventory, m.host.stale, inTree)); err != nil {
 		return nil, err
 	}
 	m.dump.Warnings = append(m.dump.Warnings, m.storage.remembered.warnings...)

@@ -2,9 +2,10 @@ package source
 
 import (
 	"context"
+	"slices"
 
+	"github.com/pagurus-project/pagurus/internal/dirwatch"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
-	"github.com/pagurus-project/pagurus/migrate/internal/storage/dirwatch"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/mirror"
 	"github.com/pagurus-project/pagurus/migrate/wire"
 )
@@ -12,7 +13,7 @@ import (
 // layers describes the workload's layers without the carried directories.
 func (m *Migration) layers(carried []string) (mirror.Layers, error) {
 	l, err := mirror.NewLayers(m.workload().Layers, carried)
-	l.Upper = map[string]string{"/": m.host.config.Managed.Upper}
+	l.Upper, l.Only = map[string]string{"/": m.host.config.Managed.Upper}, m.host.config.Managed.Partial
 	return l, err
 }
 
@@ -22,6 +23,7 @@ func (m *Migration) outlineLayers(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	layers.Roots = slices.DeleteFunc(layers.Roots, func(root string) bool { return layers.Only[root] != nil })
 	return mirror.Outline(ctx, layers, m.workload().Layers)
 }
 

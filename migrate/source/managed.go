@@ -30,6 +30,8 @@ type Managed struct {
 	Workload image.Workload
 	// Upper leads to the upper directory of the root file system, if that is an overlay.
 	Upper string
+	// Partial has the layers of which only some entries are copied, with the names of those.
+	Partial map[string][]string
 	// Streams are the device and inode numbers of the standard streams that the manager provides.
 	Streams [][2]uint64
 	// CompanionStreams are those of Workload.With, by PID.

@@ -51,7 +51,14 @@ func (c *Config) validate() error {
 	if c.Save == nil {
 		return errors.New("no function is configured to save the undo journal")
 	}
-	return c.Options.Validate()
+	o := c.Options // a workload can have more directories than a user may name
+	o.LeaveDirectories = nil
+	for _, dir := range c.Options.CarryDirectories {
+		if o.CarryDirectories = []string{dir}; o.Validate() != nil {
+			break
+		}
+	}
+	return o.Validate()
 }
 
 // Events is who is told of a migration while Run runs.
@@ -82,13 +89,14 @@ type Measured struct {
 type Migration struct {
 	mu sync.Mutex // one method at a time; guards everything but gauges
 	*attempt
-	tree    processTree
-	memory  *precopy.Memory
-	storage storage
-	network traffic.Network
-	stream  stream
-	signals signalForwarder
-	final   finalRound
+	tree      processTree
+	memory    *precopy.Memory
+	storage   storage
+	databases databases
+	network   traffic.Network
+	stream    stream
+	signals   signalForwarder
+	final     finalRound
 
 	converge convergence
 	suspects suspects

@@ -1,6 +1,8 @@
 package source
 
 import (
+	"slices"
+
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/memory/addrset"
 	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
@@ -16,6 +18,7 @@ import (
 //	thread exit                         the robust list with its futexes, and clear_child_tid
 //	/proc/PID/cmdline and environ       the arguments and the environment
 //	io_uring                            pinned buffers
+//	the restore, for SQLite             its records of the databases
 //
 // A program tries a lock in user space before it calls futex(2), and writes a robust list's entries
 // itself. That fetches the pages of any lock operation that begins after the thaw.
@@ -32,7 +35,7 @@ func (m *Migration) neededAtOnce() (map[int]addrset.Set, error) {
 			return nil, err
 		}
 		owner := m.processes.OwnerOf(p).PID
-		ranges[owner] = append(append(ranges[owner], own...), uring.Pinned(m.dump, p.PID)...)
+		ranges[owner] = slices.Concat(ranges[owner], own, uring.Pinned(m.dump, p.PID), m.databases.pagesOf(i))
 	}
 	needed := make(map[int]addrset.Set)
 	for pid, all := range ranges {

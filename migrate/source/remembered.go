@@ -30,11 +30,12 @@ var agentRoot = regexp.MustCompile(`^/proc/\d+/root`)
 // recallDirectories adds the remembered directories to the options.
 func (h *Host) recallDirectories(c *Config) (r remembered, err error) {
 	roots := append([]int{c.PID}, c.Options.With...)
+	settled := c.Options.LeaveDirectories
 	switch {
 	case c.Checkpoint:
 		return r, nil
 	case h.config.Managed != nil:
-		roots = []int{stale.Workload}
+		roots, settled = []int{stale.Workload}, slices.Concat(settled, h.config.Managed.Workload.Borrowed)
 	}
 	for _, pid := range roots {
 		dirs, err := h.ledger.Recall(pid)
@@ -43,6 +44,9 @@ func (h *Host) recallDirectories(c *Config) (r remembered, err error) {
 		}
 		for _, dir := range dirs {
 			if _, err := os.Lstat(dir); fsmeta.Vanished(err) || datadir.Enclosing(c.Options.CarryDirectories, dir) != "" {
+				continue
+			}
+			if slices.ContainsFunc(settled, func(outer string) bool { return outer != "/" && datadir.Contains(outer, dir) }) {
 				continue
 			}
 			entry, err := h.ledger.Path(pid)

@@ -255,6 +255,9 @@ func (m *Migration) surveyRunning(ctx context.Context, n uint32) (*precopy.Surve
 	if err == nil {
 		s, err = m.survey(ctx, layout, false)
 	}
+	if err == nil {
+		err = m.scanDatabases(s)
+	}
 	if err != nil {
 		return nil, errors.Join(m.checkTree(), err)
 	}

@@ -90,7 +90,7 @@ func (m *Migration) greet(ctx context.Context, fail context.CancelCauseFunc) (*r
 		return nil, fmt.Errorf("unexpected reply %q from the destination, expected %q", reply.Kind, wire.Welcome)
 	}
 	m.stream.trip, m.tree.otherKernel = time.Since(start), reply.OtherKernel
-	m.storage.offer = reply.Storage
+	m.storage.offer, m.dump.Rekeys = reply.Storage, reply.Rekeys
 	if !stop() {
 		return nil, context.Cause(ctx)
 	}
@@ -156,10 +156,10 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events, base
 			return err
 		}
 		m.spent(migrate.PhasePrecopy, time.Since(start))
-		m.final.try, m.final.last = try, try == tries
+		m.final.try, m.final.last = try, try >= tries
 		m.dump.Last = m.final.last
 		err = m.freeze(ctx, heard, events, n)
-		if !errors.Is(err, kind.ErrTryAgain) || try == tries {
+		if !errors.Is(err, kind.ErrTryAgain) || try >= tries && !errors.Is(err, errTryLonger) {
 			break
 		}
 		if err := m.meet(ctx, StageRetry); err != nil {

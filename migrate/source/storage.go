@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/dirwatch"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -20,7 +21,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/uring"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/datadir"
-	"github.com/pagurus-project/pagurus/migrate/internal/storage/dirwatch"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/extent"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/mirror"

@@ -83,7 +83,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		s.plan.IPC = ipc.Made(r) // what was in the way is somebody else's
 		return errors.Join(err, s.save())
 	}
-	if err := s.files.storage.mirror.FinishLayers(); err != nil {
+	if err := errors.Join(s.rekeyDatabases(m), s.files.storage.mirror.FinishLayers()); err != nil {
 		return err
 	}
 	if err := s.group.Freeze(ctx); err != nil {

@@ -152,5 +152,5 @@ func (p *Plan) lostText() string {
 	if len(p.Minor) > 0 {
 		parts = append(parts, "not preserved: "+strings.Join(p.Minor, "; "))
 	}
-	return strings.ReplaceAll(strings.Join(parts, "; "), "\n", "; ")
+	return strings.ReplaceAll(strings.Join(append(parts, p.Notes...), "; "), "\n", "; ")
 }

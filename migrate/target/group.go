@@ -53,3 +53,13 @@ func OwnFiles(dataDir, dir string, most int) (own []string, err error) {
 	}
 	return own, errors.Join(err, index.Err())
 }
+
+// StaleFiles returns a function that reports whether a file is a copy that an earlier migration left on this host, and has not
+// been written since. dataDir is as for [Host.Keep]. The function is for one goroutine.
+func StaleFiles(dataDir string) func(path string) (bool, error) {
+	index := stale.In(dataDir).Index()
+	return func(path string) (bool, error) {
+		outdated := !index.Empty() && index.Outdated(path)
+		return outdated, index.Err()
+	}
+}

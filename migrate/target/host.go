@@ -85,7 +85,7 @@ func (h *Host) Close() {
 // Check compares what a tree needs with what this host has. It changes nothing. If the inventory has a life, the tree comes
 // home, and who has the first process's id stands in for it.
 func (h *Host) Check(ctx context.Context, inventory *image.Image, o migrate.Options) (blockers, warnings []migrate.Finding, err error) {
-	c, err := h.check(ctx, inventory, &o, nil)
+	c, err := h.check(ctx, inventory, &o, nil, "")
 	if err != nil {
 		return nil, nil, err
 	}
@@ -109,7 +109,7 @@ func (h *Host) admitted(users []uint32) (both []uint32, ok bool) {
 }
 
 // check also narrows the options to the users that this host admits, and resolves migrate.PIDsAuto.
-func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Options, m *managed) (*kind.Check, error) {
+func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Options, m *managed, migration string) (*kind.Check, error) {
 	users, ok := h.admitted(o.Users)
 	if !ok {
 		c := h.newCheck(ctx, inventory, *o, nil)
@@ -129,7 +129,7 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 	c.Seen = kind.NewSeen(limit)
 	c.Seen.ActAs(inventory)
 	_, c.Provided = m.inherited()
-	if c.Storage, err = h.newStorage(inventory, report, *o, m); err != nil {
+	if c.Storage, err = h.newStorage(inventory, report, *o, m, migration); err != nil {
 		return nil, err
 	}
 	if limit != nil && o.CarryFiles != migrate.CarryNone {
@@ -240,6 +240,8 @@ type Plan struct {
 	Lost []string `json:"lost,omitempty"`
 	// Minor are the losses that leave the migration complete (kind.Minor).
 	Minor []string `json:"minor,omitempty"`
+	// Notes are changes to the process that preflight could not announce.
+	Notes []string `json:"notes,omitempty"`
 }
 
 // Reserve makes the shell: processes with the right ids, empty and stopped. If
@@ -258,7 +260,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 			err = errors.Join(err, workload.close())
 		}
 	}()
-	check, err := h.check(ctx, c.Inventory, &c.Options, workload)
+	check, err := h.check(ctx, c.Inventory, &c.Options, workload, c.Migration)
 	if err != nil {
 		return nil, nil, nil, err
 	}

@@ -40,6 +40,8 @@ type Managed struct {
 	Placeholder int
 	// Fresh are the carried directories that were created for this migration, whose content may be replaced.
 	Fresh []string
+	// Partial has the layers of which only some entries may be written, with the names of those.
+	Partial map[string][]string
 	// Addresses are the new addresses of the containers. The inventory must have them already.
 	Addresses image.Readdressing
 	// Adjust may change the addresses and conntrack entries of the final image. It returns where the source
@@ -86,7 +88,7 @@ func (h *Host) CheckUnitData(ctx context.Context, inventory *image.Image, o migr
 	own := *inventory
 	own.Trees = slices.DeleteFunc(slices.Clone(own.Trees), func(t image.Tree) bool { return !slices.Contains(own.Workload.Carried, t.Path) })
 	c := h.newCheck(ctx, &own, o, nil)
-	c.Storage = kind.Storage{Directories: own.Workload.Carried, Stale: stale.In(records).Index(), Proofs: new(sharedfs.Proofs)}
+	c.Storage = kind.Storage{Directories: own.Workload.Carried, Stale: stale.In(records).Index(), Proofs: new(sharedfs.Proofs), SetAside: asideID(o, "")}
 	c.Storage.Stale.Fresh = isBytecode
 	file.CheckTrees(c)
 	return c.Blockers
@@ -107,8 +109,14 @@ func (h *Host) newManaged(c *Config) (*managed, error) {
 	if c.Managed == nil || w == nil {
 		return nil, errors.New("a container or unit needs both its description and its placeholder")
 	}
+	whole := slices.Clone(w.Layers) // an outline would delete the other entries of a partial layer
+	for i, root := range whole {
+		if c.Managed.Partial[root] != nil {
+			whole[i] = ""
+		}
+	}
 	m := &managed{
-		Managed: c.Managed, workload: w, layers: mirror.NewLegacyReceiver(w.Layers),
+		Managed: c.Managed, workload: w, layers: mirror.NewLegacyReceiver(whole),
 		groups: make(map[int]freezer.Group), streams: make(map[int][]int), provided: make(map[string]int),
 	}
 	root, err := freezer.Mount()

@@ -51,7 +51,7 @@ func (s *Shell) Receive(ctx context.Context, conn net.Conn, prepared func() erro
 }
 
 func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prepared func() error) error {
-	if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Welcome, OtherKernel: s.builder.mustLeaveVDSO(), Storage: s.files.offerStorage()}); err != nil {
+	if err := wire.WriteReply(s.conn, wire.Reply{Kind: wire.Welcome, OtherKernel: s.builder.mustLeaveVDSO(), Storage: s.files.offerStorage(), Rekeys: s.files.storage.Rekeys}); err != nil {
 		return err
 	}
 	for {
@@ -114,6 +114,10 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 			}
 		case wire.KindStorage:
 			if err := s.files.settleStorage(ctx, m.Payload); err != nil {
+				return err
+			}
+		case wire.KindDatabases:
+			if s.databases, err = wire.DecodeDatabases(m.Payload); err != nil {
 				return err
 			}
 		case wire.KindFiles:

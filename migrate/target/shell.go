@@ -26,6 +26,7 @@ type Shell struct {
 	summed    *wire.Verify              // digests for the next state, computed while the source computes its own
 	early     kind.Prestaged            // kernel state built during pre-copy
 	arrival   lifecycle.Arrival         // actions pending until Commit
+	databases []wire.Database           // of the final image
 	heldFiles bool                      // see file.HoldPlainFiles
 	gone      bool                      // nothing is left of it; it never ran unless the plan says otherwise
 

@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,8 +47,8 @@ type probe struct {
 	remove func()
 }
 
-func (h *Host) newStorage(inventory *image.Image, report *datadir.Report, o migrate.Options, m *managed) (s kind.Storage, err error) {
-	s = kind.Storage{Report: report, Directories: o.CarryDirectories}
+func (h *Host) newStorage(inventory *image.Image, report *datadir.Report, o migrate.Options, m *managed, migration string) (s kind.Storage, err error) {
+	s = kind.Storage{Report: report, Directories: o.CarryDirectories, SetAside: asideID(o, migration)}
 	if m != nil {
 		s.Own = append(slices.Collect(maps.Values(m.Companions)), m.Placeholder)
 	}
@@ -59,10 +60,18 @@ func (h *Host) newStorage(inventory *image.Image, report *datadir.Report, o migr
 		s.Borrowed = borrowed.Contains
 	}
 	if report != nil {
-		s.Stale, s.Proofs = stale.In(h.kept).Index(), new(sharedfs.Proofs)
+		s.Stale, s.Proofs, s.Rekeys = stale.In(h.kept).Index(), new(sharedfs.Proofs), report.Rekeys
 		s.Stale.Fresh, err = disposable(inventory.Workload, m)
 	}
 	return s, err
+}
+
+// asideID returns kind.Storage.SetAside. A check has no migration yet.
+func asideID(o migrate.Options, migration string) string {
+	if !o.SetAside {
+		return ""
+	}
+	return cmp.Or(migration, "ID")
 }
 
 func (set *fileSet) carries() bool {
@@ -161,7 +170,7 @@ func (set *fileSet) acceptLayers() error {
 		carried = append(carried, g.Path)
 	}
 	layers, err := mirror.NewLayers(w.Layers, carried)
-	if err == nil {
+	if layers.Only = set.config.Managed.Partial; err == nil {
 		set.storage.mirror.AcceptLayers(layers)
 	}
 	return err

@@ -106,6 +106,8 @@ type Reply struct {
 	Lanes int `cbor:"lanes,omitempty"`
 	// Layers is set in the answer to AskLayers.
 	Layers bool `cbor:"layers,omitempty"`
+	// Rekeys is set in a Welcome that accepts KindDatabases.
+	Rekeys bool `cbor:"rekeys,omitempty"`
 }
 
 // AskListeners is the round of a barrier that asks which unaccepted connections the destination can restore.

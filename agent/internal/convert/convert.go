@@ -117,6 +117,10 @@ func Object(o migrate.Object) *migratev1.Object {
 	return m
 }
 
+func DataPlace(p migrate.DataPlace) *migratev1.DataPlace {
+	return &migratev1.DataPlace{Path: Text(p.Path), Class: string(p.Class), Reason: Text(p.Reason), Measured: p.Measured, Files: p.Files, Bytes: p.Bytes}
+}
+
 func Process(p migrate.Process) *migratev1.Process {
 	return &migratev1.Process{
 		Pid: int32(p.PID), Ppid: int32(p.PPID), Command: Text(p.Command), Uid: uint32(p.UID), State: p.State,

@@ -49,6 +49,11 @@ type Inspection struct {
 	Objects  []migrate.Object // without their classes
 	// Inventory is what the destination must provide. It is nil if it is unknown.
 	Inventory *image.Image
+
+	// Only a container or unit has the remaining fields.
+	Storage     []migrate.DataPlace
+	StoragePlan []byte
+	NeedsRelay  bool // nothing was inspected; see StorageLink.CanRelay
 }
 
 // SourceConfig configures an inspection or an outgoing migration.
@@ -61,6 +66,7 @@ type SourceConfig struct {
 	Addresses []netip.Prefix
 	// Checkpoint says that the destination only stores a copy. The process continues here, or ends with Dispose.
 	Checkpoint bool
+	Storage    StorageLink
 	// Relays forward the standard streams whose other end stays here.
 	Relays *relay.Host
 	// Live reports whether a migration or inspection is still working on processes of this host.

@@ -47,22 +47,26 @@ func attemptOf(ref *migratev1.Ref) session.Attempt {
 
 // Inspect runs the source's preflight.
 func (s *Service) Inspect(ctx context.Context, req *migratev1.InspectRequest) (*migratev1.InspectResponse, error) {
+	return s.inspect(ctx, req, engine.StorageLink{CanRelay: req.GetCanRelay()})
+}
+
+func (s *Service) inspect(ctx context.Context, req *migratev1.InspectRequest, link engine.StorageLink) (*migratev1.InspectResponse, error) {
 	options, err1 := convert.ParseOptions(req.GetOptions())
 	service, err2 := convert.Parse(req.GetServiceAddresses(), netip.ParsePrefix)
 	if err := cmp.Or(err1, err2); err != nil {
 		return nil, err
 	}
-	in, err := s.Sessions.Inspect(ctx, attemptOf(req.GetRef()), engine.SourceConfig{PID: int(req.GetPid()), Addresses: service, Options: options})
+	in, err := s.Sessions.Inspect(ctx, attemptOf(req.GetRef()), engine.SourceConfig{PID: int(req.GetPid()), Addresses: service, Options: options, Storage: link})
 	if err != nil {
 		return nil, err
 	}
 	resp := &migratev1.InspectResponse{
 		Tree: convert.Each(in.Tree, convert.Process), Blockers: convert.Findings(in.Blockers), Warnings: convert.Findings(in.Warnings),
-		CanAwaitFreeze: true, CanArm: s.FastPath, Cpus: uint32(runtime.NumCPU()),
+		CanAwaitFreeze: true, CanArm: s.FastPath, Cpus: uint32(runtime.NumCPU()), NeedsRelay: in.NeedsRelay, StoragePlan: in.StoragePlan,
 	}
 	checkOnly := req.GetRef().GetMigration() == ""
 	if checkOnly {
-		resp.Objects = convert.Each(in.Objects, convert.Object)
+		resp.Objects, resp.Storage = convert.Each(in.Objects, convert.Object), convert.Each(in.Storage, convert.DataPlace)
 	}
 	if in.Inventory == nil {
 		return resp, nil
@@ -105,7 +109,7 @@ func (s *Service) Reserve(ctx context.Context, req *migratev1.ReserveRequest) (_
 func (s *Service) Start(ctx context.Context, req *migratev1.StartRequest) (_ *migratev1.StartResponse, err error) {
 	d := session.StartRequest{
 		Attempt: attemptOf(req.GetRef()), PID: int(req.GetPid()), Destination: req.GetDestinationHost(),
-		PageAddress: req.GetPageAddress(), Token: req.GetToken(), AwaitFreeze: req.GetAwaitFreeze(),
+		PageAddress: req.GetPageAddress(), Token: req.GetToken(), AwaitFreeze: req.GetAwaitFreeze(), StoragePlan: req.GetStoragePlan(),
 	}
 	if d.PageAddress == "" {
 		return &migratev1.StartResponse{}, s.Sessions.Known(d.Attempt)

@@ -142,6 +142,7 @@ type StartRequest struct {
 	Destination, PageAddress string
 	Token                    []byte
 	AwaitFreeze              bool // the freeze waits for AllowFreeze
+	StoragePlan              []byte
 }
 
 // Start begins a migration, and does not wait for it.

@@ -50,7 +50,7 @@ func (t *Table) newOutgoing(d StartRequest, e entry) *outgoing {
 	o := &outgoing{session: t.newSession(e)}
 	o.config = engine.SourceConfig{Migration: d.Migration, Epoch: d.Epoch, PID: d.PID, Options: d.Options, Addresses: d.Addresses, Live: t.Live, Save: o.savePlan}
 	o.events, o.connect = o, func(ctx context.Context) (net.Conn, error) { return o.dial(ctx, d.PageAddress, d.Token) }
-	o.pageAddress = d.PageAddress
+	o.pageAddress, o.config.Storage.Plan = d.PageAddress, d.StoragePlan
 	if d.AwaitFreeze {
 		o.config.AwaitFreeze = o.awaitFreeze
 	}

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
@@ -18,6 +19,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/engine/local"
 	"github.com/pagurus-project/pagurus/agent/internal/network/nat"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -37,6 +39,9 @@ type arrival struct {
 	config engine.TargetConfig
 	places []inPlace // see checkVolumes
 	stale  []string  // see noteStale
+
+	storage *storage.Plan // nil if the source has made none
+	watch   *storage.Watch
 }
 
 func (t *Target) newArrival(c engine.TargetConfig) *arrival {
@@ -47,10 +52,10 @@ func (t *Target) newArrival(c engine.TargetConfig) *arrival {
 		if len(inventories) > 1 {
 			// The source has read each inventory at another time.
 			i.config.InventoryRead = c.InventoryRead.Add(time.Duration(inventories[at].Clocks.Realtime - c.Inventory.Clocks.Realtime))
-			i.config.Options.CarryDirectories = slices.DeleteFunc(slices.Clone(c.Options.CarryDirectories), func(dir string) bool {
-				return !slices.ContainsFunc(inventories[at].Trees, func(t image.Tree) bool { return t.Path == dir })
-			})
 		}
+		i.config.Options.CarryDirectories = slices.DeleteFunc(slices.Clone(c.Options.CarryDirectories), func(dir string) bool {
+			return !slices.ContainsFunc(inventories[at].Trees, func(t image.Tree) bool { return t.Path == dir })
+		})
 		if inventories[at].Workload.Container() {
 			i.config.Options.With = nil
 		}
@@ -94,7 +99,7 @@ func (a *arrival) check(ctx context.Context, host local.Target) (blockers, warni
 	err := errors.Join(errs...)
 	if err == nil {
 		a.join()
-		err = a.checkShared(ctx)
+		err = cmp.Or(a.checkStorage(), a.checkShared(ctx))
 	}
 	if err != nil {
 		return appendNew(nil, sandbox.Blockers(err)), nil
@@ -103,7 +108,7 @@ func (a *arrival) check(ctx context.Context, host local.Target) (blockers, warni
 		inventory, o := i.config.Inventory, i.config.Options
 		more, others := host.CheckMachine(ctx, inventory, o)
 		if inventory.Workload.Unit() {
-			more = append(more, host.CheckUnitData(ctx, inventory, o, i.records())...)
+			more = append(more, host.CheckUnitData(ctx, i.withHostPaths(), o, i.records())...)
 		}
 		blockers, warnings = appendNew(blockers, more), appendNew(warnings, others)
 	}
@@ -113,7 +118,7 @@ func (a *arrival) check(ctx context.Context, host local.Target) (blockers, warni
 // checkShared checks the volumes and networks of containers.
 func (a *arrival) checkShared(ctx context.Context) error {
 	if a.provider == nil {
-		if m := a.members[0].sandbox.Main(); len(m.InPlace)+len(m.Networks) > 0 && m.Replacement == nil {
+		if m := a.members[0].sandbox.Main(); len(namedVolumes(m))+len(m.Networks) > 0 && m.Replacement == nil {
 			return fmt.Errorf("%s has no volumes and networks", m.Manager)
 		}
 		return nil
@@ -157,6 +162,7 @@ func (a *arrival) reserve(ctx context.Context) (blockers, warnings []migrate.Fin
 	}
 	for _, i := range a.members {
 		more, others, err := i.reserve(ctx)
+		err = cmp.Or(err, a.locateAsides(ctx, i, others))
 		if len(a.members) > 1 {
 			attribute(i.plan.Instance.Name, more, others)
 		}
@@ -164,7 +170,7 @@ func (a *arrival) reserve(ctx context.Context) (blockers, warnings []migrate.Fin
 			return more, warnings, err
 		}
 	}
-	if err := a.recheckStale(); err != nil {
+	if err := cmp.Or(a.recheckStale(), a.recheckStorage(ctx)); err != nil {
 		return sandbox.Blockers(err), warnings, nil
 	}
 	for _, i := range a.members { // the workers have muted the containers
@@ -189,6 +195,9 @@ func (a *arrival) start(ctx context.Context) error {
 		if err := a.provideVolumes(ctx); err != nil {
 			return err
 		}
+	}
+	if err := a.provideStorage(ctx); err != nil {
+		return err
 	}
 	for _, at := range a.group.Order {
 		if err := a.members[at].startPlaceholders(ctx); err != nil {
@@ -228,13 +237,23 @@ func (a *arrival) whole() engine.Incoming {
 func (a *arrival) PID() int { return a.whole().PID() }
 
 func (a *arrival) Receive(ctx context.Context, conn net.Conn, prepared func() error) error {
-	return a.whole().Receive(ctx, conn, prepared)
+	return a.whole().Receive(ctx, conn, func() error {
+		if err := a.watch.Check(ctx); err != nil {
+			return err
+		}
+		return prepared()
+	})
 }
 
 func (a *arrival) Commit(ctx context.Context, announce func()) (engine.Ran, error) {
 	ran, err := a.whole().Commit(ctx, announce)
 	if err != nil {
 		return ran, err
+	}
+	if !ran.NeverRan {
+		if err := a.commitStorage(); err != nil {
+			ran.Detail = migrate.Clip(strings.TrimPrefix(ran.Detail+"; tidying the destination's storage: "+strings.ReplaceAll(err.Error(), "\n", "; "), "; "), 1000)
+		}
 	}
 	return ran, a.settle(ctx, !ran.NeverRan)
 }
@@ -249,6 +268,10 @@ func (a *arrival) Release(ctx context.Context) error {
 // settle keeps or undoes what the members have in common, once they run or are gone.
 func (a *arrival) settle(ctx context.Context, committed bool) (err error) {
 	p := &a.members[0].plan
+	closeLater(a.watch)
+	if a.watch = nil; !committed {
+		err = a.abortStorage()
+	}
 	for _, v := range p.Volumes {
 		err = errors.Join(err, v.settle(committed))
 	}

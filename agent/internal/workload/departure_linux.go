@@ -14,6 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
 	"github.com/pagurus-project/pagurus/agent/internal/network/nat"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/source"
@@ -26,6 +27,11 @@ type departure struct {
 	members  []*outgoing
 	group    *group.Outgoing
 	staying  []*resident // the host's other containers
+
+	project     *storage.Project // nil unless a Compose project leaves whole
+	idleBinds   []storage.Bind   // of its stopped containers
+	storage     storage.Result
+	encodedPlan []byte
 }
 
 // open describes a workload.
@@ -51,6 +57,8 @@ func (m *Managers) open(ctx context.Context, c engine.SourceConfig, main *sandbo
 	groups := make([]*source.Group, len(all))
 	if err = errors.Join(errs...); err == nil && isContainer {
 		groups, err = d.relate(ctx)
+	} else if err == nil {
+		err = d.settleStorage(ctx)
 	}
 	for i, o := range d.members {
 		if err == nil {
@@ -60,14 +68,20 @@ func (m *Managers) open(ctx context.Context, c engine.SourceConfig, main *sandbo
 	return d, blocked(err)
 }
 
+// settleStorage plans the storage of the described members.
+func (d *departure) settleStorage(ctx context.Context) error {
+	if err := d.noteCgroups(); err != nil {
+		return err
+	}
+	if err := d.planStorage(ctx); err != nil {
+		return err
+	}
+	return d.applyStorage(ctx)
+}
+
 // describe reads the configuration of a running sandbox.
 func (o *outgoing) describe(ctx context.Context) error {
 	m, f, options := o.managers, o.found, o.config.Options
-	remembered, err := source.WorkloadDirectories(m.records(f.Manager, f.Name)) // the worker adds them itself
-	if err != nil {
-		return err
-	}
-	options.CarryDirectories = slices.Concat(options.CarryDirectories, remembered)
 	s, err := m.gather(ctx, f, options.With)
 	if o.sandbox = s; err != nil {
 		return err
@@ -111,9 +125,12 @@ func (o *outgoing) prepare(g *source.Group) (err error) {
 		}
 	}
 	for _, v := range main.InPlace {
-		o.plan.Left = append(o.plan.Left, main.Dirs[v.Name])
+		if !strings.HasPrefix(v.Name, hostVolumePrefix) {
+			o.plan.Left = append(o.plan.Left, main.Dirs[v.Name])
+		}
 		o.plan.View.Volumes = append(o.plan.View.Volumes, worker.Volume{Name: v.Name, Host: main.Dirs[v.Name], Covered: v.Covered})
 	}
+	o.noteStorage()
 	if err := o.newSender(g); err != nil {
 		return err
 	}
@@ -155,6 +172,10 @@ func (d *departure) whole() engine.Outgoing {
 
 // inspect runs the preflight of each member, and combines the results.
 func (d *departure) inspect(ctx context.Context) (all engine.Inspection, err error) {
+	all = engine.Inspection{Storage: d.storage.Table(), StoragePlan: d.encodedPlan, Blockers: d.storage.Blockers, Warnings: d.storage.Warnings}
+	if d.config.Storage.Only {
+		return all, nil
+	}
 	var inventories []*image.Image
 	for _, o := range d.members {
 		in, err := o.sender.Inspect(ctx, o.inWorker)

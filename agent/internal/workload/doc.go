@@ -13,6 +13,7 @@
 //	docker, podman, containerd, runc   container managers; container has what they share, oci the runtime's side
 //	kubernetes                         the manager of the kubelet's containers
 //	systemd                            the manager of services
+//	storage                            plans which data is carried, shared, equal or left
 //	settings                           compares a container with its copy
 //	command                            runs the managers' programs
 //

@@ -67,6 +67,10 @@ func workloadFlags(o migrate.Options) string {
 	for _, dir := range o.CarryDirectories {
 		add(true, "%s", migrate.CarryDirectoryFlag(dir))
 	}
+	for _, dir := range o.LeaveDirectories {
+		add(true, "%s", migrate.LeaveDirectoryFlag(dir))
+	}
+	add(o.SetAside, migrate.SetAsideFlag)
 	add(o.CarryFiles == migrate.CarryOverwrite, "--carry-files=%s", o.CarryFiles)
 	for _, pid := range o.With {
 		add(true, "--with %d", pid)

@@ -38,12 +38,13 @@ type incoming struct {
 	config       engine.TargetConfig
 	readdressing image.Readdressing
 	pagers       *target.Host
+	partial      map[string][]string // as in target.Managed
 }
 
 func (i *incoming) receiver() *worker.Receiver {
 	r := &worker.Receiver{View: &i.plan.View, Setup: worker.TargetSetup{Groups: i.managers.Groups, State: i.managers.State, Records: i.records(), NoFastPath: i.managers.NoFastPath}}
 	r.Setup.Network, r.Setup.Readdressing, r.Setup.ARPIgnore = i.plan.Network, i.readdressing, i.plan.ARPIgnore
-	r.Meet, r.Setup.Grouped, r.Setup.Pod = i.meet, i.meet != nil, i.sandbox.IsPod()
+	r.Meet, r.Setup.Grouped, r.Setup.Pod, r.Setup.Partial = i.meet, i.meet != nil, i.sandbox.IsPod(), i.partial
 	r.Arrive = func() error {
 		i.natErr = i.plan.NAT.Arrive(i.plan.Instance.Migration)
 		return i.installState()
@@ -97,13 +98,13 @@ func (i *incoming) check(ctx context.Context, manager string) error {
 		}
 	}
 	return i.managers.each(i.sandbox, func(m sandbox.Manager, member *sandbox.Member) error {
-		if !json.Valid(member.Spec) || member.Manager != manager || i.sandbox.Has("pid") && member.Detach() != nil || len(member.Networks) > 0 && i.sandbox.Network == nil {
+		if member.DetachPlanned() != nil || member.Manager != manager || i.sandbox.Has("pid") && member.Detach() != nil || len(member.Networks) > 0 && i.sandbox.Network == nil {
 			return errors.New("the source sent an invalid configuration")
 		}
 		if r, o := member.Replacement, i.config.Options; r != nil && (r.From != o.FromPod || r.To != o.ToPod) || r == nil && o.ToPod != "" {
 			return errors.New("the source has described another pod than the one that was requested")
 		}
-		return m.Check(ctx, member.Instance)
+		return cmp.Or(m.Check(ctx, member.Instance), checkBinds(member.Binds))
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/target"
@@ -22,6 +23,8 @@ type inPlace struct {
 	Dir string `json:"dir"` // which the worker writes
 	// Aside holds the volume's earlier content until the decision. It is empty for a new volume.
 	Aside string `json:"aside,omitempty"`
+	// Keep says that Aside stays after the commit.
+	Keep bool `json:"keep,omitempty"`
 	// Scratch says that Dir only takes the copy of a read-only volume that this host has already.
 	Scratch bool `json:"scratch,omitempty"`
 }
@@ -60,8 +63,11 @@ func (a *arrival) checkVolumes(ctx context.Context, running []*resident) (places
 				return nil, err
 			}
 			continue
+		} else if len(own) > 0 && a.config.Options.SetAside {
+			places[at] = inPlace{Dir: dir, Aside: fhs.Aside(dir, a.config.Migration), Keep: true}
+			continue
 		} else if len(own) > 0 && a.config.Options.CarryFiles != migrate.CarryOverwrite {
-			return nil, &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeFileDiffers, "remove the volume there, or replace its content with --carry-files=overwrite",
+			return nil, &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeFileDiffers, "add "+migrate.SetAsideFlag+" to keep that data under another name, or replace it with --carry-files=overwrite",
 				"volume %s has data of its own on the destination, such as %s", v.Name, strings.Join(own, ", "))}
 		}
 		places[at] = inPlace{Dir: dir, Aside: dir + ".pagurus-" + a.config.Migration}
@@ -119,6 +125,11 @@ func (a *arrival) volumes() (all []sandbox.Volume) {
 	return all
 }
 
+// namedVolumes leaves out the host's paths, which come last.
+func namedVolumes(m *sandbox.Member) []image.Volume {
+	return slices.DeleteFunc(slices.Clone(m.InPlace), func(v image.Volume) bool { return strings.HasPrefix(v.Name, hostVolumePrefix) })
+}
+
 // marker keeps a runtime from filling an empty volume from the image.
 const marker = ".pagurus-arriving"
 
@@ -135,8 +146,11 @@ func (a *arrival) provideVolumes(ctx context.Context) error {
 			}
 		}
 	}
-	for at, v := range main.InPlace {
+	for at, v := range namedVolumes(main) {
 		place := a.places[at]
+		if place.Keep {
+			warnAside(main, "volume "+v.Name, place.Aside)
+		}
 		if place.Dir == "" {
 			var err error
 			if !slices.ContainsFunc(a.volumes(), func(known sandbox.Volume) bool { return known.Name == v.Name && !known.External }) {
@@ -184,7 +198,7 @@ func (p inPlace) prepare(v image.Volume) error {
 // removeMarkers is called once the containers have started.
 func (a *arrival) removeMarkers() (err error) {
 	first := a.members[0]
-	for at, v := range first.sandbox.Main().InPlace {
+	for at, v := range namedVolumes(first.sandbox.Main()) {
 		for _, dir := range append([]string{""}, v.Subpaths...) {
 			err = errors.Join(err, os.Remove(filepath.Join(first.plan.Volumes[at].Dir, dir, marker)))
 		}
@@ -197,7 +211,7 @@ func (p inPlace) settle(committed bool) error {
 	switch {
 	case p.Scratch:
 		return os.RemoveAll(p.Dir)
-	case p.Aside == "" || !command.Exists(p.Aside):
+	case p.Aside == "" || !command.Exists(p.Aside) || committed && p.Keep:
 		return nil
 	case committed:
 		return os.RemoveAll(p.Aside)

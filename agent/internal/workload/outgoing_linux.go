@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,6 +16,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
 	"github.com/pagurus-project/pagurus/agent/internal/network/nat"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/source"
@@ -35,6 +37,12 @@ type outgoing struct {
 	peers            map[netip.Addr]bool // of its connections
 	group            []netip.Addr        // of the containers that migrate
 
+	// Only the first member of a workload has these. They are nil for a destination of an earlier release.
+	storage      *storage.Plan
+	openFiles    func() (map[string]bool, error)
+	mountedFiles []bindUse
+	watch        *storage.Watch
+
 	retiring sync.Mutex
 	retired  bool
 }
@@ -43,7 +51,7 @@ func (o *outgoing) newSender(g *source.Group) error {
 	w, err := o.sandbox.Encode()
 	main := o.sandbox.Main()
 	setup := worker.SourceSetup{
-		Workload: w, Upper: main.Upper, Streams: main.Streams, Records: o.records(), Pod: o.sandbox.IsPod(),
+		Workload: w, Upper: main.Upper, Streams: main.Streams, Records: o.records(), Pod: o.sandbox.IsPod(), Partial: partialLayers(o.storage),
 		NoFastPath: o.managers.NoFastPath, Group: g, ARPIgnore: o.plan.ARPIgnore, CompanionStreams: make(map[int][][2]uint64), Provided: make(map[[2]uint64]string),
 	}
 	for _, m := range o.sandbox.Members {
@@ -64,17 +72,26 @@ func (o *outgoing) Run(ctx context.Context, conn net.Conn, events engine.SourceE
 	if err != nil {
 		return err
 	}
-	return o.Outgoing.Run(ctx, conn, promising{events, o})
+	if o.watch, err = o.storage.WatchSource(ctx, o.openFiles); err != nil {
+		return err
+	}
+	defer closeLater(o.watch)
+	check := sync.OnceValue(func() error { return o.checkStorage(ctx) })
+	if err := o.Outgoing.Run(ctx, conn, promising{events, o, check}); err != nil {
+		return err
+	}
+	return check() // a dry run makes no promise
 }
 
-// promising notes when the copy of the volumes was complete.
+// promising checks the storage plan, and notes when the copy of the volumes was complete.
 type promising struct {
 	engine.SourceEvents
 	*outgoing
+	check func() error
 }
 
 func (p promising) Promise(m migrate.Measured) error {
-	if err := p.noteCopied(); err != nil {
+	if err := cmp.Or(p.check(), p.noteCopied()); err != nil {
 		return err
 	}
 	return p.SourceEvents.Promise(m)
@@ -130,6 +147,7 @@ func (o *outgoing) Dispose(ctx context.Context) (lost string, err error) {
 	for _, dir := range o.plan.Left {
 		_ = source.RecordStale(o.managers.volumeRecords(), dir, o.plan.Copied) // without a record, the return trip may be refused
 	}
+	_ = o.plan.Memory.save(o.managers.answersDir()) // otherwise other units may be asked about the stale copies
 	return lost, errors.Join(o.Retire(ctx), o.managers.each(o.sandbox, o.managers.noteDeparture))
 }
 

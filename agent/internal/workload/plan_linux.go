@@ -12,6 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
 	"github.com/pagurus-project/pagurus/agent/internal/network/nat"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
@@ -35,11 +36,18 @@ type plan struct {
 	Left   []string  `json:"left,omitempty"`
 	Copied time.Time `json:"copied,omitzero"`
 
+	// Asides are the destination's directories in which the engine sets data aside.
+	Asides []string `json:"asides,omitempty"`
+
 	// Only the first container of a group has the remaining fields.
 
 	Volumes  []inPlace `json:"volumes,omitempty"`   // destination: for View.Volumes
 	Networks []string  `json:"networks,omitempty"`  // destination: those that the migration has created
 	PostCopy bool      `json:"post_copy,omitempty"` // destination: the mode allows it
+
+	Landings []storage.Landing `json:"landings,omitempty"` // destination
+	Current  []string          `json:"current,omitempty"`  // destination: equal paths that cease to be stale copies
+	Memory   *memory           `json:"memory,omitempty"`
 }
 
 // storedPlan is what a session journals. Managed is nil in the plan of a plain tree.

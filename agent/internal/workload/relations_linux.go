@@ -3,10 +3,8 @@ package workload
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -52,7 +50,10 @@ func (d *departure) relate(ctx context.Context) ([]*source.Group, error) {
 	}
 	d.staying = slices.DeleteFunc(all, func(r *resident) bool { return slices.Contains(leaving, r) || r.found != nil && r.found.Infra })
 	members := convert.Each(d.members, func(o *outgoing) *sandbox.Member { return o.sandbox.Main() })
-	if err := errors.Join(planVolumes(members), d.shareDirectories()); err != nil {
+	if err := cmp.Or(d.describeProject(ctx), planVolumes(members)); err != nil {
+		return nil, err
+	}
+	if err := d.settleStorage(ctx); err != nil {
 		return nil, err
 	}
 	copies := shareMemory(members, leaving)
@@ -150,7 +151,7 @@ func (d *departure) command(more []*sandbox.Found) string {
 	whole := !slices.ContainsFunc(d.staying, func(r *resident) bool {
 		return r.found != nil && r.found.Group == name && !slices.Contains(all, r.found)
 	})
-	if name != "" && (whole || len(more) > 0) && len(all) > 1 && !slices.ContainsFunc(all, func(f *sandbox.Found) bool { return f.Group != name }) {
+	if name != "" && (whole || len(more) > 0) && (len(all) > 1 || slices.Contains(d.config.Options.Workloads, name)) && !slices.ContainsFunc(all, func(f *sandbox.Found) bool { return f.Group != name }) {
 		selected = []string{name}
 	}
 	o := d.config.Options
@@ -158,25 +159,23 @@ func (d *departure) command(more []*sandbox.Found) string {
 	return "migratectl move " + strings.Join(convert.Each(selected, migrate.WorkloadFlag), " ") + workloadFlags(o)
 }
 
-// shareDirectories gives each container of a group the carried directories that lie in its bind mounts.
+// shareDirectories gives each container of a group the carried directories that lie in its bind mounts. The storage plan has
+// taken those already, unless the destination is of an earlier release.
 func (d *departure) shareDirectories() error {
 	if len(d.members) == 1 {
 		return nil
 	}
+	unplanned := d.members[0].config.Options.CarryDirectories
 	for _, o := range d.members {
 		o.config.Options.CarryDirectories = nil
 	}
 	carriers := make(map[string]*outgoing) // by the host's path
-	for _, dir := range d.config.Options.CarryDirectories {
+	for _, dir := range unplanned {
 		taken := false
 		for _, o := range d.members {
-			for path, source := range o.sandbox.Main().Binds {
-				if !sandbox.Below(path, dir) {
-					continue
-				}
-				onHost := filepath.Join(source, dir[len(path):])
+			if onHost := o.sandbox.Main().HostPath(dir); onHost != "" {
 				if other := carriers[onHost]; other != nil {
-					return sandbox.Refusef("put it in a volume, or on shared storage", "containers %s and %s both mount %s, which only one container can carry", other.found.Name, o.found.Name, onHost)
+					return sandbox.Refusef("upgrade the destination and the coordinators", "containers %s and %s both mount %s, which only one container can carry", other.found.Name, o.found.Name, onHost)
 				}
 				carriers[onHost], taken, o.config.Options.CarryDirectories = o, true, append(o.config.Options.CarryDirectories, dir)
 			}

@@ -42,7 +42,9 @@ func blocked(err error) error {
 func (s *Source) Inspect(ctx context.Context, c engine.SourceConfig) (engine.Inspection, error) {
 	var d *departure
 	found, err := s.selected(ctx, c)
-	if found != nil {
+	if found != nil && c.Storage.CanRelay {
+		return engine.Inspection{NeedsRelay: true}, nil
+	} else if found != nil {
 		d, err = s.Managers.open(ctx, c, found)
 	}
 	refusal, refused := errors.AsType[*engine.BlockedError](err)

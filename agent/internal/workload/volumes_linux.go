@@ -47,7 +47,7 @@ func planVolumes(members []*sandbox.Member) error {
 	first.Dirs = make(map[string]string)
 	for _, name := range slices.Sorted(maps.Keys(uses)) {
 		all, one := uses[name], uses[name][0]
-		if len(all) == 1 && !one.ReadOnly && one.Subpath == "" && len(one.nested()) == 0 && first.Replacement == nil {
+		if len(all) == 1 && one.Path != "" && !one.ReadOnly && one.Subpath == "" && len(one.nested()) == 0 && first.Replacement == nil {
 			one.member.Carried = append(one.member.Carried, one.Path)
 			continue
 		}
@@ -57,7 +57,7 @@ func planVolumes(members []*sandbox.Member) error {
 			return err
 		}
 		for _, u := range all {
-			if u.External, u.Temporary = large, false; !large {
+			if u.External, u.Temporary = large, false; !large && u.Path != "" {
 				u.member.Borrowed = append(u.member.Borrowed, u.Path)
 			}
 		}
@@ -74,7 +74,7 @@ func planVolumes(members []*sandbox.Member) error {
 // nested returns the container's mounts inside the volume, relative to it.
 func (u volumeUse) nested() (paths []string) {
 	for _, path := range u.member.Mounts {
-		if rest, ok := strings.CutPrefix(path, u.Path+"/"); ok {
+		if rest, ok := strings.CutPrefix(path, u.Path+"/"); ok && u.Path != "" {
 			paths = append(paths, filepath.Join(u.Subpath, rest))
 		}
 	}

@@ -133,6 +133,8 @@ type Status struct {
 	Downtime *metav1.Duration `json:"downtime,omitempty"`
 	Blockers []Finding        `json:"blockers,omitempty"`
 	Warnings []Finding        `json:"warnings,omitempty"`
+	// Storage is the storage plan of a check.
+	Storage []DataPlace `json:"storage,omitempty"`
 	// Lost lists what has made the migration incomplete.
 	Lost []string `json:"lost,omitempty"`
 
@@ -204,4 +206,13 @@ type Step struct {
 func (m *PodMigration) Involves(pod string) bool {
 	step := &m.Status.Step
 	return !m.Status.Phase.Final() && !m.Spec.CheckOnly && slices.Contains([]string{m.Spec.PodName, step.Source.Name, step.Replacement.Name}, pod)
+}
+
+// A DataPlace is a volume or directory of the pod, with what a migration does about it.
+type DataPlace struct {
+	Path   string `json:"path"`
+	Class  string `json:"class"`
+	Reason string `json:"reason"`
+	// Bytes is unset if the place was not measured.
+	Bytes *int64 `json:"bytes,omitempty"`
 }

@@ -4,11 +4,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"os"
 	"os/signal"
 	"strings"
 	"syscall"
+	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -117,6 +119,7 @@ func (r *request) run(cmd *cobra.Command, args []string) error {
 	case r.detach:
 		fmt.Fprintln(out, m.Name)
 	default:
+		err = listStorage(out, m.Status.Storage)
 		for _, w := range m.Status.Warnings {
 			fmt.Fprintln(out, "warning:", w)
 		}
@@ -128,4 +131,19 @@ func (r *request) run(cmd *cobra.Command, args []string) error {
 		return exitError{code, fmt.Errorf("%s: %s", strings.ToLower(string(m.Status.Phase)), m.Status.Message)}
 	}
 	return err
+}
+
+func listStorage(out io.Writer, places []v1alpha1.DataPlace) error {
+	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	for i, p := range places {
+		if i == 0 {
+			fmt.Fprintln(table, "DATA\tPATH\tSIZE\tREASON")
+		}
+		size := "-"
+		if p.Bytes != nil {
+			size = fmt.Sprintf("%.1f MiB", float64(*p.Bytes)/(1<<20))
+		}
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", p.Class, p.Path, size, p.Reason)
+	}
+	return table.Flush()
 }

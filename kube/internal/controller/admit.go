@@ -170,6 +170,9 @@ func (m *migration) inspect(ctx context.Context, pod *corev1.Pod) ([]v1alpha1.Fi
 		return nil, err
 	}
 	check, err := c.Check(ctx, api.CheckRequest{Workload: m.workload(m.status.Source), From: from, Options: m.options(m.status.Source, v1alpha1.Pod{})})
+	if m.Spec.CheckOnly {
+		m.status.Storage = placesOf(check.Storage)
+	}
 	if err != nil || !check.Movable {
 		return findingsOf(check.Blockers), err
 	}
@@ -190,4 +193,15 @@ func (m *migration) inspect(ctx context.Context, pod *corev1.Pod) ([]v1alpha1.Fi
 		return nil, nil
 	}
 	return stranded, nil
+}
+
+func placesOf(plan []migrate.DataPlace) (all []v1alpha1.DataPlace) {
+	for _, p := range plan {
+		place := v1alpha1.DataPlace{Path: p.Path, Class: string(p.Class), Reason: p.Reason}
+		if p.Measured {
+			place.Bytes = new(int64(p.Bytes))
+		}
+		all = append(all, place)
+	}
+	return all
 }

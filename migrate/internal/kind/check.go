@@ -52,12 +52,16 @@ type Storage struct {
 	Own         []int            // processes of this host that belong to the migration
 	// Borrowed reports the paths in image.Workload.Borrowed. It may be nil.
 	Borrowed func(path string) bool
+	// SetAside is the migration's ID if this host's own data is set aside, and otherwise empty.
+	SetAside string
+	Rekeys   bool // as in the Report
 
 	// Results of a check:
-	Trees    []*replace.Guard // the directories that are carried, as they are not shared
-	Logs     []string         // append-only logs that are carried without a flag
-	Appends  []string         // logs that this host has too, and that the tree continues
-	Replaces bool             // some carried file or directory exists here
+	AsideFiles []string         // single files that are set aside
+	Trees      []*replace.Guard // the directories that are carried, as they are not shared
+	Logs       []string         // append-only logs that are carried without a flag
+	Appends    []string         // logs that this host has too, and that the tree continues
+	Replaces   bool             // some carried file or directory exists here
 }
 
 // Mirrors reports a path in one of the trees.

@@ -87,6 +87,9 @@ type TreeDump struct {
 	last       []func() error
 
 	perMigration, perImage states
+
+	// Rekeys says that the destination updates the records that package sqlite finds. An inspection offers that.
+	Rekeys bool
 }
 
 // NewTreeDump starts with nothing known. The readers and the digests may be

@@ -525,6 +525,8 @@ type Options struct {
 	TransferBoot      bool                   `protobuf:"varint,51,opt,name=transfer_boot,json=transferBoot,proto3" json:"transfer_boot,omitempty"`
 	FromPod           string                 `protobuf:"bytes,60,opt,name=from_pod,json=fromPod,proto3" json:"from_pod,omitempty"`
 	ToPod             string                 `protobuf:"bytes,61,opt,name=to_pod,json=toPod,proto3" json:"to_pod,omitempty"`
+	LeaveDirectories  []string               `protobuf:"bytes,62,rep,name=leave_directories,json=leaveDirectories,proto3" json:"leave_directories,omitempty"`
+	SetAside          bool                   `protobuf:"varint,63,opt,name=set_aside,json=setAside,proto3" json:"set_aside,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -746,6 +748,20 @@ func (x *Options) GetToPod() string {
 		return x.ToPod
 	}
 	return ""
+}
+
+func (x *Options) GetLeaveDirectories() []string {
+	if x != nil {
+		return x.LeaveDirectories
+	}
+	return nil
+}
+
+func (x *Options) GetSetAside() bool {
+	if x != nil {
+		return x.SetAside
+	}
+	return false
 }
 
 type Process struct {
@@ -1796,8 +1812,10 @@ type InspectRequest struct {
 	Options *Options `protobuf:"bytes,3,opt,name=options,proto3" json:"options,omitempty"`
 	// The service addresses of its host, with the lengths of their networks' prefixes.
 	ServiceAddresses []string `protobuf:"bytes,4,rep,name=service_addresses,json=serviceAddresses,proto3" json:"service_addresses,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The coordinator knows needs_relay.
+	CanRelay      bool `protobuf:"varint,5,opt,name=can_relay,json=canRelay,proto3" json:"can_relay,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InspectRequest) Reset() {
@@ -1858,6 +1876,13 @@ func (x *InspectRequest) GetServiceAddresses() []string {
 	return nil
 }
 
+func (x *InspectRequest) GetCanRelay() bool {
+	if x != nil {
+		return x.CanRelay
+	}
+	return false
+}
+
 type InspectResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Tree     []*Process             `protobuf:"bytes,1,rep,name=tree,proto3" json:"tree,omitempty"`
@@ -1882,8 +1907,14 @@ type InspectResponse struct {
 	ServedAddresses    []string `protobuf:"bytes,20,rep,name=served_addresses,json=servedAddresses,proto3" json:"served_addresses,omitempty"`
 	AmbiguousAddresses []string `protobuf:"bytes,21,rep,name=ambiguous_addresses,json=ambiguousAddresses,proto3" json:"ambiguous_addresses,omitempty"`
 	Cpus               uint32   `protobuf:"varint,25,opt,name=cpus,proto3" json:"cpus,omitempty"` // on this host
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Nothing else is set: the process is a container or unit, for Storage.InspectWorkload.
+	NeedsRelay bool `protobuf:"varint,26,opt,name=needs_relay,json=needsRelay,proto3" json:"needs_relay,omitempty"`
+	// Checks only.
+	Storage []*DataPlace `protobuf:"bytes,27,rep,name=storage,proto3" json:"storage,omitempty"`
+	// The coordinator passes it to Start unread.
+	StoragePlan   []byte `protobuf:"bytes,28,opt,name=storage_plan,json=storagePlan,proto3" json:"storage_plan,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InspectResponse) Reset() {
@@ -2007,6 +2038,112 @@ func (x *InspectResponse) GetCpus() uint32 {
 	return 0
 }
 
+func (x *InspectResponse) GetNeedsRelay() bool {
+	if x != nil {
+		return x.NeedsRelay
+	}
+	return false
+}
+
+func (x *InspectResponse) GetStorage() []*DataPlace {
+	if x != nil {
+		return x.Storage
+	}
+	return nil
+}
+
+func (x *InspectResponse) GetStoragePlan() []byte {
+	if x != nil {
+		return x.StoragePlan
+	}
+	return nil
+}
+
+// DataPlace is a row of a storage plan.
+type DataPlace struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Class         string                 `protobuf:"bytes,2,opt,name=class,proto3" json:"class,omitempty"`
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	Measured      bool                   `protobuf:"varint,4,opt,name=measured,proto3" json:"measured,omitempty"`
+	Files         uint64                 `protobuf:"varint,5,opt,name=files,proto3" json:"files,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataPlace) Reset() {
+	*x = DataPlace{}
+	mi := &file_migrate_v1_agent_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataPlace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataPlace) ProtoMessage() {}
+
+func (x *DataPlace) ProtoReflect() protoreflect.Message {
+	mi := &file_migrate_v1_agent_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
+func (*DataPlace) Descriptor() ([]byte, []int) {
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *DataPlace) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *DataPlace) GetClass() string {
+	if x != nil {
+		return x.Class
+	}
+	return ""
+}
+
+func (x *DataPlace) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *DataPlace) GetMeasured() bool {
+	if x != nil {
+		return x.Measured
+	}
+	return false
+}
+
+func (x *DataPlace) GetFiles() uint64 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
+func (x *DataPlace) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
 // NetworkUse is what a process needs of the network at its destination.
 type NetworkUse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2020,7 +2157,7 @@ type NetworkUse struct {
 
 func (x *NetworkUse) Reset() {
 	*x = NetworkUse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[23]
+	mi := &file_migrate_v1_agent_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2032,7 +2169,7 @@ func (x *NetworkUse) String() string {
 func (*NetworkUse) ProtoMessage() {}
 
 func (x *NetworkUse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[23]
+	mi := &file_migrate_v1_agent_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2045,7 +2182,7 @@ func (x *NetworkUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkUse.ProtoReflect.Descriptor instead.
 func (*NetworkUse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{23}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *NetworkUse) GetForwarded() []*Connection {
@@ -2080,7 +2217,7 @@ type ReserveRequest struct {
 
 func (x *ReserveRequest) Reset() {
 	*x = ReserveRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[24]
+	mi := &file_migrate_v1_agent_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2092,7 +2229,7 @@ func (x *ReserveRequest) String() string {
 func (*ReserveRequest) ProtoMessage() {}
 
 func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[24]
+	mi := &file_migrate_v1_agent_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2105,7 +2242,7 @@ func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveRequest.ProtoReflect.Descriptor instead.
 func (*ReserveRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{24}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ReserveRequest) GetRef() *Ref {
@@ -2174,7 +2311,7 @@ type ReserveResponse struct {
 
 func (x *ReserveResponse) Reset() {
 	*x = ReserveResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[25]
+	mi := &file_migrate_v1_agent_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2186,7 +2323,7 @@ func (x *ReserveResponse) String() string {
 func (*ReserveResponse) ProtoMessage() {}
 
 func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[25]
+	mi := &file_migrate_v1_agent_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2199,7 +2336,7 @@ func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveResponse.ProtoReflect.Descriptor instead.
 func (*ReserveResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{25}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReserveResponse) GetBlockers() []*Finding {
@@ -2255,14 +2392,16 @@ type StartRequest struct {
 	// Service addresses that go along, as above.
 	Addresses []string `protobuf:"bytes,7,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	// When it is time to freeze, it reports Converged and waits for Freeze.
-	AwaitFreeze   bool `protobuf:"varint,8,opt,name=await_freeze,json=awaitFreeze,proto3" json:"await_freeze,omitempty"`
+	AwaitFreeze bool `protobuf:"varint,8,opt,name=await_freeze,json=awaitFreeze,proto3" json:"await_freeze,omitempty"`
+	// As in InspectResponse.
+	StoragePlan   []byte `protobuf:"bytes,9,opt,name=storage_plan,json=storagePlan,proto3" json:"storage_plan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StartRequest) Reset() {
 	*x = StartRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[26]
+	mi := &file_migrate_v1_agent_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2274,7 +2413,7 @@ func (x *StartRequest) String() string {
 func (*StartRequest) ProtoMessage() {}
 
 func (x *StartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[26]
+	mi := &file_migrate_v1_agent_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2287,7 +2426,7 @@ func (x *StartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRequest.ProtoReflect.Descriptor instead.
 func (*StartRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{26}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *StartRequest) GetRef() *Ref {
@@ -2346,6 +2485,13 @@ func (x *StartRequest) GetAwaitFreeze() bool {
 	return false
 }
 
+func (x *StartRequest) GetStoragePlan() []byte {
+	if x != nil {
+		return x.StoragePlan
+	}
+	return nil
+}
+
 type StartResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2354,7 +2500,7 @@ type StartResponse struct {
 
 func (x *StartResponse) Reset() {
 	*x = StartResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[27]
+	mi := &file_migrate_v1_agent_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2512,7 @@ func (x *StartResponse) String() string {
 func (*StartResponse) ProtoMessage() {}
 
 func (x *StartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[27]
+	mi := &file_migrate_v1_agent_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2525,7 @@ func (x *StartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartResponse.ProtoReflect.Descriptor instead.
 func (*StartResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{27}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{28}
 }
 
 type FreezeRequest struct {
@@ -2395,7 +2541,7 @@ type FreezeRequest struct {
 
 func (x *FreezeRequest) Reset() {
 	*x = FreezeRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[28]
+	mi := &file_migrate_v1_agent_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2407,7 +2553,7 @@ func (x *FreezeRequest) String() string {
 func (*FreezeRequest) ProtoMessage() {}
 
 func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[28]
+	mi := &file_migrate_v1_agent_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2420,7 +2566,7 @@ func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeRequest.ProtoReflect.Descriptor instead.
 func (*FreezeRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{28}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FreezeRequest) GetRef() *Ref {
@@ -2452,7 +2598,7 @@ type FreezeResponse struct {
 
 func (x *FreezeResponse) Reset() {
 	*x = FreezeResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	mi := &file_migrate_v1_agent_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2464,7 +2610,7 @@ func (x *FreezeResponse) String() string {
 func (*FreezeResponse) ProtoMessage() {}
 
 func (x *FreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	mi := &file_migrate_v1_agent_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2477,7 +2623,7 @@ func (x *FreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeResponse.ProtoReflect.Descriptor instead.
 func (*FreezeResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
 }
 
 type RunHookRequest struct {
@@ -2495,7 +2641,7 @@ type RunHookRequest struct {
 
 func (x *RunHookRequest) Reset() {
 	*x = RunHookRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	mi := &file_migrate_v1_agent_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2507,7 +2653,7 @@ func (x *RunHookRequest) String() string {
 func (*RunHookRequest) ProtoMessage() {}
 
 func (x *RunHookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	mi := &file_migrate_v1_agent_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2520,7 +2666,7 @@ func (x *RunHookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunHookRequest.ProtoReflect.Descriptor instead.
 func (*RunHookRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RunHookRequest) GetProgram() string {
@@ -2561,7 +2707,7 @@ type RunHookResponse struct {
 
 func (x *RunHookResponse) Reset() {
 	*x = RunHookResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[31]
+	mi := &file_migrate_v1_agent_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2573,7 +2719,7 @@ func (x *RunHookResponse) String() string {
 func (*RunHookResponse) ProtoMessage() {}
 
 func (x *RunHookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[31]
+	mi := &file_migrate_v1_agent_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2586,7 +2732,7 @@ func (x *RunHookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunHookResponse.ProtoReflect.Descriptor instead.
 func (*RunHookResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{31}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RunHookResponse) GetVetoed() bool {
@@ -2622,7 +2768,7 @@ type DecideRequest struct {
 
 func (x *DecideRequest) Reset() {
 	*x = DecideRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[32]
+	mi := &file_migrate_v1_agent_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2634,7 +2780,7 @@ func (x *DecideRequest) String() string {
 func (*DecideRequest) ProtoMessage() {}
 
 func (x *DecideRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[32]
+	mi := &file_migrate_v1_agent_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2647,7 +2793,7 @@ func (x *DecideRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideRequest.ProtoReflect.Descriptor instead.
 func (*DecideRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{32}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DecideRequest) GetRef() *Ref {
@@ -2722,7 +2868,7 @@ type DecideResponse struct {
 
 func (x *DecideResponse) Reset() {
 	*x = DecideResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[33]
+	mi := &file_migrate_v1_agent_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2734,7 +2880,7 @@ func (x *DecideResponse) String() string {
 func (*DecideResponse) ProtoMessage() {}
 
 func (x *DecideResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[33]
+	mi := &file_migrate_v1_agent_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2747,7 +2893,7 @@ func (x *DecideResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideResponse.ProtoReflect.Descriptor instead.
 func (*DecideResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{33}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DecideResponse) GetOutcome() Outcome {
@@ -2825,7 +2971,7 @@ type PostCopy struct {
 
 func (x *PostCopy) Reset() {
 	*x = PostCopy{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[34]
+	mi := &file_migrate_v1_agent_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2837,7 +2983,7 @@ func (x *PostCopy) String() string {
 func (*PostCopy) ProtoMessage() {}
 
 func (x *PostCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[34]
+	mi := &file_migrate_v1_agent_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2850,7 +2996,7 @@ func (x *PostCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostCopy.ProtoReflect.Descriptor instead.
 func (*PostCopy) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{34}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PostCopy) GetMissingPages() uint64 {
@@ -2914,7 +3060,7 @@ type DisposeRequest struct {
 
 func (x *DisposeRequest) Reset() {
 	*x = DisposeRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[35]
+	mi := &file_migrate_v1_agent_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2926,7 +3072,7 @@ func (x *DisposeRequest) String() string {
 func (*DisposeRequest) ProtoMessage() {}
 
 func (x *DisposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[35]
+	mi := &file_migrate_v1_agent_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2939,7 +3085,7 @@ func (x *DisposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisposeRequest.ProtoReflect.Descriptor instead.
 func (*DisposeRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{35}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DisposeRequest) GetRef() *Ref {
@@ -2975,7 +3121,7 @@ type DisposeResponse struct {
 
 func (x *DisposeResponse) Reset() {
 	*x = DisposeResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[36]
+	mi := &file_migrate_v1_agent_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2987,7 +3133,7 @@ func (x *DisposeResponse) String() string {
 func (*DisposeResponse) ProtoMessage() {}
 
 func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[36]
+	mi := &file_migrate_v1_agent_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3000,7 +3146,7 @@ func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisposeResponse.ProtoReflect.Descriptor instead.
 func (*DisposeResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{36}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DisposeResponse) GetLost() string {
@@ -3026,7 +3172,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[37]
+	mi := &file_migrate_v1_agent_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3038,7 +3184,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[37]
+	mi := &file_migrate_v1_agent_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3051,7 +3197,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{37}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ForgetRequest) GetRef() *Ref {
@@ -3069,7 +3215,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[38]
+	mi := &file_migrate_v1_agent_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3081,7 +3227,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[38]
+	mi := &file_migrate_v1_agent_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3094,7 +3240,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{38}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{39}
 }
 
 type Round struct {
@@ -3112,7 +3258,7 @@ type Round struct {
 
 func (x *Round) Reset() {
 	*x = Round{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[39]
+	mi := &file_migrate_v1_agent_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3124,7 +3270,7 @@ func (x *Round) String() string {
 func (*Round) ProtoMessage() {}
 
 func (x *Round) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[39]
+	mi := &file_migrate_v1_agent_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3137,7 +3283,7 @@ func (x *Round) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Round.ProtoReflect.Descriptor instead.
 func (*Round) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{39}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Round) GetN() uint32 {
@@ -3211,7 +3357,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[40]
+	mi := &file_migrate_v1_agent_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3223,7 +3369,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[40]
+	mi := &file_migrate_v1_agent_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3236,7 +3382,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{40}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Progress) GetRound() uint32 {
@@ -3341,7 +3487,7 @@ type Converged struct {
 
 func (x *Converged) Reset() {
 	*x = Converged{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[41]
+	mi := &file_migrate_v1_agent_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3353,7 +3499,7 @@ func (x *Converged) String() string {
 func (*Converged) ProtoMessage() {}
 
 func (x *Converged) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[41]
+	mi := &file_migrate_v1_agent_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3366,7 +3512,7 @@ func (x *Converged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Converged.ProtoReflect.Descriptor instead.
 func (*Converged) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{41}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Converged) GetEstimateMs() float64 {
@@ -3385,7 +3531,7 @@ type Frozen struct {
 
 func (x *Frozen) Reset() {
 	*x = Frozen{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[42]
+	mi := &file_migrate_v1_agent_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3397,7 +3543,7 @@ func (x *Frozen) String() string {
 func (*Frozen) ProtoMessage() {}
 
 func (x *Frozen) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[42]
+	mi := &file_migrate_v1_agent_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3410,7 +3556,7 @@ func (x *Frozen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Frozen.ProtoReflect.Descriptor instead.
 func (*Frozen) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{42}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{43}
 }
 
 // The destination has built everything and could resume it.
@@ -3422,7 +3568,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[43]
+	mi := &file_migrate_v1_agent_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3434,7 +3580,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[43]
+	mi := &file_migrate_v1_agent_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3447,7 +3593,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{43}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{44}
 }
 
 // The source will not resume without the log's word. Carries what the source
@@ -3467,7 +3613,7 @@ type Promised struct {
 
 func (x *Promised) Reset() {
 	*x = Promised{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[44]
+	mi := &file_migrate_v1_agent_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3479,7 +3625,7 @@ func (x *Promised) String() string {
 func (*Promised) ProtoMessage() {}
 
 func (x *Promised) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[44]
+	mi := &file_migrate_v1_agent_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3492,7 +3638,7 @@ func (x *Promised) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Promised.ProtoReflect.Descriptor instead.
 func (*Promised) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{44}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Promised) GetRounds() []*Round {
@@ -3548,7 +3694,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[45]
+	mi := &file_migrate_v1_agent_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3560,7 +3706,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[45]
+	mi := &file_migrate_v1_agent_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3573,7 +3719,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{45}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Ended) GetRehearsed() bool {
@@ -3637,7 +3783,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[46]
+	mi := &file_migrate_v1_agent_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3649,7 +3795,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[46]
+	mi := &file_migrate_v1_agent_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3662,7 +3808,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{46}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReportRequest) GetRef() *Ref {
@@ -3792,7 +3938,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[47]
+	mi := &file_migrate_v1_agent_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3804,7 +3950,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[47]
+	mi := &file_migrate_v1_agent_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3817,7 +3963,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{47}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReportResponse) GetDecision() Decision {
@@ -3851,7 +3997,7 @@ type DecisionRequest struct {
 
 func (x *DecisionRequest) Reset() {
 	*x = DecisionRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[48]
+	mi := &file_migrate_v1_agent_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3863,7 +4009,7 @@ func (x *DecisionRequest) String() string {
 func (*DecisionRequest) ProtoMessage() {}
 
 func (x *DecisionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[48]
+	mi := &file_migrate_v1_agent_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3876,7 +4022,7 @@ func (x *DecisionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionRequest.ProtoReflect.Descriptor instead.
 func (*DecisionRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{48}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DecisionRequest) GetRef() *Ref {
@@ -3911,7 +4057,7 @@ type DecisionResponse struct {
 
 func (x *DecisionResponse) Reset() {
 	*x = DecisionResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[49]
+	mi := &file_migrate_v1_agent_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3923,7 +4069,7 @@ func (x *DecisionResponse) String() string {
 func (*DecisionResponse) ProtoMessage() {}
 
 func (x *DecisionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[49]
+	mi := &file_migrate_v1_agent_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3936,7 +4082,7 @@ func (x *DecisionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionResponse.ProtoReflect.Descriptor instead.
 func (*DecisionResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{49}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DecisionResponse) GetDecision() Decision {
@@ -3998,7 +4144,7 @@ type CheckAddressRequest struct {
 
 func (x *CheckAddressRequest) Reset() {
 	*x = CheckAddressRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[50]
+	mi := &file_migrate_v1_agent_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4010,7 +4156,7 @@ func (x *CheckAddressRequest) String() string {
 func (*CheckAddressRequest) ProtoMessage() {}
 
 func (x *CheckAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[50]
+	mi := &file_migrate_v1_agent_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4023,7 +4169,7 @@ func (x *CheckAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAddressRequest.ProtoReflect.Descriptor instead.
 func (*CheckAddressRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{50}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CheckAddressRequest) GetPrefix() string {
@@ -4041,7 +4187,7 @@ type CheckAddressResponse struct {
 
 func (x *CheckAddressResponse) Reset() {
 	*x = CheckAddressResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[51]
+	mi := &file_migrate_v1_agent_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4053,7 +4199,7 @@ func (x *CheckAddressResponse) String() string {
 func (*CheckAddressResponse) ProtoMessage() {}
 
 func (x *CheckAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[51]
+	mi := &file_migrate_v1_agent_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4066,7 +4212,7 @@ func (x *CheckAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAddressResponse.ProtoReflect.Descriptor instead.
 func (*CheckAddressResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{51}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{52}
 }
 
 type SetAddressesRequest struct {
@@ -4084,7 +4230,7 @@ type SetAddressesRequest struct {
 
 func (x *SetAddressesRequest) Reset() {
 	*x = SetAddressesRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[52]
+	mi := &file_migrate_v1_agent_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4096,7 +4242,7 @@ func (x *SetAddressesRequest) String() string {
 func (*SetAddressesRequest) ProtoMessage() {}
 
 func (x *SetAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[52]
+	mi := &file_migrate_v1_agent_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4109,7 +4255,7 @@ func (x *SetAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressesRequest.ProtoReflect.Descriptor instead.
 func (*SetAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{52}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SetAddressesRequest) GetIndex() uint64 {
@@ -4143,7 +4289,7 @@ type SetAddressesResponse struct {
 
 func (x *SetAddressesResponse) Reset() {
 	*x = SetAddressesResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[53]
+	mi := &file_migrate_v1_agent_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4155,7 +4301,7 @@ func (x *SetAddressesResponse) String() string {
 func (*SetAddressesResponse) ProtoMessage() {}
 
 func (x *SetAddressesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[53]
+	mi := &file_migrate_v1_agent_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4168,7 +4314,7 @@ func (x *SetAddressesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressesResponse.ProtoReflect.Descriptor instead.
 func (*SetAddressesResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{53}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SetAddressesResponse) GetFailures() []*AddressFailure {
@@ -4189,7 +4335,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[54]
+	mi := &file_migrate_v1_agent_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4201,7 +4347,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[54]
+	mi := &file_migrate_v1_agent_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4214,7 +4360,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{54}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Connection) GetLocal() string {
@@ -4239,7 +4385,7 @@ type ListGuestsRequest struct {
 
 func (x *ListGuestsRequest) Reset() {
 	*x = ListGuestsRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[55]
+	mi := &file_migrate_v1_agent_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4251,7 +4397,7 @@ func (x *ListGuestsRequest) String() string {
 func (*ListGuestsRequest) ProtoMessage() {}
 
 func (x *ListGuestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[55]
+	mi := &file_migrate_v1_agent_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4264,7 +4410,7 @@ func (x *ListGuestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGuestsRequest.ProtoReflect.Descriptor instead.
 func (*ListGuestsRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{55}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{56}
 }
 
 type ListGuestsResponse struct {
@@ -4281,7 +4427,7 @@ type ListGuestsResponse struct {
 
 func (x *ListGuestsResponse) Reset() {
 	*x = ListGuestsResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[56]
+	mi := &file_migrate_v1_agent_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4293,7 +4439,7 @@ func (x *ListGuestsResponse) String() string {
 func (*ListGuestsResponse) ProtoMessage() {}
 
 func (x *ListGuestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[56]
+	mi := &file_migrate_v1_agent_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4306,7 +4452,7 @@ func (x *ListGuestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGuestsResponse.ProtoReflect.Descriptor instead.
 func (*ListGuestsResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{56}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListGuestsResponse) GetPassed() []*Passed {
@@ -4350,7 +4496,7 @@ type Relayed struct {
 
 func (x *Relayed) Reset() {
 	*x = Relayed{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[57]
+	mi := &file_migrate_v1_agent_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4362,7 +4508,7 @@ func (x *Relayed) String() string {
 func (*Relayed) ProtoMessage() {}
 
 func (x *Relayed) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[57]
+	mi := &file_migrate_v1_agent_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4375,7 +4521,7 @@ func (x *Relayed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relayed.ProtoReflect.Descriptor instead.
 func (*Relayed) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{57}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Relayed) GetMigration() string {
@@ -4412,7 +4558,7 @@ type Passed struct {
 
 func (x *Passed) Reset() {
 	*x = Passed{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[58]
+	mi := &file_migrate_v1_agent_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4424,7 +4570,7 @@ func (x *Passed) String() string {
 func (*Passed) ProtoMessage() {}
 
 func (x *Passed) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[58]
+	mi := &file_migrate_v1_agent_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4437,7 +4583,7 @@ func (x *Passed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Passed.ProtoReflect.Descriptor instead.
 func (*Passed) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{58}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Passed) GetMigration() string {
@@ -4472,7 +4618,7 @@ type PassOnRequest struct {
 
 func (x *PassOnRequest) Reset() {
 	*x = PassOnRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[59]
+	mi := &file_migrate_v1_agent_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4484,7 +4630,7 @@ func (x *PassOnRequest) String() string {
 func (*PassOnRequest) ProtoMessage() {}
 
 func (x *PassOnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[59]
+	mi := &file_migrate_v1_agent_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4497,7 +4643,7 @@ func (x *PassOnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassOnRequest.ProtoReflect.Descriptor instead.
 func (*PassOnRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{59}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PassOnRequest) GetConnections() []*Connection {
@@ -4522,7 +4668,7 @@ type PassOnResponse struct {
 
 func (x *PassOnResponse) Reset() {
 	*x = PassOnResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[60]
+	mi := &file_migrate_v1_agent_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4534,7 +4680,7 @@ func (x *PassOnResponse) String() string {
 func (*PassOnResponse) ProtoMessage() {}
 
 func (x *PassOnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[60]
+	mi := &file_migrate_v1_agent_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4547,7 +4693,7 @@ func (x *PassOnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassOnResponse.ProtoReflect.Descriptor instead.
 func (*PassOnResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{60}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{61}
 }
 
 type AddressFailure struct {
@@ -4561,7 +4707,7 @@ type AddressFailure struct {
 
 func (x *AddressFailure) Reset() {
 	*x = AddressFailure{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[61]
+	mi := &file_migrate_v1_agent_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4573,7 +4719,7 @@ func (x *AddressFailure) String() string {
 func (*AddressFailure) ProtoMessage() {}
 
 func (x *AddressFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[61]
+	mi := &file_migrate_v1_agent_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4586,7 +4732,7 @@ func (x *AddressFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressFailure.ProtoReflect.Descriptor instead.
 func (*AddressFailure) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{61}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *AddressFailure) GetAddress() string {
@@ -4612,7 +4758,7 @@ type TalkRequest struct {
 
 func (x *TalkRequest) Reset() {
 	*x = TalkRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[62]
+	mi := &file_migrate_v1_agent_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4624,7 +4770,7 @@ func (x *TalkRequest) String() string {
 func (*TalkRequest) ProtoMessage() {}
 
 func (x *TalkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[62]
+	mi := &file_migrate_v1_agent_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4637,7 +4783,7 @@ func (x *TalkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TalkRequest.ProtoReflect.Descriptor instead.
 func (*TalkRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{62}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *TalkRequest) GetData() []byte {
@@ -4656,7 +4802,7 @@ type TalkResponse struct {
 
 func (x *TalkResponse) Reset() {
 	*x = TalkResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[63]
+	mi := &file_migrate_v1_agent_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4668,7 +4814,7 @@ func (x *TalkResponse) String() string {
 func (*TalkResponse) ProtoMessage() {}
 
 func (x *TalkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[63]
+	mi := &file_migrate_v1_agent_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4681,7 +4827,7 @@ func (x *TalkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TalkResponse.ProtoReflect.Descriptor instead.
 func (*TalkResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{63}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *TalkResponse) GetData() []byte {
@@ -4714,7 +4860,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
-	"\x03_fd\"\xfa\x06\n" +
+	"\x03_fd\"\xc4\a\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -4745,7 +4891,9 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\tworkloads\x182 \x03(\tR\tworkloads\x12#\n" +
 	"\rtransfer_boot\x183 \x01(\bR\ftransferBoot\x12\x19\n" +
 	"\bfrom_pod\x18< \x01(\tR\afromPod\x12\x15\n" +
-	"\x06to_pod\x18= \x01(\tR\x05toPod\"\xdf\x02\n" +
+	"\x06to_pod\x18= \x01(\tR\x05toPod\x12+\n" +
+	"\x11leave_directories\x18> \x03(\tR\x10leaveDirectories\x12\x1b\n" +
+	"\tset_aside\x18? \x01(\bR\bsetAside\"\xdf\x02\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +
@@ -4829,12 +4977,13 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\vProcessLoad\x125\n" +
 	"\aprocess\x18\x01 \x01(\v2\x1b.pagurus.migrate.v1.ProcessR\aprocess\x12\x18\n" +
 	"\arunning\x18\x02 \x01(\x01R\arunning\x12\x18\n" +
-	"\awaiting\x18\x03 \x01(\x01R\awaiting\"\xb1\x01\n" +
+	"\awaiting\x18\x03 \x01(\x01R\awaiting\"\xce\x01\n" +
 	"\x0eInspectRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x125\n" +
 	"\aoptions\x18\x03 \x01(\v2\x1b.pagurus.migrate.v1.OptionsR\aoptions\x12+\n" +
-	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\"\xbd\x04\n" +
+	"\x11service_addresses\x18\x04 \x03(\tR\x10serviceAddresses\x12\x1b\n" +
+	"\tcan_relay\x18\x05 \x01(\bR\bcanRelay\"\xba\x05\n" +
 	"\x0fInspectResponse\x12/\n" +
 	"\x04tree\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.ProcessR\x04tree\x127\n" +
 	"\bblockers\x18\x02 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x127\n" +
@@ -4848,7 +4997,18 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\anetwork\x18\x10 \x01(\v2\x1e.pagurus.migrate.v1.NetworkUseR\anetwork\x12)\n" +
 	"\x10served_addresses\x18\x14 \x03(\tR\x0fservedAddresses\x12/\n" +
 	"\x13ambiguous_addresses\x18\x15 \x03(\tR\x12ambiguousAddresses\x12\x12\n" +
-	"\x04cpus\x18\x19 \x01(\rR\x04cpus\"`\n" +
+	"\x04cpus\x18\x19 \x01(\rR\x04cpus\x12\x1f\n" +
+	"\vneeds_relay\x18\x1a \x01(\bR\n" +
+	"needsRelay\x127\n" +
+	"\astorage\x18\x1b \x03(\v2\x1d.pagurus.migrate.v1.DataPlaceR\astorage\x12!\n" +
+	"\fstorage_plan\x18\x1c \x01(\fR\vstoragePlan\"\x95\x01\n" +
+	"\tDataPlace\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
+	"\x05class\x18\x02 \x01(\tR\x05class\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x1a\n" +
+	"\bmeasured\x18\x04 \x01(\bR\bmeasured\x12\x14\n" +
+	"\x05files\x18\x05 \x01(\x04R\x05files\x12\x14\n" +
+	"\x05bytes\x18\x06 \x01(\x04R\x05bytes\"`\n" +
 	"\n" +
 	"NetworkUse\x12<\n" +
 	"\tforwarded\x18\x01 \x03(\v2\x1e.pagurus.migrate.v1.ConnectionR\tforwarded\x12\x14\n" +
@@ -4869,7 +5029,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\fpage_address\x18\x03 \x01(\tR\vpageAddress\x12\x10\n" +
 	"\x03pid\x18\x04 \x01(\x05R\x03pid\x12\x17\n" +
 	"\acan_arm\x18\x05 \x01(\bR\x06canArm\x12\x12\n" +
-	"\x04cpus\x18\x19 \x01(\rR\x04cpus\"\xa7\x02\n" +
+	"\x04cpus\x18\x19 \x01(\rR\x04cpus\"\xca\x02\n" +
 	"\fStartRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x125\n" +
@@ -4878,7 +5038,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\fpage_address\x18\x05 \x01(\tR\vpageAddress\x12\x14\n" +
 	"\x05token\x18\x06 \x01(\fR\x05token\x12\x1c\n" +
 	"\taddresses\x18\a \x03(\tR\taddresses\x12!\n" +
-	"\fawait_freeze\x18\b \x01(\bR\vawaitFreeze\"\x0f\n" +
+	"\fawait_freeze\x18\b \x01(\bR\vawaitFreeze\x12!\n" +
+	"\fstorage_plan\x18\t \x01(\fR\vstoragePlan\"\x0f\n" +
 	"\rStartResponse\"y\n" +
 	"\rFreezeRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x14\n" +
@@ -5112,7 +5273,7 @@ func file_migrate_v1_agent_proto_rawDescGZIP() []byte {
 }
 
 var file_migrate_v1_agent_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_migrate_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
+var file_migrate_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_migrate_v1_agent_proto_goTypes = []any{
 	(Evidence)(0),                 // 0: pagurus.migrate.v1.Evidence
 	(Decision)(0),                 // 1: pagurus.migrate.v1.Decision
@@ -5140,53 +5301,54 @@ var file_migrate_v1_agent_proto_goTypes = []any{
 	(*ProcessLoad)(nil),           // 23: pagurus.migrate.v1.ProcessLoad
 	(*InspectRequest)(nil),        // 24: pagurus.migrate.v1.InspectRequest
 	(*InspectResponse)(nil),       // 25: pagurus.migrate.v1.InspectResponse
-	(*NetworkUse)(nil),            // 26: pagurus.migrate.v1.NetworkUse
-	(*ReserveRequest)(nil),        // 27: pagurus.migrate.v1.ReserveRequest
-	(*ReserveResponse)(nil),       // 28: pagurus.migrate.v1.ReserveResponse
-	(*StartRequest)(nil),          // 29: pagurus.migrate.v1.StartRequest
-	(*StartResponse)(nil),         // 30: pagurus.migrate.v1.StartResponse
-	(*FreezeRequest)(nil),         // 31: pagurus.migrate.v1.FreezeRequest
-	(*FreezeResponse)(nil),        // 32: pagurus.migrate.v1.FreezeResponse
-	(*RunHookRequest)(nil),        // 33: pagurus.migrate.v1.RunHookRequest
-	(*RunHookResponse)(nil),       // 34: pagurus.migrate.v1.RunHookResponse
-	(*DecideRequest)(nil),         // 35: pagurus.migrate.v1.DecideRequest
-	(*DecideResponse)(nil),        // 36: pagurus.migrate.v1.DecideResponse
-	(*PostCopy)(nil),              // 37: pagurus.migrate.v1.PostCopy
-	(*DisposeRequest)(nil),        // 38: pagurus.migrate.v1.DisposeRequest
-	(*DisposeResponse)(nil),       // 39: pagurus.migrate.v1.DisposeResponse
-	(*ForgetRequest)(nil),         // 40: pagurus.migrate.v1.ForgetRequest
-	(*ForgetResponse)(nil),        // 41: pagurus.migrate.v1.ForgetResponse
-	(*Round)(nil),                 // 42: pagurus.migrate.v1.Round
-	(*Progress)(nil),              // 43: pagurus.migrate.v1.Progress
-	(*Converged)(nil),             // 44: pagurus.migrate.v1.Converged
-	(*Frozen)(nil),                // 45: pagurus.migrate.v1.Frozen
-	(*Prepared)(nil),              // 46: pagurus.migrate.v1.Prepared
-	(*Promised)(nil),              // 47: pagurus.migrate.v1.Promised
-	(*Ended)(nil),                 // 48: pagurus.migrate.v1.Ended
-	(*ReportRequest)(nil),         // 49: pagurus.migrate.v1.ReportRequest
-	(*ReportResponse)(nil),        // 50: pagurus.migrate.v1.ReportResponse
-	(*DecisionRequest)(nil),       // 51: pagurus.migrate.v1.DecisionRequest
-	(*DecisionResponse)(nil),      // 52: pagurus.migrate.v1.DecisionResponse
-	(*CheckAddressRequest)(nil),   // 53: pagurus.migrate.v1.CheckAddressRequest
-	(*CheckAddressResponse)(nil),  // 54: pagurus.migrate.v1.CheckAddressResponse
-	(*SetAddressesRequest)(nil),   // 55: pagurus.migrate.v1.SetAddressesRequest
-	(*SetAddressesResponse)(nil),  // 56: pagurus.migrate.v1.SetAddressesResponse
-	(*Connection)(nil),            // 57: pagurus.migrate.v1.Connection
-	(*ListGuestsRequest)(nil),     // 58: pagurus.migrate.v1.ListGuestsRequest
-	(*ListGuestsResponse)(nil),    // 59: pagurus.migrate.v1.ListGuestsResponse
-	(*Relayed)(nil),               // 60: pagurus.migrate.v1.Relayed
-	(*Passed)(nil),                // 61: pagurus.migrate.v1.Passed
-	(*PassOnRequest)(nil),         // 62: pagurus.migrate.v1.PassOnRequest
-	(*PassOnResponse)(nil),        // 63: pagurus.migrate.v1.PassOnResponse
-	(*AddressFailure)(nil),        // 64: pagurus.migrate.v1.AddressFailure
-	(*TalkRequest)(nil),           // 65: pagurus.migrate.v1.TalkRequest
-	(*TalkResponse)(nil),          // 66: pagurus.migrate.v1.TalkResponse
-	nil,                           // 67: pagurus.migrate.v1.DecideResponse.PhasesMsEntry
-	nil,                           // 68: pagurus.migrate.v1.Promised.PhasesMsEntry
-	(*durationpb.Duration)(nil),   // 69: google.protobuf.Duration
+	(*DataPlace)(nil),             // 26: pagurus.migrate.v1.DataPlace
+	(*NetworkUse)(nil),            // 27: pagurus.migrate.v1.NetworkUse
+	(*ReserveRequest)(nil),        // 28: pagurus.migrate.v1.ReserveRequest
+	(*ReserveResponse)(nil),       // 29: pagurus.migrate.v1.ReserveResponse
+	(*StartRequest)(nil),          // 30: pagurus.migrate.v1.StartRequest
+	(*StartResponse)(nil),         // 31: pagurus.migrate.v1.StartResponse
+	(*FreezeRequest)(nil),         // 32: pagurus.migrate.v1.FreezeRequest
+	(*FreezeResponse)(nil),        // 33: pagurus.migrate.v1.FreezeResponse
+	(*RunHookRequest)(nil),        // 34: pagurus.migrate.v1.RunHookRequest
+	(*RunHookResponse)(nil),       // 35: pagurus.migrate.v1.RunHookResponse
+	(*DecideRequest)(nil),         // 36: pagurus.migrate.v1.DecideRequest
+	(*DecideResponse)(nil),        // 37: pagurus.migrate.v1.DecideResponse
+	(*PostCopy)(nil),              // 38: pagurus.migrate.v1.PostCopy
+	(*DisposeRequest)(nil),        // 39: pagurus.migrate.v1.DisposeRequest
+	(*DisposeResponse)(nil),       // 40: pagurus.migrate.v1.DisposeResponse
+	(*ForgetRequest)(nil),         // 41: pagurus.migrate.v1.ForgetRequest
+	(*ForgetResponse)(nil),        // 42: pagurus.migrate.v1.ForgetResponse
+	(*Round)(nil),                 // 43: pagurus.migrate.v1.Round
+	(*Progress)(nil),              // 44: pagurus.migrate.v1.Progress
+	(*Converged)(nil),             // 45: pagurus.migrate.v1.Converged
+	(*Frozen)(nil),                // 46: pagurus.migrate.v1.Frozen
+	(*Prepared)(nil),              // 47: pagurus.migrate.v1.Prepared
+	(*Promised)(nil),              // 48: pagurus.migrate.v1.Promised
+	(*Ended)(nil),                 // 49: pagurus.migrate.v1.Ended
+	(*ReportRequest)(nil),         // 50: pagurus.migrate.v1.ReportRequest
+	(*ReportResponse)(nil),        // 51: pagurus.migrate.v1.ReportResponse
+	(*DecisionRequest)(nil),       // 52: pagurus.migrate.v1.DecisionRequest
+	(*DecisionResponse)(nil),      // 53: pagurus.migrate.v1.DecisionResponse
+	(*CheckAddressRequest)(nil),   // 54: pagurus.migrate.v1.CheckAddressRequest
+	(*CheckAddressResponse)(nil),  // 55: pagurus.migrate.v1.CheckAddressResponse
+	(*SetAddressesRequest)(nil),   // 56: pagurus.migrate.v1.SetAddressesRequest
+	(*SetAddressesResponse)(nil),  // 57: pagurus.migrate.v1.SetAddressesResponse
+	(*Connection)(nil),            // 58: pagurus.migrate.v1.Connection
+	(*ListGuestsRequest)(nil),     // 59: pagurus.migrate.v1.ListGuestsRequest
+	(*ListGuestsResponse)(nil),    // 60: pagurus.migrate.v1.ListGuestsResponse
+	(*Relayed)(nil),               // 61: pagurus.migrate.v1.Relayed
+	(*Passed)(nil),                // 62: pagurus.migrate.v1.Passed
+	(*PassOnRequest)(nil),         // 63: pagurus.migrate.v1.PassOnRequest
+	(*PassOnResponse)(nil),        // 64: pagurus.migrate.v1.PassOnResponse
+	(*AddressFailure)(nil),        // 65: pagurus.migrate.v1.AddressFailure
+	(*TalkRequest)(nil),           // 66: pagurus.migrate.v1.TalkRequest
+	(*TalkResponse)(nil),          // 67: pagurus.migrate.v1.TalkResponse
+	nil,                           // 68: pagurus.migrate.v1.DecideResponse.PhasesMsEntry
+	nil,                           // 69: pagurus.migrate.v1.Promised.PhasesMsEntry
+	(*durationpb.Duration)(nil),   // 70: google.protobuf.Duration
 }
 var file_migrate_v1_agent_proto_depIdxs = []int32{
-	69, // 0: pagurus.migrate.v1.Options.max_downtime:type_name -> google.protobuf.Duration
+	70, // 0: pagurus.migrate.v1.Options.max_downtime:type_name -> google.protobuf.Duration
 	12, // 1: pagurus.migrate.v1.DescribeResponse.capabilities:type_name -> pagurus.migrate.v1.Capabilities
 	15, // 2: pagurus.migrate.v1.ListProcessesRequest.survey:type_name -> pagurus.migrate.v1.SurveyRequest
 	9,  // 3: pagurus.migrate.v1.ListProcessesResponse.processes:type_name -> pagurus.migrate.v1.Process
@@ -5195,7 +5357,7 @@ var file_migrate_v1_agent_proto_depIdxs = []int32{
 	19, // 6: pagurus.migrate.v1.Survey.boot_starts:type_name -> pagurus.migrate.v1.BootStart
 	18, // 7: pagurus.migrate.v1.ProcessUse.addresses:type_name -> pagurus.migrate.v1.AddressUse
 	0,  // 8: pagurus.migrate.v1.AddressUse.evidence:type_name -> pagurus.migrate.v1.Evidence
-	69, // 9: pagurus.migrate.v1.MeasureLoadRequest.window:type_name -> google.protobuf.Duration
+	70, // 9: pagurus.migrate.v1.MeasureLoadRequest.window:type_name -> google.protobuf.Duration
 	22, // 10: pagurus.migrate.v1.MeasureLoadResponse.pressure:type_name -> pagurus.migrate.v1.Pressure
 	23, // 11: pagurus.migrate.v1.MeasureLoadResponse.processes:type_name -> pagurus.migrate.v1.ProcessLoad
 	9,  // 12: pagurus.migrate.v1.ProcessLoad.process:type_name -> pagurus.migrate.v1.Process
@@ -5205,88 +5367,89 @@ var file_migrate_v1_agent_proto_depIdxs = []int32{
 	6,  // 16: pagurus.migrate.v1.InspectResponse.blockers:type_name -> pagurus.migrate.v1.Finding
 	6,  // 17: pagurus.migrate.v1.InspectResponse.warnings:type_name -> pagurus.migrate.v1.Finding
 	7,  // 18: pagurus.migrate.v1.InspectResponse.objects:type_name -> pagurus.migrate.v1.Object
-	26, // 19: pagurus.migrate.v1.InspectResponse.network:type_name -> pagurus.migrate.v1.NetworkUse
-	57, // 20: pagurus.migrate.v1.NetworkUse.forwarded:type_name -> pagurus.migrate.v1.Connection
-	5,  // 21: pagurus.migrate.v1.ReserveRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	8,  // 22: pagurus.migrate.v1.ReserveRequest.options:type_name -> pagurus.migrate.v1.Options
-	6,  // 23: pagurus.migrate.v1.ReserveResponse.blockers:type_name -> pagurus.migrate.v1.Finding
-	6,  // 24: pagurus.migrate.v1.ReserveResponse.warnings:type_name -> pagurus.migrate.v1.Finding
-	5,  // 25: pagurus.migrate.v1.StartRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	8,  // 26: pagurus.migrate.v1.StartRequest.options:type_name -> pagurus.migrate.v1.Options
-	5,  // 27: pagurus.migrate.v1.FreezeRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	5,  // 28: pagurus.migrate.v1.DecideRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	1,  // 29: pagurus.migrate.v1.DecideRequest.decision:type_name -> pagurus.migrate.v1.Decision
-	2,  // 30: pagurus.migrate.v1.DecideResponse.outcome:type_name -> pagurus.migrate.v1.Outcome
-	67, // 31: pagurus.migrate.v1.DecideResponse.phases_ms:type_name -> pagurus.migrate.v1.DecideResponse.PhasesMsEntry
-	37, // 32: pagurus.migrate.v1.DecideResponse.post_copy:type_name -> pagurus.migrate.v1.PostCopy
-	5,  // 33: pagurus.migrate.v1.DisposeRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	37, // 34: pagurus.migrate.v1.DisposeResponse.post_copy:type_name -> pagurus.migrate.v1.PostCopy
-	5,  // 35: pagurus.migrate.v1.ForgetRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	42, // 36: pagurus.migrate.v1.Progress.rounds:type_name -> pagurus.migrate.v1.Round
-	42, // 37: pagurus.migrate.v1.Promised.rounds:type_name -> pagurus.migrate.v1.Round
-	68, // 38: pagurus.migrate.v1.Promised.phases_ms:type_name -> pagurus.migrate.v1.Promised.PhasesMsEntry
-	6,  // 39: pagurus.migrate.v1.Ended.blockers:type_name -> pagurus.migrate.v1.Finding
-	47, // 40: pagurus.migrate.v1.Ended.measured:type_name -> pagurus.migrate.v1.Promised
-	2,  // 41: pagurus.migrate.v1.Ended.outcome:type_name -> pagurus.migrate.v1.Outcome
-	5,  // 42: pagurus.migrate.v1.ReportRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	43, // 43: pagurus.migrate.v1.ReportRequest.progress:type_name -> pagurus.migrate.v1.Progress
-	45, // 44: pagurus.migrate.v1.ReportRequest.frozen:type_name -> pagurus.migrate.v1.Frozen
-	46, // 45: pagurus.migrate.v1.ReportRequest.prepared:type_name -> pagurus.migrate.v1.Prepared
-	47, // 46: pagurus.migrate.v1.ReportRequest.promised:type_name -> pagurus.migrate.v1.Promised
-	48, // 47: pagurus.migrate.v1.ReportRequest.ended:type_name -> pagurus.migrate.v1.Ended
-	44, // 48: pagurus.migrate.v1.ReportRequest.converged:type_name -> pagurus.migrate.v1.Converged
-	1,  // 49: pagurus.migrate.v1.ReportResponse.decision:type_name -> pagurus.migrate.v1.Decision
-	5,  // 50: pagurus.migrate.v1.DecisionRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	1,  // 51: pagurus.migrate.v1.DecisionResponse.decision:type_name -> pagurus.migrate.v1.Decision
-	64, // 52: pagurus.migrate.v1.SetAddressesResponse.failures:type_name -> pagurus.migrate.v1.AddressFailure
-	61, // 53: pagurus.migrate.v1.ListGuestsResponse.passed:type_name -> pagurus.migrate.v1.Passed
-	57, // 54: pagurus.migrate.v1.ListGuestsResponse.guests:type_name -> pagurus.migrate.v1.Connection
-	60, // 55: pagurus.migrate.v1.ListGuestsResponse.relayed:type_name -> pagurus.migrate.v1.Relayed
-	57, // 56: pagurus.migrate.v1.Passed.connections:type_name -> pagurus.migrate.v1.Connection
-	57, // 57: pagurus.migrate.v1.PassOnRequest.connections:type_name -> pagurus.migrate.v1.Connection
-	10, // 58: pagurus.migrate.v1.Agent.Describe:input_type -> pagurus.migrate.v1.DescribeRequest
-	13, // 59: pagurus.migrate.v1.Agent.ListProcesses:input_type -> pagurus.migrate.v1.ListProcessesRequest
-	20, // 60: pagurus.migrate.v1.Agent.MeasureLoad:input_type -> pagurus.migrate.v1.MeasureLoadRequest
-	24, // 61: pagurus.migrate.v1.Agent.Inspect:input_type -> pagurus.migrate.v1.InspectRequest
-	27, // 62: pagurus.migrate.v1.Agent.Reserve:input_type -> pagurus.migrate.v1.ReserveRequest
-	29, // 63: pagurus.migrate.v1.Agent.Start:input_type -> pagurus.migrate.v1.StartRequest
-	31, // 64: pagurus.migrate.v1.Agent.Freeze:input_type -> pagurus.migrate.v1.FreezeRequest
-	33, // 65: pagurus.migrate.v1.Agent.RunHook:input_type -> pagurus.migrate.v1.RunHookRequest
-	35, // 66: pagurus.migrate.v1.Agent.Decide:input_type -> pagurus.migrate.v1.DecideRequest
-	38, // 67: pagurus.migrate.v1.Agent.Dispose:input_type -> pagurus.migrate.v1.DisposeRequest
-	40, // 68: pagurus.migrate.v1.Agent.Forget:input_type -> pagurus.migrate.v1.ForgetRequest
-	53, // 69: pagurus.migrate.v1.Agent.CheckAddress:input_type -> pagurus.migrate.v1.CheckAddressRequest
-	55, // 70: pagurus.migrate.v1.Agent.SetAddresses:input_type -> pagurus.migrate.v1.SetAddressesRequest
-	58, // 71: pagurus.migrate.v1.Agent.ListGuests:input_type -> pagurus.migrate.v1.ListGuestsRequest
-	62, // 72: pagurus.migrate.v1.Agent.PassOn:input_type -> pagurus.migrate.v1.PassOnRequest
-	65, // 73: pagurus.migrate.v1.Agent.Talk:input_type -> pagurus.migrate.v1.TalkRequest
-	49, // 74: pagurus.migrate.v1.Coordinator.Report:input_type -> pagurus.migrate.v1.ReportRequest
-	51, // 75: pagurus.migrate.v1.Coordinator.Decision:input_type -> pagurus.migrate.v1.DecisionRequest
-	3,  // 76: pagurus.migrate.v1.Member.Introduce:input_type -> pagurus.migrate.v1.IntroduceRequest
-	11, // 77: pagurus.migrate.v1.Agent.Describe:output_type -> pagurus.migrate.v1.DescribeResponse
-	14, // 78: pagurus.migrate.v1.Agent.ListProcesses:output_type -> pagurus.migrate.v1.ListProcessesResponse
-	21, // 79: pagurus.migrate.v1.Agent.MeasureLoad:output_type -> pagurus.migrate.v1.MeasureLoadResponse
-	25, // 80: pagurus.migrate.v1.Agent.Inspect:output_type -> pagurus.migrate.v1.InspectResponse
-	28, // 81: pagurus.migrate.v1.Agent.Reserve:output_type -> pagurus.migrate.v1.ReserveResponse
-	30, // 82: pagurus.migrate.v1.Agent.Start:output_type -> pagurus.migrate.v1.StartResponse
-	32, // 83: pagurus.migrate.v1.Agent.Freeze:output_type -> pagurus.migrate.v1.FreezeResponse
-	34, // 84: pagurus.migrate.v1.Agent.RunHook:output_type -> pagurus.migrate.v1.RunHookResponse
-	36, // 85: pagurus.migrate.v1.Agent.Decide:output_type -> pagurus.migrate.v1.DecideResponse
-	39, // 86: pagurus.migrate.v1.Agent.Dispose:output_type -> pagurus.migrate.v1.DisposeResponse
-	41, // 87: pagurus.migrate.v1.Agent.Forget:output_type -> pagurus.migrate.v1.ForgetResponse
-	54, // 88: pagurus.migrate.v1.Agent.CheckAddress:output_type -> pagurus.migrate.v1.CheckAddressResponse
-	56, // 89: pagurus.migrate.v1.Agent.SetAddresses:output_type -> pagurus.migrate.v1.SetAddressesResponse
-	59, // 90: pagurus.migrate.v1.Agent.ListGuests:output_type -> pagurus.migrate.v1.ListGuestsResponse
-	63, // 91: pagurus.migrate.v1.Agent.PassOn:output_type -> pagurus.migrate.v1.PassOnResponse
-	66, // 92: pagurus.migrate.v1.Agent.Talk:output_type -> pagurus.migrate.v1.TalkResponse
-	50, // 93: pagurus.migrate.v1.Coordinator.Report:output_type -> pagurus.migrate.v1.ReportResponse
-	52, // 94: pagurus.migrate.v1.Coordinator.Decision:output_type -> pagurus.migrate.v1.DecisionResponse
-	4,  // 95: pagurus.migrate.v1.Member.Introduce:output_type -> pagurus.migrate.v1.IntroduceResponse
-	77, // [77:96] is the sub-list for method output_type
-	58, // [58:77] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	27, // 19: pagurus.migrate.v1.InspectResponse.network:type_name -> pagurus.migrate.v1.NetworkUse
+	26, // 20: pagurus.migrate.v1.InspectResponse.storage:type_name -> pagurus.migrate.v1.DataPlace
+	58, // 21: pagurus.migrate.v1.NetworkUse.forwarded:type_name -> pagurus.migrate.v1.Connection
+	5,  // 22: pagurus.migrate.v1.ReserveRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	8,  // 23: pagurus.migrate.v1.ReserveRequest.options:type_name -> pagurus.migrate.v1.Options
+	6,  // 24: pagurus.migrate.v1.ReserveResponse.blockers:type_name -> pagurus.migrate.v1.Finding
+	6,  // 25: pagurus.migrate.v1.ReserveResponse.warnings:type_name -> pagurus.migrate.v1.Finding
+	5,  // 26: pagurus.migrate.v1.StartRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	8,  // 27: pagurus.migrate.v1.StartRequest.options:type_name -> pagurus.migrate.v1.Options
+	5,  // 28: pagurus.migrate.v1.FreezeRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	5,  // 29: pagurus.migrate.v1.DecideRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	1,  // 30: pagurus.migrate.v1.DecideRequest.decision:type_name -> pagurus.migrate.v1.Decision
+	2,  // 31: pagurus.migrate.v1.DecideResponse.outcome:type_name -> pagurus.migrate.v1.Outcome
+	68, // 32: pagurus.migrate.v1.DecideResponse.phases_ms:type_name -> pagurus.migrate.v1.DecideResponse.PhasesMsEntry
+	38, // 33: pagurus.migrate.v1.DecideResponse.post_copy:type_name -> pagurus.migrate.v1.PostCopy
+	5,  // 34: pagurus.migrate.v1.DisposeRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	38, // 35: pagurus.migrate.v1.DisposeResponse.post_copy:type_name -> pagurus.migrate.v1.PostCopy
+	5,  // 36: pagurus.migrate.v1.ForgetRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	43, // 37: pagurus.migrate.v1.Progress.rounds:type_name -> pagurus.migrate.v1.Round
+	43, // 38: pagurus.migrate.v1.Promised.rounds:type_name -> pagurus.migrate.v1.Round
+	69, // 39: pagurus.migrate.v1.Promised.phases_ms:type_name -> pagurus.migrate.v1.Promised.PhasesMsEntry
+	6,  // 40: pagurus.migrate.v1.Ended.blockers:type_name -> pagurus.migrate.v1.Finding
+	48, // 41: pagurus.migrate.v1.Ended.measured:type_name -> pagurus.migrate.v1.Promised
+	2,  // 42: pagurus.migrate.v1.Ended.outcome:type_name -> pagurus.migrate.v1.Outcome
+	5,  // 43: pagurus.migrate.v1.ReportRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	44, // 44: pagurus.migrate.v1.ReportRequest.progress:type_name -> pagurus.migrate.v1.Progress
+	46, // 45: pagurus.migrate.v1.ReportRequest.frozen:type_name -> pagurus.migrate.v1.Frozen
+	47, // 46: pagurus.migrate.v1.ReportRequest.prepared:type_name -> pagurus.migrate.v1.Prepared
+	48, // 47: pagurus.migrate.v1.ReportRequest.promised:type_name -> pagurus.migrate.v1.Promised
+	49, // 48: pagurus.migrate.v1.ReportRequest.ended:type_name -> pagurus.migrate.v1.Ended
+	45, // 49: pagurus.migrate.v1.ReportRequest.converged:type_name -> pagurus.migrate.v1.Converged
+	1,  // 50: pagurus.migrate.v1.ReportResponse.decision:type_name -> pagurus.migrate.v1.Decision
+	5,  // 51: pagurus.migrate.v1.DecisionRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	1,  // 52: pagurus.migrate.v1.DecisionResponse.decision:type_name -> pagurus.migrate.v1.Decision
+	65, // 53: pagurus.migrate.v1.SetAddressesResponse.failures:type_name -> pagurus.migrate.v1.AddressFailure
+	62, // 54: pagurus.migrate.v1.ListGuestsResponse.passed:type_name -> pagurus.migrate.v1.Passed
+	58, // 55: pagurus.migrate.v1.ListGuestsResponse.guests:type_name -> pagurus.migrate.v1.Connection
+	61, // 56: pagurus.migrate.v1.ListGuestsResponse.relayed:type_name -> pagurus.migrate.v1.Relayed
+	58, // 57: pagurus.migrate.v1.Passed.connections:type_name -> pagurus.migrate.v1.Connection
+	58, // 58: pagurus.migrate.v1.PassOnRequest.connections:type_name -> pagurus.migrate.v1.Connection
+	10, // 59: pagurus.migrate.v1.Agent.Describe:input_type -> pagurus.migrate.v1.DescribeRequest
+	13, // 60: pagurus.migrate.v1.Agent.ListProcesses:input_type -> pagurus.migrate.v1.ListProcessesRequest
+	20, // 61: pagurus.migrate.v1.Agent.MeasureLoad:input_type -> pagurus.migrate.v1.MeasureLoadRequest
+	24, // 62: pagurus.migrate.v1.Agent.Inspect:input_type -> pagurus.migrate.v1.InspectRequest
+	28, // 63: pagurus.migrate.v1.Agent.Reserve:input_type -> pagurus.migrate.v1.ReserveRequest
+	30, // 64: pagurus.migrate.v1.Agent.Start:input_type -> pagurus.migrate.v1.StartRequest
+	32, // 65: pagurus.migrate.v1.Agent.Freeze:input_type -> pagurus.migrate.v1.FreezeRequest
+	34, // 66: pagurus.migrate.v1.Agent.RunHook:input_type -> pagurus.migrate.v1.RunHookRequest
+	36, // 67: pagurus.migrate.v1.Agent.Decide:input_type -> pagurus.migrate.v1.DecideRequest
+	39, // 68: pagurus.migrate.v1.Agent.Dispose:input_type -> pagurus.migrate.v1.DisposeRequest
+	41, // 69: pagurus.migrate.v1.Agent.Forget:input_type -> pagurus.migrate.v1.ForgetRequest
+	54, // 70: pagurus.migrate.v1.Agent.CheckAddress:input_type -> pagurus.migrate.v1.CheckAddressRequest
+	56, // 71: pagurus.migrate.v1.Agent.SetAddresses:input_type -> pagurus.migrate.v1.SetAddressesRequest
+	59, // 72: pagurus.migrate.v1.Agent.ListGuests:input_type -> pagurus.migrate.v1.ListGuestsRequest
+	63, // 73: pagurus.migrate.v1.Agent.PassOn:input_type -> pagurus.migrate.v1.PassOnRequest
+	66, // 74: pagurus.migrate.v1.Agent.Talk:input_type -> pagurus.migrate.v1.TalkRequest
+	50, // 75: pagurus.migrate.v1.Coordinator.Report:input_type -> pagurus.migrate.v1.ReportRequest
+	52, // 76: pagurus.migrate.v1.Coordinator.Decision:input_type -> pagurus.migrate.v1.DecisionRequest
+	3,  // 77: pagurus.migrate.v1.Member.Introduce:input_type -> pagurus.migrate.v1.IntroduceRequest
+	11, // 78: pagurus.migrate.v1.Agent.Describe:output_type -> pagurus.migrate.v1.DescribeResponse
+	14, // 79: pagurus.migrate.v1.Agent.ListProcesses:output_type -> pagurus.migrate.v1.ListProcessesResponse
+	21, // 80: pagurus.migrate.v1.Agent.MeasureLoad:output_type -> pagurus.migrate.v1.MeasureLoadResponse
+	25, // 81: pagurus.migrate.v1.Agent.Inspect:output_type -> pagurus.migrate.v1.InspectResponse
+	29, // 82: pagurus.migrate.v1.Agent.Reserve:output_type -> pagurus.migrate.v1.ReserveResponse
+	31, // 83: pagurus.migrate.v1.Agent.Start:output_type -> pagurus.migrate.v1.StartResponse
+	33, // 84: pagurus.migrate.v1.Agent.Freeze:output_type -> pagurus.migrate.v1.FreezeResponse
+	35, // 85: pagurus.migrate.v1.Agent.RunHook:output_type -> pagurus.migrate.v1.RunHookResponse
+	37, // 86: pagurus.migrate.v1.Agent.Decide:output_type -> pagurus.migrate.v1.DecideResponse
+	40, // 87: pagurus.migrate.v1.Agent.Dispose:output_type -> pagurus.migrate.v1.DisposeResponse
+	42, // 88: pagurus.migrate.v1.Agent.Forget:output_type -> pagurus.migrate.v1.ForgetResponse
+	55, // 89: pagurus.migrate.v1.Agent.CheckAddress:output_type -> pagurus.migrate.v1.CheckAddressResponse
+	57, // 90: pagurus.migrate.v1.Agent.SetAddresses:output_type -> pagurus.migrate.v1.SetAddressesResponse
+	60, // 91: pagurus.migrate.v1.Agent.ListGuests:output_type -> pagurus.migrate.v1.ListGuestsResponse
+	64, // 92: pagurus.migrate.v1.Agent.PassOn:output_type -> pagurus.migrate.v1.PassOnResponse
+	67, // 93: pagurus.migrate.v1.Agent.Talk:output_type -> pagurus.migrate.v1.TalkResponse
+	51, // 94: pagurus.migrate.v1.Coordinator.Report:output_type -> pagurus.migrate.v1.ReportResponse
+	53, // 95: pagurus.migrate.v1.Coordinator.Decision:output_type -> pagurus.migrate.v1.DecisionResponse
+	4,  // 96: pagurus.migrate.v1.Member.Introduce:output_type -> pagurus.migrate.v1.IntroduceResponse
+	78, // [78:97] is the sub-list for method output_type
+	59, // [59:78] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_migrate_v1_agent_proto_init() }
@@ -5295,7 +5458,7 @@ func file_migrate_v1_agent_proto_init() {
 		return
 	}
 	file_migrate_v1_agent_proto_msgTypes[4].OneofWrappers = []any{}
-	file_migrate_v1_agent_proto_msgTypes[46].OneofWrappers = []any{
+	file_migrate_v1_agent_proto_msgTypes[47].OneofWrappers = []any{
 		(*ReportRequest_Progress)(nil),
 		(*ReportRequest_Frozen)(nil),
 		(*ReportRequest_Prepared)(nil),
@@ -5309,7 +5472,7 @@ func file_migrate_v1_agent_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_migrate_v1_agent_proto_rawDesc), len(file_migrate_v1_agent_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   66,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -1443,6 +1443,8 @@ type Options struct {
 	TransferBoot      bool                   `protobuf:"varint,51,opt,name=transfer_boot,json=transferBoot,proto3" json:"transfer_boot,omitempty"`
 	FromPod           string                 `protobuf:"bytes,60,opt,name=from_pod,json=fromPod,proto3" json:"from_pod,omitempty"`
 	ToPod             string                 `protobuf:"bytes,61,opt,name=to_pod,json=toPod,proto3" json:"to_pod,omitempty"`
+	LeaveDirectories  []string               `protobuf:"bytes,62,rep,name=leave_directories,json=leaveDirectories,proto3" json:"leave_directories,omitempty"`
+	SetAside          bool                   `protobuf:"varint,63,opt,name=set_aside,json=setAside,proto3" json:"set_aside,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -1664,6 +1666,20 @@ func (x *Options) GetToPod() string {
 		return x.ToPod
 	}
 	return ""
+}
+
+func (x *Options) GetLeaveDirectories() []string {
+	if x != nil {
+		return x.LeaveDirectories
+	}
+	return nil
+}
+
+func (x *Options) GetSetAside() bool {
+	if x != nil {
+		return x.SetAside
+	}
+	return false
 }
 
 type Finding struct {
@@ -2398,7 +2414,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\xfa\x06\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\xc4\a\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -2429,7 +2445,9 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\tworkloads\x182 \x03(\tR\tworkloads\x12#\n" +
 	"\rtransfer_boot\x183 \x01(\bR\ftransferBoot\x12\x19\n" +
 	"\bfrom_pod\x18< \x01(\tR\afromPod\x12\x15\n" +
-	"\x06to_pod\x18= \x01(\tR\x05toPod\"I\n" +
+	"\x06to_pod\x18= \x01(\tR\x05toPod\x12+\n" +
+	"\x11leave_directories\x18> \x03(\tR\x10leaveDirectories\x12\x1b\n" +
+	"\tset_aside\x18? \x01(\bR\bsetAside\"I\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +

@@ -29,7 +29,7 @@ func (s Source) Inspect(ctx context.Context, c engine.SourceConfig) (engine.Insp
 	if err != nil {
 		return engine.Inspection{}, err
 	}
-	return engine.Inspection(*in), nil
+	return engine.Inspection{Tree: in.Tree, Blockers: in.Blockers, Warnings: in.Warnings, Objects: in.Objects, Inventory: in.Inventory}, nil
 }
 
 // Start implements [engine.Sender].

@@ -33,12 +33,13 @@ type Receiver struct {
 
 // TargetSetup describes an arriving workload. Paths are the host's.
 type TargetSetup struct {
-	Pod           bool        // as in SourceSetup
-	Groups, State string      // as for target.New
-	Records       string      // as in SourceSetup
-	Placeholder   int         // as in target.Managed
-	Fresh         []string    // likewise
-	Companions    map[int]int // likewise
+	Pod           bool                // as in SourceSetup
+	Groups, State string              // as for target.New
+	Records       string              // as in SourceSetup
+	Placeholder   int                 // as in target.Managed
+	Fresh         []string            // likewise
+	Partial       map[string][]string // likewise
+	Companions    map[int]int         // likewise
 	// Network has a container's addresses on this host, and Readdressing those that have changed in its group.
 	Network      *image.WorkloadNetwork
 	Readdressing image.Readdressing

@@ -31,6 +31,7 @@ type SourceSetup struct {
 	Pod              bool // it is a container of a Kubernetes pod
 	Workload         image.Workload
 	Upper            string               // as in source.Managed
+	Partial          map[string][]string  // likewise
 	Streams          [][2]uint64          // likewise
 	CompanionStreams map[int][][2]uint64  // likewise
 	Provided         map[[2]uint64]string // likewise

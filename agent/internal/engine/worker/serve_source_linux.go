@@ -81,7 +81,7 @@ func (s *sourceServer) open(ctx context.Context, req sourceRequest) (local.Sourc
 		NoFastPath: req.Setup.NoFastPath,
 		Own:        func(pid int) bool { return pid == os.Getppid() },
 		Managed: &source.Managed{
-			Workload: w, Upper: onHost(req.Setup.Upper), Streams: req.Setup.Streams, Depart: s.depart,
+			Workload: w, Upper: onHost(req.Setup.Upper), Partial: req.Setup.Partial, Streams: req.Setup.Streams, Depart: s.depart,
 			CompanionStreams: req.Setup.CompanionStreams, Provided: req.Setup.Provided,
 			Capture: func(ctx context.Context) ([]byte, error) { return onCapture.call(ctx, s.agent, false) },
 			Retire:  func(ctx context.Context) error { return notify(ctx, s.agent, onRetire, false) },

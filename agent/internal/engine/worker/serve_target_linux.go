@@ -64,7 +64,7 @@ func (s *targetServer) create(ctx context.Context, host *target.Host, req target
 	if err != nil {
 		return out, err
 	}
-	managed := &target.Managed{Placeholder: req.Setup.Placeholder, Fresh: req.Setup.Fresh, Companions: req.Setup.Companions}
+	managed := &target.Managed{Placeholder: req.Setup.Placeholder, Fresh: req.Setup.Fresh, Partial: req.Setup.Partial, Companions: req.Setup.Companions}
 	managed.State = func(ctx context.Context, state []byte) error { return notify(ctx, s.agent, onState, state) }
 	managed.Pager = func(ctx context.Context, r target.PagerRequest) error { return notify(ctx, s.agent, onPager, r) }
 	if inventory.Workload.Has("net") {

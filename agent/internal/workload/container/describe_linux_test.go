@@ -11,8 +11,8 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload/oci"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/internal/procfs"
-	"github.com/pagurus-project/pagurus/migrate"
 )
 
 func TestClassifyRecordedMounts(t *testing.T) {
@@ -55,27 +55,12 @@ func TestRecordedBinds(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	filled, conf := t.TempDir(), slices.IndexFunc(config.Mounts, oci.IsBind)
-	if err := os.WriteFile(filled+"/file", nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for name, c := range map[string]struct {
-		source, mode string
-		options      migrate.Options
-		want         Bind
-		warnings     int
-	}{
-		"empty":     {t.TempDir(), "rw", migrate.Options{}, Bind{Writable: true}, 0},
-		"read-only": {filled, "ro", migrate.Options{}, Bind{Filled: true}, 0},
-		"writable":  {filled, "rw", migrate.Options{}, Bind{Writable: true, Filled: true}, 1},
-		"carried":   {filled, "rw", migrate.Options{CarryDirectories: []string{"/conf"}}, Bind{Writable: true}, 0},
-		"degraded":  {filled, "rw", migrate.Options{AllowDegraded: true}, Bind{Writable: true}, 1},
-	} {
-		config.Mounts[conf].Source, config.Mounts[conf].Options = c.source, []string{"rbind", c.mode}
-		c.want.Source, c.want.Path = c.source, "/conf"
+	conf := &config.Mounts[slices.IndexFunc(config.Mounts, oci.IsBind)]
+	for mode, writable := range map[string]bool{"rw": true, "ro": false, "rro": false} {
+		conf.Source, conf.Options = "../site", []string{"rbind", mode}
 		m := new(sandbox.Member)
-		if got, err := DescribeBinds(m, "/bundle", config.Mounts, c.options); err != nil || !slices.Equal(got, []Bind{c.want}) || len(m.Warnings) != c.warnings {
-			t.Errorf("%s: %+v, %v, warnings %v", name, got, err, m.Warnings)
+		if DescribeBinds(m, "/srv/bundle", config.Mounts); !slices.Equal(m.Mounted, []storage.Bind{{Source: "/srv/site", Path: "/conf", Writable: writable}}) {
+			t.Errorf("%s: %+v", mode, m.Mounted)
 		}
 	}
 }

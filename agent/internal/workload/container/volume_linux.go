@@ -3,6 +3,7 @@ package container
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"regexp"
@@ -19,8 +20,8 @@ type VolumeMount struct {
 	Driver string
 }
 
-// DescribeVolume adds a volume to a member. One that only names a directory of the host is also returned as a bind mount.
-func DescribeVolume(m *sandbox.Member, v VolumeMount, o migrate.Options) (binds []Bind, err error) {
+// DescribeVolume adds a volume to a member. One that only names a directory of the host is also a bind mount.
+func DescribeVolume(m *sandbox.Member, v VolumeMount, o migrate.Options) (err error) {
 	v.Path, v.Subpath = filepath.Clean(v.Path), strings.Trim(filepath.Clean("/"+v.Subpath), "/")
 	device := v.Options["device"]
 	switch v.External = v.Driver != "local" || device != ""; {
@@ -29,12 +30,27 @@ func DescribeVolume(m *sandbox.Member, v VolumeMount, o migrate.Options) (binds 
 	case v.Options["type"] == "tmpfs":
 		err = m.Degrade(o, "mount it with --tmpfs instead", "volume %s of container %s is a tmpfs, whose content would be lost", v.Name, m.Name)
 	case slices.ContainsFunc(strings.Split(v.Options["o"], ","), func(o string) bool { return o == "bind" || o == "rbind" }):
-		var b Bind
-		b, err = DescribeBind(m, filepath.Join(device, v.Subpath), v.Path, !v.ReadOnly, o)
-		binds = append(binds, b)
+		m.AddBind(filepath.Join(device, v.Subpath), v.Path, !v.ReadOnly)
 	}
 	m.Volumes = append(m.Volumes, v.Volume)
-	return binds, err
+	return err
+}
+
+// A ListedVolume is a volume as Docker and Podman list it.
+type ListedVolume struct {
+	Name, Driver, Mountpoint string
+	Labels, Options          map[string]string
+}
+
+// DescribeUnmounted adds volumes to a member that stands for the stopped services of a project.
+func DescribeUnmounted(m *sandbox.Member, all []ListedVolume) (err error) {
+	for _, v := range all {
+		if v.Options["device"] == "" { // only a mount says whether the project writes to such a directory
+			mount := VolumeMount{sandbox.Volume{Name: v.Name, Labels: v.Labels, Options: v.Options, Dir: v.Mountpoint}, v.Driver}
+			err = errors.Join(err, DescribeVolume(m, mount, migrate.Options{AllowDegraded: true}))
+		}
+	}
+	return err
 }
 
 // CheckVolumes returns the volumes that this host lacks and a start may create.

@@ -64,7 +64,6 @@ type containerSpec struct {
 	Container []byte // a containers.Container
 	Parent    string // the snapshot of its image, named by the digest of all layers
 	Log       string // a URI; empty: output is discarded
-	Binds     []container.Bind
 }
 
 // runcOptions is the type under which containerd's shim knows options.Options.
@@ -92,7 +91,7 @@ func (s *containerSpec) use(ctx context.Context, f func(context.Context, *grpc.C
 }
 
 // Describe implements [sandbox.Manager].
-func (c Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Options, s *sandbox.Sandbox, member *sandbox.Member) error {
+func (c Manager) Describe(ctx context.Context, f *sandbox.Found, _ migrate.Options, s *sandbox.Sandbox, member *sandbox.Member) error {
 	spec := containerSpec{Address: command.Flag(f.Arguments, "-address"), Namespace: command.Flag(f.Arguments, "-namespace")}
 	if spec.Namespace == "k8s.io" {
 		return sandbox.Refusef("run it in another namespace", "container %s is in the namespace of Kubernetes, but belongs to no pod", f.Name)
@@ -108,9 +107,7 @@ func (c Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Optio
 	if oci.HasHooks(config.Hooks) {
 		return sandbox.Refusef("create it with ctr, Podman or Docker", "container %s has OCI hooks, whose state would stay on the source", f.Name)
 	}
-	if spec.Binds, err = container.DescribeBinds(member, f.Bundle, config.Mounts, o); err != nil {
-		return err
-	}
+	container.DescribeBinds(member, f.Bundle, config.Mounts)
 	err = spec.use(ctx, func(ctx context.Context, conn *grpc.ClientConn) error {
 		got, err := containers.NewContainersClient(conn).Get(ctx, &containers.GetContainerRequest{ID: f.ID})
 		if err != nil {
@@ -203,7 +200,7 @@ func (c Manager) Check(ctx context.Context, in *sandbox.Instance) error {
 		} else if status.Code(err) != codes.NotFound {
 			return fmt.Errorf("asking containerd for its containers: %w", err)
 		}
-		return container.CheckBinds(spec.Binds)
+		return nil
 	})
 }
 

@@ -75,9 +75,6 @@ func (k Manager) Check(ctx context.Context, in *sandbox.Instance) error {
 			return cmp.Or(err, container.RefuseNetwork(program, spec.Network))
 		}
 	}
-	if err := container.CheckBinds(spec.Binds); err != nil {
-		return err
-	}
 	in.Created, err = container.CheckVolumes(ctx, program, k, in, spec.Volumes)
 	return err
 }

@@ -57,7 +57,6 @@ type containerSpec struct {
 	Config, HostConfig oci.Object
 	ImageID            string
 	ImageLayers        []string `json:",omitempty"`
-	Binds              []container.Bind
 
 	// Release 5088287 has these in place of Networks.
 	Network string // empty unless it is user-defined

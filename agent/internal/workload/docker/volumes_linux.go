@@ -29,10 +29,7 @@ func (s *containerSpec) noteMounts(ctx context.Context, c *inspection, member *s
 		at := slices.IndexFunc(mounts, func(o oci.Object) bool { return filepath.Clean(oci.Field[string](o, "Target")) == m.Destination })
 		switch m.Type {
 		case "bind":
-			b, err := container.DescribeBind(member, m.Source, m.Destination, m.RW, o)
-			if s.Binds = append(s.Binds, b); err != nil {
-				return err
-			}
+			member.AddBind(m.Source, m.Destination, m.RW)
 		case "volume":
 			var v volume
 			if err := get(ctx, "/volumes/"+m.Name, &v); err != nil {
@@ -45,8 +42,7 @@ func (s *containerSpec) noteMounts(ctx context.Context, c *inspection, member *s
 				mounts[at].Set("Source", m.Name)
 				mount.Subpath = oci.Field[string](oci.Field[oci.Object](mounts[at], "VolumeOptions"), "Subpath")
 			}
-			more, err := container.DescribeVolume(member, container.VolumeMount{Volume: mount, Driver: m.Driver}, o)
-			if s.Binds = append(s.Binds, more...); err != nil {
+			if err := container.DescribeVolume(member, container.VolumeMount{Volume: mount, Driver: m.Driver}, o); err != nil {
 				return err
 			}
 		default:

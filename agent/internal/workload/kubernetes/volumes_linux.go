@@ -1,6 +1,7 @@
 package kubernetes
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -13,6 +14,8 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/oci"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // The kubelet keeps a pod's volumes in volumes/PLUGIN/NAME, and binds each subPath to volume-subpaths/NAME/CONTAINER/INDEX.
@@ -75,6 +78,7 @@ func (t *task) describeVolumes(m *sandbox.Member) (map[string]string, error) {
 		name := filepath.Base(v.dir)
 		switch v.kind {
 		case external:
+			m.Claims = append(m.Claims, storage.Claim{Source: v.Source, Container: t.name(), Path: v.Destination})
 		case imageVolume:
 			var path string
 			path, err = t.resolve(v.Destination)
@@ -84,6 +88,8 @@ func (t *task) describeVolumes(m *sandbox.Member) (map[string]string, error) {
 			subpath, err2 := v.subpath()
 			m.Volumes, err = append(m.Volumes, sandbox.Volume{Name: name, Path: path, Subpath: subpath, Dir: v.dir}), errors.Join(err1, err2)
 		default:
+			place := storage.Managed{Name: "volume " + name, Class: migrate.DataStays, Reason: "the kubelet writes it for each pod"}
+			m.Generated = append(m.Generated, place)
 			revisions[filepath.Join("volumes", v.kind, name)], err = os.Readlink(filepath.Join(v.dir, revisionLink))
 		}
 		if err != nil {
@@ -127,4 +133,17 @@ func renameRevision(volume, from, to string) error {
 		return err
 	}
 	return os.Rename(link, filepath.Join(volume, revisionLink))
+}
+
+// MountSource returns the host's path of a mount of a pod's container.
+func MountSource(uid, container, path string) (string, error) {
+	all, err := containersOf(uid)
+	for _, t := range all {
+		for _, m := range t.config.Mounts {
+			if t.name() == container && filepath.Join("/", m.Destination) == path {
+				return m.Source, nil
+			}
+		}
+	}
+	return "", cmp.Or(err, fmt.Errorf("container %s of the replacement pod has no mount at %s", container, path))
 }

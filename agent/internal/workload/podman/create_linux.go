@@ -47,7 +47,7 @@ func (p Manager) Check(ctx context.Context, in *sandbox.Instance) error {
 	if spec.Pod != nil {
 		err = spec.checkPod(ctx)
 	}
-	if err := cmp.Or(err, container.CheckBinds(spec.Binds)); err != nil {
+	if err != nil {
 		return err
 	}
 	in.Created, err = container.CheckVolumes(ctx, program, p, in, spec.Volumes)

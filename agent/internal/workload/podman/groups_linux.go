@@ -13,6 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/inventory/survey"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/container"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/systemd"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -99,4 +100,32 @@ func (p Manager) PublishedPorts(ctx context.Context, f *sandbox.Found) (all []su
 		}
 	}
 	return all, nil
+}
+
+// DescribeProject implements [sandbox.Composer].
+func (p Manager) DescribeProject(ctx context.Context, f *sandbox.Found, stopped *sandbox.Member) (*storage.Project, error) {
+	m, err := p.membershipOf(ctx, f)
+	if err != nil {
+		return nil, err
+	}
+	spec, filter := containerSpec{client: clientOf(f)}, "--filter=label="+container.ProjectLabel+"="+m.Labels[container.ProjectLabel]
+	ids, err := spec.run(ctx, "ps", "--all", "--quiet", "--filter=status=exited", "--filter=status=created", filter)
+	if err != nil {
+		return nil, err
+	}
+	for id := range strings.FieldsSeq(ids) {
+		c, err := spec.inspect(ctx, id)
+		if err == nil {
+			err = spec.noteMounts(ctx, c, stopped, migrate.Options{AllowDegraded: true})
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	var volumes []container.ListedVolume
+	text, err := spec.run(ctx, "volume", "ls", "--format=json", filter)
+	if err == nil {
+		err = json.Unmarshal([]byte(text), &volumes)
+	}
+	return container.ProjectIn(m.Labels), cmp.Or(err, container.DescribeUnmounted(stopped, volumes))
 }

@@ -56,7 +56,6 @@ type containerSpec struct {
 	Command     []string
 	Image       string
 	ImageID     string
-	Binds       []container.Bind
 	Secrets     []string        `json:",omitempty"`
 	Health      bool            `json:",omitempty"` // it has a health check
 	DefaultPIDs bool            `json:",omitempty"` // its OCI configuration does not mention a process limit

@@ -21,10 +21,7 @@ func (s *containerSpec) noteMounts(ctx context.Context, c *inspection, member *s
 	for _, m := range c.Mounts {
 		switch m.Type {
 		case "bind":
-			b, err := container.DescribeBind(member, m.Source, m.Destination, m.RW, o)
-			if s.Binds = append(s.Binds, b); err != nil {
-				return err
-			}
+			member.AddBind(m.Source, m.Destination, m.RW)
 		case "volume":
 			var v volume
 			if err := s.decode(ctx, &v, "volume", "inspect", "--", m.Name); err != nil {
@@ -32,8 +29,7 @@ func (s *containerSpec) noteMounts(ctx context.Context, c *inspection, member *s
 			}
 			mount := sandbox.Volume{Name: m.Name, Path: m.Destination, ReadOnly: !m.RW, Subpath: m.SubPath, Labels: v.Labels, Options: v.Options, Dir: v.Mountpoint}
 			mount.Temporary = v.Anonymous && c.HostConfig.AutoRemove
-			more, err := container.DescribeVolume(member, container.VolumeMount{Volume: mount, Driver: m.Driver}, o)
-			if s.Binds = append(s.Binds, more...); err != nil {
+			if err := container.DescribeVolume(member, container.VolumeMount{Volume: mount, Driver: m.Driver}, o); err != nil {
 				return err
 			}
 		}

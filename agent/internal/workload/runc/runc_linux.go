@@ -49,11 +49,10 @@ type containerSpec struct {
 	Bundle string
 	Digest string    // of config.json
 	Logs   [3]string // the host's files behind stdout and stderr, by descriptor
-	Binds  []container.Bind
 }
 
 // Describe implements [sandbox.Manager].
-func (r Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Options, s *sandbox.Sandbox, member *sandbox.Member) error {
+func (r Manager) Describe(ctx context.Context, f *sandbox.Found, _ migrate.Options, s *sandbox.Sandbox, member *sandbox.Member) error {
 	text, err := command.Output(ctx, program, "state", f.ID)
 	if err != nil {
 		return err
@@ -76,9 +75,7 @@ func (r Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Optio
 		return sandbox.Refusef("set root.readonly in its config.json and write to tmpfs or bind mounts", "container %s can write to its bundle, which is not copied", f.Name)
 	}
 	spec := containerSpec{Bundle: f.Bundle}
-	if spec.Binds, err = container.DescribeBinds(member, f.Bundle, config.Mounts, o); err != nil {
-		return err
-	}
+	container.DescribeBinds(member, f.Bundle, config.Mounts)
 	for fd := range spec.Logs {
 		var st, there unix.Stat_t
 		proc, name := procfs.Process{PID: f.PID}, fmt.Sprint("fd/", fd)
@@ -117,7 +114,7 @@ func (r Manager) Check(ctx context.Context, in *sandbox.Instance) error {
 	case oci.Default.Exists(in.Name):
 		return container.RefuseName(in.Name, "runc delete")
 	}
-	return container.CheckBinds(spec.Binds)
+	return nil
 }
 
 // Start implements [sandbox.Manager].

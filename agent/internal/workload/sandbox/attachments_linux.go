@@ -12,6 +12,7 @@ import (
 // Attachments are the parts of a container's Spec that have the same form for all managers. They are a stored format.
 type Attachments struct {
 	Volumes  []Volume
+	Binds    []Bind     // that the destination must have
 	Networks []Endpoint `json:",omitempty"`
 	// Joins names the containers whose namespaces it shares. They start before it, and are removed after it.
 	Joins []string `json:",omitempty"`
@@ -21,13 +22,20 @@ type Attachments struct {
 	Replacement *Replacement `json:",omitempty"`
 }
 
+// A Bind is a path of the host that is mounted in a container.
+type Bind struct {
+	Source, Path string
+	Writable     bool
+	Filled       bool // a directory whose content the destination must provide
+}
+
 // A Replacement has the UIDs of a Kubernetes pod and of the pod that it migrates into. To is empty in a check.
 type Replacement struct{ From, To string }
 
 // A Volume is one mount of a named directory that the manager provides.
 type Volume struct {
 	Name string `json:"name"`
-	Path string `json:"path"` // in the container
+	Path string `json:"path"` // in the container; empty if only a stopped container of its project mounts it
 	// External says that its content is not copied: it is not local, or read-only and large.
 	External bool   `json:"external,omitempty"`
 	ReadOnly bool   `json:"read_only,omitempty"`
@@ -88,6 +96,9 @@ type Provider interface {
 // comparedKey is the field of a Spec in an inventory that has Member.Settings. The journal does without it.
 const comparedKey = "Compared"
 
+// plannedKey is the same for Member.Planned.
+const plannedKey = "Planned"
+
 // Attach writes the member's Attachments into its Spec.
 func (m *Member) Attach() (err error) {
 	m.Spec, err = withFields(m.Spec, m.Attachments)
@@ -113,17 +124,24 @@ func withFields(object json.RawMessage, fields any) (json.RawMessage, error) {
 
 // Detach reads a container's Attachments and Settings from its Spec.
 func (m *Member) Detach() (err error) {
+	if m.Attachments, err = SpecOf[Attachments](m.Instance); err != nil {
+		return err
+	}
+	return m.takeField(comparedKey, &m.Settings)
+}
+
+// DetachPlanned reads Planned from the Spec.
+func (m *Member) DetachPlanned() error { return m.takeField(plannedKey, &m.Planned) }
+
+func (m *Member) takeField(key string, into any) error {
 	spec, err := SpecOf[map[string]json.RawMessage](m.Instance)
-	if err != nil {
+	if err != nil || spec[key] == nil {
 		return err
 	}
-	if m.Attachments, err = SpecOf[Attachments](m.Instance); err != nil || spec[comparedKey] == nil {
-		return err
+	if err := json.Unmarshal(spec[key], into); err != nil {
+		return fmt.Errorf("decoding the configuration of %s: %w", m.Name, err)
 	}
-	if err := json.Unmarshal(spec[comparedKey], &m.Settings); err != nil {
-		return fmt.Errorf("decoding the settings of %s: %w", m.Name, err)
-	}
-	delete(spec, comparedKey)
+	delete(spec, key)
 	m.Spec, err = json.Marshal(spec)
 	return err
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/internal/inventory/survey"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/settings"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -56,6 +57,12 @@ type Comparer interface {
 type Grouper interface {
 	// Groups sets Group and Infra.
 	Groups(ctx context.Context, containers []*Found) error
+}
+
+// A Composer is a Manager whose containers can belong to Compose projects.
+type Composer interface {
+	// DescribeProject returns the project of a container, or nil if it has no directory. It adds the mounts of its stopped containers to stopped.
+	DescribeProject(ctx context.Context, f *Found, stopped *Member) (*storage.Project, error)
 }
 
 // A Preparer is a Manager whose members can start each other. All are prepared before the first one starts.

@@ -6,17 +6,20 @@
 package sandbox
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload/settings"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -46,7 +49,6 @@ type Member struct {
 	InPlace            []image.Volume    // its Volumes
 	Settings           settings.Set      // that must be equal on both hosts
 	Dirs               map[string]string // of InPlace, by name; on the destination only for a Kubernetes pod
-	Binds              map[string]string // the sources of its bind mounts, by path; only on the source
 	// Infra is the ID of the container that holds its pod's namespaces, and is not migrated. Describe and Verify set it.
 	Infra string
 
@@ -59,8 +61,44 @@ type Member struct {
 	// Review returns further warnings once the inventory is known. It may be nil.
 	Review func(inventory *image.Image, service []netip.Prefix) []migrate.Finding
 
+	// These describe it for the storage plan, on the source.
+	Reach      *storage.Unit // nil for a container
+	Mounted    []storage.Bind
+	Claims     []storage.Claim
+	Generated  []storage.Managed // mounts that the destination's manager writes anew
+	Neighbours map[string]string // as in storage.Request
+	Cgroup     string            // its directory
+	// Complete finishes the description once the plan is known. It may be nil.
+	Complete func(context.Context, *storage.Plan) error
+
+	Planned
+
 	Placeholder int      // on the destination, once it is started
 	Disposable  []string // the destination's files that the member's may replace
+}
+
+// Planned is what the storage plan adds to a Spec in an inventory. The journal does without it.
+type Planned struct {
+	Storage  []byte `json:",omitempty"` // the encoded plan, with the first member of a workload
+	HostDirs []Bind `json:",omitempty"` // the host's directories among Carried
+}
+
+// AddBind notes a bind mount.
+func (m *Member) AddBind(source, path string, writable bool) {
+	m.Mounted = append(m.Mounted, storage.Bind{Source: filepath.Clean(source), Path: filepath.Clean(path), Writable: writable})
+}
+
+// HostPath returns where the host has a path that the member sees, or "" if that is in none of a container's bind mounts.
+func (m *Member) HostPath(path string) string {
+	if m.Reach != nil {
+		return m.Reach.HostPath(path)
+	}
+	for _, b := range m.Mounted {
+		if Below(b.Path, path) && !slices.ContainsFunc(m.Mounts, func(inner string) bool { return len(inner) > len(b.Path) && Below(inner, path) }) {
+			return filepath.Join(b.Source, path[len(b.Path):])
+		}
+	}
+	return ""
 }
 
 // An Instance identifies a member on one host. It is a stored format, in the agent's journal.
@@ -96,6 +134,11 @@ func (s *Sandbox) Encode() (image.Workload, error) {
 	var err error
 	if m.Settings != nil {
 		if w.Spec, err = withFields(w.Spec, map[string]any{comparedKey: m.Settings}); err != nil {
+			return w, err
+		}
+	}
+	if m.Storage != nil || m.HostDirs != nil {
+		if w.Spec, err = withFields(w.Spec, map[string]any{plannedKey: m.Planned}); err != nil {
 			return w, err
 		}
 	}
@@ -176,7 +219,8 @@ func (m *Member) Fresh() []string {
 	spec, _ := SpecOf[struct{ Volumes []Volume }](m.Instance) // Check has decoded it
 	return slices.DeleteFunc(slices.Clone(m.Carried), func(path string) bool {
 		at := func(v Volume) bool { return v.Path == path }
-		return slices.ContainsFunc(spec.Volumes, at) && !slices.ContainsFunc(m.Created, at)
+		kept := slices.ContainsFunc(spec.Volumes, at) || slices.ContainsFunc(m.HostDirs, func(b Bind) bool { return b.Path == path })
+		return kept && !slices.ContainsFunc(m.Created, at)
 	})
 }
 

@@ -84,9 +84,12 @@ func (a account) check(unit string) error {
 
 // dedicated reports a user of the service that exists for one program.
 func (d *description) dedicated(uid uint32) bool {
+	return slices.Contains(d.procs.uids, uid) && (strconv.Itoa(int(uid)) == d.spec.DynamicUID || isSystemUser(uid))
+}
+
+func isSystemUser(uid uint32) bool {
 	const firstLogin, daemon, webServer = 1000, 1, 33 // the last two are shared by Debian's packages
-	id := strconv.Itoa(int(uid))
-	return slices.Contains(d.procs.uids, uid) && (id == d.spec.DynamicUID || uid > daemon && uid != webServer && uid < firstLogin)
+	return uid > daemon && uid != webServer && uid < firstLogin
 }
 
 // exclusive reports a dedicated user that no other running service has. The instances of a template share theirs.

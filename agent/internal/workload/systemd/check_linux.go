@@ -39,7 +39,7 @@ func (Manager) Check(ctx context.Context, in *sandbox.Instance) error {
 		errs = append(errs, a.check(in.Name))
 	}
 	for _, s := range spec.Unclear {
-		errs = append(errs, s.check(in.Name))
+		errs = append(errs, checkSample(in.Name, &s))
 	}
 	return errors.Join(errs...)
 }

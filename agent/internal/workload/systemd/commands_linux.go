@@ -35,9 +35,8 @@ func (d *description) findFiles(context.Context) error {
 		if statErr == nil && info.Mode().IsRegular() && sandbox.Below("/etc", resolved) && info.ModTime().UnixNano() >= d.unit.since()+int64(time.Second) {
 			d.Warn(migrate.CodeLost, "make sure that the destination has the change", "%s has changed since %s started, and configuration does not migrate", path, d.Name)
 		}
-		skipped := slices.Concat([]string{"/proc", "/sys", "/run", "/tmp", "/var/tmp", "/var/log", "/dev"}, d.Carried, d.options.CarryDirectories)
-		compared := slices.ContainsFunc(d.spec.Unclear, func(u sample) bool { return u.Files[strings.TrimPrefix(resolved, u.Path)] != "" })
-		if statErr == nil && info.Mode().IsRegular() && !within(skipped, resolved) && !d.procs.open[resolved] && resolved != program && !compared && !d.options.AllowDegraded {
+		skipped := []string{"/proc", "/sys", "/run", "/tmp", "/var/tmp", "/var/log", "/dev"}
+		if statErr == nil && info.Mode().IsRegular() && !within(skipped, resolved) && !d.procs.open[resolved] && resolved != program && !d.plan.Accounts(resolved) && !d.options.AllowDegraded {
 			d.spec.Files = append(d.spec.Files, path)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -33,6 +34,8 @@ type description struct {
 	mounts     sandbox.Mounts
 	othersUIDs []uint32              // of the main processes of other services
 	shared     map[string]*neighbour // directories that other services use
+	othersData map[string]string     // the state directories of other loaded units, with their names
+	plan       *storage.Plan         // known in complete
 
 	spec     unitSpec
 	blockers []error
@@ -79,20 +82,30 @@ func (Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Options
 	}
 	d := &description{Member: member, sandbox: s, options: o, unit: p}
 	d.spec = unitSpec{PIDFile: p["PIDFile"] != "" && command.Exists(p["PIDFile"]), Rehearse: o.Rehearse, Status: p["StatusText"]}
-	for _, step := range []func(context.Context) error{
-		d.identify, d.findTriggers, d.review, d.findStarters, d.findLayers, d.findNeighbours, d.findData, d.findRunFiles, d.findFiles, d.findAccounts, d.findStore,
-	} {
+	member.Complete = d.complete
+	return d.run(ctx, d.identify, d.findTriggers, d.review, d.findStarters, d.findLayers, d.findNeighbours, d.findReach, d.findAccounts, d.findStore)
+}
+
+// run returns the blockers that some steps find.
+func (d *description) run(ctx context.Context, steps ...func(context.Context) error) error {
+	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return errors.Join(append(d.blockers, err)...)
 		}
 	}
-	if len(d.blockers) > 0 {
-		return errors.Join(d.blockers...)
+	return errors.Join(d.blockers...)
+}
+
+// complete takes the steps that depend on what is carried.
+func (d *description) complete(ctx context.Context, plan *storage.Plan) (err error) {
+	d.plan = plan
+	if err := d.run(ctx, d.adoptPlan, d.findRunFiles, d.findFiles); err != nil {
+		return err
 	}
-	if d.spec.needsState(p["PIDFile"]) {
-		member.State = json.RawMessage("{}")
+	if d.spec.needsState(d.unit["PIDFile"]) {
+		d.State = json.RawMessage("{}")
 	}
-	member.Spec, err = json.Marshal(d.spec)
+	d.Spec, err = json.Marshal(d.spec)
 	return err
 }
 

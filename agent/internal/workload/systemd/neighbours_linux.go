@@ -27,7 +27,7 @@ func (n *neighbour) hint() string {
 // findNeighbours notes their users, and the directories that they declare or work in.
 func (d *description) findNeighbours(ctx context.Context) error {
 	services, err := showMatching(ctx, "MainPID,"+strings.Join(slices.Sorted(maps.Keys(directorySettings)), ","), "*.service")
-	d.shared = make(map[string]*neighbour)
+	d.shared, d.othersData, d.Neighbours = make(map[string]*neighbour), make(map[string]string), make(map[string]string)
 	for _, p := range services {
 		pid, _ := strconv.Atoi(p["MainPID"])
 		if pid == 0 || d.migrates(p["Id"]) {
@@ -39,12 +39,17 @@ func (d *description) findNeighbours(ctx context.Context) error {
 		for setting := range directorySettings {
 			for _, dir := range p.directories(setting) {
 				resolved, _ := filepath.EvalSymlinks(dir) // it need not exist
-				d.shared[resolved] = n
+				if d.shared[resolved] = n; resolved != "" && slices.Contains(dataSettings, setting) {
+					d.othersData[resolved] = n.Unit
+				}
 			}
 		}
 		if status, err := (procfs.Process{PID: pid}).Status(); err == nil {
 			d.othersUIDs = appendNew(d.othersUIDs, status.UIDs[1])
 		}
+	}
+	for dir, n := range d.shared {
+		d.Neighbours[dir] = n.hint()
 	}
 	for _, dir := range d.options.CarryDirectories {
 		if n := d.neighbourIn(dir); n != nil {

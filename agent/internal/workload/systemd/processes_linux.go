@@ -7,6 +7,9 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 )
@@ -15,6 +18,7 @@ import (
 type processes struct {
 	pids       []int
 	uids, gids []uint32 // that they access files with
+	access     storage.Credentials
 	cwds       []string
 	open       map[string]bool // paths that they have open
 }
@@ -54,7 +58,13 @@ func (all *processes) add(p procfs.Process) error {
 	for _, l := range links {
 		all.open[l.Target] = true
 	}
-	const fileAccess = 3
+	const fileAccess, overrides = 3, 1<<unix.CAP_DAC_OVERRIDE | 1<<unix.CAP_SETUID | 1<<unix.CAP_CHOWN | 1<<unix.CAP_FOWNER
+	all.access.Privileged = all.access.Privileged || slices.Contains(status.UIDs[:], 0) || status.CapPrm&overrides != 0
+	for _, uid := range status.UIDs {
+		if uid != 0 {
+			all.access.UIDs, all.access.GIDs = appendNew(all.access.UIDs, uid), appendNew(all.access.GIDs, slices.Concat(status.Groups, status.GIDs[:])...)
+		}
+	}
 	all.pids, all.cwds = append(all.pids, p.PID), appendNew(all.cwds, cwd)
 	all.uids, all.gids = appendNew(all.uids, status.UIDs[fileAccess]), appendNew(all.gids, append(status.Groups, status.GIDs[fileAccess])...)
 	return err

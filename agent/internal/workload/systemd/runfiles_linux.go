@@ -53,7 +53,7 @@ const (
 )
 
 func (d *description) findRunFiles(context.Context) (err error) {
-	r := runRules{Cgroup: d.unit["ControlGroup"], Since: d.unit.since(), Names: d.names(), Skip: slices.Concat(d.Layers, d.spec.Scratch, d.Carried, d.options.CarryDirectories)}
+	r := runRules{Cgroup: d.unit["ControlGroup"], Since: d.unit.since(), Names: d.names(), Skip: slices.Concat(d.Layers, d.spec.Scratch, d.sandbox.Main().Carried, d.options.CarryDirectories)}
 	if _, instance, ok := strings.Cut(strings.TrimSuffix(d.Name, ".service"), "@"); ok {
 		r.Names = []string{instance, r.Names[0] + "-" + instance}
 	}

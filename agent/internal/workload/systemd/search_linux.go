@@ -25,6 +25,8 @@ type installedUnit struct {
 	name     string
 	starts   []string // may contain specifiers
 	triggers string   // the unit that Unit= or Service= names
+	user     string
+	data     []string // the directories of its dataSettings
 }
 
 type installedUnits []installedUnit
@@ -61,9 +63,14 @@ func (u *installedUnit) read(path string) error {
 	}
 	text, err := os.ReadFile(path)
 	for _, s := range parseSettings(string(text)) {
-		if s.section == "Unit" && startingSettings[s.key] {
+		switch {
+		case s.key == "User":
+			u.user = s.value
+		case slices.Contains(dataSettings, s.key):
+			u.data = append(u.data, properties{s.key: s.value}.directories(s.key)...)
+		case s.section == "Unit" && startingSettings[s.key]:
 			u.starts = append(u.starts, strings.Fields(s.value)...)
-		} else if s.key == "Unit" || s.key == "Service" {
+		case s.key == "Unit" || s.key == "Service":
 			u.triggers = s.value
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 )
 
 // Manager is the [sandbox.Manager] and [sandbox.Finder] for services.
@@ -28,9 +29,9 @@ type unitSpec struct {
 	Volumes []sandbox.Volume `json:",omitempty"` // its carried directories
 
 	// The destination checks these.
-	Accounts []account `json:",omitempty"`
-	Files    []string  `json:",omitempty"` // that its commands need
-	Unclear  []sample  `json:",omitempty"`
+	Accounts []account        `json:",omitempty"`
+	Files    []string         `json:",omitempty"` // that its commands need
+	Unclear  []storage.Sample `json:",omitempty"`
 
 	Rehearse    bool      `json:",omitempty"`
 	Directories []runFile `json:",omitempty"` // to create before the start, outer ones first

@@ -92,7 +92,18 @@
  */
 
 /**
+ * @typedef {object} DataPlace
+ * @property {string} path
+ * @property {string} class
+ * @property {string} reason
+ * @property {boolean} measured
+ * @property {number} files
+ * @property {number} bytes
+ */
+
+/**
  * @typedef {object} Check
+ * @property {DataPlace[]} [storage]
  * @property {boolean} movable
  * @property {Finding[] | null} blockers
  * @property {Finding[] | null} warnings
@@ -116,6 +127,9 @@
  * @property {string[]} [with_addresses]
  * @property {string[]} [workloads]
  * @property {boolean} [transfer_boot]
+ * @property {string[]} [carry_directories]
+ * @property {string[]} [leave_directories]
+ * @property {boolean} [set_aside]
  */
 
 /**

@@ -102,6 +102,23 @@ test("a container of a group moves with its group", async () => {
   await page.keyboard.press("Escape");
 });
 
+test("a check shows the storage plan, and takes its answers", async () => {
+  const storage = [
+    { path: "/srv/shop/uploads", class: "carried", reason: "a writable bind mount", measured: true, bytes: 2 ** 30 },
+    { path: "/etc/localtime", class: "stays", reason: "the host's own", measured: false, bytes: 0 },
+  ];
+  await page.route("**/v1/check", (route) => route.fulfill({ json: { movable: true, storage } }));
+  await button("Move…", processRow(101)).press("Enter");
+  await page.locator("dialog summary").click();
+  await page.getByLabel("Paths that stay").fill("/srv/my cache, /opt");
+  const request = page.waitForRequest("**/v1/check");
+  await button("Check").press("Enter");
+  assert.deepEqual((await request).postDataJSON().options.leave_directories, ["/srv/my cache", "/opt"]);
+  await see("GiB", rows("places").filter({ hasText: "a writable bind mount" }));
+  await checkLayout("storage-plan");
+  await page.keyboard.press("Escape");
+});
+
 test("the host list shows kernels, versions, service addresses and coordinators", async () => {
   await visit("hosts");
   await see("1–10 of 200 service addresses");

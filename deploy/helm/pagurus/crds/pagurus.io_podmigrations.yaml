@@ -360,6 +360,28 @@ spec:
                 - replacement
                 - source
                 type: object
+              storage:
+                description: Storage is the storage plan of a check.
+                items:
+                  description: A DataPlace is a volume or directory of the pod, with
+                    what a migration does about it.
+                  properties:
+                    bytes:
+                      description: Bytes is unset if the place was not measured.
+                      format: int64
+                      type: integer
+                    class:
+                      type: string
+                    path:
+                      type: string
+                    reason:
+                      type: string
+                  required:
+                  - class
+                  - path
+                  - reason
+                  type: object
+                type: array
               warnings:
                 items:
                   description: Finding is a blocker or a warning.

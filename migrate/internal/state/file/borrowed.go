@@ -24,9 +24,8 @@ func isBorrowed(c *kind.Check, path string) bool {
 }
 
 func checkBorrowed(c *kind.Check, f *image.File) {
-	if f.Identity.ByNumber {
-		refuseSQLite(c.Findings, c.AllowDegraded, f.Path)
-	}
+	checkDatabase(c, f)
+	refuseLucene(c.Findings, c.AllowDegraded, c.Image, f)
 	fd, st, err := look(c, f)
 	if err == nil {
 		unix.Close(fd)

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -47,7 +48,7 @@ func Identity(d *kind.TreeDump, link, path string, st *unix.Stat_t, written, map
 	}
 	// Content decides only for files that are read, between hosts that do not see
 	// the same file. To read it takes time: what has been read by now has to do.
-	if written && (d.Inspect || carriesAll(d)) {
+	if written && (d.Inspect || carriesAll(d) || !fhs.IsLocal(dir.fsType)) {
 		id.ByNumber = isSQLite(link, st)
 	}
 	if d.Inspect {

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -52,8 +53,8 @@ func CheckIdentity(c *kind.Check, f *image.File) {
 		Lack(c, f, migrate.CodeFileDiffers, "make it the same on both hosts", "the symbolic link %s points to %s on the source and to %s on the destination", f.Path, id.Digest, own.Digest)
 	case id.Mode&unix.S_IFMT != unix.S_IFREG:
 	case sharesFile(c, f, own):
-		if id.ByNumber && (id.Device != own.Device || id.Inode != own.Inode) {
-			refuseSQLite(c.Findings, c.AllowDegraded, f.Path)
+		if id.Device != own.Device || id.Inode != own.Inode {
+			checkDatabase(c, f)
 		}
 	case changedSince(c, f):
 	case continuesLog(c, f):
@@ -92,6 +93,13 @@ func Lack(c *kind.Check, f *image.File, code migrate.Code, hint, format string, 
 	case f.Identity.Log:
 		c.LackingLogs = append(c.LackingLogs, f.Path)
 		c.Warn(migrate.CodeRelayed, "use --stdio detach to write output to a log file instead", "the log %s does not exist on the destination: the agents relay output to it while both hosts are up", f.Path)
+		return
+	case !vacant && f.Identity.Written && c.Storage.SetAside != "" && c.Carry != migrate.CarryNone:
+		if !slices.Contains(c.Storage.AsideFiles, f.Path) {
+			c.Storage.AsideFiles = append(slices.Clip(c.Storage.AsideFiles), f.Path)
+			warnAside(c, f.Path, fhs.Aside(f.Path, c.Storage.SetAside))
+		}
+		carry(c, f, false, true)
 		return
 	case c.Carry == migrate.CarryOverwrite, vacant && c.Carry == migrate.CarryMissing, missing && f.Identity.Memory && IsPosixMemory(f.Path):
 		carry(c, f, missing, vacant)

@@ -19,8 +19,8 @@ import (
 )
 
 // AttachLocalData adds a report on the files that the tree depends on, but does
-// not have open, to an inventory. The tree may be running.
-func AttachLocalData(d *kind.TreeDump, inventory *image.Image, copies stale.Store, remembered []string) error {
+// not have open, to an inventory. The tree may be running. foreign is as in datadir.Usage.
+func AttachLocalData(d *kind.TreeDump, inventory *image.Image, copies stale.Store, remembered []string, foreign ...string) error {
 	if d.Checkpoint {
 		return nil
 	}
@@ -29,7 +29,12 @@ func AttachLocalData(d *kind.TreeDump, inventory *image.Image, copies stale.Stor
 		line, _ := procfs.Process{PID: pid}.Read("cmdline") // it may have exited
 		return strings.Split(strings.TrimRight(string(line), "\x00"), "\x00")
 	}, index.Superseded)
-	report.Remembered = remembered
+	report.Remembered, report.Rekeys = remembered, d.Rekeys
+	for _, path := range foreign {
+		u := report.Paths[path]
+		u.Foreign = true
+		report.Paths[path] = u
+	}
 	for i := range inventory.Files {
 		if f := &inventory.Files[i]; !index.Empty() && f.Identity != nil && f.Identity.Mode&unix.S_IFMT == unix.S_IFREG && index.Outdated(f.Path) {
 			u := report.Paths[f.Path]
@@ -156,20 +161,4 @@ func checkArguments(c *kind.Check) {
 			c.Warn(migrate.CodeFileMissing, hint, "the command line names %s, which does not exist on the destination", a.Path)
 		}
 	}
-}
-
-// refuseSQLite reports a database whose device or inode number would change.
-//
-// SQLite shares lock state between the connections of a process by those
-// numbers. A connection opened after the change does not see the older ones,
-// and POSIX locks do not conflict within a process, so on closing it deletes
-// the write-ahead log that they still use.
-func refuseSQLite(f *kind.Findings, accepted bool, path string) {
-	subject := "the SQLite database " + path + " "
-	if told := func(f migrate.Finding) bool { return strings.HasPrefix(f.Detail, subject) }; slices.ContainsFunc(f.Blockers, told) || slices.ContainsFunc(f.Warnings, told) {
-		return // by another descriptor
-	}
-	f.Degrade(accepted, migrate.CodeDegraded,
-		"have the program close the database first; an open one is safe only in WAL mode and if the process never opens another connection to it",
-		"%swould get a new device or inode number: SQLite then silently loses commits (WAL mode) or refuses to write (other modes)", subject)
 }

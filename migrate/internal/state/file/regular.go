@@ -74,9 +74,6 @@ var RegularFile = kind.File{
 			d.Block(migrate.CodeFileGone, "make the program close it, or restore the file", "%v: %s was removed, renamed, replaced or is hidden by a mount", o, o.Link)
 		}
 		f.Identity, err = Identity(d.TreeDump, link, f.Path, &o.Stat, writes, false)
-		if err == nil && f.Carried && f.Identity.ByNumber { // it may have been opened since preflight
-			refuseSQLite(d.Findings, d.AllowDegraded, f.Path)
-		}
 		return err
 	},
 	Check: func(c *kind.Check, f *image.File) {

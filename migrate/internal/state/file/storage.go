@@ -48,16 +48,16 @@ func checkConflicts(c *kind.Check, g *replace.Guard) {
 	if len(g.Mounts) > 0 {
 		c.Block(migrate.CodeFileDiffers, "unmount them", "%s contains mount points on the destination: %s", g.Path, someOf(g.Mounts))
 	}
-	ownData := blockOwnData(c, g)
+	ownData := setAside(c, g) || blockOwnData(c, g)
 	if len(g.Extra) > 0 && !ownData {
-		c.Block(migrate.CodeFileDiffers, "move or delete them on the destination", "carrying %s would delete files that only the destination has: %s", g.Path, listOf(g.Extra, maxConflicts))
+		c.Block(migrate.CodeFileDiffers, hintAside+", or move or delete them on the destination", "carrying %s would delete files that only the destination has: %s", g.Path, listOf(g.Extra, maxConflicts))
 	}
 	switch {
 	case len(g.Differing) == 0 || ownData:
 	case c.Carry == migrate.CarryOverwrite:
 		c.Warn(migrate.CodeCarried, "", "files that differ on the destination are replaced: %s", listOf(g.Differing, maxConflicts))
 	default:
-		c.Block(migrate.CodeFileDiffers, "move them away on the destination, or replace them (--carry-files=overwrite)", "carrying %s would replace files that differ on the destination: %s", g.Path, listOf(g.Differing, maxConflicts))
+		c.Block(migrate.CodeFileDiffers, hintAside+", or replace them (--carry-files=overwrite)", "carrying %s would replace files that differ on the destination: %s", g.Path, listOf(g.Differing, maxConflicts))
 	}
 	if len(g.Protected) > 0 {
 		c.Block(migrate.CodeCarried, "clear the flags there with chattr -ia", "cannot replace immutable or append-only files on the destination: %s", someOf(g.Protected))
@@ -78,6 +78,21 @@ func checkConflicts(c *kind.Check, g *replace.Guard) {
 	}
 }
 
+const hintAside = "add " + migrate.SetAsideFlag + " to keep the destination's data under another name"
+
+// setAside reports whether the destination's own data in a directory is kept under another name.
+func setAside(c *kind.Check, g *replace.Guard) bool {
+	if c.Storage.SetAside == "" || !g.HasOwnData() {
+		return false
+	}
+	warnAside(c, g.Path, g.SetAside(c.Storage.SetAside))
+	return true
+}
+
+func warnAside(c *kind.Check, path, aside string) {
+	c.Warn(migrate.CodeCarried, "delete it there when you no longer need it", "at the commit, the destination's own data in %s is set aside as %s", path, aside)
+}
+
 // blockOwnData reports the destination's own data in a directory of a unit. Installing a database server creates such data.
 func blockOwnData(c *kind.Check, g *replace.Guard) bool {
 	conflicts := g.Extra
@@ -89,7 +104,7 @@ func blockOwnData(c *kind.Check, g *replace.Guard) bool {
 	}
 	// The directory itself stays, because it may be a mount point.
 	command := fmt.Sprintf(`old=$(mktemp -d %s) && find %s -mindepth 1 -maxdepth 1 -exec mv -t "$old" {} +`, migrate.ShellQuote(g.Path+".old-XXXX"), migrate.ShellQuote(g.Path))
-	c.Block(migrate.CodeFileDiffers, "unless the destination still needs that data, set it aside there with `"+command+"`",
+	c.Block(migrate.CodeFileDiffers, hintAside+", or set it aside there with `"+command+"`",
 		"the destination has data of its own in %s, which the unit's data would replace: %s", g.Path, someOf(conflicts))
 	return true
 }
@@ -170,9 +185,8 @@ func checkSpace(c *kind.Check) {
 
 // checkCopied reports the consequences of carrying a file that the tree has open.
 func checkCopied(c *kind.Check, f *image.File) {
-	if f.Identity.ByNumber {
-		refuseSQLite(c.Findings, c.AllowDegraded, f.Path)
-	}
+	checkDatabase(c, f)
+	refuseLucene(c.Findings, c.AllowDegraded, c.Image, f)
 	if f.Identity.Holder != 0 {
 		c.Warn(migrate.CodeCarried, "", "process %d stays on the source and also has %s open: the two copies will diverge", f.Identity.Holder, f.Path)
 	}

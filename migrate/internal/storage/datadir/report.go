@@ -19,6 +19,8 @@ type Report struct {
 	Arguments []Argument `cbor:"arguments,omitempty"`
 	// Remembered are the directories that the source carries in addition to those of the options.
 	Remembered []string `cbor:"remembered,omitempty"`
+	// Rekeys says that the source finds SQLite's records of its files.
+	Rekeys bool `cbor:"rekeys,omitempty"`
 }
 
 // Usage describes one file or working directory.
@@ -34,6 +36,8 @@ type Usage struct {
 	Linked bool `cbor:"linked,omitempty"`
 	// Stale marks an open file that an earlier migration has carried away from the source.
 	Stale bool `cbor:"stale,omitempty"`
+	// Foreign marks an SQLite database that a process without a known build of SQLite writes to.
+	Foreign bool `cbor:"foreign,omitempty"`
 }
 
 // An Argument is a path in a command line.

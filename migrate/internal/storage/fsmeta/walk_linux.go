@@ -10,11 +10,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/migrate/internal/kernel/lease"
 )
 
 // StagingPrefix begins the names of Pagurus's own temporary files.
-const StagingPrefix = ".pagurus-"
+const StagingPrefix = fhs.StagingPrefix
 
 // Info is the status of a file. Times are in nanoseconds; BTime may be zero.
 type Info struct {

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/fsmeta"
 )
 
@@ -39,6 +40,11 @@ func (r *Receiver) openLayer(c *replica, path string) error {
 		r.roots[path], r.inPlace[fd] = c, new(layer)
 	}
 	return err
+}
+
+// reuses reports an existing file that becomes the replica. An empty file in a volume is there for a container to mount, so its inode must stay.
+func (c *replica) reuses(old *fsmeta.Info) bool {
+	return old.IsDir() || c.kind == unix.S_IFREG && old.Size == 0 && old.Links == 1 && strings.HasPrefix(c.path(), image.VolumePath("")+"/")
 }
 
 // preparePool makes sure that a pool can take a replica without entries.

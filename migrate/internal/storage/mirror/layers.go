@@ -15,6 +15,8 @@ type Layers struct {
 	Roots []string
 	// Upper has the upper directory of each root that is an overlay. Only the Sender uses it.
 	Upper map[string]string
+	// Only has the names to copy of each root that is a directory of the host. Its other entries and its metadata are left alone.
+	Only map[string][]string
 
 	carried, mounts []string
 }

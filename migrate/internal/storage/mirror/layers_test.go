@@ -16,8 +16,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/dirwatch"
 	"github.com/pagurus-project/pagurus/internal/testenv"
-	"github.com/pagurus-project/pagurus/migrate/internal/storage/dirwatch"
 )
 
 // lowerFiles makes an image that has the names of a mutator.

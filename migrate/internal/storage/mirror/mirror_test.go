@@ -14,8 +14,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/dirwatch"
 	"github.com/pagurus-project/pagurus/internal/testenv"
-	"github.com/pagurus-project/pagurus/migrate/internal/storage/dirwatch"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/extent"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/writetrack"

@@ -93,6 +93,11 @@ func (s *Sender) syncDirectory(ctx context.Context, dir *node, fd int) (progress
 		}
 		names = slices.AppendSeq(append(names, listed...), maps.Keys(dir.children))
 	}
+	if len(dir.links) > 0 && dir.links[0].dir == nil {
+		if only := s.config.Layers.Only[dir.path()]; only != nil {
+			names = slices.DeleteFunc(names, func(name string) bool { return !slices.Contains(only, name) })
+		}
+	}
 	delete(s.names, dir)
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {

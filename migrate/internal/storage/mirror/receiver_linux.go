@@ -155,6 +155,8 @@ func (r *Receiver) apply(c *replica, o *op) error {
 		delete(r.replicas, c.id)
 		delete(r.pending, c)
 		return r.locate(c).remove()
+	case r.layers.Only[c.origin] != nil && (o.Kind == opPrune || o.Kind == opMeta):
+		return nil
 	case o.Kind == opPrune:
 		return r.prune(c, o)
 	case o.Kind == opMeta && o.Meta != nil && o.Meta.Mode&unix.S_IFMT == c.kind:
@@ -182,6 +184,9 @@ func (r *Receiver) vacant(o *op) (entry, error) {
 	dir := r.replicas[o.Parent]
 	if dir == nil || dir.kind != unix.S_IFDIR || dir.children[o.Name] != nil || r.entries >= maxReplicas ||
 		slices.Contains([]string{"", ".", ".."}, o.Name) || strings.Contains(o.Name, "/") {
+		return entry{}, errInvalid
+	}
+	if only := r.layers.Only[dir.origin]; only != nil && !slices.Contains(only, o.Name) {
 		return entry{}, errInvalid
 	}
 	return entry{dir, o.Name}, nil
@@ -225,7 +230,7 @@ func (r *Receiver) create(o *op) (err error) {
 	}
 	at := r.locate(c)
 	if r.inPlace[at.top] != nil {
-		return at.replace(c.kind, o.Data, (*fsmeta.Info).IsDir)
+		return at.replace(c.kind, o.Data, c.reuses)
 	}
 	return at.create(c.kind, o.Data)
 }

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/storage/dirwatch"
+	"github.com/pagurus-project/pagurus/internal/dirwatch"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/extent"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/writetrack"
 	"github.com/pagurus-project/pagurus/pageserver"

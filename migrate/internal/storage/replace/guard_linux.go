@@ -5,12 +5,13 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/dirwatch"
 	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/storage/dirwatch"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/stale"
 )
@@ -29,7 +30,9 @@ type Guard struct {
 	Extra     []string // entries that the source does not have
 	Mounts    []string
 	Protected []string // immutable or append-only
+	Aside     string   // as in Swap
 
+	mountPoint bool
 	contents   contents
 	current    int             // entries other than directories that are not stale
 	seen       map[uint64]bool // fingerprints
@@ -66,15 +69,16 @@ func NewGuard(tree *image.Tree, copies *stale.Index) (*Guard, error) {
 		}
 		switch theirs, has := source[hashString(e.Path)]; {
 		case e.Path == g.Path:
-			g.Exists, g.InPlace = true, e.MountPoint
+			g.Exists, g.InPlace, g.mountPoint = true, e.MountPoint, e.MountPoint
 		case e.Foreign:
 			g.Mounts = append(g.Mounts, e.Path)
 		case isStale:
 			g.Stale++
 		case e.IsDir() && e.Path == filepath.Join(g.Path, lostAndFound):
 		case !has:
-			g.Extra = append(g.Extra, e.Path)
-			return fs.SkipDir
+			if n := len(g.Extra); n == 0 || !strings.HasPrefix(e.Path, g.Extra[n-1]+"/") {
+				g.Extra = append(g.Extra, e.Path)
+			}
 		case theirs == 0 || theirs != signature(e, theirs&byContent != 0):
 			g.Differing = append(g.Differing, e.Path)
 		case theirs&byContent == 0:

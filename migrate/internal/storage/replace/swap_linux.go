@@ -25,6 +25,8 @@ type Swap struct {
 	InPlace bool `json:"in_place,omitempty"`
 	// Approved is when the old content was found replaceable, in Unix nanoseconds.
 	Approved int64 `json:"approved"`
+	// Aside is where the old content is kept; nil if it is deleted.
+	Aside []byte `json:"aside,omitempty"`
 }
 
 // Parent is the directory whose entries Publish changes.
@@ -35,8 +37,13 @@ func (s *Swap) Parent() string {
 	return filepath.Dir(string(s.Path))
 }
 
-// trash is the name, in Parent, of the old content.
-func (s *Swap) trash() string { return s.Staged + ".old" }
+// trash is the name, in Parent, of the old content. An earlier release, which does not know Aside, would delete ".old".
+func (s *Swap) trash() string {
+	if s.Aside != nil {
+		return s.Staged + ".kept"
+	}
+	return s.Staged + ".old"
+}
 
 // Publish moves the copy from the open staging directory to the open Parent.
 func (s *Swap) Publish(staging, parent int) error {
@@ -90,7 +97,10 @@ func (s *Swap) moveToTrash(dir int) error {
 		}
 		unix.Close(fd)
 	}
-	return moveEntries(dir, trash, keep, s.retire)
+	if err := moveEntries(dir, trash, keep, s.retire); err != nil {
+		return err
+	}
+	return s.copyMeta(dir, trash)
 }
 
 // retire moves an old entry to the trash. The kernel refuses to rename a directory of an overlay's
@@ -103,12 +113,12 @@ func (s *Swap) retire(from int, name string, to int, newName string) error {
 }
 
 // dismantle removes an entry without renaming it, which would copy a file up from a lower layer.
-// Only files that were written after the approval go to the trash.
+// Only files that were written after the approval go to the trash, unless all are set aside.
 func (s *Swap) dismantle(from int, name string, to int, newName string) error {
 	switch info, err := fsmeta.Stat(from, name); {
 	case err != nil:
 		return err
-	case s.writtenLate(&info):
+	case s.writtenLate(&info), s.Aside != nil && !info.IsDir():
 		return unix.Renameat(from, name, to, newName)
 	case !info.IsDir():
 		return unix.Unlinkat(from, name, 0)
@@ -123,7 +133,7 @@ func (s *Swap) dismantle(from int, name string, to int, newName string) error {
 		return err
 	}
 	defer unix.Close(trash)
-	if err := moveEntries(dir, trash, "", s.retireFromLayer); err != nil {
+	if err := errors.Join(moveEntries(dir, trash, "", s.retireFromLayer), s.copyMeta(dir, trash)); err != nil {
 		return err
 	}
 	return unix.Unlinkat(from, name, unix.AT_REMOVEDIR)
@@ -159,9 +169,12 @@ func moveEntries(from, to int, except string, move func(from int, name string, t
 }
 
 // Rescue keeps the old content from Purge if a file in it was written after it had been approved,
-// or if a process uses it. It then returns an error that says where the content is.
+// or if a process uses it. It then returns an error that says where the content is. It also sets content aside.
 func (s *Swap) Rescue() error {
 	return s.inParent(func(parent int, id string) error {
+		if s.Aside != nil {
+			return s.keepAside(parent)
+		}
 		var old contents
 		why := ""
 		err := fsmeta.Walk(filepath.Join(s.Parent(), s.trash()), func(e *fsmeta.Entry) error {
@@ -193,6 +206,9 @@ func (s *Swap) Rescue() error {
 
 // Purge deletes the old content. Call it only after Rescue has returned nil.
 func (s *Swap) Purge() error {
+	if s.Aside != nil {
+		return nil
+	}
 	return s.inParent(func(parent int, _ string) error {
 		return os.RemoveAll(filepath.Join(fsmeta.Path(parent), s.trash()))
 	})

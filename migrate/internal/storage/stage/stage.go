@@ -352,7 +352,7 @@ func (s *Stage) free(path string) error {
 		return fmt.Errorf("cannot carry %s: it was opened after preflight, and the process's user cannot create it on the destination (try again): %w", path, fs.ErrPermission)
 	}
 	there, err := os.Lstat(path)
-	if err != nil || there.Mode().IsRegular() && s.storage.Stale.Has(path) || s.plan.Over && (there.Mode().IsRegular() || there.Mode().Type() == fs.ModeSymlink) {
+	if err != nil || there.Mode().IsRegular() && (s.storage.Stale.Has(path) || slices.Contains(s.storage.AsideFiles, path)) || s.plan.Over && (there.Mode().IsRegular() || there.Mode().Type() == fs.ModeSymlink) {
 		return nil
 	}
 	return fmt.Errorf("cannot carry %s: it was created or modified on the destination during the migration: %w", path, fs.ErrExist)

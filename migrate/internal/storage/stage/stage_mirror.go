@@ -31,7 +31,7 @@ func (s *Stage) Mirror(storage *kind.Storage) (*mirror.Receiver, error) {
 		config.Directories, anchors = append(config.Directories, g.Path), append(anchors, s.anchor(g.Path))
 		s.plan.Swaps = append(s.plan.Swaps, replace.Swap{
 			Path: []byte(g.Path), Pool: []byte(s.top(anchors[i])), Staged: mirror.RootName(config.Prefix, i),
-			InPlace: g.InPlace, Approved: time.Now().UnixNano(),
+			InPlace: g.InPlace, Approved: time.Now().UnixNano(), Aside: append([]byte(nil), g.Aside...),
 		})
 	}
 	if err := s.Enter(anchors...); err != nil {
@@ -83,7 +83,7 @@ func (s *Stage) pool(path string) (int, error) {
 }
 
 func (s *Stage) mayDiffer(path string) error {
-	if s.plan.Over || !slices.ContainsFunc(s.storage.Trees, func(g *replace.Guard) bool { return g.Unverified(path) }) {
+	if s.plan.Over || !slices.ContainsFunc(s.storage.Trees, func(g *replace.Guard) bool { return g.Unverified(path) && g.Aside == "" }) {
 		return nil
 	}
 	return errors.New("the destination has a different file at that path; move it away, or replace it (--carry-files=overwrite)")
@@ -174,6 +174,9 @@ func (s *Stage) approveReplacements() error {
 			return err
 		}
 		s.plan.Replace = append(s.plan.Replace, []byte(path))
+		if slices.Contains(s.storage.AsideFiles, path) {
+			s.plan.Aside = append(s.plan.Aside, []byte(path))
+		}
 	}
 	return nil
 }

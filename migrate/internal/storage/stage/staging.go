@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/fsmeta"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/replace"
@@ -34,6 +35,8 @@ type Staging struct {
 	Dirs [][]byte `json:"dirs,omitempty"` // in which there may be one
 	// Replace are files that are replaced even without Over.
 	Replace [][]byte `json:"replace,omitempty"`
+	// Aside are those among them that are kept under another name.
+	Aside [][]byte `json:"aside,omitempty"`
 	// Swaps are the carried directories.
 	Swaps []replace.Swap `json:"swaps,omitempty"`
 }
@@ -155,6 +158,11 @@ func (s *Staging) moveOne(from, to int, name, path string) error {
 	var st, there unix.Stat_t
 	if err := unix.Fstatat(from, name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return err
+	}
+	if slices.ContainsFunc(s.Aside, func(p []byte) bool { return string(p) == path }) {
+		if err := unix.Renameat(to, name, to, fhs.Aside(name, strings.TrimPrefix(s.Name, stagingPrefix))); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
 	}
 	replaces := s.Over || slices.ContainsFunc(s.Replace, func(p []byte) bool { return string(p) == path })
 	if replaces && st.Mode&unix.S_IFMT != unix.S_IFDIR {

@@ -105,6 +105,7 @@ export const optionFields = (...extra) =>
       ]),
       numberField("Throttle limit in % (--max-throttle)", "max_throttle"),
       ...extra,
+      checkbox("Keep the destination's own data under another name (--set-aside)", "set_aside"),
       checkbox("Slow a write-heavy process (--auto-converge)", "auto_converge"),
       checkbox("Accept a degraded restore (--allow-degraded)", "allow_degraded"),
       checkbox("Reset connections instead of forwarding (--drop-connections)", "drop_connections"),
@@ -119,13 +120,18 @@ export const optionFields = (...extra) =>
 export function readOptions(form) {
   /** @param {string} name */
   const text = (name) => String(form.get(name) ?? "");
+  /** @param {string} name */
+  const paths = (name) => text(name).match(/[^\s,]([^,]*[^\s,])?/g) ?? undefined;
   /** @type {Options} */
   const options = {
     max_downtime_ns: Number(text("downtime")) * 1e6,
     bandwidth_bytes: Math.round(Number(text("bandwidth")) * 2 ** 20),
     pids: text("pids"),
     stdio: text("stdio"),
-    carry_files: text("carry_files"),
+    carry_files: text("carry_files") || (paths("carry_directories") && "missing"),
+    carry_directories: paths("carry_directories"),
+    leave_directories: paths("leave_directories"),
+    set_aside: form.has("set_aside"),
     with_addresses: text("with_addresses").match(/[^\s,]+/g) ?? undefined,
     mode: text("mode"),
     auto_converge: form.has("auto_converge"),

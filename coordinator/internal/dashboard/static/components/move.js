@@ -7,9 +7,10 @@ import { bytes, plural } from "../format.js";
 import { useAction, usePoll } from "../resources.js";
 import { errorNotice, findings, group, notice, processName } from "./elements.js";
 import { FormDialog, checkbox, optionFields, readOptions, selectField } from "./form.js";
+import { table } from "./table.js";
 
 /** @import { Resource } from "../resources.js" */
-/** @import { Check, Host, Options, Report } from "../types.js" */
+/** @import { Check, DataPlace, Host, Options, Report } from "../types.js" */
 /**
  * @typedef {object} MoveTarget
  * @property {number} pid
@@ -21,14 +22,30 @@ import { FormDialog, checkbox, optionFields, readOptions, selectField } from "./
  * @property {Options} [options]
  */
 
+/** @param {DataPlace[]} places */
+const storageTable = (places) =>
+  table({
+    noun: "places",
+    items: places,
+    id: (p) => `${p.class} ${p.path} ${p.reason}`,
+    pageSize: 10,
+    columns: [
+      { title: "Data", value: (p) => p.class, cell: (p) => p.class },
+      { title: "Path", class: "wrap", value: (p) => p.path, cell: (p) => p.path },
+      { title: "Size", class: "number", value: (p) => p.bytes, cell: (p) => (p.measured ? bytes(p.bytes) : "") },
+      { title: "Reason", class: "wrap", value: (p) => p.reason, cell: (p) => p.reason },
+    ],
+  });
+
 /** @param {Check} check */
-function checkResult({ movable, blockers, warnings, tree, placement }) {
+function checkResult({ movable, blockers, warnings, tree, placement, storage }) {
   const chosen = placement?.find((candidate) => candidate.chosen);
   const summary = `${plural(tree?.length ?? 1, "process", "processes")} can be migrated${chosen ? ` to ${chosen.host}` : ""}.`;
   return group(
     movable ? notice("good", summary) : notice("bad", "Migration is blocked."),
     findings("bad", blockers),
     findings("warn", warnings),
+    storage && storageTable(storage),
   );
 }
 
@@ -82,6 +99,8 @@ export function MoveDialog({ target, onClose }) {
       : h(DestinationField, { source: target.host }),
     optionFields(
       h("label", null, "Addresses (--with-address)", h("input", { name: "with_addresses" })),
+      h("label", null, "Paths to carry (--carry-directory)", h("input", { name: "carry_directories" })),
+      h("label", null, "Paths that stay (--leave-directory)", h("input", { name: "leave_directories" })),
       workload?.startsWith("unit/") && checkbox("Start at boot there (--transfer-boot)", "transfer_boot"),
       checkbox("Dry run: freeze and copy, then resume on the source", "rehearse"),
     ),

@@ -3,13 +3,14 @@ package dirwatch
 import (
 	"encoding/binary"
 	"errors"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pagurus-project/pagurus/migrate/internal/storage/fsmeta"
+	"github.com/pagurus-project/pagurus/internal/fhs"
 )
 
 const (
@@ -66,7 +67,7 @@ func (w *Watcher) Add(dir int) int32 {
 	if w == nil {
 		return 0
 	}
-	watch, _ := unix.InotifyAddWatch(w.fd, fsmeta.Path(dir), events)
+	watch, _ := unix.InotifyAddWatch(w.fd, "/proc/self/fd/"+strconv.Itoa(dir), events)
 	return int32(max(watch, 0))
 }
 
@@ -97,7 +98,7 @@ func (w *Watcher) drainLocked() {
 			rest = rest[end:]
 			if mask&unix.IN_Q_OVERFLOW != 0 || len(w.pending) >= maxPending {
 				w.overflow = true
-			} else if !strings.HasPrefix(name, fsmeta.StagingPrefix) {
+			} else if !strings.HasPrefix(name, fhs.StagingPrefix) {
 				w.pending[Event{watch, name}] = true
 			}
 		}
