@@ -56,11 +56,11 @@ short-others:
 
 # Longest first, because the labs take them in this order.
 RELEASE_E2E := TestTwinsPodman5Crun TestTwinsDocker29 TestContainerCurrent TestServiceData TestPackagedServers/postgresql \
-	TestPackagedServers/redis-server TestContainerCompose TestMixedVersions TestGroupsPodman5/pod TestPackage TestPackageRPM \
+	TestPackagedServers/redis-server TestContainerCompose TestDataOfGeneratedUnits TestDataOfProject TestMixedVersions TestGroupsPodman5/pod TestPackage TestPackageRPM \
 	TestDrain TestDashboard TestBalance TestPostCopyLosesSource TestThrottleIsLifted TestChaosKills TestChaosLeader TestChaosPartitions TestChaosPostCopy
 
 release-e2e:
-	$(call gotest,./e2e -trips 1 -chaos 1 -old $(OLD),$(RELEASE_E2E))
+	$(call gotest,./e2e -trips 1 -chaos 1 -data-services 3 -old $(OLD),$(RELEASE_E2E))
 	$(GO) run ./e2e/demo
 
 release-verify:
@@ -104,10 +104,11 @@ SERVICES   := ^Test(Unit|Service|Package|Systemd|InitAndJoin|DrainWithSystemd|Dr
 CONTAINERS := ^TestContainer
 DOCKER     := ^Test(Twins|Groups)Docker
 PODMAN     := ^Test(Twins|Groups)Podman
+DATA       := ^Test(Data[A-Z]|SQLite)
 VERSIONS   := ^Test(MixedVersions|LaterFormat)
 
 test-e2e: ## processes, sockets and files between lab hosts, and the demo
-	$(call gotest,./e2e -skip '$(FIREWALLED)|$(FAULTS)|$(SERVICES)|$(CONTAINERS)|$(DOCKER)|$(PODMAN)|$(VERSIONS)')
+	$(call gotest,./e2e -skip '$(FIREWALLED)|$(FAULTS)|$(SERVICES)|$(CONTAINERS)|$(DOCKER)|$(PODMAN)|$(DATA)|$(VERSIONS)')
 	$(GO) run ./e2e/demo
 
 test-firewalled: ## the main connection tests, behind firewalls
@@ -130,6 +131,9 @@ test-docker: ## run options and groups of containers on each version of Docker
 
 test-podman: ## the same on each version of Podman, and its pods
 	$(call gotest,./e2e -run '$(PODMAN)')
+
+test-data: ## storage plans of generated services and Compose projects, and each build of SQLite
+	$(call gotest,./e2e -run '$(DATA)')
 
 test-versions: ## a cluster that mixes this tree with revision OLD (git)
 	$(call gotest,./e2e -run '$(VERSIONS)' -old $(OLD))

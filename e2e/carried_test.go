@@ -66,7 +66,7 @@ func TestCarryDatabase(t *testing.T) {
 	refused(migrate.CodeFileMissing, "--carry-files")
 	for range trips {
 		for _, to := range []string{"host-b", "host-a"} {
-			moved(ctx, t, p, to, "--carry-files", "--allow-degraded") // it has only one connection
+			moved(ctx, t, p, to, "--carry-files")
 			content(ctx, t, p)
 			if there := files(ctx, t, to); slices.ContainsFunc(there, func(name string) bool { return strings.Contains(name, "pagurus") }) {
 				t.Errorf("on %s there is %v", to, there)
@@ -75,7 +75,7 @@ func TestCarryDatabase(t *testing.T) {
 	}
 	on(ctx, t, "host-b", "sh", "-c", "echo modified >> "+top+"/db")
 	refused(migrate.CodeFileNotShared, "--carry-files=overwrite", "--carry-files", "--allow-degraded")
-	moved(ctx, t, p, "host-b", "--carry-files=overwrite", "--allow-degraded")
+	moved(ctx, t, p, "host-b", "--carry-files=overwrite")
 	content(ctx, t, p)
 }
 
@@ -91,15 +91,15 @@ func TestCarryDirectory(t *testing.T) {
 	const list = `find static -printf '%p %m %U %s %T@ %l\n' | sort; cat static/deep/*`
 	in("host-a", "mkdir -m 711 -p static/deep static/empty; echo first > static/deep/page; echo second > static/deep/other; ln -s deep/page static/link; chown 12 static/link")
 	before, there := in("host-a", list), files(ctx, t, "host-b")
-	r, err := bed.Move(ctx, p, "host-b", "--allow-degraded", "--carry-directory", top+"/none")
+	r, err := bed.Move(ctx, p, "host-b", "--carry-directory", top+"/none")
 	if err != nil || r.Code != 2 || len(r.Blockers) == 0 || r.Blockers[0].Code != migrate.CodeFileGone {
 		t.Errorf("with a directory that is not there: %v, exit code %d, blockers %v", err, r.Code, r.Blockers)
 	}
-	moved(ctx, t, p, "host-b", "--allow-degraded", "--carry-directory", top, "--rehearse")
+	moved(ctx, t, p, "host-b", "--carry-directory", top, "--rehearse")
 	if diff := cmp.Diff(there, files(ctx, t, "host-b")); diff != "" {
 		t.Errorf("a rehearsal has left on host-b: %s", diff)
 	}
-	moved(ctx, t, p, "host-b", "--allow-degraded", "--carry-directory", top)
+	moved(ctx, t, p, "host-b", "--carry-directory", top)
 	content(ctx, t, p)
 	if diff := cmp.Diff(before, in("host-b", list)); diff != "" {
 		t.Errorf("on host-b: %s", diff)
@@ -107,7 +107,7 @@ func TestCarryDirectory(t *testing.T) {
 
 	in("host-b", "echo changed > static/deep/page; ln -sfn deep/other static/link; rm static/deep/other; mkdir static/new")
 	in("host-a", "echo edited > static/deep/page; ln -sfn deep static/link")
-	r, err = bed.Move(ctx, p, "host-a", "--allow-degraded", "--carry-directory", top)
+	r, err = bed.Move(ctx, p, "host-a", "--carry-directory", top)
 	for _, name := range []string{"/static/deep/page", "/static/link"} {
 		if err != nil || r.Code != 2 || !slices.ContainsFunc(r.Blockers, func(b migrate.Finding) bool {
 			return b.Code == migrate.CodeFileDiffers && strings.Contains(b.Detail, top+name) && strings.Contains(b.Hint, "--carry-files=overwrite")
@@ -115,23 +115,11 @@ func TestCarryDirectory(t *testing.T) {
 			t.Errorf("%s is another one there: %v, exit code %d, blockers %v", name, err, r.Code, r.Blockers)
 		}
 	}
-	moved(ctx, t, p, "host-a", "--carry-files=overwrite", "--allow-degraded", "--carry-directory", top)
+	moved(ctx, t, p, "host-a", "--carry-files=overwrite", "--carry-directory", top)
 	content(ctx, t, p)
 	if is := in("host-a", "cat static/deep/*; readlink static/link; ls static"); is != "changed\ndeep/other\ndeep\nempty\nlink\nnew" {
 		t.Errorf("on host-a there is %q", is)
 	}
-}
-
-// SQLite knows a database by its inode.
-func TestCarryRollbackDatabase(t *testing.T) {
-	testenv.Long(t)
-	ctx := limit(t, time.Minute)
-	p, top := startDatabase(ctx, t, "delete")
-	r, err := bed.Move(ctx, p, "host-b", "--carry-files")
-	if err != nil || r.Code != 2 || len(r.Blockers) != 1 || r.Blockers[0].Code != migrate.CodeDegraded || !strings.Contains(r.Blockers[0].Detail, top+"/db") {
-		t.Errorf("%v, exit code %d, blockers %v", err, r.Code, r.Blockers)
-	}
-	content(ctx, t, p)
 }
 
 // What an agent that is killed has made of files that come along is removed by the next one, or goes to its place.

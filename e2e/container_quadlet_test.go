@@ -28,8 +28,9 @@ Restart=always
 ExecStopPost=/bin/touch /run/stopped
 [Install]
 WantedBy=default.target`
-	install := fmt.Sprintf(`echo '%s' >/srv/local/counter; mkdir -p /etc/containers/systemd; cd /etc/containers/systemd
-		echo '%s' >tally.container; echo '[Volume]' >counts.volume; echo '[Network]' >shop.network; systemctl daemon-reload`, counter, file)
+	s.onBoth("echo '" + counter + "' >/srv/local/counter")
+	install := fmt.Sprintf(`mkdir -p /etc/containers/systemd; cd /etc/containers/systemd
+		echo '%s' >tally.container; echo '[Volume]' >counts.volume; echo '[Network]' >shop.network; systemctl daemon-reload`, file)
 	s.onBoth(`mkdir /run/generators; cd /run/generators
 		printf '#!/bin/sh\nPODMAN=/usr/local/sbin/podman exec %s "$@"\n' ` + currentRuntimes + `/libexec/podman/quadlet >quadlet; chmod +x quadlet`)
 	s.sh("host-a", install)

@@ -320,25 +320,15 @@ func bindMounts(s site) {
 // bindMount migrates the container named site, which mounts /srv/local/site at /data.
 func (s site) bindMount(start, exec string) {
 	s.sh("host-a", "mkdir /srv/local/site; echo hello >/srv/local/site/index; "+start)
-	s.refused("--container site", migrate.CodeWorkload, "does not exist")
-	s.sh("host-b", "mkdir /srv/local/site")
-	s.refused("--container site", migrate.CodeWorkload, "is empty")
-	s.move("host-b", "--container site --carry-directory /data")
+	s.move("host-b", "--container site")
 	s.sh("host-b", exec+" grep hello /data/index; grep hello /srv/local/site/index")
 	s.sh("host-b", "echo new >/srv/local/site/index; echo upload >/srv/local/site/picture")
-	if r := s.move("host-a", "--container site"); !warnsOf(r, "carried again") || warnsOf(r, "is not copied") {
-		s.t.Errorf("warnings: %v", r.Warnings)
-	}
+	s.move("host-a", "--container site --carry-directory /data")
 	s.sh("host-a", exec+" grep new /data/index; grep upload /srv/local/site/picture")
-	var c migrate.Check
-	s.ctl(&c, "check --from host-a --container site")
-	s.sh("host-a", "rm "+ledgerEntry(s.t, c.Warnings))
-	s.refused("--container site", migrate.CodeFileDiffers, "outdated copy")
-	s.ctl(&c, "check --from host-a --container site")
-	if !slices.ContainsFunc(c.Warnings, func(f migrate.Finding) bool { return strings.Contains(f.Hint, "--carry-directory /data") }) {
-		s.t.Errorf("no warning about the bind mount: %+v", c)
-	}
-	s.move("host-b", "--container site --carry-directory /data")
+	s.sh("host-b", "echo own >/srv/local/site/index")
+	s.refused("--container site", migrate.CodeFileDiffers, "index")
+	aside := asideIn(s.t, s.move("host-b", "--container site --set-aside"))
+	s.want("host-b", "cat /srv/local/site/index "+aside+"/index; ls -A /srv/local/site", "new\nown\nindex\npicture")
 }
 
 // pausedContainer is for Podman and Docker.

@@ -76,15 +76,16 @@ func TestFencedHostReturns(t *testing.T) {
 }
 
 func TestFencedUnitIsRestarted(t *testing.T) {
-	s := servicesLab(t)
-	s.install("idle.service\n[Service]\nDynamicUser=yes\n" + sleeps)
-	s.sh("host-a", "systemctl start idle")
-	s.fenceAt("ran", "--unit idle")
-	for _, start := range []string{"pkill -CONT -x migrate-agent", "systemctl start idle"} {
-		s.sh("host-b", start)
-		s.awaitFencedCopies(1)
-		s.sh("host-b", "systemctl stop idle")
-		s.awaitFencedCopies(0)
-	}
-	s.activeOn("host-a", "idle")
+	servicesLab(t).run("alarm", func(s site) {
+		s.install("idle.service\n[Service]\nDynamicUser=yes\n" + sleeps)
+		s.sh("host-a", "systemctl start idle")
+		s.fenceAt("ran", "--unit idle")
+		for _, start := range []string{"pkill -CONT -x migrate-agent", "systemctl start idle"} {
+			s.sh("host-b", start)
+			s.awaitFencedCopies(1)
+			s.sh("host-b", "systemctl stop idle")
+			s.awaitFencedCopies(0)
+		}
+		s.activeOn("host-a", "idle")
+	})
 }

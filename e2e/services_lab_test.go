@@ -156,6 +156,7 @@ func (s site) install(texts ...string) {
 	s.onBoth("systemctl daemon-reload")
 	s.t.Cleanup(func() {
 		s.onBoth(fmt.Sprintf(`systemctl disable %[1]s || :; systemctl stop %[1]s || :; systemctl reset-failed
+			for dir in $(systemctl show -P StateDirectory %[1]s); do rm -rf /var/lib/$dir /var/lib/private/$dir; done
 			for unit in %[1]s; do rm -rf /etc/systemd/system/$unit* /run/systemd/system/$unit*; done; systemctl daemon-reload`, strings.Join(names, " ")))
 	})
 }

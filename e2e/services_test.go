@@ -22,7 +22,7 @@ func TestServiceData(t *testing.T) {
 		s.sh("host-b", "test ! -e /var/lib/notes -a ! -e /var/log/notes")
 		s.sh("host-b", "mkdir -p /var/lib/notes/all; echo mine >/var/lib/notes/all/other")
 		blockers := s.refusal("--unit notes --carry-files=overwrite")
-		s.sh("host-b", commandIn(s.t, blockers[0])+"; grep mine /var/lib/notes/all.old-*/other")
+		s.sh("host-b", commandIn(s.t, blockers[0])+"; grep mine /var/lib/notes/all.old-*/other; rm -r /var/lib/notes/all.old-*")
 		for i, to := range []string{"host-b", "host-a"} {
 			s.move(to, "--unit notes")
 			s.want(to, "systemctl reload notes; wc -l </var/lib/notes/all/file", fmt.Sprint(i+2))
@@ -44,35 +44,77 @@ func TestServiceData(t *testing.T) {
 		s.move("host-b", "--unit app")
 		s.move("host-a", "--unit app")
 		s.sh("host-a", "echo data >/opt/app/state")
-		s.sh("host-b", "rm /opt/app/app.log")
 		s.sh("host-c", "migratectl move --from host-a --to host-b --unit app 2>&1 | tail -n 1 | grep 'carry-directory /opt/app' | sh")
 		s.want("host-b", "cat /opt/app/state", "data")
 	})
-	s.run("closed files", func(s site) {
-		s.onBoth(`useradd --system --uid 803 keeper; mkdir -p /opt/data; mount -t tmpfs -o mode=755 none /opt/data; cd /opt/data; mkdir root
-			install -d -o keeper environment configured unnamed old; echo DATA=$PWD/environment >/etc/default/vars
-			printf 'dir = "%s"\n# dir = %s\n' $PWD/configured $PWD/old >/etc/keeper.conf; echo "out: $PWD/root" >/etc/asroot.yaml`)
-		s.install("keeper.service\n[Service]\nUser=keeper\nEnvironmentFile=/etc/default/vars\n"+sleeps, "asroot.service\n[Service]\n"+sleeps)
-		s.sh("host-a", "systemctl start keeper asroot; cd /opt/data; for dir in *; do echo data >$dir/file; done; touch -d yesterday old/file")
-		s.refused("--unit asroot", migrate.CodeLost, "/opt/data/root/file")
-		s.refused("--unit keeper", migrate.CodeLost, "/opt/data/unnamed/file")
-		s.move("host-b", "--unit keeper --carry-directory /opt/data/unnamed")
-		s.want("host-b", "cd /opt/data; echo */file", "configured/file environment/file unnamed/file")
+	s.run("system user", func(s site) {
+		s.onBoth(`useradd --system --uid 803 keeper; cd /srv/local; mkdir data; cd data; mkdir root; install -d -o keeper one deep/two`)
+		s.install("keeper.service\n[Service]\nUser=keeper\n"+sleeps, "asroot.service\n[Service]\n"+sleeps)
+		s.sh("host-a", "systemctl start keeper asroot; cd /srv/local/data; echo data | tee root/file one/file deep/two/file")
+		s.move("host-b", "--unit keeper")
+		s.want("host-b", "cd /srv/local/data; echo */file */*/file", "one/file deep/two/file")
+		s.refused("--unit asroot", migrate.CodeLost, "/srv/local/data/root/file")
+		s.move("host-b", "--unit asroot --leave-directory /srv/local/data")
+		s.sh("host-b", "echo own >/srv/local/data/root/file")
+		s.sh("host-c", "migratectl drain host-b --to host-a --unit asroot --unit keeper --wait; migratectl undrain host-b")
+		s.activeOn("host-a", "asroot")
+		s.want("host-a", "cat /srv/local/data/root/file", "data")
+		s.onBoth("rm -r /srv/local/data")
 	})
 	s.run("web application", func(s site) {
-		s.onBoth(`mkdir -p /opt/site; mount -t tmpfs -o mode=755 none /opt/site; cd /opt/site; install -d -o www-data public/media; mkdir root
-			echo 'exec sleep 1000' >root/main.sh; touch -d yesterday root/main.sh`)
-		s.install("site.service\n[Service]\nUser=www-data\nWorkingDirectory=/opt/site\n"+sleeps, "script.service\n[Service]\nExecStart=sh /opt/site/root/main.sh")
-		s.sh("host-a", "systemctl start site script; cd /opt/site; echo 1 >public/media/n; echo 1 >root/n")
-		s.onBoth("cd /opt/site/root; seq 250 | xargs touch")
-		s.refused("--unit script", migrate.CodeLost, "/opt/site/root/n")
-		s.refused("--unit site", migrate.CodeLost, "/opt/site/public/media/n")
-		s.sh("host-a", "rm /opt/site/root/n")
+		s.onBoth(`mkdir /srv/local/site; cd /srv/local/site; install -d -o www-data public/media; echo 'exec sleep 1000' >main.sh`)
+		s.install("site.service\n[Service]\nUser=www-data\nWorkingDirectory=/srv/local/site\n"+sleeps, "script.service\n[Service]\nExecStart=sh /srv/local/site/main.sh")
+		s.sh("host-a", "systemctl start site script; echo 1 >/srv/local/site/public/media/n")
+		s.refused("--unit site", migrate.CodeLost, "/srv/local/site/public/media/n")
 		flags := "--unit site --with " + s.sh("host-a", "systemctl show -P MainPID script")
-		s.move("host-b", flags+" --carry-directory /opt/site/public/media")
-		s.sh("host-b", "echo 2 >>/opt/site/public/media/n")
+		s.move("host-b", flags+" --carry-directory /srv/local/site/public/media")
+		s.sh("host-b", "echo 2 >>/srv/local/site/public/media/n")
 		s.move("host-a", flags)
-		s.want("host-a", "cat /opt/site/public/media/n", "1\n2")
+		s.want("host-a", "cat /srv/local/site/public/media/n", "1\n2")
+	})
+	s.run("written during the migration", func(s site) {
+		s.install("uploads.service\n[Service]\nUser=www-data\n" + sleeps)
+		s.onBoth("install -d -o www-data /var/www/uploads; echo same >/var/www/uploads/old")
+		s.sh("host-a", "systemctl start uploads")
+		var r migrate.Report
+		for _, writer := range []string{"host-b", "host-a"} {
+			s.sh("host-b", "rm -f /var/www/uploads/new")
+			s.sh("host-a", "printf stopped >/run/pagurus/hold")
+			s.ctl(&r, "move --detach --from host-a --to host-b --unit uploads")
+			s.await("host-a", "test ! -e /run/pagurus/hold; pgrep -x -r T migrate-agent")
+			s.sh(writer, "echo late >/var/www/uploads/new")
+			s.sh("host-a", "pkill -CONT -x migrate-agent")
+			if r = s.settled(r.ID); r.State != migrate.StateAborted || !strings.Contains(r.Reason, "/var/www/uploads") {
+				s.t.Fatalf("after a write on %s, the migration is %s: %s", writer, r.State, r.Reason)
+			}
+		}
+		s.sh("host-c", commandIn(s.t, migrate.Finding{Hint: r.Reason}))
+		s.want("host-b", "cat /var/www/uploads/new", "late")
+	})
+	s.run("data of the destination's own", func(s site) {
+		s.install("own.service\n[Service]\nStateDirectory=own\nProtectSystem=strict\n" + sleeps)
+		s.sh("host-a", "systemctl start own; echo source >/var/lib/own/file")
+		s.sh("host-b", "install -d -m 751 /var/lib/own/sub; echo destination | tee /var/lib/own/file /var/lib/own/sub/other")
+		const listing = "find /var/lib/own* -printf '%p %i %m %s\\n' | sort"
+		before := s.sh("host-b", listing)
+		s.move("host-b", "--unit own --set-aside --rehearse")
+		s.want("host-b", listing, before)
+		s.sh("host-c", "migratectl policy set own --unit own --set-aside")
+		aside := asideIn(s.t, s.move("host-b", "--unit own"))
+		s.want("host-b", "ls -A /var/lib/own; cat /var/lib/own/file; cd "+aside+"; cat file sub/other", "file\nsource\ndestination\ndestination")
+		if r := s.move("host-a", "--unit own"); warnsOf(r, "set aside") {
+			s.t.Errorf("a stale copy is kept: %v", r.Warnings)
+		}
+	})
+	s.run("bind path and configuration", func(s site) {
+		s.onBoth("cd /srv/local; mkdir view; hostname >view/host; install -d -o games real /etc/bound; hostname >/etc/bound/users")
+		defer s.onBoth("rm -r /srv/local/view /srv/local/real")
+		s.install("bound.service\n[Service]\nUser=games\nBindPaths=/srv/local/real:/srv/local/view\n" + sleeps)
+		s.await("host-a", "systemctl start bound; echo data >/srv/local/real/file; grep -x sleep /proc/$(systemctl show -P MainPID bound)/comm")
+		if r := s.move("host-b", "--unit bound"); !warnsOf(r, "/etc/bound/users differs") {
+			s.t.Errorf("warnings: %v", r.Warnings)
+		}
+		s.want("host-b", "cd /srv/local; echo real/* view/*", "real/file view/host")
 	})
 	s.run("bytecode and a named PID file", func(s site) {
 		s.install("py.service\n[Service]\nType=forking\nStateDirectory=py\nPIDFile=/var/lib/py.pid\nExecStart=sh -c 'sleep 1000 & echo $$! >/var/lib/py.pid'")
@@ -80,6 +122,7 @@ func TestServiceData(t *testing.T) {
 		s.sh("host-a", "systemctl start py")
 		s.move("host-b", "--unit py")
 		s.sh("host-b", "test $(cat /var/lib/py.pid) = $(systemctl show -P MainPID py)")
+		s.onBoth("rm -f /var/lib/py.pid")
 	})
 	s.run("shared state directory", func(s site) {
 		const settings = "\n[Service]\nStateDirectory=pair\n" + sleeps

@@ -139,12 +139,14 @@ func (i *instance) moveAsTold(s site, to string) {
 		if !strings.Contains(b.Detail, "data of its own") {
 			s.t.Fatalf("refused: %v", b)
 		}
-		s.sh(to, commandIn(s.t, b))
 	}
 	flags := regexp.MustCompile(`--transfer-boot|--with-address [0-9.]+`).FindAllString(fmt.Sprint(c.Warnings), -1)
 	slices.Sort(flags)
 	if flags = slices.Compact(flags); len(flags) != 2 {
 		s.t.Fatalf("want warnings about the boot and the address, got %v", c.Warnings)
+	}
+	if len(c.Blockers) > 0 {
+		flags = append(flags, "--set-aside")
 	}
 	var writing sync.WaitGroup
 	var done atomic.Bool

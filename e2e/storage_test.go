@@ -224,14 +224,6 @@ func TestStorageCommandLine(t *testing.T) {
 	}
 }
 
-func TestStorageRefusesSQLite(t *testing.T) {
-	testenv.Long(t)
-	ctx := limit(t, testenv.Timeout)
-	p, top := startDatabase(ctx, t, "wal")
-	(&localData{t, ctx, top}).fails(p, "host-b", migrate.StateRefused, "SQLite database "+top+"/db ", "--carry-directory", top)
-	content(ctx, t, p)
-}
-
 func TestStoragePolicy(t *testing.T) {
 	testenv.Long(t)
 	anotherLab(t.Context(), t)
@@ -337,5 +329,15 @@ for n in itertools.count(): data.write("%d\n" % n); time.sleep(0.005)`
 	}
 	if left, _ := filepath.Glob(server + "/*/.pagurus-*"); len(left) > 0 {
 		t.Errorf("probes remain: %v", left)
+	}
+}
+
+func TestStorageSetAside(t *testing.T) {
+	d := newLocalData(t, "mkdir sub; echo source | tee sub/closed >open")
+	d.sh("host-b", "mkdir sub; echo own | tee sub/closed sub/other >open")
+	p := d.sleeper("exec 3<>$0/open")
+	r := moved(d.ctx, t, p, "host-b", "--carry-directory", d.dir+"/sub", "--set-aside", "--allow-degraded")
+	if got := d.sh("host-b", "cat open sub/* open.old-pagurus-"+r.ID+" sub.old-pagurus-"+r.ID+"/* | xargs"); got != "source source own own own" {
+		t.Errorf("the destination has %q", got)
 	}
 }
