@@ -181,7 +181,9 @@ func TestUnitLayers(t *testing.T) {
 		s.sh("host-a", "echo source >/srv/local/bound/file")
 		start(s, "bound", idle, "RuntimeDirectory=bound", "BindPaths=/srv/local/bound:/run/bound")
 		s.await("host-a", "grep -x sleep /proc/$(systemctl show -P MainPID bound)/comm")
-		s.leavesAlone("/srv/local/bound", func() { s.refused("--unit bound --leave-directory /srv/local/bound", migrate.CodeWorkload, "is not private") })
+		s.leavesAlone("/srv/local/bound", func() {
+			s.refused("--unit bound --leave-directory /srv/local/bound", migrate.CodeWorkload, "is not private")
+		})
 	})
 }
 
