@@ -105,7 +105,7 @@ export const optionFields = (...extra) =>
       ]),
       numberField("Throttle limit in % (--max-throttle)", "max_throttle"),
       ...extra,
-      checkbox("Keep the destination's own data under another name (--set-aside)", "set_aside"),
+      checkbox("Keep data that is in the way under another name (--set-aside)", "set_aside"),
       checkbox("Slow a write-heavy process (--auto-converge)", "auto_converge"),
       checkbox("Accept a degraded restore (--allow-degraded)", "allow_degraded"),
       checkbox("Reset connections instead of forwarding (--drop-connections)", "drop_connections"),
