@@ -79,7 +79,8 @@ func TestInspectSeesAtOnce(t *testing.T) {
 	if err != nil || len(threads) < 2 {
 		t.Fatalf("threads %v, %v", threads, err)
 	}
-	check(threads[1], migrate.CodeNoSuchProcess, "is a thread of process")
+	threads = slices.DeleteFunc(threads, func(tid int) bool { return tid == os.Getpid() }) // not the lowest if IDs have wrapped around
+	check(threads[0], migrate.CodeNoSuchProcess, "is a thread of process")
 
 	// One that has ended and was not waited for.
 	ended := child(t, "true")
