@@ -54,7 +54,7 @@ func (c *cursor) peek() (*entry, error) {
 		if err != nil {
 			return nil, err
 		}
-		if c.batch, c.done = a.Entries, len(a.Entries) < listBatch; !c.done {
+		if c.batch, c.done = a.Entries, len(a.Entries) < batchAfter(c.after); !c.done {
 			c.after = c.batch[len(c.batch)-1].Path
 		}
 	}

@@ -23,8 +23,11 @@ type Filter struct {
 type matcher struct {
 	names    map[string]bool
 	patterns []string
-	packaged map[[2]string]int64 // by directory and name: when it was installed
+	packaged map[string]installTimes // by directory
 }
+
+// installTimes says when each package file of a directory was installed.
+type installTimes map[string]int64
 
 func newWalker(f Filter) (w *walker, err error) {
 	m := &matcher{names: make(map[string]bool)}
@@ -55,9 +58,13 @@ func (m *matcher) omitsName(name string) bool {
 	return m.names[name] || isLog(name) || strings.Contains(name, fhs.AsideInfix)
 }
 
-func (m *matcher) omits(dir, name string, st *unix.Stat_t) bool {
-	installed, packaged := m.packaged[[2]string{dir, name}]
-	return packaged && !isDir(st) && st.Mtim.Nano() <= installed || m.omitsName(name)
+// in returns the function that reports the omitted entries of a directory.
+func (m *matcher) in(dir string) func(name string, st *unix.Stat_t) bool {
+	times := m.packaged[dir]
+	return func(name string, st *unix.Stat_t) bool {
+		installed, packaged := times[name]
+		return packaged && !isDir(st) && st.Mtim.Nano() <= installed || m.omitsName(name)
+	}
 }
 
 // A packageCache has the files that dpkg has installed outside the system's directories.
@@ -66,12 +73,12 @@ type packageCache struct {
 
 	mu      sync.Mutex
 	changed time.Time
-	known   map[[2]string]int64
+	known   map[string]installTimes
 }
 
 var packages = &packageCache{dir: "/var/lib/dpkg/info"}
 
-func (c *packageCache) files() (map[[2]string]int64, error) {
+func (c *packageCache) files() (map[string]installTimes, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	dir, err := os.Stat(c.dir)
@@ -79,7 +86,7 @@ func (c *packageCache) files() (map[[2]string]int64, error) {
 		return c.known, unlessVanished(err)
 	}
 	lists, _ := filepath.Glob(c.dir + "/*.list") // the files of a list that is missed are compared
-	known := make(map[[2]string]int64)
+	known := make(map[string]installTimes)
 	for _, list := range lists {
 		info, err1 := os.Stat(list)
 		text, err2 := os.ReadFile(list)
@@ -89,7 +96,11 @@ func (c *packageCache) files() (map[[2]string]int64, error) {
 		for line := range strings.Lines(string(text)) {
 			if !within([]string{"/usr/share", "/usr/lib", "/usr/include", "/usr/src", "/usr/bin", "/lib"}, line) {
 				path := strings.Clone(strings.TrimSuffix(line, "\n"))
-				known[[2]string{filepath.Dir(path), filepath.Base(path)}] = info.ModTime().UnixNano()
+				parent := filepath.Dir(path)
+				if known[parent] == nil {
+					known[parent] = make(installTimes)
+				}
+				known[parent][filepath.Base(path)] = info.ModTime().UnixNano()
 			}
 		}
 	}

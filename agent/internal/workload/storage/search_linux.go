@@ -150,7 +150,7 @@ func (s *search) visit(ctx context.Context, path string, st *unix.Stat_t, at pos
 	}
 	switch other := u.OthersUsers[st.Uid]; {
 	case !isDir(st):
-		if writes && isRegular(st) && !s.filter.omits(filepath.Dir(path), filepath.Base(path), st) {
+		if writes && isRegular(st) && !s.filter.in(filepath.Dir(path))(filepath.Base(path), st) {
 			s.compare(fileTree(path), at)
 		}
 	case other != "" && writes && !within(u.Named, path) && !isCommon(path) && !u.permits(path, st, unix.W_OK):

@@ -50,6 +50,14 @@ type entry struct {
 
 const listBatch = 10_000
 
+// batchAfter returns the size of a listing's batch. The first is small, because most places that differ do so early.
+func batchAfter(entry string) int {
+	if entry == "" {
+		return 256
+	}
+	return listBatch
+}
+
 // Messages are in gob, because file names need not be UTF-8.
 func encode(v any) ([]byte, error) {
 	var buf bytes.Buffer
@@ -119,9 +127,10 @@ func comparePaths(a, b string) int {
 	return slices.Compare(strings.Split(a, "/"), strings.Split(b, "/"))
 }
 
-// list returns the next listBatch entries of a tree.
+// list returns the next batch of a tree's entries.
 func (s Server) list(ctx context.Context, w *walker, t *Tree, after string) (all []entry, err error) {
 	errFull, isStale := errors.New("the batch is full"), target.StaleFiles(s.Records)
+	limit := batchAfter(after)
 	var descend func(r reading, after string) error
 	descend = func(r reading, after string) error {
 		first, rest, _ := strings.Cut(after, "/")
@@ -142,7 +151,7 @@ func (s Server) list(ctx context.Context, w *walker, t *Tree, after string) (all
 			switch all = append(all, e); {
 			case unlessVanished(err) != nil:
 				return err
-			case len(all) == listBatch:
+			case len(all) == limit:
 				return errFull
 			case isDir(st):
 				return descend(r.child(name), "")
@@ -209,7 +218,7 @@ func StaleIn(ctx context.Context, records string, t Tree) (string, error) {
 		entries, err := Server{Records: records}.list(ctx, new(walker), &t, after)
 		if at := slices.IndexFunc(entries, func(e entry) bool { return e.Stale && e.Type == unix.S_IFREG }); at >= 0 {
 			return join(t.Path, entries[at].Path), err
-		} else if err != nil || len(entries) < listBatch {
+		} else if err != nil || len(entries) < batchAfter(after) {
 			return "", err
 		}
 		after = entries[len(entries)-1].Path

@@ -58,6 +58,7 @@ func (t *Tree) skip(path string) {
 	}
 }
 
+// below reports whether a path is dir or lies in it. Every absolute path lies in "/".
 func below(dir, path string) bool {
 	rest, ok := strings.CutPrefix(path, dir)
 	return ok && (rest == "" || rest[0] == '/' || dir == "/")
@@ -150,6 +151,10 @@ func (w *walker) read(ctx context.Context, r reading, visit func(name string, st
 	if r.opened != nil {
 		r.opened(fd)
 	}
+	var omits func(string, *unix.Stat_t) bool
+	if !r.Exact {
+		omits = w.filter.in(path)
+	}
 	var st unix.Stat_t
 	return r.names(fd, func(names []string) error {
 		w.searched.Add(uint64(len(names)))
@@ -162,7 +167,7 @@ func (w *walker) read(ctx context.Context, r reading, visit func(name string, st
 			case err != nil:
 				return &os.PathError{Op: "stat", Path: r.path(name), Err: err}
 			case !isRegular(&st) && (r.Flat || !isLink(&st) && !isDir(&st)):
-			case !r.Exact && w.filter.omits(path, name, &st):
+			case omits != nil && omits(name, &st):
 				if r.omitted != nil {
 					r.omitted(name, &st)
 				}
