@@ -118,9 +118,9 @@ func (d *departure) carry(place *storage.Place, name string) error {
 			switch info, err := os.Lstat(path); {
 			case err != nil || path == place.Path: // a nested mount may be inside another
 			case info.IsDir():
-				volume.Subpaths = appendNew(volume.Subpaths, []string{strings.TrimPrefix(path[len(place.Path):], "/")})
+				volume.Subpaths = appendNew(volume.Subpaths, []string{place.Relative(path)})
 			default:
-				place.Pinned = appendNew(place.Pinned, []string{strings.TrimPrefix(path[len(place.Path):], "/")})
+				place.Pinned = appendNew(place.Pinned, []string{place.Relative(path)})
 				if path == u.Source && u.Writable && u.member.Reach == nil {
 					first.mountedFiles = append(first.mountedFiles, u)
 				}

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 
@@ -23,6 +24,14 @@ func (p *planner) warn(hint, format string, args ...any) {
 func (p *planner) warnOfLog(path string) {
 	if p.Compared {
 		p.warn("if it holds data, add "+migrate.CarryDirectoryFlag(path), "%s is taken for a log, and stays", path)
+	}
+}
+
+func (p *planner) warnOfMissing(left []string) {
+	for _, path := range left {
+		if _, err := os.Lstat(path); vanished(err) {
+			p.warn("check its spelling", "%s names nothing on the source", migrate.LeaveDirectoryFlag(path))
+		}
 	}
 }
 

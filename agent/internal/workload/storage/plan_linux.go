@@ -168,6 +168,7 @@ func Make(ctx context.Context, r *Request) (Result, error) {
 		p.block(migrate.CodeWorkload, "correct or remove that file on the source", "cannot plan the storage of %s: %v", r.Name, err)
 		return p.Result, nil
 	}
+	p.warnOfMissing(r.Given.Leave)
 	defer p.reportProgress(ctx)()
 	for _, step := range []func(context.Context) error{p.greet, p.searchUnits, p.classifyBinds, p.probeClaims, p.settle, p.checkLinks} {
 		if err := step(ctx); err != nil {

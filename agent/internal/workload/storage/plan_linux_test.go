@@ -201,6 +201,32 @@ func TestWatch(t *testing.T) {
 	}
 }
 
+// Closing a descriptor causes no event while another process has a duplicate of it.
+func TestWatchRechecksNewOpenFiles(t *testing.T) {
+	for _, file := range []string{"d/new", "public/new"} {
+		const setup = sameFiles + "chown $u d; mkdir -m 1777 public"
+		p, open := newPair(t, setup, setup), make(map[string]bool)
+		w, err := p.want("equal ./d").WatchSource(t.Context(), func() (map[string]bool, error) { return open, nil })
+		p.must(err)
+		p.sh(p.dir, "install -o $u d/file "+file)
+		open[p.dir+"/"+file] = true
+		p.must(w.Check(t.Context()))
+		clear(open)
+		if w.Check(t.Context()) == nil {
+			t.Errorf("%s would stay behind", file)
+		}
+		p.must(w.Close())
+	}
+}
+
+func TestLeavingMissingPathWarns(t *testing.T) {
+	p := newPair(t, "mkdir cache", "")
+	p.request.Given.Leave = []string{p.dir + "/cache", p.dir + "/missing"}
+	if warnings := p.plan().Warnings; len(warnings) != 1 || !strings.Contains(warnings[0].Detail, "missing") {
+		t.Errorf("the warnings are %v", warnings)
+	}
+}
+
 func TestBinds(t *testing.T) {
 	const files = "mkdir -p project/data conf busy; echo same | tee project/compose.yaml conf/file busy/file single; "
 	p := newPair(t, files+"echo new >project/data/file", files+"echo own >single")

@@ -51,6 +51,9 @@ func (t *Tree) Contains(path string) bool {
 	return within(t.Paths(), path)
 }
 
+// Relative returns a path in the tree without the tree's own.
+func (t *Tree) Relative(path string) string { return relative(t.Path, path) }
+
 // skip leaves a path out, if it lies in the tree.
 func (t *Tree) skip(path string) {
 	if path != t.Path && t.Contains(path) && !slices.Contains(t.Skip, relative(t.Path, path)) {

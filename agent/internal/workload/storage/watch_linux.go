@@ -42,6 +42,7 @@ type Watch struct {
 	opened  func() (map[string]bool, error) // open, once for each check
 	events  *dirwatch.Watcher
 	watched map[int32][]*directory // those without a watch have the key 0
+	exempt  map[*directory]bool    // those with a file that was left to the engine, which can be closed without an event
 }
 
 // A directory belongs to a place or is a frontier.
@@ -69,7 +70,7 @@ func (p *Plan) watch(ctx context.Context, open func() (map[string]bool, error), 
 	if len(places)+len(frontiers) == 0 {
 		return nil, nil
 	}
-	w = &Watch{plan: p, open: open, opened: sync.OnceValues(open), events: dirwatch.New(), watched: make(map[int32][]*directory)}
+	w = &Watch{plan: p, open: open, opened: sync.OnceValues(open), events: dirwatch.New(), watched: make(map[int32][]*directory), exempt: make(map[*directory]bool)}
 	w.walker, err = newWalker(p.Filter)
 	for _, place := range places {
 		if err == nil {
@@ -112,7 +113,7 @@ func (w *Watch) addPlace(ctx context.Context, place *Place) error {
 	for pending := []reading{top}; len(pending) > 0 && err == nil; {
 		d := &directory{reading: pending[len(pending)-1], place: place}
 		pending = pending[:len(pending)-1]
-		d.print, err = w.print(ctx, w.register(d), func(name string) { pending = append(pending, d.child(name)) })
+		d.print, err = w.print(ctx, d, w.register(d), func(name string) { pending = append(pending, d.child(name)) })
 		total += d.print
 	}
 	if err == nil && (w.open != nil && total != place.Ours.Print || w.open == nil && total != place.Theirs.Print) {
@@ -121,31 +122,35 @@ func (w *Watch) addPlace(ctx context.Context, place *Place) error {
 	return err
 }
 
-func (w *Watch) print(ctx context.Context, r reading, subdirectory func(name string)) (uint64, error) {
+func (w *Watch) print(ctx context.Context, d *directory, r reading, subdirectory func(name string)) (uint64, error) {
 	s, err := w.summarizeDirectory(ctx, r, func(name string, st *unix.Stat_t) (bool, error) {
 		if isDir(st) {
 			subdirectory(name)
 		}
-		exempt, err := w.isEngines(r.path(name), st)
+		exempt, err := w.isEngines(d, name, st)
 		return !exempt, err
 	})
 	return s.Print, err
 }
 
 // isEngines reports a file that the workload has written since the plan, and still has open.
-func (w *Watch) isEngines(path string, st *unix.Stat_t) (bool, error) {
+func (w *Watch) isEngines(d *directory, name string, st *unix.Stat_t) (bool, error) {
 	if w.open == nil || !isRegular(st) || st.Ctim.Nano() < w.plan.Began {
 		return false, nil
 	}
 	open, err := w.opened()
-	return open[path], err
+	if !open[d.path(name)] {
+		return false, err
+	}
+	w.exempt[d] = true
+	return true, err
 }
 
 func (w *Watch) checkFrontier(ctx context.Context, d *directory, r reading) error {
 	f := d.frontier
 	r.wanted = func(name string) bool { return !f.Known[mixString(0, name)] }
 	return w.read(ctx, r, func(name string, st *unix.Stat_t) error {
-		if exempt, err := w.isEngines(r.path(name), st); exempt || err != nil || isLink(st) || f.Owners != nil && !slices.Contains(f.Owners, st.Uid) {
+		if exempt, err := w.isEngines(d, name, st); exempt || err != nil || isLink(st) || f.Owners != nil && !slices.Contains(f.Owners, st.Uid) {
 			return err
 		}
 		place := &Place{Tree: fileTree(r.path(name)), differing: []string{r.path(name)}, Theirs: Summary{Files: 1}}
@@ -178,7 +183,7 @@ func (w *Watch) Check(ctx context.Context) error {
 		}
 		r, inode := d.reading, uint64(0)
 		r.opened = func(fd int) { inode = inodeOf(fd) }
-		if now, err := w.print(ctx, r, func(string) {}); err != nil || now != d.print || inode != d.inode {
+		if now, err := w.print(ctx, d, r, func(string) {}); err != nil || now != d.print || inode != d.inode {
 			return cmp.Or(err, w.changed(d.place, d.place.String()))
 		}
 	}
@@ -187,7 +192,7 @@ func (w *Watch) Check(ctx context.Context) error {
 
 // touched returns the directories that may have changed.
 func (w *Watch) touched() map[*directory]bool {
-	all := make(map[*directory]bool)
+	all := maps.Clone(w.exempt)
 	events, overflow := w.events.Take()
 	ids := slices.Values([]int32{0})
 	if overflow {
