@@ -10,13 +10,13 @@ func testPIDConflict(t *testing.T, c cluster) {
 	c.both(`printf '[Service]\nExecStart=sleep infinity\n' >/etc/systemd/system/sleeper.service; systemctl daemon-reload`)
 	pid := c.a.sh("systemctl start sleeper; systemctl show --value --property MainPID sleeper")
 	// The first start of this service takes the PID.
-	c.b.sh(`cat >/srv/squat <<-'END'
+	c.b.sh(`cat >/run/squat <<-'END'
 		if mkdir /run/squatted; then
 			until [ "$!" = $1 ]; do kill $!; wait; echo $(($1 - 1)) >/proc/sys/kernel/ns_last_pid; sleep infinity & done
 		fi
 		systemd-notify --ready; sleep infinity
 		END
-		systemd-run --unit squatter --service-type notify --property NotifyAccess=all sh /srv/squat ` + pid)
+		systemd-run --unit squatter --service-type notify --property NotifyAccess=all sh /run/squat ` + pid)
 
 	const move = "migratectl move --unit sleeper --to host-b"
 	refusal := c.a.fails(2, move)
