@@ -126,13 +126,14 @@ func brokenLinks(tree fs.FS, all map[string]*page) []string {
 }
 
 func TestLinks(t *testing.T) {
+	const index = "docs/README.md"
 	all := pages(t, repository)
 	for _, link := range brokenLinks(repository, all) {
 		t.Errorf("%s: no such file or heading", link)
 	}
 	for name := range all {
-		if path.Dir(name) == "docs" && !slices.Contains(all["README.md"].links, name) {
-			t.Errorf("README.md does not link to %s: add it to the documentation table", name)
+		if path.Dir(name) == "docs" && name != index && !slices.Contains(all[index].links, path.Base(name)) {
+			t.Errorf("%s does not link to %s", index, name)
 		}
 	}
 }
