@@ -13,6 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/mirror"
 	"github.com/pagurus-project/pagurus/migrate/wire"
+	"github.com/pagurus-project/pagurus/pageserver"
 )
 
 // sendFinal sends the final round and the state. It returns when the state was sent, and how long the pages took.
@@ -84,6 +85,10 @@ func (m *Migration) sendState(ctx context.Context, message uint8) error {
 	payload, err := state.Encode()
 	if err != nil {
 		return fmt.Errorf("encoding the state: %w", err)
+	}
+	if len(payload) > pageserver.MaxMessageBytes {
+		return fmt.Errorf("the tree's kernel state, which includes the data queued in its sockets and pipes, is %d MiB, and the limit is %d MiB; "+
+			"try again when its readers have caught up, and without --verify", len(payload)>>20, pageserver.MaxMessageBytes>>20)
 	}
 	return m.stream.sender.Message(ctx, message, payload)
 }
