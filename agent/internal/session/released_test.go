@@ -3,6 +3,7 @@ package session
 import (
 	"encoding/json"
 	"path"
+	"strings"
 	"testing"
 
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
@@ -32,6 +33,23 @@ func TestReleasedJournal(t *testing.T) {
 			compat.DroppedFrom("plan").In("journal/*/migrations/*-target.json"),
 			{Old: `"phase":"`, New: `"phase":"dropped-`, Want: "not a valid version"},
 		},
+	}.Run(t)
+}
+
+func TestReleasedEntryKeys(t *testing.T) {
+	compat.Gate{
+		Files: "entry-keys.txt",
+		Since: compat.Third,
+		Check: func(t testing.TB, r compat.Release, name string) {
+			for key := range strings.FieldsSeq(string(r.File(t, name))) {
+				decoder := json.NewDecoder(strings.NewReader(`{"` + key + `":null}`))
+				decoder.DisallowUnknownFields()
+				if err := decoder.Decode(new(entry)); err != nil {
+					t.Errorf("a journal entry has lost a key: %v", err)
+				}
+			}
+		},
+		Breaks: []compat.Break{{Old: "outcome", New: "dropped", Want: `"dropped"`}},
 	}.Run(t)
 }
 
