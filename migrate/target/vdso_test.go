@@ -96,8 +96,9 @@ while True:
         if now < last.get(c, 0):
             sys.exit("clock %d went from %f back to %f" % (c, last[c], now))
         last[c] = now
+    before = time.time() # the process can be stopped between any two calls
     for other in [time.clock_gettime(5), libc.time(None)]:
-        if abs(time.time() - other) > 1.1:
+        if not before - 2 < other <= time.time():
             sys.exit("one clock says %f, another %f" % (time.time(), other))
     time.clock_getres(1), libc.sched_getcpu()
     n += 1
