@@ -107,7 +107,7 @@ func TestServiceData(t *testing.T) {
 		}
 	})
 	s.run("bind path and configuration", func(s site) {
-		s.onBoth("cd /srv/local; mkdir view; hostname >view/host; install -d -o games real /etc/bound; hostname >/etc/bound/users")
+		s.onBoth("cd /srv/local; mkdir view; mktemp -u >view/host; install -d -o games real /etc/bound; mktemp -u >/etc/bound/users")
 		defer s.onBoth("rm -r /srv/local/view /srv/local/real")
 		s.install("bound.service\n[Service]\nUser=games\nBindPaths=/srv/local/real:/srv/local/view\n" + sleeps)
 		s.await("host-a", "systemctl start bound; echo data >/srv/local/real/file; grep -x sleep /proc/$(systemctl show -P MainPID bound)/comm")
@@ -118,7 +118,7 @@ func TestServiceData(t *testing.T) {
 	})
 	s.run("bytecode and a named PID file", func(s site) {
 		s.install("py.service\n[Service]\nType=forking\nStateDirectory=py\nPIDFile=/var/lib/py.pid\nExecStart=sh -c 'sleep 1000 & echo $$! >/var/lib/py.pid'")
-		s.onBoth("mkdir -p /var/lib/py/__pycache__; hostname >/var/lib/py/__pycache__/app.pyc")
+		s.onBoth("mkdir -p /var/lib/py/__pycache__; mktemp -u >/var/lib/py/__pycache__/app.pyc")
 		s.sh("host-a", "systemctl start py")
 		s.move("host-b", "--unit py")
 		s.sh("host-b", "test $(cat /var/lib/py.pid) = $(systemctl show -P MainPID py)")
