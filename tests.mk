@@ -87,8 +87,12 @@ test-unit: ## packages that need no privileges, under the race detector
 		echo "No C compiler: running without the race detector."; $(call gotest,$(UNIT)); \
 	fi
 
-test-kernel: ## the migration engine, the commands and stored-data compatibility
-	@$(call gotest,-p 1 $(KERNEL))
+# The short tier keeps migrate/target with the others, so that they run one at a time.
+test-kernel: ## the parts of the migration engine, the commands and stored-data compatibility
+	@$(call gotest,-p 1 $(filter-out $(if $(SHORT),,%/migrate/target),$(KERNEL)))
+
+test-engine: ## whole migrations without daemons
+	$(call gotest,./migrate/target)
 
 test-sim: ## the migration protocol under simulated faults
 	$(call gotest,./e2e/sim)
@@ -101,6 +105,7 @@ test-exact: ## random trees, small programs and servers with --verify, then with
 FIREWALLED := ^Test(Connections|NewConnections|AcceptQueue|Guests|GuestsWait)$$
 FAULTS     := Kill|Chaos|Vanish|Fence|Disk|Hostile|Aborts
 SERVICES   := ^Test(Unit|Service|Package|Systemd|InitAndJoin|DrainWithSystemd|DrainSees)
+SERVERS    := ^TestPackagedServers
 CONTAINERS := ^TestContainer
 DOCKER     := ^Test(Twins|Groups)Docker
 PODMAN     := ^Test(Twins|Groups)Podman
@@ -120,8 +125,11 @@ test-faults: ## killed daemons, full disks, and lost or hostile hosts
 test-chaos: ## one round of chaos
 	@$(MAKE) --no-print-directory chaos ROUNDS=1
 
-test-services: ## systemd units, Debian's servers and the packages
-	$(call gotest,./e2e -run '$(SERVICES)')
+test-services: ## systemd units and the packages
+	$(call gotest,./e2e -run '$(SERVICES)' -skip '$(SERVERS)')
+
+test-servers: ## Debian's servers through reload, restart, reboot and the move back
+	$(call gotest,./e2e -run '$(SERVERS)')
 
 test-containers: ## each container runtime, Compose and Quadlet
 	$(call gotest,./e2e -run '$(CONTAINERS)')
