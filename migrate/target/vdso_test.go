@@ -98,7 +98,7 @@ while True:
         last[c] = now
     before = time.time() # the process can be stopped between any two calls
     for other in [time.clock_gettime(5), libc.time(None)]:
-        if not before - 2 < other <= time.time():
+        if not before - 1.1 <= other <= time.time():
             sys.exit("one clock says %f, another %f" % (time.time(), other))
     time.clock_getres(1), libc.sched_getcpu()
     n += 1
