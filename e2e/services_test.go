@@ -293,7 +293,7 @@ func TestServiceCopies(t *testing.T) {
 		s.install("new.service\n[Service]\nRuntimeMaxSec=1d\n" + sleeps)
 		s.sh("host-a", "systemctl start new")
 		s.refused("--unit new", migrate.CodeWorkload, "RuntimeMaxSec=1d")
-		if r := s.move("host-b", "--unit new --allow-degraded"); !warnsOf(r, "RuntimeMaxSec=1d") {
+		if r := s.move("host-b", "--unit new --accept workload"); !warnsOf(r, "RuntimeMaxSec=1d") {
 			s.t.Errorf("warnings: %v", r.Warnings)
 		}
 	})

@@ -93,8 +93,8 @@ func TestRememberedIdentitiesAreRefused(t *testing.T) {
 			d := newLocalData(t, `python3 -c "import sqlite3; sqlite3.connect('db').execute('create table t(n)')"`)
 			p := start(d.ctx, t, "host-a", "env", "-C", d.dir, "python3", "-c", c.code+"; import time; print('ready', flush=True); time.sleep(1000)", "$ASK")
 			d.fails(p, "host-b", c.state, c.text, "--carry-directory", d.dir)
-			if r, err := bed.Move(d.ctx, p, "host-b", "--carry-directory", d.dir, "--allow-degraded"); err != nil || r.Code != 0 || !strings.Contains(fmt.Sprint(r.Warnings, r.Reason), c.text) {
-				t.Errorf("with --allow-degraded: %v: %s", err, r.Stderr)
+			if r, err := bed.Move(d.ctx, p, "host-b", "--carry-directory", d.dir, "--accept", "database"); err != nil || r.Code != 0 || !strings.Contains(fmt.Sprint(r.Warnings, r.Reason), c.text) {
+				t.Errorf("with --accept: %v: %s", err, r.Stderr)
 			}
 		})
 	}

@@ -104,11 +104,11 @@ func TestWithCgroups(t *testing.T) {
 	}
 }
 
-// TestLocalPeersClosed checks that --allow-degraded closes the connections to a process that stays, and names them.
+// TestLocalPeersClosed checks that --accept closes the connections to a process that stays, and names them.
 func TestLocalPeersClosed(t *testing.T) {
 	ctx := limit(t, 3*time.Minute)
 	client, server := startPeers(ctx, t, "orphan")
-	r := moved(ctx, t, client, "host-b", "--allow-degraded")
+	r := moved(ctx, t, client, "host-b", "--accept", "descriptor,outside-end")
 	for _, name := range []string{"127.0.0.1:7411", "@pagurus-peers"} {
 		named := 0
 		for _, w := range r.Warnings {

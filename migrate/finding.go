@@ -92,7 +92,7 @@ const (
 	CodeFileGone     Code = "file-unreachable" // the path leads to another file by now, or nowhere
 	CodePrivilege    Code = "needs-cap-sys-resource"
 	CodeProcessState Code = "process-state"  // some other state of the process that cannot move
-	CodeDegraded     Code = "degraded"       // would be restored differently; --allow-degraded accepts it
+	CodeDegraded     Code = "degraded"       // would be restored differently
 	CodeLost         Code = "lost"           // it goes on without
 	CodeAddressInUse Code = "address-in-use" // a service address that would go along is in use by another process, or in another migration
 	CodeForwarded    Code = "forwarded"      // connections at an address that stays: its host passes on what comes for them
@@ -106,6 +106,12 @@ const (
 
 // CodeDirectoryOwner says that a drain cannot tell which tree a carried directory belongs to.
 const CodeDirectoryOwner Code = "directory-owner"
+
+// Codes about a workload's ties to its host.
+const (
+	CodeHostName      Code = "host-name"      // it depends on the source's name or machine ID
+	CodeLocalListener Code = "local-listener" // only programs of the same host can reach a socket
+)
 
 // Codes about the destination.
 const (

@@ -90,7 +90,9 @@ type Options struct {
 	Rehearse bool `json:"rehearse,omitempty"`
 	// Verify compares all of the memory on both sides before PREPARED.
 	Verify bool `json:"verify,omitempty"`
-	// AllowDegraded accepts what would be restored with less than it had.
+	// Accept turns the blockers whose hints ask for one of these codes into warnings.
+	Accept Consent `json:"accept,omitempty"`
+	// AllowDegraded accepts all codes.
 	AllowDegraded bool `json:"allow_degraded,omitempty"`
 	// IgnoreCPUFeatures are /proc/cpuinfo flags that the destination may lack; at most 100.
 	IgnoreCPUFeatures []string `json:"ignore_cpu_features,omitempty"`
@@ -172,7 +174,7 @@ func (o Options) WithDefaults() Options {
 
 // Validate reports all values that are out of range.
 func (o Options) Validate() error {
-	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures), validateWith(o.With), validateWorkloads(o.Workloads...), validateMode(o.Mode, o.MaxThrottle), o.validatePods(), validateLeft(o.LeaveDirectories)}
+	errs := []error{validateCPUFeatures(o.IgnoreCPUFeatures), validateWith(o.With), validateWorkloads(o.Workloads...), validateMode(o.Mode, o.MaxThrottle), o.validatePods(), validateLeft(o.LeaveDirectories), o.Accept.validate()}
 	if o.MaxDowntime < 0 || o.MaxDowntime > maxMaxDowntime {
 		errs = append(errs, fmt.Errorf("maximum downtime %v must be between 0 and %v", o.MaxDowntime, maxMaxDowntime))
 	}

@@ -37,6 +37,10 @@ type Policy struct {
 	// LeaveDirectories stay in addition to those of the [Options], and SetAside enables the option of that name.
 	LeaveDirectories []string `json:"leave_directories,omitempty"`
 	SetAside         bool     `json:"set_aside,omitempty"`
+	// Accept are codes that are accepted in addition to those of the [Options].
+	Accept Consent `json:"accept,omitempty"`
+	// Together makes a drain send the matching workloads to one host, and the units among them in one freeze.
+	Together bool `json:"together,omitempty"`
 	// PIDs is the mode for migrations that do not specify one. Of several policies, the first by name sets it.
 	PIDs PIDs `json:"pids,omitempty"`
 	// Mode is the mode for migrations that do not specify one. ModePreCopy also overrides any other.
@@ -67,7 +71,7 @@ const maxExpressionBytes = 1000
 
 // Validate reports all values that are out of range.
 func (p Policy) Validate() error {
-	errs := []error{p.Match.Validate(), p.Require.Validate(), Options{MaxDowntime: p.MaxDowntime, PIDs: p.PIDs}.Validate(), validateName(p.Name)}
+	errs := []error{p.Match.Validate(), p.Require.Validate(), Options{MaxDowntime: p.MaxDowntime, PIDs: p.PIDs, Accept: p.Accept}.Validate(), validateName(p.Name)}
 	errs = append(errs, Options{CarryFiles: CarryMissing, CarryDirectories: p.CarryDirectories, LeaveDirectories: p.LeaveDirectories}.Validate())
 	errs = append(errs, validateMode(p.Mode, p.MaxThrottle))
 	errs = append(errs, Options{WithAddresses: p.WithAddresses}.Validate())
@@ -152,7 +156,7 @@ var unsafeInName = regexp.MustCompile(`[^A-Za-z0-9._-]+`)
 func (p Policy) Bound(o Options) Options {
 	o.MaxDowntime, o.BandwidthBytes = AtMost(o.MaxDowntime, p.MaxDowntime), AtMost(o.BandwidthBytes, p.BandwidthBytes)
 	o.Strict, o.SetAside = o.Strict || p.Strict, o.SetAside || p.SetAside
-	o.PIDs = cmp.Or(o.PIDs, p.PIDs)
+	o.PIDs, o.Accept = cmp.Or(o.PIDs, p.PIDs), o.Accept.with(p.Accept...)
 	o.Mode, o.AutoConverge, o.MaxThrottle = boundMode(o.Mode, p.Mode), o.AutoConverge || p.AutoConverge, AtMost(o.MaxThrottle, p.MaxThrottle)
 	for _, dir := range p.CarryDirectories {
 		if !slices.Contains(o.CarryDirectories, dir) {

@@ -92,7 +92,7 @@ The exit code is 0 if the process can be migrated and 2 if it cannot.`,
 	addIgnoreCPUFeatures(cmd, &req.Options.IgnoreCPUFeatures)
 	addPIDs(cmd, &req.Options.PIDs)
 	addUsers(cmd, &req.Options)
-	flags.BoolVar(&req.Options.AllowDegraded, "allow-degraded", false, "accept resources that cannot be restored exactly")
+	addConsent(cmd, &req.Options.Accept, &req.Options.AllowDegraded)
 	return cmd
 }
 

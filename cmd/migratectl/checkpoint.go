@@ -92,7 +92,7 @@ means that it was aborted: the process keeps running and no file is written.`,
 	flags.StringVar((*string)(&compress), "compress", string(compress), "compression `CODEC`: none, s2 (faster) or zstd (smaller)")
 	flags.StringVar((*string)(&take.Options.Stdio), "stdio", string(migrate.StdioRefuse), "`MODE` for standard streams connected outside the process tree: refuse, or detach to redirect output to a log")
 	addSockets(cmd, &take.Options)
-	flags.BoolVar(&take.Options.AllowDegraded, "allow-degraded", false, "accept resources that cannot be restored exactly")
+	addConsent(cmd, &take.Options.Accept, &take.Options.AllowDegraded)
 	_ = cmd.MarkFlagRequired("out")
 	return cmd
 }

@@ -105,7 +105,7 @@ to reboot, even with --wait. Never follow those with "&& reboot".`,
 	addConvergence(cmd, &o.Mode, &o.AutoConverge, &o.MaxThrottle)
 	flags.BoolVar(&o.Strict, "strict", false, "abort a migration rather than exceed --max-downtime")
 	flags.Var((*bitRate)(&o.BandwidthBytes), "bandwidth", "bandwidth limit per migration, such as 500Mbit or 1Gbit")
-	flags.BoolVar(&o.AllowDegraded, "allow-degraded", false, "accept state that cannot be restored exactly, and processes that a supervisor would restart")
+	addConsent(cmd, &o.Accept, &o.AllowDegraded)
 	addRequire(cmd, &req.Require)
 	addPriority(cmd, &req.Priority)
 	addWorkloads(cmd, &o.Workloads, "also migrate")

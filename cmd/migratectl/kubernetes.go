@@ -20,7 +20,7 @@ import (
 const kubeProgram = "migrate-kube"
 
 // kubeFlags are the flags of move and check that it takes.
-var kubeFlags = []string{"to", "allow-degraded", "auto-converge", "bandwidth", "detach", "json", "linger", "max-downtime", "strict"}
+var kubeFlags = []string{"to", "accept", "allow-degraded", "auto-converge", "bandwidth", "detach", "json", "linger", "max-downtime", "strict"}
 
 // kubeArguments returns the command line of migrate-kube, or nil unless --pod names a Kubernetes pod.
 func (n *workloadName) kubeArguments(cmd *cobra.Command) (args []string, err error) {

@@ -47,8 +47,8 @@ A container (--container, or the PID of its init) or a systemd service (--unit) 
 under the control of its runtime or of systemd on the destination. A service takes its
 data directories with it. A Kubernetes pod (--pod NAMESPACE/NAME) migrates through a
 PodMigration, which migrate-kube creates with your kubeconfig. It takes only --to,
---linger, --max-downtime, --strict, --bandwidth, --auto-converge, --allow-degraded,
---detach and --json.
+--linger, --max-downtime, --strict, --bandwidth, --auto-converge, --accept,
+--allow-degraded, --detach and --json.
 
 If preflight finds blockers, they are listed and nothing is changed (exit code 2).
 If the migration fails before it commits, the process keeps running on the source
@@ -140,7 +140,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 	flags.StringVar((*string)(&o.Compress), "compress", string(migrate.CompressAuto), "compression `CODEC`: auto, none, s2 or zstd")
 	flags.BoolVar(&o.Rehearse, "rehearse", false, "dry run: copy and freeze the process, resume it on the source, and report the cost")
 	flags.BoolVar(&o.Verify, "verify", false, "compare all memory on both hosts, and the fast path with a full dump, in the freeze (slow)")
-	flags.BoolVar(&o.AllowDegraded, "allow-degraded", false, "accept resources that cannot be restored exactly")
+	addConsent(cmd, &o.Accept, &o.AllowDegraded)
 	addConvergence(cmd, &o.Mode, &o.AutoConverge, &o.MaxThrottle)
 	addCarry(cmd, o)
 	addWithAddress(cmd, o)
@@ -152,6 +152,14 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 	flags.BoolVar(&detach, "detach", false, "print the migration ID and exit without waiting")
 	_ = cmd.MarkFlagRequired("to")
 	return cmd
+}
+
+const acceptUsage = "proceed despite the blockers whose hints ask for this `CODE` (repeatable)"
+
+// addConsent adds the flags that turn blockers into warnings.
+func addConsent(cmd *cobra.Command, codes *migrate.Consent, all *bool) {
+	cmd.Flags().Var(codes, "accept", acceptUsage)
+	cmd.Flags().BoolVar(all, "allow-degraded", false, "accept all codes, including lost data and a second copy; prefer --accept")
 }
 
 // addRequire adds the flag about the destination's labels.

@@ -87,6 +87,8 @@ none, except that pre-copy is always enforced.`,
 	addConvergence(cmd, &p.Mode, &p.AutoConverge, &p.MaxThrottle)
 	flags.Var(&carried, "carry-directory", "`DIRECTORY` to copy with every matching process (repeatable)")
 	addStorage(cmd, &p.LeaveDirectories, &p.SetAside)
+	flags.Var(&p.Accept, "accept", acceptUsage)
+	flags.BoolVar(&p.Together, "together", false, "make a drain send the matching workloads to one host, and units in one freeze")
 	flags.Var((*addrList)(&p.WithAddresses), "with-address", "service `ADDRESS` that a drain migrates with the matching workload (repeatable)")
 	return cmd
 }
@@ -117,6 +119,8 @@ func listPolicies(w io.Writer, all ...migrate.Policy) {
 			rules.add(true, "leave-directory %s", dir)
 		}
 		rules.add(p.SetAside, "set-aside")
+		rules.add(len(p.Accept) > 0, "accept %s", p.Accept)
+		rules.add(p.Together, "together")
 		rows = append(rows, []string{p.Name, matching(p.Match), cmp.Or(rules.String(), "none")})
 	}
 	table(w, []string{"POLICY", "FOR", "RULES"}, rows)

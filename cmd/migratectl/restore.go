@@ -98,7 +98,8 @@ cannot be rolled back failed; the PID is still printed.`,
 	flags.BoolVar(&bring.DropConnections, "drop-connections", false, "reset the process's external TCP connections")
 	flags.StringVar(&bring.From, "from", "", "require the file to be signed by the agent on this `HOST`")
 	flags.BoolVar(&bring.Unverified, "unverified", false, "accept a file not signed by an agent of this cluster (its author can run any code as root)")
-	flags.BoolVar(&bring.AllowDegraded, "allow-degraded", false, "accept resources that cannot be restored exactly, and changes to files open for writing")
+	bring.Accept = new(migrate.Consent)
+	addConsent(cmd, bring.Accept, &bring.AllowDegraded)
 	cmd.MarkFlagsMutuallyExclusive("from", "unverified")
 	return cmd
 }

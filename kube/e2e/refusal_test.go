@@ -74,7 +74,7 @@ func testUnsupportedPods(c *cluster) {
 	})
 	c.kubectl("patch", "configmap", "settings", "-p", `{"data": {"key": "new"}}`)
 	c.refused("stale", nodeB, "the content of /key has another value")
-	c.move("stale", nodeB, "--allow-degraded")
+	c.move("stale", nodeB, "--accept", "workload")
 	c.nothingLeft()
 }
 

@@ -47,8 +47,10 @@ type Take struct {
 
 // Bring asks for a restore.
 type Bring struct {
-	AllowDegraded bool         `json:"allow_degraded,omitempty"`
-	PIDs          migrate.PIDs `json:"pids,omitempty"`
+	// Accept is as in migrate.Options. The pointer keeps the type comparable.
+	Accept        *migrate.Consent `json:"accept,omitempty"`
+	AllowDegraded bool             `json:"allow_degraded,omitempty"`
+	PIDs          migrate.PIDs     `json:"pids,omitempty"`
 	// DropConnections accepts that the copy finds its TCP connections with others reset.
 	DropConnections bool `json:"drop_connections,omitempty"`
 	// From is the host whose agent has to have written the file; empty: any.

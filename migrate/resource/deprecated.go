@@ -113,7 +113,7 @@ func NewTreeDump(host image.Host, readers Readers, digests *Digests) *TreeDump {
 // current applies the fields, which callers may assign between calls.
 func (d *TreeDump) current() *kind.TreeDump {
 	k := &d.inner
-	k.Findings, k.AllowDegraded, k.Inspect, k.Last = d.Findings, d.AllowDegraded, d.Inspect, d.Last
+	k.Findings, k.Consent, k.Inspect, k.Last = d.Findings, migrate.Options{AllowDegraded: d.AllowDegraded}.Consent(), d.Inspect, d.Last
 	k.Checkpoint, k.GoesOn, k.CarryFiles, k.CarryLimits = d.Checkpoint, d.GoesOn, d.CarryFiles, d.CarryLimits
 	k.Addresses, k.Ask, k.Directories, k.Syslog, k.UnixSockets = d.Addresses, d.Ask, d.Directories, d.Syslog, d.UnixSockets
 	return k
@@ -139,7 +139,7 @@ type Check struct {
 
 func (c *Check) current() *kind.Check {
 	k := &c.inner
-	k.Findings, k.Ctx, k.Host, k.Source, k.AllowDegraded, k.Frozen = c.Findings, c.Ctx, c.Host, c.Source, c.AllowDegraded, c.Frozen
+	k.Findings, k.Ctx, k.Host, k.Source, k.Consent, k.Frozen = c.Findings, c.Ctx, c.Host, c.Source, migrate.Options{AllowDegraded: c.AllowDegraded}.Consent(), c.Frozen
 	k.Image, k.Digests, k.Carry, k.Lacking, k.Rights, k.Seen = c.Image, c.Digests, c.Carry, c.Lacking, c.Rights, c.Seen
 	return k
 }
@@ -181,7 +181,7 @@ func (r *TreeRestore) Processes(ctx context.Context, shells []*parasite.Process)
 	r.inner = lifecycle.NewRestore(r.Image, lifecycle.RestoreOptions{
 		Names: cmp.Or(r.arrival, &Arrival{}).Names, Objects: r.objects, Terminals: r.terminals,
 		Seen: r.Seen, Stage: r.Stage, Namer: r.Namer, Namespace: kind.Namespace{Init: r.Init},
-		Rights: r.Rights, Entrance: r.Entrance, NoteQueue: r.NoteQueue, AllowDegraded: r.AllowDegraded,
+		Rights: r.Rights, Entrance: r.Entrance, NoteQueue: r.NoteQueue, Consent: migrate.Options{AllowDegraded: r.AllowDegraded}.Consent(),
 	})
 	if r.early != nil {
 		early := netsock.PrestagedConnections(r.inner.Prestaged)

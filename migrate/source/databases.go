@@ -171,7 +171,7 @@ func (m *Migration) noteDatabase(process int, f sqlite.File, described *image.Fi
 	case f.Record == 0 && (f.Problem == "" || !f.Written):
 	case !m.dump.Rekeys:
 		if copied && f.Written {
-			file.RefuseSQLite(m.dump.Findings, m.dump.AllowDegraded, f.Path, file.ProblemRelease)
+			file.RefuseSQLite(m.dump.Findings, m.dump.Consent, f.Path, file.ProblemRelease)
 		}
 	case f.Problem != "" && f.Problem != sqlite.ProblemForeign && m.final.try < longerTries && (copied || !fhs.IsLocal(described.Identity.FSType)):
 		return fmt.Errorf("%w: the SQLite database %s is busy", errTryLonger, f.Path)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/internal/kmem"
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/dirty"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -162,9 +163,9 @@ func (h *Host) inBackground(do func() error) {
 }
 
 // newDump starts taking the images of a tree.
-func (h *Host) newDump(allowDegraded bool) *kind.TreeDump {
+func (h *Host) newDump(accepted migrate.Consent) *kind.TreeDump {
 	d := kind.NewTreeDump(h.image, h.readers, h.digests)
-	d.AllowDegraded = allowDegraded
+	d.Consent = accepted
 	return d
 }
 

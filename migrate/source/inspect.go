@@ -237,7 +237,7 @@ func (m *Migration) checkSupervisor(pid int) error {
 	if err != nil || s == nil {
 		return err
 	}
-	m.dump.Degrade(m.dump.AllowDegraded, migrate.CodeSupervised, s.Hint, "process %d would be restarted on the source after the migration by %s", pid, s.Name)
+	m.dump.BlockUnless(m.dump.Consent, migrate.CodeSupervised, s.Hint, "process %d would be restarted on the source after the migration by %s", pid, s.Name)
 	return nil
 }
 

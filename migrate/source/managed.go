@@ -239,7 +239,7 @@ func (m *Migration) translate(ctx context.Context, img *image.Image, others []fo
 	}
 	for _, f := range hostnet.External(connected) {
 		if !translated[f] {
-			m.dump.Degrade(m.config.Options.DropConnections || m.dump.AllowDegraded, migrate.CodeOutsideEnd, "close the connection, or give it up with --drop-connections",
+			m.dump.Degrade(m.config.Options.DropConnections || m.dump.Consent.Has(migrate.CodeOutsideEnd), migrate.CodeOutsideEnd, "close the connection, or give it up with --drop-connections",
 				"the TCP connection between %v and %v stays within this host or its bridge, and would break", f.Local, f.Remote)
 		}
 	}

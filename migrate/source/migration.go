@@ -179,7 +179,7 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 			Processes: []PlanProcess{{PID: c.PID, StartTime: p.Start}},
 		},
 		processes: tracee.Tree{p},
-		dump:      h.newDump(c.Options.AllowDegraded),
+		dump:      h.newDump(c.Options.Consent()),
 	}, group)
 	ns.NoteNamespace(m.dump, c.PID)
 	if err := m.manage(); err != nil {

@@ -45,7 +45,7 @@ func (t *processTree) throttleTo(percent int) {
 	if th.percent.Store(int32(percent)); th.stop != nil {
 		return
 	}
-	waits, group := t.host.newDump(false), t.group // the migration's own dump is in use meanwhile
+	waits, group := t.host.newDump(nil), t.group // the migration's own dump is in use meanwhile
 	ns.NoteNamespace(waits, t.config.PID)
 	pause := min(max(t.config.Options.MaxDowntime/2, shortestPause), longestPause)
 	ctx, cancel := context.WithCancel(context.Background())

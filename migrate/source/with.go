@@ -36,7 +36,7 @@ func (m *Migration) checkClocks() {
 	first, _ := procfs.Process{PID: m.config.PID}.Read("timens_offsets") // absent without time namespaces
 	for _, pid := range m.config.Options.With {
 		if own, err := (procfs.Process{PID: pid}).Read("timens_offsets"); err == nil && !bytes.Equal(own, first) {
-			m.dump.Degrade(m.dump.AllowDegraded, migrate.CodeDegraded, fmt.Sprintf("migrate process %d separately", pid),
+			m.dump.BlockUnless(m.dump.Consent, migrate.CodeDegraded, fmt.Sprintf("migrate process %d separately", pid),
 				"the monotonic clocks of process %d would jump to those of process %d, which is in another time namespace", pid, m.config.PID)
 		}
 	}

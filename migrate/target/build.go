@@ -69,7 +69,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	r := lifecycle.NewRestore(m, lifecycle.RestoreOptions{
 		Names: s.arrival.Names, Prestaged: &s.early, Terminals: s.builder.terminals, Namespace: s.namespace(),
 		Objects: s.files.objects, Seen: s.files.seen, Stage: s.files.stage, Namer: s.files.namer(), NoteQueue: s.noteQueue,
-		Entrance: s.config.Entrance, Rights: s.rights, AllowDegraded: s.config.Options.AllowDegraded, Threads: s.host.threads,
+		Entrance: s.config.Entrance, Rights: s.rights, Consent: s.config.Options.Consent(), Threads: s.host.threads,
 		AwaitMemory: func() error { return s.completeMemory(ctx, m) },
 	})
 	if err := awaitClocks(ctx, r, s.builder.processes[0].PID()); err != nil { // all share a time namespace

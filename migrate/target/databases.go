@@ -33,7 +33,7 @@ func (s *Shell) rekeyDatabases(m *image.Image) error {
 		case st.Dev == db.Device && st.Ino == db.Inode:
 		case db.Problem != "":
 			var found kind.Findings
-			if file.RefuseSQLite(&found, s.config.Options.AllowDegraded, path, db.Problem); len(found.Blockers) > 0 {
+			if file.RefuseSQLite(&found, s.config.Options.Consent(), path, db.Problem); len(found.Blockers) > 0 {
 				return errors.New(found.Blockers[0].String())
 			}
 			note = found.Warnings[0].Detail

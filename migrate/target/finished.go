@@ -39,7 +39,7 @@ func (s *Shell) finishThreads(ctx context.Context) error {
 			continue
 		}
 		if r == nil {
-			r = lifecycle.NewRestore(inventory, lifecycle.RestoreOptions{Namespace: s.namespace(), Threads: s.host.threads, AllowDegraded: s.config.Options.AllowDegraded})
+			r = lifecycle.NewRestore(inventory, lifecycle.RestoreOptions{Namespace: s.namespace(), Threads: s.host.threads, Consent: s.config.Options.Consent()})
 		}
 		if r.Shares() {
 			continue

@@ -184,7 +184,7 @@ const privateHint = "use --pids auto or --pids private to keep the PIDs in a new
 func (h *Host) newCheck(ctx context.Context, inventory *image.Image, o migrate.Options, limit *rights.Limit) *kind.Check {
 	return &kind.Check{
 		Findings: &kind.Findings{}, Ctx: ctx, Host: h.machine, Source: inventory.Host,
-		AllowDegraded: o.AllowDegraded, IgnoreCPUFeatures: o.IgnoreCPUFeatures, Image: inventory, Digests: h.digests, Carry: o.CarryFiles, Rights: limit,
+		Consent: o.Consent(), IgnoreCPUFeatures: o.IgnoreCPUFeatures, Image: inventory, Digests: h.digests, Carry: o.CarryFiles, Rights: limit,
 	}
 }
 

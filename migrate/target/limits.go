@@ -11,7 +11,7 @@ import (
 // checkLimits reports limits of control groups that come along and that cannot be had here.
 func (h *Host) checkLimits(c *kind.Check) {
 	if _, cannot := h.limits.Split(c.Image.Limits); len(cannot) > 0 {
-		c.Degrade(c.AllowDegraded, migrate.CodeLost, "enable the controllers in "+h.groups.Parent().Dir()+"/cgroup.subtree_control on the destination",
+		c.BlockUnlessAs(c.Consent, migrate.CodeDegraded, migrate.CodeLost, "enable the controllers in "+h.groups.Parent().Dir()+"/cgroup.subtree_control on the destination",
 			"cgroups on the destination cannot enforce the limits %v", cannot)
 	}
 }

@@ -20,7 +20,7 @@ import (
 // restore starts a process from the client's checkpoint. It is a destination whose source plays the file.
 // Nothing runs until the skeleton is prepared and the whole file has been read, so the client may leave until then.
 func (t *Table) restore(ctx context.Context, talk *checkpoint.Talk, order *checkpoint.Bring, r *migrate.Report) error {
-	r.To, r.Options = t.Host, migrate.Options{AllowDegraded: order.AllowDegraded, PIDs: order.PIDs}
+	r.To, r.Options = t.Host, migrate.Options{Accept: *cmp.Or(order.Accept, new(migrate.Consent)), AllowDegraded: order.AllowDegraded, PIDs: order.PIDs}
 	if order.IgnoreCPUFeatures != "" {
 		r.Options.IgnoreCPUFeatures = strings.Split(order.IgnoreCPUFeatures, ",")
 	}

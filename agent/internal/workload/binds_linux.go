@@ -27,7 +27,7 @@ func (o *outgoing) listBinds(plan *storage.Plan) error {
 			if err != nil {
 				return err
 			}
-			if bind.Filled = filled && !options.AllowDegraded; b.Writable {
+			if bind.Filled = filled && !options.Accepts(migrate.CodeLost); b.Writable {
 				m.Warn(migrate.CodeLost, "unless it is on shared storage, upgrade the destination and the coordinators, or use "+migrate.CarryDirectoryFlag(b.Path),
 					"the bind mount at %s is not copied: the container will see the destination's %s", b.Path, b.Source)
 			}
@@ -66,7 +66,7 @@ func checkBinds(binds []sandbox.Bind) error {
 		if filled, err := hasEntries(b.Source); err != nil {
 			return err
 		} else if !filled {
-			hint := "copy or mount its content there, or accept the loss with --allow-degraded"
+			hint := "copy or mount its content there, or accept the loss with --accept lost"
 			if b.Writable {
 				hint += ", or add " + migrate.CarryDirectoryFlag(b.Path)
 			}

@@ -80,6 +80,9 @@ func workloadFlags(o migrate.Options) string {
 	add(o.Rehearse, "--rehearse")
 	add(o.Verify, "--verify")
 	add(o.Strict, "--strict")
+	for _, code := range o.Accept {
+		add(true, "--accept %s", code)
+	}
 	add(o.AllowDegraded, "--allow-degraded")
 	add(o.DropConnections, "--drop-connections")
 	add(o.AutoConverge, "--auto-converge")

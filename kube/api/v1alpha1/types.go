@@ -66,7 +66,11 @@ type Spec struct {
 	Strict bool `json:"strict,omitempty"`
 	// AutoConverge slows a pod that writes memory faster than it can be copied.
 	AutoConverge bool `json:"autoConverge,omitempty"`
-	// AllowDegraded accepts state and settings that cannot be restored exactly.
+	// Accept turns the blockers whose hints ask for one of these codes into warnings.
+	// +kubebuilder:validation:MaxItems=100
+	// +kubebuilder:validation:items:Enum=address-in-use;address-missing;cpu-features;database;degraded;descriptor;file-differs;file-missing;host-name;lost;needs-cap-sys-resource;network-path;outside-end;supervised;workload
+	Accept *[]string `json:"accept,omitempty"` // the pointer keeps Spec comparable
+	// AllowDegraded accepts all codes.
 	AllowDegraded bool `json:"allowDegraded,omitempty"`
 	// BandwidthBytes limits the copy, in bytes a second.
 	// +kubebuilder:validation:Minimum=0

@@ -37,7 +37,13 @@ type request struct {
 func (r *request) command(use, short string) *cobra.Command {
 	cmd := &cobra.Command{Use: use + " [NAMESPACE/]POD", Short: short, Args: cobra.ExactArgs(1), PreRunE: r.open, RunE: r.run}
 	cmd.Flags().StringVar(&r.spec.NodeName, "to", "any", "destination `NODE`, or \"any\" to let the scheduler choose")
-	cmd.Flags().BoolVar(&r.spec.AllowDegraded, "allow-degraded", false, "accept resources that cannot be restored exactly")
+	var accepted migrate.Consent
+	cmd.Flags().Func("accept", "proceed despite the blockers whose hints ask for this `CODE` (repeatable)", func(codes string) error {
+		err := accepted.Set(codes)
+		r.spec.Accept = new(strings.Split(accepted.String(), ","))
+		return err
+	})
+	cmd.Flags().BoolVar(&r.spec.AllowDegraded, "allow-degraded", false, "accept all codes, including lost data; prefer --accept")
 	cmd.Flags().BoolVar(&r.json, "json", false, "print the PodMigration as JSON")
 	return cmd
 }

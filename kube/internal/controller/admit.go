@@ -187,9 +187,9 @@ func (m *migration) inspect(ctx context.Context, pod *corev1.Pod) ([]v1alpha1.Fi
 	if len(found.Stranded) == 0 {
 		return nil, nil
 	}
-	stranded := blocker(migrate.CodeDegraded, "accept that with --allow-degraded, and raise --linger to let them close",
+	stranded := blocker(migrate.CodeDegraded, migrate.OrAccept("raise --linger to let them close", migrate.CodeOutsideEnd),
 		"TCP connections that %s does not track cannot be repointed, and are reset when the source pod ends: %s", from, listOf(found.Stranded))
-	if m.warn(stranded...); m.Spec.AllowDegraded {
+	if m.warn(stranded...); m.options(v1alpha1.Pod{}, v1alpha1.Pod{}).Accepts(migrate.CodeOutsideEnd) {
 		return nil, nil
 	}
 	return stranded, nil

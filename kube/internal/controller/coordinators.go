@@ -44,10 +44,14 @@ func (m *migration) workload(p v1alpha1.Pod) string {
 
 func (m *migration) options(from, to v1alpha1.Pod) migrate.Options {
 	s := &m.Spec
+	var accepted migrate.Consent
+	for _, code := range *cmp.Or(s.Accept, new([]string)) {
+		accepted = append(accepted, migrate.Code(code))
+	}
 	return migrate.Options{
 		FromPod: string(from.UID), ToPod: string(to.UID), MaxDowntime: time.Duration(s.MaxDowntimeMilliseconds) * time.Millisecond,
 		Strict:       s.Strict && m.step.Number <= 1, // a pod must get its name back
-		AutoConverge: s.AutoConverge, AllowDegraded: s.AllowDegraded, BandwidthBytes: uint64(s.BandwidthBytes),
+		AutoConverge: s.AutoConverge, Accept: accepted, AllowDegraded: s.AllowDegraded, BandwidthBytes: uint64(s.BandwidthBytes),
 	}
 }
 

@@ -19,12 +19,12 @@ import (
 // A Check is the destination's look at an inventory.
 type Check struct {
 	*Findings
-	Ctx           context.Context
-	Host          image.Host // this one
-	Source        image.Host
-	AllowDegraded bool
-	Image         *image.Image
-	Digests       *Digests
+	Ctx     context.Context
+	Host    image.Host // this one
+	Source  image.Host
+	Consent migrate.Consent
+	Image   *image.Image
+	Digests *Digests
 	// IgnoreCPUFeatures is as in migrate.Options.
 	IgnoreCPUFeatures []string
 	// Carry says what may go along, and Lacking lists what does, as this host lacks it.

@@ -23,7 +23,7 @@ import (
 // image from round to round. Where nobody has them any more they are empty.
 type TreeDump struct {
 	*Findings
-	AllowDegraded bool
+	Consent migrate.Consent
 	// Inspect says that this is a preflight: nothing is done to the process that
 	// could disturb it.
 	Inspect bool

@@ -53,11 +53,25 @@ func (f *Findings) Warn(code migrate.Code, hint, format string, args ...any) {
 // Degrade records that something would be restored with less than it had: a
 // warning if the operator accepts that, else a blocker.
 func (f *Findings) Degrade(accepted bool, code migrate.Code, hint, format string, args ...any) {
+	var consent migrate.Consent
 	if accepted {
+		consent = migrate.Consent{code}
+	}
+	f.BlockUnless(consent, code, hint, format, args...)
+}
+
+// BlockUnless records a warning if its code is accepted, and otherwise a blocker.
+func (f *Findings) BlockUnless(accepted migrate.Consent, code migrate.Code, hint, format string, args ...any) {
+	f.BlockUnlessAs(accepted, code, code, hint, format, args...)
+}
+
+// BlockUnlessAs is for a finding whose released code misstates what accepting it costs.
+func (f *Findings) BlockUnlessAs(accepted migrate.Consent, cost, code migrate.Code, hint, format string, args ...any) {
+	if accepted.Has(cost) {
 		f.Warn(code, hint, format, args...)
 		return
 	}
-	f.Block(code, hint+"; use --allow-degraded to proceed anyway", format, args...)
+	f.Block(code, migrate.OrAccept(hint, cost), format, args...)
 }
 
 // Shorten leaves as many findings as a report can hold: there may be one for each of thousands of files.

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
 	"github.com/pagurus-project/pagurus/migrate/rights"
@@ -21,15 +22,15 @@ import (
 // place. It holds what the shells are given until they have it; Close lets go
 // of that and harms nothing in the shells.
 type TreeRestore struct {
-	Image         *image.Image
-	Namespace     Namespace
-	Prestaged     *Prestaged
-	Seen          *Seen         // the files that preflight checked
-	Rights        *rights.Limit // of the migration
-	Entrance      Entrance      // nil if this host relays nothing
-	AllowDegraded bool
-	Provided      map[string]int       // as in Check; owned by the caller
-	Threads       *kstate.ThreadReader // nil without BPF
+	Image     *image.Image
+	Namespace Namespace
+	Prestaged *Prestaged
+	Seen      *Seen         // the files that preflight checked
+	Rights    *rights.Limit // of the migration
+	Entrance  Entrance      // nil if this host relays nothing
+	Consent   migrate.Consent
+	Provided  map[string]int       // as in Check; owned by the caller
+	Threads   *kstate.ThreadReader // nil without BPF
 	// NoteQueue journals the temporary name of a deleted message queue, and "" afterwards.
 	NoteQueue func(name string) error
 	// AwaitMemory, if set, is called after the tree kinds. Until then, pages may still be arriving.

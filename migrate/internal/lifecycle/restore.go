@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -24,27 +25,27 @@ import (
 // RestoreOptions is what the destination has prepared for a restore. Fields that
 // [kind.TreeRestore] also has are described there.
 type RestoreOptions struct {
-	Names         []afunix.Name // of the image's Arrival; updated in place
-	Objects       []*os.File
-	Terminals     stdio.Terminals
-	Stage         *stage.Stage // nil if no files are carried
-	Namer         stage.Namer
-	Prestaged     *kind.Prestaged
-	Namespace     kind.Namespace
-	Seen          *kind.Seen
-	Rights        *rights.Limit
-	Entrance      kind.Entrance
-	NoteQueue     func(name string) error
-	AllowDegraded bool
-	Threads       *kstate.ThreadReader
-	AwaitMemory   func() error
+	Names       []afunix.Name // of the image's Arrival; updated in place
+	Objects     []*os.File
+	Terminals   stdio.Terminals
+	Stage       *stage.Stage // nil if no files are carried
+	Namer       stage.Namer
+	Prestaged   *kind.Prestaged
+	Namespace   kind.Namespace
+	Seen        *kind.Seen
+	Rights      *rights.Limit
+	Entrance    kind.Entrance
+	NoteQueue   func(name string) error
+	Consent     migrate.Consent
+	Threads     *kstate.ThreadReader
+	AwaitMemory func() error
 }
 
 // NewRestore prepares to restore an image. The caller must close the result.
 func NewRestore(m *image.Image, o RestoreOptions) *kind.TreeRestore {
 	r := kind.NewTreeRestore(m)
 	r.Objects, r.Prestaged, r.Namespace, r.Seen = o.Objects, cmp.Or(o.Prestaged, r.Prestaged), o.Namespace, o.Seen
-	r.Rights, r.Entrance, r.NoteQueue, r.AllowDegraded = o.Rights, o.Entrance, o.NoteQueue, o.AllowDegraded
+	r.Rights, r.Entrance, r.NoteQueue, r.Consent = o.Rights, o.Entrance, o.NoteQueue, o.Consent
 	r.Threads, r.AwaitMemory = o.Threads, o.AwaitMemory
 	r.Open = func(index image.Index) (int, error) {
 		err := openFile(r, index)

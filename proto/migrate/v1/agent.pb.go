@@ -527,6 +527,7 @@ type Options struct {
 	ToPod             string                 `protobuf:"bytes,61,opt,name=to_pod,json=toPod,proto3" json:"to_pod,omitempty"`
 	LeaveDirectories  []string               `protobuf:"bytes,62,rep,name=leave_directories,json=leaveDirectories,proto3" json:"leave_directories,omitempty"`
 	SetAside          bool                   `protobuf:"varint,63,opt,name=set_aside,json=setAside,proto3" json:"set_aside,omitempty"`
+	Accept            []string               `protobuf:"bytes,64,rep,name=accept,proto3" json:"accept,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -762,6 +763,13 @@ func (x *Options) GetSetAside() bool {
 		return x.SetAside
 	}
 	return false
+}
+
+func (x *Options) GetAccept() []string {
+	if x != nil {
+		return x.Accept
+	}
+	return nil
 }
 
 type Process struct {
@@ -1258,7 +1266,9 @@ type SurveyRequest struct {
 	// Whether to report boot_starts.
 	Boot bool `protobuf:"varint,3,opt,name=boot,proto3" json:"boot,omitempty"`
 	// Units that have left the host, in addition to those that the agent has recorded.
-	Departed      []string `protobuf:"bytes,4,rep,name=departed,proto3" json:"departed,omitempty"`
+	Departed []string `protobuf:"bytes,4,rep,name=departed,proto3" json:"departed,omitempty"`
+	// Whether to report local_servers and local_only.
+	Ties          bool `protobuf:"varint,5,opt,name=ties,proto3" json:"ties,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1321,6 +1331,13 @@ func (x *SurveyRequest) GetDeparted() []string {
 	return nil
 }
 
+func (x *SurveyRequest) GetTies() bool {
+	if x != nil {
+		return x.Ties
+	}
+	return false
+}
+
 type Survey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Uses  []*ProcessUse          `protobuf:"bytes,1,rep,name=uses,proto3" json:"uses,omitempty"`
@@ -1376,10 +1393,14 @@ func (x *Survey) GetBootStarts() []*BootStart {
 
 // ProcessUse says which of the requested addresses and directories a process uses.
 type ProcessUse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`
-	Addresses     []*AddressUse          `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
-	Directories   []string               `protobuf:"bytes,3,rep,name=directories,proto3" json:"directories,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Pid         int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`
+	Addresses   []*AddressUse          `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	Directories []string               `protobuf:"bytes,3,rep,name=directories,proto3" json:"directories,omitempty"`
+	// The processes of the same host that it is known to be a client of.
+	LocalServers []int32 `protobuf:"varint,4,rep,packed,name=local_servers,json=localServers,proto3" json:"local_servers,omitempty"`
+	// Its workload has listeners, and only programs of the same host can reach them.
+	LocalOnly     bool `protobuf:"varint,5,opt,name=local_only,json=localOnly,proto3" json:"local_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1433,6 +1454,20 @@ func (x *ProcessUse) GetDirectories() []string {
 		return x.Directories
 	}
 	return nil
+}
+
+func (x *ProcessUse) GetLocalServers() []int32 {
+	if x != nil {
+		return x.LocalServers
+	}
+	return nil
+}
+
+func (x *ProcessUse) GetLocalOnly() bool {
+	if x != nil {
+		return x.LocalOnly
+	}
+	return false
 }
 
 type AddressUse struct {
@@ -4860,7 +4895,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
-	"\x03_fd\"\xc4\a\n" +
+	"\x03_fd\"\xdc\a\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -4893,7 +4928,8 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\bfrom_pod\x18< \x01(\tR\afromPod\x12\x15\n" +
 	"\x06to_pod\x18= \x01(\tR\x05toPod\x12+\n" +
 	"\x11leave_directories\x18> \x03(\tR\x10leaveDirectories\x12\x1b\n" +
-	"\tset_aside\x18? \x01(\bR\bsetAside\"\xdf\x02\n" +
+	"\tset_aside\x18? \x01(\bR\bsetAside\x12\x16\n" +
+	"\x06accept\x18@ \x03(\tR\x06accept\"\xdf\x02\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +
@@ -4937,21 +4973,25 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x06survey\x18\x01 \x01(\v2!.pagurus.migrate.v1.SurveyRequestR\x06survey\"\x86\x01\n" +
 	"\x15ListProcessesResponse\x129\n" +
 	"\tprocesses\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.ProcessR\tprocesses\x122\n" +
-	"\x06survey\x18\x02 \x01(\v2\x1a.pagurus.migrate.v1.SurveyR\x06survey\"\x7f\n" +
+	"\x06survey\x18\x02 \x01(\v2\x1a.pagurus.migrate.v1.SurveyR\x06survey\"\x93\x01\n" +
 	"\rSurveyRequest\x12\x1c\n" +
 	"\taddresses\x18\x01 \x03(\tR\taddresses\x12 \n" +
 	"\vdirectories\x18\x02 \x03(\tR\vdirectories\x12\x12\n" +
 	"\x04boot\x18\x03 \x01(\bR\x04boot\x12\x1a\n" +
-	"\bdeparted\x18\x04 \x03(\tR\bdeparted\"|\n" +
+	"\bdeparted\x18\x04 \x03(\tR\bdeparted\x12\x12\n" +
+	"\x04ties\x18\x05 \x01(\bR\x04ties\"|\n" +
 	"\x06Survey\x122\n" +
 	"\x04uses\x18\x01 \x03(\v2\x1e.pagurus.migrate.v1.ProcessUseR\x04uses\x12>\n" +
 	"\vboot_starts\x18\x02 \x03(\v2\x1d.pagurus.migrate.v1.BootStartR\n" +
-	"bootStarts\"~\n" +
+	"bootStarts\"\xc2\x01\n" +
 	"\n" +
 	"ProcessUse\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12<\n" +
 	"\taddresses\x18\x02 \x03(\v2\x1e.pagurus.migrate.v1.AddressUseR\taddresses\x12 \n" +
-	"\vdirectories\x18\x03 \x03(\tR\vdirectories\"`\n" +
+	"\vdirectories\x18\x03 \x03(\tR\vdirectories\x12#\n" +
+	"\rlocal_servers\x18\x04 \x03(\x05R\flocalServers\x12\x1d\n" +
+	"\n" +
+	"local_only\x18\x05 \x01(\bR\tlocalOnly\"`\n" +
 	"\n" +
 	"AddressUse\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x128\n" +

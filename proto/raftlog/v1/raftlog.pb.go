@@ -1445,6 +1445,7 @@ type Options struct {
 	ToPod             string                 `protobuf:"bytes,61,opt,name=to_pod,json=toPod,proto3" json:"to_pod,omitempty"`
 	LeaveDirectories  []string               `protobuf:"bytes,62,rep,name=leave_directories,json=leaveDirectories,proto3" json:"leave_directories,omitempty"`
 	SetAside          bool                   `protobuf:"varint,63,opt,name=set_aside,json=setAside,proto3" json:"set_aside,omitempty"`
+	Accept            []string               `protobuf:"bytes,64,rep,name=accept,proto3" json:"accept,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -1680,6 +1681,13 @@ func (x *Options) GetSetAside() bool {
 		return x.SetAside
 	}
 	return false
+}
+
+func (x *Options) GetAccept() []string {
+	if x != nil {
+		return x.Accept
+	}
+	return nil
 }
 
 type Finding struct {
@@ -2414,7 +2422,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\xc4\a\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\xdc\a\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -2447,7 +2455,8 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\bfrom_pod\x18< \x01(\tR\afromPod\x12\x15\n" +
 	"\x06to_pod\x18= \x01(\tR\x05toPod\x12+\n" +
 	"\x11leave_directories\x18> \x03(\tR\x10leaveDirectories\x12\x1b\n" +
-	"\tset_aside\x18? \x01(\bR\bsetAside\"I\n" +
+	"\tset_aside\x18? \x01(\bR\bsetAside\x12\x16\n" +
+	"\x06accept\x18@ \x03(\tR\x06accept\"I\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +

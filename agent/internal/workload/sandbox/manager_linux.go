@@ -137,13 +137,18 @@ func Refusef(hint, format string, args ...any) error {
 	return &Refusal{migrate.Findingf(migrate.CodeWorkload, hint, format, args...)}
 }
 
-// Degrade returns a refusal, or adds a warning if the options accept a degraded migration.
+// Degrade returns a refusal, or adds a warning if the options accept its code.
 func (m *Member) Degrade(o migrate.Options, hint, format string, args ...any) error {
-	if o.AllowDegraded {
+	return m.DegradeAs(o, migrate.CodeWorkload, hint, format, args...)
+}
+
+// DegradeAs is Degrade for a refusal that costs more than a setting.
+func (m *Member) DegradeAs(o migrate.Options, cost migrate.Code, hint, format string, args ...any) error {
+	if o.Accepts(cost) {
 		m.Warn(migrate.CodeDegraded, hint, format, args...)
 		return nil
 	}
-	return Refusef(hint+"; use --allow-degraded to proceed anyway", format, args...)
+	return Refusef(migrate.OrAccept(hint, cost), format, args...)
 }
 
 // Blockers is [Blocker] for each of several joined errors.

@@ -287,7 +287,7 @@ func (p *planner) probeClaims(ctx context.Context) (err error) {
 		place := p.add(&Place{name: claims[i].Container + ":" + claims[i].Path, Class: migrate.DataUndecided, Reason: "must be the same storage on both nodes"})
 		if v.shared {
 			place.Class, place.Reason = migrate.DataShared, reasonShared
-		} else if v.separate && v.ours.Remote && !p.request.Options.AllowDegraded { // the comparison of the containers refuses a local directory
+		} else if v.separate && v.ours.Remote && !p.request.Options.Accepts(migrate.CodeLost) { // the comparison of the containers refuses a local directory
 			p.block(migrate.CodeFileNotShared, "use a volume that both nodes share", "the storage at %s of container %s is another on the destination", claims[i].Path, claims[i].Container)
 		}
 	}

@@ -50,9 +50,9 @@ func (p *planner) report(place *Place) {
 		if place.Ours.Log != "" {
 			p.warnOfLog(place.Ours.Log)
 		}
-	case p.request.Options.AllowDegraded, place.advisory:
+	case p.request.Options.Accepts(migrate.CodeLost), place.advisory:
 		p.warn("if it holds data, add "+migrate.CarryDirectoryFlag(place.Paths()[0]), "%v stays on the source, although %s", place, place.Reason)
-		place.Class, place.Reason = migrate.DataStays, map[bool]string{true: "configuration", false: "--allow-degraded"}[place.advisory]
+		place.Class, place.Reason = migrate.DataStays, map[bool]string{true: "configuration", false: "the loss is accepted"}[place.advisory]
 	case len(p.Blockers) < maxFindings:
 		p.block(migrate.CodeLost, p.remedy(place), "%s %s %v, and %s", p.Name, p.relation(place), place, place.Reason)
 	}

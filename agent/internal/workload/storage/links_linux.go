@@ -52,7 +52,7 @@ func (p *planner) checkLinks(ctx context.Context) error {
 		data := Resolve(link)
 		leads := slices.ContainsFunc(carried, func(c *Place) bool { return c.Contains(data) || data != "/" && below(data, c.Path) })
 		provided := within([]string{"/var/lib/private", "/var/cache/private"}, data) // by systemd, for a dynamic user
-		if !leads && len(p.request.Units) > 0 || provided || p.request.Options.AllowDegraded {
+		if !leads && len(p.request.Units) > 0 || provided || p.request.Options.Accepts(migrate.CodeFileDiffers) {
 			continue
 		}
 		ours, theirs, err := p.askBoth(ctx, query{List: new(fileTree(link))})
@@ -66,7 +66,7 @@ func (p *planner) checkLinks(ctx context.Context) error {
 		if len(theirs.Entries) > 0 {
 			command = fmt.Sprintf("mv -T %s %s && %s", migrate.ShellQuote(link), migrate.ShellQuote(fhs.Aside(link, "link")), command)
 		}
-		p.block(migrate.CodeFileDiffers, "run `"+command+"` there; use --allow-degraded to proceed anyway", "%s is a symbolic link to data of %s, but not on the destination", link, p.Name)
+		p.block(migrate.CodeFileDiffers, migrate.OrAccept("run `"+command+"` there", migrate.CodeFileDiffers), "%s is a symbolic link to data of %s, but not on the destination", link, p.Name)
 	}
 	return nil
 }

@@ -44,7 +44,7 @@ func (p *planner) settle(ctx context.Context) error {
 			place.Class, place.Reason = migrate.DataStays, reasonEmpty
 		}
 	}
-	if p.request.Options.AllowDegraded || !p.Compared {
+	if p.request.Options.Accepts(migrate.CodeLost) || !p.Compared {
 		p.Frontiers, p.Open = nil, nil
 	}
 	for _, m := range p.request.Managed {
@@ -181,7 +181,7 @@ func (p *planner) compare(ctx context.Context, place *Place, open map[string]boo
 	leadsToOpen := func(dir string) bool {
 		return slices.ContainsFunc(p.Open, func(path string) bool { return below(dir, path) })
 	}
-	place.Watched = !p.request.Options.AllowDegraded && !place.advisory
+	place.Watched = !p.request.Options.Accepts(migrate.CodeLost) && !place.advisory
 	if place.Ours.Files == 0 && (!place.needed || place.Ours.Dirs == 0) {
 		if place.Reason = "it does not exist on the destination"; place.Theirs.Exists || !place.needed || len(p.request.Units) > 0 && leadsToOpen(place.Path) {
 			place.Class, place.Reason = migrate.DataStays, reasonEmpty

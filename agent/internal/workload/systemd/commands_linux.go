@@ -36,7 +36,7 @@ func (d *description) findFiles(context.Context) error {
 			d.Warn(migrate.CodeLost, "make sure that the destination has the change", "%s has changed since %s started, and configuration does not migrate", path, d.Name)
 		}
 		skipped := []string{"/proc", "/sys", "/run", "/tmp", "/var/tmp", "/var/log", "/dev"}
-		if statErr == nil && info.Mode().IsRegular() && !within(skipped, resolved) && !d.procs.open[resolved] && resolved != program && !d.plan.Accounts(resolved) && !d.options.AllowDegraded {
+		if statErr == nil && info.Mode().IsRegular() && !within(skipped, resolved) && !d.procs.open[resolved] && resolved != program && !d.plan.Accounts(resolved) && !d.options.Accepts(migrate.CodeFileMissing) {
 			d.spec.Files = append(d.spec.Files, path)
 		}
 	}
@@ -48,6 +48,6 @@ func checkFiles(unit string, paths []string) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	return &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeFileMissing, "install them there"+hintAnyway,
+	return &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeFileMissing, migrate.OrAccept("install them there", migrate.CodeFileMissing),
 		"the commands of %s need files that the destination lacks: %s", unit, migrate.Clip(strings.Join(missing, ", "), 300))}
 }

@@ -140,7 +140,7 @@ func (d *description) adoptPlan(ctx context.Context) (err error) {
 		d.spec.Volumes = append(d.spec.Volumes, sandbox.Volume{Path: dir})
 		err = errors.Join(err, d.needDirectory(d.Reach.HostPath(dir)))
 	}
-	if err == nil && d.plan.Released && d.Member == d.sandbox.Main() && !d.options.AllowDegraded {
+	if err == nil && d.plan.Released && d.Member == d.sandbox.Main() && !d.options.Accepts(migrate.CodeLost) {
 		d.spec.Unclear, err = d.plan.Samples(ctx)
 	}
 	return err
@@ -152,6 +152,6 @@ func checkSample(unit string, s *storage.Sample) error {
 	if lacking == "" || err != nil {
 		return err
 	}
-	return &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeLost, "add "+migrate.CarryDirectoryFlag(s.Path)+" if the directory belongs to the service"+hintAnyway,
+	return &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeLost, migrate.OrAccept("add "+migrate.CarryDirectoryFlag(s.Path)+" if the directory belongs to the service", migrate.CodeLost),
 		"%s may keep data in %s, and %s is missing or different on the destination", unit, s.Path, lacking)}
 }

@@ -18,10 +18,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-const (
-	hintRestart = "restart the service on the destination instead"
-	hintAnyway  = "; use --allow-degraded to proceed anyway"
-)
+const hintRestart = "restart the service on the destination instead"
 
 // A description is the source's inspection of one running service.
 type description struct {
@@ -41,7 +38,7 @@ type description struct {
 	blockers []error
 }
 
-// degrade records a blocker that --allow-degraded turns into a warning.
+// degrade records a blocker that --accept workload turns into a warning.
 func (d *description) degrade(hint, format string, args ...any) {
 	if err := d.Degrade(d.options, hint, format, args...); err != nil {
 		d.blockers = append(d.blockers, err)

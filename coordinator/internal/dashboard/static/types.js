@@ -121,6 +121,7 @@
  * @property {string} [mode]
  * @property {boolean} [auto_converge]
  * @property {number} [max_throttle]
+ * @property {string[]} [accept]
  * @property {boolean} [allow_degraded]
  * @property {boolean} [drop_connections]
  * @property {boolean} [rehearse]

@@ -126,10 +126,10 @@ var keepers = []keeper{
 		const wantedUp = 1 << 2
 		return len(status) > 0 && status[len(status)-1]&wantedUp == 0
 	}},
-	{"supervisord", "supervisord", advice("set autorestart=false in its section and restart it; then move it with --allow-degraded"), nil},
+	{"supervisord", "supervisord", advice("set autorestart=false in its section and restart it; then move it with --accept supervised"), nil},
 	{"containerd-shim", "the container runtime", containerCommand("docker", "-id"), nil},
 	{"conmon", "Podman", containerCommand("podman", "-c"), nil},
-	{"PM2", "PM2", advice("start it with pm2 start --no-autorestart; then move it with --allow-degraded"), nil},
+	{"PM2", "PM2", advice("start it with pm2 start --no-autorestart; then move it with --accept supervised"), nil},
 }
 
 func serviceCommand(command string) func(string, []string) string {
@@ -149,7 +149,7 @@ func containerCommand(program, flag string) func(string, []string) string {
 		if i := slices.Index(args, flag); i >= 0 && i+1 < len(args) {
 			container = migrate.ShellQuote(args[i+1])
 		}
-		return fmt.Sprintf("disable automatic restart: %s update --restart=no %s; then move it with --allow-degraded", program, container)
+		return fmt.Sprintf("disable automatic restart: %s update --restart=no %s; then move it with --accept supervised", program, container)
 	}
 }
 

@@ -168,7 +168,7 @@ func dumpUnixFile(d *kind.ProcessDump, s *image.Socket, fd int, connection bool)
 		return err
 	}
 	if at.OtherLinks > 0 {
-		d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "give the socket file a single name, in the directory where it was bound",
+		d.BlockUnless(d.Consent, migrate.CodeDegraded, "give the socket file a single name, in the directory where it was bound",
 			"the file of unix socket %s has a further or hidden name (hard link) that would be missing on the destination", printable(s.Name))
 	}
 	if at.Path != "" {

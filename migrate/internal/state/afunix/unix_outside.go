@@ -40,7 +40,7 @@ func connectOutside(d *kind.TreeDump, e unixSocketFound) error {
 		return err
 	}
 	policy, hint := d.UnixSockets, d.WithHint(d.PeerOf(e.state.Peer))+"close the connection first, or use --unix-sockets close if the program can reconnect"
-	if policy == "" && d.AllowDegraded {
+	if policy == "" && d.Consent.Has(migrate.CodeOutsideEnd) {
 		policy = migrate.OutsideClose
 	}
 	switch {

@@ -76,7 +76,7 @@ func DumpEpoll(d *kind.ProcessDump, open []kind.OpenFile, o *kind.OpenFile, f *i
 		}
 		if d.Image.Files[w.File].Kind == image.FileSignal { // which hears of the signals of who registers it (signalfd(2), "epoll(7) semantics")
 			if _, has := file.DescriptorOf(d.Process, w.File); !has {
-				d.Degrade(d.AllowDegraded, migrate.CodeDescriptor, "make this process close the epoll descriptor", "%v (epoll) watches a signalfd of another process and would no longer report its signals", o)
+				d.BlockUnless(d.Consent, migrate.CodeDescriptor, "make this process close the epoll descriptor", "%v (epoll) watches a signalfd of another process and would no longer report its signals", o)
 			}
 		}
 		f.Epoll = append(f.Epoll, w)

@@ -25,7 +25,7 @@ func isBorrowed(c *kind.Check, path string) bool {
 
 func checkBorrowed(c *kind.Check, f *image.File) {
 	checkDatabase(c, f)
-	refuseLucene(c.Findings, c.AllowDegraded, c.Image, f)
+	refuseLucene(c.Findings, c.Consent, c.Image, f)
 	fd, st, err := look(c, f)
 	if err == nil {
 		unix.Close(fd)

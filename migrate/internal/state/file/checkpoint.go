@@ -61,6 +61,6 @@ func checkWritten(c *kind.Check, f *image.File, st *unix.Stat_t, untouched bool)
 	case adds && st.Size >= f.Identity.Bytes:
 		c.Warn(migrate.CodeFileDiffers, "no action needed", "%s has grown by %d bytes since the checkpoint; the process will append after them", f.Path, st.Size-f.Identity.Bytes)
 	default:
-		c.Degrade(c.AllowDegraded, migrate.CodeFileDiffers, "restore the version from the time of the checkpoint", "%s is open for writing and may have changed since the checkpoint", f.Path)
+		c.BlockUnless(c.Consent, migrate.CodeFileDiffers, "restore the version from the time of the checkpoint", "%s is open for writing and may have changed since the checkpoint", f.Path)
 	}
 }

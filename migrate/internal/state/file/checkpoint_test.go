@@ -79,7 +79,7 @@ func TestFilesSinceCheckpoint(t *testing.T) {
 			c.since(path)
 			for _, degraded := range []bool{false, true} {
 				check := &kind.Check{
-					Findings: &kind.Findings{}, Ctx: context.WithoutCancel(t.Context()), Image: &image.Image{Checkpoint: true}, Digests: digests, AllowDegraded: degraded,
+					Findings: &kind.Findings{}, Ctx: context.WithoutCancel(t.Context()), Image: &image.Image{Checkpoint: true}, Digests: digests, Consent: migrate.Options{AllowDegraded: degraded}.Consent(),
 					Source: image.Host{BootID: "one"}, Host: image.Host{BootID: map[bool]string{false: "one", true: "two"}[c.rebooted]},
 				}
 				RegularFile.Check(check, f)

@@ -59,7 +59,7 @@ func AddListed(d *kind.TreeDump, m *image.Image, copies stale.Store, inTree func
 		d.Block(migrate.CodeCarried, "carry its subdirectories separately", "a carried directory contains mount points: %s", someOf(found.Mounts))
 	}
 	if len(found.Protected) > 0 {
-		d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "clear them with chattr -ia and set them again on the destination", "the immutable and append-only flags are not carried: %s", someOf(found.Protected))
+		d.BlockUnless(d.Consent, migrate.CodeDegraded, "clear them with chattr -ia and set them again on the destination", "the immutable and append-only flags are not carried: %s", someOf(found.Protected))
 	}
 	if len(found.Devices) > 0 {
 		d.Warn(migrate.CodeLost, "create them on the destination afterwards", "device nodes are not carried: %s", someOf(found.Devices))

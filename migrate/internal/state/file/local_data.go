@@ -114,7 +114,7 @@ func checkOutdated(c *kind.Check, working, named []string) {
 		}
 		if slices.Contains(working, dir) || c.Storage.Stale.Within(dir) {
 			told = append(told, dir)
-			c.Degrade(c.AllowDegraded, migrate.CodeFileDiffers, hintDirectory(dir), "the process uses %s, which on the destination is an outdated copy left by an earlier migration", dir)
+			c.BlockUnless(c.Consent, migrate.CodeFileDiffers, hintDirectory(dir), "the process uses %s, which on the destination is an outdated copy left by an earlier migration", dir)
 		}
 	}
 }
@@ -134,7 +134,7 @@ func checkSiblings(c *kind.Check, f *image.File) {
 	case f.Kind == image.FileDirectory && len(u.Siblings) > 0:
 		c.Warn(migrate.CodeLost, hintDirectory(u.Directory), "files in %s that the process does not have open stay behind, such as %s", f.Path, someOf(u.Siblings))
 	case len(u.Siblings) > 0:
-		c.Degrade(c.AllowDegraded, migrate.CodeLost, hintDirectory(u.Directory), "the process writes to %s, and related files that it does not have open would stay behind, such as %s", f.Path, someOf(u.Siblings))
+		c.BlockUnless(c.Consent, migrate.CodeLost, hintDirectory(u.Directory), "the process writes to %s, and related files that it does not have open would stay behind, such as %s", f.Path, someOf(u.Siblings))
 	case u.Linked:
 		c.Warn(migrate.CodeDegraded, "carry a directory that contains all of them", "%s has other hard links, which stay behind", f.Path)
 	}

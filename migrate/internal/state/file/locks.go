@@ -118,7 +118,7 @@ func CheckMappedLocks(d *kind.TreeDump, m *image.Image) error {
 		case strings.Contains(m.Files[at].Path, "/hsperfdata_"): // as every JVM has; it guards what jps(1) and jstat(1) read, none of the program's data
 			d.Warn(migrate.CodeLost, "", "the lock on %s (JVM statistics of process %d) will be lost; a JVM in another PID namespace may delete the file as stale", m.Files[at].Path, pid)
 		default:
-			d.Degrade(d.AllowDegraded, migrate.CodeDescriptor, "make the program keep the file open", "process %d holds a lock on %s only through a mapping, so the lock would be lost", pid, m.Files[at].Path)
+			d.BlockUnlessAs(d.Consent, migrate.CodeDatabase, migrate.CodeDescriptor, "make the program keep the file open", "process %d holds a lock on %s only through a mapping, so the lock would be lost", pid, m.Files[at].Path)
 		}
 	}
 	return err

@@ -21,9 +21,9 @@ func checkDatabase(c *kind.Check, f *image.File) {
 	switch {
 	case !f.Identity.ByNumber:
 	case !c.Storage.Rekeys:
-		RefuseSQLite(c.Findings, c.AllowDegraded, f.Path, ProblemRelease)
+		RefuseSQLite(c.Findings, c.Consent, f.Path, ProblemRelease)
 	case c.Storage.Report.Usage(f.Path).Foreign:
-		RefuseSQLite(c.Findings, c.AllowDegraded, f.Path, sqlite.ProblemForeign)
+		RefuseSQLite(c.Findings, c.Consent, f.Path, sqlite.ProblemForeign)
 	case !reported(c.Findings, Rekeyed(f.Path)):
 		c.Warn(migrate.CodeCarried, "", "%s", Rekeyed(f.Path))
 	}
@@ -41,22 +41,22 @@ func reported(all *kind.Findings, prefix string) bool {
 }
 
 // RefuseSQLite reports a database whose record cannot be updated; see package sqlite.
-func RefuseSQLite(f *kind.Findings, accepted bool, path, problem string) {
+func RefuseSQLite(f *kind.Findings, accepted migrate.Consent, path, problem string) {
 	if subject := "the SQLite database " + path + " "; !reported(f, subject) {
-		f.Degrade(accepted, migrate.CodeDegraded, "have the program close the database first",
+		f.BlockUnlessAs(accepted, migrate.CodeDatabase, migrate.CodeDegraded, "have the program close the database first",
 			"%swould get a new device or inode number, and %s: SQLite then silently loses commits (WAL mode) or refuses to write (other modes)", subject, problem)
 	}
 }
 
 // refuseLucene reports the copy of a lock file whose birth time Lucene compares before each write. No system call sets that time.
-func refuseLucene(all *kind.Findings, accepted bool, m *image.Image, f *image.File) {
+func refuseLucene(all *kind.Findings, accepted migrate.Consent, m *image.Image, f *image.File) {
 	name, subject := filepath.Base(f.Path), "the lock file "+f.Path+" "
 	if name != "write.lock" && name != "node.lock" || !f.Identity.Written || reported(all, subject) {
 		return
 	}
 	for i := range m.Processes {
 		if slices.ContainsFunc(m.Processes[i].Locks, func(l image.Lock) bool { return m.Files[l.File].Path == f.Path }) {
-			all.Degrade(accepted, migrate.CodeDegraded, "put the index on shared storage, or have the program close it first",
+			all.BlockUnlessAs(accepted, migrate.CodeDatabase, migrate.CodeDegraded, "put the index on shared storage, or have the program close it first",
 				"%swould get a new birth time, after which Lucene (Elasticsearch, OpenSearch, Solr) fails every write", subject)
 			return
 		}
@@ -67,7 +67,7 @@ func refuseLucene(all *kind.Findings, accepted bool, m *image.Image, f *image.Fi
 func CheckLockFiles(d *kind.TreeDump, m *image.Image) {
 	for i := range m.Files {
 		if f := &m.Files[i]; f.Identity != nil && (f.Carried || borrows(d, f.Path)) {
-			refuseLucene(d.Findings, d.AllowDegraded, m, f)
+			refuseLucene(d.Findings, d.Consent, m, f)
 		}
 	}
 }

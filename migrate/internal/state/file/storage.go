@@ -186,7 +186,7 @@ func checkSpace(c *kind.Check) {
 // checkCopied reports the consequences of carrying a file that the tree has open.
 func checkCopied(c *kind.Check, f *image.File) {
 	checkDatabase(c, f)
-	refuseLucene(c.Findings, c.AllowDegraded, c.Image, f)
+	refuseLucene(c.Findings, c.Consent, c.Image, f)
 	if f.Identity.Holder != 0 {
 		c.Warn(migrate.CodeCarried, "", "process %d stays on the source and also has %s open: the two copies will diverge", f.Identity.Holder, f.Path)
 	}

@@ -181,7 +181,7 @@ func (d *sysvDump) dump(k *sysvKind, id int, o sysvObject) error {
 		if seen {
 			d.Block(migrate.CodeProcessState, "use a kernel with BTF (CONFIG_DEBUG_INFO_BTF)", "cannot determine on this kernel which other processes use System V %s %d", k.name, id)
 		} else {
-			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "use a kernel with BTF (CONFIG_DEBUG_INFO_BTF), or "+leftOver, "System V %s %d may belong to the process but would not be migrated: its users cannot be determined on this kernel", k.name, id)
+			d.BlockUnless(d.Consent, migrate.CodeDegraded, "use a kernel with BTF (CONFIG_DEBUG_INFO_BTF), or "+leftOver, "System V %s %d may belong to the process but would not be migrated: its users cannot be determined on this kernel", k.name, id)
 		}
 		return nil
 	}
@@ -204,7 +204,7 @@ func (d *sysvDump) dump(k *sysvKind, id int, o sysvObject) error {
 		d.Block(migrate.CodeOutsideEnd, "stop the other process, or "+leftOver, "System V %s %d is used by both the process and %s", k.name, id, nameOf(users[other]))
 	case ours:
 		if !made {
-			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "make sure that no other process needs it", "System V %s %d would be migrated, but it predates the process or belongs to another user, so other processes may use it", k.name, id)
+			d.BlockUnless(d.Consent, migrate.CodeDegraded, "make sure that no other process needs it", "System V %s %d would be migrated, but it predates the process or belongs to another user, so other processes may use it", k.name, id)
 		}
 		if o.number("key") != unix.IPC_PRIVATE {
 			d.Warn(migrate.CodeDegraded, "", "changes that other processes make to System V %s %d during the freeze will be lost", k.name, id)
@@ -212,7 +212,7 @@ func (d *sysvDump) dump(k *sysvKind, id int, o sysvObject) error {
 		return dump()
 	case !made: // who has used them had the number of one of the tree
 	case other < 0:
-		d.Degrade(d.AllowDegraded, migrate.CodeDegraded, leftOver, "System V %s %d may belong to the process but would not be migrated: its last user has exited", k.name, id)
+		d.BlockUnless(d.Consent, migrate.CodeDegraded, leftOver, "System V %s %d may belong to the process but would not be migrated: its last user has exited", k.name, id)
 	default:
 		d.Warn(migrate.CodeDegraded, "", "System V %s %d is not migrated: the process may use it, but its last user was %s", k.name, id, nameOf(users[other]))
 	}

@@ -44,7 +44,7 @@ var MemoryPolicies = kind.Process{
 		report := func(what string, policy image.MemoryPolicy) bool {
 			lost := lostNodes(policy)
 			if lost {
-				c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "choose a host with these NUMA nodes, or restart the program with another policy (numactl)", "%s is bound to NUMA nodes %#b, some of which the destination lacks", what, policy.Nodes)
+				c.BlockUnless(c.Consent, migrate.CodeDegraded, "choose a host with these NUMA nodes, or restart the program with another policy (numactl)", "%s is bound to NUMA nodes %#b, some of which the destination lacks", what, policy.Nodes)
 			}
 			return lost
 		}

@@ -27,13 +27,13 @@ func settleLocalPeers(d *kind.TreeDump, all []kind.HeldFile) error {
 			peer = fmt.Sprintf(" (process %d, %s)", peers[i], stat.Command)
 		}
 		const what = "%v is a TCP connection between %v and %v, " + staysHere + "%s%s"
-		if d.AllowDegraded {
+		if d.Consent.Has(migrate.CodeDescriptor) {
 			d.Warn(migrate.CodeDegraded, with+"let the program reconnect on the destination", what, h.Place, h.TCP.Local, h.TCP.Remote, peer, "; it will be closed")
 		} else {
-			d.Block(migrate.CodeDescriptor, with+"close the connection with --allow-degraded, or reset all connections with --drop-connections", what, h.Place, h.TCP.Local, h.TCP.Remote, peer, "")
+			d.Block(migrate.CodeDescriptor, with+"close the connection with --accept descriptor, or reset all connections with --drop-connections", what, h.Place, h.TCP.Local, h.TCP.Remote, peer, "")
 		}
 	}
-	if d.AllowDegraded {
+	if d.Consent.Has(migrate.CodeDescriptor) {
 		dropConnections(d, all)
 	}
 	return nil

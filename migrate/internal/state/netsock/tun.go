@@ -82,7 +82,7 @@ func warnTun(d *kind.TreeDump, o *kind.OpenFile, device *image.TunDevice) {
 			"interface %s is persistent, and also stays on the source", device.Name)
 	}
 	if at := slices.IndexFunc(device.Routes, redirectsAll); at >= 0 {
-		d.Degrade(d.AllowDegraded, migrate.CodeNetworkPath, "add routes on the destination that keep the tunnel's peer and the cluster outside the tunnel",
+		d.BlockUnless(d.Consent, migrate.CodeNetworkPath, "add routes on the destination that keep the tunnel's peer and the cluster outside the tunnel",
 			"interface %s has a route to %v, which would also redirect the destination's own traffic", device.Name, device.Routes[at].To)
 	}
 }
@@ -117,7 +117,7 @@ func CheckTunSockets(d *kind.TreeDump, m *image.Image, pids []int) error {
 		}
 		for _, s := range foreign {
 			if s.owner != "" {
-				d.Degrade(d.AllowDegraded, migrate.CodeAddressInUse, "stop the other process, or migrate a tree that contains both",
+				d.BlockUnless(d.Consent, migrate.CodeAddressInUse, "stop the other process, or migrate a tree that contains both",
 					"%s has a socket at an address of interface %s, which would stop working on the source", s.owner, device.Name)
 			}
 		}

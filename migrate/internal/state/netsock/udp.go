@@ -95,7 +95,7 @@ func letChoose(d *kind.TreeDump, o *kind.OpenFile, s *udp.Socket) {
 		return
 	}
 	if !at.Unmap().IsLoopback() && !d.Checkpoint {
-		d.Degrade(d.AllowDegraded, migrate.CodeAddressMissing, "make the program bind it to a service address (migratectl address add)",
+		d.BlockUnless(d.Consent, migrate.CodeAddressMissing, "make the program bind it to a service address (migratectl address add)",
 			"%v is a UDP socket connected to %v from %v: it would send from the destination's address and miss datagrams sent to the old one", o, s.Remote, at)
 	}
 	if at = netip.IPv4Unspecified(); s.IPv6 {

@@ -38,7 +38,7 @@ func TestCheckPrivilege(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			look := func(accept bool) *kind.Findings {
-				c := &kind.Check{Findings: &kind.Findings{}, AllowDegraded: accept, Image: &tt.image}
+				c := &kind.Check{Findings: &kind.Findings{}, Consent: migrate.Options{AllowDegraded: accept}.Consent(), Image: &tt.image}
 				for i := range tt.image.Processes {
 					task.Scheduling.Check(c, &tt.image.Processes[i])
 					task.Limits.Check(c, &tt.image.Processes[i])

@@ -42,7 +42,7 @@ func dumpConsole(d *kind.TreeDump) error {
 		return fmt.Errorf("reading the container's terminal: %w", err)
 	}
 	if t.Console, t.Mode, t.UID, t.GID = true, st.Mode&0o7777, st.Uid, st.Gid; unread > 0 {
-		d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "let the program read them", "%d bytes of input on the container's terminal would be lost", unread)
+		d.BlockUnless(d.Consent, migrate.CodeDegraded, "let the program read them", "%d bytes of input on the container's terminal would be lost", unread)
 	}
 	if at := slices.IndexFunc(d.Image.Processes, func(p image.Process) bool { return controls(&p, number) }); at >= 0 {
 		stat, err := procfs.Process{PID: d.Image.Processes[at].PID}.Stat()

@@ -94,13 +94,13 @@ func checkOtherReaders(d *kind.TreeDump, number int, slaves []*kind.OpenFile) {
 		p := &d.Image.Processes[i]
 		switch foreground := inForeground(p); {
 		case foreground && kind.IsAncestor(first.PID, p.PID):
-			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, fmt.Sprintf("migrate process %d instead, or wait until it has exited", p.PID),
+			d.BlockUnless(d.Consent, migrate.CodeDegraded, fmt.Sprintf("migrate process %d instead, or wait until it has exited", p.PID),
 				"process %d is the foreground job of process %d on %s, and neither would receive any more input", p.PID, first.PID, slavePath(number))
 		case foreground && prompts(p):
-			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, fmt.Sprintf("name process %d first and add --with %d", p.PID, first.PID),
+			d.BlockUnless(d.Consent, migrate.CodeDegraded, fmt.Sprintf("name process %d first and add --with %d", p.PID, first.PID),
 				"process %d reads keys from %s and would get end of file, because only the first process keeps its terminal", p.PID, slavePath(number))
 		case !controls(p, number) && slices.ContainsFunc(p.Threads, waitsForStdin) && prompts(p):
-			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "start the program in tmux or script(1), without setsid",
+			d.BlockUnless(d.Consent, migrate.CodeDegraded, "start the program in tmux or script(1), without setsid",
 				"process %d reads keys from %s, which is not its controlling terminal, and would get end of file", p.PID, slavePath(number))
 		default:
 			continue

@@ -182,7 +182,7 @@ func relayPipe(d *kind.TreeDump, p *image.Pipe, found *pipeFound, at kind.Place)
 	input := found.reads != nil
 	if input {
 		if h, ok := found.reader(); ok {
-			d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "migrate a tree that contains both processes, or use --stdio detach to disconnect the input",
+			d.BlockUnless(d.Consent, migrate.CodeDegraded, "migrate a tree that contains both processes, or use --stdio detach to disconnect the input",
 				"%v (%s) is also read by process %d, which would miss the input relayed to the destination", found.reads, found.reads.Link, h.PID)
 		}
 	}

@@ -52,7 +52,7 @@ var PipeEnd = kind.File{
 			return fmt.Errorf("reading its capacity: %w", err)
 		}
 		if exceedsLimit(p.Bytes) {
-			d.Degrade(d.AllowDegraded, migrate.CodePrivilege, "raise fs.pipe-max-size on the source, or give its agent CAP_SYS_RESOURCE",
+			d.BlockUnless(d.Consent, migrate.CodePrivilege, "raise fs.pipe-max-size on the source, or give its agent CAP_SYS_RESOURCE",
 				"%v is a pipe of %d bytes, but the source agent can copy at most %d", o, p.Bytes, mostPipe())
 		}
 		if err := meetPipeEnd(d, o, f, fd); err != nil {
@@ -83,7 +83,7 @@ var PipeEnd = kind.File{
 			CheckFIFO(c, f)
 		}
 		if p := &c.Image.Pipes[f.Pipe]; exceedsLimit(p.Bytes) {
-			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "raise fs.pipe-max-size on the destination, or give its agent CAP_SYS_RESOURCE",
+			c.BlockUnless(c.Consent, migrate.CodePrivilege, "raise fs.pipe-max-size on the destination, or give its agent CAP_SYS_RESOURCE",
 				"a pipe of %d bytes would shrink to the destination's limit of %d, and its content must fit", p.Bytes, mostPipe())
 		}
 	},

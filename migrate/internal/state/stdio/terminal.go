@@ -107,7 +107,7 @@ var TerminalFile = kind.File{
 	Check: func(c *kind.Check, f *image.File) {
 		path := slavePath(c.Image.Terminals[f.Terminal].Number)
 		if _, err := os.Stat(path); err == nil && f.Master {
-			c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "close that terminal on the destination", "terminal %s is in use on the destination, so the migrated terminal would get a different number", path)
+			c.BlockUnless(c.Consent, migrate.CodeDegraded, "close that terminal on the destination", "terminal %s is in use on the destination, so the migrated terminal would get a different number", path)
 		}
 	},
 	Open: func(r *kind.TreeRestore, f *image.File) (int, error) {

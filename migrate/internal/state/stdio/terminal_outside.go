@@ -194,7 +194,7 @@ func checkLines(d *kind.TreeDump, o *kind.OpenFile) error {
 	defer unix.Close(fd)
 	settings, err := unix.IoctlGetTermios(fd, unix.TCGETS)
 	if err == nil && settings.Lflag&unix.ICANON == 0 {
-		d.Degrade(d.AllowDegraded, migrate.CodeDegraded, moveTheTerminal, "%v is %s, a terminal of another process that the program uses in raw mode and could no longer control", o, o.Link)
+		d.BlockUnless(d.Consent, migrate.CodeDegraded, moveTheTerminal, "%v is %s, a terminal of another process that the program uses in raw mode and could no longer control", o, o.Link)
 	}
 	return err
 }

@@ -38,7 +38,7 @@ func TestCheckThread(t *testing.T) {
 			tt.thread.TID, tt.thread.Credentials.Bounding = 7, 0
 			m := &image.Image{Processes: []image.Process{{PID: 7, Login: image.NoLogin, OOMScoreAdj: 1000, Threads: []image.Thread{tt.thread}}}}
 			look := func(accept bool) *kind.Findings {
-				c := &kind.Check{Findings: &kind.Findings{}, AllowDegraded: accept, Image: m}
+				c := &kind.Check{Findings: &kind.Findings{}, Consent: migrate.Options{AllowDegraded: accept}.Consent(), Image: m}
 				for _, k := range []kind.Process{Scheduling, Cores, mm.MemoryPolicies, IOFlusher, Label, Switches} {
 					k.Check(c, &m.Processes[0])
 				}

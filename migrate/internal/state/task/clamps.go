@@ -51,7 +51,7 @@ func noteClamps(s *image.Scheduling, attr *unix.SchedAttr, clamps bool) {
 func checkClamps(c *kind.Check, p *image.Process) {
 	for i := range p.Threads {
 		if s := &p.Threads[i].Scheduling; s.Clamps && !clampsUtilization() {
-			c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "choose a host whose kernel has CONFIG_UCLAMP_TASK", "thread %d has its utilization clamped between %d and %d, which the destination kernel does not support", p.Threads[i].TID, s.UtilMin, s.UtilMax)
+			c.BlockUnless(c.Consent, migrate.CodeDegraded, "choose a host whose kernel has CONFIG_UCLAMP_TASK", "thread %d has its utilization clamped between %d and %d, which the destination kernel does not support", p.Threads[i].TID, s.UtilMin, s.UtilMax)
 		}
 	}
 }

@@ -39,7 +39,7 @@ var Cores = kind.Process{
 	Check: func(c *kind.Check, p *image.Process) {
 		for i := range p.Threads {
 			if t := &p.Threads[i]; t.CoreCookie != 0 && errors.Is(coreScheduling(), unix.EINVAL) {
-				c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "choose a host whose kernel has CONFIG_SCHED_CORE", "thread %d uses core scheduling, which the destination kernel does not support", t.TID)
+				c.BlockUnless(c.Consent, migrate.CodeDegraded, "choose a host whose kernel has CONFIG_SCHED_CORE", "thread %d uses core scheduling, which the destination kernel does not support", t.TID)
 			}
 		}
 	},

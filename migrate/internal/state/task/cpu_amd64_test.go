@@ -25,7 +25,7 @@ func TestCheckCPU(t *testing.T) {
 		"AMX enabled":       {process: image.Process{XFeatures: askedFeatures}, blocker: "AMX"},
 		"protection keys":   {process: image.Process{Memory: image.Memory{Keys: 2}}, blocker: "protection keys"},
 	} {
-		c := &kind.Check{Findings: &kind.Findings{}, Source: image.Host{CPU: tt.from}, Host: image.Host{CPU: tt.to}, IgnoreCPUFeatures: tt.ignore, AllowDegraded: true}
+		c := &kind.Check{Findings: &kind.Findings{}, Source: image.Host{CPU: tt.from}, Host: image.Host{CPU: tt.to}, IgnoreCPUFeatures: tt.ignore, Consent: migrate.Options{AllowDegraded: true}.Consent()}
 		checkCPU(c)
 		checkRegisters(c, &tt.process)
 		for _, pair := range [][2]string{{fmt.Sprint(c.Blockers), tt.blocker}, {fmt.Sprint(c.Warnings), tt.warning}} {

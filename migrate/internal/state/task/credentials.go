@@ -38,7 +38,7 @@ var Credentials = kind.Process{
 			held, bounding = held|t.Permitted|t.Inherit, bounding|t.Bounding
 		}
 		if own := kind.OwnCapabilities(); held&^own != 0 {
-			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, hint, "process %d has capabilities that the destination agent lacks: %s", p.PID, capabilityNames(held&^own))
+			c.BlockUnless(c.Consent, migrate.CodePrivilege, hint, "process %d has capabilities that the destination agent lacks: %s", p.PID, capabilityNames(held&^own))
 		} else if bounding&^own != 0 {
 			c.Warn(migrate.CodePrivilege, hint, "the bounding set of process %d will lose capabilities that the destination agent lacks: %s", p.PID, capabilityNames(bounding&^own))
 		}

@@ -27,7 +27,7 @@ var IOFlusher = kind.Process{
 	Check: func(c *kind.Check, p *image.Process) {
 		for i := range p.Threads {
 			if p.Threads[i].IOFlusher && !maySetIOFlusher() {
-				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "give the destination's agent CAP_SYS_RESOURCE", "thread %d is an I/O flusher (PR_SET_IO_FLUSHER)", p.Threads[i].TID)
+				c.BlockUnless(c.Consent, migrate.CodePrivilege, "give the destination's agent CAP_SYS_RESOURCE", "thread %d is an I/O flusher (PR_SET_IO_FLUSHER)", p.Threads[i].TID)
 			}
 		}
 	},

@@ -62,7 +62,7 @@ var Keyrings = kind.Process{
 			}
 			if len(left) > 0 {
 				slices.Sort(left)
-				d.Degrade(d.AllowDegraded, migrate.CodeDegraded, "make the program reacquire its keys after the migration", "process %d has kernel keys (keyctl show) that are not migrated: %s", d.Proc.PID, strings.Join(slices.Compact(left), ", "))
+				d.BlockUnless(d.Consent, migrate.CodeDegraded, "make the program reacquire its keys after the migration", "process %d has kernel keys (keyctl show) that are not migrated: %s", d.Proc.PID, strings.Join(slices.Compact(left), ", "))
 			}
 			return nil
 		})

@@ -40,7 +40,7 @@ var Label = kind.Process{
 				c.Block(migrate.CodeDegraded, "check the destination agent's access to /proc and /sys/kernel/security", "cannot check the security label %q on the destination: %v", t.Label, err)
 			case action == loseLabel:
 				own, _ := ownLabel() // labelAction has checked the error
-				c.Degrade(c.AllowDegraded, migrate.CodeDegraded, "load the profile on the destination in the same mode, or start the destination agent with that label", "thread %d has the security label %q, but would have %q on the destination", t.TID, t.Label, own)
+				c.BlockUnless(c.Consent, migrate.CodeDegraded, "load the profile on the destination in the same mode, or start the destination agent with that label", "thread %d has the security label %q, but would have %q on the destination", t.TID, t.Label, own)
 			default:
 				continue
 			}
@@ -59,7 +59,7 @@ var Label = kind.Process{
 				}
 				actions[t.Label] = action
 			}
-			if action == keepLabel || action == loseLabel && r.AllowDegraded {
+			if action == keepLabel || action == loseLabel && r.Consent.Has(migrate.CodeDegraded) {
 				continue
 			}
 			if action == loseLabel {

@@ -35,7 +35,7 @@ var Limits = kind.Process{
 		}
 		for number, l := range p.Limits {
 			if most := kind.OwnHardLimit(number); l.Hard > most {
-				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "raise this limit for the destination agent, or give it CAP_SYS_RESOURCE", "the hard %s of process %d is %s, but the destination agent can grant at most %s", limitName(number), p.PID, limitText(l.Hard), limitText(most))
+				c.BlockUnless(c.Consent, migrate.CodePrivilege, "raise this limit for the destination agent, or give it CAP_SYS_RESOURCE", "the hard %s of process %d is %s, but the destination agent can grant at most %s", limitName(number), p.PID, limitText(l.Hard), limitText(most))
 			}
 		}
 	},

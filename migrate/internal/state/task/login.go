@@ -36,7 +36,7 @@ var Login = kind.Process{
 	Check: func(c *kind.Check, p *image.Process) {
 		own, err := loginOf("/proc/self/loginuid")
 		if err == nil && own != image.NoLogin && own != p.Login && kind.OwnCapabilities()&(1<<unix.CAP_AUDIT_CONTROL) == 0 {
-			c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "run the destination agent as a system service, or give it CAP_AUDIT_CONTROL", "the destination's audit log would attribute process %d to user %d", p.PID, own)
+			c.BlockUnless(c.Consent, migrate.CodePrivilege, "run the destination agent as a system service, or give it CAP_AUDIT_CONTROL", "the destination's audit log would attribute process %d to user %d", p.PID, own)
 		}
 	},
 	PerThread: true,

@@ -60,12 +60,12 @@ var Scheduling = kind.Process{
 	Check: func(c *kind.Check, p *image.Process) {
 		if kind.OwnCapabilities()&(1<<unix.CAP_SYS_RESOURCE) == 0 {
 			if own, err := OwnOOMScore(); err == nil && p.OOMScoreAdj < own {
-				c.Degrade(c.AllowDegraded, migrate.CodePrivilege, "give the destination agent CAP_SYS_RESOURCE or a lower oom_score_adj", "oom_score_adj %d of process %d is below the destination agent's minimum of %d", p.OOMScoreAdj, p.PID, own)
+				c.BlockUnless(c.Consent, migrate.CodePrivilege, "give the destination agent CAP_SYS_RESOURCE or a lower oom_score_adj", "oom_score_adj %d of process %d is below the destination agent's minimum of %d", p.OOMScoreAdj, p.PID, own)
 			}
 		}
 		for i := range p.Threads {
 			if lost := lostProcessors(p.Threads[i].Affinity); lost != "" {
-				c.Degrade(c.AllowDegraded, migrate.CodeCPU, "widen its CPU affinity with taskset, or choose a host with these CPUs", "thread %d is pinned to CPUs that the destination lacks: %s", p.Threads[i].TID, lost)
+				c.BlockUnless(c.Consent, migrate.CodeCPU, "widen its CPU affinity with taskset, or choose a host with these CPUs", "thread %d is pinned to CPUs that the destination lacks: %s", p.Threads[i].TID, lost)
 			}
 		}
 		checkClamps(c, p)

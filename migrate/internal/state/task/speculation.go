@@ -51,7 +51,7 @@ func checkSpeculation(c *kind.Check, p *image.Process) {
 					continue
 				}
 				if own, err := s.here(); err != nil || !protected(own) {
-					c.Degrade(c.AllowDegraded, migrate.CodeCPU, "choose a host with the same CPU model and mitigations", "thread %d has %s set to %#x (PR_SET_SPECULATION_CTRL), which the destination's CPU or kernel does not support", t.TID, s.name, v.Value)
+					c.BlockUnless(c.Consent, migrate.CodeCPU, "choose a host with the same CPU model and mitigations", "thread %d has %s set to %#x (PR_SET_SPECULATION_CTRL), which the destination's CPU or kernel does not support", t.TID, s.name, v.Value)
 				}
 			}
 		}
