@@ -94,6 +94,7 @@ var layers = []layer{
 	{"migrate/internal/kind", kinds()},
 	{"migrate/internal/state/ns", kinds("kind")},
 	{"migrate/internal/storage/stage", kinds("kind")},
+	{"migrate/internal/memory/dovecot", []string{"migrate/image"}},
 	{"migrate/internal/memory/sqlite", []string{"migrate/image"}},
 	{"migrate/internal/state/file", kinds("kind", "memory/sqlite", "state/ns", "storage/stage")},
 	{"migrate/internal/state/ipc", kinds("kind", "state/file")},
@@ -172,7 +173,7 @@ func kinds(names ...string) []string {
 // agentParts allows the named packages of agent/internal, and what all of the agent may import.
 func agentParts(names ...string) []string {
 	may := []string{
-		"agent/address", "agent/hook", "agent/internal/convert", "agent/load", "agent/relay", "agent/resumable", "cluster/logline", "cluster/member",
+		"agent/address", "agent/hook", "agent/internal/conffiles", "agent/internal/convert", "agent/load", "agent/relay", "agent/resumable", "cluster/logline", "cluster/member",
 		"migrate/...", "pageserver", "parasite", "proto/migrate/...", "tcprepair", "tcprepair/forward", "tcprepair/hold", "tcprepair/inet", "trust",
 	}
 	for _, name := range names {

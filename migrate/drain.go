@@ -67,6 +67,9 @@ type PlannedTree struct {
 	Restartable bool      `json:"restartable,omitempty" doc:"A policy lets a reboot stop the tree"`
 	Options     Options   `json:"options,omitzero" doc:"Options of its migration, with its own addresses and directories"`
 	Blockers    []Finding `json:"blockers,omitempty" doc:"Addresses and directories that cannot be assigned"`
+	Cohort      int       `json:"cohort,omitempty" doc:"The same number for trees that need each other, and go to one host"`
+	With        int       `json:"with,omitempty" doc:"PID of the tree whose migration includes this one"`
+	Local       bool      `json:"local,omitempty" doc:"Only programs of the same host can reach its listeners"`
 }
 
 // Remaining is what is left on a drained host.
@@ -149,6 +152,9 @@ type DrainedTree struct {
 	Restartable bool `json:"restartable,omitempty"`
 	// Incomplete says that the tree has moved, but lost state; see [Report].
 	Incomplete bool `json:"incomplete,omitempty"`
+	// Cohort and Local are as in [PlannedTree].
+	Cohort int  `json:"cohort,omitempty"`
+	Local  bool `json:"local,omitempty"`
 }
 
 // TreeState is what a drain has made of a tree.

@@ -91,7 +91,7 @@ func Excluded(tree []Process, host Labels, o Options, policies []Policy) string 
 	case strings.HasPrefix(root.PartOf, UserUnitPrefix):
 		return fmt.Sprintf("it belongs to the user service %s, which cannot migrate", strings.TrimPrefix(root.PartOf, UserUnitPrefix))
 	case root.PartOf != "":
-		return fmt.Sprintf("it belongs to %s, which has no main process to migrate", strings.Replace(root.PartOf, "/", " ", 1))
+		return fmt.Sprintf("it belongs to %s, which is starting or stopping, or has no main process that the agent can migrate", strings.Replace(root.PartOf, "/", " ", 1))
 	default:
 		return ""
 	}

@@ -4,6 +4,7 @@ package fhs
 import (
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -29,4 +30,12 @@ func IsLocal(fsType int64) bool {
 		return true
 	}
 	return false
+}
+
+// ChrootDevices are the device nodes that a server's chroot has in its dev directory, and that give no privilege.
+var ChrootDevices = []string{"null", "zero", "full", "random", "urandom"}
+
+// IsChrootDevice reports a path that is named like one.
+func IsChrootDevice(path string) bool {
+	return slices.ContainsFunc(ChrootDevices, func(name string) bool { return strings.HasSuffix(path, "/dev/"+name) })
 }

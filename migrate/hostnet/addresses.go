@@ -91,3 +91,14 @@ func Devices() ([]string, error) {
 	}
 	return names, nil
 }
+
+// IsEachAddress reports whether a port's local addresses are those of a server that listens on each address of its
+// host: they include the loopback or wildcard address, and the host's own or a link-local one.
+func IsEachAddress(local []netip.Addr) bool {
+	var inner, own bool
+	for _, a := range local {
+		a = a.Unmap()
+		inner, own = inner || a.IsLoopback() || a.IsUnspecified(), own || a.IsLinkLocalUnicast() || a == Advertised() && !a.IsLoopback()
+	}
+	return inner && own
+}

@@ -35,10 +35,20 @@ type Process struct {
 	Switches       []Switch `cbor:"switches"`            // prctl(2) settings of the process
 	Membarrier     uint64   `cbor:"membarrier"`          // registered commands (membarrier(2))
 
+	EmptyNamespaces []EmptyNamespace `cbor:"empty_namespaces,omitempty"`
+	// ClockSkew is how far its clocks are ahead of the image's. Only a unit that migrates with another can have one.
+	ClockSkew *Clocks `cbor:"clock_skew,omitempty"`
+
 	// SharedFilters is not used any more: older checkpoints have it.
 	SharedFilters bool          `cbor:"shared_filters"`
 	Threads       []Thread      `cbor:"threads"`          // the leader first, unless it has exited
 	Leader        *ExitedLeader `cbor:"leader,omitempty"` // nil: it has not
+}
+
+// An EmptyNamespace is a network or IPC namespace without content. The processes that share one have the same ID.
+type EmptyNamespace struct {
+	Kind string `cbor:"kind"` // as in /proc/PID/ns
+	ID   uint64 `cbor:"id"`
 }
 
 // An ExitedLeader is what is left of a first thread that others have outlived. It names the process, and says who may send it signals.

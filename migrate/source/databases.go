@@ -123,6 +123,9 @@ func (m *Migration) findDatabases(ctx context.Context, scanned func()) error {
 		return nil
 	}
 	for i, p := range m.processes {
+		if err := m.findMailLogs(i, scanned); err != nil {
+			return err
+		}
 		state := &m.image.Processes[i]
 		owner, mappings := m.mappingsOf(m.image, p, state)
 		if _, vfs := m.databases.sqliteOf(owner, mappings); vfs == nil && !hasHeader(m.image, state) {

@@ -38,6 +38,8 @@ type Managed struct {
 	CompanionStreams map[int][][2]uint64
 	// Provided are the device and inode numbers of the files that Workload.Provided names.
 	Provided map[[2]uint64]string
+	// Reconnects are TCP ports and socket paths of local servers. Connections to them are closed without consent.
+	Reconnects []string
 	// Capture returns Workload.State for the final image. It is called in the freeze, if the inventory has a State.
 	Capture func(context.Context) ([]byte, error)
 	// Retire has the manager kill and remove the frozen workload.
@@ -68,11 +70,11 @@ func (h *Host) Wait() { h.background.Wait() }
 // manage prepares the dump for a workload, if the host has one.
 func (m *Migration) manage() error {
 	w := m.host.config.Managed
-	if w == nil {
+	if m.dump.Root = m.config.PID; w == nil {
 		return nil
 	}
 	m.joinGroup()
-	m.dump.Console = w.Workload.Console
+	m.dump.Console, m.dump.Reconnects, m.dump.OwnNetwork = w.Workload.Console, w.Reconnects, w.Workload.Has("net")
 	ns.NoteManaged(m.dump, m.config.PID, w.Workload.Container())
 	m.dump.Namespace.User = w.Workload.Has("user")
 	if w.Workload.Unit() {
@@ -126,6 +128,18 @@ func (m *Migration) outsiders() (all []int, err error) {
 		}
 	}
 	return all, err
+}
+
+// unitOrphans returns the processes of a unit that systemd has adopted, such as the further daemons of an init script.
+func (t *processTree) unitOrphans() ([]int, error) {
+	if !t.workload().Unit() {
+		return nil, nil
+	}
+	all, err := t.group.Parent().Processes()
+	return slices.DeleteFunc(all, func(pid int) bool {
+		stat, err := procfs.Process{PID: pid}.Stat()
+		return err != nil || stat.PPID != 1 // checkOutsiders reports it, unless it descends from one of the others
+	}), err
 }
 
 // workload returns nil for a plain process tree.

@@ -105,7 +105,11 @@ func (t *processTree) joinAll(ctx context.Context) (some bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	all := slices.Concat([]int{t.config.PID}, t.config.Options.With, members)
+	orphans, err := t.unitOrphans()
+	if err != nil {
+		return false, err
+	}
+	all := slices.Concat([]int{t.config.PID}, t.config.Options.With, orphans, members)
 	for i := 0; i < len(all); i++ {
 		// Now, as who ends while he joins leaves them to others.
 		children, err := procfs.Process{PID: all[i]}.Children()

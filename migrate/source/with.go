@@ -10,6 +10,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
 )
 
 // Options.With adds further roots to the tree. They count as descendants whose parent
@@ -31,10 +32,14 @@ func (h *Host) refuseRoots(c *Config) []migrate.Finding {
 }
 
 // checkClocks reports further roots whose clocks differ from the first one's, as after
-// separate migrations. The destination has one time namespace for all.
+// separate migrations. The destination has one time namespace for all but further units.
 func (m *Migration) checkClocks() {
 	first, _ := procfs.Process{PID: m.config.PID}.Read("timens_offsets") // absent without time namespaces
-	for _, pid := range m.config.Options.With {
+	for _, p := range m.processes {
+		pid := p.PID
+		if m.processes.Find(p.Parent) != nil || ns.CompanionModel(m.dump, pid) == pid {
+			continue
+		}
 		if own, err := (procfs.Process{PID: pid}).Read("timens_offsets"); err == nil && !bytes.Equal(own, first) {
 			m.dump.BlockUnless(m.dump.Consent, migrate.CodeDegraded, fmt.Sprintf("migrate process %d separately", pid),
 				"the monotonic clocks of process %d would jump to those of process %d, which is in another time namespace", pid, m.config.PID)

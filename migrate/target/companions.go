@@ -13,6 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // A unit's companions (image.Companion) share its freeze and its commit. The skeleton of a companion unit is born in the
@@ -42,7 +43,7 @@ func (m *managed) isCompanion(pid int) bool {
 	return m != nil && slices.ContainsFunc(m.workload.With, func(c image.Companion) bool { return c.PID == pid })
 }
 
-// makeCompanion creates the root of a companion, in the unit's time namespace.
+// makeCompanion creates the root of a companion.
 func (b *builder) makeCompanion(ctx context.Context, state *image.ProcessState) (*process, error) {
 	m := b.managed
 	c := m.workload.With[slices.IndexFunc(m.workload.With, func(c image.Companion) bool { return c.PID == state.PID })]
@@ -56,7 +57,7 @@ func (b *builder) makeCompanion(ctx context.Context, state *image.ProcessState) 
 	if err != nil {
 		return nil, err
 	}
-	if err := joinNamespaces(ctx, first, b.plan.Member, unix.CLONE_NEWTIME); err != nil {
+	if err := b.setCompanionClocks(ctx, first, c.PID); err != nil {
 		return nil, errors.Join(err, first.Kill())
 	}
 	model, unit := m.Companions[c.PID]
@@ -64,6 +65,19 @@ func (b *builder) makeCompanion(ctx context.Context, state *image.ProcessState) 
 		model = os.Getppid()
 	}
 	return b.makeBeside(ctx, first, state, model, m.groups[c.PID], slices.Contains(c.Namespaces, "user"))
+}
+
+// setCompanionClocks gives the children of a launched process the unit's time namespace, or one with the companion's skew.
+func (b *builder) setCompanionClocks(ctx context.Context, first *parasite.Process, pid int) error {
+	p := kind.MemberOf(b.config.Inventory, pid)
+	if p == nil || p.ClockSkew == nil {
+		return joinNamespaces(ctx, first, b.plan.Member, unix.CLONE_NEWTIME)
+	}
+	offsets, err := kind.SkewedOffsets(b.plan.Member, p.ClockSkew)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(fmt.Sprintf("/proc/%d/timens_offsets", first.PID()), []byte(offsets), 0)
 }
 
 // enterGroup moves a process into a cgroup. The agent's sweep removes that of the plain companions while it is empty.

@@ -13,6 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/memory/dovecot"
 	"github.com/pagurus-project/pagurus/migrate/internal/memory/sqlite"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
 )
@@ -37,6 +38,10 @@ func (s *Shell) rekeyDatabases(m *image.Image) error {
 				return errors.New(found.Blockers[0].String())
 			}
 			note = found.Warnings[0].Detail
+		case db.Dovecot:
+			if err := replaceBytes(pid, db.Record, dovecot.Key(db.Device, db.Inode), dovecot.Key(st.Dev, st.Ino)); err != nil {
+				return fmt.Errorf("updating Dovecot's record of %s in process %d: %w", path, pid, err)
+			}
 		default:
 			if err := replaceBytes(pid, db.Record, sqlite.Key(db.Device, db.Inode), sqlite.Key(st.Dev, st.Ino)); err != nil {
 				return fmt.Errorf("updating SQLite's record of %s in process %d: %w", path, pid, err)

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -89,7 +90,7 @@ func (h *Host) CheckUnitData(ctx context.Context, inventory *image.Image, o migr
 	own.Trees = slices.DeleteFunc(slices.Clone(own.Trees), func(t image.Tree) bool { return !slices.Contains(own.Workload.Carried, t.Path) })
 	c := h.newCheck(ctx, &own, o, nil)
 	c.Storage = kind.Storage{Directories: own.Workload.Carried, Stale: stale.In(records).Index(), Proofs: new(sharedfs.Proofs), SetAside: asideID(o, "")}
-	c.Storage.Stale.Fresh = isBytecode
+	c.Storage.Stale.Fresh = isRecreated
 	file.CheckTrees(c)
 	return c.Blockers
 }
@@ -178,12 +179,13 @@ func disposable(w *image.Workload, m *managed) (func(path string) bool, error) {
 		return nil, nil
 	}
 	fresh, err := mirror.NewLayers(slices.Concat(w.Layers, w.Borrowed, m.Fresh), nil)
-	return func(path string) bool { return fresh.Contains(path) || w.Unit() && isBytecode(path) }, err
+	return func(path string) bool { return fresh.Contains(path) || w.Unit() && isRecreated(path) }, err
 }
 
-// isBytecode reports Python's cache, which any start of an application leaves beside its code.
-func isBytecode(path string) bool {
-	return filepath.Base(path) == "__pycache__" || filepath.Base(filepath.Dir(path)) == "__pycache__" && filepath.Ext(path) == ".pyc"
+// isRecreated reports Python's cache, which any start of an application leaves beside its code, and
+// the device nodes that the agent creates for a unit.
+func isRecreated(path string) bool {
+	return fhs.IsChrootDevice(path) || filepath.Base(path) == "__pycache__" || filepath.Base(filepath.Dir(path)) == "__pycache__" && filepath.Ext(path) == ".pyc"
 }
 
 // manage points a new reservation at the workload's cgroup and namespaces.

@@ -19,6 +19,8 @@ type Database struct {
 	// Record is the address of the numbers, unless Problem says why they must not change.
 	Record  uint64 `cbor:"record,omitempty"`
 	Problem string `cbor:"problem,omitempty"`
+	// Dovecot says that the file is a transaction log of that program, and not a database of SQLite.
+	Dovecot bool `cbor:"dovecot,omitempty"`
 }
 
 // EncodeDatabases encodes a message of KindDatabases.

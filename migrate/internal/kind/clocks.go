@@ -134,6 +134,26 @@ func OffsetsFor(wanted image.Clocks) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	return clockOffsets{ours.monotonic + wanted.Monotonic - now.Monotonic, ours.boottime + wanted.Boottime - now.Boottime}.String(), nil
+}
+
+// ClockSkew returns how far the clocks of a process are ahead of another's, or nil if they are the same.
+func ClockSkew(pid, other int) (skew *image.Clocks, err error) {
+	a, err1 := readOffsets(pid)
+	b, err2 := readOffsets(other)
+	if a != b {
+		skew = &image.Clocks{Monotonic: a.monotonic - b.monotonic, Boottime: a.boottime - b.boottime}
+	}
+	return skew, errors.Join(err1, err2)
+}
+
+// SkewedOffsets is [OffsetsFor] for clocks that are ahead of those of a process.
+func SkewedOffsets(pid int, skew *image.Clocks) (string, error) {
+	o, err := readOffsets(pid)
+	return clockOffsets{o.monotonic + skew.Monotonic, o.boottime + skew.Boottime}.String(), err
+}
+
+func (o clockOffsets) String() string {
 	line := func(clock string, offset int64) string {
 		seconds, nanoseconds := offset/1e9, offset%1e9
 		if nanoseconds < 0 {
@@ -141,6 +161,5 @@ func OffsetsFor(wanted image.Clocks) (string, error) {
 		}
 		return fmt.Sprintf("%s %d %d\n", clock, seconds, nanoseconds)
 	}
-	return line("monotonic", ours.monotonic+wanted.Monotonic-now.Monotonic) +
-		line("boottime", ours.boottime+wanted.Boottime-now.Boottime), nil
+	return line("monotonic", o.monotonic) + line("boottime", o.boottime)
 }

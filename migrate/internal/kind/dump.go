@@ -24,6 +24,12 @@ import (
 type TreeDump struct {
 	*Findings
 	Consent migrate.Consent
+	// Root is the process that the migration names.
+	Root int
+	// OwnNetwork says that the addresses of its network namespace migrate with it.
+	OwnNetwork bool
+	// Reconnects is as in source.Managed.
+	Reconnects []string
 	// Inspect says that this is a preflight: nothing is done to the process that
 	// could disturb it.
 	Inspect bool

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pagurus-project/pagurus/internal/basesystem"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -49,7 +50,7 @@ func (d *TreeDump) WithHint(peers ...int) string {
 	root, with := d.Image.Processes[0].PID, slices.Clone(d.With)
 	for _, peer := range peers {
 		switch {
-		case peer <= 1:
+		case peer <= 1, basesystem.IsDaemon(peer):
 		case IsAncestor(peer, root):
 			return fmt.Sprintf("migrate process %d, which is an ancestor of both ends, or ", peer)
 		case !slices.Contains(with, serviceOf(peer, root)):
@@ -64,4 +65,12 @@ func (d *TreeDump) WithHint(peers ...int) string {
 		fmt.Fprintf(&flags, " --with %d", pid)
 	}
 	return fmt.Sprintf("migrate both ends with `migratectl move %d%s %s`, or ", root, &flags, migrate.HintRoute)
+}
+
+// HintOther returns a hint about another process, unless that is a daemon of the base system.
+func HintOther(pid int, hint string) string {
+	if basesystem.IsDaemon(pid) {
+		return "the other process belongs to the base system: configure them not to share this, or restart the program on the destination instead"
+	}
+	return hint
 }

@@ -1,6 +1,7 @@
 package kind
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -111,7 +112,7 @@ func (r *ProcessRestore) describe(err error) error {
 // Passed is how many nanoseconds have gone by for the process since its clocks
 // were read at the source.
 func (r *ProcessRestore) Passed() (int64, error) {
-	now, err := r.Clocks(r.Process.PID)
+	now, err := r.Clocks(cmp.Or(r.Namespace.Member, r.Process.PID)) // a further unit may have a skew
 	return max(now.Monotonic-r.Image.Clocks.Monotonic, 0), err
 }
 

@@ -217,7 +217,7 @@ func (s *sharing) CheckHolders(findings *Findings, o *OpenFile, f *image.File) {
 		return
 	}
 	if pid, ok := s.held[fileKey(o.Link, unix.Major(o.Stat.Dev), unix.Minor(o.Stat.Dev), o.Stat.Ino)]; ok {
-		findings.Block(migrate.CodeOutsideEnd, "stop the other process, or migrate a tree that contains both", "%v (%s) refers to memory shared with process %d, which is outside the tree", o, o.Link, pid)
+		findings.Block(migrate.CodeOutsideEnd, HintOther(pid, "stop the other process, or migrate a tree that contains both"), "%v (%s) refers to memory shared with process %d, which is outside the tree", o, o.Link, pid)
 	}
 }
 
@@ -258,7 +258,7 @@ func (d *TreeDump) checkObjects(p procfs.Process) error {
 		key := fileKey(v.Name, v.Major, v.Minor, v.Inode)
 		if pid, ok := d.Sharing.held[key]; ok && !reported[key] {
 			reported[key] = true
-			d.Block(migrate.CodeOutsideEnd, "stop the other process, or migrate a tree that contains both", "memory %s at %#x of process %d is shared with process %d, which is outside the tree", v.Name, v.Start, p.PID, pid)
+			d.Block(migrate.CodeOutsideEnd, HintOther(pid, "stop the other process, or migrate a tree that contains both"), "memory %s at %#x of process %d is shared with process %d, which is outside the tree", v.Name, v.Start, p.PID, pid)
 		}
 	}
 	return nil

@@ -16,7 +16,8 @@ func CheckImage(c *kind.Check) {
 	}
 }
 
-func checkProcesses(c *kind.Check) {
+// CheckProcesses reports the settings that would not work at this host.
+func CheckProcesses(c *kind.Check) {
 	for i := range c.Image.Processes {
 		end := c.About(kind.ProcessSubject(i))
 		for _, k := range processKinds {

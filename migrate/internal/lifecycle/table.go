@@ -25,7 +25,7 @@ var treeKinds = []kind.Tree{
 	{Check: netsock.CheckCongestionControl},
 	{Check: netsock.CheckOptions},
 	{Check: netsock.CheckAcceptQueues},
-	{Check: checkProcesses},               // see processKinds
+	{Check: CheckProcesses},               // see processKinds
 	{Restore: descriptorStep(adoptFiles)}, // see fileStages
 	task.Zombies,
 	task.Sessions,
@@ -46,6 +46,7 @@ var treeKinds = []kind.Tree{
 	{Restore: task.ExitZombies}, // zombies may have created sockets and IPC objects
 	{Restore: ipc.SetSegments},
 	{Dump: anon.RecheckTimers},
+	{Dump: netsock.IdleListeners},
 	{Dump: netsock.CheckStaying, Prestage: netsock.PrestageTCP},
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pagurus-project/pagurus/internal/basesystem"
 	"github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -25,8 +26,7 @@ type process struct {
 
 // runs reports whether the process runs one of these installed programs.
 func (p *process) runs(programs []string) bool {
-	installed := slices.ContainsFunc(programDirectories, func(dir string) bool { return strings.HasPrefix(p.exe, dir) })
-	return installed && matches(programs, path.Base(p.exe))
+	return basesystem.Runs(p.exe, programs)
 }
 
 // classify sets the Role and PartOf of all processes of a host.
@@ -52,21 +52,21 @@ func classify(all []*process) {
 func (p *process) placeByCgroup() {
 	unit, below := systemd.UnitOf(p.cgroup)
 	service, isService := strings.CutSuffix(unit, ".service")
-	programs := launcherPrograms(service)
+	programs := basesystem.LauncherPrograms(service)
 	switch {
-	case p.UID == 0 && p.runs(runtimePrograms):
+	case p.UID == 0 && p.runs(basesystem.RuntimePrograms):
 		p.Role = migrate.RoleSystem
 	case strings.HasPrefix(unit, "session-") && p.leadsSession():
 		p.Role = migrate.RoleLogin
-	case !isService, matches(managerUnits, service) && below != "":
+	case !isService, basesystem.Matches(basesystem.ManagerUnits, service) && below != "":
 	case strings.HasPrefix(service, "user@"):
 		unit, _ = systemd.UnitOf(below)
-		if service, isService = strings.CutSuffix(unit, ".service"); unit == "init.scope" || isService && matches(baseUserUnits, service) {
+		if service, isService = strings.CutSuffix(unit, ".service"); unit == "init.scope" || isService && basesystem.Matches(basesystem.UserUnits, service) {
 			p.Role = migrate.RoleSystem
 		} else if isService {
 			p.PartOf = migrate.UserUnitPrefix + unit
 		}
-	case matches(managerUnits, service), matches(baseUnits, service), p.runs(programs):
+	case basesystem.Matches(basesystem.ManagerUnits, service), basesystem.Matches(basesystem.Units, service), p.runs(programs):
 		p.Role = migrate.RoleSystem
 	case programs == nil:
 		p.PartOf = migrate.UnitPrefix + unit
@@ -75,7 +75,7 @@ func (p *process) placeByCgroup() {
 
 // leadsSession reports login(1), or the sshd of a connection whose listener has been restarted.
 func (p *process) leadsSession() bool {
-	return p.PPID == 1 && p.UID == 0 && p.runs(gateways) && !strings.Contains(p.Command, "[listener]")
+	return p.PPID == 1 && p.UID == 0 && p.runs(basesystem.Gateways) && !strings.Contains(p.Command, "[listener]")
 }
 
 // placeByParent finds the rest of each login, parents first.
@@ -86,10 +86,10 @@ func (p *process) placeByParent() {
 	p.classified = true
 	parent := p.parent
 	parent.placeByParent()
-	switch inLogin := parent.Role == migrate.RoleLogin || parent.Role == migrate.RoleSystem && parent.runs(gateways); {
-	case inLogin && (p.runs(loginPrograms) || p.isIdleShell()):
+	switch inLogin := parent.Role == migrate.RoleLogin || parent.Role == migrate.RoleSystem && parent.runs(basesystem.Gateways); {
+	case inLogin && (p.runs(basesystem.LoginPrograms) || p.isIdleShell()):
 		p.Role = migrate.RoleLogin
-	case inLogin && (parent.runs(gateways) || slices.ContainsFunc(p.streams[:], parent.leadsToUser)):
+	case inLogin && (parent.runs(basesystem.Gateways) || slices.ContainsFunc(p.streams[:], parent.leadsToUser)):
 		p.Role = migrate.RoleInteractive
 	case parent.Role == migrate.RoleSystem && p.forked && p.exe == parent.exe: // PAM has moved it to a session, as with crond
 		p.Role = migrate.RoleSystem
@@ -98,7 +98,7 @@ func (p *process) placeByParent() {
 
 // isIdleShell reports a shell that reads commands from its standard input. A subshell is a job.
 func (p *process) isIdleShell() bool {
-	return p.runs(shells) && !p.forked && len(p.arguments) > 0 &&
+	return p.runs(basesystem.Shells) && !p.forked && len(p.arguments) > 0 &&
 		!slices.ContainsFunc(p.arguments[1:], func(a string) bool { return !strings.HasPrefix(a, "-") })
 }
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pagurus-project/pagurus/internal/basesystem"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -105,8 +106,8 @@ func TestBaseSystemIsDocumented(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	names := slices.Concat(managerUnits, baseUnits, baseUserUnits, runtimePrograms)
-	for name := range launchers {
+	names := slices.Concat(basesystem.ManagerUnits, basesystem.Units, basesystem.UserUnits, basesystem.RuntimePrograms)
+	for name := range basesystem.Launchers {
 		names = append(names, name)
 	}
 	for _, name := range names {

@@ -120,10 +120,15 @@ func (f *File) account(p Process, own []connection) (record uint64, problem stri
 // mayBeCompared reports whether a thread may hold the result of a stat call. In the Go translation, whose
 // function pointers lead to data, any goroutine may.
 func (f *File) mayBeCompared(p Process, vfs uint64, threads []image.Thread) bool {
-	const generalRegisters, stackPointer, frameBytes = 15, 19, 1024 // struct user_regs_struct
 	if code := (&image.Memory{Mappings: p.Mappings}).At(p.word(vfs + vfsOpen)); code == nil || code.Prot&unix.PROT_EXEC == 0 {
 		return true
 	}
+	return f.HeldByThread(p, threads)
+}
+
+// HeldByThread reports whether a running thread has the file's numbers in a register or in its innermost frames.
+func (f *File) HeldByThread(p Process, threads []image.Thread) bool {
+	const generalRegisters, stackPointer, frameBytes = 15, 19, 1024 // struct user_regs_struct
 	for i := range threads {
 		if threads[i].Call != nil { // it waits in a system call
 			continue

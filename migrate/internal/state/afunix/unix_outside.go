@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -40,7 +41,7 @@ func connectOutside(d *kind.TreeDump, e unixSocketFound) error {
 		return err
 	}
 	policy, hint := d.UnixSockets, d.WithHint(d.PeerOf(e.state.Peer))+"close the connection first, or use --unix-sockets close if the program can reconnect"
-	if policy == "" && d.Consent.Has(migrate.CodeOutsideEnd) {
+	if policy == "" && (d.Consent.Has(migrate.CodeOutsideEnd) || slices.Contains(d.Reconnects, string(other.Name))) {
 		policy = migrate.OutsideClose
 	}
 	switch {

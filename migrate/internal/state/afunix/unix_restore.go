@@ -190,7 +190,7 @@ func nameSocket(r *kind.TreeRestore, index image.Index, fd int) error {
 		if f := r.Image.Sockets[index].File; f != nil {
 			access = unixsock.Access{Mode: f.Mode, UID: f.UID, GID: f.GID, ACL: string(f.ACL)}
 		}
-		if r.Namespace.Managed() {
+		if r.Namespace.Managed() && (len(n.Path) > 0 || !r.Namespace.Several) { // the units may see different temporary directories
 			n.Staged.Root = namespaceOf(r, index).Path("")
 			defer func() { n.Staged.Root = "" }()
 		}

@@ -111,10 +111,16 @@ func Lack(c *kind.Check, f *image.File, code migrate.Code, hint, format string, 
 		carry(c, f, missing, vacant)
 		return
 	case len(usage.Siblings) > 0 && !carriesDirectoryOf(c, f.Path):
-		hint = hintDirectory(usage.Directory)
+		if hint = hintDirectory(usage.Directory); !vacant && c.Storage.SetAside == "" {
+			hint += " and " + migrate.SetAsideFlag
+		}
 		format, args = format+"; related files, such as %s, must migrate with it", append(args, usage.Siblings[0])
 	case vacant:
 		hint += ", or copy it with the process (--carry-files)"
+	case f.Identity.Written:
+		hint += ", or keep the destination's file under another name (--carry-files --set-aside), or replace it (--carry-files=overwrite)"
+	case c.Image != nil && c.Image.Workload.Unit() && strings.HasPrefix(f.Path, "/etc/"):
+		hint += ", or add " + migrate.CarryDirectoryFlag(f.Path) + " and " + migrate.SetAsideFlag
 	default:
 		hint += ", or replace the destination's file (--carry-files=overwrite)"
 	}

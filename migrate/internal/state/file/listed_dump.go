@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
@@ -61,6 +62,9 @@ func AddListed(d *kind.TreeDump, m *image.Image, copies stale.Store, inTree func
 	if len(found.Protected) > 0 {
 		d.BlockUnless(d.Consent, migrate.CodeDegraded, "clear them with chattr -ia and set them again on the destination", "the immutable and append-only flags are not carried: %s", someOf(found.Protected))
 	}
+	found.Devices = slices.DeleteFunc(found.Devices, func(path string) bool { // the agent creates those of a unit's chroot
+		return d.Manager != 0 && fhs.IsChrootDevice(path) && slices.Contains(d.Directories, filepath.Dir(filepath.Dir(path)))
+	})
 	if len(found.Devices) > 0 {
 		d.Warn(migrate.CodeLost, "create them on the destination afterwards", "device nodes are not carried: %s", someOf(found.Devices))
 	}
@@ -72,7 +76,7 @@ func AddListed(d *kind.TreeDump, m *image.Image, copies stale.Store, inTree func
 		return fmt.Errorf("looking for other users of the carried directories: %w", err)
 	}
 	if at := slices.IndexFunc(uses, func(u replace.Use) bool { return u.Regular && !inTree(u.PID) }); at >= 0 {
-		d.Warn(migrate.CodeCarried, "stop that process first, or migrate it too with --with", "%v in a carried directory, and stays on the source: the two copies will diverge", uses[at])
+		d.Warn(migrate.CodeCarried, kind.HintOther(uses[at].PID, "stop that process first, or migrate it too with --with"), "%v in a carried directory, and stays on the source: the two copies will diverge", uses[at])
 	}
 	return nil
 }

@@ -63,9 +63,7 @@ func hintDirectory(dir string) string {
 
 // CheckLeftBehind reports the files that the tree would miss on this host.
 func CheckLeftBehind(c *kind.Check) {
-	for _, f := range c.Lacking {
-		checkSiblings(c, f)
-	}
+	CheckSiblings(c)
 	checkArguments(c)
 	var dirs []string
 	for i := range c.Image.Processes {
@@ -124,12 +122,21 @@ func hintStale(path string) string {
 	return "do not carry it; if this copy is the current one, run \"find " + migrate.ShellQuote(path) + " -type f -exec touch {} +\" on the source"
 }
 
-// checkSiblings reports the related files that a carried file would leave behind.
+// CheckSiblings reports the related files that the carried files would leave behind.
+func CheckSiblings(c *kind.Check) {
+	for _, f := range c.Lacking {
+		checkSiblings(c, f)
+	}
+}
+
 func checkSiblings(c *kind.Check, f *image.File) {
 	if carriesDirectoryOf(c, f.Path) || f.Identity.Memory {
 		return
 	}
 	u := c.Storage.Report.Usage(f.Path)
+	if c.Image.Workload.Unit() { // the agent copies its run-time files
+		u.Siblings = slices.DeleteFunc(slices.Clone(u.Siblings), c.Storage.Stale.Disposable)
+	}
 	switch {
 	case f.Kind == image.FileDirectory && len(u.Siblings) > 0:
 		c.Warn(migrate.CodeLost, hintDirectory(u.Directory), "files in %s that the process does not have open stay behind, such as %s", f.Path, someOf(u.Siblings))

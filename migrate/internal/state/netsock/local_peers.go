@@ -2,6 +2,7 @@ package netsock
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -12,6 +13,15 @@ import (
 // settleLocalPeers handles connections whose peer is another process of this host. They cannot
 // be forwarded, so the peer must be migrated too, or the connection closed.
 func settleLocalPeers(d *kind.TreeDump, all []kind.HeldFile) error {
+	var closed []kind.HeldFile
+	all = slices.DeleteFunc(all, func(h kind.HeldFile) bool {
+		if !slices.Contains(d.Reconnects, fmt.Sprint(h.TCP.Remote.Port())) {
+			return false
+		}
+		closed = append(closed, h)
+		d.Warn(migrate.CodeRecreated, "no action needed", "the connection to %v is closed, and the program is declared to reconnect on the destination", h.TCP.Remote)
+		return true
+	})
 	peers := make([]int, len(all))
 	for i, h := range all {
 		_, inode, err := askEnd(hostnet.Reversed(hostnet.FlowOf(h.TCP)))
@@ -34,7 +44,10 @@ func settleLocalPeers(d *kind.TreeDump, all []kind.HeldFile) error {
 		}
 	}
 	if d.Consent.Has(migrate.CodeDescriptor) {
-		dropConnections(d, all)
+		closed = append(closed, all...)
+	}
+	if len(closed) > 0 {
+		dropConnections(d, closed)
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 // An outsideSocket is a socket at a migrating address that no process of the tree has open.
 type outsideSocket struct {
 	what  string // a format, with a verb for the owner
+	pid   int
 	owner string // empty if no process of this PID namespace has it open
 }
 
@@ -31,7 +32,7 @@ func outsideSockets(d *kind.TreeDump, along []netip.Prefix, pids []int) (map[uin
 	}
 	suspects, err := foreignSockets(along, pids)
 	maps.DeleteFunc(suspects, func(inode uint32, _ string) bool { return d.Open[fmt.Sprintf("socket:[%d]", inode)] != nil }) // in flight in the tree
-	owners := make(map[uint32]string)
+	owners := make(map[uint32]outsideSocket)
 	for scan := 0; err == nil && len(suspects) > 0 && scan < scans; scan++ {
 		if scan > 0 && len(owners) == 0 && (d.Open == nil || d.Inspect) {
 			time.Sleep(pause) //nolint:forbidigo // no event tells when an exiting process has closed the sockets that it no longer lists
@@ -48,18 +49,18 @@ func outsideSockets(d *kind.TreeDump, along []netip.Prefix, pids []int) (map[uin
 	}
 	found := make(map[uint32]outsideSocket)
 	for inode, what := range suspects {
-		found[inode] = outsideSocket{what, owners[inode]}
+		found[inode] = outsideSocket{what, owners[inode].pid, owners[inode].owner}
 	}
 	return found, nil
 }
 
 // dropOwnSockets removes the suspects that a member of the tree has open, and names a process for each other one that is open.
-func dropOwnSockets(d *kind.TreeDump, suspects map[uint32]string, pids []int) (owners map[uint32]string, err error) {
+func dropOwnSockets(d *kind.TreeDump, suspects map[uint32]string, pids []int) (owners map[uint32]outsideSocket, err error) {
 	all, err := procfs.All()
 	if err != nil {
 		return nil, err
 	}
-	owners = make(map[uint32]string)
+	owners = make(map[uint32]outsideSocket)
 	for _, pid := range all {
 		inodes, _ := socketsOf([]int{pid}) // a socket without a known holder stays a suspect
 		maps.DeleteFunc(inodes, func(inode uint32, _ bool) bool { return suspects[inode] == "" })
@@ -72,8 +73,8 @@ func dropOwnSockets(d *kind.TreeDump, suspects map[uint32]string, pids []int) (o
 			if member {
 				delete(suspects, inode)
 				delete(owners, inode)
-			} else if err == nil && owners[inode] == "" {
-				owners[inode] = fmt.Sprintf("process %d (%s)", pid, strings.TrimSpace(string(name)))
+			} else if err == nil && owners[inode].pid == 0 {
+				owners[inode] = outsideSocket{pid: pid, owner: fmt.Sprintf("process %d (%s)", pid, strings.TrimSpace(string(name)))}
 			}
 		}
 	}

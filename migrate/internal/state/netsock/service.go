@@ -30,8 +30,9 @@ func AddressesAlong(d *kind.TreeDump, m *image.Image, service []netip.Prefix, o 
 			d.Block(migrate.CodeAddressMissing, "list the service addresses with migratectl address ls", "%v is not a service address of the source host", a)
 		}
 	}
+	perAddress := perAddressListeners(m)
 	for _, p := range service {
-		bound := slices.ContainsFunc(m.Files, func(f image.File) bool { return LocalOf(&f).Addr().Unmap() == p.Addr() }) ||
+		bound := slices.ContainsFunc(m.Files, func(f image.File) bool { return LocalOf(&f).Addr().Unmap() == p.Addr() && !perAddress(&f) }) ||
 			slices.ContainsFunc(m.Tracked, func(t image.Tracked) bool { return t.WireLocal.Addr() == p.Addr() })
 		if bound || slices.Contains(asked, p.Addr()) {
 			along = append(along, p)
@@ -41,7 +42,8 @@ func AddressesAlong(d *kind.TreeDump, m *image.Image, service []netip.Prefix, o 
 			continue
 		}
 		for i := range m.Files {
-			if takes(&m.Files[i], p.Addr()) {
+			idle := perAddress(&m.Files[i]) && LocalOf(&m.Files[i]).Addr().Unmap() == p.Addr()
+			if m.Files[i].Freebind = m.Files[i].Freebind || idle; idle || takes(&m.Files[i], p.Addr()) {
 				d.Warn(migrate.CodeAddressStays, fmt.Sprintf("if clients reach this process at that address, add --with-address %v", p.Addr()),
 					"the process has a wildcard socket on port %d, but service address %v is not migrated", LocalOf(&m.Files[i]).Port(), p.Addr())
 			}
@@ -87,7 +89,7 @@ func CheckAddressesAlong(d *kind.TreeDump, along []netip.Prefix, pids []int) err
 			sourceNetwork(d).unowned = true // it may be: the freeze tells
 			continue
 		}
-		d.Block(migrate.CodeAddressInUse, "stop the other process, or give it its own service address", "%s", fmt.Sprintf(s.what, cmp.Or(s.owner, "another process")))
+		d.Block(migrate.CodeAddressInUse, kind.HintOther(s.pid, "stop the other process, or give it its own service address"), "%s", fmt.Sprintf(s.what, cmp.Or(s.owner, "another process")))
 	}
 	return err
 }
@@ -136,7 +138,7 @@ func foreignSockets(along []netip.Prefix, pids []int) (map[uint32]string, error)
 			if err != nil {
 				return nil, fmt.Errorf("listing %s sockets: %w", protocol, err)
 			}
-			for _, s := range sockets {
+			for _, s := range withoutPerAddress(sockets) {
 				// Without an inode it belongs to nobody any more, or yet.
 				at := endpointOf(s.ID.Source, s.ID.SourcePort)
 				if s.INode == 0 || own[s.INode] || !IsAmong(along, at.Addr()) {

@@ -55,3 +55,11 @@ func checkOrphan(d *kind.ProcessDump) error {
 	}
 	return err
 }
+
+// noteClockSkew is for a further unit, which may have migrated or restarted apart from the first one.
+func noteClockSkew(d *kind.ProcessDump) (err error) {
+	if model := CompanionModel(d.TreeDump, d.Proc.PID); model != 0 && companionsOf(d).models[model] == model {
+		d.Process.ClockSkew, err = kind.ClockSkew(model, d.Namespace.Member)
+	}
+	return err
+}

@@ -55,9 +55,12 @@ func DumpNamespace(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
 // in one that continues its clocks.
 var Namespaces = kind.Process{
 	Name:    "namespaces",
-	Refresh: kind.Unchanged,
+	Refresh: checkEmpty,
+	Restore: restoreEmpty, RestoresInTurn: true,
+	Needed: func(_ *image.Image, p *image.Process) bool { return len(p.EmptyNamespaces) > 0 },
 	Dump: func(d *kind.ProcessDump) error {
-		if err := checkOrphan(d); err != nil {
+		d.Process.EmptyNamespaces = nil
+		if err := errors.Join(checkOrphan(d), noteClockSkew(d)); err != nil {
 			return err
 		}
 		if err := checkNamespaces(d, fmt.Sprintf("process %d", d.Proc.PID), "ns/", "cgroup", "ipc", "mnt", "net", "pid", "pid_for_children", "user", "uts"); err != nil {
@@ -76,7 +79,7 @@ var Namespaces = kind.Process{
 				return err
 			}
 		}
-		return nil
+		return checkEmpty(d)
 	},
 }
 
@@ -113,7 +116,7 @@ func checkNamespaces(d *kind.ProcessDump, who, dir string, names ...string) erro
 		if err != nil {
 			return err
 		}
-		if ours != theirs {
+		if ours != theirs && !noteEmpty(d, theirs) {
 			d.Block(migrate.CodeNamespace, "run the program in the same namespaces as the agent, outside any container or sandbox", "%s is in %s namespace %s, but the agent is in %s", who, ns, theirs, ours)
 		}
 	}

@@ -1,6 +1,7 @@
 package task
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -330,13 +331,13 @@ func standsStill(clock int) bool {
 // Expiry is the value and the flags with which a timer is set that had left
 // nanoseconds to go.
 func Expiry(r *kind.ProcessRestore, clock int, left, passed int64) (int64, uintptr) {
-	switch {
+	switch skew := cmp.Or(r.Process.ClockSkew, new(image.Clocks)); {
 	case standsStill(clock):
 		return left, 0
 	case clock == unix.CLOCK_MONOTONIC:
-		return Later(r.Image.Clocks.Monotonic, left), TimerAbsolute
+		return Later(r.Image.Clocks.Monotonic+skew.Monotonic, left), TimerAbsolute
 	case clock == unix.CLOCK_BOOTTIME, clock == unix.CLOCK_BOOTTIME_ALARM:
-		return Later(r.Image.Clocks.Boottime, left), TimerAbsolute
+		return Later(r.Image.Clocks.Boottime+skew.Boottime, left), TimerAbsolute
 	}
 	return max(left-passed, 1), 0 // the clock of the day
 }

@@ -48,15 +48,20 @@ func (c *contents) uses() (all []Use, err error) {
 	if c.devices == nil {
 		return nil, nil
 	}
-	pids, err := procfs.All()
-	if err != nil {
+	pids, err1 := procfs.All()
+	ownProgram, err2 := os.Readlink("/proc/self/exe")
+	if err := errors.Join(err1, err2); err != nil {
 		return nil, err
 	}
 	for _, pid := range pids {
 		if pid == os.Getpid() {
 			continue
 		}
+		program, _ := procfs.Process{PID: pid}.Link("exe") // usesBy reports the error
 		uses, err := c.usesBy(procfs.Process{PID: pid})
+		if program == ownProgram { // the agent searches for another migration, or has forked a command in the middle of a search
+			uses = slices.DeleteFunc(uses, func(u Use) bool { return u.How == "open" && !u.Regular })
+		}
 		switch {
 		case procfs.Gone(err):
 		case errors.Is(err, fs.ErrPermission):
