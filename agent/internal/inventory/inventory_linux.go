@@ -111,16 +111,21 @@ func (h *Host) Survey(ctx context.Context, req *migratev1.SurveyRequest, list []
 	}
 	addresses, err1 := h.Workloads.AddressUses(ctx, list, service)
 	directories, err2 := h.Workloads.DirectoryUses(ctx, list, req.GetDirectories())
-	if err := cmp.Or(err1, err2); err != nil {
+	var ties map[int]*migratev1.ProcessUse
+	if req.GetTies() {
+		ties, err = h.Workloads.LocalUses(ctx, list)
+	}
+	if err := cmp.Or(err, err1, err2); err != nil {
 		return nil, err
 	}
 	resp := &migratev1.Survey{}
 	for _, p := range list {
-		use := &migratev1.ProcessUse{Pid: int32(p.PID), Directories: directories[p.PID]}
+		use := cmp.Or(ties[p.PID], new(migratev1.ProcessUse))
+		use.Pid, use.Directories = int32(p.PID), directories[p.PID]
 		for address, evidence := range addresses[p.PID] {
 			use.Addresses = append(use.Addresses, &migratev1.AddressUse{Address: address.String(), Evidence: evidence})
 		}
-		if len(use.Addresses)+len(use.Directories) > 0 {
+		if len(use.Addresses)+len(use.Directories)+len(use.LocalServers) > 0 || use.Listens || use.PrivateFiles {
 			resp.Uses = append(resp.Uses, use)
 		}
 	}

@@ -92,17 +92,17 @@ func (a *arrival) join() {
 
 // check changes nothing on the host.
 func (a *arrival) check(ctx context.Context, host local.Target) (blockers, warnings []migrate.Finding) {
-	var errs []error
+	var fatal, refused error
 	for _, i := range a.members {
-		errs = append(errs, i.check(ctx, a.members[0].plan.Instance.Manager))
+		fatal = errors.Join(fatal, i.check(ctx, a.members[0].plan.Instance.Manager))
+		refused = errors.Join(refused, errors.Join(i.sandbox.Main().Refusals...))
 	}
-	err := errors.Join(errs...)
-	if err == nil {
-		a.join()
-		err = cmp.Or(a.checkStorage(), a.checkShared(ctx))
+	if fatal != nil {
+		return appendNew(nil, sandbox.Blockers(errors.Join(refused, fatal))), nil
 	}
-	if err != nil {
-		return appendNew(nil, sandbox.Blockers(err)), nil
+	a.join()
+	if err := errors.Join(refused, a.checkStorage(), a.checkShared(ctx)); err != nil {
+		blockers = appendNew(nil, sandbox.Blockers(err))
 	}
 	for _, i := range a.members {
 		inventory, o := i.config.Inventory, i.config.Options
@@ -113,6 +113,25 @@ func (a *arrival) check(ctx context.Context, host local.Target) (blockers, warni
 		blockers, warnings = appendNew(blockers, more), appendNew(warnings, others)
 	}
 	return blockers, warnings
+}
+
+// preview adds what the reservation of a checked unit would find.
+func (a *arrival) preview(ctx context.Context, host local.Target, blockers []migrate.Finding) ([]migrate.Finding, error) {
+	i := a.members[0]
+	if len(i.advice) < len(i.sandbox.Members) || a.storage == nil {
+		return blockers, nil
+	}
+	view := target.UnitView{Records: i.records()}
+	for _, advice := range i.advice {
+		if view.Hidden, view.Sockets = append(view.Hidden, advice.Hidden...), view.Sockets || advice.Sockets; !advice.Idle {
+			return blockers, nil
+		}
+	}
+	for _, place := range a.storage.Of(migrate.DataUndecided) { // the answer decides about its open files too
+		view.Hidden = append(view.Hidden, place.Paths()...)
+	}
+	more, err := host.PreviewUnit(ctx, i.config.Inventory, engineOptions(i.config.Options, i.config.Inventory.Workload), view)
+	return appendNew(blockers, more), err
 }
 
 // checkShared checks the volumes and networks of containers.
@@ -136,6 +155,9 @@ func (a *arrival) checkShared(ctx context.Context) error {
 // warnings returns those that the steps so far have found.
 func (a *arrival) warnings() (all []migrate.Finding) {
 	for _, i := range a.members {
+		for _, advice := range i.advice {
+			all = appendNew(all, advice.Warnings)
+		}
 		all = appendNew(all, i.sandbox.Main().Warnings)
 	}
 	return all

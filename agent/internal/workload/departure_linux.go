@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -65,7 +66,21 @@ func (m *Managers) open(ctx context.Context, c engine.SourceConfig, main *sandbo
 			err = o.prepare(groups[i])
 		}
 	}
-	return d, blocked(err)
+	if err != nil {
+		return nil, blocked(errors.Join(d.refusals(), err))
+	}
+	return d, nil
+}
+
+// refusals joins those of the members.
+func (d *departure) refusals() error {
+	var all []error
+	for _, o := range d.members {
+		for _, m := range cmp.Or(o.sandbox, new(sandbox.Sandbox)).Members {
+			all = append(all, m.Refusals...)
+		}
+	}
+	return errors.Join(all...)
 }
 
 // settleStorage plans the storage of the described members.
@@ -141,6 +156,9 @@ func (o *outgoing) prepare(g *source.Group) (err error) {
 
 // start starts a worker for each member.
 func (d *departure) start(ctx context.Context) (_ engine.Outgoing, err error) {
+	if err := d.refusals(); err != nil {
+		return nil, blocked(err)
+	}
 	for i, o := range d.members {
 		c := o.inWorker
 		if n := len(d.members); n > 1 {
@@ -176,6 +194,9 @@ func (d *departure) inspect(ctx context.Context) (all engine.Inspection, err err
 	if d.config.Storage.Only {
 		return all, nil
 	}
+	if err := d.refusals(); err != nil {
+		all.Blockers = appendNew(sandbox.Blockers(err), all.Blockers)
+	}
 	var inventories []*image.Image
 	for _, o := range d.members {
 		in, err := o.sender.Inspect(ctx, o.inWorker)
@@ -196,7 +217,7 @@ func (d *departure) inspect(ctx context.Context) (all engine.Inspection, err err
 		return all, nil
 	}
 	all.Inventory = inventories[0]
-	if err := d.reviewAddresses(ctx, &all, inventories); err != nil {
+	if err := errors.Join(d.reviewAddresses(ctx, &all, inventories), d.reviewLocal(ctx, &all, inventories)); err != nil {
 		return all, err
 	}
 	for _, inventory := range inventories[1:] {

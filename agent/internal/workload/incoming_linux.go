@@ -13,6 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/container"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/settings"
 	"github.com/pagurus-project/pagurus/internal/procfs"
@@ -28,7 +29,8 @@ type incoming struct {
 	migration
 	endpoints []sandbox.Endpoint
 	ran       *engine.Ran // set once the worker has committed
-	natErr    error       // from creating the container's NAT entries
+	advice    []sandbox.Advice
+	natErr    error // from creating the container's NAT entries
 
 	// These are nil unless it is in a group.
 	meet target.Meet
@@ -86,7 +88,8 @@ func (i *incoming) installState() error {
 	}))
 }
 
-// check asks the managers whether the sandbox could start on this host. manager is that of its group.
+// check asks the managers whether the sandbox could start on this host, and adds their refusals to its
+// first member. manager is that of its group. It returns an error if nothing more can be checked.
 func (i *incoming) check(ctx context.Context, manager string) error {
 	if err := i.managers.refuse(i.config.Options, i.managers.Users); err != nil {
 		return err
@@ -104,7 +107,13 @@ func (i *incoming) check(ctx context.Context, manager string) error {
 		if r, o := member.Replacement, i.config.Options; r != nil && (r.From != o.FromPod || r.To != o.ToPod) || r == nil && o.ToPod != "" {
 			return errors.New("the source has described another pod than the one that was requested")
 		}
-		return cmp.Or(m.Check(ctx, member.Instance), checkBinds(member.Binds))
+		main.Block(m.Check(ctx, member.Instance), checkBinds(member.Binds))
+		if adviser, ok := m.(sandbox.Adviser); ok {
+			advice, err := adviser.Advise(ctx, member.Instance)
+			i.advice = append(i.advice, advice)
+			return err
+		}
+		return nil
 	})
 }
 
@@ -150,7 +159,9 @@ func (i *incoming) compare(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		const most = 10
+		const most, hash = 10, "Config.Labels." + container.HashLabel
+		delete(m.Settings, hash) // earlier releases expect the source to send it
+		delete(here, hash)
 		differences := settings.Differences(m.Settings, here, comparer.Defaults())
 		if n := len(differences); n > most {
 			differences = append(differences[:most], fmt.Sprintf("%d more", n-most))

@@ -55,7 +55,7 @@ func (o *outgoing) newSender(g *source.Group) error {
 		NoFastPath: o.managers.NoFastPath, Group: g, ARPIgnore: o.plan.ARPIgnore, CompanionStreams: make(map[int][][2]uint64), Provided: make(map[[2]uint64]string),
 	}
 	for _, m := range o.sandbox.Members {
-		setup.CompanionStreams[m.PID] = m.Streams
+		setup.CompanionStreams[m.PID], setup.Reconnects = m.Streams, append(setup.Reconnects, m.Reconnects...)
 		maps.Copy(setup.Provided, m.Provided)
 	}
 	o.sender = &worker.Sender{View: o.plan.View, Hooks: o, Preflights: &o.managers.preflights, Setup: setup}

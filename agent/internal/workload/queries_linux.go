@@ -14,9 +14,11 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/convert"
 	"github.com/pagurus-project/pagurus/agent/internal/inventory/survey"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/systemd"
 	"github.com/pagurus-project/pagurus/internal/atomicfile"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
+	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
 // Label sets the Workload of each process that is the init of a container or the main process of a service, and the Group of containers.
@@ -48,22 +50,56 @@ func (m *Managers) Label(ctx context.Context, list []migrate.Process) error {
 
 // AddressUses reports which of the labelled processes serve the service addresses, also through published ports.
 func (m *Managers) AddressUses(ctx context.Context, list []migrate.Process, service []netip.Addr) (survey.Uses, error) {
+	if len(service) == 0 {
+		return nil, nil
+	}
+	published, err := m.publishedBy(ctx, list)
+	if err != nil {
+		return nil, err
+	}
+	return survey.Addresses(list, service, published)
+}
+
+// publishedBy returns the ports of the containers in a list, by the PID of their init.
+func (m *Managers) publishedBy(ctx context.Context, list []migrate.Process) (map[int][]survey.Port, error) {
 	published := make(map[int][]survey.Port)
 	for _, p := range list {
-		if len(service) == 0 || !p.IsContainer() {
+		if !p.IsContainer() {
 			continue
 		}
 		found, err := m.find(ctx, func(ctx context.Context, f sandbox.Finder) (*sandbox.Found, error) { return f.Select(ctx, p.PID, nil) })
 		if found != nil {
-			if publisher, ok := m.byName[found.Manager].(sandbox.Publisher); ok {
-				published[p.PID], err = publisher.PublishedPorts(ctx, found)
-			}
+			published[p.PID], err = m.publishedPorts(ctx, found)
 		}
 		if err != nil {
 			return nil, err
 		}
 	}
-	return survey.Addresses(list, service, published)
+	return published, nil
+}
+
+// LocalUses reports, by PID, how the labelled processes depend on each other.
+func (m *Managers) LocalUses(ctx context.Context, list []migrate.Process) (map[int]*migratev1.ProcessUse, error) {
+	list = slices.DeleteFunc(slices.Clone(list), func(p migrate.Process) bool { return p.Role.Ignored() })
+	pids := convert.Each(list, func(p migrate.Process) int { return p.PID })
+	published, err := m.publishedBy(ctx, list)
+	if err != nil {
+		return nil, err
+	}
+	local, err := survey.ReadLocal(pids, published)
+	if err != nil {
+		return nil, err
+	}
+	uses := make(map[int]*migratev1.ProcessUse)
+	for _, p := range list {
+		exposed, listens := local.Exposed[p.PID]
+		uses[p.PID] = &migratev1.ProcessUse{Listens: listens, Exposed: exposed, PrivateFiles: strings.HasPrefix(p.Workload, migrate.UnitPrefix) && systemd.HasPrivateFiles(p.PID)}
+	}
+	ties, err := local.Ties(pids)
+	for _, t := range ties {
+		uses[t.Client].LocalServers = appendNew(uses[t.Client].LocalServers, []int32{int32(t.Server)})
+	}
+	return uses, err
 }
 
 // DirectoryUses reports, by PID, which of the directories the labelled processes use or declare.

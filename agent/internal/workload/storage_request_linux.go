@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -129,7 +128,7 @@ func (d *departure) planStorage(ctx context.Context) (err error) {
 		maps.Copy(r.Neighbours, m.Neighbours)
 	}
 	r.Binds = append(r.Binds, d.idleBinds...)
-	if err := errors.Join(d.noteContainers(r), d.noteAnswers(r)); err != nil {
+	if err := errors.Join(d.noteContainers(r), d.noteTenants(ctx, r), d.noteAnswers(r)); err != nil {
 		return err
 	}
 	d.storage, err = storage.Make(ctx, r)
@@ -228,7 +227,7 @@ func (d *departure) hostPaths(path string, orAny bool) (paths []string) {
 func (d *departure) openFiles() (map[string]bool, error) {
 	all := make(map[string]bool)
 	for _, m := range d.all() {
-		pids, err := processesOf(m.Cgroup)
+		pids, err := sandbox.ProcessesIn(m.Cgroup)
 		if err != nil {
 			return nil, err
 		}
@@ -243,19 +242,6 @@ func (d *departure) openFiles() (map[string]bool, error) {
 		}
 	}
 	return all, nil
-}
-
-// processesOf lists the processes in a cgroup and in those below it.
-func processesOf(cgroup string) (all []int, err error) {
-	err = filepath.WalkDir(cgroup, func(dir string, e fs.DirEntry, err error) error {
-		if err == nil && e.IsDir() {
-			var pids []int
-			pids, err = freezer.At(dir).Processes()
-			all = append(all, pids...)
-		}
-		return procfs.UnlessGone(err)
-	})
-	return all, err
 }
 
 // noteCgroups must be called before the engine moves the processes into a cgroup of its own.

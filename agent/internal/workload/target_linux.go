@@ -25,7 +25,7 @@ type Target struct {
 
 var _ engine.MemoryFetcher = (*Target)(nil)
 
-// Check cannot compare a workload's files and settings, because they exist only once its manager has started it. Reserve does.
+// Check cannot compare a container's files and settings, because they exist only once its manager has started it. Reserve does.
 func (t *Target) Check(ctx context.Context, inventory *image.Image, o migrate.Options) (blockers, warnings []migrate.Finding, err error) {
 	if inventory.Workload == nil {
 		return t.Target.Check(ctx, inventory, o)
@@ -34,7 +34,8 @@ func (t *Target) Check(ctx context.Context, inventory *image.Image, o migrate.Op
 	defer cancel()
 	a := t.newArrival(engine.TargetConfig{Inventory: inventory, Options: o})
 	blockers, warnings = a.check(ctx, t.Target)
-	return blockers, appendNew(warnings, a.warnings()), nil
+	blockers, err = a.preview(ctx, t.Target, blockers)
+	return blockers, appendNew(warnings, a.warnings()), err
 }
 
 // Reserve implements [engine.Receiver].
@@ -46,7 +47,8 @@ func (t *Target) Reserve(ctx context.Context, c engine.TargetConfig) (in engine.
 	defer cancel()
 	a := t.newArrival(c)
 	if blockers, _ = a.check(ctx, t.Target); len(blockers) > 0 {
-		return nil, blockers, nil, nil
+		blockers, err = a.preview(ctx, t.Target, blockers)
+		return nil, blockers, nil, err
 	}
 	if blockers, warnings, err = a.reserve(ctx); err == nil && len(blockers) == 0 {
 		return a, nil, appendNew(a.warnings(), warnings), nil

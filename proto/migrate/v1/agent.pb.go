@@ -1267,7 +1267,7 @@ type SurveyRequest struct {
 	Boot bool `protobuf:"varint,3,opt,name=boot,proto3" json:"boot,omitempty"`
 	// Units that have left the host, in addition to those that the agent has recorded.
 	Departed []string `protobuf:"bytes,4,rep,name=departed,proto3" json:"departed,omitempty"`
-	// Whether to report local_servers and local_only.
+	// Whether to report local_servers and the fields after it.
 	Ties          bool `protobuf:"varint,5,opt,name=ties,proto3" json:"ties,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1399,8 +1399,11 @@ type ProcessUse struct {
 	Directories []string               `protobuf:"bytes,3,rep,name=directories,proto3" json:"directories,omitempty"`
 	// The processes of the same host that it is known to be a client of.
 	LocalServers []int32 `protobuf:"varint,4,rep,packed,name=local_servers,json=localServers,proto3" json:"local_servers,omitempty"`
-	// Its workload has listeners, and only programs of the same host can reach them.
-	LocalOnly     bool `protobuf:"varint,5,opt,name=local_only,json=localOnly,proto3" json:"local_only,omitempty"`
+	// It has listeners or published ports, and other hosts can reach one of them.
+	Listens bool `protobuf:"varint,5,opt,name=listens,proto3" json:"listens,omitempty"`
+	Exposed bool `protobuf:"varint,6,opt,name=exposed,proto3" json:"exposed,omitempty"`
+	// It leads a unit that has files in a private directory.
+	PrivateFiles  bool `protobuf:"varint,7,opt,name=private_files,json=privateFiles,proto3" json:"private_files,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1463,9 +1466,23 @@ func (x *ProcessUse) GetLocalServers() []int32 {
 	return nil
 }
 
-func (x *ProcessUse) GetLocalOnly() bool {
+func (x *ProcessUse) GetListens() bool {
 	if x != nil {
-		return x.LocalOnly
+		return x.Listens
+	}
+	return false
+}
+
+func (x *ProcessUse) GetExposed() bool {
+	if x != nil {
+		return x.Exposed
+	}
+	return false
+}
+
+func (x *ProcessUse) GetPrivateFiles() bool {
+	if x != nil {
+		return x.PrivateFiles
 	}
 	return false
 }
@@ -4983,15 +5000,16 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x06Survey\x122\n" +
 	"\x04uses\x18\x01 \x03(\v2\x1e.pagurus.migrate.v1.ProcessUseR\x04uses\x12>\n" +
 	"\vboot_starts\x18\x02 \x03(\v2\x1d.pagurus.migrate.v1.BootStartR\n" +
-	"bootStarts\"\xc2\x01\n" +
+	"bootStarts\"\xfc\x01\n" +
 	"\n" +
 	"ProcessUse\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12<\n" +
 	"\taddresses\x18\x02 \x03(\v2\x1e.pagurus.migrate.v1.AddressUseR\taddresses\x12 \n" +
 	"\vdirectories\x18\x03 \x03(\tR\vdirectories\x12#\n" +
-	"\rlocal_servers\x18\x04 \x03(\x05R\flocalServers\x12\x1d\n" +
-	"\n" +
-	"local_only\x18\x05 \x01(\bR\tlocalOnly\"`\n" +
+	"\rlocal_servers\x18\x04 \x03(\x05R\flocalServers\x12\x18\n" +
+	"\alistens\x18\x05 \x01(\bR\alistens\x12\x18\n" +
+	"\aexposed\x18\x06 \x01(\bR\aexposed\x12#\n" +
+	"\rprivate_files\x18\a \x01(\bR\fprivateFiles\"`\n" +
 	"\n" +
 	"AddressUse\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x128\n" +

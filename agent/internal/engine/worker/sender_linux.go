@@ -34,6 +34,7 @@ type SourceSetup struct {
 	Partial          map[string][]string  // likewise
 	Streams          [][2]uint64          // likewise
 	CompanionStreams map[int][][2]uint64  // likewise
+	Reconnects       []string             // likewise
 	Provided         map[[2]uint64]string // likewise
 	Group            *source.Group        // likewise
 	ARPIgnore        string               // as [ARPIgnore] returns it

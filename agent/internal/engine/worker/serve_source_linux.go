@@ -82,7 +82,7 @@ func (s *sourceServer) open(ctx context.Context, req sourceRequest) (local.Sourc
 		Own:        func(pid int) bool { return pid == os.Getppid() },
 		Managed: &source.Managed{
 			Workload: w, Upper: onHost(req.Setup.Upper), Partial: req.Setup.Partial, Streams: req.Setup.Streams, Depart: s.depart,
-			CompanionStreams: req.Setup.CompanionStreams, Provided: req.Setup.Provided,
+			CompanionStreams: req.Setup.CompanionStreams, Provided: req.Setup.Provided, Reconnects: req.Setup.Reconnects,
 			Capture: func(ctx context.Context) ([]byte, error) { return onCapture.call(ctx, s.agent, false) },
 			Retire:  func(ctx context.Context) error { return notify(ctx, s.agent, onRetire, false) },
 			Translate: func(ctx context.Context, flows []forward.Flow) ([]image.Tracked, error) {

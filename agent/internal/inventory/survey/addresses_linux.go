@@ -8,6 +8,7 @@ import (
 	"github.com/pagurus-project/pagurus/internal/conntrack"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
+	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
 
@@ -83,13 +84,29 @@ func Addresses(list []migrate.Process, service []netip.Addr, published map[int][
 	}
 	uses := make(Uses)
 	for pid, sockets := range held {
-		for _, s := range sockets {
+		for _, s := range asWildcards(sockets) {
 			for _, a := range service {
 				uses.note(pid, a, s.evidence(a, traffic))
 			}
 		}
 	}
 	return uses, nil
+}
+
+// asWildcards gives the wildcard address to the listeners of a process that has one for each address, as BIND does.
+func asWildcards(all []socket) []socket {
+	local := make(map[uint16][]netip.Addr)
+	for _, s := range all {
+		if s.listening {
+			local[s.At.Port()] = append(local[s.At.Port()], s.At.Addr())
+		}
+	}
+	for i, s := range all {
+		if s.listening && hostnet.IsEachAddress(local[s.At.Port()]) {
+			all[i].At, all[i].v6only = netip.AddrPortFrom(netip.PrefixFrom(s.At.Addr(), 0).Masked().Addr(), s.At.Port()), true
+		}
+	}
+	return all
 }
 
 func socketsOf(pid int, byLink map[string]socket) (all []socket, err error) {

@@ -17,13 +17,14 @@ const (
 	inetDiagSKV6Only   = 11 // INET_DIAG_SKV6ONLY
 
 	// Offsets in struct inet_diag_msg.
-	idiagState, idiagSport, idiagSrc, idiagInode = 1, 4, 8, 68
+	idiagState, idiagSport, idiagDport, idiagSrc, idiagDst, idiagInode = 1, 4, 6, 8, 24, 68
 )
 
 // A socket is a TCP or UDP socket of the host's network namespace.
 type socket struct {
 	Port
 	inode     uint32 // 0 if no process has it: it is closing, or not accepted yet
+	remote    netip.AddrPort
 	listening bool
 	v6only    bool
 }
@@ -58,11 +59,14 @@ func parseSocket(data []byte, udp bool) (s socket, err error) {
 	if len(data) < inetDiagMsgBytes {
 		return s, errors.New("truncated inet_diag message")
 	}
-	address := netip.AddrFrom16([16]byte(data[idiagSrc:])).Unmap()
-	if data[0] == unix.AF_INET {
-		address = netip.AddrFrom4([4]byte(data[idiagSrc:]))
+	endpoint := func(address, port int) netip.AddrPort {
+		a := netip.AddrFrom16([16]byte(data[address:])).Unmap()
+		if data[0] == unix.AF_INET {
+			a = netip.AddrFrom4([4]byte(data[address:]))
+		}
+		return netip.AddrPortFrom(a, binary.BigEndian.Uint16(data[port:]))
 	}
-	s.Port = Port{At: netip.AddrPortFrom(address, binary.BigEndian.Uint16(data[idiagSport:])), UDP: udp}
+	s.Port, s.remote = Port{At: endpoint(idiagSrc, idiagSport), UDP: udp}, endpoint(idiagDst, idiagDport)
 	s.inode = binary.NativeEndian.Uint32(data[idiagInode:])
 	s.listening = data[idiagState] == unix.BPF_TCP_LISTEN || udp && data[idiagState] == unix.BPF_TCP_CLOSE
 	attributes, err := netlink.UnmarshalAttributes(data[inetDiagMsgBytes:])
@@ -70,4 +74,23 @@ func parseSocket(data []byte, udp bool) (s socket, err error) {
 		s.v6only = s.v6only || a.Type == inetDiagSKV6Only && len(a.Data) > 0 && a.Data[0] != 0
 	}
 	return s, err
+}
+
+// Listeners returns the ports that a process listens on.
+func Listeners(pid int) (ports []Port, err error) {
+	all, err := hostSockets()
+	if err != nil {
+		return nil, err
+	}
+	byLink := make(map[string]socket)
+	for _, s := range all {
+		if s.listening {
+			byLink[fmt.Sprintf("socket:[%d]", s.inode)] = s
+		}
+	}
+	held, err := socketsOf(pid, byLink)
+	for _, s := range held {
+		ports = append(ports, s.Port)
+	}
+	return ports, err
 }

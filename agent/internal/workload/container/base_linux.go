@@ -10,6 +10,9 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 )
 
+// HashLabel has the hash of a Compose service's definition, which may contain the IDs of other containers.
+const HashLabel = "com.docker.compose.config-hash"
+
 // MigrationLabel marks a container that a migration has created, so that an abort removes no other.
 const MigrationLabel = "io.pagurus.migration"
 

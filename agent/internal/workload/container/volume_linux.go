@@ -28,7 +28,7 @@ func DescribeVolume(m *sandbox.Member, v VolumeMount, o migrate.Options) (err er
 	case v.Driver != "local":
 		v.Labels, v.Options = nil, nil
 	case v.Options["type"] == "tmpfs":
-		err = m.DegradeAs(o, migrate.CodeLost, "mount it with --tmpfs instead", "volume %s of container %s is a tmpfs, whose content would be lost", v.Name, m.Name)
+		m.Block(m.DegradeAs(o, migrate.CodeLost, "mount it with --tmpfs instead", "volume %s of container %s is a tmpfs, whose content would be lost", v.Name, m.Name))
 	case slices.ContainsFunc(strings.Split(v.Options["o"], ","), func(o string) bool { return o == "bind" || o == "rbind" }):
 		m.AddBind(filepath.Join(device, v.Subpath), v.Path, !v.ReadOnly)
 	}

@@ -123,7 +123,7 @@ func (k Manager) Start(ctx context.Context, s sandbox.Start) (int, error) {
 	}
 	runtime, err1 := k.runtime(ctx, &spec, s.Name)
 	image, err2 := spec.image(ctx)
-	if err := errors.Join(err1, err2); err != nil {
+	if err := errors.Join(err1, err2, spec.updateHash(ctx)); err != nil {
 		return 0, err
 	}
 	var created listed

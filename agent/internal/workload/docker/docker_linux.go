@@ -58,6 +58,7 @@ type containerSpec struct {
 	ImageID            string
 	ImageLayers        []string `json:",omitempty"`
 
+	Definition *hashedService `json:",omitempty"`
 	// Release 5088287 has these in place of Networks.
 	Network string // empty unless it is user-defined
 	Aliases []string
@@ -123,6 +124,7 @@ func (k Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Optio
 		return err
 	}
 	spec.ImageLayers = image.RootFS.Layers
+	spec.noteDefinition(ctx, c, member)
 	if err := spec.noteMounts(ctx, c, member, o); err != nil {
 		return err
 	}

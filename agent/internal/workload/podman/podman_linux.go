@@ -108,9 +108,7 @@ func (p Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Optio
 	}
 	secrets := c.secrets(config)
 	if name := c.unknownSecret(secrets); name != "" {
-		if err := member.Degrade(o, "create the container with the podman command", "the secret %s of container %s would become a plain environment variable", name, c.Name); err != nil {
-			return err
-		}
+		member.Block(member.Degrade(o, "create the container with the podman command", "the secret %s of container %s would become a plain environment variable", name, c.Name))
 	}
 	spec.Create, spec.Command, spec.Settings = c.flags(config, spec.Network, secrets), c.Config.Cmd, c.releasedSettings()
 	spec.Image, spec.ImageID, spec.Health = c.ImageName, c.Image, c.Config.Healthcheck != nil

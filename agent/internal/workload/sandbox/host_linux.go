@@ -2,6 +2,7 @@ package sandbox
 
 import (
 	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/osthread"
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate/freezer"
 )
 
 // InNetwork calls f on a thread in the network namespace of a process.
@@ -48,4 +50,17 @@ func Locate(dir string) (l Location, err error) {
 		}
 	}
 	return l, nil
+}
+
+// ProcessesIn lists the processes in a cgroup and in those below it.
+func ProcessesIn(cgroup string) (all []int, err error) {
+	err = filepath.WalkDir(cgroup, func(dir string, e fs.DirEntry, err error) error {
+		if err == nil && e.IsDir() {
+			var pids []int
+			pids, err = freezer.At(dir).Processes()
+			all = append(all, pids...)
+		}
+		return procfs.UnlessGone(err)
+	})
+	return all, err
 }

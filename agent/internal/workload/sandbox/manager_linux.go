@@ -53,6 +53,19 @@ type Comparer interface {
 	Defaults() *regexp.Regexp
 }
 
+// An Adviser is a Manager that knows more about a checked member on the destination before it starts.
+type Adviser interface {
+	Advise(ctx context.Context, in *Instance) (Advice, error)
+}
+
+// Advice is what an Adviser knows.
+type Advice struct {
+	Warnings []migrate.Finding
+	Idle     bool     // it is installed and stopped, so the following fields apply
+	Hidden   []string // the host's paths that it will not see
+	Sockets  bool     // the manager may hold its ports
+}
+
 // A Grouper is a Manager whose containers can belong to groups.
 type Grouper interface {
 	// Groups sets Group and Infra.

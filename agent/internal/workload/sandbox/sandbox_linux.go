@@ -53,11 +53,13 @@ type Member struct {
 	Infra string
 
 	// The source's manager sets the following fields.
-	Upper    string               // the upper directory of its root file system
-	Streams  [][2]uint64          // device and inode numbers of the manager's standard streams
-	Provided map[[2]uint64]string // its other files, with their names as in image.Workload
-	State    json.RawMessage      // as from [StateKeeper.Capture]; nil if that need not be called
-	Warnings []migrate.Finding
+	Upper      string               // the upper directory of its root file system
+	Streams    [][2]uint64          // device and inode numbers of the manager's standard streams
+	Provided   map[[2]uint64]string // its other files, with their names as in image.Workload
+	State      json.RawMessage      // as from [StateKeeper.Capture]; nil if that need not be called
+	Reconnects []string             // as in source.Managed
+	Warnings   []migrate.Finding
+	Refusals   []error // that have not ended its description
 	// Review returns further warnings once the inventory is known. It may be nil.
 	Review func(inventory *image.Image, service []netip.Prefix) []migrate.Finding
 
@@ -67,6 +69,7 @@ type Member struct {
 	Claims     []storage.Claim
 	Generated  []storage.Managed // mounts that the destination's manager writes anew
 	Neighbours map[string]string // as in storage.Request
+	Tenants    map[string]string // likewise
 	Cgroup     string            // its directory
 	// Complete finishes the description once the plan is known. It may be nil.
 	Complete func(context.Context, *storage.Plan) error
@@ -195,6 +198,11 @@ func (m *Member) Warn(code migrate.Code, hint, format string, args ...any) {
 	m.Warnings = append(m.Warnings, migrate.Findingf(code, hint, format, args...))
 }
 
+// Block adds the refusals that are not nil. Preflight continues, to find the other blockers too.
+func (m *Member) Block(refusals ...error) {
+	m.Refusals = slices.DeleteFunc(append(m.Refusals, refusals...), func(err error) bool { return err == nil })
+}
+
 // Require notes a feature of its Spec that the destination must support.
 func (m *Member) Require(feature string) {
 	if !slices.Contains(m.Requires, feature) {
@@ -210,8 +218,11 @@ const (
 	FeatureService  = "service" // a systemd service runs the container
 )
 
+// FeatureNoMain is a unit without a main process, which release 630bfb39 lacks too.
+const FeatureNoMain = "no-main-process"
+
 // Features lists them.
-var Features = []string{FeatureCrun, FeatureNetworks, FeaturePod, FeatureService}
+var Features = []string{FeatureCrun, FeatureNetworks, FeaturePod, FeatureService, FeatureNoMain}
 
 // Fresh returns the carried directories whose content on the destination is of no value: new volumes, and tmpfs mounts.
 // It needs the field Volumes in the Spec of a manager that has volumes.

@@ -33,6 +33,7 @@ type declaration struct {
 	Leave    []string  `toml:"leave"`
 	Reach    *[]string `toml:"reach"`
 	Users    []string  `toml:"users"`
+	Traits
 
 	origin string
 }
@@ -105,7 +106,7 @@ func (d *declaration) validate() error {
 			return fmt.Errorf("%q: %w", pattern, err)
 		}
 	}
-	return nil
+	return d.Traits.validate()
 }
 
 // isName reports a pattern of file names, as opposed to one of paths.

@@ -45,8 +45,9 @@ func newWalker(f Filter) (w *walker, err error) {
 // logName excludes the numbered segments in which databases and queues keep their records.
 var logName = regexp.MustCompile(`(^|[^0-9])[0-9]{0,4}\.log([.-][0-9][\w.-]*)?$`)
 
+// isLog also excludes the transaction logs of Dovecot's indexes.
 func isLog(name string) bool {
-	return strings.Contains(name, ".log") && (name[0] < '0' || name[0] > '9') && logName.MatchString(name)
+	return strings.Contains(name, ".log") && (name[0] < '0' || name[0] > '9') && logName.MatchString(name) && !strings.Contains(name, ".index.log")
 }
 
 func (m *matcher) omitsName(name string) bool {

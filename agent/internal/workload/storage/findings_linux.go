@@ -47,7 +47,10 @@ func (p *planner) block(code migrate.Code, hint, format string, args ...any) {
 func (p *planner) report(place *Place) {
 	switch {
 	case place.Class != migrate.DataUndecided:
-		if place.Ours.Log != "" {
+		if place.Ours.Files == 0 && len(p.request.Units) > 0 && !place.Flat && place.Only == nil && slices.ContainsFunc(p.Open, func(path string) bool { return below(place.Path, path) }) {
+			p.Warnings = append(p.Warnings, migrate.Findingf(migrate.CodeCarried, "add "+migrate.CarryDirectoryFlag(place.Path),
+				"%s has all files in %v open; once it closes one, that blocks the migration", p.Name, place))
+		} else if place.Ours.Log != "" {
 			p.warnOfLog(place.Ours.Log)
 		}
 	case p.request.Options.Accepts(migrate.CodeLost), place.advisory:
@@ -88,6 +91,9 @@ func (p *Plan) remedy(place *Place) string {
 	if flags := convert.Each(carry, migrate.CarryDirectoryFlag); !place.immovable {
 		if place.Theirs.Files+place.Theirs.Dirs+place.Theirs.Omitted > 0 || place.Theirs.Exists && (place.Flat || place.Skip != nil) {
 			flags = append(flags, migrate.SetAsideFlag)
+		}
+		if place.likelyOwner != "" {
+			return fmt.Sprintf("it seems to belong to %s: %s; to carry it, run `%s`", place.likelyOwner, hint, p.commandWith(flags...))
 		}
 		hint = fmt.Sprintf("to carry it, run `%s`; %s", p.commandWith(flags...), hint)
 	} else {

@@ -38,6 +38,8 @@ type Request struct {
 	Managed []Managed
 	// Neighbours has the paths that running workloads use which stay, each with a sentence that says so.
 	Neighbours map[string]string
+	// Tenants has the names of such workloads by the directories that they work in or mount. Only units need it.
+	Tenants map[string]string
 	// Open is [OpenFiles] for the workload, with the host's paths.
 	Open func() (map[string]bool, error)
 }
@@ -70,14 +72,15 @@ type Place struct {
 	Pinned []string
 	Links  map[string]string // its symbolic links that lead to the sources of mounts, likewise, with their targets
 
-	name      string // in the table, if not its path
-	measured  bool
-	advisory  bool     // it stays even if it differs
-	needed    bool     // the destination must have it, even if it is empty
-	immovable bool     // it cannot be carried whole
-	obstacle  string   // why it is not carried unasked
-	differing []string // some files of an undecided place
-	conflict  string   // a file of the destination's own in a carried place
+	name        string // in the table, if not its path
+	measured    bool
+	advisory    bool     // it stays even if it differs
+	needed      bool     // the destination must have it, even if it is empty
+	immovable   bool     // it cannot be carried whole
+	obstacle    string   // why it is not carried unasked
+	likelyOwner string   // another workload
+	differing   []string // some files of an undecided place
+	conflict    string   // a file of the destination's own in a carried place
 }
 
 // A Plan has the class of each place. It travels from preflight to both sides of the migration.

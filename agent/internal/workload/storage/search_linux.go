@@ -158,7 +158,10 @@ func (s *search) visit(ctx context.Context, path string, st *unix.Stat_t, at pos
 		s.add(&Place{name: path, Class: migrate.DataStays, Reason: at.reason})
 		return s.visitWaypoints(ctx, path, at)
 	case writes && !isCommon(path) && !s.isPublic(at, st) && !s.isDivided(path):
-		s.compare(Tree{Path: path}, at).needed = named || slices.Contains(u.UIDs, st.Uid)
+		place := s.compare(Tree{Path: path}, at)
+		if place.needed = named || slices.Contains(u.UIDs, st.Uid); at.obstacle == "" {
+			place.likelyOwner = s.likelyOwner(path, st)
+		}
 	case writes || u.permits(path, st, unix.X_OK):
 		return s.split(ctx, path, st, at)
 	default:

@@ -32,16 +32,19 @@ type Unit struct {
 	// Binds has the sources of BindPaths=, by the path at which it sees them.
 	Binds map[string]string
 
-	Cwd     string
-	State   map[string]string // the directories that systemd manages for it, with their settings
-	Homes   []string          // the directories that would be named after it
-	Named   []string          // the paths in its unit, command line and environment, and where it works
-	Spelled []string          // the same and State, with their symbolic links
-	Ignored []string          // files that its manager recreates
+	Cwd        string
+	State      map[string]string // the directories that systemd manages for it, with their settings
+	Homes      []string          // the directories that would be named after it
+	Named      []string          // the paths in its unit, command line and environment, and where it works
+	Spelled    []string          // the same and State, with their symbolic links
+	Configured []string          // the paths in its configuration files
+	Ignored    []string          // files that its manager recreates
 
 	// OthersPaths and OthersUsers are the directories and system users of other workloads, with their names.
 	OthersPaths map[string]string
 	OthersUsers map[uint32]string
+	// OthersNames are what the directories of other units, but not its own, may be called.
+	OthersNames map[string]string
 }
 
 // configuration stays. What the unit's users can write there is compared, for a warning.
@@ -127,7 +130,7 @@ func (s *search) noteOthers() error {
 	for _, e := range files {
 		// Another workload's broken file only leaves more to compare.
 		if a, err := readAnswers(join(s.request.AnswersDir, e.Name())); err == nil {
-			s.rules.set(hostsOwn, "data of "+strings.Replace(strings.TrimSuffix(e.Name(), ".toml"), "-", "/", 1), slices.DeleteFunc(a.Carry, isCommon)...)
+			s.rules.set(hostsOwn, "data of "+strings.Replace(strings.TrimSuffix(e.Name(), ".toml"), "-", "/", 1), slices.DeleteFunc(a.Carry, s.mayShare)...)
 		}
 	}
 	for path, name := range s.unit.OthersPaths {
@@ -136,6 +139,31 @@ func (s *search) noteOthers() error {
 		}
 	}
 	return unlessVanished(err)
+}
+
+// mayShare reports a directory that the unit may need although another workload has carried it.
+func (s *search) mayShare(dir string) bool {
+	return isCommon(dir) || within([]string{"/home", "/var/mail", "/var/spool/mail"}, dir) || s.isConfigured(dir)
+}
+
+func (s *search) isConfigured(dir string) bool {
+	return slices.ContainsFunc(slices.Concat(s.unit.Configured, s.unit.Named), func(path string) bool { return below(dir, path) || below(path, dir) && !isCommon(path) })
+}
+
+// likelyOwner names the other workload that a directory seems to belong to, or returns "". It only orders the remedies.
+func (s *search) likelyOwner(dir string, st *unix.Stat_t) (name string) {
+	if s.isConfigured(dir) || s.unit.permits(dir, st, unix.W_OK) {
+		return ""
+	}
+	for path, owner := range s.request.Tenants {
+		if below(dir, path) && !isCommon(path) {
+			name = max(name, owner)
+		}
+	}
+	if name == "" && slices.Contains([]string{"/var/lib", "/var/spool", "/var/cache"}, filepath.Dir(dir)) {
+		return s.unit.OthersNames[filepath.Base(dir)]
+	}
+	return name
 }
 
 // addUser adds a user that the service has no process of at present. The host need not have it.

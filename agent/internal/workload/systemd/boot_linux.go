@@ -11,7 +11,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-const bootProperties = "LoadState,UnitFileState,FragmentPath,WantedBy,RequiredBy,UpheldBy,BoundBy,OnSuccessOf,OnFailureOf,TriggeredBy"
+const bootProperties = "LoadState,UnitFileState,FragmentPath,SourcePath,WantedBy,RequiredBy,UpheldBy,BoundBy,OnSuccessOf,OnFailureOf,TriggeredBy"
 
 // Prefix implements [sandbox.Booter].
 func (Manager) Prefix() string { return migrate.UnitPrefix }
@@ -63,7 +63,7 @@ func (p properties) startAtBoot(ignored, flags string) (why, remedy string) {
 		return "is masked only until the reboot", "systemctl unmask --runtime " + unit
 	case p.unavailable(), p.fenced():
 		return "", ""
-	case p["UnitFileState"] == "enabled":
+	case p.enabled():
 		return "is enabled", "systemctl disable" + flags + " " + unit
 	case len(others) == 0:
 		return "", ""

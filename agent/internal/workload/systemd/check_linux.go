@@ -1,13 +1,17 @@
 package systemd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/internal/basesystem"
 )
 
 // Check implements [sandbox.Manager].
@@ -27,14 +31,21 @@ func (Manager) Check(ctx context.Context, in *sandbox.Instance) error {
 	case !strings.HasSuffix(in.Name, ".service"):
 		return fmt.Errorf("%s is not a service", in.Name)
 	}
-	if err := p.checkInstalled(in.Name, spec.Digest); err != nil {
-		return err
+	errs := []error{p.checkInstalled(in.Name, spec.Digest, spec.Script)}
+	if p["LoadState"] != "loaded" {
+		return errs[0]
 	}
 	if !p.stopped() || command.Exists(dropIn(in.Name)) {
-		return sandbox.Refusef("stop it there with systemctl stop "+in.Name, "%s is already %s on the destination", in.Name, p["ActiveState"])
+		hint := "stop it there with systemctl stop " + in.Name
+		if basesystem.IsService(in.Name) {
+			hint = "it belongs to the base system, and each host runs its own"
+		}
+		errs = append(errs, sandbox.Refusef(hint, "%s is already %s on the destination", in.Name, p["ActiveState"]))
+	} else { // these would only repeat that
+		errs = append(errs, p.checkRuntimeDirectories(in.Name), checkRunFiles(spec.RunFiles))
 	}
 	in.Created = missingDirectories(p, spec.Directories)
-	errs := []error{p.checkRuntimeDirectories(in.Name), p.checkConflicts(ctx), checkTriggers(ctx, spec.Triggers), checkFiles(in.Name, spec.Files), checkRunFiles(spec.RunFiles)}
+	errs = append(errs, p.checkConflicts(ctx), checkTriggers(ctx, in.Name, &spec), checkFiles(in.Name, spec.Files), p.checkDependences(&spec))
 	for _, a := range spec.Accounts {
 		errs = append(errs, a.check(in.Name))
 	}
@@ -42,6 +53,21 @@ func (Manager) Check(ctx context.Context, in *sandbox.Instance) error {
 		errs = append(errs, checkSample(in.Name, &s))
 	}
 	return errors.Join(errs...)
+}
+
+// Advise implements [sandbox.Adviser].
+func (Manager) Advise(ctx context.Context, in *sandbox.Instance) (a sandbox.Advice, err error) {
+	spec, err1 := sandbox.SpecOf[unitSpec](in)
+	units, err2 := ShowAll(ctx, "LoadState,ActiveState,BindPaths,BindReadOnlyPaths,RootDirectory,RootImage", []string{in.Name})
+	if err := errors.Join(err1, err2); err != nil {
+		return a, err
+	}
+	p := units[0]
+	a.Idle, a.Sockets = p["LoadState"] == "loaded" && p.stopped() && p["RootDirectory"]+p["RootImage"] == "", len(spec.sockets()) > 0
+	a.Hidden = slices.Collect(maps.Keys(properties{"BindPaths": p["BindPaths"] + " " + p["BindReadOnlyPaths"]}.binds()))
+	a.Warnings, err = compareConfiguration(in.Name, &spec)
+	a.Warnings = append(a.Warnings, warnOfDevices(spec.Devices)...)
+	return a, err
 }
 
 func checkVersion(ctx context.Context) error {
@@ -60,13 +86,17 @@ func checkVersion(ctx context.Context) error {
 }
 
 // checkInstalled refuses a unit that is missing, or whose files do not have the source's digest.
-func (p properties) checkInstalled(unit, want string) error {
+func (p properties) checkInstalled(unit, want, script string) error {
 	if p["LoadState"] != "loaded" {
 		return sandbox.Refusef("install or unmask it there, and leave it stopped", "%s is %s on the destination", unit, p["LoadState"])
 	}
 	digest, err := p.digest()
+	if script != "" {
+		want = script
+		digest, err = p.sourceDigest()
+	}
 	if err == nil && digest != want {
-		return sandbox.Refusef("make the output of systemctl cat "+unit+" the same on both hosts", "%s or its drop-ins differ on the destination", unit)
+		return sandbox.Refusef("make "+cmp.Or(p.initScript(), "the output of systemctl cat "+unit)+" the same on both hosts", "%s or its drop-ins differ on the destination", unit)
 	}
 	return err
 }
@@ -77,7 +107,7 @@ func (p properties) checkConflicts(ctx context.Context) error {
 	others, err := showEach(ctx, "ActiveState", names)
 	for _, unit := range names {
 		if err == nil && !others[unit].stopped() {
-			return sandbox.Refusef("stop it there, or choose another host", "starting %s would stop %s on the destination, which conflicts with it", p["Id"], unit)
+			return sandbox.Refusef(map[bool]string{false: "stop it there, or "}[basesystem.IsService(unit)]+"choose another host", "starting %s would stop %s on the destination, which conflicts with it", p["Id"], unit)
 		}
 	}
 	return err

@@ -17,10 +17,7 @@ import (
 // findFiles lists the programs and configuration files that a later start, reload or stop needs. Those that are open migrate.
 func (d *description) findFiles(context.Context) error {
 	paths := slices.DeleteFunc(d.unit.namedPaths(), func(path string) bool { return path == d.unit["PIDFile"] })
-	for line := range strings.Lines(d.unit["EnvironmentFiles"]) {
-		path, _, _ := strings.Cut(line, " (ignore_errors=")
-		paths = appendNew(paths, path)
-	}
+	paths = appendNew(paths, d.unit.environmentFiles()...)
 	for _, setting := range []string{"ExecCondition", "ExecStartPre", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"} {
 		for line := range strings.Lines(d.unit[setting]) {
 			if m := execPath.FindStringSubmatch(line); m != nil && strings.Contains(line, "ignore_errors=no") {

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/agent/internal/conffiles"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/internal/fhs"
@@ -29,7 +30,7 @@ var dataSettings = []string{"StateDirectory", "CacheDirectory"}
 // findReach describes the unit for its storage plan.
 func (d *description) findReach(context.Context) (err error) {
 	u := &storage.Unit{Label: migrate.UnitPrefix + d.Name, Credentials: d.procs.access, State: make(map[string]string), Binds: make(map[string]string)}
-	d.Reach = u
+	d.Reach, u.Configured = u, conffiles.PathsIn(d.configuration.Text())
 	for _, uid := range d.procs.uids {
 		if d.dedicated(uid) {
 			u.Dedicated = append(u.Dedicated, uid)
@@ -111,9 +112,16 @@ func (d *description) findNamed(u *storage.Unit) error {
 // findOthers notes the directories and system users of the other units, whether or not they run.
 func (d *description) findOthers(u *storage.Unit) error {
 	u.OthersPaths, u.OthersUsers = maps.Clone(d.othersData), make(map[uint32]string)
+	u.OthersNames = make(map[string]string)
 	for _, other := range d.installed {
 		if d.migrates(other.name) || other.name == templateOf(d.Name) || slices.Contains(d.unit.related("Names"), other.name) {
 			continue
+		}
+		for _, name := range conffiles.Names(other.name) {
+			ours := func(m *sandbox.Member) bool { return slices.Contains(conffiles.Names(m.Name), name) }
+			if strings.HasSuffix(other.name, ".service") && !slices.ContainsFunc(d.sandbox.Members, ours) {
+				u.OthersNames[name] = other.name
+			}
 		}
 		for _, dir := range other.data {
 			u.OthersPaths[storage.Resolve(dir)] = other.name

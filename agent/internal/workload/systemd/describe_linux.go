@@ -1,16 +1,17 @@
 package systemd
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/agent/internal/conffiles"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
@@ -34,15 +35,14 @@ type description struct {
 	othersData map[string]string     // the state directories of other loaded units, with their names
 	plan       *storage.Plan         // known in complete
 
-	spec     unitSpec
-	blockers []error
+	spec          unitSpec
+	configuration conffiles.Files
+	traits        storage.Traits
 }
 
 // degrade records a blocker that --accept workload turns into a warning.
 func (d *description) degrade(hint, format string, args ...any) {
-	if err := d.Degrade(d.options, hint, format, args...); err != nil {
-		d.blockers = append(d.blockers, err)
-	}
+	d.Block(d.Degrade(d.options, hint, format, args...))
 }
 
 // migrates reports a unit that leaves in this migration.
@@ -53,7 +53,7 @@ func (d *description) migrates(unit string) bool {
 // migratable refuses a service that no option can migrate.
 func (p properties) migratable(unit string) error {
 	switch {
-	case p["SubState"] != "running":
+	case p["SubState"] != "running" && p["SubState"] != "exited":
 		return sandbox.Refusef("try again when it is running", "%s is %s (%s)", unit, p["ActiveState"], p["SubState"])
 	case p["Transient"] == "yes":
 		return sandbox.Refusef(hintRestart, "%s has Transient=yes, which is not supported", unit)
@@ -67,36 +67,42 @@ func (Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Options
 	if err != nil {
 		return err
 	}
-	switch err := p.migratable(f.Name); {
+	leader, err := p.leader()
+	switch err := cmp.Or(err, p.migratable(f.Name)); {
 	case err != nil:
 		return err
-	case p["MainPID"] != strconv.Itoa(f.PID):
+	case leader != f.PID:
 		return sandbox.Refusef("use --unit "+f.Name+" without a PID", "process %d is not the main process of %s", f.PID, f.Name)
 	case slices.Contains(member.Namespaces, "pid"):
 		return sandbox.Refusef(hintRestart, "%s has a PID namespace, which is not supported", f.Name)
-	case p["NeedDaemonReload"] == "yes":
-		return sandbox.Refusef("run systemctl daemon-reload on the source", "the files of %s have changed since systemd read them", f.Name)
 	}
 	d := &description{Member: member, sandbox: s, options: o, unit: p}
 	d.spec = unitSpec{PIDFile: p["PIDFile"] != "" && command.Exists(p["PIDFile"]), Rehearse: o.Rehearse, Status: p["StatusText"]}
-	member.Complete = d.complete
-	return d.run(ctx, d.identify, d.findTriggers, d.review, d.findStarters, d.findLayers, d.findNeighbours, d.findReach, d.findAccounts, d.findStore)
+	if p["NeedDaemonReload"] == "yes" {
+		d.Block(sandbox.Refusef("run systemctl daemon-reload on the source", "the files of %s have changed since systemd read them", f.Name))
+	}
+	if d.spec.NoMain = !p.hasMain(); d.spec.NoMain {
+		s.Main().Require(sandbox.FeatureNoMain)
+	}
+	d.traits = storage.TraitsOf(storage.DeclarationsDir, f.Label())
+	member.Complete, member.Reconnects = d.complete, d.traits.Reconnects
+	return d.run(ctx, d.identify, d.readConfiguration, d.findUmbrellas, d.findTriggers, d.review, d.findStarters, d.findLayers, d.findNeighbours, d.findReach, d.findAccounts, d.findStore)
 }
 
-// run returns the blockers that some steps find.
+// run takes steps until one fails.
 func (d *description) run(ctx context.Context, steps ...func(context.Context) error) error {
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
-			return errors.Join(append(d.blockers, err)...)
+			return err
 		}
 	}
-	return errors.Join(d.blockers...)
+	return nil
 }
 
 // complete takes the steps that depend on what is carried.
 func (d *description) complete(ctx context.Context, plan *storage.Plan) (err error) {
 	d.plan = plan
-	if err := d.run(ctx, d.adoptPlan, d.findRunFiles, d.findFiles); err != nil {
+	if err := d.run(ctx, d.adoptPlan, d.findRunFiles, d.findFiles, d.findDevices, d.noteConfiguration, d.findDependences); err != nil {
 		return err
 	}
 	if d.spec.needsState(d.unit["PIDFile"]) {
@@ -114,6 +120,11 @@ func (d *description) identify(ctx context.Context) (err error) {
 	d.ID = d.unit["InvocationID"]
 	if d.spec.Digest, err = d.unit.digest(); err != nil {
 		return err
+	}
+	if d.unit.initScript() != "" {
+		if d.spec.Script, err = d.unit.sourceDigest(); err != nil {
+			return err
+		}
 	}
 	if d.spec.WatchdogUS, err = parseTimespan(d.unit["WatchdogUSec"]); err != nil {
 		return err

@@ -2,6 +2,7 @@
 //
 // After a migration the service must behave as if it had always run on the destination. Besides its processes, it has:
 //
+//	identity    the host name and machine ID, if it depends on them
 //	review      settings and dependencies; one that is not known to be safe is a blocker
 //	data        directories that belong to it, which the engine carries
 //	layers      private directories, which the engine copies in place
@@ -13,5 +14,5 @@
 //
 // A unit gets a drop-in under /run for the duration of its migration. The skeleton cannot be the process that systemd
 // starts, because it needs the source's PID. It joins the placeholder's namespaces and cgroup instead, and is then
-// announced as the main process (sd_notify(3), MAINPID=).
+// announced as the main process (sd_notify(3), MAINPID=), if the service has one.
 package systemd

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/internal/procfs"
@@ -39,7 +38,13 @@ func (Manager) Mains(ctx context.Context, list []migrate.Process) (units []*sand
 	if len(names) == 0 {
 		return nil, nil
 	}
-	main, err := MainPIDs(ctx, slices.Compact(slices.Sorted(slices.Values(names)))...)
+	services, err := showEach(ctx, leaderProperties, slices.Compact(slices.Sorted(slices.Values(names))))
+	main := make(map[string]int)
+	for name, p := range services {
+		if err == nil {
+			main[name], err = p.leader()
+		}
+	}
 	if err != nil {
 		return nil, fmt.Errorf("asking systemd for its services: %w", err)
 	}
@@ -77,7 +82,7 @@ func (Manager) Owner(ctx context.Context, pid int) (_ *sandbox.Found, err error)
 	if unreviewed, err := p.unreviewed(); err != nil || len(unreviewed) > 0 { // likewise
 		return nil, err
 	}
-	if unit.PID, err = strconv.Atoi(p["MainPID"]); err != nil || unit.PID == 0 {
+	if unit.PID, err = p.leader(); err != nil || unit.PID == 0 {
 		return nil, err
 	}
 	main := procfs.Process{PID: unit.PID}

@@ -58,7 +58,8 @@ func (d *description) findLayers(context.Context) (err error) {
 		d.spec.Scratch = private
 	}
 	d.Layers = appendNew(d.Layers, d.unit.runtimeDirectories()...)
-	return checkScratch(d.Member, d.spec.Scratch)
+	d.Block(checkScratch(d.Member, d.spec.Scratch))
+	return nil
 }
 
 // checkScratch refuses a companion that has files in its private directories.
@@ -71,6 +72,12 @@ func checkScratch(m *sandbox.Member, dirs []string) error {
 		}
 	}
 	return nil
+}
+
+// HasPrivateFiles reports a unit that may be refused as a companion, by its leader.
+func HasPrivateFiles(pid int) bool {
+	mounts, err := sandbox.MountsOf(pid)
+	return err != nil || checkScratch(&sandbox.Member{Instance: new(sandbox.Instance), PID: pid}, privateDirectories(mounts)) != nil
 }
 
 const hintRuntimeDirectory = "remove it there if nothing uses it; if units share it, set RuntimeDirectoryPreserve=yes on both hosts"

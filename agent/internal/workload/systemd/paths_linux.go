@@ -10,32 +10,30 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/agent/internal/conffiles"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
-// absolutePath finds the paths in a command line or an environment.
-var absolutePath = regexp.MustCompile(`(?:^|[\s=:,;<>'"]|\s-\w|sqlite:///|file://)(/[^/\s=:,;<>'"$*?(){}|&][^\s=:,;<>'"$*?(){}|&]*)`)
-
-func pathsIn(text string) (paths []string) {
-	for _, m := range absolutePath.FindAllStringSubmatch(text, -1) {
-		paths = appendNew(paths, filepath.Clean(m[1]))
-	}
-	return paths
-}
-
 // namedPaths returns the paths in the service's start command and environment.
-func (p properties) namedPaths() []string { return pathsIn(p["ExecStart"] + " " + p["Environment"]) }
+func (p properties) namedPaths() []string {
+	return conffiles.PathsIn(p["ExecStart"] + " " + p["Environment"])
+}
 
 var sessionVariable = regexp.MustCompile(`^(PATH|HOME|PWD|OLDPWD|SHELL|[A-Z]+S?_DIRECTORY)=`)
 
-// givenPaths adds those that the main process has received, as from an EnvironmentFile=.
-func (d *description) givenPaths() ([]string, error) {
+// givenWords returns the arguments and the environment of the leader.
+func (d *description) givenWords() ([]string, error) {
 	main := procfs.Process{PID: d.PID}
 	arguments, err1 := main.Read("cmdline")
 	environment, err2 := main.Read("environ")
-	words := slices.DeleteFunc(strings.Split(string(arguments)+"\x00"+string(environment), "\x00"), sessionVariable.MatchString)
-	return appendNew(d.unit.namedPaths(), pathsIn(strings.Join(words, " "))...), errors.Join(err1, err2)
+	return slices.DeleteFunc(strings.Split(string(arguments)+"\x00"+string(environment), "\x00"), sessionVariable.MatchString), errors.Join(err1, err2)
+}
+
+// givenPaths adds to namedPaths those that the leader has received, as from an EnvironmentFile=.
+func (d *description) givenPaths() ([]string, error) {
+	words, err := d.givenWords()
+	return appendNew(d.unit.namedPaths(), conffiles.PathsIn(strings.Join(words, " "))...), err
 }
 
 func within(dirs []string, path string) bool {

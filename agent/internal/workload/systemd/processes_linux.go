@@ -2,13 +2,12 @@ package systemd
 
 import (
 	"errors"
-	"io/fs"
-	"path/filepath"
 	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
@@ -23,8 +22,8 @@ type processes struct {
 	open       map[string]bool // paths that they have open
 }
 
-// processesIn inspects a cgroup and those below it. A process that exits meanwhile is left out.
-func processesIn(cgroup string) (*processes, error) {
+// pidsIn lists the processes of a cgroup and of those below it.
+func pidsIn(cgroup string) ([]int, error) {
 	root, err := freezer.Mount()
 	if err != nil {
 		return nil, err
@@ -32,17 +31,17 @@ func processesIn(cgroup string) (*processes, error) {
 	if !strings.HasPrefix(cgroup, "/") {
 		return nil, errors.New("systemctl show did not report the unit's cgroup")
 	}
+	return sandbox.ProcessesIn(root + cgroup)
+}
+
+// processesIn inspects them. A process that exits meanwhile is left out.
+func processesIn(cgroup string) (*processes, error) {
 	all := &processes{open: make(map[string]bool)}
-	return all, filepath.WalkDir(root+cgroup, func(dir string, e fs.DirEntry, err error) error {
-		if err != nil || !e.IsDir() {
-			return procfs.UnlessGone(err)
-		}
-		pids, err := freezer.At(dir).Processes()
-		for _, pid := range pids {
-			err = errors.Join(err, procfs.UnlessGone(all.add(procfs.Process{PID: pid})))
-		}
-		return err
-	})
+	pids, err := pidsIn(cgroup)
+	for _, pid := range pids {
+		err = errors.Join(err, procfs.UnlessGone(all.add(procfs.Process{PID: pid})))
+	}
+	return all, err
 }
 
 func (all *processes) add(p procfs.Process) error {
@@ -59,7 +58,7 @@ func (all *processes) add(p procfs.Process) error {
 		all.open[l.Target] = true
 	}
 	const fileAccess, overrides = 3, 1<<unix.CAP_DAC_OVERRIDE | 1<<unix.CAP_SETUID | 1<<unix.CAP_CHOWN | 1<<unix.CAP_FOWNER
-	all.access.Privileged = all.access.Privileged || slices.Contains(status.UIDs[:], 0) || status.CapPrm&overrides != 0
+	all.access.Privileged = all.access.Privileged || slices.Contains(status.UIDs[:], 0) || status.CapPrm&overrides != 0 || regainsRoot(p)
 	for _, uid := range status.UIDs {
 		if uid != 0 {
 			all.access.UIDs, all.access.GIDs = appendNew(all.access.UIDs, uid), appendNew(all.access.GIDs, slices.Concat(status.Groups, status.GIDs[:])...)
@@ -68,6 +67,12 @@ func (all *processes) add(p procfs.Process) error {
 	all.pids, all.cwds = append(all.pids, p.PID), appendNew(all.cwds, cwd)
 	all.uids, all.gids = appendNew(all.uids, status.UIDs[fileAccess]), appendNew(all.gids, append(status.Groups, status.GIDs[fileAccess])...)
 	return err
+}
+
+// regainsRoot reports a set-user-ID program, which Exim executes again for each delivery.
+func regainsRoot(p procfs.Process) bool {
+	var st unix.Stat_t
+	return unix.Stat(p.Path("exe"), &st) == nil && st.Mode&unix.S_ISUID != 0 && st.Uid == 0
 }
 
 // appendNew appends the values that a list lacks.

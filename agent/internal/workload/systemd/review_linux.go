@@ -2,11 +2,13 @@ package systemd
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/pagurus-project/pagurus/internal/basesystem"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -58,13 +60,17 @@ func (d *description) reviewUnit(p properties, except ...string) error {
 
 // review checks the service's settings, and reports the effects of its migration on other units.
 func (d *description) review(ctx context.Context) error {
-	if err := d.reviewUnit(d.unit); err != nil {
+	var except []string
+	if d.spec.NoMain && d.unit["Type"] == "oneshot" { // its command has left a daemon behind
+		except = []string{"Type"}
+	}
+	if err := d.reviewUnit(d.unit, except...); err != nil {
 		return err
 	}
-	others, err := showEach(ctx, "ActiveState,SubState", d.unit.related("BoundBy", "RequiredBy", "ConsistsOf", "Requires", "BindsTo", "Wants", "Upholds"))
+	others, err := showEach(ctx, leaderProperties+",SubState", d.unit.related("BoundBy", "RequiredBy", "ConsistsOf", "Requires", "BindsTo", "Wants", "Upholds"))
 	active := func(servicesOnly bool, dependencies ...string) string {
 		return strings.Join(slices.DeleteFunc(d.unit.related(dependencies...), func(unit string) bool {
-			daemon := strings.HasSuffix(unit, ".service") && others[unit]["SubState"] == "running" && !strings.HasPrefix(unit, "systemd-")
+			daemon := strings.HasSuffix(unit, ".service") && others[unit]["SubState"] == "running" && !basesystem.IsService(unit)
 			return d.migrates(unit) || others[unit].stopped() || servicesOnly && !daemon
 		}), ", ")
 	}
@@ -72,7 +78,7 @@ func (d *description) review(ctx context.Context) error {
 		return err
 	}
 	if units := active(false, "BoundBy"); units != "" {
-		d.degrade("stop them first, or add their main processes with --with", "systemd would stop the units that are bound to %s on the source: %s", d.Name, units)
+		d.degrade(hintBound(strings.Split(units, ", "), others), "systemd would stop the units that are bound to %s on the source: %s", d.Name, units)
 	}
 	if units := active(true, "RequiredBy", "ConsistsOf"); units != "" {
 		d.Warn(migrate.CodeLost, "migrate them too, or have them use a service address", "units that depend on %s keep running on the source without it: %s", d.Name, units)
@@ -81,4 +87,19 @@ func (d *description) review(ctx context.Context) error {
 		d.Warn(migrate.CodeDegraded, "to migrate them instead, add their main processes with --with", "the destination starts its own copies of the services that %s needs: %s", d.Name, units)
 	}
 	return nil
+}
+
+// hintBound names the flags that migrate bound units too, if all of them can be.
+func hintBound(names []string, units map[string]properties) string {
+	if slices.ContainsFunc(names, basesystem.IsService) {
+		return "remove that dependency"
+	}
+	var flags []string
+	for _, name := range names {
+		pid, _ := units[name].leader() // only a service has one
+		if flags = append(flags, fmt.Sprint("--with ", pid)); pid == 0 {
+			return "stop them first"
+		}
+	}
+	return "add " + strings.Join(flags, " ") + " to migrate them too, or stop them first"
 }

@@ -27,6 +27,9 @@ func DescribeRunner(ctx context.Context, unit string, o migrate.Options, contain
 	if err == nil {
 		err = p.migratable(unit)
 	}
+	if err == nil && p["SubState"] == "exited" {
+		err = sandbox.Refusef(hintRestart, "%s has started container %s, but does not track it", unit, container.Name)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +46,7 @@ func DescribeRunner(ctx context.Context, unit string, o migrate.Options, contain
 	}
 	d.spec.Digest, err = p.sourceDigest()
 	err = errors.Join(err, d.reviewUnit(p, "Delegate"), d.findStarters(ctx)) // the runtime creates the cgroups below the service's
-	if err := errors.Join(append(d.blockers, err)...); err != nil {
+	if container.Block(member.Refusals...); err != nil {
 		return nil, err
 	}
 	container.Warnings = append(container.Warnings, member.Warnings...)

@@ -42,8 +42,10 @@ func (m Manager) Prepare(ctx context.Context, start sandbox.Start) error {
 		}
 		settings, err := p.inertSettings()
 		if unit == start.Name {
-			settings += p.placeholderSettings(program)
-		} else if p.stopped() {
+			if settings += p.placeholderSettings(program); spec.NoMain {
+				settings += forking
+			}
+		} else if settings += "Service=" + literal(start.Name) + "\n"; p.stopped() { // it may name an alias that only enabling creates
 			start.Started = append(start.Started, unit)
 		}
 		if err := errors.Join(err, override(unit, settings)); err != nil {
@@ -96,7 +98,7 @@ func (Manager) Start(ctx context.Context, start sandbox.Start) (int, error) {
 			return 0, sandbox.Refusef("see journalctl -u "+unit+" there", "%s does not start on the destination: %v", unit, err)
 		}
 	}
-	pid, err := MainPID(ctx, start.Name)
+	pid, err := leaderOf(ctx, start.Name)
 	if err == nil && pid == 0 {
 		err = sandbox.Refusef("see journalctl -u "+start.Name+" there", "%s does not stay active on the destination, or one of its conditions does not hold there", start.Name)
 	}
@@ -105,6 +107,11 @@ func (Manager) Start(ctx context.Context, start sandbox.Start) (int, error) {
 
 // HandOver implements [sandbox.Manager].
 func (Manager) HandOver(ctx context.Context, member *sandbox.Member, root int) error {
+	if spec, err := sandbox.SpecOf[unitSpec](member.Instance); err != nil {
+		return err
+	} else if spec.NoMain {
+		return unix.Kill(member.Placeholder, unix.SIGKILL)
+	}
 	if err := notify(member.Placeholder, fmt.Sprint("MAINPID=", root)); err != nil {
 		return err
 	}
@@ -128,12 +135,13 @@ func (Manager) Finish(ctx context.Context, in *sandbox.Instance) error {
 		return err
 	}
 	if command.Exists(dropIn(in.Name)) {
+		_ = createDevices(spec.Devices) // Advise has warned if this agent cannot, and systemd must get the service in any case
 		if err := restoreNotified(ctx, in.Name, &spec); err != nil {
 			return err
 		}
 	}
 	units := spec.units(in.Name)
-	if err := errors.Join(liftFences(ctx, in.Name), revert(ctx, units)); err != nil {
+	if err := errors.Join(liftFences(ctx, in.Name), takeBoot(ctx, in.Name, &spec), revert(ctx, units)); err != nil { // a socket may need the aliases
 		return err
 	}
 	p, err := show(ctx, in.Name)
@@ -143,7 +151,7 @@ func (Manager) Finish(ctx context.Context, in *sandbox.Instance) error {
 	if spec.PIDFile && p["PIDFile"] != "" && p["MainPID"] != "0" {
 		err = writePIDFile(p["PIDFile"], p["MainPID"])
 	}
-	return errors.Join(err, startTriggers(ctx, spec.Triggers), takeBoot(ctx, in.Name, &spec))
+	return errors.Join(err, startTriggers(ctx, spec.Triggers), startUmbrellas(ctx, spec.Umbrellas))
 }
 
 // writePIDFile is for a PID file outside the unit's runtime directory. Reload and stop commands read it.

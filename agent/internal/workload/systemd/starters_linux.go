@@ -54,7 +54,10 @@ var pullers = []string{"WantedBy", "RequiredBy", "UpheldBy", "BoundBy", "OnSucce
 // bootTargets are started by every boot, and not again.
 var bootTargets = words("default.target graphical.target multi-user.target basic.target sysinit.target sockets.target timers.target paths.target")
 
-func (p properties) enabled() bool { return p["UnitFileState"] == "enabled" }
+// enabled reports a unit that systemctl disable keeps from starting at boot.
+func (p properties) enabled() bool {
+	return p["UnitFileState"] == "enabled" || p.initScript() != "" && slices.ContainsFunc(p.related("WantedBy"), func(unit string) bool { return bootTargets[unit] })
+}
 
 // findStarters decides how the source is kept from starting a second copy, and what the destination's boot takes over.
 func (d *description) findStarters(ctx context.Context) error {

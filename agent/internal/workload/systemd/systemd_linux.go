@@ -29,9 +29,17 @@ type unitSpec struct {
 	Volumes []sandbox.Volume `json:",omitempty"` // its carried directories
 
 	// The destination checks these.
-	Accounts []account        `json:",omitempty"`
-	Files    []string         `json:",omitempty"` // that its commands need
-	Unclear  []storage.Sample `json:",omitempty"`
+	Accounts    []account         `json:",omitempty"`
+	Files       []string          `json:",omitempty"` // that its commands need
+	Unclear     []storage.Sample  `json:",omitempty"`
+	Script      string            `json:",omitempty"` // replaces Digest for an init script, whose unit depends on the links that enable it
+	ConfigRoots []string          `json:",omitempty"`
+	Config      map[string]string `json:",omitempty"` // checksums by path
+	Dependences []dependence      `json:",omitempty"`
+
+	NoMain    bool      `json:",omitempty"` // systemd knows no main process
+	Devices   []runFile `json:",omitempty"`
+	Umbrellas []string  `json:",omitempty"`
 
 	Rehearse    bool      `json:",omitempty"`
 	Directories []runFile `json:",omitempty"` // to create before the start, outer ones first

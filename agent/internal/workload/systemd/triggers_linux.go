@@ -55,7 +55,7 @@ func (d *description) findTriggers(ctx context.Context) error {
 			continue
 		}
 		if p["Transient"] == "yes" {
-			d.blockers = append(d.blockers, sandbox.Refusef("stop it with systemctl stop "+migrate.ShellQuote(name), "the transient unit %s would start %s again on the source", name, d.Name))
+			d.Block(sandbox.Refusef("stop it with systemctl stop "+migrate.ShellQuote(name), "the transient unit %s would start %s again on the source", name, d.Name))
 			continue
 		}
 		t := trigger{Name: name, Active: !p.stopped()}
@@ -132,15 +132,18 @@ func checkProvided(m *sandbox.Member) error {
 	})
 }
 
-func checkTriggers(ctx context.Context, triggers []trigger) error {
+func checkTriggers(ctx context.Context, service string, spec *unitSpec) error {
 	var errs []error
-	for _, t := range triggers {
+	for _, t := range spec.Triggers {
 		if !sandbox.ValidName(t.Name) {
 			return fmt.Errorf("%q is not a valid name for a unit", t.Name)
 		}
 		p, err := show(ctx, t.Name)
 		if err == nil && (t.Active || t.Enable) {
-			err = p.checkInstalled(t.Name, t.Digest)
+			err = p.checkInstalled(t.Name, t.Digest, "")
+		}
+		if err == nil && t.Active && !spec.Enable && !slices.Contains(p.related("Triggers"), service) {
+			err = sandbox.Refusef("add --transfer-boot, or enable the service there", "%s starts %s by an alias, which the destination lacks", t.Name, service)
 		}
 		errs = append(errs, err)
 	}

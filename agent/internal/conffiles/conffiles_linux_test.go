@@ -1,0 +1,29 @@
+package conffiles
+
+import (
+	"maps"
+	"os/exec"
+	"slices"
+	"testing"
+)
+
+func TestRead(t *testing.T) {
+	t.Chdir(t.TempDir())
+	const script = `mkdir sites-available sites-enabled; printf '  # old\nnew # kept\n' | tee sites-available/on sites-available/off main.dpkg-old
+		ln -s ../sites-available/on sites-enabled; ln -s loop loop; ln -s /dev/zero device; mkfifo fifo; printf 'a\0b' >binary; yes | head -c 1M >large`
+	if out, err := exec.CommandContext(t.Context(), "sh", "-ec", script).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	if got, err := Read(".", "missing", "binary/below"); err != nil || !maps.Equal(got, Files{"sites-enabled/on": "new # kept\n"}) {
+		t.Errorf("got %q, %v", got, err)
+	}
+}
+
+func TestRoots(t *testing.T) {
+	got := Roots("smbd@one.service", []string{"/etc/own/a.conf", "/etc/ssl/key", "/srv/x", "/etc"})
+	for path, want := range map[string]bool{"/etc/samba": true, "/etc/own": true, "/etc/default/smbd": true, "/etc/ssl": false, "/etc/": false, "/etc/x": false} {
+		if slices.Contains(got, path) != want {
+			t.Errorf("%s in %v: want %v", path, got, want)
+		}
+	}
+}
