@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"strings"
 
@@ -74,7 +75,8 @@ The exit code is 0 if the process can be migrated and 2 if it cannot.`,
 				return err
 			}
 			if !c.Movable {
-				return &exitError{exitRefused, fmt.Errorf("%s cannot move: %s", cmp.Or(req.Workload, fmt.Sprint("process ", req.PID)), formatBlockers(c.Blockers, all))}
+				refusal := &exitError{exitRefused, fmt.Errorf("%s cannot move: %s", cmp.Or(req.Workload, fmt.Sprint("process ", req.PID)), formatBlockers(c.Blockers, all))}
+				return withCommand(refusal, c.Blockers, os.Args[1:])
 			}
 			return nil
 		},

@@ -30,6 +30,15 @@ func describeDrain(w io.Writer, d migrate.Drain) {
 
 // drainDetails writes the trees of a drain, their findings, and what is left on the host.
 func drainDetails(w io.Writer, d migrate.Drain) {
+	drainFindings(w, d)
+	describeStaying(w, d)
+	if d.Remaining != nil {
+		fmt.Fprintln(w)
+		describeRemaining(w, d.Host, *d.Remaining)
+	}
+}
+
+func drainFindings(w io.Writer, d migrate.Drain) {
 	if len(d.Trees) > 0 {
 		fmt.Fprintln(w)
 		listTrees(w, d.Trees)
@@ -42,8 +51,8 @@ func drainDetails(w io.Writer, d migrate.Drain) {
 		for _, a := range f.Addresses {
 			fmt.Fprintln(&text, "with service address", a)
 		}
-		for _, b := range f.Blockers {
-			fmt.Fprintln(&text, "blocker:", oneLine(b.String()))
+		for _, line := range findingLines(f.Blockers, false) {
+			fmt.Fprintln(&text, "blocker:", line)
 		}
 		if warnings(&text, f.Warnings); text.Len() > 0 {
 			fmt.Fprintf(w, "\n%d (%s):\n", f.PID, program(f.Command))
@@ -55,11 +64,6 @@ func drainDetails(w io.Writer, d migrate.Drain) {
 	if len(d.Warnings) > 0 {
 		fmt.Fprintln(w)
 		warnings(w, d.Warnings)
-	}
-	describeStaying(w, d)
-	if d.Remaining != nil {
-		fmt.Fprintln(w)
-		describeRemaining(w, d.Host, *d.Remaining)
 	}
 }
 

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -15,6 +16,8 @@ var (
 	// problem. Paths, IP addresses and ports are left alone because each of
 	// them may need a separate fix.
 	instanceNumber = regexp.MustCompile(`\b(descriptor|fd|process|thread) \d+\b|\b(at) 0x[0-9a-f]+\b|(:)\[\d+\]`)
+	// instanceName matches the paths and the ports of clients. Findings that differ in them have one cause if one flag resolves both.
+	instanceName = regexp.MustCompile(`/[^\s,;:()]+|:[3-6]\d{4}\b|\(\d+,`)
 	// anonInode matches the kernel's name for an object such as an io_uring.
 	anonInode = regexp.MustCompile(`anon_inode:\[?[\w-]+`)
 )
@@ -23,11 +26,24 @@ var (
 type findingGroup struct {
 	first migrate.Finding
 	more  int
+	paths []string // of the first few others
+}
+
+var firstPath = regexp.MustCompile(`/[^\s,;:()]+`)
+
+func (g *findingGroup) add(f migrate.Finding) {
+	const most = 3
+	path := firstPath.FindString(f.Detail)
+	if g.more++; path != firstPath.FindString(g.first.Detail) && len(g.paths) < most && !slices.Contains(g.paths, path) {
+		g.paths = append(g.paths, path)
+	}
 }
 
 func (g findingGroup) String() string {
 	f := g.first
-	if g.more > 0 {
+	if len(g.paths) > 0 {
+		f.Detail += fmt.Sprintf(" [and %d more with the same cause, such as %s]", g.more, strings.Join(g.paths, ", "))
+	} else if g.more > 0 {
 		f.Detail += fmt.Sprintf(" [and %d more with the same cause]", g.more)
 	}
 	return oneLine(f.String())
@@ -51,8 +67,11 @@ func groupFindings(findings []migrate.Finding) []findingGroup {
 			f = descriptor
 		}
 		cause := migrate.Finding{Code: f.Code, Hint: f.Hint, Detail: instanceNumber.ReplaceAllString(f.Detail, "$1$2$3")}
+		if flags := remedyOf(f.Hint); len(flags) > 0 {
+			cause.Hint, cause.Detail = strings.Join(flags, " "), instanceName.ReplaceAllString(cause.Detail, "")
+		}
 		if i, seen := index[cause]; seen {
-			groups[i].more++
+			groups[i].add(f)
 			continue
 		}
 		index[cause] = len(groups)

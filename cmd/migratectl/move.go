@@ -333,7 +333,7 @@ func (m *mover) move(ctx context.Context, req api.MoveRequest) error {
 	if err := m.out.write(r, func(w io.Writer) { summarize(w, r) }); err != nil {
 		return err
 	}
-	return withCarryCommand(outcome(r), r.Blockers, os.Args[1:])
+	return withCommand(outcome(r), r.Blockers, os.Args[1:])
 }
 
 // follow watches a migration until it is settled, or until that takes too long

@@ -171,7 +171,9 @@ func (m returner) request(ctx context.Context, g migrate.Departure) (req api.Mov
 		// In a private PID namespace they have other PIDs, and are the other children of its init.
 		sibling := len(g.Options.With) > 0 && root.PPID > 1 && p.PPID == root.PPID && p.PID != root.PID
 		named := len(g.Options.With) > 0 && p.IsContainer() && p.Matches(g.Options.Workloads) && !p.Role.Ignored() && p.PID != root.PID
-		if root.IsContainer() && named || !root.IsContainer() && (g.Private && sibling || !g.Private && slices.Contains(g.Options.With, p.PID)) {
+		if unit := p.Workload != "" && !p.IsContainer() && !root.IsContainer(); unit && len(g.Options.With) > 0 && p.PID != root.PID && slices.Contains(g.Options.Workloads, p.Workload) {
+			o.With, o.Workloads = append(o.With, p.PID), append(o.Workloads, p.Workload)
+		} else if root.IsContainer() && named || !root.IsContainer() && (g.Private && sibling || !g.Private && slices.Contains(g.Options.With, p.PID)) {
 			o.With = append(o.With, p.PID)
 		}
 	}

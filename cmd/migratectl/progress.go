@@ -150,3 +150,8 @@ func (b *bar) end() {
 		b.draw("")
 	}
 }
+
+// fileProgress says how much of the carried files has been copied.
+func fileProgress(p *migrate.Progress) string {
+	return fmt.Sprintf("%s of %s in %s", size(p.FileBytesDone), size(p.FileBytes), plural(int(p.Files), "file"))
+}

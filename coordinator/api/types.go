@@ -76,22 +76,24 @@ const DefaultDrainParallel = 2
 
 // DrainRequest asks for a host to be emptied.
 type DrainRequest struct {
-	MaxParallel int             `json:"max_parallel,omitempty" minimum:"0" maximum:"1000" doc:"Maximum concurrent migrations; default 2"`
-	Within      time.Duration   `json:"within_ns,omitempty" minimum:"0" doc:"Time after which uncommitted migrations are cancelled; 0 means no deadline"`
-	To          []string        `json:"to,omitempty" maxItems:"1000" doc:"Candidate destination hosts. Empty means all"`
-	Require     migrate.Labels  `json:"require,omitempty" doc:"Labels that the destinations must have"`
-	Priority    int             `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"Queue priority of the drain's migrations"`
-	Options     migrate.Options `json:"options,omitzero"`
-	MarkOnly    bool            `json:"mark_only,omitempty" doc:"Mark the host unschedulable without migrating its processes"`
-	Wait        bool            `json:"wait,omitempty" doc:"Keep running until the host forwards no connections and relays no streams"`
-	KeepBoot    bool            `json:"keep_boot,omitempty" doc:"Leave migrated units enabled on the host, instead of enabling them on their destinations"`
+	MaxParallel int              `json:"max_parallel,omitempty" minimum:"0" maximum:"1000" doc:"Maximum concurrent migrations; default 2"`
+	Within      time.Duration    `json:"within_ns,omitempty" minimum:"0" doc:"Time after which uncommitted migrations are cancelled; 0 means no deadline"`
+	To          []string         `json:"to,omitempty" maxItems:"1000" doc:"Candidate destination hosts. Empty means all"`
+	Require     migrate.Labels   `json:"require,omitempty" doc:"Labels that the destinations must have"`
+	Priority    int              `json:"priority,omitempty" minimum:"-100" maximum:"100" doc:"Queue priority of the drain's migrations"`
+	Options     migrate.Options  `json:"options,omitzero"`
+	MarkOnly    bool             `json:"mark_only,omitempty" doc:"Mark the host unschedulable without migrating its processes"`
+	Wait        bool             `json:"wait,omitempty" doc:"Keep running until the host forwards no connections and relays no streams"`
+	KeepBoot    bool             `json:"keep_boot,omitempty" doc:"Leave migrated units enabled on the host, instead of enabling them on their destinations"`
+	Policies    []migrate.Policy `json:"policies,omitempty" maxItems:"1000" doc:"Only for a plan: policies to assume in addition to the stored ones. The planned options include their rules"`
 }
 
 // A DrainPlan is what a drain would do with the trees of a host.
 type DrainPlan struct {
-	Trees    []migrate.PlannedTree `json:"trees"`
-	Surveyed bool                  `json:"surveyed" doc:"False if the agent is too old to report the use of addresses; see served_addresses in a check instead"`
-	Warnings []migrate.Finding     `json:"warnings,omitempty" doc:"Options of the drain that would have no effect"`
+	Trees         []migrate.PlannedTree `json:"trees"`
+	Surveyed      bool                  `json:"surveyed" doc:"False if the agent is too old to report the use of addresses; see served_addresses in a check instead"`
+	Warnings      []migrate.Finding     `json:"warnings,omitempty" doc:"Options of the drain that would have no effect"`
+	TakesPolicies bool                  `json:"takes_policies,omitempty" doc:"The coordinator supports policies in the request"`
 }
 
 // Hosts is a list of hosts by name.

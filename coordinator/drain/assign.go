@@ -41,8 +41,13 @@ func (r rules) excluded(tree []migrate.Process) string {
 // Plan returns what a drain would do with each tree of its host, and whether the agent has answered the survey.
 // If it has not, no addresses are assigned.
 func (k *Keeper) Plan(ctx context.Context, d migrate.Drain) (planned []migrate.PlannedTree, surveyed bool, err error) {
+	return k.PlanWith(ctx, d, nil)
+}
+
+// PlanWith is Plan as if there were further policies. It adds their rules to the options.
+func (k *Keeper) PlanWith(ctx context.Context, d migrate.Drain, assumed []migrate.Policy) (planned []migrate.PlannedTree, surveyed bool, err error) {
 	service := k.planner.Scheduler.AddressesOf(d.Host)
-	s, err := k.planner.Fleet.Survey(ctx, d.Host, fleet.Questions{Addresses: service, Directories: d.Options.CarryDirectories})
+	s, err := k.planner.Fleet.Survey(ctx, d.Host, fleet.Questions{Addresses: service, Directories: d.Options.CarryDirectories, Ties: true})
 	if err != nil {
 		return nil, false, err
 	}
@@ -53,10 +58,12 @@ func (k *Keeper) Plan(ctx context.Context, d migrate.Drain) (planned []migrate.P
 	if len(d.Options.CarryDirectories) > 0 {
 		gone = slices.Collect(maps.Keys(carriedAway(k.planner.Scheduler.Records(), d.Host)))
 	}
-	return k.rulesOf(d).assign(s, service, gone), s.Answered, nil
+	r := k.rulesOf(d)
+	r.policies = slices.Concat(r.policies, assumed)
+	return r.assign(s, service, gone, assumed...), s.Answered, nil
 }
 
-// An assignment is a host's trees and the plan for each, at the same indexes.
+// An assignment is a host's trees and the plan for each, at the same indexes. A tree is empty once it is merged into another.
 type assignment struct {
 	rules
 	survey  fleet.Survey
@@ -65,7 +72,7 @@ type assignment struct {
 }
 
 // assign gives each tree its own options. gone are the directories that have been carried away from the host.
-func (r rules) assign(s fleet.Survey, service []netip.Prefix, gone []string) []migrate.PlannedTree {
+func (r rules) assign(s fleet.Survey, service []netip.Prefix, gone []string, assumed ...migrate.Policy) []migrate.PlannedTree {
 	a := assignment{r, s, migrate.Workloads(s.Processes), []migrate.PlannedTree{}}
 	for _, tree := range a.trees {
 		o := r.Options
@@ -74,8 +81,9 @@ func (r rules) assign(s fleet.Survey, service []netip.Prefix, gone []string) []m
 			o.Workloads = []string{tree[0].Owner()}
 		}
 		o.TransferBoot = !r.KeepBoot && tree[0].Workload != "" && strings.HasPrefix(tree[0].Owner(), migrate.UnitPrefix)
-		a.planned = append(a.planned, migrate.PlannedTree{Process: tree[0], Why: r.excluded(tree), Restartable: r.restartable(tree), Options: o})
+		a.planned = append(a.planned, migrate.PlannedTree{Process: tree[0], Why: r.excluded(tree), Restartable: r.restartable(tree), Options: o, Local: a.servesLocally(tree)})
 	}
+	a.formCohorts(service)
 	for _, p := range service {
 		if s.Answered {
 			a.assignAddress(p.Addr())
@@ -83,6 +91,13 @@ func (r rules) assign(s fleet.Survey, service []netip.Prefix, gone []string) []m
 	}
 	for _, dir := range r.Options.CarryDirectories {
 		a.assignDirectory(dir, slices.Contains(gone, dir))
+	}
+	for i, tree := range a.trees {
+		for _, p := range assumed {
+			if _, matches := p.Match.Find(tree, r.labels); matches {
+				a.planned[i].Options = p.Bound(a.planned[i].Options)
+			}
+		}
 	}
 	return a.planned
 }
@@ -144,7 +159,7 @@ func (a *assignment) assignAddress(address netip.Addr) {
 			a.block(i, migrate.CodeAddressInUse, "correct the policy with --with-address: see migratectl policy ls",
 				"service address %v is in use by, or assigned by a policy to, each of %s", address, a.names(involved))
 		case evidence == fleet.Bound:
-			a.block(i, migrate.CodeAddressInUse, "give each its own service address, or migrate plain processes together with \"migratectl move PID --with PID\"",
+			a.block(i, migrate.CodeAddressInUse, "give each its own service address, or migrate units and plain processes together, by a policy with --together or with \"migratectl move PID --with PID\"",
 				"service address %v is in use by each of %s", address, a.names(involved))
 		default:
 			a.block(i, migrate.CodeAddressStays, a.moveHint(root, address), "%s may serve service address %v, but several workloads listen on all addresses: %s", nameOf(root), address, a.names(involved))
@@ -165,6 +180,9 @@ func (a *assignment) moveHint(root migrate.Process, address netip.Addr) string {
 func (a *assignment) assignDirectory(dir string, gone bool) {
 	var users, all []int
 	for i, tree := range a.trees {
+		if len(tree) == 0 {
+			continue
+		}
 		if all = append(all, i); slices.ContainsFunc(tree, func(p migrate.Process) bool { return a.survey.Directories[dir][p.PID] }) {
 			users = append(users, i)
 		}

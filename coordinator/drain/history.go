@@ -19,7 +19,9 @@ func pidAfter(r migrate.Record) int { return cmp.Or(r.ToPID, r.PID) }
 
 // workloadOf returns the container or unit that a migration was asked for by name, if any.
 func workloadOf(r migrate.Record) string {
-	if w := r.Options.Workloads; len(w) == 1 && !strings.ContainsAny(w[0], "*?[") && !strings.HasPrefix(r.Key, balance.KeyPrefix) {
+	w := r.Options.Workloads
+	units := len(w) > 1 && len(r.Options.With) > 0 && strings.HasPrefix(w[0], migrate.UnitPrefix) // the first one names the migration
+	if (len(w) == 1 || units) && !strings.ContainsAny(w[0], "*?[") && !strings.HasPrefix(r.Key, balance.KeyPrefix) {
 		return w[0]
 	}
 	return ""
@@ -124,7 +126,9 @@ func withDepartures(list []migrate.Departure, history []migrate.Record, d migrat
 			continue
 		}
 		g := migrate.Departure{Migration: r.ID, To: r.To, PID: pidAfter(r), Private: r.ToPID != 0, Command: migrate.Clip(r.Command, commandBytes), Workload: workloadOf(r), Options: r.Options}
-		if i := slices.IndexFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.Migration == r.ID }); i >= 0 {
+		if i := slices.IndexFunc(d.Trees, func(t migrate.DrainedTree) bool {
+			return t.Migration == r.ID && !slices.Contains(r.Options.With, t.PID)
+		}); i >= 0 {
 			g.Workload = d.Trees[i].Workload
 		} else if r.Created.Before(d.Since) {
 			continue

@@ -297,16 +297,27 @@ func (k *Keeper) move(ctx context.Context, d *migrate.Drain, t *migrate.DrainedT
 	if i < 0 { // it has changed since the listing, which the next step sees
 		return nil
 	}
+	if noteCohorts(d, planned); planned[i].With != 0 {
+		first := planned[i].With
+		i = slices.IndexFunc(planned, func(p migrate.PlannedTree) bool { return p.PID == first })
+	}
+	if !ready(d, planned[i]) {
+		return nil
+	}
+	r := plan.Request{
+		PID: planned[i].PID, From: d.Host, To: migrate.AnyHost, Options: planned[i].Options, Blockers: planned[i].Blockers, Require: d.Require, Among: among.HasHost,
+		Priority: d.Priority, Cause: "drain of " + d.Host, By: d.By, Key: nextKey(d), Start: planned[i].Start, TakeAddresses: !surveyed,
+	}
+	if err := k.placeWithCohort(ctx, d, t, planned, &r); err != nil {
+		return err
+	}
 	if err := k.placing.Acquire(ctx, 1); err != nil {
 		return err
 	}
 	release := sync.OnceFunc(func() { k.placing.Release(1) })
 	defer release()
 	defer time.AfterFunc(patience, release).Stop()
-	_, err = k.planner.Move(ctx, plan.Request{
-		PID: t.PID, From: d.Host, To: migrate.AnyHost, Options: planned[i].Options, Blockers: planned[i].Blockers, Require: d.Require, Among: among.HasHost,
-		Priority: d.Priority, Cause: "drain of " + d.Host, By: d.By, Key: nextKey(d), Start: t.Start, TakeAddresses: !surveyed,
-	})
+	_, err = k.planner.Move(ctx, r)
 	adopt(d, k.log.ByKey)
 	follow(d, k.log.Record) // it may be refused already
 	return err

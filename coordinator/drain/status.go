@@ -125,6 +125,9 @@ func (k *Keeper) WithFindings(d migrate.Drain) migrate.Drain {
 				f.Addresses = append(f.Addresses, p.Addr())
 			}
 		}
+		if slices.Contains(r.Options.With, t.PID) { // the first tree has the findings
+			continue
+		}
 		// A committed migration's reason names lost state. An aborted one's may add to its blockers.
 		switch {
 		case r.Reason == "":

@@ -42,13 +42,18 @@ func adopt(d *migrate.Drain, byKey records) {
 	if !ok {
 		return
 	}
-	i := slices.IndexFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.PID == r.PID && t.State == migrate.TreeWaiting })
-	if i < 0 {
-		i, d.Trees = len(d.Trees), append(d.Trees, migrate.DrainedTree{PID: r.PID, Start: r.Terms.Start})
+	here := func(t migrate.DrainedTree) bool {
+		return t.State == migrate.TreeWaiting || t.State == migrate.TreeStays
 	}
-	t := &d.Trees[i]
-	t.State, t.Migration, t.To = migrate.TreeMoving, r.ID, r.To
-	t.Attempts++
+	if !slices.ContainsFunc(d.Trees, func(t migrate.DrainedTree) bool { return t.PID == r.PID && here(t) }) {
+		d.Trees = append(d.Trees, migrate.DrainedTree{PID: r.PID, Start: r.Terms.Start, State: migrate.TreeWaiting})
+	}
+	for i := range d.Trees {
+		if t := &d.Trees[i]; here(*t) && (t.PID == r.PID || slices.Contains(r.Options.With, t.PID)) {
+			t.State, t.Migration, t.To = migrate.TreeMoving, r.ID, r.To
+			t.Attempts++
+		}
+	}
 	d.Migrations++
 }
 
@@ -68,7 +73,10 @@ func follow(d *migrate.Drain, record records) {
 // decided is a tree after the decision about it.
 func decided(t migrate.DrainedTree, r migrate.Record) migrate.DrainedTree {
 	if r.Decision() == migrate.DecisionCommit {
-		t.State, t.Command, t.To, t.ToPID, t.Why = migrate.TreeMoved, migrate.Clip(r.Command, commandBytes), r.To, r.ToPID, ""
+		if t.PID == r.PID {
+			t.Command, t.ToPID = r.Command, r.ToPID
+		}
+		t.State, t.Command, t.To, t.Why = migrate.TreeMoved, migrate.Clip(t.Command, commandBytes), r.To, ""
 		t.Incomplete = r.Report().Incomplete
 		if r.State == migrate.StateLost {
 			t.Why = migrate.Clip(r.Reason, reasonBytes)
@@ -138,7 +146,13 @@ func isRoot(t migrate.DrainedTree, p migrate.Process) bool {
 
 // next is the tree to move now, or nil. One whose hours have not come takes no room from the others; closed says so.
 func next(d *migrate.Drain, record records, closed func(pid int) string, now time.Time) *migrate.DrainedTree {
-	if d.Count(migrate.TreeMoving) >= d.MaxParallel {
+	running := make(map[string]bool)
+	for _, t := range d.Trees {
+		if t.State == migrate.TreeMoving {
+			running[t.Migration] = true
+		}
+	}
+	if len(running) >= d.MaxParallel {
 		return nil
 	}
 	for i, t := range d.Trees {

@@ -25,6 +25,7 @@ type Questions struct {
 	Directories []string
 	Boot        bool     // report the BootStarts
 	Departed    []string // units that have left, and that the agent may have no record of
+	Ties        bool     // report LocalServers, Exposed and PrivateFiles
 }
 
 // Evidence is why a process may serve an address. A higher value is stronger.
@@ -46,6 +47,9 @@ type Survey struct {
 	Addresses   map[netip.Addr]map[int]Evidence // then by PID
 	Directories map[string]map[int]bool         // likewise
 	BootStarts  []BootStart
+	// These are by PID, as ProcessUse in agent.proto describes them. Exposed has only the processes with listeners.
+	LocalServers          map[int][]int
+	Exposed, PrivateFiles map[int]bool
 }
 
 // A BootStart is a workload that has left a host, and that the host would start at boot. Remedy is a shell command.
@@ -56,7 +60,7 @@ func (f *Fleet) Survey(ctx context.Context, host string, q Questions) (s Survey,
 	if err := f.Has(host); err != nil {
 		return s, err
 	}
-	req := &migratev1.SurveyRequest{Directories: q.Directories, Boot: q.Boot, Departed: q.Departed}
+	req := &migratev1.SurveyRequest{Directories: q.Directories, Boot: q.Boot, Departed: q.Departed, Ties: q.Ties}
 	for _, p := range q.Addresses {
 		req.Addresses = append(req.Addresses, p.Addr().String())
 	}
@@ -77,10 +81,14 @@ func surveyOf(resp *migratev1.ListProcessesResponse, host string) Survey {
 	s := Survey{
 		Processes: scheduler.Processes(resp.GetProcesses(), host), Answered: resp.GetSurvey() != nil,
 		Addresses: make(map[netip.Addr]map[int]Evidence), Directories: make(map[string]map[int]bool),
+		LocalServers: make(map[int][]int), Exposed: make(map[int]bool), PrivateFiles: make(map[int]bool),
 	}
 	slices.SortFunc(s.Processes, func(a, b migrate.Process) int { return cmp.Compare(a.PID, b.PID) })
 	for _, use := range resp.GetSurvey().GetUses() {
 		pid := int(use.GetPid())
+		if s.LocalServers[pid], s.PrivateFiles[pid] = migrate.ConvertPIDs[int](use.GetLocalServers()), use.GetPrivateFiles(); use.GetListens() {
+			s.Exposed[pid] = use.GetExposed()
+		}
 		for _, at := range use.GetAddresses() {
 			a, _ := netip.ParseAddr(at.GetAddress()) // an invalid address is never looked up
 			if s.Addresses[a] == nil {

@@ -106,9 +106,13 @@ func (p *Planner) place(ctx context.Context, d *draft, inspection *scheduler.Ins
 	// After that, which takes seconds if one is silent: others are placed meanwhile.
 	incoming := slices.DeleteFunc(p.Fleet.Unsettled(), func(r migrate.Record) bool { return r.Decision() != migrate.DecisionNone })
 	contenders := d.contenders(hosts, incoming, &found)
-	for counted := 0; len(contenders) > 0; contenders, counted = contenders[1:], counted-1 {
+	counted := 0
+	if at := slices.IndexFunc(contenders, func(c contender) bool { return c.Name == d.Prefer }); at >= 0 {
+		contenders, counted = slices.Concat(contenders[at:at+1], contenders[:at], contenders[at+1:]), 1
+	}
+	for ; len(contenders) > 0; contenders, counted = contenders[1:], counted-1 {
 		// Twins only lower a score: those are not counted whose host would not be the best without any.
-		for counted < len(contenders) && (counted == 0 || contenders[counted].score() > contenders[0].score()) {
+		for counted < len(contenders) && contenders[0].Name != d.Prefer && (counted == 0 || contenders[counted].score() > contenders[0].score()) {
 			some := contenders[counted:min(counted+max(shortlist, counted), len(contenders))]
 			p.countTwins(ctx, d, away.Tree, incoming, some)
 			counted += len(some)
@@ -131,7 +135,11 @@ func (p *Planner) place(ctx context.Context, d *draft, inspection *scheduler.Ins
 		for _, other := range contenders[1:] {
 			found.passed = append(found.passed, migrate.Candidate{Host: other.Name, Why: "no better: " + other.String()})
 		}
-		check.Placement = found.told(migrate.Candidate{Host: c.Name, Chosen: true, Why: c.String()})
+		why := c.String()
+		if c.Name == d.Prefer {
+			why = "it keeps local servers with their clients; " + why
+		}
+		check.Placement = found.told(migrate.Candidate{Host: c.Name, Chosen: true, Why: why})
 		return check, nil
 	}
 	if !introduced {

@@ -37,6 +37,8 @@ type Request struct {
 	Require       migrate.Labels // of the destination
 	// Among are the hosts that may be chosen.
 	Among func(host string) bool
+	// Prefer is a host that is chosen if it fits.
+	Prefer string
 	// Spare has a check leave a process alone that the settings do not let move.
 	Spare bool
 	// Start is the start time of the process, if the caller knows it.

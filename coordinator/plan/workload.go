@@ -47,7 +47,14 @@ func (p *Planner) resolve(ctx context.Context, d *draft) error {
 func (d *draft) find(all []migrate.Process, name string) []migrate.Process {
 	what := strings.Replace(name, "/", " ", 1)
 	found := slices.DeleteFunc(slices.Clone(all), func(p migrate.Process) bool { return p.Workload != name && p.Group != name })
+	instances := instancesOf(all, name)
 	switch {
+	case len(found) == 0 && len(instances) == 1:
+		d.options.Workloads = append(slices.DeleteFunc(slices.Clone(d.options.Workloads), func(w string) bool { return w == name }), instances[0].Workload)
+		return instances
+	case len(found) == 0 && len(instances) > 1:
+		d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeNoSuchProcess, "name one, such as "+migrate.WorkloadFlag(instances[0].Workload),
+			"%s has no processes of its own, but %d instances on %s", what, len(instances), d.From))
 	case len(found) == 0:
 		hint := "see migratectl ps"
 		if unit, ok := strings.CutPrefix(name, migrate.UnitPrefix); ok {
@@ -60,4 +67,12 @@ func (d *draft) find(all []migrate.Process, name string) []migrate.Process {
 		d.blockers = append(d.blockers, migrate.Findingf(migrate.CodeWorkload, "specify a PID from migratectl ps", "%s is ambiguous: %d containers on %s have that name", what, len(found), d.From))
 	}
 	return found
+}
+
+// instancesOf returns the main processes of the template that a unit is named after, as postfix.service is.
+func instancesOf(all []migrate.Process, name string) []migrate.Process {
+	prefix := strings.TrimSuffix(name, ".service") + "@"
+	return slices.DeleteFunc(slices.Clone(all), func(p migrate.Process) bool {
+		return !strings.HasPrefix(name, migrate.UnitPrefix) || !strings.HasPrefix(p.Workload, prefix)
+	})
 }

@@ -28,7 +28,7 @@ var (
 	findings = []migrate.Finding{{Code: "children", Detail: "PID 8", Hint: "wait"}}
 	options  = migrate.Options{
 		MaxDowntime: time.Second, BandwidthBytes: 1, Compress: "s2", MaxRounds: 2,
-		Strict: true, Rehearse: true, Verify: true, AllowDegraded: true, WithAddresses: []netip.Addr{prefix.Addr()}, Stdio: "detach",
+		Strict: true, Rehearse: true, Verify: true, AllowDegraded: true, Accept: migrate.Consent{migrate.CodeLost}, WithAddresses: []netip.Addr{prefix.Addr()}, Stdio: "detach",
 		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate, CarryLimits: true, IgnoreCPUFeatures: []string{"rtm"},
 		Syslog: migrate.OutsideRefuse, UnixSockets: migrate.OutsideClose, Users: []uint32{1000},
 		Workloads: []string{"unit/a.service"}, TransferBoot: true, FromPod: "a1", ToPod: "b2",

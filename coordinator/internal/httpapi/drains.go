@@ -49,7 +49,9 @@ func (s *Server) registerDrains(a huma.API) {
 		Body api.DrainRequest
 	},
 	) (*document[migrate.Drain], error) {
-		note(ctx, "drain", in.Body)
+		if note(ctx, "drain", in.Body); len(in.Body.Policies) > 0 {
+			return nil, invalid(errors.New("only a plan takes policies; store them first"))
+		}
 		d, err := drainOf(requesterOf(ctx), in.Host, in.Body)
 		for _, to := range in.Body.To {
 			err = cmp.Or(err, s.Fleet.Has(to))
@@ -72,8 +74,13 @@ func (s *Server) registerDrains(a huma.API) {
 		if err != nil {
 			return nil, err
 		}
-		trees, surveyed, err := s.Drains.Plan(ctx, d)
-		return answer(api.DrainPlan{Trees: trees, Surveyed: surveyed, Warnings: s.Drains.Warnings(d)}, err)
+		for _, p := range in.Body.Policies {
+			if err := p.Validate(); err != nil {
+				return nil, invalid(err)
+			}
+		}
+		trees, surveyed, err := s.Drains.PlanWith(ctx, d, in.Body.Policies)
+		return answer(api.DrainPlan{Trees: trees, Surveyed: surveyed, Warnings: s.Drains.Warnings(d), TakesPolicies: true}, err)
 	})
 
 	huma.Register(a, huma.Operation{

@@ -68,9 +68,31 @@ spec:
           spec:
             description: Spec is the request.
             properties:
+              accept:
+                description: Accept turns the blockers whose hints ask for one of
+                  these codes into warnings.
+                items:
+                  enum:
+                  - address-in-use
+                  - address-missing
+                  - cpu-features
+                  - database
+                  - degraded
+                  - descriptor
+                  - file-differs
+                  - file-missing
+                  - host-name
+                  - lost
+                  - needs-cap-sys-resource
+                  - network-path
+                  - outside-end
+                  - supervised
+                  - workload
+                  type: string
+                maxItems: 100
+                type: array
               allowDegraded:
-                description: AllowDegraded accepts state and settings that cannot
-                  be restored exactly.
+                description: AllowDegraded accepts all codes.
                 type: boolean
               autoConverge:
                 description: AutoConverge slows a pod that writes memory faster than
