@@ -18,7 +18,7 @@ TIER    = $(GOTEST) -slowest 20 -- make --no-print-directory -j1 -k
 SHARDS := $(shell sed -En '/^..@ Shards/,$$s/^(test-[a-z0-9-]+): .. .*/\1/p' tests.mk)
 PARTS  := short-e2e short-others release-e2e release-verify release-kube release-machines
 
-.PHONY: test test-release test-full deps shards short-packages $(SHARDS) $(PARTS)
+.PHONY: test test-release test-full census deps shards short-packages $(SHARDS) $(PARTS)
 # Programs that tests build link faster without DWARF. System programs come
 # before wrappers such as pyenv's python3.
 $(SHARDS) $(PARTS): export GOFLAGS += -ldflags=-w
@@ -35,6 +35,9 @@ test-release: ## lint, test, and each promise of the README once; a missing prer
 
 test-full: ## every shard
 	@$(TIER) $(SHARDS)
+
+census: ## the two shards of stock servers
+	@$(TIER) test-census test-census-popular
 
 deps: ## install the packages that the tests need
 	@tools/install-deps $(if $(SHORT),,--full)
@@ -106,6 +109,7 @@ FIREWALLED := ^Test(Connections|NewConnections|AcceptQueue|Guests|GuestsWait)$$
 FAULTS     := Kill|Chaos|Vanish|Fence|Disk|Hostile|Aborts
 SERVICES   := ^Test(Unit|Service|Package|Systemd|InitAndJoin|DrainWithSystemd|DrainSees)
 SERVERS    := ^TestPackagedServers
+CENSUS     := ^TestCensus
 CONTAINERS := ^TestContainer
 DOCKER     := ^Test(Twins|Groups)Docker
 PODMAN     := ^Test(Twins|Groups)Podman
@@ -113,7 +117,7 @@ DATA       := ^Test(Data[A-Z]|SQLite)
 VERSIONS   := ^Test(MixedVersions|LaterFormat)
 
 test-e2e: ## processes, sockets and files between lab hosts, and the demo
-	$(call gotest,./e2e -skip '$(FIREWALLED)|$(FAULTS)|$(SERVICES)|$(CONTAINERS)|$(DOCKER)|$(PODMAN)|$(DATA)|$(VERSIONS)')
+	$(call gotest,./e2e -skip '$(FIREWALLED)|$(FAULTS)|$(SERVICES)|$(CENSUS)|$(CONTAINERS)|$(DOCKER)|$(PODMAN)|$(DATA)|$(VERSIONS)')
 	$(GO) run ./e2e/demo
 
 test-firewalled: ## the main connection tests, behind firewalls
@@ -130,6 +134,12 @@ test-services: ## systemd units and the packages
 
 test-servers: ## Debian's servers through reload, restart, reboot and the move back
 	$(call gotest,./e2e -run '$(SERVERS)')
+
+test-census: ## stock servers with ties to their host, and a drain of several
+	$(call gotest,./e2e -run '$(CENSUS)' -skip Popular)
+
+test-census-popular: ## twenty more of Debian's servers
+	$(call gotest,./e2e -run '$(CENSUS)Popular')
 
 test-containers: ## each container runtime, Compose and Quadlet
 	$(call gotest,./e2e -run '$(CONTAINERS)')

@@ -89,3 +89,28 @@ func (s site) onEither(script string) (all string) {
 	}
 	return all
 }
+
+// TestContainerSidecars checks that Compose keeps the containers whose services refer to another's ID, and that a drain
+// sends a port on the loopback address to the host of its proxy.
+func TestContainerSidecars(t *testing.T) {
+	const project = `services:
+  vpn: {image: localhost/test, command: "httpd -f -h /etc", ipc: shareable, volumes: ["data:/data"], ports: ["127.0.0.1:8765:80"]}
+  app: {image: localhost/test, command: ["sh", "-c", "sleep $$((1<<10)) && :"], network_mode: "service:vpn", env_file: app.env, deploy: {replicas: 1}}
+  log: {image: localhost/test, command: "sleep ${TIME}", ipc: "service:vpn", profiles: [extra]}
+  backup: {image: localhost/test, command: "sleep 1000", volumes_from: [vpn]}
+volumes: {data: {}}`
+	const up = "cd /srv/local/app; /run/rt compose --profile extra up -d 2>&1"
+	s := stack{runtime: "docker", a: current}.lab(t, "")
+	s.sh("host-a", "mkdir /srv/local/app; cd /srv/local/app; echo TIME=1000 | tee .env app.env; echo "+migrate.ShellQuote(project)+" >compose.yaml; "+up)
+	for _, to := range []string{"host-b", "host-a"} {
+		r := s.move(to, "--project app")
+		if out := s.sh(to, up); strings.Contains(strings.ToLower(out), "creat") || !warnsOf(r, "local listeners: 127.0.0.1:8765") {
+			t.Fatalf("%s\n%v", out, r.Warnings)
+		}
+	}
+	s.sh("host-a", "cd /; UPSTREAM=http://127.0.0.1:8765 setsid -f sleep 1001 </dev/null >/dev/null 2>&1")
+	var d migrate.Drain
+	if code, stderr := s.ctl(&d, "drain host-a --project app"); code != 0 || len(d.Trees) != 2 || d.Trees[0].Cohort == 0 || d.Trees[0].To != d.Trees[1].To {
+		t.Errorf("exit code %d: %s%+v", code, stderr, d.Trees)
+	}
+}

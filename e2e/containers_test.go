@@ -15,6 +15,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
 	"github.com/pagurus-project/pagurus/internal/testenv"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/lab"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -105,10 +106,14 @@ func (s site) until(what string, holds func() bool) {
 
 func (s site) await(host, script string) {
 	s.t.Helper()
-	s.until(host+" to pass "+script, func() bool {
-		_, err := s.exec(host, script)
-		return err == nil
-	})
+	for deadline, pause := time.Now().Add(testenv.Timeout), 10*time.Millisecond; ; pause = min(2*pause, 500*time.Millisecond) {
+		out, err := s.exec(host, script)
+		if err == nil {
+			return
+		} else if time.Now().After(deadline) || !wait.Sleep(s.ctx, pause) {
+			s.t.Fatalf("%s never passes %s: %s%s", host, script, out, bed.Logs("host-a", "host-b"))
+		}
+	}
 }
 
 // ctl runs migratectl on host-c. With exit code 0, 2 or 3 it decodes the output into document.

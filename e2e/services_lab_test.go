@@ -3,8 +3,10 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -16,9 +18,10 @@ import (
 )
 
 // installServices gives a host its own /etc, /usr and /var, and a unit directory with ours and Debian's unmodified server units.
+// $2 may be a layer of package-layer.sh.
 const installServices = `for dir in /etc /usr /var; do
 		mkdir -p /srv/local/upper$dir /srv/local/work$dir
-		mount -t overlay -o lowerdir=$dir,upperdir=/srv/local/upper$dir,workdir=/srv/local/work$dir overlay $dir
+		mount -t overlay -o lowerdir=${2:+$2$dir:}$dir,upperdir=/srv/local/upper$dir,workdir=/srv/local/work$dir overlay $dir
 	done
 	cp $0/migratectl $0/migrate-agent $0/migrate-coordinator $0/workload /usr/local/bin
 	rm -rf /etc/systemd/system/* /etc/systemd/system.conf* /etc/pagurus /var/lib/pagurus-* /usr/sbin/policy-rc.d /etc/cron.d/* /etc/crontab /var/spool/cron/crontabs/*
@@ -34,8 +37,37 @@ const installServices = `for dir in /etc /usr /var; do
 	printf '[Unit]\nDefaultDependencies=no\nAllowIsolate=yes\n' >default.target
 	for key in Wants After; do echo $key=sysinit.target sockets.target timers.target paths.target multi-user.target >>default.target; done`
 
+// installLayer follows installServices. It adds the units and init scripts of the layer, none of them enabled.
+const installLayer = `cp -a $2/usr/lib/systemd/system/. .; rm -rf *.wants /etc/rc?.d/*
+	for unit in dbus.service dbus.socket epmd.service epmd.socket memcached.service mosquitto.service rsync.service ssh.service syslog.socket; do
+		[ ! -e /lib/systemd/system/$unit ] || cp /lib/systemd/system/$unit .
+	done
+	echo Wants=dbus.service >>multi-user.target
+	for target in network network-online; do printf '[Unit]\nDefaultDependencies=no\n' >$target.target; done
+	for file in /etc/init.d/*; do [ -e $2$file ] || rm $file; done
+	for file in /lib/systemd/system-generators/systemd-sysv-generator $2/usr/lib/systemd/system-generators/*; do
+		[ ! -e $file ] || cp $file /usr/local/lib/generators
+	done
+	printf '127.0.0.1 localhost\n127.0.1.1 %s.lab.test %s\n10.77.0.3 client.lab.test\n' $(hostname) $(hostname) >/etc/hosts
+	cd /srv/local; cp -a $2/srv srv; mkdir srv/local home; mkdir -m 700 root
+	for dir in home root srv; do mount --bind $dir /$dir; done`
+
+// packageLayer installs packages for a host. host-c only runs their clients, and borrows the layer of host-a.
+func packageLayer(ctx context.Context, t *testing.T, name string, packages []string) string {
+	t.Helper()
+	packages = slices.Compact(slices.Sorted(slices.Values(append([]string{"dbus"}, packages...))))
+	var log strings.Builder
+	install := exec.CommandContext(ctx, script(t, "package-layer.sh"), append([]string{strings.Replace(name, "host-c", "host-a", 1)}, packages...)...)
+	install.Stderr = &log
+	dir, err := install.Output()
+	if err != nil {
+		t.Fatalf("installing %v: %v\n%s", packages, err, &log)
+	}
+	return strings.TrimSpace(string(dir))
+}
+
 // bootServices is boot for a host that can reboot: each boot has its own /run, /tmp and /dev. Its process IDs begin at $1.
-const bootServices = `mkdir /sys/fs/cgroup/boot$$; echo $$ >/sys/fs/cgroup/boot$$/cgroup.procs
+const bootServices = identify + `mkdir /sys/fs/cgroup/boot$$; echo $$ >/sys/fs/cgroup/boot$$/cgroup.procs
 	exec unshare --pid --fork --kill-child --cgroup --mount-proc sh -ec '
 		umount /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup
 		echo $0 >/proc/sys/kernel/ns_last_pid
@@ -46,9 +78,9 @@ const bootServices = `mkdir /sys/fs/cgroup/boot$$; echo $$ >/sys/fs/cgroup/boot$
 		mkdir pts shm; ln -s pts/ptmx ptmx; : >console
 		mount -t devpts -o newinstance,ptmxmode=666,gid=5,mode=620 none pts; mount -t tmpfs none shm
 		cd /; mount --move /tmp/dev /dev; rmdir /tmp/dev; mkdir -m 1777 /run/lock
-		systemd-tmpfiles --create --prefix=/run/postgresql --prefix=/run/mysqld --prefix=/run/php --prefix=/run/haproxy
+		systemd-tmpfiles --create --prefix=/run --prefix=/var/run
 		exec setpriv --bounding-set -sys_module env -i container=pagurus SYSTEMD_GENERATOR_PATH=/usr/local/lib/generators \
-			SYSTEMD_UNIT_PATH=/run/systemd/transient:/etc/systemd/system:/run/systemd/system:/run/systemd/generator:/usr/local/lib/units \
+			SYSTEMD_UNIT_PATH=/run/systemd/transient:/etc/systemd/system:/run/systemd/system:/run/systemd/generator:/usr/local/lib/units:/run/systemd/generator.late \
 			/lib/systemd/systemd --log-target=journal' $1`
 
 var (
@@ -57,7 +89,8 @@ var (
 )
 
 // servicesLab starts a lab of hosts with systemd and Debian's servers. They join as an operator's would, and host-c has the coordinator.
-func servicesLab(t *testing.T) site {
+// Further packages are installed on each host separately, and the hosts then have D-Bus and init scripts too.
+func servicesLab(t *testing.T, packages ...string) site {
 	t.Helper()
 	testenv.Long(t)
 	for _, program := range []string{
@@ -75,7 +108,11 @@ func servicesLab(t *testing.T) site {
 		return container{t, host(t, name)}.try(ctx, "PATH=/usr/local/bin:$PATH; cd /; "+script)
 	}}
 	for _, name := range allHosts {
-		on(ctx, t, name, "sh", "-ec", installServices, bed.Bin, deploy)
+		if len(packages) == 0 {
+			on(ctx, t, name, "sh", "-ec", installServices, bed.Bin, deploy)
+		} else {
+			on(ctx, t, name, "sh", "-ec", installServices+"\n"+installLayer, bed.Bin, deploy, packageLayer(ctx, t, name, packages))
+		}
 	}
 	s.boot()
 	t.Cleanup(func() {

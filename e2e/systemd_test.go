@@ -16,9 +16,12 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
+// identify gives a host with an /etc of its own the name and machine ID that systemd reads there.
+const identify = "rm -f /etc/hostname /etc/machine-id; hostname >/etc/hostname; hostname | md5sum | cut -c-32 >/etc/machine-id\n"
+
 // boot makes systemd the first process of a container, as systemd.io/CONTAINER_INTERFACE says. It knows no units but those in /run, and so
 // starts nothing of the machine's; nor does it get at modules, the keyboard or a watchdog. Its process ids begin at $1.
-const boot = `mkdir /sys/fs/cgroup/container; echo $$ >/sys/fs/cgroup/container/cgroup.procs
+const boot = identify + `mkdir /sys/fs/cgroup/container; echo $$ >/sys/fs/cgroup/container/cgroup.procs
 	exec unshare --pid --fork --kill-child --cgroup --mount-proc sh -ec '
 		umount /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup
 		echo $0 >/proc/sys/kernel/ns_last_pid
@@ -44,8 +47,11 @@ type container struct {
 	host *lab.Host
 }
 
+// enterSystemd runs the script $0 in the namespaces of the host's systemd.
+const enterSystemd = `exec nsenter --all --target $(pgrep -xo systemd) env PATH=/usr/bin:/usr/sbin:/sbin sh -ec "$0" 2>&1`
+
 func (c container) try(ctx context.Context, script string) (string, error) {
-	out, err := c.host.Exec(ctx, "sh", "-ec", `exec nsenter --all --target $(pgrep -xo systemd) env PATH=/usr/bin:/usr/sbin:/sbin sh -ec "$0" 2>&1`, script)
+	out, err := c.host.Exec(ctx, "sh", "-ec", enterSystemd, script)
 	return strings.TrimSpace(out), err
 }
 

@@ -109,6 +109,9 @@ func TestHostsAreSeparate(t *testing.T) {
 		}
 	}
 	a := host(t, l, "host-a")
+	if id, err := os.ReadFile("/etc/machine-id"); err == nil && run(t, a, "cat", "/etc/machine-id") == strings.TrimSpace(string(id)) {
+		t.Errorf("the host has the machine's ID")
+	}
 	if got := run(t, a, "hostname"); got != "host-a" {
 		t.Errorf("host-a is called %q", got)
 	}

@@ -83,6 +83,9 @@ func (h *host) boot(orders *json.Decoder) (*net.UnixListener, error) {
 	if err := mountOwn(h.Local); err != nil {
 		return nil, err
 	}
+	if err := newMachineID(); err != nil {
+		return nil, fmt.Errorf("setting the machine ID: %w", err)
+	}
 	if err := os.WriteFile("/proc/self/comm", []byte("lab-host"), 0); err != nil {
 		return nil, fmt.Errorf("naming this process: %w", err)
 	}

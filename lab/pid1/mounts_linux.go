@@ -1,6 +1,7 @@
 package pid1
 
 import (
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -63,6 +64,21 @@ func mountOwn(local string) error {
 		return err
 	}
 	return os.Chmod("/run/lock", 0o777|fs.ModeSticky)
+}
+
+// newMachineID covers the machine's ID, if it has one, with a random one.
+func newMachineID() error {
+	const own = "/run/machine-id"
+	id := make([]byte, 16)
+	_, _ = rand.Read(id) // never fails
+	err := os.WriteFile(own, fmt.Appendf(nil, "%x\n", id), 0o444)
+	if err == nil {
+		err = unix.Mount(own, "/etc/machine-id", "", unix.MS_BIND, "")
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }
 
 // mountPoint makes sure that path is a directory. Where the machine has none,
