@@ -59,6 +59,7 @@ func mixedHost(t *testing.T) site {
 // TestCensusDrain drains and refills a host whose services depend on each other, with the policies of one dry run.
 func TestCensusDrain(t *testing.T) {
 	s := mixedHost(t)
+	s.run("system daemons", hintsSpareDaemons)
 	connect := func(address string, d dialogue) connectedClient { return s.connect("at="+address+"; "+d.command, d) }
 	web := connect(webAddress, overHTTP(80, "/"))
 	smtp := connect(mailAddress, overTCP(25, "", "220 ", "EHLO client.lab.test\r\n", "250 ",
@@ -88,5 +89,14 @@ func TestCensusDrain(t *testing.T) {
 		"sqlite3 /srv/notes/data/notes.db 'select count(*) from notes'": notes,
 	} {
 		s.await("host-a", fmt.Sprintf("n=$(%s); echo $n; test $n = %d", query, client.finish()))
+	}
+}
+
+func hintsSpareDaemons(s site) {
+	s.install("watcher.service\n[Unit]\nWants=dbus.service\n[Service]\nProtectSystem=strict\nProtectHome=yes\nExecStart=sh -c 'dbus-monitor --system & /run/rt events'")
+	s.await("host-a", "systemctl start watcher; ss -Hxp | grep dbus-monitor; ss -Hxp | grep '\"docker\"'")
+	out, _ := s.exec("host-c", "migratectl check --all --from host-a --unit watcher")
+	if strings.Contains(out, "--with ") || !strings.Contains(out, "dbus-daemon") || !strings.Contains(out, "dockerd") || !strings.HasSuffix(out, "--unix-sockets close") {
+		s.t.Error(out)
 	}
 }

@@ -162,8 +162,8 @@ var popularServers = []stockServer{{
 	flags:      "--carry-directory --set-aside",
 }, {
 	name: "munin-node", packages: "munin-node",
-	configure: `echo 'allow ^10\.77\.' >>/etc/munin/munin-node.conf`,
-	read:      `printf 'nodes\nquit\n' | busybox nc $at 4949 | grep ^host-`, control: "kill -0 $(cat /run/munin/munin-node.pid)",
+	configure: `echo 'allow ^10\.77\..*' >>/etc/munin/munin-node.conf`,
+	read:      `printf 'fetch load\nquit\n' | busybox nc $at 4949 | grep load.value`, control: "kill -0 $(cat /run/munin/munin-node.pid)",
 	dialogue: overTCP(4949, "", "# munin node", "version\n", "version"),
 }, {
 	name:      "memcached",

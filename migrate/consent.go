@@ -21,6 +21,9 @@ type Consent []Code
 // Has reports whether a code is accepted.
 func (c Consent) Has(code Code) bool { return slices.Contains(c, code) }
 
+// IsZero keeps an empty list out of requests to earlier releases.
+func (c Consent) IsZero() bool { return len(c) == 0 }
+
 // Consent combines Accept and AllowDegraded.
 func (o Options) Consent() Consent {
 	if o.AllowDegraded {

@@ -58,7 +58,7 @@ func (d *draft) find(all []migrate.Process, name string) []migrate.Process {
 	case len(found) == 0:
 		hint := "see migratectl ps"
 		if unit, ok := strings.CutPrefix(name, migrate.UnitPrefix); ok {
-			hint += "; if that is an alias, use the name that `systemctl show -P Id " + migrate.ShellQuote(unit) + "` prints"
+			hint += "; an active unit without processes has nothing to migrate; if that is an alias, use the name that `systemctl show -P Id " + migrate.ShellQuote(unit) + "` prints"
 		} else if pod, ok := strings.CutPrefix(name, migrate.PodPrefix); ok && !strings.Contains(pod, "/") {
 			hint += "; name a Kubernetes pod as NAMESPACE/NAME"
 		}

@@ -48,7 +48,7 @@ type Take struct {
 // Bring asks for a restore.
 type Bring struct {
 	// Accept is as in migrate.Options. The pointer keeps the type comparable.
-	Accept        *migrate.Consent `json:"accept,omitempty"`
+	Accept        *migrate.Consent `json:"accept,omitzero"`
 	AllowDegraded bool             `json:"allow_degraded,omitempty"`
 	PIDs          migrate.PIDs     `json:"pids,omitempty"`
 	// DropConnections accepts that the copy finds its TCP connections with others reset.

@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 
+	"github.com/pagurus-project/pagurus/internal/basesystem"
 	"github.com/pagurus-project/pagurus/internal/pidspace"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/internal/systemd"
@@ -67,6 +68,8 @@ func vacateHint(tid int) string {
 	own := err == nil
 	cgroup, _ := holder.Read("cgroup") // if it has exited, the general hint applies
 	switch service, below := systemd.ServiceOf(systemd.Cgroup(cgroup)); {
+	case basesystem.IsVital(tid):
+		return "choose another host, or reboot the destination; other services depend on that process"
 	case service != "" && below == "":
 		return fmt.Sprintf("run systemctl restart %s on the destination, which gives it other PIDs, or choose another host", service)
 	case own:

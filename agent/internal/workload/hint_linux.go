@@ -15,9 +15,7 @@ import (
 // the blockers are mostly effects of its sandbox, and one blocker with the command for the workload replaces them.
 func (s *Source) inspectPlain(ctx context.Context, c engine.SourceConfig) (engine.Inspection, error) {
 	in, err := s.Plain.Inspect(ctx, c)
-	if err == nil {
-		err = reviewPlain(&in, c)
-	}
+	reviewPlain(&in, c)
 	if err != nil || len(in.Blockers) == 0 || c.Checkpoint || len(c.Options.Users) > 0 {
 		return in, err
 	}

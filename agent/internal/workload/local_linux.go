@@ -25,14 +25,13 @@ import (
 // those that it reaches so. Neither need be connected at the moment.
 
 // reviewPlain warns of both for a plain tree. The servers may be those of other users.
-func reviewPlain(in *engine.Inspection, c engine.SourceConfig) error {
+func reviewPlain(in *engine.Inspection, c engine.SourceConfig) {
 	if in.Inventory == nil || c.Checkpoint {
-		return nil
+		return
 	}
-	if warnOfListeners(in, localListeners(in.Inventory, true, filepath.Clean)); len(c.Options.Users) > 0 {
-		return nil
+	if warnOfListeners(in, localListeners(in.Inventory, true, filepath.Clean)); len(c.Options.Users) == 0 {
+		warnOfServers(in)
 	}
-	return warnOfServers(in)
 }
 
 // reviewLocal does so for containers and units.
@@ -44,10 +43,10 @@ func (d *departure) reviewLocal(ctx context.Context, in *engine.Inspection, inve
 			return err
 		}
 	}
-	if warnOfListeners(in, all); !slices.ContainsFunc(d.members, func(o *outgoing) bool { return !o.sandbox.Has("net") }) {
-		return nil
+	if warnOfListeners(in, all); slices.ContainsFunc(d.members, func(o *outgoing) bool { return !o.sandbox.Has("net") }) {
+		warnOfServers(in)
 	}
-	return warnOfServers(in)
+	return nil
 }
 
 // localListeners returns the listeners of an inventory that only programs of its host can reach. hostPath
@@ -129,28 +128,36 @@ func warnOfListeners(in *engine.Inspection, listeners []string) {
 }
 
 // warnOfServers names the local servers that the inspected processes are known to use, and that stay.
-func warnOfServers(in *engine.Inspection) error {
+func warnOfServers(in *engine.Inspection) {
+	const hint = "unless the destination has its own, migrate such a server there too, as a drain does"
 	leaving := convert.Each(in.Tree, func(p migrate.Process) int { return p.PID })
-	all, err := procfs.All()
+	servers, err := serversOf(leaving)
 	if err != nil {
-		return err
-	}
-	local, err := survey.ReadLocal(slices.Concat(leaving, slices.DeleteFunc(all, func(pid int) bool { return slices.Contains(leaving, pid) })), nil)
-	if err != nil {
-		return err
-	}
-	ties, err := local.Ties(leaving)
-	servers := make(map[string]int)
-	for _, t := range ties {
-		if !slices.ContainsFunc(ties, func(own survey.Tie) bool { return own.At == t.At && slices.Contains(leaving, own.Server) }) {
-			servers[t.At] = t.Server
-		}
+		in.Warnings = append(in.Warnings, migrate.Findingf(migrate.CodeLocalListener, hint, "cannot tell which local servers it uses: %v", err))
 	}
 	for _, at := range slices.Sorted(maps.Keys(servers)) {
 		if stat, err := (procfs.Process{PID: servers[at]}).Stat(); err == nil && !slices.Contains(leaving, stat.PPID) { // it may have exited, or be a new worker
-			in.Warnings = append(in.Warnings, migrate.Findingf(migrate.CodeLocalListener, "unless the destination has its own, migrate that server there too, as a drain does",
+			in.Warnings = append(in.Warnings, migrate.Findingf(migrate.CodeLocalListener, hint,
 				"the local server at %s, which it uses, stays on the source: process %d (%s)", convert.Text(at), servers[at], stat.Command))
 		}
 	}
-	return err
+}
+
+// serversOf returns the other processes that some are clients of, by endpoint.
+func serversOf(clients []int) (map[string]int, error) {
+	all, err := procfs.All()
+	if err != nil {
+		return nil, err
+	}
+	local, err := survey.ReadLocal(appendNew(slices.Clone(clients), all), nil) // the first holder of a socket counts
+	if err != nil {
+		return nil, err
+	}
+	ties, err := local.Ties(clients)
+	servers, own := make(map[string]int), make(map[string]bool)
+	for _, t := range ties {
+		servers[t.At], own[t.At] = t.Server, own[t.At] || slices.Contains(clients, t.Server)
+	}
+	maps.DeleteFunc(servers, func(at string, _ int) bool { return own[at] })
+	return servers, err
 }

@@ -158,6 +158,7 @@ func (l *Local) Ties(clients []int) (all []Tie, err error) {
 
 var (
 	loopbackPort = regexp.MustCompile(`(?:\blocalhost|\b127(?:\.\d+){3}\]?|\[::1\]):(\d+)`)
+	textFile     = regexp.MustCompile(`(\.(conf|cfg|cnf|ini|toml|ya?ml|json|env|py|js|rb|pl|php|sh)|/Caddyfile)$`)
 	// clientLibraries are by the name of the default socket.
 	clientLibraries = map[string]*regexp.Regexp{
 		".s.PGSQL.5432": regexp.MustCompile(`/libpq[-.]`),
@@ -210,7 +211,7 @@ func settingsOf(p procfs.Process, read map[string]bool) (string, error) {
 	service, _ := systemd.ServiceOf(systemd.Cgroup(groups))
 	roots := conffiles.Roots(service, given)
 	for _, path := range given {
-		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() && !strings.HasPrefix(path, "/sys/") && !strings.HasSuffix(path, ".log") {
+		if textFile.MatchString(path) { // opening a data file could break a lease
 			roots = append(roots, path)
 		}
 	}

@@ -54,7 +54,9 @@ func (c *cursor) peek() (*entry, error) {
 		if err != nil {
 			return nil, err
 		}
-		if c.batch, c.done = a.Entries, len(a.Entries) < batchAfter(c.after); !c.done {
+		if c.batch, c.done = a.Entries, a.Last; len(c.batch) == 0 && !c.done {
+			return nil, errors.New("the listing is incomplete")
+		} else if !c.done {
 			c.after = c.batch[len(c.batch)-1].Path
 		}
 	}

@@ -36,6 +36,7 @@ type answer struct {
 	Probes    []probed
 	Summaries []Summary
 	Entries   []entry
+	Last      bool // no entries follow
 	Digests   [][]byte
 }
 
@@ -112,6 +113,7 @@ func (s Server) answer(ctx context.Context, w *walker, q *query) (a *answer, err
 		a.Digests, err = digests(ctx, q.List, q.Digest)
 	case q.List != nil:
 		a.Entries, err = s.list(ctx, w, q.List, q.After)
+		a.Last = len(a.Entries) < batchAfter(q.After)
 	}
 	for i := range q.Summarize {
 		a.Summaries = append(a.Summaries, w.summarize(ctx, &q.Summarize[i]))

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/basesystem"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/fsmeta"
 )
@@ -125,7 +126,11 @@ func (g *Guard) Uses() ([]Use, error) { return g.contents.uses() }
 func (g *Guard) Conflict(uses []Use, own []int) *Obstacle {
 	for _, u := range uses {
 		if !u.Hidden && !slices.Contains(own, u.PID) && (!u.Top || !g.InPlace || g.current > 0) {
-			return &Obstacle{fmt.Sprintf("cannot replace %s on the destination: %v", g.Path, u), "stop that process, or have it leave the directory"}
+			hint := "stop that process, or have it leave the directory"
+			if basesystem.IsDaemon(u.PID) {
+				hint = "that process belongs to the base system: have it leave the directory, or choose another host"
+			}
+			return &Obstacle{fmt.Sprintf("cannot replace %s on the destination: %v", g.Path, u), hint}
 		}
 	}
 	return nil
