@@ -61,19 +61,16 @@ func TestPrograms(t *testing.T) {
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), testenv.Timeout)
 			defer cancel()
-			for range 2 {
+			// A program can answer before all of its threads have run.
+			for asked, uncounted := 0, tt.counts; asked < 2 || len(uncounted) > 0; asked++ {
 				v, err := verdict.Ask(ctx, ask)
 				if err != nil {
-					t.Fatal(err)
+					t.Fatalf("%v; not counted yet: %v", err, uncounted)
 				}
 				if !v.OK || v.PID != c.Process.Pid {
 					t.Errorf("the verdict of process %d: %+v", c.Process.Pid, v)
 				}
-				for _, name := range tt.counts {
-					if v.Counts[name] == 0 {
-						t.Errorf("it has counted no %s: %v", name, v.Counts)
-					}
-				}
+				uncounted = slices.DeleteFunc(uncounted, func(name string) bool { return v.Counts[name] > 0 })
 			}
 			if err := c.Process.Signal(unix.SIGTERM); err != nil {
 				t.Fatal(err)
