@@ -279,8 +279,9 @@ func TestServiceCopies(t *testing.T) {
 		s.install("base.service\n[Unit]\nConflicts=rival.service\nConditionPathExists=/run/allowed\n[Service]\n"+sleeps, "rival.service\n[Service]\n"+sleeps,
 			"bound.service\n[Unit]\nBindsTo=base.service\n[Service]\n"+sleeps)
 		s.sh("host-a", "touch /run/allowed; systemctl start bound")
-		s.sh("host-b", "systemctl start rival")
+		s.sh("host-b", "touch /run/allowed")
 		s.refused("--unit base", migrate.CodeWorkload, "bound.service")
+		s.sh("host-b", "rm /run/allowed; systemctl start rival")
 		with := "--unit base --with " + s.sh("host-a", "systemctl show -P MainPID bound")
 		s.refused(with, migrate.CodeWorkload, "would stop rival.service")
 		s.sh("host-b", "systemctl stop rival")

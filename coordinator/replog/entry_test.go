@@ -157,7 +157,7 @@ func withoutLaterOptions(o migrate.Options) migrate.Options {
 	o.DropConnections, o.With, o.LeaveDirectories, o.SetAside = false, nil, nil, false
 	o.Mode, o.AutoConverge, o.MaxThrottle = "", false, 0
 	o.IgnoreCPUFeatures, o.Workloads, o.TransferBoot = nil, nil, false
-	o.FromPod, o.ToPod = "", ""
+	o.FromPod, o.ToPod, o.Accept = "", "", nil
 	o.PIDs, o.CarryLimits, o.Syslog, o.UnixSockets, o.Users = "", false, "", "", nil
 	return o
 }

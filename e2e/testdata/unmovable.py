@@ -78,7 +78,7 @@ def device(path):
 
 
 for name, make in {
-    "net namespace": lambda: child(lambda: must(libc.unshare(0x40000000))),
+    "net namespace": lambda: child(lambda: (must(libc.unshare(0x40000000)), os.system("ip link set lo up"))),
     "uts namespace": lambda: child(lambda: must(libc.unshare(0x04000000))),
     "SECCOMP_RET_USER_NOTIF": lambda: child(supervised),
     "Landlock domain": lambda: (os.close(call(444, struct.pack("Q", 1), 8, 0)), child(landlock)),
