@@ -23,7 +23,7 @@ const unprivileged = "\n[Service]\nUser=nobody\n"
 func noMainProcess(s site) {
 	const daemons = "ExecStart=sh -c 'setsid sleep 1001 & setsid sleep 1002 & sleep 1003 &'\nExecReload=true"
 	for _, kind := range []string{"Type=forking\nGuessMainPID=no\n", "Type=oneshot\nRemainAfterExit=yes\n"} {
-		s.install("trio.service" + unprivileged + kind + daemons)
+		s.install("trio.service"+unprivileged+kind+daemons, "first.service"+unprivileged+"PrivateTmp=yes\n"+sleeps)
 		const state = "systemctl reload trio; systemctl show -p MainPID,ActiveState trio; sort /sys/fs/cgroup/system.slice/trio.service/cgroup.procs"
 		before := s.sh("host-a", "systemctl start trio; "+state)
 		for _, to := range []string{"host-b", "host-a"} {
@@ -31,7 +31,13 @@ func noMainProcess(s site) {
 			s.want(to, state, before)
 			s.sh(opposite(to), "! pgrep -x sleep")
 		}
-		s.sh("host-a", "pkill -xf 'sleep 1001'; systemctl reload trio; pgrep -xf 'sleep 1002'; systemctl stop trio; ! pgrep -x sleep")
+		s.sh("host-a", "systemctl start first")
+		leader := s.sh("host-a", "pgrep -xf 'sleep 1001'")
+		for _, to := range []string{"host-b", "host-a"} {
+			s.move(to, "--unit first --with "+leader)
+			s.want(to, state, before)
+		}
+		s.sh("host-a", "systemctl stop first; pkill -xf 'sleep 1001'; systemctl reload trio; pgrep -xf 'sleep 1002'; systemctl stop trio; ! pgrep -x sleep")
 	}
 }
 
@@ -51,16 +57,18 @@ func hostIdentity(s site) {
 	s.install("member.service" + unprivileged + "Environment=NAME=%H\n" + sleeps)
 	s.sh("host-a", "systemctl start member")
 	s.refused("--unit member", migrate.CodeHostName, "specifier %H")
-	s.onBoth("sed -i s/%H/host-a/ /etc/systemd/system/member.service; systemctl daemon-reload")
+	s.onBoth(commandIn(s.t, s.refusal("--unit member")[0]))
 	s.move("host-b", "--unit member")
 }
 
 // oneRefusal has a blocker of each stage: the unit, its storage plan, its processes, and the destination's data and files.
 func oneRefusal(s site) {
 	s.install("peer.service"+unprivileged+"ExecStart=busybox nc -ll -p 7100 -e cat",
-		"many.service"+unprivileged+"RuntimeMaxSec=1d\nStateDirectory=many\nExecStart=bash -c 'exec sleep 1000 3</etc/many.key 4<>/dev/tcp/127.0.0.1/7100'")
+		"many.service"+unprivileged+"RuntimeMaxSec=1d\nStateDirectory=many\nExecStart=bash -c 'exec sleep 1000 3</etc/many.key 5</etc/hosts 4<>/dev/tcp/127.0.0.1/7100'")
 	s.onBoth("install -d -o nobody /var/lib/many /srv/local/uploads; hostname | tee /var/lib/many/db /srv/local/uploads/a /etc/many.key /etc/many.conf")
-	defer s.onBoth("rm -r /srv/local/uploads* /var/lib/many.old*  2>/dev/null || :")
+	s.onBoth("mkdir /etc/many /srv/local/site; echo root /srv/local/site >/etc/many/site; hostname | tee /etc/many/stash /srv/local/site/index")
+	s.onBoth("echo 127.0.1.1 $(hostname) >>/etc/hosts")
+	defer s.onBoth("rm -rf /srv/local/uploads* /srv/local/site* /var/lib/many.old*")
 	s.await("host-a", "systemctl start peer many; ss -Htn dport 7100 | grep ESTAB")
 	out, _ := s.exec("host-c", "migratectl check --unit many --from host-a --to host-b")
 	command := out[strings.LastIndex(out, "\n")+1:]
@@ -72,7 +80,8 @@ func oneRefusal(s site) {
 	if out := s.sh("host-c", command); !strings.Contains(out, "different there: /etc/many.conf") {
 		s.t.Errorf("no warning of the configuration:\n%s", out)
 	}
-	s.want("host-b", "sort -u /var/lib/many/db /srv/local/uploads/a /etc/many.key", "host-a")
+	s.want("host-b", "sort -u /var/lib/many/db /srv/local/uploads/a /etc/many.key /etc/many/stash /srv/local/site/index", "host-a")
+	s.want("host-b", "tail -n 1 /etc/hosts", "127.0.1.1 host-b")
 }
 
 func emptyNamespaces(s site) {

@@ -59,6 +59,9 @@ func (m returner) moveAll(ctx context.Context) (all []migrate.Report, err error)
 	code, lostState := exitDone, false
 	for _, g := range departures {
 		name := treeName(g.PID, g.Command, g.Workload)
+		if w := g.Options.Workloads; len(w) > 1 && w[0] == g.Workload {
+			name += " with " + oneLine(strings.Join(w[1:], ", "))
+		}
 		r, err := m.move(ctx, g)
 		if r.ID != "" {
 			all = append(all, r)

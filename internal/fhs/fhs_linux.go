@@ -39,3 +39,8 @@ var ChrootDevices = []string{"null", "zero", "full", "random", "urandom"}
 func IsChrootDevice(path string) bool {
 	return slices.ContainsFunc(ChrootDevices, func(name string) bool { return strings.HasSuffix(path, "/dev/"+name) })
 }
+
+// DescribesHost reports the tables of the C library that differ between hosts by nature, and that it may keep open.
+func DescribesHost(path string) bool {
+	return slices.Contains([]string{"/etc/hosts", "/etc/resolv.conf", "/etc/nsswitch.conf", "/etc/passwd", "/etc/group"}, path)
+}

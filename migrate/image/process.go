@@ -36,6 +36,8 @@ type Process struct {
 	Membarrier     uint64   `cbor:"membarrier"`          // registered commands (membarrier(2))
 
 	EmptyNamespaces []EmptyNamespace `cbor:"empty_namespaces,omitempty"`
+	// Beside is set for an orphan in a unit that migrates with another. It is the root of that unit.
+	Beside int `cbor:"beside,omitempty"`
 	// ClockSkew is how far its clocks are ahead of the image's. Only a unit that migrates with another can have one.
 	ClockSkew *Clocks `cbor:"clock_skew,omitempty"`
 

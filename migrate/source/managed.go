@@ -115,11 +115,11 @@ func (a *attempt) managedRoots() []int {
 }
 
 // outsiders returns the processes that have stayed in the cgroups of the workload's members.
-func (m *Migration) outsiders() (all []int, err error) {
-	all, err = m.tree.group.Parent().Processes()
-	for _, g := range m.tree.group.More {
-		if err == nil && slices.ContainsFunc(m.managedRoots()[1:], func(pid int) bool {
-			now, err := freezer.Of(m.host.config.CgroupRoot, pid)
+func (t *processTree) outsiders() (all []int, err error) {
+	all, err = t.group.Parent().Processes()
+	for _, g := range t.group.More {
+		if err == nil && slices.ContainsFunc(t.managedRoots()[1:], func(pid int) bool {
+			now, err := freezer.Of(t.host.config.CgroupRoot, pid)
 			return err == nil && now == g // finishWorkload reports one that has exited
 		}) {
 			var others []int
@@ -135,7 +135,7 @@ func (t *processTree) unitOrphans() ([]int, error) {
 	if !t.workload().Unit() {
 		return nil, nil
 	}
-	all, err := t.group.Parent().Processes()
+	all, err := t.outsiders()
 	return slices.DeleteFunc(all, func(pid int) bool {
 		stat, err := procfs.Process{PID: pid}.Stat()
 		return err != nil || stat.PPID != 1 // checkOutsiders reports it, unless it descends from one of the others
@@ -161,7 +161,7 @@ func (m *Migration) checkOutsiders(ctx context.Context, timeout time.Duration) e
 		return nil
 	}
 	for deadline := time.Now().Add(timeout); ; {
-		others, err := m.outsiders()
+		others, err := m.tree.outsiders()
 		if err != nil || len(others) == 0 {
 			return err
 		}

@@ -34,15 +34,18 @@ func (h *Host) refuseRoots(c *Config) []migrate.Finding {
 // checkClocks reports further roots whose clocks differ from the first one's, as after
 // separate migrations. The destination has one time namespace for all but further units.
 func (m *Migration) checkClocks() {
-	first, _ := procfs.Process{PID: m.config.PID}.Read("timens_offsets") // absent without time namespaces
 	for _, p := range m.processes {
-		pid := p.PID
-		if m.processes.Find(p.Parent) != nil || ns.CompanionModel(m.dump, pid) == pid {
+		if m.processes.Find(p.Parent) != nil {
 			continue
 		}
+		pid, root := p.PID, m.config.PID
+		if model := ns.CompanionModel(m.dump, pid); m.processes.Find(model) != nil {
+			root = model
+		}
+		first, _ := procfs.Process{PID: root}.Read("timens_offsets") // absent without time namespaces
 		if own, err := (procfs.Process{PID: pid}).Read("timens_offsets"); err == nil && !bytes.Equal(own, first) {
 			m.dump.BlockUnless(m.dump.Consent, migrate.CodeDegraded, fmt.Sprintf("migrate process %d separately", pid),
-				"the monotonic clocks of process %d would jump to those of process %d, which is in another time namespace", pid, m.config.PID)
+				"the monotonic clocks of process %d would jump to those of process %d, which is in another time namespace", pid, root)
 		}
 	}
 }

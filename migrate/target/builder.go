@@ -83,7 +83,7 @@ func (b *builder) follow(ctx context.Context, states []image.ProcessState) error
 		for i := range left {
 			switch state := &left[i]; {
 			case !awaited(state.PID):
-			case awaited(state.PPID) || state.SID != state.PID && awaited(state.SID):
+			case awaited(state.PPID) || awaited(b.beside(state.PID)) || state.SID != state.PID && awaited(state.SID):
 				next = append(next, *state)
 			default:
 				if err := follow(state); err != nil {
@@ -307,7 +307,7 @@ func (b *builder) makeFirst(ctx context.Context, parent *process, state *image.P
 		}
 		return &process{Process: first}, err
 	}
-	from, args := cmp.Or(parent, b.processes[0]), parasite.CloneArgs{TID: b.ids.spare(), ExitSignal: unix.SIGCHLD}
+	from, args := cmp.Or(parent, processOf(b.processes, b.beside(state.PID)), b.processes[0]), parasite.CloneArgs{TID: b.ids.spare(), ExitSignal: unix.SIGCHLD}
 	if at := slices.IndexFunc(b.processes, func(p *process) bool { return p.session == state.SID }); at >= 0 {
 		from = b.processes[at]
 	} else if state.SID != state.PID {

@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,6 +42,14 @@ func (m *managed) findCompanions(root string, plain freezer.Group) (err error) {
 // isCompanion reports the root of a companion. m may be nil.
 func (m *managed) isCompanion(pid int) bool {
 	return m != nil && slices.ContainsFunc(m.workload.With, func(c image.Companion) bool { return c.PID == pid })
+}
+
+// beside returns the root of the companion unit that an orphan belongs to, or 0.
+func (b *builder) beside(pid int) int {
+	if !b.plan.Several {
+		return 0
+	}
+	return cmp.Or(kind.MemberOf(b.config.Inventory, pid), new(image.Process)).Beside
 }
 
 // makeCompanion creates the root of a companion.

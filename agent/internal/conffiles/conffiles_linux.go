@@ -5,7 +5,9 @@ package conffiles
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -30,7 +32,7 @@ var common = []string{"default", "sysconfig", "systemd", "init.d", "ssl", "pki",
 func Names(service string) []string {
 	stem, _, _ := strings.Cut(strings.TrimSuffix(service, ".service"), "@")
 	first, _, _ := strings.Cut(stem, "-")
-	return slices.DeleteFunc(slices.Compact([]string{stem, first, products[first]}), func(name string) bool {
+	return slices.DeleteFunc(slices.Compact([]string{stem, strings.ReplaceAll(stem, "-", ""), first, products[first]}), func(name string) bool {
 		return strings.Trim(name, ".") == "" || slices.Contains(common, name)
 	})
 }
@@ -55,7 +57,7 @@ const (
 	maxFileBytes = 256 << 10
 )
 
-// Files has the settings of text files by path, without comment lines.
+// Files has the settings of text files by path, without comment lines, and the digests of keys.
 type Files map[string]string
 
 // Read reads files and directories. It skips those that are missing, and disabled parts such as sites-available.
@@ -104,11 +106,18 @@ func (all Files) addFile(path string) error {
 	}
 	defer file.Close()
 	text, err := io.ReadAll(io.LimitReader(file, maxFileBytes))
-	if bytes.IndexByte(text, 0) < 0 {
+	if IsKey(path) {
+		all[path] = fmt.Sprintf("%x", sha256.Sum256(text))
+	} else if bytes.IndexByte(text, 0) < 0 {
 		all[path] = string(comment.ReplaceAll(text, nil))
 	}
 	return err
 }
+
+var keyName = regexp.MustCompile(`([._](key|keytab|private|cookie)|key\.pem|/stash|/\.k5\.[^/]+)$`)
+
+// IsKey reports a file that is named like a private key.
+func IsKey(path string) bool { return keyName.MatchString(path) }
 
 // Text returns all settings, in no particular order.
 func (all Files) Text() string {
@@ -120,7 +129,7 @@ func (all Files) Text() string {
 }
 
 // absolutePath finds the paths in a command line, an environment or settings.
-var absolutePath = regexp.MustCompile(`(?:^|[\s=:,;<>'"]|\s-\w|sqlite:///|file://|unix://)(/[^/\s=:,;<>'"$*?(){}|&][^\s=:,;<>'"$*?(){}|&]*)`)
+var absolutePath = regexp.MustCompile(`(?:^|[\s=:,;<>'"]|\s-\w|sqlite:///|file://|unix://|\bunix/)(/[^/\s=:,;<>'"$*?(){}|&][^\s=:,;<>'"$*?(){}|&]*)`)
 
 // PathsIn returns the words of a text that look like absolute paths.
 func PathsIn(text string) (paths []string) {

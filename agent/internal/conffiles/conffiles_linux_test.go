@@ -27,3 +27,10 @@ func TestRoots(t *testing.T) {
 		}
 	}
 }
+
+func TestPathsInSocketSettings(t *testing.T) {
+	got := PathsIn("proxy_pass http://unix:/run/a.sock:; reverse_proxy unix//run/b.sock\nProxyPass unix:///run/c.sock|http://localhost/")
+	if want := []string{"/run/a.sock", "/run/b.sock", "/run/c.sock"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -62,7 +62,9 @@ func (p *planner) report(place *Place) {
 }
 
 func (p *planner) relation(place *Place) string {
-	if len(p.request.Units) > 0 {
+	if place.configured {
+		return "is configured to read"
+	} else if len(p.request.Units) > 0 {
 		return "can write to"
 	}
 	if at := slices.IndexFunc(p.request.Binds, func(b Bind) bool { return b.Source == place.Paths()[0] && b.Path != "" }); at >= 0 {

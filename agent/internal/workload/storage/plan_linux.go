@@ -78,6 +78,7 @@ type Place struct {
 	needed      bool     // the destination must have it, even if it is empty
 	immovable   bool     // it cannot be carried whole
 	obstacle    string   // why it is not carried unasked
+	configured  bool     // a unit only reads it
 	likelyOwner string   // another workload
 	differing   []string // some files of an undecided place
 	conflict    string   // a file of the destination's own in a carried place

@@ -66,6 +66,9 @@ func (p *planner) searchUnits(ctx context.Context) error {
 		if err := s.run(ctx); err != nil {
 			return err
 		}
+		if err := s.compareConfigured(ctx); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -155,12 +158,7 @@ func (s *search) likelyOwner(dir string, st *unix.Stat_t) (name string) {
 	if s.isConfigured(dir) || s.unit.permits(dir, st, unix.W_OK) {
 		return ""
 	}
-	for path, owner := range s.request.Tenants {
-		if below(dir, path) && !isCommon(path) {
-			name = max(name, owner)
-		}
-	}
-	if name == "" && slices.Contains([]string{"/var/lib", "/var/spool", "/var/cache"}, filepath.Dir(dir)) {
+	if name = s.tenantOf(dir); name == "" && slices.Contains([]string{"/var/lib", "/var/spool", "/var/cache"}, filepath.Dir(dir)) {
 		return s.unit.OthersNames[filepath.Base(dir)]
 	}
 	return name

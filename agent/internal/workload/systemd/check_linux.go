@@ -45,7 +45,7 @@ func (Manager) Check(ctx context.Context, in *sandbox.Instance) error {
 		errs = append(errs, p.checkRuntimeDirectories(in.Name), checkRunFiles(spec.RunFiles))
 	}
 	in.Created = missingDirectories(p, spec.Directories)
-	errs = append(errs, p.checkConflicts(ctx), checkTriggers(ctx, in.Name, &spec), checkFiles(in.Name, spec.Files), p.checkDependences(&spec))
+	errs = append(errs, p.checkConflicts(ctx), checkTriggers(ctx, in.Name, &spec), checkFiles(in.Name, spec.Files), p.checkDependences(&spec), checkKeys(in.Name, &spec))
 	for _, a := range spec.Accounts {
 		errs = append(errs, a.check(in.Name))
 	}

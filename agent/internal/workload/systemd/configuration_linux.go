@@ -3,13 +3,16 @@ package systemd
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/agent/internal/conffiles"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/internal/basesystem"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -33,11 +36,11 @@ func (d *description) readConfiguration(context.Context) error {
 	return err
 }
 
-// noteConfiguration leaves out the files that are carried.
+// noteConfiguration leaves out the files that are carried, or that the operator leaves.
 func (d *description) noteConfiguration(context.Context) error {
-	d.spec.Config = make(map[string]string)
+	d.spec.Config, d.spec.SameKeys = make(map[string]string), !d.options.Accepts(migrate.CodeFileDiffers) && !basesystem.IsService(d.Name)
 	for path, settings := range d.configuration {
-		if !d.plan.Accounts(path) && sandbox.Below("/etc", path) {
+		if !d.plan.Accounts(path) && sandbox.Below("/etc", path) && !slices.ContainsFunc(d.plan.Answers.Leave, func(dir string) bool { return dir == "/" || sandbox.Below(dir, path) }) {
 			d.spec.Config[path] = checksum(settings)
 		}
 	}
@@ -46,11 +49,30 @@ func (d *description) noteConfiguration(context.Context) error {
 
 func checksum(settings string) string { return fmt.Sprintf("%.4x", sha256.Sum256([]byte(settings))) }
 
-// compareConfiguration names the files that differ on this host.
-func compareConfiguration(unit string, spec *unitSpec) ([]migrate.Finding, error) {
-	paths := slices.Sorted(maps.Keys(spec.Config))
+// differingFiles returns the configuration files that are missing or different on this host.
+func (s *unitSpec) differingFiles() ([]string, error) {
+	paths := slices.Sorted(maps.Keys(s.Config))
 	here, err := conffiles.Read(paths...)
-	paths = slices.DeleteFunc(paths, func(path string) bool { return checksum(here[path]) == spec.Config[path] })
+	return slices.DeleteFunc(paths, func(path string) bool { return checksum(here[path]) == s.Config[path] }), err
+}
+
+// checkKeys refuses other keys, with which the control program is locked out or the data cannot be decrypted. A key
+// is carried with its directory, which has its certificate.
+func checkKeys(unit string, spec *unitSpec) error {
+	paths, err := spec.differingFiles()
+	for _, path := range slices.DeleteFunc(paths, func(path string) bool { return !spec.SameKeys || !conffiles.IsKey(path) }) {
+		dir := filepath.Dir(path)
+		if !within(spec.ConfigRoots, dir) {
+			dir = path
+		}
+		hint := fmt.Sprintf("add %s and %s; if each host has its own on purpose, add %s", migrate.CarryDirectoryFlag(dir), migrate.SetAsideFlag, migrate.LeaveDirectoryFlag(dir))
+		err = errors.Join(err, &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeFileDiffers, hint, "the key %s of %s is missing or different on the destination", path, unit)})
+	}
+	return err
+}
+
+func compareConfiguration(unit string, spec *unitSpec) ([]migrate.Finding, error) {
+	paths, err := spec.differingFiles()
 	if err != nil || len(paths) == 0 {
 		return nil, err
 	}

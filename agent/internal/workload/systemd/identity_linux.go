@@ -33,7 +33,7 @@ type dependence struct {
 	Path      string            `json:",omitempty"` // that ends in a name with the value
 	Unit      string            `json:",omitempty"` // a unit file with a specifier
 	Declared  *storage.HostName `json:",omitempty"`
-	Pinned    string            `json:",omitempty"` // the source's declared setting
+	Pinned    string            `json:",omitempty"` // the source's declared setting, or its full name for Unit
 }
 
 // identity returns the host's name, up to its first dot, and its machine ID.
@@ -54,7 +54,7 @@ func isDistinctive(name, text string) bool {
 }
 
 var (
-	specifiers = map[string]*regexp.Regexp{hostName: regexp.MustCompile(`(^|[^%])%[Hlq]`), machineID: regexp.MustCompile(`(^|[^%])%m`)}
+	specifiers = map[string]*regexp.Regexp{hostName: regexp.MustCompile(`(^|[^%])%[Hl]`), machineID: regexp.MustCompile(`(^|[^%])%m`)}
 	// displayed matches the values that only show the name: the variable HOSTNAME, and sentences. quoted finds them in a setting.
 	displayed = regexp.MustCompile(`^HOSTNAME=|\s`)
 	quoted    = regexp.MustCompile(`\bHOSTNAME=%H|^(\w+=)?("[^"]* [^"]*"|'[^']* [^']*')$`)
@@ -112,6 +112,7 @@ func (e dependence) inUnits(units conffiles.Files) (all []dependence) {
 		for _, s := range parseSettings(units[path]) {
 			if s.section == "Service" && s.key != "SyslogIdentifier" && specifiers[e.On].MatchString(quoted.ReplaceAllString(s.value, "")) {
 				e.Unit, e.Evidence = path, fmt.Sprintf("its %s= has the specifier %s", s.key, "%"+strings.SplitN(specifiers[e.On].FindString(s.value), "%", 2)[1])
+				e.Pinned, _ = os.Hostname() // identity has read it
 				all = append(all, e)
 				break
 			}
@@ -167,7 +168,7 @@ func (p properties) checkDependences(spec *unitSpec) error {
 	var errs []error
 	reported := make(map[string]bool)
 	for _, e := range spec.Dependences {
-		hint, err := e.remedy(p["Id"], own[e.On], files.Text())
+		hint, err := e.remedy(own[e.On], files.Text())
 		if err == nil && hint != "" && (!reported[e.On] || e.Unit != "") {
 			reported[e.On], err = true, &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeHostName, migrate.OrAccept(hint, migrate.CodeHostName),
 				"%s depends on the %s, which is %s on the source and %s on the destination: %s", p["Id"], e.On, e.Value, own[e.On], e.Evidence)}
@@ -180,7 +181,7 @@ func (p properties) checkDependences(spec *unitSpec) error {
 var plainName = regexp.MustCompile(`^[\w-]+$`)
 
 // remedy says how to pin the value. It returns "" if that is unnecessary on a host with this value and these settings.
-func (e dependence) remedy(unit, here, settings string) (string, error) {
+func (e dependence) remedy(here, settings string) (string, error) {
 	const run = "to pin it, run on both hosts `%s`"
 	switch {
 	case e.Declared != nil:
@@ -196,7 +197,7 @@ func (e dependence) remedy(unit, here, settings string) (string, error) {
 	case here == e.Value:
 		return "", nil
 	case e.Unit != "":
-		return fmt.Sprintf("to pin it, replace the specifier in %s by its value on the source, on both hosts, and run systemctl daemon-reload (systemctl edit --full %s does both for the unit file)", e.Unit, unit), nil
+		return fmt.Sprintf(run, e.replaceSpecifiers()), nil
 	case wholeWord(e.Value).MatchString(settings):
 		return "", nil
 	case e.Path != "":
@@ -206,4 +207,21 @@ func (e dependence) remedy(unit, here, settings string) (string, error) {
 		}
 	}
 	return fmt.Sprintf("to pin it, set %s literally in the service's configuration or unit on both hosts", e.Value), nil
+}
+
+// replaceSpecifiers returns the command that writes the source's values into a unit file, or into a copy that overrides a package's.
+func (e dependence) replaceSpecifiers() string {
+	plain := func(value string) string { return regexp.MustCompile(`[^\w.-]`).ReplaceAllString(value, "") }
+	script := "'s/%m/" + plain(e.Value) + "/g'"
+	if e.On == hostName {
+		script = "'s/%H/" + plain(e.Pinned) + "/g; s/%l/" + plain(e.Value) + "/g'"
+	}
+	own, prepare := filepath.Join(persistentDir, filepath.Base(e.Unit)), ""
+	if dir := filepath.Base(filepath.Dir(e.Unit)); strings.HasSuffix(dir, ".d") {
+		own = filepath.Join(persistentDir, dir, filepath.Base(e.Unit))
+	}
+	if own != e.Unit {
+		prepare = fmt.Sprintf("install -D -m 644 %s %s && ", migrate.ShellQuote(e.Unit), migrate.ShellQuote(own))
+	}
+	return fmt.Sprintf("%ssed -i %s %s && systemctl daemon-reload", prepare, script, migrate.ShellQuote(own))
 }

@@ -21,8 +21,8 @@ func TestEvidenceOfHostName(t *testing.T) {
 		{name: "app-2", path: "/nowhere/app-2"},
 	} {
 		refused := slices.ContainsFunc(dependence{On: hostName, Value: c.name}.inUse("app-2.service", []string{c.given}, []string{c.path}), func(e dependence) bool {
-			same, _ := e.remedy("app-2.service", c.name, "")
-			hint, err := e.remedy("app-2.service", "other", c.settings)
+			same, _ := e.remedy(c.name, "")
+			hint, err := e.remedy("other", c.settings)
 			if err != nil || same != "" {
 				t.Errorf("%+v: %v; on a host of the same name: %s", c, err, same)
 			}

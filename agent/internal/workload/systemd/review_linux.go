@@ -36,6 +36,9 @@ var unitList = regexp.MustCompile(`^("?[\w:.@\\-]+\.(service|socket|target|devic
 func (p properties) unreviewed() ([]string, error) {
 	settings, err := p.settings()
 	found := unreviewedSettings(settings)
+	if !p.hasMain() { // the command has left a daemon behind
+		found = slices.DeleteFunc(found, func(s string) bool { return s == "Type=oneshot" })
+	}
 	for _, key := range slices.Sorted(maps.Keys(p)) {
 		named := slices.ContainsFunc(found, func(s string) bool { return strings.HasPrefix(s, key+"=") })
 		if !named && !reviewedDependencies[key] && !reviewed["Service"][key] && unitList.MatchString(p[key]) {
@@ -60,11 +63,7 @@ func (d *description) reviewUnit(p properties, except ...string) error {
 
 // review checks the service's settings, and reports the effects of its migration on other units.
 func (d *description) review(ctx context.Context) error {
-	var except []string
-	if d.spec.NoMain && d.unit["Type"] == "oneshot" { // its command has left a daemon behind
-		except = []string{"Type"}
-	}
-	if err := d.reviewUnit(d.unit, except...); err != nil {
+	if err := d.reviewUnit(d.unit); err != nil {
 		return err
 	}
 	others, err := showEach(ctx, leaderProperties+",SubState", d.unit.related("BoundBy", "RequiredBy", "ConsistsOf", "Requires", "BindsTo", "Wants", "Upholds"))

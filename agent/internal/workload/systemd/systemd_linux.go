@@ -35,6 +35,7 @@ type unitSpec struct {
 	Script      string            `json:",omitempty"` // replaces Digest for an init script, whose unit depends on the links that enable it
 	ConfigRoots []string          `json:",omitempty"`
 	Config      map[string]string `json:",omitempty"` // checksums by path
+	SameKeys    bool              `json:",omitempty"` // the keys in Config must not differ
 	Dependences []dependence      `json:",omitempty"`
 
 	NoMain    bool      `json:",omitempty"` // systemd knows no main process

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -61,6 +62,8 @@ func CheckIdentity(c *kind.Check, f *image.File) {
 	case id.Listed && id.Bytes == own.Bytes && id.MTime == own.MTime:
 	case id.Written:
 		Lack(c, f, migrate.CodeFileNotShared, "put it on shared storage", "%s is open for writing, and the destination has a different file at that path", f.Path)
+	case fhs.DescribesHost(f.Path) && f.Kind == image.FileRegular && !id.Mapped && c.Image != nil && c.Image.Workload.Unit():
+		c.Warn(migrate.CodeRecreated, "no action needed", "the process has %s open, and will read the destination's", f.Path)
 	case id.Bytes != own.Bytes:
 		Lack(c, f, migrate.CodeFileDiffers, "install the same version on the destination", "%s has different content: %d bytes on the source, %d on the destination", f.Path, id.Bytes, own.Bytes)
 	case id.Bytes > kind.MaxDigested && id.MTime == own.MTime:
@@ -119,7 +122,7 @@ func Lack(c *kind.Check, f *image.File, code migrate.Code, hint, format string, 
 		hint += ", or copy it with the process (--carry-files)"
 	case f.Identity.Written:
 		hint += ", or keep the destination's file under another name (--carry-files --set-aside), or replace it (--carry-files=overwrite)"
-	case c.Image != nil && c.Image.Workload.Unit() && strings.HasPrefix(f.Path, "/etc/"):
+	case c.Image != nil && c.Image.Workload.Unit() && strings.HasPrefix(f.Path, "/etc/"+unitStem.FindString(c.Image.Workload.Name)): // no other service needs it
 		hint += ", or add " + migrate.CarryDirectoryFlag(f.Path) + " and " + migrate.SetAsideFlag
 	default:
 		hint += ", or replace the destination's file (--carry-files=overwrite)"
@@ -131,6 +134,8 @@ func Lack(c *kind.Check, f *image.File, code migrate.Code, hint, format string, 
 		c.Blockers = append(c.Blockers, b)
 	}
 }
+
+var unitStem = regexp.MustCompile(`^.[^-@.]*`)
 
 // carry adds a file to Lacking. vacant says that it is missing here, or a stale copy.
 func carry(c *kind.Check, f *image.File, missing, vacant bool) {

@@ -89,7 +89,11 @@ func CheckAddressesAlong(d *kind.TreeDump, along []netip.Prefix, pids []int) err
 			sourceNetwork(d).unowned = true // it may be: the freeze tells
 			continue
 		}
-		d.Block(migrate.CodeAddressInUse, kind.HintOther(s.pid, "stop the other process, or give it its own service address"), "%s", fmt.Sprintf(s.what, cmp.Or(s.owner, "another process")))
+		hint := "stop the other process, or give it its own service address"
+		if len(pids) > 0 && !d.Namespace.Private() && d.Image != nil && len(d.Image.Processes) > 0 {
+			hint = d.WithHint(s.pid) + hint
+		}
+		d.Block(migrate.CodeAddressInUse, kind.HintOther(s.pid, hint), "%s", fmt.Sprintf(s.what, cmp.Or(s.owner, "another process")))
 	}
 	return err
 }

@@ -2,6 +2,7 @@ package ns
 
 import (
 	"cmp"
+	"errors"
 	"os"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
@@ -30,9 +31,40 @@ func CompanionModel(d *kind.TreeDump, pid int) int {
 			return model
 		}
 		stat, _ := procfs.Process{PID: pid}.Stat() // after an error the process counts as an orphan
+		if stat.PPID == 1 {
+			return unitBeside(d, pid)
+		}
 		pid = stat.PPID
 	}
 	return 0
+}
+
+// unitBeside returns the root of the further unit whose cgroup has a process, or 0.
+func unitBeside(d *kind.TreeDump, pid int) int {
+	for root, model := range companionsOf(d).models {
+		if same, _ := sameCgroup(pid, root); same && root == model { // checkOrphan reports the error
+			return root
+		}
+	}
+	return 0
+}
+
+func sameCgroup(pid, other int) (bool, error) {
+	own, err1 := procfs.Process{PID: pid}.Read("cgroup")
+	theirs, err2 := procfs.Process{PID: other}.Read("cgroup")
+	return err1 == nil && err2 == nil && systemd.Cgroup(own) == systemd.Cgroup(theirs), cmp.Or(err1, err2)
+}
+
+// checkBeside fails for an orphan that has appeared since the inventory, and was therefore created in the first unit.
+func checkBeside(r *kind.ProcessRestore) error {
+	if r.Process.Beside == 0 {
+		return nil
+	}
+	same, err := sameCgroup(r.Shell.PID(), r.Process.Beside)
+	if err == nil && !same {
+		return errors.New("it has lost its parent during the migration; try again")
+	}
+	return err
 }
 
 // modelOf returns the process whose namespaces a process of a workload must have.
@@ -40,26 +72,31 @@ func modelOf(d *kind.ProcessDump) int {
 	return cmp.Or(CompanionModel(d.TreeDump, d.Proc.PID), d.Namespace.Member)
 }
 
-// checkOrphan reports an orphan of a companion. The destination would create it in the unit.
+// checkOrphan reports an orphan of a plain companion. The destination would create it in the unit.
 func checkOrphan(d *kind.ProcessDump) error {
 	if !d.Namespace.Several || CompanionModel(d.TreeDump, d.Proc.PID) != 0 {
 		return nil
 	}
-	own, err := d.Proc.Read("cgroup")
-	if err != nil {
-		return err
-	}
-	unit, err := procfs.Process{PID: d.Namespace.Member}.Read("cgroup")
-	if err == nil && systemd.Cgroup(own) != systemd.Cgroup(unit) {
+	same, err := sameCgroup(d.Proc.PID, d.Namespace.Member)
+	if err == nil && !same {
 		d.Block(migrate.CodeProcessState, "try again after it has exited", "process %d has lost its parent, which --with has added to the migration", d.Proc.PID)
 	}
 	return err
 }
 
-// noteClockSkew is for a further unit, which may have migrated or restarted apart from the first one.
-func noteClockSkew(d *kind.ProcessDump) (err error) {
-	if model := CompanionModel(d.TreeDump, d.Proc.PID); model != 0 && companionsOf(d).models[model] == model {
-		d.Process.ClockSkew, err = kind.ClockSkew(model, d.Namespace.Member)
+// noteUnit is for the processes of a further unit. Its clocks differ if it has migrated or restarted apart from the first one.
+func noteUnit(d *kind.ProcessDump) error {
+	model := CompanionModel(d.TreeDump, d.Proc.PID)
+	if model == 0 || companionsOf(d).models[model] != model {
+		return nil
 	}
+	stat, err := d.Proc.Stat()
+	if err != nil {
+		return err
+	}
+	if stat.PPID == 1 && model != d.Proc.PID {
+		d.Process.Beside = model
+	}
+	d.Process.ClockSkew, err = kind.ClockSkew(model, d.Namespace.Member)
 	return err
 }

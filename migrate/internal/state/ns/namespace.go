@@ -54,13 +54,14 @@ func DumpNamespace(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
 // agents are in. Time namespaces are different on purpose: each shell is made
 // in one that continues its clocks.
 var Namespaces = kind.Process{
-	Name:    "namespaces",
-	Refresh: checkEmpty,
-	Restore: restoreEmpty, RestoresInTurn: true,
-	Needed: func(_ *image.Image, p *image.Process) bool { return len(p.EmptyNamespaces) > 0 },
+	Name:           "namespaces",
+	Refresh:        checkEmpty,
+	Restore:        func(r *kind.ProcessRestore) error { return errors.Join(checkBeside(r), restoreEmpty(r)) },
+	RestoresInTurn: true,
+	Needed:         func(_ *image.Image, p *image.Process) bool { return len(p.EmptyNamespaces) > 0 || p.Beside != 0 },
 	Dump: func(d *kind.ProcessDump) error {
 		d.Process.EmptyNamespaces = nil
-		if err := errors.Join(checkOrphan(d), noteClockSkew(d)); err != nil {
+		if err := errors.Join(checkOrphan(d), noteUnit(d)); err != nil {
 			return err
 		}
 		if err := checkNamespaces(d, fmt.Sprintf("process %d", d.Proc.PID), "ns/", "cgroup", "ipc", "mnt", "net", "pid", "pid_for_children", "user", "uts"); err != nil {
