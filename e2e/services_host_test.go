@@ -72,7 +72,7 @@ func oneRefusal(s site) {
 	s.await("host-a", "systemctl start peer many; ss -Htn dport 7100 | grep ESTAB")
 	out, _ := s.exec("host-c", "migratectl check --unit many --from host-a --to host-b")
 	command := out[strings.LastIndex(out, "\n")+1:]
-	for _, flag := range []string{"--accept workload", "--carry-directory /srv/local/uploads", "--with ", "--set-aside", "--carry-directory /etc/many.key"} {
+	for _, flag := range []string{"--accept workload", "--carry-directory /srv/local/uploads", "--with ", "--set-aside", "--carry-directory /etc/many.key", "--carry-directory /srv/local/site"} {
 		if !strings.Contains(command, flag) {
 			s.t.Fatalf("the command lacks %s:\n%s", flag, out)
 		}

@@ -19,9 +19,7 @@ func (s *search) compareConfigured(ctx context.Context) error {
 	var trees []Tree
 	for _, path := range slices.Compact(slices.Sorted(slices.Values(convert.Each(s.unit.Configured, Resolve)))) {
 		var st unix.Stat_t
-		known := func(p *Place) bool {
-			return p.Path != "" && p.Contains(path) || p.name != "" && below(p.name, path) && p.Class == migrate.DataShared
-		}
+		known := func(p *Place) bool { return p.Path != "" && p.Contains(path) }
 		switch {
 		case !s.Compared, isCommon(path), within(serviceTrees, path), s.rules.at(path).stays(), isLog(filepath.Base(path)), slices.ContainsFunc(s.Places, known):
 		case s.hasMounts(path) || len(s.rules.stayingIn(path)) > 0 || s.unit.HostPath(path) != path || unix.Lstat(path, &st) != nil: // a word may only look like a path

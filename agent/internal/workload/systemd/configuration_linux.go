@@ -13,6 +13,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/conffiles"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/internal/basesystem"
+	"github.com/pagurus-project/pagurus/internal/fhs"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -40,7 +41,8 @@ func (d *description) readConfiguration(context.Context) error {
 func (d *description) noteConfiguration(context.Context) error {
 	d.spec.Config, d.spec.SameKeys = make(map[string]string), !d.options.Accepts(migrate.CodeFileDiffers) && !basesystem.IsService(d.Name)
 	for path, settings := range d.configuration {
-		if !d.plan.Accounts(path) && sandbox.Below("/etc", path) && !slices.ContainsFunc(d.plan.Answers.Leave, func(dir string) bool { return dir == "/" || sandbox.Below(dir, path) }) {
+		left := slices.ContainsFunc(d.plan.Answers.Leave, func(dir string) bool { return dir == "/" || sandbox.Below(dir, path) })
+		if !d.plan.Accounts(path) && sandbox.Below("/etc", path) && !fhs.DescribesHost(path) && !left {
 			d.spec.Config[path] = checksum(settings)
 		}
 	}
