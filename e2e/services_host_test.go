@@ -14,6 +14,7 @@ func TestServiceTies(t *testing.T) {
 	s.run("no main process", noMainProcess)
 	s.run("identity", hostIdentity)
 	s.run("one refusal", oneRefusal)
+	s.run("read-only data", readOnlyData)
 	s.run("empty namespaces", emptyNamespaces)
 	s.run("local server", localServer)
 }
@@ -82,6 +83,21 @@ func oneRefusal(s site) {
 	}
 	s.want("host-b", "sort -u /var/lib/many/db /srv/local/uploads/a /etc/many.key /etc/many/stash /srv/local/site/index", "host-a")
 	s.want("host-b", "tail -n 1 /etc/hosts", "127.0.1.1 host-b")
+}
+
+// readOnlyData carries directories that the unit's mounts protect. The destination has its own keys, and lacks the site.
+func readOnlyData(s site) {
+	s.install("sealed.service" + unprivileged + "ProtectSystem=strict\nExecStart=sh -c 'cd /etc/sealed; exec sleep 1000 3<stash'")
+	s.onBoth("mkdir /etc/sealed; echo root /srv/local/pages >/etc/sealed/site; hostname >/etc/sealed/stash")
+	defer s.onBoth("rm -rf /srv/local/pages")
+	s.await("host-a", "mkdir -p /srv/local/pages; hostname >/srv/local/pages/index; systemctl start sealed; pgrep -x sleep")
+	out, _ := s.exec("host-c", "migratectl check --unit sealed --from host-a --to host-b")
+	s.sh("host-c", out[strings.LastIndex(out, "\n")+1:])
+	const seen = "cd /proc/$(pgrep -x sleep); touch cwd/new fd/3 2>&1 | grep -c Read-only; sort -u fd/3 cwd/stash /etc/sealed/stash root/srv/local/pages/index"
+	s.want("host-b", seen, "2\nhost-a")
+	s.want("host-b", "cat /etc/sealed.old-*/stash; echo new | tee /etc/sealed/stash >/srv/local/pages/index", "host-b")
+	s.move("host-a", "--unit sealed")
+	s.want("host-a", seen, "2\nnew")
 }
 
 func emptyNamespaces(s site) {

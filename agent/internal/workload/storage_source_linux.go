@@ -22,7 +22,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/image"
 )
 
-// A carried directory that one member sees whole and once is staged by that member's engine. Any other
+// A carried directory that one member can write, and sees whole and once, is staged by that member's engine. Any other
 // carried place is copied in place like a shared volume (volumes_linux.go), under a name that no volume can have.
 
 const hostVolumePrefix = "@"
@@ -75,7 +75,7 @@ func (d *departure) usesOf(place *storage.Place) (uses []bindUse) {
 				if !o.sandbox.Several() { // otherwise the worker has the host's mounts
 					own = m.Reach.OwnPath(path)
 				}
-				uses = append(uses, bindUse{storage.Bind{Source: path, Path: own, Writable: true}, m})
+				uses = append(uses, bindUse{storage.Bind{Source: path, Path: own, Writable: !place.Guarded || o.sandbox.Several()}, m})
 			}
 			for _, b := range m.Mounted {
 				if sandbox.Below(b.Source, path) {

@@ -238,6 +238,7 @@ func (s *search) carry(path string, st *unix.Stat_t, r rule) (obstacle string) {
 		}
 	}
 	place := &Place{Tree: Tree{Path: path, Exact: true}, Class: migrate.DataCarried, Reason: r.reason, Explicit: r.kind == mustCarry}
+	place.Guarded = !s.Released && !s.unit.writableAt(path) // the engine cannot stage it through the unit's mounts
 	if !isDir(st) {
 		place.Tree, place.Guarded = fileTree(path), true
 	}
