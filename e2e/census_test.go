@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // A stockServer is one of Debian's servers with its unmodified unit. Its scripts have the service address in $at.
@@ -62,7 +64,7 @@ type trial struct {
 }
 
 func (r *trial) script(n int, text string) string {
-	return fmt.Sprintf("export at=%v n=%d no_proxy='*' HOME=/root; exec timeout 120 sh -ec '%s'", alongFault.Addr(), n, strings.ReplaceAll(text, "'", `'\''`))
+	return fmt.Sprintf("export at=%v n=%d no_proxy='*' HOME=/root; exec timeout 120 sh -ec %s", alongFault.Addr(), n, migrate.ShellQuote(text))
 }
 
 func (r *trial) units() string { return r.unit + " " + r.daemon + " " + r.partner }

@@ -6,8 +6,8 @@ package conffiles
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/hex"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -88,7 +88,10 @@ func (all Files) add(path string, depth int) error {
 				return err
 			}
 		}
-	case info.Mode().IsRegular() && info.Size() > 0 && info.Size() <= maxFileBytes:
+	case !info.Mode().IsRegular() || info.Size() == 0:
+	case IsKey(path):
+		return all.addKey(path)
+	case info.Size() <= maxFileBytes:
 		err = all.addFile(path)
 	}
 	for _, unusable := range []error{fs.ErrNotExist, fs.ErrPermission, unix.ENOTDIR, unix.ELOOP, unix.ENAMETOOLONG, unix.EWOULDBLOCK} {
@@ -106,11 +109,22 @@ func (all Files) addFile(path string) error {
 	}
 	defer file.Close()
 	text, err := io.ReadAll(io.LimitReader(file, maxFileBytes))
-	if IsKey(path) {
-		all[path] = fmt.Sprintf("%x", sha256.Sum256(text))
-	} else if bytes.IndexByte(text, 0) < 0 {
+	if bytes.IndexByte(text, 0) < 0 {
 		all[path] = string(comment.ReplaceAll(text, nil))
 	}
+	return err
+}
+
+// addKey fails for an unreadable key, because that may differ between the hosts.
+func (all Files) addKey(path string) error {
+	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	digest := sha256.New()
+	_, err = io.Copy(digest, file)
+	all[path] = hex.EncodeToString(digest.Sum(nil))
 	return err
 }
 

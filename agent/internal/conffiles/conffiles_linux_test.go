@@ -2,6 +2,7 @@ package conffiles
 
 import (
 	"maps"
+	"os"
 	"os/exec"
 	"slices"
 	"testing"
@@ -32,5 +33,17 @@ func TestPathsInSocketSettings(t *testing.T) {
 	got := PathsIn("proxy_pass http://unix:/run/a.sock:; reverse_proxy unix//run/b.sock\nProxyPass unix:///run/c.sock|http://localhost/")
 	if want := []string{"/run/a.sock", "/run/b.sock", "/run/c.sock"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestLargeKeysDiffer(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range []string{"a", "b"} {
+		if err := os.WriteFile(dir+"/"+name+".keytab", append(make([]byte, 1<<20), name...), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if all, err := Read(dir); err != nil || all[dir+"/a.keytab"] == all[dir+"/b.keytab"] {
+		t.Errorf("got %v, %v; want two digests", all, err)
 	}
 }

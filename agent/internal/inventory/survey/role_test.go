@@ -43,6 +43,7 @@ func TestClassify(t *testing.T) {
 
 		// Containers.
 		{30, 1, slice + "docker.service", "/usr/sbin/dockerd", system, nil},
+		{2900, 1, slice + "engine.service", "/opt/bin/dockerd", system, nil},
 		{31, 30, slice + "docker.service", "/usr/sbin/docker-proxy", system, nil},
 		{32, 1, slice + "containerd.service", "/usr/bin/containerd-shim-runc-v2", system, nil},
 		{33, 32, slice + "docker-1.scope", "/usr/bin/dockerd", "container/web", func(p *process) { p.Workload, p.namespace = "container/web", "pid:[2]" }},

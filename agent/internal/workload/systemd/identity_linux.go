@@ -166,9 +166,9 @@ func (p properties) checkDependences(spec *unitSpec) error {
 		return err
 	}
 	var errs []error
-	reported := make(map[string]bool)
+	reported, settings := make(map[string]bool), files.Text()
 	for _, e := range spec.Dependences {
-		hint, err := e.remedy(own[e.On], files.Text())
+		hint, err := e.remedy(own[e.On], settings)
 		if err == nil && hint != "" && (!reported[e.On] || e.Unit != "") {
 			reported[e.On], err = true, &sandbox.Refusal{Finding: migrate.Findingf(migrate.CodeHostName, migrate.OrAccept(hint, migrate.CodeHostName),
 				"%s depends on the %s, which is %s on the source and %s on the destination: %s", p["Id"], e.On, e.Value, own[e.On], e.Evidence)}

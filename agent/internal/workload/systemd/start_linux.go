@@ -134,8 +134,11 @@ func (Manager) Finish(ctx context.Context, in *sandbox.Instance) error {
 	if err != nil {
 		return err
 	}
+	var devicesErr error // systemd must get the service in any case
 	if command.Exists(dropIn(in.Name)) {
-		_ = createDevices(spec.Devices) // Advise has warned if this agent cannot, and systemd must get the service in any case
+		if err := createDevices(spec.Devices); !errors.Is(err, os.ErrPermission) { // Advise has warned of that
+			devicesErr = err
+		}
 		if err := restoreNotified(ctx, in.Name, &spec); err != nil {
 			return err
 		}
@@ -151,7 +154,7 @@ func (Manager) Finish(ctx context.Context, in *sandbox.Instance) error {
 	if spec.PIDFile && p["PIDFile"] != "" && p["MainPID"] != "0" {
 		err = writePIDFile(p["PIDFile"], p["MainPID"])
 	}
-	return errors.Join(err, startTriggers(ctx, spec.Triggers), startUmbrellas(ctx, spec.Umbrellas))
+	return errors.Join(err, devicesErr, startTriggers(ctx, spec.Triggers), startUmbrellas(ctx, spec.Umbrellas))
 }
 
 // writePIDFile is for a PID file outside the unit's runtime directory. Reload and stop commands read it.
