@@ -212,7 +212,7 @@ func refused(ctx context.Context, t *testing.T, p *testbed.Process, to string, w
 	if r.Code != 2 || r.State != migrate.StateRefused || len(r.Blockers) != 1 || r.Blockers[0].Code != want {
 		t.Fatalf("exit code %d, %s, blockers %v; want 2, REFUSED, %s", r.Code, r.State, r.Blockers, want)
 	}
-	if reason, _, _ := strings.Cut(r.Stderr, "To migrate it, run:\n"); strings.Count(reason, "\n") != 1 || !strings.Contains(reason, string(want)) {
+	if reason, _, _ := strings.Cut(r.Stderr, "To migrate it"); strings.Count(reason, "\n") != 1 || !strings.Contains(reason, string(want)) {
 		t.Errorf("it does not say so in one line: %q", r.Stderr)
 	}
 	t.Log(strings.TrimSpace(r.Stderr))
