@@ -95,6 +95,7 @@ The exit code is 0 if the process can be migrated and 2 if it cannot.`,
 	addPIDs(cmd, &req.Options.PIDs)
 	addUsers(cmd, &req.Options)
 	addConsent(cmd, &req.Options.Accept, &req.Options.AllowDegraded)
+	groupMoveFlags(cmd)
 	return cmd
 }
 

@@ -32,6 +32,47 @@ func groupCommands(root *cobra.Command) {
 	}
 }
 
+// moveFlagGroups orders the flags of move and check. The last group takes the rest.
+var moveFlagGroups = []struct{ title, flags string }{
+	{"Common flags:", "to from unit container project pod with-address transfer-boot rehearse"},
+	{"Flags that a refusal may ask for:", "carry-directory leave-directory set-aside carry-files with pids accept"},
+	{"Downtime and bandwidth:", "max-downtime strict bandwidth auto-converge max-throttle mode max-rounds compress"},
+	{"Connections and streams:", "drop-connections unix-sockets syslog stdio linger"},
+	{"Other flags:", ""},
+}
+
+// groupMoveFlags makes a command's help list its flags by moveFlagGroups.
+func groupMoveFlags(cmd *cobra.Command) {
+	cmd.SetUsageFunc(func(cmd *cobra.Command) error {
+		text := fmt.Sprintf("Usage:\n  %s\n\nExamples:\n%s\n", cmd.UseLine(), cmd.Example)
+		listed := make(map[string]bool)
+		for _, group := range moveFlagGroups {
+			flags := &pflag.FlagSet{} // unsorted
+			add := func(f *pflag.Flag) {
+				if f != nil && !listed[f.Name] {
+					listed[f.Name] = true
+					flags.AddFlag(f)
+				}
+			}
+			for name := range strings.FieldsSeq(group.flags) {
+				add(cmd.LocalFlags().Lookup(name))
+			}
+			if group.flags == "" {
+				cmd.LocalFlags().VisitAll(add)
+			}
+			if flags.HasAvailableFlags() {
+				text += "\n" + group.title + "\n" + flags.FlagUsages()
+			}
+		}
+		_, err := fmt.Fprintf(cmd.OutOrStderr(), "%s\nGlobal Flags:\n%s%s", text, cmd.InheritedFlags().FlagUsages(), helpFooter)
+		return err
+	})
+}
+
+const helpFooter = `
+See "migratectl --help" for coordinator selection and exit codes.
+`
+
 // explainFlagError points to the help, and spells out a duration that Go cannot parse.
 func explainFlagError(cmd *cobra.Command, err error) error {
 	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok && bad.GetFlag().Value.Type() == "duration" {

@@ -151,6 +151,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 	flags.Duration("linger", 0, "how long a Kubernetes pod's old address and token keep working (default 90s with a token, else 30s)")
 	flags.BoolVar(&detach, "detach", false, "print the migration ID and exit without waiting")
 	_ = cmd.MarkFlagRequired("to")
+	groupMoveFlags(cmd)
 	return cmd
 }
 

@@ -70,9 +70,7 @@ Exit codes:
 	}
 	root.PersistentPreRun = func(cmd *cobra.Command, args []string) { s.running = invocation{cmd, args} }
 	root.SetFlagErrorFunc(explainFlagError)
-	root.SetUsageTemplate(root.UsageTemplate() + `{{if .HasParent}}
-See "migratectl --help" for coordinator selection and exit codes.
-{{end}}`)
+	root.SetUsageTemplate(root.UsageTemplate() + "{{if .HasParent}}" + helpFooter + "{{end}}")
 	root.SetVersionTemplate("migratectl {{.Version}}\n")
 	flags := root.PersistentFlags()
 	flags.StringVar(&s.server, "server", "", "coordinator addresses (host[:port], comma-separated) or a socket path")
