@@ -1,7 +1,10 @@
 // Package release knows which one a program is of. It keeps no state.
 package release
 
-import "runtime/debug"
+import (
+	"runtime/debug"
+	"strings"
+)
 
 // name is set by "make package": the Go tool knows nothing of a tree without git.
 var name string
@@ -16,7 +19,7 @@ func Version() string {
 		return "unknown"
 	}
 	for _, s := range info.Settings {
-		if s.Key == "vcs.revision" && len(s.Value) >= 12 {
+		if s.Key == "vcs.revision" && len(s.Value) >= 12 && !strings.Contains(info.Main.Version, s.Value[:12]) {
 			return info.Main.Version + " " + s.Value[:12]
 		}
 	}

@@ -77,6 +77,9 @@ func simulateHosts(random *rand.Rand) (hosts []migrate.Host, loads []api.HostLoa
 			Labels: migrate.Labels{"rack": fmt.Sprint("r", i/40)}, Unschedulable: i >= 1 && i <= 3,
 		}
 		if i%200 != 7 {
+			if i == 1 {
+				host.Agent = "v0.0.0-20261231101500-630bfb39a1b2+dirty 630bfb39a1b2"
+			}
 			host.Status, host.Kernel, host.CPUs = "alive", []string{"6.12.57+deb12-amd64", "6.1.0-41-amd64"}[i%2], 32
 			host.MemoryBytes, host.FreeBytes = 128<<30, 16<<30+random.Uint64N(96<<30)
 			host.Load1 = max(14+6*random.NormFloat64(), 0)

@@ -128,6 +128,9 @@ test("the host list shows kernels, versions, service addresses and coordinators"
   await see("Tolerates no failure");
   await page.getByLabel("Filter hosts").fill("6.1.0-41");
   await see("1–25 of 495 hosts");
+  await see("630bfb3", rows("hosts").filter({ hasText: "node-0001" }));
+  const frame = page.getByRole("table", { name: "hosts", exact: true }).locator("..");
+  assert.equal(await frame.evaluate((e) => e.scrollWidth - e.clientWidth), 0);
   await page.getByLabel("Filter hosts").fill("10.0.0.13/24");
   const owner = rows("hosts").filter({ hasText: "node-0015" });
   await see("6.1.0-41-amd64", owner);

@@ -113,7 +113,12 @@ const hostTable = (hosts) =>
       { title: "CPU", value: (host) => host.cpu, cell: (host) => meter(host.cpu) },
       { title: "Memory", value: memoryUse, cell: (host) => meter(memoryUse(host)) },
       { title: "Kernel", class: "optional", value: (host) => host.kernel || UNKNOWN },
-      { title: "Pagurus", class: "optional", value: (host) => host.agent || UNKNOWN },
+      {
+        title: "Pagurus",
+        class: "optional",
+        value: (host) => host.agent || UNKNOWN,
+        cell: (host) => h("span", { title: host.agent }, shortVersion(host.agent || UNKNOWN)),
+      },
       {
         title: "Size",
         class: "optional",
@@ -125,6 +130,14 @@ const hostTable = (hosts) =>
       { title: "Migrating", class: "number optional", value: (host) => host.migrations },
     ],
   });
+
+/**
+ * Returns the number of a release, or the commit of a development build.
+ * @param {string} version
+ */
+function shortVersion(version) {
+  return /\d{6}[-.]([0-9a-f]{7})[0-9a-f]*(?![-.\w])/.exec(version)?.[1] ?? version.replace(/ .*/, "");
+}
 
 /** @param {{ cluster: Resource<Servers> }} props */
 export function HostsPage({ cluster }) {
