@@ -106,6 +106,7 @@ test-exact: ## random trees, small programs and servers with --verify, then with
 	done
 
 FIREWALLED := ^Test(Connections|NewConnections|AcceptQueue|Guests|GuestsWait)$$
+PROGRAMS   := ^Test(Programs|SmallPrograms|Servers|Stock|Rehearsals)
 FAULTS     := Kill|Chaos|Vanish|Fence|Disk|Hostile|Aborts
 SERVICES   := ^Test(Unit|Service|Package|Systemd|InitAndJoin|DrainWithSystemd|DrainSees)
 SERVERS    := ^TestPackagedServers
@@ -117,8 +118,11 @@ DATA       := ^Test(Data[A-Z]|SQLite)
 VERSIONS   := ^Test(MixedVersions|LaterFormat)
 
 test-e2e: ## processes, sockets and files between lab hosts, and the demo
-	$(call gotest,./e2e -skip '$(FIREWALLED)|$(FAULTS)|$(SERVICES)|$(CENSUS)|$(CONTAINERS)|$(DOCKER)|$(PODMAN)|$(DATA)|$(VERSIONS)')
+	$(call gotest,./e2e -skip '$(FIREWALLED)|$(PROGRAMS)|$(FAULTS)|$(SERVICES)|$(CENSUS)|$(CONTAINERS)|$(DOCKER)|$(PODMAN)|$(DATA)|$(VERSIONS)')
 	$(GO) run ./e2e/demo
+
+test-programs: ## small and stock programs, also in post-copy and with carried files
+	$(call gotest,./e2e -run '$(PROGRAMS)')
 
 test-firewalled: ## the main connection tests, behind firewalls
 	$(call gotest,./e2e -run '$(FIREWALLED)' -profile production)
