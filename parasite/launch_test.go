@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -153,6 +154,34 @@ func TestCloneWithChosenIDs(t *testing.T) {
 		t.Errorf("making a process whose id is taken: %v", err)
 	}
 	getsTID(leader(child), pid)
+}
+
+// idleThread returns a thread of this process that no goroutine is locked to.
+func idleThread() int {
+	tid := make(chan int)
+	go func() {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		if id := unix.Gettid(); id != os.Getpid() {
+			tid <- id
+		} else {
+			tid <- idleThread()
+		}
+	}()
+	return <-tid
+}
+
+func TestCloneTakesIDFromOwnThread(t *testing.T) {
+	p := launch(t)
+	p.DropSetTID()
+	want := idleThread()
+	thread, err := p.CloneThread(t.Context(), want)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := thread.Syscall(t.Context(), unix.SYS_GETTID); err != nil || int(got) != want {
+		t.Errorf("the thread has the ID %d (%v), want %d", got, err, want)
+	}
 }
 
 // What is half built must not outlive its builder.

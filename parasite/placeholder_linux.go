@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/pidspace"
 )
 
 // Placeholder returns a static executable that does nothing until it is killed or passed to [Tracer.TakeOver].
@@ -78,6 +80,10 @@ func (p *Process) cloneByLastPID(ctx context.Context, args CloneArgs) (int, erro
 			return child, err
 		}
 		if err := p.discard(ctx, child); err != nil {
+			return 0, err
+		}
+		// The Go runtime starts threads when the tracer blocks, and such a thread would keep the ID.
+		if err := pidspace.Free(ctx, []int{wanted}); err != nil {
 			return 0, err
 		}
 		<-time.After(pause)
