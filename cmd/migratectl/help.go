@@ -44,7 +44,8 @@ var moveFlagGroups = []struct{ title, flags string }{
 // groupMoveFlags makes a command's help list its flags by moveFlagGroups.
 func groupMoveFlags(cmd *cobra.Command) {
 	cmd.SetUsageFunc(func(cmd *cobra.Command) error {
-		text := fmt.Sprintf("Usage:\n  %s\n\nExamples:\n%s\n", cmd.UseLine(), cmd.Example)
+		w := cmd.OutOrStderr()
+		fmt.Fprintf(w, "Usage:\n  %s\n\nExamples:\n%s\n", cmd.UseLine(), cmd.Example)
 		listed := make(map[string]bool)
 		for _, group := range moveFlagGroups {
 			flags := &pflag.FlagSet{} // unsorted
@@ -61,10 +62,10 @@ func groupMoveFlags(cmd *cobra.Command) {
 				cmd.LocalFlags().VisitAll(add)
 			}
 			if flags.HasAvailableFlags() {
-				text += "\n" + group.title + "\n" + flags.FlagUsages()
+				fmt.Fprintf(w, "\n%s\n%s", group.title, flags.FlagUsages())
 			}
 		}
-		_, err := fmt.Fprintf(cmd.OutOrStderr(), "%s\nGlobal Flags:\n%s%s", text, cmd.InheritedFlags().FlagUsages(), helpFooter)
+		_, err := fmt.Fprintf(w, "\nGlobal Flags:\n%s%s", cmd.InheritedFlags().FlagUsages(), helpFooter)
 		return err
 	})
 }
