@@ -61,8 +61,14 @@ func (s *unitSpec) differingFiles() ([]string, error) {
 // checkKeys refuses other keys, with which the control program is locked out or the data cannot be decrypted. A key
 // is carried with its directory, which has its certificate.
 func checkKeys(unit string, spec *unitSpec) error {
+	if !spec.SameKeys {
+		return nil
+	}
 	paths, err := spec.differingFiles()
-	for _, path := range slices.DeleteFunc(paths, func(path string) bool { return !spec.SameKeys || !conffiles.IsKey(path) }) {
+	if err != nil {
+		return err
+	}
+	for _, path := range slices.DeleteFunc(paths, func(path string) bool { return !conffiles.IsKey(path) }) {
 		dir := filepath.Dir(path)
 		if !within(spec.ConfigRoots, dir) {
 			dir = path

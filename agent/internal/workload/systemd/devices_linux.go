@@ -32,8 +32,14 @@ func (d *description) findDevices(context.Context) error {
 	return nil
 }
 
+// lacksMknod reports that the agent is known to run without CAP_MKNOD.
+func lacksMknod() bool {
+	self, err := (procfs.Process{PID: os.Getpid()}).Status()
+	return err == nil && self.CapEff&(1<<unix.CAP_MKNOD) == 0
+}
+
 func warnOfDevices(all []runFile) []migrate.Finding {
-	if self, err := (procfs.Process{PID: os.Getpid()}).Status(); len(all) == 0 || err == nil && self.CapEff&(1<<unix.CAP_MKNOD) != 0 {
+	if len(all) == 0 || !lacksMknod() {
 		return nil
 	}
 	return []migrate.Finding{migrate.Findingf(migrate.CodeLost, "create them there afterwards, or give its agent CAP_MKNOD", "the destination cannot create the device nodes in %s", filepath.Dir(all[0].Path))}
@@ -41,6 +47,9 @@ func warnOfDevices(all []runFile) []migrate.Finding {
 
 // createDevices gives each node the numbers of this host's device of that name. It may be repeated.
 func createDevices(all []runFile) error {
+	if len(all) == 0 || lacksMknod() { // preflight has warned of that
+		return nil
+	}
 	for _, f := range all {
 		err := f.inParent(func(dir int, name string) error {
 			var own unix.Stat_t

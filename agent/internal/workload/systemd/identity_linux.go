@@ -33,7 +33,9 @@ type dependence struct {
 	Path      string            `json:",omitempty"` // that ends in a name with the value
 	Unit      string            `json:",omitempty"` // a unit file with a specifier
 	Declared  *storage.HostName `json:",omitempty"`
-	Pinned    string            `json:",omitempty"` // the source's declared setting, or its full name for Unit
+	Pinned    string            `json:",omitempty"` // the source's declared setting
+	FullName  string            `json:",omitempty"` // of the source, with Unit
+	Pretty    bool              `json:",omitempty"` // Unit has %q, whose value is free text
 }
 
 // identity returns the host's name, up to its first dot, and its machine ID.
@@ -54,7 +56,8 @@ func isDistinctive(name, text string) bool {
 }
 
 var (
-	specifiers = map[string]*regexp.Regexp{hostName: regexp.MustCompile(`(^|[^%])%[Hl]`), machineID: regexp.MustCompile(`(^|[^%])%m`)}
+	specifiers = map[string]*regexp.Regexp{hostName: regexp.MustCompile(`(^|[^%])%[Hlq]`), machineID: regexp.MustCompile(`(^|[^%])%m`)}
+	prettyName = regexp.MustCompile(`(^|[^%])%q`)
 	// displayed matches the values that only show the name: the variable HOSTNAME, and sentences. quoted finds them in a setting.
 	displayed = regexp.MustCompile(`^HOSTNAME=|\s`)
 	quoted    = regexp.MustCompile(`\bHOSTNAME=%H|^(\w+=)?("[^"]* [^"]*"|'[^']* [^']*')$`)
@@ -112,7 +115,8 @@ func (e dependence) inUnits(units conffiles.Files) (all []dependence) {
 		for _, s := range parseSettings(units[path]) {
 			if s.section == "Service" && s.key != "SyslogIdentifier" && specifiers[e.On].MatchString(quoted.ReplaceAllString(s.value, "")) {
 				e.Unit, e.Evidence = path, fmt.Sprintf("its %s= has the specifier %s", s.key, "%"+strings.SplitN(specifiers[e.On].FindString(s.value), "%", 2)[1])
-				e.Pinned, _ = os.Hostname() // identity has read it
+				e.Pretty = e.On == hostName && prettyName.MatchString(units[path])
+				e.FullName, _ = os.Hostname() // identity has read it
 				all = append(all, e)
 				break
 			}
@@ -196,6 +200,8 @@ func (e dependence) remedy(here, settings string) (string, error) {
 		}
 	case here == e.Value:
 		return "", nil
+	case e.Pretty:
+		return "to pin it, replace each %q, %H and %l in " + e.Unit + " by the source's value on both hosts", nil
 	case e.Unit != "":
 		return fmt.Sprintf(run, e.replaceSpecifiers()), nil
 	case wholeWord(e.Value).MatchString(settings):
@@ -214,7 +220,7 @@ func (e dependence) replaceSpecifiers() string {
 	plain := func(value string) string { return regexp.MustCompile(`[^\w.-]`).ReplaceAllString(value, "") }
 	script := "'s/%m/" + plain(e.Value) + "/g'"
 	if e.On == hostName {
-		script = "'s/%H/" + plain(e.Pinned) + "/g; s/%l/" + plain(e.Value) + "/g'"
+		script = "'s/%H/" + plain(e.FullName) + "/g; s/%l/" + plain(e.Value) + "/g'"
 	}
 	own, prepare := filepath.Join(persistentDir, filepath.Base(e.Unit)), ""
 	if dir := filepath.Base(filepath.Dir(e.Unit)); strings.HasSuffix(dir, ".d") {

@@ -2,7 +2,10 @@ package systemd
 
 import (
 	"slices"
+	"strings"
 	"testing"
+
+	"github.com/pagurus-project/pagurus/agent/internal/conffiles"
 )
 
 func TestEvidenceOfHostName(t *testing.T) {
@@ -30,6 +33,27 @@ func TestEvidenceOfHostName(t *testing.T) {
 		})
 		if refused != c.refused {
 			t.Errorf("%+v: refused is %v", c, refused)
+		}
+	}
+}
+
+func TestSpecifiersOfHostName(t *testing.T) {
+	for setting, want := range map[string]string{
+		"ExecStart=/bin/app --node %H": "s/%H/",
+		"StateDirectory=app/%l":        "s/%l/web-1/g",
+		"ExecStart=/bin/app --node %q": "replace each %q",
+		"ExecStart=/bin/date +%%H":     "",
+		"Environment=HOSTNAME=%H":      "",
+		"SyslogIdentifier=app-%H":      "",
+	} {
+		units := conffiles.Files{"/etc/systemd/system/app.service": "[Service]\n" + setting + "\n"}
+		var hint string
+		var err error
+		if found := (dependence{On: hostName, Value: "web-1"}).inUnits(units); len(found) > 0 {
+			hint, err = found[0].remedy("other", "")
+		}
+		if err != nil || !strings.Contains(hint, want) || want == "" && hint != "" {
+			t.Errorf("%s: the hint is %q (%v), want %q", setting, hint, err, want)
 		}
 	}
 }

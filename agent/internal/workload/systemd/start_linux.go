@@ -134,27 +134,31 @@ func (Manager) Finish(ctx context.Context, in *sandbox.Instance) error {
 	if err != nil {
 		return err
 	}
-	var devicesErr error // systemd must get the service in any case
 	if command.Exists(dropIn(in.Name)) {
-		if err := createDevices(spec.Devices); !errors.Is(err, os.ErrPermission) { // Advise has warned of that
-			devicesErr = err
-		}
-		if err := restoreNotified(ctx, in.Name, &spec); err != nil {
+		err = createDevices(spec.Devices) // systemd must get the service in any case
+	}
+	return errors.Join(err, finish(ctx, in.Name, &spec))
+}
+
+// finish gives a restored unit its own settings back, and starts the units that belong to it.
+func finish(ctx context.Context, name string, spec *unitSpec) error {
+	if command.Exists(dropIn(name)) {
+		if err := restoreNotified(ctx, name, spec); err != nil {
 			return err
 		}
 	}
-	units := spec.units(in.Name)
-	if err := errors.Join(liftFences(ctx, in.Name), takeBoot(ctx, in.Name, &spec), revert(ctx, units)); err != nil { // a socket may need the aliases
+	units := spec.units(name)
+	if err := errors.Join(liftFences(ctx, name), takeBoot(ctx, name, spec), revert(ctx, units)); err != nil { // a socket may need the aliases
 		return err
 	}
-	p, err := show(ctx, in.Name)
+	p, err := show(ctx, name)
 	if err != nil {
 		return err
 	}
 	if spec.PIDFile && p["PIDFile"] != "" && p["MainPID"] != "0" {
 		err = writePIDFile(p["PIDFile"], p["MainPID"])
 	}
-	return errors.Join(err, devicesErr, startTriggers(ctx, spec.Triggers), startUmbrellas(ctx, spec.Umbrellas))
+	return errors.Join(err, startTriggers(ctx, spec.Triggers), startUmbrellas(ctx, spec.Umbrellas))
 }
 
 // writePIDFile is for a PID file outside the unit's runtime directory. Reload and stop commands read it.
