@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
 
@@ -156,25 +155,10 @@ func TestCloneWithChosenIDs(t *testing.T) {
 	getsTID(leader(child), pid)
 }
 
-// idleThread returns a thread of this process that no goroutine is locked to.
-func idleThread() int {
-	tid := make(chan int)
-	go func() {
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		if id := unix.Gettid(); id != os.Getpid() {
-			tid <- id
-		} else {
-			tid <- idleThread()
-		}
-	}()
-	return <-tid
-}
-
 func TestCloneTakesIDFromOwnThread(t *testing.T) {
 	p := launch(t)
 	p.DropSetTID()
-	want := idleThread()
+	want := testenv.IdleThread()
 	thread, err := p.CloneThread(t.Context(), want)
 	if err != nil {
 		t.Fatal(err)

@@ -2,32 +2,15 @@ package target
 
 import (
 	"os"
-	"runtime"
 	"strings"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/pagurus-project/pagurus/internal/pidspace"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 )
-
-// idleThread returns a thread of this process that no goroutine is locked to.
-func idleThread() int {
-	tid := make(chan int)
-	go func() {
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		if id := unix.Gettid(); id != os.Getpid() {
-			tid <- id
-		} else {
-			tid <- idleThread()
-		}
-	}()
-	return <-tid
-}
 
 func TestUnitPIDs(t *testing.T) {
 	limit, err := pidspace.Limit()
@@ -39,7 +22,7 @@ func TestUnitPIDs(t *testing.T) {
 		pid  func() int
 		hint string // empty: no blocker
 	}{
-		{"a thread of the agent", idleThread, ""},
+		{"a thread of the agent", testenv.IdleThread, ""},
 		{"the agent's PID", os.Getpid, "restart"},
 		{"above the limit", func() int { return limit }, "kernel.pid_max"},
 	} {
