@@ -110,7 +110,7 @@ PROGRAMS   := ^Test(Programs|SmallPrograms|Servers|Stock|Rehearsals)
 FAULTS     := Kill|Chaos|Vanish|Fence|Disk|Hostile|Aborts
 SERVICES   := ^Test(Unit|Service|Package|Systemd|InitAndJoin|DrainWithSystemd|DrainSees)
 SERVERS    := ^TestPackagedServers
-CENSUS     := ^TestCensus
+CENSUS     := ^Test(Census|Guides)
 CONTAINERS := ^TestContainer
 DOCKER     := ^Test(Twins|Groups)Docker
 PODMAN     := ^Test(Twins|Groups)Podman
@@ -139,7 +139,7 @@ test-services: ## systemd units and the packages
 test-servers: ## Debian's servers through reload, restart, reboot and the move back
 	$(call gotest,./e2e -run '$(SERVERS)')
 
-test-census: ## stock servers with ties to their host, and a drain of several
+test-census: ## stock servers with ties to their host, a drain of several, and the guides
 	$(call gotest,./e2e -run '$(CENSUS)' -skip Popular)
 
 test-census-popular: ## twenty more of Debian's servers

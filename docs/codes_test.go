@@ -8,9 +8,9 @@ import (
 )
 
 func TestErrorCodesAreDocumented(t *testing.T) {
-	documented := pages(t, repository)["docs/troubleshooting.md"].code
+	all := pages(t, repository)
 	constant := regexp.MustCompile(`\bCode[A-Z]\w*(?: +Code)? += "([^"]+)"`)
-	for _, pattern := range []string{"migrate/*.go", "coordinator/api/*.go"} {
+	for pattern, page := range map[string]string{"migrate/*.go": "docs/findings.md", "coordinator/api/*.go": "docs/troubleshooting.md"} {
 		files, err := fs.Glob(repository, pattern)
 		if err != nil {
 			t.Fatal(err)
@@ -19,8 +19,8 @@ func TestErrorCodesAreDocumented(t *testing.T) {
 		for _, file := range files {
 			for _, match := range constant.FindAllSubmatch(read(t, repository, file), -1) {
 				found = true
-				if !slices.Contains(documented, string(match[1])) {
-					t.Errorf("%s: code %q needs a row in docs/troubleshooting.md", file, match[1])
+				if !slices.Contains(all[page].code, string(match[1])) {
+					t.Errorf("%s: code %q needs a row in %s", file, match[1], page)
 				}
 			}
 		}

@@ -32,15 +32,8 @@ http.server.HTTPServer(("127.0.0.1", 8000), Shop).serve_forever()`
 // mixedHost installs and runs once the same services on both hosts, and leaves them running on host-a.
 func mixedHost(t *testing.T) site {
 	t.Helper()
-	need(t, currentRuntimes+"/bin/dockerd")
-	s, shared := servicesLab(t, packagesOf(namedServers)...), t.TempDir()
-	for _, name := range bothHosts {
-		on(s.ctx, t, name, "cp", "-r", script(t, "container-host.sh"), shared+"/.", "/srv/local")
-		s.sh(name, current+" PROGRAMS=/usr/bin/sqlite3 COVER=' ' CGROUPS=systemd DATA_DIR=/var/lib/pagurus-agent systemd-run --scope sh /srv/local/container-host.sh docker /srv/local")
-		on(s.ctx, t, name, "mv", "/srv/local/image.tar", shared)
-	}
+	s := dockerServicesLab(t, "/usr/bin/sqlite3")
 	s.onBoth(addUser + `; echo 'disable_plaintext_auth = no' >/etc/dovecot/local.conf
-		mkdir /etc/pagurus/storage.d; printf '[[workload]]\nmatch = ["unit/*"]\nsystem = true\nleave = ["/srv/local"]\n' >/etc/pagurus/storage.d/lab.toml
 		sed -i 's,try_files .*404;,proxy_pass http://127.0.0.1:8000;,' /etc/nginx/sites-available/default
 		useradd --system --uid 900 --gid nogroup shop; printf '%s\n' ` + migrate.ShellQuote(shopProgram) + ` >/usr/local/lib/shop.py
 		printf '[Unit]\nAfter=postgresql.service\n[Service]\nUser=shop\nExecStart=/usr/bin/python3 /usr/local/lib/shop.py\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/shop.service
@@ -52,7 +45,6 @@ func mixedHost(t *testing.T) site {
 	for _, address := range []string{webAddress, mailAddress, notesAddress} {
 		s.sh("host-c", "migratectl address add --host host-a "+address+"/24")
 	}
-	s.sh("host-c", "migratectl drain host-c --mark-only") // it runs the clients
 	return s
 }
 

@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -19,14 +18,7 @@ import (
 // must appear in the output, in order, apart from numbers and their time units.
 func TestGettingStarted(t *testing.T) {
 	testenv.Tool(t, "redis-server")
-	page, err := os.ReadFile("../docs/getting-started.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	blocks := make(map[string][]string)
-	for _, block := range regexp.MustCompile("(?ms)^```(\\w*)\n(.*?)^```").FindAllStringSubmatch(string(page), -1) {
-		blocks[block[1]] = append(blocks[block[1]], block[2])
-	}
+	blocks := codeBlocks(t, "getting-started.md")
 	script := strings.Join(blocks["sh"], "")
 	const labSetting = "MIGRATE_LAB=tutorial"
 	if len(blocks) != 2 || len(blocks["text"]) == 0 || !strings.Contains(script, labSetting) {
@@ -43,14 +35,7 @@ func TestGettingStarted(t *testing.T) {
 	})
 	output := runTutorial(ctx, t, strings.ReplaceAll(script, labSetting, "MIGRATE_LAB="+name))
 
-	number := regexp.MustCompile(`\d+(\.\d+)?( (µs|ms|s)\b)?`)
-	rest := number.ReplaceAllString(output, "N")
-	for _, want := range blocks["text"] {
-		var found bool
-		if _, rest, found = strings.Cut(rest, number.ReplaceAllString(want, "N")); !found {
-			t.Fatalf("the output lacks:\n%s", want)
-		}
-	}
+	wantExcerpts(t, output, blocks["text"])
 }
 
 // runTutorial returns the script's output. That goes to a file, because a

@@ -131,6 +131,21 @@ func servicesLab(t *testing.T, packages ...string) site {
 	return s
 }
 
+// dockerServicesLab is the lab of the census with Docker as /run/rt on both hosts. The image localhost/test has the program.
+func dockerServicesLab(t *testing.T, program string) site {
+	t.Helper()
+	need(t, currentRuntimes+"/bin/dockerd")
+	s, shared := servicesLab(t, packagesOf(namedServers)...), t.TempDir()
+	for _, name := range bothHosts {
+		on(s.ctx, t, name, "cp", "-r", script(t, "container-host.sh"), shared+"/.", "/srv/local")
+		s.sh(name, current+" PROGRAMS="+program+" COVER=' ' CGROUPS=systemd DATA_DIR=/var/lib/pagurus-agent systemd-run --scope sh /srv/local/container-host.sh docker /srv/local")
+		on(s.ctx, t, name, "mv", "/srv/local/image.tar", shared)
+	}
+	s.onBoth(`mkdir /etc/pagurus/storage.d; printf '[[workload]]\nmatch = ["unit/*"]\nsystem = true\nleave = ["/srv/local"]\n' >/etc/pagurus/storage.d/lab.toml`)
+	s.sh("host-c", "migratectl drain host-c --mark-only") // it runs the clients
+	return s
+}
+
 func (s site) boot() {
 	s.t.Helper()
 	for i, name := range allHosts {

@@ -9,7 +9,7 @@ import (
 // CodeDatabase is the consent to a database that loses commits or stops taking writes. Its findings have [CodeDegraded].
 const CodeDatabase Code = "database"
 
-// AcceptableCodes are the values of [Options.Accept]. docs/accept.md says what each costs.
+// AcceptableCodes are the values of [Options.Accept]. docs/findings.md says what each costs.
 var AcceptableCodes = []Code{
 	CodeAddressInUse, CodeAddressMissing, CodeCPU, CodeDatabase, CodeDegraded, CodeDescriptor, CodeFileDiffers, CodeFileMissing,
 	CodeHostName, CodeLost, CodePrivilege, CodeNetworkPath, CodeOutsideEnd, CodeSupervised, CodeWorkload,

@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"bytes"
 	"os"
 	"strings"
 	"testing"
@@ -22,8 +23,9 @@ func TestConsentIsSpecific(t *testing.T) {
 }
 
 func TestAcceptableCodesAreListed(t *testing.T) {
-	for path, form := range map[string]string{"../docs/accept.md": "| `CODE` |", "../deploy/helm/pagurus/crds/pagurus.io_podmigrations.yaml": "- CODE\n"} {
+	for path, form := range map[string]string{"../docs/findings.md": "| `CODE` |", "../deploy/helm/pagurus/crds/pagurus.io_podmigrations.yaml": "- CODE\n"} {
 		text, err := os.ReadFile(path)
+		text = text[max(0, bytes.Index(text, []byte("## Accepting"))):]
 		for _, code := range AcceptableCodes {
 			if !strings.Contains(string(text), strings.ReplaceAll(form, "CODE", string(code))) {
 				t.Errorf("%s lacks %s (%v)", path, code, err)

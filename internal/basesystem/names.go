@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// docs/drain.md lists the names in this file, which are patterns of [path.Match].
+// docs/drain-reference.md lists the names in this file, which are patterns of [path.Match].
 
 // Units are the services of stock Debian, Ubuntu and Fedora servers and cloud images. All their processes belong to the base system.
 var Units = strings.Fields(`

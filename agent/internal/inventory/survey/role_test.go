@@ -103,7 +103,7 @@ func on(input, output string) func(*process) {
 }
 
 func TestBaseSystemIsDocumented(t *testing.T) {
-	page, err := os.ReadFile("../../../../docs/drain.md")
+	page, err := os.ReadFile("../../../../docs/drain-reference.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -113,7 +113,7 @@ func TestBaseSystemIsDocumented(t *testing.T) {
 	}
 	for _, name := range names {
 		if !strings.Contains(string(page), "`"+name+"`") {
-			t.Errorf("docs/drain.md does not list %s", name)
+			t.Errorf("docs/drain-reference.md does not list %s", name)
 		}
 	}
 }
