@@ -12,6 +12,8 @@ import (
 type Credentials struct {
 	Privileged bool     // one of them is root, can become root, or overrides permissions
 	UIDs, GIDs []uint32 // of the others
+	// Granted are the trees that count as writable whatever their owner on the host: ID-mapped mounts, and directories that systemd manages.
+	Granted []string
 }
 
 // permits reports whether an unprivileged process has an access, which is W_OK or X_OK. An owner can grant itself any.
@@ -19,7 +21,7 @@ func (c *Credentials) permits(path string, st *unix.Stat_t, access uint32) bool 
 	switch {
 	case len(c.UIDs) == 0:
 		return false
-	case slices.Contains(c.UIDs, st.Uid):
+	case slices.Contains(c.UIDs, st.Uid), within(c.Granted, path):
 		return true
 	case isLink(st):
 		return false

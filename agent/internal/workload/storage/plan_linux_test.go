@@ -103,6 +103,13 @@ func TestReach(t *testing.T) {
 	p.want(table)
 }
 
+func TestDataWithAnotherOwnerOnTheHost(t *testing.T) {
+	p := newPair(t, "mkdir -m 700 state mapped other; echo data | tee state/file mapped/file other/file; chown -R 65534 *", "")
+	u := p.request.Units[0]
+	u.State, u.Granted = map[string]string{p.dir + "/state": "StateDirectory="}, []string{p.dir + "/mapped"}
+	p.want("undecided ./mapped, carried ./state")
+}
+
 func TestLeavingEverythingKeepsOwnData(t *testing.T) {
 	p := newPair(t, "install -d -o $u own; mkdir -m 777 open; touch own/file open/file", "")
 	r := p.request

@@ -116,6 +116,7 @@ func (s *search) makeRules() error {
 	}
 	for dir, setting := range u.State {
 		s.rules.set(belongs, setting, dir)
+		u.Granted = append(slices.Clip(u.Granted), dir)
 	}
 	s.rules.declare(own, false, u.Cwd)
 	s.answer(s.rules)

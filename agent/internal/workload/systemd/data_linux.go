@@ -73,7 +73,7 @@ func (d *description) findSandbox(u *storage.Unit) error {
 	}
 	for _, m := range d.mounts.Own {
 		var inside, outside unix.Statx_t
-		const flags, fields = unix.AT_STATX_DONT_SYNC | unix.AT_NO_AUTOMOUNT | unix.AT_SYMLINK_NOFOLLOW, unix.STATX_INO | unix.STATX_MNT_ID
+		const flags, fields = unix.AT_STATX_DONT_SYNC | unix.AT_NO_AUTOMOUNT | unix.AT_SYMLINK_NOFOLLOW, unix.STATX_INO | unix.STATX_UID | unix.STATX_MNT_ID
 		if err := unix.Statx(unix.AT_FDCWD, main.Path("root")+m.Mountpoint, flags, fields, &inside); err != nil || inside.Mnt_id != uint64(m.ID) {
 			if ignoreMissing(err) != nil { // the search reports it, if it matters
 				u.Sandbox[m.Mountpoint] = strings.HasPrefix(m.Options, "rw")
@@ -85,6 +85,9 @@ func (d *description) findSandbox(u *storage.Unit) error {
 			inside.Ino == outside.Ino && inside.Dev_major == outside.Dev_major && inside.Dev_minor == outside.Dev_minor
 		if u.Sandbox[m.Mountpoint] = same && strings.HasPrefix(m.Options, "rw"); bound && !same {
 			u.Binds[m.Mountpoint] = storage.Resolve(source)
+		}
+		if same && inside.Uid != outside.Uid { // systemd 257 maps the directories of a dynamic user from nobody
+			u.Granted = append(u.Granted, m.Mountpoint)
 		}
 	}
 	for _, source := range u.Binds {
