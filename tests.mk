@@ -181,8 +181,11 @@ test-vm: ## kernel-dependent tests on Linux 6.12 in QEMU
 test-vm-oldest: ## the same on Linux 6.1
 	$(call gotest,./e2e/vm -run '$(VM_61)')
 
-test-vm-pair: ## migrations between these two kernels
-	$(call gotest,./e2e/vm -run '$(VM_PAIR)')
+test-vm-pair: ## migrations between these two kernels, of small programs that start on 6.12
+	$(call gotest,./e2e/vm -run '$(VM_PAIR)' -guest.run '^host-a/')
+
+test-vm-pair-oldest: ## the same for those that start on 6.1, a busy server and a Go program
+	$(call gotest,./e2e/vm -run '$(VM_PAIR)' -guest.run '^(host-b/|[^/]*$$)')
 
 test-machines: ## the kernel upgrade on two complete Debian machines in QEMU
 	$(call gotest,./e2e/vm/machines -skip '^TestDebian1[23](Databases)?$$')

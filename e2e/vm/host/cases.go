@@ -127,10 +127,22 @@ func (p *process) ask() (v verdict.Verdict, err error) {
 	return v, err
 }
 
-// tryMove asks once for a migration to the other host, and waits until it is settled.
+// otherArrival is the refusal of a departure while another case's tree is frozen on its way to the same host.
+// Preflight waits for that, but an emulated freeze can last longer.
+var otherArrival = blocker{migrate.CodeBusy, "has not yet confirmed that it resumed"}
+
+// tryMove asks for a migration to the other host, and waits until it is settled. It asks again only after otherArrival.
 func (p *process) tryMove(ctx context.Context) (migrate.Report, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	for {
+		if r, err := p.moveOnce(ctx); err != nil || !slices.ContainsFunc(r.Blockers, otherArrival.matches) {
+			return r, err
+		}
+	}
+}
+
+func (p *process) moveOnce(ctx context.Context) (migrate.Report, error) {
 	to := map[string]string{newer: older, older: newer}[p.host]
 	report, err := p.api.Move(ctx, api.MoveRequest{PID: p.pid, From: p.host, To: to, Options: p.options})
 	if err != nil {
