@@ -202,6 +202,7 @@ var popularServers = []stockServer{{
 	name: "postgrey", packages: "postgrey",
 	configure: `echo 'POSTGREY_OPTS="--inet=0.0.0.0:10023 --delay=1 --auto-whitelist-clients=0"' >>/etc/default/postgrey`,
 	write:     greylist + "; sleep 2", read: greylist + " | grep -E 'PREPEND|DUNNO'", readsWrite: true,
+	control:  "at=127.0.0.1 n=probe; " + greylist,
 	dialogue: overTCP(10023, "request=smtpd_access_policy\nclient_address=192.0.2.1\nclient_name=x\nsender=a@x\nrecipient=b@x\n\n", "action="),
 	flags:    "--set-aside",
 }, {
