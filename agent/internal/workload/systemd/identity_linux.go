@@ -58,8 +58,9 @@ func isDistinctive(name, text string) bool {
 var (
 	specifiers = map[string]*regexp.Regexp{hostName: regexp.MustCompile(`(^|[^%])%[Hlq]`), machineID: regexp.MustCompile(`(^|[^%])%m`)}
 	prettyName = regexp.MustCompile(`(^|[^%])%q`)
-	// displayed matches the values that only show the name: the variable HOSTNAME, and sentences. quoted finds them in a setting.
-	displayed = regexp.MustCompile(`^HOSTNAME=|\s`)
+	// displayed matches the values that only show the name: sentences, and variables that a shell or HAProxy exports unasked.
+	// Any other variable counts, since a start script may have derived it. quoted finds such values in a setting.
+	displayed = regexp.MustCompile(`^(HOSTNAME|HAPROXY_LOCALPEER)=|\s`)
 	quoted    = regexp.MustCompile(`\bHOSTNAME=%H|^(\w+=)?("[^"]* [^"]*"|'[^']* [^']*')$`)
 	// incidental matches the files that no later start looks for: logs, PID and lock files, and messages in a Maildir.
 	incidental = regexp.MustCompile(`^/(var/log|proc|sys|dev|tmp|usr|etc|run)/|\.(log|err|pid|lock)\b|/\d{9,}\.[^/]*$|\(deleted\)$`)

@@ -16,6 +16,8 @@ func TestEvidenceOfHostName(t *testing.T) {
 		{name: "web-1", path: "/nowhere/state.WEB-1/a", refused: true},
 		{name: "web-1", given: "--node=web-1.example.org", refused: true},
 		{name: "mail", path: "/nowhere/rabbit@mail", refused: true},
+		{name: "web-1", given: "NODE=web-1", refused: true},
+		{name: "web-1", given: "HAPROXY_LOCALPEER=web-1"},
 		{name: "web-1", path: "/nowhere/state.web-1", settings: "name = web-1"},
 		{name: "web-1", path: "/nowhere/web-10"},
 		{name: "web-1", path: "/nowhere/web-1-slow.log", given: "HOSTNAME=web-1"},
