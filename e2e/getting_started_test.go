@@ -15,7 +15,7 @@ import (
 )
 
 // TestGettingStarted runs the tutorial's sh blocks in one shell. Its text blocks
-// must appear in the output, in order, apart from numbers and their time units.
+// must appear in the output, in order, apart from PIDs and durations.
 func TestGettingStarted(t *testing.T) {
 	testenv.Tool(t, "redis-server")
 	blocks := codeBlocks(t, "getting-started.md")

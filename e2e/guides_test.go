@@ -36,11 +36,11 @@ func codeBlocks(t *testing.T, name string) map[string][]string {
 	return blocks
 }
 
-// wantExcerpts checks that the output has the excerpts in order, apart from spacing, numbers and their time units.
+// wantExcerpts checks that the output has the excerpts in order, apart from PIDs and durations.
 func wantExcerpts(t *testing.T, output string, excerpts []string) {
 	t.Helper()
-	number, spaces := regexp.MustCompile(`\d+(\.\d+)?( (µs|ms|s)\b)?`), regexp.MustCompile(` +`)
-	plain := func(text string) string { return spaces.ReplaceAllString(number.ReplaceAllString(text, "N"), " ") }
+	varying := regexp.MustCompile(`(Moved |PID on \S+ is )\d+|\d+(\.\d+)? (µs|ms|s)\b`)
+	plain := func(text string) string { return varying.ReplaceAllString(text, "${1}N") }
 	rest := plain(output)
 	for _, want := range excerpts {
 		_, after, found := strings.Cut(rest, plain(want))
@@ -67,7 +67,8 @@ func (s site) followTranscript(text string) {
 		}
 		out, err := s.exec(host, `docker() { /run/rt "$@"; }; `+command)
 		s.t.Logf("%s%s", match[0], out)
-		if fails := strings.Contains(outputs[i], "refused:") || strings.HasSuffix(command, "--dry-run"); fails != (err != nil) {
+		refused := strings.Contains(outputs[i], "refused:") || strings.HasSuffix(command, "--dry-run")
+		if refused != (err != nil) || refused && !strings.Contains(err.Error(), ": exit status 2:") {
 			s.t.Fatalf("the command ends with %v", err)
 		}
 		wantExcerpts(s.t, out, strings.Split(strings.ReplaceAll(outputs[i], "...", "\n"), "\n"))
