@@ -24,7 +24,11 @@ func (t *Thread) Rseq() (r Rseq, err error) {
 }
 
 func (t *Thread) readRseq(r *Rseq) error {
-	return ptrace(ptraceRseqConfiguration, t.tid, unsafe.Sizeof(*r), uintptr(unsafe.Pointer(r)))
+	err := ptrace(ptraceRseqConfiguration, t.tid, unsafe.Sizeof(*r), uintptr(unsafe.Pointer(r)))
+	if r.Address == 0 {
+		*r = Rseq{} // Linux 6.1 reports a size even without a registration
+	}
+	return err
 }
 
 // leaveSequence does to a thread that has just stopped what the kernel would when it goes on: within a restartable sequence it goes to the
