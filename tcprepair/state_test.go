@@ -20,8 +20,20 @@ import (
 // that it returns is called.
 func (e end) deaf() (hear func()) {
 	e.t.Helper()
-	drop := []unix.SockFilter{{Code: unix.BPF_RET | unix.BPF_K}}
-	err := unix.SetsockoptSockFprog(e.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: 1, Filter: &drop[0]})
+	return e.filter([]unix.SockFilter{{Code: unix.BPF_RET | unix.BPF_K}})
+}
+
+// dropFIN is a socket filter that accepts only segments without a FIN.
+var dropFIN = []unix.SockFilter{
+	{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: 13}, // the flags of the TCP header
+	{Code: unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K, K: 1, Jf: 1},
+	{Code: unix.BPF_RET | unix.BPF_K},
+	{Code: unix.BPF_RET | unix.BPF_K, K: 1<<32 - 1},
+}
+
+func (e end) filter(program []unix.SockFilter) (detach func()) {
+	e.t.Helper()
+	err := unix.SetsockoptSockFprog(e.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})
 	if err != nil {
 		e.t.Fatal(err)
 	}
@@ -150,9 +162,10 @@ var stateCases = []stateCase{
 	{
 		state: Closing,
 		enter: func(server, client end) func() {
-			hear := client.deaf()
+			hear := client.filter(dropFIN)
 			server.shutdown()
 			client.shutdown()
+			client.awaitState(FinWait2) // or it could retransmit its FIN to the half-restored socket
 			return hear
 		},
 	},
