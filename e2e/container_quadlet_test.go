@@ -45,9 +45,9 @@ WantedBy=default.target`
 	s.refused("--unit tally", migrate.CodeWorkload, "tally.service, which runs the container, is not-found")
 	s.sh("host-b", install)
 	const dropIn = "/run/systemd/system/tally.service.d"
-	s.sh("host-a", "mkdir "+dropIn+"; printf '[Service]\\nRuntimeMaxSec=1d\\n' >"+dropIn+"/limit.conf; systemctl daemon-reload")
+	s.onBoth("mkdir " + dropIn + "; printf '[Service]\\nRuntimeMaxSec=1d\\n' >" + dropIn + "/limit.conf; systemctl daemon-reload")
 	s.refused("--unit tally", migrate.CodeWorkload, "tally.service has RuntimeMaxSec=1d")
-	s.sh("host-a", "rm -r "+dropIn+"; systemctl daemon-reload")
+	s.onBoth("rm -r " + dropIn + "; systemctl daemon-reload")
 
 	var r migrate.Report
 	if code, stderr := s.ctl(&r, "move --from host-a --to host-b --unit tally --rehearse"); code != 0 || !warnsOf(r, "second copy at boot") {
