@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -305,5 +306,9 @@ func mustNotTimeOut(t *testing.T, again []repeat) {
 	t.Helper()
 	if slices.ContainsFunc(again, func(r repeat) bool { return r.timedOut }) {
 		t.Errorf("segments came again after time-outs: %v", again)
+		for _, name := range []string{"host-a", "host-b", "host-c", "client"} {
+			counters, err := host(t, name).Exec(t.Context(), "nstat", "-as", "*Drop*", "*Prune*", "*PAWS*", "*Window*", "*Timeouts", "*Probe*", "*Reneging")
+			t.Logf("%s: %s %v", name, strings.Fields(counters), err)
+		}
 	}
 }
