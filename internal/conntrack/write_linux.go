@@ -18,6 +18,13 @@ import (
 // Replace creates entries in place of any that have the same tuples.
 func Replace(entries []Entry) error { return create(entries, established(), true) }
 
+// Supersede is Replace where an entry without a NAT binding may follow one that had a binding.
+func Supersede(entries []Entry) error {
+	s := established()
+	s.afterNAT = true
+	return create(entries, s, true)
+}
+
 // Add creates the entries that do not exist yet.
 func Add(entries []Entry) error { return create(entries, established(), false) }
 
@@ -52,6 +59,7 @@ type state struct {
 	status                 uint32 // further bits
 	tcp                    uint8
 	tcpSeconds, udpSeconds uint32
+	afterNAT               bool
 }
 
 func established() state {
@@ -65,7 +73,7 @@ func create(entries []Entry, s state, replace bool) error {
 		if replace {
 			r.byTuple(ipctnlMsgCtDelete, e, e.sent())
 		}
-		if replace && e.Translated() {
+		if replace && (e.Translated() || s.afterNAT) {
 			r.byTuple(ipctnlMsgCtDelete, e, e.received())
 		}
 		r.create(e, s)
