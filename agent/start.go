@@ -93,6 +93,7 @@ func (a *Agent) start() error {
 	}
 	transport.Serve(d, pages, c.Credentials, a.Greet)
 	a.serveCommands(commands)
+	d.Tasks.Go(func() { a.service.Inventory.Workloads.WatchPods(d.Alive, d.Log) })
 	if err := a.uplink.ServeSockets(c.Sockets, cmp.Or(c.Operator, c.Credentials)); err != nil {
 		return err
 	}

@@ -37,6 +37,18 @@ const (
 	PodForget  PodStep = "forget"  // after an abort: removes the deleted replacement's files
 )
 
+// The steps for the pod's former addresses and nodes, and the queries. A daemon that is too old for one answers with CodeInvalid.
+const (
+	PodRetain  PodStep = "retain"  // lets the replacement use Former as its own addresses
+	PodReserve PodStep = "reserve" // keeps FromAddress from other pods; sets Unreserved
+	PodDisown  PodStep = "disown"  // resets the replacement's connections whose peers know it by FromAddress
+	PodSever   PodStep = "sever"   // resets the replacement's connections that need the source's node
+	PodVacate  PodStep = "vacate"  // does that for all pods that have left the node
+	PodLocate  PodStep = "locate"  // sets Address, once the replacement has one
+	PodToken   PodStep = "token"   // sets LacksToken
+	PodInspect PodStep = "inspect" // sets Fenced, Departed and Arrived, for the pod in FromPod
+)
+
 // A PodTransfer names a Kubernetes pod and its replacement.
 type PodTransfer struct {
 	From        string         `json:"from" minLength:"1" maxLength:"63" doc:"Source host"`
@@ -45,6 +57,7 @@ type PodTransfer struct {
 	To          string         `json:"to,omitempty" maxLength:"63" doc:"Destination host"`
 	ToPod       string         `json:"to_pod,omitempty" pattern:"^[0-9a-f-]{1,64}$" doc:"UID of the replacement pod"`
 	Containers  []PodContainer `json:"containers,omitempty" doc:"Containers of the replacement, for the step expect"`
+	Former      []netip.Addr   `json:"former,omitempty" doc:"Former addresses of the replacement, for the step retain"`
 }
 
 // A PodContainer is one of a replacement pod.
@@ -54,10 +67,43 @@ type PodContainer struct {
 	PostStart []string `json:"post_start,omitempty" doc:"Command of a hook that must not run again"`
 }
 
-// PodConnections are the TCP connections that a step has found to depend on the source's node.
+// PodConnections is the result of a step: mainly the TCP connections that it has found to depend on the source's node.
 type PodConnections struct {
 	Relayed  []string `json:"relayed,omitempty" doc:"Connections that last as long as the source's node is up"`
 	Stranded []string `json:"stranded,omitempty" doc:"Connections that cannot be repointed, and end with the source pod"`
+	Reset    []string `json:"reset,omitempty" doc:"Connections that the step has reset"`
+
+	Unreserved string     `json:"unreserved,omitempty" doc:"Why the address cannot be reserved"`
+	Address    netip.Addr `json:"address,omitzero" doc:"Address of the replacement"`
+	LacksToken bool       `json:"lacks_token,omitempty" doc:"No process of the replacement has a service account token in its memory"`
+	Fenced     bool       `json:"fenced,omitempty" doc:"A migration out of the pod has begun and has not aborted"`
+	Departed   bool       `json:"departed,omitempty" doc:"That migration has committed"`
+	Arrived    bool       `json:"arrived,omitempty" doc:"Processes have migrated into the pod"`
+}
+
+// A PodAlias is an address that leads to a Kubernetes pod which has another one.
+type PodAlias struct {
+	Address  netip.Addr   `json:"address"`
+	Target   netip.Addr   `json:"target" doc:"The pod's own address"`
+	Host     string       `json:"host" doc:"The host to which the network routes the alias"`
+	Range    netip.Prefix `json:"range,omitzero" doc:"The pod range of that host"`
+	Reserved bool         `json:"reserved,omitempty" doc:"That host keeps the address from other pods"`
+}
+
+// PodAliases are all that a cluster has.
+type PodAliases struct {
+	Aliases []PodAlias `json:"aliases,omitempty"`
+}
+
+// PodAliasResult says what has become of PodAliases.
+type PodAliasResult struct {
+	Lost   []netip.Addr `json:"lost,omitempty" doc:"Addresses that are no longer reserved"`
+	Failed []PodHost    `json:"failed,omitempty" doc:"Live hosts that keep their previous aliases"`
+}
+
+// SetPodAliases replaces the aliases of all live hosts. It is meant for migrate-kube.
+func (c *Client) SetPodAliases(ctx context.Context, all []PodAlias) (PodAliasResult, error) {
+	return do[PodAliasResult](ctx, c, http.MethodPut, "/v1/pod-aliases", PodAliases{all})
 }
 
 // PodHosts asks all live hosts whether they can take Kubernetes pods.

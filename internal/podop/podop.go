@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"net/netip"
 	"regexp"
+	"slices"
+	"strings"
 
 	"github.com/pagurus-project/pagurus/internal/conntrack"
 )
@@ -53,6 +55,22 @@ const (
 	End    Op[None, None]   = "end"    // ends the empty containers of a source whose migration has committed
 	Undo   Op[Role, None]   = "undo"   // removes a pod's tunnel, fence and gates after an abort
 )
+
+// Queries about a pod.
+const (
+	Inspect    Op[None, State] = "inspect"
+	LacksToken Op[None, bool]  = "lacks-token" // no process has a service account token in its memory
+)
+
+// ofNode are the operations that need no pod.
+var ofNode = []string{string(Ready), string(Pending), string(SetAliases), string(Sever)}
+
+// A State is what a node's files say about the migration of a pod.
+type State struct {
+	Fenced   bool // a migration of this source has begun and has not aborted
+	Departed bool // that migration has committed
+	Arrived  bool // the processes have resumed in this replacement
+}
 
 // None is an absent argument or result.
 type None struct{}
@@ -136,6 +154,12 @@ func (op Op[In, Out]) Do(ctx context.Context, host Func, pod string, in In) erro
 	return err
 }
 
+// unsupported is all that tells this error of a released agent from others.
+const unsupported = "the agent does not support the pod operation"
+
+// IsUnsupported reports the error of an agent that is too old for an operation.
+func IsUnsupported(err error) bool { return err != nil && strings.Contains(err.Error(), unsupported) }
+
 // A Mux maps operations to their implementations.
 type Mux map[string]Func
 
@@ -143,8 +167,8 @@ type Mux map[string]Func
 func (m Mux) Serve(ctx context.Context, op, pod string, argument []byte) ([]byte, error) {
 	switch {
 	case m[op] == nil:
-		return nil, fmt.Errorf("the agent does not support the pod operation %.40q; upgrade it", op)
-	case !ValidUID(pod) && op != string(Ready) && op != string(Pending):
+		return nil, fmt.Errorf("%s %.40q; upgrade it", unsupported, op)
+	case !ValidUID(pod) && (pod != "" || !slices.Contains(ofNode, op)):
 		return nil, fmt.Errorf("%.70q is not the UID of a pod", pod)
 	}
 	return m[op](ctx, op, pod, argument)

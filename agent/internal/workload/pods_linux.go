@@ -2,8 +2,11 @@ package workload
 
 import (
 	"context"
+	"log/slog"
 
 	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/kubernetes"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/oci"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -15,6 +18,13 @@ func (m *Managers) OperatePod(ctx context.Context, op, pod string, argument []by
 		return nil, err
 	}
 	return m.pods.Serve(ctx, op, pod, argument)
+}
+
+// WatchPods runs [kubernetes.Manager.WatchRelays].
+func (m *Managers) WatchPods(ctx context.Context, log *slog.Logger) {
+	if m.host.Dir != "" {
+		kubernetes.New(oci.Gates{Host: m.host}).WatchRelays(ctx, log)
+	}
 }
 
 // usePodVolumes has the first container's worker copy into the emptyDir volumes that the kubelet has created.

@@ -36,7 +36,7 @@ func (s *Server) registerPods(a huma.API) {
 		OperationID: "step-pod", Method: http.MethodPost, Path: "/v1/pod-transfers/{step}", Summary: "Run a step before or after a pod's migration",
 		Description: "For migrate-kube, which knows the order of the steps. To migrate a pod, create a PodMigration in Kubernetes.",
 	}, func(ctx context.Context, in *struct {
-		Step api.PodStep `path:"step" enum:"survey,expect,link,repoint,close,unlink,end,undo,forget" doc:"The step"`
+		Step api.PodStep `path:"step" enum:"survey,expect,link,repoint,close,unlink,end,undo,forget,retain,reserve,disown,sever,vacate,locate,token,inspect" doc:"The step"`
 		Body api.PodTransfer
 	},
 	) (*document[api.PodConnections], error) {
@@ -45,14 +45,25 @@ func (s *Server) registerPods(a huma.API) {
 		if err := requesterOf(ctx).mayManageAll("migrate Kubernetes pods"); err != nil {
 			return nil, err
 		}
-		if (t.To == "" || t.ToPod == "") && in.Step != api.PodSurvey && in.Step != api.PodUndo {
+		if (t.To == "" || t.ToPod == "") && !slices.Contains([]api.PodStep{api.PodSurvey, api.PodUndo, api.PodReserve, api.PodInspect}, in.Step) {
 			return nil, invalid(fmt.Errorf("the step %s needs to and to_pod", in.Step))
 		}
 		found, err := cluster.Step(ctx, in.Step, t)
-		if _, known := errors.AsType[*api.Error](err); err != nil && !known {
+		if _, known := errors.AsType[*api.Error](err); podop.IsUnsupported(err) {
+			err = invalid(err)
+		} else if err != nil && !known {
 			err = newProblem(http.StatusConflict, api.CodePodStep, err.Error())
 		}
 		return answer(found, err)
+	})
+	huma.Register(a, huma.Operation{
+		OperationID: "set-pod-aliases", Method: http.MethodPut, Path: "/v1/pod-aliases", Summary: "Give all hosts the former addresses of pods",
+		Description: "For migrate-kube, which stores them and repeats this request.",
+	}, func(ctx context.Context, in *struct{ Body api.PodAliases }) (*document[api.PodAliasResult], error) {
+		if err := requesterOf(ctx).mayManageAll("migrate Kubernetes pods"); err != nil {
+			return nil, err
+		}
+		return answer(cluster.SetAliases(ctx, in.Body.Aliases), nil)
 	})
 }
 

@@ -46,6 +46,29 @@ func askAll[T any](ctx context.Context, hosts []string, f func(ctx context.Conte
 	return answers
 }
 
+// tellAll runs an operation on the live hosts that support it.
+func tellAll[In, Out any](ctx context.Context, c *Cluster, op podop.Op[In, Out], pod string, in In) error {
+	return cmp.Or(askAll(ctx, c.Hosts(), func(ctx context.Context, host string) error {
+		return c.unlessExempt(ctx, host, op.Do(ctx, c.Agent(host), pod, in))
+	})...)
+}
+
+// unlessExempt ignores the refusal of a host that is too old for an operation, or is no Kubernetes node.
+func (c *Cluster) unlessExempt(ctx context.Context, host string, err error) error {
+	refusal := func(err error) bool { return err != nil && !errors.As(err, new(*api.Error)) }
+	if refusal(err) && refusal(podop.Ready.Do(ctx, c.Agent(host), "", podop.None{})) {
+		return nil
+	}
+	return unlessUnsupported(err)
+}
+
+func unlessUnsupported(err error) error {
+	if podop.IsUnsupported(err) {
+		return nil
+	}
+	return err
+}
+
 // Ready asks some hosts whether they can take pods.
 func (c *Cluster) Ready(ctx context.Context, hosts []string) []api.PodHost {
 	return askAll(ctx, hosts, func(ctx context.Context, host string) api.PodHost {
@@ -73,17 +96,16 @@ func (c *Cluster) Step(ctx context.Context, step api.PodStep, t api.PodTransfer)
 	case api.PodRepoint:
 		return c.repoint(ctx, t)
 	case api.PodClose:
+		redirected := c.redirect(ctx, t)
 		closed := podop.Close.Do(ctx, from, t.FromPod, podop.None{})
 		wait.Sleep(ctx, inFlightFor) // for handshakes that have begun
 		if found, err = c.repoint(ctx, t); slices.Contains(c.Hosts(), t.From) {
 			err = cmp.Or(closed, err)
 		}
-		return found, err
+		return found, cmp.Or(err, redirected)
 	case api.PodUnlink:
 		lost, err := podop.Unlink.Call(ctx, to, t.ToPod, podop.None{})
-		for _, f := range lost {
-			found.Stranded = append(found.Stranded, describe(f.Local, f.Remote))
-		}
+		found.Stranded = describeAll(lost)
 		return found, cmp.Or(err, podop.Save.Do(ctx, to, t.ToPod, podop.Plan{}))
 	case api.PodEnd:
 		return found, podop.End.Do(ctx, from, t.FromPod, podop.None{})
@@ -91,6 +113,27 @@ func (c *Cluster) Step(ctx context.Context, step api.PodStep, t api.PodTransfer)
 		return found, podop.Undo.Do(ctx, from, t.FromPod, podop.Role{})
 	case api.PodForget:
 		return found, podop.Undo.Do(ctx, to, t.ToPod, podop.Role{Replacement: true})
+	case api.PodRetain:
+		return found, podop.Retain.Do(ctx, to, t.ToPod, t.Former)
+	case api.PodReserve:
+		why, err := podop.Reserve.Call(ctx, from, t.FromPod, t.FromAddress)
+		return api.PodConnections{Unreserved: why}, err
+	case api.PodDisown:
+		return c.disown(ctx, t)
+	case api.PodSever:
+		reset, err := podop.Sever.Call(ctx, to, t.ToPod, t.From)
+		return api.PodConnections{Reset: describeAll(reset)}, err
+	case api.PodVacate:
+		return found, tellAll(ctx, c, podop.Sever, "", t.From)
+	case api.PodLocate:
+		here, err := podop.Locate.Call(ctx, to, t.ToPod, podop.None{})
+		return api.PodConnections{Address: here.Pod}, err
+	case api.PodToken:
+		lacks, err := podop.LacksToken.Call(ctx, to, t.ToPod, podop.None{})
+		return api.PodConnections{LacksToken: lacks}, err
+	case api.PodInspect:
+		s, err := podop.Inspect.Call(ctx, from, t.FromPod, podop.None{})
+		return api.PodConnections{Fenced: s.Fenced, Departed: s.Departed, Arrived: s.Arrived}, err
 	}
 	return found, fmt.Errorf("unknown step %q", step)
 }

@@ -120,3 +120,10 @@ func summarize(flows []podop.Flow, paths []path) (found api.PodConnections) {
 }
 
 func describe(local, remote netip.AddrPort) string { return fmt.Sprintf("%v with %v", local, remote) }
+
+func describeAll(flows []podop.Flow) (all []string) {
+	for _, f := range flows {
+		all = append(all, describe(f.Local, f.Remote))
+	}
+	return all
+}

@@ -82,6 +82,9 @@ func (c *Cluster) repoint(ctx context.Context, t api.PodTransfer) (none api.PodC
 	if err := cmp.Or(err, unsure); err != nil { // gossip soon drops a node that is down
 		return none, err
 	}
+	if err := c.passRelays(ctx, t, old.Host, address, paths); err != nil {
+		return none, err
+	}
 	plan := planOf(t, address, paths)
 	if err := podop.Save.Do(ctx, c.Agent(t.To), t.ToPod, plan); err != nil {
 		return none, err

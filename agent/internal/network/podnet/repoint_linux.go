@@ -103,7 +103,7 @@ func Apply(pod string, changes []podop.Change) error {
 		if err != nil || len(missing) == 0 {
 			return err
 		}
-		if err := conntrack.Replace(missing); err != nil {
+		if err := conntrack.Supersede(missing); err != nil {
 			return err
 		}
 	}
@@ -141,11 +141,8 @@ func guard(pod string, replaced []conntrack.Entry) error {
 			&expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint16(nil, oldPathZone)},
 			&expr.Ct{Key: expr.CtKeyZONE, Register: 1, SourceRegister: true},
 		}))
-	missed := slices.Concat(hasFlags(flagSYN, 0), firewall.In(newSet, source, destination), firewall.Rule{
-		&expr.Ct{Key: expr.CtKeySTATE, Register: 1},
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: binary.NativeEndian.AppendUint32(nil, expr.CtStateBitNEW|expr.CtStateBitINVALID), Xor: make([]byte, 4)},
-		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)},
-	}, firewall.Drop)
+	missed := slices.Concat(hasFlags(flagSYN, 0), firewall.In(newSet, source, destination),
+		tracked(expr.CtKeySTATE, expr.CtStateBitNEW|expr.CtStateBitINVALID, expr.CmpOpNeq, 0), firewall.Drop)
 	b.SetChain(firewall.Chain{Name: "received", Hook: nftables.ChainHookPrerouting, Priority: afterConntrack}, missed)
 	b.SetChain(firewall.Chain{Name: "sent", Hook: nftables.ChainHookOutput, Priority: afterConntrack}, missed)
 	return firewall.Commit(&b)

@@ -29,11 +29,21 @@ var (
 
 func hasFlags(mask, value byte) firewall.Rule {
 	const flagsAt = 13
-	return slices.Concat(isTCP, firewall.Rule{
-		firewall.Load(firewall.Transport(flagsAt, 1)),
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{mask}, Xor: []byte{0}},
-		&expr.Cmp{Register: 1, Data: []byte{value}},
-	})
+	return slices.Concat(isTCP, masked(firewall.Load(firewall.Transport(flagsAt, 1)), []byte{mask}, expr.CmpOpEq, []byte{value}))
+}
+
+// masked compares some bits of a value that an expression loads into register 1.
+func masked(load expr.Any, mask []byte, op expr.CmpOp, value []byte) firewall.Rule {
+	return firewall.Rule{
+		load,
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: uint32(len(mask)), Mask: mask, Xor: make([]byte, len(mask))},
+		&expr.Cmp{Op: op, Register: 1, Data: value},
+	}
+}
+
+// tracked is masked for a property of the packet's conntrack entry.
+func tracked(key expr.CtKey, mask uint32, op expr.CmpOp, value uint32) firewall.Rule {
+	return masked(&expr.Ct{Key: key, Register: 1}, binary.NativeEndian.AppendUint32(nil, mask), op, binary.NativeEndian.AppendUint32(nil, value))
 }
 
 // rewrite matches an address in the IP header, replaces it and updates the checksums.

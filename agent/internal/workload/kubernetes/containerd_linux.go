@@ -68,7 +68,7 @@ func (k Manager) ready(ctx context.Context, _ string, _ podop.None) error {
 	}
 	problem := errors.New("the node does not run containerd with its CRI plugin")
 	for _, socket := range sockets {
-		config, err := ask(ctx, socket, criConfig)
+		config, err := ask(ctx, socket, criInfo("config"))
 		if status.Code(err) == codes.Unimplemented { // Docker's containerd
 			continue
 		}
@@ -113,20 +113,22 @@ func checkHandler(config, wrapper string) error {
 	return nil
 }
 
-// criConfig returns the running configuration of the CRI plugin. It decodes the one field that it needs
+// criInfo returns a query for a part of the CRI plugin's running configuration. It decodes the one field that it needs
 // of StatusResponse, so that the agent does not link Kubernetes's API.
-func criConfig(ctx context.Context, conn *grpc.ClientConn) (string, error) {
-	const infoField, keyField, valueField = 2, 1, 2
-	var response emptypb.Empty
-	if err := conn.Invoke(ctx, "/runtime.v1.RuntimeService/Status", wrapperspb.Bool(true), &response); err != nil { // verbose
-		return "", err
-	}
-	for _, entry := range fieldsOf(response.ProtoReflect().GetUnknown(), infoField) {
-		if string(slices.Concat(fieldsOf(entry, keyField)...)) == "config" {
-			return string(slices.Concat(fieldsOf(entry, valueField)...)), nil
+func criInfo(key string) func(context.Context, *grpc.ClientConn) (string, error) {
+	return func(ctx context.Context, conn *grpc.ClientConn) (string, error) {
+		const infoField, keyField, valueField = 2, 1, 2
+		var response emptypb.Empty
+		if err := conn.Invoke(ctx, "/runtime.v1.RuntimeService/Status", wrapperspb.Bool(true), &response); err != nil { // verbose
+			return "", err
 		}
+		for _, entry := range fieldsOf(response.ProtoReflect().GetUnknown(), infoField) {
+			if string(slices.Concat(fieldsOf(entry, keyField)...)) == key {
+				return string(slices.Concat(fieldsOf(entry, valueField)...)), nil
+			}
+		}
+		return "", fmt.Errorf("its status lacks %q", key)
 	}
-	return "", errors.New("its status lacks the configuration")
 }
 
 // fieldsOf returns the values of a length-delimited field in a protobuf message.

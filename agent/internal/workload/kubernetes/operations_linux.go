@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"os"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -24,6 +25,10 @@ func (k Manager) Operations() podop.Mux {
 	podop.Query(m, podop.Locate, locate)
 	podop.Command(m, podop.Link, link)
 	k.addRepointing(m)
+	k.addAliases(m)
+	k.addRelays(m)
+	podop.Query(m, podop.Inspect, k.inspect)
+	podop.Query(m, podop.LacksToken, lacksToken)
 	podop.Command(m, podop.Close, closeSource)
 	podop.Query(m, podop.Unlink, unlink)
 	podop.Command(m, podop.End, k.end)
@@ -40,6 +45,13 @@ func (k Manager) expect(_ context.Context, uid string, containers []podop.Contai
 		return slices.ContainsFunc(running, func(t *task) bool { return t.uid() == uid })
 	})
 	return k.ExpectPod(uid, containers)
+}
+
+func (k Manager) inspect(_ context.Context, uid string, _ podop.None) (podop.State, error) {
+	f, err1 := fenceOf(uid)
+	hosts, err2 := os.Lstat(f.hosts())
+	arrived, err3 := k.HasArrived(uid)
+	return podop.State{Fenced: err2 == nil && hosts.IsDir(), Departed: f.isSealed(), Arrived: arrived}, errors.Join(err1, procfs.UnlessGone(err2), err3)
 }
 
 // locate returns no address for a pod that has ended.

@@ -42,6 +42,10 @@ func (k Manager) addRepointing(m podop.Mux) {
 	podop.Command(m, podop.Switch, func(_ context.Context, uid string, flows []podop.Flow) error {
 		return ifRunning(uid, func() error { return podnet.Switch(flows) })
 	})
+	podop.Command(m, podop.Reset, func(_ context.Context, uid string, flows []podop.Flow) error {
+		return ifRunning(uid, func() error { podnet.Reset(flows); return nil })
+	})
+	podop.Command(m, podop.Redirect, redirect)
 	podop.Command(m, podop.Settle, func(_ context.Context, uid string, changes []podop.Change) error { return podnet.Settle(uid, changes) })
 }
 
@@ -85,13 +89,27 @@ func trace(_ context.Context, _ string, r podop.TraceRequest) ([]podop.Traced, e
 	return all, podnet.ChooseRelays(all, r.New)
 }
 
-func claim(_ context.Context, _ string, flows []podop.Flow) ([]conntrack.Entry, error) {
+// localAddresses recognizes those of the node and its pods.
+func localAddresses() (func(netip.Addr) bool, error) {
 	pods, err1 := podAddresses()
 	own, err2 := hostnet.LocalAddresses()
-	if err := errors.Join(err1, err2); err != nil {
+	return func(a netip.Addr) bool { return pods[a] != 0 || own.Has(a) }, errors.Join(err1, err2)
+}
+
+func claim(_ context.Context, _ string, flows []podop.Flow) ([]conntrack.Entry, error) {
+	local, err := localAddresses()
+	if err != nil {
 		return nil, err
 	}
-	return podnet.Entries(slices.DeleteFunc(flows, func(f podop.Flow) bool { return pods[f.Remote.Addr()] == 0 && !own.Has(f.Remote.Addr()) }))
+	return podnet.Entries(slices.DeleteFunc(flows, func(f podop.Flow) bool { return !local(f.Remote.Addr()) }))
+}
+
+func redirect(_ context.Context, _ string, r podop.Redirection) error {
+	local, err := localAddresses()
+	if err != nil {
+		return err
+	}
+	return podnet.Redirect(r, local)
 }
 
 func apply(_ context.Context, uid string, changes []podop.Change) error {

@@ -107,6 +107,12 @@ func (g Gates) OpenPod(uid, kubeletDir string) error {
 	return g.Open(&sandbox.Instance{Migration: uid})
 }
 
+// HasArrived reports whether OpenPod was called.
+func (g Gates) HasArrived(uid string) (bool, error) {
+	_, err := os.Stat(filepath.Join(g.PodDir(uid), arrivedFile))
+	return err == nil, procfs.UnlessGone(err)
+}
+
 // ForgetPod removes the files of a pod that was deleted.
 func (g Gates) ForgetPod(uid string) error {
 	return errors.Join(g.Open(&sandbox.Instance{Migration: uid}), os.RemoveAll(g.PodDir(uid)))
