@@ -20,7 +20,7 @@ func newLabKube(s *settings) *cobra.Command {
 kubeconfig, which works on the lab's hosts. The last host also runs the control plane.
 The Kubernetes programs, etcd and containerd are taken from PATH.
 
-Pods use the image ` + kubelab.Image + `, which has BusyBox. There is no cluster DNS.
+Pods use the image ` + kubelab.Image + `, which has BusyBox. Cluster DNS needs --flannel.
 Create the lab with --bare, because the Helm chart brings its own daemons.`,
 		Example: `  migratectl lab up --bare
   export KUBECONFIG=$(migratectl lab kube --image dist/pagurus-image.tar --program redis-server)
@@ -44,5 +44,6 @@ Create the lab with --bare, because the Helm chart brings its own daemons.`,
 	cmd.Flags().StringArrayVar(&o.Images, "image", nil, "image `ARCHIVE` to import on every node (repeatable)")
 	cmd.Flags().StringArrayVar(&o.Programs, "program", nil, "`PROGRAM` to add to the test image, with its libraries (repeatable)")
 	cmd.Flags().StringVar(&o.ProxyMode, "proxy-mode", "iptables", "`MODE` of kube-proxy: iptables or nftables")
+	cmd.Flags().BoolVar(&o.Flannel, "flannel", false, "run Flannel, a network policy enforcer and CoreDNS")
 	return cmd
 }

@@ -1,7 +1,7 @@
 // Package kubelab runs a Kubernetes cluster in a lab of the plain profile, from the real programs in PATH.
 //
 // Every host is a node, with containerd and the bridge network plugin. The last one also runs the control plane, and has its
-// taint. There is no cluster DNS, and resource limits are not enforced. The hosts get private copies of /etc, /usr/local/sbin,
+// taint. Resource limits are not enforced. The hosts get private copies of /etc, /usr/local/sbin,
 // /var/lib and /var/log, so the cluster changes nothing outside the lab. Any goroutine may use a [Cluster].
 package kubelab
 
@@ -14,6 +14,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -46,6 +47,8 @@ type Options struct {
 	Programs  []string // to add to /bin of the image, with their libraries
 	Images    []string // further archives to import on every node
 	ProxyMode string   // of kube-proxy: iptables, which is the default, or nftables
+	// Flannel replaces the routes between the nodes by its overlay, enforces network policies, and runs CoreDNS beside the control plane.
+	Flannel bool
 	// Wrapper is that of the lab's agents. If it is empty, containerd does not know Pagurus.
 	Wrapper string
 }
@@ -75,8 +78,11 @@ func (c *Cluster) Run(ctx context.Context, args ...string) (string, error) {
 
 // Up returns when pods can be scheduled.
 func Up(ctx context.Context, l *lab.Lab, o Options) (*Cluster, error) {
-	nodes := l.Hosts()
-	for _, name := range Programs {
+	nodes, programs := l.Hosts(), Programs
+	if o.Flannel {
+		programs = slices.Concat(programs, FlannelPrograms)
+	}
+	for _, name := range programs {
 		if _, err := exec.LookPath(name); err != nil {
 			return nil, fmt.Errorf("%w; run \"make deps\", and add /opt/pagurus-test/bin to PATH", err)
 		}
@@ -115,7 +121,7 @@ func Up(ctx context.Context, l *lab.Lab, o Options) (*Cluster, error) {
 
 // daemon starts a program that the host restarts when it is killed.
 func daemon(ctx context.Context, h *lab.Host, name string, args ...string) error {
-	return h.Daemon(name).Run(ctx, append([]string{"env", "PATH=" + os.Getenv("PATH"), "NO_PROXY=*", name}, args...)...)
+	return h.Daemon(name).Run(ctx, append([]string{"env", "PATH=" + os.Getenv("PATH"), "NO_PROXY=*", "NODE_NAME=" + h.Name(), name}, args...)...)
 }
 
 // await repeats a kubectl command until it succeeds.

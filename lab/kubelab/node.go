@@ -13,18 +13,6 @@ import (
 	"github.com/pagurus-project/pagurus/lab"
 )
 
-const cniConfig = `{"cniVersion": "1.0.0", "name": "lab", "plugins": [
-  {"type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "hairpinMode": true, "ipam": {"type": "host-local", "subnet": %q}}]}
-`
-
-const masquerade = `table ip kube-lab {
-	chain out {
-		type nat hook postrouting priority srcnat + 10
-		ip saddr %s ip daddr != ` + podNetwork + ` masquerade
-	}
-}
-`
-
 // unlimitedRunc hides a container's resource limits from runc, because lab hosts may have no cgroup controllers.
 const unlimitedRunc = `#!/bin/sh
 runc='%s'
@@ -67,7 +55,8 @@ tlsPrivateKeyFile: %q
 containerRuntimeEndpoint: unix://` + ContainerdSocket + `
 volumePluginDir: ` + Home + `/flex
 resolvConf: ""
-clusterDNS: [127.0.0.1] # none; avoids a warning for every pod
+clusterDNS: [%s]
+clusterDomain: cluster.local
 protectKernelDefaults: true
 cgroupsPerQOS: false
 enforceNodeAllocatable: []
@@ -84,8 +73,6 @@ var machineSettings = map[string]string{
 	"kernel/keys/root_maxkeys": "1000000", "kernel/keys/root_maxbytes": "25000000",
 }
 
-func subnetOf(h *lab.Host) string { return fmt.Sprintf("10.244.%d.0/24", h.Address().As4()[3]) }
-
 // prepareHost writes a node's configuration, and sets up its mounts and routes.
 func (c *Cluster) prepareHost(ctx context.Context, h *lab.Host) error {
 	runc, err := exec.LookPath("runc")
@@ -94,27 +81,20 @@ func (c *Cluster) prepareHost(ctx context.Context, h *lab.Host) error {
 	}
 	files := map[string]string{
 		"upper/usr/local/sbin/runc": fmt.Sprintf(unlimitedRunc, runc),
-		"cni/lab.conflist":          fmt.Sprintf(cniConfig, subnetOf(h)),
-		"masquerade.nft":            fmt.Sprintf(masquerade, subnetOf(h)),
 		"containerd.toml":           containerdConfig,
-		"kubelet.yaml":              fmt.Sprintf(kubeletConfig, h.Address(), c.file("lab.pem"), c.file("lab.key")),
+		"kubelet.yaml":              fmt.Sprintf(kubeletConfig, h.Address(), c.file("lab.pem"), c.file("lab.key"), c.dnsServer()),
 		"restart-containerd":        "#!/bin/sh\nkill $(cat " + Home + "/containerd.pid)\n",
 	}
 	if c.options.Wrapper != "" {
 		files["containerd.toml"] += fmt.Sprintf(handlerConfig, c.options.Wrapper)
 	}
-	commands := [][]string{{"sysctl", "net.ipv4.ip_forward=1"}, {"ip", "route", "add", serviceNetwork, "dev", "eth0"}, {"nft", "-f", Home + "/masquerade.nft"}}
+	commands := c.prepareNetwork(h, files)
 	for _, dir := range []string{"/etc", "/usr/local/sbin", "/var/lib", "/var/log"} {
 		upper, scratch := Home+"/upper"+dir, Home+"/scratch"+dir
 		commands = append(commands, []string{"mkdir", "-p", upper, scratch}, []string{"mount", "-t", "overlay", "overlay", "-o", "lowerdir=" + dir + ",upperdir=" + upper + ",workdir=" + scratch, dir})
 	}
 	for name, value := range machineSettings {
 		files["sysctl/"+name], commands = value+"\n", append(commands, []string{"mount", "--bind", Home + "/sysctl/" + name, "/proc/sys/" + name})
-	}
-	for _, peer := range c.nodes {
-		if peer != h {
-			commands = append(commands, []string{"ip", "route", "add", subnetOf(peer), "via", peer.Address().String()})
-		}
 	}
 	root, err := h.Root()
 	for name, content := range files {
@@ -159,6 +139,7 @@ func (c *Cluster) startNode(ctx context.Context, h *lab.Host) error {
 	return cmp.Or(
 		daemon(ctx, h, "kubelet", args...),
 		c.await(ctx, registered...),
+		c.startNetwork(ctx, h),
 		// The size of the conntrack table belongs to the machine too.
 		daemon(ctx, h, "kube-proxy", "--kubeconfig", c.file("proxy.conf"), "--proxy-mode", c.options.ProxyMode, "--cluster-cidr", podNetwork, "--conntrack-max-per-core=0", "--oom-score-adj=0"),
 		c.await(ctx, "wait", node, "--for=condition=Ready"),
