@@ -37,7 +37,7 @@ DIST  ?= $(CURDIR)/dist
 
 image: ## the image of the Helm chart, as dist/pagurus-image.tar; IMAGE=NAME:TAG names it
 	@$(MAKE) --no-print-directory kube BIN=$(DIST)/image/usr/bin
-	$(GO) build -ldflags '-s -X $(shell $(GO) list ./cmd/internal/release).name=$(VERSION)' -o $(DIST)/image/usr/bin/ ./cmd/migrate-agent ./cmd/migrate-coordinator
+	$(GO) build -ldflags '-s -X $(shell $(GO) list ./cmd/internal/release).name=$(VERSION)' -o $(DIST)/image/usr/bin/ $(addprefix ./cmd/,$(COMMANDS))
 	$(GO) run ./deploy/image $(DIST)/image $(IMAGE) $(DIST)/pagurus-image.tar
 
 include tests.mk
@@ -121,6 +121,7 @@ lint: ## check formatting, static analysis, generated files, go.mod, API compati
 	$(GO) vet ./...
 	$(TOOL) github.com/golangci/golangci-lint/v2/cmd/golangci-lint run ./...
 	$(TOOL) -exec 'env -C kube' github.com/golangci/golangci-lint/v2/cmd/golangci-lint run ./...
+	$(TOOL) -exec 'env -C tools/lab-network' github.com/golangci/golangci-lint/v2/cmd/golangci-lint run ./...
 
 .PHONY: help
 help: ## this list

@@ -26,12 +26,17 @@ import (
 const examinePatience = 5 * time.Minute
 
 // services are the flags that say how this host starts its daemons.
-type services struct{ agent, coordinator, user string }
+type services struct {
+	agent, coordinator, user string
+	kubernetes               bool
+}
 
 func (h *services) flags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&h.agent, "agent-config", "", "agent configuration `FILE` (default /etc/pagurus/agent.toml)")
 	cmd.Flags().StringVar(&h.coordinator, "coordinator-config", "", "coordinator configuration `FILE` (default /etc/pagurus/coordinator.toml, if it exists)")
 	cmd.Flags().StringVar(&h.user, "coordinator-user", "pagurus", "`USER` that the coordinator runs as")
+	cmd.Flags().BoolVar(&h.kubernetes, "kubernetes-node", false, "omit the permission check, because only the controller starts migrations")
+	_ = cmd.Flags().MarkHidden("kubernetes-node") // migrate-kube passes it
 }
 
 // all are those that this host is to have: an agent, unless it is a coordinator's alone.
@@ -68,6 +73,9 @@ func (s *settings) examine(ctx context.Context, h services) examination {
 	e := examination{Checks: []doctor.Check{examine.Clock()}, daemons: map[string]doctor.Daemon{}}
 	add := func(checks ...doctor.Check) {
 		for _, c := range checks {
+			if h.kubernetes && c.Topic == doctor.Permission {
+				continue
+			}
 			if !slices.Contains(e.Checks, c) { // two daemons have much in common
 				e.Checks = append(e.Checks, c)
 			}

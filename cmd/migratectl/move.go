@@ -148,7 +148,7 @@ Ctrl-C cancels the migration and waits for the result. A second Ctrl-C stops wai
 	addIgnoreCPUFeatures(cmd, &o.IgnoreCPUFeatures)
 	addPIDs(cmd, &o.PIDs)
 	addUsers(cmd, o)
-	flags.Duration("linger", 0, "how long a Kubernetes pod's old address and token keep working (default 90s with a token, else 30s)")
+	flags.Duration("linger", 0, "how long a Kubernetes source pod and its token outlive the hand-over (default: as long as needed)")
 	flags.BoolVar(&detach, "detach", false, "print the migration ID and exit without waiting")
 	_ = cmd.MarkFlagRequired("to")
 	groupMoveFlags(cmd)

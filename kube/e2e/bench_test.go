@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -41,5 +42,35 @@ func BenchmarkDowntime(b *testing.B) {
 		b.Logf("%s: %.1f to %.1f ms; the median has the phases %v", name, all[0].DowntimeMS, all[len(all)-1].DowntimeMS, median.PhasesMS)
 	}
 	b.ReportMetric(medians["pod"]/medians["plain"], "ratio")
+	b.ReportMetric(0, "ns/op")
+}
+
+// BenchmarkDrain drains ten small pods, one of them a StatefulSet's, under the release -old and then under this tree, with the charts' defaults.
+func BenchmarkDrain(b *testing.B) {
+	c := oldCluster(b)
+	c.optIn("required")
+	c.deploy("redis", "redis")
+	c.deploy("statefulset", "store")
+	c.kubectl("cordon", nodeB)
+	c.kubectl("scale", "deployment/redis", "--replicas=9")
+	c.kubectl("rollout", "status", "deployment/redis")
+	node, seconds := nodeA, []float64(nil)
+	drain := func() float64 {
+		c.kubectl("uncordon", other(node))
+		began := time.Now()
+		c.drainAll(node)
+		node = other(node)
+		return time.Since(began).Seconds()
+	}
+	old := drain()
+	c.kubectl("uncordon", nodeA)
+	c.upgrade()
+	for b.Loop() {
+		seconds = append(seconds, drain())
+	}
+	c.noRestarts()
+	slices.Sort(seconds)
+	b.Logf("old: %.0f s; new: %.0f s", old, seconds)
+	b.ReportMetric(seconds[len(seconds)/2]/old, "ratio")
 	b.ReportMetric(0, "ns/op")
 }

@@ -32,6 +32,7 @@ import (
 const (
 	nodeA, nodeB, nodeC = "host-a", "host-b", "host-c" // the last one has the control plane
 	system              = "pagurus-system"
+	external            = "external.url=https://10.77.0.3:9443"
 	controllerState     = "/run/pagurus-kube"
 )
 
@@ -52,7 +53,7 @@ var build = sync.OnceValue(func() (err error) {
 	if bin, err = os.MkdirTemp("", "pagurus-bin-"); err != nil {
 		return err
 	}
-	script := `make image DIST="$0" && cp "$0"/image/usr/bin/* "$0" && go build -o "$0" ./cmd/migratectl && go build -C kube -o "$0" ./e2e/checker`
+	script := `make image DIST="$0" && cp "$0"/image/usr/bin/* "$0" && go build -C kube -o "$0" ./e2e/checker`
 	cmd := exec.Command("sh", "-c", script, bin)
 	cmd.Dir, cmd.Env = root, append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -90,7 +91,7 @@ func prerequisites(t testing.TB) {
 	if err := build(); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range append([]string{"helm", "redis-server"}, kubelab.Programs...) {
+	for _, name := range slices.Concat([]string{"helm", "redis-server"}, kubelab.Programs, kubelab.FlannelPrograms) {
 		testenv.Tool(t, name)
 	}
 }
@@ -108,7 +109,7 @@ func bareCluster(t testing.TB, hosts int, o kubelab.Options) *cluster {
 		}
 		c.check(l.Down(c.ctx()))
 	})
-	o.Programs = []string{"redis-server", "redis-cli", "checker"}
+	o.Programs = append(o.Programs, "redis-server", "redis-cli", "checker")
 	c.Cluster, err = kubelab.Up(c.ctx(), l, o)
 	c.check(err)
 	config, err := clientcmd.BuildConfigFromFlags("", c.Kubeconfig())
@@ -126,7 +127,7 @@ func bareCluster(t testing.TB, hosts int, o kubelab.Options) *cluster {
 // newCluster has Pagurus on its hosts, where a test can kill each daemon. The controller has only the chart's permissions.
 func newCluster(t testing.TB) *cluster {
 	c := bareCluster(t, 3, kubelab.Options{Wrapper: kubelab.AgentWrapper})
-	c.install("external.url=https://10.77.0.3:9443")
+	c.install(external)
 	kubeconfig, err := c.WriteKubeconfig("pagurus", c.kubectl("create", "token", "-n", system, "pagurus-controller", "--duration=24h"))
 	c.check(err)
 	c.check(c.controller().Run(c.ctx(), bin+"/migrate-kube", "controller", "--kubeconfig", kubeconfig, "-n", system, "--socket", lab.AgentSocket, "--linger=0s", "--leader-elect=false"))

@@ -5,11 +5,22 @@ import (
 	"strings"
 	"testing"
 
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
 )
 
 func drain(node string, flags ...string) []string {
 	return append([]string{"kubectl", "drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--force"}, flags...)
+}
+
+// drainAll allows more time than one command gets, and leaves no pod of the namespace on the node.
+func (c *cluster) drainAll(node string) {
+	c.t.Helper()
+	_, err := c.Run(c.t.Context(), drain(node, fmt.Sprint("--timeout=", 3*testenv.Timeout))...)
+	c.check(err)
+	c.equal("the drained node's pods", c.kubectl("get", "pods", "-o=name", "--field-selector=spec.nodeName="+node), "")
 }
 
 // evict returns the command that asks once for the eviction of a pod.
@@ -41,6 +52,17 @@ func TestDrain(t *testing.T) {
 		c.equal("pods", len(c.pods("")), 0)
 	})
 	c.run("Budget", testBudget)
+	c.run("Quota", func(c *cluster) {
+		c.create("first", nodeA, nil)
+		c.create("second", nodeA, nil)
+		c.kubectl("create", "quota", "pods", "--hard=pods=3")
+		c.kubectl("wait", "quota/pods", "--for=jsonpath={.status.used.pods}=2")
+		c.optIn("if-possible")
+		c.drainAll(nodeA)
+		c.equal("pods", c.pod("first").Name+" "+c.pod("second").Name, "first second")
+	})
+	c.run("Overlapping", testOverlapping)
+	c.run("Unsuitable destination", testUnsuitable)
 	c.run("Controller down", func(c *cluster) {
 		c.check(c.controller().Stop(c.ctx()))
 		defer func() { c.check(c.controller().Start(c.ctx())); c.awaitWebhook() }()
@@ -82,4 +104,41 @@ func testBudget(c *cluster) {
 	c.expect(0, drain(nodeA), "the disruption budget redis")
 	c.progress(clients)
 	c.equal("nodes", c.kubectl("get", "pods", "-o=jsonpath={.items[*].spec.nodeName}"), "host-b host-b host-b")
+}
+
+func onAnyNode(s *corev1.PodSpec) {
+	s.Tolerations = []corev1.Toleration{{Key: "node-role.kubernetes.io/control-plane", Operator: corev1.TolerationOpExists}}
+}
+
+// A drain has listed only the temporary pod, whose processes then take their name back on the same node.
+func testOverlapping(c *cluster) {
+	c.create("redis", nodeA, onAnyNode, "sh", "-c", redis)
+	id := c.runID("redis")
+	m := c.start("redis", v1alpha1.Spec{NodeName: nodeB})
+	c.awaitPhase(m, v1alpha1.Succeeded)
+	c.optIn("required")
+	c.kubectl("cordon", nodeA, nodeB)
+	c.await("the eviction", func() bool {
+		out, _ := c.try(c.evict(m.Status.Step.Source.Name)...)
+		return strings.Contains(out, "NotFound")
+	})
+	c.equal("the node", c.pod("redis").Spec.NodeName, nodeC)
+	c.equal("the run ID", c.runID("redis"), id)
+}
+
+func testUnsuitable(c *cluster) {
+	c.create("redis", nodeA, func(s *corev1.PodSpec) {
+		onAnyNode(s)
+		rule := corev1.NodeSelectorRequirement{Key: corev1.LabelHostname, Operator: corev1.NodeSelectorOpIn, Values: []string{nodeB}}
+		s.Affinity = &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{PreferredDuringSchedulingIgnoredDuringExecution: []corev1.PreferredSchedulingTerm{
+			{Weight: 100, Preference: corev1.NodeSelectorTerm{MatchExpressions: []corev1.NodeSelectorRequirement{rule}}},
+		}}}
+	}, "sh", "-c", redis)
+	id := c.runID("redis")
+	c.on(nodeB, "nft", "table ip closed { chain in { type filter hook input priority 0; udp dport 7423 drop; }; }")
+	defer c.on(nodeB, "nft", "delete table ip closed")
+	c.optIn("if-possible")
+	c.drainAll(nodeA)
+	c.expect(0, []string{"kubectl", "-n", c.namespace, "get", "podmigrations"}, "Refused", "Succeeded")
+	c.equal("the run ID", c.runID("redis"), id)
 }

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
@@ -40,8 +41,8 @@ func testHelm(t *testing.T, proxyMode string) {
 	c.install(restartCommand, "linger=5s")
 	c.optIn("if-possible")
 	stop := c.guard("redis", "store")
-	c.expect(0, drain(nodeA))
-	c.equal("the drained node's pods", c.kubectl("get", "pods", "-o=name", "--field-selector=spec.nodeName="+nodeA), "")
+	c.drainAll(nodeA)
+	c.diagnose()
 	c.check(c.host(nodeA).SetLink(false))
 	c.progress(clients...)
 	c.equal("the run IDs", c.runID("redis")+c.runID("store"), ids)
@@ -54,6 +55,7 @@ func testHelm(t *testing.T, proxyMode string) {
 	c.awaitPhase(c.start("redis", v1alpha1.Spec{}), v1alpha1.Forwarding)
 	c.sh("helm uninstall pagurus --wait -n " + system)
 	c.await("the agents to end", func() bool { return c.copies("migrate-agent") == 0 })
+	c.equal("aliases", strings.Contains(c.on(nodeC, "nft", "list", "tables"), "pagurus-aliases"), false)
 	c.progress(clients...)
 	c.equal("the run IDs", c.runID("redis")+c.runID("store"), ids)
 	stop()
@@ -64,6 +66,18 @@ func testHelm(t *testing.T, proxyMode string) {
 
 	c.install(restartCommand, "linger=0s")
 	c.move("redis", nodeB)
+}
+
+// diagnose runs the commands of the guide's section "Watch and diagnose".
+func (c *cluster) diagnose() {
+	c.kubectl("wait", "podmigrations", "--all", "--for=condition=Finished")
+	c.expect(0, []string{"migrate-kube", "doctor", nodeB}, "page ports are open", "0 failures")
+	c.expect(1, []string{"migrate-kube", "doctor", "nowhere"}, "no pagurus-node pod is running on nowhere")
+	c.expect(0, []string{"sh", "-ec", "cd; migrate-kube bundle " + nodeB + "; tar tf pagurus-*.tar.gz"}, "doctor.txt", "node.log", "podmigrations.yaml", "status.json")
+	c.expect(0, []string{"sh", "-ec", `cd; migrate-kube dashboard >url & trap 'kill $!' EXIT
+		until [ -s url ]; do kill -0 $!; sleep 0.2; done; url=$(cat url); curl -sSf -H "Authorization: Bearer ${url##*=}" "$(cut -d/ -f1-3 url)/v1/hosts"`}, nodeA, nodeB, nodeC)
+	c.expect(0, []string{"sh", "-ec", `for ip in $(kubectl get pods -n ` + system + ` -l app.kubernetes.io/component=controller -o 'jsonpath={..podIP}'); do curl -sS $ip:8080/metrics; done`},
+		`pagurus_pod_migrations_total{phase="Succeeded"}`)
 }
 
 // A cluster upgrade replaces nodes, also those of coordinators.

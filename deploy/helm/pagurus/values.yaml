@@ -8,7 +8,11 @@ namespaces: [default]
 # Grants that in all namespaces instead.
 allNamespaces: false
 
-# How long a pod's old address and token keep working, such as 2m. Empty: 90s with a token, else 30s.
+# Objects that a pod owns pass to its replacement. This adds kinds to the built-in ones of templates/rbac.yaml, as in
+# {apiGroups: [example.com], resources: ["*"]}. The controller may list, patch and delete them in those namespaces.
+dependents: []
+
+# How long a source pod and its token outlive the hand-over, such as 2m. Empty: as long as each needs, up to 60s.
 linger: ""
 
 controller:

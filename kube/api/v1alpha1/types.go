@@ -75,8 +75,8 @@ type Spec struct {
 	// BandwidthBytes limits the copy, in bytes a second.
 	// +kubebuilder:validation:Minimum=0
 	BandwidthBytes int64 `json:"bandwidthBytes,omitempty"`
-	// LingerSeconds is how long the pod's old address and service account token keep working.
-	// The default is 90 if the pod mounts a token, and otherwise 30.
+	// LingerSeconds is how long the source pod outlives the hand-over, with its token. The default is 60 if a process has
+	// read its service account token, 30 if some clients cannot follow the pod's address, and otherwise 0.
 	// +kubebuilder:validation:Minimum=0
 	// +kubebuilder:validation:Maximum=86400
 	LingerSeconds *int32 `json:"lingerSeconds,omitempty"`
@@ -119,9 +119,20 @@ func (p Phase) Final() bool {
 	return slices.Contains([]Phase{Succeeded, Checked, Refused, Aborted, Incomplete}, p)
 }
 
+// The types of conditions. The reason of each is the phase.
+const (
+	ConditionCommitted = "Committed" // the processes have left the source pod
+	ConditionFinished  = "Finished"  // the phase is final
+	ConditionSucceeded = "Succeeded" // the phase is Succeeded or Checked
+)
+
 // Status is the result, and the controller's journal.
 type Status struct {
 	Phase Phase `json:"phase,omitempty"`
+	// Conditions are Committed, Finished and Succeeded.
+	// +listType=map
+	// +listMapKey=type
+	Conditions []metav1.Condition `json:"conditions,omitempty"`
 	// Since is when the phase began.
 	// +optional
 	Since metav1.MicroTime `json:"since,omitzero"`
@@ -146,7 +157,7 @@ type Status struct {
 	Owners []metav1.OwnerReference `json:"owners,omitempty"`
 	// Lock keeps the pod's owner from creating pods. An admission policy enforces it.
 	Lock *Lock `json:"lock,omitempty"`
-	// Step is the current move. A pod of a StatefulSet needs two.
+	// Step is the current move. A pod that keeps its name needs two.
 	// +optional
 	Step Step `json:"step,omitzero"`
 	// Replicas is always 0.
@@ -178,7 +189,9 @@ func (f Finding) String() string {
 // Lock denies the creation of pods for one owner.
 type Lock struct {
 	OwnerUID types.UID `json:"ownerUID"`
-	// PodName limits the lock to one name.
+	// Deployment extends the lock to all ReplicaSets of a Deployment.
+	Deployment string `json:"deployment,omitempty"`
+	// PodName denies that name instead, whoever creates it.
 	PodName string           `json:"podName,omitempty"`
 	Since   metav1.MicroTime `json:"since"`
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	admissionv1 "k8s.io/api/admissionregistration/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -28,18 +29,19 @@ import (
 	"github.com/pagurus-project/pagurus/internal/faultpoint"
 	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/kube/internal/controller"
+	"github.com/pagurus-project/pagurus/kube/internal/dependents"
 	"github.com/pagurus-project/pagurus/kube/internal/eviction"
 	"github.com/pagurus-project/pagurus/kube/internal/membership"
 )
 
-// webhookName is that of the chart's ValidatingWebhookConfiguration.
-const webhookName = "pagurus-evictions"
+// webhookName and ownersName are those of the chart's validating and mutating webhook configurations.
+const webhookName, ownersName = "pagurus-evictions", "pagurus-owners"
 
 type controllerOptions struct {
 	*connection
-	socket, stateDir, coordinatorNodes, probes string
-	linger                                     time.Duration
-	leaderElect                                bool
+	socket, stateDir, coordinatorNodes, probes, metrics string
+	linger                                              time.Duration
+	leaderElect                                         bool
 }
 
 func newController(c *connection) *cobra.Command {
@@ -57,7 +59,8 @@ func newController(c *connection) *cobra.Command {
 	flags.StringVar(&o.stateDir, "state-dir", "/run/pagurus-kube", "`DIRECTORY` for temporary files")
 	flags.StringVar(&o.coordinatorNodes, "coordinator-nodes", "", "label `SELECTOR` of the nodes that may run a coordinator")
 	flags.StringVar(&o.probes, "probe-address", "", "`ADDRESS` at which to serve /readyz")
-	flags.DurationVar(&o.linger, "linger", -time.Second, "default time for which a pod's old address and token keep working; negative: 90s with a token, else 30s")
+	flags.DurationVar(&o.linger, "linger", -time.Second, "default time for which a source pod outlives the hand-over; negative: as long as each needs")
+	flags.StringVar(&o.metrics, "metrics-address", "", "`ADDRESS` at which to serve /metrics")
 	flags.BoolVar(&o.leaderElect, "leader-elect", true, "hold a Lease, so that only one replica reconciles")
 	return cmd
 }
@@ -71,7 +74,7 @@ func (o *controllerOptions) run(ctx context.Context) error {
 		return fmt.Errorf("setting up the webhook's certificate: %w", err)
 	}
 	m, err := ctrl.NewManager(o.config, ctrl.Options{
-		Scheme: o.client.Scheme(), Metrics: metrics.Options{BindAddress: "0"}, HealthProbeBindAddress: o.probes,
+		Scheme: o.client.Scheme(), Metrics: metrics.Options{BindAddress: cmp.Or(o.metrics, "0")}, HealthProbeBindAddress: o.probes,
 		LeaderElection: o.leaderElect, LeaderElectionID: "pagurus-controller", LeaderElectionNamespace: o.namespace, LeaderElectionReleaseOnCancel: true,
 		WebhookServer: webhook.NewServer(webhook.Options{TLSOpts: []func(*tls.Config){func(c *tls.Config) {
 			c.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &authority.Webhook, nil }
@@ -83,9 +86,13 @@ func (o *controllerOptions) run(ctx context.Context) error {
 	for path, required := range map[string]bool{"/if-possible": false, "/required": true} {
 		m.GetWebhookServer().Register(path, &admission.Webhook{Handler: &eviction.Webhook{Client: o.client, Namespace: o.namespace, Required: required}})
 	}
+	m.GetWebhookServer().Register("/owners", &admission.Webhook{Handler: dependents.Webhook{Client: o.client}})
 	r := &controller.Reconciler{
 		Client: o.client, Events: m.GetEventRecorder("pagurus.io/migrate-kube"), Namespace: o.namespace, Linger: o.linger,
 		Hold: func(point string) { faultpoint.Hold(directory(o.stateDir), point) },
+	}
+	if r.Dependents, err = dependents.NewClient(o.config); err != nil {
+		return err
 	}
 	r.Coordinators, err = o.coordinators(m, authority)
 	if err := errors.Join(err, r.Register(m), m.AddReadyzCheck("webhook", m.GetWebhookServer().StartedChecker()), m.Add(manager.RunnableFunc(o.keepTrust))); err != nil {
@@ -123,14 +130,26 @@ func (o *controllerOptions) trustWebhook(ctx context.Context) (*membership.Autho
 	if err != nil {
 		return nil, err
 	}
-	before := config.DeepCopy()
-	for i := range config.Webhooks {
-		config.Webhooks[i].ClientConfig.CABundle = authority.WebhookCA
+	owners := &admissionv1.MutatingWebhookConfiguration{ObjectMeta: metav1.ObjectMeta{Name: ownersName}}
+	err = o.edit(ctx, owners, func() {
+		for i := range owners.Webhooks {
+			owners.Webhooks[i].ClientConfig.CABundle = authority.WebhookCA
+		}
+	})
+	return authority, errors.Join(err, o.edit(ctx, &config, func() {
+		for i := range config.Webhooks {
+			config.Webhooks[i].ClientConfig.CABundle = authority.WebhookCA
+		}
+	}))
+}
+
+func (o *controllerOptions) edit(ctx context.Context, object client.Object, change func()) error {
+	err := o.client.Get(ctx, client.ObjectKeyFromObject(object), object)
+	before := object.DeepCopyObject().(client.Object)
+	if change(); err != nil || equality.Semantic.DeepEqual(before, object) {
+		return err
 	}
-	if equality.Semantic.DeepEqual(before, &config) {
-		return authority, nil
-	}
-	return authority, o.client.Patch(ctx, &config, client.StrategicMergeFrom(before))
+	return o.client.Patch(ctx, object, client.StrategicMergeFrom(before))
 }
 
 // keepTrust repeats that, because a deployment tool may replace the object.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"os/exec"
 	"time"
 
 	"github.com/go-logr/logr"
@@ -36,6 +37,9 @@ func main() {
 	ctrl.SetLogger(logger)
 	klog.SetLogger(logger)
 	if err := newRoot().Execute(); err != nil {
+		if child, ok := err.(*exec.ExitError); ok && child.Exited() { //nolint:errorlint // unwrapped, it has printed all there is to say
+			os.Exit(child.ExitCode())
+		}
 		fmt.Fprintln(os.Stderr, "migrate-kube:", err)
 		exit, _ := errors.AsType[exitError](err)
 		os.Exit(cmp.Or(exit.code, 1))
@@ -47,7 +51,7 @@ func newRoot() *cobra.Command {
 	root := &cobra.Command{Use: "migrate-kube", Short: "Live migration of Kubernetes pods", Version: version, SilenceUsage: true, SilenceErrors: true}
 	root.PersistentFlags().StringVar(&c.kubeconfig, "kubeconfig", "", "`FILE` to use instead of $KUBECONFIG or ~/.kube/config")
 	root.PersistentFlags().StringVar(&c.overrides.CurrentContext, "context", "", "`NAME` of the kubeconfig's context")
-	root.AddCommand(newMove(c), newCheck(c), newController(c), newNode(c), newQuiesce(c))
+	root.AddCommand(newMove(c), newCheck(c), newDashboard(c), newDoctor(c), newBundle(c), newInPod(c), newController(c), newNode(c), newQuiesce(c))
 	return root
 }
 

@@ -60,7 +60,7 @@ func newMove(c *connection) *cobra.Command {
 	flags.BoolVar(&r.spec.Strict, "strict", false, "abort rather than exceed --max-downtime")
 	flags.BoolVar(&r.spec.AutoConverge, "auto-converge", false, "slow a pod that writes memory faster than it can be copied")
 	flags.Int64Var(&r.spec.BandwidthBytes, "bandwidth", 0, "limit in `BYTES` a second")
-	flags.DurationVar(&r.linger, "linger", 0, "how long the old address and token keep working (default 90s with a token, else 30s)")
+	flags.DurationVar(&r.linger, "linger", 0, "how long the source pod and its token outlive the hand-over (default: as long as needed)")
 	flags.BoolVar(&r.detach, "detach", false, "print the name of the PodMigration and exit without waiting")
 	return cmd
 }

@@ -22,8 +22,8 @@ func newNode(c *connection) *cobra.Command {
 		Long:    "Runs a node's daemons. Given the command that restarts containerd, it also configures containerd.",
 		PreRunE: c.open,
 		RunE: func(_ *cobra.Command, args []string) error {
-			if os.Getenv("KUBERNETES_SERVICE_HOST") == "" {
-				return errors.New("this command changes the machine, and runs only in a pod of the Helm chart")
+			if err := mustBeInPod(); err != nil {
+				return err
 			}
 			listener, err := net.Listen("tcp", probes)
 			if err != nil {
@@ -46,4 +46,11 @@ func newNode(c *connection) *cobra.Command {
 	cmd.Flags().StringVar(&probes, "probe-address", "127.0.0.1:7424", "`ADDRESS` at which to answer readiness probes")
 	_, _ = cmd.MarkFlagRequired("name"), cmd.MarkFlagRequired("address") // the flags exist
 	return cmd
+}
+
+func mustBeInPod() error {
+	if os.Getenv("KUBERNETES_SERVICE_HOST") == "" {
+		return errors.New("this command changes the machine, and runs only in a pod of the Helm chart")
+	}
+	return nil
 }

@@ -11,14 +11,15 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/kube/internal/alias"
 	"github.com/pagurus-project/pagurus/kube/internal/controller"
 )
 
 func newQuiesce(c *connection) *cobra.Command {
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use:     "quiesce",
 		Short:   "Cancel all migrations, and wait for those that have committed",
-		Long:    "Deletes the PodMigrations in progress, and waits until they have ended. Helm runs this before it removes the controller.",
+		Long:    "Deletes the PodMigrations in progress, waits until they have ended, and releases the former addresses of pods.\nHelm runs this before it removes the controller.",
 		Args:    cobra.NoArgs,
 		PreRunE: c.open,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -34,10 +35,23 @@ func newQuiesce(c *connection) *cobra.Command {
 						err = errors.Join(err, client.IgnoreNotFound(c.client.Delete(ctx, &m)))
 					}
 				}
-				if err != nil || len(active) == 0 {
+				if err != nil {
 					return err
+				} else if len(active) == 0 {
+					return c.releaseAliases(cmd)
 				}
 			}
 		},
 	}
+	cmd.Flags().StringVarP(&c.overrides.Context.Namespace, "namespace", "n", "", "`NAMESPACE` of the Helm release")
+	return cmd
+}
+
+// releaseAliases ends them all: without the controller, one could come to hide another pod.
+func (c *connection) releaseAliases(cmd *cobra.Command) error {
+	released, err := (&alias.Registry{Client: c.client, Namespace: c.namespace}).Clear(cmd.Context())
+	for address, a := range released {
+		fmt.Fprintf(cmd.OutOrStdout(), "%v no longer leads to pod %s/%s\n", address, a.Namespace, a.Pod.Name)
+	}
+	return err
 }

@@ -1,4 +1,4 @@
-// Command checker is a Redis client that verifies every reply, and exits with 1 at the first error.
+// Command checker is a client, by default of Redis, that verifies every reply, and exits with 1 at the first error.
 // It prints a line whenever all its connections have made progress.
 package main
 
@@ -22,6 +22,8 @@ import (
 var (
 	connections = flag.Int("connections", 1, "lasting connections to each address")
 	churn       = flag.Bool("churn", false, "also keep opening short connections to the first address")
+	churnAll    = flag.Bool("churn-all", false, "the same for all addresses")
+	echoAt      = flag.String("echo", "", "only answer datagrams at this address")
 	port        = flag.Int("port", 0, "the local port of a single connection")
 	watched     = flag.String("watch", "", "a file to copy to /tmp/events whenever it is replaced")
 	pause       = flag.Duration("pause", 20*time.Millisecond, "between the requests of a connection")
@@ -29,6 +31,9 @@ var (
 
 func main() {
 	flag.Parse()
+	if *echoAt != "" {
+		log.Fatal(echo(*echoAt))
+	}
 	if *watched != "" {
 		go func() { log.Fatal(watch(*watched)) }()
 	}
@@ -38,13 +43,13 @@ func main() {
 		counts = append(counts, count)
 		go func() { log.Fatalf("error: %s: %v", address, run(address, lasting, count)) }()
 	}
-	for _, address := range flag.Args() {
+	for i, address := range flag.Args() {
 		for range *connections {
 			start(address, true)
 		}
-	}
-	if *churn {
-		start(flag.Arg(0), false)
+		if *churnAll || *churn && i == 0 {
+			start(address, false)
+		}
 	}
 	for round := 1; ; round++ {
 		for _, count := range counts {
@@ -58,6 +63,14 @@ func main() {
 }
 
 func run(address string, lasting bool, count *atomic.Int64) error {
+	for request, started := requester(address, lasting), false; request != nil; <-time.After(*pause) {
+		if err := request(); err == nil {
+			started = true
+			count.Add(1)
+		} else if started {
+			return err
+		}
+	}
 	dialer := net.Dialer{Timeout: time.Second}
 	if *port != 0 {
 		dialer.LocalAddr, dialer.Control = &net.TCPAddr{Port: *port}, sharePort

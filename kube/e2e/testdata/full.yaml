@@ -40,7 +40,7 @@ spec:
       containers:
         - name: redis
           image: localhost/test:1
-          command: [sh, -c, "rm -f /data/README; exec redis-server /etc/redis/redis.conf --bind 127.0.0.1 $POD_IP"]
+          command: [sh, -c, "rm -f /data/README; exec redis-server /etc/redis/redis.conf --save '' --bind 127.0.0.1 $POD_IP"]
           env:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

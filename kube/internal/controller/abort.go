@@ -9,9 +9,6 @@ import (
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
 )
 
-// renameEvery separates the attempts to give a StatefulSet's pod its name back.
-const renameEvery = 10 * time.Second
-
 func (m *migration) abort(why string) error {
 	m.step.Failure = why
 	m.enter(v1alpha1.Aborting, "%s", why)
@@ -34,6 +31,9 @@ func (m *migration) rollBack(ctx context.Context) error {
 	if m.step.Number == 1 {
 		m.status.Lock = nil
 	}
+	if err := m.returnAddress(ctx, !deleted(source)); err != nil {
+		return err
+	}
 	if err := m.delete(ctx, replacement, time.Second); err != nil {
 		return err
 	}
@@ -52,7 +52,9 @@ func (m *migration) rollBack(ctx context.Context) error {
 	case m.step.Number > 1 && !deleted(source) && m.elapsed() < renameEvery*time.Duration(min(m.step.Number-1, 30)):
 		return waiting(fmt.Sprintf("the processes run in pod %s and could not take the name %s yet: %s", source.Name, m.Spec.PodName, m.step.Failure))
 	case m.step.Number > 1:
-		return m.rename(source)
+		return m.rename(ctx, source)
+	case len(m.status.Lost) > 0:
+		return m.conclude()
 	case len(m.status.Blockers) > 0:
 		m.enter(v1alpha1.Refused, "%s", m.step.Failure)
 	default:

@@ -21,16 +21,15 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-const (
-	// outageTimeout is how long a new migration waits for coordinators that do not answer.
-	outageTimeout = 30 * time.Second
+// outageTimeout is how long a new migration waits for coordinators that do not answer.
+const outageTimeout = 30 * time.Second
 
-	// Clients of the API server reread their token every minute, and cluster DNS caches a pod's address for half of that.
-	lingerWithToken, lingerWithout = 90 * time.Second, 30 * time.Second
-)
+func finding(code migrate.Code, hint, format string, args ...any) v1alpha1.Finding {
+	return v1alpha1.Finding{Code: string(code), Detail: fmt.Sprintf(format, args...), Hint: hint}
+}
 
 func blocker(code migrate.Code, hint, format string, args ...any) []v1alpha1.Finding {
-	return []v1alpha1.Finding{{Code: string(code), Detail: fmt.Sprintf(format, args...), Hint: hint}}
+	return []v1alpha1.Finding{finding(code, hint, format, args...)}
 }
 
 func explain(blockers []v1alpha1.Finding) string {
@@ -46,7 +45,7 @@ func BindHint(controller, namespace string) string {
 	return fmt.Sprintf("add it to the chart's namespaces, or run: kubectl -n %s create rolebinding pagurus-pods --clusterrole pagurus-pods --serviceaccount %s:pagurus-controller", namespace, controller)
 }
 
-// admit looks for blockers, and changes nothing.
+// admit looks for blockers, and changes no pod.
 func (m *migration) admit(ctx context.Context) error {
 	if m.DeletionTimestamp != nil {
 		m.enter(v1alpha1.Aborted, "the migration was cancelled")
@@ -63,6 +62,11 @@ func (m *migration) admit(ctx context.Context) error {
 	if err == nil && len(blockers) == 0 {
 		blockers, err = m.conflict(ctx)
 	}
+	if err == nil && len(blockers) == 0 && !m.Spec.CheckOnly {
+		if err = m.noteOwners(ctx, pod); apierrors.IsForbidden(err) {
+			blockers, err = blocker(migrate.CodeNotAllowed, "quotas and policies must admit a Lease", "cannot follow the pod's owners: %v", err), nil
+		}
+	}
 	switch {
 	case err != nil:
 		return err
@@ -72,9 +76,8 @@ func (m *migration) admit(ctx context.Context) error {
 	case m.Spec.CheckOnly:
 		m.enter(v1alpha1.Checked, "pod %s can migrate", pod.Name)
 	default:
-		m.status.Owners = pod.OwnerReferences
-		if kind := m.ownerKind(); kind == podspec.StatefulSet || kind == podspec.Job { // for these, another pod would be a second copy
-			m.lock()
+		if err := m.lockEarly(ctx, pod); err != nil {
+			return err
 		}
 		m.begin(pod, podspec.Name(pod, string(m.UID)))
 	}
@@ -85,25 +88,13 @@ func (m *migration) admit(ctx context.Context) error {
 func (m *migration) begin(source *corev1.Pod, replacement string) {
 	*m.step = v1alpha1.Step{
 		Number: m.step.Number + 1, Source: identify(source), Replacement: v1alpha1.Pod{Name: replacement},
-		Deadline: metav1.NewTime(time.Now().Add(m.timeout())), WasReady: podspec.Ready(source), LingerSeconds: int32(m.linger(source).Seconds()),
+		Deadline: metav1.NewTime(time.Now().Add(m.timeout())), WasReady: podspec.Ready(source),
 	}
 	m.enter(v1alpha1.Preparing, "creating pod %s to replace %s", replacement, source.Name)
 }
 
 func (m *migration) timeout() time.Duration {
 	return time.Duration(m.Spec.TimeoutSeconds) * time.Second
-}
-
-func (m *migration) linger(pod *corev1.Pod) time.Duration {
-	switch {
-	case m.Spec.LingerSeconds != nil:
-		return time.Duration(*m.Spec.LingerSeconds) * time.Second
-	case m.r.Linger >= 0:
-		return m.r.Linger
-	case podspec.MountsToken(pod):
-		return lingerWithToken
-	}
-	return lingerWithout
 }
 
 // conflict refuses a pod that is leaving, and waits for one that is arriving.
@@ -180,9 +171,16 @@ func (m *migration) inspect(ctx context.Context, pod *corev1.Pod) ([]v1alpha1.Fi
 	if err != nil {
 		return nil, err
 	}
-	if m.status.Warnings = podspec.Changes(pod, m.linger(pod)); m.Spec.CheckOnly { // a migration reports what it finds later
+	if m.status.Warnings = podspec.Changes(pod); m.Spec.CheckOnly { // a migration reports what it finds later
 		m.warnOfEngine(check.Warnings)
 		m.warnOfRelayed(found.Relayed)
+		if err := m.checkAddress(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if len(m.status.Conditions) == 0 { // the API server has pruned them
+		m.warn(finding(migrate.CodeVersion, "run: kubectl apply --server-side --force-conflicts -f deploy/helm/pagurus/crds",
+			"the PodMigration CRD is out of date, so there are no conditions, and a Recreate rollout does not wait for this migration"))
 	}
 	if len(found.Stranded) == 0 {
 		return nil, nil

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
@@ -18,19 +17,35 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-// tell has the agents carry out a step for the current pair of pods.
-func (m *migration) tell(ctx context.Context, step api.PodStep, containers ...api.PodContainer) (api.PodConnections, error) {
+// transfer names the current pair of pods.
+func (m *migration) transfer() api.PodTransfer {
+	from, to := cmp.Or(m.step.Source, m.status.Source), m.step.Replacement
+	return api.PodTransfer{From: from.Node, FromPod: string(from.UID), FromAddress: addressOf(from), To: to.Node, ToPod: string(to.UID)}
+}
+
+// tell has the agents carry out a step for that pair.
+func (m *migration) tell(ctx context.Context, step api.PodStep) (api.PodConnections, error) {
+	return m.request(ctx, step, m.transfer())
+}
+
+func (m *migration) request(ctx context.Context, step api.PodStep, t api.PodTransfer) (api.PodConnections, error) {
 	c, err := m.r.Coordinators()
 	if err != nil {
 		return api.PodConnections{}, err
 	}
-	from, to := cmp.Or(m.step.Source, m.status.Source), m.step.Replacement
-	address, _ := netip.ParseAddr(from.IP) // it is optional
-	found, err := c.StepPod(ctx, step, api.PodTransfer{From: from.Node, FromPod: string(from.UID), FromAddress: address, To: to.Node, ToPod: string(to.UID), Containers: containers})
+	found, err := c.StepPod(ctx, step, t)
 	if err == nil {
 		m.r.Hold(string(step))
 	}
 	return found, err
+}
+
+// unlessTooOld ignores the error of a daemon that does not know a step. The report then says that the address was not kept.
+func unlessTooOld(err error) error {
+	if hasCode(err, api.CodeInvalid) {
+		return nil
+	}
+	return err
 }
 
 func hasCode(err error, code string) bool {
@@ -113,10 +128,10 @@ func (m *migration) warnOfEngine(all []migrate.Finding) {
 }
 
 func (m *migration) warnOfRelayed(connections []string) {
-	if node := m.status.Source.Node; len(connections) > 0 && m.step.Number <= 1 {
+	if node := m.status.Source.Node; len(connections) > 0 && m.step.Number <= 1 && !m.evicts() {
 		m.warn(v1alpha1.Finding{
 			Code: string(migrate.CodeForwarded), Hint: "let them close before " + node + " is switched off",
-			Detail: "TCP connections that cannot be repointed, and last only as long as " + node + " is up: " + listOf(connections),
+			Detail: "TCP connections that cannot be repointed, and are reset when " + node + " is drained or off: " + listOf(connections),
 		})
 	}
 }
@@ -144,17 +159,20 @@ func (m *migration) report(ctx context.Context) (migrate.Report, error) {
 	}
 	r, err := c.Migration(ctx, m.step.Migration)
 	for _, host := range r.Awaits {
-		if lost, err := m.nodeIsLost(ctx, host); err != nil {
+		if node, err := m.node(ctx, host); err != nil {
 			return r, err
-		} else if lost {
+		} else if isLost(node) {
 			return c.Fence(ctx, r.ID, host)
 		}
 	}
 	return r, err
 }
 
-// givesUp notes a failure, and reports whether the step has been failing for too long. An outage of the controller does not count.
-func (m *migration) givesUp() bool {
+// failingFor notes a failure, and returns the time since the phase's first one. An earlier outage of the controller does not count.
+func (m *migration) failingFor() time.Duration {
 	m.step.FailingSince = cmp.Or(m.step.FailingSince, new(metav1.Now()))
-	return time.Since(m.step.FailingSince.Time) > agentTimeout
+	return time.Since(m.step.FailingSince.Time)
 }
+
+// givesUp reports whether the phase has been failing for too long.
+func (m *migration) givesUp() bool { return m.failingFor() > agentTimeout }

@@ -39,12 +39,12 @@ func (m *migration) copy(ctx context.Context) error {
 	}
 	r, err := m.report(ctx)
 	switch {
+	case hasCode(err, api.CodeNotFound):
+		return m.recover(ctx)
 	case err != nil:
 		return err
 	case r.State == migrate.StateDone, r.State == migrate.StateCommitted && slices.Contains(r.Awaits, r.From) && !slices.Contains(r.Awaits, r.To):
-		m.r.Hold("committed")
-		m.status.Pod = m.step.Replacement
-		m.enter(v1alpha1.HandingOver, "the processes run in pod %s on %s", m.status.Pod.Name, m.status.Pod.Node)
+		m.commit()
 		return nil
 	case r.State == migrate.StateCommitted, r.State.Final() && slices.Contains(r.Awaits, r.From):
 		return waitFor("the agent on %s", strings.Join(r.Awaits, " and "))
@@ -54,6 +54,14 @@ func (m *migration) copy(ctx context.Context) error {
 		return err
 	}
 	m.step.Failure = cmp.Or(m.step.Failure, m.interruption(source, replacement))
+	if r.State == migrate.StateRefused || r.State == migrate.StateAborted {
+		if ran, err := m.ranBefore(ctx, source, replacement); err != nil {
+			return err
+		} else if ran {
+			m.step.Migration = forgottenID
+			return nil
+		}
+	}
 	switch {
 	case r.State == migrate.StateRefused && m.step.Failure == "":
 		return m.refuse(findingsOf(r.Blockers))
@@ -69,6 +77,12 @@ func (m *migration) copy(ctx context.Context) error {
 		m.awaitChange(ctx, c)
 	}
 	return waiting(cmp.Or(r.Reason, fmt.Sprintf("copying to pod %s on %s", m.step.Replacement.Name, r.To)))
+}
+
+func (m *migration) commit() {
+	m.r.Hold("committed")
+	m.status.Pod = m.step.Replacement
+	m.enter(v1alpha1.HandingOver, "the processes run in pod %s on %s", m.status.Pod.Name, m.status.Pod.Node)
 }
 
 // awaitChange waits briefly for the migration to end, or for an object to be deleted. Polling instead would load

@@ -12,6 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
 	"github.com/pagurus-project/pagurus/kube/internal/podspec"
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // proxyDelay is how long kube-proxy gets to stop sending new connections to a deleted pod.
@@ -22,38 +23,92 @@ func (m *migration) lingerFor() time.Duration {
 }
 
 func (m *migration) forwardingMessage() string {
-	return fmt.Sprintf("the old address %s leads to pod %s for %v", m.step.Source.IP, m.step.Replacement.Name, m.lingerFor())
+	return fmt.Sprintf("pod %s forwards to pod %s for %v", m.step.Source.Name, m.step.Replacement.Name, max(m.lingerFor(), proxyDelay))
 }
 
-// forward repoints the connections, and keeps the old address working for a while.
+// forward repoints the connections, and keeps the source for the linger time.
 func (m *migration) forward(ctx context.Context) error {
-	m.unlock()
-	step := api.PodClose
-	switch lingers := m.elapsed() < m.lingerFor(); {
-	case m.elapsed() < proxyDelay, lingers && m.step.Repointed:
-		return waiting(m.forwardingMessage())
-	case lingers:
-		step = api.PodRepoint
+	replacement, err := m.pod(ctx, m.step.Replacement)
+	if err == nil {
+		err = m.unlock(ctx, replacement)
 	}
-	found, err := m.tell(ctx, step)
-	if m.warnOfRelayed(found.Relayed); step == api.PodRepoint {
+	due := proxyDelay
+	if m.step.Repointed {
+		due = m.lingerFor()
+	}
+	switch left := due - m.elapsed(); {
+	case err != nil:
+		return err
+	case left > 0:
+		if m.status.Lock == nil || m.temporary() {
+			m.again = left
+		}
+		return waiting(m.forwardingMessage())
+	case m.elapsed() < m.lingerFor():
+		found, err := m.tell(ctx, api.PodRepoint)
+		m.warnOfRelayed(found.Relayed)
 		m.step.Repointed = err == nil
 		return err
 	}
-	if err != nil && !m.givesUp() {
+	return m.detach(ctx, replacement)
+}
+
+// detach makes the replacement independent of the source: first for new flows, then for old ones.
+func (m *migration) detach(ctx context.Context, replacement *corev1.Pod) error {
+	kept, err := m.keepAddress(ctx)
+	if err != nil {
+		return err
+	}
+	if err := m.persist(m.passAliases(ctx), "some nodes do not know the old address yet"); err != nil {
+		return err
+	}
+	found, err := m.tell(ctx, api.PodClose)
+	if m.warnOfRelayed(found.Relayed); err != nil && !m.givesUp() {
 		return err
 	}
 	found, err = m.tell(ctx, api.PodUnlink)
-	if err != nil { // without the source, the replacement would send into a dead tunnel
-		if replacement, failed := m.pod(ctx, m.step.Replacement); failed != nil || !deleted(replacement) {
-			return err
-		}
+	if err != nil && !deleted(replacement) { // without the source, the replacement would send into a dead tunnel
+		return err
 	}
 	if len(found.Stranded) > 0 {
 		m.lose("TCP connections that could not be repointed were reset: %s", listOf(found.Stranded))
 	}
+	if !deleted(replacement) {
+		if !kept {
+			err = m.disownAddress(ctx, replacement)
+		}
+		if err := m.persist(cmp.Or(err, m.sever(ctx)), "connections to the old address or node were not reset"); err != nil {
+			return err
+		}
+	}
 	m.enter(v1alpha1.Finishing, "ending pod %s", m.step.Source.Name)
 	return nil
+}
+
+// persist returns an error until the phase gives up, and then records its consequence.
+func (m *migration) persist(err error, consequence string) error {
+	if err == nil || !m.givesUp() {
+		return err
+	}
+	m.lose("%s", consequence)
+	return nil
+}
+
+// sever resets the connections that need the node of an evicted pod, so that programs reconnect before it is switched off.
+// On a cordoned node, that includes those of pods that have left earlier.
+func (m *migration) sever(ctx context.Context) error {
+	if !m.evicts() && m.Annotations[EvictedAnnotation] == "" || m.step.Source.Node == m.step.Replacement.Node {
+		return nil
+	}
+	found, err1 := m.tell(ctx, api.PodSever)
+	if len(found.Reset) > 0 {
+		m.warn(finding(migrate.CodeConnections, "", "TCP connections that needed %s were reset: %s", m.step.Source.Node, listOf(found.Reset)))
+	}
+	node, err2 := m.node(ctx, m.step.Source.Node)
+	if node.Spec.Unschedulable {
+		_, err2 = m.tell(ctx, api.PodVacate)
+	}
+	return unlessTooOld(cmp.Or(err1, err2))
 }
 
 // finish ends the source pod, and judges the replacement.
@@ -80,26 +135,19 @@ func (m *migration) finish(ctx context.Context) error {
 		}
 	}
 	if m.temporary() {
-		return m.rename(replacement)
+		return m.rename(ctx, replacement)
+	}
+	if err := m.unlock(ctx, replacement); err != nil || m.status.Lock != nil {
+		return cmp.Or(err, waitFor("the rollout to end pod %s", m.step.Replacement.Name))
 	}
 	return m.conclude()
 }
 
-// rename begins a step from a temporary pod to one with the StatefulSet's name.
-func (m *migration) rename(temporary *corev1.Pod) error {
-	switch {
-	case temporary == nil || podspec.Ended(temporary):
-		m.lose("pod %s was deleted after the processes had moved into it", m.status.Pod.Name)
-		return m.conclude()
-	case deleted(temporary):
-		return waitFor("pod %s to end", temporary.Name)
-	}
-	m.begin(temporary, m.Spec.PodName)
-	return nil
-}
-
 func (m *migration) conclude() error {
 	s := m.status
+	if s.Pod.Node == s.Source.Node {
+		m.lose("it had to return there to take its name back")
+	}
 	if s.Lock = nil; len(s.Lost) > 0 {
 		m.enter(v1alpha1.Incomplete, "pod %s has left %s, but: %s", s.Source.Name, s.Source.Node, strings.Join(s.Lost, "; "))
 		return nil

@@ -30,17 +30,28 @@ func (m *migration) handOver(ctx context.Context) error {
 		if err := m.takePlace(ctx, source, replacement); err != nil {
 			return err
 		}
-		m.step.HandedOver = new(metav1.NowMicro())
+		m.step.HandedOver, m.step.FailingSince = new(metav1.NowMicro()), nil
 		return nil
 	}
-	m.unlock()
+	if err := m.unlock(ctx, replacement); err != nil {
+		return err
+	}
 	// Until the frozen copy is gone, the kubelet's SIGTERM would be passed on to the migrated processes.
-	r, err := m.report(ctx)
-	if err != nil || !r.State.Final() {
-		return cmp.Or(err, waitFor("the agent on %s to remove the frozen copy", r.From))
+	r, err := m.finalReport(ctx, source)
+	if err != nil {
+		return err
+	}
+	kept, err := m.keepAddress(ctx)
+	if err != nil {
+		return err
+	}
+	m.step.LingerSeconds = int32(m.linger(ctx, replacement, kept).Seconds())
+	dependents := metav1.DeletePropagationOrphan
+	if deleted(replacement) {
+		dependents = metav1.DeletePropagationBackground
 	}
 	// The grace period only matters if this controller never ends the source.
-	if err := m.delete(ctx, source, m.lingerFor()+time.Hour); err != nil {
+	if err := m.delete(ctx, source, m.lingerFor()+time.Hour, client.PropagationPolicy(dependents)); err != nil {
 		return err
 	}
 	m.r.Hold("deleted")
@@ -53,14 +64,11 @@ func (m *migration) handOver(ctx context.Context) error {
 	return nil
 }
 
-func (m *migration) unlock() {
-	if !m.temporary() && time.Since(m.step.HandedOver.Time) > propagation {
-		m.status.Lock = nil
-	}
-}
-
 // takePlace makes the replacement an endpoint of the source's Services, and then a pod of its owner.
 func (m *migration) takePlace(ctx context.Context, source, replacement *corev1.Pod) error {
+	if err := m.returnAddress(ctx, false); err != nil {
+		return err
+	}
 	if deleted(replacement) {
 		m.lose("pod %s was deleted after the processes had moved into it", m.step.Replacement.Name)
 		if replacement != nil && m.status.Lock != nil { // its owner must not start another yet
@@ -68,15 +76,24 @@ func (m *migration) takePlace(ctx context.Context, source, replacement *corev1.P
 		}
 		return nil
 	}
-	if err := m.awaitReady(ctx, replacement); err != nil {
+	if err := m.open(ctx, source, replacement); err != nil {
+		return err
+	}
+	if err := m.awaitReady(replacement); err != nil {
+		return err
+	}
+	if err := m.noteOwners(ctx, source); err != nil {
 		return err
 	}
 	owners := []metav1.OwnerReference{m.asOwner()}
 	if !m.temporary() {
-		if err := m.release(ctx, source, replacement); err != nil {
+		err := m.release(ctx, source, replacement)
+		if err == nil {
+			owners, err = m.remainingOwners(ctx)
+		}
+		if err != nil {
 			return err
 		}
-		owners = m.status.Owners
 	}
 	err := m.edit(ctx, replacement, func() {
 		if _, first := replacement.Annotations[podop.Annotation]; !first {
@@ -86,7 +103,8 @@ func (m *migration) takePlace(ctx context.Context, source, replacement *corev1.P
 			podspec.CopyMetadata(replacement, source)
 		}
 		delete(replacement.Annotations, podop.Annotation)
-		if replacement.OwnerReferences = owners; m.ownerKind() == podspec.Job {
+		replacement.OwnerReferences = owners
+		if kind, _ := podspec.Controller(owners); kind == podspec.Job {
 			controllerutil.AddFinalizer(replacement, batchv1.JobTrackingFinalizer)
 		}
 	})
@@ -94,16 +112,24 @@ func (m *migration) takePlace(ctx context.Context, source, replacement *corev1.P
 	return err
 }
 
-// awaitReady opens the readiness gate.
-func (m *migration) awaitReady(ctx context.Context, pod *corev1.Pod) error {
-	if podspec.Condition(pod, podspec.ReadinessGate).Status != corev1.ConditionTrue {
-		before := pod.DeepCopy()
-		pod.Status.Conditions = append(pod.Status.Conditions, corev1.PodCondition{Type: podspec.ReadinessGate, Status: corev1.ConditionTrue, LastTransitionTime: metav1.Now()})
-		if err := m.kube.Status().Patch(ctx, pod, client.StrategicMergeFrom(before)); err != nil {
-			return err
-		}
-		m.r.Hold("opened")
+// open opens the readiness gate, which also records that the dependents were passed.
+func (m *migration) open(ctx context.Context, source, pod *corev1.Pod) error {
+	if podspec.Condition(pod, podspec.ReadinessGate).Status == corev1.ConditionTrue {
+		return nil
 	}
+	if err := m.passDependents(ctx, source, pod); err != nil {
+		return err
+	}
+	before := pod.DeepCopy()
+	pod.Status.Conditions = append(pod.Status.Conditions, corev1.PodCondition{Type: podspec.ReadinessGate, Status: corev1.ConditionTrue, LastTransitionTime: metav1.Now()})
+	if err := m.kube.Status().Patch(ctx, pod, client.StrategicMergeFrom(before)); err != nil {
+		return err
+	}
+	m.r.Hold("opened")
+	return nil
+}
+
+func (m *migration) awaitReady(pod *corev1.Pod) error {
 	var delay int32
 	for _, c := range podspec.Containers(pod) {
 		for _, p := range []*corev1.Probe{c.StartupProbe, c.ReadinessProbe} {
@@ -126,9 +152,6 @@ func (m *migration) awaitReady(ctx context.Context, pod *corev1.Pod) error {
 func (m *migration) release(ctx context.Context, source, replacement *corev1.Pod) error {
 	if source == nil || metav1.IsControlledBy(source, m) {
 		return nil
-	}
-	if m.step.Number == 1 {
-		m.status.Owners = source.OwnerReferences // it may have been adopted or orphaned meanwhile
 	}
 	_, owner := podspec.Controller(m.status.Owners)
 	if owner != "" && (m.status.Lock == nil || m.status.Lock.OwnerUID != owner) {

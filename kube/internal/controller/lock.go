@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -24,11 +25,53 @@ const (
 	propagation = time.Second
 )
 
+// lock denies the pods of the current owner.
 func (m *migration) lock() {
-	kind, uid := podspec.Controller(m.status.Owners)
-	if m.status.Lock = (&v1alpha1.Lock{OwnerUID: uid, Since: metav1.NowMicro()}); kind == podspec.StatefulSet {
-		m.status.Lock.PodName = m.Spec.PodName
+	_, uid := podspec.Controller(m.status.Owners)
+	m.status.Lock = &v1alpha1.Lock{OwnerUID: uid, Since: metav1.NowMicro(), Deployment: cmp.Or(m.status.Lock, new(v1alpha1.Lock)).Deployment}
+}
+
+// lockEarly locks for the whole migration where another pod would be a second copy.
+func (m *migration) lockEarly(ctx context.Context, pod *corev1.Pod) error {
+	if podspec.KeepsName(pod) {
+		m.lock()
+		m.status.Lock.PodName = pod.Name
+		return nil
 	}
+	set, err := m.replicaSet(ctx, pod)
+	var deployment appsv1.Deployment
+	if o := metav1.GetControllerOf(set); o != nil && o.Kind == "Deployment" {
+		err = m.get(ctx, o.Name, &deployment)
+	}
+	if m.ownerKind() == podspec.Job || deployment.Spec.Strategy.Type == appsv1.RecreateDeploymentStrategyType {
+		m.lock()
+		m.status.Lock.Deployment = deployment.Name
+	}
+	return err
+}
+
+// replicaSet returns the one that controls a pod, or an empty one.
+func (m *migration) replicaSet(ctx context.Context, pod *corev1.Pod) (*appsv1.ReplicaSet, error) {
+	set := new(appsv1.ReplicaSet)
+	if kind, _ := podspec.Controller(pod.OwnerReferences); kind != podspec.ReplicaSet {
+		return set, nil
+	}
+	return set, m.get(ctx, metav1.GetControllerOf(pod).Name, set)
+}
+
+// unlock lifts the lock once the owner has seen the replacement. If a Recreate rollout has begun meanwhile, it has not
+// waited for that pod, so the lock does.
+func (m *migration) unlock(ctx context.Context, replacement *corev1.Pod) error {
+	if m.status.Lock == nil || m.temporary() || time.Since(m.step.HandedOver.Time) < propagation {
+		return nil
+	}
+	if m.status.Lock.Deployment != "" && replacement != nil && !podspec.Ended(replacement) {
+		if set, err := m.replicaSet(ctx, replacement); err != nil || deleted(replacement) || set.Spec.Replicas != nil && *set.Spec.Replicas == 0 {
+			return err
+		}
+	}
+	m.status.Lock = nil
+	return nil
 }
 
 // awaitPolicy waits until the admission policy knows the saved lock, or that there is none. like is a pod that admission accepts.
@@ -39,6 +82,7 @@ func (m *migration) awaitPolicy(ctx context.Context, like *corev1.Pod) error {
 	}
 	probe := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: m.Namespace, Name: like.Name, Labels: like.Labels, Annotations: like.Annotations}, Spec: like.Spec}
 	probe = probe.DeepCopy()
+	probe.OwnerReferences = []metav1.OwnerReference{m.asOwner()}
 	probe.Spec.EphemeralContainers = nil
 	metav1.SetMetaDataAnnotation(&probe.ObjectMeta, lockTestAnnotation, fmt.Sprint(m.UID, "/", lock.OwnerUID))
 	switch err := m.kube.Create(ctx, probe, client.DryRunAll); {

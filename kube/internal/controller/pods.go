@@ -8,7 +8,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
@@ -22,6 +21,11 @@ func identify(pod *corev1.Pod) v1alpha1.Pod {
 
 func (m *migration) stub(p v1alpha1.Pod) *corev1.Pod {
 	return &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: m.Namespace, Name: p.Name, UID: p.UID}}
+}
+
+// get reads an object of the namespace, and leaves it unchanged if there is none.
+func (m *migration) get(ctx context.Context, name string, object client.Object) error {
+	return client.IgnoreNotFound(m.kube.Get(ctx, client.ObjectKey{Namespace: m.Namespace, Name: name}, object))
 }
 
 // pod returns nil if the pod does not exist, or has another UID than a given one.
@@ -54,12 +58,12 @@ func (m *migration) edit(ctx context.Context, pod *corev1.Pod, change func()) er
 	return m.kube.Patch(ctx, pod, client.MergeFromWithOptions(before, client.MergeFromWithOptimisticLock{}))
 }
 
-func (m *migration) delete(ctx context.Context, pod *corev1.Pod, grace time.Duration) error {
+func (m *migration) delete(ctx context.Context, pod *corev1.Pod, grace time.Duration, more ...client.DeleteOption) error {
 	seconds := int64(grace.Seconds())
 	if pod == nil || pod.DeletionGracePeriodSeconds != nil && *pod.DeletionGracePeriodSeconds <= seconds {
 		return nil
 	}
-	return client.IgnoreNotFound(m.kube.Delete(ctx, pod, client.GracePeriodSeconds(seconds), client.Preconditions{UID: &pod.UID}))
+	return client.IgnoreNotFound(m.kube.Delete(ctx, pod, append(more, client.GracePeriodSeconds(seconds), client.Preconditions{UID: &pod.UID})...))
 }
 
 // asOwner returns a reference that makes other controllers ignore a pod.
@@ -72,15 +76,18 @@ func (m *migration) ownerKind() string {
 	return kind
 }
 
-// temporary reports a step whose replacement only holds the processes until a StatefulSet's name is free.
+// temporary reports a step whose replacement only holds the processes until the pod's name is free.
 func (m *migration) temporary() bool {
-	return m.ownerKind() == podspec.StatefulSet && m.step.Number == 1
+	return m.step.Number == 1 && m.status.Lock != nil && m.status.Lock.PodName != ""
 }
 
-// nodeIsLost reports a node that an administrator or the cloud provider has declared to be off.
-func (m *migration) nodeIsLost(ctx context.Context, name string) (bool, error) {
-	var node corev1.Node
-	err := m.kube.Get(ctx, client.ObjectKey{Name: name}, &node)
-	off := slices.ContainsFunc(node.Spec.Taints, func(t corev1.Taint) bool { return t.Key == corev1.TaintNodeOutOfService })
-	return off || apierrors.IsNotFound(err), client.IgnoreNotFound(err)
+// node returns one without a UID if it does not exist.
+func (m *migration) node(ctx context.Context, name string) (*corev1.Node, error) {
+	node := &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name}}
+	return node, client.IgnoreNotFound(m.kube.Get(ctx, client.ObjectKeyFromObject(node), node))
+}
+
+// isLost reports a node that an administrator or the cloud provider has declared to be off.
+func isLost(node *corev1.Node) bool {
+	return node.UID == "" || slices.ContainsFunc(node.Spec.Taints, func(t corev1.Taint) bool { return t.Key == corev1.TaintNodeOutOfService })
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -64,11 +63,12 @@ func (m *migration) prepare(ctx context.Context) error {
 		}
 		return waitFor("the scheduler")
 	}
+	if why := startFailure(replacement); why != "" {
+		m.step.Replacement.Node = replacement.Spec.NodeName
+		return m.abort(fmt.Sprintf("the replacement pod cannot start on %s: %s", replacement.Spec.NodeName, why))
+	}
 	if m.step.Replacement.Node == "" {
 		return m.expect(ctx, replacement)
-	}
-	if why := startFailure(replacement); why != "" {
-		return m.abort(fmt.Sprintf("the replacement pod cannot start on %s: %s", replacement.Spec.NodeName, why))
 	}
 	starting := func(s corev1.ContainerStatus) bool {
 		return s.State.Running == nil && !podspec.Completes(replacement, s.Name)
@@ -77,34 +77,27 @@ func (m *migration) prepare(ctx context.Context) error {
 		return waitFor("pod %s to start on %s", replacement.Name, replacement.Spec.NodeName)
 	}
 	m.step.Replacement = identify(replacement)
-	if _, err := m.tell(ctx, api.PodLink); hasCode(err, api.CodePodStep) {
+	if err = m.retain(ctx, m.step.Replacement, addressOf(m.step.Source)); err == nil {
+		_, err = m.tell(ctx, api.PodLink)
+	}
+	if hasCode(err, api.CodePodStep) {
 		return m.refuse(blocker(migrate.CodeNetworkPath, "", "%v", err))
 	} else if err != nil && m.givesUp() {
 		return m.abort(err.Error())
 	} else if err != nil {
 		return err
 	}
-	m.step.FailingSince = nil
 	m.enter(v1alpha1.Copying, "copying to pod %s on %s", replacement.Name, replacement.Spec.NodeName)
 	return nil
 }
 
 // create creates the replacement. existing is nil unless an earlier attempt has done so.
 func (m *migration) create(ctx context.Context, source, existing *corev1.Pod) error {
-	r := podspec.Request{Name: m.step.Replacement.Name, Owner: m.asOwner(), Node: m.Spec.NodeName, Wait: m.timeout(), Now: time.Now()}
-	if m.step.Number%2 == 0 { // to get its name back, a pod tries its own node and the others in turn
-		r.Node = source.Spec.NodeName
-	} else if m.step.Number > 1 {
-		r.Node = ""
+	node, avoid, err := m.placement(ctx)
+	if err != nil {
+		return err
 	}
-	if r.Node == "" {
-		unfit, _, err := m.unfitNodes(ctx)
-		if err != nil {
-			return err
-		}
-		r.Avoid = append(slices.Sorted(maps.Keys(unfit)), source.Spec.NodeName)
-	}
-	wanted, err := podspec.Replacement(source, r)
+	wanted, err := podspec.Replacement(source, podspec.Request{Name: m.step.Replacement.Name, Owner: m.asOwner(), Node: node, Avoid: avoid, Wait: m.timeout(), Now: time.Now()})
 	if err != nil {
 		return m.abort(err.Error())
 	}
@@ -113,9 +106,7 @@ func (m *migration) create(ctx context.Context, source, existing *corev1.Pod) er
 		err = m.kube.Create(ctx, got, client.DryRunAll) // without its annotation or RuntimeClass, it would start as a second copy
 	}
 	if err == nil && existing == nil && podspec.Altered(wanted, got) == "" {
-		if m.ownerKind() != "" {
-			err = m.awaitPolicy(ctx, wanted)
-		}
+		err = m.awaitPolicy(ctx, wanted)
 		if got = wanted.DeepCopy(); err == nil {
 			err = m.kube.Create(ctx, got)
 			m.r.Hold("created")
@@ -125,6 +116,11 @@ func (m *migration) create(ctx context.Context, source, existing *corev1.Pod) er
 	switch {
 	case waits && m.elapsed() > policyTimeout:
 		return m.refuse(blocker(migrate.CodeWorkload, "install the Helm chart again", "the ValidatingAdmissionPolicy %s is not in force", lockPolicy))
+	case apierrors.IsForbidden(err) && strings.Contains(err.Error(), lockPolicy): // the lock of the pod's previous migration
+		return waitFor("the admission policy %s", lockPolicy)
+	case apierrors.IsForbidden(err) && strings.Contains(err.Error(), "exceeded quota") && m.othersMayHoldQuota(ctx):
+		m.again = retryEvery
+		return waitFor("another migration to return its share of the quota")
 	case apierrors.IsForbidden(err) || apierrors.IsInvalid(err) || apierrors.IsBadRequest(err) || apierrors.IsAlreadyExists(err):
 		return m.refuse(blocker(migrate.CodeWorkload, "quotas and policies must admit a second pod like the source", "cannot create the replacement pod: %v", err))
 	case err != nil:
@@ -134,6 +130,14 @@ func (m *migration) create(ctx context.Context, source, existing *corev1.Pod) er
 	}
 	m.step.Replacement.UID = got.UID
 	return nil
+}
+
+// othersMayHoldQuota reports another migration of the namespace that has two pods.
+func (m *migration) othersMayHoldQuota(ctx context.Context) bool {
+	var all v1alpha1.PodMigrationList
+	return m.kube.List(ctx, &all, client.InNamespace(m.Namespace)) != nil || slices.ContainsFunc(all.Items, func(other v1alpha1.PodMigration) bool {
+		return !other.Status.Phase.Final() && other.Status.Step.Replacement.UID != ""
+	})
 }
 
 // expect tells the replacement's node how to start its containers.
@@ -147,12 +151,18 @@ func (m *migration) expect(ctx context.Context, replacement *corev1.Pod) error {
 		containers = append(containers, container)
 	}
 	m.step.Replacement.Node = replacement.Spec.NodeName
-	_, err := m.tell(ctx, api.PodExpect, containers...)
-	if err != nil {
-		m.step.Replacement.Node = ""
+	err := m.borrowAddress(ctx, replacement)
+	if t := m.transfer(); err == nil {
+		t.Containers = containers
+		_, err = m.request(ctx, api.PodExpect, t)
 	}
-	if err != nil && m.givesUp() {
+	switch {
+	case err == nil:
+		m.step.FailingSince = nil
+	case m.givesUp():
 		return m.abort(err.Error())
+	default:
+		m.step.Replacement.Node = ""
 	}
 	return err
 }

@@ -1,15 +1,12 @@
 package controller
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -21,12 +18,17 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/kube/internal/alias"
+	"github.com/pagurus-project/pagurus/kube/internal/dependents"
+	"github.com/pagurus-project/pagurus/kube/internal/metrics"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
 const (
 	// Finalizer keeps a PodMigration for as long as it owns a pod, which garbage collection would delete with it.
 	Finalizer = "pagurus.io/migration"
+	// EvictedAnnotation marks a PodMigration of a user that an eviction is waiting for.
+	EvictedAnnotation = "pagurus.io/evicted"
 	// activeLabel selects the PodMigrations that the admission policy evaluates.
 	activeLabel = "pagurus.io/active"
 
@@ -43,7 +45,8 @@ type Reconciler struct {
 	Client       client.WithWatch // without a cache
 	Events       events.EventRecorder
 	Coordinators func() (*api.Client, error)
-	// Namespace is that of the controller's service account, for hints.
+	Dependents   *dependents.Client
+	// Namespace is that of the Helm release.
 	Namespace string
 	// Linger replaces the default of spec.lingerSeconds, unless it is negative.
 	Linger time.Duration
@@ -52,10 +55,24 @@ type Reconciler struct {
 
 	// admitting keeps two PodMigrations from taking the same pod.
 	admitting sync.Mutex
+
+	aliasesOnce sync.Once
+	aliases     *alias.Registry
+}
+
+// Aliases returns the registry of former addresses.
+func (r *Reconciler) Aliases() *alias.Registry {
+	r.aliasesOnce.Do(func() {
+		r.aliases = &alias.Registry{Client: r.Client, Namespace: r.Namespace, Coordinators: r.Coordinators, Events: r.Events}
+	})
+	return r.aliases
 }
 
 // Register adds the reconciler to a manager.
 func (r *Reconciler) Register(m ctrl.Manager) error {
+	if err := m.Add(r.Aliases()); err != nil {
+		return err
+	}
 	return ctrl.NewControllerManagedBy(m).For(&v1alpha1.PodMigration{}).WithOptions(controller.Options{MaxConcurrentReconciles: 16}).Complete(r)
 }
 
@@ -67,6 +84,8 @@ type migration struct {
 	status *v1alpha1.Status
 	step   *v1alpha1.Step
 	saved  *v1alpha1.Status
+	// again is the time until the next call.
+	again time.Duration
 }
 
 // A waiting says why a phase cannot go on yet. It is not a failure.
@@ -87,19 +106,23 @@ func (r *Reconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Resu
 	if apierrors.IsNotFound(err) {
 		return ctrl.Result{}, nil
 	}
-	m, after := &migration{pm, r, r.Client, &pm.Status, &pm.Status.Step, pm.Status.DeepCopy()}, pollEvery
+	m := &migration{pm, r, r.Client, &pm.Status, &pm.Status.Step, pm.Status.DeepCopy(), pollEvery}
 	switch {
 	case err != nil:
 	case pm.Status.Phase.Final():
-		after, err = m.retire(ctx)
+		m.again, err = m.retire(ctx)
 	default:
 		err = m.advance(ctx)
 	}
-	if err != nil { // exponential back-off would leave a pod between two owners for minutes after an outage
-		ctrl.LoggerFrom(ctx).Info("retrying", "phase", pm.Status.Phase, "error", err.Error())
-		after = retryEvery
+	switch {
+	case apierrors.IsConflict(err): // the kubelet writes the same pods
+		m.again = pollEvery
+	case err != nil: // exponential back-off would leave a pod between two owners for minutes after an outage
+		ctrl.LoggerFrom(ctx).Error(err, "retrying", "phase", pm.Status.Phase)
+		metrics.Errors.Inc()
+		m.again = retryEvery
 	}
-	return ctrl.Result{RequeueAfter: after}, nil
+	return ctrl.Result{RequeueAfter: m.again}, nil
 }
 
 func (m *migration) advance(ctx context.Context) error {
@@ -127,48 +150,13 @@ func (m *migration) advance(ctx context.Context) error {
 	default:
 		return fmt.Errorf("unknown phase %q; upgrade migrate-kube", m.status.Phase)
 	}
-	if err != nil {
+	if err != nil && !apierrors.IsConflict(err) {
 		m.status.Message = migrate.Clip(err.Error(), 1000)
 	}
 	if _, waits := errors.AsType[waiting](err); waits {
 		err = nil
 	}
 	return errors.Join(err, m.save(ctx))
-}
-
-func (m *migration) enter(phase v1alpha1.Phase, format string, args ...any) {
-	m.status.Phase, m.status.Since, m.status.Message = phase, metav1.NowMicro(), fmt.Sprintf(format, args...)
-}
-
-// elapsed returns the time spent in the current phase.
-func (m *migration) elapsed() time.Duration { return time.Since(m.status.Since.Time) }
-
-// save writes the status if it has changed, and announces a new phase.
-func (m *migration) save(ctx context.Context) error {
-	if equality.Semantic.DeepEqual(m.saved, m.status) {
-		return nil
-	}
-	entered := m.saved.Phase != m.status.Phase
-	if err := m.kube.Status().Update(ctx, m.PodMigration); err != nil {
-		return err
-	}
-	if m.saved = m.status.DeepCopy(); entered && m.status.Message != "" {
-		m.announce(ctx)
-	}
-	return nil
-}
-
-// announce records an Event, at the end also for the pod.
-func (m *migration) announce(ctx context.Context) {
-	phase, kind, note := m.status.Phase, corev1.EventTypeNormal, migrate.Clip(m.status.Message, 1000)
-	if slices.Contains([]v1alpha1.Phase{v1alpha1.Refused, v1alpha1.Aborting, v1alpha1.Aborted, v1alpha1.Incomplete}, phase) {
-		kind = corev1.EventTypeWarning
-	}
-	ctrl.LoggerFrom(ctx).Info(note, "phase", phase)
-	m.r.Events.Eventf(m.PodMigration, nil, kind, string(phase), "Migrate", "%s", note)
-	if p := cmp.Or(m.status.Pod, m.status.Source); phase.Final() && p.UID != "" && !m.Spec.CheckOnly {
-		m.r.Events.Eventf(m.stub(p), m.PodMigration, kind, "Migration"+string(phase), "Migrate", "%s", note)
-	}
 }
 
 func (m *migration) markActive(ctx context.Context, active bool) error {
@@ -190,7 +178,15 @@ func (m *migration) markActive(ctx context.Context, active bool) error {
 
 // retire releases a migration that has ended, and returns when to look at it again.
 func (m *migration) retire(ctx context.Context) (time.Duration, error) {
-	if err := m.markActive(ctx, false); err != nil || m.Labels[v1alpha1.EvictionLabel] == "" {
+	if m.Labels[activeLabel] != "" && !m.Spec.CheckOnly {
+		if err := m.kube.Delete(ctx, m.witness()); client.IgnoreNotFound(err) != nil && !apierrors.IsForbidden(err) {
+			return 0, err
+		}
+	}
+	if err := m.save(ctx); err != nil { // an earlier release has set no conditions
+		return 0, client.IgnoreNotFound(err)
+	}
+	if err := m.markActive(ctx, false); err != nil || !m.evicts() {
 		return 0, client.IgnoreNotFound(err)
 	}
 	if left := keepEvictions - m.elapsed(); left > 0 {

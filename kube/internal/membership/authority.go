@@ -69,10 +69,14 @@ func generate(secret *corev1.Secret, webhookHost string) (err error) {
 	return err
 }
 
+func operatorFiles(dir string) trust.Files {
+	return trust.Files{CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "operator.pem"), Key: filepath.Join(dir, "operator.key")}
+}
+
 // operator issues the controller's own certificate into a directory.
 func (a *Authority) operator(dir string) (*tls.Config, error) {
 	certificate, key, err := a.CA.Issue(trust.Identity{Role: trust.RoleOperator, Name: "migrate-kube"}, authorityLifetime)
-	f := trust.Files{CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "operator.pem"), Key: filepath.Join(dir, "operator.key")}
+	f := operatorFiles(dir)
 	if err := errors.Join(err, os.WriteFile(f.CA, a.CA.CertificatePEM(), 0o600), os.WriteFile(f.Cert, certificate, 0o600), os.WriteFile(f.Key, key, 0o600)); err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"net/netip"
 	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -48,6 +49,12 @@ func (c *Cluster) Has(node string) bool {
 
 // Seeds returns the coordinators' gossip addresses.
 func (c *Cluster) Seeds() []string { return c.addresses(gossipPort) }
+
+// ClientFlags connect migratectl to the coordinators, with the certificate that [NewService] has put into a directory.
+func (c *Cluster) ClientFlags(dir string) []string {
+	f := operatorFiles(dir)
+	return []string{"--server", strings.Join(c.addresses(httpPort), ","), "--ca", f.CA, "--cert", f.Cert, "--key", f.Key}
+}
 
 func (c *Cluster) addresses(port uint16) (all []string) {
 	for _, k := range c.Coordinators {

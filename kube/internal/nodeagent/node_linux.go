@@ -28,6 +28,9 @@ const (
 	agentDataDir = "/var/lib/pagurus-agent"
 	agentSocket  = "/run/pagurus/agent.sock"
 
+	// nodeRoot leads to them from the pod.
+	nodeRoot = "/proc/1/root"
+
 	// coordinatorID is the user and group of the coordinator, which needs no privileges.
 	coordinatorID = 65413
 )
@@ -75,19 +78,29 @@ func (n *Node) Run(ctx context.Context) error {
 
 func program(role trust.Role) string { return filepath.Join(homeDir, "bin", "migrate-"+string(role)) }
 
-func (n *Node) install(ctx context.Context) error {
+func dirOf(role trust.Role, c *membership.Cluster) string {
+	return filepath.Join(homeDir, string(role), c.Generation)
+}
+
+// installProgram copies one from the image to a path of the node.
+func installProgram(path string) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	for _, role := range []trust.Role{trust.RoleAgent, trust.RoleCoordinator} {
-		content, err := os.ReadFile(filepath.Join(filepath.Dir(self), filepath.Base(program(role))))
-		if err == nil {
-			err = onNode(func() error { return put(program(role), content, 0o755, 0) })
-		}
-		if err != nil {
-			return fmt.Errorf("installing %s: %w", program(role), err)
-		}
+	content, err := os.ReadFile(filepath.Join(filepath.Dir(self), filepath.Base(path)))
+	if err == nil {
+		err = onNode(func() error { return put(path, content, 0o755, 0) })
+	}
+	if err != nil {
+		return fmt.Errorf("installing %s: %w", path, err)
+	}
+	return nil
+}
+
+func (n *Node) install(ctx context.Context) error {
+	if err := cmp.Or(installProgram(program(trust.RoleAgent)), installProgram(program(trust.RoleCoordinator))); err != nil {
+		return err
 	}
 	return onNode(func() error {
 		if _, err := os.Stat("/etc/pagurus/agent.toml"); err == nil {
@@ -107,7 +120,7 @@ func (n *Node) sync(ctx context.Context) error {
 		return cmp.Or(err, errors.New("the controller has not chosen a coordinator yet"))
 	}
 	for _, role := range []trust.Role{trust.RoleCoordinator, trust.RoleAgent} {
-		wanted, dir := role == trust.RoleAgent || c.Has(n.Name), filepath.Join(homeDir, string(role), c.Generation)
+		wanted, dir := role == trust.RoleAgent || c.Has(n.Name), dirOf(role, &c)
 		if d := n.daemons[role]; d != nil && (!wanted || d.dir != dir) {
 			d.stop()
 			delete(n.daemons, role)
@@ -123,7 +136,7 @@ func (n *Node) sync(ctx context.Context) error {
 	if err != nil || n.Ready() {
 		return err
 	}
-	agent, err := api.NewClient(api.Config{Socket: "/proc/1/root" + agentSocket, Patience: time.Second})
+	agent, err := api.NewClient(api.Config{Socket: nodeRoot + agentSocket, Patience: time.Second})
 	if err != nil {
 		return err
 	}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
 
@@ -36,16 +35,16 @@ func fieldOf(e corev1.EnvVar) string {
 }
 
 // Changes returns warnings about what a pod's users will find different after a migration.
-func Changes(pod *corev1.Pod, linger time.Duration) (all []v1alpha1.Finding) {
+func Changes(pod *corev1.Pod) (all []v1alpha1.Finding) {
 	warn := func(hint, format string, args ...any) {
 		all = append(all, v1alpha1.Finding{Code: string(migrate.CodeRecreated), Detail: fmt.Sprintf(format, args...), Hint: hint})
 	}
 	changing, what := identity(pod), "name, UID"
-	if kind, _ := Controller(pod.OwnerReferences); kind == StatefulSet {
+	if KeepsName(pod) {
 		delete(changing, "metadata.name")
 		what = "UID"
 	}
-	warn("have clients use a Service", "the pod's %s and status.podIP change; %s stops accepting new connections after %v", what, pod.Status.PodIP, linger)
+	warn("", "the pod's %s and status.podIP change", what)
 	for _, c := range Containers(pod) {
 		var stale []string
 		for _, e := range c.Env {
@@ -54,7 +53,7 @@ func Changes(pod *corev1.Pod, linger time.Duration) (all []v1alpha1.Finding) {
 			}
 		}
 		if len(stale) > 0 && !Completes(pod, c.Name) {
-			warn("make sure that the program does not advertise or use them later", "container %s keeps its old downward-API values until it restarts: %s", c.Name, strings.Join(stale, ", "))
+			warn("make sure that the program does not look up its pod or node by them", "container %s keeps its old downward-API values until it restarts: %s", c.Name, strings.Join(stale, ", "))
 		}
 	}
 	for _, v := range pod.Spec.Volumes {
@@ -68,7 +67,7 @@ func Changes(pod *corev1.Pod, linger time.Duration) (all []v1alpha1.Finding) {
 		}
 	}
 	if MountsToken(pod) {
-		warn("current Kubernetes clients reread the file every minute", "the service account token is replaced; the old one expires after %v", linger)
+		warn("current Kubernetes clients reread the file every minute", "the service account token is replaced; the old one expires after the linger time")
 	}
 	return all
 }

@@ -103,7 +103,7 @@ func CopyMetadata(pod, source *corev1.Pod) {
 		}
 	}
 	for key, value := range source.Annotations {
-		if key != podop.Annotation && !slices.ContainsFunc(sandboxAnnotations, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
+		if key != podop.Annotation && key != formerAnnotation && key != supersededAnnotation && !slices.ContainsFunc(sandboxAnnotations, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
 			metav1.SetMetaDataAnnotation(&pod.ObjectMeta, key, value)
 		}
 	}

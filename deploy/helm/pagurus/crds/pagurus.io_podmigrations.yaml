@@ -109,8 +109,8 @@ spec:
                 type: boolean
               lingerSeconds:
                 description: |-
-                  LingerSeconds is how long the pod's old address and service account token keep working.
-                  The default is 90 if the pod mounts a token, and otherwise 30.
+                  LingerSeconds is how long the source pod outlives the hand-over, with its token. The default is 60 if a process has
+                  read its service account token, 30 if some clients cannot follow the pod's address, and otherwise 0.
                 format: int32
                 maximum: 86400
                 minimum: 0
@@ -180,6 +180,66 @@ spec:
                   - detail
                   type: object
                 type: array
+              conditions:
+                description: Conditions are Committed, Finished and Succeeded.
+                items:
+                  description: Condition contains details for one aspect of the current
+                    state of this API Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: |-
+                        lastTransitionTime is the last time the condition transitioned from one status to another.
+                        This should be when the underlying condition changed.  If that is not known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: |-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      maxLength: 32768
+                      type: string
+                    observedGeneration:
+                      description: |-
+                        observedGeneration represents the .metadata.generation that the condition was set based upon.
+                        For instance, if .metadata.generation is currently 12, but the .status.conditions[x].observedGeneration is 9, the condition is out of date
+                        with respect to the current state of the instance.
+                      format: int64
+                      minimum: 0
+                      type: integer
+                    reason:
+                      description: |-
+                        reason contains a programmatic identifier indicating the reason for the condition's last transition.
+                        Producers of specific condition types may define expected values and meanings for this field,
+                        and whether the values are considered a guaranteed API.
+                        The value should be a CamelCase string.
+                        This field may not be empty.
+                      maxLength: 1024
+                      minLength: 1
+                      pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      enum:
+                      - "True"
+                      - "False"
+                      - Unknown
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      maxLength: 316
+                      pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
               downtime:
                 description: Downtime is the sum of the freezes.
                 type: string
@@ -187,6 +247,10 @@ spec:
                 description: Lock keeps the pod's owner from creating pods. An admission
                   policy enforces it.
                 properties:
+                  deployment:
+                    description: Deployment extends the lock to all ReplicaSets of
+                      a Deployment.
+                    type: string
                   ownerUID:
                     description: |-
                       UID is a type that holds unique ID values, including UUIDs.  Because we
@@ -194,7 +258,8 @@ spec:
                       intent and helps make sure that UIDs and names do not get conflated.
                     type: string
                   podName:
-                    description: PodName limits the lock to one name.
+                    description: PodName denies that name instead, whoever creates
+                      it.
                     type: string
                   since:
                     format: date-time
@@ -306,7 +371,7 @@ spec:
                     type: string
                 type: object
               step:
-                description: Step is the current move. A pod of a StatefulSet needs
+                description: Step is the current move. A pod that keeps its name needs
                   two.
                 properties:
                   deadline:

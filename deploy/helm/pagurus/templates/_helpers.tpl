@@ -39,3 +39,13 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ . }}, name: {{ $name }}}
 subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ $namespace }}}]
 {{- end }}
 {{- end }}
+
+{{/* A webhook's clientConfig, to which the controller adds the CA. Takes the context and the path. */}}
+{{- define "pagurus.webhook" -}}
+{{- $root := index . 0 }}{{ $path := index . 1 -}}
+{{- if $root.Values.external.url -}}
+{url: "{{ $root.Values.external.url }}/{{ $path }}"}
+{{- else -}}
+{service: {name: pagurus-controller, namespace: {{ quote $root.Release.Namespace }}, path: /{{ $path }}}}
+{{- end }}
+{{- end }}

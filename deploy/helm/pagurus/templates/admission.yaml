@@ -12,10 +12,15 @@ spec:
   variables:
     - {name: owner, expression: "params.?status.?lock.?ownerUID.orValue('')"}
     - {name: name, expression: "params.?status.?lock.?podName.orValue('')"}
+    - {name: deployment, expression: "params.?status.?lock.?deployment.orValue('')"}
+    - {name: owners, expression: "object.metadata.?ownerReferences.orValue([])"}
   validations:
+    - expression: variables.name != object.metadata.name || variables.owners.exists(o, o.uid == params.metadata.uid)
+      messageExpression: "'PodMigration ' + params.metadata.name + ' is moving the pod of this name'"
+      reason: Forbidden
     - expression: >-
-        !object.metadata.?ownerReferences.orValue([]).exists(o, o.uid == variables.owner) ||
-        variables.name != '' && variables.name != object.metadata.name
+        variables.name != '' || !variables.owners.exists(o, o.uid == variables.owner ||
+        o.kind == 'ReplicaSet' && o.name == variables.deployment + '-' + object.metadata.?labels[?'pod-template-hash'].orValue(''))
       messageExpression: "'PodMigration ' + params.metadata.name + ' is moving a pod of this owner'"
       reason: Forbidden
     - expression: object.metadata.?annotations[?'pagurus.io/lock-test'].orValue('') != params.metadata.uid + '/' + variables.owner
@@ -66,10 +71,27 @@ webhooks:
       matchLabels: {pagurus.io/migrate: {{ $mode }}}
       matchExpressions:
         - {key: kubernetes.io/metadata.name, operator: NotIn, values: [{{ quote $.Release.Namespace }}]}
-    clientConfig: # the controller adds the CA
-      {{- if $.Values.external.url }}
-      url: {{ $.Values.external.url }}/{{ $mode }}
-      {{- else }}
-      service: {name: pagurus-controller, namespace: {{ quote $.Release.Namespace }}, path: /{{ $mode }}}
-      {{- end }}
+    clientConfig: {{ include "pagurus.webhook" (list $ $mode) }}
   {{- end }}
+---
+# A migrated program may remember its first pod, and name that as the owner of a new object.
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingWebhookConfiguration
+metadata: {name: pagurus-owners}
+webhooks:
+  - name: owners.pagurus.io
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    failurePolicy: Ignore
+    timeoutSeconds: 5
+    rules:
+      - {apiGroups: ["*"], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: ["*"], scope: Namespaced}
+    namespaceSelector:
+      matchExpressions:
+        - {key: kubernetes.io/metadata.name, operator: NotIn, values: [{{ quote .Release.Namespace }}, kube-node-lease]}
+    matchConditions:
+      - name: gets-a-pod-as-owner
+        expression: >-
+          object.metadata.?ownerReferences.orValue([]).exists(o, o.kind == 'Pod' &&
+          (oldObject == null || !oldObject.metadata.?ownerReferences.orValue([]).exists(old, old.uid == o.uid)))
+    clientConfig: {{ include "pagurus.webhook" (list . "owners") }}

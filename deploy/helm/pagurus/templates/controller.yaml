@@ -23,10 +23,12 @@ spec:
             - controller
             - --state-dir=/dev/shm # an emptyDir would make every drain need --delete-emptydir-data
             - --probe-address=:8081
+            - --metrics-address=:8080
             - {{ printf "--coordinator-nodes=%s" .Values.coordinatorNodes | quote }}
             {{- with .Values.linger }}
             - --linger={{ . }}
             {{- end }}
+          ports: [{name: metrics, containerPort: 8080}]
           readinessProbe: {httpGet: {path: /readyz, port: 8081}, periodSeconds: 2, timeoutSeconds: 5}
           # A drain also evicts this pod. An eviction that found the webhook closed would restart its pod.
           lifecycle: {preStop: {sleep: {seconds: 8}}}
@@ -36,7 +38,7 @@ kind: Service
 metadata: {name: pagurus-controller, namespace: {{ quote .Release.Namespace }}, labels: {{ $labels }}}
 spec:
   selector: {{ $labels }}
-  ports: [{name: webhook, port: 443, targetPort: 9443}]
+  ports: [{name: webhook, port: 443, targetPort: 9443}, {name: metrics, port: 8080}]
 {{- if gt (int .Values.controller.replicas) 1 }}
 ---
 apiVersion: policy/v1

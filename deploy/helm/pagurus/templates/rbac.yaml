@@ -7,8 +7,10 @@ rules:
   - {apiGroups: [pagurus.io], resources: [podmigrations], verbs: [get, list, watch, create, patch, delete]}
   - {apiGroups: [pagurus.io], resources: [podmigrations/status], verbs: [update]}
   - {apiGroups: [""], resources: [nodes], verbs: [get, list]}
+  - {apiGroups: [""], resources: [namespaces], verbs: [get]}
   - {apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch]}
   - {apiGroups: [admissionregistration.k8s.io], resources: [validatingwebhookconfigurations], resourceNames: [pagurus-evictions], verbs: [get, patch]}
+  - {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [pagurus-owners], verbs: [get, patch]}
   {{- if not .Values.external.url }}
   - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [list]}
   - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests/approval, certificatesigningrequests/status], verbs: [update]}
@@ -20,6 +22,7 @@ kind: Role
 metadata: {name: pagurus-controller, namespace: {{ quote .Release.Namespace }}}
 rules:
   - {apiGroups: [""], resources: [secrets], resourceNames: [pagurus-authority, pagurus-cluster], verbs: [get, update]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [pagurus-aliases], verbs: [get, update]}
   - {apiGroups: [""], resources: [pods], verbs: [list]}
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
@@ -34,7 +37,24 @@ rules:
   - {apiGroups: [""], resources: [pods/status], verbs: [patch]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list]}
+  - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
+  - {apiGroups: [""], resources: [services], verbs: [list]}
+  - {apiGroups: [apps], resources: [deployments, replicasets, statefulsets], verbs: [get]}
+  - {apiGroups: [batch], resources: [jobs], verbs: [get]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, patch, delete]}
+  # Objects that a pod may own. Changing an object's owner can need the right to delete it.
+  - {apiGroups: [""], resources: [configmaps, endpoints, persistentvolumeclaims, secrets, serviceaccounts, services], verbs: [list, patch, delete]}
+  - {apiGroups: [apps], resources: [daemonsets, deployments, replicasets, statefulsets], verbs: [list, patch, delete]}
+  - {apiGroups: [batch], resources: [cronjobs, jobs], verbs: [list, patch, delete]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [list, patch, delete]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, patch, delete]}
+  - {apiGroups: [networking.k8s.io], resources: [ingresses, networkpolicies], verbs: [list, patch, delete]}
+  - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list, patch, delete]}
+  {{- range .Values.dependents }}
+  - {apiGroups: {{ toJson .apiGroups }}, resources: {{ toJson .resources }}, verbs: [list, patch, delete]}
+  {{- end }}
   # For clusters with the admission plugin OwnerReferencesPermissionEnforcement.
+  - {apiGroups: [""], resources: [pods/finalizers], verbs: [update]}
   - {apiGroups: [apps], resources: [replicasets/finalizers, statefulsets/finalizers], verbs: [update]}
   - {apiGroups: [batch], resources: [jobs/finalizers], verbs: [update]}
 {{- range ternary (list "") .Values.namespaces .Values.allNamespaces }}

@@ -1,0 +1,151 @@
+package alias
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/internal/wait"
+	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/kube/internal/metrics"
+	"github.com/pagurus-project/pagurus/kube/internal/podspec"
+)
+
+// An empty table is published too, for a node that was away when the last alias ended.
+const sweepEvery, emptyEvery = 5 * time.Second, time.Minute
+
+// Start sweeps until ctx ends. Only the leading controller calls it.
+func (r *Registry) Start(ctx context.Context) error {
+	for emptied := (time.Time{}); wait.Sleep(ctx, sweepEvery); {
+		t, err := r.Read(ctx)
+		if metrics.Aliases.Set(float64(len(t))); len(t) > 0 {
+			emptied, err = time.Time{}, r.Sweep(ctx)
+		} else if err == nil && time.Since(emptied) > emptyEvery {
+			emptied, err = time.Now(), r.Publish(ctx)
+		}
+		if err != nil && ctx.Err() == nil {
+			ctrl.Log.Error(err, "cannot update the aliases; retrying")
+		}
+	}
+	return nil
+}
+
+// Sweep removes the aliases of pods that have ended, and those that could hide another pod. It publishes the rest.
+func (r *Registry) Sweep(ctx context.Context) error {
+	t, err := r.Read(ctx)
+	if err != nil {
+		return err
+	}
+	ended, err1 := r.ended(ctx, t)
+	err2 := r.remove(ctx, ended)
+	lost, err3 := r.publish(ctx)
+	var nodes corev1.NodeList
+	err4 := r.Client.List(ctx, &nodes)
+	maps.DeleteFunc(t, func(address netip.Addr, a Alias) bool {
+		reused := slices.ContainsFunc(nodes.Items, func(n corev1.Node) bool { return n.UID != a.NodeUID && rangeOf(&n, address).IsValid() })
+		return ended[address] == a || a.Borrowed || !a.Lost && !reused && !slices.Contains(lost, address)
+	})
+	return errors.Join(err1, err2, err3, err4, r.giveUp(ctx, t))
+}
+
+// ended returns the aliases that no process needs.
+func (r *Registry) ended(ctx context.Context, t Table) (Table, error) {
+	var unread error
+	ended := make(Table)
+	for address, a := range t {
+		var pod corev1.Pod
+		if err := r.Client.Get(ctx, client.ObjectKey{Namespace: a.Namespace, Name: a.Pod.Name}, &pod); client.IgnoreNotFound(err) != nil && !r.namespaceIsGone(ctx, a.Namespace) {
+			unread = err
+		} else if a.Borrowed || pod.UID != a.Pod.UID || podspec.Ended(&pod) || pod.Status.PodIP != "" && pod.Status.PodIP != a.Pod.IP {
+			ended[address] = a
+		}
+	}
+	if len(ended) == 0 {
+		return nil, unread
+	}
+	var migrations v1alpha1.PodMigrationList
+	if err := r.Client.List(ctx, &migrations); err != nil {
+		return nil, err
+	}
+	for _, m := range migrations.Items { // it passes them on, also if its source is gone
+		maps.DeleteFunc(ended, func(_ netip.Addr, a Alias) bool {
+			return !m.Status.Phase.Final() && m.Status.Step.Source.UID == a.Pod.UID
+		})
+	}
+	return ended, unread
+}
+
+// namespaceIsGone explains a denied request: the controller's RoleBinding ends with its namespace.
+func (r *Registry) namespaceIsGone(ctx context.Context, name string) bool {
+	err := r.Client.Get(ctx, client.ObjectKey{Name: name}, new(corev1.Namespace))
+	return err != nil && client.IgnoreNotFound(err) == nil
+}
+
+// remove spares an alias that has changed since it was read.
+func (r *Registry) remove(ctx context.Context, some Table) error {
+	return r.Update(ctx, func(t Table) {
+		maps.DeleteFunc(t, func(address netip.Addr, a Alias) bool { return some[address] == a })
+	})
+}
+
+// giveUp ends aliases of running pods.
+func (r *Registry) giveUp(ctx context.Context, some Table) error {
+	if len(some) == 0 {
+		return nil
+	}
+	err := r.Update(ctx, func(t Table) {
+		maps.DeleteFunc(some, func(address netip.Addr, a Alias) bool { return t[address] != a })
+		for address, a := range some {
+			a.Lost = true
+			t[address], some[address] = a, a
+		}
+	})
+	if err := cmp.Or(err, r.Publish(ctx)); err != nil {
+		return err
+	}
+	for address, a := range some {
+		if _, failed := r.Disown(ctx, a.Pod, address); failed != nil {
+			err = failed
+			delete(some, address)
+			continue
+		}
+		pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: a.Namespace, Name: a.Pod.Name, UID: a.Pod.UID}}
+		r.Events.Eventf(pod, nil, corev1.EventTypeWarning, "AddressLost", "Migrate",
+			"the former address %v no longer leads to this pod, because another pod can get it; restart a program that still advertises it", address)
+	}
+	return errors.Join(err, r.remove(ctx, some))
+}
+
+// Disown makes a pod and its peers notice that an address is no longer the pod's. It returns the connections that it has reset.
+func (r *Registry) Disown(ctx context.Context, pod v1alpha1.Pod, address netip.Addr) ([]string, error) {
+	t, err1 := r.Read(ctx)
+	c, err2 := r.Coordinators()
+	if err := errors.Join(err1, err2); err != nil {
+		return nil, err
+	}
+	transfer := api.PodTransfer{From: pod.Node, FromPod: string(pod.UID), To: pod.Node, ToPod: string(pod.UID), FromAddress: address, Former: t.Of(pod.UID)}
+	if _, err := c.StepPod(ctx, api.PodRetain, transfer); err != nil {
+		return nil, err
+	}
+	found, err := c.StepPod(ctx, api.PodDisown, transfer)
+	return found.Reset, err
+}
+
+// Clear removes all aliases, and gives the leading controller time to tell the nodes. It returns the former table.
+func (r *Registry) Clear(ctx context.Context) (before Table, err error) {
+	err = r.Update(ctx, func(t Table) { before = maps.Clone(t); clear(t) })
+	if err == nil && len(before) > 0 {
+		wait.Sleep(ctx, 3*sweepEvery)
+	}
+	return before, err
+}

@@ -1,0 +1,63 @@
+package controller
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+)
+
+// attemptGap is the longest pause between two attempts of one drain. cluster-autoscaler returns to a node after five minutes.
+const attemptGap = 10 * time.Minute
+
+// Attempts returns the PodMigrations with which the current drain has failed to move a pod, latest first.
+func Attempts(all []v1alpha1.PodMigration, podUID string) []v1alpha1.PodMigration {
+	failed := slices.DeleteFunc(slices.Clone(all), func(m v1alpha1.PodMigration) bool {
+		return m.Spec.PodUID != podUID || m.Labels[v1alpha1.EvictionLabel] == "" || !m.Status.Phase.Final()
+	})
+	slices.SortFunc(failed, func(a, b v1alpha1.PodMigration) int { return b.Status.Since.Compare(a.Status.Since.Time) })
+	next := time.Now()
+	for i, m := range failed {
+		if next.Sub(m.Status.Since.Time) > attemptGap {
+			return failed[:i]
+		}
+		next = m.CreationTimestamp.Time
+	}
+	return failed
+}
+
+func (m *migration) evicts() bool { return m.Labels[v1alpha1.EvictionLabel] != "" }
+
+// placement returns the node for the step's replacement, or else those that the scheduler must avoid.
+func (m *migration) placement(ctx context.Context) (node string, avoid []string, err error) {
+	if m.step.Number == 1 && m.Spec.NodeName != "" {
+		return m.Spec.NodeName, nil, nil
+	}
+	if m.step.Number > 1 { // to get its name back, a pod tries its own node and the others in turn; the others first, if its own is being drained
+		own, err := m.node(ctx, m.step.Source.Node)
+		if err != nil || (m.step.Number%2 == 0) != own.Spec.Unschedulable {
+			return m.step.Source.Node, nil, err
+		}
+	}
+	unfit, _, err := m.unfitNodes(ctx)
+	avoid = append(slices.Sorted(maps.Keys(unfit)), m.step.Source.Node)
+	if m.step.Number > 1 && m.step.Number <= renameSteps { // going back is the last resort
+		avoid = append(avoid, m.status.Source.Node)
+	}
+	if err != nil || !m.evicts() || m.step.Number > 1 {
+		return "", avoid, err
+	}
+	var all v1alpha1.PodMigrationList
+	err = m.kube.List(ctx, &all, client.InNamespace(m.Namespace))
+	for _, attempt := range Attempts(all.Items, m.Spec.PodUID) {
+		if attempt.Status.Step.Replacement.Node == "" { // no node was left, so each gets another turn
+			break
+		}
+		avoid = append(avoid, attempt.Status.Step.Replacement.Node)
+	}
+	return "", avoid, err
+}

@@ -1,0 +1,55 @@
+package controller
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/pagurus-project/pagurus/kube/internal/podspec"
+)
+
+const (
+	// renameEvery separates the attempts to give a pod its name back.
+	renameEvery = 10 * time.Second
+	// renameSteps is the number of steps after which a bare pod keeps its temporary name.
+	renameSteps = 4
+)
+
+// rename begins a step from a temporary pod to one with the original name.
+func (m *migration) rename(ctx context.Context, temporary *corev1.Pod) error {
+	switch {
+	case temporary == nil:
+		m.lose("pod %s was deleted after the processes had moved into it", m.status.Pod.Name)
+		return m.conclude()
+	case deleted(temporary):
+		return waitFor("pod %s to end", temporary.Name)
+	case podspec.Ended(temporary):
+		return m.abandonName(ctx, temporary, "its containers have ended")
+	case m.step.Number >= renameSteps && m.ownerKind() != podspec.StatefulSet: // a StatefulSet would start a second copy
+		return m.abandonName(ctx, temporary, m.step.Failure)
+	}
+	// No new pod could start if its service account or volumes have gone with the owner.
+	if ended, err := m.ownerHasEnded(ctx); err != nil {
+		return err
+	} else if ended {
+		grace := *cmp.Or(temporary.Spec.TerminationGracePeriodSeconds, new(int64(corev1.DefaultTerminationGracePeriodSeconds)))
+		return m.delete(ctx, temporary, time.Duration(grace)*time.Second)
+	}
+	m.begin(temporary, m.Spec.PodName)
+	return nil
+}
+
+// abandonName lets a bare pod outlive the PodMigration under its temporary name.
+func (m *migration) abandonName(ctx context.Context, temporary *corev1.Pod, why string) error {
+	owners, err := m.remainingOwners(ctx)
+	if err == nil && m.ownerKind() != podspec.StatefulSet {
+		err = m.edit(ctx, temporary, func() { temporary.OwnerReferences = owners })
+	}
+	if err != nil {
+		return err
+	}
+	m.lose("it is now pod %s, and could not take its name back: %s", temporary.Name, why)
+	return m.conclude()
+}
