@@ -8,9 +8,9 @@ SHORT   = $(findstring -short,$(TESTFLAGS))
 
 # $(call gotest,ARGUMENTS[,TESTS]) runs go test. If TESTS are named, it runs only these, and each must pass.
 # Results are never cached, because the cache cannot see the programs that tests
-# build and run. The timeout only catches hangs. `make lint` runs vet.
+# build and run. The timeout only catches hangs, and prints their stacks before CI gives up. `make lint` runs vet.
 GOTEST := $(GO) run ./internal/testenv/gotest
-gotest  = $(GOTEST) $(if $2,-only '$(strip $2)') -- $1 -count=1 -vet=off -timeout 90m $(TESTFLAGS)
+gotest  = $(GOTEST) $(if $2,-only '$(strip $2)') -- $1 -count=1 -vet=off -timeout $(if $(SHORT),25m,90m) $(TESTFLAGS)
 # A tier makes its targets in turn, continues after a failure, and lists its slowest tests.
 TIER    = $(GOTEST) -slowest 20 -- make --no-print-directory -j1 -k
 
@@ -163,14 +163,22 @@ test-versions: ## a cluster that mixes this tree with revision OLD (git)
 test-versions-older: ## the same with the release before the latest
 	@$(MAKE) --no-print-directory test-versions OLD=$(PREVIOUS_RELEASE)
 
-KUBE_FAULTS := ^Test(Kill|ReplaceCoordinators)$$
+KUBE_FAULTS   := ^Test(Kill|ReplaceCoordinators|Schedules)$$
+KUBE_PLATFORM := ^Test(Address|Platform|Upgrade)$$
+KUBE_DRAIN    := ^Test(Drain|Helm)$$
 
-test-kube: ## pods, drains and the chart in a real Kubernetes cluster
-	$(call gotest,-C kube ./... -skip '$(KUBE_FAULTS)')
+test-kube: ## moves and refusals of pods in a real Kubernetes cluster
+	$(call gotest,-C kube ./... -skip '$(KUBE_FAULTS)|$(KUBE_PLATFORM)|$(KUBE_DRAIN)')
 	tools/generate-kube --check
 
-test-kube-faults: ## killed components and lost nodes in that cluster
-	$(call gotest,-C kube ./... -run '$(KUBE_FAULTS)')
+test-kube-drain: ## drains and the chart in that cluster
+	$(call gotest,-C kube ./e2e -run '$(KUBE_DRAIN)')
+
+test-kube-platform: ## former addresses, Flannel with policies and DNS, and the upgrade from revision OLD (git)
+	$(call gotest,-C kube ./e2e -run '$(KUBE_PLATFORM)' -old $(OLD))
+
+test-kube-faults: ## killed components and lost nodes, and the controller's seeded schedules
+	$(call gotest,-C kube -p 1 ./... -run '$(KUBE_FAULTS)')
 
 VM_61   := ^TestDebianKernel$$
 VM_PAIR := ^TestTwoKernels$$
