@@ -304,4 +304,7 @@ func (s session) pods() {
 	s.want(len(hosts) == 3 && hosts[0].Name == "host-a" && hosts[0].Problem == nil, hosts)
 	found := ok(s.StepPodWithResponse(s.ctx, "survey", client.PodTransfer{From: "host-a", FromPod: "1234"})).JSON200
 	s.want(found.Relayed == nil && found.Stranded == nil, found)
+	aliases := []client.PodAlias{{Address: "10.244.1.2", Target: "10.244.2.2", Host: "host-a", Range: new("10.244.1.0/24")}}
+	result := ok(s.SetPodAliasesWithResponse(s.ctx, client.PodAliases{Aliases: &aliases})).JSON200
+	s.want(result.Lost == nil && result.Failed == nil, result)
 }
