@@ -238,6 +238,11 @@ func Attach(ctx context.Context, shell *parasite.Process, m *image.Mapping, id i
 	if m.Offset+m.Bytes() > whole { // what lies behind it would be moved
 		return fmt.Errorf("the System V shared memory %d has only %d bytes", id, desc.Segsz)
 	}
+	// A placeholder keeps the kernel from attaching the segment where the part belongs.
+	const placeholder = unix.MAP_PRIVATE | unix.MAP_ANONYMOUS | unix.MAP_FIXED
+	if _, err := shell.First().Syscall(ctx, unix.SYS_MMAP, uintptr(m.Start), uintptr(m.Bytes()), unix.PROT_NONE, placeholder, ^uintptr(0), 0); err != nil {
+		return fmt.Errorf("reserving the address of System V shared memory %d: %w", id, err)
+	}
 	at, err := shell.First().Syscall(ctx, unix.SYS_SHMAT, uintptr(id), 0, flags)
 	if err == nil {
 		err = mustBeOf(creator, id)

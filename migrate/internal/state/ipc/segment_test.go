@@ -1,6 +1,7 @@
 package ipc
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"runtime"
@@ -9,11 +10,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind/kindtest"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/storage/stage"
+	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // lookAt has a dump meet what a descriptor is of.
@@ -143,4 +146,41 @@ func TestSegmentsAtOnce(t *testing.T) {
 // ownSegment makes one without a shell.
 func ownSegment(o *image.Object) (*os.File, error) {
 	return makeSegment(o, 0, func(flags int) (int, error) { return unix.SysvShmGet(int(o.Key), int(o.Bytes), flags) })
+}
+
+// Without address randomization, the kernel's choice of an address is often where the segment belongs, or beside it.
+func TestAttachAtNextFreeAddress(t *testing.T) {
+	testenv.Root(t)
+	const page, size = image.PageSize, 3 * image.PageSize
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	id, err := unix.SysvShmGet(unix.IPC_PRIVATE, size, 0o600)
+	check(err)
+	data, err := unix.SysvShmAttach(id, 0, 0)
+	check(errors.Join(err, RemoveSegmentsOf(0, []int{id})))
+	defer func() { check(unix.SysvShmDetach(data)) }()
+	data[page] = 42
+	var backing *os.File
+	check(withSegment(id, func(link string) (err error) { backing, err = os.Open(link); return err }))
+	defer backing.Close()
+	tracer := parasite.NewTracer()
+	defer tracer.Close()
+	p, err := tracer.Launch(t.Context())
+	check(err)
+	defer func() { check(p.Kill()) }()
+
+	for offset := uint64(0); offset < size; offset += page {
+		next, err1 := p.First().Syscall(t.Context(), unix.SYS_SHMAT, uintptr(id), 0, 0)
+		_, err2 := p.First().Syscall(t.Context(), unix.SYS_SHMDT, next)
+		check(errors.Join(err1, err2))
+		m, got := &image.Mapping{Offset: page}, make([]byte, 1)
+		m.Start, m.End = uint64(next)+offset, uint64(next)+offset+page
+		if err := errors.Join(Attach(t.Context(), p, m, id, 0, backing), p.ReadMemory(uintptr(m.Start), got)); err != nil || got[0] != 42 {
+			t.Errorf("%d bytes after the next free address: read %d, %v", offset, got[0], err)
+		}
+	}
 }
