@@ -189,11 +189,23 @@ test-vm: ## kernel-dependent tests on Linux 6.12 in QEMU
 test-vm-oldest: ## the same on Linux 6.1
 	$(call gotest,./e2e/vm -run '$(VM_61)')
 
-test-vm-pair: ## migrations between these two kernels, of small programs that start on 6.12
-	$(call gotest,./e2e/vm -run '$(VM_PAIR)' -guest.run '^host-a/')
+# $(call pair,CASES) selects among NAME, HOST/GROUP/PROGRAM and HOST/FILE, where HOST is the one on which a program starts.
+pair = $(call gotest,./e2e/vm -run '$(VM_PAIR)' -guest.run '$1')
 
-test-vm-pair-oldest: ## the same for those that start on 6.1, a busy server and a Go program
-	$(call gotest,./e2e/vm -run '$(VM_PAIR)' -guest.run '^(host-b/|[^/]*$$)')
+test-vm-pair: ## migrations between these two kernels: a busy server, a Go program and the refusals
+	$(call pair,^[^/]*$$|/.*/)
+
+test-vm-pair-newer-1: ## the same for half of the small programs, which start on 6.12
+	$(call pair,^host-a/[a-l][^/]*$$)
+
+test-vm-pair-newer-2: ## the other half
+	$(call pair,^host-a/[^a-l][^/]*$$)
+
+test-vm-pair-oldest-1: ## the first half, starting on 6.1
+	$(call pair,^host-b/[a-l][^/]*$$)
+
+test-vm-pair-oldest-2: ## the other half
+	$(call pair,^host-b/[^a-l][^/]*$$)
 
 test-machines: ## the kernel upgrade on two complete Debian machines in QEMU
 	$(call gotest,./e2e/vm/machines -skip '^TestDebian1[23](Databases)?$$')
