@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -19,7 +20,8 @@ func echo(address string) error {
 		var n int
 		var from net.Addr
 		if n, from, err = conn.ReadFrom(buffer); err == nil {
-			_, err = conn.WriteTo(buffer[:n], from)
+			reply := bytes.Clone(buffer[:n])
+			time.AfterFunc(*delay, func() { _, _ = conn.WriteTo(reply, from) }) // the client reports a loss
 		}
 	}
 	return err

@@ -3,7 +3,9 @@ package worker
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
+	"slices"
 
 	"github.com/pagurus-project/pagurus/agent/internal/convert"
 	"github.com/pagurus-project/pagurus/agent/internal/network/podnet"
@@ -41,5 +43,5 @@ func enterPod(connections []image.Tracked, here image.Readdressing) error {
 		}
 		flows = append(flows, podop.Flow{Local: c.Local, Remote: c.Remote})
 	}
-	return podnet.Expect(flows)
+	return podnet.Expect(slices.Collect(maps.Values(here)), flows)
 }

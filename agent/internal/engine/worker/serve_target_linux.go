@@ -93,11 +93,11 @@ func (s *targetServer) adjust(ctx context.Context, m *image.Image) ([]netip.Addr
 		return nil, errors.New("the final image lacks the container's network")
 	}
 	m.Addresses, m.Tracked = s.setup.Network.Addresses, nil
-	if len(m.Workload.Network.NAT) == 0 {
-		return nil, nil
-	}
 	if s.setup.Pod {
 		return nil, enterPod(m.Workload.Network.NAT, s.setup.Readdressing)
+	}
+	if len(m.Workload.Network.NAT) == 0 {
+		return nil, nil
 	}
 	return onExpect.call(ctx, s.agent, m.Workload.Network.NAT)
 }

@@ -112,7 +112,8 @@ func (a *Aliases) translate(b *firewall.Batch) {
 	b.SetChain(firewall.Chain{Name: "sent", Type: nftables.ChainTypeNAT, Hook: nftables.ChainHookOutput, Priority: beforeProxy}, jump)
 
 	// A connection is translated only once. If a Service has chosen an alias as its endpoint, the retransmission chooses again.
-	again := slices.Concat(isAlias, tracked(expr.CtKeySTATUS, uint32(ct.StatusDstNAT|ct.StatusConfirmed), expr.CmpOpEq, uint32(ct.StatusDstNAT)), firewall.Drop)
+	// A datagram is not retransmitted, so it goes to the source, which may still forward it.
+	again := slices.Concat(isTCP, isAlias, tracked(expr.CtKeySTATUS, uint32(ct.StatusDstNAT|ct.StatusConfirmed), expr.CmpOpEq, uint32(ct.StatusDstNAT)), firewall.Drop)
 	b.SetChain(firewall.Chain{Name: "received-endpoint", Hook: nftables.ChainHookPrerouting, Priority: afterNAT}, again)
 	b.SetChain(firewall.Chain{Name: "sent-endpoint", Hook: nftables.ChainHookOutput, Priority: afterNAT}, again)
 }

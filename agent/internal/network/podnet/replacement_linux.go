@@ -27,6 +27,7 @@ const (
 	reopenedSet  = "reopened"  // those for whose endpoints a SYN has arrived directly
 	openingSet   = "opening"   // endpoints whose last SYN came through the tunnel
 	datagramSet  = "datagrams" // UDP flows whose last datagram came through the tunnel
+	directSet    = "direct"    // UDP flows with a datagram that has just arrived directly
 
 	setSize     = 1 << 20
 	rememberFor = 30 * time.Second
@@ -34,6 +35,9 @@ const (
 	// tunnelMark also numbers the routing table that leads into the tunnel.
 	tunnelMark = 0x7068
 )
+
+// arrivalSet has the pod's address for a short time after the freeze. The processes may then still answer datagrams that the source has received.
+const arrivalSet, arrivalFor = "arrival", 2 * time.Second
 
 func tunnelRule() *netlink.Rule {
 	r := netlink.NewRule()
@@ -53,6 +57,8 @@ func configureReplacement(tunnel int, peer netip.Addr) error {
 	b.AddDynamicSet(reopenedSet, rememberFor, setSize, key...)
 	b.AddDynamicSet(openingSet, rememberFor, setSize, key...)
 	b.AddDynamicSet(datagramSet, rememberFor, setSize, key...)
+	b.AddDynamicSet(directSet, arrivalFor, setSize, key...)
+	b.AddSet(arrivalSet, arrivalFor, nftables.TypeIPAddr)
 
 	inner, in, out := firewall.From(device), slices.Concat(source, destination), slices.Concat(destination, source)
 	b.SetChain(firewall.Chain{Name: "received", Hook: nftables.ChainHookPrerouting, Priority: priority},
@@ -63,7 +69,8 @@ func configureReplacement(tunnel int, peer netip.Addr) error {
 		slices.Concat(inner, firewall.Accept),
 		slices.Concat(isSYN, firewall.Delete(openingSet, in)),
 		slices.Concat(isSYN, firewall.In(forwardedSet, in), firewall.Update(reopenedSet, in)),
-		slices.Concat(isUDP, firewall.Delete(datagramSet, in)))
+		slices.Concat(isUDP, firewall.Delete(datagramSet, in)),
+		slices.Concat(isUDP, firewall.In(arrivalSet, destination[:1]), firewall.Update(directSet, in)))
 	// A SYN may only collide with a connection that uses the other path. A SYN-ACK proves that there is none.
 	b.SetChain(firewall.Chain{Name: "sent", Type: nftables.ChainTypeRoute, Hook: nftables.ChainHookOutput},
 		slices.Concat(isSYNACK, firewall.In(reopenedSet, out), firewall.Delete(forwardedSet, out)),
@@ -71,7 +78,9 @@ func configureReplacement(tunnel int, peer netip.Addr) error {
 		slices.Concat(isSYN, firewall.Delete(forwardedSet, out)),
 		slices.Concat(isRefusal, firewall.In(openingSet, out), setMark(tunnelMark)),
 		slices.Concat(isTCP, firewall.In(forwardedSet, out), setMark(tunnelMark)),
-		slices.Concat(isUDP, firewall.In(datagramSet, out), setMark(tunnelMark)))
+		slices.Concat(isUDP, firewall.In(datagramSet, out), setMark(tunnelMark)),
+		slices.Concat(isUDP, firewall.In(directSet, out), firewall.Accept),
+		slices.Concat(isUDP, firewall.In(arrivalSet, source[:1]), isForwardable, setMark(tunnelMark)))
 	// The node would route the outer packet by the mark.
 	b.SetChain(firewall.Chain{Name: "routed", Hook: nftables.ChainHookPostrouting}, slices.Concat(firewall.Meta(expr.MetaKeyMARK, tunnelMark), setMark(0)))
 	if err := firewall.CommitUnprotected(&b); err != nil {
@@ -82,9 +91,10 @@ func configureReplacement(tunnel int, peer netip.Addr) error {
 
 func keyOf(f podop.Flow) []byte { return firewall.Key(f.Remote, f.Local) }
 
-// Expect routes connections through the tunnel.
-func Expect(flows []podop.Flow) error {
+// Expect routes connections through the tunnel, and the first datagrams from the pod's address.
+func Expect(own []netip.Addr, flows []podop.Flow) error {
 	b := firewall.Batch{Table: replacementTable}
+	b.AddElements(arrivalSet, convert.Each(own, netip.Addr.AsSlice))
 	b.AddElements(forwardedSet, convert.Each(flows, keyOf))
 	if err := firewall.CommitUnprotected(&b); err != nil {
 		return fmt.Errorf("routing connections through the pod's tunnel: %w", err)
@@ -92,7 +102,7 @@ func Expect(flows []podop.Flow) error {
 	return nil
 }
 
-// Switch undoes Expect.
+// Switch takes connections out of the tunnel.
 func Switch(flows []podop.Flow) error {
 	b, keys := firewall.Batch{Table: replacementTable}, convert.Each(flows, keyOf)
 	b.AddElements(forwardedSet, keys) // deleting a missing key would fail
