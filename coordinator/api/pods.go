@@ -44,7 +44,6 @@ const (
 	PodDisown  PodStep = "disown"  // resets the replacement's connections whose peers know it by FromAddress
 	PodSever   PodStep = "sever"   // resets the replacement's connections that need the source's node
 	PodVacate  PodStep = "vacate"  // does that for all pods that have left the node
-	PodLocate  PodStep = "locate"  // sets Address, once the replacement has one
 	PodToken   PodStep = "token"   // sets LacksToken
 	PodInspect PodStep = "inspect" // sets Fenced, Departed and Arrived, for the pod in FromPod
 )
@@ -73,21 +72,19 @@ type PodConnections struct {
 	Stranded []string `json:"stranded,omitempty" doc:"Connections that cannot be repointed, and end with the source pod"`
 	Reset    []string `json:"reset,omitempty" doc:"Connections that the step has reset"`
 
-	Unreserved string     `json:"unreserved,omitempty" doc:"Why the address cannot be reserved"`
-	Address    netip.Addr `json:"address,omitzero" doc:"Address of the replacement"`
-	LacksToken bool       `json:"lacks_token,omitempty" doc:"No process of the replacement has a service account token in its memory"`
-	Fenced     bool       `json:"fenced,omitempty" doc:"A migration out of the pod has begun and has not aborted"`
-	Departed   bool       `json:"departed,omitempty" doc:"That migration has committed"`
-	Arrived    bool       `json:"arrived,omitempty" doc:"Processes have migrated into the pod"`
+	Unreserved string `json:"unreserved,omitempty" doc:"Why the address cannot be reserved"`
+	LacksToken bool   `json:"lacks_token,omitempty" doc:"No process of the replacement has a service account token in its memory"`
+	Fenced     bool   `json:"fenced,omitempty" doc:"A migration out of the pod has begun and has not aborted"`
+	Departed   bool   `json:"departed,omitempty" doc:"That migration has committed"`
+	Arrived    bool   `json:"arrived,omitempty" doc:"Processes have migrated into the pod"`
 }
 
 // A PodAlias is an address that leads to a Kubernetes pod which has another one.
 type PodAlias struct {
-	Address  netip.Addr   `json:"address"`
-	Target   netip.Addr   `json:"target" doc:"The pod's own address"`
-	Host     string       `json:"host" doc:"The host to which the network routes the alias"`
-	Range    netip.Prefix `json:"range,omitzero" doc:"The pod range of that host"`
-	Reserved bool         `json:"reserved,omitempty" doc:"That host keeps the address from other pods"`
+	Address netip.Addr   `json:"address"`
+	Target  netip.Addr   `json:"target" doc:"The pod's own address; the alias itself if it is only reserved"`
+	Host    string       `json:"host" doc:"The host that keeps the alias from other pods"`
+	Range   netip.Prefix `json:"range,omitzero" doc:"The pod range of that host"`
 }
 
 // PodAliases are all that a cluster has.
@@ -99,6 +96,7 @@ type PodAliases struct {
 type PodAliasResult struct {
 	Lost   []netip.Addr `json:"lost,omitempty" doc:"Addresses that are no longer reserved"`
 	Failed []PodHost    `json:"failed,omitempty" doc:"Live hosts that keep their previous aliases"`
+	Absent []string     `json:"absent,omitempty" doc:"Hosts that keep them because their agent is down"`
 }
 
 // SetPodAliases replaces the aliases of all live hosts. It is meant for migrate-kube.

@@ -3,11 +3,14 @@ package e2e
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
 	"github.com/pagurus-project/pagurus/lab"
 )
@@ -22,6 +25,8 @@ func TestAddress(t *testing.T) {
 	c.run("Alias", testAlias)
 	c.run("Custom dependents", testCustomDependents)
 	c.run("Published early", testPublishedEarly)
+	c.run("Slow answers", testSlowAnswers)
+	c.run("Absent agent", testAbsentAgent)
 	c.run("Unreserved", testUnreserved)
 	c.run("Range reused", testRangeReused)
 	c.run("Relayed", testRelayed)
@@ -57,26 +62,67 @@ func testAlias(c *cluster) {
 	c.kubectl("wait", "--for=delete", "configmap/early", "configmap/late")
 }
 
-// Clients learn a replacement's address before the commit, and keep it after an abort.
+// Services that publish pods before they are ready list only the pod that has the processes.
 func testPublishedEarly(c *cluster) {
 	c.deploy("redis", "redis")
-	c.kubectl("patch", "service", "redis", "-p", `{"spec": {"publishNotReadyAddresses": true}}`)
-	address, _ := c.service("redis")
-	clients := []checker{c.checkerOnHost(nodeC, "-churn", address)}
-	for _, want := range []v1alpha1.Phase{v1alpha1.Aborted, v1alpha1.Succeeded} {
-		release := c.holdController("link")
-		m := c.start("redis", v1alpha1.Spec{})
-		release(func() {
-			early := c.kubectl("get", "pod", c.refresh(m).Step.Replacement.Name, "-o=jsonpath={.status.podIP}") + ":6379"
-			clients = append(clients, c.checkerOnHost(nodeC, "-churn", early), c.checkerOnHost(nodeB, "-churn", early))
-			if c.progress(clients...); want == v1alpha1.Aborted {
-				c.on(nodeB, "ip", "-all", "netns", "exec", "ip", "link", "delete", "pagurus-pod")
-			}
+	c.kubectl("expose", "deployment/redis", "--name=headless", "--cluster-ip=None", "--port=6379")
+	c.kubectl("patch", "service", "redis", "headless", "-p", `{"spec": {"publishNotReadyAddresses": true}}`)
+	published := func(want string) {
+		c.await("only "+want+" of two endpoints to be ready", func() bool {
+			return len(strings.Fields(c.kubectl("get", "endpointslices", "-o=jsonpath={..addresses[0]}"))) == 4 &&
+				c.kubectl("get", "endpointslices", "-o=jsonpath={..endpoints[?(@.conditions.ready==true)].addresses[0]}") == want+" "+want &&
+				c.kubectl("get", "endpoints/headless", "-o=jsonpath={..ip}") == want
 		})
-		c.kubectl("wait", "podmigration/"+m.Name, "--for=condition=Finished", "--timeout=3m")
-		c.equal("success", c.refresh(m).Phase == v1alpha1.Succeeded, want == v1alpha1.Succeeded)
-		c.progress(clients...)
 	}
+	address, _ := c.service("redis")
+	client := c.checkerOnHost(nodeC, "-churn", address)
+	slow := c.start("redis", v1alpha1.Spec{BandwidthBytes: 16 << 10})
+	c.awaitPhase(slow, v1alpha1.Copying)
+	published(slow.Status.Source.IP)
+	c.progress(client)
+	c.kubectl("delete", "podmigration", slow.Name)
+
+	m := c.start("redis", v1alpha1.Spec{LingerSeconds: new(int32(20))})
+	c.awaitPhase(m, v1alpha1.Forwarding)
+	published(m.Status.Pod.IP)
+	c.kubectl("wait", "podmigration/"+m.Name, "--for=condition=Succeeded", "--timeout=3m")
+	c.progress(client)
+}
+
+// A client accepts the answer to a datagram only from the address that it has asked.
+func testSlowAnswers(c *cluster) {
+	pod := c.create("echo", nodeA, nil, "checker", "-echo=:7", "-delay=1s")
+	c.kubectl("annotate", "pod/echo", "pagurus.io/keep-name=false")
+	var clients []checker
+	for _, host := range []string{nodeA, nodeB, nodeC} {
+		clients = append(clients, c.checkerOnHost(host, "udp://"+pod.Status.PodIP+":7"))
+		wait.Sleep(c.ctx(), 300*time.Millisecond) // so that one of them has no retry left at the freeze
+	}
+	c.progress(clients...)
+	m := c.start("echo", v1alpha1.Spec{LingerSeconds: new(int32(30))})
+	c.awaitPhase(m, v1alpha1.Forwarding)
+	c.progress(clients...)
+	c.awaitPhase(m, v1alpha1.Succeeded)
+}
+
+// A node without its agent still translates an ended alias, which would hide the next pod with that address.
+func testAbsentAgent(c *cluster) {
+	c.deploy("redis", "redis")
+	old := c.pod("redis").Status.PodIP
+	c.move("redis", nodeB)
+	translates := func(node string) bool {
+		return strings.Contains(c.on(node, "sh", "-c", "nft list table ip pagurus-aliases 2>&1; true"), old+" ")
+	}
+	reserved := func() bool { return slices.Contains(strings.Fields(c.on(nodeA, "ls", ipamDir)), old) }
+	agent := c.host(nodeB).Daemon("agent")
+	c.check(agent.Stop(c.ctx()))
+	c.kubectl("delete", "deployment/redis")
+	c.await("the end of the alias", func() bool { return !translates(nodeA) })
+	wait.Sleep(c.ctx(), 11*time.Second) // two sweeps
+	c.equal("translated and reserved", translates(nodeB) && reserved(), true)
+	c.check(agent.Start(c.ctx()))
+	c.await("the release", func() bool { return !reserved() })
+	c.equal("translated", translates(nodeB), false)
 }
 
 func (c *cluster) awaitReset(client checker) {

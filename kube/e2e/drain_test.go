@@ -4,10 +4,13 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
 
 	"github.com/pagurus-project/pagurus/internal/testenv"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
 )
 
@@ -62,6 +65,7 @@ func TestDrain(t *testing.T) {
 		c.equal("pods", c.pod("first").Name+" "+c.pod("second").Name, "first second")
 	})
 	c.run("Overlapping", testOverlapping)
+	c.run("No room for two", testNoRoomForTwo)
 	c.run("Unsuitable destination", testUnsuitable)
 	c.run("Controller down", func(c *cluster) {
 		c.check(c.controller().Stop(c.ctx()))
@@ -140,5 +144,28 @@ func testUnsuitable(c *cluster) {
 	c.optIn("if-possible")
 	c.drainAll(nodeA)
 	c.expect(0, []string{"kubectl", "-n", c.namespace, "get", "podmigrations"}, "Refused", "Succeeded")
+	c.equal("the run ID", c.runID("redis"), id)
+}
+
+// The pod keeps its name by returning, and the namespace's mode then decides about the eviction.
+func testNoRoomForTwo(c *cluster) {
+	memory := resource.MustParse(c.kubectl("get", "node", nodeB, "-o=jsonpath={.status.allocatable.memory}"))
+	memory.Set(memory.Value() * 2 / 3)
+	c.create("redis", nodeA, func(s *corev1.PodSpec) {
+		s.Containers[0].Resources.Requests = corev1.ResourceList{corev1.ResourceMemory: memory}
+	}, "sh", "-c", redis)
+	id := c.runID("redis")
+	c.optIn("required")
+	c.kubectl("cordon", nodeA)
+	for began := time.Now(); wait.Sleep(c.t.Context(), 5*time.Second); {
+		if out, _ := c.try(c.evict("redis")...); strings.Contains(out, "had to return") {
+			break
+		} else if time.Since(began) > 3*testenv.Timeout {
+			c.t.Fatal(out)
+		}
+	}
+	c.equal("the pod", c.pod("redis").Name+" on "+c.pod("redis").Spec.NodeName, "redis on "+nodeA)
+	c.kubectl("annotate", "pod/redis", "pagurus.io/keep-name=false")
+	c.drainAll(nodeA)
 	c.equal("the run ID", c.runID("redis"), id)
 }

@@ -36,7 +36,7 @@ func (s *Server) registerPods(a huma.API) {
 		OperationID: "step-pod", Method: http.MethodPost, Path: "/v1/pod-transfers/{step}", Summary: "Run a step before or after a pod's migration",
 		Description: "For migrate-kube, which knows the order of the steps. To migrate a pod, create a PodMigration in Kubernetes.",
 	}, func(ctx context.Context, in *struct {
-		Step api.PodStep `path:"step" enum:"survey,expect,link,repoint,close,unlink,end,undo,forget,retain,reserve,disown,sever,vacate,locate,token,inspect" doc:"The step"`
+		Step api.PodStep `path:"step" enum:"survey,expect,link,repoint,close,unlink,end,undo,forget,retain,reserve,disown,sever,vacate,token,inspect" doc:"The step"`
 		Body api.PodTransfer
 	},
 	) (*document[api.PodConnections], error) {
@@ -63,7 +63,14 @@ func (s *Server) registerPods(a huma.API) {
 		if err := requesterOf(ctx).mayManageAll("migrate Kubernetes pods"); err != nil {
 			return nil, err
 		}
-		return answer(cluster.SetAliases(ctx, in.Body.Aliases), nil)
+		live := s.liveHosts()
+		result := cluster.SetAliases(ctx, live, in.Body.Aliases)
+		for _, m := range s.Group.Members() {
+			if m.Role == trust.RoleAgent && !slices.Contains(live, m.Name) {
+				result.Absent = append(result.Absent, m.Name)
+			}
+		}
+		return answer(result, nil)
 	})
 }
 

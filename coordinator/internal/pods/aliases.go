@@ -10,13 +10,13 @@ import (
 	"github.com/pagurus-project/pagurus/internal/podop"
 )
 
-// SetAliases replaces the aliases of all live hosts.
-func (c *Cluster) SetAliases(ctx context.Context, all []api.PodAlias) (result api.PodAliasResult) {
-	for _, r := range askAll(ctx, c.Hosts(), func(ctx context.Context, host string) api.PodAliasResult {
+// SetAliases replaces the aliases of some hosts.
+func (c *Cluster) SetAliases(ctx context.Context, hosts []string, all []api.PodAlias) (result api.PodAliasResult) {
+	for _, r := range askAll(ctx, hosts, func(ctx context.Context, host string) api.PodAliasResult {
 		aliases := make([]podop.Alias, len(all))
 		for i, a := range all {
 			if aliases[i] = (podop.Alias{Address: a.Address, Target: a.Target}); a.Host == host {
-				aliases[i].Range, aliases[i].Reserved = a.Range, a.Reserved
+				aliases[i].Range, aliases[i].Reserved = a.Range, true
 			}
 		}
 		lost, err := podop.SetAliases.Call(ctx, c.Agent(host), "", aliases)

@@ -125,9 +125,6 @@ func (c *Cluster) Step(ctx context.Context, step api.PodStep, t api.PodTransfer)
 		return api.PodConnections{Reset: describeAll(reset)}, err
 	case api.PodVacate:
 		return found, tellAll(ctx, c, podop.Sever, "", t.From)
-	case api.PodLocate:
-		here, err := podop.Locate.Call(ctx, to, t.ToPod, podop.None{})
-		return api.PodConnections{Address: here.Pod}, err
 	case api.PodToken:
 		lacks, err := podop.LacksToken.Call(ctx, to, t.ToPod, podop.None{})
 		return api.PodConnections{LacksToken: lacks}, err

@@ -30,12 +30,13 @@ import (
 	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/kube/internal/controller"
 	"github.com/pagurus-project/pagurus/kube/internal/dependents"
+	"github.com/pagurus-project/pagurus/kube/internal/endpoints"
 	"github.com/pagurus-project/pagurus/kube/internal/eviction"
 	"github.com/pagurus-project/pagurus/kube/internal/membership"
 )
 
-// webhookName and ownersName are those of the chart's validating and mutating webhook configurations.
-const webhookName, ownersName = "pagurus-evictions", "pagurus-owners"
+// webhookName and identityName are those of the chart's validating and mutating webhook configurations.
+const webhookName, identityName = "pagurus-evictions", "pagurus-identity"
 
 type controllerOptions struct {
 	*connection
@@ -87,6 +88,7 @@ func (o *controllerOptions) run(ctx context.Context) error {
 		m.GetWebhookServer().Register(path, &admission.Webhook{Handler: &eviction.Webhook{Client: o.client, Namespace: o.namespace, Required: required}})
 	}
 	m.GetWebhookServer().Register("/owners", &admission.Webhook{Handler: dependents.Webhook{Client: o.client}})
+	m.GetWebhookServer().Register("/endpoints", &admission.Webhook{Handler: endpoints.Webhook{Client: o.client}})
 	r := &controller.Reconciler{
 		Client: o.client, Events: m.GetEventRecorder("pagurus.io/migrate-kube"), Namespace: o.namespace, Linger: o.linger,
 		Hold: func(point string) { faultpoint.Hold(directory(o.stateDir), point) },
@@ -130,10 +132,10 @@ func (o *controllerOptions) trustWebhook(ctx context.Context) (*membership.Autho
 	if err != nil {
 		return nil, err
 	}
-	owners := &admissionv1.MutatingWebhookConfiguration{ObjectMeta: metav1.ObjectMeta{Name: ownersName}}
-	err = o.edit(ctx, owners, func() {
-		for i := range owners.Webhooks {
-			owners.Webhooks[i].ClientConfig.CABundle = authority.WebhookCA
+	identity := &admissionv1.MutatingWebhookConfiguration{ObjectMeta: metav1.ObjectMeta{Name: identityName}}
+	err = o.edit(ctx, identity, func() {
+		for i := range identity.Webhooks {
+			identity.Webhooks[i].ClientConfig.CABundle = authority.WebhookCA
 		}
 	})
 	return authority, errors.Join(err, o.edit(ctx, &config, func() {

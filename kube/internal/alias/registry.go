@@ -37,8 +37,8 @@ type Alias struct {
 	Node    string       `json:"node"`
 	NodeUID types.UID    `json:"nodeUID"`
 	Range   netip.Prefix `json:"range,omitzero"`
-	// Borrowed marks the address of a replacement, which leads to its source until the commit. Any other alias is reserved.
-	Borrowed bool `json:"borrowed,omitempty"`
+	// Ended marks an alias whose pod has ended. The address stays reserved until no node translates it.
+	Ended bool `json:"ended,omitempty"`
 	// Lost marks an alias that is no longer published, until its connections have been reset.
 	Lost bool `json:"lost,omitempty"`
 }
@@ -61,9 +61,9 @@ func rangeOf(node *corev1.Node, address netip.Addr) netip.Prefix {
 // A Table has all aliases of the cluster.
 type Table map[netip.Addr]Alias
 
-// Of returns the reserved addresses that lead to a pod.
+// Of returns the addresses that lead to a pod.
 func (t Table) Of(pod types.UID) []netip.Addr {
-	return slices.DeleteFunc(t.addresses(), func(a netip.Addr) bool { return t[a].Pod.UID != pod || t[a].Borrowed || t[a].Lost })
+	return slices.DeleteFunc(t.addresses(), func(a netip.Addr) bool { return t[a].Pod.UID != pod || t[a].Ended || t[a].Lost })
 }
 
 func (t Table) addresses() []netip.Addr { return slices.SortedFunc(maps.Keys(t), netip.Addr.Compare) }
@@ -152,13 +152,13 @@ func (r *Registry) Publish(ctx context.Context) error {
 	return err
 }
 
-func (r *Registry) publish(ctx context.Context) (lost []netip.Addr, err error) {
+func (r *Registry) publish(ctx context.Context) (result api.PodAliasResult, err error) {
 	r.publishing.Lock()
 	defer r.publishing.Unlock()
 	t, err1 := r.Read(ctx)
 	c, err2 := r.Coordinators()
 	if err := errors.Join(err1, err2); err != nil {
-		return nil, err
+		return result, err
 	}
 	var all []api.PodAlias
 	for _, address := range t.addresses() {
@@ -168,16 +168,19 @@ func (r *Registry) publish(ctx context.Context) (lost []netip.Addr, err error) {
 		}
 		target, err := netip.ParseAddr(a.Pod.IP)
 		if err != nil {
-			return nil, fmt.Errorf("decoding %v in the ConfigMap %s: %w", address, configMap, err)
+			return result, fmt.Errorf("decoding %v in the ConfigMap %s: %w", address, configMap, err)
 		}
-		all = append(all, api.PodAlias{Address: address, Target: target, Host: a.Node, Range: a.Range, Reserved: !a.Borrowed})
+		if a.Ended {
+			target = address
+		}
+		all = append(all, api.PodAlias{Address: address, Target: target, Host: a.Node, Range: a.Range})
 	}
-	result, err := c.SetPodAliases(ctx, all)
+	result, err = c.SetPodAliases(ctx, all)
 	if problem, ok := errors.AsType[*api.Error](err); ok && problem.Code == api.CodeNotFound && len(all) == 0 { // coordinators without aliases
-		return nil, nil
+		return result, nil
 	}
 	for _, h := range result.Failed {
 		err = errors.Join(err, errors.New(h.Problem))
 	}
-	return result.Lost, err
+	return result, err
 }

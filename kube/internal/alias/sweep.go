@@ -10,7 +10,6 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
@@ -29,7 +28,7 @@ func (r *Registry) Start(ctx context.Context) error {
 	for emptied := (time.Time{}); wait.Sleep(ctx, sweepEvery); {
 		t, err := r.Read(ctx)
 		if metrics.Aliases.Set(float64(len(t))); len(t) > 0 {
-			emptied, err = time.Time{}, r.Sweep(ctx)
+			emptied, err = time.Time{}, r.sweep(ctx, t)
 		} else if err == nil && time.Since(emptied) > emptyEvery {
 			emptied, err = time.Now(), r.Publish(ctx)
 		}
@@ -40,22 +39,21 @@ func (r *Registry) Start(ctx context.Context) error {
 	return nil
 }
 
-// Sweep removes the aliases of pods that have ended, and those that could hide another pod. It publishes the rest.
-func (r *Registry) Sweep(ctx context.Context) error {
-	t, err := r.Read(ctx)
-	if err != nil {
-		return err
-	}
-	ended, err1 := r.ended(ctx, t)
-	err2 := r.remove(ctx, ended)
-	lost, err3 := r.publish(ctx)
+// sweep removes the aliases of pods that have ended, and those that could hide another pod. It publishes the rest.
+func (r *Registry) sweep(ctx context.Context, t Table) error {
+	ended, unread := r.ended(ctx, t)
+	err1 := r.mark(ctx, ended, func(a *Alias) { a.Ended = true })
+	result, err2 := r.publish(ctx)
 	var nodes corev1.NodeList
-	err4 := r.Client.List(ctx, &nodes)
+	err := errors.Join(err1, err2, r.Client.List(ctx, &nodes))
+	if err == nil && !slices.ContainsFunc(nodes.Items, func(n corev1.Node) bool { return podspec.NodeReady(&n) && slices.Contains(result.Absent, n.Name) }) {
+		err = r.remove(ctx, ended)
+	}
 	maps.DeleteFunc(t, func(address netip.Addr, a Alias) bool {
 		reused := slices.ContainsFunc(nodes.Items, func(n corev1.Node) bool { return n.UID != a.NodeUID && rangeOf(&n, address).IsValid() })
-		return ended[address] == a || a.Borrowed || !a.Lost && !reused && !slices.Contains(lost, address)
+		return a.Ended || ended[address].Ended || !a.Lost && !reused && !slices.Contains(result.Lost, address)
 	})
-	return errors.Join(err1, err2, err3, err4, r.giveUp(ctx, t))
+	return errors.Join(unread, err, r.giveUp(ctx, t))
 }
 
 // ended returns the aliases that no process needs.
@@ -66,7 +64,7 @@ func (r *Registry) ended(ctx context.Context, t Table) (Table, error) {
 		var pod corev1.Pod
 		if err := r.Client.Get(ctx, client.ObjectKey{Namespace: a.Namespace, Name: a.Pod.Name}, &pod); client.IgnoreNotFound(err) != nil && !r.namespaceIsGone(ctx, a.Namespace) {
 			unread = err
-		} else if a.Borrowed || pod.UID != a.Pod.UID || podspec.Ended(&pod) || pod.Status.PodIP != "" && pod.Status.PodIP != a.Pod.IP {
+		} else if a.Ended || pod.UID != a.Pod.UID || podspec.Ended(&pod) || pod.Status.PodIP != "" && pod.Status.PodIP != a.Pod.IP {
 			ended[address] = a
 		}
 	}
@@ -79,7 +77,7 @@ func (r *Registry) ended(ctx context.Context, t Table) (Table, error) {
 	}
 	for _, m := range migrations.Items { // it passes them on, also if its source is gone
 		maps.DeleteFunc(ended, func(_ netip.Addr, a Alias) bool {
-			return !m.Status.Phase.Final() && m.Status.Step.Source.UID == a.Pod.UID
+			return !a.Ended && !m.Status.Phase.Final() && m.Status.Step.Source.UID == a.Pod.UID
 		})
 	}
 	return ended, unread
@@ -93,48 +91,65 @@ func (r *Registry) namespaceIsGone(ctx context.Context, name string) bool {
 
 // remove spares an alias that has changed since it was read.
 func (r *Registry) remove(ctx context.Context, some Table) error {
+	if len(some) == 0 {
+		return nil
+	}
 	return r.Update(ctx, func(t Table) {
 		maps.DeleteFunc(t, func(address netip.Addr, a Alias) bool { return some[address] == a })
 	})
 }
 
-// giveUp ends aliases of running pods.
-func (r *Registry) giveUp(ctx context.Context, some Table) error {
+// mark changes some aliases, also in the argument. It drops from the argument those that have changed since they were read.
+func (r *Registry) mark(ctx context.Context, some Table, change func(*Alias)) error {
 	if len(some) == 0 {
 		return nil
 	}
-	err := r.Update(ctx, func(t Table) {
+	return r.Update(ctx, func(t Table) {
 		maps.DeleteFunc(some, func(address netip.Addr, a Alias) bool { return t[address] != a })
 		for address, a := range some {
-			a.Lost = true
+			change(&a)
 			t[address], some[address] = a, a
 		}
 	})
-	if err := cmp.Or(err, r.Publish(ctx)); err != nil {
+}
+
+// giveUp ends aliases of running pods.
+func (r *Registry) giveUp(ctx context.Context, some Table) (err error) {
+	if len(some) == 0 {
+		return nil
+	}
+	if err := cmp.Or(r.mark(ctx, some, func(a *Alias) { a.Lost = true }), r.Publish(ctx)); err != nil {
 		return err
 	}
 	for address, a := range some {
-		if _, failed := r.Disown(ctx, a.Pod, address); failed != nil {
+		pod := new(corev1.Pod)
+		failed := r.Client.Get(ctx, client.ObjectKey{Namespace: a.Namespace, Name: a.Pod.Name}, pod)
+		if failed == nil {
+			_, failed = r.Disown(ctx, pod, address)
+		}
+		if failed != nil {
 			err = failed
 			delete(some, address)
 			continue
 		}
-		pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: a.Namespace, Name: a.Pod.Name, UID: a.Pod.UID}}
 		r.Events.Eventf(pod, nil, corev1.EventTypeWarning, "AddressLost", "Migrate",
 			"the former address %v no longer leads to this pod, because another pod can get it; restart a program that still advertises it", address)
 	}
 	return errors.Join(err, r.remove(ctx, some))
 }
 
+// KeepConnectionsAnnotation says that no peer relies on a pod's address, so that losing it need not reset a connection.
+const KeepConnectionsAnnotation = "pagurus.io/keep-connections"
+
 // Disown makes a pod and its peers notice that an address is no longer the pod's. It returns the connections that it has reset.
-func (r *Registry) Disown(ctx context.Context, pod v1alpha1.Pod, address netip.Addr) ([]string, error) {
+func (r *Registry) Disown(ctx context.Context, pod *corev1.Pod, address netip.Addr) ([]string, error) {
 	t, err1 := r.Read(ctx)
 	c, err2 := r.Coordinators()
 	if err := errors.Join(err1, err2); err != nil {
 		return nil, err
 	}
-	transfer := api.PodTransfer{From: pod.Node, FromPod: string(pod.UID), To: pod.Node, ToPod: string(pod.UID), FromAddress: address, Former: t.Of(pod.UID)}
-	if _, err := c.StepPod(ctx, api.PodRetain, transfer); err != nil {
+	transfer := api.PodTransfer{From: pod.Spec.NodeName, FromPod: string(pod.UID), To: pod.Spec.NodeName, ToPod: string(pod.UID), FromAddress: address, Former: t.Of(pod.UID)}
+	if _, err := c.StepPod(ctx, api.PodRetain, transfer); err != nil || pod.Annotations[KeepConnectionsAnnotation] == "true" {
 		return nil, err
 	}
 	found, err := c.StepPod(ctx, api.PodDisown, transfer)

@@ -31,9 +31,6 @@ func (m *migration) rollBack(ctx context.Context) error {
 	if m.step.Number == 1 {
 		m.status.Lock = nil
 	}
-	if err := m.returnAddress(ctx, !deleted(source)); err != nil {
-		return err
-	}
 	if err := m.delete(ctx, replacement, time.Second); err != nil {
 		return err
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"net/netip"
 	"path"
 	"slices"
 	"strings"
@@ -126,8 +125,7 @@ func (d *dataPlane) step(step api.PodStep, t api.PodTransfer) any {
 	case step == api.PodEnd:
 		from.ended = true
 	}
-	address, _ := netip.ParseAddr(to.address)
-	return api.PodConnections{Address: address, LacksToken: true, Fenced: from.Fenced, Departed: from.Departed, Arrived: from.Arrived}
+	return api.PodConnections{LacksToken: true, Fenced: from.Fenced, Departed: from.Departed, Arrived: from.Arrived}
 }
 
 func (d *dataPlane) move(r api.MoveRequest) migrate.Report {

@@ -66,9 +66,6 @@ func (m *migration) handOver(ctx context.Context) error {
 
 // takePlace makes the replacement an endpoint of the source's Services, and then a pod of its owner.
 func (m *migration) takePlace(ctx context.Context, source, replacement *corev1.Pod) error {
-	if err := m.returnAddress(ctx, false); err != nil {
-		return err
-	}
 	if deleted(replacement) {
 		m.lose("pod %s was deleted after the processes had moved into it", m.step.Replacement.Name)
 		if replacement != nil && m.status.Lock != nil { // its owner must not start another yet

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/labels"
+	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/kube/internal/podspec"
@@ -42,8 +44,11 @@ func (m *migration) mayHoldToken(ctx context.Context) bool {
 
 // mayHaveBalancer reports signs of a load balancer outside the cluster, which knows no aliases.
 func (m *migration) mayHaveBalancer(ctx context.Context, pod *corev1.Pod) bool {
-	balanced, err := m.inService(ctx, pod, func(s *corev1.ServiceSpec) bool {
-		return s.Type == corev1.ServiceTypeLoadBalancer || s.ExternalTrafficPolicy == corev1.ServiceExternalTrafficPolicyLocal
+	var all corev1.ServiceList
+	err := m.kube.List(ctx, &all, client.InNamespace(m.Namespace))
+	balanced := slices.ContainsFunc(all.Items, func(s corev1.Service) bool {
+		selects := len(s.Spec.Selector) > 0 && labels.SelectorFromSet(s.Spec.Selector).Matches(labels.Set(pod.Labels))
+		return selects && (s.Spec.Type == corev1.ServiceTypeLoadBalancer || s.Spec.ExternalTrafficPolicy == corev1.ServiceExternalTrafficPolicyLocal)
 	})
 	return err != nil || balanced ||
 		slices.ContainsFunc(pod.Spec.ReadinessGates, func(g corev1.PodReadinessGate) bool { return g.ConditionType != podspec.ReadinessGate }) ||
@@ -55,9 +60,7 @@ func (m *migration) mayLackAgents(ctx context.Context) bool {
 	unfit, _, err := m.unfitNodes(ctx)
 	for name := range unfit {
 		node, err := m.node(ctx, name)
-		if err != nil || slices.ContainsFunc(node.Status.Conditions, func(c corev1.NodeCondition) bool {
-			return c.Type == corev1.NodeReady && c.Status == corev1.ConditionTrue
-		}) {
+		if err != nil || podspec.NodeReady(node) {
 			return true
 		}
 	}

@@ -6,9 +6,11 @@ import (
 	"slices"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/kube/internal/podspec"
 )
 
 // attemptGap is the longest pause between two attempts of one drain. cluster-autoscaler returns to a node after five minutes.
@@ -30,12 +32,35 @@ func Attempts(all []v1alpha1.PodMigration, podUID string) []v1alpha1.PodMigratio
 	return failed
 }
 
+// Returned says why the current drain has brought a pod back to its node, or returns "".
+func Returned(all []v1alpha1.PodMigration, pod *corev1.Pod) string {
+	if !podspec.KeepsName(pod) { // it has been annotated since
+		return ""
+	}
+	for _, m := range all {
+		if s := m.Status; s.Pod.UID == pod.UID && s.Pod.Node == s.Source.Node && m.Annotations[AwaitedAnnotation] != "" && time.Since(s.Since.Time) < attemptGap {
+			return s.Message
+		}
+	}
+	return ""
+}
+
+// drainWaits reports that the first node's drain has not completed, so that a pod may still return there.
+func (m *migration) drainWaits() bool {
+	const betweenEvictions = 20 * time.Second
+	last, err := time.Parse(time.RFC3339, m.Annotations[AwaitedAnnotation])
+	return err == nil && time.Since(last) < betweenEvictions
+}
+
 func (m *migration) evicts() bool { return m.Labels[v1alpha1.EvictionLabel] != "" }
 
 // placement returns the node for the step's replacement, or else those that the scheduler must avoid.
 func (m *migration) placement(ctx context.Context) (node string, avoid []string, err error) {
 	if m.step.Number == 1 && m.Spec.NodeName != "" {
 		return m.Spec.NodeName, nil, nil
+	}
+	if m.step.Number == returnStep {
+		return m.status.Source.Node, nil, nil
 	}
 	if m.step.Number > 1 { // to get its name back, a pod tries its own node and the others in turn; the others first, if its own is being drained
 		own, err := m.node(ctx, m.step.Source.Node)
@@ -45,7 +70,7 @@ func (m *migration) placement(ctx context.Context) (node string, avoid []string,
 	}
 	unfit, _, err := m.unfitNodes(ctx)
 	avoid = append(slices.Sorted(maps.Keys(unfit)), m.step.Source.Node)
-	if m.step.Number > 1 && m.step.Number <= renameSteps { // going back is the last resort
+	if m.step.Number > 1 && m.step.Number < returnStep {
 		avoid = append(avoid, m.status.Source.Node)
 	}
 	if err != nil || !m.evicts() || m.step.Number > 1 {

@@ -77,7 +77,7 @@ func (m *migration) prepare(ctx context.Context) error {
 		return waitFor("pod %s to start on %s", replacement.Name, replacement.Spec.NodeName)
 	}
 	m.step.Replacement = identify(replacement)
-	if err = m.retain(ctx, m.step.Replacement, addressOf(m.step.Source)); err == nil {
+	if err = m.retain(ctx); err == nil {
 		_, err = m.tell(ctx, api.PodLink)
 	}
 	if hasCode(err, api.CodePodStep) {
@@ -97,7 +97,10 @@ func (m *migration) create(ctx context.Context, source, existing *corev1.Pod) er
 	if err != nil {
 		return err
 	}
-	wanted, err := podspec.Replacement(source, podspec.Request{Name: m.step.Replacement.Name, Owner: m.asOwner(), Node: node, Avoid: avoid, Wait: m.timeout(), Now: time.Now()})
+	wanted, err := podspec.Replacement(source, podspec.Request{
+		Name: m.step.Replacement.Name, Owner: m.asOwner(), Wait: m.timeout(), Now: time.Now(),
+		Node: node, Avoid: avoid, Bind: m.step.Number == returnStep && m.drainWaits(),
+	})
 	if err != nil {
 		return m.abort(err.Error())
 	}
@@ -151,11 +154,9 @@ func (m *migration) expect(ctx context.Context, replacement *corev1.Pod) error {
 		containers = append(containers, container)
 	}
 	m.step.Replacement.Node = replacement.Spec.NodeName
-	err := m.borrowAddress(ctx, replacement)
-	if t := m.transfer(); err == nil {
-		t.Containers = containers
-		_, err = m.request(ctx, api.PodExpect, t)
-	}
+	t := m.transfer()
+	t.Containers = containers
+	_, err := m.request(ctx, api.PodExpect, t)
 	switch {
 	case err == nil:
 		m.step.FailingSince = nil

@@ -29,8 +29,10 @@ const (
 	Finalizer = "pagurus.io/migration"
 	// EvictedAnnotation marks a PodMigration of a user that an eviction is waiting for.
 	EvictedAnnotation = "pagurus.io/evicted"
-	// activeLabel selects the PodMigrations that the admission policy evaluates.
-	activeLabel = "pagurus.io/active"
+	// AwaitedAnnotation has the time at which a drain last asked for a pod that has failed to take its name back.
+	AwaitedAnnotation = "pagurus.io/awaited"
+	// ActiveLabel selects the PodMigrations that admission evaluates.
+	ActiveLabel = "pagurus.io/active"
 
 	pollEvery  = 250 * time.Millisecond
 	retryEvery = time.Second
@@ -162,9 +164,9 @@ func (m *migration) advance(ctx context.Context) error {
 func (m *migration) markActive(ctx context.Context, active bool) error {
 	before := m.DeepCopy()
 	if active {
-		metav1.SetMetaDataLabel(&m.ObjectMeta, activeLabel, "true")
+		metav1.SetMetaDataLabel(&m.ObjectMeta, ActiveLabel, "true")
 	} else {
-		delete(m.Labels, activeLabel)
+		delete(m.Labels, ActiveLabel)
 		controllerutil.RemoveFinalizer(m, Finalizer)
 	}
 	if active && m.DeletionTimestamp == nil {
@@ -178,7 +180,7 @@ func (m *migration) markActive(ctx context.Context, active bool) error {
 
 // retire releases a migration that has ended, and returns when to look at it again.
 func (m *migration) retire(ctx context.Context) (time.Duration, error) {
-	if m.Labels[activeLabel] != "" && !m.Spec.CheckOnly {
+	if m.Labels[ActiveLabel] != "" && !m.Spec.CheckOnly {
 		if err := m.kube.Delete(ctx, m.witness()); client.IgnoreNotFound(err) != nil && !apierrors.IsForbidden(err) {
 			return 0, err
 		}

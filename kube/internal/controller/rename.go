@@ -8,13 +8,14 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/pagurus-project/pagurus/kube/internal/podspec"
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 const (
 	// renameEvery separates the attempts to give a pod its name back.
 	renameEvery = 10 * time.Second
-	// renameSteps is the number of steps after which a bare pod keeps its temporary name.
-	renameSteps = 4
+	// returnStep is the last resort: the pod takes its name on the node that it has left.
+	returnStep = 5
 )
 
 // rename begins a step from a temporary pod to one with the original name.
@@ -27,7 +28,7 @@ func (m *migration) rename(ctx context.Context, temporary *corev1.Pod) error {
 		return waitFor("pod %s to end", temporary.Name)
 	case podspec.Ended(temporary):
 		return m.abandonName(ctx, temporary, "its containers have ended")
-	case m.step.Number >= renameSteps && m.ownerKind() != podspec.StatefulSet: // a StatefulSet would start a second copy
+	case m.step.Number >= returnStep && m.ownerKind() != podspec.StatefulSet: // a StatefulSet would start a second copy
 		return m.abandonName(ctx, temporary, m.step.Failure)
 	}
 	// No new pod could start if its service account or volumes have gone with the owner.
@@ -36,6 +37,13 @@ func (m *migration) rename(ctx context.Context, temporary *corev1.Pod) error {
 	} else if ended {
 		grace := *cmp.Or(temporary.Spec.TerminationGracePeriodSeconds, new(int64(corev1.DefaultTerminationGracePeriodSeconds)))
 		return m.delete(ctx, temporary, time.Duration(grace)*time.Second)
+	}
+	if m.step.Number+1 == returnStep {
+		hint := "make room for two such pods"
+		if m.ownerKind() != podspec.StatefulSet {
+			hint += ", or annotate it with " + podspec.KeepNameAnnotation + "=false"
+		}
+		m.warn(finding(migrate.CodeNoHost, hint, "the pod could not take its name on another node: %s", m.step.Failure))
 	}
 	m.begin(temporary, m.Spec.PodName)
 	return nil

@@ -133,7 +133,6 @@ func (w *world) exists(object client.Object) bool {
 
 func (w *world) run() {
 	w.create("%s", w.manifest)
-	w.create("{apiVersion: v1, kind: Service, metadata: {name: app}, spec: {clusterIP: None, selector: {app: app}, publishNotReadyAddresses: %t}}", w.random.IntN(2) == 0)
 	w.await("the first pod", w.settled)
 	first := w.pods[0]
 	for _, kind := range []string{"ConfigMap", "PersistentVolumeClaim, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}"} {
@@ -145,6 +144,9 @@ func (w *world) run() {
 	w.migration = &v1alpha1.PodMigration{ObjectMeta: metav1.ObjectMeta{Name: "move"}, Spec: v1alpha1.Spec{PodName: first.Name}}
 	check(w.t, w.kube.Create(w.t.Context(), w.migration))
 	w.await("the end of the migration", w.reconcile)
+	if !w.visited[w.incidentAt] {
+		w.fail("the migration has not reached %s", w.incidentAt)
+	}
 	w.await("the owner's pods", w.settled)
 	w.judge(&first)
 	for _, n := range w.nodes {
@@ -247,7 +249,7 @@ func (w *world) judge(first *corev1.Pod) {
 		}
 	}
 	for address, a := range aliases {
-		if a.Namespace == w.namespace && (a.Borrowed || a.Pod != identify(pod) || address.String() == a.Pod.IP) {
+		if a.Namespace == w.namespace && (a.Pod != identify(pod) || address.String() == a.Pod.IP) {
 			w.fail("the alias %v is wrong: %+v", address, a)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"strings"
 	"sync"
@@ -94,14 +95,14 @@ func (w *Webhook) decide(ctx context.Context, key client.ObjectKey, uid *types.U
 	}
 	for _, m := range all.Items {
 		if m.Involves(key.Name) {
-			return retry("%s: PodMigration %s is %s", started, m.Name, cmp.Or(m.Status.Phase, v1alpha1.Pending)), w.markEvicted(ctx, &m)
+			return retry("%s: PodMigration %s is %s", started, m.Name, cmp.Or(m.Status.Phase, v1alpha1.Pending)), w.markEvicted(ctx, &m, pod)
 		}
 	}
 	kind, _ := podspec.Controller(pod.OwnerReferences)
 	if uid != nil && *uid != pod.UID || pod.DeletionTimestamp != nil || pod.Status.Phase != corev1.PodRunning || kind == podspec.DaemonSet {
 		return allow, nil
 	}
-	failure, name := verdict(controller.Attempts(all.Items, string(pod.UID))), nextName(pod, all.Items)
+	failure := cmp.Or(controller.Returned(all.Items, pod), verdict(controller.Attempts(all.Items, string(pod.UID))))
 	switch busy, err := w.exhaustedBudget(ctx, pod, all.Items, failure != ""); {
 	case failure != "" && w.Required:
 		return retry("the namespace requires migration, but pod %s cannot migrate: %s", pod.Name, failure), nil
@@ -111,6 +112,7 @@ func (w *Webhook) decide(ctx context.Context, key client.ObjectKey, uid *types.U
 		metrics.Fallbacks.Inc()
 		return allow.WithWarnings(migrate.Clip(fmt.Sprintf("evicting pod %s, which cannot migrate: %s", pod.Name, strings.Join(strings.Fields(failure), " ")), 250)), nil
 	}
+	name := nextName(pod, all.Items)
 	m := &v1alpha1.PodMigration{
 		ObjectMeta: metav1.ObjectMeta{Namespace: pod.Namespace, Name: name, Labels: map[string]string{v1alpha1.EvictionLabel: "true"}},
 		Spec:       v1alpha1.Spec{PodName: pod.Name, PodUID: string(pod.UID)},
@@ -118,12 +120,17 @@ func (w *Webhook) decide(ctx context.Context, key client.ObjectKey, uid *types.U
 	return retry("%s: PodMigration %s is %s", started, name, v1alpha1.Pending), client.IgnoreAlreadyExists(w.Client.Create(ctx, m))
 }
 
-// markEvicted makes a user's migration leave its node as an eviction's would.
-func (w *Webhook) markEvicted(ctx context.Context, m *v1alpha1.PodMigration) error {
-	if m.Labels[v1alpha1.EvictionLabel] != "" || m.Annotations[controller.EvictedAnnotation] != "" {
+// markEvicted tells a migration that an eviction waits for it. pod is empty if none has the evicted name.
+func (w *Webhook) markEvicted(ctx context.Context, m *v1alpha1.PodMigration, pod *corev1.Pod) error {
+	before := m.DeepCopy()
+	if m.Labels[v1alpha1.EvictionLabel] == "" {
+		metav1.SetMetaDataAnnotation(&m.ObjectMeta, controller.EvictedAnnotation, "true")
+	}
+	if m.Status.Step.Number > 2 && pod.UID == "" {
+		metav1.SetMetaDataAnnotation(&m.ObjectMeta, controller.AwaitedAnnotation, time.Now().UTC().Format(time.RFC3339))
+	}
+	if maps.Equal(before.Annotations, m.Annotations) {
 		return nil
 	}
-	before := m.DeepCopy()
-	metav1.SetMetaDataAnnotation(&m.ObjectMeta, controller.EvictedAnnotation, "true")
 	return w.Client.Patch(ctx, m, client.MergeFrom(before))
 }

@@ -15,10 +15,13 @@ const (
 	supersededAnnotation = "pagurus.io/replaced-by"
 )
 
-// KeepsName reports a pod that others find by its name: any but those of a ReplicaSet or Job.
+// KeepNameAnnotation is "false" on a bare pod that nothing finds by its name.
+const KeepNameAnnotation = "pagurus.io/keep-name"
+
+// KeepsName reports a pod that others find by its name.
 func KeepsName(pod *corev1.Pod) bool {
 	kind, _ := Controller(pod.OwnerReferences)
-	return kind != ReplicaSet && kind != Job
+	return kind == StatefulSet || kind != ReplicaSet && kind != Job && pod.Annotations[KeepNameAnnotation] != "false"
 }
 
 // MarkSuccessor records the pods in which a replacement's processes have run.

@@ -58,6 +58,8 @@ type Request struct {
 	// Node is the destination. If it is empty, the scheduler chooses any but those in Avoid.
 	Node  string
 	Avoid []string
+	// Bind bypasses the scheduler, and so a cordon.
+	Bind bool
 	// Wait is how long its placeholders must survive their probes.
 	Wait time.Duration
 	Now  time.Time
@@ -138,7 +140,7 @@ func deferSidecarProbes(c *corev1.Container, seconds int32) {
 	c.StartupProbe = nil
 }
 
-// place adds the request's constraints to the pod's own. Only the scheduler puts it on another node, so that taints and selectors apply.
+// place adds the request's constraints to the pod's own. Only the scheduler puts it on a new node, so that taints and selectors apply.
 func place(pod, source *corev1.Pod, r Request) error {
 	s := &pod.Spec
 	s.Affinity = cmp.Or(s.Affinity, new(corev1.Affinity))
@@ -153,6 +155,10 @@ func place(pod, source *corev1.Pod, r Request) error {
 	original, err := json.Marshal(*required)
 	if pod.Annotations[affinityAnnotation] = string(original); err != nil || r.Node == source.Spec.NodeName {
 		return err // the scheduler would apply the pod's anti-affinity to its own source
+	}
+	if r.Bind {
+		s.NodeName = r.Node
+		return nil
 	}
 	operator, nodes := corev1.NodeSelectorOpNotIn, r.Avoid
 	if r.Node != "" {

@@ -172,3 +172,10 @@ func (r *review) volume(v corev1.Volume, claims map[string]*corev1.PersistentVol
 		r.refuse(true, "use an emptyDir or a ReadWriteMany claim", "volume %s has the type %s, whose content would stay behind", v.Name, kind)
 	}
 }
+
+// NodeReady reports a node whose kubelet runs pods.
+func NodeReady(node *corev1.Node) bool {
+	return slices.ContainsFunc(node.Status.Conditions, func(c corev1.NodeCondition) bool {
+		return c.Type == corev1.NodeReady && c.Status == corev1.ConditionTrue
+	})
+}

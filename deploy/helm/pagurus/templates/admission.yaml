@@ -74,11 +74,11 @@ webhooks:
     clientConfig: {{ include "pagurus.webhook" (list $ $mode) }}
   {{- end }}
 ---
-# A migrated program may remember its first pod, and name that as the owner of a new object.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
-metadata: {name: pagurus-owners}
+metadata: {name: pagurus-identity}
 webhooks:
+  # A migrated program may remember its first pod, and name that as the owner of a new object.
   - name: owners.pagurus.io
     admissionReviewVersions: [v1]
     sideEffects: None
@@ -95,3 +95,21 @@ webhooks:
           object.metadata.?ownerReferences.orValue([]).exists(o, o.kind == 'Pod' &&
           (oldObject == null || !oldObject.metadata.?ownerReferences.orValue([]).exists(old, old.uid == o.uid)))
     clientConfig: {{ include "pagurus.webhook" (list . "owners") }}
+  # A Service with publishNotReadyAddresses would list the idle pod of a migration. kube-dns still reads Endpoints.
+  - name: endpoints.pagurus.io
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    failurePolicy: Ignore
+    timeoutSeconds: 3
+    rules:
+      - {apiGroups: ["", discovery.k8s.io], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [endpoints, endpointslices]}
+    namespaceSelector:
+      matchExpressions:
+        - {key: kubernetes.io/metadata.name, operator: NotIn, values: [{{ quote .Release.Namespace }}]}
+    matchConditions:
+      - name: may-publish-an-idle-pod
+        expression: >-
+          request.resource.resource == 'endpoints' ? object.metadata.?labels[?'service.kubernetes.io/headless'].hasValue() :
+          has(object.endpoints) && object.endpoints != null && object.endpoints.exists(e, e.?conditions.?ready.orValue(false) &&
+          (!e.conditions.?serving.orValue(true) || e.conditions.?terminating.orValue(false)))
+    clientConfig: {{ include "pagurus.webhook" (list . "endpoints") }}
