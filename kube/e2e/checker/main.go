@@ -25,6 +25,7 @@ var (
 	churnAll    = flag.Bool("churn-all", false, "the same for all addresses")
 	echoAt      = flag.String("echo", "", "only answer datagrams at this address")
 	delay       = flag.Duration("delay", 0, "before the answer to a datagram")
+	size        = flag.Int("size", 1, "least bytes of a datagram")
 	port        = flag.Int("port", 0, "the local port of a single connection")
 	watched     = flag.String("watch", "", "a file to copy to /tmp/events whenever it is replaced")
 	pause       = flag.Duration("pause", 20*time.Millisecond, "between the requests of a connection")

@@ -16,7 +16,7 @@ import (
 // echo answers datagrams.
 func echo(address string) error {
 	conn, err := net.ListenPacket("udp", address)
-	for buffer := make([]byte, 100); err == nil; {
+	for buffer := make([]byte, 1<<16); err == nil; {
 		var n int
 		var from net.Addr
 		if n, from, err = conn.ReadFrom(buffer); err == nil {
@@ -43,7 +43,7 @@ func requester(target string, lasting bool) func() error {
 			if n++; !lasting {
 				defer flow.Close()
 			}
-			return ping(flow, fmt.Sprint(n))
+			return ping(flow, fmt.Sprintf("%*d", *size, n))
 		},
 		"http": func() error {
 			response, err := client.Post(target, "application/json", strings.NewReader(`{"key": "AA=="}`))
@@ -72,7 +72,7 @@ func requester(target string, lasting bool) func() error {
 
 // ping repeats a datagram once, because a reply that is in flight when its flow is repointed can be lost.
 func ping(flow net.Conn, text string) (err error) {
-	reply := make([]byte, 100)
+	reply := make([]byte, len(text)+1)
 	for _, timeout := range []time.Duration{200 * time.Millisecond, time.Minute} {
 		_, err = io.WriteString(flow, text)
 		err = errors.Join(err, flow.SetReadDeadline(time.Now().Add(timeout)))

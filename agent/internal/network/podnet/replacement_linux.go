@@ -46,8 +46,13 @@ func tunnelRule() *netlink.Rule {
 }
 
 func configureReplacement(tunnel int, peer netip.Addr) error {
+	_, uplink, err := defaultGateway()
+	if err != nil {
+		return err
+	}
+	// Datagrams are fragmented here, because the old sandbox cannot do it.
 	// The lock keeps the tunnel from lowering the path MTU, which would cost each connection a retransmission.
-	route := &netlink.Route{LinkIndex: tunnel, Table: tunnelMark, Gw: peer.AsSlice(), MTU: deviceMTU, MTULock: true}
+	route := &netlink.Route{LinkIndex: tunnel, Table: tunnelMark, Gw: peer.AsSlice(), MTU: uplink.MTU, MTULock: true}
 	if err := cmp.Or(netlink.RouteReplace(route), netlink.RuleAdd(tunnelRule())); err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("routing through the pod's tunnel: %w", err)
 	}
@@ -80,7 +85,7 @@ func configureReplacement(tunnel int, peer netip.Addr) error {
 		slices.Concat(isTCP, firewall.In(forwardedSet, out), setMark(tunnelMark)),
 		slices.Concat(isUDP, firewall.In(datagramSet, out), setMark(tunnelMark)),
 		slices.Concat(isUDP, firewall.In(directSet, out), firewall.Accept),
-		slices.Concat(isUDP, firewall.In(arrivalSet, source[:1]), isForwardable, setMark(tunnelMark)))
+		slices.Concat(isUDP, firewall.In(arrivalSet, source[:1]), isForOtherHost, setMark(tunnelMark)))
 	// The node would route the outer packet by the mark.
 	b.SetChain(firewall.Chain{Name: "routed", Hook: nftables.ChainHookPostrouting}, slices.Concat(firewall.Meta(expr.MetaKeyMARK, tunnelMark), setMark(0)))
 	if err := firewall.CommitUnprotected(&b); err != nil {

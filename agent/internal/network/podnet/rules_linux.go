@@ -23,11 +23,10 @@ var (
 	isSYNACK     = hasFlags(flagSYN|flagACK, flagSYN|flagACK)
 	// isRefusal matches the answer to a SYN for a closed port: a reset with the sequence number 0.
 	isRefusal = slices.Concat(hasFlags(flagRST, flagRST), firewall.Rule{firewall.Load(firewall.Transport(4, 4)), &expr.Cmp{Register: 1, Data: make([]byte, 4)}})
-	// isForwardable matches a datagram for one other host that fits any uplink. The old sandbox does not fragment.
-	isForwardable = firewall.Rule{
+	// isForOtherHost matches an outgoing packet that is neither local nor multicast.
+	isForOtherHost = firewall.Rule{
 		&expr.Meta{Key: expr.MetaKeyOIFTYPE, Register: 1}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint16(nil, unix.ARPHRD_LOOPBACK)},
 		firewall.Load(destination[0]), &expr.Cmp{Op: expr.CmpOpLt, Register: 1, Data: []byte{224, 0, 0, 0}},
-		firewall.Load(firewall.Transport(4, 2)), &expr.Cmp{Op: expr.CmpOpLte, Register: 1, Data: binary.BigEndian.AppendUint16(nil, 1260)},
 	}
 	// isForged matches a frame that does not have the device's MAC address.
 	isForged = firewall.Rule{&expr.Meta{Key: expr.MetaKeyPKTTYPE, Register: 1}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: []byte{unix.PACKET_HOST}}}

@@ -48,7 +48,7 @@ func Unsupported() (string, error) {
 		return "", err
 	}
 	for _, d := range devices {
-		if d.Flags&(net.FlagUp|net.FlagLoopback) == net.FlagUp && d.Index != uplink && d.Name != device && !hold.IsOwn(d.Name) {
+		if d.Flags&(net.FlagUp|net.FlagLoopback) == net.FlagUp && d.Index != uplink.Index && d.Name != device && !hold.IsOwn(d.Name) {
 			return "the additional interface " + d.Name, nil
 		}
 	}
@@ -73,14 +73,15 @@ func tables() (ours []*nftables.Table, foreign bool, err error) {
 	return ours, len(ours) < len(all), err
 }
 
-func defaultGateway() (gateway netip.Addr, device int, err error) {
+func defaultGateway() (gateway netip.Addr, uplink *net.Interface, err error) {
 	routes, err := dump.Whole(func() ([]netlink.Route, error) { return netlink.RouteList(nil, unix.AF_INET) })
 	for _, r := range routes {
 		if gateway, ok := netip.AddrFromSlice(r.Gw); ok && (r.Dst == nil || r.Dst.String() == "0.0.0.0/0") {
-			return gateway.Unmap(), r.LinkIndex, nil
+			uplink, err := net.InterfaceByIndex(r.LinkIndex)
+			return gateway.Unmap(), uplink, err
 		}
 	}
-	return gateway, 0, cmp.Or(err, errors.New("the pod has no default gateway"))
+	return gateway, nil, cmp.Or(err, errors.New("the pod has no default gateway"))
 }
 
 // Flows lists the TCP connections that leave a sandbox and can still carry data.
@@ -117,7 +118,7 @@ func RouteThroughNode(peers []netip.Addr) error {
 	for _, peer := range peers {
 		routes, err := netlink.RouteGet(peer.AsSlice())
 		if err == nil && peer != gateway && routes[0].Gw == nil && routes[0].Type == unix.RTN_UNICAST {
-			err = netlink.RouteReplace(&netlink.Route{LinkIndex: uplink, Dst: netlink.NewIPNet(peer.AsSlice()), Gw: gateway.AsSlice()})
+			err = netlink.RouteReplace(&netlink.Route{LinkIndex: uplink.Index, Dst: netlink.NewIPNet(peer.AsSlice()), Gw: gateway.AsSlice()})
 		}
 		if err != nil {
 			return fmt.Errorf("routing %v through the node: %w", peer, err)

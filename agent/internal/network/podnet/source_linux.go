@@ -8,7 +8,6 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/firewall"
@@ -22,11 +21,7 @@ var sourceTable = &nftables.Table{Family: nftables.TableFamilyNetdev, Name: tabl
 const switchChain, forwardChain = "switch", "forward"
 
 func configureSource(t podop.Tunnel, tunnel int, peer netip.Addr) error {
-	gateway, index, err := defaultGateway()
-	if err != nil {
-		return err
-	}
-	uplink, err := netlink.LinkByIndex(index)
+	gateway, uplink, err := defaultGateway()
 	if err != nil {
 		return err
 	}
@@ -35,12 +30,12 @@ func configureSource(t podop.Tunnel, tunnel int, peer netip.Addr) error {
 	}
 	in := slices.Concat(rewrite(destination[0], t.From.Pod, t.To.Pod), firewall.Forward(tunnel, peer))
 	// Also a peer on the same link is reached through the gateway: it may have migrated, and no longer answer ARP.
-	out := slices.Concat(rewrite(source[0], t.To.Pod, t.From.Pod), firewall.Forward(index, gateway))
+	out := slices.Concat(rewrite(source[0], t.To.Pod, t.From.Pod), firewall.Forward(uplink.Index, gateway))
 
 	b := firewall.Batch{Table: sourceTable, Create: true}
 	b.SetChain(firewall.Chain{Name: forwardChain}, slices.Concat(isTCP, in), slices.Concat(isUDP, in))
 	b.SetChain(firewall.Chain{Name: switchChain})
-	b.SetChain(ingress("received", uplink.Attrs().Name), firewall.Jump(switchChain))
+	b.SetChain(ingress("received", uplink.Name), firewall.Jump(switchChain))
 	b.SetChain(ingress("held", "lo"), slices.Concat(firewall.Meta(expr.MetaKeyPRIORITY, firewall.Replayed), firewall.Jump(switchChain)))
 	b.SetChain(ingress("replies", device), slices.Concat(isForged, firewall.Drop), slices.Concat(isTCP, out), slices.Concat(isUDP, out))
 	if err := firewall.CommitUnprotected(&b); err != nil {
