@@ -10,6 +10,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/engine/local"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
 	"github.com/pagurus-project/pagurus/agent/internal/workload"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/kubernetes"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/oci"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/source"
@@ -102,6 +103,8 @@ func Helper(args []string) func() error {
 		return worker.Main
 	case len(args) > 1 && args[1] == oci.PodGateCommand:
 		return func() error { return oci.PodGate(args[2:]) }
+	case len(args) == 3 && args[1] == oci.RetainCommand:
+		return func() error { return kubernetes.RetainAgain(args[2]) }
 	case len(args) > 1 && args[1] == oci.GateCommand:
 		return func() error { return oci.Gate(args[2:]) }
 	}

@@ -25,6 +25,7 @@ func TestAddress(t *testing.T) {
 	c.run("Alias", testAlias)
 	c.run("Custom dependents", testCustomDependents)
 	c.run("Published early", testPublishedEarly)
+	c.run("Restart", testRestartAtAlias)
 	c.run("Slow answers", testSlowAnswers)
 	c.run("Absent agent", testAbsentAgent)
 	c.run("Unreserved", testUnreserved)
@@ -62,6 +63,20 @@ func testAlias(c *cluster) {
 	c.kubectl("wait", "--for=delete", "configmap/early", "configmap/late")
 }
 
+// The pod's first address is in a file that outlives its container.
+func testRestartAtAlias(c *cluster) {
+	old := c.create("redis", nodeA, func(s *corev1.PodSpec) { s.RestartPolicy = corev1.RestartPolicyAlways },
+		"sh", "-c", "[ -e /dev/shm/ip ] || hostname -i >/dev/shm/ip; exec "+redis+" --bind $(cat /dev/shm/ip)").Status.PodIP
+	c.move("redis", nodeB)
+	c.on(nodeC, "redis-cli", "-h", old, "shutdown")
+	c.await("the restarted server", func() bool {
+		out, _ := c.try("kubectl", "-n", c.namespace, "exec", "redis", "--", "redis-cli", "-h", old, "ping")
+		return strings.Contains(out, "PONG")
+	})
+	c.equal("the answer to a peer", c.on(nodeC, "redis-cli", "-h", old, "ping"), "PONG")
+	c.kubectl("delete", "pod", "redis")
+}
+
 // Services that publish pods before they are ready list only the pod that has the processes.
 func testPublishedEarly(c *cluster) {
 	c.deploy("redis", "redis")
@@ -93,9 +108,10 @@ func testPublishedEarly(c *cluster) {
 func testSlowAnswers(c *cluster) {
 	pod := c.create("echo", nodeA, nil, "checker", "-echo=:7", "-delay=1s")
 	c.kubectl("annotate", "pod/echo", "pagurus.io/keep-name=false")
+	target := "udp://" + pod.Status.PodIP + ":7"
 	var clients []checker
 	for _, host := range []string{nodeA, nodeB, nodeC} {
-		clients = append(clients, c.checkerOnHost(host, "udp://"+pod.Status.PodIP+":7"))
+		clients = append(clients, c.checkerOnHost(host, target), c.checkerOnHost(host, "-size=4000", target))
 		wait.Sleep(c.ctx(), 300*time.Millisecond) // so that one of them has no retry left at the freeze
 	}
 	c.progress(clients...)

@@ -2,7 +2,6 @@ package kubernetes
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"path/filepath"
@@ -14,7 +13,6 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/workload/command"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/internal/podop"
-	"github.com/pagurus-project/pagurus/internal/procfs"
 )
 
 // aliases are those of this node. The controller sends the whole list periodically, so only the reservations are stored.
@@ -29,7 +27,7 @@ func (k Manager) addAliases(m podop.Mux) {
 	a := &aliases{host: k.Host}
 	podop.Query(m, podop.Reserve, a.reserve)
 	podop.Query(m, podop.SetAliases, a.set)
-	podop.Command(m, podop.Retain, retain)
+	podop.Command(m, podop.Retain, k.retain)
 }
 
 func (a *aliases) reservations() reservations {
@@ -103,25 +101,4 @@ func (a *aliases) releaseExcept(wanted []netip.Addr) error {
 		}
 	}
 	return err
-}
-
-func retain(ctx context.Context, uid string, former []netip.Addr) error {
-	if slices.ContainsFunc(former, func(a netip.Addr) bool { return !a.Is4() }) {
-		return fmt.Errorf("the addresses %v are not all IPv4", former)
-	}
-	here, err1 := locate(ctx, uid, podop.None{})
-	containers, err2 := containersOf(uid)
-	if err := errors.Join(err1, err2); err != nil || !here.Pod.IsValid() {
-		return err
-	}
-	for _, t := range containers {
-		group, err := t.cgroup()
-		if err == nil {
-			err = podnet.Retain(group.Dir(), former, here.Pod)
-		}
-		if procfs.UnlessGone(err) != nil {
-			return err
-		}
-	}
-	return nil
 }

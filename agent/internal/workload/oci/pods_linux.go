@@ -33,6 +33,10 @@ import (
 // PodGateCommand is the first argument with which the wrapper calls the agent's program for such a container.
 const PodGateCommand = "pod-gate"
 
+// If a pod that has arrived has AddressesFile, the wrapper calls the agent's program with RetainCommand and the pod's
+// directory after it has created a container. The container also starts if that fails.
+const AddressesFile, RetainCommand = "addresses", "pod-retain"
+
 // The annotations that containerd's CRI plugin puts into an OCI configuration.
 const (
 	TypeKey      = "io.kubernetes.cri.container-type"
@@ -56,11 +60,15 @@ if [ -n "$bundle" ]; then
 	config=$(command -p cat "$bundle/config.json") || exit
 	case $config in
 	*[,{]'"` + TypeKey + `":"sandbox"'*) ;;
-	*[,{]'"` + podop.Annotation + `":'*)
+	*)
 		for pod in "$dir"/pods/*; do
-			case $config in *[,{]'"` + PodUIDKey + `":"'"${pod##*/}"'"'*) [ ! -e "$pod/` + arrivedFile + `" ] || exec "$runtime" "$@" ;; esac
+			case $config in *[,{]'"` + PodUIDKey + `":"'"${pod##*/}"'"'*) [ -e "$pod/` + arrivedFile + `" ] || continue ;; *) continue ;; esac
+			[ -e "$pod/` + AddressesFile + `" ] && [ -x "$agent" ] || exec "$runtime" "$@"
+			"$runtime" "$@" || exit
+			"$agent" ` + RetainCommand + ` "$pod" </dev/null
+			exit 0
 		done
-		exec "$agent" ` + PodGateCommand + ` "$dir" "$runtime" "$@"
+		case $config in *[,{]'"` + podop.Annotation + `":'*) exec "$agent" ` + PodGateCommand + ` "$dir" "$runtime" "$@" ;; esac
 		;;
 	esac
 fi
