@@ -119,7 +119,10 @@ func (r *release) bundle(ctx context.Context, node string, archive io.Writer) er
 	}
 	cmd := r.inPod(ctx, pod, "bundle")
 	cmd.Stdin, cmd.Stdout = bytes.NewReader(input), archive
-	return cmd.Run()
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("cannot collect the bundle on %s (%w); that of any other node also has the controller's logs", node, err)
+	}
+	return nil
 }
 
 func newDashboard(c *connection) *cobra.Command {

@@ -33,7 +33,7 @@ func newInPod(c *connection) *cobra.Command {
 		if err := json.NewDecoder(cmd.InOrStdin()).Decode(&logs); err != nil {
 			return err
 		}
-		return node().Bundle(cmd.Context(), cmd.OutOrStdout(), io.Discard, logs)
+		return node().Bundle(cmd.Context(), cmd.OutOrStdout(), logs)
 	})
 	add("dashboard", c.serveDashboard)
 	return parent

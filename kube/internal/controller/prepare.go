@@ -99,7 +99,7 @@ func (m *migration) create(ctx context.Context, source, existing *corev1.Pod) er
 	}
 	wanted, err := podspec.Replacement(source, podspec.Request{
 		Name: m.step.Replacement.Name, Owner: m.asOwner(), Wait: m.timeout(), Now: time.Now(),
-		Node: node, Avoid: avoid, Bind: m.step.Number == returnStep && m.drainWaits(),
+		Node: node, Avoid: avoid, Bind: m.step.Number == returnStep && m.drainWaits(ctx),
 	})
 	if err != nil {
 		return m.abort(err.Error())

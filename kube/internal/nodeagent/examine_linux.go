@@ -20,7 +20,7 @@ func (n *Node) Doctor(ctx context.Context, out io.Writer, flags ...string) error
 }
 
 // Bundle writes the node's debug bundle, with some logs by name.
-func (n *Node) Bundle(ctx context.Context, archive, messages io.Writer, logs map[string]string) error {
+func (n *Node) Bundle(ctx context.Context, archive io.Writer, logs map[string]string) error {
 	dir, err := os.MkdirTemp(nodeRoot+homeDir, "bundle-")
 	if err != nil {
 		return err
@@ -31,7 +31,7 @@ func (n *Node) Bundle(ctx context.Context, archive, messages io.Writer, logs map
 	for _, name := range slices.Sorted(maps.Keys(logs)) {
 		args, err = append(args, "--log", in(name)), cmp.Or(err, os.WriteFile(nodeRoot+in(name), []byte(logs[name]), 0o600))
 	}
-	if err := cmp.Or(err, n.examine(ctx, messages, args)); err != nil {
+	if err := cmp.Or(err, n.examine(ctx, io.Discard, args)); err != nil {
 		return err
 	}
 	content, err := os.ReadFile(nodeRoot + in("bundle"))

@@ -1,6 +1,7 @@
 package podspec
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -46,6 +47,9 @@ func Changes(pod *corev1.Pod) (all []v1alpha1.Finding) {
 	}
 	warn("", "the pod's %s and status.podIP change", what)
 	for _, c := range Containers(pod) {
+		if p := cmp.Or(c.StartupProbe, c.LivenessProbe); p != nil && p.Exec == nil {
+			warn("", "after a restart, container %s has the migration's timeout to pass its first probe", c.Name)
+		}
 		var stale []string
 		for _, e := range c.Env {
 			if changing[fieldOf(e)] != "" {
