@@ -2,6 +2,7 @@ package controller
 
 import (
 	"fmt"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -145,7 +146,9 @@ func (w *world) reach(point string) {
 	case 2:
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.downFor = 2
+		if !strings.HasSuffix(w.incidentAt, "/end") { // in an outage, the controller leaves that step to the kubelet
+			w.downFor = 2
+		}
 	default:
 		w.pass(2)
 	}
