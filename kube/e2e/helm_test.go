@@ -34,6 +34,10 @@ func testHelm(t *testing.T, proxyMode string) {
 	c.deploy("job", "count")
 	c.deploy("statefulset", "store")
 	store, _ := c.service("store")
+	former := c.pod("store").Status.PodIP
+	answersAtFormer := func() bool {
+		return strings.Contains(c.exec("store", "timeout 3 redis-cli -h "+former+" ping || true"), "PONG")
+	}
 	ids := c.runID("redis") + c.runID("store")
 	clients := append(c.clientsOf(5), c.logOf("redis", "sidecar"), c.checkerOnHost(nodeC, "-churn", store))
 	c.kubectl("create", "poddisruptionbudget", "redis", "--selector=app=redis", "--min-available=1")
@@ -52,10 +56,12 @@ func testHelm(t *testing.T, proxyMode string) {
 	// An upgrade keeps the cluster's keys. Uninstalling waits for a migration that has committed.
 	c.kubectl("uncordon", nodeA)
 	c.install(restartCommand, "linger=10s", "node.resources.requests.cpu=50m")
+	c.equal("the pod reaches itself at its former address", answersAtFormer(), true)
 	c.awaitPhase(c.start("redis", v1alpha1.Spec{}), v1alpha1.Forwarding)
 	c.sh("helm uninstall pagurus --wait -n " + system)
 	c.await("the agents to end", func() bool { return c.copies("migrate-agent") == 0 })
 	c.equal("aliases", strings.Contains(c.on(nodeC, "nft", "list", "tables"), "pagurus-aliases"), false)
+	c.equal("the pod reaches itself at a released address", answersAtFormer(), false)
 	c.progress(clients...)
 	c.equal("the run IDs", c.runID("redis")+c.runID("store"), ids)
 	stop()

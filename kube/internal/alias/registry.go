@@ -41,6 +41,8 @@ type Alias struct {
 	Ended bool `json:"ended,omitempty"`
 	// Lost marks an alias that is no longer published, until its connections have been reset.
 	Lost bool `json:"lost,omitempty"`
+	// Released marks a Lost alias that the operator has ended. The pod keeps its connections.
+	Released bool `json:"released,omitempty"`
 }
 
 // New returns an alias from a node's range.

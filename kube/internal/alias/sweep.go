@@ -1,7 +1,6 @@
 package alias
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -22,6 +21,8 @@ import (
 
 // An empty table is published too, for a node that was away when the last alias ended.
 const sweepEvery, emptyEvery = 5 * time.Second, time.Minute
+
+const clearTimeout = time.Minute
 
 // Start sweeps until ctx ends. Only the leading controller calls it.
 func (r *Registry) Start(ctx context.Context) error {
@@ -62,9 +63,11 @@ func (r *Registry) ended(ctx context.Context, t Table) (Table, error) {
 	ended := make(Table)
 	for address, a := range t {
 		var pod corev1.Pod
-		if err := r.Client.Get(ctx, client.ObjectKey{Namespace: a.Namespace, Name: a.Pod.Name}, &pod); client.IgnoreNotFound(err) != nil && !r.namespaceIsGone(ctx, a.Namespace) {
+		if a.Ended {
+			ended[address] = a
+		} else if err := r.Client.Get(ctx, client.ObjectKey{Namespace: a.Namespace, Name: a.Pod.Name}, &pod); client.IgnoreNotFound(err) != nil && !r.namespaceIsGone(ctx, a.Namespace) {
 			unread = err
-		} else if a.Ended || pod.UID != a.Pod.UID || podspec.Ended(&pod) || pod.Status.PodIP != "" && pod.Status.PodIP != a.Pod.IP {
+		} else if pod.UID != a.Pod.UID || podspec.Ended(&pod) || pod.Status.PodIP != "" && pod.Status.PodIP != a.Pod.IP {
 			ended[address] = a
 		}
 	}
@@ -118,17 +121,20 @@ func (r *Registry) giveUp(ctx context.Context, some Table) (err error) {
 	if len(some) == 0 {
 		return nil
 	}
-	if err := cmp.Or(r.mark(ctx, some, func(a *Alias) { a.Lost = true }), r.Publish(ctx)); err != nil {
+	if err := r.mark(ctx, some, func(a *Alias) { a.Lost = true }); err != nil {
+		return err
+	}
+	if err := r.Publish(ctx); err != nil {
 		return err
 	}
 	for address, a := range some {
 		pod := new(corev1.Pod)
 		failed := r.Client.Get(ctx, client.ObjectKey{Namespace: a.Namespace, Name: a.Pod.Name}, pod)
-		if failed == nil {
+		if failed == nil && pod.UID == a.Pod.UID {
 			_, failed = r.Disown(ctx, pod, address)
 		}
-		if failed != nil {
-			err = failed
+		if failed != nil || pod.UID != a.Pod.UID { // a later sweep finds that the pod has ended
+			err = errors.Join(err, client.IgnoreNotFound(failed))
 			delete(some, address)
 			continue
 		}
@@ -149,18 +155,28 @@ func (r *Registry) Disown(ctx context.Context, pod *corev1.Pod, address netip.Ad
 		return nil, err
 	}
 	transfer := api.PodTransfer{From: pod.Spec.NodeName, FromPod: string(pod.UID), To: pod.Spec.NodeName, ToPod: string(pod.UID), FromAddress: address, Former: t.Of(pod.UID)}
-	if _, err := c.StepPod(ctx, api.PodRetain, transfer); err != nil || pod.Annotations[KeepConnectionsAnnotation] == "true" {
+	if _, err := c.StepPod(ctx, api.PodRetain, transfer); err != nil || t[address].Released || pod.Annotations[KeepConnectionsAnnotation] == "true" {
 		return nil, err
 	}
 	found, err := c.StepPod(ctx, api.PodDisown, transfer)
 	return found.Reset, err
 }
 
-// Clear removes all aliases, and gives the leading controller time to tell the nodes. It returns the former table.
+// Clear removes all aliases, after the leading controller has had time to tell the nodes and pods. It returns the former table.
 func (r *Registry) Clear(ctx context.Context) (before Table, err error) {
-	err = r.Update(ctx, func(t Table) { before = maps.Clone(t); clear(t) })
-	if err == nil && len(before) > 0 {
-		wait.Sleep(ctx, 3*sweepEvery)
+	err = r.Update(ctx, func(t Table) {
+		before = maps.Clone(t)
+		for address, a := range t {
+			a.Lost, a.Released = true, true
+			t[address] = a
+		}
+	})
+	left := before
+	for deadline := time.Now().Add(clearTimeout); err == nil && len(left) > 0 && time.Now().Before(deadline) && wait.Sleep(ctx, time.Second); {
+		left, err = r.Read(ctx)
 	}
-	return before, err
+	if err != nil {
+		return nil, err
+	}
+	return before, r.Update(ctx, func(t Table) { clear(t) })
 }
