@@ -45,7 +45,7 @@ func (s *Server) registerPods(a huma.API) {
 		if err := requesterOf(ctx).mayManageAll("migrate Kubernetes pods"); err != nil {
 			return nil, err
 		}
-		if (t.To == "" || t.ToPod == "") && !slices.Contains([]api.PodStep{api.PodSurvey, api.PodUndo, api.PodReserve, api.PodInspect}, in.Step) {
+		if (t.To == "" || t.ToPod == "") && !slices.Contains([]api.PodStep{api.PodSurvey, api.PodUndo, api.PodInspect}, in.Step) {
 			return nil, invalid(fmt.Errorf("the step %s needs to and to_pod", in.Step))
 		}
 		found, err := cluster.Step(ctx, in.Step, t)

@@ -95,7 +95,10 @@ func (m *migration) passAliases(ctx context.Context) error {
 			t[address] = a
 		}
 	})
-	return cmp.Or(err, m.r.Aliases().Publish(ctx))
+	if err != nil {
+		return err
+	}
+	return m.r.Aliases().Publish(ctx)
 }
 
 // disownAddress makes the peers notice that the source's address has ended.

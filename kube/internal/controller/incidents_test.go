@@ -146,7 +146,7 @@ func (w *world) reach(point string) {
 	case 2:
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if !strings.HasSuffix(w.incidentAt, "/end") { // in an outage, the controller leaves that step to the kubelet
+		if !strings.HasSuffix(w.incidentAt, "/end") || !w.visited[strings.Replace(w.incidentAt, "/end", "/deleted", 1)] { // in an outage, the controller leaves that step to the kubelet
 			w.downFor = 2
 		}
 	default:

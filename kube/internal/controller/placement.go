@@ -46,11 +46,11 @@ func Returned(all []v1alpha1.PodMigration, pod *corev1.Pod) string {
 }
 
 // drainWaits reports that the first node's drain has not completed, so that a pod may still return there.
-func (m *migration) drainWaits(ctx context.Context) bool {
+func (m *migration) drainWaits(ctx context.Context) (bool, error) {
 	const betweenEvictions = 20 * time.Second
-	node, err1 := m.node(ctx, m.status.Source.Node)
-	last, err2 := time.Parse(time.RFC3339, m.Annotations[AwaitedAnnotation])
-	return err1 == nil && err2 == nil && podspec.NodeReady(node) && time.Since(last) < betweenEvictions
+	node, err := m.node(ctx, m.status.Source.Node)
+	last, _ := time.Parse(time.RFC3339, m.Annotations[AwaitedAnnotation]) // long ago, without a drain
+	return podspec.NodeReady(node) && time.Since(last) < betweenEvictions, err
 }
 
 func (m *migration) evicts() bool { return m.Labels[v1alpha1.EvictionLabel] != "" }

@@ -94,12 +94,16 @@ func (m *migration) prepare(ctx context.Context) error {
 // create creates the replacement. existing is nil unless an earlier attempt has done so.
 func (m *migration) create(ctx context.Context, source, existing *corev1.Pod) error {
 	node, avoid, err := m.placement(ctx)
+	bind := false
+	if err == nil && m.step.Number == returnStep {
+		bind, err = m.drainWaits(ctx)
+	}
 	if err != nil {
 		return err
 	}
 	wanted, err := podspec.Replacement(source, podspec.Request{
 		Name: m.step.Replacement.Name, Owner: m.asOwner(), Wait: m.timeout(), Now: time.Now(),
-		Node: node, Avoid: avoid, Bind: m.step.Number == returnStep && m.drainWaits(ctx),
+		Node: node, Avoid: avoid, Bind: bind,
 	})
 	if err != nil {
 		return m.abort(err.Error())

@@ -1,8 +1,9 @@
 package podspec
 
 import (
-	"cmp"
 	"fmt"
+	"math"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -46,8 +47,10 @@ func Changes(pod *corev1.Pod) (all []v1alpha1.Finding) {
 		what = "UID"
 	}
 	warn("", "the pod's %s and status.podIP change", what)
-	for _, c := range Containers(pod) {
-		if p := cmp.Or(c.StartupProbe, c.LivenessProbe); p != nil && p.Exec == nil {
+	deferred := pod.DeepCopy()
+	deferProbes(&deferred.Spec, math.MaxInt16)
+	for i, c := range Containers(pod) {
+		if !reflect.DeepEqual(c, Containers(deferred)[i]) {
 			warn("", "after a restart, container %s has the migration's timeout to pass its first probe", c.Name)
 		}
 		var stale []string

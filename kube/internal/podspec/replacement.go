@@ -86,12 +86,11 @@ func Replacement(source *corev1.Pod, r Request) (*corev1.Pod, error) {
 	}
 	for i := range s.InitContainers {
 		pinSubpaths(&s.InitContainers[i], source)
-		deferSidecarProbes(&s.InitContainers[i], int32(r.Wait.Seconds()))
 	}
 	for i := range s.Containers {
 		pinSubpaths(&s.Containers[i], source)
-		deferProbes(&s.Containers[i], int32(r.Wait.Seconds()))
 	}
+	deferProbes(s, int32(r.Wait.Seconds()))
 	return pod, place(pod, source, r)
 }
 
@@ -122,7 +121,16 @@ func pinSubpaths(c *corev1.Container, source *corev1.Pod) {
 }
 
 // deferProbes keeps network probes from killing a placeholder. An exec probe cannot start, which does not count as a failure.
-func deferProbes(c *corev1.Container, seconds int32) {
+func deferProbes(s *corev1.PodSpec, seconds int32) {
+	for i := range s.InitContainers {
+		deferSidecarProbes(&s.InitContainers[i], seconds)
+	}
+	for i := range s.Containers {
+		deferMainProbes(&s.Containers[i], seconds)
+	}
+}
+
+func deferMainProbes(c *corev1.Container, seconds int32) {
 	if live := c.LivenessProbe; c.StartupProbe == nil && live != nil && live.Exec == nil {
 		c.StartupProbe = &corev1.Probe{ProbeHandler: live.ProbeHandler, TimeoutSeconds: live.TimeoutSeconds, PeriodSeconds: 1, SuccessThreshold: 1}
 		seconds += live.InitialDelaySeconds
