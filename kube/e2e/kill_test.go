@@ -111,6 +111,7 @@ func TestKill(t *testing.T) {
 		verify()
 	})
 	c.run("Agent", testKillAgent)
+	c.run("Late agent", testLateAgent)
 	c.run("Frozen source", testFrozenSource)
 	c.run("Delete", testDeletePods)
 	c.run("Delete unnoticed", testDeleteUnnoticed)
@@ -122,6 +123,22 @@ func TestKill(t *testing.T) {
 }
 
 func other(node string) string { return map[string]string{nodeA: nodeB, nodeB: nodeA}[node] }
+
+// The only possible destination has no agent when the replacement is created.
+func testLateAgent(c *cluster) {
+	verify := c.serving("redis", "redis")
+	agent := c.host(nodeB).Daemon("agent")
+	c.check(agent.Stop(c.ctx()))
+	m := c.start("redis", v1alpha1.Spec{})
+	c.awaitPhase(m, v1alpha1.Refused)
+	c.equal("the refusal names the node", strings.Contains(m.Status.Message, nodeB), true)
+
+	release := c.holdController("created")
+	m = c.start("redis", v1alpha1.Spec{})
+	release(func() { c.check(agent.Start(c.ctx())) })
+	c.awaitPhase(m, v1alpha1.Succeeded)
+	verify()
+}
 
 func testKillAgent(c *cluster) {
 	verify := c.serving("full", "redis")

@@ -1,9 +1,11 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -11,6 +13,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
 	"github.com/pagurus-project/pagurus/kube/internal/podspec"
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // attemptGap is the longest pause between two attempts of one drain. cluster-autoscaler returns to a node after five minutes.
@@ -86,4 +89,41 @@ func (m *migration) placement(ctx context.Context) (node string, avoid []string,
 		avoid = append(avoid, attempt.Status.Step.Replacement.Node)
 	}
 	return "", avoid, err
+}
+
+const (
+	// scheduleTimeout is how long the scheduler may find no node.
+	scheduleTimeout = 10 * time.Second
+	// restartTimeout replaces it while a ready node lacks its agent, which may be restarting.
+	restartTimeout = 30 * time.Second
+)
+
+// outdated reports an unscheduled replacement that avoids a node which has become usable. A pod's affinity cannot be changed.
+func outdated(replacement *corev1.Pod, avoid []string) bool {
+	return replacement.Spec.NodeName == "" && slices.ContainsFunc(podspec.Avoided(replacement), func(node string) bool { return !slices.Contains(avoid, node) })
+}
+
+// awaitNode waits for the scheduler, and refuses the step if it finds no node.
+func (m *migration) awaitNode(ctx context.Context, replacement *corev1.Pod) error {
+	scheduled, age := podspec.Condition(replacement, corev1.PodScheduled), time.Since(replacement.CreationTimestamp.Time)
+	if scheduled.Reason != corev1.PodReasonUnschedulable || replacement.Status.NominatedNodeName != "" || age < scheduleTimeout {
+		return waitFor("the scheduler")
+	}
+	why, _, _ := strings.Cut(scheduled.Message, ". ")
+	if len(podspec.Avoided(replacement)) > 0 {
+		if age < restartTimeout && m.mayLackAgents(ctx) {
+			return waitFor("the scheduler, or the agent of another node")
+		}
+		unfit, _, err1 := m.unfitNodes(ctx)
+		_, avoid, err2 := m.placement(ctx)
+		if err := cmp.Or(err1, err2); err != nil {
+			return err
+		} else if outdated(replacement, avoid) {
+			m.step.Replacement.UID = "" // create replaces it
+			return nil
+		} else if len(unfit) > 0 {
+			why += "; " + listOf(slices.Sorted(maps.Values(unfit)))
+		}
+	}
+	return m.refuse(blocker(migrate.CodeNoHost, "make room, or choose a node that the pod may run on", "the replacement pod cannot be scheduled: %s", why))
 }

@@ -19,12 +19,8 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-const (
-	// scheduleTimeout is how long the scheduler may find no node.
-	scheduleTimeout = 10 * time.Second
-	// policyTimeout allows for an API server that has only just got the policy's resource.
-	policyTimeout = time.Minute
-)
+// policyTimeout allows for an API server that has only just got the policy's resource.
+const policyTimeout = time.Minute
 
 // interruption returns why a step that has not committed must abort, or "".
 func (m *migration) interruption(source, replacement *corev1.Pod) string {
@@ -56,12 +52,7 @@ func (m *migration) prepare(ctx context.Context) error {
 		return m.create(ctx, source, replacement)
 	}
 	if replacement.Spec.NodeName == "" {
-		scheduled := podspec.Condition(replacement, corev1.PodScheduled)
-		if scheduled.Reason == corev1.PodReasonUnschedulable && replacement.Status.NominatedNodeName == "" && time.Since(replacement.CreationTimestamp.Time) > scheduleTimeout {
-			why, _, _ := strings.Cut(scheduled.Message, ". ")
-			return m.refuse(blocker(migrate.CodeNoHost, "make room, or choose a node that the pod may run on", "the replacement pod cannot be scheduled: %s", why))
-		}
-		return waitFor("the scheduler")
+		return m.awaitNode(ctx, replacement)
 	}
 	if why := startFailure(replacement); why != "" {
 		m.step.Replacement.Node = replacement.Spec.NodeName
@@ -107,6 +98,9 @@ func (m *migration) create(ctx context.Context, source, existing *corev1.Pod) er
 	})
 	if err != nil {
 		return m.abort(err.Error())
+	}
+	if existing != nil && (deleted(existing) || outdated(existing, avoid)) {
+		return cmp.Or(m.delete(ctx, existing, time.Second), waitFor("the unscheduled replacement pod to be removed"))
 	}
 	got := cmp.Or(existing, wanted.DeepCopy())
 	if existing == nil {

@@ -181,6 +181,27 @@ func place(pod, source *corev1.Pod, r Request) error {
 	return nil
 }
 
+// Avoided returns the nodes of a replacement's [Request.Avoid].
+func Avoided(pod *corev1.Pod) (nodes []string) {
+	var own *corev1.NodeSelector
+	a := pod.Spec.Affinity
+	if json.Unmarshal([]byte(pod.Annotations[affinityAnnotation]), &own) != nil || a == nil || a.NodeAffinity == nil {
+		return nil
+	}
+	return slices.DeleteFunc(excluded(a.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution), func(node string) bool { return slices.Contains(excluded(own), node) })
+}
+
+func excluded(selector *corev1.NodeSelector) (nodes []string) {
+	for _, term := range cmp.Or(selector, new(corev1.NodeSelector)).NodeSelectorTerms {
+		for _, field := range term.MatchFields {
+			if field.Operator == corev1.NodeSelectorOpNotIn {
+				nodes = append(nodes, field.Values...)
+			}
+		}
+	}
+	return nodes
+}
+
 // Altered names the part of a replacement that admission has changed, or returns "".
 func Altered(wanted, got *corev1.Pod) string {
 	w, g := &wanted.Spec, &got.Spec
