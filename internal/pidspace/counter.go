@@ -60,6 +60,21 @@ func randomStart(last, limit int) int {
 	return low + rand.IntN(high-low)
 }
 
+// Distant returns a random ID that is at least a quarter of all IDs away from the counter, and the limit.
+// The kernel will not hand out that ID or its successors soon.
+func Distant() (id, limit int, err error) {
+	last, err := read(lastFile)
+	if err != nil {
+		return 0, 0, err
+	}
+	if limit, err = Limit(); err != nil {
+		return 0, 0, err
+	}
+	return distantFrom(last, limit), limit, nil
+}
+
+func distantFrom(last, limit int) int { return (last + limit/4 + rand.IntN(limit/2)) % limit }
+
 // margin is the number of processes and threads that may start between a reservation and the restore.
 const margin = 2048
 

@@ -30,6 +30,16 @@ func TestRandomStart(t *testing.T) {
 	}
 }
 
+func TestDistantFrom(t *testing.T) {
+	const limit = 32768
+	for last := range limit {
+		id := distantFrom(last, limit)
+		if ahead := (id - last + limit) % limit; id < 0 || id >= limit || min(ahead, limit-ahead) < limit/4 {
+			t.Fatalf("got %d with the counter at %d", id, last)
+		}
+	}
+}
+
 func TestPastIDs(t *testing.T) {
 	for _, tt := range []struct {
 		ids        []int

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -34,14 +33,14 @@ type privateIDs struct {
 // reservedPIDs are below those that the kernel gives out again (RESERVED_PIDS, include/linux/pid.h).
 const reservedPIDs = 300
 
-// newPrivateIDs begins anywhere: an id is chosen some time before it is taken, so they are not to be those that the kernel gives
-// out next, nor another migration's.
+// newPrivateIDs starts at a random ID far from the kernel's counter. An ID is chosen some time before it is taken, and
+// neither a new process nor another migration should get it meanwhile.
 func newPrivateIDs() (*privateIDs, error) {
-	end, err := pidspace.Limit()
+	next, end, err := pidspace.Distant()
 	if err != nil {
 		return nil, err
 	}
-	return &privateIDs{host: make(map[int]int), own: make(map[int]int), next: rand.IntN(end), end: end}, nil
+	return &privateIDs{host: make(map[int]int), own: make(map[int]int), next: next, end: end}, nil
 }
 
 // hostOf chooses one that is free when it is first asked. If none is, that is found out by who wants to have it.
