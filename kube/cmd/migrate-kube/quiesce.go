@@ -49,9 +49,13 @@ func newQuiesce(c *connection) *cobra.Command {
 
 // releaseAliases ends them all: without the controller, one could come to hide another pod.
 func (c *connection) releaseAliases(cmd *cobra.Command) error {
-	released, err := (&alias.Registry{Client: c.client, Namespace: c.namespace}).Clear(cmd.Context())
+	released, unconfirmed, err := (&alias.Registry{Client: c.client, Namespace: c.namespace}).Clear(cmd.Context())
 	for address, a := range released {
-		fmt.Fprintf(cmd.OutOrStdout(), "%v no longer leads to pod %s/%s\n", address, a.Namespace, a.Pod.Name)
+		if _, ok := unconfirmed[address]; ok {
+			fmt.Fprintf(cmd.ErrOrStderr(), "warning: %v may still lead to pod %s/%s, because its release was not confirmed in time\n", address, a.Namespace, a.Pod.Name)
+		} else {
+			fmt.Fprintf(cmd.OutOrStdout(), "%v no longer leads to pod %s/%s\n", address, a.Namespace, a.Pod.Name)
+		}
 	}
 	return err
 }

@@ -162,8 +162,9 @@ func (r *Registry) Disown(ctx context.Context, pod *corev1.Pod, address netip.Ad
 	return found.Reset, err
 }
 
-// Clear removes all aliases, after the leading controller has had time to tell the nodes and pods. It returns the former table.
-func (r *Registry) Clear(ctx context.Context) (before Table, err error) {
+// Clear removes all aliases, after the leading controller has had time to tell the nodes and pods. It returns the former table,
+// and the aliases whose end the controller has not confirmed. These are no error, because an unreachable node must not block an uninstall.
+func (r *Registry) Clear(ctx context.Context) (before, unconfirmed Table, err error) {
 	err = r.Update(ctx, func(t Table) {
 		before = maps.Clone(t)
 		for address, a := range t {
@@ -171,12 +172,12 @@ func (r *Registry) Clear(ctx context.Context) (before Table, err error) {
 			t[address] = a
 		}
 	})
-	left := before
-	for deadline := time.Now().Add(clearTimeout); err == nil && len(left) > 0 && time.Now().Before(deadline) && wait.Sleep(ctx, time.Second); {
-		left, err = r.Read(ctx)
+	unconfirmed = before
+	for deadline := time.Now().Add(clearTimeout); err == nil && len(unconfirmed) > 0 && time.Now().Before(deadline) && wait.Sleep(ctx, time.Second); {
+		unconfirmed, err = r.Read(ctx)
 	}
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return before, r.Update(ctx, func(t Table) { clear(t) })
+	return before, unconfirmed, r.Update(ctx, func(t Table) { clear(t) })
 }
