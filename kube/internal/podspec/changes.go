@@ -49,8 +49,9 @@ func Changes(pod *corev1.Pod) (all []v1alpha1.Finding) {
 	warn("", "the pod's %s and status.podIP change", what)
 	deferred := pod.DeepCopy()
 	deferProbes(&deferred.Spec, math.MaxInt16)
+	after := Containers(deferred)
 	for i, c := range Containers(pod) {
-		if !reflect.DeepEqual(c, Containers(deferred)[i]) {
+		if !reflect.DeepEqual(c, after[i]) {
 			warn("", "after a restart, container %s has the migration's timeout to pass its first probe", c.Name)
 		}
 		var stale []string
