@@ -35,7 +35,7 @@ func testHelm(t *testing.T, proxyMode string) {
 	c.deploy("statefulset", "store")
 	store, _ := c.service("store")
 	former := c.pod("store").Status.PodIP
-	answersAtFormer := func() bool {
+	answersAtFormer := func() bool { // the ping must fail after the uninstall, and exec would then end the test
 		return strings.Contains(c.exec("store", "timeout 3 redis-cli -h "+former+" ping || true"), "PONG")
 	}
 	ids := c.runID("redis") + c.runID("store")
