@@ -41,7 +41,8 @@ func newMove(s *settings) *cobra.Command {
 		Short: "Move a running process to another host",
 		Long: `Live-migrates a process and its descendants to another host. Memory is copied in
 rounds while the process runs. The process is then frozen, its remaining state is
-transferred, and it resumes on the destination.
+transferred, and it resumes on the destination. Afterwards, "migratectl show ID" has the
+rounds and a breakdown of the downtime; "migratectl migrations" lists the IDs.
 
 A container (--container, or the PID of its init) or a systemd service (--unit) stays
 under the control of its runtime or of systemd on the destination. A service takes its
@@ -331,7 +332,7 @@ func (m *mover) move(ctx context.Context, req api.MoveRequest) error {
 	if err != nil {
 		return err
 	}
-	if err := m.out.write(r, func(w io.Writer) { summarize(w, r) }); err != nil {
+	if err := m.out.write(r, func(w io.Writer) { conclude(w, r) }); err != nil {
 		return err
 	}
 	return withCommand(outcome(r), r.Blockers, os.Args[1:])

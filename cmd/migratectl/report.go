@@ -54,7 +54,12 @@ func program(command string) string {
 }
 
 // summarize writes what has become of a migration, and what it cost.
-func summarize(w io.Writer, r migrate.Report) {
+func summarize(w io.Writer, r migrate.Report) { writeReport(w, r, true) }
+
+// conclude ends the output of a move. The cost is the result of a rehearsal and may explain a failure; after a success it would hide the warnings.
+func conclude(w io.Writer, r migrate.Report) { writeReport(w, r, r.State != migrate.StateDone) }
+
+func writeReport(w io.Writer, r migrate.Report, withCost bool) {
 	switch r.State {
 	case migrate.StateDone:
 		verb := "Moved"
@@ -103,6 +108,16 @@ func summarize(w io.Writer, r migrate.Report) {
 	}
 	warnings(w, r.Warnings)
 	placement(w, r.Terms.Placement)
+	if withCost {
+		writeCost(w, r)
+	}
+	if r.State.Final() && !r.Settled {
+		fmt.Fprintf(w, "\nCleanup is still in progress: see \"migratectl show %s\".\n", r.ID)
+	}
+}
+
+// writeCost writes the rounds, and the breakdown of the times.
+func writeCost(w io.Writer, r migrate.Report) {
 	if len(r.Rounds) > 0 {
 		fmt.Fprintln(w)
 		rounds(w, r.Rounds)
@@ -118,9 +133,6 @@ func summarize(w io.Writer, r migrate.Report) {
 		}
 		fmt.Fprintf(w, "total     %s%s\n", duration(r.TotalMS), parts(r.PhasesMS, []string{migrate.PhasePreflight, migrate.PhasePrecopy, migrate.PhasePostCopy}))
 		fmt.Fprintf(w, "memory    %s, of which %s went over the network\n", size(r.Bytes), size(r.WireBytes))
-	}
-	if r.State.Final() && !r.Settled {
-		fmt.Fprintf(w, "\nCleanup is still in progress: see \"migratectl show %s\".\n", r.ID)
 	}
 }
 
