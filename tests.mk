@@ -165,13 +165,13 @@ test-versions-older: ## the same with the release before the latest
 
 KUBE_FAULTS   := ^Test(Kill|ReplaceCoordinators|Schedules)$$
 KUBE_PLATFORM := ^Test(Address|Platform|Upgrade)$$
-KUBE_DRAIN    := ^Test(Drain|Helm)$$
+KUBE_DRAIN    := ^Test(Drain|Helm|Guide)$$
 
 test-kube: ## moves and refusals of pods in a real Kubernetes cluster
 	$(call gotest,-C kube ./... -skip '$(KUBE_FAULTS)|$(KUBE_PLATFORM)|$(KUBE_DRAIN)')
 	tools/generate-kube --check
 
-test-kube-drain: ## drains and the chart in that cluster
+test-kube-drain: ## drains, the chart and the guide in that cluster
 	$(call gotest,-C kube ./e2e -run '$(KUBE_DRAIN)')
 
 test-kube-platform: ## former addresses, Flannel with policies and DNS, and the upgrade from revision OLD (git)

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/pagurus-project/pagurus/internal/testenv"
+	"github.com/pagurus-project/pagurus/internal/testenv/manual"
 	"github.com/pagurus-project/pagurus/lab"
 )
 
@@ -18,7 +19,7 @@ import (
 // must appear in the output, in order, apart from PIDs and durations.
 func TestGettingStarted(t *testing.T) {
 	testenv.Tool(t, "redis-server")
-	blocks := codeBlocks(t, "getting-started.md")
+	blocks := manual.Blocks(t, "../docs/getting-started.md")
 	script := strings.Join(blocks["sh"], "")
 	const labSetting = "MIGRATE_LAB=tutorial"
 	if len(blocks) != 2 || len(blocks["text"]) == 0 || !strings.Contains(script, labSetting) {
@@ -35,7 +36,7 @@ func TestGettingStarted(t *testing.T) {
 	})
 	output := runTutorial(ctx, t, strings.ReplaceAll(script, labSetting, "MIGRATE_LAB="+name))
 
-	wantExcerpts(t, output, blocks["text"])
+	manual.WantExcerpts(t, output, blocks["text"])
 }
 
 // runTutorial returns the script's output. That goes to a file, because a

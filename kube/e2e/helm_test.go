@@ -17,7 +17,7 @@ import (
 
 const restartCommand = "containerd.restartCommand={" + kubelab.RestartContainerd + "}"
 
-// TestHelm follows docs/kubernetes.md, with Debian's runtime and with a current one.
+// TestHelm installs, upgrades and removes the chart around a drain, with Debian's runtime and with a current one.
 func TestHelm(t *testing.T) {
 	prerequisites(t)
 	t.Run("Debian", func(t *testing.T) { testHelm(t, "iptables") })
