@@ -1,14 +1,18 @@
 package netsock
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"os"
 	"slices"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/tcprepair"
@@ -24,6 +28,8 @@ func TestHiddenOptions(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer hidden.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.Timeout)
+	defer cancel()
 	budget := inet.Option{Level: unix.SOL_SOCKET, Name: unix.SO_BUSY_POLL_BUDGET, Value: []byte{64, 0, 0, 0}}
 	mtu := inet.Option{Level: unix.SOL_IPV6, Name: unix.IPV6_MTU, Value: []byte{0, 5, 0, 0}}
 	info := inet.Option{Level: unix.SOL_IPV6, Name: unix.IPV6_PKTINFO, Value: append(make([]byte, 15), 1, 1, 0, 0, 0)} // ::1 at lo
@@ -105,7 +111,12 @@ func TestHiddenOptions(t *testing.T) {
 		}
 		unix.Close(fd)
 		m := &image.Image{Files: []image.File{f}}
-		moved, err := map[image.FileKind]kind.File{image.FileTCP: TCP, image.FileUDP: UDP, image.FileRaw: RawSocket, image.FilePacket: PacketSocket}[f.Kind].Open(kind.NewTreeRestore(m), &m.Files[0])
+		open := map[image.FileKind]kind.File{image.FileTCP: TCP, image.FileUDP: UDP, image.FileRaw: RawSocket, image.FilePacket: PacketSocket}[f.Kind].Open
+		moved, err := open(kind.NewTreeRestore(m), &m.Files[0])
+		// The closed socket keeps its address while another process that inspects descriptors holds a reference.
+		for (errors.Is(err, unix.EADDRNOTAVAIL) || errors.Is(err, unix.EADDRINUSE)) && wait.Sleep(ctx, 10*time.Millisecond) {
+			moved, err = open(kind.NewTreeRestore(m), &m.Files[0])
+		}
 		if err != nil {
 			t.Fatalf("%s: %v", test.name, err)
 		}
