@@ -11,7 +11,7 @@ import (
 var (
 	fence   = regexp.MustCompile("(?ms)^```(\\w*)\n(.*?)^```")
 	prompt  = regexp.MustCompile(`(?m)^(?:\$|(host-.)#) (.*)\n`)
-	varying = regexp.MustCompile(`(Moved |PID on \S+ is )\d+|\d+(\.\d+)? ?(µs|ms|s)\b`)
+	varying = regexp.MustCompile(`(Moved |PID on \S+ is )\d+|\d+(\.\d+)? (µs|ms|s)\b`)
 )
 
 // Blocks returns the fenced blocks of a page, by language.

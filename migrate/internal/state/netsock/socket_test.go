@@ -114,7 +114,7 @@ func TestHiddenOptions(t *testing.T) {
 		open := map[image.FileKind]kind.File{image.FileTCP: TCP, image.FileUDP: UDP, image.FileRaw: RawSocket, image.FilePacket: PacketSocket}[f.Kind].Open
 		moved, err := open(kind.NewTreeRestore(m), &m.Files[0])
 		// The closed socket keeps its address while another process that inspects descriptors holds a reference.
-		for (errors.Is(err, unix.EADDRNOTAVAIL) || errors.Is(err, unix.EADDRINUSE)) && wait.Sleep(ctx, 10*time.Millisecond) {
+		for f.Kind == image.FileTCP && errors.Is(err, unix.EADDRNOTAVAIL) && wait.Sleep(ctx, 10*time.Millisecond) {
 			moved, err = open(kind.NewTreeRestore(m), &m.Files[0])
 		}
 		if err != nil {
